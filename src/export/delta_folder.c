@@ -6,8 +6,10 @@
 #include "export/delta.h"
 #include "weights/listing.h"
 
+/* An index that cannot have this key, not even with escapes, is left to the reader of checkpoints. */
 static int read_index(struct gw_delta *out, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
+	static const char key[] = "\"delta_encoding\"";
 	struct gw_mapping m;
 	struct gw_file *f;
 	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
@@ -18,7 +20,10 @@ static int read_index(struct gw_delta *out, struct gw_fs *fs, const char *path, 
 	gw_fs_close(fs, f);
 	if (err)
 		return err;
-	err = m.n > GW_OTHER_FILE_MAX ? GW_ELIMIT : gw_delta_parse(out, m.p, m.n, why);
+	if (m.n > GW_OTHER_FILE_MAX)
+		err = GW_ELIMIT;
+	else if (m.n && (memmem(m.p, m.n, key, sizeof key - 1) || memchr(m.p, '\\', m.n)))
+		err = gw_delta_parse(out, m.p, m.n, why);
 	return gw_fs_unmap(fs, &m) ? GW_ESHRUNK : err;
 }
 

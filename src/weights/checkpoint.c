@@ -97,14 +97,17 @@ static uint32_t *shards_of(const struct gw_checkpoint *c, const struct gw_index 
 /* With an index: what it says, no more and no less. */
 static int serve_indexed(struct gw_checkpoint *c, const struct gw_index *x, struct gw_diag *why)
 {
-	uint32_t *map = shards_of(c, x);
+	uint32_t *map = shards_of(c, x), next[GW_CHECKPOINT_SHARDS_MAX] = {0};
 	int err = map ? 0 : GW_ENOMEM;
 
 	for (size_t i = 0; i < x->count && !err; i++) {
 		uint32_t shard = map[x->entries[i].file];
 		struct file *f = &c->files[c->shard_files[shard]];
-		const struct gw_safetensors_tensor *t = gw_safetensors_find(f->header, x->entries[i].tensor);
+		const struct gw_safetensors_tensor *t = gw_safetensors_by_name(f->header, next[shard]++);
 
+		/* Both lists are in order of names, so only a shard that carries other tensors needs a search. */
+		if (!t || strcmp(t->name, x->entries[i].tensor))
+			t = gw_safetensors_find(f->header, x->entries[i].tensor);
 		if (!t) {
 			err = gw_diag_set(why, GW_EMALFORMED,
 					  "%s: tensor %.200s is not in %.60s, where the index lists it; take the "
@@ -142,18 +145,39 @@ static void collect_carried(struct gw_checkpoint *c)
 
 static int open_all(struct gw_checkpoint *c, struct gw_diag *why)
 {
-	struct gw_index x = {0};
-	int indexed = 0, err = gw_checkpoint_read_files(c, &x, &indexed, why);
+	int indexed = 0, err = gw_checkpoint_read_files(c, &c->index, &indexed, why);
 
 	if (!err)
 		err = make_tables(c);
 	if (!err)
-		err = indexed ? serve_indexed(c, &x, why) : serve_all(c, why);
+		err = indexed ? serve_indexed(c, &c->index, why) : serve_all(c, why);
 	if (!err)
 		collect_carried(c);
-	gw_index_free(&x);
+	if (!c->is_in_series)
+		gw_index_free(&c->index);
 	/* Headers were read from mappings: what a shrinking file made of them does not count. */
 	return err ? err : gw_checkpoint_check(c, why);
+}
+
+static int open_as(struct gw_checkpoint **out, struct gw_checkpoint how, const char *path, struct gw_diag *why)
+{
+	struct gw_checkpoint *c = malloc(sizeof *c);
+	int err = GW_ENOMEM;
+
+	*out = NULL;
+	if (!c)
+		return err;
+	*c = how;
+	c->path = strdup(path);
+	if (c->path)
+		err = open_all(c, why);
+	c->previous = NULL;
+	if (err) {
+		gw_checkpoint_close(c);
+		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
+	}
+	*out = c;
+	return 0;
 }
 
 int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
@@ -175,24 +199,27 @@ int gw_checkpoint_open_model(struct gw_checkpoint **out, struct gw_fs *fs, const
 int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *also,
 			    const void *ctx, struct gw_diag *why)
 {
-	struct gw_checkpoint *c = calloc(1, sizeof *c);
-	int err = GW_ENOMEM;
+	return open_as(out, (struct gw_checkpoint){.fs = fs, .also = also, .also_ctx = ctx}, path, why);
+}
 
-	*out = NULL;
-	if (!c)
-		return err;
-	c->fs = fs;
-	c->also = also;
-	c->also_ctx = ctx;
-	c->path = strdup(path);
-	if (c->path)
-		err = open_all(c, why);
-	if (err) {
-		gw_checkpoint_close(c);
-		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
+int gw_checkpoint_open_next(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, int as_is,
+			    struct gw_checkpoint *previous, struct gw_diag *why)
+{
+	const struct gw_checkpoint how = {
+		.fs = fs, .also = as_is ? NULL : nothing_else, .is_in_series = 1, .previous = previous};
+	int err = open_as(out, how, path, why);
+
+	gw_checkpoint_close(previous);
+	return err;
+}
+
+void gw_checkpoint_unmap(struct gw_checkpoint *c)
+{
+	for (uint32_t i = 0; i < c->file_count; i++) {
+		if (c->files[i].mapped)
+			(void)gw_fs_unmap(c->fs, &c->files[i].map);
+		c->files[i].mapped = 0;
 	}
-	*out = c;
-	return 0;
 }
 
 int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struct gw_tensor *tensors, uint32_t n)
@@ -245,6 +272,7 @@ void gw_checkpoint_close(struct gw_checkpoint *c)
 		return;
 	for (uint32_t i = 0; i < c->file_count; i++)
 		gw_checkpoint_free_file(c, &c->files[i]);
+	gw_index_free(&c->index);
 	free(c->second_copy);
 	free(c->files);
 	free(c->shards);
@@ -321,6 +349,24 @@ const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const 
 	const struct gw_tensor key = {.name = name};
 
 	return c->served_count ? bsearch(&key, c->served, c->served_count, sizeof key, by_name) : NULL;
+}
+
+static int compare_tensors(void *arg, size_t from, size_t to)
+{
+	const struct gw_tensor *const *sides = arg;
+
+	for (const struct gw_tensor *a = sides[0] + from, *b = sides[1] + from; a < sides[0] + to; a++, b++)
+		if (a->dtype != b->dtype || a->rank != b->rank || strcmp(a->name, b->name) ||
+		    (a->rank && memcmp(a->shape, b->shape, a->rank * sizeof *a->shape)))
+			return GW_EBASE;
+	return 0;
+}
+
+int gw_checkpoint_same_tensors(const struct gw_checkpoint *a, const struct gw_checkpoint *b, struct gw_pool *pool)
+{
+	const struct gw_tensor *sides[] = {a->served, b->served};
+
+	return a->served_count == b->served_count && !gw_pool_ranges(pool, a->served_count, compare_tensors, sides);
 }
 
 void gw_checkpoint_restate(struct gw_checkpoint *c, struct gw_tensor *tensors, uint32_t n)

@@ -75,6 +75,12 @@ int gw_checkpoint_open_model(struct gw_checkpoint **out, struct gw_fs *fs, const
 typedef int gw_checkpoint_filter(const void *ctx, const char *name);
 int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *also,
 			    const void *ctx, struct gw_diag *why);
+/* Like gw_checkpoint_open_model, or gw_checkpoint_open if as_is, for a series of checkpoints. It does not parse the
+ * index or a header again if it has the same bytes as in `previous`, which may be NULL and is closed in any case. */
+int gw_checkpoint_open_next(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, int as_is,
+			    struct gw_checkpoint *previous, struct gw_diag *why);
+/* Lets go of the files. Afterwards the checkpoint can only be closed, or be the `previous` one. */
+void gw_checkpoint_unmap(struct gw_checkpoint *c);
 /* A checkpoint without files. The tensors are in order of names, and stay the caller's. `name` stands for its path. */
 int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struct gw_tensor *tensors, uint32_t n);
 /* One line that says what was left out, or "". */
@@ -101,6 +107,8 @@ uint32_t gw_checkpoint_tensors(const struct gw_checkpoint *c);
 const struct gw_tensor *gw_checkpoint_tensor(const struct gw_checkpoint *c, uint32_t i);
 /* The served one of that name, or NULL. */
 const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const char *name);
+/* Whether both serve tensors of the same names, dtypes and shapes. */
+int gw_checkpoint_same_tensors(const struct gw_checkpoint *a, const struct gw_checkpoint *b, struct gw_pool *pool);
 
 /* Replaces the table of served tensors with the caller's, which is in order of names and must outlive its use. The
  * shards' headers do not describe these tensors, so the checkpoint can be read and projected, but not compared. */

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "base/publish.h"
 #include "base/refusal.h"
 #include "weights/checkpoint_inside.h"
@@ -41,6 +42,7 @@ void gw_checkpoint_free_file(struct gw_checkpoint *c, struct file *f)
 {
 	gw_safetensors_free(f->header);
 	free(f->served);
+	free(f->text);
 	if (f->mapped)
 		(void)gw_fs_unmap(c->fs, &f->map);
 	free(f->name);
@@ -101,11 +103,36 @@ err0:
 	return err;
 }
 
+/* In a series, the first n bytes of the file become f->text. Returns 1 if the previous checkpoint had the same, and has
+ * handed them over together with their header. Parsing the copy ensures that both agree, even if the file changes. */
+static int take_text(const struct gw_checkpoint *c, struct file *f, size_t n)
+{
+	struct file *old = c->previous ? find_file(c->previous, f->name) : NULL;
+
+	f->text_bytes = n;
+	f->file_bytes = f->map.n;
+	if (old && old->text && old->is_shard == f->is_shard && old->file_bytes == f->file_bytes &&
+	    old->text_bytes == n && !memcmp(old->text, f->map.p, n)) {
+		f->text = old->text;
+		f->header = old->header;
+		old->text = NULL;
+		old->header = NULL;
+		return 1;
+	}
+	if (c->is_in_series && n && (f->text = malloc(n)))
+		memcpy(f->text, f->map.p, n);
+	return 0;
+}
+
 static int open_shard(struct gw_checkpoint *c, struct file *f, struct gw_diag *why)
 {
-	int err = gw_safetensors_open(&f->header, f->map.p, f->map.n, f->map.n, why);
+	const uint64_t json = f->map.n > 8 ? gw_le64(f->map.p) : 0;
+	int err = 0;
 	uint32_t n;
 
+	if (!take_text(c, f, json && json <= GW_SAFETENSORS_HEADER_MAX && json <= f->map.n - 8 ? 8 + json : 0))
+		err = gw_safetensors_open(&f->header, f->text ? f->text : f->map.p, f->text ? f->text_bytes : f->map.n,
+					  f->map.n, why);
 	if (err)
 		return c->is_file ? gw_diag_wrap(why, err, "%s", c->path)
 				  : gw_diag_wrap(why, err, "%s/%s", c->path, f->name);
@@ -191,8 +218,12 @@ static int read_index(struct gw_checkpoint *c, struct gw_index *x, int *there, s
 	if (!f)
 		return 0;
 	err = map_file(c, f, why);
-	if (!err && (err = gw_index_parse(x, f->map.p, f->map.n, why)))
+	if (!err && take_text(c, f, f->map.n)) {
+		*x = c->previous->index;
+		c->previous->index = (struct gw_index){0};
+	} else if (!err && (err = gw_index_parse(x, f->text ? f->text : f->map.p, f->map.n, why))) {
 		(void)gw_diag_wrap(why, err, "%s/" GW_INDEX_NAME, c->path);
+	}
 	return err ? err : refuse_two_models(c, x, why);
 }
 

@@ -16,6 +16,8 @@ struct file {
 	struct gw_stat st;	       /* when it was mapped */
 	struct gw_safetensors *header; /* of a shard */
 	unsigned char *served;	       /* of a shard, while opening: one flag a tensor, in data order */
+	uint8_t *text;		       /* a copy of the header or the index, from which it was parsed, or NULL */
+	size_t text_bytes, file_bytes;
 };
 
 struct gw_checkpoint {
@@ -25,6 +27,9 @@ struct gw_checkpoint {
 	const void *also_ctx;
 	struct gw_left_out left_out;
 	char *second_copy;
+	int is_in_series;		/* It keeps the texts and the index, for the next checkpoint. */
+	struct gw_checkpoint *previous; /* while opening, or NULL */
+	struct gw_index index;
 	int is_file;
 	struct file *files; /* bytewise order of names; shards and others mixed */
 	uint32_t file_count, file_cap;

@@ -98,6 +98,25 @@ def check_density(folder: Path, density: str) -> None:
         check_step(old, new, float(density))
 
 
+def bytes_by_dtype(folder: Path) -> dict[str, Bits]:
+    data = (folder / "model.safetensors").read_bytes()
+    start, parts = 8 + int.from_bytes(data[:8], "little"), dict[str, bytes]()
+    for t in safetensors_ref.read(data)[0]:
+        parts[t.dtype] = parts.get(t.dtype, b"") + data[start + t.begin : start + t.end]
+    return {dtype: np.frombuffer(part, np.uint8).astype(np.int64) for dtype, part in parts.items()}
+
+
+def check_nvfp4(folder: Path) -> None:
+    synth(folder, *"--dtype nvfp4 --layers 2 --experts 8 --hidden 1024 --ffn 256 --steps 1 --density 0.002".split())
+    old, new = (bytes_by_dtype(folder / f"v{v}") for v in range(2))
+    for dtype, share in (("U8", 0.002), ("F8_E4M3", 0.001), ("F32", 0)):
+        found = (old[dtype] != new[dtype]).mean()
+        assert 0.8 * share <= found <= 1.2 * share, f"{found:.5f} of {dtype} changed, not {share}"
+    real = bytes_by_dtype(TOP / "tests/data/lr1e-5/nvfp4/v0")
+    ours, theirs = (np.bincount(side["U8"] & 15) / len(side["U8"]) for side in (new, real))
+    assert np.abs(ours - theirs).max() < 0.01, f"the codes are distributed as {ours}, and real ones as {theirs}"
+
+
 def main() -> int:
     check_listings([path for path in sorted((TOP / "tests/data").glob("*/*/v*"))])
     with tempfile.TemporaryDirectory() as name:
@@ -111,6 +130,7 @@ def main() -> int:
         check_listings([folder / "one" / f"v{v}" for v in range(4)])
         for density in ("0.0005", "0.0035", "0.02"):
             check_density(folder / density, density)
+        check_nvfp4(folder / "nvfp4")
     print("checkpoints: the listings agree, and synthetic versions change as asked")
     return 0
 

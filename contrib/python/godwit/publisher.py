@@ -288,6 +288,7 @@ class _Contents:
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
         self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
         self.slicings: dict[tuple[str, int], Slicing | None] = {}
+        self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
 
 
 class Version:
@@ -299,6 +300,7 @@ class Version:
         self.published: Published | None = None
         contents = publisher._contents = publisher._contents or _Contents(publisher)
         self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
+        self._parts = contents.parts
         self._tie_samples: dict[object, bytes] = {}
 
     def spec(self, name: str) -> Spec | None:
@@ -403,6 +405,15 @@ class Version:
                                          lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
 
     def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
+        form = view.dtype, view.shape, None if start is None else tuple(start)
+        known, part = self._parts.get(name, (None, None))
+        if part is None or known != form:
+            part = self._describe(name, start, view)
+            self._parts[name] = form, part
+        part.bits, part.peak = view.address, None if peak is None else c.pointer(c.c_float(peak))
+        return part
+
+    def _describe(self, name: str, start: Sequence[int] | None, view: View) -> _Part:
         spec = self.tensors.get(name)
         dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
         if view.dtype == "U16" and self._takes_masters(name, view.dtype):
@@ -415,8 +426,7 @@ class Version:
             return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))
 
         part = _Part(c.sizeof(_Part), name.encode(), dtype.encode(), len(view.shape), counted(view.shape),
-                     None if start is None else counted(start), view.address, view.nbytes,
-                     None if peak is None else c.pointer(c.c_float(peak)))
+                     None if start is None else counted(start), None, view.nbytes)
         if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
             part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
         return part

@@ -22,6 +22,11 @@ DTYPES: dict[str, str] = {
 """Names of numpy, ml_dtypes and PyTorch, and those of safetensors."""
 
 
+@functools.cache
+def _dtype_name(dtype: np.dtype[Any]) -> str:
+    return DTYPES.get(dtype.name, dtype.name)
+
+
 class View(NamedTuple):
     """Bits in C order; `owner` keeps them alive."""
 
@@ -48,7 +53,7 @@ class Viewer:
             return View(DTYPES.get(name, name), tuple(t.shape), t.data_ptr(), t.nbytes, t)
         a = np.asarray(tensor)
         a = np.asarray(a, a.dtype.newbyteorder("<") if a.dtype.byteorder == ">" else a.dtype, order="C")
-        return View(DTYPES.get(a.dtype.name, a.dtype.name), a.shape, a.ctypes.data, a.nbytes, a)
+        return View(_dtype_name(a.dtype), a.shape, a.ctypes.data, a.nbytes, a)
 
     def _stage(self, torch: Any, t: Any) -> Any:
         """One buffer for all, as large as the largest: fresh pages would cost more than the copy."""

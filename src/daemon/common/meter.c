@@ -40,7 +40,8 @@ struct run {
 	struct gw_meter *meter;
 	int (*task)(void *arg, size_t i, unsigned worker);
 	void *arg;
-	uint64_t task_bytes;
+	size_t stride; /* Only one task in so many counts, or the cores would queue for the counters. */
+	uint64_t stride_bytes;
 };
 
 static int count_task(void *arg, size_t i, unsigned worker)
@@ -48,7 +49,9 @@ static int count_task(void *arg, size_t i, unsigned worker)
 	const struct run *r = arg;
 	int err = r->task(r->arg, i, worker);
 
-	gw_meter_add(r->meter, r->task_bytes);
+	if (i % r->stride)
+		return err;
+	gw_meter_add(r->meter, r->stride_bytes);
 	r->meter->tasks++;
 	return err;
 }
@@ -57,10 +60,12 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 {
 	struct gw_meter *m = pool->ctx;
 	uint64_t bytes = atomic_exchange(&m->next_run_bytes, 0);
+	const size_t stride = n / 4096 + 1;
 
 	if (!n)
 		return m->real_pool->run(m->real_pool, n, task, arg);
-	return m->real_pool->run(m->real_pool, n, count_task, &(struct run){m, task, arg, gw_div_up(bytes, n)});
+	return m->real_pool->run(m->real_pool, n, count_task,
+				 &(struct run){m, task, arg, stride, gw_div_up(bytes, gw_div_up(n, stride))});
 }
 
 struct gw_pool *gw_meter_pool(struct gw_meter *m, struct gw_pool *real)

@@ -19,6 +19,7 @@ static const char *const config_files[] = {"config.json", "tokenizer_config.json
 void gw_base_drop(struct gw_base *b)
 {
 	gw_image_free(b->image);
+	gw_checkpoint_close(b->source);
 	gw_startup_free(&b->settings);
 	if (b->memory.p)
 		close(b->fd);

@@ -21,6 +21,7 @@ struct gw_base {
 	uint64_t id; /* differs from that of every earlier image */
 	struct gw_model_config config;
 	struct gw_startup settings; /* of config.json and the chat template */
+	struct gw_checkpoint *source; /* the last directory that was read, unmapped, or NULL */
 	struct gw_digest manifest;  /* that ends in the version it holds; zero while that is not published */
 };
 

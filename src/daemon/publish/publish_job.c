@@ -197,9 +197,12 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 
 static void forget_source(struct gw_publish_job *j)
 {
-	if (j->given)
+	if (j->given) {
 		gw_checkpoint_shed(j->given, j->pool);
-	gw_checkpoint_close(j->given);
+		gw_checkpoint_unmap(j->given);
+		gw_checkpoint_close(j->resident->source);
+		j->resident->source = j->given;
+	}
 	j->given = NULL;
 	if (!j->owns_assembly)
 		return;

@@ -26,6 +26,7 @@ struct source {
 	struct gw_restated restated;	     /* the given tensors under the base's names */
 	struct gw_project_stream *converter; /* NULL where they are in the base's format */
 	struct gw_cover cover;
+	int is_like_base; /* `given` has the base's names, dtypes and shapes, so that no name needs looking up. */
 	/* For each tensor of cover.next, the first of the base's that gets its bits; and for each of those, another. */
 	uint32_t *first, *another;
 };
@@ -40,7 +41,8 @@ static void begin_cover(struct source *s)
 				     .next = s->converter ? gw_project_stream_result(s->converter) : s->given,
 				     .saved = s->given,
 				     .keep = {.config = b->config, .patterns = s->j->keep}};
-	gw_cover_init(&s->cover);
+	if (!s->is_like_base)
+		gw_cover_init(&s->cover);
 }
 
 static uint32_t number_in(const struct gw_checkpoint *c, const struct gw_tensor *t)
@@ -68,7 +70,8 @@ static void find_sources(struct source *s, const uint8_t **bits)
 
 	memset(s->first, 0xff, gw_checkpoint_tensors(c->next) * sizeof *s->first);
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(c->base); i++) {
-		const struct gw_tensor *t = gw_cover_source(c, gw_checkpoint_tensor(c->base, i));
+		const struct gw_tensor *t = s->is_like_base ? gw_checkpoint_tensor(c->next, i)
+							    : gw_cover_source(c, gw_checkpoint_tensor(c->base, i));
 
 		if (!t)
 			continue;
@@ -204,12 +207,12 @@ static int check_cover(struct source *s)
 
 static int diff_checked(struct source *s)
 {
-	int err = convert(s);
+	int err = s->is_like_base ? 0 : convert(s);
 
 	if (err)
 		return err;
 	begin_cover(s);
-	err = check_cover(s);
+	err = s->is_like_base ? 0 : check_cover(s);
 	if (err)
 		return err;
 	s->j->is_verbatim = !s->converter && !s->restated.changed && !s->cover.keep.count && !s->cover.tied;
@@ -221,7 +224,7 @@ static int diff_checked(struct source *s)
 static int diff_as_is(struct source *s)
 {
 	begin_cover(s);
-	if (gw_cover_check(&s->cover, NULL) || s->cover.keep.count || s->cover.tied)
+	if (!s->is_like_base && (gw_cover_check(&s->cover, NULL) || s->cover.keep.count || s->cover.tied))
 		return replace_base(s);
 	return assemble(s, s->given);
 }
@@ -230,8 +233,9 @@ static int diff_full(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	int checked = j->folder != GW_FOLDER_AS_IS, compared = j->has_base && (checked || !j->anchor);
-	int err = (checked ? gw_checkpoint_open_model : gw_checkpoint_open)(&s->given, j->fs, j->source, s->why);
+	int err = gw_checkpoint_open_next(&s->given, j->fs, j->source, !checked, j->resident->source, s->why);
 
+	j->resident->source = NULL;
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
 	/* Otherwise the version gets the form of the base, which has passed this check. */
@@ -247,6 +251,8 @@ static int diff_full(struct source *s)
 				       "missing or extra tensors, and is served in the format in which it was saved");
 		err = compared = 0;
 	}
+	if (!err && compared)
+		s->is_like_base = gw_checkpoint_same_tensors(s->given, gw_image_checkpoint(j->resident->image), j->pool);
 	if (!err)
 		err = !compared ? replace_base(s) : checked ? diff_checked(s) : diff_as_is(s);
 	if (!err && (!compared || j->folder != GW_FOLDER_EXPORT) && !s->converter)

@@ -110,9 +110,12 @@ static int fill_gaps(struct gw_round *r)
 	const struct gw_base *b = r->newest.resident;
 	struct gw_cover c = {.base = gw_image_checkpoint(b->image), .keep = {.config = b->config, .patterns = r->keep}};
 	uint32_t count = gw_checkpoint_tensors(c.base), n = 0;
-	struct gw_tensor *put = calloc((size_t)count + 1, sizeof *put);
 	struct gw_checkpoint *supplied;
+	struct gw_tensor *put;
 
+	if (gw_assembly_is_complete(r->assembly))
+		return 0;
+	put = calloc((size_t)count + 1, sizeof *put);
 	for (uint32_t i = 0; put && i < count; i++)
 		if (gw_assembly_has(r->assembly, i))
 			put[n++] = *gw_checkpoint_tensor(c.base, i);

@@ -7,9 +7,13 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/num.h"
 #include "base/stall.h"
 #include "io/os/fs_waits.h"
 #include "io/os/thread.h"
+
+/* Taking a task costs over a microsecond, so a worker takes short ones in batches that last about this long. */
+enum { BATCH_NS = 100 * 1000, BATCH_TASKS_MAX = 128 };
 
 struct round {
 	size_t n, next; /* tasks; the next to begin */
@@ -91,18 +95,25 @@ static void work(struct threads *t, struct round *r, unsigned worker)
 {
 	const struct threads *outer = inside;
 	uint64_t began = 0, ended = 0;
+	size_t batch = 1;
 	GW_FS_WAIT_MAPPED();
 
 	inside = t;
 	while (r->next < r->n && !r->err) {
-		size_t i = r->next++;
+		/* Batches shrink towards the end of a round, so that all workers finish together. */
+		const size_t taken = gw_min_u64(batch, (r->n - r->next) / (t->count + 1) / 2 + 1);
+		const size_t end = r->next + taken;
+		size_t i = r->next;
 		int err;
 
+		r->next = end;
 		pthread_mutex_unlock(&t->lock);
 		/* The clock is a system call, so the end of one task serves as the start of the next. */
 		began = ended ? ended : read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
-		err = r->task(r->arg, i, worker);
+		while (!(err = r->task(r->arg, i, worker)) && i + 1 < end)
+			i++;
 		ended = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
+		batch = gw_min_u64(taken * BATCH_NS / (ended - began + 1) + 1, gw_min_u64(4 * taken, BATCH_TASKS_MAX));
 		pthread_mutex_lock(&t->lock);
 		t->finished++;
 		if (!r->nested)

@@ -1,6 +1,7 @@
 /*
  * base/pool.h with threads. The caller of `run` is worker 0; width - 1 threads are the others. Tasks are
- * taken in order, so the lowest index that failed is known when all that began have ended.
+ * taken in order, so the lowest index that failed is known when all that began have ended. A worker may take
+ * several short tasks at once, so no task may wait for a later one.
  *
  * Several threads may call run on one pool: they take turns. A task must not call run on its own pool
  * (asserted). Does not survive fork.

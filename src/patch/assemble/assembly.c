@@ -29,27 +29,48 @@ static int equip_spoolers(struct gw_assembly *a)
 
 static int make_room(struct gw_assembly *a)
 {
-	a->diff.rows = calloc((size_t)a->base->count + 1, sizeof *a->diff.rows);
 	a->tensors = gw_arena_array(&a->arena, a->base->count, sizeof *a->tensors);
 	a->complete = gw_arena_array(&a->arena, a->base->count, sizeof *a->complete);
 	a->ranks = gw_arena_array(&a->arena, a->rank_count, sizeof *a->ranks);
-	return a->diff.rows && a->tensors && a->complete && a->ranks ? equip_spoolers(a) : GW_ENOMEM;
+	return a->tensors && a->complete && a->ranks ? equip_spoolers(a) : GW_ENOMEM;
+}
+
+/* The rows depend only on the image's names and shapes, so they pass from each assembly to the next. */
+static int plan_rows(struct gw_diff *d, struct gw_image *im)
+{
+	const int is_planned = im->rows != NULL;
+
+	d->rows = is_planned ? im->rows : calloc((size_t)im->count + 1, sizeof *d->rows);
+	im->rows = NULL;
+	if (!d->rows)
+		return GW_ENOMEM;
+	d->row_count = im->count;
+	for (uint32_t i = 0; !is_planned && i < im->count; i++) {
+		const struct gw_tensor *t = &im->tensors[i];
+		int err = gw_diff_plan_row(d, &d->rows[i], t, t, gw_diff_axis(d, im->tensors, im->count, i));
+
+		if (err)
+			return err;
+		d->rows[i].item = i;
+	}
+	if (!is_planned)
+		gw_diff_pair(d);
+	return 0;
 }
 
 static int plan(struct gw_assembly *a)
 {
 	struct gw_diff *d = &a->diff;
 	size_t tiles = 0;
+	int err = plan_rows(d, a->base);
 
-	for (uint32_t i = 0; i < a->base->count; i++) {
-		const struct gw_tensor *t = &a->base->tensors[i];
-		int err = gw_diff_plan_row(d, &d->rows[d->row_count++], t, t,
-					   gw_diff_axis(d, a->base->tensors, a->base->count, i));
-
-		if (err)
-			return err;
-		d->rows[i].item = i;
-		tiles += d->rows[i].tiling.count;
+	if (err)
+		return err;
+	d->report = (struct gw_diff_report){0};
+	for (const struct gw_diff_row *r = d->rows; r < d->rows + d->row_count; r++) {
+		d->report.elements += r->elements;
+		d->report.bytes += r->new_->bytes;
+		tiles += r->tiling.count;
 	}
 	a->tiles = calloc(tiles + 1, sizeof *a->tiles);
 	if (!a->tiles)
@@ -83,7 +104,7 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	if (!err)
 		err = plan(a);
 	if (!err)
-		err = opt->files ? gw_file_list_of_checkpoint(&a->files, &base->files, opt->files)
+		err = opt->files ? gw_file_list_of_checkpoint(&a->files, &base->files, &base->contents, opt->files)
 				 : gw_file_list_unchanged(&a->files, &base->files, base->checkpoint);
 	a->diff.files = a->files.files;
 	a->diff.file_count = a->files.count;

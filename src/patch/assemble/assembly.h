@@ -50,6 +50,8 @@ int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const u
 /* Puts each tensor of the image whose entry is not NULL. */
 int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits);
 
+/* Whether every element of every tensor was put. */
+int gw_assembly_is_complete(const struct gw_assembly *a);
 /* Whether any element of the image's tensor i was put. */
 int gw_assembly_has(const struct gw_assembly *a, uint32_t i);
 /* Tensor i, of which nothing was put, keeps its bits. */
@@ -61,7 +63,7 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
 /* The patch, as a scratch file that is not synced. from_print is that of the image as it lies. May be tried again.
  */
 int gw_assembly_write(struct gw_assembly *a, const char *path, struct gw_diff_report *report, struct gw_diag *why);
-/* The image becomes the new version. After an error it is neither. */
+/* The image becomes the new version. After an error it is neither. Only free is left. */
 int gw_assembly_advance(struct gw_assembly *a);
 
 #endif

@@ -22,6 +22,7 @@ struct gw_image {
 	struct gw_file_list files;
 	struct gw_map contents;		/* of those files, by digest */
 	struct gw_assembly_tile *tiles; /* of the assembly that led to this version, or NULL */
+	struct gw_diff_row *rows;	/* its plan, which the next assembly takes over, or NULL */
 };
 
 static inline unsigned gw_tensor_width(const struct gw_tensor *t)

@@ -131,5 +131,8 @@ int gw_assembly_advance(struct gw_assembly *a)
 	gw_image_keep_files(im, NULL);
 	err = each_band(&(struct banding){.a = a, .each = advance_band});
 	gw_diff_dismiss(&a->diff);
+	im->rows = a->diff.rows;
+	a->diff.rows = NULL;
+	a->diff.row_count = 0;
 	return err;
 }

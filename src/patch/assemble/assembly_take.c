@@ -8,7 +8,7 @@
 #include "patch/element.h"
 
 enum { NAMED_MAX = 3 }; /* missing tensors in a message */
-enum { STRETCHES_PER_WORKER = 32, QUEUE_BATCHES_MIN = 4 }; /* of a round of the pool; of the queue's room */
+enum { STRETCHES_PER_WORKER = 512, QUEUE_BATCHES_MIN = 4 }; /* of a round of the pool; of the queue's room */
 
 struct gw_assembly_part {
 	struct gw_assembly_part *next;
@@ -275,6 +275,11 @@ static int name_missing(const struct gw_assembly *a, uint32_t from, struct gw_di
 			   "no rank sent %s%s (%u of %u tensors); name layers that the trainer never loads in `keep`, "
 			   "or begin the version as partial",
 			   names, n > NAMED_MAX ? " and more" : "", n, a->base->count);
+}
+
+int gw_assembly_is_complete(const struct gw_assembly *a)
+{
+	return a->complete_count == a->base->count;
 }
 
 int gw_assembly_has(const struct gw_assembly *a, uint32_t i)

@@ -77,13 +77,22 @@ int gw_file_list_of_patch(struct gw_file_list *out, const struct gw_patch *pt)
 	return err;
 }
 
-static void compare(struct gw_diff_stored *s, const struct gw_diff_stored *given, const struct gw_diff_stored *old)
+/* Comparing with the known content is ten times as fast as hashing. */
+static void compare(struct gw_diff_stored *s, const struct gw_diff_stored *given, const struct gw_diff_stored *old,
+		    const struct gw_map *contents)
 {
+	const uint8_t *known = old && old->bytes == s->bytes ? gw_map_get(contents, old->digest, sizeof old->digest) : NULL;
+
+	if (known && !memcmp(known, given->p, s->bytes))
+		memcpy(s->digest, old->digest, sizeof s->digest);
+	else
+		gw_hash_of(given->p, s->bytes, s->digest, sizeof s->digest);
 	s->fresh = !old || old->bytes != s->bytes || memcmp(old->digest, s->digest, sizeof s->digest);
 	s->p = given->p;
 }
 
-static int add_compared(struct gw_file_list *l, const struct gw_diff_file *given, const struct gw_diff_file *old)
+static int add_compared(struct gw_file_list *l, const struct gw_diff_file *given, const struct gw_diff_file *old,
+			const struct gw_map *contents)
 {
 	struct gw_diff_file *f = &l->files[l->count];
 	int err = add_copy(l, given);
@@ -92,25 +101,26 @@ static int add_compared(struct gw_file_list *l, const struct gw_diff_file *given
 		return err;
 	if (old && old->kind != f->kind)
 		old = NULL;
-	compare(&f->is, &given->is, old ? &old->is : NULL);
+	compare(&f->is, &given->is, old ? &old->is : NULL, contents);
 	for (uint32_t i = 0; i < f->carried_count; i++)
 		compare(&f->carried[i], &given->carried[i],
 			old ? bsearch(&f->carried[i], old->carried, old->carried_count, sizeof *f->carried, by_name)
-			    : NULL);
+			    : NULL,
+			contents);
 	return 0;
 }
 
 int gw_file_list_of_checkpoint(struct gw_file_list *out, const struct gw_file_list *before,
-			       const struct gw_checkpoint *c)
+			       const struct gw_map *contents, const struct gw_checkpoint *c)
 {
 	struct gw_diff plan = {0};
-	int err = gw_diff_plan_files(&plan, NULL, c);
+	int err = gw_diff_plan_files(&plan, c);
 	const struct gw_file_list given = {.files = plan.files, .count = plan.file_count};
 
 	if (!err)
 		err = begin(out, (size_t)given.count + before->count);
 	for (uint32_t i = 0; !err && i < given.count; i++)
-		err = add_compared(out, &given.files[i], gw_file_list_find(before, given.files[i].is.name));
+		err = add_compared(out, &given.files[i], gw_file_list_find(before, given.files[i].is.name), contents);
 	for (uint32_t i = 0; !err && i < before->count; i++)
 		if (before->files[i].kind != GW_PATCH_GONE && !gw_file_list_find(&given, before->files[i].is.name))
 			err = add_gone(out, before->files[i].is.name);

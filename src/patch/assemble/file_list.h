@@ -5,6 +5,7 @@
 #define GW_PATCH_FILE_LIST_H
 
 #include "base/arena.h"
+#include "base/map.h"
 #include "patch/diff/diff_inside.h"
 
 /* A zeroed list is empty. It must be freed after an error too. */
@@ -16,9 +17,10 @@ struct gw_file_list {
 
 /* The files in which a patch ends. */
 int gw_file_list_of_patch(struct gw_file_list *out, const struct gw_patch *pt);
-/* The files of a checkpoint, as a patch from `before` lists them. Those that are fresh point into the checkpoint. */
+/* The files of a checkpoint, as a patch from `before` lists them. Those that are fresh point into the checkpoint.
+ * `contents` has some of the files of `before`, by digest. */
 int gw_file_list_of_checkpoint(struct gw_file_list *out, const struct gw_file_list *before,
-			       const struct gw_checkpoint *c);
+			       const struct gw_map *contents, const struct gw_checkpoint *c);
 /* The same files as before, except for second copies of the `served` tensors, which would keep their old bits. */
 int gw_file_list_unchanged(struct gw_file_list *out, const struct gw_file_list *before,
 			   const struct gw_checkpoint *served);

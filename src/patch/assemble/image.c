@@ -83,7 +83,8 @@ int gw_image_new(struct gw_image **out, const struct gw_image_source *from, cons
 		err = gw_checkpoint_of_tensors(&im->checkpoint, name, im->tensors, im->count);
 	if (!err)
 		err = from->last ? gw_file_list_of_patch(&im->files, from->last)
-				 : gw_file_list_of_checkpoint(&im->files, &(struct gw_file_list){0}, from->base);
+				 : gw_file_list_of_checkpoint(&im->files, &(struct gw_file_list){0}, &im->contents,
+							      from->base);
 	if (err)
 		gw_image_free(im);
 	else
@@ -171,6 +172,7 @@ void gw_image_free(struct gw_image *im)
 	gw_arena_reset(&im->arena);
 	free(im->tensors);
 	free(im->tiles);
+	free(im->rows);
 	free(im);
 }
 

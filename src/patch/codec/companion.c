@@ -71,21 +71,21 @@ static void mark(uint64_t *bits, uint64_t from, uint64_t to)
 const uint64_t *gw_hot_tile(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r,
 			    uint64_t bits[GW_TILE_ELEMENTS_MAX / 64])
 {
+	const uint64_t rows_at_once = r->cols == r->tensor_cols ? r->rows : 1;
 	uint64_t group, any = 0;
 
 	if (!h)
 		return NULL;
 	group = packed_elements / h->elements;
 	memset(bits, 0, gw_div_up(r->rows * r->cols, 64) * sizeof *bits);
-	for (uint64_t row = 0; row < r->rows; row++) {
-		uint64_t first = (r->row0 + row) * r->tensor_cols + r->col0, end = first + r->cols;
+	for (uint64_t row = 0; row < r->rows; row += rows_at_once) {
+		uint64_t first = (r->row0 + row) * r->tensor_cols + r->col0, end = first + rows_at_once * r->cols;
 
 		for (uint64_t g = first / group; g * group < end; g++) {
-			if (!(h->bits[g / 64] >> g % 64)) {
-				g |= 63; /* nothing more in this word */
-				continue;
-			}
-			if (!(h->bits[g / 64] >> g % 64 & 1))
+			const uint64_t rest = h->bits[g / 64] >> g % 64;
+
+			g = rest ? g + (unsigned)__builtin_ctzll(rest) : g | 63;
+			if (!rest || g * group >= end)
 				continue;
 			any = 1;
 			mark(bits, row * r->cols + gw_max_u64(g * group, first) - first,

@@ -99,8 +99,13 @@ static inline __attribute__((always_inline)) void count_as(uint64_t *elements, c
 
 static void count_exponents(uint64_t *elements, const uint8_t *p, uint32_t n, const struct gw_shape *sh)
 {
-	if (sh->dtype == GW_DT_BF16)
+	if (n < 4 * EXPONENTS) /* Clearing and summing the counters would take longer than counting. */
+		for (size_t i = 0; i < n; i++)
+			elements[gw_exponent(sh, gw_element_load(p + i * sh->width, sh->width))]++;
+	else if (sh->dtype == GW_DT_BF16)
 		count_as(elements, p, n, gw_shape_make(GW_DT_BF16, 2, 1));
+	else if (sh->dtype == GW_DT_F8_E4M3)
+		count_as(elements, p, n, gw_shape_make(GW_DT_F8_E4M3, 1, 1));
 	else
 		count_as(elements, p, n, *sh);
 }
@@ -115,8 +120,8 @@ void gw_model_see(struct gw_sample *s, const void *old, uint32_t n, const uint64
 		return;
 	if (!sh->is_float)
 		s->c.elements[0] += n;
-	for (uint32_t i = 0; hot && i < n; i++)
-		s->c.elements[0] -= (uint64_t)is_hot(hot, i);
+	for (uint32_t i = 0; hot && i < n; i += 64)
+		s->c.elements[0] -= (uint64_t)__builtin_popcountll(n - i < 64 ? hot[i / 64] << (64 - (n - i)) : hot[i / 64]);
 	if (sh->is_float)
 		count_exponents(s->c.elements, old, n, sh);
 	for (size_t i = 0; i < c->n; i++) {

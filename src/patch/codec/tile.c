@@ -113,9 +113,16 @@ int gw_tiling_init(struct gw_tiling *t, enum gw_dtype dtype, unsigned rank, cons
 
 void gw_tiling_rect(const struct gw_tiling *t, uint32_t tile, struct gw_tile_rect *rect)
 {
-	uint64_t part = tile % t->parts, row = tile / t->parts, units = t->slice_cols / t->unit, slice;
+	uint64_t part, row, units, slice;
 
 	assert(tile < t->count);
+	if (t->count == 1) { /* This spares a small tensor a dozen divisions. */
+		*rect = (struct gw_tile_rect){.rows = t->rows, .cols = t->cols, .tensor_cols = t->cols};
+		return;
+	}
+	part = tile % t->parts;
+	row = tile / t->parts;
+	units = t->slice_cols / t->unit;
 	rect->tensor_cols = t->cols;
 	if (t->by_rows) {
 		slice = row;

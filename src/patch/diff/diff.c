@@ -68,6 +68,7 @@ void gw_diff_sort_files(struct gw_diff *d)
 
 struct two {
 	const struct gw_checkpoint *old, *new_;
+	int omits_digests;
 };
 
 static int two_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_room *room,
@@ -133,12 +134,13 @@ static int plan_rows(struct gw_diff *d, const struct two *two)
 	return err;
 }
 
-static struct gw_diff_stored stored(const char *name, const uint8_t *p, uint64_t bytes, const uint8_t *old,
-				    uint64_t old_bytes)
+static struct gw_diff_stored stored(const struct two *two, const char *name, const uint8_t *p, uint64_t bytes,
+				    const uint8_t *old, uint64_t old_bytes)
 {
 	struct gw_diff_stored s = {.name = name, .p = p, .bytes = bytes};
 
-	gw_hash_of(p, bytes, s.digest, sizeof s.digest);
+	if (!two->omits_digests)
+		gw_hash_of(p, bytes, s.digest, sizeof s.digest);
 	s.fresh = !old || old_bytes != bytes || memcmp(old, p, bytes);
 	return s;
 }
@@ -152,7 +154,7 @@ static int plan_shard(const struct two *two, struct gw_diff_file *f, const struc
 		      *old = was ? gw_safetensors_header(was->header, &old_n) : NULL;
 
 	f->kind = GW_PATCH_SHARD;
-	f->is = stored(name, p, n, old, old_n);
+	f->is = stored(two, name, p, n, old, old_n);
 	f->data_bytes = s->bytes - n;
 	if (!s->carried_count)
 		return 0;
@@ -164,7 +166,7 @@ static int plan_shard(const struct two *two, struct gw_diff_file *f, const struc
 		const struct gw_safetensors_tensor *row = NULL;
 
 		old = gw_match_in_shard(was, t->name, &row);
-		f->carried[f->carried_count++] = stored(t->name, t->p, t->bytes, old, row ? row->bytes : 0);
+		f->carried[f->carried_count++] = stored(two, t->name, t->p, t->bytes, old, row ? row->bytes : 0);
 	}
 	return 0;
 }
@@ -174,7 +176,7 @@ static void plan_other(const struct two *two, struct gw_diff_file *f, const stru
 	const struct gw_other_file *old = gw_match_other(two->old, o->name);
 
 	f->kind = GW_PATCH_OTHER;
-	f->is = stored(o->name, o->p, o->bytes, old ? old->p : NULL, old ? old->bytes : 0);
+	f->is = stored(two, o->name, o->p, o->bytes, old ? old->p : NULL, old ? old->bytes : 0);
 }
 
 static void plan_gone(struct gw_diff *d, const struct two *two, const char *name)
@@ -206,14 +208,14 @@ static int plan_files(struct gw_diff *d, const struct two *two)
 	return err;
 }
 
-int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const struct gw_checkpoint *new_)
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c)
 {
-	return plan_files(d, &(struct two){old, new_});
+	return plan_files(d, &(struct two){NULL, c, 1});
 }
 
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs)
 {
-	struct two two = {NULL, tensors};
+	struct two two = {NULL, tensors, 0};
 	const struct gw_diff_source source = {&two, two_tile, two_chunk, NULL, NULL, NULL, two_check};
 	int err;
 
@@ -229,7 +231,7 @@ int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struc
 int gw_diff(const struct gw_checkpoint *old, const struct gw_checkpoint *new_, struct gw_fs *fs, struct gw_pool *pool,
 	    const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {
-	struct two two = {old, new_};
+	struct two two = {old, new_, 0};
 	const struct gw_diff_source source = {&two, two_tile, two_chunk, NULL, NULL, NULL, two_check};
 	struct gw_diff d = {.source = &source, .pool = pool, .opt = opt, .anchor = !old, .why = why};
 	int err = plan_rows(&d, &two);

@@ -114,8 +114,8 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 		     unsigned axis);
 /* The axis that the options name, or that names give. */
 unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *tensors, uint32_t count, uint32_t i);
-/* The files of two checkpoints; they point into them. */
-int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const struct gw_checkpoint *new_);
+/* The files of a checkpoint, without their digests; they point into it. */
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c);
 /* Runs a diff whose files, pool and options are set as an anchor of these tensors, to the target of its options. */
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs);
 /* Sorts the files and what they carry. */
@@ -123,7 +123,7 @@ void gw_diff_sort_files(struct gw_diff *d);
 
 /* All that follows a plan: sample, pass, tables, publication. Messages are set. */
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path);
-/* Its first step, for who takes the others one by one: workers and companions. */
+/* Its first step, for who takes the others one by one: the workers. */
 int gw_diff_equip(struct gw_diff *d);
 /* Frees the workers' memory on the pool, which is quicker than leaving it to gw_diff_free. */
 void gw_diff_dismiss(struct gw_diff *d);

@@ -46,10 +46,11 @@ void gw_diff_pair(struct gw_diff *d)
 			d->rows[i].companion->companion = NULL;
 }
 
-enum { TASKS_PER_ROW = 8, ROWS_PER_ROUND = 256 };
+enum { TASKS_PER_ROW = 8, ROWS_PER_ROUND = 4096 };
 
 struct heating {
 	struct gw_diff *d;
+	uint32_t tasks; /* for each row */
 	struct gw_diff_row *rows[ROWS_PER_ROUND];
 	atomic_int changes[ROWS_PER_ROUND]; /* whether the companion changes at all */
 };
@@ -57,16 +58,16 @@ struct heating {
 static int compare_companion(void *arg, size_t task, unsigned worker)
 {
 	struct heating *h = arg;
-	const struct gw_diff_row *r = h->rows[task / TASKS_PER_ROW];
+	const struct gw_diff_row *r = h->rows[task / h->tasks];
 
-	for (uint32_t tile = task % TASKS_PER_ROW; tile < r->companion->tiling.count; tile += TASKS_PER_ROW) {
+	for (uint32_t tile = (uint32_t)(task % h->tasks); tile < r->companion->tiling.count; tile += h->tasks) {
 		struct gw_diff_tile t;
 		int err = gw_diff_look(h->d, r->companion, tile, worker, &t);
 
 		if (err)
 			return err;
 		if (t.changes.n)
-			h->changes[task / TASKS_PER_ROW] = 1;
+			h->changes[task / h->tasks] = 1;
 		for (size_t i = 0; i < t.changes.n; i++)
 			gw_hot_add(r->hot, gw_tile_element(&t.rect, t.changes.at[i]));
 	}
@@ -78,16 +79,20 @@ int gw_diff_heat_queued(struct gw_diff *d)
 	int err = 0;
 
 	while (d->cold) {
-		struct heating h = {.d = d};
+		struct heating h; /* It is too large to be cleared for a single row. */
 		size_t n = 0;
 
+		h.d = d;
+		h.tasks = 0;
 		for (; d->cold && n < ROWS_PER_ROUND; d->cold = d->cold->next_cold) {
+			atomic_init(&h.changes[n], 0);
 			h.rows[n++] = d->cold;
+			h.tasks = (uint32_t)gw_min_u64(TASKS_PER_ROW, gw_max_u64(h.tasks, d->cold->companion->tiling.count));
 			if (!err)
 				err = gw_hot_new(&d->cold->hot, d->cold->companion->elements);
 		}
 		if (!err)
-			err = d->pool->run(d->pool, n * TASKS_PER_ROW, compare_companion, &h);
+			err = d->pool->run(d->pool, n * h.tasks, compare_companion, &h);
 		for (size_t i = 0; i < n; i++)
 			if (err || !h.changes[i]) {
 				gw_diff_cool(h.rows[i]);

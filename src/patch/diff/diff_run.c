@@ -56,7 +56,6 @@ int gw_diff_equip(struct gw_diff *d)
 {
 	struct gw_pool serial = gw_pool_serial();
 
-	gw_diff_pair(d);
 	return make_workers(d, &serial);
 }
 

@@ -16,7 +16,8 @@ enum {
 	SEEN = 4, /* where not all tiles are in the sample, one in so many of it is seen first */
 	CHANGES_MIN = 4096 / SEEN,
 	GROUP = 8, /* workers whose samples one task sums */
-	JOBS = 1024, /* given to the pool at once */
+	JOBS = 16 * 1024,       /* given to the pool at once, */
+	JOBS_BYTES = 256 << 20, /* unless their tiles have this many bytes, which bounds the rows that are heated */
 };
 
 /* How the tiles of one dtype are chosen. */
@@ -38,6 +39,7 @@ struct sampling {
 	enum { SEE, SEE_REST, LEARN } round;
 	struct job jobs[JOBS];
 	size_t n;
+	uint64_t bytes;
 	uint32_t current; /* the row at hand: UINT32_MAX when none is */
 };
 
@@ -105,7 +107,7 @@ static int flush(struct sampling *s)
 			gw_progress_expect(gw_diff_watch(d), (s->jobs[i].in_sample ? 1 : 2) * s->jobs[i].bytes);
 		gw_progress_add(gw_diff_watch(d), s->jobs[i].bytes);
 	}
-	s->n = 0;
+	s->n = s->bytes = 0;
 	return err;
 }
 
@@ -119,7 +121,8 @@ static int add(struct sampling *s, uint32_t row, uint32_t tile, int in_sample)
 				       .tile = tile,
 				       .bytes = t.rows * t.cols * gw_dtype_width((enum gw_dtype)r->new_->dtype),
 				       .in_sample = in_sample};
-	return s->n == JOBS ? flush(s) : 0;
+	s->bytes += s->jobs[s->n - 1].bytes;
+	return s->n == JOBS || s->bytes >= JOBS_BYTES ? flush(s) : 0;
 }
 
 /* The row's tiles that are wanted; number: of its first tile within the dtype. */

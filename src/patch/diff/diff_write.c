@@ -12,7 +12,7 @@
 #include "patch/fingerprint.h"
 
 enum {
-	SLOTS_PER_WORKER = 32,
+	SLOTS_PER_WORKER = 256,
 	BATCH_PER_WORKER = 4 * 1024 * 1024, /* bytes of bodies that slots may come to hold, as a rule */
 	RUN_ELEMENTS = 512 * 1024,          /* of a tensor that is only summed */
 	PENDING = 256 * 1024,               /* bytes of bodies that go to the file together */
@@ -54,7 +54,7 @@ struct writing {
 	uint32_t tensors;
 	struct gw_non_finite non_finite; /* of the row that is being made */
 	struct slot *slots;
-	size_t slot_count, used;
+	size_t slot_count, used, used_before; /* in this round, and in the one before */
 	uint64_t held; /* bytes that the used slots may come to hold */
 };
 
@@ -266,6 +266,24 @@ static void add_print(uint64_t model[2], const struct gw_tensor *t, const uint64
 		gw_model_print_add(model, t->name, gw_dtype_name((enum gw_dtype)t->dtype), t->rank, t->shape, lane);
 }
 
+/* Adds these rows to the fingerprints of both versions. */
+static int sum_rows(void *arg, size_t from, size_t to)
+{
+	struct gw_diff *d = arg;
+	uint64_t before[2] = {0, 0}, after[2] = {0, 0}, both[2] = {0, 0};
+
+	for (const struct gw_diff_row *r = d->rows + from; r < d->rows + to; r++) {
+		const int is_same = r->kind == GW_TENSOR_CHANGED && !memcmp(r->print_old, r->print_new, sizeof r->print_old);
+
+		add_print(is_same ? both : before, r->old, r->print_old);
+		add_print(after, is_same ? NULL : r->new_, r->print_new);
+	}
+	for (int k = 0; k < 2; k++) {
+		(void)__atomic_fetch_add(&d->report.from_print[k], before[k] + both[k], __ATOMIC_RELAXED);
+		(void)__atomic_fetch_add(&d->report.to_print[k], after[k] + both[k], __ATOMIC_RELAXED);
+	}
+	return 0;
+}
 
 static void write_row(struct writing *w, const struct gw_diff_row *r)
 {
@@ -293,8 +311,6 @@ static void end_row(struct writing *w, struct gw_diff_row *r)
 {
 	struct gw_diff_report *p = &w->d->report;
 
-	add_print(p->from_print, r->old, r->print_old);
-	add_print(p->to_print, r->new_, r->print_new);
 	p->changed += r->changed;
 	p->tensors_changed += r->kind == GW_TENSOR_CHANGED && r->changed;
 	p->tensors_whole += r->kind == GW_TENSOR_WHOLE;
@@ -345,6 +361,11 @@ static int flush(struct writing *w)
 		raw += w->slots[i].kind == SLOT_BYTES ? 0 : w->slots[i].raw;
 		err = take_slot(w, &w->slots[i]);
 	}
+	for (size_t i = w->used; i < w->used_before; i++) { /* The bodies of idle slots would add up. */
+		free(w->slots[i].body);
+		w->slots[i] = (struct slot){0};
+	}
+	w->used_before = w->used;
 	w->used = 0;
 	w->held = 0;
 	if (!err)
@@ -538,6 +559,8 @@ static int write_all(struct writing *w)
 		err = add_row(w, &d->rows[i]);
 	if (!err)
 		err = flush(w);
+	if (!err)
+		err = gw_pool_ranges(d->pool, d->row_count, sum_rows, d);
 	w->into = &w->table;
 	w->last = NULL;
 	for (uint32_t i = 0; !err && i < d->file_count; i++)
@@ -571,7 +594,7 @@ int gw_diff_write(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f)
 	w.slots = calloc(w.slot_count, sizeof *w.slots);
 	w.pending = malloc(PENDING);
 	err = w.slots && w.pending ? write_all(&w) : GW_ENOMEM;
-	for (size_t i = 0; w.slots && i < w.slot_count; i++)
+	for (size_t i = 0; i < gw_max_u64(w.used, w.used_before); i++)
 		free(w.slots[i].body);
 	free(w.slots);
 	free(w.pending);

@@ -158,6 +158,11 @@ const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struc
 
 	if (r->rows == 1 || r->cols == r->tensor_cols)
 		return p;
+	if (bytes == 8) { /* A slice of an expert's NVFP4 scales is so narrow that calling memcpy would dominate. */
+		for (size_t row = 0; row < r->rows; row++)
+			memcpy(out + row * 8, p + row * pitch, 8);
+		return out;
+	}
 	for (size_t row = 0; row < r->rows; row++) {
 		/* Rows are too short for the processor to see what comes. */
 		if (row % ROWS_ASKED == 0 && row + ROWS_AHEAD + ROWS_ASKED <= r->rows)

@@ -70,11 +70,8 @@ def take_step(course: Course, way: Directory) -> Step:
 
 
 def take_steps(course: Course, ways: list[Directory], count: int) -> dict[str, list[Step]]:
-    """The first step of each way is left out, since it loads the base or lists the tensors."""
-    steps = {}
-    for way in ways:
-        steps[way.name] = [take_step(course, way) for _ in range(1 + count)][1:]
-    return steps
+    """The first step of each way loads the base or lists the tensors. It is left out, unless a median of three hides it."""
+    return {way.name: [take_step(course, way) for _ in range(count + (count < 3))][-count:] for way in ways}
 
 
 def measure(model: Experts, names: list[str], count: int, serial_count: int) -> dict[str, Run]:

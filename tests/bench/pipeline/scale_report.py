@@ -25,8 +25,8 @@ class Step:
     wall: float
     patch_bytes: int
 
-    def of(self, *processes: str) -> list[Stage]:
-        return [stage for (process, _), stage in self.stages.items() if process in processes]
+    def of(self, *processes: str, background: bool = False) -> list[Stage]:
+        return [stage for (process, name), stage in self.stages.items() if process in processes and (name == "background") == background]
 
     def cpu(self) -> float:
         return sum(stage.cpu for stage in self.of(*DAEMONS))
@@ -62,13 +62,15 @@ def table(title: str, run: Run) -> None:
     print(f"  {'process':9}{'stage':12}{'core-s':>9}{'serial s':>10}{'private MB':>12}{'written MB':>12}")
     for (process, name), s in step.stages.items():
         print(f"  {process:9}{name:12}{s.cpu:9.3f}{s.serial:10.3f}{s.private / MB:12.0f}{s.written / MB:12.1f}")
-    print(f"  {'both daemons':21}{step.cpu():9.3f}{step.serial():10.3f}", flush=True)
+    print(f"  {'step of both daemons':21}{step.cpu():9.3f}{step.serial():10.3f}", flush=True)
 
 
 def aims(model: str, way: str, run: Run, released: Run) -> None:
     new, old = run.step, released.step
     print()
     aim("step.cpu", new.cpu() / old.cpu(), 0.25, "of_release", core_s=new.cpu(), release_core_s=old.cpu(), model=model, way=way)
+    new_all, old_all = (s.cpu() + sum(stage.cpu for stage in s.of(*DAEMONS, background=True)) for s in (new, old))
+    result("step.cpu_with_background", new_all / old_all, "of_release", core_s=new_all, release_core_s=old_all, model=model, way=way)
     if old.serial():
         aim("step.serial", new.serial() / old.serial(), 0.15, "of_release", s=new.serial(), release_s=old.serial(), model=model, way=way)
     aim("island.memory", new.private("island") / run.tensors, 1000, "bytes_per_tensor", release=old.private("island") / run.tensors,

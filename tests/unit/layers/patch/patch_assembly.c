@@ -120,6 +120,29 @@ START_TEST(copies_that_differ_are_refused_at_the_latest_by_the_check)
 }
 END_TEST
 
+START_TEST(the_next_assembly_takes_over_the_plan)
+{
+	struct gw_diff_report report;
+	struct round r;
+
+	begin(&r, UINT64_MAX);
+	for (int step = 0; step < 2; step++) {
+		const struct gw_checkpoint *from = step ? r.new_ : r.old, *to = step ? r.old : r.new_;
+		const struct gw_assembly_options options = {.files = to, .fs = r.fs, .dir = "/", .pool = &r.pool};
+
+		gw_assembly_free(r.assembly);
+		ck_assert_int_eq(gw_assembly_new(&r.assembly, r.image, &options, NULL), 0);
+		ck_assert_int_eq(gw_assembly_put_all(r.assembly, &gw_checkpoint_tensor(to, 0)->p), 0);
+		ck_assert_int_eq(gw_assembly_write(r.assembly, "/assembled", &report, NULL), 0);
+		ck_assert_int_eq(
+			gw_diff(from, to, r.fs, &r.pool, &(struct gw_diff_options){.replace = 1}, "/direct", NULL, NULL), 0);
+		ck_assert(same_tree(r.fs, "/assembled", "/direct"));
+		ck_assert_int_eq(gw_assembly_advance(r.assembly), 0);
+	}
+	end(&r);
+}
+END_TEST
+
 TCase *patch_assembly_case(void)
 {
 	TCase *t = tcase_create("assembly");
@@ -127,5 +150,6 @@ TCase *patch_assembly_case(void)
 	tcase_set_timeout(t, 240);
 	tcase_add_loop_test(t, records_in_any_order_give_the_patch_of_a_diff, 0, 4);
 	tcase_add_test(t, copies_that_differ_are_refused_at_the_latest_by_the_check);
+	tcase_add_test(t, the_next_assembly_takes_over_the_plan);
 	return t;
 }

@@ -292,6 +292,42 @@ START_TEST(a_file_that_is_written_to_is_noticed)
 }
 END_TEST
 
+static int open_next(struct gw_checkpoint **c)
+{
+	if (*c)
+		gw_checkpoint_unmap(*c);
+	return gw_checkpoint_open_next(c, &fs.fs, "dir", 0, *c, NULL);
+}
+
+START_TEST(a_series_parses_only_what_changed)
+{
+	static const char only_b[] = "{\"weight_map\":{\"b\":\"s.safetensors\"}}";
+	struct fake_file *f = shard("dir/s.safetensors", "{" U8("a", 0, 2) "," U8("b", 2, 4) "}", 4);
+	const struct fake_file *swapped = shard("swapped", "{" U8("a", 2, 4) "," U8("b", 0, 2) "}", 4);
+	const struct fake_file *copy = shard("copy", "{" U8("a", 0, 2) "," U8("b", 2, 4) "}", 4);
+	const struct gw_safetensors *header;
+	struct gw_checkpoint *c = NULL;
+
+	text("dir/" GW_INDEX_NAME, "{\"weight_map\":{\"a\":\"s.safetensors\"}}");
+	ck_assert_int_eq(open_next(&c), 0);
+	header = gw_checkpoint_shard(c, 0)->header;
+	f->p = copy->p;
+	ck_assert_int_eq(open_next(&c), 0);
+	ck_assert_ptr_eq(gw_checkpoint_shard(c, 0)->header, header);
+	ck_assert_ptr_eq(gw_checkpoint_find(c, "a")->p, (const uint8_t *)copy->p + copy->n - 4);
+	f->p = swapped->p;
+	ck_assert_int_eq(open_next(&c), 0);
+	ck_assert_uint_eq(gw_checkpoint_find(c, "a")->p[0], 2);
+	fake_find(&fs.fs, "dir/" GW_INDEX_NAME)->p = only_b;
+	ck_assert_int_eq(open_next(&c), 0);
+	ck_assert_ptr_null(gw_checkpoint_find(c, "a"));
+	ck_assert_uint_eq(gw_checkpoint_find(c, "b")->p[0], 0);
+	f->n--; /* The header is the same, but it no longer fits the file. */
+	ck_assert_int_eq(open_next(&c), GW_ETRUNC);
+	ck_assert_ptr_null(c);
+}
+END_TEST
+
 TCase *checkpoint_case(void)
 {
 	TCase *t = tcase_create("checkpoint");
@@ -308,5 +344,6 @@ TCase *checkpoint_case(void)
 	tcase_add_test(t, the_path_itself_may_be_a_link);
 	tcase_add_test(t, a_file_that_shrinks_is_noticed);
 	tcase_add_test(t, a_file_that_is_written_to_is_noticed);
+	tcase_add_test(t, a_series_parses_only_what_changed);
 	return t;
 }
