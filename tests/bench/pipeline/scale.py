@@ -27,6 +27,7 @@ from mesh import Lab, Tools
 from procs import short_temp_dir
 
 RELEASE, DENSITY = "e799bf64", 0.002
+REAL_REPEATS = 5  # The budget multiplies the serial part of these short steps by 650, and their noise with it.
 # The layers, the experts in each, and an expert's two widths.
 SHAPES = {"many-tenth": (6, 384, 64, 32), "many": (61, 384, 64, 32), "real-tenth": (1, 4, 7168, 2048), "real": (2, 20, 7168, 2048)}
 
@@ -66,6 +67,8 @@ def take_step(course: Course, way: Directory) -> Step:
         stages[host, "background"] = Stage(max(0, total.cpu - sum(s.cpu for s in own)), 0, total.private,
                                            max(0, total.written - sum(s.written for s in own)))
     stages["engine", "applying"] = Stage(read(engine).cpu - engine_before)
+    if course.version == 1:  # After an even number of steps, an engine that ignored them would pass the last check.
+        course.island.verify(course.model, course.version)
     return Step(stages, passage.wall, passage.object_bytes)
 
 
@@ -87,8 +90,6 @@ def measure(model: Experts, names: list[str], count: int, serial_count: int) -> 
             course.restart()
             course.island.wait_for(course.version)
             wide = take_steps(course, ways, serial_count)
-        if course.version % 2 == 0:  # After an even number of steps, an engine that ignored them would pass.
-            take_step(course, ways[0])
         course.island.verify(model, course.version)
     runs = {}
     for name in names:
@@ -113,7 +114,8 @@ def bench() -> None:
     for name in models:
         with tempfile.TemporaryDirectory(prefix="godwit-", dir=short_temp_dir()) as root:
             model = Experts(Tools(BUILD), Path(root), name)
-            for way, run in measure(model, ways, count, serial_count).items():
+            repeats = REAL_REPEATS if name.startswith("real") else 1
+            for way, run in measure(model, ways, count, repeats * serial_count).items():
                 runs[way][name] = run
                 scale_report.table(f"{name}, {way}", run)
             if release and name == rival:
