@@ -20,9 +20,9 @@ struct gw_base {
 	int in_file; /* the memory is that of a file */
 	uint64_t id; /* differs from that of every earlier image */
 	struct gw_model_config config;
-	struct gw_startup settings; /* of config.json and the chat template */
+	struct gw_startup settings;   /* of config.json and the chat template */
 	struct gw_checkpoint *source; /* the last directory that was read, unmapped, or NULL */
-	struct gw_digest manifest;  /* that ends in the version it holds; zero while that is not published */
+	struct gw_digest manifest;    /* that ends in the version it holds; zero while that is not published */
 };
 
 /* Makes the base hold version j->from, unless it does already. Messages go to j->result.why. */

@@ -81,7 +81,8 @@ int gw_file_list_of_patch(struct gw_file_list *out, const struct gw_patch *pt)
 static void compare(struct gw_diff_stored *s, const struct gw_diff_stored *given, const struct gw_diff_stored *old,
 		    const struct gw_map *contents)
 {
-	const uint8_t *known = old && old->bytes == s->bytes ? gw_map_get(contents, old->digest, sizeof old->digest) : NULL;
+	const uint8_t *known =
+		old && old->bytes == s->bytes ? gw_map_get(contents, old->digest, sizeof old->digest) : NULL;
 
 	if (known && !memcmp(known, given->p, s->bytes))
 		memcpy(s->digest, old->digest, sizeof s->digest);

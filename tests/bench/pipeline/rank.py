@@ -15,8 +15,8 @@ from godwit import Publisher
 
 
 def main(sockets: str, *folders: str) -> None:
-    sides = [{name: np.ndarray(shape, f"u{len(bits) // math.prod(shape)}", bits) for name, _, shape, bits in example.checkpoint(Path(f))}
-             for f in folders]
+    sides = [{name: np.ndarray(shape, f"u{len(bits) // math.prod(shape)}", bits)
+              for name, _, shape, bits in example.checkpoint(Path(f))} for f in folders]
     for side in sides:
         for bits in side.values():
             bits.reshape(-1)[::2048].max()  # A trainer's weights cause no page faults.

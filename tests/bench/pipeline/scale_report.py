@@ -26,7 +26,8 @@ class Step:
     patch_bytes: int
 
     def of(self, *processes: str, background: bool = False) -> list[Stage]:
-        return [stage for (process, name), stage in self.stages.items() if process in processes and (name == "background") == background]
+        return [stage for (process, name), stage in self.stages.items()
+                if process in processes and (name == "background") == background]
 
     def cpu(self) -> float:
         return sum(stage.cpu for stage in self.of(*DAEMONS))
@@ -72,7 +73,8 @@ def aims(model: str, way: str, run: Run, released: Run) -> None:
     new_all, old_all = (s.cpu() + sum(stage.cpu for stage in s.of(*DAEMONS, background=True)) for s in (new, old))
     result("step.cpu_with_background", new_all / old_all, "of_release", core_s=new_all, release_core_s=old_all, model=model, way=way)
     if old.serial():
-        aim("step.serial", new.serial() / old.serial(), 0.15, "of_release", s=new.serial(), release_s=old.serial(), model=model, way=way)
+        aim("step.serial", new.serial() / old.serial(), 0.15, "of_release", s=new.serial(), release_s=old.serial(),
+            model=model, way=way)
     aim("island.memory", new.private("island") / run.tensors, 1000, "bytes_per_tensor", release=old.private("island") / run.tensors,
         model=model, way=way)
 

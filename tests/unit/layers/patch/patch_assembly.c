@@ -134,8 +134,9 @@ START_TEST(the_next_assembly_takes_over_the_plan)
 		ck_assert_int_eq(gw_assembly_new(&r.assembly, r.image, &options, NULL), 0);
 		ck_assert_int_eq(gw_assembly_put_all(r.assembly, &gw_checkpoint_tensor(to, 0)->p), 0);
 		ck_assert_int_eq(gw_assembly_write(r.assembly, "/assembled", &report, NULL), 0);
-		ck_assert_int_eq(
-			gw_diff(from, to, r.fs, &r.pool, &(struct gw_diff_options){.replace = 1}, "/direct", NULL, NULL), 0);
+		ck_assert_int_eq(gw_diff(from, to, r.fs, &r.pool, &(struct gw_diff_options){.replace = 1}, "/direct",
+					 NULL, NULL),
+				 0);
 		ck_assert(same_tree(r.fs, "/assembled", "/direct"));
 		ck_assert_int_eq(gw_assembly_advance(r.assembly), 0);
 	}
