@@ -18,4 +18,7 @@ struct gw_pool {
 
 struct gw_pool gw_pool_serial(void);
 
+/* For many small items: calls range(arg, from, to) on the pool for stretches that together cover [0, n). */
+int gw_pool_ranges(struct gw_pool *pool, size_t n, int (*range)(void *arg, size_t from, size_t to), void *arg);
+
 #endif

@@ -57,10 +57,10 @@ static int twins(const struct span *x, const struct span *y)
 
 	return x->tensor->opaque == GW_OPAQUE_NONE && y->tensor->opaque == GW_OPAQUE_NONE &&
 	       x->tensor->dtype == y->tensor->dtype && x->tensor->dims == y->tensor->dims &&
-	       !memcmp(x->tensor->shape, y->tensor->shape, sizeof x->tensor->shape) && a->base == b->base &&
-	       a->row_pitch == b->row_pitch && a->col_pitch == b->col_pitch && a->rows == b->rows && a->cols == b->cols &&
-	       a->row0 == b->row0 && a->col0 == b->col0 && a->tensor_cols == b->tensor_cols && a->from[0] == b->from[0] &&
-	       a->from[1] == b->from[1] && same_layout(a->layout, b->layout);
+	       !memcmp(x->tensor->shape, y->tensor->shape, x->tensor->dims * sizeof(uint64_t)) &&
+	       a->base == b->base && a->row_pitch == b->row_pitch && a->col_pitch == b->col_pitch && a->rows == b->rows &&
+	       a->cols == b->cols && a->row0 == b->row0 && a->col0 == b->col0 && a->tensor_cols == b->tensor_cols &&
+	       a->from[0] == b->from[0] && a->from[1] == b->from[1] && same_layout(a->layout, b->layout);
 }
 
 /* Calls pair for all whose spans meet, the earlier in memory first. */

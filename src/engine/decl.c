@@ -14,18 +14,29 @@ int gw_decl_new(struct gw_decl **out)
 	if (!d)
 		return GW_ENOMEM;
 	gw_map_init(&d->names, 0);
+	gw_arena_init(&d->shapes, SIZE_MAX);
 	*out = d;
 	return 0;
+}
+
+void gw_decl_drop_tensors(struct gw_decl *d)
+{
+	free(d->tensors);
+	free(d->maps);
+	free(d->opaques);
+	d->tensors = NULL;
+	d->maps = NULL;
+	d->opaques = NULL;
+	d->tensor_n = d->tensor_cap = d->map_n = d->map_cap = d->opaque_n = d->opaque_cap = 0;
+	gw_map_free(&d->names, NULL);
+	gw_arena_reset(&d->shapes);
 }
 
 void gw_decl_free(struct gw_decl *d)
 {
 	if (!d)
 		return;
-	for (size_t i = 0; i < d->tensor_n; i++)
-		free(d->tensors[i].name);
-	for (size_t i = 0; i < d->opaque_n; i++)
-		free(d->opaques[i].name);
+	gw_decl_drop_tensors(d);
 	for (size_t i = 0; i < d->table_n; i++)
 		free(d->tables[i].v);
 	for (size_t i = 0; i < d->layout_n; i++)
@@ -33,16 +44,12 @@ void gw_decl_free(struct gw_decl *d)
 	free(d->segments);
 	free(d->tables);
 	free(d->layouts);
-	free(d->tensors);
-	free(d->maps);
-	free(d->opaques);
-	gw_map_free(&d->names, NULL);
 	free(d);
 }
 
 int gw_decl_room(void **v, size_t n, size_t *cap, size_t size, size_t limit)
 {
-	size_t more = *cap ? *cap * 2 : 16;
+	size_t more = *cap ? *cap * 2 : 1; /* Most tensors have one window and one part. */
 	void *p;
 
 	if (n >= limit)
@@ -182,7 +189,7 @@ int gw_decl_segment(struct gw_decl *d, const struct gw_m_eng_segment *m, struct 
 }
 
 /* A name that neither a tensor nor an opaque of this rank has; *out is a copy. */
-static int take_name(struct gw_decl *d, struct gw_text name, char **out, struct gw_diag *why)
+static int take_name(struct gw_decl *d, struct gw_text name, const char **out, struct gw_diag *why)
 {
 	int err;
 
@@ -191,19 +198,18 @@ static int take_name(struct gw_decl *d, struct gw_text name, char **out, struct 
 	if (gw_map_get(&d->names, name.p, name.n))
 		return gw_diag_set(why, GW_EDUPLICATE, "tensor %.*s is declared twice", (int)name.n, name.p);
 	err = gw_map_put(&d->names, name.p, name.n, d, NULL);
-	if (err)
-		return err;
-	*out = strndup(name.p, name.n);
-	if (*out)
-		return 0;
-	gw_map_del(&d->names, name.p, name.n);
-	return GW_ENOMEM;
+	if (!err)
+		*out = (const char *)d->names.entries[d->names.used - 1].key;
+	return err;
 }
 
-static int read_shape(struct gw_decl_tensor *t, struct gw_bytes shape)
+static int read_shape(struct gw_decl *d, struct gw_decl_tensor *t, struct gw_bytes shape)
 {
 	if (shape.n % 8 || shape.n / 8 > GW_TABLE_DIMS_MAX)
 		return GW_EINVAL;
+	t->shape = gw_arena_alloc(&d->shapes, shape.n);
+	if (!t->shape)
+		return GW_ENOMEM;
 	t->dims = (unsigned)(shape.n / 8);
 	for (unsigned i = 0; i < t->dims; i++)
 		t->shape[i] = gw_le64(shape.p + 8 * i);
@@ -222,7 +228,7 @@ static int add_tensor(struct gw_decl *d, const struct gw_r_eng_tensor *r, struct
 	t.width = gw_dtype_width(t.dtype);
 	/* Owned by the declaration from here on, whatever its shape. */
 	d->tensors[d->tensor_n++] = t;
-	err = t.width ? read_shape(&d->tensors[d->tensor_n - 1], r->shape) : GW_EINVAL;
+	err = t.width ? read_shape(d, &d->tensors[d->tensor_n - 1], r->shape) : GW_EINVAL;
 	if (err)
 		return gw_diag_set(why, err, "tensor %s has an invalid dtype or shape: %s", t.name, gw_err_text(err));
 	return 0;

@@ -2,15 +2,16 @@
 #ifndef GW_ENGINE_DECL_H
 #define GW_ENGINE_DECL_H
 
+#include "base/arena.h"
 #include "base/map.h"
 #include "engine/map.h"
 #include "engine/plan.h"
 
 struct gw_decl_tensor {
-	char *name;
+	const char *name;
 	enum gw_dtype dtype;
 	unsigned width, dims;
-	uint64_t shape[GW_TABLE_DIMS_MAX];
+	uint64_t *shape;
 	uint64_t elements;
 };
 
@@ -20,7 +21,7 @@ struct gw_decl_map {
 };
 
 struct gw_decl_opaque {
-	char *name;
+	const char *name;
 	enum gw_opaque_reason reason;
 };
 
@@ -43,7 +44,8 @@ struct gw_decl {
 	struct gw_decl_map *maps;
 	struct gw_decl_opaque *opaques;
 	size_t tensor_n, tensor_cap, map_n, map_cap, opaque_n, opaque_cap, segment_cap;
-	struct gw_map names; /* of tensors and opaques, which are disjoint */
+	struct gw_map names; /* of tensors and opaques, which are disjoint; their names are its keys */
+	struct gw_arena shapes;
 };
 
 /* Room for one more of `size` bytes in *v; limit: the most there may be. */

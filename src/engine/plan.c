@@ -14,7 +14,8 @@ struct gw_plan {
 	uint32_t ranks;
 	struct gw_plan_tensor *tensors;
 	size_t n, cap;
-	struct gw_map by_name; /* to index + 1 */
+	struct gw_map by_name; /* to index + 1; the tensors' names are its keys */
+	struct gw_arena shapes;
 	struct gw_layout **layouts; /* of all ranks; windows point to them */
 	size_t layout_n;
 	struct gw_plan_window **near; /* windows have their parts of it */
@@ -73,14 +74,12 @@ static int mention(struct gw_plan *p, const char *name, struct gw_plan_tensor **
 	err = gw_decl_room((void **)&p->tensors, p->n, &p->cap, sizeof *t, GW_PLAN_TENSORS_MAX);
 	if (err)
 		return err;
-	t = &p->tensors[p->n];
-	memset(t, 0, sizeof *t);
-	t->name = strdup(name);
-	if (!t->name)
-		return GW_ENOMEM;
-	p->n++;
-	*out = t;
-	return gw_map_put(&p->by_name, name, strlen(name), (void *)(uintptr_t)p->n, NULL);
+	err = gw_map_put(&p->by_name, name, strlen(name), (void *)(uintptr_t)(p->n + 1), NULL);
+	if (err)
+		return err;
+	*out = &p->tensors[p->n++];
+	**out = (struct gw_plan_tensor){.name = (const char *)p->by_name.entries[p->by_name.used - 1].key};
+	return 0;
 }
 
 static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint32_t rank, struct gw_refusal *no)
@@ -91,7 +90,7 @@ static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint3
 	if (err)
 		return gw_refuse(no, err, d->name, "tensor %s: %s", d->name, gw_err_text(err));
 	if (t->width && (t->dtype != d->dtype || t->dims != d->dims ||
-			 memcmp(t->shape, d->shape, sizeof t->shape) != 0))
+			 memcmp(t->shape, d->shape, d->dims * sizeof *d->shape) != 0))
 		return gw_refuse(no, GW_EINVAL, d->name,
 				 "tensor %s: rank %u declares a different dtype or shape than an earlier rank",
 				 d->name, rank);
@@ -99,8 +98,9 @@ static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint3
 	t->width = d->width;
 	t->dims = d->dims;
 	t->elements = d->elements;
-	memcpy(t->shape, d->shape, sizeof t->shape);
-	return 0;
+	if (!t->shape)
+		t->shape = gw_arena_copy(&p->shapes, d->shape, d->dims * sizeof *d->shape);
+	return t->shape ? 0 : GW_ENOMEM;
 }
 
 static int merge_opaque(struct gw_plan *p, const struct gw_decl_opaque *o, struct gw_refusal *no)
@@ -422,6 +422,7 @@ int gw_plan_new(struct gw_plan **out, const struct gw_decl *const *decls, uint32
 	if (!p)
 		return gw_refuse(no, GW_ENOMEM, NULL, "out of memory");
 	gw_map_init(&p->by_name, 0);
+	gw_arena_init(&p->shapes, SIZE_MAX);
 	p->ranks = ranks;
 	for (uint32_t i = 0; !err && i < ranks; i++)
 		err = merge(p, decls[i], i, no);
@@ -445,7 +446,6 @@ void gw_plan_free(struct gw_plan *p)
 	if (!p)
 		return;
 	for (size_t i = 0; i < p->n; i++) {
-		free(p->tensors[i].name);
 		free(p->tensors[i].windows);
 		free(p->tensors[i].parts);
 	}
@@ -455,6 +455,7 @@ void gw_plan_free(struct gw_plan *p)
 	free(p->near);
 	free(p->tensors);
 	gw_map_free(&p->by_name, NULL);
+	gw_arena_reset(&p->shapes);
 	free(p);
 }
 

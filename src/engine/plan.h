@@ -63,6 +63,8 @@ struct gw_decl;
 
 int gw_decl_new(struct gw_decl **out);
 void gw_decl_free(struct gw_decl *d);
+/* Frees the tensors and their maps, once a plan has them. gw_decl_info stays valid. */
+void gw_decl_drop_tensors(struct gw_decl *d);
 /* The messages, in the order of proto/ATTACH.md; every limit and count is checked here. */
 int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_diag *why);
 int gw_decl_segment(struct gw_decl *d, const struct gw_m_eng_segment *m, struct gw_diag *why);
@@ -116,10 +118,10 @@ struct gw_plan_part {
 };
 
 struct gw_plan_tensor {
-	char *name;
+	const char *name;
 	enum gw_dtype dtype;
 	unsigned width, dims;
-	uint64_t shape[GW_TABLE_DIMS_MAX];
+	const uint64_t *shape;
 	uint64_t elements;
 	enum gw_opaque_reason opaque;      /* GW_OPAQUE_NONE: mapped, and covered whole */
 	int by_loader;                     /* all its windows are on ranks with loader_copies */

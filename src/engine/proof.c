@@ -172,10 +172,11 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
 int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no)
 {
 	unsigned long long version = gw_table_version(t);
+	size_t near = 0;
 
 	for (uint32_t i = 0; i < gw_plan_tensors(p); i++) {
 		const struct gw_plan_tensor *pt = gw_plan_tensor(p, i);
-		const struct gw_table_row *r = gw_table_find(t, pt->name);
+		const struct gw_table_row *r = gw_table_seek(t, pt->name, &near);
 
 		if (pt->opaque != GW_OPAQUE_NONE)
 			continue;
@@ -186,7 +187,7 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const ui
 			return gw_refuse(no, GW_EINVAL, pt->name,
 					 "tensor %s has a different dtype or shape in version %llu",
 					 pt->name, version);
-		if (r->print[0] != prints[2 * (size_t)i] || r->print[1] != prints[2 * (size_t)i + 1])
+		if (memcmp(gw_table_print(t, r), prints + 2 * (size_t)i, 2 * sizeof *prints) != 0)
 			return gw_refuse(no, GW_EFINGERPRINT, pt->name,
 					 "tensor %s in the engine's memory does not match version %llu",
 					 pt->name, version);
@@ -227,7 +228,8 @@ static const char *first_unseen(const struct gw_plan *p, const struct gw_table *
 		if (!is_unverified(gw_plan_find(p, r->name)))
 			continue;
 		other = gw_table_find(b, r->name);
-		if (!other || !gw_table_row_is(other, r->dtype, r->dims, r->shape) || memcmp(r->print, other->print, sizeof r->print) != 0)
+		if (!other || !gw_table_row_is(other, r->dtype, r->dims, r->shape) ||
+		    memcmp(gw_table_print(a, r), gw_table_print(b, other), 2 * sizeof(uint64_t)) != 0)
 			return r->name;
 	}
 	return NULL;

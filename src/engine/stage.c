@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/names.h"
 #include "base/num.h"
 #include "engine/map.h"
 #include "engine/stage_ahead.h"
@@ -17,10 +18,10 @@ struct staging {
 	struct gw_ahead *ahead;        /* what devices decode themselves */
 	const struct gw_plan_window *only; /* the window that is staged by itself, or NULL: all that hold a change */
 	struct gw_stage_batch *batch;
-	struct pending {
-		const struct gw_plan_tensor *tensor;
-		const struct gw_patch_tensor *patch; /* NULL if only staged places count */
-	} *pending;
+	struct gw_patch_info info;
+	const struct gw_patch_tensor **named; /* for each tensor of the plan; NULL if the patch leaves it alone */
+	const struct gw_plan_tensor **held;   /* for each tensor of the patch; NULL if no rank mentions it */
+	const struct gw_plan_tensor **pending; /* those of the plan that are yet to be staged; NULL for the others */
 	const struct gw_plan_tensor **round; /* the tensors that are staged now */
 };
 
@@ -31,17 +32,16 @@ static int same_everywhere(const struct gw_stage *s, const struct gw_patch_tenso
 	const struct gw_table_row *r = s->base ? gw_table_find(s->base, p->name) : NULL;
 
 	return p->kind == GW_TENSOR_WHOLE && !s->unknown && r && gw_table_row_is(r, p->dtype, p->rank, p->shape) &&
-	       r->print[0] == p->print_new[0] && r->print[1] == p->print_new[1];
+	       memcmp(gw_table_print(s->base, r), p->print_new, sizeof p->print_new) == 0;
 }
 
-static int check_patched(const struct gw_stage *s, struct gw_refusal *no)
+static int check_patched(const struct staging *g, struct gw_refusal *no)
 {
-	struct gw_patch_info info;
+	const struct gw_stage *s = g->s;
 
-	gw_patch_info(s->patch, &info);
-	for (uint32_t i = 0; i < info.tensors; i++) {
+	for (uint32_t i = 0; i < g->info.tensors; i++) {
 		const struct gw_patch_tensor *p = gw_patch_tensor(s->patch, i);
-		const struct gw_plan_tensor *t = gw_plan_find(s->plan, p->name);
+		const struct gw_plan_tensor *t = g->held[i];
 		enum gw_opaque_reason why = t ? t->opaque : GW_OPAQUE_UNMAPPED;
 
 		if (why == GW_OPAQUE_NONE || why == GW_OPAQUE_UNUSED || same_everywhere(s, p))
@@ -61,7 +61,7 @@ static int check_tied(const struct gw_stage *s, const struct gw_plan_tensor *t, 
 		const struct gw_plan_window *twin = t->windows[i].twin;
 		const struct gw_table_row *other = twin && twin->tensor != t ? gw_table_find(s->table, twin->tensor->name) : NULL;
 
-		if (other && memcmp(r->print, other->print, sizeof r->print) != 0)
+		if (other && memcmp(gw_table_print(s->table, r), gw_table_print(s->table, other), 2 * sizeof(uint64_t)))
 			return gw_refuse(no, GW_EOPAQUE, t->name,
 					 "tensors %s and %s are tied in rank %u's memory but differ in version %llu; "
 					 "the engine must reload",
@@ -71,11 +71,11 @@ static int check_tied(const struct gw_stage *s, const struct gw_plan_tensor *t, 
 }
 
 /* Every mapped tensor is there after the patch, as the engine holds it. */
-static int check_kept(const struct gw_stage *s, struct gw_refusal *no)
+static int check_kept(const struct gw_stage *s, size_t from, size_t to, struct gw_refusal *no)
 {
-	for (uint32_t i = 0; i < gw_plan_tensors(s->plan); i++) {
-		const struct gw_plan_tensor *t = gw_plan_tensor(s->plan, i);
-		const struct gw_table_row *r = gw_table_find(s->table, t->name);
+	for (size_t i = from, near = 0; i < to; i++) {
+		const struct gw_plan_tensor *t = gw_plan_tensor(s->plan, (uint32_t)i);
+		const struct gw_table_row *r = gw_table_seek(s->table, t->name, &near);
 
 		if (t->opaque != GW_OPAQUE_NONE)
 			continue;
@@ -119,7 +119,7 @@ static int find_companion(struct staging *g, const struct gw_patch_tensor *p, co
 	const struct gw_patch_tensor *c = p ? p->companion : NULL;
 	int err;
 
-	*out = c ? gw_plan_find(g->s->plan, c->name) : NULL;
+	*out = c ? g->held[c - gw_patch_tensor(g->s->patch, 0)] : NULL;
 	if (!c || (*out && (*out)->opaque == GW_OPAQUE_NONE))
 		return 0;
 	err = gw_stage_batch_flush(g->batch); /* what is wrong with an earlier tensor comes first */
@@ -212,38 +212,63 @@ static int has_arrived(const struct gw_arriving *a, const struct gw_patch_tensor
 static int run_round(struct staging *g, size_t *count, struct gw_refusal *no)
 {
 	const struct gw_arriving *arriving = g->s->arriving;
+	const struct gw_plan_tensor *first = *count ? gw_plan_tensor(g->s->plan, 0) : NULL;
 	size_t ready = 0, left = 0;
 	int err = 0;
 
 	for (size_t i = 0; i < *count; i++) {
-		if (has_arrived(arriving, g->pending[i].patch))
-			g->round[ready++] = g->pending[i].tensor;
-		else
-			g->pending[left++] = g->pending[i];
+		const struct gw_plan_tensor *t = g->pending[i];
+
+		if (t && has_arrived(arriving, g->named[t - first]))
+			g->round[ready++] = t;
+		else if (t)
+			g->pending[left++] = t;
 	}
 	*count = left;
 	gw_ahead_begin(g->ahead, g->round, ready);
 	for (size_t i = 0; !err && i < ready; i++) {
 		if (arriving && arriving->cancelled)
 			return GW_EINTR;
-		err = run_windows(g, g->round[i], gw_patch_find(g->s->patch, g->round[i]->name), no);
+		err = run_windows(g, g->round[i], g->named[g->round[i] - first], no);
 	}
 	return err ? err : gw_stage_batch_flush(g->batch);
 }
 
+/* Finds some of the plan's tensors in the patch and the new table. Nothing looks them up by name after this. */
+static int match_tensors(void *arg, size_t from, size_t to)
+{
+	const struct staging *g = arg;
+	const struct gw_patch_tensor *rows = g->info.tensors ? gw_patch_tensor(g->s->patch, 0) : NULL;
+
+	for (size_t i = from, near = 0; i < to; i++) {
+		const struct gw_plan_tensor *t = gw_plan_tensor(g->s->plan, (uint32_t)i);
+
+		g->named[i] = gw_names_seek(rows, g->info.tensors, sizeof *rows, t->name, &near);
+		if (g->named[i])
+			g->held[g->named[i] - rows] = t;
+		if (t->opaque == GW_OPAQUE_NONE && (g->named[i] || staged_places(g, t)))
+			g->pending[i] = t;
+	}
+	return 0;
+}
+
+static int check_kept_quietly(void *arg, size_t from, size_t to)
+{
+	return check_kept(arg, from, to, NULL);
+}
+
 static int run_tensors(struct staging *g, struct gw_refusal *no)
 {
-	const struct gw_stage *s = g->s;
-	size_t count = 0;
-	int err;
+	struct gw_stage *s = g->s;
+	size_t count = gw_plan_tensors(s->plan);
+	int err = gw_pool_ranges(s->pool, count, match_tensors, g);
 
-	for (uint32_t i = 0; i < gw_plan_tensors(s->plan); i++) {
-		const struct gw_plan_tensor *t = gw_plan_tensor(s->plan, i);
-		const struct gw_patch_tensor *p = gw_patch_find(s->patch, t->name);
-
-		if (t->opaque == GW_OPAQUE_NONE && (p || staged_places(g, t)))
-			g->pending[count++] = (struct pending){t, p};
-	}
+	if (!err)
+		err = check_patched(g, no);
+	if (!err && gw_pool_ranges(s->pool, count, check_kept_quietly, s))
+		err = check_kept(s, 0, count, no);
+	if (err)
+		return err;
 	do {
 		err = run_round(g, &count, no);
 		if (!err && count)
@@ -276,9 +301,12 @@ static int init(struct staging *g)
 	g->builds = calloc(g->ranks, sizeof *g->builds);
 	if (s->over)
 		g->over = calloc(g->ranks, sizeof *g->over);
-	g->pending = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *g->pending);
+	gw_patch_info(s->patch, &g->info);
+	g->held = calloc((size_t)g->info.tensors + 1, sizeof(struct gw_plan_tensor *));
+	g->named = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_patch_tensor *));
+	g->pending = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_plan_tensor *));
 	g->round = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_plan_tensor *));
-	if (!g->builds || !g->pending || !g->round || (s->over && !g->over))
+	if (!g->builds || !g->held || !g->named || !g->pending || !g->round || (s->over && !g->over))
 		return GW_ENOMEM;
 	for (uint32_t i = 0; !err && i < g->ranks; i++) {
 		err = gw_list_build_new(&g->builds[i], s->mem[i], s->run, s->from, s->to, s->list_max_bytes);
@@ -287,7 +315,7 @@ static int init(struct staging *g)
 	}
 	if (!err)
 		err = gw_stage_batch_new(&g->batch, s, g->builds, g->no);
-	return err ? err : gw_ahead_new(&g->ahead, s, g->over);
+	return err ? err : gw_ahead_new(&g->ahead, s, g->over, g->named, g->held);
 }
 
 static void fini(struct staging *g)
@@ -300,6 +328,8 @@ static void fini(struct staging *g)
 	}
 	gw_stage_batch_free(g->batch);
 	gw_ahead_free(g->ahead);
+	free(g->held);
+	free(g->named);
 	free(g->pending);
 	free(g->round);
 	free(g->builds);
@@ -315,20 +345,15 @@ int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
 	memset(no, 0, sizeof *no);
 	s->records = 0;
 	s->table = NULL;
-	err = gw_table_patched(s->base, s->patch, s->run, s->to, &s->table, &why);
+	err = gw_table_patched_on(s->pool, s->base, s->patch, s->run, s->to, &s->table, &why);
 	if (err)
 		return gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
-	err = check_patched(s, no);
+	err = init(&g);
 	if (!err)
-		err = check_kept(s, no);
-	if (!err) {
-		err = init(&g);
-		if (!err)
-			err = run_tensors(&g, no);
-		if (!err)
-			err = make_lists(&g, no);
-		fini(&g);
-	}
+		err = run_tensors(&g, no);
+	if (!err)
+		err = make_lists(&g, no);
+	fini(&g);
 	if (err) {
 		gw_refuse(no, err, NULL, "%s", gw_err_text(err));
 		gw_table_free(s->table);

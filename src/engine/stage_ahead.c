@@ -17,6 +17,8 @@ struct tensor {
 struct gw_ahead {
 	const struct gw_stage *s;
 	const struct gw_overlay *over;
+	const struct gw_patch_tensor *const *named;
+	const struct gw_plan_tensor *const *held;
 	struct tensor *tensors; /* as in the plan */
 	struct tensor *lot;
 	size_t tile_count;
@@ -26,7 +28,8 @@ struct gw_ahead {
 	int is_unchanged; /* the tensor that was entered is not in the patch, and need not be read */
 };
 
-int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over)
+int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over,
+		 const struct gw_patch_tensor *const *named, const struct gw_plan_tensor *const *held)
 {
 	uint32_t ranks = gw_plan_ranks(s->plan), able = 0;
 	struct gw_ahead *a;
@@ -39,8 +42,7 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct g
 	a = calloc(1, sizeof *a);
 	if (!a)
 		return GW_ENOMEM;
-	a->s = s;
-	a->over = over;
+	*a = (struct gw_ahead){.s = s, .over = over, .named = named, .held = held};
 	a->tensors = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->tensors);
 	if (!a->tensors) {
 		free(a);
@@ -87,8 +89,8 @@ static int may_be_unread(const struct gw_ahead *a, const struct gw_plan_tensor *
 /* Returns the tensor in the lot, or NULL if it is left out. */
 static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	const struct gw_patch_tensor *p = t ? gw_patch_find(a->s->patch, t->name) : NULL;
 	struct tensor *added = t ? tensor_of(a, t) : NULL;
+	const struct gw_patch_tensor *p = t ? a->named[added - a->tensors] : NULL;
 
 	if (!p || p->kind != GW_TENSOR_CHANGED || !may_be_unread(a, t))
 		return NULL;
@@ -164,7 +166,7 @@ static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 		struct tensor *t = add_tensor(a, *a->next++);
 
 		if (t && t->patch->companion)
-			t->companion = add_tensor(a, gw_plan_find(plan, t->patch->companion->name));
+			t->companion = add_tensor(a, a->held[t->patch->companion - gw_patch_tensor(a->s->patch, 0)]);
 	}
 	decode(a, 0);
 	decode(a, 1);
@@ -190,7 +192,7 @@ int gw_ahead_enter(struct gw_ahead *a, const struct gw_plan_tensor *t)
 	if (gw_ahead_replaces(a, t))
 		look_ahead(a, t);
 	a->entered = tensor_of(a, t);
-	a->is_unchanged = !gw_patch_find(a->s->patch, t->name) && may_be_unread(a, t);
+	a->is_unchanged = !a->named[a->entered - a->tensors] && may_be_unread(a, t);
 	return a->is_unchanged || is_decoded(a->entered);
 }
 

@@ -13,8 +13,10 @@
 
 struct gw_ahead;
 
-/* *out is NULL where no device of the ranks decodes. over: one a rank, or NULL. */
-int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over);
+/* *out is NULL where no device of the ranks decodes. over: one a rank, or NULL. `named` has the patch's tensor for
+ * each of the plan's, and `held` is its inverse; both are read from the first round on. */
+int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over,
+		 const struct gw_patch_tensor *const *named, const struct gw_plan_tensor *const *held);
 void gw_ahead_free(struct gw_ahead *a);
 /* Only these tensors, in the order of the plan, will be entered next, and only they and their companions are read. The array must
  * stay valid until the next call. */

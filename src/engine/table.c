@@ -1,20 +1,32 @@
 #include "engine/table.h"
 
+#include <assert.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/map.h"
+#include "base/arena.h"
+#include "base/names.h"
 #include "base/num.h"
 #include "patch/fingerprint.h"
 #include "trust/manifest.h"
+
+struct rows {
+	atomic_uint holders;
+	struct gw_table_row *v;
+	uint32_t n;
+	struct gw_arena arena; /* names and shapes */
+};
 
 struct gw_table {
 	uint8_t run[16];
 	uint64_t version;
 	uint32_t holders; /* atomic: workers let go of tables too */
-	struct gw_table_row *rows;
-	uint32_t n, cap;
-	struct gw_map by_name; /* to index + 1 */
+	struct rows *rows;
+	uint64_t (*prints)[2]; /* one for each row */
+	uint32_t cap;          /* both arrays have room for at least so many */
+	uint64_t model[2];
+	int has_model;
 	void *attachment;
 	size_t attachment_bytes;
 };
@@ -24,14 +36,20 @@ static const uint8_t magic[8] = "GWVERS1";
 int gw_table_new(struct gw_table **out, const uint8_t run[16], uint64_t version)
 {
 	struct gw_table *t = calloc(1, sizeof *t);
+	struct rows *rows = calloc(1, sizeof *rows);
 
-	if (!t)
+	if (!t || !rows) {
+		free(t);
+		free(rows);
 		return GW_ENOMEM;
+	}
+	rows->holders = 1;
+	gw_arena_init(&rows->arena, SIZE_MAX);
+	t->rows = rows;
 	if (run)
 		memcpy(t->run, run, sizeof t->run);
 	t->version = version;
 	t->holders = 1;
-	gw_map_init(&t->by_name, 0);
 	*out = t;
 	return 0;
 }
@@ -47,15 +65,27 @@ int gw_table_is_shared(const struct gw_table *t)
 	return __atomic_load_n(&t->holders, __ATOMIC_RELAXED) > 1;
 }
 
+/* `rows` may be NULL. */
+static void replace_rows(struct gw_table *t, struct rows *rows)
+{
+	if (rows)
+		rows->holders++;
+	if (--t->rows->holders == 0) {
+		gw_arena_reset(&t->rows->arena);
+		free(t->rows->v);
+		free(t->rows);
+	}
+	t->rows = rows;
+	t->cap = 0;
+}
+
 void gw_table_free(struct gw_table *t)
 {
 	if (!t || __atomic_sub_fetch(&t->holders, 1, __ATOMIC_ACQ_REL) > 0)
 		return;
-	for (uint32_t i = 0; i < t->n; i++)
-		free(t->rows[i].name);
-	free(t->rows);
+	replace_rows(t, NULL);
+	free(t->prints);
 	free(t->attachment);
-	gw_map_free(&t->by_name, NULL);
 	free(t);
 }
 
@@ -104,22 +134,27 @@ int gw_table_elements(enum gw_dtype dtype, unsigned dims, const uint64_t *shape,
 
 int gw_table_row_is(const struct gw_table_row *r, enum gw_dtype dtype, unsigned dims, const uint64_t *shape)
 {
-	return r->dtype == dtype && r->dims == dims && memcmp(r->shape, shape, dims * sizeof *shape) == 0;
+	return r->dtype == dtype && r->dims == dims && (!dims || memcmp(r->shape, shape, dims * sizeof *shape) == 0);
 }
 
 static int grow(struct gw_table *t)
 {
-	uint32_t cap = t->cap ? t->cap * 2 : 64;
-	struct gw_table_row *rows;
+	struct rows *rows = t->rows;
+	uint32_t cap = rows->n ? rows->n * 2 : 64;
+	void *p;
 
-	if (t->n < t->cap)
-		return 0;
-	if (t->n >= GW_TABLE_ROWS_MAX)
+	if (rows->n >= GW_TABLE_ROWS_MAX)
 		return GW_ELIMIT;
-	rows = reallocarray(t->rows, cap, sizeof *rows);
-	if (!rows)
+	if (rows->n < t->cap)
+		return 0;
+	p = reallocarray(rows->v, cap, sizeof *rows->v);
+	if (!p)
 		return GW_ENOMEM;
-	t->rows = rows;
+	rows->v = p;
+	p = reallocarray(t->prints, cap, sizeof *t->prints);
+	if (!p)
+		return GW_ENOMEM;
+	t->prints = p;
 	t->cap = cap;
 	return 0;
 }
@@ -127,31 +162,35 @@ static int grow(struct gw_table *t)
 int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsigned dims, const uint64_t *shape,
 		 const uint64_t print[2])
 {
-	struct gw_table_row row = {.dtype = dtype, .dims = dims, .print = {print[0], print[1]}};
-	size_t n = strlen(name);
+	struct gw_table_row row = {.dtype = dtype, .dims = dims};
+	struct rows *rows = t->rows;
+	size_t n = strlen(name), at = (size_t)rows->n - 1;
+	uint64_t *copy;
 	int err;
 
+	assert(rows->holders == 1);
 	if (n == 0 || n > GW_TABLE_NAME_MAX || dims > GW_TABLE_DIMS_MAX)
 		return GW_EINVAL;
 	err = gw_table_elements(dtype, dims, shape, &row.elements);
 	if (err)
 		return err;
-	if (gw_map_get(&t->by_name, name, n))
+	if (gw_table_seek(t, name, &at))
 		return GW_EDUPLICATE;
 	err = grow(t);
 	if (err)
 		return err;
-	if (dims > 0)
-		memcpy(row.shape, shape, dims * sizeof *shape);
-	row.name = strdup(name);
-	if (!row.name)
+	row.shape = copy = gw_arena_alloc(&rows->arena, dims * sizeof *shape + n + 1);
+	if (!copy)
 		return GW_ENOMEM;
-	err = gw_map_put(&t->by_name, name, n, (void *)((uintptr_t)t->n + 1), NULL);
-	if (err) {
-		free(row.name);
-		return err;
-	}
-	t->rows[t->n++] = row;
+	if (dims > 0)
+		memcpy(copy, shape, dims * sizeof *shape);
+	row.name = memcpy(copy + dims, name, n + 1);
+	memmove(rows->v + at + 1, rows->v + at, (rows->n - at) * sizeof row);
+	memmove(t->prints + at + 1, t->prints + at, (rows->n - at) * sizeof *t->prints);
+	memcpy(t->prints[at], print, sizeof *t->prints);
+	rows->v[at] = row;
+	rows->n++;
+	t->has_model = 0;
 	return 0;
 }
 
@@ -167,185 +206,235 @@ uint64_t gw_table_version(const struct gw_table *t)
 
 uint32_t gw_table_rows(const struct gw_table *t)
 {
-	return t->n;
+	return t->rows->n;
 }
 
 const struct gw_table_row *gw_table_row(const struct gw_table *t, uint32_t i)
 {
-	return &t->rows[i];
+	return &t->rows->v[i];
+}
+
+const struct gw_table_row *gw_table_seek(const struct gw_table *t, const char *name, size_t *near)
+{
+	return gw_names_seek(t->rows->v, t->rows->n, sizeof *t->rows->v, name, near);
 }
 
 const struct gw_table_row *gw_table_find(const struct gw_table *t, const char *name)
 {
-	uintptr_t i = (uintptr_t)gw_map_get(&t->by_name, name, strlen(name));
+	return gw_table_seek(t, name, &(size_t){0});
+}
 
-	return i ? &t->rows[i - 1] : NULL;
+const uint64_t *gw_table_print(const struct gw_table *t, const struct gw_table_row *r)
+{
+	assert(r >= t->rows->v && r < t->rows->v + t->rows->n);
+	return t->prints[r - t->rows->v];
+}
+
+void gw_table_share_rows(struct gw_table *t, const struct gw_table *other)
+{
+	if (t->rows->n != other->rows->n)
+		return;
+	for (uint32_t i = 0; i < t->rows->n; i++) {
+		const struct gw_table_row *a = &t->rows->v[i], *b = &other->rows->v[i];
+
+		if (strcmp(a->name, b->name) != 0 || !gw_table_row_is(a, b->dtype, b->dims, b->shape))
+			return;
+	}
+	replace_rows(t, other->rows);
 }
 
 void gw_table_model(const struct gw_table *t, uint64_t model[2])
 {
-	model[0] = model[1] = 0;
-	for (uint32_t i = 0; i < t->n; i++) {
-		const struct gw_table_row *r = &t->rows[i];
+	for (int k = 0; k < 2; k++)
+		model[k] = t->has_model ? t->model[k] : 0;
+	for (uint32_t i = 0; !t->has_model && i < t->rows->n; i++) {
+		const struct gw_table_row *r = &t->rows->v[i];
 
-		gw_model_print_add(model, r->name, gw_dtype_name(r->dtype), r->dims, r->shape, r->print);
+		gw_model_print_add(model, r->name, gw_dtype_name(r->dtype), r->dims, r->shape, t->prints[i]);
 	}
+}
+
+int gw_table_named(const struct gw_table *t, const uint8_t run[16], uint64_t version, struct gw_table **out)
+{
+	const size_t bytes = t->rows->n * sizeof *t->prints;
+	void *prints = malloc(bytes + 1);
+
+	if (!prints || gw_table_new(out, run, version)) {
+		free(prints);
+		return GW_ENOMEM;
+	}
+	replace_rows(*out, t->rows);
+	(*out)->prints = bytes ? memcpy(prints, t->prints, bytes) : prints;
+	return 0;
 }
 
 /* --- after a patch --- */
 
-static int same_base(const struct gw_table *from, const struct gw_patch_tensor *pt, struct gw_diag *why)
-{
-	const struct gw_table_row *r = gw_table_find(from, pt->name);
+struct patching {
+	const struct gw_table *from;
+	const struct gw_patch *pt;
+	struct gw_table *t;        /* begins as a copy of `from` */
+	struct gw_diag *why;       /* NULL while several threads work */
+	_Atomic uint64_t added[2]; /* to the model's fingerprint */
+	atomic_int changes_rows;   /* A tensor is added or removed, or gets another dtype or shape. */
+};
 
-	if (!r)
-		return gw_diag_set(why, GW_EBASE, "the patch changes tensor %s, which does not exist in version %llu",
-				   pt->name, (unsigned long long)from->version);
+/* r is the tensor's row in `from`, or NULL. */
+static int same_base(const struct gw_table *from, const struct gw_table_row *r, const struct gw_patch_tensor *pt,
+		     struct gw_diag *why)
+{
+	if (!r && pt->kind != GW_TENSOR_WHOLE)
+		return gw_diag_set(why, GW_EBASE, "the patch %s tensor %s, which does not exist in version %llu",
+				   pt->kind == GW_TENSOR_REMOVED ? "removes" : "changes", pt->name,
+				   (unsigned long long)from->version);
+	if (pt->kind != GW_TENSOR_CHANGED)
+		return 0;
 	if (!gw_table_row_is(r, pt->dtype, pt->rank, pt->shape))
 		return gw_diag_set(why, GW_EBASE,
 				   "tensor %s has a different dtype or shape in the patch than in version %llu",
 				   pt->name,
 				   (unsigned long long)from->version);
-	if (r->print[0] != pt->print_old[0] || r->print[1] != pt->print_old[1])
+	if (memcmp(gw_table_print(from, r), pt->print_old, sizeof pt->print_old) != 0)
 		return gw_diag_set(why, GW_EBASE,
 				   "tensor %s: the patch was made from weights that differ from version %llu",
 				   pt->name, (unsigned long long)from->version);
 	return 0;
 }
 
-/* Rows that the patch leaves alone. */
-static int carry_rows(const struct gw_table *from, const struct gw_patch *pt, struct gw_table *t)
+/* Checks some of the patch's tensors against the base, and takes their fingerprints. */
+static int patch_rows(void *arg, size_t first, size_t end)
 {
-	for (uint32_t i = 0; i < from->n; i++) {
-		const struct gw_table_row *r = &from->rows[i];
-		int err;
+	struct patching *g = arg;
+	uint64_t added[2] = {0, 0};
 
-		if (gw_patch_find(pt, r->name))
-			continue;
-		err = gw_table_add(t, r->name, r->dtype, r->dims, r->shape, r->print);
+	for (size_t i = first, near = 0; i < end; i++) {
+		const struct gw_patch_tensor *p = gw_patch_tensor(g->pt, (uint32_t)i);
+		const struct gw_table_row *r = gw_table_seek(g->from, p->name, &near);
+		int err = same_base(g->from, r, p, g->why);
+
 		if (err)
 			return err;
+		if (r)
+			gw_model_print_remove(added, r->name, gw_dtype_name(r->dtype), r->dims, r->shape,
+					      gw_table_print(g->from, r));
+		if (p->kind != GW_TENSOR_REMOVED)
+			gw_model_print_add(added, p->name, gw_dtype_name(p->dtype), p->rank, p->shape, p->print_new);
+		if (r && p->kind != GW_TENSOR_REMOVED && gw_table_row_is(r, p->dtype, p->rank, p->shape))
+			memcpy(g->t->prints[r - g->from->rows->v], p->print_new, sizeof p->print_new);
+		else
+			g->changes_rows = 1;
 	}
+	g->added[0] += added[0];
+	g->added[1] += added[1];
 	return 0;
 }
 
-static int patch_rows(const struct gw_table *from, const struct gw_patch *pt, uint32_t n, struct gw_table *t,
+/* Fills an empty table with the patch's tensors and the rows that it leaves alone. */
+static int carry_rows(const struct gw_table *from, const struct gw_patch *pt, uint32_t count, struct gw_table *t,
 		      struct gw_diag *why)
 {
-	for (uint32_t i = 0; i < n; i++) {
-		const struct gw_patch_tensor *p = gw_patch_tensor(pt, i);
-		int err = 0;
+	int err = 0;
 
-		if (p->kind == GW_TENSOR_CHANGED)
-			err = same_base(from, p, why);
-		if (!err && p->kind == GW_TENSOR_REMOVED && !gw_table_find(from, p->name))
-			err = gw_diag_set(why, GW_EBASE,
-					  "the patch removes tensor %s, which does not exist in version %llu",
-					  p->name, (unsigned long long)from->version);
-		if (!err && p->kind != GW_TENSOR_REMOVED)
+	for (uint32_t i = 0, k = 0; !err && (i < from->rows->n || k < count);) {
+		const struct gw_table_row *r = i < from->rows->n ? &from->rows->v[i] : NULL;
+		const struct gw_patch_tensor *p = k < count ? gw_patch_tensor(pt, k) : NULL;
+		const int order = !p ? -1 : !r ? 1 : strcmp(r->name, p->name);
+
+		if (order < 0)
+			err = gw_table_add(t, r->name, r->dtype, r->dims, r->shape, from->prints[i]);
+		else if (p->kind != GW_TENSOR_REMOVED)
 			err = gw_table_add(t, p->name, p->dtype, p->rank, p->shape, p->print_new);
 		if (err)
-			return gw_diag_set(why, err, "tensor %s: %s", p->name, gw_err_text(err));
-	}
-	return 0;
-}
-
-int gw_table_named(const struct gw_table *t, const uint8_t run[16], uint64_t version, struct gw_table **out)
-{
-	int err = gw_table_new(out, run, version);
-
-	for (uint32_t i = 0; !err && i < t->n; i++) {
-		const struct gw_table_row *r = &t->rows[i];
-
-		err = gw_table_add(*out, r->name, r->dtype, r->dims, r->shape, r->print);
-		if (err)
-			gw_table_free(*out);
+			gw_diag_set(why, err, "tensor %s: %s", order < 0 ? r->name : p->name, gw_err_text(err));
+		i += order <= 0;
+		k += order >= 0;
 	}
 	return err;
+}
+
+int gw_table_patched_on(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
+			const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why)
+{
+	const struct gw_table nothing = {.version = GW_VERSION_NONE, .rows = &(struct rows){.holders = 1}};
+	struct patching g = {.pt = pt};
+	struct gw_patch_info info;
+	uint64_t model[2];
+	int err;
+
+	gw_patch_info(pt, &info);
+	g.from = info.anchor || !from ? &nothing : from;
+	gw_table_model(g.from, model);
+	err = gw_table_named(g.from, run, to, &g.t);
+	if (!err && gw_pool_ranges(pool, info.tensors, patch_rows, &g)) {
+		g.why = why; /* One thread finds the first fault again, and describes it. */
+		err = patch_rows(&g, 0, info.tensors);
+	}
+	if (!err && memcmp(model, info.from_print, sizeof model) != 0)
+		err = gw_diag_set(why, GW_EBASE, "the patch was made from a model that differs from version %llu",
+				  (unsigned long long)g.from->version);
+	if (!err && (model[0] + g.added[0] != info.to_print[0] || model[1] + g.added[1] != info.to_print[1]))
+		err = gw_diag_set(why, GW_EFINGERPRINT,
+				  "the patch does not produce the model fingerprint that it declares");
+	if (!err && (g.changes_rows || g.from == &nothing)) {
+		gw_table_free(g.t);
+		g.t = NULL;
+		err = gw_table_new(&g.t, run, to);
+		if (!err)
+			err = carry_rows(g.from, pt, info.tensors, g.t, why);
+		if (!err && from)
+			gw_table_share_rows(g.t, from);
+	}
+	if (err) {
+		gw_table_free(g.t);
+		return err;
+	}
+	memcpy(g.t->model, info.to_print, sizeof model);
+	g.t->has_model = 1;
+	*out = g.t;
+	return 0;
 }
 
 int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, const uint8_t run[16], uint64_t to,
 		     struct gw_table **out, struct gw_diag *why)
 {
-	struct gw_table *t = NULL, *nothing = NULL;
-	struct gw_patch_info info;
-	uint64_t model[2] = {0, 0};
-	int err;
+	struct gw_pool serial = gw_pool_serial();
 
-	gw_patch_info(pt, &info);
-	err = gw_table_new(&nothing, NULL, GW_VERSION_NONE);
-	if (!err)
-		err = gw_table_new(&t, run, to);
-	if (err)
-		goto out;
-	if (info.anchor || !from)
-		from = nothing;
-	if (!info.anchor)
-		gw_table_model(from, model);
-	err = patch_rows(from, pt, info.tensors, t, why);
-	if (!err && !info.anchor && (model[0] != info.from_print[0] || model[1] != info.from_print[1]))
-		err = gw_diag_set(why, GW_EBASE, "the patch was made from a model that differs from version %llu",
-				  (unsigned long long)from->version);
-	if (!err)
-		err = carry_rows(from, pt, t);
-	if (err)
-		goto out;
-	gw_table_model(t, model);
-	if (model[0] != info.to_print[0] || model[1] != info.to_print[1]) {
-		err = gw_diag_set(why, GW_EFINGERPRINT,
-				  "the patch does not produce the model fingerprint that it declares");
-		goto out;
-	}
-	*out = t;
-	t = NULL;
-out:
-	gw_table_free(t);
-	gw_table_free(nothing);
-	return err;
+	return gw_table_patched_on(&serial, from, pt, run, to, out, why);
 }
 
 /* --- as a file --- */
 
-static int by_name(const void *a, const void *b)
+static void write_rows(const struct gw_table *t, struct gw_wr *w)
 {
-	const struct gw_table_row *const *x = a, *const *y = b;
+	struct gw_tensor_row row = {0};
 
-	return strcmp((*x)->name, (*y)->name);
-}
+	gw_tensor_table_begin(w, t->rows->n);
+	for (uint32_t i = 0; !w->err && i < t->rows->n; i++) {
+		const struct gw_table_row *r = &t->rows->v[i];
 
-static void write_row(struct gw_wr *w, const struct gw_table_row *r)
-{
-	struct gw_tensor_row row = {.name = r->name, .name_bytes = strlen(r->name), .dtype = (uint16_t)r->dtype,
-				    .rank = (uint8_t)r->dims, .print = {r->print[0], r->print[1]}};
-
-	memcpy(row.shape, r->shape, sizeof row.shape);
-	if (gw_tensor_table_add(w, &row) && !w->err)
-		w->err = GW_EINVAL;
+		row.name = r->name;
+		row.name_bytes = strlen(r->name);
+		row.dtype = (uint16_t)r->dtype;
+		row.rank = (uint8_t)r->dims;
+		memcpy(row.shape, r->shape, r->dims * sizeof *r->shape);
+		memcpy(row.print, t->prints[i], sizeof row.print);
+		if (gw_tensor_table_add(w, &row) && !w->err)
+			w->err = GW_EINVAL;
+	}
 }
 
 void gw_table_write(const struct gw_table *t, struct gw_wr *w)
 {
-	const struct gw_table_row **sorted = calloc(t->n ? t->n : 1, sizeof *sorted);
 	size_t start = w->n, length_at, body;
 	struct gw_digest d;
 
-	if (!sorted) {
-		w->err = w->err ? w->err : GW_ENOMEM;
-		return;
-	}
-	for (uint32_t i = 0; i < t->n; i++)
-		sorted[i] = &t->rows[i];
-	qsort(sorted, t->n, sizeof *sorted, by_name);
 	gw_wr_bytes(w, magic, sizeof magic);
 	gw_wr_bytes(w, t->run, sizeof t->run);
 	gw_wr_u64(w, t->version);
 	length_at = w->n;
 	gw_wr_u64(w, 0);
 	body = w->n;
-	gw_tensor_table_begin(w, t->n);
-	for (uint32_t i = 0; i < t->n; i++)
-		write_row(w, sorted[i]);
-	free(sorted);
+	write_rows(t, w);
 	if (w->err)
 		return;
 	gw_put_le64(w->p + length_at, w->n - body);

@@ -3,6 +3,9 @@
  * (patch/fingerprint.h). It is what resident weights are proven against. Made from a checkpoint folder,
  * from manifests, or from another table and a patch; written to a file (proto/ATTACH.md, "Version
  * table") it lets a restarted daemon prove an engine that went on serving.
+ *
+ * The rows are in increasing order of names. Versions with the same tensors share them, so that a further version takes
+ * only the 16 bytes of each fingerprint.
  */
 #ifndef GW_ENGINE_TABLE_H
 #define GW_ENGINE_TABLE_H
@@ -12,6 +15,7 @@
 
 #include "base/buf.h"
 #include "base/err.h"
+#include "base/pool.h"
 #include "patch/codec/patch.h"
 #include "trust/tensor_table.h"
 #include "weights/dtype.h"
@@ -24,12 +28,11 @@ enum {
 };
 
 struct gw_table_row {
-	char *name;
+	const char *name;
 	enum gw_dtype dtype;
 	unsigned dims;
-	uint64_t shape[GW_TABLE_DIMS_MAX];
+	const uint64_t *shape;
 	uint64_t elements; /* storage elements */
-	uint64_t print[2];
 };
 
 struct gw_table;
@@ -41,7 +44,8 @@ struct gw_table *gw_table_hold(struct gw_table *t);
 int gw_table_is_shared(const struct gw_table *t);
 /* Drops one hold; NULL does nothing. */
 void gw_table_free(struct gw_table *t);
-/* GW_EDUPLICATE, GW_EINVAL for a shape or dtype that is none, GW_ELIMIT. */
+/* GW_EDUPLICATE, GW_EINVAL for a shape or dtype that is none, GW_ELIMIT. It is fastest in the order of names. The table
+ * must not share its rows. */
 int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsigned dims, const uint64_t *shape,
 		 const uint64_t print[2]);
 
@@ -56,6 +60,12 @@ uint32_t gw_table_rows(const struct gw_table *t);
 const struct gw_table_row *gw_table_row(const struct gw_table *t, uint32_t i);
 /* The row of that name, or NULL. */
 const struct gw_table_row *gw_table_find(const struct gw_table *t, const char *name);
+/* The same for many names in turn; *near is as in base/names.h, and begins as 0. */
+const struct gw_table_row *gw_table_seek(const struct gw_table *t, const char *name, size_t *near);
+/* The two words of the fingerprint of one of t's rows. */
+const uint64_t *gw_table_print(const struct gw_table *t, const struct gw_table_row *r);
+/* Frees t's rows and uses those of `other`, if they are equal. Nobody else may be using t. */
+void gw_table_share_rows(struct gw_table *t, const struct gw_table *other);
 /* The whole model's fingerprint. */
 void gw_table_model(const struct gw_table *t, uint64_t model[2]);
 
@@ -69,6 +79,8 @@ int gw_table_row_is(const struct gw_table_row *r, enum gw_dtype dtype, unsigned 
  * (GW_EFINGERPRINT). An anchor's patch needs no `from` (NULL) and ignores one. */
 int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, const uint8_t run[16], uint64_t to,
 		     struct gw_table **out, struct gw_diag *why);
+int gw_table_patched_on(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
+			const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why);
 
 /* The same tensors as another run and version: for a folder of which it turns out what it is. */
 int gw_table_named(const struct gw_table *t, const uint8_t run[16], uint64_t version, struct gw_table **out);

@@ -24,6 +24,7 @@ struct gw_attach_early {
 	struct gw_incoming *incoming;
 	struct gw_table *base;
 	struct gw_attach_staged *made;
+	struct gw_patch *patch; /* stays open after a success */
 	unsigned refs; /* the job, and either the group or the ordinary staging; counted on the loop's thread */
 	int succeeded;
 };
@@ -33,6 +34,7 @@ void gw_attach_early_put(struct gw_attach_early *e)
 	if (!e || --e->refs)
 		return;
 	gw_attach_staged_free(e->made);
+	gw_patch_close(e->patch);
 	gw_table_free(e->base);
 	gw_incoming_free(e->incoming);
 	free(e);
@@ -60,13 +62,23 @@ static int early_work(struct gw_job *job, unsigned worker)
 			e->g, e->made, (struct gw_stage){.patch = patch, .base = e->base, .arriving = arriving}, &no);
 	if (!err)
 		err = gw_object_view_check(&e->incoming->view);
-	gw_patch_close(patch);
 	e->succeeded = !err;
+	e->patch = err ? NULL : patch;
 	if (!err)
 		return 0;
+	gw_patch_close(patch);
 	gw_attach_staged_free(e->made);
 	e->made = NULL;
 	return err;
+}
+
+struct gw_patch *gw_attach_early_take_patch(struct gw_attach_early *e)
+{
+	struct gw_patch *patch = e ? e->patch : NULL;
+
+	if (e)
+		e->patch = NULL;
+	return patch;
 }
 
 int gw_attach_early_take_lists(struct gw_attach_early *e, struct gw_attach_staged **lists)

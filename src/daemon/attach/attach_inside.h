@@ -182,6 +182,8 @@ void gw_attach_early_discard(struct gw_attach_group *g);
 struct gw_attach_early *gw_attach_early_claim(struct gw_attach_group *g, const struct gw_attach_patch *patch);
 /* On the staging thread. Replaces *lists with those that e has built and returns 1, or returns 0. e may be NULL. */
 int gw_attach_early_take_lists(struct gw_attach_early *e, struct gw_attach_staged **lists);
+/* The patch as early staging has opened it, if that succeeded; or NULL. The caller closes it before it puts e. */
+struct gw_patch *gw_attach_early_take_patch(struct gw_attach_early *e);
 void gw_attach_early_put(struct gw_attach_early *e);
 
 /* attach_fault.c: sticky CUDA errors */

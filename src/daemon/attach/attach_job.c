@@ -160,6 +160,8 @@ static int make_plan(struct gw_attach_group *g, struct gw_refusal *no)
 		decls[i] = g->conns[i]->decl;
 	err = gw_plan_new(&g->plan, decls, g->ranks, no);
 	free(decls);
+	for (uint32_t i = 0; !err && i < g->ranks; i++)
+		gw_decl_drop_tensors(g->conns[i]->decl);
 	return err;
 }
 
@@ -414,8 +416,8 @@ static int stage_work(struct gw_job *job, unsigned worker)
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
 	struct gw_diag why = {""};
 	struct gw_patch_info info;
-	struct gw_patch *pt;
-	int err = gw_patch_open(&pt, j->patch->p, j->patch->n, &why);
+	struct gw_patch *pt = gw_attach_early_take_patch(j->early);
+	int err = pt ? 0 : gw_patch_open(&pt, j->patch->p, j->patch->n, &why);
 
 	(void)worker;
 	if (!err) {

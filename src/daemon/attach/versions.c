@@ -160,10 +160,13 @@ static int read_all(struct gw_versions *v, struct gw_diag *why)
 		struct gw_diag d = {""};
 		struct gw_table *t;
 
-		if (!err && read_file(v->fs, l->files[i].path, &t, &d))
+		if (!err && read_file(v->fs, l->files[i].path, &t, &d)) {
 			GW_LOG(table_skipped, "error", d.text, NULL);
-		else if (!err)
+		} else if (!err) {
+			if (v->n)
+				gw_table_share_rows(t, v->tables[v->n - 1]);
 			err = remember(v, t);
+		}
 		free(l->files[i].path);
 	}
 	free(l);

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/names.h"
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "patch/codec/inside.h"
@@ -309,12 +310,14 @@ static int read_models(struct reading *g, uint32_t count)
 static int find_companion(struct reading *g, struct gw_patch_tensor *t, unsigned rule)
 {
 	char name[GW_COMPANION_NAME_MAX];
-	const struct gw_patch_tensor *c;
+	size_t near = (size_t)(t - g->pt->tensors) + 1;
+	const struct gw_patch_tensor *c = NULL;
 
 	if (!rule)
 		return 0;
 	g->name = t->name;
-	c = gw_companion_name(rule, t->name, name) ? NULL : gw_patch_find(g->pt, name);
+	if (!gw_companion_name(rule, t->name, name))
+		c = gw_names_seek(g->pt->tensors, g->pt->info.tensors, sizeof *t, name, &near);
 	if (!c || c->kind != GW_TENSOR_CHANGED || gw_companion_fits(t->dtype, t->elements, c->elements))
 		return odd(g, GW_EMALFORMED, "its scale tensor is missing or has the wrong size");
 	t->companion = c;
