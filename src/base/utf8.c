@@ -3,6 +3,8 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "base/num.h"
+
 size_t gw_utf8_len(const void *p, size_t n)
 {
 	const uint8_t *b = p;
@@ -30,9 +32,12 @@ static int check(const void *p, size_t n, int printable)
 	const uint8_t *b = p;
 
 	for (size_t at = 0, len; at < n; at += len) {
+		const uint64_t ones = UINT64_MAX / 255, word = n - at >= 8 ? gw_le64(b + at) : 0;
+
 		if (printable && (b[at] < 0x20 || b[at] == 0x7f))
 			return 0;
-		len = gw_utf8_len(b + at, n - at);
+		/* Eight bytes from 0x20 to 0x7e are taken at once. */
+		len = (word | (word + ones) | (word - 0x20 * ones)) & 0x80 * ones ? gw_utf8_len(b + at, n - at) : 8;
 		if (!len)
 			return 0;
 	}

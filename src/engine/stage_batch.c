@@ -10,13 +10,13 @@
 enum {
 	/* A batch is flushed when it reaches one of these for each worker. Every flush wakes all workers twice. */
 	TASKS_PER_WORKER = 32,
-	TILES_PER_WORKER = 256,
+	TILES_PER_WORKER = 1024,
 	RECORDS_PER_WORKER = 512 * 1024,
 	/* A task takes tiles until it reaches one of these. The number of records is an estimate that bounds memory. */
 	TASK_TILES = 32,
 	TASK_ELEMENTS = 1024 * 1024,
 	TASK_RECORDS = 64 * 1024,
-	COMPANION_TASKS = 8, /* that share the tiles of one companion */
+	COMPANION_TASKS = 8, /* that share the tiles of a group of companions; there is a group for each worker */
 };
 
 struct tensor {
@@ -103,16 +103,14 @@ static int free_worker(void *arg, size_t i, unsigned worker)
 	return 0;
 }
 
-static int decode_companion(void *arg, size_t i, unsigned worker)
+static int decode_companion(struct gw_stage_batch *b, struct tensor *t, uint32_t first_tile, unsigned worker)
 {
-	struct gw_stage_batch *b = arg;
-	struct tensor *t = b->to_heat[i / COMPANION_TASKS];
 	const struct gw_patch_tensor *c = t->common.patch->companion;
 	struct gw_stage_tile tile = {.stage = b->stage, .over = t->common.over, .tensor = t->companion, .patch = c};
 	struct worker *w;
 	int err = get_worker(b, worker, &w);
 
-	for (tile.tile = i % COMPANION_TASKS; !err && tile.tile < c->tiles; tile.tile += COMPANION_TASKS) {
+	for (tile.tile = first_tile; !err && tile.tile < c->tiles; tile.tile += COMPANION_TASKS) {
 		if (gw_tile_mode(b->stage->patch, c, tile.tile) == GW_MODE_NONE)
 			continue;
 		gw_tiling_rect(&c->tiling, tile.tile, &tile.rect);
@@ -120,6 +118,17 @@ static int decode_companion(void *arg, size_t i, unsigned worker)
 	}
 	if (err)
 		t->companion_err = err;
+	return err;
+}
+
+static int decode_companion_group(void *arg, size_t task, unsigned worker)
+{
+	struct gw_stage_batch *b = arg;
+	const size_t size = gw_div_up(b->to_heat_count, b->stage->pool->width), first = task / COMPANION_TASKS * size;
+	int err = 0;
+
+	for (size_t i = first; !err && i < first + size && i < b->to_heat_count; i++)
+		err = decode_companion(b, b->to_heat[i], (task + i) % COMPANION_TASKS, worker);
 	return err;
 }
 
@@ -235,7 +244,7 @@ static int decode_companions(struct gw_stage_batch *b)
 {
 	struct gw_pool *pool = b->stage->pool;
 	const size_t count = b->to_heat_count;
-	int err = pool->run(pool, count * COMPANION_TASKS, decode_companion, b);
+	int err = pool->run(pool, gw_min_u64(count, pool->width) * COMPANION_TASKS, decode_companion_group, b);
 
 	b->to_heat_count = 0;
 	for (size_t i = 0; err && i < count; i++)
@@ -326,7 +335,7 @@ int gw_stage_batch_begin_tensor(struct gw_stage_batch *b, const struct gw_stage_
 				const struct gw_plan_tensor *companion)
 {
 	struct tensor *t;
-	int err = b->to_heat_count == b->task_max ? decode_companions(b) : 0;
+	int err = b->to_heat_count == b->tile_max ? decode_companions(b) : 0;
 
 	if (err)
 		return err;
@@ -363,7 +372,7 @@ int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct g
 	b->task_max = (size_t)s->pool->width * TASKS_PER_WORKER;
 	b->tile_max = (size_t)s->pool->width * TILES_PER_WORKER;
 	b->workers = calloc(s->pool->width, sizeof(struct worker *));
-	b->to_heat = calloc(b->task_max, sizeof(struct tensor *));
+	b->to_heat = calloc(b->tile_max, sizeof(struct tensor *));
 	b->tasks = reallocarray(NULL, b->task_max, sizeof *b->tasks);
 	b->tiles = reallocarray(NULL, b->tile_max, sizeof *b->tiles);
 	b->fragments = calloc(b->task_max * b->ranks, sizeof(struct gw_list_fragment *));

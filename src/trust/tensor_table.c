@@ -33,17 +33,18 @@ void gw_tensor_table_begin(struct gw_wr *w, uint32_t rows)
 
 int gw_tensor_table_add(struct gw_wr *w, const struct gw_tensor_row *row)
 {
+	uint8_t *p;
+
 	if (!row_ok(row))
 		return GW_EINVAL;
-	gw_wr_u16(w, (uint16_t)row->name_bytes);
-	gw_wr_bytes(w, row->name, row->name_bytes);
-	gw_wr_u16(w, row->dtype);
-	gw_wr_u8(w, row->rank);
-	gw_wr_u8(w, row->axis);
-	for (size_t i = 0; i < row->rank; i++)
-		gw_wr_u64(w, row->shape[i]);
-	gw_wr_u64(w, row->print[0]);
-	gw_wr_u64(w, row->print[1]);
+	p = gw_wr_reserve(w, gw_tensor_row_bytes("", row->rank) + row->name_bytes);
+	if (!p)
+		return w->err;
+	gw_put_le16(p, (uint16_t)row->name_bytes);
+	p = (uint8_t *)memcpy(p + 2, row->name, row->name_bytes) + row->name_bytes;
+	gw_put_le32(p, row->dtype | (uint32_t)row->rank << 16 | (uint32_t)row->axis << 24);
+	for (size_t i = 0; i < row->rank + 2u; i++)
+		gw_put_le64(p + 4 + 8 * i, i < row->rank ? row->shape[i] : row->print[i - row->rank]);
 	return w->err;
 }
 
