@@ -27,7 +27,6 @@ void gw_decl_drop_tensors(struct gw_decl *d)
 	d->tensors = NULL;
 	d->maps = NULL;
 	d->opaques = NULL;
-	d->tensor_n = d->tensor_cap = d->map_n = d->map_cap = d->opaque_n = d->opaque_cap = 0;
 	gw_map_free(&d->names, NULL);
 	gw_arena_reset(&d->shapes);
 }

@@ -202,12 +202,12 @@ static int change_view(struct gw_dev_window *w, uint64_t cols)
 	return 0;
 }
 
-static int add_part(struct gw_plan_tensor *t, uint32_t rank, int64_t owner, const struct gw_dev_window *w)
+static int add_part(struct gw_plan_tensor *t, uint32_t rank, int32_t owner, const struct gw_dev_window *w)
 {
 	int err = gw_decl_room((void **)&t->parts, t->part_n, &t->part_cap, sizeof *t->parts, GW_PLAN_PARTS_MAX);
 
 	if (!err)
-		t->parts[t->part_n++] = (struct gw_plan_part){.rank = rank, .owner = owner, .w = *w};
+		t->parts[t->part_n++] = (struct gw_plan_window){.rank = rank, .owner = owner, .w = *w};
 	return err;
 }
 
@@ -256,7 +256,7 @@ static int take_out(struct gw_plan_tensor *t, size_t owner, uint32_t rank, const
 			continue;
 		}
 		part = cut(w, &in);
-		err = add_part(t, rank, (int64_t)owner, &part);
+		err = add_part(t, rank, (int32_t)owner, &part);
 		if (!err)
 			err = add_rect(left, a.r0, in.r0, a.c0, a.c1);
 		if (!err)
@@ -296,6 +296,19 @@ static int split_window(struct gw_plan_tensor *t, const struct gw_plan_window *p
 	return err;
 }
 
+static void share_uncut_parts(struct gw_plan_tensor *t)
+{
+	if (t->part_n != t->window_n)
+		return;
+	for (size_t i = 0; i < t->part_n; i++) {
+		if (t->parts[i].rank != t->windows[i].rank || memcmp(&t->parts[i].w, &t->windows[i].w, sizeof t->parts->w))
+			return;
+		t->windows[i].owner = t->parts[i].owner;
+	}
+	free(t->parts);
+	t->parts = t->windows;
+}
+
 static int split_tensor(struct gw_plan_tensor *t, struct gw_refusal *no)
 {
 	uint64_t counted = 0, cols = t->window_n ? common_cols(t) : 1;
@@ -318,6 +331,7 @@ static int split_tensor(struct gw_plan_tensor *t, struct gw_refusal *no)
 		return gw_refuse(no, GW_EINVAL, t->name, "tensor %s: its windows cover only %llu of %llu elements",
 				 t->name,
 				 (unsigned long long)counted, (unsigned long long)t->elements);
+	share_uncut_parts(t);
 	return 0;
 }
 
@@ -446,8 +460,9 @@ void gw_plan_free(struct gw_plan *p)
 	if (!p)
 		return;
 	for (size_t i = 0; i < p->n; i++) {
+		if (p->tensors[i].parts != p->tensors[i].windows)
+			free(p->tensors[i].parts);
 		free(p->tensors[i].windows);
-		free(p->tensors[i].parts);
 	}
 	for (size_t i = 0; i < p->layout_n; i++)
 		gw_layout_free(p->layouts[i]);

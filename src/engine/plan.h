@@ -63,7 +63,7 @@ struct gw_decl;
 
 int gw_decl_new(struct gw_decl **out);
 void gw_decl_free(struct gw_decl *d);
-/* Frees the tensors and their maps, once a plan has them. gw_decl_info stays valid. */
+/* Frees the tensors and their maps, once a plan has them. Only gw_decl_info and gw_decl_free may follow. */
 void gw_decl_drop_tensors(struct gw_decl *d);
 /* The messages, in the order of proto/ATTACH.md; every limit and count is checked here. */
 int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_diag *why);
@@ -101,20 +101,16 @@ struct gw_plan;
 
 struct gw_plan_tensor;
 
+/* A window as it was declared, or a part of one. */
 struct gw_plan_window {
 	uint32_t rank;
+	int32_t owner; /* of a part: -1 if it is counted, or else the index of the part whose region it repeats */
 	struct gw_dev_window w;
 	const struct gw_plan_tensor *tensor;
 	/* engine/alias.h: the window that is written for this one; those between whose bytes it lies. */
 	const struct gw_plan_window *twin;
 	struct gw_plan_window **near;
 	size_t near_n;
-};
-
-struct gw_plan_part {
-	uint32_t rank;
-	int64_t owner;          /* -1: counted; else the index of the part whose region this one repeats */
-	struct gw_dev_window w;
 };
 
 struct gw_plan_tensor {
@@ -127,7 +123,7 @@ struct gw_plan_tensor {
 	int by_loader;                     /* all its windows are on ranks with loader_copies */
 	struct gw_plan_window *windows;    /* as declared */
 	size_t window_n, window_cap;
-	struct gw_plan_part *parts;        /* owners and copies */
+	struct gw_plan_window *parts;      /* owners and copies; the same array as `windows` if none had to be cut */
 	size_t part_n, part_cap;
 };
 

@@ -65,7 +65,7 @@ static int add_window(struct sum *s, struct task t)
 static int add_tensor(struct sum *s, const struct gw_plan_tensor *t, uint32_t index)
 {
 	for (size_t i = 0; i < t->part_n; i++) {
-		const struct gw_plan_part *p = &t->parts[i], *o;
+		const struct gw_plan_window *p = &t->parts[i], *o;
 		struct task task = {.tensor = index, .part = i, .rank = p->rank, .w = p->w};
 		int err = add_window(s, task);
 
@@ -128,7 +128,7 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 	while (i < s->n) {
 		const struct task *first = &s->tasks[i];
 		const struct gw_plan_tensor *t = gw_plan_tensor(p, first->tensor);
-		const struct gw_plan_part *part = &t->parts[first->part];
+		const struct gw_plan_window *part = &t->parts[first->part];
 		uint64_t own[2] = {0, 0}, owner[2] = {0, 0};
 
 		for (; i < s->n && s->tasks[i].tensor == first->tensor && s->tasks[i].part == first->part; i++) {
@@ -274,7 +274,7 @@ static void compare_piece(const struct gw_dev_window *w, uint32_t rank, const ui
 		}
 }
 
-static void find_in_part(const struct gw_plan_part *p, const struct gw_rank_mem *m, const uint8_t *want, uint8_t *buf,
+static void find_in_part(const struct gw_plan_window *p, const struct gw_rank_mem *m, const uint8_t *want, uint8_t *buf,
 			 struct gw_refusal *no)
 {
 	uint64_t step = GATHER_BYTES / p->w.width;

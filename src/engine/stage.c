@@ -71,8 +71,11 @@ static int check_tied(const struct gw_stage *s, const struct gw_plan_tensor *t, 
 }
 
 /* Every mapped tensor is there after the patch, as the engine holds it. */
-static int check_kept(const struct gw_stage *s, size_t from, size_t to, struct gw_refusal *no)
+static int check_kept(void *arg, size_t from, size_t to)
 {
+	const struct gw_stage *s = ((struct staging *)arg)->s;
+	struct gw_refusal *no = ((struct staging *)arg)->no;
+
 	for (size_t i = from, near = 0; i < to; i++) {
 		const struct gw_plan_tensor *t = gw_plan_tensor(s->plan, (uint32_t)i);
 		const struct gw_table_row *r = gw_table_seek(s->table, t->name, &near);
@@ -172,7 +175,7 @@ static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const s
 static int staged_places(const struct staging *g, const struct gw_plan_tensor *t)
 {
 	for (size_t i = 0; g->over && i < t->part_n; i++) {
-		const struct gw_plan_part *p = &t->parts[i];
+		const struct gw_plan_window *p = &t->parts[i];
 		uint64_t first, last;
 
 		gw_window_bytes(&p->w, &first, &last);
@@ -252,11 +255,6 @@ static int match_tensors(void *arg, size_t from, size_t to)
 	return 0;
 }
 
-static int check_kept_quietly(void *arg, size_t from, size_t to)
-{
-	return check_kept(arg, from, to, NULL);
-}
-
 static int run_tensors(struct staging *g, struct gw_refusal *no)
 {
 	struct gw_stage *s = g->s;
@@ -265,8 +263,8 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 
 	if (!err)
 		err = check_patched(g, no);
-	if (!err && gw_pool_ranges(s->pool, count, check_kept_quietly, s))
-		err = check_kept(s, 0, count, no);
+	if (!err && gw_pool_ranges(s->pool, count, check_kept, &(struct staging){.s = s}))
+		err = check_kept(g, 0, count); /* One thread finds the first fault again, and describes it. */
 	if (err)
 		return err;
 	do {
@@ -345,7 +343,7 @@ int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
 	memset(no, 0, sizeof *no);
 	s->records = 0;
 	s->table = NULL;
-	err = gw_table_patched_on(s->pool, s->base, s->patch, s->run, s->to, &s->table, &why);
+	err = gw_table_patched(s->pool, s->base, s->patch, s->run, s->to, &s->table, &why);
 	if (err)
 		return gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
 	err = init(&g);

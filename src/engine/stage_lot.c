@@ -98,7 +98,7 @@ static enum place find_parts(struct job *j)
 	enum place place = ON_DEVICE;
 
 	j->dev.w = (struct gw_dev_window){.width = t->tensor->width, .rows = t->rect.rows, .cols = t->rect.cols};
-	for (const struct gw_plan_part *p = t->tensor->parts; p < t->tensor->parts + t->tensor->part_n; p++) {
+	for (const struct gw_plan_window *p = t->tensor->parts; p < t->tensor->parts + t->tensor->part_n; p++) {
 		struct finding f = {j, p->rank, j->dev.part_count};
 
 		if (p->owner < 0 && gw_window_in_tile(&p->w, &t->rect, add_part, &f))

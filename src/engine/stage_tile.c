@@ -195,7 +195,7 @@ static int gather_parts(struct gathering *g)
 	const struct gw_stage_tile *t = g->t;
 
 	for (size_t i = 0; i < t->tensor->part_n; i++) {
-		const struct gw_plan_part *p = &t->tensor->parts[i];
+		const struct gw_plan_window *p = &t->tensor->parts[i];
 		int err;
 
 		if (p->owner >= 0)

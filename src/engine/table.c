@@ -8,13 +8,17 @@
 #include "base/arena.h"
 #include "base/names.h"
 #include "base/num.h"
+#include "patch/codec/body.h"
 #include "patch/fingerprint.h"
 #include "trust/manifest.h"
+
+enum { PIECE_BYTES = 512 << 10 }; /* A file is made in pieces that stay in the processor's cache. */
 
 struct rows {
 	atomic_uint holders;
 	struct gw_table_row *v;
 	uint32_t n;
+	uint64_t file_bytes;   /* that they take in a file */
 	struct gw_arena arena; /* names and shapes */
 };
 
@@ -25,7 +29,7 @@ struct gw_table {
 	struct rows *rows;
 	uint64_t (*prints)[2]; /* one for each row */
 	uint32_t cap;          /* both arrays have room for at least so many */
-	uint64_t model[2];
+	uint64_t model[2];     /* known if the table was made from a patch, and else zero */
 	int has_model;
 	void *attachment;
 	size_t attachment_bytes;
@@ -35,11 +39,10 @@ static const uint8_t magic[8] = "GWVERS1";
 
 int gw_table_new(struct gw_table **out, const uint8_t run[16], uint64_t version)
 {
-	struct gw_table *t = calloc(1, sizeof *t);
 	struct rows *rows = calloc(1, sizeof *rows);
+	struct gw_table *t = rows ? calloc(1, sizeof *t) : NULL;
 
-	if (!t || !rows) {
-		free(t);
+	if (!t) {
 		free(rows);
 		return GW_ENOMEM;
 	}
@@ -168,7 +171,7 @@ int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsi
 	uint64_t *copy;
 	int err;
 
-	assert(rows->holders == 1);
+	assert(rows->holders == 1 && !t->has_model);
 	if (n == 0 || n > GW_TABLE_NAME_MAX || dims > GW_TABLE_DIMS_MAX)
 		return GW_EINVAL;
 	err = gw_table_elements(dtype, dims, shape, &row.elements);
@@ -190,7 +193,7 @@ int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsi
 	memcpy(t->prints[at], print, sizeof *t->prints);
 	rows->v[at] = row;
 	rows->n++;
-	t->has_model = 0;
+	rows->file_bytes += gw_tensor_row_bytes(name, dims);
 	return 0;
 }
 
@@ -245,8 +248,7 @@ void gw_table_share_rows(struct gw_table *t, const struct gw_table *other)
 
 void gw_table_model(const struct gw_table *t, uint64_t model[2])
 {
-	for (int k = 0; k < 2; k++)
-		model[k] = t->has_model ? t->model[k] : 0;
+	memcpy(model, t->model, sizeof t->model);
 	for (uint32_t i = 0; !t->has_model && i < t->rows->n; i++) {
 		const struct gw_table_row *r = &t->rows->v[i];
 
@@ -352,8 +354,8 @@ static int carry_rows(const struct gw_table *from, const struct gw_patch *pt, ui
 	return err;
 }
 
-int gw_table_patched_on(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
-			const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why)
+int gw_table_patched(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
+		     const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why)
 {
 	const struct gw_table nothing = {.version = GW_VERSION_NONE, .rows = &(struct rows){.holders = 1}};
 	struct patching g = {.pt = pt};
@@ -394,52 +396,49 @@ int gw_table_patched_on(struct gw_pool *pool, const struct gw_table *from, const
 	return 0;
 }
 
-int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, const uint8_t run[16], uint64_t to,
-		     struct gw_table **out, struct gw_diag *why)
-{
-	struct gw_pool serial = gw_pool_serial();
-
-	return gw_table_patched_on(&serial, from, pt, run, to, out, why);
-}
-
 /* --- as a file --- */
 
-static void write_rows(const struct gw_table *t, struct gw_wr *w)
+static int write_row(const struct gw_table *t, uint32_t i, struct gw_wr *w)
 {
-	struct gw_tensor_row row = {0};
+	const struct gw_table_row *r = &t->rows->v[i];
+	struct gw_tensor_row row = {.name = r->name, .name_bytes = strlen(r->name), .dtype = (uint16_t)r->dtype,
+				    .rank = (uint8_t)r->dims, .print = {t->prints[i][0], t->prints[i][1]}};
 
-	gw_tensor_table_begin(w, t->rows->n);
-	for (uint32_t i = 0; !w->err && i < t->rows->n; i++) {
-		const struct gw_table_row *r = &t->rows->v[i];
-
-		row.name = r->name;
-		row.name_bytes = strlen(r->name);
-		row.dtype = (uint16_t)r->dtype;
-		row.rank = (uint8_t)r->dims;
-		memcpy(row.shape, r->shape, r->dims * sizeof *r->shape);
-		memcpy(row.print, t->prints[i], sizeof row.print);
-		if (gw_tensor_table_add(w, &row) && !w->err)
-			w->err = GW_EINVAL;
-	}
+	memcpy(row.shape, r->shape, r->dims * sizeof *r->shape);
+	return gw_tensor_table_add(w, &row);
 }
 
-void gw_table_write(const struct gw_table *t, struct gw_wr *w)
+int gw_table_write(const struct gw_table *t, int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx)
 {
-	size_t start = w->n, length_at, body;
-	struct gw_digest d;
+	uint8_t digest[GW_DIGEST_BYTES];
+	struct gw_hash hash;
+	struct gw_wr w;
+	uint64_t at = 0;
+	int err = 0;
 
-	gw_wr_bytes(w, magic, sizeof magic);
-	gw_wr_bytes(w, t->run, sizeof t->run);
-	gw_wr_u64(w, t->version);
-	length_at = w->n;
-	gw_wr_u64(w, 0);
-	body = w->n;
-	write_rows(t, w);
-	if (w->err)
-		return;
-	gw_put_le64(w->p + length_at, w->n - body);
-	gw_digest_of(w->p + start, w->n - start, &d);
-	gw_wr_bytes(w, d.b, sizeof d.b);
+	gw_hash_begin(&hash);
+	gw_wr_init(&w, SIZE_MAX);
+	gw_wr_bytes(&w, magic, sizeof magic);
+	gw_wr_bytes(&w, t->run, sizeof t->run);
+	gw_wr_u64(&w, t->version);
+	gw_wr_u64(&w, GW_TENSOR_TABLE_HEADER + t->rows->file_bytes);
+	gw_tensor_table_begin(&w, t->rows->n);
+	for (uint32_t i = 0; !err && i < t->rows->n; i++) {
+		err = write_row(t, i, &w);
+		if (err || w.n < PIECE_BYTES)
+			continue;
+		gw_hash_add(&hash, w.p, w.n);
+		err = put(ctx, at, w.p, w.n);
+		at += w.n;
+		w.n = 0;
+	}
+	gw_hash_add(&hash, w.p, w.n);
+	gw_hash_end(&hash, digest);
+	gw_wr_bytes(&w, digest, sizeof digest);
+	if (!err)
+		err = w.err ? w.err : put(ctx, at, w.p, w.n);
+	gw_wr_free(&w);
+	return err;
 }
 
 static int read_rows(struct gw_table *t, const uint8_t *p, size_t n, struct gw_diag *why)

@@ -45,7 +45,7 @@ int gw_table_is_shared(const struct gw_table *t);
 /* Drops one hold; NULL does nothing. */
 void gw_table_free(struct gw_table *t);
 /* GW_EDUPLICATE, GW_EINVAL for a shape or dtype that is none, GW_ELIMIT. It is fastest in the order of names. The table
- * must not share its rows. */
+ * must come from gw_table_new, and not yet share its rows. */
 int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsigned dims, const uint64_t *shape,
 		 const uint64_t print[2]);
 
@@ -77,15 +77,14 @@ int gw_table_row_is(const struct gw_table_row *r, enum gw_dtype dtype, unsigned 
 /* The table after a patch. Refuses a patch whose old fingerprints, shapes or dtypes are not those of the
  * table (GW_EBASE, with the tensor's name), and one that does not end in the whole-model fingerprint it names
  * (GW_EFINGERPRINT). An anchor's patch needs no `from` (NULL) and ignores one. */
-int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, const uint8_t run[16], uint64_t to,
-		     struct gw_table **out, struct gw_diag *why);
-int gw_table_patched_on(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
-			const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why);
+int gw_table_patched(struct gw_pool *pool, const struct gw_table *from, const struct gw_patch *pt,
+		     const uint8_t run[16], uint64_t to, struct gw_table **out, struct gw_diag *why);
 
 /* The same tensors as another run and version: for a folder of which it turns out what it is. */
 int gw_table_named(const struct gw_table *t, const uint8_t run[16], uint64_t version, struct gw_table **out);
 
-void gw_table_write(const struct gw_table *t, struct gw_wr *w);
+/* Passes the table's file to `put`, piece by piece and in order. Stops at the first error, and returns it. */
+int gw_table_write(const struct gw_table *t, int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx);
 int gw_table_read(const void *p, size_t n, struct gw_table **out, struct gw_diag *why);
 
 #endif

@@ -104,7 +104,7 @@ static void keep_table(struct folders_life *l, uint64_t version)
 	struct gw_table *t = NULL, *next;
 
 	for (uint64_t v = 0; v <= version; v++) {
-		ck_assert_int_eq(gw_table_patched(t, patches[v], run, v, &next, NULL), 0);
+		ck_assert_int_eq(gw_table_patched(&pool, t, patches[v], run, v, &next, NULL), 0);
 		gw_table_free(t);
 		t = next;
 	}

@@ -136,7 +136,7 @@ static void check_tensor(const struct gw_plan_tensor *t)
 		return;
 	memset(owned, 0, sizeof owned);
 	for (size_t i = 0; i < t->part_n; i++) {
-		const struct gw_plan_part *p = &t->parts[i];
+		const struct gw_plan_window *p = &t->parts[i];
 
 		if (p->w.layout)
 			check_layout(&p->w);

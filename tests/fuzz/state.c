@@ -117,6 +117,15 @@ static void seal_behind(void)
 	gw_wr_bytes(&given, d.b, sizeof d.b);
 }
 
+static int append(void *ctx, uint64_t at, const void *p, size_t n)
+{
+	struct gw_wr *w = ctx;
+
+	assert(at == w->n);
+	gw_wr_bytes(w, p, n);
+	return w->err;
+}
+
 static void table(int seal)
 {
 	struct gw_table *t;
@@ -125,7 +134,7 @@ static void table(int seal)
 		seal_behind();
 	if (gw_table_read(given.p, given.n, &t, NULL))
 		return;
-	gw_table_write(t, &written);
+	(void)gw_table_write(t, append, &written);
 	check_same();
 	for (uint32_t i = 0; i < gw_table_rows(t); i++)
 		assert(gw_table_find(t, gw_table_row(t, i)->name) == gw_table_row(t, i));

@@ -1,3 +1,4 @@
+#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -188,6 +189,7 @@ static int prove_work(struct gw_job *job, unsigned worker)
 		err = compare(j, prints);
 	j->must_load = (err == GW_ENOENT || err == GW_EFINGERPRINT) && j->n && gw_proof_bytes(j->g->plan, j->tables[0]).unverified;
 	free(prints);
+	(void)malloc_trim(0); /* Attaching takes more memory for a moment than any step does. */
 	return err;
 }
 

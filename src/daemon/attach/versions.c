@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/buf.h"
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
@@ -286,21 +285,28 @@ void gw_versions_unpin(struct gw_versions *v, const uint8_t run[16], uint64_t ve
 	pthread_mutex_unlock(&v->lock);
 }
 
+static int write_piece(void *ctx, uint64_t at, const void *p, size_t n)
+{
+	const struct gw_publish *out = ctx;
+
+	return gw_fs_pwrite(out->fs, out->file, p, n, at);
+}
+
 int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *why)
 {
 	char *path = file_of(v, t);
-	struct gw_wr w;
+	struct gw_publish out = {0};
 	int err;
 
 	if (!path)
 		return GW_ENOMEM;
-	gw_wr_init(&w, SIZE_MAX);
-	gw_table_write(t, &w);
-	err = w.err ? gw_diag_set(why, w.err, "%s: %s", path, gw_err_text(w.err))
-		    : gw_table_files_write(t, v->fs, path, why);
+	err = gw_table_files_write(t, v->fs, path, why);
 	if (!err)
-		err = gw_publish_bytes(v->fs, path, GW_PUBLISH_REPLACE, w.p, w.n, why);
-	gw_wr_free(&w);
+		err = gw_publish_begin(&out, v->fs, path, GW_PUBLISH_REPLACE, why);
+	if (!err)
+		err = gw_table_write(t, write_piece, &out);
+	err = err ? gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err)) : gw_publish_commit(&out, why);
+	gw_publish_abort(&out);
 	free(path);
 	if (err)
 		return err;

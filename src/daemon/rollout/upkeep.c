@@ -169,7 +169,7 @@ static int make_work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	if (!err)
-		err = gw_table_patched(NULL, pt, h->patch.run, h->patch.to, &table, &b->why);
+		err = gw_table_patched(b->upkeep->env->pool, NULL, pt, h->patch.run, h->patch.to, &table, &b->why);
 	if (!err)
 		err = gw_table_files_patched(table, NULL, pt, &b->why);
 	/* Known before the folder shows, since an engine may start from it at once. */
@@ -319,7 +319,8 @@ static int keep_table(struct build *b, struct gw_patch *const *steps)
 				      (unsigned long long)first->from);
 
 	for (size_t k = 0; !err && k < b->trail_n; k++) {
-		err = gw_table_patched(table, steps[k], b->trail[k]->patch.run, b->trail[k]->patch.to, &next, &b->why);
+		err = gw_table_patched(b->upkeep->env->pool, table, steps[k], b->trail[k]->patch.run,
+				       b->trail[k]->patch.to, &next, &b->why);
 		if (err)
 			break;
 		err = gw_table_files_patched(next, table, steps[k], &b->why);

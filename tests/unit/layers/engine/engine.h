@@ -8,7 +8,11 @@ TCase *engine_alias_tests(void);
 TCase *engine_map_tests(void);
 TCase *engine_plan_tests(void);
 TCase *engine_stage_tests(void);
+TCase *engine_many_tests(void);
 TCase *engine_story_tests(void);
 TCase *engine_team_tests(void);
+
+/* Collects a table's file in a struct gw_wr. */
+int engine_append(void *ctx, uint64_t at, const void *p, size_t n);
 
 #endif

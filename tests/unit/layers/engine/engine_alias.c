@@ -218,7 +218,7 @@ START_TEST(pairs_are_bounded)
 {
 	enum { WINDOWS = 4000 };
 	static struct gw_plan_window windows[WINDOWS];
-	struct gw_plan_tensor t = {.name = (char *)(uintptr_t)"t", .dtype = GW_DT_BF16, .width = 2, .dims = 2, .shape = {ROWS, COLS},
+	struct gw_plan_tensor t = {.name = "t", .dtype = GW_DT_BF16, .width = 2, .dims = 2, .shape = (uint64_t[]){ROWS, COLS},
 				   .elements = ELEMENTS, .windows = windows, .window_n = WINDOWS};
 	struct gw_plan_window **near;
 

@@ -432,6 +432,14 @@ START_TEST(utf8_is_strict)
 	ck_assert(!gw_utf8_printable("a\nb", 3));
 	ck_assert(!gw_utf8_printable("\x7f", 1));
 	ck_assert(gw_utf8_printable("", 0));
+	for (int at = 0; at < 17; at++) /* ASCII is checked a word at a time. */
+		for (int c = 0; c < 256; c++) {
+			char name[] = "model.layers.10.~";
+
+			name[at] = (char)c;
+			ck_assert_int_eq(gw_utf8_printable(name, 17) + 2 * gw_utf8_ok(name, 17),
+					 (c >= 0x20 && c < 0x7f) + 2 * (c < 0x80));
+		}
 }
 END_TEST
 
