@@ -161,7 +161,8 @@ static struct gw_plan *plan_of_base(struct gw_decl **d)
 		struct gw_r_eng_tensor t = {.name = {base.names[i], strlen(base.names[i])},
 					    .dtype = (uint16_t)dtype_of(i),
 					    .shape = {shape, sizeof shape}};
-		struct gw_r_eng_map m = {.tensor = (uint32_t)k, .base = (uint64_t)i * BYTES, .rows = rows, .cols = cols};
+		struct gw_r_eng_map m = {
+			.tensor = (uint32_t)k, .base = (uint64_t)i * BYTES, .rows = rows, .cols = cols};
 
 		m.row_pitch = m.tensor_cols = cols;
 		m.col_pitch = 1;
