@@ -14,7 +14,8 @@ struct gw_plan {
 	uint32_t ranks;
 	struct gw_plan_tensor *tensors;
 	size_t n, cap;
-	struct gw_map by_name; /* to index + 1 */
+	struct gw_map by_name; /* to index + 1; the tensors' names are its keys */
+	struct gw_arena shapes;
 	struct gw_layout **layouts; /* of all ranks; windows point to them */
 	size_t layout_n;
 	struct gw_plan_window **near; /* windows have their parts of it */
@@ -73,14 +74,12 @@ static int mention(struct gw_plan *p, const char *name, struct gw_plan_tensor **
 	err = gw_decl_room((void **)&p->tensors, p->n, &p->cap, sizeof *t, GW_PLAN_TENSORS_MAX);
 	if (err)
 		return err;
-	t = &p->tensors[p->n];
-	memset(t, 0, sizeof *t);
-	t->name = strdup(name);
-	if (!t->name)
-		return GW_ENOMEM;
-	p->n++;
-	*out = t;
-	return gw_map_put(&p->by_name, name, strlen(name), (void *)(uintptr_t)p->n, NULL);
+	err = gw_map_put(&p->by_name, name, strlen(name), (void *)(uintptr_t)(p->n + 1), NULL);
+	if (err)
+		return err;
+	*out = &p->tensors[p->n++];
+	**out = (struct gw_plan_tensor){.name = (const char *)p->by_name.entries[p->by_name.used - 1].key};
+	return 0;
 }
 
 static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint32_t rank, struct gw_refusal *no)
@@ -91,7 +90,7 @@ static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint3
 	if (err)
 		return gw_refuse(no, err, d->name, "tensor %s: %s", d->name, gw_err_text(err));
 	if (t->width && (t->dtype != d->dtype || t->dims != d->dims ||
-			 memcmp(t->shape, d->shape, sizeof t->shape) != 0))
+			 memcmp(t->shape, d->shape, d->dims * sizeof *d->shape) != 0))
 		return gw_refuse(no, GW_EINVAL, d->name,
 				 "tensor %s: rank %u declares a different dtype or shape than an earlier rank",
 				 d->name, rank);
@@ -99,8 +98,9 @@ static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint3
 	t->width = d->width;
 	t->dims = d->dims;
 	t->elements = d->elements;
-	memcpy(t->shape, d->shape, sizeof t->shape);
-	return 0;
+	if (!t->shape)
+		t->shape = gw_arena_copy(&p->shapes, d->shape, d->dims * sizeof *d->shape);
+	return t->shape ? 0 : GW_ENOMEM;
 }
 
 static int merge_opaque(struct gw_plan *p, const struct gw_decl_opaque *o, struct gw_refusal *no)
@@ -202,12 +202,12 @@ static int change_view(struct gw_dev_window *w, uint64_t cols)
 	return 0;
 }
 
-static int add_part(struct gw_plan_tensor *t, uint32_t rank, int64_t owner, const struct gw_dev_window *w)
+static int add_part(struct gw_plan_tensor *t, uint32_t rank, int32_t owner, const struct gw_dev_window *w)
 {
 	int err = gw_decl_room((void **)&t->parts, t->part_n, &t->part_cap, sizeof *t->parts, GW_PLAN_PARTS_MAX);
 
 	if (!err)
-		t->parts[t->part_n++] = (struct gw_plan_part){.rank = rank, .owner = owner, .w = *w};
+		t->parts[t->part_n++] = (struct gw_plan_window){.rank = rank, .owner = owner, .w = *w};
 	return err;
 }
 
@@ -256,7 +256,7 @@ static int take_out(struct gw_plan_tensor *t, size_t owner, uint32_t rank, const
 			continue;
 		}
 		part = cut(w, &in);
-		err = add_part(t, rank, (int64_t)owner, &part);
+		err = add_part(t, rank, (int32_t)owner, &part);
 		if (!err)
 			err = add_rect(left, a.r0, in.r0, a.c0, a.c1);
 		if (!err)
@@ -296,6 +296,19 @@ static int split_window(struct gw_plan_tensor *t, const struct gw_plan_window *p
 	return err;
 }
 
+static void share_uncut_parts(struct gw_plan_tensor *t)
+{
+	if (t->part_n != t->window_n)
+		return;
+	for (size_t i = 0; i < t->part_n; i++) {
+		if (t->parts[i].rank != t->windows[i].rank || memcmp(&t->parts[i].w, &t->windows[i].w, sizeof t->parts->w))
+			return;
+		t->windows[i].owner = t->parts[i].owner;
+	}
+	free(t->parts);
+	t->parts = t->windows;
+}
+
 static int split_tensor(struct gw_plan_tensor *t, struct gw_refusal *no)
 {
 	uint64_t counted = 0, cols = t->window_n ? common_cols(t) : 1;
@@ -318,6 +331,7 @@ static int split_tensor(struct gw_plan_tensor *t, struct gw_refusal *no)
 		return gw_refuse(no, GW_EINVAL, t->name, "tensor %s: its windows cover only %llu of %llu elements",
 				 t->name,
 				 (unsigned long long)counted, (unsigned long long)t->elements);
+	share_uncut_parts(t);
 	return 0;
 }
 
@@ -422,6 +436,7 @@ int gw_plan_new(struct gw_plan **out, const struct gw_decl *const *decls, uint32
 	if (!p)
 		return gw_refuse(no, GW_ENOMEM, NULL, "out of memory");
 	gw_map_init(&p->by_name, 0);
+	gw_arena_init(&p->shapes, SIZE_MAX);
 	p->ranks = ranks;
 	for (uint32_t i = 0; !err && i < ranks; i++)
 		err = merge(p, decls[i], i, no);
@@ -445,9 +460,9 @@ void gw_plan_free(struct gw_plan *p)
 	if (!p)
 		return;
 	for (size_t i = 0; i < p->n; i++) {
-		free(p->tensors[i].name);
+		if (p->tensors[i].parts != p->tensors[i].windows)
+			free(p->tensors[i].parts);
 		free(p->tensors[i].windows);
-		free(p->tensors[i].parts);
 	}
 	for (size_t i = 0; i < p->layout_n; i++)
 		gw_layout_free(p->layouts[i]);
@@ -455,6 +470,7 @@ void gw_plan_free(struct gw_plan *p)
 	free(p->near);
 	free(p->tensors);
 	gw_map_free(&p->by_name, NULL);
+	gw_arena_reset(&p->shapes);
 	free(p);
 }
 

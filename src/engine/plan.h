@@ -63,6 +63,8 @@ struct gw_decl;
 
 int gw_decl_new(struct gw_decl **out);
 void gw_decl_free(struct gw_decl *d);
+/* Frees the tensors and their maps, once a plan has them. Only gw_decl_info and gw_decl_free may follow. */
+void gw_decl_drop_tensors(struct gw_decl *d);
 /* The messages, in the order of proto/ATTACH.md; every limit and count is checked here. */
 int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_diag *why);
 int gw_decl_segment(struct gw_decl *d, const struct gw_m_eng_segment *m, struct gw_diag *why);
@@ -99,8 +101,10 @@ struct gw_plan;
 
 struct gw_plan_tensor;
 
+/* A window as it was declared, or a part of one. */
 struct gw_plan_window {
 	uint32_t rank;
+	int32_t owner; /* of a part: -1 if it is counted, or else the index of the part whose region it repeats */
 	struct gw_dev_window w;
 	const struct gw_plan_tensor *tensor;
 	/* engine/alias.h: the window that is written for this one; those between whose bytes it lies. */
@@ -109,23 +113,17 @@ struct gw_plan_window {
 	size_t near_n;
 };
 
-struct gw_plan_part {
-	uint32_t rank;
-	int64_t owner;          /* -1: counted; else the index of the part whose region this one repeats */
-	struct gw_dev_window w;
-};
-
 struct gw_plan_tensor {
-	char *name;
+	const char *name;
 	enum gw_dtype dtype;
 	unsigned width, dims;
-	uint64_t shape[GW_TABLE_DIMS_MAX];
+	const uint64_t *shape;
 	uint64_t elements;
 	enum gw_opaque_reason opaque;      /* GW_OPAQUE_NONE: mapped, and covered whole */
 	int by_loader;                     /* all its windows are on ranks with loader_copies */
 	struct gw_plan_window *windows;    /* as declared */
 	size_t window_n, window_cap;
-	struct gw_plan_part *parts;        /* owners and copies */
+	struct gw_plan_window *parts;      /* owners and copies; the same array as `windows` if none had to be cut */
 	size_t part_n, part_cap;
 };
 

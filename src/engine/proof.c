@@ -65,7 +65,7 @@ static int add_window(struct sum *s, struct task t)
 static int add_tensor(struct sum *s, const struct gw_plan_tensor *t, uint32_t index)
 {
 	for (size_t i = 0; i < t->part_n; i++) {
-		const struct gw_plan_part *p = &t->parts[i], *o;
+		const struct gw_plan_window *p = &t->parts[i], *o;
 		struct task task = {.tensor = index, .part = i, .rank = p->rank, .w = p->w};
 		int err = add_window(s, task);
 
@@ -128,7 +128,7 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 	while (i < s->n) {
 		const struct task *first = &s->tasks[i];
 		const struct gw_plan_tensor *t = gw_plan_tensor(p, first->tensor);
-		const struct gw_plan_part *part = &t->parts[first->part];
+		const struct gw_plan_window *part = &t->parts[first->part];
 		uint64_t own[2] = {0, 0}, owner[2] = {0, 0};
 
 		for (; i < s->n && s->tasks[i].tensor == first->tensor && s->tasks[i].part == first->part; i++) {
@@ -172,10 +172,11 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
 int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no)
 {
 	unsigned long long version = gw_table_version(t);
+	size_t near = 0;
 
 	for (uint32_t i = 0; i < gw_plan_tensors(p); i++) {
 		const struct gw_plan_tensor *pt = gw_plan_tensor(p, i);
-		const struct gw_table_row *r = gw_table_find(t, pt->name);
+		const struct gw_table_row *r = gw_table_seek(t, pt->name, &near);
 
 		if (pt->opaque != GW_OPAQUE_NONE)
 			continue;
@@ -186,7 +187,7 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const ui
 			return gw_refuse(no, GW_EINVAL, pt->name,
 					 "tensor %s has a different dtype or shape in version %llu",
 					 pt->name, version);
-		if (r->print[0] != prints[2 * (size_t)i] || r->print[1] != prints[2 * (size_t)i + 1])
+		if (memcmp(gw_table_print(t, r), prints + 2 * (size_t)i, 2 * sizeof *prints) != 0)
 			return gw_refuse(no, GW_EFINGERPRINT, pt->name,
 					 "tensor %s in the engine's memory does not match version %llu",
 					 pt->name, version);
@@ -227,7 +228,8 @@ static const char *first_unseen(const struct gw_plan *p, const struct gw_table *
 		if (!is_unverified(gw_plan_find(p, r->name)))
 			continue;
 		other = gw_table_find(b, r->name);
-		if (!other || !gw_table_row_is(other, r->dtype, r->dims, r->shape) || memcmp(r->print, other->print, sizeof r->print) != 0)
+		if (!other || !gw_table_row_is(other, r->dtype, r->dims, r->shape) ||
+		    memcmp(gw_table_print(a, r), gw_table_print(b, other), 2 * sizeof(uint64_t)) != 0)
 			return r->name;
 	}
 	return NULL;
@@ -272,7 +274,7 @@ static void compare_piece(const struct gw_dev_window *w, uint32_t rank, const ui
 		}
 }
 
-static void find_in_part(const struct gw_plan_part *p, const struct gw_rank_mem *m, const uint8_t *want, uint8_t *buf,
+static void find_in_part(const struct gw_plan_window *p, const struct gw_rank_mem *m, const uint8_t *want, uint8_t *buf,
 			 struct gw_refusal *no)
 {
 	uint64_t step = GATHER_BYTES / p->w.width;

@@ -1,3 +1,4 @@
+#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -160,6 +161,8 @@ static int make_plan(struct gw_attach_group *g, struct gw_refusal *no)
 		decls[i] = g->conns[i]->decl;
 	err = gw_plan_new(&g->plan, decls, g->ranks, no);
 	free(decls);
+	for (uint32_t i = 0; !err && i < g->ranks; i++)
+		gw_decl_drop_tensors(g->conns[i]->decl);
 	return err;
 }
 
@@ -186,6 +189,7 @@ static int prove_work(struct gw_job *job, unsigned worker)
 		err = compare(j, prints);
 	j->must_load = (err == GW_ENOENT || err == GW_EFINGERPRINT) && j->n && gw_proof_bytes(j->g->plan, j->tables[0]).unverified;
 	free(prints);
+	(void)malloc_trim(0); /* Attaching takes more memory for a moment than any step does. */
 	return err;
 }
 
@@ -414,8 +418,8 @@ static int stage_work(struct gw_job *job, unsigned worker)
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
 	struct gw_diag why = {""};
 	struct gw_patch_info info;
-	struct gw_patch *pt;
-	int err = gw_patch_open(&pt, j->patch->p, j->patch->n, &why);
+	struct gw_patch *pt = gw_attach_early_take_patch(j->early);
+	int err = pt ? 0 : gw_patch_open(&pt, j->patch->p, j->patch->n, &why);
 
 	(void)worker;
 	if (!err) {
