@@ -97,6 +97,9 @@ def measure(model: Experts, names: list[str], count: int, serial_count: int) -> 
         for key, stage in step.stages.items():
             stage.serial = statistics.median([s.stages.get(key, Stage()).serial for s in wide.get(name, [])] or [0])
             stage.private = max(s.stages.get(key, Stage()).private for s in steps[name])
+            if key[1] == "background":
+                stage.cpu = statistics.mean(s.stages[key].cpu for s in steps[name])
+                stage.written = statistics.mean(s.stages[key].written for s in steps[name])
         runs[name] = Run(model.tensors, model.bytes, anchor, step)
     return runs
 
