@@ -49,6 +49,13 @@ def one_rank(p: Publisher, w: Weights, island: Island) -> None:
         check("tied" in str(e), str(e))
     w["l.q_proj.weight"].reshape(-1)[[0, 70000]] += 1  # far apart in one tile
     island.equals(p.publish(w).version, w)
+    row = np.array(0)
+    with p.version(partial=True) as v:
+        w["l.q_proj.weight"] += 1
+        for half in np.split(w["l.q_proj.weight"], 2):
+            v.put("l.q_proj.weight", half, (row, 0))
+            row += len(half)  # The same object now means another start.
+    island.equals(v.number, w)
     w["of.F32"] += 1
     island.equals(p.publish({"of.F32": w["of.F32"].view("f4")}, partial=True).version, w)
 

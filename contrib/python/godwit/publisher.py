@@ -7,6 +7,7 @@ import functools
 import itertools
 import logging
 import math
+import operator
 import os
 import sys
 import weakref
@@ -405,7 +406,7 @@ class Version:
                                          lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
 
     def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
-        form = view.dtype, view.shape, None if start is None else tuple(start)
+        form = view.dtype, view.shape, None if start is None else tuple(map(operator.index, start))
         known, part = self._parts.get(name, (None, None))
         if part is None or known != form:
             part = self._describe(name, start, view)
