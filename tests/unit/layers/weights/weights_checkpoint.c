@@ -328,6 +328,37 @@ START_TEST(a_series_parses_only_what_changed)
 }
 END_TEST
 
+/* There are enough tensors for several ranges of the pool, and only the last one differs. */
+START_TEST(tensors_are_the_same_only_in_name_dtype_and_shape)
+{
+	enum { COUNT = 2049 };
+	static const uint64_t shape[] = {2, 3}, turned[] = {3, 2};
+	static const struct gw_tensor lasts[] = {
+		{.name = "a", .shape = shape, .rank = 2, .dtype = GW_DT_U8},
+		{.name = "b", .shape = shape, .rank = 2, .dtype = GW_DT_U8},
+		{.name = "a", .shape = turned, .rank = 2, .dtype = GW_DT_U8},
+		{.name = "a", .shape = shape, .rank = 1, .dtype = GW_DT_U8},
+		{.name = "a", .shape = shape, .rank = 2, .dtype = GW_DT_F8_E4M3},
+	};
+	static struct gw_tensor ours[COUNT], theirs[COUNT];
+	struct gw_pool pool = gw_pool_serial();
+	struct gw_checkpoint *a, *b;
+
+	for (size_t i = 0; i < COUNT; i++)
+		ours[i] = theirs[i] = lasts[0];
+	ck_assert_int_eq(gw_checkpoint_of_tensors(&a, "a", ours, COUNT), 0);
+	ck_assert_int_eq(gw_checkpoint_of_tensors(&b, "b", theirs, COUNT), 0);
+	for (size_t i = 0; i < sizeof lasts / sizeof *lasts; i++) {
+		theirs[COUNT - 1] = lasts[i];
+		ck_assert_int_eq(gw_checkpoint_same_tensors(a, b, &pool), i == 0);
+	}
+	gw_checkpoint_restate(a, ours, COUNT - 1);
+	ck_assert(!gw_checkpoint_same_tensors(a, b, &pool));
+	gw_checkpoint_close(a);
+	gw_checkpoint_close(b);
+}
+END_TEST
+
 TCase *checkpoint_case(void)
 {
 	TCase *t = tcase_create("checkpoint");
@@ -345,5 +376,6 @@ TCase *checkpoint_case(void)
 	tcase_add_test(t, a_file_that_shrinks_is_noticed);
 	tcase_add_test(t, a_file_that_is_written_to_is_noticed);
 	tcase_add_test(t, a_series_parses_only_what_changed);
+	tcase_add_test(t, tensors_are_the_same_only_in_name_dtype_and_shape);
 	return t;
 }
