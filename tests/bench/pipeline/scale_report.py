@@ -3,7 +3,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 MB, GB = 1e6, 1e9
-REAL_BYTES, CORES, RANKS, GOAL_SECONDS = 580 * GB, 64, 32 * 8, 4
+REAL_BYTES, HOSTS, CORES, GOAL_SECONDS = 580 * GB, 32, 64, 4
+RANKS = 8 * HOSTS
 DAEMONS = ("trainer", "island")
 
 
@@ -36,7 +37,7 @@ class Step:
         return sum(stage.serial for stage in self.of(*DAEMONS))
 
     def private(self, process: str) -> float:
-        return max(stage.private for stage in self.of(process))
+        return max(stage.private for (where, _), stage in self.stages.items() if where == process)
 
 
 @dataclass(frozen=True)
@@ -97,20 +98,26 @@ def stage_at_real_size(runs: dict[str, Run], key: tuple[str, str]) -> Stage:
                  at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).serial))
 
 
+def duration(cpu: float, serial: float, cores: int) -> float:
+    return min(serial, cpu) + max(0, cpu - serial) / cores
+
+
 def budget(way: str, runs: dict[str, Run]) -> None:
-    """Each daemon has one host. Only the ranks' work is spread over the trainer's 32 hosts, with one core for each rank."""
-    print(f"\nBudget for 580 GB, {way}: computed, without the wire's time")
-    print(f"  {'process':9}{'stage':12}{'core-s':>9}{'serial s':>10}{'cores':>7}{'seconds':>9}")
-    seconds = {}
-    for key in runs["many"].step.stages:
+    """The serial part of the bytes is extrapolated from milliseconds, so only the estimate has it."""
+    print(f"\nBudget for 580 GB, {way}: computed, in seconds without the wire's time")
+    print(f"  {'process':9}{'stage':12}{'core-s':>9}{'cores':>7}{'at least':>10}{'estimate':>10}{'spread':>9}")
+    least, estimate, spread = {}, {}, {}
+    for key, many in runs["many"].step.stages.items():
         if key[1] in ("background", "advancing"):  # The version does not wait for these.
             continue
         s, cores = stage_at_real_size(runs, key), RANKS if key == ("caller", "publisher") else CORES
-        serial = min(s.serial, s.cpu)
-        seconds[key] = serial + (s.cpu - serial) / cores
-        print(f"  {key[0]:9}{key[1]:12}{s.cpu:9.1f}{serial:10.2f}{cores:7}{seconds[key]:9.2f}")
-    largest = max(seconds, key=lambda key: seconds[key])
-    aim("budget", sum(seconds.values()), GOAL_SECONDS, "s", largest=".".join(largest), largest_s=seconds[largest], way=way)
+        name = ".".join(key)
+        least[name], estimate[name] = duration(s.cpu, many.serial, cores), duration(s.cpu, s.serial, cores)
+        spread[name] = duration(s.cpu, many.serial, HOSTS * CORES if key[0] == "trainer" else cores)
+        print(f"  {key[0]:9}{key[1]:12}{s.cpu:9.1f}{cores:7}{least[name]:10.2f}{estimate[name]:10.2f}{spread[name]:9.2f}")
+    for figure, seconds in (("at_least", least), ("estimate", estimate), ("spread", spread)):
+        largest = max(seconds, key=seconds.__getitem__)
+        aim(f"budget.{figure}", sum(seconds.values()), GOAL_SECONDS, "s", largest=largest, largest_s=seconds[largest], way=way)
 
 
 def sizing(runs: dict[str, Run]) -> None:
