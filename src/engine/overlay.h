@@ -1,6 +1,6 @@
 /*
- * A staged list as a view: finding its records by place. Part of staging (stage.h); kept until the staging that uses
- * it is done. Runs may interleave in memory, so they are kept by first byte with the highest last byte so far.
+ * A staged list as a view: finding its records by place.
+ * Runs may interleave in memory, so they are kept by first byte with the highest last byte so far.
  */
 #ifndef GW_ENGINE_OVERLAY_H
 #define GW_ENGINE_OVERLAY_H

@@ -10,6 +10,7 @@
 
 #include "base/num.h"
 #include "engine/op.h"
+#include "engine/overlay.h"
 #include "gpu/cuda.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
@@ -35,7 +36,7 @@ struct gw_lib_prepare {
 	struct gw_pool pool;
 	struct target targets[TARGETS];
 	const struct gw_list_header *staged; /* The daemon's list, while the engine prepares for it. */
-	uint64_t *run_ends;		     /* For each of its runs, the byte after the last that it changes. */
+	struct gw_overlay overlay;	     /* Its runs by place, from the first read on. */
 	uint64_t gpu_memory, progress_ns;
 	int failed, ready;
 	int writing; /* The commit has begun to write, and has not been undone. */
@@ -58,8 +59,7 @@ static void discard_changes(struct gw_lib_prepare *p)
 
 static void end_preparation(struct gw_lib_prepare *p)
 {
-	free(p->run_ends);
-	p->run_ends = NULL;
+	gw_overlay_free(&p->overlay);
 	p->staged = NULL;
 }
 
@@ -141,6 +141,7 @@ int gw_lib_prepare_begin(struct godwit_engine *e, const struct gw_m_eng_stage *m
 	/* An engine that does not compute loses nothing by loading in the pause. */
 	if (!p || !m->prepare || !e->attached || (state != GW_CLIENT_SERVING && state != GW_CLIENT_RESUMING))
 		return 0;
+	end_preparation(p);
 	p->staged = list;
 	p->gpu_memory = m->gpu_memory ? m->gpu_memory : GW_CUDA_LIMIT;
 	p->failed = 0;
@@ -212,41 +213,33 @@ static void answer_daemon(struct godwit_engine *e, int err, int preparing)
 	e->prepare->progress_ns = gw_clock_mono_ns();
 }
 
-/* Lays the new bits of run i over `out`, which holds the bytes from `begin` to `end`, and adds how many of those the
- * run changes to *changed. Returns the byte after the run's last. The client has checked the list. */
-static uint64_t overlay_run(const struct gw_list_header *list, uint32_t i, uint64_t begin, uint64_t end, uint8_t *out,
-			    uint64_t *changed)
+struct reading {
+	uint64_t begin, end, changed;
+	uint8_t *out; /* holds the bytes from `begin` to `end`; or NULL */
+};
+
+static int read_record(void *ctx, unsigned width, uint64_t place, const uint8_t *old_bits, const uint8_t *bits)
 {
-	struct gw_list_part part;
-	uint64_t place, at = 0;
-	unsigned unit;
+	struct reading *r = ctx;
+	const uint64_t at = gw_list_byte(width, place);
+	const unsigned shift = 4 * (unsigned)(place % 2);
 
-	if (gw_list_part(list, i, &part))
-		return 0;
-	place = gw_list_base(&part);
-	unit = gw_list_unit(part.width);
-	for (size_t r = 0; r < part.count; r++) {
-		const uint8_t *bits = part.new_bits + r * unit;
-
-		place += (uint64_t)gw_le16(part.gaps + 2 * r) * unit;
-		at = gw_list_byte(part.width, place);
-		for (uint64_t k = gw_max_u64(at, begin); k < gw_min_u64(at + unit, end); k++) {
-			const unsigned shift = 4 * (unsigned)(place % 2);
-
-			++*changed;
-			if (out && part.width == GW_LIST_NIBBLE)
-				out[k - begin] = (uint8_t)((out[k - begin] & (0xf0 >> shift)) | *bits << shift);
-			else if (out)
-				out[k - begin] = bits[k - at];
-		}
+	(void)old_bits;
+	for (uint64_t k = gw_max_u64(at, r->begin); k < gw_min_u64(at + gw_list_unit(width), r->end); k++) {
+		r->changed++;
+		if (r->out && width == GW_LIST_NIBBLE)
+			r->out[k - r->begin] = (uint8_t)((r->out[k - r->begin] & (0xf0 >> shift)) | *bits << shift);
+		else if (r->out)
+			r->out[k - r->begin] = bits[k - at];
 	}
-	return at + unit;
+	return 0;
 }
 
 int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes, void *out,
 			      uint64_t *changed)
 {
 	struct gw_lib_prepare *p = e->prepare;
+	struct reading r = {.begin = offset, .end = offset + bytes, .out = out};
 	int err = require_preparation(e);
 
 	if (err)
@@ -254,23 +247,17 @@ int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_
 	if (e->dev.dev || segment >= e->segment_n || offset > e->mem[segment].bytes ||
 	    bytes > e->mem[segment].bytes - offset)
 		return gw_diag_set(&e->why, GW_EINVAL, "the bytes to read are not in segment %u", segment);
-	if (!p->run_ends)
-		p->run_ends = calloc((size_t)p->staged->run_count + 1, sizeof *p->run_ends);
-	if (!p->run_ends)
-		return gw_diag_set(&e->why, GW_ENOMEM, "out of memory");
+	err = p->overlay.runs ? 0 : gw_overlay_init(&p->overlay, p->staged);
+	if (err)
+		return gw_diag_set(&e->why, err, "cannot read the staged version: %s", gw_err_text(err));
 	if (gw_clock_mono_ns() - p->progress_ns >= PROGRESS_NS)
 		answer_daemon(e, 0, 1);
 	if (out)
 		memcpy(out, (const uint8_t *)e->segments[segment].shm.p + offset, bytes);
-	*changed = 0;
-	for (uint32_t i = 0; i < p->staged->run_count; i++) {
-		const struct gw_list_run *run = &gw_list_runs(p->staged)[i];
-
-		if (run->segment == segment && run->base < offset + bytes &&
-		    (!p->run_ends[i] || p->run_ends[i] > offset))
-			p->run_ends[i] = overlay_run(p->staged, i, offset, offset + bytes, out, changed);
-	}
-	return 0;
+	/* A record of eight bytes may begin seven bytes before the first that is read. */
+	err = gw_overlay_records(&p->overlay, segment, offset - gw_min_u64(offset, 7), r.end, read_record, &r);
+	*changed = r.changed;
+	return err;
 }
 
 static void *grow_list(void *ctx, size_t n)

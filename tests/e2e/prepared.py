@@ -95,6 +95,9 @@ class Worker:
             assert staged.tobytes() == read(VERSIONS[version])[name][2] and np.array_equal(part, staged[1:-1])
             old, new = np.frombuffer(self.results()[name], np.uint8), derive(staged)
             at = np.flatnonzero(old != new)
+            for i in (size - 1 - at[::len(at) // 100 + 1]) | 1:  # These reads begin inside a changed element.
+                assert self.copies.read_staged(self.segment, offset + int(i), 1, part[:1]) == 1 and part[0] == staged[i]
+                assert self.copies.read_staged(self.segment, offset + int(i), 0) == 0
             assert len(at), f"{name} is the same in both versions"
             self.copies.add_changes(address, size, name == KEY, at, old[at], new[at])
             total += len(at)
