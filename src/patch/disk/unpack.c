@@ -17,12 +17,18 @@ struct chunk {
 	int err, undecodable;
 };
 
+struct worker {
+	struct gw_tile_decoder *decoder;
+	struct gw_file *file; /* that of its last chunk, which the next one usually shares; or NULL */
+	uint32_t file_number;
+};
+
 struct gw_unpack {
 	const struct gw_patch *pt;
 	const char *dir;
 	struct gw_unpack_options opt;
-	struct gw_tile_decoder **decoders; /* one for each worker */
-	struct chunk *chunks;		   /* those before `done` are written */
+	struct worker *workers;
+	struct chunk *chunks; /* those before `done` are written */
 	size_t count, most, done, cursor;
 	uint64_t written;
 	/* while a file is being laid out */
@@ -50,6 +56,13 @@ static int open_file(const struct gw_unpack *u, uint32_t number, unsigned flags,
 
 	free(path);
 	return err;
+}
+
+static void close_file(const struct gw_unpack *u, struct worker *w)
+{
+	if (w->file)
+		gw_fs_close(u->opt.fs, w->file);
+	w->file = NULL;
 }
 
 static int cannot_write(const struct gw_unpack *u, uint32_t file, int err, struct gw_diag *why)
@@ -113,10 +126,10 @@ int gw_unpack_new(struct gw_unpack **out, const struct gw_patch *anchor, const c
 	for (uint32_t i = 0; i < anchor->info.tensors; i++)
 		u->most += anchor->tensors[i].blob.chunks;
 	u->chunks = calloc(u->most + 1, sizeof *u->chunks);
-	u->decoders = calloc(opt->pool->width, sizeof(struct gw_tile_decoder *));
-	err = u->chunks && u->decoders ? 0 : GW_ENOMEM;
+	u->workers = calloc(opt->pool->width, sizeof *u->workers);
+	err = u->chunks && u->workers ? 0 : GW_ENOMEM;
 	for (unsigned i = 0; !err && i < opt->pool->width; i++)
-		err = gw_tile_decoder_new(&u->decoders[i]);
+		err = gw_tile_decoder_new(&u->workers[i].decoder);
 	if (!err)
 		err = lay_out_files(u, why);
 	if (err)
@@ -130,9 +143,11 @@ void gw_unpack_free(struct gw_unpack *u)
 {
 	if (!u)
 		return;
-	for (unsigned i = 0; u->decoders && i < u->opt.pool->width; i++)
-		gw_tile_decoder_free(u->decoders[i]);
-	free((void *)u->decoders);
+	for (unsigned i = 0; u->workers && i < u->opt.pool->width; i++) {
+		close_file(u, &u->workers[i]);
+		gw_tile_decoder_free(u->workers[i].decoder);
+	}
+	free(u->workers);
 	free(u->chunks);
 	free(u);
 }
@@ -143,19 +158,20 @@ static int write_chunk(void *arg, size_t i, unsigned worker)
 {
 	struct gw_unpack *u = arg;
 	struct chunk *c = &u->chunks[u->done + i];
-	struct gw_file *f;
+	struct worker *w = &u->workers[worker];
 	const uint8_t *p;
 	size_t n;
 
-	c->err = (u->opt.is_verified ? gw_blob_verified_chunk : gw_blob_chunk)(u->decoders[worker], u->pt,
-									       &c->tensor->blob, c->index, &p, &n);
+	c->err = (u->opt.is_verified ? gw_blob_verified_chunk : gw_blob_chunk)(w->decoder, u->pt, &c->tensor->blob,
+									       c->index, &p, &n);
 	c->undecodable = c->err != 0;
+	if (w->file_number != c->file)
+		close_file(u, w);
+	w->file_number = c->file;
+	if (!c->err && !w->file)
+		c->err = open_file(u, c->file, GW_OPEN_CROWDED, &w->file);
 	if (!c->err)
-		c->err = open_file(u, c->file, GW_OPEN_CROWDED, &f);
-	if (c->err)
-		return c->err;
-	c->err = gw_fs_pwrite(u->opt.fs, f, p, n, c->at);
-	gw_fs_close(u->opt.fs, f);
+		c->err = gw_fs_pwrite(u->opt.fs, w->file, p, n, c->at);
 	return c->err;
 }
 
@@ -221,6 +237,8 @@ int gw_unpack_finish(struct gw_unpack *u, struct gw_disk_report *report, struct 
 
 	while ((err = gw_unpack_some(u, why)) > 0)
 		continue;
+	for (unsigned i = 0; i < u->opt.pool->width; i++)
+		close_file(u, &u->workers[i]);
 	if (!err && u->done < u->count)
 		err = GW_ETRUNC;
 	for (uint32_t i = 0; !err && i < u->pt->info.files; i++) {

@@ -441,6 +441,41 @@ START_TEST(a_file_that_shrinks_is_an_error)
 }
 END_TEST
 
+static const struct gw_fs_ops *plain_ops;
+static unsigned shared_opens;
+
+static int count_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw_file **out)
+{
+	shared_opens += (flags & GW_OPEN_CROWDED) != 0;
+	return plain_ops->open(fs, path, flags, out);
+}
+
+START_TEST(an_anchor_opens_no_file_for_each_tensor)
+{
+	struct gw_fs_ops counting;
+	struct model a = {0};
+	struct world w;
+
+	world_init(&w);
+	(void)strcpy(a.shard[0], "model-00001-of-00002.safetensors");
+	(void)strcpy(a.shard[1], "model-00002-of-00002.safetensors");
+	for (unsigned i = 0; i < 6; i++)
+		(void)model_add(&a, &w.rng, i % 2, (char[]){(char)('a' + i), 0}, GW_DT_BF16, 1, (uint64_t[]){8});
+	model_write(&a, w.fs, "/a");
+	OK(make_patch(&w, NULL, "/a", "/p"));
+	w.pool = gw_pool_serial();
+	plain_ops = w.fs->ops;
+	counting = *plain_ops;
+	counting.open = count_open;
+	w.fs->ops = &counting;
+	OK(apply(&w, "/p", NULL, "/out"));
+	ck_assert_uint_eq(shared_opens, 2);
+	ck_assert(same_tree(w.fs, "/a", "/out"));
+	world_free(&w);
+	model_free(&a);
+}
+END_TEST
+
 TCase *patch_disk_case(void)
 {
 	TCase *t = tcase_create("disk");
@@ -456,5 +491,6 @@ TCase *patch_disk_case(void)
 	tcase_add_test(t, never_much_longer_than_the_new_bytes);
 	tcase_add_test(t, wrong_bases_are_refused_by_name);
 	tcase_add_test(t, a_file_that_shrinks_is_an_error);
+	tcase_add_test(t, an_anchor_opens_no_file_for_each_tensor);
 	return t;
 }
