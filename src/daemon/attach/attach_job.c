@@ -169,6 +169,7 @@ static int make_plan(struct gw_attach_group *g, struct gw_refusal *no)
 static int prove_work(struct gw_job *job, unsigned worker)
 {
 	struct prove_job *j = (struct prove_job *)job;
+	const int is_first = !j->g->plan;
 	uint64_t *prints;
 	int err = make_plan(j->g, &j->no);
 
@@ -189,7 +190,8 @@ static int prove_work(struct gw_job *job, unsigned worker)
 		err = compare(j, prints);
 	j->must_load = (err == GW_ENOENT || err == GW_EFINGERPRINT) && j->n && gw_proof_bytes(j->g->plan, j->tables[0]).unverified;
 	free(prints);
-	(void)malloc_trim(0); /* Attaching takes more memory for a moment than any step does. */
+	if (is_first) /* Attaching has freed much memory. Trimming makes every other thread's malloc wait. */
+		(void)malloc_trim(0);
 	return err;
 }
 
