@@ -10,7 +10,7 @@ struct tensor {
 	struct tensor *next; /* of the lot */
 	const struct gw_patch_tensor *patch;
 	struct tensor *companion;
-	struct gw_hot *hot;
+	struct gw_hot *hot; /* its own changes, if it is a companion */
 	struct gw_lot_tile *tiles; /* NULL if the tensor is not in the lot */
 };
 
@@ -126,13 +126,10 @@ static int heat(struct tensor *t)
 {
 	const struct tensor *c = t->companion;
 
-	if (!c || !is_decoded(c) || gw_hot_new(&t->hot, c->patch->elements))
+	if (!c || !is_decoded(c) || !c->hot)
 		return 0;
-	for (const struct gw_lot_tile *l = c->tiles; l < c->tiles + c->patch->tiles; l++)
-		for (size_t i = 0; i < l->changes.n; i++)
-			gw_hot_add(t->hot, gw_tile_element(&l->tile.rect, l->changes.at[i]));
 	for (uint32_t i = 0; i < t->patch->tiles; i++)
-		t->tiles[i].tile.hot = t->hot;
+		t->tiles[i].tile.hot = c->hot;
 	return 1;
 }
 
@@ -161,10 +158,13 @@ static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 	while (*a->next != from)
 		a->next++;
 	while (a->next < a->end && a->bytes < most) {
-		struct tensor *t = add_tensor(a, *a->next++);
+		struct tensor *t = add_tensor(a, *a->next++), *c = NULL;
 
 		if (t && t->patch->companion)
-			t->companion = add_tensor(a, gw_plan_find(plan, t->patch->companion->name));
+			c = t->companion = add_tensor(a, gw_plan_find(plan, t->patch->companion->name));
+		if (c && !c->hot && !gw_patch_hot_new(&c->hot, a->s->patch, c->patch))
+			for (uint32_t i = 0; i < c->patch->tiles; i++)
+				c->tiles[i].hot = c->hot;
 	}
 	decode(a, 0);
 	decode(a, 1);

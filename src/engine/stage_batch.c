@@ -331,7 +331,7 @@ int gw_stage_batch_begin_tensor(struct gw_stage_batch *b, const struct gw_stage_
 	if (err)
 		return err;
 	t = calloc(1, sizeof *t);
-	if (!t || (companion && gw_hot_new(&t->hot, common->patch->companion->elements))) {
+	if (!t || (companion && gw_patch_hot_new(&t->hot, b->stage->patch, common->patch->companion))) {
 		free(t);
 		return refuse_tensor(b, common->tensor->name, GW_ENOMEM);
 	}

@@ -327,6 +327,8 @@ static int check_decoded(void *arg, size_t i, unsigned worker)
 	j->lot->is_decoded = j->lot->is_decoded && is_sound(j);
 	if (j->lot->is_decoded)
 		j->place = NOWHERE;
+	for (size_t k = 0; j->lot->is_decoded && j->lot->hot && k < j->lot->changes.n; k++)
+		gw_hot_add(j->lot->hot, gw_tile_element(&j->lot->tile.rect, j->lot->changes.at[k]));
 	return 0;
 }
 
@@ -386,12 +388,16 @@ static int decode_bits(void *arg, size_t i, unsigned worker)
 	const struct gw_stage_tile *t = &j->lot->tile;
 	struct gw_stage_worker *w = j->bits ? worker_of(l, worker) : NULL;
 	struct gw_tile_changes c;
+	int err;
 
 	if (!w)
 		return 0;
 	assemble(j, w->view);
-	if (gw_tile_decode(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, &c) ||
-	    begin_changes(j, c.n))
+	if (j->lot->hot)
+		err = gw_tile_decode_companion(w->decoder, t->stage->patch, t->patch, t->tile, w->view, j->lot->hot, &c);
+	else
+		err = gw_tile_decode(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, &c);
+	if (err || begin_changes(j, c.n))
 		return 0;
 	memcpy(add_changes(j, c.old_bits, c.new_bits, c.n), c.at, c.n * sizeof *c.at);
 	j->lot->is_decoded = 1;

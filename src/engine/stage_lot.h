@@ -12,6 +12,7 @@
 
 struct gw_lot_tile {
 	struct gw_stage_tile tile; /* given */
+	struct gw_hot *hot;	   /* given: gets the changes if the tensor is a companion; or NULL */
 	int is_decoded;
 	struct gw_tile_changes changes;
 	void *block; /* holds them, and is the caller's to free */

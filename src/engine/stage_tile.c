@@ -399,12 +399,7 @@ int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, 
 int gw_stage_tile_hot(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_hot *hot)
 {
 	struct gw_tile_changes c;
-	uint64_t lane[2] = {0, 0};
 	int err = gather_tile(t, w);
 
-	if (!err)
-		err = decode(t, w, &c, lane);
-	for (size_t i = 0; !err && i < c.n; i++)
-		gw_hot_add(hot, gw_tile_element(&t->rect, c.at[i]));
-	return err;
+	return err ? err : gw_tile_decode_companion(w->decoder, t->stage->patch, t->patch, t->tile, w->base, hot, &c);
 }

@@ -150,6 +150,8 @@ int gw_flip_may_stage(const struct gw_flip *f);
 int gw_flip_all_have(const struct gw_flip *f, const uint8_t run[16], uint64_t version);
 /* Whether one of them serves, or waits to, a later version than the engine of this host: then it is to be brought forward. */
 int gw_flip_is_behind(const struct gw_flip *f);
+/* Whether one of them computes with that version, or with a later one of the same run. */
+int gw_flip_has_reached(const struct gw_flip *f, const uint8_t run[16], uint64_t version);
 /* Whether the engine of this host may stop computing, to load that version or a later one from a folder: the island goes on
  * without it. Of several that must, the one of the lowest identity leaves last. */
 int gw_flip_may_leave(const struct gw_flip *f, const uint8_t run[16], uint64_t version);

@@ -51,6 +51,16 @@ int gw_flip_is_behind(const struct gw_flip *f)
 	return 0;
 }
 
+int gw_flip_has_reached(const struct gw_flip *f, const uint8_t run[16], uint64_t version)
+{
+	const struct host *h;
+
+	for (size_t i = 0; i < GW_FLIP_HOSTS_MAX; i++)
+		if ((h = engine_at(f, i, SAID_OVER)) != NULL && h->served >= version && !memcmp(h->run, run, 16))
+			return 1;
+	return 0;
+}
+
 /* Its engine has left to load a version, and is expected back. */
 static int is_reloading(const struct host *h)
 {

@@ -12,8 +12,6 @@
 #define GW_ISLAND_RETRY_NS 100000000ull		/* when something else is under way */
 #define GW_ISLAND_RETRY_FAILED_NS 1000000000ull /* after the engine, this host or the island has failed */
 
-enum { GW_ISLAND_STEPS_MAX = 64 }; /* the most steps that are staged for one commit */
-
 enum gw_island_deadline {
 	GW_ISLAND_DUE_FLIP,   /* the commit protocol's tick */
 	GW_ISLAND_DUE_SURE,   /* any engine that still serves without a daemon has attached by now */
@@ -26,6 +24,8 @@ struct gw_island_engine {
 	struct gw_island *island;
 	uint32_t index;
 	uint64_t not_before_ns; /* the end of its backoff */
+	size_t asked_steps;	/* how many steps lead to `asked` */
+	size_t single_steps;	/* So many are staged one by one after a chain has failed, to find the one at fault. */
 
 	uint8_t run[GW_RUN_BYTES]; /* the run of the next three versions */
 	uint64_t asked;		   /* is being staged */

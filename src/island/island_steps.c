@@ -1,4 +1,4 @@
-/* Versions on their way into the engines: staged one over the other until the island flips. */
+/* Versions on their way into the engines: staged in chains, one over the other, until the island flips. */
 #include <stdio.h>
 #include <string.h>
 
@@ -194,11 +194,21 @@ static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 		i->again.wanted = 0;
 }
 
+/* Appends the stored patches that lead on from the last of n steps towards `to`, in its run. Returns the new count. */
+static size_t add_stored_steps(const struct gw_island *i, struct gw_island_step *steps, size_t n, uint64_t to)
+{
+	while (n < GW_ISLAND_STEPS_MAX &&
+	       gw_island_kept_step(i, steps[n - 1].run, steps[n - 1].to, steps[n - 1].run, to, &steps[n]))
+		n++;
+	return n;
+}
+
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)
 {
 	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, object, NULL);
 	const uint8_t *from_run = m ? gw_board_from_run(i->cfg.board, m) : NULL;
 	uint8_t run[GW_RUN_BYTES];
+	struct gw_board_policy p;
 
 	if (!from_run || i->stopped || strcmp(m->policy, i->cfg.policy))
 		return; /* this host relays it */
@@ -210,6 +220,8 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 		later(i, object, version);
 	} else {
 		i->steps[i->step_n++] = step_of(i, m);
+		if (gw_island_policy(i, m->run, &p) && p.fetched != GW_VERSION_NONE)
+			i->step_n = add_stored_steps(i, i->steps, i->step_n, p.fetched < i->goal ? p.fetched : i->goal);
 		gw_island_wake(i, 0);
 	}
 }
@@ -259,6 +271,18 @@ static const struct gw_island_step *front_step(const struct gw_island *i, const 
 		if (i->steps[k].anchor ? !leads_to(i, run, at) : i->steps[k].from == at && gw_island_same_run(i->steps[k].from_run, run))
 			return &i->steps[k];
 	return NULL;
+}
+
+/* How many of the island's steps from s on the engine stages as one. */
+static size_t front_step_count(const struct gw_island *i, const struct gw_island_engine_status *st,
+			       const struct gw_island_step *s)
+{
+	size_t n = 1;
+
+	while (!s->anchor && s + n < i->steps + i->step_n &&
+	       (!st->waits || gw_flip_has_reached(i->flip, s[n].run, s[n].to)))
+		n++;
+	return n;
 }
 
 int gw_island_is_stored(const struct gw_island *i, const struct gw_manifest *m)
@@ -325,17 +349,18 @@ int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_island_e
 }
 
 /* One that came late takes the steps that the others took, as far as they are here; else it loads the folder. */
-static const struct gw_island_step *late_step(struct gw_island_engine *e, const struct gw_island_engine_status *st, struct gw_island_step *s)
+static size_t late_steps(struct gw_island_engine *e, const struct gw_island_engine_status *st,
+			 struct gw_island_step s[GW_ISLAND_STEPS_MAX])
 {
 	uint64_t version = GW_VERSION_NONE;
 	uint8_t run[GW_RUN_BYTES];
 
 	if (!gw_team_holds(&e->island->team, run, &version) || !gw_island_is_later(e->island, run, version, st->run, st->holds))
-		return NULL;
+		return 0;
 	if (gw_island_kept_step(e->island, st->run, st->holds, run, version, s))
-		return s;
+		return gw_island_same_run(s->run, run) ? add_stored_steps(e->island, s, 1, version) : 1;
 	gw_island_plan_load(e, run, version);
-	return NULL;
+	return 0;
 }
 
 void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
@@ -363,22 +388,27 @@ static int is_evicted(const struct gw_island *i, const struct gw_island_step *s)
 	return !m || !gw_island_is_stored(i, m);
 }
 
-static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)
+static void stage(struct gw_island_engine *e, const struct gw_island_step *first, size_t count, int commit)
 {
 	struct gw_island *i = e->island;
+	const struct gw_island_step *s = &first[count - 1];
 	struct gw_island_step next;
 	const int superseded = i->step_n < GW_ISLAND_STEPS_MAX && gw_island_kept_step(i, s->run, s->to, s->run, i->goal, &next);
 	int err;
 
 	e->asked = s->to;
+	e->asked_steps = count;
 	memcpy(e->run, s->run, sizeof e->run);
-	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = s, .commit = commit,
-							      .superseded = superseded});
-	if (!err)
+	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = first, .step_count = count,
+							      .commit = commit, .superseded = superseded});
+	if (!err) {
+		e->single_steps -= e->single_steps > 0;
 		return;
+	}
 	e->asked = GW_VERSION_NONE;
+	e->single_steps += count > 1;
 	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
-	if (err == GW_EAGAIN && s != &i->anchor && gw_team_is_front(&i->team, e->index) && is_evicted(i, s))
+	if (err == GW_EAGAIN && s != &i->anchor && gw_team_is_front(&i->team, e->index) && is_evicted(i, first))
 		start_over(i);
 }
 
@@ -429,7 +459,10 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* also where the commit failed, here or on another host */
-	if (staging && err == GW_EOPAQUE) {
+	e->single_steps = staging && e->asked_steps > 1 ? e->asked_steps : 0;
+	if (e->single_steps) {
+		gw_island_rest(e, 0);
+	} else if (staging && err == GW_EOPAQUE) {
 		(void)snprintf(i->error, sizeof i->error, "%.255s", text); /* health names the tensor until the engine is through */
 		gw_island_load_newest(e, version);
 		e->not_before_ns = 0;
@@ -446,8 +479,9 @@ static void tend_engine(struct gw_island_engine *e)
 	struct gw_island *i = e->island;
 	const struct gw_island_step *s = NULL;
 	struct gw_island_engine_status st;
-	struct gw_island_step late;
+	struct gw_island_step late[GW_ISLAND_STEPS_MAX];
 	struct gw_board_policy p;
+	size_t count = 1;
 
 	gw_island_status(e, &st);
 	if (gw_island_now_ns(i) < e->not_before_ns) {
@@ -466,16 +500,16 @@ static void tend_engine(struct gw_island_engine *e)
 		if (st.state == GW_ENGINE_POISONED && st.forgotten == GW_VERSION_NONE && !st.must_load)
 			s = i->anchor.to != GW_VERSION_NONE ? &i->anchor : NULL;
 		else if (gw_team_is_front(&i->team, e->index))
-			s = front_step(i, &st);
+			count = (s = front_step(i, &st)) ? front_step_count(i, &st, s) : 0;
 		else if (st.waits && !gw_island_goes_back(i, &p))
-			s = late_step(e, &st, &late);
+			s = (count = late_steps(e, &st, late)) ? late : NULL;
 		if (!s)
 			gw_island_look_for_folder(e, &st);
 	}
 	if ((s || e->load != GW_VERSION_NONE) && st.waits)
 		(void)gw_island_order(e, GW_IC_WAIT); /* so that it takes part although it is not told to begin */
 	if (s)
-		stage(e, s, st.waits || st.state == GW_ENGINE_POISONED);
+		stage(e, s, e->single_steps ? 1 : count, st.waits || st.state == GW_ENGINE_POISONED);
 	else if (e->load != GW_VERSION_NONE)
 		gw_island_load(e, &st);
 }

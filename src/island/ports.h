@@ -15,6 +15,8 @@
 #define GW_ISLAND_SLOT_DECISIONS "island"
 #define GW_ISLAND_SLOT_ENGINES "engines"
 
+enum { GW_ISLAND_STEPS_MAX = 64 }; /* the most steps that are staged for one commit */
+
 /* The most patches that the checkpoint directory follows at once: serve.disk_every plus those that can be staged. */
 enum { GW_ISLAND_CHAIN_MAX = 256 + 64 };
 
@@ -46,7 +48,7 @@ struct gw_island_engine_status {
 };
 
 enum gw_island_command_kind {
-	GW_IC_STAGE,   /* Stage `step`, and commit it at once if `commit` is set. */
+	GW_IC_STAGE,   /* Stage `step_count` steps as one, and commit at once if `commit` is set. */
 	GW_IC_UNSTAGE, /* Discard what is staged. */
 	GW_IC_COMMIT,  /* Commit what is staged: as part of `attempt`, or alone if that is NULL. */
 	GW_IC_DECIDE,  /* End the attempt with `decision`; `err` is the reason for an abort. */
@@ -58,7 +60,8 @@ enum gw_island_command_kind {
 
 struct gw_island_command {
 	enum gw_island_command_kind kind;
-	const struct gw_island_step *step;
+	const struct gw_island_step *step; /* the first of an array; an anchor comes alone */
+	size_t step_count;
 	int commit;
 	int superseded; /* The next step is at hand, and goes into the same commit. */
 	const struct gw_attempt *attempt;

@@ -16,6 +16,7 @@
 #include "decoder.h"
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
+#include "patch/codec/join.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "trickle.h"
@@ -508,7 +509,7 @@ static void *grow(void *ctx, size_t n)
 	return v;
 }
 
-enum delivery { COMPLETE, ARRIVING };
+enum delivery { COMPLETE, ARRIVING, JOINED };
 
 static void open_patch(const struct series *s, int from, int to, enum delivery how, struct staged *st)
 {
@@ -528,6 +529,8 @@ static void open_patch(const struct series *s, int from, int to, enum delivery h
 	OK(gw_patch_open(&st->patch, how == ARRIVING ? st->trickle.bytes : st->map.p, st->map.n, NULL));
 }
 
+static void drop(struct staged *st);
+
 static void stage(struct engine *e, const struct series *s, const struct staged *over, int from, int to, enum delivery how,
 		  struct staged *st)
 {
@@ -535,6 +538,9 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	struct gw_list_mem mem[RANKS];
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_refusal no;
+	struct staged steps[2 * VERSIONS] = {0};
+	struct gw_patch *parts[2 * VERSIONS];
+	uint32_t count = 0;
 	const uint64_t gathered = decoded[1];
 	struct gw_stage job = {.plan = e->plan, .ranks = e->rank_mem, .pool = &pool,
 			       .base = over ? over->table : s->table[from], .over = over ? over->lists : NULL, .run = run,
@@ -543,7 +549,15 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	memset(st, 0, sizeof *st);
 	for (uint32_t k = 0; k < e->ranks; k++)
 		mem[k] = (struct gw_list_mem){&st->memory[k], grow};
-	open_patch(s, from, to, how, st);
+	if (how == JOINED) { /* It goes round all versions and on to `to`, so that some changes are taken back. */
+		for (int v = from; count < (uint32_t)s->n || v != to; v = (v + 1) % s->n, count++) {
+			open_patch(s, v, (v + 1) % s->n, COMPLETE, &steps[count]);
+			parts[count] = steps[count].patch;
+		}
+		OK(gw_patch_join(&st->patch, parts, count, NULL));
+	} else {
+		open_patch(s, from, to, how, st);
+	}
 	job.arriving = how == ARRIVING ? &st->trickle.arriving : NULL;
 	job.patch = st->patch;
 	if (gw_stage_run(&job, &no))
@@ -553,13 +567,16 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	if (how == ARRIVING && st->trickle.waits < 2)
 		FAIL("stage %d to %d: it did not wait for the patch", from, to);
 	st->table = job.table;
+	while (count)
+		drop(&steps[--count]);
 }
 
 static void drop(struct staged *st)
 {
 	gw_patch_close(st->patch);
 	trickle_free(&st->trickle);
-	gw_fs_unmap(gw_fs_os(), &st->map);
+	if (st->map.p)
+		gw_fs_unmap(gw_fs_os(), &st->map);
 	gw_table_free(st->table);
 	for (int k = 0; k < RANKS; k++)
 		free(st->memory[k]);
@@ -637,6 +654,17 @@ static void chain(struct engine *e, const struct series *s)
 	load(e, e->fresh, s->v[1]);
 	same(e, 1, "two versions in one commit");
 	prove(e, s->table[1]);
+	drop(&st);
+	drop(&over);
+	stage(e, s, NULL, 1, 0, JOINED, &over);
+	stage(e, s, &over, 0, last, JOINED, &st);
+	commit(e, &over, 1);
+	prove(e, s->table[0]);
+	commit(e, &over, 0);
+	commit(e, &st, 1);
+	load(e, e->fresh, s->v[last]);
+	same(e, last, "a chain over a chain");
+	prove(e, st.table);
 	drop(&st);
 	drop(&over);
 }

@@ -170,16 +170,21 @@ static void finish_staging(struct sim_engine *e)
 	gw_island_engine_staged(e->host->island, e->index);
 }
 
-static int begin_staging(struct sim_engine *e, const struct gw_island_step *step, int commit)
+static int begin_staging(struct sim_engine *e, const struct gw_island_step *first, size_t count, int commit)
 {
-	const int64_t base = e->staged >= 0 ? e->staged : e->memory;
+	int64_t base = e->staged >= 0 ? e->staged : e->memory;
 
 	if (e->state != GW_ENGINE_SERVING && e->state != GW_ENGINE_STAGED && e->state != GW_ENGINE_WAITING)
 		return GW_EAGAIN;
-	ENGINE_CHECK(e, sim_whole(sim_stored(e->host->host, &step->object)), "stages an object that is incomplete");
-	ENGINE_CHECK(e, step->anchor || (int64_t)step->from == base, "stages a patch from %llu over version %lld",
-		     (unsigned long long)step->from, (long long)base);
-	e->step = *step;
+	for (const struct gw_island_step *step = first; step < first + count; step++) {
+		ENGINE_CHECK(e, sim_whole(sim_stored(e->host->host, &step->object)), "stages an incomplete object");
+		ENGINE_CHECK(e, step->anchor ? count == 1 : (int64_t)step->from == base,
+			     "stages a patch from %llu over version %lld", (unsigned long long)step->from,
+			     (long long)base);
+		base = (int64_t)step->to;
+	}
+	e->step = first[count - 1];
+	e->step.from = first->from;
 	e->commit_when_staged = commit;
 	e->state = GW_ENGINE_STAGING;
 	e->stages++;
@@ -289,7 +294,7 @@ static int engine_command(void *ctx, uint32_t engine, const struct gw_island_com
 		return GW_ENOTREADY;
 	switch (c->kind) {
 	case GW_IC_STAGE:
-		return begin_staging(e, c->step, c->commit);
+		return begin_staging(e, c->step, c->step_count, c->commit);
 	case GW_IC_UNSTAGE:
 		return unstage(e);
 	case GW_IC_COMMIT:

@@ -111,7 +111,7 @@ struct gw_attach_early *gw_attach_early_claim(struct gw_attach_group *g, const s
 {
 	struct gw_attach_early *e = g->early;
 
-	if (!e || e->incoming->view.object != patch->object || e->base != g->table) {
+	if (!e || patch->next || e->incoming->view.object != patch->object || e->base != g->table) {
 		gw_attach_early_discard(g);
 		return NULL;
 	}

@@ -7,6 +7,7 @@
 #include "daemon/attach/attach_inside.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "patch/codec/join.h"
 
 /* --- proving --- */
 
@@ -305,6 +306,8 @@ struct stage_job {
 	struct gw_attach_group *g;
 	uint64_t key, began_ns;
 	struct gw_attach_patch *patch;
+	struct gw_patch *chain[GW_ATTACH_CHAIN_MAX]; /* `patch` and those after it, while they are open */
+	uint32_t chain_count;
 	struct gw_attach_early *early; /* has ended before this job begins; or NULL */
 	struct gw_attach_staged *made;
 	struct gw_refusal no;
@@ -328,13 +331,13 @@ static int make_page(struct gw_attach_staged *s)
 }
 
 /* This comes before the lists, which take as much memory as the model if the patch is an anchor. */
-static int check_files(struct stage_job *j, const struct gw_patch *pt, const struct gw_table *base, struct gw_table **files)
+static int check_files(struct stage_job *j, const struct gw_table *base, struct gw_table **files)
 {
 	struct gw_diag why = {""};
 	int err = gw_table_new(files, j->made->run, j->made->to);
 
-	if (!err)
-		err = gw_table_files_patched(*files, base, pt, &why);
+	for (uint32_t k = 0; !err && k < j->chain_count; k++)
+		err = gw_table_files_patched(*files, k ? *files : base, j->chain[k], &why);
 	if (err)
 		return gw_refuse(&j->no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
 	err = gw_attach_files_allow(j->g, *files, &j->no);
@@ -380,7 +383,7 @@ static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 				    .over = over ? over->lists : NULL};
 	struct gw_table *files = NULL;
 	struct gw_startup view;
-	int err = check_files(j, pt, st.base, &files);
+	int err = check_files(j, st.base, &files);
 
 	j->was_early = !err && gw_attach_early_take_lists(j->early, &j->made);
 	if (!err && !j->was_early)
@@ -408,25 +411,39 @@ static int show_lists(const struct stage_job *j)
 	return err;
 }
 
+static int open_chain(struct stage_job *j, struct gw_diag *why)
+{
+	for (const struct gw_attach_patch *p = j->patch; p; p = p->next) {
+		struct gw_patch_info info;
+		int err = j->chain_count < GW_ATTACH_CHAIN_MAX ? gw_patch_open(&j->chain[j->chain_count], p->p, p->n, why)
+							       : GW_ELIMIT;
+
+		if (err)
+			return err;
+		gw_patch_info(j->chain[j->chain_count++], &info);
+		if (info.anchor != p->anchor)
+			return gw_diag_set(why, GW_EINVAL, "%s", info.anchor ? "expected a patch, but got an anchor" :
+					   "expected an anchor, but got a patch");
+	}
+	return 0;
+}
+
 static int stage_work(struct gw_job *job, unsigned worker)
 {
 	struct stage_job *j = (struct stage_job *)job;
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
 	struct gw_diag why = {""};
-	struct gw_patch_info info;
-	struct gw_patch *pt;
-	int err = gw_patch_open(&pt, j->patch->p, j->patch->n, &why);
+	struct gw_patch *joined = NULL;
+	int err = open_chain(j, &why);
 
 	(void)worker;
-	if (!err) {
-		gw_patch_info(pt, &info);
-		if (info.anchor != j->patch->anchor)
-			err = gw_diag_set(&why, GW_EINVAL, "%s", info.anchor ? "expected a patch, but got an anchor" :
-					  "expected an anchor, but got a patch");
-		else
-			err = make_lists(j, pt);
-		gw_patch_close(pt);
-	}
+	if (!err && j->chain_count > 1)
+		err = gw_patch_join(&joined, j->chain, j->chain_count, &why);
+	if (!err)
+		err = make_lists(j, joined ? joined : j->chain[0]);
+	gw_patch_close(joined);
+	while (j->chain_count)
+		gw_patch_close(j->chain[--j->chain_count]);
 	if (j->patch->check && j->patch->check(j->patch))
 		err = gw_diag_set(&why, GW_ESHRUNK, "the patch file shrank while it was read");
 	if (!err)

@@ -9,6 +9,7 @@ void gw_held_free(struct gw_held *h)
 {
 	if (!h)
 		return;
+	gw_held_free((struct gw_held *)(void *)h->patch.next);
 	if (h->view.object)
 		(void)gw_object_unmap(&h->view);
 	gw_objects_put(h->objects, h->patch.object);

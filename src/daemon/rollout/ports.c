@@ -12,6 +12,7 @@
 _Static_assert((int)GW_ENGINES_MAX <= (int)GW_TEAM_MAX, "the island must have a place for every engine");
 _Static_assert((int)GW_NODE_PEERS_MAX > (int)GW_FLIP_HOSTS_MAX, "the island must notice when it has too many hosts");
 _Static_assert((int)GW_ISLAND_CHAIN_MAX <= (int)GW_UPKEEP_STEPS_MAX, "the directory must take the island's chains");
+_Static_assert((int)GW_ISLAND_STEPS_MAX <= (int)GW_ATTACH_CHAIN_MAX, "an engine must take the island's chains");
 
 /* No run of the daemon counts this far from its first number. */
 #define NUMBERS_PER_RUN (1ull << 40)
@@ -98,7 +99,11 @@ static void engine_status(void *ctx, uint32_t engine, struct gw_island_engine_st
 
 static int check_staged_patch(struct gw_attach_patch *patch)
 {
-	return gw_object_view_check(&((struct gw_held *)(void *)patch)->view);
+	int err = 0;
+
+	for (; !err && patch; patch = patch->next)
+		err = gw_object_view_check(&((struct gw_held *)(void *)patch)->view);
+	return err;
 }
 
 static void release_staged_patch(struct gw_attach_patch *patch)
@@ -113,14 +118,22 @@ static void release_staged_patch(struct gw_attach_patch *patch)
 
 static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_command *c)
 {
-	const struct gw_island_step *step = c->step;
+	const struct gw_island_step *step = &c->step[c->step_count - 1];
 	const struct gw_rollout *r = e->rollout;
-	struct gw_held *h = gw_held_new(r->env, r->cfg.objects, &step->object);
+	struct gw_held *h = gw_held_new(r->env, r->cfg.objects, &c->step->object), *last = h;
 	struct gw_diag why = {""};
 	int err;
 
-	if (!h)
+	for (size_t k = 1; last && k < c->step_count; k++) {
+		last->patch.next = (struct gw_attach_patch *)(void *)gw_held_new(r->env, r->cfg.objects, &c->step[k].object);
+		last = (struct gw_held *)(void *)last->patch.next;
+	}
+	if (!last) {
+		gw_held_free(h);
 		return GW_EAGAIN;
+	}
+	memcpy(h->patch.run, step->run, sizeof h->patch.run);
+	h->patch.to = step->to;
 	h->user = e;
 	h->patch.superseded = c->superseded;
 	h->patch.check = check_staged_patch;

@@ -1,10 +1,12 @@
 /* Decoding bodies of an open patch: tiles and chunks. */
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/err.h"
 #include "patch/codec/inside.h"
 #include "patch/diff/scan.h"
+#include "patch/element.h"
 
 struct gw_tile_decoder {
 	struct gw_coder *coder;
@@ -12,6 +14,7 @@ struct gw_tile_decoder {
 	struct gw_changes_buf changes;
 	uint64_t hot[GW_TILE_ELEMENTS_MAX / 64];
 	uint8_t *raw; /* GW_TILE_ELEMENTS_MAX * 8 */
+	uint8_t *copy; /* as large: a tile on its way through a joined patch; made when first needed */
 };
 
 int gw_tile_decoder_new(struct gw_tile_decoder **out)
@@ -43,13 +46,17 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d)
 	gw_coder_free(d->coder);
 	gw_changes_buf_free(&d->changes);
 	free(d->raw);
+	free(d->copy);
 	free(d);
 }
 
 enum gw_patch_mode gw_tile_mode(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile)
 {
 	assert(tile < t->tiles);
-	if (t->tile_at[tile] == t->tile_at[tile + 1])
+	for (uint32_t k = 0; k < pt->part_count; k++)
+		if (t->parts[k] && t->parts[k]->tile_at[tile] != t->parts[k]->tile_at[tile + 1])
+			return GW_MODE_CODED;
+	if (t->parts || t->tile_at[tile] == t->tile_at[tile + 1])
 		return GW_MODE_NONE;
 	return (enum gw_patch_mode)pt->p[t->tile_at[tile]];
 }
@@ -61,8 +68,8 @@ const char *gw_patch_mode_name(enum gw_patch_mode mode)
 	return (unsigned)mode < GW_MODE_COUNT ? names[mode] : "unknown";
 }
 
-int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
-		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
+static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
 {
 	uint64_t at = t->tile_at[tile], bytes = t->tile_at[tile + 1] - at;
 	struct gw_changes_buf *b = &d->changes;
@@ -100,14 +107,78 @@ int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const s
 	return out->n ? 0 : GW_EMALFORMED;
 }
 
+static void add_hot(struct gw_hot *hot, const struct gw_tile_rect *r, const struct gw_tile_changes *c)
+{
+	for (size_t i = 0; hot && i < c->n; i++)
+		gw_hot_add(hot, gw_tile_element(r, c->at[i]));
+}
+
+/* `found` gets the changes of a companion. It is NULL for other tensors. */
+static int decode_tile(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_hot *found,
+		       struct gw_tile_changes *out)
+{
+	const unsigned width = t->width;
+	struct gw_tile_rect r;
+	int err;
+
+	gw_tiling_rect(&t->tiling, tile, &r);
+	if (!t->parts) {
+		err = decode_body(d, pt, t, tile, old, hot, out);
+		add_hot(err ? NULL : found, &r, out);
+		return err;
+	}
+	if (!d->copy && !(d->copy = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8)))
+		return GW_ENOMEM;
+	memcpy(d->copy, old, r.rows * r.cols * width);
+	for (uint32_t k = 0; k < pt->part_count; k++, hot = gw_hot_next(hot), found = gw_hot_next(found)) {
+		const struct gw_patch_tensor *row = t->parts[k];
+
+		if (!row)
+			continue;
+		err = decode_tile(d, pt->parts[k], row, tile, d->copy, row->companion ? hot : NULL, found, out);
+		if (err)
+			return err;
+		for (size_t i = 0; i < out->n; i++)
+			gw_element_store(d->copy + (size_t)out->at[i] * width, width,
+					 gw_element_load(out->new_bits + i * width, width));
+	}
+	out->n = gw_scan_run(&d->changes, 0, old, d->copy, r.rows * r.cols, width, 0);
+	return 0;
+}
+
+int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
+		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
+{
+	return decode_tile(d, pt, t, tile, old, hot, NULL, out);
+}
+
+int gw_tile_decode_companion(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+			     uint32_t tile, const void *old, struct gw_hot *hot, struct gw_tile_changes *out)
+{
+	return decode_tile(d, pt, t, tile, old, NULL, hot, out);
+}
+
+int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion)
+{
+	int err = gw_hot_new(out, companion->elements);
+
+	for (uint32_t k = 1; !err && k < pt->part_count; k++)
+		err = gw_hot_add_layer(out, companion->elements);
+	if (err) {
+		gw_hot_free(*out);
+		*out = NULL;
+	}
+	return err;
+}
+
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 				     const uint8_t **payload, size_t *bytes, uint32_t *base)
 {
-	uint64_t at = t->tile_at[tile];
 	enum gw_patch_mode mode;
 
-	if (gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
-	    gw_body_open(pt->p + at, t->tile_at[tile + 1] - at, &mode, payload, bytes, base))
+	if (t->parts || gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
+	    gw_body_open(pt->p + t->tile_at[tile], t->tile_at[tile + 1] - t->tile_at[tile], &mode, payload, bytes, base))
 		return NULL;
 	return pt->model[t->dtype];
 }
@@ -117,17 +188,14 @@ int gw_patch_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const str
 {
 	uint8_t *gathered = malloc((size_t)GW_TILE_ELEMENTS_MAX * companion->width);
 	struct gw_hot *h = NULL;
-	int err = gathered ? gw_hot_new(&h, companion->elements) : GW_ENOMEM;
+	int err = gathered ? gw_patch_hot_new(&h, pt, companion) : GW_ENOMEM;
 
 	for (uint32_t i = 0; !err && i < companion->tiles; i++) {
 		struct gw_tile_changes c;
 		struct gw_tile_rect r;
 
 		gw_tiling_rect(&companion->tiling, i, &r);
-		err = gw_tile_decode(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL,
-				     &c);
-		for (size_t k = 0; !err && k < c.n; k++)
-			gw_hot_add(h, gw_tile_element(&r, c.at[k]));
+		err = decode_tile(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL, h, &c);
 	}
 	free(gathered);
 	if (err) {

@@ -36,6 +36,8 @@ struct gw_patch {
 	struct gw_patch_tensor *tensors;
 	struct gw_patch_file *files;
 	struct gw_model *model[GW_PATCH_DTYPES];
+	struct gw_patch *const *parts; /* of a joined patch */
+	uint32_t part_count;
 };
 
 /* What the header says, and the tables need. */

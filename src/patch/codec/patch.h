@@ -62,6 +62,7 @@ struct gw_patch_tensor {
 	const uint64_t *tile_at;   /* CHANGED: tiles + 1 offsets of their bodies in the file */
 	struct gw_patch_blob blob; /* WHOLE: the raw bits */
 	const struct gw_patch_tensor *companion; /* CHANGED: whose changes its tiles' coding depends on, or NULL */
+	const struct gw_patch_tensor *const *parts; /* of a joined patch (join.h): the row in each part, or NULL */
 };
 
 enum gw_patch_file_kind { GW_PATCH_SHARD = 1, GW_PATCH_OTHER = 2, GW_PATCH_GONE = 3 };
@@ -149,6 +150,12 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d);
  * always changes at rising places inside the tile. */
 int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out);
+
+/* The same for a companion. It also adds the changes to `hot`, which comes from gw_patch_hot_new. */
+int gw_tile_decode_companion(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+			     uint32_t tile, const void *old, struct gw_hot *hot, struct gw_tile_changes *out);
+/* Makes an empty set, with a layer for each part of a joined patch. */
+int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion);
 
 /* For devices that decode themselves: the model and the payload of a tile that is coded;
  * NULL where it is not. What comes out is good if gw_body_base of it is *base. */

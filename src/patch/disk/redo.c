@@ -12,8 +12,8 @@ enum {
 	VERSION = 1,
 	HEADER_BYTES = 44,
 	BUFFER_BYTES = 1024 * 1024,
-	WINDOW_BYTES = 1024 * 1024, /* of a file, rewritten at once */
-	WINDOW_GAP = 64 * 1024,	    /* unchanged bytes that end a window */
+	WINDOW_BYTES = 256 * 1024,  /* of a file, rewritten at once */
+	WINDOW_GAP = 64 * 1024,	    /* unchanged bytes that end a window; as many are read ahead */
 };
 
 #define MAGIC "GWREDO\0" /* and the literal's own NUL */
@@ -102,9 +102,21 @@ int gw_redo_changes(struct gw_redo_writer *w, uint64_t at, unsigned width, const
 	gw_wr_u64(&w->buf, at);
 	gw_wr_u8(&w->buf, (uint8_t)width);
 	gw_wr_u32(&w->buf, (uint32_t)c->n);
-	for (size_t i = 0; i < c->n; i++) {
-		gw_wr_varint(&w->buf, c->at[i] - next);
-		next = (uint64_t)c->at[i] + 1;
+	for (size_t i = 0; i < c->n;) {
+		uint8_t gaps[4096];
+		size_t n = 0;
+
+		/* These are varints. The second byte is written without a branch, which could not be predicted. */
+		for (; i < c->n && n < sizeof gaps - 8; next = (uint64_t)c->at[i++] + 1) {
+			uint64_t gap = c->at[i] - next;
+
+			for (; gap >= 1 << 14; gap >>= 7)
+				gaps[n++] = (uint8_t)(gap | 0x80);
+			gaps[n] = (uint8_t)((gap & 0x7f) | (uint64_t)(gap > 0x7f) << 7);
+			gaps[n + 1] = (uint8_t)(gap >> 7);
+			n += 1 + (size_t)(gap > 0x7f);
+		}
+		gw_wr_bytes(&w->buf, gaps, n);
 	}
 	gw_wr_bytes(&w->buf, c->new_bits, c->n * width);
 	return flush_if_full(w);
@@ -172,6 +184,7 @@ struct target {
 	struct gw_file *file;
 	uint64_t bytes;
 	uint64_t from, to; /* the window; empty where equal */
+	uint64_t loaded;   /* It is read up to here, at most WINDOW_GAP beyond `to`. */
 };
 
 static const char *read_name(struct replay *y, char buf[GW_FILE_NAME_MAX + 1])
@@ -194,7 +207,7 @@ static int end_window(struct replay *y, struct target *t)
 	int err = t->to > t->from ? gw_fs_pwrite(y->fs, t->file, y->window, t->to - t->from, t->from) : 0;
 
 	y->info->written_bytes += t->to - t->from;
-	t->from = t->to = 0;
+	t->from = t->to = t->loaded = 0;
 	return err;
 }
 
@@ -205,13 +218,28 @@ static int reach(struct replay *y, struct target *t, uint64_t at, uint64_t n)
 
 	if (t->to == t->from || at < t->from || at > t->to + WINDOW_GAP || at + n > t->from + WINDOW_BYTES) {
 		err = end_window(y, t);
-		t->from = t->to = at;
+		t->from = t->to = t->loaded = at;
 	}
-	if (!err && at + n > t->to) {
-		err = gw_fs_pread(y->fs, t->file, y->window + (t->to - t->from), at + n - t->to, t->to);
-		t->to = err ? t->to : at + n;
+	if (!err && at + n > t->loaded) {
+		const uint64_t end = gw_min_u64(at + WINDOW_GAP, gw_min_u64(t->from + WINDOW_BYTES, t->bytes));
+
+		err = gw_fs_pread(y->fs, t->file, y->window + (t->loaded - t->from), end - t->loaded, t->loaded);
+		t->loaded = err ? t->loaded : end;
 	}
 	return err;
+}
+
+/* Like gw_rd_varint, but without a call or a branch on the length for one or two bytes. */
+static inline uint64_t read_gap(struct gw_rd *r)
+{
+	const uint8_t *p = r->p + r->at;
+	uint64_t more;
+
+	if (r->n - r->at < 2 || (p[0] >> 7 & ((uint8_t)(p[1] - 1) >= 0x7f)))
+		return gw_rd_varint(r);
+	more = p[0] >> 7;
+	r->at += 1 + more;
+	return (p[0] & 0x7fu) | more * p[1] << 7;
 }
 
 static int replay_changes(struct replay *y, struct target *t)
@@ -219,29 +247,30 @@ static int replay_changes(struct replay *y, struct target *t)
 	uint64_t at = gw_rd_u64(&y->r), width = gw_rd_u8(&y->r), n = gw_rd_u32(&y->r);
 	struct gw_rd gaps = y->r;
 	const uint8_t *bits;
-	uint64_t place = 0;
-	int err = 0;
+	uint64_t left;
 
 	if ((width != 1 && width != 2 && width != 4 && width != 8) || at > t->bytes || n > gw_rd_left(&y->r))
 		gw_rd_fail(&y->r, GW_EMALFORMED);
-	for (uint64_t i = 0; i < n && !y->r.err; i++)
-		(void)gw_rd_varint(&y->r);
-	bits = y->r.err ? NULL : gw_rd_bytes(&y->r, n * width);
-	for (uint64_t i = 0; bits && !err && i < n; i++, place++) {
-		uint64_t gap = gw_rd_varint(&gaps);
+	left = y->r.err ? 0 : (t->bytes - at) / width;
+	for (uint64_t i = 0; i < n && !y->r.err; i++) {
+		const uint64_t gap = read_gap(&y->r);
 
-		if (gap > (t->bytes - at) / width || (place + gap + 1) * width > t->bytes - at) {
+		if (gap >= left)
 			gw_rd_fail(&y->r, GW_EMALFORMED);
-			break;
-		}
-		place += gap;
-		if (!y->fs)
-			continue;
-		err = reach(y, t, at + place * width, width);
-		if (!err)
-			memcpy(y->window + (at + place * width - t->from), bits + i * width, width);
+		left -= gap + 1;
 	}
-	return err ? err : y->r.err;
+	bits = y->r.err ? NULL : gw_rd_bytes(&y->r, n * width);
+	for (uint64_t i = 0; bits && y->fs && i < n; i++, at += width) {
+		int err;
+
+		at += read_gap(&gaps) * width;
+		if ((at < t->from || at + width > t->loaded) && (err = reach(y, t, at, width)))
+			return err;
+		gw_element_store(y->window + (at - t->from), (unsigned)width,
+				 gw_element_load(bits + i * width, (unsigned)width));
+		t->to = gw_max_u64(t->to, at + width);
+	}
+	return y->r.err;
 }
 
 static int replay_bytes(struct replay *y, struct target *t)

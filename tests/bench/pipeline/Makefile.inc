@@ -1,9 +1,12 @@
 bench-pipeline: $(LAB_TOOLS) libgodwit.la
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pipeline/main.py
 
+bench-catch-up: $(LAB_TOOLS) libgodwit.la
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pipeline/catch_up.py
+
 EXTRA_DIST += tests/bench/pipeline/baselines.py tests/bench/pipeline/course.py tests/bench/pipeline/main.py \
 	tests/bench/pipeline/meter.py tests/bench/pipeline/model.py tests/bench/pipeline/phases.py \
 	tests/bench/pipeline/rank.py tests/bench/pipeline/report.py tests/bench/pipeline/serving.py \
-	tests/bench/pipeline/border.py \
+	tests/bench/pipeline/border.py tests/bench/pipeline/catch_up.py \
 	tests/bench/pipeline/small_host.py tests/bench/pipeline/ways.py
-.PHONY: bench-pipeline
+.PHONY: bench-pipeline bench-catch-up

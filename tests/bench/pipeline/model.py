@@ -24,8 +24,8 @@ def tensors(folder: Path) -> dict[str, Any]:
 
 
 class Model:
-    def __init__(self, tools: Tools, root: Path, size: float) -> None:
-        must_run(tools.synth, root / "series", "--bytes", int(size), "--steps", 1, "--density", DENSITY)
+    def __init__(self, tools: Tools, root: Path, size: float, density: float = DENSITY) -> None:
+        must_run(tools.synth, root / "series", "--bytes", int(size), "--steps", 1, "--density", density)
         self.tools, self.root = tools, root
         self.bytes: int = sum(bits.nbytes for bits in tensors(self.folder(0)).values())
         # These are the hashes of the weights in an engine that loads each version without Godwit.

@@ -86,6 +86,19 @@ def time_load_and_fingerprint(model: Model, home: Path) -> tuple[float, float]:
     return load, time.monotonic() - began
 
 
+def time_to_serving(user: User, token: str, model: Model, name: str, newest: tuple[int, str]) -> float:
+    """Starts a host with the base. `newest` is the version that it must serve, and the digest of its weights."""
+    began = time.monotonic()
+    host = user.json("up", "--join", token, "--region", name, "--name", name, "--base", model.folder(0))
+    up = time.monotonic() - began
+    with engine(model, model.folder(0), Path(host["run"]), user.home / f"{name}.engine"):
+        await_version(user, host, newest[0])
+        took = time.monotonic() - began
+        check(digest_of(user.home / f"{name}.engine") == newest[1], "the host with the base serves wrong weights")
+    print(f"up took {up:.2f} s, and version {newest[0]} was served after {took:.2f} s.")
+    return took
+
+
 def measure(model: Model, size: report.Size, steps: int) -> None:
     with User(Path(model.tools.godwit)) as user:
         token = user.json("up", "--publish", "bench", "--advertise", "127.0.0.1")["token"]
@@ -94,15 +107,8 @@ def measure(model: Model, size: report.Size, steps: int) -> None:
         shutil.rmtree(model.root / "drifting")
         load, fingerprint = time_load_and_fingerprint(model, user.home)
         with peak_of(user.home / ".local/state/godwit/with/state") as peak:
-            began = time.monotonic()
-            host = user.json("up", "--join", token, "--region", "ap", "--name", "with", "--base", model.folder(0))
-            up = time.monotonic() - began
-            with engine(model, model.folder(0), Path(host["run"]), user.home / "with.engine"):
-                await_version(user, host, steps)
-                took = time.monotonic() - began
-                check(digest_of(user.home / "with.engine") == expected, "the host with the base serves wrong weights")
-    print(f"\n{size}: up took {up:.2f} s, and version {steps} was served after {took:.2f} s. "
-          f"Loading the base takes {load:.2f} s, and fingerprinting it {fingerprint:.2f} s.")
+            took = time_to_serving(user, token, model, "with", (steps, expected))
+    print(f"Loading the base takes {load:.2f} s, and fingerprinting it {fingerprint:.2f} s.")
     report.aim("base.up_to_serving", took / (load + fingerprint), 1.5, "of_load_and_fingerprint", size)
     report.aim("disk.with_base", peak[0] / model.bytes, 0.3, "models", size)
     report.aim("disk.without_base", without / model.bytes, 2, "models", size)

@@ -114,7 +114,7 @@ static int command(void *ctx, uint32_t engine, const struct gw_island_command *c
 	there.stages += c->kind == GW_IC_STAGE;
 	there.commits += c->kind == GW_IC_COMMIT;
 	if (there.machine && c->kind == GW_IC_STAGE)
-		return feed((struct gw_engine_event){.kind = GW_EE_STAGE, .version = c->step->to});
+		return feed((struct gw_engine_event){.kind = GW_EE_STAGE, .version = c->step[c->step_count - 1].to});
 	if (there.machine && c->kind == GW_IC_UNSTAGE)
 		return feed((struct gw_engine_event){.kind = GW_EE_UNSTAGE});
 	if (there.machine && c->kind == GW_IC_COMMIT)

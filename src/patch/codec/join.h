@@ -1,0 +1,18 @@
+/*
+ * A chain of patches that reads as one patch from the first one's base to the last one's result. Nothing is decoded or
+ * coded to make it. gw_tile_decode takes a copy of the tile through all patches while it is in the cache, and returns
+ * the net changes.
+ *
+ * A joined patch lists no files, and its tensors have no `tile_at`. Their `changed` is an upper bound. The tiles that
+ * change have the mode GW_MODE_CODED, but gw_tile_coded has no payload for them.
+ */
+#ifndef GW_PATCH_JOIN_H
+#define GW_PATCH_JOIN_H
+
+#include "patch/codec/patch.h"
+
+/* The parts and their array must stay valid until the result is closed. Returns GW_EBASE if they do not form a chain,
+ * and GW_EUNSUP if they add, remove or reshape a tensor, or disagree about its tiles or its companion. */
+int gw_patch_join(struct gw_patch **out, struct gw_patch *const *parts, uint32_t count, struct gw_diag *why);
+
+#endif
