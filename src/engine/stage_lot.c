@@ -388,16 +388,12 @@ static int decode_bits(void *arg, size_t i, unsigned worker)
 	const struct gw_stage_tile *t = &j->lot->tile;
 	struct gw_stage_worker *w = j->bits ? worker_of(l, worker) : NULL;
 	struct gw_tile_changes c;
-	int err;
 
 	if (!w)
 		return 0;
 	assemble(j, w->view);
-	if (j->lot->hot)
-		err = gw_tile_decode_companion(w->decoder, t->stage->patch, t->patch, t->tile, w->view, j->lot->hot, &c);
-	else
-		err = gw_tile_decode(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, &c);
-	if (err || begin_changes(j, c.n))
+	if (gw_tile_decode_hot(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, j->lot->hot, &c) ||
+	    begin_changes(j, c.n))
 		return 0;
 	memcpy(add_changes(j, c.old_bits, c.new_bits, c.n), c.at, c.n * sizeof *c.at);
 	j->lot->is_decoded = 1;

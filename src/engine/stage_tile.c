@@ -401,5 +401,5 @@ int gw_stage_tile_hot(const struct gw_stage_tile *t, struct gw_stage_worker *w, 
 	struct gw_tile_changes c;
 	int err = gather_tile(t, w);
 
-	return err ? err : gw_tile_decode_companion(w->decoder, t->stage->patch, t->patch, t->tile, w->base, hot, &c);
+	return err ? err : gw_tile_decode_hot(w->decoder, t->stage->patch, t->patch, t->tile, w->base, NULL, hot, &c);
 }

@@ -392,15 +392,13 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *first
 {
 	struct gw_island *i = e->island;
 	const struct gw_island_step *s = &first[count - 1];
-	struct gw_island_step next;
-	const int superseded = i->step_n < GW_ISLAND_STEPS_MAX && gw_island_kept_step(i, s->run, s->to, s->run, i->goal, &next);
 	int err;
 
 	e->asked = s->to;
 	e->asked_steps = count;
 	memcpy(e->run, s->run, sizeof e->run);
 	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = first, .step_count = count,
-							      .commit = commit, .superseded = superseded});
+							      .commit = commit});
 	if (!err) {
 		e->single_steps -= e->single_steps > 0;
 		return;

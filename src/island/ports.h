@@ -63,7 +63,6 @@ struct gw_island_command {
 	const struct gw_island_step *step; /* the first of an array; an anchor comes alone */
 	size_t step_count;
 	int commit;
-	int superseded; /* The next step is at hand, and goes into the same commit. */
 	const struct gw_attempt *attempt;
 	enum gw_decision decision;
 	int err;

@@ -554,7 +554,7 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 			open_patch(s, v, (v + 1) % s->n, COMPLETE, &steps[count]);
 			parts[count] = steps[count].patch;
 		}
-		OK(gw_patch_join(&st->patch, parts, count, NULL));
+		OK(gw_patch_join(&st->patch, parts, count));
 	} else {
 		open_patch(s, from, to, how, st);
 	}

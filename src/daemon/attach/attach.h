@@ -71,8 +71,6 @@ struct gw_attach_config {
 
 struct gw_attach;
 
-enum { GW_ATTACH_CHAIN_MAX = 64 };
-
 /* A patch at hand: p stays valid and unchanged until `release` is called, which happens once, on the loop's thread,
  * also on error. `check` (worker, may be NULL) says after reading whether the bytes were sound (a mapped file that
  * shrank). */
@@ -84,9 +82,8 @@ struct gw_attach_patch {
 	uint8_t from_run[16]; /* differs from `run` only for a bridge */
 	uint64_t from, to;
 	int anchor;        /* a patch from nothing: from is not looked at; must be what the bytes say */
-	int superseded;    /* Another patch is about to be staged over it, so the engine need not prepare for this one. */
-	/* The next patch of a chain that is staged as one, or NULL. The first has the `run` and `to` of the last, and its
-	 * `check` and `release` cover them all. */
+	/* The next of at most GW_PATCH_JOIN_MAX patches that are staged as one, or NULL. The first has the `run` and
+	 * `to` of the last, and its `check` and `release` cover them all. */
 	struct gw_attach_patch *next;
 	int (*check)(struct gw_attach_patch *patch);
 	void (*release)(struct gw_attach_patch *patch);

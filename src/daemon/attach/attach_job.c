@@ -306,7 +306,7 @@ struct stage_job {
 	struct gw_attach_group *g;
 	uint64_t key, began_ns;
 	struct gw_attach_patch *patch;
-	struct gw_patch *chain[GW_ATTACH_CHAIN_MAX]; /* `patch` and those after it, while they are open */
+	struct gw_patch *chain[GW_PATCH_JOIN_MAX]; /* `patch` and those after it, while they are open */
 	uint32_t chain_count;
 	struct gw_attach_early *early; /* has ended before this job begins; or NULL */
 	struct gw_attach_staged *made;
@@ -415,8 +415,7 @@ static int open_chain(struct stage_job *j, struct gw_diag *why)
 {
 	for (const struct gw_attach_patch *p = j->patch; p; p = p->next) {
 		struct gw_patch_info info;
-		int err = j->chain_count < GW_ATTACH_CHAIN_MAX ? gw_patch_open(&j->chain[j->chain_count], p->p, p->n, why)
-							       : GW_ELIMIT;
+		int err = gw_patch_open(&j->chain[j->chain_count], p->p, p->n, why);
 
 		if (err)
 			return err;
@@ -438,7 +437,7 @@ static int stage_work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	if (!err && j->chain_count > 1)
-		err = gw_patch_join(&joined, j->chain, j->chain_count, &why);
+		err = gw_patch_join(&joined, j->chain, j->chain_count);
 	if (!err)
 		err = make_lists(j, joined ? joined : j->chain[0]);
 	gw_patch_close(joined);

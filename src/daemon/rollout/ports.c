@@ -8,11 +8,12 @@
 #include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
 #include "island/team.h"
+#include "patch/codec/join.h"
 
 _Static_assert((int)GW_ENGINES_MAX <= (int)GW_TEAM_MAX, "the island must have a place for every engine");
 _Static_assert((int)GW_NODE_PEERS_MAX > (int)GW_FLIP_HOSTS_MAX, "the island must notice when it has too many hosts");
 _Static_assert((int)GW_ISLAND_CHAIN_MAX <= (int)GW_UPKEEP_STEPS_MAX, "the directory must take the island's chains");
-_Static_assert((int)GW_ISLAND_STEPS_MAX <= (int)GW_ATTACH_CHAIN_MAX, "an engine must take the island's chains");
+_Static_assert((int)GW_ISLAND_STEPS_MAX <= (int)GW_PATCH_JOIN_MAX, "an engine must take the island's chains");
 
 /* No run of the daemon counts this far from its first number. */
 #define NUMBERS_PER_RUN (1ull << 40)
@@ -135,7 +136,6 @@ static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_comma
 	memcpy(h->patch.run, step->run, sizeof h->patch.run);
 	h->patch.to = step->to;
 	h->user = e;
-	h->patch.superseded = c->superseded;
 	h->patch.check = check_staged_patch;
 	h->patch.release = release_staged_patch;
 	e->staging = h;

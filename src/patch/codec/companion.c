@@ -33,18 +33,11 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 }
 
 struct gw_hot {
-	struct gw_hot *next;
 	uint64_t elements;
 	uint64_t bits[];
 };
 
 int gw_hot_new(struct gw_hot **out, uint64_t companion_elements)
-{
-	*out = NULL;
-	return gw_hot_add_layer(out, companion_elements);
-}
-
-int gw_hot_add_layer(struct gw_hot **out, uint64_t companion_elements)
 {
 	struct gw_hot *h = companion_elements / 64 < SIZE_MAX / 16
 				   ? calloc(1, sizeof *h + (size_t)gw_div_up(companion_elements, 64) * sizeof *h->bits)
@@ -53,22 +46,13 @@ int gw_hot_add_layer(struct gw_hot **out, uint64_t companion_elements)
 	if (!h)
 		return GW_ENOMEM;
 	h->elements = companion_elements;
-	h->next = *out;
 	*out = h;
 	return 0;
 }
 
 void gw_hot_free(struct gw_hot *h)
 {
-	for (struct gw_hot *next; h; h = next) {
-		next = h->next;
-		free(h);
-	}
-}
-
-struct gw_hot *gw_hot_next(const struct gw_hot *h)
-{
-	return h ? h->next : NULL;
+	free(h);
 }
 
 void gw_hot_add(struct gw_hot *h, uint64_t element)

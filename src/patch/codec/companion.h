@@ -29,9 +29,6 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 struct gw_hot;
 int gw_hot_new(struct gw_hot **out, uint64_t companion_elements);
 void gw_hot_free(struct gw_hot *h);
-/* A joined patch has a list of layers, one for each part. This adds an empty one at the front. */
-int gw_hot_add_layer(struct gw_hot **out, uint64_t companion_elements);
-struct gw_hot *gw_hot_next(const struct gw_hot *h);
 /* Several threads may add at once. */
 void gw_hot_add(struct gw_hot *h, uint64_t element);
 

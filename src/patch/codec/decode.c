@@ -8,13 +8,14 @@
 #include "patch/diff/scan.h"
 #include "patch/element.h"
 
+enum { TILE_BYTES = GW_TILE_ELEMENTS_MAX * 8 };
+
 struct gw_tile_decoder {
 	struct gw_coder *coder;
 	struct gw_unpacker *unpacker;
 	struct gw_changes_buf changes;
 	uint64_t hot[GW_TILE_ELEMENTS_MAX / 64];
-	uint8_t *raw; /* GW_TILE_ELEMENTS_MAX * 8 */
-	uint8_t *copy; /* as large: a tile on its way through a joined patch; made when first needed */
+	uint8_t *raw; /* two tiles: one that is unpacked, and one on its way through a joined patch */
 };
 
 int gw_tile_decoder_new(struct gw_tile_decoder **out)
@@ -27,7 +28,7 @@ int gw_tile_decoder_new(struct gw_tile_decoder **out)
 	if (!err)
 		err = gw_changes_buf_init(&d->changes);
 	if (!err) {
-		d->raw = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
+		d->raw = malloc((size_t)2 * TILE_BYTES);
 		err = d->raw ? 0 : GW_ENOMEM;
 	}
 	if (err) {
@@ -46,7 +47,6 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d)
 	gw_coder_free(d->coder);
 	gw_changes_buf_free(&d->changes);
 	free(d->raw);
-	free(d->copy);
 	free(d);
 }
 
@@ -69,7 +69,7 @@ const char *gw_patch_mode_name(enum gw_patch_mode mode)
 }
 
 static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
-		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
+		       uint32_t tile, const void *old, const uint64_t *hot, struct gw_tile_changes *out)
 {
 	uint64_t at = t->tile_at[tile], bytes = t->tile_at[tile + 1] - at;
 	struct gw_changes_buf *b = &d->changes;
@@ -80,7 +80,6 @@ static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 	uint32_t elements, base;
 	int err;
 
-	assert(t->kind == GW_TENSOR_CHANGED && tile < t->tiles && !hot == !t->companion);
 	*out = (struct gw_tile_changes){0, b->at, b->old_bits, b->new_bits};
 	if (!bytes)
 		return 0;
@@ -94,8 +93,8 @@ static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 
 		if (!m)
 			return GW_EMALFORMED;
-		err = gw_tile_uncode(d->coder, m, payload, payload_bytes, old, elements,
-				     gw_hot_tile(hot, t->elements, &r, d->hot), b->at, b->old_bits, b->new_bits, &out->n);
+		err = gw_tile_uncode(d->coder, m, payload, payload_bytes, old, elements, hot, b->at, b->old_bits,
+				     b->new_bits, &out->n);
 		/* Its bytes are damaged or the old bits are: nobody can tell. */
 		return err || base != gw_body_base(out, t->width) ? GW_EDIGEST : 0;
 	}
@@ -107,69 +106,50 @@ static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 	return out->n ? 0 : GW_EMALFORMED;
 }
 
-static void add_hot(struct gw_hot *hot, const struct gw_tile_rect *r, const struct gw_tile_changes *c)
-{
-	for (size_t i = 0; hot && i < c->n; i++)
-		gw_hot_add(hot, gw_tile_element(r, c->at[i]));
-}
-
-/* `found` gets the changes of a companion. It is NULL for other tensors. */
-static int decode_tile(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+int gw_tile_decode_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
 		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_hot *found,
 		       struct gw_tile_changes *out)
 {
+	const uint32_t count = t->parts ? pt->part_count : 1;
+	uint8_t *copy = t->parts ? d->raw + TILE_BYTES : NULL;
 	const unsigned width = t->width;
 	struct gw_tile_rect r;
-	int err;
 
+	assert(t->kind == GW_TENSOR_CHANGED && tile < t->tiles && !hot == !t->companion);
 	gw_tiling_rect(&t->tiling, tile, &r);
-	if (!t->parts) {
-		err = decode_body(d, pt, t, tile, old, hot, out);
-		add_hot(err ? NULL : found, &r, out);
-		return err;
-	}
-	if (!d->copy && !(d->copy = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8)))
-		return GW_ENOMEM;
-	memcpy(d->copy, old, r.rows * r.cols * width);
-	for (uint32_t k = 0; k < pt->part_count; k++, hot = gw_hot_next(hot), found = gw_hot_next(found)) {
-		const struct gw_patch_tensor *row = t->parts[k];
+	if (copy)
+		memcpy(copy, old, r.rows * r.cols * width);
+	/* In a set of hot elements, the rows of each part follow those of the previous one. */
+	for (uint32_t k = 0; k < count; k++, r.row0 += t->tiling.rows) {
+		const struct gw_patch_tensor *row = copy ? t->parts[k] : t;
+		int err;
 
 		if (!row)
 			continue;
-		err = decode_tile(d, pt->parts[k], row, tile, d->copy, row->companion ? hot : NULL, found, out);
+		err = decode_body(d, copy ? pt->parts[k] : pt, row, tile, copy ? copy : old,
+				  gw_hot_tile(row->companion ? hot : NULL, count * t->elements, &r, d->hot), out);
 		if (err)
 			return err;
-		for (size_t i = 0; i < out->n; i++)
-			gw_element_store(d->copy + (size_t)out->at[i] * width, width,
+		for (size_t i = 0; found && i < out->n; i++)
+			gw_hot_add(found, gw_tile_element(&r, out->at[i]));
+		for (size_t i = 0; copy && i < out->n; i++)
+			gw_element_store(copy + (size_t)out->at[i] * width, width,
 					 gw_element_load(out->new_bits + i * width, width));
 	}
-	out->n = gw_scan_run(&d->changes, 0, old, d->copy, r.rows * r.cols, width, 0);
+	if (copy)
+		out->n = gw_scan_run(&d->changes, 0, old, copy, r.rows * r.cols, width, 0);
 	return 0;
 }
 
 int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
 {
-	return decode_tile(d, pt, t, tile, old, hot, NULL, out);
-}
-
-int gw_tile_decode_companion(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
-			     uint32_t tile, const void *old, struct gw_hot *hot, struct gw_tile_changes *out)
-{
-	return decode_tile(d, pt, t, tile, old, NULL, hot, out);
+	return gw_tile_decode_hot(d, pt, t, tile, old, hot, NULL, out);
 }
 
 int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion)
 {
-	int err = gw_hot_new(out, companion->elements);
-
-	for (uint32_t k = 1; !err && k < pt->part_count; k++)
-		err = gw_hot_add_layer(out, companion->elements);
-	if (err) {
-		gw_hot_free(*out);
-		*out = NULL;
-	}
-	return err;
+	return gw_hot_new(out, companion->elements * (pt->parts ? pt->part_count : 1));
 }
 
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
@@ -195,7 +175,8 @@ int gw_patch_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const str
 		struct gw_tile_rect r;
 
 		gw_tiling_rect(&companion->tiling, i, &r);
-		err = decode_tile(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL, h, &c);
+		err = gw_tile_decode_hot(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL,
+					 h, &c);
 	}
 	free(gathered);
 	if (err) {

@@ -11,8 +11,10 @@
 
 #include "patch/codec/patch.h"
 
-/* The parts and their array must stay valid until the result is closed. Returns GW_EBASE if they do not form a chain,
- * and GW_EUNSUP if they add, remove or reshape a tensor, or disagree about its tiles or its companion. */
-int gw_patch_join(struct gw_patch **out, struct gw_patch *const *parts, uint32_t count, struct gw_diag *why);
+enum { GW_PATCH_JOIN_MAX = 64 };
+
+/* The parts and their array must outlive *out, which the caller closes even after an error. Returns GW_EBASE if they
+ * are no chain, and GW_EUNSUP if they add or remove a tensor, or disagree about its tiles or its companion. */
+int gw_patch_join(struct gw_patch **out, struct gw_patch *const *parts, uint32_t count);
 
 #endif

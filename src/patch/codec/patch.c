@@ -113,6 +113,7 @@ void gw_patch_close(struct gw_patch *pt)
 		return;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
 		gw_model_free(pt->model[i]);
+	free(pt->parts ? pt->tensors : NULL);
 	gw_arena_reset(&pt->arena);
 	free(pt);
 }

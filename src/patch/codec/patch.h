@@ -150,11 +150,10 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d);
  * always changes at rising places inside the tile. */
 int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out);
-
-/* The same for a companion. It also adds the changes to `hot`, which comes from gw_patch_hot_new. */
-int gw_tile_decode_companion(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
-			     uint32_t tile, const void *old, struct gw_hot *hot, struct gw_tile_changes *out);
-/* Makes an empty set, with a layer for each part of a joined patch. */
+/* The same, and adds the changes of a companion to `found`, which comes from gw_patch_hot_new or is NULL. */
+int gw_tile_decode_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_hot *found,
+		       struct gw_tile_changes *out);
 int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion);
 
 /* For devices that decode themselves: the model and the payload of a tile that is coded;
