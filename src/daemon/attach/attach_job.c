@@ -161,6 +161,8 @@ static int make_plan(struct gw_attach_group *g, struct gw_refusal *no)
 		decls[i] = g->conns[i]->decl;
 	err = gw_plan_new(&g->plan, decls, g->ranks, no);
 	free(decls);
+	for (uint32_t i = 0; !err && i < g->ranks; i++)
+		gw_decl_drop_tensors(g->conns[i]->decl);
 	return err;
 }
 
@@ -415,11 +417,13 @@ static int open_chain(struct stage_job *j, struct gw_diag *why)
 {
 	for (const struct gw_attach_patch *p = j->patch; p; p = p->next) {
 		struct gw_patch_info info;
-		int err = gw_patch_open(&j->chain[j->chain_count], p->p, p->n, why);
+		struct gw_patch *pt = gw_attach_early_take_patch(j->early);
+		int err = pt ? 0 : gw_patch_open(&pt, p->p, p->n, why);
 
 		if (err)
 			return err;
-		gw_patch_info(j->chain[j->chain_count++], &info);
+		j->chain[j->chain_count++] = pt;
+		gw_patch_info(pt, &info);
 		if (info.anchor != p->anchor)
 			return gw_diag_set(why, GW_EINVAL, "%s", info.anchor ? "expected a patch, but got an anchor" :
 					   "expected an anchor, but got a patch");
