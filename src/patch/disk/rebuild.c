@@ -19,7 +19,10 @@ enum {
 /* Scratch of one worker. */
 struct worker {
 	struct gw_tile_decoder *decoder;
-	uint8_t *old; /* a tile, gathered; made when first needed */
+	struct {
+		uint8_t old[GW_TILE_ELEMENTS_MAX * 8];	 /* gathered */
+		uint64_t elements[GW_TILE_ELEMENTS_MAX]; /* that change */
+	} *tile; /* made when first needed */
 };
 
 /* A piece of work: tile, or chunk, and what came of it. */
@@ -78,7 +81,7 @@ void gw_rebuild_free(struct gw_rebuild *rb)
 		return;
 	for (unsigned i = 0; rb->workers && i < rb->pool->width; i++) {
 		gw_tile_decoder_free(rb->workers[i].decoder);
-		free(rb->workers[i].old);
+		free(rb->workers[i].tile);
 	}
 	free(rb->workers);
 	free(rb->buffer);
@@ -109,25 +112,27 @@ static int give(struct gw_rebuild *rb, const struct gw_sink *sink, uint64_t at, 
 static int make_tile(struct gw_rebuild *rb, struct piece *p, struct worker *w)
 {
 	const struct gw_patch_tensor *t = rb->tensor;
+	const unsigned width = t->width;
 	struct gw_tile_changes c;
 	struct gw_tile_rect r;
 	int err;
 
-	if (!w->old)
-		w->old = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
-	if (!w->old)
+	if (!w->tile)
+		w->tile = malloc(sizeof *w->tile);
+	if (!w->tile)
 		return GW_ENOMEM;
 	gw_tiling_rect(&t->tiling, p->index, &r);
-	err = gw_tile_decode(w->decoder, rb->pt, t, p->index, gw_tile_gather(rb->old, t->width, &r, w->old),
+	err = gw_tile_decode(w->decoder, rb->pt, t, p->index, gw_tile_gather(rb->old, t->width, &r, w->tile->old),
 			     rb->hot, &c);
-	for (size_t i = 0; !err && i < c.n; i++) {
-		uint64_t e = gw_tile_element(&r, c.at[i]) - rb->first;
-
-		gw_element_store(rb->buffer + e * t->width, t->width,
-				 gw_element_load(c.new_bits + i * t->width, t->width));
-	}
+	if (err)
+		return err;
+	gw_tile_elements(&r, c.at, c.n, w->tile->elements);
+	gw_print_update(p->lane, width, w->tile->elements, c.old_bits, c.new_bits, c.n);
+	for (size_t i = 0; i < c.n; i++)
+		gw_element_store(rb->buffer + (w->tile->elements[i] - rb->first) * width, width,
+				 gw_element_load(c.new_bits + i * width, width));
 	p->changed = c.n;
-	return err;
+	return 0;
 }
 
 static int make_chunk(struct gw_rebuild *rb, struct piece *p, struct worker *w)
@@ -220,7 +225,7 @@ static int hot_of(struct gw_rebuild *rb, const struct gw_patch_tensor *t, struct
 static int put_bands(struct gw_rebuild *rb, const struct gw_patch_tensor *t, const uint8_t *old,
 		     const struct gw_hot *hot, uint64_t at, const struct gw_sink *sink, struct gw_diag *why)
 {
-	uint64_t lane[2] = {0, 0}, changed = 0, elements;
+	uint64_t lane[2] = {t->print_old[0], t->print_old[1]}, changed = 0, elements;
 	uint32_t band = 0;
 	int err = 0;
 
@@ -235,12 +240,13 @@ static int put_bands(struct gw_rebuild *rb, const struct gw_patch_tensor *t, con
 			break;
 		memcpy(rb->buffer, old + rb->first * t->width, elements * t->width);
 		err = make_all(rb, t->name, why);
-		for (size_t i = 0; !err && i < rb->n; i++)
+		for (size_t i = 0; i < rb->n; i++) {
 			changed += rb->pieces[i].changed;
-		if (err)
-			break;
-		gw_print_run(lane, t->width, rb->first, rb->buffer, elements);
-		err = give(rb, sink, at + rb->first * t->width, rb->buffer, elements * t->width, t->width);
+			lane[0] += rb->pieces[i].lane[0];
+			lane[1] += rb->pieces[i].lane[1];
+		}
+		if (!err)
+			err = give(rb, sink, at + rb->first * t->width, rb->buffer, elements * t->width, t->width);
 	}
 	if (err)
 		return err;
