@@ -50,6 +50,8 @@ struct gw_patch_counts {
 int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
 			 const uint8_t *tables, size_t n, struct gw_diag *why);
 
+const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name);
+
 /* Chunks of a blob of so many bytes. */
 static inline uint64_t gw_patch_chunks(uint64_t bytes)
 {

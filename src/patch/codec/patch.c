@@ -155,3 +155,13 @@ const struct gw_patch_file *gw_patch_find_file(const struct gw_patch *pt, const 
 {
 	return pt->info.files ? bsearch(name, pt->files, pt->info.files, sizeof *pt->files, by_file_name) : NULL;
 }
+
+static int by_carried_name(const void *name, const void *row)
+{
+	return strcmp(name, ((const struct gw_patch_carried *)row)->name);
+}
+
+const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name)
+{
+	return f->carried_count ? bsearch(name, f->carried, f->carried_count, sizeof *f->carried, by_carried_name) : NULL;
+}

@@ -272,14 +272,6 @@ int gw_fold_tensor(const struct gw_checkpoint *base, const struct gw_fold_patch 
 
 /* --- files -------------------------------------------------------------------------------------- */
 
-static const struct gw_patch_carried *find_carried(const struct gw_patch_file *f, const char *name)
-{
-	for (uint32_t i = 0; i < f->carried_count; i++)
-		if (!strcmp(f->carried[i].name, name))
-			return &f->carried[i];
-	return NULL;
-}
-
 /* A blob as it gathers. */
 static int keep(void *ctx, uint64_t at, const void *p, size_t n)
 {
@@ -331,7 +323,7 @@ int gw_chain_stored(struct gw_chain *c, const char *file, const char *carried, u
 	*own = NULL;
 	for (uint32_t k = c->n; k-- > 0;) {
 		const struct gw_patch_file *f = gw_patch_find_file(c->patches[k].pt, file);
-		const struct gw_patch_carried *t = f && carried ? find_carried(f, carried) : NULL;
+		const struct gw_patch_carried *t = f && carried ? gw_patch_find_carried(f, carried) : NULL;
 
 		if (!f || f->kind == GW_PATCH_GONE)
 			return gw_diag_set(c->why, GW_EBASE, "%s: %s does not exist in the previous version",

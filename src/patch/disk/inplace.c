@@ -350,10 +350,10 @@ static int gather_files(struct gathering *g, const struct gw_patch *pt)
 
 /* Where the log did not come to be, nothing needs what was sealed. A log that may be there, though the disk said no,
  * does. */
-static void drop_temps(struct gathering *g)
+static void drop_temps(struct gathering *g, int has_log)
 {
 	struct gw_stat st;
-	int needed = gw_fs_stat(g->fs, g->w->log, &st) != GW_ENOENT;
+	int needed = has_log || gw_fs_stat(g->fs, g->w->log, &st) != GW_ENOENT;
 
 	for (size_t i = 0; i < g->temp_count; i++) {
 		if (!needed)
@@ -404,14 +404,8 @@ err2:
 err1:
 	gw_changes_buf_free(&g.changes);
 err0:
-	if (err) {
-		drop_temps(&g);
-		return err;
-	}
-	for (size_t i = 0; i < g.temp_count; i++)
-		free(g.temps[i]);
-	free(g.temps);
-	return 0;
+	drop_temps(&g, !err);
+	return err;
 }
 
 /* --- all of it -------------------------------------------------------------------------------- */

@@ -361,24 +361,6 @@ static int put_served(struct gw_rebuild *rb, const struct gw_patch_file *f, cons
 		 : give(rb, sink, at, b->p, b->bytes, gw_dtype_width((enum gw_dtype)b->dtype));
 }
 
-static const struct gw_patch_carried *find_carried(const struct gw_patch_file *f, const char *name)
-{
-	uint32_t lo = 0, hi = f->carried_count;
-
-	while (lo < hi) {
-		uint32_t mid = lo + (hi - lo) / 2;
-		int order = strcmp(name, f->carried[mid].name);
-
-		if (!order)
-			return &f->carried[mid];
-		if (order < 0)
-			hi = mid;
-		else
-			lo = mid + 1;
-	}
-	return NULL;
-}
-
 /* --- files ------------------------------------------------------------------------------------ */
 
 static int put_data(struct gw_rebuild *rb, const struct gw_patch_file *f, const uint8_t *header,
@@ -396,7 +378,7 @@ static int put_data(struct gw_rebuild *rb, const struct gw_patch_file *f, const 
 		err = gw_diag_set(why, GW_EMALFORMED, "patch file: %s: extra bytes follow the shard header", f->name);
 	for (uint32_t i = 0; !err && i < gw_safetensors_count(s); i++) {
 		const struct gw_safetensors_tensor *t = gw_safetensors_at(s, i);
-		const struct gw_patch_carried *c = find_carried(f, t->name);
+		const struct gw_patch_carried *c = gw_patch_find_carried(f, t->name);
 
 		carried += c != NULL;
 		err = c ? put_carried(rb, f, c, t, f->bytes + t->begin, sink, why)

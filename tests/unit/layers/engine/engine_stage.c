@@ -15,6 +15,7 @@
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
 #include "io/os/pool.h"
+#include "patch/codec/join.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "random_layout.h"
@@ -495,6 +496,62 @@ START_TEST(versions_are_staged_over_each_other)
 }
 END_TEST
 
+/* Joins the patches of two stagings, and checks the result against the model if that works. */
+static int join(const struct model *m, const struct staged *a, const struct staged *b, int from, int to)
+{
+	struct gw_patch *parts[2] = {a->patch, b->patch}, *joined;
+	const struct gw_patch_tensor *t;
+	struct gw_tile_decoder *d;
+	struct gw_tile_changes c;
+	struct gw_hot *hot;
+	uint8_t bits[64 * 160];
+	int err = gw_patch_join(&joined, parts, 2);
+
+	if (!err) {
+		t = gw_patch_find(joined, specs[6].name);
+		ck_assert_ptr_eq(t->companion, gw_patch_find(joined, specs[7].name));
+		ck_assert_int_eq(gw_tile_decoder_new(&d), 0);
+		ck_assert_int_eq(gw_patch_hot(d, joined, t->companion, m->bits[from][7], &hot), 0);
+		ck_assert_int_eq(gw_tile_decode(d, joined, t, 0, m->bits[from][6], hot, &c), 0);
+		memcpy(bits, m->bits[from][6], sizeof bits);
+		for (size_t i = 0; i < c.n; i++)
+			bits[c.at[i]] = c.new_bits[i];
+		ck_assert_int_eq(memcmp(bits, m->bits[to][6], sizeof bits), 0);
+		gw_hot_free(hot);
+		gw_tile_decoder_free(d);
+	}
+	gw_patch_close(joined);
+	return err;
+}
+
+START_TEST(only_a_chain_of_changes_is_joined)
+{
+	static const int ends[3][2] = {{0, 1}, {1, 3}, {-1, 1}};
+	struct staged s[3];
+	struct gw_rng r;
+	struct model m;
+	struct engine e;
+
+	gw_rng_init(&r, 11);
+	make_model(&m, &r);
+	make_engine(&e, &m, &r, -1);
+	for (int i = 0; i < 3; i++) {
+		struct gw_table *t = table_of(&m, i == 1);
+
+		load(&e, &m, i == 1);
+		ck_assert_int_eq(stage(&e, &m, t, 0, NULL, ends[i][0], ends[i][1], &s[i]), 0);
+		gw_table_free(t);
+	}
+	ck_assert_int_eq(join(&m, &s[0], &s[1], 0, 3), 0);
+	ck_assert_int_eq(join(&m, &s[1], &s[0], 0, 0), GW_EBASE);
+	ck_assert_int_eq(join(&m, &s[2], &s[1], 0, 0), GW_EUNSUP);
+	for (int i = 0; i < 3; i++)
+		drop_staged(&s[i]);
+	drop_engine(&e);
+	drop_model(&m);
+}
+END_TEST
+
 /* Other bits in the window's first place, which its layout could have put there. */
 static void spoil(struct engine *e, const struct gw_plan_window *w, struct gw_rng *r)
 {
@@ -780,6 +837,7 @@ TCase *engine_stage_tests(void)
 	tcase_add_loop_test(t, versions_follow_each_other, 0, 2);
 	tcase_add_loop_test(t, versions_are_staged_over_each_other, 0, 2);
 	tcase_add_test(t, an_anchor_cures_any_bits);
+	tcase_add_test(t, only_a_chain_of_changes_is_joined);
 	tcase_add_test(t, wrong_bases_and_wrong_bits);
 	tcase_add_test(t, damage_under_a_change);
 	tcase_add_test(t, memory_that_changes_meanwhile);
