@@ -184,6 +184,29 @@ static void steps_are_batched(uint64_t seed)
 	sim_free(s);
 }
 
+/* An engine that starts six versions behind stages them as one. If that fails, it takes them one by one. */
+static void a_chain_is_one_staging(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "a chain is one staging");
+	struct sim_engine *e = &islander(1)->engines[0];
+
+	for (uint64_t v = 1; v <= 6; v++) {
+		publish(s, v);
+		served_within(s, 20 * SECOND);
+	}
+	for (unsigned failures = 0; failures < 2; failures++) {
+		e->stages = 0;
+		e->stage_err = GW_EUNSUP;
+		e->stage_failures = (int)failures;
+		sim_engine_start(e, 0);
+		gw_island_engine_changed(e->host->island, e->index);
+		served_within(s, 30 * SECOND);
+		SIM_CHECK(s, e->host->host, e->stages == 1 + 6 * failures && !e->host->gave_up,
+			  "staged %u times and gave up %u", e->stages, e->host->gave_up);
+	}
+	sim_free(s);
+}
+
 /* Every engine has to reload, and they take turns. None serves during the hand-over, when the others wait
  * two seconds to be sure that the last one has stopped. */
 static void all_engines_reload(uint64_t seed)
@@ -281,6 +304,7 @@ int main(void)
 		{"staging is retried", staging_is_retried},
 		{"a patch does not fit", a_patch_does_not_fit},
 		{"steps are batched", steps_are_batched},
+		{"a chain is one staging", a_chain_is_one_staging},
 		{"all engines reload", all_engines_reload},
 		{"a reload needs an anchor", a_reload_needs_an_anchor},
 		{"an engine restarts", an_engine_restarts},
