@@ -126,8 +126,10 @@ static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_comma
 	int err;
 
 	for (size_t k = 1; last && k < c->step_count; k++) {
-		last->patch.next = (struct gw_attach_patch *)(void *)gw_held_new(r->env, r->cfg.objects, &c->step[k].object);
-		last = (struct gw_held *)(void *)last->patch.next;
+		struct gw_held *next = gw_held_new(r->env, r->cfg.objects, &c->step[k].object);
+
+		last->patch.next = next ? &next->patch : NULL;
+		last = next;
 	}
 	if (!last) {
 		gw_held_free(h);
