@@ -1,7 +1,6 @@
 /*
- * A chain of patches that reads as one patch from the first one's base to the last one's result. Nothing is decoded or
- * coded to make it. gw_tile_decode takes a copy of the tile through all patches while it is in the cache, and returns
- * the net changes.
+ * A chain of patches that reads as one. Nothing is decoded or coded to make it. gw_tile_decode takes a copy of the tile
+ * through all patches while it is in the cache, and returns the net changes.
  *
  * A joined patch lists no files, and its tensors have no `tile_at`. Their `changed` is an upper bound. The tiles that
  * change have the mode GW_MODE_CODED, but gw_tile_coded has no payload for them.
