@@ -149,13 +149,13 @@ static int prepare(void *arg, size_t i, unsigned worker)
 
 	if (!place || (t->over && (!w || find_flips(j, w))))
 		return 0;
-	if (t->hot) {
+	j->model = gw_tile_coded(t->stage->patch, t->patch, t->tile, &j->dev.payload, &j->dev.bytes, &j->base);
+	if (j->model && t->hot) {
 		j->hot = malloc(GW_TILE_ELEMENTS_MAX / 8);
 		if (!j->hot)
 			return 0;
 		j->dev.hot = gw_hot_tile(t->hot, t->patch->elements, &t->rect, j->hot);
 	}
-	j->model = gw_tile_coded(t->stage->patch, t->patch, t->tile, &j->dev.payload, &j->dev.bytes, &j->base);
 	j->place = j->model ? place : ON_HOST;
 	return 0;
 }

@@ -510,6 +510,7 @@ static void *grow(void *ctx, size_t n)
 }
 
 enum delivery { COMPLETE, ARRIVING, JOINED };
+enum { LONG_CHAIN = 17 }; /* more patches than one scale has packed elements */
 
 static void open_patch(const struct series *s, int from, int to, enum delivery how, struct staged *st)
 {
@@ -538,8 +539,9 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	struct gw_list_mem mem[RANKS];
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_refusal no;
-	struct staged steps[2 * VERSIONS] = {0};
-	struct gw_patch *parts[2 * VERSIONS];
+	struct staged steps[LONG_CHAIN + VERSIONS] = {0};
+	struct gw_patch *parts[LONG_CHAIN + VERSIONS];
+	const uint32_t least = e->ranks == 2 && !over ? LONG_CHAIN : (uint32_t)s->n;
 	uint32_t count = 0;
 	const uint64_t gathered = decoded[1];
 	struct gw_stage job = {.plan = e->plan, .ranks = e->rank_mem, .pool = &pool,
@@ -550,7 +552,7 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	for (uint32_t k = 0; k < e->ranks; k++)
 		mem[k] = (struct gw_list_mem){&st->memory[k], grow};
 	if (how == JOINED) { /* It goes round all versions and on to `to`, so that some changes are taken back. */
-		for (int v = from; count < (uint32_t)s->n || v != to; v = (v + 1) % s->n, count++) {
+		for (int v = from; count < least || v != to; v = (v + 1) % s->n, count++) {
 			open_patch(s, v, (v + 1) % s->n, COMPLETE, &steps[count]);
 			parts[count] = steps[count].patch;
 		}
