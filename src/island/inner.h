@@ -25,7 +25,7 @@ struct gw_island_engine {
 	uint32_t index;
 	uint64_t not_before_ns; /* the end of its backoff */
 	size_t asked_steps;	/* how many steps lead to `asked` */
-	size_t single_steps;	/* So many are staged one by one after a chain has failed, to find the one at fault. */
+	size_t single_steps;	/* At most so many go one by one after a chain has failed, to find the one at fault. */
 
 	uint8_t run[GW_RUN_BYTES]; /* the run of the next three versions */
 	uint64_t asked;		   /* is being staged */

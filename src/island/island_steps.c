@@ -151,7 +151,8 @@ static void drop_steps(struct gw_island *i)
 /* The source of a bridge must be known. */
 static struct gw_island_step step_of(const struct gw_island *i, const struct gw_manifest *m)
 {
-	struct gw_island_step s = {.object = m->id, .from = m->from, .to = m->to, .anchor = m->kind == GW_KIND_ANCHOR};
+	struct gw_island_step s = {.object = m->id, .from = m->from, .to = m->to, .anchor = m->kind == GW_KIND_ANCHOR,
+				   .table_bytes = m->tensor_table_bytes};
 
 	memcpy(s.run, m->run, sizeof s.run);
 	memcpy(s.from_run, gw_board_from_run(i->cfg.board, m), sizeof s.from_run);
@@ -194,13 +195,11 @@ static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 		i->again.wanted = 0;
 }
 
-/* Appends the stored patches that lead on from the last of n steps towards `to`, in its run. Returns the new count. */
-static size_t add_stored_steps(const struct gw_island *i, struct gw_island_step *steps, size_t n, uint64_t to)
+/* Sets steps[n] to a stored patch that leads on from the step before it towards `to`, in its run. */
+static int find_next_step(const struct gw_island *i, struct gw_island_step *steps, size_t n, uint64_t to)
 {
-	while (n < GW_ISLAND_STEPS_MAX &&
-	       gw_island_kept_step(i, steps[n - 1].run, steps[n - 1].to, steps[n - 1].run, to, &steps[n]))
-		n++;
-	return n;
+	return n < GW_ISLAND_STEPS_MAX &&
+	       gw_island_kept_step(i, steps[n - 1].run, steps[n - 1].to, steps[n - 1].run, to, &steps[n]);
 }
 
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)
@@ -208,7 +207,6 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, object, NULL);
 	const uint8_t *from_run = m ? gw_board_from_run(i->cfg.board, m) : NULL;
 	uint8_t run[GW_RUN_BYTES];
-	struct gw_board_policy p;
 
 	if (!from_run || i->stopped || strcmp(m->policy, i->cfg.policy))
 		return; /* this host relays it */
@@ -220,8 +218,10 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 		later(i, object, version);
 	} else {
 		i->steps[i->step_n++] = step_of(i, m);
-		if (gw_island_policy(i, m->run, &p) && p.fetched != GW_VERSION_NONE)
-			i->step_n = add_stored_steps(i, i->steps, i->step_n, p.fetched < i->goal ? p.fetched : i->goal);
+		/* The store may also hold patches that are contradicted, have failed, or lead to abandoned versions. */
+		while (find_next_step(i, i->steps, i->step_n, i->goal) &&
+		       gw_board_is_on_way(i->cfg.board, &i->steps[i->step_n].object))
+			i->step_n++;
 		gw_island_wake(i, 0);
 	}
 }
@@ -354,13 +354,17 @@ static size_t late_steps(struct gw_island_engine *e, const struct gw_island_engi
 {
 	uint64_t version = GW_VERSION_NONE;
 	uint8_t run[GW_RUN_BYTES];
+	size_t n = 1;
 
 	if (!gw_team_holds(&e->island->team, run, &version) || !gw_island_is_later(e->island, run, version, st->run, st->holds))
 		return 0;
-	if (gw_island_kept_step(e->island, st->run, st->holds, run, version, s))
-		return gw_island_same_run(s->run, run) ? add_stored_steps(e->island, s, 1, version) : 1;
-	gw_island_plan_load(e, run, version);
-	return 0;
+	if (!gw_island_kept_step(e->island, st->run, st->holds, run, version, s)) {
+		gw_island_plan_load(e, run, version);
+		return 0;
+	}
+	while (gw_island_same_run(s->run, run) && find_next_step(e->island, s, n, version))
+		n++;
+	return n;
 }
 
 void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
@@ -388,17 +392,30 @@ static int is_evicted(const struct gw_island *i, const struct gw_island_step *s)
 	return !m || !gw_island_is_stored(i, m);
 }
 
+/* All patches of a chain are open at once, and each then takes about four times the size of its tensor table. */
+static size_t count_that_fits(const struct gw_island_step *s, size_t count)
+{
+	uint64_t bytes = s->table_bytes;
+	size_t n = 1;
+
+	while (n < count && (bytes += s[n].table_bytes) <= GW_ISLAND_CHAIN_TABLE_BYTES)
+		n++;
+	return n;
+}
+
 static void stage(struct gw_island_engine *e, const struct gw_island_step *first, size_t count, int commit)
 {
 	struct gw_island *i = e->island;
 	const struct gw_island_step *s = &first[count - 1];
+	struct gw_island_step next[2] = {*s};
+	const int superseded = s != &i->steps[GW_ISLAND_STEPS_MAX - 1] && find_next_step(i, next, 1, i->goal);
 	int err;
 
 	e->asked = s->to;
 	e->asked_steps = count;
 	memcpy(e->run, s->run, sizeof e->run);
 	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = first, .step_count = count,
-							      .commit = commit});
+							      .commit = commit, .superseded = superseded});
 	if (!err) {
 		e->single_steps -= e->single_steps > 0;
 		return;
@@ -457,7 +474,8 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* also where the commit failed, here or on another host */
-	e->single_steps = staging && e->asked_steps > 1 ? e->asked_steps : 0;
+	/* The failure may have discarded what was staged before the chain, so all steps may have to be taken again. */
+	e->single_steps = staging && e->asked_steps > 1 ? GW_ISLAND_STEPS_MAX : 0;
 	if (e->single_steps) {
 		gw_island_rest(e, 0);
 	} else if (staging && err == GW_EOPAQUE) {
@@ -506,8 +524,10 @@ static void tend_engine(struct gw_island_engine *e)
 	}
 	if ((s || e->load != GW_VERSION_NONE) && st.waits)
 		(void)gw_island_order(e, GW_IC_WAIT); /* so that it takes part although it is not told to begin */
+	e->single_steps = s ? e->single_steps : 0;
 	if (s)
-		stage(e, s, e->single_steps ? 1 : count, st.waits || st.state == GW_ENGINE_POISONED);
+		stage(e, s, e->single_steps ? 1 : count_that_fits(s, count),
+		      st.waits || st.state == GW_ENGINE_POISONED);
 	else if (e->load != GW_VERSION_NONE)
 		gw_island_load(e, &st);
 }

@@ -15,7 +15,8 @@
 #define GW_ISLAND_SLOT_DECISIONS "island"
 #define GW_ISLAND_SLOT_ENGINES "engines"
 
-enum { GW_ISLAND_STEPS_MAX = 64 }; /* the most steps that are staged for one commit */
+enum { GW_ISLAND_STEPS_MAX = 64 };		 /* the most steps that are staged for one commit */
+enum { GW_ISLAND_CHAIN_TABLE_BYTES = 256 << 20 }; /* the most bytes of tensor tables that are staged as one */
 
 /* The most patches that the checkpoint directory follows at once: serve.disk_every plus those that can be staged. */
 enum { GW_ISLAND_CHAIN_MAX = 256 + 64 };
@@ -25,7 +26,7 @@ struct gw_island_step {
 	struct gw_digest object;
 	uint8_t run[GW_RUN_BYTES];
 	uint8_t from_run[GW_RUN_BYTES]; /* Only a bridge may start in another run. */
-	uint64_t from, to;
+	uint64_t from, to, table_bytes;
 	int anchor; /* It holds the whole version, so `from` does not matter. */
 };
 
@@ -63,6 +64,7 @@ struct gw_island_command {
 	const struct gw_island_step *step; /* the first of an array; an anchor comes alone */
 	size_t step_count;
 	int commit;
+	int superseded; /* The next step is at hand, and goes into the same commit. */
 	const struct gw_attempt *attempt;
 	enum gw_decision decision;
 	int err;

@@ -157,6 +157,7 @@ int gw_attach_stage(struct gw_attach *a, struct gw_attach_patch *p, int commit, 
 	assert(!a->running);
 	if (!err) {
 		a->patch = p;
+		a->superseded = p->superseded;
 		memcpy(a->asked_run, p->run, sizeof a->asked_run);
 		err = gw_attach_feed(a, &ev);
 		if (err) /* proving: the machine says no although its state would allow it */

@@ -82,6 +82,7 @@ struct gw_attach_patch {
 	uint8_t from_run[16]; /* differs from `run` only for a bridge */
 	uint64_t from, to;
 	int anchor;        /* a patch from nothing: from is not looked at; must be what the bytes say */
+	int superseded;    /* Another patch is about to be staged over it, so the engine need not prepare for this one. */
 	/* The next of at most GW_PATCH_JOIN_MAX patches that are staged as one, or NULL. The first has the `run` and
 	 * `to` of the last, and its `check` and `release` cover them all. */
 	struct gw_attach_patch *next;

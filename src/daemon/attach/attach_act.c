@@ -152,7 +152,7 @@ static void do_hand(struct gw_attach *a, uint32_t rank)
 	m.u.eng_stage.to = s->to;
 	m.u.eng_stage.list_bytes = s->lists[rank]->bytes;
 	m.u.eng_stage.records = s->lists[rank]->records;
-	m.u.eng_stage.prepare = 1;
+	m.u.eng_stage.prepare = !a->superseded;
 	m.u.eng_stage.gpu_memory = a->cfg.gpu_memory;
 	send_to(a, rank, &m, fds, 2);
 }

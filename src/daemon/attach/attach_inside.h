@@ -123,6 +123,7 @@ struct gw_attach {
 	struct gw_engine *engine;
 	struct gw_attach_group *group;   /* the one that the machine is about, or NULL */
 	struct gw_attach_patch *patch;   /* being staged */
+	int superseded;                  /* of the last patch */
 	uint8_t asked_run[16];		 /* of the last patch or reload, for the log */
 	struct gw_m_eng_reload reload;   /* while the machine says it to the ranks */
 	int scrubbing;

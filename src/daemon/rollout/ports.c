@@ -138,6 +138,7 @@ static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_comma
 	memcpy(h->patch.run, step->run, sizeof h->patch.run);
 	h->patch.to = step->to;
 	h->user = e;
+	h->patch.superseded = c->superseded;
 	h->patch.check = check_staged_patch;
 	h->patch.release = release_staged_patch;
 	e->staging = h;

@@ -19,6 +19,7 @@ static struct {
 	struct gw_island_engine_status engines[2];
 	struct version checkpoint, reloaded;
 	int commands, stages, commits, reloads;
+	size_t chain; /* the steps of the last staging */
 	int gate_is_busy, drains;
 	uint64_t drains_for;
 	struct gw_manifest anchors[3]; /* by run, which is also the first byte of the ID */
@@ -112,6 +113,7 @@ static int command(void *ctx, uint32_t engine, const struct gw_island_command *c
 	(void)ctx;
 	ck_assert_msg(++there.commands < 100, "the island gives commands without end");
 	there.stages += c->kind == GW_IC_STAGE;
+	there.chain = c->kind == GW_IC_STAGE ? c->step_count : there.chain;
 	there.commits += c->kind == GW_IC_COMMIT;
 	if (there.machine && c->kind == GW_IC_STAGE)
 		return feed((struct gw_engine_event){.kind = GW_EE_STAGE, .version = c->step[c->step_count - 1].to});
@@ -379,6 +381,52 @@ START_TEST(the_gate_drains_once_for_a_reload_although_a_version_is_staged)
 }
 END_TEST
 
+/* The engine serves version 5, and the island has the steps from there to `last`. A request holds up any commit. */
+static void steps_lead_to(uint64_t last, uint64_t table_bytes)
+{
+	there.checkpoint = (struct version){1, last};
+	there.gate_is_busy = 1;
+	engine_attaches(0, GW_ENGINE_SERVING, before);
+	for (uint64_t v = before.number; v < last; v++)
+		island->steps[island->step_n++] = (struct gw_island_step){
+			.run = {1}, .from_run = {1}, .from = v, .to = v + 1, .table_bytes = table_bytes};
+}
+
+/* Returns how many steps the engine is given next, when it has staged that version. */
+static size_t chain_after(uint64_t staged)
+{
+	there.engines[0].state = staged == GW_VERSION_NONE ? GW_ENGINE_SERVING : GW_ENGINE_STAGED;
+	there.engines[0].staged = staged;
+	there.engines[0].staged_run[0] = 1;
+	there.chain = 0;
+	gw_island_tend(island);
+	return there.chain;
+}
+
+START_TEST(a_chain_is_limited_by_its_tensor_tables)
+{
+	steps_lead_to(10, _i ? GW_ISLAND_CHAIN_TABLE_BYTES + 1 : GW_ISLAND_CHAIN_TABLE_BYTES / 3);
+	ck_assert_uint_eq(chain_after(GW_VERSION_NONE), _i ? 1 : 3);
+	ck_assert_uint_eq(chain_after(8), _i ? 1 : 2);
+}
+END_TEST
+
+/* A rank refuses version 9, which also discards the versions that were staged before the chain. */
+START_TEST(single_steps_reach_the_fault_of_a_later_chain)
+{
+	steps_lead_to(9, 0);
+	ck_assert_uint_eq(chain_after(7), 2);
+	gw_island_engine_failed(island, 0, 9, GW_EOPAQUE, "the loader has failed");
+	ck_assert_uint_eq(chain_after(GW_VERSION_NONE), 1);
+	for (uint64_t v = 6; v < 9; v++)
+		ck_assert_uint_eq(chain_after(v), 1);
+	gw_island_engine_failed(island, 0, 9, GW_EOPAQUE, "the loader has failed");
+	there.gate_is_busy = 0;
+	ck_assert_uint_eq(chain_after(GW_VERSION_NONE), 0);
+	check_one_reload(there.checkpoint);
+}
+END_TEST
+
 static void board_names_anchor(uint8_t run)
 {
 	struct gw_manifest *m = &there.anchors[run];
@@ -414,6 +462,8 @@ static Suite *suite(void)
 	tcase_add_test(t, an_engine_in_a_later_run_waits_for_the_others_of_its_host);
 	tcase_add_loop_test(t, a_failure_to_stage_does_not_end_the_commit_of_the_staged_version, 0, 2);
 	tcase_add_loop_test(t, the_gate_drains_once_for_a_reload_although_a_version_is_staged, 0, 2);
+	tcase_add_loop_test(t, a_chain_is_limited_by_its_tensor_tables, 0, 2);
+	tcase_add_test(t, single_steps_reach_the_fault_of_a_later_chain);
 	tcase_add_test(t, a_deferred_anchor_does_not_replace_that_of_a_later_run);
 	suite_add_tcase(s, t);
 	return s;
