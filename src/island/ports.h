@@ -15,7 +15,7 @@
 #define GW_ISLAND_SLOT_DECISIONS "island"
 #define GW_ISLAND_SLOT_ENGINES "engines"
 
-enum { GW_ISLAND_STEPS_MAX = 64 };		 /* the most steps that are staged for one commit */
+enum { GW_ISLAND_STEPS_MAX = 64 };		  /* the most steps that are staged for one commit */
 enum { GW_ISLAND_CHAIN_TABLE_BYTES = 256 << 20 }; /* the most bytes of tensor tables that are staged as one */
 
 /* The most patches that the checkpoint directory follows at once: serve.disk_every plus those that can be staged. */
