@@ -149,13 +149,13 @@ static int prepare(void *arg, size_t i, unsigned worker)
 
 	if (!place || (t->over && (!w || find_flips(j, w))))
 		return 0;
-	if (t->hot) {
+	j->model = gw_tile_coded(t->stage->patch, t->patch, t->tile, &j->dev.payload, &j->dev.bytes, &j->base);
+	if (j->model && t->hot) {
 		j->hot = malloc(GW_TILE_ELEMENTS_MAX / 8);
 		if (!j->hot)
 			return 0;
 		j->dev.hot = gw_hot_tile(t->hot, t->patch->elements, &t->rect, j->hot);
 	}
-	j->model = gw_tile_coded(t->stage->patch, t->patch, t->tile, &j->dev.payload, &j->dev.bytes, &j->base);
 	j->place = j->model ? place : ON_HOST;
 	return 0;
 }
@@ -327,6 +327,8 @@ static int check_decoded(void *arg, size_t i, unsigned worker)
 	j->lot->is_decoded = j->lot->is_decoded && is_sound(j);
 	if (j->lot->is_decoded)
 		j->place = NOWHERE;
+	for (size_t k = 0; j->lot->is_decoded && j->lot->hot && k < j->lot->changes.n; k++)
+		gw_hot_add(j->lot->hot, gw_tile_element(&j->lot->tile.rect, j->lot->changes.at[k]));
 	return 0;
 }
 
@@ -390,7 +392,7 @@ static int decode_bits(void *arg, size_t i, unsigned worker)
 	if (!w)
 		return 0;
 	assemble(j, w->view);
-	if (gw_tile_decode(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, &c) ||
+	if (gw_tile_decode_hot(w->decoder, t->stage->patch, t->patch, t->tile, w->view, t->hot, j->lot->hot, &c) ||
 	    begin_changes(j, c.n))
 		return 0;
 	memcpy(add_changes(j, c.old_bits, c.new_bits, c.n), c.at, c.n * sizeof *c.at);

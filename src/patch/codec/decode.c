@@ -1,17 +1,21 @@
 /* Decoding bodies of an open patch: tiles and chunks. */
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/err.h"
 #include "patch/codec/inside.h"
 #include "patch/diff/scan.h"
+#include "patch/element.h"
+
+enum { TILE_BYTES = GW_TILE_ELEMENTS_MAX * 8 };
 
 struct gw_tile_decoder {
 	struct gw_coder *coder;
 	struct gw_unpacker *unpacker;
 	struct gw_changes_buf changes;
 	uint64_t hot[GW_TILE_ELEMENTS_MAX / 64];
-	uint8_t *raw; /* GW_TILE_ELEMENTS_MAX * 8 */
+	uint8_t *raw; /* two tiles: one that is unpacked, and one on its way through a joined patch */
 };
 
 int gw_tile_decoder_new(struct gw_tile_decoder **out)
@@ -24,7 +28,7 @@ int gw_tile_decoder_new(struct gw_tile_decoder **out)
 	if (!err)
 		err = gw_changes_buf_init(&d->changes);
 	if (!err) {
-		d->raw = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
+		d->raw = malloc((size_t)2 * TILE_BYTES);
 		err = d->raw ? 0 : GW_ENOMEM;
 	}
 	if (err) {
@@ -49,7 +53,10 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d)
 enum gw_patch_mode gw_tile_mode(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile)
 {
 	assert(tile < t->tiles);
-	if (t->tile_at[tile] == t->tile_at[tile + 1])
+	for (uint32_t k = 0; k < pt->part_count; k++)
+		if (t->parts[k] && t->parts[k]->tile_at[tile] != t->parts[k]->tile_at[tile + 1])
+			return GW_MODE_CODED;
+	if (t->parts || t->tile_at[tile] == t->tile_at[tile + 1])
 		return GW_MODE_NONE;
 	return (enum gw_patch_mode)pt->p[t->tile_at[tile]];
 }
@@ -61,8 +68,8 @@ const char *gw_patch_mode_name(enum gw_patch_mode mode)
 	return (unsigned)mode < GW_MODE_COUNT ? names[mode] : "unknown";
 }
 
-int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
-		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
+static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+		       uint32_t tile, const void *old, const uint64_t *hot, struct gw_tile_changes *out)
 {
 	uint64_t at = t->tile_at[tile], bytes = t->tile_at[tile + 1] - at;
 	struct gw_changes_buf *b = &d->changes;
@@ -73,7 +80,6 @@ int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const s
 	uint32_t elements, base;
 	int err;
 
-	assert(t->kind == GW_TENSOR_CHANGED && tile < t->tiles && !hot == !t->companion);
 	*out = (struct gw_tile_changes){0, b->at, b->old_bits, b->new_bits};
 	if (!bytes)
 		return 0;
@@ -87,8 +93,8 @@ int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const s
 
 		if (!m)
 			return GW_EMALFORMED;
-		err = gw_tile_uncode(d->coder, m, payload, payload_bytes, old, elements,
-				     gw_hot_tile(hot, t->elements, &r, d->hot), b->at, b->old_bits, b->new_bits, &out->n);
+		err = gw_tile_uncode(d->coder, m, payload, payload_bytes, old, elements, hot, b->at, b->old_bits,
+				     b->new_bits, &out->n);
 		/* Its bytes are damaged or the old bits are: nobody can tell. */
 		return err || base != gw_body_base(out, t->width) ? GW_EDIGEST : 0;
 	}
@@ -100,14 +106,59 @@ int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const s
 	return out->n ? 0 : GW_EMALFORMED;
 }
 
+int gw_tile_decode_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
+		       uint32_t tile, const void *old, const struct gw_hot *hot, struct gw_hot *found,
+		       struct gw_tile_changes *out)
+{
+	const uint32_t count = t->parts ? pt->part_count : 1;
+	uint8_t *copy = t->parts ? d->raw + TILE_BYTES : NULL;
+	const unsigned width = t->width;
+	struct gw_tile_rect r;
+
+	assert(t->kind == GW_TENSOR_CHANGED && tile < t->tiles && !hot == !t->companion);
+	gw_tiling_rect(&t->tiling, tile, &r);
+	if (copy)
+		memcpy(copy, old, r.rows * r.cols * width);
+	/* In a set of hot elements, the rows of each part follow those of the previous one. */
+	for (uint32_t k = 0; k < count; k++, r.row0 += t->tiling.rows) {
+		const struct gw_patch_tensor *row = copy ? t->parts[k] : t;
+		int err;
+
+		if (!row)
+			continue;
+		err = decode_body(d, copy ? pt->parts[k] : pt, row, tile, copy ? copy : old,
+				  gw_hot_tile(row->companion ? hot : NULL, count * t->elements, &r, d->hot), out);
+		if (err)
+			return err;
+		for (size_t i = 0; found && i < out->n; i++)
+			gw_hot_add(found, gw_tile_element(&r, out->at[i]));
+		for (size_t i = 0; copy && i < out->n; i++)
+			gw_element_store(copy + (size_t)out->at[i] * width, width,
+					 gw_element_load(out->new_bits + i * width, width));
+	}
+	if (copy)
+		out->n = gw_scan_run(&d->changes, 0, old, copy, r.rows * r.cols, width, 0);
+	return 0;
+}
+
+int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
+		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out)
+{
+	return gw_tile_decode_hot(d, pt, t, tile, old, hot, NULL, out);
+}
+
+int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion)
+{
+	return gw_hot_new(out, companion->elements * (pt->parts ? pt->part_count : 1));
+}
+
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 				     const uint8_t **payload, size_t *bytes, uint32_t *base)
 {
-	uint64_t at = t->tile_at[tile];
 	enum gw_patch_mode mode;
 
-	if (gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
-	    gw_body_open(pt->p + at, t->tile_at[tile + 1] - at, &mode, payload, bytes, base))
+	if (t->parts || gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
+	    gw_body_open(pt->p + t->tile_at[tile], t->tile_at[tile + 1] - t->tile_at[tile], &mode, payload, bytes, base))
 		return NULL;
 	return pt->model[t->dtype];
 }
@@ -117,17 +168,15 @@ int gw_patch_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const str
 {
 	uint8_t *gathered = malloc((size_t)GW_TILE_ELEMENTS_MAX * companion->width);
 	struct gw_hot *h = NULL;
-	int err = gathered ? gw_hot_new(&h, companion->elements) : GW_ENOMEM;
+	int err = gathered ? gw_patch_hot_new(&h, pt, companion) : GW_ENOMEM;
 
 	for (uint32_t i = 0; !err && i < companion->tiles; i++) {
 		struct gw_tile_changes c;
 		struct gw_tile_rect r;
 
 		gw_tiling_rect(&companion->tiling, i, &r);
-		err = gw_tile_decode(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL,
-				     &c);
-		for (size_t k = 0; !err && k < c.n; k++)
-			gw_hot_add(h, gw_tile_element(&r, c.at[k]));
+		err = gw_tile_decode_hot(d, pt, companion, i, gw_tile_gather(old, companion->width, &r, gathered), NULL,
+					 h, &c);
 	}
 	free(gathered);
 	if (err) {

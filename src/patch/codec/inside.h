@@ -36,6 +36,8 @@ struct gw_patch {
 	struct gw_patch_tensor *tensors;
 	struct gw_patch_file *files;
 	struct gw_model *model[GW_PATCH_DTYPES];
+	struct gw_patch *const *parts; /* of a joined patch */
+	uint32_t part_count;
 };
 
 /* What the header says, and the tables need. */
@@ -47,6 +49,8 @@ struct gw_patch_counts {
 /* Fills models, tensors and files from the n bytes of the tables, which it does not keep. The bodies end at tables_at. */
 int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
 			 const uint8_t *tables, size_t n, struct gw_diag *why);
+
+const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name);
 
 /* Chunks of a blob of so many bytes. */
 static inline uint64_t gw_patch_chunks(uint64_t bytes)

@@ -113,6 +113,7 @@ void gw_patch_close(struct gw_patch *pt)
 		return;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
 		gw_model_free(pt->model[i]);
+	free(pt->parts ? pt->tensors : NULL);
 	gw_arena_reset(&pt->arena);
 	free(pt);
 }
@@ -153,4 +154,14 @@ const struct gw_patch_tensor *gw_patch_find(const struct gw_patch *pt, const cha
 const struct gw_patch_file *gw_patch_find_file(const struct gw_patch *pt, const char *name)
 {
 	return pt->info.files ? bsearch(name, pt->files, pt->info.files, sizeof *pt->files, by_file_name) : NULL;
+}
+
+static int by_carried_name(const void *name, const void *row)
+{
+	return strcmp(name, ((const struct gw_patch_carried *)row)->name);
+}
+
+const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name)
+{
+	return f->carried_count ? bsearch(name, f->carried, f->carried_count, sizeof *f->carried, by_carried_name) : NULL;
 }

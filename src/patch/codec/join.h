@@ -1,0 +1,19 @@
+/*
+ * A chain of patches that reads as one. Nothing is decoded or coded to make it. gw_tile_decode takes a copy of the tile
+ * through all patches while it is in the cache, and returns the net changes.
+ *
+ * A joined patch lists no files, and its tensors have no `tile_at`. Their `changed` is an upper bound. The tiles that
+ * change have the mode GW_MODE_CODED, but gw_tile_coded has no payload for them.
+ */
+#ifndef GW_PATCH_JOIN_H
+#define GW_PATCH_JOIN_H
+
+#include "patch/codec/patch.h"
+
+enum { GW_PATCH_JOIN_MAX = 64 };
+
+/* The parts and their array must outlive *out, which the caller closes even after an error. Returns GW_EBASE if they
+ * are no chain, and GW_EUNSUP if they add or remove a tensor, or disagree about its tiles or its companion. */
+int gw_patch_join(struct gw_patch **out, struct gw_patch *const *parts, uint32_t count);
+
+#endif
