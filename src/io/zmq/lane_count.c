@@ -9,10 +9,15 @@ enum {
 	LOSSY_WINDOW_BYTES = 64 << 10,	/* Reno's window is 177 kB if one packet in 10,000 is lost. */
 };
 
+/* After a pause, CUBIC and Reno begin again with ten packets in each lane (RFC 5681, section 4.1), and take four round
+ * trips to pass this. BBR resumes at its old rate, and more lanes would only make a step wait for the slowest one. */
+enum { RESTART_BYTES = 128 << 10 };
+
 uint64_t gw_lanes_needed(const struct gw_lane_sample *s)
 {
 	const uint64_t in_flight = s->bytes_per_s / 1000 * (s->min_round_trip_ns / 1000) / 1000;
-	const uint64_t needed = 1 + gw_max_u64(in_flight / BUFFER_BYTES, s->bytes_per_s / THREAD_BYTES_PER_S);
+	const uint64_t lane_bytes = s->restarts_slowly ? RESTART_BYTES : BUFFER_BYTES;
+	const uint64_t needed = 1 + gw_max_u64(in_flight / lane_bytes, s->bytes_per_s / THREAD_BYTES_PER_S);
 	/* A full path builds a queue before it drops packets, and more lanes would only add to its losses. Loss without
 	 * a queue is random. CUBIC and Reno slow down for it all the same, but each lane only for its own. */
 	const int has_queue = s->round_trip_ns > s->min_round_trip_ns + s->min_round_trip_ns / 4;

@@ -10,6 +10,7 @@ struct gw_lane_sample {
 	uint64_t bytes_per_s;
 	uint64_t min_round_trip_ns, round_trip_ns;
 	int has_loss;
+	int restarts_slowly; /* This end lacks BBR, and the other is assumed to be like it. */
 };
 
 /* At least 1, and not limited otherwise. A link keeps the largest number that it has needed. */

@@ -324,6 +324,7 @@ static void judge_path(struct peer *peer, uint64_t now_ns)
 			if (!s.lanes++ || path.min_round_trip_ns < s.min_round_trip_ns)
 				s.min_round_trip_ns = path.min_round_trip_ns;
 			s.round_trip_ns += path.round_trip_ns;
+			s.restarts_slowly = !path.is_bbr;
 			losses += path.losses;
 		}
 	}

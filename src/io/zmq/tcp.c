@@ -75,13 +75,16 @@ int gw_tcp_consumed(int fd, uint64_t *bytes)
 struct gw_tcp_path gw_tcp_path(int fd)
 {
 	struct tcp_info info = {0};
+	char control[16] = "";
 	socklen_t n = sizeof info;
 
 	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) || info.tcpi_min_rtt == UINT32_MAX)
 		return (struct gw_tcp_path){0};
+	(void)getsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, control, &(socklen_t){sizeof control - 1});
 	/* The kernel measures the round trip separately for sending and for receiving. */
 	return (struct gw_tcp_path){1000ull * info.tcpi_min_rtt, 1000 * gw_max_u64(info.tcpi_rtt, info.tcpi_rcv_rtt),
-				    (uint64_t)info.tcpi_total_retrans + info.tcpi_rcv_ooopack};
+				    (uint64_t)info.tcpi_total_retrans + info.tcpi_rcv_ooopack,
+				    !strncmp(control, "bbr", strlen("bbr"))};
 }
 
 void gw_tcp_tune(int fd)

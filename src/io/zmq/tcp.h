@@ -39,6 +39,7 @@ int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore);
 struct gw_tcp_path {
 	uint64_t min_round_trip_ns, round_trip_ns;
 	uint64_t losses; /* packets that were sent again or came out of order */
+	int is_bbr; /* this end's congestion control */
 };
 struct gw_tcp_path gw_tcp_path(int fd);
 /* Makes the kernel end the connection after 15 s without an answer, as libzmq's connections do. */

@@ -265,15 +265,17 @@ END_TEST
 
 /* Each row is a path, the window that one lane reaches on it, and where the rule must settle, starting from 4 lanes. */
 static const struct {
-	unsigned mbit, round_trip_ms, window_kb, has_loss, least, most;
+	unsigned mbit, round_trip_ms, window_kb, has_loss, least, most, restarts_slowly;
 } paths[] = {
-	{100, 150, 2000, 1, 4, 4},    /* It is full already. Its losses come from the queue. */
-	{1000, 150, 2000, 0, 10, 20}, /* Default buffers are the limit. */
-	{2500, 250, 2000, 0, 40, 64},
-	{1000, 70, 177, 1, 50, 64}, /* Reno with 0.01 % of the packets lost */
-	{1000, 70, 2000, 1, 5, 9},  /* BBR on the same path */
-	{100, 70, 177, 1, 5, 8},
-	{25000, 0, 450, 0, 7, 16}, /* Within a region, one thread's rate is the limit: 450 kB in each millisecond. */
+	{100, 150, 2000, 1, 4, 4, 0},    /* It is full already. Its losses come from the queue. */
+	{1000, 150, 2000, 0, 10, 20, 0}, /* Default buffers are the limit. */
+	{2500, 250, 2000, 0, 40, 64, 0},
+	{400, 250, 2000, 0, 64, 64, 1}, /* Fewer lanes would fill it too, but only after a long slow start. */
+	{20, 150, 2000, 1, 4, 4, 1},
+	{1000, 70, 177, 1, 50, 64, 1}, /* Reno with 0.01 % of the packets lost */
+	{1000, 70, 2000, 1, 5, 9, 0},  /* BBR on the same path */
+	{100, 70, 177, 1, 5, 8, 1},
+	{25000, 0, 450, 0, 7, 16, 1}, /* Within a region, one thread's rate is the limit: 450 kB in each millisecond. */
 };
 
 START_TEST(the_lanes_grow_until_the_path_is_full)
@@ -282,6 +284,7 @@ START_TEST(the_lanes_grow_until_the_path_is_full)
 	const uint64_t lane_rate = paths[_i].window_kb * 1000000ull / gw_max_u64(paths[_i].round_trip_ms, 1);
 	struct gw_lane_sample s = {.lanes = 4, .min_round_trip_ns = round_trip_ns, .has_loss = (int)paths[_i].has_loss};
 
+	s.restarts_slowly = (int)paths[_i].restarts_slowly;
 	for (int second = 0; second < 20; second++) {
 		s.bytes_per_s = gw_min_u64(capacity, s.lanes * lane_rate);
 		s.round_trip_ns = s.bytes_per_s == capacity ? round_trip_ns * 3 / 2 : round_trip_ns;
