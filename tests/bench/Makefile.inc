@@ -96,14 +96,15 @@ EXTRA_DIST += tests/bench/rollouts.py tests/bench/rollouts_engine.py
 bench-pool: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
 
-noinst_PROGRAMS += tests/bench/plain_tcp tests/bench/steps_only
+noinst_PROGRAMS += tests/bench/plain_tcp
 tests_bench_plain_tcp_SOURCES = tests/bench/plain_tcp.c
-tests_bench_steps_only_SOURCES = tests/bench/steps_only.c $(src_daemon_godwitd_SOURCES)
-tests_bench_steps_only_LDADD = $(src_daemon_godwitd_LDADD)
-tests_bench_steps_only_LDFLAGS = -Wl,--wrap=gw_shortcut_next
 
 bench-border: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/border.py
+
+bench-border-400: all
+	@$(AM_TESTS_ENVIRONMENT) PATHS=400:250:0 CONTROLS="cubic bbr" SIZES="30 200" LANES="24 64" GAP_S=5 RIVAL= CELLS=border \
+		PARALLEL=1 $(PYTHON3) $(top_srcdir)/tests/bench/border.py
 
 # From one host to another, and what that takes bare.
 noinst_PROGRAMS += tests/bench/carry
@@ -146,5 +147,6 @@ EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tes
 	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
 	tests/bench/pool.py tests/bench/staging.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
 CLEANFILES += tests/bench/codec.lines
+.PHONY: bench-border-400
 .PHONY: bench bench-border bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
 	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-staging bench-swarm

@@ -3,24 +3,30 @@
 
 Each cell is a path with one congestion control, which is locked on the routes. Buffer limits are the machine's. All ways keep their
 connections, except aria2, which cannot. They take turns, so that each has been idle for at least GAP_S when its next step begins.
-A first transfer of the largest size warms the connections. The times are medians of ROUNDS steps.
+A first transfer of the largest size warms the connections. The times are the median and the slowest of ROUNDS
+steps. The daemons make anchors as usual, and the next way waits until they have finished.
 
-PATHS="1000:150:0 2500:250:0 1000:70:0.01" gives Mb/s, the round trip in ms, and the percentage of packets lost.
-CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, ROUNDS=1, GAP_S=20, RIVAL=aria2.
-BORDER_CONNECTIONS sets network.border_connections.
+PATHS="1000:150:0 400:250:0 2500:250:0 1000:70:0.01" gives Mb/s, the round trip in ms, and the percentage of packets lost.
+CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, ROUNDS=5, GAP_S=20, RIVAL=aria2.
+BORDER_CONNECTIONS sets network.border_connections. With PARALLEL=1 all cells run at once, each in its own network, and only
+their daemons take turns. That suits paths that are too slow to keep the processors busy.
 
 A last cell, with the first path and the first control, adds a third region that gets everything through the second. It measures
 the processor time to receive and relay. For each control, a cell with the first path measures the requests of a pool to an island
 across the border, alone and while an anchor of the largest size crosses it. CELLS="border relay pool" chooses among these kinds.
 """
 
+import fcntl
 import json
 import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
@@ -36,13 +42,15 @@ from wan.lab import WanLab  # noqa: E402
 from wan.regions import Missing, enter_own_network  # noqa: E402
 
 BUILD = Path(os.environ.get("top_builddir", TOP / "build"))  # noqa: SIM112
-PATHS = [tuple(map(float, path.split(":"))) for path in os.environ.get("PATHS", "1000:150:0 2500:250:0 1000:70:0.01").split()]
+PATHS = [tuple(map(float, path.split(":")))
+         for path in os.environ.get("PATHS", "1000:150:0 400:250:0 2500:250:0 1000:70:0.01").split()]
 CONTROLS = os.environ.get("CONTROLS", "cubic reno bbr").split()
 SIZES = [int(size) * 10**6 for size in os.environ.get("SIZES", "30 500").split()]
 LANES = [int(lanes) for lanes in os.environ.get("LANES", "8 24 64").split()]
-ROUNDS, GAP_S, RIVAL = int(os.environ.get("ROUNDS", "1")), float(os.environ.get("GAP_S", "20")), os.environ.get("RIVAL", "aria2")
+ROUNDS, GAP_S, RIVAL = int(os.environ.get("ROUNDS", "5")), float(os.environ.get("GAP_S", "20")), os.environ.get("RIVAL", "aria2")
 CELLS = os.environ.get("CELLS", "border relay pool").split()
 POLICY, PATIENCE_S = "p", 600
+TURN = tempfile.TemporaryFile()  # noqa: SIM115
 
 
 def write_noise(path: Path, size: int) -> None:
@@ -66,6 +74,15 @@ def cpu_s(pid: int, thread: str = "") -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+@contextmanager
+def turn_of_daemons() -> Iterator[None]:
+    fcntl.lockf(TURN, fcntl.LOCK_EX)
+    try:
+        yield
+    finally:
+        fcntl.lockf(TURN, fcntl.LOCK_UN)
+
+
 class Godwit:
     """The model has one tensor of noise for each size, and a step replaces one of them."""
 
@@ -75,12 +92,11 @@ class Godwit:
         self.model.mkdir()
         for size in noise:
             self.replace(size)
-        ordinary, lab.tools.godwitd = lab.tools.godwitd, str(BUILD.resolve() / "tests/bench/steps_only")
         lab.start_first(self.sender)
-        lab.tools.godwitd = ordinary
         for host in lab.hosts[1:]:
             lab.join(host, self.sender)
-        self.publish()
+        with turn_of_daemons():
+            self.publish()
         self.cpu_s = self.loop_cpu_s = self.received = 0.0
 
     def replace(self, size: int) -> None:
@@ -92,19 +108,27 @@ class Godwit:
         self.version += 1
         self.sender.publish(POLICY, self.model, as_is=True)
         began, *ended = (self.lab.wait(f"{host.name} has version {self.version}", PATIENCE_S, lambda host=host: next(
-            (o["whole_ns"] or None for o in host.objects(POLICY) if o["to"] == self.version), None), every=1)
+            (o["whole_ns"] or None for o in host.objects(POLICY) if o["to"] == self.version), None), every=0.25)
             for host in self.lab.hosts)
         return (max(ended) - began) / 1e9
 
     def step(self, size: int) -> float:
         pid = self.receiver.process.popen.pid
-        before = cpu_s(pid), cpu_s(pid, f"/task/{pid}")
-        self.replace(size)
-        took = self.publish()
-        self.cpu_s += cpu_s(pid) - before[0]
-        self.loop_cpu_s += cpu_s(pid, f"/task/{pid}") - before[1]
+        with turn_of_daemons():
+            before = cpu_s(pid), cpu_s(pid, f"/task/{pid}")
+            self.replace(size)
+            took = self.publish()
+            self.cpu_s += cpu_s(pid) - before[0]
+            self.loop_cpu_s += cpu_s(pid, f"/task/{pid}") - before[1]
+            self.lab.wait("the daemons are idle", PATIENCE_S, self.is_idle)
         self.received += size
         return took
+
+    def is_idle(self) -> bool:
+        pids = [host.process.popen.pid for host in self.lab.hosts]
+        before = sum(map(cpu_s, pids))
+        time.sleep(0.5)
+        return sum(map(cpu_s, pids)) - before < 0.035
 
     def relayed(self) -> int:
         return sum(o["border_tx_bytes"] for o in self.receiver.objects(POLICY))
@@ -149,8 +173,8 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
     mbit, round_trip_ms, loss_percent = path
     with WanLab(BUILD, ["us", "eu"], [POLICY], mbit, round_trip_ms, bool(os.environ.get("KEEP")), loss_percent) as lab:
         lab.far.lock_congestion_control(control)
-        lab.add_host("trainer", "us", publishes=[POLICY])
-        lab.add_host("island", "eu").set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
+        for host in lab.add_host("trainer", "us", publishes=[POLICY]), lab.add_host("island", "eu"):
+            host.set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
         noise = make_noise(lab, SIZES)
         godwit = Godwit(lab, noise)
         ways = {"godwit": godwit} | {f"tcp{lanes}": PlainTcp(lab, lanes) for lanes in LANES}
@@ -171,9 +195,11 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
         for size in SIZES:
             took = {name: statistics.median(seconds) for (of, name), seconds in times.items() if of == size}
             ours, least = took.pop("godwit"), size * 8 / (mbit * 1e6) + round_trip_ms / 2000
+            slowest = max(times[size, "godwit"])
             best = min((seconds for name, seconds in took.items() if name.startswith("tcp")), default=float("nan"))
             print(f"RESULT {cell}.{size // 10**6}MB {ours:.2f} s minimum={least:.2f} over_minimum={ours / least:.2f}",
-                  f"over_tcp={ours / best:.2f}", *(f"{name}={seconds:.2f}" for name, seconds in took.items()), flush=True)
+                  f"over_tcp={ours / best:.2f} slowest={slowest:.2f} slowest_over_tcp={slowest / best:.2f}",
+                  *(f"{name}={seconds:.2f}" for name, seconds in took.items()), flush=True)
         godwit.print_cpu(f"{cell}.receive_cpu")
 
 
@@ -223,6 +249,21 @@ def measure_pool(path: tuple[float, ...], control: str) -> None:
               f"worst={max(beside):.0f} requests={len(beside)}", flush=True)
 
 
+def start_cell(measure: Callable[[tuple[float, ...], str], None], path: tuple[float, ...], control: str) -> int:
+    """Returns the ID of a new process. Each has only one laboratory, because that takes over its network."""
+    if child := os.fork():
+        return child
+    try:
+        enter_own_network()
+        measure(path, control)
+    except Missing as e:
+        print(f"no networks can be made here: {e}")
+        sys.exit(77)
+    except Failed as e:
+        sys.exit(f"border.py: {e}")
+    sys.exit(0)
+
+
 def main() -> None:
     end_on_signals()
     os.environ.setdefault("TMPDIR", "/dev/shm")
@@ -230,20 +271,11 @@ def main() -> None:
         sys.exit(f"border.py: install {' and '.join(lacking)}, or leave the rival out with RIVAL=")
     cells = [(measure_cell, path, control) for path in PATHS for control in CONTROLS if "border" in CELLS]
     cells += [(measure_pool, PATHS[0], control) for control in CONTROLS if "pool" in CELLS]
-    for measure, path, control in cells + [(measure_relay, PATHS[0], CONTROLS[0])] * ("relay" in CELLS):
-        if child := os.fork():  # A process has only one laboratory, because that takes over its network.
-            if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
-                sys.exit(status)
-            continue
-        try:
-            enter_own_network()
-            measure(path, control)
-        except Missing as e:
-            print(f"no networks can be made here: {e}")
-            sys.exit(77)
-        except Failed as e:
-            sys.exit(f"border.py: {e}")
-        return
+    cells += [(measure_relay, PATHS[0], CONTROLS[0])] * ("relay" in CELLS)
+    for group in [cells] if os.environ.get("PARALLEL") else [[cell] for cell in cells]:
+        children = [start_cell(*cell) for cell in group]
+        if status := max((os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) for child in children), key=abs):
+            sys.exit(status)
 
 
 main()
