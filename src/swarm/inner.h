@@ -15,6 +15,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/rng.h"
+#include "base/yield.h"
 #include "swarm/swarm.h"
 #include "wire/follows.h"
 #include "trust/manifest.h"
@@ -262,6 +263,8 @@ struct gw_swarm {
 	uint64_t early_bytes;
 	uint8_t feeds_awake; /* as for some object */
 	uint64_t handed;
+	struct gw_yield anchors; /* that leave the region */
+	uint64_t step_until_ns;	 /* A step counts as leaving the region until then. */
 	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns, turns_ns;
 	uint64_t tick_at, news_at, tokens_at;	 /* timers set; 0 none */
 	uint64_t rate_from_ns, rate_bytes, rate; /* of all that comes in */

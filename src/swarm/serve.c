@@ -7,6 +7,8 @@
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
 
+enum { ANCHOR_WAIT_SILENCES = 4 }; /* A receiver believes keepalives for at least five (distrust.c). */
+
 /* --- asked for twice --- */
 
 /* It was told no, took it back, or lost the link: it may ask again. piece UINT32_MAX: for all. */
@@ -304,14 +306,20 @@ static void note_export(struct gw_swarm *s, struct object *o, uint32_t piece)
 		s->err = GW_ENOMEM;
 }
 
-/* May a block go to this peer now? *dry is set where only tokens are missing. */
+static int is_anchor_next(const struct peer *p)
+{
+	return queue_at(p, 0)->object->m.kind == GW_KIND_ANCHOR;
+}
+
+/* May a block go to this peer now? *dry is set where only tokens are missing, or it yields to a step. */
 static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t bytes, int *dry)
 {
 	if (p->handed + bytes > HANDED_PEER_MAX || (p->handed && s->handed >= HANDED_MAX))
 		return 0;
 	if ((s->cfg.upload_bytes_per_s && s->tokens < bytes) ||
 	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes) ||
-	    (falls_back(s, p) && s->fallback_tokens < bytes)) {
+	    (falls_back(s, p) && s->fallback_tokens < bytes) ||
+	    (s->anchors.is_waiting && p->region != 0 && is_anchor_next(p))) {
 		*dry = 1;
 		return 0;
 	}
@@ -341,6 +349,8 @@ static void send_block(struct gw_swarm *s, struct peer *p, uint32_t bytes)
 		s->border_tokens -= bytes;
 	if (falls_back(s, p))
 		s->fallback_tokens -= bytes;
+	if (p->region != 0 && !is_anchor_next(p))
+		s->step_until_ns = s->now + GW_YIELD_LINGER_NS;
 	e->at += bytes;
 	if (s->cfg.publishes && p->region != 0 && e->at == piece_size(e->object, e->piece))
 		note_export(s, e->object, e->piece);
@@ -358,6 +368,8 @@ void gw_swarm_serve_pump(struct gw_swarm *s)
 	int dry = 0;
 
 	tokens_refill(s);
+	s->anchors.max_ns = (int64_t)(ANCHOR_WAIT_SILENCES * s->cfg.silence_ns);
+	(void)gw_yield_decide(&s->anchors, s->now < s->step_until_ns, s->now);
 	while (s->serving) {
 		struct peer *p = s->serving->next_serving;
 		const struct serve *e = &p->queue[p->q_at];

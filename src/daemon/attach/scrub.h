@@ -5,6 +5,7 @@
 #ifndef GW_DAEMON_SCRUB_H
 #define GW_DAEMON_SCRUB_H
 
+#include "base/yield.h"
 #include "daemon/attach/attach.h"
 
 struct gw_scrub {
@@ -12,6 +13,7 @@ struct gw_scrub {
 	struct gw_attach *attach;
 	uint64_t every_ns;
 	struct gw_timer timer;
+	struct gw_yield yield; /* A scrub holds up staging, so it is put off during a step, by at most every_ns. */
 };
 
 /* every_ns 0: only when asked. */

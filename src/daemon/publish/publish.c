@@ -13,6 +13,7 @@
 #include "daemon/publish/recognise.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "io/os/foreground.h"
 #include "report/record.h"
 
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
@@ -311,7 +312,9 @@ static int task_work(struct gw_job *job, unsigned worker)
 		t->step.stamp = gw_source_stamp(t->work.fs, t->source);
 	if (is_origin_again(t))
 		return 0;
+	gw_foreground_begin();
 	err = gw_publish_with_anchor(&t->work, &t->anchor);
+	gw_foreground_end();
 	if (!err && t->begins) {
 		t->origin = (struct gw_source){.stamp = t->step.stamp};
 		gw_source_describe(&t->work, t->source, &t->origin);

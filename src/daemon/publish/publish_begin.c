@@ -185,10 +185,16 @@ static int sweep_base(void *ctx, const char *name)
 	return 0;
 }
 
+static int start_uploads(struct gw_publisher *p, struct gw_diag *why)
+{
+	enum { UPLOADS_MAX = 64 };
+
+	return p->uploads ? 0 : gw_workers_new(&p->uploads, p->cfg.loop, 1, UPLOADS_MAX, why);
+}
+
 int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
 			     struct gw_workers **workers, struct gw_diag *why)
 {
-	enum { UPLOADS_MAX = 64 };
 	const struct gw_publisher_config *c = &p->cfg;
 	int err;
 
@@ -198,7 +204,7 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 		return 0;
 	if (atomic_load(&p->uploads_stopped))
 		return GW_EINTR;
-	err = p->uploads ? 0 : gw_workers_new(&p->uploads, c->loop, 1, UPLOADS_MAX, why);
+	err = start_uploads(p, why);
 	*workers = p->uploads;
 	return err ? err : gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
 }
@@ -228,8 +234,11 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
-	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
-	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
+	err = start_uploads(p, why);
+	if (!err)
+		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
+	f.stop = &p->uploads_stopped;
+	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, p->uploads, gw_publisher_changed, p, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)

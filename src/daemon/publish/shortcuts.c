@@ -8,7 +8,11 @@
 #include "base/publish.h"
 #include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
+#include "io/os/foreground.h"
 #include "patch/diff/scan.h"
+
+#define WAIT_MAX_NS 60000000000ll
+#define SYNC_EVERY_NS 1000000000ull
 
 struct gw_shortcuts {
 	struct gw_job job;
@@ -18,19 +22,37 @@ struct gw_shortcuts {
 	pthread_mutex_t lock; /* over order.newest and its memory */
 	gw_shortcut_done *done;
 	void *ctx;
+	struct gw_yield yield; /* These two belong to the thread. */
+	uint64_t synced_ns;
 	atomic_int stop;
 	int busy;
 };
 
 /* --- on the thread --- */
 
-static int run_until_stopped(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
+/* One sync of a whole anchor would occupy the disk for minutes, and could not yield to the syncs of a step. */
+static int sync_draft(struct gw_shortcuts *s)
+{
+	struct gw_publish_job *j = &s->order.work;
+	int err;
+
+	if (!j->draft || gw_clock_mono_ns() < s->synced_ns + SYNC_EVERY_NS)
+		return 0;
+	err = gw_publish_sync(j->fs, gw_draft_file(j->draft), &j->result.why);
+	s->synced_ns = gw_clock_mono_ns();
+	return err;
+}
+
+static int run_in_background(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct gw_shortcuts *s = pool->ctx;
-	int err = 0;
+	int err = sync_draft(s);
 
-	for (size_t i = 0; !err && i < n; i++)
-		err = atomic_load(&s->stop) ? GW_EINTR : task(arg, i, 0);
+	for (size_t i = 0; !err && i < n; i++) {
+		err = gw_foreground_yield(&s->yield, &s->stop);
+		if (!err)
+			err = task(arg, i, 0);
+	}
 	return err;
 }
 
@@ -96,13 +118,15 @@ static int make_directory(const struct gw_publish_job *j)
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
-	struct gw_pool alone = {s, 1, run_until_stopped};
+	struct gw_pool alone = {s, 1, run_in_background};
 	uint64_t began = gw_clock_mono_ns();
 	char *path = gw_path_join(s->order.work.dir, GW_SHORTCUT_PATCH_NAME);
 	int err = path ? 0 : GW_ENOMEM;
 
 	(void)worker;
 	s->order.work.pool = &alone;
+	s->yield = (struct gw_yield){.max_ns = WAIT_MAX_NS};
+	s->synced_ns = began;
 	if (!err && s->order.work.rebuilds_from)
 		err = make_directory(&s->order.work);
 	if (!err)

@@ -3,7 +3,7 @@
  * neither the next version nor the mesh waits for them. A skip is folded from the folder of the anchor's version and the
  * patches since, which are in the store; an anchor is folded from the stored anchor and those patches. All are mapped files,
  * so that no second model is held in memory. One at a time; it ends with the tile under way when the process does. Other
- * hosts run the same code to get the same bytes (rebuilder.h).
+ * hosts run the same code to get the same bytes (rebuilder.h). Between tiles it yields to steps (io/os/foreground.h).
  */
 #ifndef GW_DAEMON_SHORTCUTS_H
 #define GW_DAEMON_SHORTCUTS_H

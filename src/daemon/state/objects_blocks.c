@@ -3,9 +3,16 @@
 
 #include <string.h>
 
+#include "io/os/foreground.h"
 #include "wire/codec.h"
 
 enum { FRAME_HEAD = 64 }; /* more than precedes a block's bytes in its frame */
+
+static void note_step(const struct entry *e)
+{
+	if (gw_object_manifest(e->object)->kind != GW_KIND_ANCHOR)
+		gw_foreground_note();
+}
 
 /* --- Receiving --- */
 
@@ -95,6 +102,7 @@ void gw_objects_piece_check(struct gw_objects *o, const struct gw_action *act)
 
 	if (!e || !e->object)
 		return;
+	note_step(e);
 	err = gw_gathers_result(o->gathers, &key);
 	j = err == GW_EAGAIN ? gw_objects_job_new(o, e, work_check, done_check) : NULL;
 	if (!j) {
@@ -210,6 +218,7 @@ void gw_objects_block_send(struct gw_objects *o, const struct gw_action *act)
 		put_sent(o, &act->object, act->host, act->piece, act->bytes, GW_EAGAIN);
 		return;
 	}
+	note_step(e);
 	j->parcel = (struct gw_parcel){.fill = fill_parcel, .done = parcel_done};
 	j->host = act->host;
 	j->piece = act->piece;

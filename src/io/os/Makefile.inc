@@ -9,7 +9,8 @@ libgw_os_la_SOURCES = src/io/os/bar.c src/io/os/bar.h \
 	src/io/os/seqpacket.h src/io/os/store.c src/io/os/store.h src/io/os/store_impl.h src/io/os/stream.c \
 	src/io/os/stream.h src/io/os/thread.c src/io/os/thread.h src/io/os/upstream.c src/io/os/upstream.h \
 	src/io/os/worker.c src/io/os/worker.h
-libgw_os_la_SOURCES += src/io/os/claim.c src/io/os/claim.h src/io/os/home.c src/io/os/home.h
+libgw_os_la_SOURCES += src/io/os/claim.c src/io/os/claim.h src/io/os/home.c src/io/os/home.h \
+	src/io/os/foreground.c src/io/os/foreground.h
 libgw_os_la_SOURCES += src/io/os/background.c src/io/os/background.h src/io/os/fs_waits.c src/io/os/fs_waits.h \
 	src/io/os/log_queue.c src/io/os/log_queue.h src/io/os/socket_file.c src/io/os/socket_file.h
 

@@ -8,6 +8,7 @@
 #include <time.h>
 
 #include "base/stall.h"
+#include "io/os/foreground.h"
 #include "io/os/fs_waits.h"
 #include "io/os/thread.h"
 
@@ -175,6 +176,7 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 	assert(inside != t);
 	if (!take_turn(t))
 		return run_on_new_threads(t->count + 1, n, task, arg);
+	gw_foreground_begin();
 	pthread_mutex_lock(&t->lock);
 	t->round = &r;
 	t->number++;
@@ -190,6 +192,7 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 		pthread_cond_wait(&t->end, &t->lock);
 	pthread_mutex_unlock(&t->lock);
 	pthread_mutex_unlock(&t->turn);
+	gw_foreground_end();
 	return r.err;
 }
 

@@ -3,7 +3,7 @@
  * taken in order, so the lowest index that failed is known when all that began have ended.
  *
  * Several threads may call run on one pool: they take turns. A task must not call run on its own pool
- * (asserted). Does not survive fork.
+ * (asserted). Does not survive fork. Every run counts as work for a step (foreground.h).
  */
 #ifndef GW_IO_OS_POOL_H
 #define GW_IO_OS_POOL_H

@@ -11,6 +11,7 @@
 #include "base/publish.h"
 #include "base/rng.h"
 #include "base/utf8.h"
+#include "base/yield.h"
 #include "tests/unit/support/unit.h"
 
 START_TEST(errors_have_one_row_each)
@@ -245,6 +246,34 @@ START_TEST(rng_replays)
 }
 END_TEST
 
+/* Works in tasks of 1 ns and sleeps for `sleep_ns` at a time, for `ns`. Returns how long it has worked. */
+static uint64_t work_for(struct gw_yield *y, int step_is_under_way, uint64_t *now_ns, uint64_t ns, uint64_t sleep_ns)
+{
+	uint64_t worked_ns = 0;
+
+	for (const uint64_t end_ns = *now_ns + ns; *now_ns < end_ns;) {
+		const int waits = gw_yield_decide(y, step_is_under_way, *now_ns);
+
+		*now_ns += waits ? sleep_ns : 1;
+		worked_ns += !waits;
+	}
+	return worked_ns;
+}
+
+START_TEST(background_work_pauses_for_a_step_and_never_starves)
+{
+	const uint64_t sleep_ns = _i ? 100 : 1;
+	struct gw_yield y = {.max_ns = 1000};
+	uint64_t now_ns = 1;
+
+	ck_assert_uint_eq(work_for(&y, 0, &now_ns, 100000, sleep_ns), 100000);
+	ck_assert_uint_eq(work_for(&y, 1, &now_ns, 1000, sleep_ns), 0);
+	ck_assert_uint_gt(work_for(&y, 1, &now_ns, 10, sleep_ns), 0);
+	ck_assert_uint_eq((work_for(&y, 1, &now_ns, 100000, sleep_ns) + 500) / 1000, 25);
+	ck_assert_uint_eq(work_for(&y, 0, &now_ns, 1000, sleep_ns), 1000);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("base");
@@ -262,6 +291,7 @@ static Suite *suite(void)
 	tcase_add_test(t, any_bytes_become_text);
 	tcase_add_test(t, paths);
 	tcase_add_test(t, rng_replays);
+	tcase_add_loop_test(t, background_work_pauses_for_a_step_and_never_starves, 0, 2);
 	suite_add_tcase(s, t);
 	return s;
 }

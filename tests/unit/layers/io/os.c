@@ -15,6 +15,7 @@
 
 #include "base/publish.h"
 #include "io/os/clock.h"
+#include "io/os/foreground.h"
 #include "io/os/fs_os.h"
 #include "io/os/guard.h"
 #include "io/os/memfd.h"
@@ -680,6 +681,35 @@ START_TEST(the_supervisor_is_told)
 }
 END_TEST
 
+static int fail_unless_foreground(void *arg, size_t i, unsigned worker)
+{
+	(void)arg;
+	(void)i;
+	(void)worker;
+	return gw_foreground_is_active(UINT64_MAX) ? 0 : GW_ESTATE;
+}
+
+START_TEST(a_pool_works_in_the_foreground_and_background_work_still_ends)
+{
+	const uint64_t before_ns = gw_clock_mono_ns();
+	struct gw_yield y = {.max_ns = 20000000, .credit_ns = 20000000};
+	atomic_int stop = 0;
+	struct gw_pool pool;
+
+	ck_assert_int_eq(gw_pool_threads_init(&pool, 2, NULL), 0);
+	ck_assert_int_eq(pool.run(&pool, 4, fail_unless_foreground, NULL), 0);
+	gw_pool_threads_free(&pool);
+	ck_assert(gw_foreground_is_active(before_ns + GW_YIELD_LINGER_NS - 1));
+	ck_assert(!gw_foreground_is_active(gw_clock_mono_ns() + GW_YIELD_LINGER_NS));
+	gw_foreground_begin();
+	ck_assert_int_eq(gw_foreground_yield(&y, &stop), 0);
+	ck_assert_int_le(y.credit_ns, 0);
+	stop = 1;
+	ck_assert_int_eq(gw_foreground_yield(&y, &stop), GW_EINTR);
+	gw_foreground_end();
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("os");
@@ -699,6 +729,7 @@ static Suite *suite(void)
 	tcase_add_test(t, finished_tasks_count_before_their_round_ends);
 	tcase_add_test(t, a_pool_reports_the_lowest_failure);
 	tcase_add_test(t, two_callers_take_turns);
+	tcase_add_test(t, a_pool_works_in_the_foreground_and_background_work_still_ends);
 	tcase_add_test(t, messages_keep_their_bounds_and_bring_descriptors);
 	tcase_add_test(t, a_message_of_the_greatest_length_passes);
 	tcase_add_test(t, a_dead_socket_file_is_replaced_and_a_live_one_is_not);

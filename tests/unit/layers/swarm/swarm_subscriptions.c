@@ -104,6 +104,43 @@ START_TEST(a_pushed_step_overtakes_a_pushed_anchor)
 }
 END_TEST
 
+/* The two share the parent's uplink. The long step outlasts the time for which an anchor may pause. */
+START_TEST(an_anchor_for_another_region_yields_to_a_step)
+{
+	const uint32_t step_pieces = _i ? 1500 : 200;
+	uint64_t before;
+	size_t logged;
+	int newcomer;
+
+	add_two_regions(0);
+	share_first_version(step_pieces, 0);
+	newcomer = net_add(&net, 2);
+	net_join(&net, newcomer);
+	net.hosts[PARENT].uplink_bytes_per_s = 4 * MIB;
+	make_object(ANCHOR, GW_KIND_ANCHOR, 2000, 0);
+	net_want(&net, PARENT, ANCHOR, 1);
+	net_want(&net, newcomer, ANCHOR, 1);
+	run_for(2 * NET_S);
+	before = net_into(&net, ANCHOR, 2);
+	logged = net.hosts[newcomer].log_count;
+	ck_assert_uint_gt(before, 0);
+	net_want(&net, PARENT, STEP, 2);
+	net_want(&net, CHILD, STEP, 2);
+	for (int i = 0; i < 600 && !net_whole(&net, CHILD, STEP); i++)
+		run_for(100 * NET_MS);
+	ck_assert(net_whole(&net, CHILD, STEP));
+	if (_i)
+		ck_assert_uint_gt(net_into(&net, ANCHOR, 2) - before, net_payload(&net, STEP) / 8);
+	else
+		ck_assert_uint_le(net_into(&net, ANCHOR, 2) - before, 2 * MIB);
+	run_for(40 * NET_S);
+	ck_assert(net_whole(&net, newcomer, ANCHOR));
+	ck_assert_uint_eq(net_into(&net, ANCHOR, 2), net_payload(&net, ANCHOR));
+	ck_assert_uint_eq(net.hosts[newcomer].log_count, logged);
+	net_free(&net);
+}
+END_TEST
+
 /* The child counts an early block only when it uses or discards it, so the difference is what it keeps. */
 START_TEST(early_blocks_are_bounded_and_expire)
 {
@@ -232,6 +269,7 @@ TCase *swarm_subscriptions_case(void)
 	tcase_add_loop_test(t, a_publication_is_pushed_and_its_early_blocks_are_used, 0, 2);
 	tcase_add_test(t, a_repeated_subscription_gets_each_piece_once);
 	tcase_add_test(t, a_pushed_step_overtakes_a_pushed_anchor);
+	tcase_add_loop_test(t, an_anchor_for_another_region_yields_to_a_step, 0, 2);
 	tcase_add_loop_test(t, early_blocks_are_bounded_and_expire, 0, 2);
 	tcase_add_test(t, a_released_parent_is_asked_by_requests);
 	tcase_add_test(t, the_advance_of_a_released_child_is_ignored);
