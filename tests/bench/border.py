@@ -4,12 +4,12 @@
 Each cell is a path with one congestion control, which is locked on the routes. Buffer limits are the machine's. All ways keep their
 connections, except aria2, which cannot. They take turns, so that each has been idle for at least GAP_S when its next step begins.
 A first transfer of the largest size warms the connections. The times are the median and the slowest of ROUNDS
-steps. The daemons make anchors as usual, and the next way waits until they have finished.
+steps. The daemons make anchors as usual, and a rival's step is repeated if one has crossed the border meanwhile.
 
 PATHS="1000:150:0 400:250:0 2500:250:0 1000:70:0.01" gives Mb/s, the round trip in ms, and the percentage of packets lost.
 CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, ROUNDS=5, GAP_S=20, RIVAL=aria2.
 BORDER_CONNECTIONS sets network.border_connections. With PARALLEL=1 all cells run at once, each in its own network, and only
-their daemons take turns. That suits paths that are too slow to keep the processors busy.
+Godwit's steps take turns. That suits paths that are too slow to keep the processors busy.
 
 A last cell, with the first path and the first control, adds a third region that gets everything through the second. It measures
 the processor time to receive and relay. For each control, a cell with the first path measures the requests of a pool to an island
@@ -120,15 +120,18 @@ class Godwit:
             took = self.publish()
             self.cpu_s += cpu_s(pid) - before[0]
             self.loop_cpu_s += cpu_s(pid, f"/task/{pid}") - before[1]
-            self.lab.wait("the daemons are idle", PATIENCE_S, self.is_idle)
         self.received += size
         return took
 
-    def is_idle(self) -> bool:
-        pids = [host.process.popen.pid for host in self.lab.hosts]
-        before = sum(map(cpu_s, pids))
-        time.sleep(0.5)
-        return sum(map(cpu_s, pids)) - before < 0.035
+    def time_rival(self, step: Callable[[int], float], size: int) -> float:
+        while True:
+            before, took = self.fetched(), step(size)
+            if self.fetched() <= before:
+                return took
+            time.sleep(GAP_S)
+
+    def fetched(self) -> set[tuple[int, int]]:
+        return {(o["to"], o["border_rx_bytes"]) for o in self.receiver.objects(POLICY) if o["border_rx_bytes"]}
 
     def relayed(self) -> int:
         return sum(o["border_tx_bytes"] for o in self.receiver.objects(POLICY))
@@ -186,7 +189,7 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
         for size in SIZES * ROUNDS:
             for name, way in (ways | ({RIVAL: Aria2(lab, noise)} if RIVAL else {})).items():
                 time.sleep(max(0.0, ended.get(name, -GAP_S) + GAP_S - time.monotonic()))
-                times.setdefault((size, name), []).append(way.step(size))
+                times.setdefault((size, name), []).append(way.step(size) if way is godwit else godwit.time_rival(way.step, size))
                 if name in ways:
                     ended[name] = time.monotonic()
         if lab.far.lost():
