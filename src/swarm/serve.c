@@ -6,7 +6,6 @@
 
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
-
 enum { ANCHOR_WAIT_SILENCES = 4 }; /* A receiver believes keepalives for at least five (distrust.c). */
 
 /* --- asked for twice --- */

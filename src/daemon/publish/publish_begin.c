@@ -185,28 +185,24 @@ static int sweep_base(void *ctx, const char *name)
 	return 0;
 }
 
-static int start_uploads(struct gw_publisher *p, struct gw_diag *why)
-{
-	enum { UPLOADS_MAX = 64 };
-
-	return p->uploads ? 0 : gw_workers_new(&p->uploads, p->cfg.loop, 1, UPLOADS_MAX, why);
-}
-
 int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
 			     struct gw_workers **workers, struct gw_diag *why)
 {
+	enum { UPLOADS_MAX = 64 };
 	const struct gw_publisher_config *c = &p->cfg;
 	int err;
 
 	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where};
 	*workers = c->workers;
-	if (!gw_s3_is_url(where))
+	if (!gw_s3_is_url(where) && (!c->mirror || strcmp(where, c->mirror) != 0))
 		return 0;
 	if (atomic_load(&p->uploads_stopped))
 		return GW_EINTR;
-	err = start_uploads(p, why);
+	err = p->uploads ? 0 : gw_workers_new(&p->uploads, c->loop, 1, UPLOADS_MAX, why);
 	*workers = p->uploads;
-	return err ? err : gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
+	if (err || !gw_s3_is_url(where))
+		return err;
+	return gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
 }
 
 void gw_publisher_stop_uploads(struct gw_publisher *p)
@@ -234,11 +230,9 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
-	err = start_uploads(p, why);
-	if (!err)
-		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
+	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
 	f.stop = &p->uploads_stopped;
-	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, p->uploads, gw_publisher_changed, p, why);
+	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)

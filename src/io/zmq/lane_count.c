@@ -7,11 +7,10 @@ enum {
 	THREAD_BYTES_PER_S = 200 << 20, /* One thread at a time decrypts, hashes and writes a lane's blocks. */
 	BUFFER_BYTES = 1 << 20,		/* The kernel's default buffers limit the bytes in flight. */
 	LOSSY_WINDOW_BYTES = 64 << 10,	/* Reno's window is 177 kB if one packet in 10,000 is lost. */
+	/* After a pause, CUBIC and Reno restart with ten packets a lane (RFC 5681, section 4.1), and take four round
+	 * trips to pass this. BBR resumes at its old rate, so more lanes would only leave a slow one to wait for. */
+	RESTART_BYTES = 128 << 10,
 };
-
-/* After a pause, CUBIC and Reno begin again with ten packets in each lane (RFC 5681, section 4.1), and take four round
- * trips to pass this. BBR resumes at its old rate, and more lanes would only make a step wait for the slowest one. */
-enum { RESTART_BYTES = 128 << 10 };
 
 uint64_t gw_lanes_needed(const struct gw_lane_sample *s)
 {
