@@ -7,7 +7,6 @@
 #include "base/hex.h"
 #include "base/num.h"
 #include "daemon/common/s3_signer.h"
-#include "io/os/foreground.h"
 #include "trust/key.h"
 
 enum { KEY_BYTES = sizeof "manifests/" + 64, FOREIGN_MAX = 65536 };
@@ -25,18 +24,11 @@ static uint64_t table_bytes(const struct gw_manifest *m)
 	return m->table_pieces ? 32ULL * m->object_pieces : 0;
 }
 
-int gw_mirror_copy_read(const struct gw_mirror_copy *c, uint32_t piece, uint64_t offset, void *p, size_t n)
-{
-	const int err = c->yield ? gw_foreground_yield(c->yield, c->stop) : 0;
-
-	return err ? err : gw_object_read(c->object, piece, offset, p, n);
-}
-
 /* Reads the object's file as proto/MIRROR.md lays it out: the piece table, and then the object. */
 static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 {
-	const struct gw_mirror_copy *c = ctx;
-	const struct gw_manifest *m = gw_object_manifest(c->object);
+	struct gw_object *o = *(struct gw_object *const *)ctx;
+	const struct gw_manifest *m = gw_object_manifest(o);
 	int err = 0;
 
 	for (size_t done = 0, step = 0; !err && done < n; done += step) {
@@ -46,15 +38,16 @@ static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 		uint32_t piece = (uint32_t)(place / unit) + (in_table ? 0 : m->table_pieces);
 
 		step = (size_t)gw_min_u64(n - done, gw_manifest_piece_size(m, piece) - place % unit);
-		err = gw_mirror_copy_read(c, piece, place % unit, (uint8_t *)p + done, step);
+		err = gw_object_read(o, piece, place % unit, (uint8_t *)p + done, step);
 	}
 	return err;
 }
 
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, const struct gw_mirror_copy *c, struct gw_diag *why)
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_diag *why)
 {
-	const struct gw_manifest *m = gw_object_manifest(c->object);
-	struct gw_http_source body = {.read = read_object, .ctx = c, .size = table_bytes(m) + m->object_bytes};
+	const struct gw_manifest *m = gw_object_manifest(o);
+	struct gw_http_source body = {
+		.read = read_object, .ctx = (const void *)&o, .size = table_bytes(m) + m->object_bytes};
 	char key[KEY_BYTES];
 
 	return gw_bucket_put(b->client, key_of(key, "objects", m->id.b), &body, 0, why);

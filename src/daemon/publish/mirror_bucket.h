@@ -3,7 +3,6 @@
 #define GW_DAEMON_MIRROR_BUCKET_H
 
 #include "base/map.h"
-#include "base/yield.h"
 #include "config/s3.h"
 #include "io/http/bucket.h"
 #include "io/os/store.h"
@@ -21,17 +20,8 @@ int gw_mirror_bucket_new(struct gw_mirror_bucket **out, const struct gw_config *
 			 const char *url, const atomic_int *stop, struct gw_diag *why);
 void gw_mirror_bucket_free(struct gw_mirror_bucket *b);
 
-/* A complete object on its way to a mirror. */
-struct gw_mirror_copy {
-	struct gw_object *object;
-	struct gw_yield *yield; /* NULL if the copy does not yield to steps */
-	const atomic_int *stop; /* interrupts a copy that yields */
-};
-
-/* As gw_object_read, after yielding. */
-int gw_mirror_copy_read(const struct gw_mirror_copy *c, uint32_t piece, uint64_t offset, void *p, size_t n);
-/* Writes objects/ID. */
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, const struct gw_mirror_copy *c, struct gw_diag *why);
+/* Writes objects/ID from a complete object. */
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_diag *why);
 /* Deletes an object and then its manifest, if the manifest is a signed one of this policy. */
 int gw_mirror_bucket_drop(struct gw_mirror_bucket *b, const struct gw_root *root, const char *policy,
 			  const uint8_t id[32], struct gw_diag *why);

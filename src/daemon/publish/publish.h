@@ -116,7 +116,7 @@ struct gw_publish_result {
 
 /* Reads what was published before and sweeps what was not. */
 int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config *cfg, struct gw_diag *why);
-/* Interrupts what is being written to buckets and publish.mirror, and waits for that. Nothing is written to them afterwards. */
+/* Interrupts what is being written to buckets, and waits for that. Nothing is written to them afterwards. */
 void gw_publisher_stop_uploads(struct gw_publisher *p);
 /* No job may be under way: free the workers first. */
 void gw_publisher_free(struct gw_publisher *p);

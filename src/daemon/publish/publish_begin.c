@@ -194,15 +194,13 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 
 	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where};
 	*workers = c->workers;
-	if (!gw_s3_is_url(where) && (!c->mirror || strcmp(where, c->mirror) != 0))
+	if (!gw_s3_is_url(where))
 		return 0;
 	if (atomic_load(&p->uploads_stopped))
 		return GW_EINTR;
 	err = p->uploads ? 0 : gw_workers_new(&p->uploads, c->loop, 1, UPLOADS_MAX, why);
 	*workers = p->uploads;
-	if (err || !gw_s3_is_url(where))
-		return err;
-	return gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
+	return err ? err : gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
 }
 
 void gw_publisher_stop_uploads(struct gw_publisher *p)
@@ -231,7 +229,6 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
 	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
-	f.stop = &p->uploads_stopped;
 	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
 }
 

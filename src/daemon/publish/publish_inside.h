@@ -43,7 +43,7 @@ struct gw_publisher {
 	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;
-	struct gw_workers *uploads; /* a thread for publish.mirror and all buckets, which thus hold no worker; or NULL */
+	struct gw_workers *uploads; /* one thread for all buckets, so that a slow one holds no worker; NULL until needed */
 	atomic_int uploads_stopped;
 	uint8_t *head;            /* the last one signed, or NULL */
 	size_t head_n;

@@ -16,8 +16,6 @@
 
 enum { COPY_BYTES = 1 << 20, ID_CHARS = 64 };
 
-#define WAIT_MAX_NS 4000000000ll /* A bucket's server closes an upload that is silent for long. */
-
 static const char *const folders[] = {"objects", "manifests", "heads"};
 
 /* One head, on its way into the folder. */
@@ -145,25 +143,25 @@ static int write_record(const struct run *r, const char *path, const void *bytes
 	return r->f->bucket ? gw_bucket_put(r->f->bucket->client, path, &body, is_head, r->why) : write_file(r, path, bytes, n);
 }
 
-static int copy_piece(const struct gw_mirror_folder *f, const struct gw_mirror_copy *c, uint32_t piece,
-		      struct gw_file *to, uint64_t at, uint8_t *buffer)
+static int copy_piece(const struct gw_mirror_folder *f, struct gw_object *o, uint32_t piece, struct gw_file *to, uint64_t at,
+		      uint8_t *buffer)
 {
-	uint64_t size = gw_manifest_piece_size(gw_object_manifest(c->object), piece);
+	uint64_t size = gw_manifest_piece_size(gw_object_manifest(o), piece);
 	int err = 0;
 
 	for (uint64_t done = 0; !err && done < size; done += COPY_BYTES) {
 		size_t n = (size_t)gw_min_u64(COPY_BYTES, size - done);
 
-		err = gw_mirror_copy_read(c, piece, done, buffer, n);
+		err = gw_object_read(o, piece, done, buffer, n);
 		if (!err)
 			err = gw_fs_pwrite(f->fs, to, buffer, n, at + done);
 	}
 	return err;
 }
 
-static int write_object(const struct run *r, const struct gw_mirror_copy *c)
+static int write_object(const struct run *r, struct gw_object *o)
 {
-	const struct gw_manifest *m = gw_object_manifest(c->object);
+	const struct gw_manifest *m = gw_object_manifest(o);
 	char *path = place_of(r->f, "objects", &m->id);
 	uint8_t *buffer = malloc(COPY_BYTES);
 	struct gw_publish p = {0};
@@ -172,8 +170,8 @@ static int write_object(const struct run *r, const struct gw_mirror_copy *c)
 
 	if (!err)
 		err = gw_publish_begin(&p, r->f->fs, path, GW_PUBLISH_REPLACE, r->why);
-	for (uint32_t i = 0; !err && i < gw_object_pieces(c->object); i++) {
-		err = copy_piece(r->f, c, i, p.file, at, buffer);
+	for (uint32_t i = 0; !err && i < gw_object_pieces(o); i++) {
+		err = copy_piece(r->f, o, i, p.file, at, buffer);
 		at += gw_manifest_piece_size(m, i);
 	}
 	if (!err)
@@ -188,16 +186,15 @@ static int write_object(const struct run *r, const struct gw_mirror_copy *c)
 static int write_pair(const struct run *r, const struct gw_manifest *m, const uint8_t *bytes, size_t n, const char *path,
 		      int *whole)
 {
-	struct gw_yield yield = {.max_ns = WAIT_MAX_NS};
-	struct gw_mirror_copy c = {.yield = r->f->stop && m->kind == GW_KIND_ANCHOR ? &yield : NULL, .stop = r->f->stop};
-	int err = gw_object_find(&c.object, r->f->store, m, bytes, n, r->why);
+	struct gw_object *o;
+	int err = gw_object_find(&o, r->f->store, m, bytes, n, r->why);
 
-	*whole = !err && gw_object_complete(c.object);
+	*whole = !err && gw_object_complete(o);
 	if (err)
 		return err == GW_ENOENT ? 0 : err; /* it left the store just now */
 	if (*whole)
-		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, &c, r->why) : write_object(r, &c);
-	gw_object_close(c.object);
+		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->why) : write_object(r, o);
+	gw_object_close(o);
 	return err || !*whole ? err : write_record(r, path, bytes, n, 0);
 }
 

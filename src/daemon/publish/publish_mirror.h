@@ -17,7 +17,6 @@ struct gw_mirror_folder {
 	const struct gw_root *root;
 	const char *dir;
 	struct gw_mirror_bucket *bucket; /* NULL for a directory */
-	const atomic_int *stop;		 /* If this is given, anchors yield to steps, and are given up once it is set. */
 	int has_head;			 /* whether a head has been written, */
 	uint64_t newest;		 /* and its version */
 	/* Zero at first. What the folder has: the digest of all that its head names. One that names the same is written alone. */
