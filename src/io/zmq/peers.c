@@ -3,9 +3,11 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <unistd.h>
 #include <zmq.h>
 
+#include "base/num.h"
 #include "io/zmq/adopt.h"
 #include "io/zmq/tcp.h"
 
@@ -203,11 +205,15 @@ static void conn_dropped(void *ctx, struct gw_inbound_conn *c, const char *reaso
 	gw_peers_tell_bad(b->peers, c->key, reason);
 }
 
-/* Half of the inbox is kept for hosts that have no connection yet. */
-static int has_room_for_lanes(const struct inbox *b)
+/* Half of the inbox is kept for hosts that have no connection yet. Lanes beyond a link's first few get only a quarter
+ * of it, or of all descriptors, so that some busy links cannot leave the others without any. */
+static int has_room_for_lane(const struct inbox *b, unsigned lane)
 {
-	return b->channel == GW_CHANNEL_BULK &&
-	       gw_map_count(&b->inbound.conns) + b->peers->accepted < GW_PEERS_INBOUND_MAX / 2;
+	struct rlimit l;
+	const uint64_t files = getrlimit(RLIMIT_NOFILE, &l) ? UINT64_MAX : l.rlim_cur;
+	const uint64_t room = lane > GW_PEERS_FEW_LANES ? gw_min_u64(files, GW_PEERS_INBOUND_MAX) / 4 : GW_PEERS_INBOUND_MAX / 2;
+
+	return b->channel == GW_CHANNEL_BULK && gw_map_count(&b->inbound.conns) + b->peers->accepted < room;
 }
 
 static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
@@ -252,7 +258,7 @@ static struct peer *own(struct inbox *b, struct gw_inbound_conn *c)
 	occupy(b, peer, c, 0);
 	if (b->channel == GW_CHANNEL_CONTROL)
 		gw_peers_tell(peer);
-	else if (has_room_for_lanes(b))
+	else if (has_room_for_lane(b, 1))
 		offer_lanes(b, c);
 	return peer;
 }
@@ -264,7 +270,7 @@ static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, const u
 
 	if (!lane || lane >= (direct ? LANES : GW_PEERS_FEW_LANES)) {
 		gw_inbound_kick(&b->inbound, c, "the peer used an invalid lane number");
-	} else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b)) {
+	} else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lane(b, lane)) {
 		gw_inbound_close(&b->inbound, c);
 	} else {
 		occupy(b, peer, direct ? NULL : c, lane);

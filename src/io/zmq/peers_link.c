@@ -324,7 +324,8 @@ static void judge_path(struct peer *peer, uint64_t now_ns)
 			if (!s.lanes++ || path.min_round_trip_ns < s.min_round_trip_ns)
 				s.min_round_trip_ns = path.min_round_trip_ns;
 			s.round_trip_ns += path.round_trip_ns;
-			s.restarts_slowly = !path.is_bbr;
+			/* Slow start is brief within a region, and a relay lacks the descriptors for many lanes. */
+			s.restarts_slowly = !path.is_bbr && peer->is_across_border && !is_relayed(peer);
 			losses += path.losses;
 		}
 	}

@@ -1,4 +1,6 @@
 /* Direct lanes: between two hosts, and against one made by hand that follows proto/LANES.md until it does not. */
+#include <errno.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/hex.h"
@@ -317,9 +319,9 @@ static void greet(struct curve_client *c, const uint8_t *greeting, size_t n, siz
 	receive(c->fd, got, answers * EMPTY_MESSAGE);
 }
 
-static void greet_direct(void)
+static void greet_direct(uint8_t number)
 {
-	uint8_t greeting[1 + GW_CIPHER_SECRET] = {1};
+	uint8_t greeting[1 + GW_CIPHER_SECRET] = {number};
 
 	forth = (struct gw_cipher){.forth = 1};
 	back = (struct gw_cipher){.forth = 0};
@@ -350,18 +352,23 @@ static size_t hear(uint8_t *p)
 	return gw_cipher_bytes(head);
 }
 
-static void hand_over(void)
+static void open_lane(uint8_t number)
 {
 	uint8_t got[sizeof farewell];
 
-	begin(0, 2);
-	greet(&first, block, 0, 2);
-	greet_direct();
+	greet_direct(number);
 	ck_assert(!cc_send(lane.fd, farewell, sizeof farewell));
 	receive(lane.fd, got, sizeof got);
 	ck_assert_mem_eq(got, farewell, sizeof got);
 	say("");
 	ck_assert_uint_eq(hear(got), 0);
+}
+
+static void hand_over(void)
+{
+	begin(0, 2);
+	greet(&first, block, 0, 2);
+	open_lane(1);
 }
 
 START_TEST(the_worked_bytes_are_made)
@@ -458,11 +465,31 @@ START_TEST(nothing_outlasts_its_successor_or_the_first_lane)
 	for (int i = 0; i < 2; i++) {
 		int before = lane.fd;
 
-		greet_direct();
+		greet_direct(1);
 		TURN_UNTIL(loop, is_closed(before));
 	}
 	(void)close(first.fd);
 	TURN_UNTIL(loop, is_closed(lane.fd) && !counts(&b).inbound);
+	end();
+}
+END_TEST
+
+START_TEST(many_lanes_leave_room_for_the_first_ones)
+{
+	enum { FILES = 200 };
+	uint8_t greeting[1 + GW_CIPHER_SECRET] = {GW_PEERS_LANES_MAX};
+	struct rlimit before;
+
+	hand_over();
+	ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &(struct rlimit){FILES, before.rlim_max}), 0);
+	for (uint8_t number = GW_PEERS_FEW_LANES + 1; counts(&b).inbound + 1 < FILES / 4; number++)
+		open_lane(number);
+	greet(&lane, greeting, sizeof greeting, 0);
+	TURN_UNTIL(loop, recv(lane.fd, greeting, 1, MSG_DONTWAIT | MSG_PEEK) >= 0 || errno != EAGAIN);
+	ck_assert_int_le(recv(lane.fd, greeting, 1, MSG_DONTWAIT), 0);
+	open_lane(GW_PEERS_FEW_LANES);
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &before), 0);
 	end();
 }
 END_TEST
@@ -494,6 +521,7 @@ static Suite *suite(void)
 	tcase_add_test(t, who_does_not_read_is_kept_a_queue_and_no_more);
 	tcase_add_test(t, who_is_expelled_is_not_heard_by_its_lane);
 	tcase_add_test(t, nothing_outlasts_its_successor_or_the_first_lane);
+	tcase_add_test(t, many_lanes_leave_room_for_the_first_ones);
 	suite_add_tcase(s, t);
 	return s;
 }
