@@ -15,7 +15,7 @@ enum { GW_YIELD_CREDIT_PER_WORK = 3 };
 
 /* Starts zeroed, except for max_ns. */
 struct gw_yield {
-	int64_t max_ns;	   /* the longest wait */
+	int64_t max_ns;	   /* the longest wait; with 0, the work never yields */
 	int64_t credit_ns; /* negative if the last wait took longer than it should have */
 	uint64_t decided_ns;
 	int is_waiting;

@@ -6,7 +6,8 @@
 
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
-enum { ANCHOR_WAIT_SILENCES = 4 }; /* A receiver believes keepalives for at least five (distrust.c). */
+#define OWN_URGENCY (1ull << 56) /* Every release asks with less only for what it keeps for other hosts. */
+enum { ANCHOR_WAIT_SILENCES = 4 }; /* A receiver believes a publisher's keepalives for ten (distrust.c). */
 
 /* --- asked for twice --- */
 
@@ -318,7 +319,7 @@ static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t byt
 	if ((s->cfg.upload_bytes_per_s && s->tokens < bytes) ||
 	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes) ||
 	    (falls_back(s, p) && s->fallback_tokens < bytes) ||
-	    (s->anchors.is_waiting && p->region != 0 && is_anchor_next(p))) {
+	    (s->anchors.is_waiting && p->region != 0 && is_anchor_next(p) && queue_at(p, 0)->urgency < OWN_URGENCY)) {
 		*dry = 1;
 		return 0;
 	}
@@ -348,7 +349,7 @@ static void send_block(struct gw_swarm *s, struct peer *p, uint32_t bytes)
 		s->border_tokens -= bytes;
 	if (falls_back(s, p))
 		s->fallback_tokens -= bytes;
-	if (p->region != 0 && !is_anchor_next(p))
+	if (s->cfg.publishes && p->region != 0 && !is_anchor_next(p))
 		s->step_until_ns = s->now + GW_YIELD_LINGER_NS;
 	e->at += bytes;
 	if (s->cfg.publishes && p->region != 0 && e->at == piece_size(e->object, e->piece))

@@ -118,6 +118,7 @@ static int make_directory(const struct gw_publish_job *j)
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
+	const struct gw_rebuild_from *from = s->order.work.rebuilds_from;
 	struct gw_pool alone = {s, 1, run_in_background};
 	uint64_t began = gw_clock_mono_ns();
 	char *path = gw_path_join(s->order.work.dir, GW_SHORTCUT_PATCH_NAME);
@@ -125,9 +126,10 @@ static int work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	s->order.work.pool = &alone;
-	s->yield = (struct gw_yield){.max_ns = WAIT_MAX_NS};
+	/* An anchor is built from the base only while a host is waiting for it. */
+	s->yield = (struct gw_yield){.max_ns = from && from->base[0] ? 0 : WAIT_MAX_NS};
 	s->synced_ns = began;
-	if (!err && s->order.work.rebuilds_from)
+	if (!err && from)
 		err = make_directory(&s->order.work);
 	if (!err)
 		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(s, path) : make_anchor(&s->order, path);
@@ -173,6 +175,11 @@ void gw_shortcuts_recall(struct gw_shortcuts *s)
 	pthread_mutex_lock(&s->lock);
 	s->order.newest = NULL;
 	pthread_mutex_unlock(&s->lock);
+}
+
+int gw_shortcuts_is_busy(const struct gw_shortcuts *s)
+{
+	return s->busy;
 }
 
 uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s)

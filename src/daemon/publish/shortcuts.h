@@ -37,6 +37,7 @@ void gw_shortcuts_free(struct gw_shortcuts *s);
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o);
 /* Ends the use of the order's `newest`. It waits for at most the tile that is being copied. */
 void gw_shortcuts_recall(struct gw_shortcuts *s);
+int gw_shortcuts_is_busy(const struct gw_shortcuts *s);
 /* The version whose folder is being read besides the newest anchor's; UINT64_MAX: none. */
 uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s);
 

@@ -271,6 +271,8 @@ START_TEST(background_work_pauses_for_a_step_and_never_starves)
 	ck_assert_uint_gt(work_for(&y, 1, &now_ns, 10, sleep_ns), 0);
 	ck_assert_uint_eq((work_for(&y, 1, &now_ns, 100000, sleep_ns) + 500) / 1000, 25);
 	ck_assert_uint_eq(work_for(&y, 0, &now_ns, 1000, sleep_ns), 1000);
+	y.max_ns = 0;
+	ck_assert_uint_eq(work_for(&y, 1, &now_ns, 1000, sleep_ns), 1000);
 }
 END_TEST
 

@@ -475,8 +475,8 @@ static void grow_and_restart(void)
 	restart();
 }
 
-/* Publishes until a head lists what `there` looks for, in at most so many versions of so many steps; what is made comes
- * beside them. */
+/* Publishes until a head lists what `there` looks for, in at most so many versions of so many steps. It waits for
+ * background work after each, so that the result does not depend on how fast that is. */
 static const struct gw_head *publish_until(int (*there)(const struct gw_head *h), int versions, int steps)
 {
 	char name[24];
@@ -486,7 +486,7 @@ static const struct gw_head *publish_until(int (*there)(const struct gw_head *h)
 		for (int k = 1; k < steps; k++)
 			world_step(&model, &rng);
 		ck_assert_int_eq(step_and_publish(name), 0);
-		for (int k = 0; k < 20 && !there(&world_last(&w, GW_EV_HEAD)->head); k++)
+		while (gw_shortcuts_is_busy(pub->shortcuts))
 			ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
 		if (there(&world_last(&w, GW_EV_HEAD)->head))
 			return &world_last(&w, GW_EV_HEAD)->head;

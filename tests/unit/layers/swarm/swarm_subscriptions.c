@@ -104,22 +104,36 @@ START_TEST(a_pushed_step_overtakes_a_pushed_anchor)
 }
 END_TEST
 
-/* The two share the parent's uplink. The long step outlasts the time for which an anchor may pause. */
-START_TEST(an_anchor_for_another_region_yields_to_a_step)
+/* The step and the anchor share the parent's uplink. The long step outlasts the time for which an anchor may pause. */
+static const struct {
+	uint64_t urgency;
+	uint32_t step_pieces;
+	int parent_publishes, pauses_throughout;
+} anchors[] = {
+	{1800000000, 200, 1, 1}, /* It is only kept for new hosts. */
+	{1800000000, 1500, 1, 0},
+	{1ull << 56, 200, 1, 0}, /* An engine is waiting for it. */
+	{1800000000, 200, 0, 0}, /* Any other host would be taken to withhold it. */
+};
+
+START_TEST(a_publisher_pauses_an_anchor_that_nobody_waits_for)
 {
-	const uint32_t step_pieces = _i ? 1500 : 200;
 	uint64_t before;
 	size_t logged;
 	int newcomer;
 
-	add_two_regions(0);
-	share_first_version(step_pieces, 0);
+	net_init(&net, 5);
+	net.cfg.publishes = anchors[_i].parent_publishes;
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net.cfg.publishes = 0;
+	net_add(&net, 1);
+	share_first_version(anchors[_i].step_pieces, 0);
 	newcomer = net_add(&net, 2);
 	net_join(&net, newcomer);
 	net.hosts[PARENT].uplink_bytes_per_s = 4 * MIB;
 	make_object(ANCHOR, GW_KIND_ANCHOR, 2000, 0);
 	net_want(&net, PARENT, ANCHOR, 1);
-	net_want(&net, newcomer, ANCHOR, 1);
+	net_want(&net, newcomer, ANCHOR, anchors[_i].urgency);
 	run_for(2 * NET_S);
 	before = net_into(&net, ANCHOR, 2);
 	logged = net.hosts[newcomer].log_count;
@@ -129,8 +143,8 @@ START_TEST(an_anchor_for_another_region_yields_to_a_step)
 	for (int i = 0; i < 600 && !net_whole(&net, CHILD, STEP); i++)
 		run_for(100 * NET_MS);
 	ck_assert(net_whole(&net, CHILD, STEP));
-	if (_i)
-		ck_assert_uint_gt(net_into(&net, ANCHOR, 2) - before, net_payload(&net, STEP) / 8);
+	if (!anchors[_i].pauses_throughout)
+		ck_assert_uint_gt(net_into(&net, ANCHOR, 2) - before, net_payload(&net, STEP) / 6);
 	else
 		ck_assert_uint_le(net_into(&net, ANCHOR, 2) - before, 2 * MIB);
 	run_for(40 * NET_S);
@@ -269,7 +283,7 @@ TCase *swarm_subscriptions_case(void)
 	tcase_add_loop_test(t, a_publication_is_pushed_and_its_early_blocks_are_used, 0, 2);
 	tcase_add_test(t, a_repeated_subscription_gets_each_piece_once);
 	tcase_add_test(t, a_pushed_step_overtakes_a_pushed_anchor);
-	tcase_add_loop_test(t, an_anchor_for_another_region_yields_to_a_step, 0, 2);
+	tcase_add_loop_test(t, a_publisher_pauses_an_anchor_that_nobody_waits_for, 0, sizeof anchors / sizeof *anchors);
 	tcase_add_loop_test(t, early_blocks_are_bounded_and_expire, 0, 2);
 	tcase_add_test(t, a_released_parent_is_asked_by_requests);
 	tcase_add_test(t, the_advance_of_a_released_child_is_ignored);
