@@ -476,14 +476,15 @@ END_TEST
 
 START_TEST(many_lanes_leave_room_for_the_first_ones)
 {
-	enum { FILES = 200 };
 	uint8_t greeting[1 + GW_CIPHER_SECRET] = {GW_PEERS_LANES_MAX};
 	struct rlimit before;
+	rlim_t files;
 
 	hand_over();
+	files = 2 * (rlim_t)descriptors() + 16; /* A lane takes two here. */
 	ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
-	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &(struct rlimit){FILES, before.rlim_max}), 0);
-	for (uint8_t number = GW_PEERS_FEW_LANES + 1; counts(&b).inbound + 1 < FILES / 4; number++)
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &(struct rlimit){files, before.rlim_max}), 0);
+	for (uint8_t number = GW_PEERS_FEW_LANES + 1; counts(&b).inbound + 1 < files / 4; number++)
 		open_lane(number);
 	greet(&lane, greeting, sizeof greeting, 0);
 	TURN_UNTIL(loop, recv(lane.fd, greeting, 1, MSG_DONTWAIT | MSG_PEEK) >= 0 || errno != EAGAIN);
