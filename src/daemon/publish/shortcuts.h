@@ -3,7 +3,7 @@
  * neither the next version nor the mesh waits for them. A skip is folded from the folder of the anchor's version and the
  * patches since, which are in the store; an anchor is folded from the stored anchor and those patches. All are mapped files,
  * so that no second model is held in memory. One at a time; it ends with the tile under way when the process does. Other
- * hosts run the same code to get the same bytes (rebuilder.h).
+ * hosts run the same code to get the same bytes (rebuilder.h). Between tiles it yields to steps (io/os/foreground.h).
  */
 #ifndef GW_DAEMON_SHORTCUTS_H
 #define GW_DAEMON_SHORTCUTS_H
@@ -37,6 +37,7 @@ void gw_shortcuts_free(struct gw_shortcuts *s);
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o);
 /* Ends the use of the order's `newest`. It waits for at most the tile that is being copied. */
 void gw_shortcuts_recall(struct gw_shortcuts *s);
+int gw_shortcuts_is_busy(const struct gw_shortcuts *s);
 /* The version whose folder is being read besides the newest anchor's; UINT64_MAX: none. */
 uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s);
 

@@ -4,7 +4,7 @@
  * several short tasks at once, so no task may wait for a later one.
  *
  * Several threads may call run on one pool: they take turns. A task must not call run on its own pool
- * (asserted). Does not survive fork.
+ * (asserted). Does not survive fork. Every run counts as work for a step (foreground.h).
  */
 #ifndef GW_IO_OS_POOL_H
 #define GW_IO_OS_POOL_H

@@ -1,4 +1,6 @@
 /* Direct lanes: between two hosts, and against one made by hand that follows proto/LANES.md until it does not. */
+#include <errno.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/hex.h"
@@ -265,15 +267,17 @@ END_TEST
 
 /* Each row is a path, the window that one lane reaches on it, and where the rule must settle, starting from 4 lanes. */
 static const struct {
-	unsigned mbit, round_trip_ms, window_kb, has_loss, least, most;
+	unsigned mbit, round_trip_ms, window_kb, has_loss, least, most, restarts_slowly;
 } paths[] = {
-	{100, 150, 2000, 1, 4, 4},    /* It is full already. Its losses come from the queue. */
-	{1000, 150, 2000, 0, 10, 20}, /* Default buffers are the limit. */
-	{2500, 250, 2000, 0, 40, 64},
-	{1000, 70, 177, 1, 50, 64}, /* Reno with 0.01 % of the packets lost */
-	{1000, 70, 2000, 1, 5, 9},  /* BBR on the same path */
-	{100, 70, 177, 1, 5, 8},
-	{25000, 0, 450, 0, 7, 16}, /* Within a region, one thread's rate is the limit: 450 kB in each millisecond. */
+	{100, 150, 2000, 1, 4, 4, 0},    /* It is full already. Its losses come from the queue. */
+	{1000, 150, 2000, 0, 10, 20, 0}, /* Default buffers are the limit. */
+	{2500, 250, 2000, 0, 40, 64, 0},
+	{400, 250, 2000, 0, 64, 64, 1}, /* Fewer lanes would fill it too, but only after a long slow start. */
+	{20, 150, 2000, 1, 4, 4, 1},
+	{1000, 70, 177, 1, 50, 64, 1}, /* Reno with 0.01 % of the packets lost */
+	{1000, 70, 2000, 1, 5, 9, 0},  /* BBR on the same path */
+	{100, 70, 177, 1, 5, 8, 1},
+	{25000, 0, 450, 0, 7, 16, 1}, /* Within a region, one thread's rate is the limit: 450 kB in each millisecond. */
 };
 
 START_TEST(the_lanes_grow_until_the_path_is_full)
@@ -282,6 +286,7 @@ START_TEST(the_lanes_grow_until_the_path_is_full)
 	const uint64_t lane_rate = paths[_i].window_kb * 1000000ull / gw_max_u64(paths[_i].round_trip_ms, 1);
 	struct gw_lane_sample s = {.lanes = 4, .min_round_trip_ns = round_trip_ns, .has_loss = (int)paths[_i].has_loss};
 
+	s.restarts_slowly = (int)paths[_i].restarts_slowly;
 	for (int second = 0; second < 20; second++) {
 		s.bytes_per_s = gw_min_u64(capacity, s.lanes * lane_rate);
 		s.round_trip_ns = s.bytes_per_s == capacity ? round_trip_ns * 3 / 2 : round_trip_ns;
@@ -314,9 +319,9 @@ static void greet(struct curve_client *c, const uint8_t *greeting, size_t n, siz
 	receive(c->fd, got, answers * EMPTY_MESSAGE);
 }
 
-static void greet_direct(void)
+static void greet_direct(uint8_t number)
 {
-	uint8_t greeting[1 + GW_CIPHER_SECRET] = {1};
+	uint8_t greeting[1 + GW_CIPHER_SECRET] = {number};
 
 	forth = (struct gw_cipher){.forth = 1};
 	back = (struct gw_cipher){.forth = 0};
@@ -347,18 +352,23 @@ static size_t hear(uint8_t *p)
 	return gw_cipher_bytes(head);
 }
 
-static void hand_over(void)
+static void open_lane(uint8_t number)
 {
 	uint8_t got[sizeof farewell];
 
-	begin(0, 2);
-	greet(&first, block, 0, 2);
-	greet_direct();
+	greet_direct(number);
 	ck_assert(!cc_send(lane.fd, farewell, sizeof farewell));
 	receive(lane.fd, got, sizeof got);
 	ck_assert_mem_eq(got, farewell, sizeof got);
 	say("");
 	ck_assert_uint_eq(hear(got), 0);
+}
+
+static void hand_over(void)
+{
+	begin(0, 2);
+	greet(&first, block, 0, 2);
+	open_lane(1);
 }
 
 START_TEST(the_worked_bytes_are_made)
@@ -455,11 +465,32 @@ START_TEST(nothing_outlasts_its_successor_or_the_first_lane)
 	for (int i = 0; i < 2; i++) {
 		int before = lane.fd;
 
-		greet_direct();
+		greet_direct(1);
 		TURN_UNTIL(loop, is_closed(before));
 	}
 	(void)close(first.fd);
 	TURN_UNTIL(loop, is_closed(lane.fd) && !counts(&b).inbound);
+	end();
+}
+END_TEST
+
+START_TEST(many_lanes_leave_room_for_the_first_ones)
+{
+	uint8_t greeting[1 + GW_CIPHER_SECRET] = {GW_PEERS_LANES_MAX};
+	struct rlimit before;
+	rlim_t files;
+
+	hand_over();
+	files = 2 * (rlim_t)descriptors() + 16; /* A lane takes two here. */
+	ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &(struct rlimit){files, before.rlim_max}), 0);
+	for (uint8_t number = GW_PEERS_FEW_LANES + 1; counts(&b).inbound + 1 < files / 4; number++)
+		open_lane(number);
+	greet(&lane, greeting, sizeof greeting, 0);
+	TURN_UNTIL(loop, recv(lane.fd, greeting, 1, MSG_DONTWAIT | MSG_PEEK) >= 0 || errno != EAGAIN);
+	ck_assert_int_le(recv(lane.fd, greeting, 1, MSG_DONTWAIT), 0);
+	open_lane(GW_PEERS_FEW_LANES);
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &before), 0);
 	end();
 }
 END_TEST
@@ -491,6 +522,7 @@ static Suite *suite(void)
 	tcase_add_test(t, who_does_not_read_is_kept_a_queue_and_no_more);
 	tcase_add_test(t, who_is_expelled_is_not_heard_by_its_lane);
 	tcase_add_test(t, nothing_outlasts_its_successor_or_the_first_lane);
+	tcase_add_test(t, many_lanes_leave_room_for_the_first_ones);
 	suite_add_tcase(s, t);
 	return s;
 }
