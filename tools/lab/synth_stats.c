@@ -264,7 +264,7 @@ static void move_code(uint8_t *group, uint64_t h)
 		h = mix(h + 1);
 		which = h & 15;
 		shift = 4 * (which & 1);
-		code = group[which / 2] >> shift & 15U;
+		code = (unsigned)group[which / 2] >> shift & 15U;
 		size = code & 7;
 	} while ((h >> 8 & 15) >= in_16[size]);
 	if (size == 7 || (h >> 16 & 1))
