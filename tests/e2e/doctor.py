@@ -55,6 +55,7 @@ class Test:
         self.engine = lab.at_end.enter_context(socket.create_server((a.address, 18000), backlog=512))
         a.set("gate", listen=f"{a.address}:18100", engine=f"{a.address}:18000", kind="vllm", health="0s")
         a.set("monitor", listen=f"{a.address}:17700")
+        a.set("limits", tunnel_memory="4M")  # The default depends on this machine's memory.
         self.socket = f'--model-loader-extra-config {{"socket":"{a.sockets}/godwitd.sock"}}'
         self.vllm = f"python3 /bin/vllm serve m --load_format=godwit {self.socket}"
         for name, (well, _, _) in SYSTEM.items():
@@ -102,6 +103,7 @@ class Test:
         for name, (_, ill, codes) in SYSTEM.items():
             with changed(self.system / name, ill):
                 self.finds(codes)
+        self.with_keys("memory_low", "may need 1.7 GB", "limits", tunnel_memory="1G")
         self.finds("clock_unsynchronised", UNSYNCHRONISED=1)
         self.finds("clock_behind", AHEAD_S=-DAY_S)
         self.finds("state_volatile", FS_TYPE=0x01021994)
