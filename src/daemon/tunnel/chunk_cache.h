@@ -1,5 +1,5 @@
 /*
- * The chunks that have lately crossed a tunnel in one direction (proto/POOL.md, "Compression").
+ * The chunks that have recently crossed a tunnel in one direction (proto/POOL.md, "Compression").
  *
  * Each side has such a cache. The sender finds a chunk by its digest and keeps only its number, and the receiver finds
  * it by that number and keeps its bytes. Both make the same calls in the same order, so they number the same chunks and
