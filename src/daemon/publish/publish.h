@@ -9,7 +9,7 @@
  *
  * The base is this host's own copy of the newest version (daemon/publish/publish_base.h), since the trainer's folders may
  * go away at any time. It is held against the signed fingerprint before anything that is made of it is published. No
- * version is written to the disk; a folder is made from the store when it is needed (daemon/publish/publish_way.h).
+ * version is written to the disk; a folder is made from the store when it is needed (daemon/derive/chain.h).
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
@@ -17,7 +17,7 @@
  * also begins a new run, under the same name (proto/PUBLISH.md, "Rewinding").
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
- * the next versions (daemon/publish/shortcuts.h). The first skip makes the folder of the newest anchor's version; it gives way where
+ * the next versions (daemon/derive/deriver.h). The first skip makes the folder of the newest anchor's version; it gives way where
  * the disk is full, and only anchors are made until the next one.
  *
  * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:

@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 
 /* Gives up what a run of the job has made, so that it can run again as `asked`. */

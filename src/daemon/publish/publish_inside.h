@@ -9,7 +9,7 @@
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/repair.h"
-#include "daemon/publish/shortcuts.h"
+#include "daemon/derive/deriver.h"
 #include "daemon/publish/sources.h"
 
 #define NO_VERSION UINT64_MAX

@@ -11,7 +11,7 @@
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_source.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "patch/assemble/assembly.h"
 #include "patch/diff/diff.h"

@@ -80,7 +80,7 @@ struct gw_publish_job {
 
 /* The patch, while it is made: in `dir`. */
 #define GW_PUBLISH_PATCH_NAME "patch"
-#define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/publish/shortcuts.h */
+#define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/derive/deriver.h */
 
 /* Fills `made`. On 0, and result.already 0, the object is durable. On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);

@@ -6,7 +6,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 
 #define SPREAD_NS 600000000000ull
 

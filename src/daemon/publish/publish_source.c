@@ -7,7 +7,7 @@
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "daemon/publish/sources.h"
 #include "export/cover.h"
 #include "export/delta.h"

@@ -7,7 +7,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/publish/publish_inside.h"
-#include "daemon/publish/repair_work.h"
+#include "daemon/derive/damage.h"
 
 #define SECOND 1000000000ULL
 #define PATIENCE_NS (5 * SECOND) /* for peers to send the next missing piece */

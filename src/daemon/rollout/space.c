@@ -9,7 +9,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "board/board.h"
-#include "daemon/common/model_size.h"
+#include "daemon/common/anchor_lifetime.h"
 #include "io/os/bar.h"
 
 #define MEASURE_NS 2000000000ull

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/publish/trainers_inside.h"
+#include "daemon/ranks/trainers_inside.h"
 #include "export/cover.h"
 
 enum { NAMED_MAX = GW_ROUND_LATE_BYTES / 40 }; /* late ranks in a message */

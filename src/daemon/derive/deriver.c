@@ -1,4 +1,4 @@
-#include "daemon/publish/shortcuts.h"
+#include "daemon/derive/deriver.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/publish.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "io/os/foreground.h"
 #include "patch/diff/scan.h"

@@ -3,7 +3,7 @@
 
 #include "base/map.h"
 #include "daemon/publish/publish_inside.h"
-#include "daemon/publish/trainers_inside.h"
+#include "daemon/ranks/trainers_inside.h"
 
 enum { CHECK_MS = 1000 };
 

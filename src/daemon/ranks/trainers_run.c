@@ -6,7 +6,7 @@
 #include "base/utf8.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
-#include "daemon/publish/trainers_inside.h"
+#include "daemon/ranks/trainers_inside.h"
 
 static int has_begun(const struct gw_rank *k)
 {

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "daemon/publish/trainers_inside.h"
+#include "daemon/ranks/trainers_inside.h"
 
 enum { ROWS_MAX = 512, PAGE_BYTES = 64 * 1024 }; /* of pub_tensors */
 

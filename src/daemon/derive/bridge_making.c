@@ -6,7 +6,7 @@
 #include "base/publish.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/publish_base.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "daemon/publish/sources.h"
 
 static const struct gw_diff_options with_all_files = {.replace = 1, .all_files = 1};

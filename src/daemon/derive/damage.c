@@ -1,4 +1,4 @@
-#include "daemon/publish/repair_work.h"
+#include "daemon/derive/damage.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-#include "daemon/publish/rebuilder.h"
+#include "daemon/derive/rebuilder.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 
 #include "base/log.h"
 #include "base/publish.h"
-#include "daemon/publish/shortcuts.h"
+#include "daemon/derive/deriver.h"
 
 /* The directory for the work that starts from one anchor. Its name is never used again, so it can be removed at
  * leisure. */

@@ -1,4 +1,4 @@
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 
 #include <stdio.h>
 #include <stdlib.h>

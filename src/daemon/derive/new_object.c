@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "daemon/common/model_size.h"
+#include "daemon/common/anchor_lifetime.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_job.h"

@@ -1,4 +1,4 @@
-#include "daemon/publish/trainers.h"
+#include "daemon/ranks/trainers.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 
 #include "base/publish.h"
 #include "base/utf8.h"
-#include "daemon/publish/trainers_inside.h"
+#include "daemon/ranks/trainers_inside.h"
 #include "io/os/pidfd.h"
 #include "io/os/seqpacket.h"
 #include "io/os/socket_file.h"

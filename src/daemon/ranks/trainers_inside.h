@@ -6,7 +6,7 @@
 #include "base/stall.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_record.h"
-#include "daemon/publish/trainers.h"
+#include "daemon/ranks/trainers.h"
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "patch/assemble/assembly.h"
