@@ -28,6 +28,7 @@ include src/daemon/Makefile.inc
 include src/daemon/attach/Makefile.inc
 include src/daemon/common/Makefile.inc
 include src/daemon/control/Makefile.inc
+include src/daemon/derive/Makefile.inc
 include src/daemon/monitor/Makefile.inc
 include src/daemon/net/Makefile.inc
 include src/daemon/front/Makefile.inc
@@ -35,6 +36,7 @@ include src/daemon/gate/Makefile.inc
 include src/daemon/pool/Makefile.inc
 include src/daemon/tunnel/Makefile.inc
 include src/daemon/publish/Makefile.inc
+include src/daemon/ranks/Makefile.inc
 include src/daemon/rollout/Makefile.inc
 include src/daemon/state/Makefile.inc
 include src/engine/Makefile.inc

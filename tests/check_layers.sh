@@ -15,7 +15,7 @@ bad() {
 }
 
 # Each subdirectory of src/daemon counts as a layer, in an order in which each uses only earlier ones.
-subsystems="common state attach net publish tunnel front gate pool rollout control monitor"
+subsystems="common state attach net derive publish ranks tunnel front gate pool rollout control monitor"
 below_daemon="base config weights export patch trust wire report mesh swarm board engine island gate pool node io/os io/zmq io/http gpu lib"
 
 # layer: what it may use, itself aside
@@ -39,13 +39,15 @@ allowed() {
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
 	daemon) echo "$below_daemon $(printf 'daemon/%s ' $subsystems)" ;;
 	daemon/common) echo "$below_daemon" ;;
-	daemon/state | daemon/attach) echo "$below_daemon daemon/common" ;;
-	daemon/net | daemon/publish) echo "$below_daemon daemon/common daemon/state" ;;
+	daemon/state | daemon/attach | daemon/derive) echo "$below_daemon daemon/common" ;;
+	daemon/net) echo "$below_daemon daemon/common daemon/state" ;;
+	daemon/publish) echo "$below_daemon daemon/common daemon/state daemon/derive" ;;
+	daemon/ranks) echo "$below_daemon daemon/common daemon/derive daemon/publish" ;;
 	daemon/tunnel) echo "$below_daemon daemon/common" ;;
 	daemon/front) echo "$below_daemon daemon/common daemon/tunnel" ;;
 	daemon/gate) echo "$below_daemon daemon/common daemon/attach daemon/tunnel daemon/front" ;;
 	daemon/pool) echo "$below_daemon daemon/common daemon/publish daemon/tunnel daemon/front" ;;
-	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool" ;;
+	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/front daemon/gate daemon/pool" ;;
 	daemon/control | daemon/monitor)
 		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool daemon/rollout"
 		;;
@@ -125,7 +127,7 @@ done
 
 # --- calls among the files of one directory ---
 # The object files of these layers call each other in one direction. To add a layer, list it here.
-acyclic="planner swarm pool daemon/tunnel daemon/front daemon/gate daemon/pool"
+acyclic="planner swarm pool daemon/derive daemon/tunnel daemon/front daemon/gate daemon/pool"
 for layer in $acyclic; do
 	[ -f "$work/$layer.nm" ] || continue
 	awk '{ n = split($1, path, ":"); file = path[n - 1] }

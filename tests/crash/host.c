@@ -13,7 +13,7 @@
 #include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/net/links.h"
 #include "io/os/clock.h"
@@ -393,7 +393,7 @@ static void check_published(struct host *h, const struct host_told *told)
 	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)newest);
 	ck_assert_int_eq(gw_publisher_hold(h->core->publishers.v[0], &j), 0);
-	ck_assert_msg(!gw_way_restore(&j, newest), "%s", j.result.why.text);
+	ck_assert_msg(!gw_chain_restore(&j.chain, &j.ws, &j.result.why), "%s", j.result.why.text);
 	gw_publisher_let_go(h->core->publishers.v[0]);
 	ck_assert(same_tree(h->fs, base, source));
 	ck_assert(host_announces(h));

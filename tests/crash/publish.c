@@ -13,7 +13,7 @@
 #include "crash_fs.h"
 #include "daemon/state/identity.h"
 #include "daemon/publish/publish_base.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mirror_check.h"
@@ -135,8 +135,8 @@ static int restore(struct life *l, struct gw_publish_job *j, char folder[64])
 {
 	ck_assert_int_eq(gw_publisher_hold(l->pub, j), 0);
 	gw_publisher_let_go(l->pub);
-	(void)snprintf(folder, 64, "%s/base-%llu", j->dir, (unsigned long long)j->from);
-	return gw_way_restore(j, j->from);
+	(void)snprintf(folder, 64, "%s/base-%llu", j->ws.dir, (unsigned long long)j->chain.version);
+	return gw_chain_restore(&j->chain, &j->ws, &j->result.why);
 }
 
 static int take(void *assembly, struct gw_batch_writer *w)
@@ -170,7 +170,7 @@ static struct gw_publish_result put(struct life *l, int model)
 	struct gw_publish_job j;
 
 	ck_assert_int_eq(gw_publisher_hold(l->pub, &j), 0);
-	res.err = gw_base_load(j.resident, &j);
+	res.err = gw_publish_job_load_base(&j);
 	if (!res.err)
 		res.err = gw_base_assemble(j.resident, &j, 1, NULL, &req.assembly);
 	if (!res.err)

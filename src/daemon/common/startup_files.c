@@ -2,6 +2,7 @@
 
 #include "base/buf.h"
 #include "base/num.h"
+#include "daemon/common/anchor_lifetime.h"
 
 static int append(void *ctx, uint64_t at, const void *p, size_t n)
 {
@@ -40,5 +41,5 @@ uint64_t gw_startup_tag_ns(const struct gw_startup *s)
 	uint8_t digest[GW_STARTUP_DIGEST_BYTES];
 
 	gw_startup_digest(s, digest);
-	return 1 + gw_le64(digest) % (GW_STARTUP_TAG_LIMIT_NS - 1);
+	return 1 + gw_le64(digest) % (GW_LIFETIME_SECOND_NS - 1);
 }

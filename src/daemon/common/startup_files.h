@@ -8,9 +8,7 @@
 /* Turns the files of the patch's base into those of its result. For an anchor, `s` must be empty. */
 int gw_startup_apply_patch(struct gw_startup *s, const struct gw_patch *pt, struct gw_diag *why);
 
-/* Released hosts refuse a manifest with more fields. An anchor's lifetime therefore ends in a fraction of a second that
- * identifies its start-up files (proto/MANIFEST.md), and this is that fraction. It is never zero. */
-#define GW_STARTUP_TAG_LIMIT_NS 1000000000ull
+/* The tag by which an anchor's manifest identifies these files (anchor_lifetime.h). It is never zero. */
 uint64_t gw_startup_tag_ns(const struct gw_startup *s);
 
 #endif

@@ -9,410 +9,407 @@
 #include "patch/disk/disk.h"
 #include "patch/diff/fold.h"
 #include "patch/disk/match.h"
+#include "wire/step.h"
 
 /* Steps are folded at the latest when there are GW_SHORTCUT_STEPS_MAX; more come while that is tried. */
 enum { PATCHES_MAX = 1024 };
 
-/* A patch of the way, as the store has it. */
+/* A patch of the chain, as the store has it. */
 struct link {
 	struct gw_object *object;
 	struct gw_object_view view;
 	struct gw_patch *patch;
 };
 
-struct way {
-	struct link v[PATCHES_MAX]; /* newest first */
+struct reader {
+	const struct gw_workspace *ws;
+	struct gw_diag *why;
+	struct link *v; /* newest first */
 	uint32_t n;
 };
 
-/* err: of the work that read it. Bits that a disk has changed may show in no other way. */
-static void way_close(struct way *w, int err)
+/* err: of the work that read it, and is returned. Bits that a disk has changed may show in no other way. */
+static int reader_close(struct reader *r, int err)
 {
-	for (uint32_t i = 0; w && i < w->n; i++) {
+	for (uint32_t i = 0; i < r->n; i++) {
 		if (err && gw_err_whose(err) == GW_WHOSE_PEER)
-			gw_object_doubt(w->v[i].object);
-		gw_patch_close(w->v[i].patch);
-		if (w->v[i].view.object)
-			(void)gw_object_unmap(&w->v[i].view);
-		gw_object_close(w->v[i].object);
+			gw_object_doubt(r->v[i].object);
+		gw_patch_close(r->v[i].patch);
+		if (r->v[i].view.object)
+			(void)gw_object_unmap(&r->v[i].view);
+		gw_object_close(r->v[i].object);
 	}
-	free(w);
+	free(r->v);
+	return err;
 }
 
-/* Adds the patch of a manifest, and says where it begins and which was published before it. */
-static int way_add(struct way *w, struct gw_publish_job *j, const struct gw_digest *id, uint64_t *from,
-		   struct gw_digest *previous)
+/* Adds the patch of a manifest, before those that the reader has. */
+static int add_patch(struct reader *r, const struct gw_digest *id)
 {
-	struct link *l = &w->v[w->n];
+	struct link *l = &r->v[r->n];
 	struct gw_manifest m;
 	uint8_t *bytes;
 	size_t n;
-	int err = w->n == PATCHES_MAX ? GW_ELIMIT : gw_store_manifest(j->store, id, &bytes, &n);
+	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_store_manifest(r->ws->store, id, &bytes, &n);
 
 	if (err)
 		return err;
-	err = gw_root_open_manifest(j->root, bytes, n, &m, &j->result.why);
+	err = gw_root_open_manifest(r->ws->root, bytes, n, &m, r->why);
 	if (!err)
-		err = gw_object_find(&l->object, j->store, &m, bytes, n, &j->result.why);
+		err = gw_object_find(&l->object, r->ws->store, &m, bytes, n, r->why);
 	if (!err) {
-		w->n++;
-		*from = m.from;
-		*previous = m.previous;
+		r->n++;
 		err = gw_object_map(l->object, &l->view);
 		if (err)
 			l->view.object = NULL;
 		/* This host wrote the whole object, so a piece is missing only if an audit has found it damaged. */
 		if (err == GW_ESTATE)
-			err = gw_diag_set(&j->result.why, GW_EDIGEST, "the stored copy of version %llu is damaged",
+			err = gw_diag_set(r->why, GW_EDIGEST, "the stored copy of version %llu is damaged",
 					  (unsigned long long)m.to);
 	}
 	free(bytes);
-	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, &j->result.why);
+	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, r->why);
 }
 
-static int way_open_given(struct way *w, struct gw_publish_job *j)
+/* From the newest back to the anchor's version: over the steps, and the cumulative patch where they meet it. */
+static int add_linked_patches(struct reader *r, const struct gw_chain *c)
 {
-	struct gw_digest previous;
-	uint64_t from;
+	struct gw_digest at = c->last;
+	struct gw_manifest cumulative;
+	uint64_t version = c->version;
+
+	if (gw_digest_is_zero(&c->cumulative) || gw_stored_manifest(r->ws->store, &c->cumulative, &cumulative))
+		cumulative.to = UINT64_MAX;
+	while (version > c->anchor.to) {
+		const int err = add_patch(r, version == cumulative.to ? &c->cumulative : &at);
+		const struct gw_manifest *m;
+
+		if (err)
+			return err;
+		m = gw_object_manifest(r->v[r->n - 1].object);
+		version = m->from;
+		at = m->previous;
+	}
+	return version == c->anchor.to ? 0 : GW_EBASE;
+}
+
+/* Opens the chain's patches, and then `first` unless that is NULL. Close the reader even if this fails. */
+static int reader_open(struct reader *r, const struct gw_chain *c, const struct gw_digest *first,
+		       const struct gw_workspace *ws, struct gw_diag *why)
+{
 	int err = 0;
 
-	for (uint32_t i = j->rebuilds_from->count; !err && i-- > 0;)
-		err = way_add(w, j, &j->rebuilds_from->patches[i], &from, &previous);
+	*r = (struct reader){.ws = ws, .why = why, .v = calloc(PATCHES_MAX, sizeof *r->v)};
+	if (!r->v)
+		return GW_ENOMEM;
+	if (!c->listed)
+		err = add_linked_patches(r, c);
+	for (uint32_t i = c->listed ? c->listed->count : 0; !err && i-- > 0;)
+		err = add_patch(r, &c->listed->patches[i]);
+	return err || !first ? err : add_patch(r, first);
+}
+
+static int reader_check(const struct reader *r)
+{
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < r->n; i++)
+		err = gw_object_view_check(&r->v[i].view);
 	return err;
 }
 
-/* From the newest back to the anchor's version: over the steps, and the skip where they meet it. */
-static int way_open(struct way *w, struct gw_publish_job *j, uint64_t from)
+/* The reader's patches, oldest first, with room for one more; malloced. */
+static struct gw_fold_patch *patches_of(const struct reader *r)
 {
-	struct gw_digest at = j->previous, none;
-	struct gw_manifest skip = {.to = UINT64_MAX};
-	uint8_t *bytes;
-	size_t n;
-	int err = 0;
+	struct gw_fold_patch *patches = calloc(r->n + 1, sizeof *patches);
 
-	if (j->rebuilds_from)
-		return from == j->to ? way_open_given(w, j) : 0;
-	if (!gw_digest_is_zero(&j->skip) && !gw_store_manifest(j->store, &j->skip, &bytes, &n)) {
-		if (gw_root_open_manifest(j->root, bytes, n, &skip, NULL))
-			skip.to = UINT64_MAX;
-		free(bytes);
-	}
-	while (!err && from > j->start.to) {
-		if (from == skip.to)
-			err = way_add(w, j, &j->skip, &from, &none);
-		else
-			err = way_add(w, j, &at, &from, &at);
-	}
-	return err || from == j->start.to ? err : GW_EBASE;
-}
-
-static int way_check(const struct way *w)
-{
-	int err = 0;
-
-	for (uint32_t i = 0; !err && i < w->n; i++)
-		err = gw_object_view_check(&w->v[i].view);
-	return err;
-}
-
-/* The way's patches, oldest first, with room for one more; malloced. */
-static struct gw_fold_patch *patches_of(const struct way *w)
-{
-	struct gw_fold_patch *patches = calloc(w->n + 1, sizeof *patches);
-
-	for (uint32_t i = 0; patches && i < w->n; i++)
-		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a stored patch"};
+	for (uint32_t i = 0; patches && i < r->n; i++)
+		patches[i] = (struct gw_fold_patch){r->v[r->n - 1 - i].patch, "a stored patch"};
 	return patches;
 }
 
-/* The way from the anchor itself, which becomes its oldest patch. */
-static int way_open_whole(struct way *w, struct gw_publish_job *j, uint64_t version)
+/* The arguments of gw_fold_with, and a patch file that follows the reader's patches. */
+struct folding {
+	const struct gw_checkpoint *base;
+	const struct gw_fold_newest *newest;
+	const char *step;
+	struct gw_diff_options opt;
+};
+
+static int fold(const struct reader *r, const struct folding *f, const char *path, struct gw_diff_report *report)
 {
-	struct gw_digest none;
-	int err = w ? way_open(w, j, version) : GW_ENOMEM;
+	struct gw_fold_patch *patches = patches_of(r);
+	struct gw_mapped_patch step = {0};
+	int err = !patches ? GW_ENOMEM : f->step ? gw_mapped_patch_open(&step, r->ws->fs, NULL, f->step, r->why) : 0;
+	const uint32_t has_step = !err && f->step;
 
-	return err ? err : way_add(w, j, &j->start.manifest, &version, &none);
-}
-
-static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base,
-		const struct gw_fold_newest *newest, const char *path, struct gw_diff_report *report)
-{
-	struct gw_fold_patch *patches = patches_of(w);
-	struct gw_diff_options opt = {.replace = 1};
-	int err = patches ? gw_fold_with(newest, base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why)
-			  : GW_ENOMEM;
-
-	free(patches);
-	return err ? err : way_check(w);
-}
-
-int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, const char *path,
-		struct gw_diff_report *report)
-{
-	char *folder = gw_publish_base_path(j->dir, j->start.to);
-	struct way *w = calloc(1, sizeof *w);
-	struct gw_checkpoint *base = NULL;
-	int err = w && folder ? gw_way_restore(j, j->start.to) : GW_ENOMEM;
-
-	if (!err)
-		err = way_open(w, j, j->to);
-	if (!err)
-		err = gw_checkpoint_open(&base, j->fs, folder, &j->result.why);
-	if (!err)
-		err = fold(j, w, base, newest, path, report);
-	gw_checkpoint_close(base);
-	way_close(w, err);
-	free(folder);
-	return err;
-}
-
-/* Folds the way, and after it the patch file `step` unless that is NULL. Without options the result is an anchor in j->draft. */
-static int fold_with_step(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base, const char *step,
-			  const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report)
-{
-	struct gw_fold_patch *patches = patches_of(w);
-	struct gw_diff_target target;
-	struct gw_diff_options to_draft;
-	struct gw_mapping bytes;
-	struct gw_patch *pt = NULL;
-	int err = !patches ? GW_ENOMEM : step ? gw_publish_patch_open(j, step, &bytes, &pt) : 0;
-	const uint32_t has_step = !err && step;
-
-	if (!err && !opt)
-		err = gw_publish_job_target(j, &target, &to_draft);
 	if (!err) {
-		patches[w->n] = (struct gw_fold_patch){pt, "the new patch"};
-		err = gw_fold(base, patches, w->n + has_step, j->fs, j->pool, opt ? opt : &to_draft, path, report, &j->result.why);
+		patches[r->n] = (struct gw_fold_patch){step.patch, "the new patch"};
+		err = gw_fold_with(f->newest, f->base, patches, r->n + has_step, r->ws->fs, r->ws->pool, &f->opt, path,
+				   report, r->why);
 	}
-	if (!opt)
-		j->draft_offset = err ? 0 : report->offset;
 	if (has_step)
-		gw_publish_patch_close(j, &bytes, pt);
+		gw_mapped_patch_close(&step, r->ws->fs);
 	free(patches);
-	return err ? err : way_check(w);
+	return err ? err : reader_check(r);
 }
 
-/* The directory is the user's, and is only read. */
-static int anchor_from_base(struct gw_publish_job *j, struct way *w, struct gw_diff_report *report)
+int gw_chain_fold(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_fold_newest *newest,
+		  const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {
+	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
+	char *dir = gw_version_directory(ws->dir, c->anchor.to);
 	struct gw_checkpoint *base = NULL;
-	int err = w ? way_open_given(w, j) : GW_ENOMEM;
+	struct reader r = {0};
+	int err = dir ? gw_chain_restore(&anchor, ws, why) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_checkpoint_open(&base, j->fs, j->rebuilds_from->base, &j->result.why);
+		err = reader_open(&r, c, NULL, ws, why);
 	if (!err)
-		err = w->n ? fold_with_step(j, w, base, NULL, NULL, "the anchor", report) : gw_publish_job_draft(j, base, report);
+		err = gw_checkpoint_open(&base, ws->fs, dir, why);
+	if (!err)
+		err = fold(&r, &(struct folding){.base = base, .newest = newest, .opt.replace = 1}, path, report);
 	gw_checkpoint_close(base);
-	return err;
+	free(dir);
+	return reader_close(&r, err);
 }
 
-int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report)
+int gw_chain_encode_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *step,
+			   struct gw_new_object *o, struct gw_diff_report *report, struct gw_diag *why)
 {
-	struct way *w = calloc(1, sizeof *w);
-	int err;
+	const int has_base = c->listed && c->listed->base[0]; /* That directory is the user's, and is only read. */
+	struct gw_checkpoint *base = NULL;
+	struct gw_diff_target target;
+	struct folding f = {.step = step};
+	struct reader r;
+	int err = reader_open(&r, c, has_base ? NULL : &c->anchor.manifest, ws, why);
 
-	if (j->rebuilds_from && j->rebuilds_from->base[0])
-		err = anchor_from_base(j, w, report);
-	else if (!(err = way_open_whole(w, j, step ? j->from : j->to)))
-		err = fold_with_step(j, w, NULL, step, NULL, "the anchor", report);
-	way_close(w, err);
-	return err;
+	if (!err && has_base)
+		err = gw_checkpoint_open(&base, ws->fs, c->listed->base, why);
+	f.base = base;
+	if (!err)
+		err = r.n ? gw_new_object_begin(o, ws, &target, &f.opt, why) : gw_new_object_encode(o, ws, base, f.opt, report, why);
+	if (!err && r.n)
+		err = fold(&r, &f, "the anchor", report);
+	o->draft_offset = err ? 0 : report->offset;
+	gw_checkpoint_close(base);
+	return reader_close(&r, err);
 }
 
-int gw_way_fold_from(struct gw_publish_job *j, const struct gw_checkpoint *base, const struct gw_digest *first,
-		     const char *step, const struct gw_diff_options *opt, const char *path)
+int gw_chain_fold_from(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_checkpoint *base,
+		       const struct gw_digest *first, const char *step, const char *path, struct gw_diag *why)
 {
-	struct way *w = calloc(1, sizeof *w);
-	struct gw_digest previous;
-	uint64_t from;
-	int err = w ? way_open(w, j, step ? j->from : j->to) : GW_ENOMEM;
+	const struct folding f = {.base = base, .step = step, .opt = {.replace = 1, .all_files = 1}};
+	struct reader r;
+	int err = reader_open(&r, c, first, ws, why);
 
-	if (!err && first)
-		err = way_add(w, j, first, &from, &previous);
-	if (!err)
-		err = fold_with_step(j, w, base, step, opt, path, NULL);
-	way_close(w, err);
-	return err;
+	return reader_close(&r, err ? err : fold(&r, &f, path, NULL));
 }
 
-int gw_way_files(struct gw_publish_job *j, const char *path)
+/* Every copy of a model has its configuration and its index. Downloads differ in which other files they take. */
+static int has_optional_files(const struct gw_patch *pt)
 {
-	struct way *w = calloc(1, sizeof *w);
-	int err = way_open_whole(w, j, j->start.to);
+	struct gw_patch_info info;
 
-	if (!err)
-		err = gw_fold_files(w->v[0].patch, j->fs, j->pool, path, &j->result.why);
-	if (!err)
-		err = way_check(w);
-	way_close(w, err);
-	return err;
+	gw_patch_info(pt, &info);
+	for (uint32_t i = 0; i < info.files; i++) {
+		const struct gw_patch_file *f = gw_patch_file(pt, i);
+
+		if (f->kind == GW_PATCH_OTHER && strcmp(f->name, "config.json") != 0 && strcmp(f->name, GW_INDEX_NAME) != 0)
+			return 1;
+	}
+	return 0;
 }
 
-/* --- folders --- */
+int gw_chain_fold_files(const struct gw_chain *c, const struct gw_workspace *ws, const char *path, struct gw_diag *why)
+{
+	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
+	struct reader r;
+	int is_needed = 0, err = reader_open(&r, &anchor, &c->anchor.manifest, ws, why);
 
-char *gw_way_scratch_path(const struct gw_publish_job *j)
+	if (!err)
+		is_needed = has_optional_files(r.v[0].patch);
+	if (is_needed)
+		err = gw_fold_files(r.v[0].patch, ws->fs, ws->pool, path, why);
+	err = reader_close(&r, err ? err : reader_check(&r));
+	return err || is_needed ? err : GW_ELIMIT;
+}
+
+/* --- directories --- */
+
+char *gw_version_directory(const char *dir, uint64_t version)
 {
 	char leaf[40];
 
-	(void)snprintf(leaf, sizeof leaf, GW_ASSEMBLY_SCRATCH "%llx", (unsigned long long)gw_fs_nonce(j->fs));
-	return gw_path_join(j->dir, leaf);
+	(void)snprintf(leaf, sizeof leaf, "base-%llu", (unsigned long long)version);
+	return gw_path_join(dir, leaf);
 }
 
-static int apply_folded(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base,
-			const char *folder)
+char *gw_workspace_scratch_path(const struct gw_workspace *ws)
 {
-	char *path = gw_way_scratch_path(j);
-	struct gw_mapping bytes;
-	struct gw_patch *pt;
-	int err = path ? fold(j, w, base, NULL, path, NULL) : GW_ENOMEM;
+	char leaf[40];
+
+	(void)snprintf(leaf, sizeof leaf, GW_ASSEMBLY_SCRATCH "%llx", (unsigned long long)gw_fs_nonce(ws->fs));
+	return gw_path_join(ws->dir, leaf);
+}
+
+static int apply_folded(const struct reader *r, const struct gw_checkpoint *base, const char *dir)
+{
+	const struct gw_workspace *ws = r->ws;
+	char *path = gw_workspace_scratch_path(ws);
+	struct gw_mapped_patch folded;
+	int err = path ? fold(r, &(struct folding){.base = base, .opt.replace = 1}, path, NULL) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_publish_patch_open(j, path, &bytes, &pt);
+		err = gw_mapped_patch_open(&folded, ws->fs, NULL, path, r->why);
 	if (!err) {
-		err = gw_disk_apply(pt, base, j->fs, j->pool, NULL, folder, NULL, &j->result.why);
-		gw_publish_patch_close(j, &bytes, pt);
+		err = gw_disk_apply(folded.patch, base, ws->fs, ws->pool, NULL, dir, NULL, r->why);
+		gw_mapped_patch_close(&folded, ws->fs);
 	}
 	if (path)
-		(void)gw_fs_unlink(j->fs, path);
+		(void)gw_fs_unlink(ws->fs, path);
 	free(path);
 	return err;
 }
 
-/* start: the anchor's folder, or NULL. */
-static int make_folder(struct gw_publish_job *j, uint64_t version, const char *start, const char *folder)
+/* start: the anchor's directory, or NULL. */
+static int make_directory(const struct gw_chain *c, const struct gw_workspace *ws, const char *start, const char *dir,
+			  struct gw_diag *why)
 {
-	struct way *w = calloc(1, sizeof *w);
 	struct gw_checkpoint *base = NULL;
-	struct gw_digest none;
-	int err = w ? way_open(w, j, version) : GW_ENOMEM;
+	struct reader r;
+	int err = reader_open(&r, c, start ? NULL : &c->anchor.manifest, ws, why);
 
-	if (!err)
-		err = start ? gw_checkpoint_open(&base, j->fs, start, &j->result.why)
-			    : way_add(w, j, &j->start.manifest, &version, &none);
-	if (!err && w->n == 1)
-		err = gw_disk_apply_stored(w->v[0].patch, base, j->fs, j->pool, folder, &j->result.why);
+	if (!err && start)
+		err = gw_checkpoint_open(&base, ws->fs, start, why);
+	if (!err && r.n == 1)
+		err = gw_disk_apply_stored(r.v[0].patch, base, ws->fs, ws->pool, dir, why);
 	else if (!err)
-		err = apply_folded(j, w, base, folder);
+		err = apply_folded(&r, base, dir);
 	gw_checkpoint_close(base);
-	way_close(w, err);
-	return err;
+	return reader_close(&r, err);
 }
 
-int gw_way_unpack(struct gw_publish_job *j, const char *folder)
+int gw_chain_unpack_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *dir, struct gw_diag *why)
 {
-	return make_folder(j, j->start.to, NULL, folder);
+	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
+
+	return make_directory(&anchor, ws, NULL, dir, why);
 }
 
-static int is_missing(const struct gw_publish_job *j, const char *folder)
+static int is_missing(const struct gw_workspace *ws, const char *dir)
 {
 	struct gw_stat st;
 
-	return gw_fs_stat(j->fs, folder, &st) == GW_ENOENT;
+	return gw_fs_stat(ws->fs, dir, &st) == GW_ENOENT;
 }
 
 /* What counts is that it is there: the thread that makes anchors may have been quicker. */
-static int restore(struct gw_publish_job *j, uint64_t version, const char *start, const char *folder)
+static int restore(const struct gw_chain *c, const struct gw_workspace *ws, const char *start, const char *dir,
+		   struct gw_diag *why)
 {
 	int err = GW_ENOENT;
 
-	if (version != j->start.to && is_missing(j, folder))
-		err = make_folder(j, version, start, folder);
-	if (err && err != GW_ENOSPACE && is_missing(j, folder)) {
-		j->result.why.text[0] = 0;
-		err = make_folder(j, version, NULL, folder);
+	if (c->version != c->anchor.to && is_missing(ws, dir))
+		err = make_directory(c, ws, start, dir, why);
+	if (err && err != GW_ENOSPACE && is_missing(ws, dir)) {
+		why->text[0] = 0;
+		err = make_directory(c, ws, NULL, dir, why);
 	}
-	if (err && is_missing(j, folder))
-		return gw_diag_wrap(&j->result.why, err, "cannot rebuild %s from the store", folder);
-	j->result.why.text[0] = 0;
+	if (err && is_missing(ws, dir))
+		return gw_diag_wrap(why, err, "cannot rebuild %s from the store", dir);
+	why->text[0] = 0;
 	return 0;
 }
 
-int gw_way_restore(struct gw_publish_job *j, uint64_t version)
+int gw_chain_restore(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why)
 {
-	char *folder = gw_publish_base_path(j->dir, version), *start = gw_publish_base_path(j->dir, j->start.to);
-	int err = folder && start ? restore(j, version, start, folder) : GW_ENOMEM;
+	char *dir = gw_version_directory(ws->dir, c->version), *start = gw_version_directory(ws->dir, c->anchor.to);
+	int err = dir && start ? restore(c, ws, start, dir, why) : GW_ENOMEM;
 
-	free(folder);
+	free(dir);
 	free(start);
 	return err;
 }
 
-/* Half a folder could pass for a checkpoint, so its name goes first. */
-static int remove_folder(struct gw_publish_job *j, const char *folder)
+/* Half a directory could pass for a checkpoint, so its name goes first. */
+static int remove_directory(const struct gw_workspace *ws, const char *dir, struct gw_diag *why)
 {
-	char *aside = gw_way_scratch_path(j);
-	int err = aside && folder ? gw_publish_move(j->fs, folder, aside, &j->result.why) : GW_ENOMEM;
+	char *aside = gw_workspace_scratch_path(ws);
+	int err = aside && dir ? gw_publish_move(ws->fs, dir, aside, why) : GW_ENOMEM;
 
 	if (!err)
-		(void)gw_publish_remove(j->fs, aside); /* else the next start sweeps it */
+		(void)gw_publish_remove(ws->fs, aside); /* else the next start sweeps it */
 	free(aside);
 	return err == GW_ENOENT ? 0 : err;
 }
 
-int gw_way_prove(struct gw_publish_job *j, uint64_t version)
+int gw_chain_open_directory(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_checkpoint **out,
+			    struct gw_diag *why)
 {
-	char *folder = gw_publish_base_path(j->dir, version);
-	struct way *w = calloc(1, sizeof *w);
-	uint64_t from, print[2];
-	struct gw_digest none;
-	int err = folder && w ? way_open(w, j, version) : GW_ENOMEM;
+	char *dir = gw_version_directory(ws->dir, c->version);
+	struct reader r = {0};
+	uint64_t print[2];
+	int err = dir ? reader_open(&r, c, NULL, ws, why) : GW_ENOMEM;
 
-	if (!err && !w->n)
-		err = way_add(w, j, &j->start.manifest, &from, &none);
-	if (!err && !is_missing(j, folder) && gw_match_path(w->v[0].patch, j->fs, j->pool, NULL, folder, print, NULL))
-		err = remove_folder(j, folder);
-	way_close(w, err);
-	free(folder);
-	return err ? err : gw_way_restore(j, version);
+	if (!err && !r.n)
+		err = add_patch(&r, &c->anchor.manifest);
+	if (!err && !is_missing(ws, dir) && gw_match_path(r.v[0].patch, ws->fs, ws->pool, NULL, dir, print, NULL))
+		err = remove_directory(ws, dir, why);
+	if (!reader_close(&r, err))
+		err = gw_chain_restore(c, ws, why);
+	if (!err)
+		err = gw_checkpoint_open(out, ws->fs, dir, why);
+	free(dir);
+	return err;
 }
 
-int gw_way_read(struct gw_publish_job *j, uint64_t version,
-		int (*read)(void *ctx, struct gw_publish_job *j, const struct gw_image_source *from), void *ctx)
+int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
+		  int (*read)(void *ctx, const struct gw_image_source *from), void *ctx, struct gw_diag *why)
 {
-	struct way *w = calloc(1, sizeof *w);
-	int err = way_open_whole(w, j, version);
-	struct gw_fold_patch *patches = err ? NULL : patches_of(w);
-	uint32_t n = patches ? w->n : 0;
+	struct reader r;
+	int err = reader_open(&r, c, &c->anchor.manifest, ws, why);
+	struct gw_fold_patch *patches = err ? NULL : patches_of(&r);
+	const uint32_t n = r.n;
 
 	if (!err)
 		err = patches ? GW_ENOENT : GW_ENOMEM;
 	for (int i = 0; patches && i < 2 && err && gw_err_whose(err) != GW_WHOSE_HOST; i++) {
-		char *folder = gw_publish_base_path(j->dir, i ? j->start.to : version);
-		struct gw_checkpoint *c = NULL;
+		char *dir = gw_version_directory(ws->dir, i ? c->anchor.to : c->version);
+		struct gw_checkpoint *base = NULL;
 
-		j->result.why.text[0] = 0;
-		err = folder ? gw_checkpoint_open(&c, j->fs, folder, NULL) : GW_ENOMEM;
+		why->text[0] = 0;
+		err = dir ? gw_checkpoint_open(&base, ws->fs, dir, NULL) : GW_ENOMEM;
 		if (!err)
-			err = read(ctx, j, &(struct gw_image_source){c, patches + 1, i ? n - 1 : 0, patches[n - 1].pt});
-		gw_checkpoint_close(c);
-		if (err && gw_err_whose(err) != GW_WHOSE_HOST && !is_missing(j, folder))
-			(void)remove_folder(j, folder);
-		free(folder);
+			err = read(ctx, &(struct gw_image_source){base, patches + 1, i ? n - 1 : 0, patches[n - 1].pt});
+		gw_checkpoint_close(base);
+		if (err && gw_err_whose(err) != GW_WHOSE_HOST && !is_missing(ws, dir))
+			(void)remove_directory(ws, dir, why);
+		free(dir);
 	}
 	if (patches && err && err != GW_ENOSPACE && err != GW_ENOMEM) {
-		j->result.why.text[0] = 0;
-		err = read(ctx, j, &(struct gw_image_source){NULL, patches, n, patches[n - 1].pt});
+		why->text[0] = 0;
+		err = read(ctx, &(struct gw_image_source){NULL, patches, n, patches[n - 1].pt});
 	}
-	if (!err)
-		err = way_check(w);
 	free(patches);
-	way_close(w, err);
-	return err ? gw_diag_set(&j->result.why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
+	err = reader_close(&r, err ? err : reader_check(&r));
+	return err ? gw_diag_set(why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
 }
 
 static int clear_one(void *ctx, const char *name)
 {
-	struct gw_publish_job *j = ctx;
-	char *folder = gw_path_join(j->dir, name);
-	int err = strncmp(name, "base-", 5) ? 0 : remove_folder(j, folder);
+	const struct reader *r = ctx;
+	char *dir = gw_path_join(r->ws->dir, name);
+	int err = strncmp(name, "base-", 5) ? 0 : remove_directory(r->ws, dir, r->why);
 
-	free(folder);
+	free(dir);
 	return err;
 }
 
-int gw_way_clear(struct gw_publish_job *j)
+int gw_workspace_clear(const struct gw_workspace *ws, struct gw_diag *why)
 {
-	int err = gw_fs_list(j->fs, j->dir, clear_one, j);
+	struct reader r = {.ws = ws, .why = why};
+	int err = gw_fs_list(ws->fs, ws->dir, clear_one, &r);
 
-	return err ? err : gw_publish_sync_dir(j->fs, j->dir, &j->result.why); /* also what tidying removed before */
+	return err ? err : gw_publish_sync_dir(ws->fs, ws->dir, why); /* also what tidying removed before */
 }

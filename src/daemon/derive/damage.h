@@ -1,12 +1,8 @@
-/*
- * The parts of a repair (repair.h) that run on a worker. The job describes the chain from the anchor `start`, over the
- * cumulative patch `skip`, to version `to`, whose manifest is `previous`.
- */
-#ifndef GW_DAEMON_REPAIR_WORK_H
-#define GW_DAEMON_REPAIR_WORK_H
+/* The parts of a repair (daemon/publish/repair.h) that run on a worker. */
+#ifndef GW_DAEMON_DERIVE_DAMAGE_H
+#define GW_DAEMON_DERIVE_DAMAGE_H
 
-#include "daemon/publish/publish_job.h"
-#include "daemon/publish/publish_mirror.h"
+#include "daemon/derive/deriver.h"
 
 struct gw_damage {
 	uint64_t pieces;     /* that the chain lacks; an object that is gone counts as one */
@@ -15,10 +11,11 @@ struct gw_damage {
 	int is_growing;	     /* A damaged object is still being audited. */
 };
 
-/* Finds what the chain lacks, after taking what it can from the mirror, which may be NULL. */
-int gw_repair_survey(struct gw_publish_job *j, const struct gw_mirror_folder *mirror, struct gw_damage *out);
-/* Writes the base as an anchor of version `to`, which j->signed_bytes then describes. If the chain's anchor is of that
+/* Finds what the chain lacks. `fill` is called first for every incomplete object, and may supply pieces. */
+int gw_chain_survey(const struct gw_chain *c, struct gw_store *store, void (*fill)(void *ctx, struct gw_object *object),
+		    void *ctx, struct gw_damage *out);
+/* Derives the anchor from an image of the chain's version, without reading the chain. If the chain's anchor is of that
  * version, a second one might contradict it. Its missing pieces are filled in instead, and nothing is signed. */
-int gw_repair_from_base(struct gw_publish_job *j, const struct gw_damage *damage);
+int gw_derive_anchor_from_image(struct gw_derivation *d, const struct gw_image *image);
 
 #endif

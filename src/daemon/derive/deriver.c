@@ -6,21 +6,22 @@
 #include <string.h>
 
 #include "base/publish.h"
-#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "io/os/foreground.h"
+#include "io/os/worker.h"
 #include "patch/diff/scan.h"
+#include "wire/step.h"
 
 #define WAIT_MAX_NS 60000000000ll
 #define SYNC_EVERY_NS 1000000000ull
 
-struct gw_shortcuts {
+struct gw_deriver {
 	struct gw_job job;
 	struct gw_loop *loop;
 	struct gw_workers *thread; /* NULL until it is needed */
-	struct gw_shortcut_order order;
+	struct gw_derivation order;
 	pthread_mutex_t lock; /* over order.newest and its memory */
-	gw_shortcut_done *done;
+	gw_derivation_done *done;
 	void *ctx;
 	struct gw_yield yield; /* These two belong to the thread. */
 	uint64_t synced_ns;
@@ -31,21 +32,21 @@ struct gw_shortcuts {
 /* --- on the thread --- */
 
 /* One sync of a whole anchor would occupy the disk for minutes, and could not yield to the syncs of a step. */
-static int sync_draft(struct gw_shortcuts *s)
+static int sync_draft(struct gw_deriver *s)
 {
-	struct gw_publish_job *j = &s->order.work;
+	struct gw_derivation *d = &s->order;
 	int err;
 
-	if (!j->draft || gw_clock_mono_ns() < s->synced_ns + SYNC_EVERY_NS)
+	if (!d->object.draft || gw_clock_mono_ns() < s->synced_ns + SYNC_EVERY_NS)
 		return 0;
-	err = gw_publish_sync(j->fs, gw_draft_file(j->draft), &j->result.why);
+	err = gw_publish_sync(d->ws.fs, gw_draft_file(d->object.draft), &d->why);
 	s->synced_ns = gw_clock_mono_ns();
 	return err;
 }
 
 static int run_in_background(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
-	struct gw_shortcuts *s = pool->ctx;
+	struct gw_deriver *s = pool->ctx;
 	int err = sync_draft(s);
 
 	for (size_t i = 0; !err && i < n; i++) {
@@ -58,7 +59,7 @@ static int run_in_background(struct gw_pool *pool, size_t n, int (*task)(void *a
 
 static int copy_newest_tile(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *rect, uint8_t *room)
 {
-	struct gw_shortcuts *s = ctx;
+	struct gw_deriver *s = ctx;
 	unsigned width = gw_dtype_width((enum gw_dtype)t->dtype);
 	const struct gw_tensor *held;
 	const uint8_t *p = NULL;
@@ -73,70 +74,64 @@ static int copy_newest_tile(void *ctx, const struct gw_tensor *t, const struct g
 	return p != NULL;
 }
 
-static int make_skip(struct gw_shortcuts *s, const char *path)
+static int derive_cumulative_patch(struct gw_deriver *s)
 {
-	struct gw_shortcut_order *o = &s->order;
-	struct gw_diff_report report = {0};
-	int err = gw_way_fold(&o->work, &(struct gw_fold_newest){copy_newest_tile, s}, path, &report);
+	struct gw_derivation *d = &s->order;
+	const struct gw_fold_newest newest = {copy_newest_tile, s};
+	char *path = gw_path_join(d->ws.dir, GW_SHORTCUT_PATCH_NAME);
+	int err = path ? gw_chain_fold(&d->chain, &d->ws, &newest, path, &d->report, &d->why) : GW_ENOMEM;
 
 	if (err == GW_EFINGERPRINT) { /* The copy in memory may be damaged, and the patches sound. */
-		o->work.result.why.text[0] = 0;
-		err = gw_way_fold(&o->work, NULL, path, &report);
+		d->why.text[0] = 0;
+		err = gw_chain_fold(&d->chain, &d->ws, NULL, path, &d->report, &d->why);
 	}
-	if (err)
-		return err;
-	o->work.result.object_bytes = report.patch_bytes;
-	o->work.result.already = !o->work.rebuilds && !gw_shortcut_pays(&o->way, report.patch_bytes);
-	return o->work.result.already ? 0 : gw_publish_job_object(&o->work, path);
-}
-
-static int make_anchor(struct gw_shortcut_order *o, const char *path)
-{
-	struct gw_diff_report report;
-	int err = gw_way_anchor(&o->work, NULL, &report);
-
-	if (err)
-		gw_publish_job_abandon(&o->work);
-	else
-		err = gw_publish_job_object(&o->work, path);
-	if (!err && !o->work.rebuilds)
-		gw_bridges_make(&o->work, 0, NULL);
+	d->saves_too_little = d->object.action.kind == GW_OBJECT_SIGN && !gw_shortcut_pays(&d->way, d->report.patch_bytes);
+	if (!err && !d->saves_too_little)
+		err = gw_new_object_finish(&d->object, &d->ws, path, &d->why);
+	if (path)
+		(void)gw_fs_unlink(d->ws.fs, path);
+	free(path);
 	return err;
 }
 
-static int make_directory(const struct gw_publish_job *j)
+int gw_derive_anchor(struct gw_derivation *d)
 {
-	char *parent = gw_path_dir(j->dir);
-	int err = parent ? gw_fs_mkdir(j->fs, parent) : GW_ENOMEM;
+	int err = gw_chain_encode_anchor(&d->chain, &d->ws, NULL, &d->object, &d->report, &d->why);
+
+	if (!err)
+		err = gw_new_object_finish(&d->object, &d->ws, "the anchor", &d->why);
+	gw_new_object_abandon(&d->object);
+	if (!err && d->object.action.kind == GW_OBJECT_SIGN)
+		gw_bridges_make(&d->bridges, &d->ws, &d->object, &(struct gw_bridge_order){.chain = &d->chain});
+	return err;
+}
+
+static int make_directory(const struct gw_workspace *ws)
+{
+	char *parent = gw_path_dir(ws->dir);
+	int err = parent ? gw_fs_mkdir(ws->fs, parent) : GW_ENOMEM;
 
 	if (!err || err == GW_EEXIST)
-		err = gw_fs_mkdir(j->fs, j->dir);
+		err = gw_fs_mkdir(ws->fs, ws->dir);
 	free(parent);
 	return err == GW_EEXIST ? 0 : err;
 }
 
 static int work(struct gw_job *job, unsigned worker)
 {
-	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
-	const struct gw_rebuild_from *from = s->order.work.rebuilds_from;
+	struct gw_deriver *s = (struct gw_deriver *)(void *)job;
+	struct gw_derivation *d = &s->order;
+	const struct gw_rebuild_from *listed = d->chain.listed;
 	struct gw_pool alone = {s, 1, run_in_background};
-	uint64_t began = gw_clock_mono_ns();
-	char *path = gw_path_join(s->order.work.dir, GW_SHORTCUT_PATCH_NAME);
-	int err = path ? 0 : GW_ENOMEM;
+	int err = listed ? make_directory(&d->ws) : 0;
 
 	(void)worker;
-	s->order.work.pool = &alone;
+	d->ws.pool = &alone;
 	/* An anchor is built from the base only while a host is waiting for it. */
-	s->yield = (struct gw_yield){.max_ns = from && from->base[0] ? 0 : WAIT_MAX_NS};
-	s->synced_ns = began;
-	if (!err && from)
-		err = make_directory(&s->order.work);
+	s->yield = (struct gw_yield){.max_ns = listed && listed->base[0] ? 0 : WAIT_MAX_NS};
+	s->synced_ns = gw_clock_mono_ns();
 	if (!err)
-		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(s, path) : make_anchor(&s->order, path);
-	if (path)
-		(void)gw_fs_unlink(s->order.work.fs, path);
-	free(path);
-	s->order.work.result.took_ns = gw_clock_mono_ns() - began;
+		err = d->object.spec.kind == GW_KIND_ANCHOR ? gw_derive_anchor(d) : derive_cumulative_patch(s);
 	return err;
 }
 
@@ -144,17 +139,16 @@ static int work(struct gw_job *job, unsigned worker)
 
 static void done(struct gw_job *job, int err)
 {
-	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
-	uint8_t *bytes = s->order.work.signed_bytes; /* `done` may order the next one */
+	struct gw_deriver *s = (struct gw_deriver *)(void *)job;
+	uint8_t *bytes = s->order.object.manifest; /* `done` may order the next one */
 
 	s->busy = 0;
-	s->order.work.result.err = err;
 	if (!atomic_exchange(&s->stop, 0))
-		s->done(s->ctx, &s->order);
+		s->done(s->ctx, &s->order, err);
 	free(bytes);
 }
 
-int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
+int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d)
 {
 	int err = s->busy ? GW_EAGAIN : 0;
 
@@ -162,7 +156,7 @@ int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
 		err = gw_workers_new(&s->thread, s->loop, 1, 1, NULL);
 	if (err)
 		return err;
-	s->order = *o;
+	s->order = *d;
 	s->job.work = work;
 	s->job.done = done;
 	err = gw_workers_submit(s->thread, &s->job);
@@ -170,26 +164,26 @@ int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
 	return err;
 }
 
-void gw_shortcuts_recall(struct gw_shortcuts *s)
+void gw_deriver_recall(struct gw_deriver *s)
 {
 	pthread_mutex_lock(&s->lock);
 	s->order.newest = NULL;
 	pthread_mutex_unlock(&s->lock);
 }
 
-int gw_shortcuts_is_busy(const struct gw_shortcuts *s)
+int gw_deriver_is_busy(const struct gw_deriver *s)
 {
 	return s->busy;
 }
 
-uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s)
+uint64_t gw_deriver_anchor_version(const struct gw_deriver *s)
 {
-	return s->busy && s->order.kind == GW_SHORTCUT_ANCHOR ? s->order.work.to : UINT64_MAX;
+	return s->busy && s->order.object.spec.kind == GW_KIND_ANCHOR ? s->order.chain.version : UINT64_MAX;
 }
 
-int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcut_done *done_, void *ctx)
+int gw_deriver_new(struct gw_deriver **out, struct gw_loop *loop, gw_derivation_done *done_, void *ctx)
 {
-	struct gw_shortcuts *s = calloc(1, sizeof *s);
+	struct gw_deriver *s = calloc(1, sizeof *s);
 
 	if (!s)
 		return GW_ENOMEM;
@@ -201,17 +195,17 @@ int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcu
 	return 0;
 }
 
-int gw_shortcuts_stop(struct gw_shortcuts *s)
+int gw_deriver_stop(struct gw_deriver *s)
 {
 	atomic_store(&s->stop, s->busy);
 	return s->busy ? GW_EAGAIN : 0;
 }
 
-void gw_shortcuts_free(struct gw_shortcuts *s)
+void gw_deriver_free(struct gw_deriver *s)
 {
 	if (!s)
 		return;
-	(void)gw_shortcuts_stop(s);
+	(void)gw_deriver_stop(s);
 	if (s->thread)
 		gw_workers_free(s->thread);
 	pthread_mutex_destroy(&s->lock);

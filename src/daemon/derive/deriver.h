@@ -1,44 +1,54 @@
 /*
- * Skips and anchors that a publisher makes by itself (board/shortcut.h says when), on a thread of its own and one core:
- * neither the next version nor the mesh waits for them. A skip is folded from the folder of the anchor's version and the
- * patches since, which are in the store; an anchor is folded from the stored anchor and those patches. All are mapped files,
- * so that no second model is held in memory. One at a time; it ends with the tile under way when the process does. Other
- * hosts run the same code to get the same bytes (rebuilder.h). Between tiles it yields to steps (io/os/foreground.h).
+ * Derives anchors and cumulative patches from a chain. Every host gets the same bytes (rebuilder.h). The inputs are
+ * mapped files, so no second model is held in memory.
+ *
+ * A deriver does this in the background, one object at a time and on one core. Between tiles it yields to steps
+ * (io/os/foreground.h), and notices that it is stopped.
  */
-#ifndef GW_DAEMON_SHORTCUTS_H
-#define GW_DAEMON_SHORTCUTS_H
+#ifndef GW_DAEMON_DERIVE_DERIVER_H
+#define GW_DAEMON_DERIVE_DERIVER_H
 
 #include "board/shortcut.h"
-#include "daemon/publish/publish_job.h"
+#include "daemon/derive/bridge_making.h"
 #include "io/os/loop.h"
 
-struct gw_shortcuts;
+/* The cumulative patch in the workspace, while it is made. */
+#define GW_SHORTCUT_PATCH_NAME "shortcut"
 
-struct gw_shortcut_order {
-	enum gw_shortcut kind;
-	/* policy, dir, fs, store, root, release, run, start, skip; to; previous: the manifest that ends in `to`. An anchor: source, the
-	 * folder of that version. A skip: from, the anchor's version, and base, its folder. */
-	struct gw_publish_job work;
-	struct gw_shortcut_way way;
-	/* The tensors of version `to`, or NULL. Until they are recalled, a skip reads them instead of decoding every step. */
+struct gw_derivation {
+	struct gw_workspace ws;
+	struct gw_chain chain;
+	struct gw_new_object object; /* an anchor or a cumulative patch of the chain's version */
+	struct gw_bridges bridges;   /* the listed ones; a signed anchor puts its own in their place */
+	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
+	/* The tensors of the chain's version, or NULL. Until they are recalled, they save decoding every step. */
 	const struct gw_checkpoint *newest;
+	/* Results: */
+	struct gw_diff_report report;
+	int saves_too_little; /* The cumulative patch was not stored. */
+	struct gw_diag why;
 };
 
-/* On the loop's thread. result.already: the fold does not pay, and nothing was published; object_bytes says what it came to. */
-typedef void gw_shortcut_done(void *ctx, const struct gw_shortcut_order *o);
+/* Derives an anchor on the calling thread, with the workspace's pool. */
+int gw_derive_anchor(struct gw_derivation *d);
 
-int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcut_done *done, void *ctx);
-/* What is under way is given up, and its `done` never comes. GW_EAGAIN until it has ended: the loop must not wait. */
-int gw_shortcuts_stop(struct gw_shortcuts *s);
+struct gw_deriver;
+
+/* Runs on the loop's thread. The deriver frees the object's manifest afterwards. */
+typedef void gw_derivation_done(void *ctx, const struct gw_derivation *d, int err);
+
+int gw_deriver_new(struct gw_deriver **out, struct gw_loop *loop, gw_derivation_done *done, void *ctx);
+/* Gives up the work under way, whose `done` never comes. GW_EAGAIN until it has ended: the loop must not wait. */
+int gw_deriver_stop(struct gw_deriver *s);
 /* Stops it, and waits for that. */
-void gw_shortcuts_free(struct gw_shortcuts *s);
+void gw_deriver_free(struct gw_deriver *s);
 
-/* What the texts of the order point to is copied. GW_EAGAIN while one is being made. */
-int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o);
-/* Ends the use of the order's `newest`. It waits for at most the tile that is being copied. */
-void gw_shortcuts_recall(struct gw_shortcuts *s);
-int gw_shortcuts_is_busy(const struct gw_shortcuts *s);
-/* The version whose folder is being read besides the newest anchor's; UINT64_MAX: none. */
-uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s);
+/* Copies `d`, but not what it points to. GW_EAGAIN while the deriver is busy. */
+int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d);
+/* Ends the use of the derivation's `newest`. It waits for at most the tile that is being copied. */
+void gw_deriver_recall(struct gw_deriver *s);
+int gw_deriver_is_busy(const struct gw_deriver *s);
+/* The version of the anchor that is being derived, or UINT64_MAX. */
+uint64_t gw_deriver_anchor_version(const struct gw_deriver *s);
 
 #endif

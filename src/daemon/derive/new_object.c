@@ -1,19 +1,20 @@
-/* Turns a patch into a signed object in the store: the tensor table, the digests of its pieces, and the manifest. */
+#include "daemon/derive/new_object.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "daemon/common/anchor_lifetime.h"
 #include "daemon/common/startup_files.h"
-#include "daemon/publish/divergence.h"
-#include "daemon/publish/publish_job.h"
 #include "io/os/clock.h"
 #include "trust/tensor_table.h"
 
 enum { COPY_BYTES = 1 << 20 };
 
 struct object {
-	struct gw_publish_job *job;
+	struct gw_new_object *made;
+	const struct gw_workspace *ws;
+	struct gw_diag *why;
 	struct gw_mapping whole; /* of the draft, for hashing */
 	uint8_t *digests;	 /* 32 bytes a piece */
 	uint32_t piece_bytes, pieces;
@@ -59,20 +60,19 @@ static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag
 
 static int write_object(struct object *o, const struct gw_wr *table, const struct gw_mapping *patch)
 {
-	struct gw_publish_job *j = o->job;
-	struct gw_file *f = gw_draft_file(j->draft);
-	int in_place = j->draft_offset != 0;
-	int err = in_place && j->draft_offset != table->n ? GW_ESTATE : gw_fs_pwrite(j->fs, f, table->p, table->n, 0);
+	struct gw_file *f = gw_draft_file(o->made->draft);
+	int in_place = o->made->draft_offset != 0;
+	int err = in_place && o->made->draft_offset != table->n ? GW_ESTATE : gw_fs_pwrite(o->ws->fs, f, table->p, table->n, 0);
 
 	for (size_t at = 0; !err && !in_place && at < patch->n; at += COPY_BYTES) {
 		size_t n = patch->n - at < COPY_BYTES ? patch->n - at : COPY_BYTES;
 
-		err = gw_fs_pwrite(j->fs, f, patch->p + at, n, table->n + at);
+		err = gw_fs_pwrite(o->ws->fs, f, patch->p + at, n, table->n + at);
 	}
 	if (!err)
-		err = gw_fs_mapping_check(j->fs, patch);
+		err = gw_fs_mapping_check(o->ws->fs, patch);
 	o->bytes = in_place ? patch->n : table->n + patch->n;
-	return err ? gw_diag_set(&j->result.why, err, "cannot write the patch or anchor to the store: %s",
+	return err ? gw_diag_set(o->why, err, "cannot write the patch or anchor to the store: %s",
 				 gw_err_text(err))
 		   : 0;
 }
@@ -91,27 +91,26 @@ static int hash_piece(void *arg, size_t i, unsigned worker)
 
 static int hash_pieces(struct object *o)
 {
-	struct gw_publish_job *j = o->job;
 	uint64_t n;
 	int err;
 
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
 	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
 	if (o->bytes > GW_OBJECT_MAX_BYTES)
-		return gw_diag_set(&j->result.why, GW_ELIMIT,
+		return gw_diag_set(o->why, GW_ELIMIT,
 				   "the patch or anchor has %llu bytes, but the limit is %llu",
 				   (unsigned long long)o->bytes, GW_OBJECT_MAX_BYTES);
 	o->pieces = (uint32_t)n;
 	o->digests = malloc(32 * (size_t)n);
 	if (!o->digests)
 		return GW_ENOMEM;
-	err = gw_fs_map(j->fs, gw_draft_file(j->draft), &o->whole);
+	err = gw_fs_map(o->ws->fs, gw_draft_file(o->made->draft), &o->whole);
 	if (err)
-		return gw_diag_set(&j->result.why, err, "cannot read the patch or anchor back from the store: %s",
+		return gw_diag_set(o->why, err, "cannot read the patch or anchor back from the store: %s",
 				   gw_err_text(err));
-	gw_meter_begin_run(j->meter, GW_ACTIVITY_STORING, o->bytes);
-	err = j->pool->run(j->pool, n, hash_piece, o);
-	if (gw_fs_unmap(j->fs, &o->whole) && !err)
+	gw_meter_begin_run(o->ws->meter, GW_ACTIVITY_STORING, o->bytes);
+	err = o->ws->pool->run(o->ws->pool, n, hash_piece, o);
+	if (gw_fs_unmap(o->ws->fs, &o->whole) && !err)
 		err = GW_ESHRUNK;
 	return err;
 }
@@ -142,24 +141,24 @@ static int hash_leaves(const struct object *o, struct gw_manifest *m, uint8_t *l
 static void fill_manifest(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table,
 			  struct gw_manifest *m)
 {
-	struct gw_publish_job *j = o->job;
-	const uint64_t life_s =
-		info->anchor && !j->adapter ? gw_anchor_life_s(info->bytes, o->bytes) : GW_MANIFEST_LIFE_S;
+	const struct gw_object_spec *spec = &o->made->spec;
+	const int is_anchor = spec->kind == GW_KIND_ANCHOR;
 
 	memset(m, 0, sizeof *m);
-	m->kind = info->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION;
+	m->kind = (uint16_t)spec->kind;
 	m->encoding = GW_ENCODING_PLAIN;
-	(void)snprintf(m->policy, sizeof m->policy, "%s", j->policy);
-	memcpy(m->run, j->run, sizeof m->run);
-	m->from = info->anchor ? j->to : j->from;
-	m->to = j->to;
+	(void)snprintf(m->policy, sizeof m->policy, "%s", o->ws->policy);
+	memcpy(m->run, spec->run, sizeof m->run);
+	m->from = is_anchor ? spec->to : spec->from;
+	m->to = spec->to;
 	m->created_ns = gw_clock_wall_ns();
-	m->expires_ns = m->created_ns + life_s * 1000000000 + o->tag_ns;
+	m->expires_ns = m->created_ns + (is_anchor ? gw_anchor_lifetime_ns(info->bytes, o->bytes, o->tag_ns)
+						   : GW_MANIFEST_LIFE_S * GW_LIFETIME_SECOND_NS);
+	m->before = spec->adapter_base;
 	if (!info->anchor)
 		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
-	if (!j->new_run || j->is_bridge)
-		m->previous = j->previous;
+	m->previous = spec->previous;
 	m->object_bytes = o->bytes;
 	m->tensor_table_bytes = table->n;
 	m->changed = info->changed;
@@ -167,13 +166,6 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	m->piece_bytes = o->piece_bytes;
 	m->object_pieces = o->pieces;
 	gw_digest_of(table->p, table->n, &m->tensor_table);
-	if (j->is_bridge)
-		m->kind = GW_KIND_BRIDGE;
-	if (j->adapter) {
-		m->kind = GW_KIND_ADAPTER;
-		m->from = j->from;
-		m->before = j->base_print;
-	}
 }
 
 static int has_same_bytes(const struct gw_manifest *a, const struct gw_manifest *b)
@@ -183,21 +175,23 @@ static int has_same_bytes(const struct gw_manifest *a, const struct gw_manifest 
 }
 
 /* Replaces m, which describes what was built, with the given manifest if that describes the same bytes. */
-static int adopt(struct gw_publish_job *j, struct gw_manifest *m)
+static int adopt(const struct object *o, struct gw_manifest *m)
 {
+	const struct gw_bytes given = o->made->action.manifest;
 	const struct gw_manifest built = *m;
-	int err = gw_root_open_manifest(j->root, j->signed_bytes, j->signed_n, m, &j->result.why);
+	int err = gw_root_open_manifest(o->ws->root, given.p, given.n, m, o->why);
 
 	if (err || has_same_bytes(m, &built))
 		return err;
 	return gw_diag_set(
-		&j->result.why, GW_EDIGEST,
+		o->why, GW_EDIGEST,
 		"this host encodes it differently; the publisher may run another release of Godwit or libzstd");
 }
 
 static int sign_and_store(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table)
 {
-	struct gw_publish_job *j = o->job;
+	struct gw_new_object *made = o->made;
+	const int signs = made->action.kind == GW_OBJECT_SIGN;
 	uint8_t leaf_digests[32 * GW_INLINE_DIGESTS];
 	struct gw_manifest m;
 	int err;
@@ -205,24 +199,24 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info, co
 	fill_manifest(o, info, table, &m);
 	err = hash_leaves(o, &m, leaf_digests);
 	if (!err)
-		err = j->rebuilds
-			      ? adopt(j, &m)
-			      : gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
+		err = signs ? gw_manifest_sign_by(&m, &made->action.signer, &made->manifest, &made->manifest_bytes, o->why)
+			    : adopt(o, &m);
 	if (err)
-		return gw_diag_set(&j->result.why, err, "cannot sign the manifest: %s", gw_err_text(err));
-	err = gw_draft_commit(j->draft, &m, j->signed_bytes, j->signed_n, m.table_pieces ? o->digests : NULL,
-			      m.table_pieces ? 32 * (size_t)o->pieces : 0, &j->result.why);
-	j->draft = NULL;
-	j->result.manifest = m.id;
-	j->result.object_bytes = o->bytes;
-	j->result.pieces = o->pieces;
+		return gw_diag_set(o->why, err, "cannot sign the manifest: %s", gw_err_text(err));
+	err = gw_draft_commit(made->draft, &m, signs ? made->manifest : made->action.manifest.p,
+			      signs ? made->manifest_bytes : made->action.manifest.n, m.table_pieces ? o->digests : NULL,
+			      m.table_pieces ? 32 * (size_t)o->pieces : 0, o->why);
+	made->draft = NULL;
+	made->id = m.id;
+	made->bytes = o->bytes;
+	made->pieces = o->pieces;
 	return err;
 }
 
 static int tag_startup_files(struct object *o, const struct gw_patch *pt)
 {
 	struct gw_startup files = {0};
-	int err = gw_startup_apply_patch(&files, pt, &o->job->result.why);
+	int err = gw_startup_apply_patch(&files, pt, o->why);
 
 	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
 	gw_startup_free(&files);
@@ -232,10 +226,10 @@ static int tag_startup_files(struct object *o, const struct gw_patch *pt)
 static int read_built(void *ctx, uint32_t piece, uint8_t *p, size_t n)
 {
 	const struct object *o = ctx;
-	const struct gw_manifest *m = gw_object_manifest(o->job->repairs);
+	const struct gw_manifest *m = gw_object_manifest(o->made->action.damaged);
 
 	if (piece >= m->table_pieces)
-		return gw_fs_pread(o->job->fs, gw_draft_file(o->job->draft), p, n,
+		return gw_fs_pread(o->ws->fs, gw_draft_file(o->made->draft), p, n,
 				   (uint64_t)(piece - m->table_pieces) * m->piece_bytes);
 	memcpy(p, o->digests + (size_t)piece * GW_TABLE_LEAF_BYTES, n);
 	return 0;
@@ -243,109 +237,125 @@ static int read_built(void *ctx, uint32_t piece, uint8_t *p, size_t n)
 
 static int repair(struct object *o)
 {
-	const struct gw_manifest *m = gw_object_manifest(o->job->repairs);
+	const struct gw_manifest *m = gw_object_manifest(o->made->action.damaged);
 	int err = m->object_bytes == o->bytes && m->object_pieces == o->pieces
-			  ? gw_object_fill(o->job->repairs, read_built, o)
+			  ? gw_object_fill(o->made->action.damaged, read_built, o)
 			  : GW_EDIGEST;
 
-	return err == GW_EDIGEST ? gw_diag_set(&o->job->result.why, err, "another release has encoded it differently")
+	return err == GW_EDIGEST ? gw_diag_set(o->why, err, "another release has encoded it differently")
 				 : err;
 }
 
-int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
+int gw_new_object_store(struct gw_new_object *made, const struct gw_workspace *ws, const struct gw_mapped_patch *p,
+			struct gw_diag *why)
 {
-	struct object o = {.job = j};
+	struct object o = {.made = made, .ws = ws, .why = why};
 	struct gw_patch_info info;
 	struct gw_wr table;
 	int err;
 
-	gw_patch_info(pt, &info);
+	gw_patch_info(p->patch, &info);
 	gw_wr_init(&table, GW_TENSOR_TABLE_MAX);
-	err = make_table(pt, &table, &j->result.why);
-	if (!err && info.anchor && !j->adapter)
-		err = tag_startup_files(&o, pt);
-	if (!err && !j->draft)
-		err = gw_draft_new(&j->draft, j->store, &j->result.why);
+	err = make_table(p->patch, &table, why);
+	if (!err && made->spec.kind == GW_KIND_ANCHOR)
+		err = tag_startup_files(&o, p->patch);
+	if (!err && !made->draft)
+		err = gw_draft_new(&made->draft, ws->store, why);
 	if (!err)
-		err = write_object(&o, &table, patch);
+		err = write_object(&o, &table, &p->bytes);
 	if (!err)
 		err = hash_pieces(&o);
 	if (!err)
-		err = j->repairs ? repair(&o) : sign_and_store(&o, &info, &table);
-	gw_publish_job_abandon(j);
+		err = made->action.kind == GW_OBJECT_REPAIR ? repair(&o) : sign_and_store(&o, &info, &table);
+	gw_new_object_abandon(made);
 	free(o.digests);
 	gw_wr_free(&table);
 	return err;
 }
 
-int gw_publish_job_target(struct gw_publish_job *j, struct gw_diff_target *target, struct gw_diff_options *opt)
+int gw_new_object_begin(struct gw_new_object *o, const struct gw_workspace *ws, struct gw_diff_target *target,
+			struct gw_diff_options *opt, struct gw_diag *why)
 {
-	int err = gw_draft_new(&j->draft, j->store, &j->result.why);
+	int err = gw_draft_new(&o->draft, ws->store, why);
 
 	if (!err)
-		*target = (struct gw_diff_target){gw_draft_file(j->draft), GW_TENSOR_TABLE_HEADER, gw_tensor_row_bytes};
-	*opt = (struct gw_diff_options){.target = target, .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)};
+		*target = (struct gw_diff_target){gw_draft_file(o->draft), GW_TENSOR_TABLE_HEADER, gw_tensor_row_bytes};
+	opt->target = target;
+	opt->watch = gw_meter_begin(ws->meter, GW_ACTIVITY_ENCODING, 0);
 	return err;
 }
 
-int gw_publish_job_draft(struct gw_publish_job *j, const struct gw_checkpoint *c, struct gw_diff_report *report)
+int gw_new_object_encode(struct gw_new_object *o, const struct gw_workspace *ws, const struct gw_checkpoint *c,
+			 struct gw_diff_options opt, struct gw_diff_report *report, struct gw_diag *why)
 {
 	struct gw_diff_target target;
-	struct gw_diff_options opt;
-	int err = gw_publish_job_target(j, &target, &opt);
+	int err = gw_new_object_begin(o, ws, &target, &opt, why);
 
-	gw_divergence_observe(j->divergence, !j->has_base, &opt);
 	if (!err)
-		err = gw_diff(NULL, c, j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
-	j->draft_offset = err ? 0 : report->offset;
+		err = gw_diff(NULL, c, ws->fs, ws->pool, &opt, "the anchor", report, why);
+	o->draft_offset = err ? 0 : report->offset;
 	return err;
 }
 
-void gw_publish_job_abandon(struct gw_publish_job *j)
+void gw_new_object_abandon(struct gw_new_object *o)
 {
-	gw_draft_abort(j->draft);
-	j->draft = NULL;
-	j->draft_offset = 0;
+	gw_draft_abort(o->draft);
+	o->draft = NULL;
+	o->draft_offset = 0;
 }
 
-int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt)
+int gw_mapped_patch_open(struct gw_mapped_patch *out, struct gw_fs *fs, const struct gw_new_object *o, const char *path,
+			 struct gw_diag *why)
 {
+	const int is_draft = o && o->draft;
+	const uint64_t offset = is_draft ? o->draft_offset : 0;
+	struct gw_mapping *bytes = &out->bytes;
 	struct gw_file *f;
-	int err =
-		j->draft ? gw_fs_map(j->fs, gw_draft_file(j->draft), bytes) : gw_fs_open(j->fs, path, GW_OPEN_READ, &f);
+	int err = is_draft ? gw_fs_map(fs, gw_draft_file(o->draft), bytes) : gw_fs_open(fs, path, GW_OPEN_READ, &f);
 
-	if (!err && !j->draft) {
-		err = gw_fs_map(j->fs, f, bytes);
-		gw_fs_close(j->fs, f);
+	if (!err && !is_draft) {
+		err = gw_fs_map(fs, f, bytes);
+		gw_fs_close(fs, f);
 	}
 	if (err) {
-		(void)gw_diag_set(&j->result.why, err, "cannot read %s: %s", path, gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 		return err;
 	}
-	err = bytes->n < j->draft_offset
-		      ? GW_ETRUNC
-		      : gw_patch_open(pt, bytes->p + j->draft_offset, bytes->n - j->draft_offset, &j->result.why);
+	err = bytes->n < offset ? GW_ETRUNC : gw_patch_open(&out->patch, bytes->p + offset, bytes->n - offset, why);
 	if (err)
-		(void)gw_fs_unmap(j->fs, bytes);
+		(void)gw_fs_unmap(fs, bytes);
 	return err;
 }
 
-void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt)
+void gw_mapped_patch_close(struct gw_mapped_patch *p, struct gw_fs *fs)
 {
-	gw_patch_close(pt);
-	(void)gw_fs_unmap(j->fs, bytes); /* whether it shrank was asked before anything was signed */
+	gw_patch_close(p->patch);
+	(void)gw_fs_unmap(fs, &p->bytes); /* whether it shrank was asked before anything was signed */
 }
 
-int gw_publish_job_object(struct gw_publish_job *j, const char *path)
+int gw_new_object_finish(struct gw_new_object *o, const struct gw_workspace *ws, const char *path, struct gw_diag *why)
 {
-	struct gw_mapping patch;
-	struct gw_patch *pt;
-	int err = gw_publish_patch_open(j, path, &patch, &pt);
+	struct gw_mapped_patch p;
+	int err = gw_mapped_patch_open(&p, ws->fs, o, path, why);
 
 	if (!err) {
-		err = gw_publish_job_store(j, pt, &patch);
-		gw_publish_patch_close(j, &patch, pt);
+		err = gw_new_object_store(o, ws, &p, why);
+		gw_mapped_patch_close(&p, ws->fs);
 	}
-	gw_publish_job_abandon(j);
+	gw_new_object_abandon(o);
+	return err;
+}
+
+int gw_stored_manifest(struct gw_store *store, const struct gw_digest *id, struct gw_manifest *out)
+{
+	uint8_t *bytes;
+	size_t n;
+	int err = gw_store_manifest(store, id, &bytes, &n);
+
+	if (err)
+		return err;
+	err = gw_manifest_reopen(bytes, n, out);
+	out->digests = NULL;
+	free(bytes);
 	return err;
 }

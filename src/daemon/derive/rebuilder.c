@@ -21,12 +21,13 @@ struct place {
 
 struct gw_rebuilder {
 	const struct gw_env *env;
-	struct gw_shortcuts *shortcuts;
+	struct gw_deriver *deriver;
 	char *dir;
 	struct place *places;
 	struct place *in_use;	      /* NULL while idle */
 	struct gw_manifest ordered;   /* without its digests */
-	struct gw_rebuild_from *from; /* of the last order */
+	struct gw_rebuild_from *from; /* of the last order, */
+	uint8_t *signed_bytes;	      /* and its manifest */
 };
 
 /* --- directories --- */
@@ -121,24 +122,22 @@ static void answer(struct gw_rebuilder *r, int err, const char *text)
 	gw_env_post(r->env, &(struct gw_event){.kind = GW_EV_REBUILT, .object = m->id, .err = err});
 }
 
-static void done(void *ctx, const struct gw_shortcut_order *o)
+static void done(void *ctx, const struct gw_derivation *d, int err)
 {
-	const struct gw_publish_job *j = &o->work;
+	const struct gw_bytes raw = d->object.action.manifest;
 	struct gw_rebuilder *r = ctx;
 	struct place *p = r->in_use;
 	struct gw_manifest m;
-	int err =
-		j->result.err ? j->result.err : gw_root_open_manifest(j->root, j->signed_bytes, j->signed_n, &m, NULL);
 
+	if (!err)
+		err = gw_root_open_manifest(d->ws.root, raw.p, raw.n, &m, NULL);
 	r->in_use = NULL;
-	if (err || p->unwanted || o->kind == GW_SHORTCUT_ANCHOR)
+	if (err || p->unwanted || d->object.spec.kind == GW_KIND_ANCHOR)
 		gw_rebuilder_dropped(r, &p->anchor);
 	if (!err)
-		gw_env_post(r->env, &(struct gw_event){.kind = GW_EV_MANIFEST,
-						       .host = GW_HOST_SELF,
-						       .manifest = &m,
-						       .raw = {j->signed_bytes, j->signed_n}});
-	answer(r, err, j->result.why.text);
+		gw_env_post(r->env, &(struct gw_event){
+					    .kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m, .raw = raw});
+	answer(r, err, d->why.text);
 }
 
 static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, struct gw_bytes signed_bytes,
@@ -148,7 +147,7 @@ static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, str
 								     ? m
 								     : gw_board_manifest(gw_node_board(r->env->node),
 											 &from->anchor, NULL);
-	struct gw_shortcut_order o = {.kind = m->kind == GW_KIND_ANCHOR ? GW_SHORTCUT_ANCHOR : GW_SHORTCUT_SKIP};
+	struct gw_derivation d;
 	struct place **place = place_of(r, &from->anchor);
 	int err = anchor ? 0 : GW_ENOENT;
 
@@ -156,25 +155,22 @@ static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, str
 		err = place_make(r, &from->anchor, place);
 	if (err)
 		return err;
-	o.work = (struct gw_publish_job){.policy = m->policy,
-					 .dir = (*place)->path,
-					 .fs = r->env->fs,
-					 .store = r->env->store,
-					 .root = root,
-					 .from = anchor->to,
-					 .to = m->to,
-					 .start = {anchor->id, anchor->to, anchor->to},
-					 .rebuilds_from = from,
-					 .rebuilds = 1,
-					 .signed_bytes = malloc(signed_bytes.n),
-					 .signed_n = signed_bytes.n};
-	if (!o.work.signed_bytes)
+	free(r->signed_bytes);
+	r->signed_bytes = malloc(signed_bytes.n);
+	if (!r->signed_bytes)
 		return GW_ENOMEM;
-	memcpy(o.work.signed_bytes, signed_bytes.p, signed_bytes.n);
-	err = gw_shortcuts_make(r->shortcuts, &o);
-	if (err)
-		free(o.work.signed_bytes);
-	else
+	memcpy(r->signed_bytes, signed_bytes.p, signed_bytes.n);
+	d = (struct gw_derivation){
+		.ws = {.policy = m->policy,
+		       .dir = (*place)->path,
+		       .fs = r->env->fs,
+		       .store = r->env->store,
+		       .root = root},
+		.chain = {.anchor = {anchor->id, anchor->to, anchor->to}, .version = m->to, .listed = from},
+		.object = {.spec.kind = m->kind == GW_KIND_ANCHOR ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
+			   .action = {.kind = GW_OBJECT_VERIFY, .manifest = {r->signed_bytes, signed_bytes.n}}}};
+	err = gw_deriver_start(r->deriver, &d);
+	if (!err)
 		r->in_use = *place;
 	return err;
 }
@@ -207,7 +203,7 @@ int gw_rebuilder_new(struct gw_rebuilder **out, const struct gw_env *env)
 		return GW_ENOMEM;
 	r->env = env;
 	r->dir = gw_path_join(env->cfg->host_state, "rebuild");
-	err = r->dir ? gw_shortcuts_new(&r->shortcuts, env->loop, done, r) : GW_ENOMEM;
+	err = r->dir ? gw_deriver_new(&r->deriver, env->loop, done, r) : GW_ENOMEM;
 	if (err) {
 		gw_rebuilder_free(r);
 		return err;
@@ -221,7 +217,7 @@ void gw_rebuilder_free(struct gw_rebuilder *r)
 {
 	if (!r)
 		return;
-	gw_shortcuts_free(r->shortcuts);
+	gw_deriver_free(r->deriver);
 	while (r->places) {
 		struct place *p = r->places;
 
@@ -229,6 +225,7 @@ void gw_rebuilder_free(struct gw_rebuilder *r)
 		place_free(p);
 	}
 	free(r->from);
+	free(r->signed_bytes);
 	free(r->dir);
 	free(r);
 }

@@ -1,7 +1,7 @@
 /*
  * Carries out the action REBUILD: builds an anchor or a skip that another host has published from the objects in this
  * host's store, so that it need not cross a border (proto/STORE.md, "Rebuilding"). It runs the publisher's own code
- * (shortcuts.h), and stores the result only if it has the digests of the signed manifest.
+ * (deriver.h), and stores the result only if it has the digests of the signed manifest.
  *
  * A skip is built from its anchor's unpacked checkpoint, which stays in STATE/rebuild for as long as the anchor is
  * stored. All functions run on the loop's thread.

@@ -1,21 +1,18 @@
 libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publish.h \
-	src/daemon/publish/model_limits.c src/daemon/publish/model_limits.h src/daemon/derive/rebuilder.c \
-	src/daemon/derive/rebuilder.h src/daemon/publish/publish_anchor.c src/daemon/publish/publish_anchor.h \
-	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h src/daemon/publish/publish_base.c \
-	src/daemon/publish/publish_base.h src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h \
-	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h src/daemon/publish/publish_mirror.c \
-	src/daemon/publish/bridge_list.c src/daemon/publish/bridge_list.h src/daemon/derive/bridge_making.c \
+	src/daemon/publish/bridge_list.c src/daemon/publish/bridge_list.h \
 	src/daemon/publish/divergence.c src/daemon/publish/divergence.h \
-	src/daemon/publish/repair.c src/daemon/publish/repair.h \
-	src/daemon/derive/damage.c src/daemon/derive/damage.h \
 	src/daemon/publish/mirror_bucket.c src/daemon/publish/mirror_bucket.h \
-	src/daemon/publish/publish_mirror.h src/daemon/derive/new_object.c src/daemon/publish/publish_record.c \
-	src/daemon/publish/publish_record.h src/daemon/publish/publish_shorten.c src/daemon/publish/publish_source.c \
-	src/daemon/publish/publish_source.h src/daemon/derive/chain.c src/daemon/derive/chain.h \
-	src/daemon/publish/publishers.c src/daemon/publish/publishers.h src/daemon/publish/release.c \
-	src/daemon/publish/release.h src/daemon/derive/deriver.c src/daemon/derive/deriver.h \
-	src/daemon/publish/recognise.c src/daemon/publish/recognise.h src/daemon/publish/sources.c \
-	src/daemon/publish/sources.h \
-	src/daemon/ranks/trainers.c src/daemon/ranks/trainers.h src/daemon/ranks/trainers_inside.h \
-	src/daemon/ranks/trainers_rank.c src/daemon/ranks/trainers_round.c src/daemon/ranks/trainers_run.c \
-	src/daemon/ranks/trainers_stall.c
+	src/daemon/publish/model_limits.c src/daemon/publish/model_limits.h \
+	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h \
+	src/daemon/publish/publish_anchor.c src/daemon/publish/publish_anchor.h \
+	src/daemon/publish/publish_base.c src/daemon/publish/publish_base.h \
+	src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h src/daemon/publish/publish_shorten.c \
+	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h \
+	src/daemon/publish/publish_mirror.c src/daemon/publish/publish_mirror.h \
+	src/daemon/publish/publish_record.c src/daemon/publish/publish_record.h \
+	src/daemon/publish/publish_source.c src/daemon/publish/publish_source.h \
+	src/daemon/publish/publishers.c src/daemon/publish/publishers.h \
+	src/daemon/publish/recognise.c src/daemon/publish/recognise.h \
+	src/daemon/publish/release.c src/daemon/publish/release.h \
+	src/daemon/publish/repair.c src/daemon/publish/repair.h \
+	src/daemon/publish/sources.c src/daemon/publish/sources.h

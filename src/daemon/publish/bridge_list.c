@@ -129,13 +129,12 @@ static void adopt(struct gw_publisher *p, int i, const struct gw_bridge *made)
 	free(own.p);
 }
 
-void gw_publisher_adopt_bridges(struct gw_publisher *p, const struct gw_publish_job *j)
+void gw_publisher_adopt_bridges(struct gw_publisher *p, struct gw_bridges made, const struct gw_digest *anchor)
 {
-	struct gw_bridges made = j->bridges;
 	int changed = 0;
 
 	for (int i = 0; i < GW_HEAD_BRIDGES_MAX; i++) {
-		if (gw_digest_equal(&bridge_at(&made, i)->anchor, &j->result.manifest)) {
+		if (gw_digest_equal(&bridge_at(&made, i)->anchor, anchor)) {
 			adopt(p, i, bridge_at(&made, i));
 			changed = 1;
 		} else if (!is_listed(p, bridge_at(&p->bridges, i))) {

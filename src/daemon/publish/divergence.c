@@ -166,7 +166,7 @@ static int refuse(struct gw_publish_job *j, const char *names)
 
 	j->diverged = 1;
 	(void)gw_diag_set(&text, GW_EINVAL, "version %llu was refused for NaN or infinity in %s",
-			  (unsigned long long)(j->adapter ? j->result.version : j->to), names);
+			  (unsigned long long)j->to, names);
 	set_text(j->divergence, &j->divergence->refused, &text);
 	return gw_diag_set(
 		&j->result.why, GW_EINVAL,
@@ -216,7 +216,7 @@ enum gw_trouble gw_divergence_trouble(struct gw_divergence *d, struct gw_diag *t
 
 static int save(const struct gw_divergence *d, const struct gw_publish_job *j)
 {
-	char *path = gw_path_join(j->dir, FILE_NAME);
+	char *path = gw_path_join(j->ws.dir, FILE_NAME);
 	struct gw_wr w;
 	int err;
 
@@ -233,7 +233,7 @@ static int save(const struct gw_divergence *d, const struct gw_publish_job *j)
 	}
 	err = path ? w.err : GW_ENOMEM;
 	if (!err)
-		err = gw_publish_bytes(j->fs, path, GW_PUBLISH_REPLACE, w.p, w.n, NULL);
+		err = gw_publish_bytes(j->ws.fs, path, GW_PUBLISH_REPLACE, w.p, w.n, NULL);
 	gw_wr_free(&w);
 	free(path);
 	return err;
@@ -254,7 +254,7 @@ void gw_divergence_commit(const struct gw_publish_job *j)
 	}
 	describe_published(d);
 	if (d->served.text[0])
-		GW_LOG(weights_non_finite, GW_LOG_VERSION(j->policy, j->run, j->to), "error", d->served.text, NULL);
+		GW_LOG(weights_non_finite, GW_LOG_VERSION(j->ws.policy, j->run, j->to), "error", d->served.text, NULL);
 	if (must_save)
 		(void)save(d, j); /* Without it, a restart forgets the warning. */
 }

@@ -8,6 +8,7 @@
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "daemon/common/bounded.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_anchor.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
@@ -26,7 +27,7 @@ struct task {
 	struct gw_job job;
 	struct gw_publisher *p;
 	struct gw_publish_job work;
-	struct gw_publish_job anchor; /* has signed_bytes if it accompanies the patch that `work` made */
+	struct gw_derivation anchor; /* has a manifest if it accompanies the patch that `work` made */
 	char *source, *spare, *mirror;
 	char run_name[GW_RUN_NAME_MAX + 1];
 	int begins;               /* the source is to be the run's origin */
@@ -133,20 +134,20 @@ void gw_publisher_renew(void *ctx)
 
 /* --- publishing --- */
 
-static void post_manifest(struct gw_publisher *p, const struct gw_publish_job *j)
+static void post_manifest(struct gw_publisher *p, const struct gw_new_object *o)
 {
 	struct gw_manifest m;
 	struct gw_event ev = {.kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m,
-			      .raw = {j->signed_bytes, j->signed_n}};
+			      .raw = {o->manifest, o->manifest_bytes}};
 
-	if (gw_root_open_manifest(p->cfg.root, j->signed_bytes, j->signed_n, &m, NULL))
+	if (gw_root_open_manifest(p->cfg.root, o->manifest, o->manifest_bytes, &m, NULL))
 		return; /* new() refuses a release key that the root does not allow */
 	p->cfg.sink.put(p->cfg.sink.ctx, &ev);
 }
 
-void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
+void gw_publisher_tell(struct gw_publisher *p, const struct gw_new_object *o)
 {
-	post_manifest(p, j);
+	post_manifest(p, o);
 	announce(p);
 }
 
@@ -159,7 +160,7 @@ void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *w
 /* What was made and not published. */
 void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version)
 {
-	char *base = gw_publish_base_path(p->dir, version);
+	char *base = gw_version_directory(p->dir, version);
 
 	(void)gw_store_drop(p->cfg.store, object, NULL);
 	if (base)
@@ -234,8 +235,9 @@ static void report_rewind(const struct gw_publisher *p, const struct gw_publish_
 /* The record makes the version published; folders that it replaces go after it. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
-	const struct gw_publish_result *made = &t->work.result, *beside = t->anchor.signed_bytes ? &t->anchor.result : NULL;
-	const struct gw_publish_result *anchor = t->work.anchor ? made : beside;
+	const struct gw_new_object *made = &t->work.object, *beside = t->anchor.object.manifest ? &t->anchor.object : NULL;
+	const struct gw_new_object *anchor = made->spec.kind == GW_KIND_ANCHOR ? made : beside;
+	const struct gw_bridges *bridges = beside ? &t->anchor.bridges : &t->work.bridges;
 	struct gw_publish_record r = p->rec;
 	int err;
 
@@ -247,17 +249,18 @@ static int settle(struct gw_publisher *p, struct task *t)
 	if (t->run_name[0])
 		memcpy(r.run_name, t->run_name, sizeof r.run_name);
 	r.newest = t->work.to;
-	r.manifest = made->manifest;
+	r.manifest = made->id;
 	if (anchor)
-		gw_publish_record_anchor(&r, &anchor->manifest, r.newest);
+		gw_publish_record_anchor(&r, &anchor->id, r.newest);
 	err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
-		gw_bridges_discard(beside ? &t->anchor : &t->work);
-		gw_publisher_take_back(p, &made->manifest, t->work.new_run ? NO_VERSION : t->work.to);
+		if (anchor)
+			gw_bridges_discard(bridges, p->cfg.store, &anchor->id);
+		gw_publisher_take_back(p, &made->id, t->work.new_run ? NO_VERSION : t->work.to);
 		if (beside && p->in_doubt)
-			p->doubtful_anchor = beside->manifest;
+			p->doubtful_anchor = beside->id;
 		else if (beside)
-			(void)gw_store_drop(p->cfg.store, &beside->manifest, NULL);
+			(void)gw_store_drop(p->cfg.store, &beside->id, NULL);
 		t->work.result.in_doubt = p->in_doubt;
 		return err;
 	}
@@ -267,19 +270,19 @@ static int settle(struct gw_publisher *p, struct task *t)
 		remember_origin(p, t);
 	p->rec = r;
 	if (anchor) {
-		gw_publisher_adopt_bridges(p, beside ? &t->anchor : &t->work);
-		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
+		gw_publisher_adopt_bridges(p, *bridges, &anchor->id);
+		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->bytes, .least_bytes = p->cfg.shortcut_least_bytes};
 		p->anchored_ns = p->given_ns = 0;
 	} else {
-		gw_shortcut_step(&p->way, made->object_bytes);
+		gw_shortcut_step(&p->way, made->bytes);
 	}
 	gw_publisher_add_base(p, r.newest);
 	gw_publisher_tidy(p);
 	if (beside) {
-		post_manifest(p, &t->work);
-		gw_publisher_log(p, GW_LOGGED(anchor_published), r.newest, beside->object_bytes);
+		post_manifest(p, made);
+		gw_publisher_log(p, GW_LOGGED(anchor_published), r.newest, beside->bytes);
 	}
-	gw_publisher_tell(p, beside ? &t->anchor : &t->work);
+	gw_publisher_tell(p, beside ? beside : made);
 	tell_phases(t);
 	return 0;
 }
@@ -291,10 +294,10 @@ static int is_origin_again(struct task *t)
 	struct gw_recognition seen = {0};
 	struct gw_manifest newest;
 
-	if (!t->may_be_origin || gw_source_manifest(j->store, &j->previous, &newest) ||
+	if (!t->may_be_origin || gw_stored_manifest(j->ws.store, &j->chain.last, &newest) ||
 	    memcmp(newest.after.lane, t->origin.fingerprint, sizeof t->origin.fingerprint))
 		return 0;
-	gw_recognise_origin(j, t->source, &t->origin, &seen);
+	gw_recognise_origin(&j->ws, t->source, &t->origin, &seen);
 	if (seen.match != GW_SOURCE_SAME)
 		return 0;
 	j->result.already = 1;
@@ -309,7 +312,7 @@ static int task_work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	if (t->begins || t->step.key)
-		t->step.stamp = gw_source_stamp(t->work.fs, t->source);
+		t->step.stamp = gw_checkpoint_stamp(t->work.ws.fs, t->source);
 	if (is_origin_again(t))
 		return 0;
 	gw_foreground_begin();
@@ -318,7 +321,7 @@ static int task_work(struct gw_job *job, unsigned worker)
 	if (!err && t->begins) {
 		t->origin = (struct gw_source){.stamp = t->step.stamp};
 		gw_source_describe(&t->work, t->source, &t->origin);
-		(void)gw_source_files(t->work.fs, t->source, &t->origin.key, NULL);
+		(void)gw_source_files(t->work.ws.fs, t->source, &t->origin.key, NULL);
 	}
 	return err;
 }
@@ -358,11 +361,11 @@ static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 static void task_end(struct task *t, int err)
 {
 	t->work.result.err = err;
-	if (t->anchor.signed_bytes)
-		gw_publish_answer_with_anchor(&t->work.result, &t->anchor.result);
+	if (t->anchor.object.manifest)
+		gw_publish_answer_with_anchor(&t->work.result, &t->anchor);
 	t->done(t->ctx, &t->work.result);
-	free(t->work.signed_bytes);
-	free(t->anchor.signed_bytes);
+	free(t->work.object.manifest);
+	free(t->anchor.object.manifest);
 	free(t->source);
 	free(t->spare);
 	gw_mirror_bucket_free(t->folder.bucket);
@@ -444,7 +447,7 @@ void gw_publisher_rest(void *ctx)
 
 	if (!r)
 		return;
-	gw_shortcuts_recall(p->shortcuts);
+	gw_deriver_recall(p->deriver);
 	*r = (struct release){{.work = release_work, .done = release_done}, p->base};
 	p->base = (struct gw_base){0};
 	if (gw_workers_submit(p->cfg.workers, &r->job))
@@ -512,22 +515,30 @@ static void task_done(struct gw_job *job, int err)
 		finish_done(&t->job, err);
 }
 
-void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
+struct gw_workspace gw_publisher_workspace(const struct gw_publisher *p)
+{
+	return (struct gw_workspace){.policy = p->policy, .dir = p->dir, .fs = p->cfg.fs, .store = p->cfg.store,
+				     .root = p->cfg.root, .pool = p->cfg.pool};
+}
+
+struct gw_chain gw_publisher_chain(const struct gw_publisher *p)
 {
 	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
+	struct gw_chain c = {.last = p->rec.manifest, .version = p->rec.newest};
 
 	if (skip)
-		j->skip = skip->manifest;
+		c.cumulative = skip->manifest;
 	if (p->rec.anchor_count)
-		j->start = p->rec.anchors[p->rec.anchor_count - 1];
-	j->newest = (struct gw_head_entry){p->rec.manifest, p->rec.newest, p->rec.newest};
+		c.anchor = p->rec.anchors[p->rec.anchor_count - 1];
+	return c;
+}
+
+void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
+{
+	j->ws = gw_publisher_workspace(p);
+	j->chain = j->newest = gw_publisher_chain(p);
 	j->bridges = p->bridges;
-	j->policy = p->cfg.policy;
-	j->dir = p->dir;
-	j->fs = p->cfg.fs;
-	j->store = p->cfg.store;
-	j->root = p->cfg.root;
-	j->release = p->cfg.release;
+	j->object.action.signer = p->cfg.release;
 	j->base_in_file = p->cfg.base_in_file;
 	j->compact = p->cfg.compact;
 	j->refuses_non_finite = p->cfg.refuses_non_finite;
@@ -542,7 +553,7 @@ static int has_passed(const struct gw_publisher *p, uint64_t version)
 
 int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version)
 {
-	return has_passed(p, version) ? gw_shortcuts_stop(p->shortcuts) : 0;
+	return has_passed(p, version) ? gw_deriver_stop(p->deriver) : 0;
 }
 
 int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
@@ -551,10 +562,11 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 		return GW_EAGAIN;
 	p->held = 1;
 	p->contested = 0;
-	gw_shortcuts_recall(p->shortcuts);
-	*j = (struct gw_publish_job){.pool = &p->meter.pool, .meter = &p->meter, .from = p->rec.newest,
-				     .previous = p->rec.manifest, .resident = &p->base};
+	gw_deriver_recall(p->deriver);
+	*j = (struct gw_publish_job){.resident = &p->base};
 	gw_publisher_equip(p, j);
+	j->ws.pool = &p->meter.pool;
+	j->ws.meter = &p->meter;
 	return 0;
 }
 
@@ -588,7 +600,6 @@ static void plan_run(struct gw_publisher *p, const struct gw_publish_request *re
 	(void)snprintf(t->run_name, sizeof t->run_name, "%s", req->run_name && req->run_name[0] ? req->run_name : p->rec.run_name);
 	j->new_run = starts_over || begins_anew(p, req->run_name);
 	j->rewinds = !starts_over && rewinds(p, req);
-	j->previous = p->rec.manifest;
 	t->begins = j->new_run || p->rec.newest == NO_VERSION;
 	t->origin = p->sources.origin;
 	t->may_be_origin = starts_over && req->version == p->rec.newest && t->origin.key;
@@ -607,12 +618,11 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);
-	j->pool = &p->meter.pool;
-	j->meter = &p->meter;
+	j->ws.pool = &p->meter.pool;
+	j->ws.meter = &p->meter;
 	plan_run(p, req, t);
 	first = t->begins;
 	j->anchor = first || req->anchor;
-	j->from = first ? 0 : p->rec.newest;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
 	j->assembly = req->assembly;
 	j->number_counts = req->assembly != NULL;
@@ -625,7 +635,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	t->source = strdup(req->assembly ? "" : req->path);
 	t->spare_version = gw_publish_record_start(&p->rec);
 	if (!p->way.unfoldable)
-		t->spare = gw_publish_base_path(p->dir, t->spare_version);
+		t->spare = gw_version_directory(p->dir, t->spare_version);
 	t->mirror = req->mirror && req->mirror[0] ? strdup(req->mirror) : NULL;
 	if (!t->source || (req->mirror && req->mirror[0] && !t->mirror))
 		return GW_ENOMEM;
@@ -653,7 +663,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	int err;
 
 	p->contested |= replaces_run;
-	if (p->task || p->held || (replaces_run && gw_shortcuts_stop(p->shortcuts)))
+	if (p->task || p->held || (replaces_run && gw_deriver_stop(p->deriver)))
 		return GW_EAGAIN;
 	t = calloc(1, sizeof *t);
 	if (!t)
@@ -667,7 +677,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
-	gw_shortcuts_recall(p->shortcuts);
+	gw_deriver_recall(p->deriver);
 	err = plan(p, req, t);
 	if (!err)
 		err = gw_repair_submit(p->repair, p->cfg.workers, &t->job, &t->work);

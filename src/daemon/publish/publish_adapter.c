@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_inside.h"
 #include "export/cover.h"
 #include "export/lora.h"
@@ -34,11 +35,11 @@ static int read_manifest(struct gw_publish_job *j, struct gw_digest id, struct g
 {
 	uint8_t *bytes;
 	size_t n;
-	int err = gw_store_manifest(j->store, &id, &bytes, &n);
+	int err = gw_store_manifest(j->ws.store, &id, &bytes, &n);
 
 	if (err)
 		return err;
-	err = gw_root_open_manifest(j->root, bytes, n, m, NULL);
+	err = gw_root_open_manifest(j->ws.root, bytes, n, m, NULL);
 	if (!err)
 		gw_digest_of(m->digests, m->digest_count * sizeof id, content);
 	free(bytes);
@@ -48,22 +49,23 @@ static int read_manifest(struct gw_publish_job *j, struct gw_digest id, struct g
 static int find_base(struct adapting *t)
 {
 	struct gw_publish_job *j = &t->work;
+	struct gw_object_spec *spec = &j->object.spec;
 	struct gw_manifest m;
 	struct gw_digest unused;
 	int err = 0;
 
 	/* A range may stay the same for longer than its first version's manifest is kept. */
-	if (t->before.name[0] && !read_manifest(j, t->before.manifest, &m, &unused) && m.from == j->from) {
-		j->base_print = m.before;
+	if (t->before.name[0] && !read_manifest(j, t->before.manifest, &m, &unused) && m.from == spec->from) {
+		spec->adapter_base = m.before;
 		return 0;
 	}
-	for (m = (struct gw_manifest){.previous = t->newest, .to = NO_VERSION}; !err && m.to > j->from;)
+	for (m = (struct gw_manifest){.previous = t->newest, .to = NO_VERSION}; !err && m.to > spec->from;)
 		err = read_manifest(j, m.previous, &m, &unused);
-	if (err || m.to != j->from)
+	if (err || m.to != spec->from)
 		return gw_diag_set(&j->result.why, GW_EBASE,
 				   "base version %llu was not published, or is no longer stored",
-				   (unsigned long long)j->from);
-	j->base_print = m.after;
+				   (unsigned long long)spec->from);
+	spec->adapter_base = m.after;
 	return 0;
 }
 
@@ -72,13 +74,13 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 	struct gw_diff_options opt = {.replace = 1};
 	struct gw_diff_report report = {0};
 	struct gw_checkpoint *c;
-	int err = gw_checkpoint_open_model(&c, j->fs, source, &j->result.why);
+	int err = gw_checkpoint_open_model(&c, j->ws.fs, source, &j->result.why);
 
 	gw_divergence_observe(j->divergence, 0, &opt);
 	if (!err)
 		err = gw_lora_check(c, &j->result.why);
 	if (!err)
-		err = gw_diff(NULL, c, j->fs, j->pool, &opt, patch, &report, &j->result.why);
+		err = gw_diff(NULL, c, j->ws.fs, j->ws.pool, &opt, patch, &report, &j->result.why);
 	if (!err)
 		err = gw_checkpoint_check_unwritten(c, &j->result.why);
 	if (!err)
@@ -87,8 +89,9 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(c));
 	gw_checkpoint_close(c);
 	if (!err)
-		err = gw_publish_job_object(j, patch);
-	(void)gw_fs_unlink(j->fs, patch);
+		err = gw_new_object_finish(&j->object, &j->ws, patch, &j->result.why);
+	gw_publish_result_describe(&j->result, &j->object);
+	(void)gw_fs_unlink(j->ws.fs, patch);
 	j->result.patch_bytes = report.patch_bytes;
 	j->result.full_bytes = report.bytes;
 	j->result.changed = j->result.elements = report.elements;
@@ -113,7 +116,7 @@ static int compare(struct adapting *t)
 	j->result.already = (same_number || !j->has_version) && is_as_before(t);
 	if (!j->result.already && (!same_number || t->rewinds))
 		return 0;
-	(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+	(void)gw_store_drop(j->ws.store, &j->result.manifest, NULL);
 	j->result.manifest = t->before.manifest;
 	j->result.version = t->before.version;
 	return j->result.already ? 0
@@ -126,12 +129,12 @@ static int compare(struct adapting *t)
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct adapting *t = (struct adapting *)(void *)job;
-	char *patch = gw_path_join(t->work.dir, GW_ASSEMBLY_SCRATCH "adapter");
+	char *patch = gw_path_join(t->work.ws.dir, GW_ASSEMBLY_SCRATCH "adapter");
 	uint64_t began = gw_clock_mono_ns();
 	int err = patch ? find_base(t) : GW_ENOMEM;
 
 	(void)worker;
-	t->step.stamp = gw_source_stamp(t->work.fs, t->source);
+	t->step.stamp = gw_checkpoint_stamp(t->work.ws.fs, t->source);
 	if (!err)
 		err = make_object(&t->work, t->source, patch);
 	if (!err && t->before.name[0])
@@ -187,7 +190,7 @@ static int settle(struct gw_publisher *p, struct adapting *t)
 	err = record(p, &r, &t->entry.manifest, &t->work.result.why);
 	if (err)
 		return err;
-	gw_publisher_tell(p, &t->work);
+	gw_publisher_tell(p, &t->work.object);
 	GW_LOG(adapter_published, "policy", p->cfg.policy, "run", GW_LOG_RUN(p->rec.run), "adapter", t->entry.name,
 	       "adapter_version", GW_LOG_U64(t->entry.version), "bytes", GW_LOG_U64(t->work.result.object_bytes), NULL);
 	return 0;
@@ -209,7 +212,7 @@ static void finish(struct gw_job *job, int err)
 	gw_publisher_note(t->p, res, res->run, UINT64_MAX);
 	t->done(t->ctx, res);
 	gw_divergence_free(t->work.divergence);
-	free(t->work.signed_bytes);
+	free(t->work.object.manifest);
 	free(t);
 }
 
@@ -253,13 +256,12 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 				   "the adapter is already at version %llu, and its version number cannot go back. " GW_REWIND_HINT,
 				   (unsigned long long)t->before.version);
 	t->newest = p->rec.manifest;
-	*j = (struct gw_publish_job){.adapter = 1,
-				     .pool = p->cfg.pool,
-				     .has_version = q->has_version,
-				     .result.version = t->entry.version,
-				     .from = q->has_bases ? q->base_from : p->rec.newest,
-				     .to = q->has_bases ? q->base_to : p->rec.newest};
+	*j = (struct gw_publish_job){.has_version = q->has_version, .to = t->entry.version, .result.version = t->entry.version};
 	gw_publisher_equip(p, j);
+	j->object.spec = (struct gw_object_spec){.kind = GW_KIND_ADAPTER,
+						 .from = q->has_bases ? q->base_from : p->rec.newest,
+						 .to = q->has_bases ? q->base_to : p->rec.newest};
+	memcpy(j->object.spec.run, j->run, sizeof j->run);
 	j->divergence = NULL; /* An adapter is checked by itself, and nothing in it is tolerated. */
 	return gw_divergence_new(&j->divergence, NULL, NULL, NULL);
 }

@@ -2,7 +2,6 @@
 
 #include <stdlib.h>
 
-#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 
 /* Gives up what a run of the job has made, so that it can run again as `asked`. */
@@ -10,7 +9,7 @@ static void start_over(struct gw_publish_job *j, struct gw_publish_job asked)
 {
 	if (j->owns_assembly)
 		gw_publish_job_finish(j, 0);
-	free(j->signed_bytes);
+	free(j->object.manifest);
 	asked.watch = j->watch;
 	asked.result.gave_up = j->result.gave_up;
 	*j = asked;
@@ -32,35 +31,28 @@ static int run_as_patch(struct gw_publish_job *j)
 	return gw_publish_job_run(j);
 }
 
-static int fold_anchor(const struct gw_publish_job *patch, struct gw_publish_job *j)
+static int fold_anchor(struct gw_publish_job *j, struct gw_derivation *d)
 {
 	const uint64_t began = gw_clock_mono_ns();
-	struct gw_diff_report report = {0};
 	int err;
 
-	*j = *patch;
-	j->previous = patch->result.manifest;
-	j->signed_bytes = NULL;
-	j->result = (struct gw_publish_result){0};
-	err = gw_way_anchor(j, NULL, &report);
-	if (!err)
-		err = gw_publish_job_object(j, "the anchor");
-	gw_publish_job_abandon(j);
-	j->is_verbatim = 0;
-	if (!err)
-		gw_bridges_make(j, 0, NULL);
-	j->result.patch_bytes = report.patch_bytes;
-	j->result.changed = report.changed;
-	j->result.elements = report.elements;
-	j->result.took_ns = gw_clock_mono_ns() - began;
+	*d = (struct gw_derivation){.ws = j->ws,
+				    .chain = j->chain,
+				    .object = {.spec = j->object.spec, .action = j->object.action},
+				    .bridges = j->bridges};
+	d->object.spec.kind = GW_KIND_ANCHOR;
+	d->object.spec.previous = d->chain.last = j->object.id;
+	d->chain.version = j->to;
+	err = gw_derive_anchor(d);
+	j->result.took_ns += gw_clock_mono_ns() - began;
 	if (err) {
-		free(j->signed_bytes);
-		j->signed_bytes = NULL;
+		free(d->object.manifest);
+		d->object.manifest = NULL;
 	}
 	return err;
 }
 
-int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_publish_job *anchor)
+int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_derivation *anchor)
 {
 	const struct gw_publish_job asked = *j;
 
@@ -70,7 +62,7 @@ int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_publish_job *anch
 	if (!run_as_patch(j)) {
 		if (j->result.already || !fold_anchor(j, anchor))
 			return 0;
-		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+		(void)gw_store_drop(j->ws.store, &j->result.manifest, NULL);
 	}
 	if (j->diverged)
 		return j->result.err;
@@ -78,15 +70,12 @@ int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_publish_job *anch
 	return gw_publish_job_run(j);
 }
 
-void gw_publish_answer_with_anchor(struct gw_publish_result *r, const struct gw_publish_result *anchor)
+void gw_publish_answer_with_anchor(struct gw_publish_result *r, const struct gw_derivation *anchor)
 {
 	r->anchor = 1;
 	r->from = r->version;
-	r->manifest = anchor->manifest;
-	r->object_bytes = anchor->object_bytes;
-	r->patch_bytes = anchor->patch_bytes;
-	r->pieces = anchor->pieces;
-	r->changed = anchor->changed;
-	r->elements = anchor->elements;
-	r->took_ns += anchor->took_ns;
+	gw_publish_result_describe(r, &anchor->object);
+	r->patch_bytes = anchor->report.patch_bytes;
+	r->changed = anchor->report.changed;
+	r->elements = anchor->report.elements;
 }

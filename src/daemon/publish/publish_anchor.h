@@ -6,14 +6,15 @@
 #ifndef GW_DAEMON_PUBLISH_ANCHOR_H
 #define GW_DAEMON_PUBLISH_ANCHOR_H
 
+#include "daemon/derive/deriver.h"
 #include "daemon/publish/publish_job.h"
 
-/* Runs the job as gw_publish_job_run does. If `anchor` has signed_bytes afterwards, the job has made the patch and no
+/* Runs the job as gw_publish_job_run does. If `anchor` has a manifest afterwards, the job has made the patch and no
  * longer has j->anchor set, and `anchor` has made the anchor from it. Otherwise the job has made what it was asked for.
  */
-int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_publish_job *anchor);
+int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_derivation *anchor);
 
 /* Turns the patch's result into the answer to the request for an anchor. */
-void gw_publish_answer_with_anchor(struct gw_publish_result *r, const struct gw_publish_result *anchor);
+void gw_publish_answer_with_anchor(struct gw_publish_result *r, const struct gw_derivation *anchor);
 
 #endif

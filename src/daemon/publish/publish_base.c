@@ -8,7 +8,6 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/publish/divergence.h"
-#include "daemon/derive/chain.h"
 #include "io/os/resources.h"
 
 enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model itself does not fit */
@@ -35,20 +34,27 @@ static int fits_in_memory(uint64_t bytes)
 	return bytes <= r.memory / 2 && bytes <= r.available / 4 * 3;
 }
 
-static int make_memory(struct gw_base *b, struct gw_publish_job *j)
+struct loading {
+	struct gw_base *base;
+	const struct gw_workspace *ws;
+	int in_file;
+	struct gw_diag *why;
+};
+
+static int make_memory(struct gw_base *b, const struct loading *l)
 {
-	char *path = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "base");
+	char *path = gw_path_join(l->ws->dir, GW_ASSEMBLY_SCRATCH "base");
 	uint64_t bytes = gw_image_bytes(b->image);
 	int err;
 
-	gw_meter_begin_run(j->meter, GW_ACTIVITY_ALLOCATING, bytes);
-	b->in_file = j->base_in_file || !fits_in_memory(bytes);
-	if (b->in_file && !j->base_in_file)
-		GW_LOG(base_in_file, "policy", j->policy, "bytes", GW_LOG_U64(bytes), NULL);
-	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, j->pool, &b->memory, &b->fd) : GW_ENOMEM;
+	gw_meter_begin_run(l->ws->meter, GW_ACTIVITY_ALLOCATING, bytes);
+	b->in_file = l->in_file || !fits_in_memory(bytes);
+	if (b->in_file && !l->in_file)
+		GW_LOG(base_in_file, "policy", l->ws->policy, "bytes", GW_LOG_U64(bytes), NULL);
+	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, l->ws->pool, &b->memory, &b->fd) : GW_ENOMEM;
 	free(path);
-	return err ? gw_diag_set(&j->result.why, err, "cannot allocate %llu bytes for the base in %s: %s",
-				 (unsigned long long)bytes, b->in_file ? j->dir : "memory", gw_err_text(err))
+	return err ? gw_diag_set(l->why, err, "cannot allocate %llu bytes for the base in %s: %s",
+				 (unsigned long long)bytes, b->in_file ? l->ws->dir : "memory", gw_err_text(err))
 		   : 0;
 }
 
@@ -72,53 +78,61 @@ static int read_config(struct gw_base *b, const struct gw_image_source *from, co
 	return err;
 }
 
-static int read_image(void *ctx, struct gw_publish_job *j, const struct gw_image_source *from)
+static int read_image(void *ctx, const struct gw_image_source *from)
 {
-	struct gw_base *b = ctx;
+	const struct loading *l = ctx;
+	struct gw_base *b = l->base;
 	int err;
 
 	gw_base_drop(b);
 	err = gw_image_new(&b->image, from, "the base");
 	for (const char *const *name = config_files; !err && *name; name++)
-		err = read_config(b, from, *name, &j->result.why);
+		err = read_config(b, from, *name, l->why);
 	if (!err)
-		err = make_memory(b, j);
+		err = make_memory(b, l);
 	if (!err) {
-		gw_meter_begin_run(j->meter, GW_ACTIVITY_LOADING_BASE, gw_image_bytes(b->image));
-		err = gw_image_fill(b->image, from, b->memory.p, j->pool, &j->result.why);
+		gw_meter_begin_run(l->ws->meter, GW_ACTIVITY_LOADING_BASE, gw_image_bytes(b->image));
+		err = gw_image_fill(b->image, from, b->memory.p, l->ws->pool, l->why);
 	}
-	b->id = gw_fs_nonce(j->fs) | 1;
+	b->id = gw_fs_nonce(l->ws->fs) | 1;
 	if (err)
 		gw_base_drop(b);
 	return err;
 }
 
-int gw_base_load(struct gw_base *b, struct gw_publish_job *j)
+int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, int in_file,
+		 struct gw_diag *why)
 {
 	int err;
 
-	if (b->image && gw_digest_equal(&b->manifest, &j->previous) && !gw_shm_check(&b->memory))
+	if (b->image && gw_digest_equal(&b->manifest, &chain->last) && !gw_shm_check(&b->memory))
 		return 0;
-	err = gw_way_read(j, j->from, read_image, b);
+	err = gw_chain_read(chain, ws, read_image, &(struct loading){b, ws, in_file, why}, why);
 	if (!err)
-		b->manifest = j->previous;
+		b->manifest = chain->last;
 	else if (err == GW_EACCESS || gw_err_whose(err) == GW_WHOSE_HOST)
-		(void)gw_diag_wrap(&j->result.why, err, "cannot load version %llu into %s", (unsigned long long)j->from,
-				   j->dir);
+		(void)gw_diag_wrap(why, err, "cannot load version %llu into %s", (unsigned long long)chain->version,
+				   ws->dir);
 	else
-		(void)gw_diag_wrap(&j->result.why, err,
+		(void)gw_diag_wrap(why, err,
 				   "this host's copy of version %llu is damaged; publish the next version in full "
 				   "and in the served format (`godwit project` converts master weights), "
 				   "with `godwit seed publish DIR --anchor`",
-				   (unsigned long long)j->from);
+				   (unsigned long long)chain->version);
 	return err;
+}
+
+int gw_publish_job_load_base(struct gw_publish_job *j)
+{
+	return gw_base_load(j->resident, &j->ws, &j->chain, j->base_in_file, &j->result.why);
 }
 
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
-	if (read_image(b, j, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
+	struct loading l = {b, &j->ws, j->base_in_file, &(struct gw_diag){""}};
+
+	if (read_image(&l, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
 		gw_base_drop(b);
-	j->result.why.text[0] = 0;
 }
 
 static struct gw_startup settings_of(const struct gw_checkpoint *c)
@@ -188,10 +202,10 @@ int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks
 						.diff = &diff,
 						.files = files,
 						.memory_bytes = b->in_file ? CHANGES_BESIDE_A_FILE : UINT64_MAX,
-						.fs = j->fs,
-						.dir = j->dir,
-						.pool = j->pool,
-						.watch = j->meter ? &j->meter->watch : NULL,
+						.fs = j->ws.fs,
+						.dir = j->ws.dir,
+						.pool = j->ws.pool,
+						.watch = j->ws.meter ? &j->ws.meter->watch : NULL,
 						.compact = j->compact};
 
 	gw_divergence_observe(j->divergence, 0, &diff);

@@ -25,8 +25,11 @@ struct gw_base {
 	struct gw_digest manifest;    /* that ends in the version it holds; zero while that is not published */
 };
 
-/* Makes the base hold version j->from, unless it does already. Messages go to j->result.why. */
-int gw_base_load(struct gw_base *b, struct gw_publish_job *j);
+/* Makes the base hold the chain's version, unless it does already. `in_file` is publish.base. */
+int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, int in_file,
+		 struct gw_diag *why);
+/* The same for the job's base and chain. */
+int gw_publish_job_load_base(struct gw_publish_job *j);
 /* Makes it hold a checkpoint that was just published. It is left empty if that fails, and loaded when it is needed. */
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */

@@ -171,7 +171,7 @@ static int sweep_base(void *ctx, const char *name)
 		   (!strcmp(name, GW_ORIGIN_NAME) && !gw_publisher_needs_origin(p));
 
 	for (size_t i = 0; path && ours && p->rec.newest != NO_VERSION && i < sizeof kept / sizeof *kept; i++) {
-		char *keep = gw_publish_base_path(p->dir, kept[i]);
+		char *keep = gw_version_directory(p->dir, kept[i]);
 
 		if (!keep || !strcmp(path, keep)) {
 			ours = 0;
@@ -280,7 +280,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		err = sweep_store(p, why);
 	}
 	if (!err)
-		err = gw_shortcuts_new(&p->shortcuts, cfg->loop, gw_publisher_shortcut_done, p);
+		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
 	if (!err)
 		err = gw_fs_list(cfg->fs, p->dir, sweep_base, p);
 	if (err)
@@ -314,7 +314,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_timer_stop(p->cfg.loop, &p->idle);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
-	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
+	gw_deriver_free(p->deriver); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
 	gw_divergence_free(p->divergence);

@@ -3,13 +3,14 @@
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
+#include "daemon/derive/deriver.h"
+#include "daemon/publish/bridge_list.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/repair.h"
-#include "daemon/derive/deriver.h"
 #include "daemon/publish/sources.h"
 
 #define NO_VERSION UINT64_MAX
@@ -50,7 +51,7 @@ struct gw_publisher {
 	int in_doubt;             /* the disk may hold another record than `rec`: */
 	struct gw_head_entry doubtful; /* … with this as the newest */
 	struct gw_digest doubtful_anchor; /* that was made beside it, or zero */
-	struct gw_shortcuts *shortcuts;
+	struct gw_deriver *deriver;
 	struct gw_repair *repair;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
 	uint64_t bases[BASES_MAX];  /* versions whose folders may be there, or be made */
@@ -60,10 +61,14 @@ struct gw_publisher {
 
 /* --- publish.c --- */
 int gw_publisher_record(struct gw_publisher *p, const struct gw_publish_record *r, struct gw_diag *why);
+/* A workspace with the shared pool, which nobody watches. */
+struct gw_workspace gw_publisher_workspace(const struct gw_publisher *p);
+/* The chain to the newest version. */
+struct gw_chain gw_publisher_chain(const struct gw_publisher *p);
 /* What every publication takes from its publisher. */
 void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j);
 /* The node hears of a manifest, and of the head that names it. */
-void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j);
+void gw_publisher_tell(struct gw_publisher *p, const struct gw_new_object *o);
 void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,
 		      uint64_t object_bytes);
 /* What was made and not published: the object, and the folder of that version, if any. */
@@ -96,6 +101,8 @@ void gw_publisher_tidy(struct gw_publisher *p);
 void gw_publisher_retire(struct gw_publisher *p);
 /* After every version, and after every skip or anchor: more versions may have come meanwhile. */
 void gw_publisher_shorten(struct gw_publisher *p);
-gw_shortcut_done gw_publisher_shortcut_done;
+/* Describes the anchor, or the cumulative patch, of the newest version. */
+struct gw_derivation gw_publisher_derivation(const struct gw_publisher *p, enum gw_manifest_kind kind);
+gw_derivation_done gw_publisher_derived;
 
 #endif

@@ -6,23 +6,17 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "daemon/common/anchor_lifetime.h"
+#include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_source.h"
-#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "patch/assemble/assembly.h"
 #include "patch/diff/diff.h"
-
-char *gw_publish_base_path(const char *dir, uint64_t version)
-{
-	char leaf[40];
-
-	(void)snprintf(leaf, sizeof leaf, "base-%llu", (unsigned long long)version);
-	return gw_path_join(dir, leaf);
-}
 
 /* Nothing differs: no tensor, no file. */
 static int is_empty(const struct gw_patch *pt)
@@ -52,9 +46,9 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 	size_t n;
 	int same = 1;
 
-	if (gw_store_manifest(j->store, &j->previous, &bytes, &n))
+	if (gw_store_manifest(j->ws.store, &j->chain.last, &bytes, &n))
 		return 0; /* not here any more: whoever applies the patch checks the base as well */
-	if (!gw_root_open_manifest(j->root, bytes, n, &m, NULL))
+	if (!gw_root_open_manifest(j->ws.root, bytes, n, &m, NULL))
 		same = !memcmp(m.after.lane, report->from_print, sizeof m.after.lane);
 	free(bytes);
 	if (same)
@@ -76,26 +70,86 @@ static void choose_next_run(uint8_t run[GW_RUN_BYTES])
 		run[i] = (uint8_t)(rank >> (24 - 8 * i));
 }
 
-/* Two runs have the same names for their folders: there is none while the record may be of either. */
-static int store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch, const char *path)
+/* Whether engines that run the newest version can take the given checkpoint without a restart. */
+static int has_same_startup_files(const struct gw_publish_job *j)
 {
+	struct gw_startup files = {0};
+	struct gw_manifest anchor;
+	const int is_same = !gw_stored_manifest(j->ws.store, &j->newest.anchor.manifest, &anchor) &&
+			    !gw_startup_of(&files, j->given) &&
+			    gw_anchor_files_tag(&anchor) == (files.count ? gw_startup_tag_ns(&files) : 0);
+
+	gw_startup_free(&files);
+	return is_same;
+}
+
+/* Writes the patch from the newest version to the checkpoint that begins a new run. Returns whether there is one. */
+static int diff_from_previous_run(struct gw_publish_job *j, const char *path)
+{
+	const struct gw_diff_options opt = {.replace = 1, .all_files = 1};
+	struct gw_diag why = {""};
+	int err;
+
+	if (!has_same_startup_files(j))
+		return 0;
+	err = gw_base_load(j->resident, &j->ws, &j->newest, j->base_in_file, &why);
+	if (!err)
+		err = gw_diff(gw_image_checkpoint(j->resident->image), j->given, j->ws.fs, j->ws.pool, &opt, path, NULL, &why);
+	if (err)
+		GW_LOG(bridge_failed, GW_LOG_VERSION(j->ws.policy, j->run, j->to), "error",
+		       why.text[0] ? why.text : gw_err_text(err), NULL);
+	return !err;
+}
+
+static void make_bridges(struct gw_publish_job *j, const char *path)
+{
+	/* An anchor that is published as it is need not resemble the base, and is meant to replace it. */
+	const int leaves_base = j->source && j->folder == GW_FOLDER_AS_IS && !j->new_run;
+	const int has_step = j->has_step || (j->new_run && !j->has_base && diff_from_previous_run(j, path));
+	const struct gw_bridge_order order = {.base = !j->has_base ? GW_IS_BASE : leaves_base ? GW_LEAVES_BASE : GW_KEEPS_BASE,
+					      .chain = &j->chain,
+					      .step = has_step ? path : NULL,
+					      .verbatim = j->is_verbatim ? j->given : NULL,
+					      .previous_run = j->new_run && (j->has_base || has_step) ? &j->newest : NULL};
+
+	gw_bridges_make(&j->bridges, &j->ws, &j->object, &order);
+}
+
+/* Two runs have the same names for their folders: there is none while the record may be of either. */
+static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, const char *path)
+{
+	struct gw_new_object *o = &j->object;
 	int err;
 
 	j->new_run |= j->rewinds;
 	if (j->new_run)
 		choose_next_run(j->run);
-	err = gw_publish_job_store(j, pt, patch);
+	o->spec = (struct gw_object_spec){.kind = j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
+					  .from = j->chain.version,
+					  .to = j->to};
+	memcpy(o->spec.run, j->run, sizeof j->run);
+	if (!j->new_run)
+		o->spec.previous = j->chain.last;
+	err = gw_new_object_store(o, &j->ws, patch, &j->result.why);
+	gw_publish_result_describe(&j->result, o);
 	if (!err && j->anchor)
-		gw_bridges_make(j, !j->has_base, j->has_step ? path : NULL);
+		make_bridges(j, path);
 	if (err || !j->new_run)
 		return err;
 	j->cleared = 1;
-	err = gw_way_clear(j);
+	err = gw_workspace_clear(&j->ws, &j->result.why);
 	if (err) {
-		gw_bridges_discard(j);
-		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+		gw_bridges_discard(&j->bridges, j->ws.store, &o->id);
+		(void)gw_store_drop(j->ws.store, &o->id, NULL);
 	}
 	return err;
+}
+
+void gw_publish_result_describe(struct gw_publish_result *r, const struct gw_new_object *o)
+{
+	r->manifest = o->id;
+	r->object_bytes = o->bytes;
+	r->pieces = o->pieces;
 }
 
 void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...)
@@ -123,34 +177,33 @@ void gw_publish_job_warn(struct gw_publish_job *j, const char *text)
 
 static int with_patch(struct gw_publish_job *j, const char *path)
 {
-	struct gw_mapping patch;
-	struct gw_patch *pt;
-	int err = gw_publish_patch_open(j, path, &patch, &pt);
+	struct gw_mapped_patch p;
+	int err = gw_mapped_patch_open(&p, j->ws.fs, &j->object, path, &j->result.why);
 
 	if (err)
 		return err;
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
-	j->result.already = !j->anchor && is_empty(pt) && (!j->number_counts || j->same_only);
+	j->result.already = !j->anchor && is_empty(p.patch) && (!j->number_counts || j->same_only);
 	if (!j->result.already && j->same_only)
 		err = gw_diag_set(&j->result.why, GW_EINVAL,
 				  "version %llu is already published with different content; versions cannot be replaced, so "
 				  "publish these weights under a new version number. " GW_REWIND_HINT, (unsigned long long)j->to);
 	else if (!j->result.already)
-		err = store(j, pt, &patch, path);
+		err = store(j, &p, path);
 	if (!err && !j->result.already) {
 		char remark[sizeof j->result.note];
 
-		gw_patch_remark(pt, remark, sizeof remark);
+		gw_patch_remark(p.patch, remark, sizeof remark);
 		gw_publish_job_note(j, "%s", remark);
 	}
-	gw_publish_patch_close(j, &patch, pt);
+	gw_mapped_patch_close(&p, j->ws.fs);
 	return err;
 }
 
 /* The version has the base's files, which only the store holds. */
 static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
-	int err = gw_way_anchor(j, path, report);
+	int err = gw_chain_encode_anchor(&j->chain, &j->ws, path, &j->object, report, &j->result.why);
 
 	if (!err || err == GW_EACCESS || gw_err_whose(err) == GW_WHOSE_HOST)
 		return err;
@@ -158,21 +211,20 @@ static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct g
 			    "cannot make an anchor from this host's stored copy of version %llu; publish a complete "
 			    "checkpoint in the served format (`godwit project` converts master weights) with --anchor "
 			    "and without --export",
-			    (unsigned long long)j->from);
+			    (unsigned long long)j->chain.version);
 }
 
 /* The patch leads from the newest version to the trainer's weights. A new run needs them as an anchor. */
 static int decide_rewind(struct gw_publish_job *j, const char *path)
 {
-	struct gw_mapping bytes;
-	struct gw_patch *pt;
-	int err = gw_publish_patch_open(j, path, &bytes, &pt);
+	struct gw_mapped_patch p;
+	int err = gw_mapped_patch_open(&p, j->ws.fs, &j->object, path, &j->result.why);
 
 	if (err)
 		return err;
-	j->same_only = j->same_only && is_empty(pt);
+	j->same_only = j->same_only && is_empty(p.patch);
 	j->anchor = !j->same_only;
-	gw_publish_patch_close(j, &bytes, pt);
+	gw_mapped_patch_close(&p, j->ws.fs);
 	return 0;
 }
 
@@ -182,12 +234,12 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 
 	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
 	if (!j->source)
-		(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
+		(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
 	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
-	j->has_step = !j->draft;
-	if (err || j->draft)
+	j->has_step = !j->object.draft;
+	if (err || j->object.draft)
 		return err;
 	err = check_base(j, report);
 	if (!err && j->rewinds)
@@ -198,7 +250,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 static void forget_source(struct gw_publish_job *j)
 {
 	if (j->given) {
-		gw_checkpoint_shed(j->given, j->pool);
+		gw_checkpoint_shed(j->given, j->ws.pool);
 		gw_checkpoint_unmap(j->given);
 		gw_checkpoint_close(j->resident->source);
 		j->resident->source = j->given;
@@ -215,7 +267,7 @@ static int run_once(struct gw_publish_job *j)
 {
 	struct gw_diff_report report = {0};
 	uint64_t began = gw_clock_mono_ns();
-	char *path = gw_path_join(j->dir, GW_PUBLISH_PATCH_NAME);
+	char *path = gw_path_join(j->ws.dir, GW_PUBLISH_PATCH_NAME);
 	int err = path ? write_patch(j, path, &report) : GW_ENOMEM;
 
 	if (!err) {
@@ -226,13 +278,13 @@ static int run_once(struct gw_publish_job *j)
 		gw_stopwatch_enter(&j->watch, GW_PHASE_STORING);
 		err = with_patch(j, path);
 	}
-	gw_publish_job_abandon(j);
+	gw_new_object_abandon(&j->object);
 	if (path)
-		(void)gw_fs_unlink(j->fs, path);
+		(void)gw_fs_unlink(j->ws.fs, path);
 	free(path);
 	j->result.err = err;
 	j->result.version = j->to;
-	j->result.from = j->anchor ? j->to : j->from;
+	j->result.from = j->anchor ? j->to : j->chain.version;
 	j->result.anchor = j->anchor;
 	memcpy(j->result.run, j->run, sizeof j->run);
 	j->result.took_ns = gw_clock_mono_ns() - began;
@@ -242,9 +294,9 @@ static int run_once(struct gw_publish_job *j)
 /* The directories that skips and bridges are made from matter less than a version. */
 static int remove_origin(const struct gw_publish_job *j)
 {
-	char *path = gw_path_join(j->dir, GW_ORIGIN_NAME);
+	char *path = gw_path_join(j->ws.dir, GW_ORIGIN_NAME);
 	struct gw_stat st;
-	int removed = path && !gw_fs_stat(j->fs, path, &st) && !gw_publish_remove(j->fs, path);
+	int removed = path && !gw_fs_stat(j->ws.fs, path, &st) && !gw_publish_remove(j->ws.fs, path);
 
 	free(path);
 	return removed;
@@ -253,14 +305,14 @@ static int remove_origin(const struct gw_publish_job *j)
 int gw_publish_job_run(struct gw_publish_job *j)
 {
 	int err = run_once(j);
-	int gives_up = err == GW_ENOSPACE && j->spare && !gw_publish_remove(j->fs, j->spare);
+	int gives_up = err == GW_ENOSPACE && j->spare && !gw_publish_remove(j->ws.fs, j->spare);
 	int reloads = err == GW_EBASE && j->source && j->resident->image && gw_digest_is_zero(&j->resident->manifest);
 
 	if (!(err == GW_ENOSPACE && remove_origin(j)) && !gives_up && !reloads)
 		return err;
 	forget_source(j);
-	free(j->signed_bytes); /* the first attempt may have signed a manifest already */
-	j->signed_bytes = NULL;
+	free(j->object.manifest); /* the first attempt may have signed a manifest already */
+	j->object.manifest = NULL;
 	j->result = (struct gw_publish_result){.gave_up = gives_up};
 	return run_once(j);
 }

@@ -6,7 +6,6 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
-#include "daemon/derive/chain.h"
 
 #define SPREAD_NS 600000000000ull
 
@@ -76,7 +75,7 @@ void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version)
 void gw_publisher_remove_origin(struct gw_publisher *p)
 {
 	char *path = gw_path_join(p->dir, GW_ORIGIN_NAME);
-	char *aside = gw_way_scratch_path(&(struct gw_publish_job){.fs = p->cfg.fs, .dir = p->dir});
+	char *aside = gw_workspace_scratch_path(&(struct gw_workspace){.fs = p->cfg.fs, .dir = p->dir});
 	struct gw_stat st;
 
 	if (path && aside && !gw_fs_stat(p->cfg.fs, path, &st) && !gw_publish_move(p->cfg.fs, path, aside, NULL))
@@ -88,7 +87,7 @@ void gw_publisher_remove_origin(struct gw_publisher *p)
 void gw_publisher_make_room(struct gw_publisher *p)
 {
 	uint64_t start = gw_publish_record_start(&p->rec);
-	char *path = start != p->rec.newest && has_base(p, start) ? gw_publish_base_path(p->dir, start) : NULL;
+	char *path = start != p->rec.newest && has_base(p, start) ? gw_version_directory(p->dir, start) : NULL;
 
 	gw_sink_written(p->cfg.sink, GW_ENOSPACE);
 	if (!path) {
@@ -107,9 +106,9 @@ void gw_publisher_tidy(struct gw_publisher *p)
 		char *path;
 
 		if (version == p->rec.newest || version == gw_publish_record_start(&p->rec) ||
-		    version == gw_shortcuts_reads(p->shortcuts))
+		    version == gw_deriver_anchor_version(p->deriver))
 			continue;
-		path = gw_publish_base_path(p->dir, version);
+		path = gw_version_directory(p->dir, version);
 		if (path)
 			remove_later(p, path);
 		free(path);
@@ -138,84 +137,88 @@ void gw_publisher_retire(struct gw_publisher *p)
 		p->rec = r;
 }
 
-static void order(struct gw_publisher *p, struct gw_shortcut_order *o)
+struct gw_derivation gw_publisher_derivation(const struct gw_publisher *p, enum gw_manifest_kind kind)
 {
-	struct gw_publish_job *j = &o->work;
+	struct gw_derivation d = {.ws = gw_publisher_workspace(p),
+				  .chain = gw_publisher_chain(p),
+				  .object.action.signer = p->cfg.release,
+				  .bridges = p->bridges,
+				  .way = p->way};
 
-	o->way = p->way;
-	gw_publisher_equip(p, j);
-	j->from = gw_publish_record_start(&p->rec);
-	j->to = p->rec.newest;
-	j->previous = p->rec.manifest;
-	if (!p->task && !p->held && !gw_repair_has_base(p->repair) && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
-		o->newest = gw_image_checkpoint(p->base.image);
+	d.object.spec = (struct gw_object_spec){
+		.kind = kind, .from = d.chain.anchor.to, .to = d.chain.version, .previous = d.chain.last};
+	memcpy(d.object.spec.run, p->rec.run, sizeof p->rec.run);
+	return d;
 }
 
 void gw_publisher_shorten(struct gw_publisher *p)
 {
-	struct gw_shortcut_order o = {0};
+	struct gw_derivation d;
+	enum gw_shortcut next;
 
 	p->way.many = p->cfg.many ? p->cfg.many(p->cfg.mesh_ctx) : 0;
-	o.kind = gw_shortcut_next(&p->way);
-	if (o.kind == GW_SHORTCUT_NONE)
+	next = gw_shortcut_next(&p->way);
+	if (next == GW_SHORTCUT_NONE)
 		return;
-	order(p, &o);
-	(void)gw_shortcuts_make(p->shortcuts, &o); /* while one is under way its end comes here again */
+	d = gw_publisher_derivation(p, next == GW_SHORTCUT_ANCHOR ? GW_KIND_ANCHOR : GW_KIND_TRANSITION);
+	if (!p->task && !p->held && !gw_repair_has_base(p->repair) && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
+		d.newest = gw_image_checkpoint(p->base.image);
+	(void)gw_deriver_start(p->deriver, &d); /* while one is under way its end comes here again */
 }
 
-static int settle_shortcut(struct gw_publisher *p, const struct gw_shortcut_order *o)
+static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d)
 {
-	const struct gw_publish_result *made = &o->work.result;
+	const struct gw_new_object *made = &d->object;
+	const struct gw_chain now = gw_publisher_chain(p);
 	struct gw_publish_record r = p->rec;
 	struct gw_diag why = {""};
 	int err;
 
 	/* An anchor that was asked for came first, or the disk may hold another record: it is made anew. */
-	if (p->in_doubt || o->work.from != gw_publish_record_start(&p->rec)) {
-		gw_bridges_discard(&o->work);
-		gw_publisher_discard(p, &made->manifest, NO_VERSION);
+	if (p->in_doubt || !gw_digest_equal(&d->chain.anchor.manifest, &now.anchor.manifest) ||
+	    memcmp(made->spec.run, r.run, sizeof r.run)) {
+		gw_bridges_discard(&d->bridges, p->cfg.store, &made->id);
+		gw_publisher_discard(p, &made->id, NO_VERSION);
 		return GW_EAGAIN;
 	}
-	if (o->kind == GW_SHORTCUT_ANCHOR)
-		gw_publish_record_anchor(&r, &made->manifest, o->work.to);
+	if (made->spec.kind == GW_KIND_ANCHOR)
+		gw_publish_record_anchor(&r, &made->id, made->spec.to);
 	else
-		gw_publish_record_skip(&r, &made->manifest, o->work.from, o->work.to);
+		gw_publish_record_skip(&r, &made->id, made->spec.from, made->spec.to);
 	err = gw_publisher_record(p, &r, &why);
 	if (err) {
-		gw_bridges_discard(&o->work);
-		gw_publisher_take_back(p, &made->manifest, NO_VERSION);
+		gw_bridges_discard(&d->bridges, p->cfg.store, &made->id);
+		gw_publisher_take_back(p, &made->id, NO_VERSION);
 		return err;
 	}
 	p->rec = r;
-	if (o->kind == GW_SHORTCUT_ANCHOR) {
-		gw_publisher_adopt_bridges(p, &o->work);
-		gw_shortcut_anchored(&p->way, &o->way, made->object_bytes);
+	if (made->spec.kind == GW_KIND_ANCHOR) {
+		gw_publisher_adopt_bridges(p, d->bridges, &made->id);
+		gw_shortcut_anchored(&p->way, &d->way, made->bytes);
 		p->anchored_ns = p->given_ns = 0;
 	} else {
-		gw_shortcut_skipped(&p->way, &o->way, made->object_bytes);
+		gw_shortcut_skipped(&p->way, &d->way, made->bytes);
 	}
-	gw_publisher_tell(p, &o->work);
+	gw_publisher_tell(p, made);
 	return 0;
 }
 
-void gw_publisher_shortcut_done(void *ctx, const struct gw_shortcut_order *o)
+void gw_publisher_derived(void *ctx, const struct gw_derivation *d, int err)
 {
-	const struct gw_publish_result *made = &o->work.result;
-	const struct gw_log_event *what =
-		o->kind == GW_SHORTCUT_ANCHOR ? GW_LOGGED(anchor_published) : GW_LOGGED(skip_published);
+	const int is_anchor = d->object.spec.kind == GW_KIND_ANCHOR;
 	struct gw_publisher *p = ctx;
-	int err = made->err;
 
-	if (!err && made->already)
-		p->way.folded_bytes = made->object_bytes;
+	if (!err && d->saves_too_little)
+		p->way.folded_bytes = d->report.patch_bytes;
 	else if (!err)
-		err = settle_shortcut(p, o);
-	if (!err && !made->already)
-		gw_publisher_log(p, what, o->work.to, made->object_bytes);
+		err = settle_shortcut(p, d);
+	if (!err && !d->saves_too_little)
+		gw_publisher_log(p, is_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(skip_published), d->chain.version,
+				 d->object.bytes);
 	else if (err && err != GW_EAGAIN)
-		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, o->work.to), "error",
-		       made->why.text[0] ? made->why.text : gw_err_text(err), NULL);
-	if (err == GW_ENOSPACE && o->kind == GW_SHORTCUT_SKIP) /* The anchor's folder may be what does not fit. */
+		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, d->chain.version), "error",
+		       d->why.text[0] ? d->why.text : gw_err_text(err), NULL);
+	if (err == GW_ENOSPACE && !is_anchor) /* The anchor's folder may be what does not fit. */
 		gw_publisher_make_room(p);
 	else
 		gw_sink_written(p->cfg.sink, err);

@@ -7,8 +7,6 @@
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
-#include "daemon/derive/chain.h"
-#include "daemon/publish/sources.h"
 #include "export/cover.h"
 #include "export/delta.h"
 #include "export/restate.h"
@@ -58,7 +56,7 @@ static int put(void *ctx, const char *tensor, uint64_t at, const uint8_t *p, uin
 
 	for (; !err && i != NONE; i = s->another[i]) {
 		err = gw_assembly_put(s->j->assembly, i, at, p, n, worker);
-		gw_meter_add(s->j->meter, n);
+		gw_meter_add(s->j->ws.meter, n);
 	}
 	return err;
 }
@@ -95,11 +93,11 @@ static int put_tensors(struct source *s)
 		find_sources(s, bits);
 	/* What passes through `put` is counted there. */
 	if (s->delta.encoding || s->converter)
-		(void)gw_meter_begin(s->j->meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
+		(void)gw_meter_begin(s->j->ws.meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
 	else
-		gw_meter_begin_run(s->j->meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
+		gw_meter_begin_run(s->j->ws.meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
 	if (!err && s->delta.encoding)
-		err = gw_delta_expand(&s->delta, s->given, s->cover.base, &sink, s->j->pool, s->why);
+		err = gw_delta_expand(&s->delta, s->given, s->cover.base, &sink, s->j->ws.pool, s->why);
 	else if (!err)
 		err = gw_assembly_put_all(s->j->assembly, bits);
 	if (!err && s->converter)
@@ -122,9 +120,9 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 	if (!err && s->cover.next)
 		err = put_tensors(s);
 	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
-		return gw_diag_set(s->why, err, "cannot keep the changes in %s: %s", j->dir, gw_err_text(err));
+		return gw_diag_set(s->why, err, "cannot keep the changes in %s: %s", j->ws.dir, gw_err_text(err));
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
-	(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
+	(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	return err ? err : gw_assembly_write(j->assembly, s->path, s->report, s->why);
 }
 
@@ -133,21 +131,17 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 static int diff_from_folder(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	char *folder = gw_publish_base_path(j->dir, j->from);
 	struct gw_checkpoint *base = NULL;
-	int err = folder ? gw_way_prove(j, j->from) : GW_ENOMEM;
+	int err = gw_chain_open_directory(&j->chain, &j->ws, &base, s->why);
 
-	if (!err)
-		err = gw_checkpoint_open(&base, j->fs, folder, s->why);
 	if (!err) {
 		struct gw_diff_options opt = {
-			.replace = 1, .compact = j->compact, .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)};
+			.replace = 1, .compact = j->compact, .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
 
 		gw_divergence_observe(j->divergence, 0, &opt);
-		err = gw_diff(base, s->given, j->fs, j->pool, &opt, s->path, s->report, s->why);
+		err = gw_diff(base, s->given, j->ws.fs, j->ws.pool, &opt, s->path, s->report, s->why);
 	}
 	gw_checkpoint_close(base);
-	free(folder);
 	return err;
 }
 
@@ -163,10 +157,14 @@ static void remark_on_config(struct source *s)
 static int replace_base(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
+	struct gw_diff_options opt = {0};
 
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
 	j->is_verbatim = 1;
-	return j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
+	if (!j->anchor)
+		return diff_from_folder(s);
+	gw_divergence_observe(j->divergence, !j->has_base, &opt);
+	return gw_new_object_encode(&j->object, &j->ws, s->given, opt, s->report, s->why);
 }
 
 /* --- full directories --- */
@@ -178,9 +176,9 @@ static int convert(struct source *s)
 	int err = gw_restate_like(&s->restated, s->given, base, s->why);
 
 	if (!err)
-		err = gw_project_stream_new(&s->converter, s->given, s->restated.reader, base, j->pool, s->why);
+		err = gw_project_stream_new(&s->converter, s->given, s->restated.reader, base, j->ws.pool, s->why);
 	if (s->converter || s->restated.changed)
-		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->from);
+		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->chain.version);
 	return err;
 }
 
@@ -193,7 +191,7 @@ static int check_cover(struct source *s)
 	if (err)
 		return gw_diag_wrap(s->why, err,
 				    "%s does not have the same tensors as version %llu (%s)", gw_path_base(j->source),
-				    (unsigned long long)j->from,
+				    (unsigned long long)j->chain.version,
 				    s->cover.only_missing
 					    ? "save the whole model, or name layers that the trainer never loads with --keep"
 					    : "if it is a different model, start a new run with --run-name");
@@ -233,7 +231,7 @@ static int diff_full(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	int checked = j->folder != GW_FOLDER_AS_IS, compared = j->has_base && (checked || !j->anchor);
-	int err = gw_checkpoint_open_next(&s->given, j->fs, j->source, !checked, j->resident->source, s->why);
+	int err = gw_checkpoint_open_next(&s->given, j->ws.fs, j->source, !checked, j->resident->source, s->why);
 
 	j->resident->source = NULL;
 	if (!err && checked)
@@ -244,7 +242,7 @@ static int diff_full(struct source *s)
 	if (err)
 		return err;
 	j->number_counts = j->has_version;
-	err = compared ? gw_base_load(j->resident, j) : 0;
+	err = compared ? gw_publish_job_load_base(j) : 0;
 	if (err && j->anchor && j->folder == GW_FOLDER_CHECKED) { /* That is the way out. */
 		s->why->text[0] = 0;
 		gw_publish_job_note(j, "the previous version cannot be read, so the checkpoint was not checked for "
@@ -252,7 +250,7 @@ static int diff_full(struct source *s)
 		err = compared = 0;
 	}
 	if (!err && compared)
-		s->is_like_base = gw_checkpoint_same_tensors(s->given, gw_image_checkpoint(j->resident->image), j->pool);
+		s->is_like_base = gw_checkpoint_same_tensors(s->given, gw_image_checkpoint(j->resident->image), j->ws.pool);
 	if (!err)
 		err = !compared ? replace_base(s) : checked ? diff_checked(s) : diff_as_is(s);
 	if (!err && (!compared || j->folder != GW_FOLDER_EXPORT) && !s->converter)
@@ -269,18 +267,18 @@ static int go_back_to_base(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	const uint64_t base = j->to - (s->delta.version - s->delta.base_version);
-	struct gw_digest at = j->previous;
+	struct gw_digest at = j->chain.last;
 	struct gw_manifest m = {0};
 	int err;
 
-	while (!(err = gw_source_manifest(j->store, &at, &m)) && m.to > base)
+	while (!(err = gw_stored_manifest(j->ws.store, &at, &m)) && m.to > base)
 		at = m.previous;
-	if (err || m.to != base || base < j->start.to)
+	if (err || m.to != base || base < j->chain.anchor.to)
 		return gw_diag_set(s->why, GW_EBASE,
 				   "%s is a delta against version %lld, which is not stored; rewind the run to the full "
 				   "checkpoint of that version first", j->source, (long long)base);
-	j->from = base;
-	j->previous = at;
+	j->chain.version = base;
+	j->chain.last = at;
 	j->same_only = 0;
 	return 0;
 }
@@ -297,14 +295,14 @@ static int number_delta(struct source *s)
 	if (!j->has_version)
 		j->to = s->delta.version;
 	j->number_counts = 1;
-	j->same_only = j->to == j->from;
+	j->same_only = j->to == j->chain.version;
 	j->anchor &= !j->same_only;
 	if (!j->same_only && j->rewinds)
 		return go_back_to_base(s);
-	if (!j->same_only && j->to != j->from + steps)
+	if (!j->same_only && j->to != j->chain.version + steps)
 		return gw_diag_set(s->why, GW_EBASE,
 				   "%s is a delta against version %lld, but the newest version is %llu", j->source,
-				   (long long)(j->to - steps), (unsigned long long)j->from);
+				   (long long)(j->to - steps), (unsigned long long)j->chain.version);
 	return 0;
 }
 
@@ -332,7 +330,7 @@ static int check_single_copy(const struct source *s)
 static int check_repeated_delta(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	int err = s->given ? gw_delta_expand(&s->delta, s->given, gw_image_checkpoint(j->resident->image), NULL, j->pool, s->why)
+	int err = s->given ? gw_delta_expand(&s->delta, s->given, gw_image_checkpoint(j->resident->image), NULL, j->ws.pool, s->why)
 		  : j->rewinds ? GW_EDIGEST : 0;
 
 	if (!err)
@@ -342,7 +340,7 @@ static int check_repeated_delta(struct source *s)
 				    (unsigned long long)j->to);
 	s->why->text[0] = 0;
 	err = go_back_to_base(s);
-	return err ? err : gw_base_load(j->resident, j);
+	return err ? err : gw_publish_job_load_base(j);
 }
 
 static int diff_delta(struct source *s)
@@ -351,12 +349,12 @@ static int diff_delta(struct source *s)
 	int err = number_delta(s);
 
 	if (!err)
-		err = gw_base_load(j->resident, j);
+		err = gw_publish_job_load_base(j);
 	if (!err)
 		err = check_single_copy(s);
 	if (err)
 		return err;
-	err = gw_checkpoint_open_with(&s->given, j->fs, j->source, is_delta_shard, NULL, s->why);
+	err = gw_checkpoint_open_with(&s->given, j->ws.fs, j->source, is_delta_shard, NULL, s->why);
 	if (err == GW_ENOENT && !s->delta.tensors) { /* A step that changed nothing has no shard. */
 		s->why->text[0] = 0;
 		err = 0;
@@ -371,7 +369,7 @@ static int diff_delta(struct source *s)
 int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	struct source s = {.j = j, .why = &j->result.why, .path = path, .report = report};
-	int err = gw_delta_read(&s.delta, j->fs, j->source, s.why);
+	int err = gw_delta_read(&s.delta, j->ws.fs, j->source, s.why);
 
 	if (!err)
 		err = s.delta.encoding ? diff_delta(&s) : diff_full(&s);

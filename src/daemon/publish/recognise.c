@@ -4,12 +4,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_inside.h"
 
 struct recognising {
 	struct gw_job job;
 	struct gw_publisher *publisher;
-	struct gw_publish_job work; /* `previous` is the newest version's manifest */
+	struct gw_workspace ws;
+	struct gw_digest newest; /* the newest version's manifest */
 	char path[1025];
 	int is_step, is_known, is_abandoned, is_adapter;
 	struct gw_source source;
@@ -20,31 +22,31 @@ struct recognising {
 };
 
 /* If the weights are the same, `known` gets their stamp. */
-static void compare_weights(const struct gw_publish_job *j, const char *path, struct gw_source *known,
+static void compare_weights(const struct gw_workspace *ws, const char *path, struct gw_source *known,
 			    struct gw_recognition *out)
 {
-	const uint64_t stamp = gw_source_stamp(j->fs, path);
+	const uint64_t stamp = gw_checkpoint_stamp(ws->fs, path);
 	uint64_t fingerprint[2];
 
 	out->match = GW_SOURCE_SAME;
 	if (stamp == known->stamp)
 		return;
-	out->err = gw_source_fingerprint(j, path, fingerprint, &out->why);
+	out->err = gw_source_fingerprint(ws, path, fingerprint, &out->why);
 	if (out->err || memcmp(fingerprint, known->fingerprint, sizeof fingerprint) != 0)
 		out->match = out->err ? GW_SOURCE_UNKNOWN : GW_SOURCE_OTHER_WEIGHTS;
 	else
 		known->stamp = stamp;
 }
 
-void gw_recognise_origin(const struct gw_publish_job *j, const char *path, struct gw_source *origin,
+void gw_recognise_origin(const struct gw_workspace *ws, const char *path, struct gw_source *origin,
 			 struct gw_recognition *out)
 {
 	uint64_t files;
 
-	compare_weights(j, path, origin, out);
+	compare_weights(ws, path, origin, out);
 	if (out->match != GW_SOURCE_SAME || !origin->key)
 		return;
-	out->err = gw_source_files(j->fs, path, &files, &out->why);
+	out->err = gw_source_files(ws->fs, path, &files, &out->why);
 	if (out->err || files != origin->key)
 		out->match = out->err ? GW_SOURCE_UNKNOWN : GW_SOURCE_OTHER_FILES;
 }
@@ -55,8 +57,8 @@ static int follows_newest(const struct recognising *r)
 {
 	struct gw_manifest newest;
 
-	return r->is_adapter || (!gw_source_manifest(r->work.store, &r->work.previous, &newest) &&
-				 newest.after.lane[0] == r->source.predecessor);
+	return r->is_adapter ||
+	       (!gw_stored_manifest(r->ws.store, &r->newest, &newest) && newest.after.lane[0] == r->source.predecessor);
 }
 
 static int recognise(struct gw_job *job, unsigned worker)
@@ -66,7 +68,7 @@ static int recognise(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (!r->is_known)
 		return 0;
-	(r->is_step ? compare_weights : gw_recognise_origin)(&r->work, r->path, &r->source, &r->result);
+	(r->is_step ? compare_weights : gw_recognise_origin)(&r->ws, r->path, &r->source, &r->result);
 	if (r->is_abandoned && r->source.stamp != r->old_stamp && follows_newest(r))
 		r->result.match = GW_SOURCE_REPEATED;
 	return r->result.err;
@@ -129,12 +131,12 @@ int gw_publisher_recognise(struct gw_publisher *p, const struct gw_recognise_req
 		return GW_ENOMEM;
 	*r = (struct recognising){.job = {.work = recognise, .done = recognised},
 				  .publisher = p,
-				  .work = {.pool = p->cfg.pool, .previous = p->rec.manifest},
+				  .ws = gw_publisher_workspace(p),
+				  .newest = p->rec.manifest,
 				  .is_step = request->step[0] != 0,
 				  .is_adapter = request->adapter[0] != 0,
 				  .done = done,
 				  .ctx = ctx};
-	gw_publisher_equip(p, &r->work);
 	(void)snprintf(r->path, sizeof r->path, "%s", request->path);
 	if (r->is_step) {
 		known = gw_sources_find(&p->sources, gw_source_key(request->step, request->adapter, request->version));

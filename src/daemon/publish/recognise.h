@@ -23,7 +23,7 @@ int gw_publisher_recognise(struct gw_publisher *p, const struct gw_recognise_req
 			   void (*done)(void *ctx, const struct gw_recognition *result), void *ctx);
 
 /* Compares a checkpoint with a run's origin, on a worker. If it is the same, the origin gets its stamp. */
-void gw_recognise_origin(const struct gw_publish_job *j, const char *path, struct gw_source *origin,
+void gw_recognise_origin(const struct gw_workspace *ws, const char *path, struct gw_source *origin,
 			 struct gw_recognition *out);
 
 #endif

@@ -1,13 +1,15 @@
 #include "daemon/publish/repair.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/publish/publish_inside.h"
+#include "base/publish.h"
 #include "daemon/derive/damage.h"
+#include "daemon/publish/publish_inside.h"
 
 #define SECOND 1000000000ULL
 #define PATIENCE_NS (5 * SECOND) /* for peers to send the next missing piece */
@@ -19,9 +21,10 @@ struct gw_repair {
 	struct gw_job job;
 	struct gw_publisher *p;
 	struct gw_timer timer;
-	struct gw_shortcut_order order; /* of the job */
+	struct gw_derivation order;	/* of the job */
 	struct gw_mirror_folder mirror; /* that the job may read, if its dir is set */
 	struct gw_damage found;		/* by the job */
+	uint64_t began_ns;		/* of the job */
 	int is_working, has_base;
 	struct gw_job *waiting;
 	struct gw_publish_job *waiting_work;
@@ -58,32 +61,20 @@ static int start(struct gw_repair *r, int (*work)(struct gw_job *, unsigned), vo
 {
 	struct gw_publisher *p = r->p;
 
-	r->order = (struct gw_shortcut_order){
-		.kind = GW_SHORTCUT_ANCHOR,
-		.way = p->way,
-		.work = {.pool = p->cfg.pool, .to = p->rec.newest, .previous = p->rec.manifest, .resident = &p->base}};
-	gw_publisher_equip(p, &r->order.work);
-	r->order.work.from = r->order.work.start.to;
+	r->order = gw_publisher_derivation(p, GW_KIND_ANCHOR);
+	r->began_ns = now_ns(r);
 	r->job = (struct gw_job){.work = work, .done = done};
 	r->is_working = !gw_workers_submit(p->cfg.workers, &r->job);
 	return r->is_working;
 }
 
-static struct gw_publish_job newest_chain(const struct gw_repair *r)
-{
-	struct gw_publish_job j = {0};
-
-	gw_publisher_equip(r->p, &j);
-	return j;
-}
-
 /* Whether the chain that the job looked at is still the newest one, apart from later patches. */
 static int is_current(const struct gw_repair *r)
 {
-	const struct gw_publish_job now = newest_chain(r);
+	const struct gw_chain now = gw_publisher_chain(r->p);
 
-	return gw_digest_equal(&now.start.manifest, &r->order.work.start.manifest) &&
-	       gw_digest_equal(&now.skip, &r->order.work.skip);
+	return gw_digest_equal(&now.anchor.manifest, &r->order.chain.anchor.manifest) &&
+	       gw_digest_equal(&now.cumulative, &r->order.chain.cumulative);
 }
 
 /* Once there is another anchor, heads stop listing the damaged chain, so that no new host chooses it. */
@@ -107,40 +98,85 @@ static int retire_damaged_chain(struct gw_repair *r)
 static int replace_work(struct gw_job *job, unsigned worker)
 {
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
+	struct gw_derivation *d = &r->order;
+	int err;
 
 	(void)worker;
-	return gw_repair_from_base(&r->order.work, &r->damage);
+	/* Without the base in memory, the patches that a damaged cumulative patch stands for may still lead to it. */
+	if (gw_digest_equal(&r->damage.id, &d->chain.cumulative))
+		d->chain.cumulative = (struct gw_digest){0};
+	err = gw_base_load(&r->p->base, &d->ws, &d->chain, r->p->cfg.base_in_file, &d->why);
+	if (!err)
+		return gw_derive_anchor_from_image(d, r->p->base.image);
+	if (gw_err_whose(err) != GW_WHOSE_HOST)
+		d->why = (struct gw_diag){"no peer or mirror has it, and the weights are not in memory"};
+	return err;
 }
 
 static void replace_done(struct gw_job *job, int err)
 {
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
-	struct gw_publish_job *j = &r->order.work;
+	struct gw_derivation *d = &r->order;
 	struct gw_job *waiting = r->waiting;
-	struct gw_publish_job chain;
 
 	r->is_working = r->has_base = 0;
 	r->waiting = NULL;
-	if (!err && j->signed_bytes)
-		gw_publisher_shortcut_done(r->p, &r->order);
-	free(j->signed_bytes);
-	r->replace_ns = now_ns(r) + gw_max_u64(RETRY_NS, RETRY_FACTOR * j->result.took_ns);
+	if (!err && d->object.manifest)
+		gw_publisher_derived(r->p, d, 0);
+	free(d->object.manifest);
+	r->replace_ns = now_ns(r) + gw_max_u64(RETRY_NS, RETRY_FACTOR * (now_ns(r) - r->began_ns));
 	if (err && err != GW_EINTR) {
 		r->failure.text[0] = 0;
-		(void)gw_diag_set(&r->failure, err, "%s",
-				  j->result.why.text[0] ? j->result.why.text : gw_err_text(err));
+		(void)gw_diag_set(&r->failure, err, "%s", d->why.text[0] ? d->why.text : gw_err_text(err));
 		GW_LOG(repair_failed, "policy", r->p->policy, "error", r->failure.text, NULL);
 		gw_sink_written(r->p->cfg.sink, err);
 		describe(r);
 	}
 	if (!waiting)
 		return;
-	chain = newest_chain(r);
-	r->waiting_work->start = chain.start;
-	r->waiting_work->skip = chain.skip;
+	r->waiting_work->chain = r->waiting_work->newest = gw_publisher_chain(r->p);
 	err = gw_workers_submit(r->p->cfg.workers, waiting);
 	if (err)
 		waiting->done(waiting, err);
+}
+
+/* --- from the mirror --- */
+
+struct mirrored {
+	const struct gw_mirror_folder *mirror;
+	const struct gw_manifest *m;
+	char key[sizeof "objects/" + 64];
+	struct gw_file *file; /* NULL in a bucket */
+};
+
+/* A mirror's object begins with the piece table: proto/MIRROR.md. */
+static int read_mirrored(void *ctx, uint32_t piece, uint8_t *p, size_t n)
+{
+	const struct mirrored *o = ctx;
+	const uint32_t leaves = o->m->table_pieces;
+	const uint64_t table_bytes = leaves ? 32ULL * o->m->object_pieces : 0;
+	const uint64_t at = piece < leaves ? (uint64_t)piece * GW_TABLE_LEAF_BYTES
+					   : table_bytes + (uint64_t)(piece - leaves) * o->m->piece_bytes;
+
+	return o->file ? gw_fs_pread(o->mirror->fs, o->file, p, n, at)
+		       : gw_bucket_get_range(o->mirror->bucket->client, o->key, at, p, n);
+}
+
+static void fill_from_mirror(void *ctx, struct gw_object *object)
+{
+	const struct gw_mirror_folder *mirror = ctx;
+	struct mirrored o = {.mirror = mirror, .m = gw_object_manifest(object)};
+	char name[65], *path;
+
+	if (!mirror->dir)
+		return;
+	(void)snprintf(o.key, sizeof o.key, "objects/%s", gw_hex(name, o.m->id.b, sizeof o.m->id.b));
+	path = mirror->bucket ? NULL : gw_path_join(mirror->dir, o.key);
+	if (mirror->bucket || (path && !gw_fs_open(mirror->fs, path, GW_OPEN_READ, &o.file)))
+		(void)gw_object_fill(object, read_mirrored, &o);
+	if (o.file)
+		gw_fs_close(mirror->fs, o.file);
+	free(path);
 }
 
 /* --- looking for damage --- */
@@ -150,7 +186,7 @@ static int survey_work(struct gw_job *job, unsigned worker)
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
 
 	(void)worker;
-	return gw_repair_survey(&r->order.work, r->mirror.dir ? &r->mirror : NULL, &r->found);
+	return gw_chain_survey(&r->order.chain, r->order.ws.store, fill_from_mirror, &r->mirror, &r->found);
 }
 
 static void survey_done(struct gw_job *job, int err)
@@ -180,11 +216,11 @@ static void survey_done(struct gw_job *job, int err)
 	if (r->found.pieces != r->damage.pieces || r->found.is_growing)
 		r->replace_ns = gw_max_u64(r->replace_ns, now_ns(r) + PATIENCE_NS);
 	r->damage = r->found;
-	r->anchor = r->order.work.start.manifest;
+	r->anchor = r->order.chain.anchor.manifest;
 	describe(r);
 	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held &&
 	    !gw_publisher_end_doubt(p, NULL)) {
-		gw_shortcuts_recall(p->shortcuts);
+		gw_deriver_recall(p->deriver);
 		r->has_base = start(r, replace_work, replace_done);
 	}
 }

@@ -7,24 +7,16 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "export/delta.h"
 #include "export/startup.h"
 #include "patch/disk/match.h"
-#include "weights/listing.h"
 
 enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16 };
 
 _Static_assert(sizeof(struct gw_sources) + 64 <= GW_STORE_SLOT_MAX, "a full table fits into a slot");
 
 static const char magic[8] = "GWSRCS1";
-
-static uint64_t hash_of(const void *p, size_t n)
-{
-	struct gw_digest d;
-
-	gw_digest_of(p, n, &d);
-	return gw_le64(d.b);
-}
 
 /* --- the table --- */
 
@@ -107,9 +99,11 @@ void gw_sources_save(const struct gw_sources *s, struct gw_store *store, const c
 uint64_t gw_source_key(const char *step, const char *adapter, uint64_t version)
 {
 	char text[512];
+	struct gw_digest hash;
 
 	(void)snprintf(text, sizeof text, "%.255s/%.64s/%llu", step, adapter, (unsigned long long)version);
-	return hash_of(text, strlen(text));
+	gw_digest_of(text, strlen(text), &hash);
+	return gw_le64(hash.b);
 }
 
 const struct gw_source *gw_sources_find(const struct gw_sources *s, uint64_t key)
@@ -136,56 +130,19 @@ void gw_sources_add(struct gw_sources *s, const struct gw_source *step, struct g
 
 /* --- directories --- */
 
-struct stamping {
-	struct gw_fs *fs;
-	const char *dir;
-	uint64_t stamp;
-};
-
-static void stamp_file(struct stamping *s, const char *path)
-{
-	struct gw_stat st = {0};
-	const int failed = !path || gw_listing_stat(s->fs, path, &st);
-	const uint64_t facts[] = {s->stamp, st.inode, st.size, st.mtime_ns, st.ctime_ns, (uint64_t)failed};
-
-	s->stamp = hash_of(facts, sizeof facts);
-}
-
-static int stamp_shard(void *ctx, const char *name)
-{
-	struct stamping *s = ctx;
-	char *path;
-
-	if (!gw_listing_is_shard(name))
-		return 0;
-	path = gw_path_join(s->dir, name);
-	stamp_file(s, path);
-	free(path);
-	return 0;
-}
-
-uint64_t gw_source_stamp(struct gw_fs *fs, const char *path)
-{
-	struct stamping s = {fs, path, 1};
-
-	if (gw_fs_list(fs, path, stamp_shard, &s))
-		stamp_file(&s, path); /* A checkpoint may be a single file. */
-	return s.stamp;
-}
-
-int gw_source_fingerprint(const struct gw_publish_job *j, const char *path, uint64_t out[2], struct gw_diag *why)
+int gw_source_fingerprint(const struct gw_workspace *ws, const char *path, uint64_t out[2], struct gw_diag *why)
 {
 	struct gw_checkpoint *c = NULL;
 	struct gw_delta delta;
 	struct gw_match match;
-	int err = gw_delta_read(&delta, j->fs, path, why);
+	int err = gw_delta_read(&delta, ws->fs, path, why);
 
 	out[0] = out[1] = 0;
 	if (err || (delta.encoding && !delta.tensors)) /* A delta that changes nothing has no shard. */
 		return err;
-	err = gw_checkpoint_open_model(&c, j->fs, path, why);
+	err = gw_checkpoint_open_model(&c, ws->fs, path, why);
 	if (!err)
-		err = gw_match_init(&match, c, j->pool, NULL, why);
+		err = gw_match_init(&match, c, ws->pool, NULL, why);
 	if (!err) {
 		memcpy(out, match.model, sizeof match.model);
 		gw_match_free(&match);
@@ -215,28 +172,16 @@ int gw_source_files(struct gw_fs *fs, const char *path, uint64_t *out, struct gw
 	return err;
 }
 
-int gw_source_manifest(struct gw_store *store, const struct gw_digest *id, struct gw_manifest *out)
-{
-	uint8_t *bytes;
-	size_t n;
-	int err = gw_store_manifest(store, id, &bytes, &n);
-
-	if (err)
-		return err;
-	err = gw_manifest_reopen(bytes, n, out);
-	out->digests = NULL;
-	free(bytes);
-	return err;
-}
-
 void gw_source_describe(const struct gw_publish_job *j, const char *path, struct gw_source *out)
 {
 	struct gw_manifest m;
 
-	if (!gw_source_manifest(j->store, &j->previous, &m))
+	if (!gw_stored_manifest(j->ws.store, &j->chain.last, &m))
 		out->predecessor = m.after.lane[0];
-	if (j->is_verbatim && !gw_source_manifest(j->store, j->result.already ? &j->previous : &j->result.manifest, &m))
+	if (j->is_verbatim &&
+	    !gw_stored_manifest(j->ws.store, j->result.already ? &j->chain.last : &j->result.manifest, &m))
 		memcpy(out->fingerprint, m.after.lane, sizeof out->fingerprint);
-	else if (gw_source_fingerprint(j, path, out->fingerprint, NULL) || gw_source_stamp(j->fs, path) != out->stamp)
+	else if (gw_source_fingerprint(&j->ws, path, out->fingerprint, NULL) ||
+		 gw_checkpoint_stamp(j->ws.fs, path) != out->stamp)
 		memset(out->fingerprint, 0xff, sizeof out->fingerprint); /* What is there now was not published. */
 }

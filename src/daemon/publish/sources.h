@@ -45,14 +45,11 @@ void gw_sources_add(struct gw_sources *s, const struct gw_source *step, struct g
 
 /* --- directories, on a worker --- */
 
-uint64_t gw_source_stamp(struct gw_fs *fs, const char *path);
 /* Reads all tensors. */
-int gw_source_fingerprint(const struct gw_publish_job *j, const char *path, uint64_t out[2], struct gw_diag *why);
+int gw_source_fingerprint(const struct gw_workspace *ws, const char *path, uint64_t out[2], struct gw_diag *why);
 /* Computes an origin's key. */
 int gw_source_files(struct gw_fs *fs, const char *path, uint64_t *out, struct gw_diag *why);
 /* Completes `out` for a directory that the job has published. Its stamp must be from before the job read it. */
 void gw_source_describe(const struct gw_publish_job *j, const char *path, struct gw_source *out);
-/* Reads a manifest of this host's own, without its digests. */
-int gw_source_manifest(struct gw_store *store, const struct gw_digest *id, struct gw_manifest *out);
 
 #endif

@@ -218,8 +218,8 @@ static int prepare(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-	err = gw_base_load(j->resident, j);
-	gw_meter_end(j->meter);
+	err = gw_publish_job_load_base(j);
+	gw_meter_end(j->ws.meter);
 	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	return err ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }
@@ -323,19 +323,19 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->newest.watch.since = k->begun;
 	r->begin = k->begin;
 	memcpy(r->keep, k->keep, sizeof r->keep);
-	r->version = k->begin.version == UINT64_MAX ? r->newest.from + 1 : k->begin.version;
+	r->version = k->begin.version == UINT64_MAX ? r->newest.chain.version + 1 : k->begin.version;
 	r->ranks = k->ranks;
 	r->ended = 0;
 	r->remark[0] = 0;
 	r->spoilt = 0;
 	memset(r->seats, GW_SEAT_EMPTY, sizeof r->seats);
 	join(r, k);
-	if (r->version < r->newest.from && !r->begin.rewind)
+	if (r->version < r->newest.chain.version && !r->begin.rewind)
 		gw_round_fail(
 			r, GW_EROLLBACK,
 			"the newest version is %llu, and version numbers cannot be reused; publish older weights as "
 			"the next version. " GW_REWIND_HINT,
-			(unsigned long long)r->newest.from);
+			(unsigned long long)r->newest.chain.version);
 }
 
 static void seat(struct gw_round *r, struct gw_rank *k)
@@ -371,7 +371,7 @@ static void let_put(struct gw_round *r, struct gw_rank *k)
 	struct gw_msg m = {.type = GW_MSG_pub_begun};
 	struct gw_m_pub_begun *b = &m.u.pub_begun;
 
-	*b = (struct gw_m_pub_begun){.from = r->newest.from,
+	*b = (struct gw_m_pub_begun){.from = r->newest.chain.version,
 				     .version = r->version,
 				     .base = r->newest.resident->id,
 				     .base_bytes = r->newest.resident->memory.n,

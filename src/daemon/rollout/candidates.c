@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/common/startup_files.h"
-#include "daemon/publish/sources.h"
 #include "io/os/fs_waits.h"
 
 enum { REVISION_CHARS = 40 };
@@ -40,7 +40,7 @@ static int describe(struct gw_candidate *out, struct gw_fs *fs, const char *path
 	struct gw_checkpoint *c;
 	int err;
 
-	*out = (struct gw_candidate){.stamp = gw_source_stamp(fs, path)};
+	*out = (struct gw_candidate){.stamp = gw_checkpoint_stamp(fs, path)};
 	(void)snprintf(out->path, sizeof out->path, "%s", path);
 	err = gw_checkpoint_open_model(&c, fs, path, why);
 	if (err)

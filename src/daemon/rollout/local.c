@@ -10,7 +10,8 @@
 #include "board/board.h"
 #include "daemon/attach/table_files.h"
 #include "daemon/common/sink.h"
-#include "daemon/publish/sources.h"
+#include "daemon/common/anchor_lifetime.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/rollout/candidates.h"
 #include "io/os/background.h"
 #include "io/os/fs_waits.h"
@@ -114,8 +115,7 @@ static const struct gw_manifest *next_version(const struct gw_local *l, size_t *
 
 static struct gw_model_outline outline_of(const struct gw_manifest *anchor)
 {
-	return (struct gw_model_outline){anchor->elements,
-					 (anchor->expires_ns - anchor->created_ns) % GW_STARTUP_TAG_LIMIT_NS};
+	return (struct gw_model_outline){anchor->elements, gw_anchor_files_tag(anchor)};
 }
 
 static int is_of_head(const struct gw_local *l, const uint8_t run[GW_RUN_BYTES])
@@ -419,7 +419,7 @@ static int recheck_work(struct gw_job *job, unsigned worker)
 	struct gw_local *l = (struct gw_local *)(void *)job;
 
 	(void)worker;
-	l->stamp_now = gw_source_stamp(l->env->fs, watched_path(l));
+	l->stamp_now = gw_checkpoint_stamp(l->env->fs, watched_path(l));
 	return 0;
 }
 

@@ -4,7 +4,7 @@
 #include "base/publish.h"
 #include "daemon.h"
 #include "daemon/publish/publish_inside.h"
-#include "daemon/publish/publish_way.h"
+#include "daemon/derive/chain.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "patch/disk/disk.h"
@@ -145,9 +145,9 @@ static const char *newest_folder(void)
 	char name[64];
 
 	ck_assert_int_eq(gw_publisher_hold(pub, &j), 0);
-	ck_assert_int_eq(gw_way_restore(&j, j.from), 0);
+	ck_assert_int_eq(gw_chain_restore(&j.chain, &j.ws, &j.result.why), 0);
 	gw_publisher_let_go(pub);
-	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)j.from);
+	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)j.chain.version);
 	return world_path(&w, name);
 }
 
@@ -486,7 +486,7 @@ static const struct gw_head *publish_until(int (*there)(const struct gw_head *h)
 		for (int k = 1; k < steps; k++)
 			world_step(&model, &rng);
 		ck_assert_int_eq(step_and_publish(name), 0);
-		while (gw_shortcuts_is_busy(pub->shortcuts))
+		while (gw_deriver_is_busy(pub->deriver))
 			ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
 		if (there(&world_last(&w, GW_EV_HEAD)->head))
 			return &world_last(&w, GW_EV_HEAD)->head;
@@ -583,7 +583,7 @@ static void publish_until_an_anchor_is_begun(void)
 {
 	least_bytes = 1;
 	restart();
-	for (int i = 0; gw_shortcuts_reads(pub->shortcuts) == UINT64_MAX; i++) {
+	for (int i = 0; gw_deriver_anchor_version(pub->deriver) == UINT64_MAX; i++) {
 		char name[24];
 		int done = 0;
 
