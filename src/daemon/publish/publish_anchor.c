@@ -7,8 +7,7 @@
 /* Gives up what a run of the job has made, so that it can run again as `asked`. */
 static void start_over(struct gw_publish_job *j, struct gw_publish_job asked)
 {
-	if (j->owns_assembly)
-		gw_publish_job_finish(j, 0);
+	gw_publish_job_finish(j, 0);
 	free(j->object.manifest);
 	asked.watch = j->watch;
 	asked.result.gave_up = j->result.gave_up;
