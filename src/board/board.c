@@ -249,6 +249,7 @@ static void link_up(struct gw_board *b, gw_host host, uint32_t region)
 	if (region == 0)
 		gw_board_tell_offers(b, digest);
 	gw_board_send_proof(b, l);
+	gw_board_send_past_entries(b, l);
 	if (!b->digest_at)
 		gw_board_timer(b, TIMER_DIGEST, &b->digest_at,
 			       b->now + b->cfg.digest_interval_ns / 2 +

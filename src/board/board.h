@@ -38,7 +38,7 @@
  *
  * Bridges (proto/MANIFEST.md) are edges from the base, or from a version of an earlier run, to the version of an anchor. What is
  * here of such a run stays while a bridge from it is reached, so a path may begin there (bridges.c). No host fetches an anchor
- * while a host of its region offers to build it from the base (supply.c).
+ * while a host of its region offers to build it from the base (supply.c). A run may begin with a bridge, and list no anchor at first.
  *
  * START: feed it after new(). Feed MANIFEST with host GW_HOST_SELF for every object in the store, then, as always,
  * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF. With more
@@ -130,6 +130,8 @@ const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const stru
 /* The run of the version that a patch starts from. That is its own run, unless it is a bridge. NULL for a bridge whose source
  * is unknown or does not fit it. Holds until the next step. */
 const uint8_t *gw_board_from_run(const struct gw_board *b, const struct gw_manifest *m);
+/* Whether the policy's head lists no anchor yet, and the object may be needed to derive one. */
+int gw_board_leads_to_first_anchor(const struct gw_board *b, const struct gw_manifest *m);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
 /* The index of the policy whose next version is waiting for pieces of this object, or SIZE_MAX. */

@@ -127,12 +127,14 @@ static int reach_past_runs(struct gw_board *b, struct policy *p, uint32_t *left,
 	return more;
 }
 
-void gw_board_reach_bridges(struct gw_board *b, struct policy *p, uint32_t left)
+void gw_board_reach_bridges(struct gw_board *b, struct policy *p, const struct entry *first, uint32_t left)
 {
 	int missing = 0;
 
 	left += GW_HEAD_BRIDGES_MAX; /* The sources of the listed bridges always have room. */
 	p->past_count = 0;
+	if (first)
+		reach_source(b, p, first, &left, &missing);
 	for (uint32_t i = 0; i < p->head->anchor_count; i++) {
 		const struct entry *e = gw_board_entry(b, &p->head->anchors[i].manifest);
 
@@ -161,4 +163,44 @@ int gw_board_continues_a_run(const struct gw_board *b, const struct policy *p, c
 			return 1;
 	}
 	return 0;
+}
+
+static int lacks_anchor(const struct gw_board *b, const char *policy)
+{
+	const struct gw_head *h = gw_board_head(b, policy);
+
+	return h && !h->anchor_count;
+}
+
+/* The anchor is derived from the newest stored one. Later runs have greater IDs; in case one does not, the clock must
+ * agree. */
+int gw_board_leads_to_first_anchor(const struct gw_board *b, const struct gw_manifest *m)
+{
+	const struct gw_map_entry *me;
+
+	if (m->kind == GW_KIND_ADAPTER || !lacks_anchor(b, m->policy))
+		return 0;
+	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));) {
+		const struct entry *e = me->value;
+		const int order = memcmp(e->m.run, m->run, GW_RUN_BYTES);
+
+		if (e->whole && e->m.kind == GW_KIND_ANCHOR && !strcmp(e->m.policy, m->policy) &&
+		    (order ? order > 0 : e->m.to > m->to) && e->m.created_ns > m->created_ns)
+			return 0;
+	}
+	return 1;
+}
+
+/* No manifest names these, and a host needs them to recognise its base and to find a short path from there. */
+void gw_board_send_past_entries(struct gw_board *b, struct link *l)
+{
+	const struct gw_map_entry *me;
+
+	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));) {
+		const struct entry *e = me->value, *before = e->past ? gw_board_entry(b, &e->m.previous) : NULL;
+		const int is_step = e->m.kind == GW_KIND_TRANSITION && !(before && before->m.to == e->m.to);
+
+		if (e->past && !is_step && lacks_anchor(b, e->m.policy))
+			gw_board_send_manifest(b, l, e);
+	}
 }

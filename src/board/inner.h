@@ -270,8 +270,11 @@ int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const 
 void gw_board_send_manifest(struct gw_board *b, struct link *l, const struct entry *e);
 
 /* --- bridges.c --- */
-/* Runs after everything else that the head reaches is marked. At most `left` more entries stay. */
-void gw_board_reach_bridges(struct gw_board *b, struct policy *p, uint32_t left);
+/* Runs after everything else that the head reaches is marked. `first` is the bridge that the run's patches lead back
+ * to, or NULL. At most `left` more entries stay. */
+void gw_board_reach_bridges(struct gw_board *b, struct policy *p, const struct entry *first, uint32_t left);
+/* While a head lists no anchor, a new link gets the manifests that the head before it listed. */
+void gw_board_send_past_entries(struct gw_board *b, struct link *l);
 /* The run's index in p->past, or -1. */
 int gw_board_past_run(const struct policy *p, const uint8_t run[GW_RUN_BYTES]);
 /* Where this host is, if that is in a run that has ended; otherwise NULL. */

@@ -54,6 +54,8 @@ static enum gw_planner_attempt attempt_of(const struct entry *e)
 static struct gw_planner_object describe_object(struct gw_board *b, const struct policy *p, const struct entry *e)
 {
 	const int is_anchor = e->m.kind == GW_KIND_ANCHOR;
+	/* Until the run has an anchor, a host without engines is up to date with an earlier one and the patches. */
+	const int stands_in = is_anchor && e->whole && !p->head->anchor_count && strcmp(p->name, b->serves) != 0;
 	struct gw_planner_object o = {
 		.kind = kind_of(&e->m),
 		.from = version_of(p, is_anchor ? NULL : gw_board_from_run(b, &e->m), e->m.from),
@@ -62,7 +64,7 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 		.created_ns = e->m.created_ns,
 		.copy = copy_of(e),
 		.build = attempt_of(e),
-		.is_retired = e->past != 0,
+		.is_retired = e->past && !stands_in,
 		.is_unavailable = b->now < e->nowhere_until_ns,
 		.is_in_demand = gw_board_is_fetched(b, p, e) != 0,
 		.was_wanted = e->key != 0,

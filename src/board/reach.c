@@ -10,6 +10,7 @@ struct walk {
 	struct gw_digest at; /* the next one */
 	uint64_t version;    /* that it ends in, or a later one */
 	uint32_t left;	     /* of the policy's share of the shelf */
+	const struct entry *bridge; /* with which the run began, if the walk has ended there */
 };
 
 /* Marks a manifest of the head's run; NULL: it is missing (and now asked for), or of something else. */
@@ -61,7 +62,9 @@ static int reach_chain(struct gw_board *b, struct policy *p, struct walk *w, uin
 			reach_still(b, p, w->version, n < least ? 0 : floor);
 			return 0;
 		}
-		w->at = e->m.previous;
+		if (e->m.kind == GW_KIND_BRIDGE)
+			w->bridge = e;
+		w->at = e == w->bridge ? (struct gw_digest){0} : e->m.previous;
 		w->version = e->m.from;
 	}
 	return 1;
@@ -203,7 +206,7 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 {
 	const struct entry *newest = gw_board_entry(b, &p->head->manifest);
 	const struct gw_head_entry *anchor = anchor_after(p->head, NULL);
-	struct walk w = {p->head->manifest, p->head->newest, gw_board_steps_max(b)};
+	struct walk w = {p->head->manifest, p->head->newest, gw_board_steps_max(b), NULL};
 	uint32_t i;
 
 	p->chain_known = 0;
@@ -219,7 +222,7 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 	for (i = 0; i < p->head->adapters.count; i++)
 		reach_one(b, p, &p->head->adapters.v[i].manifest);
 	p->chain_known =
-		(uint8_t)reach_chain(b, p, &w, b->cfg.retain, anchor ? steps_begin(p->head, anchor) : UINT64_MAX);
+		(uint8_t)reach_chain(b, p, &w, anchor ? b->cfg.retain : UINT32_MAX, anchor ? steps_begin(p->head, anchor) : 0);
 	if (p->chain_known)
 		reach_own(b, p, &w);
 	for (i = 0; i < p->head->anchor_count; i++)
@@ -227,5 +230,5 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 			p->chain_known &= (uint8_t)reach_between(b, p, &p->head->anchors[i], &w);
 	reach_sources(b, p, &w);
 	reach_fetched(b, p, &w);
-	gw_board_reach_bridges(b, p, w.left);
+	gw_board_reach_bridges(b, p, w.bridge, w.left);
 }

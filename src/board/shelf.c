@@ -378,7 +378,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 {
 	size_t i;
 
-	if (e->reachable || is_own(b, e))
+	if (e->reachable || is_own(b, e) || gw_board_leads_to_first_anchor(b, &e->m))
 		return 0;
 	for (i = 0; i < b->policy_count; i++) {
 		const struct policy *p = b->policies[i];

@@ -107,7 +107,8 @@ static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 	const struct gw_head *h = gw_board_head(n->board, m->policy);
 
 	return gw_name_listed(n->publishes, m->policy) &&
-	       (!h || m->created_ns > h->created_ns || gw_digest_equal(&m->id, &h->manifest) || is_on_newest_way(h, m));
+	       (!h || m->created_ns > h->created_ns || gw_digest_equal(&m->id, &h->manifest) || is_on_newest_way(h, m) ||
+		gw_board_leads_to_first_anchor(n->board, m));
 }
 
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)

@@ -116,9 +116,9 @@ static void heard(struct gw_node *n, const struct gw_event *ev)
 	const struct gw_manifest *m = ev->manifest;
 	struct gw_early *early = early_of(n, &m->id);
 	int here = ev->host == GW_HOST_SELF;
-	struct gw_ledger_entry *e;
+	struct gw_ledger_entry *e = entry_of(n, m);
 
-	if (here && (!n->publishes[0] || m->created_ns < n->started_wall_ns || entry_of(n, m)))
+	if (here && (!n->publishes[0] || m->created_ns < n->started_wall_ns || (e && m->created_ns >= e->is.published_ns)))
 		return;
 	e = gw_ledger_open(&n->ledger, m);
 	if (early) {

@@ -90,7 +90,7 @@ struct gw_ledger_entry *gw_ledger_open(struct gw_ledger *l, const struct gw_mani
 {
 	struct gw_ledger_entry fresh = {.is.version = m->to}, *e = gw_ledger_find(l, m->run, m->to);
 
-	if (m->kind != GW_KIND_TRANSITION && m->kind != GW_KIND_ANCHOR)
+	if (m->kind != GW_KIND_TRANSITION && m->kind != GW_KIND_ANCHOR && m->kind != GW_KIND_BRIDGE)
 		return NULL;
 	if (e && m->created_ns < e->is.published_ns) { /* a skip or a later anchor was heard of first */
 		published_by(&e->is, m);

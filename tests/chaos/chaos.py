@@ -107,6 +107,8 @@ def run_plan(plan, root, arguments):
         trainer.end_job()
         threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: clients.serves_newest(h), on=host)
                       for host in fleet.hosts.values() if host.is_present or host is fleet.trainer])
+        threads.wait([threads.start(until, "the run has an anchor", lambda: bool(trainer.seed("status")["anchors"]),
+                                    on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
         clients.is_running = False
         threads.wait(asking)

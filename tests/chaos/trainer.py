@@ -240,7 +240,8 @@ class Trainer:
         self.record.models[self.record.newest] = digests.of_weights(self.history[-1]) + digests.of_start_up_files(directory)
         if way == "pool calls":
             self.record.confirmed.append((told_at, *self.record.newest))
-        print(f"published version {number} of {status['run'][:8]} ({way}{', rewinding' * rewind})")
+        print(f"published version {number} of {status['run'][:8]} ({way}{', rewinding' * rewind}"
+              f"{', before its anchor' * (not status['anchors'])})")
 
     def verify(self, directory, run, number, way):
         """Compares the trainer's weights with every manifest that is signed for their version."""

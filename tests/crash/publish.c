@@ -3,7 +3,7 @@
  * of the disk is refused, in every single operation of the second publication in turn. In the lives that follow nothing is
  * announced twice with different content, heads only rise, the store holds what was announced and nothing else, the mirror
  * folder has all that its head reaches at every moment, and publishing goes on. The same where a rank puts the versions, where
- * the publication begins a new run, and where it makes an anchor beside the patch.
+ * the publication begins a new run with a bridge, whose anchor follows, and where it makes an anchor beside the patch.
  */
 #include <string.h>
 
@@ -13,7 +13,7 @@
 #include "crash_fs.h"
 #include "daemon/state/identity.h"
 #include "daemon/publish/publish_base.h"
-#include "daemon/derive/chain.h"
+#include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mirror_check.h"
@@ -82,6 +82,14 @@ struct life {
 static struct model models[VERSIONS];
 static struct gw_root root; /* the same in all lives */
 
+/* Lets the work in the background end too. */
+static void rest(struct life *l)
+{
+	while (gw_deriver_is_busy(l->pub->deriver))
+		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
+	world_rest(&l->w);
+}
+
 static int born(struct life *l, struct crash_fs *disk, struct mesh *m)
 {
 	struct gw_publisher_config cfg;
@@ -99,6 +107,8 @@ static int born(struct life *l, struct crash_fs *disk, struct mesh *m)
 	if (err)
 		return err;
 	gw_publisher_start(l->pub);
+	if (gw_publisher_lacks_anchor(l->pub))
+		rest(l);
 	hear(m, &l->w, &l->heard);
 	return 0;
 }
@@ -126,7 +136,7 @@ static struct gw_publish_result ask(struct life *l, const struct gw_publish_requ
 	ck_assert_int_eq(gw_publisher_publish(l->pub, req, keep, &res), 0);
 	while (res.err > 0)
 		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
-	world_rest(&l->w);
+	rest(l);
 	return res;
 }
 
@@ -226,7 +236,7 @@ static int check_object(void *ctx, const struct gw_digest *id)
 	ck_assert(gw_object_complete(o));
 	gw_object_close(o);
 	free(p);
-	c->n += m.kind != GW_KIND_BRIDGE;
+	c->n += (size_t)gw_digest_equal(&c->m->manifest[m.kind == GW_KIND_ANCHOR][m.to], id);
 	return 0;
 }
 
@@ -244,6 +254,7 @@ static void check(struct life *l, const struct mesh *m)
 	if (!m->any)
 		return;
 	ck_assert_uint_eq(gw_publisher_newest(l->pub), m->newest);
+	ck_assert(!gw_publisher_lacks_anchor(l->pub));
 	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)m->newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)m->newest);
 	ck_assert_int_eq(restore(l, &(struct gw_publish_job){0}, base), 0);

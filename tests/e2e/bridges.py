@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What crosses a border when jobs resume and start again, and when hosts of a region have the run's base.
 
-With OLD=BUILD, `released_hosts_take_anchors` runs as well, with a host of that build in a region of its own."""
+With OLD=BUILD, `released_hosts_take_anchors` runs as well, and a host of that build waits for a resumed job's anchor."""
 
 import json
 import os
@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from common import BUILD, KEEP, main, together
+from exports import await_anchor, seed
 
 from demo import Engine
 from fleet import POLICY, Fleet
@@ -41,8 +42,6 @@ class Jobs(Fleet):
         args = ["seed", "publish", str(self.series[step]), "--version", str(version), "--run", str(self.trainer.sockets)]
         done = self.lab.tools.json(*args, *options)
         self.folders[version], self.run, self.version = self.series[step], done["run"], version
-        if done["anchor"]:
-            self.anchor = done["manifest"]
         return done
 
     def arrive(self, *hosts: Host) -> None:
@@ -63,6 +62,12 @@ class Jobs(Fleet):
         self.lab.others.append(e.process)
         e.start()
 
+    def join_released(self, h: Host) -> None:
+        self.lab.invite(h, self.trainer)
+        own, self.lab.tools = self.lab.tools, Tools(Path(os.environ["OLD"]))
+        h.start(h.token)
+        self.lab.tools = own
+
     def entered(self, region: str) -> int:
         return sum(n for (_, to), n in self.lab.forwarder.settled().items() if to == region)
 
@@ -76,7 +81,7 @@ class Jobs(Fleet):
         check(models <= most, f"{what}: {models:.3f} models entered {region}, and at most {most} should")
 
     def holds_anchor(self, h: Host) -> bool:
-        return any(o["manifest"] == self.anchor and o["have"] == o["pieces"] for o in h.objects(POLICY))
+        return any(o["kind"] == "anchor" and o["run"] == self.run and o["have"] == o["pieces"] for o in h.objects(POLICY))
 
 
 def new_runs_cost_a_patch() -> None:
@@ -99,6 +104,7 @@ def new_runs_cost_a_patch() -> None:
             fleet.arrive(patched, reloading)
             fleet.put(4, 3)
             fleet.arrive(patched, reloading)
+            await_anchor(fleet.trainer)
         ledger = json.loads(lab.tools.call("ledger", "--json", "--version", "2", "--run", str(fleet.trainer.sockets)))
         (rewound,) = [version for version in ledger["versions"] if version["run"] == fleet.run]
         check(0 < rewound["patch_bytes"] < SIZE / 20 and rewound["border_bytes"] > 0, f"the ledger hides the bridge: {rewound}")
@@ -120,8 +126,10 @@ def new_runs_cost_a_patch() -> None:
             fleet.put(1, 1)
             fleet.put(2, 2)
             fleet.put(1, 1, "--rewind")
+            await_anchor(fleet.trainer)
             fleet.put(3, 2)
             fleet.put(4, 2, "--rewind")
+            await_anchor(fleet.trainer)
             fleet.arrive(reloading)
             reloading.stop()
             patched.start()
@@ -180,9 +188,80 @@ def a_late_host_starts_from_the_base() -> None:
             fleet.start_engine(other)
             fleet.arrive(other)
         fleet.put(7, 7, "--rewind")
+        await_anchor(fleet.trainer)
         with fleet.costs("a host with the base joins a resumed job", "ap", bridge + 0.02):
             fleet.give_base(later)
             fleet.arrive(later, based, other)
+
+
+def nobody_waits_for_the_anchor() -> None:
+    """The trainer's disk first hangs, and then is full, for files as large as an anchor."""
+    def set_disk(state: int) -> None:
+        with faults.open("r+b", 0) as f:
+            f.write(bytes(8) + bytes([state]))
+
+    def step_without_anchor(step: int, version: int, *options: str) -> None:
+        fleet.put(step, version, *options)
+        fleet.arrive(*serving)
+        check(not seed(trainer, "status")["anchors"], "an anchor was written, so this proves nothing")
+
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet = Jobs(lab, {"us": 4})
+        trainer, (patched, based, newcomer, released) = fleet.trainer, fleet.islands
+        serving, lagging, faults = [patched], [released] * bool(os.environ.get("OLD")), lab.root / "faults"
+        fleet.make_series(4, 0.005)
+        faults.write_bytes(bytes(32))
+        trainer.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}",
+                          f"GW_FULL_BYTES={SIZE // 4}"]
+        trainer.set("publish", head_renew="1s")
+        lab.start_forwarder()
+        lab.start_first(trainer)
+        fleet.put(0, 0, "--run-name", "job")
+        fleet.join(patched)
+        for h in lagging:
+            fleet.join_released(h)
+        for h in patched, *lagging:
+            fleet.start_engine(h)
+        for step in 1, 2, 3:
+            fleet.put(step, step, *["--anchor"] * (step == 2))
+        fleet.arrive(patched, *lagging)
+
+        set_disk(2)
+        step_without_anchor(1, 1, "--rewind")
+        if not lagging:
+            lab.tools.call("wait", "--version", "1", "--timeout", "50", "--run", str(trainer.sockets))
+        step_without_anchor(4, 2)
+        lab.wait("the trainer's host counts as up to date", 60, lambda: trainer.must_status()["policies"][0]["fetched"] == 2)
+        fleet.give_base(based)
+        serving.append(based)
+        fleet.arrive(based)
+
+        trainer.kill()
+        set_disk(1)
+        trainer.start()
+        seed(trainer, "gc", "--keep", 0)
+        step_without_anchor(3, 3)
+        step_without_anchor(2, 2, "--rewind")
+        trainer.kill()
+        trainer.start()
+        step_without_anchor(3, 3)
+        fleet.join(newcomer)
+
+        set_disk(0)
+        await_anchor(trainer)
+        check([a["to"] for a in seed(trainer, "status")["anchors"]] == [2], "the anchor is not that of the rewound version")
+        lab.wait("the anchor has a bridge from the base", 60, lambda: any(
+            (o["kind"], o["run"], o["from"]) == ("bridge", fleet.run, 0) for o in trainer.objects(POLICY)))
+        fleet.start_engine(newcomer)
+        serving.append(newcomer)
+        fleet.arrive(*serving, *lagging)
+
+        set_disk(2)
+        step_without_anchor(0, 0, "--run-name", "next")
+        step_without_anchor(4, 1)
+        set_disk(0)
+        await_anchor(trainer)
+        fleet.arrive(*serving, *lagging)
 
 
 def released_hosts_take_anchors() -> None:
@@ -193,10 +272,7 @@ def released_hosts_take_anchors() -> None:
         lab.start_forwarder()
         lab.start_first(fleet.trainer)
         fleet.give_base(based)
-        lab.invite(released, fleet.trainer)
-        own, lab.tools = lab.tools, Tools(Path(os.environ["OLD"]))
-        released.start(released.token)
-        lab.tools = own
+        fleet.join_released(released)
         fleet.put(0, 0)
         fleet.start_engine(released)
         jobs = (1, 1), (2, 2, "--anchor"), (3, 3), (1, 1, "--rewind"), (2, 2), (0, 0, "--run-name", "next"), (3, 1)
@@ -207,7 +283,7 @@ def released_hosts_take_anchors() -> None:
 
 
 def test() -> None:
-    stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base]
+    stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base, nobody_waits_for_the_anchor]
     together(*stories, *([released_hosts_take_anchors] if os.environ.get("OLD") else []))
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 from common import main
-from exports import EMBED, HEAD, INDEX, NORM, UP, ends, seed
+from exports import EMBED, HEAD, INDEX, NORM, UP, await_anchor, ends, seed
 from procs import run
 from putting import Island, check, godwit, trainer_host
 
@@ -121,12 +121,14 @@ class Story:
 
     def begin(self, folder, *options):
         seed(self.host, "publish", folder, "--run-name", folder.name, *options)
+        await_anchor(self.host)
 
     def publish(self, *args, status=0, says=()):
         ends(self.host, status, says, "seed", "publish", *args)
 
     def newest(self):
         """The newest version, made by applying the patches in the trainer host's store to its anchor."""
+        await_anchor(self.host)
         status, steps = seed(self.host, "status"), {}
         for path in self.host.state.glob("objects/*/manifest"):
             m = path.read_bytes()

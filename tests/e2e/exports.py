@@ -72,6 +72,11 @@ def seed(host: Host, *args: object) -> Json:
     return host.lab.tools.json("seed", *map(str, args), "--run", str(host.sockets), ok=(0, 4))
 
 
+def await_anchor(host: Host) -> None:
+    """A run that begins with a bridge gets its anchor in the background."""
+    host.lab.wait("the run has an anchor", 60, lambda: bool(seed(host, "status")["anchors"]))
+
+
 def ends(host: Host, status: int, words: Sequence[str], *args: object) -> None:
     """`godwit ARGS` has that exit status, and says all these words."""
     done = run([host.lab.tools.godwit, *map(str, args), "--run", str(host.sockets)], 120)

@@ -2,7 +2,7 @@
  * What happens to a machine, for one process that loads this first (LD_PRELOAD): its clock jumps and its disk is full, as the file
  * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, 1 while the disk is full, and 2 while it hangs.
  * In 8 more bytes for each it notes that the process has met it. With GW_FULL_PATH the disk is full only for new files and folders
- * that have those letters in their path.
+ * that have those letters in their path. With GW_FULL_BYTES it is full only for what is written beyond that offset of a file.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -40,7 +40,7 @@ static int full(const char *path)
 {
 	const char *only = getenv("GW_FULL_PATH");
 
-	if (!now()->full || (only && !strstr(path, only)))
+	if (!now()->full || (only && !strstr(path, only)) || (path[0] && getenv("GW_FULL_BYTES")))
 		return 0;
 	now()->met_full = 1;
 	while (now()->full == 2)
@@ -66,7 +66,9 @@ int clock_gettime(clockid_t id, struct timespec *t)
 
 ssize_t pwrite(int fd, const void *p, size_t n, off_t at)
 {
-	return full("") ? -1 : syscall(SYS_pwrite64, fd, p, n, at);
+	const char *limit = getenv("GW_FULL_BYTES");
+
+	return (!limit || at + (off_t)n > strtoll(limit, NULL, 10)) && full("") ? -1 : syscall(SYS_pwrite64, fd, p, n, at);
 }
 
 int mkdir(const char *path, mode_t mode)

@@ -38,7 +38,7 @@ STILL_TOUCHED = {
 }
 # The same for the event loop of a trainer's host, between two jobs of a publication.
 TOUCHED_TO_PUBLISH = r"""
-    slots(/\.?(publish|sources|bridges)[^/]*)? | claim/.*  # its records, and the claim before the head is signed
+    slots(/\.?(publish|sources|bridges|chain)[^/]*)? | claim/.*  # its records, and the claim before a head is signed
     | objects/[^/]+/manifest
     | publish/[^/]+/[^/]+                                  # moving aside a base that is no longer used
 """

@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 from common import main
 from directories import Story, bf16, files_in, stored, tensors_in
-from exports import seed
+from exports import await_anchor, seed
 from putting import check, godwit, trainer_host
 
 
@@ -37,6 +37,7 @@ def test():
                 "publisher": lambda i: godwit.Publisher().publish(versions[i]).patch_bytes}
         for name, publish in ways.items():
             seed(host, "publish", served[0], "--run-name", name)
+            await_anchor(host)
             before = bytes_written(host)
             got = [publish(i) for i in range(1, len(versions))]
             check(got == sizes, f"{name}: the patches have {got} bytes, but those of diff {sizes}")

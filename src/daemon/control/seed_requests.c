@@ -126,6 +126,7 @@ static int is_spare(const struct gw_seed_requests *c, const struct gw_publish_re
 
 	(void)gw_swarm_object(gw_node_swarm(c->publishers->env->node), &m->id, &w);
 	if (o->needed || !gw_manifest_applies(m) || (m->kind == GW_KIND_BRIDGE && !memcmp(m->run, r->run, sizeof r->run)) ||
+	    gw_board_leads_to_first_anchor(gw_node_board(c->publishers->env->node), m) ||
 	    (w.asked_ns && gw_clock_mono_ns() < w.asked_ns + BUSY_NS))
 		return 0;
 	return memcmp(m->run, r->run, sizeof r->run) || (!is_on_listed_way(r, m) && r->newest - m->to >= keep);

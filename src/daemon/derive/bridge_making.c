@@ -134,7 +134,7 @@ static int bridge_from_base(struct making *m, struct gw_bridge *bridge)
 	err = gw_stored_manifest(m->ws->store, &start.manifest, &start_manifest);
 	if (err || !gw_digest_is_zero(&start_manifest.previous))
 		return err; /* The run has left its base behind. */
-	for (int may_reuse = 1; may_reuse >= 0; may_reuse--) {
+	for (int may_reuse = !m->order->chain->bridges; may_reuse >= 0; may_reuse--) {
 		m->why.text[0] = 0;
 		err = keep_origin(m, may_reuse);
 		if (!err)

@@ -77,16 +77,18 @@ static int add_linked_patches(struct reader *r, const struct gw_chain *c)
 	struct gw_digest at = c->last;
 	struct gw_manifest cumulative;
 	uint64_t version = c->version;
+	uint32_t bridges = c->bridges;
 
 	if (gw_digest_is_zero(&c->cumulative) || gw_stored_manifest(r->ws->store, &c->cumulative, &cumulative))
 		cumulative.to = UINT64_MAX;
-	while (version > c->anchor.to) {
-		const int err = add_patch(r, version == cumulative.to ? &c->cumulative : &at);
+	while (bridges || version > c->anchor.to) {
+		const int err = add_patch(r, !bridges && version == cumulative.to ? &c->cumulative : &at);
 		const struct gw_manifest *m;
 
 		if (err)
 			return err;
 		m = gw_object_manifest(r->v[r->n - 1].object);
+		bridges -= bridges && m->kind == GW_KIND_BRIDGE;
 		version = m->from;
 		at = m->previous;
 	}
@@ -310,7 +312,7 @@ static int restore(const struct gw_chain *c, const struct gw_workspace *ws, cons
 {
 	int err = GW_ENOENT;
 
-	if (c->version != c->anchor.to && is_missing(ws, dir))
+	if (!c->bridges && c->version != c->anchor.to && is_missing(ws, dir))
 		err = make_directory(c, ws, start, dir, why);
 	if (err && err != GW_ENOSPACE && is_missing(ws, dir)) {
 		why->text[0] = 0;
@@ -371,10 +373,11 @@ int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
 	int err = reader_open(&r, c, &c->anchor.manifest, ws, why);
 	struct gw_fold_patch *patches = err ? NULL : patches_of(&r);
 	const uint32_t n = r.n;
+	const int directories = c->bridges ? 1 : 2; /* All directories are of the newest run. */
 
 	if (!err)
 		err = patches ? GW_ENOENT : GW_ENOMEM;
-	for (int i = 0; patches && i < 2 && err && gw_err_whose(err) != GW_WHOSE_HOST; i++) {
+	for (int i = 0; patches && i < directories && err && gw_err_whose(err) != GW_WHOSE_HOST; i++) {
 		char *dir = gw_version_directory(ws->dir, i ? c->anchor.to : c->version);
 		struct gw_checkpoint *base = NULL;
 

@@ -16,6 +16,7 @@ struct gw_chain {
 	struct gw_digest cumulative; /* the cumulative patch from the anchor's version, or zero */
 	struct gw_digest last;	     /* the manifest that ends in `version`; each names the one before it */
 	uint64_t version;
+	uint32_t bridges; /* how many of the patches begin a run; the anchor is then of an earlier one */
 	const struct gw_rebuild_from *listed; /* if set, it lists the patches, in place of `cumulative` and `last` */
 };
 

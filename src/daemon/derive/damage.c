@@ -55,6 +55,7 @@ int gw_chain_survey(const struct gw_chain *c, struct gw_store *store, void (*fil
 	const struct survey s = {store, fill, ctx, out};
 	struct gw_manifest m = {.from = c->version, .previous = c->last};
 	uint64_t patches_from = c->anchor.to;
+	uint32_t bridges = c->bridges;
 	int err = 0;
 
 	*out = (struct gw_damage){0};
@@ -64,8 +65,10 @@ int gw_chain_survey(const struct gw_chain *c, struct gw_store *store, void (*fil
 		err = survey_object(&s, c->cumulative, c->version, &cumulative);
 		patches_from = err ? c->version : cumulative.to;
 	}
-	while (!err && m.from > patches_from)
+	while (!err && (bridges || m.from > patches_from)) {
 		err = survey_object(&s, m.previous, m.from, &m);
+		bridges -= bridges && m.kind == GW_KIND_BRIDGE;
+	}
 	if (!err || err == GW_ENOENT)
 		err = survey_object(&s, c->anchor.manifest, c->anchor.to, &m);
 	return err == GW_ENOENT ? 0 : err;
@@ -79,7 +82,7 @@ int gw_derive_anchor_from_image(struct gw_derivation *d, const struct gw_image *
 	struct gw_manifest newest;
 	int err = gw_stored_manifest(d->ws.store, &d->chain.last, &newest);
 
-	if (!err && d->chain.anchor.to == d->chain.version) {
+	if (!err && !d->chain.bridges && d->chain.anchor.to == d->chain.version) {
 		o->action.kind = GW_OBJECT_REPAIR;
 		err = open_object(d->ws.store, &d->chain.anchor.manifest, &(struct gw_manifest){0}, &o->action.damaged);
 	}

@@ -102,7 +102,7 @@ int gw_derive_anchor(struct gw_derivation *d)
 		err = gw_new_object_finish(&d->object, &d->ws, "the anchor", &d->why);
 	gw_new_object_abandon(&d->object);
 	if (!err && d->object.action.kind == GW_OBJECT_SIGN)
-		gw_bridges_make(&d->bridges, &d->ws, &d->object, &(struct gw_bridge_order){.chain = &d->chain});
+		gw_bridges_make(&d->bridges, &d->ws, &d->object, &(struct gw_bridge_order){.base = d->base, .chain = &d->chain});
 	return err;
 }
 

@@ -20,6 +20,7 @@ struct gw_derivation {
 	struct gw_chain chain;
 	struct gw_new_object object; /* an anchor or a cumulative patch of the chain's version */
 	struct gw_bridges bridges;   /* the listed ones; a signed anchor puts its own in their place */
+	enum gw_base_bridge base;    /* of a signed anchor */
 	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
 	/* The tensors of the chain's version, or NULL. Until they are recalled, they save decoding every step. */
 	const struct gw_checkpoint *newest;

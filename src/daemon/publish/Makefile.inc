@@ -1,6 +1,7 @@
 libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publish.h \
 	src/daemon/publish/bridge_list.c src/daemon/publish/bridge_list.h \
 	src/daemon/publish/divergence.c src/daemon/publish/divergence.h \
+	src/daemon/publish/first_anchor.c src/daemon/publish/first_anchor.h \
 	src/daemon/publish/mirror_bucket.c src/daemon/publish/mirror_bucket.h \
 	src/daemon/publish/model_limits.c src/daemon/publish/model_limits.h \
 	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h \

@@ -27,7 +27,8 @@ static int is_listed(const struct gw_publisher *p, const struct gw_bridge *b)
 	for (uint32_t i = 0; i < p->rec.anchor_count; i++)
 		if (gw_digest_equal(&p->rec.anchors[i].manifest, &b->anchor))
 			return 1;
-	return 0;
+	/* The next bridge from the base is made from the last one. */
+	return gw_publisher_lacks_anchor(p) && gw_digest_equal(&p->first_anchor.chain.anchor.manifest, &b->anchor);
 }
 
 static void forget(struct gw_publisher *p, int i)
@@ -174,7 +175,7 @@ void gw_publisher_list_anchors(const struct gw_publisher *p, struct gw_head *h)
 int gw_publisher_needs_origin(const struct gw_publisher *p)
 {
 	const struct gw_bridge *b = &p->bridges.from_base;
+	const struct gw_chain chain = gw_publisher_chain(p);
 
-	return p->rec.anchor_count && gw_digest_equal(&b->anchor, &p->rec.anchors[p->rec.anchor_count - 1].manifest) &&
-	       !gw_digest_equal(&b->anchor, &b->source.manifest);
+	return gw_digest_equal(&b->anchor, &chain.anchor.manifest) && !gw_digest_equal(&b->anchor, &b->source.manifest);
 }

@@ -119,6 +119,14 @@ void gw_divergence_observe(struct gw_divergence *d, int is_first, struct gw_diff
 	opt->non_finite_ctx = d;
 }
 
+int gw_divergence_is_absent(const struct gw_divergence *d)
+{
+	for (size_t i = 0; i < d->count; i++)
+		if (d->tensors[i].next.total)
+			return 0;
+	return d->is_known && !d->err;
+}
+
 /* --- telling --- */
 
 enum choice { FAULTY, NEWLY_FAULTY, TOLERATED_NAN };

@@ -23,6 +23,8 @@ void gw_divergence_free(struct gw_divergence *d);
 void gw_divergence_observe(struct gw_divergence *d, int is_first, struct gw_diff_options *opt);
 /* After the diff: names the tensors in the job's note, or refuses the version with GW_EINVAL and sets j->diverged. */
 int gw_divergence_check(struct gw_publish_job *j);
+/* After the diff: whether the version is known to have no NaN or infinity at all. */
+int gw_divergence_is_absent(const struct gw_divergence *d);
 /* The job's version is published. */
 void gw_divergence_commit(const struct gw_publish_job *j);
 

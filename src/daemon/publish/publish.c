@@ -126,6 +126,8 @@ void gw_publisher_renew(void *ctx)
 		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);
 		return;
 	}
+	if (gw_publisher_lacks_anchor(p) && !p->task && !p->held) /* An attempt may have failed, or been stopped. */
+		gw_publisher_shorten(p);
 	gw_publisher_retire(p);
 	announce(p);
 	gw_publisher_changed(p);
@@ -232,12 +234,24 @@ static void report_rewind(const struct gw_publisher *p, const struct gw_publish_
 	gw_publish_job_warn(j, text);
 }
 
+/* The job has stored a bridge. */
+static struct gw_first_anchor first_anchor_of(const struct gw_publish_job *j)
+{
+	struct gw_first_anchor a = {j->newest, {j->newest.last, j->newest.version, j->newest.version}, !j->has_base};
+
+	a.chain.last = j->object.id;
+	a.chain.version = j->to;
+	a.chain.bridges++;
+	return a;
+}
+
 /* The record makes the version published; folders that it replaces go after it. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
 	const struct gw_new_object *made = &t->work.object, *beside = t->anchor.object.manifest ? &t->anchor.object : NULL;
 	const struct gw_new_object *anchor = made->spec.kind == GW_KIND_ANCHOR ? made : beside;
 	const struct gw_bridges *bridges = beside ? &t->anchor.bridges : &t->work.bridges;
+	const struct gw_first_anchor first = first_anchor_of(&t->work);
 	struct gw_publish_record r = p->rec;
 	int err;
 
@@ -252,7 +266,9 @@ static int settle(struct gw_publisher *p, struct task *t)
 	r.manifest = made->id;
 	if (anchor)
 		gw_publish_record_anchor(&r, &anchor->id, r.newest);
-	err = gw_publisher_record(p, &r, &t->work.result.why);
+	err = t->work.defers_anchor ? gw_first_anchor_save(&first, p, &t->work.result.why) : 0;
+	if (!err)
+		err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
 		if (anchor)
 			gw_bridges_discard(bridges, p->cfg.store, &anchor->id);
@@ -273,6 +289,9 @@ static int settle(struct gw_publisher *p, struct task *t)
 		gw_publisher_adopt_bridges(p, *bridges, &anchor->id);
 		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->bytes, .least_bytes = p->cfg.shortcut_least_bytes};
 		p->anchored_ns = p->given_ns = 0;
+	} else if (t->work.defers_anchor) {
+		p->first_anchor = first;
+		p->way = (struct gw_shortcut_way){.least_bytes = p->cfg.shortcut_least_bytes};
 	} else {
 		gw_shortcut_step(&p->way, made->bytes);
 	}
@@ -354,8 +373,8 @@ static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 
 	gw_publisher_note(p, r, j->run, j->to);
 	if (!r->err && !r->already)
-		gw_publisher_log(p, r->anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published), r->version,
-				 r->object_bytes);
+		gw_publisher_log(p, r->anchor && !j->defers_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published),
+				 r->version, r->object_bytes);
 }
 
 static void task_end(struct task *t, int err)
@@ -468,6 +487,7 @@ static int finish_work(struct gw_job *job, unsigned worker)
 static void finish_done(struct gw_job *job, int err)
 {
 	struct task *t = (struct task *)(void *)job;
+	const int is_published = !t->work.result.err && !t->work.result.already;
 
 	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
 		gw_publish_job_finish(&t->work, 0);
@@ -476,10 +496,10 @@ static void finish_done(struct gw_job *job, int err)
 	t->p->task = NULL;
 	gw_meter_end(&t->p->meter);
 	gw_publisher_changed(t->p);
-	if (!t->work.result.err && !t->work.result.already) {
+	if (is_published)
 		tell_phases(t);
+	if (is_published || gw_publisher_lacks_anchor(t->p))
 		gw_publisher_shorten(t->p);
-	}
 	keep_base(t->p);
 	if (!t->work.result.err && t->mirror)
 		write_mirror(t->p, t);
@@ -524,8 +544,10 @@ struct gw_workspace gw_publisher_workspace(const struct gw_publisher *p)
 struct gw_chain gw_publisher_chain(const struct gw_publisher *p)
 {
 	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
-	struct gw_chain c = {.last = p->rec.manifest, .version = p->rec.newest};
+	struct gw_chain c = gw_publisher_lacks_anchor(p) ? p->first_anchor.chain : (struct gw_chain){0};
 
+	c.last = p->rec.manifest;
+	c.version = p->rec.newest;
 	if (skip)
 		c.cumulative = skip->manifest;
 	if (p->rec.anchor_count)
@@ -639,6 +661,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	t->mirror = req->mirror && req->mirror[0] ? strdup(req->mirror) : NULL;
 	if (!t->source || (req->mirror && req->mirror[0] && !t->mirror))
 		return GW_ENOMEM;
+	j->may_defer_anchor = !req->anchor && !t->mirror && gw_publisher_may_defer_anchor(p);
 	j->source = req->assembly ? NULL : t->source;
 	j->spare = t->spare;
 	if (req->step && req->step[0])

@@ -14,7 +14,8 @@
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
  * name begins a new run; until its record is written the old one goes on. Rewinding to a version that the run has passed
- * also begins a new run, under the same name (proto/PUBLISH.md, "Rewinding").
+ * also begins a new run, under the same name (proto/PUBLISH.md, "Rewinding"). Where it can, a run that follows another
+ * begins with a bridge, and gets its anchor later (daemon/publish/first_anchor.h).
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
  * the next versions (daemon/derive/deriver.h). The first skip makes the folder of the newest anchor's version; it gives way where
@@ -106,7 +107,7 @@ struct gw_publish_result {
 	int gave_up;        /* the disk was full: the folder that skips are made from is gone */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version, from;
-	int anchor;
+	int anchor;         /* also if the object is a bridge whose anchor follows */
 	struct gw_digest manifest;
 	uint64_t patch_bytes, object_bytes, full_bytes, changed, elements;
 	uint32_t pieces;

@@ -61,7 +61,7 @@ static int find_base(struct adapting *t)
 	}
 	for (m = (struct gw_manifest){.previous = t->newest, .to = NO_VERSION}; !err && m.to > spec->from;)
 		err = read_manifest(j, m.previous, &m, &unused);
-	if (err || m.to != spec->from)
+	if (err || m.to != spec->from || memcmp(m.run, j->run, sizeof m.run))
 		return gw_diag_set(&j->result.why, GW_EBASE,
 				   "base version %llu was not published, or is no longer stored",
 				   (unsigned long long)spec->from);

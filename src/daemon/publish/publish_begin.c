@@ -79,10 +79,13 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &s->p->bridges.from_run.manifest);
 	if (!err)
 		err = note_published(s, &s->p->bridges.from_base.manifest);
+	if (!err)
+		err = note_published(s, &s->p->first_anchor.chain.anchor.manifest);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
 		err = note_published(s, &at);
-		s->lowest = m.to;
+		if (!memcmp(m.run, r->run, sizeof m.run))
+			s->lowest = m.to;
 		at = m.previous;
 	}
 	return err;
@@ -127,14 +130,12 @@ static int sweep_store(struct gw_publisher *p, struct gw_diag *why)
 static void measure(struct gw_publisher *p)
 {
 	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
-	uint64_t start = skip ? skip->to : gw_publish_record_start(&p->rec);
+	uint64_t start = skip ? skip->to : p->rec.anchor_count ? gw_publish_record_start(&p->rec) : p->first_anchor.chain.version;
 	struct gw_digest at = p->rec.manifest;
 	struct gw_manifest m;
 
 	p->way = (struct gw_shortcut_way){.least_bytes = p->cfg.shortcut_least_bytes};
-	if (!p->rec.anchor_count)
-		return;
-	if (!read_manifest(p, &p->rec.anchors[p->rec.anchor_count - 1].manifest, &m))
+	if (p->rec.anchor_count && !read_manifest(p, &p->rec.anchors[p->rec.anchor_count - 1].manifest, &m))
 		p->way.anchor_bytes = m.object_bytes;
 	if (skip && !read_manifest(p, &skip->manifest, &m))
 		p->way.skip_bytes = p->way.folded_bytes = m.object_bytes;
@@ -276,6 +277,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err)
 		err = gw_divergence_new(&p->divergence, cfg->fs, p->dir, &p->rec.manifest);
 	if (!err) {
+		gw_first_anchor_load(p);
 		gw_publisher_load_bridges(p);
 		err = sweep_store(p, why);
 	}

@@ -6,6 +6,7 @@
 #include "daemon/derive/deriver.h"
 #include "daemon/publish/bridge_list.h"
 #include "daemon/publish/divergence.h"
+#include "daemon/publish/first_anchor.h"
 #include "daemon/publish/publish.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
@@ -31,6 +32,7 @@ struct gw_publisher {
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
 	struct gw_sources sources;
+	struct gw_first_anchor first_anchor; /* while the run lacks it */
 	struct gw_bridges bridges;
 	struct gw_signed_copy bridge_sources[GW_HEAD_BRIDGES_MAX]; /* the manifests that end in their sources */
 	uint64_t sequence;        /* of the last head */

@@ -39,7 +39,7 @@ static int is_empty(const struct gw_patch *pt)
 }
 
 /* Nobody could apply what is made of a base that has changed since it was published. */
-static int check_base(struct gw_publish_job *j, const struct gw_diff_report *report)
+static int check_base(struct gw_publish_job *j, const struct gw_diff_report *report, struct gw_diag *why)
 {
 	struct gw_manifest m;
 	uint8_t *bytes;
@@ -54,8 +54,7 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 	if (same)
 		return 0;
 	j->resident->manifest = (struct gw_digest){0};
-	return gw_diag_set(&j->result.why, GW_EBASE,
-			   "the base checkpoint was modified and will be reloaded; publish this version again");
+	return gw_diag_set(why, GW_EBASE, "the base checkpoint was modified and will be reloaded; publish this version again");
 }
 
 /* Where the engines of an island hold different runs, the greater ID prevails (island/flip_wait.c). So each run of a policy
@@ -70,47 +69,62 @@ static void choose_next_run(uint8_t run[GW_RUN_BYTES])
 		run[i] = (uint8_t)(rank >> (24 - 8 * i));
 }
 
-/* Whether engines that run the newest version can take the given checkpoint without a restart. */
-static int has_same_startup_files(const struct gw_publish_job *j)
+/* Whether engines that run the newest version can take this checkpoint without a restart. */
+static int has_same_startup_files(const struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
 	struct gw_startup files = {0};
 	struct gw_manifest anchor;
 	const int is_same = !gw_stored_manifest(j->ws.store, &j->newest.anchor.manifest, &anchor) &&
-			    !gw_startup_of(&files, j->given) &&
+			    !gw_startup_of(&files, c) &&
 			    gw_anchor_files_tag(&anchor) == (files.count ? gw_startup_tag_ns(&files) : 0);
 
 	gw_startup_free(&files);
 	return is_same;
 }
 
-/* Writes the patch from the newest version to the checkpoint that begins a new run. Returns whether there is one. */
-static int diff_from_previous_run(struct gw_publish_job *j, const char *path)
+/* The report is that of the patch from j->chain. A bridge must be smaller than the anchor that it stands in for. */
+static int may_be_bridge(const struct gw_publish_job *j, const struct gw_diff_report *report)
 {
-	const struct gw_diff_options opt = {.replace = 1, .all_files = 1};
+	struct gw_manifest anchor;
+
+	return j->may_defer_anchor && gw_digest_equal(&j->chain.last, &j->newest.last) &&
+	       !gw_stored_manifest(j->ws.store, &j->newest.anchor.manifest, &anchor) &&
+	       report->patch_bytes < anchor.object_bytes - anchor.tensor_table_bytes;
+}
+
+void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint *given, const char *path,
+			   struct gw_diff_report *report)
+{
+	struct gw_diff_options opt = {.replace = 1, .all_files = 1};
 	struct gw_diag why = {""};
 	int err;
 
-	if (!has_same_startup_files(j))
-		return 0;
+	if (!has_same_startup_files(j, given))
+		return;
 	err = gw_base_load(j->resident, &j->ws, &j->newest, j->base_in_file, &why);
+	opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
+	gw_divergence_observe(j->divergence, 0, &opt);
 	if (!err)
-		err = gw_diff(gw_image_checkpoint(j->resident->image), j->given, j->ws.fs, j->ws.pool, &opt, path, NULL, &why);
+		err = gw_diff(gw_image_checkpoint(j->resident->image), given, j->ws.fs, j->ws.pool, &opt, path, report, &why);
+	if (!err)
+		err = check_base(j, report, &why);
 	if (err)
 		GW_LOG(bridge_failed, GW_LOG_VERSION(j->ws.policy, j->run, j->to), "error",
 		       why.text[0] ? why.text : gw_err_text(err), NULL);
-	return !err;
+	j->has_step = !err;
+	/* A patch does not show which NaN and infinities the new run is to tolerate. */
+	j->defers_anchor = !err && may_be_bridge(j, report) && gw_divergence_is_absent(j->divergence);
 }
 
 static void make_bridges(struct gw_publish_job *j, const char *path)
 {
 	/* An anchor that is published as it is need not resemble the base, and is meant to replace it. */
 	const int leaves_base = j->source && j->folder == GW_FOLDER_AS_IS && !j->new_run;
-	const int has_step = j->has_step || (j->new_run && !j->has_base && diff_from_previous_run(j, path));
 	const struct gw_bridge_order order = {.base = !j->has_base ? GW_IS_BASE : leaves_base ? GW_LEAVES_BASE : GW_KEEPS_BASE,
 					      .chain = &j->chain,
-					      .step = has_step ? path : NULL,
+					      .step = j->has_step ? path : NULL,
 					      .verbatim = j->is_verbatim ? j->given : NULL,
-					      .previous_run = j->new_run && (j->has_base || has_step) ? &j->newest : NULL};
+					      .previous_run = j->new_run && (j->has_base || j->has_step) ? &j->newest : NULL};
 
 	gw_bridges_make(&j->bridges, &j->ws, &j->object, &order);
 }
@@ -124,15 +138,17 @@ static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, 
 	j->new_run |= j->rewinds;
 	if (j->new_run)
 		choose_next_run(j->run);
-	o->spec = (struct gw_object_spec){.kind = j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
+	o->spec = (struct gw_object_spec){.kind = j->defers_anchor ? GW_KIND_BRIDGE : j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
 					  .from = j->chain.version,
 					  .to = j->to};
 	memcpy(o->spec.run, j->run, sizeof j->run);
-	if (!j->new_run)
+	if (!j->new_run || j->defers_anchor)
 		o->spec.previous = j->chain.last;
 	err = gw_new_object_store(o, &j->ws, patch, &j->result.why);
 	gw_publish_result_describe(&j->result, o);
-	if (!err && j->anchor)
+	if (!err && j->defers_anchor)
+		gw_publish_job_note(j, "a bridge stands in for the anchor, which follows in the background");
+	else if (!err && j->anchor)
 		make_bridges(j, path);
 	if (err || !j->new_run)
 		return err;
@@ -214,8 +230,8 @@ static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct g
 			    (unsigned long long)j->chain.version);
 }
 
-/* The patch leads from the newest version to the trainer's weights. A new run needs them as an anchor. */
-static int decide_rewind(struct gw_publish_job *j, const char *path)
+/* The patch leads from the newest version to the trainer's weights. A new run begins with it, or with an anchor. */
+static int decide_rewind(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
 	struct gw_mapped_patch p;
 	int err = gw_mapped_patch_open(&p, j->ws.fs, &j->object, path, &j->result.why);
@@ -224,6 +240,8 @@ static int decide_rewind(struct gw_publish_job *j, const char *path)
 		return err;
 	j->same_only = j->same_only && is_empty(p.patch);
 	j->anchor = !j->same_only;
+	j->defers_anchor = j->anchor && may_be_bridge(j, report) &&
+			   ((j->assembly && !j->has_own_files) || has_same_startup_files(j, j->given));
 	gw_mapped_patch_close(&p, j->ws.fs);
 	return 0;
 }
@@ -232,19 +250,20 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 {
 	int err;
 
+	j->has_step = j->defers_anchor = 0;
 	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
 	if (!j->source)
 		(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
 	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
-	j->has_step = !j->object.draft;
-	if (err || j->object.draft)
+	if (err || j->object.draft || j->defers_anchor)
 		return err;
-	err = check_base(j, report);
+	j->has_step = 1;
+	err = check_base(j, report, &j->result.why);
 	if (!err && j->rewinds)
-		err = decide_rewind(j, path);
-	return !err && j->anchor ? fold_into_anchor(j, path, report) : err;
+		err = decide_rewind(j, path, report);
+	return !err && j->anchor && !j->defers_anchor ? fold_into_anchor(j, path, report) : err;
 }
 
 static void forget_source(struct gw_publish_job *j)

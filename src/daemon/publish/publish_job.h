@@ -26,6 +26,7 @@ struct gw_publish_job {
 	int has_base;             /* this is not the first version of its run */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
+	int may_defer_anchor;     /* a new run may begin with a bridge */
 	enum gw_publish_folder folder;
 	char keep[1025];          /* as in the request */
 	int has_version;          /* `to` was asked for */
@@ -47,6 +48,7 @@ struct gw_publish_job {
 	size_t warning_bytes;     /* at the start of the result's note */
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
 	int has_step;             /* the patch file leads from the chain's version to `to` */
+	int defers_anchor;        /* that file is stored as a bridge, in place of the anchor */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 };
@@ -63,6 +65,10 @@ int gw_publish_job_run(struct gw_publish_job *j);
 /* Must follow it, once it is known whether the version is published. If it is, the base moves on to it. */
 void gw_publish_job_finish(struct gw_publish_job *j, int published);
 
+/* For a checkpoint that begins a run after another: writes the patch from the newest version, if the start-up files are
+ * the same. Sets has_step and defers_anchor. */
+void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint *given, const char *path,
+			   struct gw_diff_report *report);
 /* Fills in the ID and the size of the stored object. */
 void gw_publish_result_describe(struct gw_publish_result *r, const struct gw_new_object *o);
 

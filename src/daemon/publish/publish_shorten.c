@@ -58,7 +58,7 @@ static int has_base(const struct gw_publisher *p, uint64_t version)
 
 void gw_publisher_add_base(struct gw_publisher *p, uint64_t version)
 {
-	if (!has_base(p, version) && p->base_count < BASES_MAX)
+	if (version != NO_VERSION && !has_base(p, version) && p->base_count < BASES_MAX)
 		p->bases[p->base_count++] = version;
 }
 
@@ -151,11 +151,28 @@ struct gw_derivation gw_publisher_derivation(const struct gw_publisher *p, enum 
 	return d;
 }
 
+/* The steps since the run's first version stay in the way, and the anchor has no manifest before it in its run. */
+static void derive_first_anchor(struct gw_publisher *p)
+{
+	struct gw_derivation d = gw_publisher_derivation(p, GW_KIND_ANCHOR);
+
+	d.chain = p->first_anchor.chain;
+	d.object.spec.to = d.chain.version;
+	d.object.spec.previous = (struct gw_digest){0};
+	d.base = p->first_anchor.is_base ? GW_IS_BASE : GW_KEEPS_BASE;
+	d.way = (struct gw_shortcut_way){0};
+	(void)gw_deriver_start(p->deriver, &d);
+}
+
 void gw_publisher_shorten(struct gw_publisher *p)
 {
 	struct gw_derivation d;
 	enum gw_shortcut next;
 
+	if (gw_publisher_lacks_anchor(p)) {
+		derive_first_anchor(p);
+		return;
+	}
 	p->way.many = p->cfg.many ? p->cfg.many(p->cfg.mesh_ctx) : 0;
 	next = gw_shortcut_next(&p->way);
 	if (next == GW_SHORTCUT_NONE)
@@ -170,6 +187,7 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 {
 	const struct gw_new_object *made = &d->object;
 	const struct gw_chain now = gw_publisher_chain(p);
+	struct gw_bridges bridges = d->bridges;
 	struct gw_publish_record r = p->rec;
 	struct gw_diag why = {""};
 	int err;
@@ -191,9 +209,12 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 		gw_publisher_take_back(p, &made->id, NO_VERSION);
 		return err;
 	}
+	if (gw_publisher_lacks_anchor(p) && made->spec.to == p->first_anchor.chain.version)
+		bridges.from_run = (struct gw_bridge){p->first_anchor.chain.last, made->id, p->first_anchor.source};
 	p->rec = r;
 	if (made->spec.kind == GW_KIND_ANCHOR) {
-		gw_publisher_adopt_bridges(p, d->bridges, &made->id);
+		gw_publisher_add_base(p, made->spec.to);
+		gw_publisher_adopt_bridges(p, bridges, &made->id);
 		gw_shortcut_anchored(&p->way, &d->way, made->bytes);
 		p->anchored_ns = p->given_ns = 0;
 	} else {
@@ -218,11 +239,13 @@ void gw_publisher_derived(void *ctx, const struct gw_derivation *d, int err)
 	else if (err && err != GW_EAGAIN)
 		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, d->chain.version), "error",
 		       d->why.text[0] ? d->why.text : gw_err_text(err), NULL);
+	if (err && gw_publisher_lacks_anchor(p))
+		gw_repair_survey_again(p->repair);
 	if (err == GW_ENOSPACE && !is_anchor) /* The anchor's folder may be what does not fit. */
 		gw_publisher_make_room(p);
 	else
 		gw_sink_written(p->cfg.sink, err);
 	gw_publisher_tidy(p);
-	if (!err || err == GW_EAGAIN) /* else with the next version */
+	if (!err || (err == GW_EAGAIN && !p->in_doubt)) /* else with the next version */
 		gw_publisher_shorten(p);
 }

@@ -163,6 +163,10 @@ static int replace_base(struct source *s)
 	j->is_verbatim = 1;
 	if (!j->anchor)
 		return diff_from_folder(s);
+	if (j->new_run && !j->has_base)
+		gw_publish_job_bridge(j, s->given, s->path, s->report);
+	if (j->defers_anchor)
+		return 0;
 	gw_divergence_observe(j->divergence, !j->has_base, &opt);
 	return gw_new_object_encode(&j->object, &j->ws, s->given, opt, s->report, s->why);
 }
@@ -271,9 +275,9 @@ static int go_back_to_base(struct source *s)
 	struct gw_manifest m = {0};
 	int err;
 
-	while (!(err = gw_stored_manifest(j->ws.store, &at, &m)) && m.to > base)
+	while (!(err = gw_stored_manifest(j->ws.store, &at, &m)) && m.to > base && m.kind != GW_KIND_BRIDGE)
 		at = m.previous;
-	if (err || m.to != base || base < j->chain.anchor.to)
+	if (err || m.to != base || (!j->chain.bridges && base < j->chain.anchor.to))
 		return gw_diag_set(s->why, GW_EBASE,
 				   "%s is a delta against version %lld, which is not stored; rewind the run to the full "
 				   "checkpoint of that version first", j->source, (long long)base);

@@ -81,9 +81,10 @@ static int is_current(const struct gw_repair *r)
 static int retire_damaged_chain(struct gw_repair *r)
 {
 	struct gw_publisher *p = r->p;
+	const struct gw_chain now = gw_publisher_chain(p);
 	struct gw_publish_record rec = p->rec;
 
-	if (!r->damage.pieces || gw_digest_equal(&r->anchor, &rec.anchors[rec.anchor_count - 1].manifest))
+	if (!r->damage.pieces || gw_digest_equal(&r->anchor, &now.anchor.manifest))
 		return 0;
 	gw_publish_record_retire(&rec);
 	if (!p->in_doubt && !gw_publisher_record(p, &rec, NULL)) {
@@ -233,7 +234,7 @@ static void tick(void *ctx)
 	struct gw_workers *unused;
 
 	(void)gw_timer_set(p->cfg.loop, &r->timer, now_ns(r) + SECOND);
-	if (r->is_working || !p->rec.anchor_count || (damage == r->surveyed && !r->damage.pieces))
+	if (r->is_working || p->rec.newest == NO_VERSION || (damage == r->surveyed && !r->damage.pieces))
 		return;
 	if (p->mirror && r->damage.pieces && !r->damage.is_growing && now_ns(r) >= r->mirror_ns) {
 		r->mirror_ns = now_ns(r) + RETRY_NS;
@@ -262,6 +263,11 @@ int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_
 	return 0;
 }
 
+void gw_repair_survey_again(struct gw_repair *r)
+{
+	r->surveyed = UINT64_MAX;
+}
+
 const char *gw_repair_trouble(const struct gw_repair *r)
 {
 	return r ? r->text.text : "";
@@ -276,7 +282,7 @@ int gw_repair_new(struct gw_repair **out, struct gw_publisher *p)
 		return GW_ENOMEM;
 	r->p = p;
 	r->timer = (struct gw_timer){.fire = tick, .ctx = r};
-	r->surveyed = p->rec.anchor_count ? UINT64_MAX : 0; /* Files may have gone while the daemon was down. */
+	r->surveyed = p->rec.newest != NO_VERSION ? UINT64_MAX : 0; /* Files may have gone while the daemon was down. */
 	err = gw_timer_set(p->cfg.loop, &r->timer, now_ns(r) + SECOND);
 	if (err)
 		free(r);

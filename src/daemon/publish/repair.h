@@ -21,6 +21,8 @@ void gw_repair_free(struct gw_repair *r);
 int gw_repair_has_base(const struct gw_repair *r);
 /* Submits the job of a publication as soon as the base is free. If it has to wait, `work` gets the new anchor. */
 int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work);
+/* Something has failed to read the chain. */
+void gw_repair_survey_again(struct gw_repair *r);
 /* What is damaged and what is being done about it, or an empty text. */
 const char *gw_repair_trouble(const struct gw_repair *r);
 

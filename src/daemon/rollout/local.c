@@ -48,6 +48,7 @@ struct gw_local {
 	int is_busy; /* A job runs. It may use `found`, `outlines`, `table`, `stamp_now` and `why`. */
 
 	uint8_t head_run[GW_RUN_BYTES];
+	int head_lacks_anchor;
 	uint64_t head_ns; /* since when the head has been of that run; 0 without a head */
 	uint64_t recheck_ns, retry_ns, given_stamp, stamp_now;
 
@@ -107,7 +108,8 @@ static const struct gw_manifest *next_version(const struct gw_local *l, size_t *
 	const struct gw_manifest *m;
 
 	while ((m = gw_board_next(board_of(l), at, NULL)))
-		if ((m->kind == GW_KIND_ANCHOR || m->kind == GW_KIND_TRANSITION) &&
+		if ((m->kind == GW_KIND_ANCHOR || m->kind == GW_KIND_TRANSITION ||
+		     (m->kind == GW_KIND_BRIDGE && l->head_lacks_anchor)) &&
 		    !strcmp(m->policy, l->env->cfg->serve_policy))
 			break;
 	return m;
@@ -159,6 +161,11 @@ static int has_files_of(struct gw_local *l, const struct gw_manifest *version)
 		if (m->kind == GW_KIND_ANCHOR && !memcmp(m->run, version->run, sizeof m->run) &&
 		    (!anchor || version->to - m->to < version->to - anchor->to))
 			anchor = m;
+	/* A run that begins with a bridge has the files of the run before it. */
+	if (agree < 0 && !anchor && l->head_lacks_anchor && is_of_head(l, version->run) && are_manifests_here(l))
+		for (at = 0; (m = next_version(l, &at));)
+			if (m->kind == GW_KIND_ANCHOR && (!anchor || m->created_ns > anchor->created_ns))
+				anchor = m;
 	if (anchor)
 		agree = !outline_of(anchor).tag_ns || outline_of(anchor).tag_ns == l->candidate.tag_ns;
 	if (!agree)
@@ -447,10 +454,14 @@ void gw_local_look(struct gw_local *l)
 	/* Reading takes minutes, and is of use to any run. */
 	if (!l || (l->is_busy && l->stage != READING) || now_ns < l->retry_ns)
 		return;
-	if (head && (!l->head_ns || !is_of_head(l, head->run))) {
+	/* A run's first anchor may show that a base fits after all. */
+	if (head && (!l->head_ns || !is_of_head(l, head->run) || (l->head_lacks_anchor && head->anchor_count))) {
+		const int keeps_base = l->head_ns && is_of_head(l, head->run) && gw_local_path(l)[0];
+
+		l->head_lacks_anchor = !head->anchor_count;
 		memcpy(l->head_run, head->run, sizeof l->head_run);
 		l->head_ns = now_ns;
-		if (l->stage != READING && (l->stage >= KEEPING || l->has_searched_cache)) {
+		if (!keeps_base && l->stage != READING && (l->stage >= KEEPING || l->has_searched_cache)) {
 			begin_search(l);
 			l->changed(l->ctx);
 			return;

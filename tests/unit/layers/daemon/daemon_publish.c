@@ -613,6 +613,8 @@ START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_int_eq(res.err, 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 0);
+	while (gw_deriver_is_busy(pub->deriver))
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.anchor_count, 2); /* with the bridge from the last run */
 }
 END_TEST
