@@ -125,8 +125,9 @@ static int is_spare(const struct gw_seed_requests *c, const struct gw_publish_re
 	struct gw_swarm_object w = {0};
 
 	(void)gw_swarm_object(gw_node_swarm(c->publishers->env->node), &m->id, &w);
+	if (!r->anchor_count) /* It is being derived from the objects of an earlier run. */
+		return 0;
 	if (o->needed || !gw_manifest_applies(m) || (m->kind == GW_KIND_BRIDGE && !memcmp(m->run, r->run, sizeof r->run)) ||
-	    gw_board_leads_to_first_anchor(gw_node_board(c->publishers->env->node), m) ||
 	    (w.asked_ns && gw_clock_mono_ns() < w.asked_ns + BUSY_NS))
 		return 0;
 	return memcmp(m->run, r->run, sizeof r->run) || (!is_on_listed_way(r, m) && r->newest - m->to >= keep);

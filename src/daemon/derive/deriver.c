@@ -143,8 +143,12 @@ static void done(struct gw_job *job, int err)
 	uint8_t *bytes = s->order.object.manifest; /* `done` may order the next one */
 
 	s->busy = 0;
-	if (!atomic_exchange(&s->stop, 0))
+	if (!atomic_exchange(&s->stop, 0)) {
 		s->done(s->ctx, &s->order, err);
+	} else if (!err && bytes) { /* It was signed, but nobody will hear of it. */
+		gw_bridges_discard(&s->order.bridges, s->order.ws.store, &s->order.object.id);
+		(void)gw_store_drop(s->order.ws.store, &s->order.object.id, NULL);
+	}
 	free(bytes);
 }
 

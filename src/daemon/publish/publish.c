@@ -700,6 +700,9 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
+	/* A requested anchor replaces a first one, and both would unpack the base. The deriver ends with its tile. */
+	if (req->anchor && gw_publisher_lacks_anchor(p) && !(req->has_version && has_passed(p, req->version)))
+		(void)gw_deriver_stop(p->deriver);
 	gw_deriver_recall(p->deriver);
 	err = plan(p, req, t);
 	if (!err)
