@@ -283,8 +283,15 @@ START_TEST(a_start_is_led_back_to_its_own_version_of_each_policy)
 
 	start_alone();
 	for (int i = 0; i < 2; i++) {
+		int anchor, head;
+
 		first[i] = store_run(runs[i]);
-		bn_publish(&net, 0, bn_head(&net, runs[i], 1, first[i] + STORED));
+		anchor = bn_manifest(&net, runs[i], STORED, STORED, MIB, first[i] + STORED, SMALL);
+		head = bn_head(&net, runs[i], 1, first[i] + STORED);
+		net.records[head].head.anchors[0] = entry_of(anchor);
+		net.records[head].head.anchor_count = 1;
+		bn_seal(&net, head);
+		bn_publish(&net, 0, head);
 		bn_served(&net, 0, runs[i], OWN + (uint64_t)i);
 	}
 	feed_missing();

@@ -683,6 +683,8 @@ START_TEST(a_new_run_replaces_the_old)
 	next = bn_manifest(&net, OTHER_RUN, 0, 0, MIB, -1, SMALL);
 	head = bn_head(&net, OTHER_RUN, 100, next);
 	net.records[head].head.created_ns = BN_WALL + BN_S;
+	net.records[head].head.anchors[0] = (struct gw_head_entry){bn_id(&net, next), 0, 0};
+	net.records[head].head.anchor_count = 1;
 	bn_seal(&net, head);
 	bn_publish(&net, 0, next);
 	bn_publish(&net, 0, head);
