@@ -85,7 +85,7 @@ static struct gw_root root; /* the same in all lives */
 /* Lets the work in the background end too. */
 static void rest(struct life *l)
 {
-	while (gw_deriver_is_busy(l->pub->deriver))
+	while (gw_deriver_current(l->pub->deriver))
 		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
 	world_rest(&l->w);
 }

@@ -175,14 +175,9 @@ void gw_deriver_recall(struct gw_deriver *s)
 	pthread_mutex_unlock(&s->lock);
 }
 
-int gw_deriver_is_busy(const struct gw_deriver *s)
+const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s)
 {
-	return s->busy;
-}
-
-uint64_t gw_deriver_anchor_version(const struct gw_deriver *s)
-{
-	return s->busy && s->order.object.spec.kind == GW_KIND_ANCHOR ? s->order.chain.version : UINT64_MAX;
+	return s->busy ? &s->order.object.spec : NULL;
 }
 
 int gw_deriver_new(struct gw_deriver **out, struct gw_loop *loop, gw_derivation_done *done_, void *ctx)

@@ -48,8 +48,7 @@ void gw_deriver_free(struct gw_deriver *s);
 int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d);
 /* Ends the use of the derivation's `newest`. It waits for at most the tile that is being copied. */
 void gw_deriver_recall(struct gw_deriver *s);
-int gw_deriver_is_busy(const struct gw_deriver *s);
-/* The version of the anchor that is being derived, or UINT64_MAX. */
-uint64_t gw_deriver_anchor_version(const struct gw_deriver *s);
+/* What is being derived, or NULL if the deriver is idle. */
+const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s);
 
 #endif

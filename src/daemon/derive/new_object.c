@@ -62,7 +62,8 @@ static int write_object(struct object *o, const struct gw_wr *table, const struc
 {
 	struct gw_file *f = gw_draft_file(o->made->draft);
 	int in_place = o->made->draft_offset != 0;
-	int err = in_place && o->made->draft_offset != table->n ? GW_ESTATE : gw_fs_pwrite(o->ws->fs, f, table->p, table->n, 0);
+	int err = in_place && o->made->draft_offset != table->n ? GW_ESTATE
+								: gw_fs_pwrite(o->ws->fs, f, table->p, table->n, 0);
 
 	for (size_t at = 0; !err && !in_place && at < patch->n; at += COPY_BYTES) {
 		size_t n = patch->n - at < COPY_BYTES ? patch->n - at : COPY_BYTES;
@@ -72,8 +73,7 @@ static int write_object(struct object *o, const struct gw_wr *table, const struc
 	if (!err)
 		err = gw_fs_mapping_check(o->ws->fs, patch);
 	o->bytes = in_place ? patch->n : table->n + patch->n;
-	return err ? gw_diag_set(o->why, err, "cannot write the patch or anchor to the store: %s",
-				 gw_err_text(err))
+	return err ? gw_diag_set(o->why, err, "cannot write the patch or anchor to the store: %s", gw_err_text(err))
 		   : 0;
 }
 
@@ -97,8 +97,7 @@ static int hash_pieces(struct object *o)
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
 	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
 	if (o->bytes > GW_OBJECT_MAX_BYTES)
-		return gw_diag_set(o->why, GW_ELIMIT,
-				   "the patch or anchor has %llu bytes, but the limit is %llu",
+		return gw_diag_set(o->why, GW_ELIMIT, "the patch or anchor has %llu bytes, but the limit is %llu",
 				   (unsigned long long)o->bytes, GW_OBJECT_MAX_BYTES);
 	o->pieces = (uint32_t)n;
 	o->digests = malloc(32 * (size_t)n);
@@ -199,13 +198,14 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info, co
 	fill_manifest(o, info, table, &m);
 	err = hash_leaves(o, &m, leaf_digests);
 	if (!err)
-		err = signs ? gw_manifest_sign_by(&m, &made->action.signer, &made->manifest, &made->manifest_bytes, o->why)
+		err = signs ? gw_manifest_sign_by(&m, &made->action.signer, &made->manifest, &made->manifest_bytes,
+						  o->why)
 			    : adopt(o, &m);
 	if (err)
 		return gw_diag_set(o->why, err, "cannot sign the manifest: %s", gw_err_text(err));
 	err = gw_draft_commit(made->draft, &m, signs ? made->manifest : made->action.manifest.p,
-			      signs ? made->manifest_bytes : made->action.manifest.n, m.table_pieces ? o->digests : NULL,
-			      m.table_pieces ? 32 * (size_t)o->pieces : 0, o->why);
+			      signs ? made->manifest_bytes : made->action.manifest.n,
+			      m.table_pieces ? o->digests : NULL, m.table_pieces ? 32 * (size_t)o->pieces : 0, o->why);
 	made->draft = NULL;
 	made->id = m.id;
 	made->bytes = o->bytes;
@@ -242,8 +242,7 @@ static int repair(struct object *o)
 			  ? gw_object_fill(o->made->action.damaged, read_built, o)
 			  : GW_EDIGEST;
 
-	return err == GW_EDIGEST ? gw_diag_set(o->why, err, "another release has encoded it differently")
-				 : err;
+	return err == GW_EDIGEST ? gw_diag_set(o->why, err, "another release has encoded it differently") : err;
 }
 
 int gw_new_object_store(struct gw_new_object *made, const struct gw_workspace *ws, const struct gw_mapped_patch *p,

@@ -555,9 +555,11 @@ struct gw_chain gw_publisher_chain(const struct gw_publisher *p)
 	return c;
 }
 
-void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
+void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j)
 {
 	j->ws = gw_publisher_workspace(p);
+	j->ws.pool = &p->meter.pool;
+	j->ws.meter = &p->meter;
 	j->chain = j->newest = gw_publisher_chain(p);
 	j->bridges = p->bridges;
 	j->object.action.signer = p->cfg.release;
@@ -587,8 +589,6 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 	gw_deriver_recall(p->deriver);
 	*j = (struct gw_publish_job){.resident = &p->base};
 	gw_publisher_equip(p, j);
-	j->ws.pool = &p->meter.pool;
-	j->ws.meter = &p->meter;
 	return 0;
 }
 
@@ -640,8 +640,6 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);
-	j->ws.pool = &p->meter.pool;
-	j->ws.meter = &p->meter;
 	plan_run(p, req, t);
 	first = t->begins;
 	j->anchor = first || req->anchor;

@@ -258,6 +258,7 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 	t->newest = p->rec.manifest;
 	*j = (struct gw_publish_job){.has_version = q->has_version, .to = t->entry.version, .result.version = t->entry.version};
 	gw_publisher_equip(p, j);
+	j->ws = gw_publisher_workspace(p); /* The meter belongs to the versions. */
 	j->object.spec = (struct gw_object_spec){.kind = GW_KIND_ADAPTER,
 						 .from = q->has_bases ? q->base_from : p->rec.newest,
 						 .to = q->has_bases ? q->base_to : p->rec.newest};

@@ -68,7 +68,7 @@ struct gw_workspace gw_publisher_workspace(const struct gw_publisher *p);
 /* The chain to the newest version. */
 struct gw_chain gw_publisher_chain(const struct gw_publisher *p);
 /* What every publication takes from its publisher. */
-void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j);
+void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j);
 /* The node hears of a manifest, and of the head that names it. */
 void gw_publisher_tell(struct gw_publisher *p, const struct gw_new_object *o);
 void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,

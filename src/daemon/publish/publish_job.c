@@ -42,16 +42,9 @@ static int is_empty(const struct gw_patch *pt)
 static int check_base(struct gw_publish_job *j, const struct gw_diff_report *report, struct gw_diag *why)
 {
 	struct gw_manifest m;
-	uint8_t *bytes;
-	size_t n;
-	int same = 1;
 
-	if (gw_store_manifest(j->ws.store, &j->chain.last, &bytes, &n))
-		return 0; /* not here any more: whoever applies the patch checks the base as well */
-	if (!gw_root_open_manifest(j->ws.root, bytes, n, &m, NULL))
-		same = !memcmp(m.after.lane, report->from_print, sizeof m.after.lane);
-	free(bytes);
-	if (same)
+	/* If the manifest is gone, whoever applies the patch still checks the base. */
+	if (gw_stored_manifest(j->ws.store, &j->chain.last, &m) || !memcmp(m.after.lane, report->from_print, sizeof m.after.lane))
 		return 0;
 	j->resident->manifest = (struct gw_digest){0};
 	return gw_diag_set(why, GW_EBASE, "the base checkpoint was modified and will be reloaded; publish this version again");

@@ -101,12 +101,14 @@ void gw_publisher_make_room(struct gw_publisher *p)
 
 void gw_publisher_tidy(struct gw_publisher *p)
 {
+	const struct gw_object_spec *next = gw_deriver_current(p->deriver);
+
 	for (uint32_t i = p->base_count; i-- > 0;) {
 		uint64_t version = p->bases[i];
 		char *path;
 
 		if (version == p->rec.newest || version == gw_publish_record_start(&p->rec) ||
-		    version == gw_deriver_anchor_version(p->deriver))
+		    (next && next->kind == GW_KIND_ANCHOR && version == next->to))
 			continue;
 		path = gw_version_directory(p->dir, version);
 		if (path)

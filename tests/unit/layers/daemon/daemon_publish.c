@@ -486,7 +486,7 @@ static const struct gw_head *publish_until(int (*there)(const struct gw_head *h)
 		for (int k = 1; k < steps; k++)
 			world_step(&model, &rng);
 		ck_assert_int_eq(step_and_publish(name), 0);
-		while (gw_deriver_is_busy(pub->deriver))
+		while (gw_deriver_current(pub->deriver))
 			ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
 		if (there(&world_last(&w, GW_EV_HEAD)->head))
 			return &world_last(&w, GW_EV_HEAD)->head;
@@ -583,7 +583,7 @@ static void publish_until_an_anchor_is_begun(void)
 {
 	least_bytes = 1;
 	restart();
-	for (int i = 0; gw_deriver_anchor_version(pub->deriver) == UINT64_MAX; i++) {
+	for (int i = 0; !gw_deriver_current(pub->deriver) || gw_deriver_current(pub->deriver)->kind != GW_KIND_ANCHOR; i++) {
 		char name[24];
 		int done = 0;
 
@@ -613,7 +613,7 @@ START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_int_eq(res.err, 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 0);
-	while (gw_deriver_is_busy(pub->deriver))
+	while (gw_deriver_current(pub->deriver))
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.anchor_count, 2); /* with the bridge from the last run */
 }
