@@ -13,7 +13,7 @@
 #include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
-#include "daemon/derive/chain.h"
+#include "daemon/publish/publish_job.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/net/links.h"
 #include "io/os/clock.h"
