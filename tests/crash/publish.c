@@ -431,6 +431,11 @@ static void setup(void)
 		model_copy(&models[i], &models[i - 1]);
 		world_step(&models[i], &rng);
 	}
+	/* With NaN or infinity, a new run would begin with its anchor. */
+	for (const struct model *m = models; m < models + VERSIONS; m++)
+		for (const struct model_tensor *t = m->t; t < m->t + m->n; t++)
+			for (size_t k = 1; k < t->bytes; k += 2)
+				t->p[k] &= 0xbf;
 }
 
 static void teardown(void)
