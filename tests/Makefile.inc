@@ -31,7 +31,7 @@ programs_of_board = tests/unit/board tests/unit/planner tests/sim/store_test
 scripts_of_engine = tests/e2e/draft.py tests/e2e/engine_lies.py tests/e2e/following.py tests/e2e/prepared.py
 programs_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/client tests/fuzz/engine tests/apply/parallel
 scripts_of_island = tests/e2e/arrival.py tests/e2e/base.py tests/e2e/early_staging.py tests/e2e/island.py \
-	tests/e2e/local.py tests/e2e/reload.py tests/e2e/small_disks.py
+	tests/e2e/local.py tests/e2e/reload.py tests/e2e/scrub.py tests/e2e/small_disks.py
 programs_of_island = tests/unit/island tests/unit/island_reload tests/crash/folders tests/sim/flip_test tests/sim/island_test
 scripts_of_gate = tests/e2e/adapters.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
 	tests/e2e/gates.py tests/py/check_http.py tests/py/check_splice.py contrib/gate/test_proxies.py

@@ -1,7 +1,8 @@
 /*
- * The rule by which background work yields to steps. It waits while a step is under way, and pays for that with credit
- * that it has earned by working. So it pauses entirely for steps that are rare, and still runs for a quarter of the
- * time if they never end.
+ * The rule by which background work yields to steps and to requests. It waits for them, and pays for that with credit
+ * that it has earned by working. So it pauses entirely for those that are rare. If they never end, it still runs for a
+ * quarter of the time beside steps, half beside requests, and a fifth beside both. Each has its own credit, because
+ * requests would otherwise leave none for the next step.
  */
 #ifndef GW_BASE_YIELD_H
 #define GW_BASE_YIELD_H
@@ -11,26 +12,38 @@
 /* A step counts as under way for this long after its last activity, which bridges a round trip. */
 #define GW_YIELD_LINGER_NS 300000000ull
 
-enum { GW_YIELD_CREDIT_PER_WORK = 3 };
+enum { GW_YIELD_STEP = 1, GW_YIELD_REQUESTS = 2 };
+enum { GW_YIELD_CREDIT_PER_WORK = 3, GW_YIELD_REQUESTS_MAX_NS = 1000000000 };
 
 /* Starts zeroed, except for max_ns. */
 struct gw_yield {
-	int64_t max_ns;	   /* the longest wait; with 0, the work never yields */
-	int64_t credit_ns; /* negative if the last wait took longer than it should have */
+	int64_t max_ns;			      /* the longest wait for steps; with 0, the work never yields */
+	int64_t credit_ns, request_credit_ns; /* negative if the last wait took longer than it should have */
 	uint64_t decided_ns;
-	int is_waiting;
+	int waits_for; /* GW_YIELD_STEP, GW_YIELD_REQUESTS or 0 */
 };
 
-/* Returns whether the work should wait now. It is taken to have obeyed the previous decision. `now_ns` is monotonic. */
-static inline int gw_yield_decide(struct gw_yield *y, int step_is_under_way, uint64_t now_ns)
+static inline void gw_yield_add_credit(int64_t *credit_ns, int64_t ns, int64_t max_ns)
 {
-	const int64_t elapsed_ns = y->decided_ns ? (int64_t)(now_ns - y->decided_ns) : 0;
-	const int64_t credit_ns = y->credit_ns + (y->is_waiting ? -elapsed_ns : GW_YIELD_CREDIT_PER_WORK * elapsed_ns);
+	ns += *credit_ns;
+	*credit_ns = ns > max_ns ? max_ns : ns < -max_ns ? -max_ns : ns;
+}
 
-	y->credit_ns = credit_ns > y->max_ns ? y->max_ns : credit_ns < -y->max_ns ? -y->max_ns : credit_ns;
+/* Returns whether the work should wait now. It is taken to have obeyed the previous decision. `demand` has a bit for
+ * each of the two that is under way, and `now_ns` is monotonic. */
+static inline int gw_yield_decide(struct gw_yield *y, int demand, uint64_t now_ns)
+{
+	const int64_t ns = y->decided_ns ? (int64_t)(now_ns - y->decided_ns) : 0;
+
+	if (y->waits_for != GW_YIELD_REQUESTS)
+		gw_yield_add_credit(&y->credit_ns, y->waits_for ? -ns : GW_YIELD_CREDIT_PER_WORK * ns, y->max_ns);
+	if (y->waits_for != GW_YIELD_STEP)
+		gw_yield_add_credit(&y->request_credit_ns, y->waits_for ? -ns : ns, y->max_ns ? GW_YIELD_REQUESTS_MAX_NS : 0);
 	y->decided_ns = now_ns;
-	y->is_waiting = step_is_under_way && y->credit_ns > 0;
-	return y->is_waiting;
+	y->waits_for = y->credit_ns > 0 ? demand & GW_YIELD_STEP : 0;
+	if (!y->waits_for && y->request_credit_ns > 0)
+		y->waits_for = demand & GW_YIELD_REQUESTS;
+	return y->waits_for != 0;
 }
 
 #endif

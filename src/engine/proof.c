@@ -7,7 +7,7 @@
 #include "base/num.h"
 #include "engine/map.h"
 
-enum { TASK_ELEMENTS = 4 << 20, GATHER_BYTES = 1 << 20 };
+enum { TASK_ELEMENTS = 4 << 20, GATHER_BYTES = 1 << 20, SLICE_BYTES = 64 << 20, SLICE_TENSORS = 4096 };
 
 /* A piece of a part, or (of_owner) of the region of the owner that a copy repeats. */
 struct task {
@@ -21,7 +21,7 @@ struct task {
 
 struct sum {
 	const struct gw_rank_mem *ranks;
-	uint32_t rank_count;
+	uint32_t rank_count, from;
 	struct task *tasks;
 	size_t n, cap;
 };
@@ -127,7 +127,7 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 
 	while (i < s->n) {
 		const struct task *first = &s->tasks[i];
-		const struct gw_plan_tensor *t = gw_plan_tensor(p, first->tensor);
+		const struct gw_plan_tensor *t = gw_plan_tensor(p, s->from + first->tensor);
 		const struct gw_plan_window *part = &t->parts[first->part];
 		uint64_t own[2] = {0, 0}, owner[2] = {0, 0};
 
@@ -149,16 +149,17 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 	return 0;
 }
 
-int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint64_t *prints,
-		 struct gw_refusal *no)
+/* Tasks number the tensors from `from` on, as `prints` does. */
+static int sum_range(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint32_t from,
+		     uint32_t to, uint64_t *prints, struct gw_refusal *no)
 {
-	struct sum s = {.ranks = ranks, .rank_count = gw_plan_ranks(p)};
+	struct sum s = {.ranks = ranks, .rank_count = gw_plan_ranks(p), .from = from};
 	int err = 0;
 
-	memset(prints, 0, sizeof *prints * 2 * gw_plan_tensors(p));
-	for (uint32_t i = 0; !err && i < gw_plan_tensors(p); i++)
+	memset(prints, 0, sizeof *prints * 2 * (to - from));
+	for (uint32_t i = from; !err && i < to; i++)
 		if (gw_plan_tensor(p, i)->opaque == GW_OPAQUE_NONE)
-			err = add_tensor(&s, gw_plan_tensor(p, i), i);
+			err = add_tensor(&s, gw_plan_tensor(p, i), i - from);
 	if (!err)
 		err = pool->run(pool, s.rank_count + s.n, run_task, &s);
 	if (err)
@@ -169,12 +170,13 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
 	return err;
 }
 
-int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no)
+static int compare_range(const struct gw_plan *p, const struct gw_table *t, uint32_t from, uint32_t to,
+			 const uint64_t *prints, struct gw_refusal *no)
 {
 	unsigned long long version = gw_table_version(t);
 	size_t near = 0;
 
-	for (uint32_t i = 0; i < gw_plan_tensors(p); i++) {
+	for (uint32_t i = from; i < to; i++) {
 		const struct gw_plan_tensor *pt = gw_plan_tensor(p, i);
 		const struct gw_table_row *r = gw_table_seek(t, pt->name, &near);
 
@@ -187,12 +189,37 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const ui
 			return gw_refuse(no, GW_EINVAL, pt->name,
 					 "tensor %s has a different dtype or shape in version %llu",
 					 pt->name, version);
-		if (memcmp(gw_table_print(t, r), prints + 2 * (size_t)i, 2 * sizeof *prints) != 0)
+		if (memcmp(gw_table_print(t, r), prints + 2 * (size_t)(i - from), 2 * sizeof *prints) != 0)
 			return gw_refuse(no, GW_EFINGERPRINT, pt->name,
 					 "tensor %s in the engine's memory does not match version %llu",
 					 pt->name, version);
 	}
 	return 0;
+}
+
+int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint64_t *prints,
+		 struct gw_refusal *no)
+{
+	return sum_range(p, ranks, pool, 0, gw_plan_tensors(p), prints, no);
+}
+
+int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no)
+{
+	return compare_range(p, t, 0, gw_plan_tensors(p), prints, no);
+}
+
+int gw_proof_slice(const struct gw_plan *p, const struct gw_rank_mem *ranks, const struct gw_table *t, uint32_t *next)
+{
+	const uint32_t from = *next;
+	struct gw_pool serial = gw_pool_serial();
+	uint64_t prints[2 * SLICE_TENSORS], bytes = 0;
+	struct gw_refusal no = {0};
+	int err;
+
+	for (; *next < gw_plan_tensors(p) && *next - from < SLICE_TENSORS && bytes < SLICE_BYTES; ++*next)
+		bytes += gw_plan_tensor(p, *next)->elements * gw_plan_tensor(p, *next)->width;
+	err = sum_range(p, ranks, &serial, from, *next, prints, &no);
+	return err ? err : compare_range(p, t, from, *next, prints, &no);
 }
 
 /* --- what a proof does not cover --- */
@@ -211,10 +238,13 @@ struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_t
 		const struct gw_plan_tensor *pt = gw_plan_find(p, r->name);
 		uint64_t bytes = r->elements * gw_dtype_width(r->dtype);
 
-		if (is_unverified(pt))
+		if (is_unverified(pt)) {
 			sum.unverified += bytes;
-		else if (pt->opaque == GW_OPAQUE_NONE)
+			sum.unverified_tensors++;
+		} else if (pt->opaque == GW_OPAQUE_NONE) {
 			*(pt->by_loader ? &sum.by_loader : &sum.in_place) += bytes;
+			sum.verified_tensors++;
+		}
 	}
 	return sum;
 }

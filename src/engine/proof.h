@@ -28,11 +28,16 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
  * (GW_EFINGERPRINT); or 0. */
 int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no);
 
+/* Sums and compares a few milliseconds' worth of whole tensors on the calling thread, from plan tensor *next on, and
+ * advances *next past them. */
+int gw_proof_slice(const struct gw_plan *p, const struct gw_rank_mem *ranks, const struct gw_table *t, uint32_t *next);
+
 /* The bytes of a version by how far a proof covers them. Tensors that the engine does not use are left out. */
 struct gw_weight_bytes {
 	uint64_t in_place;   /* verified in the memory that the engine computes with */
 	uint64_t by_loader;  /* verified in host copies, which the engine's own loader reads */
 	uint64_t unverified; /* opaque or unmapped */
+	uint32_t verified_tensors, unverified_tensors;
 };
 struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_table *t);
 

@@ -264,6 +264,7 @@ struct gw_swarm {
 	uint8_t feeds_awake; /* as for some object */
 	uint64_t handed;
 	struct gw_yield anchors; /* that leave the region */
+	uint64_t requests_until_ns; /* Requests count as passing through this host until then. */
 	uint64_t step_until_ns;	 /* A step counts as leaving the region until then. */
 	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns, turns_ns;
 	uint64_t tick_at, news_at, tokens_at;	 /* timers set; 0 none */

@@ -311,7 +311,7 @@ static int is_anchor_next(const struct peer *p)
 	return queue_at(p, 0)->object->m.kind == GW_KIND_ANCHOR;
 }
 
-/* May a block go to this peer now? *dry is set where only tokens are missing, or it yields to a step. */
+/* May a block go to this peer now? *dry is set where only tokens are missing, or it yields. */
 static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t bytes, int *dry)
 {
 	if (p->handed + bytes > HANDED_PEER_MAX || (p->handed && s->handed >= HANDED_MAX))
@@ -319,7 +319,7 @@ static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t byt
 	if ((s->cfg.upload_bytes_per_s && s->tokens < bytes) ||
 	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes) ||
 	    (falls_back(s, p) && s->fallback_tokens < bytes) ||
-	    (s->anchors.is_waiting && p->region != 0 && is_anchor_next(p) && queue_at(p, 0)->urgency < OWN_URGENCY)) {
+	    (s->anchors.waits_for && p->region != 0 && is_anchor_next(p) && queue_at(p, 0)->urgency < OWN_URGENCY)) {
 		*dry = 1;
 		return 0;
 	}
@@ -364,12 +364,13 @@ static void send_block(struct gw_swarm *s, struct peer *p, uint32_t bytes)
 
 void gw_swarm_serve_pump(struct gw_swarm *s)
 {
+	const int demand = (s->now < s->step_until_ns ? GW_YIELD_STEP : 0) | (s->now < s->requests_until_ns ? GW_YIELD_REQUESTS : 0);
 	struct peer *idle_from = NULL;
 	int dry = 0;
 
 	tokens_refill(s);
 	s->anchors.max_ns = (int64_t)(ANCHOR_WAIT_SILENCES * s->cfg.silence_ns);
-	(void)gw_yield_decide(&s->anchors, s->now < s->step_until_ns, s->now);
+	(void)gw_yield_decide(&s->anchors, demand, s->now);
 	while (s->serving) {
 		struct peer *p = s->serving->next_serving;
 		const struct serve *e = &p->queue[p->q_at];

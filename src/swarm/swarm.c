@@ -272,6 +272,9 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 		gw_swarm_piece_bad(s, ev);
 		break;
 	case GW_EV_BLOCK_SENT:
+		/* Any other host that paused would be taken to withhold blocks. A short pause would not empty the link's queue. */
+		if (ev->key && s->cfg.publishes && s->anchors.request_credit_ns == GW_YIELD_REQUESTS_MAX_NS)
+			s->requests_until_ns = s->now + GW_YIELD_REQUESTS_MAX_NS;
 		gw_swarm_block_sent(s, ev);
 		break;
 	default:

@@ -79,8 +79,9 @@
  *
  * Serving. At most 2048 requests are queued for a peer and 8192 in all. Blocks go round robin over the peers, with at most 1 MiB
  * handed to one link's queue and 16 MiB to all, under upload_bytes_per_s and border_bytes_per_s. A peer's most urgent piece goes
- * first, whether it is pushed or requested, so a step overtakes an anchor. While a publisher sends patches across a border,
- * it pauses anchors that other regions only keep for new hosts (base/yield.h). It sends each piece out once at full speed.
+ * first, whether it is pushed or requested, so a step overtakes an anchor. While a publisher sends patches across a border or
+ * passes requests, it pauses anchors that other regions only keep for new hosts (base/yield.h).
+ * It sends each piece out once at full speed.
  * Further copies, which regions ask for when their parents fail them, share one token bucket, so that no failure stampedes the
  * trainer.
  *

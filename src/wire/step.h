@@ -72,7 +72,7 @@ enum gw_event_kind {
 	GW_EV_PIECE_BAD,    /* object, piece, host: digest wrong; host is who sent it */
 	GW_EV_OBJECT_FAILED,/* object, err: the disk refused; may be retried */
 	GW_EV_DISK_FULL,    /* there was no room for something that is not fetched: a publication, a folder, a slot */
-	GW_EV_BLOCK_SENT,   /* host, object, piece, bytes: an earlier BLOCK_SEND left this host, or was given up (err) */
+	GW_EV_BLOCK_SENT,   /* host, object, piece, bytes: a BLOCK_SEND left, or was given up (err); key: 1 if requests are passing */
 	GW_EV_REBUILT,      /* object, err: answers REBUILD; on success it follows the object's MANIFEST event */
 	/* from trust and the publisher */
 	GW_EV_HEAD,         /* head: verified by a worker; counters not yet checked */

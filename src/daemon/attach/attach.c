@@ -8,6 +8,8 @@
 
 #include "daemon/attach/attach_inside.h"
 
+#define RELOAD_RETRY_MAX_NS 30000000000ull
+
 /* --- memory --- */
 
 struct gw_attach_staged *gw_attach_staged_new(const struct gw_attach_group *g, const uint8_t run[16], uint64_t to)
@@ -226,7 +228,10 @@ int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t versio
 				   "cannot ask the engine to load the directory %s: the path is too long or not "
 				   "absolute",
 				   folder);
-	if (gw_attach_cancel_early(a)) /* The engine may free its memory as soon as it is told. */
+	if (a->group)
+		a->group->no_slice_until_ns = gw_loop_now_ns(a->loop) + RELOAD_RETRY_MAX_NS;
+	/* The engine may free its memory as soon as it is told. */
+	if (gw_attach_cancel_early(a) || (a->group && a->group->is_reading_slice))
 		return gw_diag_set(why, GW_EAGAIN, "the engine's weights are being read; try again");
 	memcpy(a->reload.run, run, sizeof a->reload.run);
 	memcpy(a->asked_run, run, sizeof a->asked_run);
@@ -298,8 +303,8 @@ void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 	memcpy(s->last_error, a->last_error, sizeof s->last_error);
 	if (!g)
 		return;
-	s->proven = g->proven;
-	s->opaque = g->opaque;
+	s->proven = g->bytes.verified_tensors;
+	s->opaque = g->bytes.unverified_tensors;
 	s->must_load = s->state == GW_ENGINE_POISONED && g->must_load;
 	s->outdated = s->state == GW_ENGINE_POISONED && g->files.outdated[0];
 	s->bytes = g->bytes;

@@ -88,7 +88,12 @@ struct gw_attach_group {
 	int dead;                        /* freed when its jobs and connections are gone */
 	int faulted;                     /* the daemon cannot use its GPUs any more; it is let go when its jobs have ended */
 	uint64_t proof_key;              /* of the last PROVE */
-	uint64_t proven, opaque;
+	uint32_t scrub_next;             /* the plan's tensor at which the periodic scrub goes on */
+	int is_reading_slice;            /* for that scrub */
+	int is_suspect;                  /* A slice has failed. */
+	struct gw_job *after_slice;      /* a staging that has ended meanwhile, or NULL */
+	int after_slice_err;
+	uint64_t no_slice_until_ns;      /* A reload is waiting. */
 	struct gw_weight_bytes bytes;
 	int must_load;                   /* the last proof found no version, and an anchor cannot make it one */
 	uint64_t unanswered_ns[2];       /* spent waiting for eng_staged [0] and eng_paused [1] since the last of each came */

@@ -18,6 +18,7 @@ struct prove_job {
 	uint64_t key, began_ns;
 	struct gw_table **tables; /* to be tried in this order; held */
 	size_t n, cap, match;
+	struct gw_weight_bytes bytes; /* of the table that matches */
 	void *bits; /* of hooks.take_bits */
 	int expected;  /* it should hold a certain version: a mismatch is damage */
 	int forgotten; /* it claims a version that will not become known */
@@ -89,9 +90,9 @@ static int check_unambiguous(struct prove_job *j)
 {
 	const struct gw_plan *plan = j->g->plan;
 	const struct gw_table *t = j->tables[j->match];
-	struct gw_weight_bytes bytes = gw_proof_bytes(plan, t);
 
-	if (!j->expected && !bytes.in_place && !bytes.by_loader && bytes.unverified)
+	j->bytes = gw_proof_bytes(plan, t);
+	if (!j->expected && !j->bytes.in_place && !j->bytes.by_loader && j->bytes.unverified)
 		return gw_refuse(&j->no, GW_ENOENT, NULL,
 				 "the engine reports no version and exposes no tensor to check, so its version is unknown; it "
 				 "must load a known version");
@@ -196,20 +197,6 @@ static int prove_work(struct gw_job *job, unsigned worker)
 	return err;
 }
 
-static void count_tensors(struct gw_attach_group *g)
-{
-	g->bytes = gw_proof_bytes(g->plan, g->table);
-	g->proven = g->opaque = 0;
-	for (uint32_t i = 0; i < gw_table_rows(g->table); i++) {
-		const struct gw_plan_tensor *t = gw_plan_find(g->plan, gw_table_row(g->table, i)->name);
-
-		if (t && t->opaque == GW_OPAQUE_NONE)
-			g->proven++;
-		else if (!t || t->opaque != GW_OPAQUE_UNUSED)
-			g->opaque++;
-	}
-}
-
 void gw_attach_job_over(struct gw_attach_group *g)
 {
 	if (g->faulted)
@@ -252,7 +239,7 @@ static void prove_done(struct gw_job *job, int err)
 		gw_table_free(g->table);
 		g->table = gw_table_hold(j->tables[j->match]);
 		ev.version = gw_table_version(g->table);
-		count_tensors(g);
+		g->bytes = j->bytes;
 		gw_tally_time(GW_TIME_VERIFY, gw_clock_mono_ns() - j->began_ns);
 	} else if (err == GW_EFINGERPRINT && j->expected && !g->dead) {
 		gw_tally_failure(GW_FAILED_WEIGHTS);
@@ -471,6 +458,11 @@ static void stage_done(struct gw_job *job, int err)
 	struct gw_engine_event ev = {.kind = GW_EE_LISTED, .key = j->key, .err = err};
 	uint8_t run[16];
 
+	if (g->is_reading_slice) { /* A commit may follow at once. */
+		g->after_slice = job;
+		g->after_slice_err = err;
+		return;
+	}
 	memcpy(run, j->made->run, sizeof run);
 	j->patch->release(j->patch);
 	gw_attach_early_put(j->early);

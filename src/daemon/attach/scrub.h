@@ -1,6 +1,10 @@
 /*
- * Scrubbing: the resident weights are proven again every so often, while nothing is being committed. Memory that a fault has
- * changed is found by its tensor and rank, the engine stops (poisoned), and what leads to a known version cures it.
+ * The periodic scrub verifies the weights in an engine's memory in short slices, each against the version that is served
+ * at that moment. It therefore keeps its place across steps. A slice runs on one worker, and the engine's state machine
+ * knows nothing of it. It begins only while the engine is at rest, and no staging is reported before it has ended, so
+ * nothing writes what it reads.
+ *
+ * A slice that fails leads to a full verification. That names the tensor and the rank, and poisons the engine.
  */
 #ifndef GW_DAEMON_SCRUB_H
 #define GW_DAEMON_SCRUB_H
@@ -9,11 +13,14 @@
 #include "daemon/attach/attach.h"
 
 struct gw_scrub {
+	struct gw_job job;
 	struct gw_loop *loop;
 	struct gw_attach *attach;
 	uint64_t every_ns;
 	struct gw_timer timer;
-	struct gw_yield yield; /* A scrub holds up staging, so it is put off during a step, by at most every_ns. */
+	struct gw_yield yield;
+	struct gw_attach_group *group; /* These two are those of the slice that is under way. */
+	struct gw_table *table;
 };
 
 /* every_ns 0: only when asked. */

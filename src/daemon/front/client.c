@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "daemon/front/front.h"
+#include "io/os/foreground.h"
 
 #define LINGER_NS 2000000000ull
 
@@ -185,6 +186,7 @@ void gw_front_put(struct gw_front_client *c, const struct iovec *v, int n)
 	if (!bytes)
 		return;
 	gw_gate_count(&c->front->tx_bytes, bytes);
+	gw_foreground_note_request(gw_loop_now_ns(c->front->loop));
 	if (c->stream ? gw_stream_write(c->stream, v, n) : gw_gate_socket_send(c->fd, &c->out, v, n)) {
 		gw_front_gone(c);
 	} else if (is_sending(c)) {

@@ -5,6 +5,7 @@
 #include <sys/epoll.h>
 
 #include "daemon/front/front.h"
+#include "io/os/foreground.h"
 
 static void keep(struct gw_front_client *c, const uint8_t *p, size_t n)
 {
@@ -54,6 +55,7 @@ static void read_some(struct gw_front_client *c)
 		return;
 	}
 	gw_gate_count(&f->rx_bytes, (uint64_t)n);
+	gw_foreground_note_request(gw_loop_now_ns(f->loop));
 	if (c->stage == GW_GATE_HOLD || c->stage == GW_GATE_PASS)
 		c->deadline_ns = gw_loop_now_ns(f->loop) + f->cfg.idle_ns;
 	/* A head that comes byte by byte is not read anew for each. */
@@ -152,6 +154,7 @@ static void on_stream_data(void *owner, uint8_t *p, size_t n)
 	size_t had = gw_gate_bytes_left(&c->in), used;
 
 	gw_gate_count(&f->rx_bytes, n);
+	gw_foreground_note_request(gw_loop_now_ns(f->loop));
 	gw_stream_consumed(c->stream);
 	if (c->stage > GW_GATE_PASS)
 		return;

@@ -9,9 +9,11 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "io/os/clock.h"
+#include "io/os/foreground.h"
 
 #define SYNC_EVERY_NS 250000000ull
 #define AUDIT_EVERY_NS 3000000000ull
+#define AUDIT_WAIT_MAX_NS 10000000000ll
 #define RETRY_NS 20000000ull
 #define SAY_AGAIN_NS 10000000000ull
 
@@ -98,9 +100,15 @@ static int work_sync(struct job *j)
 	return gw_store_sync(j->o->cfg.store, &j->failed, &j->why);
 }
 
+/* Only the later slices of an anchor yield, because a step may be waiting for the repair of a patch. */
 static int work_audit(struct job *j)
 {
-	return gw_object_audit(j->e->object, gw_clock_mono_ns(), &j->has_more, &j->why);
+	const uint64_t now_ns = gw_clock_mono_ns();
+
+	j->yield.max_ns = j->has_more && gw_object_manifest(j->e->object)->kind == GW_KIND_ANCHOR ? AUDIT_WAIT_MAX_NS : 0;
+	if (gw_yield_decide(&j->yield, gw_foreground_demand(now_ns), now_ns))
+		return GW_EAGAIN;
+	return gw_object_audit(j->e->object, now_ns, &j->has_more, &j->why);
 }
 
 static int work(struct gw_job *job, unsigned worker)

@@ -139,8 +139,9 @@ static int read_frame(const struct job *j, uint8_t **frame, size_t *n)
 static void put_sent(struct gw_objects *o, const struct gw_digest *id, gw_host host, uint32_t piece, uint64_t bytes,
 		     int err)
 {
-	const struct gw_event ev = {
-		.kind = GW_EV_BLOCK_SENT, .object = *id, .host = host, .piece = piece, .bytes = bytes, .err = err};
+	const int has_requests = (gw_foreground_demand(gw_loop_now_ns(o->cfg.loop)) & GW_YIELD_REQUESTS) != 0;
+	const struct gw_event ev = {.kind = GW_EV_BLOCK_SENT, .object = *id, .host = host, .piece = piece, .bytes = bytes,
+				    .err = err, .key = (uint64_t)has_requests};
 
 	o->cfg.sink.put(o->cfg.sink.ctx, &ev);
 }

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "base/map.h"
+#include "base/yield.h"
 #include "daemon/state/gather.h"
 #include "daemon/state/objects.h"
 
@@ -46,6 +47,7 @@ struct job {
 	const struct gw_root *root; /* in force when it began */
 	struct entry *e;
 	int has_more; /* to audit */
+	struct gw_yield yield;
 	gw_host host;
 	uint32_t piece;
 	uint64_t offset;

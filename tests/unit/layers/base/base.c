@@ -247,12 +247,12 @@ START_TEST(rng_replays)
 END_TEST
 
 /* Works in tasks of 1 ns and sleeps for `sleep_ns` at a time, for `ns`. Returns how long it has worked. */
-static uint64_t work_for(struct gw_yield *y, int step_is_under_way, uint64_t *now_ns, uint64_t ns, uint64_t sleep_ns)
+static uint64_t work_for(struct gw_yield *y, int demand, uint64_t *now_ns, uint64_t ns, uint64_t sleep_ns)
 {
 	uint64_t worked_ns = 0;
 
 	for (const uint64_t end_ns = *now_ns + ns; *now_ns < end_ns;) {
-		const int waits = gw_yield_decide(y, step_is_under_way, *now_ns);
+		const int waits = gw_yield_decide(y, demand, *now_ns);
 
 		*now_ns += waits ? sleep_ns : 1;
 		worked_ns += !waits;
@@ -276,11 +276,27 @@ START_TEST(background_work_pauses_for_a_step_and_never_starves)
 }
 END_TEST
 
+START_TEST(requests_neither_starve_background_work_nor_spend_the_credit_for_steps)
+{
+	struct gw_yield y = {.max_ns = 1000};
+	uint64_t now_ns = 1;
+
+	ck_assert_uint_eq(work_for(&y, 0, &now_ns, 500, 1), 500);
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 500, 1), 0);
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 100000, 1), 50000);
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_STEP | GW_YIELD_REQUESTS, &now_ns, 1000, 1), 0);
+	ck_assert_uint_eq((work_for(&y, GW_YIELD_STEP | GW_YIELD_REQUESTS, &now_ns, 100000, 1) + 500) / 1000, 20);
+	y.max_ns = 0;
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 1000, 1), 1000);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("base");
 	TCase *t = tcase_create("all");
 
+	tcase_add_test(t, requests_neither_starve_background_work_nor_spend_the_credit_for_steps);
 	tcase_add_test(t, errors_have_one_row_each);
 	tcase_add_test(t, diag_keeps_the_innermost);
 	tcase_add_test(t, reader_is_bounded_and_sticky);

@@ -416,6 +416,13 @@ static void prove(struct engine *e, const struct gw_table *t, int expect)
 	if (!err)
 		err = gw_proof_compare(e->plan, t, prints, &no);
 	ck_assert_msg(err == expect, "%d: %s", err, no.why.text);
+	/* A scrub may go on at any tensor. */
+	for (uint32_t from = 0; from < (expect ? 1 : gw_plan_tensors(e->plan)); from++) {
+		uint32_t next = from;
+
+		ck_assert_int_eq(gw_proof_slice(e->plan, e->ranks, t, &next), expect);
+		ck_assert_uint_eq(next, gw_plan_tensors(e->plan));
+	}
 	free(prints);
 }
 

@@ -686,7 +686,7 @@ static int fail_unless_foreground(void *arg, size_t i, unsigned worker)
 	(void)arg;
 	(void)i;
 	(void)worker;
-	return gw_foreground_is_active(UINT64_MAX) ? 0 : GW_ESTATE;
+	return gw_foreground_demand(UINT64_MAX) ? 0 : GW_ESTATE;
 }
 
 START_TEST(a_pool_works_in_the_foreground_and_background_work_still_ends)
@@ -699,8 +699,8 @@ START_TEST(a_pool_works_in_the_foreground_and_background_work_still_ends)
 	ck_assert_int_eq(gw_pool_threads_init(&pool, 2, NULL), 0);
 	ck_assert_int_eq(pool.run(&pool, 4, fail_unless_foreground, NULL), 0);
 	gw_pool_threads_free(&pool);
-	ck_assert(gw_foreground_is_active(before_ns + GW_YIELD_LINGER_NS - 1));
-	ck_assert(!gw_foreground_is_active(gw_clock_mono_ns() + GW_YIELD_LINGER_NS));
+	ck_assert(gw_foreground_demand(before_ns + GW_YIELD_LINGER_NS - 1));
+	ck_assert(!gw_foreground_demand(gw_clock_mono_ns() + GW_YIELD_LINGER_NS));
 	gw_foreground_begin();
 	ck_assert_int_eq(gw_foreground_yield(&y, &stop), 0);
 	ck_assert_int_le(y.credit_ns, 0);

@@ -154,6 +154,7 @@ static void send_block(struct net *n, int from, const struct gw_action *a)
 										    .host = a->host,
 										    .object = a->object,
 										    .piece = a->piece,
+										    .key = (uint64_t)h->has_requests,
 										    .bytes = a->bytes};
 	struct gw_msg msg = {.type = GW_MSG_block};
 

@@ -56,6 +56,7 @@ struct net_host {
 	size_t log_count;
 	uint64_t sent[256]; /* messages by type */
 	uint64_t asked_near_bytes, asked_far_bytes, most_in_flight;
+	int has_requests; /* They pass through its pool all the time. */
 };
 
 struct net {

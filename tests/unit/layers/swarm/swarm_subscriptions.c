@@ -155,6 +155,29 @@ START_TEST(a_publisher_pauses_an_anchor_that_nobody_waits_for)
 }
 END_TEST
 
+START_TEST(an_anchor_that_nobody_waits_for_pauses_for_requests)
+{
+	const int yields = anchors[_i].parent_publishes && anchors[_i].urgency < 1ull << 56;
+	uint64_t percent;
+
+	net_init(&net, 5);
+	net.cfg.publishes = anchors[_i].parent_publishes;
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net.cfg.publishes = 0;
+	net_add(&net, 1);
+	net_meet(&net);
+	net.hosts[PARENT].uplink_bytes_per_s = 4 * MIB;
+	net.hosts[PARENT].has_requests = 1;
+	make_object(ANCHOR, GW_KIND_ANCHOR, 2000, 0);
+	net_want(&net, PARENT, ANCHOR, 1);
+	net_want(&net, CHILD, ANCHOR, anchors[_i].urgency);
+	run_for(20 * NET_S);
+	percent = 100 * net_into(&net, ANCHOR, 1) / (20ull * 4 * MIB);
+	ck_assert_msg(yields ? percent > 35 && percent < 75 : percent > 85, "it took %u %% of the link", (unsigned)percent);
+	net_free(&net);
+}
+END_TEST
+
 /* The child counts an early block only when it uses or discards it, so the difference is what it keeps. */
 START_TEST(early_blocks_are_bounded_and_expire)
 {
@@ -284,6 +307,7 @@ TCase *swarm_subscriptions_case(void)
 	tcase_add_test(t, a_repeated_subscription_gets_each_piece_once);
 	tcase_add_test(t, a_pushed_step_overtakes_a_pushed_anchor);
 	tcase_add_loop_test(t, a_publisher_pauses_an_anchor_that_nobody_waits_for, 0, sizeof anchors / sizeof *anchors);
+	tcase_add_loop_test(t, an_anchor_that_nobody_waits_for_pauses_for_requests, 1, 4);
 	tcase_add_loop_test(t, early_blocks_are_bounded_and_expire, 0, 2);
 	tcase_add_test(t, a_released_parent_is_asked_by_requests);
 	tcase_add_test(t, the_advance_of_a_released_child_is_ignored);
