@@ -3,6 +3,7 @@
 #define GW_DAEMON_MIRROR_BUCKET_H
 
 #include "base/map.h"
+#include "base/yield.h"
 #include "config/s3.h"
 #include "io/http/bucket.h"
 #include "io/os/store.h"
@@ -15,13 +16,23 @@ struct gw_mirror_bucket {
 	struct gw_map foreign; /* The ids of other policies' manifests, so that each is read only once. */
 };
 
+/* A copy that nobody waits for has one of these. Others have NULL. */
+struct gw_mirror_pace {
+	struct gw_yield yield;
+	atomic_int stop;
+	_Atomic uint64_t moved_ns; /* when it last made progress */
+};
+
+int gw_mirror_yield(struct gw_mirror_pace *pace);
+
 /* Sends no request yet. Setting *stop interrupts the calls of `client`. */
 int gw_mirror_bucket_new(struct gw_mirror_bucket **out, const struct gw_config *settings, struct gw_fs *fs,
 			 const char *url, const atomic_int *stop, struct gw_diag *why);
 void gw_mirror_bucket_free(struct gw_mirror_bucket *b);
 
 /* Writes objects/ID from a complete object. */
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_diag *why);
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_mirror_pace *pace,
+			    struct gw_diag *why);
 /* Deletes an object and then its manifest, if the manifest is a signed one of this policy. */
 int gw_mirror_bucket_drop(struct gw_mirror_bucket *b, const struct gw_root *root, const char *policy,
 			  const uint8_t id[32], struct gw_diag *why);

@@ -120,6 +120,8 @@ void gw_publisher_renew(void *ctx)
 {
 	struct gw_publisher *p = ctx;
 
+	if (p->mirror)
+		gw_mirror_keeper_check_copy(p->mirror);
 	/* Signing and recording would wait for as long as the state directory hangs. */
 	if (gw_bounded_confirm(NULL) == GW_EAGAIN) {
 		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);

@@ -222,14 +222,18 @@ void gw_publisher_changed(void *ctx)
 
 static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 {
-	struct gw_mirror_folder f;
+	struct gw_mirror_folder f[2];
 	struct gw_workers *workers;
 	int err;
 
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
-	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
-	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
+	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f[0], &workers, why);
+	if (!err)
+		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f[1], &workers, why);
+	if (err)
+		gw_mirror_bucket_free(f[0].bucket);
+	return err ? err : gw_mirror_keeper_new(&p->mirror, f, workers, gw_publisher_changed, p, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)

@@ -14,7 +14,10 @@
 #include "io/os/background.h"
 #include "io/os/clock.h"
 
-enum { COPY_BYTES = 1 << 20, ID_CHARS = 64 };
+#define COPY_WAIT_MAX_NS 10000000000ll /* S3 closes a connection that is idle for 20 s. */
+#define COPY_STALLED_NS 600000000000ull
+
+enum { COPY_BYTES = 1 << 20, SYNC_BYTES = 256 << 20, ID_CHARS = 64 };
 
 static const char *const folders[] = {"objects", "manifests", "heads"};
 
@@ -152,7 +155,9 @@ static int copy_piece(const struct gw_mirror_folder *f, struct gw_object *o, uin
 	for (uint64_t done = 0; !err && done < size; done += COPY_BYTES) {
 		size_t n = (size_t)gw_min_u64(COPY_BYTES, size - done);
 
-		err = gw_object_read(o, piece, done, buffer, n);
+		err = gw_mirror_yield(f->pace);
+		if (!err)
+			err = gw_object_read(o, piece, done, buffer, n);
 		if (!err)
 			err = gw_fs_pwrite(f->fs, to, buffer, n, at + done);
 	}
@@ -173,6 +178,9 @@ static int write_object(const struct run *r, struct gw_object *o)
 	for (uint32_t i = 0; !err && i < gw_object_pieces(o); i++) {
 		err = copy_piece(r->f, o, i, p.file, at, buffer);
 		at += gw_manifest_piece_size(m, i);
+		/* One sync at the end would occupy the disk for minutes, and could not yield. */
+		if (!err && r->f->pace && at % SYNC_BYTES < gw_manifest_piece_size(m, i))
+			err = gw_publish_sync(r->f->fs, p.file, r->why);
 	}
 	if (!err)
 		err = appear(r, &p);
@@ -193,7 +201,7 @@ static int write_pair(const struct run *r, const struct gw_manifest *m, const ui
 	if (err)
 		return err == GW_ENOENT ? 0 : err; /* it left the store just now */
 	if (*whole)
-		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->why) : write_object(r, o);
+		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->f->pace, r->why) : write_object(r, o);
 	gw_object_close(o);
 	return err || !*whole ? err : write_record(r, path, bytes, n, 0);
 }
@@ -276,6 +284,11 @@ static int keep_all(struct run *r)
 
 /* --- taking out --- */
 
+static int is_wanted(const struct run *r, const uint8_t id[32])
+{
+	return gw_map_get(&r->reached, id, 32) || gw_le64(id) == r->f->spared;
+}
+
 static int is_of_policy(const struct run *r, const char *path)
 {
 	uint8_t bytes[GW_MANIFEST_MAX];
@@ -300,7 +313,7 @@ static int drop_old(void *ctx, const char *name)
 	struct gw_digest id;
 	char *path, *object;
 
-	if (gw_unhex(id.b, sizeof id.b, name) || gw_map_get(&r->reached, id.b, sizeof id.b))
+	if (gw_unhex(id.b, sizeof id.b, name) || is_wanted(r, id.b))
 		return 0;
 	path = place(r->f, "manifests", name);
 	object = place(r->f, "objects", name);
@@ -322,7 +335,7 @@ static int drop_old_in_bucket(struct run *r)
 	int err = 0;
 
 	for (size_t at = 0; !err && (e = gw_map_next(&r->listed, &at)) != NULL;)
-		if (!gw_map_get(&r->reached, e->key, e->key_len))
+		if (!is_wanted(r, e->key))
 			err = gw_mirror_bucket_drop(r->f->bucket, r->f->root, r->head.policy, e->key, r->why);
 	return err;
 }
@@ -383,8 +396,19 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
 
 /* --- keeping it up --- */
 
+struct early_copy {
+	struct gw_job job;
+	struct gw_workers *thread; /* NULL until it is needed */
+	struct gw_mirror_folder folder;
+	struct gw_mirror_pace pace;
+	struct gw_digest id;
+	void (*copied)(void *ctx); /* NULL once it has been called */
+	void *ctx;
+};
+
 struct gw_mirror_keeper {
 	struct gw_job job;
+	struct early_copy early;
 	struct gw_workers *workers;
 	struct gw_mirror_folder folder;
 	char *dir;
@@ -397,6 +421,66 @@ struct gw_mirror_keeper {
 	void (*ended)(void *ctx);
 	void *ctx;
 };
+
+/* A failure is not reported, because the update for the next head tries again. */
+static int copy_work(struct gw_job *job, unsigned worker)
+{
+	const struct early_copy *c = (struct early_copy *)(void *)job;
+	struct run r = {.f = &c->folder, .why = &(struct gw_diag){""}};
+	int err = c->folder.bucket ? 0 : prepare(&r);
+
+	(void)worker;
+	gw_map_init(&r.reached, 0);
+	gw_map_init(&r.listed, 0);
+	if (!err)
+		err = keep(&r, &c->id, &(struct gw_digest){{0}});
+	gw_map_free(&r.reached, NULL);
+	return err;
+}
+
+static void copy_done(struct gw_job *job, int err)
+{
+	struct early_copy *c = (struct early_copy *)(void *)job;
+	void (*copied)(void *ctx) = c->copied;
+
+	(void)err;
+	c->pace.stop = 1;
+	c->copied = NULL;
+	if (copied)
+		copied(c->ctx);
+}
+
+int gw_mirror_keeper_copy_early(struct gw_mirror_keeper *k, struct gw_loop *loop, const struct gw_digest *id,
+				void (*copied)(void *ctx), void *ctx)
+{
+	struct early_copy *c = &k->early;
+	int err = c->thread ? 0 : gw_workers_new(&c->thread, loop, 1, 1, NULL);
+
+	if (err || !k->root || gw_workers_pending(c->thread))
+		return err ? err : GW_EAGAIN;
+	c->job = (struct gw_job){.work = copy_work, .done = copy_done};
+	c->pace = (struct gw_mirror_pace){.yield = {.max_ns = COPY_WAIT_MAX_NS}, .moved_ns = gw_clock_mono_ns()};
+	c->folder.pace = &c->pace;
+	c->folder.dir = k->dir;
+	c->folder.root = k->root;
+	c->id = *id;
+	k->folder.spared = gw_le64(id->b);
+	c->ctx = ctx;
+	err = gw_workers_submit(c->thread, &c->job);
+	c->copied = err ? NULL : copied;
+	return err;
+}
+
+void gw_mirror_keeper_cancel_copy(struct gw_mirror_keeper *k)
+{
+	copy_done(&k->early.job, GW_EINTR);
+}
+
+void gw_mirror_keeper_check_copy(struct gw_mirror_keeper *k)
+{
+	if (gw_clock_mono_ns() > k->early.pace.moved_ns + COPY_STALLED_NS)
+		gw_mirror_keeper_cancel_copy(k);
+}
 
 static int work(struct gw_job *job, unsigned worker)
 {
@@ -433,6 +517,8 @@ static void begin(struct gw_mirror_keeper *k)
 	k->now = k->next;
 	k->next = (struct gw_bytes){0};
 	k->folder.root = k->root;
+	if (!k->early.copied)
+		k->folder.spared = 0;
 	k->why.text[0] = 0;
 	k->began_ns = gw_clock_mono_ns();
 	k->job.work = work;
@@ -493,7 +579,7 @@ static int try_folder(void *arg)
 	return err;
 }
 
-int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
+int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder folder[2], struct gw_workers *workers,
 			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why)
 {
 	struct gw_mirror_keeper *k = calloc(1, sizeof *k);
@@ -501,14 +587,16 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 	int err;
 
 	if (!k) {
-		gw_mirror_bucket_free(folder->bucket);
+		gw_mirror_bucket_free(folder[0].bucket);
+		gw_mirror_bucket_free(folder[1].bucket);
 		return GW_ENOMEM;
 	}
 	k->workers = workers;
 	k->newest = UINT64_MAX;
 	k->ended = ended;
 	k->ctx = ctx;
-	k->folder = *folder;
+	k->folder = folder[0];
+	k->early.folder = folder[1];
 	k->folder.dir = k->dir = strdup(folder->dir);
 	(void)snprintf(trial.dir, sizeof trial.dir, "%s", folder->dir);
 	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
@@ -524,6 +612,9 @@ void gw_mirror_keeper_free(struct gw_mirror_keeper *k)
 {
 	if (!k)
 		return;
+	gw_mirror_keeper_cancel_copy(k);
+	gw_workers_free(k->early.thread);
+	gw_mirror_bucket_free(k->early.folder.bucket);
 	free((void *)k->now.p);
 	free((void *)k->next.p);
 	gw_mirror_bucket_free(k->folder.bucket);

@@ -142,16 +142,26 @@ static int work(struct gw_job *job, unsigned worker)
 
 /* --- on the loop --- */
 
-static void done(struct gw_job *job, int err)
+static void finish(void *ctx)
 {
-	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
+	struct gw_shortcuts *s = ctx;
 	uint8_t *bytes = s->order.work.signed_bytes; /* `done` may order the next one */
 
 	s->busy = 0;
-	s->order.work.result.err = err;
 	if (!atomic_exchange(&s->stop, 0))
 		s->done(s->ctx, &s->order);
 	free(bytes);
+}
+
+static void done(struct gw_job *job, int err)
+{
+	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
+	struct gw_publish_result *made = &s->order.work.result;
+
+	made->err = err;
+	if (err || made->already || s->stop || !s->order.mirror ||
+	    gw_mirror_keeper_copy_early(s->order.mirror, s->loop, &made->manifest, finish, s))
+		finish(s);
 }
 
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
@@ -204,6 +214,8 @@ int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcu
 int gw_shortcuts_stop(struct gw_shortcuts *s)
 {
 	atomic_store(&s->stop, s->busy);
+	if (s->order.mirror)
+		gw_mirror_keeper_cancel_copy(s->order.mirror);
 	return s->busy ? GW_EAGAIN : 0;
 }
 

@@ -10,6 +10,7 @@
 
 #include "board/shortcut.h"
 #include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_mirror.h"
 #include "io/os/loop.h"
 
 struct gw_shortcuts;
@@ -20,6 +21,7 @@ struct gw_shortcut_order {
 	 * folder of that version. A skip: from, the anchor's version, and base, its folder. */
 	struct gw_publish_job work;
 	struct gw_shortcut_way way;
+	struct gw_mirror_keeper *mirror; /* gets the result before `done` does; may be NULL */
 	/* The tensors of version `to`, or NULL. Until they are recalled, a skip reads them instead of decoding every step. */
 	const struct gw_checkpoint *newest;
 };

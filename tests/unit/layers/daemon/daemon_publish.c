@@ -1,6 +1,8 @@
 /* The publisher: what it announces, what lies in the store and beside it, and what it refuses. */
 #include <string.h>
+#include <unistd.h>
 
+#include "base/hex.h"
 #include "base/publish.h"
 #include "daemon.h"
 #include "daemon/publish/publish_inside.h"
@@ -19,6 +21,8 @@ static struct gw_rng rng;
 static struct model model;
 static struct gw_publish_result res;
 static uint64_t least_bytes; /* of ways that skips are made for */
+static char mirror[512];     /* a directory, or empty */
+static atomic_int workers_are_held;
 static int (*given)(void *ctx, const struct gw_digest *object), has_left;
 
 /* --- the stage --- */
@@ -38,6 +42,7 @@ static int start_publisher(const char *policy, const struct gw_key *key, struct 
 		.head_expiry_ns = 180000000000,
 		.head_renew_ns = 20000000000,
 		.shortcut_least_bytes = least_bytes,
+		.mirror = mirror,
 		.given = given,
 		.mesh_ctx = &has_left,
 		.spread_ns = 1,
@@ -57,6 +62,7 @@ static void open_stage(void)
 	world_model(&model, &rng);
 	pub = NULL;
 	least_bytes = 0;
+	mirror[0] = 0;
 	given = NULL;
 	has_left = 0;
 }
@@ -617,6 +623,42 @@ START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
 }
 END_TEST
 
+/* The mirror's updates run on the workers, which this keeps busy. */
+static int occupy_worker(struct gw_job *job, unsigned worker)
+{
+	(void)job, (void)worker;
+	while (workers_are_held)
+		(void)usleep(1000);
+	return 0;
+}
+
+static void forget_job(struct gw_job *job, int err)
+{
+	(void)job, (void)err;
+}
+
+START_TEST(an_anchor_is_in_the_mirror_before_a_head_names_it)
+{
+	struct gw_job jobs[2];
+	char id[65], name[128];
+
+	(void)snprintf(mirror, sizeof mirror, "%s", world_path(&w, "mirror"));
+	publish_until_an_anchor_is_begun();
+	workers_are_held = 1;
+	for (size_t i = 0; i < sizeof jobs / sizeof *jobs; i++) {
+		jobs[i] = (struct gw_job){.work = occupy_worker, .done = forget_job};
+		ck_assert_int_eq(gw_workers_submit(w.workers, &jobs[i]), 0);
+	}
+	while (!lists_a_later_anchor(&world_last(&w, GW_EV_HEAD)->head))
+		ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
+	(void)snprintf(name, sizeof name, "mirror/objects/%s", gw_hex(id, world_last(&w, GW_EV_HEAD)->head.anchors[1].manifest.b, 32));
+	ck_assert(is_there(name));
+	workers_are_held = 0;
+	world_rest(&w);
+	ck_assert(is_there(name));
+}
+END_TEST
+
 START_TEST(no_anchor_is_signed_of_a_damaged_folder)
 {
 	struct gw_manifest newest;
@@ -804,6 +846,7 @@ TCase *daemon_publish_tests(void)
 	tcase_add_test(t, newcomers_get_a_skip_over_many_steps);
 	tcase_add_test(t, newcomers_get_an_anchor_when_the_way_is_long);
 	tcase_add_test(t, a_new_run_waits_for_an_anchor_and_the_loop_does_not);
+	tcase_add_test(t, an_anchor_is_in_the_mirror_before_a_head_names_it);
 	tcase_add_test(t, no_anchor_is_signed_of_a_damaged_folder);
 	tcase_add_test(t, the_anchor_before_is_listed_until_the_newest_is_spread);
 	tcase_add_test(t, versions_come_before_skips_when_the_disk_is_full);
