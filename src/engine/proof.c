@@ -149,9 +149,8 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 	return 0;
 }
 
-/* Tasks number the tensors from `from` on, as `prints` does. */
-static int sum_range(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint32_t from,
-		     uint32_t to, uint64_t *prints, struct gw_refusal *no)
+int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint32_t from,
+		 uint32_t to, uint64_t *prints, struct gw_refusal *no)
 {
 	struct sum s = {.ranks = ranks, .rank_count = gw_plan_ranks(p), .from = from};
 	int err = 0;
@@ -170,8 +169,8 @@ static int sum_range(const struct gw_plan *p, const struct gw_rank_mem *ranks, s
 	return err;
 }
 
-static int compare_range(const struct gw_plan *p, const struct gw_table *t, uint32_t from, uint32_t to,
-			 const uint64_t *prints, struct gw_refusal *no)
+int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, uint32_t from, uint32_t to,
+		     const uint64_t *prints, struct gw_refusal *no)
 {
 	unsigned long long version = gw_table_version(t);
 	size_t near = 0;
@@ -197,17 +196,6 @@ static int compare_range(const struct gw_plan *p, const struct gw_table *t, uint
 	return 0;
 }
 
-int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint64_t *prints,
-		 struct gw_refusal *no)
-{
-	return sum_range(p, ranks, pool, 0, gw_plan_tensors(p), prints, no);
-}
-
-int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no)
-{
-	return compare_range(p, t, 0, gw_plan_tensors(p), prints, no);
-}
-
 int gw_proof_slice(const struct gw_plan *p, const struct gw_rank_mem *ranks, const struct gw_table *t, uint32_t *next)
 {
 	const uint32_t from = *next;
@@ -218,8 +206,8 @@ int gw_proof_slice(const struct gw_plan *p, const struct gw_rank_mem *ranks, con
 
 	for (; *next < gw_plan_tensors(p) && *next - from < SLICE_TENSORS && bytes < SLICE_BYTES; ++*next)
 		bytes += gw_plan_tensor(p, *next)->elements * gw_plan_tensor(p, *next)->width;
-	err = sum_range(p, ranks, &serial, from, *next, prints, &no);
-	return err ? err : compare_range(p, t, from, *next, prints, &no);
+	err = gw_proof_sum(p, ranks, &serial, from, *next, prints, &no);
+	return err ? err : gw_proof_compare(p, t, from, *next, prints, &no);
 }
 
 /* --- what a proof does not cover --- */

@@ -19,14 +19,15 @@ struct gw_rank_mem {
 	uint32_t segments;
 };
 
-/* Sums of every mapped tensor: prints[2 * i] of plan tensor i. Unmapped ones get zeros. A copy that differs from its
- * owner is refused (GW_EFINGERPRINT) with the tensor's name and ranks. */
-int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint64_t *prints,
-		 struct gw_refusal *no);
+/* Sums of the plan's tensors in [from, to): prints[2 * i] of tensor from + i. Unmapped ones get zeros. A copy that differs
+ * from its owner is refused (GW_EFINGERPRINT) with the tensor's name and ranks. */
+int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint32_t from,
+		 uint32_t to, uint64_t *prints, struct gw_refusal *no);
 
 /* The first mapped tensor that the version does not have in that dtype and shape (GW_EINVAL), or whose sum is another
  * (GW_EFINGERPRINT); or 0. */
-int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no);
+int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, uint32_t from, uint32_t to,
+		     const uint64_t *prints, struct gw_refusal *no);
 
 /* Sums and compares a few milliseconds' worth of whole tensors on the calling thread, from plan tensor *next on, and
  * advances *next past them. */

@@ -616,7 +616,8 @@ static void prove(struct engine *e, const struct gw_table *t)
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_refusal no = {0};
 
-	if (gw_proof_sum(e->plan, e->rank_mem, &pool, prints, &no) || gw_proof_compare(e->plan, t, prints, &no)) {
+	if (gw_proof_sum(e->plan, e->rank_mem, &pool, 0, gw_plan_tensors(e->plan), prints, &no) ||
+	    gw_proof_compare(e->plan, t, 0, gw_plan_tensors(e->plan), prints, &no)) {
 		for (size_t i = 0; i < e->n; i++)
 			if (!strcmp(no.tensor, gw_plan_tensor(e->plan, e->pieces[i].tensor)->name))
 				(void)fprintf(stderr, "rank %u holds %llu by %llu of it %s\n", e->pieces[i].rank,

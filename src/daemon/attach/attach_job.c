@@ -121,7 +121,7 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 	struct finding f = {.g = j->g, .no = &j->no};
 
 	for (size_t i = 0; i < j->n; i++)
-		j->files.matches[i] = !gw_proof_compare(j->g->plan, j->tables[i], prints, NULL);
+		j->files.matches[i] = !gw_proof_compare(j->g->plan, j->tables[i], 0, gw_plan_tensors(j->g->plan), prints, NULL);
 	if (gw_attach_files_check(&j->files, j->g, &j->no))
 		return j->no.err;
 	for (j->match = 0; j->match < j->n; j->match++)
@@ -130,7 +130,7 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 	if (j->is_early)
 		return refuse_early(j);
 	if (j->n)
-		(void)gw_proof_compare(j->g->plan, j->tables[0], prints, &j->no);
+		(void)gw_proof_compare(j->g->plan, j->tables[0], 0, gw_plan_tensors(j->g->plan), prints, &j->no);
 	if (j->n == 0)
 		return gw_refuse(&j->no, j->forgotten ? GW_ENOENT : GW_ENOTREADY, NULL,
 				 "this daemon does not know the version that the engine claims to hold%s",
@@ -187,7 +187,7 @@ static int prove_work(struct gw_job *job, unsigned worker)
 	prints = calloc((size_t)gw_plan_tensors(j->g->plan) * 2 + 1, sizeof *prints);
 	if (!prints)
 		return GW_ENOMEM;
-	err = gw_proof_sum(j->g->plan, j->g->mem, j->g->a->pool, prints, &j->no);
+	err = gw_proof_sum(j->g->plan, j->g->mem, j->g->a->pool, 0, gw_plan_tensors(j->g->plan), prints, &j->no);
 	if (!err)
 		err = compare(j, prints);
 	j->must_load = (err == GW_ENOENT || err == GW_EFINGERPRINT) && j->n && gw_proof_bytes(j->g->plan, j->tables[0]).unverified;

@@ -7,8 +7,6 @@
 #include "base/hex.h"
 #include "base/num.h"
 #include "daemon/common/s3_signer.h"
-#include "io/os/clock.h"
-#include "io/os/foreground.h"
 #include "trust/key.h"
 
 enum { KEY_BYTES = sizeof "manifests/" + 64, FOREIGN_MAX = 65536 };
@@ -26,26 +24,13 @@ static uint64_t table_bytes(const struct gw_manifest *m)
 	return m->table_pieces ? 32ULL * m->object_pieces : 0;
 }
 
-struct upload {
-	struct gw_object *object;
-	struct gw_mirror_pace *pace;
-};
-
-int gw_mirror_yield(struct gw_mirror_pace *pace)
-{
-	if (!pace)
-		return 0;
-	pace->moved_ns = gw_clock_mono_ns();
-	return gw_foreground_yield(&pace->yield, &pace->stop);
-}
-
 /* Reads the object's file as proto/MIRROR.md lays it out: the piece table, and then the object. */
 static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 {
-	const struct upload *u = ctx;
-	struct gw_object *o = u->object;
+	const struct gw_mirror_copy *c = ctx;
+	struct gw_object *o = c->object;
 	const struct gw_manifest *m = gw_object_manifest(o);
-	int err = gw_mirror_yield(u->pace);
+	int err = gw_foreground_yield(c->yield, c->stop);
 
 	for (size_t done = 0, step = 0; !err && done < n; done += step) {
 		int in_table = at + done < table_bytes(m);
@@ -59,12 +44,10 @@ static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 	return err;
 }
 
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_mirror_pace *pace,
-			    struct gw_diag *why)
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, const struct gw_mirror_copy *c, struct gw_diag *why)
 {
-	const struct gw_manifest *m = gw_object_manifest(o);
-	struct gw_http_source body = {
-		.read = read_object, .ctx = &(struct upload){o, pace}, .size = table_bytes(m) + m->object_bytes};
+	const struct gw_manifest *m = gw_object_manifest(c->object);
+	struct gw_http_source body = {.read = read_object, .ctx = c, .size = table_bytes(m) + m->object_bytes};
 	char key[KEY_BYTES];
 
 	return gw_bucket_put(b->client, key_of(key, "objects", m->id.b), &body, 0, why);

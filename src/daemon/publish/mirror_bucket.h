@@ -3,9 +3,9 @@
 #define GW_DAEMON_MIRROR_BUCKET_H
 
 #include "base/map.h"
-#include "base/yield.h"
 #include "config/s3.h"
 #include "io/http/bucket.h"
+#include "io/os/foreground.h"
 #include "io/os/store.h"
 #include "trust/root.h"
 
@@ -16,14 +16,11 @@ struct gw_mirror_bucket {
 	struct gw_map foreign; /* The ids of other policies' manifests, so that each is read only once. */
 };
 
-/* A copy that nobody waits for has one of these. Others have NULL. */
-struct gw_mirror_pace {
-	struct gw_yield yield;
-	atomic_int stop;
-	_Atomic uint64_t moved_ns; /* when it last made progress */
+struct gw_mirror_copy {
+	struct gw_object *object;
+	struct gw_yield *yield;
+	const atomic_int *stop;
 };
-
-int gw_mirror_yield(struct gw_mirror_pace *pace);
 
 /* Sends no request yet. Setting *stop interrupts the calls of `client`. */
 int gw_mirror_bucket_new(struct gw_mirror_bucket **out, const struct gw_config *settings, struct gw_fs *fs,
@@ -31,8 +28,7 @@ int gw_mirror_bucket_new(struct gw_mirror_bucket **out, const struct gw_config *
 void gw_mirror_bucket_free(struct gw_mirror_bucket *b);
 
 /* Writes objects/ID from a complete object. */
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_mirror_pace *pace,
-			    struct gw_diag *why);
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, const struct gw_mirror_copy *c, struct gw_diag *why);
 /* Deletes an object and then its manifest, if the manifest is a signed one of this policy. */
 int gw_mirror_bucket_drop(struct gw_mirror_bucket *b, const struct gw_root *root, const char *policy,
 			  const uint8_t id[32], struct gw_diag *why);

@@ -119,14 +119,16 @@ static void announce(struct gw_publisher *p)
 void gw_publisher_renew(void *ctx)
 {
 	struct gw_publisher *p = ctx;
+	struct gw_diag trouble;
 
-	if (p->mirror)
-		gw_mirror_keeper_check_copy(p->mirror);
 	/* Signing and recording would wait for as long as the state directory hangs. */
 	if (gw_bounded_confirm(NULL) == GW_EAGAIN) {
 		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);
 		return;
 	}
+	gw_publisher_mirror_trouble(p, &trouble);
+	if (trouble.text[0]) /* A hung mirror must not keep other hosts from getting anchors. */
+		gw_shortcuts_copied(p->shortcuts);
 	gw_publisher_retire(p);
 	announce(p);
 	gw_publisher_changed(p);

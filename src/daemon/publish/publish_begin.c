@@ -192,7 +192,8 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 	const struct gw_publisher_config *c = &p->cfg;
 	int err;
 
-	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where};
+	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where,
+				       .stop = &p->uploads_stopped, .spared = &p->mirror_spared};
 	*workers = c->workers;
 	if (!gw_s3_is_url(where))
 		return 0;
@@ -210,6 +211,10 @@ void gw_publisher_stop_uploads(struct gw_publisher *p)
 	atomic_store(&p->uploads_stopped, 1);
 	p->uploads = NULL;
 	gw_workers_free(uploads);
+	if (p->ahead_thread)
+		(void)gw_shortcuts_stop(p->shortcuts);
+	gw_workers_free(p->ahead_thread);
+	p->ahead_thread = NULL;
 }
 
 void gw_publisher_changed(void *ctx)
@@ -222,18 +227,21 @@ void gw_publisher_changed(void *ctx)
 
 static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 {
-	struct gw_mirror_folder f[2];
+	struct gw_mirror_folder f;
 	struct gw_workers *workers;
 	int err;
 
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
-	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f[0], &workers, why);
+	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
 	if (!err)
-		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f[1], &workers, why);
-	if (err)
-		gw_mirror_bucket_free(f[0].bucket);
-	return err ? err : gw_mirror_keeper_new(&p->mirror, f, workers, gw_publisher_changed, p, why);
+		err = gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
+	if (!err)
+		err = gw_workers_new(&p->ahead_thread, p->cfg.loop, 1, 2, why);
+	if (!err)
+		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
+	f.is_background = 1;
+	return err ? err : gw_mirror_keeper_new(&p->mirror_ahead, &f, p->ahead_thread, gw_shortcuts_copied, p->shortcuts, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)
@@ -321,6 +329,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
+	gw_mirror_keeper_free(p->mirror_ahead);
 	gw_divergence_free(p->divergence);
 	for (int i = 0; i < GW_HEAD_BRIDGES_MAX; i++)
 		free(p->bridge_sources[i].p);

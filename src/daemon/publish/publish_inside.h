@@ -43,6 +43,9 @@ struct gw_publisher {
 	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;
+	struct gw_mirror_keeper *mirror_ahead; /* copies anchors and cumulative patches before a head names them */
+	struct gw_workers *ahead_thread;
+	_Atomic uint64_t mirror_spared;
 	struct gw_workers *uploads; /* one thread for all buckets, so that a slow one holds no worker; NULL until needed */
 	atomic_int uploads_stopped;
 	uint8_t *head;            /* the last one signed, or NULL */

@@ -14,8 +14,7 @@
 #include "io/os/background.h"
 #include "io/os/clock.h"
 
-#define COPY_WAIT_MAX_NS 10000000000ll /* S3 closes a connection that is idle for 20 s. */
-#define COPY_STALLED_NS 600000000000ull
+#define WAIT_MAX_NS 10000000000ll /* S3 closes a connection that is idle for 20 s. */
 
 enum { COPY_BYTES = 1 << 20, SYNC_BYTES = 256 << 20, ID_CHARS = 64 };
 
@@ -155,18 +154,16 @@ static int copy_piece(const struct gw_mirror_folder *f, struct gw_object *o, uin
 	for (uint64_t done = 0; !err && done < size; done += COPY_BYTES) {
 		size_t n = (size_t)gw_min_u64(COPY_BYTES, size - done);
 
-		err = gw_mirror_yield(f->pace);
-		if (!err)
-			err = gw_object_read(o, piece, done, buffer, n);
+		err = gw_object_read(o, piece, done, buffer, n);
 		if (!err)
 			err = gw_fs_pwrite(f->fs, to, buffer, n, at + done);
 	}
 	return err;
 }
 
-static int write_object(const struct run *r, struct gw_object *o)
+static int write_object(const struct run *r, const struct gw_mirror_copy *c)
 {
-	const struct gw_manifest *m = gw_object_manifest(o);
+	const struct gw_manifest *m = gw_object_manifest(c->object);
 	char *path = place_of(r->f, "objects", &m->id);
 	uint8_t *buffer = malloc(COPY_BYTES);
 	struct gw_publish p = {0};
@@ -175,11 +172,12 @@ static int write_object(const struct run *r, struct gw_object *o)
 
 	if (!err)
 		err = gw_publish_begin(&p, r->f->fs, path, GW_PUBLISH_REPLACE, r->why);
-	for (uint32_t i = 0; !err && i < gw_object_pieces(o); i++) {
-		err = copy_piece(r->f, o, i, p.file, at, buffer);
+	for (uint32_t i = 0; !err && i < gw_object_pieces(c->object); i++) {
+		err = copy_piece(r->f, c->object, i, p.file, at, buffer);
 		at += gw_manifest_piece_size(m, i);
-		/* One sync at the end would occupy the disk for minutes, and could not yield. */
-		if (!err && r->f->pace && at % SYNC_BYTES < gw_manifest_piece_size(m, i))
+		if (!err && r->f->is_background)
+			err = gw_foreground_yield(c->yield, c->stop);
+		if (!err && at % SYNC_BYTES < gw_manifest_piece_size(m, i)) /* One long sync could not yield. */
 			err = gw_publish_sync(r->f->fs, p.file, r->why);
 	}
 	if (!err)
@@ -196,12 +194,13 @@ static int write_pair(const struct run *r, const struct gw_manifest *m, const ui
 {
 	struct gw_object *o;
 	int err = gw_object_find(&o, r->f->store, m, bytes, n, r->why);
+	const struct gw_mirror_copy c = {err ? NULL : o, &(struct gw_yield){.max_ns = r->f->is_background ? WAIT_MAX_NS : 0}, r->f->stop};
 
 	*whole = !err && gw_object_complete(o);
 	if (err)
 		return err == GW_ENOENT ? 0 : err; /* it left the store just now */
 	if (*whole)
-		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->f->pace, r->why) : write_object(r, o);
+		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, &c, r->why) : write_object(r, &c);
 	gw_object_close(o);
 	return err || !*whole ? err : write_record(r, path, bytes, n, 0);
 }
@@ -286,7 +285,11 @@ static int keep_all(struct run *r)
 
 static int is_wanted(const struct run *r, const uint8_t id[32])
 {
-	return gw_map_get(&r->reached, id, 32) || gw_le64(id) == r->f->spared;
+	const int is_reached = gw_map_get(&r->reached, id, 32) != NULL;
+
+	if (is_reached)
+		(void)atomic_compare_exchange_strong(r->f->spared, &(uint64_t){gw_le64(id)}, 0);
+	return is_reached || gw_le64(id) == *r->f->spared;
 }
 
 static int is_of_policy(const struct run *r, const char *path)
@@ -396,19 +399,8 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
 
 /* --- keeping it up --- */
 
-struct early_copy {
-	struct gw_job job;
-	struct gw_workers *thread; /* NULL until it is needed */
-	struct gw_mirror_folder folder;
-	struct gw_mirror_pace pace;
-	struct gw_digest id;
-	void (*copied)(void *ctx); /* NULL once it has been called */
-	void *ctx;
-};
-
 struct gw_mirror_keeper {
 	struct gw_job job;
-	struct early_copy early;
 	struct gw_workers *workers;
 	struct gw_mirror_folder folder;
 	char *dir;
@@ -422,64 +414,19 @@ struct gw_mirror_keeper {
 	void *ctx;
 };
 
-/* A failure is not reported, because the update for the next head tries again. */
-static int copy_work(struct gw_job *job, unsigned worker)
+static int copy_ahead(const struct gw_mirror_folder *f, const struct gw_digest *id, struct gw_diag *why)
 {
-	const struct early_copy *c = (struct early_copy *)(void *)job;
-	struct run r = {.f = &c->folder, .why = &(struct gw_diag){""}};
-	int err = c->folder.bucket ? 0 : prepare(&r);
+	struct run r = {.f = f, .why = why};
+	int err;
 
-	(void)worker;
+	*f->spared = gw_le64(id->b);
 	gw_map_init(&r.reached, 0);
 	gw_map_init(&r.listed, 0);
+	err = f->bucket ? 0 : prepare(&r);
 	if (!err)
-		err = keep(&r, &c->id, &(struct gw_digest){{0}});
+		err = keep(&r, id, &(struct gw_digest){{0}});
 	gw_map_free(&r.reached, NULL);
 	return err;
-}
-
-static void copy_done(struct gw_job *job, int err)
-{
-	struct early_copy *c = (struct early_copy *)(void *)job;
-	void (*copied)(void *ctx) = c->copied;
-
-	(void)err;
-	c->pace.stop = 1;
-	c->copied = NULL;
-	if (copied)
-		copied(c->ctx);
-}
-
-int gw_mirror_keeper_copy_early(struct gw_mirror_keeper *k, struct gw_loop *loop, const struct gw_digest *id,
-				void (*copied)(void *ctx), void *ctx)
-{
-	struct early_copy *c = &k->early;
-	int err = c->thread ? 0 : gw_workers_new(&c->thread, loop, 1, 1, NULL);
-
-	if (err || !k->root || gw_workers_pending(c->thread))
-		return err ? err : GW_EAGAIN;
-	c->job = (struct gw_job){.work = copy_work, .done = copy_done};
-	c->pace = (struct gw_mirror_pace){.yield = {.max_ns = COPY_WAIT_MAX_NS}, .moved_ns = gw_clock_mono_ns()};
-	c->folder.pace = &c->pace;
-	c->folder.dir = k->dir;
-	c->folder.root = k->root;
-	c->id = *id;
-	k->folder.spared = gw_le64(id->b);
-	c->ctx = ctx;
-	err = gw_workers_submit(c->thread, &c->job);
-	c->copied = err ? NULL : copied;
-	return err;
-}
-
-void gw_mirror_keeper_cancel_copy(struct gw_mirror_keeper *k)
-{
-	copy_done(&k->early.job, GW_EINTR);
-}
-
-void gw_mirror_keeper_check_copy(struct gw_mirror_keeper *k)
-{
-	if (gw_clock_mono_ns() > k->early.pace.moved_ns + COPY_STALLED_NS)
-		gw_mirror_keeper_cancel_copy(k);
 }
 
 static int work(struct gw_job *job, unsigned worker)
@@ -487,6 +434,8 @@ static int work(struct gw_job *job, unsigned worker)
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 
 	(void)worker;
+	if (k->folder.is_background)
+		return copy_ahead(&k->folder, (const void *)k->now.p, &k->why);
 	return gw_mirror_folder_write(&k->folder, k->now.p, k->now.n, &k->why);
 }
 
@@ -517,8 +466,6 @@ static void begin(struct gw_mirror_keeper *k)
 	k->now = k->next;
 	k->next = (struct gw_bytes){0};
 	k->folder.root = k->root;
-	if (!k->early.copied)
-		k->folder.spared = 0;
 	k->why.text[0] = 0;
 	k->began_ns = gw_clock_mono_ns();
 	k->job.work = work;
@@ -579,7 +526,7 @@ static int try_folder(void *arg)
 	return err;
 }
 
-int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder folder[2], struct gw_workers *workers,
+int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
 			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why)
 {
 	struct gw_mirror_keeper *k = calloc(1, sizeof *k);
@@ -587,19 +534,17 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 	int err;
 
 	if (!k) {
-		gw_mirror_bucket_free(folder[0].bucket);
-		gw_mirror_bucket_free(folder[1].bucket);
+		gw_mirror_bucket_free(folder->bucket);
 		return GW_ENOMEM;
 	}
 	k->workers = workers;
 	k->newest = UINT64_MAX;
 	k->ended = ended;
 	k->ctx = ctx;
-	k->folder = folder[0];
-	k->early.folder = folder[1];
+	k->folder = *folder;
 	k->folder.dir = k->dir = strdup(folder->dir);
 	(void)snprintf(trial.dir, sizeof trial.dir, "%s", folder->dir);
-	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
+	err = !k->dir ? GW_ENOMEM : folder->bucket || folder->is_background ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
 	if (err && err != GW_ETIMEOUT) { /* Every update makes the directories too. */
 		gw_mirror_keeper_free(k);
 		return gw_diag_set(why, err, "%s", trial.why.text[0] ? trial.why.text : gw_err_text(err));
@@ -612,9 +557,6 @@ void gw_mirror_keeper_free(struct gw_mirror_keeper *k)
 {
 	if (!k)
 		return;
-	gw_mirror_keeper_cancel_copy(k);
-	gw_workers_free(k->early.thread);
-	gw_mirror_bucket_free(k->early.folder.bucket);
 	free((void *)k->now.p);
 	free((void *)k->next.p);
 	gw_mirror_bucket_free(k->folder.bucket);

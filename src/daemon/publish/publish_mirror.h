@@ -21,8 +21,10 @@ struct gw_mirror_folder {
 	uint64_t newest;		 /* and its version */
 	/* Zero at first. What the folder has: the digest of all that its head names. One that names the same is written alone. */
 	struct gw_digest kept;
-	_Atomic uint64_t spared;     /* The first bytes of the id of a manifest that the next head will name, or 0. */
-	struct gw_mirror_pace *pace; /* may be NULL */
+	/* A keeper of such a folder is given the id of a manifest in place of a head. It copies that object, and yields. */
+	int is_background;
+	const atomic_int *stop;
+	_Atomic uint64_t *spared; /* the first bytes of that id, which updates leave alone until a head has named it */
 };
 
 /* On a worker. Objects that are missing are copied, then manifests, then the head takes its place, then what it does not reach
@@ -33,24 +35,14 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
  * next head. On the loop's thread. */
 struct gw_mirror_keeper;
 
-/* `folder` is the same mirror opened twice, for updates and for early copies. It takes over their buckets, even if it
- * fails. `ended` is called after each update. */
-int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder folder[2], struct gw_workers *workers,
+/* It takes over folder->bucket, even if it fails. `ended` is called after each update. */
+int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
 			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why);
-/* No update may be under way: free the workers first. */
+/* No job may be under way: free the workers first. */
 void gw_mirror_keeper_free(struct gw_mirror_keeper *k);
 /* Signed bytes, copied, and the root in force, which stays alive. While one is being written only the newest of those after it waits. */
 void gw_mirror_keeper_head(struct gw_mirror_keeper *k, const struct gw_root *root, const void *head, size_t n);
 
-/* Copies a stored anchor or cumulative patch before any head names it, so that no head has to wait for it. The copy has
- * a thread of its own, and yields. Unless this returns an error, `copied` is called once: when the copy has ended, has
- * failed, has stalled or is cancelled. What is missing then is copied with the head. */
-int gw_mirror_keeper_copy_early(struct gw_mirror_keeper *k, struct gw_loop *loop, const struct gw_digest *id,
-				void (*copied)(void *ctx), void *ctx);
-/* Calls `copied` now, if that is still to come. */
-void gw_mirror_keeper_cancel_copy(struct gw_mirror_keeper *k);
-/* The same if the copy has stalled. Otherwise a hung mirror would keep all hosts from getting anchors. */
-void gw_mirror_keeper_check_copy(struct gw_mirror_keeper *k);
 
 /* The version of the last head that was written, or UINT64_MAX. */
 uint64_t gw_mirror_keeper_newest(const struct gw_mirror_keeper *k);

@@ -143,7 +143,7 @@ static void order(struct gw_publisher *p, struct gw_shortcut_order *o)
 	struct gw_publish_job *j = &o->work;
 
 	o->way = p->way;
-	o->mirror = p->mirror;
+	o->mirror = p->uploads_stopped ? NULL : p->mirror_ahead;
 	gw_publisher_equip(p, j);
 	j->from = gw_publish_record_start(&p->rec);
 	j->to = p->rec.newest;

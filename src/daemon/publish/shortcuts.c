@@ -25,7 +25,7 @@ struct gw_shortcuts {
 	struct gw_yield yield; /* These two belong to the thread. */
 	uint64_t synced_ns;
 	atomic_int stop;
-	int busy;
+	int busy, is_made;
 };
 
 /* --- on the thread --- */
@@ -142,12 +142,14 @@ static int work(struct gw_job *job, unsigned worker)
 
 /* --- on the loop --- */
 
-static void finish(void *ctx)
+void gw_shortcuts_copied(void *shortcuts)
 {
-	struct gw_shortcuts *s = ctx;
+	struct gw_shortcuts *s = shortcuts;
 	uint8_t *bytes = s->order.work.signed_bytes; /* `done` may order the next one */
 
-	s->busy = 0;
+	if (!s->is_made)
+		return;
+	s->busy = s->is_made = 0;
 	if (!atomic_exchange(&s->stop, 0))
 		s->done(s->ctx, &s->order);
 	free(bytes);
@@ -156,12 +158,14 @@ static void finish(void *ctx)
 static void done(struct gw_job *job, int err)
 {
 	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
-	struct gw_publish_result *made = &s->order.work.result;
+	struct gw_shortcut_order *o = &s->order;
 
-	made->err = err;
-	if (err || made->already || s->stop || !s->order.mirror ||
-	    gw_mirror_keeper_copy_early(s->order.mirror, s->loop, &made->manifest, finish, s))
-		finish(s);
+	s->is_made = 1;
+	o->work.result.err = err;
+	if (err || o->work.result.already || s->stop || !o->mirror)
+		gw_shortcuts_copied(s);
+	else
+		gw_mirror_keeper_head(o->mirror, o->work.root, &o->work.result.manifest, sizeof o->work.result.manifest);
 }
 
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
@@ -214,8 +218,7 @@ int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcu
 int gw_shortcuts_stop(struct gw_shortcuts *s)
 {
 	atomic_store(&s->stop, s->busy);
-	if (s->order.mirror)
-		gw_mirror_keeper_cancel_copy(s->order.mirror);
+	gw_shortcuts_copied(s);
 	return s->busy ? GW_EAGAIN : 0;
 }
 

@@ -411,10 +411,10 @@ static void prove(struct engine *e, const struct gw_table *t, int expect)
 	uint64_t *prints = calloc(2 * gw_plan_tensors(e->plan), sizeof *prints);
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_refusal no = {0};
-	int err = gw_proof_sum(e->plan, e->ranks, &pool, prints, &no);
+	int err = gw_proof_sum(e->plan, e->ranks, &pool, 0, gw_plan_tensors(e->plan), prints, &no);
 
 	if (!err)
-		err = gw_proof_compare(e->plan, t, prints, &no);
+		err = gw_proof_compare(e->plan, t, 0, gw_plan_tensors(e->plan), prints, &no);
 	ck_assert_msg(err == expect, "%d: %s", err, no.why.text);
 	/* A scrub may go on at any tensor. */
 	for (uint32_t from = 0; from < (expect ? 1 : gw_plan_tensors(e->plan)); from++) {
