@@ -121,12 +121,14 @@ def run_plan(plan, root, arguments):
             raise Failed(f"a reply looked successful, but {fault}: {exchange}")
     fleet.shut_down()
     fleet.check_alive()
+    log = (fleet.trainer.directory / "godwitd.log").read_text(errors="replace")
     continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
     print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
           f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "
-          f"{clients.turns} growing turns")
+          f"{clients.turns} growing turns, {log.count('event=skip_published')} cumulative patches, "
+          f"{log.count('event=anchor_published')} anchors")
 
 
 def run_inside(plan, arguments):

@@ -20,7 +20,7 @@ from pathlib import Path
 from common import BUILD, TOP
 from debian import program
 from machines import Internet, ip
-from plan import LOSE_MESSAGES, HostPlan
+from plan import BACKGROUND, LOSE_MESSAGES, HostPlan
 from procs import LIBC, Failed, wait_for
 from sanitizer import environment_for
 from wan.regions import CLONE_NEWNET
@@ -248,7 +248,8 @@ class ServingHost(Host):
                 *(["--base", self.fleet.base] if "base directory" in options else []),
                 *(self.fleet.advertising(address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
-        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror, limits={"stall": f"{STALL_S}s"})
+        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror, limits={"stall": f"{STALL_S}s"},
+                       serve={"scrub_every": "30ms"} if BACKGROUND in self.fleet.options else {})
         self.engine_kills += "faulty gpu" in options
         self.start()
         if "faulty gpu" in options:  # Only a daemon that is running can tell `serve` why the first start has ended.
@@ -363,6 +364,7 @@ class Fleet:
         """A small disk is little more than what the manual asks for."""
         starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and "new model" not in self.options
         models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
+        models += BACKGROUND in self.options  # for the patches of a burst
         return int(models * sum(file.stat().st_size for file in self.base.iterdir()))
 
     def advertising(self, address):

@@ -23,8 +23,10 @@ TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause"
 FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine", "kill trainer's daemon", "cut link", "long cut",
           "slow link", "full disk", "frozen daemon", "frozen engine", "stuck daemon", "stuck engine", "handovers")
 INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS, *SESSION_OPTIONS)
-# These need PyTorch, a build of another commit, FUSE, or a wait for a timeout.
-COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine")
+# With this option, hosts scrub all the time, and a burst of steps brings cumulative patches and anchors.
+BACKGROUND = "background work"
+# These need PyTorch, a build of another commit, FUSE, a wait for a timeout, or many more steps.
+COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -133,11 +135,16 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     rng = random.Random(seed)
     options = draw_options(rng, without)
     hosts, training = draw_hosts(rng, options), draw_training(rng, options)
-    return Plan(seed, frozenset(options), hosts, sorted(training + draw_faults(rng, options, hosts, training)))
+    schedule = training + draw_faults(rng, options, hosts, training)
+    if rng.random() < 0.4 and BACKGROUND not in without:
+        options.add(BACKGROUND)
+        before = rng.choice(training[:len(training) // 2])
+        schedule.append(Event(before.at_s + 0.005, "burst", before.target))
+    return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
 def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
     return set(itertools.combinations(sorted(options), 2))
 
 
-ALL_PAIRS = pairs_of([*INDEPENDENT, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

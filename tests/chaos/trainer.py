@@ -145,6 +145,17 @@ class Trainer:
     def trained(self, bits):
         return bits ^ (self.rng.random(bits.shape, np.float32) < max(self.density, 4 / bits.size))
 
+    def burst(self):
+        """Small steps that add up to a cumulative patch, and large ones that call for an anchor. Neither is waited for."""
+        usual, self.density = self.density, 0.09
+        for _ in range(15):
+            self.step(is_whole_model=True)
+        self.density = usual
+        for _ in range(2):
+            self.history.append({name: bits ^ self.rng.integers(0, 8, bits.shape, "u2") for name, bits in self.history[-1].items()})
+            self.publish(self.way)
+        self.step()
+
     def anchor(self):
         self.step("anchor")
 
