@@ -9,6 +9,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import torch
@@ -48,6 +49,13 @@ class _Module:
         self.parameters = len(module._parameters)
         self._buffers = [(t, _writes(t)) for _, state in self.holders for t in state.values()
                          if isinstance(t, torch.Tensor) and not isinstance(t, nn.Parameter) and may_be_weights(t)]
+        self._views = [holder.values() if isinstance(holder, dict) else holder for holder, _ in self.holders]
+        self._lengths, self._values = list(map(len, self._views)), list(chain.from_iterable(self._views))
+
+    def is_unchanged(self) -> bool:
+        """Every pause asks this of every module, since any forward pass may make a cache. So no loop here runs in Python."""
+        return (self.parameters == len(self.module._parameters) and self._lengths == list(map(len, self._views))
+                and all(map(operator.is_, chain.from_iterable(self._views), self._values)))
 
     def written(self) -> list[torch.Tensor]:
         return [t for t, count in self._buffers if _writes(t) != count]
@@ -122,7 +130,7 @@ class Caches:
     def find(self, weights: Collection[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
         names = self._modules if modules is None else self._modules.keys() & modules
-        return [cache for name in names
+        return [cache for name in names if not self._modules[name].is_unchanged()
                 for cache in self._modules[name].caches(lambda t: key_of(t) in self._known or key_of(t) in weights, self._scratch)]
 
     def drop(self, weights: Collection[int] = ()) -> None:

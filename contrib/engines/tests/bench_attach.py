@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Measures the processor time that vLLM and SGLang take to record and declare the layout of 61 layers of 384 tiny experts.
+"""Measures the processor time that vLLM and SGLang take to record and declare the layout of 61 layers of 384 tiny experts, and
+that the plugin takes in the pause of each step.
 
 `make bench-engines` runs it, and tests/bench/README describes the method.
 """
@@ -7,19 +8,21 @@
 from __future__ import annotations
 
 import argparse
+import statistics
 import tempfile
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 import load_timer
+import torch
 import zoo
 from bench_moe import write_checkpoint
 from engines import ENGINES, Engine, write_distribution
 from served import end_on_signals, island
 from test_zoo import route_of, wait_until_settled
 
-LAYERS, EXPERTS, AIM = 61, 384, 1.5
+LAYERS, EXPERTS, AIM, STEPS = 61, 384, 1.5, 3
 CONFIG = zoo.QWEN3_MOE | {"hidden_size": 64, "num_attention_heads": 2, "moe_intermediate_size": 32}
 
 
@@ -32,15 +35,22 @@ def with_timer(kind: type[Engine]) -> type[Engine]:
     return Timed
 
 
-def measure(kind: type[Engine], checkpoint: Path) -> tuple[float, dict[str, float]]:
-    """Returns the processor seconds of a stock engine's load, and those of each phase with Godwit."""
-    with kind(checkpoint) as server:
+def measure(kind: type[Engine], checkpoints: list[Path]) -> tuple[float, dict[str, float], float, float]:
+    """Returns the processor seconds of a stock engine's load, those of each phase with Godwit, those of the plugin in a
+    step, and the seconds of that step's pause."""
+    with kind(checkpoints[0]) as server:
         stock = load_timer.seconds_in(Path(server.log.name).read_text(errors="replace"), "load")
-    with island(checkpoint) as (fleet, current, socket), kind(current, godwit={"socket": str(socket)}) as server:
+    with island(checkpoints[0]) as (fleet, current, socket), kind(current, godwit={"socket": str(socket)}) as server:
         status = wait_until_settled(fleet.islands[0], server, 0)
         assert route_of(status) == "in place", f"the daemon has not verified every tensor in place: {status['engines']}"
-        log = Path(server.log.name).read_text(errors="replace")
-    return stock, {phase: load_timer.seconds_in(log, phase) for phase in ("load", "declare", "attach")}
+        log, pauses = Path(server.log.name).read_text(errors="replace"), []
+        for number in range(1, STEPS + 1):
+            server.generate()  # A forward pass leaves the attributes behind that the plugin has to look at.
+            fleet.publish(checkpoints[number % 2])
+            pauses.append(wait_until_settled(fleet.islands[0], server, number)["health"][0]["last_pause_ms"] / 1e3)
+        updates = load_timer.calls_in(Path(server.log.name).read_text(errors="replace"), "update")[-STEPS:]
+    phases = {phase: load_timer.seconds_in(log, phase) for phase in ("load", "declare", "attach")}
+    return stock, phases, statistics.median(updates), statistics.median(pauses)
 
 
 def main() -> None:
@@ -53,13 +63,18 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="gw-bench-") as work:
         config = CONFIG | {"num_hidden_layers": options.layers, "num_experts": options.experts}
         tensors = zoo.first_version(config)
-        checkpoint = write_checkpoint(Path(work) / "model", config, tensors)
+        checkpoints = [write_checkpoint(Path(work) / "v0", config, tensors)]
+        for tensor in tensors.values():
+            tensor.view(torch.uint8).view(-1)[0] ^= 1
+        checkpoints.append(write_checkpoint(Path(work) / "v1", config, tensors))
         for name in [options.engine] if options.engine else ENGINES:
-            stock, phases = measure(with_timer(ENGINES[name]), checkpoint)
+            stock, phases, update, pause = measure(with_timer(ENGINES[name]), checkpoints)
             total = sum(phases.values())
             print(f"RESULT engine.attach.{name}.{options.experts} {total:.1f} s ratio={total / stock:.2f} aim={AIM} stock={stock:.1f}",
                   *(f"{phase}={seconds:.1f}" for phase, seconds in phases.items()),
                   f"tensors={len(tensors)} {name}={version(name)}", flush=True)
+            print(f"RESULT engine.step.{name}.{options.experts} {update * 1e3:.2f} ms of_stock={update / stock:.5f}",
+                  f"pause={pause * 1e3:.1f} tensors={len(tensors)} {name}={version(name)}", flush=True)
 
 
 if __name__ == "__main__":
