@@ -38,7 +38,8 @@ static inline int gw_yield_decide(struct gw_yield *y, int demand, uint64_t now_n
 	if (y->waits_for != GW_YIELD_REQUESTS)
 		gw_yield_add_credit(&y->credit_ns, y->waits_for ? -ns : GW_YIELD_CREDIT_PER_WORK * ns, y->max_ns);
 	if (y->waits_for != GW_YIELD_STEP)
-		gw_yield_add_credit(&y->request_credit_ns, y->waits_for ? -ns : ns, y->max_ns ? GW_YIELD_REQUESTS_MAX_NS : 0);
+		gw_yield_add_credit(&y->request_credit_ns, y->waits_for ? -ns : ns,
+				    y->max_ns ? GW_YIELD_REQUESTS_MAX_NS : 0);
 	y->decided_ns = now_ns;
 	y->waits_for = y->credit_ns > 0 ? demand & GW_YIELD_STEP : 0;
 	if (!y->waits_for && y->request_credit_ns > 0)

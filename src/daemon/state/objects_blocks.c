@@ -140,8 +140,13 @@ static void put_sent(struct gw_objects *o, const struct gw_digest *id, gw_host h
 		     int err)
 {
 	const int has_requests = (gw_foreground_demand(gw_loop_now_ns(o->cfg.loop)) & GW_YIELD_REQUESTS) != 0;
-	const struct gw_event ev = {.kind = GW_EV_BLOCK_SENT, .object = *id, .host = host, .piece = piece, .bytes = bytes,
-				    .err = err, .key = (uint64_t)has_requests};
+	const struct gw_event ev = {.kind = GW_EV_BLOCK_SENT,
+				    .object = *id,
+				    .host = host,
+				    .piece = piece,
+				    .bytes = bytes,
+				    .err = err,
+				    .key = (uint64_t)has_requests};
 
 	o->cfg.sink.put(o->cfg.sink.ctx, &ev);
 }

@@ -33,7 +33,8 @@ void gw_foreground_note_request(uint64_t now_ns)
 
 int gw_foreground_demand(uint64_t now_ns)
 {
-	return (working || now_ns < active_until_ns ? GW_YIELD_STEP : 0) | (now_ns < requests_until_ns ? GW_YIELD_REQUESTS : 0);
+	return (working || now_ns < active_until_ns ? GW_YIELD_STEP : 0) |
+	       (now_ns < requests_until_ns ? GW_YIELD_REQUESTS : 0);
 }
 
 int gw_foreground_yield(struct gw_yield *y, const atomic_int *stop)

@@ -173,7 +173,8 @@ START_TEST(an_anchor_that_nobody_waits_for_pauses_for_requests)
 	net_want(&net, CHILD, ANCHOR, anchors[_i].urgency);
 	run_for(20 * NET_S);
 	percent = 100 * net_into(&net, ANCHOR, 1) / (20ull * 4 * MIB);
-	ck_assert_msg(yields ? percent > 35 && percent < 75 : percent > 85, "it took %u %% of the link", (unsigned)percent);
+	ck_assert_msg(yields ? percent > 35 && percent < 75 : percent > 85, "it took %u %% of the link",
+		      (unsigned)percent);
 	net_free(&net);
 }
 END_TEST
