@@ -79,10 +79,13 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &s->p->bridges.from_run.manifest);
 	if (!err)
 		err = note_published(s, &s->p->bridges.from_base.manifest);
+	if (!err)
+		err = note_published(s, &s->p->first_anchor.chain.anchor.manifest);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
 		err = note_published(s, &at);
-		s->lowest = m.to;
+		if (!memcmp(m.run, r->run, sizeof m.run))
+			s->lowest = m.to;
 		at = m.previous;
 	}
 	return err;
@@ -127,14 +130,12 @@ static int sweep_store(struct gw_publisher *p, struct gw_diag *why)
 static void measure(struct gw_publisher *p)
 {
 	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
-	uint64_t start = skip ? skip->to : gw_publish_record_start(&p->rec);
+	uint64_t start = skip ? skip->to : p->rec.anchor_count ? gw_publish_record_start(&p->rec) : p->first_anchor.chain.version;
 	struct gw_digest at = p->rec.manifest;
 	struct gw_manifest m;
 
 	p->way = (struct gw_shortcut_way){.least_bytes = p->cfg.shortcut_least_bytes};
-	if (!p->rec.anchor_count)
-		return;
-	if (!read_manifest(p, &p->rec.anchors[p->rec.anchor_count - 1].manifest, &m))
+	if (p->rec.anchor_count && !read_manifest(p, &p->rec.anchors[p->rec.anchor_count - 1].manifest, &m))
 		p->way.anchor_bytes = m.object_bytes;
 	if (skip && !read_manifest(p, &skip->manifest, &m))
 		p->way.skip_bytes = p->way.folded_bytes = m.object_bytes;
@@ -171,7 +172,7 @@ static int sweep_base(void *ctx, const char *name)
 		   (!strcmp(name, GW_ORIGIN_NAME) && !gw_publisher_needs_origin(p));
 
 	for (size_t i = 0; path && ours && p->rec.newest != NO_VERSION && i < sizeof kept / sizeof *kept; i++) {
-		char *keep = gw_publish_base_path(p->dir, kept[i]);
+		char *keep = gw_version_directory(p->dir, kept[i]);
 
 		if (!keep || !strcmp(path, keep)) {
 			ours = 0;
@@ -212,7 +213,7 @@ void gw_publisher_stop_uploads(struct gw_publisher *p)
 	p->uploads = NULL;
 	gw_workers_free(uploads);
 	if (p->ahead_thread)
-		(void)gw_shortcuts_stop(p->shortcuts);
+		(void)gw_deriver_stop(p->deriver);
 	gw_workers_free(p->ahead_thread);
 	p->ahead_thread = NULL;
 }
@@ -241,7 +242,7 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 	if (!err)
 		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
 	f.is_background = 1;
-	return err ? err : gw_mirror_keeper_new(&p->mirror_ahead, &f, p->ahead_thread, gw_shortcuts_copied, p->shortcuts, why);
+	return err ? err : gw_mirror_keeper_new(&p->mirror_ahead, &f, p->ahead_thread, gw_deriver_release, p->deriver, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)
@@ -288,11 +289,12 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err)
 		err = gw_divergence_new(&p->divergence, cfg->fs, p->dir, &p->rec.manifest);
 	if (!err) {
+		gw_first_anchor_load(p);
 		gw_publisher_load_bridges(p);
 		err = sweep_store(p, why);
 	}
 	if (!err)
-		err = gw_shortcuts_new(&p->shortcuts, cfg->loop, gw_publisher_shortcut_done, p);
+		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
 	if (!err)
 		err = gw_fs_list(cfg->fs, p->dir, sweep_base, p);
 	if (err)
@@ -326,7 +328,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_timer_stop(p->cfg.loop, &p->idle);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
-	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
+	gw_deriver_free(p->deriver); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
 	gw_mirror_keeper_free(p->mirror_ahead);
