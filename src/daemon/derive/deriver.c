@@ -26,7 +26,7 @@ struct gw_deriver {
 	struct gw_yield yield; /* These two belong to the thread. */
 	uint64_t synced_ns;
 	atomic_int stop;
-	int busy;
+	int busy, is_made, err;
 };
 
 /* --- on the thread --- */
@@ -137,19 +137,33 @@ static int work(struct gw_job *job, unsigned worker)
 
 /* --- on the loop --- */
 
-static void done(struct gw_job *job, int err)
+void gw_deriver_release(void *deriver)
 {
-	struct gw_deriver *s = (struct gw_deriver *)(void *)job;
-	uint8_t *bytes = s->order.object.manifest; /* `done` may order the next one */
+	struct gw_deriver *s = deriver;
+	uint8_t *bytes = s->is_made ? s->order.object.manifest : NULL; /* `done` may order the next one */
 
-	s->busy = 0;
+	if (!s->is_made)
+		return;
+	s->busy = s->is_made = 0;
 	if (!atomic_exchange(&s->stop, 0)) {
-		s->done(s->ctx, &s->order, err);
-	} else if (!err && bytes) { /* It was signed, but nobody will hear of it. */
+		s->done(s->ctx, &s->order, s->err);
+	} else if (!s->err && bytes) { /* It was signed, but nobody will hear of it. */
 		gw_bridges_discard(&s->order.bridges, s->order.ws.store, &s->order.object.id);
 		(void)gw_store_drop(s->order.ws.store, &s->order.object.id, NULL);
 	}
 	free(bytes);
+}
+
+static void done(struct gw_job *job, int err)
+{
+	struct gw_deriver *s = (struct gw_deriver *)(void *)job;
+
+	s->is_made = 1;
+	s->err = err;
+	if (err || s->order.saves_too_little || s->stop || !s->order.stored)
+		gw_deriver_release(s);
+	else
+		s->order.stored(s->ctx, &s->order.object.id);
 }
 
 int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d)
@@ -197,6 +211,7 @@ int gw_deriver_new(struct gw_deriver **out, struct gw_loop *loop, gw_derivation_
 int gw_deriver_stop(struct gw_deriver *s)
 {
 	atomic_store(&s->stop, s->busy);
+	gw_deriver_release(s);
 	return s->busy ? GW_EAGAIN : 0;
 }
 

@@ -24,6 +24,8 @@ struct gw_derivation {
 	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
 	/* The tensors of the chain's version, or NULL. Until they are recalled, they save decoding every step. */
 	const struct gw_checkpoint *newest;
+	/* May be NULL. It is told of the stored object, and `done` then waits for gw_deriver_release(). */
+	void (*stored)(void *ctx, const struct gw_digest *id);
 	/* Results: */
 	struct gw_diff_report report;
 	int saves_too_little; /* The cumulative patch was not stored. */
@@ -50,5 +52,7 @@ int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d);
 void gw_deriver_recall(struct gw_deriver *s);
 /* What is being derived, or NULL if the deriver is idle. */
 const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s);
+/* Calls `done`, if that is waiting. */
+void gw_deriver_release(void *deriver);
 
 #endif

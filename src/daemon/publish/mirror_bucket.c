@@ -27,9 +27,10 @@ static uint64_t table_bytes(const struct gw_manifest *m)
 /* Reads the object's file as proto/MIRROR.md lays it out: the piece table, and then the object. */
 static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 {
-	struct gw_object *o = *(struct gw_object *const *)ctx;
+	const struct gw_mirror_copy *c = ctx;
+	struct gw_object *o = c->object;
 	const struct gw_manifest *m = gw_object_manifest(o);
-	int err = 0;
+	int err = gw_foreground_yield(c->yield, c->stop);
 
 	for (size_t done = 0, step = 0; !err && done < n; done += step) {
 		int in_table = at + done < table_bytes(m);
@@ -43,11 +44,10 @@ static int read_object(const void *ctx, uint64_t at, void *p, size_t n)
 	return err;
 }
 
-int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, struct gw_object *o, struct gw_diag *why)
+int gw_mirror_bucket_upload(struct gw_mirror_bucket *b, const struct gw_mirror_copy *c, struct gw_diag *why)
 {
-	const struct gw_manifest *m = gw_object_manifest(o);
-	struct gw_http_source body = {
-		.read = read_object, .ctx = (const void *)&o, .size = table_bytes(m) + m->object_bytes};
+	const struct gw_manifest *m = gw_object_manifest(c->object);
+	struct gw_http_source body = {.read = read_object, .ctx = c, .size = table_bytes(m) + m->object_bytes};
 	char key[KEY_BYTES];
 
 	return gw_bucket_put(b->client, key_of(key, "objects", m->id.b), &body, 0, why);

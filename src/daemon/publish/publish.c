@@ -120,12 +120,16 @@ static void announce(struct gw_publisher *p)
 void gw_publisher_renew(void *ctx)
 {
 	struct gw_publisher *p = ctx;
+	struct gw_diag trouble;
 
 	/* Signing and recording would wait for as long as the state directory hangs. */
 	if (gw_bounded_confirm(NULL) == GW_EAGAIN) {
 		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);
 		return;
 	}
+	gw_publisher_mirror_trouble(p, &trouble);
+	if (trouble.text[0]) /* A hung mirror must not keep other hosts from getting anchors. */
+		gw_deriver_release(p->deriver);
 	if (gw_publisher_lacks_anchor(p) && !p->task && !p->held) /* An attempt may have failed, or been stopped. */
 		gw_publisher_shorten(p);
 	gw_publisher_retire(p);

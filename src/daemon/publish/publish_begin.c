@@ -193,7 +193,8 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 	const struct gw_publisher_config *c = &p->cfg;
 	int err;
 
-	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where};
+	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where,
+				       .stop = &p->uploads_stopped, .spared = &p->mirror_spared};
 	*workers = c->workers;
 	if (!gw_s3_is_url(where))
 		return 0;
@@ -211,6 +212,10 @@ void gw_publisher_stop_uploads(struct gw_publisher *p)
 	atomic_store(&p->uploads_stopped, 1);
 	p->uploads = NULL;
 	gw_workers_free(uploads);
+	if (p->ahead_thread)
+		(void)gw_deriver_stop(p->deriver);
+	gw_workers_free(p->ahead_thread);
+	p->ahead_thread = NULL;
 }
 
 void gw_publisher_changed(void *ctx)
@@ -230,7 +235,14 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
 	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
-	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
+	if (!err)
+		err = gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
+	if (!err)
+		err = gw_workers_new(&p->ahead_thread, p->cfg.loop, 1, 2, why);
+	if (!err)
+		err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
+	f.is_background = 1;
+	return err ? err : gw_mirror_keeper_new(&p->mirror_ahead, &f, p->ahead_thread, gw_deriver_release, p->deriver, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)
@@ -319,6 +331,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_deriver_free(p->deriver); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
+	gw_mirror_keeper_free(p->mirror_ahead);
 	gw_divergence_free(p->divergence);
 	for (int i = 0; i < GW_HEAD_BRIDGES_MAX; i++)
 		free(p->bridge_sources[i].p);

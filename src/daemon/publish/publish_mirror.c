@@ -14,7 +14,9 @@
 #include "io/os/background.h"
 #include "io/os/clock.h"
 
-enum { COPY_BYTES = 1 << 20, ID_CHARS = 64 };
+#define WAIT_MAX_NS 10000000000ll /* S3 closes a connection that is idle for 20 s. */
+
+enum { COPY_BYTES = 1 << 20, SYNC_BYTES = 256 << 20, ID_CHARS = 64 };
 
 static const char *const folders[] = {"objects", "manifests", "heads"};
 
@@ -159,9 +161,9 @@ static int copy_piece(const struct gw_mirror_folder *f, struct gw_object *o, uin
 	return err;
 }
 
-static int write_object(const struct run *r, struct gw_object *o)
+static int write_object(const struct run *r, const struct gw_mirror_copy *c)
 {
-	const struct gw_manifest *m = gw_object_manifest(o);
+	const struct gw_manifest *m = gw_object_manifest(c->object);
 	char *path = place_of(r->f, "objects", &m->id);
 	uint8_t *buffer = malloc(COPY_BYTES);
 	struct gw_publish p = {0};
@@ -170,9 +172,13 @@ static int write_object(const struct run *r, struct gw_object *o)
 
 	if (!err)
 		err = gw_publish_begin(&p, r->f->fs, path, GW_PUBLISH_REPLACE, r->why);
-	for (uint32_t i = 0; !err && i < gw_object_pieces(o); i++) {
-		err = copy_piece(r->f, o, i, p.file, at, buffer);
+	for (uint32_t i = 0; !err && i < gw_object_pieces(c->object); i++) {
+		err = copy_piece(r->f, c->object, i, p.file, at, buffer);
 		at += gw_manifest_piece_size(m, i);
+		if (!err && r->f->is_background)
+			err = gw_foreground_yield(c->yield, c->stop);
+		if (!err && at % SYNC_BYTES < gw_manifest_piece_size(m, i)) /* One long sync could not yield. */
+			err = gw_publish_sync(r->f->fs, p.file, r->why);
 	}
 	if (!err)
 		err = appear(r, &p);
@@ -188,12 +194,13 @@ static int write_pair(const struct run *r, const struct gw_manifest *m, const ui
 {
 	struct gw_object *o;
 	int err = gw_object_find(&o, r->f->store, m, bytes, n, r->why);
+	const struct gw_mirror_copy c = {err ? NULL : o, &(struct gw_yield){.max_ns = r->f->is_background ? WAIT_MAX_NS : 0}, r->f->stop};
 
 	*whole = !err && gw_object_complete(o);
 	if (err)
 		return err == GW_ENOENT ? 0 : err; /* it left the store just now */
 	if (*whole)
-		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->why) : write_object(r, o);
+		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, &c, r->why) : write_object(r, &c);
 	gw_object_close(o);
 	return err || !*whole ? err : write_record(r, path, bytes, n, 0);
 }
@@ -276,6 +283,15 @@ static int keep_all(struct run *r)
 
 /* --- taking out --- */
 
+static int is_wanted(const struct run *r, const uint8_t id[32])
+{
+	const int is_reached = gw_map_get(&r->reached, id, 32) != NULL;
+
+	if (is_reached)
+		(void)atomic_compare_exchange_strong(r->f->spared, &(uint64_t){gw_le64(id)}, 0);
+	return is_reached || gw_le64(id) == *r->f->spared;
+}
+
 static int is_of_policy(const struct run *r, const char *path)
 {
 	uint8_t bytes[GW_MANIFEST_MAX];
@@ -300,7 +316,7 @@ static int drop_old(void *ctx, const char *name)
 	struct gw_digest id;
 	char *path, *object;
 
-	if (gw_unhex(id.b, sizeof id.b, name) || gw_map_get(&r->reached, id.b, sizeof id.b))
+	if (gw_unhex(id.b, sizeof id.b, name) || is_wanted(r, id.b))
 		return 0;
 	path = place(r->f, "manifests", name);
 	object = place(r->f, "objects", name);
@@ -322,7 +338,7 @@ static int drop_old_in_bucket(struct run *r)
 	int err = 0;
 
 	for (size_t at = 0; !err && (e = gw_map_next(&r->listed, &at)) != NULL;)
-		if (!gw_map_get(&r->reached, e->key, e->key_len))
+		if (!is_wanted(r, e->key))
 			err = gw_mirror_bucket_drop(r->f->bucket, r->f->root, r->head.policy, e->key, r->why);
 	return err;
 }
@@ -398,11 +414,28 @@ struct gw_mirror_keeper {
 	void *ctx;
 };
 
+static int copy_ahead(const struct gw_mirror_folder *f, const struct gw_digest *id, struct gw_diag *why)
+{
+	struct run r = {.f = f, .why = why};
+	int err;
+
+	*f->spared = gw_le64(id->b);
+	gw_map_init(&r.reached, 0);
+	gw_map_init(&r.listed, 0);
+	err = f->bucket ? 0 : prepare(&r);
+	if (!err)
+		err = keep(&r, id, &(struct gw_digest){{0}});
+	gw_map_free(&r.reached, NULL);
+	return err;
+}
+
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 
 	(void)worker;
+	if (k->folder.is_background)
+		return copy_ahead(&k->folder, (const void *)k->now.p, &k->why);
 	return gw_mirror_folder_write(&k->folder, k->now.p, k->now.n, &k->why);
 }
 
@@ -511,7 +544,7 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 	k->folder = *folder;
 	k->folder.dir = k->dir = strdup(folder->dir);
 	(void)snprintf(trial.dir, sizeof trial.dir, "%s", folder->dir);
-	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
+	err = !k->dir ? GW_ENOMEM : folder->bucket || folder->is_background ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
 	if (err && err != GW_ETIMEOUT) { /* Every update makes the directories too. */
 		gw_mirror_keeper_free(k);
 		return gw_diag_set(why, err, "%s", trial.why.text[0] ? trial.why.text : gw_err_text(err));

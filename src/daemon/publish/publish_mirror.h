@@ -21,6 +21,10 @@ struct gw_mirror_folder {
 	uint64_t newest;		 /* and its version */
 	/* Zero at first. What the folder has: the digest of all that its head names. One that names the same is written alone. */
 	struct gw_digest kept;
+	/* A keeper of such a folder is given the id of a manifest in place of a head. It copies that object, and yields. */
+	int is_background;
+	const atomic_int *stop;
+	_Atomic uint64_t *spared; /* the first bytes of that id, which updates leave alone until a head has named it */
 };
 
 /* On a worker. Objects that are missing are copied, then manifests, then the head takes its place, then what it does not reach

@@ -166,6 +166,14 @@ static void derive_first_anchor(struct gw_publisher *p)
 	(void)gw_deriver_start(p->deriver, &d);
 }
 
+/* The mirror gets it before a head names it, so that no head waits for the copy. */
+static void copy_to_mirror(void *ctx, const struct gw_digest *id)
+{
+	const struct gw_publisher *p = ctx;
+
+	gw_mirror_keeper_head(p->mirror_ahead, p->cfg.root, id, sizeof *id);
+}
+
 void gw_publisher_shorten(struct gw_publisher *p)
 {
 	struct gw_derivation d;
@@ -180,6 +188,7 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	if (next == GW_SHORTCUT_NONE)
 		return;
 	d = gw_publisher_derivation(p, next == GW_SHORTCUT_ANCHOR ? GW_KIND_ANCHOR : GW_KIND_TRANSITION);
+	d.stored = p->mirror_ahead && !p->uploads_stopped ? copy_to_mirror : NULL;
 	if (!p->task && !p->held && !gw_repair_has_base(p->repair) && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
 		d.newest = gw_image_checkpoint(p->base.image);
 	(void)gw_deriver_start(p->deriver, &d); /* while one is under way its end comes here again */
