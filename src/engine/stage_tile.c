@@ -7,6 +7,7 @@
 #include "base/num.h"
 #include "engine/map.h"
 #include "patch/diff/scan.h"
+#include "patch/element.h"
 #include "patch/fingerprint.h"
 
 static_assert((int)GW_PATCH_CHUNK >= (int)GW_TILE_ELEMENTS_MAX, "scratch for chunks is enough for tiles");
@@ -20,9 +21,10 @@ int gw_stage_worker_init(struct gw_stage_worker *w)
 	w->gather = malloc(GW_STAGE_TILE_BYTES);
 	w->index = malloc(elements * sizeof *w->index);
 	w->at = malloc(elements * sizeof *w->at);
+	w->merged = malloc(elements * sizeof *w->merged);
 	w->old_bits = malloc(GW_PATCH_CHUNK);
 	w->new_bits = malloc(GW_PATCH_CHUNK);
-	if (!w->view || !w->gather || !w->index || !w->at || !w->old_bits || !w->new_bits ||
+	if (!w->view || !w->gather || !w->index || !w->at || !w->merged || !w->old_bits || !w->new_bits ||
 	    gw_tile_decoder_new(&w->decoder)) {
 		gw_stage_worker_free(w);
 		return GW_ENOMEM;
@@ -38,6 +40,7 @@ void gw_stage_worker_free(struct gw_stage_worker *w)
 	free(w->places);
 	free(w->index);
 	free(w->at);
+	free(w->merged);
 	free(w->old_bits);
 	free(w->new_bits);
 	memset(w, 0, sizeof *w);
@@ -48,6 +51,8 @@ struct gathering {
 	struct gw_stage_worker *w;
 	uint32_t rank;
 	struct gw_dev_window piece;
+	uint64_t tile_at;     /* the position of the piece in the tile */
+	uint64_t row, row_at; /* the row of the piece that note_plain_place saw last, and its first byte */
 	int unread; /* The view is not gathered. The commit will check the old bits. */
 };
 
@@ -97,6 +102,37 @@ static int note_place(void *ctx, unsigned record, uint64_t at, const uint8_t *ol
 	return add_place(g->w, &p);
 }
 
+/* Whether the piece's rows lie in order, each in one stretch of memory and with the checkpoint's bits. */
+static int is_plain(const struct gw_dev_window *w)
+{
+	return !w->layout && w->col_pitch == w->width && w->row_pitch >= w->cols * w->width;
+}
+
+/* Does what note_place does for a plain piece, with one division for each row instead of four for each record. */
+static int note_plain_place(void *ctx, unsigned record, uint64_t at, const uint8_t *old_bits, const uint8_t *new_bits)
+{
+	struct gathering *g = ctx;
+	const unsigned width = g->piece.width;
+	struct gw_staged_place p;
+	uint8_t *view;
+
+	if (at - g->row_at >= g->piece.row_pitch) {
+		g->row = (at - g->piece.base) / g->piece.row_pitch;
+		g->row_at = g->piece.base + g->row * g->piece.row_pitch;
+	}
+	at -= g->row_at;
+	if (record != width || at >= g->piece.cols * width || (at & (width - 1)) || g->row >= g->piece.rows)
+		return 0;
+	p.at = (uint32_t)(g->tile_at + g->row * g->t->rect.cols + (at >> __builtin_ctz(width)));
+	p.old_bits = gw_element_load(old_bits, width);
+	p.mask = UINT64_MAX >> (64 - 8 * width);
+	view = g->w->view + (size_t)p.at * width;
+	if (!g->unread && gw_element_load(view, width) != p.old_bits)
+		return GW_EBASE;
+	gw_element_store(view, width, gw_element_load(new_bits, width));
+	return add_place(g->w, &p);
+}
+
 /* Copies a piece out of a rank's memory. Rows that lie apart in the CPU's memory are copied as the codec does it, which asks
  * for them ahead. */
 static int copy_piece(const struct gw_rank_mem *m, const struct gw_dev_window *w, uint8_t *out)
@@ -132,8 +168,12 @@ static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t t
 	if (!g->t->over)
 		return 0;
 	g->piece = *piece;
+	g->tile_at = tile_at;
+	g->row = 0;
+	g->row_at = piece->base;
 	gw_window_bytes(piece, &first, &last);
-	return gw_overlay_records(&g->t->over[g->rank], piece->segment, first, last, note_place, g);
+	return gw_overlay_records(&g->t->over[g->rank], piece->segment, first, last,
+				  is_plain(piece) ? note_plain_place : note_place, g);
 }
 
 static int by_position(const void *a, const void *b)
@@ -297,30 +337,6 @@ static int decode(const struct gw_stage_tile *t, struct gw_stage_worker *w, stru
 	return err;
 }
 
-static void emit(const struct gw_stage_tile *t, struct gw_stage_result *out, uint32_t at, const uint8_t *old_bits,
-		 const uint8_t *new_bits)
-{
-	unsigned width = t->tensor->width;
-
-	if (memcmp(old_bits, new_bits, width) == 0)
-		return;
-	out->elements[out->n] = gw_tile_element(&t->rect, at);
-	memcpy(out->old_bits + out->n * width, old_bits, width);
-	memcpy(out->new_bits + out->n * width, new_bits, width);
-	out->n++;
-}
-
-/* What memory holds of a staged place's element. */
-static void in_memory(const struct gw_stage_tile *t, const struct gw_stage_worker *w, const struct gw_staged_place *p,
-		      uint8_t bits[8])
-{
-	uint64_t here = 0;
-
-	memcpy(&here, w->view + (size_t)p->at * t->tensor->width, t->tensor->width);
-	here = (here & ~p->mask) | p->old_bits;
-	memcpy(bits, &here, sizeof here);
-}
-
 /* Where no staged list names any of the tile, its changes are the result. */
 static void copy(const struct gw_stage_tile *t, const struct gw_stage_worker *w, const struct gw_tile_changes *c,
 		 struct gw_stage_result *out)
@@ -338,27 +354,30 @@ static void copy(const struct gw_stage_tile *t, const struct gw_stage_worker *w,
 static void merge(const struct gw_stage_tile *t, const struct gw_stage_worker *w, const struct gw_tile_changes *c,
 		  struct gw_stage_result *out)
 {
-	unsigned width = t->tensor->width;
-	size_t i = 0, k = 0;
+	const unsigned width = t->tensor->width;
+	size_t i = 0, k = 0, n = 0;
 
 	while (i < w->place_n || k < c->n) {
-		const struct gw_staged_place *p = &w->places[i];
-		uint8_t was[8];
+		const uint32_t staged = i < w->place_n ? w->places[i].at : UINT32_MAX;
+		const uint32_t changed = k < c->n ? c->at[k] : UINT32_MAX;
+		uint64_t was, now;
 
-		if (i < w->place_n)
-			in_memory(t, w, p, was);
-		if (k == c->n || (i < w->place_n && p->at < c->at[k])) {
-			emit(t, out, p->at, was, w->view + (size_t)p->at * width);
+		if (staged <= changed) {
+			now = gw_element_load(w->view + (size_t)staged * width, width);
+			was = (now & ~w->places[i].mask) | w->places[i].old_bits;
 			i++;
-		} else if (i == w->place_n || c->at[k] < p->at) {
-			emit(t, out, c->at[k], c->old_bits + k * width, c->new_bits + k * width);
-			k++;
 		} else {
-			emit(t, out, p->at, was, c->new_bits + k * width);
-			i++;
-			k++;
+			now = was = gw_element_load(c->old_bits + k * width, width);
 		}
+		if (changed <= staged)
+			now = gw_element_load(c->new_bits + k++ * width, width);
+		w->merged[n] = staged < changed ? staged : changed;
+		gw_element_store(out->old_bits + n * width, width, was);
+		gw_element_store(out->new_bits + n * width, width, now);
+		n += was != now;
 	}
+	gw_tile_elements(&t->rect, w->merged, n, out->elements);
+	out->n = n;
 }
 
 int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_stage_result *out)

@@ -31,6 +31,7 @@ struct gw_stage_worker {
 	uint64_t *index; /* positions as elements, for fingerprints */
 	uint32_t *at;    /* changes of a WHOLE tensor's chunk, as gw_tile_decode gives those of a tile */
 	uint8_t *old_bits, *new_bits;
+	uint32_t *merged; /* positions that change, by the staged lists and the patch together */
 };
 
 int gw_stage_worker_init(struct gw_stage_worker *w);
