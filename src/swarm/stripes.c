@@ -352,7 +352,7 @@ static int others_are_asked(struct gw_swarm *s, const struct object *o, struct s
 	answers &= is_asked(s, o, st->second);
 	if (!st->ask_until_ns)
 		st->ask_until_ns = s->now + s->cfg.ask_timeout_ns;
-	return (answers && s->regions[0].n) || s->now >= st->ask_until_ns;
+	return answers || s->now >= st->ask_until_ns;
 }
 
 static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)

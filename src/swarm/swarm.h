@@ -8,7 +8,8 @@
  * with it. Rank 0 owns the stripe: it claims it inside the region, then pulls
  * those of its pieces that nobody in the region has from the nearest region that has them, there from the host that
  * ranks first for the same stripe. Everyone else waits for the owner's pieces and swarms. An owner asks the next two
- * first when the region's members changed within settle: they may be at it.
+ * first when the region's members changed within settle: they may be at it. A host that knows nobody in its region does
+ * not wait, because the host that admits a member tells it of those in its region first.
  *
  * Subscriptions. An owner does not request its stripes. It subscribes to them at its parent, which pushes each piece once, as
  * soon as it is verified there and a lane takes it. TCP alone sets the pace. A host that has the newest version subscribes

@@ -259,6 +259,18 @@ START_TEST(a_silent_source_holds_up_what_it_was_asked_for_alone)
 }
 END_TEST
 
+START_TEST(a_new_host_without_neighbours_claims_at_once)
+{
+	net_trainer_and(&net, 1, 200);
+	net_want_all(&net, 0);
+	net_run(&net, 0, net.now + 20 * NET_MS);
+	ck_assert_uint_ne(net_count(&net, 1, 0).claimed, 0);
+	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
+	ck_assert_uint_eq(net_into(&net, 0, 1), net_payload(&net, 0));
+	net_free(&net);
+}
+END_TEST
+
 START_TEST(a_mirror_is_spared_where_a_host_has_all)
 {
 	net_trainer_and(&net, 6, 200);
@@ -470,6 +482,7 @@ static Suite *suite(void)
 	tcase_add_test(t, regions_pass_on_alike);
 	tcase_add_test(t, the_next_version_comes_the_same_way);
 	tcase_add_test(t, a_silent_source_holds_up_what_it_was_asked_for_alone);
+	tcase_add_test(t, a_new_host_without_neighbours_claims_at_once);
 	tcase_add_test(t, a_mirror_is_spared_where_a_host_has_all);
 	tcase_add_test(t, a_mirror_gives_each_piece_once);
 	tcase_add_loop_test(t, a_latecomer_asks_the_mirror_only_if_hosts_do_not_answer, 0, 2);
