@@ -56,7 +56,7 @@ struct options {
 	const char *config, *state, *run, *join, *base;
 	uint8_t base_run[16];
 	uint64_t base_version;
-	int check, print_config;
+	int check, print_config, join_only;
 };
 
 struct host {
@@ -128,6 +128,7 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 						   optarg);
 			break;
 		case 'k': o->check = 1; break;
+		case 'o': o->join_only = 1; break;
 		case 'p': o->print_config = 1; break;
 		case 'h':
 			usage();
@@ -138,6 +139,8 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 		default: return gw_diag_set(why, GW_EINVAL, "invalid option; see `godwitd --help`"); /* getopt named the odd one */
 		}
 	}
+	if (o->join_only && !o->join)
+		return gw_diag_set(why, GW_EINVAL, "--join-only needs --join");
 	if (o->base && o->join)
 		return gw_diag_set(why, GW_EINVAL,
 				   "--base and --join cannot be combined: --base runs the daemon standalone, without "
@@ -525,8 +528,9 @@ static int start(struct host *h, struct gw_diag *why)
 		h->opt.join = brought_token(h, path, sizeof path);
 	if (!err && h->opt.join)
 		err = join(h, h->opt.join == path, why);
-	if (!err)
-		err = gw_loop_new(&h->loop, why);
+	if (err || h->opt.join_only)
+		return err;
+	err = gw_loop_new(&h->loop, why);
 	if (!err)
 		err = gw_loop_signal(h->loop, SIGTERM, on_end, h);
 	if (!err)
@@ -623,7 +627,7 @@ int main(int argc, char **argv)
 		err = gw_bounded_begin();
 	if (err) {
 		GW_LOG(start_failed, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
-	} else {
+	} else if (!h.opt.join_only) {
 		gw_control_first(control_of(&h), on_request, &h);
 		(void)gw_notify("READY=1");
 		h.watchdog = (struct gw_timer){.fire = watchdog, .ctx = &h};

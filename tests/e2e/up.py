@@ -36,7 +36,8 @@ def three_commands_on_one_machine() -> None:
         assert not trainer["started"] and token.stat().st_mode & 0o77 == 0, trainer
         assert trainer["config"] == str(user.home / ".config/godwit/trainer.conf"), trainer
         island = user.json("up", "--join", token, "--region", "us-east")
-        assert (island["policy"], island["region"]) == ("tiny", "us-east"), island
+        assert (island["policy"], island["region"]) == ("tiny", "us-east") and island["started"], island
+        assert Path(island["log"]).read_text().count("event=ready") <= 1, "the daemon was restarted to set its policy"
         assert user.json("up", "--join", token, "--region", "us-east") == island | {"started": False}
         assert "godwit-join" not in Path(f"/proc/{island['pid']}/cmdline").read_text()
 

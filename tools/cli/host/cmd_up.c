@@ -21,7 +21,7 @@ extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
 enum { PROBE_PAUSE_MS = 1000 };
 
 /* A host that follows no policy relays all of them, and would begin to fetch an anchor before it has looked for a base.
- * It follows this one until it has joined and learned the names of the real ones. */
+ * It follows this one until a real one has been chosen. */
 #define NO_POLICY_YET "not-chosen-yet"
 
 static const struct opt opts[] = {
@@ -649,13 +649,15 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	json_t *relays = json_object();
 	struct stat st;
 	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
+	const int lacks_policy = !h->cfg.publish_policy[0] && !h->cfg.serve_policy[0] && h->cfg.host_island[0];
 
 	if (!err) {
+		h->joins_only = lacks_policy && u->token_text[0]; /* choose_policy starts the daemon. */
 		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
+		h->joins_only = 0;
 		crashes_show(a, h->cfg.host_state, &(uint64_t){0});
 	}
-	if (!err && !h->cfg.publish_policy[0] &&
-	    (arg_value(a, "policy") || (!h->cfg.serve_policy[0] && h->cfg.host_island[0])))
+	if (!err && (lacks_policy || (!h->cfg.publish_policy[0] && arg_value(a, "policy"))))
 		err = choose_policy(u);
 	if (!err)
 		err = await_base(u);

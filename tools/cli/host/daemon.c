@@ -173,9 +173,10 @@ static void exec_daemon(const struct host *h, int with_token)
 {
 	static const char *const places[] = {"godwitd", "../sbin/godwitd", "../src/daemon/godwitd"};
 	char self[PATH_MAX] = "", path[PATH_MAX], name[] = "godwitd", config[] = "--config", join[] = "--join=-",
-	     file[PATH_MAX];
-	char *argv[] = {name, config, memcpy(file, h->config, sizeof file), with_token ? join : NULL, NULL}, *slash;
+	     only[] = "--join-only", file[PATH_MAX], *slash;
+	char *argv[] = {name, config, file, with_token ? join : NULL, h->joins_only ? only : NULL, NULL};
 
+	memcpy(file, h->config, sizeof file);
 	slash = readlink("/proc/self/exe", self, sizeof self - 1) > 0 ? strrchr(self, '/') : NULL;
 	for (size_t i = 0; slash && i < sizeof places / sizeof places[0]; i++) {
 		*slash = 0;
@@ -302,7 +303,7 @@ static int await_start(struct host *h, pid_t pid, int log, off_t from)
 			(void)waitpid(pid, NULL, 0);
 			err = gw_diag_set(&h->a->why, GW_EINTR, "interrupted");
 		} else if (waitpid(pid, &status, WNOHANG) == pid) {
-			err = report_failure(h, log, from, status);
+			err = h->joins_only && !status ? 0 : report_failure(h, log, from, status);
 		} else if (daemon_pid(h->cfg.host_run) == pid && !ask_settings(h->cfg.host_run, 0, NULL, &ignored)) {
 			err = 0;
 		} else {

@@ -19,6 +19,7 @@ struct host {
 	struct gw_wr text;    /* with the changes since */
 	struct gw_config cfg; /* what `text` says */
 	int lock, ports_lock;
+	int joins_only;         /* A daemon that is started with a token exits after it has joined. */
 	struct gw_claim *claim; /* does the work of `lock` between machines */
 };
 
