@@ -30,7 +30,7 @@ static int write_file(struct gw_rebuild *rb, const struct gw_patch_file *f, stru
 		      struct gw_disk_report *report, struct gw_diag *why)
 {
 	struct output o = {fs, file, &report->written_bytes};
-	struct gw_sink sink = {put, &o, NULL};
+	struct gw_sink sink = {.put = put, .ctx = &o};
 	int err = gw_rebuild_file(rb, f, &sink, why);
 
 	report->files++;

@@ -227,21 +227,34 @@ static int check_writable(const struct gathering *g)
 	return err ? gw_diag_set(g->why, err, "cannot modify %s/%s: %s", g->w->folder, g->name, gw_err_text(err)) : 0;
 }
 
-static int log_run(struct gathering *g, uint64_t at, const uint8_t *p, uint64_t elements, unsigned width)
+static int name_shard(struct gathering *g)
 {
-	struct gw_tile_changes c = {0, g->changes.at, g->changes.old_bits, g->changes.new_bits};
 	int err = 0;
 
-	c.n = gw_scan_run(&g->changes, 0, g->shard->p + at, p, elements, width, 0);
-	if (!c.n)
-		return 0;
 	if (!g->named && !(err = check_writable(g)))
 		err = gw_redo_write(g->log, g->name, g->shard->bytes);
 	g->named = 1;
-	if (err)
-		return err;
-	return c.n > elements / 2 ? gw_redo_bytes(g->log, at, p, (uint32_t)(elements * width))
-				  : gw_redo_changes(g->log, at, width, &c);
+	return err;
+}
+
+static int log_changes(void *ctx, uint64_t at, unsigned width, const struct gw_tile_changes *c)
+{
+	struct gathering *g = ctx;
+	const int err = name_shard(g);
+
+	return err ? err : gw_redo_changes(g->log, at, width, c);
+}
+
+static int log_run(struct gathering *g, uint64_t at, const uint8_t *p, uint64_t elements, unsigned width)
+{
+	struct gw_tile_changes c = {0, g->changes.at, g->changes.old_bits, g->changes.new_bits};
+	int err;
+
+	c.n = gw_scan_run(&g->changes, 0, g->shard->p + at, p, elements, width, 0);
+	if (c.n <= elements / 2)
+		return c.n ? log_changes(g, at, width, &c) : 0;
+	err = name_shard(g);
+	return err ? err : gw_redo_bytes(g->log, at, p, (uint32_t)(elements * width));
 }
 
 /* Compares what shall be with what the shard holds at the same place. */
@@ -259,7 +272,7 @@ static int compare(void *ctx, uint64_t at, const uint8_t *p, uint64_t n, unsigne
 
 static int gather_shard(struct gathering *g, const struct gw_patch_file *f)
 {
-	struct gw_sink sink = {compare, g, NULL};
+	struct gw_sink sink = {.put = compare, .ctx = g, .changes = log_changes};
 
 	g->name = name_of(g, f);
 	g->shard = gw_match_shard(g->base, f->name);
@@ -267,6 +280,7 @@ static int gather_shard(struct gathering *g, const struct gw_patch_file *f)
 	if (!g->shard || g->shard->bytes != f->bytes + f->data_bytes)
 		return gw_diag_set(g->why, GW_EBASE, "%s: shard %s is missing or has the wrong size", g->w->path,
 				   f->name);
+	sink.file = g->shard->p;
 	return gw_rebuild_file(g->rb, f, &sink, g->why);
 }
 
@@ -294,7 +308,7 @@ static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 {
 	char *path = gw_path_join(g->w->folder, name_of(g, f)), **temp = &g->temps[g->temp_count];
 	struct gw_publish o;
-	struct gw_sink sink = {put, &o, NULL};
+	struct gw_sink sink = {.put = put, .ctx = &o};
 	int err = path ? gw_publish_begin(&o, g->fs, path, GW_PUBLISH_REPLACE, g->why) : GW_ENOMEM;
 
 	free(path);

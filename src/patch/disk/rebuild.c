@@ -14,6 +14,7 @@ enum {
 	/* Of the elements made at once; a tile has 32 Ki at least, or is its whole tensor. */
 	TILES_AT_ONCE = GW_REBUILD_ELEMENTS / (32 * 1024),
 	CHUNKS_AT_ONCE = 8,
+	SPARSE_SHARE = 8, /* A tensor changes sparsely if at most one element in so many does. */
 };
 
 /* Scratch of one worker. */
@@ -28,6 +29,7 @@ struct worker {
 /* A piece of work: tile, or chunk, and what came of it. */
 struct piece {
 	uint32_t index;
+	size_t slot; /* where its changes begin in rb->sparse, and in the buffer */
 	uint64_t changed, lane[2];
 	int err;
 };
@@ -41,12 +43,18 @@ struct gw_rebuild {
 	uint8_t *buffer; /* what is made at once */
 	size_t buffer_bytes;
 	uint64_t served; /* tensors made so far */
+	/* The changes of a batch for gw_sink.changes. They are first stored by tile, with their new bits in the buffer. */
+	struct {
+		uint32_t by_tile[GW_REBUILD_ELEMENTS], at[GW_REBUILD_ELEMENTS];
+		uint8_t new_bits[GW_REBUILD_ELEMENTS * 8];
+	} *sparse; /* made when first needed, and mostly untouched */
 
 	/* Of the batch that runs. */
 	const struct gw_patch_tensor *tensor; /* NULL for bytes that are no tensor's */
 	const struct gw_patch_blob *blob;     /* chunks of it; NULL: tiles */
 	const uint8_t *old;
 	const struct gw_hot *hot;
+	int is_sparse;
 	uint64_t first; /* the element, or byte, with which the buffer begins */
 	struct piece pieces[TILES_AT_ONCE];
 	size_t n;
@@ -85,6 +93,7 @@ void gw_rebuild_free(struct gw_rebuild *rb)
 	}
 	free(rb->workers);
 	free(rb->buffer);
+	free(rb->sparse);
 	free(rb);
 }
 
@@ -128,10 +137,16 @@ static int make_tile(struct gw_rebuild *rb, struct piece *p, struct worker *w)
 		return err;
 	gw_tile_elements(&r, c.at, c.n, w->tile->elements);
 	gw_print_update(p->lane, width, w->tile->elements, c.old_bits, c.new_bits, c.n);
+	p->changed = c.n;
+	if (rb->is_sparse) {
+		for (size_t i = 0; i < c.n; i++)
+			rb->sparse->by_tile[p->slot + i] = (uint32_t)(w->tile->elements[i] - rb->first);
+		memcpy(rb->buffer + p->slot * width, c.new_bits, c.n * width);
+		return 0;
+	}
 	for (size_t i = 0; i < c.n; i++)
 		gw_element_store(rb->buffer + (w->tile->elements[i] - rb->first) * width, width,
 				 gw_element_load(c.new_bits + i * width, width));
-	p->changed = c.n;
 	return 0;
 }
 
@@ -171,9 +186,9 @@ static int make_all(struct gw_rebuild *rb, const char *what, struct gw_diag *why
 	return err;
 }
 
-static void add_piece(struct gw_rebuild *rb, uint32_t index)
+static void add_piece(struct gw_rebuild *rb, uint32_t index, size_t slot)
 {
-	rb->pieces[rb->n++] = (struct piece){.index = index};
+	rb->pieces[rb->n++] = (struct piece){.index = index, .slot = slot};
 }
 
 /* --- tensors ---------------------------------------------------------------------------------- */
@@ -200,7 +215,7 @@ static void next_bands(struct gw_rebuild *rb, const struct gw_tiling *t, uint32_
 		if (!rb->n)
 			rb->first = b.first;
 		for (uint32_t i = 0; i < b.tiles; i++)
-			add_piece(rb, b.tile + i * b.tile_step);
+			add_piece(rb, b.tile + i * b.tile_step, *elements + i * (b.elements / b.tiles));
 		*elements += b.elements;
 		++*band;
 	}
@@ -222,6 +237,38 @@ static int hot_of(struct gw_rebuild *rb, const struct gw_patch_tensor *t, struct
 	return err ? gw_diag_set(why, err, "patch file: %s: %s", c->name, gw_err_text(err)) : 0;
 }
 
+/* Gives the batch's changes in the order of the file. The tiles of a band lie side by side, so they are sorted by
+ * counting those of each row of the tensor. */
+static int give_changes(struct gw_rebuild *rb, const struct gw_sink *sink, uint64_t at, uint64_t elements)
+{
+	const struct gw_tiling *t = &rb->tensor->tiling;
+	const uint32_t cols = (uint32_t)gw_min_u64(t->slices > 1 ? t->cols : elements, elements);
+	const unsigned width = rb->tensor->width;
+	struct gw_tile_changes c = {0, rb->sparse->at, NULL, rb->sparse->new_bits};
+	const uint32_t *by_tile = rb->sparse->by_tile;
+	uint32_t *next = calloc(elements / cols + 2, sizeof *next); /* where each row's next change goes */
+
+	if (!next)
+		return GW_ENOMEM;
+	for (const struct piece *p = rb->pieces; p < rb->pieces + rb->n; c.n += p++->changed)
+		for (size_t i = p->slot; i < p->slot + p->changed; i++)
+			next[by_tile[i] / cols + 1]++;
+	for (size_t row = 0; row < elements / cols; row++)
+		next[row + 1] += next[row];
+	for (const struct piece *p = rb->pieces; p < rb->pieces + rb->n; p++) {
+		for (size_t i = p->slot; i < p->slot + p->changed; i++) {
+			const size_t to = next[by_tile[i] / cols]++;
+
+			rb->sparse->at[to] = by_tile[i];
+			gw_element_store(rb->sparse->new_bits + to * width, width,
+					 gw_element_load(rb->buffer + i * width, width));
+		}
+	}
+	free(next);
+	gw_progress_add(rb->watch, elements * width);
+	return c.n ? sink->changes(sink->ctx, at, width, &c) : 0;
+}
+
 static int put_bands(struct gw_rebuild *rb, const struct gw_patch_tensor *t, const uint8_t *old,
 		     const struct gw_hot *hot, uint64_t at, const struct gw_sink *sink, struct gw_diag *why)
 {
@@ -233,19 +280,25 @@ static int put_bands(struct gw_rebuild *rb, const struct gw_patch_tensor *t, con
 	rb->blob = NULL;
 	rb->old = old;
 	rb->hot = hot;
+	rb->is_sparse = sink->changes && old == sink->file + at && t->changed <= t->elements / SPARSE_SHARE;
+	if (rb->is_sparse && !rb->sparse && !(rb->sparse = malloc(sizeof *rb->sparse)))
+		return GW_ENOMEM;
 	while (!err && band < gw_tiling_bands(&t->tiling)) {
 		next_bands(rb, &t->tiling, &band, &elements);
 		err = buffer_room(rb, elements * t->width);
 		if (err)
 			break;
-		memcpy(rb->buffer, old + rb->first * t->width, elements * t->width);
+		if (!rb->is_sparse)
+			memcpy(rb->buffer, old + rb->first * t->width, elements * t->width);
 		err = make_all(rb, t->name, why);
 		for (size_t i = 0; i < rb->n; i++) {
 			changed += rb->pieces[i].changed;
 			lane[0] += rb->pieces[i].lane[0];
 			lane[1] += rb->pieces[i].lane[1];
 		}
-		if (!err)
+		if (!err && rb->is_sparse)
+			err = give_changes(rb, sink, at + rb->first * t->width, elements);
+		else if (!err)
 			err = give(rb, sink, at + rb->first * t->width, rb->buffer, elements * t->width, t->width);
 	}
 	if (err)
@@ -290,7 +343,7 @@ static int put_blob(struct gw_rebuild *rb, const struct gw_patch_blob *blob, con
 		rb->first = (uint64_t)i * GW_PATCH_CHUNK;
 		for (; i < blob->chunks && rb->n < CHUNKS_AT_ONCE; i++) {
 			bytes += gw_patch_chunk_bytes(blob->bytes, i);
-			add_piece(rb, i);
+			add_piece(rb, i, 0);
 		}
 		err = buffer_room(rb, bytes);
 		if (!err)
@@ -409,7 +462,7 @@ static int put_fresh_shard(struct gw_rebuild *rb, const struct gw_patch_file *f,
 			   struct gw_diag *why)
 {
 	struct keep keep = {malloc(f->bytes + 1), sink};
-	struct gw_sink keeper = {put_kept, &keep, NULL};
+	struct gw_sink keeper = {.put = put_kept, .ctx = &keep};
 	int err = keep.p ? put_blob(rb, &f->blob, NULL, f->digest, f->name, 0, &keeper, why) : GW_ENOMEM;
 
 	if (!err)

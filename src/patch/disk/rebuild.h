@@ -30,6 +30,10 @@ struct gw_sink {
 	void *ctx;
 	/* If it is set, a tensor that travels whole is not decoded, and this is told where it belongs instead. */
 	int (*whole)(void *ctx, uint64_t at, const struct gw_patch_tensor *t);
+	/* If it is set, it takes the place of `put` for tensors that change sparsely and lie at the same offset in `file`,
+	 * the base's mapping of this file. The positions in `c` count from `at`, and it has no old bits. */
+	int (*changes)(void *ctx, uint64_t at, unsigned width, const struct gw_tile_changes *c);
+	const uint8_t *file;
 };
 
 /* A file that is not GONE: all of its bytes. */

@@ -229,41 +229,61 @@ static int reach(struct replay *y, struct target *t, uint64_t at, uint64_t n)
 	return err;
 }
 
-/* Like gw_rd_varint, but without a call or a branch on the length for one or two bytes. */
-static inline uint64_t read_gap(struct gw_rd *r)
+/* Passes over n varints without checking them. Each ends with a byte whose high bit is clear. */
+static void skip_varints(struct gw_rd *r, uint64_t n)
 {
-	const uint8_t *p = r->p + r->at;
+	size_t at = r->at;
+
+	for (; n >= 8 && r->n - at >= 8; at += 8)
+		n -= (~gw_le64(r->p + at) >> 7 & 0x0101010101010101) * 0x0101010101010101 >> 56;
+	for (; n && at < r->n; at++)
+		n -= r->p[at] < 0x80;
+	(void)gw_rd_bytes(r, at - r->at + n);
+}
+
+/* Like gw_rd_varint at *at, but without a call or a branch on the length for one or two bytes. UINT64_MAX on error. */
+static inline uint64_t read_gap(const struct gw_rd *r, size_t *at)
+{
+	const uint8_t *p = r->p + *at;
 	uint64_t more;
 
-	if (r->n - r->at < 2 || (p[0] >> 7 & ((uint8_t)(p[1] - 1) >= 0x7f)))
-		return gw_rd_varint(r);
+	if (r->n - *at < 2 || (p[0] >> 7 & ((uint8_t)(p[1] - 1) >= 0x7f))) {
+		struct gw_rd rest;
+		uint64_t gap;
+
+		gw_rd_init(&rest, p, r->n - *at);
+		gap = gw_rd_varint(&rest);
+		*at += rest.at;
+		return rest.err ? UINT64_MAX : gap;
+	}
 	more = p[0] >> 7;
-	r->at += 1 + more;
+	*at += 1 + more;
 	return (p[0] & 0x7fu) | more * p[1] << 7;
 }
 
 static int replay_changes(struct replay *y, struct target *t)
 {
-	uint64_t at = gw_rd_u64(&y->r), width = gw_rd_u8(&y->r), n = gw_rd_u32(&y->r);
-	struct gw_rd gaps = y->r;
+	uint64_t at = gw_rd_u64(&y->r), width = gw_rd_u8(&y->r), n = gw_rd_u32(&y->r), left;
+	size_t next_gap = y->r.at;
 	const uint8_t *bits;
-	uint64_t left;
 
 	if ((width != 1 && width != 2 && width != 4 && width != 8) || at > t->bytes || n > gw_rd_left(&y->r))
 		gw_rd_fail(&y->r, GW_EMALFORMED);
-	left = y->r.err ? 0 : (t->bytes - at) / width;
-	for (uint64_t i = 0; i < n && !y->r.err; i++) {
-		const uint64_t gap = read_gap(&y->r);
-
-		if (gap >= left)
-			gw_rd_fail(&y->r, GW_EMALFORMED);
-		left -= gap + 1;
-	}
-	bits = y->r.err ? NULL : gw_rd_bytes(&y->r, n * width);
-	for (uint64_t i = 0; bits && y->fs && i < n; i++, at += width) {
+	if (y->r.err)
+		return y->r.err;
+	left = (t->bytes - at) / width;
+	skip_varints(&y->r, n);
+	bits = gw_rd_bytes(&y->r, n * width);
+	for (uint64_t i = 0; bits && i < n; i++, at += width) {
+		const uint64_t gap = read_gap(&y->r, &next_gap);
 		int err;
 
-		at += read_gap(&gaps) * width;
+		if (gap >= left)
+			return GW_EMALFORMED;
+		left -= gap + 1;
+		if (!y->fs)
+			continue;
+		at += gap * width;
 		if ((at < t->from || at + width > t->loaded) && (err = reach(y, t, at, width)))
 			return err;
 		gw_element_store(y->window + (at - t->from), (unsigned)width,

@@ -95,7 +95,7 @@ static int note_tensor(void *ctx, uint64_t at, const struct gw_patch_tensor *t)
 
 static int lay_out_files(struct gw_unpack *u, struct gw_diag *why)
 {
-	const struct gw_sink sink = {put, u, note_tensor};
+	const struct gw_sink sink = {.put = put, .ctx = u, .whole = note_tensor};
 	struct gw_rebuild *rb = NULL;
 	int err = gw_rebuild_new(&rb, u->pt, NULL, u->opt.pool, u->opt.watch);
 
