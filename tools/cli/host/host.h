@@ -19,7 +19,8 @@ struct host {
 	struct gw_wr text;    /* with the changes since */
 	struct gw_config cfg; /* what `text` says */
 	int lock, ports_lock;
-	int joins_only;         /* A daemon that is started with a token exits after it has joined. */
+	/* A daemon that is started with a token exits after it has joined. */
+	int joins_only;
 	struct gw_claim *claim; /* does the work of `lock` between machines */
 };
 
