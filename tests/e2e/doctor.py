@@ -233,6 +233,8 @@ class Test:
         b, c = self.lab.add_host("b", "us"), self.lab.add_host("c", "us")
         self.lab.join(b, self.a)
         self.comes_to("", "us: 1 of 1 hosts answer")
+        with changed(self.a.state / "members", None):
+            self.comes_to("", "reached by an unknown route")
         self.again(b, bulk_any=f"{b.address}:9")
         self.comes_to("bulk_blocked", f"{b.address}:9")
         self.again(b, control_any=f"{b.address}:9")

@@ -8,6 +8,7 @@
 #include "daemon/net/notices.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/state/identity.h"
+#include "daemon/state/members.h"
 #include "daemon/rollout/island.h"
 #include "daemon/net/links.h"
 #include "daemon/publish/publish_adapter.h"
@@ -310,6 +311,8 @@ static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_m
 	struct gw_m_ctl_member_states *l = &out.u.ctl_member_states;
 	struct gw_r_member_state list[MEMBERS_A_MESSAGE];
 
+	if (m->flush)
+		gw_members_flush(r->to.members);
 	l->root_version = gw_notices_root(r->to.identity->notices)->version;
 	l->members.v = list;
 	for (gw_host h = 0; h < roster->n; h++) {

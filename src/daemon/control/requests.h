@@ -19,6 +19,7 @@ struct gw_requests_targets {
 	struct gw_surveys *surveys;
 	struct gw_told *told;
 	struct gw_rollout *rollout;
+	struct gw_members *members;
 };
 
 int gw_requests_new(struct gw_requests **out, const struct gw_requests_targets *targets);

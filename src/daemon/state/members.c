@@ -106,6 +106,12 @@ int gw_members_keep(struct gw_members *m, struct gw_diag *why)
 	return err;
 }
 
+void gw_members_flush(struct gw_members *m)
+{
+	if (roster(m)->digest != m->table)
+		(void)gw_members_keep(m, NULL);
+}
+
 static void fire(void *ctx)
 {
 	struct gw_members *m = ctx;

@@ -1,8 +1,8 @@
 /*
  * The members that this host knows, kept in its state folder. What it forgot it could neither dial nor let in: a host
  * that joined here and was not written down would be apart from this one for ever after a restart. So the file is
- * written as soon as the table has changed (gw_mesh_keep_at says how often), when the host stops, and before a newcomer
- * is told that it is in.
+ * written as soon as the table has changed (gw_mesh_keep_at says how often), when the host stops, before a newcomer
+ * is told that it is in, and when `godwit doctor` is about to read it.
  */
 #ifndef GW_DAEMON_MEMBERS_H
 #define GW_DAEMON_MEMBERS_H
@@ -35,6 +35,8 @@ void gw_members_begin(struct gw_members *m);
 void gw_members_look(struct gw_members *m);
 /* Keeps them now; what is on the disk already costs no sync. On error they are tried again later. */
 int gw_members_keep(struct gw_members *m, struct gw_diag *why);
+/* Keeps them now if the table has changed. */
+void gw_members_flush(struct gw_members *m);
 /* Keeps them a last time. */
 void gw_members_end(struct gw_members *m);
 

@@ -17,7 +17,7 @@ struct region {
 	char name[GW_NAME_MAX + 1];
 	struct knock *knocks; /* control and bulk of each host tried */
 	unsigned tried, asked, answered;
-	unsigned relays;
+	unsigned listed, relays; /* in the state folder */
 	unsigned hidden; /* hosts that this one cannot dial, and that cannot dial it */
 	uint64_t rtt_ns;
 };
@@ -60,11 +60,12 @@ static void take_member(struct survey *s, const struct gw_member *m)
 
 	if (gw_member_is_relay(m))
 		(void)snprintf(s->relays + n, sizeof s->relays - n, "%s%s", n ? " or " : "", gw_member_shared(m));
-	if (r)
-		r->relays += (unsigned)gw_member_is_relay(m);
-	if (r)
-		r->hidden += !route.control[0] && !gw_member_address(&s->d->member, m->region);
-	if (!r || !route.control[0] || r->tried == TRIED)
+	if (!r)
+		return;
+	r->listed++;
+	r->relays += (unsigned)gw_member_is_relay(m);
+	r->hidden += !route.control[0] && !gw_member_address(&s->d->member, m->region);
+	if (!route.control[0] || r->tried == TRIED)
 		return;
 	(void)snprintf(r->knocks[2 * r->tried].address, sizeof r->knocks->address, "%.*s", GW_ADDRESS_MAX, route.control + mark);
 	(void)snprintf(r->knocks[2 * r->tried++ + 1].address, sizeof r->knocks->address, "%.*s", GW_ADDRESS_MAX, route.bulk + mark);
@@ -139,6 +140,16 @@ static void ask_mesh(struct survey *s)
 		doctor_found(s->d, FINDING_hosts_silent, "cannot query the mesh: %s", gw_err_text(err));
 }
 
+/* The daemon saves its list of members lazily, so it may lack hosts that have just answered. */
+static void refresh_members(struct doctor *d)
+{
+	struct gw_msg m = {.type = GW_MSG_ctl_members, .u.ctl_members.flush = 1};
+	int more = !control_send(&d->control, &m, NULL);
+
+	while (more && !control_next(&d->control, GW_MSG_ctl_member_states, ANSWER_MS, &m, NULL))
+		more = m.u.ctl_member_states.more;
+}
+
 static int may_be_relayed(const struct survey *s, const struct region *r)
 {
 	return s->relays[0] && !r->relays;
@@ -158,7 +169,8 @@ static void describe_route(char *out, size_t size, const struct survey *s, const
 		       is_direct    ? (used_proxy ? "through the proxy" : "directly")
 		       : is_relayed ? ""
 		       : r->hidden  ? "only through other hosts"
-				    : "over the connections that its hosts open",
+		       : r->listed  ? "over the connections that its hosts open"
+				    : "by an unknown route, because the state directory does not list its hosts",
 		       is_direct && is_relayed ? ", and " : "", is_relayed ? "through the relay " : "",
 		       is_relayed ? s->relays : "");
 }
@@ -222,11 +234,13 @@ void doctor_regions(struct doctor *d)
 
 	if (!d->member.name[0])
 		return;
+	if (d->answers) {
+		ask_mesh(&s);
+		refresh_members(d);
+	}
 	read_members(&s);
 	doctor_knock(s.knocks, s.n * 2 * TRIED, d->cfg.network_source);
 	judge_packets(d, s.knocks, s.n * 2 * TRIED);
-	if (d->answers)
-		ask_mesh(&s);
 	for (size_t i = 0; i < s.n; i++)
 		judge(&s, &s.regions[i]);
 	if (!s.n)
