@@ -73,27 +73,28 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 	return err;
 }
 
-/* Counts the living members that have the role, in the island of `cfg` unless that is NULL. Returns -1 without an
- * answer. */
+/* Counts the members that have the role: the living ones if `cfg` is NULL, and otherwise all of its island, because
+ * `godwit serve` may be restarting their daemons. Returns -1 without an answer. */
 static int count_members(struct control *c, uint32_t role, const struct gw_config *cfg)
 {
 	struct gw_msg request = {.type = GW_MSG_ctl_members}, answer;
 	const struct gw_m_ctl_member_states *m = &answer.u.ctl_member_states;
 	struct gw_diag ignored = {""};
-	int err = control_ask(c, &request, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored), alive = 0;
+	int err = control_ask(c, &request, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored), count = 0;
 
 	for (; !err; err = control_next(c, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored)) {
 		for (size_t i = 0; i < m->members.n; i++) {
 			const struct gw_r_member_state *member = &m->members.v[i];
 
-			alive += !member->state && (member->roles & role) &&
-				 (!cfg || (text_equals(member->island, cfg->host_island) &&
-					   text_equals(member->region, cfg->host_region)));
+			if (!cfg)
+				count += !member->state && (member->roles & role);
+			else if (text_equals(member->island, cfg->host_island))
+				count += text_equals(member->region, cfg->host_region) && (member->roles & role);
 		}
 		if (!m->more)
 			break;
 	}
-	return err ? -1 : alive;
+	return err ? -1 : count;
 }
 
 int is_alone_in_island(const struct serve *s)
