@@ -93,7 +93,7 @@ def a_member_restarts_with_a_revoked_token() -> None:
         lab.tools.call("mesh", "revoke", lost.name, "--dir", str(lab.mesh), "--run", str(trainer.sockets))
         move_all([h])
         h.start(h.token)
-        assert h.log_has("starting as the member", "revoked")
+        h.await_log("starting as the member", "revoked")
         wait_whole([trainer, h])
 
 
@@ -179,7 +179,7 @@ def the_engine_name_moves() -> None:
         set_names(lab)
         use_names(lab)
         fleet.start_mesh()
-        assert h.log_has("cannot resolve the engine's host name")
+        h.await_log("cannot resolve the engine's host name")
         fleet.publish(series("lr1e-6/bf16", 1)[0])
         fleet.start_engine(h)
         for number, stale in ((60, ""), (61, ""), (62, lab.address("eu", 61))):

@@ -15,7 +15,7 @@ DATA = TOP / "tests" / "data"
 KEEP = bool(os.environ.get("KEEP"))  # the temporary folder with all logs
 sys.path.insert(0, str(TOP / "tools" / "lab"))
 
-from procs import Failed, end_on_signals, wait_for  # noqa: E402
+from procs import Failed, end_on_signals, is_gone, wait_for  # noqa: E402, F401
 from wan.regions import Missing, enter_own_network  # noqa: E402
 
 
@@ -26,15 +26,6 @@ def series(name: str, versions: int) -> "list[Path]":
 def expect(what: str, got: object, wanted: object) -> None:
     if got != wanted:
         raise Failed(f"{what}: {got!r}, expected {wanted!r}")
-
-
-def is_gone(pid: int) -> bool:
-    """A process is shown as a zombie as soon as its first thread has ended, while the others still hold its files."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-        return state == "Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
-    except OSError:
-        return True
 
 
 def together(*stories: Callable[[], None]) -> None:

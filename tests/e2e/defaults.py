@@ -116,10 +116,16 @@ def the_log_of_a_running_daemon_is_rotated() -> None:
     with User(BUILD / "tools/godwit") as user:
         begin(user)
         log = user.home / ".local/state/godwit/trainer/godwitd.log"
+
+        def is_new() -> bool:
+            with suppress(FileNotFoundError):
+                return 0 < log.stat().st_size < MIB
+            return False
+
         for version in series("lr1e-6/bf16", 2):
             os.truncate(log, 16 * MIB)
             user.run("seed", "publish", version)
-            wait_for("a new log begins", 60, lambda: log.exists() and 0 < log.stat().st_size < MIB)
+            wait_for("a new log begins", 60, is_new)
         assert sorted(path.name for path in log.parent.glob("godwitd.log*")) == ["godwitd.log", "godwitd.log.1"]
         log.unlink()
         user.run("config", "reload")

@@ -79,7 +79,7 @@ class Story(Fleet):
         self.wait_served(self.version)
         self.prove(self.version)
         for h in self.islands:
-            check(h.log_has("event=early_staging_used", f" version={self.version} "), f"{h.name} staged the patch twice")
+            h.await_log("event=early_staging_used", f" version={self.version} ")  # It has not staged the patch twice.
 
     def rewind(self):
         """The trainer resumes from the served version. Its anchor is cheaper than the patches and the bridge back."""

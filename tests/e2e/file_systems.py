@@ -233,14 +233,15 @@ def serving_threads_touch_only_the_listed_files() -> None:
             lab.tools.call("config", "reload", "--run", str(h.sockets))
             assert h.status() and h.health(POLICY)
         lab.wait("the island has asked its mirror", 60, lambda: "GET /bucket/" in (f.island.dir / "trace").read_text())
+        lab.wait("the adapters are swept", 60, lambda: ("gw-state", f"{f.island.state}/adapters") in touched_files(f.island))
         for h in f.trainer, f.island:
+            lab.wait("the secrets are read again", 60,
+                     lambda h=h: any(thread == "gw-token" and "secrets" in path for thread, path in touched_files(h)))
             touched = touched_files(h)
-            assert any(thread == "gw-token" and "secrets" in path for thread, path in touched), touched
             allowed = [*STILL_TOUCHED.items(), *([("godwitd", TOUCHED_TO_PUBLISH)] if h is f.trainer else [])]
             wrong = {(thread, path) for thread, path in touched if thread not in MAY_WAIT and not any(
                 thread == name and re.fullmatch(rf"{h.state}/({files})", path, re.VERBOSE) for name, files in allowed)}
             assert not wrong, (h.name, sorted(wrong))
-        assert ("gw-state", f"{f.island.state}/adapters") in touched_files(f.island)
         assert "TCP_USER_TIMEOUT, [600000]" in (f.trainer.dir / "trace").read_text()
 
 

@@ -11,10 +11,10 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
-from common import BUILD, KEEP, TOP, main, series
+from common import BUILD, KEEP, TOP, main, series, together
 from sanitizer import preload_runtime
 
 sys.path.insert(0, str(TOP / "contrib/python"))
@@ -258,6 +258,7 @@ class Story:
             record = self.record(h)
             assert record["notice"] == text, record
             assert (record["trouble"]["code"], record["trouble"]["unhealthy"]) == (code, status == 4), record
+            h.await_log(f"{kind.name}?")
             assert h.process.log.read_text().count(f"{kind.name}?") == 1, "a repeated notice is logged once"
         self.wait_code(h, "no_engine")
         try:
@@ -300,8 +301,10 @@ class Story:
             self.leave(o, w)
 
     def not_following(self) -> None:
-        """Three hosts at once, since each has to be waited for."""
+        """Three hosts at once, since each has to be waited for. The first has had an engine with the plugin before."""
         front = Front(f"{self.host.address}:{HTTP}", None)
+        self.served(self.host, earlier := Worker(self.host, VERSIONS[0]))
+        self.leave(self.host, earlier)
         silent, busy = (Worker(h, self.fleet.current(h).resolve()) for h in (self.second, self.third))
         self.served(self.second, silent)
         self.served(self.third, busy)
@@ -341,14 +344,22 @@ class Story:
         front.end()
 
 
-def test() -> None:
+def play(*steps: Callable[[Story], None]) -> None:
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
-        s = Story(lab)
-        for step in (s.never_attached, s.shares_of_bytes, s.notices, s.no_guessed_version, s.straight_to_the_newest,
-                     s.not_following, s.detach_closes_the_gate):
-            step()
+        story = Story(lab)
+        for step in steps:
+            step(story)
             print(f"- {step.__name__.replace('_', ' ')}")
 
 
+def engines_that_answer() -> None:
+    play(Story.never_attached, Story.shares_of_bytes, Story.notices, Story.no_guessed_version, Story.straight_to_the_newest)
+
+
+def engines_that_do_not_answer() -> None:
+    """A daemon waits a minute before it gives up on one."""
+    play(Story.not_following, Story.detach_closes_the_gate)
+
+
 if __name__ == "__main__":
-    main(test)
+    main(lambda: together(engines_that_answer, engines_that_do_not_answer))

@@ -85,9 +85,10 @@ def under_load() -> None:
 def bound_and_spanning() -> None:
     with Pair() as p:
         single = Asked(p.port, body_of("id=1 rate=40", 24), "exact=1")
-        spans = Asked(p.port, body_of("id=2 rate=40", 100, stream=True))
+        p.engine.tell("holds 1")
+        spans = Asked(p.port, body_of("id=2 hold=3", 100, stream=True))
         p.engine.heard("took 1")
-        p.engine.heard("took 2")
+        p.engine.heard("held")
         p.prepare(2)
         late = Asked(p.port, body_of("id=3"), "exact=1")
         assert late.reply().status == 409
@@ -98,6 +99,7 @@ def bound_and_spanning() -> None:
         p.ready(2)
         assert "done 1 tokens=24" in p.engine.lines(), "ready while a bound request runs"
         p.change(2)
+        p.engine.tell("holds 0")
         assert single.reply().stamp() == (1, 1)
         r = waits.reply()
         assert r.stamp() == (2, 2) and r.versions() == [2], r.body
@@ -237,10 +239,12 @@ def looked_after() -> None:
 def labelled() -> None:
     """SGLang learns the new version's label, and goes on with its requests."""
     with Pair("--health", "1000", kind="sglang") as p:
-        spans = Asked(p.port, body_of("id=1 rate=100", 200))
-        p.engine.heard("took 1")
+        p.engine.tell("holds 1")
+        spans = Asked(p.port, body_of("id=1 hold=3", 200))
+        p.engine.heard("held")
         p.commit(2)
         p.engine.heard("label 2")
+        p.engine.tell("holds 0")
         assert spans.reply().versions()[-1] == 2
 
 

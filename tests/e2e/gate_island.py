@@ -44,10 +44,13 @@ def test() -> None:
             r = ask(w.port, body_of("", 2), "exact=1, wait=0s")
             assert r.status == 200 and r.versions() == [1, 1], (asked, r)
             asked += 1
-        spans = Asked(w.port, body_of("rate=20", 100))
+        w.engine.tell("holds 1")
+        spans = Asked(w.port, body_of("hold=3", 6))
+        w.engine.heard("held")
         slow.process.send(signal.SIGCONT)
         lab.wait("both serve version 2", 30, lambda: w.host.served() == 2 and slow.served() == 2)
         assert ask(w.port, body_of(""), "exact=1").status == 409
+        w.engine.tell("holds 0")
         r = spans.reply()
         assert r.stamp() == (1, 2) and sorted(set(r.versions())) == [1, 2], r
         print(f"{asked} requests for version 1 were answered while the island waited")

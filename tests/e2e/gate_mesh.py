@@ -56,10 +56,12 @@ def versions_are_loaded(w: Whole) -> None:
     for number in range(3, 9, 2):
         old = w.version
         bound = Asked(w.port, body_of(f"id={number} rate=50", 30), f"exact={old}")
-        spans = Asked(w.port, body_of(f"id={number + 1} rate=50", 120, stream=True))
+        w.engine.tell("holds 1")
+        since, spans = len(w.engine.said), Asked(w.port, body_of("hold=3", 6, stream=True))
         w.engine.heard(f"took {number} ")
-        w.engine.heard(f"took {number + 1} ")
+        w.engine.heard("held", since)
         w.next()
+        w.engine.tell("holds 0")
         r = bound.reply()
         assert r.status == 200 and r.versions() == [old] * 30, r
         r = spans.reply()

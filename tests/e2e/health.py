@@ -83,6 +83,7 @@ class Story(Fleet):
             self.lab.wait(f"{h.name} serves the head", 60, lambda: h.served() == self.truth.head)
             same(f"{h.name}'s engine", self.check_answer(self.engines[h.name]), self.truth.head)
             life, felt = self.truth.lives[h.name], self.engines[h.name].ask("state")["last_pause_ms"]
+            self.lab.wait(f"{h.name} logs its commit", 60, lambda: "commit_done" in self.events(h, self.truth.head))
             logged = float(self.events(h, self.truth.head)["commit_done"]["pause_ms"])
             life.pause_ms = Within(logged - 0.002, logged + 0.002)
             life.apply_ms = Within(logged, (time.time_ns() - self.began_ns) / 1e6)

@@ -9,6 +9,7 @@ import os
 import shutil
 import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Dict, List
 
@@ -118,7 +119,9 @@ class Story:
     def wait_folder(self, newest: int) -> List[int]:
         """Versions in the mirror, once its head is at the newest: every byte of it was read."""
         def there() -> bool:
-            return (self.folder / "heads" / POLICY).exists() and read_mirror(self.folder, POLICY)[0]["to"] == newest
+            with suppress(FileNotFoundError):  # The objects of an older head may be removed while they are read.
+                return bool(read_mirror(self.folder, POLICY)[0]["to"] == newest)
+            return False
 
         self.lab.wait(f"the mirror is at version {newest}", 20, there, every=0.2)
         return [int(m["to"]) for m in read_mirror(self.folder, POLICY)]
@@ -169,9 +172,8 @@ class Story:
         shutil.rmtree(h.state / "objects")
         h.start()
         self.wait_held([h], 2)
-        crossed = sum(o["border_rx_bytes"] for o in h.objects(POLICY))
-        expect("bytes that the server sent, and those that crossed the border, as the host says", crossed,
-               sum(self.nginx.sent().values()) - before)
+        self.lab.wait("the server has logged as many bytes as the host says have crossed the border", 30,
+                      lambda: sum(o["border_rx_bytes"] for o in h.objects(POLICY)) == sum(self.nginx.sent().values()) - before)
 
     def trainer_returns(self) -> None:
         """Old things leave the folder with the store."""
@@ -185,10 +187,10 @@ class Story:
         self.wait_held(self.three + [self.alone], 3)
         self.trainer.publish(POLICY, VERSIONS[3], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 4)
-        reached = self.wait_folder(4)
-        expect("the newest two in the mirror", reached[:2], [4, 3])
-        for folder in ("manifests", "objects"):
-            expect(f"files in {folder}, one of them of another policy", len(list((self.folder / folder).iterdir())), len(reached) + 1)
+        expect("the newest two in the mirror", self.wait_folder(4)[:2], [4, 3])
+        for folder in ("manifests", "objects"):  # Old files are removed after the head is written.
+            self.lab.wait(f"{folder} has what the head reaches, and one file of another policy", 30,
+                          lambda f=folder: len(list((self.folder / f).iterdir())) == len(self.wait_folder(4)) + 1)
         expect("versions of the other policy", [m["to"] for m in read_mirror(self.folder, OTHER)], [0])
 
     def copy_once(self) -> None:

@@ -250,7 +250,7 @@ class Story(Monitored):
         for h in self.lab.hosts:
             h.set("monitor", listen="127.0.0.1:7600")
             h.start()
-        assert any(h.log_has("<4>", "event=monitor_missing") for h in self.lab.hosts)
+        self.lab.wait("a warning", 30, lambda: any(h.log_has("<4>", "event=monitor_missing") for h in self.lab.hosts))
 
 
 def test() -> None:

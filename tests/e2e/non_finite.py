@@ -81,7 +81,7 @@ def the_warning_lasts_until_the_repair(host):
     assert trouble(host)[0] is None
     weights[HEAD][0, 0] = weights[UP][299, 256] = NAN
     publish(host, 0, [f"{HEAD}, {UP}"], weights.save(directory))
-    assert host.log_has("have become NaN", UP)
+    host.await_log("have become NaN", UP)
     host.stop()
     host.start()
     host.lab.wait("health remembers", 30, lambda: host.status() and trouble(host)[0] == "non_finite")

@@ -178,7 +178,7 @@ class Story(Pooled):
         with self.traffic.running(CLIENTS):
             for h in (self.near, self.late):
                 self.start(h)
-                self.lab.wait(f"{h.name} gets requests", 60, lambda h=h: self.taken_by(h))
+                self.lab.wait(f"{h.name} gets requests", 60, lambda h=h: self.taken_by(h) > 0)
             stream = self.stream_on(self.near, 20)
             self.drain(self.near)
             r = stream.reply()
@@ -211,7 +211,7 @@ class Story(Pooled):
             self.traffic.goes_on()  # What was sent before has reached the engine after this.
             self.gets_no_more(self.near)
         assert self.metric("islands") == 2
-        assert self.trainer.log_has("tunnel_down", "near", "no longer a member"), "the pool did not end the tunnel itself"
+        self.trainer.await_log("tunnel_down", "near", "no longer a member")  # The pool has ended the tunnel itself.
         self.check()
 
     def a_pool_behind_nat_reaches_the_island_that_has_an_address(self) -> None:
@@ -228,7 +228,7 @@ class Story(Pooled):
             return max((o["have"] / o["pieces"] for o in self.natted.objects("large")), default=0)
 
         self.trainer.publish("large", checkpoint(self.lab.root / "large", 64 << 20).parent, anchor=True, as_is=True)
-        self.lab.wait("the anchor is being fetched", 60, progress)
+        self.lab.wait("the anchor is being fetched", 60, lambda: progress() > 0)
         replies = [ask(self.port, body_of(f"{i} bytes={1 << 19} " + "x" * (1 << 19))) for i in range(20)]
         assert all(r.status == 200 and r.whole and r.headers["policy-island"] == "natted" for r in replies)
         assert progress() < 1, "the anchor was complete before the requests"

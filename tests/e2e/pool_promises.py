@@ -285,7 +285,7 @@ class Story(Pooled):
                 asked = [Asked(self.port, body_of(f"late={0 if hangs else 8000}"), path="/generate") for _ in range(2)]
                 self.lab.wait("they are sent", 60, lambda: self.metric("in_flight") == 2)
             assert {request.reply().headers["policy-island"] for request in asked} == {"second" if hangs else "first"}
-            assert bool(self.trainer.log_has("island_ejected")) == hangs
+            assert self.trainer.await_log("island_ejected") if hangs else not self.trainer.log_has("island_ejected")
 
     def a_handover_works_with_an_older(self, h: Host, older: Tools) -> None:
         """The older daemon also has to open the state directory that the new one has written."""

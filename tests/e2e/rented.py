@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import signal
@@ -10,8 +11,9 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 
-from common import BUILD, is_gone, main, series
+from common import BUILD, apart, is_gone, main, series
 from holding import Host, install_stand_in, until
 from machines import Internet, Machine
 from pool_parts import Request
@@ -147,18 +149,23 @@ def no_port(net: Internet) -> None:
     assert "login" not in trainer.run("up", "--join", made["token"], "--name", "second", "--timeout", 0, code=None)
 
 
-def test() -> None:
+def in_own_internets(*stories: Callable[[Internet], None]) -> None:
+    """Runs the stories at the same time, because they mostly wait."""
+    def with_internet(story: Callable[[Internet], None]) -> Callable[[], None]:
+        @functools.wraps(story)
+        def run() -> None:
+            with Internet(BUILD / "tools/godwit") as net:
+                story(net)
+
+        return run
+
     try:
         enter_own_network()
     except Missing as e:
         print(f"NOT RUN: {e}")
         sys.exit(77)
-    for story in (one_mapped_port, no_port):
-        if story.__name__ in sys.argv[1:] or not sys.argv[1:]:
-            with Internet(BUILD / "tools/godwit") as net:
-                story(net)
-            print(f"- {story.__name__.replace('_', ' ')}")
+    apart(*map(with_internet, stories))
 
 
 if __name__ == "__main__":
-    main(test)
+    main(lambda: in_own_internets(one_mapped_port, no_port))

@@ -9,7 +9,6 @@ import shlex
 import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -19,8 +18,7 @@ from typing import Any
 from common import BUILD, main
 from holding import Host, until
 from machines import Internet, Machine, ip
-from rented import POOL_PORT, VERSIONS, publish_and_ask, start_island
-from wan.regions import Missing, enter_own_network
+from rented import POOL_PORT, VERSIONS, in_own_internets, publish_and_ask, start_island
 
 RELAYS = ["10.99.0.1:7401", "10.99.0.2:7402"]
 
@@ -81,6 +79,7 @@ def frozen_relays(net: Internet) -> None:
     relays = {name_of(at): Host(start_relay(net, at, made), "relay").daemon() for at in RELAYS}
     start_island(island, made["token"], "--advertise", address)
     publish_and_ask(trainer, pool, 0)
+    eventually("both relays are known", lambda: relays.keys() <= hosts(trainer).keys())
     await_health(trainer)
     assert "reached through the relay" in trainer.run("doctor", "--json", code=None)
     eventually("a relay shows its traffic", lambda: any(hosts(trainer)[name]["tx_bytes"] > 10_000 for name in relays))
@@ -191,20 +190,6 @@ def provider_variables(net: Internet) -> None:
     assert "reach 10.99.0.7:40001," in trainer.run("up"), "the stale address has come back"
 
 
-def test() -> None:
-    stories = (frozen_relays, missing_and_full_relays, a_relay_that_nobody_needs, both_families, large_packets,
-               provider_variables)  # fmt: skip
-    for story in stories:
-        if story.__name__ in sys.argv[1:] or not sys.argv[1:]:
-            try:
-                enter_own_network()
-            except Missing as e:
-                print(f"NOT RUN: {e}")
-                sys.exit(77)
-            with Internet(BUILD / "tools/godwit") as net:
-                story(net)
-            print(f"- {story.__name__.replace('_', ' ')}", flush=True)
-
-
 if __name__ == "__main__":
-    main(test)
+    main(lambda: in_own_internets(frozen_relays, missing_and_full_relays, a_relay_that_nobody_needs, both_families, large_packets,
+                                  provider_variables))  # fmt: skip

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from common import BUILD, TOP, is_gone, main, series
+from common import BUILD, TOP, apart, is_gone, main, series
 from procs import wait_for
 from sanitizer import environment_for
 from user import User
@@ -189,12 +189,5 @@ def an_island_waits_for_the_trainer():
         assert len(island.json("mesh", "members")["members"]) == 2
 
 
-def test():
-    stories = (two_meshes_never_mix, one_of_several_daemons_gets_the_state, a_job_moves_to_another_node,
-               nothing_is_signed_without_the_claim, an_island_waits_for_the_trainer)
-    for story in stories:
-        story()
-        print("-", story.__name__.replace("_", " "))
-
-
-main(test)
+main(lambda: apart(two_meshes_never_mix, one_of_several_daemons_gets_the_state, a_job_moves_to_another_node,
+                   nothing_is_signed_without_the_claim, an_island_waits_for_the_trainer))

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from common import BUILD, KEEP, main, series, together
+from common import BUILD, KEEP, apart, main, series
 from fleet import POLICY, Fleet
 from mesh import Host, Lab
 from procs import run, wait_for
@@ -142,5 +142,5 @@ def a_host_with_less_says_so_and_fetches_nothing() -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: together(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
-                          a_host_with_less_says_so_and_fetches_nothing))
+    main(lambda: apart(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
+                       a_host_with_less_says_so_and_fetches_nothing))

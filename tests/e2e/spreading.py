@@ -23,10 +23,10 @@ MBIT = 2  # an anchor would take 45 s if it had the border to itself
 
 class Story:
     def __init__(self, lab: WanLab) -> None:
-        self.lab, self.fleet = lab, Fleet(lab, {"us": 3})
+        self.lab, self.fleet = lab, Fleet(lab, {"us": 5})
         self.model = Drift(lab.tools, lab.root / "model", "16M", 0.002)
         self.trainer, self.island = self.fleet.trainer, self.fleet.islands[0]
-        self.newcomers = [self.fleet.islands.pop(), self.fleet.islands.pop()]
+        self.newcomers = [self.fleet.islands.pop() for _ in range(4)]
         self.version = 0
 
     def begin(self) -> None:
@@ -82,6 +82,8 @@ class Story:
             said = self.publish(anchor=True, changed=changed)
             if not said["anchor"] or self.newest_anchor() != self.version:
                 raise Failed(f"an anchor was requested, but the answer is {said}")
+            self.neighbour.stop()  # It would go on with its earlier anchor for most of a minute.
+            self.join_neighbour()
             self.steps_overtake(what, self.version)
         requested, self.model.density = self.newest_anchor(), 0.1
         # Large steps bring about the next anchor. They cross quickly while there is no neighbour, to which it could cross too.

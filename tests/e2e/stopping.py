@@ -5,23 +5,20 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 
-from common import BUILD, is_gone, main, series
+from common import BUILD, TOP, apart, is_gone, main, series
 from holding import Host, install_stand_in, until
 from pool_parts import Request, finish_reason
 from user import User
 
+sys.path.insert(0, str(TOP / "tests/gate"))
+from parts import free_port  # noqa: E402
+
 FOR_EVER = "1h"
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
 
 
 def status(address: tuple[str, int], path: str, body: object = None) -> int:
@@ -200,7 +197,7 @@ class Story:
         assert b"drained" not in Request(self.a.gate, "/generate", {}).reply().body
 
 
-def test() -> None:
+def all_ways_of_stopping() -> None:
     with User(BUILD / "tools/godwit") as user:
         story = Story(user)
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
@@ -215,4 +212,4 @@ def test() -> None:
 
 
 if __name__ == "__main__":
-    main(test)
+    main(lambda: apart(all_ways_of_stopping))

@@ -13,7 +13,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from common import BUILD, TOP, main, series
+from common import BUILD, TOP, apart, main, series
 from procs import wait_for
 from sanitizer import environment_for
 from user import User
@@ -210,7 +210,7 @@ def in_the_foreground() -> None:
         assert process.wait(60) == 0 and "No host" in user.run("down")
 
 
-def test() -> None:
+def all_stories() -> None:
     for story in (three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
                   directories_behind_links, a_pool_beyond_loopback_gets_a_token,
                   the_manual_moves_the_root_keys_offline, in_the_foreground):
@@ -218,4 +218,4 @@ def test() -> None:
         print("-", story.__name__.replace("_", " "))
 
 
-main(test)
+main(lambda: apart(all_stories))

@@ -47,6 +47,12 @@ void set_paused(struct engine *e, int paused)
 	}
 }
 
+static void set_holds(struct engine *e, int holds)
+{
+	e->holds = holds;
+	set_paused(e, e->paused); /* This wakes the requests that are held. */
+}
+
 /* --- standard input --- */
 
 static void odd_route(struct engine *e, const char *path, unsigned status)
@@ -73,7 +79,7 @@ static void command(struct engine *e, const char *line)
 	else if (strncmp(line, "incremental ", 12) == 0)
 		e->is_incremental = line[12] == '1';
 	else if (strncmp(line, "holds ", 6) == 0)
-		e->holds = line[6] == '1';
+		set_holds(e, line[6] == '1');
 	else if (strcmp(line, "pause") == 0)
 		set_paused(e, 1);
 	else if (strcmp(line, "resume") == 0)

@@ -14,7 +14,7 @@
  *     rate=N    tokens a second; without it all are computed at once
  *     late=MS   before the first token
  *     stall=I   token I takes a second longer
- *     hold=I    after the line "holds 1", the request says "held" and never computes token I
+ *     hold=I    after the line "holds 1", the request says "held" and waits before token I until "holds 0"
  *     die=I     the connection ends before token I
  *     bytes=N   of a reply that is no stream, beside the tokens
  *     lora=1    its model is looked up among the adapters, and which one it uses is told
@@ -59,7 +59,7 @@ struct job {
 	uint64_t due_ns;
 	char lie[16];
 	const struct ending *ending; /* of a route without finish reasons, or NULL */
-	int stream, held, close_after;
+	int stream, held, has_said_held, close_after;
 	struct gw_wr versions; /* of each token, where the reply is no stream */
 	struct gw_wr prompt;   /* its token ids, as text */
 	uint64_t earlier;      /* how many of them are earlier output */

@@ -201,7 +201,9 @@ void job_step(struct engine *e, struct conn *c)
 		if (j->done == j->tokens)
 			break;
 		if (e->holds && j->hold == j->earlier + j->done) {
-			puts("held");
+			if (!j->has_said_held)
+				puts("held");
+			j->held = j->has_said_held = 1;
 			conn_flush(e, c);
 			return;
 		}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import socket
 import subprocess
 import sys
@@ -19,17 +20,22 @@ from procs import Failed, Process, run, tail, wait_for  # noqa: E402, F401
 RUN = "1f3a" + "0" * 28
 
 
-GIVEN: set[int] = set()
+PORTS = range(28000, 32768)  # Linux chooses ports above these for sockets that name none.
+RESERVATIONS: list[socket.socket] = []
 
 
 def free_port() -> int:
-    """Never the same twice: the first may not be in use yet."""
+    """No other test gets the port while this process lives, although nothing listens there yet, or during a restart."""
     while True:
-        with socket.socket() as s:
-            s.bind(("127.0.0.1", 0))
-            port = int(s.getsockname()[1])
-        if port not in GIVEN:
-            GIVEN.add(port)
+        port, reservation = random.SystemRandom().choice(PORTS), socket.socket(socket.AF_UNIX)
+        try:
+            reservation.bind(f"\0godwit-test-port-{port}")
+            with socket.socket() as probe:
+                probe.bind(("", port))
+        except OSError:
+            reservation.close()
+        else:
+            RESERVATIONS.append(reservation)
             return port
 
 

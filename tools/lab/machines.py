@@ -31,7 +31,7 @@ class Machine(User):
 
 
 class Internet(ExitStack):
-    """This process must have entered a network of its own, which has the public addresses and forwards nothing."""
+    """The calling thread must have entered a network of its own, which has the public addresses and forwards nothing."""
 
     def __init__(self, godwit: Path) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ class Internet(ExitStack):
         self.count += 1
         net, holder = f"10.88.{self.count}", self._start("unshare", "--net", "sleep", "infinity")
         space = Path(f"/proc/{holder.pid}/ns/net")
-        wait_for("the namespace exists", 60, lambda: space.readlink() != Path("/proc/self/ns/net").readlink(), [])
+        wait_for("the namespace exists", 60, lambda: space.readlink() != Path("/proc/thread-self/ns/net").readlink(), [])
         inside = ["nsenter", f"--net={space}"]
         ip(f"link add to{self.count} type veth peer name out netns {holder.pid}")
         ip(f"addr add {net}.1/24 dev to{self.count}")
@@ -74,6 +74,6 @@ class Internet(ExitStack):
             f'BasicAuth {" ".join(PROXY_LOGIN)}\nLogFile "{directory}/tinyproxy.log"\nLogLevel Connect\n'
         )
         proxy = self._start("tinyproxy", "-d", "-c", os.fspath(file))
-        while f":{PROXY_PORT:04X} " not in Path("/proc/self/net/tcp").read_text() and proxy.poll() is None:
+        while f":{PROXY_PORT:04X} " not in Path("/proc/thread-self/net/tcp").read_text() and proxy.poll() is None:
             time.sleep(0.05)
         return f"http://{':'.join(PROXY_LOGIN)}@{address}:{PROXY_PORT}"

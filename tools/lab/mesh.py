@@ -178,6 +178,10 @@ class Host:
                 return line
         return None
 
+    def await_log(self, *words: str) -> str:
+        """Another thread writes the daemon's log, so on a busy machine a line may follow the reply that it explains."""
+        return wait_for(f"{self.name} logs {words}", 60, lambda: self.log_has(*words), [self.process])
+
 
 class Forwarder:
     """The only way between regions; counts bytes by (from, to, channel)."""

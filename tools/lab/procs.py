@@ -100,19 +100,28 @@ def run(argv: Sequence[str], timeout: float = 120, env: Optional[Dict[str, str]]
 
 def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], alive: Sequence[Process] = (),
              every: float = 0.05) -> T:
-    """The condition's value as soon as it is neither None nor False. Failed when the time is over, or as soon as one
-    of `alive` is not."""
-    end = time.monotonic() + seconds
+    """The condition's value as soon as it is true or the number 0, which may be a version. Failed when the time is over,
+    or as soon as one of `alive` is not. A long wait asks less often, unless `every` is below its default."""
+    began = time.monotonic()
     while True:
         value = condition()
-        if value is not None and value is not False:
+        if value or (value == 0 and value is not False):
             return value
         for p in alive:
             p.check()
-        if time.monotonic() > end:
+        if time.monotonic() > began + seconds:
             logs: List[str] = [f"--- {p.name}\n{tail(p.log)}" for p in alive]
             raise Failed(f"timed out after {seconds:g} s waiting for this condition: {what}\n" + "\n".join(logs))
-        time.sleep(every)
+        time.sleep(every if every < 0.05 else max(every, min(0.25, (time.monotonic() - began) / 50)))
+
+
+def is_gone(pid: int) -> bool:
+    """A process is shown as a zombie as soon as its first thread has ended, while the others still hold its files."""
+    try:
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+        return state == "Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
+    except OSError:
+        return True
 
 
 def end_on_signals() -> None:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from procs import Failed, wait_for
+from procs import Failed, is_gone, wait_for
 
 INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN")
 
@@ -62,9 +62,10 @@ class User:
 
     def end_supervision(self, name: str) -> None:
         """The host's daemon then stays dead if it is killed."""
-        for pid in wait_for(f"the supervisor of {name}", 60, lambda: self.supervisors(name)):
+        pids = wait_for(f"the supervisor of {name}", 60, lambda: self.supervisors(name))
+        for pid in pids:
             os.kill(pid, signal.SIGKILL)
-        wait_for(f"the end of the supervisor of {name}", 60, lambda: not self.supervisors(name))
+        wait_for(f"the end of the supervisor of {name}", 60, lambda: all(map(is_gone, pids)))
 
     def json(self, *words: object, code: int | None = 0) -> Any:
         output = self.run(*words, "--json", code=code)
