@@ -85,8 +85,17 @@ groups:
             The log names the tensor. Check which checkpoint the engine loaded, whether anything else writes to its
             weights, and its memory. Do not trust the rollouts that it produced since the last successful check.
 
+      - alert: GodwitChainWrong
+        expr: increase(godwit_verify_failures_total{stage="chain"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The patches that {{ $labels.instance }} has published do not produce the signed weights."
+          remedy: >-
+            If godwit health still shows wrong_chain, stop the trainer and publish its newest complete checkpoint with
+            godwit seed publish DIR --anchor. Test the memory of the trainer's hosts.
+
       - alert: GodwitVerificationFailing
-        expr: increase(godwit_verify_failures_total{stage!="weights"}[15m]) > 3
+        expr: increase(godwit_verify_failures_total{stage!~"weights|chain"}[15m]) > 3
         labels: {severity: warning}
         annotations:
           summary: "Data that {{ $labels.instance }} receives keeps failing verification ({{ $labels.stage }})."

@@ -84,6 +84,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'godwit_verify_failures_total{stage="chain",region="ill"}', values: 0x20 1x9}
+      - {series: 'godwit_verify_failures_total{stage="chain",region="well"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (region) (max_over_time(ALERTS{alertname="GodwitChainWrong", alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples: [{labels: '{region="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'godwit_verify_failures_total{stage="piece",region="ill"}', values: 0+1x30}
       - {series: 'godwit_verify_failures_total{stage="piece",region="well"}', values: 0x20 1x9}
     promql_expr_test:

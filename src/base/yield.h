@@ -15,9 +15,10 @@
 enum { GW_YIELD_STEP = 1, GW_YIELD_REQUESTS = 2 };
 enum { GW_YIELD_CREDIT_PER_WORK = 3, GW_YIELD_REQUESTS_MAX_NS = 1000000000 };
 
-/* Starts zeroed, except for max_ns. */
+/* Starts zeroed, except for max_ns and `ignored`. */
 struct gw_yield {
 	int64_t max_ns;			      /* the longest wait for steps; with 0, the work never yields */
+	int ignored;			      /* the kinds of demand that it does not wait for */
 	int64_t credit_ns, request_credit_ns; /* negative if the last wait took longer than it should have */
 	uint64_t decided_ns;
 	int waits_for; /* GW_YIELD_STEP, GW_YIELD_REQUESTS or 0 */
@@ -41,6 +42,7 @@ static inline int gw_yield_decide(struct gw_yield *y, int demand, uint64_t now_n
 		gw_yield_add_credit(&y->request_credit_ns, y->waits_for ? -ns : ns,
 				    y->max_ns ? GW_YIELD_REQUESTS_MAX_NS : 0);
 	y->decided_ns = now_ns;
+	demand &= ~y->ignored;
 	y->waits_for = y->credit_ns > 0 ? demand & GW_YIELD_STEP : 0;
 	if (!y->waits_for && y->request_credit_ns > 0)
 		y->waits_for = demand & GW_YIELD_REQUESTS;

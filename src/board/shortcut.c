@@ -33,15 +33,14 @@ int gw_shortcut_pays(const struct gw_shortcut_way *w, uint64_t fold_bytes)
 enum gw_shortcut gw_shortcut_next(const struct gw_shortcut_way *w)
 {
 	uint64_t least = gw_max_u64(w->folded_bytes, gw_max_u64(w->skip_bytes, w->largest_bytes));
-	int too_long = w->steps >= many(w), hopeless = w->unfoldable || over(least, 3, w->anchor_bytes);
+	int too_long = w->steps >= many(w), hopeless = over(least, 3, w->anchor_bytes);
 
 	if (!too_long && cost(w) < (w->least_bytes ? w->least_bytes : GW_SHORTCUT_LEAST_BYTES))
 		return GW_SHORTCUT_NONE;
-	if (over(cost(w), hopeless ? 3 : 5, w->anchor_bytes) || (too_long && w->unfoldable) || w->steps >= 2 * many(w))
+	if (over(cost(w), hopeless ? 3 : 5, w->anchor_bytes) || w->steps >= 2 * many(w))
 		return GW_SHORTCUT_ANCHOR;
 	/* A little more than pays: the fold will be somewhat larger than the least that it can be. */
-	return !w->unfoldable && w->steps + (w->skip_bytes != 0) > 1 && pays(w, least, GW_SHORTCUT_SAVES * 4 / 5) ? GW_SHORTCUT_SKIP
-														 : GW_SHORTCUT_NONE;
+	return w->steps + (w->skip_bytes != 0) > 1 && pays(w, least, GW_SHORTCUT_SAVES * 4 / 5) ? GW_SHORTCUT_SKIP : GW_SHORTCUT_NONE;
 }
 
 void gw_shortcut_step(struct gw_shortcut_way *w, uint64_t bytes)

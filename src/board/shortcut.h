@@ -10,7 +10,7 @@
  * anchor and no fold would bring it below that, or over 0.5 times, a new anchor does.
  *
  * Many steps are folded however small they are: each is an object that hosts keep. Where still more of them have come, since no
- * fold was made in time, or none can be, a new anchor ends the way: however many versions a run has, what is kept of it has a bound.
+ * fold was made in time, a new anchor ends the way: however many versions a run has, what is kept of it has a bound.
  *
  * Ways of a few bytes are left alone.
  */
@@ -31,7 +31,6 @@ struct gw_shortcut_way {
 	uint64_t folded_bytes;  /* the last fold from this anchor, published or not; 0: none was made */
 	uint32_t steps;
 	uint32_t many;  /* steps; 0: GW_SHORTCUT_STEPS_MAX, which is the most */
-	int unfoldable; /* the anchor's folder is gone: anchors alone can help */
 	uint64_t least_bytes; /* 0: GW_SHORTCUT_LEAST_BYTES */
 };
 

@@ -20,7 +20,7 @@ _Static_assert((int)GW_SWARM_OBJECTS_MAX >= (int)GW_BOARD_MANIFESTS_MAX, "what t
 struct spare {
 	struct gw_digest id;
 	uint64_t bytes, created_ns;
-	int whole;
+	int whole, is_superseded;
 };
 
 struct stock {
@@ -35,11 +35,13 @@ static uint64_t room_of(const struct gw_manifest *m)
 	return m->object_bytes + (m->table_pieces ? (uint64_t)m->object_pieces * 32 : 0);
 }
 
-/* Half of an object that nobody fetches any more first, then by age. */
+/* Superseded anchors go first, then half of an object that nobody fetches any more, and then the oldest. */
 static int goes_first(const void *a, const void *b)
 {
 	const struct spare *x = a, *y = b;
 
+	if (x->is_superseded != y->is_superseded)
+		return y->is_superseded - x->is_superseded;
 	if (x->whole != y->whole)
 		return x->whole - y->whole;
 	if (x->created_ns != y->created_ns)
@@ -47,7 +49,7 @@ static int goes_first(const void *a, const void *b)
 	return memcmp(&x->id, &y->id, sizeof x->id);
 }
 
-static int note(struct stock *s, const struct gw_board_stored *o)
+static int note(struct stock *s, const struct gw_board_stored *o, int is_superseded)
 {
 	if (s->n == s->cap) {
 		size_t cap = s->cap ? s->cap * 2 : 64;
@@ -58,7 +60,7 @@ static int note(struct stock *s, const struct gw_board_stored *o)
 		s->v = v;
 		s->cap = cap;
 	}
-	s->v[s->n++] = (struct spare){o->manifest->id, room_of(o->manifest), o->manifest->created_ns, o->whole};
+	s->v[s->n++] = (struct spare){o->manifest->id, room_of(o->manifest), o->manifest->created_ns, o->whole, is_superseded};
 	return 0;
 }
 
@@ -111,6 +113,18 @@ static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 		gw_board_leads_to_first_anchor(n->board, m));
 }
 
+/* An anchor of this host's own that its head no longer lists. It is known only as the source of a bridge, or as part of an
+ * earlier run, and no host would start from it. */
+static int is_superseded(const struct gw_node *n, const struct gw_manifest *m)
+{
+	const struct gw_head *h = gw_board_head(n->board, m->policy);
+	int is = h && m->kind == GW_KIND_ANCHOR && gw_name_listed(n->publishes, m->policy);
+
+	for (uint32_t i = 0; is && i < h->anchor_count; i++)
+		is = !gw_digest_equal(&m->id, &h->anchors[i].manifest);
+	return is;
+}
+
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 {
 	const int believes_publisher = gw_stall_observe(&n->disowned, n->disowned.has_work, 0, now) >= DISOWNED_NS;
@@ -137,7 +151,7 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		if (!err && !all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
 		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
-			err = note(s, &o);
+			err = note(s, &o, is_superseded(n, o.manifest));
 	}
 	(void)gw_stall_observe(&n->disowned, any_disowned, 0, now);
 	return err;
@@ -149,7 +163,7 @@ static int collect(struct gw_node *n, struct stock *s, uint64_t low)
 
 	if (s->n)
 		qsort(s->v, s->n, sizeof *s->v, goes_first);
-	for (size_t i = 0; !err && i < s->n && (s->bytes > low || s->count > OBJECTS_HIGH); i++) {
+	for (size_t i = 0; !err && i < s->n && (s->v[i].is_superseded || s->bytes > low || s->count > OBJECTS_HIGH); i++) {
 		struct gw_event ev = {.kind = GW_EV_COLLECT, .object = s->v[i].id};
 
 		s->bytes -= s->v[i].bytes;
@@ -245,7 +259,7 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 		err = collect(n, &s, store_limit(n) / 8 * LOW_EIGHTHS);
 	else if (!err && n->room_bytes && !n->disk_bytes)
 		err = leave_room(n, &s);
-	else if (!err && s.count > OBJECTS_HIGH)
+	else if (!err)
 		err = collect(n, &s, s.bytes);
 	free(s.v);
 	return err;

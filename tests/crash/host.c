@@ -382,7 +382,7 @@ static void check_published(struct host *h, const struct host_told *told)
 {
 	uint64_t newest = gw_publisher_newest(h->core->publishers.v[0]), published = atomic_load(&told->published);
 	struct gw_publish_job j;
-	char base[64], source[16];
+	char source[16];
 
 	if (published)
 		ck_assert_msg(newest + 1 >= published && newest != UINT64_MAX, "%llu were published, the newest is %llu",
@@ -390,12 +390,10 @@ static void check_published(struct host *h, const struct host_told *told)
 	if (newest == UINT64_MAX)
 		return;
 	ck_assert_uint_le(newest, published);
-	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)newest);
 	ck_assert_int_eq(gw_publisher_hold(h->core->publishers.v[0], &j), 0);
-	ck_assert_msg(!gw_chain_restore(&j.chain, &j.ws, &j.result.why), "%s", j.result.why.text);
+	ck_assert(world_chain_equals(&j.chain, &j.ws, source));
 	gw_publisher_let_go(h->core->publishers.v[0]);
-	ck_assert(same_tree(h->fs, base, source));
 	ck_assert(host_announces(h));
 	ck_assert_uint_gt(head_of(h)->sequence, atomic_load(&told->sequence));
 	ck_assert_uint_eq(head_of(h)->newest, newest);

@@ -140,15 +140,6 @@ static struct gw_publish_result ask(struct life *l, const struct gw_publish_requ
 	return res;
 }
 
-/* The newest version's folder, made where there is none. */
-static int restore(struct life *l, struct gw_publish_job *j, char folder[64])
-{
-	ck_assert_int_eq(gw_publisher_hold(l->pub, j), 0);
-	gw_publisher_let_go(l->pub);
-	(void)snprintf(folder, 64, "%s/base-%llu", j->ws.dir, (unsigned long long)j->chain.version);
-	return gw_chain_restore(&j->chain, &j->ws, &j->result.why);
-}
-
 static int take(void *assembly, struct gw_batch_writer *w)
 {
 	return gw_assembly_take(assembly, 0, w->p, w->n, NULL);
@@ -245,7 +236,9 @@ static void check(struct life *l, const struct mesh *m)
 {
 	struct count c = {l, m, 0};
 	size_t announced = 0;
-	char base[64], source[16];
+	const struct gw_workspace ws = gw_publisher_workspace(l->pub);
+	const struct gw_chain chain = gw_publisher_chain(l->pub);
+	char source[16];
 
 	ck_assert_int_eq(gw_store_list(l->w.store, check_object, &c), 0);
 	for (int v = 0; v < VERSIONS; v++)
@@ -255,10 +248,8 @@ static void check(struct life *l, const struct mesh *m)
 		return;
 	ck_assert_uint_eq(gw_publisher_newest(l->pub), m->newest);
 	ck_assert(!gw_publisher_lacks_anchor(l->pub));
-	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)m->newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)m->newest);
-	ck_assert_int_eq(restore(l, &(struct gw_publish_job){0}, base), 0);
-	ck_assert(same_tree(l->w.fs, base, source));
+	ck_assert(world_chain_equals(&chain, &ws, source));
 }
 
 /* --- the stories --- */

@@ -145,6 +145,20 @@ def a_peer_repairs_the_trainer_and_the_trainer_a_peer():
         s.wait("the peer is repaired", 60, lambda: peer.log_has("repaired", data.parent.name))
 
 
+def a_peer_repairs_a_patch_that_the_trainer_cannot_make_again():
+    with Story() as s:
+        s.begin(1)
+        island = s.newcomer_starts()
+        s.publish()
+        island.equals(s.version, s.weights)
+        s.restart()  # The weights are no longer in memory.
+        data = s.data(2)
+        sound = data.read_bytes()
+        flip(data, -100)
+        s.healed(data, "restored")
+        assert data.read_bytes() == sound
+
+
 def the_mirror_repairs_an_anchor_and_its_piece_table():
     with Story() as s:
         s.begin(1, {"a.weight": ("I64", (2100, 4096))}, mirror=s.root / "mirror")
@@ -179,6 +193,7 @@ main(
         steps_go_on_during_a_replacement,
         deleted_files_are_restored,
         a_peer_repairs_the_trainer_and_the_trainer_a_peer,
+        a_peer_repairs_a_patch_that_the_trainer_cannot_make_again,
         the_mirror_repairs_an_anchor_and_its_piece_table,
         health_says_what_to_do_if_nothing_helps,
     )

@@ -111,9 +111,9 @@ class Test:
         with (self.a.dir / "model.safetensors").open("wb") as f:
             f.truncate(20 * 10**9)
         self.with_keys("disk_low", "at least 6.0 GB", "serve", checkpoint=self.a.dir)
-        for folder, size in (("checkpoints/p/CURRENT", "6.0"), ("publish/p/base-3", "20.0")):
-            (self.a.dir / size / folder).mkdir(parents=True)
-            (self.a.dir / size / folder / "m.safetensors").symlink_to(self.a.dir / "model.safetensors")
+        for file, size in (("checkpoints/p/CURRENT/m.safetensors", "6.0"), ("objects/anchor/data", "20.0")):
+            (self.a.dir / size / file).parent.mkdir(parents=True)
+            (self.a.dir / size / file).symlink_to(self.a.dir / "model.safetensors")
             self.finds("disk_low not_joined", f"at least {size} GB", "--config", str(self.a.conf), "--state", str(self.a.dir / size),
                        FREE_MIB=2000)
         self.with_keys("not_joined", "is free", "host", state=self.a.dir / "not/yet")

@@ -40,7 +40,7 @@ STILL_TOUCHED = {
 TOUCHED_TO_PUBLISH = r"""
     slots(/\.?(publish|sources|bridges|chain)[^/]*)? | claim/.*  # its records, and the claim before a head is signed
     | objects/[^/]+/manifest
-    | publish/[^/]+/[^/]+                                  # moving aside a base that is no longer used
+    | publish/[^/]+/[^/]+                                  # removing the reverse bridge of a discarded anchor
 """
 
 

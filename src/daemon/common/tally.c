@@ -123,13 +123,13 @@ static void published(struct gw_scrape *s, const struct policy *p)
 void gw_tally_metrics(struct gw_scrape *s)
 {
 	static const char *const phases[] = {"fetch", "verify", "stage", "apply"};
-	static const char *const stages[] = {"head", "manifest", "member", "notice", "piece", "weights"};
+	static const char *const stages[] = {"head", "manifest", "member", "notice", "piece", "weights", "chain"};
 
 	for (size_t i = 0; i <= GW_TIME_APPLY; i++)
 		gw_scrape_histogram(s, GW_M_godwit_phase_seconds, GW_LABELS(phases[i]), &times[i]);
 	gw_scrape_histogram(s, GW_M_godwit_pause_seconds, GW_NO_LABELS, &times[GW_TIME_PAUSE]);
 	gw_scrape_histogram(s, GW_M_godwit_convergence_seconds, GW_NO_LABELS, &times[GW_TIME_CONVERGENCE]);
-	for (size_t i = 0; i <= GW_FAILED_WEIGHTS; i++)
+	for (size_t i = 0; i <= GW_FAILED_CHAIN; i++)
 		gw_scrape_u64(s, GW_M_godwit_verify_failures_total, GW_LABELS(stages[i]), failures[i]);
 	gw_scrape_u64(s, GW_M_godwit_apply_failures_total, GW_NO_LABELS, failures[GW_FAILED_APPLY]);
 	for (const struct policy *p = policies; p < policies + POLICIES_MAX; p++)

@@ -1,8 +1,10 @@
 #include "daemon/derive/bridge_making.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/common/anchor_lifetime.h"
@@ -16,7 +18,6 @@ struct making {
 	struct gw_manifest anchor;	  /* its manifest, */
 	struct gw_chain alone;		  /* and the chain that has nothing else */
 	char *patch;			  /* a scratch file */
-	char *origin;			  /* the directory of the run's base */
 	struct gw_diag why;
 };
 
@@ -41,28 +42,12 @@ static int store_bridge(struct making *m, const char *path, struct gw_head_entry
 	return err;
 }
 
-/* --- From the previous run --- */
-
-static int compare_runs(struct making *m)
+static int compare(struct making *m, struct gw_stored_version old, struct gw_stored_version next, const char *path)
 {
-	const struct gw_workspace *ws = m->ws;
-	struct gw_checkpoint *old = NULL, *next = NULL;
-	char *dir = gw_workspace_scratch_path(ws);
-	int err = dir ? gw_chain_open_directory(m->order->previous_run, ws, &old, &m->why) : GW_ENOMEM;
-
-	if (!err)
-		err = gw_chain_unpack_anchor(&m->alone, ws, dir, &m->why);
-	if (!err)
-		err = gw_checkpoint_open(&next, ws->fs, dir, &m->why);
-	if (!err)
-		err = gw_diff(old, next, ws->fs, ws->pool, &with_all_files, m->patch, NULL, &m->why);
-	gw_checkpoint_close(old);
-	gw_checkpoint_close(next);
-	if (dir)
-		(void)gw_publish_remove(ws->fs, dir);
-	free(dir);
-	return err;
+	return gw_chain_compare(old, next, m->ws, &with_all_files, path, NULL, &m->why);
 }
+
+/* --- From the previous run --- */
 
 static int bridge_from_previous_run(struct making *m, struct gw_bridge *out)
 {
@@ -76,7 +61,7 @@ static int bridge_from_previous_run(struct making *m, struct gw_bridge *out)
 		return err;
 	if (m->order->step && gw_digest_equal(&m->order->chain->last, &old->last))
 		return store_bridge(m, m->order->step, source, out);
-	err = compare_runs(m);
+	err = compare(m, (struct gw_stored_version){old, NULL}, (struct gw_stored_version){&m->alone, NULL}, m->patch);
 	return err ? err : store_bridge(m, m->patch, source, out);
 }
 
@@ -90,59 +75,59 @@ static int bridge_of_files(struct making *m, struct gw_bridge *out)
 	return err ? err : store_bridge(m, m->patch, m->alone.anchor, out);
 }
 
-/* The base is about to lose its anchor, so it is kept as a directory. The one that skips were made from will do. */
-static int keep_origin(struct making *m, int may_reuse)
+char *gw_reverse_bridge_path(const char *dir, const struct gw_digest *anchor)
 {
-	char *cached = gw_version_directory(m->ws->dir, m->order->chain->anchor.to);
-	int err = cached ? 0 : GW_ENOMEM;
+	char id[65], leaf[sizeof GW_REVERSE_BRIDGE_PREFIX + sizeof id];
 
-	(void)gw_publish_remove(m->ws->fs, m->origin);
-	if (!err && (!may_reuse || gw_publish_move(m->ws->fs, cached, m->origin, NULL)))
-		err = gw_chain_unpack_anchor(m->order->chain, m->ws, m->origin, &m->why);
-	free(cached);
+	(void)snprintf(leaf, sizeof leaf, GW_REVERSE_BRIDGE_PREFIX "%s", gw_hex(id, anchor->b, sizeof anchor->b));
+	return gw_path_join(dir, leaf);
+}
+
+int gw_reverse_bridge_remove(const struct gw_workspace *ws, const struct gw_digest *anchor)
+{
+	char *path = gw_reverse_bridge_path(ws->dir, anchor);
+	const int err = path ? gw_fs_unlink(ws->fs, path) : GW_ENOMEM;
+
+	free(path);
 	return err;
 }
 
-/* `first` leads from the base to the previous anchor, and is NULL if that is the base. */
-static int compare_with_origin(struct making *m, const struct gw_digest *first)
+static int bridge_both_ways(struct making *m, struct gw_stored_version base, struct gw_head_entry source,
+			    struct gw_bridge *out)
 {
-	const struct gw_bridge_order *order = m->order;
-	struct gw_checkpoint *origin = NULL;
-	int err = gw_checkpoint_open(&origin, m->ws->fs, m->origin, &m->why);
+	const struct gw_stored_version anchor = {&m->alone, NULL};
+	char *reverse = gw_reverse_bridge_path(m->ws->dir, &m->anchor.id);
+	int err = reverse ? gw_chain_check_room(&m->alone, m->ws, &m->why) : GW_ENOMEM;
 
-	if (!err && order->verbatim && !order->step)
-		err = gw_diff(origin, order->verbatim, m->ws->fs, m->ws->pool, &with_all_files, m->patch, NULL,
-			      &m->why);
-	else if (!err)
-		err = gw_chain_fold_from(order->chain, m->ws, origin, first, order->step, m->patch, &m->why);
-	gw_checkpoint_close(origin);
+	if (!err)
+		err = compare(m, base, anchor, m->patch);
+	if (!err)
+		err = store_bridge(m, m->patch, source, out);
+	(void)gw_fs_unlink(m->ws->fs, m->patch);
+	if (!err)
+		err = compare(m, anchor, base, reverse);
+	free(reverse);
 	return err;
 }
 
-/* `bridge` is the listed one at first. */
+/* `bridge` is the listed one at first. The base is the previous anchor, or follows from it by its reverse bridge. */
 static int bridge_from_base(struct making *m, struct gw_bridge *bridge)
 {
-	const struct gw_head_entry start = m->order->chain->anchor;
-	const struct gw_bridge last = *bridge;
+	const struct gw_chain start = gw_chain_of_anchor(m->order->chain->anchor);
 	struct gw_manifest start_manifest;
 	int err;
 
-	if (gw_digest_equal(&last.anchor, &start.manifest) && !gw_digest_equal(&last.source.manifest, &last.anchor)) {
-		err = compare_with_origin(m, &last.manifest);
-		return err ? err : store_bridge(m, m->patch, last.source, bridge);
+	if (gw_digest_equal(&bridge->anchor, &start.last) && !gw_digest_equal(&bridge->source.manifest, &start.last)) {
+		char *reverse = gw_reverse_bridge_path(m->ws->dir, &start.last);
+
+		err = reverse ? bridge_both_ways(m, (struct gw_stored_version){&start, reverse}, bridge->source, bridge) : GW_ENOMEM;
+		free(reverse);
+		return err;
 	}
-	err = gw_stored_manifest(m->ws->store, &start.manifest, &start_manifest);
+	err = gw_stored_manifest(m->ws->store, &start.last, &start_manifest);
 	if (err || !gw_digest_is_zero(&start_manifest.previous))
 		return err; /* The run has left its base behind. */
-	for (int may_reuse = !m->order->chain->bridges; may_reuse >= 0; may_reuse--) {
-		m->why.text[0] = 0;
-		err = keep_origin(m, may_reuse);
-		if (!err)
-			err = compare_with_origin(m, NULL);
-		if (!err || err == GW_ENOSPACE || err == GW_EINTR)
-			break;
-	}
-	return err ? err : store_bridge(m, m->patch, start, bridge);
+	return bridge_both_ways(m, (struct gw_stored_version){&start, NULL}, start.anchor, bridge);
 }
 
 /* --- Both --- */
@@ -164,10 +149,9 @@ void gw_bridges_make(struct gw_bridges *bridges, const struct gw_workspace *ws, 
 		.order = order,
 		.made = anchor,
 		.alone = gw_chain_of_anchor((struct gw_head_entry){anchor->id, anchor->spec.to, anchor->spec.to}),
-		.patch = gw_workspace_scratch_path(ws),
-		.origin = gw_path_join(ws->dir, GW_ORIGIN_NAME)};
+		.patch = gw_workspace_scratch_path(ws)};
 
-	if (m.patch && m.origin && !gw_stored_manifest(ws->store, &anchor->id, &m.anchor)) {
+	if (m.patch && !gw_stored_manifest(ws->store, &anchor->id, &m.anchor)) {
 		if (order->previous_run)
 			report(&m, bridge_from_previous_run(&m, &bridges->from_run));
 		if (order->base != GW_LEAVES_BASE)
@@ -175,14 +159,14 @@ void gw_bridges_make(struct gw_bridges *bridges, const struct gw_workspace *ws, 
 							      : bridge_from_base)(&m, &bridges->from_base));
 	}
 	free(m.patch);
-	free(m.origin);
 }
 
-void gw_bridges_discard(const struct gw_bridges *bridges, struct gw_store *store, const struct gw_digest *anchor)
+void gw_bridges_discard(const struct gw_bridges *bridges, const struct gw_workspace *ws, const struct gw_digest *anchor)
 {
 	const struct gw_bridge *both[] = {&bridges->from_run, &bridges->from_base};
 
+	(void)gw_reverse_bridge_remove(ws, anchor);
 	for (size_t i = 0; i < sizeof both / sizeof both[0]; i++)
 		if (!gw_digest_is_zero(anchor) && gw_digest_equal(&both[i]->anchor, anchor))
-			(void)gw_store_drop(store, &both[i]->manifest, NULL);
+			(void)gw_store_drop(ws->store, &both[i]->manifest, NULL);
 }

@@ -4,9 +4,6 @@
 
 #include "daemon/derive/chain.h"
 
-/* The unpacked base, in the workspace. It exists from the run's second anchor on. */
-#define GW_ORIGIN_NAME "origin"
-
 /* A zeroed one is none. */
 struct gw_bridge {
 	struct gw_digest manifest;
@@ -26,7 +23,6 @@ struct gw_bridge_order {
 	} base;
 	const struct gw_chain *chain;	      /* leads to the anchor's version, together with `step` */
 	const char *step;		      /* a patch file, or NULL */
-	const struct gw_checkpoint *verbatim; /* has exactly the anchor's tensors and files, or is NULL */
 	const struct gw_chain *previous_run;  /* leads to the source of the bridge from that run, or is NULL */
 };
 
@@ -34,6 +30,13 @@ struct gw_bridge_order {
 void gw_bridges_make(struct gw_bridges *bridges, const struct gw_workspace *ws, const struct gw_new_object *anchor,
 		     const struct gw_bridge_order *order);
 /* Drops the bridges of an anchor that is not published after all. */
-void gw_bridges_discard(const struct gw_bridges *bridges, struct gw_store *store, const struct gw_digest *anchor);
+void gw_bridges_discard(const struct gw_bridges *bridges, const struct gw_workspace *ws, const struct gw_digest *anchor);
+
+/* The file with the reverse bridge, which leads from this anchor back to the run's base; malloced. The next bridge is
+ * encoded against the base's bits, and this is the smallest form of them. */
+char *gw_reverse_bridge_path(const char *dir, const struct gw_digest *anchor);
+/* Later anchors of the run then have no bridge from the base. GW_ENOENT if there is no such file. */
+int gw_reverse_bridge_remove(const struct gw_workspace *ws, const struct gw_digest *anchor);
+#define GW_REVERSE_BRIDGE_PREFIX "reverse-"
 
 #endif

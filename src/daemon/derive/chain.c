@@ -3,60 +3,104 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/statvfs.h>
 
 #include "base/publish.h"
+#include "io/os/clock.h"
+#include "io/os/fs_waits.h"
 #include "patch/assemble/assembly.h"
-#include "patch/disk/disk.h"
-#include "patch/diff/fold.h"
-#include "patch/disk/match.h"
 #include "wire/step.h"
 
 /* Steps are folded at the latest when there are GW_SHORTCUT_STEPS_MAX; more come while that is tried. */
 enum { PATCHES_MAX = 1024 };
 
-/* A patch of the chain, as the store has it. */
+/* A patch in the store, or else in a file. */
 struct link {
 	struct gw_object *object;
 	struct gw_object_view view;
+	struct gw_mapped_patch file;
 	struct gw_patch *patch;
 };
 
-struct reader {
-	const struct gw_workspace *ws;
+/* Patches are added from the newest back to the oldest. */
+struct gw_chain_reader {
+	struct gw_workspace ws;
 	struct gw_diag *why;
-	struct link *v; /* newest first */
+	uint64_t damage; /* gw_store_damage at the beginning */
+	struct link v[PATCHES_MAX]; /* newest first */
 	uint32_t n;
+	struct gw_fold_patch patches[PATCHES_MAX]; /* oldest first, at the end of the array */
+	struct gw_image_source source;
 };
 
-/* err: of the work that read it, and is returned. Bits that a disk has changed may show in no other way. */
-static int reader_close(struct reader *r, int err)
+static int reader_new(struct gw_chain_reader **out, const struct gw_workspace *ws, struct gw_diag *why)
 {
-	for (uint32_t i = 0; i < r->n; i++) {
-		if (err && gw_err_whose(err) == GW_WHOSE_PEER)
-			gw_object_doubt(r->v[i].object);
-		gw_patch_close(r->v[i].patch);
-		if (r->v[i].view.object)
-			(void)gw_object_unmap(&r->v[i].view);
-		gw_object_close(r->v[i].object);
+	struct gw_chain_reader *r = *out = calloc(1, sizeof *r);
+
+	if (!r)
+		return GW_ENOMEM;
+	r->ws = *ws;
+	r->why = why;
+	r->damage = gw_store_damage(ws->store);
+	return 0;
+}
+
+int gw_chain_close(struct gw_chain_reader *r, int err)
+{
+	for (uint32_t i = 0; r && i < r->n; i++) {
+		struct link *l = &r->v[i];
+
+		if (!l->object) {
+			gw_mapped_patch_close(&l->file, r->ws.fs);
+			continue;
+		}
+		/* Bits that a disk has changed may show in no other way. */
+		if (err && err != GW_ENOPATH && gw_err_whose(err) == GW_WHOSE_PEER)
+			gw_object_doubt(l->object);
+		gw_patch_close(l->patch);
+		if (l->view.object && gw_object_unmap(&l->view) && !err)
+			err = GW_ESHRUNK;
+		gw_object_close(l->object);
 	}
-	free(r->v);
+	free(r);
 	return err;
 }
 
-/* Adds the patch of a manifest, before those that the reader has. */
-static int add_patch(struct reader *r, const struct gw_digest *id)
+/* Makes the link that was added last the first patch of the source. */
+static void list_link(struct gw_chain_reader *r, const char *name)
+{
+	struct gw_fold_patch *first = &r->patches[PATCHES_MAX - r->n];
+
+	*first = (struct gw_fold_patch){r->v[r->n - 1].patch, name};
+	r->source = (struct gw_image_source){NULL, first, r->n, r->v[0].patch};
+}
+
+static int add_file(struct gw_chain_reader *r, const char *path)
+{
+	struct link *l = &r->v[r->n];
+	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_mapped_patch_open(&l->file, r->ws.fs, NULL, path, r->why);
+
+	if (err)
+		return err;
+	l->patch = l->file.patch;
+	r->n++;
+	list_link(r, path);
+	return 0;
+}
+
+static int add_patch(struct gw_chain_reader *r, const struct gw_digest *id)
 {
 	struct link *l = &r->v[r->n];
 	struct gw_manifest m;
 	uint8_t *bytes;
 	size_t n;
-	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_store_manifest(r->ws->store, id, &bytes, &n);
+	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_store_manifest(r->ws.store, id, &bytes, &n);
 
 	if (err)
 		return err;
-	err = gw_root_open_manifest(r->ws->root, bytes, n, &m, r->why);
+	err = gw_root_open_manifest(r->ws.root, bytes, n, &m, r->why);
 	if (!err)
-		err = gw_object_find(&l->object, r->ws->store, &m, bytes, n, r->why);
+		err = gw_object_find(&l->object, r->ws.store, &m, bytes, n, r->why);
 	if (!err) {
 		r->n++;
 		err = gw_object_map(l->object, &l->view);
@@ -68,18 +112,22 @@ static int add_patch(struct reader *r, const struct gw_digest *id)
 					  (unsigned long long)m.to);
 	}
 	free(bytes);
-	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, r->why);
+	if (!err)
+		err = gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, r->why);
+	if (!err)
+		list_link(r, m.kind == GW_KIND_ANCHOR ? "the stored anchor" : "a stored patch");
+	return err;
 }
 
 /* From the newest back to the anchor's version: over the steps, and the cumulative patch where they meet it. */
-static int add_linked_patches(struct reader *r, const struct gw_chain *c)
+static int add_linked_patches(struct gw_chain_reader *r, const struct gw_chain *c)
 {
 	struct gw_digest at = c->last;
 	struct gw_manifest cumulative;
 	uint64_t version = c->version;
 	uint32_t bridges = c->bridges;
 
-	if (gw_digest_is_zero(&c->cumulative) || gw_stored_manifest(r->ws->store, &c->cumulative, &cumulative))
+	if (gw_digest_is_zero(&c->cumulative) || gw_stored_manifest(r->ws.store, &c->cumulative, &cumulative))
 		cumulative.to = UINT64_MAX;
 	while (bridges || version > c->anchor.to) {
 		const int err = add_patch(r, !bridges && version == cumulative.to ? &c->cumulative : &at);
@@ -95,117 +143,139 @@ static int add_linked_patches(struct reader *r, const struct gw_chain *c)
 	return version == c->anchor.to ? 0 : GW_EBASE;
 }
 
-/* Opens the chain's patches, and then `first` unless that is NULL. Close the reader even if this fails. */
-static int reader_open(struct reader *r, const struct gw_chain *c, const struct gw_digest *first,
-		       const struct gw_workspace *ws, struct gw_diag *why)
+/* The user's directory, which is only read, if a rebuilt anchor is made from that and not from an anchor. */
+static const char *base_of(const struct gw_chain *c)
 {
-	int err = 0;
+	return c->listed && c->listed->base[0] ? c->listed->base : NULL;
+}
 
-	*r = (struct reader){.ws = ws, .why = why, .v = calloc(PATCHES_MAX, sizeof *r->v)};
-	if (!r->v)
-		return GW_ENOMEM;
+static int add_version(struct gw_chain_reader *r, struct gw_stored_version v)
+{
+	const struct gw_chain *c = v.chain;
+	int err = v.file ? add_file(r, v.file) : 0;
+
+	if (err || !c)
+		return err;
 	if (!c->listed)
 		err = add_linked_patches(r, c);
 	for (uint32_t i = c->listed ? c->listed->count : 0; !err && i-- > 0;)
 		err = add_patch(r, &c->listed->patches[i]);
-	return err || !first ? err : add_patch(r, first);
+	return err || base_of(c) ? err : add_patch(r, &c->anchor.manifest);
 }
 
-static int reader_check(const struct reader *r)
+static int open_version(struct gw_chain_reader **out, struct gw_stored_version v, const struct gw_workspace *ws,
+			struct gw_diag *why)
 {
-	int err = 0;
+	int err = reader_new(out, ws, why);
 
-	for (uint32_t i = 0; !err && i < r->n; i++)
-		err = gw_object_view_check(&r->v[i].view);
+	if (!err)
+		err = add_version(*out, v);
+	if (err) {
+		(void)gw_chain_close(*out, err);
+		*out = NULL;
+	}
 	return err;
 }
 
-/* The reader's patches, oldest first, with room for one more; malloced. */
-static struct gw_fold_patch *patches_of(const struct reader *r)
+int gw_chain_open(struct gw_chain_reader **out, const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why)
 {
-	struct gw_fold_patch *patches = calloc(r->n + 1, sizeof *patches);
-
-	for (uint32_t i = 0; patches && i < r->n; i++)
-		patches[i] = (struct gw_fold_patch){r->v[r->n - 1 - i].patch, "a stored patch"};
-	return patches;
+	return open_version(out, (struct gw_stored_version){c, NULL}, ws, why);
 }
 
-/* The arguments of gw_fold_with, and a patch file that follows the reader's patches. */
-struct folding {
-	const struct gw_checkpoint *base;
-	const struct gw_fold_newest *newest;
-	const char *step;
-	struct gw_diff_options opt;
-};
-
-static int fold(const struct reader *r, const struct folding *f, const char *path, struct gw_diff_report *report)
+const struct gw_image_source *gw_chain_source(const struct gw_chain_reader *r)
 {
-	struct gw_fold_patch *patches = patches_of(r);
-	struct gw_mapped_patch step = {0};
-	int err = !patches ? GW_ENOMEM : f->step ? gw_mapped_patch_open(&step, r->ws->fs, NULL, f->step, r->why) : 0;
-	const uint32_t has_step = !err && f->step;
-
-	if (!err) {
-		patches[r->n] = (struct gw_fold_patch){step.patch, "the new patch"};
-		err = gw_fold_with(f->newest, f->base, patches, r->n + has_step, r->ws->fs, r->ws->pool, &f->opt, path,
-				   report, r->why);
-	}
-	if (has_step)
-		gw_mapped_patch_close(&step, r->ws->fs);
-	free(patches);
-	return err ? err : reader_check(r);
+	return &r->source;
 }
 
-int gw_chain_fold(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_fold_newest *newest,
-		  const char *path, struct gw_diff_report *report, struct gw_diag *why)
+int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
+		  int (*read)(void *ctx, const struct gw_image_source *from), void *ctx, struct gw_diag *why)
 {
-	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
-	char *dir = gw_version_directory(ws->dir, c->anchor.to);
-	struct gw_checkpoint *base = NULL;
-	struct reader r = {0};
-	int err = dir ? gw_chain_restore(&anchor, ws, why) : GW_ENOMEM;
+	struct gw_chain_reader *r;
+	int err = gw_chain_open(&r, c, ws, why);
 
 	if (!err)
-		err = reader_open(&r, c, NULL, ws, why);
+		err = gw_chain_close(r, read(ctx, gw_chain_source(r)));
+	return err ? gw_diag_set(why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
+}
+
+/* --- folding --- */
+
+static int fold(const struct gw_chain_reader *r, uint32_t start, const struct gw_diff_options *opt, const char *path,
+		struct gw_diff_report *report)
+{
+	const struct gw_manifest *last = r->v[0].object ? gw_object_manifest(r->v[0].object) : NULL;
+	int err = gw_fold_from(start, r->source.base, r->source.patches, r->n, r->ws.fs, r->ws.pool, opt, path, report, r->why);
+
+	if (!err && last && memcmp(report->to_print, last->after.lane, sizeof last->after.lane) != 0)
+		return gw_diag_set(r->why, GW_EFINGERPRINT, "the patch to version %llu contradicts its manifest",
+				   (unsigned long long)last->to);
+	return err;
+}
+
+static int check_piece(void *object, size_t i, unsigned worker)
+{
+	(void)worker;
+	return gw_object_check(object, (uint32_t)i, gw_clock_mono_ns());
+}
+
+/* Turns the error of a fold into GW_ENOPATH if the patches are at fault although the disk has not changed them. The count
+ * of damage shows a piece that was damaged when the fold read it, and has been repaired since. */
+static int judge(const struct gw_chain_reader *r, const struct gw_chain *c, int err)
+{
+	if (!err || c->listed || err == GW_ELIMIT || (err != GW_EBASE && gw_err_whose(err) != GW_WHOSE_PEER))
+		return err;
+	for (const struct link *l = r->v; l < r->v + r->n; l++)
+		if (!l->object || r->ws.pool->run(r->ws.pool, gw_object_pieces(l->object), check_piece, l->object))
+			return err;
+	return gw_store_damage(r->ws.store) == r->damage ? GW_ENOPATH : err;
+}
+
+int gw_chain_fold(const struct gw_chain *c, const struct gw_workspace *ws, const char *path, struct gw_diff_report *report,
+		  struct gw_diag *why)
+{
+	struct gw_chain_reader *r;
+	int err = gw_chain_open(&r, c, ws, why);
+
 	if (!err)
-		err = gw_checkpoint_open(&base, ws->fs, dir, why);
-	if (!err)
-		err = fold(&r, &(struct folding){.base = base, .newest = newest, .opt.replace = 1}, path, report);
-	gw_checkpoint_close(base);
-	free(dir);
-	return reader_close(&r, err);
+		err = judge(r, c, fold(r, 1, &(struct gw_diff_options){.replace = 1}, path, report));
+	return gw_chain_close(r, err);
 }
 
 int gw_chain_encode_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *step,
 			   struct gw_new_object *o, struct gw_diff_report *report, struct gw_diag *why)
 {
-	const int has_base = c->listed && c->listed->base[0]; /* That directory is the user's, and is only read. */
+	struct gw_diff_options opt = {0};
 	struct gw_checkpoint *base = NULL;
 	struct gw_diff_target target;
-	struct folding f = {.step = step};
-	struct reader r;
-	int err = reader_open(&r, c, has_base ? NULL : &c->anchor.manifest, ws, why);
+	struct gw_chain_reader *r;
+	int err = open_version(&r, (struct gw_stored_version){c, step}, ws, why);
 
-	if (!err && has_base)
-		err = gw_checkpoint_open(&base, ws->fs, c->listed->base, why);
-	f.base = base;
+	if (!err && base_of(c)) {
+		err = gw_checkpoint_open(&base, ws->fs, base_of(c), why);
+		r->source.base = base;
+	}
 	if (!err)
-		err = r.n ? gw_new_object_begin(o, ws, &target, &f.opt, why) : gw_new_object_encode(o, ws, base, f.opt, report, why);
-	if (!err && r.n)
-		err = fold(&r, &f, "the anchor", report);
+		err = r->n ? gw_new_object_begin(o, ws, &target, &opt, why) : gw_new_object_encode(o, ws, base, opt, report, why);
+	if (!err && r->n)
+		err = judge(r, c, fold(r, 0, &opt, "the anchor", report));
 	o->draft_offset = err ? 0 : report->offset;
 	gw_checkpoint_close(base);
-	return reader_close(&r, err);
+	return gw_chain_close(r, err);
 }
 
-int gw_chain_fold_from(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_checkpoint *base,
-		       const struct gw_digest *first, const char *step, const char *path, struct gw_diag *why)
+int gw_chain_compare(struct gw_stored_version old, struct gw_stored_version next, const struct gw_workspace *ws,
+		     const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {
-	const struct folding f = {.base = base, .step = step, .opt = {.replace = 1, .all_files = 1}};
-	struct reader r;
-	int err = reader_open(&r, c, first, ws, why);
+	struct gw_diff_report unused;
+	struct gw_chain_reader *r;
+	int err = open_version(&r, next, ws, why);
+	const uint32_t next_count = err ? 0 : r->n;
 
-	return reader_close(&r, err ? err : fold(&r, &f, path, NULL));
+	if (!err)
+		err = add_version(r, old);
+	if (!err)
+		err = fold(r, r->n - next_count, opt, path, report ? report : &unused);
+	return gw_chain_close(r, err);
 }
 
 /* Every copy of a model has its configuration and its index. Downloads differ in which other files they take. */
@@ -226,25 +296,31 @@ static int has_optional_files(const struct gw_patch *pt)
 int gw_chain_fold_files(const struct gw_chain *c, const struct gw_workspace *ws, const char *path, struct gw_diag *why)
 {
 	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
-	struct reader r;
-	int is_needed = 0, err = reader_open(&r, &anchor, &c->anchor.manifest, ws, why);
+	struct gw_chain_reader *r;
+	int is_needed = 0, err = gw_chain_open(&r, &anchor, ws, why);
 
 	if (!err)
-		is_needed = has_optional_files(r.v[0].patch);
+		is_needed = has_optional_files(r->v[0].patch);
 	if (is_needed)
-		err = gw_fold_files(r.v[0].patch, ws->fs, ws->pool, path, why);
-	err = reader_close(&r, err ? err : reader_check(&r));
+		err = gw_fold_files(r->v[0].patch, ws->fs, ws->pool, path, why);
+	err = gw_chain_close(r, err);
 	return err || is_needed ? err : GW_ELIMIT;
 }
 
-/* --- directories --- */
+/* --- the workspace --- */
 
-char *gw_version_directory(const char *dir, uint64_t version)
+/* Some network file systems report no size, and count as unlimited. */
+int gw_chain_check_room(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why)
 {
-	char leaf[40];
+	struct gw_manifest anchor;
+	struct statvfs fs;
+	GW_FS_WAIT(ws->dir);
 
-	(void)snprintf(leaf, sizeof leaf, "base-%llu", (unsigned long long)version);
-	return gw_path_join(dir, leaf);
+	if (gw_stored_manifest(ws->store, &c->anchor.manifest, &anchor) || statvfs(ws->dir, &fs) || !fs.f_blocks ||
+	    (uint64_t)fs.f_bavail * fs.f_frsize >= anchor.object_bytes + anchor.object_bytes / 32)
+		return 0;
+	return gw_diag_set(why, GW_ENOSPACE, "%s has no room for another %llu bytes, the size of an anchor", ws->dir,
+			   (unsigned long long)anchor.object_bytes);
 }
 
 char *gw_workspace_scratch_path(const struct gw_workspace *ws)
@@ -253,166 +329,4 @@ char *gw_workspace_scratch_path(const struct gw_workspace *ws)
 
 	(void)snprintf(leaf, sizeof leaf, GW_ASSEMBLY_SCRATCH "%llx", (unsigned long long)gw_fs_nonce(ws->fs));
 	return gw_path_join(ws->dir, leaf);
-}
-
-static int apply_folded(const struct reader *r, const struct gw_checkpoint *base, const char *dir)
-{
-	const struct gw_workspace *ws = r->ws;
-	char *path = gw_workspace_scratch_path(ws);
-	struct gw_mapped_patch folded;
-	int err = path ? fold(r, &(struct folding){.base = base, .opt.replace = 1}, path, NULL) : GW_ENOMEM;
-
-	if (!err)
-		err = gw_mapped_patch_open(&folded, ws->fs, NULL, path, r->why);
-	if (!err) {
-		err = gw_disk_apply(folded.patch, base, ws->fs, ws->pool, NULL, dir, NULL, r->why);
-		gw_mapped_patch_close(&folded, ws->fs);
-	}
-	if (path)
-		(void)gw_fs_unlink(ws->fs, path);
-	free(path);
-	return err;
-}
-
-/* start: the anchor's directory, or NULL. */
-static int make_directory(const struct gw_chain *c, const struct gw_workspace *ws, const char *start, const char *dir,
-			  struct gw_diag *why)
-{
-	struct gw_checkpoint *base = NULL;
-	struct reader r;
-	int err = reader_open(&r, c, start ? NULL : &c->anchor.manifest, ws, why);
-
-	if (!err && start)
-		err = gw_checkpoint_open(&base, ws->fs, start, why);
-	if (!err && r.n == 1)
-		err = gw_disk_apply_stored(r.v[0].patch, base, ws->fs, ws->pool, dir, why);
-	else if (!err)
-		err = apply_folded(&r, base, dir);
-	gw_checkpoint_close(base);
-	return reader_close(&r, err);
-}
-
-int gw_chain_unpack_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *dir, struct gw_diag *why)
-{
-	const struct gw_chain anchor = gw_chain_of_anchor(c->anchor);
-
-	return make_directory(&anchor, ws, NULL, dir, why);
-}
-
-static int is_missing(const struct gw_workspace *ws, const char *dir)
-{
-	struct gw_stat st;
-
-	return gw_fs_stat(ws->fs, dir, &st) == GW_ENOENT;
-}
-
-/* What counts is that it is there: the thread that makes anchors may have been quicker. */
-static int restore(const struct gw_chain *c, const struct gw_workspace *ws, const char *start, const char *dir,
-		   struct gw_diag *why)
-{
-	int err = GW_ENOENT;
-
-	if (!c->bridges && c->version != c->anchor.to && is_missing(ws, dir))
-		err = make_directory(c, ws, start, dir, why);
-	if (err && err != GW_ENOSPACE && is_missing(ws, dir)) {
-		why->text[0] = 0;
-		err = make_directory(c, ws, NULL, dir, why);
-	}
-	if (err && is_missing(ws, dir))
-		return gw_diag_wrap(why, err, "cannot rebuild %s from the store", dir);
-	why->text[0] = 0;
-	return 0;
-}
-
-int gw_chain_restore(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why)
-{
-	char *dir = gw_version_directory(ws->dir, c->version), *start = gw_version_directory(ws->dir, c->anchor.to);
-	int err = dir && start ? restore(c, ws, start, dir, why) : GW_ENOMEM;
-
-	free(dir);
-	free(start);
-	return err;
-}
-
-/* Half a directory could pass for a checkpoint, so its name goes first. */
-static int remove_directory(const struct gw_workspace *ws, const char *dir, struct gw_diag *why)
-{
-	char *aside = gw_workspace_scratch_path(ws);
-	int err = aside && dir ? gw_publish_move(ws->fs, dir, aside, why) : GW_ENOMEM;
-
-	if (!err)
-		(void)gw_publish_remove(ws->fs, aside); /* else the next start sweeps it */
-	free(aside);
-	return err == GW_ENOENT ? 0 : err;
-}
-
-int gw_chain_open_directory(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_checkpoint **out,
-			    struct gw_diag *why)
-{
-	char *dir = gw_version_directory(ws->dir, c->version);
-	struct reader r = {0};
-	uint64_t print[2];
-	int err = dir ? reader_open(&r, c, NULL, ws, why) : GW_ENOMEM;
-
-	if (!err && !r.n)
-		err = add_patch(&r, &c->anchor.manifest);
-	if (!err && !is_missing(ws, dir) && gw_match_path(r.v[0].patch, ws->fs, ws->pool, NULL, dir, print, NULL))
-		err = remove_directory(ws, dir, why);
-	if (!reader_close(&r, err))
-		err = gw_chain_restore(c, ws, why);
-	if (!err)
-		err = gw_checkpoint_open(out, ws->fs, dir, why);
-	free(dir);
-	return err;
-}
-
-int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
-		  int (*read)(void *ctx, const struct gw_image_source *from), void *ctx, struct gw_diag *why)
-{
-	struct reader r;
-	int err = reader_open(&r, c, &c->anchor.manifest, ws, why);
-	struct gw_fold_patch *patches = err ? NULL : patches_of(&r);
-	const uint32_t n = r.n;
-	const int directories = c->bridges ? 1 : 2; /* All directories are of the newest run. */
-
-	if (!err)
-		err = patches ? GW_ENOENT : GW_ENOMEM;
-	for (int i = 0; patches && i < directories && err && gw_err_whose(err) != GW_WHOSE_HOST; i++) {
-		char *dir = gw_version_directory(ws->dir, i ? c->anchor.to : c->version);
-		struct gw_checkpoint *base = NULL;
-
-		why->text[0] = 0;
-		err = dir ? gw_checkpoint_open(&base, ws->fs, dir, NULL) : GW_ENOMEM;
-		if (!err)
-			err = read(ctx, &(struct gw_image_source){base, patches + 1, i ? n - 1 : 0, patches[n - 1].pt});
-		gw_checkpoint_close(base);
-		if (err && gw_err_whose(err) != GW_WHOSE_HOST && !is_missing(ws, dir))
-			(void)remove_directory(ws, dir, why);
-		free(dir);
-	}
-	if (patches && err && err != GW_ENOSPACE && err != GW_ENOMEM) {
-		why->text[0] = 0;
-		err = read(ctx, &(struct gw_image_source){NULL, patches, n, patches[n - 1].pt});
-	}
-	free(patches);
-	err = reader_close(&r, err ? err : reader_check(&r));
-	return err ? gw_diag_set(why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
-}
-
-static int clear_one(void *ctx, const char *name)
-{
-	const struct reader *r = ctx;
-	char *dir = gw_path_join(r->ws->dir, name);
-	int err = strncmp(name, "base-", 5) ? 0 : remove_directory(r->ws, dir, r->why);
-
-	free(dir);
-	return err;
-}
-
-int gw_workspace_clear(const struct gw_workspace *ws, struct gw_diag *why)
-{
-	struct reader r = {.ws = ws, .why = why};
-	int err = gw_fs_list(ws->fs, ws->dir, clear_one, &r);
-
-	return err ? err : gw_publish_sync_dir(ws->fs, ws->dir, why); /* also what tidying removed before */
 }

@@ -1,7 +1,6 @@
 /*
- * A chain is a stored anchor and the stored patches that lead from it to a version. These functions make one patch, an
- * anchor or a checkpoint directory of it. The directories base-VERSION in the workspace are only a cache, and a version
- * has none until it is needed. Everything runs on workers.
+ * A chain is a stored anchor and the stored patches that lead from it to a version. These functions read it where it lies
+ * in the store, a few tensors at a time (patch/diff/fold.h), and never unpack it. Everything runs on workers.
  */
 #ifndef GW_DAEMON_DERIVE_CHAIN_H
 #define GW_DAEMON_DERIVE_CHAIN_H
@@ -25,37 +24,43 @@ static inline struct gw_chain gw_chain_of_anchor(struct gw_head_entry anchor)
 	return (struct gw_chain){.anchor = anchor, .last = anchor.manifest, .version = anchor.to};
 }
 
-/* Writes the patch from the anchor's version to the chain's. `newest` is as for gw_fold_with. */
-int gw_chain_fold(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_fold_newest *newest,
-		  const char *path, struct gw_diff_report *report, struct gw_diag *why);
+/* The version after a chain and then a patch file. One of the two may be NULL. */
+struct gw_stored_version {
+	const struct gw_chain *chain;
+	const char *file;
+};
+
+/*
+ * These two prove the chain, because they compute fingerprints from the decoded bits. They return GW_ENOPATH if a chain
+ * that this host has published matches the digests of its manifests, but does not lead to the signed fingerprint.
+ */
+/* Writes the patch from the anchor's version to the chain's. */
+int gw_chain_fold(const struct gw_chain *c, const struct gw_workspace *ws, const char *path, struct gw_diff_report *report,
+		  struct gw_diag *why);
 /* Writes the anchor of the chain's version to the draft of `o`. The patch file `step`, unless NULL, extends the chain. */
 int gw_chain_encode_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *step,
 			   struct gw_new_object *o, struct gw_diff_report *report, struct gw_diag *why);
-/* Writes the patch from `base`, with all files. The stored patch `first` leads from there to the anchor's version, and is
- * NULL if that is `base`. `step` is as above. */
-int gw_chain_fold_from(const struct gw_chain *c, const struct gw_workspace *ws, const struct gw_checkpoint *base,
-		       const struct gw_digest *first, const char *step, const char *path, struct gw_diag *why);
+
+/* Writes the patch between two versions, each of which begins with an anchor. `report` may be NULL. */
+int gw_chain_compare(struct gw_stored_version old, struct gw_stored_version next, const struct gw_workspace *ws,
+		     const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why);
 /* Writes the patch of gw_fold_files for the chain's anchor. GW_ELIMIT if it has no file that a copy of the model may lack. */
 int gw_chain_fold_files(const struct gw_chain *c, const struct gw_workspace *ws, const char *path, struct gw_diag *why);
-/* Writes the version of the chain's anchor to a directory. */
-int gw_chain_unpack_anchor(const struct gw_chain *c, const struct gw_workspace *ws, const char *dir, struct gw_diag *why);
 
-/* Calls `read` with the sources of the chain's version, the cheapest first, until it succeeds: the version's directory,
- * the anchor's directory and the patches, and the anchor itself and the patches. A damaged directory is removed. */
+/* Opens the chain's anchor and patches, which stay readable even if the store drops them. */
+struct gw_chain_reader;
+int gw_chain_open(struct gw_chain_reader **out, const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why);
+const struct gw_image_source *gw_chain_source(const struct gw_chain_reader *r);
+/* `err` is that of the work that read it, and may have the objects audited. Returns it, or an error if a file has shrunk. */
+int gw_chain_close(struct gw_chain_reader *r, int err);
+/* Opens the chain, calls `read`, and closes it. */
 int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
 		  int (*read)(void *ctx, const struct gw_image_source *from), void *ctx, struct gw_diag *why);
 
-/* Makes the directory of the chain's version, unless it exists. */
-int gw_chain_restore(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why);
-/* The same, and opens it. One that exists is compared with what was published, and made again if it differs. */
-int gw_chain_open_directory(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_checkpoint **out,
-			    struct gw_diag *why);
-
-/* Removes all directories of versions, each atomically and durably, because a new run will use their names. */
-int gw_workspace_clear(const struct gw_workspace *ws, struct gw_diag *why);
+/* GW_ENOSPACE unless the disk has room for another anchor like the chain's. Work that ran out of space only at its end
+ * would fill the disk under the steps each time. */
+int gw_chain_check_room(const struct gw_chain *c, const struct gw_workspace *ws, struct gw_diag *why);
 /* A new name in the workspace that the next start sweeps; malloced. */
 char *gw_workspace_scratch_path(const struct gw_workspace *ws);
-/* DIR/base-VERSION, malloced. */
-char *gw_version_directory(const char *dir, uint64_t version);
 
 #endif

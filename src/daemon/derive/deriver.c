@@ -3,13 +3,12 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "io/os/foreground.h"
+#include "io/os/pool.h"
 #include "io/os/worker.h"
-#include "patch/diff/scan.h"
 #include "wire/step.h"
 
 #define WAIT_MAX_NS 60000000000ll
@@ -20,10 +19,11 @@ struct gw_deriver {
 	struct gw_loop *loop;
 	struct gw_workers *thread; /* NULL until it is needed */
 	struct gw_derivation order;
-	pthread_mutex_t lock; /* over order.newest and its memory */
 	gw_derivation_done *done;
 	void *ctx;
-	struct gw_yield yield; /* These two belong to the thread. */
+	struct gw_pool threads; /* of the current job */
+	pthread_mutex_t lock;	/* over `yield`; one thread waits with it, and so stops all */
+	struct gw_yield yield;
 	uint64_t synced_ns;
 	atomic_int stop;
 	int busy, is_made, err;
@@ -44,47 +44,37 @@ static int sync_draft(struct gw_deriver *s)
 	return err;
 }
 
+struct round {
+	struct gw_deriver *deriver;
+	int (*task)(void *arg, size_t i, unsigned worker);
+	void *arg;
+};
+
+static int yield_and_work(void *arg, size_t i, unsigned worker)
+{
+	const struct round *r = arg;
+	struct gw_deriver *s = r->deriver;
+	int err;
+
+	pthread_mutex_lock(&s->lock);
+	err = gw_foreground_yield(&s->yield, &s->stop);
+	pthread_mutex_unlock(&s->lock);
+	return err ? err : r->task(r->arg, i, worker);
+}
+
 static int run_in_background(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct gw_deriver *s = pool->ctx;
 	int err = sync_draft(s);
 
-	for (size_t i = 0; !err && i < n; i++) {
-		err = gw_foreground_yield(&s->yield, &s->stop);
-		if (!err)
-			err = task(arg, i, 0);
-	}
-	return err;
+	return err ? err : s->threads.run(&s->threads, n, yield_and_work, &(struct round){s, task, arg});
 }
 
-static int copy_newest_tile(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *rect, uint8_t *room)
+static int derive_cumulative_patch(struct gw_derivation *d)
 {
-	struct gw_deriver *s = ctx;
-	unsigned width = gw_dtype_width((enum gw_dtype)t->dtype);
-	const struct gw_tensor *held;
-	const uint8_t *p = NULL;
-
-	pthread_mutex_lock(&s->lock);
-	held = s->order.newest ? gw_checkpoint_find(s->order.newest, t->name) : NULL;
-	if (held && held->bytes == t->bytes)
-		p = gw_tile_gather(held->p, width, rect, room);
-	if (p && p != room)
-		memcpy(room, p, rect->rows * rect->cols * width);
-	pthread_mutex_unlock(&s->lock);
-	return p != NULL;
-}
-
-static int derive_cumulative_patch(struct gw_deriver *s)
-{
-	struct gw_derivation *d = &s->order;
-	const struct gw_fold_newest newest = {copy_newest_tile, s};
 	char *path = gw_path_join(d->ws.dir, GW_SHORTCUT_PATCH_NAME);
-	int err = path ? gw_chain_fold(&d->chain, &d->ws, &newest, path, &d->report, &d->why) : GW_ENOMEM;
+	int err = path ? gw_chain_fold(&d->chain, &d->ws, path, &d->report, &d->why) : GW_ENOMEM;
 
-	if (err == GW_EFINGERPRINT) { /* The copy in memory may be damaged, and the patches sound. */
-		d->why.text[0] = 0;
-		err = gw_chain_fold(&d->chain, &d->ws, NULL, path, &d->report, &d->why);
-	}
 	d->saves_too_little = d->object.action.kind == GW_OBJECT_SIGN && !gw_shortcut_pays(&d->way, d->report.patch_bytes);
 	if (!err && !d->saves_too_little)
 		err = gw_new_object_finish(&d->object, &d->ws, path, &d->why);
@@ -94,10 +84,21 @@ static int derive_cumulative_patch(struct gw_deriver *s)
 	return err;
 }
 
+/* An anchor matters more than its bridge from the base. A host that rebuilds has its own rules for its disk. */
+static int make_room(struct gw_derivation *d)
+{
+	if (d->chain.listed || !gw_chain_check_room(&d->chain, &d->ws, NULL))
+		return 0;
+	(void)gw_reverse_bridge_remove(&d->ws, &d->chain.anchor.manifest);
+	return gw_chain_check_room(&d->chain, &d->ws, &d->why);
+}
+
 int gw_derive_anchor(struct gw_derivation *d)
 {
-	int err = gw_chain_encode_anchor(&d->chain, &d->ws, NULL, &d->object, &d->report, &d->why);
+	int err = make_room(d);
 
+	if (!err)
+		err = gw_chain_encode_anchor(&d->chain, &d->ws, NULL, &d->object, &d->report, &d->why);
 	if (!err)
 		err = gw_new_object_finish(&d->object, &d->ws, "the anchor", &d->why);
 	gw_new_object_abandon(&d->object);
@@ -106,32 +107,27 @@ int gw_derive_anchor(struct gw_derivation *d)
 	return err;
 }
 
-static int make_directory(const struct gw_workspace *ws)
-{
-	char *parent = gw_path_dir(ws->dir);
-	int err = parent ? gw_fs_mkdir(ws->fs, parent) : GW_ENOMEM;
-
-	if (!err || err == GW_EEXIST)
-		err = gw_fs_mkdir(ws->fs, ws->dir);
-	free(parent);
-	return err == GW_EEXIST ? 0 : err;
-}
-
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_deriver *s = (struct gw_deriver *)(void *)job;
 	struct gw_derivation *d = &s->order;
 	const struct gw_rebuild_from *listed = d->chain.listed;
-	struct gw_pool alone = {s, 1, run_in_background};
-	int err = listed ? make_directory(&d->ws) : 0;
+	const int is_from_base = listed && listed->base[0]; /* That is built only while a host is waiting for it. */
+	const unsigned width = d->is_awaited || is_from_base ? d->ws.pool->width : (d->ws.pool->width + 3) / 4;
+	struct gw_pool yielding = {s, width, run_in_background};
+	int err = listed ? gw_publish_folder(d->ws.fs, d->ws.dir, &d->why) : 0;
 
 	(void)worker;
-	d->ws.pool = &alone;
-	/* An anchor is built from the base only while a host is waiting for it. */
-	s->yield = (struct gw_yield){.max_ns = listed && listed->base[0] ? 0 : WAIT_MAX_NS};
-	s->synced_ns = gw_clock_mono_ns();
 	if (!err)
-		err = d->object.spec.kind == GW_KIND_ANCHOR ? gw_derive_anchor(d) : derive_cumulative_patch(s);
+		err = gw_pool_threads_init(&s->threads, width, &d->why);
+	if (err)
+		return err;
+	gw_pool_threads_set_background(&s->threads);
+	d->ws.pool = &yielding;
+	s->yield = (struct gw_yield){.max_ns = is_from_base ? 0 : WAIT_MAX_NS, .ignored = d->is_awaited ? GW_YIELD_REQUESTS : 0};
+	s->synced_ns = gw_clock_mono_ns();
+	err = d->object.spec.kind == GW_KIND_ANCHOR ? gw_derive_anchor(d) : derive_cumulative_patch(d);
+	gw_pool_threads_free(&s->threads);
 	return err;
 }
 
@@ -148,7 +144,7 @@ void gw_deriver_release(void *deriver)
 	if (!atomic_exchange(&s->stop, 0)) {
 		s->done(s->ctx, &s->order, s->err);
 	} else if (!s->err && bytes) { /* It was signed, but nobody will hear of it. */
-		gw_bridges_discard(&s->order.bridges, s->order.ws.store, &s->order.object.id);
+		gw_bridges_discard(&s->order.bridges, &s->order.ws, &s->order.object.id);
 		(void)gw_store_drop(s->order.ws.store, &s->order.object.id, NULL);
 	}
 	free(bytes);
@@ -180,13 +176,6 @@ int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d)
 	err = gw_workers_submit(s->thread, &s->job);
 	s->busy = !err;
 	return err;
-}
-
-void gw_deriver_recall(struct gw_deriver *s)
-{
-	pthread_mutex_lock(&s->lock);
-	s->order.newest = NULL;
-	pthread_mutex_unlock(&s->lock);
 }
 
 const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s)

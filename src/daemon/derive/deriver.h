@@ -1,9 +1,10 @@
 /*
  * Derives anchors and cumulative patches from a chain. Every host gets the same bytes (rebuilder.h). The inputs are
- * mapped files, so no second model is held in memory.
+ * mapped objects, so no model is held in memory.
  *
- * A deriver does this in the background, one object at a time and on one core. Between tiles it yields to steps
- * (io/os/foreground.h), and notices that it is stopped.
+ * A deriver does this in the background, one object at a time, on threads of its own. It has a quarter as many as the
+ * workspace's pool, or as many if hosts are waiting. Between tasks it yields to steps (io/os/foreground.h), and notices
+ * that it is stopped.
  */
 #ifndef GW_DAEMON_DERIVE_DERIVER_H
 #define GW_DAEMON_DERIVE_DERIVER_H
@@ -22,8 +23,7 @@ struct gw_derivation {
 	struct gw_bridges bridges;   /* the listed ones; a signed anchor puts its own in their place */
 	enum gw_base_bridge base;    /* of a signed anchor */
 	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
-	/* The tensors of the chain's version, or NULL. Until they are recalled, they save decoding every step. */
-	const struct gw_checkpoint *newest;
+	int is_awaited;              /* Hosts cannot start without it, so it yields only to steps. */
 	/* May be NULL. It is told of the stored object, and `done` then waits for gw_deriver_release(). */
 	void (*stored)(void *ctx, const struct gw_digest *id);
 	/* Results: */
@@ -48,8 +48,6 @@ void gw_deriver_free(struct gw_deriver *s);
 
 /* Copies `d`, but not what it points to. GW_EAGAIN while the deriver is busy. */
 int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d);
-/* Ends the use of the derivation's `newest`. It waits for at most the tile that is being copied. */
-void gw_deriver_recall(struct gw_deriver *s);
 /* What is being derived, or NULL if the deriver is idle. */
 const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s);
 /* Calls `done`, if that is waiting. */

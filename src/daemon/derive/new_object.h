@@ -12,7 +12,7 @@
 /* What a job for one policy works with. */
 struct gw_workspace {
 	const char *policy;
-	const char *dir; /* for scratch files and cached directories */
+	const char *dir; /* for scratch files and the reverse bridge */
 	struct gw_fs *fs;
 	struct gw_store *store;
 	const struct gw_root *root;

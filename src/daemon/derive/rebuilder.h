@@ -3,8 +3,7 @@
  * host's store, so that it need not cross a border (proto/STORE.md, "Rebuilding"). It runs the publisher's own code
  * (deriver.h), and stores the result only if it has the digests of the signed manifest.
  *
- * A skip is built from its anchor's unpacked checkpoint, which stays in STATE/rebuild for as long as the anchor is
- * stored. All functions run on the loop's thread.
+ * STATE/rebuild holds its temporary files. All functions run on the loop's thread.
  */
 #ifndef GW_DAEMON_REBUILDER_H
 #define GW_DAEMON_REBUILDER_H
@@ -21,7 +20,5 @@ void gw_rebuilder_free(struct gw_rebuilder *r);
 
 /* Answers with the event REBUILT. The root must stay valid until then. */
 void gw_rebuilder_order(struct gw_rebuilder *r, const struct gw_action *act, const struct gw_root *root);
-/* The object has left the store. */
-void gw_rebuilder_dropped(struct gw_rebuilder *r, const struct gw_digest *object);
 
 #endif

@@ -134,6 +134,7 @@ void gw_publisher_adopt_bridges(struct gw_publisher *p, struct gw_bridges made, 
 {
 	int changed = 0;
 
+	gw_publisher_remove_reverse_bridge(p);
 	for (int i = 0; i < GW_HEAD_BRIDGES_MAX; i++) {
 		if (gw_digest_equal(&bridge_at(&made, i)->anchor, anchor)) {
 			adopt(p, i, bridge_at(&made, i));
@@ -144,8 +145,6 @@ void gw_publisher_adopt_bridges(struct gw_publisher *p, struct gw_bridges made, 
 	}
 	if (changed)
 		save(p);
-	if (!gw_publisher_needs_origin(p))
-		gw_publisher_remove_origin(p);
 }
 
 void gw_publisher_tell_sources(struct gw_publisher *p)
@@ -170,12 +169,4 @@ void gw_publisher_list_anchors(const struct gw_publisher *p, struct gw_head *h)
 				h->anchors[h->anchor_count++] = (struct gw_head_entry){b->manifest, a->to, a->to};
 		}
 	}
-}
-
-int gw_publisher_needs_origin(const struct gw_publisher *p)
-{
-	const struct gw_bridge *b = &p->bridges.from_base;
-	const struct gw_chain chain = gw_publisher_chain(p);
-
-	return gw_digest_equal(&b->anchor, &chain.anchor.manifest) && !gw_digest_equal(&b->anchor, &b->source.manifest);
 }

@@ -21,7 +21,5 @@ void gw_publisher_adopt_bridges(struct gw_publisher *p, struct gw_bridges made, 
 void gw_publisher_tell_sources(struct gw_publisher *p);
 /* Fills in the head's anchors, each followed by its bridges. */
 void gw_publisher_list_anchors(const struct gw_publisher *p, struct gw_head *h);
-/* Whether the directory GW_ORIGIN_NAME is needed for the next anchor's bridge. */
-int gw_publisher_needs_origin(const struct gw_publisher *p);
 
 #endif

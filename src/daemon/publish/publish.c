@@ -28,13 +28,12 @@ struct task {
 	struct gw_publisher *p;
 	struct gw_publish_job work;
 	struct gw_derivation anchor; /* has a manifest if it accompanies the patch that `work` made */
-	char *source, *spare, *mirror;
+	char *source, *mirror;
 	char run_name[GW_RUN_NAME_MAX + 1];
 	int begins;               /* the source is to be the run's origin */
 	int may_be_origin;        /* the newest version is the origin, and has the number that is asked for */
 	struct gw_source origin;
 	struct gw_source step;    /* has a key if the source is to be remembered as a step */
-	uint64_t spare_version;
 	uint8_t *head;       /* for the mirror */
 	size_t head_n;
 	struct gw_mirror_folder folder;
@@ -163,25 +162,14 @@ void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *w
 	gw_log(what, GW_LOG_VERSION(p->cfg.policy, p->rec.run, number), "bytes", GW_LOG_U64(object_bytes), NULL);
 }
 
-/* What was made and not published. */
-void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version)
-{
-	char *base = gw_version_directory(p->dir, version);
-
-	(void)gw_store_drop(p->cfg.store, object, NULL);
-	if (base)
-		(void)gw_publish_remove(p->cfg.fs, base);
-	free(base);
-}
-
 /* The record of a new version was refused, perhaps after it had reached the disk. */
-void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object, uint64_t version)
+void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object)
 {
 	if (gw_publisher_record(p, &p->rec, NULL)) {
 		p->in_doubt = 1;
-		p->doubtful = (struct gw_head_entry){*object, version, version};
+		p->doubtful = *object;
 	} else {
-		gw_publisher_discard(p, object, version);
+		(void)gw_store_drop(p->cfg.store, object, NULL);
 	}
 }
 
@@ -192,7 +180,7 @@ int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
 	if (err)
 		return gw_diag_wrap(why, err, "cannot write the publication record of policy %s", p->cfg.policy);
 	if (p->in_doubt)
-		gw_publisher_discard(p, &p->doubtful.manifest, p->doubtful.to);
+		(void)gw_store_drop(p->cfg.store, &p->doubtful, NULL);
 	if (!gw_digest_is_zero(&p->doubtful_anchor))
 		(void)gw_store_drop(p->cfg.store, &p->doubtful_anchor, NULL);
 	p->doubtful_anchor = (struct gw_digest){0};
@@ -249,7 +237,7 @@ static struct gw_first_anchor first_anchor_of(const struct gw_publish_job *j)
 	return a;
 }
 
-/* The record makes the version published; folders that it replaces go after it. */
+/* The record makes the version published. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
 	const struct gw_new_object *made = &t->work.object, *beside = t->anchor.object.manifest ? &t->anchor.object : NULL;
@@ -275,8 +263,8 @@ static int settle(struct gw_publisher *p, struct task *t)
 		err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
 		if (anchor)
-			gw_bridges_discard(bridges, p->cfg.store, &anchor->id);
-		gw_publisher_take_back(p, &made->id, t->work.new_run ? NO_VERSION : t->work.to);
+			gw_bridges_discard(bridges, &t->work.ws, &anchor->id);
+		gw_publisher_take_back(p, &made->id);
 		if (beside && p->in_doubt)
 			p->doubtful_anchor = beside->id;
 		else if (beside)
@@ -299,8 +287,6 @@ static int settle(struct gw_publisher *p, struct task *t)
 	} else {
 		gw_shortcut_step(&p->way, made->bytes);
 	}
-	gw_publisher_add_base(p, r.newest);
-	gw_publisher_tidy(p);
 	if (beside) {
 		post_manifest(p, made);
 		gw_publisher_log(p, GW_LOGGED(anchor_published), r.newest, beside->bytes);
@@ -390,7 +376,6 @@ static void task_end(struct task *t, int err)
 	free(t->work.object.manifest);
 	free(t->anchor.object.manifest);
 	free(t->source);
-	free(t->spare);
 	gw_mirror_bucket_free(t->folder.bucket);
 	free(t->mirror);
 	free(t->head);
@@ -470,7 +455,6 @@ void gw_publisher_rest(void *ctx)
 
 	if (!r)
 		return;
-	gw_deriver_recall(p->deriver);
 	*r = (struct release){{.work = release_work, .done = release_done}, p->base};
 	p->base = (struct gw_base){0};
 	if (gw_workers_submit(p->cfg.workers, &r->job))
@@ -516,18 +500,10 @@ static void task_done(struct gw_job *job, int err)
 	struct task *t = (struct task *)(void *)job;
 	struct gw_publisher *p = t->p;
 
-	if (t->work.cleared) {
-		p->base_count = 0;
-		gw_publisher_tidy(p);
-	}
-	if (t->work.result.gave_up)
-		gw_publisher_lose_base(p, t->spare_version);
 	if (!err && !t->work.result.already && t->preview)
 		t->preview(t->ctx, &t->work.result);
 	if (!err && !t->work.result.already)
 		err = settle(p, t);
-	if (err && t->work.cleared)
-		gw_publisher_add_base(p, p->rec.newest);
 	if (t->work.result.already)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
@@ -590,7 +566,6 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 		return GW_EAGAIN;
 	p->held = 1;
 	p->contested = 0;
-	gw_deriver_recall(p->deriver);
 	*j = (struct gw_publish_job){.resident = &p->base};
 	gw_publisher_equip(p, j);
 	return 0;
@@ -657,15 +632,11 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;
 	t->source = strdup(req->assembly ? "" : req->path);
-	t->spare_version = gw_publish_record_start(&p->rec);
-	if (!p->way.unfoldable)
-		t->spare = gw_version_directory(p->dir, t->spare_version);
 	t->mirror = req->mirror && req->mirror[0] ? strdup(req->mirror) : NULL;
 	if (!t->source || (req->mirror && req->mirror[0] && !t->mirror))
 		return GW_ENOMEM;
 	j->may_defer_anchor = !req->anchor && !t->mirror && gw_publisher_may_defer_anchor(p);
 	j->source = req->assembly ? NULL : t->source;
-	j->spare = t->spare;
 	if (req->step && req->step[0])
 		t->step.key = gw_source_key(req->step, "", j->to);
 	j->same_only = !first && j->to == p->rec.newest;
@@ -702,10 +673,9 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
-	/* A requested anchor replaces a first one, and both would unpack the base. The deriver ends with its tile. */
+	/* A requested anchor replaces a first one. The deriver ends with its tile. */
 	if (req->anchor && gw_publisher_lacks_anchor(p) && !(req->has_version && has_passed(p, req->version)))
 		(void)gw_deriver_stop(p->deriver);
-	gw_deriver_recall(p->deriver);
 	err = plan(p, req, t);
 	if (!err)
 		err = gw_repair_submit(p->repair, p->cfg.workers, &t->job, &t->work);

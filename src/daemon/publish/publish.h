@@ -9,7 +9,7 @@
  *
  * The base is this host's own copy of the newest version (daemon/publish/publish_base.h), since the trainer's folders may
  * go away at any time. It is held against the signed fingerprint before anything that is made of it is published. No
- * version is written to the disk; a folder is made from the store when it is needed (daemon/derive/chain.h).
+ * version is written to the disk; whatever needs one reads the store (daemon/derive/chain.h).
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
@@ -18,12 +18,11 @@
  * begins with a bridge, and gets its anchor later (daemon/publish/first_anchor.h).
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
- * the next versions (daemon/derive/deriver.h). The first skip makes the folder of the newest anchor's version; it gives way where
- * the disk is full, and only anchors are made until the next one.
+ * the next versions (daemon/derive/deriver.h).
  *
  * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:
  * until a whole copy of it has left this host, and then four times as long as that took. A restart begins that count
- * anew, so the one before may stay until the next anchor; more than two are never listed.
+ * anew, so the one before may stay until the next anchor is begun; more than two are never listed.
  *
  * A mirror folder (daemon/publish/publish_mirror.h) follows every head; another can be written along with one publication.
  *
@@ -104,7 +103,6 @@ struct gw_publish_result {
 	struct gw_diag why;
 	int already;        /* the base holds just this content: nothing was published */
 	int in_doubt;       /* of an error: the disk may hold its record, so that it is published at the next start */
-	int gave_up;        /* the disk was full: the folder that skips are made from is gone */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version, from;
 	int anchor;         /* also if the object is a bridge whose anchor follows */
@@ -143,7 +141,7 @@ int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version);
 /* Whether a publication that would replace the run has been turned away during this hold. */
 int gw_publisher_is_contested(const struct gw_publisher *p);
 void gw_publisher_let_go(struct gw_publisher *p);
-/* The disk is full: the folder that skips are made from gives way, and so do objects that nothing needs. */
+/* The disk is full: the reverse bridge gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);
 
 /* Whether a version or an adapter is being published. */

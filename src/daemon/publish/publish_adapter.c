@@ -165,9 +165,9 @@ static int record(struct gw_publisher *p, const struct gw_publish_record *r, con
 	int err = gw_publisher_end_doubt(p, why);
 
 	if (err)
-		gw_publisher_discard(p, made, NO_VERSION);
+		(void)gw_store_drop(p->cfg.store, made, NULL);
 	else if ((err = gw_publisher_record(p, r, why)))
-		gw_publisher_take_back(p, made, NO_VERSION);
+		gw_publisher_take_back(p, made);
 	else
 		p->rec = *r;
 	return err;
@@ -181,7 +181,7 @@ static int settle(struct gw_publisher *p, struct adapting *t)
 
 	t->entry.manifest = t->work.result.manifest;
 	if (memcmp(r.run, t->work.run, sizeof r.run)) {
-		gw_publisher_discard(p, &t->entry.manifest, NO_VERSION);
+		(void)gw_store_drop(p->cfg.store, &t->entry.manifest, NULL);
 		return gw_diag_set(&t->work.result.why, GW_EWRONGRUN,
 				   "another run began while the adapter was being published");
 	}

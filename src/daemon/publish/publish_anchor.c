@@ -10,7 +10,6 @@ static void start_over(struct gw_publish_job *j, struct gw_publish_job asked)
 	gw_publish_job_finish(j, 0);
 	free(j->object.manifest);
 	asked.watch = j->watch;
-	asked.result.gave_up = j->result.gave_up;
 	*j = asked;
 }
 

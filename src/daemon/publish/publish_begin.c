@@ -162,27 +162,19 @@ static void load_sources(struct gw_publisher *p)
 	memcpy(s->origin.fingerprint, m.after.lane, sizeof s->origin.fingerprint);
 }
 
-static int sweep_base(void *ctx, const char *name)
+/* Earlier releases kept checkpoints in base-VERSION and origin. */
+static int sweep_workspace(void *ctx, const char *name)
 {
+	static const char *const prefixes[] = {GW_PUBLISH_PATCH_NAME, GW_SHORTCUT_PATCH_NAME, GW_ASSEMBLY_SCRATCH,
+					       GW_REVERSE_BRIDGE_PREFIX, "base-", "origin"};
 	struct gw_publisher *p = ctx;
-	const uint64_t kept[] = {p->rec.newest, gw_publish_record_start(&p->rec)};
-	char *path = gw_path_join(p->dir, name);
-	int ours = !strncmp(name, "base-", 5) || !strcmp(name, GW_PUBLISH_PATCH_NAME) || !strcmp(name, GW_SHORTCUT_PATCH_NAME) ||
-		   !strncmp(name, GW_ASSEMBLY_SCRATCH, strlen(GW_ASSEMBLY_SCRATCH)) ||
-		   (!strcmp(name, GW_ORIGIN_NAME) && !gw_publisher_needs_origin(p));
+	char *path = gw_path_join(p->dir, name), *kept = gw_reverse_bridge_path(p->dir, &p->bridges.from_base.anchor);
 
-	for (size_t i = 0; path && ours && p->rec.newest != NO_VERSION && i < sizeof kept / sizeof *kept; i++) {
-		char *keep = gw_version_directory(p->dir, kept[i]);
-
-		if (!keep || !strcmp(path, keep)) {
-			ours = 0;
-			gw_publisher_add_base(p, kept[i]);
-		}
-		free(keep);
-	}
-	if (path && ours)
-		(void)gw_publish_remove(p->cfg.fs, path);
+	for (size_t i = 0; path && kept && i < sizeof prefixes / sizeof *prefixes; i++)
+		if (!strncmp(name, prefixes[i], strlen(prefixes[i])) && strcmp(path, kept) != 0)
+			(void)gw_publish_remove(p->cfg.fs, path);
 	free(path);
+	free(kept);
 	return 0;
 }
 
@@ -296,17 +288,12 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err)
 		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
 	if (!err)
-		err = gw_fs_list(cfg->fs, p->dir, sweep_base, p);
+		err = gw_fs_list(cfg->fs, p->dir, sweep_workspace, p);
 	if (err)
 		(void)gw_diag_set(why, err, "cannot read %s: %s", p->dir ? p->dir : cfg->state, gw_err_text(err));
 	if (!err) {
-		if (p->rec.newest != NO_VERSION) {
-			gw_publisher_add_base(p, p->rec.newest);
-			gw_publisher_add_base(p, gw_publish_record_start(&p->rec));
-		}
 		measure(p);
 		load_sources(p);
-		gw_publisher_tidy(p);
 	}
 	if (!err)
 		err = make_mirror(p, why);
@@ -328,7 +315,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_timer_stop(p->cfg.loop, &p->idle);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
-	gw_deriver_free(p->deriver); /* It may be reading the base. */
+	gw_deriver_free(p->deriver);
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
 	gw_mirror_keeper_free(p->mirror_ahead);

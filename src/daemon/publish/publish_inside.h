@@ -1,5 +1,5 @@
 /* Inside the publisher: publish.c signs heads and publishes versions, publish_begin.c starts from what is on the disk,
- * publish_shorten.c has skips and anchors made, and knows the folders of versions. */
+ * publish_shorten.c has skips and anchors made. */
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
@@ -15,10 +15,6 @@
 #include "daemon/publish/sources.h"
 
 #define NO_VERSION UINT64_MAX
-
-/* Folders base-VERSION: of the newest version, of the newest anchor's, of one that an anchor is being made of, and of one
- * that is about to take their place. */
-enum { BASES_MAX = 4 };
 
 /* A signed record, malloced. */
 struct gw_signed_copy {
@@ -54,13 +50,11 @@ struct gw_publisher {
 	uint8_t *head;            /* the last one signed, or NULL */
 	size_t head_n;
 	int in_doubt;             /* the disk may hold another record than `rec`: */
-	struct gw_head_entry doubtful; /* … with this as the newest */
+	struct gw_digest doubtful; /* … with this as the newest */
 	struct gw_digest doubtful_anchor; /* that was made beside it, or zero */
 	struct gw_deriver *deriver;
 	struct gw_repair *repair;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
-	uint64_t bases[BASES_MAX];  /* versions whose folders may be there, or be made */
-	uint32_t base_count;
 	uint64_t anchored_ns, given_ns; /* since when the newest anchor is known; and had left as a whole copy, 0 not yet */
 };
 
@@ -76,10 +70,8 @@ void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j);
 void gw_publisher_tell(struct gw_publisher *p, const struct gw_new_object *o);
 void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,
 		      uint64_t object_bytes);
-/* What was made and not published: the object, and the folder of that version, if any. */
-void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
-/* The record of it was refused, perhaps after it had reached the disk. */
-void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
+/* The record of an object was refused, perhaps after it had reached the disk. */
+void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object);
 /* Before another record is written. */
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
 /* How a publication ended, for the log, `seed status` and the node, which makes room. */
@@ -96,12 +88,10 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 			     struct gw_workers **workers, struct gw_diag *why);
 
 /* --- publish_shorten.c --- */
-void gw_publisher_add_base(struct gw_publisher *p, uint64_t version);
-/* It had to give way. */
-void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version);
-void gw_publisher_remove_origin(struct gw_publisher *p);
-/* Removes the folders that nothing is made of any more. */
-void gw_publisher_tidy(struct gw_publisher *p);
+/* Removes the reverse bridge of the listed bridge from the base, in the background. */
+void gw_publisher_remove_reverse_bridge(struct gw_publisher *p);
+/* Records that heads list only the newest anchor, and returns whether that has changed anything. */
+int gw_publisher_unlist_previous_anchor(struct gw_publisher *p);
 /* From time to time: is the newest anchor spread? */
 void gw_publisher_retire(struct gw_publisher *p);
 /* After every version, and after every skip or anchor: more versions may have come meanwhile. */

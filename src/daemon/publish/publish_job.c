@@ -116,13 +116,11 @@ static void make_bridges(struct gw_publish_job *j, const char *path)
 	const struct gw_bridge_order order = {.base = !j->has_base ? GW_IS_BASE : leaves_base ? GW_LEAVES_BASE : GW_KEEPS_BASE,
 					      .chain = &j->chain,
 					      .step = j->has_step ? path : NULL,
-					      .verbatim = j->is_verbatim ? j->given : NULL,
 					      .previous_run = j->new_run && (j->has_base || j->has_step) ? &j->newest : NULL};
 
 	gw_bridges_make(&j->bridges, &j->ws, &j->object, &order);
 }
 
-/* Two runs have the same names for their folders: there is none while the record may be of either. */
 static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, const char *path)
 {
 	struct gw_new_object *o = &j->object;
@@ -143,14 +141,6 @@ static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, 
 		gw_publish_job_note(j, "a bridge stands in for the anchor, which follows in the background");
 	else if (!err && j->anchor)
 		make_bridges(j, path);
-	if (err || !j->new_run)
-		return err;
-	j->cleared = 1;
-	err = gw_workspace_clear(&j->ws, &j->result.why);
-	if (err) {
-		gw_bridges_discard(&j->bridges, j->ws.store, &o->id);
-		(void)gw_store_drop(j->ws.store, &o->id, NULL);
-	}
 	return err;
 }
 
@@ -303,29 +293,17 @@ static int run_once(struct gw_publish_job *j)
 	return err;
 }
 
-/* The directories that skips and bridges are made from matter less than a version. */
-static int remove_origin(const struct gw_publish_job *j)
-{
-	char *path = gw_path_join(j->ws.dir, GW_ORIGIN_NAME);
-	struct gw_stat st;
-	int removed = path && !gw_fs_stat(j->ws.fs, path, &st) && !gw_publish_remove(j->ws.fs, path);
-
-	free(path);
-	return removed;
-}
-
 int gw_publish_job_run(struct gw_publish_job *j)
 {
 	int err = run_once(j);
-	int gives_up = err == GW_ENOSPACE && j->spare && !gw_publish_remove(j->ws.fs, j->spare);
 	int reloads = err == GW_EBASE && j->source && j->resident->image && gw_digest_is_zero(&j->resident->manifest);
 
-	if (!(err == GW_ENOSPACE && remove_origin(j)) && !gives_up && !reloads)
+	if (!(err == GW_ENOSPACE && !gw_reverse_bridge_remove(&j->ws, &j->newest.anchor.manifest)) && !reloads)
 		return err;
 	forget_source(j);
 	free(j->object.manifest); /* the first attempt may have signed a manifest already */
 	j->object.manifest = NULL;
-	j->result = (struct gw_publish_result){.gave_up = gives_up};
+	j->result = (struct gw_publish_result){0};
 	return run_once(j);
 }
 

@@ -24,13 +24,12 @@ struct gw_publish_job {
 	int refuses_non_finite;   /* publish.non_finite */
 	struct gw_divergence *divergence; /* of the policy, or NULL */
 	int has_base;             /* this is not the first version of its run */
-	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
 	int may_defer_anchor;     /* a new run may begin with a bridge */
 	enum gw_publish_folder folder;
 	char keep[1025];          /* as in the request */
 	int has_version;          /* `to` was asked for */
-	int new_run;              /* the folders that are there are of another */
+	int new_run;              /* it begins a run after another */
 	int rewinds;              /* `to` is not above the newest; unless it is that very version, a new run begins with it */
 	int is_trainers_checkpoint; /* as in the request */
 	int same_only;            /* `to` is published: nothing but its very content is right */
@@ -49,7 +48,6 @@ struct gw_publish_job {
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
 	int has_step;             /* the patch file leads from the chain's version to `to` */
 	int defers_anchor;        /* that file is stored as a bridge, in place of the anchor */
-	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 };
 

@@ -1,4 +1,4 @@
-/* Skips and anchors beside the next versions, and the folders of versions that they are made from. */
+/* Skips and anchors beside the next versions. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,13 +9,13 @@
 
 #define SPREAD_NS 600000000000ull
 
-/* --- folders of versions --- */
+/* --- the reverse bridge --- */
 
-/* A folder that nobody needs any more, on its way off the disk. */
+/* Unlinking many gigabytes takes too long for the loop. */
 struct removal {
 	struct gw_job job;
 	struct gw_fs *fs;
-	char path[];
+	char *path;
 };
 
 static int removal_work(struct gw_job *job, unsigned worker)
@@ -23,120 +23,60 @@ static int removal_work(struct gw_job *job, unsigned worker)
 	const struct removal *r = (struct removal *)(void *)job;
 
 	(void)worker;
-	return gw_publish_remove(r->fs, r->path);
+	return r->path ? gw_fs_unlink(r->fs, r->path) : GW_ENOMEM;
 }
 
 static void removal_done(struct gw_job *job, int err)
 {
 	(void)err; /* the next start sweeps it */
+	free(((struct removal *)(void *)job)->path);
 	free(job);
 }
 
-/* Many files of many gigabytes: not on the loop. */
-static void remove_later(struct gw_publisher *p, const char *path)
+void gw_publisher_remove_reverse_bridge(struct gw_publisher *p)
 {
-	size_t n = strlen(path) + 1;
-	struct removal *r = calloc(1, sizeof *r + n);
+	const struct gw_bridge *b = &p->bridges.from_base;
+	struct removal *r = gw_digest_is_zero(&b->anchor) ? NULL : malloc(sizeof *r);
 
 	if (!r)
 		return;
-	r->job.work = removal_work;
-	r->job.done = removal_done;
-	r->fs = p->cfg.fs;
-	memcpy(r->path, path, n);
+	*r = (struct removal){{.work = removal_work, .done = removal_done}, p->cfg.fs, gw_reverse_bridge_path(p->dir, &b->anchor)};
 	if (gw_workers_submit(p->cfg.workers, &r->job))
-		free(r);
-}
-
-static int has_base(const struct gw_publisher *p, uint64_t version)
-{
-	for (uint32_t i = 0; i < p->base_count; i++)
-		if (p->bases[i] == version)
-			return 1;
-	return 0;
-}
-
-void gw_publisher_add_base(struct gw_publisher *p, uint64_t version)
-{
-	if (version != NO_VERSION && !has_base(p, version) && p->base_count < BASES_MAX)
-		p->bases[p->base_count++] = version;
-}
-
-void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version)
-{
-	for (uint32_t i = p->base_count; i-- > 0;)
-		if (p->bases[i] == version)
-			p->bases[i] = p->bases[--p->base_count];
-	p->way.unfoldable = !has_base(p, gw_publish_record_start(&p->rec));
-	GW_LOG(shortcut_base_lost, GW_LOG_VERSION(p->cfg.policy, p->rec.run, version), NULL);
-}
-
-/* It is renamed at once, because the next job may make another. */
-void gw_publisher_remove_origin(struct gw_publisher *p)
-{
-	char *path = gw_path_join(p->dir, GW_ORIGIN_NAME);
-	char *aside = gw_workspace_scratch_path(&(struct gw_workspace){.fs = p->cfg.fs, .dir = p->dir});
-	struct gw_stat st;
-
-	if (path && aside && !gw_fs_stat(p->cfg.fs, path, &st) && !gw_publish_move(p->cfg.fs, path, aside, NULL))
-		remove_later(p, aside);
-	free(path);
-	free(aside);
+		removal_done(&r->job, GW_EAGAIN);
 }
 
 void gw_publisher_make_room(struct gw_publisher *p)
 {
-	uint64_t start = gw_publish_record_start(&p->rec);
-	char *path = start != p->rec.newest && has_base(p, start) ? gw_version_directory(p->dir, start) : NULL;
-
 	gw_sink_written(p->cfg.sink, GW_ENOSPACE);
-	if (!path) {
-		gw_publisher_remove_origin(p);
-		return;
-	}
-	remove_later(p, path);
-	gw_publisher_lose_base(p, start);
-	free(path);
-}
-
-void gw_publisher_tidy(struct gw_publisher *p)
-{
-	const struct gw_object_spec *next = gw_deriver_current(p->deriver);
-
-	for (uint32_t i = p->base_count; i-- > 0;) {
-		uint64_t version = p->bases[i];
-		char *path;
-
-		if (version == p->rec.newest || version == gw_publish_record_start(&p->rec) ||
-		    (next && next->kind == GW_KIND_ANCHOR && version == next->to))
-			continue;
-		path = gw_version_directory(p->dir, version);
-		if (path)
-			remove_later(p, path);
-		free(path);
-		p->bases[i] = p->bases[--p->base_count];
-	}
-	p->way.unfoldable = !has_base(p, gw_publish_record_start(&p->rec));
+	gw_publisher_remove_reverse_bridge(p);
 }
 
 /* --- skips and anchors --- */
 
+int gw_publisher_unlist_previous_anchor(struct gw_publisher *p)
+{
+	struct gw_publish_record r = p->rec;
+
+	gw_publish_record_retire(&r);
+	if (p->rec.anchor_count < 2 || p->in_doubt || gw_publisher_record(p, &r, NULL))
+		return 0;
+	p->rec = r;
+	return 1;
+}
+
 void gw_publisher_retire(struct gw_publisher *p)
 {
 	uint64_t now = gw_loop_now_ns(p->cfg.loop), least = p->cfg.spread_ns ? p->cfg.spread_ns : SPREAD_NS;
-	struct gw_publish_record r = p->rec;
+	const struct gw_publish_record *r = &p->rec;
 
-	if (r.anchor_count < 2 || p->in_doubt)
+	if (r->anchor_count < 2)
 		return;
 	if (!p->anchored_ns)
 		p->anchored_ns = now;
-	if (!p->given_ns && p->cfg.given && p->cfg.given(p->cfg.mesh_ctx, &r.anchors[r.anchor_count - 1].manifest))
+	if (!p->given_ns && p->cfg.given && p->cfg.given(p->cfg.mesh_ctx, &r->anchors[r->anchor_count - 1].manifest))
 		p->given_ns = now;
-	if (!p->given_ns || now < p->anchored_ns + gw_max_u64(least, 5 * (p->given_ns - p->anchored_ns)))
-		return;
-	gw_publish_record_retire(&r);
-	if (!gw_publisher_record(p, &r, NULL)) /* else the next time */
-		p->rec = r;
+	if (p->given_ns && now >= p->anchored_ns + gw_max_u64(least, 5 * (p->given_ns - p->anchored_ns)))
+		(void)gw_publisher_unlist_previous_anchor(p); /* else the next time */
 }
 
 struct gw_derivation gw_publisher_derivation(const struct gw_publisher *p, enum gw_manifest_kind kind)
@@ -163,6 +103,7 @@ static void derive_first_anchor(struct gw_publisher *p)
 	d.object.spec.previous = (struct gw_digest){0};
 	d.base = p->first_anchor.is_base ? GW_IS_BASE : GW_KEEPS_BASE;
 	d.way = (struct gw_shortcut_way){0};
+	d.is_awaited = 1;
 	(void)gw_deriver_start(p->deriver, &d);
 }
 
@@ -179,6 +120,9 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	struct gw_derivation d;
 	enum gw_shortcut next;
 
+	/* The end of the work under way comes here again. A chain that is known to be bad would only fail again. */
+	if (gw_deriver_current(p->deriver) || gw_repair_trouble(p->repair)[0])
+		return;
 	if (gw_publisher_lacks_anchor(p)) {
 		derive_first_anchor(p);
 		return;
@@ -187,11 +131,12 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	next = gw_shortcut_next(&p->way);
 	if (next == GW_SHORTCUT_NONE)
 		return;
+	/* The new anchor would displace it anyway, and the disk need not hold three. */
+	if (next == GW_SHORTCUT_ANCHOR && gw_publisher_unlist_previous_anchor(p))
+		gw_publisher_renew(p);
 	d = gw_publisher_derivation(p, next == GW_SHORTCUT_ANCHOR ? GW_KIND_ANCHOR : GW_KIND_TRANSITION);
 	d.stored = p->mirror_ahead && !p->uploads_stopped ? copy_to_mirror : NULL;
-	if (!p->task && !p->held && !gw_repair_has_base(p->repair) && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
-		d.newest = gw_image_checkpoint(p->base.image);
-	(void)gw_deriver_start(p->deriver, &d); /* while one is under way its end comes here again */
+	(void)gw_deriver_start(p->deriver, &d);
 }
 
 static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d)
@@ -206,8 +151,8 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 	/* An anchor that was asked for came first, or the disk may hold another record: it is made anew. */
 	if (p->in_doubt || !gw_digest_equal(&d->chain.anchor.manifest, &now.anchor.manifest) ||
 	    memcmp(made->spec.run, r.run, sizeof r.run)) {
-		gw_bridges_discard(&d->bridges, p->cfg.store, &made->id);
-		gw_publisher_discard(p, &made->id, NO_VERSION);
+		gw_bridges_discard(&d->bridges, &d->ws, &made->id);
+		(void)gw_store_drop(p->cfg.store, &made->id, NULL);
 		return GW_EAGAIN;
 	}
 	if (made->spec.kind == GW_KIND_ANCHOR)
@@ -216,15 +161,14 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 		gw_publish_record_skip(&r, &made->id, made->spec.from, made->spec.to);
 	err = gw_publisher_record(p, &r, &why);
 	if (err) {
-		gw_bridges_discard(&d->bridges, p->cfg.store, &made->id);
-		gw_publisher_take_back(p, &made->id, NO_VERSION);
+		gw_bridges_discard(&d->bridges, &d->ws, &made->id);
+		gw_publisher_take_back(p, &made->id);
 		return err;
 	}
 	if (gw_publisher_lacks_anchor(p) && made->spec.to == p->first_anchor.chain.version)
 		bridges.from_run = (struct gw_bridge){p->first_anchor.chain.last, made->id, p->first_anchor.source};
 	p->rec = r;
 	if (made->spec.kind == GW_KIND_ANCHOR) {
-		gw_publisher_add_base(p, made->spec.to);
 		gw_publisher_adopt_bridges(p, bridges, &made->id);
 		gw_shortcut_anchored(&p->way, &d->way, made->bytes);
 		p->anchored_ns = p->given_ns = 0;
@@ -247,16 +191,14 @@ void gw_publisher_derived(void *ctx, const struct gw_derivation *d, int err)
 	if (!err && !d->saves_too_little)
 		gw_publisher_log(p, is_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(skip_published), d->chain.version,
 				 d->object.bytes);
+	else if (err == GW_ENOPATH)
+		gw_repair_refute(p->repair, &d->chain, d->why.text);
 	else if (err && err != GW_EAGAIN)
 		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, d->chain.version), "error",
 		       d->why.text[0] ? d->why.text : gw_err_text(err), NULL);
 	if (err && gw_publisher_lacks_anchor(p))
 		gw_repair_survey_again(p->repair);
-	if (err == GW_ENOSPACE && !is_anchor) /* The anchor's folder may be what does not fit. */
-		gw_publisher_make_room(p);
-	else
-		gw_sink_written(p->cfg.sink, err);
-	gw_publisher_tidy(p);
+	gw_sink_written(p->cfg.sink, err);
 	if (!err || (err == GW_EAGAIN && !p->in_doubt)) /* else with the next version */
 		gw_publisher_shorten(p);
 }

@@ -128,20 +128,24 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 
 /* --- checkpoints that replace the base --- */
 
-static int diff_from_folder(struct source *s)
+/* The store is compared only with patches, so the checkpoint is first encoded as an anchor in a scratch file. */
+static int diff_from_store(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	struct gw_checkpoint *base = NULL;
-	int err = gw_chain_open_directory(&j->chain, &j->ws, &base, s->why);
+	struct gw_diff_options opt = {.replace = 1, .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
+	char *anchor = gw_workspace_scratch_path(&j->ws);
+	int err;
 
-	if (!err) {
-		struct gw_diff_options opt = {
-			.replace = 1, .compact = j->compact, .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
-
-		gw_divergence_observe(j->divergence, 0, &opt);
-		err = gw_diff(base, s->given, j->ws.fs, j->ws.pool, &opt, s->path, s->report, s->why);
-	}
-	gw_checkpoint_close(base);
+	if (!anchor)
+		return GW_ENOMEM;
+	err = gw_diff(NULL, s->given, j->ws.fs, j->ws.pool, &opt, anchor, NULL, s->why);
+	opt.compact = j->compact;
+	gw_divergence_observe(j->divergence, 0, &opt);
+	if (!err)
+		err = gw_chain_compare((struct gw_stored_version){&j->chain, NULL}, (struct gw_stored_version){NULL, anchor},
+				       &j->ws, &opt, s->path, s->report, s->why);
+	(void)gw_fs_unlink(j->ws.fs, anchor);
+	free(anchor);
 	return err;
 }
 
@@ -162,7 +166,7 @@ static int replace_base(struct source *s)
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
 	j->is_verbatim = 1;
 	if (!j->anchor)
-		return diff_from_folder(s);
+		return diff_from_store(s);
 	if (j->new_run && !j->has_base)
 		gw_publish_job_bridge(j, s->given, s->path, s->report);
 	if (j->defers_anchor)

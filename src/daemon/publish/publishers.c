@@ -39,7 +39,7 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 
 	if (weights != GW_TROUBLE_NON_FINITE && gw_repair_trouble(p->repair)[0]) {
 		(void)snprintf(text->text, sizeof text->text, "%s", gw_repair_trouble(p->repair));
-		return GW_TROUBLE_DAMAGED;
+		return gw_repair_is_refuted(p->repair) ? GW_TROUBLE_WRONG_CHAIN : GW_TROUBLE_DAMAGED;
 	}
 	if (weights)
 		return weights;

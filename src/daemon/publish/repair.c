@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "daemon/common/tally.h"
 #include "daemon/derive/damage.h"
 #include "daemon/publish/publish_inside.h"
 
@@ -29,6 +30,7 @@ struct gw_repair {
 	struct gw_job *waiting;
 	struct gw_publish_job *waiting_work;
 	uint64_t surveyed; /* gw_store_damage when the last survey began */
+	struct gw_chain refuted; /* the last chain that was intact but wrong, or zero */
 	/* While there is damage: */
 	struct gw_damage damage;
 	struct gw_digest anchor; /* at which the damaged chain begins */
@@ -44,16 +46,18 @@ static uint64_t now_ns(const struct gw_repair *r)
 static void describe(struct gw_repair *r)
 {
 	const struct gw_damage *d = &r->damage;
+	const char *outlook = r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint with "
+						   "`godwit seed publish DIR --anchor`: "
+						 : ", and is being repaired";
 
 	r->text.text[0] = 0;
-	if (d->pieces)
+	if (gw_repair_is_refuted(r))
+		(void)gw_diag_set(&r->text, GW_ENOPATH, "the chain to version %llu does not have its signed fingerprint%s%s",
+				  (unsigned long long)r->refuted.version, outlook, r->failure.text);
+	else if (d->pieces)
 		(void)gw_diag_set(&r->text, GW_EDIGEST, "the %s version %llu is damaged%s%s",
 				  gw_digest_equal(&d->id, &r->anchor) ? "anchor of" : "patch to",
-				  (unsigned long long)d->to,
-				  r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint with "
-						       "`godwit seed publish DIR --anchor`: "
-						     : ", and is being repaired",
-				  r->failure.text);
+				  (unsigned long long)d->to, outlook, r->failure.text);
 	gw_publisher_changed(r->p);
 }
 
@@ -82,15 +86,11 @@ static int retire_damaged_chain(struct gw_repair *r)
 {
 	struct gw_publisher *p = r->p;
 	const struct gw_chain now = gw_publisher_chain(p);
-	struct gw_publish_record rec = p->rec;
 
 	if (!r->damage.pieces || gw_digest_equal(&r->anchor, &now.anchor.manifest))
 		return 0;
-	gw_publish_record_retire(&rec);
-	if (!p->in_doubt && !gw_publisher_record(p, &rec, NULL)) {
-		p->rec = rec;
+	if (gw_publisher_unlist_previous_anchor(p))
 		gw_publisher_renew(p);
-	}
 	return 1;
 }
 
@@ -100,18 +100,16 @@ static int replace_work(struct gw_job *job, unsigned worker)
 {
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
 	struct gw_derivation *d = &r->order;
-	int err;
+	const struct gw_base *base = &r->p->base;
 
 	(void)worker;
-	/* Without the base in memory, the patches that a damaged cumulative patch stands for may still lead to it. */
-	if (gw_digest_equal(&r->damage.id, &d->chain.cumulative))
-		d->chain.cumulative = (struct gw_digest){0};
-	err = gw_base_load(&r->p->base, &d->ws, &d->chain, r->p->cfg.base_in_file, &d->why);
-	if (!err)
-		return gw_derive_anchor_from_image(d, r->p->base.image);
-	if (gw_err_whose(err) != GW_WHOSE_HOST)
-		d->why = (struct gw_diag){"no peer or mirror has it, and the weights are not in memory"};
-	return err;
+	if (base->image && gw_digest_equal(&base->manifest, &d->chain.last))
+		return gw_derive_anchor_from_image(d, base->image);
+	if (!gw_digest_equal(&r->damage.id, &d->chain.cumulative))
+		return gw_diag_set(&d->why, GW_ENOENT, "no peer or mirror has a good copy, and the weights are not in memory");
+	/* The patches that a damaged cumulative patch stands for may still lead to the version. */
+	d->chain.cumulative = (struct gw_digest){0};
+	return gw_derive_anchor(d);
 }
 
 static void replace_done(struct gw_job *job, int err)
@@ -208,6 +206,8 @@ static void survey_done(struct gw_job *job, int err)
 		       "a new anchor replaces it", NULL);
 		r->damage.pieces = 0;
 	}
+	if (!r->found.pieces && gw_repair_is_refuted(r)) /* It takes a new anchor, like a piece that nobody has. */
+		r->found = (struct gw_damage){.pieces = 1, .id = r->refuted.last, .to = r->refuted.version};
 	if (!r->damage.pieces) {
 		r->failure.text[0] = 0;
 		r->replace_ns = 0;
@@ -220,10 +220,8 @@ static void survey_done(struct gw_job *job, int err)
 	r->anchor = r->order.chain.anchor.manifest;
 	describe(r);
 	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held &&
-	    !gw_publisher_end_doubt(p, NULL)) {
-		gw_deriver_recall(p->deriver);
+	    !gw_publisher_end_doubt(p, NULL))
 		r->has_base = start(r, replace_work, replace_done);
-	}
 }
 
 static void tick(void *ctx)
@@ -266,6 +264,22 @@ int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_
 void gw_repair_survey_again(struct gw_repair *r)
 {
 	r->surveyed = UINT64_MAX;
+}
+
+void gw_repair_refute(struct gw_repair *r, const struct gw_chain *chain, const char *reason)
+{
+	GW_LOG(chain_wrong, GW_LOG_VERSION(r->p->policy, r->p->rec.run, chain->version), "error", reason, NULL);
+	gw_tally_failure(GW_FAILED_CHAIN);
+	r->refuted = *chain;
+	gw_repair_survey_again(r);
+	describe(r);
+}
+
+int gw_repair_is_refuted(const struct gw_repair *r)
+{
+	const struct gw_chain now = gw_publisher_chain(r->p);
+
+	return !gw_digest_is_zero(&r->refuted.last) && gw_digest_equal(&r->refuted.anchor.manifest, &now.anchor.manifest);
 }
 
 const char *gw_repair_trouble(const struct gw_repair *r)

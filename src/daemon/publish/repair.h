@@ -3,13 +3,15 @@
  *
  * The store finds damage, and the swarm fetches the missing pieces, as on any host. A publisher may be the only host
  * that had them, so it also reads them from the mirror that it writes. If the pieces stop coming, it writes an anchor
- * from the base in memory. Publications wait meanwhile. Everything here is called on the loop's thread.
+ * from the base, if that is in memory. Publications wait meanwhile. A chain that is intact but wrong is replaced in the
+ * same way. Everything here is called on the loop's thread.
  */
 #ifndef GW_DAEMON_REPAIR_H
 #define GW_DAEMON_REPAIR_H
 
 #include "daemon/publish/publish.h"
 
+struct gw_chain;
 struct gw_repair;
 
 /* Begins to watch the publisher's objects. */
@@ -23,6 +25,10 @@ int gw_repair_has_base(const struct gw_repair *r);
 int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work);
 /* Something has failed to read the chain. */
 void gw_repair_survey_again(struct gw_repair *r);
+/* Raises the alarm for a chain that is intact, but does not lead to its signed fingerprint. */
+void gw_repair_refute(struct gw_repair *r, const struct gw_chain *chain, const char *reason);
+/* Whether that alarm stands, which it does until the chain begins at another anchor. */
+int gw_repair_is_refuted(const struct gw_repair *r);
 /* What is damaged and what is being done about it, or an empty text. */
 const char *gw_repair_trouble(const struct gw_repair *r);
 

@@ -37,7 +37,7 @@ struct threads {
 	unsigned busy;       /* threads in the round */
 	uint64_t finished;   /* tasks of all rounds */
 	struct gw_stall stall;
-	int quit;
+	int quit, is_background;
 	unsigned count, named;
 	pthread_t ids[];
 };
@@ -187,7 +187,8 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 	assert(inside != t);
 	if (!take_turn(t))
 		return run_on_new_threads(t->count + 1, n, task, arg);
-	gw_foreground_begin();
+	if (!t->is_background)
+		gw_foreground_begin();
 	pthread_mutex_lock(&t->lock);
 	t->round = &r;
 	t->number++;
@@ -203,7 +204,8 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 		pthread_cond_wait(&t->end, &t->lock);
 	pthread_mutex_unlock(&t->lock);
 	pthread_mutex_unlock(&t->turn);
-	gw_foreground_end();
+	if (!t->is_background)
+		gw_foreground_end();
 	return r.err;
 }
 
@@ -248,6 +250,11 @@ int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *w
 	}
 	*pool = (struct gw_pool){t, width, run};
 	return 0;
+}
+
+void gw_pool_threads_set_background(struct gw_pool *pool)
+{
+	((struct threads *)pool->ctx)->is_background = 1;
 }
 
 void gw_pool_threads_free(struct gw_pool *pool)

@@ -18,6 +18,8 @@ enum { GW_POOL_WIDTH_MAX = 1024 };
 
 /* width 0: one per processor this process may use. */
 int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *why);
+/* From now on, its runs do not count as work for a step. */
+void gw_pool_threads_set_background(struct gw_pool *pool);
 /* No run may be under way. Does nothing on a zeroed pool. */
 void gw_pool_threads_free(struct gw_pool *pool);
 

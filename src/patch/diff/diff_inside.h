@@ -19,7 +19,6 @@ struct gw_diff_row {
 	struct gw_tiling tiling;            /* of new_, or of old */
 	unsigned axis;
 	enum gw_patch_tensor_kind kind; /* CHANGED also where nothing changed: then changed is 0 */
-	int alone;                      /* the source wants open and close around it, and no other row meanwhile */
 	uint64_t elements, changed;
 	uint64_t print_old[2], print_new[2];
 	uint32_t item; /* the source's */
@@ -63,9 +62,10 @@ struct gw_diff_source {
 	/* n bytes at `at` of the new tensor of a WHOLE row. */
 	int (*chunk)(void *ctx, const struct gw_diff_row *r, uint64_t at, size_t n, unsigned worker,
 		     struct gw_diff_room *room, const uint8_t **p);
-	/* Before and after the tiles or chunks of a row that is `alone`. */
-	int (*open)(void *ctx, const struct gw_diff_row *r);
-	void (*close)(void *ctx, const struct gw_diff_row *r);
+	/* For a source that holds only some tensors at a time, and otherwise NULL. `want` names a row that the next round of
+	 * the pool will read, and returns whether the round should end with that row. `load` comes before each round. */
+	int (*want)(void *ctx, const struct gw_diff_row *r);
+	int (*load)(void *ctx);
 	/* The bytes of what is fresh: of a file (carried NULL) or of a tensor it carries, valid until the next call. NULL:
 	 * they are at p. */
 	int (*stored)(void *ctx, const struct gw_diff_file *f, const struct gw_diff_stored *carried, const uint8_t **p);
@@ -150,9 +150,8 @@ void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], 
 /* Finds companions, when all rows are planned. */
 void gw_diff_pair(struct gw_diff *d);
 /* gw_diff_heat queues a row, and gw_diff_heat_queued makes row->hot of all queued rows in one round of the pool. Both run
- * on the caller, before the rows' tiles are looked at. gw_diff_heat needs every source closed. If the row or its
- * companion is `alone`, it makes row->hot at once. */
-int gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r);
+ * on the caller, before the rows' tiles are looked at. gw_diff_heat_queued first has the source load what is wanted. */
+void gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r);
 int gw_diff_heat_queued(struct gw_diff *d);
 void gw_diff_cool(struct gw_diff_row *r);
 
@@ -160,6 +159,11 @@ void gw_diff_cool(struct gw_diff_row *r);
 int gw_diff_learn(struct gw_diff *d);
 /* Bodies, tables, header, in that order, into an empty file. */
 int gw_diff_write(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f);
+/* Calls the source's `want`, if it has one. */
+static inline int gw_diff_want(const struct gw_diff *d, const struct gw_diff_row *r)
+{
+	return r && d->source->want && d->source->want(d->source->ctx, r);
+}
 /* Who watches, or NULL. */
 static inline struct gw_progress *gw_diff_watch(const struct gw_diff *d)
 {

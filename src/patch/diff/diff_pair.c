@@ -76,7 +76,7 @@ static int compare_companion(void *arg, size_t task, unsigned worker)
 
 int gw_diff_heat_queued(struct gw_diff *d)
 {
-	int err = 0;
+	int err = d->source->load ? d->source->load(d->source->ctx) : 0;
 
 	while (d->cold) {
 		struct heating h; /* It is too large to be cleared for a single row. */
@@ -102,25 +102,14 @@ int gw_diff_heat_queued(struct gw_diff *d)
 	return err;
 }
 
-int gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r)
+void gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r)
 {
-	const struct gw_diff_source *src = d->source;
-	struct gw_diff_row *c = r->companion;
-	int err;
-
-	if (!c || r->heated)
-		return 0;
-	err = c->alone ? src->open(src->ctx, c) : 0;
-	if (err)
-		return err;
+	if (!r->companion || r->heated)
+		return;
+	(void)gw_diff_want(d, r->companion);
 	r->heated = 1;
 	r->next_cold = d->cold;
 	d->cold = r;
-	if (r->alone || c->alone)
-		err = gw_diff_heat_queued(d);
-	if (c->alone)
-		src->close(src->ctx, c);
-	return err;
 }
 
 void gw_diff_cool(struct gw_diff_row *r)

@@ -129,29 +129,18 @@ static int add(struct sampling *s, uint32_t row, uint32_t tile, int in_sample)
 static int add_row(struct sampling *s, uint32_t row, uint32_t number)
 {
 	struct gw_diff_row *r = &s->d->rows[row];
-	const struct gw_diff_source *src = s->d->source;
 	const struct choice *c = &s->of[r->new_->dtype];
-	int err = 0, open = 0;
+	int err = 0, ends_round = 0;
 
 	for (uint32_t i = 0; !err && i < r->tiling.count; i++) {
 		if (!is_wanted(s, c, number + i))
 			continue;
-		if (!open && !r->heated && (r->alone || (r->companion && r->companion->alone)))
-			err = flush(s);
-		if (!err && !open)
-			err = gw_diff_heat(s->d, r);
-		if (!err && r->alone && !open) {
-			err = src->open(src->ctx, r);
-			open = !err;
-		}
-		if (!err)
-			err = add(s, row, i, is_below(number + i, c->learned));
+		gw_diff_heat(s->d, r);
+		ends_round = gw_diff_want(s->d, r);
+		err = add(s, row, i, is_below(number + i, c->learned));
 	}
-	if (open) {
-		err = err ? err : flush(s);
-		src->close(src->ctx, r);
-	}
-	return err;
+	s->current = UINT32_MAX;
+	return !err && ends_round ? flush(s) : err;
 }
 
 static int look_at_all(struct sampling *s)
@@ -168,7 +157,6 @@ static int look_at_all(struct sampling *s)
 		err = add_row(s, i, number[r->new_->dtype]);
 		number[r->new_->dtype] += r->tiling.count;
 	}
-	s->current = UINT32_MAX;
 	return err ? err : flush(s);
 }
 

@@ -376,13 +376,16 @@ static int flush(struct writing *w)
 static int add(struct writing *w, struct slot what)
 {
 	struct slot *s = &w->slots[w->used++];
+	const int ends_round = gw_diff_want(w->d, what.row) && what.ends_row;
 
 	what.body = s->body;
 	what.cap = s->cap;
 	*s = what;
 	/* Bodies of changed tiles are short, unless everything changed. */
 	w->held += what.kind == SLOT_TILE ? what.raw / 4 : what.kind == SLOT_SUM_OLD ? 0 : what.raw;
-	return w->used == w->slot_count || w->held >= (uint64_t)BATCH_PER_WORKER * w->d->pool->width ? flush(w) : 0;
+	if (ends_round || w->used == w->slot_count || w->held >= (uint64_t)BATCH_PER_WORKER * w->d->pool->width)
+		return flush(w);
+	return 0;
 }
 
 /* --- rows --------------------------------------------------------------------------------------- */
@@ -427,34 +430,15 @@ static int add_stretches(struct writing *w, struct gw_diff_row *r)
 	return err;
 }
 
-static int add_pieces(struct writing *w, struct gw_diff_row *r)
+static int add_row(struct writing *w, struct gw_diff_row *r)
 {
 	int any = r->kind == GW_TENSOR_CHANGED ? r->tiling.count > 0
 					       : (r->old && r->old->bytes) || (r->new_ && r->new_->bytes);
 
+	gw_diff_heat(w->d, r);
 	if (!any)
 		return add(w, (struct slot){.kind = SLOT_NOTHING, .row = r, .ends_row = 1});
 	return r->kind == GW_TENSOR_CHANGED ? add_tiles(w, r) : add_stretches(w, r);
-}
-
-static int add_row(struct writing *w, struct gw_diff_row *r)
-{
-	const struct gw_diff_source *src = w->d->source;
-	int err;
-
-	err = r->alone || (r->companion && r->companion->alone) ? flush(w) : 0;
-	if (!err)
-		err = gw_diff_heat(w->d, r);
-	if (err || !r->alone)
-		return err ? err : add_pieces(w, r);
-	err = src->open(src->ctx, r);
-	if (err)
-		return err;
-	err = add_pieces(w, r);
-	if (!err)
-		err = flush(w);
-	src->close(src->ctx, r);
-	return err;
 }
 
 /* --- files -------------------------------------------------------------------------------------- */

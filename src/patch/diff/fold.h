@@ -2,10 +2,9 @@
  * One patch for several: what gw_diff would write for the first and the last version, byte for byte, without the last
  * (and those between) being there.
  *
- * gw_fold: from the base and a chain of patches, each of which starts where the one before ends. Each tile is decoded
- * from patch to patch, compared with the base's and coded. Memory is that of a diff and the decoders', some 30 MiB a
- * worker; but a tensor that travelled whole in the middle of the chain and changed after, or that the patches cut along
- * different axes, is made as a whole: then as much more as the largest such tensor has.
+ * Each patch starts where the one before ends. Tensors are decoded a few at a time, as the diff reaches them. Memory is
+ * that of a diff and the decoders', some 40 MiB a worker, and the largest tensor. A tensor counts twice if the patches
+ * replace it or cut it along different axes. The fingerprints of the result are computed from the decoded bits.
  */
 #ifndef GW_PATCH_FOLD_H
 #define GW_PATCH_FOLD_H
@@ -30,17 +29,11 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
 int gw_fold_files(const struct gw_patch *anchor, struct gw_fs *fs, struct gw_pool *pool, const char *path,
 		  struct gw_diag *why);
 
-/* Someone who holds the last version, for as long as they do. */
-struct gw_fold_newest {
-	/* Copies a tile of the tensor into `room`, row by row, on any worker. Returns 0 if it cannot. */
-	int (*tile)(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *rect, uint8_t *room);
-	void *ctx;
-};
-
-/* The same, with the same result, but the patches are decoded only for tiles that `newest` (or NULL) does not supply. */
-int gw_fold_with(const struct gw_fold_newest *newest, const struct gw_checkpoint *base,
-		 const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs, struct gw_pool *pool,
-		 const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why);
+/* The same, but the result starts from the version after the first `start` patches, so no checkpoint is needed. If patch
+ * `start` is an anchor, the two versions may be unrelated. start < n. */
+int gw_fold_from(uint32_t start, const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n,
+		 struct gw_fs *fs, struct gw_pool *pool, const struct gw_diff_options *opt, const char *path,
+		 struct gw_diff_report *report, struct gw_diag *why);
 
 /* All bits of one served tensor after the patches (n may be 0): *own is malloced, or NULL where the base holds them; then
  * *p lasts as long as that. The chain is not checked: compare fingerprints. */

@@ -79,6 +79,7 @@ struct making {
 	uint32_t k, end; /* the patches before `end` go over each tile together, while it is in the cache */
 	const struct gw_patch_tensor *t, **rows; /* the tensor in patch k, and in each patch (or NULL) */
 	struct gw_hot *hot; /* what patch k changes of its companion */
+	struct gw_chain_scales scales;
 	uint8_t *p;
 };
 
@@ -121,36 +122,61 @@ static int missing(struct gw_chain *c, const char *name, uint32_t k)
 			   "tensor %s does not exist in the version reached after %u of the %u patches", name, k, c->n);
 }
 
-int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t, struct gw_hot **out)
-{
-	const struct gw_patch_tensor *scales = t->companion;
-	uint64_t bytes;
-	const uint8_t *p;
-	uint8_t *own;
-	int err;
+static int make_steps(struct gw_chain *c, const char *name, uint32_t first, uint32_t k, uint8_t *p, uint64_t bytes);
 
-	*out = NULL;
-	if (!scales)
-		return 0;
-	/* Each patch by itself keeps companions from having companions; a chain must too, or each step would call for
-	 * all before it, over and over. */
+/* Each patch by itself keeps companions from having companions; a chain must too, or each step would call for
+ * all before it, over and over. */
+static int check_companion(struct gw_chain *c, uint32_t k, const char *name)
+{
 	for (uint32_t i = 0; i < c->n; i++) {
-		const struct gw_patch_tensor *s = gw_patch_find(c->patches[i].pt, scales->name);
+		const struct gw_patch_tensor *s = gw_patch_find(c->patches[i].pt, name);
 
 		if (s && s->companion)
 			return gw_diag_set(c->why, GW_ELIMIT,
 					   "cannot merge the patches: in %s, tensor %s depends on a scale "
 					   "tensor, and in %s it is itself a scale tensor",
-					   c->patches[i].name, scales->name, c->patches[k].name);
+					   c->patches[i].name, name, c->patches[k].name);
 	}
-	/* Scales are a small part of a model: they are made as a whole. */
-	err = gw_chain_tensor(c, scales->name, k, &own, &p, &bytes);
-	if (!err && bytes != scales->bytes)
+	return 0;
+}
+
+/* Whether the patches up to k only change elements of the companion that is held. */
+static int can_advance(const struct gw_chain *c, const struct gw_chain_scales *s, const char *name, uint32_t k)
+{
+	int can = s->own && !strcmp(s->name, name);
+
+	for (uint32_t i = s->k; can && i < k; i++) {
+		const struct gw_patch_tensor *t = gw_patch_find(c->patches[i].pt, name);
+
+		can = !t || t->kind == GW_TENSOR_CHANGED;
+	}
+	return can;
+}
+
+/* Scales are a small part of a model, so they are made as a whole. */
+int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t, struct gw_chain_scales *s,
+		 struct gw_hot **out)
+{
+	const struct gw_patch_tensor *scales = t->companion;
+	const uint8_t *p = s->own;
+	int err;
+
+	*out = NULL;
+	if (!scales)
+		return 0;
+	if (can_advance(c, s, scales->name, k)) {
+		err = make_steps(c, scales->name, s->k, k, s->own, s->bytes);
+	} else {
+		free(s->own);
+		*s = (struct gw_chain_scales){.name = scales->name};
+		err = check_companion(c, k, scales->name);
+		if (!err)
+			err = gw_chain_tensor(c, scales->name, k, &s->own, &p, &s->bytes);
+	}
+	s->k = k;
+	if (!err && s->bytes != scales->bytes)
 		err = missing(c, scales->name, k);
-	if (!err)
-		err = note(c, 0, k, scales, 0, gw_patch_hot(c->workers[0].decoder, c->patches[k].pt, scales, p, out));
-	free(own);
-	return err;
+	return err ? err : note(c, 0, k, scales, 0, gw_patch_hot(c->workers[0].decoder, c->patches[k].pt, scales, p, out));
 }
 
 static int make_step(struct making *m)
@@ -160,7 +186,7 @@ static int make_step(struct making *m)
 
 	if (m->t->kind == GW_TENSOR_WHOLE)
 		return pool->run(m->c->pool, m->t->blob.chunks, make_chunk, m);
-	err = gw_chain_hot(m->c, m->k, m->t, &m->hot);
+	err = gw_chain_hot(m->c, m->k, m->t, &m->scales, &m->hot);
 	if (!err)
 		err = pool->run(m->c->pool, m->t->tiles, make_tile, m);
 	gw_hot_free(m->hot);
@@ -189,6 +215,7 @@ static int make_steps(struct gw_chain *c, const char *name, uint32_t first, uint
 		if (m.t)
 			err = m.t->bytes == bytes ? make_step(&m) : missing(c, name, m.k);
 	}
+	free(m.scales.own);
 	free(m.rows);
 	return err;
 }
@@ -394,7 +421,7 @@ static int check_file(struct gw_chain *c, uint32_t k, const struct gw_patch_file
 			   c->patches[0].name);
 }
 
-int gw_chain_check(struct gw_chain *c)
+int gw_chain_check(struct gw_chain *c, uint32_t start)
 {
 	struct gw_patch_info info;
 	int err = 0;
@@ -402,7 +429,7 @@ int gw_chain_check(struct gw_chain *c)
 	for (uint32_t k = 0; !err && k < c->n; k++) {
 		gw_patch_info(c->patches[k].pt, &info);
 		if (k)
-			err = check_prints(c, k);
+			err = k == start && info.anchor ? 0 : check_prints(c, k);
 		else if (info.anchor != !c->base)
 			err = gw_diag_set(c->why, c->base ? GW_EBASE : GW_EINVAL,
 					  c->base ? "%s is an anchor (a complete version), so it takes no base" :

@@ -28,8 +28,17 @@ struct gw_chain {
 int gw_chain_init(struct gw_chain *c);
 void gw_chain_free(struct gw_chain *c);
 
-/* What patch k changes of t's companion; NULL where t has none. On the caller. */
-int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t, struct gw_hot **out);
+/* A companion on its way through the chain, so that no patch starts from the beginning again. Starts zeroed. */
+struct gw_chain_scales {
+	const char *name;
+	uint32_t k; /* the patches that it has been through */
+	uint8_t *own; /* the caller frees it */
+	uint64_t bytes;
+};
+
+/* What patch k changes of t's companion; NULL where t has none. k rises from call to call. On the caller. */
+int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t, struct gw_chain_scales *scales,
+		 struct gw_hot **out);
 /* Decodes a tile of patch k at `bits`, its elements before the patch, and overwrites there what changed. */
 int gw_chain_tile(struct gw_chain *c, unsigned worker, uint32_t k, const struct gw_patch_tensor *t, uint32_t tile,
 		  const struct gw_hot *hot, uint8_t *bits);
@@ -45,7 +54,7 @@ int gw_chain_tensor_into(struct gw_chain *c, const char *name, uint8_t *into, ui
 int gw_chain_stored(struct gw_chain *c, const char *file, const char *carried, uint8_t **own, const uint8_t **p,
 		    uint64_t *bytes);
 
-/* Whether each patch starts where the one before ends, files included; GW_EBASE. */
-int gw_chain_check(struct gw_chain *c);
+/* Whether each patch starts where the one before ends, files included; GW_EBASE. Patch `start` may be an anchor. */
+int gw_chain_check(struct gw_chain *c, uint32_t start);
 
 #endif

@@ -112,12 +112,10 @@ static int prove_base(const struct gw_patch *pt, const struct gw_checkpoint *bas
 	return err;
 }
 
-static int apply(const struct gw_patch *pt, const struct gw_checkpoint *base, const struct gw_unpack_options *opt,
-		 const char *out, struct gw_disk_report *report, struct gw_diag *why)
+int gw_disk_apply(const struct gw_patch *pt, const struct gw_checkpoint *base, struct gw_fs *fs, struct gw_pool *pool,
+		  struct gw_progress *watch, const char *out, struct gw_disk_report *report, struct gw_diag *why)
 {
-	struct gw_fs *fs = opt->fs;
-	struct gw_pool *pool = opt->pool;
-	struct gw_progress *watch = opt->watch;
+	const struct gw_unpack_options opt = {.fs = fs, .pool = pool, .watch = watch};
 	const struct gw_patch_file *single = base && gw_checkpoint_is_file(base) ? single_file(pt) : NULL;
 	struct gw_disk_report own;
 	struct gw_rebuild *rb = NULL;
@@ -135,7 +133,7 @@ static int apply(const struct gw_patch *pt, const struct gw_checkpoint *base, co
 	if (err)
 		goto err1;
 	if (!base)
-		err = unpack(pt, opt, p.temp, report, why);
+		err = unpack(pt, &opt, p.temp, report, why);
 	else if (!(err = gw_rebuild_new(&rb, pt, base, pool, watch)))
 		err = single ? write_file(rb, single, fs, p.file, report, why) : write_folder(rb, pt, fs, p.temp, report, why);
 	gw_rebuild_free(rb);
@@ -153,25 +151,4 @@ static int apply(const struct gw_patch *pt, const struct gw_checkpoint *base, co
 err1:
 	gw_publish_abort(&p);
 	return gw_diag_set(why, err, "cannot write %s: %s", out, gw_err_text(err));
-}
-
-int gw_disk_apply(const struct gw_patch *pt, const struct gw_checkpoint *base, struct gw_fs *fs, struct gw_pool *pool,
-		  struct gw_progress *watch, const char *out, struct gw_disk_report *report, struct gw_diag *why)
-{
-	return apply(pt, base, &(struct gw_unpack_options){.fs = fs, .pool = pool, .watch = watch}, out, report, why);
-}
-
-static int all_is_verified(void *ctx, uint64_t at, uint64_t n)
-{
-	(void)ctx;
-	(void)at;
-	(void)n;
-	return 1;
-}
-
-int gw_disk_apply_stored(const struct gw_patch *pt, const struct gw_checkpoint *base, struct gw_fs *fs,
-			 struct gw_pool *pool, const char *out, struct gw_diag *why)
-{
-	return apply(pt, base, &(struct gw_unpack_options){.fs = fs, .pool = pool, .is_verified = all_is_verified}, out,
-		     NULL, why);
 }

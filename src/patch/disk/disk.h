@@ -35,10 +35,6 @@ struct gw_disk_report {
  * version is one too, else a folder; it appears whole or not at all. */
 int gw_disk_apply(const struct gw_patch *pt, const struct gw_checkpoint *base, struct gw_fs *fs, struct gw_pool *pool,
 		  struct gw_progress *watch, const char *out, struct gw_disk_report *report, struct gw_diag *why);
-/* The same for a patch from this host's store. An anchor's chunks are not hashed, because the fingerprints of the result
- * show any damage. */
-int gw_disk_apply_stored(const struct gw_patch *pt, const struct gw_checkpoint *base, struct gw_fs *fs,
-			 struct gw_pool *pool, const char *out, struct gw_diag *why);
 
 /* Changes the checkpoint at `dir` (a folder or a single file). First finishes what an interrupted run left.
  * Returns 0 with report->already set where the new version is there. Stopped at any moment, the checkpoint is old,

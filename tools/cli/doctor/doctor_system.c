@@ -103,28 +103,35 @@ void doctor_clock(struct doctor *d)
 
 /* --- disk --- */
 
-static uint64_t bytes_of(const char *folder, const char *below)
+/* Combines the sizes of the files that match the pattern in the directory. */
+static uint64_t bytes_of(const char *folder, const char *files, uint64_t (*combine)(uint64_t, uint64_t))
 {
 	char pattern[PATH_MAX];
 	uint64_t bytes = 0;
 	struct stat st;
 	glob_t g;
 
-	(void)snprintf(pattern, sizeof pattern, "%s/%s*.safetensors", folder, below);
+	(void)snprintf(pattern, sizeof pattern, "%s/%s", folder, files);
 	if (!folder[0] || glob(pattern, GLOB_NOSORT, NULL, &g))
 		return 0;
 	for (size_t i = 0; i < g.gl_pathc; i++)
-		bytes += stat(g.gl_pathv[i], &st) ? 0 : (uint64_t)st.st_size;
+		bytes = combine(bytes, stat(g.gl_pathv[i], &st) ? 0 : (uint64_t)st.st_size);
 	globfree(&g);
 	return bytes;
+}
+
+static uint64_t sum(uint64_t a, uint64_t b)
+{
+	return a + b;
 }
 
 static void check_room(struct doctor *d, uint64_t free_bytes)
 {
 	/* A serving host already has its checkpoint directory, or needs none. It needs room for patches. */
-	uint64_t model =
-		gw_max_u64(bytes_of(d->state, "checkpoints/*/CURRENT/"), bytes_of(d->cfg.serve_checkpoint, ""));
-	uint64_t wanted = gw_max_u64(gw_max_u64(model / 10 * 3, bytes_of(d->state, "publish/*/base-*/")), LOW_BYTES);
+	uint64_t model = gw_max_u64(bytes_of(d->state, "checkpoints/*/CURRENT/*.safetensors", sum),
+				    bytes_of(d->cfg.serve_checkpoint, "*.safetensors", sum));
+	uint64_t next_anchor = d->cfg.publish_policy[0] ? bytes_of(d->state, "objects/*/data", gw_max_u64) : 0;
+	uint64_t wanted = gw_max_u64(gw_max_u64(model / 10 * 3, next_anchor), LOW_BYTES);
 	char have[32], want[32];
 
 	(void)human_bytes(have, free_bytes);

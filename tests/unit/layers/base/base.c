@@ -286,7 +286,10 @@ START_TEST(requests_neither_starve_background_work_nor_spend_the_credit_for_step
 	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 100000, 1), 50000);
 	ck_assert_uint_eq(work_for(&y, GW_YIELD_STEP | GW_YIELD_REQUESTS, &now_ns, 1000, 1), 0);
 	ck_assert_uint_eq((work_for(&y, GW_YIELD_STEP | GW_YIELD_REQUESTS, &now_ns, 100000, 1) + 500) / 1000, 20);
-	y.max_ns = 0;
+	y.ignored = GW_YIELD_REQUESTS;
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 1000, 1), 1000);
+	ck_assert_uint_eq(work_for(&y, GW_YIELD_STEP | GW_YIELD_REQUESTS, &now_ns, 1000, 1), 0);
+	y = (struct gw_yield){.max_ns = 0};
 	ck_assert_uint_eq(work_for(&y, GW_YIELD_REQUESTS, &now_ns, 1000, 1), 1000);
 }
 END_TEST

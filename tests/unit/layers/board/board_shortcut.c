@@ -65,12 +65,6 @@ START_TEST(an_anchor_comes_when_no_fold_helps)
 	ck_assert_uint_eq(w.steps_bytes, 10 * MIB);
 	ck_assert_uint_eq(w.anchor_bytes, 900 * MIB);
 	ck_assert_int_eq(gw_shortcut_next(&w), GW_SHORTCUT_NONE);
-	/* Nothing to fold from: anchors come sooner. */
-	w = (struct gw_shortcut_way){.anchor_bytes = ANCHOR, .unfoldable = 1};
-	steps(&w, 30, 10 * MIB);
-	ck_assert_int_eq(gw_shortcut_next(&w), GW_SHORTCUT_NONE);
-	steps(&w, 1, 10 * MIB);
-	ck_assert_int_eq(gw_shortcut_next(&w), GW_SHORTCUT_ANCHOR);
 }
 END_TEST
 
@@ -83,8 +77,6 @@ START_TEST(small_ways_are_left_alone_until_they_are_many_objects)
 	steps(&w, 1, 500);
 	ck_assert_int_eq(gw_shortcut_next(&w), GW_SHORTCUT_SKIP);
 	ck_assert(gw_shortcut_pays(&w, 128000));
-	w.unfoldable = 1;
-	ck_assert_int_eq(gw_shortcut_next(&w), GW_SHORTCUT_ANCHOR);
 }
 END_TEST
 

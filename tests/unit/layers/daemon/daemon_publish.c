@@ -10,7 +10,7 @@
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "patch/disk/disk.h"
-#include "patch/codec/patch.h"
+#include "patch/codec/inside.h"
 #include "trust/freshness.h"
 #include "trust/tensor_table.h"
 #include "tests/unit/support/unit.h"
@@ -144,17 +144,34 @@ static int is_there(const char *name)
 	return !gw_fs_stat(w.fs, world_path(&w, name), &st);
 }
 
-/* Has the newest version's folder made from the store. */
-static const char *newest_folder(void)
+static int newest_equals(const char *path)
 {
-	struct gw_publish_job j;
-	char name[64];
+	const struct gw_workspace ws = gw_publisher_workspace(pub);
+	const struct gw_chain chain = gw_publisher_chain(pub);
 
-	ck_assert_int_eq(gw_publisher_hold(pub, &j), 0);
-	ck_assert_int_eq(gw_chain_restore(&j.chain, &j.ws, &j.result.why), 0);
-	gw_publisher_let_go(pub);
-	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)j.chain.version);
-	return world_path(&w, name);
+	return world_chain_equals(&chain, &ws, world_path(&w, path));
+}
+
+static int count_entry(void *count, const char *name)
+{
+	*(int *)count += strcmp(name, "non-finite") != 0;
+	return 0;
+}
+
+/* The files and directories that the publisher keeps beside the store. */
+static int workspace_entries(void)
+{
+	int count = 0;
+
+	ck_assert_int_eq(gw_fs_list(w.fs, pub->dir, count_entry, &count), 0);
+	return count;
+}
+
+static void await_deriver(void)
+{
+	while (gw_deriver_current(pub->deriver))
+		ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
+	world_rest(&w);
 }
 
 /* --- stories --- */
@@ -187,9 +204,8 @@ START_TEST(the_first_version_is_an_anchor)
 	o = open_object(&res.manifest);
 	ck_assert(gw_object_complete(o));
 	gw_object_close(o);
-	ck_assert(!is_there("publish/demo/base-0"));
-	ck_assert(same_tree(w.fs, world_path(&w, "v0"), newest_folder()));
-	ck_assert(!is_there("publish/demo/patch"));
+	ck_assert(newest_equals("v0"));
+	ck_assert_int_eq(workspace_entries(), 0);
 }
 END_TEST
 
@@ -214,10 +230,9 @@ START_TEST(versions_follow_each_other)
 	ck_assert_uint_gt(world_last(&w, GW_EV_HEAD)->head.sequence, sequence);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 1);
 	ck_assert_uint_eq(m->manifest.changed, res.changed);
-	ck_assert(!is_there("publish/demo/base-0") && !is_there("publish/demo/base-1"));
-	ck_assert(same_tree(w.fs, world_path(&w, "v1"), newest_folder()));
+	ck_assert(newest_equals("v1"));
 	ck_assert_int_eq(step_and_publish("v2"), 0);
-	ck_assert(!is_there("publish/demo/base-1"));
+	ck_assert_int_eq(workspace_entries(), 0);
 	ck_assert_uint_eq(gw_store_count(w.store), 3);
 }
 END_TEST
@@ -346,19 +361,18 @@ START_TEST(leftovers_of_a_kill_are_swept)
 
 	ck_assert_int_eq(publish("v0"), 0);
 	record = read_whole(w.fs, world_path(&w, "slots/publish-demo"), &n);
-	(void)newest_folder();
 	ck_assert_int_eq(step_and_publish("v1"), 0);
-	(void)newest_folder();
-	/* As if it had died before the record of version 1: the object and the new base are there. */
+	/* Released daemons kept these directories. */
+	model_write(&model, w.fs, world_path(&w, "publish/demo/base-0"));
+	model_write(&model, w.fs, world_path(&w, "publish/demo/origin"));
+	/* As if it had died before the record of version 1: the object is there. */
 	write_whole(w.fs, world_path(&w, "slots/publish-demo"), record, n);
 	free(record);
 	write_whole(w.fs, world_path(&w, "publish/demo/patch"), "x", 1);
 	restart();
 	ck_assert_uint_eq(gw_publisher_newest(pub), 0);
 	ck_assert_uint_eq(gw_store_count(w.store), 1);
-	ck_assert(!is_there("publish/demo/base-1"));
-	ck_assert(!is_there("publish/demo/patch"));
-	ck_assert(is_there("publish/demo/base-0"));
+	ck_assert_int_eq(workspace_entries(), 0);
 }
 END_TEST
 
@@ -384,24 +398,15 @@ END_TEST
 
 START_TEST(a_damaged_base_is_not_built_upon)
 {
-	const char *shard = world_path(&w, "publish/demo/base-0/model-1.safetensors");
 	struct gw_digest anchor;
-	uint8_t *p;
-	size_t n;
 
 	ck_assert_int_eq(publish("v0"), 0);
 	anchor = res.manifest;
-	(void)newest_folder();
-	p = read_whole(w.fs, shard, &n);
-	p[n - 5] ^= 0x40;
-	write_whole(w.fs, shard, p, n);
-	free(p);
 	restart();
 	ck_assert_int_eq(step_and_publish("v1"), 0);
-	ck_assert(!is_there("publish/demo/base-0"));
 	pub->base.memory.p[5] ^= 0x40;
 	ck_assert_int_eq(step_and_publish("v2"), 0);
-	ck_assert(same_tree(w.fs, world_path(&w, "v2"), newest_folder()));
+	ck_assert(newest_equals("v2"));
 
 	/* Without the store, only a full version helps. */
 	ck_assert_int_eq(gw_store_drop(w.store, &anchor, NULL), 0);
@@ -557,7 +562,8 @@ START_TEST(newcomers_get_a_skip_over_many_steps)
 	h = &world_last(&w, GW_EV_HEAD)->head;
 	ck_assert_uint_eq(h->skip_count, 1);
 	ck_assert(gw_digest_equal(&h->skips[0].manifest, &skip.manifest));
-	ck_assert(is_there("publish/demo/base-0"));
+	await_deriver();
+	ck_assert_int_eq(workspace_entries(), 0);
 }
 END_TEST
 
@@ -580,7 +586,6 @@ START_TEST(newcomers_get_an_anchor_when_the_way_is_long)
 	ck_assert_int_eq(step_and_publish("after"), 0);
 	ck_assert(!res.anchor);
 	ck_assert_uint_eq(world_last(&w, GW_EV_MANIFEST)->manifest.kind, GW_KIND_TRANSITION);
-	ck_assert(!is_there("publish/demo/base-0"));
 }
 END_TEST
 
@@ -661,45 +666,179 @@ START_TEST(an_anchor_is_in_the_mirror_before_a_head_names_it)
 }
 END_TEST
 
-START_TEST(no_anchor_is_signed_of_a_damaged_folder)
+static void publish_anchor(const char *path)
 {
-	struct gw_manifest newest;
-	char name[64];
-
-	publish_until_an_anchor_is_begun();
-	newest = world_last(&w, GW_EV_MANIFEST)->manifest;
-	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)gw_publisher_newest(pub));
-	for (size_t i = 0; i < w.seen_n; i++)
-		if (w.seen[i].kind == GW_EV_MANIFEST && w.seen[i].manifest.to > newest.to)
-			newest = w.seen[i].manifest; /* a skip came after it */
-	gw_publisher_free(pub);
-	pub = NULL;
-	(void)gw_publish_remove(w.fs, world_path(&w, name));
 	world_step(&model, &rng);
-	model_write(&model, w.fs, world_path(&w, name));
+	model_write(&model, w.fs, world_path(&w, path));
+	ck_assert_int_eq(publish_as(path, 0, 0, 1), 0);
+}
+
+START_TEST(bridges_from_the_base_need_neither_its_anchor_nor_a_directory)
+{
+	struct gw_digest base;
+
+	grow_and_restart();
+	ck_assert_int_eq(publish("v0"), 0);
+	base = res.manifest;
+	publish_anchor("v1");
+	ck_assert_int_eq(gw_store_drop(w.store, &base, NULL), 0);
+	publish_anchor("v2");
 	restart();
-	while (!world_last(&w, GW_EV_MANIFEST) || world_last(&w, GW_EV_MANIFEST)->manifest.from != newest.to)
-		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
-	ck_assert_mem_eq(&world_last(&w, GW_EV_MANIFEST)->manifest.after, &newest.after, sizeof newest.after);
+	publish_anchor("v3");
+	apply(&pub->bridges.from_base.manifest, "v0", "bridged");
+	ck_assert(same_tree(w.fs, world_path(&w, "bridged"), world_path(&w, "v3")));
+	ck_assert_int_eq(workspace_entries(), 1);
 }
 END_TEST
 
-static struct gw_fs_ops narrow_ops;
-static int (*wide_pwrite)(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at);
+/* --- the proof of the chain --- */
 
-/* A disk with no room beside the anchor's folder. */
-static int narrow_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
+static void write_diff(const char *from, const char *to, const char *path)
 {
-	return is_there("publish/demo/base-0") ? GW_ENOSPACE : wide_pwrite(fs, f, p, n, at);
+	struct gw_checkpoint *a, *b;
+
+	ck_assert_int_eq(gw_checkpoint_open(&a, w.fs, world_path(&w, from), NULL), 0);
+	ck_assert_int_eq(gw_checkpoint_open(&b, w.fs, world_path(&w, to), NULL), 0);
+	ck_assert_int_eq(gw_diff(a, b, w.fs, &w.pool, NULL, world_path(&w, path), NULL, NULL), 0);
+	gw_checkpoint_close(a);
+	gw_checkpoint_close(b);
 }
 
-START_TEST(versions_come_before_skips_when_the_disk_is_full)
+/* Writes a patch from v0 that declares all the fingerprints of v1, but sets one bit differently. */
+static void write_wrong_patch(void)
+{
+	struct gw_mapped_patch right, wrong;
+	struct gw_hash hash;
+	uint8_t *p, *print;
+	size_t n, tables;
+
+	model.t[0].p[0] ^= 1;
+	model_write(&model, w.fs, world_path(&w, "almost"));
+	model.t[0].p[0] ^= 1;
+	write_diff("v0", "v1", "right");
+	write_diff("v0", "almost", "wrong");
+	ck_assert_int_eq(gw_mapped_patch_open(&right, w.fs, NULL, world_path(&w, "right"), NULL), 0);
+	ck_assert_int_eq(gw_mapped_patch_open(&wrong, w.fs, NULL, world_path(&w, "wrong"), NULL), 0);
+	p = read_whole(w.fs, world_path(&w, "wrong"), &n);
+	tables = gw_le64(p + 32);
+	print = memmem(p + tables, n - tables, gw_patch_find(wrong.patch, model.t[0].name)->print_new, 16);
+	ck_assert_ptr_nonnull(print);
+	memcpy(print, gw_patch_find(right.patch, model.t[0].name)->print_new, 16);
+	memcpy(p + 56, right.bytes.p + 56, 16);
+	gw_hash_begin(&hash);
+	gw_hash_add(&hash, p, GW_PATCH_DIGESTED);
+	gw_hash_add(&hash, p + tables, n - tables);
+	gw_hash_end(&hash, p + GW_PATCH_DIGESTED);
+	write_whole(w.fs, world_path(&w, "planted"), p, n);
+	free(p);
+	gw_mapped_patch_close(&right, w.fs);
+	gw_mapped_patch_close(&wrong, w.fs);
+}
+
+/* Version 1 is signed with the right fingerprint and the wrong patch. The weights in memory are right. */
+static void plant_wrong_patch(void)
+{
+	struct gw_derivation d;
+
+	ck_assert_int_eq(publish("v0"), 0);
+	ck_assert_int_eq(step_and_publish("v1"), 0);
+	write_wrong_patch();
+	d = gw_publisher_derivation(pub, GW_KIND_TRANSITION);
+	d.object.spec.previous = d.chain.anchor.manifest;
+	ck_assert_int_eq(gw_new_object_finish(&d.object, &d.ws, world_path(&w, "planted"), NULL), 0);
+	free(d.object.manifest);
+	pub->base.manifest = pub->rec.manifest = d.object.id;
+	ck_assert_int_eq(gw_publisher_record(pub, &pub->rec, NULL), 0);
+}
+
+static void derive_in_vain(enum gw_manifest_kind kind)
+{
+	const struct gw_derivation d = gw_publisher_derivation(pub, kind);
+	const size_t objects = gw_store_count(w.store);
+
+	ck_assert_int_eq(gw_deriver_start(pub->deriver, &d), 0);
+	await_deriver();
+	ck_assert_uint_eq(gw_store_count(w.store), objects);
+}
+
+static void await_no_trouble(void)
+{
+	while (gw_repair_trouble(pub->repair)[0])
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	ck_assert(!gw_repair_is_refuted(pub->repair));
+}
+
+START_TEST(a_wrong_patch_raises_the_alarm_until_an_anchor_is_published)
+{
+	plant_wrong_patch();
+	restart();
+	derive_in_vain(_i ? GW_KIND_ANCHOR : GW_KIND_TRANSITION);
+	ck_assert(gw_repair_is_refuted(pub->repair));
+	ck_assert_ptr_nonnull(strstr(gw_repair_trouble(pub->repair), "version 1 does not have its signed fingerprint"));
+	pub->way.steps = GW_SHORTCUT_STEPS_MAX;
+	gw_publisher_shorten(pub);
+	ck_assert_ptr_null(gw_deriver_current(pub->deriver));
+	publish_anchor("v2");
+	await_no_trouble();
+	ck_assert_int_eq(step_and_publish("v3"), 0);
+	ck_assert(newest_equals("v3"));
+}
+END_TEST
+
+START_TEST(a_wrong_chain_is_replaced_from_the_weights_in_memory)
+{
+	plant_wrong_patch();
+	derive_in_vain(GW_KIND_TRANSITION);
+	ck_assert(gw_repair_is_refuted(pub->repair));
+	await_no_trouble();
+	ck_assert_uint_eq(pub->rec.anchor_count, 1);
+	ck_assert_uint_eq(pub->rec.anchors[0].to, 1);
+	ck_assert(newest_equals("v1"));
+}
+END_TEST
+
+START_TEST(a_damaged_patch_is_not_taken_for_a_wrong_one)
+{
+	char id[65], name[128];
+	struct gw_manifest m;
+	uint8_t *p;
+	size_t n;
+
+	ck_assert_int_eq(publish("v0"), 0);
+	ck_assert_int_eq(step_and_publish("v1"), 0);
+	ck_assert_int_eq(gw_stored_manifest(w.store, &res.manifest, &m), 0);
+	(void)snprintf(name, sizeof name, "objects/%s/data", gw_hex(id, m.id.b, sizeof m.id.b));
+	p = read_whole(w.fs, world_path(&w, name), &n);
+	p[m.tensor_table_bytes + GW_PATCH_HEADER + 5] ^= 1;
+	write_whole(w.fs, world_path(&w, name), p, n);
+	free(p);
+	derive_in_vain(GW_KIND_ANCHOR);
+	ck_assert(!gw_repair_is_refuted(pub->repair));
+	ck_assert_uint_gt(gw_store_damage(w.store), 0);
+}
+END_TEST
+
+/* --- a full disk --- */
+
+static struct gw_fs_ops narrow_ops;
+static int (*wide_pwrite)(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at);
+static char *reverse_bridge;
+
+/* A disk with no room beside the reverse bridge. */
+static int narrow_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
+{
+	return access(reverse_bridge, F_OK) ? wide_pwrite(fs, f, p, n, at) : GW_ENOSPACE;
+}
+
+START_TEST(versions_come_before_bridges_when_the_disk_is_full)
 {
 	const struct gw_fs_ops *wide = w.fs->ops;
 
+	(void)model_add(&model, &rng, 1, "model.large.weight", GW_DT_BF16, 2, (const uint64_t[]){256, 512});
 	ck_assert_int_eq(publish("v0"), 0);
-	(void)newest_folder();
-	ck_assert_int_eq(step_and_publish("v1"), 0);
+	publish_anchor("v1");
+	ck_assert_int_eq(workspace_entries(), 1);
+	reverse_bridge = gw_reverse_bridge_path(pub->dir, &res.manifest);
 	world_step(&model, &rng);
 	model_write(&model, w.fs, world_path(&w, "v2"));
 	narrow_ops = *wide;
@@ -708,9 +847,10 @@ START_TEST(versions_come_before_skips_when_the_disk_is_full)
 	w.fs->ops = &narrow_ops;
 	ck_assert_int_eq(publish_as("v2", 0, 0, 0), 0);
 	w.fs->ops = wide;
+	free(reverse_bridge);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 2);
-	ck_assert(!is_there("publish/demo/base-0"));
-	ck_assert(same_tree(w.fs, world_path(&w, "v2"), newest_folder()));
+	ck_assert_int_eq(workspace_entries(), 0);
+	ck_assert(newest_equals("v2"));
 }
 END_TEST
 
@@ -806,13 +946,13 @@ START_TEST(objects_hold_what_their_manifests_say)
 	(void)strcpy(model.other[0].text, "{}\n");
 	ck_assert_int_eq(step_and_publish("v1"), 0);
 	check_object(&res.manifest, 0);
-	ck_assert(same_tree(w.fs, world_path(&w, "v1"), newest_folder()));
+	ck_assert(newest_equals("v1"));
 	/* Only a file changes, and the next version follows after a restart. */
 	(void)strcpy(model.other[0].text, "{ }\n");
 	ck_assert_int_eq(step_and_publish("v2"), 0);
 	restart();
 	ck_assert_int_eq(step_and_publish("v3"), 0);
-	ck_assert(same_tree(w.fs, world_path(&w, "v3"), newest_folder()));
+	ck_assert(newest_equals("v3"));
 }
 END_TEST
 
@@ -849,9 +989,12 @@ TCase *daemon_publish_tests(void)
 	tcase_add_test(t, newcomers_get_an_anchor_when_the_way_is_long);
 	tcase_add_test(t, a_new_run_waits_for_an_anchor_and_the_loop_does_not);
 	tcase_add_test(t, an_anchor_is_in_the_mirror_before_a_head_names_it);
-	tcase_add_test(t, no_anchor_is_signed_of_a_damaged_folder);
+	tcase_add_test(t, bridges_from_the_base_need_neither_its_anchor_nor_a_directory);
+	tcase_add_loop_test(t, a_wrong_patch_raises_the_alarm_until_an_anchor_is_published, 0, 2);
+	tcase_add_test(t, a_wrong_chain_is_replaced_from_the_weights_in_memory);
+	tcase_add_test(t, a_damaged_patch_is_not_taken_for_a_wrong_one);
 	tcase_add_test(t, the_anchor_before_is_listed_until_the_newest_is_spread);
-	tcase_add_test(t, versions_come_before_skips_when_the_disk_is_full);
+	tcase_add_test(t, versions_come_before_bridges_when_the_disk_is_full);
 	tcase_add_test(t, objects_hold_what_their_manifests_say);
 	tcase_add_test(t, large_objects_have_a_piece_table);
 	return t;

@@ -2,12 +2,16 @@
 
 #include <check.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/publish.h"
+#include "daemon/derive/chain.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mesh/record.h"
+#include "patch/disk/disk.h"
 #include "tests/unit/support/os.h"
 #include "tests/unit/support/trust_fixture.h"
 
@@ -217,6 +221,29 @@ void world_config(const struct daemon_world *w, struct gw_config *c, const char 
 }
 
 /* --- checkpoints --- */
+
+int world_chain_equals(const struct gw_chain *c, const struct gw_workspace *ws, const char *dir)
+{
+	char *path = gw_workspace_scratch_path(ws), *unpacked = gw_workspace_scratch_path(ws);
+	const struct gw_image_source *from;
+	struct gw_mapped_patch anchor;
+	struct gw_chain_reader *r;
+	struct gw_diag why = {""};
+	int is_equal;
+
+	ck_assert_msg(!gw_chain_open(&r, c, ws, &why), "%s", why.text);
+	from = gw_chain_source(r);
+	ck_assert_msg(!gw_chain_close(r, gw_fold(NULL, from->patches, from->count, ws->fs, ws->pool, NULL, path, NULL, &why)),
+		      "%s", why.text);
+	ck_assert_int_eq(gw_mapped_patch_open(&anchor, ws->fs, NULL, path, NULL), 0);
+	ck_assert_int_eq(gw_disk_apply(anchor.patch, NULL, ws->fs, ws->pool, NULL, unpacked, NULL, NULL), 0);
+	gw_mapped_patch_close(&anchor, ws->fs);
+	is_equal = same_tree(ws->fs, unpacked, dir);
+	ck_assert_int_eq(gw_publish_remove(ws->fs, path) | gw_publish_remove(ws->fs, unpacked), 0);
+	free(path);
+	free(unpacked);
+	return is_equal;
+}
 
 void world_model(struct model *m, struct gw_rng *rng)
 {

@@ -65,6 +65,11 @@ const struct seen *world_wait(struct daemon_world *w, size_t n);
 const struct seen *world_last(const struct daemon_world *w, enum gw_event_kind kind);
 size_t world_count(const struct daemon_world *w, enum gw_event_kind kind);
 
+/* Whether the chain, read from the store, gives exactly the files of the directory. It works in the workspace. */
+struct gw_chain;
+struct gw_workspace;
+int world_chain_equals(const struct gw_chain *c, const struct gw_workspace *ws, const char *dir);
+
 /* A token of this root, for that region ("" any), that names no host to ask. NUL-terminated. */
 void world_token(const struct daemon_world *w, const char *region, char text[GW_TOKEN_TEXT_MAX]);
 /* A configuration for a host in dir/STATE. */

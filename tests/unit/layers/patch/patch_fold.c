@@ -149,50 +149,35 @@ static void check_same(struct chain *h, const char *a, const char *b)
 	free(bp);
 }
 
-/* Holds the newest version, but refuses every third tile unless it damages them all. */
-struct lender {
-	struct gw_checkpoint *newest;
-	unsigned asked;
-	uint8_t damage;
-};
-
-static int lend_tile(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *r, uint8_t *room)
+/* From each version that exists only as an anchor and patches: over the later patches, and to an unrelated anchor. */
+static void check_without_checkpoint(struct chain *h, const struct gw_diff_options *opt)
 {
-	struct lender *l = ctx;
-	size_t width = gw_dtype_width((enum gw_dtype)t->dtype);
-	const uint8_t *p = gw_checkpoint_find(l->newest, t->name)->p;
-
-	if (++l->asked % 3 == 0 && !l->damage)
-		return 0;
-	for (uint64_t i = 0; i < r->rows; i++)
-		memcpy(room + i * r->cols * width, p + ((r->row0 + i) * r->tensor_cols + r->col0) * width, r->cols * width);
-	room[0] ^= l->damage;
-	return 1;
-}
-
-/* Tiles that are lent give the same bytes as tiles that are decoded, and wrong ones are noticed. */
-static void check_lending(struct chain *h, const struct gw_diff_options *opt)
-{
-	struct lender l = {0};
-	const struct gw_fold_newest newest = {lend_tile, &l};
-	struct gw_checkpoint *base;
+	struct gw_pool backwards = {NULL, 3, run_backwards};
+	const unsigned last = h->versions - 1;
+	struct gw_fold_patch v[CHAIN_MAX];
+	struct gw_patch *anchor;
 	struct opened o;
-	char buf[16];
-	int err;
+	uint8_t *bytes;
+	size_t n;
 
-	open_patches(h, 1, h->versions - 1, &o);
-	ck_assert_int_eq(gw_checkpoint_open(&base, h->fs, "/v0", &h->why), 0);
-	ck_assert_int_eq(gw_checkpoint_open(&l.newest, h->fs, name_of(buf, 'v', h->versions - 1), &h->why), 0);
-	ck_assert_int_eq(diff_to(h, 0, h->versions - 1, opt, "/direct"), 0);
-	ck_assert_int_eq(gw_fold_with(&newest, base, o.v, o.n, h->fs, &h->pool, opt, "/folded", NULL, NULL), 0);
-	check_same(h, "/direct", "/folded");
-	l.damage = 1;
-	l.asked = 0;
-	err = gw_fold_with(&newest, base, o.v, o.n, h->fs, &h->pool, opt, "/folded", NULL, NULL);
-	ck_assert_int_eq(err, l.asked ? GW_EFINGERPRINT : 0);
-	gw_checkpoint_close(base);
-	gw_checkpoint_close(l.newest);
+	ck_assert_int_eq(diff_to(h, -1, last, opt, "/anchor"), 0);
+	bytes = read_whole(h->fs, "/anchor", &n);
+	ck_assert_int_eq(gw_patch_open(&anchor, bytes, n, NULL), 0);
+	open_patches(h, 0, last, &o);
+	for (unsigned start = 1; start <= last; start++) {
+		struct gw_pool *pool = start % 2 ? &backwards : &h->pool;
+
+		ck_assert_int_eq(diff_to(h, (int)start - 1, last, opt, "/direct"), 0);
+		ck_assert_msg(!gw_fold_from(start, NULL, o.v, o.n, h->fs, pool, opt, "/folded", NULL, &h->why), "%s", h->why.text);
+		check_same(h, "/direct", "/folded");
+		memcpy(v, o.v, sizeof v);
+		v[start] = (struct gw_fold_patch){anchor, "the anchor"};
+		ck_assert_msg(!gw_fold_from(start, NULL, v, start + 1, h->fs, pool, opt, "/folded", NULL, &h->why), "%s", h->why.text);
+		check_same(h, "/direct", "/folded");
+	}
 	close_patches(&o);
+	gw_patch_close(anchor);
+	free(bytes);
 }
 
 /* All of the chain, its parts, and the chain from nothing; with several workers too. */
@@ -204,7 +189,6 @@ static void check_chain(struct chain *h, const struct gw_diff_options *opt)
 
 	replace.replace = 1;
 	check_tensors(h);
-	check_lending(h, &replace);
 	for (unsigned first = 0; first < last; first++) {
 		ck_assert_int_eq(diff_to(h, (int)first, last, &replace, "/direct"), 0);
 		h->pool = first % 2 ? gw_pool_serial() : backwards;
@@ -216,6 +200,7 @@ static void check_chain(struct chain *h, const struct gw_diff_options *opt)
 	ck_assert_int_eq(diff_to(h, -1, last, &replace, "/direct"), 0);
 	ck_assert_msg(!fold(h, -1, 0, last, &replace, "/folded", NULL), "%s", h->why.text);
 	check_same(h, "/direct", "/folded");
+	check_without_checkpoint(h, &replace);
 }
 
 /* --- versions ----------------------------------------------------------------------------------- */
@@ -265,6 +250,31 @@ START_TEST(values_that_change)
 		check_same(&h, "/direct", "/folded");
 		ck_assert_int_eq(gw_publish_remove(h.fs, "/direct") | gw_publish_remove(h.fs, "/folded"), 0);
 	}
+	chain_free(&h);
+	model_free(&m);
+}
+END_TEST
+
+/* Packed tensors depend on their scales in every step. The first is larger than what one worker loads for a round. */
+START_TEST(packed_tensors_in_several_rounds)
+{
+	struct model m = {0};
+	struct chain h;
+	struct gw_rng rng;
+
+	gw_rng_init(&rng, test_seed());
+	chain_init(&h);
+	(void)strcpy(m.shard[0], "model.safetensors");
+	(void)model_add(&m, &rng, 0, "a.down_proj.weight", GW_DT_U8, 2, (const uint64_t[]){4200, 2048});
+	(void)model_add(&m, &rng, 0, "a.down_proj.weight_scale", GW_DT_F8_E4M3, 2, (const uint64_t[]){4200, 256});
+	(void)model_add(&m, &rng, 0, "b.weight", GW_DT_U8, 2, (const uint64_t[]){64, 64});
+	(void)model_add(&m, &rng, 0, "b.weight_scale", GW_DT_F8_E4M3, 2, (const uint64_t[]){64, 8});
+	for (unsigned v = 0; v < 4; v++) {
+		add_version(&h, &m, NULL);
+		for (unsigned i = 0; i < m.n; i++)
+			model_change(&m.t[i], &rng, i < 2 ? 2000 : 20, 1);
+	}
+	check_chain(&h, NULL);
 	chain_free(&h);
 	model_free(&m);
 }
@@ -564,6 +574,7 @@ TCase *patch_fold_case(void)
 
 	tcase_set_timeout(t, 240);
 	tcase_add_loop_test(t, values_that_change, 0, 4);
+	tcase_add_test(t, packed_tensors_in_several_rounds);
 	tcase_add_test(t, axes_that_differ);
 	tcase_add_loop_test(t, everything_moves, 0, 3);
 	tcase_add_test(t, what_is_no_chain_is_refused);
