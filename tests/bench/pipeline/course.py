@@ -7,7 +7,7 @@ import phases
 from meter import Meter
 from model import PATIENCE, Model
 from phases import TRAINER, Moments, Passage
-from putting import POLICY
+from putting import POLICY, PORT, secret
 from serving import Island, pid_of, restart, use_defaults
 from ways import WAYS, Directory
 
@@ -34,10 +34,12 @@ class Outcome:
 
 
 class Course:
-    def __init__(self, lab: Lab, meter: Meter, model: Model) -> None:
+    def __init__(self, lab: Lab, meter: Meter, model: Model, workers: str = "") -> None:
         self.lab, self.meter, self.model, self.version = lab, meter, model, 0
         self.trainer = lab.add_host(TRAINER, "eu", publishes=[POLICY])
         use_defaults(self.trainer)
+        self.trainer.set("publish", listen=f"{self.trainer.address}:{PORT}", secret=str(secret(lab.root / "secret")))
+        self.trainer.set("limits", workers=workers)
         lab.start_first(self.trainer)
         meter.trainer.watch(pid_of(self.trainer.process))
         self.island = Island("island", self.trainer, meter.island)

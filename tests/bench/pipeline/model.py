@@ -28,8 +28,11 @@ class Model:
         must_run(tools.synth, root / "series", "--bytes", int(size), "--steps", 1, "--density", density)
         self.tools, self.root = tools, root
         self.bytes: int = sum(bits.nbytes for bits in tensors(self.folder(0)).values())
-        # These are the hashes of the weights in an engine that loads each version without Godwit.
-        self.digests = [json.loads(must_run(tools.engine, "--checkpoint", self.folder(v), "--digest"))["digest"] for v in (0, 1)]
+        self.digests = [self.digest(version) for version in (0, 1)]
+
+    def digest(self, version: int) -> str:
+        """The hash of the weights in an engine that loads the version without Godwit."""
+        return str(json.loads(must_run(self.tools.engine, "--checkpoint", self.folder(version), "--digest"))["digest"])
 
     def folder(self, version: int) -> Path:
         return self.root / "series" / f"v{version % 2}"

@@ -1,11 +1,12 @@
 #!/usr/bin/python3
 """What a step costs for an NVFP4 mixture of experts. tests/bench/README describes the method and the variables."""
-import json
 import os
 import statistics
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
@@ -21,25 +22,29 @@ from putting import POLICY, check
 from scale_report import Run, Stage, Step
 from serving import pid_of, restart
 from upgrade import old_build
-from ways import WAYS, Directory
+from ways import Directory, Publisher, Ranks
 
-from mesh import Lab, Tools
+from mesh import Host, Lab, Tools
 from procs import short_temp_dir
 
 RELEASE, DENSITY = "e799bf64", 0.002
 REAL_REPEATS = 5  # The budget multiplies the serial part of these short steps by 650, and their noise with it.
 # The layers, the experts in each, and an expert's two widths.
 SHAPES = {"many-tenth": (6, 384, 64, 32), "many": (61, 384, 64, 32), "real-tenth": (1, 4, 7168, 2048), "real": (2, 20, 7168, 2048)}
+SMALL = (1, 8, 2048, 1024)
+# The idle rank shows the work that every rank has, however small its share is.
+WAYS: dict[str, Callable[[Model, Host, Account], Directory]] = {
+    "directory": Directory, "publisher": Publisher, "ranks": partial(Ranks, idle=1)}
 
 
 class Experts(Model):
     def __init__(self, tools: Tools, root: Path, name: str) -> None:
-        layers, experts, hidden, ffn = SHAPES[name]
+        layers, experts, hidden, ffn = SMALL if name == "small" else SHAPES[name]
         must_run(tools.synth, root / "series", "--dtype", "nvfp4", "--layers", layers, "--experts", experts, "--hidden", hidden,
                  "--ffn", ffn, "--shards", layers, "--steps", 1, "--density", DENSITY)
         self.tools, self.root, self.tensors = tools, root, 12 * layers * experts
         self.bytes = self.tensors // 4 * (hidden * ffn * 9 // 16 + 8)
-        self.digests = [json.loads(must_run(tools.engine, "--checkpoint", self.folder(v), "--digest"))["digest"] for v in (0, 1)]
+        self.digests = [self.digest(version) for version in (0, 1)]
 
     def warm(self, version: int) -> None:
         """The files have just been written, so they are in the page cache."""
@@ -51,9 +56,11 @@ def take_step(course: Course, way: Directory) -> Step:
     way.prepare(course.version)
     engine, start = pid_of(course.island.engine), way.account.sample()
     engine_before = read(engine).cpu
+    idle_before = way.processor_times()[-1] if isinstance(way, Ranks) else 0
     passage = course.publish(way)
+    serial = way.processor_times()[-1] - idle_before if isinstance(way, Ranks) else 0
     caller, entry = way.account.between(start, way.account.sample()), course.entry(course.version)
-    stages = {("caller", way.name): Stage(caller.cpu, 0, caller.private, caller.written)}
+    stages = {("caller", way.name): Stage(caller.cpu, serial, caller.private, caller.written)}
     for host, account, total in ((phases.TRAINER, course.meter.trainer, passage.trainer["total"]),
                                  ("island", course.meter.island, passage.island["total"])):
         for phase in phases.recorded(entry, host):
@@ -104,11 +111,24 @@ def measure(model: Experts, names: list[str], count: int, serial_count: int) -> 
     return runs
 
 
+def measure_wide(model: Experts, count: int) -> Run:
+    """The ranks' steps alone, and only with the workers of a large host, which is quicker. Each figure is a median."""
+    with Lab(model.tools.build, ["eu"], [POLICY], KEEP) as lab, Meter() as meter:
+        course = Course(lab, meter, model, MANY_WORKERS)
+        anchor = course.publish(Directory(model, course.trainer, Account())).object_bytes
+        with closing(WAYS["ranks"](model, course.trainer, Account())) as way:
+            steps = take_steps(course, [way], count)["ranks"]
+        course.island.verify(model, course.version)
+    stages = {key: Stage(*map(statistics.median, zip(*(vars(s.stages.get(key, Stage())).values() for s in steps))))
+              for key in steps[-1].stages}
+    return Run(model.tensors, model.bytes, anchor, Step(stages, steps[-1].wall, steps[-1].patch_bytes))
+
+
 def bench() -> None:
-    models, ways = setting("MODELS", " ".join(SHAPES)), setting("WAYS", "directory publisher")
+    models, ways = setting("MODELS", " ".join(SHAPES)), setting("WAYS", "directory ranks")
     count, serial_count = int(setting("STEPS", "3")[0]), int(setting("SERIAL_STEPS", "1")[0])
     check(set(models) <= set(SHAPES), f"MODELS must name some of {', '.join(SHAPES)}")
-    check(set(ways) <= {"directory", "publisher"}, "WAYS must name directory, publisher or both")
+    check(set(ways) <= set(WAYS), f"WAYS must name some of {', '.join(WAYS)}")
     check(count > 0 and serial_count >= 0, "STEPS must be at least 1, and SERIAL_STEPS at least 0")
     old = os.environ.get("OLD") or RELEASE
     rival = None if old == "none" else next((name for name in ("many", "many-tenth") if name in models), None)

@@ -4,7 +4,8 @@ from dataclasses import dataclass
 
 MB, GB = 1e6, 1e9
 REAL_BYTES, HOSTS, CORES, GOAL_SECONDS = 580 * GB, 32, 64, 4
-RANKS = 8 * HOSTS
+RANKS, HEAD_SECONDS = 8 * HOSTS, 1.5
+CALL = ("caller", "ranks")
 DAEMONS = ("trainer", "island")
 
 
@@ -102,22 +103,41 @@ def duration(cpu: float, serial: float, cores: int) -> float:
     return min(serial, cpu) + max(0, cpu - serial) / cores
 
 
-def budget(way: str, runs: dict[str, Run]) -> None:
+def stage_times(title: str, runs: dict[str, Run], processes: tuple[str, ...]) -> dict[str, dict[str, float]]:
     """The serial part of the bytes is extrapolated from milliseconds, so only the estimate has it."""
-    print(f"\nBudget for 580 GB, {way}: computed, in seconds without the wire's time")
+    print(f"\n{title}: computed, in seconds without the wire's time")
     print(f"  {'process':9}{'stage':12}{'core-s':>9}{'cores':>7}{'at least':>10}{'estimate':>10}{'spread':>9}")
     least, estimate, spread = {}, {}, {}
     for key, many in runs["many"].step.stages.items():
-        if key[1] in ("background", "advancing"):  # The version does not wait for these.
+        if key[0] not in processes or key[1] in ("background", "advancing"):  # The version does not wait for these.
             continue
         s, cores = stage_at_real_size(runs, key), RANKS if key == ("caller", "publisher") else CORES
-        name = ".".join(key)
-        least[name], estimate[name] = duration(s.cpu, many.serial, cores), duration(s.cpu, s.serial, cores)
-        spread[name] = duration(s.cpu, many.serial, HOSTS * CORES if key[0] == "trainer" else cores)
+        name, serial = ".".join(key), many.serial
+        if key == CALL:  # A rank does an idle rank's work and the calls for its tensors on one thread, and the rest on eight.
+            s.serial = serial = many.serial + many.cpu / RANKS
+            cores = HOSTS * CORES
+        least[name], estimate[name] = duration(s.cpu, serial, cores), duration(s.cpu, s.serial, cores)
+        spread[name] = duration(s.cpu, serial, HOSTS * CORES if key[0] == "trainer" else cores)
         print(f"  {key[0]:9}{key[1]:12}{s.cpu:9.1f}{cores:7}{least[name]:10.2f}{estimate[name]:10.2f}{spread[name]:9.2f}")
-    for figure, seconds in (("at_least", least), ("estimate", estimate), ("spread", spread)):
-        largest = max(seconds, key=seconds.__getitem__)
-        aim(f"budget.{figure}", sum(seconds.values()), GOAL_SECONDS, "s", largest=largest, largest_s=seconds[largest], way=way)
+    return {"at_least": least, "estimate": estimate, "spread": spread}
+
+
+def total(figure: str, seconds: dict[str, float], most: float, **keys: object) -> None:
+    largest = max(seconds, key=seconds.__getitem__)
+    aim(figure, sum(seconds.values()), most, "s", largest=largest, largest_s=seconds[largest], **keys)
+
+
+def budget(way: str, runs: dict[str, Run]) -> None:
+    for figure, seconds in stage_times(f"Budget for 580 GB, {way}", runs, ("caller", *DAEMONS, "engine")).items():
+        total(f"budget.{figure}", seconds, GOAL_SECONDS, way=way)
+
+
+def head(runs: dict[str, Run]) -> None:
+    times = stage_times("From the call to the signed head, for 580 GB on 32 hosts", runs, ("caller", "trainer"))
+    ranks_cpu = stage_at_real_size(runs, CALL).cpu
+    for figure in ("at_least", "estimate"):
+        total(f"ranks.head.{figure}", times[figure], HEAD_SECONDS,
+              with_one_core_a_rank=sum(times[figure].values()) + ranks_cpu / RANKS - ranks_cpu / (HOSTS * CORES))
 
 
 def sizing(runs: dict[str, Run]) -> None:

@@ -1,18 +1,19 @@
-"""The four ways in which a trainer hands a version over. Their processes count towards the trainer's host."""
+"""The ways in which a trainer hands a version over. Their processes count towards the trainer's host."""
 import json
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 from common import TOP
 from exports import INDEX
-from meter import Account
+from meter import Account, read
 from model import PATIENCE, Model, tensors
-from putting import check
+from putting import check, from_afar
 
-from mesh import Host
+from mesh import Host, Json
 from procs import Process, tail
 
 
@@ -91,16 +92,21 @@ class Publisher(Directory):
 
     def prepare(self, version: int) -> None:
         super().prepare(version)
-        if self.process.popen:
-            return
-        build = self.model.tools.build
-        source = re.findall(r"(?m)^abs_top_srcdir = (.*)", (build / "Makefile").read_text())[0]
-        argv = ["env", f"PYTHONPATH={source}/contrib/python:{TOP}/tests/e2e", f"GODWIT_LIBRARY={build}/.libs/libgodwit.so.0",
-                sys.executable, "-B", Path(__file__).with_name("rank.py"), self.host.sockets,
-                self.model.folder(0), self.model.folder(1)]
-        pid = self.process.start([str(a) for a in argv], subprocess.PIPE, subprocess.PIPE).pid
+        if not self.process.popen:
+            self.start()
+
+    def start(self) -> None:
+        pid = self.run_script("rank.py", self.host.sockets)
         self.expect("ready")
         self.account.watch(pid, from_now=True)
+
+    def run_script(self, name: str, *arguments: object) -> int:
+        build = self.model.tools.build
+        source = re.findall(r"(?m)^abs_top_srcdir = (.*)", (build / "Makefile").read_text())[0]
+        argv = ["env", f"PYTHONPATH={source}/contrib/python:{TOP}/tests/e2e:{TOP}/tools/lab",
+                f"GODWIT_LIBRARY={build}/.libs/libgodwit.so.0", sys.executable, "-B", Path(__file__).with_name(name), *arguments,
+                self.model.folder(0), self.model.folder(1)]
+        return self.process.start([str(a) for a in argv], subprocess.PIPE, subprocess.PIPE).pid
 
     def expect(self, answer: str) -> None:
         assert self.process.popen and self.process.popen.stdout
@@ -110,6 +116,44 @@ class Publisher(Directory):
         assert self.process.popen and self.process.popen.stdin
         os.write(self.process.popen.stdin.fileno(), f"{version}\n".encode())
         self.expect(str(version))
+
+
+class Ranks(Publisher):
+    """Several ranks that use the path of other hosts. sharded_ranks.py describes the layouts and the idle ranks."""
+
+    def __init__(self, model: Model, host: Host, account: Account, count: int = 4, layout: str = "experts", idle: int = 0) -> None:
+        super().__init__(model, host, account)
+        self.arguments = json.dumps(from_afar(host), default=str), layout, count + idle, idle
+        self.pids: list[int] = []
+        self.answers: list[Json] = []
+
+    def start(self) -> None:
+        self.run_script("sharded_ranks.py", *self.arguments)
+        self.pids = self.read_line()
+        for pid in self.pids:
+            self.account.watch(pid, from_now=True)
+
+    def read_line(self) -> list[Any]:
+        assert self.process.popen and self.process.popen.stdout
+        line = self.process.popen.stdout.readline()
+        check(line, f"a rank failed:\n{tail(self.process.log)}")
+        return list(json.loads(line))
+
+    def hand_over(self, version: int, rewind: bool = False) -> None:
+        assert self.process.popen and self.process.popen.stdin
+        os.write(self.process.popen.stdin.fileno(), f"{json.dumps([version, rewind])}\n".encode())
+        self.answers = self.read_line()
+
+    def most(self, figure: str) -> float:
+        return max(float(answer[figure]) for answer in self.answers)
+
+    def processor_times(self) -> list[float]:
+        """Those of all threads of each rank, once none of them works any more."""
+        self.host.lab.wait("the ranks are idle", PATIENCE, lambda: not self.account.blocked(), 0.01)
+        return [read(pid).cpu for pid in self.pids]
+
+    def close(self) -> None:
+        self.process.stop()
 
 
 WAYS = {way.__name__.lower(): way for way in (Directory, Watcher, Slime, Publisher)}

@@ -1,0 +1,205 @@
+#!/usr/bin/python3
+"""What a trainer with many ranks costs its ranks and its daemon. tests/bench/README describes the method and the variables."""
+import math
+import os
+import shutil
+import statistics
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
+from common import BUILD, KEEP, main  # isort: skip
+
+import numpy as np
+import scale
+import scale_report
+from baselines import timed
+from course import Course
+from exports import await_anchor, write_shard
+from footprint import Footprint
+from main import setting
+from meter import Account, Meter
+from model import Model, must_run, tensors
+from putting import POLICY, check
+from scale_report import MB, aim, result
+from serving import pid_of
+from upgrade import old_build
+from ways import Directory, Ranks
+
+from mesh import Lab, Tools
+from procs import short_temp_dir
+
+CASES = ("experts", "fsdp", "disk", "head")
+SHARDS, ANCHORS, DISK_STEPS_MAX, DISK_DENSITY = 64, 3, 100, 0.1
+# This is a layer of Qwen2.5-7B. With 64 shards, about half of its elements are in tiles that straddle ranks.
+LAYER = {"self_attn.q_proj": (3584, 3584), "self_attn.k_proj": (512, 3584), "self_attn.v_proj": (512, 3584),
+         "self_attn.o_proj": (3584, 3584), "mlp.gate_proj": (18944, 3584), "mlp.up_proj": (18944, 3584),
+         "mlp.down_proj": (3584, 18944), "input_layernorm": (3584,), "post_attention_layernorm": (3584,)}
+
+
+class Layer(Model):
+    """The values and the changes of a synthetic model in bf16, in the shapes of LAYER."""
+
+    def __init__(self, tools: Tools, root: Path) -> None:
+        ends = np.cumsum([math.prod(shape) for shape in LAYER.values()])
+        super().__init__(tools, root, 2.02 * ends[-1])
+        for version in (0, 1):
+            pieces = np.split(np.concatenate(list(tensors(self.folder(version)).values())).view("u2"), ends)
+            shutil.rmtree(self.folder(version))
+            write_shard(self.folder(version) / "model.safetensors",
+                        {f"model.layers.0.{name}.weight": bits.reshape(shape) for (name, shape), bits in zip(LAYER.items(), pieces)})
+            (self.folder(version) / "config.json").write_text("{}")
+        self.bytes, self.digests = 2 * int(ends[-1]), [self.digest(version) for version in (0, 1)]
+
+
+@dataclass(frozen=True)
+class Step:
+    """Seconds and bytes. The ranks' figures are those of the busiest."""
+
+    daemon: float
+    rank: float
+    blocked: float
+    blocked_cpu: float
+    patch_bytes: float
+
+
+@contextmanager
+def begun(model: Model) -> Iterator[tuple[Course, Footprint]]:
+    """Ranks on other hosts cannot name a checkpoint, so a directory begins the run."""
+    with Lab(model.tools.build, ["eu"], [POLICY], KEEP) as lab, Meter() as meter:
+        course = Course(lab, meter, model)
+        with Footprint(pid_of(course.trainer.process), course.trainer.state) as footprint:
+            course.publish(Directory(model, course.trainer, Account()))
+            yield course, footprint
+        course.island.verify(model, course.version)
+
+
+def take_step(course: Course, ranks: Ranks) -> Step:
+    course.version += 1
+    ranks.prepare(course.version)
+    before = ranks.processor_times()
+    passage = course.publish(ranks)
+    busiest = max(after - earlier for earlier, after in zip(before, ranks.processor_times()))
+    return Step(passage.trainer["total"].cpu, busiest, ranks.most("blocked"), ranks.most("blocked_cpu"), passage.object_bytes)
+
+
+def median_step(course: Course, ranks: Ranks, count: int) -> Step:
+    steps = [vars(take_step(course, ranks)).values() for _ in range(count)]
+    return Step(*map(statistics.median, zip(*steps)))
+
+
+def restart(course: Course, count: int, case: str) -> None:
+    """New ranks begin with the weights of the newest version, or with those of the step after it."""
+    course.version += case == "next_step"
+    with closing(Ranks(course.model, course.trainer, Account(), count)) as ranks:
+        ranks.prepare(course.version)
+        ranks.hand_over(course.version)
+        sent, received = (sum(answer[key] for answer in ranks.answers) / course.model.bytes for key in ("sent", "received"))
+    course.island.wait_for(course.version)
+    result("ranks.restart.sent", sent, "models", received=received, ranks=count, first_put=case)
+
+
+def rewind(course: Course, ranks: Ranks) -> None:
+    """The daemon then derives an anchor, as it otherwise does only after many steps."""
+    course.version -= 1
+    ranks.hand_over(course.version, rewind=True)
+    course.island.wait_for(course.version)
+    await_anchor(course.trainer)
+    course.idle()
+    course.island.verify(course.model, course.version)
+
+
+def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
+    layout, size = ("experts", 4) if case == "experts" else ("rows", SHARDS)
+    patch = model.root / "step.patch"
+    argv = model.tools.godwit, "diff", model.folder(0), model.folder(1), "-o", patch, "--force"
+    diff = statistics.median(timed(lambda: must_run(*argv)).cpu for _ in range(3))
+    print(f"\n{case}: {size} ranks, {model.bytes / MB:.0f} MB, of which `godwit diff` takes {diff:.3f} core-s")
+    with begun(model) as (course, footprint):
+        with closing(Ranks(model, course.trainer, Account(), size, layout)) as ranks:
+            take_step(course, ranks)
+            course.island.verify(model, course.version)
+            memory = {"start": footprint.take_peak().memory}
+            step = median_step(course, ranks, count)
+            memory["steady"] = footprint.take_peak().memory
+            if case == "experts":
+                rewind(course, ranks)
+                memory["deriving"] = footprint.take_peak().memory
+        for when, peak in memory.items():
+            aim(f"ranks.daemon.memory.{when}", (peak - footprint.idle.memory) / model.bytes, 0.05, "models", case=case,
+                mb=peak / MB, idle_mb=footprint.idle.memory / MB)
+        aim("ranks.daemon.cpu", step.daemon / diff, 0.1, "of_diff", case=case, core_s=step.daemon)
+        aim("ranks.busiest.cpu", step.rank * size / diff, 1.5, "of_even_share", case=case, core_s=step.rank)
+        aim("ranks.patch", step.patch_bytes / patch.stat().st_size, 1.02, "of_diff", case=case, mb=step.patch_bytes / MB)
+        result("ranks.blocked", step.blocked, "s", case=case, core_s=step.blocked_cpu)
+        if case == "experts":
+            restart(course, 3, "same_version")
+            restart(course, 2, "next_step")
+    if release:
+        tools, model.tools = model.tools, release
+        with begun(model) as (course, _), closing(Ranks(model, course.trainer, Account(), size, layout)) as ranks:
+            take_step(course, ranks)
+            old = median_step(course, ranks, count)
+        model.tools = tools
+        aim("ranks.blocked.of_release", step.blocked / old.blocked, 1, "of_release", case=case, release_s=old.blocked,
+            cpu_ratio=step.blocked_cpu / old.blocked_cpu)
+
+
+def drift(model: Model, version: int, dtype: str) -> None:
+    """Makes the version from the one before it, in the files that the ranks have mapped."""
+    rng, old = np.random.default_rng(version), tensors(model.folder(version - 1))
+    for name, stored in tensors(model.folder(version)).items():
+        bits = old[name].view(dtype)
+        if name.endswith(".weight"):
+            bits = bits ^ (rng.integers(0, 256, bits.size, "u1") < 256 * DISK_DENSITY)
+        with open(stored.filename, "r+b") as file:
+            file.seek(stored.ctypes.data - stored.base.ctypes.data)
+            file.write(bits.data)
+
+
+def disk(model: Model, name: str, layout: str, dtype: str) -> None:
+    with begun(model) as (course, footprint), closing(Ranks(model, course.trainer, Account(), 4, layout)) as ranks:
+        def logged(event: str) -> int:
+            return course.trainer.process.log.read_text().count(f"event={event}")
+
+        while logged("anchor_published") < ANCHORS:
+            check(course.version < DISK_STEPS_MAX, f"{DISK_STEPS_MAX} steps have not brought {ANCHORS} anchors")
+            course.version += 1
+            drift(model, course.version, dtype)
+            course.publish(ranks)
+        model.digests[course.version % 2] = model.digest(course.version)
+        aim("ranks.disk", footprint.take_peak().disk / model.bytes, 2.5, "models", format=name, steps=course.version,
+            anchors=logged("anchor_published"), cumulative_patches=logged("skip_published"))
+
+
+def bench() -> None:
+    cases, count, size = setting("CASES", " ".join(CASES)), int(setting("STEPS", "3")[0]), setting("MODEL", "real")[0]
+    check(set(cases) <= set(CASES), f"CASES must name some of {', '.join(CASES)}")
+    check(size in scale.SHAPES, f"MODEL must be one of {', '.join(scale.SHAPES)}")
+    check(count > 0, "STEPS must be at least 1")
+    tools, old = Tools(BUILD), os.environ.get("OLD") or scale.RELEASE
+    with tempfile.TemporaryDirectory(prefix="godwit-", dir=short_temp_dir()) as top:
+        def place() -> Path:
+            return Path(tempfile.mkdtemp(dir=top))
+
+        experts = cache(lambda name: scale.Experts(tools, place(), name))
+        if "experts" in cases:
+            steps(experts(size), "experts", count, None if old == "none" else Tools(old_build(old)))
+        if "fsdp" in cases:
+            steps(Layer(tools, place()), "fsdp", count, None)
+        if "disk" in cases:
+            print()
+            disk(Model(tools, place(), 32 * MB), "bf16", "rows", "u2")
+            disk(scale.Experts(tools, place(), "small"), "nvfp4", "experts", "u1")
+        if "head" in cases:
+            scale_report.head({name: scale.measure_wide(experts(name), 1 if name == "many" else scale.REAL_REPEATS)
+                               for name in ("many", "real-tenth", "real")})
+
+
+if __name__ == "__main__":
+    main(bench)
