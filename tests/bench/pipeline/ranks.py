@@ -35,7 +35,7 @@ from mesh import Lab, Tools
 from procs import short_temp_dir
 
 CASES = ("experts", "fsdp", "disk", "head")
-SHARDS, ANCHORS, DISK_STEPS_MAX, DISK_DENSITY = 64, 3, 100, 0.1
+SHARDS, ANCHORS, DISK_STEPS_MAX, DISK_DENSITY = 64, 3, 40, 0.08
 # This is a layer of Qwen2.5-7B. With 64 shards, about half of its elements are in tiles that straddle ranks.
 LAYER = {"self_attn.q_proj": (3584, 3584), "self_attn.k_proj": (512, 3584), "self_attn.v_proj": (512, 3584),
          "self_attn.o_proj": (3584, 3584), "mlp.gate_proj": (18944, 3584), "mlp.up_proj": (18944, 3584),
@@ -156,7 +156,8 @@ def drift(model: Model, version: int, dtype: str) -> None:
     for name, stored in tensors(model.folder(version)).items():
         bits = old[name].view(dtype)
         if name.endswith(".weight"):
-            bits = bits ^ (rng.integers(0, 256, bits.size, "u1") < 256 * DISK_DENSITY)
+            bits, count = bits.copy(), int(DISK_DENSITY * bits.size)
+            bits[rng.integers(0, bits.size, count)] ^= rng.integers(1, 128, count, "u1")
         with open(stored.filename, "r+b") as file:
             file.seek(stored.ctypes.data - stored.base.ctypes.data)
             file.write(bits.data)
@@ -167,7 +168,7 @@ def disk(model: Model, name: str, layout: str, dtype: str) -> None:
         def logged(event: str) -> int:
             return course.trainer.process.log.read_text().count(f"event={event}")
 
-        while logged("anchor_published") < ANCHORS:
+        while logged("anchor_published") <= ANCHORS:  # The first is that of the run's beginning.
             check(course.version < DISK_STEPS_MAX, f"{DISK_STEPS_MAX} steps have not brought {ANCHORS} anchors")
             course.version += 1
             drift(model, course.version, dtype)
