@@ -31,7 +31,7 @@ from hosts import PATIENCE_S, Fleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, FAULTS, SESSION_OPTIONS, draw, pairs_of
 from procs import Failed, short_temp_dir
-from trainer import Trainer, new_weights, save
+from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
 
 NAMESPACES = ["setpriv", "--pdeathsig", "KILL", "unshare", *["--map-root-user"] * bool(os.getuid()),
@@ -75,9 +75,9 @@ def play(events, apply, began):
 
 def run_plan(plan, root, arguments):
     ip("link set lo up")
-    weights = new_weights(np.random.default_rng(plan.seed))
-    fleet = Fleet(plan, save(root / "base", weights, "{{ messages }}"), arguments.released)
-    trainer, threads = Trainer(plan.seed, weights, fleet, arguments.torch_python), Threads(fleet)
+    weights = new_weights(np.random.default_rng(plan.seed), plan.options)
+    fleet = Fleet(plan, save(root / "base", served_from(weights, plan.options), "{{ messages }}"), arguments.released)
+    trainer, threads = Trainer(plan, weights, fleet, arguments.torch_python), Threads(fleet)
     clients = Clients(fleet, trainer.record)
     for host in fleet.hosts.values():
         (root / host.name).symlink_to(host.machine.home)

@@ -202,15 +202,16 @@ class Host:
             self._cuts += more
             ip(f"link set to{self.address.split('.')[2]} {'down' if self._cuts else 'up'}")
 
-    def full_disk(self, seconds):
-        """Another program takes whatever space is or becomes free."""
+    def full_disk(self, seconds, spare_bytes=0):
+        """Another program takes whatever space is or becomes free, but for `spare_bytes`."""
         with self._disk_lock, tempfile.TemporaryFile(dir=self.directory / "state") as ballast:
             end, size = time.monotonic() + seconds, 0
             while time.monotonic() < end:
-                free = os.fstatvfs(ballast.fileno())
+                disk = os.fstatvfs(ballast.fileno())
+                more = max(0, disk.f_bavail * disk.f_frsize - spare_bytes)
                 with contextlib.suppress(OSError):
-                    os.posix_fallocate(ballast.fileno(), size, free.f_bavail * free.f_frsize)
-                    size += free.f_bavail * free.f_frsize
+                    os.posix_fallocate(ballast.fileno(), size, more)
+                    size += more
                 time.sleep(0.05)
 
     def deaths(self):
@@ -374,7 +375,8 @@ class Fleet:
     def _start_trainer(self):
         has_relay = "relay" in self.options
         relays = dict([*RELAYS.items()][:has_relay * (1 + ("stuck daemon" in self.options or "frozen daemon" in self.options))])
-        trainer = Host(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)), 128 << 20)
+        trainer = Host(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)),
+                       (384 if "large tensors" in self.options else 128) << 20)
         self.trainer = self.hosts["trainer"] = trainer
         self.output, self.secret = trainer.machine.home / "out", trainer.machine.home / "secret"
         self.output.mkdir()

@@ -25,8 +25,16 @@ FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine
 INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS, *SESSION_OPTIONS)
 # With this option, hosts scrub all the time, and a burst of steps brings cumulative patches and anchors.
 BACKGROUND = "background work"
-# These need PyTorch, a build of another commit, FUSE, a wait for a timeout, or many more steps.
-COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND)
+# These are about a larger or quantised model, and about the ranks of the SLICE_WAYS. A quantised model has one of the FORMATS.
+SLICE_WAYS = ("local ranks", "remote ranks")
+FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128")
+LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
+RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks")
+SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
+MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
+# These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
+COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
+          *MODEL_OPTIONS, *SLICE_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -44,7 +52,7 @@ class HostPlan:
 
 @dataclass(frozen=True, order=True)
 class Event:
-    """`target` is a host's name, or the way of publishing for a step and the other TRAINER_EVENTS."""
+    """`target` is a host's name, or the way of publishing for a step and the trainer's other events."""
 
     at_s: float
     what: str
@@ -131,6 +139,20 @@ def draw_faults(rng: random.Random, options: set[str], hosts: list[HostPlan], tr
     return events
 
 
+def draw_model_and_ranks(rng: random.Random, options: set[str], training: list[Event], without: Iterable[str]) -> list[Event]:
+    """Adds to the options, and returns the events that they bring."""
+    options |= {option for option in (*MODEL_OPTIONS, *SLICE_OPTIONS) if rng.random() < 0.5} - set(without)
+    if options.isdisjoint(SLICE_WAYS):
+        options -= set(SLICE_OPTIONS)
+    if "quantised" in options:
+        options.add(rng.choice(FORMATS))
+    if "quantised" not in options or options.isdisjoint(("local ranks", "trainer hook")):
+        options.discard("kept scales")
+    of_slices = [event for event in training if event.target in SLICE_WAYS]
+    return [Event(before.at_s + 0.002, what, before.target) for what in (*RANK_EVENTS, "held anchor") if what in options
+            for before in [rng.choice(of_slices if what in RANK_EVENTS else training)]]
+
+
 def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     rng = random.Random(seed)
     options = draw_options(rng, without)
@@ -140,11 +162,15 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(BACKGROUND)
         before = rng.choice(training[:len(training) // 2])
         schedule.append(Event(before.at_s + 0.005, "burst", before.target))
+    schedule += draw_model_and_ranks(rng, options, training, without)
     return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
 def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
-    return set(itertools.combinations(sorted(options), 2))
+    """A format is paired only with the ways in which ranks convert to it."""
+    return {pair for pair in itertools.combinations(sorted(options), 2)
+            if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
-ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *FORMATS,
+                      *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

@@ -1,12 +1,14 @@
-"""One of the two ranks of a trainer. It reads orders from standard input, one JSON object a line, and answers each with a line.
+"""One of the ranks of a trainer. It reads orders from standard input, one JSON object a line, and answers each with a line.
 
-Usage: rank.py RANK PUBLISHER-OPTIONS [RENDEZVOUS-FILE]. With the file it publishes through godwit_trainers, which needs PyTorch.
+Usage: rank.py RANK RANKS PUBLISHER-OPTIONS [RENDEZVOUS-FILE]
+With the file it publishes through godwit_trainers, which needs PyTorch.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 import time
 from pathlib import Path
@@ -15,20 +17,24 @@ import godwit
 import numpy as np
 from godwit.demo.model import list_tensors
 
-RANK, RANKS, OPTIONS = int(sys.argv[1]), 2, json.loads(sys.argv[2])
+RANK, RANKS, OPTIONS = int(sys.argv[1]), int(sys.argv[2]), json.loads(sys.argv[3])
 
 
 class Slices:
-    """Each rank holds half of every tensor."""
+    """Each rank holds the parts that the order gives it."""
 
     def __init__(self):
         self.publisher = godwit.Publisher(rank=RANK, ranks=RANKS, **OPTIONS)
 
-    def hand_over(self, tensors, number, **flags):
-        with self.publisher.version(number, wait=False, **flags) as version:
-            for name, bits in tensors.items():
-                first = RANK * len(bits) // RANKS
-                version.put(name, bits[first:first + len(bits) // RANKS], (first, *[0] * (bits.ndim - 1)))
+    def hand_over(self, tensors, order, **flags):
+        with self.publisher.version(order["number"], wait=False, **flags) as version:
+            for i, (name, bits) in enumerate(tensors.items()):
+                if order["dies"] == RANK and i == len(tensors) // 2:
+                    os.kill(os.getpid(), signal.SIGKILL)
+                if box := order["boxes"][name][RANK]:
+                    part = bits[tuple(slice(*span) for span in box)]
+                    peak = order["peaks"].get(name) if part.size < bits.size else None
+                    version.put(name, np.ascontiguousarray(part), [first for first, _ in box], peak=peak)
 
 
 class Replicas:
@@ -40,14 +46,14 @@ class Replicas:
 
         if not dist.is_initialized():
             os.environ["GLOO_SOCKET_IFNAME"] = "lo"  # The machine's name may mean nothing in this network namespace.
-            dist.init_process_group("gloo", f"file://{sys.argv[3]}", rank=RANK, world_size=RANKS)
+            dist.init_process_group("gloo", f"file://{sys.argv[4]}", rank=RANK, world_size=RANKS)
         self.publisher = Ranks(**OPTIONS)
 
-    def hand_over(self, tensors, number, **flags):
+    def hand_over(self, tensors, order, **flags):
         import torch
 
         self.publisher.publish({name: torch.from_numpy(bits.view("i2")).view(torch.bfloat16) for name, bits in tensors.items()},
-                               number, **flags)
+                               order["number"], **flags)
 
 
 def read(directory, names):
@@ -64,9 +70,9 @@ trainer = None
 for line in sys.stdin:
     order = json.loads(line)
     try:
-        trainer = trainer or (Replicas if len(sys.argv) > 3 else Slices)()
+        trainer = trainer or (Replicas if len(sys.argv) > 4 else Slices)()
         tensors = read(order["directory"], order["names"][RANK])
-        trainer.hand_over(tensors, order["number"], partial=order["partial"], rewind=order["rewind"])
+        trainer.hand_over(tensors, order, partial=order["partial"], rewind=order["rewind"])
         if order["then"] != "wait":  # The next step of training overwrites the weights.
             for bits in tensors.values():
                 bits[...] = 0
@@ -74,6 +80,7 @@ for line in sys.stdin:
         if order["then"] == "exit":
             break
         trainer.publisher.wait()
+        del tensors
         print("{}", flush=True)
     except (godwit.GodwitError, RuntimeError, ValueError) as error:
         print(json.dumps({"error": str(error), "has_publisher": bool(trainer)}), flush=True)

@@ -14,20 +14,26 @@ from dataclasses import dataclass, field
 
 import digests
 import numpy as np
+import project_ref
+import shards
 from client import Asked
 from common import BUILD, TOP
 from exports import delta, sharded, write_shard
 from hosts import PATIENCE_S, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
-from plan import RANK_WAYS
+from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS
 from procs import Failed
+from project_ref import Tensor
 from trust_ref import read_manifest
 
 EMBEDDINGS, HEAD, NORM = "model.embed_tokens.weight", "lm_head.weight", "model.norm.weight"
 SHAPES = {EMBEDDINGS: (512, 256), NORM: (256,)} | {f"model.layers.{i}.mlp.up_proj.weight": (1280, 256) for i in range(5)}
+# In bf16 these have 16 tiles each, which are ranges of rows in the first and of columns in the second.
+LARGE_SHAPES = {"model.layers.0.self_attn.q_proj.weight": (1024, 512), "model.layers.0.mlp.down_proj.weight": (1024, 2304)}
 ADAPTER, ADAPTER_KIND = "math", 3
 NAN = 0x7FC0
 SANITIZER_STATUS = 86
+KILLED = "a rank has killed itself"
 
 
 class Refused(Exception):
@@ -59,32 +65,58 @@ def no_crash(what, status):
     return status
 
 
-def new_weights(rng):
-    return {name: ((0.02 * rng.standard_normal(shape, np.float32)).view("u4") >> 16).astype("u2") for name, shape in SHAPES.items()}
+def new_weights(rng, options):
+    shapes = SHAPES | (LARGE_SHAPES if "large tensors" in options else {})
+    return {name: ((0.02 * rng.standard_normal(shape, np.float32)).view("u4") >> 16).astype("u2") for name, shape in shapes.items()}
 
 
-def save(directory, weights, template):
+def format_of(options):
+    return next((to for to in FORMATS if to in options), "bf16")
+
+
+def served_from(weights, options, old=None):
+    """Converts the trainer's weights with the reference in numpy. `old` has the scales to keep."""
+    return project_ref.project({name: Tensor("BF16", bits) for name, bits in weights.items()}, format_of(options), old)
+
+
+def arrays(tensors):
+    return {name: np.asarray(tensor.array) for name, tensor in tensors.items()}
+
+
+def save(directory, tensors, template):
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
     (directory / "config.json").write_text('{"model_type": "llama", "tie_word_embeddings": true}')
     (directory / "chat_template.jinja").write_text(template)
-    return sharded(directory, weights)
+    return sharded(directory, arrays(tensors), dtypes={name: tensor.dtype for name, tensor in tensors.items()})
 
 
 class Ranks:
-    """The two processes of a job that publishes from memory."""
+    """The processes of a job that publishes from memory. Unless a layout was drawn, two ranks hold half of every tensor."""
 
-    def __init__(self, trainer, way):
-        fleet, directory = trainer.fleet, trainer.new_directory()
+    def __init__(self, trainer, way, count=None):
+        fleet, directory, rng = trainer.fleet, trainer.new_directory(), trainer.random
         directory.mkdir()
-        python = python_for(directory, TOP, BUILD, *([trainer.torch_python] if way == "trainer hook" else []))
-        self.processes, self.have_ended = [], False
-        for rank in 0, 1:
-            is_remote = rank and way == "remote ranks"
-            options = {"run": trainer.run_name, "timeout": 10} | (
+        layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
+        self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
+        trainer.jobs += way in SLICE_WAYS
+        tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
+        python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))
+        self.processes, self.have_ended, self.remote = [], False, [1] * (way == "remote ranks")
+        self.boxes = {name: shards.halves(bits.shape) for name, bits in trainer.history[-1].items()}
+        if layouts or count:
+            count = count or rng.randint(2, 4)
+            self.remote = rng.sample(range(count), rng.randint(1, count)) if self.remote else []
+            self.boxes = {name: shards.draw_boxes(rng, rng.choice(layouts or LAYOUTS), name, bits.shape, count, trainer.format)
+                          for name, bits in trainer.history[-1].items()}
+        self.boxes[HEAD], self.count = self.boxes[EMBEDDINGS], count or 2
+        print(f"{self.count}{' released' * self.is_released} ranks start, of which {self.remote} are remote")
+        for rank in range(self.count):
+            is_remote = rank in self.remote
+            options = {"run": trainer.run_name, "timeout": 10, "keep_scales": trainer.keeps_scales(way)} | (
                 {"daemon": f"{fleet.trainer.address}:{RANKS_PORT}", "secret": str(fleet.secret)} if is_remote else {})
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
-            command = [*command, python, "-m", "rank", str(rank), json.dumps(options)]
+            command = [*command, python, "-m", "rank", str(rank), str(self.count), json.dumps(options)]
             self.processes.append(subprocess.Popen(
                 command + [directory / "rendezvous"] * (way == "trainer hook"), env=fleet.trainer.machine.env, text=True,
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=(directory / f"rank-{rank}.log").open("w")))
@@ -92,8 +124,16 @@ class Ranks:
     def order(self, **order):
         """A script that ends with the status 0 has been told that its last step is published."""
         for process in self.processes:
-            print(json.dumps(order), file=process.stdin, flush=True)
+            print(json.dumps(order | {"boxes": self.boxes}), file=process.stdin, flush=True)
         lines = [process.stdout.readline() for process in self.processes]
+        if order["dies"] is not None and not lines[order["dies"]]:
+            if (status := self.processes.pop(order["dies"]).wait(PATIENCE_S)) != -signal.SIGKILL:
+                raise Failed(f"the rank that was to kill itself has ended with status {status}")
+            del lines[order["dies"]]
+            self.end()
+            if not all(line and json.loads(line) for line in lines):
+                raise Failed(f"a rank has died in the middle of a version, and the others answered {lines}")
+            raise Refused(KILLED, lines)
         if order["then"] == "exit":
             statuses = self.end()
             if any(lines) or any(statuses):
@@ -101,7 +141,8 @@ class Ranks:
         elif not all(lines):
             raise Failed(f"a rank has died; the statuses are {self.end()}")
         elif errors := [answer for answer in map(json.loads, lines) if answer]:
-            if not all(error["has_publisher"] for error in errors):  # If one rank makes a new publisher, all must.
+            # If one rank makes a new publisher, all must. Released ranks are not expected to outlast their daemon.
+            if not all(error["has_publisher"] for error in errors) or self.is_released:
                 self.end()
             raise Refused([error["error"] for error in errors])
 
@@ -113,14 +154,19 @@ class Ranks:
 
 
 class Trainer:
-    """Its methods are the plan's TRAINER_EVENTS. They run in a thread that has entered the network of the trainer's host."""
+    """Its methods are the plan's events of training. They run in a thread that has entered the network of the trainer's host.
 
-    def __init__(self, seed, weights, fleet, torch_python):
+    `history` has the trainer's weights. `served` has the tensors of the newest version, and `pending` those of the next.
+    """
+
+    def __init__(self, plan, weights, fleet, torch_python):
         self.fleet, self.machine, self.torch_python = fleet, fleet.trainer.machine, torch_python
-        self.random, self.rng = random.Random(seed), np.random.default_rng(seed)
+        self.random, self.rng = random.Random(plan.seed), np.random.default_rng(plan.seed)
         self.record, self.count, self.way, self.ranks, self.watcher = Record(), 0, "directories", None, None
         self.history, self.template, self.run_name = [weights], "{{ messages }}", ""
         self.base_weights, self.manifests, self.density = weights, {}, 0.005
+        self.format, self.served, self.pending, self.jobs = format_of(plan.options), {}, {}, 0
+        self.is_undisturbed = all(event.target != "trainer" for event in plan.schedule)
 
     def apply(self, event):
         if event.target != self.way:
@@ -134,16 +180,19 @@ class Trainer:
 
     # --- events ---
 
-    def step(self, way=None, is_whole_model=False):
-        self.train(len(SHAPES) if is_whole_model else self.random.randint(3, len(SHAPES)))
-        self.publish(way or self.way)
+    def step(self, way=None, is_whole_model=False, **order):
+        count = len(self.base_weights)
+        self.train(count if is_whole_model else self.random.randint(3, count))
+        return self.publish(way or self.way, **order)
 
     def train(self, tensors):
-        names = self.random.sample(sorted(SHAPES), tensors)
+        names = self.random.sample(sorted(self.base_weights), tensors)
         self.history.append(self.history[-1] | {name: self.trained(self.history[-1][name]) for name in names})
 
     def trained(self, bits):
-        return bits ^ (self.rng.random(bits.shape, np.float32) < max(self.density, 4 / bits.size))
+        """A change in the last bit would seldom show in a quantised weight."""
+        changes = self.rng.random(bits.shape, np.float32) < max(self.density, 4 / bits.size)
+        return bits ^ changes * np.uint16(1 if self.format == "bf16" else 0x20)
 
     def burst(self):
         """Small steps that add up to a cumulative patch, and large ones that call for an anchor. Neither is waited for."""
@@ -171,7 +220,7 @@ class Trainer:
     def new_model(self):
         """It has another chat template, and perhaps other weights."""
         self.template += " and more"
-        self.base_weights = self.random.choice((self.base_weights, new_weights(self.rng)))
+        self.base_weights = self.random.choice((self.base_weights, new_weights(self.rng, self.fleet.options)))
         self.new_run()
 
     def refused_step(self):
@@ -179,11 +228,71 @@ class Trainer:
         diverged = self.history[-1] | {NORM: np.full(SHAPES[NORM], NAN, "u2")}
         self.history.append(diverged)
         try:
-            self.attempt(self.way.replace("watcher", "directories"), save(self.new_directory(), diverged, self.template), False, True)
+            self.attempt(self.way.replace("watcher", "directories"), self.prepare(self.way), False, True)
         except Refused:
             self.history.pop()
         else:
             raise Failed(f"the trainer ({self.way}) was told that a version with NaN is published")
+
+    def held_anchor(self):
+        """For a while, the disk has room for a bridge and for steps, but not for the anchor that follows a rewind."""
+        with ThreadPoolExecutor(1) as executor:
+            self.step()
+            held = executor.submit(self.fleet.trainer.full_disk, 4, sum(bits.nbytes for bits in arrays(self.served).values()) // 3)
+            self.history.pop()
+            self.publish(self.way, rewind=True)
+            self.step()
+            held.result()
+
+    def other_ranks(self):
+        """The job restarts with another number of ranks. They may begin by publishing the newest version again."""
+        counts = [count for count in range(1, 5) if not self.ranks or count != self.ranks.count]
+        self.end_job()
+        self.ranks = Ranks(self, self.way, self.random.choice(counts))
+        if self.random.random() < 0.5:
+            self.publish(self.way, rewind=True)
+        self.step()
+
+    def must_fail(self, what, is_expected, **order):
+        """Publishes the last of the history until it fails for the right reason, and then goes on from the step before."""
+        def attempt(_):
+            try:
+                self.through_ranks(self.way, None, False, False, then="wait", **order)
+            except Refused as refusal:
+                if not is_expected(refusal.args[0]):
+                    raise
+            else:
+                raise Failed(f"the trainer ({self.way}) was told that {what} is published")
+
+        self.insist(what, attempt)
+        self.history.pop()
+        self.recover()
+
+    def recover(self, refusals_allowed=0):
+        """Unless a fault of the trainer's host may be the cause, the step fails only so often, and then on all ranks."""
+        refusals = self.step(is_whole_model=True, then="wait")
+        if self.is_undisturbed and (len(refusals) > refusals_allowed or any(len(r.args[0]) < self.ranks.count for r in refusals)):
+            raise Failed(f"the step of {self.ranks.count} ranks may fail {refusals_allowed} times, and on all of them: {refusals}")
+
+    def dying_rank(self):
+        self.train(len(self.base_weights))
+        self.must_fail("a version in which a rank died", lambda reason: reason == KILLED, has_death=True)
+
+    def diverged_rank(self):
+        """One element becomes NaN. All ranks must fail, and name its tensor."""
+        name = self.random.choice(sorted(self.base_weights.keys() - {EMBEDDINGS}))
+        bits = self.history[-1][name].copy()
+        bits.flat[self.random.randrange(bits.size)] = NAN
+        self.history.append(self.history[-1] | {name: bits})
+        self.must_fail(f"a version with NaN in {name}", lambda errors: sum(name in error for error in errors) == self.ranks.count)
+
+    def damaged_rank(self):
+        """A rank's old bits are damaged between two steps. The second may fail, but it must not be signed with other bits."""
+        self.step(is_whole_model=True, then="wait")
+        rank = self.random.choice(self.ranks.remote or range(self.ranks.count))
+        weights = [bits.tobytes() for name, bits in arrays(self.served).items() if name.endswith((".weight", "_packed"))]
+        print(f"flipped {shards.damage(self.ranks.processes[rank].pid, weights, self.random)} bits in rank {rank}")
+        self.recover(refusals_allowed=1)
 
     def hung_mount(self):
         """The mount under an update call hangs. Only that call may wait, and `health` must name the cause."""
@@ -197,7 +306,7 @@ class Trainer:
             return self.fleet.health().troubles.get("trainer") == "file_system" or time.sleep(0.5)
 
         self.train(3)
-        directory, calls = save(self.new_directory(), self.history[-1], self.template), []
+        directory, calls = self.prepare("directories"), []
         with ThreadPoolExecutor(1) as executor, hung(directory):  # Its thread is in this thread's network.
             until("`health` names the hung mount", is_named)
             self.insist("a call beside the hung one", lambda _: self.call("/resume"))
@@ -240,19 +349,42 @@ class Trainer:
                     raise Failed(f"{what} keeps failing: {refusal}") from None
             time.sleep(0.5)
 
-    def publish(self, way, rewind=False):
-        number, directory = len(self.history) - 1, save(self.new_directory(), self.history[-1], self.template)
-        self.insist(f"version {number} ({way})", lambda is_first: self.attempt(way, directory, rewind, is_first))
+    def keeps_scales(self, way):
+        return "kept scales" in self.fleet.options and way in ("local ranks", "trainer hook")
+
+    def names_to_put(self, rewind):
+        is_partial = "partial" in self.fleet.options and not rewind
+        return [name for name, bits in self.history[-1].items() if not is_partial or bits is not self.history[-2][name]]
+
+    def prepare(self, way, rewind=False):
+        """Works out what must be served next, and saves it. Only ranks pass the trainer's own weights to Godwit."""
+        weights = {name: self.history[-1][name] for name in self.names_to_put(rewind or way not in RANK_WAYS)}
+        self.pending = self.served | served_from(weights, self.fleet.options, self.served if self.keeps_scales(way) else None)
+        return save(self.new_directory(), self.pending, self.template)
+
+    def publish(self, way, rewind=False, **order):
+        """Returns the refusals that came before the success."""
+        def attempt(is_first):
+            try:
+                self.attempt(way, directory, rewind, is_first and not order, **order)
+            except Refused as refusal:
+                refusals.append(refusal)
+                raise
+
+        number, directory, refusals = len(self.history) - 1, self.prepare(way, rewind), []
+        self.insist(f"version {number} ({way})", attempt)
+        self.served = self.pending
         told_at, status = time.monotonic(), self.insist("seed status", lambda _: self.seed("status"))
         if status["version"] != number:
             raise Failed(f"the trainer ({way}) was told that version {number} is published, but the newest is {status['version']}")
         self.verify(directory, status["run"], number, way)
         self.record.newest = status["run"], number
-        self.record.models[self.record.newest] = digests.of_weights(self.history[-1]) + digests.of_start_up_files(directory)
+        self.record.models[self.record.newest] = digests.of_weights(arrays(self.served)) + digests.of_start_up_files(directory)
         if way == "pool calls":
             self.record.confirmed.append((told_at, *self.record.newest))
         print(f"published version {number} of {status['run'][:8]} ({way}{', rewinding' * rewind}"
               f"{', before its anchor' * (not status['anchors'])})")
+        return refusals
 
     def verify(self, directory, run, number, way):
         """Compares the trainer's weights with every manifest that is signed for their version."""
@@ -264,10 +396,10 @@ class Trainer:
         if signed != {own := self.machine.json("fingerprint", directory)["fingerprint"]}:
             raise Failed(f"version {number} ({way}) is signed with the fingerprints {signed}, but the trainer's is {own}")
 
-    def attempt(self, way, directory, rewind, is_first):
+    def attempt(self, way, directory, rewind, is_first, **order):
         number = len(self.history) - 1
         if way in RANK_WAYS:
-            self.through_ranks(way, directory, rewind, is_first)
+            self.through_ranks(way, directory, rewind, is_first, **order)
         elif way == "pool calls" and (rewind or self.random.random() < 0.5):
             self.call("/update_weights_from_disk", model_path=str(directory), weight_version=str(number), rewind=rewind)
         elif way == "pool calls":
@@ -282,7 +414,7 @@ class Trainer:
 
     def delta(self):
         encoding, checksum = self.random.choice(("xor", "overwrite")), self.random.choice(("xxh3-128", "adler32"))
-        return delta(self.new_directory(), len(self.history) - 1, *self.history[-2:], encoding, checksum)
+        return delta(self.new_directory(), len(self.history) - 1, arrays(self.served), arrays(self.pending), encoding, checksum)
 
     def seed(self, *words):
         """`seed status` exits with 4 if the last publication has failed."""
@@ -307,29 +439,33 @@ class Trainer:
             self.watched.mkdir()
             self.watcher = self.machine.start(self.watched.with_suffix(".log"), "seed", "watch", self.watched, "--preset", "hf")
         number = len(self.history) - 1
-        save(self.watched / f"checkpoint-{number}", self.history[-1], self.template)
+        save(self.watched / f"checkpoint-{number}", self.pending, self.template)
         for _ in range(50):
             time.sleep(0.1)
             if self.seed("status")["version"] == number:
                 return
         raise Refused("the watcher has not published it")
 
-    def through_ranks(self, way, directory, rewind, is_first):
+    def through_ranks(self, way, directory, rewind, is_first, then=None, has_death=False):
         """The first attempt may name the tensors in ways that Godwit may also refuse: each rank in its own order, and the
         embeddings only as the head that is tied to them."""
-        options = self.fleet.options
-        is_partial = "partial" in options and not rewind
-        names = [name for name in SHAPES if not is_partial or self.history[-1][name] is not self.history[-2][name]]
-        held = [(name, name) for name in names] + [(HEAD, EMBEDDINGS)] * (EMBEDDINGS in names)
-        if is_first and is_partial and self.random.random() < 0.5:
-            held = [pair for pair in held if pair[0] != EMBEDDINGS]
-        other = self.random.sample(held, len(held)) if is_first and self.random.random() < 0.5 else held
-        then = self.random.choice(("train", "exit")) if "wait=False" in options else "wait"
-        print(f"rank 0 holds {[name for name, _ in held]}, rank 1 in {'the same' if other == held else 'another'} order; then {then}")
         if not self.ranks or self.ranks.have_ended:
             self.ranks = Ranks(self, way)
-        self.ranks.order(directory=str(directory), names=[held, other], number=len(self.history) - 1, partial=is_partial,
-                         rewind=rewind, then=then)
+        options, weights, names = self.fleet.options, self.history[-1], self.names_to_put(rewind)
+        is_partial, is_current = "partial" in options and not rewind, not self.ranks.is_released
+        held = [(name, name) for name in names] + [(HEAD, EMBEDDINGS)] * (EMBEDDINGS in names)
+        if is_first and is_partial and is_current and self.random.random() < 0.5:
+            held = [pair for pair in held if pair[0] != EMBEDDINGS]
+        other = self.random.sample(held, len(held)) if is_first and self.random.random() < 0.5 else held
+        then = then or (self.random.choice(("train", "exit")[:1 + is_current]) if "wait=False" in options else "wait")
+        print(f"rank 0 holds {[name for name, _ in held]}, rank 1 in {'the same' if other == held else 'another'} order; then {then}")
+        if self.format != "bf16" or not directory:
+            directory = save(self.new_directory(), served_from(weights, ()), self.template)
+        peaks = {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
+                 for name in names if self.format == "nvfp4" and "_proj" in name}
+        self.ranks.order(directory=str(directory), names=[held, *[other] * (self.ranks.count - 1)], number=len(self.history) - 1,
+                         partial=is_partial, rewind=rewind, then=then, peaks=peaks,
+                         dies=self.random.randrange(self.ranks.count) if has_death else None)
 
     def end_job(self):
         if self.ranks:

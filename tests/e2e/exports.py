@@ -19,11 +19,12 @@ SPECS: Specs = {EMBED: ("BF16", (64, 32)), HEAD: ("BF16", (64, 32)), UP: ("BF16"
 Tensors = Mapping[str, Any]
 
 
-def write_shard(path: Path, tensors: Tensors, metadata: Optional[Dict[str, str]] = None) -> None:
+def write_shard(path: Path, tensors: Tensors, metadata: Optional[Dict[str, str]] = None,
+                dtypes: Optional[Dict[str, str]] = None) -> None:
     header: Json = {"__metadata__": metadata or {"format": "pt"}}
     at = 0
     for name, bits in tensors.items():
-        header[name] = {"dtype": {1: "U8", 2: "BF16", 4: "F32"}[bits.itemsize], "shape": bits.shape,
+        header[name] = {"dtype": dtypes[name] if dtypes else {1: "U8", 2: "BF16", 4: "F32"}[bits.itemsize], "shape": bits.shape,
                         "data_offsets": [at, at + bits.nbytes]}
         at += bits.nbytes
     text = json.dumps(header).encode()
@@ -31,13 +32,14 @@ def write_shard(path: Path, tensors: Tensors, metadata: Optional[Dict[str, str]]
     path.write_bytes(struct.pack("<Q", len(text)) + text + b"".join(bits.tobytes() for bits in tensors.values()))
 
 
-def sharded(folder: Path, tensors: Tensors, metadata: Optional[Json] = None, sums: Optional[Dict[str, str]] = None) -> Path:
+def sharded(folder: Path, tensors: Tensors, metadata: Optional[Json] = None, sums: Optional[Dict[str, str]] = None,
+            dtypes: Optional[Dict[str, str]] = None) -> Path:
     """Two shards, and the index last."""
     files = {name: f"model-{i % 2:05d}-of-00002.safetensors" for i, name in enumerate(tensors)}
     folder.mkdir(parents=True, exist_ok=True)
     for file in set(files.values()):
         write_shard(folder / file, {name: bits for name, bits in tensors.items() if files[name] == file},
-                    {name: text for name, text in (sums or {}).items() if files[name] == file})
+                    {name: text for name, text in (sums or {}).items() if files[name] == file}, dtypes)
     (folder / f"{INDEX}.tmp").write_text(json.dumps({"metadata": metadata or {"total_size": 0}, "weight_map": files}))
     (folder / f"{INDEX}.tmp").rename(folder / INDEX)
     return folder

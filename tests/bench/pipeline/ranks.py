@@ -195,7 +195,7 @@ def bench() -> None:
             steps(Layer(tools, place()), "fsdp", count, None)
         if "disk" in cases:
             print()
-            disk(Model(tools, place(), 32 * MB), "bf16", "rows", "u2")
+            disk(Model(tools, place(), 16 * MB), "bf16", "rows", "u2")
             disk(scale.Experts(tools, place(), "small"), "nvfp4", "experts", "u1")
         if "head" in cases:
             scale_report.head({name: scale.measure_wide(experts(name), 1 if name == "many" else scale.REAL_REPEATS)

@@ -31,7 +31,7 @@ RELEASE, DENSITY = "e799bf64", 0.002
 REAL_REPEATS = 5  # The budget multiplies the serial part of these short steps by 650, and their noise with it.
 # The layers, the experts in each, and an expert's two widths.
 SHAPES = {"many-tenth": (6, 384, 64, 32), "many": (61, 384, 64, 32), "real-tenth": (1, 4, 7168, 2048), "real": (2, 20, 7168, 2048)}
-SMALL = (1, 8, 2048, 1024)
+SMALL = (1, 8, 1024, 1024)
 # The idle rank shows the work that every rank has, however small its share is.
 WAYS: dict[str, Callable[[Model, Host, Account], Directory]] = {
     "directory": Directory, "publisher": Publisher, "ranks": partial(Ranks, idle=1)}
