@@ -1,6 +1,6 @@
 """What a step costs each of four trainer ranks, for each hook and format. tests/bench/README describes the method.
 
-The variables HOOKS, FORMATS, MASTERS (float32), LAYERS (4) and ROUNDS (5) choose the cases.
+The variables HOOKS, FORMATS, MASTERS (float32), LAYERS (4), ROUNDS (5) and REMOTE (0) choose the cases.
 """
 import asyncio
 import logging
@@ -23,7 +23,7 @@ from transformers import Qwen2Config, Qwen2ForCausalLM
 sys.path[:0] = [str(Path(__file__).parents[2] / part) for part in ("tests/e2e", "contrib/trainers", "contrib/trainers/tests")]
 from common import BUILD, main  # noqa: E402
 from forked_ranks import join_group  # noqa: E402
-from putting import check, trainer_host  # noqa: E402
+from putting import check, from_afar, trainer_host  # noqa: E402
 
 import godwit  # noqa: E402
 
@@ -115,19 +115,28 @@ def measure(publish, share, spare):
     with mock.patch.object(godwit.Version, "put", side_effect=godwit.Version.put, autospec=True) as puts:
         publish(1)
     handed = sum(call.args[2].nbytes for call in puts.call_args_list)
-    rounds = [(processor_time(publish, step), processor_time(torch._foreach_copy_, spare, share)) for step in range(2, 2 + ROUNDS)]
+    publisher, rounds = puts.call_args.args[0]._publisher, []
+    publisher.wait()
+    for step in range(2, 2 + ROUNDS):
+        began = time.process_time()
+        blocked = processor_time(publish, step)
+        publisher.wait()  # The work that goes on after the call must not count towards the copy.
+        rounds.append((blocked, time.process_time() - began, processor_time(torch._foreach_copy_, spare, share)))
     return handed, *map(statistics.median, zip(*rounds, strict=True))
 
 
-def run_rank(rank, root, hooks, versions):
+def run_rank(rank, root, hooks, versions, remote):
     os.environ.update(GLOO_SOCKET_IFNAME="lo", RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE=str(RANKS),
                       LOCAL_WORLD_SIZE=str(RANKS), MASTER_ADDR="127.0.0.1", OMP_NUM_THREADS="1")
+    if remote and rank:  # The hooks take a rank without the daemon's sockets for one on another host.
+        del os.environ["GODWIT_RUN"]
     join_group(root, rank, RANKS)
     share = [t.chunk(RANKS)[rank] for t in versions[0].values()]
     spare, even = [t.clone() for t in share], sum(t.nbytes for t in share)
     for to in FORMATS:
         for hook in hooks:
-            publish = HOOKS[hook][0](versions, {"run": f"{hook}-{to}", "checkpoint": str(root / f"{to}-0"), "progress": False})
+            options = {"run": f"{hook}-{to}", "checkpoint": str(root / f"{to}-0"), "progress": False}
+            publish = HOOKS[hook][0](versions, options | remote)
             results = [None] * RANKS
             dist.all_gather_object(results, measure(publish, share, spare))
             if rank:
@@ -135,8 +144,9 @@ def run_rank(rank, root, hooks, versions):
             with godwit.Publisher() as p:
                 last = load_file(root / f"{to}-{(1 + ROUNDS) % 2}/model.safetensors")
                 check(p.publish(last, 1 + ROUNDS).already, "the hook has published other bits than `godwit project` gives")
-            handed, blocked, copy = zip(*results, strict=True)
+            handed, blocked, whole, copy = zip(*results, strict=True)
             print(f"RESULT trainer.share {max(handed) / even:.2f} of_even hook={hook} format={to}")
+            print(f"RESULT trainer.cpu {max(whole) / statistics.mean(copy):.2f} of_copy hook={hook} format={to}")
             print(f"RESULT trainer.blocked {max(blocked) / statistics.mean(copy):.2f} of_copy hook={hook} format={to} "
                   f"parameters_per_second={even / MASTERS.itemsize / max(blocked):.3g} "
                   f"copy_gb_per_second={even / statistics.mean(copy) / 1e9:.1f}", flush=True)
@@ -161,7 +171,9 @@ def bench():
             for to in FORMATS:
                 subprocess.run([BUILD / "tools/godwit", "project", root / "masters", "-o", root / f"{to}-{i}", "--to", to],
                                check=True, stdout=subprocess.DEVNULL)
-        ranks = [multiprocessing.get_context("fork").Process(target=run_rank, args=(rank, root, hooks, versions), daemon=True)
+        address, secret = from_afar(host).values()
+        remote = {"remote": address, "secret": str(secret)} if int(os.environ.get("REMOTE", 0)) else {}
+        ranks = [multiprocessing.get_context("fork").Process(target=run_rank, args=(rank, root, hooks, versions, remote), daemon=True)
                  for rank in range(RANKS)]
         for rank in ranks:
             rank.start()

@@ -291,7 +291,11 @@ class Trainer:
         self.step(is_whole_model=True, then="wait")
         rank = self.random.choice(self.ranks.remote or range(self.ranks.count))
         weights = [bits.tobytes() for name, bits in arrays(self.served).items() if name.endswith((".weight", "_packed"))]
-        print(f"flipped {shards.damage(self.ranks.processes[rank].pid, weights, self.random)} bits in rank {rank}")
+        flipped = shards.damage(self.ranks.processes[rank].pid, weights, self.random)
+        print(f"flipped {flipped} bits in rank {rank}")
+        has_whole = any(self.ranks.boxes[name][rank] == [[0, size] for size in shape] for name, shape in SHAPES.items())
+        if not flipped and has_whole and rank in self.ranks.remote and self.is_undisturbed:
+            raise Failed(f"the test cannot find the copy that the remote rank {rank} keeps, so it damages nothing")
         self.recover(refusals_allowed=1)
 
     def hung_mount(self):
