@@ -113,16 +113,17 @@ static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 		gw_board_leads_to_first_anchor(n->board, m));
 }
 
-/* An anchor of this host's own that its head no longer lists. It is known only as the source of a bridge, or as part of an
- * earlier run, and no host would start from it. */
+/* Whether it is an anchor of this host's own from before the oldest one that the head lists. No host would start from it.
+ * That the head does not list it is not enough, because an anchor is stored some time before a head names it. */
 static int is_superseded(const struct gw_node *n, const struct gw_manifest *m)
 {
 	const struct gw_head *h = gw_board_head(n->board, m->policy);
-	int is = h && m->kind == GW_KIND_ANCHOR && gw_name_listed(n->publishes, m->policy);
+	int order;
 
-	for (uint32_t i = 0; is && i < h->anchor_count; i++)
-		is = !gw_digest_equal(&m->id, &h->anchors[i].manifest);
-	return is;
+	if (!h || !h->anchor_count || m->kind != GW_KIND_ANCHOR || !gw_name_listed(n->publishes, m->policy))
+		return 0;
+	order = memcmp(m->run, h->run, sizeof m->run); /* Later runs have greater IDs. */
+	return order ? order < 0 : m->to < h->anchors[0].to;
 }
 
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)

@@ -673,8 +673,8 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
-	/* A requested anchor replaces a first one. The deriver ends with its tile. */
-	if (req->anchor && gw_publisher_lacks_anchor(p) && !(req->has_version && has_passed(p, req->version)))
+	/* A requested anchor makes the deriver's work useless, and needs the reverse bridge that its result would replace. */
+	if (req->anchor && !(req->has_version && has_passed(p, req->version)))
 		(void)gw_deriver_stop(p->deriver);
 	err = plan(p, req, t);
 	if (!err)

@@ -666,11 +666,20 @@ START_TEST(an_anchor_is_in_the_mirror_before_a_head_names_it)
 }
 END_TEST
 
+/* As `godwit seed publish DIR --anchor` does, with the next step. */
 static void publish_anchor(const char *path)
 {
+	struct gw_publish_request req = {.anchor = 1, .folder = GW_FOLDER_CHECKED};
+	int done = 0;
+
 	world_step(&model, &rng);
-	model_write(&model, w.fs, world_path(&w, path));
-	ck_assert_int_eq(publish_as(path, 0, 0, 1), 0);
+	req.path = world_path(&w, path);
+	model_write(&model, w.fs, req.path);
+	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &done), 0);
+	while (!done)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	world_rest(&w);
+	ck_assert_msg(!res.err, "%s", res.why.text);
 }
 
 START_TEST(bridges_from_the_base_need_neither_its_anchor_nor_a_directory)
