@@ -21,11 +21,12 @@ def halves(shape: tuple[int, ...]) -> list[Box | None]:
 
 def draw_boxes(rng: random.Random, layout: str, name: str, shape: tuple[int, ...], ranks: int, to: str) -> list[Box | None]:
     """Returns the part of each rank. `to` is the served format, whose groups no slice may split."""
-    if layout == "whole tensors" or ranks == 1 or (layout == "aligned slices" and "_proj" not in name):
+    tile_axis = int("down_proj" in name)  # See "Tiles" in proto/PATCH.md.
+    can_align = "_proj" in name and not (tile_axis and to == "fp8-channel")
+    if layout == "whole tensors" or ranks == 1 or (layout == "aligned slices" and not can_align):
         boxes = cut(shape, 0, [shape[0]])
-    elif layout == "aligned slices":  # See "Tiles" in proto/PATCH.md.
-        axis = int("down_proj" in name)
-        boxes = cut(shape, axis, [shape[axis] // 2, shape[axis]])
+    elif layout == "aligned slices":
+        boxes = cut(shape, tile_axis, [shape[tile_axis] // 2, shape[tile_axis]])
     else:
         axis, unit = 0 if to == "fp8-channel" else rng.randrange(len(shape)), 1 if to == "bf16" else 128
         places = range(unit, shape[axis], unit)

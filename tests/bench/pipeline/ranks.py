@@ -20,11 +20,11 @@ import scale
 import scale_report
 from baselines import timed
 from course import Course
-from exports import await_anchor, write_shard
+from exports import seed, write_shard
 from footprint import Footprint
 from main import setting
 from meter import Account, Meter
-from model import Model, must_run, tensors
+from model import PATIENCE, Model, must_run, tensors
 from putting import POLICY, check
 from scale_report import MB, aim, result
 from serving import pid_of
@@ -109,9 +109,14 @@ def rewind(course: Course, ranks: Ranks) -> None:
     course.version -= 1
     ranks.hand_over(course.version, rewind=True)
     course.island.wait_for(course.version)
-    await_anchor(course.trainer)
+    course.lab.wait("the run has an anchor", PATIENCE, lambda: seed(course.trainer, "status")["anchors"], 0.5)
     course.idle()
     course.island.verify(course.model, course.version)
+
+
+def report_memory(model: Model, footprint: Footprint, when: str, case: str) -> None:
+    peak, idle = footprint.take_peak().memory, footprint.idle.memory
+    aim(f"ranks.daemon.memory.{when}", (peak - idle) / model.bytes, 0.05, "models", case=case, mb=peak / MB, idle_mb=idle / MB)
 
 
 def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
@@ -124,19 +129,16 @@ def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
         with closing(Ranks(model, course.trainer, Account(), size, layout)) as ranks:
             take_step(course, ranks)
             course.island.verify(model, course.version)
-            memory = {"start": footprint.take_peak().memory}
+            report_memory(model, footprint, "start", case)
             step = median_step(course, ranks, count)
-            memory["steady"] = footprint.take_peak().memory
+            report_memory(model, footprint, "steady", case)
+            aim("ranks.daemon.cpu", step.daemon / diff, 0.1, "of_diff", case=case, core_s=step.daemon)
+            aim("ranks.busiest.cpu", step.rank * size / diff, 1.5, "of_even_share", case=case, core_s=step.rank)
+            aim("ranks.patch", step.patch_bytes / patch.stat().st_size, 1.02, "of_diff", case=case, mb=step.patch_bytes / MB)
+            result("ranks.blocked", step.blocked, "s", case=case, core_s=step.blocked_cpu)
             if case == "experts":
                 rewind(course, ranks)
-                memory["deriving"] = footprint.take_peak().memory
-        for when, peak in memory.items():
-            aim(f"ranks.daemon.memory.{when}", (peak - footprint.idle.memory) / model.bytes, 0.05, "models", case=case,
-                mb=peak / MB, idle_mb=footprint.idle.memory / MB)
-        aim("ranks.daemon.cpu", step.daemon / diff, 0.1, "of_diff", case=case, core_s=step.daemon)
-        aim("ranks.busiest.cpu", step.rank * size / diff, 1.5, "of_even_share", case=case, core_s=step.rank)
-        aim("ranks.patch", step.patch_bytes / patch.stat().st_size, 1.02, "of_diff", case=case, mb=step.patch_bytes / MB)
-        result("ranks.blocked", step.blocked, "s", case=case, core_s=step.blocked_cpu)
+                report_memory(model, footprint, "deriving", case)
         if case == "experts":
             restart(course, 3, "same_version")
             restart(course, 2, "next_step")
