@@ -202,11 +202,11 @@ class Host:
             self._cuts += more
             ip(f"link set to{self.address.split('.')[2]} {'down' if self._cuts else 'up'}")
 
-    def full_disk(self, seconds, spare_bytes=0):
+    def full_disk(self, seconds, spare_bytes=0, is_over=lambda: False):
         """Another program takes whatever space is or becomes free, but for `spare_bytes`."""
         with self._disk_lock, tempfile.TemporaryFile(dir=self.directory / "state") as ballast:
             end, size = time.monotonic() + seconds, 0
-            while time.monotonic() < end:
+            while time.monotonic() < end and not is_over():
                 disk = os.fstatvfs(ballast.fileno())
                 more = max(0, disk.f_bavail * disk.f_frsize - spare_bytes)
                 with contextlib.suppress(OSError):

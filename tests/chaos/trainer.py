@@ -8,6 +8,7 @@ import random
 import shutil
 import signal
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -33,6 +34,7 @@ LARGE_SHAPES = {"model.layers.0.self_attn.q_proj.weight": (1024, 512), "model.la
 ADAPTER, ADAPTER_KIND = "math", 3
 NAN = 0x7FC0
 SANITIZER_STATUS = 86
+HELD_ANCHOR_MAX_S = 15
 KILLED = "a rank has killed itself"
 
 
@@ -235,13 +237,15 @@ class Trainer:
             raise Failed(f"the trainer ({self.way}) was told that a version with NaN is published")
 
     def held_anchor(self):
-        """For a while, the disk has room for a bridge and for steps, but not for the anchor that follows a rewind."""
+        """The disk has room for a bridge and a step, but not for the anchor. Some rewinds wait for that, so there is a limit."""
+        self.step()
+        spare_bytes, is_over = sum(bits.nbytes for bits in arrays(self.served).values()) // 3, threading.Event()
         with ThreadPoolExecutor(1) as executor:
-            self.step()
-            held = executor.submit(self.fleet.trainer.full_disk, 4, sum(bits.nbytes for bits in arrays(self.served).values()) // 3)
+            held = executor.submit(self.fleet.trainer.full_disk, HELD_ANCHOR_MAX_S, spare_bytes, is_over.is_set)
             self.history.pop()
             self.publish(self.way, rewind=True)
             self.step()
+            is_over.set()
             held.result()
 
     def other_ranks(self):
