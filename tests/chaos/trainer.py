@@ -115,8 +115,10 @@ class Ranks:
         print(f"{self.count}{' released' * self.is_released} ranks start, of which {self.remote} are remote")
         for rank in range(self.count):
             is_remote = rank in self.remote
-            options = {"run": trainer.run_name, "timeout": 10, "keep_scales": trainer.keeps_scales(way)} | (
+            options = {"run": trainer.run_name, "timeout": 10} | (
                 {"daemon": f"{fleet.trainer.address}:{RANKS_PORT}", "secret": str(fleet.secret)} if is_remote else {})
+            if trainer.keeps_scales(way):
+                options |= {"project": trainer.format, "keep_scales": True}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
             command = [*command, python, "-m", "rank", str(rank), str(self.count), json.dumps(options)]
             self.processes.append(subprocess.Popen(

@@ -133,6 +133,8 @@ def budget(way: str, runs: dict[str, Run]) -> None:
 
 
 def head(runs: dict[str, Run]) -> None:
+    for name, run in runs.items():
+        table(f"{name}, ranks", run)
     times = stage_times("From the call to the signed head, for 580 GB on 32 hosts", runs, ("caller", "trainer"))
     ranks_cpu = stage_at_real_size(runs, CALL).cpu
     for figure in ("at_least", "estimate"):
