@@ -67,7 +67,7 @@ static int same_form(const struct gw_tensor *a, const struct gw_tensor *b)
 /* The tensor of `without` whose namesake in `with` is tied to t. Equal bits alone say nothing: all norms begin as ones.
  */
 static const struct gw_tensor *twin(const struct gw_checkpoint *with, const struct gw_tensor *t,
-				    const struct gw_checkpoint *without)
+				    const struct gw_checkpoint *without, const uint64_t *prints)
 {
 	static const char *const tied[] = {"lm_head.weight",	"embed_tokens.weight", "wte.weight",
 					   "embeddings.weight", "shared.weight",       NULL};
@@ -77,7 +77,9 @@ static const struct gw_tensor *twin(const struct gw_checkpoint *with, const stru
 		const struct gw_tensor *there =
 			ends_with_any(other->name, tied) ? gw_checkpoint_find(without, other->name) : NULL;
 
-		if (there && same_form(t, other) && !memcmp(t->p, other->p, t->bytes))
+		if (there && same_form(t, other) &&
+		    !(prints ? memcmp(prints + 2 * (t - gw_checkpoint_tensor(with, 0)), prints + 2 * (size_t)i, 2 * sizeof *prints)
+			     : memcmp(t->p, other->p, t->bytes)))
 			return there;
 	}
 	return NULL;
@@ -99,7 +101,7 @@ static const struct gw_tensor *tied_to(const struct gw_cover *c, const struct gw
 		with = c->saved;
 		t = gw_checkpoint_find(with, t->name);
 	}
-	return t ? twin(with, t, without) : NULL;
+	return t ? twin(with, t, without, with == c->base ? c->base_prints : NULL) : NULL;
 }
 
 const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t)

@@ -18,6 +18,7 @@ int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why);
 struct gw_cover {
 	const struct gw_checkpoint *base, *next;
 	const struct gw_checkpoint *saved; /* `next` before it was converted, where its bits are compared */
+	const uint64_t *base_prints; /* two words for each tensor of a base whose bits are not at hand, or NULL */
 	/* gw_cover_check counts what is kept, and sets `tied`. */
 	struct gw_keep keep;
 	const char *tied; /* the name of a tied tensor that only one of the two has, or NULL */

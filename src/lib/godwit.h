@@ -255,7 +255,8 @@ struct godwit_publisher_info {
 	const char *secret;     /* for a daemon on another host: a file with the bytes of its publish.secret */
 	const char *policy;     /* NULL: the only one that it publishes */
 	const char *run_name;   /* at most 64 bytes; the same name continues a run. NULL: whichever run there is */
-	const char *checkpoint; /* what the engines loaded: rank 0 begins the run with it, or checks that it began so; may be NULL */
+	const char *checkpoint; /* what the engines loaded: rank 0 begins the run with it, or checks that it began so; may be NULL.
+				 * Every rank tries it for the old bits of its first version. */
 	uint64_t first_version; /* the number of that */
 	uint32_t rank, ranks;   /* ranks 0 means 1 */
 	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
@@ -287,10 +288,12 @@ struct godwit_published {
 };
 
 int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publisher_info *info);
-/* A version that this rank has not ended is given up. NULL does nothing. */
+/* A version that this rank has not ended is given up. For one that it has ended, this waits until the rank's tiles are
+ * sent, for which all ranks must end it. NULL does nothing. */
 void godwit_publisher_free(struct godwit_publisher *p);
 
-/* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does. */
+/* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does.
+ * After the end, threads of the library encode and send this rank's tiles, so wait or free before the process exits. */
 int godwit_publisher_connect(struct godwit_publisher *p);
 enum {
 	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */
@@ -313,6 +316,9 @@ struct godwit_slicing {
 	uint64_t rows, columns; /* So many share a scale, in the last two dimensions. 0 columns means all. */
 	uint32_t key;           /* It is the same for all names of a tensor, and for weights that need one `peak`. */
 	uint32_t fused;         /* So many weights need one `peak`. It is 0 if the format has none. */
+	/* A rank encodes the tiles that it puts whole, and leaves the others to the daemon. So many equal slices along that
+	 * dimension cut no tile. 0 slices means that whole experts cut none. */
+	uint32_t axis, slices;
 };
 
 /* Describes the tensor that is put under `name` with `dims` dimensions, in an open version. Stacked experts are described

@@ -12,7 +12,7 @@
 
 #define CHOOSE_MESH "name the directory of one in GODWIT_RUN or in the option daemon" GW_HOME_OR_STOP
 
-enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
+enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30, LINGER_MS = 10 };
 
 static int keep_texts(struct godwit_publisher *p)
 {
@@ -46,7 +46,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	memcpy(&p->info, info, gw_min_u64(info->size, sizeof *info));
 	gw_arena_init(&p->texts, TEXTS_BYTES);
 	gw_arena_init(&p->list, LIST_BYTES);
-	if (keep_texts(p) || gw_changes_buf_init(&p->writer.changes) || gw_put_work_new(p)) {
+	if (keep_texts(p) || gw_put_work_new(p)) {
 		godwit_publisher_free(p);
 		return GW_ENOMEM;
 	}
@@ -56,7 +56,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
 	p->writer.p = p->batch;
-	p->writer.send = gw_put_keep_batch;
+	p->writer.send = gw_put_send_batch;
 	p->writer.ctx = p;
 	p->progress.enabled = p->info.progress && !p->info.rank && gw_bar_has_terminal();
 	*out = p;
@@ -67,23 +67,29 @@ void godwit_publisher_free(struct godwit_publisher *p)
 {
 	if (!p)
 		return;
+	while (gw_put_is_busy(p, LINGER_MS) && (p->state == GW_PUT_OPEN || p->state == GW_PUT_PAUSED))
+		continue; /* An ended version still needs this rank's tiles. */
 	gw_put_disconnect(p);
 	gw_put_forget_base(p);
-	gw_changes_buf_free(&p->writer.changes);
 	gw_put_work_free(p);
 	gw_arena_reset(&p->texts);
 	free(p);
 }
 
-void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
+void gw_put_send_abort(struct godwit_publisher *p, const char *reason)
 {
 	struct gw_msg m = {.type = GW_MSG_pub_abort};
 	char clean[401];
 
 	m.u.pub_abort.text = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, reason ? reason : "")};
-	(void)gw_put_unwatch(p);
 	if (p->channel)
 		(void)gw_channel_send(p->channel, &m, -1);
+}
+
+void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
+{
+	(void)gw_put_unwatch(p);
+	gw_put_send_abort(p, reason);
 	gw_put_disconnect(p);
 }
 
@@ -102,23 +108,34 @@ static int is_waiting(const struct godwit_publisher *p)
 	return p->version.stage == GW_STAGE_ENDED || (p->version.stage != GW_STAGE_FILLING && p->state > GW_PUT_OPEN);
 }
 
+static void note_absence(struct godwit_publisher *p)
+{
+	if (p->state == GW_PUT_AWAY)
+		(void)snprintf(p->note, sizeof p->note, "the daemon at %.160s has ended; waiting until it is back",
+			       p->info.daemon);
+}
+
 static int await_answer(struct godwit_publisher *p, int timeout_ms)
 {
 	uint64_t began = gw_clock_mono_ns();
-	int err = gw_put_unwatch(p), waited = is_waiting(p);
+	int err, waited;
 
+	if (gw_put_is_busy(p, timeout_ms)) {
+		note_absence(p);
+		return 0;
+	}
+	err = gw_put_unwatch(p);
+	waited = is_waiting(p);
 	if (!err)
 		p->why.text[0] = 0;
 	for (int left = timeout_ms; !err && is_waiting(p) && p->state != GW_PUT_ANSWERED;) {
-		err = gw_put_hear(p, left);
+		err = gw_put_step(p, left);
 		if (timeout_ms >= 0 && (left = timeout_ms - (int)((gw_clock_mono_ns() - began) / 1000000)) <= 0)
 			break;
 	}
 	if (p->state == GW_PUT_ANSWERED)
 		gw_put_take_answer(p);
-	else if (p->state == GW_PUT_AWAY)
-		(void)snprintf(p->note, sizeof p->note, "the daemon at %.160s has ended; waiting until it is back",
-			       p->info.daemon);
+	note_absence(p);
 	if (waited && !is_waiting(p))
 		gw_bar_erase(&p->progress.bar);
 	return err ? outcome(p, err) : !is_waiting(p);
@@ -167,7 +184,9 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 				   .partial = (flags & GODWIT_PARTIAL) != 0,
 				   .rewind = (flags & GODWIT_REWIND) != 0,
 				   .timeout_ms = p->info.timeout_ms,
-				   .wants_preview = 1};
+				   .wants_preview = 1,
+				   .owns_tiles = 1,
+				   .maps_scales = p->info.keep_scales != 0};
 	int err = godwit_publisher_connect(p);
 
 	m.turn = ++p->turn; /* Also one that fails counts, as it does for the other ranks. */
@@ -210,18 +229,13 @@ int godwit_publisher_end(struct godwit_publisher *p)
 {
 	int err = reach(p, GW_PUT_OPEN);
 
-	gw_put_work_stop(p, 0);
 	if (!err)
 		err = gw_put_drop_held(p, &p->why);
 	if (!err)
 		err = gw_put_check_format(p);
-	if (!err)
-		err = gw_batch_flush(&p->writer);
 	p->version.stage = GW_STAGE_ENDED;
 	if (p->version.losses) /* The next daemon needs the memory. */
 		(void)gw_shm_unmap(&p->base);
-	if (!err)
-		err = gw_put_send_batches(p);
 	if (!err && !p->progress.partial)
 		p->progress.previous_bytes = p->progress.put_bytes;
 	p->may_have_rewound |= !err && p->flags & GODWIT_REWIND;

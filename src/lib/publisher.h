@@ -1,10 +1,11 @@
 /* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors,
  * publisher_project.c masters, publisher_rename.c experts and other names, publisher_work.c threads, and
- * publisher_resend.c what lets a version outlive its daemon. */
+ * publisher_resend.c sending a version in the background, again if its daemon dies. */
 #ifndef GW_LIB_PUBLISHER_H
 #define GW_LIB_PUBLISHER_H
 
 #include <pthread.h>
+#include <stdatomic.h>
 #include <sys/types.h>
 
 #include "base/arena.h"
@@ -12,7 +13,7 @@
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
-#include "patch/assemble/batch.h"
+#include "patch/assemble/share.h"
 #include "weights/quantise.h"
 
 enum gw_put_state {
@@ -22,6 +23,7 @@ enum gw_put_state {
 	GW_PUT_HELLO,
 	GW_PUT_BEGIN,
 	GW_PUT_LIST,
+	GW_PUT_PAUSED, /* between two passes */
 	GW_PUT_END,
 	GW_PUT_AWAY,	 /* There is no connection, and the daemon is expected back. */
 	GW_PUT_ANSWERED, /* The version is published, and the caller has yet to be told. */
@@ -35,33 +37,25 @@ struct gw_put_version {
 	enum gw_put_stage stage;
 	struct gw_m_pub_begin begin;
 	uint8_t base_manifest[32];
-	struct gw_wr batches; /* each after its length in 4 bytes */
-	size_t sent_bytes;    /* of those, on this connection */
-	int is_incomplete;    /* They were too many, so those that were sent have been dropped. */
-	int may_be_published; /* A daemon has been sent the receipt. */
+	enum gw_batch_pass pass; /* on this connection */
+	int may_be_published; /* A daemon has been sent the last receipt. */
 	unsigned losses;      /* of connections on which it was begun */
 	struct gw_m_ctl_published answer; /* or its preview */
 	char note[256];
 };
 
-/* A thread that looks after the connection between two calls. It changes nothing that the accessors of godwit.h read. */
+/* A thread that looks after the connection between two calls. Once a version is ended, it encodes and sends it, and runs
+ * until the answer. It changes nothing that the accessors of godwit.h read. */
 struct gw_put_watcher {
 	pthread_t thread;
-	int is_running, stop_fd, err;
-};
-
-/* A rank on another host has no base to map, so it keeps what it put last. */
-struct gw_put_copy {
-	struct gw_put_copy *next;
-	uint64_t turn; /* in which it was put */
-	uint8_t *bits;
-	uint64_t ranges[];
+	int is_running, stop_fd, done_fd, err;
+	atomic_int must_stop, is_awaited;
 };
 
 struct gw_put_tensor {
 	struct gw_tensor is;
 	struct godwit_part shown;
-	struct gw_put_copy *copies;
+	uint8_t axis; /* along which it is tiled */
 	/* of the global scale or the shape of a projected weight */
 	uint64_t turn;		  /* in which it was put */
 	float peak;		  /* that it was made from then */
@@ -70,8 +64,11 @@ struct gw_put_tensor {
 
 /* A part as the checkpoint stores it, and its previous version. */
 struct gw_put_target {
-	struct gw_batch_part part;
-	struct gw_box box;
+	uint32_t tensor;
+	uint64_t bytes;
+	const uint8_t *bits;
+	gw_share_rounding *round; /* or NULL */
+	struct gw_copy *copy;
 };
 
 /* What one thread does at a time. */
@@ -100,8 +97,9 @@ struct godwit_publisher {
 	struct gw_diag ambiguous; /* not empty if several daemons could be meant; then none is used */
 	/* the connection */
 	struct gw_channel *channel; /* NULL: none */
-	enum gw_put_state state;
+	_Atomic enum gw_put_state state;
 	uint64_t pinged_ns; /* 0: no ping is out */
+	uint64_t polled_ns; /* when a put has last looked at the connection */
 	uint64_t instance;  /* of the daemon that has last welcomed this rank */
 	uint64_t lost_ns;   /* since when the daemon is expected back, or 0 */
 	int lost_err;
@@ -112,15 +110,16 @@ struct godwit_publisher {
 	uint8_t batch[GW_BATCH_MAX]; /* the writer's */
 	uint64_t sent, taken;	     /* batches of this version */
 	/* the base */
-	uint64_t base_id, newest;
-	struct gw_shm base;
+	uint64_t base_id, layout, newest;
+	struct gw_shm base; /* mapped only to keep scales */
+	struct gw_share *share;
 	struct gw_arena list;
 	struct gw_put_tensor *tensors;
 	uint32_t count, listed;
 	/* versions */
 	struct gw_put_version version;
-	uint64_t turn, published_turn;
-	uint8_t manifest[32]; /* that was published in that turn */
+	uint64_t turn;
+	uint8_t manifest[32]; /* that this rank has published last */
 	struct godwit_published result;
 	char note[256];
 	struct gw_put_progress progress;
@@ -129,6 +128,9 @@ struct godwit_publisher {
 	struct gw_put_held *held;	/* all that wait, in a list */
 	struct gw_put_work *work;
 };
+
+/* --- publisher.c --- */
+void gw_put_send_abort(struct godwit_publisher *p, const char *reason);
 
 /* --- publisher_link.c --- */
 int gw_put_connect(struct godwit_publisher *p);
@@ -140,19 +142,23 @@ int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m);
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms);
 /* Sends the version's pub_begin. */
 int gw_put_begin(struct godwit_publisher *p);
-/* Sends as many of the version's batches as there is room for, and after the last one the receipt. */
-int gw_put_send_batches(struct godwit_publisher *p);
+/* The `send` of the publisher's writer. GW_EAGAIN if the connection is lost or the watcher must stop. */
+int gw_put_send_batch(void *publisher, struct gw_batch_writer *w);
 /* Makes the answer that has come the publisher's result. */
 void gw_put_take_answer(struct godwit_publisher *p);
 
 /* --- publisher_resend.c --- */
-/* The `send` of the publisher's writer. */
-int gw_put_keep_batch(void *publisher, struct gw_batch_writer *w);
+/* Sends the next pass of an ended version if that is due, and is otherwise gw_put_hear. */
+int gw_put_step(struct godwit_publisher *p, int timeout_ms);
+/* Tells the daemon now and then that this rank is still putting. */
+int gw_put_keep_alive(struct godwit_publisher *p);
 void gw_put_forget_version(struct godwit_publisher *p);
 /* The connection has failed, or could not be made. Returns whether to wait for the daemon. */
 int gw_put_expects_daemon(struct godwit_publisher *p, int err);
 /* Starts the watcher if a version is open or ended. */
 void gw_put_watch(struct godwit_publisher *p);
+/* Returns whether the watcher is still busy with an ended version after that time (-1: no limit). */
+int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms);
 /* Stops it, and returns the error that it has met. */
 int gw_put_unwatch(struct godwit_publisher *p);
 
@@ -162,6 +168,8 @@ int gw_put_take_tensors(struct godwit_publisher *p, const struct gw_m_pub_tensor
 void gw_put_forget_base(struct godwit_publisher *p);
 /* The tensor of the checkpoint, or NULL. */
 struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name);
+/* How many equal slices along that axis cut no tile. */
+uint32_t gw_put_slices(const struct gw_put_tensor *t, unsigned axis);
 /* Checks a part that is as the checkpoint stores it. One part of the caller's may become several of these. */
 int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out);
 /* Queues such a part. */
@@ -172,6 +180,8 @@ int gw_put_work_new(struct godwit_publisher *p);
 /* Drops the queue and ends the threads, which a child of fork does not have. */
 void gw_put_work_stop(struct godwit_publisher *p, int is_child);
 void gw_put_work_free(struct godwit_publisher *p);
+/* Its threads start when they are needed. */
+struct gw_pool *gw_put_pool(struct godwit_publisher *p);
 /* The band's bits must last until the bands are finished. */
 int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band);
 int gw_put_finish_bands(struct godwit_publisher *p);

@@ -15,7 +15,7 @@
 #include "trust/key.h"
 
 enum { PING_MS = 1000, PATIENCE_MS = 3000 }; /* a daemon on a busy host is given so long in any case */
-enum { REDIAL_MS = 100, KEPT_LEAST_BYTES = 1 << 30 };
+enum { REDIAL_MS = 100 };
 
 static int give_up(struct godwit_publisher *p, int err)
 {
@@ -83,17 +83,24 @@ int gw_put_begin(struct godwit_publisher *p)
 	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_begin, .u.pub_begin = p->version.begin});
 }
 
-/* The batches are changes to one base, and mean nothing on another. A daemon that has lost only this connection has
+static int answered(struct godwit_publisher *p)
+{
+	gw_share_end(p->share, 1, p->version.begin.partial);
+	gw_put_work_stop(p, 0);
+	p->state = GW_PUT_ANSWERED;
+	return 0;
+}
+
+/* A version that was begun on one base may have another number or meaning on the next.
+ * A daemon that has lost only this connection has
  * already failed the version for all ranks. */
 static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m, int is_same_daemon)
 {
 	const struct gw_put_version *v = &p->version;
 
-	if (v->answer.is_preview && !memcmp(m->manifest, v->answer.manifest, sizeof m->manifest)) {
-		p->state = GW_PUT_ANSWERED;
-		return 0;
-	}
-	if (v->is_incomplete || (v->losses && is_same_daemon) ||
+	if (v->answer.is_preview && !memcmp(m->manifest, v->answer.manifest, sizeof m->manifest))
+		return answered(p);
+	if ((v->losses && is_same_daemon) ||
 	    (v->stage != GW_STAGE_ASKED && memcmp(m->manifest, v->base_manifest, sizeof m->manifest)))
 		return give_up(p, p->lost_err);
 	return gw_put_begin(p);
@@ -123,20 +130,21 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 	struct gw_put_version *v = &p->version;
 	int err;
 
-	p->sent = p->taken = v->sent_bytes = 0;
+	p->sent = p->taken = p->writer.n = 0;
+	v->pass = GW_PASS_CLAIMS;
+	v->begin.owns_tiles = m->layout != 0;
 	if (v->stage != GW_STAGE_ASKED) {
-		if (memcmp(m->manifest, v->base_manifest, sizeof m->manifest) || m->version != p->result.version)
+		if (memcmp(m->manifest, v->base_manifest, sizeof m->manifest) || m->version != p->result.version ||
+		    (m->layout && m->layout != p->layout))
 			return give_up(p, p->lost_err);
 		p->state = GW_PUT_OPEN;
-		return gw_put_send_batches(p);
+		return 0;
 	}
 	err = gw_put_take_base(p, m, fd);
 	memcpy(v->base_manifest, m->manifest, sizeof m->manifest);
-	gw_wr_init(&v->batches, gw_max_u64(KEPT_LEAST_BYTES, m->base_bytes / 4 / p->info.ranks));
 	p->result = (struct godwit_published){.version = m->version};
 	memcpy(p->result.run, m->run, sizeof m->run);
 	p->newest = m->from;
-	p->writer.compared = p->writer.n = 0;
 	return err ? err : list_on(p);
 }
 
@@ -144,9 +152,20 @@ static int published(struct godwit_publisher *p, const struct gw_m_ctl_published
 {
 	p->version.answer = *m;
 	(void)snprintf(p->version.note, sizeof p->version.note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
-	if (!m->is_preview)
-		p->state = GW_PUT_ANSWERED;
-	return 0;
+	return m->is_preview ? 0 : answered(p);
+}
+
+static int take_old_bits(struct godwit_publisher *p, const struct gw_m_pub_old *m)
+{
+	const int err = gw_share_take_old(p->share, m->records.p, m->records.n);
+
+	return err ? err : gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_taken});
+}
+
+static int proceed(struct godwit_publisher *p, const struct gw_m_pub_proceed *m)
+{
+	p->state = GW_PUT_OPEN;
+	return ++p->version.pass == GW_PASS_BODIES ? gw_share_take_models(p->share, m->models.p, m->models.n) : 0;
 }
 
 void gw_put_take_answer(struct godwit_publisher *p)
@@ -161,7 +180,6 @@ void gw_put_take_answer(struct godwit_publisher *p)
 	p->result.already = m->already;
 	memcpy(p->note, p->version.note, sizeof p->note);
 	p->newest = m->version;
-	p->published_turn = p->turn;
 	memcpy(p->manifest, m->manifest, sizeof p->manifest);
 	p->state = GW_PUT_IDLE;
 	gw_put_forget_version(p);
@@ -192,7 +210,11 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		err = p->state == GW_PUT_LIST ? gw_put_take_tensors(p, &m->u.pub_tensors) : GW_ESTATE;
 		return err ? err : list_on(p);
 	case GW_MSG_pub_taken:
-		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? gw_put_send_batches(p) : GW_ESTATE;
+		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? 0 : GW_ESTATE;
+	case GW_MSG_pub_old:
+		return p->state == GW_PUT_PAUSED ? take_old_bits(p, &m->u.pub_old) : GW_ESTATE;
+	case GW_MSG_pub_proceed:
+		return p->state == GW_PUT_PAUSED ? proceed(p, &m->u.pub_proceed) : GW_ESTATE;
 	case GW_MSG_ctl_published:
 		return p->state == GW_PUT_END ? published(p, &m->u.ctl_published) : GW_ESTATE;
 	default:
@@ -265,29 +287,23 @@ int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m)
 	return send_with(p, m, -1);
 }
 
-int gw_put_send_batches(struct godwit_publisher *p)
+int gw_put_send_batch(void *publisher, struct gw_batch_writer *w)
 {
-	struct gw_put_version *v = &p->version;
+	struct godwit_publisher *p = publisher;
+	const uint32_t slot = (uint32_t)(p->sent % GW_RING_SLOTS);
+	struct gw_msg m = {.type = GW_MSG_pub_batch, .u.pub_batch.records = {w->p, w->n}};
 	int err = 0;
 
-	while (!err && p->state == GW_PUT_OPEN && v->sent_bytes < v->batches.n && p->sent - p->taken < GW_RING_SLOTS) {
-		const struct gw_bytes batch = {v->batches.p + v->sent_bytes + 4, gw_le32(v->batches.p + v->sent_bytes)};
-		const uint32_t slot = (uint32_t)(p->sent++ % GW_RING_SLOTS);
-		struct gw_msg m = {.type = GW_MSG_pub_batch, .u.pub_batch.records = batch};
-
-		if (p->local) {
-			memcpy(p->ring.p + (size_t)slot * GW_BATCH_MAX, batch.p, batch.n);
-			m.u.pub_batch = (struct gw_m_pub_batch){.slot = slot, .slot_bytes = (uint32_t)batch.n};
-		}
-		v->sent_bytes += 4 + batch.n;
-		err = gw_put_send(p, &m);
+	while (!err && p->state == GW_PUT_OPEN && !p->watcher.must_stop && p->sent - p->taken == GW_RING_SLOTS)
+		err = gw_put_hear(p, REDIAL_MS);
+	if (err || p->state != GW_PUT_OPEN || p->watcher.must_stop)
+		return err ? err : GW_EAGAIN;
+	if (p->local) {
+		memcpy(p->ring.p + (size_t)slot * GW_BATCH_MAX, w->p, w->n);
+		m.u.pub_batch = (struct gw_m_pub_batch){.slot = slot, .slot_bytes = (uint32_t)w->n};
 	}
-	if (err || p->state != GW_PUT_OPEN || v->stage != GW_STAGE_ENDED || v->sent_bytes < v->batches.n)
-		return err;
-	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
-	v->may_be_published |= !err && !p->is_broken;
-	p->state = GW_PUT_END;
-	return err;
+	p->sent++;
+	return gw_put_send(p, &m);
 }
 
 /* --- connecting --- */

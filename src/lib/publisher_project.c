@@ -66,7 +66,7 @@ static int put_in_bands(struct godwit_publisher *p, const struct godwit_part *pa
 		slice.bits = (const uint8_t *)part->bits + row * inner * width;
 		err = gw_put_locate(p, &slice, &band.values);
 		if (width != gw_dtype_width(to))
-			band.values.part.round = to == GW_DT_BF16 ? round_to_bf16 : round_to_f16;
+			band.values.round = to == GW_DT_BF16 ? round_to_bf16 : round_to_f16;
 		if (!err)
 			err = gw_put_queue(p, &band);
 	}
@@ -149,14 +149,14 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 	return 0;
 }
 
-static void find_old_scales(struct weight *w)
+static void find_old_scales(const struct godwit_publisher *p, struct weight *w)
 {
 	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
 	uint64_t at[2];
 
 	(void)gw_format_shape(w->m.format, GW_STORED_SCALES, w->start, at);
 	w->m.old_pitch = t->bytes / t->shape[0];
-	w->m.old = t->p + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
+	w->m.old = p->base.p + t->offset + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
 }
 
 /* --- putting them --- */
@@ -198,7 +198,7 @@ static int put_once(struct godwit_publisher *p, struct gw_put_tensor *t, const u
 	part.bits = bits;
 	err = gw_put_locate(p, &part, &target);
 	gw_put_progress_add(p, part.bytes);
-	return err ? err : gw_batch_put(&p->writer, &target.part);
+	return err ? err : gw_share_compare(p->share, target.copy, bits, NULL, 0);
 }
 
 static int put_weight(struct godwit_publisher *p, const struct weight *w)
@@ -253,7 +253,7 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 					   own->is.name,
 					   f->globals[i]->is.name);
 	own->peak = peak;
-	w->m.global = gw_quantise_global(peak, p->info.keep_scales ? f->globals[0]->is.p : NULL);
+	w->m.global = gw_quantise_global(peak, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
 	gw_put_le32(bits, gw_f32_bits(w->m.global));
 	err = put_once(p, own, bits);
 	return err ? err : put_weight(p, w);
@@ -357,6 +357,7 @@ void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit
 	out->dtype = NULL;
 	out->rows = p->format->group_rows;
 	out->columns = p->format->group_cols;
+	out->slices = (uint32_t)gw_min_u64(out->slices, gw_put_slices(stored_of(p, name, GW_STORED_SCALES), out->axis));
 	out->fused = f.n;
 	if (f.n)
 		out->key = (uint32_t)(f.globals[0] - p->tensors);
@@ -374,7 +375,7 @@ static int put_quantised(struct godwit_publisher *p, const struct godwit_part *p
 	if (err || !part->bytes)
 		return err;
 	if (p->info.keep_scales)
-		find_old_scales(&w);
+		find_old_scales(p, &w);
 	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
 }
 

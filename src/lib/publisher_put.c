@@ -10,42 +10,36 @@ enum { SHAPE_TEXT = 96 };
 
 /* --- the base --- */
 
-/* But those of that turn. */
-static void drop_copies(struct godwit_publisher *p, uint64_t turn)
-{
-	for (uint32_t i = 0; i < p->listed; i++) {
-		for (struct gw_put_copy **at = &p->tensors[i].copies, *c; (c = *at);) {
-			if (c->turn == turn) {
-				at = &c->next;
-			} else {
-				*at = c->next;
-				free(c);
-			}
-		}
-	}
-}
-
 void gw_put_forget_base(struct godwit_publisher *p)
 {
-	drop_copies(p, 0);
+	gw_share_free(p->share);
 	gw_arena_reset(&p->list);
 	(void)gw_shm_unmap(&p->base);
-	p->base_id = p->count = p->listed = 0;
+	p->share = NULL;
+	p->layout = p->count = p->listed = 0;
 }
 
+static int begin_list(struct godwit_publisher *p, uint32_t count, uint64_t layout)
+{
+	gw_put_forget_base(p);
+	p->tensors = gw_arena_array(&p->list, count, sizeof *p->tensors);
+	if (!p->tensors || gw_share_new(&p->share, count, gw_put_pool(p)))
+		return GW_ENOMEM;
+	p->count = count;
+	p->layout = layout;
+	return 0;
+}
+
+/* The copies outlive the daemon and its base, as long as the tensors stay the same. */
 int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd)
 {
-	if (m->base == p->base_id && (p->base.p || !p->local)) {
-		drop_copies(p, memcmp(m->manifest, p->manifest, sizeof p->manifest) ? 0 : p->published_turn);
-		return 0;
-	}
-	gw_put_forget_base(p);
-	p->tensors = gw_arena_array(&p->list, m->tensors, sizeof *p->tensors);
-	if (!p->tensors)
-		return GW_ENOMEM;
-	p->count = m->tensors;
+	const uint64_t layout = m->layout ? m->layout : m->base;
+	const int err = p->share && layout == p->layout ? 0 : begin_list(p, m->tensors, layout);
+
+	if (m->base != p->base_id)
+		(void)gw_shm_unmap(&p->base);
 	p->base_id = m->base;
-	return p->local ? gw_shm_map(fd, m->base_bytes, 0, &p->base) : 0;
+	return err || !p->info.keep_scales || p->base.p || !m->base_bytes ? err : gw_shm_map(fd, m->base_bytes, 0, &p->base);
 }
 
 static int take_tensor(struct godwit_publisher *p, const struct gw_r_pub_tensor *row, struct gw_put_tensor *out)
@@ -55,19 +49,22 @@ static int take_tensor(struct godwit_publisher *p, const struct gw_r_pub_tensor 
 	struct gw_tensor t = {.name = gw_arena_copy(&p->list, row->name.p, row->name.n),
 			      .shape = shape,
 			      .rank = (uint8_t)(row->shape.n / 8),
+			      .offset = row->offset,
 			      .dtype = row->dtype};
+	int is_mapped;
 
 	if (!shape || !t.name)
 		return GW_ENOMEM;
 	for (size_t i = 0; i < t.rank; i++)
 		shape[i] = gw_le64(row->shape.p + 8 * i);
+	is_mapped = p->info.keep_scales && gw_batch_is_scale(t.name);
 	if (!dtype || gw_tensor_bytes((enum gw_dtype)t.dtype, t.rank, shape, &t.bytes) ||
-	    (p->local && (row->offset > p->base.n || t.bytes > p->base.n - row->offset)))
+	    (is_mapped && t.bytes && (row->offset > p->base.n || t.bytes > p->base.n - row->offset)))
 		return GW_EMALFORMED;
-	t.p = p->local ? p->base.p + row->offset : NULL;
 	out->is = t;
+	out->axis = row->axis;
 	out->shown = (struct godwit_part){sizeof out->shown, t.name, dtype, t.rank, shape, NULL, NULL, t.bytes, NULL};
-	return 0;
+	return gw_share_describe(p->share, p->listed, &out->is, row->axis, row->companion, is_mapped);
 }
 
 int gw_put_take_tensors(struct godwit_publisher *p, const struct gw_m_pub_tensors *m)
@@ -89,6 +86,15 @@ static int by_name(const void *name, const void *tensor)
 struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name)
 {
 	return p->listed ? bsearch(name, p->tensors, p->listed, sizeof *p->tensors, by_name) : NULL;
+}
+
+uint32_t gw_put_slices(const struct gw_put_tensor *t, unsigned axis)
+{
+	struct gw_tiling tiling;
+
+	return axis != t->axis || gw_tiling_init(&tiling, (enum gw_dtype)t->is.dtype, t->is.rank, t->is.shape, axis)
+		       ? 1
+		       : tiling.slices;
 }
 
 /* --- parts --- */
@@ -138,47 +144,23 @@ static int misfit(struct godwit_publisher *p, const struct godwit_part *is, cons
 			   (unsigned long long)part->bytes);
 }
 
-/* Without memory for a copy all bits travel. */
-static void use_copy(struct godwit_publisher *p, struct gw_put_tensor *t, struct gw_batch_part *b)
-{
-	struct gw_put_copy *c = t->copies;
-
-	while (c && gw_box_compare(b->box, c->ranges) != GW_BOX_SAME)
-		c = c->next;
-	b->known = c != NULL;
-	if (!c) {
-		c = malloc(sizeof *c + 2 * sizeof *c->ranges * b->box->dims + b->box->elements * b->width);
-		if (!c)
-			return;
-		gw_box_ranges(b->box, c->ranges);
-		c->bits = (uint8_t *)(c->ranges + 2 * b->box->dims);
-		c->next = t->copies;
-		t->copies = c;
-	}
-	c->turn = p->turn;
-	b->copy = c->bits;
-}
-
 int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out)
 {
 	struct gw_put_tensor *t = gw_put_find(p, part->name);
-	struct gw_batch_part b = {.box = &out->box, .bits = part->bits};
+	struct gw_box box;
+	int err;
 
 	if (!t)
 		return gw_diag_set(&p->why, GW_ENOENT,
 				   "the checkpoint has no tensor %s; to change the set of tensors, publish a "
 				   "checkpoint directory",
 				   part->name);
-	b.tensor = (uint32_t)(t - p->tensors);
-	b.width = gw_dtype_width((enum gw_dtype)t->is.dtype);
-	b.base = t->is.p;
-	if (strcmp(part->dtype, t->shown.dtype) || box_of(&out->box, &t->is, part) ||
-	    part->bytes != out->box.elements * b.width)
+	if (strcmp(part->dtype, t->shown.dtype) || box_of(&box, &t->is, part) ||
+	    part->bytes != box.elements * gw_dtype_width((enum gw_dtype)t->is.dtype))
 		return misfit(p, &t->shown, part);
-	if (!p->local && out->box.elements)
-		use_copy(p, t, &b);
-	out->part = b;
-	return 0;
+	*out = (struct gw_put_target){.tensor = (uint32_t)(t - p->tensors), .bytes = part->bytes, .bits = part->bits};
+	err = gw_share_add(p->share, out->tensor, &box, &out->copy);
+	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
 }
 
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)

@@ -1,6 +1,7 @@
 /* Parts that the trainer names or stacks in its own way become parts of the checkpoint's tensors. */
 #include <string.h>
 
+#include "base/num.h"
 #include "lib/publisher.h"
 #include "weights/renaming.h"
 
@@ -81,16 +82,24 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
 {
 	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL}};
 	char stored[GW_FORMAT_NAME_MAX];
+	const struct gw_put_tensor *own;
 	const struct gw_tensor *t;
+	struct godwit_slicing s;
 
-	if (!name || !out || out->size < sizeof *out)
+	if (!name || !out || out->size < offsetof(struct godwit_slicing, axis))
 		return GW_EINVAL;
 	t = gw_rename_find(&r, name, dims, stored);
 	if (!t)
 		return GW_ENOENT;
-	*out = (struct godwit_slicing){
-		out->size, gw_dtype_name(t->dtype), 1, 1, (uint32_t)(gw_put_find(p, t->name) - p->tensors), 0};
+	own = gw_put_find(p, t->name);
+	s = (struct godwit_slicing){out->size, gw_dtype_name(t->dtype), 1, 1, (uint32_t)(own - p->tensors), 0, own->axis,
+				    gw_put_slices(own, own->axis)};
 	if (gw_put_is_quantised(p, stored))
-		gw_put_describe(p, stored, out);
+		gw_put_describe(p, stored, &s);
+	if (dims != t->rank) {
+		s.axis = 0;
+		s.slices = dims < t->rank;
+	}
+	memcpy(out, &s, gw_min_u64(out->size, sizeof s));
 	return 0;
 }

@@ -1,5 +1,5 @@
-/* Lets a version outlive its daemon. The trainer's tensors have changed or gone by the time that the daemon is back, so
- * a rank keeps the batches that it has sent until the version is published. */
+/* Encodes and sends a version while the trainer goes on, and lets it outlive its daemon. The share keeps the changes until
+ * the version is published, so it can be sent again from its first pass. */
 #include <poll.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -7,7 +7,9 @@
 
 #include "base/num.h"
 #include "io/os/clock.h"
+#include "io/os/fs_os.h"
 #include "io/os/home.h"
+#include "io/os/seqpacket.h"
 #include "io/os/thread.h"
 #include "lib/publisher.h"
 
@@ -15,42 +17,81 @@ enum {
 	UNSUPERVISED_MS = 15000, /* for a service manager, or for a restart by `godwit up` */
 	LOSSES_MAX = 8,		 /* The version itself may be what ends the daemon. */
 	RETRY_MS = 100,
+	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
-int gw_put_keep_batch(void *publisher, struct gw_batch_writer *w)
+/* The checkpoint is only a guess, so one that cannot be read is no error. */
+static int claim(struct godwit_publisher *p)
 {
-	struct godwit_publisher *p = publisher;
-	struct gw_put_version *v = &p->version;
-	uint8_t *room = v->is_incomplete ? NULL : gw_wr_reserve(&v->batches, 4 + w->n);
+	struct gw_checkpoint *checkpoint = NULL;
 	int err;
 
-	if (!room && (p->state != GW_PUT_OPEN || v->sent_bytes < v->batches.n))
-		return gw_diag_set(&p->why, GW_EUNREACH,
-				   "the daemon at %s has died, and this version changes too much to be kept until it "
-				   "is back; publish it again",
-				   p->info.daemon);
-	if (!room) {
-		if (!v->is_incomplete)
-			gw_wr_free(&v->batches);
-		v->is_incomplete = 1;
-		v->batches.n = v->sent_bytes = 0;
-		v->batches.err = 0;
-		room = gw_wr_reserve(&v->batches, 4 + w->n);
-	}
-	if (!room)
-		return GW_ENOMEM;
-	gw_put_le32(room, (uint32_t)w->n);
-	memcpy(room + 4, w->p, w->n);
-	/* This is the back-pressure. Without a daemon the rank goes on, since others may wait for it in a collective.
-	 */
-	for (err = gw_put_send_batches(p); !err && p->state == GW_PUT_OPEN && v->sent_bytes < v->batches.n;)
-		err = gw_put_hear(p, -1);
+	if (p->info.checkpoint[0] && gw_share_has_new_parts(p->share) &&
+	    gw_checkpoint_open(&checkpoint, gw_fs_os(), p->info.checkpoint, NULL))
+		checkpoint = NULL;
+	err = gw_share_claim(p->share, checkpoint, &p->writer, &p->why);
+	gw_checkpoint_close(checkpoint);
 	return err;
+}
+
+static int write_pass(struct godwit_publisher *p)
+{
+	const struct gw_put_version *v = &p->version;
+
+	if (!v->begin.owns_tiles)
+		return gw_share_send_plain(p->share, !memcmp(v->base_manifest, p->manifest, sizeof p->manifest), &p->writer,
+					   &p->why);
+	if (v->pass == GW_PASS_CLAIMS)
+		return claim(p);
+	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &p->writer) : gw_share_code(p->share, &p->writer);
+}
+
+static int is_pass_due(const struct godwit_publisher *p)
+{
+	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
+}
+
+int gw_put_step(struct godwit_publisher *p, int timeout_ms)
+{
+	struct gw_put_version *v = &p->version;
+	const int is_last = !v->begin.owns_tiles || v->pass == GW_PASS_BODIES;
+	int err;
+
+	if (!is_pass_due(p))
+		return gw_put_hear(p, timeout_ms);
+	err = write_pass(p);
+	if (!err)
+		err = gw_batch_flush(&p->writer);
+	if (err)
+		return err == GW_EAGAIN && (p->state != GW_PUT_OPEN || p->watcher.must_stop) ? 0 : err;
+	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+	v->may_be_published |= is_last && !err && !p->is_broken;
+	p->state = is_last ? GW_PUT_END : GW_PUT_PAUSED;
+	return err;
+}
+
+/* Without a daemon the rank goes on, since others may wait for it in a collective. */
+int gw_put_keep_alive(struct godwit_publisher *p)
+{
+	const uint64_t now_ns = gw_clock_mono_ns();
+	int err;
+
+	if (p->state != GW_PUT_OPEN || now_ns - p->polled_ns < (uint64_t)RETRY_MS * 1000000)
+		return 0;
+	p->polled_ns = now_ns;
+	err = p->pinged_ns ? gw_put_hear(p, 0) : 0;
+	return err || p->state != GW_PUT_OPEN ? err : gw_put_hear(p, 0);
 }
 
 void gw_put_forget_version(struct godwit_publisher *p)
 {
-	gw_wr_free(&p->version.batches);
+	/* A child of fork cannot know what the parent's threads were doing to the share, and leaves it alone. */
+	if (p->pid != getpid() && p->version.stage != GW_STAGE_NONE) {
+		p->share = NULL;
+		p->layout = 0;
+	}
+	if (p->share)
+		gw_share_end(p->share, 0, 0);
 	p->version = (struct gw_put_version){0};
 }
 
@@ -72,7 +113,7 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 		p->version.losses += p->version.stage != GW_STAGE_NONE && p->state != GW_PUT_HELLO;
 	}
 	return (err == GW_ECLOSED || err == GW_EUNREACH || err == GW_ENOENT || err == GW_ETRUNC) &&
-	       (!p->version.is_incomplete || p->version.answer.is_preview) && p->version.losses <= LOSSES_MAX &&
+	       p->version.losses <= LOSSES_MAX &&
 	       now_ns - p->lost_ns < patience_ms(p) * 1000000;
 }
 
@@ -81,21 +122,31 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 static void *watch(void *arg)
 {
 	struct godwit_publisher *p = arg;
+	struct gw_put_watcher *w = &p->watcher;
 
-	while (!p->watcher.err && p->state != GW_PUT_ANSWERED) {
-		const int has_sent_all = p->state == GW_PUT_END ||
-					 (p->state == GW_PUT_OPEN && p->version.sent_bytes == p->version.batches.n);
+	while (!w->err && p->state != GW_PUT_ANSWERED) {
+		const int is_filling = p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_FILLING;
+		const int wait_ms = is_filling ? -1 : is_pass_due(p) ? 0 : p->channel && !w->is_awaited ? IDLE_PING_MS : RETRY_MS;
 		struct pollfd fds[] = {
-			{.fd = p->watcher.stop_fd, .events = POLLIN},
-			{.fd = p->channel ? gw_channel_fd(p->channel) : -1,
-			 .events = has_sent_all ? POLLRDHUP : POLLIN},
+			{.fd = w->stop_fd, .events = POLLIN},
+			{.fd = p->channel ? gw_channel_fd(p->channel) : -1, .events = is_filling ? POLLRDHUP : POLLIN},
 		};
 
-		if (poll(fds, 2, has_sent_all ? -1 : RETRY_MS) > 0 && fds[0].revents)
+		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
 			break;
-		p->watcher.err = gw_put_hear(p, 0);
+		w->err = gw_put_step(p, 0);
 	}
+	if (w->err) /* The other ranks must not wait for this one's next call. */
+		gw_put_send_abort(p, p->why.text[0] ? p->why.text : gw_err_text(w->err));
+	(void)eventfd_write(w->done_fd, 1);
 	return NULL;
+}
+
+static void close_watcher(struct gw_put_watcher *w)
+{
+	gw_seq_close_fds(&w->stop_fd, 1);
+	gw_seq_close_fds(&w->done_fd, 1);
+	*w = (struct gw_put_watcher){0};
 }
 
 /* Without the thread, the next call does its work. */
@@ -103,13 +154,29 @@ void gw_put_watch(struct godwit_publisher *p)
 {
 	struct gw_put_watcher *w = &p->watcher;
 
-	if (p->version.stage < GW_STAGE_FILLING || (w->stop_fd = eventfd(0, EFD_CLOEXEC)) < 0)
+	if (w->is_running || p->version.stage < GW_STAGE_FILLING)
 		return;
+	w->stop_fd = eventfd(0, EFD_CLOEXEC);
+	w->done_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
-	if (gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
-		w->is_running = 0;
-		(void)close(w->stop_fd);
-	}
+	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p))
+		close_watcher(w);
+}
+
+int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms)
+{
+	struct gw_put_watcher *w = &p->watcher;
+	struct pollfd done = {.fd = w->done_fd, .events = POLLIN};
+	int ready;
+
+	if (!w->is_running || p->version.stage != GW_STAGE_ENDED || p->pid != getpid())
+		return 0;
+	w->is_awaited = 1;
+	do
+		ready = poll(&done, 1, timeout_ms);
+	while (ready < 0 && timeout_ms < 0);
+	w->is_awaited = 0;
+	return ready <= 0;
 }
 
 int gw_put_unwatch(struct godwit_publisher *p)
@@ -119,10 +186,10 @@ int gw_put_unwatch(struct godwit_publisher *p)
 
 	if (!w->is_running)
 		return 0;
+	w->must_stop = 1;
 	if (p->pid == getpid() && !eventfd_write(w->stop_fd, 1)) /* A child of fork has no such thread. */
 		(void)pthread_join(w->thread, NULL);
-	(void)close(w->stop_fd);
 	err = w->err;
-	*w = (struct gw_put_watcher){0};
+	close_watcher(w);
 	return err;
 }

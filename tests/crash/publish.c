@@ -155,8 +155,8 @@ static int put_tensors(struct gw_assembly *a, const struct gw_image *im, const s
 	for (uint32_t i = 0; i < m->n; i++) {
 		gw_box_whole(&box, gw_image_tensor(im, i));
 		for (const struct model_tensor *t = m->t; !err && t < m->t + m->n; t++)
-			if (!strcmp(t->name, gw_image_tensor(im, i)->name))
-				err = gw_batch_put(&w, &(struct gw_batch_part){.tensor = i, .width = 2, .box = &box, .bits = t->p});
+			if (!strcmp(t->name, gw_image_tensor(im, i)->name) && !(err = gw_batch_part(&w, i, &box, NULL)))
+				err = gw_batch_bits(&w, box.elements, 2, t->p);
 	}
 	if (!err)
 		err = gw_batch_flush(&w);

@@ -10,7 +10,8 @@ check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; olds='$(OLD)'; for old in $${olds:-$$RELEASES}; do \
 		echo "From $$old:"; \
 		OLD=$$old $(srcdir)/tests/e2e/upgrade.py && OLD=$$old $(srcdir)/tests/e2e/pool_elastic.py --with-older || exit 1; \
-		case $$old in e799bf6*) OLD=$$old $(srcdir)/tests/e2e/pool_promises.py --with-older && \
+		case $$old in e799bf6*) OLD=$$old $(srcdir)/tests/e2e/put_owners.py --with-older && \
+			OLD=$$old $(srcdir)/tests/e2e/pool_promises.py --with-older && \
 			OLD=$$old $(srcdir)/tests/e2e/pool_compression.py --with-older || exit 1;; esac; \
 	done
 

@@ -9,7 +9,7 @@ import signal
 import socket
 import struct
 import time
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, Callable, List
 
@@ -52,7 +52,8 @@ def two_ranks(host: Host, w: Weights) -> None:
         together(ranks, put)
 
     both_hear("rank 1 sent b twice", lambda v: v.put_all([("b", w["b"])] * 2))
-    both_hear("sent different values for b", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
+    both_hear("sent different values for b", lambda v: (v.put("a", w["a"][100:], (100, 0)),
+                                                        v.put("b", w["b"] ^ (np.arange(64) == 63))))
     both_hear("overlapping slices of a", lambda v: v.put("a", w["a"][99:], (99, 0)))
     both_hear("a slice of a is missing", lambda v: v.put("a", w["a"][101:], (101, 0)))
     both_hear("rank 1 aborted the version: ZeroDivisionError", lambda v: 1 / 0)
@@ -112,16 +113,17 @@ def frame(*fields: Any) -> bytes:
 
 
 class Raw:
-    """A rank written from the page alone."""
+    """A rank written from the page alone. It owns no tiles, like those of earlier releases, unless it begins with `owns`."""
 
-    def __init__(self, host: Host, size: int = SLOT * SLOTS, seals: int = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW) -> None:
+    def __init__(self, host: Host, size: int = SLOT * SLOTS, seals: int = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW,
+                 ranks: int = 1) -> None:
         self.ring = os.memfd_create("ring", os.MFD_ALLOW_SEALING)
         os.ftruncate(self.ring, size)
         fcntl.fcntl(self.ring, fcntl.F_ADD_SEALS, seals)
         self.s = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.s.settimeout(30)
         self.s.connect(str(host.sockets / "publish.sock"))
-        socket.send_fds(self.s, [frame(224, 1, "", "", 0, 1)], [self.ring])
+        socket.send_fds(self.s, [frame(224, 1, "", "", 0, ranks)], [self.ring])
         self.welcome = self.s.recv(4096)
 
     def ask(self, *fields: Any) -> bytes:
@@ -129,8 +131,8 @@ class Raw:
         answer, self.fds, _, _ = socket.recv_fds(self.s, 4096, 1)
         return answer
 
-    def begin(self) -> "Raw":
-        self.ask(226, 1, bytes(16), 2**64 - 1, True, 30000)
+    def begin(self, owns: bool = False) -> "Raw":
+        self.ask(226, 1, bytes(16), 2**64 - 1, True, 30000, False, False, owns)
         return self
 
     def batch(self, records: bytes) -> bytes:
@@ -159,6 +161,27 @@ def liars(host: Host, w: Weights) -> None:
     host.lab.tools.refused(1, "is being published", "seed", "publish", str(host.lab.root / "v0"))
     rank.batch(part + struct.pack("<BII", 2, 63, 0))
     check(b"before it had sent all of b" in rank.ask(232, 1), "half a part is taken")
+
+
+def lying_owners(host: Host, w: Weights) -> None:
+    """The rank claims that b becomes something else, gets its old bits, and then sends no body, or a bad one."""
+    def before_bodies() -> Raw:
+        rank = Raw(host).begin(owns=True)
+        rank.batch(struct.pack("<BI6Q", 4, 1, 0, 64, 1, 2, 3, 4))
+        check(len(rank.ask(232, 1)) > 256, "a wrong claim does not bring the old bits")
+        rank.ask(231, 0)
+        rank.ask(232, 1)
+        return rank
+
+    def tile(number: int, size: int) -> bytes:
+        return struct.pack("<B7I2Q", 7, 0, number, size, 1, 0, 0, 0, 0, 0)
+
+    check(b"a batch from rank 0" in Raw(host).begin(owns=True).batch(struct.pack("<BIQQBI", 1, 1, 0, 64, 3, 64) + bytes(256)),
+          "a rank that owns tiles may send plain bits")
+    check(b"the tiles of b do not add up" in before_bodies().ask(232, 1), "a version without its changed tile is taken")
+    for records in (tile(1, 6), tile(0, 262), tile(0, 6) + struct.pack("<BI", 8, 7) + bytes(7),
+                    *(tile(0, 6) + struct.pack("<BIB", 8, 6, mode) + bytes(5) for mode in range(6))):
+        check(b"a batch from rank 0" in before_bodies().batch(records), f"{records.hex()} is taken")
 
 
 def strangers(host: Host, w: Weights) -> None:
@@ -194,10 +217,10 @@ def full_disk(host: Host, w: Weights) -> None:
 
 def rotten_scratch(host: Host, w: Weights) -> None:
     """A new bit changes on the disk, while the rest of its tensor is waited for."""
-    first, second = Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2)
+    first, second = Raw(host, ranks=2).begin(), Publisher(rank=1, ranks=2)
     path = host.state / "publish" / POLICY / "scratch-changes"
-    with first.version(partial=True, wait=False) as v:
-        v.put("a", w["a"][:200] + 1, (0, 0))
+    first.batch(struct.pack("<BI4QBI", 1, 0, 0, 200, 0, 400, 3, 80000) + (w["a"][:200] + 1).tobytes())
+    first.s.send(frame(232, 1))
     host.lab.wait("changes are on the disk", 30, lambda: path.stat().st_size > 200_000)
     with path.open("r+b") as f:
         os.pwrite(f.fileno(), bytes([path.read_bytes()[-1] ^ 1]), path.stat().st_size - 1)
@@ -211,8 +234,7 @@ def rotten_base(host: Host, w: Weights) -> None:
     os.chmod(path, 0o600)
     with open(path, "r+b") as f:
         f.write(b"rot")
-    with refused("the base checkpoint was modified"):
-        Publisher().publish(w)
+    check(b"the base checkpoint was modified" in Raw(host).begin().ask(232, 0), "a damaged base is used")
 
 
 def hung_daemon(host: Host, w: Weights) -> None:
@@ -247,20 +269,18 @@ def back_pressure(host: Host) -> None:
     w = Weights({"large": ("I64", (1 << 20,)), **{f"small.{i}": ("U8", (3,)) for i in range(600)}})
     Publisher("large", checkpoint=w.save(host.lab.root / "large")).close()
     for where in ({}, from_afar(host)):
-        w.step()["large"] += 1
-        with ThreadPoolExecutor(1) as pool, Publisher(**where).version() as v:
-            host.process.send(signal.SIGSTOP)
-            put = pool.submit(v.put_all, w)
-            waited = wait([put], 0.3).not_done
+        w.step()["large"] = w.rng.integers(0, 2**64, 1 << 20, "u8")
+        with Publisher(**where) as p:
+            with p.version(wait=False) as v:
+                host.process.send(signal.SIGSTOP)
+                v.put_all(w)
             host.process.send(signal.SIGCONT)
-            put.result()
-        check(waited, "a put runs ahead of a daemon that stands still")
         check(host.publish(POLICY, w.save(host.lab.root / "large"))["already"], "other bits were published than were put")
     with refused("closed"), Publisher(timeout=2).version() as v:
         v.put("large", ~w["large"])
         host.stop()
     host.start()
-    print("a put waits for a slow daemon; one that is stopped in the middle ends in order")
+    print("a put does not wait for a slow daemon; one that is stopped in the middle ends in order")
 
 
 def test() -> None:
@@ -268,8 +288,8 @@ def test() -> None:
         w = Weights(SPECS)
         good = Publisher(checkpoint=w.save(host.lab.root / "v0"))
         island = Island(host)
-        cases = (misfits, two_ranks, late_and_dead, reconnecting, liars, strangers, hung_daemon, rotten_scratch, full_disk,
-                 rotten_base)
+        cases = (misfits, two_ranks, late_and_dead, reconnecting, liars, lying_owners, strangers, hung_daemon, rotten_scratch,
+                 full_disk, rotten_base)
         for number, case in enumerate(cases, 1):
             case(host, w.step())
             check(good.publish(w.step()).version == number, f"{case.__name__}: something was published")

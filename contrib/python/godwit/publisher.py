@@ -76,7 +76,7 @@ class _Part(c.Structure):
 
 class _Slicing(c.Structure):
     _fields_ = [("size", c.c_size_t), ("dtype", c.c_char_p), ("rows", c.c_uint64), ("columns", c.c_uint64),
-                ("key", c.c_uint32), ("fused", c.c_uint32)]
+                ("key", c.c_uint32), ("fused", c.c_uint32), ("axis", c.c_uint32), ("slices", c.c_uint32)]
 
 
 class _Result(c.Structure):
@@ -150,7 +150,7 @@ class Publisher:
 
     run         the trainer's name for its run: the same name continues it, another begins a new one. None: whichever there is
     checkpoint  what the engines loaded, as a path or a Hugging Face model name; the run begins with it as `first_version`,
-                or must have begun with it
+                or must have begun with it. Every rank that can read it takes the old bits of its first version from there
     rewind      the trainer holds `checkpoint`: a run that has begun goes back to it, and abandons its later versions
     daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
@@ -219,8 +219,8 @@ class Publisher:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
         partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
-        Without `wait` the block ends as soon as this rank's part is
-        handed over, and an error comes from wait(), close() or the next version(). If none is called,
+        Without `wait` the block ends as soon as this rank's part is compared. It is then encoded and sent in the
+        background, and an error comes from wait(), close() or the next version(). If none is called,
         the process waits at its exit, and exits with 1 after an error.
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
@@ -288,7 +288,7 @@ class _Contents:
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
         self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
-        self.slicings: dict[tuple[str, int], Slicing | None] = {}
+        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
         self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
 
 
@@ -308,13 +308,22 @@ class Version:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
         return self.tensors.get(self._tied_to if name == _TIED and self._tied_to else name)
 
-    def slicing(self, name: str, dims: int) -> Slicing | None:
-        """For a tensor with that many dimensions, under any name that put() takes. None means that nothing is known."""
+    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int]]:
         if (name, dims) not in self._slicings:
             s, stored = _Slicing(c.sizeof(_Slicing)), self._tied_to if name == _TIED and self._tied_to else name
             failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
-            self._slicings[name, dims] = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
+            slicing = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
+            self._slicings[name, dims] = slicing, (s.axis, s.slices)
         return self._slicings[name, dims]
+
+    def slicing(self, name: str, dims: int) -> Slicing | None:
+        """For a tensor with that many dimensions, under any name that put() takes. None means that nothing is known."""
+        return self._cuts(name, dims)[0]
+
+    def tiling(self, name: str, dims: int) -> tuple[int, int]:
+        """An axis, and how many equal slices along it cut no tile. With 0 slices, whole experts cut none.
+        A rank encodes the tiles that it puts whole, and leaves the others to the daemon."""
+        return self._cuts(name, dims)[1]
 
     def is_quantised(self, name: str) -> bool:
         """Whether masters of that name become values and scales."""

@@ -60,6 +60,14 @@ def _steps(shape: Shape, slicing: Slicing) -> Shape:
     return 1, shape[1] if slicing.rows > 1 and shape[1] % (2 * slicing.rows) else slicing.rows, slicing.columns or shape[2]
 
 
+def _cuts(shape: Shape, slicing: Slicing, axis: int, slices: int) -> tuple[int, int]:
+    """The axis and the step of the cuts that leave tiles and groups whole, so that the ranks encode all. 0 means no cut."""
+    if len(shape) < 2 or not slices:
+        return 0, int(len(shape) > 2)
+    step, group = shape[axis] // slices, (slicing.rows, slicing.columns or shape[-1])[axis > 0]
+    return axis, 0 if step % group else step
+
+
 def _peaks(tensor: torch.Tensor, pieces: Sequence[Piece]) -> torch.Tensor:
     """One for each stacked expert, or else a single one. The library reports values that are not finite when they are put."""
     peaks = torch.zeros(len(tensor) if tensor.ndim == 3 else 1, dtype=torch.float32, device=tensor.device)
@@ -78,22 +86,23 @@ class _Share:
         self._turns: Counter[Hashable] = Counter()
         self._waiting: dict[int, _SharedScale] = defaultdict(_SharedScale)
 
-    def _divide(self, piece: Piece, replicas: Replicas, step: int, key: Hashable) -> list[Piece]:
-        """The least loaded replicas take ranges of `step` rows, or one takes all if that is 0. Equal keys get equal takers."""
+    def _divide(self, piece: Piece, replicas: Replicas, axis: int, step: int, key: Hashable) -> list[Piece]:
+        """The least loaded replicas take ranges that end at multiples of `step` along `axis`, or one takes all if that is 0.
+        Equal keys get equal takers."""
         (tensor, start), loads = piece, self._loads.setdefault(replicas, [0] * replicas.size)
         if tensor.ndim < 2 or replicas.size == 1:  # Such a tensor may be a buffer in which the ranks differ.
             return [] if replicas.rank else [piece]
-        units = -(-len(tensor) // step) if step else 1
-        count = max(1, min(replicas.size, units, tensor.numel() // PIECE_ELEMENTS))
+        size = tensor.shape[axis]
+        edges = [0, *(range(step - start[axis] % step, size, step) if step else ()), size]
+        count = max(1, min(replicas.size, len(edges) - 1, tensor.numel() // PIECE_ELEMENTS))
         if (takers := self._takers.get(key := (key, replicas, start, count))) is None:
             takers = self._takers[key] = sorted(range(replicas.size), key=loads.__getitem__)[:count]
-        mine, first = [], 0
+        mine = []
         for i, taker in enumerate(takers):
-            rows = len(tensor) - first if i == count - 1 else step * (units // count + (i < units % count))
-            loads[taker] += rows * tensor.shape[1:].numel()
+            first, end = (edges[-(-k * (len(edges) - 1) // count)] for k in (i, i + 1))
+            loads[taker] += tensor.numel() * (end - first) // max(1, size)
             if taker == replicas.rank:
-                mine.append((tensor[first:first + rows], (start[0] + first, *start[1:])))
-            first += rows
+                mine.append((tensor.narrow(axis, first, end - first), (*start[:axis], start[axis] + first, *start[axis + 1:])))
         return mine
 
     def _held(self, tensor: torch.Tensor, groups: Slicing | None = None, shards: Sequence[Any] = ()) -> list[Piece]:
@@ -141,11 +150,11 @@ class _Share:
         # The library finds the peak of experts by itself, provided that one rank has all matrices of each.
         finds_peak = are_matrices_whole and (tensor.ndim == 3 or replicas.size == 1 or _EXPERT.search(name))
         if not slicing or (groups and groups.fused and finds_peak and tensor.ndim == 2):
-            step = 0
+            axis, step = 0, 0
         else:
-            step = groups.rows if groups and tensor.ndim == 2 else 1
+            axis, step = _cuts(tuple(tensor.shape), slicing, *self._version.tiling(name, tensor.ndim))
         mine = [part for piece in self._held(tensor, groups, shards)
-                for part in self._divide(piece, replicas, step, slicing.key if slicing else name)]
+                for part in self._divide(piece, replicas, axis, step, slicing.key if slicing else name)]
         if groups and groups.fused and not finds_peak:
             yield from self._under_one_scale(name, groups, tensor, mine, shards)
         else:

@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "config/config.h"
 #include "daemon/common/bounded.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_anchor.h"
@@ -628,6 +629,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->has_base = !first;
 	j->folder = req->folder;
 	j->is_trainers_checkpoint = req->is_trainers_checkpoint;
+	j->expects_ranks = req->is_trainers_checkpoint || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;

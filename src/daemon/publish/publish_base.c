@@ -15,23 +15,37 @@ enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model i
 /* These are enough to tell a trainer's save of the served model from a checkpoint of a sibling. */
 static const char *const config_files[] = {"config.json", "tokenizer_config.json", "chat_template.jinja", NULL};
 
+static void free_memory(struct gw_base *b)
+{
+	if (b->memory.p)
+		close(b->fd);
+	(void)gw_shm_unmap(&b->memory);
+	b->in_file = 0;
+}
+
+void gw_base_empty(struct gw_base *b)
+{
+	if (b->image)
+		gw_image_empty(b->image, 0);
+	free_memory(b);
+}
+
 void gw_base_drop(struct gw_base *b)
 {
 	gw_image_free(b->image);
 	gw_checkpoint_close(b->source);
 	gw_startup_free(&b->settings);
-	if (b->memory.p)
-		close(b->fd);
-	(void)gw_shm_unmap(&b->memory);
+	free_memory(b);
 	*b = (struct gw_base){0};
 }
 
 /* The trainer needs memory too, and the kernel would end some process instead of refusing. */
-static int fits_in_memory(uint64_t bytes)
+static int fits_in_memory(const struct gw_image *im)
 {
-	struct gw_resources r = gw_resources_read("");
+	const struct gw_resources r = gw_resources_read("");
+	const uint64_t wanted = gw_image_wanted_bytes(im);
 
-	return bytes <= r.memory / 2 && bytes <= r.available / 4 * 3;
+	return gw_image_resident_bytes(im) + wanted <= r.memory / 2 && wanted <= r.available / 4 * 3;
 }
 
 struct loading {
@@ -48,10 +62,13 @@ static int make_memory(struct gw_base *b, const struct loading *l)
 	int err;
 
 	gw_meter_begin_run(l->ws->meter, GW_ACTIVITY_ALLOCATING, bytes);
-	b->in_file = l->in_file || !fits_in_memory(bytes);
+	b->in_file = l->in_file || !fits_in_memory(b->image);
+	b->is_sparse = !gw_image_wants_whole(b->image);
+	b->id = gw_fs_nonce(l->ws->fs) | 1;
 	if (b->in_file && !l->in_file)
 		GW_LOG(base_in_file, "policy", l->ws->policy, "bytes", GW_LOG_U64(bytes), NULL);
-	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, l->ws->pool, &b->memory, &b->fd) : GW_ENOMEM;
+	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, b->is_sparse ? NULL : l->ws->pool, &b->memory, &b->fd)
+		   : GW_ENOMEM;
 	free(path);
 	return err ? gw_diag_set(l->why, err, "cannot allocate %llu bytes for the base in %s: %s",
 				 (unsigned long long)bytes, b->in_file ? l->ws->dir : "memory", gw_err_text(err))
@@ -78,6 +95,26 @@ static int read_config(struct gw_base *b, const struct gw_image_source *from, co
 	return err;
 }
 
+static int fill_image(void *ctx, const struct gw_image_source *from)
+{
+	const struct loading *l = ctx;
+	struct gw_base *b = l->base;
+	int err;
+
+	if (b->memory.p && (gw_image_wants_whole(b->image) || (!b->in_file && !fits_in_memory(b->image)))) {
+		gw_image_empty(b->image, 1);
+		free_memory(b);
+	}
+	err = b->memory.p ? 0 : make_memory(b, l);
+	if (!err) {
+		gw_meter_begin_run(l->ws->meter, GW_ACTIVITY_LOADING_BASE, gw_image_wanted_bytes(b->image));
+		err = gw_image_fill(b->image, from, b->memory.p, l->ws->pool, l->why);
+	}
+	if (!err && gw_shm_check(&b->memory)) /* A sparse file could not get its blocks. */
+		err = GW_ENOSPACE;
+	return err;
+}
+
 static int read_image(void *ctx, const struct gw_image_source *from)
 {
 	const struct loading *l = ctx;
@@ -85,31 +122,29 @@ static int read_image(void *ctx, const struct gw_image_source *from)
 	int err;
 
 	gw_base_drop(b);
+	b->id = gw_fs_nonce(l->ws->fs) | 1;
 	err = gw_image_new(&b->image, from, "the base");
 	for (const char *const *name = config_files; !err && *name; name++)
 		err = read_config(b, from, *name, l->why);
-	if (!err)
-		err = make_memory(b, l);
-	if (!err) {
-		gw_meter_begin_run(l->ws->meter, GW_ACTIVITY_LOADING_BASE, gw_image_bytes(b->image));
-		err = gw_image_fill(b->image, from, b->memory.p, l->ws->pool, l->why);
+	if (!err && from->base) {
+		gw_image_want_all(b->image, 0);
+		err = fill_image(ctx, from);
 	}
-	b->id = gw_fs_nonce(l->ws->fs) | 1;
 	if (err)
 		gw_base_drop(b);
 	return err;
 }
 
-int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, int in_file,
-		 struct gw_diag *why)
+static int read_chain(struct loading l, const struct gw_chain *chain, int (*read)(void *ctx, const struct gw_image_source *from))
 {
-	int err;
+	const struct gw_workspace *ws = l.ws;
+	struct gw_diag *why = l.why;
+	const int err = gw_chain_read(chain, ws, read, &l, why);
 
-	if (b->image && gw_digest_equal(&b->manifest, &chain->last) && !gw_shm_check(&b->memory))
-		return 0;
-	err = gw_chain_read(chain, ws, read_image, &(struct loading){b, ws, in_file, why}, why);
+	if (err)
+		gw_base_empty(l.base);
 	if (!err)
-		b->manifest = chain->last;
+		l.base->manifest = chain->last;
 	else if (err == GW_EACCESS || gw_err_whose(err) == GW_WHOSE_HOST)
 		(void)gw_diag_wrap(why, err, "cannot load version %llu into %s", (unsigned long long)chain->version,
 				   ws->dir);
@@ -122,6 +157,44 @@ int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct 
 	return err;
 }
 
+static int open_base(struct loading l, const struct gw_chain *chain)
+{
+	const struct gw_base *b = l.base;
+
+	if (b->image && gw_digest_equal(&b->manifest, &chain->last) && !gw_shm_check(&b->memory) &&
+	    !gw_image_is_damaged(b->image))
+		return 0;
+	return read_chain(l, chain, read_image);
+}
+
+static int fill_base(struct loading l, const struct gw_chain *chain)
+{
+	return gw_image_wanted_bytes(l.base->image) ? read_chain(l, chain, fill_image) : 0;
+}
+
+/* Ranks map the memory of a whole image even if its tensors are all empty. */
+int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, int in_file,
+		 struct gw_diag *why)
+{
+	const struct loading l = {b, ws, in_file, why};
+	const int err = open_base(l, chain);
+
+	if (err)
+		return err;
+	gw_image_want_all(b->image, 0);
+	return b->memory.p ? fill_base(l, chain) : read_chain(l, chain, fill_image);
+}
+
+int gw_publish_job_open_base(struct gw_publish_job *j)
+{
+	return open_base((struct loading){j->resident, &j->ws, j->base_in_file, &j->result.why}, &j->chain);
+}
+
+int gw_publish_job_fill_base(struct gw_publish_job *j)
+{
+	return fill_base((struct loading){j->resident, &j->ws, j->base_in_file, &j->result.why}, &j->chain);
+}
+
 int gw_publish_job_load_base(struct gw_publish_job *j)
 {
 	return gw_base_load(j->resident, &j->ws, &j->chain, j->base_in_file, &j->result.why);
@@ -131,7 +204,7 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 {
 	struct loading l = {b, &j->ws, j->base_in_file, &(struct gw_diag){""}};
 
-	if (read_image(&l, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
+	if (j->expects_ranks || read_image(&l, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
 		gw_base_drop(b);
 }
 
@@ -197,11 +270,12 @@ int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, cons
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
 		     struct gw_assembly **out)
 {
+	const uint64_t memory_bytes = j->base_in_file || b->in_file ? CHANGES_BESIDE_A_FILE : gw_resources_read("").available / 4;
 	struct gw_diff_options diff = {0};
 	const struct gw_assembly_options opt = {.ranks = ranks,
 						.diff = &diff,
 						.files = files,
-						.memory_bytes = b->in_file ? CHANGES_BESIDE_A_FILE : UINT64_MAX,
+						.memory_bytes = memory_bytes,
 						.fs = j->ws.fs,
 						.dir = j->ws.dir,
 						.pool = j->ws.pool,

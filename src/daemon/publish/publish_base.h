@@ -1,7 +1,7 @@
 /*
- * The base: a publisher's copy of the newest version, which every new version is compared with. It lies in memory that
- * a trainer's ranks can map, and moves on in place. It is only a cache, because the store holds the way to the version.
- * One job at a time uses it, on a worker.
+ * The base: what a publisher knows of the newest version. Its bits are loaded only as far as something needs them, into
+ * memory that a trainer's ranks can map, and move on in place. It is only a cache, because the store holds the way to the
+ * version. One job at a time uses it, on a worker.
  */
 #ifndef GW_DAEMON_PUBLISH_BASE_H
 #define GW_DAEMON_PUBLISH_BASE_H
@@ -18,14 +18,21 @@ struct gw_base {
 	struct gw_shm memory;
 	int fd;
 	int in_file; /* the memory is that of a file */
-	uint64_t id; /* differs from that of every earlier image */
+	int is_sparse; /* it was not made for the whole image */
+	uint64_t id; /* differs from that of every earlier image and memory */
 	struct gw_model_config config;
 	struct gw_startup settings;   /* of config.json and the chat template */
 	struct gw_checkpoint *source; /* the last directory that was read, unmapped, or NULL */
 	struct gw_digest manifest;    /* that ends in the version it holds; zero while that is not published */
 };
 
-/* Makes the base hold the chain's version, unless it does already. `in_file` is publish.base. */
+/* Makes the base describe the job's version `chain`, unless it does already. No tensor is read. */
+int gw_publish_job_open_base(struct gw_publish_job *j);
+/* Loads what its image wants. After an error it holds no tensor. */
+int gw_publish_job_fill_base(struct gw_publish_job *j);
+/* Gives up its memory. */
+void gw_base_empty(struct gw_base *b);
+/* Makes the base hold all of the chain's version, unless it does already. `in_file` is publish.base. */
 int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, int in_file,
 		 struct gw_diag *why);
 /* The same for the job's base and chain. */

@@ -47,7 +47,7 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 	if (gw_stored_manifest(j->ws.store, &j->chain.last, &m) || !memcmp(m.after.lane, report->from_print, sizeof m.after.lane))
 		return 0;
 	j->resident->manifest = (struct gw_digest){0};
-	return gw_diag_set(why, GW_EBASE, "the base checkpoint was modified and will be reloaded; publish this version again");
+	return gw_diag_set(why, GW_EBASE, GW_IMAGE_DAMAGED);
 }
 
 /* Where the engines of an island hold different runs, the greater ID prevails (island/flip_wait.c). So each run of a policy
@@ -296,7 +296,8 @@ static int run_once(struct gw_publish_job *j)
 int gw_publish_job_run(struct gw_publish_job *j)
 {
 	int err = run_once(j);
-	int reloads = err == GW_EBASE && j->source && j->resident->image && gw_digest_is_zero(&j->resident->manifest);
+	int reloads = err == GW_EBASE && j->source && j->resident->image &&
+		      (gw_digest_is_zero(&j->resident->manifest) || gw_image_is_damaged(j->resident->image));
 
 	if (!(err == GW_ENOSPACE && !gw_reverse_bridge_remove(&j->ws, &j->newest.anchor.manifest)) && !reloads)
 		return err;
@@ -324,4 +325,6 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 	forget_source(j);
 	if (err || !b->image || gw_digest_is_zero(&b->manifest))
 		gw_base_drop(b);
+	else if (j->is_trainers_checkpoint || !gw_image_resident_bytes(b->image))
+		gw_base_empty(b);
 }

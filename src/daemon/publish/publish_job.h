@@ -20,6 +20,7 @@ struct gw_publish_job {
 	struct gw_assembly *assembly; /* or what ranks put */
 	struct gw_base *resident; /* the publisher's, for publications of versions */
 	int base_in_file;         /* publish.base */
+	int expects_ranks;        /* which need no base in memory, so a checkpoint that replaces it is not loaded */
 	int compact;              /* publish.compact */
 	int refuses_non_finite;   /* publish.non_finite */
 	struct gw_divergence *divergence; /* of the policy, or NULL */

@@ -103,7 +103,7 @@ static int replace_work(struct gw_job *job, unsigned worker)
 	const struct gw_base *base = &r->p->base;
 
 	(void)worker;
-	if (base->image && gw_digest_equal(&base->manifest, &d->chain.last))
+	if (base->image && gw_image_is_whole(base->image) && gw_digest_equal(&base->manifest, &d->chain.last))
 		return gw_derive_anchor_from_image(d, base->image);
 	if (!gw_digest_equal(&r->damage.id, &d->chain.cumulative))
 		return gw_diag_set(&d->why, GW_ENOENT, "no peer or mirror has a good copy, and the weights are not in memory");

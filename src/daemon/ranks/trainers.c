@@ -39,7 +39,7 @@ static void rank_free(struct gw_rank *k)
 
 static void rank_lost(struct gw_rank *k, int err)
 {
-	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
+	if (gw_rank_is_needed(k))
 		gw_round_fail(k->round, err, "rank %u disconnected before it had finished sending the version (%s)",
 			      k->rank, gw_err_text(err));
 	if (k->round && k->round->seeder == k)
@@ -267,8 +267,10 @@ void gw_trainers_free(struct gw_trainers *t)
 		return;
 	while (t->ranks)
 		rank_free(t->ranks);
-	for (uint32_t i = 0; i < t->publishers->count; i++)
+	for (uint32_t i = 0; i < t->publishers->count; i++) {
 		gw_assembly_free(t->rounds[i].assembly);
+		gw_wr_free(&t->rounds[i].models);
+	}
 	gw_timer_stop(t->env->loop, &t->tick);
 	gw_timer_stop(t->env->loop, &t->stall_check);
 	gw_loop_unwatch(t->local.watch);

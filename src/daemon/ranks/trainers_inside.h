@@ -1,5 +1,5 @@
-/* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _run.c decides which run it joins, and
- * _round.c leads all of them through a version. */
+/* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _run.c decides which run it joins,
+ * _round.c leads all of them through a version, and _passes.c does the work between the version's passes. */
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
@@ -19,7 +19,9 @@ enum gw_rank_state {
 	GW_RANK_WAITING, /* for a round */
 	GW_RANK_JOINED,	 /* one whose base is not there yet */
 	GW_RANK_PUTTING,
-	GW_RANK_ENDED, /* its receipt is in */
+	GW_RANK_PAUSED,	  /* It has ended a pass, and more are to come. */
+	GW_RANK_FETCHING, /* It has yet to confirm a pub_old. */
+	GW_RANK_ENDED,	  /* its last receipt is in */
 	GW_RANK_REFUSED,
 };
 
@@ -53,6 +55,10 @@ struct gw_rank {
 };
 
 enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
+/* How far an open round is. The old bits come between two passes of the ranks. */
+enum gw_round_stage { GW_STAGE_CLAIMS, GW_STAGE_OLD_BITS, GW_STAGE_PROPOSALS, GW_STAGE_BODIES, GW_STAGE_COMPLETE };
+/* What the base must hold before a rank can begin. */
+enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS_ALL };
 enum gw_seat { GW_SEAT_EMPTY, GW_SEAT_TAKEN, GW_SEAT_ENDED };
 
 /* A failed round of several ranks. It is kept for those that were not connected when it failed. */
@@ -78,7 +84,12 @@ struct gw_round {
 	uint64_t version;
 	uint64_t heard_ns;      /* when a rank last sent anything for it */
 	uint64_t opener_serial; /* of its rank 0 */
-	uint32_t ranks, ended;
+	uint32_t ranks, ended;	/* The second counts those that wait for the next stage. */
+	int has_owners;		/* Some rank owns tiles. */
+	enum gw_round_stage stage, next_stage; /* The second belongs to the job. */
+	enum gw_base_need needed, preparing, prepared;
+	int has_loaded_old_bits; /* for this stage alone */
+	struct gw_wr models;	 /* for pub_proceed */
 	uint8_t seats[GW_PUT_RANKS_MAX];
 	struct gw_round_failure failures[GW_ROUND_FAILURES_MAX]; /* indexed by the turn, modulo their number */
 	struct gw_publish_job newest; /* its result.why is the job's, and it has the base */
@@ -116,6 +127,12 @@ static inline uint64_t gw_trainers_in(const struct gw_trainers *t, uint64_t ms)
 	return gw_loop_now_ns(t->env->loop) + ms * 1000000;
 }
 
+/* Whether the version fails if the rank goes. */
+static inline int gw_rank_is_needed(const struct gw_rank *k)
+{
+	return k->state >= GW_RANK_JOINED && k->state < GW_RANK_ENDED;
+}
+
 /* --- trainers.c --- */
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Its last message. */
@@ -138,6 +155,17 @@ void gw_round_drive(struct gw_round *r);
 void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES]);
 /* Unless it is being sealed, or over: tells all its ranks. */
 void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+
+/* --- trainers_passes.c --- */
+/* These two are the round's jobs. The first gives the base what the ranks need, and the second sets next_stage. */
+int gw_round_prepare(struct gw_job *job, unsigned worker);
+int gw_round_end_stage(struct gw_job *job, unsigned worker);
+/* Tells the ranks that own tiles what to do in the stage that has begun. */
+void gw_round_begin_stage(struct gw_round *r);
+/* The rank has done its part of the stage. */
+void gw_rank_end_stage(struct gw_rank *k);
+/* Sends the rank's next old bits, or ends its part of the stage. */
+void gw_rank_send_old_bits(struct gw_rank *k);
 
 /* --- trainers_stall.c --- */
 /* Tells `health` of a publication that makes no progress, and sets the timer stall_check to do so again. */

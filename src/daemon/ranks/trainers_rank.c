@@ -106,7 +106,8 @@ static int list(struct gw_rank *k, uint32_t first)
 		for (size_t i = 0; i < t->rank; i++)
 			gw_put_le64(shapes[n] + 8 * i, t->shape[i]);
 		rows[n] = (struct gw_r_pub_tensor){
-			{t->name, strlen(t->name)}, t->dtype, {shapes[n], 8u * t->rank}, t->offset};
+			{t->name, strlen(t->name)}, t->dtype, {shapes[n], 8u * t->rank}, t->offset, 0, 0};
+		gw_image_coding(im, first + n, &rows[n].axis, &rows[n].companion);
 		bytes += rows[n].name.n + rows[n].shape.n;
 	}
 	m.u.pub_tensors.rows.v = rows;
@@ -166,9 +167,7 @@ static int receipt(struct gw_rank *k, const struct gw_m_pub_receipt *m)
 {
 	if (m->batches != k->batches)
 		return GW_ETRUNC;
-	k->state = GW_RANK_ENDED;
-	k->round->seats[k->rank] = GW_SEAT_ENDED;
-	k->round->ended++;
+	gw_rank_end_stage(k);
 	return 0;
 }
 
@@ -177,7 +176,7 @@ static int give_up(struct gw_rank *k, const struct gw_m_pub_abort *m)
 	char text[401];
 
 	KEEP(text, m->text);
-	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
+	if (gw_rank_is_needed(k))
 		gw_round_fail(k->round, GW_EINTR, "rank %u aborted the version: %s", k->rank, text);
 	return GW_ECLOSED;
 }
@@ -187,6 +186,8 @@ static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
 	struct gw_msg m = {.type = GW_MSG_pub_ping};
 	struct gw_r_host_status now = {0};
 
+	if (k->state == GW_RANK_PUTTING && k->begin.owns_tiles) /* Such a rank sends nothing else while it compares. */
+		k->round->heard_ns = gw_trainers_in(k->all, 0);
 	if (k->round)
 		gw_publisher_progress(k->round->publisher, &now);
 	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, now.total_bytes};
@@ -210,6 +211,11 @@ int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
 		return putting ? take(k, &m->u.pub_batch) : GW_ESTATE;
 	case GW_MSG_pub_receipt:
 		return putting ? receipt(k, &m->u.pub_receipt) : GW_ESTATE;
+	case GW_MSG_pub_taken:
+		if (k->state != GW_RANK_FETCHING)
+			return GW_ESTATE;
+		gw_rank_send_old_bits(k);
+		return 0;
 	case GW_MSG_pub_abort:
 		return give_up(k, &m->u.pub_abort);
 	case GW_MSG_pub_ping:

@@ -1,15 +1,14 @@
 /*
- * A round: rank 0 opens it, the others join, all put; when all receipts are in it is sealed. The publisher is held from
+ * A round: rank 0 opens it, the others join, all put; when all last receipts are in it is sealed. The publisher is held from
  * the opening until the sealing, or until a round that failed is cleared away.
  */
 #include <sodium.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon/ranks/trainers_inside.h"
-#include "export/cover.h"
 
 enum { NAMED_MAX = GW_ROUND_LATE_BYTES / 40 }; /* late ranks in a message */
 /* A round that is silent for so long gives way to a later trainer. */
@@ -104,52 +103,6 @@ static void preview(void *ctx, const struct gw_publish_result *res)
 			gw_rank_send(k, &m, -1);
 }
 
-/* Tensors that nobody put follow the rules for directories: they may be tied to another one, or be kept. */
-static int fill_gaps(struct gw_round *r)
-{
-	const struct gw_base *b = r->newest.resident;
-	struct gw_cover c = {.base = gw_image_checkpoint(b->image), .keep = {.config = b->config, .patterns = r->keep}};
-	uint32_t count = gw_checkpoint_tensors(c.base), n = 0;
-	struct gw_checkpoint *supplied;
-	struct gw_tensor *put;
-
-	if (gw_assembly_is_complete(r->assembly))
-		return 0;
-	put = calloc((size_t)count + 1, sizeof *put);
-	for (uint32_t i = 0; put && i < count; i++)
-		if (gw_assembly_has(r->assembly, i))
-			put[n++] = *gw_checkpoint_tensor(c.base, i);
-	if (!put || gw_checkpoint_of_tensors(&supplied, "the version", put, n)) {
-		free(put);
-		return GW_ENOMEM;
-	}
-	c.next = c.saved = supplied;
-	gw_cover_init(&c);
-	for (const struct gw_tensor *first = gw_checkpoint_tensor(c.base, 0), *t = first; t < first + count; t++) {
-		const struct gw_tensor *source = gw_cover_source(&c, t);
-
-		if (source && source->name != t->name)
-			gw_assembly_tie(r->assembly, (uint32_t)(t - first), (uint32_t)(gw_checkpoint_find(c.base, source->name) - first));
-		else if (!source && !r->begin.partial && gw_keep_tensor(&c.keep, t->name))
-			gw_assembly_keep(r->assembly, (uint32_t)(t - first));
-	}
-	gw_keep_remark(&c.keep, r->remark, sizeof r->remark);
-	gw_checkpoint_close(supplied);
-	free(put);
-	return 0;
-}
-
-static int complete(struct gw_job *job, unsigned worker)
-{
-	struct gw_round *r = (struct gw_round *)(void *)job;
-	int err = gw_assembly_drain(r->assembly, &r->newest.result.why);
-
-	(void)worker;
-	if (!err)
-		err = fill_gaps(r);
-	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
-}
-
 static void seal(struct gw_round *r)
 {
 	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark,
@@ -166,7 +119,7 @@ static void seal(struct gw_round *r)
 
 static int is_silent_for(const struct gw_round *r, uint64_t ms)
 {
-	return r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking &&
+	return r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking && !r->working &&
 	       gw_trainers_in(r->all, 0) > r->heard_ns + ms * 1000000;
 }
 
@@ -210,20 +163,6 @@ static void name_late(struct gw_round *r)
 
 /* --- work --- */
 
-static int prepare(struct gw_job *job, unsigned worker)
-{
-	struct gw_round *r = (struct gw_round *)(void *)job;
-	struct gw_publish_job *j = &r->newest;
-	int err;
-
-	(void)worker;
-	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-	err = gw_publish_job_load_base(j);
-	gw_meter_end(j->ws.meter);
-	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
-	return err ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
-}
-
 static int clear(struct gw_job *job, unsigned worker)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
@@ -244,26 +183,34 @@ static void work_done(struct gw_job *job, int err)
 		gw_publisher_let_go(r->publisher);
 	} else if (err) {
 		gw_round_fail(r, err, "%s", r->newest.result.why.text);
-	} else if (r->phase == GW_ROUND_PREPARING) {
+	} else if (job->work == gw_round_prepare && is_open(r)) {
 		r->phase = GW_ROUND_OPEN;
+		r->prepared = r->preparing;
 	} else if (r->phase == GW_ROUND_OPEN && !r->all->stopping) {
-		seal(r);
+		r->stage = r->next_stage;
+		if (r->stage == GW_STAGE_COMPLETE)
+			seal(r);
+		else
+			gw_round_begin_stage(r);
 	}
 	gw_round_drive(r);
 }
 
 static void work(struct gw_round *r, int (*what)(struct gw_job *job, unsigned worker))
 {
+	/* A new anchor may have replaced the objects that led to the version when the round began. */
+	r->newest.chain = gw_publisher_chain(r->publisher);
+	r->preparing = r->needed;
 	r->job = (struct gw_job){.work = what, .done = work_done};
 	r->working = !gw_workers_submit(r->all->work, &r->job);
 }
 
 static void next_work(struct gw_round *r)
 {
-	if (r->phase == GW_ROUND_PREPARING)
-		work(r, prepare);
+	if (is_open(r) && r->prepared < r->needed)
+		work(r, gw_round_prepare);
 	else if (r->phase == GW_ROUND_OPEN && r->ended == r->ranks)
-		work(r, complete);
+		work(r, gw_round_end_stage);
 	if (r->phase == GW_ROUND_OVER && !r->working && !r->taking)
 		work(r, clear);
 }
@@ -290,9 +237,16 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 	return 0;
 }
 
+static enum gw_base_need need_of(const struct gw_rank *k)
+{
+	return !k->begin.owns_tiles ? GW_NEEDS_ALL : k->begin.maps_scales ? GW_NEEDS_SCALES : GW_NEEDS_LAYOUT;
+}
+
 static void join(struct gw_round *r, struct gw_rank *k)
 {
 	k->state = GW_RANK_JOINED;
+	r->needed = need_of(k) > r->needed ? need_of(k) : r->needed;
+	r->has_owners |= k->begin.owns_tiles;
 	if (r->seats[k->rank] != GW_SEAT_EMPTY)
 		gw_round_fail(r, GW_EDUPLICATE, "two processes claim to be rank %u", k->rank);
 	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial ||
@@ -326,6 +280,9 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->version = k->begin.version == UINT64_MAX ? r->newest.chain.version + 1 : k->begin.version;
 	r->ranks = k->ranks;
 	r->ended = 0;
+	r->has_owners = r->has_loaded_old_bits = 0;
+	r->stage = GW_STAGE_CLAIMS;
+	r->needed = r->prepared = GW_NEEDS_NOTHING;
 	r->remark[0] = 0;
 	r->spoilt = 0;
 	memset(r->seats, GW_SEAT_EMPTY, sizeof r->seats);
@@ -376,11 +333,15 @@ static void let_put(struct gw_round *r, struct gw_rank *k)
 				     .base = r->newest.resident->id,
 				     .base_bytes = r->newest.resident->memory.n,
 				     .tensors = gw_image_tensors(r->newest.resident->image)};
+	if (k->begin.owns_tiles) {
+		b->layout = gw_image_layout(r->newest.resident->image);
+		gw_assembly_expect_claims(r->assembly, k->rank);
+	}
 	memcpy(b->run, r->newest.run, sizeof b->run);
 	memcpy(b->manifest, r->newest.resident->manifest.b, sizeof b->manifest);
 	k->state = GW_RANK_PUTTING;
 	r->heard_ns = gw_trainers_in(r->all, 0);
-	gw_rank_send(k, &m, r->newest.resident->fd);
+	gw_rank_send(k, &m, b->base_bytes ? r->newest.resident->fd : -1);
 }
 
 void gw_round_drive(struct gw_round *r)
@@ -392,7 +353,8 @@ void gw_round_drive(struct gw_round *r)
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (k->round == r && k->state == GW_RANK_WAITING)
 			seat(r, k);
-		if (k->round == r && k->state == GW_RANK_JOINED && r->phase == GW_ROUND_OPEN)
+		if (k->round == r && k->state == GW_RANK_JOINED && r->phase == GW_ROUND_OPEN && !r->working &&
+		    need_of(k) <= r->prepared)
 			let_put(r, k);
 	}
 	if (is_silent_for(r, r->begin.timeout_ms))

@@ -172,20 +172,20 @@ static int lend_memory(size_t bytes, struct gw_pool *pool, struct gw_shm *out, i
 	int err = gw_memfd_new("godwit-base", fd);
 
 	/* Nothing else refuses it: the kernel would end some process when it is filled. */
-	if (!err && bytes / (size_t)sysconf(_SC_PAGESIZE) >= (size_t)sysconf(_SC_PHYS_PAGES))
+	if (!err && pool && bytes / (size_t)sysconf(_SC_PAGESIZE) >= (size_t)sysconf(_SC_PHYS_PAGES))
 		err = GW_ENOMEM;
 	if (!err)
 		err = gw_memfd_resize(*fd, bytes);
 	if (!err)
 		err = gw_shm_map(*fd, bytes, 1, out);
-	if (!err && bytes >= HUGE_FROM) /* The kernel clears each page on the thread that asks for it. */
+	if (!err && pool && bytes >= HUGE_FROM) /* The kernel clears each page on the thread that asks for it. */
 		err = pool->run(pool, gw_div_up(bytes, HUGE_FROM), fill_part, out);
 	if (!err && fcntl(*fd, F_ADD_SEALS, kernel_seals(GW_SEAL_SIZE) | F_SEAL_FUTURE_WRITE | F_SEAL_SEAL))
 		err = gw_err_from_errno(errno);
 	return err;
 }
 
-static int lend_file(const char *path, size_t bytes, struct gw_shm *out, int *fd)
+static int lend_file(const char *path, size_t bytes, int is_sparse, struct gw_shm *out, int *fd)
 {
 	int own = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0400), failed;
 
@@ -195,7 +195,7 @@ static int lend_file(const char *path, size_t bytes, struct gw_shm *out, int *fd
 	failed = *fd < 0 ? errno : 0;
 	(void)unlink(path);
 	if (!failed)
-		failed = posix_fallocate(own, 0, (off_t)bytes);
+		failed = !is_sparse ? posix_fallocate(own, 0, (off_t)bytes) : ftruncate(own, (off_t)bytes) ? errno : 0;
 	failed = failed ? gw_err_from_errno(failed) : gw_shm_map(own, bytes, 1, out);
 	close(own);
 	return failed;
@@ -207,7 +207,9 @@ int gw_shm_lend(const char *path, size_t bytes, struct gw_pool *pool, struct gw_
 
 	*out = (struct gw_shm){0};
 	*fd = -1;
-	err = path ? lend_file(path, bytes, out, fd) : lend_memory(bytes, pool, out, fd);
+	err = path ? lend_file(path, bytes, !pool, out, fd) : lend_memory(bytes, pool, out, fd);
+	if (!err && !pool)
+		(void)madvise(out->p, bytes, MADV_NOHUGEPAGE);
 	if (err && *fd >= 0) {
 		(void)gw_shm_unmap(out);
 		close(*fd);

@@ -46,7 +46,8 @@ int gw_shm_check(const struct gw_shm *m);
 int gw_shm_unmap(struct gw_shm *m);
 
 /* Memory that this process writes, through *out, and that who is given *fd can only read. With a path it is a file there,
- * which has all its blocks and loses its name at once; with NULL a memfd, and GW_ENOMEM where the machine has not so much. */
+ * which has all its blocks and loses its name at once; with NULL a memfd, and GW_ENOMEM where the machine has not so much.
+ * Without a pool it is sparse: pages and blocks come only when they are written. */
 struct gw_pool;
 int gw_shm_lend(const char *path, size_t bytes, struct gw_pool *pool, struct gw_shm *out, int *fd);
 

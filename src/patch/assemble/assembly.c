@@ -35,48 +35,22 @@ static int make_room(struct gw_assembly *a)
 	return a->tensors && a->complete && a->ranks ? equip_spoolers(a) : GW_ENOMEM;
 }
 
-/* The rows depend only on the image's names and shapes, so they pass from each assembly to the next. */
-static int plan_rows(struct gw_diff *d, struct gw_image *im)
-{
-	const int is_planned = im->rows != NULL;
-
-	d->rows = is_planned ? im->rows : calloc((size_t)im->count + 1, sizeof *d->rows);
-	im->rows = NULL;
-	if (!d->rows)
-		return GW_ENOMEM;
-	d->row_count = im->count;
-	for (uint32_t i = 0; !is_planned && i < im->count; i++) {
-		const struct gw_tensor *t = &im->tensors[i];
-		int err = gw_diff_plan_row(d, &d->rows[i], t, t, gw_diff_axis(d, im->tensors, im->count, i));
-
-		if (err)
-			return err;
-		d->rows[i].item = i;
-	}
-	if (!is_planned)
-		gw_diff_pair(d);
-	return 0;
-}
-
 static int plan(struct gw_assembly *a)
 {
+	const struct gw_image *im = a->base;
 	struct gw_diff *d = &a->diff;
-	size_t tiles = 0;
-	int err = plan_rows(d, a->base);
 
-	if (err)
-		return err;
-	d->report = (struct gw_diff_report){0};
-	for (const struct gw_diff_row *r = d->rows; r < d->rows + d->row_count; r++) {
-		d->report.elements += r->elements;
-		d->report.bytes += r->new_->bytes;
-		tiles += r->tiling.count;
-	}
-	a->tiles = calloc(tiles + 1, sizeof *a->tiles);
+	a->tiles = calloc(im->first_tiles[im->count] + 1, sizeof *a->tiles);
 	if (!a->tiles)
 		return GW_ENOMEM;
-	for (size_t i = 0, at = 0; i < d->row_count; at += d->rows[i++].tiling.count)
-		a->tensors[i].tiles = a->tiles + at;
+	d->rows = im->rows;
+	d->row_count = im->count;
+	d->report.bytes = im->tensor_bytes;
+	for (uint32_t i = 0; i < im->count; i++) {
+		d->report.elements += d->rows[i].elements;
+		d->rows[i].is_coded_elsewhere = 0;
+		a->tensors[i].tiles = a->tiles + im->first_tiles[i];
+	}
 	a->arena.max = a->arena.used + PARTS_BYTES;
 	gw_assembly_join(a);
 	return gw_diff_equip(d);
@@ -127,7 +101,16 @@ void gw_assembly_free(struct gw_assembly *a)
 	gw_file_list_free(&a->files);
 	a->diff.files = NULL;
 	a->diff.file_count = 0;
+	for (; a->diff.row_count; a->diff.row_count--)
+		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
+	a->diff.rows = NULL;
 	gw_diff_free(&a->diff);
+	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
+		gw_model_free(a->proposals[i].model);
+	for (uint32_t i = 0; a->ranks && i < a->rank_count; i++) {
+		gw_wr_free(&a->ranks[i].claims);
+		gw_wr_free(&a->ranks[i].body);
+	}
 	free(a->queue.batches);
 	free(a->queue.stretches);
 	for (unsigned i = 0; a->spoolers && i < a->diff.pool->width; i++) {

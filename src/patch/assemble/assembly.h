@@ -5,14 +5,20 @@
  *     new;  take, take, …, check;  write;  when that is durable: advance;  free
  *     new;  put, put, …;           write;  when that is durable: advance;  free
  *
+ * If ranks own tiles (patch/assemble/share.h), this comes between `check` and `write`. The caller fills the image after
+ * each `want`:
+ *
+ *     want_old_bits, old_bits, …;  take, …;  want_tiles;  choose_models;  take, …
+ *
  * Changes are sorted by tile as they come, however the tensors were cut, and wait in patch/assemble/scratch.h. The image
- * is not written before `advance`. The patch has the same bytes as that of gw_diff for the two versions.
+ * is not written before `advance`. Unless ranks own tiles, the patch has the same bytes as that of gw_diff.
  *
  * Several workers may `put` at the same time; all else runs alone. After an error of take, put or check only free is left.
  */
 #ifndef GW_PATCH_ASSEMBLY_H
 #define GW_PATCH_ASSEMBLY_H
 
+#include "patch/assemble/batch.h"
 #include "patch/diff/diff.h"
 #include "patch/assemble/image.h"
 
@@ -38,11 +44,12 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 		    struct gw_diag *why);
 void gw_assembly_free(struct gw_assembly *a);
 
+/* The rank sends claims and coded tiles. Any other rank, and `put`, need an image that is whole. */
+void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank);
 /* A rank's next batch: hostile bytes, which are copied first. Messages name ranks and tensor. GW_EDUPLICATE: put twice,
- * or parts overlap; GW_EFINGERPRINT: two ranks put the same part with different bits. The pool sorts the changes of several
- * batches at once, so the last error and those of the disk may come with a later call. */
+ * or parts overlap. The pool sorts the changes of several batches at once, so errors of the disk may come with a later call. */
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
-/* Finishes the batches that were taken. It must precede `tie`, and `check` includes it. */
+/* Finishes the batches that were taken. `check` includes it. */
 int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why);
 
 /* New bytes `at` to `at + n` of the image's tensor, on a worker of the pool. No byte may be put twice. */
@@ -58,12 +65,23 @@ int gw_assembly_has(const struct gw_assembly *a, uint32_t i);
 void gw_assembly_keep(struct gw_assembly *a, uint32_t i);
 /* The same, but it gets the new bits of tensor `twin`, whose old bits equal its own. */
 void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin);
-/* GW_ETRUNC unless every element of every tensor was put. partial: or none of a tensor. */
+/* GW_ETRUNC unless every element of every tensor was put. partial: or none of a tensor. GW_EFINGERPRINT: two ranks put
+ * the same part with different bits. */
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
-/* The patch, as a scratch file that is not synced. from_print is that of the image as it lies. May be tried again.
- */
+
+/* Wants the next few tensors whose old bits the ranks guessed wrong. Returns 0 if all ranks have the right ones. */
+int gw_assembly_want_old_bits(struct gw_assembly *a);
+/* Writes the rank's next pub_old, and returns its size. That is 0 if it needs no more of those tensors. */
+size_t gw_assembly_old_bits(struct gw_assembly *a, uint32_t rank, uint8_t out[GW_OLD_BITS_MAX]);
+/* Wants the tiles that the ranks have left to the daemon. */
+int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why);
+/* Writes the coding tables that all ranks must use. */
+int gw_assembly_choose_models(struct gw_assembly *a, struct gw_wr *models);
+
+/* The patch, as a scratch file that is not synced. May be tried again. */
 int gw_assembly_write(struct gw_assembly *a, const char *path, struct gw_diff_report *report, struct gw_diag *why);
-/* The image becomes the new version. After an error it is neither. Only free is left. */
+/* The image becomes the new version. It is emptied if a rank has coded a tile that it holds, without sending the changes
+ * too. After an error it is neither version. Only free is left. */
 int gw_assembly_advance(struct gw_assembly *a);
 
 #endif

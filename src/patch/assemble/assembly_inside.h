@@ -1,5 +1,5 @@
-/* Inside an assembly: assembly.c makes one, _take.c reads batches and knows who put what, _put.c compares
- * tensors that are at hand, _spool.c keeps changes by tile, _code.c makes the patch of them. */
+/* Inside an assembly: assembly.c makes one, _take.c reads batches and knows who put what, _claim.c deals with ranks that own
+ * tiles, _put.c compares tensors that are at hand, _spool.c keeps changes by tile, _code.c makes the patch of them. */
 #ifndef GW_PATCH_ASSEMBLY_INSIDE_H
 #define GW_PATCH_ASSEMBLY_INSIDE_H
 
@@ -12,6 +12,11 @@
 #include "patch/assemble/file_list.h"
 #include "patch/assemble/scratch.h"
 
+struct gw_image_tile {
+	uint64_t checksum; /* of its bits, while it is resident */
+	enum { GW_TILE_ABSENT, GW_TILE_WANTED, GW_TILE_RESIDENT } state;
+};
+
 struct gw_image {
 	struct gw_arena arena;
 	uint8_t *memory;
@@ -20,10 +25,20 @@ struct gw_image {
 	uint64_t bytes;
 	struct gw_checkpoint *checkpoint; /* of those tensors */
 	struct gw_file_list files;
-	struct gw_map contents;		/* of those files, by digest */
-	struct gw_assembly_tile *tiles; /* of the assembly that led to this version, or NULL */
-	struct gw_diff_row *rows;	/* its plan, which the next assembly takes over, or NULL */
+	struct gw_map contents;	  /* of those files, by digest */
+	struct gw_diff_row *rows; /* the plan that each assembly borrows */
+	uint64_t (*prints)[2], print[2], layout;
+	struct gw_image_tile *tiles;
+	uint64_t *first_tiles; /* of each tensor, and then the number of all tiles */
+	uint64_t tensor_bytes, resident_bytes, wanted_bytes;
+	int wants_scales; /* None of them is absent. */
+	atomic_int is_damaged;
 };
+
+static inline struct gw_image_tile *gw_image_tile(const struct gw_image *im, uint32_t tensor, uint32_t tile)
+{
+	return &im->tiles[im->first_tiles[tensor] + tile];
+}
 
 static inline unsigned gw_tensor_width(const struct gw_tensor *t)
 {
@@ -34,7 +49,9 @@ struct gw_assembly_tile {
 	uint64_t last_at, last_sum; /* its newest fragment in the spool, which names the one before */
 	uint32_t last_bytes, changes;
 	atomic_int locked;	     /* while a fragment is added */
-	uint64_t print[2], checksum; /* of its new bits */
+	int is_left;		     /* by a rank, to the daemon */
+	struct gw_diff_coded coded;  /* Its size is 0 unless a rank has sent the body. */
+	uint64_t body_at, body_sum;  /* in the spool */
 };
 
 /* What one thread needs to add changes to the spool. */
@@ -45,7 +62,14 @@ struct gw_spooler {
 	uint64_t at, room;	  /* the part of the spool that is reserved for them */
 };
 
-struct gw_assembly_part;
+struct gw_assembly_part {
+	struct gw_assembly_part *next;
+	struct gw_assembly_part *first; /* of those with this box: its changes are kept, the others' only summed */
+	uint64_t old_print[2], new_print[2]; /* A plain part, which is no claim, begins with zeros. */
+	uint32_t rank, tensor;
+	uint64_t ranges[];
+};
+
 struct gw_assembly_stretch;
 
 /* Batches that have been read, and whose stretches wait until there are enough for all workers. */
@@ -54,22 +78,48 @@ struct gw_assembly_queue {
 	size_t bytes, room;
 	struct gw_assembly_stretch *stretches;
 	size_t count, most;
-	struct gw_assembly_part *copies; /* that have ended, and are still to be compared with their twins */
 };
+
+/* What the fingerprints say about the old bits that the ranks have. */
+enum gw_assembly_guess { GW_GUESS_RIGHT, GW_GUESS_NEW_BITS, GW_GUESS_WRONG };
 
 struct gw_assembly_tensor {
 	struct gw_assembly_tile *tiles;
 	struct gw_assembly_part *parts;
 	uint64_t covered; /* elements of parts that have ended, copies aside */
 	int is_required;  /* even in a partial version */
+	uint32_t twin;	  /* one more than the number of the tensor whose new bits it gets, or 0 */
+	int is_claimed, has_plain_parts, has_left_tiles;
+	enum gw_assembly_guess guess;
+	uint64_t new_print[2]; /* as it is claimed */
 };
 
-/* The part that a rank is in the middle of. */
 struct gw_assembly_rank {
+	/* The plain part that it is in the middle of: */
 	struct gw_assembly_part *part; /* NULL: none */
 	uint32_t tensor;
 	struct gw_box box;
 	uint64_t done; /* elements */
+	int owns_tiles;
+	struct gw_wr claims; /* pointers to its parts */
+	uint32_t corrected;  /* the claims that need no more old bits */
+	uint64_t corrected_elements; /* of the next one */
+	/* The tile of that tensor whose body is arriving, unless coded.size is 0: */
+	uint32_t tile;
+	uint64_t tile_bytes;
+	struct gw_diff_coded coded;
+	struct gw_wr body;
+};
+
+/* Returns NULL if the rank has made no claim with that number. */
+static inline struct gw_assembly_part *gw_assembly_claim(const struct gw_assembly_rank *k, uint32_t i)
+{
+	return i < k->claims.n / sizeof(void *) ? ((struct gw_assembly_part **)(void *)k->claims.p)[i] : NULL;
+}
+
+struct gw_assembly_proposal {
+	struct gw_model *model;
+	uint64_t weight; /* about how many changes its rank has to code */
 };
 
 struct gw_assembly {
@@ -90,7 +140,30 @@ struct gw_assembly {
 	struct gw_assembly_queue queue;
 	uint32_t *complete, complete_count; /* tensors, as they became so */
 	int has_learned;		    /* the models, by an earlier attempt to write */
+	/* of ranks that own tiles */
+	enum gw_batch_pass pass;
+	uint32_t window_end; /* The old bits of the tensors before it have been wanted. */
+	struct gw_assembly_proposal proposals[GW_PATCH_DTYPES]; /* the heaviest */
+	uint64_t own_changes[GW_PATCH_DTYPES];			/* about how many the daemon has to code */
 };
+
+/* --- image.c and image_fill.c --- */
+/* Makes the model's fingerprint from those of the tensors. */
+void gw_image_sum_prints(struct gw_image *im);
+void gw_image_want_tile(struct gw_image *im, uint32_t tensor, uint32_t tile);
+
+/* --- assembly_take.c --- */
+/* Gives each tied tensor what has come for its twin. */
+void gw_assembly_copy_ties(struct gw_assembly *a);
+
+/* --- assembly_claim.c --- */
+/* Compares the replicas of a tensor that is complete, and its claims with the published fingerprint. */
+int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why);
+/* Each reads the rest of a record with that number. */
+int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_rd *r);
+int gw_assembly_take_tile(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t part, struct gw_rd *r);
+int gw_assembly_take_body(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t bytes, struct gw_rd *r,
+			  struct gw_diag *why);
 
 /* --- image_anchor.c --- */
 /* Makes `contents` match `files`, from what is fresh in them or from the source, which may be NULL. What cannot be kept
@@ -109,5 +182,7 @@ int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint
 /* --- assembly_code.c --- */
 /* Makes the assembly the source of its diff. */
 void gw_assembly_join(struct gw_assembly *a);
+/* Completes the spool, and learns the models from the daemon's own tiles unless it has them. */
+int gw_assembly_learn(struct gw_assembly *a);
 
 #endif

@@ -1,7 +1,9 @@
 /* Tensors that this process has at hand are compared with the image on all workers, and the image moves on. */
 #include <stdlib.h>
+#include <string.h>
 
 #include "patch/assemble/assembly_inside.h"
+#include "patch/assemble/checksum.h"
 #include "patch/element.h"
 
 int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n,
@@ -89,8 +91,9 @@ static int advance_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint
 	unsigned width = gw_tensor_width(r->old);
 	uint64_t elements[STEP];
 	struct gw_tile_rect rect;
-	size_t n;
-	int err = gw_spool_read(a, r, tile, w, &n);
+	struct gw_image_tile *kept = gw_image_tile(a->base, r->item, tile);
+	size_t n = 0;
+	int err = kept->state == GW_TILE_RESIDENT ? gw_spool_read(a, r, tile, w, &n) : 0;
 
 	gw_tiling_rect(&r->tiling, tile, &rect);
 	for (size_t first = 0; !err && first < n; first += STEP) {
@@ -100,9 +103,13 @@ static int advance_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint
 			elements[i] = gw_tile_element(&rect, w->changes.at[first + i]);
 			__builtin_prefetch(bits + elements[i] * width, 1);
 		}
-		for (size_t i = 0; i < count; i++)
-			gw_element_store(bits + elements[i] * width, width,
-					 gw_element_load(w->changes.new_bits + (first + i) * width, width));
+		for (size_t i = 0; i < count; i++) {
+			const uint64_t new_bits = gw_element_load(w->changes.new_bits + (first + i) * width, width);
+			uint8_t *p = bits + elements[i] * width;
+
+			kept->checksum += gw_checksum_change(w->changes.at[first + i], width, gw_element_load(p, width), new_bits);
+			gw_element_store(p, width, new_bits);
+		}
 	}
 	return err;
 }
@@ -117,22 +124,33 @@ static int advance_band(const struct banding *b, uint32_t tensor, const struct g
 	return err;
 }
 
+static int can_advance_memory(const struct gw_assembly *a)
+{
+	const struct gw_image *im = a->base;
+
+	for (size_t i = 0; im->resident_bytes && i < im->first_tiles[im->count]; i++)
+		if (im->tiles[i].state == GW_TILE_RESIDENT && a->tiles[i].coded.size &&
+		    a->tiles[i].coded.changed != a->tiles[i].changes)
+			return 0;
+	return im->resident_bytes != 0;
+}
+
 int gw_assembly_advance(struct gw_assembly *a)
 {
 	struct gw_image *im = a->base;
-	int err;
+	int err = 0;
 
-	free(im->tiles);
-	im->tiles = a->tiles;
-	a->tiles = NULL;
+	for (uint32_t i = 0; i < im->count; i++)
+		memcpy(im->prints[i], im->rows[i].print_new, sizeof *im->prints);
+	memcpy(im->print, a->diff.report.to_print, sizeof im->print);
 	gw_file_list_free(&im->files);
 	im->files = a->files;
 	a->files = (struct gw_file_list){0};
 	gw_image_keep_files(im, NULL);
-	err = each_band(&(struct banding){.a = a, .each = advance_band});
+	if (can_advance_memory(a))
+		err = each_band(&(struct banding){.a = a, .each = advance_band});
+	else
+		gw_image_empty(im, 0);
 	gw_diff_dismiss(&a->diff);
-	im->rows = a->diff.rows;
-	a->diff.rows = NULL;
-	a->diff.row_count = 0;
 	return err;
 }

@@ -206,6 +206,8 @@ int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint
 	size_t count = 0;
 
 	gw_tiling_rect(&r->tiling, tile, &rect);
+	if (t->changes > rect.rows * rect.cols) /* A rank has sent some twice. */
+		return GW_EMALFORMED;
 	for (size_t left = *n = t->changes; left; count++) {
 		const uint8_t *p = w->body + sizeof f;
 		int err = read_before(a, &f, left, width, w->body);

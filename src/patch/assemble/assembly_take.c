@@ -3,27 +3,17 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/rng.h"
 #include "patch/assemble/assembly_inside.h"
 #include "patch/element.h"
+#include "patch/fingerprint.h"
 
 enum { NAMED_MAX = 3 }; /* missing tensors in a message */
 enum { STRETCHES_PER_WORKER = 512, QUEUE_BATCHES_MIN = 4 }; /* of a round of the pool; of the queue's room */
 
-struct gw_assembly_part {
-	struct gw_assembly_part *next;
-	struct gw_assembly_part *first; /* of those with this box: its changes are kept, the others' only summed */
-	struct gw_assembly_part *ended; /* in the first: one of them that has ended */
-	struct gw_assembly_part *twin, *next_copy; /* in the queue's copies: the one that had ended before it */
-	_Atomic uint64_t sum;
-	uint32_t rank, tensor;
-	uint64_t ranges[];
-};
-
 /* A record of changes or bits, which has been checked. */
 struct gw_assembly_stretch {
 	struct gw_assembly_part *part;
-	uint64_t first;		      /* element of the part */
+	uint64_t first;		      /* element of the part; for a claim, the number of a tile instead */
 	const uint8_t *places, *bits; /* in the queue; a record of bits has no places */
 	uint32_t n, changes;
 };
@@ -64,7 +54,7 @@ static int begin_part(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 	struct gw_assembly_rank *k = &a->ranks[rank];
 	struct gw_assembly_part *p;
 
-	if (k->part || tensor >= a->base->count)
+	if (k->part || tensor >= a->base->count || (k->owns_tiles && tensor < k->tensor && k->claims.n))
 		return GW_EMALFORMED;
 	k->tensor = tensor;
 	gw_box_whole(&k->box, &a->base->tensors[tensor]);
@@ -87,51 +77,69 @@ static int begin_part(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 
 static void end_part(struct gw_assembly *a, struct gw_assembly_rank *k)
 {
-	struct gw_assembly_part *p = k->part;
 	struct gw_assembly_tensor *t = &a->tensors[k->tensor];
+	const int is_replica = k->part->first != k->part;
 
-	p->twin = p->first->ended;
-	if (p->twin) {
-		p->next_copy = a->queue.copies;
-		a->queue.copies = p;
-	}
-	p->first->ended = p;
+	t->is_claimed |= k->owns_tiles;
+	t->has_plain_parts |= !k->owns_tiles;
 	k->part = NULL;
-	if (p->first != p)
+	if (is_replica)
 		return;
 	t->covered += k->box.elements;
 	if (t->covered == a->diff.rows[k->tensor].elements)
 		a->complete[a->complete_count++] = k->tensor;
 }
 
-/* --- stretches of their elements, on the workers --- */
-
-static void find_elements(const struct gw_box *box, uint64_t first, const uint32_t *at, size_t count, uint64_t *elements)
+static int take_claim(struct gw_assembly *a, uint32_t rank, uint32_t tensor, struct gw_rd *r, struct gw_diag *why)
 {
-	uint64_t end = 0, shift = 0, left; /* of the run at hand */
+	struct gw_assembly_rank *k = &a->ranks[rank];
+	const int err = begin_part(a, rank, tensor, r, why);
+	struct gw_assembly_part *p = k->part;
 
-	for (size_t i = 0; i < count; i++) {
-		if (at[i] >= end) {
-			shift = gw_box_element(box, first + at[i], &left) - at[i];
-			end = at[i] + left;
-		}
-		elements[i] = shift + at[i];
-	}
+	if (err || !p)
+		return err ? err : GW_EMALFORMED;
+	for (int i = 0; i < 4; i++)
+		(i < 2 ? p->old_print : p->new_print)[i % 2] = gw_rd_u64(r);
+	gw_wr_bytes(&k->claims, &p, sizeof(void *));
+	end_part(a, k);
+	return r->err ? GW_EMALFORMED : k->claims.err;
 }
 
-/* Equal for equal changes, however they were cut into records. Against faults, not malice: a rank may publish anyway.
- */
-static uint64_t sum_of(const uint64_t *elements, const uint8_t *bits, size_t count, unsigned width)
+void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank)
 {
-	uint64_t sum = 0;
+	a->ranks[rank].owns_tiles = 1;
+	gw_wr_init(&a->ranks[rank].claims, SIZE_MAX / 2);
+}
 
-	for (size_t i = 0; i < count; i++) {
-		uint64_t x = elements[i];
+/* --- stretches of their elements, on the workers --- */
 
-		x = gw_splitmix64(&x) ^ gw_element_load(bits + i * width, width);
-		sum += gw_splitmix64(&x);
+/* The changes of n elements of a box from `first` on, numbered from 0; how many. */
+static size_t scan_box(struct gw_changes_buf *b, const struct gw_box *box, uint64_t first, uint32_t n, unsigned width,
+		       const uint8_t *tensor, const uint8_t *bits)
+{
+	size_t count = 0;
+
+	for (uint64_t at = 0, run; at < n; at += run) {
+		uint64_t element = gw_box_element(box, first + at, &run);
+
+		run = gw_min_u64(run, n - at);
+		count = gw_scan_run(b, count, tensor + element * width, bits + at * width, run, width, (uint32_t)at);
 	}
-	return sum;
+	return count;
+}
+
+/* Replicas are compared by their fingerprints. */
+static void add_to_print(struct gw_assembly_part *p, const struct gw_tensor *t, const uint64_t *elements,
+			 const uint8_t *bits, size_t count, uint8_t *room)
+{
+	const unsigned width = gw_tensor_width(t);
+	uint64_t change[2] = {0, 0};
+
+	for (size_t i = 0; i < count; i++)
+		gw_element_store(room + i * width, width, gw_element_load(t->p + elements[i] * width, width));
+	gw_print_update(change, width, elements, room, bits, count);
+	for (int k = 0; k < 2; k++)
+		(void)__atomic_fetch_add(&p->new_print[k], change[k], __ATOMIC_RELAXED);
 }
 
 static int sort_stretch(void *arg, size_t i, unsigned worker)
@@ -142,18 +150,23 @@ static int sort_stretch(void *arg, size_t i, unsigned worker)
 	struct gw_changes_buf *found = &a->diff.workers[worker].changes;
 	struct gw_spooler *spooler = &a->spoolers[worker];
 	const uint8_t *bits = s->places ? s->bits : found->new_bits;
-	unsigned width = gw_tensor_width(t);
 	size_t count = s->changes;
+	struct gw_tile_rect rect;
 	struct gw_box box;
 
-	gw_box_of_ranges(&box, t, s->part->ranges);
 	for (size_t k = 0; k < s->changes; k++)
 		found->at[k] = gw_le32(s->places + 4 * k);
-	if (!s->places)
-		count = gw_batch_scan(found, &box, s->first, s->n, width, t->p, s->bits);
-	find_elements(&box, s->first, found->at, count, spooler->elements);
-	if (a->rank_count > 1)
-		s->part->sum += sum_of(spooler->elements, bits, count, width);
+	if (a->ranks[s->part->rank].owns_tiles) {
+		gw_tiling_rect(&a->diff.rows[s->part->tensor].tiling, (uint32_t)s->first, &rect);
+		gw_tile_elements(&rect, found->at, count, spooler->elements);
+	} else {
+		gw_box_of_ranges(&box, t, s->part->ranges);
+		if (!s->places)
+			count = scan_box(found, &box, s->first, s->n, gw_tensor_width(t), t->p, s->bits);
+		gw_box_elements(&box, s->first, found->at, count, spooler->elements);
+		if (a->rank_count > 1)
+			add_to_print(s->part, t, spooler->elements, bits, count, found->old_bits);
+	}
 	return s->part->first == s->part ? gw_spool_add(a, spooler, s->part->tensor, bits, count) : 0;
 }
 
@@ -166,13 +179,7 @@ int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why)
 	/* A full disk is reported while the ranks can still be stopped. */
 	for (unsigned i = 0; !err && a->spool.end > a->spool.memory_bytes && i < a->diff.pool->width; i++)
 		err = gw_spool_flush(a, &a->spoolers[i]);
-	if (err)
-		return gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err));
-	for (const struct gw_assembly_part *p; (p = q->copies); q->copies = p->next_copy)
-		if (p->sum != p->twin->sum)
-			return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s",
-					   p->twin->rank, p->rank, a->base->tensors[p->tensor].name);
-	return 0;
+	return err ? gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err)) : 0;
 }
 
 /* --- batches --- */
@@ -186,41 +193,86 @@ static int places_rise(const uint8_t *places, size_t count, uint32_t n)
 	return good;
 }
 
-static int take_stretch(struct gw_assembly *a, struct gw_assembly_rank *k, unsigned kind, uint32_t n, struct gw_rd *r,
-			struct gw_diag *why)
+/* Reads the rest of the record, and queues it. */
+static int queue_stretch(struct gw_assembly *a, struct gw_assembly_stretch s, int has_places, int is_own, struct gw_rd *r,
+			 struct gw_diag *why)
 {
-	unsigned width = gw_tensor_width(&a->base->tensors[k->tensor]);
-	struct gw_assembly_stretch s = {.part = k->part, .first = k->done, .n = n};
+	const struct gw_tensor *t = &a->base->tensors[s.part->tensor];
 
-	if (!n || n > GW_BATCH_STRETCH / width || n > k->box.elements - k->done)
-		return GW_EMALFORMED;
-	if (kind == GW_BATCH_CHANGES) {
+	if (has_places) {
 		s.changes = gw_rd_u32(r);
-		s.places = s.changes <= n ? gw_rd_bytes(r, 4 * (size_t)s.changes) : NULL;
-		if (!s.places || !places_rise(s.places, s.changes, n))
+		s.places = s.changes <= s.n ? gw_rd_bytes(r, 4 * (size_t)s.changes) : NULL;
+		if (!s.places || !places_rise(s.places, s.changes, s.n))
 			return GW_EMALFORMED;
 	}
-	s.bits = gw_rd_bytes(r, (size_t)(s.places ? s.changes : n) * width);
+	s.bits = gw_rd_bytes(r, (size_t)(s.places ? s.changes : s.n) * gw_tensor_width(t));
 	if (!s.bits)
 		return GW_EMALFORMED;
 	if (s.changes || !s.places)
 		a->queue.stretches[a->queue.count++] = s;
+	a->own_changes[t->dtype] += !is_own ? 0 : s.places ? s.changes : s.n;
+	return a->queue.count == a->queue.most ? gw_assembly_drain(a, why) : 0;
+}
+
+static int take_stretch(struct gw_assembly *a, struct gw_assembly_rank *k, unsigned kind, uint32_t n, struct gw_rd *r,
+			struct gw_diag *why)
+{
+	const struct gw_assembly_stretch s = {.part = k->part, .first = k->done, .n = n};
+
+	if (!k->part || !n || n > GW_BATCH_STRETCH / gw_tensor_width(&a->base->tensors[k->tensor]) ||
+	    n > k->box.elements - k->done)
+		return GW_EMALFORMED;
 	k->done += n;
 	if (k->done == k->box.elements)
 		end_part(a, k);
-	return a->queue.count == a->queue.most ? gw_assembly_drain(a, why) : 0;
+	return queue_stretch(a, s, kind == GW_BATCH_CHANGES, 1, r, why);
+}
+
+static int take_tile_changes(struct gw_assembly *a, struct gw_assembly_part *p, struct gw_rd *r, struct gw_diag *why)
+{
+	const uint32_t tile = gw_rd_u32(r);
+	const int is_left = !gw_rd_u8(r);
+	struct gw_tile_rect rect;
+
+	if (r->err || !p || tile >= a->diff.rows[p->tensor].tiling.count)
+		return GW_EMALFORMED;
+	gw_tiling_rect(&a->diff.rows[p->tensor].tiling, tile, &rect);
+	a->tensors[p->tensor].tiles[tile].is_left |= is_left;
+	a->tensors[p->tensor].has_left_tiles |= is_left;
+	return queue_stretch(a, (struct gw_assembly_stretch){.part = p, .first = tile, .n = (uint32_t)(rect.rows * rect.cols)},
+			     1, is_left, r, why);
 }
 
 static int take_record(struct gw_assembly *a, uint32_t rank, struct gw_rd *r, struct gw_diag *why)
 {
-	unsigned kind = gw_rd_u8(r);
-	uint32_t number = gw_rd_u32(r);
+	struct gw_assembly_rank *k = &a->ranks[rank];
+	const unsigned kind = gw_rd_u8(r);
+	const uint32_t number = gw_rd_u32(r);
+	const enum gw_batch_pass pass = kind <= GW_BATCH_CLAIM	    ? GW_PASS_CLAIMS
+					: kind <= GW_BATCH_PROPOSAL ? GW_PASS_PROPOSALS
+								    : GW_PASS_BODIES;
 
-	if (!r->err && kind == GW_BATCH_PART)
+	if (r->err || pass != a->pass || (kind != GW_BATCH_PART && k->owns_tiles != (kind >= GW_BATCH_CLAIM)))
+		return GW_EMALFORMED;
+	switch (kind) {
+	case GW_BATCH_PART:
 		return begin_part(a, rank, number, r, why);
-	if (!r->err && a->ranks[rank].part && (kind == GW_BATCH_CHANGES || kind == GW_BATCH_BITS))
-		return take_stretch(a, &a->ranks[rank], kind, number, r, why);
-	return GW_EMALFORMED;
+	case GW_BATCH_CHANGES:
+	case GW_BATCH_BITS:
+		return take_stretch(a, k, kind, number, r, why);
+	case GW_BATCH_CLAIM:
+		return take_claim(a, rank, number, r, why);
+	case GW_BATCH_TILE_CHANGES:
+		return take_tile_changes(a, gw_assembly_claim(k, number), r, why);
+	case GW_BATCH_PROPOSAL:
+		return gw_assembly_take_proposal(a, number, r);
+	case GW_BATCH_TILE:
+		return gw_assembly_take_tile(a, k, number, r);
+	case GW_BATCH_BODY:
+		return gw_assembly_take_body(a, k, number, r, why);
+	default:
+		return GW_EMALFORMED;
+	}
 }
 
 /* Afterwards the queue has room for n more bytes. */
@@ -299,8 +351,20 @@ void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin)
 {
 	if (a->diff.rows[i].axis != a->diff.rows[twin].axis)
 		return;
-	memcpy(a->tensors[i].tiles, a->tensors[twin].tiles, a->diff.rows[i].tiling.count * sizeof *a->tiles);
+	a->tensors[i].twin = twin + 1;
 	gw_assembly_keep(a, i);
+}
+
+void gw_assembly_copy_ties(struct gw_assembly *a)
+{
+	for (uint32_t i = 0; i < a->base->count; i++) {
+		struct gw_assembly_tensor *t = &a->tensors[i];
+
+		if (!t->twin)
+			continue;
+		memcpy(t->tiles, a->tensors[t->twin - 1].tiles, a->diff.rows[i].tiling.count * sizeof *a->tiles);
+		t->has_left_tiles = a->tensors[t->twin - 1].has_left_tiles;
+	}
 }
 
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
@@ -327,6 +391,9 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 					   a->base->tensors[i].name);
 		if (have < all)
 			a->complete[a->complete_count++] = i;
+		else if ((err = gw_assembly_check_prints(a, i, why)))
+			return err;
 	}
+	a->pass = GW_PASS_PROPOSALS;
 	return partial || put == a->complete_count ? 0 : name_missing(a, put, why);
 }

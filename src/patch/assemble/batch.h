@@ -1,9 +1,11 @@
 /*
- * Batches: how a rank tells what its part of a version is. It compares its tensors with the base where they lie, and
- * only the changes travel. Format: proto/PUBLISH.md. This is the writer; patch/assemble/assembly.h reads.
+ * Batches: the records in which a rank describes its share of a version. Format: proto/PUBLISH.md. This is the writer;
+ * patch/assemble/assembly.h reads.
  */
 #ifndef GW_PATCH_BATCH_H
 #define GW_PATCH_BATCH_H
+
+#include <string.h>
 
 #include "patch/assemble/box.h"
 #include "patch/diff/scan.h"
@@ -13,44 +15,50 @@ enum {
 	GW_PUT_RANKS_MAX = 4096,
 	GW_BATCH_MAX = 240 * 1024,     /* bytes */
 	GW_BATCH_STRETCH = 224 * 1024, /* bytes of the elements that one record tells of, at most */
+	GW_BATCH_CHANGES_MAX = 16384,  /* So many changes of any width fit into one record. */
+	GW_OLD_BITS_MAX = 96 * 1024,   /* bytes of one pub_old */
 	GW_RING_SLOTS = 32,	       /* batches of a rank under way */
 	GW_RING_BYTES = GW_RING_SLOTS * GW_BATCH_MAX,
 };
 
-enum gw_batch_record { GW_BATCH_PART = 1, GW_BATCH_CHANGES = 2, GW_BATCH_BITS = 3 };
+enum gw_batch_record {
+	GW_BATCH_PART = 1,
+	GW_BATCH_CHANGES = 2,
+	GW_BATCH_BITS = 3,
+	/* Only a rank that owns tiles sends these: */
+	GW_BATCH_CLAIM = 4,
+	GW_BATCH_TILE_CHANGES = 5,
+	GW_BATCH_PROPOSAL = 6,
+	GW_BATCH_TILE = 7,
+	GW_BATCH_BODY = 8,
+};
+
+/* Such a rank sends a version in three passes, and each begins when all ranks have ended the one before. */
+enum gw_batch_pass { GW_PASS_CLAIMS, GW_PASS_PROPOSALS, GW_PASS_BODIES };
 
 struct gw_batch_writer {
 	uint8_t *p; /* room for GW_BATCH_MAX bytes */
 	size_t n;
-	uint64_t compared; /* bytes that those tell of */
-	/* Takes the n bytes at p, and sets p to room for the next. */
+	/* Takes the n bytes at p. */
 	int (*send)(void *ctx, struct gw_batch_writer *w);
 	void *ctx;
-	struct gw_changes_buf changes;
-	uint8_t *rounded; /* room for GW_BATCH_STRETCH bytes, if any part is rounded */
 };
 
-/* A part of a tensor, and what is known of its old bits: `base`, or `copy` if `known`, or nothing. */
-struct gw_batch_part {
-	uint32_t tensor;
-	unsigned width;
-	const struct gw_box *box;
-	const uint8_t *bits; /* the box's elements */
-	const uint8_t *base; /* the whole tensor, or NULL */
-	uint8_t *copy;	     /* the box's elements, or NULL; it becomes what was sent */
-	int known;
-	/* If not NULL, `bits` are twice as wide, and this rounds n of them into `out` while they are in the cache. */
-	int (*round)(const uint8_t *bits, uint64_t n, uint8_t *out);
-};
+/* The tensors that the daemon holds for ranks that keep scales. */
+static inline int gw_batch_is_scale(const char *name)
+{
+	return strstr(name, "scale") != NULL;
+}
 
-/* Errors are those of send and round. */
-int gw_batch_put(struct gw_batch_writer *w, const struct gw_batch_part *part);
+/* All errors are those of `send`. This begins a record; *rest is room for so many bytes behind its number. */
+int gw_batch_record(struct gw_batch_writer *w, enum gw_batch_record kind, uint32_t number, size_t bytes, uint8_t **rest);
+/* Writes a part. With `prints`, which are the old fingerprint and the new, it is a claim, and nothing follows it. */
+int gw_batch_part(struct gw_batch_writer *w, uint32_t tensor, const struct gw_box *box, const uint64_t prints[4]);
+/* One of these two follows a part of that many elements. */
+int gw_batch_bits(struct gw_batch_writer *w, uint64_t elements, unsigned width, const uint8_t *bits);
+int gw_batch_changes(struct gw_batch_writer *w, uint64_t elements, unsigned width, const struct gw_tile_changes *c);
+/* Writes a count, the places less `first`, and the new bits, which take 4 + count * (4 + width) bytes. */
+void gw_batch_pack_changes(uint8_t *out, const uint32_t *at, const uint8_t *bits, size_t count, unsigned width, uint32_t first);
 int gw_batch_flush(struct gw_batch_writer *w);
-/* Adds the records that another writer holds. */
-int gw_batch_append(struct gw_batch_writer *w, const struct gw_batch_writer *from);
-
-/* The changes of n elements of a box from `first` on, numbered from 0; how many. */
-size_t gw_batch_scan(struct gw_changes_buf *b, const struct gw_box *box, uint64_t first, uint32_t n, unsigned width,
-		     const uint8_t *tensor, const uint8_t *bits);
 
 #endif

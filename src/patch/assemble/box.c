@@ -1,5 +1,10 @@
 #include "patch/assemble/box.h"
 
+#include <string.h>
+
+#include "base/num.h"
+#include "patch/fingerprint.h"
+
 void gw_box_whole(struct gw_box *b, const struct gw_tensor *t)
 {
 	b->dims = t->rank;
@@ -45,6 +50,73 @@ uint64_t gw_box_element(const struct gw_box *b, uint64_t i, uint64_t *left)
 		stride *= b->whole[k];
 	}
 	return element;
+}
+
+void gw_box_elements(const struct gw_box *b, uint64_t first, const uint32_t *at, size_t count, uint64_t *elements)
+{
+	uint64_t end = 0, shift = 0, left; /* of the run at hand */
+
+	for (size_t i = 0; i < count; i++) {
+		if (at[i] >= end) {
+			shift = gw_box_element(b, first + at[i], &left) - at[i];
+			end = at[i] + left;
+		}
+		elements[i] = shift + at[i];
+	}
+}
+
+uint64_t gw_box_before(const struct gw_box *b, uint64_t element)
+{
+	uint64_t count = 0, stride = 1, inner = b->elements;
+
+	for (unsigned k = 0; k < b->dims; k++)
+		stride *= b->whole[k];
+	for (unsigned k = 0; k < b->dims && stride != inner; k++) {
+		uint64_t i;
+
+		stride /= b->whole[k];
+		inner /= b->size[k];
+		i = element / stride;
+		element %= stride;
+		if (i < b->start[k] || i - b->start[k] >= b->size[k])
+			return i < b->start[k] ? count : count + b->size[k] * inner;
+		count += (i - b->start[k]) * inner;
+	}
+	return count + element;
+}
+
+void gw_box_split(const struct gw_box *b, unsigned axis, struct gw_box *outer, struct gw_box *inner)
+{
+	outer->dims = inner->dims = 0;
+	for (unsigned k = 0; k < b->dims; k++) {
+		struct gw_box *to = k < axis ? outer : inner;
+
+		to->whole[to->dims] = b->whole[k];
+		to->start[to->dims] = b->start[k];
+		to->size[to->dims++] = b->size[k];
+	}
+	(void)gw_box_settle(outer);
+	(void)gw_box_settle(inner);
+}
+
+void gw_box_gather(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n, uint8_t *out)
+{
+	for (uint64_t at = 0, run; at < n; at += run) {
+		const uint64_t element = gw_box_element(b, first + at, &run);
+
+		run = gw_min_u64(run, n - at);
+		memcpy(out + at * width, tensor + element * width, run * width);
+	}
+}
+
+void gw_box_print(const struct gw_box *b, unsigned width, const uint8_t *bits, int is_whole, uint64_t print[2])
+{
+	print[0] = print[1] = 0;
+	for (uint64_t at = 0, run; at < b->elements; at += run) {
+		const uint64_t element = gw_box_element(b, at, &run);
+
+		gw_print_run(print, width, element, bits + (is_whole ? element : at) * width, run);
+	}
 }
 
 void gw_box_ranges(const struct gw_box *b, uint64_t *ranges)

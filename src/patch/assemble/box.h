@@ -21,6 +21,16 @@ void gw_box_whole(struct gw_box *b, const struct gw_tensor *t);
 int gw_box_settle(struct gw_box *b);
 /* Element i < elements of the box as an element of the tensor; *left: how many of its run there are from it on. */
 uint64_t gw_box_element(const struct gw_box *b, uint64_t i, uint64_t *left);
+/* The same for the elements first + at[i], which rise. */
+void gw_box_elements(const struct gw_box *b, uint64_t first, const uint32_t *at, size_t count, uint64_t *elements);
+/* The reverse: how many elements of the box, which is not empty, come before that element of the tensor. */
+uint64_t gw_box_before(const struct gw_box *b, uint64_t element);
+/* The dimensions before `axis`, and the others, as two boxes. */
+void gw_box_split(const struct gw_box *b, unsigned axis, struct gw_box *outer, struct gw_box *inner);
+/* Copies n elements of the box, from `first` on, out of the whole tensor. */
+void gw_box_gather(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n, uint8_t *out);
+/* The box's part of the tensor's fingerprint. `bits` are the box's own, or the whole tensor's. */
+void gw_box_print(const struct gw_box *b, unsigned width, const uint8_t *bits, int is_whole, uint64_t print[2]);
 
 /* A box in short, for who keeps many: start and size of each dimension, 2 * dims numbers. */
 void gw_box_ranges(const struct gw_box *b, uint64_t *ranges);

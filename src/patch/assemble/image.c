@@ -4,17 +4,18 @@
 #include <string.h>
 
 #include "patch/assemble/assembly_inside.h"
-#include "patch/diff/fold_inside.h"
-#include "patch/disk/disk.h"
+#include "patch/fingerprint.h"
 
 enum { LINE = 64 };
 
 /* --- which tensors there are --- */
 
+/* Until the image is laid out, `p` points to the fingerprint. */
 static struct gw_tensor tensor_of(const struct gw_patch_tensor *t)
 {
 	return (struct gw_tensor){.name = t->name,
 				  .shape = t->shape,
+				  .p = (const uint8_t *)t->print_new,
 				  .bytes = t->bytes,
 				  .rank = (uint8_t)t->rank,
 				  .dtype = (uint8_t)t->dtype};
@@ -46,19 +47,62 @@ static int follow_patch(struct gw_image *im, const struct gw_patch *pt)
 	return 0;
 }
 
-static int lay_out(struct gw_image *im)
+static int lay_out(struct gw_image *im, int has_prints)
 {
+	im->prints = gw_arena_array(&im->arena, im->count, sizeof *im->prints);
+	if (!im->prints)
+		return GW_ENOMEM;
 	for (struct gw_tensor *t = im->tensors; t < im->tensors + im->count; t++) {
 		t->name = gw_arena_copy(&im->arena, t->name, strlen(t->name));
 		t->shape = t->rank ? gw_arena_copy(&im->arena, t->shape, t->rank * sizeof *t->shape) : &t->bytes;
 		t->offset = im->bytes;
+		if (has_prints)
+			memcpy(im->prints[t - im->tensors], t->p, sizeof *im->prints);
 		t->p = NULL;
+		im->tensor_bytes += t->bytes;
 		im->bytes += gw_div_up(t->bytes, LINE) * LINE;
 		if (!t->name || !t->shape)
 			return GW_ENOMEM;
 	}
 	im->bytes += LINE;
 	return 0;
+}
+
+static int plan_tiles(struct gw_image *im)
+{
+	struct gw_diff d = {.rows = gw_arena_array(&im->arena, im->count, sizeof *d.rows), .row_count = im->count};
+	int err;
+
+	im->rows = d.rows;
+	im->first_tiles = gw_arena_array(&im->arena, (size_t)im->count + 1, sizeof *im->first_tiles);
+	err = im->rows && im->first_tiles ? 0 : GW_ENOMEM;
+	for (uint32_t i = 0; !err && i < im->count; i++) {
+		const struct gw_tensor *t = &im->tensors[i];
+
+		err = gw_diff_plan_row(&d, &d.rows[i], t, t, gw_diff_axis(&d, im->tensors, im->count, i));
+		d.rows[i].item = i;
+		im->first_tiles[i + 1] = im->first_tiles[i] + d.rows[i].tiling.count;
+	}
+	if (err)
+		return err;
+	gw_diff_pair(&d);
+	for (uint32_t i = 0; i < im->count; i++) {
+		const struct gw_tensor *t = &im->tensors[i];
+		const uint64_t coding = t->dtype | d.rows[i].axis << 8 | (d.rows[i].companion ? d.rows[i].rule << 16 : 0);
+
+		im->layout = gw_siphash13(im->layout, coding, t->name, strlen(t->name));
+		im->layout = gw_siphash13(im->layout, 0, t->shape, t->rank * sizeof *t->shape);
+	}
+	im->tiles = calloc(im->first_tiles[im->count] + 1, sizeof *im->tiles);
+	return im->tiles ? 0 : GW_ENOMEM;
+}
+
+void gw_image_sum_prints(struct gw_image *im)
+{
+	im->print[0] = im->print[1] = 0;
+	for (const struct gw_tensor *t = im->tensors; t < im->tensors + im->count; t++)
+		gw_model_print_add(im->print, t->name, gw_dtype_name((enum gw_dtype)t->dtype), t->rank, t->shape,
+				   im->prints[t - im->tensors]);
 }
 
 int gw_image_new(struct gw_image **out, const struct gw_image_source *from, const char *name)
@@ -78,7 +122,13 @@ int gw_image_new(struct gw_image **out, const struct gw_image_source *from, cons
 	for (uint32_t i = 0; !err && i < from->count; i++)
 		err = follow_patch(im, from->patches[i].pt);
 	if (!err)
-		err = lay_out(im);
+		err = lay_out(im, !from->base);
+	if (!err)
+		err = plan_tiles(im);
+	if (!err && !from->base) {
+		gw_image_sum_prints(im);
+		err = from->last && memcmp(im->print, from->last->info.to_print, sizeof im->print) ? GW_EFINGERPRINT : 0;
+	}
 	if (!err)
 		err = gw_checkpoint_of_tensors(&im->checkpoint, name, im->tensors, im->count);
 	if (!err)
@@ -92,76 +142,6 @@ int gw_image_new(struct gw_image **out, const struct gw_image_source *from, cons
 	return err;
 }
 
-/* --- their bits --- */
-
-/* Each worker makes whole tensors by itself, because most of a model's tensors are too small to share. */
-struct filler {
-	struct gw_chain chain;
-	struct gw_diag why;
-	int err;
-};
-
-struct filling {
-	struct gw_image *im;
-	struct filler *fillers;
-};
-
-static int fill_tensor(void *arg, size_t i, unsigned worker)
-{
-	const struct filling *f = arg;
-	const struct gw_tensor *t = &f->im->tensors[i];
-	struct filler *w = &f->fillers[worker];
-
-	if (!w->err)
-		w->err = gw_chain_tensor_into(&w->chain, t->name, f->im->memory + t->offset, t->bytes);
-	return w->err;
-}
-
-static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool,
-			struct gw_diag *why)
-{
-	struct filling f = {im, calloc(pool->width, sizeof *f.fillers)};
-	struct gw_pool serial = gw_pool_serial();
-	int err = f.fillers ? 0 : GW_ENOMEM;
-
-	for (unsigned i = 0; !err && i < pool->width; i++) {
-		f.fillers[i].chain = (struct gw_chain){from->base, from->patches,     from->count,	 &serial,
-						       NULL,	   &f.fillers[i].why, from->last != NULL};
-		err = gw_chain_init(&f.fillers[i].chain);
-	}
-	if (!err)
-		err = pool->run(pool, im->count, fill_tensor, &f);
-	for (unsigned i = 0; f.fillers && i < pool->width; i++) {
-		if (err && f.fillers[i].err == err && f.fillers[i].why.text[0])
-			(void)gw_diag_set(why, err, "%s", f.fillers[i].why.text);
-		gw_chain_free(&f.fillers[i].chain);
-	}
-	free(f.fillers);
-	return err;
-}
-
-int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8_t *memory, struct gw_pool *pool,
-		  struct gw_diag *why)
-{
-	uint64_t print[2];
-	int err;
-
-	im->memory = memory;
-	for (uint32_t i = 0; i < im->count; i++)
-		im->tensors[i].p = memory + im->tensors[i].offset;
-	err = fill_tensors(im, from, pool, why);
-	if (!err)
-		gw_image_keep_files(im, from);
-	if (!err && from->base)
-		err = gw_checkpoint_check(from->base, why);
-	if (err || !from->last)
-		return err;
-	err = gw_disk_prints(im->checkpoint, pool, NULL, NULL, print, why);
-	if (!err && memcmp(print, from->last->info.to_print, sizeof print))
-		return gw_diag_set(why, GW_EFINGERPRINT, "the weights do not have the published fingerprint");
-	return err;
-}
-
 void gw_image_free(struct gw_image *im)
 {
 	if (!im)
@@ -172,7 +152,6 @@ void gw_image_free(struct gw_image *im)
 	gw_arena_reset(&im->arena);
 	free(im->tensors);
 	free(im->tiles);
-	free(im->rows);
 	free(im);
 }
 
@@ -194,6 +173,27 @@ uint32_t gw_image_tensors(const struct gw_image *im)
 const struct gw_tensor *gw_image_tensor(const struct gw_image *im, uint32_t i)
 {
 	return &im->tensors[i];
+}
+
+void gw_image_coding(const struct gw_image *im, uint32_t i, uint8_t *axis, uint32_t *companion)
+{
+	*axis = (uint8_t)im->rows[i].axis;
+	*companion = im->rows[i].companion ? im->rows[i].companion->item + 1 : 0;
+}
+
+const uint64_t *gw_image_prints(const struct gw_image *im)
+{
+	return (const uint64_t *)im->prints;
+}
+
+uint64_t gw_image_layout(const struct gw_image *im)
+{
+	return im->layout | 1;
+}
+
+int gw_image_is_damaged(const struct gw_image *im)
+{
+	return im->is_damaged;
 }
 
 int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes)

@@ -143,12 +143,12 @@ static int is_sparse(size_t coded, const struct gw_tile_changes *c, size_t n, un
 }
 
 size_t gw_body_pack_sparse(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
-			   const uint8_t *old, size_t n, unsigned width, uint8_t *out)
+			   const uint8_t *old, const uint64_t *hot, size_t n, unsigned width, uint8_t *out)
 {
 	size_t coded = 0;
 
 	if (m && c->n <= n / SPARSE) /* a change takes about a byte */
-		coded = gw_tile_code(k->coder, m, old, (uint32_t)(n / width), NULL, c, out + 1, n - 1);
+		coded = gw_tile_code(k->coder, m, old, (uint32_t)(n / width), hot, c, out + 1, n - 1);
 	return is_sparse(coded, c, n, width) ? finish(out, GW_MODE_CODED, coded, gw_body_base(c, width)) : 0;
 }
 

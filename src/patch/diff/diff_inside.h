@@ -12,6 +12,7 @@
 #include "patch/diff/scan.h"
 
 struct gw_diff;
+struct gw_diff_worker;
 
 /* A name of either version. old or new_ is NULL where it has none. */
 struct gw_diff_row {
@@ -25,6 +26,8 @@ struct gw_diff_row {
 	struct gw_diff_row *companion; /* patch/codec/companion.h, or NULL */
 	unsigned rule;                 /* by which it is */
 	int heated;
+	int is_coded_elsewhere; /* No tile is coded here, so the row is never heated. */
+	int names_companion;    /* Tiles that were coded elsewhere may depend on the companion. */
 	struct gw_diff_row *next_cold; /* in the diff's queue */
 	struct gw_hot *hot; /* what changes of the companion, while the row is at hand; NULL: nothing does */
 };
@@ -71,6 +74,10 @@ struct gw_diff_source {
 	int (*stored)(void *ctx, const struct gw_diff_file *f, const struct gw_diff_stored *carried, const uint8_t **p);
 	/* When all is read: whether it can be believed. The report is complete, but for patch_bytes. */
 	int (*check)(void *ctx, struct gw_diff *d);
+	/* A source that knows the changes has these two in place of `tile`. The first writes places and new bits to
+	 * w->changes. The second sets *old to NULL if the source lacks the tile's old bits. */
+	int (*changes)(void *ctx, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w, size_t *n);
+	int (*old)(void *ctx, const struct gw_diff_row *r, uint32_t tile, uint8_t *room, const uint8_t **old);
 };
 
 /* Scratch of one worker. */
@@ -85,9 +92,9 @@ struct gw_diff_worker {
 
 /* What is kept of a coded tile, beside its body. */
 struct gw_diff_coded {
-	uint32_t size;
-	struct gw_tile_changes changes; /* in the worker's memory */
-	uint64_t print_old[2], print_new[2];
+	uint32_t size, changed;
+	uint64_t print_change[2]; /* what the tensor's fingerprint gains */
+	struct gw_non_finite non_finite;
 };
 
 struct gw_diff {
@@ -102,9 +109,10 @@ struct gw_diff {
 	struct gw_diff_worker *workers; /* pool->width */
 	struct gw_model *model[GW_PATCH_DTYPES];
 	struct gw_diff_row *cold; /* rows that wait for gw_diff_heat_queued */
-	/* For a source that knows the changes already: codes a tile of a row without a companion into the worker's body. ctx
-	 * is the source's. */
+	/* For a source that knows the changes: puts a tile's body into the worker's. ctx is the source's. Both fingerprints of
+	 * each row begin as its old one, and base_print is that of the old model. */
 	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_coded *out);
+	const uint64_t *base_print;
 	struct gw_diff_report report;
 	struct gw_diag *why;
 };
@@ -143,8 +151,13 @@ int gw_diff_fetch(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile,
 void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t);
 int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		 struct gw_diff_tile *out);
-/* Its parts of the tensor's fingerprints: from the old bits; from that and the changes. */
-void gw_diff_sum_old(const struct gw_diff_tile *t, uint64_t print_old[2]);
+/* What gw_diff_look does for a source that knows the changes. Without old bits, only the changes' places count. */
+int gw_diff_look_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+		       struct gw_diff_tile *out);
+/* Codes a tile of such a source into the worker's body. */
+int gw_diff_code_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+		       struct gw_diff_coded *out);
+/* Its part of the tensor's new fingerprint, from that of the old one and the changes. */
 void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], uint64_t print_new[2]);
 
 /* Finds companions, when all rows are planned. */

@@ -104,7 +104,7 @@ int gw_diff_heat_queued(struct gw_diff *d)
 
 void gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r)
 {
-	if (!r->companion || r->heated)
+	if (!r->companion || r->heated || r->is_coded_elsewhere)
 		return;
 	(void)gw_diff_want(d, r->companion);
 	r->heated = 1;

@@ -102,8 +102,11 @@ void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t)
 int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		 struct gw_diff_tile *out)
 {
-	int err = gw_diff_fetch(d, r, tile, worker, out);
+	int err;
 
+	if (d->source->changes)
+		return gw_diff_look_known(d, r, tile, worker, out);
+	err = gw_diff_fetch(d, r, tile, worker, out);
 	if (!err)
 		gw_diff_compare(d, worker, out);
 	return err;

@@ -78,9 +78,9 @@ static int look(void *arg, size_t i, unsigned worker)
 	uint32_t elements;
 	int err = gw_diff_look(s->d, r, s->jobs[i].tile, worker, &t);
 
-	if (!err)
+	if (!err && t.old)
 		err = sample_of(w, r->new_->dtype, &sample);
-	if (err)
+	if (err || !t.old)
 		return err;
 	elements = (uint32_t)(t.rect.rows * t.rect.cols);
 	if (s->round == LEARN)

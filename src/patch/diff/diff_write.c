@@ -75,7 +75,7 @@ static void update_print(uint64_t lane[2], unsigned width, const struct gw_tile_
 	}
 }
 
-void gw_diff_sum_old(const struct gw_diff_tile *t, uint64_t print_old[2])
+static void sum_old_tile(const struct gw_diff_tile *t, uint64_t print_old[2])
 {
 	const struct gw_print_window window = {
 		.width = t->width,
@@ -116,7 +116,7 @@ static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 	if (err)
 		return err;
 	/* The sum comes first, because its arithmetic hides the wait for the old bits. */
-	gw_diff_sum_old(&t, s->print_old);
+	sum_old_tile(&t, s->print_old);
 	gw_diff_compare(d, worker, &t);
 	gw_diff_sum_new(&t, s->print_old, s->print_new);
 	s->changed = t.changes.n;
@@ -133,10 +133,9 @@ static int do_coded(struct gw_diff *d, struct slot *s, unsigned worker)
 	int err = d->coded(d->source->ctx, s->row, (uint32_t)s->index, worker, &c);
 
 	s->size = c.size;
-	s->changed = c.changes.n;
-	count_non_finite(d, s, c.changes.old_bits, c.changes.new_bits, c.changes.n);
-	memcpy(s->print_old, c.print_old, sizeof s->print_old);
-	memcpy(s->print_new, c.print_new, sizeof s->print_new);
+	s->changed = c.changed;
+	s->non_finite = c.non_finite;
+	memcpy(s->print_new, c.print_change, sizeof s->print_new);
 	return err;
 }
 
@@ -190,7 +189,7 @@ static int do_slot(void *arg, size_t i, unsigned worker)
 
 	switch (s->kind) {
 	case SLOT_TILE:
-		err = w->d->coded && !s->row->companion ? do_coded(w->d, s, worker) : do_tile(w->d, s, worker);
+		err = w->d->coded ? do_coded(w->d, s, worker) : do_tile(w->d, s, worker);
 		break;
 	case SLOT_CHUNK:
 		err = do_chunk(w->d, s, worker);
@@ -275,6 +274,8 @@ static int sum_rows(void *arg, size_t from, size_t to)
 	for (const struct gw_diff_row *r = d->rows + from; r < d->rows + to; r++) {
 		const int is_same = r->kind == GW_TENSOR_CHANGED && !memcmp(r->print_old, r->print_new, sizeof r->print_old);
 
+		if (is_same && d->base_print)
+			continue;
 		add_print(is_same ? both : before, r->old, r->print_old);
 		add_print(after, is_same ? NULL : r->new_, r->print_new);
 	}
@@ -292,7 +293,7 @@ static void write_row(struct writing *w, const struct gw_diff_row *r)
 	put_name(&w->table, w->last, t->name);
 	w->last = t->name;
 	w->tensors++;
-	gw_wr_u8(&w->table, (uint8_t)(r->kind | (r->hot ? r->rule << 4 : 0)));
+	gw_wr_u8(&w->table, (uint8_t)(r->kind | (r->hot || r->names_companion ? r->rule << 4 : 0)));
 	gw_wr_u8(&w->table, t->dtype);
 	gw_wr_u8(&w->table, t->rank);
 	gw_wr_u8(&w->table, (uint8_t)r->axis);
@@ -545,6 +546,10 @@ static int write_all(struct writing *w)
 		err = flush(w);
 	if (!err)
 		err = gw_pool_ranges(d->pool, d->row_count, sum_rows, d);
+	for (int k = 0; d->base_print && k < 2; k++) { /* Only the rows that changed were summed. */
+		d->report.to_print[k] += d->base_print[k] - d->report.from_print[k];
+		d->report.from_print[k] = d->base_print[k];
+	}
 	w->into = &w->table;
 	w->last = NULL;
 	for (uint32_t i = 0; !err && i < d->file_count; i++)

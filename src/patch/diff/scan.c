@@ -173,3 +173,14 @@ const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struc
 	}
 	return out;
 }
+
+void gw_elements_scatter(uint8_t *to, unsigned width, const uint32_t *at, const uint8_t *bits, size_t n)
+{
+	enum { AHEAD = 32 };
+
+	for (size_t i = 0; i < n; i++) {
+		if (i + AHEAD < n)
+			__builtin_prefetch(to + (size_t)at[i + AHEAD] * width, 1);
+		gw_element_store(to + (size_t)at[i] * width, width, gw_element_load(bits + i * width, width));
+	}
+}

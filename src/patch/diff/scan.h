@@ -24,6 +24,8 @@ void gw_changes_buf_free(struct gw_changes_buf *b);
 size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, uint64_t n,
 		   unsigned width, uint32_t base);
 
+/* The reverse: stores n elements at their places. */
+void gw_elements_scatter(uint8_t *to, unsigned width, const uint32_t *at, const uint8_t *bits, size_t n);
 
 /* Copies a tile's elements out of a tensor, row by row. Returns where they lie: in `out`, or in the tensor where the
  * tile is one stretch of it. */

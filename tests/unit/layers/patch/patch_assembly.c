@@ -73,17 +73,24 @@ static int put(struct round *r, uint32_t rank, int has_base)
 	static uint8_t room[GW_BATCH_MAX];
 	const struct gw_tensor *t = gw_image_tensor(r->image, 0);
 	struct gw_batch_writer w = {.p = room, .send = take, .ctx = r};
+	struct gw_tile_changes changes = {0};
+	struct gw_changes_buf found;
 	struct gw_box box;
 	int err;
 
 	r->rank = rank;
 	gw_box_whole(&box, t);
-	ck_assert_int_eq(gw_changes_buf_init(&w.changes), 0);
-	err = gw_batch_put(&w, &(struct gw_batch_part){
-				       .width = 2, .box = &box, .bits = r->next.t->p, .base = has_base ? t->p : NULL});
+	ck_assert_int_eq(gw_changes_buf_init(&found), 0);
+	for (uint64_t at = 0; has_base && at < box.elements; at += 1024)
+		changes.n = gw_scan_run(&found, changes.n, t->p + 2 * at, r->next.t->p + 2 * at, 1024, 2, (uint32_t)at);
+	changes.at = found.at;
+	changes.new_bits = found.new_bits;
+	err = gw_batch_part(&w, 0, &box, NULL);
+	if (!err)
+		err = has_base ? gw_batch_changes(&w, box.elements, 2, &changes) : gw_batch_bits(&w, box.elements, 2, r->next.t->p);
 	if (!err)
 		err = gw_batch_flush(&w);
-	gw_changes_buf_free(&w.changes);
+	gw_changes_buf_free(&found);
 	return err;
 }
 

@@ -1,0 +1,230 @@
+/* Ranks that own tiles: the fingerprints that they claim, old bits for those that guessed wrong, and coding tables. */
+#include <string.h>
+
+#include "patch/assemble/assembly_inside.h"
+
+/* Old bits are loaded for so many tensors at a time that they make this share of the model, or this many bytes. */
+enum { WINDOW_SHARE = 64, WINDOW_BYTES_MIN = 4 << 20 };
+
+/* --- claims --- */
+
+/* A plain part has only the sum of its changes so far. */
+static void complete_plain_part(const struct gw_tensor *t, struct gw_assembly_part *p)
+{
+	struct gw_box box;
+
+	gw_box_of_ranges(&box, t, p->ranges);
+	gw_box_print(&box, gw_tensor_width(t), t->p, 1, p->old_print);
+	p->new_print[0] += p->old_print[0];
+	p->new_print[1] += p->old_print[1];
+}
+
+int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why)
+{
+	struct gw_assembly_tensor *t = &a->tensors[i];
+	const uint64_t *published = a->base->prints[i];
+	uint64_t old_print[2] = {0, 0};
+	int agree = 1;
+
+	for (struct gw_assembly_part *p = t->parts; p && t->is_claimed && t->has_plain_parts; p = p->next)
+		if (!a->ranks[p->rank].owns_tiles)
+			complete_plain_part(&a->base->tensors[i], p);
+	for (const struct gw_assembly_part *p = t->parts; p; p = p->next) {
+		if (p->new_print[0] != p->first->new_print[0] || p->new_print[1] != p->first->new_print[1])
+			return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s",
+					   p->first->rank, p->rank, a->base->tensors[i].name);
+		agree &= !memcmp(p->old_print, p->first->old_print, sizeof p->old_print);
+		for (int k = 0; p == p->first && k < 2; k++) {
+			old_print[k] += p->old_print[k];
+			t->new_print[k] += p->new_print[k];
+		}
+	}
+	if (t->is_claimed && (!agree || memcmp(old_print, published, sizeof old_print) != 0))
+		t->guess = memcmp(t->new_print, published, sizeof t->new_print) ? GW_GUESS_WRONG : GW_GUESS_NEW_BITS;
+	return 0;
+}
+
+/* --- old bits --- */
+
+int gw_assembly_want_old_bits(struct gw_assembly *a)
+{
+	const uint64_t most = gw_max_u64(a->base->bytes / WINDOW_SHARE, WINDOW_BYTES_MIN);
+	int is_needed = 0;
+
+	for (; a->window_end < a->base->count && gw_image_wanted_bytes(a->base) < most; a->window_end++) {
+		is_needed |= a->tensors[a->window_end].guess != GW_GUESS_RIGHT;
+		if (a->tensors[a->window_end].guess == GW_GUESS_WRONG)
+			gw_image_want(a->base, a->window_end);
+	}
+	return is_needed || a->window_end < a->base->count;
+}
+
+size_t gw_assembly_old_bits(struct gw_assembly *a, uint32_t rank, uint8_t out[GW_OLD_BITS_MAX])
+{
+	struct gw_assembly_rank *k = &a->ranks[rank];
+	const struct gw_assembly_part *p;
+	size_t n = 0;
+
+	while (n + 16 <= GW_OLD_BITS_MAX && (p = gw_assembly_claim(k, k->corrected)) && p->tensor < a->window_end) {
+		const struct gw_tensor *t = &a->base->tensors[p->tensor];
+		const enum gw_assembly_guess guess = a->tensors[p->tensor].guess;
+		const unsigned width = gw_tensor_width(t);
+		struct gw_box box;
+		uint64_t elements = 0;
+
+		gw_box_of_ranges(&box, t, p->ranges);
+		if (guess == GW_GUESS_WRONG) {
+			elements = gw_min_u64(box.elements - k->corrected_elements, (GW_OLD_BITS_MAX - n - 8) / width);
+			gw_box_gather(&box, width, t->p, k->corrected_elements, elements, out + n + 8);
+		}
+		if (guess != GW_GUESS_RIGHT) {
+			gw_put_le32(out + n, k->corrected);
+			gw_put_le32(out + n + 4, (uint32_t)(elements * width));
+			n += 8 + elements * width;
+		}
+		k->corrected_elements = (k->corrected_elements + elements) % box.elements;
+		k->corrected += !k->corrected_elements;
+	}
+	return n;
+}
+
+/* --- coding tables --- */
+
+int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_rd *r)
+{
+	struct gw_model *model = NULL;
+	struct gw_rd proposal;
+	enum gw_dtype dtype;
+	uint64_t weight;
+	int err;
+
+	gw_rd_sub(r, bytes, &proposal);
+	weight = gw_rd_u64(&proposal);
+	dtype = (enum gw_dtype)gw_rd_u8(&proposal);
+	err = proposal.err || !gw_dtype_name(dtype) ? GW_EMALFORMED : gw_model_read(&model, dtype, &proposal);
+	if (!err)
+		err = gw_rd_end(&proposal);
+	if (!err && (!a->proposals[dtype].model || weight > a->proposals[dtype].weight)) {
+		gw_model_free(a->proposals[dtype].model);
+		a->proposals[dtype] = (struct gw_assembly_proposal){model, weight};
+	} else {
+		gw_model_free(model);
+	}
+	return err;
+}
+
+int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
+{
+	int err = gw_assembly_drain(a, why);
+
+	gw_assembly_copy_ties(a);
+	for (uint32_t i = 0; !err && i < a->base->count; i++) {
+		const struct gw_assembly_tensor *t = &a->tensors[i];
+
+		for (uint32_t tile = 0; t->has_left_tiles && tile < a->diff.rows[i].tiling.count; tile++)
+			if (t->tiles[tile].is_left)
+				gw_image_want_tile(a->base, i, tile);
+		a->diff.rows[i].is_coded_elsewhere = !t->has_left_tiles && !t->has_plain_parts && !t->twin;
+	}
+	return err;
+}
+
+/* Summing the ranks' samples would take two more passes, and tables that are learned from one share are nearly as good. */
+int gw_assembly_choose_models(struct gw_assembly *a, struct gw_wr *models)
+{
+	struct gw_model **model = a->diff.model;
+	int learns = 0, err;
+
+	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
+		learns |= a->own_changes[i] > a->proposals[i].weight;
+	err = learns ? gw_assembly_learn(a) : 0;
+	for (unsigned i = 0; !err && i < GW_PATCH_DTYPES; i++) {
+		if (a->proposals[i].model && (!model[i] || a->own_changes[i] <= a->proposals[i].weight)) {
+			gw_model_free(model[i]);
+			model[i] = a->proposals[i].model;
+			a->proposals[i].model = NULL;
+		}
+		if (model[i])
+			gw_model_write(model[i], models);
+	}
+	a->has_learned = 1;
+	a->pass = GW_PASS_BODIES;
+	return err ? err : models->err;
+}
+
+/* --- bodies --- */
+
+int gw_assembly_take_tile(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t part, struct gw_rd *r)
+{
+	const struct gw_assembly_part *p = gw_assembly_claim(k, part);
+	const uint32_t tile = gw_rd_u32(r);
+	struct gw_diff_coded c;
+	struct gw_tile_rect rect;
+
+	c.size = gw_rd_u32(r);
+	c.changed = gw_rd_u32(r);
+	c.non_finite.rose = gw_rd_u32(r);
+	c.non_finite.fell = gw_rd_u32(r);
+	c.non_finite.nans = gw_rd_u32(r);
+	c.print_change[0] = gw_rd_u64(r);
+	c.print_change[1] = gw_rd_u64(r);
+	if (r->err || !p || k->coded.size || tile >= a->diff.rows[p->tensor].tiling.count)
+		return GW_EMALFORMED;
+	gw_tiling_rect(&a->diff.rows[p->tensor].tiling, tile, &rect);
+	k->tensor = p->tensor;
+	k->tile = tile;
+	k->tile_bytes = rect.rows * rect.cols * gw_tensor_width(&a->base->tensors[p->tensor]);
+	k->coded = c;
+	gw_wr_free(&k->body);
+	gw_wr_init(&k->body, c.size);
+	if (c.size <= GW_BODY_EXTRA || c.size > k->tile_bytes + GW_BODY_EXTRA)
+		return GW_EMALFORMED;
+	return c.changed && c.changed <= rect.rows * rect.cols ? 0 : GW_EMALFORMED;
+}
+
+/* The check word of coded changes covers their old bits, so only a host that has those can check it. */
+static int check_body(const struct gw_assembly *a, const struct gw_assembly_rank *k, const uint8_t *body)
+{
+	const struct gw_tensor *t = &a->base->tensors[k->tensor];
+	enum gw_patch_mode mode;
+	const uint8_t *payload;
+	uint32_t base;
+	size_t n;
+
+	if (body[0] == GW_MODE_CODED)
+		return a->diff.model[t->dtype] ? 0 : GW_EMALFORMED;
+	if (gw_body_open(body, k->coded.size, &mode, &payload, &n, &base))
+		return GW_EDIGEST;
+	if (mode == GW_MODE_RAW)
+		return n == k->tile_bytes ? 0 : GW_EMALFORMED;
+	return mode == GW_MODE_ZSTD || (mode == GW_MODE_PLANES && gw_tensor_width(t) > 1) ? 0 : GW_EMALFORMED;
+}
+
+int gw_assembly_take_body(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t bytes, struct gw_rd *r,
+			  struct gw_diag *why)
+{
+	const uint8_t *body = gw_rd_bytes(r, bytes);
+	struct gw_assembly_tile *t;
+	int err;
+
+	if (!body || !bytes || !k->coded.size || bytes > k->coded.size - k->body.n)
+		return GW_EMALFORMED;
+	if (bytes < k->coded.size) {
+		gw_wr_bytes(&k->body, body, bytes);
+		if (k->body.n < k->coded.size)
+			return k->body.err;
+		body = k->body.p;
+	}
+	t = &a->tensors[k->tensor].tiles[k->tile];
+	err = check_body(a, k, body);
+	if (!err && !t->coded.size) { /* Otherwise a replica has been quicker. */
+		t->coded = k->coded;
+		t->body_at = gw_scratch_reserve(&a->spool, t->coded.size);
+		t->body_sum = gw_scratch_sum(&a->spool, body, t->coded.size, t->body_at);
+		err = gw_scratch_write(&a->spool, body, t->coded.size, t->body_at);
+		if (err)
+			return gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err));
+	}
+	k->coded.size = 0;
+	return err;
+}

@@ -1,0 +1,457 @@
+#include "patch/assemble/share.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "patch/assemble/checksum.h"
+#include "patch/assemble/share_inside.h"
+#include "patch/element.h"
+#include "patch/fingerprint.h"
+
+enum { LINE_BYTES = 64, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
+
+int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
+{
+	struct gw_share *s = calloc(1, sizeof *s);
+	int err;
+
+	if (!s)
+		return GW_ENOMEM;
+	*s = (struct gw_share){.pool = pool, .version = 1};
+	gw_arena_init(&s->arena, SIZE_MAX / 2);
+	gw_wr_init(&s->arriving, SIZE_MAX / 2);
+	s->workers = calloc(pool->width, sizeof *s->workers);
+	s->tensors = calloc((size_t)tensors + 1, sizeof *s->tensors);
+	s->count = s->tensors ? tensors : 0;
+	err = s->workers && s->tensors ? 0 : GW_ENOMEM;
+	for (struct gw_share_worker *w = s->workers; !err && w < s->workers + pool->width; w++) {
+		gw_wr_init(&w->bodies, SIZE_MAX / 2);
+		w->rounded = malloc(GW_BATCH_STRETCH);
+		err = w->rounded ? gw_changes_buf_init(&w->changes) : GW_ENOMEM;
+	}
+	if (err)
+		gw_share_free(s);
+	else
+		*out = s;
+	return err;
+}
+
+int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
+		      int is_mirrored)
+{
+	if (i >= s->count || companion > s->count || axis >= gw_max_u64(t->rank, 1))
+		return GW_EMALFORMED;
+	s->tensors[i].is = t;
+	s->tensors[i].axis = (uint8_t)axis;
+	s->tensors[i].companion = companion;
+	s->tensors[i].is_mirrored = (uint8_t)is_mirrored;
+	if (companion)
+		s->tensors[companion - 1].users++;
+	return 0;
+}
+
+/* --- comparing --- */
+
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out)
+{
+	const unsigned width = gw_dtype_width((enum gw_dtype)s->tensors[tensor].is->dtype);
+	struct gw_copy **at = &s->tensors[tensor].copies, *c;
+	uint64_t run, first = box->elements ? gw_box_element(box, 0, &run) : 0;
+
+	if (box->elements > UINT32_MAX)
+		return GW_ELIMIT;
+	/* A part that is put twice gets a second copy, and the daemon refuses the claims. */
+	for (; (c = *at) && c->first <= first; at = &c->next)
+		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
+			break;
+	if (!c || c->first > first) {
+		uint8_t *bits = aligned_alloc(LINE_BYTES, (box->elements * width / LINE_BYTES + 1) * LINE_BYTES);
+
+		c = bits ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
+		if (!c) {
+			free(bits);
+			return GW_ENOMEM;
+		}
+		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first, .bits = bits};
+		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
+		gw_box_ranges(box, c->ranges);
+		*at = c;
+	}
+	c->put_in = s->version;
+	s->added++;
+	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
+	*out = c;
+	return 0;
+}
+
+static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, size_t count)
+{
+	uint32_t *at = realloc(c->at, (c->changes + count) * sizeof *at);
+	uint8_t *bits = realloc(c->new_bits, (c->changes + count) * c->width);
+
+	c->at = at ? at : c->at;
+	c->new_bits = bits ? bits : c->new_bits;
+	if (!at || !bits)
+		return GW_ENOMEM;
+	memcpy(at + c->changes, found->at, count * sizeof *at);
+	memcpy(bits + c->changes * c->width, found->new_bits, count * c->width);
+	c->changes += count;
+	return 0;
+}
+
+static int find_changes(struct gw_copy *c, const uint8_t *old, const uint8_t *bits, gw_share_rounding *round,
+			struct gw_share_worker *w)
+{
+	const uint64_t most = GW_BATCH_STRETCH / c->width;
+	size_t count = 0;
+	int err = 0;
+
+	for (uint64_t at = 0; !err && at < c->elements; at += most) {
+		const uint64_t n = gw_min_u64(most, c->elements - at);
+
+		if (round && (err = round(bits + 2 * at * c->width, n, w->rounded)))
+			return err;
+		count = gw_scan_run(&w->changes, count, old + at * c->width, round ? w->rounded : bits + at * c->width, n,
+				    c->width, (uint32_t)at);
+		if (count && (at + n == c->elements || count + most > GW_TILE_ELEMENTS_MAX)) {
+			err = keep_changes(c, &w->changes, count);
+			count = 0;
+		}
+	}
+	return err;
+}
+
+int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round, unsigned worker)
+{
+	int err = 0;
+
+	if (c->state != GW_COPY_EMPTY)
+		return find_changes(c, c->bits, bits, round, &s->workers[worker]);
+	if (round)
+		err = round(bits, c->elements, c->bits);
+	else if (c->elements)
+		memcpy(c->bits, bits, c->elements * c->width);
+	c->state = err ? GW_COPY_EMPTY : GW_COPY_FRESH;
+	return err;
+}
+
+/* --- other old bits --- */
+
+static void forget_changes(struct gw_copy *c)
+{
+	free(c->at);
+	free(c->new_bits);
+	free(c->slices);
+	c->at = NULL;
+	c->new_bits = c->slices = NULL;
+	c->changes = 0;
+}
+
+/* Keeps the new bits, and puts `old` in the place of the copy. NULL stands for the new bits. */
+static int replace_old_bits(struct gw_copy *c, const uint8_t *old, struct gw_share_worker *w)
+{
+	int err;
+
+	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
+	forget_changes(c);
+	c->state = GW_COPY_UNSUMMED;
+	c->published_in = 0;
+	err = old ? find_changes(c, old, c->bits, NULL, w) : 0;
+	if (old && !err)
+		memcpy(c->bits, old, c->elements * c->width);
+	return err;
+}
+
+static int guess_from(const struct gw_checkpoint *checkpoint, const struct gw_tensor *t, struct gw_copy *c,
+		      const struct gw_box *box, struct gw_share_worker *w)
+{
+	const struct gw_tensor *saved = gw_checkpoint_find(checkpoint, t->name);
+	uint8_t *old;
+	int err;
+
+	if (!saved || saved->dtype != t->dtype || saved->bytes != t->bytes)
+		return 0;
+	old = malloc(c->elements * c->width);
+	if (!old)
+		return GW_ENOMEM;
+	gw_box_gather(box, c->width, saved->p, 0, c->elements, old);
+	err = replace_old_bits(c, old, w);
+	free(old);
+	return err;
+}
+
+/* --- fingerprints --- */
+
+static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct gw_tiling *tiling)
+{
+	enum { STEP = 512 };
+	const int is_side_by_side = c->changes && tiling->by_rows && tiling->rows > 1 && tiling->slices > 1;
+	uint64_t elements[STEP], old[STEP];
+
+	if (is_side_by_side && !c->slices && !(c->slices = malloc(c->changes)))
+		return GW_ENOMEM;
+	memcpy(c->prints + 2, c->prints, 2 * sizeof *c->prints);
+	c->new_checksum = c->checksum;
+	for (size_t first = 0; first < c->changes; first += STEP) {
+		const size_t n = gw_min_u64(STEP, c->changes - first);
+		const uint8_t *new_bits = c->new_bits + first * c->width;
+		const uint32_t *at = c->at + first;
+
+		for (size_t i = 0; i < n; i++) {
+			const uint64_t bits = gw_element_load(c->bits + (size_t)at[i] * c->width, c->width);
+
+			gw_element_store((uint8_t *)old + i * c->width, c->width, bits);
+			c->new_checksum +=
+				gw_checksum_change(at[i], c->width, bits, gw_element_load(new_bits + i * c->width, c->width));
+		}
+		gw_box_elements(box, 0, at, n, elements);
+		gw_print_update(c->prints + 2, c->width, elements, old, new_bits, n);
+		for (size_t i = 0; is_side_by_side && i < n; i++)
+			c->slices[first + i] = (uint8_t)(elements[i] % tiling->cols / tiling->slice_cols);
+	}
+	return 0;
+}
+
+/* A damaged copy becomes empty. */
+static int sum_copy(const struct gw_share *s, struct gw_copy *c, const struct gw_box *box)
+{
+	const uint64_t checksum = gw_checksum(c->bits, c->elements * c->width);
+
+	if (c->state == GW_COPY_SUMMED && checksum != c->checksum) {
+		c->state = GW_COPY_EMPTY;
+		c->published_in = 0;
+		return 0;
+	}
+	if (c->state != GW_COPY_SUMMED)
+		gw_box_print(box, c->width, c->bits, 0, c->prints);
+	c->checksum = checksum;
+	c->state = GW_COPY_SUMMED;
+	return sum_changes(c, box, &s->tensors[c->tensor].row->tiling);
+}
+
+struct summing {
+	struct gw_share *share;
+	const struct gw_checkpoint *checkpoint;
+	struct gw_copy **parts;
+};
+
+static int sum_part(void *arg, size_t i, unsigned worker)
+{
+	const struct summing *job = arg;
+	struct gw_share *s = job->share;
+	struct gw_copy *c = job->parts[i];
+	struct gw_box box;
+	int err = 0;
+
+	gw_copy_box(s, c, &box);
+	if (c->state == GW_COPY_FRESH && job->checkpoint)
+		err = guess_from(job->checkpoint, s->tensors[c->tensor].is, c, &box, &s->workers[worker]);
+	return err ? err : sum_copy(s, c, &box);
+}
+
+static int check_copies(const struct gw_share *s, struct gw_diag *why)
+{
+	for (uint32_t i = 0; i < s->part_count; i++)
+		if (s->parts[i]->state == GW_COPY_EMPTY)
+			return gw_diag_set(why, GW_EDIGEST,
+					   "the rank's copy of the previous %s is damaged and will be replaced; publish this "
+					   "version again, and check the host's memory",
+					   s->tensors[s->parts[i]->tensor].is->name);
+	return 0;
+}
+
+/* --- the plan --- */
+
+static void forget_plan(struct gw_share *s)
+{
+	for (uint32_t i = 0; i < s->diff.row_count; i++)
+		s->tensors[s->diff.rows[i].item].row = NULL;
+	gw_diff_free(&s->diff);
+	s->diff = (struct gw_diff){.pool = s->pool};
+	gw_arena_reset(&s->arena);
+	gw_wr_free(&s->arriving);
+	gw_wr_init(&s->arriving, SIZE_MAX / 2);
+	s->part_count = 0;
+}
+
+static int plan_part(struct gw_share *s, struct gw_copy *c)
+{
+	struct gw_share_tensor *t = &s->tensors[c->tensor];
+	struct gw_share_row *held;
+	int err = 0;
+
+	if (!t->row) {
+		s->rows[s->diff.row_count].first_part = s->part_count;
+		t->row = &s->diff.rows[s->diff.row_count++];
+		t->row->item = c->tensor;
+		err = gw_diff_plan_row(&s->diff, t->row, t->is, t->is, t->axis);
+	}
+	held = &s->rows[t->row - s->diff.rows];
+	held->parts++;
+	held->covered += c->elements;
+	s->parts[s->part_count++] = c;
+	return err;
+}
+
+/* Numbers the parts that have elements, and writes the others. */
+static int plan(struct gw_share *s, struct gw_batch_writer *w)
+{
+	const size_t rows = gw_min_u64(s->added, s->count);
+	struct gw_box box;
+	int err;
+
+	forget_plan(s);
+	s->parts = gw_arena_array(&s->arena, s->added, sizeof(struct gw_copy *));
+	s->rows = gw_arena_array(&s->arena, rows, sizeof *s->rows);
+	s->diff.rows = calloc(rows + 1, sizeof *s->diff.rows);
+	err = s->parts && s->rows && s->diff.rows ? 0 : GW_ENOMEM;
+	for (uint32_t i = 0; i < s->count; i++) {
+		for (struct gw_copy *c = s->tensors[i].copies; !err && c; c = c->next) {
+			if (c->put_in == s->version && c->elements) {
+				err = plan_part(s, c);
+			} else if (c->put_in == s->version) {
+				gw_copy_box(s, c, &box);
+				err = gw_batch_part(w, i, &box, NULL);
+			}
+		}
+	}
+	return err;
+}
+
+/* --- sending --- */
+
+int gw_share_has_new_parts(const struct gw_share *s)
+{
+	return s->new_parts != 0;
+}
+
+/* The claims go out in rounds, so that the daemon hears from a rank that reads a slow checkpoint. */
+int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, struct gw_batch_writer *w, struct gw_diag *why)
+{
+	struct gw_box box;
+	int err = plan(s, w);
+
+	for (uint32_t first = 0, end = 0; !err && first < s->part_count;) {
+		for (uint64_t bytes = 0; end < s->part_count && bytes < CLAIMED_AT_ONCE_BYTES; end++)
+			bytes += s->parts[end]->elements * s->parts[end]->width;
+		err = s->pool->run(s->pool, end - first, sum_part, &(struct summing){s, checkpoint, s->parts + first});
+		for (; !err && first < end; first++) {
+			gw_copy_box(s, s->parts[first], &box);
+			err = gw_batch_part(w, s->parts[first]->tensor, &box, s->parts[first]->prints);
+		}
+		if (!err)
+			err = gw_batch_flush(w);
+	}
+	return check_copies(s, why) ? GW_EDIGEST : err;
+}
+
+int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n)
+{
+	struct gw_box box;
+	struct gw_rd r;
+	int err = 0;
+
+	for (gw_rd_init(&r, records, n); !err && gw_rd_left(&r);) {
+		const uint32_t part = gw_rd_u32(&r), bytes = gw_rd_u32(&r);
+		const uint8_t *bits = gw_rd_bytes(&r, bytes);
+		struct gw_copy *c = bits && part < s->part_count ? s->parts[part] : NULL;
+
+		if (!c || s->arriving.n + bytes > c->elements * c->width)
+			return GW_EMALFORMED;
+		gw_wr_bytes(&s->arriving, bits, bytes);
+		err = s->arriving.err;
+		if (err || (bytes && s->arriving.n < c->elements * c->width))
+			continue;
+		s->arriving.n = 0;
+		gw_copy_box(s, c, &box);
+		err = replace_old_bits(c, bytes ? s->arriving.p : NULL, s->workers);
+		if (!err)
+			err = sum_copy(s, c, &box);
+	}
+	return err;
+}
+
+int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_batch_writer *w, struct gw_diag *why)
+{
+	struct gw_box box;
+	int err = plan(s, w);
+
+	if (!err)
+		err = s->pool->run(s->pool, s->part_count, sum_part, &(struct summing){s, NULL, s->parts});
+	if (!err)
+		err = check_copies(s, why);
+	for (uint32_t i = 0; !err && i < s->part_count; i++) {
+		struct gw_copy *c = s->parts[i];
+		const struct gw_tile_changes changes = {c->changes, c->at, NULL, c->new_bits};
+
+		gw_copy_box(s, c, &box);
+		err = gw_batch_part(w, c->tensor, &box, NULL);
+		if (!err && follows_own_version && c->published_in && c->published_in == s->published)
+			err = gw_batch_changes(w, c->elements, c->width, &changes);
+		else if (!err && !(err = replace_old_bits(c, NULL, NULL)))
+			err = gw_batch_bits(w, c->elements, c->width, c->bits);
+	}
+	return err;
+}
+
+/* --- the end of a version --- */
+
+static int advance_part(void *arg, size_t i, unsigned worker)
+{
+	const struct gw_share *s = arg;
+	struct gw_copy *c = s->parts[i];
+
+	(void)worker;
+	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
+	memcpy(c->prints, c->prints + 2, 2 * sizeof *c->prints);
+	c->checksum = c->new_checksum;
+	c->published_in = s->version;
+	return 0;
+}
+
+static void end_copies(struct gw_share *s, struct gw_share_tensor *t, int drops_others)
+{
+	for (struct gw_copy **at = &t->copies, *c; (c = *at);) {
+		forget_changes(c);
+		if (c->state == GW_COPY_FRESH) /* The next version's checkpoint may still be the better guess. */
+			c->state = GW_COPY_EMPTY;
+		if (c->elements && c->state != GW_COPY_EMPTY && (c->put_in == s->version || !drops_others)) {
+			at = &c->next;
+		} else {
+			*at = c->next;
+			free(c->bits);
+			free(c);
+		}
+	}
+}
+
+void gw_share_end(struct gw_share *s, int is_published, int is_partial)
+{
+	if (is_published) {
+		(void)s->pool->run(s->pool, s->part_count, advance_part, s);
+		s->published = s->version;
+	}
+	for (uint32_t i = 0; (s->added || is_published) && i < s->count; i++)
+		end_copies(s, &s->tensors[i], is_published && (!is_partial || s->tensors[i].row));
+	forget_plan(s);
+	s->version++;
+	s->added = s->new_parts = 0;
+}
+
+void gw_share_free(struct gw_share *s)
+{
+	if (!s)
+		return;
+	forget_plan(s);
+	s->version++;
+	for (uint32_t i = 0; i < s->count; i++)
+		end_copies(s, &s->tensors[i], 1);
+	for (unsigned i = 0; s->workers && i < s->pool->width; i++) {
+		gw_changes_buf_free(&s->workers[i].changes);
+		gw_wr_free(&s->workers[i].bodies);
+		free(s->workers[i].rounded);
+	}
+	free(s->workers);
+	free(s->tensors);
+	free(s);
+}

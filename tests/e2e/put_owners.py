@@ -1,0 +1,243 @@
+#!/usr/bin/python3
+"""Ranks encode the tiles that they hold, and the daemon holds only those that straddle them. With --with-older, the library,
+the trainer's daemon and an island of the released build OLD take part instead."""
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import numpy as np
+from common import main
+from putting import PORT, Island, Specs, Weights, check, from_afar, refused, together, trainer_host
+
+from godwit import Published, Publisher
+from mesh import Host, Tools
+
+SPECS: Specs = {
+    "embed_tokens.weight": ("BF16", (4800, 512)),  # Its tiles are ranges of rows.
+    "lm_head.weight": ("BF16", (4800, 512)),
+    "l.down_proj.weight": ("U8", (1200, 4096)),  # Its tiles lie side by side, and depend on those of the scales.
+    "l.down_proj.weight_scale": ("U8", (1200, 512)),
+    "l.experts.down_proj": ("BF16", (12, 192, 256)),
+}
+MODEL_BYTES = 16_500_000
+Layout = Callable[[str], "tuple[int, int] | None"]
+"""Along which axis a tensor is cut, and by how many ranks the slices are rotated. None means that no rank puts it."""
+
+
+def whole_tiles(name: str) -> tuple[int, int] | None:
+    return None if name == "lm_head.weight" else (int("down_proj" in name), 0)
+
+
+def by_rows(name: str) -> tuple[int, int] | None:
+    return None if name == "lm_head.weight" else (0, 0)
+
+
+def scales_elsewhere(name: str) -> tuple[int, int] | None:
+    return (1, 1) if name.endswith("scale") else whole_tiles(name)
+
+
+class Relay:
+    """Passes the ranks' connections on to the daemon, and counts the bytes in both directions."""
+
+    def __init__(self, host: Host) -> None:
+        self.host, self.sizes = host, [0]
+        self.listener = socket.create_server((host.address, 0))
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self) -> None:
+        while True:
+            rank = self.listener.accept()[0]
+            with contextlib.suppress(OSError):
+                daemon = socket.create_connection((self.host.address, PORT))
+                for end, other in (rank, daemon), (daemon, rank):
+                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    threading.Thread(target=self._copy, args=(end, other), daemon=True).start()
+            del rank
+
+    def _copy(self, source: socket.socket, target: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 20):
+                self.sizes.append(len(data))
+                target.sendall(data)
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+    def ranks(self, count: int, **options: Any) -> list[Publisher]:
+        where = from_afar(self.host) | {"daemon": f"{self.host.address}:{self.listener.getsockname()[1]}"}
+        self.sizes.clear()
+        return [Publisher(rank=rank, ranks=count, **where, **options) for rank in range(count)]
+
+
+def step(w: Weights) -> Weights:
+    w.step()
+    w["lm_head.weight"] = w["embed_tokens.weight"].copy()
+    return w
+
+
+def put(p: Publisher, w: Weights, layout: Layout, number: int | None = None) -> None:
+    with p.version(number, wait=False) as version:
+        for name, bits in w.items():
+            if cut := layout(name):
+                axis, share = cut[0], (p.rank + cut[1]) % p.ranks
+                first, end = (bits.shape[axis] * i // p.ranks for i in (share, share + 1))
+                version.put(name, bits.take(range(first, end), axis), [first * (a == axis) for a in range(bits.ndim)])
+
+
+def publish(ranks: list[Publisher], w: Weights, layout: Layout, number: int | None = None) -> Published:
+    """One thread serves all ranks, so none may wait for another's next call."""
+    for p in ranks:
+        put(p, w, layout, number)
+    answers = {p.wait() for p in reversed(ranks)}
+    check(len(answers) == 1, f"the ranks were told {answers}")
+    return answers.pop()
+
+
+def held_bytes(host: Host) -> int:
+    """The base is the daemon's only shared memory while no rank of its own host is connected."""
+    assert host.process.popen
+    return 1024 * int(re.findall(r"RssShmem:\s*(\d+)", Path(f"/proc/{host.process.popen.pid}/status").read_text())[0])
+
+
+def owners(host: Host, w: Weights, island: Island, relay: Relay) -> None:
+    ranks = relay.ranks(4, checkpoint=host.lab.root / "v0")
+    for _ in range(2):
+        done = publish(ranks, step(w), whole_tiles)
+        check(not held_bytes(host), f"the daemon holds {held_bytes(host)} bytes, although the ranks own all tiles")
+        island.equals(done.version, w)
+    check(sum(relay.sizes) < 3 * done.patch_bytes, f"ranks with the checkpoint exchanged {sum(relay.sizes)} bytes for {done}")
+    for layout in scales_elsewhere, by_rows, whole_tiles:
+        for _ in range(2):
+            island.equals(publish(ranks, step(w), layout).version, w)
+        held = held_bytes(host)
+        check(not held if layout is whole_tiles else 0 < held < MODEL_BYTES / 2, f"{layout.__name__}: the daemon holds {held} bytes")
+
+
+def restarts(host: Host, w: Weights, island: Island, relay: Relay) -> None:
+    for options in {}, {"checkpoint": host.lab.root / "v0"}:
+        ranks = relay.ranks(2, **options)
+        check(publish(ranks, w, whole_tiles, ranks[0].newest).already, "ranks that hold the newest version changed it")
+        check(sum(relay.sizes) < 10_000, f"they exchanged {sum(relay.sizes)} bytes to prove that")
+        island.equals(publish(ranks, step(w), whole_tiles).version, w)
+    ranks = relay.ranks(3)
+    island.equals(publish(ranks, step(w), by_rows).version, w)
+    check(sum(relay.sizes) > MODEL_BYTES / 2, "ranks with later weights did without old bits")
+    ranks = relay.ranks(4)
+    island.equals(publish(ranks, step(w), whole_tiles).version, w)
+    relay.sizes.clear()
+    step(w)
+    for p in ranks[:3]:
+        put(p, w, whole_tiles)
+    with ranks[3].version(wait=False) as version:
+        host.kill()
+        host.start()
+        for name, bits in w.items():
+            if cut := whole_tiles(name):
+                version.put(name, np.split(bits, 4, cut[0])[3], [n * 3 // 4 * (a == cut[0]) for a, n in enumerate(bits.shape)])
+    island.equals(ranks[0].wait().version, w)
+    check(sum(relay.sizes) < MODEL_BYTES / 10, f"the copies did not outlive the daemon: {sum(relay.sizes)} bytes")
+
+
+def dead_rank(w: Weights, island: Island) -> None:
+    """The rank has ended the version, but the daemon still needs its tiles."""
+    ready, ended = os.pipe()
+    step(w)
+    if not (child := os.fork()):
+        try:
+            put(rank := Publisher(rank=1, ranks=2), w, whole_tiles)
+            os.write(ended, b"x")
+            rank.wait()
+        finally:
+            os._exit(1)
+    os.close(ended)
+    with refused("rank 1 disconnected"), Publisher(rank=0, ranks=2).version():
+        os.read(ready, 1)
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
+    island.equals(publish([Publisher(rank=r, ranks=2) for r in range(2)], w, whole_tiles).version, w)
+
+
+def damage_copies(bits: Any) -> None:
+    """Flips a bit wherever private memory has the first MiB of these bits, aligned like a rank's copy. To the weights
+    themselves that is only another change, and the island's engine has its weights in shared memory."""
+    start, copies = bits.tobytes()[:1 << 20], []
+    spans = re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:\[heap\])?$", Path("/proc/self/maps").read_text(), re.M)
+    with open("/proc/self/mem", "r+b", buffering=0) as memory:
+        for first, end in ((int(a, 16), int(b, 16)) for a, b in spans if int(b, 16) - int(a, 16) < 1 << 30):
+            for at in range(first, end, 1 << 20):
+                with contextlib.suppress(OSError):  # The range may have been unmapped since.
+                    data = os.pread(memory.fileno(), min(end - at, (1 << 20) + 64), at)
+                    for address in (at + found.start() for found in re.finditer(re.escape(start[:64]), data)):
+                        if address % 64 == 0 and os.pread(memory.fileno(), len(start), address) == start:
+                            copies.append(address)
+        flipped = bytes([start[512] ^ 1])
+        for address in copies:
+            with contextlib.suppress(OSError):
+                os.pwrite(memory.fileno(), flipped, address + 512)
+
+
+def damaged_copy(host: Host, w: Weights, island: Island) -> None:
+    ranks = [Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2, **from_afar(host))]
+    publish(ranks, step(w), whole_tiles)
+    damage_copies(w["embed_tokens.weight"][2400:])
+    step(w)
+
+    def fails(_: int, p: Publisher) -> None:
+        with refused("copy of the previous embed_tokens.weight is damaged"):
+            put(p, w, whole_tiles)
+            p.wait()
+
+    together(ranks, fails)
+    island.equals(publish(ranks, w, whole_tiles).version, w)
+
+
+def with_older(host: Host, w: Weights) -> None:
+    from upgrade import old_build  # noqa: PLC0415
+
+    old, new = Tools(old_build(os.environ.get("OLD", ""))), host.lab.tools
+    host.lab.tools = old
+    island = Island(host)
+
+    def released(**options: Any) -> Publisher:
+        with mock.patch.dict(os.environ, GODWIT_LIBRARY=str(old.build / ".libs/libgodwit.so.0")):
+            return Publisher(**options)
+
+    for tools in new, old:
+        host.stop()
+        host.lab.tools = tools
+        host.start()
+        for makers in (Publisher, Publisher), (released, released), (Publisher, released), (released, Publisher):
+            ranks = [make(rank=r, ranks=2, **(from_afar(host) if r else {})) for r, make in enumerate(makers)]
+            for layout in whole_tiles, whole_tiles, by_rows, scales_elsewhere:
+                island.equals(publish(ranks, step(w), layout).version, w)
+        print(f"new, released and mixed ranks publish through the {'new' if tools is new else 'released'} daemon to a released island")
+
+
+def test() -> None:
+    with trainer_host() as host:
+        w = step(Weights(SPECS))
+        Publisher(checkpoint=w.save(host.lab.root / "v0")).close()
+        if "--with-older" in sys.argv:
+            with_older(host, w)
+            return
+        island, relay = Island(host), Relay(host)
+        owners(host, w, island, relay)
+        print("the daemon holds only tiles that straddle ranks, or whose scales are elsewhere")
+        restarts(host, w, island, relay)
+        print("new ranks prove their weights or get the old bits, and copies outlive the daemon")
+        dead_rank(w, island)
+        damaged_copy(host, w, island)
+        print("a dead rank and a damaged copy fail one version")
+
+
+if __name__ == "__main__":
+    main(test)
