@@ -88,11 +88,11 @@ class Cable:
         with suppress(OSError), socket.create_connection(("127.0.0.1", PORT)) as daemon, daemon.makefile("rb") as frames:
             threading.Thread(target=forward, daemon=True).start()
             rank.sendall(frames.read(40))
-            previews = 0
+            long_frames = 0  # They are the coding tables, the preview and the answer.
             while length := frames.read(4):
                 frame = length + frames.read(int.from_bytes(length, "little") + 16)
-                previews += self._is_holding and len(frame) > 100
-                if previews > 1:
+                long_frames += self._is_holding and len(frame) > 100
+                if long_frames > 2:
                     self._is_holding, self.has_held = False, True
                 else:
                     rank.sendall(frame)

@@ -55,6 +55,7 @@ def test():
         stored_before = set(host.state.glob("objects/*/data"))
         s.begin(served[0])
         anchor = max(set(host.state.glob("objects/*/data")) - stored_before, key=lambda path: path.stat().st_size)
+        check(seed(host, "publish", served[0])["already"], "the base was not loaded")  # The host expects ranks, so it was not yet.
         with anchor.open("r+b") as f:
             f.seek(anchor.stat().st_size // 2)
             f.write(bytes(64))

@@ -2,6 +2,9 @@
  * Batches of two ranks: refused, or the image and the patch come to what a plain reading of proto/PUBLISH.md makes of
  * them. An input: batches, each behind one byte that holds its length and, in the highest bit, its rank. The version is
  * partial, but for an input of one byte.
+ *
+ * If the first byte is 0, both ranks own tiles, and each further empty batch ends a pass. The version is then refused, or
+ * its patch opens, leads from the image's fingerprint, and has only tiles that decode or are refused.
  */
 #include <assert.h>
 #include <string.h>
@@ -190,8 +193,73 @@ static void check(struct gw_assembly *a, const struct gw_image *im, const struct
 	gw_patch_close(pt);
 }
 
+/* --- ranks that own tiles --- */
+
+static int end_pass(struct gw_assembly *a, enum gw_batch_pass pass)
+{
+	static uint8_t old_bits[GW_OLD_BITS_MAX];
+	struct gw_wr models;
+	int err;
+
+	if (pass == GW_PASS_CLAIMS) {
+		err = gw_assembly_check(a, 1, NULL);
+		while (!err && gw_assembly_want_old_bits(a))
+			for (uint32_t rank = 0; rank < RANKS; rank++)
+				assert(gw_assembly_old_bits(a, rank, old_bits) <= 9 * data_bytes);
+		return err;
+	}
+	gw_wr_init(&models, GW_OLD_BITS_MAX);
+	err = gw_assembly_want_tiles(a, NULL);
+	if (!err)
+		err = gw_assembly_choose_models(a, &models);
+	gw_wr_free(&models);
+	return err;
+}
+
+static void check_owners_patch(struct gw_assembly *a, const struct gw_image *im)
+{
+	static const uint8_t zeros[ROOM];
+	struct gw_tile_decoder *d;
+	struct gw_diff_report report;
+	struct gw_tile_changes c;
+	struct gw_patch *pt;
+
+	if (gw_assembly_write(a, "patch", &report, NULL))
+		return;
+	assert(!gw_assembly_advance(a) && !gw_patch_open(&pt, files[1].p, files[1].n, NULL) && !gw_tile_decoder_new(&d));
+	for (uint32_t i = 0; i < TENSORS; i++) {
+		const struct gw_patch_tensor *row = gw_patch_find(pt, specs[i].name);
+
+		assert(!row || (!row->print_old[0] && !row->print_old[1]));
+		assert(!memcmp(gw_image_prints(im) + 2 * i, row ? (const void *)row->print_new : zeros, sizeof row->print_new));
+		if (row && !gw_tile_decode(d, pt, row, 0, zeros, NULL, &c))
+			assert(c.n <= row->elements);
+	}
+	gw_tile_decoder_free(d);
+	gw_patch_close(pt);
+}
+
+static void take_from_owners(struct gw_assembly *a, const struct gw_image *im, struct gw_rd *r)
+{
+	enum gw_batch_pass pass = GW_PASS_CLAIMS;
+	struct gw_rd batch;
+	int err = 0;
+
+	for (uint32_t rank = 0; rank < RANKS; rank++)
+		gw_assembly_expect_claims(a, rank);
+	while (!err && (gw_rd_left(r) || pass < GW_PASS_BODIES)) {
+		const unsigned head = gw_rd_left(r) ? gw_rd_u8(r) : 0;
+
+		gw_rd_sub(r, gw_min_u64(head & 127, gw_rd_left(r)), &batch);
+		err = !head && pass < GW_PASS_BODIES ? end_pass(a, pass++) : gw_assembly_take(a, head >> 7, batch.p, batch.n, NULL);
+	}
+	if (!err)
+		check_owners_patch(a, im);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 {
+	const int has_owners = n > 1 && !p[0];
 	struct gw_pool pool = gw_pool_serial();
 	uint8_t memory[(TENSORS + 1) * ROOM];
 	struct rank ranks[RANKS] = {0};
@@ -203,7 +271,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	assert(!gw_image_new(&im, &(struct gw_image_source){.base = checkpoint()}, "base") &&
 	       !gw_image_fill(im, &(struct gw_image_source){.base = checkpoint()}, memory, &pool, NULL) &&
 	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0, NULL}, NULL));
-	for (gw_rd_init(&r, p, n); !err && gw_rd_left(&r);) {
+	gw_rd_init(&r, has_owners ? p + 1 : p, n - (size_t)has_owners);
+	if (has_owners)
+		take_from_owners(a, im, &r);
+	while (!has_owners && !err && gw_rd_left(&r)) {
 		unsigned head = gw_rd_u8(&r);
 
 		gw_rd_sub(&r, gw_min_u64(head & 127, gw_rd_left(&r)), &batch);
@@ -211,7 +282,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 		if (!err)
 			read_batch(&ranks[head >> 7], &batch);
 	}
-	if (!err && !gw_assembly_check(a, n != 1, NULL))
+	if (!has_owners && !err && !gw_assembly_check(a, n != 1, NULL))
 		check(a, im, ranks);
 	gw_assembly_free(a);
 	gw_image_free(im);
