@@ -270,7 +270,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 
 	assert(!gw_image_new(&im, &(struct gw_image_source){.base = checkpoint()}, "base") &&
 	       !gw_image_fill(im, &(struct gw_image_source){.base = checkpoint()}, memory, &pool, NULL) &&
-	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0, NULL}, NULL));
+	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0, NULL, NULL}, NULL));
 	gw_rd_init(&r, has_owners ? p + 1 : p, n - (size_t)has_owners);
 	if (has_owners)
 		take_from_owners(a, im, &r);
