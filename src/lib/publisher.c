@@ -67,7 +67,7 @@ void godwit_publisher_free(struct godwit_publisher *p)
 {
 	if (!p)
 		return;
-	while (gw_put_is_busy(p, LINGER_MS) && (p->state == GW_PUT_OPEN || p->state == GW_PUT_PAUSED))
+	while (gw_put_is_busy(p, LINGER_MS) && gw_put_is_sending(p))
 		continue; /* An ended version still needs this rank's tiles. */
 	gw_put_disconnect(p);
 	gw_put_forget_base(p);

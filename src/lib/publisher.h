@@ -50,6 +50,7 @@ struct gw_put_watcher {
 	pthread_t thread;
 	int is_running, stop_fd, done_fd, err;
 	atomic_int must_stop, is_awaited;
+	int is_sending; /* It counts among those that the process waits for at its exit. */
 };
 
 struct gw_put_tensor {
@@ -148,6 +149,8 @@ int gw_put_send_batch(void *publisher, struct gw_batch_writer *w);
 void gw_put_take_answer(struct godwit_publisher *p);
 
 /* --- publisher_resend.c --- */
+/* Whether the daemon is there, and still needs a pass of an ended version. */
+int gw_put_is_sending(const struct godwit_publisher *p);
 /* Sends the next pass of an ended version if that is due, and is otherwise gw_put_hear. */
 int gw_put_step(struct godwit_publisher *p, int timeout_ms);
 /* Tells the daemon now and then that this rank is still putting. */

@@ -17,6 +17,7 @@ enum {
 	UNSUPERVISED_MS = 15000, /* for a service manager, or for a restart by `godwit up` */
 	LOSSES_MAX = 8,		 /* The version itself may be what ends the daemon. */
 	RETRY_MS = 100,
+	EXIT_MS = 10000,     /* A process that has failed must go, even if other ranks never end the version. */
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
@@ -49,6 +50,13 @@ static int write_pass(struct godwit_publisher *p)
 static int is_pass_due(const struct godwit_publisher *p)
 {
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
+}
+
+int gw_put_is_sending(const struct godwit_publisher *p)
+{
+	const enum gw_put_state state = p->state;
+
+	return p->version.stage == GW_STAGE_ENDED && (state == GW_PUT_OPEN || state == GW_PUT_PAUSED);
 }
 
 int gw_put_step(struct godwit_publisher *p, int timeout_ms)
@@ -119,6 +127,31 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 
 /* --- The watcher. One rank may wait for the answer while the others train, or wait for it in a collective. --- */
 
+/* A program may exit once it has ended a version, but the version still needs that rank's tiles. */
+static atomic_int senders;
+
+static void forget_senders(void)
+{
+	senders = 0;
+}
+
+__attribute__((constructor)) static void forget_senders_after_fork(void)
+{
+	(void)pthread_atfork(NULL, NULL, forget_senders);
+}
+
+__attribute__((destructor)) static void await_senders(void)
+{
+	for (int waited_ms = 0; senders && waited_ms < EXIT_MS; waited_ms++)
+		(void)poll(NULL, 0, 1);
+}
+
+static void set_sending(struct gw_put_watcher *w, int is_sending)
+{
+	senders += is_sending - w->is_sending;
+	w->is_sending = is_sending;
+}
+
 static void *watch(void *arg)
 {
 	struct godwit_publisher *p = arg;
@@ -135,7 +168,9 @@ static void *watch(void *arg)
 		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
 			break;
 		w->err = gw_put_step(p, 0);
+		set_sending(w, gw_put_is_sending(p));
 	}
+	set_sending(w, 0);
 	if (w->err) /* The other ranks must not wait for this one's next call. */
 		gw_put_send_abort(p, p->why.text[0] ? p->why.text : gw_err_text(w->err));
 	(void)eventfd_write(w->done_fd, 1);
@@ -159,8 +194,11 @@ void gw_put_watch(struct godwit_publisher *p)
 	w->stop_fd = eventfd(0, EFD_CLOEXEC);
 	w->done_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
-	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p))
+	set_sending(w, gw_put_is_sending(p));
+	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
+		set_sending(w, 0);
 		close_watcher(w);
+	}
 }
 
 int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms)

@@ -53,6 +53,8 @@ def test() -> None:
         ends("kept = step(); os.fork() or sys.exit(0); assert not os.wait()[1]", "a", 1, 1)
         ends("kept = step()", "ab", 0, 0)
         check(Publisher().newest == 2, "a script has ended before its version was published")
+        ends("import ctypes; kept = step(); log.flush(); ctypes.CDLL(None).exit(0)", "ab", 0, 0)  # as a program in C would
+        host.lab.wait("the version of a program that did not wait is published", 60, lambda: Publisher().newest == 3)
     print("a script whose last version is refused reports that, and exits with 1")
 
 

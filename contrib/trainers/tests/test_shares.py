@@ -283,9 +283,24 @@ def device(host):
         p.publish({"base_model.model.model.embed_tokens.weight": torch.ones(1)})
 
 
+def tiles(host):
+    """Replicas divide a tensor along the axis of its tiles, and leave one that is a single slice whole."""
+    shapes = {"q_proj.weight": (2048, 300), "o_proj.weight": (300, 2048), "k_proj.weight": (2047, 300)}
+    tensors = {name: torch.ones(shape, dtype=torch.bfloat16) for name, shape in shapes.items()}
+    (start := host.lab.root / "tiles").mkdir()
+    save_file(tensors, start / "model.safetensors")
+    with godwit.Publisher(checkpoint=start) as p, p.version() as version, mock.patch.object(shares, "PIECE_ELEMENTS", 1):
+        with mock.patch.object(version, "put", side_effect=version.put) as put:
+            for rank in range(3):
+                shares.put_share(version, tensors.items(), shares.Replicas(rank, 3))
+    pieces = {name: sorted(tuple(call.args[1].shape) for call in put.call_args_list if call.args[0] == name) for name in shapes}
+    check(pieces == {"q_proj.weight": [(640, 300), (640, 300), (768, 300)], "o_proj.weight": [(300, 640), (300, 640), (300, 768)],
+                     "k_proj.weight": [(2047, 300)]}, f"tiles are cut: {pieces}")
+
+
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device"):
+    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
