@@ -120,7 +120,8 @@ static int bridge_from_base(struct making *m, struct gw_bridge *bridge)
 	if (gw_digest_equal(&bridge->anchor, &start.last) && !gw_digest_equal(&bridge->source.manifest, &start.last)) {
 		char *reverse = gw_reverse_bridge_path(m->ws->dir, &start.last);
 
-		err = reverse ? bridge_both_ways(m, (struct gw_stored_version){&start, reverse}, bridge->source, bridge) : GW_ENOMEM;
+		err = reverse ? bridge_both_ways(m, (struct gw_stored_version){&start, reverse}, bridge->source, bridge)
+			      : GW_ENOMEM;
 		free(reverse);
 		return err;
 	}

@@ -21,16 +21,17 @@ struct gw_bridge_order {
 		GW_IS_BASE,	/* It is a new base, and its bridge only carries files. */
 		GW_LEAVES_BASE, /* It need not resemble the base, and gets no bridge from there. */
 	} base;
-	const struct gw_chain *chain;	      /* leads to the anchor's version, together with `step` */
-	const char *step;		      /* a patch file, or NULL */
-	const struct gw_chain *previous_run;  /* leads to the source of the bridge from that run, or is NULL */
+	const struct gw_chain *chain;	     /* leads to the anchor's version, together with `step` */
+	const char *step;		     /* a patch file, or NULL */
+	const struct gw_chain *previous_run; /* leads to the source of the bridge from that run, or is NULL */
 };
 
 /* Stores the bridges, and puts them in the place of the listed ones in `bridges`. A failure is only logged. */
 void gw_bridges_make(struct gw_bridges *bridges, const struct gw_workspace *ws, const struct gw_new_object *anchor,
 		     const struct gw_bridge_order *order);
 /* Drops the bridges of an anchor that is not published after all. */
-void gw_bridges_discard(const struct gw_bridges *bridges, const struct gw_workspace *ws, const struct gw_digest *anchor);
+void gw_bridges_discard(const struct gw_bridges *bridges, const struct gw_workspace *ws,
+			const struct gw_digest *anchor);
 
 /* The file with the reverse bridge, which leads from this anchor back to the run's base; malloced. The next bridge is
  * encoded against the base's bits, and this is the smallest form of them. */

@@ -29,7 +29,7 @@ struct gw_repair {
 	int is_working, has_base;
 	struct gw_job *waiting;
 	struct gw_publish_job *waiting_work;
-	uint64_t surveyed; /* gw_store_damage when the last survey began */
+	uint64_t surveyed;	 /* gw_store_damage when the last survey began */
 	struct gw_chain refuted; /* the last chain that was intact but wrong, or zero */
 	/* While there is damage: */
 	struct gw_damage damage;
@@ -52,7 +52,8 @@ static void describe(struct gw_repair *r)
 
 	r->text.text[0] = 0;
 	if (gw_repair_is_refuted(r))
-		(void)gw_diag_set(&r->text, GW_ENOPATH, "the chain to version %llu does not have its signed fingerprint%s%s",
+		(void)gw_diag_set(&r->text, GW_ENOPATH,
+				  "the chain to version %llu does not have its signed fingerprint%s%s",
 				  (unsigned long long)r->refuted.version, outlook, r->failure.text);
 	else if (d->pieces)
 		(void)gw_diag_set(&r->text, GW_EDIGEST, "the %s version %llu is damaged%s%s",
@@ -106,7 +107,8 @@ static int replace_work(struct gw_job *job, unsigned worker)
 	if (base->image && gw_digest_equal(&base->manifest, &d->chain.last))
 		return gw_derive_anchor_from_image(d, base->image);
 	if (!gw_digest_equal(&r->damage.id, &d->chain.cumulative))
-		return gw_diag_set(&d->why, GW_ENOENT, "no peer or mirror has a good copy, and the weights are not in memory");
+		return gw_diag_set(&d->why, GW_ENOENT,
+				   "no peer or mirror has a good copy, and the weights are not in memory");
 	/* The patches that a damaged cumulative patch stands for may still lead to the version. */
 	d->chain.cumulative = (struct gw_digest){0};
 	return gw_derive_anchor(d);
@@ -219,8 +221,7 @@ static void survey_done(struct gw_job *job, int err)
 	r->damage = r->found;
 	r->anchor = r->order.chain.anchor.manifest;
 	describe(r);
-	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held &&
-	    !gw_publisher_end_doubt(p, NULL))
+	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !gw_publisher_end_doubt(p, NULL))
 		r->has_base = start(r, replace_work, replace_done);
 }
 
@@ -279,7 +280,8 @@ int gw_repair_is_refuted(const struct gw_repair *r)
 {
 	const struct gw_chain now = gw_publisher_chain(r->p);
 
-	return !gw_digest_is_zero(&r->refuted.last) && gw_digest_equal(&r->refuted.anchor.manifest, &now.anchor.manifest);
+	return !gw_digest_is_zero(&r->refuted.last) &&
+	       gw_digest_equal(&r->refuted.anchor.manifest, &now.anchor.manifest);
 }
 
 const char *gw_repair_trouble(const struct gw_repair *r)
