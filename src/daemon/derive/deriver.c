@@ -145,6 +145,8 @@ void gw_deriver_release(void *deriver)
 	if (!s->is_made)
 		return;
 	s->busy = s->is_made = 0;
+	if (s->order.stored)
+		s->order.stored(s->ctx, NULL);
 	if (!atomic_exchange(&s->stop, 0)) {
 		s->done(s->ctx, &s->order, s->err);
 	} else if (!s->err && bytes) { /* It was signed, but nobody will hear of it. */

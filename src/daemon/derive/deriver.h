@@ -24,7 +24,8 @@ struct gw_derivation {
 	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
 	/* The tensors of the chain's version, or NULL. Until they are recalled, they save decoding every step. */
 	const struct gw_checkpoint *newest;
-	/* May be NULL. It is told of the stored object, and `done` then waits for gw_deriver_release(). */
+	/* May be NULL. It is told of the stored object, and `done` then waits for gw_deriver_release(). It is
+	 * called with NULL when nothing waits any longer. */
 	void (*stored)(void *ctx, const struct gw_digest *id);
 	/* Results: */
 	struct gw_diff_report report;

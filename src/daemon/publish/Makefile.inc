@@ -8,6 +8,7 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/publish_anchor.c src/daemon/publish/publish_anchor.h \
 	src/daemon/publish/publish_base.c src/daemon/publish/publish_base.h \
 	src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h src/daemon/publish/publish_shorten.c \
+	src/daemon/publish/publish_head.c \
 	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h \
 	src/daemon/publish/publish_mirror.c src/daemon/publish/publish_mirror.h \
 	src/daemon/publish/publish_record.c src/daemon/publish/publish_record.h \

@@ -1,5 +1,5 @@
-/* Inside the publisher: publish.c signs heads and publishes versions, publish_begin.c starts from what is on the disk,
- * publish_shorten.c has skips and anchors made, and knows the folders of versions. */
+/* Inside the publisher: publish.c publishes versions, publish_head.c signs heads, publish_begin.c starts from what is on
+ * the disk, publish_shorten.c has skips and anchors made, and knows the folders of versions. */
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
@@ -84,9 +84,14 @@ void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *obje
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
 /* How a publication ended, for the log, `seed status` and the node, which makes room. */
 void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version);
-/* Of the timers. */
-void gw_publisher_renew(void *p);
+/* Of the timer `idle`. */
 void gw_publisher_rest(void *p);
+
+/* --- publish_head.c --- */
+/* Signs a head for the record, and gives it to the node and the mirror. */
+void gw_publisher_announce(struct gw_publisher *p);
+/* Of the timer `renew`. */
+void gw_publisher_renew(void *p);
 
 /* --- publish_begin.c --- */
 /* What `health` should say about the publisher p may have changed. */

@@ -407,6 +407,7 @@ struct gw_mirror_keeper {
 	struct gw_bytes now, next; /* heads, malloced: being written; to be written then */
 	const struct gw_root *root; /* for the next */
 	struct gw_diag why;
+	atomic_int is_abandoned; /* stops a background copy */
 	/* The job does not touch these. */
 	struct gw_diag failure;
 	uint64_t began_ns, newest;
@@ -419,7 +420,6 @@ static int copy_ahead(const struct gw_mirror_folder *f, const struct gw_digest *
 	struct run r = {.f = f, .why = why};
 	int err;
 
-	*f->spared = gw_le64(id->b);
 	gw_map_init(&r.reached, 0);
 	gw_map_init(&r.listed, 0);
 	err = f->bucket ? 0 : prepare(&r);
@@ -445,18 +445,20 @@ static void done(struct gw_job *job, int err)
 {
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 	const char *text = !err ? "" : k->why.text[0] ? k->why.text : gw_err_text(err);
+	const int is_abandoned = atomic_exchange(&k->is_abandoned, 0);
 
-	if (err && err != GW_EINTR)
+	if (err && err != GW_EINTR && !is_abandoned)
 		GW_LOG(mirror_behind, "folder", k->dir, "error", text, NULL);
 	(void)gw_utf8_clean(k->failure.text, sizeof k->failure.text, text);
 	if (k->folder.has_head)
 		k->newest = k->folder.newest;
 	free((void *)k->now.p);
 	k->now = (struct gw_bytes){0};
-	if (err == GW_EINTR)
+	if (err == GW_EINTR && !is_abandoned)
 		return;
 	begin(k);
-	k->ended(k->ctx);
+	if (!is_abandoned) /* It would be taken for the end of the next copy. */
+		k->ended(k->ctx);
 }
 
 static void begin(struct gw_mirror_keeper *k)
@@ -466,6 +468,8 @@ static void begin(struct gw_mirror_keeper *k)
 	k->now = k->next;
 	k->next = (struct gw_bytes){0};
 	k->folder.root = k->root;
+	if (k->folder.is_background)
+		*k->folder.spared = gw_le64(k->now.p);
 	k->why.text[0] = 0;
 	k->began_ns = gw_clock_mono_ns();
 	k->job.work = work;
@@ -487,6 +491,16 @@ void gw_mirror_keeper_head(struct gw_mirror_keeper *k, const struct gw_root *roo
 	k->next = (struct gw_bytes){copy, n};
 	k->root = root;
 	begin(k);
+}
+
+void gw_mirror_keeper_abandon(struct gw_mirror_keeper *k)
+{
+	free((void *)k->next.p);
+	k->next = (struct gw_bytes){0};
+	if (!k->now.p)
+		return;
+	k->is_abandoned = 1;
+	*k->folder.spared = 0;
 }
 
 uint64_t gw_mirror_keeper_newest(const struct gw_mirror_keeper *k)
@@ -542,6 +556,8 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 	k->ended = ended;
 	k->ctx = ctx;
 	k->folder = *folder;
+	if (folder->is_background)
+		k->folder.stop = &k->is_abandoned;
 	k->folder.dir = k->dir = strdup(folder->dir);
 	(void)snprintf(trial.dir, sizeof trial.dir, "%s", folder->dir);
 	err = !k->dir ? GW_ENOMEM : folder->bucket || folder->is_background ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);

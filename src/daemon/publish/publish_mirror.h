@@ -42,7 +42,8 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 void gw_mirror_keeper_free(struct gw_mirror_keeper *k);
 /* Signed bytes, copied, and the root in force, which stays alive. While one is being written only the newest of those after it waits. */
 void gw_mirror_keeper_head(struct gw_mirror_keeper *k, const struct gw_root *root, const void *head, size_t n);
-
+/* Gives up the copies of a background keeper that have not ended. `ended` is not called for them. */
+void gw_mirror_keeper_abandon(struct gw_mirror_keeper *k);
 
 /* The version of the last head that was written, or UINT64_MAX. */
 uint64_t gw_mirror_keeper_newest(const struct gw_mirror_keeper *k);

@@ -171,7 +171,10 @@ static void copy_to_mirror(void *ctx, const struct gw_digest *id)
 {
 	const struct gw_publisher *p = ctx;
 
-	gw_mirror_keeper_head(p->mirror_ahead, p->cfg.root, id, sizeof *id);
+	if (id)
+		gw_mirror_keeper_head(p->mirror_ahead, p->cfg.root, id, sizeof *id);
+	else
+		gw_mirror_keeper_abandon(p->mirror_ahead);
 }
 
 void gw_publisher_shorten(struct gw_publisher *p)

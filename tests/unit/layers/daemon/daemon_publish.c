@@ -661,6 +661,51 @@ START_TEST(an_anchor_is_in_the_mirror_before_a_head_names_it)
 }
 END_TEST
 
+static void count_call(void *ctx)
+{
+	++*(int *)ctx;
+}
+
+/* A rewind drops the object that is being copied. The end of that copy must not pass for the end of the next one. */
+START_TEST(an_abandoned_copy_stays_out_of_the_mirror)
+{
+	struct gw_job job = {.work = occupy_worker, .done = forget_job};
+	struct gw_mirror_folder folder;
+	struct gw_mirror_keeper *keeper;
+	struct gw_workers *thread;
+	struct gw_digest ids[2];
+	char id[65], name[128];
+	int ends = 0;
+
+	restart();
+	for (int i = 0; i < 2; i++) {
+		ck_assert_int_eq(step_and_publish(i ? "v1" : "v0"), 0);
+		ids[i] = res.manifest;
+	}
+	(void)snprintf(mirror, sizeof mirror, "%s", world_path(&w, "mirror"));
+	ck_assert_int_eq(gw_publisher_open_mirror(pub, mirror, &folder, &thread, NULL), 0);
+	ck_assert_int_eq(gw_workers_new(&thread, w.loop, 1, 2, NULL), 0);
+	folder.is_background = 1;
+	ck_assert_int_eq(gw_mirror_keeper_new(&keeper, &folder, thread, count_call, &ends, NULL), 0);
+	workers_are_held = 1;
+	ck_assert_int_eq(gw_workers_submit(thread, &job), 0);
+	gw_mirror_keeper_head(keeper, folder.root, &ids[0], sizeof *ids);
+	gw_mirror_keeper_abandon(keeper);
+	ck_assert_uint_eq(pub->mirror_spared, 0);
+	gw_mirror_keeper_head(keeper, folder.root, &ids[1], sizeof *ids);
+	workers_are_held = 0;
+	while (!ends)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 10), 0);
+	for (int i = 0; i < 2; i++) {
+		(void)snprintf(name, sizeof name, "mirror/objects/%s", gw_hex(id, ids[i].b, sizeof ids[i].b));
+		ck_assert_int_eq(is_there(name), i);
+	}
+	gw_workers_free(thread);
+	gw_mirror_keeper_free(keeper);
+	ck_assert_int_eq(ends, 1);
+}
+END_TEST
+
 START_TEST(no_anchor_is_signed_of_a_damaged_folder)
 {
 	struct gw_manifest newest;
@@ -849,6 +894,7 @@ TCase *daemon_publish_tests(void)
 	tcase_add_test(t, newcomers_get_an_anchor_when_the_way_is_long);
 	tcase_add_test(t, a_new_run_waits_for_an_anchor_and_the_loop_does_not);
 	tcase_add_test(t, an_anchor_is_in_the_mirror_before_a_head_names_it);
+	tcase_add_test(t, an_abandoned_copy_stays_out_of_the_mirror);
 	tcase_add_test(t, no_anchor_is_signed_of_a_damaged_folder);
 	tcase_add_test(t, the_anchor_before_is_listed_until_the_newest_is_spread);
 	tcase_add_test(t, versions_come_before_skips_when_the_disk_is_full);
