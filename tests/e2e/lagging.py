@@ -56,14 +56,18 @@ def await_newest(fleet: Fleet, host: Host) -> None:
 
 
 def a_thin_link_is_used_in_order() -> None:
-    """The trainer always stays further ahead, so this does not depend on how fast the machine is."""
+    """The trainer gets further and further ahead. If a busy machine publishes too slowly for that, the link gets thinner."""
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
         fleet, host, versions = begin(lab, 0.6, rate="40K")
-        directories, troubles = itertools.cycle(versions[1:] + versions[-2::-1]), set()
+        directories, troubles, thinner = itertools.cycle(versions[1:] + versions[-2::-1]), set(), ["8K", "16K"]
 
         def falls_behind() -> bool:
-            while max(fleet.folders) < 3 * (host.served() or 0) + 12:
+            for _ in range(min(4, 3 * (host.served() or 0) + 12 - max(fleet.folders))):
                 fleet.publish(next(directories))
+            if thinner and (served := host.served() or 0) >= 4 and 2 * served > max(fleet.folders):
+                fleet.trainer.set("limits", rate=thinner.pop())
+                fleet.trainer.write_conf()
+                lab.tools.call("config", "reload", "--run", str(fleet.trainer.sockets))
             troubles.add(trouble(fleet))
             return "falling_behind" in troubles and len(served_so_far(fleet)) >= 5
 

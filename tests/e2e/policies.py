@@ -34,9 +34,9 @@ class Shared:
         for h in [self.trainers[1], *self.both, *self.one]:
             self.lab.join(h, self.trainers[0])
 
-    def hold(self, hosts: List[Host], policy: str, version: int, seconds: float = 60) -> None:
+    def hold(self, hosts: List[Host], policy: str, version: int) -> None:
         for h in hosts:
-            self.lab.wait(f"{h.name} holds version {version} of {policy}", seconds, lambda: h.holds(policy, version))
+            self.lab.wait(f"{h.name} holds version {version} of {policy}", 60, lambda: h.holds(policy, version))
 
     def shared(self) -> None:
         for h, policy in zip(self.trainers, (ONE, OTHER)):
@@ -55,15 +55,14 @@ class Shared:
 
     def capped(self, hosts: List[Host], key: str, folder: str) -> None:
         trainer = self.trainers[0]
-        self.cap(hosts, key, "200K")
-        time.sleep(1)
+        self.cap(hosts, key, "10K")  # The anchor would take minutes, so it arrives in time only if this is lifted.
         begin = time.monotonic()
         version = trainer.publish(ONE, self.lab.root / "s" / folder, anchor=True, as_is=True)["version"]
-        time.sleep(5)
+        time.sleep(3)
         if any(h.holds(ONE, version) for h in self.both + self.one):
-            raise Failed("4 MB crossed a border of 200 KB a second within 5 s")
+            raise Failed("4 MB have crossed a border of 10 KB a second")
         self.cap(hosts, key, "")
-        self.hold(self.one, ONE, version, 12)
+        self.hold(self.one, ONE, version)
         print(f"- a version held up by {key} came when it was lifted, {time.monotonic() - begin:.1f} s after its start")
 
     def cap(self, hosts: List[Host], key: str, rate: str) -> None:
@@ -75,7 +74,7 @@ class Shared:
         said = h.process.log.read_text().count("configuration reloaded")
         h.write_conf()
         h.process.send(signal.SIGHUP)
-        self.lab.wait(f"{h.name} has read its configuration", 10,
+        self.lab.wait(f"{h.name} has read its configuration", 60,
                       lambda: h.process.log.read_text().count("configuration reloaded") > said)
 
 

@@ -46,7 +46,7 @@ def test():
             fleet.publish(model.step().save(lab.root / f"v{version}"))
         fleet.wait_served(STEPS)
         for host in fleet.islands:
-            lab.wait(f"{host.name} finishes a scrub", 60, lambda host=host: scrubs(fleet, host))
+            lab.wait(f"{host.name} finishes a scrub", 60, lambda host=host: scrubs(fleet, host) > 0)
             check(not host.log_has("event=scrub_failed"), f"{host.name} took a step for damage")
         host, last = fleet.islands[0], max(TENSORS)
         flip_last_tensor(fleet.engines[host.name], model[last])

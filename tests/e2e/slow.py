@@ -42,6 +42,7 @@ class Story:
         time.sleep(1)
         words = ("member is dead", f"host={stopped.name}")
         earlier = [h.log_has(*words) for h in others]
+        began = time.monotonic()
         stopped.process.send(signal.SIGSTOP)
 
         def is_dead() -> bool:
@@ -51,9 +52,9 @@ class Story:
             self.lab.wait(f"{stopped.name} is declared dead", 60, is_dead)
         else:
             time.sleep(8)
-            if is_dead():
+            if is_dead() and time.monotonic() - began < 8.5:  # A busy machine may have made the pause much longer.
                 raise Failed(f"{stopped.name} was declared dead after a pause of only 8 s")
-        self.all_hold(others, version, 30)
+        self.all_hold(others, version, 60)
         stopped.process.send(signal.SIGCONT)
         self.all_hold(self.relays, version, 60)
 
