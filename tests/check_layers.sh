@@ -144,7 +144,7 @@ done
 # --- what they ask of the system ---
 # Pure libraries want memory, text, arithmetic, hashes and compression; names with two underscores come from compilers
 # and sanitizers.
-innocent='_.*|(mem|str).*|calloc|malloc|realloc|reallocarray|free|v?snprintf|sprintf|qsort(_r)?|bsearch|abort'
+innocent='_.*|(mem|str).*|aligned_alloc|calloc|malloc|realloc|reallocarray|free|v?snprintf|sprintf|qsort(_r)?|bsearch|abort'
 innocent="$innocent|(log|exp|pow|sqrt|floor|ceil|round|lround|fma)[0-9]*f?|ZSTD_.*|crypto_generichash.*|msgpack_.*|gw_.*"
 suspect='__(read|pread|pread64|recv|recvfrom|open|open64|openat|openat64|poll|ppoll|v?f?printf)(_2)?(_chk)?'
 for layer in $pure; do

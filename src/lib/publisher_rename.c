@@ -92,8 +92,8 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
 	if (!t)
 		return GW_ENOENT;
 	own = gw_put_find(p, t->name);
-	s = (struct godwit_slicing){out->size, gw_dtype_name(t->dtype), 1, 1, (uint32_t)(own - p->tensors), 0, own->axis,
-				    gw_put_slices(own, own->axis)};
+	s = (struct godwit_slicing){out->size, gw_dtype_name(t->dtype),	     1, 1, (uint32_t)(own - p->tensors), 0,
+				    own->axis, gw_put_slices(own, own->axis)};
 	if (gw_put_is_quantised(p, stored))
 		gw_put_describe(p, stored, &s);
 	if (dims != t->rank) {

@@ -1,5 +1,5 @@
-/* Encodes and sends a version while the trainer goes on, and lets it outlive its daemon. The share keeps the changes until
- * the version is published, so it can be sent again from its first pass. */
+/* Encodes and sends a version while the trainer goes on, and lets it outlive its daemon. The share keeps the changes
+ * until the version is published, so it can be sent again from its first pass. */
 #include <poll.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -40,11 +40,12 @@ static int write_pass(struct godwit_publisher *p)
 	const struct gw_put_version *v = &p->version;
 
 	if (!v->begin.owns_tiles)
-		return gw_share_send_plain(p->share, !memcmp(v->base_manifest, p->manifest, sizeof p->manifest), &p->writer,
-					   &p->why);
+		return gw_share_send_plain(p->share, !memcmp(v->base_manifest, p->manifest, sizeof p->manifest),
+					   &p->writer, &p->why);
 	if (v->pass == GW_PASS_CLAIMS)
 		return claim(p);
-	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &p->writer) : gw_share_code(p->share, &p->writer);
+	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &p->writer)
+					    : gw_share_code(p->share, &p->writer);
 }
 
 static int is_pass_due(const struct godwit_publisher *p)
@@ -121,8 +122,7 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 		p->version.losses += p->version.stage != GW_STAGE_NONE && p->state != GW_PUT_HELLO;
 	}
 	return (err == GW_ECLOSED || err == GW_EUNREACH || err == GW_ENOENT || err == GW_ETRUNC) &&
-	       p->version.losses <= LOSSES_MAX &&
-	       now_ns - p->lost_ns < patience_ms(p) * 1000000;
+	       p->version.losses <= LOSSES_MAX && now_ns - p->lost_ns < patience_ms(p) * 1000000;
 }
 
 /* --- The watcher. One rank may wait for the answer while the others train, or wait for it in a collective. --- */
@@ -159,7 +159,10 @@ static void *watch(void *arg)
 
 	while (!w->err && p->state != GW_PUT_ANSWERED) {
 		const int is_filling = p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_FILLING;
-		const int wait_ms = is_filling ? -1 : is_pass_due(p) ? 0 : p->channel && !w->is_awaited ? IDLE_PING_MS : RETRY_MS;
+		const int wait_ms = is_filling			   ? -1
+				    : is_pass_due(p)		   ? 0
+				    : p->channel && !w->is_awaited ? IDLE_PING_MS
+								   : RETRY_MS;
 		struct pollfd fds[] = {
 			{.fd = w->stop_fd, .events = POLLIN},
 			{.fd = p->channel ? gw_channel_fd(p->channel) : -1, .events = is_filling ? POLLRDHUP : POLLIN},

@@ -135,7 +135,8 @@ static int read_image(void *ctx, const struct gw_image_source *from)
 	return err;
 }
 
-static int read_chain(struct loading l, const struct gw_chain *chain, int (*read)(void *ctx, const struct gw_image_source *from))
+static int read_chain(struct loading l, const struct gw_chain *chain,
+		      int (*read)(void *ctx, const struct gw_image_source *from))
 {
 	const struct gw_workspace *ws = l.ws;
 	struct gw_diag *why = l.why;
@@ -204,7 +205,8 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 {
 	struct loading l = {b, &j->ws, j->base_in_file, &(struct gw_diag){""}};
 
-	if (j->expects_ranks || read_image(&l, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
+	if (j->expects_ranks || read_image(&l, &(struct gw_image_source){.base = c}) ||
+	    gw_checkpoint_check_unwritten(c, NULL))
 		gw_base_drop(b);
 }
 
@@ -270,7 +272,8 @@ int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, cons
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
 		     struct gw_assembly **out)
 {
-	const uint64_t memory_bytes = j->base_in_file || b->in_file ? CHANGES_BESIDE_A_FILE : gw_resources_read("").available / 4;
+	const uint64_t memory_bytes =
+		j->base_in_file || b->in_file ? CHANGES_BESIDE_A_FILE : gw_resources_read("").available / 4;
 	struct gw_diff_options diff = {0};
 	const struct gw_assembly_options opt = {.ranks = ranks,
 						.diff = &diff,

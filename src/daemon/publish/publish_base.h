@@ -1,7 +1,7 @@
 /*
  * The base: what a publisher knows of the newest version. Its bits are loaded only as far as something needs them, into
- * memory that a trainer's ranks can map, and move on in place. It is only a cache, because the store holds the way to the
- * version. One job at a time uses it, on a worker.
+ * memory that a trainer's ranks can map, and move on in place. It is only a cache, because the store holds the way to
+ * the version. One job at a time uses it, on a worker.
  */
 #ifndef GW_DAEMON_PUBLISH_BASE_H
 #define GW_DAEMON_PUBLISH_BASE_H
@@ -17,9 +17,9 @@ struct gw_base {
 	struct gw_image *image;
 	struct gw_shm memory;
 	int fd;
-	int in_file; /* the memory is that of a file */
+	int in_file;   /* the memory is that of a file */
 	int is_sparse; /* it was not made for the whole image */
-	uint64_t id; /* differs from that of every earlier image and memory */
+	uint64_t id;   /* differs from that of every earlier image and memory */
 	struct gw_model_config config;
 	struct gw_startup settings;   /* of config.json and the chat template */
 	struct gw_checkpoint *source; /* the last directory that was read, unmapped, or NULL */

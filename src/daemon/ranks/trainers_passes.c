@@ -25,11 +25,12 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
 	struct gw_publish_job *j = &r->newest;
-	int err;
+	int err = 0;
 
 	(void)worker;
 	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-	err = r->assembly ? 0 : r->preparing == GW_NEEDS_ALL ? gw_publish_job_load_base(j) : gw_publish_job_open_base(j);
+	if (!r->assembly)
+		err = r->preparing == GW_NEEDS_ALL ? gw_publish_job_load_base(j) : gw_publish_job_open_base(j);
 	if (err) {
 		gw_meter_end(j->ws.meter);
 		return err;
@@ -63,13 +64,16 @@ static int fill_gaps(struct gw_round *r)
 	}
 	c.next = c.saved = supplied;
 	gw_cover_init(&c);
-	for (const struct gw_tensor *first = gw_checkpoint_tensor(c.base, 0), *t = first; t < first + count; t++) {
-		const struct gw_tensor *source = gw_assembly_has(r->assembly, (uint32_t)(t - first)) ? t : gw_cover_source(&c, t);
+	for (uint32_t i = 0; i < count; i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(c.base, i), *source;
 
-		if (source && source->name != t->name)
-			gw_assembly_tie(r->assembly, (uint32_t)(t - first), (uint32_t)(gw_checkpoint_find(c.base, source->name) - first));
-		else if (!source && !r->begin.partial && gw_keep_tensor(&c.keep, t->name))
-			gw_assembly_keep(r->assembly, (uint32_t)(t - first));
+		if (gw_assembly_has(r->assembly, i))
+			continue;
+		source = gw_cover_source(&c, t);
+		if (source)
+			gw_assembly_tie(r->assembly, i, (uint32_t)(gw_checkpoint_find(c.base, source->name) - (t - i)));
+		else if (!r->begin.partial && gw_keep_tensor(&c.keep, t->name))
+			gw_assembly_keep(r->assembly, i);
 	}
 	gw_keep_remark(&c.keep, r->remark, sizeof r->remark);
 	gw_checkpoint_close(supplied);

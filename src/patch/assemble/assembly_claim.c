@@ -129,7 +129,8 @@ int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
 	return err;
 }
 
-/* Summing the ranks' samples would take two more passes, and tables that are learned from one share are nearly as good. */
+/* Summing the ranks' samples would take two more passes, and tables that are learned from one share are nearly as good.
+ */
 int gw_assembly_choose_models(struct gw_assembly *a, struct gw_wr *models)
 {
 	struct gw_model **model = a->diff.model;

@@ -107,7 +107,8 @@ static int advance_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint
 			const uint64_t new_bits = gw_element_load(w->changes.new_bits + (first + i) * width, width);
 			uint8_t *p = bits + elements[i] * width;
 
-			kept->checksum += gw_checksum_change(w->changes.at[first + i], width, gw_element_load(p, width), new_bits);
+			kept->checksum += gw_checksum_change(w->changes.at[first + i], width, gw_element_load(p, width),
+							     new_bits);
 			gw_element_store(p, width, new_bits);
 		}
 	}

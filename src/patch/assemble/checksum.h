@@ -1,4 +1,5 @@
-/* A plain sum of 8-byte words. It tells whether bits in memory are as they were left, and costs less than a fingerprint. */
+/* A plain sum of 8-byte words. It tells whether bits in memory are as they were left, and costs less than a
+ * fingerprint. */
 #ifndef GW_PATCH_CHECKSUM_H
 #define GW_PATCH_CHECKSUM_H
 

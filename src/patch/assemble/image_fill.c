@@ -36,7 +36,8 @@ void gw_image_want_all(struct gw_image *im, int only_scales)
 void gw_image_empty(struct gw_image *im, int wants_again)
 {
 	for (size_t i = 0; im->resident_bytes + im->wanted_bytes && i < im->first_tiles[im->count]; i++)
-		im->tiles[i].state = wants_again && im->tiles[i].state != GW_TILE_ABSENT ? GW_TILE_WANTED : GW_TILE_ABSENT;
+		im->tiles[i].state =
+			wants_again && im->tiles[i].state != GW_TILE_ABSENT ? GW_TILE_WANTED : GW_TILE_ABSENT;
 	im->wanted_bytes = wants_again ? im->wanted_bytes + im->resident_bytes : 0;
 	im->wants_scales &= wants_again;
 	im->resident_bytes = 0;
@@ -122,7 +123,8 @@ static int fill_tensor(void *arg, size_t task, unsigned worker)
 	return w->err;
 }
 
-static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool, struct gw_diag *why)
+static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool,
+			struct gw_diag *why)
 {
 	struct filling f = {im, calloc(pool->width, sizeof *f.fillers), from->base != NULL};
 	struct gw_pool serial = gw_pool_serial();

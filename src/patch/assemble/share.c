@@ -111,8 +111,8 @@ static int find_changes(struct gw_copy *c, const uint8_t *old, const uint8_t *bi
 
 		if (round && (err = round(bits + 2 * at * c->width, n, w->rounded)))
 			return err;
-		count = gw_scan_run(&w->changes, count, old + at * c->width, round ? w->rounded : bits + at * c->width, n,
-				    c->width, (uint32_t)at);
+		count = gw_scan_run(&w->changes, count, old + at * c->width, round ? w->rounded : bits + at * c->width,
+				    n, c->width, (uint32_t)at);
 		if (count && (at + n == c->elements || count + most > GW_TILE_ELEMENTS_MAX)) {
 			err = keep_changes(c, &w->changes, count);
 			count = 0;
@@ -121,7 +121,8 @@ static int find_changes(struct gw_copy *c, const uint8_t *old, const uint8_t *bi
 	return err;
 }
 
-int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round, unsigned worker)
+int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,
+		     unsigned worker)
 {
 	int err = 0;
 
@@ -201,8 +202,8 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 			const uint64_t bits = gw_element_load(c->bits + (size_t)at[i] * c->width, c->width);
 
 			gw_element_store((uint8_t *)old + i * c->width, c->width, bits);
-			c->new_checksum +=
-				gw_checksum_change(at[i], c->width, bits, gw_element_load(new_bits + i * c->width, c->width));
+			c->new_checksum += gw_checksum_change(at[i], c->width, bits,
+							      gw_element_load(new_bits + i * c->width, c->width));
 		}
 		gw_box_elements(box, 0, at, n, elements);
 		gw_print_update(c->prints + 2, c->width, elements, old, new_bits, n);
@@ -253,10 +254,11 @@ static int check_copies(const struct gw_share *s, struct gw_diag *why)
 {
 	for (uint32_t i = 0; i < s->part_count; i++)
 		if (s->parts[i]->state == GW_COPY_EMPTY)
-			return gw_diag_set(why, GW_EDIGEST,
-					   "the rank's copy of the previous %s is damaged and will be replaced; publish this "
-					   "version again, and check the host's memory",
-					   s->tensors[s->parts[i]->tensor].is->name);
+			return gw_diag_set(
+				why, GW_EDIGEST,
+				"the rank's copy of the previous %s is damaged and will be replaced; publish this "
+				"version again, and check the host's memory",
+				s->tensors[s->parts[i]->tensor].is->name);
 	return 0;
 }
 
@@ -326,7 +328,8 @@ int gw_share_has_new_parts(const struct gw_share *s)
 }
 
 /* The claims go out in rounds, so that the daemon hears from a rank that reads a slow checkpoint. */
-int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, struct gw_batch_writer *w, struct gw_diag *why)
+int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, struct gw_batch_writer *w,
+		   struct gw_diag *why)
 {
 	struct gw_box box;
 	int err = plan(s, w);

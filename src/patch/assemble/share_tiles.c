@@ -5,7 +5,10 @@
 #include "patch/assemble/share_inside.h"
 #include "patch/element.h"
 
-enum { JOBS_MAX = 4096, JOBS_BYTES_PER_WORKER = 32 << 20 }; /* of the tiles that are coded before their bodies are sent */
+enum {
+	JOBS_MAX = 4096,
+	JOBS_BYTES_PER_WORKER = 32 << 20
+}; /* of the tiles that are coded before their bodies are sent */
 
 static struct gw_share_row *held_of(const struct gw_share *s, const struct gw_diff_row *r)
 {
@@ -48,8 +51,10 @@ static uint64_t find_overlap(const struct gw_share *s, const struct gw_copy *c, 
 	return (o->row_end - o->row0) * (o->col_end - o->col0);
 }
 
-/* Copies what the part has of the tile into `room`, and returns that. A tile that needs no copy is returned in place. */
-static const uint8_t *gather(const struct gw_copy *c, const struct overlap *o, const struct gw_tile_rect *rect, uint8_t *room)
+/* Copies what the part has of the tile into `room`, and returns that. A tile that needs no copy is returned in place.
+ */
+static const uint8_t *gather(const struct gw_copy *c, const struct overlap *o, const struct gw_tile_rect *rect,
+			     uint8_t *room)
 {
 	struct gw_tile_rect block = {.tensor_cols = o->cols.elements};
 	const size_t width = c->width;
@@ -69,7 +74,8 @@ static const uint8_t *gather(const struct gw_copy *c, const struct overlap *o, c
 			if (block.cols == rect->cols && block.rows == rect->rows)
 				return from;
 			for (uint64_t i = 0; i < block.rows; i++)
-				memcpy(to + i * rect->cols * width, from + i * block.tensor_cols * width, block.cols * width);
+				memcpy(to + i * rect->cols * width, from + i * block.tensor_cols * width,
+				       block.cols * width);
 		}
 	}
 	return room;
@@ -114,7 +120,8 @@ static size_t add_changes(const struct gw_share *s, const struct gw_copy *c, con
 			break;
 		i = next ? (size_t)(next - c->slices) : i;
 		out->at[n] = c->at[i];
-		gw_element_store(out->new_bits + n * c->width, c->width, gw_element_load(c->new_bits + i * c->width, c->width));
+		gw_element_store(out->new_bits + n * c->width, c->width,
+				 gw_element_load(c->new_bits + i * c->width, c->width));
 	}
 	for (size_t count; first < n; first += count) {
 		count = gw_min_u64(STEP, n - first);
@@ -182,7 +189,8 @@ static int holds_scales(const struct gw_share *s, const struct gw_diff_row *r, c
 
 	if (scales->rows == r->tiling.rows)
 		needed = (struct gw_tile_rect){rect->row0, rect->rows, rect->col0 / group,
-					       gw_div_up(rect->col0 + rect->cols, group) - rect->col0 / group, scales->cols};
+					       gw_div_up(rect->col0 + rect->cols, group) - rect->col0 / group,
+					       scales->cols};
 	return holds(s, r->companion, &needed);
 }
 
@@ -347,7 +355,8 @@ static int code_tile(void *arg, size_t i, unsigned worker)
 static int send_body(const struct gw_share *s, const struct job *job, struct gw_batch_writer *w)
 {
 	const struct gw_diff_coded *c = &job->coded;
-	const uint64_t counts[] = {job->tile, c->size, c->changed, c->non_finite.rose, c->non_finite.fell, c->non_finite.nans};
+	const uint64_t counts[] = {job->tile,	       c->size,		  c->changed, c->non_finite.rose,
+				   c->non_finite.fell, c->non_finite.nans};
 	uint8_t *p;
 	int err = gw_batch_record(w, GW_BATCH_TILE, held_of(s, job->row)->first_part, 6 * 4 + 2 * 8, &p);
 

@@ -68,7 +68,8 @@ int gw_diff_code_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t 
 	size = gw_body_pack_sparse(w->packer, d->model[dtype], c, t.old, t.hot, bytes, t.width, w->body);
 	if (!size) {
 		make_new_bits(&t, w->room.new_bits);
-		err = gw_body_pack_tile(w->packer, d->model[dtype], c, t.old, t.new_bits, t.hot, bytes, t.width, w->body, &size);
+		err = gw_body_pack_tile(w->packer, d->model[dtype], c, t.old, t.new_bits, t.hot, bytes, t.width,
+					w->body, &size);
 	}
 	out->size = (uint32_t)size;
 	out->changed = (uint32_t)c->n;

@@ -87,7 +87,8 @@ static int put(struct round *r, uint32_t rank, int has_base)
 	changes.new_bits = found.new_bits;
 	err = gw_batch_part(&w, 0, &box, NULL);
 	if (!err)
-		err = has_base ? gw_batch_changes(&w, box.elements, 2, &changes) : gw_batch_bits(&w, box.elements, 2, r->next.t->p);
+		err = has_base ? gw_batch_changes(&w, box.elements, 2, &changes)
+			       : gw_batch_bits(&w, box.elements, 2, r->next.t->p);
 	if (!err)
 		err = gw_batch_flush(&w);
 	gw_changes_buf_free(&found);
