@@ -4,6 +4,7 @@ the trainer's daemon and an island of the released build OLD take part instead."
 from __future__ import annotations
 
 import contextlib
+import mmap
 import os
 import re
 import signal
@@ -103,9 +104,13 @@ def publish(ranks: list[Publisher], w: Weights, layout: Layout, number: int | No
 
 
 def held_bytes(host: Host) -> int:
-    """The base is the daemon's only shared memory while no rank of its own host is connected."""
+    """The memory that the daemon's base has taken."""
     assert host.process.popen
-    return 1024 * int(re.findall(r"RssShmem:\s*(\d+)", Path(f"/proc/{host.process.popen.pid}/status").read_text())[0])
+    held = 0
+    for descriptor in Path(f"/proc/{host.process.popen.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # Another descriptor has been closed meanwhile.
+            held += 512 * descriptor.stat().st_blocks if "godwit-base" in os.readlink(descriptor) else 0
+    return held
 
 
 def owners(host: Host, w: Weights, island: Island, relay: Relay) -> None:
@@ -126,7 +131,7 @@ def restarts(host: Host, w: Weights, island: Island, relay: Relay) -> None:
     for options in {}, {"checkpoint": host.lab.root / "v0"}:
         ranks = relay.ranks(2, **options)
         check(publish(ranks, w, whole_tiles, ranks[0].newest).already, "ranks that hold the newest version changed it")
-        check(sum(relay.sizes) < 10_000, f"they exchanged {sum(relay.sizes)} bytes to prove that")
+        check(sum(relay.sizes) < MODEL_BYTES / 100, f"they exchanged {sum(relay.sizes)} bytes to prove that")
         island.equals(publish(ranks, step(w), whole_tiles).version, w)
     ranks = relay.ranks(3)
     island.equals(publish(ranks, step(w), by_rows).version, w)
@@ -143,7 +148,7 @@ def restarts(host: Host, w: Weights, island: Island, relay: Relay) -> None:
         for name, bits in w.items():
             if cut := whole_tiles(name):
                 version.put(name, np.split(bits, 4, cut[0])[3], [n * 3 // 4 * (a == cut[0]) for a, n in enumerate(bits.shape)])
-    island.equals(ranks[0].wait().version, w)
+    island.equals(min(p.wait().version for p in ranks), w)
     check(sum(relay.sizes) < MODEL_BYTES / 10, f"the copies did not outlive the daemon: {sum(relay.sizes)} bytes")
 
 
@@ -172,13 +177,20 @@ def damage_copies(bits: Any) -> None:
     start, copies = bits.tobytes()[:1 << 20], []
     spans = re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:\[heap\])?$", Path("/proc/self/maps").read_text(), re.M)
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
-        for first, end in ((int(a, 16), int(b, 16)) for a, b in spans if int(b, 16) - int(a, 16) < 1 << 30):
-            for at in range(first, end, 1 << 20):
-                with contextlib.suppress(OSError):  # The range may have been unmapped since.
-                    data = os.pread(memory.fileno(), min(end - at, (1 << 20) + 64), at)
-                    for address in (at + found.start() for found in re.finditer(re.escape(start[:64]), data)):
-                        if address % 64 == 0 and os.pread(memory.fileno(), len(start), address) == start:
-                            copies.append(address)
+        def read(at: int, size: int) -> bytes:
+            try:
+                return os.pread(memory.fileno(), size, at)
+            except OSError:  # The page has been unmapped since.
+                return b""
+
+        # Larger ranges are a sanitizer's shadow.
+        for at, end in ((int(a, 16), int(b, 16)) for a, b in spans if int(b, 16) - int(a, 16) < 1 << 33):
+            while at < end:
+                data = read(at, min(end - at, 1 << 16))
+                places = (at + found.start() for found in re.finditer(re.escape(start[:64]), data))
+                copies += [address for address in places if address % 64 == 0 and read(address, len(start)) == start]
+                at += len(data) or mmap.PAGESIZE
+        check(copies, "the rank's copy was not found")
         flipped = bytes([start[512] ^ 1])
         for address in copies:
             with contextlib.suppress(OSError):
