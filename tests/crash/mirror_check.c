@@ -3,6 +3,7 @@
 #include <check.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/hex.h"
 #include "daemon/state/identity.h"
@@ -17,8 +18,9 @@ static uint8_t *read_mirror(struct crash_fs *disk, const char *folder, const cha
 	return gw_identity_read_file(crash_fs_table(disk), path, 1 << 24, &p, n, NULL) ? NULL : p;
 }
 
-/* The manifest and every piece. */
-static struct gw_manifest check_mirrored(struct crash_fs *disk, const struct gw_root *root, const struct gw_digest *id)
+/* The manifest and every piece. Sets *is_missing if the mirror lacks them. */
+static struct gw_manifest check_mirrored(struct crash_fs *disk, const struct gw_root *root, const struct gw_digest *id,
+					 int *is_missing)
 {
 	char name[65];
 	size_t n, bytes;
@@ -27,7 +29,12 @@ static struct gw_manifest check_mirrored(struct crash_fs *disk, const struct gw_
 	struct gw_manifest m;
 	struct gw_digest d;
 
-	ck_assert(p && object);
+	if (!p || !object) {
+		*is_missing = 1;
+		free(object);
+		free(p);
+		return (struct gw_manifest){0};
+	}
 	ck_assert_int_eq(gw_root_open_manifest(root, p, n, &m, NULL), 0);
 	ck_assert(gw_digest_equal(&m.id, id));
 	ck_assert_uint_eq(bytes, m.object_bytes);
@@ -61,17 +68,26 @@ uint64_t mirror_check(struct crash_fs *disk, const struct gw_root *root)
 	uint8_t *p = read_mirror(disk, "heads", "demo", &n);
 	struct gw_head h;
 	struct gw_manifest m;
+	int is_missing = 0;
 
 	if (!p)
 		return UINT64_MAX;
 	ck_assert_int_eq(gw_root_open_head(root, gw_clock_wall_ns(), p, n, &h, NULL), 0);
 	for (uint32_t i = 0; i < h.anchor_count; i++)
-		(void)check_mirrored(disk, root, &h.anchors[i].manifest);
+		(void)check_mirrored(disk, root, &h.anchors[i].manifest, &is_missing);
 	for (uint32_t i = 0; i < h.skip_count; i++)
-		(void)check_mirrored(disk, root, &h.skips[i].manifest);
-	m = check_mirrored(disk, root, &h.manifest);
-	while (m.kind != GW_KIND_ANCHOR && !starts_at(&h, m.to) && !starts_at(&h, m.from))
-		m = check_mirrored(disk, root, &m.previous);
+		(void)check_mirrored(disk, root, &h.skips[i].manifest, &is_missing);
+	m = check_mirrored(disk, root, &h.manifest, &is_missing);
+	while (!is_missing && m.kind != GW_KIND_ANCHOR && !starts_at(&h, m.to) && !starts_at(&h, m.from))
+		m = check_mirrored(disk, root, &m.previous, &is_missing);
+	if (is_missing) { /* A running host may have written the next head since, and then removed an old anchor. */
+		size_t next_n;
+		uint8_t *next = read_mirror(disk, "heads", "demo", &next_n);
+
+		ck_assert_msg(next && (next_n != n || memcmp(next, p, n) != 0),
+			      "the mirror lacks an object that its head of version %llu needs", (unsigned long long)h.newest);
+		free(next);
+	}
 	free(p);
-	return h.newest;
+	return is_missing ? mirror_check(disk, root) : h.newest;
 }
