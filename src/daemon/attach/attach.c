@@ -32,7 +32,7 @@ struct gw_attach_staged *gw_attach_staged_new(const struct gw_attach_group *g, c
 
 void gw_attach_staged_free(struct gw_attach_staged *s)
 {
-	if (!s)
+	if (!s || s->other_refs--)
 		return;
 	for (uint32_t i = 0; s->grow && i < s->ranks; i++)
 		gw_memfd_grow_free(&s->grow[i]);

@@ -303,6 +303,7 @@ struct stage_job {
 	uint32_t chain_count;
 	struct gw_attach_early *early; /* has ended before this job begins; or NULL */
 	struct gw_attach_staged *made;
+	struct gw_attach_staged *over; /* what was staged before, which the group may drop meanwhile; or NULL */
 	struct gw_refusal no;
 	int unknown, needs_other_files, was_early;
 };
@@ -371,7 +372,7 @@ int gw_attach_make_lists(const struct gw_attach_group *g, struct gw_attach_stage
 
 static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 {
-	const struct gw_attach_staged *over = j->unknown ? NULL : j->g->staged;
+	const struct gw_attach_staged *over = j->over;
 	const struct gw_stage st = {.patch = pt, .unknown = j->unknown, .base = over ? over->table : j->g->table,
 				    .over = over ? over->lists : NULL};
 	struct gw_table *files = NULL;
@@ -466,6 +467,7 @@ static void stage_done(struct gw_job *job, int err)
 	memcpy(run, j->made->run, sizeof run);
 	j->patch->release(j->patch);
 	gw_attach_early_put(j->early);
+	gw_attach_staged_free(j->over);
 	g->no = j->no;
 	if (err || g->dead) {
 		gw_attach_staged_free(j->made);
@@ -496,9 +498,12 @@ int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attac
 	*j = (struct stage_job){.job = {.work = stage_work, .done = stage_done}, .g = g, .key = key, .patch = patch,
 				.early = early, .made = s, .unknown = s->from == GW_VERSION_NONE,
 				.began_ns = gw_clock_mono_ns()};
+	j->over = j->unknown ? NULL : g->staged;
 	err = gw_workers_submit(g->a->stager ? g->a->stager : g->a->workers, &j->job);
 	if (err)
 		goto err0;
+	if (j->over)
+		j->over->other_refs++;
 	g->jobs++;
 	return 0;
 err0:
