@@ -5,9 +5,17 @@ venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
 		-r $(srcdir)/contrib/trainers/packages.txt
 	touch $@
 
-check-trainers: $(LAB_TOOLS) venv-trainers/ready
+# Megatron has a directory of its own, since the frameworks import it wherever they find it. It asks for Python 3.12.
+venv-megatron/ready: contrib/trainers/packages-megatron.txt $(VENV)/ready
+	rm -rf venv-megatron
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-megatron \
+		--only-binary :all: --python-version 3.12 --ignore-requires-python -r $(srcdir)/contrib/trainers/packages-megatron.txt
+	touch $@
+
+check-trainers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shares.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-megatron:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_megatron.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
@@ -55,5 +63,7 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
+EXTRA_DIST += $(addprefix contrib/trainers/,godwit_trainers/megatron.py godwit_trainers/megatron_layout.py \
+	godwit_trainers/slime_megatron.py packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
 EXTRA_DIST += tests/bench/trainer.py
 .PHONY: bench-trainer check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal

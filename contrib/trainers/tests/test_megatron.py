@@ -4,7 +4,7 @@ The arguments name cases. `slime` and `miles` run only if they are named, and ne
 """
 import asyncio
 import gc
-import importlib
+import importlib.machinery
 import multiprocessing
 import os
 import re
@@ -20,6 +20,7 @@ import torch
 import torch.distributed as dist
 from forked_ranks import join_group
 from megatron.bridge.models.conversion.param_mapping import AutoMapping
+from megatron.core import parallel_state as mpu
 from safetensors.torch import load_file
 from torch.distributed.tensor import DTensor
 from torch.utils._python_dispatch import TorchDispatchMode
@@ -238,6 +239,8 @@ def slime(host, framework="slime"):
     """The updater is made and called as the framework's actor does it, and uses the framework's real converter."""
     from godwit_trainers import slime_megatron
 
+    for name in ("torch_memory_saver", "wandb", "polars", "pylatexenc", "sglang_router", "sglang_router.launch_router"):
+        sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # Only training uses them.
     actor = importlib.import_module(f"{framework}.backends.megatron_utils.actor")
 
     def work(rank):
@@ -247,9 +250,10 @@ def slime(host, framework="slime"):
                           update_weight_transport="nccl", update_weight_transfer_mode="broadcast",
                           rollout_external_engine_addrs=["127.0.0.1:8000"], godwit=options(host, "run", model, "nvfp4"))
         if framework == "miles":
-            parallel = importlib.import_module("miles.backends.megatron_utils.parallel")
-            importlib.import_module("miles.backends.training_utils.parallel").set_parallel_state(
-                parallel.create_megatron_parallel_state(indep_dp=parallel.GroupInfo(rank=0, size=1, group=None)))
+            groups = {"tp": mpu.get_tensor_model_parallel_group(), "etp": mpu.get_expert_tensor_parallel_group(),
+                      "ep": mpu.get_expert_model_parallel_group()}
+            importlib.import_module("miles.backends.training_utils.parallel").set_parallel_state(SimpleNamespace(
+                **{name: SimpleNamespace(group=group, rank=group.rank(), size=group.size()) for name, group in groups.items()}))
         with raises(ValueError, "--colocate"):
             slime_megatron.install(Namespace(**vars(args) | {"colocate": True}))
         slime_megatron.install(args)
