@@ -64,6 +64,6 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
 EXTRA_DIST += $(addprefix contrib/trainers/,godwit_trainers/megatron.py godwit_trainers/megatron_layout.py \
-	godwit_trainers/slime_megatron.py packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
+	packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
 EXTRA_DIST += tests/bench/trainer.py
 .PHONY: bench-trainer check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal

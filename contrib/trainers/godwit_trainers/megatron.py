@@ -1,9 +1,5 @@
 """megatron-core models, under the names that Megatron-Bridge gives them. Each rank publishes the layers and experts that it holds.
 
-    ranks, weights = Ranks("my-run", checkpoint=folder), LocalWeights(bridge, model)      # on every rank
-    optimizer.step()
-    ranks.publish(weights.tensors())
-
 The bridge's own export does the conversion, but with mappings from which the process groups have been removed.
 """
 
@@ -20,7 +16,7 @@ from megatron.bridge.models.conversion import param_mapping as mappings
 from megatron.bridge.utils.common_utils import extract_expert_number_from_param
 from torch.distributed.tensor import DTensor
 
-from .megatron_layout import Layout, collect
+from .megatron_layout import Layout
 from .ranks import together
 
 _VOCABULARY = ("embedding.word_embeddings.weight", "output_layer.weight")
@@ -121,4 +117,4 @@ class LocalWeights:
 
     def tensors(self) -> dict[str, DTensor]:
         """Every rank calls it after each step, and gives the result to Ranks.publish. Most tensors are views of the parameters."""
-        return collect(self._export())
+        return self._layout.collect(self._export())

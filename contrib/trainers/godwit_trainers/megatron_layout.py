@@ -15,8 +15,6 @@ from .ranks import together
 
 
 def _check(model: Sequence[Any]) -> None:
-    if not mpu.is_initialized():
-        raise ValueError("megatron.core.parallel_state is not initialised, so the layout of the model is unknown")
     for name, parameter in (pair for chunk in model for pair in chunk.named_parameters()):
         if isinstance(parameter, DTensor):
             raise ValueError(f"{name} is sharded by FSDP; give the framework's gathered weights to Ranks.publish instead")
@@ -40,12 +38,12 @@ class Layout:
 
     def __init__(self, model: Sequence[Any]) -> None:
         together(lambda: _check(model))
-        device, stage = next(model[0].parameters()).device.type, mpu.get_pipeline_model_parallel_rank()
+        device, self.stage = next(model[0].parameters()).device.type, mpu.get_pipeline_model_parallel_rank()
         replicas = mpu.get_data_parallel_group(with_context_parallel=True)
-        self._dense = _mesh(device, (stage, dist.get_rank(replicas), mpu.get_tensor_model_parallel_rank()),
+        self._dense = _mesh(device, (self.stage, dist.get_rank(replicas), mpu.get_tensor_model_parallel_rank()),
                             dist.get_world_size(replicas), mpu.get_tensor_model_parallel_world_size())
         replicas = mpu.get_expert_data_parallel_group()
-        place = stage, mpu.get_expert_model_parallel_rank(), dist.get_rank(replicas), mpu.get_expert_tensor_parallel_rank()
+        place = self.stage, mpu.get_expert_model_parallel_rank(), dist.get_rank(replicas), mpu.get_expert_tensor_parallel_rank()
         self._experts = _mesh(device, place, dist.get_world_size(replicas), mpu.get_expert_tensor_parallel_world_size())
 
     def distribute(self, tensor: torch.Tensor, is_expert: bool, dim: int | None = None) -> DTensor:
@@ -56,16 +54,15 @@ class Layout:
             return held.redistribute(mesh, [Replicate(), Shard(0)])  # The device has no room for all gathered matrices at once.
         return held
 
+    def collect(self, tensors: Iterable[tuple[str, DTensor]]) -> dict[str, DTensor]:
+        """Runs a conversion to its end before a version begins, so that an error on one pipeline stage is raised on all ranks."""
+        collected: dict[str, DTensor] = {}
 
-def collect(tensors: Iterable[tuple[str, DTensor]]) -> dict[str, DTensor]:
-    """Runs a conversion to its end before a version begins, so that an error on one pipeline stage is raised on all ranks."""
-    collected: dict[str, DTensor] = {}
+        def convert() -> None:
+            for name, tensor in tensors:
+                if collected.setdefault(name, tensor) is not tensor:
+                    raise ValueError(f"two of the model's parameters were converted to {name}")
 
-    def convert() -> None:
-        for name, tensor in tensors:
-            if collected.setdefault(name, tensor) is not tensor:
-                raise ValueError(f"two of the model's parameters were converted to {name}")
-
-    with torch.no_grad():
-        together(convert)
-    return collected
+        with torch.no_grad():
+            together(convert)
+        return collected

@@ -11,6 +11,7 @@ rollout.name=godwit. contrib/docs/trainers.md gives all the settings.
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -36,45 +37,6 @@ _NO_WEIGHTS = ("the checkpoint engine godwit gives no weights to an engine that 
                "engine_kwargs.godwit.external_rollouts=True if your agent loop never asks verl's engines")
 
 
-class _MegatronActor:
-    """verl gives a checkpoint engine only a generator that gathers the model, so this notes the engine that it comes from."""
-
-    def __init__(self) -> None:
-        self._gathered: Tensors | None = None
-        self._engine: Any = None
-        self._weights: Any = None
-        self._is_supported = True
-        if module := sys.modules.get("verl.workers.engine.megatron.transformer_impl"):
-            export = module.MegatronEngine.get_per_tensor_param
-
-            def get_per_tensor_param(engine: Any, *args: Any, **kwargs: Any) -> Any:
-                result = export(engine, *args, **kwargs)
-                self._gathered, self._engine = result[0], engine
-                return result
-
-            module.MegatronEngine.get_per_tensor_param = get_per_tensor_param
-
-    def _check(self, ranks: Ranks) -> None:
-        if self._engine.vanilla_bridge or self._engine._qat_enabled:
-            raise ValueError("verl uses vanilla_mbridge or QAT")
-        if not ranks.publisher or ranks.count < dist.get_world_size():
-            raise ValueError("only some ranks reach the daemon")
-
-    def without_gathering(self, weights: Tensors, ranks: Ranks) -> Tensors | dict[str, torch.Tensor]:
-        if weights is not self._gathered or not self._is_supported:
-            return weights
-        if not self._weights:
-            try:
-                together(lambda: self._check(ranks))
-                from .megatron import LocalWeights
-                self._weights = LocalWeights(self._engine.bridge, self._engine.module)
-            except Exception as error:  # All ranks get one.
-                logging.getLogger("godwit").warning("godwit: verl gathers the whole model for each version, because: %s", error)
-                self._is_supported = False
-                return weights
-        return self._weights.tensors()
-
-
 @CheckpointEngineRegistry.register("godwit")
 class GodwitCheckpointEngine(CheckpointEngine):
     """gates: those that must serve a version before training goes on. pool, token_file: likewise, as Pool takes them.
@@ -91,10 +53,34 @@ class GodwitCheckpointEngine(CheckpointEngine):
         self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
         self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
         self._update: Future[Published] | None = None
-        self._megatron = _MegatronActor()
+        self._megatron_engine: Any = None
+        if module := sys.modules.get("verl.workers.engine.megatron.transformer_impl"):
+            export = module.MegatronEngine.get_per_tensor_param
+
+            def note_engine(engine: Any, *args: Any, **kwargs: Any) -> Any:  # send_weights gets only a generator that gathers.
+                self._megatron_engine = engine
+                return export(engine, *args, **kwargs)
+
+            module.MegatronEngine.get_per_tensor_param = note_engine
         if is_master:  # The run begins now, so that the islands load the model while verl does.
             remote = self._options.get("remote")
             Publisher(**{key: value for key, value in self._options.items() if not remote or key not in ("remote", "secret")}).close()
+
+    @functools.cached_property
+    def _local_weights(self) -> Any:
+        def check() -> None:
+            if self._megatron_engine.vanilla_bridge or self._megatron_engine._qat_enabled:
+                raise ValueError("it uses vanilla_mbridge or QAT")
+            if not self._ranks or not self._ranks.publisher:
+                raise ValueError("only some ranks reach the daemon")
+
+        try:
+            together(check)
+            from .megatron import LocalWeights
+            return LocalWeights(self._megatron_engine.bridge, self._megatron_engine.module)
+        except Exception as error:  # All ranks get one.
+            logging.getLogger("godwit").warning("godwit: verl gathers the whole model for each version, because: %s", error)
+            return None
 
     def prepare(self) -> dict[str, Any]:
         return {"external_rollouts": self._external_rollouts}
@@ -120,9 +106,10 @@ class GodwitCheckpointEngine(CheckpointEngine):
             drain(weights)
             return {}
         self._ranks = self._ranks or Ranks(**self._options)
-        tensors = self._megatron.without_gathering(weights, self._ranks)
+        if self._megatron_engine and self._local_weights:
+            weights = self._local_weights.tensors()
         if not self._is_master:
-            self._ranks.publish(tensors)
+            self._ranks.publish(weights)
             return {}
         publisher, (update, self._update) = self._ranks.publisher, (self._update, None)
         assert publisher
@@ -131,7 +118,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
         is_first = global_steps == 0 == publisher.newest  # The daemon confirms that the run began with these weights.
         resumes = global_steps is not None and not (self._has_sent or is_free or is_first)
         number = global_steps if is_free or is_first or resumes or self._pool else None
-        self._ranks.publish(tensors, number, partial=self._partial, rewind=resumes)
+        self._ranks.publish(weights, number, partial=self._partial, rewind=resumes)
         if self._wait or not self._has_sent:
             done = await asyncio.to_thread(self._serve, publisher)
         else:

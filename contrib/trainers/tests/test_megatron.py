@@ -237,10 +237,12 @@ def verl(host):
 
 def slime(host, framework="slime"):
     """The updater is made and called as the framework's actor does it, and uses the framework's real converter."""
-    from godwit_trainers import slime_megatron
+    from godwit_trainers import slime as hook
 
-    for name in ("torch_memory_saver", "wandb", "polars", "pylatexenc", "sglang_router", "sglang_router.launch_router"):
-        sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # Only training uses them.
+    for name in ("torch_memory_saver", "wandb", "polars", "sglang_router", "sglang_router.launch_router",
+                 "miles.ray.rollout.inference_controller", "miles.utils.chat_template_utils",
+                 "miles.backends.megatron_utils.update_weight.update_weight_from_distributed.p2p"):
+        sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # The hook uses none.
     actor = importlib.import_module(f"{framework}.backends.megatron_utils.actor")
 
     def work(rank):
@@ -255,8 +257,8 @@ def slime(host, framework="slime"):
             importlib.import_module("miles.backends.training_utils.parallel").set_parallel_state(SimpleNamespace(
                 **{name: SimpleNamespace(group=group, rank=group.rank(), size=group.size()) for name, group in groups.items()}))
         with raises(ValueError, "--colocate"):
-            slime_megatron.install(Namespace(**vars(args) | {"colocate": True}))
-        slime_megatron.install(args)
+            hook.install(Namespace(**vars(args) | {"colocate": True}))
+        hook.install(args)
         wrapped = [torch.nn.ModuleDict({"module": torch.nn.ModuleDict({"module": chunk})}) for chunk in chunks]
         for wrapper, chunk in zip(wrapped, chunks):
             wrapper.config = chunk.config
@@ -265,7 +267,7 @@ def slime(host, framework="slime"):
                                                         quantization_config=None)
             for number, seed in enumerate(seeds, 1):
                 train(host, bridge, chunks, model, seed)
-                with Traffic() as traffic, mock.patch.object(slime_megatron.Pool, "wait_served") as wait_served:
+                with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served:
                     updater.update_weights()
                 check([call.args[0].version for call in wait_served.call_args_list] == [number] * (not rank), "the wrong ranks wait")
                 check(not traffic.carries(chunks, ".experts."), "an expert left its rank")
