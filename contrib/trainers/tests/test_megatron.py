@@ -11,6 +11,7 @@ import re
 import subprocess
 import sys
 from argparse import Namespace
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase, mock
@@ -244,8 +245,11 @@ def slime(host, framework="slime"):
                  "miles.backends.megatron_utils.update_weight.update_weight_from_distributed.p2p"):
         sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # The hook uses none.
     actor = importlib.import_module(f"{framework}.backends.megatron_utils.actor")
+    reloadable = importlib.import_module(f"{framework}.utils.reloadable_process_group")
 
     def work(rank):
+        reloadable._wrap_low_level_call = lambda *_, **__: nullcontext()  # It needs a GPU.
+        actor.monkey_patch_torch_dist()
         bridge, chunks = megatron_cpu.build(checkpoint(host, model, 0), tp=2, pp=2, vpp=2, ep=2)
         args = Namespace(**vars(chunks[0].config))
         vars(args).update(num_experts=4, q_lora_rank=None, swiglu=True, colocate=False, offload_train=False, vocab_size=256,
