@@ -10,6 +10,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from argparse import Namespace
 from contextlib import nullcontext
 from pathlib import Path
@@ -48,19 +49,19 @@ def checkpoint(host, model, seed, to="bf16"):
     return source if to == "bf16" else out
 
 
-def on_ranks(host, count, work, checkpoints):
+def on_ranks(host, count, work, model, to):
     def run(rank):
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-        join_group(host.lab.root, rank, count)
+        join_group(rendezvous, rank, count)
         shares.PIECE_ELEMENTS = 1 << 13
         torch.use_deterministic_algorithms(True)  # This fills new buffers, in which Traffic might otherwise find old weights.
         with mock.patch.object(ranks, "_place", lambda: rank // 2):  # Each pair of ranks seems to be on a host of its own.
             work(rank)
         dist.barrier()
 
-    for model, to in checkpoints:
-        for seed in range(3):
-            checkpoint(host, model, seed, to)
+    rendezvous = tempfile.mkdtemp(dir=host.lab.root)
+    for seed in range(3):
+        checkpoint(host, model, seed, to)
     gc.freeze()  # Each rank would otherwise spend seconds on scanning the modules that it has inherited.
     processes = [multiprocessing.get_context("fork").Process(target=run, args=(rank,), daemon=True) for rank in range(count)]
     for process in processes:
@@ -151,7 +152,9 @@ def publish_in_place(host, model, to, layout):
 
 
 def run_layouts(host, count, cases):
-    on_ranks(host, count, lambda rank: [publish_in_place(host, *case) for case in cases], [case[:2] for case in cases])
+    """Each case has new ranks, because every process group of gloo leaves a thread behind that keeps polling."""
+    for case in cases:
+        on_ranks(host, count, lambda rank, case=case: publish_in_place(host, *case), *case[:2])
 
 
 def singly(host):
@@ -206,7 +209,7 @@ def failures(host):
         confirm(host, model, 2, 1, "nvfp4")
 
     model = "qwen3-moe"
-    on_ranks(host, 4, work, [(model, "nvfp4")])
+    on_ranks(host, 4, work, model, "nvfp4")
 
 
 def verl(host):
@@ -233,7 +236,7 @@ def verl(host):
                 confirm(host, model, step, step, "nvfp4")
 
     model = "qwen3-moe"
-    on_ranks(host, 4, work, [(model, "nvfp4")])
+    on_ranks(host, 4, work, model, "nvfp4")
 
 
 def slime(host, framework="slime"):
@@ -278,7 +281,7 @@ def slime(host, framework="slime"):
                 confirm(host, model, seed, number, "nvfp4")
 
     model = "qwen3-moe"
-    on_ranks(host, 4, work, [(model, "nvfp4")])
+    on_ranks(host, 4, work, model, "nvfp4")
 
 
 def miles(host):
