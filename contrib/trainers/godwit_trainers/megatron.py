@@ -16,7 +16,7 @@ from megatron.bridge.models.conversion import param_mapping as mappings
 from megatron.bridge.utils.common_utils import extract_expert_number_from_param
 from torch.distributed.tensor import DTensor
 
-from .megatron_layout import Layout
+from .megatron_layout import Layout, finish_parameter_gather
 from .ranks import together
 
 _VOCABULARY = ("embedding.word_embeddings.weight", "output_layer.weight")
@@ -75,6 +75,7 @@ class LocalWeights:
         self._layout = Layout(self._model)
         self._is_expert = False  # It describes the parameter that the bridge has converted last.
         self._tasks: list[Any] = []
+        self._unstacked_names: set[str] = set()
         together(lambda: self._tasks.extend(self._local(task) for task in bridge.get_conversion_tasks(self._model)
                                             if task is not None and task.param_weight is not None))
 
@@ -97,6 +98,7 @@ class LocalWeights:
             """Shards are returned as DTensors, so that whatever a model's bridge does next applies to the whole tensor."""
             self._is_expert = mapping.is_expert
             converted = {} if weight is None else convert(weight, module)
+            self._unstacked_names.update(converted if original is not task.mapping else ())
             if dim is not None:
                 return {name: self._layout.distribute(shard, mapping.is_expert, dim) for name, shard in converted.items()}
             return {name: tensor[:rows] if rows else tensor for name, tensor in converted.items()}
@@ -105,15 +107,16 @@ class LocalWeights:
         return dataclasses.replace(task, mapping=mapping)
 
     def _export(self) -> Iterator[tuple[str, DTensor]]:
-        if any(getattr(chunk, "remove_forward_pre_hook_handles", None) for chunk in self._model):
-            raise ValueError("with overlap_param_gather, the parameters are incomplete until the next forward pass; turn it off, "
-                             "or call disable_forward_pre_hook() on each chunk before publishing")
+        finish_parameter_gather(self._model)
         # Moving a module to another device replaces its buffers, such as a router's bias.
         tasks = [dataclasses.replace(t, param_weight=getattr(t.megatron_module, t.param_name.rpartition(".")[2], t.param_weight))
                  for t in self._tasks]
         for name, tensor, *_ in self._bridge.export_hf_weights(self._model, cpu=False, show_progress=False, conversion_tasks=tasks,
                                                                merge_adapter_weights=False):
+            self._unstacked_names.discard(name)
             yield name, tensor if isinstance(tensor, DTensor) else self._layout.distribute(tensor, self._is_expert)
+        if self._unstacked_names:  # Gemma 4's bridge drops every name that the checkpoint lacks.
+            raise ValueError(f"the model's bridge has dropped {min(self._unstacked_names)}; {_GATHER_INSTEAD}")
 
     def tensors(self) -> dict[str, DTensor]:
         """Every rank calls it after each step, and gives the result to Ranks.publish. Most tensors are views of the parameters."""

@@ -14,9 +14,19 @@ from . import shares
 from .ranks import together
 
 
+def finish_parameter_gather(model: Sequence[Any]) -> None:
+    """With overlap_param_gather, a step updates only each replica's slice, and the next forward pass would gather the rest."""
+    for chunk in model:
+        if getattr(chunk, "remove_forward_pre_hook_handles", None):
+            if chunk.ddp_config.reuse_grad_buf_for_mxfp8_param_ag:  # The optimizer would have to fill that buffer first.
+                raise ValueError("overlap_param_gather cannot be combined with reuse_grad_buf_for_mxfp8_param_ag; turn one off")
+            chunk.start_param_sync(force_sync=True)
+
+
 def _check(model: Sequence[Any]) -> None:
+    is_fsdp = getattr(getattr(model[0], "ddp_config", None), "use_megatron_fsdp", False)  # It hides its DTensors after a step.
     for name, parameter in (pair for chunk in model for pair in chunk.named_parameters()):
-        if isinstance(parameter, DTensor):
+        if isinstance(parameter, DTensor) or is_fsdp:
             raise ValueError(f"{name} is sharded by FSDP; give the framework's gathered weights to Ranks.publish instead")
         if ".adapter." in name or ".lora_" in name:
             raise ValueError(f"{name} belongs to an adapter; give the framework's merged weights to Ranks.publish instead")

@@ -62,7 +62,7 @@ def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> No
 class _Updater:
     """Takes the place of the framework's UpdateWeightFromDistributed. It uses the framework's converter, but not its quantiser."""
 
-    def __init__(self, framework: str, args: Namespace, model: Sequence[Any], *, model_name: str, **_: Any) -> None:
+    def __init__(self, framework: str, args: Namespace, model: Sequence[Any], *, model_name: str, weights_getter: Any, **_: Any) -> None:
         from .megatron_layout import Layout
         self._args, self._model, self._model_name = args, model, model_name
         common = import_module(f"{framework}.backends.megatron_utils.update_weight.common")
@@ -73,7 +73,8 @@ class _Updater:
             self.conn_status = import_module("miles.backends.training_utils.conn_status").ConnStatusManager()
         self._layout, self._ranks = Layout(model), Ranks(**getattr(args, "godwit", {}))
         self._pool = Pool(f"http://{args.rollout_external_engine_addrs[0].removeprefix('http://')}")
-        self.weight_version = 0
+        self._saved_actor = weights_getter if framework == "slime" else dict
+        self.weight_version, self._is_first = 0, True
 
     def connect_rollout_engines(self, *_: Any, **__: Any) -> None:
         """The ranks never talk to an engine."""
@@ -82,7 +83,10 @@ class _Updater:
         return {}
 
     def _tensors(self) -> Iterator[tuple[str, Any]]:
+        saved = self._saved_actor() if self._is_first else {}
         for name, parameter in self._parameters(self._args, self._model):
+            if saved:  # Until its first step, slime leaves the reference or the teacher in the model.
+                parameter.copy_(saved[name])
             if name.endswith("embedding.word_embeddings.weight") and self._layout.stage:
                 continue  # The stage with the MTP layers has a copy.
             is_expert = ".experts." in name and ".shared_experts." not in name
@@ -92,8 +96,8 @@ class _Updater:
     def update_weights(self) -> None:
         """Rank 0 returns when the pool serves the version. A job's first version rewinds the run if that has gone further."""
         self.weight_version += 1
-        self._ranks.publish(self._layout.collect(self._tensors()), self.weight_version, rewind=self.weight_version == 1)
-        done = self._ranks.wait()
+        self._ranks.publish(self._layout.collect(self._tensors()), self.weight_version, rewind=self._is_first)
+        done, self._is_first = self._ranks.wait(), False
         if done and not self._ranks.rank:
             self._pool.wait_served(done)
 

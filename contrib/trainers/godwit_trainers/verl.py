@@ -54,12 +54,14 @@ class GodwitCheckpointEngine(CheckpointEngine):
         self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
         self._update: Future[Published] | None = None
         self._megatron_engine: Any = None
+        self._megatron_export: object = None
         if module := sys.modules.get("verl.workers.engine.megatron.transformer_impl"):
             export = module.MegatronEngine.get_per_tensor_param
 
             def note_engine(engine: Any, *args: Any, **kwargs: Any) -> Any:  # send_weights gets only a generator that gathers.
-                self._megatron_engine = engine
-                return export(engine, *args, **kwargs)
+                result = export(engine, *args, **kwargs)
+                self._megatron_engine, self._megatron_export = engine, result[0]
+                return result
 
             module.MegatronEngine.get_per_tensor_param = note_engine
         if is_master:  # The run begins now, so that the islands load the model while verl does.
@@ -69,15 +71,19 @@ class GodwitCheckpointEngine(CheckpointEngine):
     @functools.cached_property
     def _local_weights(self) -> Any:
         def check() -> None:
-            if self._megatron_engine.vanilla_bridge or self._megatron_engine._qat_enabled:
-                raise ValueError("it uses vanilla_mbridge or QAT")
+            engine = self._megatron_engine
+            exports_fp8 = getattr(engine.bridge, "export_weight_dtype", None) == "fp8"
+            if engine.vanilla_bridge or engine._qat_enabled or engine.peft_cls or exports_fp8:
+                raise ValueError("it uses vanilla_mbridge, QAT, LoRA or the bridge's export in FP8")
             if not self._ranks or not self._ranks.publisher:
                 raise ValueError("only some ranks reach the daemon")
 
         try:
             together(check)
             from .megatron import LocalWeights
-            return LocalWeights(self._megatron_engine.bridge, self._megatron_engine.module)
+            weights = LocalWeights(self._megatron_engine.bridge, self._megatron_engine.module)
+            weights.tensors()  # Some bridges fail only when they are given a shard.
+            return weights
         except Exception as error:  # All ranks get one.
             logging.getLogger("godwit").warning("godwit: verl gathers the whole model for each version, because: %s", error)
             return None
@@ -106,8 +112,11 @@ class GodwitCheckpointEngine(CheckpointEngine):
             drain(weights)
             return {}
         self._ranks = self._ranks or Ranks(**self._options)
-        if self._megatron_engine and self._local_weights:
+        if weights is self._megatron_export and self._local_weights:  # A subclass may have changed what verl exports.
             weights = self._local_weights.tensors()
+        elif self._megatron_engine:
+            from .megatron_layout import finish_parameter_gather
+            finish_parameter_gather(self._megatron_engine.module)
         if not self._is_master:
             self._ranks.publish(weights)
             return {}

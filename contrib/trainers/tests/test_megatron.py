@@ -23,6 +23,7 @@ import torch.distributed as dist
 from forked_ranks import join_group
 from megatron.bridge.models.conversion.param_mapping import AutoMapping
 from megatron.core import parallel_state as mpu
+from megatron.core.distributed import DistributedDataParallel, DistributedDataParallelConfig
 from safetensors.torch import load_file
 from torch.distributed.tensor import DTensor
 from torch.utils._python_dispatch import TorchDispatchMode
@@ -187,7 +188,8 @@ def failures(host):
         with mock.patch.object(bridge, "get_conversion_tasks", lambda _: tasks), raises(Exception, "OwnMapping, which is not supp"):
             LocalWeights(bridge, chunks)
         weights = LocalWeights(bridge, chunks)
-        with mock.patch.object(chunks[0], "remove_forward_pre_hook_handles", rank == 3, create=True):
+        with mock.patch.multiple(chunks[0], remove_forward_pre_hook_handles=rank == 3, create=True,
+                                 ddp_config=SimpleNamespace(reuse_grad_buf_for_mxfp8_param_ag=True)):
             with raises(Exception, "overlap_param_gather"):
                 weights.tensors()
         local = ranks.Ranks("run", checkpoint=checkpoint(host, model, 0, "nvfp4"), timeout=300)
@@ -239,6 +241,42 @@ def verl(host):
     on_ranks(host, 4, work, model, "nvfp4")
 
 
+def verl_variants(host):
+    """Replicas hold only their own slices of a step, as with overlap_param_gather. In the second job the model's bridge drops
+    unknown names, as Gemma 4's does. In the third, a subclass changes what verl exports."""
+    from verl.checkpoint_engine import CheckpointEngineRegistry
+    from verl.workers.engine.megatron import transformer_impl
+
+    importlib.import_module("godwit_trainers.verl")
+
+    def only_known(_, task, converted, known):
+        return {name: tensor for name, tensor in converted.items() if name in known}
+
+    def work(rank):
+        engine = object.__new__(transformer_impl.MegatronEngineWithLMHead)
+        engine.bridge, (chunk,) = megatron_cpu.build(checkpoint(host, model, 0))
+        config = DistributedDataParallelConfig(use_distributed_optimizer=True, overlap_grad_reduce=True, overlap_param_gather=True)
+        with megatron_cpu.without_cuda():
+            engine.module = [DistributedDataParallel(chunk.config, config, chunk)]
+        vars(engine).update(peft_cls=None, vanilla_bridge=False, _qat_enabled=False, _hf_export_tasks=None)
+        drops = mock.patch.object(type(engine.bridge._model_bridge), "maybe_modify_converted_hf_weight", only_known)
+        for step, seed, bridge_change in (1, 1, nullcontext()), (2, 2, drops), (3, 0, nullcontext()):
+            hook = CheckpointEngineRegistry.new("godwit", is_master=not rank, bucket_size=1, **options(host, "run", model))
+            train(host, engine.bridge, [chunk], model, min(step, 2))
+            for bucket in (bucket for buffer in engine.module[0].buffers for bucket in buffer.buckets):
+                bucket.param_data.view(2, -1)[1 - rank].zero_()
+            with mock.patch.object(transformer_impl, "load_megatron_model_to_gpu"), bridge_change:
+                weights, _ = engine.get_per_tensor_param()
+                if step == 3:
+                    weights = iter(load_file(checkpoint(host, model, seed) / "model.safetensors").items())
+                asyncio.run(hook.send_weights(weights, step))
+            check(step == 3 or bool(hook._local_weights) == (step == 1), f"step {step} went the wrong way")
+            confirm(host, model, seed, step)
+
+    model = "glm-stacked"
+    on_ranks(host, 2, work, model, "bf16")
+
+
 def slime(host, framework="slime"):
     """The updater is made and called as the framework's actor does it, and uses the framework's real converter."""
     from godwit_trainers import slime as hook
@@ -269,11 +307,15 @@ def slime(host, framework="slime"):
         wrapped = [torch.nn.ModuleDict({"module": torch.nn.ModuleDict({"module": chunk})}) for chunk in chunks]
         for wrapper, chunk in zip(wrapped, chunks):
             wrapper.config = chunk.config
+        saved = {}
         for seeds in (1, 2), (2,):  # The second job rewinds the run.
-            updater = actor.UpdateWeightFromDistributed(args, wrapped, weights_getter=None, model_name="qwen3moeconfig",
-                                                        quantization_config=None)
+            updater = actor.UpdateWeightFromDistributed(args, wrapped, weights_getter=lambda: saved,
+                                                        model_name="qwen3moeconfig", quantization_config=None)
             for number, seed in enumerate(seeds, 1):
                 train(host, bridge, chunks, model, seed)
+                if framework == "slime" and number == 1:  # Its actor saves its weights, and then loads the reference.
+                    saved.update((name, tensor.detach().clone()) for name, tensor in actor.named_params_and_buffers(args, wrapped))
+                    train(host, bridge, chunks, model, 0)
                 with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served:
                     updater.update_weights()
                 check([call.args[0].version for call in wait_served.call_args_list] == [number] * (not rank), "the wrong ranks wait")
@@ -290,7 +332,7 @@ def miles(host):
 
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("singly", "combined", "failures", "verl"):
+    for name in sys.argv[1:] or ("singly", "combined", "failures", "verl", "verl_variants"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the versions have the bits of the bridge's export", flush=True)
