@@ -11,6 +11,9 @@ rollout.name=godwit. contrib/docs/trainers.md gives all the settings.
 from __future__ import annotations
 
 import asyncio
+import functools
+import logging
+import sys
 from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import Future
 from typing import Any
@@ -25,7 +28,7 @@ from godwit import Published, Publisher
 from . import verl_pool  # It may be half imported: a Ray worker imports it first, and verl then imports this module.
 from .common import Tensors, drain, in_background, result_of, wait_served
 from .pool import Pool
-from .ranks import Ranks
+from .ranks import Ranks, together
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
@@ -50,9 +53,40 @@ class GodwitCheckpointEngine(CheckpointEngine):
         self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
         self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
         self._update: Future[Published] | None = None
+        self._megatron_engine: Any = None
+        self._megatron_export: object = None
+        if module := sys.modules.get("verl.workers.engine.megatron.transformer_impl"):
+            export = module.MegatronEngine.get_per_tensor_param
+
+            def note_engine(engine: Any, *args: Any, **kwargs: Any) -> Any:  # send_weights gets only a generator that gathers.
+                result = export(engine, *args, **kwargs)
+                self._megatron_engine, self._megatron_export = engine, result[0]
+                return result
+
+            module.MegatronEngine.get_per_tensor_param = note_engine
         if is_master:  # The run begins now, so that the islands load the model while verl does.
             remote = self._options.get("remote")
             Publisher(**{key: value for key, value in self._options.items() if not remote or key not in ("remote", "secret")}).close()
+
+    @functools.cached_property
+    def _local_weights(self) -> Any:
+        def check() -> None:
+            engine = self._megatron_engine
+            exports_fp8 = getattr(engine.bridge, "export_weight_dtype", None) == "fp8"
+            if engine.vanilla_bridge or engine._qat_enabled or engine.peft_cls or exports_fp8:
+                raise ValueError("it uses vanilla_mbridge, QAT, LoRA or the bridge's export in FP8")
+            if not self._ranks or not self._ranks.publisher:
+                raise ValueError("only some ranks reach the daemon")
+
+        try:
+            together(check)
+            from .megatron import LocalWeights
+            weights = LocalWeights(self._megatron_engine.bridge, self._megatron_engine.module)
+            weights.tensors()  # Some bridges fail only when they are given a shard.
+            return weights
+        except Exception as error:  # All ranks get one.
+            logging.getLogger("godwit").warning("godwit: verl gathers the whole model for each version, because: %s", error)
+            return None
 
     def prepare(self) -> dict[str, Any]:
         return {"external_rollouts": self._external_rollouts}
@@ -78,6 +112,11 @@ class GodwitCheckpointEngine(CheckpointEngine):
             drain(weights)
             return {}
         self._ranks = self._ranks or Ranks(**self._options)
+        if weights is self._megatron_export and self._local_weights:  # A subclass may have changed what verl exports.
+            weights = self._local_weights.tensors()
+        elif self._megatron_engine:
+            from .megatron_layout import finish_parameter_gather
+            finish_parameter_gather(self._megatron_engine.module)
         if not self._is_master:
             self._ranks.publish(weights)
             return {}
