@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import struct
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -131,10 +132,11 @@ class Story:
         await_anchor(self.host)
         status, steps = seed(self.host, "status"), {}
         for path in self.host.state.glob("objects/*/manifest"):
-            m = path.read_bytes()
-            old, new, size, table = *struct.unpack_from("<QQ", m, 40), *struct.unpack_from("<QQ", m, 136)
-            if m[16] in (1, 2) and m[24:40].hex() == status["run"] and (new not in steps or old > steps[new][0]):
-                steps[new] = old, path.with_name("data").read_bytes()[table:size]
+            with suppress(FileNotFoundError):  # Old anchors are evicted in the background.
+                m = path.read_bytes()
+                old, new, size, table = *struct.unpack_from("<QQ", m, 40), *struct.unpack_from("<QQ", m, 136)
+                if m[16] in (1, 2) and m[24:40].hex() == status["run"] and (new not in steps or old > steps[new][0]):
+                    steps[new] = old, path.with_name("data").read_bytes()[table:size]
 
         def make(version):
             old, patch, out = steps[version][0], self.place(), self.place()

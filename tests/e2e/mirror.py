@@ -118,13 +118,15 @@ class Story:
 
     def wait_folder(self, newest: int) -> List[int]:
         """Versions in the mirror, once its head is at the newest: every byte of it was read."""
+        versions: List[int] = []
+
         def there() -> bool:
-            with suppress(FileNotFoundError):  # The objects of an older head may be removed while they are read.
-                return bool(read_mirror(self.folder, POLICY)[0]["to"] == newest)
-            return False
+            with suppress(FileNotFoundError):  # Old objects may be removed while they are read.
+                versions[:] = [int(m["to"]) for m in read_mirror(self.folder, POLICY)]
+            return versions[:1] == [newest]
 
         self.lab.wait(f"the mirror is at version {newest}", 20, there, every=0.2)
-        return [int(m["to"]) for m in read_mirror(self.folder, POLICY)]
+        return versions
 
     # What happens.
 
