@@ -91,8 +91,8 @@ groups:
         annotations:
           summary: "The patches that {{ $labels.instance }} has published do not produce the signed weights."
           remedy: >-
-            If godwit health still shows wrong_chain, stop the trainer and publish its newest complete checkpoint with
-            godwit seed publish DIR --anchor. Test the memory of the trainer's hosts.
+            If godwit health still shows wrong_chain, stop the trainer and publish its newest complete checkpoint, in
+            the served format, with godwit seed publish DIR --anchor. Test the memory of the trainer's hosts.
 
       - alert: GodwitVerificationFailing
         expr: increase(godwit_verify_failures_total{stage!~"weights|chain"}[15m]) > 3

@@ -6,7 +6,7 @@ import shutil
 
 from common import BUILD, KEEP, main, together
 from exports import ends
-from putting import POLICY, Island, Weights
+from putting import POLICY, Island, Weights, godwit, refused
 
 from mesh import Lab
 
@@ -185,6 +185,24 @@ def health_says_what_to_do_if_nothing_helps():
         s.newcomer_starts()
 
 
+def ranks_go_on_after_the_advice_is_followed():
+    with Story() as s:
+        s.begin(1)
+        data = s.data(1)
+        s.trainer.stop()
+        shutil.rmtree(data.parent)
+        s.trainer.start()
+        s.wait("health gives up", 60, lambda: s.trainer.status() and "cannot be repaired" in s.trouble()[1])
+        ends(s.trainer, 4, ["patch to version 1", "served format", "seed publish DIR --anchor"], "health")
+        ranks = godwit.Publisher(daemon=str(s.trainer.sockets))
+        with refused("served format", "--anchor"):
+            ranks.publish(s.weights.step())
+        s.publish(anchor=True)
+        s.version = ranks.publish(s.weights.step()).version
+        s.wait("health is content", 60, lambda: s.trouble()[0] is None)
+        s.newcomer_starts()
+
+
 main(
     lambda: together(
         the_only_anchor_is_made_again_while_a_newcomer_waits,
@@ -196,5 +214,6 @@ main(
         a_peer_repairs_a_patch_that_the_trainer_cannot_make_again,
         the_mirror_repairs_an_anchor_and_its_piece_table,
         health_says_what_to_do_if_nothing_helps,
+        ranks_go_on_after_the_advice_is_followed,
     )
 )

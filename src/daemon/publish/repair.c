@@ -46,8 +46,8 @@ static uint64_t now_ns(const struct gw_repair *r)
 static void describe(struct gw_repair *r)
 {
 	const struct gw_damage *d = &r->damage;
-	const char *outlook = r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint with "
-						   "`godwit seed publish DIR --anchor`: "
+	const char *outlook = r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint in the "
+						   "served format with `godwit seed publish DIR --anchor`: "
 						 : ", and is being repaired";
 
 	r->text.text[0] = 0;
