@@ -86,7 +86,7 @@ char *gw_reverse_bridge_path(const char *dir, const struct gw_digest *anchor)
 int gw_reverse_bridge_remove(const struct gw_workspace *ws, const struct gw_digest *anchor)
 {
 	char *path = gw_reverse_bridge_path(ws->dir, anchor);
-	const int err = path ? gw_fs_unlink(ws->fs, path) : GW_ENOMEM;
+	const int err = path ? gw_publish_remove(ws->fs, path) : GW_ENOMEM;
 
 	free(path);
 	return err;
@@ -110,6 +110,32 @@ static int bridge_both_ways(struct making *m, struct gw_stored_version base, str
 	return err;
 }
 
+/* An earlier release kept the base as a directory. The store is compared only with patches, so it is encoded first. */
+static int bridge_from_directory(struct making *m, const char *dir, struct gw_bridge *bridge)
+{
+	char *base = gw_workspace_scratch_path(m->ws);
+	struct gw_checkpoint *c = NULL;
+	struct gw_diff_report report;
+	struct gw_manifest listed;
+	int err = base ? gw_stored_manifest(m->ws->store, &bridge->manifest, &listed) : GW_ENOMEM;
+
+	if (!err)
+		err = gw_chain_check_room(&m->alone, m->ws, &m->why);
+	if (!err)
+		err = gw_checkpoint_open(&c, m->ws->fs, dir, &m->why);
+	if (!err)
+		err = gw_diff(NULL, c, m->ws->fs, m->ws->pool, &with_all_files, base, &report, &m->why);
+	gw_checkpoint_close(c);
+	if (!err && memcmp(report.to_print, listed.before.lane, sizeof listed.before.lane) != 0)
+		err = gw_diag_set(&m->why, GW_EBASE, "%s no longer holds the run's base", dir);
+	if (!err)
+		err = bridge_both_ways(m, (struct gw_stored_version){NULL, base}, bridge->source, bridge);
+	if (base)
+		(void)gw_fs_unlink(m->ws->fs, base);
+	free(base);
+	return err;
+}
+
 /* `bridge` is the listed one at first. The base is the previous anchor, or follows from it by its reverse bridge. */
 static int bridge_from_base(struct making *m, struct gw_bridge *bridge)
 {
@@ -119,9 +145,14 @@ static int bridge_from_base(struct making *m, struct gw_bridge *bridge)
 
 	if (gw_digest_equal(&bridge->anchor, &start.last) && !gw_digest_equal(&bridge->source.manifest, &start.last)) {
 		char *reverse = gw_reverse_bridge_path(m->ws->dir, &start.last);
+		struct gw_stat st;
 
-		err = reverse ? bridge_both_ways(m, (struct gw_stored_version){&start, reverse}, bridge->source, bridge)
-			      : GW_ENOMEM;
+		if (!reverse)
+			return GW_ENOMEM;
+		if (!gw_fs_stat(m->ws->fs, reverse, &st) && st.type == GW_FILE_DIR)
+			err = bridge_from_directory(m, reverse, bridge);
+		else
+			err = bridge_both_ways(m, (struct gw_stored_version){&start, reverse}, bridge->source, bridge);
 		free(reverse);
 		return err;
 	}

@@ -34,7 +34,8 @@ void gw_bridges_discard(const struct gw_bridges *bridges, const struct gw_worksp
 			const struct gw_digest *anchor);
 
 /* The file with the reverse bridge, which leads from this anchor back to the run's base; malloced. The next bridge is
- * encoded against the base's bits, and this is the smallest form of them. */
+ * encoded against the base's bits, and this is the smallest form of them. After an upgrade, a directory
+ * with the base itself may stand in for it. */
 char *gw_reverse_bridge_path(const char *dir, const struct gw_digest *anchor);
 /* Later anchors of the run then have no bridge from the base. GW_ENOENT if there is no such file. */
 int gw_reverse_bridge_remove(const struct gw_workspace *ws, const struct gw_digest *anchor);

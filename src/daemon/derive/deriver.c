@@ -89,7 +89,8 @@ static int make_room(struct gw_derivation *d)
 {
 	if (d->chain.listed || !gw_chain_check_room(&d->chain, &d->ws, NULL))
 		return 0;
-	(void)gw_reverse_bridge_remove(&d->ws, &d->chain.anchor.manifest);
+	if (!d->has_unlisted)
+		(void)gw_reverse_bridge_remove(&d->ws, &d->chain.anchor.manifest);
 	return gw_chain_check_room(&d->chain, &d->ws, &d->why);
 }
 

@@ -24,6 +24,7 @@ struct gw_derivation {
 	enum gw_base_bridge base;    /* of a signed anchor */
 	struct gw_shortcut_way way;  /* decides whether a cumulative patch is worth signing */
 	int is_awaited;              /* Hosts cannot start without it, so it yields only to steps. */
+	int has_unlisted;            /* An older anchor is about to be evicted, which may make room for this one. */
 	/* May be NULL. It is told of the stored object, and `done` then waits for gw_deriver_release(). It is
 	 * called with NULL when nothing waits any longer. */
 	void (*stored)(void *ctx, const struct gw_digest *id);

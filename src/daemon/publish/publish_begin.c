@@ -162,6 +162,18 @@ static void load_sources(struct gw_publisher *p)
 	memcpy(s->origin.fingerprint, m.after.lane, sizeof s->origin.fingerprint);
 }
 
+/* The directory in which an earlier release kept the run's base takes the place of the reverse bridge. */
+static void adopt_origin(const struct gw_publisher *p)
+{
+	const struct gw_bridge *b = &p->bridges.from_base;
+	char *origin = gw_path_join(p->dir, "origin"), *reverse = gw_reverse_bridge_path(p->dir, &b->anchor);
+
+	if (origin && reverse && !gw_digest_equal(&b->anchor, &b->source.manifest))
+		(void)gw_publish_move(p->cfg.fs, origin, reverse, NULL);
+	free(origin);
+	free(reverse);
+}
+
 /* Earlier releases kept checkpoints in base-VERSION and origin. */
 static int sweep_workspace(void *ctx, const char *name)
 {
@@ -287,8 +299,10 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	}
 	if (!err)
 		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
-	if (!err)
+	if (!err) {
+		adopt_origin(p);
 		err = gw_fs_list(cfg->fs, p->dir, sweep_workspace, p);
+	}
 	if (err)
 		(void)gw_diag_set(why, err, "cannot read %s: %s", p->dir ? p->dir : cfg->state, gw_err_text(err));
 	if (!err) {

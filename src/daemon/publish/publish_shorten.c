@@ -23,7 +23,7 @@ static int removal_work(struct gw_job *job, unsigned worker)
 	const struct removal *r = (struct removal *)(void *)job;
 
 	(void)worker;
-	return r->path ? gw_fs_unlink(r->fs, r->path) : GW_ENOMEM;
+	return r->path ? gw_publish_remove(r->fs, r->path) : GW_ENOMEM;
 }
 
 static void removal_done(struct gw_job *job, int err)
@@ -134,10 +134,11 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	next = gw_shortcut_next(&p->way);
 	if (next == GW_SHORTCUT_NONE)
 		return;
-	/* The new anchor would displace it anyway, and the disk need not hold three. */
-	if (next == GW_SHORTCUT_ANCHOR && gw_publisher_unlist_previous_anchor(p))
-		gw_publisher_renew(p);
 	d = gw_publisher_derivation(p, next == GW_SHORTCUT_ANCHOR ? GW_KIND_ANCHOR : GW_KIND_TRANSITION);
+	/* The new anchor would displace it anyway, and the disk need not hold three. */
+	d.has_unlisted = next == GW_SHORTCUT_ANCHOR && gw_publisher_unlist_previous_anchor(p);
+	if (d.has_unlisted)
+		gw_publisher_renew(p);
 	d.stored = p->mirror_ahead && !p->uploads_stopped ? copy_to_mirror : NULL;
 	(void)gw_deriver_start(p->deriver, &d);
 }

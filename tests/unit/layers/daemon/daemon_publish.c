@@ -745,6 +745,31 @@ START_TEST(bridges_from_the_base_need_neither_its_anchor_nor_a_directory)
 }
 END_TEST
 
+/* In the second round, the directory has been changed. */
+START_TEST(the_origin_of_a_released_daemon_serves_for_the_next_bridge)
+{
+	const struct gw_workspace ws = {.fs = w.fs, .dir = strdup(world_path(&w, "publish/demo"))};
+
+	grow_and_restart();
+	ck_assert_int_eq(publish("v0"), 0);
+	model.t[0].p[0] ^= _i;
+	model_write(&model, w.fs, world_path(&w, "publish/demo/origin"));
+	publish_anchor("v1");
+	ck_assert_int_eq(gw_reverse_bridge_remove(&ws, &res.manifest), 0);
+	free((void *)ws.dir);
+	restart();
+	restart();
+	publish_anchor("v2");
+	ck_assert_int_eq(workspace_entries(), !_i);
+	ck_assert_int_eq(gw_digest_equal(&pub->bridges.from_base.anchor, &res.manifest), !_i);
+	if (_i)
+		return;
+	publish_anchor("v3");
+	apply(&pub->bridges.from_base.manifest, "v0", "bridged");
+	ck_assert(same_tree(w.fs, world_path(&w, "bridged"), world_path(&w, "v3")));
+}
+END_TEST
+
 /* --- the proof of the chain --- */
 
 static void write_diff(const char *from, const char *to, const char *path)
@@ -1045,6 +1070,7 @@ TCase *daemon_publish_tests(void)
 	tcase_add_test(t, an_anchor_is_in_the_mirror_before_a_head_names_it);
 	tcase_add_test(t, an_abandoned_copy_stays_out_of_the_mirror);
 	tcase_add_test(t, bridges_from_the_base_need_neither_its_anchor_nor_a_directory);
+	tcase_add_loop_test(t, the_origin_of_a_released_daemon_serves_for_the_next_bridge, 0, 2);
 	tcase_add_loop_test(t, a_wrong_patch_raises_the_alarm_until_an_anchor_is_published, 0, 2);
 	tcase_add_test(t, a_wrong_chain_is_replaced_from_the_weights_in_memory);
 	tcase_add_test(t, a_damaged_patch_is_not_taken_for_a_wrong_one);
