@@ -27,8 +27,7 @@ from wan.regions import Missing, enter_own_network
 
 STEPS, BYTES, DENSITY = int(os.environ.get("STEPS", "28")), os.environ.get("BYTES", "8M"), float(os.environ.get("DENSITY", "0.05"))
 REBUILD, OLD_TRAINER, OLD_HOST = (os.environ.get(name, "") for name in ("REBUILD", "OLD_TRAINER", "OLD_HOST"))
-# A busy machine adds gossip and pieces that are fetched twice, which weigh much in the short run. Its anchor alone would give 1.8.
-AIM = 1.10 if "STEPS" in os.environ else 1.40
+AIM = 1.10
 
 
 def is_settled(h: Host, version: int) -> bool:
