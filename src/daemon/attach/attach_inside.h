@@ -51,7 +51,7 @@ struct gw_attach_staged {
 	int page_fd;
 	struct gw_shm page;
 	struct gw_table *table;
-	unsigned other_refs; /* of jobs that stage over it; counted on the loop's thread */
+	unsigned other_refs; /* of jobs that use it; counted on the loop's thread */
 };
 
 enum { GW_OUTDATED_BYTES = 320 };

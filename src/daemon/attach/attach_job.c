@@ -304,6 +304,7 @@ struct stage_job {
 	struct gw_attach_early *early; /* has ended before this job begins; or NULL */
 	struct gw_attach_staged *made;
 	struct gw_attach_staged *over; /* what was staged before, which the group may drop meanwhile; or NULL */
+	struct gw_table *base;	       /* held, because the group may replace its own */
 	struct gw_refusal no;
 	int unknown, needs_other_files, was_early;
 };
@@ -373,7 +374,7 @@ int gw_attach_make_lists(const struct gw_attach_group *g, struct gw_attach_stage
 static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 {
 	const struct gw_attach_staged *over = j->over;
-	const struct gw_stage st = {.patch = pt, .unknown = j->unknown, .base = over ? over->table : j->g->table,
+	const struct gw_stage st = {.patch = pt, .unknown = j->unknown, .base = j->base,
 				    .over = over ? over->lists : NULL};
 	struct gw_table *files = NULL;
 	struct gw_startup view;
@@ -468,6 +469,7 @@ static void stage_done(struct gw_job *job, int err)
 	j->patch->release(j->patch);
 	gw_attach_early_put(j->early);
 	gw_attach_staged_free(j->over);
+	gw_table_free(j->base);
 	g->no = j->no;
 	if (err || g->dead) {
 		gw_attach_staged_free(j->made);
@@ -499,11 +501,14 @@ int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attac
 				.early = early, .made = s, .unknown = s->from == GW_VERSION_NONE,
 				.began_ns = gw_clock_mono_ns()};
 	j->over = j->unknown ? NULL : g->staged;
+	j->base = j->over ? j->over->table : g->table;
 	err = gw_workers_submit(g->a->stager ? g->a->stager : g->a->workers, &j->job);
 	if (err)
 		goto err0;
 	if (j->over)
 		j->over->other_refs++;
+	if (j->base)
+		(void)gw_table_hold(j->base);
 	g->jobs++;
 	return 0;
 err0:
@@ -562,6 +567,7 @@ struct op_job {
 	struct gw_job job;
 	struct gw_attach_conn *c;
 	enum gw_engine_op op;
+	struct gw_attach_staged *staged; /* It has the list, and the group may drop it meanwhile. */
 	struct gw_list_header *list;
 	struct gw_list_found found;
 };
@@ -590,6 +596,7 @@ static void op_done(struct gw_job *job, int err)
 		ev.kind = GW_EE_RANK_DOWN;
 	else if (!err)
 		gw_attach_note_found(c, j->op, &j->found);
+	gw_attach_staged_free(j->staged);
 	free(j);
 	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
@@ -604,13 +611,14 @@ int gw_attach_job_op(struct gw_attach_conn *c, enum gw_engine_op op)
 
 	if (!j)
 		return GW_ENOMEM;
-	*j = (struct op_job){.job = {.work = op_work, .done = op_done}, .c = c, .op = op,
+	*j = (struct op_job){.job = {.work = op_work, .done = op_done}, .c = c, .op = op, .staged = g->staged,
 			     .list = (struct gw_list_header *)g->staged->grow[c->rank].p};
 	err = gw_workers_submit(g->a->workers, &j->job);
 	if (err) {
 		free(j);
 		return err;
 	}
+	j->staged->other_refs++;
 	g->jobs++;
 	c->ops++;
 	return 0;
