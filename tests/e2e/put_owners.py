@@ -212,6 +212,18 @@ def damaged_copy(host: Host, w: Weights, island: Island) -> None:
     island.equals(publish(ranks, w, whole_tiles).version, w)
 
 
+def packed_ties(host: Host) -> None:
+    """The embeddings' bodies depend on the embeddings' scales, so they would not decode as the head's."""
+    w = Weights({f"{name}.weight{part}": ("U8", (64, columns)) for name in ("embed_tokens", "lm_head")
+                 for part, columns in (("", 512), ("_scale", 64))})
+    w["lm_head.weight"] = w["embed_tokens.weight"].copy()
+    with Publisher("packed", checkpoint=w.save(host.lab.root / "packed")) as p:
+        step(w)
+        with refused("tied to lm_head.weight"):
+            p.publish({name: bits for name, bits in w.items() if name.startswith("embed")}, partial=True)
+        check(p.publish(w).changed, "the complete version changed nothing")
+
+
 def with_older(host: Host, w: Weights) -> None:
     from upgrade import old_build  # noqa: PLC0415
 
@@ -249,6 +261,7 @@ def test() -> None:
         dead_rank(w, island)
         damaged_copy(host, w, island)
         print("a dead rank and a damaged copy fail one version")
+        packed_ties(host)
 
 
 if __name__ == "__main__":

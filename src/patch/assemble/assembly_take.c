@@ -346,11 +346,16 @@ void gw_assembly_keep(struct gw_assembly *a, uint32_t i)
 	a->tensors[i].covered = a->diff.rows[i].elements;
 }
 
-/* Tensors that are tiled in different ways cannot share their changes, and the tensor then counts as missing. */
+/* Tensors that are tiled in different ways cannot share their changes. Nor can they share a rank's bodies if those depend
+ * on scales, which are not tied. The tensor then counts as missing, also in a partial version. */
 void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin)
 {
-	if (a->diff.rows[i].axis != a->diff.rows[twin].axis)
+	const struct gw_diff_row *own = &a->diff.rows[i], *other = &a->diff.rows[twin];
+
+	if (own->axis != other->axis || (a->tensors[twin].is_claimed && (own->companion || other->companion))) {
+		a->tensors[i].is_required = 1;
 		return;
+	}
 	a->tensors[i].twin = twin + 1;
 	gw_assembly_keep(a, i);
 }
