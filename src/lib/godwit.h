@@ -293,7 +293,8 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 void godwit_publisher_free(struct godwit_publisher *p);
 
 /* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does.
- * After the end, threads of the library encode and send this rank's tiles, and exit() waits up to 10 s for them. */
+ * After the end, threads of the library encode and send this rank's tiles, for which all ranks must end the version.
+ * exit(0) waits for that, and any other status for up to 10 s. After _exit or a fatal signal the version may be lost. */
 int godwit_publisher_connect(struct godwit_publisher *p);
 enum {
 	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */

@@ -198,8 +198,10 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 		memcpy(m.run, p->result.run, sizeof p->result.run);
 	p->flags = flags;
 	gw_put_progress_begin(p, m.partial);
-	if (!err)
+	if (!err) {
 		p->version = (struct gw_put_version){.stage = GW_STAGE_ASKED, .begin = m};
+		p->pid = getpid(); /* A child of fork may go on with its parent's publisher, and then has the threads. */
+	}
 	return outcome(p, err || p->state == GW_PUT_AWAY ? err : gw_put_begin(p));
 }
 

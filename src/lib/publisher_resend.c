@@ -1,6 +1,8 @@
 /* Encodes and sends a version while the trainer goes on, and lets it outlive its daemon. The share keeps the changes
  * until the version is published, so it can be sent again from its first pass. */
 #include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -135,15 +137,23 @@ static void forget_senders(void)
 	senders = 0;
 }
 
-__attribute__((constructor)) static void forget_senders_after_fork(void)
+/* After a success, only the publisher's own timeouts limit the wait. */
+static void await_senders(int status, void *arg)
 {
-	(void)pthread_atfork(NULL, NULL, forget_senders);
+	const uint64_t deadline_ns = status ? gw_clock_mono_ns() + (uint64_t)EXIT_MS * 1000000 : UINT64_MAX;
+
+	(void)arg;
+	while (senders && gw_clock_mono_ns() < deadline_ns)
+		(void)poll(NULL, 0, 1);
+	if (senders)
+		(void)fputs("godwit: the last version is lost, because the process exits before it was sent\n", stderr);
 }
 
-__attribute__((destructor)) static void await_senders(void)
+/* The library is linked so that it is never unloaded, because on_exit keeps the function's address. */
+__attribute__((constructor)) static void watch_the_process(void)
 {
-	for (int waited_ms = 0; senders && waited_ms < EXIT_MS; waited_ms++)
-		(void)poll(NULL, 0, 1);
+	(void)pthread_atfork(NULL, NULL, forget_senders);
+	(void)on_exit(await_senders, NULL);
 }
 
 static void set_sending(struct gw_put_watcher *w, int is_sending)
@@ -171,7 +181,8 @@ static void *watch(void *arg)
 		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
 			break;
 		w->err = gw_put_step(p, 0);
-		set_sending(w, gw_put_is_sending(p));
+		/* A socket that is closed with answers unread is reset, which may discard the last batches. */
+		set_sending(w, gw_put_is_sending(p) || (p->state == GW_PUT_END && p->taken < p->sent));
 	}
 	set_sending(w, 0);
 	if (w->err) /* The other ranks must not wait for this one's next call. */

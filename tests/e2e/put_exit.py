@@ -2,22 +2,39 @@
 """A script that ends without waiting for its last version waits at its exit, and fails if that version is refused."""
 
 import os
+import signal
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
 from common import TOP, main
 from putting import Weights, check, trainer_host
 
 from godwit import Publisher
 
 SCRIPT = """
-import contextlib, multiprocessing, os, sys, godwit, numpy
+import contextlib, multiprocessing, os, signal, sys, godwit, numpy
 
-def step(names=sys.argv[1]):
-    publisher = godwit.Publisher()
+def step(names=sys.argv[1], publisher=None):
+    publisher = publisher or godwit.Publisher()
     with publisher.version(wait=False) as version:
         version.put_all((name, numpy.ones(4, "f4")) for name in names)
     return publisher
+
+def interrupted():
+    publisher = step(publisher=godwit.Publisher(ranks=2))
+    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    signal.setitimer(signal.ITIMER_REAL, 0.2)
+    publisher.wait()
+
+def inherited():
+    publisher = godwit.Publisher()
+    if os.fork():
+        sys.exit(os.wait()[1] != 0)
+    for _ in range(20):
+        step(publisher=publisher).wait()
 
 def in_child(method):
     child = multiprocessing.get_context(method).Process(target=step)
@@ -55,6 +72,16 @@ def test() -> None:
         check(Publisher().newest == 2, "a script has ended before its version was published")
         ends("import ctypes; kept = step(); log.flush(); ctypes.CDLL(None).exit(0)", "ab", 0, 0)  # as a program in C would
         host.lab.wait("the version of a program that did not wait is published", 60, lambda: Publisher().newest == 3)
+        with ThreadPoolExecutor() as threads, Publisher(rank=1, ranks=2) as late:
+            early = threads.submit(ends, "import ctypes; kept = step(publisher=godwit.Publisher(ranks=2)); log.flush(); "
+                                   "ctypes.CDLL(None).exit(0)", "a", 0, 0)
+            with late.version() as version:
+                time.sleep(11)  # A process that has failed waits for only 10 s.
+                version.put("b", np.ones(4, "f4"))
+            early.result()
+        ends("inherited()", "ab", 0, 0)
+        check(Publisher().newest == 24, "a child of fork cannot publish with its parent's publisher")
+        ends("log.flush(); interrupted()", "a", -signal.SIGINT, 0)
     print("a script whose last version is refused reports that, and exits with 1")
 
 

@@ -244,9 +244,12 @@ class Publisher:
             raise
         self._do("end")
         self._ended, self._last_ended = True, (run, version.number)
-        at_exit.wait_for(self._handle.value, functools.partial(_wait_for_answer, self._lib, self._handle))
+        self._wait_at_exit()
         if wait:
             version.published = self.wait()
+
+    def _wait_at_exit(self) -> None:
+        at_exit.wait_for(self._handle.value, functools.partial(_wait_for_answer, self._lib, self._handle))
 
     def publish(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any], number: int | None = None, *,
                 partial: bool = False, rewind: bool = False) -> Published:
@@ -259,8 +262,12 @@ class Publisher:
         """Until the version that was ended last is published."""
         if not self._ended:
             raise ValueError("there is no result to wait for: no version was ended, or it was aborted")
-        at_exit.forget(self._handle.value)
-        self._answer()
+        try:
+            at_exit.forget(self._handle.value)
+            self._answer()
+        except (KeyboardInterrupt, SystemExit):  # Freeing the publisher would wait for the other ranks, deaf to signals.
+            self._wait_at_exit()
+            raise
         r = self._call("result").contents
         return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))
 
