@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include "base/num.h"
 #include "lib/publisher.h"
@@ -160,6 +161,9 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 		return misfit(p, &t->shown, part);
 	*out = (struct gw_put_target){.tensor = (uint32_t)(t - p->tensors), .bytes = part->bytes, .bits = part->bits};
 	err = gw_share_add(p->share, out->tensor, &box, &out->copy);
+	/* With small pages, the faults of a new copy would block the trainer for longer than the copying does. */
+	if (!err && part->bytes >= GW_COPY_LARGE_BYTES && gw_copy_new_memory(out->copy))
+		(void)madvise(gw_copy_new_memory(out->copy), part->bytes, MADV_HUGEPAGE);
 	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
 }
 

@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 
@@ -74,15 +75,83 @@ void gw_rank_refuse(struct gw_rank *k, int err, const char *text)
 	gw_rank_send(k, &m, -1);
 }
 
+/* The bodies are nearly all of a patch, so the pool receives, decrypts and stores them for many ranks at once. */
+static int read_message(void *readable, size_t i, unsigned worker)
+{
+	struct gw_rank *k = ((struct gw_rank **)readable)[i];
+	int fd;
+
+	(void)worker;
+	k->read_err = gw_channel_receive(k->channel, &k->message, &fd);
+	k->batch = !k->read_err && k->message.type == GW_MSG_pub_batch ? k->message.u.pub_batch.records : (struct gw_bytes){0};
+	k->take_err = k->batch.n ? gw_rank_take_batch(k) : 0;
+	return 0;
+}
+
+static int read_messages(struct gw_job *job, unsigned worker)
+{
+	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
+
+	(void)worker;
+	return t->env->pool->run(t->env->pool, t->reading, read_message, t->readable);
+}
+
+static void start_reading(struct gw_trainers *t);
+
+static void messages_read(struct gw_job *job, int job_err)
+{
+	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
+
+	for (size_t i = 0; i < t->reading; i++) {
+		struct gw_rank *k = t->readable[i];
+		struct gw_round *r = k->round;
+		int err = job_err ? job_err : k->read_err;
+
+		r->taking--;
+		if (!err && k->batch.n)
+			gw_rank_confirm_batch(k, k->take_err);
+		else if (!err)
+			err = gw_rank_message(k, &k->message, -1);
+		if (err && err != GW_EAGAIN)
+			rank_lost(k, err);
+		else
+			gw_rank_resume(k);
+		gw_round_drive(r);
+	}
+	t->readable_count -= t->reading;
+	memmove(t->readable, t->readable + t->reading, t->readable_count * sizeof(struct gw_rank *));
+	t->reading = 0;
+	start_reading(t);
+}
+
+static void start_reading(struct gw_trainers *t)
+{
+	if (t->reading || !t->readable_count || t->stopping)
+		return;
+	t->reading = t->readable_count;
+	t->reader = (struct gw_job){.work = read_messages, .done = messages_read};
+	if (gw_workers_submit(t->intake, &t->reader))
+		messages_read(&t->reader, GW_ELIMIT);
+}
+
 static void rank_ready(void *ctx, uint32_t events)
 {
 	struct gw_rank *k = ctx;
 	struct gw_round *r = k->round;
 	struct gw_msg m;
-	int fd, err = gw_channel_receive(k->channel, &m, &fd);
+	int fd, err;
 
 	if (events & EPOLLOUT)
 		flush(k);
+	if (!k->local && k->state == GW_RANK_PUTTING && r->stage == GW_STAGE_BODIES) {
+		r->taking++;
+		gw_loop_unwatch(k->watch);
+		k->watch = NULL;
+		k->all->readable[k->all->readable_count++] = k;
+		start_reading(k->all);
+		return;
+	}
+	err = gw_channel_receive(k->channel, &m, &fd);
 	if (err == GW_EAGAIN)
 		return;
 	if (!err)

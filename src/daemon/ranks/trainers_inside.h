@@ -48,6 +48,8 @@ struct gw_rank {
 	uint64_t deadline_ns; /* while NEW or WAITING */
 	struct gw_shm ring;
 	struct gw_bytes batch;
+	struct gw_msg message;	/* that the pool has read, unless read_err is set */
+	int read_err, take_err; /* The second is that of the message's batch, if batch.n is not 0. */
 	uint64_t batches;
 	uint64_t missed_turn; /* of a round that failed before this rank came, */
 	int missed_err;
@@ -96,7 +98,7 @@ struct gw_round {
 	struct gw_assembly *assembly;
 	int working;	 /* the job is under way */
 	unsigned taking; /* batches are */
-	int spoilt;	 /* the intake's: it has refused one */
+	atomic_int spoilt; /* the intake's: it has refused one */
 	struct gw_stall stall; /* of the policy's publications, also those of directories */
 };
 
@@ -108,6 +110,7 @@ struct gw_listener {
 };
 
 struct gw_trainers {
+	struct gw_job reader; /* reads a message from each of the first `reading` ranks that are readable */
 	const struct gw_env *env;
 	const struct gw_publishers *publishers;
 	char *path;
@@ -119,6 +122,8 @@ struct gw_trainers {
 	struct gw_rank *ranks; /* newest first */
 	uint64_t serial;       /* of the newest */
 	int stopping;
+	struct gw_rank *readable[2 * GW_PUT_RANKS_MAX];
+	size_t readable_count, reading;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
 };
 
@@ -143,6 +148,9 @@ void gw_rank_resume(struct gw_rank *k);
 /* --- trainers_rank.c --- */
 /* fd stays the caller's. An error ends the connection. */
 int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
+/* The first gives k->batch to the assembly, on a worker. The second then answers the rank, on the loop's thread. */
+int gw_rank_take_batch(struct gw_rank *k);
+void gw_rank_confirm_batch(struct gw_rank *k, int err);
 
 /* --- trainers_run.c --- */
 /* Tries to answer the hello of a rank that is SEEDING, by continuing, beginning or rewinding the run. */

@@ -117,31 +117,40 @@ static int list(struct gw_rank *k, uint32_t first)
 }
 
 /* After one batch is refused the assembly takes no more. */
-static int take_work(struct gw_job *job, unsigned worker)
+int gw_rank_take_batch(struct gw_rank *k)
 {
-	struct gw_rank *k = (struct gw_rank *)(void *)job;
-	int err;
+	const int err = k->round->spoilt ? 0 : gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
 
-	(void)worker;
-	if (k->round->spoilt)
-		return 0;
-	err = gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
-	k->round->spoilt = err != 0;
+	if (err)
+		k->round->spoilt = 1;
 	return err;
 }
 
-static void take_done(struct gw_job *job, int err)
+static int take_work(struct gw_job *job, unsigned worker)
 {
-	struct gw_rank *k = (struct gw_rank *)(void *)job;
+	(void)worker;
+	return gw_rank_take_batch((struct gw_rank *)(void *)job);
+}
+
+void gw_rank_confirm_batch(struct gw_rank *k, int err)
+{
 	struct gw_msg m = {.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches};
 	struct gw_round *r = k->round;
 
-	r->taking--;
 	r->heard_ns = gw_trainers_in(r->all, 0);
 	if (err)
 		gw_round_fail(r, err, "%s", k->why.text);
 	if (k->state == GW_RANK_PUTTING)
 		gw_rank_send(k, &m, -1);
+}
+
+static void take_done(struct gw_job *job, int err)
+{
+	struct gw_rank *k = (struct gw_rank *)(void *)job;
+	struct gw_round *r = k->round;
+
+	r->taking--;
+	gw_rank_confirm_batch(k, err);
 	gw_rank_resume(k);
 	gw_round_drive(r);
 }

@@ -47,7 +47,8 @@ void gw_assembly_free(struct gw_assembly *a);
 /* The rank sends claims and coded tiles. Any other rank, and `put`, need an image that is whole. */
 void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank);
 /* A rank's next batch: hostile bytes, which are copied first. Messages name ranks and tensor. GW_EDUPLICATE: put twice,
- * or parts overlap. The pool sorts the changes of several batches at once, so errors of the disk may come with a later call. */
+ * or parts overlap. The pool sorts the changes of several batches at once, so errors of the disk may come with a later call.
+ * Batches of bodies are not copied, and those of different ranks may be taken at the same time. */
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
 /* Finishes the batches that were taken. `check` includes it. */
 int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why);

@@ -218,7 +218,7 @@ int gw_assembly_take_body(struct gw_assembly *a, struct gw_assembly_rank *k, uin
 	}
 	t = &a->tensors[k->tensor].tiles[k->tile];
 	err = check_body(a, k, body);
-	if (!err && !t->coded.size) { /* Otherwise a replica has been quicker. */
+	if (!err && !atomic_exchange(&t->has_body, 1)) { /* Otherwise a replica has been quicker. */
 		t->coded = k->coded;
 		t->body_at = gw_scratch_reserve(&a->spool, t->coded.size);
 		t->body_sum = gw_scratch_sum(&a->spool, body, t->coded.size, t->body_at);

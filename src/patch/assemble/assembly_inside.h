@@ -50,6 +50,7 @@ struct gw_assembly_tile {
 	uint32_t last_bytes, changes;
 	atomic_int locked;	     /* while a fragment is added */
 	int is_left;		     /* by a rank, to the daemon */
+	atomic_int has_body;	     /* Replicas may send it at the same time. */
 	struct gw_diff_coded coded;  /* Its size is 0 unless a rank has sent the body. */
 	uint64_t body_at, body_sum;  /* in the spool */
 };

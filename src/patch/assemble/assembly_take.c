@@ -297,16 +297,18 @@ static int make_room(struct gw_assembly *a, size_t n, struct gw_diag *why)
 
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why)
 {
-	struct gw_rd r = {0};
-	int err = rank < a->rank_count && n <= GW_BATCH_MAX ? make_room(a, n, why) : GW_ELIMIT;
+	const int is_queued = a->pass != GW_PASS_BODIES;
+	int err = rank >= a->rank_count || n > GW_BATCH_MAX ? GW_ELIMIT : is_queued ? make_room(a, n, why) : 0;
+	struct gw_rd r;
 
-	if (!err && n) {
+	gw_rd_init(&r, batch, n);
+	if (!err && n && is_queued) {
 		gw_rd_init(&r, memcpy(a->queue.batches + a->queue.bytes, batch, n), n);
 		a->queue.bytes += n;
 	}
 	while (!err && gw_rd_left(&r))
 		err = take_record(a, rank, &r, why);
-	if (!err && a->queue.bytes > a->spool.memory_bytes)
+	if (!err && is_queued && a->queue.bytes > a->spool.memory_bytes)
 		err = gw_assembly_drain(a, why);
 	return err ? gw_diag_set(why, err, "cannot read a batch from rank %u, before byte %zu: %s", rank, r.at,
 				 gw_err_text(err))

@@ -8,7 +8,7 @@
 #include "patch/element.h"
 #include "patch/fingerprint.h"
 
-enum { LINE_BYTES = 64, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
+enum { LINE_BYTES = 64, HUGE_PAGE_BYTES = 2 << 20, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
 
 int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
 {
@@ -65,7 +65,8 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
 			break;
 	if (!c || c->first > first) {
-		uint8_t *bits = aligned_alloc(LINE_BYTES, (box->elements * width / LINE_BYTES + 1) * LINE_BYTES);
+		const size_t alignment = box->elements * width < GW_COPY_LARGE_BYTES ? LINE_BYTES : HUGE_PAGE_BYTES;
+		uint8_t *bits = aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
 
 		c = bits ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
@@ -82,6 +83,11 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
 	*out = c;
 	return 0;
+}
+
+void *gw_copy_new_memory(const struct gw_copy *c)
+{
+	return c->state == GW_COPY_EMPTY ? c->bits : NULL;
 }
 
 static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, size_t count)

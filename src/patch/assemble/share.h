@@ -17,6 +17,8 @@
 struct gw_share;
 struct gw_copy;
 
+enum { GW_COPY_LARGE_BYTES = 4 << 20 }; /* A copy of this size or more begins at a huge page. */
+
 /* Rounds n elements, which are twice as wide as the tensor's, into `out`. */
 typedef int gw_share_rounding(const uint8_t *bits, uint64_t n, uint8_t *out);
 
@@ -30,6 +32,8 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 
 /* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more. */
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out);
+/* Returns the memory that the next comparison fills, or NULL if the copy has bits already. */
+void *gw_copy_new_memory(const struct gw_copy *c);
 /* Notes how the part's new bits differ from the copy. `round` may be NULL. */
 int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,
 		     unsigned worker);

@@ -27,9 +27,13 @@ class Cost:
         return Cost(self.wall / count, self.cpu / count, self.written / count, self.private, self.shared)
 
 
+def processor_time(pid: int) -> float:
+    return time.clock_gettime(~pid << 3 | 2)  # This is what clock_getcpuclockid returns on Linux.
+
+
 def read(pid: int) -> Cost:
     """The totals of a process since it started, and its memory now."""
-    cpu = time.clock_gettime(~pid << 3 | 2)  # This is what clock_getcpuclockid returns on Linux.
+    cpu = processor_time(pid)
     with open(f"/proc/{pid}/io", "rb", 0) as io, open(f"/proc/{pid}/status", "rb", 0) as status:
         written, (private, shared) = WRITTEN.findall(io.read(4096))[0], MEMORY.findall(status.read(4096))
     return Cost(0, cpu, int(written), 1024 * int(private), 1024 * int(shared))

@@ -200,8 +200,8 @@ def bench() -> None:
             disk(Model(tools, place(), 16 * MB), "bf16", "rows", "u2")
             disk(scale.Experts(tools, place(), "small"), "nvfp4", "experts", "u1")
         if "head" in cases:
-            scale_report.head({name: scale.measure_wide(experts(name), 1 if name == "many" else scale.REAL_REPEATS)
-                               for name in ("many", "real-tenth", "real")})
+            scale_report.head({name: scale.measure_wide(experts(name), 1 if name == "many" else count, name in scale.DENSITIES)
+                               for name in ("many", "real-tenth", "real", *scale.DENSITIES)})
 
 
 if __name__ == "__main__":

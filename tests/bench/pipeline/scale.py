@@ -1,11 +1,14 @@
 #!/usr/bin/python3
 """What a step costs for an NVFP4 mixture of experts. tests/bench/README describes the method and the variables."""
 import os
+import signal
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +19,7 @@ import phases
 import scale_report
 from course import MANY_WORKERS, Course
 from main import setting
-from meter import Account, Meter, read
+from meter import Account, Meter, processor_time, read
 from model import Model, must_run
 from putting import POLICY, check
 from scale_report import Run, Stage, Step
@@ -27,11 +30,13 @@ from ways import Directory, Publisher, Ranks
 from mesh import Host, Lab, Tools
 from procs import short_temp_dir
 
-RELEASE, DENSITY = "e799bf64", 0.002
+RELEASE, DENSITY, TURN_SECONDS = "e799bf64", 0.002, 0.02
 REAL_REPEATS = 5  # The budget multiplies the serial part of these short steps by 650, and their noise with it.
 # The layers, the experts in each, and an expert's two widths.
 SHAPES = {"many-tenth": (6, 384, 64, 32), "many": (61, 384, 64, 32), "real-tenth": (1, 4, 7168, 2048), "real": (2, 20, 7168, 2048)}
 SMALL = (1, 8, 1024, 1024)
+# Two models with the same tensors and tiles, whose steps differ only in how much changes. Each expert has a rank.
+DENSE, DENSITIES = (1, 32, 4096, 2048), {"dense": 0.01, "denser": 0.05}
 # The idle rank shows the work that every rank has, however small its share is.
 WAYS: dict[str, Callable[[Model, Host, Account], Directory]] = {
     "directory": Directory, "publisher": Publisher, "ranks": partial(Ranks, idle=1)}
@@ -39,9 +44,9 @@ WAYS: dict[str, Callable[[Model, Host, Account], Directory]] = {
 
 class Experts(Model):
     def __init__(self, tools: Tools, root: Path, name: str) -> None:
-        layers, experts, hidden, ffn = SMALL if name == "small" else SHAPES[name]
+        layers, experts, hidden, ffn = SMALL if name == "small" else DENSE if name in DENSITIES else SHAPES[name]
         must_run(tools.synth, root / "series", "--dtype", "nvfp4", "--layers", layers, "--experts", experts, "--hidden", hidden,
-                 "--ffn", ffn, "--shards", layers, "--steps", 1, "--density", DENSITY)
+                 "--ffn", ffn, "--shards", layers, "--steps", 1, "--density", DENSITIES.get(name, DENSITY))
         self.tools, self.root, self.tensors = tools, root, 12 * layers * experts
         self.bytes = self.tensors // 4 * (hidden * ffn * 9 // 16 + 8)
         self.digests = [self.digest(version) for version in (0, 1)]
@@ -111,12 +116,38 @@ def measure(model: Experts, names: list[str], count: int, serial_count: int) -> 
     return runs
 
 
-def measure_wide(model: Experts, count: int) -> Run:
+@contextmanager
+def taking_turns(daemon: int, ranks: Ranks) -> Iterator[None]:
+    """Stops the daemon while the ranks work. Their batches then wait together, as they do if each rank has its own cores."""
+    def alternate() -> None:
+        before, is_stopped = 0.0, False
+        try:
+            while not done.wait(TURN_SECONDS):
+                now = sum(map(processor_time, ranks.pids))
+                if is_stopped != (now - before > TURN_SECONDS / 10):
+                    is_stopped = not is_stopped
+                    os.kill(daemon, signal.SIGSTOP if is_stopped else signal.SIGCONT)
+                before = now
+        finally:
+            os.kill(daemon, signal.SIGCONT)
+
+    done = threading.Event()
+    with ThreadPoolExecutor(1) as executor:
+        turns = executor.submit(alternate)
+        try:
+            yield
+        finally:
+            done.set()
+        turns.result()
+
+
+def measure_wide(model: Experts, count: int, is_dense: bool) -> Run:
     """The ranks' steps alone, and only with the workers of a large host, which is quicker. Each figure is a median."""
     with Lab(model.tools.build, ["eu"], [POLICY], KEEP) as lab, Meter() as meter:
         course = Course(lab, meter, model, MANY_WORKERS)
         anchor = course.publish(Directory(model, course.trainer, Account())).object_bytes
-        with closing(WAYS["ranks"](model, course.trainer, Account())) as way:
+        with (closing(Ranks(model, course.trainer, Account(), DENSE[1] if is_dense else 4, idle=1)) as way,
+              taking_turns(pid_of(course.trainer.process), way) if is_dense else nullcontext()):
             steps = take_steps(course, [way], count)["ranks"]
         course.island.verify(model, course.version)
     stages = {key: Stage(*map(statistics.median, zip(*(vars(s.stages.get(key, Stage())).values() for s in steps))))

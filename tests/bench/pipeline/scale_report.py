@@ -6,6 +6,7 @@ MB, GB = 1e6, 1e9
 REAL_BYTES, HOSTS, CORES, GOAL_SECONDS = 580 * GB, 32, 64, 4
 RANKS, HEAD_SECONDS = 8 * HOSTS, 1.5
 CALL = ("caller", "ranks")
+PATCH_STAGES = (("trainer", "encoding"), ("trainer", "storing"))
 DAEMONS = ("trainer", "island")
 
 
@@ -94,9 +95,22 @@ def at_real_size(runs: dict[str, Run], figure: Callable[[Run], float]) -> float:
     return figure(runs["many"]) + max(0, figure(large) - figure(small)) / (large.bytes - small.bytes) * REAL_BYTES
 
 
+def serial_for_a_byte_of_patch(runs: dict[str, Run], key: tuple[str, str]) -> float:
+    small, large = runs["dense"].step, runs["denser"].step
+    return max(0, large.stages[key].serial - small.stages[key].serial) / (large.patch_bytes - small.patch_bytes)
+
+
 def stage_at_real_size(runs: dict[str, Run], key: tuple[str, str]) -> Stage:
-    return Stage(at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).cpu),
-                 at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).serial))
+    """Dense steps, where they were measured, give the serial part. Their difference is much larger than the fixed costs' noise."""
+    serial = at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).serial)
+    if "dense" in runs and key in PATCH_STAGES:
+        many = runs["many"].step
+        more_bytes = at_real_size(runs, lambda run: run.step.patch_bytes) - many.patch_bytes
+        serial = many.stages[key].serial + serial_for_a_byte_of_patch(runs, key) * more_bytes
+    elif "dense" in runs:
+        serial = runs["many"].step.stages[key].serial
+    cpu = at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).cpu)
+    return Stage(max(cpu, serial) if "dense" in runs else cpu, serial)
 
 
 def duration(cpu: float, serial: float, cores: int) -> float:
@@ -137,6 +151,8 @@ def head(runs: dict[str, Run]) -> None:
         table(f"{name}, ranks", run)
     times = stage_times("From the call to the signed head, for 580 GB on 32 hosts", runs, ("caller", "trainer"))
     ranks_cpu = stage_at_real_size(runs, CALL).cpu
+    for key in PATCH_STAGES:
+        result("ranks.head.serial", 1e9 * serial_for_a_byte_of_patch(runs, key), "ns_per_byte_of_patch", stage=key[1])
     for figure in ("at_least", "estimate"):
         total(f"ranks.head.{figure}", times[figure], HEAD_SECONDS,
               with_one_core_a_rank=sum(times[figure].values()) + ranks_cpu / RANKS - ranks_cpu / (HOSTS * CORES))
