@@ -75,63 +75,89 @@ void gw_rank_refuse(struct gw_rank *k, int err, const char *text)
 	gw_rank_send(k, &m, -1);
 }
 
-/* The bodies are nearly all of a patch, so the pool receives, decrypts and stores them for many ranks at once. */
-static int read_message(void *readable, size_t i, unsigned worker)
+/* After one batch is refused the assembly takes no more. */
+static void take_batch(struct gw_rank *k)
 {
-	struct gw_rank *k = ((struct gw_rank **)readable)[i];
+	k->take_err = k->round->spoilt ? 0 : gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
+	if (k->take_err)
+		k->round->spoilt = 1;
+}
+
+/* The bodies are nearly all of a patch, so the pool receives, decrypts and stores them for many ranks at once. */
+static int read_message(void *queue, size_t i, unsigned worker)
+{
+	struct gw_rank *k = ((struct gw_rank **)queue)[i];
 	int fd;
 
 	(void)worker;
+	if (k->batch.n)
+		return 0;
 	k->read_err = gw_channel_receive(k->channel, &k->message, &fd);
-	k->batch = !k->read_err && k->message.type == GW_MSG_pub_batch ? k->message.u.pub_batch.records : (struct gw_bytes){0};
-	k->take_err = k->batch.n ? gw_rank_take_batch(k) : 0;
+	if (!k->read_err && k->message.type == GW_MSG_pub_batch && (k->batch = k->message.u.pub_batch.records).n)
+		take_batch(k);
 	return 0;
 }
 
-static int read_messages(struct gw_job *job, unsigned worker)
+static int intake_work(struct gw_job *job, unsigned worker)
 {
 	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
+	int has_unread = 0;
 
 	(void)worker;
-	return t->env->pool->run(t->env->pool, t->reading, read_message, t->readable);
+	for (size_t i = 0; i < t->in_job; i++) {
+		if (t->queue[i]->batch.n)
+			take_batch(t->queue[i]);
+		else
+			has_unread = 1;
+	}
+	return has_unread ? t->env->pool->run(t->env->pool, t->in_job, read_message, t->queue) : 0;
 }
 
-static void start_reading(struct gw_trainers *t);
+static void start_intake(struct gw_trainers *t);
 
-static void messages_read(struct gw_job *job, int job_err)
+static void intake_done(struct gw_job *job, int job_err)
 {
 	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
 
-	for (size_t i = 0; i < t->reading; i++) {
-		struct gw_rank *k = t->readable[i];
+	for (size_t i = 0; i < t->in_job; i++) {
+		struct gw_rank *k = t->queue[i];
 		struct gw_round *r = k->round;
-		int err = job_err ? job_err : k->read_err;
+		int err = job_err;
 
 		r->taking--;
 		if (!err && k->batch.n)
-			gw_rank_confirm_batch(k, k->take_err);
+			gw_rank_confirm_batch(k);
 		else if (!err)
-			err = gw_rank_message(k, &k->message, -1);
+			err = k->read_err ? k->read_err : gw_rank_message(k, &k->message, -1);
 		if (err && err != GW_EAGAIN)
 			rank_lost(k, err);
 		else
 			gw_rank_resume(k);
 		gw_round_drive(r);
 	}
-	t->readable_count -= t->reading;
-	memmove(t->readable, t->readable + t->reading, t->readable_count * sizeof(struct gw_rank *));
-	t->reading = 0;
-	start_reading(t);
+	t->queued -= t->in_job;
+	memmove(t->queue, t->queue + t->in_job, t->queued * sizeof(struct gw_rank *));
+	t->in_job = 0;
+	start_intake(t);
 }
 
-static void start_reading(struct gw_trainers *t)
+/* There is one job at a time, so only workers that are stopping could refuse it. */
+static void start_intake(struct gw_trainers *t)
 {
-	if (t->reading || !t->readable_count || t->stopping)
+	if (t->in_job || !t->queued || t->stopping)
 		return;
-	t->reading = t->readable_count;
-	t->reader = (struct gw_job){.work = read_messages, .done = messages_read};
-	if (gw_workers_submit(t->intake, &t->reader))
-		messages_read(&t->reader, GW_ELIMIT);
+	t->in_job = t->queued;
+	t->job = (struct gw_job){.work = intake_work, .done = intake_done};
+	(void)gw_workers_submit(t->intake, &t->job);
+}
+
+void gw_rank_queue(struct gw_rank *k)
+{
+	k->round->taking++;
+	gw_loop_unwatch(k->watch);
+	k->watch = NULL;
+	k->all->queue[k->all->queued++] = k;
+	start_intake(k->all);
 }
 
 static void rank_ready(void *ctx, uint32_t events)
@@ -144,11 +170,8 @@ static void rank_ready(void *ctx, uint32_t events)
 	if (events & EPOLLOUT)
 		flush(k);
 	if (!k->local && k->state == GW_RANK_PUTTING && r->stage == GW_STAGE_BODIES) {
-		r->taking++;
-		gw_loop_unwatch(k->watch);
-		k->watch = NULL;
-		k->all->readable[k->all->readable_count++] = k;
-		start_reading(k->all);
+		k->batch.n = 0;
+		gw_rank_queue(k);
 		return;
 	}
 	err = gw_channel_receive(k->channel, &m, &fd);

@@ -27,7 +27,6 @@ enum gw_rank_state {
 
 /* A connection. It is closed only by an event of its own, or while it is NEW: whatever else is done to it, it stays. */
 struct gw_rank {
-	struct gw_job job; /* takes a batch in; the connection is not watched meanwhile */
 	struct gw_rank *next;
 	struct gw_trainers *all;
 	struct gw_round *round; /* of its policy, from hello on */
@@ -110,7 +109,7 @@ struct gw_listener {
 };
 
 struct gw_trainers {
-	struct gw_job reader; /* reads a message from each of the first `reading` ranks that are readable */
+	struct gw_job job; /* of the intake, for the first `in_job` ranks of the queue */
 	const struct gw_env *env;
 	const struct gw_publishers *publishers;
 	char *path;
@@ -122,8 +121,8 @@ struct gw_trainers {
 	struct gw_rank *ranks; /* newest first */
 	uint64_t serial;       /* of the newest */
 	int stopping;
-	struct gw_rank *readable[2 * GW_PUT_RANKS_MAX];
-	size_t readable_count, reading;
+	struct gw_rank *queue[2 * GW_PUT_RANKS_MAX];
+	size_t queued, in_job;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
 };
 
@@ -142,15 +141,15 @@ static inline int gw_rank_is_needed(const struct gw_rank *k)
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Its last message. */
 void gw_rank_refuse(struct gw_rank *k, int err, const char *text);
+/* The intake takes k->batch, or reads the next message if that is empty. The connection is not watched meanwhile. */
+void gw_rank_queue(struct gw_rank *k);
 /* Watches it again; where that fails it is gone on return. */
 void gw_rank_resume(struct gw_rank *k);
 
 /* --- trainers_rank.c --- */
 /* fd stays the caller's. An error ends the connection. */
 int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
-/* The first gives k->batch to the assembly, on a worker. The second then answers the rank, on the loop's thread. */
-int gw_rank_take_batch(struct gw_rank *k);
-void gw_rank_confirm_batch(struct gw_rank *k, int err);
+void gw_rank_confirm_batch(struct gw_rank *k);
 
 /* --- trainers_run.c --- */
 /* Tries to answer the hello of a rank that is SEEDING, by continuing, beginning or rewinding the run. */

@@ -116,59 +116,25 @@ static int list(struct gw_rank *k, uint32_t first)
 	return 0;
 }
 
-/* After one batch is refused the assembly takes no more. */
-int gw_rank_take_batch(struct gw_rank *k)
-{
-	const int err = k->round->spoilt ? 0 : gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
-
-	if (err)
-		k->round->spoilt = 1;
-	return err;
-}
-
-static int take_work(struct gw_job *job, unsigned worker)
-{
-	(void)worker;
-	return gw_rank_take_batch((struct gw_rank *)(void *)job);
-}
-
-void gw_rank_confirm_batch(struct gw_rank *k, int err)
+void gw_rank_confirm_batch(struct gw_rank *k)
 {
 	struct gw_msg m = {.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches};
-	struct gw_round *r = k->round;
 
-	r->heard_ns = gw_trainers_in(r->all, 0);
-	if (err)
-		gw_round_fail(r, err, "%s", k->why.text);
+	k->round->heard_ns = gw_trainers_in(k->all, 0);
+	if (k->take_err)
+		gw_round_fail(k->round, k->take_err, "%s", k->why.text);
 	if (k->state == GW_RANK_PUTTING)
 		gw_rank_send(k, &m, -1);
 }
 
-static void take_done(struct gw_job *job, int err)
-{
-	struct gw_rank *k = (struct gw_rank *)(void *)job;
-	struct gw_round *r = k->round;
-
-	r->taking--;
-	gw_rank_confirm_batch(k, err);
-	gw_rank_resume(k);
-	gw_round_drive(r);
-}
-
 static int take(struct gw_rank *k, const struct gw_m_pub_batch *m)
 {
-	int err;
-
 	if (m->slot >= GW_RING_SLOTS || m->slot_bytes > GW_BATCH_MAX)
 		return GW_ELIMIT;
 	k->batch = k->local ? (struct gw_bytes){k->ring.p + (size_t)m->slot * GW_BATCH_MAX, m->slot_bytes} : m->records;
-	k->job = (struct gw_job){.work = take_work, .done = take_done};
-	err = k->batch.n && k->batch.n <= GW_BATCH_MAX ? gw_workers_submit(k->all->intake, &k->job) : GW_EMALFORMED;
-	if (err)
-		return err;
-	k->round->taking++;
-	gw_loop_unwatch(k->watch);
-	k->watch = NULL;
+	if (!k->batch.n || k->batch.n > GW_BATCH_MAX)
+		return GW_EMALFORMED;
+	gw_rank_queue(k);
 	return 0;
 }
 

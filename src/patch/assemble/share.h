@@ -16,7 +16,6 @@
 
 struct gw_share;
 struct gw_copy;
-
 enum { GW_COPY_LARGE_BYTES = 4 << 20 }; /* A copy of this size or more begins at a huge page. */
 
 /* Rounds n elements, which are twice as wide as the tensor's, into `out`. */
