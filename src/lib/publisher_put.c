@@ -149,6 +149,7 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 {
 	struct gw_put_tensor *t = gw_put_find(p, part->name);
 	struct gw_box box;
+	void *unfilled;
 	int err;
 
 	if (!t)
@@ -160,10 +161,10 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	    part->bytes != box.elements * gw_dtype_width((enum gw_dtype)t->is.dtype))
 		return misfit(p, &t->shown, part);
 	*out = (struct gw_put_target){.tensor = (uint32_t)(t - p->tensors), .bytes = part->bytes, .bits = part->bits};
-	err = gw_share_add(p->share, out->tensor, &box, &out->copy);
+	err = gw_share_add(p->share, out->tensor, &box, &out->copy, &unfilled);
 	/* With small pages, the faults of a new copy would block the trainer for longer than the copying does. */
-	if (!err && part->bytes >= GW_COPY_LARGE_BYTES && gw_copy_new_memory(out->copy))
-		(void)madvise(gw_copy_new_memory(out->copy), part->bytes, MADV_HUGEPAGE);
+	if (!err && unfilled && part->bytes >= GW_COPY_LARGE_BYTES)
+		(void)madvise(unfilled, part->bytes, MADV_HUGEPAGE);
 	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
 }
 

@@ -125,10 +125,15 @@ static void intake_done(struct gw_job *job, int job_err)
 		int err = job_err;
 
 		r->taking--;
-		if (!err && k->batch.n)
-			gw_rank_confirm_batch(k);
-		else if (!err)
+		if (!err && k->batch.n) {
+			r->heard_ns = gw_trainers_in(t, 0);
+			if (k->take_err)
+				gw_round_fail(r, k->take_err, "%s", k->why.text);
+			if (k->state == GW_RANK_PUTTING)
+				gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches}, -1);
+		} else if (!err) {
 			err = k->read_err ? k->read_err : gw_rank_message(k, &k->message, -1);
+		}
 		if (err && err != GW_EAGAIN)
 			rank_lost(k, err);
 		else

@@ -149,7 +149,6 @@ void gw_rank_resume(struct gw_rank *k);
 /* --- trainers_rank.c --- */
 /* fd stays the caller's. An error ends the connection. */
 int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
-void gw_rank_confirm_batch(struct gw_rank *k);
 
 /* --- trainers_run.c --- */
 /* Tries to answer the hello of a rank that is SEEDING, by continuing, beginning or rewinding the run. */

@@ -116,17 +116,6 @@ static int list(struct gw_rank *k, uint32_t first)
 	return 0;
 }
 
-void gw_rank_confirm_batch(struct gw_rank *k)
-{
-	struct gw_msg m = {.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches};
-
-	k->round->heard_ns = gw_trainers_in(k->all, 0);
-	if (k->take_err)
-		gw_round_fail(k->round, k->take_err, "%s", k->why.text);
-	if (k->state == GW_RANK_PUTTING)
-		gw_rank_send(k, &m, -1);
-}
-
 static int take(struct gw_rank *k, const struct gw_m_pub_batch *m)
 {
 	if (m->slot >= GW_RING_SLOTS || m->slot_bytes > GW_BATCH_MAX)

@@ -52,7 +52,7 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 
 /* --- comparing --- */
 
-int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out)
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled)
 {
 	const unsigned width = gw_dtype_width((enum gw_dtype)s->tensors[tensor].is->dtype);
 	struct gw_copy **at = &s->tensors[tensor].copies, *c;
@@ -82,12 +82,8 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	s->added++;
 	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
 	*out = c;
+	*unfilled = c->state == GW_COPY_EMPTY ? c->bits : NULL;
 	return 0;
-}
-
-void *gw_copy_new_memory(const struct gw_copy *c)
-{
-	return c->state == GW_COPY_EMPTY ? c->bits : NULL;
 }
 
 static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, size_t count)

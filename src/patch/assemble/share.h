@@ -29,10 +29,9 @@ void gw_share_free(struct gw_share *s);
 int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
 		      int is_mirrored);
 
-/* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more. */
-int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out);
-/* Returns the memory that the next comparison fills, or NULL if the copy has bits already. */
-void *gw_copy_new_memory(const struct gw_copy *c);
+/* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more.
+ * `unfilled` is the copy's memory if that has no bits yet, and otherwise NULL. */
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
 /* Notes how the part's new bits differ from the copy. `round` may be NULL. */
 int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,
 		     unsigned worker);
