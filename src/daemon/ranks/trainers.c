@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 
@@ -74,15 +75,111 @@ void gw_rank_refuse(struct gw_rank *k, int err, const char *text)
 	gw_rank_send(k, &m, -1);
 }
 
+/* After one batch is refused the assembly takes no more. */
+static void take_batch(struct gw_rank *k)
+{
+	k->take_err = k->round->spoilt ? 0 : gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
+	if (k->take_err)
+		k->round->spoilt = 1;
+}
+
+/* The bodies are nearly all of a patch, so the pool receives, decrypts and stores them for many ranks at once. */
+static int read_message(void *queue, size_t i, unsigned worker)
+{
+	struct gw_rank *k = ((struct gw_rank **)queue)[i];
+	int fd;
+
+	(void)worker;
+	if (k->batch.n)
+		return 0;
+	k->read_err = gw_channel_receive(k->channel, &k->message, &fd);
+	if (!k->read_err && k->message.type == GW_MSG_pub_batch && (k->batch = k->message.u.pub_batch.records).n)
+		take_batch(k);
+	return 0;
+}
+
+static int intake_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
+	int has_unread = 0;
+
+	(void)worker;
+	for (size_t i = 0; i < t->in_job; i++) {
+		if (t->queue[i]->batch.n)
+			take_batch(t->queue[i]);
+		else
+			has_unread = 1;
+	}
+	return has_unread ? t->env->pool->run(t->env->pool, t->in_job, read_message, t->queue) : 0;
+}
+
+static void start_intake(struct gw_trainers *t);
+
+static void intake_done(struct gw_job *job, int job_err)
+{
+	struct gw_trainers *t = (struct gw_trainers *)(void *)job;
+
+	for (size_t i = 0; i < t->in_job; i++) {
+		struct gw_rank *k = t->queue[i];
+		struct gw_round *r = k->round;
+		int err = job_err;
+
+		r->taking--;
+		if (!err && k->batch.n) {
+			r->heard_ns = gw_trainers_in(t, 0);
+			if (k->take_err)
+				gw_round_fail(r, k->take_err, "%s", k->why.text);
+			if (k->state == GW_RANK_PUTTING)
+				gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches}, -1);
+		} else if (!err) {
+			err = k->read_err ? k->read_err : gw_rank_message(k, &k->message, -1);
+		}
+		if (err && err != GW_EAGAIN)
+			rank_lost(k, err);
+		else
+			gw_rank_resume(k);
+		gw_round_drive(r);
+	}
+	t->queued -= t->in_job;
+	memmove(t->queue, t->queue + t->in_job, t->queued * sizeof(struct gw_rank *));
+	t->in_job = 0;
+	start_intake(t);
+}
+
+/* There is one job at a time, so only workers that are stopping could refuse it. */
+static void start_intake(struct gw_trainers *t)
+{
+	if (t->in_job || !t->queued || t->stopping)
+		return;
+	t->in_job = t->queued;
+	t->job = (struct gw_job){.work = intake_work, .done = intake_done};
+	(void)gw_workers_submit(t->intake, &t->job);
+}
+
+void gw_rank_queue(struct gw_rank *k)
+{
+	k->round->taking++;
+	gw_loop_unwatch(k->watch);
+	k->watch = NULL;
+	k->all->queue[k->all->queued++] = k;
+	start_intake(k->all);
+}
+
 static void rank_ready(void *ctx, uint32_t events)
 {
 	struct gw_rank *k = ctx;
 	struct gw_round *r = k->round;
 	struct gw_msg m;
-	int fd, err = gw_channel_receive(k->channel, &m, &fd);
+	int fd, err;
 
 	if (events & EPOLLOUT)
 		flush(k);
+	if (!k->local && k->state == GW_RANK_PUTTING && r->stage == GW_STAGE_BODIES) {
+		k->batch.n = 0;
+		gw_rank_queue(k);
+		return;
+	}
+	err = gw_channel_receive(k->channel, &m, &fd);
 	if (err == GW_EAGAIN)
 		return;
 	if (!err)

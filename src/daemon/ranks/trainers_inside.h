@@ -27,7 +27,6 @@ enum gw_rank_state {
 
 /* A connection. It is closed only by an event of its own, or while it is NEW: whatever else is done to it, it stays. */
 struct gw_rank {
-	struct gw_job job; /* takes a batch in; the connection is not watched meanwhile */
 	struct gw_rank *next;
 	struct gw_trainers *all;
 	struct gw_round *round; /* of its policy, from hello on */
@@ -48,6 +47,8 @@ struct gw_rank {
 	uint64_t deadline_ns; /* while NEW or WAITING */
 	struct gw_shm ring;
 	struct gw_bytes batch;
+	struct gw_msg message;	/* that the pool has read, unless read_err is set */
+	int read_err, take_err; /* The second is that of the message's batch, if batch.n is not 0. */
 	uint64_t batches;
 	uint64_t missed_turn; /* of a round that failed before this rank came, */
 	int missed_err;
@@ -96,7 +97,7 @@ struct gw_round {
 	struct gw_assembly *assembly;
 	int working;	 /* the job is under way */
 	unsigned taking; /* batches are */
-	int spoilt;	 /* the intake's: it has refused one */
+	atomic_int spoilt; /* the intake's: it has refused one */
 	struct gw_stall stall; /* of the policy's publications, also those of directories */
 };
 
@@ -108,6 +109,7 @@ struct gw_listener {
 };
 
 struct gw_trainers {
+	struct gw_job job; /* of the intake, for the first `in_job` ranks of the queue */
 	const struct gw_env *env;
 	const struct gw_publishers *publishers;
 	char *path;
@@ -119,6 +121,8 @@ struct gw_trainers {
 	struct gw_rank *ranks; /* newest first */
 	uint64_t serial;       /* of the newest */
 	int stopping;
+	struct gw_rank *queue[2 * GW_PUT_RANKS_MAX];
+	size_t queued, in_job;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
 };
 
@@ -137,6 +141,8 @@ static inline int gw_rank_is_needed(const struct gw_rank *k)
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Its last message. */
 void gw_rank_refuse(struct gw_rank *k, int err, const char *text);
+/* The intake takes k->batch, or reads the next message if that is empty. The connection is not watched meanwhile. */
+void gw_rank_queue(struct gw_rank *k);
 /* Watches it again; where that fails it is gone on return. */
 void gw_rank_resume(struct gw_rank *k);
 

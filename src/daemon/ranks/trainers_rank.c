@@ -116,50 +116,14 @@ static int list(struct gw_rank *k, uint32_t first)
 	return 0;
 }
 
-/* After one batch is refused the assembly takes no more. */
-static int take_work(struct gw_job *job, unsigned worker)
-{
-	struct gw_rank *k = (struct gw_rank *)(void *)job;
-	int err;
-
-	(void)worker;
-	if (k->round->spoilt)
-		return 0;
-	err = gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
-	k->round->spoilt = err != 0;
-	return err;
-}
-
-static void take_done(struct gw_job *job, int err)
-{
-	struct gw_rank *k = (struct gw_rank *)(void *)job;
-	struct gw_msg m = {.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches};
-	struct gw_round *r = k->round;
-
-	r->taking--;
-	r->heard_ns = gw_trainers_in(r->all, 0);
-	if (err)
-		gw_round_fail(r, err, "%s", k->why.text);
-	if (k->state == GW_RANK_PUTTING)
-		gw_rank_send(k, &m, -1);
-	gw_rank_resume(k);
-	gw_round_drive(r);
-}
-
 static int take(struct gw_rank *k, const struct gw_m_pub_batch *m)
 {
-	int err;
-
 	if (m->slot >= GW_RING_SLOTS || m->slot_bytes > GW_BATCH_MAX)
 		return GW_ELIMIT;
 	k->batch = k->local ? (struct gw_bytes){k->ring.p + (size_t)m->slot * GW_BATCH_MAX, m->slot_bytes} : m->records;
-	k->job = (struct gw_job){.work = take_work, .done = take_done};
-	err = k->batch.n && k->batch.n <= GW_BATCH_MAX ? gw_workers_submit(k->all->intake, &k->job) : GW_EMALFORMED;
-	if (err)
-		return err;
-	k->round->taking++;
-	gw_loop_unwatch(k->watch);
-	k->watch = NULL;
+	if (!k->batch.n || k->batch.n > GW_BATCH_MAX)
+		return GW_EMALFORMED;
+	gw_rank_queue(k);
 	return 0;
 }
 

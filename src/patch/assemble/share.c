@@ -8,7 +8,7 @@
 #include "patch/element.h"
 #include "patch/fingerprint.h"
 
-enum { LINE_BYTES = 64, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
+enum { LINE_BYTES = 64, HUGE_PAGE_BYTES = 2 << 20, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
 
 int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
 {
@@ -52,7 +52,7 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 
 /* --- comparing --- */
 
-int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out)
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled)
 {
 	const unsigned width = gw_dtype_width((enum gw_dtype)s->tensors[tensor].is->dtype);
 	struct gw_copy **at = &s->tensors[tensor].copies, *c;
@@ -65,7 +65,8 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
 			break;
 	if (!c || c->first > first) {
-		uint8_t *bits = aligned_alloc(LINE_BYTES, (box->elements * width / LINE_BYTES + 1) * LINE_BYTES);
+		const size_t alignment = box->elements * width < GW_COPY_LARGE_BYTES ? LINE_BYTES : HUGE_PAGE_BYTES;
+		uint8_t *bits = aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
 
 		c = bits ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
@@ -81,6 +82,7 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	s->added++;
 	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
 	*out = c;
+	*unfilled = c->state == GW_COPY_EMPTY ? c->bits : NULL;
 	return 0;
 }
 
