@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The calls and files of slime, Miles, prime-rl and AReaL, in their order, against a pool and two islands with mock engines.
 
-Those of the first three were recorded from their own training loops, at the commits that contrib/docs/trainers.md names.
+Those of the first three were recorded from their own training loops, at the commits that contrib/trainers/README names.
 Each job begins a new run. After every update, replies must be computed from the new weights and carry the trainer's number.
 """
 from __future__ import annotations
