@@ -22,6 +22,17 @@ AC_SEARCH_LIBS([shm_open], [rt])
 dnl contrib/python/backend/godwit_build.py reads these versions, so that pip can refuse before it builds anything.
 PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
 PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])
+# Python packages bring other releases of libzstd into a trainer's process. The shared library's internal calls can then
+# reach another copy, which crashes. So libgodwit.so has a private copy, if the static library can be linked into it.
+AC_MSG_CHECKING([whether libgodwit.so can have its own copy of libzstd])
+gw_saved_LIBS=$LIBS
+LIBS="-shared -fPIC $($PKG_CONFIG --libs-only-L libzstd) -l:libzstd.a -Wl,--exclude-libs,libzstd.a,-z,text"
+AC_LINK_IFELSE([AC_LANG_SOURCE([[void ZSTD_compress(void), ZSTD_decompress(void), use(void);
+		void use(void) { ZSTD_compress(); ZSTD_decompress(); }]])],
+	[AC_MSG_RESULT([yes]); ZSTD_PRIVATE_LIBS="$($PKG_CONFIG --libs-only-L libzstd) -Wl,-l:libzstd.a"],
+	[AC_MSG_RESULT([no]); ZSTD_PRIVATE_LIBS=$ZSTD_LIBS])
+LIBS=$gw_saved_LIBS
+AC_SUBST([ZSTD_PRIVATE_LIBS])
 PKG_CHECK_MODULES([CHECKSUMS], [libxxhash >= 0.8 zlib >= 1.2.9])
 PKG_CHECK_MODULES([ZMQ], [libzmq >= 4.3.4])
 PKG_CHECK_MODULES([MSGPACK], [msgpack], [], [PKG_CHECK_MODULES([MSGPACK], [msgpack-c])])

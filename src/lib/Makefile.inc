@@ -8,8 +8,9 @@ libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/files.c src/lib
 	src/lib/publisher_progress.c src/lib/publisher_put.c src/lib/publisher_rename.c src/lib/publisher_resend.c \
 	src/lib/publisher_work.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la \
-	libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
-libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_' -Wl,-z,nodelete
+	libgw_weights.la libgw_base.la $(SODIUM_LIBS)
+libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_' -Wl,-z,nodelete \
+	$(ZSTD_PRIVATE_LIBS)
 
 if !SANITIZED
 # A sanitizer's own symbols come from the program.
