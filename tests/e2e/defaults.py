@@ -43,12 +43,20 @@ def budgets_follow_the_control_group() -> None:
         f.begin()
         assert ask(f.port, b"{}", path="/pause").status == 200
         body = body_of("x" * (8 * MIB - 200))
-        for _ in range(12):
+
+        def send() -> socket.socket:
             client = clients.enter_context(socket.create_connection(("127.0.0.1", f.port), 60))
             with suppress(ConnectionError):
                 client.sendall(b"POST /v1/completions HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
-        assert client.recv(12) == b"HTTP/1.1 429"
-        lab.wait("64 MiB of requests wait", 60, lambda: f.metric("waiting") == 8)
+            return client
+
+        # The kernel buffers megabytes, so only the pool can say that it has read a body. Of bodies that it reads side by side,
+        # any one may be refused.
+        for sent in range(1, 9):
+            send()
+            lab.wait(f"{sent} bodies of 8 MiB wait", 60, lambda sent=sent: f.metric("waiting") == sent)
+        assert send().recv(12) == b"HTTP/1.1 429"
+        assert f.metric("waiting") == 8
         said = run([*in_512_mib, lab.tools.godwit, "doctor", "--json", "--run", str(f.trainer.sockets)]).stdout
         assert re.search(r"may need 36\d(\.\d)? MB", said), said
 
