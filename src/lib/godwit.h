@@ -288,13 +288,14 @@ struct godwit_published {
 };
 
 int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publisher_info *info);
-/* A version that this rank has not ended is given up. For one that it has ended, this waits until the rank's tiles are
- * sent, for which all ranks must end it. NULL does nothing. */
+/* A version that this rank has not ended is given up. One that it has ended is still published: this waits until the
+ * rank's tiles are sent, but with several ranks for at most a second, and leaves the rest to a thread. NULL does nothing. */
 void godwit_publisher_free(struct godwit_publisher *p);
 
 /* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does.
  * After the end, threads of the library encode and send this rank's tiles, for which all ranks must end the version.
- * exit(0) waits for that, and any other status for up to 10 s. After _exit or a fatal signal the version may be lost. */
+ * exit(0) waits for that, and any other status for up to 10 s. If the process ends before that in another way, the version
+ * is lost, which the other ranks, `godwit seed status` and `godwit health` report. */
 int godwit_publisher_connect(struct godwit_publisher *p);
 enum {
 	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */
@@ -325,8 +326,11 @@ struct godwit_slicing {
 /* Describes the tensor that is put under `name` with `dims` dimensions, in an open version. Stacked experts are described
  * by their first matrix. A name that it does not know is an error, but leaves the version open. */
 int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out);
-/* Gives up the version; the other ranks are told the reason. */
+/* Gives up the version; the other ranks are told the reason. A version that this rank has ended is still published, and
+ * only its outcome is ignored: godwit_publisher_wait returns 1 at once, but the next connect or begin waits for it. */
 void godwit_publisher_abort(struct godwit_publisher *p, const char *reason);
+/* Waits for the ended versions of all publishers, as exit(status) does. Call it before _exit or exec. */
+void godwit_before_exit(int status);
 
 /* Tensor i of the checkpoint, once a begin is answered and until the next; names rise, bits is NULL. NULL behind the last. */
 const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i);

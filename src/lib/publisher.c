@@ -12,7 +12,7 @@
 
 #define CHOOSE_MESH "name the directory of one in GODWIT_RUN or in the option daemon" GW_HOME_OR_STOP
 
-enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30, LINGER_MS = 10 };
+enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
 
 static int keep_texts(struct godwit_publisher *p)
 {
@@ -65,10 +65,8 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 
 void godwit_publisher_free(struct godwit_publisher *p)
 {
-	if (!p)
+	if (!p || gw_put_leave_to_watcher(p))
 		return;
-	while (gw_put_is_busy(p, LINGER_MS) && gw_put_is_sending(p))
-		continue; /* An ended version still needs this rank's tiles. */
 	gw_put_disconnect(p);
 	gw_put_forget_base(p);
 	gw_put_work_free(p);
@@ -76,9 +74,9 @@ void godwit_publisher_free(struct godwit_publisher *p)
 	free(p);
 }
 
-void gw_put_send_abort(struct godwit_publisher *p, const char *reason)
+void gw_put_send_abort(struct godwit_publisher *p, const char *reason, int is_fault)
 {
-	struct gw_msg m = {.type = GW_MSG_pub_abort};
+	struct gw_msg m = {.type = GW_MSG_pub_abort, .u.pub_abort.is_fault = is_fault != 0};
 	char clean[401];
 
 	m.u.pub_abort.text = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, reason ? reason : "")};
@@ -86,11 +84,22 @@ void gw_put_send_abort(struct godwit_publisher *p, const char *reason)
 		(void)gw_channel_send(p->channel, &m, -1);
 }
 
-void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
+static void cancel_version(struct godwit_publisher *p, const char *reason, int is_fault)
 {
 	(void)gw_put_unwatch(p);
-	gw_put_send_abort(p, reason);
+	gw_put_send_abort(p, reason, is_fault);
 	gw_put_disconnect(p);
+}
+
+/* An ended version cannot be taken back, so it goes on in the background. */
+void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
+{
+	if (p->version.stage != GW_STAGE_ENDED)
+		cancel_version(p, reason, 0);
+	else if (p->pid == getpid())
+		p->version.is_ignored = 1;
+	else /* The version is the parent's. */
+		gw_put_disconnect(p);
 }
 
 /* What every call ends with. */
@@ -98,7 +107,7 @@ static int outcome(struct godwit_publisher *p, int err)
 {
 	if (err) {
 		(void)gw_diag_set(&p->why, err, "%s", gw_err_text(err));
-		godwit_publisher_abort(p, p->why.text);
+		cancel_version(p, p->why.text, 1);
 	}
 	return err;
 }
@@ -143,7 +152,7 @@ static int await_answer(struct godwit_publisher *p, int timeout_ms)
 
 int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
 {
-	const int result = await_answer(p, timeout_ms);
+	const int result = p->version.is_ignored ? 1 : await_answer(p, timeout_ms);
 
 	gw_put_watch(p);
 	return result;
@@ -152,8 +161,13 @@ int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
 /* What every call begins with. */
 static int reach(struct godwit_publisher *p, enum gw_put_state state)
 {
+	const int is_ignored = p->version.is_ignored;
 	int err = await_answer(p, -1);
 
+	if (is_ignored) {
+		err = 0;
+		p->why.text[0] = 0;
+	}
 	if (err < 0 || (p->version.stage == GW_STAGE_FILLING) == (state == GW_PUT_OPEN))
 		return err < 0 ? err : 0;
 	return gw_diag_set(&p->why, GW_ESTATE, "%s",

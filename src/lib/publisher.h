@@ -39,6 +39,7 @@ struct gw_put_version {
 	uint8_t base_manifest[32];
 	enum gw_batch_pass pass; /* on this connection */
 	int may_be_published; /* A daemon has been sent the last receipt. */
+	int is_ignored;	      /* The caller has aborted after the end, and is not told the outcome. */
 	unsigned losses;      /* of connections on which it was begun */
 	struct gw_m_ctl_published answer; /* or its preview */
 	char note[256];
@@ -50,7 +51,8 @@ struct gw_put_watcher {
 	pthread_t thread;
 	int is_running, stop_fd, done_fd, err;
 	atomic_int must_stop, is_awaited;
-	int is_sending; /* It counts among those that the process waits for at its exit. */
+	atomic_int is_sending; /* It counts among those that the process waits for at its exit. */
+	atomic_int is_last;    /* The thread and godwit_publisher_free both set it. Whichever comes second frees the publisher. */
 };
 
 struct gw_put_tensor {
@@ -131,7 +133,7 @@ struct godwit_publisher {
 };
 
 /* --- publisher.c --- */
-void gw_put_send_abort(struct godwit_publisher *p, const char *reason);
+void gw_put_send_abort(struct godwit_publisher *p, const char *reason, int is_fault);
 
 /* --- publisher_link.c --- */
 int gw_put_connect(struct godwit_publisher *p);
@@ -149,8 +151,6 @@ int gw_put_send_batch(void *publisher, struct gw_batch_writer *w);
 void gw_put_take_answer(struct godwit_publisher *p);
 
 /* --- publisher_resend.c --- */
-/* Whether the daemon is there, and still needs a pass of an ended version. */
-int gw_put_is_sending(const struct godwit_publisher *p);
 /* Sends the next pass of an ended version if that is due, and is otherwise gw_put_hear. */
 int gw_put_step(struct godwit_publisher *p, int timeout_ms);
 /* Tells the daemon now and then that this rank is still putting. */
@@ -162,6 +162,8 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err);
 void gw_put_watch(struct godwit_publisher *p);
 /* Returns whether the watcher is still busy with an ended version after that time (-1: no limit). */
 int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms);
+/* Returns whether the watcher is still busy with an ended version. It then frees the publisher when it is done. */
+int gw_put_leave_to_watcher(struct godwit_publisher *p);
 /* Stops it, and returns the error that it has met. */
 int gw_put_unwatch(struct godwit_publisher *p);
 

@@ -20,6 +20,8 @@ enum {
 	LOSSES_MAX = 8,		 /* The version itself may be what ends the daemon. */
 	RETRY_MS = 100,
 	EXIT_MS = 10000,     /* A process that has failed must go, even if other ranks never end the version. */
+	FREE_MS = 1000,	     /* The caller itself may have yet to end the version on another rank. */
+	FREE_POLL_MS = 10,
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
@@ -55,11 +57,12 @@ static int is_pass_due(const struct godwit_publisher *p)
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
 }
 
-int gw_put_is_sending(const struct godwit_publisher *p)
+/* Whether an ended version needs more from this rank. A socket that is closed with answers unread is reset, which may
+ * discard the last batches. */
+static int is_needed(const struct godwit_publisher *p)
 {
-	const enum gw_put_state state = p->state;
-
-	return p->version.stage == GW_STAGE_ENDED && (state == GW_PUT_OPEN || state == GW_PUT_PAUSED);
+	return p->version.stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
+	       (p->state != GW_PUT_END || p->taken < p->sent);
 }
 
 int gw_put_step(struct godwit_publisher *p, int timeout_ms)
@@ -130,23 +133,29 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 /* --- The watcher. One rank may wait for the answer while the others train, or wait for it in a collective. --- */
 
 /* A program may exit once it has ended a version, but the version still needs that rank's tiles. */
-static atomic_int senders;
+static atomic_int senders, is_exiting;
 
 static void forget_senders(void)
 {
-	senders = 0;
+	senders = is_exiting = 0;
 }
 
 /* After a success, only the publisher's own timeouts limit the wait. */
-static void await_senders(int status, void *arg)
+void godwit_before_exit(int status)
 {
 	const uint64_t deadline_ns = status ? gw_clock_mono_ns() + (uint64_t)EXIT_MS * 1000000 : UINT64_MAX;
 
-	(void)arg;
+	is_exiting = 1;
 	while (senders && gw_clock_mono_ns() < deadline_ns)
 		(void)poll(NULL, 0, 1);
 	if (senders)
 		(void)fputs("godwit: the last version is lost, because the process exits before it was sent\n", stderr);
+}
+
+static void await_senders(int status, void *arg)
+{
+	(void)arg;
+	godwit_before_exit(status);
 }
 
 /* The library is linked so that it is never unloaded, because on_exit keeps the function's address. */
@@ -160,6 +169,13 @@ static void set_sending(struct gw_put_watcher *w, int is_sending)
 {
 	senders += is_sending - w->is_sending;
 	w->is_sending = is_sending;
+}
+
+static void close_watcher(struct gw_put_watcher *w)
+{
+	gw_seq_close_fds(&w->stop_fd, 1);
+	gw_seq_close_fds(&w->done_fd, 1);
+	*w = (struct gw_put_watcher){0};
 }
 
 static void *watch(void *arg)
@@ -181,21 +197,22 @@ static void *watch(void *arg)
 		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
 			break;
 		w->err = gw_put_step(p, 0);
-		/* A socket that is closed with answers unread is reset, which may discard the last batches. */
-		set_sending(w, gw_put_is_sending(p) || (p->state == GW_PUT_END && p->taken < p->sent));
+		set_sending(w, is_needed(p));
+	}
+	if (w->err) {
+		const char *reason = p->why.text[0] ? p->why.text : gw_err_text(w->err);
+
+		gw_put_send_abort(p, reason, 1); /* The other ranks must not wait for this one's next call. */
+		if (w->is_last || is_exiting)	 /* No call is left that could return the error. */
+			(void)fprintf(stderr, "godwit: publishing the last version failed: %s\n", reason);
 	}
 	set_sending(w, 0);
-	if (w->err) /* The other ranks must not wait for this one's next call. */
-		gw_put_send_abort(p, p->why.text[0] ? p->why.text : gw_err_text(w->err));
 	(void)eventfd_write(w->done_fd, 1);
+	if (atomic_exchange(&w->is_last, 1)) {
+		close_watcher(w);
+		godwit_publisher_free(p);
+	}
 	return NULL;
-}
-
-static void close_watcher(struct gw_put_watcher *w)
-{
-	gw_seq_close_fds(&w->stop_fd, 1);
-	gw_seq_close_fds(&w->done_fd, 1);
-	*w = (struct gw_put_watcher){0};
 }
 
 /* Without the thread, the next call does its work. */
@@ -208,7 +225,7 @@ void gw_put_watch(struct godwit_publisher *p)
 	w->stop_fd = eventfd(0, EFD_CLOEXEC);
 	w->done_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
-	set_sending(w, gw_put_is_sending(p));
+	set_sending(w, is_needed(p));
 	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
 		set_sending(w, 0);
 		close_watcher(w);
@@ -229,6 +246,23 @@ int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms)
 	while (ready < 0 && timeout_ms < 0);
 	w->is_awaited = 0;
 	return ready <= 0;
+}
+
+/* The caller may go on to _exit, so the tiles are sent first where that cannot hang. */
+int gw_put_leave_to_watcher(struct godwit_publisher *p)
+{
+	struct gw_put_watcher *w = &p->watcher;
+	const pthread_t thread = w->thread;
+	const uint64_t deadline_ns = p->info.ranks > 1 ? gw_clock_mono_ns() + (uint64_t)FREE_MS * 1000000 : UINT64_MAX;
+
+	do {
+		if (!gw_put_is_busy(p, FREE_POLL_MS))
+			return 0;
+	} while (w->is_sending && p->state != GW_PUT_AWAY && gw_clock_mono_ns() < deadline_ns);
+	if (atomic_exchange(&w->is_last, 1))
+		return 0;
+	(void)pthread_detach(thread);
+	return 1;
 }
 
 int gw_put_unwatch(struct godwit_publisher *p)

@@ -69,7 +69,7 @@ def late_and_dead(host: Host, w: Weights) -> None:
             p.publish(w)
     with refused("rank 1 has not begun"), first.version(partial=True), refused("rank 0 of 2 has not begun"):
         Publisher(rank=1, ranks=2, timeout=0.5).publish({}, partial=True)  # of another step
-    for sign, words, timeout in ((signal.SIGKILL, "rank 1 disconnected", 60), (signal.SIGSTOP, "rank 1 has not ended", 2)):
+    for sign, words, timeout in ((signal.SIGKILL, "rank 1 disconnected", 60), (signal.SIGSTOP, "rank 1 has stopped sending", 2)):
         child = os.fork()
         if not child:
             try:
@@ -187,6 +187,7 @@ def lying_owners(host: Host, w: Weights) -> None:
 def strangers(host: Host, w: Weights) -> None:
     with refused("secret"):
         Publisher(**{**from_afar(host), "secret": secret(host.lab.root / "another")})
+    host.await_log("event=trainer_refused", "address=")
     with refused("on the daemon's host"):
         Publisher("new", checkpoint=host.lab.root / "v0", **from_afar(host))
     greeting = b"GWRANK1\0" + os.urandom(32)

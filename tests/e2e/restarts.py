@@ -191,7 +191,7 @@ def a_daemon_that_hangs_is_replaced():
 
         with trainer.publisher().version() as version:
             until("health names the publication", lambda: trouble() == "not_published")
-            assert "rank 0 has not ended" in trainer.own()["last_error"]
+            assert "rank 0 has stopped sending" in trainer.own()["last_error"]
             os.kill(frozen, signal.SIGSTOP)
             with suppress(BlockingIOError):  # Probes and other commands fill the queue of its socket.
                 while True:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import functools
 import logging
 import os
 import sys
 from collections.abc import Callable, Hashable
+from typing import NoReturn
 
 _pending: dict[Hashable, Callable[[], object]] = {}
+_is_guarded = False
 _watched_child = 0
 """The ID of this process, if it has a finalizer of multiprocessing."""
 
@@ -23,6 +26,23 @@ def wait_for(key: Hashable, wait: Callable[[], object]) -> None:
         _watched_child = os.getpid()
         if processes.get_start_method() != "spawn":  # A forked child ends without running the functions of atexit.
             util.Finalize(None, _end_forked_child, exitpriority=-sys.maxsize)
+
+
+def guard_immediate_exit(library: ctypes.CDLL) -> None:
+    """os._exit runs no exit handlers, so it is replaced by a function that first lets the library send what has been ended."""
+    global _is_guarded
+    if _is_guarded or not hasattr(library, "godwit_before_exit"):  # A released library has sent everything at the end.
+        return
+    _is_guarded, exit_now = True, os._exit
+
+    @functools.wraps(exit_now)
+    def send_and_exit(status: int) -> NoReturn:
+        try:
+            library.godwit_before_exit(int(status != 0))
+        finally:  # A signal handler may raise an exception.
+            exit_now(status)
+
+    os._exit = send_and_exit
 
 
 def forget(key: Hashable) -> None:

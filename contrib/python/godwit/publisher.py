@@ -245,6 +245,7 @@ class Publisher:
         self._do("end")
         self._ended, self._last_ended = True, (run, version.number)
         self._wait_at_exit()
+        at_exit.guard_immediate_exit(self._lib)
         if wait:
             version.published = self.wait()
 
@@ -265,7 +266,7 @@ class Publisher:
         try:
             at_exit.forget(self._handle.value)
             self._answer()
-        except (KeyboardInterrupt, SystemExit):  # Freeing the publisher would wait for the other ranks, deaf to signals.
+        except (KeyboardInterrupt, SystemExit):  # The library's own wait at the exit is deaf to signals.
             self._wait_at_exit()
             raise
         r = self._call("result").contents

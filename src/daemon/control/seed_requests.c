@@ -87,7 +87,7 @@ static void status(const struct gw_seed_requests *c, uint64_t who, const struct 
 					  .newest = p->rec.newest,
 					  .published_ns = newest ? newest->created_ns : 0,
 					  .publishing = (uint8_t)gw_publisher_is_busy(p),
-					  .last_error = text(p->last_error.text),
+					  .last_error = text(p->last_error.text[0] ? p->last_error.text : p->lost_version.text),
 					  .mirror = text(p->mirror && gw_utf8_printable(p->cfg.mirror, strlen(p->cfg.mirror))
 								 ? p->cfg.mirror : ""),
 					  .mirrored = p->mirror ? gw_mirror_keeper_newest(p->mirror) : UINT64_MAX,

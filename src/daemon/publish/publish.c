@@ -252,6 +252,14 @@ void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r
 	gw_sink_written(p->cfg.sink, r->err);
 }
 
+void gw_publisher_note_loss(struct gw_publisher *p, const char *why)
+{
+	p->last_error.text[0] = 0;
+	(void)gw_utf8_clean(p->lost_version.text, sizeof p->lost_version.text, why);
+	gw_tally_publish_failed(p->cfg.policy);
+	gw_publisher_changed(p);
+}
+
 static void tally_result(const char *policy, const struct gw_publish_result *r)
 {
 	if (r->err)
@@ -268,6 +276,10 @@ static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 	const struct gw_publish_result *r = &j->result;
 
 	gw_publisher_note(p, r, j->run, j->to);
+	if (!r->err && p->lost_version.text[0]) {
+		p->lost_version.text[0] = 0;
+		gw_publisher_changed(p);
+	}
 	if (!r->err && !r->already)
 		gw_publisher_log(p, r->anchor && !j->defers_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published),
 				 r->version, r->object_bytes);

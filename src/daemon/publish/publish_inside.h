@@ -41,6 +41,7 @@ struct gw_publisher {
 	int contested;            /* see gw_publisher_is_contested */
 	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
+	struct gw_diag lost_version; /* why ranks did not complete a version; empty once a later one is published */
 	struct gw_mirror_keeper *mirror;
 	struct gw_mirror_keeper *mirror_ahead; /* copies anchors and cumulative patches before a head names them */
 	struct gw_workers *ahead_thread;
@@ -76,6 +77,8 @@ void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *obje
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
 /* How a publication ended, for the log, `seed status` and the node, which makes room. */
 void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version);
+/* Ranks have failed to complete a version. `seed status` and `health` show that until a version is published. */
+void gw_publisher_note_loss(struct gw_publisher *p, const char *why);
 /* Of the timer `idle`. */
 void gw_publisher_rest(void *p);
 

@@ -44,7 +44,10 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	if (weights)
 		return weights;
 	gw_publisher_mirror_trouble(p, text);
-	return text->text[0] ? GW_TROUBLE_MIRROR_BEHIND : GW_TROUBLE_NONE;
+	if (text->text[0])
+		return GW_TROUBLE_MIRROR_BEHIND;
+	*text = p->lost_version;
+	return text->text[0] ? GW_TROUBLE_VERSION_LOST : GW_TROUBLE_NONE;
 }
 
 static void report_troubles(void *ctx)

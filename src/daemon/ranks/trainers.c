@@ -6,6 +6,7 @@
 #include <sys/epoll.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "daemon/ranks/trainers_inside.h"
@@ -13,6 +14,7 @@
 #include "io/os/seqpacket.h"
 #include "io/os/socket_file.h"
 #include "io/os/stream.h"
+#include "io/zmq/tcp.h"
 
 enum {
 	CONNECTIONS_MAX = 2 * GW_PUT_RANKS_MAX,
@@ -40,6 +42,10 @@ static void rank_free(struct gw_rank *k)
 
 static void rank_lost(struct gw_rank *k, int err)
 {
+	struct gw_tcp_end peer;
+
+	if (k->state == GW_RANK_NEW && err == GW_ESIGNATURE)
+		GW_LOG(trainer_refused, "address", gw_tcp_other_end(gw_channel_fd(k->channel), &peer) ? NULL : peer.address, NULL);
 	if (gw_rank_is_needed(k))
 		gw_round_fail(k->round, err, "rank %u disconnected before it had finished sending the version (%s)",
 			      k->rank, gw_err_text(err));

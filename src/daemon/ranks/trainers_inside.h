@@ -87,6 +87,7 @@ struct gw_round {
 	uint64_t opener_serial; /* of its rank 0 */
 	uint32_t ranks, ended;	/* The second counts those that wait for the next stage. */
 	int has_owners;		/* Some rank owns tiles. */
+	int is_withdrawn;	/* The trainer has chosen to abort it, which is no fault. */
 	enum gw_round_stage stage, next_stage; /* The second belongs to the job. */
 	enum gw_base_need needed, preparing, prepared;
 	int has_loaded_old_bits; /* for this stage alone */

@@ -140,8 +140,10 @@ static int give_up(struct gw_rank *k, const struct gw_m_pub_abort *m)
 	char text[401];
 
 	KEEP(text, m->text);
-	if (gw_rank_is_needed(k))
+	if (gw_rank_is_needed(k)) {
+		k->round->is_withdrawn = !m->is_fault;
 		gw_round_fail(k->round, GW_EINTR, "rank %u aborted the version: %s", k->rank, text);
+	}
 	return GW_ECLOSED;
 }
 

@@ -67,6 +67,8 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	GW_LOG(publish_failed,
 	       GW_LOG_VERSION(gw_publisher_policy(r->publisher), gw_publisher_run(r->publisher), r->version), "error",
 	       why.text, NULL);
+	if (!r->is_withdrawn)
+		gw_publisher_note_loss(r->publisher, why.text);
 	if (err == GW_ENOSPACE)
 		gw_publisher_make_room(r->publisher);
 	refuse_all(r, err, &why);
@@ -147,8 +149,8 @@ void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES
 	names[0] = 0;
 	for (uint32_t i = 0; i < r->ranks && n < NAMED_MAX; i++)
 		if (r->seats[i] != GW_SEAT_ENDED)
-			(void)sprintf(names + strlen(names), "%s rank %u has not %s", n++ ? "," : "", i,
-				      r->seats[i] == GW_SEAT_EMPTY ? "begun" : "ended");
+			(void)sprintf(names + strlen(names), "%s rank %u has %s", n++ ? "," : "", i,
+				      r->seats[i] == GW_SEAT_EMPTY ? "not begun" : "stopped sending");
 }
 
 static void name_late(struct gw_round *r)
@@ -156,9 +158,10 @@ static void name_late(struct gw_round *r)
 	char names[GW_ROUND_LATE_BYTES];
 
 	gw_round_list_late(r, names);
-	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %u ms, and only %u of %u ranks have finished the version:%s",
-		      r->begin.timeout_ms,
-		      r->ended, r->ranks, names);
+	gw_round_fail(r, GW_ETIMEOUT,
+		      "no data arrived for %u ms from %u of %u ranks:%s; check whether those processes are frozen, stuck "
+		      "in a collective or cut off, and raise the publisher's timeout if they are only slow",
+		      r->begin.timeout_ms, r->ranks - r->ended, r->ranks, names);
 }
 
 /* --- work --- */
@@ -280,7 +283,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->version = k->begin.version == UINT64_MAX ? r->newest.chain.version + 1 : k->begin.version;
 	r->ranks = k->ranks;
 	r->ended = 0;
-	r->has_owners = r->has_loaded_old_bits = 0;
+	r->has_owners = r->has_loaded_old_bits = r->is_withdrawn = 0;
 	r->stage = GW_STAGE_CLAIMS;
 	r->needed = r->prepared = GW_NEEDS_NOTHING;
 	r->remark[0] = 0;
