@@ -20,9 +20,9 @@ enum {
 	LOSSES_MAX = 8,		 /* The version itself may be what ends the daemon. */
 	RETRY_MS = 100,
 	EXIT_MS = 10000,     /* A process that has failed must go, even if other ranks never end the version. */
+	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 	FREE_MS = 1000,	     /* The caller itself may have yet to end the version on another rank. */
 	FREE_POLL_MS = 10,
-	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
 /* The checkpoint is only a guess, so one that cannot be read is no error. */

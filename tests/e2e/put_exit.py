@@ -59,7 +59,10 @@ if __name__ == "__main__":
 """
 REFUSAL = "no rank sent b"
 
-ENVIRONMENT = os.environ | {"PYTHONPATH": str(TOP / "contrib/python")}
+
+
+def environment(host: Host) -> dict[str, str]:
+    return os.environ | {"PYTHONPATH": str(TOP / "contrib/python"), "GODWIT_RUN": str(host.sockets)}
 
 
 def end_version(publisher: Publisher, name: str) -> None:
@@ -98,7 +101,7 @@ def ended_versions_go_on(host: Host) -> None:
 def leaving_ranks(host: Host, script: Path, log: Path) -> None:
     """Rank 0 leaves while the daemon still needs its tiles."""
     def leave(code: str) -> "subprocess.Popen[bytes]":
-        rank = subprocess.Popen([sys.executable, "-B", script, "a", log, code], stdout=subprocess.PIPE, env=ENVIRONMENT)
+        rank = subprocess.Popen([sys.executable, "-B", script, "a", log, code], stdout=subprocess.PIPE, env=environment(host))
         check(rank.stdout and rank.stdout.readline() == b"ended\n", f"{code}: the rank has not ended the version")
         return rank
 
@@ -139,7 +142,7 @@ def test() -> None:
 
         def ends(code: str, names: str, status: int, reports: int) -> None:
             done = subprocess.run([sys.executable, "-B", script, names, log, code], capture_output=True, text=True, timeout=120,
-                                  env=ENVIRONMENT)
+                                  env=environment(host))
             check((done.returncode, done.stderr.count(REFUSAL)) == (status, reports), f"{code} with {names}: {done}")
             check("not flushed" in log.read_text(), f"{code}: the script's own file was not written")
 
