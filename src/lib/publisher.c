@@ -91,7 +91,6 @@ static void cancel_version(struct godwit_publisher *p, const char *reason, int i
 	gw_put_disconnect(p);
 }
 
-/* An ended version cannot be taken back, so it goes on in the background. */
 void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
 {
 	if (p->version.stage != GW_STAGE_ENDED)

@@ -22,7 +22,6 @@ enum {
 	EXIT_MS = 10000,     /* A process that has failed must go, even if other ranks never end the version. */
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 	FREE_MS = 1000,	     /* The caller itself may have yet to end the version on another rank. */
-	FREE_POLL_MS = 10,
 };
 
 /* The checkpoint is only a guess, so one that cannot be read is no error. */
@@ -57,9 +56,8 @@ static int is_pass_due(const struct godwit_publisher *p)
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
 }
 
-/* Whether an ended version needs more from this rank. A socket that is closed with answers unread is reset, which may
- * discard the last batches. */
-static int is_needed(const struct godwit_publisher *p)
+/* A socket that is closed with answers unread is reset, which may discard the last batches. */
+static int has_more_to_send(const struct godwit_publisher *p)
 {
 	return p->version.stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
 	       (p->state != GW_PUT_END || p->taken < p->sent);
@@ -197,7 +195,7 @@ static void *watch(void *arg)
 		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
 			break;
 		w->err = gw_put_step(p, 0);
-		set_sending(w, is_needed(p));
+		set_sending(w, has_more_to_send(p));
 	}
 	if (w->err) {
 		const char *reason = p->why.text[0] ? p->why.text : gw_err_text(w->err);
@@ -225,7 +223,7 @@ void gw_put_watch(struct godwit_publisher *p)
 	w->stop_fd = eventfd(0, EFD_CLOEXEC);
 	w->done_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
-	set_sending(w, is_needed(p));
+	set_sending(w, has_more_to_send(p));
 	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
 		set_sending(w, 0);
 		close_watcher(w);
@@ -256,7 +254,7 @@ int gw_put_leave_to_watcher(struct godwit_publisher *p)
 	const uint64_t deadline_ns = p->info.ranks > 1 ? gw_clock_mono_ns() + (uint64_t)FREE_MS * 1000000 : UINT64_MAX;
 
 	do {
-		if (!gw_put_is_busy(p, FREE_POLL_MS))
+		if (!gw_put_is_busy(p, RETRY_MS))
 			return 0;
 	} while (w->is_sending && p->state != GW_PUT_AWAY && gw_clock_mono_ns() < deadline_ns);
 	if (atomic_exchange(&w->is_last, 1))

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import atexit
 import ctypes
-import functools
 import logging
 import os
 import sys
 from collections.abc import Callable, Hashable
-from typing import NoReturn
 
 _pending: dict[Hashable, Callable[[], object]] = {}
-_is_guarded = False
 _watched_child = 0
 """The ID of this process, if it has a finalizer of multiprocessing."""
 
@@ -30,19 +27,17 @@ def wait_for(key: Hashable, wait: Callable[[], object]) -> None:
 
 def guard_immediate_exit(library: ctypes.CDLL) -> None:
     """os._exit runs no exit handlers, so it is replaced by a function that first lets the library send what has been ended."""
-    global _is_guarded
-    if _is_guarded or not hasattr(library, "godwit_before_exit"):  # A released library has sent everything at the end.
+    exit_now = os._exit
+    if exit_now.__module__ == __name__ or not hasattr(library, "godwit_before_exit"):  # Older libraries send before they return.
         return
-    _is_guarded, exit_now = True, os._exit
 
-    @functools.wraps(exit_now)
-    def send_and_exit(status: int) -> NoReturn:
+    def send_and_exit(status: int) -> None:
         try:
             library.godwit_before_exit(int(status != 0))
         finally:  # A signal handler may raise an exception.
             exit_now(status)
 
-    os._exit = send_and_exit
+    os._exit = send_and_exit  # type: ignore[assignment]
 
 
 def forget(key: Hashable) -> None:

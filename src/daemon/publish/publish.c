@@ -276,10 +276,8 @@ static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 	const struct gw_publish_result *r = &j->result;
 
 	gw_publisher_note(p, r, j->run, j->to);
-	if (!r->err && p->lost_version.text[0]) {
+	if (!r->err)
 		p->lost_version.text[0] = 0;
-		gw_publisher_changed(p);
-	}
 	if (!r->err && !r->already)
 		gw_publisher_log(p, r->anchor && !j->defers_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published),
 				 r->version, r->object_bytes);
