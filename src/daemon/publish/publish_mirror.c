@@ -524,20 +524,20 @@ struct trial {
 	struct gw_diag why;
 };
 
-/* Once the daemon has gone on without this, a temporary file may belong to an update that is under way. */
+/* Once the daemon has gone on without this, a temporary file may belong to an update that is under way. So the sweep
+ * comes first, because a busy disk may take that long to sync. */
 static int try_folder(void *arg)
 {
 	const uint64_t until_ns = gw_clock_mono_ns() + GW_BRIEF_S * 1000000000ull;
 	struct trial *t = arg;
-	const int err = make_folders(&(struct gw_mirror_folder){.fs = t->fs, .dir = t->dir}, &(unsigned){0}, &t->why);
 
-	for (size_t i = 0; !err && i < sizeof folders / sizeof *folders && gw_clock_mono_ns() < until_ns; i++) {
+	for (size_t i = 0; i < sizeof folders / sizeof *folders && gw_clock_mono_ns() < until_ns; i++) {
 		char *path = gw_path_join(t->dir, folders[i]);
 
 		(void)(path && gw_publish_sweep(t->fs, path));
 		free(path);
 	}
-	return err;
+	return make_folders(&(struct gw_mirror_folder){.fs = t->fs, .dir = t->dir}, &(unsigned){0}, &t->why);
 }
 
 int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
