@@ -21,7 +21,7 @@ from common import BUILD, TOP
 from debian import program
 from machines import Internet, ip
 from plan import BACKGROUND, LOSE_MESSAGES, HostPlan
-from procs import LIBC, Failed, wait_for
+from procs import LIBC, Failed, wait_for, write_script
 from sanitizer import environment_for
 from wan.regions import CLONE_NEWNET
 
@@ -51,8 +51,7 @@ def python_for(directory, source, build, python=sys.executable):
     places = [directory, Path(__file__).parent, *(source / "contrib" / name for name in ("python", "engines", "trainers"))]
     variables = environment_for(build / ".libs/libgodwit.so.0") | {"PYTHONPATH": ":".join(map(str, places))}
     script = directory / "python"
-    script.write_text(f'#!/bin/sh\nexec env {shlex.join(f"{k}={v}" for k, v in variables.items())} {shlex.quote(str(python))} "$@"\n')
-    script.chmod(0o755)
+    write_script(script, shlex.join(["env", *(f"{k}={v}" for k, v in variables.items()), str(python)]))
     return script
 
 

@@ -153,7 +153,8 @@ class Story:
         check(i.ask("math").headers["policy-adapter"] == old, "the old version does not stand in")
         i.engine.tell("route /v1/load_lora_adapter 404")  # as vLLM does without its variable
         i.refuses("math@5", True, "--enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1")
-        check("--enable-lora" in hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"], "health lacks the flag")
+        self.lab.wait("health names the flag", 60,
+                      lambda: "--enable-lora" in hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"])
         i.engine.tell("route /v1/load_lora_adapter 200")
         for island in self.islands:
             island.serves("math", 5, self.math)

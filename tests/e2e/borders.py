@@ -4,7 +4,7 @@ and it enters the region once. Skipped, saying why, where the kernel lets nobody
 """
 import sys
 
-from common import BUILD, KEEP, main
+from common import BUILD, KEEP, keep_files_in_memory, main
 
 from noise import checkpoint
 from procs import Failed
@@ -38,6 +38,7 @@ def play(lab: WanLab) -> None:
 
 
 def test() -> None:
+    keep_files_in_memory()
     try:
         enter_own_network()
         with WanLab(BUILD, ["eu", "us", "ap"], [POLICY], mbit=200, round_trip_ms=40, keep=KEEP) as lab:

@@ -1,6 +1,7 @@
 """What the end-to-end tests share: where build and data are, and how a test ends."""
 import functools
 import os
+import shutil
 import socket
 import sys
 import traceback
@@ -26,6 +27,13 @@ def series(name: str, versions: int) -> "list[Path]":
 def expect(what: str, got: object, wanted: object) -> None:
     if got != wanted:
         raise Failed(f"{what}: {got!r}, expected {wanted!r}")
+
+
+def keep_files_in_memory() -> None:
+    """For tests that count the bytes at a border. If a host's disk stalls for half a second, as it may while other tests write,
+    a neighbour rightly fetches that host's pieces too."""
+    if shutil.disk_usage("/dev/shm").free > 1 << 30:
+        os.environ["TMPDIR"] = "/dev/shm"
 
 
 def together(*stories: Callable[[], None]) -> None:

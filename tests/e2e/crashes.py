@@ -24,8 +24,8 @@ def a_crash_is_shown_after_the_restart() -> None:
 
         def seen_by_trainer(trouble: str | None) -> dict:
             def settled() -> dict | None:
-                host = hosts_of(json.loads(user.run("health", "--json", "--run", trainer, code=None)))["gpu0"]
-                return host if host["served"] == 0 and (host["trouble"] or {}).get("code") == trouble else None
+                host = hosts_of(json.loads(user.run("health", "--json", "--run", trainer, code=None))).get("gpu0")
+                return host if host and host["served"] == 0 and (host["trouble"] or {}).get("code") == trouble else None
 
             return wait_for(f"the trainer's host sees the trouble {trouble}", 120, settled)
 
@@ -33,7 +33,7 @@ def a_crash_is_shown_after_the_restart() -> None:
         serving(log, 2)
         says(log, "the daemon was killed")
         assert seen_by_trainer(None)["crashes"] == {"crashed": 0, "killed": 1, "age_s": None, "cause": ""}
-        assert "the daemon of gpu0 was killed 1 time in" in user.run("health", "--run", trainer)
+        assert "the daemon of gpu0 was killed 1 time in" in user.health("--run", trainer)
 
         cause = f"SIGABRT was sent by process {os.getpid()}"
         os.kill(daemon_of(user), signal.SIGABRT)
@@ -41,7 +41,7 @@ def a_crash_is_shown_after_the_restart() -> None:
         assert log.read_text().count(cause) == 1 and log.read_text().count("was killed") == 1, log.read_text()
         host = seen_by_trainer("crashed")
         assert (host["crashes"]["crashed"], host["crashes"]["killed"]) == (1, 1) and cause in host["last_error"], host
-        assert "the daemon of gpu0 crashed 1 time in" in user.run("health", "--run", trainer, code=4)
+        assert "the daemon of gpu0 crashed 1 time in" in user.health("--run", trainer, code=4)
         user.run("wait", "--version", 0, "--timeout", 120)
         assert cause in user.run("up", "--name", "gpu0")
 

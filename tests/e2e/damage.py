@@ -5,7 +5,7 @@ import os
 import shutil
 
 from common import BUILD, KEEP, main, together
-from exports import ends
+from exports import await_idle, ends
 from putting import POLICY, Island, Weights, godwit, refused
 
 from mesh import Lab
@@ -197,6 +197,7 @@ def ranks_go_on_after_the_advice_is_followed():
         ranks = godwit.Publisher(daemon=str(s.trainer.sockets))
         with refused("served format", "--anchor"):
             ranks.publish(s.weights.step())
+        await_idle(s.trainer)
         s.publish(anchor=True)
         s.version = ranks.publish(s.weights.step()).version
         s.wait("health is content", 60, lambda: s.trouble()[0] is None)

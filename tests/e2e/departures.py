@@ -24,8 +24,15 @@ class Fleet(Story):
     def ask(self, *words, code=0):
         return self.user.run(*words, "--run", self.trainer.sockets.resolve(), code=code)
 
+    def health(self, *options, code=0):
+        return self.user.health(*options, "--run", self.trainer.sockets.resolve(), code=code)
+
     def hosts(self):
-        return hosts_of(json.loads(self.ask("health", "--json", code=None)))
+        return hosts_of(json.loads(self.health("--json", code=None)))
+
+    def await_serving(self, name):
+        """`serve` restarts its daemon to open the gate, and the trainer's host takes it for gone until they are connected again."""
+        until(f"the trainer's host sees {name} serve", lambda: self.hosts().get(name, {}).get("served") == 0)
 
     def trouble(self, name):
         return (self.hosts()[name]["trouble"] or {}).get("code")
@@ -40,6 +47,8 @@ def a_host_that_stops_in_order_has_left():
         a, b = fleet.a, fleet.b
         a.start(FOR_EVER)
         b.start(FOR_EVER)
+        fleet.await_serving("a")
+        fleet.await_serving("b")
 
         held = a.hold(a.gate)
         a.serve.terminate()
@@ -50,7 +59,7 @@ def a_host_that_stops_in_order_has_left():
         assert finish_reason(held.reply()) == "stop" and a.serve.wait(120) == 0 and down.wait(120) == 0
         until("a has left", lambda: fleet.members()["a"] == "left")
         assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and "a" not in fleet.hosts()
-        fleet.ask("health")
+        fleet.health()
 
         # The next command brings the host back, however it names it. Ctrl-C ends only the engine, which is not missed.
         a.serve = user.start(a.log, "serve", "--run", a.sockets.resolve(), "sglang", "--port", a.engine[1])
@@ -58,8 +67,9 @@ def a_host_that_stops_in_order_has_left():
         assert fleet.hosts()["a"]["crashes"] is None
         a.serve.send_signal(signal.SIGINT)
         a.serve.wait(120)
-        assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and fleet.trouble("a") == "no_engine"
-        fleet.ask("health")
+        assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120)
+        until("a reports that it has no engine", lambda: fleet.trouble("a") == "no_engine")
+        fleet.health()
 
         # A second signal is an orderly stop too, and a restart of the only host that is left forgets nothing.
         user.run("down", "--name", "a")
@@ -71,9 +81,10 @@ def a_host_that_stops_in_order_has_left():
         until("both have left", lambda: fleet.members() == {"trainer": "alive", "a": "left", "b": "left"})
         user.run("down", "--name", "trainer")
         user.run("up", "--name", "trainer")
-        fleet.ask("health")
+        fleet.health()
         assert fleet.members() == {"trainer": "alive"} and fleet.members("--all")["b"] == "left"
-        assert not user.supervisors("a") and not user.supervisors("b")
+        assert not user.supervisors("a")
+        until("the supervisor of b ends", lambda: not user.supervisors("b"))
 
 
 def a_container_is_stopped():
@@ -89,14 +100,15 @@ def a_container_is_stopped():
         with subprocess.Popen(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", script], env=user.env, cwd=user.home,
                               stdout=subprocess.DEVNULL) as container:
             try:
-                until("the island serves", lambda: status(a.gate, "/generate", {}) == 200 and fleet.members()["a"] == "alive")
+                until("the island serves", lambda: status(a.gate, "/generate", {}) == 200)
+                fleet.await_serving("a")
                 with open(f"/proc/{container.pid}/task/{container.pid}/children") as children:
                     os.kill(int(children.read()), signal.SIGTERM)
                 assert container.wait(120) == 0
             finally:
                 container.kill()
         until("a has left", lambda: fleet.members()["a"] == "left")
-        fleet.ask("health")
+        fleet.health()
         assert "was killed" not in user.run("up", "--name", "a")
 
 
@@ -109,7 +121,7 @@ def the_advice_about_a_vanished_host_does_no_harm():
         os.kill(fleet.a.daemon(), signal.SIGKILL)
         until("a is dead", lambda: fleet.members()["a"] == "dead")
         fleet.ask(*re.search(r"`godwit (.*) HOST`", fleet.hosts()["a"]["trouble"]["remedy"])[1].split(), "a")
-        fleet.ask("health")
+        fleet.health()
         until("b has heard", lambda: " left " in user.run("mesh", "members", "--run", fleet.b.sockets.resolve()))
         user.run("up", "--name", "a")
         until("a is back", lambda: fleet.members()["a"] == "alive")
@@ -124,10 +136,11 @@ def an_engine_that_generates_nothing_is_restarted():
         file.write_text(file.read_text() + "\n[limits]\nstall = 1s\n[gate]\nhealth = 500ms\n")
         a.start(FOR_EVER)
         until("serve has seen its engine", lambda: "godwit: serving" in a.log.read_text())
+        fleet.await_serving("a")
         worker = a.ask_engine("/deadlock")["worker"]
         request = Request(a.gate, "/generate", {})
         until("health names the engine", lambda: "generates nothing" in fleet.hosts()["a"]["last_error"])
-        assert "engine_silent" in fleet.ask("health", code=4)
+        assert "engine_silent" in fleet.health(code=4)
         until("the restart", lambda: is_gone(worker) and status(a.gate, "/generate", {}) == 200)
         assert finish_reason(request.reply()) == "abort" and "has to be restarted" in a.log.read_text()
         until("health is content", lambda: fleet.trouble("a") is None)

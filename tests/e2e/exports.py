@@ -79,6 +79,11 @@ def await_anchor(host: Host) -> None:
     host.lab.wait("the run has an anchor", 60, lambda: bool(seed(host, "status")["anchors"]))
 
 
+def await_idle(host: Host) -> None:
+    """Ranks hear of a failure before the daemon has cleared their version away. Until then it refuses directories."""
+    host.lab.wait("the failed version is cleared away", 60, lambda: not seed(host, "status")["publishing"])
+
+
 def ends(host: Host, status: int, words: Sequence[str], *args: object) -> None:
     """`godwit ARGS` has that exit status, and says all these words."""
     done = run([host.lab.tools.godwit, *map(str, args), "--run", str(host.sockets)], 120)

@@ -110,12 +110,13 @@ def only_the_work_that_needs_a_hung_mount_waits() -> None:
             f.serves_the_next_version()
         assert call.reply().json()["weight_version"] == "2"
         f.version = 2
-        with hung(f.user / "secrets"), hung(f.user / "mirror"):
+        with hung(f.user / "secrets"):
             f.trainer.process.send(signal.SIGHUP)
             for h in f.trainer, f.island:
                 await_named(h, f.user / "secrets")
-            f.serves_the_next_version()
-            f.serves_the_next_version()
+            with hung(f.user / "mirror"):  # Health names only the longest wait, and the mirror may still be taking version 2.
+                f.serves_the_next_version()
+                f.serves_the_next_version()
         lab.wait("the reload goes on", 60, lambda: f.trainer.log_has("config_reloaded"))
         lab.wait("health is content", 60, lambda: not troubles(f.trainer), every=0.5)
         watcher = Process("watch", lab.logs / "watch.log")

@@ -11,7 +11,7 @@ from unittest import TestCase
 import numpy as np
 from common import main
 from directories import FORMATS, Story, bf16, f16, masters, stored, tensors_in
-from exports import EMBED, HEAD, UP, ends, seed
+from exports import EMBED, HEAD, UP, await_idle, ends, seed
 from putting import check, godwit, refused, together, trainer_host
 
 MLP, EXPERTS, ROWS, COLUMNS = "model.layers.0.mlp", 3, 128, 256
@@ -93,6 +93,7 @@ class Fitting(Story):
             self.publish(self.save(wrong), status=6, says=["experts"])
             with refused("experts"):
                 godwit.Publisher().publish(wrong)
+            await_idle(self.host)
 
     def large_stacks(self):
         """Stacks are put together in bands of 2 Mi elements, and here a band ends in the middle of a row."""

@@ -59,7 +59,7 @@ def a_thin_link_is_used_in_order() -> None:
     """The trainer gets further and further ahead. If a busy machine publishes too slowly for that, the link gets thinner."""
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
         fleet, host, versions = begin(lab, 0.6, rate="40K")
-        directories, troubles, thinner = itertools.cycle(versions[1:] + versions[-2::-1]), set(), ["8K", "16K"]
+        directories, troubles, thinner = itertools.cycle(versions[1:] + versions[-2::-1]), set(), ["4K", "8K", "16K"]
 
         def falls_behind() -> bool:
             for _ in range(min(4, 3 * (host.served() or 0) + 12 - max(fleet.folders))):

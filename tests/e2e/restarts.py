@@ -158,6 +158,7 @@ def changes_are_never_put_on_another_base():
             assert error.code != IN_DOUBT, error
         else:
             raise AssertionError("the changes to version 0 were published")
+        until("the failed version is cleared away", lambda: not user.json("seed", "status", code=None)["publishing"])
         trainer.holds(1)
 
 
@@ -190,6 +191,7 @@ def a_daemon_that_hangs_is_replaced():
             return (trainer.own()["trouble"] or {}).get("code")
 
         with trainer.publisher().version() as version:
+            until("health names the rank, and no longer a slow start", lambda: "rank 0" in trainer.own()["last_error"])
             until("health names the publication", lambda: trouble() == "not_published")
             assert "rank 0 has not ended" in trainer.own()["last_error"]
             os.kill(frozen, signal.SIGSTOP)

@@ -18,6 +18,7 @@ from typing import Any
 from common import BUILD, main
 from holding import Host, until
 from machines import Internet, Machine, ip
+from procs import write_script
 from rented import POOL_PORT, VERSIONS, in_own_internets, publish_and_ask, start_island
 
 RELAYS = ["10.99.0.1:7401", "10.99.0.2:7402"]
@@ -142,7 +143,7 @@ def a_relay_that_nobody_needs(net: Internet) -> None:
 
 
 def run_with(machine: Machine, *wrapper: str) -> None:
-    machine.godwit.write_text(f'#!/bin/sh\nexec {shlex.join([*machine.inside, *wrapper, str(BUILD / "tools/godwit")])} "$@"\n')
+    write_script(machine.godwit, shlex.join([*machine.inside, *wrapper, str(BUILD / "tools/godwit")]))
 
 
 def both_families(net: Internet) -> None:

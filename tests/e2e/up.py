@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -46,7 +47,7 @@ def three_commands_on_one_machine() -> None:
         arrives(island)
         assert user.json("config", "show")["host"]["name"] == island["name"]
         assert island["config"] in user.run("config", "check")
-        assert user.json("health")["summary"]["hosts"] == 2
+        assert json.loads(user.health("--json"))["summary"]["hosts"] == 2
         env = user.env | {"PYTHONPATH": str(TOP / "contrib/python")} | environment_for(BUILD / ".libs/libgodwit.so.0")
         subprocess.run([sys.executable, "-c", "import godwit; assert godwit.Publisher().newest == 0"], env=env, check=True)
 

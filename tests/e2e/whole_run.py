@@ -16,7 +16,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from common import BUILD, KEEP, main
+from common import BUILD, KEEP, keep_files_in_memory, main
 
 from drift import Drift
 from fleet import POLICY, Fleet
@@ -109,6 +109,8 @@ def play(lab: WanLab) -> None:
 
 
 def test() -> None:
+    if "STEPS" not in os.environ:
+        keep_files_in_memory()
     try:
         enter_own_network()
         with WanLab(BUILD, ["eu", "us"], [POLICY], mbit=200, round_trip_ms=20, keep=KEEP) as lab:

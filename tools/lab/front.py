@@ -1,9 +1,10 @@
 """An HTTP server before a demonstration engine, in OpenAI's manner, for a gate to stand before it. Each token is what the
-engine computed at that moment: its text is the digest of the weights that went in."""
+engine computed at that moment: its text is the digest of the weights that went in. A request with "hold" waits halfway
+through, until `may_continue` is set."""
 import json
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
+from threading import Event, Thread
 from typing import Any, Dict, List
 
 from demo import Engine
@@ -17,7 +18,7 @@ class Front(ThreadingHTTPServer):
     def __init__(self, address: str, engine: Engine) -> None:
         host, port = address.split(":")
         super().__init__((host, int(port)), Answer)
-        self.engine = engine
+        self.engine, self.is_holding, self.may_continue = engine, Event(), Event()
         Thread(target=self.serve_forever, daemon=True).start()
 
     def end(self) -> None:
@@ -40,6 +41,9 @@ class Answer(BaseHTTPRequestHandler):
         tokens: List[str] = []
         for seed in range(asked.get("max_tokens", 16)):
             tokens.append(self.server.engine.ask(f"gen {seed}")["digest"][:16])
+            if asked.get("hold") and len(tokens) == asked["max_tokens"] // 2:
+                self.server.is_holding.set()
+                self.server.may_continue.wait(60)
             time.sleep(TOKEN_S)
         self.whole({"object": "text_completion", "choices": [{"index": 0, "text": " ".join(tokens), "finish_reason": "length"}]})
 

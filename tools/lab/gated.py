@@ -44,9 +44,9 @@ class Gated:
         c.close()
         return ready
 
-    def ask(self, tokens: int, **accept: Any) -> Reply:
+    def ask(self, tokens: int, hold: bool = False, **accept: Any) -> Reply:
         start = time.monotonic()
-        doc = {"prompt": "2+2=", "max_tokens": tokens, **({"weight_version": accept} if accept else {})}
+        doc = {"prompt": "2+2=", "max_tokens": tokens, "hold": hold, **({"weight_version": accept} if accept else {})}
         c = http.client.HTTPConnection(self.host.address, GATE, timeout=60)
         try:
             c.request("POST", "/v1/completions", json.dumps(doc), {"Content-Type": "application/json"})
@@ -79,10 +79,11 @@ class Gated:
         self.say(f"    max_version {version - 1}: refused, {r.status} {r.doc['error']['type']}, not retryable")
         with ThreadPoolExecutor(2) as pool:
             waits = pool.submit(self.ask, 2, min_version=version + 1, wait_ms=30000)
-            spans = pool.submit(self.ask, 60)
-            time.sleep(0.3)
+            spans = pool.submit(self.ask, 60, hold=True)
+            self.host.lab.wait("the long request has begun", 60, self.front.is_holding.is_set)
             publish()
             r = waits.result()
+            self.front.may_continue.set()
             self.say(f"    min_version {version + 1}: waited for that version, {r.seconds:.2f} s in total, computed by {self.told(r)}")
             r = spans.result()
             if len(self.computed(r)) != 2:

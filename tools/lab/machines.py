@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from procs import wait_for
+from procs import wait_for, write_script
 from user import User
 
 PROXY_PORT, PROXY_LOGIN = 3128, ("alice", "secret")
@@ -26,8 +26,7 @@ class Machine(User):
     def __init__(self, godwit: Path, inside: Sequence[str], env: Mapping[str, str] | None = None) -> None:
         super().__init__(godwit, env)
         self.inside, self.godwit = list(inside), self.home / "godwit"
-        self.godwit.write_text(f'#!/bin/sh\nexec {shlex.join([*inside, str(godwit)])} "$@"\n')
-        self.godwit.chmod(0o755)
+        write_script(self.godwit, shlex.join([*inside, str(godwit)]))
 
 
 class Internet(ExitStack):

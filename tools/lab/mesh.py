@@ -124,7 +124,7 @@ class Host:
         self.wait_up()
 
     def wait_up(self) -> None:
-        wait_for(f"{self.name} answers", 20, lambda: self.status() is not None, [self.process])
+        wait_for(f"{self.name} answers", 60, lambda: self.status() is not None, [self.process])
 
     def kill(self) -> None:
         self.process.kill()

@@ -98,6 +98,11 @@ def run(argv: Sequence[str], timeout: float = 120, env: Optional[Dict[str, str]]
         raise Failed(f"{' '.join(argv)}: timed out after {timeout} s") from e
 
 
+def write_script(path: Path, command: str) -> None:
+    """Another process writes it. A fork on another thread would inherit the open file, and executing it would then fail."""
+    subprocess.run(["sh", "-c", 'cat >"$0" && chmod 755 "$0"', path], input=f'#!/bin/sh\nexec {command} "$@"\n', text=True, check=True)
+
+
 def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], alive: Sequence[Process] = (),
              every: float = 0.05) -> T:
     """The condition's value as soon as it is true or the number 0, which may be a version. Failed when the time is over,

@@ -18,6 +18,12 @@ from procs import Failed, is_gone, wait_for
 INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN")
 
 
+def output_of(done: subprocess.CompletedProcess[str], code: int | None) -> str:
+    if code is not None and done.returncode != code:
+        raise Failed(f"godwit {' '.join(done.args[1:])} exited with {done.returncode} instead of {code}:\n{done.stdout}")
+    return done.stdout
+
+
 class User:
     """For use in a `with` statement, which stops all of the user's hosts and commands in the end."""
 
@@ -44,11 +50,19 @@ class User:
 
     def run(self, *words: object, code: int | None = 0, stdin: str = "") -> str:
         """Returns both outputs, and raises if the exit code is another. None allows any."""
-        done = subprocess.run([self.godwit, *map(str, words)], env=self.env, cwd=self.home, input=stdin, text=True,
+        return output_of(self._call(*words, stdin=stdin), code)
+
+    def health(self, *options: object, code: int | None = 0) -> str:
+        """Like run(), but it waits for a report in which every host has answered or is known to be down."""
+        def full_report() -> subprocess.CompletedProcess[str] | None:
+            done = self._call("health", *options)
+            return None if "did not answer in time" in done.stdout else done
+
+        return output_of(wait_for("every host answers", 120, full_report), code)
+
+    def _call(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        return subprocess.run([self.godwit, *map(str, words)], env=self.env, cwd=self.home, input=stdin, text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600, check=False)
-        if code is not None and done.returncode != code:
-            raise Failed(f"godwit {' '.join(map(str, words))} exited with {done.returncode} instead of {code}:\n{done.stdout}")
-        return done.stdout
 
     def supervisors(self, name: str) -> list[int]:
         """The processes that would start the daemon of this user's host again."""
