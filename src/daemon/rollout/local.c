@@ -56,6 +56,7 @@ struct gw_local {
 	size_t outline_count;
 	struct gw_candidates found;
 	size_t next;
+	size_t anchors_at_rejection; /* how many were known when this search first rejected a candidate, or 0 */
 	int has_searched_cache;
 	int is_cache_late; /* The job that searches it still runs. */
 
@@ -125,20 +126,20 @@ static int is_of_head(const struct gw_local *l, const uint8_t run[GW_RUN_BYTES])
 	return !memcmp(run, l->head_run, GW_RUN_BYTES);
 }
 
-static int knows_an_anchor(const struct gw_local *l)
+static size_t count_anchors(const struct gw_local *l)
 {
 	const struct gw_manifest *m;
-	size_t at = 0;
+	size_t at = 0, n = 0;
 
-	while ((m = next_version(l, &at)) && m->kind != GW_KIND_ANCHOR)
-		continue;
-	return m != NULL;
+	while ((m = next_version(l, &at)))
+		n += m->kind == GW_KIND_ANCHOR;
+	return n;
 }
 
 /* A daemon that starts while it is cut off has its stored head but no manifest, and must not give its base up. */
 static int are_manifests_here(const struct gw_local *l)
 {
-	return l->head_ns && knows_an_anchor(l) &&
+	return l->head_ns && count_anchors(l) &&
 	       (!gw_board_awaits_manifests(board_of(l)) || gw_loop_now_ns(l->env->loop) >= l->head_ns + MANIFESTS_NS);
 }
 
@@ -303,6 +304,8 @@ static void compare(struct gw_local *l)
 	if (m && (is_of_head(l, m->run) || are_manifests_here(l))) {
 		take(l, m->run, m->to);
 	} else if (are_manifests_here(l)) {
+		if (!l->anchors_at_rejection)
+			l->anchors_at_rejection = count_anchors(l);
 		gw_table_model(l->table, print);
 		gw_print_text(text, print);
 		(void)gw_diag_set(&l->why, GW_EBASE,
@@ -410,6 +413,7 @@ static void search_cache(struct gw_local *l)
 static void begin_search(struct gw_local *l)
 {
 	l->has_searched_cache = 0;
+	l->anchors_at_rejection = 0;
 	l->rejection.text[0] = 0;
 	submit(l, LISTING, list_work, list_done);
 }
@@ -440,6 +444,13 @@ static void recheck_done(struct gw_job *job, int err)
 	l->changed(l->ctx);
 }
 
+/* No head names the anchors of the earlier run, and the first neighbour may not have had all of their manifests. */
+static int rejected_too_early(const struct gw_local *l)
+{
+	return l->stage == NOTHING && l->head_lacks_anchor && l->anchors_at_rejection &&
+	       count_anchors(l) > l->anchors_at_rejection;
+}
+
 void gw_local_look(struct gw_local *l)
 {
 	const struct gw_head *head = l ? gw_board_head(board_of(l), l->env->cfg->serve_policy) : NULL;
@@ -466,6 +477,11 @@ void gw_local_look(struct gw_local *l)
 			l->changed(l->ctx);
 			return;
 		}
+	}
+	if (rejected_too_early(l)) {
+		begin_search(l);
+		l->changed(l->ctx);
+		return;
 	}
 	if (!l->is_busy && l->job.work)
 		submit(l, l->stage, l->job.work, l->job.done);
