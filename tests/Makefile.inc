@@ -74,8 +74,22 @@ SCRIPT_TESTS = $(scripts_of_base) $(scripts_of_weights) $(scripts_of_export) $(s
 	$(scripts_of_node) $(scripts_of_io) $(scripts_of_device) $(scripts_of_lib) $(scripts_of_publish) \
 	$(scripts_of_daemon) $(scripts_of_cli) $(scripts_of_deploy) $(scripts_of_tree)
 
-selected = $(filter $(scripts_of_$1) $(programs_of_$1) $(tests_of_$1),$(TESTS))
-STRAY_TESTS = $(filter-out $(foreach layer,$(TEST_LAYERS),$(call selected,$(layer))),$(TESTS))
+# These tests only compute. They wait for nothing and have no time limit, so they may run at any priority, and tools/check runs them
+# while the others wait. TEST_PART=batch limits a selection to these tests, and TEST_PART=live to all the others.
+BATCH_TESTS = tests/sim/% tests/fuzz/% tests/apply/broken_kernels tests/apply/emulated tests/apply/hardships \
+	tests/bench/check_codec.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh tests/series.sh \
+	$(patsubst %,tests/py/check_%.py,checkpoints http patch project safetensors splice)
+batch_part = $(filter $(BATCH_TESTS),$1)
+live_part = $(filter-out $(BATCH_TESTS),$1)
+whole_part = $1
+# These start first, so that a run does not end with one long test and idle cores.
+LONG_TESTS = tests/chaos/chaos.py tests/e2e/bucket.py tests/e2e/following.py tests/e2e/serve.py tests/e2e/spreading.py \
+	tests/crash/% tests/sim/field_test
+long_first = $(filter $(LONG_TESTS),$1) $(filter-out $(LONG_TESTS),$1)
+
+members = $(filter $(scripts_of_$1) $(programs_of_$1) $(tests_of_$1),$(TESTS))
+selected = $(strip $(call long_first,$(call $(or $(TEST_PART),whole)_part,$(call members,$1))))
+STRAY_TESTS = $(filter-out $(foreach layer,$(TEST_LAYERS),$(call members,$(layer))),$(TESTS))
 all-local:
 	@$(if $(STRAY_TESTS),echo "These tests belong to no layer; add them to one in tests/Makefile.inc: $(STRAY_TESTS)" >&2; exit 1)
 
@@ -85,9 +99,10 @@ tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
 	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
 	tests/e2e/pool.py tests/sim/pool_test tests/chaos/chaos.py
-# CI runs `make check-plain` without the sanitizers. Of the unit tests it has only those that depend on the kind of build.
-tests_of_plain = $(filter-out tests/unit/% tests/chaos/%,$(TESTS)) tests/unit/patch_apply tests/unit/patch_print \
-	tests/unit/privileges tests/unit/weights tests/unit/wire
+# CI runs `make check-plain` without the sanitizers. Of the libcheck programs in `make check-quick`, it repeats only those that
+# depend on the kind of build.
+tests_of_plain = $(filter-out tests/unit/% tests/chaos/% tests/crash/harm tests/crash/inplace,$(TESTS)) \
+	tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges tests/unit/weights tests/unit/wire
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
@@ -96,10 +111,13 @@ SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:
+	@$(if $(call selected,$*),,echo "No test of $* is in the part $(TEST_PART). The parts are batch and live." >&2; exit 1)
 	@$(if $(filter %.py %.sh,$(call selected,$*)),$(MAKE) $(AM_MAKEFLAGS) all)
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(call selected,$*)),$(check_LTLIBRARIES)) $(call selected,$*)
 $(SELECTIONS:%=check-%): check-%: build-%
-	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(call selected,$*)' check_PROGRAMS= check_LTLIBRARIES=
+	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(call selected,$*)' check_PROGRAMS= check_LTLIBRARIES= \
+		$(TEST_PART:%=TEST_SUITE_LOG=test-suite-%.log)
+CLEANFILES += test-suite-batch.log test-suite-live.log
 .PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
 
 # `make SHORT=yes` gives the long checks the seeds and sizes of tools/check-release. Usage: $(call short_or_long,SHORT,LONG)
@@ -133,10 +151,12 @@ if SANITIZED
 # exitcode: by default a sanitizer exits with 1, which a test could take for an expected error.
 # quarantine_size_mb: by default 256 MB of freed memory are held back, which breaks the tests' limits on memory.
 # verify_asan_link_order: some tests preload tests/e2e/faults.c, which must come before the sanitizer's runtime.
+# clear_shadow_mmap_threshold: saves page faults on each large allocation. The scripts do without, because some measure memory.
 # CK_MAX_MSG_SIZE: libcheck moves a buffer of twice this size for each assertion, and the sanitizer's memmove is slow.
 AM_TESTS_ENVIRONMENT += export SANITIZE_FLAGS='$(SANITIZE_FLAGS)' CK_MAX_MSG_SIZE=1024 \
-	ASAN_OPTIONS="exitcode=86:quarantine_size_mb=16:verify_asan_link_order=0:$$ASAN_OPTIONS" \
+	ASAN_OPTIONS="exitcode=86:quarantine_size_mb=16:verify_asan_link_order=0:$(KEEP_SHADOW)$$ASAN_OPTIONS" \
 	UBSAN_OPTIONS="exitcode=86:print_stacktrace=1:$$UBSAN_OPTIONS";
+KEEP_SHADOW = $(if $(filter tests/crash/% tests/fuzz/% tests/unit/%,$@),clear_shadow_mmap_threshold=600000:)
 scripts_of_tree += tests/check_sanitizers.sh
 endif
 

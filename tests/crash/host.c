@@ -1,6 +1,5 @@
 #include "host.h"
 
-#include <check.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <string.h>

@@ -1,10 +1,10 @@
 #include "mirror_check.h"
 
-#include <check.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "tests/unit/support/unit.h"
 #include "base/hex.h"
 #include "daemon/state/identity.h"
 #include "io/os/clock.h"

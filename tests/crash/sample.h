@@ -2,8 +2,7 @@
 #ifndef GW_TESTS_CRASH_SAMPLE_H
 #define GW_TESTS_CRASH_SAMPLE_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "crash_fs.h"
 #include "io/os/store.h"
 

@@ -1,9 +1,9 @@
 #include "model.h"
 
-#include <check.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "tests/unit/support/unit.h"
 #include "base/buf.h"
 #include "base/publish.h"
 #include "patch/element.h"

@@ -2,10 +2,11 @@
 #ifndef GW_TESTS_UNIT_OS_H
 #define GW_TESTS_UNIT_OS_H
 
-#include <check.h>
 #include <ftw.h>
 #include <stdio.h>
 #include <stdlib.h>
+
+#include "tests/unit/support/unit.h"
 
 TCase *os_loop_case(void);
 

@@ -10,6 +10,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+/*
+ * libcheck writes the place of every assertion that holds to a file, only to say after which point a test crashed. In a loop,
+ * that costs far more than the test itself. So after a source file's first thousand places, only every thousandth is written.
+ */
+static inline void unit_mark_point(const char *file, int line)
+{
+	static _Thread_local unsigned long count;
+
+	if (++count < 1000 || count % 1000 == 0)
+		_mark_point(file, line);
+}
+#define _mark_point unit_mark_point
+
 /* The seed of a test's random choices: SEED of the environment, or a fixed one. Printed, for replays. */
 static inline uint64_t unit_seed(void)
 {

@@ -2,8 +2,7 @@
 #ifndef GW_TESTS_UNIT_BOARD_H
 #define GW_TESTS_UNIT_BOARD_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "board_net.h"
 
 enum { RUN = 0x11, OTHER_RUN = 0x12, SMALL = 600, BIG = 20000, MIB = 1 << 20 };

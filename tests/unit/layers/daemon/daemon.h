@@ -2,7 +2,7 @@
 #ifndef GW_TESTS_DAEMON_H
 #define GW_TESTS_DAEMON_H
 
-#include <check.h>
+#include "tests/unit/support/unit.h"
 
 TCase *daemon_core_tests(void);
 TCase *daemon_identity_tests(void);

@@ -1,11 +1,11 @@
 #include "daemon_world.h"
 
-#include <check.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "tests/unit/support/unit.h"
 #include "base/publish.h"
 #include "daemon/derive/chain.h"
 #include "io/os/clock.h"

@@ -1,5 +1,4 @@
 /* Tunnels over socket pairs. The test writes the other side's frames by hand, and reads what the tunnel answers. */
-#include <check.h>
 #include <string.h>
 #include <unistd.h>
 

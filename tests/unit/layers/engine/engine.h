@@ -2,7 +2,7 @@
 #ifndef GW_TESTS_ENGINE_H
 #define GW_TESTS_ENGINE_H
 
-#include <check.h>
+#include "tests/unit/support/unit.h"
 
 TCase *engine_alias_tests(void);
 TCase *engine_map_tests(void);

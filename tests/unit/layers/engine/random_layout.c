@@ -1,9 +1,9 @@
 #include "random_layout.h"
 
-#include <check.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "tests/unit/support/unit.h"
 #include "base/num.h"
 
 enum { DIGITS = 3 };

@@ -2,7 +2,7 @@
 #ifndef GW_TESTS_GATE_H
 #define GW_TESTS_GATE_H
 
-#include <check.h>
+#include "tests/unit/support/unit.h"
 
 TCase *gate_admit_tests(void);
 TCase *gate_control_tests(void);

@@ -3,8 +3,7 @@
 #ifndef GW_TESTS_UNIT_CURVE_SERVER_H
 #define GW_TESTS_UNIT_CURVE_SERVER_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "curve_client.h"
 
 enum { CS_ADDS = 2 + 33, CS_FRAME_MAX = 2 + 255 }; /* bytes: only short frames are made and opened */

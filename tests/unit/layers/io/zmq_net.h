@@ -3,7 +3,6 @@
 #define GW_TESTS_UNIT_ZMQ_NET_H
 
 #include <arpa/inet.h>
-#include <check.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -12,6 +11,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "tests/unit/support/unit.h"
 #include "io/os/clock.h"
 #include "io/os/loop.h"
 

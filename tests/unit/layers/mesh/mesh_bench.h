@@ -2,8 +2,7 @@
 #ifndef GW_TESTS_MESH_BENCH_H
 #define GW_TESTS_MESH_BENCH_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "mesh/mesh.h"
 
 #define SECOND GW_MESH_SECOND

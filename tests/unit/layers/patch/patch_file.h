@@ -2,8 +2,9 @@
 #ifndef GW_TESTS_PATCH_FILE_H
 #define GW_TESTS_PATCH_FILE_H
 
-#include <check.h>
 #include <stdint.h>
+
+#include "tests/unit/support/unit.h"
 
 TCase *patch_tile_case(void);
 TCase *patch_coder_case(void);

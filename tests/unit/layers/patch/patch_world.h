@@ -2,9 +2,9 @@
 #ifndef GW_TESTS_PATCH_WORLD_H
 #define GW_TESTS_PATCH_WORLD_H
 
-#include <check.h>
 #include <stdint.h>
 
+#include "tests/unit/support/unit.h"
 #include "tests/crash/crash_fs.h"
 #include "tests/unit/support/model.h"
 #include "patch/disk/disk.h"

@@ -1,7 +1,6 @@
 /* Outlier detection in front of the real routing, with islands whose behaviour each test chooses. Time is virtual. */
 #include "pool/outlier.h"
 
-#include <check.h>
 #include <string.h>
 
 #include "base/map.h"

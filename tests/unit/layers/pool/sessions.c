@@ -1,5 +1,4 @@
 /* The routing of sessions that have no header, and are recognised by their prompts. */
-#include <check.h>
 #include <string.h>
 
 #include "base/rng.h"

@@ -5,8 +5,7 @@
 #ifndef GW_TESTS_SWARM_NET_H
 #define GW_TESTS_SWARM_NET_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "base/heap.h"
 #include "base/rng.h"
 #include "swarm/swarm.h"

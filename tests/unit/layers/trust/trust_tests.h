@@ -1,8 +1,7 @@
 #ifndef GW_TESTS_TRUST_TESTS_H
 #define GW_TESTS_TRUST_TESTS_H
 
-#include <check.h>
-
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/trust_fixture.h"
 
 extern struct fixture fix;

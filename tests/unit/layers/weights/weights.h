@@ -2,9 +2,10 @@
 #ifndef GW_TESTS_WEIGHTS_H
 #define GW_TESTS_WEIGHTS_H
 
-#include <check.h>
 #include <stddef.h>
 #include <stdint.h>
+
+#include "tests/unit/support/unit.h"
 
 TCase *json_case(void);
 TCase *safetensors_case(void);
