@@ -82,9 +82,8 @@ BATCH_TESTS = tests/sim/% tests/fuzz/% tests/apply/broken_kernels tests/apply/em
 batch_part = $(filter $(BATCH_TESTS),$1)
 live_part = $(filter-out $(BATCH_TESTS),$1)
 whole_part = $1
-# These start first, so that a run does not end with one long test and idle cores.
-LONG_TESTS = tests/chaos/chaos.py tests/e2e/bucket.py tests/e2e/following.py tests/e2e/serve.py tests/e2e/spreading.py \
-	tests/crash/% tests/sim/field_test
+# These would be among the last to start, and the run would then end with one long test and idle cores.
+LONG_TESTS = tests/crash/fetch tests/crash/publish tests/crash/whole tests/e2e/serve.py tests/sim/field_test
 long_first = $(filter $(LONG_TESTS),$1) $(filter-out $(LONG_TESTS),$1)
 
 members = $(filter $(scripts_of_$1) $(programs_of_$1) $(tests_of_$1),$(TESTS))
@@ -151,12 +150,12 @@ if SANITIZED
 # exitcode: by default a sanitizer exits with 1, which a test could take for an expected error.
 # quarantine_size_mb: by default 256 MB of freed memory are held back, which breaks the tests' limits on memory.
 # verify_asan_link_order: some tests preload tests/e2e/faults.c, which must come before the sanitizer's runtime.
-# clear_shadow_mmap_threshold: saves page faults on each large allocation. The scripts do without, because some measure memory.
+# clear_shadow_mmap_threshold: saves page faults on each large allocation. Tests that may measure memory do without it.
 # CK_MAX_MSG_SIZE: libcheck moves a buffer of twice this size for each assertion, and the sanitizer's memmove is slow.
 AM_TESTS_ENVIRONMENT += export SANITIZE_FLAGS='$(SANITIZE_FLAGS)' CK_MAX_MSG_SIZE=1024 \
 	ASAN_OPTIONS="exitcode=86:quarantine_size_mb=16:verify_asan_link_order=0:$(KEEP_SHADOW)$$ASAN_OPTIONS" \
 	UBSAN_OPTIONS="exitcode=86:print_stacktrace=1:$$UBSAN_OPTIONS";
-KEEP_SHADOW = $(if $(filter tests/crash/% tests/fuzz/% tests/unit/%,$@),clear_shadow_mmap_threshold=600000:)
+KEEP_SHADOW = $(if $(filter-out tests/unit/zmq%,$(filter tests/crash/% tests/fuzz/% tests/unit/%,$@)),clear_shadow_mmap_threshold=600000:)
 scripts_of_tree += tests/check_sanitizers.sh
 endif
 

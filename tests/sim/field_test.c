@@ -607,5 +607,5 @@ int main(void)
 		{"few of many released", released_daemons_are_asked},
 	};
 
-	return stories_main(stories, sizeof stories / sizeof *stories, 2);
+	return stories_main(stories, sizeof stories / sizeof *stories, 1);
 }

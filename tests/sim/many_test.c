@@ -209,5 +209,5 @@ int main(void)
 		{"hundreds restart", hundreds_restart},
 	};
 
-	return stories_main(stories, sizeof stories / sizeof *stories, 2);
+	return stories_main(stories, sizeof stories / sizeof *stories, 1);
 }

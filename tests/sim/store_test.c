@@ -273,5 +273,5 @@ int main(void)
 		{"without end", versions_without_end},
 	};
 
-	return stories_main(stories, sizeof stories / sizeof *stories, 2);
+	return stories_main(stories, sizeof stories / sizeof *stories, 1);
 }
