@@ -102,6 +102,9 @@ find_weed() {
 	install_from_conda_forge "$1" "$S3_PACKAGES" >&2 && ls "$1/env/bin/weed"
 }
 
+# For make's LIBTOOL. It is a long script, which sh runs in half of the time that bash takes.
+QUICK_LIBTOOL='/bin/sh $(top_builddir)/libtool'
+
 # configure_build DIR [OPTION…]: configures a build directory unless it already is. The current directory must be the source
 # tree. CONFIGURE_FLAGS holds further options.
 configure_build() {
