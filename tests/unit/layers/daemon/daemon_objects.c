@@ -131,6 +131,9 @@ static void start(uint64_t gather_max)
 					.fs = &shaky, .post = post_block, .pause = pause_blocks};
 
 	ck_assert_int_eq(gw_objects_new(&objects, &cfg), 0);
+	/* No round of audits is under way or due. On a busy machine, one would find the damage before the story does. */
+	objects->audit_at = SIZE_MAX;
+	objects->audit_ns = UINT64_MAX;
 }
 
 static void setup(void)
