@@ -381,7 +381,7 @@ static void check_published(struct host *h, const struct host_told *told)
 {
 	uint64_t newest = gw_publisher_newest(h->core->publishers.v[0]), published = atomic_load(&told->published);
 	struct gw_publish_job j;
-	char source[16];
+	char source[24];
 
 	if (published)
 		ck_assert_msg(newest + 1 >= published && newest != UINT64_MAX, "%llu were published, the newest is %llu",
@@ -405,7 +405,7 @@ static void check_folder(struct host *h, const struct host_told *told)
 	struct gw_table *t;
 	uint64_t version;
 	uint8_t run[16];
-	char source[16];
+	char source[24];
 	struct gw_stat st;
 
 	if (gw_fs_stat(h->fs, "/state/checkpoints/demo/CURRENT", &st)) {
