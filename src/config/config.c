@@ -9,6 +9,7 @@
 
 #include "base/num.h"
 #include "base/refusal.h"
+#include "base/suggest.h"
 #include "base/utf8.h"
 #include "config/keys.h"
 
@@ -40,13 +41,19 @@ static int is_key(const char *key, const char *typed)
 
 static int no_such_key(const char *section, const char *name, struct gw_diag *why)
 {
+	struct gw_suggestion s = {.typed = name};
+
 	if (!section[0])
 		return gw_diag_set(why, GW_ECONFIG, "key %s appears before any [section]; put its section above it", name);
-	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++)
+	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++) {
 		if (is_key(k->name, name))
 			return gw_diag_set(why, GW_ECONFIG, "%s.%s: no such key; [%s] has a key of that name", section,
 					   name, k->section);
-	return gw_diag_set(why, GW_ECONFIG, "%s.%s: no such key (godwitd --print-config lists all keys)", section, name);
+		if (!strcmp(k->section, section))
+			gw_suggest(&s, k->name, "", k->name);
+	}
+	return gw_diag_set(why, GW_ECONFIG, "%s.%s: no such key%s", section, name,
+			   s.count ? s.text : " (`godwit help config` lists all keys)");
 }
 
 /* inih's callback: 1 goes on, 0 is an error of this line. */

@@ -12,6 +12,7 @@
 #include "base/file.h"
 
 #define GW_CONFIG_FILE "/etc/godwit/godwit.conf"
+#define GW_COMMON /* a mark in config.def that only the manual reads */
 
 enum { GW_CONFIG_COSTS_MAX = 256, GW_CONFIG_GATES_MAX = 16, GW_CONFIG_FILE_MAX = 256 * 1024, GW_CONFIG_TEXT_MAX = 176 };
 

@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/quiet.h"
+#include "base/suggest.h"
 #include "base/utf8.h"
 #include "config/keys.h"
 #include "daemon/alone.h"
@@ -101,6 +102,18 @@ static int read_u64(const char *text, uint64_t *out)
 	return errno || *end || end == text || text[0] == '-' ? GW_EINVAL : 0;
 }
 
+/* getopt has already said what is wrong with the word. */
+static int invalid_option(const char *word, const struct option *o, struct gw_diag *why)
+{
+	char name[64] = "";
+	struct gw_suggestion s = {.typed = name};
+
+	for ((void)sscanf(word, "%*[-]%63[^=]", name); o->name; o++)
+		gw_suggest(&s, o->name, "--", o->name);
+	return gw_diag_set(why, GW_EINVAL, "invalid option%s",
+			   s.count && (s.distance || word[1] != '-') ? s.text : "; see `godwitd --help`");
+}
+
 static int parse_options(int argc, char **argv, struct options *o, struct gw_diag *why)
 {
 	static const struct option longs[] = {
@@ -108,9 +121,8 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 #include "daemon/options.def"
 		{NULL, 0, NULL, 0},
 	};
-	int c;
 
-	while ((c = getopt_long(argc, argv, "", longs, NULL)) != -1) {
+	for (int c, at = optind; (c = getopt_long(argc, argv, "", longs, NULL)) != -1; at = optind) {
 		switch (c) {
 		case 'c': o->config = optarg; break;
 		case 's': o->state = optarg; break;
@@ -136,7 +148,7 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 		case 'V':
 			(void)puts("godwitd " PACKAGE_VERSION);
 			exit(0);
-		default: return gw_diag_set(why, GW_EINVAL, "invalid option; see `godwitd --help`"); /* getopt named the odd one */
+		default: return invalid_option(argv[at], longs, why);
 		}
 	}
 	if (o->join_only && !o->join)

@@ -46,6 +46,11 @@ def programs_have_the_version_of_the_distribution():
         assert DISTRIBUTION.version in output_of(SCRIPTS / name, "--version").split(), name
 
 
+def help_shows_the_manual():
+    for topic, text in {"up": "--advertise", "config": "serve.policy", "mirror": "A mirror", "exit-codes": "interrupted"}.items():
+        assert text in output_of(SCRIPTS / "godwit", "help", topic, env={"PATH": ""}, cwd="/"), topic
+
+
 def libraries_are_bundled_with_their_licences():
     for name, path in re.findall(r"(\S+) => (.*)", output_of("ldd", LIBRARY, *PROGRAMS.iterdir())):
         assert BASELINE.match(name) or path.startswith(str(SITE)), (name, path)
@@ -90,7 +95,7 @@ def the_launcher_leaves_no_trace():
             child.wait()
 
 
-for check in (packages_are_complete_and_typed, programs_have_the_version_of_the_distribution,
+for check in (packages_are_complete_and_typed, programs_have_the_version_of_the_distribution, help_shows_the_manual,
               libraries_are_bundled_with_their_licences, kernels_are_included, the_bundled_library_comes_second,
               the_launcher_leaves_no_trace):
     check()

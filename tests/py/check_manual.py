@@ -30,7 +30,8 @@ def options_of(command: str) -> dict[str, tuple[str, str]]:
 
 FILES = sorted(BUILD.glob("man/*.[1-8]"))
 PAGES = {p.name: re.sub(".\b", "", output("mandoc", "-Tutf8", "-Owidth=900", p)) for p in FILES}
-VERBS = re.findall(r"(?m)^  ([a-z]+(?: [a-z]+)?)  ", output("godwit", "--help"))
+VERBS = re.findall(r"(?m)^  ([a-z]+(?: [a-z]+)?)  ", output("godwit", "help", "all"))
+TOPICS = re.findall(r"(?m)^  (\S+)", output("godwit", "help", "topics"))
 OPTIONS = {c: options_of(c) for c in ["godwitd", *(f"godwit {v}" for v in VERBS)]}
 KEYS = rows("src/config/config.def", "GW_CONFIG|GW_CHOICE")
 
@@ -85,6 +86,64 @@ def what_is_named_exists() -> None:
             assert {w for w in shlex.split(own) if re.match("-.", w)} <= set(OPTIONS[command]), f"{page}: {line}"
 
 
+def the_overview_fits_on_a_screen() -> None:
+    screen = output("godwit", "--help")
+    assert len(screen.splitlines()) <= 24 and max(map(len, screen.splitlines())) <= 80, screen
+    shown = re.findall(r"(?m)^  ([a-z]+(?: [a-z]+)?)  ", screen)
+    for names in re.findall(r"(?m)^[A-Z][a-z ]{15} (?<=  )(.*)", screen):
+        for family, _, words in (name.rpartition(" ") for name in names.split(", ")):
+            shown += [f"{family} {word}".strip() for word in words.split("|")]
+    assert sorted([*shown, "supervise"]) == sorted(VERBS), shown  # godwit up runs supervise, so it is internal
+    assert output("godwit", "help") == screen
+
+
+def help_shows_the_manual() -> None:
+    assert len(VERBS) + len(TOPICS) == len(PAGES)
+    for page, manual in PAGES.items():
+        name, _, section = page.rpartition(".")
+        text = output("godwit", "help", f"{name}({section})")
+        wide = [line for line in text.splitlines() if len(line) > 80 and not re.match(r" {4,}\S+$", line)]
+        assert all(line[:4] == "    " and line.strip() in manual for line in wide), f"{page}: only examples may be wide: {wide}"
+        ours = text[text.index("NAME\n"):text.rindex("To read a page")]
+        theirs = manual[manual.index("NAME\n"):manual.rindex("\nGodwit ")]
+        ours, theirs = (re.sub(r"[\s•–-]", "", t).replace("…", "...") for t in (ours, theirs))
+        same = len(os.path.commonprefix([ours, theirs]))
+        assert ours == theirs, f"{page}: {ours[max(same - 30, 0):same + 30]} differs from {theirs[max(same - 30, 0):same + 30]}"
+    for verb in VERBS:
+        assert f"\n  godwit {verb} [OPTION…]" in output("godwit", "help", *verb.split())
+    assert output("godwit", "help", "mesh").count("SYNOPSIS\n") == sum(v.startswith("mesh ") for v in VERBS)
+    assert "Health and ledger" in output("godwit", "help", "health.5")
+    named = "".join(PAGES.values()) + "".join(p.read_text() for p in [SRC / "README", *SRC.glob("contrib/docs/*.md")])
+    for topic in {*TOPICS, *re.findall(r"godwit help ([a-z][a-z-]*)(?=[`.])", named)}:
+        output("godwit", "help", topic)
+    assert not re.search(r"godwit[\w.-]*\(\d\)", str(OPTIONS) + output("godwitd", "--print-config")), "a wheel has no man"
+
+
+def the_reference_begins_with_the_common_keys() -> None:
+    before, common, advanced = re.split("COMMON KEYS|ADVANCED KEYS", output("godwit", "help", "config"))
+    first, rest = (re.findall(r"(?m)^  (\w+\.\w+)(?: = .*)?\n {6}", part) for part in (common, advanced))
+    assert len(before.splitlines()) <= 24 and "config reload" in before
+    assert len(first) == 12 and "serve.policy" in first and sorted(first + rest) == sorted(f"{k[0]}.{k[1]}" for k in KEYS)
+
+
+def mistakes_get_suggestions() -> None:
+    for typed, meant in {
+        "godwit helth": "godwit health", "godwit publish /ckpt": "godwit seed publish", "godwit invite": "godwit mesh invite",
+        "godwit pubilsh": "godwit seed publish", "godwit seed-publish": "godwit seed publish", "godwit seed stauts": "godwit seed status",
+        "godwit sed watch": "godwit seed watch", "godwit mseh": "godwit mesh", "godwit mesh health": "godwit health",
+        "godwit mesh in": "godwit mesh init` or `godwit mesh invite", "godwit version": "godwit --version",
+        "godwit up -join x": "--join", "godwit up --joni=x": "--join", "godwit up --adv x": "--advertise",
+        "godwit diff a b -overwrite c": "--overwrite", "godwitd -join x": "--join", "godwitd --check --confg x": "--config",
+        "godwit help confg": "godwit help config", "godwit help exitcodes": "godwit help exit-codes",
+        "godwit help mesh invtie": "godwit help mesh invite", "godwit help invite": "godwit help mesh invite",
+        "godwit xyzzy": None, "godwit up --xyzzy": None, "godwit help xyzzy": None, "godwit ": None, "godwit " + "a" * 5000: None,
+        "godwitd --join": None,
+    }.items():
+        done = subprocess.run(typed.split(" "), capture_output=True, text=True, env=ENV)
+        assert done.returncode == 2 and not done.stdout and len(done.stderr.splitlines()) <= 3, done
+        assert re.findall(r"did you mean `(.*)`\?", done.stderr) == ([meant] if meant else []), done
+
+
 def the_example_is_a_configuration(work: Path) -> None:
     lines = re.findall(r"(?m)^ {11}(.*\n)", PAGES["godwit.conf.5"].partition("\nEXAMPLES\n")[2])
     (work / "my.conf").write_text("".join(lines))
@@ -98,7 +157,9 @@ def offered(line: str) -> set[str]:
 
 
 def completion_offers_all() -> None:
-    assert offered("godwit ") == {v.split()[0] for v in VERBS}
+    assert offered("godwit ") == {"help", *(v.split()[0] for v in VERBS)}
+    assert offered("godwit help ") == {"all", "topics", *TOPICS, *(v.split()[0] for v in VERBS)}
+    assert offered("godwit help seed ") == offered("godwit seed ") and not offered("godwit help up ")
     for family in {v.split()[0] for v in VERBS if " " in v}:
         assert offered(f"godwit {family} ") == {v.split()[1] for v in VERBS if v.startswith(f"{family} ")}
     for command, options in OPTIONS.items():
@@ -120,10 +181,14 @@ def completion_works_at_a_prompt(work: Path) -> None:
 if __name__ == "__main__":
     commands_have_pages()
     tables_are_there()
+    the_overview_fits_on_a_screen()
+    the_reference_begins_with_the_common_keys()
+    mistakes_get_suggestions()
     completion_offers_all()
     with tempfile.TemporaryDirectory() as folder:
         the_example_is_a_configuration(Path(folder))
         completion_works_at_a_prompt(Path(folder))
     pages_are_clean()
     what_is_named_exists()
+    help_shows_the_manual()
     print(f"{len(PAGES)} pages, {len(VERBS)} verbs")

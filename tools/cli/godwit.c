@@ -7,47 +7,30 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/suggest.h"
 #include "io/os/fs_os.h"
+#include "tools/cli/help.h"
 #include "tools/cli/host/host.h"
 
-/* "mesh" is the family of "mesh init". */
-static int is_in_family(const struct cmd *c, const char *word)
+static void print_usage(FILE *to, const struct cmd *c)
 {
-	size_t n = strlen(word);
-
-	return !strncmp(c->verb, word, n) && c->verb[n] == ' ';
+	(void)fprintf(to, "usage: godwit %s [OPTION…]%s%s\n", c->verb, c->args[0] ? " " : "", c->args);
 }
 
-/* All verbs, or those of one family. */
-static void list_verbs(FILE *to, const char *family)
+static int help(const struct cmd *c)
 {
-	for (const struct cmd *const *c = commands; *c; c++)
-		if (!family || is_in_family(*c, family))
-			(void)fprintf(to, "  %-13s  %s\n", (*c)->verb, (*c)->does);
-}
-
-static int usage(FILE *to, int code)
-{
-	(void)fprintf(to, "usage: godwit COMMAND [OPTION…] [ARGUMENT…]\n\n");
-	list_verbs(to, NULL);
-	(void)fprintf(to, "\nFor details, run `godwit COMMAND --help` or `man godwit-COMMAND`.\n\nExit codes:\n");
-#define GW_EXIT(number, text) (void)fprintf(to, "%5d  %s\n", number, text);
-#include "tools/cli/exits.def"
-	return code;
-}
-
-static int help(const struct cmd *c, FILE *to, int code)
-{
-	(void)fprintf(to, "usage: godwit %s [OPTION…]%s%s\n\n%s\n", c->verb, c->args[0] ? " " : "", c->args, c->does);
+	print_usage(stdout, c);
+	(void)printf("\n%s\n", c->does);
 	for (const struct opt *o = c->opts; o->name; o++) {
 		char left[64];
 
 		(void)snprintf(left, sizeof left, "%s%s%s%s", o->name[1] ? "--" : "-", o->name, o->arg ? " " : "",
 			       o->arg ? o->arg : "");
-		(void)fprintf(to, "  %-23s  %s\n", left, o->help);
+		(void)printf("  %-23s  %s\n", left, o->help);
 	}
-	(void)fprintf(to, "  %-23s  %s\n", "--help", "print this help and exit");
-	return code;
+	(void)printf("  %-23s  %s\n", "--help", "print this help and exit");
+	(void)printf("\nFor details and examples, run `godwit help %s`.\n", c->verb);
+	return 0;
 }
 
 /* How many words of argv name the verb c, or 0. */
@@ -63,30 +46,6 @@ static int verb_words(const struct cmd *c, int argc, char **argv)
 	return argc > 1 && !strcmp(argv[1], space + 1) ? 2 : 0;
 }
 
-static int is_family(const char *word)
-{
-	for (const struct cmd *const *c = commands; *c; c++)
-		if (is_in_family(*c, word))
-			return 1;
-	return 0;
-}
-
-/* Words that are no verb: a family alone, with or without --help, or a mistake. */
-static int no_verb(const char *word, const char *next)
-{
-	int asked = next && (!strcmp(next, "--help") || !strcmp(next, "-h"));
-
-	if (!is_family(word)) {
-		(void)fprintf(stderr, "godwit: unknown command %s; `godwit --help` lists the commands\n", word);
-		return 2;
-	}
-	if (next && !asked)
-		(void)fprintf(stderr, "godwit %s: unknown command %s\n", word, next);
-	(void)fprintf(asked ? stdout : stderr, "usage: godwit %s COMMAND [OPTION…] [ARGUMENT…]\n\n", word);
-	list_verbs(asked ? stdout : stderr, word);
-	return asked ? 0 : 2;
-}
-
 static int option_index(const struct cmd *c, const char *name, size_t n)
 {
 	for (int i = 0; c->opts[i].name; i++)
@@ -95,7 +54,6 @@ static int option_index(const struct cmd *c, const char *name, size_t n)
 	return -1;
 }
 
-/* One option at argv[*i]: "--name value", "--name=value", "-x value", "-xvalue". */
 /* An option whose argument is shown with a comma takes a list, and repeating it extends the list. */
 static int set_value(struct args *a, int at, const char *value)
 {
@@ -114,14 +72,28 @@ static int set_value(struct args *a, int at, const char *value)
 	return 0;
 }
 
+static int unknown_option(struct args *a, const char *text)
+{
+	char name[64] = "";
+	struct gw_suggestion s = {.typed = name};
+
+	(void)sscanf(text, "%*[-]%63[^=]", name);
+	for (const struct opt *o = a->cmd->opts; o->name; o++)
+		gw_suggest(&s, o->name, o->name[1] ? "--" : "-", o->name);
+	gw_suggest(&s, "help", "--", "help");
+	return gw_diag_set(&a->why, GW_EINVAL, "unknown option %s%s", text, s.text);
+}
+
+/* One option at argv[*i]: "--name value", "--name=value", "-x value", "-xvalue". */
 static int parse_option(struct args *a, int argc, char **argv, int *i)
 {
 	const char *text = argv[*i], *name = text + (text[1] == '-' ? 2 : 1), *value = NULL;
 	size_t n = text[1] == '-' ? strcspn(name, "=") : 1;
 	int at = option_index(a->cmd, name, n);
 
-	if (at < 0)
-		return gw_diag_set(&a->why, GW_EINVAL, "unknown option %s", text);
+	/* "-overwrite" lacks a dash, and does not mean "-o verwrite". */
+	if (at < 0 || (strcspn(name, "=") > n && option_index(a->cmd, name, strcspn(name, "=")) >= 0))
+		return unknown_option(a, text);
 	if (name[n])
 		value = name + n + (name[n] == '=');
 	if (!a->cmd->opts[at].arg) {
@@ -172,14 +144,16 @@ static int run(const struct cmd *c, int argc, char **argv)
 
 	for (int i = 0; i < argc && strcmp(argv[i], "--"); i++) {
 		if (!strcmp(argv[i], "--help") || !strcmp(argv[i], "-h"))
-			return help(c, stdout, 0);
+			return help(c);
 		if (c->max == CMD_PASSES_ON && argv[i][0] != '-' && (!i || argv[i - 1][0] != '-' || strchr(argv[i - 1], '=')))
 			break;
 	}
 	err = parse(&a, argc, argv);
 	if (err) {
 		(void)fprintf(stderr, "godwit %s: %s\n", c->verb, a.why.text);
-		return help(c, stderr, 2);
+		print_usage(stderr, c);
+		(void)fprintf(stderr, "`godwit %s --help` lists the options.\n", c->verb);
+		return 2;
 	}
 	err = default_run(&a);
 	if (!err)
@@ -196,9 +170,11 @@ int main(int argc, char **argv)
 	gw_log_setup(GW_LOG_WARN, GW_LOG_TEXT, NULL);
 	(void)signal(SIGPIPE, SIG_IGN);
 	if (argc < 2)
-		return usage(stderr, 2);
-	if (!strcmp(argv[1], "--help") || !strcmp(argv[1], "-h") || !strcmp(argv[1], "help"))
-		return usage(stdout, 0);
+		return help_overview(stderr, 2);
+	if (!strcmp(argv[1], "--help") || !strcmp(argv[1], "-h"))
+		return help_overview(stdout, 0);
+	if (!strcmp(argv[1], "help"))
+		return help_topic(argv[2], argc > 2 ? argv[3] : NULL);
 	if (!strcmp(argv[1], "--version")) {
 		(void)printf("godwit %s\n", PACKAGE_VERSION);
 		return 0;
@@ -209,5 +185,5 @@ int main(int argc, char **argv)
 		if (words)
 			return run(*c, argc - 1 - words, argv + 1 + words);
 	}
-	return no_verb(argv[1], argv[2]);
+	return help_no_command(argv[1], argv[2]);
 }

@@ -51,17 +51,38 @@ static void exits(FILE *to)
 #include "tools/cli/exits.def"
 }
 
-static void keys(FILE *to)
+static const int is_common[GW_CONFIG_KEYS] = {
+#undef GW_COMMON
+#define GW_COMMON !
+#define GW_CONFIG(...) 0,
+#define GW_CHOICE GW_CONFIG
+#include "config/config.def"
+};
+
+static void keys(FILE *to, int common)
 {
+	const char *section = "";
 	char text[96];
 
 	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++) {
-		if (k == gw_config_keys || strcmp(k[-1].section, k->section))
-			(void)fprintf(to, "### [%s]\n", k->section);
+		if (is_common[k - gw_config_keys] != common)
+			continue;
+		if (strcmp(section, k->section))
+			(void)fprintf(to, "### [%s]%s\n", section = k->section, common ? "" : " (advanced)");
 		(void)fprintf(to, MAN_ENTRY("`%s.%s`%s%s", "%s" MAN_BREAK "(%s; a change needs a %s)"), k->section,
 			      k->name, k->def[0] ? " = " : "", k->def, k->help, gw_config_range(text, k),
 			      k->reload ? "reload" : "restart");
 	}
+}
+
+static void common_keys(FILE *to)
+{
+	keys(to, 1);
+}
+
+static void advanced_keys(FILE *to)
+{
+	keys(to, 0);
 }
 
 static void event(FILE *to, const struct gw_log_event *e, const char *names, const char *help)
@@ -120,9 +141,10 @@ void man_table(FILE *to, const char *name)
 		const char *name;
 		void (*write)(FILE *to);
 	} tables[] = {
-		{"verbs", verbs},     {"options", daemon_options}, {"exits", exits},
-		{"keys", keys},	      {"events", events},	   {"errors", errors},
-		{"metrics", metrics}, {"findings", findings},	   {"troubles", troubles},
+		{"verbs", verbs},	{"options", daemon_options},	  {"exits", exits},
+		{"common-keys", common_keys}, {"advanced-keys", advanced_keys}, {"events", events},
+		{"errors", errors},	{"metrics", metrics},		  {"findings", findings},
+		{"troubles", troubles},
 	};
 
 	for (size_t i = 0; i < sizeof tables / sizeof tables[0]; i++)

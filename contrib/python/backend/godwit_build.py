@@ -87,9 +87,11 @@ def copy_sources(target: Path) -> None:
     """Copies what the wheel is built from. That leaves out the tests and the results of any build in the source tree."""
     names = {"AUTHORS", "LICENSE", "Makefile.am", "configure.ac"}
     names.update(re.findall(r"^include (\S+)", (TOP / "Makefile.am").read_text(), re.MULTILINE))
-    for name in ("src", "gpu", "proto", "tools/cli", *PYTHON_FILES.values()):
+    for name in ("src", "gpu", "proto", "tools/cli", "tools/man", *PYTHON_FILES.values()):
         paths = (TOP / name, *(TOP / name).rglob("*"))
         names.update(str(path.relative_to(TOP)) for path in paths if path.suffix in SOURCE_SUFFIXES)
+    for name in ("proto", "tools/man"):  # the text of `godwit help`
+        names.update(str(path.relative_to(TOP)) for path in (TOP / name).glob("*.md"))
     for name in names:
         copy(TOP / name, target / name)
 

@@ -16,7 +16,7 @@
 #include "trust/name.h"
 
 static const char heading[] =
-	"# Written by `godwit up`. You may edit this file; godwit.conf(5) and `godwitd --print-config` list all keys.\n"
+	"# Written by `godwit up`. You may edit this file; `godwit help config` describes all keys.\n"
 	"# Run `godwit up --name NAME` to apply your changes. It changes only the keys that its options stand for.\n";
 
 const char *host_path(char out[PATH_MAX], const char *dir, const char *name)

@@ -604,7 +604,7 @@ static const struct opt opts[] = {
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "DIR", "also write each version to this mirror directory; see godwit-mirror(5)"},
+	{"mirror", "DIR", "also write each version to this mirror directory; see `godwit help mirror`"},
 	{"json", NULL, "print one JSON document for each version"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},

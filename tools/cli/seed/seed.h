@@ -12,7 +12,7 @@
 	{                                                                                                              \
 		"policy", "NAME", "policy to use, if this host publishes several"                                      \
 	}
-#define SEED_OPTION_ADAPTER {"adapter", "NAME", "publish a version of this LoRA adapter; see godwit-adapters(5)"}
+#define SEED_OPTION_ADAPTER {"adapter", "NAME", "publish a version of this LoRA adapter; see `godwit help adapters`"}
 #define SEED_OPTION_KEEP                                                                                               \
 	{"keep", "PATTERN,PATTERN", "missing tensors whose names contain a match of a shell pattern keep their previous weights"}
 #define SEED_OPTION_BASES {"bases", "RANGE", "base versions that the adapter works with: 7, 7-12 or 7- (default: the newest)"}

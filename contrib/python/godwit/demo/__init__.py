@@ -5,7 +5,7 @@ from contextlib import suppress
 
 
 class DemoError(Exception):
-    """The demo cannot continue. `exit_code` is one of those that `godwit --help` lists."""
+    """The demo cannot continue. `exit_code` is one of those that `godwit help exit-codes` lists."""
 
     def __init__(self, text: str, exit_code: int = 1) -> None:
         super().__init__(text)

@@ -44,7 +44,7 @@ START_TEST(refusals_name_the_line_and_the_key)
 	static const struct {
 		const char *text, *says;
 	} bad[] = {
-		{"[host]\nnmae = a\n", "t.conf:2: host.nmae: no such key"},
+		{"[host]\nnmae = a\n", "t.conf:2: host.nmae: no such key; did you mean `name`?"},
 		{"[hots]\nname = a\n", "t.conf:1: no such section; the sections are host, trust, network, s3, serve, gate, pool, island, publish, limits, monitor, log, cost"},
 		{"name = a\n", "t.conf:1: key name appears before any [section]"},
 		{"[host]\nname = a\nname = b\n", "t.conf:3: host.name: given twice"},
