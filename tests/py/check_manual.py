@@ -102,11 +102,11 @@ def help_shows_the_manual() -> None:
     for page, manual in PAGES.items():
         name, _, section = page.rpartition(".")
         text = output("godwit", "help", f"{name}({section})")
-        wide = [line for line in text.splitlines() if len(line) > 80 and not re.match(r" {4,}\S+$", line)]
-        assert all(line[:4] == "    " and line.strip() in manual for line in wide), f"{page}: only examples may be wide: {wide}"
+        wide = [line for line in text.splitlines() if len(line) > 80]
+        assert all(line[:4] == "    " and flat(line) in flat(manual) for line in wide), f"{page}: only examples may be wide: {wide}"
         ours = text[text.index("NAME\n"):text.rindex("To read a page")]
         theirs = manual[manual.index("NAME\n"):manual.rindex("\nGodwit ")]
-        ours, theirs = (re.sub(r"[\s•–-]", "", t).replace("…", "...") for t in (ours, theirs))
+        ours, theirs = (re.sub(r"[][\s•–-]", "", t).replace("…", "...") for t in (ours, theirs))
         same = len(os.path.commonprefix([ours, theirs]))
         assert ours == theirs, f"{page}: {ours[max(same - 30, 0):same + 30]} differs from {theirs[max(same - 30, 0):same + 30]}"
     for verb in VERBS:
