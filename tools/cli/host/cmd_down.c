@@ -18,19 +18,6 @@ struct stopped {
 	pid_t pid;
 };
 
-/* A configuration file with an error does not keep a daemon from being stopped. */
-static int open_host(struct host *h, struct args *a, const char *name)
-{
-	const int err = host_open_locked(h, a, name);
-
-	if (!h->name[0])
-		return err;
-	a->why.text[0] = 0;
-	if (err || host_is_new(h))
-		h->cfg.host_state[0] = 0;
-	return 0;
-}
-
 /* All hosts are told before any is waited for, so that they drain together and hand nothing over to each other. */
 static int stop(struct args *a, const struct gw_home_hosts *hosts)
 {
@@ -39,7 +26,7 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 	int err = all ? 0 : GW_ENOMEM;
 
 	for (; !err && opened < hosts->n; opened++)
-		err = open_host(&all[opened].host, a, hosts->name[opened]);
+		err = host_open_to_stop(&all[opened].host, a, hosts->name[opened]);
 	ending_begin(SIGTERM); /* The command itself is the first notice. */
 	ending_catch();
 	while (!err && told < opened && !(err = daemon_signal(&all[told].host, &all[told].pid)))
@@ -59,26 +46,15 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 	return err;
 }
 
-static int is_listed(unsigned filter, const char *name)
-{
-	struct gw_home_hosts hosts;
-
-	gw_home_list(filter, &hosts);
-	for (unsigned i = 0; i < hosts.n; i++)
-		if (!strcmp(hosts.name[i], name))
-			return 1;
-	return 0;
-}
-
 /* The socket that a daemon leaves when it dies keeps its mesh among those that a command could mean. */
 static int forget_crash(struct args *a, const char *name)
 {
 	struct host h;
-	int err = open_host(&h, a, name);
+	int err = host_open_to_stop(&h, a, name);
 
 	if (!err)
 		err = daemon_check_elsewhere(&h);
-	if (!err && !is_listed(GW_HOME_RUNNING, name))
+	if (!err && !host_is_listed(GW_HOME_RUNNING, name))
 		err = daemon_await_end(&h, -1);
 	host_close(&h);
 	return err;
@@ -95,12 +71,12 @@ static void forget_crashes(struct args *a)
 	if (!arg_flag(a, "all"))
 		host_keep_defaults(&hosts);
 	for (unsigned i = 0; i < hosts.n; i++)
-		if (!is_listed(GW_HOME_RUNNING, hosts.name[i]))
+		if (!host_is_listed(GW_HOME_RUNNING, hosts.name[i]))
 			(void)forget_crash(a, hosts.name[i]);
 	a->why.text[0] = 0;
 }
 
-static int run(struct args *a)
+static int stop_chosen(struct args *a)
 {
 	const char *name = arg_value(a, "name");
 	struct gw_home_hosts hosts, running, all;
@@ -108,13 +84,13 @@ static int run(struct args *a)
 
 	if (name && arg_flag(a, "all"))
 		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
-	if (name && !is_listed(GW_HOME_CONFIGURED, name) && !is_listed(GW_HOME_RUNNING, name))
-		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
-	if (name && !is_listed(GW_HOME_RUNNING, name) && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
+	if (name && host_check_name(a, name))
+		return GW_ENOENT;
+	if (name && !host_is_listed(GW_HOME_RUNNING, name) && host_is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
 		err = forget_crash(a, name);
 	if (err)
 		return err;
-	if (name && is_listed(GW_HOME_RUNNING, name)) { /* Its supervisor may just have started it again. */
+	if (name && host_is_listed(GW_HOME_RUNNING, name)) { /* Its supervisor may just have started it again. */
 		hosts.n = 1;
 		(void)snprintf(hosts.name[0], sizeof hosts.name[0], "%s", name);
 		return stop(a, &hosts);
@@ -134,11 +110,18 @@ static int run(struct args *a)
 	}
 	if (err)
 		return err;
-	if (!hosts.n)
-		return host_ambiguous(a, &running, "give --name NAME or --all");
-	err = stop(a, &hosts);
-	if (!err && hosts.n < running.n)
-		(void)printf("Other hosts still run here; `godwit down --all` stops them.\n");
+	return hosts.n ? stop(a, &hosts) : host_ambiguous(a, &running, "give --name NAME or --all");
+}
+
+static int run(struct args *a)
+{
+	const int err = stop_chosen(a);
+	struct gw_home_hosts hosts;
+
+	gw_home_list(GW_HOME_CONFIGURED, &hosts);
+	for (unsigned i = 0; !err && !a->quiet && i < hosts.n; i++)
+		if (gw_home_is_here(hosts.name[i]) || host_is_listed(GW_HOME_RUNNING, hosts.name[i]))
+			(void)host_report_running(hosts.name[i]);
 	return err;
 }
 

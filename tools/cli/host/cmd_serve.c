@@ -102,11 +102,13 @@ static int take_gate(struct serve *s, uint32_t number)
 {
 	char name[32], path[PATH_MAX];
 
-	(void)snprintf(name, sizeof name, "serve-%u.lock", number);
+	(void)snprintf(name, sizeof name, SERVE_LOCK, number);
 	s->lock = open(host_path(path, s->cfg.host_run, name), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
 	/* An engine's user may not be able to write there. Its port then keeps a second engine out. */
-	if (s->lock < 0 || !flock(s->lock, LOCK_EX | LOCK_NB) || errno != EWOULDBLOCK)
+	if (s->lock < 0 || !flock(s->lock, LOCK_EX | LOCK_NB) || errno != EWOULDBLOCK) {
+		(void)fcntl(s->lock, F_SETLK, &(struct flock){.l_type = F_RDLCK}); /* It tells others our process id. */
 		return 0;
+	}
 	(void)close(s->lock);
 	s->lock = -1;
 	return gw_diag_set(&s->a->why, GW_EEXIST,

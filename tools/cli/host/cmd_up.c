@@ -244,8 +244,8 @@ static int take_token(struct up *u, const char *path)
 	    !host_knows_key(h, gw_signed_signer(u->token.delegation, u->token.delegation_bytes)))
 		err = gw_diag_set(&h->a->why, GW_EEXIST,
 				  "%s is a member of another mesh than the token's; give --name for a second host, or "
-				  "run `godwit down --name %s` and delete %s",
-				  h->name, h->name, h->dir);
+				  "delete this one with `godwit remove --name %s`",
+				  h->name, h->name);
 	return err ? err : set_bootstrap(u);
 }
 

@@ -47,16 +47,46 @@ static const char *linked_run(const struct host *h, char out[PATH_MAX])
 	return !gw_home_linked_run(h->name, out) ? out : host_path(out, h->dir, "run");
 }
 
-int holds_state(const char *state)
+/* Returns -1 if nobody holds flock() on the file. Otherwise it returns the process that has an fcntl() lock too, or 0. */
+static pid_t lock_holder(const char *dir, const char *name)
 {
 	char path[PATH_MAX];
-	int fd = open(host_path(path, state, "lock"), O_RDWR | O_CLOEXEC), held;
+	struct flock lock = {.l_type = F_WRLCK};
+	int fd = open(host_path(path, dir, name), O_RDWR | O_CLOEXEC), held;
 
 	if (fd < 0)
-		return 0;
+		return -1;
 	held = flock(fd, LOCK_SH | LOCK_NB) && errno == EWOULDBLOCK;
+	(void)fcntl(fd, F_GETLK, &lock);
 	(void)close(fd);
-	return held;
+	return !held ? -1 : lock.l_pid > 0 ? lock.l_pid : 0;
+}
+
+int holds_state(const char *state)
+{
+	return lock_holder(state, "lock") >= 0;
+}
+
+int host_report_running(const char *name)
+{
+	char run[PATH_MAX], lock[32];
+	int runs = !gw_home_linked_run(name, run) && (daemon_pid(run) >= 0 || gw_home_is_supervised(run));
+
+	if (runs)
+		(void)printf("The host %s still runs. To stop it, run: godwit down --name %s\n", name, name);
+	for (unsigned gate = 0; run[0] && gate < GW_CONFIG_GATES_MAX; gate++) {
+		pid_t pid;
+
+		(void)snprintf(lock, sizeof lock, SERVE_LOCK, gate);
+		pid = lock_holder(run, lock);
+		if (pid > 0)
+			(void)printf("An engine of `godwit serve` still runs on %s. To stop it, run: kill %d\n", name, pid);
+		else if (!pid)
+			(void)printf("An engine of `godwit serve` still runs on %s. Stop it where you started it.\n", name);
+		runs |= pid >= 0;
+	}
+	(void)fflush(stdout);
+	return runs;
 }
 
 /* Taking the daemon's claim also waits out one that a lost machine has left behind, where the user sees it. Other

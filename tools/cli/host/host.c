@@ -143,6 +143,18 @@ int host_open_locked(struct host *h, struct args *a, const char *name)
 	return open_host(h, a, name, 1);
 }
 
+int host_open_to_stop(struct host *h, struct args *a, const char *name)
+{
+	const int err = host_open_locked(h, a, name);
+
+	if (!h->name[0])
+		return err;
+	a->why.text[0] = 0;
+	if (err || host_is_new(h))
+		h->cfg.host_state[0] = 0;
+	return 0;
+}
+
 void host_close(struct host *h)
 {
 	gw_claim_release(h->claim);
@@ -180,9 +192,7 @@ int host_set(struct host *h, unsigned key, const char *fmt, ...)
 	return err;
 }
 
-/* Sockets need a short path. If the host's own directory is too deep, they go into a directory of this user's in /tmp.
- */
-static void short_run(const struct host *h, char out[PATH_MAX])
+void host_short_run(const struct host *h, char out[PATH_MAX])
 {
 	uint32_t hash = 0;
 
@@ -205,7 +215,7 @@ int host_begin(struct host *h)
 		return gw_diag_set(&h->a->why, GW_ECONFIG,
 				   "the path %s is too long; set XDG_STATE_HOME to a shorter one", h->dir);
 	if (strlen(host_path(run, h->dir, "sockets")) > gw_config_keys[GW_CONFIG_KEY_host_run].max)
-		short_run(h, run);
+		host_short_run(h, run);
 	gw_wr_bytes(&h->text, heading, sizeof heading - 1);
 	err = HOST_SET(h, host_name, "%s", h->name);
 	if (!err)
@@ -227,7 +237,7 @@ static int link_run(struct host *h)
 		err = gw_diag_set(&h->a->why, GW_ECONFIG, "%s: host.run must be an absolute path", h->config);
 	if (!err)
 		err = make_dirs(h->a, run);
-	short_run(h, path);
+	host_short_run(h, path);
 	if (!err && !strcmp(run, path) && (lstat(run, &st) || !S_ISDIR(st.st_mode) || st.st_uid != geteuid()))
 		err = gw_diag_set(&h->a->why, GW_EACCESS, "%s belongs to another user; change host.run in %s", run,
 				  h->config);
@@ -294,6 +304,25 @@ void host_keep_defaults(struct gw_home_hosts *hosts)
 		    gw_home_is_here(hosts->name[i]))
 			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
 	hosts->n = kept;
+}
+
+int host_is_listed(unsigned filter, const char *name)
+{
+	struct gw_home_hosts hosts;
+
+	gw_home_list(filter, &hosts);
+	for (unsigned i = 0; i < hosts.n; i++)
+		if (!strcmp(hosts.name[i], name))
+			return 1;
+	return 0;
+}
+
+int host_check_name(struct args *a, const char *name)
+{
+	if (host_is_listed(GW_HOME_CONFIGURED, name) || host_is_listed(GW_HOME_RUNNING, name) ||
+	    host_is_listed(GW_HOME_WITH_KEYS, name))
+		return 0;
+	return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
 }
 
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy)

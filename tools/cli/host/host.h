@@ -30,6 +30,8 @@ struct host {
 int host_open(struct host *h, struct args *a, const char *name);
 /* The same, for changing it: waits until no other command changes this host. */
 int host_open_locked(struct host *h, struct args *a, const char *name);
+/* The same, but a configuration file with an error is accepted, and host.state is then empty. */
+int host_open_to_stop(struct host *h, struct args *a, const char *name);
 void host_close(struct host *h);
 int host_is_new(const struct host *h);
 /* Writes DIR/NAME and returns it. A path that is too long comes out empty, so that nothing is found there. */
@@ -40,6 +42,8 @@ int host_set(struct host *h, unsigned key, const char *fmt, ...) __attribute__((
 /* Sets the name and the directories of a new host. */
 int host_begin(struct host *h);
 int host_make_state(struct host *h);
+/* Sockets need a short path. If the host's own directory is too deep, they go into this directory in /tmp. */
+void host_short_run(const struct host *h, char out[PATH_MAX]);
 /* Checks h->text and writes it to the file. */
 int host_save(struct host *h);
 /* Puts back the file as it was opened. */
@@ -47,6 +51,9 @@ int host_restore(struct host *h);
 /* Keeps the hosts that a command without --name means: the only one, or else those with default names on this machine.
  */
 void host_keep_defaults(struct gw_home_hosts *hosts);
+int host_is_listed(unsigned filter, const char *name);
+/* Returns GW_ENOENT, with a message, if this user has no such host. */
+int host_check_name(struct args *a, const char *name);
 /* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
 
@@ -60,6 +67,8 @@ int host_read_root(const struct host *h, struct gw_root *out);
 int host_knows_key(const struct host *h, const uint8_t pk[32]);
 /* Fails if the hosts belong to several meshes, and names one host of each. */
 int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
+/* Keeps the hosts that are in one mesh with that host, which is added if it is missing. */
+void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char *name);
 
 /* --- the trainer's host, seen from a new one (probe.c) --- */
 
@@ -115,6 +124,8 @@ int relay_install_kit(struct host *h, char *line);
 
 /* --- the daemon (daemon.c) --- */
 
+#define SERVE_LOCK "serve-%u.lock" /* In the socket directory. `godwit serve` holds the one of its gate. */
+
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
  * runs. */
 pid_t daemon_pid(const char *run);
@@ -129,6 +140,8 @@ int process_state(pid_t pid);
 int daemon_open_log(struct host *h, int *fd);
 /* Whether a daemon runs on that state directory. This is also right while its sockets have been removed. */
 int holds_state(const char *state);
+/* Prints what runs for the host, with the command that stops each, and returns whether anything does. */
+int host_report_running(const char *name);
 /* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */
 int daemon_signal(struct host *h, pid_t *pid);
 /* Also ends the supervisor, even if `pid` is -1. A second signal to this command (ending.h) is passed on. */

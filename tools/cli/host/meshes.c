@@ -1,4 +1,5 @@
 /* Tells the meshes of one user's hosts apart, so that a command never guesses between two jobs. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -90,4 +91,28 @@ int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, cons
 		host_close(&h);
 	}
 	return meshes.n > 1 ? gw_home_refuse(&meshes, remedy, &a->why) : 0;
+}
+
+static int by_name(const void *a, const void *b)
+{
+	return strcmp(a, b);
+}
+
+void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char *name)
+{
+	struct args quiet = {.fs = a->fs};
+	struct host h, other;
+	const int is_member = open_member(&h, &quiet, name);
+	unsigned kept = 0;
+
+	for (unsigned i = 0; is_member && i < hosts->n; i++) {
+		if (open_member(&other, &quiet, hosts->name[i]) && strcmp(other.name, name) != 0 &&
+		    (knows_root_of(&h, &other) || knows_root_of(&other, &h)) && kept + 1 < GW_HOME_HOSTS_MAX)
+			memmove(hosts->name[kept++], hosts->name[i], GW_HOME_NAME);
+		host_close(&other);
+	}
+	host_close(&h);
+	(void)snprintf(hosts->name[kept], GW_HOME_NAME, "%s", name);
+	hosts->n = kept + 1;
+	qsort(hosts->name, hosts->n, GW_HOME_NAME, by_name); /* All commands lock hosts in this order. */
 }

@@ -1,0 +1,201 @@
+/* `godwit remove`: deletes what `godwit up` has made for a host, and nothing else. */
+#include <dirent.h>
+#include <errno.h>
+#include <fnmatch.h>
+#include <ftw.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "tools/cli/host/host.h"
+#include "tools/cli/keys/records.h"
+
+enum { OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
+
+/* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list. */
+static const char *const own_files[] = {"*.removed",  "state",		"keys",	       "sockets",      "run",
+					"machine",    "policies",	"base",	       "godwitd.log*", "join.token",
+					"pool.token", "invite.token",	"own.token",   "relay-*.key",  "relay-*.token"};
+
+/* nftw() passes no context. */
+static uint64_t bytes;
+static char mesh_keys[1024];
+
+static int measure(const char *path, const struct stat *st, int type, struct FTW *at)
+{
+	const size_t n = strlen(mesh_keys);
+
+	bytes += type == FTW_NS ? 0 : (uint64_t)st->st_blocks * 512;
+	if (type == FTW_F && !fnmatch("*/keys/*.key", path, 0))
+		(void)snprintf(mesh_keys + n, sizeof mesh_keys - n, "%s%s", n ? ", " : "", path + at->base);
+	return 0;
+}
+
+static int is_inside(const char *path, const char *dir)
+{
+	char real[PATH_MAX], above[PATH_MAX];
+
+	return realpath(path, real) && realpath(dir, above) && !strncmp(real, above, strlen(above)) &&
+	       (!real[strlen(above)] || real[strlen(above)] == '/');
+}
+
+/* Adds the path to the plan if it exists, and prints it. */
+static int plan_path(const struct host *h, json_t *plan, const char *path)
+{
+	const char *const users[] = {h->cfg.serve_checkpoint, h->cfg.publish_mirror, h->cfg.pool_root};
+	char size[32], target[PATH_MAX];
+	struct stat st;
+
+	if (lstat(path, &st))
+		return 0;
+	for (size_t i = 0; S_ISDIR(st.st_mode) && i < sizeof users / sizeof users[0]; i++)
+		if (is_inside(users[i], path))
+			return gw_diag_set(&h->a->why, GW_EEXIST, "nothing was deleted, because %s holds your own %s; "
+					   "move that elsewhere first", path, users[i]);
+	bytes = 0;
+	(void)nftw(path, measure, OPEN_DIRS, WALK);
+	(void)printf("%10s  %s", S_ISLNK(st.st_mode) ? "link" : human_bytes(size, bytes), path);
+	if (S_ISLNK(st.st_mode) && strcmp(strrchr(path, '/'), "/run") != 0 && realpath(path, target))
+		(void)printf(" (but not its target, %s)", target);
+	(void)putchar('\n');
+	return json_array_append_new(plan, json_string_nocheck(path)) ? GW_ENOMEM : 0;
+}
+
+/* The configuration comes last, so that a command that was interrupted finds the host again. */
+static int plan_host(const struct host *h, json_t *plan)
+{
+	char path[PATH_MAX];
+	const int is_link = readlink(h->dir, path, sizeof path) > 0;
+	DIR *dir = is_link ? NULL : opendir(h->dir);
+	int err = is_link ? plan_path(h, plan, h->dir) : 0;
+	struct stat st;
+
+	for (size_t i = 0; dir && i < sizeof own_files / sizeof own_files[0]; i++, rewinddir(dir))
+		for (const struct dirent *e; !err && (e = readdir(dir));)
+			if (!fnmatch(own_files[i], e->d_name, 0))
+				err = plan_path(h, plan, host_path(path, h->dir, e->d_name));
+	if (dir)
+		(void)closedir(dir);
+	host_short_run(h, path);
+	if (!err && !lstat(path, &st) && st.st_uid == geteuid())
+		err = plan_path(h, plan, path);
+	return err ? err : plan_path(h, plan, h->config);
+}
+
+static int confirm(struct args *a)
+{
+	char answer[16] = "";
+
+	if (mesh_keys[0])
+		(void)printf("Keys of the mesh are among them: %s.\nRoot and release keys CANNOT BE RECOVERED. "
+			     "Without a copy, nobody can renew the mesh or publish to it.\n", mesh_keys);
+	else
+		(void)puts("No root or release key of the mesh is among them.");
+	(void)fflush(stdout);
+	if (arg_flag(a, "yes"))
+		return 0;
+	if (!isatty(STDIN_FILENO) || !isatty(STDOUT_FILENO))
+		return gw_diag_set(&a->why, GW_EINVAL, "nothing was deleted; give --yes to delete these files");
+	(void)fputs("Type yes to delete them: ", stderr);
+	if (!fgets(answer, sizeof answer, stdin) || strcmp(answer, "yes\n") != 0)
+		return gw_diag_set(&a->why, GW_EINTR, "nothing was deleted");
+	return 0;
+}
+
+/* A mount point stays, as an empty directory. */
+static int delete_entry(const char *path, const struct stat *st, int type, struct FTW *at)
+{
+	(void)st;
+	return remove(path) && !(errno == EBUSY && type == FTW_DP && !at->level) ? errno : 0;
+}
+
+/* A directory is renamed first, so that no daemon ever starts on a part of it. */
+static int delete_path(struct args *a, const char *path)
+{
+	char aside[PATH_MAX];
+	struct stat st;
+	int code;
+
+	if (!lstat(path, &st) && S_ISDIR(st.st_mode) && snprintf(aside, PATH_MAX, "%s.removed", path) < PATH_MAX &&
+	    !rename(path, aside))
+		path = aside;
+	code = nftw(path, delete_entry, OPEN_DIRS, WALK);
+	code = code < 0 ? errno : code;
+	return code ? gw_diag_set(&a->why, gw_err_from_errno(code), "cannot delete all of %s: %s; correct that, and "
+				  "run this command again", path, strerror(code)) : 0;
+}
+
+static int open_stopped(struct host *h, struct args *a, const char *name)
+{
+	int err = host_open_to_stop(h, a, name);
+
+	if (!err && !h->cfg.host_state[0])
+		err = HOST_SET(h, host_state, "%s/state", h->dir);
+	if (!err && host_report_running(name))
+		err = gw_diag_set(&a->why, GW_ESTATE, "nothing was deleted, because %s is in use", name);
+	return err ? err : daemon_check_elsewhere(h);
+}
+
+static int choose_hosts(struct args *a, struct gw_home_hosts *hosts)
+{
+	const char *given = arg_value(a, "name");
+	char name[GW_HOME_NAME];
+	int err = given && host_check_name(a, given) ? GW_ENOENT : gw_trust_init();
+
+	gw_home_list(GW_HOME_CONFIGURED, hosts);
+	if (!given && !hosts->n)
+		err = gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host here");
+	else if (!given && hosts->n > 1)
+		err = arg_flag(a, "mesh") ? hosts_check_one_mesh(a, hosts, CHOOSE_BY_NAME)
+					  : host_ambiguous(a, hosts, "give --name NAME, or --mesh for all of a mesh");
+	if (err)
+		return err;
+	(void)snprintf(name, sizeof name, "%s", given ? given : hosts->name[0]);
+	hosts->n = arg_flag(a, "mesh") ? hosts->n : 0;
+	hosts_keep_mesh_of(a, hosts, name);
+	return 0;
+}
+
+static int run(struct args *a)
+{
+	struct gw_home_hosts hosts;
+	int err = choose_hosts(a, &hosts);
+	struct host *all = err ? NULL : calloc(hosts.n, sizeof *all);
+	json_t *plan = json_array();
+	unsigned opened = 0;
+
+	for (err = err ? err : all ? 0 : GW_ENOMEM; !err && opened < hosts.n; opened++)
+		err = open_stopped(&all[opened], a, hosts.name[opened]);
+	for (unsigned i = 0; !err && i < hosts.n; i++) {
+		(void)printf("Removing the host %s deletes these files:\n", all[i].name);
+		err = plan_host(&all[i], plan);
+	}
+	if (!err)
+		err = confirm(a);
+	for (size_t i = 0; !err && i < json_array_size(plan); i++)
+		err = delete_path(a, json_string_value(json_array_get(plan, i)));
+	for (unsigned i = 0; i < opened; i++) {
+		const struct host *h = &all[i];
+
+		if (!err)
+			(void)printf("%s is removed.\n", h->name);
+		if (!err && rmdir(h->dir) && errno != ENOENT)
+			(void)printf("%s stays, because it holds other files.\n", h->dir);
+		if (!err && !access(h->cfg.host_state, F_OK))
+			(void)printf("%s stays, because host.state was set to it.\n", h->cfg.host_state);
+		host_close(&all[i]);
+	}
+	json_decref(plan);
+	free(all);
+	return err;
+}
+
+static const struct opt opts[] = {
+	{"name", "NAME", "host to remove (default: the only one)"},
+	{"mesh", NULL, "also remove this user's other hosts of the same mesh"},
+	{"yes", NULL, "do not ask; this is required without a terminal"},
+	{NULL, NULL, NULL},
+};
+
+const struct cmd cmd_remove = {"remove", "", "delete a host or a mesh that godwit up has made", 0, 0, opts, run};
