@@ -10,7 +10,7 @@
 #include "io/os/clock.h"
 #include "io/os/home.h"
 
-#define CHOOSE_MESH "name the directory of one in GODWIT_RUN or in the option daemon" GW_HOME_OR_STOP
+#define CHOOSE_MESH "give a host's name as the option daemon, or its directory in GODWIT_RUN" GW_HOME_OR_STOP
 
 enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30, LINGER_MS = 10 };
 
@@ -26,6 +26,9 @@ static int keep_texts(struct godwit_publisher *p)
 		p->info.daemon = run;
 	else if (!p->info.daemon)
 		p->info.daemon = gw_home_publisher(p->info.policy, CHOOSE_MESH, own, &p->ambiguous) ? "/run/godwit" : own;
+	else if (!(p->info.secret && p->info.secret[0]) && !strchr(p->info.daemon, '/') && access(p->info.daemon, F_OK) &&
+		 !gw_home_linked_run(p->info.daemon, own))
+		p->info.daemon = own; /* It names a host of `godwit up`. */
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
 		*texts[i] = *texts[i] ? gw_arena_copy(&p->texts, *texts[i], strlen(*texts[i])) : "";
 		if (!*texts[i])

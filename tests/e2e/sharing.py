@@ -52,7 +52,7 @@ def two_meshes_never_mix():
         first = user.json(*PUBLISH)
         user.run("seed", "publish", VERSIONS[0], "--version", 7)
         island = user.json("up", "--join", first["token"])
-        assert "GODWIT_RUN" in user.run(*PUBLISH, "--name", "second")
+        assert "give --name second" in user.run(*PUBLISH, "--name", "second")
         second = user.json(*PUBLISH, "--name", "second")
 
         def names_both(said):

@@ -103,8 +103,8 @@ int control_open_at(struct control *c, const char *path, struct gw_diag *why)
 	if (err == GW_EINVAL)
 		return gw_diag_set(why, GW_EUNREACH, "%s", cause.text);
 	return err ? gw_diag_set(why, GW_EUNREACH,
-				 "no daemon answers at %s; check that godwitd is running (`godwit up` starts it), and use "
-				 "--run if its host.run is another directory", path)
+				 "no daemon answers at %s; check that godwitd is running (`godwit up` starts it), or choose "
+				 "another with --name or --run", path)
 		   : 0;
 }
 

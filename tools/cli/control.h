@@ -8,8 +8,10 @@
 
 #define CONTROL_RUN_DEFAULT "/run/godwit"
 
-/* For a verb's option table. */
-#define CONTROL_OPTION_RUN {"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN, that of godwit up, or " CONTROL_RUN_DEFAULT ")"}
+/* For a verb's option table. default_run() acts on them. */
+#define CONTROL_OPTION_NAME {"name", "NAME", "the host of godwit up that is meant, if there are several"}
+#define CONTROL_OPTION_RUN CONTROL_OPTION_NAME, CONTROL_OPTION_SOCKETS
+#define CONTROL_OPTION_SOCKETS {"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN, that of godwit up, or " CONTROL_RUN_DEFAULT ")"}
 
 struct control {
 	int fd;

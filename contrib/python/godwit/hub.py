@@ -98,7 +98,8 @@ def _download(name: str, revision: str) -> Path:
     """Completes the cache's snapshot of a model with the files that an engine needs."""
     import huggingface_hub as hub
 
-    info = hub.model_info(name, revision=None if revision == "main" else revision, timeout=30, files_metadata=True)
+    # The first limit is for connecting, so that a mistyped path fails quickly on a machine without a route to the Hub.
+    info = hub.model_info(name, revision=None if revision == "main" else revision, timeout=(5, 30), files_metadata=True)
     files = {file.rfilename: file for file in info.siblings or () if "/" not in file.rfilename}
     names = list(files)
     weights = weight_files(names, Path(hub.hf_hub_download(name, INDEX, revision=revision)) if INDEX in names else None)

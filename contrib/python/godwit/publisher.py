@@ -152,7 +152,7 @@ class Publisher:
     checkpoint  what the engines loaded, as a path or a Hugging Face model name; the run begins with it as `first_version`,
                 or must have begun with it. Every rank that can read it takes the old bits of its first version from there
     rewind      the trainer holds `checkpoint`: a run that has begun goes back to it, and abandons its later versions
-    daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
+    daemon      a host of `godwit up`, or the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
     keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host

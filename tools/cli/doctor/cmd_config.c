@@ -135,6 +135,7 @@ static int run_reload(struct args *a)
 static const struct opt check_opts[] = {
 	{"other-host", NULL, "the file is for another host: only warn about addresses and files that this one lacks"},
 	{"json", NULL, "print the result as JSON"},
+	CONTROL_OPTION_NAME,
 	{NULL, NULL, NULL},
 };
 static const struct opt reload_opts[] = {CONTROL_OPTION_RUN, {NULL, NULL, NULL}};

@@ -10,6 +10,7 @@
 #include "trust/member.h"
 
 #define DOCTOR_OPTIONS                                                                                                 \
+	CONTROL_OPTION_NAME,                                                                                           \
 	{"config", "FILE", "configuration file (default: the daemon's file, or " GW_CONFIG_FILE ")"},                  \
 		{"state", "DIR", "state directory (default: host.state)"},                                             \
 		{"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN or host.run)"},                    \

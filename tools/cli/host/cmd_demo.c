@@ -1,5 +1,6 @@
 /* `godwit demo` hands over to the Python module godwit.demo, in contrib/python. */
 #include "tools/cli/host/host.h"
+#include "tools/cli/hub.h"
 
 static int run(struct args *a)
 {
@@ -7,7 +8,7 @@ static int run(struct args *a)
 
 	if (model && !model[0])
 		return gw_diag_set(&a->why, GW_EINVAL, "--model needs the path of a checkpoint directory");
-	return python_take_over(a, "godwit.demo", model);
+	return model && checkpoint_find(a, &model, 0) ? GW_ENOENT : python_take_over(a, "godwit.demo", model);
 }
 
 static const struct opt opts[] = {

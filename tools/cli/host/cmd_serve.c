@@ -15,7 +15,7 @@ enum { FIRST_GATE_PORT = 8100, ENGINE_PORTS = 10000, RESTART_MS = 30000 };
 static const struct opt opts[] = {
 	{"gate", "ADDRESS", "address of the gate (default: the last one used, or a free port from 127.0.0.1:8100)"},
 	{"name", "NAME", "host of godwit up to serve on (default: the only serving one)"},
-	CONTROL_OPTION_RUN,
+	CONTROL_OPTION_SOCKETS,
 	{NULL, NULL, NULL},
 };
 

@@ -164,8 +164,10 @@ static int take_lock(const struct supervisor *s)
 
 static int run(struct args *a)
 {
-	struct supervisor s = {.a = a, .name = a->pos[0]};
+	struct supervisor s = {.a = a, .name = a->count ? a->pos[0] : arg_value(a, "name")};
 
+	if (!s.name || (a->count && arg_value(a, "name")))
+		return gw_diag_set(&a->why, GW_EINVAL, "name one host, as NAME or with --name");
 	gw_config_defaults(&s.cfg);
 	if (gw_home_linked_run(s.name, s.run))
 		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", s.name);
@@ -194,8 +196,8 @@ static int run(struct args *a)
 	return 0;
 }
 
-static const struct opt opts[] = {{NULL, NULL, NULL}};
+static const struct opt opts[] = {{"name", "NAME", "the same as NAME"}, {NULL, NULL, NULL}};
 
 const struct cmd cmd_supervise = {
-	"supervise", "NAME", "start a host's daemon again whenever it dies; godwit up runs this", 1, 1, opts, run,
+	"supervise", "NAME", "start a host's daemon again whenever it dies; godwit up runs this", 0, 1, opts, run,
 };

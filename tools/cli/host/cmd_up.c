@@ -531,8 +531,8 @@ static void print_trainer(const struct host *h, const char *token, json_t *relay
 	if (json_object_size(relays))
 		print_relays(relays);
 	else if (is_loopback(host_of(name, h->cfg.network_join)))
-		(void)printf("\nOnly hosts on this machine can join. To admit others, run this command again with "
-			     "--advertise HOST.\n");
+		(void)printf("\nOnly hosts on this machine can join, because %s is a loopback address.%s\n", name,
+			     arg_value(h->a, "advertise") ? "" : " To admit others, add --advertise HOST.");
 	else if (gw_config_has_one_port(&h->cfg))
 		(void)printf("\nOther hosts must be able to reach %s, which must lead to %s here.\n",
 			     h->cfg.network_shared_any, h->cfg.network_shared);
@@ -601,8 +601,7 @@ static int report(struct up *u, json_t *relays)
 			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
 	base_status_print(&u->base_status, "  base           ", "  disk           ");
 	if (!is_default)
-		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since there are other hosts here)\n",
-			     c->host_run);
+		(void)printf("\nThere are other hosts here, so give --name %s to the commands for this one.\n", h->name);
 	if (c->publish_policy[0])
 		print_trainer(h, token, relays);
 	else if (!c->network_relay)

@@ -4,7 +4,7 @@
 
 #include "tools/cli/host/host.h"
 
-#define CHOOSE_BY_RUN "name the directory of one with --run or in GODWIT_RUN" GW_HOME_OR_STOP
+#define CHOOSE_OR_STOP CHOOSE_BY_NAME GW_HOME_OR_STOP
 
 static int option_index(const struct args *a, const char *name)
 {
@@ -39,7 +39,7 @@ static enum gw_home_filter filter_of(const char *verb)
 /* Returns GW_ENOENT, without a message, if none of this user's hosts is the default. */
 static int find_default(struct args *a, enum gw_home_filter filter, const char *policy, char run[PATH_MAX])
 {
-	const char *remedy = filter == GW_HOME_SERVING ? CHOOSE_BY_NAME : CHOOSE_BY_RUN, *name;
+	const char *remedy = filter == GW_HOME_SERVING ? CHOOSE_BY_NAME : CHOOSE_OR_STOP, *name;
 	struct gw_home_hosts running, hosts;
 	struct args quiet = {.fs = a->fs};
 
@@ -68,8 +68,7 @@ static int find_default(struct args *a, enum gw_home_filter filter, const char *
 	for (unsigned i = 0; hosts.n == 1 && i < running.n; i++)
 		if (!strcmp(running.name[i], hosts.name[0]))
 			return gw_home_linked_run(hosts.name[0], run);
-	return host_ambiguous(a, &running,
-			      "give --run the socket directory of one, which `godwit up --name NAME` prints");
+	return host_ambiguous(a, &running, CHOOSE_BY_NAME);
 }
 
 int is_default_host(const struct host *h)
@@ -81,6 +80,30 @@ int is_default_host(const struct host *h)
 	       (h->cfg.publish_policy[0] || daemon_pid(run) == daemon_pid(h->cfg.host_run));
 }
 
+/* Turns --name into the options that it stands for. It never falls back to another daemon. */
+static int use_named_host(struct args *a, const char *name, int reads_file)
+{
+	static char run[PATH_MAX], config[PATH_MAX], *file = config;
+
+	if (given(a, "run") || given(a, "config") || (reads_file && a->count))
+		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or %s",
+				   given(a, "run") ? "--run" : "a configuration file");
+	if (host_check_name(a, name))
+		return GW_ENOENT;
+	(void)gw_home_config(name, config);
+	if (reads_file) {
+		a->pos = &file;
+		a->count = 1;
+		return 0;
+	}
+	if (gw_home_linked_run(name, run))
+		return gw_diag_set(&a->why, GW_EUNREACH, "%s has never run; start it with `godwit up --name %s`", name,
+				   name);
+	(void)arg_set(a, "run", run);
+	(void)arg_set(a, "config", config);
+	return 0;
+}
+
 int default_run(struct args *a)
 {
 	static char run[PATH_MAX];
@@ -88,7 +111,12 @@ int default_run(struct args *a)
 	const int reads_file = !strcmp(verb, "config check") || (!strcmp(verb, "config show") && !given(a, "running"));
 	int err;
 
-	if (given(a, "run") || given(a, "config") || (reads_file ? a->count != 0 : option_index(a, "run") < 0))
+	if (!reads_file && option_index(a, "run") < 0)
+		return 0;
+	/* `serve` starts a host that is down, and `mesh revoke` can use its keys with another daemon. */
+	if (name && strcmp(verb, "serve") != 0 && strcmp(verb, "mesh revoke") != 0)
+		return use_named_host(a, name, reads_file);
+	if (given(a, "run") || given(a, "config") || (reads_file && a->count))
 		return 0;
 	if (name && !gw_home_linked_run(name, run) && daemon_pid(run) >= 0)
 		return arg_set(a, "run", run) ? 0 : GW_EINVAL;

@@ -182,8 +182,8 @@ int invite_islands(struct host *h, char path[PATH_MAX]);
 
 /* --- the default host (defaults.c) --- */
 
-/* Points the verb's --run at this user's own daemon, unless the user has chosen a daemon in another way. Fails if
- * hosts of several meshes could be meant. */
+/* Points the verb's --run at the host of --name, or else at this user's own daemon, unless the user has chosen a daemon
+ * in another way. Fails if hosts of several meshes could be meant. */
 int default_run(struct args *a);
 /* Whether the commands for this kind of host reach it without options. */
 int is_default_host(const struct host *h);

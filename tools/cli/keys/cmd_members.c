@@ -142,7 +142,7 @@ static const struct opt revoke_opts[] = {
 	{"token", "KEY", "key of the host's join token, from mesh members --json; needed if no daemon runs here"},
 	{"keep-token", NULL, "keep the host's join token valid for other hosts"},
 	{"o", "FILE", "write the revocation to FILE for godwit mesh spread, instead of sending it to the daemon"},
-	CONTROL_OPTION_RUN,
+	CONTROL_OPTION_SOCKETS,
 	{NULL, NULL, NULL},
 };
 

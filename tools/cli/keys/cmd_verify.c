@@ -5,6 +5,7 @@
 
 #include "base/hex.h"
 #include "io/os/clock.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/keys/manifest_report.h"
 #include "tools/cli/keys/verify.h"
 #include "trust/freshness.h"
@@ -215,6 +216,8 @@ static int verify_one(struct verify *v, const char *path)
 	size_t n = 0;
 	int err;
 
+	if (v->have_manifest && checkpoint_find(v->a, &path, 0))
+		return GW_ENOENT;
 	if (is_checkpoint(v, path)) {
 		err = verify_checkpoint(v, path);
 		return err ? gw_diag_wrap(&v->a->why, err, "%s", path) : 0;

@@ -1,6 +1,8 @@
 #include "tools/cli/cmd.h"
 
 #include <errno.h>
+#include <fnmatch.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,6 +14,7 @@
 #include "patch/disk/disk.h"
 #include "patch/disk/match.h"
 #include "patch/fingerprint.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int print_report(struct args *a, const char *where, const struct gw_disk_report *r)
@@ -38,8 +41,10 @@ static int to_new(struct args *a, const struct gw_patch *pt, struct gw_pool *poo
 		  struct gw_disk_report *r)
 {
 	struct gw_checkpoint *base = NULL;
-	int err = a->count > 1 ? gw_match_open(&base, pt, a->fs, a->pos[1], &a->why) : 0;
+	int err = checkpoint_arguments(a, 1);
 
+	if (!err && a->count > 1)
+		err = gw_match_open(&base, pt, a->fs, a->pos[1], &a->why);
 	patch_tell_left_out(a, base);
 	/* A run that was stopped may have left as much as a model. */
 	(void)gw_publish_sweep_of(a->fs, out);
@@ -60,11 +65,22 @@ static int wait_for_others(const char *dir, int *lock, struct gw_diag *why)
 	return gw_lock_path(dir, 1, lock, why);
 }
 
+/* A file may be a link, so its directory decides. */
+static int is_in_hub_cache(const char *path)
+{
+	char *dir = gw_path_dir(path), real[PATH_MAX];
+	const int is_in = dir && realpath(dir, real) &&
+			  (!fnmatch("*/models--*/snapshots*", real, 0) || !fnmatch("*/models--*/blobs", real, 0));
+
+	free(dir);
+	return is_in;
+}
+
 /* The log of a change in place lies beside the folder under its name: "." and links have none of their own. */
 static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *pool, struct gw_disk_report *r)
 {
 	struct stat st;
-	int err, lock;
+	int err, lock = -1;
 	char *dir;
 
 	if (a->count < 2)
@@ -73,9 +89,14 @@ static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *p
 	dir = !stat(a->pos[1], &st) && S_ISREG(st.st_mode) ? strdup(a->pos[1]) : realpath(a->pos[1], NULL);
 	if (!dir) {
 		err = gw_err_from_errno(errno);
-		return gw_diag_set(&a->why, err, "%s: %s", a->pos[1], gw_err_text(err));
+		return gw_diag_set(&a->why, err, "%s: %s; --in-place needs a path, and not a model's name", a->pos[1],
+				   gw_err_text(err));
 	}
-	err = wait_for_others(dir, &lock, &a->why);
+	if (is_in_hub_cache(dir))
+		err = gw_diag_set(&a->why, GW_EINVAL, "%s is in the Hugging Face cache, which must not be changed; "
+				  "give -o NEW instead of --in-place", a->pos[1]);
+	else
+		err = wait_for_others(dir, &lock, &a->why);
 	if (!err) {
 		err = gw_disk_apply_in_place(pt, a->fs, pool, progress_bar("apply"), dir, r, &a->why);
 		(void)close(lock);

@@ -4,6 +4,7 @@
 
 #include "export/cover.h"
 #include "patch/diff/diff.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/overwrite.h"
 #include "tools/cli/patch/patch_report.h"
 
@@ -47,7 +48,9 @@ static int run(struct args *a)
 	pool = patch_pool(a);
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
-	err = nothing ? 0 : open_checkpoint(a, a->pos[0], &old);
+	err = checkpoint_arguments(a, 0);
+	if (!err && !nothing)
+		err = open_checkpoint(a, a->pos[0], &old);
 	if (!err)
 		err = open_checkpoint(a, a->pos[nothing ? 0 : 1], &new_);
 	if (!err && !arg_flag(a, "as-is"))

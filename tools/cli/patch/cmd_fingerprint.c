@@ -7,6 +7,7 @@
 
 #include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static json_t *as_json(const struct gw_checkpoint *c, uint64_t (*lanes)[2], const uint64_t model[2])
@@ -60,7 +61,7 @@ static int run(struct args *a)
 
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
-	err = patch_open_model(a, a->pos[0], &c);
+	err = checkpoint_arguments(a, 0) ? GW_ENOENT : patch_open_model(a, a->pos[0], &c);
 	if (err)
 		return err;
 	lanes = calloc((size_t)gw_checkpoint_tensors(c) + 1, sizeof *lanes);

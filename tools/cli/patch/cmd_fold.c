@@ -4,6 +4,7 @@
 
 #include "patch/diff/fold.h"
 #include "patch/disk/match.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int open_all(struct args *a, struct patch_file *files, struct gw_fold_patch *patches, unsigned *opened)
@@ -22,8 +23,10 @@ static int fold(struct args *a, const struct gw_fold_patch *patches, struct gw_p
 {
 	struct gw_diff_options opt = {.replace = arg_flag(a, "force"), .watch = progress_bar("fold")};
 	struct gw_checkpoint *base = NULL;
-	int err = arg_value(a, "base") ? gw_match_open(&base, patches[0].pt, a->fs, arg_value(a, "base"), &a->why) : 0;
+	int err = checkpoint_option(a, "base");
 
+	if (!err && arg_value(a, "base"))
+		err = gw_match_open(&base, patches[0].pt, a->fs, arg_value(a, "base"), &a->why);
 	patch_tell_left_out(a, base);
 	if (!err)
 		err = gw_fold(base, patches, a->count, a->fs, pool, &opt, out, NULL, &a->why);

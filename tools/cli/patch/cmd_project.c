@@ -7,6 +7,7 @@
 
 #include "base/publish.h"
 #include "export/restate.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 #include "weights/project.h"
 
@@ -145,6 +146,8 @@ static int run(struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "give -o NEW, and --to FORMAT or --like REFERENCE");
 	if ((arg_value(a, "to") && gw_format_find(&opt.format, arg_value(a, "to"), &a->why)) || !(pool = patch_pool(a)))
 		return GW_EINVAL;
+	if (checkpoint_arguments(a, 0) || checkpoint_option(a, "like") || checkpoint_option(a, "keep-scales"))
+		return GW_ENOENT;
 	return project(a, pool, &opt);
 }
 

@@ -9,6 +9,7 @@
 #include "base/publish.h"
 #include "config/s3.h"
 #include "io/os/seqpacket.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/seed/seed.h"
 #include "tools/cli/status/follow.h"
 #include "trust/manifest.h"
@@ -251,6 +252,8 @@ static int run_publish(struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "--rewind needs --version, the step from which the trainer resumes");
 	if (how.is_export && how.as_is)
 		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is cannot be combined");
+	if (!err)
+		err = checkpoint_arguments(a, 0);
 	return err ? err : seed_publish(a, a->pos[0], &how);
 }
 

@@ -18,6 +18,7 @@
 #include "io/os/clock.h"
 #include "io/os/fs_waits.h"
 #include "tools/cli/host/host.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/seed/preset.h"
 #include "tools/cli/seed/seed.h"
 
@@ -571,6 +572,8 @@ static int run(struct args *a)
 	struct watch w = {.a = a, .every_ns = SECOND / 4, .abandoned = NONE};
 	int err = options(&w, a);
 
+	if (!err && checkpoint_option(a, "base")) /* A run that has begun goes on without it. */
+		say(&w);
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
 	w.inotify = arg_flag(a, "once") ? -1 : inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
 	gw_fs_waits_enable(a->pos[0]);

@@ -43,6 +43,7 @@ struct waiting {
 	double fraction;
 	char policy[NAME]; /* empty while none is known */
 	uint8_t run[16];
+	uint64_t newest; /* all ones if the policy has no version */
 	/* of the last whole round */
 	size_t hosts, islands, serving, gone;
 	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
@@ -74,6 +75,7 @@ static int ask_policy(struct waiting *w)
 		return gw_diag_set(&w->a->why, GW_EINVAL, "the mesh has several policies: name one with --policy");
 	(void)snprintf(w->policy, sizeof w->policy, "%.*s", (int)s->policies.v->policy.n, s->policies.v->policy.p);
 	memcpy(w->run, s->policies.v->run, sizeof w->run);
+	w->newest = s->policies.v->newest;
 	return 0;
 }
 
@@ -196,6 +198,8 @@ static int until_met(struct waiting *w)
 		w->a->why.text[0] = 0;
 		if (w->serving && (double)w->serving / (double)w->islands >= w->fraction)
 			return 0;
+		if (!left_ms(w) && w->policy[0] && !w->is_outdated && (int64_t)w->newest < (int64_t)w->version)
+			(void)snprintf(w->behind, sizeof w->behind, "; as far as this host knows, it has not been published");
 		if (!left_ms(w))
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
 					   "timed out: %zu of %zu islands serve version %llu%s%s", w->serving, w->islands,

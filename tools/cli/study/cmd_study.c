@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/publish.h"
+#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 #include "tools/cli/study/study.h"
 
@@ -69,6 +70,8 @@ static int run(struct args *a)
 
 	if (!pool || arg_u64(a, "max-distance", 1, 1 << 20, &distance))
 		return GW_EINVAL;
+	if (checkpoint_arguments(a, 0))
+		return GW_ENOENT;
 	(void)snprintf(folder, sizeof folder, "%s/godwit-study-%016" PRIx64, tmp && tmp[0] ? tmp : "/tmp",
 		       gw_fs_nonce(a->fs));
 	err = gw_fs_mkdir(a->fs, folder);
