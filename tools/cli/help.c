@@ -90,7 +90,8 @@ static const char *topic_of(char out[TOPIC_MAX], const struct man_page *p)
 	return p->cmd ? p->cmd->verb : strcmp(name, "godwit.conf") ? name : "config";
 }
 
-/* Suggests commands, or with `of_pages` any page. A match of two words is preferred to a match of the odd word alone. */
+/* Suggests commands, or with `of_pages` any page. A match of two words is preferred to a match of the odd word alone.
+ */
 static int unknown(const char *word, const char *next, int of_pages)
 {
 	const char *prefix = of_pages ? "godwit help " : "godwit ", *odd = next && is_family(word) ? next : word;
@@ -148,6 +149,7 @@ static int show_pages(const char *asked, const struct man_page *page)
 	for (struct man_page p = {0}; markdown && man_next_page(&p);)
 		if (page ? p.body == page->body : p.cmd && is_in_family(p.cmd->verb, asked))
 			man_write_page(markdown, &p);
+	/* NOLINTNEXTLINE(cert-env33-c): by convention, PAGER is a command for the shell. */
 	if (!markdown || fclose(markdown) || !(to = isatty(STDOUT_FILENO) ? popen(pager, "w") : stdout))
 		err(1, "cannot show the page");
 	(void)signal(SIGINT, to == stdout ? SIG_DFL : SIG_IGN);

@@ -1,4 +1,5 @@
-/* `godwit --help`, `godwit help`, and what is said about a command that does not exist. The functions return exit codes. */
+/* `godwit --help`, `godwit help`, and what is said about a command that does not exist. The functions return exit
+ * codes. */
 #ifndef GW_TOOLS_CLI_HELP_H
 #define GW_TOOLS_CLI_HELP_H
 

@@ -73,7 +73,8 @@ void man_write_page(FILE *to, const struct man_page *p)
 	else
 		copy_markdown(to, p->body, p->end);
 	if (p->is_format)
-		(void)fputs("## See also\n`godwit`(1). A file called NAME.md on this page is the manual page godwit-name. "
-			    "Other paths refer to the source tree.\n",
-			    to);
+		(void)fputs(
+			"## See also\n`godwit`(1). A file called NAME.md on this page is the manual page godwit-name. "
+			"Other paths refer to the source tree.\n",
+			to);
 }

@@ -7,7 +7,7 @@
 struct man_page {
 	char name[64], summary[160];
 	int section, is_format; /* the formats are the pages of proto/ */
-	const struct cmd *cmd;  /* the command that the page describes, or NULL */
+	const struct cmd *cmd;	/* the command that the page describes, or NULL */
 	const char *body, *end;
 };
 

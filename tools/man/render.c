@@ -109,7 +109,8 @@ static void put_heading(struct layout *l, char *line)
 static void put_prose(struct layout *l, char *line)
 {
 	const size_t digits = strspn(line, "0123456789"), last = strlen(line) - 1;
-	const int breaks = line[last] == '\\', may_number = !l->column || l->indent > BODY || (line[0] == '1' && digits == 1);
+	const int breaks = line[last] == '\\',
+		  may_number = !l->column || l->indent > BODY || (line[0] == '1' && digits == 1);
 
 	if (breaks)
 		line[last] = 0;
