@@ -1,7 +1,7 @@
 bin_PROGRAMS += tools/godwit
 tools_godwit_SOURCES = tools/cli/godwit.c tools/cli/exits.def $(VERBS)
 VERBS = tools/cli/cmd.c tools/cli/cmd.h tools/cli/commands.c tools/cli/commands.def tools/cli/control.c \
-	tools/cli/control.h tools/cli/hub.c tools/cli/hub.h tools/cli/leave.c tools/cli/leave.h
+	tools/cli/control.h tools/cli/leave.c tools/cli/leave.h
 tools_godwit_LDADD = libgw_config.la $(INIH_LIBS) libgw_report.la libgw_http.la libgw_os.la libgw_export.la libgw_gpu.la \
 	libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la $(JANSSON_LIBS) $(SODIUM_LIBS) \
 	$(ZSTD_LIBS) $(MSGPACK_LIBS) $(CURL_LIBS) -lm

@@ -64,6 +64,14 @@ int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64
 /* A duration: "90", "90s", "15m", "12h", "7d", "250ms"; in ns. */
 int arg_duration(struct args *a, const char *name, uint64_t *ns);
 
+/* Replaces a Hugging Face model (NAME, NAME@REVISION or its directory in the cache) with a snapshot's path. A name without
+ * a revision may be a mistyped path if it has no owner, or if its owner is a directory here. It is then only looked up in
+ * the cache, unless `is_surely_model` is set (host/python.c). */
+int checkpoint_find(struct args *a, const char **path, int is_surely_model);
+/* The same for an option, and for the arguments from `first` on. */
+int checkpoint_option(struct args *a, const char *name);
+int checkpoint_arguments(struct args *a, unsigned first);
+
 /* Prints one JSON document with a newline and drops the reference. GW_EIO where stdout is gone. */
 int print_json(json_t *doc, struct gw_diag *why);
 /* An unsigned 64-bit value: jansson's integers are signed, so above 2^63-1 it becomes a string. */

@@ -8,7 +8,6 @@
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "tools/cli/host/host.h"
-#include "tools/cli/hub.h"
 #include "weights/checkpoint.h"
 
 #define MS_NS 1000000ull

@@ -1,6 +1,5 @@
 /* `godwit demo` hands over to the Python module godwit.demo, in contrib/python. */
 #include "tools/cli/host/host.h"
-#include "tools/cli/hub.h"
 
 static int run(struct args *a)
 {

@@ -86,7 +86,8 @@ static int stop_chosen(struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
 	if (name && host_check_name(a, name))
 		return GW_ENOENT;
-	if (name && !host_is_listed(GW_HOME_RUNNING, name) && host_is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
+	if (name && !host_is_listed(GW_HOME_RUNNING, name) &&
+	    host_is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
 		err = forget_crash(a, name);
 	if (err)
 		return err;

@@ -9,25 +9,25 @@
 #include <unistd.h>
 
 #include "tools/cli/host/host.h"
-#include "tools/cli/keys/records.h"
 
 enum { OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
 
 /* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list. */
-static const char *const own_files[] = {"*.removed",  "state",		"keys",	       "sockets",      "run",
-					"machine",    "policies",	"base",	       "godwitd.log*", "join.token",
-					"pool.token", "invite.token",	"own.token",   "relay-*.key",  "relay-*.token"};
+static const char own_files[][16] = {"*.removed",  "state",	   "keys",	"sockets",	"run",
+				     "machine",	   "policies",	   "base",	"godwitd.log*", "join.token",
+				     "pool.token", "invite.token", "own.token", "relay-*.key",	"relay-*.token"};
 
 /* nftw() passes no context. */
 static uint64_t bytes;
 static char mesh_keys[1024];
+static int is_key_dir;
 
 static int measure(const char *path, const struct stat *st, int type, struct FTW *at)
 {
 	const size_t n = strlen(mesh_keys);
 
 	bytes += type == FTW_NS ? 0 : (uint64_t)st->st_blocks * 512;
-	if (type == FTW_F && !fnmatch("*/keys/*.key", path, 0))
+	if (is_key_dir && type == FTW_F && !fnmatch("*.key", path, 0))
 		(void)snprintf(mesh_keys + n, sizeof mesh_keys - n, "%s%s", n ? ", " : "", path + at->base);
 	return 0;
 }
@@ -51,9 +51,12 @@ static int plan_path(const struct host *h, json_t *plan, const char *path)
 		return 0;
 	for (size_t i = 0; S_ISDIR(st.st_mode) && i < sizeof users / sizeof users[0]; i++)
 		if (is_inside(users[i], path))
-			return gw_diag_set(&h->a->why, GW_EEXIST, "nothing was deleted, because %s holds your own %s; "
-					   "move that elsewhere first", path, users[i]);
+			return gw_diag_set(&h->a->why, GW_EEXIST,
+					   "nothing was deleted, because %s holds your own %s; "
+					   "move that elsewhere first",
+					   path, users[i]);
 	bytes = 0;
+	is_key_dir = !strncmp(path, h->keys, strlen(h->keys));
 	(void)nftw(path, measure, OPEN_DIRS, WALK);
 	(void)printf("%10s  %s", S_ISLNK(st.st_mode) ? "link" : human_bytes(size, bytes), path);
 	if (S_ISLNK(st.st_mode) && strcmp(strrchr(path, '/'), "/run") != 0 && realpath(path, target))
@@ -89,7 +92,8 @@ static int confirm(struct args *a)
 
 	if (mesh_keys[0])
 		(void)printf("Keys of the mesh are among them: %s.\nRoot and release keys CANNOT BE RECOVERED. "
-			     "Without a copy, nobody can renew the mesh or publish to it.\n", mesh_keys);
+			     "Without a copy, nobody can renew the mesh or publish to it.\n",
+			     mesh_keys);
 	else
 		(void)puts("No root or release key of the mesh is among them.");
 	(void)fflush(stdout);
@@ -122,8 +126,7 @@ static int delete_path(struct args *a, const char *path)
 		path = aside;
 	code = nftw(path, delete_entry, OPEN_DIRS, WALK);
 	code = code < 0 ? errno : code;
-	return code ? gw_diag_set(&a->why, gw_err_from_errno(code), "cannot delete all of %s: %s; correct that, and "
-				  "run this command again", path, strerror(code)) : 0;
+	return code ? gw_diag_set(&a->why, GW_EIO, "cannot delete all of %s: %s", path, strerror(code)) : 0;
 }
 
 static int open_stopped(struct host *h, struct args *a, const char *name)
@@ -139,22 +142,20 @@ static int open_stopped(struct host *h, struct args *a, const char *name)
 
 static int choose_hosts(struct args *a, struct gw_home_hosts *hosts)
 {
-	const char *given = arg_value(a, "name");
-	char name[GW_HOME_NAME];
-	int err = given && host_check_name(a, given) ? GW_ENOENT : gw_trust_init();
+	const char *name = arg_value(a, "name");
+	int err = name && host_check_name(a, name) ? GW_ENOENT : gw_trust_init();
 
 	gw_home_list(GW_HOME_CONFIGURED, hosts);
-	if (!given && !hosts->n)
-		err = gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host here");
-	else if (!given && hosts->n > 1)
+	if (!err && !name && hosts->n > 1)
 		err = arg_flag(a, "mesh") ? hosts_check_one_mesh(a, hosts, CHOOSE_BY_NAME)
 					  : host_ambiguous(a, hosts, "give --name NAME, or --mesh for all of a mesh");
-	if (err)
-		return err;
-	(void)snprintf(name, sizeof name, "%s", given ? given : hosts->name[0]);
-	hosts->n = arg_flag(a, "mesh") ? hosts->n : 0;
-	hosts_keep_mesh_of(a, hosts, name);
-	return 0;
+	if (name && !arg_flag(a, "mesh")) {
+		hosts->n = 1;
+		(void)snprintf(hosts->name[0], GW_HOME_NAME, "%s", name);
+	} else if (hosts->n) {
+		hosts_keep_mesh_of(a, hosts, name ? name : hosts->name[0]);
+	}
+	return err || hosts->n ? err : gw_diag_set(&a->why, GW_ENOENT, "no host of `godwit up` is configured here");
 }
 
 static int run(struct args *a)

@@ -601,7 +601,7 @@ static int report(struct up *u, json_t *relays)
 			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
 	base_status_print(&u->base_status, "  base           ", "  disk           ");
 	if (!is_default)
-		(void)printf("\nThere are other hosts here, so give --name %s to the commands for this one.\n", h->name);
+		(void)printf("\nThere are other hosts here, so give --name %s to reach this one.\n", h->name);
 	if (c->publish_policy[0])
 		print_trainer(h, token, relays);
 	else if (!c->network_relay)

@@ -47,7 +47,7 @@ static const char *linked_run(const struct host *h, char out[PATH_MAX])
 	return !gw_home_linked_run(h->name, out) ? out : host_path(out, h->dir, "run");
 }
 
-/* Returns -1 if nobody holds flock() on the file. Otherwise it returns the process that has an fcntl() lock too, or 0. */
+/* Returns -1 if nobody holds flock() on the file, and otherwise the process that has an fcntl() lock too, or 0. */
 static pid_t lock_holder(const char *dir, const char *name)
 {
 	char path[PATH_MAX];
@@ -80,9 +80,9 @@ int host_report_running(const char *name)
 		(void)snprintf(lock, sizeof lock, SERVE_LOCK, gate);
 		pid = lock_holder(run, lock);
 		if (pid > 0)
-			(void)printf("An engine of `godwit serve` still runs on %s. To stop it, run: kill %d\n", name, pid);
+			(void)printf("The engine of %s still runs. To stop it, run: kill %d\n", name, pid);
 		else if (!pid)
-			(void)printf("An engine of `godwit serve` still runs on %s. Stop it where you started it.\n", name);
+			(void)printf("The engine of %s still runs. Stop the `godwit serve` that runs it.\n", name);
 		runs |= pid >= 0;
 	}
 	(void)fflush(stdout);

@@ -67,7 +67,7 @@ int host_read_root(const struct host *h, struct gw_root *out);
 int host_knows_key(const struct host *h, const uint8_t pk[32]);
 /* Fails if the hosts belong to several meshes, and names one host of each. */
 int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
-/* Keeps the hosts that are in one mesh with that host, which is added if it is missing. */
+/* Keeps that host, and the others of its mesh. */
 void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char *name);
 
 /* --- the trainer's host, seen from a new one (probe.c) --- */

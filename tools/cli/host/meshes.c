@@ -1,5 +1,4 @@
 /* Tells the meshes of one user's hosts apart, so that a command never guesses between two jobs. */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -49,11 +48,12 @@ int host_knows_key(const struct host *h, const uint8_t pk[32])
 	       file_has_key(h, host_path(path, h->cfg.host_state, "notices"), pk);
 }
 
-static int knows_root_of(const struct host *h, const struct host *other)
+static int is_same_mesh(const struct host *h, const struct host *other)
 {
 	struct gw_root root;
 
-	return !host_read_root(other, &root) && host_knows_key(h, root.keys[0]);
+	return (!host_read_root(other, &root) && host_knows_key(h, root.keys[0])) ||
+	       (!host_read_root(h, &root) && host_knows_key(other, root.keys[0]));
 }
 
 /* A file with an error in it must not keep `godwit down` or `godwit doctor` from working. */
@@ -79,8 +79,7 @@ int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, cons
 		int is_known = !open_member(&h, &quiet, hosts->name[i]);
 
 		for (unsigned j = 0; !is_known && j < meshes.n; j++) {
-			is_known = open_member(&other, &quiet, meshes.name[j]) &&
-				   (knows_root_of(&h, &other) || knows_root_of(&other, &h));
+			is_known = open_member(&other, &quiet, meshes.name[j]) && is_same_mesh(&h, &other);
 			/* People know a mesh by its trainer's host. */
 			if (is_known && h.cfg.publish_policy[0])
 				memcpy(meshes.name[j], hosts->name[i], GW_HOME_NAME);
@@ -93,11 +92,6 @@ int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, cons
 	return meshes.n > 1 ? gw_home_refuse(&meshes, remedy, &a->why) : 0;
 }
 
-static int by_name(const void *a, const void *b)
-{
-	return strcmp(a, b);
-}
-
 void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char *name)
 {
 	struct args quiet = {.fs = a->fs};
@@ -105,14 +99,12 @@ void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char 
 	const int is_member = open_member(&h, &quiet, name);
 	unsigned kept = 0;
 
-	for (unsigned i = 0; is_member && i < hosts->n; i++) {
-		if (open_member(&other, &quiet, hosts->name[i]) && strcmp(other.name, name) != 0 &&
-		    (knows_root_of(&h, &other) || knows_root_of(&other, &h)) && kept + 1 < GW_HOME_HOSTS_MAX)
+	for (unsigned i = 0; i < hosts->n; i++) {
+		if ((open_member(&other, &quiet, hosts->name[i]) && is_member && is_same_mesh(&h, &other)) ||
+		    !strcmp(other.name, h.name))
 			memmove(hosts->name[kept++], hosts->name[i], GW_HOME_NAME);
 		host_close(&other);
 	}
 	host_close(&h);
-	(void)snprintf(hosts->name[kept], GW_HOME_NAME, "%s", name);
-	hosts->n = kept + 1;
-	qsort(hosts->name, hosts->n, GW_HOME_NAME, by_name); /* All commands lock hosts in this order. */
+	hosts->n = kept;
 }

@@ -5,7 +5,6 @@
 
 #include "base/hex.h"
 #include "io/os/clock.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/keys/manifest_report.h"
 #include "tools/cli/keys/verify.h"
 #include "trust/freshness.h"

@@ -14,7 +14,6 @@
 #include "patch/disk/disk.h"
 #include "patch/disk/match.h"
 #include "patch/fingerprint.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int print_report(struct args *a, const char *where, const struct gw_disk_report *r)

@@ -4,7 +4,6 @@
 
 #include "export/cover.h"
 #include "patch/diff/diff.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/overwrite.h"
 #include "tools/cli/patch/patch_report.h"
 

@@ -7,7 +7,6 @@
 
 #include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static json_t *as_json(const struct gw_checkpoint *c, uint64_t (*lanes)[2], const uint64_t model[2])

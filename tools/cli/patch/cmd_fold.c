@@ -4,7 +4,6 @@
 
 #include "patch/diff/fold.h"
 #include "patch/disk/match.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int open_all(struct args *a, struct patch_file *files, struct gw_fold_patch *patches, unsigned *opened)

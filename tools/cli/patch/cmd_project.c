@@ -7,7 +7,6 @@
 
 #include "base/publish.h"
 #include "export/restate.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 #include "weights/project.h"
 

@@ -9,7 +9,6 @@
 #include "base/publish.h"
 #include "config/s3.h"
 #include "io/os/seqpacket.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/seed/seed.h"
 #include "tools/cli/status/follow.h"
 #include "trust/manifest.h"

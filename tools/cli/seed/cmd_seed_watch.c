@@ -18,7 +18,6 @@
 #include "io/os/clock.h"
 #include "io/os/fs_waits.h"
 #include "tools/cli/host/host.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/seed/preset.h"
 #include "tools/cli/seed/seed.h"
 

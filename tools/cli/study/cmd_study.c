@@ -5,7 +5,6 @@
 #include <stdlib.h>
 
 #include "base/publish.h"
-#include "tools/cli/hub.h"
 #include "tools/cli/patch/patch_report.h"
 #include "tools/cli/study/study.h"
 
