@@ -98,6 +98,11 @@ int daemon_check_elsewhere(struct host *h)
 	char path[PATH_MAX];
 	int err = 0;
 
+	/* A daemon that ends by itself, as after a revocation, closes its sockets before it frees its state. */
+	for (int ms = 0; ms < GW_CLAIM_LEASE_S * 1000 && gw_home_is_here(h->name) &&
+			 daemon_pid(linked_run(h, path)) < 0 && holds_state(h->cfg.host_state);
+	     ms += POLL_MS)
+		(void)poll(NULL, 0, POLL_MS);
 	if (daemon_pid(linked_run(h, path)) >= 0)
 		return 0;
 	if (holds_state(h->cfg.host_state))

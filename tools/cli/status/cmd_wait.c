@@ -204,7 +204,7 @@ static int until_met(struct waiting *w)
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
 					   "timed out: %zu of %zu islands serve version %llu%s%s", w->serving, w->islands,
 					   (unsigned long long)w->version, w->left_out,
-					   w->policy[0] ? w->behind : "; this host does not know the policy");
+					   w->policy[0] ? w->behind : "; this host knows no published version of the policy");
 		draw_progress(w);
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
 		(void)poll(NULL, 0, (int)gw_min_u64(pause_ms, left_ms(w)));
