@@ -137,7 +137,7 @@ int checkpoint_find(struct args *a, const char **path, int is_surely_model)
 	if (err && may_be_typo) {
 		a->why.text[0] = 0;
 		(void)gw_diag_set(&a->why, err,
-				  "%s: no such checkpoint; to download a Hugging Face model of that name, "
+				  "%s: No such file or directory; to download a Hugging Face model of that name, "
 				  "write %s@main",
 				  given, given);
 	}
