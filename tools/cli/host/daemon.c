@@ -47,7 +47,7 @@ static const char *linked_run(const struct host *h, char out[PATH_MAX])
 	return !gw_home_linked_run(h->name, out) ? out : host_path(out, h->dir, "run");
 }
 
-/* Returns -1 if nobody holds flock() on the file. Otherwise it returns the process that has an fcntl() lock too, or 0. */
+/* Returns -1 if nobody holds flock() on the file, and otherwise the process that has an fcntl() lock too, or 0. */
 static pid_t lock_holder(const char *dir, const char *name)
 {
 	char path[PATH_MAX];
@@ -80,9 +80,9 @@ int host_report_running(const char *name)
 		(void)snprintf(lock, sizeof lock, SERVE_LOCK, gate);
 		pid = lock_holder(run, lock);
 		if (pid > 0)
-			(void)printf("An engine of `godwit serve` still runs on %s. To stop it, run: kill %d\n", name, pid);
+			(void)printf("The engine of %s still runs. To stop it, run: kill %d\n", name, pid);
 		else if (!pid)
-			(void)printf("An engine of `godwit serve` still runs on %s. Stop it where you started it.\n", name);
+			(void)printf("The engine of %s still runs. Stop the `godwit serve` that runs it.\n", name);
 		runs |= pid >= 0;
 	}
 	(void)fflush(stdout);
@@ -98,6 +98,11 @@ int daemon_check_elsewhere(struct host *h)
 	char path[PATH_MAX];
 	int err = 0;
 
+	/* A daemon that ends by itself, as after a revocation, closes its sockets before it frees its state. */
+	for (int ms = 0; ms < GW_CLAIM_LEASE_S * 1000 && gw_home_is_here(h->name) &&
+			 daemon_pid(linked_run(h, path)) < 0 && holds_state(h->cfg.host_state);
+	     ms += POLL_MS)
+		(void)poll(NULL, 0, POLL_MS);
 	if (daemon_pid(linked_run(h, path)) >= 0)
 		return 0;
 	if (holds_state(h->cfg.host_state))
