@@ -106,9 +106,6 @@ def a_model_stands_for_a_checkpoint() -> None:
         assert "org/missing: there is no" in user.run("project", "plain", "--to", "fp8-channel", "--keep-scales", "org/missing",
                                                       "-o", "scaled", code=1)
         assert "needs a path" in user.run("apply", "1.gwp", "org/model", "--in-place", code=1)
-        (user.home / "link").symlink_to(snapshot)
-        for path in snapshot, "link", next(snapshot.glob("*.safetensors")):
-            assert "Hugging Face cache" in user.run("apply", "1.gwp", path, "--in-place", code=2)
 
         keys = Path(user.json(*PUBLISH)["token"]).with_name("keys")
         user.run("seed", "watch", "ckpt", "--preset", "hf", "--base", "org/model", "--once")
@@ -118,6 +115,11 @@ def a_model_stands_for_a_checkpoint() -> None:
         user.run(*verify, "org/model@next")
         user.run(*verify, "org/model", code=6)
         assert fingerprint_of_tree(cache) == before
+
+        # A snapshot that is given by its path can be changed in place. Its blobs, which other snapshots share, stay.
+        before = fingerprint_of_tree(snapshot.parents[1] / "blobs")
+        assert user.json("apply", "1.gwp", snapshot, "--in-place")["fingerprint"] == prints[1]
+        assert fingerprint_of_tree(snapshot.parents[1] / "blobs") == before
 
 
 def answer_on_a_terminal(user: User, answer: bytes) -> int:
@@ -129,6 +131,16 @@ def answer_on_a_terminal(user: User, answer: bytes) -> int:
     finally:
         os.close(ours)
         os.close(theirs)
+
+
+def a_bind_mount_is_refused(user: User, source: Path, target: Path) -> None:
+    mounted = ["unshare", "--map-root-user", "--mount", "sh", "-ec", 'mount --bind "$1" "$2"; shift 2; exec "$@"', "-", source, target]
+    if subprocess.run([*mounted, "true"], capture_output=True, check=False).returncode:
+        print("NOT RUN: a bind mount in a host's state, because no mount namespace can be made here")
+        return
+    before = fingerprint_of_tree(source)
+    done = subprocess.run([*mounted, user.godwit, "remove", "--yes"], env=user.env, capture_output=True, text=True, check=False)
+    assert done.returncode == 1 and "unmount" in done.stderr and fingerprint_of_tree(source) == before, done
 
 
 def hosts_and_meshes_are_removed() -> None:
@@ -149,13 +161,19 @@ def hosts_and_meshes_are_removed() -> None:
         serve.wait()
         stop(user, "gpu0")
 
-        (hosts / "gpu0/notes").write_text("mine")
+        mine = ["base", "godwitd.log.mine", "notes.removed"]
+        (hosts / "gpu0" / mine[0]).mkdir()
+        for name in mine[1:]:
+            (hosts / "gpu0" / name).write_text("mine")
         (hosts / "gpu0/state/link").symlink_to(base)
         before = fingerprint_of_tree(base)
         said = user.run("remove", "--name", "gpu0", code=2)
         assert re.search(r"\d .?B  \S+/gpu0/state\n", said) and "No root or release key" in said and "--yes" in said, said
+        for name in "", ".", "..", "gpu0/", "../godwit/gpu0":
+            assert "no host named" in user.run("remove", "--name", name, "--mesh", "--yes", code=1)
         assert "holds other files" in user.run("remove", "--name", "gpu0", "--yes")
-        assert os.listdir(hosts / "gpu0") == ["notes"] and fingerprint_of_tree(base) == before
+        assert sorted(os.listdir(hosts / "gpu0")) == mine and fingerprint_of_tree(base) == before
+        (hosts / "gpu0/base").rmdir()
         user.run(*join)
 
         # The other mesh stays, and so does a mirror.
@@ -167,11 +185,15 @@ def hosts_and_meshes_are_removed() -> None:
         assert not (hosts / "trainer").exists() and os.listdir(user.home / ".config/godwit") == ["other.conf"]
         mirror, config = Path(other["state"], "mirror"), Path(other["config"])
         mirror.mkdir()
-        config.write_text(config.read_text().replace("[publish]\n", f"[publish]\nmirror = {mirror}\n"))
+        text = config.read_text()
+        config.write_text(text.replace("[publish]\n", f"[publish]\nmirror = {mirror}\n"))
         assert "your own" in user.run("remove", "--yes", code=1) and mirror.exists()
+        config.write_text("[host]\nnmae = x\n" + config.read_text())
+        assert "other.conf:2" in user.run("remove", "--yes", code=7) and mirror.exists()
+        config.write_text(text)
+        a_bind_mount_is_refused(user, base, mirror)
 
-        # A file with an error is no obstacle, and a link is not followed.
-        config.write_text("[host]\nnmae = x\n")
+        # A link is not followed.
         keys = (hosts / "other/keys").rename(user.home / "keys")
         (hosts / "other/keys").symlink_to(keys)
         said = user.run("remove", code=2)

@@ -112,6 +112,7 @@ def help_shows_the_manual() -> None:
     for verb in VERBS:
         assert f"\n  godwit {verb} [OPTION…]" in output("godwit", "help", *verb.split())
     assert output("godwit", "help", "mesh").count("SYNOPSIS\n") == sum(v.startswith("mesh ") for v in VERBS)
+    assert output("godwit", "help", "mesh", "--help") == output("godwit", "help", "mesh")
     assert "Health and ledger" in output("godwit", "help", "health.5")
     named = "".join(PAGES.values()) + "".join(p.read_text() for p in [SRC / "README", *SRC.glob("contrib/docs/*.md")])
     for topic in {*TOPICS, *re.findall(r"godwit help ([a-z][a-z-]*)(?=[`.])", named)}:

@@ -168,7 +168,7 @@ int help_topic(const char *word, const char *next)
 		return help_overview(stdout, 0);
 	if (!strcmp(word, "all"))
 		return !list_commands(stdout, NULL);
-	next = is_family(word) ? next : NULL;
+	next = is_family(word) && next && next[0] != '-' ? next : NULL;
 	(void)snprintf(asked, sizeof asked, "%s%s%s", word, next ? " " : "", next ? next : "");
 	for (struct man_page p = {0}; man_next_page(&p);) {
 		if (is_page(&p, asked))

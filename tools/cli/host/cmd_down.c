@@ -18,6 +18,19 @@ struct stopped {
 	pid_t pid;
 };
 
+/* A configuration file with an error does not keep a daemon from being stopped. */
+static int open_host(struct host *h, struct args *a, const char *name)
+{
+	const int err = host_open_locked(h, a, name);
+
+	if (!h->name[0])
+		return err;
+	a->why.text[0] = 0;
+	if (err || host_is_new(h))
+		h->cfg.host_state[0] = 0;
+	return 0;
+}
+
 /* All hosts are told before any is waited for, so that they drain together and hand nothing over to each other. */
 static int stop(struct args *a, const struct gw_home_hosts *hosts)
 {
@@ -26,7 +39,7 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 	int err = all ? 0 : GW_ENOMEM;
 
 	for (; !err && opened < hosts->n; opened++)
-		err = host_open_to_stop(&all[opened].host, a, hosts->name[opened]);
+		err = open_host(&all[opened].host, a, hosts->name[opened]);
 	ending_begin(SIGTERM); /* The command itself is the first notice. */
 	ending_catch();
 	while (!err && told < opened && !(err = daemon_signal(&all[told].host, &all[told].pid)))
@@ -50,7 +63,7 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 static int forget_crash(struct args *a, const char *name)
 {
 	struct host h;
-	int err = host_open_to_stop(&h, a, name);
+	int err = open_host(&h, a, name);
 
 	if (!err)
 		err = daemon_check_elsewhere(&h);
@@ -118,10 +131,11 @@ static int run(struct args *a)
 {
 	const int err = stop_chosen(a);
 	struct gw_home_hosts hosts;
+	char run[PATH_MAX];
 
 	gw_home_list(GW_HOME_CONFIGURED, &hosts);
 	for (unsigned i = 0; !err && !a->quiet && i < hosts.n; i++)
-		if (gw_home_is_here(hosts.name[i]) || host_is_listed(GW_HOME_RUNNING, hosts.name[i]))
+		if (gw_home_is_here(hosts.name[i]) || (!gw_home_linked_run(hosts.name[i], run) && daemon_pid(run) >= 0))
 			(void)host_report_running(hosts.name[i]);
 	return err;
 }

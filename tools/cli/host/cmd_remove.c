@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fnmatch.h>
 #include <ftw.h>
+#include <mntent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,12 +11,14 @@
 
 #include "tools/cli/host/host.h"
 
-enum { OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
+enum { OWN_DIRS = 6, OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
 
-/* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list. */
-static const char own_files[][16] = {"*.removed",  "state",	   "keys",	"sockets",	"run",
-				     "machine",	   "policies",	   "base",	"godwitd.log*", "join.token",
-				     "pool.token", "invite.token", "own.token", "relay-*.key",	"relay-*.token"};
+/* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list.
+ * Only the first few are directories, so a directory with one of the other names is the user's. */
+static const char own_files[][16] = {"state.removed", "keys.removed",  "sockets.removed", "state",	"keys",
+				     "sockets",	      "run",	       "machine",	  "policies",	"base",
+				     "godwitd.log",   "godwitd.log.1", "join.token",	  "pool.token", "invite.token",
+				     "own.token",     "relay-*.key",   "relay-*.token"};
 
 /* nftw() passes no context. */
 static uint64_t bytes;
@@ -34,27 +37,39 @@ static int measure(const char *path, const struct stat *st, int type, struct FTW
 
 static int is_inside(const char *path, const char *dir)
 {
-	char real[PATH_MAX], above[PATH_MAX];
+	return !strncmp(path, dir, strlen(dir)) && (!path[strlen(dir)] || path[strlen(dir)] == '/');
+}
 
-	return realpath(path, real) && realpath(dir, above) && !strncmp(real, above, strlen(above)) &&
-	       (!real[strlen(above)] || real[strlen(above)] == '/');
+/* nftw() would walk into a bind mount of the same file system. Mount points are not touched, since one may hang. */
+static int check_nothing_foreign(const struct host *h, const char *dir)
+{
+	const char *const users[] = {h->cfg.serve_checkpoint, h->cfg.publish_mirror, h->cfg.pool_root};
+	FILE *mounts = setmntent("/proc/self/mounts", "re");
+	const char *found = NULL;
+	char real[PATH_MAX];
+
+	for (size_t i = 0; !found && i < sizeof users / sizeof users[0]; i++)
+		found = realpath(users[i], real) && is_inside(real, dir) ? users[i] : NULL;
+	for (const struct mntent *m; mounts && !found && (m = getmntent(mounts));)
+		found = is_inside(m->mnt_dir, dir) ? m->mnt_dir : NULL;
+	if (found)
+		(void)gw_diag_set(&h->a->why, GW_EEXIST,
+				  "nothing was deleted, because %s is your own; move or unmount it first", found);
+	if (mounts)
+		(void)endmntent(mounts);
+	return found ? GW_EEXIST : 0;
 }
 
 /* Adds the path to the plan if it exists, and prints it. */
-static int plan_path(const struct host *h, json_t *plan, const char *path)
+static int plan_path(const struct host *h, json_t *plan, const char *path, int may_be_dir)
 {
-	const char *const users[] = {h->cfg.serve_checkpoint, h->cfg.publish_mirror, h->cfg.pool_root};
 	char size[32], target[PATH_MAX];
 	struct stat st;
 
-	if (lstat(path, &st))
+	if (lstat(path, &st) || (S_ISDIR(st.st_mode) && !may_be_dir))
 		return 0;
-	for (size_t i = 0; S_ISDIR(st.st_mode) && i < sizeof users / sizeof users[0]; i++)
-		if (is_inside(users[i], path))
-			return gw_diag_set(&h->a->why, GW_EEXIST,
-					   "nothing was deleted, because %s holds your own %s; "
-					   "move that elsewhere first",
-					   path, users[i]);
+	if (!S_ISLNK(st.st_mode) && realpath(path, target) && check_nothing_foreign(h, target))
+		return GW_EEXIST;
 	bytes = 0;
 	is_key_dir = !strncmp(path, h->keys, strlen(h->keys));
 	(void)nftw(path, measure, OPEN_DIRS, WALK);
@@ -71,19 +86,19 @@ static int plan_host(const struct host *h, json_t *plan)
 	char path[PATH_MAX];
 	const int is_link = readlink(h->dir, path, sizeof path) > 0;
 	DIR *dir = is_link ? NULL : opendir(h->dir);
-	int err = is_link ? plan_path(h, plan, h->dir) : 0;
+	int err = is_link ? plan_path(h, plan, h->dir, 0) : 0;
 	struct stat st;
 
 	for (size_t i = 0; dir && i < sizeof own_files / sizeof own_files[0]; i++, rewinddir(dir))
 		for (const struct dirent *e; !err && (e = readdir(dir));)
 			if (!fnmatch(own_files[i], e->d_name, 0))
-				err = plan_path(h, plan, host_path(path, h->dir, e->d_name));
+				err = plan_path(h, plan, host_path(path, h->dir, e->d_name), i < OWN_DIRS);
 	if (dir)
 		(void)closedir(dir);
 	host_short_run(h, path);
 	if (!err && !lstat(path, &st) && st.st_uid == geteuid())
-		err = plan_path(h, plan, path);
-	return err ? err : plan_path(h, plan, h->config);
+		err = plan_path(h, plan, path, 1);
+	return err ? err : plan_path(h, plan, h->config, 0);
 }
 
 static int confirm(struct args *a)
@@ -107,11 +122,10 @@ static int confirm(struct args *a)
 	return 0;
 }
 
-/* A mount point stays, as an empty directory. */
 static int delete_entry(const char *path, const struct stat *st, int type, struct FTW *at)
 {
-	(void)st;
-	return remove(path) && !(errno == EBUSY && type == FTW_DP && !at->level) ? errno : 0;
+	(void)st, (void)type, (void)at;
+	return remove(path) ? errno : 0;
 }
 
 /* A directory is renamed first, so that no daemon ever starts on a part of it. */
@@ -121,23 +135,29 @@ static int delete_path(struct args *a, const char *path)
 	struct stat st;
 	int code;
 
-	if (!lstat(path, &st) && S_ISDIR(st.st_mode) && snprintf(aside, PATH_MAX, "%s.removed", path) < PATH_MAX &&
-	    !rename(path, aside))
+	if (!lstat(path, &st) && S_ISDIR(st.st_mode) && fnmatch("*.removed", path, 0) &&
+	    snprintf(aside, PATH_MAX, "%s.removed", path) < PATH_MAX && !rename(path, aside))
 		path = aside;
 	code = nftw(path, delete_entry, OPEN_DIRS, WALK);
 	code = code < 0 ? errno : code;
 	return code ? gw_diag_set(&a->why, GW_EIO, "cannot delete all of %s: %s", path, strerror(code)) : 0;
 }
 
+static int check_stopped(struct host *h)
+{
+	if (host_report_running(h->name))
+		return gw_diag_set(&h->a->why, GW_ESTATE, "nothing was deleted, because %s is in use", h->name);
+	return daemon_check_elsewhere(h);
+}
+
+/* A configuration with an error is refused, because it would not tell which files are the user's. */
 static int open_stopped(struct host *h, struct args *a, const char *name)
 {
-	int err = host_open_to_stop(h, a, name);
+	int err = host_open_locked(h, a, name);
 
-	if (!err && !h->cfg.host_state[0])
+	if (!err && host_is_new(h))
 		err = HOST_SET(h, host_state, "%s/state", h->dir);
-	if (!err && host_report_running(name))
-		err = gw_diag_set(&a->why, GW_ESTATE, "nothing was deleted, because %s is in use", name);
-	return err ? err : daemon_check_elsewhere(h);
+	return err ? gw_diag_wrap(&a->why, err, "nothing was deleted") : check_stopped(h);
 }
 
 static int choose_hosts(struct args *a, struct gw_home_hosts *hosts)
@@ -174,6 +194,8 @@ static int run(struct args *a)
 	}
 	if (!err)
 		err = confirm(a);
+	for (unsigned i = 0; !err && i < hosts.n; i++) /* Somebody may have started godwitd by hand meanwhile. */
+		err = check_stopped(&all[i]);
 	for (size_t i = 0; !err && i < json_array_size(plan); i++)
 		err = delete_path(a, json_string_value(json_array_get(plan, i)));
 	for (unsigned i = 0; i < opened; i++) {

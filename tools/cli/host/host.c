@@ -143,18 +143,6 @@ int host_open_locked(struct host *h, struct args *a, const char *name)
 	return open_host(h, a, name, 1);
 }
 
-int host_open_to_stop(struct host *h, struct args *a, const char *name)
-{
-	const int err = host_open_locked(h, a, name);
-
-	if (!h->name[0])
-		return err;
-	a->why.text[0] = 0;
-	if (err || host_is_new(h))
-		h->cfg.host_state[0] = 0;
-	return 0;
-}
-
 void host_close(struct host *h)
 {
 	gw_claim_release(h->claim);

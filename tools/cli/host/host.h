@@ -30,8 +30,6 @@ struct host {
 int host_open(struct host *h, struct args *a, const char *name);
 /* The same, for changing it: waits until no other command changes this host. */
 int host_open_locked(struct host *h, struct args *a, const char *name);
-/* The same, but a configuration file with an error is accepted, and host.state is then empty. */
-int host_open_to_stop(struct host *h, struct args *a, const char *name);
 void host_close(struct host *h);
 int host_is_new(const struct host *h);
 /* Writes DIR/NAME and returns it. A path that is too long comes out empty, so that nothing is found there. */

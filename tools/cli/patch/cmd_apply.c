@@ -1,8 +1,6 @@
 #include "tools/cli/cmd.h"
 
 #include <errno.h>
-#include <fnmatch.h>
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -64,22 +62,11 @@ static int wait_for_others(const char *dir, int *lock, struct gw_diag *why)
 	return gw_lock_path(dir, 1, lock, why);
 }
 
-/* A file may be a link, so its directory decides. */
-static int is_in_hub_cache(const char *path)
-{
-	char *dir = gw_path_dir(path), real[PATH_MAX];
-	const int is_in = dir && realpath(dir, real) &&
-			  (!fnmatch("*/models--*/snapshots*", real, 0) || !fnmatch("*/models--*/blobs", real, 0));
-
-	free(dir);
-	return is_in;
-}
-
 /* The log of a change in place lies beside the folder under its name: "." and links have none of their own. */
 static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *pool, struct gw_disk_report *r)
 {
 	struct stat st;
-	int err, lock = -1;
+	int err, lock;
 	char *dir;
 
 	if (a->count < 2)
@@ -88,14 +75,10 @@ static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *p
 	dir = !stat(a->pos[1], &st) && S_ISREG(st.st_mode) ? strdup(a->pos[1]) : realpath(a->pos[1], NULL);
 	if (!dir) {
 		err = gw_err_from_errno(errno);
-		return gw_diag_set(&a->why, err, "%s: %s; --in-place needs a path, and not a model's name", a->pos[1],
-				   gw_err_text(err));
+		return gw_diag_set(&a->why, err, "%s: %s%s", a->pos[1], gw_err_text(err),
+				   err == GW_ENOENT ? "; --in-place needs a path, and not a model's name" : "");
 	}
-	if (is_in_hub_cache(dir))
-		err = gw_diag_set(&a->why, GW_EINVAL, "%s is in the Hugging Face cache, which must not be changed; "
-				  "give -o NEW instead of --in-place", a->pos[1]);
-	else
-		err = wait_for_others(dir, &lock, &a->why);
+	err = wait_for_others(dir, &lock, &a->why);
 	if (!err) {
 		err = gw_disk_apply_in_place(pt, a->fs, pool, progress_bar("apply"), dir, r, &a->why);
 		(void)close(lock);
