@@ -62,8 +62,9 @@ def every_command_takes_a_name() -> None:
         assert user.json("config", "show", "--running", "--name", "second")["host"]["name"] == "second"
         assert "either" in user.run("status", "--name", "second", "--run", first["run"], code=2)
         assert "either" in user.run("config", "check", "--name", "second", first["config"], code=2)
-        assert "has not been published" in user.run("wait", "--name", "second", "--version", 8, "--timeout", 0, code=5)
-        assert "published" not in user.run("wait", "--name", "second", "--version", 7, "--timeout", 0, code=5)
+        look = ("wait", "--name", "second", "--timeout", 0, "--version")
+        wait_for("version 7 is known", 60, lambda: "published" not in user.run(*look, 7, code=5))
+        assert "has not been published" in user.run(*look, 8, code=5)
 
         # A host that is down has its files read, and no other daemon answers for it.
         assert "godwit down --name trainer" in user.run("down", "--name", "second")

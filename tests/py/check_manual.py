@@ -98,10 +98,13 @@ def the_overview_fits_on_a_screen() -> None:
 
 
 def help_shows_the_manual() -> None:
-    assert len(VERBS) + len(TOPICS) == len(PAGES)
-    for page, manual in PAGES.items():
-        name, _, section = page.rpartition(".")
-        text = output("godwit", "help", f"{name}({section})")
+    unseen = dict(PAGES)
+    for topic in VERBS + TOPICS:
+        text = output("godwit", "help", *topic.split())
+        assert topic in TOPICS or f"\n  godwit {topic} [OPTION…]" in text, topic
+        name = text.partition("NAME\n")[2].split()[0]
+        page = min(p for p in unseen if p[:-2] == name)  # A command comes before the format of the same name.
+        manual = unseen.pop(page)
         wide = [line for line in text.splitlines() if len(line) > 80]
         assert all(line[:4] == "    " and flat(line) in flat(manual) for line in wide), f"{page}: only examples may be wide: {wide}"
         ours = text[text.index("NAME\n"):text.rindex("To read a page")]
@@ -109,13 +112,11 @@ def help_shows_the_manual() -> None:
         ours, theirs = (re.sub(r"[][\s•–-]", "", t).replace("…", "...") for t in (ours, theirs))
         same = len(os.path.commonprefix([ours, theirs]))
         assert ours == theirs, f"{page}: {ours[max(same - 30, 0):same + 30]} differs from {theirs[max(same - 30, 0):same + 30]}"
-    for verb in VERBS:
-        assert f"\n  godwit {verb} [OPTION…]" in output("godwit", "help", *verb.split())
-    assert output("godwit", "help", "mesh").count("SYNOPSIS\n") == sum(v.startswith("mesh ") for v in VERBS)
-    assert output("godwit", "help", "mesh", "--help") == output("godwit", "help", "mesh")
-    assert "Health and ledger" in output("godwit", "help", "health.5")
+    assert not unseen, list(unseen)
+    assert output("godwit", "help", "mesh", "--help").count("SYNOPSIS\n") == sum(v.startswith("mesh ") for v in VERBS)
+    assert "Health and ledger" in output("godwit", "help", "godwit-health(5)")
     named = "".join(PAGES.values()) + "".join(p.read_text() for p in [SRC / "README", *SRC.glob("contrib/docs/*.md")])
-    for topic in {*TOPICS, *re.findall(r"godwit help ([a-z][a-z-]*)(?=[`.])", named)}:
+    for topic in set(re.findall(r"godwit help ([a-z][a-z-]*)(?=[`.])", named)) - {*VERBS, *TOPICS}:
         output("godwit", "help", topic)
     assert not re.search(r"godwit[\w.-]*\(\d\)", str(OPTIONS) + output("godwitd", "--print-config")), "a wheel has no man"
 

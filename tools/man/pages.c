@@ -42,7 +42,7 @@ static void copy_markdown(FILE *to, const char *text, const char *end)
 	for (const char *line = text + 1; line < end; line += strcspn(line, "\n") + 1) {
 		char table[32];
 
-		if (sscanf(line, "@%31s", table) != 1)
+		if (line[0] != '@' || sscanf(line, "@%31s", table) != 1)
 			(void)fprintf(to, "%.*s\n", (int)strcspn(line, "\n"), line);
 		else if (!strcmp(table, "formats"))
 			list_formats(to);

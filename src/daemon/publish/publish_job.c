@@ -138,7 +138,7 @@ static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, 
 	err = gw_new_object_store(o, &j->ws, patch, &j->result.why);
 	gw_publish_result_describe(&j->result, o);
 	if (!err && j->defers_anchor)
-		gw_publish_job_note(j, "hosts that have the previous weights get a patch now, and the full checkpoint follows in the background");
+		gw_publish_job_note(j, "a patch is sent now, and the full checkpoint follows in the background");
 	else if (!err && j->anchor)
 		make_bridges(j, path);
 	return err;

@@ -41,8 +41,8 @@ static void continue_run(struct gw_rank *k, const char *caveat)
 	GW_LOG(run_continued, GW_LOG_VERSION(gw_publisher_policy(p), gw_publisher_run(p), gw_publisher_newest(p)),
 	       "name", gw_publisher_run_name(p), NULL);
 	(void)snprintf(note, sizeof note,
-		       "continuing the run '%s' (ID %.8s) at version %llu%s; if the trainer has resumed from an earlier step, "
-		       "pass rewind=True to its first publish() or version(), as Godwit's framework hooks do",
+		       "continuing the run '%s' (ID %.8s) at version %llu%s; to resume from an earlier step, pass "
+		       "rewind=True, as Godwit's hooks do",
 		       gw_publisher_run_name(p), GW_LOG_RUN(gw_publisher_run(p)),
 		       (unsigned long long)gw_publisher_newest(p), caveat);
 	welcome(k, note);
