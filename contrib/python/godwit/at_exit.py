@@ -25,6 +25,21 @@ def wait_for(key: Hashable, wait: Callable[[], object]) -> None:
             util.Finalize(None, _end_forked_child, exitpriority=-sys.maxsize)
 
 
+def guard_immediate_exit(library: ctypes.CDLL) -> None:
+    """os._exit runs no exit handlers, so it is replaced by a function that first lets the library send what has been ended."""
+    exit_now = os._exit
+    if exit_now.__module__ == __name__ or not hasattr(library, "godwit_before_exit"):  # Older libraries send before they return.
+        return
+
+    def send_and_exit(status: int) -> None:
+        try:
+            library.godwit_before_exit(int(status != 0))
+        finally:  # A signal handler may raise an exception.
+            exit_now(status)
+
+    os._exit = send_and_exit  # type: ignore[assignment]
+
+
 def forget(key: Hashable) -> None:
     _pending.pop(key, None)
 
