@@ -59,17 +59,6 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 	return err;
 }
 
-static int is_listed(unsigned filter, const char *name)
-{
-	struct gw_home_hosts hosts;
-
-	gw_home_list(filter, &hosts);
-	for (unsigned i = 0; i < hosts.n; i++)
-		if (!strcmp(hosts.name[i], name))
-			return 1;
-	return 0;
-}
-
 /* The socket that a daemon leaves when it dies keeps its mesh among those that a command could mean. */
 static int forget_crash(struct args *a, const char *name)
 {
@@ -78,7 +67,7 @@ static int forget_crash(struct args *a, const char *name)
 
 	if (!err)
 		err = daemon_check_elsewhere(&h);
-	if (!err && !is_listed(GW_HOME_RUNNING, name))
+	if (!err && !host_is_listed(GW_HOME_RUNNING, name))
 		err = daemon_await_end(&h, -1);
 	host_close(&h);
 	return err;
@@ -95,12 +84,12 @@ static void forget_crashes(struct args *a)
 	if (!arg_flag(a, "all"))
 		host_keep_defaults(&hosts);
 	for (unsigned i = 0; i < hosts.n; i++)
-		if (!is_listed(GW_HOME_RUNNING, hosts.name[i]))
+		if (!host_is_listed(GW_HOME_RUNNING, hosts.name[i]))
 			(void)forget_crash(a, hosts.name[i]);
 	a->why.text[0] = 0;
 }
 
-static int run(struct args *a)
+static int stop_chosen(struct args *a)
 {
 	const char *name = arg_value(a, "name");
 	struct gw_home_hosts hosts, running, all;
@@ -108,13 +97,14 @@ static int run(struct args *a)
 
 	if (name && arg_flag(a, "all"))
 		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
-	if (name && !is_listed(GW_HOME_CONFIGURED, name) && !is_listed(GW_HOME_RUNNING, name))
-		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
-	if (name && !is_listed(GW_HOME_RUNNING, name) && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
+	if (name && host_check_name(a, name))
+		return GW_ENOENT;
+	if (name && !host_is_listed(GW_HOME_RUNNING, name) &&
+	    host_is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
 		err = forget_crash(a, name);
 	if (err)
 		return err;
-	if (name && is_listed(GW_HOME_RUNNING, name)) { /* Its supervisor may just have started it again. */
+	if (name && host_is_listed(GW_HOME_RUNNING, name)) { /* Its supervisor may just have started it again. */
 		hosts.n = 1;
 		(void)snprintf(hosts.name[0], sizeof hosts.name[0], "%s", name);
 		return stop(a, &hosts);
@@ -134,11 +124,19 @@ static int run(struct args *a)
 	}
 	if (err)
 		return err;
-	if (!hosts.n)
-		return host_ambiguous(a, &running, "give --name NAME or --all");
-	err = stop(a, &hosts);
-	if (!err && hosts.n < running.n)
-		(void)printf("Other hosts still run here; `godwit down --all` stops them.\n");
+	return hosts.n ? stop(a, &hosts) : host_ambiguous(a, &running, "give --name NAME or --all");
+}
+
+static int run(struct args *a)
+{
+	const int err = stop_chosen(a);
+	struct gw_home_hosts hosts;
+	char run[PATH_MAX];
+
+	gw_home_list(GW_HOME_CONFIGURED, &hosts);
+	for (unsigned i = 0; !err && !a->quiet && i < hosts.n; i++)
+		if (gw_home_is_here(hosts.name[i]) || (!gw_home_linked_run(hosts.name[i], run) && daemon_pid(run) >= 0))
+			(void)host_report_running(hosts.name[i]);
 	return err;
 }
 

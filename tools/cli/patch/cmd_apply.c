@@ -38,8 +38,10 @@ static int to_new(struct args *a, const struct gw_patch *pt, struct gw_pool *poo
 		  struct gw_disk_report *r)
 {
 	struct gw_checkpoint *base = NULL;
-	int err = a->count > 1 ? gw_match_open(&base, pt, a->fs, a->pos[1], &a->why) : 0;
+	int err = checkpoint_arguments(a, 1);
 
+	if (!err && a->count > 1)
+		err = gw_match_open(&base, pt, a->fs, a->pos[1], &a->why);
 	patch_tell_left_out(a, base);
 	/* A run that was stopped may have left as much as a model. */
 	(void)gw_publish_sweep_of(a->fs, out);
@@ -73,7 +75,8 @@ static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *p
 	dir = !stat(a->pos[1], &st) && S_ISREG(st.st_mode) ? strdup(a->pos[1]) : realpath(a->pos[1], NULL);
 	if (!dir) {
 		err = gw_err_from_errno(errno);
-		return gw_diag_set(&a->why, err, "%s: %s", a->pos[1], gw_err_text(err));
+		return gw_diag_set(&a->why, err, "%s: %s%s", a->pos[1], gw_err_text(err),
+				   err == GW_ENOENT ? "; --in-place needs a path, and not a model's name" : "");
 	}
 	err = wait_for_others(dir, &lock, &a->why);
 	if (!err) {

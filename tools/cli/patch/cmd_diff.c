@@ -47,7 +47,9 @@ static int run(struct args *a)
 	pool = patch_pool(a);
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
-	err = nothing ? 0 : open_checkpoint(a, a->pos[0], &old);
+	err = checkpoint_arguments(a, 0);
+	if (!err && !nothing)
+		err = open_checkpoint(a, a->pos[0], &old);
 	if (!err)
 		err = open_checkpoint(a, a->pos[nothing ? 0 : 1], &new_);
 	if (!err && !arg_flag(a, "as-is"))

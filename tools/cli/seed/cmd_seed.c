@@ -251,6 +251,8 @@ static int run_publish(struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "--rewind needs --version, the step from which the trainer resumes");
 	if (how.is_export && how.as_is)
 		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is cannot be combined");
+	if (!err)
+		err = checkpoint_arguments(a, 0);
 	return err ? err : seed_publish(a, a->pos[0], &how);
 }
 
@@ -260,12 +262,12 @@ static const struct opt publish_opts[] = {
 	{"run-name", "NAME", "run name; a different name starts a new run"},
 	{"rewind", NULL, "the trainer resumes from this --version, so abandon the run's later versions"},
 	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
-	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see godwit-folders(5)"},
+	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see `godwit help folders`"},
 	{"as-is", NULL, "publish every file unchanged, without converting the tensors or checking them against the previous version"},
 	SEED_OPTION_KEEP,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "DIR", "also write the version to this mirror directory or s3://bucket/prefix; see godwit-mirror(5)"},
+	{"mirror", "DIR", "also write the version to this mirror directory or s3://bucket/prefix; see `godwit help mirror`"},
 	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},

@@ -571,6 +571,8 @@ static int run(struct args *a)
 	struct watch w = {.a = a, .every_ns = SECOND / 4, .abandoned = NONE};
 	int err = options(&w, a);
 
+	if (!err && checkpoint_option(a, "base")) /* A run that has begun goes on without it. */
+		say(&w);
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
 	w.inotify = arg_flag(a, "once") ? -1 : inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
 	gw_fs_waits_enable(a->pos[0]);
@@ -604,7 +606,7 @@ static const struct opt opts[] = {
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "DIR", "also write each version to this mirror directory; see godwit-mirror(5)"},
+	{"mirror", "DIR", "also write each version to this mirror directory; see `godwit help mirror`"},
 	{"json", NULL, "print one JSON document for each version"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
