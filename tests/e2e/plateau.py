@@ -1,6 +1,8 @@
 #!/usr/bin/python3
 """A daemon grows while it fills up with the 320 versions that it keeps, and no further: 500 more take less than a KiB each.
-The hosts that are judged only relay, so that no large job hides it."""
+The hosts that are judged only relay, because one that serves also keeps up to 1,024 patches that lead on from its checkpoint.
+They rebuild anchors in the background, and give freed memory back every 30 s, so each size is the lowest in two such periods."""
+import time
 from typing import List
 
 from common import BUILD, KEEP, main
@@ -10,7 +12,7 @@ from mesh import Lab
 from procs import Failed
 from soak import VERSIONS, resident_kib
 
-FULL, MORE = 400, 500
+FULL, MORE, SETTLE_S = 400, 500, 65
 
 
 def publish(fleet: Fleet, count: int) -> List[int]:
@@ -18,16 +20,19 @@ def publish(fleet: Fleet, count: int) -> List[int]:
         version = fleet.publish(VERSIONS[len(fleet.folders) % len(VERSIONS)])["version"]
     fleet.lab.wait(f"all have version {version}", 60, lambda: all(h.holds(POLICY, version) for h in fleet.there))
     sizes = [resident_kib(h) for h in fleet.there]
+    for _ in range(SETTLE_S):
+        time.sleep(1)
+        sizes = [min(size, resident_kib(h)) for size, h in zip(sizes, fleet.there)]
     print(f"KiB at version {version}:", *sizes)
     return sizes
 
 
 def test() -> None:
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
-        fleet = Fleet(lab, {"eu": 1, "us": 1})
+        fleet = Fleet(lab, {})
+        fleet.islands = [lab.add_host(f"{region}-1", region) for region in lab.regions]
         fleet.start_mesh()
-        publish(fleet, 100)
-        for h, before, after in zip(fleet.there, publish(fleet, FULL - 100), publish(fleet, MORE)):
+        for h, before, after in zip(fleet.there, publish(fleet, FULL), publish(fleet, MORE)):
             if after - before >= MORE:
                 raise Failed(f"{h.name} goes on growing")
 
