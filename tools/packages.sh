@@ -36,8 +36,9 @@ install_packages() {
 		sudo=sudo
 	fi
 	echo "installing:$missing"
-	$sudo apt-get update -qq
-	$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
+	# apt fails while another one runs, and tools/check-release runs two checks at once.
+	flock --close /var/lib/dpkg $sudo apt-get update -qq
+	flock --close /var/lib/dpkg $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
 }
 
 # Kernels load only on drivers that know the compiler's major release of CUDA. 12.8 is the oldest release that has sm_100.
