@@ -66,7 +66,7 @@ def trl_hook(versions, options):
     transfer, trainers = WeightTransfer(**options), [AsyncGRPOTrainer.__new__(AsyncGRPOTrainer) for _ in versions]
     for trainer, tensors in zip(trainers, versions, strict=True):
         vars(trainer).update(model=sharded(tensors), accelerator=Accelerator(cpu=True), weight_transfer=None, model_version=0,
-                             rollout_worker=None, _lora_sync=False, _metrics={"train": defaultdict(list)})
+                             rollout_worker=None, processing_class=None, _lora_sync=False, _metrics={"train": defaultdict(list)})
         transfer.attach(trainer)
     return lambda step: trainers[step % 2]._sync_weight()
 
