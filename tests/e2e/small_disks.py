@@ -48,8 +48,8 @@ def peak_of(root: Path) -> Iterator[list[int]]:
         thread.join()
 
 
-def synthesise(lab: Lab, name: str, steps: int, seed: int = 1) -> tuple[list[Path], int]:
-    done = run([lab.tools.synth, str(lab.root / name), "--bytes", "16M", "--steps", str(steps), "--density", "0.005",
+def synthesise(lab: Lab, name: str, steps: int, seed: int = 1, density: float = 0.005) -> tuple[list[Path], int]:
+    done = run([lab.tools.synth, str(lab.root / name), "--bytes", "16M", "--steps", str(steps), "--density", str(density),
                 "--seed", str(seed)])
     assert not done.returncode, done.stderr
     return [lab.root / name / f"v{i}" for i in range(steps + 1)], bytes_below(lab.root / name / "v0")
@@ -119,6 +119,26 @@ def a_host_without_one_stays_within_two_models() -> None:
         assert 1.5 * model < peak[0] <= 2 * model, peak[0] / model
 
 
+def large_patches_bring_the_directory_forward_early() -> None:
+    """The daemon keeps them open for the directory, so evicting them would free nothing."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 5, density=0.1)
+        (host,) = fleet.islands
+        host.set("limits", space=str(2 * model))
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        fleet.start_engine(host)
+        fleet.wait_served(0)
+        for number in range(1, 6):
+            fleet.publish(versions[number])
+            fleet.wait_served(number)
+        sizes = {o["to"]: o["bytes"] for o in fleet.trainer.objects(POLICY) if o["kind"] == "transition" and o["to"] == o["from"] + 1}
+        assert sizes[1] < model / 10 < sum(sizes.values()), sizes
+        lab.wait("the directory follows", 60, lambda: directory_version(host))
+        assert sum(size for to, size in sizes.items() if to <= (directory_version(host) or 5)) > model / 10
+        fleet.prove(5)
+
+
 def a_host_with_less_says_so_and_fetches_nothing() -> None:
     with User(BUILD / "tools/godwit") as user:
         token, versions = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"], series("lr1e-6/bf16", 2)
@@ -143,4 +163,4 @@ def a_host_with_less_says_so_and_fetches_nothing() -> None:
 
 if __name__ == "__main__":
     main(lambda: apart(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
-                       a_host_with_less_says_so_and_fetches_nothing))
+                       large_patches_bring_the_directory_forward_early, a_host_with_less_says_so_and_fetches_nothing))

@@ -35,6 +35,9 @@ struct gw_space_figures gw_space_figures(const struct gw_space *s);
 
 /* Whether another checkpoint directory can be written now. */
 int gw_space_fits_directory(const struct gw_space *s);
+/* Whether patches of so many bytes may wait for the next update of the directory. They take disk space until then, even
+ * if the store has evicted them. */
+int gw_space_fits_held_patches(const struct gw_space *s, uint64_t bytes);
 /* Whether an anchor and its directory fit. */
 int gw_space_fits_anchor(const struct gw_space *s);
 /* Whether this anchor and its directory fit beside an older directory. */

@@ -450,7 +450,11 @@ static int forward(struct gw_upkeep *u, int load)
 /* No engine should start from a run that has ended. */
 static int is_due(const struct gw_upkeep *u)
 {
-	return u->trail_n >= u->env->cfg->serve_disk_every ||
+	uint64_t bytes = 0;
+
+	for (size_t i = 0; i < u->trail_n; i++)
+		bytes += u->trail[i]->patch.n;
+	return u->trail_n >= u->env->cfg->serve_disk_every || !gw_space_fits_held_patches(u->space, bytes) ||
 	       (u->trail_n && memcmp(u->trail[0]->patch.from_run, u->trail[u->trail_n - 1]->patch.run, GW_RUN_BYTES) != 0);
 }
 
