@@ -191,6 +191,20 @@ static const struct gw_manifest *find_manifest(struct gw_local *l)
 	return best;
 }
 
+/* The manifest of a run's first anchor may come last, as the source of a bridge. */
+static int are_anchors_known(const struct gw_local *l)
+{
+	const struct gw_head *head = gw_board_head(board_of(l), l->env->cfg->serve_policy);
+	int is_known = head && head->anchor_count;
+
+	for (uint32_t i = 0; is_known && i < head->anchor_count; i++) {
+		const struct gw_manifest *m = gw_board_manifest(board_of(l), &head->anchors[i].manifest, NULL);
+
+		is_known = m && (m->kind != GW_KIND_BRIDGE || gw_board_manifest(board_of(l), &m->previous, NULL));
+	}
+	return is_known || are_manifests_here(l);
+}
+
 /* A base is nearly always what the run began with, and that is the oldest anchor. */
 static void presume_version(struct gw_local *l)
 {
@@ -204,7 +218,7 @@ static void presume_version(struct gw_local *l)
 		    (!oldest || m->created_ns < oldest->created_ns))
 			oldest = m;
 	}
-	if (!oldest)
+	if (!oldest || !are_anchors_known(l))
 		return;
 	l->has_version = 1;
 	memcpy(l->run, oldest->run, sizeof l->run);
