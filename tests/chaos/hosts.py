@@ -357,12 +357,14 @@ class Fleet:
         self.may_lose_messages = not self.options.isdisjoint(LOSE_MESSAGES)
         self.hosts, self.mirror, self.net.proxied_ports = {}, None, range(PORT - 2, PORT + 1)
         self._start_trainer()
-        self.serving = [ServingHost(self, host, self._disk_bytes(host)) for host in plan.hosts]
+        self.serving = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
         self.hosts |= {host.name: host for host in self.serving}
 
-    def _disk_bytes(self, host):
-        """A small disk is little more than what the manual asks for."""
-        starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and "new model" not in self.options
+    def _disk_bytes(self, host, schedule):
+        """A small disk is little more than what the manual asks for. A trainer's full disk can end the path from the base."""
+        may_need_anchor = any(event.what in ("new model", "held anchor") or (event.what, event.target) == ("full disk", "trainer")
+                              for event in schedule)
+        starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and not may_need_anchor
         models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
         models += BACKGROUND in self.options  # for the patches of a burst
         return int(models * sum(file.stat().st_size for file in self.base.iterdir()))
