@@ -48,12 +48,11 @@ def time_apply(model: Model, density: float) -> None:
 
 
 def time_start(model: Model) -> None:
-    took, published = {}, 0
+    took, ceilings, published = {}, [], 0
     work = Path(shutil.copytree(model.folder(0), model.root / "drifting"))
     with User(Path(model.tools.godwit)) as user:
         token = user.json("up", "--publish", "bench", "--advertise", "127.0.0.1")["token"]
         user.run("seed", "publish", model.folder(0))
-        ceiling = sum(small_host.time_load_and_fingerprint(model, user.home))
         for behind in (4, 64):
             while published < behind:
                 published += 1
@@ -65,8 +64,9 @@ def time_start(model: Model) -> None:
             for run in range(RUNS):
                 times.append(small_host.time_to_serving(user, token, model, f"late{behind}-{run}", (behind, expected)))
                 user.run("down", "--name", f"late{behind}-{run}")
+                ceilings.append(sum(small_host.time_load_and_fingerprint(model, user.home)))
             took[behind] = statistics.median(times)
-    print_aim("base.up_to_serving", took[4] / ceiling, 1.5, "of_load_and_fingerprint", seconds=took[4])
+    print_aim("base.up_to_serving", took[4] / statistics.median(ceilings[:RUNS]), 1.5, "of_load_and_fingerprint", seconds=took[4])
     print_aim("base.64_behind", took[64] / took[4], 2, "of_4_behind", seconds=took[64])
 
 

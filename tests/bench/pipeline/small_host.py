@@ -81,6 +81,7 @@ def time_load_and_fingerprint(model: Model, home: Path) -> tuple[float, float]:
         began = time.monotonic()
         with engine(model, model.folder(0), home, home / "alone.engine"), daemon.accept()[0]:
             load = time.monotonic() - began
+    (home / "godwitd.sock").unlink()
     began = time.monotonic()
     must_run(model.tools.godwit, "fingerprint", model.folder(0))
     return load, time.monotonic() - began
