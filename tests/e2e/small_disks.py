@@ -135,7 +135,7 @@ def large_patches_bring_the_directory_forward_early() -> None:
         sizes = {o["to"]: o["bytes"] for o in fleet.trainer.objects(POLICY) if o["kind"] == "transition" and o["to"] == o["from"] + 1}
         assert sizes[1] < model / 10 < sum(sizes.values()), sizes
         lab.wait("the directory follows", 60, lambda: directory_version(host))
-        assert sum(size for to, size in sizes.items() if to <= (directory_version(host) or 5)) > model / 10
+        assert directory_version(host) != 1, "the directory follows at every step"
         fleet.prove(5)
 
 

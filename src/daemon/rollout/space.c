@@ -123,16 +123,13 @@ static int is_small(const struct gw_space *s)
 	return allowance(s) < tenths(s, s->uses_base ? AMPLE_WITH_BASE : AMPLE_WITHOUT_BASE);
 }
 
-static uint64_t directory_bytes(const struct gw_space *s)
-{
-	return s->uses_base ? 0 : s->model_bytes * (is_small(s) ? 1 : 3);
-}
-
 /* The store may fill half of what the directories leave. The rest is for what arrives until the next eviction, and for
  * the files with which a directory is updated. */
 static void limit_node(const struct gw_space *s)
 {
-	gw_node_limit_space(s->env->node, minus(allowance(s), directory_bytes(s)) / 2 + 1, is_small(s));
+	const uint64_t directories = s->uses_base ? 0 : s->model_bytes * (is_small(s) ? 1 : 3);
+
+	gw_node_limit_space(s->env->node, minus(allowance(s), directories) / 2 + 1, is_small(s));
 }
 
 static int measure_work(struct gw_job *job, unsigned worker)
@@ -313,8 +310,7 @@ int gw_space_fits_directory(const struct gw_space *s)
  * store leaves half of the room for that. A disk that something else has filled is no reason to write a model. */
 int gw_space_fits_held_patches(const struct gw_space *s, uint64_t bytes)
 {
-	return !s ||
-	       bytes <= minus(gw_max_u64(allowance(s), tenths(s, NEEDED_WITHOUT_BASE)), directory_bytes(s)) / 10;
+	return !s || bytes <= minus(gw_max_u64(allowance(s), tenths(s, NEEDED_WITHOUT_BASE)), s->model_bytes) / 10;
 }
 
 int gw_space_fits_anchor(const struct gw_space *s)

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "board/board.h"
 #include "daemon/attach/table_files.h"
 #include "daemon/rollout/arrival.h"
@@ -420,6 +421,17 @@ static void align(struct gw_upkeep *u)
 	memmove(u->trail, u->trail + n, u->trail_n * sizeof(struct gw_held *));
 }
 
+/* How many of the trail's first patches the disk has room to hold, and to apply in place. */
+static size_t count_fitting(const struct gw_upkeep *u)
+{
+	uint64_t bytes = 0;
+	size_t n = 0;
+
+	while (n < u->trail_n && gw_space_fits_held_patches(u->space, bytes + u->trail[n]->patch.n))
+		bytes += u->trail[n++]->patch.n;
+	return n;
+}
+
 /* The trail becomes the job's. 0 where it cannot be done now. */
 static int forward(struct gw_upkeep *u, int load)
 {
@@ -435,26 +447,23 @@ static int forward(struct gw_upkeep *u, int load)
 	b->trail = malloc(u->trail_n * sizeof(struct gw_held *));
 	if (b->trail)
 		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
-	b->trail_n = u->trail_n;
 	b->load = load;
 	b->lacks_room = !gw_space_fits_directory(u->space);
+	b->trail_n = b->lacks_room && !load ? gw_max_u64(count_fitting(u), 1) : u->trail_n;
 	if (!b->trail || submit(u, b, forward_work, forward_done)) {
 		free(b->trail);
 		free(b);
 		return 0;
 	}
-	u->trail_n = 0;
+	u->trail_n -= b->trail_n;
+	memmove(u->trail, u->trail + b->trail_n, u->trail_n * sizeof(struct gw_held *));
 	return 1;
 }
 
 /* No engine should start from a run that has ended. */
 static int is_due(const struct gw_upkeep *u)
 {
-	uint64_t bytes = 0;
-
-	for (size_t i = 0; i < u->trail_n; i++)
-		bytes += u->trail[i]->patch.n;
-	return u->trail_n >= u->env->cfg->serve_disk_every || !gw_space_fits_held_patches(u->space, bytes) ||
+	return u->trail_n >= u->env->cfg->serve_disk_every || count_fitting(u) < u->trail_n ||
 	       (u->trail_n && memcmp(u->trail[0]->patch.from_run, u->trail[u->trail_n - 1]->patch.run, GW_RUN_BYTES) != 0);
 }
 
