@@ -435,11 +435,14 @@ static size_t count_fitting(const struct gw_upkeep *u)
 /* The trail becomes the job's. 0 where it cannot be done now. */
 static int forward(struct gw_upkeep *u, int load)
 {
+	const int lacks_room = !gw_space_fits_directory(u->space);
 	struct build *b;
 
 	if (u->building)
 		return 0;
 	align(u);
+	if (lacks_room && !load) /* The next step then does not lead on, and the rest is taken from the store again. */
+		cut_trail(u, gw_max_u64(count_fitting(u), 1));
 	b = u->trail_n ? calloc(1, sizeof *b) : NULL;
 
 	if (!b)
@@ -447,16 +450,15 @@ static int forward(struct gw_upkeep *u, int load)
 	b->trail = malloc(u->trail_n * sizeof(struct gw_held *));
 	if (b->trail)
 		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
+	b->trail_n = u->trail_n;
 	b->load = load;
-	b->lacks_room = !gw_space_fits_directory(u->space);
-	b->trail_n = b->lacks_room && !load ? gw_max_u64(count_fitting(u), 1) : u->trail_n;
+	b->lacks_room = lacks_room;
 	if (!b->trail || submit(u, b, forward_work, forward_done)) {
 		free(b->trail);
 		free(b);
 		return 0;
 	}
-	u->trail_n -= b->trail_n;
-	memmove(u->trail, u->trail + b->trail_n, u->trail_n * sizeof(struct gw_held *));
+	u->trail_n = 0;
 	return 1;
 }
 
