@@ -68,6 +68,7 @@ struct entry {
 	uint8_t rebuilt;  /* enum rebuilt */
 	uint32_t pieces, here; /* of its object; 0: not opened yet */
 	uint64_t key; /* as the swarm was told */
+	uint32_t later_count; /* of the objects after it in this host's chain */
 	uint64_t asked_ns; /* when a block of it was last sent to another host; 0: never */
 	uint64_t requested_ns; /* when a host of this region last requested this anchor; 0: never */
 	uint64_t answered_ns;  /* until then no further news that it is stored is passed on */

@@ -199,6 +199,8 @@ static void announce_chain(struct gw_board *b, struct policy *p, const struct vi
 	struct gw_action *a;
 
 	p->steps = (uint32_t)plan->chain.length;
+	for (uint32_t i = 0; i < p->steps; i++)
+		v->entries[plan->chain.objects[i]]->later_count = p->steps - 1 - i;
 	p->path_bytes = plan->missing_bytes;
 	p->no_path = plan->falls_short;
 	p->start = plan->start;
@@ -239,12 +241,13 @@ static void carry_out(struct gw_board *b, struct policy *p, const struct view *v
 	gw_board_wake(b, p->pending_until_ns);
 }
 
-/* The swarm also hears of objects that it must not fetch. It serves what is stored of them. */
+/* The swarm also hears of stored objects that it must not fetch, and serves them. It hears of any other only when its
+ * turn has come, because its neighbours' deadlines count from then. */
 static void tell_swarm(struct gw_board *b, struct entry *e)
 {
 	struct gw_action *a;
 
-	if (e->told ? e->key == e->use.urgency : !e->mine && !e->use.is_own && !e->use.is_kept)
+	if (e->told ? e->key == e->use.urgency : !e->mine && !e->use.urgency)
 		return;
 	a = gw_actions_add(b->out, GW_ACT_TELL);
 	a->event = (struct gw_event){.kind = e->told && !e->use.urgency ? GW_EV_UNWANT : GW_EV_WANT,
@@ -254,6 +257,7 @@ static void tell_swarm(struct gw_board *b, struct entry *e)
 				     .manifest = &e->m,
 				     .raw = {e->raw, e->n},
 				     .key = e->use.urgency,
+				     .later_count = e->use.is_own ? e->later_count : 0,
 				     .supplier = e->supplied_ns ? e->supplier : 0};
 	e->told = 1;
 	e->key = e->use.urgency;

@@ -148,7 +148,7 @@ size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o)
 
 		n += gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run);
 	}
-	return n;
+	return gw_max_u64(n, o->later_count);
 }
 
 int gw_swarm_is_for_all(const struct gw_swarm *s, const struct object *o)

@@ -166,6 +166,7 @@ struct object {
 	const struct gw_swarm *swarm;
 	uint64_t policy_filter;	  /* of m.policy */
 	uint64_t supplier; /* as in WANT; it counts as a custodian */
+	uint32_t later_count; /* as in WANT */
 	uint64_t custodian_score; /* the lowest rendezvous score among this region's custodians, if they count */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */
@@ -441,7 +442,7 @@ void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object 
 int gw_swarm_is_custodian(const struct object *o, const struct peer *p);
 /* All who follow its run have it, or fetch it: the first version, or a recent step that leaps over no other. */
 int gw_swarm_is_for_all(const struct gw_swarm *s, const struct object *o);
-/* Objects of its run that are known here and lead to a later version. */
+/* Objects of its run that lead to a later version, including those whose turn has not come. */
 size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o);
 
 /* --- holdings.c: who has what --- */

@@ -206,6 +206,7 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 		waits_anew(s, o);
 	o->key = ev->key;
 	o->supplier = ev->supplier;
+	o->later_count = ev->later_count;
 	order_put(s, o);
 	o->change++;
 	o->reconsider = 1;

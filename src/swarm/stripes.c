@@ -69,7 +69,11 @@ static int is_aside(const struct gw_swarm *s, const struct object *o, const stru
 		return 0;
 	if (!h->answered)
 		return s->now >= answer_by;
-	return h->unknown ? s->now >= o->opened_ns + s->cfg.ask_timeout_ns : !gw_swarm_is_heard(s, h);
+	if (!h->unknown)
+		return !gw_swarm_is_heard(s, h);
+	/* A follower that is still fetching earlier patches takes this one up later. */
+	return s->now >= o->opened_ns + s->cfg.ask_timeout_ns &&
+	       (!gw_swarm_is_follower(o, h->peer) || gw_swarm_is_most_urgent(s, o));
 }
 
 /* Each of them fetches everything for itself then: said once. */

@@ -28,7 +28,8 @@
  * of reach, or have no part in the object are left out of the ranks; so are those who had none in the last one of that run,
  * until they ask for one. Rank k, where it hears of nobody at a stripe, asks the owner after k × silence, and takes over
  * after three times as long. From rank 3 on it waits four rounds of pieces more, two minutes at most, so that hundreds
- * seldom ask; if they do, all of them hear of claims.
+ * seldom ask; if they do, all of them hear of claims. A follower that does not know a patch yet keeps its rank while this host
+ * fetches something more urgent, because each host takes patches up as it finishes earlier ones.
  *
  * Yielding. Of two that claim a stripe the worse in rank leaves it to the other, unless that is far behind (Distrust), as an honest
  * owner on a busy machine may be. So who hears a new claim on its stripe from a neighbour that offers more than 64 pieces which it

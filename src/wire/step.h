@@ -135,6 +135,7 @@ struct gw_event {
 	uint64_t version;
 	uint64_t fingerprint[2];
 	uint64_t supplier;     /* of WANT: the first 8 bytes of the identity of a host of this region that stores it, or 0 */
+	uint32_t later_count;  /* of WANT: how many objects this host's engines need after it */
 	const struct gw_head *head;
 	const struct gw_manifest *manifest;
 	struct gw_member_record *record;
