@@ -234,6 +234,34 @@ START_TEST(steps_are_merged_unless_that_does_not_fit)
 }
 END_TEST
 
+static int open_unless_it_is_a_log(struct gw_fs *fs, const char *path, unsigned flags, struct gw_file **out)
+{
+	return flags != GW_OPEN_READ && strstr(path, "godwit-redo") ? GW_ENOSPACE : open_if_it_fits(fs, path, flags, out);
+}
+
+/* The first step is written as a whole model, and then the redo log of the second does not fit. */
+START_TEST(a_failed_update_frees_its_space)
+{
+	struct folders_life l;
+	struct gw_fs_ops ops;
+	struct gw_stat st;
+
+	begin(&l, disk);
+	go_to(&l, 0);
+	plain = l.fs->ops;
+	ops = *plain;
+	ops.open = open_unless_it_is_a_log;
+	l.fs->ops = &ops;
+	merged_patch_fits = 0;
+	ck_assert_int_eq(gw_folders_forward(l.folders, (const struct gw_patch *const *)patches + 1, 2, run, 2, &pool, NULL),
+			 GW_ENOSPACE);
+	l.fs->ops = plain;
+	ck_assert_int_eq(gw_fs_stat(l.fs, "/state/checkpoints/demo/next", &st), GW_ENOENT);
+	ck_assert_uint_eq(check_current(&l, &(struct promise){1, 0}), 0);
+	end(&l);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("crash/folders");
@@ -243,6 +271,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 600);
 	tcase_add_test(t, folders_cut_anywhere);
 	tcase_add_test(t, steps_are_merged_unless_that_does_not_fit);
+	tcase_add_test(t, a_failed_update_frees_its_space);
 	suite_add_tcase(s, t);
 	return s;
 }

@@ -554,6 +554,8 @@ int gw_folders_forward(struct gw_folders *f, const struct gw_patch *const *patch
 		err = write_forward(f, patches, n, next, pool, why);
 		if (!err)
 			err = gw_publish_move(f->fs, next, path, why);
+		if (err && err != GW_EINTR) /* It may be a whole model, and the disk may be full. */
+			(void)gw_disk_discard(f->fs, next);
 	}
 	if (!err)
 		err = set_current(f, name, why);
