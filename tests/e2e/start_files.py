@@ -6,11 +6,15 @@ from __future__ import annotations
 import http.server
 import json
 import os
+import runpy
 import shutil
+import socket
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
+from unittest import mock
 
 from common import BUILD, KEEP, TOP, main, series, together
 from demo import Engine
@@ -259,4 +263,20 @@ def stock_server() -> None:
         lab.wait("the server is resumed", 60, lambda: not server.is_paused)
 
 
-main(lambda: together(later_versions_and_runs, own_copies, island_of_two_hosts, stock_server))
+def busy_server() -> None:
+    """Its start is found although it closes a descriptor while they are being listed."""
+    module = runpy.run_path(f"{TOP}/contrib/engines/godwit_engines/start_files.py")
+    list_directory = Path.iterdir
+    with socket.create_server(("127.0.0.1", 0)) as server, mock.patch.object(time, "time_ns", return_value=10**18):
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        time.sleep(0.03)  # The start is rounded up by two ticks.
+        with mock.patch.object(Path, "iterdir", lambda path: [path / "999999", *list_directory(path)]):
+            assert module["server_start_ns"](url) < 10**18
+
+
+def test() -> None:
+    busy_server()
+    together(later_versions_and_runs, own_copies, island_of_two_hosts, stock_server)
+
+
+main(test)

@@ -27,6 +27,14 @@ def engine_start_ns() -> int:
     return int(os.environ[_STARTED])
 
 
+def _opened_at(descriptor: Path) -> str:
+    """A busy server closes descriptors while they are being listed."""
+    try:
+        return os.readlink(descriptor)
+    except FileNotFoundError:
+        return ""
+
+
 def server_start_ns(url: str) -> int:
     """When the process that listens at the URL's port was started, or the present if that process is not visible here."""
     sockets = set()
@@ -36,7 +44,7 @@ def server_start_ns(url: str) -> int:
                 sockets.add(f"socket:[{row[9]}]")
     for process in Path("/proc").glob("[0-9]*") if sockets else ():
         with contextlib.suppress(OSError):
-            if any(os.readlink(fd) in sockets for fd in (process / "fd").iterdir()):
+            if any(_opened_at(fd) in sockets for fd in (process / "fd").iterdir()):
                 ticks = int((process / "stat").read_text().rpartition(")")[2].split()[19]) + 2  # rounded up
                 return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + ticks * 10**9 // os.sysconf("SC_CLK_TCK")
     return time.time_ns()
