@@ -2,6 +2,7 @@
 engine computed at that moment: its text is the digest of the weights that went in. A request with "hold" waits halfway
 through, until `may_continue` is set."""
 import json
+import socket
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread
@@ -23,6 +24,7 @@ class Front(ThreadingHTTPServer):
 
     def end(self) -> None:
         self.shutdown()
+        self.socket.shutdown(socket.SHUT_RDWR)  # A child that another thread has just forked may still hold the socket.
         self.server_close()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
