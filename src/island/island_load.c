@@ -198,6 +198,9 @@ void gw_island_checkpoint_advanced(struct gw_island *i, const struct gw_digest *
 {
 	if (err) {
 		(void)snprintf(i->error, sizeof i->error, "cannot update the checkpoint directory for a reload: %.190s", text);
+		for (struct gw_island_engine *e = i->e; e < i->e + i->cfg.engines; e++)
+			if (e->load != GW_VERSION_NONE) /* It would ask again at once. */
+				gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS);
 		gw_island_put_stage_failed(i, step, err);
 	}
 	gw_island_wake(i, 0);

@@ -6,7 +6,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -139,6 +141,107 @@ def large_patches_bring_the_directory_forward_early() -> None:
         fleet.prove(5)
 
 
+def a_reload_takes_a_backlog_in_parts() -> None:
+    """The redo log of all the patches at once might not fit, and the host would then lose its only directory."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 5, density=0.1)
+        (host,) = fleet.islands
+        host.set("serve", disk_every="0")
+        host.set("limits", space=str(2 * model))
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        fleet.start_engine(host)
+        for number in range(1, 6):
+            fleet.wait_served(number - 1)
+            fleet.publish(versions[number])
+        fleet.wait_served(5)
+        fleet.engines.pop(host.name).kill()
+        host.stop()
+        host.start()  # It measures its disk at once.
+        host.wait_up()
+        fleet.start_engine(host, opaque=OPAQUE)
+        host.await_log("event=checkpoint_advanced", "version=5")
+        fleet.wait_served(5)
+        fleet.prove(5)
+        assert host.process.log.read_text().count("event=checkpoint_advanced") > 1
+
+
+def replace_an_earlier_directory(models: float) -> None:
+    """A new run leads CURRENT back to the base, and the directory of the old run then takes the room for a new one."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 2)
+        (host,) = fleet.islands
+        host.set("serve", checkpoint=str(versions[0]))
+        host.set("limits", space=str(int(models * model)))
+
+        def publish(run_name: str, number: int, directory: Path, *options: str) -> None:
+            lab.tools.json("seed", "publish", str(directory), "--run-name", run_name, "--version", str(number), *options,
+                           "--run", str(fleet.trainer.sockets))
+            fleet.folders[number] = directory
+
+        with peak_of(host.state) as peak:
+            fleet.start_mesh()
+            publish("first", 0, versions[0])
+            fleet.start_engine(host, opaque=OPAQUE)
+            fleet.wait_served(0)
+            publish("first", 1, versions[1])
+            fleet.wait_served(1)
+            host.stop()
+            host.start()  # It measures its disk at once.
+            host.wait_up()
+            fleet.wait_served(1)
+
+            engine = fleet.engines[host.name].process
+            engine.send(signal.SIGSTOP)
+            publish("second", 10, versions[0])
+            lab.wait("CURRENT leads to the base", 60, lambda: directory_version(host) == 10)
+            publish("second", 11, versions[2])
+            lab.wait("the step arrives", 60, lambda: host.holds(POLICY, 11))
+            engine.send(signal.SIGCONT)
+            fleet.wait_served(11)
+            fleet.prove(11)
+            assert not host.log_has("event=checkpoint_stuck")
+
+            fleet.engines.pop(host.name).kill()
+            publish("third", 20, versions[0])
+            lab.wait("CURRENT leads to the base again", 60, lambda: directory_version(host) == 20)
+            (other, _), _ = synthesise(lab, "other", 1, seed=2)
+            publish("fourth", 30, other, "--anchor", "--as-is")
+            lab.wait("the anchor is unpacked", 60, lambda: directory_version(host) == 30)
+        assert peak[0] <= models * model, peak[0] / model
+
+
+def an_earlier_directory_gives_way_to_a_reload() -> None:
+    replace_an_earlier_directory(2)
+
+
+def an_earlier_directory_gives_way_to_an_anchor() -> None:
+    """Two directories fit, but not with an anchor."""
+    replace_an_earlier_directory(2.4)
+
+
+def a_reload_without_room_is_tried_once_a_second() -> None:
+    """The engine serves its old version meanwhile. A slow machine can only make the attempts fewer."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 1)
+        (host,) = fleet.islands
+        host.set("serve", checkpoint=str(versions[0]))
+        host.set("limits", space=str(model // 2))
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        fleet.start_engine(host, opaque=OPAQUE)
+        fleet.wait_served(0)
+
+        def attempts() -> int:
+            return host.process.log.read_text().count("event=checkpoint_stuck")
+
+        began = time.monotonic()
+        fleet.publish(versions[1])
+        lab.wait("it is tried again", 60, lambda: attempts() >= 3)
+        assert attempts() <= time.monotonic() - began + 1, attempts()
+        fleet.prove(0)
+
+
 def a_host_with_less_says_so_and_fetches_nothing() -> None:
     with User(BUILD / "tools/godwit") as user:
         token, versions = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"], series("lr1e-6/bf16", 2)
@@ -163,4 +266,6 @@ def a_host_with_less_says_so_and_fetches_nothing() -> None:
 
 if __name__ == "__main__":
     main(lambda: apart(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
-                       large_patches_bring_the_directory_forward_early, a_host_with_less_says_so_and_fetches_nothing))
+                       large_patches_bring_the_directory_forward_early, a_reload_takes_a_backlog_in_parts,
+                       an_earlier_directory_gives_way_to_a_reload, an_earlier_directory_gives_way_to_an_anchor,
+                       a_reload_without_room_is_tried_once_a_second, a_host_with_less_says_so_and_fetches_nothing))

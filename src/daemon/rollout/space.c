@@ -306,6 +306,11 @@ int gw_space_fits_directory(const struct gw_space *s)
 	return !s || minus(allowance(s), s->usage.used) >= tenths(s, DIRECTORY);
 }
 
+int gw_space_allows_own_directory(const struct gw_space *s)
+{
+	return !s || allowance(s) >= tenths(s, NEEDED_WITHOUT_BASE);
+}
+
 /* An update in place needs their merged patch and its redo log, which together are up to five times as large, and the
  * store leaves half of the room for that. A disk that something else has filled is no reason to write a model. */
 int gw_space_fits_held_patches(const struct gw_space *s, uint64_t bytes)

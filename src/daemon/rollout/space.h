@@ -35,6 +35,8 @@ struct gw_space_figures gw_space_figures(const struct gw_space *s);
 
 /* Whether another checkpoint directory can be written now. */
 int gw_space_fits_directory(const struct gw_space *s);
+/* Whether the allowance is what a host needs for a directory of its own, whatever takes the room now. */
+int gw_space_allows_own_directory(const struct gw_space *s);
 /* Whether patches of so many bytes may wait for the next update of the directory. They take disk space until then, even
  * if the store has evicted them. */
 int gw_space_fits_held_patches(const struct gw_space *s, uint64_t bytes);

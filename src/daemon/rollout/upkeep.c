@@ -27,6 +27,7 @@ struct build {
 	size_t trail_n;
 	int load, anew;
 	int lacks_room; /* for a second directory */
+	int must_sweep; /* The directory before CURRENT goes first. */
 	struct gw_diag why;
 };
 
@@ -137,6 +138,12 @@ static int must_replace_directory(const struct gw_upkeep *u, const struct gw_man
 	return anchor && has_own_directory(u) && !gw_space_fits_second_anchor(u->space, anchor);
 }
 
+/* The directory before CURRENT may take the room that the anchor needs, also while CURRENT leads to the base. */
+static int must_sweep_for(const struct gw_upkeep *u, const struct gw_manifest *anchor)
+{
+	return !gw_space_fits_directory(u->space) || (anchor && !gw_space_fits_second_anchor(u->space, anchor));
+}
+
 /* The present directory goes first, unless it is that of the anchor or will stay CURRENT. */
 static void make_room(const struct build *b)
 {
@@ -176,6 +183,8 @@ static int make_work(struct gw_job *job, unsigned worker)
 	/* Known before the folder shows, since an engine may start from it at once. */
 	if (!err)
 		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
+	if (!err && b->must_sweep)
+		gw_folders_sweep(b->upkeep->folders);
 	if (!err && b->lacks_room)
 		make_room(b);
 	if (!err)
@@ -212,13 +221,15 @@ static void make_done(struct gw_job *job, int err)
 
 int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew)
 {
+	const struct gw_manifest *manifest = gw_board_manifest(gw_node_board(u->env->node), &anchor->id, NULL);
 	struct build *b = u->building ? NULL : calloc(1, sizeof *b);
 
 	if (!b)
 		return GW_EAGAIN;
 	b->anchor = anchor;
 	b->anew = anew;
-	b->lacks_room = must_replace_directory(u, gw_board_manifest(gw_node_board(u->env->node), &anchor->id, NULL));
+	b->lacks_room = must_replace_directory(u, manifest);
+	b->must_sweep = must_sweep_for(u, manifest);
 	b->upkeep = u;
 	u->waits = !gw_arrival_claim(u->arrival);
 	if (u->waits) {
@@ -244,7 +255,7 @@ static void arrival_idle(void *ctx)
 
 void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
-	if (!gw_space_fits_directory(u->space)) /* The directory before CURRENT may take the room that the anchor needs. */
+	if (must_sweep_for(u, anchor))
 		gw_upkeep_sweep(u);
 	if (!must_replace_directory(u, anchor))
 		gw_arrival_follow(u->arrival, anchor);
@@ -340,6 +351,8 @@ static int write_forward(struct build *b, struct gw_patch *const *patches, const
 	const int from_base = gw_folders_current_is_base(folders);
 	int err;
 
+	if (b->must_sweep)
+		gw_folders_sweep(folders);
 	if (b->lacks_room && from_base)
 		return gw_diag_set(&b->why, GW_ENOSPACE,
 				   "the disk has no room for a checkpoint of its own, which an engine needs if it cannot "
@@ -435,13 +448,13 @@ static size_t count_fitting(const struct gw_upkeep *u)
 /* The trail becomes the job's. 0 where it cannot be done now. */
 static int forward(struct gw_upkeep *u, int load)
 {
-	const int lacks_room = !gw_space_fits_directory(u->space);
+	const int lacks_room = !gw_space_fits_directory(u->space), from_base = gw_folders_current_is_base(u->folders);
 	struct build *b;
 
 	if (u->building)
 		return 0;
 	align(u);
-	if (lacks_room && !load) /* The next step then does not lead on, and the rest is taken from the store again. */
+	if (lacks_room && !from_base) /* The next step or the reload then takes the rest from the store again. */
 		cut_trail(u, gw_max_u64(count_fitting(u), 1));
 	b = u->trail_n ? calloc(1, sizeof *b) : NULL;
 
@@ -452,7 +465,9 @@ static int forward(struct gw_upkeep *u, int load)
 		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
 	b->trail_n = u->trail_n;
 	b->load = load;
-	b->lacks_room = lacks_room;
+	/* The room is then taken by an earlier directory, or was when the disk was last measured. */
+	b->must_sweep = lacks_room && from_base && (gw_folders_has_old(u->folders) || gw_space_allows_own_directory(u->space));
+	b->lacks_room = lacks_room && !b->must_sweep;
 	if (!b->trail || submit(u, b, forward_work, forward_done)) {
 		free(b->trail);
 		free(b);

@@ -17,7 +17,7 @@ struct gw_upkeep_hooks {
 	void *ctx;
 	/* The folder of an anchor is there, or why not. It is the callee's. */
 	void (*made)(void *ctx, struct gw_held *anchor, int err, const char *text);
-	/* CURRENT is of the version that gw_upkeep_load was asked for, or why not. */
+	/* CURRENT has reached or approached the version that gw_upkeep_load was asked for, or why not. */
 	void (*ready)(void *ctx, const struct gw_digest *step, int err, const char *text);
 	/* CURRENT has come or gone for another reason. */
 	void (*changed)(void *ctx);
