@@ -306,9 +306,11 @@ int gw_space_fits_directory(const struct gw_space *s)
 	return !s || minus(allowance(s), s->usage.used) >= tenths(s, DIRECTORY);
 }
 
-int gw_space_allows_own_directory(const struct gw_space *s)
+int gw_space_measure_room_for_directory(const struct gw_env *env, uint64_t model_bytes)
 {
-	return !s || allowance(s) >= tenths(s, NEEDED_WITHOUT_BASE);
+	const struct gw_space now = {.env = env, .usage = measure(env), .model_bytes = model_bytes};
+
+	return gw_space_fits_directory(&now);
 }
 
 /* An update in place needs their merged patch and its redo log, which together are up to five times as large, and the

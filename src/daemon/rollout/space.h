@@ -5,7 +5,7 @@
  * limits.space. It therefore does not change when the host itself writes or deletes. From the allowance and the model's
  * size follow whether the host may fetch at all, how large its store may grow, and what it does for its region.
  *
- * Call everything on the loop's thread. All functions but the first take NULL for a host without a limit.
+ * Call everything that takes a gw_space on the loop's thread. NULL stands for a host without a limit.
  */
 #ifndef GW_DAEMON_SPACE_H
 #define GW_DAEMON_SPACE_H
@@ -35,8 +35,8 @@ struct gw_space_figures gw_space_figures(const struct gw_space *s);
 
 /* Whether another checkpoint directory can be written now. */
 int gw_space_fits_directory(const struct gw_space *s);
-/* Whether the allowance is what a host needs for a directory of its own, whatever takes the room now. */
-int gw_space_allows_own_directory(const struct gw_space *s);
+/* The same by a new measurement. This one walks the state directory, so call it on a worker. */
+int gw_space_measure_room_for_directory(const struct gw_env *env, uint64_t model_bytes);
 /* Whether patches of so many bytes may wait for the next update of the directory. They take disk space until then, even
  * if the store has evicted them. */
 int gw_space_fits_held_patches(const struct gw_space *s, uint64_t bytes);

@@ -28,6 +28,7 @@ struct build {
 	int load, anew;
 	int lacks_room; /* for a second directory */
 	int must_sweep; /* The directory before CURRENT goes first. */
+	uint64_t model_bytes;
 	struct gw_diag why;
 };
 
@@ -351,8 +352,10 @@ static int write_forward(struct build *b, struct gw_patch *const *patches, const
 	const int from_base = gw_folders_current_is_base(folders);
 	int err;
 
-	if (b->must_sweep)
+	if (b->lacks_room && from_base) { /* An earlier directory may take the room, or has only just gone. */
 		gw_folders_sweep(folders);
+		b->lacks_room = !gw_space_measure_room_for_directory(b->upkeep->env, b->model_bytes);
+	}
 	if (b->lacks_room && from_base)
 		return gw_diag_set(&b->why, GW_ENOSPACE,
 				   "the disk has no room for a checkpoint of its own, which an engine needs if it cannot "
@@ -465,9 +468,8 @@ static int forward(struct gw_upkeep *u, int load)
 		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
 	b->trail_n = u->trail_n;
 	b->load = load;
-	/* The room is then taken by an earlier directory, or was when the disk was last measured. */
-	b->must_sweep = lacks_room && from_base && (gw_folders_has_old(u->folders) || gw_space_allows_own_directory(u->space));
-	b->lacks_room = lacks_room && !b->must_sweep;
+	b->lacks_room = lacks_room;
+	b->model_bytes = gw_space_figures(u->space).model;
 	if (!b->trail || submit(u, b, forward_work, forward_done)) {
 		free(b->trail);
 		free(b);
