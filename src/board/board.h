@@ -157,6 +157,7 @@ const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i);
 struct gw_board_stored {
 	const struct gw_manifest *manifest;
 	int whole, needed; /* needed: on this host's way, or kept for newcomers */
+	int is_ahead;	   /* It is needed only as a later object of this host's chain, and not as the first. */
 };
 /* Walks them: *at starts at 0; 0 ends. */
 int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored *out);

@@ -133,6 +133,12 @@ static int may_be_at(const struct gw_board *b, const struct entry *e)
 	return 0;
 }
 
+static int is_ahead(const struct gw_board *b, const struct entry *e)
+{
+	return e->use.is_own && !e->use.is_kept && !e->use.is_source && e->m.kind != GW_KIND_ADAPTER &&
+	       !may_be_at(b, e) && gw_board_next_step(b, e->m.policy) != &e->m;
+}
+
 int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored *out)
 {
 	const struct gw_map_entry *me;
@@ -145,6 +151,7 @@ int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored
 		out->manifest = &e->m;
 		out->whole = e->whole;
 		out->needed = e->use.is_own || e->use.is_kept || e->use.is_source || may_be_at(b, e);
+		out->is_ahead = is_ahead(b, e);
 		return 1;
 	}
 	return 0;

@@ -126,7 +126,8 @@ static int is_superseded(const struct gw_node *n, const struct gw_manifest *m)
 	return order ? order < 0 : m->to < h->anchors[0].to;
 }
 
-static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
+/* An object that another host has asked for stays for `busy_ns`. */
+static int take_stock(struct gw_node *n, uint64_t now, uint64_t busy_ns, struct stock *s)
 {
 	const int believes_publisher = gw_stall_observe(&n->disowned, n->disowned.has_work, 0, now) >= DISOWNED_NS;
 	struct gw_swarm_totals all;
@@ -151,7 +152,7 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		}
 		if (!err && !all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
-		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
+		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + busy_ns))
 			err = note(s, &o, is_superseded(n, o.manifest));
 	}
 	(void)gw_stall_observe(&n->disowned, any_disowned, 0, now);
@@ -171,6 +172,18 @@ static int collect(struct gw_node *n, struct stock *s, uint64_t low)
 		s->count--;
 		err = gw_node_tell(n, &ev, GW_KEY_NODE);
 	}
+	return err;
+}
+
+/* The later objects of the chain have filled the disk, and none is of use until the first is stored and served. */
+static int collect_ahead(struct gw_node *n)
+{
+	struct gw_board_stored o;
+	int err = 0;
+
+	for (size_t at = 0; !err && gw_board_stored(n->board, &at, &o);)
+		if (o.is_ahead && !is_newest_here(n, o.manifest))
+			err = gw_node_tell(n, &(struct gw_event){.kind = GW_EV_COLLECT, .object = o.manifest->id}, GW_KEY_NODE);
 	return err;
 }
 
@@ -247,14 +260,17 @@ static int leave_room(struct gw_node *n, struct stock *s)
 
 int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 {
+	const int is_small_and_full = n->is_small && is_full(n, ev);
 	struct stock s = {0};
 	int err;
 
 	if (!is_due(n, ev))
 		return 0;
 	n->keep_ns = ev->now_ns + GW_NODE_KEEP_EVERY;
-	err = take_stock(n, ev->now_ns, &s);
-	if (!err && is_full(n, ev))
+	err = take_stock(n, ev->now_ns, is_small_and_full ? 0 : BUSY_NS, &s);
+	if (!err && is_small_and_full && !s.n)
+		err = collect_ahead(n);
+	else if (!err && is_full(n, ev))
 		err = collect(n, &s, s.bytes / 8 * LOW_EIGHTHS);
 	else if (!err && s.bytes > store_limit(n))
 		err = collect(n, &s, store_limit(n) / 8 * LOW_EIGHTHS);

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import re
 import shutil
@@ -115,7 +116,10 @@ def run_plan(plan, root, arguments):
     except Exception:
         for host in fleet.hosts.values():
             reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]
-            sizes = [f"{file.lstat().st_size:9} {file}" for file in sorted((host.directory / "state").rglob("*"))]
+            sizes = []
+            for file in sorted((host.directory / "state").rglob("*")):
+                with contextlib.suppress(FileNotFoundError):  # The daemon is still running.
+                    sizes.append(f"{file.lstat().st_size:9} {file}")
             (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
         raise
     for exchange in clients.exchanges:

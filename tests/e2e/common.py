@@ -47,6 +47,11 @@ def together(*stories: Callable[[], None]) -> None:
         done.result()
 
 
+def with_mount(script: str) -> list[str]:
+    """What starts a command after the script has run in a mount namespace of its own."""
+    return ["unshare", "--map-root-user", "--mount", "sh", "-ec", f'{script}; exec "$@"', "-"]
+
+
 def apart(*stories: Callable[[], None]) -> None:
     """Like together(), for stories that let Godwit choose ports. Such a port is free while its daemon restarts, and any other
     story could take it, so each gets a network namespace. Where there are none, all such stories on the machine take turns."""

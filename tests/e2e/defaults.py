@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
-from common import BUILD, KEEP, TOP, apart, main, series
+from common import BUILD, KEEP, TOP, apart, main, series, with_mount
 
 sys.path[:0] = [str(TOP / "tests/gate"), str(TOP / "contrib/python")]
 from client import ask, body_of  # noqa: E402
@@ -27,11 +27,6 @@ from versions import write  # noqa: E402
 from mesh import Lab  # noqa: E402
 
 POLICY, MIB = "tiny", 1 << 20
-
-
-def with_mount(script: str) -> list[str]:
-    """What starts a command after the script has run in a mount namespace of its own."""
-    return ["unshare", "--map-root-user", "--mount", "sh", "-ec", f'{script}; exec "$@"', "-"]
 
 
 def budgets_follow_the_control_group() -> None:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from common import BUILD, KEEP, apart, main, series
+from common import BUILD, KEEP, apart, main, series, with_mount
 from fleet import POLICY, Fleet
 from mesh import Host, Lab
 from procs import run, wait_for
@@ -50,8 +50,8 @@ def peak_of(root: Path) -> Iterator[list[int]]:
         thread.join()
 
 
-def synthesise(lab: Lab, name: str, steps: int, seed: int = 1, density: float = 0.005) -> tuple[list[Path], int]:
-    done = run([lab.tools.synth, str(lab.root / name), "--bytes", "16M", "--steps", str(steps), "--density", str(density),
+def synthesise(lab: Lab, name: str, steps: int, seed: int = 1, density: float = 0.005, size: str = "16M") -> tuple[list[Path], int]:
+    done = run([lab.tools.synth, str(lab.root / name), "--bytes", size, "--steps", str(steps), "--density", str(density),
                 "--seed", str(seed)])
     assert not done.returncode, done.stderr
     return [lab.root / name / f"v{i}" for i in range(steps + 1)], bytes_below(lab.root / name / "v0")
@@ -65,6 +65,12 @@ def directory_version(host: Host) -> int | None:
 
 def has_anchor(host: Host) -> bool:
     return any(o["kind"] == "anchor" and o["have"] for o in host.objects(POLICY))
+
+
+def start_on_disk_of(host: Host, size: int) -> None:
+    """The daemon gets a copy of its state on a file system of that size, which only it can see."""
+    host.before = with_mount(f"cd {host.state}; mount -t tmpfs -o size={size} none {host.state}; cp -a . {host.state}; cd /")
+    host.start()
 
 
 def a_host_with_a_base_stays_within_three_tenths() -> None:
@@ -158,7 +164,6 @@ def a_reload_takes_a_backlog_in_parts() -> None:
         fleet.engines.pop(host.name).kill()
         host.stop()
         host.start()  # It measures its disk at once.
-        host.wait_up()
         fleet.start_engine(host, opaque=OPAQUE)
         host.await_log("event=checkpoint_advanced", "version=5")
         fleet.wait_served(5)
@@ -189,7 +194,6 @@ def replace_an_earlier_directory(models: float) -> None:
             fleet.wait_served(1)
             host.stop()
             host.start()  # It measures its disk at once.
-            host.wait_up()
             fleet.wait_served(1)
 
             engine = fleet.engines[host.name].process
@@ -243,6 +247,64 @@ def a_reload_without_room_is_tried_once_a_second() -> None:
         fleet.prove(0)
 
 
+def later_patches_give_way_to_the_next_on_a_full_disk() -> None:
+    """The host needs every one of them, but stages none until it has stored the newest head."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 6, density=0.3)
+        (host,) = fleet.islands
+        host.set("serve", checkpoint=str(versions[0]))
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        fleet.current(host)
+        host.stop()
+        start_on_disk_of(host, model * 5 // 4)
+        for version in versions[1:6]:
+            fleet.publish(version)
+        lab.wait("the patches arrive", 60, lambda: all(host.holds(POLICY, number) for number in range(1, 6)))
+        assert host.process.popen
+        disk = Path(f"/proc/{host.process.popen.pid}/root{host.state}")
+        with (disk / "ballast").open("wb", buffering=0) as ballast, contextlib.suppress(OSError):
+            while ballast.write(bytes(4096)):
+                pass
+        fleet.publish(versions[6])
+        host.await_log("no space left")
+        fleet.start_engine(host)
+        fleet.wait_served(6, 180)
+        fleet.prove(6)
+
+
+def what_a_killed_update_has_left_gives_way_to_an_anchor() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 1)
+        (host,) = fleet.islands
+        fleet.start_mesh()
+        host.stop()
+        leftover = host.state / "checkpoints" / POLICY / "next"
+        leftover.mkdir(parents=True)
+        (leftover / "model.safetensors").write_bytes(os.urandom(model * 3 // 2))
+        start_on_disk_of(host, 2 * model + (256 << 10))
+        fleet.publish(versions[0])
+        host.await_log("event=checkpoint_ready")
+
+
+def a_directory_gives_way_to_the_anchor_of_a_smaller_model() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 1)
+        (smaller, _), smaller_model = synthesise(lab, "smaller", 1, seed=2, size="11M")
+        assert 0.62 < smaller_model / model < 0.71, "two directories of its size and its anchor must fit, but not beside the old one"
+        (host,) = fleet.islands
+        host.set("limits", space=str(2 * model))
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        lab.wait("only the directory is left", 60, lambda: directory_version(host) == 0 and not has_anchor(host))
+        host.stop()
+        host.start()  # It measures its disk at once.
+        with peak_of(host.state) as peak:
+            fleet.trainer.publish(POLICY, smaller, anchor=True, as_is=True)
+            lab.wait("the directory is replaced", 60, lambda: directory_version(host) == 1)
+        assert peak[0] <= 2 * model, peak[0] / model
+
+
 def a_host_with_less_says_so_and_fetches_nothing() -> None:
     with User(BUILD / "tools/godwit") as user:
         token, versions = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"], series("lr1e-6/bf16", 2)
@@ -265,8 +327,18 @@ def a_host_with_less_says_so_and_fetches_nothing() -> None:
         wait_for("the patch arrives", 60, lambda: any(Path(host["state"], "objects").iterdir()), [])
 
 
+def test() -> None:
+    stories = [a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
+               large_patches_bring_the_directory_forward_early, a_reload_takes_a_backlog_in_parts,
+               an_earlier_directory_gives_way_to_a_reload, an_earlier_directory_gives_way_to_an_anchor,
+               a_reload_without_room_is_tried_once_a_second, a_directory_gives_way_to_the_anchor_of_a_smaller_model,
+               a_host_with_less_says_so_and_fetches_nothing]
+    if run([*with_mount("true"), "true"]).returncode:
+        print("NOT RUN: disks that really fill, because no mount namespace can be made here")
+    else:
+        stories += [later_patches_give_way_to_the_next_on_a_full_disk, what_a_killed_update_has_left_gives_way_to_an_anchor]
+    apart(*stories)
+
+
 if __name__ == "__main__":
-    main(lambda: apart(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
-                       large_patches_bring_the_directory_forward_early, a_reload_takes_a_backlog_in_parts,
-                       an_earlier_directory_gives_way_to_a_reload, an_earlier_directory_gives_way_to_an_anchor,
-                       a_reload_without_room_is_tried_once_a_second, a_host_with_less_says_so_and_fetches_nothing))
+    main(test)

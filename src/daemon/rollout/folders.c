@@ -42,6 +42,7 @@ struct gw_folders {
 	char before[NAME_BYTES];  /* what it named before, still there; or empty */
 	int is_base;              /* `current` is a link to the base */
 	int is_unfinished;        /* `current` is still being changed in place, under the name "next" */
+	int has_leftovers;        /* An earlier process has stopped while it wrote a directory. */
 };
 
 static void name_of(char name[NAME_BYTES], const uint8_t run[16], uint64_t version)
@@ -148,8 +149,10 @@ static int look_at(void *ctx, const char *name)
 	uint8_t run[16];
 	int err;
 
-	if (!parse(name, run, &version))
+	if (!parse(name, run, &version)) {
+		l->f->has_leftovers |= name[0] == '.' || !strcmp(name, "next") || strstr(name, PATCH_SUFFIX);
 		return 0;
+	}
 	err = inode_of(l->f, name, &inode);
 	if (err)
 		return err == GW_ENOENT ? 0 : err;
@@ -733,12 +736,12 @@ void gw_folders_clear(struct gw_folders *f)
 
 int gw_folders_has_old(const struct gw_folders *f)
 {
-	return f->before[0] != 0;
+	return f->before[0] || (f->has_leftovers && !f->is_unfinished);
 }
 
 void gw_folders_sweep(struct gw_folders *f)
 {
 	f->before[0] = 0;
-	if (f->current[0])
-		(void)gw_fs_list(f->fs, f->dir, remove_one, f);
+	f->has_leftovers = 0;
+	(void)gw_fs_list(f->fs, f->dir, remove_one, f);
 }

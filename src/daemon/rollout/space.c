@@ -26,10 +26,11 @@ enum {
 	DIRECTORY = 11,
 };
 
-enum { DEPTH_MAX = 4, BLOCK_BYTES = 512 };
+enum { CHECKPOINT_DEPTH = 2, DEPTH_MAX = 4, BLOCK_BYTES = 512 };
 
 struct usage {
 	uint64_t used, free;
+	uint64_t largest_checkpoint; /* It may hold an earlier model of another size. */
 };
 
 struct gw_space {
@@ -55,7 +56,7 @@ struct walk {
 	struct gw_fs *fs;
 	const char *dir;
 	unsigned depth;
-	uint64_t *bytes;
+	struct usage *usage;
 };
 
 /* It counts blocks, because an object that is still arriving has holes. It follows no link, so a base does not count.
@@ -67,9 +68,14 @@ static int add_entry(void *ctx, const char *name)
 	struct stat st;
 
 	if (path && !lstat(path, &st)) {
-		*w->bytes += (uint64_t)st.st_blocks * BLOCK_BYTES;
+		const uint64_t before = w->usage->used;
+
+		w->usage->used += (uint64_t)st.st_blocks * BLOCK_BYTES;
 		if (S_ISDIR(st.st_mode) && w->depth < DEPTH_MAX)
-			(void)gw_fs_list(w->fs, path, add_entry, &((struct walk){w->fs, path, w->depth + 1, w->bytes}));
+			(void)gw_fs_list(w->fs, path, add_entry, &((struct walk){w->fs, path, w->depth + 1, w->usage}));
+		if (S_ISDIR(st.st_mode) && w->depth == CHECKPOINT_DEPTH)
+			w->usage->largest_checkpoint =
+				gw_max_u64(w->usage->largest_checkpoint, w->usage->used - before);
 	}
 	free(path);
 	return 0;
@@ -82,7 +88,7 @@ static struct usage measure(const struct gw_env *env)
 	struct usage u = {.free = UINT64_MAX / 4};
 	struct statvfs fs;
 
-	(void)gw_fs_list(env->fs, state, add_entry, &((struct walk){env->fs, state, 0, &u.used}));
+	(void)gw_fs_list(env->fs, state, add_entry, &((struct walk){env->fs, state, 0, &u}));
 	if (!statvfs(state, &fs) && fs.f_blocks)
 		u.free = gw_min_u64((uint64_t)fs.f_bavail * fs.f_frsize, u.free);
 	return u;
@@ -209,6 +215,16 @@ static void judge(struct gw_space *s, const struct gw_manifest *next)
 		s->refusal[0] = 0;
 }
 
+/* The first incomplete object is closed for a while after a failed write, and later ones would then take its room. */
+static int waits_for_front(const struct gw_space *s, const struct gw_manifest *m)
+{
+	const struct gw_digest *id = served_policy(s).front;
+	struct gw_swarm_object front;
+
+	return is_small(s) && id && !gw_digest_equal(id, &m->id) &&
+	       !gw_swarm_object(gw_node_swarm(s->env->node), id, &front) && !front.is_open;
+}
+
 /* If the whole chain to the newest version does not fit, it is fetched one object at a time. */
 static int has_room_for(const struct gw_space *s, const struct gw_manifest *m, const struct gw_manifest *next)
 {
@@ -220,6 +236,8 @@ static int has_room_for(const struct gw_space *s, const struct gw_manifest *m, c
 		return s->model_bytes && !is_small(s); /* It is for other hosts. */
 	if (s->refusal[0] || m == next)
 		return !s->refusal[0];
+	if (waits_for_front(s, m))
+		return 0;
 	return served_policy(s).path_bytes + (next->kind == GW_KIND_ANCHOR ? s->model_bytes : 0) <=
 	       minus(allowance(s), s->usage.used);
 }
@@ -327,7 +345,8 @@ int gw_space_fits_anchor(const struct gw_space *s)
 
 int gw_space_fits_second_anchor(const struct gw_space *s, const struct gw_manifest *anchor)
 {
-	return !s || allowance(s) >= s->model_bytes + tenths(s, DIRECTORY) + anchor->object_bytes;
+	return !s || allowance(s) >= gw_max_u64(s->model_bytes, s->usage.largest_checkpoint) + tenths(s, DIRECTORY) +
+					     anchor->object_bytes;
 }
 
 int gw_space_new(struct gw_space **out, const struct gw_env *env, struct gw_objects *objects)

@@ -258,7 +258,9 @@ void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
 	if (must_sweep_for(u, anchor))
 		gw_upkeep_sweep(u);
-	if (!must_replace_directory(u, anchor))
+	if (must_replace_directory(u, anchor))
+		cut_trail(u, 0); /* Open patches take the anchor's room, and the directory will not need them. */
+	else
 		gw_arrival_follow(u->arrival, anchor);
 }
 

@@ -514,6 +514,22 @@ START_TEST(a_full_disk_gives_up_an_eighth)
 }
 END_TEST
 
+START_TEST(a_full_small_disk_does_not_wait_for_other_hosts)
+{
+	struct gw_msg get = {.type = GW_MSG_piece_get, .u.piece_get.bytes = MIB};
+	struct bench b;
+
+	begin(&b, 3);
+	fill_store(&b);
+	gw_node_limit_space(b.n, UINT64_MAX, 1);
+	memcpy(get.u.piece_get.object, objects[0].id.b, 32);
+	step(&b, &(struct gw_event){.kind = GW_EV_MSG, .host = 2, .msg = &get});
+	step(&b, &(struct gw_event){.kind = GW_EV_OBJECT_FAILED, .err = GW_ENOSPACE});
+	ck_assert_int_eq(oldest_dropped(&b, 0), OBJECTS / 8);
+	end(&b);
+}
+END_TEST
+
 START_TEST(a_full_disk_waits_until_the_store_is_known)
 {
 	struct gw_event full = {.kind = GW_EV_DISK_FULL};
@@ -551,6 +567,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_store_over_its_mark_is_emptied_to_seven_eighths);
 	tcase_add_test(t, what_somebody_asks_for_stays_a_minute);
 	tcase_add_test(t, a_full_disk_gives_up_an_eighth);
+	tcase_add_test(t, a_full_small_disk_does_not_wait_for_other_hosts);
 	tcase_add_test(t, a_full_disk_waits_until_the_store_is_known);
 	suite_add_tcase(s, t);
 	return s;
