@@ -5,6 +5,7 @@ size of the disk, and a thread watches what the state directory really takes."""
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import signal
 import threading
@@ -258,9 +259,9 @@ def later_patches_give_way_to_the_next_on_a_full_disk() -> None:
         fleet.current(host)
         host.stop()
         start_on_disk_of(host, model * 5 // 4)
-        for version in versions[1:6]:
-            fleet.publish(version)
-        lab.wait("the patches arrive", 60, lambda: all(host.holds(POLICY, number) for number in range(1, 6)))
+        for number in range(1, 6):
+            fleet.publish(versions[number])
+            lab.wait("the patch arrives", 60, functools.partial(host.holds, POLICY, number))
         assert host.process.popen
         disk = Path(f"/proc/{host.process.popen.pid}/root{host.state}")
         with (disk / "ballast").open("wb", buffering=0) as ballast, contextlib.suppress(OSError):

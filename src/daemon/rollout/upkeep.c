@@ -254,14 +254,25 @@ static void arrival_idle(void *ctx)
 		make_done(&u->building->job, GW_EINTR);
 }
 
+/* Open patches take room even after their eviction. They stay if they can, because the plan may return to patches. */
+static int is_trail_in_the_way(const struct gw_upkeep *u, const struct gw_manifest *anchor)
+{
+	const struct gw_space_figures disk = gw_space_figures(u->space);
+	uint64_t bytes = disk.model + anchor->object_bytes;
+
+	for (size_t i = 0; i < u->trail_n; i++)
+		bytes += u->trail[i]->patch.n;
+	return bytes > disk.allowance / 100 * 99; /* The rest is for the daemon's small files. */
+}
+
 void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
 	if (must_sweep_for(u, anchor))
 		gw_upkeep_sweep(u);
-	if (must_replace_directory(u, anchor))
-		cut_trail(u, 0); /* Open patches take the anchor's room, and the directory will not need them. */
-	else
+	if (!must_replace_directory(u, anchor))
 		gw_arrival_follow(u->arrival, anchor);
+	else if (is_trail_in_the_way(u, anchor))
+		cut_trail(u, 0);
 }
 
 /* --- older folders --- */
