@@ -21,6 +21,7 @@ from procs import run
 
 V = series("lr1e-6/bf16", 4)
 POOL, TOKEN, ENGINE_REQUESTS = 17620, "0123456789abcdef-pool", 8
+BODY_MAX, TUNNEL_MEMORY = 16 << 20, 8 << 20
 LONG = "a prompt that fills a block of the cache " * 5
 
 
@@ -38,7 +39,8 @@ class Story:
         self.fleet.trainer.set("pool", listen=f"{self.address[0]}:{POOL}", token_file=str(token), root=str(self.root), wait="200ms",
                                engine_requests=str(ENGINE_REQUESTS), requests=str(2 * ENGINE_REQUESTS + 3),
                                update_share="50", update_timeout="8s")
-        self.fleet.trainer.set("limits", tunnel_memory="8M")
+        self.fleet.trainer.set("gate", body_max=str(BODY_MAX))
+        self.fleet.trainer.set("limits", tunnel_memory=str(TUNNEL_MEMORY))
         for host in self.fleet.islands:
             open_gate(host)
             host.set("gate", kind="vllm" if host is self.v else "sglang", token_file=str(token))
@@ -127,12 +129,19 @@ class Story:
         assert any(body.get("text") == pattern(3 << 20) for server in self.servers.values() for body, _ in server.seen)
 
     def a_client_that_does_not_read_holds_up_only_itself(self) -> None:
-        size, server = 48 << 20, self.servers[self.ask("/generate", {}, X_Session_Id="slow").headers["policy-island"]]
-        before, slow = server.sent, self.send("/generate", {"size": size}, X_Session_Id="slow")
-        self.lab.wait("the reply begins", 60, lambda: server.sent > before + (1 << 20))
-        for _ in range(20):
-            self.ask("/generate", {}, X_Session_Id="slow")
-        assert server.sent < before + size, "the whole reply was buffered on its way"
+        """The pool holds up to gate.body_max of a reply. The rest waits in the tunnel, in the send buffers of the
+        engine and the pool, and in the gate's receive buffer. The client's buffer grows only when it reads."""
+        receive, send = (int(Path(f"/proc/sys/net/ipv4/tcp_{name}").read_text().split()[2]) for name in ("rmem", "wmem"))
+        size = (BODY_MAX + TUNNEL_MEMORY + 2 * send + receive) // 16 * 16
+        server = self.servers[self.ask("/generate", {}, X_Session_Id="slow").headers["policy-island"]]
+        server.furthest, slow = 0, self.send("/generate", {"size": size}, X_Session_Id="slow")
+        self.lab.wait("the reply begins", 60, slow.has_reply)
+        before = -1
+        while before < server.furthest:
+            before = server.furthest
+            for _ in range(20):
+                self.ask("/generate", {}, X_Session_Id="slow")
+        assert server.furthest < size, "the whole reply was buffered on its way"
         assert slow.reply().json()["text"] == pattern(size)
 
     def requests_go_to_the_idlest_island_or_to_their_own(self) -> None:

@@ -32,7 +32,8 @@ class Server(ThreadingHTTPServer):
 
     def __init__(self, address: tuple[str, int], abort_status: int) -> None:
         super().__init__(address, Handler)
-        self.abort_status, self.seen, self.left, self.sent = abort_status, [], 0, 0
+        self.abort_status, self.seen, self.left = abort_status, [], 0
+        self.furthest = 0  # The most bytes that any one reply has written.
         self.running: dict[Handler, dict] = {}
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -65,7 +66,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         for at in range(0, len(body), 1 << 16):
             self.wfile.write(body[at:at + (1 << 16)])
-            self.server.sent += 1 << 16
+            self.server.furthest = max(self.server.furthest, min(len(body), at + (1 << 16)))
 
     def chunk(self, text: str) -> None:
         self.wfile.write(f"{len(text):x}\r\n{text}\r\n".encode())
