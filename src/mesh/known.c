@@ -4,7 +4,6 @@
 #include "trust/role.h"
 
 #define KEEP_EACH (GW_MESH_SECOND / 100)
-#define KEEP_LEAST GW_MESH_SECOND
 #define KEEP_MOST (30 * GW_MESH_SECOND)
 
 /* A host that is alone looks for all others at its next start, except for those that only served and have left. They
@@ -41,5 +40,5 @@ struct gw_mesh_kinds gw_mesh_known(const struct gw_mesh *m, struct gw_member_rec
 
 uint64_t gw_mesh_keep_at(uint64_t kept_ns, size_t n)
 {
-	return kept_ns + gw_min_u64(gw_max_u64(n * KEEP_EACH, KEEP_LEAST), KEEP_MOST);
+	return kept_ns + gw_min_u64(n * KEEP_EACH, KEEP_MOST);
 }

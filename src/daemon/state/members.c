@@ -98,7 +98,7 @@ int gw_members_keep(struct gw_members *m, struct gw_diag *why)
 		if (m->n)
 			err = keep_these(m, raw, with_marks(v, k, raw), why);
 	}
-	m->kept_ns = gw_loop_now_ns(m->env->loop);
+	m->kept_ns = gw_loop_now_ns(m->env->loop) + (err ? GW_MESH_SECOND : 0);
 	if (!err)
 		m->table = table;
 	free(v);

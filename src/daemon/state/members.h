@@ -22,7 +22,7 @@ struct gw_members {
 	struct gw_timer timer; /* fire is set while members are kept */
 	uint64_t table;        /* the roster's digest when they were last kept */
 	struct gw_digest file; /* of what was written */
-	uint64_t kept_ns;      /* or tried to */
+	uint64_t kept_ns;      /* After a failure it is a second later, which delays the next attempt. */
 	size_t n;
 };
 

@@ -161,6 +161,14 @@ START_TEST(start_persists_before_it_speaks)
 }
 END_TEST
 
+/* A daemon that is killed before it has saved a member's return later tells the others that the member has left. */
+START_TEST(a_small_mesh_saves_its_members_without_delay)
+{
+	ck_assert_uint_le(gw_mesh_keep_at(SECOND, 4), SECOND + SECOND / 20);
+	ck_assert_uint_ge(gw_mesh_keep_at(SECOND, 100), 2 * SECOND);
+}
+END_TEST
+
 START_TEST(the_dead_of_a_former_life_come_back)
 {
 	struct gw_member_record *v[4];
@@ -692,6 +700,7 @@ static Suite *suite(void)
 	tcase_add_test(t, equal_rosters_have_equal_digests);
 	tcase_add_test(t, roster_is_bounded);
 	tcase_add_test(t, start_persists_before_it_speaks);
+	tcase_add_test(t, a_small_mesh_saves_its_members_without_delay);
 	tcase_add_test(t, the_dead_of_a_former_life_come_back);
 	tcase_add_test(t, accused_refutes);
 	tcase_add_test(t, silence_is_probed_witnessed_and_accused);
