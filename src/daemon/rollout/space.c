@@ -315,8 +315,10 @@ struct gw_space_figures gw_space_figures(const struct gw_space *s)
 {
 	if (!s)
 		return (struct gw_space_figures){0};
-	return (struct gw_space_figures){
-		s->model_bytes, tenths(s, s->uses_base ? NEEDED_WITH_BASE : NEEDED_WITHOUT_BASE), allowance(s)};
+	return (struct gw_space_figures){.model = s->model_bytes,
+					 .needed = tenths(s, s->uses_base ? NEEDED_WITH_BASE : NEEDED_WITHOUT_BASE),
+					 .allowance = allowance(s),
+					 .directory = gw_max_u64(s->model_bytes, s->usage.largest_checkpoint)};
 }
 
 int gw_space_fits_directory(const struct gw_space *s)
@@ -345,8 +347,7 @@ int gw_space_fits_anchor(const struct gw_space *s)
 
 int gw_space_fits_second_anchor(const struct gw_space *s, const struct gw_manifest *anchor)
 {
-	return !s || allowance(s) >= gw_max_u64(s->model_bytes, s->usage.largest_checkpoint) + tenths(s, DIRECTORY) +
-					     anchor->object_bytes;
+	return !s || allowance(s) >= gw_space_figures(s).directory + tenths(s, DIRECTORY) + anchor->object_bytes;
 }
 
 int gw_space_new(struct gw_space **out, const struct gw_env *env, struct gw_objects *objects)

@@ -18,6 +18,7 @@ struct gw_space;
 /* All are in bytes. The first two are 0 while no anchor's manifest is known. */
 struct gw_space_figures {
 	uint64_t model, needed, allowance;
+	uint64_t directory; /* The model's size, or that of a larger earlier model whose directory is still there. */
 };
 
 int gw_space_new(struct gw_space **out, const struct gw_env *env, struct gw_objects *objects);

@@ -258,7 +258,7 @@ static void arrival_idle(void *ctx)
 static int is_trail_in_the_way(const struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
 	const struct gw_space_figures disk = gw_space_figures(u->space);
-	uint64_t bytes = disk.model + anchor->object_bytes;
+	uint64_t bytes = disk.directory + anchor->object_bytes;
 
 	for (size_t i = 0; i < u->trail_n; i++)
 		bytes += u->trail[i]->patch.n;
