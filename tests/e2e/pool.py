@@ -141,7 +141,7 @@ class Story:
             before = server.furthest
             for _ in range(20):
                 self.ask("/generate", {}, X_Session_Id="slow")
-        assert server.furthest < size, "the whole reply was buffered on its way"
+        assert BODY_MAX // 2 < server.furthest < size, f"the engine has written {server.furthest} of {size} bytes"
         assert slow.reply().json()["text"] == pattern(size)
 
     def requests_go_to_the_idlest_island_or_to_their_own(self) -> None:
