@@ -67,11 +67,11 @@ def install_engine(directory, kind):
 
 
 def processes():
-    """Yields the id, the name, the state and the wait status of each process."""
+    """Yields the id, the name, the state, the parent and the wait status of each process."""
     for file in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):
             head, _, rest = file.read_text().rpartition(")")
-            yield int(file.parent.name), head.partition("(")[2], rest.split()[0], int(rest.split()[-1])
+            yield int(file.parent.name), head.partition("(")[2], rest.split()[0], int(rest.split()[1]), int(rest.split()[-1])
 
 
 @dataclass
@@ -130,7 +130,7 @@ class Host:
     def running(self, *names):
         """The processes with one of these names that were started on this machine."""
         found = {}
-        for pid, name, state, _ in processes():
+        for pid, name, state, *_ in processes():
             with contextlib.suppress(OSError):
                 if name in names and state != "Z" and f"HOME={self.machine.home}\0" in Path(f"/proc/{pid}/environ").read_text():
                     found[pid] = name
@@ -417,9 +417,11 @@ class Fleet:
         return Report(not done.returncode, report.get("run"), {row["name"]: row for row in rows})
 
     def check_alive(self):
-        """A daemon that `up` has started is this process's child, and stays a zombie with its status."""
-        deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, status in processes()
-                  if name == "godwitd" and state == "Z" and status and not any(pid in host.killed for host in self.hosts.values())]
+        """A daemon that has outlived `up` is adopted, and stays a zombie with its status. One that fails to start, for
+        example because its join is refused, is a zombie only until the command that started it reports that."""
+        deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, parent, status in processes()
+                  if name == "godwitd" and state == "Z" and status and parent in (1, os.getpid())
+                  and not any(pid in host.killed for host in self.hosts.values())]
         deaths += [death for host in self.hosts.values() for death in host.deaths()]
         if self.mirror and self.mirror.poll() is not None:
             deaths.append(f"the mirror's server has ended with status {self.mirror.returncode}")
