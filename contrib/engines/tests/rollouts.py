@@ -43,6 +43,7 @@ IMAGE_SETUPS = {"vllm": Setup(("--no-enable-prefix-caching",), images=True),
 MARKERS = ["<unk>", "<s>", "</s>", "<think>", "</think>", "<tool_call>", "</tool_call>"]
 END_OF_THOUGHT = MARKERS.index("</think>")
 NO_MARKERS = {str(token): -100 for token in range(len(MARKERS))}
+"""A random model may write a marker anywhere, and the engines' parsers remove markers from the text."""
 NOTE = {"text": "Pfuhlschnepfen fliegen 11.000 km von Alaska nach Neuseeland, ohne Rast. 斑尾塍鹬 ist ihr Name in China."}
 TOOL = {"type": "function", "function": {"name": "note", "strict": True, "parameters": {
     "type": "object", "properties": {"text": {"const": NOTE["text"]}}, "required": ["text"], "additionalProperties": False}}}
@@ -158,7 +159,7 @@ class Story:
                          logit_bias=bias, **more)
 
     def native(self, prompt: list[int], tokens: int, **more: Any) -> Turn:
-        sampling = {"temperature": 0, "ignore_eos": True}
+        sampling = {"temperature": 0, "ignore_eos": True, "logit_bias": NO_MARKERS}
         if self.is_vllm:
             return Turn("/v1/completions", {"model": "tiny", "prompt": prompt, "max_tokens": tokens, "return_token_ids": True,
                                             **sampling, **more})
@@ -325,7 +326,8 @@ class Story:
         prompt, start = [*range(70, 80)], {"routed_experts_prompt_start": 9} if self.is_vllm else {"routed_experts_start_len": -1}
         self.check_continued_experts(lambda: self.native(prompt, 150, **start), prompt, 150, skipped=9)
         self.check_continued_experts(lambda: self.chat("experts", False, temperature=0, max_tokens=150, ignore_eos=True,
-                                                       return_routed_experts=True), self.tokenizer.encode("experts<think>").ids, 150)
+                                                       logit_bias=NO_MARKERS, return_routed_experts=True),
+                                     self.tokenizer.encode("experts<think>").ids, 150)
 
 
 @contextmanager
