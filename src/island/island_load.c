@@ -141,7 +141,7 @@ static void refresh(struct gw_island_engine *e)
 	if (gw_island_checkpoint_busy(i))
 		return;
 	n = steps_from_folder(i, e->load_run, e->load, steps, &version);
-	if (n && i->cfg.ports->checkpoint.advance(i->cfg.ctx, steps, n))
+	if (i->cfg.ports->checkpoint.advance(i->cfg.ctx, steps, n))
 		return;
 	(void)snprintf(i->error, sizeof i->error,
 		       "the engine must reload version %llu, but this host lacks the patches to build that checkpoint",

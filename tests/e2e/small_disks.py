@@ -6,7 +6,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import json
 import os
+import shutil
 import signal
 import threading
 import time
@@ -173,6 +175,35 @@ def a_reload_takes_a_backlog_in_parts() -> None:
         assert host.process.log.read_text().count("event=checkpoint_advanced") > 1 or has_cumulative
 
 
+def with_one_change(source: Path, target: Path, tensor: str) -> Path:
+    for shard in shutil.copytree(source, target).glob("*.safetensors"):
+        data = bytearray(shard.read_bytes())
+        start = 8 + int.from_bytes(data[:8], "little")
+        if entry := json.loads(data[8:start]).get(tensor):
+            data[start + entry["data_offsets"][0]] ^= 1
+            shard.write_bytes(data)
+    return target
+
+
+def a_reload_uses_open_patches_that_have_been_evicted() -> None:
+    """Nothing fetches a served patch again, so the host would otherwise wait for the next anchor."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 1)
+        (host,) = fleet.islands
+        host.set("limits", space=str(2 * model), disk="1")
+        fleet.start_mesh()
+        fleet.publish(versions[0])
+        fleet.start_engine(host, opaque=OPAQUE)
+        fleet.wait_served(0)
+        fleet.publish(with_one_change(versions[0], lab.root / "in-place", OPAQUE.replace("q_proj", "k_proj")))
+        fleet.wait_served(1)
+        lab.wait("the patch is evicted", 60, lambda: not any(o["to"] == 1 and o["have"] for o in host.objects(POLICY)))
+        assert directory_version(host) == 0
+        fleet.publish(with_one_change(lab.root / "in-place", lab.root / "reloaded", OPAQUE))
+        fleet.wait_served(2)
+        fleet.prove(2)
+
+
 def replace_an_earlier_directory(models: float) -> None:
     """A new run leads CURRENT back to the base, and the directory of the old run then takes the room for a new one."""
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
@@ -333,7 +364,7 @@ def test() -> None:
                large_patches_bring_the_directory_forward_early, a_reload_takes_a_backlog_in_parts,
                an_earlier_directory_gives_way_to_a_reload, an_earlier_directory_gives_way_to_an_anchor,
                a_reload_without_room_is_tried_once_a_second, a_directory_gives_way_to_the_anchor_of_a_smaller_model,
-               a_host_with_less_says_so_and_fetches_nothing]
+               a_reload_uses_open_patches_that_have_been_evicted, a_host_with_less_says_so_and_fetches_nothing]
     if run([*with_mount("true"), "true"]).returncode:
         print("NOT RUN: disks that really fill, because no mount namespace can be made here")
     else:

@@ -197,6 +197,8 @@ static int checkpoint_advance(void *ctx, const struct gw_digest *patches, size_t
 	struct sim_islander *h = ctx;
 	uint64_t at = (uint64_t)h->checkpoint;
 
+	if (!n)
+		return 0;
 	for (size_t k = 0; k < n; k++) {
 		const struct gw_manifest *m = &sim_object(h->sim, &patches[k])->manifest;
 

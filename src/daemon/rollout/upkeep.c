@@ -525,10 +525,22 @@ void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t
 		(void)forward(u, 0);
 }
 
+/* The store may have evicted served patches that are still open here. Nothing would fetch them again. */
+static int is_trail_farther(const struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
+{
+	const struct gw_attach_patch *held = u->trail_n ? &u->trail[u->trail_n - 1]->patch : NULL;
+	const struct gw_manifest *stored = n ? gw_board_manifest(gw_node_board(u->env->node), &steps[n - 1], NULL) : NULL;
+
+	return held && (!n || (stored && !memcmp(stored->run, held->run, GW_RUN_BYTES) && stored->to < held->to));
+}
+
 int gw_upkeep_load(struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
 {
 	if (u->building)
 		return 0;
+	align(u);
+	if (is_trail_farther(u, steps, n))
+		return forward(u, 1);
 	cut_trail(u, 0);
 	for (size_t i = 0; i < n; i++)
 		if (!add(u, &steps[i]))

@@ -51,7 +51,8 @@ int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step);
 void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t n);
 /* No engine reads an older folder any more. */
 void gw_upkeep_sweep(struct gw_upkeep *u);
-/* Brings the folder over these steps, the first of which begins at what CURRENT names. 0 where it cannot follow, or not now. */
+/* Brings the folder over these steps, the first of which begins at what CURRENT names. 0 where it cannot follow, or not now.
+ * If the served patches that are still open lead farther, it applies those instead. `n` may be 0. */
 int gw_upkeep_load(struct gw_upkeep *u, const struct gw_digest *steps, size_t n);
 
 /* All bits of a served tensor of the folder's version or of a later one, as far as the steps are held, for workers:

@@ -160,6 +160,15 @@ static int is_busy(void *ctx)
 	return there.checkpoint_is_busy;
 }
 
+/* The store has no patches, and none are open. */
+static int advance(void *ctx, const struct gw_digest *patches, size_t n)
+{
+	(void)ctx;
+	(void)patches;
+	ck_assert_uint_eq(n, 0);
+	return 0;
+}
+
 static int write_anchor(void *ctx, const struct gw_digest *anchor, int replace)
 {
 	(void)ctx, (void)replace;
@@ -186,7 +195,7 @@ static void set_up(void)
 	static const struct gw_island_ports ports = {
 		.host = {now_ns, set_timer, send_to_peer, post, store, is_durable, changed, NULL},
 		.engine = {status, command, gate_update, gate_allows},
-		.checkpoint = {.current = current, .is_busy = is_busy, .write_anchor = write_anchor},
+		.checkpoint = {.current = current, .is_busy = is_busy, .write_anchor = write_anchor, .advance = advance},
 	};
 	struct gw_island_config cfg = {
 		.policy = "policy", .engines = 2, .has_gates = 1, .flip.self = {1}, .ports = &ports};
