@@ -116,8 +116,8 @@ struct gw_island_checkpoint_ports {
 	int (*served)(void *ctx, const struct gw_digest *patch);
 	/* These patches lead from the directory towards the served version. The directory follows in its own time. */
 	void (*follow)(void *ctx, const struct gw_digest *patches, size_t n);
-	/* Apply these patches now, or served ones that the owner still holds if they lead farther. `n` may be 0. If this
-	 * returns 1, the owner calls gw_island_checkpoint_advanced later. */
+	/* Apply these patches now, or served ones that the owner still holds if they lead farther. `n` may be 0. If
+	 * this returns 1, the owner calls gw_island_checkpoint_advanced later. */
 	int (*advance)(void *ctx, const struct gw_digest *patches, size_t n);
 };
 

@@ -195,7 +195,10 @@ static void set_up(void)
 	static const struct gw_island_ports ports = {
 		.host = {now_ns, set_timer, send_to_peer, post, store, is_durable, changed, NULL},
 		.engine = {status, command, gate_update, gate_allows},
-		.checkpoint = {.current = current, .is_busy = is_busy, .write_anchor = write_anchor, .advance = advance},
+		.checkpoint = {.current = current,
+			       .is_busy = is_busy,
+			       .write_anchor = write_anchor,
+			       .advance = advance},
 	};
 	struct gw_island_config cfg = {
 		.policy = "policy", .engines = 2, .has_gates = 1, .flip.self = {1}, .ports = &ports};
