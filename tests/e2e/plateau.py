@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""A daemon grows while it fills up with the 320 versions that it keeps, and no further: 500 more take less than a KiB each.
+"""A daemon grows while it fills up with the 320 versions that it keeps and the 2,048 replaced heads that it remembers
+(GW_BOARD_REFUSED_MAX), and no further: 500 more versions take less than a KiB each.
 The hosts that are judged only relay, because one that serves also keeps up to 1,024 patches that lead on from its checkpoint.
 They rebuild anchors in the background, and give freed memory back every 30 s, so each size is the lowest in two such periods."""
 import time
@@ -12,7 +13,7 @@ from mesh import Lab
 from procs import Failed
 from soak import VERSIONS, resident_kib
 
-FULL, MORE, SETTLE_S = 400, 500, 65
+FULL, MORE, SETTLE_S = 2100, 500, 65
 
 
 def publish(fleet: Fleet, count: int) -> List[int]:
