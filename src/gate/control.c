@@ -148,7 +148,7 @@ static void step(struct gw_engine_control *c, uint64_t now_ns, int go_on)
 static void told_pause(struct gw_engine_control *c, uint64_t now_ns, unsigned status, const char *body, size_t n)
 {
 	static const char name[] = "\"is_paused\"";
-	const char *at = status == 200 ? memmem(body, n, name, sizeof name - 1) : NULL;
+	const char *at = status == 200 && n ? memmem(body, n, name, sizeof name - 1) : NULL;
 
 	c->mute = status == 404;
 	if (!at || !memmem(at, n - (size_t)(at - body), "true", 4)) {

@@ -19,7 +19,8 @@ static void begin(enum gw_engine_kind kind)
 
 static void reply(unsigned status, const char *body)
 {
-	gw_engine_control_reply(&c, now, status, body, strlen(body));
+	/* The daemon passes an empty body as NULL. */
+	gw_engine_control_reply(&c, now, status, body[0] ? body : NULL, strlen(body));
 }
 
 /* One round: each question is answered by the first row that has its path, else with 200. Ends with the state. */
