@@ -61,7 +61,7 @@ spec:
       securityContext: {fsGroup: 7600, fsGroupChangePolicy: OnRootMismatch}
       initContainers:
         - name: godwitd
-          image: godwit:0.3.0
+          image: godwit:0.4.0
           restartPolicy: Always
           command:
             - sh
