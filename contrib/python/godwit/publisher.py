@@ -27,7 +27,7 @@ IN_DOUBT = -86
 
 _NO_SUCH_TENSOR = -3
 _NONE = 2**64 - 1
-_PARTIAL, _REWIND = 1, 2
+_PARTIAL, _REWIND, _BACKGROUND = 1, 2, 4
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
 _EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
 _TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
@@ -215,7 +215,7 @@ class Publisher:
 
     @contextmanager
     def version(self, number: int | None = None, *, partial: bool = False, wait: bool = True,
-                rewind: bool = False) -> Iterator[Version]:
+                rewind: bool = False, background: bool = False) -> Iterator[Version]:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
         partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
@@ -228,7 +228,8 @@ class Publisher:
         try:
             self._ended = False
             at_exit.forget(self._handle.value)
-            self._do("begin", _NONE if number is None else _number(number), _PARTIAL * bool(partial) | _REWIND * bool(rewind))
+            self._do("begin", _NONE if number is None else _number(number),
+                     _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background))
             self._answer()
             self._begun += 1
             _reap_dropped(self._lib, self._target)

@@ -52,14 +52,14 @@ def _state(model: torch.nn.Module) -> dict[str, Any]:
 
 
 def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True, rewind: bool = False,
-            rename: Callable[[str], str | None] = lambda name: name) -> int:
+            rename: Callable[[str], str | None] = lambda name: name, background: bool = False) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
     rewind: the trainer has resumed from step `number`, as in Publisher.version."""
     group = dist.group.WORLD if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else None
     state = dict(agreed([(name, tensor) for key, tensor in _state(model).items() if (name := rename(key))], group))
     addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
     buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
-    with publisher.version(number, wait=wait, rewind=rewind) as version:
+    with publisher.version(number, wait=wait, rewind=rewind, background=wait or background) as version:
         put_share(version, state.items(), Replicas(publisher.rank, publisher.ranks), lasting=True)
         if not publisher.rank and publisher not in _checked:  # No collective call follows, in which the others could hang.
             check_start_files(publisher.checkpoint, getattr(getattr(model, "module", model), "config", None))

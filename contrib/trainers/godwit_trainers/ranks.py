@@ -105,11 +105,12 @@ class Ranks:
 
     @torch.no_grad()  # Sources of tensors run faster without autograd.
     def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,
-                rewind: bool = False) -> int:
+                rewind: bool = False, background: bool = False) -> int:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
 
         The ranks of a DTensor's mesh put its shards. Any other tensor must be the same on all ranks, which divide it.
         If the ranks' tensors differ in names, dtypes or shapes, all raise ValueError. Those of an iterator need one order too.
+        With `background`, the ranks encode after this returns, so every rank must call wait() before its process ends.
         """
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors
         group = (self._group or dist.group.WORLD) if self.count > 1 else None
@@ -124,7 +125,8 @@ class Ranks:
             def begin() -> int:
                 nonlocal version
                 if self.publisher:
-                    version = stack.enter_context(self.publisher.version(number, partial=partial, wait=False, rewind=rewind))
+                    version = stack.enter_context(
+                        self.publisher.version(number, partial=partial, wait=False, rewind=rewind, background=background))
                 return version.number if version else 0
 
             begun = together(begin, self._group)
