@@ -262,7 +262,7 @@ class OnDevice(torch.Tensor):
 
 def device(host):
     """Tensors go through the two buffers in pieces, and those served in bf16 are rounded before they are copied."""
-    with mock.patch("godwit.staging.BUFFER_BYTES", 300_000), mock.patch("godwit.publisher.BUFFER_BYTES", 300_000):
+    with mock.patch("godwit.staging.BUFFER_BYTES", 300_000):
         for to in FORMATS:
             with godwit.Publisher(to, checkpoint=projected(host.lab.root, to, 0)) as p:
                 OnDevice.copied, tensors = 0, masters(1)

@@ -1,0 +1,214 @@
+"""A version that a Publisher has begun, into which a rank puts its tensors."""
+
+from __future__ import annotations
+
+import ctypes as c
+import itertools
+import math
+import operator
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from . import staging
+from .errors import GodwitError
+from .tensors import Shape, View, boxes, is_distributed, local_slices
+
+if TYPE_CHECKING:
+    from .publisher import Published, Publisher
+
+_NO_SUCH_TENSOR = -3
+_TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
+_EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
+_TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
+
+
+class Spec(NamedTuple):
+    """A tensor as the checkpoint has it."""
+
+    dtype: str
+    shape: Shape
+
+
+class Slicing(NamedTuple):
+    """What the checkpoint makes of master weights, and where they may be cut. See godwit_slicing in godwit.h."""
+
+    dtype: str | None
+    rows: int
+    columns: int
+    key: int
+    fused: int
+
+
+class _Part(c.Structure):
+    _fields_ = [("size", c.c_size_t), ("name", c.c_char_p), ("dtype", c.c_char_p), ("dims", c.c_uint),
+                ("shape", c.POINTER(c.c_uint64)), ("start", c.POINTER(c.c_uint64)), ("bits", c.c_void_p),
+                ("bytes", c.c_uint64), ("peak", c.POINTER(c.c_float))]
+
+
+class _Slicing(c.Structure):
+    _fields_ = [("size", c.c_size_t), ("dtype", c.c_char_p), ("rows", c.c_uint64), ("columns", c.c_uint64),
+                ("key", c.c_uint32), ("fused", c.c_uint32), ("axis", c.c_uint32), ("slices", c.c_uint32)]
+
+
+class _Contents:
+    """The checkpoint's tensors. A mixture of experts has so many that listing them at every step would take a second."""
+
+    def __init__(self, publisher: Publisher) -> None:
+        rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
+        self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
+        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
+        has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
+        self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
+        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
+        self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
+
+
+class Version:
+    """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
+
+    def __init__(self, publisher: Publisher) -> None:
+        self._publisher, self._turn = publisher, publisher._begun
+        self.number: int = publisher._call("result").contents.version
+        self.published: Published | None = None
+        contents = publisher._contents = publisher._contents or _Contents(publisher)
+        self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
+        self._parts = contents.parts
+        self._tie_samples: dict[object, bytes] = {}
+
+    def spec(self, name: str) -> Spec | None:
+        """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
+        return self.tensors.get(self._tied_to if name == _TIED and self._tied_to else name)
+
+    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int]]:
+        if (name, dims) not in self._slicings:
+            s, stored = _Slicing(c.sizeof(_Slicing)), self._tied_to if name == _TIED and self._tied_to else name
+            failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
+            slicing = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
+            self._slicings[name, dims] = slicing, (s.axis, s.slices)
+        return self._slicings[name, dims]
+
+    def slicing(self, name: str, dims: int) -> Slicing | None:
+        """For a tensor with that many dimensions, under any name that put() takes. None means that nothing is known."""
+        return self._cuts(name, dims)[0]
+
+    def tiling(self, name: str, dims: int) -> tuple[int, int]:
+        """An axis, and how many equal slices along it cut no tile. With 0 slices, whole experts cut none.
+        A rank encodes the tiles that it puts whole, and leaves the others to the daemon."""
+        return self._cuts(name, dims)[1]
+
+    def is_quantised(self, name: str) -> bool:
+        """Whether masters of that name become values and scales."""
+        return f"{name}_scale" in self.tensors or f"{name}_scale_inv" in self.tensors
+
+    def _takes_masters(self, name: str, dtype: str) -> bool:
+        """Whether values of that dtype have to be quantised. uint16 stands for bf16."""
+        stored = self.tensors[name].dtype if name in self.tensors else None
+        return self.is_quantised(name) and dtype in ("F32", "BF16", "F16", "U16") and stored not in ("F32", "BF16", "F16")
+
+    def put(self, name: str, tensor: Any, start: Sequence[int] | None = None, *, peak: float | None = None) -> None:
+        """A tensor; or a slice of it, with where it starts in each dimension; of a DTensor what this rank holds.
+
+        Unsigned integers stand for the bits of any dtype of their width. F4 is counted in bytes here, as PyTorch does.
+        The tensor may be changed as soon as this returns.
+        Masters are converted, and experts may be stacked or apart (proto/FOLDERS.md); uint16 is bf16 there.
+        Slices for nvfp4 need `peak`, the largest magnitude in the whole weight and those fused with it (proto/PROJECT.md).
+        """
+        if is_distributed(tensor):
+            for local, at in local_slices(tensor):
+                self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)], peak)
+        else:
+            self._put(name, tensor, start, peak)
+
+    def put_all(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any]) -> None:
+        for name, tensor in tensors.items() if isinstance(tensors, Mapping) else tensors:
+            self.put(name, tensor)
+
+    def put_flat(self, name: str, elements: Any, first: int) -> None:
+        """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
+        if self._takes_masters(name, self._publisher._viewer.view(elements[:0]).dtype):
+            raise ValueError(f"{name} is quantised in groups, which a flat range would split; pass it as slices instead")
+        spec, at = self.tensors[name], 0
+        shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
+        if not 0 <= first <= math.prod(shape) - len(elements):
+            raise ValueError(f"elements {first} to {first + len(elements) - 1} are outside {name}, which has shape "
+                             f"{shape}")
+        for start, size in boxes(shape, first, first + len(elements)):
+            self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
+            at += math.prod(size)
+
+    def _check_tie(self, tensor: Any, start: Sequence[int] | None) -> None:
+        samples = [rows := tensor[::max(1, len(tensor) // _TIE_ROWS)]]
+        if self.tensors[self._tied_to or ""].dtype == "BF16" and hasattr(rows, "bfloat16") and rows.is_floating_point():
+            samples.append(rows.detach().bfloat16())  # If the two have different dtypes, what is served has to agree.
+        for sample in map(self._publisher._viewer.view, samples):
+            bits = c.string_at(sample.address, sample.nbytes)
+            if self._tie_samples.setdefault((sample.dtype, len(tensor), tuple(start or (0, 0))), bits) != bits:
+                raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
+
+    def _require(self, name: str) -> None:
+        """A part without rows and columns makes the daemon refuse even a partial version in which no rank puts the tensor."""
+        zeros = (c.c_uint64 * len(self.tensors[name].shape))()
+        part = _Part(c.sizeof(_Part), name.encode(), self.tensors[name].dtype.encode(), len(zeros), zeros, zeros, c.addressof(zeros))
+        self._publisher._staging.wait()
+        self._publisher._do("put", c.byref(part))
+
+    def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
+        if self._turn != self._publisher._begun:
+            raise ValueError(f"version {self.number} has already ended")
+        renamed_embeddings = name not in self.tensors and name.endswith(_EMBEDDINGS)
+        if self._tied_to and (name in (_TIED, self._tied_to) or renamed_embeddings):
+            self._check_tie(tensor, start)
+            if name == _TIED:
+                return self._require(self._tied_to)
+        if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
+            raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
+                              "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "
+                              "and run `godwit seed publish DIRECTORY --adapter NAME`")
+        if staging.needs_staging(tensor):
+            self._stage(name, tensor.detach(), start, peak)
+        else:
+            view = self._publisher._viewer.view(tensor)
+            self._publisher._staging.wait()
+            self._publisher._do("put", c.byref(self._part(name, start, peak, view)))
+
+    def _stage(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None) -> None:
+        """Rounds on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
+        torch, slicing, view = sys.modules["torch"], self.slicing(name, tensor.ndim), self._publisher._viewer.view
+        rounds = slicing and slicing.dtype == "BF16" and tensor.dtype in (torch.float32, torch.float16) and not tensor.is_cpu
+        pieces = [(tensor, start)]
+        if (slicing and slicing.dtype != "F4" and tensor.numel() > staging.BUFFER_BYTES // 4
+                and len(start or tensor.shape) == tensor.ndim and not (slicing.fused and tensor.ndim == 2 and peak is None)):
+            step, (first, *rest) = slicing.rows if tensor.ndim == 2 else 1, start or (0,) * tensor.ndim
+            rows = step * max(1, staging.BUFFER_BYTES // 4 // (step * tensor.shape[1:].numel()))
+            pieces = [(tensor[row:row + rows], (first + row, *rest)) for row in range(0, len(tensor), rows)]
+        for piece, at in pieces:
+            self._publisher._staging.add(piece.to(torch.bfloat16) if rounds else piece,
+                                         lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
+
+    def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
+        form = view.dtype, view.shape, None if start is None else tuple(map(operator.index, start))
+        known, part = self._parts.get(name, (None, None))
+        if part is None or known != form:
+            part = self._describe(name, start, view)
+            self._parts[name] = form, part
+        part.bits, part.peak = view.address, None if peak is None else c.pointer(c.c_float(peak))
+        return part
+
+    def _describe(self, name: str, start: Sequence[int] | None, view: View) -> _Part:
+        spec = self.tensors.get(name)
+        dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
+        if view.dtype == "U16" and self._takes_masters(name, view.dtype):
+            dtype = "BF16"
+        if start is not None and len(start) != len(view.shape):
+            raise ValueError(f"{name}: start {tuple(start)} must have one entry for each dimension of the shape "
+                             f"{view.shape}")
+
+        def counted(numbers: Sequence[int]) -> Any:
+            return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))
+
+        part = _Part(c.sizeof(_Part), name.encode(), dtype.encode(), len(view.shape), counted(view.shape),
+                     None if start is None else counted(start), None, view.nbytes)
+        if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
+            part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
+        return part
