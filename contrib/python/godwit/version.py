@@ -10,7 +10,10 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import numpy as np
+
 from . import staging
+from .conversion import Conversions, Pairs, unwrapped
 from .errors import GodwitError
 from .tensors import Shape, View, boxes, is_distributed, local_slices
 
@@ -59,7 +62,9 @@ class _Contents:
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
-        self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
+        self.conversions = Conversions(self.tensors, str(publisher.checkpoint))
+        if embeddings and not has_head:
+            self.conversions.ties[_TIED] = min(embeddings, key=len)
         self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
         self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
 
@@ -72,17 +77,17 @@ class Version:
         self.number: int = publisher._call("result").contents.version
         self.published: Published | None = None
         contents = publisher._contents = publisher._contents or _Contents(publisher)
-        self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
-        self._parts = contents.parts
+        self.tensors, self._ties, self._slicings = contents.tensors, contents.conversions.ties, contents.slicings
+        self._parts, self._conversions = contents.parts, contents.conversions
         self._tie_samples: dict[object, bytes] = {}
 
     def spec(self, name: str) -> Spec | None:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
-        return self.tensors.get(self._tied_to if name == _TIED and self._tied_to else name)
+        return self.tensors.get(self._ties.get(name, name))
 
     def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int]]:
         if (name, dims) not in self._slicings:
-            s, stored = _Slicing(c.sizeof(_Slicing)), self._tied_to if name == _TIED and self._tied_to else name
+            s, stored = _Slicing(c.sizeof(_Slicing)), self._ties.get(name, name)
             failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
             slicing = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
             self._slicings[name, dims] = slicing, (s.axis, s.slices)
@@ -121,8 +126,16 @@ class Version:
             self._put(name, tensor, start, peak)
 
     def put_all(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any]) -> None:
-        for name, tensor in tensors.items() if isinstance(tensors, Mapping) else tensors:
+        """Unlike put(), it also takes tensors that transformers has renamed or converted while it loaded the checkpoint."""
+        for name, tensor in self.converted(tensors.items() if isinstance(tensors, Mapping) else tensors):
             self.put(name, tensor)
+
+    def converted(self, tensors: Pairs) -> Pairs:
+        """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
+        return self._conversions.convert(tensors, self._is_known)
+
+    def _is_known(self, name: str, tensor: Any) -> bool:
+        return name in self.tensors or bool(self.slicing(name, getattr(tensor, "ndim", 0)))
 
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
@@ -137,14 +150,15 @@ class Version:
             self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
             at += math.prod(size)
 
-    def _check_tie(self, tensor: Any, start: Sequence[int] | None) -> None:
+    def _check_tie(self, stored: str, tensor: Any, start: Sequence[int] | None) -> None:
         samples = [rows := tensor[::max(1, len(tensor) // _TIE_ROWS)]]
-        if self.tensors[self._tied_to or ""].dtype == "BF16" and hasattr(rows, "bfloat16") and rows.is_floating_point():
+        if self.tensors[stored].dtype == "BF16" and hasattr(rows, "bfloat16") and rows.is_floating_point():
             samples.append(rows.detach().bfloat16())  # If the two have different dtypes, what is served has to agree.
         for sample in map(self._publisher._viewer.view, samples):
             bits = c.string_at(sample.address, sample.nbytes)
-            if self._tie_samples.setdefault((sample.dtype, len(tensor), tuple(start or (0, 0))), bits) != bits:
-                raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
+            if self._tie_samples.setdefault((stored, sample.dtype, len(tensor), tuple(start or (0, 0))), bits) != bits:
+                tied = " or ".join(name for name, to in self._ties.items() if to == stored)
+                raise ValueError(f"{tied} differs from {stored}, but the two are tied in the checkpoint")
 
     def _require(self, name: str) -> None:
         """A part without rows and columns makes the daemon refuse even a partial version in which no rank puts the tensor."""
@@ -156,11 +170,17 @@ class Version:
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
             raise ValueError(f"version {self.number} has already ended")
-        renamed_embeddings = name not in self.tensors and name.endswith(_EMBEDDINGS)
-        if self._tied_to and (name in (_TIED, self._tied_to) or renamed_embeddings):
-            self._check_tie(tensor, start)
-            if name == _TIED:
-                return self._require(self._tied_to)
+        stored = name
+        if name not in self.tensors:
+            stored = self._ties.get(unwrapped(name)) or self._ties.get(_TIED if name.endswith(_EMBEDDINGS) else name, name)
+        elif name.endswith(".weight_shape") and self.tensors[name].dtype in ("I32", "I64") and hasattr(tensor, "tolist"):
+            tensor = np.array(tensor.tolist(), f"int{self.tensors[name].dtype[1:]}")  # Quantisers differ in this dtype.
+        elif "scale" in name and start is None and {self.tensors[name].shape, tuple(getattr(tensor, "shape", [0]))} == {(), (1,)}:
+            tensor = tensor.reshape(self.tensors[name].shape)
+        if stored in self._ties.values():
+            self._check_tie(stored, tensor, start)
+            if unwrapped(name) in self._ties:
+                return self._require(stored)
         if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
             raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
                               "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "

@@ -11,7 +11,7 @@ from typing import Any
 from transformers import TrainerCallback
 
 from .adapter import AdapterSender
-from .model_state import merged_state
+from .model_state import checkpoint_tensors, merged_state
 from .ranks import Ranks, check_model
 
 
@@ -20,7 +20,7 @@ class _Weights:
         self._ranks = Ranks(run, **options)
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:
-        self._ranks.publish(merged_state(model), step, rewind=rewind)
+        self._ranks.publish(checkpoint_tensors(model, merged_state(model)), step, rewind=rewind, background=True)
 
     def close(self) -> None:
         self._ranks.close()
@@ -29,7 +29,7 @@ class _Weights:
 class PublishCallback(TrainerCallback):
     """Publishes the weights that training starts or resumes with, and then each step, under the trainer's step numbers.
 
-    Training goes on while the daemon encodes a step, so an error is raised one step later.
+    Training goes on while the ranks encode a step, so an error is raised one step later, or when training ends.
     adapter: publish a PeftModel's active adapter under this name, for the run's newest version, which must be its base.
     Without it, adapters are merged.
     Other options are those of Ranks. `checkpoint` is by default what the model was loaded from. The engines use its

@@ -31,7 +31,7 @@ def acceptable(version: Version, name: str, tensor: torch.Tensor) -> torch.Tenso
 
 def put_served(version: Version, tensors: Tensors) -> None:
     """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
-    for name, tensor in tensors:
+    for name, tensor in version.converted(tensors):
         version.put(name, acceptable(version, name, tensor))
 
 

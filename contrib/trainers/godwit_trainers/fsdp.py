@@ -22,6 +22,7 @@ from godwit import Publisher
 
 from .agreement import agreed
 from .common import put_served
+from .model_state import checkpoint_tensors
 from .ranks import Ranks
 from .shares import Replicas, put_share
 from .start_files import check_start_files
@@ -54,9 +55,12 @@ def _state(model: torch.nn.Module) -> dict[str, Any]:
 def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True, rewind: bool = False,
             rename: Callable[[str], str | None] = lambda name: name, background: bool = False) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
-    rewind: the trainer has resumed from step `number`, as in Publisher.version."""
+    wait, rewind and background are as in Publisher.version."""
     group = dist.group.WORLD if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else None
-    state = dict(agreed([(name, tensor) for key, tensor in _state(model).items() if (name := rename(key))], group))
+    own = _state(model)
+    state = dict(agreed([(name, tensor) for key, tensor in own.items() if (name := rename(key))], group))
+    if all(own.get(name) is tensor for name, tensor in state.items()):  # Otherwise the caller has mapped the names.
+        state = checkpoint_tensors(model, state)
     addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
     buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
     with publisher.version(number, wait=wait, rewind=rewind, background=wait or background) as version:

@@ -2,17 +2,35 @@
 
 from __future__ import annotations
 
-import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import torch
 from torch import nn
 
-from .common import gathered
+from godwit.conversion import ModelName, unwrapped
 
-_WRAPPERS = re.compile(r"\b(_orig_mod|_checkpoint_wrapped_module)\.")
+from .common import Tensors, gathered
+
+
+def checkpoint_tensors(model: nn.Module, tensors: Tensors | Mapping[str, torch.Tensor]) -> Any:
+    """Marks tensors as those of a model, which may be wrapped. If it is one of transformers, they get the checkpoint's names
+    and layout when they are published. A mapping or a list stays one."""
+    inner = next((module for module in model.modules() if hasattr(type(module), "base_model_prefix")), model)
+    cls = next((cls for cls in type(inner).__mro__ if cls.__module__.startswith("transformers.models.")), None)
+    if not cls:
+        return tensors
+
+    def marked(name: str) -> str:
+        result = ModelName(name)
+        result.model = cls, inner.config
+        return result
+
+    if isinstance(tensors, Mapping):
+        return {marked(name): tensor for name, tensor in tensors.items()}
+    pairs = ((marked(name), tensor) for name, tensor in tensors)
+    return pairs if isinstance(tensors, Iterator) else list(pairs)
 
 
 def whole(tensor: torch.Tensor) -> torch.Tensor:
@@ -26,7 +44,7 @@ def whole(tensor: torch.Tensor) -> torch.Tensor:
 def _adapted(module: nn.Module, prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Yields the outermost layers that PEFT has put around the model's own, each with the beginning of its tensors' names."""
     if hasattr(module, "adapter_layer_names"):
-        yield _WRAPPERS.sub("", prefix), module
+        yield unwrapped(prefix), module
     else:
         for name, child in module.named_children():
             yield from _adapted(child, f"{prefix}{name}.")
@@ -66,7 +84,7 @@ def _stream(state: dict[str, torch.Tensor], layers: dict[str, Any]) -> Iterator[
 def _state(model: nn.Module, prefix: str = "") -> dict[str, torch.Tensor]:
     if any(getattr(p, "_fsdp_flattened", False) for p in model.parameters()):
         raise ValueError("the parameters of FSDP's first version cannot be published; set fsdp_config's version to 2")
-    return {prefix + _WRAPPERS.sub("", name): tensor for name, tensor in model.state_dict(keep_vars=True).items()}
+    return {prefix + unwrapped(name): tensor for name, tensor in model.state_dict(keep_vars=True).items()}
 
 
 def base_state(model: Any) -> dict[str, torch.Tensor]:

@@ -13,8 +13,8 @@ import torch.distributed as dist
 from torch.distributed.tensor import DTensor
 
 from godwit import Version
-from godwit.publisher import Slicing
 from godwit.tensors import Shape, local_slices
+from godwit.version import Slicing
 
 from .common import Tensors, acceptable
 from .straddling import Piece, shard_groups, whole_groups
@@ -170,7 +170,7 @@ class _Share:
 def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: bool = False) -> None:
     """Every rank calls it. All of `everyone` give the same plain tensors, and the ranks of a mesh the same DTensors, in the
     same order, which agreement.py checks. `lasting` says that a tensor keeps its values while later ones are given."""
-    puts = _Share(version, everyone, lasting).puts(tensors)
+    puts = _Share(version, everyone, lasting).puts(version.converted(tensors))
     try:
         for name, piece, start, peak in puts:
             version.put(name, acceptable(version, name, piece), start, peak=peak)
