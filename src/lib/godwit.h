@@ -336,6 +336,8 @@ void godwit_before_exit(int status);
 const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i);
 /* The run's newest version as last heard, or GODWIT_VERSION_UNKNOWN. */
 uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
+/* A number that identifies the running daemon that answered last. It is 0 for one of 0.2.0 or earlier. */
+uint64_t godwit_publisher_instance(const struct godwit_publisher *p);
 /* Of the version at hand: run and version once begin is answered, the rest once end is. */
 const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p);
 /* Of the last failed call; never NULL. */

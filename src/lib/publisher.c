@@ -273,6 +273,11 @@ uint64_t godwit_publisher_newest(const struct godwit_publisher *p)
 	return p->newest;
 }
 
+uint64_t godwit_publisher_instance(const struct godwit_publisher *p)
+{
+	return p->instance;
+}
+
 const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p)
 {
 	return &p->result;

@@ -14,6 +14,7 @@
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
 #include "patch/assemble/share.h"
+#include "patch/disk/proof.h"
 #include "weights/quantise.h"
 
 enum gw_put_state {
@@ -90,6 +91,7 @@ struct gw_put_progress {
 
 struct godwit_publisher {
 	struct godwit_publisher_info info; /* no text is NULL */
+	struct gw_checkpoint_proof proof;
 	struct gw_arena texts;
 	pid_t pid;
 	int local, welcomed;

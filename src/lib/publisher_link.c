@@ -33,7 +33,8 @@ static int give_up(struct godwit_publisher *p, int err)
 				"its socket; `godwit up --publish POLICY` starts such a daemon"
 				      :
 					"; check that the address matches the daemon's publish.listen, and the "
-					"secret its publish.secret");
+					"secret its publish.secret, as they do in the GODWIT_CLUSTER that `godwit up "
+					"--cluster HOST` writes");
 }
 
 static void hang_up(struct godwit_publisher *p)
@@ -376,6 +377,7 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .first_version = p->info.first_version,
 				     .keep = text(p->info.keep),
 				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
+	memcpy(h->checkpoint_proof, &p->proof, sizeof p->proof);
 	if (h->rewind && !h->rank && !h->checkpoint.n)
 		err = gw_diag_set(&p->why, GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");
 	else if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024 || h->keep.n > 1024)
@@ -394,6 +396,9 @@ int gw_put_connect(struct godwit_publisher *p)
 	int ring = -1, err = make_ring(p, &ring);
 
 	p->state = GW_PUT_HELLO;
+	/* Reading may take longer than the daemon waits for a hello. */
+	if (!p->local && !p->welcomed && !p->info.rank && p->info.checkpoint[0])
+		p->proof = gw_checkpoint_prove_path(gw_fs_os(), p->info.checkpoint);
 	if (!err)
 		err = p->local ? dial_local(p) : dial_remote(p);
 	if (!err && p->channel)

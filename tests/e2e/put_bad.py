@@ -189,7 +189,7 @@ def strangers(host: Host, w: Weights) -> None:
         Publisher(**{**from_afar(host), "secret": secret(host.lab.root / "another")})
     host.await_log("event=trainer_refused", "address=")
     with refused("on the daemon's host"):
-        Publisher("new", checkpoint=host.lab.root / "v0", **from_afar(host))
+        Publisher("new", checkpoint=host.lab.root / "elsewhere", **from_afar(host))
     greeting = b"GWRANK1\0" + os.urandom(32)
     for noise in (os.urandom(40), b"GWRANK1\0" + bytes(32), greeting + struct.pack("<I", 2049), greeting + bytes(20)):
         with socket.create_connection((host.address, PORT), 8) as s:

@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from procs import Failed, is_gone, wait_for
 
-INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN")
+INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN", "GODWIT_CLUSTER")
 
 
 def output_of(done: subprocess.CompletedProcess[str], code: int | None) -> str:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from . import at_exit
+from .cluster import find as find_cluster
 from .errors import GodwitError
 from .hub import Checkpoint
 from .library import open_library
@@ -28,6 +29,8 @@ IN_DOUBT = -86
 """Code of the one error after which the version may be published: put it again under its number."""
 
 _NONE = 2**64 - 1
+_PROBE_MS = 3000
+_Path = str | os.PathLike[str] | None
 _PARTIAL, _REWIND, _BACKGROUND = 1, 2, 4
 
 
@@ -109,6 +112,34 @@ def _reap_dropped(lib: c.CDLL, target: object) -> None:
         _release(lib, handle, target)
 
 
+def _identify(lib: c.CDLL, policy: str | None, daemon: _Path, secret: _Path) -> int | None:
+    """Returns the instance of the daemon that answers there, or None. The hello of a rank other than 0 changes nothing."""
+    handle, texts = c.c_void_p(), (None if text is None else os.fsencode(text) for text in (daemon, secret, policy))
+    if lib.godwit_publisher_new(c.byref(handle), c.byref(_Info(c.sizeof(_Info), *texts, rank=1, ranks=2, timeout_ms=_PROBE_MS))):
+        raise MemoryError
+    try:
+        if lib.godwit_publisher_connect(handle) or lib.godwit_publisher_wait(handle, _PROBE_MS) != 1:
+            return None
+        return int(lib.godwit_publisher_instance(handle)) if hasattr(lib, "godwit_publisher_instance") else 0
+    finally:
+        lib.godwit_publisher_free(handle)
+
+
+def _route(lib: c.CDLL, policy: str | None, daemon: _Path, secret: _Path, remote: str | None, cluster: _Path) -> tuple[_Path, _Path]:
+    """Returns the library's `daemon` and `secret`. A rank uses the local socket if that leads to the same daemon as the address."""
+    if remote and not secret:
+        raise ValueError("remote needs secret, a file with the bytes of the daemon's publish.secret")
+    if found := None if remote or (daemon and not cluster) else find_cluster(cluster):
+        remote, secret = found.daemon, found.secret_file()
+    if not remote or (local := _identify(lib, policy, daemon, None)) is None:
+        return remote or daemon, secret
+    instance = _identify(lib, policy, remote, secret)
+    if instance is None and not found:  # A machine cannot always reach its own outside address.
+        logging.getLogger("godwit").warning("godwit: no daemon accepts the secret at %s, so this rank uses its own host's", remote)
+        instance = local
+    return (daemon, None) if instance == local else (remote, secret)
+
+
 def _number(version: int) -> int:
     if not 0 <= version < 2**63:
         raise ValueError(f"{version} is not a valid version number")
@@ -123,6 +154,8 @@ class Publisher:
                 or must have begun with it. Every rank that can read it takes the old bits of its first version from there
     rewind      the trainer holds `checkpoint`: a run that has begun goes back to it, and abandons its later versions
     daemon      a host of `godwit up`, or the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
+    cluster     the value that `godwit up --cluster` writes, or its file; without `daemon` or `remote`, the default is $GODWIT_CLUSTER
+    remote      the daemon's host:port, with `secret`. As with `cluster`, a rank on the daemon's host uses its socket instead
     timeout     seconds for which the daemon, or all other ranks, may be silent
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
     keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host
@@ -133,14 +166,16 @@ class Publisher:
     def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
-                 keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False) -> None:
+                 keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False,
+                 cluster: _Path = None, remote: str | None = None) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
         self._contents: _Contents | None = None
         self._last_ended: tuple[bytes, int] | None = None
-        base = Checkpoint(checkpoint, may_begin_run=rank == 0 and secret is None)
+        daemon, secret = _route(self._lib, policy, daemon, secret, remote, cluster)
+        base = Checkpoint(checkpoint, may_begin_run=rank == 0)
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales,

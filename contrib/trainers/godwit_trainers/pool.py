@@ -7,11 +7,12 @@ import json
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
 from godwit import Published
+from godwit.cluster import find as find_cluster
 from godwit_client import bypass_proxies, urlopen
 
 T = TypeVar("T")
@@ -38,14 +39,25 @@ def across_restarts(call: Callable[[], T], seconds: float) -> T:
         time.sleep(0.2)
 
 
-class Pool:
-    """`url` is http://HOST:PORT of pool.listen, and `token_file` holds the token if the pool asks for one."""
+def default_url(options: Mapping[str, Any]) -> str | None:
+    """Returns the URL of the pool of the cluster that a Publisher with these options uses, if there is one."""
+    if not options.get("cluster") and (options.get("daemon") or options.get("remote")):
+        return None
+    found = find_cluster(options.get("cluster"))
+    return found.pool if found else None
 
-    def __init__(self, url: str, token_file: str | None = None, timeout: float = 600) -> None:
+
+class Pool:
+    """`url` is http://HOST:PORT of pool.listen, and `token_file` holds the token if the pool asks for one.
+    The pool that `cluster` or GODWIT_CLUSTER names gets the token from there."""
+
+    def __init__(self, url: str, token_file: str | None = None, timeout: float = 600, cluster: str | None = None) -> None:
         self.url, self._token_file, self._timeout = url.rstrip("/"), token_file, timeout
         bypass_proxies(url)
         self._headers: dict[str, str] = {}
         self._has_answered = False
+        if (found := find_cluster(cluster)) and found.pool == self.url and found.token:
+            self._headers["Authorization"] = f"Bearer {found.token}"
         self._read_token()
 
     def _read_token(self) -> None:

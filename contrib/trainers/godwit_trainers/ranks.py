@@ -68,8 +68,8 @@ def check_model(options: Mapping[str, Any], model: Any, processor: Any = None, s
 class Ranks:
     """Every rank of `group` makes one, and then makes the same calls. Without torch.distributed there is one rank.
 
-    Rank 0 runs on the daemon's host. `remote` is the daemon's publish.listen, as HOST:PORT. Ranks on other hosts connect to it
-    with `secret`. Without it they only take part in gathering tensors for the others. Other options are Publisher's.
+    With GODWIT_CLUSTER, `cluster`, or `remote` and `secret`, the daemon may be on any host. Otherwise rank 0 runs on the daemon's
+    host, and the ranks of other hosts only take part in gathering tensors. The options are Publisher's.
     """
 
     def __init__(self, run: str | None = None, group: dist.ProcessGroup | None = None, remote: str | None = None,
@@ -82,14 +82,18 @@ class Ranks:
         self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
         places = _exchange(_place(), group)
         if remote:
-            options.update({"secret": None} if places[self.rank] == places[0] else {"daemon": remote})
+            options["remote" if places[self.rank] == places[0] else "daemon"] = remote
+        has_cluster = options.get("cluster") or (not options.get("daemon") and os.environ.get("GODWIT_CLUSTER"))
+        has_address = _exchange(bool(remote or has_cluster), group)
+        if has_address[0] and not all(has_address):
+            raise ValueError(f"rank {has_address.index(False)} lacks GODWIT_CLUSTER or `remote`, which rank 0 has; give it to all ranks")
         # Scales can be kept only by ranks that see the daemon's copy of the model.
-        reaches_all = bool(remote) and not options.get("keep_scales")
+        reaches_all = all(has_address) and not options.get("keep_scales")
         self._publishing = [rank for rank, place in enumerate(places) if reaches_all or place == places[0]]
         if len(self._publishing) < self.count and not self.rank and not options.get("keep_scales"):
             logging.getLogger("godwit").warning(
-                "godwit: only %d of %d ranks are on the daemon's host and share the work of publishing; give the options "
-                "remote and secret so that all do", len(self._publishing), self.count)
+                "godwit: only %d of %d ranks are on the daemon's host and share the work of publishing; set GODWIT_CLUSTER "
+                "(`godwit up --cluster`), or give remote and secret, so that all do", len(self._publishing), self.count)
 
         def connect() -> None:
             if self.rank in self._publishing:
@@ -100,7 +104,7 @@ class Ranks:
     def _gathered(self, tensors: Tensors) -> Iterator[tuple[str, torch.Tensor]]:
         for name, tensor in tensors:
             if isinstance(tensor, DTensor) and tensor.device_mesh.size() < self.count:
-                raise ValueError(f"only some ranks hold {name}, so all must publish; give remote and secret")
+                raise ValueError(f"only some ranks hold {name}, so all must publish; set GODWIT_CLUSTER, or give remote and secret")
             yield name, gathered(tensor)
 
     @torch.no_grad()  # Sources of tensors run faster without autograd.

@@ -544,6 +544,9 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->has_base = !first;
 	j->folder = req->folder;
 	j->is_trainers_checkpoint = req->is_trainers_checkpoint;
+	j->has_proof = req->proof != NULL;
+	if (req->proof)
+		j->proof = *req->proof;
 	j->expects_ranks = req->is_trainers_checkpoint || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");

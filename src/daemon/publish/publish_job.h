@@ -33,6 +33,8 @@ struct gw_publish_job {
 	int new_run;              /* it begins a run after another */
 	int rewinds;              /* `to` is not above the newest; unless it is that very version, a new run begins with it */
 	int is_trainers_checkpoint; /* as in the request */
+	int has_proof;
+	struct gw_checkpoint_proof proof; /* as in the request */
 	int same_only;            /* `to` is published: nothing but its very content is right */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t to;

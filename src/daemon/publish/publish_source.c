@@ -235,6 +235,15 @@ static int diff_as_is(struct source *s)
 	return assemble(s, s->given);
 }
 
+static int check_proof(const struct source *s)
+{
+	const struct gw_checkpoint_proof found = gw_checkpoint_prove(s->given);
+
+	if (!s->delta.encoding && !memcmp(&found, &s->j->proof, sizeof found))
+		return 0;
+	return gw_diag_set(s->why, GW_EBASE, "%s is a delta or has just changed; give a complete checkpoint", s->j->source);
+}
+
 static int diff_full(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
@@ -242,6 +251,8 @@ static int diff_full(struct source *s)
 	int err = gw_checkpoint_open_next(&s->given, j->ws.fs, j->source, !checked, j->resident->source, s->why);
 
 	j->resident->source = NULL;
+	if (!err && j->has_proof)
+		err = check_proof(s);
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
 	/* Otherwise the version gets the form of the base, which has passed this check. */
@@ -380,7 +391,7 @@ int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_re
 	int err = gw_delta_read(&s.delta, j->ws.fs, j->source, s.why);
 
 	if (!err)
-		err = s.delta.encoding ? diff_delta(&s) : diff_full(&s);
+		err = s.delta.encoding && !j->has_proof ? diff_delta(&s) : diff_full(&s);
 	if (!err && s.given)
 		err = gw_checkpoint_check_unwritten(s.given, s.why);
 	free(s.first);

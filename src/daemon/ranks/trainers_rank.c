@@ -48,6 +48,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	KEEP(k->run_name, m->run_name);
 	KEEP(k->checkpoint, m->checkpoint);
 	KEEP(k->keep, m->keep);
+	memcpy(&k->proof, m->checkpoint_proof, sizeof k->proof);
 	k->rank = m->rank;
 	k->ranks = m->ranks;
 	k->first_version = m->first_version;

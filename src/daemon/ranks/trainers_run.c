@@ -1,9 +1,12 @@
 /* Decides which run a trainer joins when it says hello (proto/PUBLISH.md, "Runs and version numbers"). */
+#include <sodium.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "base/utf8.h"
+#include "daemon/common/hub_cache.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
 #include "daemon/ranks/trainers_inside.h"
@@ -107,6 +110,7 @@ static int submit_checkpoint(struct gw_rank *k)
 		.version = k->is_not_origin ? gw_publisher_newest(p) : k->first_version,
 		.rewind = k->rewinds,
 		.is_trainers_checkpoint = 1,
+		.proof = k->has_copy ? &k->proof : NULL,
 	};
 
 	if (has_begun(k) && !k->rewinds && !k->is_not_origin)
@@ -115,9 +119,88 @@ static int submit_checkpoint(struct gw_rank *k)
 	return gw_publisher_publish(p, &request, checkpoint_published, k->round);
 }
 
+/* --- a checkpoint that a rank on another host names --- */
+
+struct search {
+	struct gw_job job;
+	struct gw_round *round;
+	struct gw_checkpoint_proof proof;
+	char path[1025], cached[1025];
+};
+
+/* Downloads of one revision differ in which other files they take, so only the weights must match in the cache. */
+static int find_copy(struct gw_job *job, unsigned worker)
+{
+	struct search *s = (struct search *)(void *)job;
+	struct gw_fs *fs = s->round->all->env->fs;
+	struct gw_checkpoint_proof found = gw_checkpoint_prove_path(fs, s->path);
+	const char *model = strstr(s->path, "/models--");
+	char cache[PATH_MAX];
+
+	(void)worker;
+	if (!sodium_memcmp(&found, &s->proof, sizeof found))
+		return 0;
+	if (!model || strstr(model, "/..") || !gw_hub_cache_path(cache) ||
+	    snprintf(s->cached, sizeof s->cached, "%s%s", cache, model) >= (int)sizeof s->cached)
+		return GW_ENOENT;
+	found = gw_checkpoint_prove_path(fs, s->cached);
+	if (sodium_memcmp(found.weights, s->proof.weights, sizeof found.weights))
+		return GW_ENOENT;
+	s->proof = found;
+	memcpy(s->path, s->cached, sizeof s->path);
+	return 0;
+}
+
+/* The answer is the same for a missing directory and for a different one, so it reveals nothing about this host. */
+static void answer_without_copy(struct gw_rank *k, const char *problem)
+{
+	char text[1024];
+
+	if (has_begun(k) && !k->rewinds) {
+		continue_run(k, k->checkpoint[0] ? ", without checking the checkpoint, which is on another host" : "");
+		return;
+	}
+	(void)snprintf(text, sizeof text,
+		       "a run must begin with a checkpoint on the daemon's host, but %s %.200s; put the same files "
+		       "at that path on both hosts, or run `godwit seed publish MODEL --version %llu --rewind%s%s` there%s",
+		       problem, k->checkpoint, (unsigned long long)k->first_version, k->run_name[0] ? " --run-name " : "",
+		       k->run_name, k->rewinds ? " instead of rewind=True" : "");
+	gw_rank_refuse(k, GW_EINVAL, text);
+}
+
+static void search_done(struct gw_job *job, int err)
+{
+	struct search *s = (struct search *)(void *)job;
+	struct gw_rank *k = end_seeding(s->round);
+
+	if (k && err == GW_ENOENT) {
+		answer_without_copy(k, s->cached[0] ? "neither that path nor its Hugging Face cache has the files of"
+						    : "it cannot read the same files as rank 0 at");
+	} else if (k && !err) { /* The next tick goes on. */
+		k->has_copy = 1;
+		k->proof = s->proof;
+		memcpy(k->checkpoint, s->path, sizeof k->checkpoint);
+	}
+	free(s);
+}
+
+static int submit_search(struct gw_rank *k)
+{
+	struct search *s = malloc(sizeof *s);
+	int err;
+
+	if (!s)
+		return GW_ENOMEM;
+	*s = (struct search){.job = {.work = find_copy, .done = search_done}, .round = k->round, .proof = k->proof};
+	memcpy(s->path, k->checkpoint, sizeof s->path);
+	err = gw_workers_submit(k->round->publisher->cfg.workers, &s->job);
+	if (err)
+		free(s);
+	return err;
+}
+
 void gw_rank_seed(struct gw_rank *k)
 {
-	const int is_readable = k->local && k->checkpoint[0] == '/';
 	struct gw_round *r = k->round;
 
 	if (r->seeder == k) /* The run may have begun already, but the answer comes when the base is filled. */
@@ -125,16 +208,12 @@ void gw_rank_seed(struct gw_rank *k)
 	k->is_not_origin = k->is_not_origin && has_begun(k);
 	if (k->rank || (!has_begun(k) && !k->checkpoint[0])) {
 		welcome(k, "");
-	} else if (has_begun(k) && !k->rewinds && !is_readable) {
-		continue_run(k, k->checkpoint[0] ? ", without checking the checkpoint, which is on another host" : "");
-	} else if (!is_readable) {
-		gw_rank_refuse(k, GW_EINVAL,
-			       "a run must begin with a checkpoint on the daemon's host; run `godwit seed publish DIR "
-			       "--run-name NAME` there");
+	} else if (k->checkpoint[0] != '/' || (!k->local && sodium_is_zero(k->proof.weights, sizeof k->proof.weights))) {
+		answer_without_copy(k, "rank 0 is older than 0.4.0 or cannot itself read");
 	} else if (!r->seeding) {
 		r->seeder = k;
 		r->seeding = 1;
-		if (submit_checkpoint(k)) /* The next tick tries again. */
+		if (k->local || k->has_copy ? submit_checkpoint(k) : submit_search(k)) /* The next tick tries again. */
 			(void)end_seeding(r);
 	}
 }

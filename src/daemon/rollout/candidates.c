@@ -7,6 +7,7 @@
 
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
+#include "daemon/common/hub_cache.h"
 #include "daemon/common/startup_files.h"
 #include "io/os/fs_waits.h"
 
@@ -67,36 +68,6 @@ int gw_candidate_fits(const struct gw_candidate *c, const struct gw_model_outlin
 
 /* --- The Hugging Face cache: CACHE/models--OWNER--NAME/{refs/main, snapshots/REVISION, blobs} --- */
 
-/* The order is that of huggingface_hub/constants.py. */
-static int cache_path(char path[PATH_MAX])
-{
-	static const char *const places[][2] = {
-		{"HF_HUB_CACHE", ""},
-		{"HUGGINGFACE_HUB_CACHE", ""},
-		{"HF_HOME", "/hub"},
-		{"XDG_CACHE_HOME", "/huggingface/hub"},
-		{"HOME", "/.cache/huggingface/hub"},
-	};
-	const char *home = getenv("HOME");
-	char given[PATH_MAX];
-
-	for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
-		const char *value = getenv(places[i][0]);
-		const int is_in_home = value && home && !strncmp(value, "~/", 2);
-
-		if (!value || !value[0])
-			continue;
-		if (snprintf(given, sizeof given, "%s%s%s", is_in_home ? home : "", value + is_in_home, places[i][1]) <
-		    PATH_MAX) {
-			GW_FS_WAIT(given);
-
-			return realpath(given, path) != NULL;
-		}
-		break;
-	}
-	return 0;
-}
-
 /* Returns 0 if there is none. Otherwise the caller frees the result. */
 static int list_snapshots(const char *cache, glob_t *out)
 {
@@ -117,7 +88,7 @@ int gw_hub_cache(char path[PATH_MAX])
 {
 	glob_t snapshots;
 
-	if (!cache_path(path) || !list_snapshots(path, &snapshots))
+	if (!gw_hub_cache_path(path) || !list_snapshots(path, &snapshots))
 		return 0;
 	globfree(&snapshots);
 	return 1;
@@ -164,7 +135,7 @@ void gw_hub_search(struct gw_candidates *out, struct gw_fs *fs, const struct gw_
 	glob_t snapshots;
 
 	out->n = 0;
-	if (!n || !cache_path(cache) || !list_snapshots(cache, &snapshots))
+	if (!n || !gw_hub_cache_path(cache) || !list_snapshots(cache, &snapshots))
 		return;
 	for (int is_main = 1; is_main >= 0; is_main--)
 		for (size_t i = 0; i < snapshots.gl_pathc && out->n < GW_CANDIDATES_MAX; i++)

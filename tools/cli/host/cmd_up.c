@@ -37,7 +37,8 @@ static const struct opt opts[] = {
 	 "directory or Hugging Face name of the model that the run began with (default: look in the cache)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "first of the three ports to listen at, or the only one (default: 7601, or the next free ones)"},
-	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
+	{"cluster", "HOST[:PORT]", "where the trainer's nodes reach this host; writes the value for GODWIT_CLUSTER"},
+	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or this port of --cluster or loopback"},
 	{"pool-allow", "LIST", "client addresses and networks that may use the pool without a token"},
 	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
 	{"timeout", "S",
@@ -457,7 +458,7 @@ static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 	const char *name = arg_value(a, "name")	  ? arg_value(a, "name")
 			   : arg_flag(a, "relay") ? "relay"
 			   : arg_value(a, "via") || arg_value(a, "publish") || arg_value(a, "pool") ||
-					   arg_value(a, "pool-root") || arg_value(a, "pool-allow")
+					   arg_value(a, "pool-root") || arg_value(a, "pool-allow") || arg_value(a, "cluster")
 				   ? GW_HOME_TRAINER
 				   : NULL;
 	struct gw_home_hosts all;
@@ -503,6 +504,8 @@ static int configure(struct up *u)
 	err = host_is_new(h) ? host_begin(h) : 0;
 	if (!err)
 		err = trains ? configure_trainer(u) : relays ? configure_relay(u) : configure_island(u);
+	if (!err)
+		err = configure_cluster(h);
 	if (!err)
 		err = configure_pool(h);
 	if (!err)
@@ -572,22 +575,24 @@ static int report(struct up *u, json_t *relays)
 	struct host *h = &u->h;
 	const struct gw_config *c = &h->cfg;
 	const char *policy = c->publish_policy[0] ? c->publish_policy : c->serve_policy;
-	char token[PATH_MAX] = "";
+	char token[PATH_MAX] = "", cluster[PATH_MAX] = "";
 	int err = c->network_join[0] && exists(h->keys, "admission.key") ? invite_islands(h, token) : 0;
 	const int is_default = is_default_host(h);
 
 	if (!err && token[0])
 		err = relays_invite(h, relays);
+	if (!err)
+		err = cluster_write(h, cluster);
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
 	if (arg_flag(h->a, "json"))
-		return print_result(u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}",
+		return print_result(u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?, s:o?}",
 						 "relay_tokens", relays, "name", h->name, "region", c->host_region,
 						 "policy", policy, "config", json_clean(h->config), "state",
 						 json_clean(c->host_state), "run", json_clean(c->host_run), "log",
 						 json_clean(h->log), "pid", daemon_pid(c->host_run), "started",
 						 u->started, "monitor", c->monitor_listen, "pool", c->pool_listen,
-						 "token", token[0] ? json_clean(token) : NULL));
+						 "token", token[0] ? json_clean(token) : NULL, "cluster", cluster[0] ? json_clean(cluster) : NULL));
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
 		     u->started ? "up" : "already up", c->host_region,
 		     c->network_relay	    ? "relays at"
@@ -600,6 +605,9 @@ static int report(struct up *u, json_t *relays)
 		(void)printf("  pool           %s%s%s%s\n", port_of(c->pool_listen) ? "http://" : "", c->pool_listen,
 			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
 	base_status_print(&u->base_status, "  base           ", "  disk           ");
+	if (cluster[0])
+		(void)printf("\nGive the trainer's nodes this secret value, or the file's path if they can read it:\n\n"
+			     "    export GODWIT_CLUSTER=$(cat '%s')\n", cluster);
 	if (!is_default)
 		(void)printf("\nThere are other hosts here, so give --name %s to reach this one.\n", h->name);
 	if (c->publish_policy[0])

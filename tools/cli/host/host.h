@@ -19,6 +19,8 @@ struct host {
 	struct gw_wr text;    /* with the changes since */
 	struct gw_config cfg; /* what `text` says */
 	int lock, ports_lock;
+	/* The HOST of --cluster, or empty. */
+	char cluster[GW_CONFIG_TEXT_MAX];
 	/* A daemon that is started with a token exits after it has joined. */
 	int joins_only;
 	struct gw_claim *claim; /* does the work of `lock` between machines */
@@ -94,7 +96,10 @@ int ports_lock(int wait_ms);
 
 /* `fallback` is the address of a new host that is given none. */
 int configure_network(struct host *h, const char *fallback);
+int configure_cluster(struct host *h);
 int configure_pool(struct host *h);
+/* Writes the file for GODWIT_CLUSTER. The path is empty unless the host has been given --cluster (cluster.c). */
+int cluster_write(struct host *h, char path[PATH_MAX]);
 
 /* --- a serving host's base (base.c) --- */
 

@@ -93,9 +93,9 @@ static int set_addresses(struct host *h, const struct outside *out, const struct
 	return err ? err : SET_ADDRESS(h, network_shared_any, local, out->port ? out->port : shared);
 }
 
-static int read_advertised(struct args *a, struct outside *out)
+static int read_outside(struct args *a, const char *option, struct outside *out)
 {
-	const char *given = arg_value(a, "advertise"), *colon = strchr(given, ':');
+	const char *given = arg_value(a, option), *colon = strchr(given, ':');
 	const int bare_v6 = given[0] != '[' && colon && strchr(colon + 1, ':');
 	const int has_port = given[0] == '[' ? strstr(given, "]:") != NULL : colon && !bare_v6;
 	char address[GW_CONFIG_TEXT_MAX];
@@ -106,7 +106,7 @@ static int read_advertised(struct args *a, struct outside *out)
 		       has_port ? "" : ":65535");
 	if (!gw_address_ok(address, strlen(address)) || gw_config_is_wildcard(address))
 		return gw_diag_set(&a->why, GW_EINVAL,
-				   "--advertise %s: expected a HOST or HOST:PORT that other hosts can reach", given);
+				   "--%s %s: expected a HOST or HOST:PORT that other hosts can reach", option, given);
 	(void)host_of(out->host, address);
 	out->port = has_port ? port_of(address) : 0;
 	if (gw_stream_addresses_of(&at, 1, &count, address, NULL))
@@ -184,7 +184,7 @@ static int choose_outside(struct host *h, const char *fallback, struct outside *
 	const int has_one_port = gw_config_has_one_port(c);
 
 	if (arg_value(h->a, "advertise"))
-		return read_advertised(h->a, out);
+		return read_outside(h->a, "advertise", out);
 	if (host_is_new(h))
 		(void)snprintf(out->host, sizeof out->host, "%s", fallback);
 	else
@@ -244,21 +244,50 @@ int configure_network(struct host *h, const char *fallback)
 	return set_addresses(h, &out, &in);
 }
 
-/* --- the pool --- */
+/* --- the trainer's ranks, and the pool --- */
 
-static int make_pool_token(struct host *h)
+static int make_secret(struct host *h, unsigned key, const char *name)
 {
 	char path[PATH_MAX], text[2 * TOKEN_BYTES + 1];
 	uint8_t bytes[TOKEN_BYTES];
 	int err = 0;
 
-	if (access(host_path(path, h->dir, "pool.token"), F_OK)) {
+	if (access(host_path(path, h->dir, name), F_OK)) {
 		randombytes_buf(bytes, sizeof bytes);
 		(void)gw_hex(text, bytes, sizeof bytes);
 		text[sizeof text - 1] = '\n';
 		err = gw_publish_bytes(h->a->fs, path, GW_PUBLISH_PRIVATE, text, sizeof text, &h->a->why);
 	}
-	return err ? err : HOST_SET(h, pool_token_file, "%s", path);
+	return err ? err : host_set(h, key, "%s", path);
+}
+
+/* Many systems map their own name to a loopback address, so a name stands for all of the machine's addresses. */
+static const char *cluster_listen_host(const struct host *h)
+{
+	const char *host = h->cluster;
+
+	if (!host[0] || !strcmp(host, "localhost"))
+		return "127.0.0.1";
+	return host[0] == '[' || !host[strspn(host, "0123456789.")] ? host : needs_ipv6(host) ? "[::]" : "0.0.0.0";
+}
+
+int configure_cluster(struct host *h)
+{
+	struct outside out = {"", 0};
+	int err;
+
+	if (!arg_value(h->a, "cluster"))
+		return 0;
+	if (!h->cfg.publish_policy[0])
+		return gw_diag_set(&h->a->why, GW_EINVAL, "--cluster is for the trainer's host");
+	err = read_outside(h->a, "cluster", &out);
+	memcpy(h->cluster, out.host, sizeof h->cluster);
+	out.port = out.port ? out.port : port_of(h->cfg.publish_listen);
+	if (!err && !out.port)
+		err = ports_choose(h, FIRST_BLOCK + BLOCK_PORTS, BLOCK_STEP, 1, &out.port);
+	if (!err && !h->cfg.publish_secret[0])
+		err = make_secret(h, GW_CONFIG_KEY_publish_secret, "publish.secret");
+	return err ? err : SET_ADDRESS(h, publish_listen, cluster_listen_host(h), out.port);
 }
 
 int configure_pool(struct host *h)
@@ -271,12 +300,13 @@ int configure_pool(struct host *h)
 	if ((address || root || allow) && !h->cfg.publish_policy[0])
 		return gw_diag_set(&h->a->why, GW_EINVAL,
 				   "--pool, --pool-root and --pool-allow are for the trainer's host");
-	if (address)
-		err = HOST_SET(h, pool_listen, "%s%s",
-			       !address[0] || address[strspn(address, "0123456789")] ? "" : "127.0.0.1:", address);
+	if (address && address[0] && !address[strspn(address, "0123456789")])
+		err = HOST_SET(h, pool_listen, "%s:%s", cluster_listen_host(h), address);
+	else if (address)
+		err = HOST_SET(h, pool_listen, "%s", address);
 	if (!err && address && port_of(h->cfg.pool_listen) && !is_loopback(host_of(name, h->cfg.pool_listen)) &&
 	    !h->cfg.pool_token_file[0])
-		err = make_pool_token(h);
+		err = make_secret(h, GW_CONFIG_KEY_pool_token_file, "pool.token");
 	if (!err && allow)
 		err = HOST_SET(h, pool_allow, "%s", allow);
 	if (!err && root && !realpath(root, real))
