@@ -38,7 +38,7 @@ scripts_of_gate = tests/e2e/adapters.py tests/e2e/gate.py tests/e2e/gate_island.
 programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \
 	tests/fuzz/gate tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/sim/gate_check
 scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_cluster.py tests/e2e/pool_continue.py \
-	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_retries.py tests/e2e/replays.py \
+	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_compression.py tests/e2e/stopping.py
 programs_of_pool = tests/unit/generation tests/unit/outlier tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/sessions tests/unit/tunnel_limits tests/fuzz/compression tests/fuzz/generation

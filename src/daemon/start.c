@@ -426,6 +426,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = make_tunnels(c);
 	if (!err)
 		err = gw_publishers_open(&c->publishers, &c->env, gw_notices_root(c->identity.notices), why);
+	if (!err)
+		gw_island_pool_share_load(c->island_pool);
 	if (!err && c->publishers.count)
 		err = gw_trainers_new(&c->trainers, &c->env, &c->publishers, why);
 	if (!err)

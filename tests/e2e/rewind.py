@@ -12,6 +12,7 @@ from unittest import TestCase
 
 from common import main
 from exports import INDEX, SPECS, UP, delta, ends, seed, sharded, write_shard
+from put_owners import held_bytes
 from putting import POLICY, Island, Weights, check, from_afar, refused, together, trainer_host
 
 from godwit import Publisher
@@ -159,6 +160,27 @@ def a_directory_rewinds(host: Host) -> None:
     island.host.stop()
 
 
+def a_rewind_before_a_job_loads_no_model(host: Host) -> None:
+    root, w = host.lab.root, Weights({f"t{i}": ("I16", (1 << 18,)) for i in range(4)}, 14)
+    base, start = w.save(root / "large"), copy.deepcopy(w)
+    (base / "merges.txt").touch()
+    seed(host, "publish", base, "--run-name", "large", "--version", 0, "--rewind")
+    island, later = Island(host), series(1, w, 9)[1]
+    shutil.copytree(base, root / "large-1", ignore=lambda *_: ["model.safetensors"])
+    sharded(root / "large-1", later, dtypes=dict.fromkeys(w, "I16"))
+    for directory, number, *options in ((base, 0), (root / "large-1", 1, "--export"), (base, 1), (root / "large-1", 1),
+                                        (base, 0, "--run-name", "larger")):
+        with Publisher(checkpoint=base) as publisher:
+            publisher.publish(w.step())
+        done = seed(host, "publish", directory, "--version", number, "--rewind", *options)
+        check(done["patch_bytes"] < 200_000, f"the trainer has waited for an anchor: {done}")
+        host.lab.wait("the anchor follows", 60, lambda: seed(host, "status")["anchors"])
+        check(not held_bytes(host), f"the daemon holds a model after rewinding to {directory} with {options}")
+        check(seed(host, "publish", directory, "--version", number, "--rewind", *options)["already"], "it is not the directory")
+        island.equals(number, start if directory == base else later, done["run"])
+    island.host.stop()
+
+
 def a_watcher_goes_by_content(host: Host) -> None:
     root, lost = host.lab.root, series(5, Weights(SPECS, 10), 5)
     top, kept = root / "steps", series(3, lost[2], 6)
@@ -230,18 +252,22 @@ def a_watcher_takes_over_a_run(host: Host) -> None:
 
 
 def a_watcher_rewinds_to_deltas(host: Host) -> None:
-    root, lost = host.lab.root, series(3, Weights(SPECS, 11), 7)
+    start = Weights(SPECS, 11)
+    for bits in start.values():
+        bits >>= 2  # A run that begins with NaN waits for its anchor.
+    root, lost = host.lab.root, series(3, start, 7)
     top = root / "deltas"
     watch = ("seed", "watch", top, "--once", "--preset", "slime", "--run-name", "deltas", "--base", lost[0].save(root / "hf"))
     for step in range(1, 4):
         delta(top, step, lost[step - 1], lost[step])
     ends(host, 0, ["version 3 "], *watch)
     island = Island(host)
-    for step, before in (3, lost[2]), (1, lost[0]), (1, lost[0]):  # By the second time, version 0 is not in the run's store.
+    for step, before in (3, lost[2]), (3, lost[2]), (1, lost[0]), (1, lost[0]):  # Only the first time is that version in the store.
         w = series(1, before, int(where(host)[0][:6], 16))[1]
         delta(top, step, before, w)
-        ends(host, 0, [f"published version {step} "], *watch)
+        ends(host, 0, [f"published version {step} ", "a patch is sent now"], *watch)
         island.equals(step, w, where(host)[0])
+        host.lab.wait("the anchor follows", 60, lambda: seed(host, "status")["anchors"])
     island.host.stop()
 
 
@@ -290,7 +316,8 @@ def test() -> None:
     logging.getLogger("godwit").addHandler(handler)
     with trainer_host() as host:
         for part in (a_dead_trainer_blocks_nobody, a_publisher_resumes, another_model_is_never_ignored, a_directory_rewinds,
-                     a_watcher_goes_by_content, a_watcher_takes_over_a_run, a_watcher_rewinds_to_deltas):
+                     a_watcher_goes_by_content, a_watcher_takes_over_a_run, a_watcher_rewinds_to_deltas,
+                     a_rewind_before_a_job_loads_no_model):
             part(host)
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -10,6 +10,7 @@
 #include "config/keys.h"
 #include "daemon/common/metrics.h"
 #include "daemon/pool/pool_inside.h"
+#include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "io/os/resources.h"
 
@@ -317,6 +318,14 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 	GW_LOG(pool_open, "address", cfg->pool_listen, "policy", pool->policy, NULL);
 	*out = pool;
 	return 0;
+}
+
+void gw_island_pool_share_load(struct gw_island_pool *pool)
+{
+	struct gw_publisher *p = pool ? gw_publishers_find(pool->publisher.all, pool->policy) : NULL;
+
+	if (p)
+		p->takeover.pool_requests = &pool->unfinished;
 }
 
 void gw_island_pool_free(struct gw_island_pool *pool)

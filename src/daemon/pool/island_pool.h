@@ -42,5 +42,7 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 				       char text[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s);
+/* Lets the policy's publisher see whether rollouts are running. Call it once the publishers are open. */
+void gw_island_pool_share_load(struct gw_island_pool *pool);
 
 #endif

@@ -40,6 +40,7 @@ static void on_question(struct gw_post *post)
 						   .has_version = q->has_version,
 						   .version = q->version,
 						   .rewind = q->rewinds,
+						   .is_pool_update = 1,
 						   .mirror = "",
 						   .run_name = "",
 						   .keep = "",

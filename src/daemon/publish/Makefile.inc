@@ -18,3 +18,4 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/release.c src/daemon/publish/release.h \
 	src/daemon/publish/repair.c src/daemon/publish/repair.h \
 	src/daemon/publish/sources.c src/daemon/publish/sources.h
+libgw_daemon_la_SOURCES += src/daemon/publish/takeover.c src/daemon/publish/takeover.h

@@ -180,6 +180,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 	}
 	if (t->work.new_run && !strcmp(r.run_name, p->rec.run_name))
 		report_rewind(p, &r, &t->work);
+	gw_takeover_observe(p, &t->work, r.run_name);
 	if (t->begins)
 		remember_origin(p, t);
 	p->rec = r;
@@ -397,6 +398,7 @@ static void finish_done(struct gw_job *job, int err)
 		gw_publish_job_finish(&t->work, 0);
 	else if (t->step.key && !t->work.result.err)
 		gw_sources_add(&t->p->sources, &t->step, t->p->cfg.store, t->p->policy);
+	gw_takeover_save(t->p);
 	t->p->task = NULL;
 	gw_meter_end(&t->p->meter);
 	gw_publisher_changed(t->p);
@@ -457,6 +459,7 @@ void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j)
 	j->ws.pool = &p->meter.pool;
 	j->ws.meter = &p->meter;
 	j->chain = j->newest = gw_publisher_chain(p);
+	j->predecessor = j->chain.last;
 	j->bridges = p->bridges;
 	j->object.action.signer = p->cfg.release;
 	j->base_in_file = p->cfg.base_in_file;
@@ -532,6 +535,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	err = gw_root_allows_release(p->cfg.root, p->cfg.policy, p->cfg.release.pk, gw_clock_wall_ns(), &j->result.why);
 	if (!err)
 		err = gw_publisher_end_doubt(p, &j->result.why);
+	if (!err)
+		err = gw_takeover_check(p, req, &j->result.why);
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);
@@ -547,7 +552,9 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->has_proof = req->proof != NULL;
 	if (req->proof)
 		j->proof = *req->proof;
-	j->expects_ranks = req->is_trainers_checkpoint || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
+	j->writer = gw_takeover_writer(req);
+	j->begins_job = req->is_trainers_checkpoint || ((j->new_run || (req->rewind && (first || j->rewinds))) && !j->writer && !(req->step && req->step[0]));
+	j->expects_ranks = j->begins_job || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;

@@ -88,6 +88,7 @@ struct gw_publish_request {
 	uint64_t version;
 	int rewind;         /* the trainer has gone back to `version`, which may therefore be taken already */
 	const char *step;   /* with path: a watcher's name for it, under which it is remembered (sources.h); or NULL */
+	int is_pool_update;
 	int is_trainers_checkpoint; /* the trainer expects the engines to have the other files of `path` too */
 	const struct gw_checkpoint_proof *proof; /* that `path` must still match when it is opened, or NULL */
 	int anchor;         /* publish it whole even though a base is there */

@@ -37,6 +37,10 @@ int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct 
 		 struct gw_diag *why);
 /* The same for the job's base and chain. */
 int gw_publish_job_load_base(struct gw_publish_job *j);
+/* Writes the patch from the job's version `chain` to a checkpoint, and reads the store a few tensors at a time for it.
+ * GW_EUNSUP, without a message, if the base is in memory anyway or has other tensors. */
+int gw_base_diff_unloaded(struct gw_publish_job *j, const struct gw_checkpoint *c, struct gw_diff_options opt,
+			  const char *path, struct gw_diff_report *report, struct gw_diag *why);
 /* Makes it hold a checkpoint that was just published. It is left empty if that fails, and loaded when it is needed. */
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */

@@ -308,6 +308,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err) {
 		measure(p);
 		load_sources(p);
+		gw_takeover_load(p);
 	}
 	if (!err)
 		err = make_mirror(p, why);

@@ -13,6 +13,7 @@
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/repair.h"
 #include "daemon/publish/sources.h"
+#include "daemon/publish/takeover.h"
 
 #define NO_VERSION UINT64_MAX
 
@@ -28,6 +29,7 @@ struct gw_publisher {
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
 	struct gw_sources sources;
+	struct gw_takeover takeover;
 	struct gw_first_anchor first_anchor; /* while the run lacks it */
 	struct gw_bridges bridges;
 	struct gw_signed_copy bridge_sources[GW_HEAD_BRIDGES_MAX]; /* the manifests that end in their sources */

@@ -94,11 +94,12 @@ void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint 
 
 	if (!has_same_startup_files(j, given))
 		return;
-	err = gw_base_load(j->resident, &j->ws, &j->newest, j->base_in_file, &why);
-	opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
-	gw_divergence_observe(j->divergence, 0, &opt);
-	if (!err)
+	err = gw_base_diff_unloaded(j, given, opt, path, report, &why);
+	if (err == GW_EUNSUP && !(err = gw_base_load(j->resident, &j->ws, &j->newest, j->base_in_file, &why))) {
+		opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
+		gw_divergence_observe(j->divergence, 0, &opt);
 		err = gw_diff(gw_image_checkpoint(j->resident->image), given, j->ws.fs, j->ws.pool, &opt, path, report, &why);
+	}
 	if (!err)
 		err = check_base(j, report, &why);
 	if (err)
@@ -213,6 +214,20 @@ static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct g
 			    (unsigned long long)j->chain.version);
 }
 
+/* A delta against an earlier version has given the patch from that one. The patch from the newest takes its place. */
+static int rebase_on_newest(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	struct gw_diff_options opt = {.replace = 1, .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
+	int err;
+
+	gw_divergence_observe(j->divergence, 0, &opt);
+	err = gw_chain_compare((struct gw_stored_version){&j->newest, NULL}, (struct gw_stored_version){&j->chain, path}, &j->ws,
+			       &opt, path, report, &j->result.why);
+	if (!err)
+		j->chain = j->newest;
+	return err;
+}
+
 /* The patch leads from the newest version to the trainer's weights. A new run begins with it, or with an anchor. */
 static int decide_rewind(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
@@ -224,7 +239,7 @@ static int decide_rewind(struct gw_publish_job *j, const char *path, const struc
 	j->same_only = j->same_only && is_empty(p.patch);
 	j->anchor = !j->same_only;
 	j->defers_anchor = j->anchor && may_be_bridge(j, report) &&
-			   ((j->assembly && !j->has_own_files) || has_same_startup_files(j, j->given));
+			   (!j->has_own_files || has_same_startup_files(j, j->given));
 	gw_mapped_patch_close(&p, j->ws.fs);
 	return 0;
 }
@@ -238,6 +253,8 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (!j->source)
 		(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
+	if (!err && j->may_defer_anchor && !gw_digest_equal(&j->chain.last, &j->newest.last))
+		err = rebase_on_newest(j, path, report);
 	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
 	if (err || j->object.draft || j->defers_anchor)
@@ -325,6 +342,6 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 	forget_source(j);
 	if (err || !b->image || gw_digest_is_zero(&b->manifest))
 		gw_base_drop(b);
-	else if (j->is_trainers_checkpoint || !gw_image_resident_bytes(b->image))
+	else if (j->begins_job || !gw_image_resident_bytes(b->image))
 		gw_base_empty(b);
 }

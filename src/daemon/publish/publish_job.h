@@ -33,6 +33,8 @@ struct gw_publish_job {
 	int new_run;              /* it begins a run after another */
 	int rewinds;              /* `to` is not above the newest; unless it is that very version, a new run begins with it */
 	int is_trainers_checkpoint; /* as in the request */
+	uint64_t writer;          /* gw_takeover_writer */
+	int begins_job;           /* It precedes a job, whose ranks may need no base in memory, so none is loaded or kept. */
 	int has_proof;
 	struct gw_checkpoint_proof proof; /* as in the request */
 	int same_only;            /* `to` is published: nothing but its very content is right */
@@ -45,6 +47,7 @@ struct gw_publish_job {
 	int owns_assembly;        /* it was made from `source` */
 	int has_own_files;        /* the version that it leads to has those of `given` */
 	struct gw_new_object object; /* is given with its signer */
+	struct gw_digest predecessor; /* the manifest of the version that the trainer's step followed */
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int diverged;             /* it was refused for NaN or infinity */
 	size_t warning_bytes;     /* at the start of the result's note */

@@ -164,7 +164,7 @@ static int replace_base(struct source *s)
 	struct gw_diff_options opt = {0};
 
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
-	j->is_verbatim = 1;
+	j->is_verbatim = j->has_own_files = 1;
 	if (!j->anchor)
 		return diff_from_store(s);
 	if (j->new_run && !j->has_base)
@@ -235,6 +235,19 @@ static int diff_as_is(struct source *s)
 	return assemble(s, s->given);
 }
 
+/* Returns whether it has written the patch. If not, the comparison with the loaded base follows. */
+static int rewind_unloaded(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	const struct gw_diff_options opt = {.replace = 1, .compact = j->compact, .old_files = j->folder == GW_FOLDER_EXPORT};
+
+	if (gw_base_diff_unloaded(j, s->given, opt, s->path, s->report, &(struct gw_diag){""}))
+		return 0;
+	j->is_verbatim = 1;
+	j->has_own_files = !opt.old_files;
+	return 1;
+}
+
 static int check_proof(const struct source *s)
 {
 	const struct gw_checkpoint_proof found = gw_checkpoint_prove(s->given);
@@ -261,6 +274,8 @@ static int diff_full(struct source *s)
 	if (err)
 		return err;
 	j->number_counts = j->has_version;
+	if (compared && j->begins_job && !j->anchor && rewind_unloaded(s))
+		return j->has_own_files ? 0 : gw_base_check_export(j->resident, j, s->given);
 	err = compared ? gw_publish_job_load_base(j) : 0;
 	if (err && j->anchor && j->folder == GW_FOLDER_CHECKED) { /* That is the way out. */
 		s->why->text[0] = 0;
@@ -297,7 +312,7 @@ static int go_back_to_base(struct source *s)
 				   "%s is a delta against version %lld, which is not stored; rewind the run to the full "
 				   "checkpoint of that version first", j->source, (long long)base);
 	j->chain.version = base;
-	j->chain.last = at;
+	j->chain.last = j->predecessor = at;
 	j->same_only = 0;
 	return 0;
 }

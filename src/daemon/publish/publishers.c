@@ -47,7 +47,11 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	if (text->text[0])
 		return GW_TROUBLE_MIRROR_BEHIND;
 	*text = p->lost_version;
-	return text->text[0] ? GW_TROUBLE_VERSION_LOST : GW_TROUBLE_NONE;
+	if (text->text[0])
+		return GW_TROUBLE_VERSION_LOST;
+	if (gw_loop_now_ns(p->cfg.loop) < p->takeover.until_ns)
+		*text = p->takeover.text;
+	return text->text[0] ? GW_TROUBLE_TAKEN_OVER : GW_TROUBLE_NONE;
 }
 
 static void report_troubles(void *ctx)

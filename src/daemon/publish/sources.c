@@ -176,7 +176,7 @@ void gw_source_describe(const struct gw_publish_job *j, const char *path, struct
 {
 	struct gw_manifest m;
 
-	if (!gw_stored_manifest(j->ws.store, &j->chain.last, &m))
+	if (!gw_stored_manifest(j->ws.store, &j->predecessor, &m))
 		out->predecessor = m.after.lane[0];
 	if (j->is_verbatim &&
 	    !gw_stored_manifest(j->ws.store, j->result.already ? &j->chain.last : &j->result.manifest, &m))

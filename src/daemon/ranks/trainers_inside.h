@@ -42,6 +42,7 @@ struct gw_rank {
 	uint32_t rank, ranks;
 	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025], keep[1025];
 	uint64_t first_version;
+	int is_replaced;		  /* Its run has been replaced while it was connected. */
 	struct gw_checkpoint_proof proof; /* of a rank on another host */
 	int has_copy;			  /* `checkpoint` names this host's copy of that rank's, and `proof` is the copy's */
 	struct gw_m_pub_begin begin;

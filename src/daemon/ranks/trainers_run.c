@@ -19,6 +19,26 @@ static int has_begun(const struct gw_rank *k)
 	       (!k->run_name[0] || !strcmp(k->run_name, name) || (!name[0] && !k->checkpoint[0]));
 }
 
+/* The trainer that is publishing is neither idle nor waiting. Within a run, a later trainer may follow an earlier one that
+ * was never closed, so only the earlier one's return counts. */
+static int has_other_trainer(void *round, int is_run_replaced)
+{
+	const struct gw_round *r = round;
+	const char *name = gw_publisher_run_name(r->publisher);
+	int found = 0;
+
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
+		if (k->round != r || k->rank || k->is_replaced || (k->state != GW_RANK_IDLE && k->state != GW_RANK_WAITING))
+			continue;
+		k->is_replaced = is_run_replaced && (k->begin.turn || k->checkpoint[0]);
+		/* Before its first version, a trainer knows no run's ID. The name keeps it out of another job's run. */
+		if (k->is_replaced && !k->begin.turn && !k->run_name[0])
+			(void)snprintf(k->run_name, sizeof k->run_name, "%s", name[0] ? name : "(unnamed)");
+		found |= k->is_replaced || (k->begin.turn && k->serial > r->opener_serial);
+	}
+	return found;
+}
+
 static void welcome(struct gw_rank *k, const char *note)
 {
 	struct gw_msg m = {.type = GW_MSG_pub_welcome};
@@ -33,6 +53,8 @@ static void welcome(struct gw_rank *k, const char *note)
 	m.u.pub_welcome.instance = k->all->instance;
 	memcpy(m.u.pub_welcome.manifest, k->round->publisher->rec.manifest.b, sizeof m.u.pub_welcome.manifest);
 	k->state = GW_RANK_IDLE;
+	k->round->publisher->takeover.has_other_trainer = has_other_trainer;
+	k->round->publisher->takeover.ctx = k->round;
 	gw_rank_send(k, &m, -1);
 }
 

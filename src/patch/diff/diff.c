@@ -213,6 +213,11 @@ int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c)
 	return plan_files(d, &(struct two){NULL, c, 1});
 }
 
+int gw_diff_plan_files_with_digests(struct gw_diff *d, const struct gw_checkpoint *c)
+{
+	return plan_files(d, &(struct two){NULL, c, 0});
+}
+
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs)
 {
 	struct two two = {NULL, tensors, 0};

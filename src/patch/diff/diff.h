@@ -36,6 +36,7 @@ struct gw_diff_options {
 	void *ctx;
 	int replace; /* an existing output is replaced; else GW_EEXIST */
 	int compact; /* Writes format 2 where that is shorter. See proto/UPGRADE.md. */
+	int old_files; /* for gw_fold_to: the new version has the files of the old one */
 	int all_files; /* takes no file from the base, so that the patch fits any checkpoint with the base's tensors */
 	struct gw_progress *watch; /* may be NULL */
 	const struct gw_diff_target *target; /* for an anchor only: it is written there, and not to the path */

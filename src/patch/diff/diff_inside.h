@@ -124,6 +124,7 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *tensors, uint32_t count, uint32_t i);
 /* The files of a checkpoint, without their digests; they point into it. */
 int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c);
+int gw_diff_plan_files_with_digests(struct gw_diff *d, const struct gw_checkpoint *c);
 /* Runs a diff whose files, pool and options are set as an anchor of these tensors, to the target of its options. */
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs);
 /* Sorts the files and what they carry. */

@@ -40,6 +40,7 @@ struct fold_item {
 struct fold {
 	struct gw_chain chain;
 	uint32_t start; /* the patches that lead to the old version */
+	const struct gw_checkpoint *next; /* the new version if all patches lead to the old one, or NULL */
 	struct gw_arena arena;
 	struct fold_item *items;
 	struct fold_item **held; /* those that are wanted or loaded */
@@ -96,7 +97,7 @@ static int load(const struct fold *f, struct gw_chain *c, struct fold_item *it)
 {
 	int err = it->old ? load_bits(c, f->start, it->old, &it->old_bits) : 0;
 
-	if (!err && it->kind == FOLD_MADE)
+	if (!err && it->kind == FOLD_MADE && !f->next)
 		err = load_bits(c, c->n, it->new_, &it->new_bits);
 	if (!err && it->kind == FOLD_TILES)
 		err = load_steps(c, f->start, it);
@@ -208,6 +209,10 @@ static int fold_stored(void *ctx, const struct gw_diff_file *file, const struct 
 	uint64_t bytes = 0;
 	int err;
 
+	if (s->p || (f->next && !s->bytes)) {
+		*p = s->p;
+		return 0;
+	}
 	free(f->stored);
 	err = gw_chain_stored(&f->chain, file->is.name, carried ? carried->name : NULL, &f->stored, p, &bytes);
 	if (err)
@@ -300,6 +305,12 @@ static int plan_row(struct gw_diff *d, struct fold *f, const char *name, const s
 	it->old = has_old ? &forms[0] : NULL;
 	it->new_ = t.exists ? &forms[1] : NULL;
 	r->item = d->row_count++;
+	if (f->next) {
+		const struct gw_tensor *all = gw_checkpoint_tensor(f->next, 0);
+
+		it->kind = FOLD_MADE;
+		return gw_diff_plan_row(d, r, it->old, &all[r->item], gw_diff_axis(d, all, gw_checkpoint_tensors(f->next), r->item));
+	}
 	err = gw_diff_plan_row(d, r, it->old, it->new_, fold_axis(d, f, steps, t.exists ? it->new_ : it->old));
 	for (uint32_t k = f->start; it->kind == FOLD_TILES && k < c->n; k++)
 		if (steps[k] && steps[k]->axis != r->axis)
@@ -476,6 +487,27 @@ static int plan_files(struct gw_diff *d, const struct fold *f)
 	return err;
 }
 
+static int plan_next_files(struct gw_diff *d, const struct fold *f)
+{
+	const struct gw_patch *old = f->chain.patches[f->start - 1].pt;
+	int err = gw_diff_plan_files_with_digests(d, f->next);
+	struct gw_diff_file *files = err ? NULL : realloc(d->files, (d->file_count + old->info.files + 1) * sizeof *files);
+
+	if (!files)
+		return GW_ENOMEM;
+	d->files = files;
+	for (uint32_t i = 0; !err && i < d->file_count; i++)
+		err = compare_file(f, &files[i]);
+	for (uint32_t i = 0; !d->opt->all_files && i < old->info.files; i++) {
+		const struct gw_patch_file *was = gw_patch_file(old, i);
+
+		if (was->kind != GW_PATCH_GONE && !gw_match_shard(f->next, was->name) && !gw_match_other(f->next, was->name))
+			files[d->file_count++] = (struct gw_diff_file){.is = {.name = was->name}, .kind = GW_PATCH_GONE};
+	}
+	gw_diff_sort_files(d);
+	return err;
+}
+
 /* --- whether it can be believed ----------------------------------------------------------------- */
 
 /* The base by its fingerprints: what differs, by name. 0 where nothing does. */
@@ -515,6 +547,8 @@ static int fold_check(void *ctx, struct gw_diff *d)
 		return err ? err : gw_diag_set(c->why, GW_EBASE, "the base is not the version that %s was made from",
 					       c->patches[0].name);
 	}
+	if (f->next)
+		return gw_checkpoint_check(f->next, c->why);
 	if (memcmp(d->report.to_print, last->to_print, sizeof last->to_print) || d->report.elements != last->elements)
 		return wrong_fingerprint(c, c->n - 1);
 	return 0;
@@ -565,7 +599,7 @@ static int run_fold(struct fold *f, int files_only, struct gw_fs *fs, const stru
 	struct gw_chain *c = &f->chain;
 	const int is_anchor = (!c->base && !f->start) || (opt && opt->target);
 	struct gw_diff d = {.source = &source, .pool = c->pool, .opt = opt, .anchor = is_anchor, .why = c->why};
-	int err = f->start < c->n ? gw_chain_init(c) : GW_EINVAL;
+	int err = f->start < c->n || f->next ? gw_chain_init(c) : GW_EINVAL;
 
 	gw_arena_init(&f->arena, SIZE_MAX);
 	if (!err)
@@ -578,7 +612,7 @@ static int run_fold(struct fold *f, int files_only, struct gw_fs *fs, const stru
 		err = plan_rows(&d, f);
 	}
 	if (!err)
-		err = plan_files(&d, f);
+		err = f->next && !opt->old_files ? plan_next_files(&d, f) : plan_files(&d, f);
 	if (!err) {
 		err = gw_diff_run(&d, fs, path);
 		if (err)
@@ -604,6 +638,15 @@ int gw_fold_from(uint32_t start, const struct gw_checkpoint *base, const struct 
 	struct gw_diag own = {""};
 	struct fold f = {.chain = {.base = base, .patches = patches, .n = n, .pool = pool, .why = why ? why : &own},
 			 .start = start};
+
+	return run_fold(&f, 0, fs, opt, path, report);
+}
+
+int gw_fold_to(const struct gw_checkpoint *next, const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs,
+	       struct gw_pool *pool, const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report,
+	       struct gw_diag *why)
+{
+	struct fold f = {.chain = {.patches = patches, .n = n, .pool = pool, .why = why}, .start = n, .next = next};
 
 	return run_fold(&f, 0, fs, opt, path, report);
 }

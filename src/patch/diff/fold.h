@@ -35,6 +35,12 @@ int gw_fold_from(uint32_t start, const struct gw_checkpoint *base, const struct 
 		 struct gw_fs *fs, struct gw_pool *pool, const struct gw_diff_options *opt, const char *path,
 		 struct gw_diff_report *report, struct gw_diag *why);
 
+/* Writes the patch from the version after an anchor and its patches to a checkpoint. Both must have the same
+ * names, dtypes and shapes. */
+int gw_fold_to(const struct gw_checkpoint *next, const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs,
+	       struct gw_pool *pool, const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report,
+	       struct gw_diag *why);
+
 /* All bits of one served tensor after the patches (n may be 0): *own is malloced, or NULL where the base holds them; then
  * *p lasts as long as that. The chain is not checked: compare fingerprints. */
 int gw_fold_tensor(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, struct gw_pool *pool,

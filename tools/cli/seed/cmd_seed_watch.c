@@ -51,6 +51,8 @@ struct watch {
 	char run_name[65];
 	int has_joined;			 /* it has said that it continues the run */
 	uint64_t abandoned;		 /* the lowest step that was just found to be so, or NONE */
+	uint64_t replays_below;		 /* Steps below this are published again on top of --base. */
+	uint64_t kept_steps;		 /* of count_kept_step */
 	uint64_t publications;
 	int has_answered;		 /* the daemon, once */
 	int has_caught_up;		 /* once */
@@ -277,7 +279,8 @@ static int review(struct watch *w, struct known *k)
 
 static int is_abandoned(struct watch *w, struct known *k, const struct preset_folder *f)
 {
-	const int abandoned = k->match == GW_SOURCE_SAME || (k->match == GW_SOURCE_UNKNOWN && k->held_stamp == f->stamp);
+	const int abandoned = k->version >= w->replays_below &&
+			      (k->match == GW_SOURCE_SAME || (k->match == GW_SOURCE_UNKNOWN && k->held_stamp == f->stamp));
 
 	if (abandoned && !k->abandoned) {
 		(void)fprintf(stderr, "godwit seed watch: %s is left from before the trainer resumed; waiting until it is "
@@ -369,6 +372,8 @@ static int find_next(struct watch *w)
 	if (!err && w->next) /* an earlier one may have been finished, or written again, between the looks at the two */
 		err = list_steps(w);
 	w->has_caught_up |= !err && !w->next;
+	if (!err && !w->next)
+		w->replays_below = 0;
 	return err ? gw_diag_set(&w->a->why, err == GW_ENOENT && !arg_flag(w->a, "once") ? GW_EAGAIN : err, "%s: %s",
 				 top, gw_err_text(err))
 		   : 0;
@@ -401,6 +406,23 @@ static int publish_base(struct watch *w, int rewinds)
 	return publish(w, arg_value(w->a, "base"), w->base_version, (struct gw_m_ctl_publish){.rewind = (uint8_t)rewinds});
 }
 
+static int count_kept_step(void *ctx, const char *name)
+{
+	struct watch *w = ctx;
+	const struct known *k = gw_map_get(&w->known, name, strlen(name));
+
+	w->kept_steps += k && k->version > w->base_version && k->version < w->next->version && k->match == GW_SOURCE_SAME;
+	return 0;
+}
+
+/* Whether all steps between --base and the next one are still there. */
+static int can_replay(struct watch *w)
+{
+	w->kept_steps = 0;
+	return arg_flag(w->a, "base") && !gw_fs_list(w->a->fs, w->a->pos[0], count_kept_step, w) &&
+	       w->next->version == w->base_version + w->kept_steps + 1;
+}
+
 /* A folder that is refused does not hold up the later ones. */
 static int publish_next(struct watch *w)
 {
@@ -417,8 +439,9 @@ static int publish_next(struct watch *w)
 		k->was_compared = 1;
 		return 0;
 	}
-	/* slime begins each job with a delta against --base, which the daemon may have stored no longer. */
-	if (err == GW_EBASE && how.rewind && !how.adapter.n && arg_flag(w->a, "base") && k->version == w->base_version + 1) {
+	/* A resumed job begins with a delta against a version that the daemon may have stored no longer. */
+	if (err == GW_EBASE && how.rewind && !how.adapter.n && can_replay(w)) {
+		w->replays_below = k->version;
 		w->a->why.text[0] = 0;
 		return publish_base(w, 1);
 	}

@@ -1,0 +1,141 @@
+#include "daemon/publish/takeover.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "base/publish.h"
+#include "daemon/publish/publish_inside.h"
+
+#define SHOWN_NS 3600000000000ull
+
+enum { RANKS = 1, SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16 };
+
+static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_BYTES])
+{
+	(void)snprintf(name, SLOT_NAME_BYTES, "jobs-%s", p->policy);
+	return name;
+}
+
+void gw_takeover_load(struct gw_publisher *p)
+{
+	char slot[SLOT_NAME_BYTES];
+	uint8_t *bytes = NULL;
+	size_t n;
+
+	if (!gw_store_get(p->cfg.store, slot_name(p, slot), &bytes, &n, NULL) && n == sizeof p->takeover.saved)
+		memcpy(&p->takeover.saved, bytes, n);
+	free(bytes);
+}
+
+void gw_takeover_save(struct gw_publisher *p)
+{
+	struct gw_takeover *t = &p->takeover;
+	char slot[SLOT_NAME_BYTES];
+
+	if (t->must_save && t->pool_requests)
+		t->must_save = gw_store_put(p->cfg.store, slot_name(p, slot), &t->saved, sizeof t->saved, NULL) != 0;
+}
+
+uint64_t gw_takeover_writer(const struct gw_publish_request *req)
+{
+	struct gw_digest parent;
+
+	if (!req->is_pool_update)
+		return req->assembly ? RANKS : 0;
+	gw_digest_of(req->path, (size_t)(gw_path_base(req->path) - req->path), &parent);
+	return gw_le64(parent.b);
+}
+
+static void report(struct gw_publisher *p, const char *evidence, unsigned jobs_to_tell)
+{
+	struct gw_takeover *t = &p->takeover;
+
+	(void)snprintf(t->text.text, sizeof t->text.text, "two jobs use the policy %s: %s", p->policy, evidence);
+	t->until_ns = gw_loop_now_ns(p->cfg.loop) + SHOWN_NS;
+	t->untold = jobs_to_tell;
+	GW_LOG(policy_taken_over, "policy", p->policy, "reason", evidence, NULL);
+}
+
+/* A job that is started again writes to the same place, but goes on from the version that it has rewound the run to. */
+static int is_of_replaced_job(const struct gw_publisher *p, const struct gw_publish_request *req)
+{
+	const struct gw_takeover *t = &p->takeover;
+	const struct gw_job_trace *old = &t->saved.replaced, *now = &t->saved.current;
+	const uint64_t v = req->version;
+
+	if (!req->is_pool_update || req->rewind || gw_takeover_writer(req) != old->writer)
+		return 0;
+	if (now->writer && now->writer != old->writer)
+		return !req->has_version || v > old->version;
+	return req->has_version && p->rec.newest < old->version && v >= old->version + old->stride &&
+	       v <= gw_max_u64(old->version, t->saved.refused) + old->stride &&
+	       (now->writer ? v != now->version + now->stride : t->saved.is_other_job != 0);
+}
+
+int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why)
+{
+	struct gw_takeover *t = &p->takeover;
+
+	if (t->saved.refused && req->rewind && !req->assembly) { /* This is the remedy below. */
+		t->saved.replaced.writer = t->saved.refused = t->until_ns = t->untold = 0;
+		t->must_save = 1;
+	}
+	if (!is_of_replaced_job(p, req))
+		return 0;
+	t->saved.refused = req->has_version ? req->version : 1;
+	t->must_save = 1;
+	report(p, "the job whose run was replaced has sent another update, which was refused", 1);
+	return gw_diag_set(why, GW_EWRONGRUN,
+			   "another job has taken over the policy with the run '%s' since this job's version %llu, so the "
+			   "latest rollouts came from other weights. Give each job its own policy and pool. If this is the "
+			   "only job, run `godwit seed publish BASE --version 0 --rewind` and start it again",
+			   p->rec.run_name, (unsigned long long)t->saved.replaced.version);
+}
+
+static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name)
+{
+	struct gw_takeover *t = &p->takeover;
+	const uint64_t writer = t->saved.current.writer;
+	const int is_renamed = strcmp(run_name, p->rec.run_name) != 0, is_own = j->writer && j->writer == writer;
+	const char *evidence = NULL;
+
+	if (t->has_other_trainer && t->has_other_trainer(t->ctx, 1))
+		evidence = "a run was replaced while its trainer was still connected";
+	else if (!is_own && (is_renamed || writer > RANKS) && t->pool_requests && *t->pool_requests)
+		evidence = "a run was replaced while the pool was generating rollouts for it";
+	else if (is_renamed && !strcmp(run_name, t->replaced_name) && j->to > t->replaced_newest)
+		evidence = "a job whose run was replaced has taken the policy back";
+	if (evidence)
+		report(p, evidence, 1);
+	else if (is_renamed && writer > RANKS)
+		gw_publish_job_note(j, "this ends the run '%s', whose job can no longer update the pool", p->rec.run_name);
+	if (writer) {
+		t->saved.replaced = is_own ? (struct gw_job_trace){0} : t->saved.current;
+		t->saved.is_other_job = t->saved.refused = 0;
+	}
+	t->saved.is_other_job |= is_renamed || evidence;
+	t->saved.current.writer = 0;
+	memcpy(t->replaced_name, p->rec.run_name, sizeof t->replaced_name);
+	t->replaced_newest = p->rec.newest;
+}
+
+void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name)
+{
+	struct gw_takeover *t = &p->takeover;
+	struct gw_job_trace *now = &t->saved.current;
+
+	t->must_save |= j->new_run || j->writer > RANKS || (j->writer && j->writer != now->writer);
+	if (j->new_run)
+		observe_new_run(p, j, run_name);
+	else if (j->writer == RANKS && t->has_other_trainer && t->has_other_trainer(t->ctx, 0))
+		report(p, "two trainers publish to one run in turns", 2);
+	if (j->writer)
+		*now = (struct gw_job_trace){j->writer, j->to, now->writer == j->writer ? j->to - now->version : 1};
+	if (t->untold) {
+		t->untold--;
+		gw_publish_job_warn(j, t->text.text);
+	}
+}

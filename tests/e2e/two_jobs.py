@@ -1,0 +1,127 @@
+#!/usr/bin/python3
+"""A job that takes over a policy in use is reported, and the restarts that look like that are not."""
+
+from __future__ import annotations
+
+import json
+import logging
+import shutil
+import sys
+from unittest import TestCase
+
+import numpy as np
+from common import BUILD, KEEP, TOP, main
+from putting import refused
+
+sys.path.insert(0, str(TOP / "tests/gate"))
+from client import Asked, ask, body_of  # noqa: E402
+from pooled import Pooled  # noqa: E402
+from versions import write  # noqa: E402
+
+from godwit import Publisher  # noqa: E402
+from mesh import Lab  # noqa: E402
+from procs import run  # noqa: E402
+
+WARNING = "two jobs use the policy"
+
+
+class Story(Pooled):
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab)
+        self.island = self.add("island", "eu", "sglang")
+        self.trainer.set("pool", root=str(lab.root))
+        lab.start_forwarder()
+        self.begin()
+        self.start(self.island)
+
+    def begin_job(self, name: str, version: int = 0) -> str:
+        done = run([self.lab.tools.godwit, "seed", "publish", str(self.lab.root / "v0"), "--run-name", name, "--version", str(version),
+                    "--rewind", "--run", str(self.trainer.sockets)])
+        assert not done.returncode, done
+        return done.stderr
+
+    def update(self, job: str, *versions: int, status: int = 200, **more: object) -> str:
+        for version in versions:
+            shutil.rmtree(path := self.lab.root / job / f"step_{version}", ignore_errors=True)
+            reply = ask(self.port, json.dumps({"model_path": str(write(path, version)), **more}).encode(), path="/update_weights_from_disk")
+            assert reply.status == status, (job, version, reply)
+        return reply.body.decode()
+
+    def publisher(self, name: str | None, **options: object) -> Publisher:
+        return Publisher(name, checkpoint=self.lab.root / "v0", daemon=self.trainer.sockets, **options)
+
+    def step(self, publisher: Publisher) -> None:
+        publisher.publish({"version": np.array([next(self.ids)])}, partial=True)
+
+    def health_says(self, words: str) -> None:
+        self.lab.wait(f"health says {words}", 60, lambda: (found := self.trouble()) and found[0] == "taken_over" and words in found[1])
+
+    def restarts_are_no_takeover(self) -> None:
+        for name, start, directory, versions in (("a", 0, "a", (1, 2)), ("a", 0, "a", (3,)), ("b", 0, "a", (2, 3, 4)),
+                                                 ("c", 4, "a", (5,)), ("d", 0, "d", (1,)), ("e", 0, "d", (1, 2))):
+            self.begin_job(name, start)
+            self.update(directory, *versions)
+        self.update("d", 1, rewind=True)
+        self.update("d", 3)
+        for name in "f", "f", "g":
+            with self.publisher(name, rewind=True) as publisher:
+                self.step(publisher)
+        assert not self.trainer.log_has("policy_taken_over")
+
+    def the_replaced_jobs_update_is_refused(self) -> None:
+        self.begin_job("one")
+        self.update("one", 1)
+        assert "this ends the run 'one'" in self.begin_job("two")
+        self.trainer.kill()
+        self.trainer.start()
+        assert "another job has taken over the policy with the run 'two'" in self.update("one", 2, 3, status=400)
+        self.health_says("was refused")
+        assert WARNING in self.update("two", 1)
+        assert "--version 0 --rewind" in self.update("one", 2, status=400)
+        self.begin_job("one")
+        assert WARNING not in self.update("one", 2)
+
+    def the_same_script_runs_twice(self) -> None:
+        engine = self.engines[self.island]
+        engine.tell("holds 1")
+        rollout = Asked(self.port, body_of("hold=3", 9, False))
+        self.lab.wait("the rollout runs", 60, lambda: "held" in engine.lines())
+        assert WARNING in self.begin_job("one")
+        self.health_says("generating rollouts")
+        engine.tell("holds 0")
+        rollout.reply()
+        self.update("one", 3, status=400)
+        self.update("one", 1)
+        self.update("one", 3, status=400)
+        self.update("one", 2, 3)
+
+    def commands_take_the_policy_in_turns(self) -> None:
+        assert WARNING not in self.begin_job("two") and WARNING in self.begin_job("one", 4)
+
+    def trainers_are_told(self) -> None:
+        first = self.publisher(None, rewind=True)
+        with TestCase().assertLogs("godwit", logging.WARNING) as logs:
+            second = self.publisher("second")
+        assert WARNING in logs.output[0], logs.output
+        self.health_says("still connected")
+        with refused("'second'"):
+            self.step(first)
+        third = self.publisher("second")
+        self.step(third)
+        for publisher in second, third:
+            with TestCase().assertLogs("godwit", logging.WARNING) as logs:
+                self.step(publisher)
+            assert "in turns" in logs.output[0], logs.output
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu"], ["p"], KEEP) as lab:
+        s = Story(lab)
+        for step in (s.restarts_are_no_takeover, s.the_replaced_jobs_update_is_refused, s.the_same_script_runs_twice,
+                     s.commands_take_the_policy_in_turns, s.trainers_are_told):
+            step()
+            print(f"- {step.__name__.replace('_', ' ')}")
+
+
+if __name__ == "__main__":
+    main(test)
