@@ -27,12 +27,20 @@ def _writes(tensor: torch.Tensor) -> int:
     return 0 if tensor.is_inference() else int(tensor._version)
 
 
-@dataclass
+@dataclass(init=False)
 class Cache:
     """The attributes of one holder that make up a cache, with the values that they had before there was one."""
 
     holder: Holder
     before: dict[Any, Any]
+
+    def __init__(self, *values: Any, **named: Any) -> None:
+        """The module's name may come before the two fields."""
+        named |= zip(("module", "holder", "before")[len(values) + len(named) < 3:], values, strict=False)
+        self.module, self.holder, self.before = named.get("module", ""), named["holder"], named["before"]
+
+    def __str__(self) -> str:
+        return f"{self.module}.{next(iter(self.before), '')}"
 
     def swap(self) -> None:
         """Drops the cache. A second call brings it back."""
@@ -68,7 +76,7 @@ class _Module:
         return [(holder, before, {name: value for name, value in contents(holder).items()
                                   if before.get(name, _ABSENT) is not value and name != KV_CACHE}) for holder, before in changed]
 
-    def caches(self, is_known: Callable[[torch.Tensor], bool], scratch: set[tuple[int, Any]]) -> list[Cache]:
+    def caches(self, module: str, is_known: Callable[[torch.Tensor], bool], scratch: set[tuple[int, Any]]) -> list[Cache]:
         changes = self.changes()
         made = [[name for name, value in new.items() if (id(holder), name) not in scratch
                  and any(may_be_weights(t) and not is_known(t) for t in tensors_in(value)) and not is_compiled(value)]
@@ -80,7 +88,7 @@ class _Module:
             # A flag or a counter may say that the cache is there. vLLM's flag for "compiled" says no such thing.
             flags = [name for name, value in new.items() if isinstance(value, int) and "compile" not in str(name)]
             if tensors or flags:
-                out.append(Cache(holder, {name: before.get(name, _ABSENT) for name in (*tensors, *flags)}))
+                out.append(Cache(module, holder, {name: before.get(name, _ABSENT) for name in (*tensors, *flags)}))
         return out
 
 
@@ -131,7 +139,7 @@ class Caches:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
         names = self._modules if modules is None else self._modules.keys() & modules
         return [cache for name in names if not self._modules[name].is_unchanged()
-                for cache in self._modules[name].caches(lambda t: key_of(t) in self._known or key_of(t) in weights, self._scratch)]
+                for cache in self._modules[name].caches(name, lambda t: key_of(t) in self._known or key_of(t) in weights, self._scratch)]
 
     def drop(self, weights: Collection[int] = ()) -> None:
         for cache in self.find(weights):

@@ -24,7 +24,6 @@ from .loading import SOCKET
 from .models import Model
 from .origins import Watch
 from .passes import Passes
-from .placement import DeviceRefused
 from .remainders import Remainders
 from .selftest import SelfTest
 from .verdicts import GPU, PASSED, LostWorker, Memory, Trust, Verdict
@@ -80,8 +79,8 @@ class Choice:
             self._memory.remember({"warm-up": Verdict(f"testing the tensors of warm-up raised {type(error).__name__}", "warm-up")})
             raise
         watch.origins.clear()
-        no_gpu = self._share(unsupported, doubt)
         test = SelfTest(self._models, passes, setup.gather, self._memory, self._trust)
+        no_gpu = self._share(test, unsupported, doubt)
         if no_loader := test.loader():
             for model in self._models:
                 model.leave_to_disk(model.by_loader(), no_loader.why)
@@ -107,10 +106,9 @@ class Choice:
             self.cost = _notice(cost[0].upper() + cost[1:], derived.without_graphs, no_gpu,
                                 *((cause, self.no_reload) if by_disk else ()))
 
-    def _share(self, unsupported: str, doubt: Verdict) -> Verdict:
+    def _share(self, test: SelfTest, unsupported: str, doubt: Verdict) -> Verdict:
         """Returns why nothing is patched in place on the GPU. libgodwit tests that when it gets the first weights."""
-        earlier = None if unsupported or self._trust(GPU) else self._memory.recall("device")
-        refusal = DeviceRefused(godwit.DEVICE_FAILED, earlier.why) if earlier else None
+        refusal = earlier = None if unsupported or self._trust(GPU) else test.earlier_refusal()
         for model in self._models:
             model.watched.refusal = refusal
             model.watched.overrule(self._trust)
@@ -119,9 +117,8 @@ class Choice:
             else:
                 model.share(self._copies, [other for other in self._models if other is not model], self._workers,
                             self._setup.replica[1])
-            # A kernel that faults takes the engine's CUDA context with it, so the next start must not run it again.
-            if (refusal := model.watched.refusal) and refusal.code == godwit.DEVICE_FAILED and not earlier:
-                self._memory.remember({"device": Verdict(str(refusal), GPU)})
+            if refusal := model.watched.refusal:
+                test.note_refusal(refusal)
             model.watched.caches.accept()
             model.leave_to_disk(model.stale, doubt.why)
         return Verdict(f"Godwit does not patch weights on this GPU: {refusal}", GPU if earlier else "") if refusal else PASSED

@@ -12,16 +12,19 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import godwit
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .groups import Group, Untrusted, batches, is_out_of_memory
+from .loading import SOCKET
 from .models import Model
 from .passes import Passes
+from .placement import DeviceRefused
 from .reachable import bytes_of, digest, key_of, memory_of, name_of, own_modules, tensors_of
-from .verdicts import FORWARD, PASSED, LostWorker, Memory, Trust, Verdict
+from .verdicts import FORWARD, GPU, PASSED, LostWorker, Memory, Trust, Verdict
 
-__all__ = ["SelfTest"]
+__all__ = ["Damaged", "SelfTest"]
 
 log = logging.getLogger("godwit")
 
@@ -41,11 +44,25 @@ def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
     memory[torch.tensor(offsets, device=memory.device)] ^= 1
 
 
-class SelfTest:
-    """`gather` gives the values of all workers that compute together."""
+class Damaged(Exception):
+    """A test has changed what the engine computes, so the engine must not serve."""
 
-    def __init__(self, models: Sequence[Model], passes: Passes, gather: Callable[[Any], list[Any]], memory: Memory,
-                 trust: Trust) -> None:
+
+class SelfTest:
+    """`gather` gives the values of all workers that compute together.
+
+    It can also be made as SelfTest(models, settings, forward, gather). Its tests then return texts, and raise Damaged."""
+
+    def __init__(self, *values: Any, **named: Any) -> None:
+        self._raises = len(values) + len(named) == 4
+        (self._from_settings if self._raises else self._from_parts)(*values, **named)
+
+    def _from_settings(self, models: Sequence[Model], settings: str, forward: Callable[[], torch.Tensor | None],
+                       gather: Callable[[Any], list[Any]]) -> None:
+        self._from_parts(models, Passes(forward), gather, Memory(models, settings, SOCKET), Trust([]))
+
+    def _from_parts(self, models: Sequence[Model], passes: Passes, gather: Callable[[Any], list[Any]], memory: Memory,
+                    trust: Trust) -> None:
         self._models, self._passes, self._gather, self._memory, self._trust = models, passes, gather, memory, trust
         self._before: dict[tuple[int, str], bytes] = {}
         self._marks: list[tuple[str, StorageWeakRef, list[int], torch.Tensor]] = []
@@ -57,17 +74,54 @@ class SelfTest:
         self.is_remembered = True
         """Whether the next start will know of every failure."""
 
-    def loader(self) -> Verdict:
+    def loader(self) -> Any:
         whole = any(self._gather(any(model.watched.refusal for model in self._models)))
         verdict = self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
                              self._load_groups)
         for model in self._models:
             model.in_pause = model.in_pause or self._in_pause.why
-        return verdict
+        return self._outcome(verdict)
 
-    def reload(self) -> Verdict:
+    def reload(self) -> Any:
         way = " ".join(["reload", *sorted(name for model in self._models for name in model.doubted)])
-        return self._test(way, bool(self.damage) or any(model.by_disk() for model in self._models), self._reload)
+        return self._outcome(self._test(way, bool(self.damage) or any(model.by_disk() for model in self._models), self._reload))
+
+    def _outcome(self, verdict: Verdict) -> Verdict | str:
+        if self._raises and self.damage:
+            raise Damaged(f"{self.damage.why}; {'' if self.is_remembered else 'set GODWIT_CACHE to a writable directory and '}"
+                          "restart the engine")
+        return verdict.why if self._raises else verdict
+
+    def caches(self) -> str:
+        """Tensors that appeared during warm-up must come back, with the same result, after they have been dropped."""
+        weights = {key for model in self._models for key in model.watched.weights()}
+        found, why = [(model, cache) for model in self._models for cache in model.watched.caches.find(weights)], ""
+        if not any(self._gather(bool(found))):
+            return ""
+        self._passes.find_expected()
+        for _, cache in found:
+            cache.swap()
+        same = self._passes.are_as_expected() and not self._passes.failure
+        again = {str(cache) for model in self._models for cache in model.watched.caches.find(weights)}
+        for model, cache in found:  # On a GPU, captured graphs would go on reading the old tensor.
+            if not (same and str(cache) in again and all(p.is_cpu for p in model.module.parameters())):
+                cache.swap()
+                model.watched.caches.accept([cache.module])
+                why = f"{cache} is created during warm-up and cannot be recreated"
+                model.stale |= {root.found.name for root in model.watched.beneath(cache.module)}
+        for model in self._models:
+            model.watched.caches.drop(weights)
+        return why
+
+    def earlier_refusal(self) -> DeviceRefused | None:
+        """Returns the failure of libgodwit's test of the GPU in an earlier start."""
+        earlier = self._memory.recall("device")
+        return DeviceRefused(godwit.DEVICE_FAILED, earlier.why) if earlier else None
+
+    def note_refusal(self, refusal: DeviceRefused) -> None:
+        """A kernel that faults takes the engine's CUDA context with it, so the next start must not run it again."""
+        if refusal.code == godwit.DEVICE_FAILED and not self._memory.recall("device"):
+            self._memory.remember({"device": Verdict(str(refusal), GPU)})
 
     def _first(self, verdict: Verdict) -> Verdict:
         """The first failure of any worker."""

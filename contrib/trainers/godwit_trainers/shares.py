@@ -33,6 +33,7 @@ class Replicas(NamedTuple):
     rank: int
     size: int
     key: Hashable = None
+    groups: tuple[Any, ...] = ()  # Programs for 0.2.0 pass the replicas' process groups, which tell them apart too.
 
 
 @dataclass
