@@ -6,13 +6,14 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trus
 	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
-	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; olds='$(OLD)'; for old in $${olds:-$$RELEASES}; do \
-		echo "From $$old:"; \
-		OLD=$$old $(srcdir)/tests/e2e/upgrade.py && OLD=$$old $(srcdir)/tests/e2e/pool_elastic.py --with-older || exit 1; \
-		case $$old in e799bf6*) OLD=$$old $(srcdir)/tests/e2e/put_owners.py --with-older && \
-			OLD=$$old $(srcdir)/tests/e2e/pool_promises.py --with-older && \
-			OLD=$$old $(srcdir)/tests/e2e/pool_compression.py --with-older || exit 1;; esac; \
+check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la venv-trainers/ready venv-megatron/ready
+	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; set -e; olds='$(OLD)'; for OLD in $${olds:-$$RELEASES}; do \
+		echo "From $$OLD:"; export OLD; \
+		if [ -d "$$OLD" ]; then echo "- a directory has no commit, so its names and its own tests are not checked"; else \
+			$(srcdir)/tests/e2e/released_names.py; $(srcdir)/tests/e2e/released_tests.py '$(VENV)/bin/python'; fi; \
+		$(srcdir)/tests/e2e/upgrade.py; \
+		case $$OLD in 1af9e97* | 13b7fc0*) more=;; *) more='put_owners pool_promises pool_compression';; esac; \
+		for test in pool_elastic $$more; do $(srcdir)/tests/e2e/$$test.py --with-older; done; \
 	done
 
 bench-run: all
@@ -39,7 +40,8 @@ tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 EXTRA_DIST += tests/e2e/holding.py tests/e2e/pool_parts.py tests/e2e/stand_in.py
-dist_check_SCRIPTS += tests/e2e/upgrade.py
+dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/released_names.py tests/e2e/released_tests.py
+EXTRA_DIST += tests/e2e/released_exemptions.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \
 	tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py

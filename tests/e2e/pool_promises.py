@@ -22,6 +22,7 @@ from upgrade import old_build  # noqa: E402
 from versions import write  # noqa: E402
 
 from mesh import Host, Lab, Tools  # noqa: E402
+from procs import run  # noqa: E402
 
 COMPLETIONS, CHAT, MESSAGES, RESPONSES = "/v1/completions", "/v1/chat/completions", "/v1/messages", "/v1/responses"
 TOKENS = 9
@@ -97,8 +98,8 @@ class Story(Pooled):
         self.start(self.first)
         self.wait_ready(2)
 
-    def keep_a_cache(self, is_kept: bool) -> None:
-        """An older pool passes the age on, and an older gate ignores it. With either, only the comment has a stream's bounds."""
+    def keep_a_cache(self, is_kept: bool, stamps_events: bool) -> None:
+        """A pool of 0.2.0 passes the age on, and its gate ignores it. With either, only the comment has a stream's bounds."""
         def turn(stream: bool) -> Reply:
             return Asked(self.port, body_of("", TOKENS, stream), f"min={first}",
                          more_headers={"X-Session-Id": "agent", "Policy-Max-Cache-Age": "1"}).reply()
@@ -111,7 +112,8 @@ class Story(Pooled):
             for reply in turn(False), turn(True):
                 assert reply.stamp() == (first if is_kept else self.version, self.version), reply
                 assert reply.headers.get("policy-cache-age") == ("1" if is_kept else None), reply
-                assert set(reply.versions()) == {self.version} and "weight_version_end" not in "".join(reply.events), reply
+                assert set(reply.versions()) == {self.version}, reply
+                assert ("weight_version_end" in "".join(reply.events)) == (stamps_events and bool(reply.events)), reply
 
     def through_the_pool(self) -> dict[tuple[int, str, bool], str]:
         return {(self.port, CHAT, False): "whole", (self.port, MESSAGES, False): "whole", (self.port, "/api/chat", False): "whole",
@@ -296,7 +298,8 @@ class Story(Pooled):
             self.lab.tools = current
             self.wait_ready(2)
             if tools is older:
-                self.keep_a_cache(is_kept=h is self.trainer)
+                keeps_caches = "max_cache_age" in run([older.godwitd, "--print-config"]).stdout
+                self.keep_a_cache(is_kept=keeps_caches or h is self.trainer, stamps_events=keeps_caches)
                 self.hand_over(self.through_the_pool())
 
 

@@ -1,0 +1,38 @@
+"""The parts of released tests that cannot apply to this tree. A failure that a user's program could meet does not belong here."""
+
+from typing import NamedTuple
+
+
+class Exemption(NamedTuple):
+    commits: str
+    test: str
+    statements: list[str]  # Each is a text in the first line of a statement or a function.
+    reason: str
+
+
+EXEMPTIONS = [
+    Exemption("1af9e97 13b7fc0 e799bf64 f08f43e9", "put_bad", ["with refused(\"on the daemon's host\")"],
+              "it demands a refusal of what works now: a rank 0 on another host begins a run"),
+    Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["np.arange(64) == 63"],
+              "the version has two faults, and the error now names the other one"),
+    Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["def rotten_scratch", "def rotten_base"],
+              "they damage the daemon's files for the base and the changes, which ranks now keep themselves"),
+    Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["check(waited,"], "a put no longer has to wait for a slow daemon"),
+]
+
+# These texts are replaced in the tests, because the same error now has other words.
+REWORDED = {
+    "put": {"nobody put scalar": "no rank sent scalar", "other content": "different content",
+            "no number is used twice": "version numbers cannot be reused", "the run is 'one'": "the current run is 'one'"},
+    "put_bad": {
+        "does not fit": "does not match", "given up": "aborted", "nobody put a, b": "no rank sent a, b",
+        "rank 1 put b twice": "rank 1 sent b twice", "slices of a that overlap": "overlapping slices of a",
+        "rank 1 gave up: ZeroDivisionError": "rank 1 aborted the version: ZeroDivisionError",
+        "rank 1 began another version": "rank 1 and rank 0 disagree", "rank 1 is gone": "rank 1 disconnected",
+        "rank 0 is gone": "rank 0 disconnected", "rank 1 has not ended": "rank 1 has stopped sending", "the ring": "shared-memory buffer",
+        "a batch of rank 0": "a batch from rank 0", "under way": "is being published", "in the middle of b": "before it had sent all of b",
+        "F16 [300, 400]": "I16 [300, 400]", "f2": "i2"},  # fp16 is now converted, so integers stand for a wrong dtype.
+    "put_projected": {"does not fit": "does not match", "no weight in nvfp4": "no weights in the format nvfp4",
+                      "cuts a group": "group that shares one scale", "needs the peak": "pass as peak",
+                      "no finite peak": "is below the largest", "another peak": "a different peak"},
+}
