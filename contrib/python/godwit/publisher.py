@@ -175,6 +175,7 @@ class Publisher:
         self._contents: _Contents | None = None
         self._last_ended: tuple[bytes, int] | None = None
         daemon, secret = _route(self._lib, policy, daemon, secret, remote, cluster)
+        self.is_remote = bool(secret)
         base = Checkpoint(checkpoint, may_begin_run=rank == 0)
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),

@@ -68,7 +68,7 @@ class AdapterSender:
         if len(model.active_adapters) > 1:
             raise ValueError("the model has several active adapters, but a request can use only one; leave out adapter= to merge them")
         self._name, self._directory, self._run = name, directory, run
-        self._options = {key: value for key, value in options.items() if not options.get("remote") or key not in ("remote", "secret")}
+        self._options = dict(options)
         self._pending: Future[None] | None = None
         self._published: dict[str, Any] | None = None
         state = base_state(model)
@@ -124,6 +124,8 @@ class AdapterSender:
         source = os.fspath(getattr(model, "name_or_path", None) or checkpoint)
         is_quantised_here = checkpoint in ("", source)  # Another checkpoint may have been quantised by another program.
         with Publisher(self._run, **self._options) as publisher:  # This begins the run if there is none.
+            if publisher.is_remote:
+                raise ValueError("adapter= needs rank 0 on the daemon's host; run `godwit up` on rank 0's node, or leave out adapter=")
             newest = publisher.newest or 0
             try:
                 if self._compare(publisher, frozen, is_quantised_here):
