@@ -379,14 +379,13 @@ class Fleet:
         trainer = Host(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)),
                        (384 if "large tensors" in self.options else 128) << 20)
         self.trainer = self.hosts["trainer"] = trainer
-        self.output, self.secret = trainer.machine.home / "out", trainer.machine.home / "secret"
+        self.output = trainer.machine.home / "out"
         self.output.mkdir()
-        self.secret.touch(0o600)
-        self.secret.write_text(secrets.token_hex(32))
-        made = trainer.up("--publish", POLICY, "--region", "home", "--pool", POOL_PORT, "--pool-root", self.output,
+        made = trainer.up("--publish", POLICY, "--region", "home", "--pool", f"127.0.0.1:{POOL_PORT}", "--pool-root", self.output,
+                          "--cluster", f"{trainer.address}:{RANKS_PORT}",
                           *(["--via", ",".join(relays.values())] if has_relay else self.advertising(trainer.address)))
-        publish = {"listen": f"{trainer.address}:{RANKS_PORT}", "secret": self.secret,
-                   "compact": "yes" if "compact" in self.options else "no"}
+        self.cluster, self.secret = made["cluster"], Path(made["cluster"]).with_name("publish.secret")
+        publish = {"compact": "yes" if "compact" in self.options else "no"}
         trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}),
                           gate={"max_cache_age": DEFAULT_CACHE_AGE * ("kept caches" in self.options)},
                           limits={"stall": f"{STALL_S}s"})

@@ -32,9 +32,11 @@ LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
 RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks")
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
+JOB_EVENTS = ("second job", "kept deltas")
+JOB_OPTIONS = ("head node", *JOB_EVENTS)
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -163,6 +165,9 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         before = rng.choice(training[:len(training) // 2])
         schedule.append(Event(before.at_s + 0.005, "burst", before.target))
     schedule += draw_model_and_ranks(rng, options, training, without)
+    options |= {option for option in JOB_OPTIONS if rng.random() < 0.6} - set(without)
+    schedule += [Event(before.at_s + 0.007, what, before.target) for what in JOB_EVENTS if what in options
+                 for before in [rng.choice(training)]]
     return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
@@ -172,5 +177,5 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
             if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
-ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *FORMATS,
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS,
                       *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

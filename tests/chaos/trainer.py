@@ -117,6 +117,8 @@ class Ranks:
             is_remote = rank in self.remote
             options = {"run": trainer.run_name, "timeout": 10} | (
                 {"daemon": f"{fleet.trainer.address}:{RANKS_PORT}", "secret": str(fleet.secret)} if is_remote else {})
+            if "head node" in fleet.options and not self.is_released:  # A remote rank must not find the daemon's socket.
+                options |= {"cluster": fleet.cluster, "secret": None, "daemon": "/nowhere" if is_remote else None}
             if trainer.keeps_scales(way):
                 options |= {"project": trainer.format, "keep_scales": True}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
@@ -179,8 +181,10 @@ class Trainer:
         getattr(self, event.what.replace(" ", "_"))()
 
     def new_directory(self):
+        """Each run has its own output directory, by which the pool tells its job from the one before."""
         self.count += 1
-        return self.fleet.output / str(self.count)
+        (output := self.fleet.output / "".join(self.record.newest[:1])).mkdir(exist_ok=True)
+        return output / str(self.count)
 
     # --- events ---
 
@@ -220,6 +224,34 @@ class Trainer:
         self.end_job()
         self.history, self.run_name = [self.base_weights], f"run-{self.count}"
         self.publish("new run")
+
+    def second_job(self):
+        """A job begins its run while the one before still sends updates to the pool."""
+        def stale_update(_):
+            try:
+                self.call("/update_weights_from_disk", model_path=str(directory), weight_version=str(number))
+            except Refused as refusal:
+                if "taken over" not in str(refusal):
+                    raise
+            else:
+                raise Failed("the pool has taken the replaced job's update into the new run")
+
+        self.end_job()
+        self.step("pool directory")
+        self.step("pool directory")
+        self.train(3)
+        directory, number = self.prepare("directories"), len(self.history) - 1
+        self.new_run()
+        self.insist("the replaced job's update", stale_update)
+
+    def kept_deltas(self):
+        """The job loses a step, and writes another delta against the version before it."""
+        self.end_job()
+        before = self.served
+        self.step("deltas")
+        self.history.pop()
+        self.served = before
+        self.step("resumed delta", rewind=True)
 
     def new_model(self):
         """It has another chat template, and perhaps other weights."""
@@ -410,7 +442,11 @@ class Trainer:
         number = len(self.history) - 1
         if way in RANK_WAYS:
             self.through_ranks(way, directory, rewind, is_first, **order)
-        elif way == "pool calls" and (rewind or self.random.random() < 0.5):
+        elif way == "new run" and "head node" in self.fleet.options:
+            self.begin_from_afar(directory)
+        elif way == "resumed delta" and is_first:  # An anchor may have replaced the delta's base, so a checkpoint is tried next.
+            self.seed("publish", self.delta(), "--version", number, "--rewind")
+        elif way == "pool directory" or (way == "pool calls" and (rewind or self.random.random() < 0.5)):
             self.call("/update_weights_from_disk", model_path=str(directory), weight_version=str(number), rewind=rewind)
         elif way == "pool calls":
             self.call("/pull_weights", source_dir=str(self.delta().parent), target_version=number, local_checkpoint_dir="/unused")
@@ -421,6 +457,15 @@ class Trainer:
         else:
             self.seed("publish", directory, "--version", number, *["--rewind"] * rewind,
                       *{"new run": ["--run-name", self.run_name], "anchor": ["--anchor"], "watcher": ["--export"]}.get(way, []))
+
+    def begin_from_afar(self, checkpoint):
+        (directory := self.new_directory()).mkdir()
+        done = subprocess.run(["nsenter", "--net=/proc/1/ns/net", python_for(directory, TOP, BUILD), "-c",
+                               f"import godwit; assert godwit.Publisher('{self.run_name}', checkpoint='{checkpoint}', timeout=10).is_remote"],
+                              env=self.machine.env | {"GODWIT_CLUSTER": self.fleet.cluster, "GODWIT_RUN": "/nowhere"},
+                              capture_output=True, text=True, timeout=PATIENCE_S)
+        if no_crash("a remote rank 0", done.returncode):
+            raise Refused(done.stderr.strip())
 
     def delta(self):
         encoding, checksum = self.random.choice(("xor", "overwrite")), self.random.choice(("xxh3-128", "adler32"))

@@ -181,6 +181,8 @@ static int settle(struct gw_publisher *p, struct task *t)
 	if (t->work.new_run && !strcmp(r.run_name, p->rec.run_name))
 		report_rewind(p, &r, &t->work);
 	gw_takeover_observe(p, &t->work, r.run_name);
+	if (t->work.new_run) /* The old job must be known even if the daemon dies before it has answered. */
+		gw_takeover_save(p);
 	if (t->begins)
 		remember_origin(p, t);
 	p->rec = r;
