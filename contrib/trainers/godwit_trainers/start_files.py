@@ -7,9 +7,12 @@ trainer's own classes, and the objects are compared.
 from __future__ import annotations
 
 import fnmatch
+import inspect
 import logging
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 from godwit.hub import has_tokenizer, resolve
@@ -20,21 +23,47 @@ _log = logging.getLogger("godwit")
 _IGNORED = ("_*", "*dtype", "*_class", "*_implementation", "architectures", "auto_map", "model_type", "transformers_version",
             "quantization_config", "id2label", "label2id", "problem_type", "return_dict", "output_*", "use_cache", "use_*_kernels",
             "chunk_size_feed_forward", "gradient_checkpointing", "pretraining_tp", "initializer_range", "*dropout*", "*drop",
-            "*jitter*", "*loss*", "pad_token_id", "bos_token_id", "eos_token_id", "num_nextn_predict_layers", "mtp_*")
+            "*jitter*", "*loss*", "pad_token_id", "bos_token_id", "eos_token_id", "num_nextn_predict_layers", "mtp_*", "seq_aux",
+            "ep_size")
+# Trainers lower the first to the length of their samples, and verl changes the second for Kimi-VL without telling its own engines.
+# The last matters only if the two tensors differ, which is found when they are put.
+_HARMLESS = ("max_position_embeddings", "topk_method", "tie_word_embeddings")
 _SAMPLE = " The  quick fox's 12345 CAFÉS,\n\n\tend. 你好"
 
 
-def _changed_settings(own: dict[str, Any], served: dict[str, Any], prefix: str = "") -> Iterator[str]:
-    """Trainers add attributes of their own, so at the top level only the checkpoint's keys count."""
+def _is_read(config: Any, key: str) -> bool:
+    """Whether the code of the model or of one of its parts mentions a setting. If that code cannot be found, it might."""
+    import transformers
+
+    files = [*Path(inspect.getfile(type(config))).parent.glob("modeling*.py")]
+    shared = [file for name in ("masking", "modeling_rope") for file in Path(transformers.__file__).parent.glob(f"{name}_utils.py")]
+    return (not files or any(re.search(rf"[.\"']{re.escape(name)}\b", file.read_text("utf-8")) for file in files + shared
+                             for name in (key, *(alias for alias, stored in config.attribute_map.items() if stored == key)))
+            or any(isinstance(member, property) for member in vars(type(config)).values())  # It may derive a setting from this one.
+            or any(_is_read(part, key) for part in vars(config).values() if hasattr(part, "get_config_dict")))
+
+
+def _effective(settings: dict[str, Any], key: str) -> Any:
+    if key == "type" and "rope_type" in settings:
+        return None  # It is an older name for the latter.
+    if key == "sliding_window" and set(settings.get("layer_types") or ()) == {"full_attention"}:
+        return None
+    return [*value] if isinstance(value := settings.get(key), tuple) else value
+
+
+def _changed_settings(own: dict[str, Any], served: dict[str, Any], is_read: Callable[[str], bool] = bool,
+                      prefix: str = "") -> Iterator[str]:
+    """Yields the changes that affect what a model computes, and logs the others.
+    Trainers add attributes of their own, so at the top level only the checkpoint's keys count."""
     for key in served | own if prefix else served:
-        mine, theirs = own.get(key), served.get(key)
-        if any(fnmatch.fnmatchcase(str(key), pattern) for pattern in _IGNORED):
+        mine, theirs = _effective(own, key), _effective(served, key)
+        if mine == theirs or not (prefix or key in own) or any(fnmatch.fnmatchcase(str(key), pattern) for pattern in _IGNORED):
             continue
         if isinstance(mine, dict) and isinstance(theirs, dict):
-            yield from _changed_settings(mine, theirs, "" if "model_type" in theirs else f"{prefix}{key}.")
-        elif mine != theirs and key == "max_position_embeddings":  # Trainers lower it to the length of their samples.
+            yield from _changed_settings(mine, theirs, is_read, "" if "model_type" in theirs else f"{prefix}{key}.")
+        elif key in _HARMLESS or not is_read(f"{prefix}{key}".partition(".")[0]):
             _log.warning("godwit: the trainer's %s%s is %s, but the engines' checkpoint has %s", prefix, key, mine, theirs)
-        elif mine != theirs and (prefix or key in own):
+        else:
             yield f"{prefix}{key} is {mine!r:.80} instead of {theirs!r:.80}"
 
 
@@ -63,7 +92,7 @@ class _Checkpoint:
             served = self._load(type(config))
         else:  # The trainer may have loaded only the language model.
             config, served = config.get_text_config(), self._load(AutoConfig, trust_remote_code=False).get_text_config()
-        return _changed_settings(config.to_dict(), served.to_dict())
+        return _changed_settings(config.to_dict(), served.to_dict(), lambda key: _is_read(config, key))
 
     def _stop_tokens(self) -> set[int]:
         from transformers import GenerationConfig

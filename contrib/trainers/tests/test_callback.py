@@ -6,6 +6,7 @@ import copy
 import multiprocessing
 import os
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from unittest import TestCase, mock
@@ -243,6 +244,15 @@ def start_files(host: Host) -> None:
             attach(stretched, padded)
     for words in "have not been checked", "max_position_embeddings is 4096", "rope_parameters.factor is 2.0":
         check(any(words in line for line in logs.output), f"no warning says {words!r}: {logs.output}")
+    rope = load(host).config.rope_parameters
+    for key, value, matters in (("rope_parameters", rope | {"type": "default"}, False), ("mlp_only_layers", (), False),
+                                ("tie_word_embeddings", True, False), ("notes", "other", False), ("use_sliding_window", True, False),
+                                ("norm_topk_prob", True, True), ("sliding_window", 4, True), ("hidden_act", "gelu", True)):
+        (config := load(host).config).notes = "first"
+        config.save_pretrained(host.lab.root / "noted")
+        setattr(config, key, value)
+        with raises(ValueError, key) if matters else nullcontext():
+            check_start_files(host.lab.root / "noted", config)
     with mock.patch.object(_Checkpoint, "_stop_tokens", side_effect=KeyError), raises(ValueError, "vocabulary differs"):
         check_start_files(base, load(host).config, longer)
     with TestCase().assertLogs("godwit") as logs:
