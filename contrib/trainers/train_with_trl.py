@@ -22,6 +22,7 @@ from transformers import TrainerCallback
 from transformers.trainer_utils import get_last_checkpoint
 from trl import GRPOConfig, GRPOTrainer
 
+from godwit_trainers.pool import default_url
 from godwit_trainers.trl import WeightTransfer
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -78,7 +79,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("output", help="the directory for checkpoints")
     parser.add_argument("--model", default=MODEL, help="a name on the Hugging Face Hub, or a directory")
-    parser.add_argument("--pool", default="http://127.0.0.1:8000")
+    parser.add_argument("--pool", default=default_url({}) or "http://127.0.0.1:8000", help="by default that of GODWIT_CLUSTER")
     parser.add_argument("--steps", type=int, default=30)
     options = parser.parse_args()
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import torch
 from torch import nn
+from torch.distributed.tensor import DTensor
 
 from godwit.conversion import ModelName, unwrapped
 
@@ -31,6 +32,11 @@ def checkpoint_tensors(model: nn.Module, tensors: Tensors | Mapping[str, torch.T
         return {marked(name): tensor for name, tensor in tensors.items()}
     pairs = ((marked(name), tensor) for name, tensor in tensors)
     return pairs if isinstance(tensors, Iterator) else list(pairs)
+
+
+def has_plain_shards(model: nn.Module) -> bool:
+    """Whether its state can be published as it is, where a framework would gather it."""
+    return not hasattr(model, "peft_config") and any(isinstance(p, DTensor) for p in model.parameters())
 
 
 def whole(tensor: torch.Tensor) -> torch.Tensor:

@@ -12,20 +12,24 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
-
-from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher
 
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
-from .pool import Pool
+from .model_state import checkpoint_tensors, has_plain_shards
+from .pool import Pool, default_url
 from .ranks import Ranks, check_model
+from .replacing import Replacement, find
+
+_GENERATION = "trl.generation.vllm_generation"
 
 
 class WeightTransfer:
     """gates: those that must serve a version before training goes on; TRL counts staleness as if all did.
-    pool, token_file: likewise, as Pool takes them. The pool is also paused during each transfer.
+    pool, token_file: likewise, as Pool takes them. The pool is also paused during each transfer. Without gates,
+    it is by default that of GODWIT_CLUSTER, and the attribute `pool_url` has it.
     step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
     partial: for releases that leave frozen tensors out.
     wait: if it is False, an asynchronous trainer goes on while the version is encoded and spread, which needs `pool`.
@@ -34,12 +38,13 @@ class WeightTransfer:
     def __init__(self, run: str | None = None, *, gates: Sequence[str] = (), partial: bool = False, timeout: float = 600,
                  pool: str | None = None, token_file: str | None = None, step: Callable[[], int] | None = None,
                  wait: bool = True, **options: Any) -> None:
+        self.pool_url = pool = pool or (None if gates else default_url(options))
         if not wait and not pool:
             raise ValueError("wait=False needs pool, which holds requests back until the version is served")
         self._step, self._wait = step, wait
         self._ranks: Ranks | None = None
         self._update: Future[Published] | None = None
-        self._pool = Pool(pool, token_file, timeout) if pool else None
+        self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool else None
         self._run, self._gates, self._partial, self._timeout, self._options = run, gates, partial, timeout, options
         self._publisher: Publisher | None = None
         self.published: Published | None = None
@@ -49,32 +54,39 @@ class WeightTransfer:
             self._publisher = Publisher(self._run, timeout=self._timeout, **self._options)
         return self._publisher
 
-    def _share(self, model: Any, processor: Any, gathered: Callable[[], Tensors],
-               held: Callable[[], Tensors]) -> Callable[[], Tensors]:
-        """Returns what replaces `gathered`, the one function of a transfer that TRL calls on every rank."""
+    def _join_ranks(self, model: Any, processor: Any) -> Ranks:
         check_model(self._options, model, processor, sends_token_ids=True)
         if not self._ranks:
             self.destroy()
             self._ranks = Ranks(self._run, timeout=self._timeout, **self._options)
             self._publisher = self._ranks.publisher
-
-        def tensors() -> Tensors:
-            has_shards = not hasattr(model, "peft_config") and any(isinstance(p, DTensor) for p in model.parameters())
-            stream = held() if has_shards else gathered()
-            if not self._ranks or not self._ranks.rank:
-                return stream
-            self._ranks.publish(stream)
-            return ()
-
-        return tensors
+        return self._ranks
 
     def attach(self, trainer: Any) -> None:
         """Call it on every rank of an AsyncGRPOTrainer. Each rank then publishes its share."""
-        from trl.trainer import async_grpo_trainer
-
         model = trainer.accelerator.unwrap_model(trainer.model)
-        trainer._streaming_iter = self._share(model, trainer.processing_class, trainer._streaming_iter,
-                                              lambda: async_grpo_trainer._iter_vllm_named_params(model))
+        find("TRL", trainer, "weight_transfer")
+        held = find("TRL", "trl.trainer.async_grpo_trainer", "_iter_vllm_named_params")
+        ranks = self._join_ranks(model, trainer.processing_class)
+
+        def tensors(merged: Callable[[], Tensors]) -> Tensors:
+            """This is the one function of a transfer that TRL calls on every rank."""
+            stream = merged() if hasattr(model, "peft_config") else checkpoint_tensors(model, held(model))
+            if not ranks.rank:
+                return stream
+            ranks.publish(stream, background=True)
+            if self._wait:
+                ranks.wait()
+            return ()
+
+        def train(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+            result = original(*args, **kwargs)
+            if ranks.rank:  # Rank 0 has waited for the last step in destroy().
+                ranks.wait()
+            return result
+
+        Replacement("TRL", trainer, "_streaming_iter", tensors).check_before("training_step")
+        Replacement("TRL", trainer, "train", train)
         if trainer.accelerator.is_main_process:
             trainer.weight_transfer = self
 
@@ -95,7 +107,7 @@ class WeightTransfer:
         number = self._step() if self._step else None
         resumes = number is not None and (not self.published or number < self.published.version)
         if self._ranks:
-            self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes)
+            self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
         else:
             publish_gathered(self._open(), iterator, number, self._partial, resumes)
 
@@ -126,41 +138,36 @@ class WeightTransfer:
         else:
             self._update = in_background(self._serve_or_release)
 
+    def _sync_weights(self, generation: Any, ranks: Ranks, _original: object) -> None:
+        model, gathered = generation.model, find("TRL", generation, "_iter_model_params _iter_named_params")
+        tensors = checkpoint_tensors(model, model.state_dict().items() if has_plain_shards(model) else gathered())
+        if ranks.rank:
+            ranks.publish(tensors, background=True)
+            ranks.wait()
+        else:
+            self.send_weights(tensors)
+            done = self._serve()
+            generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
+
+    def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
+        if generation.mode == "server":
+            ranks = self._join_ranks(generation.model, generation.processing_class)
+            Replacement("TRL", generation, "sync_weights", partial(self._sync_weights, generation, ranks)).check_before("generate")
+        if generation.mode != "server" or ranks.rank:
+            return original(generation)
+        client = find("TRL", _GENERATION, "VLLMClient")
+        # Which of these two prepares for NCCL depends on the releases of TRL and vLLM.
+        without_nccl = type("Client", (client,), dict.fromkeys(("init_communicator", "_check_weight_transfer"), lambda *_, **__: None))
+        with Replacement("TRL", _GENERATION, "VLLMClient", lambda _, *args, **kwargs: without_nccl(*args, **kwargs)):
+            original(generation)
+        self.init_weight_transfer()
+
     @contextmanager
     def replacing_nccl(self) -> Iterator[None]:
-        """A GRPOTrainer with vllm_mode="server" that is made inside this block sends its weights through this transfer."""
-        from trl.generation import vllm_generation
-
-        transfer, stock = self, vllm_generation.VLLMClient
-
-        class Client(stock):  # type: ignore[misc, valid-type]
-            def init_communicator(self, device: object = None) -> None:
-                transfer.init_weight_transfer()
-
-            def update_named_params(self, metadata: object, named_params: Tensors) -> None:
-                transfer.send_weights(named_params)
-                done = transfer._serve()
-                self.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
-
-            def reset_prefix_cache(self) -> None:
-                """Islands never reuse the cache of an earlier version."""
-
-        def connect(generation: Any) -> None:
-            def held() -> Tensors:
-                return ((generation._fix_param_name_to_vllm(name), p) for name, p in generation.model.named_parameters())
-
-            if generation.mode == "server":
-                generation._iter_named_params = self._share(generation.model, generation.processing_class,
-                                                            generation._iter_named_params, held)
-                generation._weight_metadata = []  # TRL would otherwise gather the model once more to list its tensors.
-            stock_connect(generation)
-
-        stock_connect = vllm_generation.VLLMGeneration._init_vllm
-        vllm_generation.VLLMClient, vllm_generation.VLLMGeneration._init_vllm = Client, connect
-        try:
+        """A GRPOTrainer with vllm_mode="server" that is made inside this block sends its weights through this transfer.
+        TRL names vLLM's NCCL engine directly, so vLLM's registry of weight transfers cannot be used."""
+        with Replacement("TRL", find("TRL", _GENERATION, "VLLMGeneration"), "_init_vllm", self._connect):
             yield
-        finally:
-            vllm_generation.VLLMClient, vllm_generation.VLLMGeneration._init_vllm = stock, stock_connect
 
     def destroy(self) -> None:
         try:

@@ -24,6 +24,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 from godwit import Published
 
 from .common import Tensors, in_background, result_of
+from .model_state import checkpoint_tensors
 from .pool import across_restarts
 from .ranks import Ranks, check_model
 
@@ -33,7 +34,7 @@ class GodwitTrainerInitInfo(TrainerInitInfo):
     """run, checkpoint: as for a Publisher. By default the trainer continues the daemon's run, or begins one with the checkpoint
     that its model was loaded from.
     step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
-    wait: if false, send_weights returns as soon as the weights are copied, and rollouts may come from the previous version
+    wait: if false, send_weights returns as soon as the daemon has the weights, and rollouts may come from the previous version
     until the fleet has caught up. An error is then raised by the next call.
     options: further arguments of Ranks."""
 
@@ -57,8 +58,7 @@ class _Pieces:
     def _mesh(self, owners: tuple[int, ...], shape: tuple[int, ...]) -> DeviceMesh:
         """Making one is a collective. All ranks read the same metadata, so they make the same meshes in the same order."""
         if len(owners) < dist.get_world_size() and not self._all_publish:
-            raise ValueError("some tensors are on only some ranks, so all ranks must publish; give the options remote and secret, "
-                             "and leave out keep_scales")
+            raise ValueError("some tensors are on only some ranks, so all ranks must publish; set GODWIT_CLUSTER for all of them")
         if (owners, shape) not in self._meshes:
             device = "cuda" if "nccl" in dist.get_backend_config() and torch.cuda.is_available() else "cpu"
             self._meshes[owners, shape] = DeviceMesh(device, torch.tensor(owners).view(shape))
@@ -103,7 +103,7 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     def __init__(self, init_info: GodwitTrainerInitInfo, client: Any, source: Any) -> None:
         super().__init__(client=client, source=source, is_sender=init_info.is_sender)
         self.rank, self._info = init_info.rank, init_info
-        model = getattr(source, "_module", None)  # That is where vLLM's ModuleSource keeps it.
+        self._model = model = getattr(source, "_module", None)  # That is where vLLM's ModuleSource keeps it.
         options = {"checkpoint": init_info.checkpoint or getattr(model, "name_or_path", None) or None, **init_info.options}
         check_model(options, getattr(source, "model", model))  # SkyRL's sources have a `model`.
         self._ranks = Ranks(init_info.run, **options)
@@ -123,13 +123,14 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         return engine
 
     def tensors(self) -> Tensors:
-        return self._pieces.tensors()
+        tensors = self._pieces.tensors()
+        return tensors if self._model is None else checkpoint_tensors(self._model, tensors)
 
     def send_weights(self) -> None:
         self.wait()
         number = self._info.step() if self._info.step else None
         resumes = number is not None and (not self.published or number < self.published.version)
-        self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes)
+        self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes, background=self._info.wait)
         self._update = in_background(self._have_served)
         if self._info.wait:
             self.wait()

@@ -79,7 +79,7 @@ def step(model: Any, completion: list[int]) -> None:
 
 # --- AReaL ---
 
-def areal(run: Run) -> Any:
+def areal(run: Run, steps: int = STEPS) -> Any:
     """Its client for vLLM generates, pauses, updates from disk and deletes the directory, in the order of its FSDP engine."""
     from areal.api.cli_args import GenerationHyperparameters, InferenceEngineConfig, NameResolveConfig
     from areal.api.io_struct import ModelRequest, WeightUpdateMeta
@@ -93,7 +93,7 @@ def areal(run: Run) -> Any:
     meta = WeightUpdateMeta.from_disk("e", "t", str(run.directory))
 
     async def train() -> None:
-        for version in range(1, STEPS + 1):
+        for version in range(1, steps + 1):
             sampling = GenerationHyperparameters(max_new_tokens=TOKENS, ignore_eos=True)
             reply = await engine.agenerate(ModelRequest(input_ids=PROMPT, gconfig=sampling))
             assert len(reply.output_logprobs) == TOKENS, reply
@@ -232,10 +232,14 @@ class RecordingTrainer(AsyncGRPOTrainer):
     loop_cls = RecordingLoop
 
 
-def trl_async(run: Run) -> Any:
-    """AsyncGRPOTrainer. Its FlashAttention kernel and its look-up of the GPU's speed are replaced, because they need a GPU."""
+def replace_flash_attention() -> None:
+    """AsyncGRPOTrainer's kernel and its look-up of the GPU's speed need a GPU."""
     async_grpo_trainer.get_peak_flops_per_device = lambda *_: None
-    async_grpo_trainer._flash_attn = lambda: SimpleNamespace(flash_attn_varlen_func=attention)
+    async_grpo_trainer._flash_attn = lambda *_: SimpleNamespace(flash_attn_varlen_func=attention)
+
+
+def trl_async(run: Run) -> Any:
+    replace_flash_attention()
     config = AsyncGRPOConfig(str(run.directory / "async"), vllm_server_base_url=run.url, max_concurrent_rollouts=8, max_staleness=1,
                              token_budget=64, **TRAINING)
     trainer = RecordingTrainer(str(run.model), high_tokens, config, CHATS)
