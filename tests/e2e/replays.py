@@ -40,11 +40,12 @@ def weights() -> dict[str, Any]:
 
 
 class Fleet:
-    def __init__(self, lab: Lab, kind: str) -> None:
+    def __init__(self, lab: Lab, kind: str, **publish: str) -> None:
         self.lab, self.kind, self.port, self.root = lab, kind, free_port(), lab.root / "out"
         self.root.mkdir()
         self.trainer = lab.add_host("trainer", "eu", publishes=["p"])
         self.trainer.set("pool", listen=f"127.0.0.1:{self.port}", root=str(self.root), update_share="100", update_timeout="60s")
+        self.trainer.set("publish", **publish)
         lab.start_forwarder()
         lab.start_first(self.trainer)
         self.begin("first")
@@ -259,4 +260,5 @@ def vllm() -> None:
     replay("vllm", prime_rl, areal)
 
 
-main(lambda: together(sglang, vllm))
+if __name__ == "__main__":
+    main(lambda: together(sglang, vllm))

@@ -16,6 +16,7 @@ from megatron.bridge.models.conversion import param_mapping as mappings
 from megatron.bridge.utils.common_utils import extract_expert_number_from_param
 from torch.distributed.tensor import DTensor
 
+from .common import Tensors
 from .megatron_layout import Layout, finish_parameter_gather
 from .ranks import together
 
@@ -74,6 +75,8 @@ class LocalWeights:
         self._bridge, self._model = bridge, [model] if isinstance(model, torch.nn.Module) else list(model)
         self._layout = Layout(self._model)
         self._is_expert = False  # It describes the parameter that the bridge has converted last.
+        config = bridge.hf_pretrained.config  # The bridges of some quantised checkpoints quantise, and need whole matrices for that.
+        self._is_quantised = any(getattr(part, "quantization_config", None) for part in (config, config.get_text_config()))
         self._tasks: list[Any] = []
         self._unstacked_names: set[str] = set()
         together(lambda: self._tasks.extend(self._local(task) for task in bridge.get_conversion_tasks(self._model)
@@ -85,7 +88,7 @@ class LocalWeights:
         if task.global_param_name.endswith(_VOCABULARY):
             vocabulary = self._bridge.hf_pretrained.config.get_text_config().vocab_size
             rows = vocabulary if len(task.param_weight) * shards > vocabulary else None  # Megatron has padded it.
-        dim = _shard_dim(original, task) if shards > 1 and rows is None else None
+        dim = _shard_dim(original, task) if shards > 1 and rows is None and not self._is_quantised else None
         mapping = _confined(original, gathers_shards=dim is None)
         if dim is not None and isinstance(mapping, mappings.QKVMapping):  # A shard is laid out like a model with fewer heads.
             config = copy.copy(mapping._get_config(task.megatron_module))
@@ -118,6 +121,10 @@ class LocalWeights:
         if self._unstacked_names:  # Gemma 4's bridge drops every name that the checkpoint lacks.
             raise ValueError(f"the model's bridge has dropped {min(self._unstacked_names)}; {_GATHER_INSTEAD}")
 
+    def stream(self) -> Tensors:
+        """Every rank calls it after each step, and gives the result to Ranks.publish, which converts one parameter at a time."""
+        return self._layout.stream(self._export())
+
     def tensors(self) -> dict[str, DTensor]:
-        """Every rank calls it after each step, and gives the result to Ranks.publish. Most tensors are views of the parameters."""
+        """Like stream, but all at once. Most tensors are views of the parameters, unless the checkpoint is quantised."""
         return self._layout.collect(self._export())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -59,19 +59,26 @@ class Layout:
     def distribute(self, tensor: torch.Tensor, is_expert: bool, dim: int | None = None) -> DTensor:
         """`tensor` is this rank's shard along `dim`, or else the whole tensor. Nothing is exchanged."""
         mesh = self._experts if is_expert else self._dense
-        held = DTensor.from_local(tensor.detach(), mesh, [Replicate(), Replicate() if dim is None else Shard(dim)])
-        if dim is None and tensor.ndim == 2 and mesh.size(1) > 1 and tensor.numel() >= mesh.size(1) * shares.PIECE_ELEMENTS:
-            return held.redistribute(mesh, [Replicate(), Shard(0)])  # The device has no room for all gathered matrices at once.
-        return held
+        return DTensor.from_local(tensor.detach(), mesh, [Replicate(), Replicate() if dim is None else Shard(dim)])
+
+    def stream(self, tensors: Iterable[tuple[str, DTensor]]) -> Iterator[tuple[str, DTensor]]:
+        """Ranks.publish puts each tensor before the next is converted, so the device holds a copy of only a few at a time."""
+        names: set[str] = set()
+        for name, tensor in tensors:
+            if name in names:
+                raise ValueError(f"two of the model's parameters were converted to {name}")
+            names.add(name)
+            yield name, tensor
 
     def collect(self, tensors: Iterable[tuple[str, DTensor]]) -> dict[str, DTensor]:
         """Runs a conversion to its end before a version begins, so that an error on one pipeline stage is raised on all ranks."""
         collected: dict[str, DTensor] = {}
 
         def convert() -> None:
-            for name, tensor in tensors:
-                if collected.setdefault(name, tensor) is not tensor:
-                    raise ValueError(f"two of the model's parameters were converted to {name}")
+            for name, tensor in self.stream(tensors):  # The device has no room for all gathered matrices at once.
+                shards = tensor.device_mesh.size(1) if tensor.placements[1].is_replicate() and tensor.ndim == 2 else 1
+                is_large = shards > 1 and tensor.numel() >= shards * shares.PIECE_ELEMENTS
+                collected[name] = tensor.redistribute(placements=[Replicate(), Shard(0)]) if is_large else tensor
 
         with torch.no_grad():
             together(convert)

@@ -85,7 +85,15 @@ class Pool:
     def wait_served(self, done: Published) -> None:
         """Returns when pool.update_share of the islands serve the version. The others get no requests until they do.
         Only pool.update_timeout limits the wait, because the pool's answer then names the islands that are behind."""
-        self._post("/update_weight_version", {"new_version": str(done.version), "abort_all_requests": False}, None)
+        self.update(done.version)
+
+    def update(self, version: int, directory: Path | None = None, *, rewind: bool = False) -> None:
+        """Waits in the same way. The pool first publishes `directory` as that version, which must be below pool.root."""
+        if directory:
+            self._post("/update_weights_from_disk",
+                       {"model_path": str(directory.absolute()), "weight_version": str(version), "rewind": rewind}, None)
+        else:
+            self._post("/update_weight_version", {"new_version": str(version), "abort_all_requests": False}, None)
 
     def _post(self, path: str, body: dict[str, Any], timeout: float | None) -> None:
         request = urllib.request.Request(self.url + path, json.dumps(body).encode(),

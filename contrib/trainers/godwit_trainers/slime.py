@@ -2,15 +2,16 @@
 
     --custom-update-weight-post-write-path godwit_trainers.slime.post_write
 
-Rank 0 hands each folder to the daemon of its host, which must be able to read it. The framework counts its versions anew in every
-job, and its rollouts ask for them by those numbers, so each job is a run of its own.
+Rank 0 hands each directory to the daemon, which must be able to read it. Rollouts ask for versions by the framework's numbers, so a
+job that counts from the beginning is a new run, and one that resumes its count continues the daemon's run.
 
-Environment: GODWIT_RUN, the folder of the daemon's sockets; GODWIT_POLICY, where it publishes several; GODWIT, the command.
+Environment: GODWIT_CLUSTER, or on the daemon's host GODWIT_RUN, the folder of its sockets; GODWIT_POLICY, where it publishes several;
+GODWIT, the command.
 """
 
 from __future__ import annotations
 
-import functools
+import json
 import logging
 import os
 import re
@@ -18,100 +19,138 @@ import subprocess
 import sys
 import uuid
 from argparse import Namespace
-from collections.abc import Iterator, Sequence
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import torch.distributed as dist
 
+from godwit import Publisher
 from godwit.hub import resolve
 
-from .pool import Pool
-from .ranks import Ranks
+from .pool import Pool, default_url
+from .replacing import Replacement, find
 
 _log = logging.getLogger(__name__)
-_run_name = f"slime-{uuid.uuid4().hex}"
+_MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
 
 
-def _publish(folder: str, version: int) -> None:
-    command = [os.environ.get("GODWIT", "godwit"), "seed", "publish", folder, "--export", "--version", str(version),
-               "--run-name", _run_name]
-    if policy := os.environ.get("GODWIT_POLICY"):
-        command += ["--policy", policy]
-    done = subprocess.run(command, capture_output=True, text=True)
+def _seed(*words: str) -> str:
+    policy = os.environ.get("GODWIT_POLICY")
+    done = subprocess.run([os.environ.get("GODWIT", "godwit"), "seed", *words, *(("--policy", policy) if policy else ())],
+                          capture_output=True, text=True)
     if done.returncode:
-        raise RuntimeError(f"cannot publish version {version} from {folder}: {done.stderr.strip()}")
-    _log.info("%s", done.stdout.strip())
+        raise RuntimeError(f"`godwit seed {' '.join(words)}` has failed: {done.stderr.strip()}")
     if done.stderr.strip():  # For example, the directory has another configuration or chat template than the run.
         _log.warning("%s", done.stderr.strip())
+    return done.stdout.strip()
+
+
+def _number(directory: Path) -> int | None:
+    return int(match[1]) if (match := re.fullmatch(r"weight_v(\d+)", directory.name)) else None
+
+
+class _Run:
+    """The run that this process publishes directories to. In a cluster they go through the pool, which any node can reach."""
+
+    def __init__(self) -> None:
+        self.has_published, self._name = False, ""
+
+    def _newest(self) -> int | None:
+        if default_url({}):
+            with Publisher(policy=os.environ.get("GODWIT_POLICY")) as publisher:
+                return publisher.newest
+        status = json.loads(_seed("status", "--json"))
+        self._name = status["run_name"]
+        return None if status["version"] is None else int(status["version"])
+
+    def _begin(self, checkpoint: str | Path, version: int, is_new: bool = True) -> None:
+        self._name = f"slime-{uuid.uuid4().hex}" if is_new else self._name
+        if default_url({}):
+            Publisher(self._name or None, checkpoint=checkpoint, first_version=version, rewind=True,
+                      policy=os.environ.get("GODWIT_POLICY")).close()
+            self.has_published = True
+        else:
+            self.publish(Path(resolve(checkpoint)), version)
+
+    def publish(self, directory: Path, version: int) -> None:
+        if url := default_url({}):
+            Pool(url).update(version, directory, rewind=not self.has_published)
+        else:
+            _log.info("%s", _seed("publish", str(directory), "--export", "--version", str(version),
+                                  *["--run-name", self._name] * bool(self._name), *["--rewind"] * (not self.has_published)))
+        self.has_published = True
+
+    def start(self, args: Namespace, root: Path, version: int | None) -> None:
+        """Handles a job's first call. `version` is the one that it has just written, if any."""
+        written = {number: path for path in root.glob("*") if (number := _number(path)) is not None}
+        start = getattr(args, "update_weight_initial_version", 0) or getattr(args, "update_weight_start_version", 0) or 0
+        if not written:
+            return self._begin(args.hf_checkpoint, start)
+        deltas = sorted(number for number, path in written.items() for index in path.glob("model.safetensors.index.json")
+                        if "base_version" in json.loads(index.read_text()).get("metadata", ()))
+        newest, version = None if version == 1 else self._newest(), start if version is None else version
+        if newest is None and version in written and version not in deltas:
+            return self._begin(written[version], version)
+        if newest is None:
+            self._begin(args.hf_checkpoint, newest := 0)
+        chain = [number for number in sorted(written) if number == version or (number < version and number in deltas)]
+        try:
+            for number in chain:  # The daemon may have missed some of the deltas that this version builds on.
+                if number > newest or number == version:
+                    self.publish(written[number], number)
+        except RuntimeError as error:
+            if "which is not stored" not in str(error) or chain != [*range(1, version + 1)]:
+                raise
+            self._begin(args.hf_checkpoint, 0, is_new=False)  # The daemon keeps no version from before its newest anchor.
+            for number in chain:
+                self.publish(written[number], number)
+        self.has_published = version in written  # Otherwise the next call shows where the job has resumed.
+
+
+_run = _Run()
 
 
 def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> None:
-    """Called on every rank when all have written; for deltas once before, with the folder that versions will lie in."""
+    """Called on every rank when all have written a version. With deltas it is also called with the directory of all versions:
+    before the first one, and in Miles's endpoint mode after each."""
     if dist.is_initialized() and dist.get_rank():
         return
-    if numbered := re.fullmatch(r"weight_v(\d+)", Path(version_dir).name):
-        _publish(version_dir, int(numbered[1]))
-    elif Path(version_dir) == Path(args.update_weight_disk_dir):
-        _publish(resolve(args.hf_checkpoint), getattr(args, "update_weight_start_version", None) or 0)
-    else:
+    directory = Path(version_dir)
+    if (version := _number(directory)) is None and directory != Path(args.update_weight_disk_dir):
         raise ValueError(f"{version_dir} is not a version directory: its name must have the form weight_vN")
+    if version is not None and (_run.has_published or not directory.exists()):
+        _run.publish(directory, version)
+    elif not _run.has_published:
+        _run.start(args, directory if version is None else directory.parent, version)
 
 
-class _Updater:
-    """Takes the place of the framework's UpdateWeightFromDistributed. It uses the framework's converter, but not its quantiser."""
-
-    def __init__(self, framework: str, args: Namespace, model: Sequence[Any], *, model_name: str, weights_getter: Any, **_: Any) -> None:
-        from .megatron_layout import Layout
-        self._args, self._model, self._model_name = args, model, model_name
-        common = import_module(f"{framework}.backends.megatron_utils.update_weight.common")
-        self._parameters, self._gather = common.named_params_and_buffers, common.all_gather_param
-        self._convert = import_module(f"{framework}.backends.megatron_utils.megatron_to_hf").convert_to_hf
-        if framework == "miles":
-            self._gather = functools.partial(self._gather, args)
-            self.conn_status = import_module("miles.backends.training_utils.conn_status").ConnStatusManager()
-        self._layout, self._ranks = Layout(model), Ranks(**getattr(args, "godwit", {}))
-        self._pool = Pool(f"http://{args.rollout_external_engine_addrs[0].removeprefix('http://')}")
-        self._saved_actor = weights_getter if framework == "slime" else dict
-        self.weight_version, self._is_first = 0, True
-
-    def connect_rollout_engines(self, *_: Any, **__: Any) -> None:
-        """The ranks never talk to an engine."""
-
-    def pop_metrics(self) -> dict[str, float]:
-        return {}
-
-    def _tensors(self) -> Iterator[tuple[str, Any]]:
-        saved = self._saved_actor() if self._is_first else {}
-        for name, parameter in self._parameters(self._args, self._model):
-            if saved:  # Until its first step, slime leaves the reference or the teacher in the model.
-                parameter.copy_(saved[name])
-            if name.endswith("embedding.word_embeddings.weight") and self._layout.stage:
-                continue  # The stage with the MTP layers has a copy.
-            is_expert = ".experts." in name and ".shared_experts." not in name
-            for converted, tensor in self._convert(self._args, self._model_name, name, self._gather(name, parameter)):
-                yield converted, self._layout.distribute(tensor, is_expert)
-
-    def update_weights(self) -> None:
-        """Rank 0 returns when the pool serves the version. A job's first version rewinds the run if that has gone further."""
-        self.weight_version += 1
-        self._ranks.publish(self._layout.collect(self._tensors()), self.weight_version, rewind=self._is_first)
-        done, self._is_first = self._ranks.wait(), False
-        if done and not self._ranks.rank:
-            self._pool.wait_served(done)
+def _pool(args: Namespace) -> Pool:
+    if len(addresses := getattr(args, "rollout_external_engine_addrs", None) or ()) != 1:
+        raise ValueError("Godwit's hook needs the pool's address, and no other, in --rollout-external-engine-addrs")
+    return Pool(f"http://{addresses[0].removeprefix('http://')}", cluster=getattr(args, "godwit", {}).get("cluster"))
 
 
 def install(args: Namespace) -> None:
-    """For --custom-megatron-init-path. The key `godwit` in the file of --custom-config-path has the options of Ranks."""
-    framework = "miles" if "miles.backends.megatron_utils.actor" in sys.modules else "slime"
-    mode = args.update_weight_transfer_mode if framework == "miles" else args.update_weight_transport
-    if mode not in ("broadcast", "nccl"):
+    """For --custom-megatron-init-path. The key `godwit` in the file of --custom-config-path may have options of Ranks."""
+    framework = "Miles" if "miles.backends.megatron_utils.actor" in sys.modules else "slime"
+    mode = find(framework, args, "update_weight_transfer_mode" if framework == "Miles" else "update_weight_transport")
+    if mode not in ("broadcast", "broadcast_packed", "nccl"):
         raise ValueError(f"Godwit's hook replaces the default way of updating weights; remove the flags that select {mode}")
     if args.colocate or args.offload_train:
         raise ValueError("Godwit's hook needs the weights and process groups to stay in place, so it cannot be combined with "
                          "--colocate, --offload-train or a critic; publish through the disk instead")
-    if len(args.rollout_external_engine_addrs or ()) != 1:
-        raise ValueError("Godwit's hook needs the pool's address, and no other, in --rollout-external-engine-addrs")
-    actor: Any = import_module(f"{framework}.backends.megatron_utils.actor")
-    actor.UpdateWeightFromDistributed = functools.partial(_Updater, framework)
+    actor, pool = f"{framework.lower()}.backends.megatron_utils.actor", _pool(args)
+    if _MILES_UPDATER in sys.modules:
+        from .miles_protocol import GodwitProtocol
+        factory = Replacement(framework, _MILES_UPDATER, "get_weight_transfer_protocol", lambda _, given: GodwitProtocol(pool, given))
+    else:
+        from .slime_updater import Updater
+        factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",
+                              lambda _, *given, **named: Updater(framework, pool, *given, **named))
+
+    def assign(self: object, name: str, value: Any) -> None:  # The actor's init is already running, so it cannot be wrapped.
+        if name == "weight_updater" and value is not None:
+            factory.check()
+        object.__setattr__(self, name, value)
+
+    find(framework, actor, "MegatronTrainRayActor").__setattr__ = assign

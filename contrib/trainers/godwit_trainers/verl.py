@@ -27,66 +27,104 @@ from godwit import Published, Publisher
 
 from . import verl_pool  # It may be half imported: a Ray worker imports it first, and verl then imports this module.
 from .common import Tensors, drain, in_background, result_of, wait_served
-from .pool import Pool
+from .model_state import checkpoint_tensors, has_plain_shards
+from .pool import Pool, default_url
+from .quantised import OwnQuantiser
 from .ranks import Ranks, together
+from .replacing import Replacement, find
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
 _NO_WEIGHTS = ("the checkpoint engine godwit gives no weights to an engine that verl has started, whose rollouts would then be "
                "labelled with a step that it does not hold; set rollout.name=godwit to use the pool, or "
                "engine_kwargs.godwit.external_rollouts=True if your agent loop never asks verl's engines")
+_ENGINES = {"megatron": "MegatronEngine", "fsdp": "FSDPEngine"}
+
+
+def _to_fp8(masters: Tensors) -> Tensors:
+    """With rollout.quantization=fp8, verl's own engines would do this to the weights that they receive."""
+    for name, master in masters:
+        values, scales = find("verl", "verl.utils.kernel.fp8_kernel", "scaled_fp8_blockwise")(master.bfloat16(), [128, 128])
+        yield from ((name, values), (f"{name}_scale_inv", scales))
 
 
 @CheckpointEngineRegistry.register("godwit")
 class GodwitCheckpointEngine(CheckpointEngine):
     """gates: those that must serve a version before training goes on. pool, token_file: likewise, as Pool takes them.
+    Without gates, the pool is by default that of GODWIT_CLUSTER.
     external_rollouts: the user's word that no rollout comes from an engine that verl has started.
-    wait: if it is False, training goes on while any version but the job's first is encoded and spread, and each step's metrics
+    wait: if it is False, training goes on while any version but the job's first is spread, and each step's metrics
     describe the step before. Other options are those of Ranks."""
 
     def __init__(self, bucket_size: int, is_master: bool = False, gates: Sequence[str] = (), partial: bool = False,
                  timeout: float = 600, pool: str | None = None, token_file: str | None = None, external_rollouts: bool = False,
                  wait: bool = True, **options: Any) -> None:
-        self._pool = Pool(pool, token_file, timeout) if pool and is_master else None
+        pool = pool or (None if gates else default_url(options))
+        self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool and is_master else None
         self._external_rollouts, self._has_sent = external_rollouts, False
         self._gates, self._partial, self._timeout = gates, partial, timeout
         self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
         self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
         self._update: Future[Published] | None = None
-        self._megatron_engine: Any = None
-        self._megatron_export: object = None
-        if module := sys.modules.get("verl.workers.engine.megatron.transformer_impl"):
-            export = module.MegatronEngine.get_per_tensor_param
-
-            def note_engine(engine: Any, *args: Any, **kwargs: Any) -> Any:  # send_weights gets only a generator that gathers.
-                result = export(engine, *args, **kwargs)
-                self._megatron_engine, self._megatron_export = engine, result[0]
-                return result
-
-            module.MegatronEngine.get_per_tensor_param = note_engine
+        self._engine: Any = None
+        self._export: object = None
+        self._is_megatron = self._wants_fp8 = False
+        self._exporters = {
+            kind: Replacement("verl", find("verl", module, name), "get_per_tensor_param", functools.partial(self._note_engine, kind))
+            for kind, name in _ENGINES.items() if (module := sys.modules.get(f"verl.workers.engine.{kind}.transformer_impl"))}
         if is_master:  # The run begins now, so that the islands load the model while verl does.
-            remote = self._options.get("remote")
-            Publisher(**{key: value for key, value in self._options.items() if not remote or key not in ("remote", "secret")}).close()
+            Publisher(**self._options).close()
+
+    def _note_engine(self, kind: str, export: Any, engine: Any, *args: Any, **kwargs: Any) -> Any:
+        """send_weights gets only a generator that gathers."""
+        result = export(engine, *args, **kwargs)
+        self._engine, self._export, self._is_megatron = engine, result[0], kind == "megatron"
+        return result
+
+    @property
+    def _verl_quantises(self) -> bool:
+        return self._wants_fp8 or bool(self._engine and find("verl", self._engine, "_qat_enabled"))
+
+    @functools.cached_property
+    def _quantiser(self) -> OwnQuantiser:
+        assert self._ranks
+        return OwnQuantiser(self._ranks)
 
     @functools.cached_property
     def _local_weights(self) -> Any:
         def check() -> None:
-            engine = self._megatron_engine
+            engine = self._engine
             exports_fp8 = getattr(engine.bridge, "export_weight_dtype", None) == "fp8"
-            if engine.vanilla_bridge or engine._qat_enabled or engine.peft_cls or exports_fp8:
-                raise ValueError("it uses vanilla_mbridge, QAT, LoRA or the bridge's export in FP8")
+            if getattr(engine, "vanilla_bridge", False) or self._verl_quantises or engine.peft_cls or exports_fp8:
+                raise ValueError("it uses vanilla_mbridge, QAT, LoRA or an export in FP8")
             if not self._ranks or not self._ranks.publisher:
                 raise ValueError("only some ranks reach the daemon")
 
         try:
             together(check)
             from .megatron import LocalWeights
-            weights = LocalWeights(self._megatron_engine.bridge, self._megatron_engine.module)
-            weights.tensors()  # Some bridges fail only when they are given a shard.
+            weights = LocalWeights(self._engine.bridge, self._engine.module)
+            together(torch.no_grad()(lambda: drain(weights.stream())))  # Some bridges fail only when they are given a shard.
             return weights
         except Exception as error:  # All ranks get one.
             logging.getLogger("godwit").warning("godwit: verl gathers the whole model for each version, because: %s", error)
             return None
+
+    def _tensors(self, weights: Tensors) -> Tensors:
+        if "megatron" in self._exporters and find("verl", "megatron.core.parallel_state", "is_initialized")() and not self._engine:
+            self._exporters["megatron"].check()  # Without the engine, the hook could publish a step that is only half gathered.
+        if self._is_megatron and weights is self._export and self._local_weights:  # A subclass may have changed what verl exports.
+            weights = self._local_weights.stream()
+        elif self._is_megatron:
+            from .megatron_layout import finish_parameter_gather
+            finish_parameter_gather(self._engine.module)
+        elif self._engine:
+            model = self._engine.module  # verl takes stacked experts apart, after which transformers could not name them.
+            is_plain = weights is self._export and has_plain_shards(model) and not self._verl_quantises
+            weights = checkpoint_tensors(model, model.state_dict().items() if is_plain else weights)
+        if not self._wants_fp8:
+            return weights
+        return (made for pair in weights for made in (self._quantiser.apply([pair], _to_fp8) if pair[1].itemsize > 1 else [pair]))
 
     def prepare(self) -> dict[str, Any]:
         return {"external_rollouts": self._external_rollouts}
@@ -97,10 +135,11 @@ class GodwitCheckpointEngine(CheckpointEngine):
         """An engine that shares the actor's workers never calls receive_weights, so the check is made here too."""
         if not all(worker["external_rollouts"] for worker in metadata[actor_wg_world_size:]):
             raise RuntimeError(_NO_WEIGHTS)
-        return {}, {}
+        return {"wants_fp8": [True] * actor_wg_world_size} if any(worker.get("wants_fp8") for worker in metadata) else {}, {}
 
-    def init_process_group(self, **kwargs: Any) -> None:
+    def init_process_group(self, wants_fp8: bool = False, **kwargs: Any) -> None:
         """Actor and rollout workers never talk to each other."""
+        self._wants_fp8 = wants_fp8 and not self._options.get("keep_scales")
 
     def finalize(self) -> None:
         """verl calls it after every step; the publisher stays."""
@@ -112,22 +151,22 @@ class GodwitCheckpointEngine(CheckpointEngine):
             drain(weights)
             return {}
         self._ranks = self._ranks or Ranks(**self._options)
-        if weights is self._megatron_export and self._local_weights:  # A subclass may have changed what verl exports.
-            weights = self._local_weights.tensors()
-        elif self._megatron_engine:
-            from .megatron_layout import finish_parameter_gather
-            finish_parameter_gather(self._megatron_engine.module)
+        # verl does not say which step is its last, and Ray then kills the ranks, so none may go on before the daemon has its share.
+        publish = functools.partial(self._ranks.publish, self._tensors(weights), background=self._wait)
         if not self._is_master:
-            self._ranks.publish(weights)
+            publish()
+            if self._wait:
+                await asyncio.to_thread(self._ranks.wait)
             return {}
         publisher, (update, self._update) = self._ranks.publisher, (self._update, None)
         assert publisher
         done = await asyncio.to_thread(result_of, update) if update else None
         is_free = global_steps is not None and global_steps > (publisher.newest or 0)
-        is_first = global_steps == 0 == publisher.newest  # The daemon confirms that the run began with these weights.
+        # The daemon confirms that the run began with these weights, unless verl's quantiser may round them in another way.
+        is_first = global_steps == 0 == publisher.newest and not self._verl_quantises
         resumes = global_steps is not None and not (self._has_sent or is_free or is_first)
         number = global_steps if is_free or is_first or resumes or self._pool else None
-        self._ranks.publish(weights, number, partial=self._partial, rewind=resumes)
+        publish(number, partial=self._partial, rewind=resumes)
         if self._wait or not self._has_sent:
             done = await asyncio.to_thread(self._serve, publisher)
         else:

@@ -21,7 +21,7 @@ from verl.workers.config import HFModelConfig
 from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutput
 from verl.workers.rollout.utils import qwen2_5_vl_dedup_image_tokens
 
-from .pool import Pool
+from .pool import Pool, default_url
 from .start_files import check_start_files
 
 _MAX_REQUESTS = 16384
@@ -34,12 +34,21 @@ def _image_part(image: Any) -> dict[str, str]:
     return {"type": "image_url", "url": f"data:image/png;base64,{base64.b64encode(file.getvalue()).decode()}"}
 
 
+def _pool_url(config: Any) -> str:
+    options = config.checkpoint_engine.engine_kwargs.get("godwit", {})
+    if config.checkpoint_engine.backend != "godwit" or not (url := options.get("pool") or default_url(options)):
+        raise ValueError("rollout.name=godwit needs checkpoint_engine.backend=godwit, and either engine_kwargs.godwit.pool or a "
+                         "GODWIT_CLUSTER with a pool in the environment of Ray's workers")
+    return url
+
+
 class PoolServer:
     """The Ray actor that verl takes for an engine and for the worker beside it."""
 
     def __init__(self, config: Any, model_config: Any = None) -> None:
-        options = config.checkpoint_engine.engine_kwargs["godwit"]
-        self._config, self._model_config, self._pool = config, model_config, Pool(options["pool"], options.get("token_file"))
+        options = config.checkpoint_engine.engine_kwargs.get("godwit", {})
+        self._config, self._model_config = config, model_config
+        self._pool = Pool(_pool_url(config), options.get("token_file"), cluster=options.get("cluster"))
 
     @functools.cached_property
     def _processor(self) -> Any:
@@ -85,7 +94,7 @@ class PoolServer:
 
     async def execute_checkpoint_engine(self, method: str) -> dict[str, bool]:
         """verl prepares every rollout worker for a transfer, but the weights do not pass through this one."""
-        return {"external_rollouts": True}
+        return {"external_rollouts": True, "wants_fp8": self._config.quantization == "fp8"}
 
     async def update_weights(self, global_steps: int | None = None) -> None:
         """The actor's rank 0 publishes the step and waits for the pool. Replies are labelled by the islands' own stamps."""
@@ -107,13 +116,10 @@ class PoolReplica(RolloutReplica):
             check_start_files(checkpoint, model.hf_config, model.get_processor(), sends_token_ids=True)
 
     async def launch_servers(self) -> None:
-        engine = self.config.checkpoint_engine
         if self.rollout_mode != RolloutMode.STANDALONE:
             raise ValueError("rollout.name=godwit needs trainer.v1.trainer_mode=separate_async and "
                              "actor_rollout_ref.hybrid_engine=False")
-        if engine.backend != "godwit" or not engine.engine_kwargs.get("godwit", {}).get("pool"):
-            raise ValueError("rollout.name=godwit needs checkpoint_engine.backend=godwit and engine_kwargs.godwit.pool")
-        self._check_model(engine.engine_kwargs["godwit"].get("checkpoint"))
-        self._server_address = engine.engine_kwargs["godwit"]["pool"].partition("://")[2]
+        self._server_address = _pool_url(self.config).partition("://")[2]
+        self._check_model(self.config.checkpoint_engine.engine_kwargs.get("godwit", {}).get("checkpoint"))
         self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config, self.model_config)
         self.workers = [self._server_handle]

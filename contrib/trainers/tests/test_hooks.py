@@ -170,6 +170,8 @@ def trl_rank(host: Host, rank: int, seen: Any) -> None:
     for model in quantisable(1), fully_shard(quantisable(2)):
         with transfer.replacing_nccl(), mock.patch.object(VLLMClient, "__init__", lambda client, **_: None):
             generation = VLLMGeneration(model, Accelerator(cpu=True), None, mode="server")
+        with raises(RuntimeError, "has not called sync_weights"):
+            generation.generate()
         with (mock.patch.object(VLLMClient, "session", mock.MagicMock(), create=True),
               mock.patch.object(DTensor, "full_tensor", side_effect=AssertionError("a tensor is gathered")),
               mock.patch.object(Version, "put", side_effect=Version.put, autospec=True) as puts):
@@ -193,6 +195,111 @@ def trl_ranks(host: Host) -> None:
         seen.wait(120)
         Island(host).equals(number, bits(served(quantisable(number).state_dict())))
         seen.wait(120)
+
+
+def on_ranks(host: Host, count: int, work: Any) -> None:
+    """Each rank is ended as Ray ends an actor, without Python's exit handlers."""
+    def run(rank: int) -> None:
+        os.environ.update(GLOO_SOCKET_IFNAME="lo", RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE=str(count),
+                          LOCAL_WORLD_SIZE=str(count), MASTER_ADDR="127.0.0.1", OMP_NUM_THREADS="1")
+        join_group(host.lab.root, rank, count)
+        work(rank)
+        os.kill(os.getpid(), 9)
+
+    ranks = [multiprocessing.get_context("fork").Process(target=run, args=(rank,), daemon=True) for rank in range(count)]
+    for rank in ranks:
+        rank.start()
+    host.lab.wait("the ranks have ended", 300, lambda: all(r.exitcode for r in ranks) or any(r.exitcode == 1 for r in ranks))
+    check(all(rank.exitcode == -9 for rank in ranks), "a rank has failed")
+
+
+def trl_async_ranks(host: Host) -> None:
+    """With wait=False, the last step stands although the ranks are killed as soon as train() returns."""
+    from accelerate import Accelerator
+    from torch.distributed.fsdp import fully_shard
+    from trl.trainer.async_grpo_trainer import AsyncGRPOTrainer
+
+    from godwit_trainers.trl import WeightTransfer
+
+    def work(rank: int) -> None:
+        trainer = AsyncGRPOTrainer.__new__(AsyncGRPOTrainer)
+        vars(trainer).update(model=fully_shard(quantisable(1)), accelerator=Accelerator(cpu=True), weight_transfer=None, model_version=0,
+                             rollout_worker=None, processing_class=None, _lora_sync=False, _metrics={"train": defaultdict(list)},
+                             train=lambda: (trainer._sync_weight(), rank or trainer.weight_transfer.destroy()))
+        with mock.patch("godwit_trainers.trl.Pool"):
+            WeightTransfer("run", checkpoint=base, pool="unused", wait=False).attach(trainer)
+        with raises(RuntimeError, "has not called _streaming_iter.*supports TRL 1.20"):
+            trainer.training_step()
+        trainer.train()
+
+    base = save(served(quantisable(0).state_dict()), host.lab.root / "v0")
+    on_ranks(host, 2, work)
+    Island(host).equals(1, bits(served(quantisable(1).state_dict())))
+
+
+def verl_ranks(host: Host) -> None:
+    """verl quantises to FP8 by itself. With wait=False, the last step stands although Ray kills the ranks at once."""
+    from verl.utils.fp8_utils import FP8QuantizerHelper
+
+    from godwit_trainers.verl import GodwitCheckpointEngine, verl_pool
+
+    def masters(seed: int) -> Tensors:
+        return served(quantisable(seed).state_dict(prefix="mlp."))
+
+    async def train(rank: int) -> None:
+        engine = GodwitCheckpointEngine(0, not rank, wait=False, run="run", checkpoint=base)
+        rollout = await verl_pool.PoolServer.execute_checkpoint_engine(Namespace(_config=Namespace(quantization="fp8")), "prepare")
+        given, _ = engine.build_topology(2, 1, [engine.prepare(), engine.prepare(), rollout])
+        engine.init_process_group(**{key: values[rank] for key, values in given.items()})
+        helper = FP8QuantizerHelper({"weight_block_size": [128, 128]})
+        save({name: t.contiguous() async for name, t in helper.quant_weights_by_name(masters(1).items())}, host.lab.root / f"own{rank}")
+        for number in 0, 1:
+            await engine.send_weights(iter(masters(number).items()), number)
+
+    base = host.lab.root / "v0"
+    subprocess.run([BUILD / "tools/godwit", "project", save(masters(0), host.lab.root / "masters"), "-o", base, "--to", "fp8-block128"],
+                   check=True, stdout=subprocess.DEVNULL)
+    with mock.patch("verl.utils.kernel.fp8_kernel._DISABLE_TRITON_FP8", True):
+        on_ranks(host, 2, lambda rank: asyncio.run(train(rank)))
+    Island(host).equals(1, bits(load_file(host.lab.root / "own0/model.safetensors")))
+    check(Publisher().publish(masters(1)).changed, "the test cannot tell verl's quantiser from Godwit's")
+
+
+def miles_protocol(host: Host) -> None:
+    """Two pipeline stages of two ranks get the calls of Miles's WeightUpdater, in its first and its later form. Miles is a mock."""
+    from godwit_trainers import slime as hook
+
+    def work(rank: int) -> None:
+        package, actor = "miles.backends.training_utils.weight_update", type("Actor", (), {})
+        updater = Namespace()
+        sys.modules.update({"miles.backends.megatron_utils.actor": Namespace(MegatronTrainRayActor=actor), f"{package}.updater": updater,
+                            f"{package}.protocol": Namespace(WeightTransferProtocol=type("Base", (), {"__init__": lambda *_: None}))})
+        args = Namespace(update_weight_transfer_mode="broadcast", colocate=False, offload_train=False,
+                         rollout_external_engine_addrs=["127.0.0.1:1"])
+        with raises(RuntimeError, "has no get_weight_transfer_protocol.*supports Miles"):
+            hook.install(args)
+        updater.get_weight_transfer_protocol = None
+        with mock.patch.object(hook, "Pool") as pool:
+            hook.install(args)
+        with raises(RuntimeError, "has not called get_weight_transfer_protocol"):
+            actor().weight_updater = "one that uses NCCL"
+        actor().weight_updater = protocol = updater.get_weight_transfer_protocol(args)
+        state, placement = Namespace(pp=Namespace(rank=rank // 2)), Namespace(gather_pp=False)
+        protocol.connect([], None, [1], [0], state, placement)
+        protocol.connect(rollout_engines=[], engine_cell_ids=[], parallel_state=state, placement=placement, selector="all")
+        for number, seed, extra in (1, 1, []), (2, 2, [("odd", torch.ones(1))] * (rank // 2)), (2, 2, []), (1, 3, []):
+            check(protocol.begin_sync(number, None) and protocol.is_sender, "Miles would skip the update")
+            for name, tensor in [*extra, *quantisable(seed).state_dict().items()]:
+                if name.startswith((str(rank // 2), "0.weight", "odd")):  # Both stages have one tensor, as with MTP.
+                    protocol.send_bucket([(name, tensor)])
+            dist.all_reduce(is_faulty := torch.tensor(len(extra)))
+            with refused("odd") if is_faulty else nullcontext():
+                protocol.finalize(number)
+        check([call.args[0].version for call in pool().wait_served.mock_calls] == [1, 2, 1] * (not rank), "the wrong ranks wait")
+
+    Publisher("run", checkpoint=save(served(quantisable(0).state_dict()), host.lab.root / "v0")).close()
+    on_ranks(host, 4, work)
+    Island(host).equals(1, bits(served(quantisable(3).state_dict())))
 
 
 def last_step(host: Host) -> None:
@@ -354,7 +461,8 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    cases = ("fsdp", "projected", "trl_ranks", "last_step", "dtypes", "slime", "trl", "verl", "verl_settings")  # who forks comes first
+    cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step",
+             "dtypes", "slime", "trl", "verl", "verl_settings")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)

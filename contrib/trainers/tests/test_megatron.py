@@ -5,14 +5,16 @@ The arguments name cases. `slime` and `miles` run only if they are named, and ne
 import asyncio
 import gc
 import importlib.machinery
+import json
 import multiprocessing
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import weakref
 from argparse import Namespace
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase, mock
@@ -36,6 +38,7 @@ from putting import check, from_afar, refused, trainer_host
 import godwit
 from godwit_trainers import ranks, shares
 from godwit_trainers.megatron import LocalWeights
+from godwit_trainers.megatron_layout import Layout
 
 KEEP = "layers.*.embed_tokens,shared_head.head"
 raises = TestCase().assertRaisesRegex
@@ -214,6 +217,56 @@ def failures(host):
     on_ranks(host, 4, work, model, "nvfp4")
 
 
+def confirm_quantised(host, model, seed, number, quantise):
+    """`quantise` is a framework's own function, which gets the weights that the checkpoint packs."""
+    if not dist.get_rank():
+        tensors = load_file(checkpoint(host, model, seed, "int4-g32") / "model.safetensors")
+        own = dict(quantise({name: master for name, master in load_file(checkpoint(host, model, seed) / "model.safetensors").items()
+                             if f"{name}_packed" in tensors}))
+        check(not any(own[name].equal(tensors[name]) for name in own if "packed" in name), "the two quantisers cannot be told apart")
+        with godwit.Publisher() as p:
+            check(p.publish(tensors | {name: t.to(tensors[name].dtype) for name, t in own.items()}, number).already, "it is new")
+    dist.barrier()
+
+
+@contextmanager
+def few_copies(chunks):
+    """Whenever a tensor is put, the copies of weights that the conversion has made must be those of two parameters at most."""
+    def note(layout, tensor, *args):
+        if (storage := tensor.untyped_storage()).data_ptr() not in own:
+            copies.add(storage)
+        peaks.append(sum(copy.nbytes() for copy in copies))
+        return distribute(layout, tensor, *args)
+
+    own = {p.untyped_storage().data_ptr(): p.nbytes for chunk in chunks for p in chunk.parameters()}
+    copies, peaks, distribute = weakref.WeakSet(), [], Layout.distribute
+    with mock.patch.object(Layout, "distribute", note):
+        yield
+    check(0 < max(peaks) <= 2 * max(own.values()) * mpu.get_tensor_model_parallel_world_size(), f"{max(peaks)} bytes were held")
+
+
+def quantising_bridge(host):
+    """The model's bridge quantises its export with the code of Kimi-K2.5's bridge."""
+    from megatron.bridge.models.kimi_vl.kimi_k25_vl_bridge import KimiK25VLBridge
+
+    def quantise(tensors):
+        kimi = Namespace(_is_quantized_expert_key=lambda name: "_proj" in name)
+        return KimiK25VLBridge.maybe_modify_converted_hf_weight(kimi, None, tensors, {})
+
+    def work(rank):
+        bridge, chunks = megatron_cpu.build(checkpoint(host, model, 0), tp=2, etp=2)
+        train(host, bridge, chunks, model, 1)
+        bridge.hf_pretrained.config.quantization_config = {"quant_method": "compressed-tensors"}
+        type(bridge._model_bridge).maybe_modify_converted_hf_weight = lambda _, task, tensors, known: quantise(tensors)
+        together = ranks.Ranks(**options(host, "run", model, "int4-g32"))
+        with few_copies(chunks):
+            together.publish(LocalWeights(bridge, chunks).stream())
+        confirm_quantised(host, model, 1, together.wait().version, quantise)
+
+    model = "qwen3-moe"
+    on_ranks(host, 2, work, model, "int4-g32")
+
+
 def verl(host):
     """verl's own update_weights and get_per_tensor_param run, on a worker and an engine that were not initialised."""
     from verl.checkpoint_engine import CheckpointEngineRegistry
@@ -277,14 +330,22 @@ def verl_variants(host):
     on_ranks(host, 2, work, model, "bf16")
 
 
+def int4_kernel(weight, block, _symmetric):
+    """Stands in for the frameworks' CUDA kernel, which returns the rounded values, the scales and the zero points."""
+    groups = weight.float().unflatten(1, (-1, block[1]))
+    scales = (groups.abs().amax(2, keepdim=True) * (1 / 7)).clamp(min=1e-5)
+    return (groups / scales).round().to(weight.dtype), scales.to(weight.dtype), torch.zeros_like(scales)
+
+
 def slime(host, framework="slime"):
-    """The updater is made and called as the framework's actor does it, and uses the framework's real converter."""
+    """The updater is made and called as the framework's actor does it, and uses the framework's real converter and quantiser."""
     from godwit_trainers import slime as hook
 
     for name in ("torch_memory_saver", "wandb", "polars", "sglang_router", "sglang_router.launch_router",
                  "miles.ray.rollout.inference_controller", "miles.utils.chat_template_utils",
                  "miles.backends.megatron_utils.update_weight.update_weight_from_distributed.p2p"):
         sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # The hook uses none.
+    sys.modules["fake_int4_quant_cuda"] = SimpleNamespace(fake_int4_quant_cuda=int4_kernel)
     actor = importlib.import_module(f"{framework}.backends.megatron_utils.actor")
     reloadable = importlib.import_module(f"{framework}.utils.reloadable_process_group")
 
@@ -295,7 +356,7 @@ def slime(host, framework="slime"):
         args = Namespace(**vars(chunks[0].config))
         vars(args).update(num_experts=4, q_lora_rank=None, swiglu=True, colocate=False, offload_train=False, vocab_size=256,
                           update_weight_transport="nccl", update_weight_transfer_mode="broadcast",
-                          rollout_external_engine_addrs=["127.0.0.1:8000"], godwit=options(host, "run", model, "nvfp4"))
+                          rollout_external_engine_addrs=["127.0.0.1:8000"])
         if framework == "miles":
             groups = {"tp": mpu.get_tensor_model_parallel_group(), "etp": mpu.get_expert_tensor_parallel_group(),
                       "ep": mpu.get_expert_model_parallel_group()}
@@ -304,26 +365,40 @@ def slime(host, framework="slime"):
         with raises(ValueError, "--colocate"):
             hook.install(Namespace(**vars(args) | {"colocate": True}))
         hook.install(args)
+        with raises(RuntimeError, "has not called"):
+            object.__new__(actor.MegatronTrainRayActor).weight_updater = "one that uses NCCL"
+        make = getattr(actor, "create_weight_updater", None) or actor.UpdateWeightFromDistributed
+        quantiser = importlib.import_module(".megatron_to_hf.processors.quantizer_compressed_tensors", actor.__package__)
+        quantiser.accelerator = SimpleNamespace(device=lambda: "cpu")
+        quantiser.torch = SimpleNamespace(**vars(torch) | {"tensor": lambda data, dtype, device: torch.tensor(data, dtype=dtype)})
         wrapped = [torch.nn.ModuleDict({"module": torch.nn.ModuleDict({"module": chunk})}) for chunk in chunks]
         for wrapper, chunk in zip(wrapped, chunks):
             wrapper.config = chunk.config
         saved = {}
-        for seeds in (1, 2), (2,):  # The second job rewinds the run.
-            updater = actor.UpdateWeightFromDistributed(args, wrapped, weights_getter=lambda: saved,
-                                                        model_name="qwen3moeconfig", quantization_config=None)
+        # The second job rewinds the run. The framework's quantiser fails on its format, but has that of the third.
+        for to, seeds in ("fp8-channel", (1, 2)), ("fp8-channel", (2,)), ("int4-g32", (1, 2)):
+            args.godwit = options(host, to, model, to)
+            config = json.loads((args.godwit["checkpoint"] / "config.json").read_text())["quantization_config"]
+            updater = make(args, wrapped, weights_getter=lambda: saved, model_name="qwen3moeconfig", quantization_config=config)
             for number, seed in enumerate(seeds, 1):
                 train(host, bridge, chunks, model, seed)
                 if framework == "slime" and number == 1:  # Its actor saves its weights, and then loads the reference.
                     saved.update((name, tensor.detach().clone()) for name, tensor in actor.named_params_and_buffers(args, wrapped))
                     train(host, bridge, chunks, model, 0)
-                with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served:
+                with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served, few_copies(chunks):
                     updater.update_weights()
                 check([call.args[0].version for call in wait_served.call_args_list] == [number] * (not rank), "the wrong ranks wait")
                 check(not traffic.carries(chunks, ".experts."), "an expert left its rank")
-                confirm(host, model, seed, number, "nvfp4")
+                if to == "int4-g32":
+                    confirm_quantised(host, model, seed, number,
+                                      lambda masters, c=config: quantiser.quantize_params_compressed_tensors(masters.items(), c))
+                else:
+                    confirm(host, model, seed, number, to)
 
     model = "qwen3-moe"
-    on_ranks(host, 4, work, model, "nvfp4")
+    for seed in range(3):
+        checkpoint(host, model, seed, "int4-g32")
+    on_ranks(host, 4, work, model, "fp8-channel")
 
 
 def miles(host):
@@ -332,7 +407,7 @@ def miles(host):
 
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("singly", "combined", "failures", "verl", "verl_variants"):
+    for name in sys.argv[1:] or ("singly", "combined", "failures", "quantising_bridge", "verl", "verl_variants"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the versions have the bits of the bridge's export", flush=True)

@@ -1,0 +1,65 @@
+"""The weight updater that slime.install gives to slime, and to a Miles without weight transfer protocols."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from .megatron_layout import Layout
+from .pool import Pool
+from .quantised import OwnQuantiser
+from .ranks import Ranks
+from .replacing import find
+
+
+class Updater:
+    """Each rank publishes its own layers and experts, one parameter at a time, through the framework's converter and quantiser."""
+
+    def __init__(self, framework: str, pool: Pool, args: Namespace, model: Sequence[Any], weights_getter: Any, *, model_name: str,
+                 quantization_config: dict[str, Any] | None = None, **_: Any) -> None:
+        package, options = f"{framework.lower()}.backends.megatron_utils", getattr(args, "godwit", {})
+        self._parameters = partial(find(framework, f"{package}.update_weight.common", "named_params_and_buffers"), args, model)
+        self._gather = find(framework, f"{package}.update_weight.common", "all_gather_param")
+        self._convert = partial(find(framework, f"{package}.megatron_to_hf", "convert_to_hf"), args, model_name)
+        self._quantise = None
+        # The frameworks cannot keep scales, and they go by the trainer's GPU instead of the checkpoint's scale_fmt.
+        if quantization_config and not options.get("keep_scales") and quantization_config.get("scale_fmt") != "ue8m0":
+            self._quantise = partial(find(framework, f"{package}.megatron_to_hf", "quantize_params"), args,
+                                     quantization_config=quantization_config)
+        if framework == "Miles":
+            self._gather = partial(self._gather, args)
+            self.conn_status = find(framework, "miles.backends.training_utils.conn_status", "ConnStatusManager")()
+        self._layout, self._ranks, self._pool = Layout(model), Ranks(**options), pool
+        self._quantiser = OwnQuantiser(self._ranks)
+        self._saved_actor = weights_getter if framework == "slime" else dict
+        self.weight_version, self._is_first = getattr(args, "update_weight_start_version", 0), True
+
+    def connect_rollout_engines(self, *_: Any, **__: Any) -> None:
+        """The ranks never talk to an engine."""
+
+    def pop_metrics(self) -> dict[str, float]:
+        return {}
+
+    def _tensors(self) -> Iterator[tuple[str, Any]]:
+        saved: dict[str, Any] = self._saved_actor() if self._is_first else {}
+        for name, parameter in self._parameters():
+            if saved:  # Until its first step, slime leaves the reference or the teacher in the model.
+                parameter.copy_(saved[name])
+            if name.endswith("embedding.word_embeddings.weight") and self._layout.stage:
+                continue  # The stage with the MTP layers has a copy.
+            is_expert = ".experts." in name and ".shared_experts." not in name
+            tensors = self._convert(name, self._gather(name, parameter))
+            if self._quantise:
+                tensors = self._quantiser.apply(tensors, partial(self._quantise, name))
+            for converted, tensor in tensors:
+                yield converted, self._layout.distribute(tensor, is_expert)
+
+    def update_weights(self) -> None:
+        """Rank 0 returns when the pool serves the version. A job's first version rewinds the run if that has gone further."""
+        self.weight_version += 1
+        self._ranks.publish(self._layout.stream(self._tensors()), self.weight_version, rewind=self._is_first, background=True)
+        done, self._is_first = self._ranks.wait(), False
+        if done and not self._ranks.rank:
+            self._pool.wait_served(done)
