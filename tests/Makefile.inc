@@ -138,7 +138,8 @@ check-memory: tools/godwit tools/lab/synth
 	@top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' PYTHON3='$(PYTHON3)' $(top_srcdir)/tests/memory.sh
 
 distclean-local:
-	rm -rf aarch64 older proxies roots study-runs toolchain venv-megatron venv-openai venv-routers venv-trainers venv-verifiers
+	rm -rf aarch64 older proxies roots study-runs toolchain venv-latest venv-megatron venv-openai venv-routers venv-trainers \
+		venv-trl venv-verifiers
 
 LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
 	tools/lab/synth$(EXEEXT)

@@ -12,7 +12,15 @@ venv-megatron/ready: contrib/trainers/packages-megatron.txt $(VENV)/ready
 		--only-binary :all: --python-version 3.12 --ignore-requires-python -r $(srcdir)/contrib/trainers/packages-megatron.txt
 	touch $@
 
-check-trainers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready
+# The oldest TRL that the hook supports.
+venv-trl/ready: $(VENV)/ready
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-trl trl==1.20.0
+	touch $@
+
+check-trainers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-trl/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py \
+		trl_ranks trl_async_ranks trl
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_post_write.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shares.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-megatron:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_megatron.py
@@ -37,6 +45,21 @@ check-verl: all venv-trainers/ready
 check-verl-rollouts: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl_rollouts.py
 
+# It needs root too. slime is not on PyPI, so SLIME and MEGATRON name the sources that tests/test_slime.py describes.
+check-slime: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_slime.py $(SLIME) $(MEGATRON)
+
+# It needs the same, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.
+RUN_LATEST = PYTHONDONTWRITEBYTECODE= '$(abs_top_builddir)/venv-latest/bin/python'
+check-latest: all
+	rm -rf venv-latest
+	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(abs_top_builddir)/venv-latest' newest newest
+	sed -E 's/^(areal|trl|verl|TransferQueue)==.*/\1/' $(srcdir)/contrib/trainers/packages.txt | venv-latest/bin/uv pip install \
+		--quiet --system-certs --python venv-latest/bin/python --no-deps --upgrade --target venv-latest/trainers -r - transformers
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/trainers $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_latest.py $(LATEST_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/trainers $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_verl.py --short
+	$(AM_TESTS_ENVIRONMENT) $(RUN_LATEST) $(srcdir)/contrib/engines/tests/test_three_commands.py --engine sglang $(LATEST_FLAGS)
+
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
 rehearsal: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
@@ -45,6 +68,9 @@ rehearsal: all venv-trainers/ready
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
 EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py
+EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \
+	tests/test_latest.py tests/test_post_write.py tests/test_slime.py)
+EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,miles_protocol.py quantised.py replacing.py slime_updater.py)
 EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py contrib/trainers/tests/forked_ranks.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
@@ -66,4 +92,4 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwi
 EXTRA_DIST += $(addprefix contrib/trainers/,godwit_trainers/megatron.py godwit_trainers/megatron_layout.py \
 	packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
 EXTRA_DIST += tests/bench/trainer.py
-.PHONY: bench-trainer check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal
+.PHONY: bench-trainer check-latest check-slime check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal
