@@ -334,6 +334,8 @@ void godwit_before_exit(int status);
 
 /* Tensor i of the checkpoint, once a begin is answered and until the next; names rise, bits is NULL. NULL behind the last. */
 const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i);
+/* In an open version, `checkpoint` if that can be read, or else where the daemon has read it. It may be empty. */
+const char *godwit_publisher_checkpoint(const struct godwit_publisher *p);
 /* The run's newest version as last heard, or GODWIT_VERSION_UNKNOWN. */
 uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
 /* A number that identifies the running daemon that answered last. It is 0 for one of 0.2.0 or earlier. */

@@ -63,6 +63,7 @@ struct gw_put_tensor {
 	/* of the global scale or the shape of a projected weight */
 	uint64_t turn;		  /* in which it was put */
 	float peak;		  /* that it was made from then */
+	float global, served;	  /* what it became then, and what it was before, or 0 */
 	struct gw_put_held *held; /* masters that wait for those fused with them */
 };
 
@@ -79,6 +80,15 @@ struct gw_put_target {
 struct gw_put_band {
 	struct gw_put_target values, scales;
 	struct gw_matrix masters; /* If `p` is NULL, nothing is quantised and there are no scales. */
+};
+
+/* What the quantising of one version goes by, and what it shows. */
+struct gw_put_served {
+	uint32_t rules;
+	char path[1025]; /* of the run's checkpoint, on the daemon's host */
+	struct gw_checkpoint *checkpoint; /* It is opened when it is first needed. */
+	int is_unreadable, is_unchecked;
+	struct gw_findings findings;
 };
 
 struct gw_put_progress {
@@ -129,7 +139,8 @@ struct godwit_publisher {
 	char note[256];
 	struct gw_put_progress progress;
 	/* projection */
-	const struct gw_format *format; /* info.project, or else that of the weight that is being put, or NULL */
+	const struct gw_format *format; /* of the weight that is being put */
+	struct gw_put_served served;
 	struct gw_put_held *held;	/* all that wait, in a list */
 	struct gw_put_work *work;
 };
@@ -179,6 +190,8 @@ struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *
 uint32_t gw_put_slices(const struct gw_put_tensor *t, unsigned axis);
 /* Checks a part that is as the checkpoint stores it. One part of the caller's may become several of these. */
 int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out);
+/* Refuses a part that has another dtype or shape than `is`. */
+int gw_put_misfit(struct godwit_publisher *p, const struct godwit_part *is, const struct godwit_part *part);
 /* Queues such a part. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
 
@@ -214,8 +227,16 @@ int gw_put_is_quantised(struct godwit_publisher *p, const char *name);
 void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit_slicing *out);
 /* Afterwards nothing refers to the bits that were put. */
 int gw_put_release_bits(struct godwit_publisher *p);
-/* An error that names them, if there were any. */
+/* Ends the putting. It is an error if masters still wait for those fused with them. */
 int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why);
+
+/* --- publisher_served.c --- */
+void gw_put_take_rules(struct godwit_publisher *p, const struct gw_m_pub_begun *m);
+/* Returns the rank's copy of the part, or else the byte at `offset` in the whole tensor, or NULL. */
+const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_put_target *part, uint64_t offset, int *is_copy);
+void gw_put_close_checkpoint(struct godwit_publisher *p);
+/* Puts any warning before the publisher's note. */
+void gw_put_note_findings(struct godwit_publisher *p);
 
 /* --- publisher_rename.c --- */
 /* A part as the trainer holds it. */

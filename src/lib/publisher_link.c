@@ -141,6 +141,7 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 		p->state = GW_PUT_OPEN;
 		return 0;
 	}
+	gw_put_take_rules(p, m);
 	err = gw_put_take_base(p, m, fd);
 	memcpy(v->base_manifest, m->manifest, sizeof m->manifest);
 	p->result = (struct godwit_published){.version = m->version};
@@ -180,6 +181,7 @@ void gw_put_take_answer(struct godwit_publisher *p)
 	p->result.patch_bytes = m->patch_bytes;
 	p->result.already = m->already;
 	memcpy(p->note, p->version.note, sizeof p->note);
+	gw_put_note_findings(p);
 	p->newest = m->version;
 	memcpy(p->manifest, m->manifest, sizeof p->manifest);
 	p->state = GW_PUT_IDLE;

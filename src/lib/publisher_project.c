@@ -3,14 +3,14 @@
 #include <stdlib.h>
 
 #include "lib/publisher.h"
-#include "weights/half.h"
+#include "weights/renaming.h"
 
 enum { BAND_ELEMENTS = 1 << 21 };
 
 /* Masters of a quantised weight, or of a slice of one. */
 struct weight {
 	struct gw_put_tensor *stored[GW_STORED_COUNT];
-	uint64_t start[2], whole[2];
+	uint64_t start[2], whole[2], experts; /* as in gw_weight */
 	struct gw_matrix m;
 };
 
@@ -82,34 +82,32 @@ static struct gw_put_tensor *stored_of(const struct godwit_publisher *p, const c
 	return p->format->stored[which].suffix ? gw_put_find(p, gw_format_name(p->format, which, weight, name)) : NULL;
 }
 
-static int is_as_format(const struct weight *w, enum gw_stored which)
+static const struct gw_tensor *find(const void *p, const char *name)
 {
-	const struct gw_put_tensor *t = w->stored[which];
-	uint64_t shape[2];
+	const struct gw_put_tensor *t = gw_put_find(p, name);
 
-	if (!t)
-		return !w->m.format->stored[which].suffix;
-	return t->is.dtype == w->m.format->stored[which].dtype &&
-	       t->is.rank == gw_format_shape(w->m.format, which, w->whole, shape) &&
-	       !memcmp(t->is.shape, shape, t->is.rank * sizeof *shape);
+	return t ? &t->is : NULL;
 }
 
-static int is_stored(const struct godwit_publisher *p, const char *name, struct weight *w)
+/* Sets p->format too. */
+static int is_stored(struct godwit_publisher *p, const char *name, struct weight *w)
 {
-	for (enum gw_stored which = 0; which < GW_STORED_COUNT; which++) {
-		const struct gw_put_tensor *t = w->stored[which] = stored_of(p, name, which);
+	struct gw_weight found;
 
-		if (which == GW_STORED_VALUES && t && t->is.rank == 2) {
-			w->whole[0] = t->is.shape[0];
-			w->whole[1] = t->is.shape[1] * p->format->packed;
-		}
-		if (!is_as_format(w, which) || (p->format->packed > 1 && w->whole[1] % p->format->group_cols))
-			return 0;
-	}
+	if (!gw_format_weight(find, p, name, &found))
+		return 0;
+	*w = (struct weight){.whole = {found.size[0], found.size[1]},
+			     .experts = found.experts,
+			     .m = {.format = found.format, .rules = p->served.rules}};
+	for (enum gw_stored which = 0; which < GW_STORED_COUNT; which++)
+		if (found.stored[which])
+			w->stored[which] =
+				p->tensors + ((const struct gw_put_tensor *)found.stored[which] - p->tensors);
+	p->format = found.format;
 	return 1;
 }
 
-static int find_stored(struct godwit_publisher *p, const char *name, struct weight *w)
+static int check_stored(struct godwit_publisher *p, const char *name)
 {
 	char other[GW_FORMAT_NAME_MAX];
 
@@ -119,11 +117,18 @@ static int find_stored(struct godwit_publisher *p, const char *name, struct weig
 					   "the checkpoint has %s, so Godwit cannot quantise %s in its format; put the "
 					   "quantised tensors, or start the run from the output of `godwit project`",
 					   other, name);
-	if (is_stored(p, name, w))
+	if (!p->info.project[0] || !strcmp(p->info.project, p->format->name))
 		return 0;
 	return gw_diag_set(&p->why, GW_EINVAL,
-			   "the checkpoint does not store %s in the format %s; start the run from the output of "
-			   "`godwit project`", name, p->format->name);
+			   "the checkpoint does not store %s in the format %s, but in %s; leave out the option project",
+			   name, p->info.project, p->format->name);
+}
+
+static int misfit(struct godwit_publisher *p, const struct godwit_part *part, unsigned dims, const uint64_t *shape)
+{
+	return gw_put_misfit(
+		p, &(struct godwit_part){.name = part->name, .dtype = p->format->name, .dims = dims, .shape = shape},
+		part);
 }
 
 static int place(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
@@ -132,10 +137,7 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 				       p->format->group_cols ? p->format->group_cols : w->whole[1]};
 
 	if (!lies_in(part, 2, w->whole))
-		return gw_diag_set(&p->why, GW_EINVAL,
-				   "the master weights of %s have shape [%llu, %llu], and the tensor or slice that "
-				   "was put does not match that shape",
-				   part->name, (unsigned long long)w->whole[0], (unsigned long long)w->whole[1]);
+		return misfit(p, part, 2, w->whole);
 	for (unsigned i = 0; part->bytes && i < 2; i++) {
 		w->start[i] = part->start ? part->start[i] : 0;
 		w->m.size[i] = part->shape[i];
@@ -149,62 +151,80 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 	return 0;
 }
 
+/* Where the masters' values or scales lie in their tensor. A stack has the dimensions expert, row, group and byte. */
+static void slice_of(const struct weight *w, enum gw_stored which, uint64_t start[4], uint64_t shape[4])
+{
+	const uint64_t rows = w->experts ? w->whole[0] / w->experts : 0, cols = w->m.format->group_cols;
+
+	(void)gw_format_shape(w->m.format, which, w->m.size, shape);
+	(void)gw_format_shape(w->m.format, which, w->start, start);
+	if (!rows)
+		return;
+	memcpy(start, (uint64_t[]){w->start[0] / rows, w->start[0] % rows, w->start[1] / cols, 0}, 4 * sizeof *start);
+	memcpy(shape, (uint64_t[]){1, w->m.size[0], w->m.size[1] / cols, cols / 2}, 4 * sizeof *shape);
+}
+
 static void find_old_scales(const struct godwit_publisher *p, struct weight *w)
 {
 	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
 	uint64_t at[2];
 
 	(void)gw_format_shape(w->m.format, GW_STORED_SCALES, w->start, at);
-	w->m.old_pitch = t->bytes / t->shape[0];
+	w->m.old_pitch = gw_format_bytes(w->m.format, GW_STORED_SCALES, (uint64_t[]){1, w->whole[1]});
 	w->m.old = p->base.p + t->offset + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
 }
 
 /* --- putting them --- */
 
-static int locate(struct godwit_publisher *p, const struct weight *w, enum gw_stored which, struct gw_put_target *out)
+static int locate(struct godwit_publisher *p, const struct weight *w, enum gw_stored which, struct gw_put_band *band)
 {
+	struct gw_put_target *out = which == GW_STORED_VALUES ? &band->values : &band->scales;
+	const uint64_t above[2] = {w->start[0], w->whole[1]}, left[2] = {1, w->start[1]};
+	struct gw_quantised *served = &band->masters.served;
 	struct godwit_part part = w->stored[which]->shown;
-	uint64_t shape[2], start[2];
+	uint64_t shape[4], start[4];
+	int err, is_copy;
 
-	(void)gw_format_shape(p->format, which, w->m.size, shape);
-	(void)gw_format_shape(p->format, which, w->start, start);
+	slice_of(w, which, start, shape);
 	part.shape = shape;
 	part.start = start;
-	part.bytes = gw_format_bytes(p->format, which, w->m.size);
-	return gw_put_locate(p, &part, out);
+	part.bytes = gw_format_bytes(w->m.format, which, w->m.size);
+	err = gw_put_locate(p, &part, out);
+	if (err)
+		return err;
+	served->p[which] = gw_put_served_bits(
+		p, out, gw_format_bytes(w->m.format, which, above) + gw_format_bytes(w->m.format, which, left),
+		&is_copy);
+	served->pitch[which] =
+		gw_format_bytes(w->m.format, which, (uint64_t[]){1, is_copy ? w->m.size[1] : w->whole[1]});
+	return 0;
 }
 
 static int put_band(struct godwit_publisher *p, const struct weight *w)
 {
 	struct gw_put_band band = {.masters = w->m};
-	int err = locate(p, w, GW_STORED_VALUES, &band.values);
+	int err = locate(p, w, GW_STORED_VALUES, &band);
 
 	if (!err)
-		err = locate(p, w, GW_STORED_SCALES, &band.scales);
+		err = locate(p, w, GW_STORED_SCALES, &band);
+	if (!band.masters.served.p[GW_STORED_SCALES])
+		band.masters.served = (struct gw_quantised){0};
 	return err ? err : gw_put_queue(p, &band);
 }
 
-/* What is of the whole weight. Every rank puts it, so that the daemon sees where they disagree. */
-static int put_once(struct godwit_publisher *p, struct gw_put_tensor *t, const uint8_t *bits)
+/* What is of the whole weight. Every rank puts it once, so that the daemon sees where they disagree. */
+static int locate_whole(struct godwit_publisher *p, struct gw_put_tensor *t, struct gw_put_target *out)
 {
-	struct gw_put_target target;
-	struct godwit_part part;
-	int err;
-
-	if (!t || t->turn == p->turn)
-		return 0;
 	t->turn = p->turn;
-	part = t->shown;
-	part.bits = bits;
-	err = gw_put_locate(p, &part, &target);
-	gw_put_progress_add(p, part.bytes);
-	return err ? err : gw_share_compare(p->share, target.copy, bits, NULL, 0);
+	gw_put_progress_add(p, t->is.bytes);
+	return gw_put_locate(p, &t->shown, out);
 }
 
 static int put_weight(struct godwit_publisher *p, const struct weight *w)
 {
 	uint64_t rows = gw_quantise_band_rows(&w->m, BAND_ELEMENTS);
 	struct weight band = *w;
+	struct gw_put_target target;
 	uint8_t shape[16];
 	int err = 0;
 
@@ -212,9 +232,11 @@ static int put_weight(struct godwit_publisher *p, const struct weight *w)
 		band.m = gw_quantise_band(&w->m, row, rows);
 		err = put_band(p, &band);
 	}
-	gw_put_le64(shape, w->whole[0]);
-	gw_put_le64(shape + 8, w->whole[1]);
-	return err ? err : put_once(p, w->stored[GW_STORED_SHAPE], shape);
+	if (err || !w->stored[GW_STORED_SHAPE] || w->stored[GW_STORED_SHAPE]->turn == p->turn)
+		return err;
+	gw_format_put_shape(w->m.format, w->whole, shape);
+	err = locate_whole(p, w->stored[GW_STORED_SHAPE], &target);
+	return err ? err : gw_share_compare(p->share, target.copy, shape, NULL, 0);
 }
 
 /* --- nvfp4: one global scale for the weights that engines fuse --- */
@@ -232,7 +254,7 @@ static struct fused fused_with(const struct godwit_publisher *p, const char *wei
 	for (unsigned i = 0; gw_format_fused(weight, i, name); i++) {
 		struct gw_put_tensor *t = stored_of(p, name, GW_STORED_GLOBAL);
 
-		if (t && t->is.bytes == 4) {
+		if (t && t->is.bytes == 4 && (gw_rules_fuse(p->served.rules, weight) || !strcmp(name, weight))) {
 			f.globals[f.n++] = t;
 			f.held += t->held != NULL;
 		}
@@ -240,10 +262,20 @@ static struct fused fused_with(const struct godwit_publisher *p, const char *wei
 	return f;
 }
 
+static int put_global(struct godwit_publisher *p, struct gw_put_tensor *t, const uint8_t *kept)
+{
+	struct gw_put_target target;
+	const int err = locate_whole(p, t, &target);
+	const uint8_t *served = err ? NULL : gw_put_served_bits(p, &target, 0, &(int){0});
+
+	t->served = served ? gw_master_at(served, 4, 0) : 0;
+	t->global = gw_requantise_global(t->peak, kept, served, p->served.rules, &p->served.findings);
+	return err ? err : gw_share_compare(p->share, target.copy, (const uint8_t *)&t->global, NULL, 0);
+}
+
 static int put_under(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
 {
 	struct gw_put_tensor *own = w->stored[GW_STORED_GLOBAL];
-	uint8_t bits[4];
 	int err;
 
 	for (unsigned i = 0; i < f->n; i++)
@@ -253,9 +285,11 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 					   own->is.name,
 					   f->globals[i]->is.name);
 	own->peak = peak;
-	w->m.global = gw_quantise_global(peak, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
-	gw_put_le32(bits, gw_f32_bits(w->m.global));
-	err = put_once(p, own, bits);
+	err = own->turn == p->turn
+		      ? 0
+		      : put_global(p, own, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
+	w->m.global = own->global;
+	w->m.served.global = (const uint8_t *)&own->served;
 	return err ? err : put_weight(p, w);
 }
 
@@ -342,6 +376,7 @@ int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
 {
 	int err = 0;
 
+	gw_put_close_checkpoint(p);
 	for (; p->held; drop(p, p->held))
 		err = gw_diag_set(why, GW_EINVAL,
 				  "%s shares a scale with weights that this rank did not put; put those too, "
@@ -355,8 +390,8 @@ void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit
 	struct fused f = fused_with(p, name);
 
 	out->dtype = NULL;
-	out->rows = p->format->group_rows;
-	out->columns = p->format->group_cols;
+	out->rows = gw_format_module(name) ? p->format->group_rows : p->format->group_cols; /* A stack is transposed. */
+	out->columns = gw_format_module(name) ? p->format->group_cols : 1;
 	out->slices = (uint32_t)gw_min_u64(out->slices, gw_put_slices(stored_of(p, name, GW_STORED_SCALES), out->axis));
 	out->fused = f.n;
 	if (f.n)
@@ -365,11 +400,11 @@ void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit
 
 /* --- which way a part goes --- */
 
-static int put_quantised(struct godwit_publisher *p, const struct godwit_part *part, unsigned width)
+static int put_quantised(struct godwit_publisher *p, const struct godwit_part *part, struct weight w)
 {
-	struct weight w = {.m = {.format = p->format, .p = part->bits, .width = width}};
-	int err = find_stored(p, part->name, &w);
+	int err = check_stored(p, part->name);
 
+	w.m.p = part->bits;
 	if (!err)
 		err = place(p, part, &w);
 	if (err || !part->bytes)
@@ -379,17 +414,36 @@ static int put_quantised(struct godwit_publisher *p, const struct godwit_part *p
 	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
 }
 
-/* Unless the caller named a format, each weight has the one in which the checkpoint stores it. */
+static int put_stack(struct godwit_publisher *p, const struct godwit_part *part, const struct weight *w)
+{
+	static const uint64_t origin[3];
+	const uint64_t whole[3] = {w->experts, w->whole[1], w->whole[0] / w->experts},
+		       *at = part->start ? part->start : origin;
+	int err = lies_in(part, 3, whole) ? 0 : misfit(p, part, 3, whole);
+
+	for (uint64_t i = 0; !err && part->bytes && i < part->shape[0]; i++) {
+		const uint64_t shape[2] = {part->shape[2], part->shape[1]},
+			       start[2] = {(at[0] + i) * whole[2] + at[2], at[1]};
+		const uint64_t bytes = part->bytes / part->shape[0];
+		uint8_t *bits = malloc(bytes);
+
+		if (!bits)
+			return GW_ENOMEM;
+		gw_transpose(bits, (const uint8_t *)part->bits + i * bytes, shape[1], shape[0], w->m.width);
+		err = put_quantised(p,
+				    &(struct godwit_part){sizeof *part, part->name, part->dtype, 2, shape, start, bits,
+							  bytes, NULL},
+				    *w);
+		if (!err)
+			err = gw_put_finish_bands(p);
+		free(bits);
+	}
+	return err;
+}
+
 int gw_put_is_quantised(struct godwit_publisher *p, const char *name)
 {
-	if (!gw_format_module(name) || strlen(name) > GW_SAFETENSORS_NAME_MAX)
-		return 0;
-	if (p->info.project[0])
-		return stored_of(p, name, GW_STORED_SCALES) != NULL;
-	for (unsigned i = 0; (p->format = gw_format_at(i)); i++)
-		if (stored_of(p, name, GW_STORED_SCALES) && is_stored(p, name, &(struct weight){.m.format = p->format}))
-			return 1;
-	return 0;
+	return is_stored(p, name, &(struct weight){0});
 }
 
 static int put_widened(struct godwit_publisher *p, const struct godwit_part *part)
@@ -419,9 +473,14 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 	enum gw_dtype to = t ? (enum gw_dtype)t->is.dtype : from;
 	int is_master = from == GW_DT_F32 || from == GW_DT_BF16 || from == GW_DT_F16;
 	int is_rounded = is_master && (to == GW_DT_BF16 || (to == GW_DT_F16 && from != GW_DT_BF16));
+	struct weight w;
 
-	if (is_master && gw_put_is_quantised(p, part->name))
-		return from == GW_DT_F16 ? put_widened(p, part) : put_quantised(p, part, gw_dtype_width(from));
+	if (is_master && is_stored(p, part->name, &w)) {
+		w.m.width = gw_dtype_width(from);
+		return from == GW_DT_F16 ? put_widened(p, part)
+		       : w.experts	 ? put_stack(p, part, &w)
+					 : put_quantised(p, part, w);
+	}
 	if (!t || to == GW_DT_F4 || !(from == to ? part->bytes != 0 : is_rounded) || !lies_in(part, t->is.rank, t->is.shape))
 		return gw_put_stored(p, part);
 	return from == GW_DT_F16 && to != from ? put_widened(p, part) : put_in_bands(p, part, gw_dtype_width(from), to);
@@ -429,16 +488,17 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 
 int gw_put_check_format(struct godwit_publisher *p)
 {
-	const char *suffix = p->info.project[0] ? p->format->stored[GW_STORED_SCALES].suffix : NULL;
+	char name[GW_FORMAT_NAME_MAX];
 
-	for (uint32_t i = 0; suffix && i < p->listed; i++)
-		if (strstr(p->tensors[i].is.name, suffix))
+	if (!p->info.project[0] || !strcmp(p->info.project, "bf16"))
+		return 0;
+	for (uint32_t i = 0; i < p->listed; i++)
+		if (gw_put_is_quantised(p, gw_format_weight_name(p->tensors[i].is.name, name)))
 			return 0;
-	return suffix ? gw_diag_set(&p->why, GW_EINVAL,
-				    "the checkpoint has no weights in the format %s; start the run from the output "
-				    "of `godwit project`",
-				    p->format->name)
-		      : 0;
+	return gw_diag_set(
+		&p->why, GW_EINVAL,
+		"the checkpoint has no weights in the format %s; start the run from the output of `godwit project`",
+		p->info.project);
 }
 
 int gw_put_choose_format(struct godwit_publisher *p)

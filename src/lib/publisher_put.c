@@ -132,17 +132,37 @@ static const char *shape_text(char out[SHAPE_TEXT], unsigned dims, const uint64_
 	return out;
 }
 
-static int misfit(struct godwit_publisher *p, const struct godwit_part *is, const struct godwit_part *part)
+int gw_put_misfit(struct godwit_publisher *p, const struct godwit_part *is, const struct godwit_part *part)
 {
 	char text[3][SHAPE_TEXT];
 
-	return gw_diag_set(&p->why, GW_EINVAL,
-			   "%s is %s %s in the checkpoint, which does not match the %s %s%s%s (%llu bytes) that was "
-			   "passed to put()",
-			   is->name, is->dtype, shape_text(text[0], is->dims, is->shape), part->dtype,
-			   shape_text(text[1], part->dims, part->shape), part->start ? " at " : "",
-			   part->start ? shape_text(text[2], part->dims, part->start) : "",
-			   (unsigned long long)part->bytes);
+	return gw_diag_set(
+		&p->why, GW_EINVAL,
+		"%s is %s %s in the checkpoint, which does not match the %s %s%s%s (%llu bytes) that was "
+		"passed to put(); cast it, remove any padding, or pass where a shard starts. For another model or "
+		"format, save it and give that as the checkpoint of a new run name",
+		is->name, is->dtype, shape_text(text[0], is->dims, is->shape), part->dtype,
+		shape_text(text[1], part->dims, part->shape), part->start ? " at " : "",
+		part->start ? shape_text(text[2], part->dims, part->start) : "", (unsigned long long)part->bytes);
+}
+
+/* The name that has most in common with it at its two ends. */
+static const char *closest_name(const struct godwit_publisher *p, const char *name)
+{
+	const char *closest = "";
+
+	for (size_t i = 0, most = 0, n = strlen(name); i < p->listed; i++) {
+		const char *other = p->tensors[i].is.name;
+		size_t m = strlen(other), head = 0, tail = 0;
+
+		while (name[head] && name[head] == other[head])
+			head++;
+		while (head + tail < gw_min_u64(n, m) && name[n - 1 - tail] == other[m - 1 - tail])
+			tail++;
+		closest = !i || head + tail > most ? other : closest;
+		most = gw_max_u64(most, head + tail);
+	}
+	return closest;
 }
 
 int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out)
@@ -153,13 +173,17 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	int err;
 
 	if (!t)
-		return gw_diag_set(&p->why, GW_ENOENT,
-				   "the checkpoint has no tensor %s; to change the set of tensors, publish a "
-				   "checkpoint directory",
-				   part->name);
+		return gw_diag_set(
+			&p->why, GW_ENOENT,
+			"the checkpoint has no tensor %s, even without wrappers, under the usual other prefixes, as "
+			"experts "
+			"or quantised in a known layout; the closest is %s. Put it as the checkpoint stores it, or "
+			"leave it out. To add tensors, save the model and give that as the checkpoint of a new run "
+			"name",
+			part->name, closest_name(p, part->name));
 	if (strcmp(part->dtype, t->shown.dtype) || box_of(&box, &t->is, part) ||
 	    part->bytes != box.elements * gw_dtype_width((enum gw_dtype)t->is.dtype))
-		return misfit(p, &t->shown, part);
+		return gw_put_misfit(p, &t->shown, part);
 	*out = (struct gw_put_target){.tensor = (uint32_t)(t - p->tensors), .bytes = part->bytes, .bits = part->bits};
 	err = gw_share_add(p->share, out->tensor, &box, &out->copy, &unfilled);
 	/* With small pages, the faults of a new copy would block the trainer for longer than the copying does. */

@@ -98,7 +98,7 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
 		gw_put_describe(p, stored, &s);
 	if (dims != t->rank) {
 		s.axis = 0;
-		s.slices = dims < t->rank;
+		s.slices = dims < t->rank && s.dtype;
 	}
 	memcpy(out, &s, gw_min_u64(out->size, sizeof s));
 	return 0;

@@ -76,7 +76,7 @@ int gw_put_step(struct godwit_publisher *p, int timeout_ms)
 		err = gw_batch_flush(&p->writer);
 	if (err)
 		return err == GW_EAGAIN && (p->state != GW_PUT_OPEN || p->watcher.must_stop) ? 0 : err;
-	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt = {p->sent, p->served.findings.trial}});
 	v->may_be_published |= is_last && !err && !p->is_broken;
 	p->state = is_last ? GW_PUT_END : GW_PUT_PAUSED;
 	return err;

@@ -18,7 +18,8 @@ struct worker {
 
 struct gw_put_work {
 	struct gw_pool lazy, pool; /* The first starts the second's threads. */
-	pthread_mutex_t lock;	   /* It guards the publisher's progress and error text while bands are worked on. */
+	pthread_mutex_t
+		lock; /* It guards the publisher's progress, findings and error text while bands are worked on. */
 	int failure;
 	struct worker workers[THREADS_MAX];
 	size_t queued;
@@ -76,7 +77,7 @@ void gw_put_work_free(struct godwit_publisher *p)
 
 /* --- bands --- */
 
-static int quantise(struct worker *w, struct gw_put_band *b)
+static int quantise(struct worker *w, struct gw_put_band *b, struct gw_findings *found)
 {
 	uint8_t *out;
 
@@ -86,7 +87,7 @@ static int quantise(struct worker *w, struct gw_put_band *b)
 	if (!out)
 		return GW_ENOMEM;
 	b->scales.bits = out + b->values.bytes;
-	return gw_quantise(gw_rounding_best(), &b->masters, out, out + b->values.bytes);
+	return gw_requantise(&b->masters, out, out + b->values.bytes, found);
 }
 
 static int explain(struct godwit_publisher *p, const struct gw_put_band *b, int err)
@@ -108,7 +109,8 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 	struct godwit_publisher *p = arg;
 	struct gw_put_work *work = p->work;
 	struct gw_put_band *b = &work->queue[i];
-	int err = b->masters.p ? quantise(&work->workers[worker], b) : 0;
+	struct gw_findings found = {0};
+	int err = b->masters.p ? quantise(&work->workers[worker], b, &found) : 0;
 
 	if (!err)
 		err = gw_share_compare(p->share, b->values.copy, b->values.bits, b->values.round, worker);
@@ -117,6 +119,7 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 	(void)pthread_mutex_lock(&work->lock);
 	if (err && !work->failure)
 		work->failure = explain(p, b, err);
+	gw_findings_add(&p->served.findings, &found);
 	gw_put_progress_add(p, b->values.bytes + b->scales.bytes);
 	(void)pthread_mutex_unlock(&work->lock);
 	return err;

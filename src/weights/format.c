@@ -6,15 +6,28 @@
 
 #include "base/num.h"
 
+enum { OWN_FORMATS = 7 };
+
 /* clang-format off */
+#define FP8(name, rows, cols, suffix, scales) {name, GW_SCHEME_FP8, rows, cols, 1, {{"", GW_DT_F8_E4M3}, {suffix, GW_DT_##scales}}}
+#define INT4(cols, scales, shape) \
+	{"int4-g" #cols, GW_SCHEME_INT4, 1, cols, 8, {{"_packed", GW_DT_I32}, {"_scale", GW_DT_##scales}, {0}, {"_shape", GW_DT_##shape}}}
 static const struct gw_format formats[] = {
 	{"bf16",         GW_SCHEME_BF16,    1,   0, 1, {{"", GW_DT_BF16}}},
-	{"fp8-block128", GW_SCHEME_FP8,   128, 128, 1, {{"", GW_DT_F8_E4M3}, {"_scale_inv", GW_DT_F32}}},
-	{"fp8-channel",  GW_SCHEME_FP8,     1,   0, 1, {{"", GW_DT_F8_E4M3}, {"_scale", GW_DT_F32}}},
+	FP8("fp8-block128", 128, 128, "_scale_inv", F32),
+	FP8("fp8-channel", 1, 0, "_scale", F32),
 	{"nvfp4",        GW_SCHEME_NVFP4,   1,  16, 2, {{"", GW_DT_U8}, {"_scale", GW_DT_F8_E4M3}, {"_scale_2", GW_DT_F32}}},
 	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"_packed", GW_DT_U8}, {"_scale", GW_DT_U8}}},
-	{"int4-g32",     GW_SCHEME_INT4,    1,  32, 8, {{"_packed", GW_DT_I32}, {"_scale", GW_DT_BF16}, {0}, {"_shape", GW_DT_I64}}},
-	{"int4-g128",    GW_SCHEME_INT4,    1, 128, 8, {{"_packed", GW_DT_I32}, {"_scale", GW_DT_BF16}, {0}, {"_shape", GW_DT_I64}}},
+	INT4(32, BF16, I64), INT4(128, BF16, I64),
+	/* The layouts of other programs: */
+	INT4(32, BF16, I32), INT4(32, F16, I32), INT4(32, F16, I64), INT4(32, F32, I32), INT4(32, F32, I64),
+	INT4(128, BF16, I32), INT4(128, F16, I32), INT4(128, F16, I64), INT4(128, F32, I32), INT4(128, F32, I64),
+	FP8("fp8-channel", 1, 0, "_scale", BF16),
+	FP8("fp8-block128", 128, 128, "_scale", F32),      FP8("fp8-block128", 128, 128, "_scale", BF16),
+	FP8("fp8-block128", 128, 128, "_scale_inv", BF16), FP8("fp8-block128", 128, 128, "_scale_inv", F8_E8M0),
+	FP8("fp8-block128", 128, 128, ".scale", F32),      FP8("fp8-block128", 128, 128, ".scale", F8_E8M0),
+	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"", GW_DT_I8}, {".scale", GW_DT_F8_E8M0}}},
+	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"_blocks", GW_DT_U8}, {"_scales", GW_DT_U8}}},
 };
 /* clang-format on */
 
@@ -35,7 +48,12 @@ static const struct {
 
 const struct gw_format *gw_format_at(unsigned i)
 {
-	return i < sizeof formats / sizeof *formats ? &formats[i] : NULL;
+	return i < OWN_FORMATS ? &formats[i] : NULL;
+}
+
+int gw_format_is_own(const struct gw_format *f)
+{
+	return f < formats + OWN_FORMATS;
 }
 
 int gw_format_find(const struct gw_format **out, const char *name, struct gw_diag *why)
@@ -54,7 +72,10 @@ int gw_format_find(const struct gw_format **out, const char *name, struct gw_dia
 const char *gw_format_name(const struct gw_format *f, enum gw_stored which, const char *weight,
 			   char out[GW_FORMAT_NAME_MAX])
 {
-	(void)snprintf(out, GW_FORMAT_NAME_MAX, "%s%s", weight, f->stored[which].suffix);
+	const char *suffix = f->stored[which].suffix;
+
+	(void)snprintf(out, GW_FORMAT_NAME_MAX, "%.*s%s",
+		       (int)(suffix[0] == '.' ? gw_format_module(weight) : strlen(weight)), weight, suffix);
 	return out;
 }
 
@@ -147,12 +168,28 @@ static const char *respell(char out[GW_FORMAT_NAME_MAX], const char *name, size_
 	return out;
 }
 
+/* *stem is 0 if the weight is in no set. */
+static unsigned find_set(const char *weight, size_t *stem)
+{
+	for (unsigned set = 0; set < sizeof fused / sizeof *fused; set++)
+		for (size_t k = 0; k < GW_FUSED_MAX && fused[set].weights[k]; k++)
+			if ((*stem = before(weight, fused[set].weights[k])))
+				return set;
+	return 0;
+}
+
+unsigned gw_format_fused_set(const char *weight)
+{
+	return find_set(weight, &(size_t){0});
+}
+
 const char *gw_format_fused(const char *weight, unsigned i, char out[GW_FORMAT_NAME_MAX])
 {
-	for (size_t set = 0; i < GW_FUSED_MAX && set < sizeof fused / sizeof *fused; set++)
-		for (size_t k = 0, stem; k < GW_FUSED_MAX && fused[set].weights[k]; k++)
-			if ((stem = before(weight, fused[set].weights[k])))
-				return respell(out, weight, stem, fused[set].weights[i]);
+	size_t stem = 0;
+	const unsigned set = find_set(weight, &stem);
+
+	if (stem && i < GW_FUSED_MAX)
+		return respell(out, weight, stem, fused[set].weights[i]);
 	return i ? NULL : respell(out, weight, strlen(weight), "");
 }
 
@@ -162,4 +199,79 @@ const char *gw_format_fusion(const char *weight, char out[GW_FORMAT_NAME_MAX])
 		if ((stem = before(weight, fused[set].weights[0])))
 			return respell(out, weight, stem, fused[set].module);
 	return NULL;
+}
+
+/* --- the weights of a checkpoint --- */
+
+const char *gw_format_weight_name(const char *values, char out[GW_FORMAT_NAME_MAX])
+{
+	const size_t stem = before(values, "_packed") + before(values, "_blocks");
+
+	return respell(out, values, stem ? stem : strlen(values), "");
+}
+
+void gw_format_put_shape(const struct gw_format *f, const uint64_t size[2], uint8_t out[16])
+{
+	gw_put_le64(out, size[0]);
+	gw_put_le64(out + (f->stored[GW_STORED_SHAPE].dtype == GW_DT_I32 ? 4 : 8), size[1]);
+}
+
+/* The values set the weight's size. A last dimension of 1 may be missing from the others, or be added to a scalar. */
+static int take_stored(struct gw_weight *w, enum gw_stored which, const struct gw_tensor *t, int is_stack)
+{
+	const struct gw_format *f = w->format;
+	uint64_t shape[2];
+
+	w->stored[which] = t;
+	if (!t || t->dtype != f->stored[which].dtype || !t->bytes)
+		return 0;
+	if (which == GW_STORED_VALUES) {
+		if (is_stack ? t->rank != 4 || t->shape[3] * f->packed != f->group_cols : t->rank != 2)
+			return 0;
+		w->experts = is_stack ? t->shape[0] : 0;
+		w->size[0] = t->shape[0] * (is_stack ? t->shape[1] : 1);
+		w->size[1] = is_stack ? t->shape[2] * f->group_cols : t->shape[1] * f->packed;
+		return f->packed == 1 || w->size[1] % f->group_cols == 0;
+	}
+	if (is_stack)
+		return t->rank == 3 && !memcmp(t->shape, w->stored[GW_STORED_VALUES]->shape, 3 * sizeof *shape);
+	(void)gw_format_shape(f, which, w->size, shape);
+	return t->bytes == gw_format_bytes(f, which, w->size) && t->rank <= 2 &&
+	       (t->rank ? t->shape[0] == shape[0] : which == GW_STORED_GLOBAL);
+}
+
+int gw_format_weight(const struct gw_tensor *(*find)(const void *ctx, const char *name), const void *ctx,
+		     const char *name, struct gw_weight *out)
+{
+	const int is_stack = before(name, "_proj") != 0;
+	const char *suffixes[GW_STORED_COUNT] = {0}; /* Neighbouring formats mostly look for the same tensors. */
+	const struct gw_tensor *found[GW_STORED_COUNT] = {0};
+	char stored[GW_FORMAT_NAME_MAX];
+	int fits = 0;
+
+	if ((!is_stack && !gw_format_module(name)) || strlen(name) > GW_SAFETENSORS_NAME_MAX)
+		return 0;
+	for (const struct gw_format *f = formats + 1; !fits && f < formats + sizeof formats / sizeof *formats; f++) {
+		*out = (struct gw_weight){.format = f};
+		fits = is_stack == !strcmp(f->stored[GW_STORED_VALUES].suffix, "_blocks");
+		for (enum gw_stored which = 0; fits && which < GW_STORED_COUNT; which++) {
+			if (!f->stored[which].suffix)
+				continue;
+			if (!suffixes[which] || strcmp(suffixes[which], f->stored[which].suffix))
+				found[which] = find(ctx, gw_format_name(f, which, name, stored));
+			suffixes[which] = f->stored[which].suffix;
+			fits = take_stored(out, which, found[which], is_stack);
+		}
+	}
+	return fits;
+}
+
+static const struct gw_tensor *find_in(const void *checkpoint, const char *name)
+{
+	return gw_checkpoint_find(checkpoint, name);
+}
+
+int gw_format_weight_in(const struct gw_checkpoint *c, const char *name, struct gw_weight *out)
+{
+	return gw_format_weight(find_in, c, name, out);
 }

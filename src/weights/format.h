@@ -1,11 +1,12 @@
 /*
  * The formats in which engines serve weights: which tensors a weight becomes, and which weights do (proto/PROJECT.md).
- * A weight is a matrix "MODULE.weight"; the names of its tensors are its own with a suffix.
+ * A weight is a matrix "MODULE.weight"; the names of its tensors are its own with a suffix, or MODULE with a suffix
+ * that begins with a dot.
  */
 #ifndef GW_WEIGHTS_FORMAT_H
 #define GW_WEIGHTS_FORMAT_H
 
-#include "weights/safetensors.h"
+#include "weights/checkpoint.h"
 
 enum gw_scheme { GW_SCHEME_BF16, GW_SCHEME_FP8, GW_SCHEME_NVFP4, GW_SCHEME_MXFP4, GW_SCHEME_INT4 };
 
@@ -24,6 +25,27 @@ struct gw_format {
 		enum gw_dtype dtype;
 	} stored[GW_STORED_COUNT];
 };
+
+/* A quantised weight of a checkpoint. */
+struct gw_weight {
+	const struct gw_format *format;
+	const struct gw_tensor *stored[GW_STORED_COUNT];
+	uint64_t size[2];
+	/* If not 0, it is a stack of so many matrices, whose rows `size` counts together. The masters then have the
+	 * shape [experts, columns, rows], as in gpt-oss. */
+	uint64_t experts;
+};
+
+/* Whether the tensors that `find` returns hold a weight of that name, which is not empty, in any known layout. */
+int gw_format_weight(const struct gw_tensor *(*find)(const void *ctx, const char *name), const void *ctx,
+		     const char *name, struct gw_weight *out);
+int gw_format_weight_in(const struct gw_checkpoint *c, const char *name, struct gw_weight *out);
+/* The name of the weight whose values a tensor of that name would hold. Returns out. */
+const char *gw_format_weight_name(const char *values, char out[GW_FORMAT_NAME_MAX]);
+/* Writes the contents of GW_STORED_SHAPE. */
+void gw_format_put_shape(const struct gw_format *f, const uint64_t size[2], uint8_t out[16]);
+/* Whether gw_format_at has it. Other programs' layouts are written only like a checkpoint that has them. */
+int gw_format_is_own(const struct gw_format *f);
 
 /* NULL behind the last. */
 const struct gw_format *gw_format_at(unsigned i);
@@ -49,6 +71,8 @@ int gw_format_matches(const char *name, const char *patterns);
 int gw_format_stays_f32(const char *name);
 /* Name i of the weights that engines fuse with this one, itself among them; NULL behind the last. */
 const char *gw_format_fused(const char *weight, unsigned i, char out[GW_FORMAT_NAME_MAX]);
+/* A number below 8 for their kind. It is stored (weights/rule.h). */
+unsigned gw_format_fused_set(const char *weight);
 /* For the first of them the module that they become, else NULL. */
 const char *gw_format_fusion(const char *weight, char out[GW_FORMAT_NAME_MAX]);
 

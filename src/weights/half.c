@@ -54,3 +54,12 @@ uint64_t gw_half_round(const uint8_t *single, uint64_t n, uint8_t *out)
 	}
 	return overflows;
 }
+
+float gw_half_value(float x)
+{
+	uint8_t half[2];
+
+	(void)gw_half_round((const uint8_t *)&x, 1, half);
+	gw_half_widen(half, 1, (uint8_t *)&x);
+	return x;
+}

@@ -22,6 +22,7 @@ struct gw_project_options {
 	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
 	const char *skip;		 /* shell patterns, separated by commas, for further weights to leave unquantised */
 	const struct gw_checkpoint *like; /* if not NULL, each tensor is stored as this checkpoint stores it */
+	uint32_t rules;			 /* of `like` */
 	int weights_only;		 /* for a stream, which also passes on tensors that are quantised already */
 	void (*left)(void *ctx, const char *weight); /* if not NULL, called for each matrix that stays unquantised */
 	void *left_ctx;
@@ -35,6 +36,7 @@ struct gw_project_report {
 	uint32_t quantised, cast, copied; /* tensors of the masters */
 	uint64_t master_bytes, bytes;	  /* of tensors */
 	struct gw_distortion distortion;  /* of those quantised */
+	struct gw_findings findings;
 };
 
 /* GW_EEXIST where path is there; GW_EUNSUP names a tensor that the format cannot hold. */
@@ -46,12 +48,12 @@ int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_
  * freed after an error too. Errors of all these calls go to `why`. */
 struct gw_project_stream;
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  struct gw_project_reader reader, const struct gw_checkpoint *like, struct gw_pool *pool,
-			  struct gw_diag *why);
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint32_t rules,
+			  struct gw_pool *pool, struct gw_diag *why);
 /* The tensors that it makes. Those that are copied have the masters' `p`, and for the others it is NULL. */
 const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_stream *s);
 /* Gives the sink the bits of those whose `p` is NULL. */
-int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink);
+int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink, struct gw_findings *found);
 void gw_project_stream_free(struct gw_project_stream *s);
 
 /* Whether the reference stores the master weight in a narrower dtype, or quantised. */

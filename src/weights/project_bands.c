@@ -2,14 +2,15 @@
  * small. */
 #include <stdlib.h>
 
-#include "weights/half.h"
 #include "weights/project_inside.h"
+#include "weights/renaming.h"
 
 enum { BAND_ELEMENTS = 1 << 21, BANDS_PER_WORKER = 64 };
 
 struct worker {
 	struct gw_wr scratch, gathered;
 	struct gw_distortion distortion;
+	struct gw_findings findings;
 };
 
 struct band {
@@ -85,16 +86,24 @@ static int cast_band(const struct converting *c, const struct band *b, unsigned 
 
 static struct gw_matrix matrix_of(const struct gw_project_item *item)
 {
-	const struct gw_project_output *scales = &item->out[GW_STORED_SCALES];
 	const struct gw_tensor *t = item->master;
+	struct gw_matrix m = {.format = item->format,
+			      .p = t->p,
+			      .width = gw_dtype_width(t->dtype),
+			      .size = {item->like.experts ? item->like.size[0] : t->shape[0], t->shape[1]},
+			      .global = item->global,
+			      .old = item->out[GW_STORED_SCALES].old};
 
-	return (struct gw_matrix){.format = item->format,
-				  .p = t->p,
-				  .width = gw_dtype_width(t->dtype),
-				  .size = {t->shape[0], t->shape[1]},
-				  .global = item->global,
-				  .old = scales->old,
-				  .old_pitch = scales->bytes / scales->shape[0]};
+	m.old_pitch = gw_quantised_at(&m, NULL, NULL).pitch[GW_STORED_SCALES];
+	if (item->like.format)
+		m.served = gw_quantised_of(&item->like);
+	return m;
+}
+
+/* A band of a stack is one expert. */
+static uint64_t band_rows(const struct gw_project_item *item, const struct gw_matrix *m)
+{
+	return item->like.experts ? m->size[0] / item->like.experts : gw_quantise_band_rows(m, BAND_ELEMENTS);
 }
 
 static int store_global_and_shape(const struct converting *c, const struct gw_project_item *item, unsigned worker)
@@ -104,8 +113,7 @@ static int store_global_and_shape(const struct converting *c, const struct gw_pr
 	int err;
 
 	gw_put_le32(global, gw_f32_bits(item->global));
-	gw_put_le64(shape, item->master->shape[0]);
-	gw_put_le64(shape + 8, item->master->shape[1]);
+	gw_format_put_shape(item->format, item->master->shape, shape);
 	err = store(c, &out[GW_STORED_GLOBAL], 0, global, out[GW_STORED_GLOBAL].bytes, worker);
 	return err ? err : store(c, &out[GW_STORED_SHAPE], 0, shape, out[GW_STORED_SHAPE].bytes, worker);
 }
@@ -114,21 +122,27 @@ static int quantise_band(const struct converting *c, const struct band *b, unsig
 {
 	const struct gw_format *f = b->item->format;
 	const struct gw_matrix whole = matrix_of(b->item);
-	uint64_t rows = gw_quantise_band_rows(&whole, BAND_ELEMENTS), above[2] = {b->index * rows, whole.size[1]};
+	uint64_t rows = band_rows(b->item, &whole), above[2] = {b->index * rows, whole.size[1]};
 	struct gw_matrix m = gw_quantise_band(&whole, above[0], rows);
 	uint64_t bytes[] = {gw_format_bytes(f, GW_STORED_VALUES, m.size), gw_format_bytes(f, GW_STORED_SCALES, m.size)};
 	uint64_t halves = b->item->master->dtype == GW_DT_F16 ? m.size[0] * m.size[1] : 0;
-	uint8_t *out = scratch(&c->workers[worker], bytes[0] + bytes[1] + 4 * halves);
+	uint64_t used = bytes[0] + bytes[1] + 4 * halves;
+	uint8_t *out = scratch(&c->workers[worker], used + (b->item->like.experts ? rows * m.size[1] * m.width : 0));
 	int err;
 
 	if (!out)
 		return GW_ENOMEM;
+	if (b->item->like.experts) {
+		gw_transpose(out + used, m.p, m.size[1], rows, m.width);
+		m.p = out + used;
+	}
 	if (halves) {
 		gw_half_widen(m.p, halves, out + bytes[0] + bytes[1]);
 		m.p = out + bytes[0] + bytes[1];
 		m.width = 4;
 	}
-	err = gw_quantise(gw_rounding_best(), &m, out, out + bytes[0]);
+	m.rules = c->p->opt->rules;
+	err = gw_requantise(&m, out, out + bytes[0], &c->workers[worker].findings);
 	if (!err && c->p->opt->measure)
 		gw_quantise_distortion(&m, out, out + bytes[0], &c->workers[worker].distortion);
 	for (enum gw_stored which = GW_STORED_VALUES; !err && which <= GW_STORED_SCALES; out += bytes[which++])
@@ -174,15 +188,17 @@ static void ask_for_peaks(struct converting *c, const struct gw_project_item *it
 	}
 }
 
-static void set_global(const struct gw_projection *p, struct gw_project_item *item)
+static void set_global(struct gw_projection *p, struct gw_project_item *item)
 {
-	struct gw_project_item *all[GW_FUSED_MAX];
-	unsigned n = gw_project_fused(p, item, all);
+	struct gw_project_item *all[GW_FUSED_MAX] = {item};
+	const struct gw_tensor *served = item->like.stored[GW_STORED_GLOBAL];
+	unsigned n = gw_rules_fuse(p->opt->rules, item->master->name) ? gw_project_fused(p, item, all) : 1;
 	float peak = 0;
 
 	for (unsigned i = 0; i < n; i++)
 		peak = gw_quantise_peak((const uint8_t *)&all[i]->peak, sizeof peak, 1, peak);
-	item->global = gw_quantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old);
+	item->global = gw_requantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old, served ? served->p : NULL,
+					    p->opt->rules, &p->report.findings);
 }
 
 /* --- batches of bands --- */
@@ -224,7 +240,7 @@ static uint64_t bands_of(const struct gw_project_item *item)
 	if (item->treatment != GW_QUANTISED)
 		return gw_div_up(item->master->bytes / gw_dtype_width(item->master->dtype), BAND_ELEMENTS);
 	m = matrix_of(item);
-	return gw_div_up(m.size[0], gw_quantise_band_rows(&m, BAND_ELEMENTS));
+	return gw_div_up(m.size[0], band_rows(item, &m));
 }
 
 static int add_item(struct converting *c, struct gw_project_item *item)
@@ -263,6 +279,7 @@ int gw_project_convert(struct gw_projection *p, const struct gw_project_store *t
 	for (unsigned i = 0; c.workers && i < p->pool->width; i++) {
 		p->report.distortion.signal += c.workers[i].distortion.signal;
 		p->report.distortion.noise += c.workers[i].distortion.noise;
+		gw_findings_add(&p->report.findings, &c.workers[i].findings);
 		gw_wr_free(&c.workers[i].scratch);
 		gw_wr_free(&c.workers[i].gathered);
 	}

@@ -78,16 +78,43 @@ static void unquantised(struct gw_wr *w, const struct gw_projection *p, const ch
 	gw_wr_print(w, "\n    ]");
 }
 
+/* Copies the quantization_config of an object or of its text_config, and returns whether there was one. */
+static int copy_quantization_config(struct gw_wr *w, struct gw_json *j, int top)
+{
+	for (gw_json_open(j, '{'); gw_json_more(j, '}');) {
+		char key[64] = "";
+		size_t from;
+
+		(void)gw_json_key(j, key, sizeof key - 1);
+		from = gw_json_peek(j) == '{' ? j->at : 0;
+		if (!from || !top || strcmp(key, "text_config"))
+			gw_json_skip(j);
+		else if (copy_quantization_config(w, j, 0))
+			return 1;
+		if (from && !j->err && !strcmp(key, "quantization_config")) {
+			gw_wr_bytes(w, j->p + from, j->at - from);
+			return 1;
+		}
+	}
+	return 0;
+}
+
 static void quantization_config(struct gw_wr *w, const struct gw_projection *p)
 {
 	const struct gw_format *f = p->opt->format;
+	const struct gw_other_file *like =
+		gw_format_is_own(f) ? NULL : gw_checkpoint_find_other(p->opt->like, "config.json");
 
+	if (like && copy_quantization_config(w, &(struct gw_json){.p = like->p, .n = like->bytes, .python = 1}, 1))
+		return;
 	gw_wr_print(w, "{\n    \"quant_method\": ");
 	if (f->group_rows > 1)
 		gw_wr_print(w,
 			    "\"fp8\", \"fmt\": \"e4m3\", \"activation_scheme\": \"dynamic\", \"weight_block_size\": "
-			    "[%u, %u]",
-			    f->group_rows, f->group_cols);
+			    "[%u, %u]%s",
+			    f->group_rows, f->group_cols,
+			    gw_rule_for(p->opt->rules, f)->flags & GW_RULE_POWER_OF_TWO ? ", \"scale_fmt\": \"ue8m0\""
+											: "");
 	else if (f->scheme == GW_SCHEME_NVFP4)
 		gw_wr_print(w, "\"modelopt\", \"quant_algo\": \"W4A16_NVFP4\", \"group_size\": %u", f->group_cols);
 	else

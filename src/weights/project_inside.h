@@ -22,6 +22,7 @@ struct gw_project_item {
 	const struct gw_tensor *master;
 	enum gw_treatment treatment;
 	const struct gw_format *format; /* if it is quantised */
+	struct gw_weight like;		/* in the reference, if that has this format, or else zeros */
 	int measured;			/* `peak` and `global` are known, or about to be */
 	float peak, global;
 	struct gw_project_output out[GW_STORED_COUNT];
@@ -60,6 +61,8 @@ int gw_project_convert(struct gw_projection *p, const struct gw_project_store *t
 
 /* --- project_like.c --- */
 int gw_project_is_master(const struct gw_tensor *t);
+/* Whether the reference holds a quantised weight of these masters' name and shape. */
+int gw_project_weight_like(const struct gw_checkpoint *reference, const struct gw_tensor *t, struct gw_weight *w);
 /* The format in which the reference holds the weight, or NULL if it does not hold it quantised. */
 const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *reference, const struct gw_tensor *t);
 /* If the reference holds the weight quantised in none of the formats, returns a tensor of it that shows this. */

@@ -28,10 +28,22 @@ static const struct gw_tensor *find_calibration(const struct gw_checkpoint *refe
 	return found;
 }
 
+int gw_project_weight_like(const struct gw_checkpoint *reference, const struct gw_tensor *t, struct gw_weight *w)
+{
+	if (!gw_project_is_master(t) || t->rank < 2 || !gw_format_weight_in(reference, t->name, w) ||
+	    t->shape[1] != w->size[1])
+		return 0;
+	return w->experts ? t->p && t->rank == 3 && t->shape[0] == w->experts && t->shape[2] == w->size[0] / w->experts
+			  : t->rank == 2 && t->shape[0] == w->size[0];
+}
+
 const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *reference, const struct gw_tensor *t)
 {
 	const struct gw_format *f;
+	struct gw_weight w;
 
+	if (gw_project_weight_like(reference, t, &w))
+		return find_calibration(reference, t->name) ? NULL : w.format;
 	if (!gw_project_is_master(t) || t->rank != 2 || !t->bytes || !gw_format_module(t->name))
 		return NULL;
 	for (unsigned i = 0; (f = gw_format_at(i)); i++)
@@ -109,7 +121,7 @@ int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoin
 		const struct gw_format *f = gw_project_quantised_as(reference, t);
 
 		shared |= f || gw_checkpoint_find(reference, t->name);
-		if (f && first && f != *out)
+		if (f && first && f != *out && gw_format_is_own(*out))
 			return gw_diag_set(why, GW_EUNSUP,
 					   "%s has %s in %s but %s in %s; choose one format for all weights with --to",
 					   gw_checkpoint_path(reference), first, (*out)->name, t->name, f->name);

@@ -49,10 +49,10 @@ static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t
 				   t->name, gw_dtype_name(foreign->dtype), foreign->name);
 	if (!master || !t->bytes || !f || f->scheme == GW_SCHEME_BF16 || is_left(p, t))
 		return 0;
-	if (t->rank == 3 && strstr(t->name, "experts"))
+	if (t->rank == 3 && gw_format_is_own(f) && strstr(t->name, "experts"))
 		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts in an unknown layout; leave them in bf16 with --skip",
 				   t->name);
-	if (t->rank != 2 || !gw_format_module(t->name))
+	if (gw_format_is_own(f) && (t->rank != 2 || !gw_format_module(t->name)))
 		return 0;
 	if (f->packed > 1 && t->shape[1] % f->group_cols)
 		return gw_diag_set(
@@ -69,7 +69,7 @@ static int find_old(const struct gw_projection *p, struct gw_project_output *o)
 	const struct gw_tensor *t = gw_checkpoint_find(p->opt->old, o->spec.name);
 
 	if (!t || t->dtype != o->spec.dtype || t->rank != o->spec.rank ||
-	    (t->rank && memcmp(t->shape, o->shape, t->rank * sizeof *t->shape)))
+	    (t->rank && memcmp(t->shape, o->spec.shape, t->rank * sizeof *t->shape)))
 		return gw_diag_set(p->why, GW_EBASE,
 				   "%s does not store %s as the format %s requires; check that `godwit project` "
 				   "made it from this model in that format",
@@ -78,16 +78,20 @@ static int find_old(const struct gw_projection *p, struct gw_project_output *o)
 	return 0;
 }
 
-static int plan_output(struct gw_projection *p, const struct gw_tensor *t, const struct gw_format *f,
-		       enum gw_stored which, struct gw_project_output *o)
+static int plan_output(struct gw_projection *p, struct gw_project_item *item, enum gw_stored which)
 {
+	const struct gw_tensor *t = item->master, *like = item->like.stored[which];
+	const struct gw_format *f = item->format;
+	struct gw_project_output *o = &item->out[which];
 	char name[GW_FORMAT_NAME_MAX];
 
 	if (strcmp(gw_format_name(f, which, t->name, name), t->name) && gw_checkpoint_find(p->masters, name))
 		return gw_diag_set(p->why, GW_EUNSUP, "the master weights already have a tensor named %s", name);
 	o->spec = (struct gw_safetensors_spec){gw_arena_copy(&p->arena, name, strlen(name)), o->shape,
 					       gw_format_shape(f, which, t->shape, o->shape), f->stored[which].dtype};
-	o->bytes = gw_format_bytes(f, which, t->shape);
+	o->bytes = like ? like->bytes : gw_format_bytes(f, which, t->shape);
+	if (like)
+		o->spec = (struct gw_safetensors_spec){o->spec.name, like->shape, like->rank, o->spec.dtype};
 	if (!o->spec.name)
 		return GW_ENOMEM;
 	return p->opt->old && (which == GW_STORED_SCALES || which == GW_STORED_GLOBAL) ? find_old(p, o) : 0;
@@ -95,16 +99,20 @@ static int plan_output(struct gw_projection *p, const struct gw_tensor *t, const
 
 static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct gw_project_item *item)
 {
-	const struct gw_format *f = p->opt->format ? p->opt->format : gw_project_quantised_as(p->opt->like, t);
+	const struct gw_format *f = p->opt->format && gw_format_is_own(p->opt->format)
+					    ? p->opt->format
+					    : gw_project_quantised_as(p->opt->like, t);
 	int err = treatment_of(p, t, f, &item->treatment), cast = item->treatment == GW_CAST;
 
 	item->master = t;
 	item->format = f;
+	if (!f || !p->opt->like || !gw_project_weight_like(p->opt->like, t, &item->like) || item->like.format != f)
+		item->like = (struct gw_weight){0};
 	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? unquantised_dtype(p, t) : t->dtype};
 	item->out->bytes = cast ? t->bytes / gw_dtype_width(t->dtype) * 2 : t->bytes;
 	for (enum gw_stored which = 0; !err && which < GW_STORED_COUNT; which++) {
 		if (item->treatment == GW_QUANTISED && f && f->stored[which].suffix)
-			err = plan_output(p, t, f, which, &item->out[which]);
+			err = plan_output(p, item, which);
 		p->report.bytes += item->out[which].bytes;
 	}
 	p->report.master_bytes += t->bytes;

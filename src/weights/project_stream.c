@@ -43,8 +43,8 @@ static int is_at_hand(const struct gw_checkpoint *like, const struct gw_tensor *
 }
 
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  struct gw_project_reader reader, const struct gw_checkpoint *like, struct gw_pool *pool,
-			  struct gw_diag *why)
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint32_t rules,
+			  struct gw_pool *pool, struct gw_diag *why)
 {
 	struct gw_project_stream *s;
 	uint32_t i = 0;
@@ -58,7 +58,7 @@ int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkp
 	s = *out = calloc(1, sizeof *s);
 	if (!s)
 		return GW_ENOMEM;
-	s->opt = (struct gw_project_options){.like = like, .weights_only = 1, .reader = reader};
+	s->opt = (struct gw_project_options){.like = like, .rules = rules, .weights_only = 1, .reader = reader};
 	s->p = (struct gw_projection){.masters = masters, .opt = &s->opt, .pool = pool, .why = why};
 	gw_arena_init(&s->p.arena, GW_PROJECT_PLAN_BYTES);
 	err = gw_project_plan(&s->p);
@@ -83,10 +83,14 @@ static int put(void *ctx, const struct gw_project_output *o, uint64_t at, const 
 	return sink->put(sink->ctx, o->spec.name, at, p, n, worker);
 }
 
-int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink)
+int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink, struct gw_findings *found)
 {
+	int err;
+
 	s->sink = sink;
-	return gw_project_convert(&s->p, &(struct gw_project_store){is_converted, put, s});
+	err = gw_project_convert(&s->p, &(struct gw_project_store){is_converted, put, s});
+	*found = s->p.report.findings;
+	return err;
 }
 
 void gw_project_stream_free(struct gw_project_stream *s)

@@ -3,16 +3,10 @@
 #include <float.h>
 #include <stdlib.h>
 
-/* An old scale fits while the group's peak over it lies within these bounds. */
-static const struct {
-	enum gw_code code;
-	float least, most;
-} schemes[] = {
-	[GW_SCHEME_FP8] = {GW_CODE_E4M3, 224, 464},
-	[GW_SCHEME_NVFP4] = {GW_CODE_E2M1, 5.5f, 6.5f},
-	[GW_SCHEME_MXFP4] = {GW_CODE_E2M1, 3.25f, 7.25f},
-	[GW_SCHEME_INT4] = {GW_CODE_INT4, 7, 7.75f},
-};
+static const enum gw_code codes[] = {[GW_SCHEME_FP8] = GW_CODE_E4M3,
+				     [GW_SCHEME_NVFP4] = GW_CODE_E2M1,
+				     [GW_SCHEME_MXFP4] = GW_CODE_E2M1,
+				     [GW_SCHEME_INT4] = GW_CODE_INT4};
 
 enum { NVFP4_LARGEST = 6 * 448 };
 
@@ -33,43 +27,59 @@ float gw_quantise_global(float peak, const uint8_t *old)
 	return global >= FLT_MIN ? global : 1;
 }
 
-/* What a group of zeros gets is the reference's choice. */
-static inline void fresh_scale(const struct gw_matrix *m, float peak, uint8_t *out)
+static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
 {
-	uint32_t bits;
-	float scale;
+	uint8_t wide[4];
 
-	switch (m->format->scheme) {
-	case GW_SCHEME_NVFP4:
-		scale = peak / (6 * m->global);
-		*out = gw_round_e4m3(scale == 0 ? 1 : scale < 0x1p-9f ? 0x1p-9f : scale);
-		break;
-	case GW_SCHEME_MXFP4:
-		bits = (gw_f32_bits(peak) + 0x200000) >> 23;
-		*out = (uint8_t)(bits > 2 ? bits - 2 : 0);
-		break;
-	case GW_SCHEME_INT4:
-		bits = gw_round_bf16(peak / 7.5f);
-		gw_put_le16(out, bits ? (uint16_t)bits : gw_round_bf16(0x1p-7f));
-		break;
+	switch (m->format->stored[GW_STORED_SCALES].dtype) {
+	case GW_DT_F8_E4M3:
+		return gw_code_value(GW_CODE_E4M3, *scale) * m->global;
+	case GW_DT_BF16:
+		return gw_master_at(scale, 2, 0);
+	case GW_DT_F16:
+		gw_half_widen(scale, 1, wide);
+		return gw_master_at(wide, 4, 0);
+	case GW_DT_F32:
+		return gw_master_at(scale, 4, 0);
 	default:
-		scale = peak / 448;
-		gw_put_le32(out, gw_f32_bits(scale == 0 ? FLT_EPSILON : scale));
+		return *scale ? gw_f32_of((uint32_t)*scale << 23) : 0x1p-127f;
 	}
 }
 
-static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
+static inline float power_of_two(float peak, float top)
 {
-	switch (m->format->scheme) {
-	case GW_SCHEME_NVFP4:
-		return gw_code_value(GW_CODE_E4M3, *scale) * m->global;
-	case GW_SCHEME_MXFP4:
-		return *scale ? gw_f32_of((uint32_t)*scale << 23) : 0x1p-127f;
-	case GW_SCHEME_INT4:
-		return gw_master_at(scale, 2, 0);
-	default:
-		return gw_master_at(scale, 4, 0);
+	const int64_t bits = (int64_t)gw_f32_bits(peak) - gw_f32_bits(top) + gw_f32_bits(1) + 0x7fffff;
+
+	return bits > 0 ? gw_f32_of((uint32_t)bits & GW_F32_INFINITY) : 0;
+}
+
+/* Stores the scale, and returns the divisor. */
+static inline float fresh_scale(const struct gw_matrix *m, const struct gw_rule *r, float peak, uint8_t *out)
+{
+	const enum gw_dtype dtype = m->format->stored[GW_STORED_SCALES].dtype;
+	float scale;
+
+	if (dtype == GW_DT_F8_E4M3) {
+		scale = peak / (6 * m->global);
+		*out = gw_round_e4m3(scale == 0 ? 1 : scale < 0x1p-9f ? 0x1p-9f : scale);
+		return divisor_of(m, out);
 	}
+	scale = r->flags & GW_RULE_POWER_OF_TWO		 ? power_of_two(peak, r->top)
+		: r->flags & GW_RULE_SCALE_BY_RECIPROCAL ? peak * (1 / r->top)
+							 : peak / r->top;
+	scale = scale > r->least_scale ? scale : r->least_scale;
+	if (r->flags & GW_RULE_ROUNDED_DIVISOR && (dtype != GW_DT_F32 || r->scheme == GW_SCHEME_FP8))
+		scale = dtype == GW_DT_F16 ? gw_half_value(scale) : gw_bf16_value(scale);
+	scale = scale == 0 ? r->zero_scale : scale;
+	if (dtype == GW_DT_BF16)
+		gw_put_le16(out, (uint16_t)(gw_f32_bits(gw_bf16_value(scale)) >> 16));
+	else if (dtype == GW_DT_F32)
+		gw_put_le32(out, gw_f32_bits(scale));
+	else if (dtype == GW_DT_F16)
+		(void)gw_half_round((const uint8_t *)&scale, 1, out);
+	else
+		*out = (uint8_t)(gw_f32_bits(scale) >> 23);
+	return scale;
 }
 
 /* --- one row of groups at a time: its masters are still in the cache when they are read again --- */
@@ -77,6 +87,9 @@ static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
 struct pass {
 	const struct gw_rounding *with;
 	const struct gw_matrix *m;
+	const struct gw_rule *rule;
+	enum gw_code code;
+	float *quotients; /* NULL if the kernels divide as the rule does */
 	uint64_t groups, value_pitch;
 	unsigned scale_width;
 	uint32_t *peaks;
@@ -91,6 +104,8 @@ static struct pass pass_over(const struct gw_matrix *m)
 
 	(void)gw_format_shape(m->format, GW_STORED_SCALES, row, scales);
 	return (struct pass){.m = m,
+			     .rule = gw_rule_for(m->rules, m->format),
+			     .code = codes[m->format->scheme],
 			     .groups = scales[1],
 			     .value_pitch = gw_format_bytes(m->format, GW_STORED_VALUES, row),
 			     .scale_width = gw_dtype_width(m->format->stored[GW_STORED_SCALES].dtype)};
@@ -108,21 +123,22 @@ static struct gw_row row_of(const struct gw_matrix *m, uint64_t i)
 
 static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scales)
 {
-	float least = schemes[s->m->format->scheme].least, most = schemes[s->m->format->scheme].most;
+	const struct gw_rule rule = *s->rule;
 
 	for (uint64_t g = 0; g < s->groups; g++) {
 		uint8_t *scale = scales + g * s->scale_width;
-		float peak = gw_f32_of(s->peaks[g]);
+		float peak = gw_f32_of(s->peaks[g]), kept;
 
 		if (s->peaks[g] >= GW_F32_INFINITY)
 			return GW_EMALFORMED;
 		if (s->m->above && s->peaks[g] >= s->m->above)
 			return GW_ELIMIT;
-		if (old && fits(peak, divisor_of(s->m, old + g * s->scale_width), least, most))
+		s->divisors[g] = fresh_scale(s->m, &rule, peak, scale);
+		kept = old ? divisor_of(s->m, old + g * s->scale_width) : 0;
+		if (fits(peak, kept, rule.kept[0], rule.kept[1]) && kept != divisor_of(s->m, scale)) {
 			memcpy(scale, old + g * s->scale_width, s->scale_width);
-		else
-			fresh_scale(s->m, peak, scale);
-		s->divisors[g] = divisor_of(s->m, scale);
+			s->divisors[g] = kept;
+		}
 		if (s->ramps)
 			s->with->ramp(s->divisors[g], &s->ramps[g]);
 	}
@@ -142,7 +158,7 @@ static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
 	s->with->encode(&(struct gw_row){peaks, s->groups, 4, GW_ROW_ONE_GROUP, peaks}, GW_CODE_E4M3, &divisor, scales);
 	for (uint64_t g = 0; g < s->groups; g++) {
 		if (!scales[g])
-			fresh_scale(s->m, gw_f32_of(s->peaks[g]), scales + g);
+			(void)fresh_scale(s->m, s->rule, gw_f32_of(s->peaks[g]), scales + g);
 		s->divisors[g] = s->nvfp4_divisors[scales[g]];
 	}
 	return 0;
@@ -156,6 +172,25 @@ static void survey_row(const struct pass *s, uint64_t i)
 		return;
 	row = row_of(s->m, i);
 	s->with->peaks(&row, s->peaks);
+}
+
+static void encode_by_rule(const struct pass *s, struct gw_row row, uint8_t *out)
+{
+	const unsigned flags = s->rule->flags;
+	const uint8_t *quotients = (const uint8_t *)s->quotients;
+
+	for (uint64_t g = 0, i = 0; g < s->groups; g++) {
+		const float divisor = s->divisors[g], reciprocal = 1 / divisor;
+		const uint64_t end = gw_min_u64((g + 1) << row.shift, row.n);
+
+		for (; flags & GW_RULE_ROUNDED_QUOTIENT && i < end; i++)
+			s->quotients[i] = gw_bf16_value(gw_master_at(row.p, 2, i) / divisor);
+		for (; i < end; i++)
+			s->quotients[i] = gw_master_at(row.p, row.width, i) * reciprocal;
+	}
+	for (uint64_t i = 0; flags & GW_RULE_TIES_TO_ZERO && i < row.n; i++) /* Only these numbers can be ties. */
+		s->quotients[i] *= gw_f32_bits(s->quotients[i]) << 11 ? 1 : 0.999f;
+	s->with->encode(&(struct gw_row){quotients, row.n, 4, GW_ROW_ONE_GROUP, quotients}, s->code, &(float){1}, out);
 }
 
 /* While a row is coded, its like in the next groups comes from memory, and is surveyed at once. */
@@ -174,9 +209,10 @@ static int quantise_groups(const struct pass *s, uint64_t k, uint8_t *values, ui
 
 		if (s->ramps)
 			s->with->encode_ramps(&row, s->ramps, values + i * s->value_pitch);
+		else if (s->quotients)
+			encode_by_rule(s, row, values + i * s->value_pitch);
 		else
-			s->with->encode(&row, schemes[m->format->scheme].code, s->divisors,
-					values + i * s->value_pitch);
+			s->with->encode(&row, s->code, s->divisors, values + i * s->value_pitch);
 		survey_row(s, i + rows);
 	}
 	return err;
@@ -185,16 +221,23 @@ static int quantise_groups(const struct pass *s, uint64_t k, uint8_t *values, ui
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales)
 {
 	struct pass s = pass_over(m);
+	const int rounds = s.rule->flags & GW_RULE_ROUNDED_QUOTIENT && m->width == 2;
+	const int is_by_rule = s.rule->flags & (GW_RULE_CODE_BY_RECIPROCAL | GW_RULE_TIES_TO_ZERO) ||
+			       (rounds && s.code == GW_CODE_E4M3);
 	int err;
 
 	s.with = with;
+	if (s.code == GW_CODE_INT4 && !(rounds && m->format->stored[GW_STORED_SCALES].dtype == GW_DT_BF16))
+		s.code = GW_CODE_INT4_DIRECT;
 	for (uint8_t code = 0; m->format->scheme == GW_SCHEME_NVFP4 && code < 128; code++)
 		s.nvfp4_divisors[code] = divisor_of(m, &code);
 	s.peaks = calloc(s.groups, sizeof *s.peaks);
 	s.divisors = calloc(s.groups, sizeof *s.divisors);
-	if (with->ramp && m->format->scheme == GW_SCHEME_FP8)
+	if (is_by_rule)
+		s.quotients = calloc(m->size[1], sizeof *s.quotients);
+	else if (with->ramp && m->format->scheme == GW_SCHEME_FP8)
 		s.ramps = calloc(s.groups, sizeof *s.ramps);
-	err = s.peaks && s.divisors ? 0 : GW_ENOMEM;
+	err = s.peaks && s.divisors && (s.quotients || !is_by_rule) ? 0 : GW_ENOMEM;
 	for (uint64_t i = 0; !err && i < m->format->group_rows; i++)
 		survey_row(&s, i);
 	for (uint64_t k = 0; !err && k * m->format->group_rows < m->size[0]; k++)
@@ -202,24 +245,57 @@ int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8
 	free(s.peaks);
 	free(s.divisors);
 	free(s.ramps);
+	free(s.quotients);
 	return err;
+}
+
+/* --- reading the result --- */
+
+struct gw_quantised gw_quantised_at(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales)
+{
+	const uint64_t row[2] = {1, m->size[1]};
+
+	return (struct gw_quantised){
+		{values, scales},
+		{gw_format_bytes(m->format, GW_STORED_VALUES, row), gw_format_bytes(m->format, GW_STORED_SCALES, row)},
+		NULL};
+}
+
+struct gw_quantised gw_quantised_of(const struct gw_weight *w)
+{
+	struct gw_quantised q = gw_quantised_at(&(struct gw_matrix){.format = w->format, .size = {1, w->size[1]}},
+						w->stored[GW_STORED_VALUES]->p, w->stored[GW_STORED_SCALES]->p);
+
+	q.global = w->stored[GW_STORED_GLOBAL] ? w->stored[GW_STORED_GLOBAL]->p : NULL;
+	return q;
+}
+
+float gw_quantise_code(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t column)
+{
+	const uint8_t *values = q->p[0] + row * q->pitch[0];
+
+	return gw_code_value(codes[m->format->scheme], m->format->packed == 1
+							       ? values[column]
+							       : (unsigned)values[column / 2] >> column % 2 * 4 & 15);
+}
+
+float gw_quantise_scale(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t group)
+{
+	return divisor_of(m, q->p[1] + (row >> __builtin_ctz(m->format->group_rows)) * q->pitch[1] +
+				     group * gw_dtype_width(m->format->stored[GW_STORED_SCALES].dtype));
 }
 
 void gw_quantise_distortion(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales,
 			    struct gw_distortion *sum)
 {
-	enum gw_code code = schemes[m->format->scheme].code;
-	struct pass s = pass_over(m);
+	const struct gw_quantised q = gw_quantised_at(m, values, scales);
 
-	for (uint64_t r = 0; r < m->size[0]; r++, values += s.value_pitch) {
-		const uint8_t *scale = scales + r / m->format->group_rows * s.groups * s.scale_width;
+	for (uint64_t r = 0; r < m->size[0]; r++) {
 		struct gw_row row = row_of(m, r);
 
 		for (uint64_t i = 0; i < row.n; i++) {
-			unsigned bits = code == GW_CODE_E4M3 ? values[i] : (unsigned)values[i / 2] >> i % 2 * 4 & 15;
-			double x = gw_master_at(row.p, m->width, i),
-			       d = divisor_of(m, scale + (i >> row.shift) * s.scale_width);
-			double off = x - d * gw_code_value(code, bits);
+			double x = gw_master_at(row.p, m->width, i), d = gw_quantise_scale(m, &q, r, i >> row.shift);
+			double off = x - d * gw_quantise_code(m, &q, r, i);
 
 			sum->signal += x * x;
 			sum->noise += off * off;
@@ -252,6 +328,8 @@ struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uin
 	band.size[0] = gw_min_u64(rows, m->size[0] - first);
 	if (m->old)
 		band.old += first / m->format->group_rows * m->old_pitch;
+	for (unsigned k = 0; m->served.p[0] && k < 2; k++)
+		band.served.p[k] += first / (k ? m->format->group_rows : 1) * m->served.pitch[k];
 	return band;
 }
 

@@ -5,8 +5,16 @@
 #ifndef GW_WEIGHTS_QUANTISE_H
 #define GW_WEIGHTS_QUANTISE_H
 
-#include "weights/format.h"
+#include "weights/half.h"
 #include "weights/rounding.h"
+#include "weights/rule.h"
+
+/* The values and the scales of a matrix, each with the bytes from one of its rows to the next. */
+struct gw_quantised {
+	const uint8_t *p[2];
+	uint64_t pitch[2];
+	const uint8_t *global; /* or NULL */
+};
 
 /* A weight, or a slice that cuts no group; not empty. */
 struct gw_matrix {
@@ -18,6 +26,8 @@ struct gw_matrix {
 	uint32_t above;	    /* If not 0, the bits of every magnitude in fp32 must be less, or GW_ELIMIT results. */
 	const uint8_t *old; /* scales that stay where they fit, or NULL */
 	uint64_t old_pitch; /* bytes from one row of them to the next */
+	uint32_t rules;
+	struct gw_quantised served; /* an earlier version of it, or zeros */
 };
 
 /* Sums of squares: of the masters, and of their differences from what is served. */
@@ -27,6 +37,13 @@ struct gw_distortion {
 
 /* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. */
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales);
+/* The same, but groups whose masters are the served values keep their bits. It adds to `found`. */
+int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *scales, struct gw_findings *found);
+struct gw_quantised gw_quantised_at(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales);
+struct gw_quantised gw_quantised_of(const struct gw_weight *w);
+/* An element is the product of its code's value and its group's scale, which includes m->global. */
+float gw_quantise_code(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t column);
+float gw_quantise_scale(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t group);
 /* Adds that of the result; slow. */
 void gw_quantise_distortion(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales,
 			    struct gw_distortion *sum);
@@ -43,5 +60,8 @@ float gw_quantise_peak(const uint8_t *p, unsigned width, uint64_t n, float peak)
 /* nvfp4's scale of all weights that are fused, from their peak. old: the one that stays if it fits, as stored, or NULL.
  */
 float gw_quantise_global(float peak, const uint8_t *old);
+/* The same, but the served one, which may be NULL, stays if the peak is what it dequantises to. */
+float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served, uint32_t rules,
+			   struct gw_findings *found);
 
 #endif

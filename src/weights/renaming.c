@@ -59,17 +59,16 @@ static int replace(char out[GW_FORMAT_NAME_MAX], const char *name, const char *f
 			     GW_SAFETENSORS_NAME_MAX;
 }
 
-/* Some formats store a weight's values under another name. In all of them, the values have the weight's rows. */
+/* Some formats store a weight's values under another name. The values of a matrix have its rows. */
 static const struct gw_tensor *find_values(const struct gw_renaming *r, const char *weight)
 {
 	const struct gw_tensor *t = r->find(r->ctx, weight);
 	char name[GW_FORMAT_NAME_MAX];
-	const struct gw_format *f;
 
-	for (unsigned i = 0; !t && gw_format_module(weight) && (f = gw_format_at(i)); i++)
-		if (f->stored[GW_STORED_VALUES].suffix[0])
-			t = r->find(r->ctx, gw_format_name(f, GW_STORED_VALUES, weight, name));
-	return t;
+	if (t)
+		return t;
+	(void)snprintf(name, sizeof name, "%s%s", weight, gw_format_module(weight) ? "_packed" : "_blocks");
+	return r->find(r->ctx, name);
 }
 
 static const struct gw_tensor *find_synonym(const struct gw_renaming *r, const char *name, char out[GW_FORMAT_NAME_MAX])
@@ -82,6 +81,14 @@ static const struct gw_tensor *find_synonym(const struct gw_renaming *r, const c
 	return t;
 }
 
+/* Removes one of the modules in which DDP, FSDP, torch.compile and activation checkpointing wrap others. */
+static int unwrap(char out[GW_FORMAT_NAME_MAX], const char *name)
+{
+	return replace(out, name, "_orig_mod.", "") || replace(out, name, "_checkpoint_wrapped_module.", "") ||
+	       replace(out, name, "_fsdp_wrapped_module.", "") ||
+	       (!strncmp(name, "module.", 7) && replace(out, name, "module.", ""));
+}
+
 /* Finds a tensor under any of its names, and writes that name to `out`. */
 static const struct gw_tensor *find_named(const struct gw_renaming *r, const char *name, char out[GW_FORMAT_NAME_MAX])
 {
@@ -92,7 +99,7 @@ static const struct gw_tensor *find_named(const struct gw_renaming *r, const cha
 		if (!strncmp(name, prefixes[i][0], strlen(prefixes[i][0])) &&
 		    replace(moved, name, prefixes[i][0], prefixes[i][1]))
 			t = find_synonym(r, moved, out);
-	return t;
+	return !t && unwrap(moved, name) ? find_named(r, moved, out) : t;
 }
 
 static const struct stacking *stacking_of(const char *name, unsigned rank)
@@ -229,7 +236,7 @@ static int is_transposed(const struct gw_slice *s, const struct gw_tensor *t)
 	       (s->start ? !s->start[1] && !s->start[2] : s->shape[0] == t->shape[0]);
 }
 
-static void transpose(uint8_t *out, const uint8_t *in, uint64_t rows, uint64_t columns, unsigned width)
+void gw_transpose(uint8_t *out, const uint8_t *in, uint64_t rows, uint64_t columns, unsigned width)
 {
 	enum { BLOCK = 32 };
 
@@ -252,7 +259,7 @@ static int take_transposed(const struct gw_renaming *r, const struct gw_slice *s
 
 		start[0] = i + (s->start ? s->start[0] : 0);
 		if (bits)
-			transpose(bits, given, s->shape[1], s->shape[2], gw_dtype_width(s->dtype));
+			gw_transpose(bits, given, s->shape[1], s->shape[2], gw_dtype_width(s->dtype));
 		err = r->take(r->ctx, &(struct gw_slice){name, s->dtype, 3, shape, start, bits ? bits : given, bytes});
 	}
 	free(bits);

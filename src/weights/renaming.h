@@ -38,6 +38,9 @@ int gw_rename(const struct gw_renaming *r, const struct gw_slice *s);
 const struct gw_tensor *gw_rename_find(const struct gw_renaming *r, const char *name, unsigned rank,
 				       char out[GW_FORMAT_NAME_MAX]);
 
+/* For elements of 2 or 4 bytes. `rows` and `columns` are those of `in`. */
+void gw_transpose(uint8_t *out, const uint8_t *in, uint64_t rows, uint64_t columns, unsigned width);
+
 /* Whether the tensor holds one projection of all experts of a layer. */
 int gw_is_stacked(const char *name, unsigned rank);
 

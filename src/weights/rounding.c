@@ -42,7 +42,7 @@ static uint32_t nibble(enum gw_code code, float x, unsigned width)
 {
 	if (code == GW_CODE_E2M1)
 		return small_float(x, 1, 127, 7) | (x < 0 ? 8u : 0);
-	if (width == 2) /* the reference divides bf16 by bf16 */
+	if (width == 2 && code == GW_CODE_INT4) /* the reference divides bf16 by bf16 */
 		x = gw_f32_of((uint32_t)gw_round_bf16(x) << 16);
 	/* Integers up to 8 are the subnormal numbers of a float that begins there. */
 	return x < 0 ? 8 - small_float(x, 3, 130, 8) : 8 + small_float(x, 3, 130, 7);
@@ -50,7 +50,7 @@ static uint32_t nibble(enum gw_code code, float x, unsigned width)
 
 float gw_code_value(enum gw_code code, unsigned bits)
 {
-	if (code == GW_CODE_INT4)
+	if (code >= GW_CODE_INT4)
 		return (float)bits - 8;
 	if (code == GW_CODE_E2M1)
 		return small_value(bits & 7, 1, 127) * (bits & 8 ? -1.0f : 1.0f);

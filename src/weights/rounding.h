@@ -9,7 +9,8 @@
 
 #include "base/num.h"
 
-enum gw_code { GW_CODE_E4M3, GW_CODE_E2M1, GW_CODE_INT4 };
+/* GW_CODE_INT4 first rounds the quotients of bf16 masters to bf16, and GW_CODE_INT4_DIRECT does not. */
+enum gw_code { GW_CODE_E4M3, GW_CODE_E2M1, GW_CODE_INT4, GW_CODE_INT4_DIRECT };
 
 enum { GW_F32_MAGNITUDE = 0x7fffffff, GW_F32_INFINITY = 0x7f800000, GW_ROW_ONE_GROUP = 63 };
 
@@ -66,6 +67,12 @@ static inline float gw_f32_of(uint32_t bits)
 
 	memcpy(&x, &bits, sizeof x);
 	return x;
+}
+
+/* The nearest value of bf16, unless x is NaN. */
+static inline float gw_bf16_value(float x)
+{
+	return gw_f32_of((gw_f32_bits(x) + 0x7fff + (gw_f32_bits(x) >> 16 & 1)) & 0xffff0000);
 }
 
 static inline float gw_master_at(const uint8_t *p, unsigned width, uint64_t i)

@@ -141,6 +141,8 @@ static AVX2 INLINE struct words words_of(const uint8_t *p, unsigned width, enum 
 	__m256 a = _mm256_div_ps((__m256)(width == 2 ? _mm256_unpacklo_epi16(zero, low) : low), d);
 	__m256 b = _mm256_div_ps((__m256)(width == 2 ? _mm256_unpackhi_epi16(zero, high) : high), d);
 
+	if (code == GW_CODE_INT4_DIRECT)
+		return (struct words){_mm256_packs_epi32(integers(a, 4), integers(b, 4)), sign};
 	if (code == GW_CODE_INT4)
 		return (struct words){_mm256_packs_epi32(integers(a, width), integers(b, width)), sign};
 	if (code == GW_CODE_E4M3)
@@ -209,6 +211,8 @@ static AVX2 INLINE void encode_from(const struct gw_row *r, unsigned width, enum
 		encode_as(*r, width, GW_CODE_E4M3, divisors, out);
 	else if (code == GW_CODE_E2M1)
 		encode_as(*r, width, GW_CODE_E2M1, divisors, out);
+	else if (code == GW_CODE_INT4_DIRECT)
+		encode_as(*r, width, GW_CODE_INT4_DIRECT, divisors, out);
 	else
 		encode_as(*r, width, GW_CODE_INT4, divisors, out);
 }

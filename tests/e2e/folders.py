@@ -44,7 +44,7 @@ class Story:
                 (without(w, HEAD), [f"1 missing ({HEAD})"]),
                 ({**w, "v_head.weight": w[NORM]}, ["1 extra (v_head.weight)"]),
                 ({**without(w, NORM), "ln_f.weight": w[NORM]}, [f"1 renamed ({NORM} is now ln_f.weight)"]),
-                ({f"module.{k}": v for k, v in without(w, UP).items()}, ["3 renamed", f"now module.{HEAD}", f"missing ({UP})"]),
+                ({f"actor.{k}": v for k, v in without(w, UP).items()}, ["3 renamed", f"now actor.{HEAD}", f"missing ({UP})"]),
                 ({**w, EMBED: w[EMBED][:60]}, [f"{EMBED} is now BF16 60x32"]),
                 ({**w, NORM: w[NORM].astype("u2")}, [f"{NORM} is now BF16"])):
             self.refused(sharded(self.place(), tensors), 6, *words)

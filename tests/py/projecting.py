@@ -13,7 +13,8 @@ from project_ref import E2M1, E4M3, F, Tensor, Tensors, bf16, floats
 
 TOP = Path(os.environ.get("top_srcdir", Path(__file__).parents[2]))
 BUILD = Path(os.environ.get("top_builddir", TOP / "build"))
-NUMPY = {"F32": "f4", "BF16": "u2", "F8_E4M3": "u1", "U8": "u1", "I32": "i4", "I64": "i8"}
+NUMPY = {"F32": "f4", "BF16": "u2", "F8_E4M3": "u1", "U8": "u1", "I32": "i4", "I64": "i8", "F16": "f2", "I8": "i1",
+         "F8_E8M0": "u1"}
 _numbers = itertools.count()
 
 

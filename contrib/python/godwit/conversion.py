@@ -144,7 +144,8 @@ class Conversions:
         try:
             return _models_of(self._checkpoint)
         except Exception:  # The trainer need not use transformers at all.
-            self.tried = f" transformers was not asked, because it is not imported or cannot read {self._checkpoint}/config.json."
+            self.tried = (f" transformers cannot load a configuration from '{self._checkpoint}', so its rules were not tried; give "
+                          "this rank the option checkpoint, or use godwit_trainers.model_state.checkpoint_tensors.")
             return []
 
     def _of(self, cls: type, config: Any) -> Conversion | None:

@@ -6,6 +6,7 @@ import ctypes as c
 import itertools
 import math
 import operator
+import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -62,7 +63,11 @@ class _Contents:
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
-        self.conversions = Conversions(self.tensors, str(publisher.checkpoint))
+        checkpoint = publisher.checkpoint or ""
+        if function := getattr(publisher._lib, "godwit_publisher_checkpoint", None):  # Earlier libraries lack it.
+            function.restype = c.c_char_p
+            checkpoint = function(publisher._handle)
+        self.conversions = Conversions(self.tensors, os.fsdecode(checkpoint))
         if embeddings and not has_head:
             self.conversions.ties[_TIED] = min(embeddings, key=len)
         self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
@@ -104,7 +109,8 @@ class Version:
 
     def is_quantised(self, name: str) -> bool:
         """Whether masters of that name become values and scales."""
-        return f"{name}_scale" in self.tensors or f"{name}_scale_inv" in self.tensors
+        scales = f"{name}_scale", f"{name}_scale_inv", f"{name}_scales", f"{name.removesuffix('.weight')}.scale"
+        return any(scale in self.tensors for scale in scales)
 
     def _takes_masters(self, name: str, dtype: str) -> bool:
         """Whether values of that dtype have to be quantised. uint16 stands for bf16."""
@@ -185,12 +191,18 @@ class Version:
             raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
                               "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "
                               "and run `godwit seed publish DIRECTORY --adapter NAME`")
-        if staging.needs_staging(tensor):
-            self._stage(name, tensor.detach(), start, peak)
-        else:
-            view = self._publisher._viewer.view(tensor)
-            self._publisher._staging.wait()
-            self._publisher._do("put", c.byref(self._part(name, start, peak, view)))
+        try:
+            if staging.needs_staging(tensor):
+                self._stage(name, tensor.detach(), start, peak)
+            else:
+                view = self._publisher._viewer.view(tensor)
+                self._publisher._staging.wait()
+                self._publisher._do("put", c.byref(self._part(name, start, peak, view)))
+        except GodwitError as error:
+            if error.code == _NO_SUCH_TENSOR and "transformers" in sys.modules:
+                tried = self._conversions.tried or " For a model of transformers, give its whole state_dict() to put_all()."
+                error.args = (f"{error}.{tried}",)
+            raise
 
     def _stage(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None) -> None:
         """Rounds on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""

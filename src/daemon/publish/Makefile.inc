@@ -17,5 +17,6 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/recognise.c src/daemon/publish/recognise.h \
 	src/daemon/publish/release.c src/daemon/publish/release.h \
 	src/daemon/publish/repair.c src/daemon/publish/repair.h \
+	src/daemon/publish/run_rules.c src/daemon/publish/run_rules.h \
 	src/daemon/publish/sources.c src/daemon/publish/sources.h
 libgw_daemon_la_SOURCES += src/daemon/publish/takeover.c src/daemon/publish/takeover.h

@@ -150,6 +150,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 	const struct gw_new_object *anchor = made->spec.kind == GW_KIND_ANCHOR ? made : beside;
 	const struct gw_bridges *bridges = beside ? &t->anchor.bridges : &t->work.bridges;
 	const struct gw_first_anchor first = first_anchor_of(&t->work);
+	struct gw_run_rules rules = {t->origin.fingerprint[0], t->work.rules, ""};
 	struct gw_publish_record r = p->rec;
 	int err;
 
@@ -165,6 +166,9 @@ static int settle(struct gw_publisher *p, struct task *t)
 	if (anchor)
 		gw_publish_record_anchor(&r, &anchor->id, r.newest);
 	err = t->work.defers_anchor ? gw_first_anchor_save(&first, p, &t->work.result.why) : 0;
+	if (!err)
+		err = t->begins ? gw_run_rules_prepare(p, &rules, t->source, t->run_name, &t->work.result.why)
+				: gw_run_rules_settle(p, t->work.trial, &t->work.result.why);
 	if (!err)
 		err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
@@ -183,8 +187,10 @@ static int settle(struct gw_publisher *p, struct task *t)
 	gw_takeover_observe(p, &t->work, r.run_name);
 	if (t->work.new_run) /* The old job must be known even if the daemon dies before it has answered. */
 		gw_takeover_save(p);
-	if (t->begins)
+	if (t->begins) {
 		remember_origin(p, t);
+		p->rules = rules;
+	}
 	p->rec = r;
 	if (anchor) {
 		gw_publisher_adopt_bridges(p, *bridges, &anchor->id);
@@ -240,6 +246,7 @@ static int task_work(struct gw_job *job, unsigned worker)
 		t->origin = (struct gw_source){.stamp = t->step.stamp};
 		gw_source_describe(&t->work, t->source, &t->origin);
 		(void)gw_source_files(t->work.ws.fs, t->source, &t->origin.key, NULL);
+		t->work.rules = gw_rules_of(t->work.given);
 	}
 	return err;
 }
@@ -424,6 +431,8 @@ static void task_done(struct gw_job *job, int err)
 		t->preview(t->ctx, &t->work.result);
 	if (!err && !t->work.result.already)
 		err = settle(p, t);
+	else if (!err)
+		err = gw_run_rules_settle(p, t->work.trial, &t->work.result.why);
 	if (t->work.result.already)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
@@ -466,6 +475,8 @@ void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j)
 	j->object.action.signer = p->cfg.release;
 	j->base_in_file = p->cfg.base_in_file;
 	j->compact = p->cfg.compact;
+	j->rules = p->rules.rules;
+	j->trial = 0;
 	j->refuses_non_finite = p->cfg.refuses_non_finite;
 	j->divergence = p->divergence;
 	memcpy(j->run, p->rec.run, sizeof j->run);

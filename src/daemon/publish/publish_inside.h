@@ -12,6 +12,7 @@
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/repair.h"
+#include "daemon/publish/run_rules.h"
 #include "daemon/publish/sources.h"
 #include "daemon/publish/takeover.h"
 
@@ -30,6 +31,7 @@ struct gw_publisher {
 	struct gw_publish_record rec;
 	struct gw_sources sources;
 	struct gw_takeover takeover;
+	struct gw_run_rules rules;
 	struct gw_first_anchor first_anchor; /* while the run lacks it */
 	struct gw_bridges bridges;
 	struct gw_signed_copy bridge_sources[GW_HEAD_BRIDGES_MAX]; /* the manifests that end in their sources */

@@ -84,6 +84,8 @@ static int put_tensors(struct source *s)
 	const struct gw_tensor_sink sink = {put, s};
 	size_t count = gw_checkpoint_tensors(s->cover.base);
 	const uint8_t **bits = calloc(count + 1, sizeof *bits);
+	char warning[GW_FINDINGS_TEXT];
+	struct gw_findings found = {0};
 	int err;
 
 	s->first = calloc((size_t)gw_checkpoint_tensors(s->cover.next) + 1, sizeof *s->first);
@@ -101,7 +103,10 @@ static int put_tensors(struct source *s)
 	else if (!err)
 		err = gw_assembly_put_all(s->j->assembly, bits);
 	if (!err && s->converter)
-		err = gw_project_stream_run(s->converter, &sink);
+		err = gw_project_stream_run(s->converter, &sink, &found);
+	s->j->trial = found.trial;
+	if (gw_findings_warning(&found, s->j->rules, warning)[0])
+		gw_publish_job_warn(s->j, warning);
 	free(bits);
 	return err;
 }
@@ -184,7 +189,7 @@ static int convert(struct source *s)
 	int err = gw_restate_like(&s->restated, s->given, base, s->why);
 
 	if (!err)
-		err = gw_project_stream_new(&s->converter, s->given, s->restated.reader, base, j->ws.pool, s->why);
+		err = gw_project_stream_new(&s->converter, s->given, s->restated.reader, base, j->rules, j->ws.pool, s->why);
 	if (s->converter || s->restated.changed)
 		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->chain.version);
 	return err;

@@ -132,6 +132,7 @@ static int receipt(struct gw_rank *k, const struct gw_m_pub_receipt *m)
 {
 	if (m->batches != k->batches)
 		return GW_ETRUNC;
+	k->round->newest.trial |= m->trial;
 	gw_rank_end_stage(k);
 	return 0;
 }

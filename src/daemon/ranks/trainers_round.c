@@ -114,7 +114,9 @@ static void seal(struct gw_round *r)
 
 	r->phase = GW_ROUND_SEALING;
 	gw_publisher_let_go(r->publisher);
-	err = gw_publisher_publish(r->publisher, &req, sealed, r);
+	err = gw_run_rules_settle(r->publisher, r->newest.trial, &why);
+	if (!err)
+		err = gw_publisher_publish(r->publisher, &req, sealed, r);
 	if (err)
 		refuse_all(r, err, &why);
 }
@@ -340,6 +342,8 @@ static void let_put(struct gw_round *r, struct gw_rank *k)
 		b->layout = gw_image_layout(r->newest.resident->image);
 		gw_assembly_expect_claims(r->assembly, k->rank);
 	}
+	b->rules = r->newest.rules;
+	b->checkpoint = (struct gw_text){r->publisher->rules.checkpoint, strlen(r->publisher->rules.checkpoint)};
 	memcpy(b->run, r->newest.run, sizeof b->run);
 	memcpy(b->manifest, r->newest.resident->manifest.b, sizeof b->manifest);
 	k->state = GW_RANK_PUTTING;

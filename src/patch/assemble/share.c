@@ -86,6 +86,11 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	return 0;
 }
 
+const uint8_t *gw_share_old_bits(const struct gw_copy *c)
+{
+	return c->state == GW_COPY_EMPTY ? NULL : c->bits;
+}
+
 static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, size_t count)
 {
 	uint32_t *at = realloc(c->at, (c->changes + count) * sizeof *at);

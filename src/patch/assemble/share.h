@@ -32,6 +32,8 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 /* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more.
  * `unfilled` is the copy's memory if that has no bits yet, and otherwise NULL. */
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
+/* The copy's old bits, or NULL if it has none. */
+const uint8_t *gw_share_old_bits(const struct gw_copy *c);
 /* Notes how the part's new bits differ from the copy. `round` may be NULL. */
 int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,
 		     unsigned worker);

@@ -14,8 +14,10 @@ static int tell(struct args *a, const struct gw_project_options *opt, const stru
 {
 	int measured = r->distortion.signal > 0;
 	double error = measured ? sqrt(r->distortion.noise / r->distortion.signal) : 0;
-	char from[32], to[32];
+	char from[32], to[32], warning[GW_FINDINGS_TEXT];
 
+	if (gw_findings_warning(&r->findings, opt->rules, warning)[0])
+		(void)fprintf(stderr, "godwit project: warning: %s\n", warning);
 	if (arg_flag(a, "json"))
 		return print_json(json_pack("{s:s, s:o, s:o, s:o, s:o, s:o, s:o?}", "format", opt->format->name,
 					    "quantised", json_u64(r->quantised), "cast", json_u64(r->cast), "copied",
@@ -102,12 +104,15 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 	if (!err && arg_value(a, "like"))
 		err = gw_checkpoint_open_model(&like, a->fs, arg_value(a, "like"), &a->why);
 	opt->like = like;
+	opt->rules = like ? gw_rules_of(like) : 0;
 	if (!err)
 		err = restate(a, &restated, masters, opt);
 	if (!err)
 		err = check_skip(a, masters, opt->skip);
 	if (!err && !opt->format)
 		err = gw_project_format_of(&opt->format, like, masters, &a->why);
+	if (!err && (opt->skip || opt->leave)) /* The reference's quantization_config would be wrong. */
+		err = gw_format_find(&opt->format, opt->format->name, &a->why);
 	if (!err && keep)
 		err = gw_checkpoint_open_model(&old, a->fs, keep, &a->why);
 	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&

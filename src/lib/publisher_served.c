@@ -1,0 +1,65 @@
+/* Finds the served bits of a part that is about to be quantised, without asking the daemon. They need not be the newest
+ * ones, because they are kept only where they are right for the masters. */
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/utf8.h"
+#include "io/os/fs_os.h"
+#include "lib/publisher.h"
+
+void gw_put_take_rules(struct godwit_publisher *p, const struct gw_m_pub_begun *m)
+{
+	gw_put_close_checkpoint(p);
+	p->served = (struct gw_put_served){.rules = m->rules};
+	(void)snprintf(p->served.path, sizeof p->served.path, "%.*s", (int)m->checkpoint.n,
+		       m->checkpoint.n ? m->checkpoint.p : "");
+}
+
+const char *godwit_publisher_checkpoint(const struct godwit_publisher *p)
+{
+	return p->served.path[0] && access(p->info.checkpoint, R_OK) ? p->served.path : p->info.checkpoint;
+}
+
+void gw_put_close_checkpoint(struct godwit_publisher *p)
+{
+	gw_checkpoint_close(p->served.checkpoint);
+	p->served.checkpoint = NULL;
+}
+
+static const uint8_t *in_checkpoint(struct godwit_publisher *p, const struct gw_tensor *t)
+{
+	struct gw_put_served *s = &p->served;
+	const struct gw_tensor *saved;
+
+	if (!s->checkpoint && !s->is_unreadable)
+		s->is_unreadable =
+			gw_checkpoint_open_model(&s->checkpoint, gw_fs_os(), godwit_publisher_checkpoint(p), NULL) != 0;
+	saved = s->checkpoint ? gw_checkpoint_find(s->checkpoint, t->name) : NULL;
+	return saved && saved->dtype == t->dtype && saved->bytes == t->bytes ? saved->p : NULL;
+}
+
+const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_put_target *part, uint64_t offset,
+				  int *is_copy)
+{
+	const struct gw_tensor *t = &p->tensors[part->tensor].is;
+	const uint8_t *copy = gw_share_old_bits(part->copy), *whole = NULL;
+
+	if (!copy || p->flags & GODWIT_REWIND)
+		whole = in_checkpoint(p, t);
+	*is_copy = !whole;
+	p->served.is_unchecked |= !whole && !copy && p->served.rules & GW_RULES_UNSETTLED;
+	return whole ? whole + offset : copy;
+}
+
+void gw_put_note_findings(struct godwit_publisher *p)
+{
+	char text[GW_FINDINGS_TEXT], joined[sizeof text + 2 + sizeof p->note];
+	const char *warning = gw_findings_warning(&p->served.findings, p->served.rules, text);
+
+	if (!warning[0] && p->served.is_unchecked)
+		warning = "this rank cannot read the run's checkpoint, so it has not checked that its quantisation "
+			  "reproduces it; "
+			  "give every rank a copy as the option checkpoint";
+	(void)snprintf(joined, sizeof joined, "%s%s%s", warning, warning[0] && p->note[0] ? "; " : "", p->note);
+	(void)gw_utf8_clean(p->note, sizeof p->note, joined);
+}

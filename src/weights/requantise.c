@@ -1,0 +1,167 @@
+/* Quantises masters with regard to what is served for them, so that unchanged weights keep their bits. */
+#include <float.h>
+#include <math.h>
+#include <stdlib.h>
+
+#include "weights/quantise.h"
+
+enum { TRIAL_ELEMENTS = 1 << 14, SAMPLE_ELEMENTS = 128 };
+
+/* Whether a loader may have made x of that code and scale, in fp32, bf16 or F16. */
+static int is_dequantised(float x, float code, float scale)
+{
+	const float exact = code * scale, off = fabsf(x - exact);
+
+	if (gw_f32_bits(x) << 19 || off > fabsf(exact) / 64 + 0x1p-25f)
+		return off <= fabsf(exact) * 0x1p-22f; /* nvfp4's three factors may be multiplied in any order. */
+	return x == gw_bf16_value(exact) || x == gw_bf16_value(code * gw_bf16_value(scale)) ||
+	       x == gw_half_value(exact);
+}
+
+float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served, uint32_t rules,
+			   struct gw_findings *found)
+{
+	const float fresh = gw_quantise_global(peak, old), global = served ? gw_master_at(served, 4, 0) : fresh;
+
+	if (!(rules & (GW_RULES_UNSETTLED | GW_RULES_KEEP_GLOBAL)) || global == fresh || !isnormal(global) ||
+	    !is_dequantised(peak, 6, 448 * global))
+		return fresh;
+	found->trial |= GW_RULES_KEEP_GLOBAL;
+	return global;
+}
+
+/* Whether the group's masters are the served values, or within `slack` steps of them. */
+static int is_unchanged(const struct gw_matrix *m, uint64_t first_row, uint64_t group, uint64_t cols, float slack)
+{
+	const float scale = gw_quantise_scale(m, &m->served, first_row, group);
+	int is_exact = 1, has_code = 0;
+
+	for (uint64_t row = first_row; row < gw_min_u64(first_row + m->format->group_rows, m->size[0]); row++)
+		for (uint64_t i = group * cols; i < gw_min_u64((group + 1) * cols, m->size[1]); i++) {
+			const float x = gw_master_at(m->p, m->width, row * m->size[1] + i);
+			const float code = gw_quantise_code(m, &m->served, row, i);
+
+			has_code |= code != 0;
+			if (is_dequantised(x, code, scale))
+				continue;
+			if (!(fabsf(x - code * scale) < slack * fabsf(scale)))
+				return 0;
+			is_exact = 0;
+		}
+	return isfinite(scale) && (is_exact || has_code); /* The scale of a group of zeros is arbitrary. */
+}
+
+/* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1. */
+static inline int differs_in_signs(const uint8_t *a, const uint8_t *b, uint64_t bytes)
+{
+	const uint64_t bits = (gw_le64(a) ^ gw_le64(b)) | (gw_le64(a + bytes - 8) ^ gw_le64(b + bytes - 8));
+
+	return (bits != 0) & !(bits & 0x7777777777777777);
+}
+
+static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
+{
+	const struct gw_format *f = m->format;
+	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->served;
+	const uint64_t cols = f->group_cols ? f->group_cols : m->size[1], bytes = f->packed > 1 ? cols / 2 : cols;
+	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype), groups = made.pitch[1] / width;
+	const int is_e2m1 = f->packed == 2;
+
+	for (uint64_t row = 0; row < m->size[0]; row += f->group_rows, scales += made.pitch[1]) {
+		const uint8_t *old_values = old.p[0] + row * old.pitch[0],
+			      *old_scales = old.p[1] + row / f->group_rows * old.pitch[1];
+		uint8_t *out = values + row * made.pitch[0];
+
+		for (uint64_t g = 0, at = 0; g < groups; g++, at += bytes) {
+			int differs = is_e2m1 && differs_in_signs(out + at, old_values + at, bytes);
+
+			for (uint64_t i = g * width; i < (g + 1) * width; i++)
+				differs |= scales[i] ^ old_scales[i];
+			if (!differs || !is_unchanged(m, row, g, cols, slack))
+				continue;
+			memcpy(scales + g * width, old_scales + g * width, width);
+			for (uint64_t i = 0; i < gw_min_u64(f->group_rows, m->size[0] - row); i++)
+				memcpy(out + i * made.pitch[0] + at, old_values + i * old.pitch[0] + at,
+				       gw_min_u64(bytes, made.pitch[0] - at));
+		}
+	}
+}
+
+/* `values` and `scales` are only room. It works in pieces, because a wrong rule soon shows. */
+static int reproduces(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
+{
+	const uint64_t rows = gw_quantise_band_rows(m, TRIAL_ELEMENTS);
+	const struct gw_quantised made = gw_quantised_at(m, values, scales);
+
+	for (uint64_t first = 0; first < m->size[0]; first += rows) {
+		const struct gw_matrix band = gw_quantise_band(m, first, rows);
+
+		if (gw_quantise(gw_rounding_best(), &band, values, scales))
+			return 0;
+		keep_unchanged(&band, slack, values, scales);
+		for (unsigned k = 0; k < 2; k++)
+			for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < band.size[0]; i++)
+				if (memcmp(made.p[k] + i * made.pitch[k], band.served.p[k] + i * band.served.pitch[k],
+					   made.pitch[k]) != 0)
+					return 0;
+	}
+	return 1;
+}
+
+static uint32_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
+{
+	uint32_t trial = GW_RULES_UNSETTLED;
+
+	for (unsigned i = 0; gw_rule_at(i); i++) {
+		m.rules = 1u << i;
+		if (gw_rule_at(i)->scheme == m.format->scheme &&
+		    !(gw_rule_suits(gw_rule_at(i), m.format) && reproduces(&m, slack, values, scales)))
+			trial |= m.rules;
+	}
+	return trial;
+}
+
+/* The sample is the beginning of the middle row. */
+static void measure(const struct gw_matrix *m, struct gw_quantised made, struct gw_findings *found)
+{
+	const uint64_t row = m->size[0] / 2;
+	struct gw_matrix before = *m;
+
+	before.global = m->served.global ? gw_master_at(m->served.global, 4, 0) : m->global;
+	for (uint64_t i = 0; i < gw_min_u64(m->size[1], SAMPLE_ELEMENTS); i++) {
+		const uint64_t group = m->format->group_cols ? i / m->format->group_cols : 0;
+		const double x = gw_master_at(m->p, m->width, row * m->size[1] + i);
+		const double scale = gw_quantise_scale(&before, &m->served, row, group);
+		const double old = gw_quantise_code(m, &m->served, row, i), code = gw_quantise_code(m, &made, row, i);
+		const double served = old * scale, result = code * gw_quantise_scale(m, &made, row, group);
+
+		gw_findings_add(found, &(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
+							     (result - served) * (result - served), 1,
+							     fabs(x - code * scale) < fabs(x - served), code != old});
+	}
+	found->rule = gw_rule_for(m->rules, m->format);
+}
+
+int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *scales, struct gw_findings *found)
+{
+	struct gw_matrix m = *masters;
+	const int is_first = m.served.p[0] && m.rules & GW_RULES_UNSETTLED,
+		  is_foreign = (m.rules & GW_RULES_FOREIGN) != 0;
+	/* These rules would move dequantised weights to another grid after the smallest step. */
+	const float slack = is_foreign || gw_rule_for(m.rules, m.format)->top == 7.5f ? 0.125f : 0;
+	const uint32_t trial = is_first ? try_rules(m, slack, values, scales) : 0;
+	int err;
+
+	found->trial |= trial;
+	m.rules = gw_rules_settle(m.rules, trial);
+	err = gw_quantise(gw_rounding_best(), &m, values, scales);
+	if (err || !m.served.p[0])
+		return err;
+	if (is_first && is_foreign) /* The user hears at the start what training will bring about. */
+		measure(&m, gw_quantised_at(&m, values, scales), found);
+	if (m.rules)
+		keep_unchanged(&m, slack, values, scales);
+	if (!(is_first && is_foreign))
+		measure(&m, gw_quantised_at(&m, values, scales), found);
+	return 0;
+}

@@ -1,0 +1,254 @@
+#!/usr/bin/python3
+"""Checkpoints of other quantisers (proto/PROJECT.md, "Rules"). Unchanged weights give an empty patch by every route, trained ones
+get the checkpoint's rule, and another grid is never served in silence. `make check-quantisers` has the real quantisers."""
+import logging
+import logging.handlers
+import re
+import shutil
+import sys
+from functools import partial
+
+import numpy as np
+from common import TOP, main
+from fitting import Fitting
+from putting import check, from_afar, refused, together, trainer_host
+
+from godwit import Publisher
+
+sys.path.insert(0, str(TOP / "tests/py"))
+from project_ref import E2M1, E4M3, F, Tensor, bf16, floats, nearest
+from projecting import load, same, save
+
+MATRICES = {"l.q_proj.weight": (256, 512), "l.k_proj.weight": (128, 512)}
+STACK = {"l.experts.down_proj": (3, 256, 512)}
+WARNING = "does not reproduce the checkpoint"
+
+
+def rounded(x):
+    return floats(bf16(x))
+
+
+def peaks(x, rows, columns):
+    return abs(x).reshape(len(x) // rows, rows, -1, columns).max((1, 3))
+
+
+def spread(scales, x):
+    return scales.repeat(len(x) // len(scales), 0).repeat(x.shape[1] // scales.shape[1], 1)
+
+
+def nibbles(codes):
+    return np.ascontiguousarray(codes[:, ::2] + 16 * codes[:, 1::2], "u1")
+
+
+def power_of_two(x):
+    return F(2 ** np.ceil(np.log2(x.astype("f8"))))
+
+
+# Each quantiser returns the tensors of a weight, and their dequantised values.
+
+def int4(name, x, scale=lambda peak: peak * F(1 / 7), quotient=F, shape="I32", is_half=False):
+    s = scale(peaks(x, 1, 32))
+    codes, stored = np.rint(quotient(x / spread(s, x))).clip(-8, 7), Tensor("F16", s.astype("f2")) if is_half else bf16(s)
+    return {f"{name}_packed": Tensor("I32", nibbles(codes + 8).view("i4")), f"{name}_scale": stored,
+            f"{name}_shape": Tensor(shape, np.array(x.shape, f"int{shape[1:]}"))}, codes * spread(F(floats(stored)), x)
+
+
+def fp8(name, x, scale=lambda peak: peak / F(448), dtype="F32", suffix="weight_scale_inv"):
+    s = scale(peaks(x, 128, 128))
+    codes = nearest(x / spread(s, x), E4M3)
+    stored = {"F32": Tensor(dtype, s), "BF16": bf16(s), "F8_E8M0": Tensor(dtype, (s.view("u4") >> 23).astype("u1"))}[dtype]
+    return ({name: Tensor("F8_E4M3", codes | np.signbit(x).astype("u1") << 7), name.replace("weight", suffix): stored},
+            np.copysign(E4M3[codes], x) * spread(rounded(s) if dtype == "BF16" else s, x))
+
+
+def e2m1(x, s):
+    """Like some loaders, this drops the sign of a zero when it dequantises."""
+    codes = nearest(x / spread(s, x), E2M1)
+    return nibbles(codes + 8 * (x < 0)), np.copysign(E2M1[codes], x) * spread(s, x) + F(0)
+
+
+def gpt_oss(name, stack):
+    experts, columns, rows = stack.shape
+    x = stack.transpose(0, 2, 1).reshape(-1, columns)
+    codes, values = e2m1(x, s := power_of_two(peaks(x, 1, 32) / 6))
+    return ({f"{name}_blocks": Tensor("U8", codes.reshape(experts, rows, -1, 16)),
+             f"{name}_scales": Tensor("U8", (s.view("u4") >> 23).astype("u1").reshape(experts, rows, -1))},
+            values.reshape(experts, rows, -1).transpose(0, 2, 1).copy())
+
+
+def nvfp4(name, x):
+    g = abs(x).max() / F(2688)
+    s = nearest(peaks(x, 1, 16) / (F(6) * g), E4M3)
+    codes, values = e2m1(x, E4M3[s] * g)
+    return {name: Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s), f"{name}_scale_2": Tensor("F32", F([g]))}, values
+
+
+ue8m0 = partial(fp8, scale=lambda peak: power_of_two(peak / 448))
+by_division = partial(int4, scale=lambda peak: peak / F(7), shape="I64")
+by_seven_and_a_half = partial(int4, scale=lambda peak: rounded(peak / F(7.5)), quotient=rounded, shape="I64")
+QUANTISERS = {"Kimi": int4, "int4 by division": by_division, "int4 with F16 scales": partial(int4, is_half=True),
+              "peak / 7.5": by_seven_and_a_half, "DeepSeek-V3": fp8, "ue8m0": ue8m0, "Qwen": partial(fp8, dtype="BF16"),
+              "DeepSeek-V4": partial(ue8m0, dtype="F8_E8M0", suffix="scale"), "gpt-oss": gpt_oss, "unfused nvfp4": nvfp4}
+
+
+def masters(shapes=MATRICES):
+    """The first peak lies just above 448 times a power of two, so that its dequantised value would get half the scale."""
+    w = {name: F(np.random.default_rng(i).normal(0, 0.02, shape)) for i, (name, shape) in enumerate(shapes.items())}
+    next(iter(w.values())).flat[0] = 452 / 4096
+    return w
+
+
+def each(function, w):
+    return {name: function(x) for name, x in w.items()}
+
+
+def trained(w, size=2e-4):
+    return each(lambda x: rounded(x + F(np.random.default_rng(9).normal(0, size, x.shape))), w)
+
+
+def arrays(w):
+    return each(lambda x: bf16(x).array, w)
+
+
+class Rules(Fitting):
+    def __init__(self, host):
+        super().__init__(host)
+        self.log = logging.handlers.BufferingHandler(1 << 20)
+        logging.getLogger("godwit").addHandler(self.log)
+
+    def said(self):
+        text = "\n".join(record.getMessage() for record in self.log.buffer)
+        self.log.flush()
+        return text
+
+    def saved(self, w):
+        return save(self.host.lab.root, each(bf16, w))
+
+    def quantised(self, quantiser, w):
+        results = {name: quantiser(name, x) for name, x in w.items()}
+        tensors = {name: t for stored, _ in results.values() for name, t in stored.items()}
+        return save(self.host.lab.root, tensors), each(lambda result: result[1], results)
+
+    def start(self, quantiser, w):
+        base, values = self.quantised(quantiser, w)
+        self.publish(base, "--run-name", base.name)
+        return base, values
+
+    def in_halves(self, w, **options):
+        """The second rank is on another host."""
+        def put(rank, publisher):
+            with publisher, publisher.version() as v:
+                for name, x in w.items():
+                    v.put(name, bf16(x).array[..., 256 * rank:][..., :256], (*[0] * (x.ndim - 1), 256 * rank), peak=abs(rounded(x)).max())
+            return v.published.changed
+
+        return together([Publisher(rank=r, ranks=2, **options, **(from_afar(self.host) if r else {})) for r in range(2)], put)[0]
+
+    def follows(self, quantiser):
+        wide = masters(STACK if quantiser is gpt_oss else MATRICES)
+        base, values = self.start(quantiser, wide)
+        check(not self.in_halves(values), "the dequantised checkpoint gives a patch")
+        with Publisher() as p:
+            for given in values, arrays(values), each(np.float16, values):
+                check(not p.publish(given).changed, "the dequantised checkpoint gives a patch in a later version")
+        self.watch(self.saved(values))
+        self.is_newest(base)
+        same(load(self.project(self.saved(values), "--like", base)), load(base), "dequantised")
+
+        base, _ = self.start(quantiser, w := each(rounded, wide))
+        same(load(self.project(self.saved(w), "--like", base)), load(base), "original")
+        check(not self.in_halves(w), "the original masters give a patch")
+        for way in self.in_halves, lambda w: self.publish(self.saved(w)):
+            way(w := trained(w))
+            self.is_newest(self.quantised(quantiser, w)[0])
+        check("reproduce" not in (said := self.said()), said)
+
+    def the_rule_lasts(self):
+        """Only the masters can show this rule, which differs from Kimi's in how it breaks ties."""
+        base, _ = self.start(by_division, w := each(rounded, masters()))
+        self.publish(self.saved(w))
+        self.host.stop()
+        self.host.start()
+        for resume in lambda: None, lambda: self.publish(base, "--version", 0, "--rewind"):
+            resume()
+            self.in_halves(w := trained(w))
+            self.is_newest(self.quantised(by_division, w)[0])
+
+    def dequantised_weights_are_trained(self):
+        _, values = self.start(int4, masters())
+        with Publisher() as p:
+            for size in 1e-5, 1e-4, 1e-3, 1e-2:
+                p.publish(arrays(w := trained(values, size)))
+            self.is_newest(self.quantised(int4, w)[0])
+        _, values = self.start(by_seven_and_a_half, masters())
+        check(not self.in_halves(trained(values, 1e-5)), "a small step moved the weights to another grid")
+        check("reproduce" not in (said := self.said()), said)
+
+    def scales_are_kept(self):
+        for quantiser, shapes, name in (int4, MATRICES, "int4-g32"), (gpt_oss, STACK, "mxfp4"):
+            base, _ = self.start(quantiser, w := each(rounded, masters(shapes)))
+            with Publisher(project=name, keep_scales=True) as p:
+                check(not p.publish(arrays(w)).changed, "kept scales give a patch")
+                p.publish(arrays(w := trained(w)))
+                check(not p.publish(arrays(w)).changed, "kept scales give a patch after a step")
+
+    def an_unknown_grid_is_reported(self):
+        quantiser, w = partial(int4, scale=lambda peak: peak / F(6)), each(rounded, masters())
+        base, values = self.start(quantiser, w)
+        self.project(self.saved(w), "--like", base, says=[WARNING])
+        self.publish(self.saved(w), says=[WARNING, "own quantiser", "godwit project --to"])
+        self.start(quantiser, w)
+        check(not self.in_halves(values), "the dequantised checkpoint gives a patch")
+        check(re.search(rf"{WARNING}, and is (9|1[01])\.\d % off", said := self.said()), said)
+        own = self.quantised(quantiser, w := trained(w))[0]
+        Publisher().publish({name: t.array.astype("i8") if "shape" in name else t.array for name, t in load(own).items()})
+        self.is_newest(own)
+        fresh = self.project(self.saved(w), "--to", "int4-g32")
+        check(not Publisher("projected", checkpoint=fresh).publish(arrays(w)).changed, "the second remedy gives a patch")
+        check("reproduce" not in (said := self.said()), said)
+
+    def an_earlier_run_keeps_its_rule(self):
+        _, values = self.start(by_division, masters())
+        self.host.stop()
+        next(self.host.state.rglob("rules-*")).unlink()
+        self.host.start()
+        self.publish(self.saved(values), says=["peak / 7.5", WARNING])
+        self.is_newest(self.quantised(by_seven_and_a_half, each(rounded, values))[0])
+
+    def the_checkpoint_is_elsewhere(self):
+        for is_given in False, True:
+            base, values = self.start(ue8m0, masters())
+            moved = shutil.move(base, self.place())
+            done = Publisher(checkpoint=moved if is_given else None, **from_afar(self.host)).publish(values)
+            check(("option checkpoint" in self.said()) != is_given and not (is_given and done.changed), f"{is_given}: {done}")
+
+    def names_and_shapes(self):
+        base, values = self.start(int4, masters())
+        for wrapped in "module.l.", "_orig_mod.module.l.", "l._checkpoint_wrapped_module.", "_fsdp_wrapped_module.l._orig_mod.":
+            given = {name.replace("l.", wrapped): x for name, x in values.items()}
+            check(not Publisher().publish(given).changed, wrapped)
+        self.publish(self.saved(given))
+        self.is_newest(base)
+        q = values["l.q_proj.weight"]
+        for odd, words in (({"l.query.weight": q}, "closest is l.q_proj"), ({"l.q_proj.weight": q[:99]}, "[256, 512]")):
+            with refused(words, "checkpoint of a new run name"):
+                Publisher().publish(values | odd)
+            saved = self.saved(values | odd)
+            check(not Publisher(saved.name, checkpoint=saved).publish(values | odd).changed, "the remedy gives a patch")
+
+
+def test():
+    with trainer_host() as host:
+        story = Rules(host)
+        for name, quantiser in QUANTISERS.items():
+            story.follows(quantiser)
+            print(f"{name}: ok")
+        for part in (story.the_rule_lasts, story.dequantised_weights_are_trained, story.scales_are_kept,
+                     story.an_unknown_grid_is_reported, story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere,
+                     story.names_and_shapes):
+            part()
+            print(f"{part.__name__}: ok")
+
+
+if __name__ == "__main__":
+    main(test)
