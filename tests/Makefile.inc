@@ -107,7 +107,7 @@ tests_of_plain = $(filter-out tests/unit/% tests/chaos/% tests/crash/harm tests/
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
-	pool_continue pool_retries put_projected rented replays rewind small_disks stopping watch))
+	pool_continue pool_retries put_projected rented replays rewind rules small_disks stopping watch))
 SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.

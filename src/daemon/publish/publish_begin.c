@@ -309,7 +309,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		measure(p);
 		load_sources(p);
 		gw_takeover_load(p);
-		gw_run_rules_load(p);
+		err = gw_run_rules_load(p, why);
 	}
 	if (!err)
 		err = make_mirror(p, why);

@@ -17,16 +17,22 @@ static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_B
 	return name;
 }
 
-void gw_run_rules_load(struct gw_publisher *p)
+int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why)
 {
 	char name[SLOT_NAME_BYTES], found[sizeof magic];
 	struct gw_run_rules run = {0};
 	uint8_t *bytes;
 	struct gw_rd r;
 	size_t n;
+	const int err = gw_store_get(p->cfg.store, slot_name(p, name), &bytes, &n, NULL);
 
-	if (gw_store_get(p->cfg.store, slot_name(p, name), &bytes, &n, NULL))
-		return;
+	if (err == GW_ENOENT)
+		return 0;
+	if (err)
+		return gw_diag_set(why, err,
+				   "cannot read how the run is quantised (slot %s): %s; remove that slot's file, and "
+				   "begin a new run if the model is quantised",
+				   name, gw_err_text(err));
 	gw_rd_init(&r, bytes, n);
 	gw_rd_copy(&r, found, sizeof found);
 	while (!r.err && !memcmp(found, magic, sizeof magic)) {
@@ -37,6 +43,7 @@ void gw_run_rules_load(struct gw_publisher *p)
 			p->rules = run;
 	}
 	free(bytes);
+	return 0;
 }
 
 static int save(const struct gw_publisher *p, const struct gw_run_rules *next, struct gw_diag *why)

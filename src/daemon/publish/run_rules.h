@@ -16,7 +16,7 @@ struct gw_run_rules {
 };
 
 /* After the sources are loaded. A run of an earlier release has no rules. */
-void gw_run_rules_load(struct gw_publisher *p);
+int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why);
 /* Completes and stores those of a run that is about to begin. The caller adopts them once it has. */
 int gw_run_rules_prepare(const struct gw_publisher *p, struct gw_run_rules *next, const char *checkpoint,
 			 const char *run_name, struct gw_diag *why);
