@@ -18,6 +18,14 @@ EXEMPTIONS = [
     Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["def rotten_scratch", "def rotten_base"],
               "they damage the daemon's files for the base and the changes, which ranks now keep themselves"),
     Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["check(waited,"], "a put no longer has to wait for a slow daemon"),
+    Exemption("13b7fc0 e799bf64", "test_updates", ["def reload_that_fails"],
+              "it demands that the engine stop after a failed self-test, even if that has done no harm"),
+    Exemption("e799bf64", "test_updates", ["def out_of_memory"],
+              "running out of memory in the middle of a reload is now remembered, so that it cannot end every start"),
+    Exemption("13b7fc0", "test_updates", ["set(toy.LOADED) == wanted", "(len(IN_PLACE), len(BY_LOADER), 0)", "len(BY_LOADER) *"],
+              "two more kinds of layer are now patched in place"),
+    Exemption("1af9e97", "test_hooks", ["engine.init_process_group(", "rollout.receive_weights("],
+              "it lets verl start an engine of its own, which never got any weights and is now refused"),
 ]
 
 # These texts are replaced in the tests, because the same error now has other words.
@@ -29,9 +37,13 @@ REWORDED = {
         "rank 1 put b twice": "rank 1 sent b twice", "slices of a that overlap": "overlapping slices of a",
         "rank 1 gave up: ZeroDivisionError": "rank 1 aborted the version: ZeroDivisionError",
         "rank 1 began another version": "rank 1 and rank 0 disagree", "rank 1 is gone": "rank 1 disconnected",
-        "rank 0 is gone": "rank 0 disconnected", "rank 1 has not ended": "rank 1 has stopped sending", "the ring": "shared-memory buffer",
-        "a batch of rank 0": "a batch from rank 0", "under way": "is being published", "in the middle of b": "before it had sent all of b",
+        "rank 0 is gone": "rank 0 disconnected", "rank 1 has not ended": "rank 1 has stopped sending",
+        "the ring": "shared-memory buffer", "a batch of rank 0": "a batch from rank 0",
+        "under way": "is being published", "in the middle of b": "before it had sent all of b",
         "F16 [300, 400]": "I16 [300, 400]", "f2": "i2"},  # fp16 is now converted, so integers stand for a wrong dtype.
+    "test_hooks": {"never rewinds": "versions cannot go back"},
+    "test_plain": {"checkpoint folder": "godwit_engines.disk"},
+    "test_preparation": {"_on_gpu": "is_on_gpu"},  # It replaces a private function.
     "put_projected": {"does not fit": "does not match", "no weight in nvfp4": "no weights in the format nvfp4",
                       "cuts a group": "group that shares one scale", "needs the peak": "pass as peak",
                       "no finite peak": "is below the largest", "another peak": "a different peak"},

@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """Every public name of a released commit's Python packages still exists, and takes the same arguments. OLD names the commit.
 
-A name is public if its module lists it in __all__, or has no such list and defines it without an underscore. So are the methods, fields
-and attributes of such a class. The sources are only parsed, because importing them would need every framework and engine."""
+A name is public if its module lists it in __all__, or has no such list and defines it without an underscore. So are the methods,
+fields and attributes of such a class. The sources are only parsed, because importing them needs every framework and engine."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ from pathlib import Path
 from common import TOP, main
 from procs import Failed
 
-PACKAGES = ("contrib/python/godwit", "contrib/python/godwit_client.py", "contrib/trainers/godwit_trainers", "contrib/engines/godwit_engines")
+PACKAGES = ("contrib/python/godwit", "contrib/python/godwit_client.py", "contrib/trainers/godwit_trainers",
+            "contrib/engines/godwit_engines")
 EXEMPT = {
     **dict.fromkeys((f"godwit_engines.{name}" for name in (
-        "sglang_adapter.GodwitLoader.load_model", "vllm_adapter.GodwitWorker.model_runner", "vllm_adapter.GodwitWorker.reload_weights")),
-        "the class inherits it from the engine's"),
+        "sglang_adapter.GodwitLoader.load_model", "vllm_adapter.GodwitWorker.model_runner",
+        "vllm_adapter.GodwitWorker.reload_weights")), "the class inherits it from the engine's"),
     "godwit_engines.sglang_adapter.GodwitLoader.watched": "it held a model only while SGLang, which owns the loader, was loading",
 }
 REORDERED = ("godwit_engines.groups.Group", "godwit_engines.lineage.Root", "godwit_engines.lineage.Storage",

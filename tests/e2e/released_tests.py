@@ -26,8 +26,10 @@ OF_LIBRARY = [f"tests/e2e/{name}.py" for name in ("put", "put_bad", "put_project
 OF_LIBRARY += ["contrib/python/test_godwit.py", "contrib/engines/tests/test_plain.py"]
 WITHOUT_TORCH = [*OF_LIBRARY, "tests/e2e/engine.py", "tests/e2e/following.py",
                  "contrib/python/test_client.py", "contrib/python/test_openai.py"]
-WITH_TORCH = [f"contrib/trainers/tests/test_{name}.py" for name in ("hooks", "shares", "callback", "hub", "models", "vllm_backend", "megatron")]
-WITH_TORCH += [f"contrib/engines/tests/test_{name}.py" for name in ("recorder", "sharded", "updates", "probing", "preparation", "derived")]
+WITH_TORCH = [f"contrib/trainers/tests/test_{name}.py"
+              for name in ("hooks", "shares", "callback", "hub", "models", "vllm_backend", "megatron")]
+WITH_TORCH += [f"contrib/engines/tests/test_{name}.py"
+               for name in ("recorder", "sharded", "updates", "probing", "preparation", "derived")]
 FRAMEWORKS = {"test_hooks": ["venv-trainers"], "test_callback": ["venv-trainers"], "test_megatron": ["venv-megatron", "venv-trainers"]}
 
 
@@ -40,6 +42,17 @@ def leave_out(file: Path, text: str) -> None:
     first = found[0].body[0] if isinstance(found[0], ast.FunctionDef) else found[0]
     lines[first.lineno - 1:found[0].end_lineno] = [" " * first.col_offset + "pass"] + [""] * (found[0].end_lineno - first.lineno)
     file.write_text("\n".join(lines))
+
+
+def frameworks(commit: str, test: str) -> list[Path]:
+    """Returns a test's PYTHONPATH. Its mocks fit the TRL and the verl that its release has pinned, so those come first."""
+    paths = [BUILD / name for name in FRAMEWORKS.get(test, ())]
+    for pin in set(git("grep", "-hoE", r"\b(trl|verl)==[0-9.]*[0-9]", commit, "contrib/trainers").split()) if paths else ():
+        if not (paths[-1] / (info := f"{pin.replace('==', '-')}.dist-info")).exists():
+            paths.insert(0, BUILD / "older" / pin)
+            if not (paths[0] / info).exists():
+                subprocess.run([sys.argv[1], "-m", "pip", "install", "--quiet", "--no-deps", "--target", paths[0], pin], check=True)
+    return paths
 
 
 def passes(tree: Path, commit: str, test: str, packages: str) -> bool:
@@ -56,7 +69,7 @@ def passes(tree: Path, commit: str, test: str, packages: str) -> bool:
             for text in exemption.statements:
                 leave_out(tree / test, text)
     env = os.environ | {"top_srcdir": str(tree), "top_builddir": str(BUILD), "PYTHONDONTWRITEBYTECODE": "",
-                        "PYTHONPATH": ":".join(str(BUILD / path) for path in FRAMEWORKS.get(name, ()))}
+                        "PYTHONPATH": ":".join(map(str, frameworks(commit, name)))}
     log = BUILD / "older" / f"{commit[:8]}-{name}-{packages}.log"
     log.parent.mkdir(exist_ok=True)
     with log.open("w") as out:
