@@ -461,7 +461,8 @@ class Trainer:
     def begin_from_afar(self, checkpoint):
         (directory := self.new_directory()).mkdir()
         done = subprocess.run(["nsenter", "--net=/proc/1/ns/net", python_for(directory, TOP, BUILD), "-c",
-                               f"import godwit; assert godwit.Publisher('{self.run_name}', checkpoint='{checkpoint}', timeout=10).is_remote"],
+                               "from godwit import Publisher\n"
+                               f"assert Publisher('{self.run_name}', checkpoint='{checkpoint}', timeout=10).is_remote"],
                               env=self.machine.env | {"GODWIT_CLUSTER": self.fleet.cluster, "GODWIT_RUN": "/nowhere"},
                               capture_output=True, text=True, timeout=PATIENCE_S)
         if no_crash("a remote rank 0", done.returncode):

@@ -26,7 +26,8 @@ def tensors(path):
 
 def train(node: User, script: str, code: int = 0) -> str:
     env = node.env | environment_for(BUILD / ".libs/libgodwit.so.0") | {"PYTHONPATH": f"{TOP}/contrib/python:{TOP}/contrib/trainers"}
-    done = subprocess.run([sys.executable, "-c", PRELUDE + script], env=env, cwd=node.home, text=True, capture_output=True, check=False)
+    done = subprocess.run([sys.executable, "-c", PRELUDE + script], env=env, cwd=node.home, text=True, capture_output=True,
+                          check=False)
     assert done.returncode == code, done.stderr
     return done.stdout + done.stderr
 

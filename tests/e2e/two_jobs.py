@@ -43,7 +43,8 @@ class Story(Pooled):
     def update(self, job: str, *versions: int, status: int = 200, **more: object) -> str:
         for version in versions:
             shutil.rmtree(path := self.lab.root / job / f"step_{version}", ignore_errors=True)
-            reply = ask(self.port, json.dumps({"model_path": str(write(path, version)), **more}).encode(), path="/update_weights_from_disk")
+            reply = ask(self.port, json.dumps({"model_path": str(write(path, version)), **more}).encode(),
+                        path="/update_weights_from_disk")
             assert reply.status == status, (job, version, reply)
         return reply.body.decode()
 

@@ -139,7 +139,8 @@ class Caches:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
         names = self._modules if modules is None else self._modules.keys() & modules
         return [cache for name in names if not self._modules[name].is_unchanged()
-                for cache in self._modules[name].caches(name, lambda t: key_of(t) in self._known or key_of(t) in weights, self._scratch)]
+                for cache in self._modules[name].caches(name, lambda t: key_of(t) in self._known or key_of(t) in weights,
+                                                        self._scratch)]
 
     def drop(self, weights: Collection[int] = ()) -> None:
         for cache in self.find(weights):

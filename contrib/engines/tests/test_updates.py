@@ -204,7 +204,8 @@ def self_test_from_settings(work):
 
     does_damage = 0
     with mock.patch.object(toy.Net, "load", careless), mock.patch.object(toy.Session, "finish", finish), \
-            mock.patch("godwit_engines.selftest.SOCKET", str(work / "socket")), TestCase().assertRaisesRegex(Damaged, "failed the self-test"):
+            mock.patch("godwit_engines.selftest.SOCKET", str(work / "socket")), \
+            TestCase().assertRaisesRegex(Damaged, "failed the self-test"):
         toy.Engine(toy.checkpoint(work / "v0", kinds, 0), work / "socket", kinds)
 
 

@@ -86,7 +86,7 @@ class Ranks:
         has_cluster = options.get("cluster") or (not options.get("daemon") and os.environ.get("GODWIT_CLUSTER"))
         has_address = _exchange(bool(remote or has_cluster), group)
         if has_address[0] and not all(has_address):
-            raise ValueError(f"rank {has_address.index(False)} lacks GODWIT_CLUSTER or `remote`, which rank 0 has; give it to all ranks")
+            raise ValueError(f"rank {has_address.index(False)} lacks GODWIT_CLUSTER or `remote`, which rank 0 has; give it to all")
         # Scales can be kept only by ranks that see the daemon's copy of the model.
         reaches_all = all(has_address) and not options.get("keep_scales")
         self._publishing = [rank for rank, place in enumerate(places) if reaches_all or place == places[0]]

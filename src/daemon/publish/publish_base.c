@@ -209,7 +209,8 @@ int gw_base_diff_unloaded(struct gw_publish_job *j, const struct gw_checkpoint *
 	struct gw_chain_reader *r;
 	int err = open_base((struct loading){j->resident, &j->ws, j->base_in_file, why}, &j->chain);
 
-	if (!err && (gw_image_is_whole(b->image) || !gw_checkpoint_same_tensors(c, gw_image_checkpoint(b->image), j->ws.pool)))
+	if (!err &&
+	    (gw_image_is_whole(b->image) || !gw_checkpoint_same_tensors(c, gw_image_checkpoint(b->image), j->ws.pool)))
 		err = GW_EUNSUP;
 	if (!err)
 		err = gw_chain_open(&r, &j->chain, &j->ws, why);
@@ -218,7 +219,8 @@ int gw_base_diff_unloaded(struct gw_publish_job *j, const struct gw_checkpoint *
 	from = gw_chain_source(r);
 	opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	gw_divergence_observe(j->divergence, 0, &opt);
-	return gw_chain_close(r, gw_fold_to(c, from->patches, from->count, j->ws.fs, j->ws.pool, &opt, path, report, why));
+	return gw_chain_close(r,
+			      gw_fold_to(c, from->patches, from->count, j->ws.fs, j->ws.pool, &opt, path, report, why));
 }
 
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)

@@ -88,11 +88,12 @@ int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *r
 	t->saved.refused = req->has_version ? req->version : 1;
 	t->must_save = 1;
 	report(p, "the job whose run was replaced has sent another update, which was refused", 1);
-	return gw_diag_set(why, GW_EWRONGRUN,
-			   "another job has taken over the policy with the run '%s' since this job's version %llu, so the "
-			   "latest rollouts came from other weights. Give each job its own policy and pool. If this is the "
-			   "only job, run `godwit seed publish BASE --version 0 --rewind` and start it again",
-			   p->rec.run_name, (unsigned long long)t->saved.replaced.version);
+	return gw_diag_set(
+		why, GW_EWRONGRUN,
+		"another job has taken over the policy with the run '%s' since this job's version %llu, so the "
+		"latest rollouts came from other weights. Give each job its own policy and pool. If this is the "
+		"only job, run `godwit seed publish BASE --version 0 --rewind` and start it again",
+		p->rec.run_name, (unsigned long long)t->saved.replaced.version);
 }
 
 static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name)
@@ -111,7 +112,8 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 	if (evidence)
 		report(p, evidence, 1);
 	else if (is_renamed && writer > RANKS)
-		gw_publish_job_note(j, "this ends the run '%s', whose job can no longer update the pool", p->rec.run_name);
+		gw_publish_job_note(j, "this ends the run '%s', whose job can no longer update the pool",
+				    p->rec.run_name);
 	if (writer) {
 		t->saved.replaced = is_own ? (struct gw_job_trace){0} : t->saved.current;
 		t->saved.is_other_job = t->saved.refused = 0;

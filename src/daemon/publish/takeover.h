@@ -1,4 +1,5 @@
-/* Notices a job that takes over a policy which another still uses (proto/PUBLISH.md, "Two jobs"). It runs on the loop. */
+/* Notices a job that takes over a policy which another still uses (proto/PUBLISH.md, "Two jobs"). It runs on the loop.
+ */
 #ifndef GW_DAEMON_PUBLISH_TAKEOVER_H
 #define GW_DAEMON_PUBLISH_TAKEOVER_H
 

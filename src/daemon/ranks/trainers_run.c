@@ -19,8 +19,8 @@ static int has_begun(const struct gw_rank *k)
 	       (!k->run_name[0] || !strcmp(k->run_name, name) || (!name[0] && !k->checkpoint[0]));
 }
 
-/* The trainer that is publishing is neither idle nor waiting. Within a run, a later trainer may follow an earlier one that
- * was never closed, so only the earlier one's return counts. */
+/* The trainer that is publishing is neither idle nor waiting. Within a run, a later trainer may follow an earlier one
+ * that was never closed, so only the earlier one's return counts. */
 static int has_other_trainer(void *round, int is_run_replaced)
 {
 	const struct gw_round *r = round;
@@ -28,7 +28,8 @@ static int has_other_trainer(void *round, int is_run_replaced)
 	int found = 0;
 
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
-		if (k->round != r || k->rank || k->is_replaced || (k->state != GW_RANK_IDLE && k->state != GW_RANK_WAITING))
+		if (k->round != r || k->rank || k->is_replaced ||
+		    (k->state != GW_RANK_IDLE && k->state != GW_RANK_WAITING))
 			continue;
 		k->is_replaced = is_run_replaced && (k->begin.turn || k->checkpoint[0]);
 		/* Before its first version, a trainer knows no run's ID. The name keeps it out of another job's run. */
@@ -182,11 +183,12 @@ static void answer_without_copy(struct gw_rank *k, const char *problem)
 		continue_run(k, k->checkpoint[0] ? ", without checking the checkpoint, which is on another host" : "");
 		return;
 	}
-	(void)snprintf(text, sizeof text,
-		       "a run must begin with a checkpoint on the daemon's host, but %s %.200s; put the same files "
-		       "at that path on both hosts, or run `godwit seed publish MODEL --version %llu --rewind%s%s` there%s",
-		       problem, k->checkpoint, (unsigned long long)k->first_version, k->run_name[0] ? " --run-name " : "",
-		       k->run_name, k->rewinds ? " instead of rewind=True" : "");
+	(void)snprintf(
+		text, sizeof text,
+		"a run must begin with a checkpoint on the daemon's host, but %s %.200s; put the same files "
+		"at that path on both hosts, or run `godwit seed publish MODEL --version %llu --rewind%s%s` there%s",
+		problem, k->checkpoint, (unsigned long long)k->first_version, k->run_name[0] ? " --run-name " : "",
+		k->run_name, k->rewinds ? " instead of rewind=True" : "");
 	gw_rank_refuse(k, GW_EINVAL, text);
 }
 
@@ -230,7 +232,8 @@ void gw_rank_seed(struct gw_rank *k)
 	k->is_not_origin = k->is_not_origin && has_begun(k);
 	if (k->rank || (!has_begun(k) && !k->checkpoint[0])) {
 		welcome(k, "");
-	} else if (k->checkpoint[0] != '/' || (!k->local && sodium_is_zero(k->proof.weights, sizeof k->proof.weights))) {
+	} else if (k->checkpoint[0] != '/' ||
+		   (!k->local && sodium_is_zero(k->proof.weights, sizeof k->proof.weights))) {
 		answer_without_copy(k, "rank 0 is older than 0.4.0 or cannot itself read");
 	} else if (!r->seeding) {
 		r->seeder = k;

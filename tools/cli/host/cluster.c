@@ -56,8 +56,9 @@ int cluster_write(struct host *h, char path[PATH_MAX])
 			       gw_config_is_wildcard(c->pool_listen) ? h->cluster : host_of(name, c->pool_listen),
 			       port_of(c->pool_listen));
 	if (is_loopback(host_of(name, pool)) && !is_loopback(h->cluster))
-		(void)fprintf(stderr, "Warning: other nodes cannot reach the pool at %s. Give --cluster %s --pool %u.\n",
-			      pool, h->cluster, port_of(pool));
+		(void)fprintf(stderr,
+			      "Warning: other nodes cannot reach the pool at %s. Give --cluster %s --pool %u.\n", pool,
+			      h->cluster, port_of(pool));
 	err = read_as_hex(h->a, c->publish_secret, text.secret);
 	if (!err && c->pool_token_file[0])
 		err = read_as_hex(h->a, c->pool_token_file, text.token);

@@ -38,7 +38,8 @@ static const struct opt opts[] = {
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "first of the three ports to listen at, or the only one (default: 7601, or the next free ones)"},
 	{"cluster", "HOST[:PORT]", "where the trainer's nodes reach this host; writes the value for GODWIT_CLUSTER"},
-	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or this port of --cluster or loopback"},
+	{"pool", "ADDRESS",
+	 "offer one endpoint for all islands at this address, or this port of --cluster or loopback"},
 	{"pool-allow", "LIST", "client addresses and networks that may use the pool without a token"},
 	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
 	{"timeout", "S",
@@ -458,7 +459,8 @@ static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 	const char *name = arg_value(a, "name")	  ? arg_value(a, "name")
 			   : arg_flag(a, "relay") ? "relay"
 			   : arg_value(a, "via") || arg_value(a, "publish") || arg_value(a, "pool") ||
-					   arg_value(a, "pool-root") || arg_value(a, "pool-allow") || arg_value(a, "cluster")
+					   arg_value(a, "pool-root") || arg_value(a, "pool-allow") ||
+					   arg_value(a, "cluster")
 				   ? GW_HOME_TRAINER
 				   : NULL;
 	struct gw_home_hosts all;
@@ -586,13 +588,14 @@ static int report(struct up *u, json_t *relays)
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
 	if (arg_flag(h->a, "json"))
-		return print_result(u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?, s:o?}",
-						 "relay_tokens", relays, "name", h->name, "region", c->host_region,
-						 "policy", policy, "config", json_clean(h->config), "state",
-						 json_clean(c->host_state), "run", json_clean(c->host_run), "log",
-						 json_clean(h->log), "pid", daemon_pid(c->host_run), "started",
-						 u->started, "monitor", c->monitor_listen, "pool", c->pool_listen,
-						 "token", token[0] ? json_clean(token) : NULL, "cluster", cluster[0] ? json_clean(cluster) : NULL));
+		return print_result(
+			u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?, s:o?}",
+				     "relay_tokens", relays, "name", h->name, "region", c->host_region, "policy",
+				     policy, "config", json_clean(h->config), "state", json_clean(c->host_state), "run",
+				     json_clean(c->host_run), "log", json_clean(h->log), "pid", daemon_pid(c->host_run),
+				     "started", u->started, "monitor", c->monitor_listen, "pool", c->pool_listen,
+				     "token", token[0] ? json_clean(token) : NULL, "cluster",
+				     cluster[0] ? json_clean(cluster) : NULL));
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
 		     u->started ? "up" : "already up", c->host_region,
 		     c->network_relay	    ? "relays at"
@@ -607,7 +610,8 @@ static int report(struct up *u, json_t *relays)
 	base_status_print(&u->base_status, "  base           ", "  disk           ");
 	if (cluster[0])
 		(void)printf("\nGive the trainer's nodes this secret value, or the file's path if they can read it:\n\n"
-			     "    export GODWIT_CLUSTER=$(cat '%s')\n", cluster);
+			     "    export GODWIT_CLUSTER=$(cat '%s')\n",
+			     cluster);
 	if (!is_default)
 		(void)printf("\nThere are other hosts here, so give --name %s to reach this one.\n", h->name);
 	if (c->publish_policy[0])
