@@ -242,7 +242,8 @@ const char *godwit_engine_error(const struct godwit_engine *e);
  * A version is published when all ranks have ended it and every element was put; else all get the same error, which names
  * the rank or tensor. Any error of these calls gives the version up. The publisher stays usable: the next begin
  * connects again, also to a daemon that was restarted. Error -86 alone leaves open whether the version was published: put
- * it again under its number. If the daemon dies and comes back, the library sends the version again by itself.
+ * it again under its number. If the connection is lost, or the daemon dies and comes back, the library sends the version
+ * again by itself.
  */
 
 #define GODWIT_VERSION_NEXT UINT64_MAX
@@ -261,7 +262,7 @@ struct godwit_publisher_info {
 	uint32_t rank, ranks;   /* ranks 0 means 1 */
 	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
 	const char *project;    /* the format of `godwit project` that the checkpoint must have. NULL: whichever it has */
-	int keep_scales;        /* scales stay while they fit; only on the daemon's host */
+	int keep_scales;        /* scales stay while they fit */
 	const char *keep;       /* shell patterns, separated by commas: matching tensors that no rank puts keep their bits */
 	int progress;           /* rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second */
 	uint64_t flags;         /* GODWIT_REWIND: a run that has begun goes back to `checkpoint`, as `first_version` */
@@ -288,21 +289,25 @@ struct godwit_published {
 };
 
 int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publisher_info *info);
-/* A version that this rank has not ended is given up. One that it has ended is still published: this waits until the
- * rank's tiles are sent, but with several ranks for at most a second, and leaves the rest to a thread. NULL does nothing. */
+/* A version that this rank has not ended is given up. One that it has ended is still published, and an error that no call
+ * has returned is written to stderr. NULL does nothing. */
 void godwit_publisher_free(struct godwit_publisher *p);
 
 /* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does.
- * After the end, threads of the library encode and send this rank's tiles, for which all ranks must end the version.
- * exit(0) waits for that, and any other status for up to 10 s. If the process ends before that in another way, the version
- * is lost, which the other ranks, `godwit seed status` and `godwit health` report. */
+ * The end returns when the daemon has all of this rank's share, for which it needs no other rank. The process may then exit
+ * or be killed, and the version stands. */
 int godwit_publisher_connect(struct godwit_publisher *p);
 enum {
 	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */
 	GODWIT_REWIND = 2,  /* the trainer has resumed from this step: the run's later versions are abandoned */
+	/* The end returns at once, and threads encode the share. If the process is killed before godwit_publisher_wait has
+	 * returned 1, the version may be lost, which the other ranks, `godwit seed status` and `godwit health` report. */
+	GODWIT_BACKGROUND = 4,
 };
 int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags);
 int godwit_publisher_end(struct godwit_publisher *p);
+/* The same for a caller that handles signals meanwhile. Returns 1, an error, or 0 after timeout_ms. Call it again to wait on. */
+int godwit_publisher_end_within(struct godwit_publisher *p, int timeout_ms);
 /* 1 when the answer is in, 0 when it did not come in timeout_ms (-1: wait), or an error. */
 int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms);
 
@@ -329,7 +334,8 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
 /* Gives up the version; the other ranks are told the reason. A version that this rank has ended is still published, and
  * only its outcome is ignored: godwit_publisher_wait returns 1 at once, but the next connect or begin waits for it. */
 void godwit_publisher_abort(struct godwit_publisher *p, const char *reason);
-/* Waits for the ended versions of all publishers, as exit(status) does. Call it before _exit or exec. */
+/* Does what exit(status) does: hands over the ended versions of all publishers, and waits for the outcome of those that all
+ * ranks have ended. With a status other than 0, it waits for at most 10 s. */
 void godwit_before_exit(int status);
 
 /* Tensor i of the checkpoint, once a begin is answered and until the next; names rise, bits is NULL. NULL behind the last. */

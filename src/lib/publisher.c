@@ -8,6 +8,7 @@
 #include "base/num.h"
 #include "base/utf8.h"
 #include "io/os/clock.h"
+#include "io/os/fs_os.h"
 #include "io/os/home.h"
 
 #define CHOOSE_MESH "give a host's name as the option daemon, or its directory in GODWIT_RUN" GW_HOME_OR_STOP
@@ -58,6 +59,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->local = !p->info.secret[0];
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
+	p->made_ns = gw_clock_mono_ns();
 	p->writer.p = p->batch;
 	p->writer.send = gw_put_send_batch;
 	p->writer.ctx = p;
@@ -131,7 +133,7 @@ static int await_answer(struct godwit_publisher *p, int timeout_ms)
 	uint64_t began = gw_clock_mono_ns();
 	int err, waited;
 
-	if (gw_put_is_busy(p, timeout_ms)) {
+	if (gw_put_is_busy(p, p->watcher.done_fd, timeout_ms)) {
 		note_absence(p);
 		return 0;
 	}
@@ -183,8 +185,8 @@ int godwit_publisher_connect(struct godwit_publisher *p)
 
 	if (!err)
 		err = gw_put_choose_format(p);
-	/* The daemon may have been restarted since; a ping's answer may stand before that news. */
-	for (int i = 0; !err && p->channel && i < 2; i++) {
+	/* The daemon may have been restarted since; the answers to pings may stand before that news. */
+	for (int i = 0; !err && p->channel && i < 4; i++) {
 		if (gw_put_hear(p, 0))
 			gw_put_disconnect(p);
 		p->why.text[0] = 0;
@@ -205,6 +207,12 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 				   .maps_scales = p->info.keep_scales != 0};
 	int err = godwit_publisher_connect(p);
 
+	m.token = gw_fs_nonce(gw_fs_os()) | 1;
+	m.is_background = (flags & GODWIT_BACKGROUND) != 0;
+	/* Hooks use that flag, and divide replicas among the ranks. In other programs each rank may put the whole model. */
+	p->was_background |= m.is_background;
+	if (p->local)
+		m.sharing = p->was_shared || (p->info.ranks > 1 && !p->was_background) ? GW_SHARING_WANTED : GW_SHARING_POSSIBLE;
 	m.turn = ++p->turn; /* Also one that fails counts, as it does for the other ranks. */
 	if (!err && (p->state != GW_PUT_AWAY || !p->welcomed))
 		err = reach(p, GW_PUT_IDLE);
@@ -231,8 +239,14 @@ static int put_checked(struct godwit_publisher *p, const struct godwit_part *par
 
 int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count)
 {
-	int err = reach(p, GW_PUT_OPEN);
+	int err = p->version.stage == GW_STAGE_FILLING && p->watcher.is_running && p->pid == getpid()
+			  ? gw_put_keep_alive(p)
+			  : reach(p, GW_PUT_OPEN);
 
+	if (!err) {
+		p->why.text[0] = 0;
+		gw_put_watch(p);
+	}
 	for (size_t i = 0; !err && i < count; i++)
 		err = put_checked(p, parts ? parts[i] : NULL);
 	return outcome(p, err ? err : gw_put_release_bits(p));
@@ -243,7 +257,7 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 	return godwit_publisher_put_many(p, &part, 1);
 }
 
-int godwit_publisher_end(struct godwit_publisher *p)
+static int end_version(struct godwit_publisher *p)
 {
 	int err = reach(p, GW_PUT_OPEN);
 
@@ -252,7 +266,7 @@ int godwit_publisher_end(struct godwit_publisher *p)
 	if (!err)
 		err = gw_put_check_format(p);
 	p->version.stage = GW_STAGE_ENDED;
-	if (p->version.losses) /* The next daemon needs the memory. */
+	if (p->version.losses || !p->local) /* The next daemon needs the memory, or it is this rank's own. */
 		(void)gw_shm_unmap(&p->base);
 	if (!err && !p->progress.partial)
 		p->progress.previous_bytes = p->progress.put_bytes;
@@ -261,6 +275,40 @@ int godwit_publisher_end(struct godwit_publisher *p)
 	if (!err)
 		gw_put_watch(p);
 	return outcome(p, err);
+}
+
+/* A refusal comes from the next call, as for the other ranks. But nobody else could report a daemon that is gone. */
+static int await_receipt(struct godwit_publisher *p, int timeout_ms)
+{
+	int err = 0;
+
+	if (p->flags & GODWIT_BACKGROUND)
+		return 1;
+	if (gw_put_is_busy(p, p->watcher.sent_fd, timeout_ms)) {
+		note_absence(p);
+		return 0;
+	}
+	while (!p->watcher.is_running && !err && !p->version.is_received)
+		err = gw_put_step(p, -1);
+	if (p->watcher.err == GW_EUNREACH)
+		err = gw_put_unwatch(p);
+	return err ? outcome(p, err) : 1;
+}
+
+int godwit_publisher_end(struct godwit_publisher *p)
+{
+	int result = end_version(p);
+
+	if (!result)
+		result = await_receipt(p, -1);
+	return result < 0 ? result : 0;
+}
+
+int godwit_publisher_end_within(struct godwit_publisher *p, int timeout_ms)
+{
+	const int err = p->version.stage == GW_STAGE_ENDED ? 0 : end_version(p);
+
+	return err ? err : await_receipt(p, timeout_ms);
 }
 
 const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i)

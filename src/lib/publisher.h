@@ -24,6 +24,7 @@ enum gw_put_state {
 	GW_PUT_HELLO,
 	GW_PUT_BEGIN,
 	GW_PUT_LIST,
+	GW_PUT_READ,
 	GW_PUT_PAUSED, /* between two passes */
 	GW_PUT_END,
 	GW_PUT_AWAY,	 /* There is no connection, and the daemon is expected back. */
@@ -40,18 +41,25 @@ struct gw_put_version {
 	uint8_t base_manifest[32];
 	enum gw_batch_pass pass; /* on this connection */
 	int may_be_published; /* A daemon has been sent the last receipt. */
+	int is_shared, is_restoring; /* as in pub_begun */
+	int has_urged;	      /* on this connection */
+	int is_received;      /* This daemon has confirmed that it has the whole share, */
+	int has_all_ranks;    /* and that the others had ended the version too. */
+	uint64_t instance;    /* of the daemon that has last begun it */
 	int is_ignored;	      /* The caller has aborted after the end, and is not told the outcome. */
 	unsigned losses;      /* of connections on which it was begun */
 	struct gw_m_ctl_published answer; /* or its preview */
 	char note[256];
 };
 
-/* A thread that looks after the connection between two calls. Once a version is ended, it encodes and sends it, and runs
+/* A thread that looks after the connection while a version is open. Once that is ended, it encodes and sends it, and runs
  * until the answer. It changes nothing that the accessors of godwit.h read. */
 struct gw_put_watcher {
 	pthread_t thread;
-	int is_running, stop_fd, done_fd, err;
-	atomic_int must_stop, is_awaited;
+	int is_running, stop_fd, done_fd;
+	int sent_fd; /* It is signalled when the daemon has the share, or the thread is done. */
+	struct gw_diag why;
+	atomic_int err, must_stop, is_awaited, is_reported;
 	atomic_int is_sending; /* It counts among those that the process waits for at its exit. */
 	atomic_int is_last;    /* The thread and godwit_publisher_free both set it. Whichever comes second frees the publisher. */
 };
@@ -106,6 +114,8 @@ struct godwit_publisher {
 	pid_t pid;
 	int local, welcomed;
 	int daemon_rewinds; /* The daemon is new enough for GODWIT_REWIND. */
+	int daemon_knows_tokens;
+	int was_shared, was_background; /* the last version; any version */
 	int may_have_rewound; /* A version with that flag was ended without an answer, so the run's ID is not known. */
 	unsigned flags; /* of the version at hand */
 	struct gw_diag why;
@@ -114,7 +124,9 @@ struct godwit_publisher {
 	struct gw_channel *channel; /* NULL: none */
 	_Atomic enum gw_put_state state;
 	uint64_t pinged_ns; /* 0: no ping is out */
-	uint64_t polled_ns; /* when a put has last looked at the connection */
+	uint64_t made_ns;   /* when the publisher was made */
+	atomic_int has_put; /* since the last ping */
+	struct gw_m_pub_read reading;
 	uint64_t instance;  /* of the daemon that has last welcomed this rank */
 	uint64_t lost_ns;   /* since when the daemon is expected back, or 0 */
 	int lost_err;
@@ -126,7 +138,7 @@ struct godwit_publisher {
 	uint64_t sent, taken;	     /* batches of this version */
 	/* the base */
 	uint64_t base_id, layout, newest;
-	struct gw_shm base; /* mapped only to keep scales */
+	struct gw_shm base; /* to compare with, or to keep scales; on another host, private memory for those */
 	struct gw_share *share;
 	struct gw_arena list;
 	struct gw_put_tensor *tensors;
@@ -145,6 +157,18 @@ struct godwit_publisher {
 	struct gw_put_work *work;
 };
 
+/* The watcher has its own error text, because the caller may be putting meanwhile. */
+static inline struct gw_diag *gw_put_link_why(struct godwit_publisher *p)
+{
+	return p->watcher.is_running ? &p->watcher.why : &p->why;
+}
+
+/* Whether the base is the version that this rank has published last. */
+static inline int gw_put_follows_own_version(const struct godwit_publisher *p)
+{
+	return !memcmp(p->version.base_manifest, p->manifest, sizeof p->manifest);
+}
+
 /* --- publisher.c --- */
 void gw_put_send_abort(struct godwit_publisher *p, const char *reason, int is_fault);
 
@@ -160,21 +184,26 @@ int gw_put_hear(struct godwit_publisher *p, int timeout_ms);
 int gw_put_begin(struct godwit_publisher *p);
 /* The `send` of the publisher's writer. GW_EAGAIN if the connection is lost or the watcher must stop. */
 int gw_put_send_batch(void *publisher, struct gw_batch_writer *w);
+/* Call this when the last receipt is sent. */
+int gw_put_await_outcome(struct godwit_publisher *p);
+/* Copies those bytes of the daemon's base into p->base. */
+int gw_put_fetch(struct godwit_publisher *p, uint64_t offset, uint64_t bytes);
 /* Makes the answer that has come the publisher's result. */
 void gw_put_take_answer(struct godwit_publisher *p);
 
 /* --- publisher_resend.c --- */
 /* Sends the next pass of an ended version if that is due, and is otherwise gw_put_hear. */
 int gw_put_step(struct godwit_publisher *p, int timeout_ms);
-/* Tells the daemon now and then that this rank is still putting. */
+/* Has the watcher tell the daemon that this rank is still putting, and returns the error that it has met. */
 int gw_put_keep_alive(struct godwit_publisher *p);
 void gw_put_forget_version(struct godwit_publisher *p);
 /* The connection has failed, or could not be made. Returns whether to wait for the daemon. */
 int gw_put_expects_daemon(struct godwit_publisher *p, int err);
 /* Starts the watcher if a version is open or ended. */
 void gw_put_watch(struct godwit_publisher *p);
-/* Returns whether the watcher is still busy with an ended version after that time (-1: no limit). */
-int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms);
+/* Returns whether the watcher is still busy with an ended version after that time (-1: no limit). `fd` is its done_fd or
+ * its sent_fd. */
+int gw_put_is_busy(struct godwit_publisher *p, int fd, int timeout_ms);
 /* Returns whether the watcher is still busy with an ended version. It then frees the publisher when it is done. */
 int gw_put_leave_to_watcher(struct godwit_publisher *p);
 /* Stops it, and returns the error that it has met. */
@@ -192,6 +221,8 @@ uint32_t gw_put_slices(const struct gw_put_tensor *t, unsigned axis);
 int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out);
 /* Refuses a part that has another dtype or shape than `is`. */
 int gw_put_misfit(struct godwit_publisher *p, const struct godwit_part *is, const struct godwit_part *part);
+/* With keep_scales: makes sure that p->base has a slice of those scales, or with NULL all of them. */
+int gw_put_read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, const uint64_t *start, const uint64_t *shape);
 /* Queues such a part. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
 

@@ -21,11 +21,11 @@ static int give_up(struct godwit_publisher *p, int err)
 {
 	if (p->version.may_be_published)
 		return gw_diag_set(
-			&p->why, GW_EDOUBT,
+			gw_put_link_why(p), GW_EDOUBT,
 			"the daemon did not confirm that version %llu was published (%s); publish it again with the "
 			"same number",
 			(unsigned long long)p->result.version, gw_err_text(err));
-	return gw_diag_set(&p->why, GW_EUNREACH, "cannot communicate with the daemon at %s: %s%s",
+	return gw_diag_set(gw_put_link_why(p), GW_EUNREACH, "cannot communicate with the daemon at %s: %s%s",
 			   p->info.daemon, gw_err_text(err),
 			   p->state != GW_PUT_HELLO || p->version.losses ? ""
 			   : p->local		    ?
@@ -45,7 +45,7 @@ static void hang_up(struct godwit_publisher *p)
 		(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */
 	p->channel = NULL;
 	p->pinged_ns = 0;
-	p->is_broken = 0;
+	p->is_broken = p->version.has_urged = p->version.is_received = 0;
 }
 
 /* The connection failed, and the daemon did not say why. Returns 0 if the daemon is expected back. */
@@ -72,14 +72,23 @@ static int list_on(struct godwit_publisher *p)
 int gw_put_check_rewind(struct godwit_publisher *p)
 {
 	return p->daemon_rewinds ? 0
-				 : gw_diag_set(&p->why, GW_EVERSION,
+				 : gw_diag_set(gw_put_link_why(p), GW_EVERSION,
 					       "the daemon is too old to rewind a run; upgrade it, or choose a new run name");
 }
 
 int gw_put_begin(struct godwit_publisher *p)
 {
-	if (p->version.begin.rewind && gw_put_check_rewind(p))
+	struct gw_m_pub_begin *m = &p->version.begin;
+
+	if (m->rewind && gw_put_check_rewind(p))
 		return GW_EVERSION;
+	if (!p->daemon_knows_tokens && !p->local && p->info.keep_scales)
+		return gw_diag_set(gw_put_link_why(p), GW_EVERSION, "the daemon is too old to keep scales on another host; upgrade it");
+	/* An older daemon would keep an owner of tiles until all ranks have ended. */
+	if (!p->daemon_knows_tokens && p->info.ranks > 1 && !m->is_background)
+		m->owns_tiles = 0;
+	m->resumes = p->version.instance == p->instance;
+	m->age_ms = (gw_clock_mono_ns() - p->made_ns) / 1000000;
 	p->state = GW_PUT_BEGIN;
 	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_begin, .u.pub_begin = p->version.begin});
 }
@@ -88,20 +97,22 @@ static int answered(struct godwit_publisher *p)
 {
 	gw_share_end(p->share, 1, p->version.begin.partial);
 	gw_put_work_stop(p, 0);
+	p->version.is_received = 1;
 	p->state = GW_PUT_ANSWERED;
 	return 0;
 }
 
 /* A version that was begun on one base may have another number or meaning on the next.
- * A daemon that has lost only this connection has
- * already failed the version for all ranks. */
+ * An older daemon that has lost only this connection has already failed the version for all ranks. */
 static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m, int is_same_daemon)
 {
 	const struct gw_put_version *v = &p->version;
 
 	if (v->answer.is_preview && !memcmp(m->manifest, v->answer.manifest, sizeof m->manifest))
 		return answered(p);
-	if ((v->losses && is_same_daemon) ||
+	if (is_same_daemon && m->knows_tokens && v->instance == m->instance)
+		return gw_put_begin(p);
+	if ((v->losses && !m->knows_tokens && is_same_daemon) ||
 	    (v->stage != GW_STAGE_ASKED && memcmp(m->manifest, v->base_manifest, sizeof m->manifest)))
 		return give_up(p, p->lost_err);
 	return gw_put_begin(p);
@@ -114,6 +125,7 @@ static int welcomed(struct godwit_publisher *p, const struct gw_m_pub_welcome *m
 	p->instance = m->instance;
 	p->lost_ns = 0;
 	p->daemon_rewinds = m->knows_rewind;
+	p->daemon_knows_tokens = m->knows_tokens;
 	if (p->version.stage != GW_STAGE_NONE)
 		return resume_version(p, m, is_same_daemon);
 	if (!p->welcomed && p->info.flags & GODWIT_REWIND && gw_put_check_rewind(p))
@@ -133,15 +145,19 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 
 	p->sent = p->taken = p->writer.n = 0;
 	v->pass = GW_PASS_CLAIMS;
-	v->begin.owns_tiles = m->layout != 0;
+	v->instance = p->instance;
+	v->is_restoring = m->is_restoring;
+	v->begin.owns_tiles &= m->layout && !m->is_shared && !m->is_restoring;
+	v->begin.sharing = GW_SHARING_NEVER; /* If the version is sent again, it is sent in the same way. */
 	if (v->stage != GW_STAGE_ASKED) {
 		if (memcmp(m->manifest, v->base_manifest, sizeof m->manifest) || m->version != p->result.version ||
-		    (m->layout && m->layout != p->layout))
+		    (v->begin.owns_tiles && m->layout != p->layout) || (v->is_shared && m->is_restoring))
 			return give_up(p, p->lost_err);
 		p->state = GW_PUT_OPEN;
 		return 0;
 	}
 	gw_put_take_rules(p, m);
+	p->was_shared = v->is_shared = p->local && !v->begin.owns_tiles && !m->is_restoring;
 	err = gw_put_take_base(p, m, fd);
 	memcpy(v->base_manifest, m->manifest, sizeof m->manifest);
 	p->result = (struct godwit_published){.version = m->version};
@@ -162,6 +178,21 @@ static int take_old_bits(struct godwit_publisher *p, const struct gw_m_pub_old *
 	const int err = gw_share_take_old(p->share, m->records.p, m->records.n);
 
 	return err ? err : gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_taken});
+}
+
+static int take_scales(struct godwit_publisher *p, const struct gw_m_pub_old *m)
+{
+	if (m->records.n != p->reading.bytes)
+		return GW_EMALFORMED;
+	memcpy(p->base.p + p->reading.offset, m->records.p, m->records.n);
+	p->reading.offset += m->records.n;
+	p->state = GW_PUT_OPEN;
+	return 0;
+}
+
+static int is_resuming(const struct godwit_publisher *p)
+{
+	return p->state == GW_PUT_BEGIN && p->version.stage == GW_STAGE_ENDED;
 }
 
 static int proceed(struct godwit_publisher *p, const struct gw_m_pub_proceed *m)
@@ -190,7 +221,7 @@ void gw_put_take_answer(struct godwit_publisher *p)
 
 static int refused(struct godwit_publisher *p, const struct gw_m_ctl_reply *m)
 {
-	return gw_diag_set(&p->why, m->err < 0 && m->err > -1000 ? (int)m->err : GW_EIO, "%.*s", (int)m->text.n,
+	return gw_diag_set(gw_put_link_why(p), m->err < 0 && m->err > -1000 ? (int)m->err : GW_EIO, "%.*s", (int)m->text.n,
 			   m->text.n ? m->text.p : "");
 }
 
@@ -203,8 +234,14 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		return refused(p, &m->u.ctl_reply);
 	case GW_MSG_pub_ping:
 		p->pinged_ns = 0;
+		if (m->u.pub_ping.value && p->state == GW_PUT_END) {
+			p->version.is_received = 1;
+			p->version.has_all_ranks = m->u.pub_ping.has_all_ranks;
+		}
 		gw_put_progress_heard(p, &m->u.pub_ping);
 		return 0;
+	case GW_MSG_pub_receipt:
+		return is_resuming(p) ? gw_put_await_outcome(p) : GW_ESTATE;
 	case GW_MSG_pub_welcome:
 		return p->state == GW_PUT_HELLO ? welcomed(p, &m->u.pub_welcome) : GW_ESTATE;
 	case GW_MSG_pub_begun:
@@ -215,11 +252,13 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 	case GW_MSG_pub_taken:
 		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? 0 : GW_ESTATE;
 	case GW_MSG_pub_old:
+		if (p->state == GW_PUT_READ)
+			return take_scales(p, &m->u.pub_old);
 		return p->state == GW_PUT_PAUSED ? take_old_bits(p, &m->u.pub_old) : GW_ESTATE;
 	case GW_MSG_pub_proceed:
 		return p->state == GW_PUT_PAUSED ? proceed(p, &m->u.pub_proceed) : GW_ESTATE;
 	case GW_MSG_ctl_published:
-		return p->state == GW_PUT_END ? published(p, &m->u.ctl_published) : GW_ESTATE;
+		return p->state == GW_PUT_END || is_resuming(p) ? published(p, &m->u.ctl_published) : GW_ESTATE;
 	default:
 		return GW_EUNKNOWN;
 	}
@@ -229,12 +268,16 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 static int mind_silence(struct godwit_publisher *p)
 {
 	uint64_t now = gw_clock_mono_ns();
+	int is_idle;
 
 	if (p->pinged_ns)
 		return now - p->pinged_ns > gw_max_u64(p->info.timeout_ms, PATIENCE_MS) * 1000000 ? lost(p, GW_ETIMEOUT)
 												  : 0;
+	is_idle = p->version.stage == GW_STAGE_FILLING && !atomic_exchange(&p->has_put, 0);
+	if (is_idle && p->state == GW_PUT_OPEN && (p->local || !p->daemon_knows_tokens))
+		return 0; /* Only TCP needs traffic to show a reset, and an older daemon would take it for progress. */
 	p->pinged_ns = now;
-	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping});
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.is_idle = is_idle != 0});
 }
 
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms)
@@ -290,6 +333,31 @@ int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m)
 	return send_with(p, m, -1);
 }
 
+/* The daemon reads messages in order, so its answer to this ping confirms the whole share. */
+int gw_put_await_outcome(struct godwit_publisher *p)
+{
+	p->state = GW_PUT_END;
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.value = 1});
+}
+
+int gw_put_fetch(struct godwit_publisher *p, uint64_t offset, uint64_t bytes)
+{
+	int err = gw_put_unwatch(p);
+
+	for (p->reading.offset = offset; !err && p->reading.offset < offset + bytes;) {
+		if (p->state == GW_PUT_OPEN) {
+			p->state = GW_PUT_READ;
+			p->reading.bytes = (uint32_t)gw_min_u64(GW_OLD_BITS_MAX, offset + bytes - p->reading.offset);
+			err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_read, .u.pub_read = p->reading});
+		} else {
+			err = gw_put_hear(p, -1);
+		}
+	}
+	if (!err)
+		gw_put_watch(p);
+	return err;
+}
+
 int gw_put_send_batch(void *publisher, struct gw_batch_writer *w)
 {
 	struct godwit_publisher *p = publisher;
@@ -298,6 +366,8 @@ int gw_put_send_batch(void *publisher, struct gw_batch_writer *w)
 	int err = 0;
 
 	while (!err && p->state == GW_PUT_OPEN && !p->watcher.must_stop && p->sent - p->taken == GW_RING_SLOTS)
+		err = gw_put_hear(p, REDIAL_MS);
+	while (!err && p->state == GW_PUT_OPEN && p->is_broken) /* The daemon waits only briefly for this rank. */
 		err = gw_put_hear(p, REDIAL_MS);
 	if (err || p->state != GW_PUT_OPEN || p->watcher.must_stop)
 		return err ? err : GW_EAGAIN;
@@ -317,7 +387,7 @@ static int dial_local(struct godwit_publisher *p)
 	int fd, err;
 
 	if (p->ambiguous.text[0])
-		return gw_diag_set(&p->why, GW_EINVAL, "%s", p->ambiguous.text);
+		return gw_diag_set(gw_put_link_why(p), GW_EINVAL, "%s", p->ambiguous.text);
 	path = gw_path_join(p->info.daemon, "publish.sock");
 	err = path ? gw_seq_connect(path, &fd, NULL) : GW_ENOMEM;
 	free(path);
@@ -330,10 +400,10 @@ static int dial_remote(struct godwit_publisher *p)
 	enum { CONNECT_MS = 5000 };
 	struct gw_stream_address at[GW_STREAM_ADDRESSES_MAX];
 	size_t count;
-	int fd, err = gw_stream_addresses_of(at, GW_STREAM_ADDRESSES_MAX, &count, p->info.daemon, &p->why) ? GW_EINVAL : 0;
+	int fd, err = gw_stream_addresses_of(at, GW_STREAM_ADDRESSES_MAX, &count, p->info.daemon, gw_put_link_why(p)) ? GW_EINVAL : 0;
 
 	if (!err)
-		err = gw_channel_secret(&secret, gw_fs_os(), p->info.secret, &p->why);
+		err = gw_channel_secret(&secret, gw_fs_os(), p->info.secret, gw_put_link_why(p));
 	if (err)
 		return err;
 	err = count > 1 ? gw_stream_connect_any(&fd, at, count, CONNECT_MS, NULL) : gw_stream_connect(&fd, at);
@@ -378,12 +448,13 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .checkpoint = text(path ? path : given),
 				     .first_version = p->info.first_version,
 				     .keep = text(p->info.keep),
+				     .is_reconnecting = p->version.stage > GW_STAGE_ASKED,
 				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
 	memcpy(h->checkpoint_proof, &p->proof, sizeof p->proof);
 	if (h->rewind && !h->rank && !h->checkpoint.n)
-		err = gw_diag_set(&p->why, GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");
+		err = gw_diag_set(gw_put_link_why(p), GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");
 	else if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024 || h->keep.n > 1024)
-		err = gw_diag_set(&p->why, GW_EINVAL,
+		err = gw_diag_set(gw_put_link_why(p), GW_EINVAL,
 				  "policy and run names may have at most 64 bytes, and a checkpoint path "
 				  "and the keep patterns at most 1024");
 	else

@@ -164,14 +164,16 @@ static void slice_of(const struct weight *w, enum gw_stored which, uint64_t star
 	memcpy(shape, (uint64_t[]){1, w->m.size[0], w->m.size[1] / cols, cols / 2}, 4 * sizeof *shape);
 }
 
-static void find_old_scales(const struct godwit_publisher *p, struct weight *w)
+static int find_old_scales(struct godwit_publisher *p, struct weight *w)
 {
 	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
-	uint64_t at[2];
+	uint64_t at[4], shape[4];
 
 	(void)gw_format_shape(w->m.format, GW_STORED_SCALES, w->start, at);
 	w->m.old_pitch = gw_format_bytes(w->m.format, GW_STORED_SCALES, (uint64_t[]){1, w->whole[1]});
 	w->m.old = p->base.p + t->offset + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
+	slice_of(w, GW_STORED_SCALES, at, shape);
+	return gw_put_read_old(p, w->stored[GW_STORED_SCALES], at, shape);
 }
 
 /* --- putting them --- */
@@ -284,6 +286,8 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 					   "%s: a different peak was already given for the shared scale %s",
 					   own->is.name,
 					   f->globals[i]->is.name);
+	if (p->info.keep_scales && (err = gw_put_read_old(p, f->globals[0], NULL, NULL)))
+		return err;
 	own->peak = peak;
 	err = own->turn == p->turn
 		      ? 0
@@ -409,8 +413,8 @@ static int put_quantised(struct godwit_publisher *p, const struct godwit_part *p
 		err = place(p, part, &w);
 	if (err || !part->bytes)
 		return err;
-	if (p->info.keep_scales)
-		find_old_scales(p, &w);
+	if (p->info.keep_scales && (err = find_old_scales(p, &w)))
+		return err;
 	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
 }
 
@@ -503,9 +507,7 @@ int gw_put_check_format(struct godwit_publisher *p)
 
 int gw_put_choose_format(struct godwit_publisher *p)
 {
-	if (p->info.keep_scales && (!p->local || !p->info.project[0]))
-		return gw_diag_set(&p->why, GW_EINVAL,
-				   "keep_scales works only with project and on the daemon's host, because the scales "
-				   "are read from the base checkpoint there");
+	if (p->info.keep_scales && !p->info.project[0])
+		return gw_diag_set(&p->why, GW_EINVAL, "keep_scales works only with project");
 	return p->info.project[0] ? gw_format_find(&p->format, p->info.project, &p->why) : 0;
 }

@@ -31,16 +31,33 @@ static int begin_list(struct godwit_publisher *p, uint32_t count, uint64_t layou
 	return 0;
 }
 
+/* Only the pages of this rank's scales are ever touched. */
+static int reserve_base(struct godwit_publisher *p, uint64_t bytes)
+{
+	void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+
+	if (memory == MAP_FAILED)
+		return GW_ENOMEM;
+	(void)madvise(memory, bytes, MADV_NOHUGEPAGE);
+	p->base = (struct gw_shm){.p = memory, .n = bytes};
+	return 0;
+}
+
 /* The copies outlive the daemon and its base, as long as the tensors stay the same. */
 int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd)
 {
 	const uint64_t layout = m->layout ? m->layout : m->base;
-	const int err = p->share && layout == p->layout ? 0 : begin_list(p, m->tensors, layout);
+	const int needs_base = p->info.keep_scales || p->version.is_shared;
+	int err = p->share && layout == p->layout ? 0 : begin_list(p, m->tensors, layout);
 
-	if (m->base != p->base_id)
+	if (m->base != p->base_id || !needs_base)
 		(void)gw_shm_unmap(&p->base);
 	p->base_id = m->base;
-	return err || !p->info.keep_scales || p->base.p || !m->base_bytes ? err : gw_shm_map(fd, m->base_bytes, 0, &p->base);
+	if (!err && needs_base && !p->base.p && m->base_bytes)
+		err = p->local ? gw_shm_map(fd, m->base_bytes, 0, &p->base) : reserve_base(p, m->base_bytes);
+	if (!err)
+		gw_share_use_base(p->share, p->version.is_shared ? p->base.p : NULL, p->base.n);
+	return err;
 }
 
 static int take_tensor(struct godwit_publisher *p, const struct gw_r_pub_tensor *row, struct gw_put_tensor *out)
@@ -190,6 +207,22 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	if (!err && unfilled && part->bytes >= GW_COPY_LARGE_BYTES)
 		(void)madvise(unfilled, part->bytes, MADV_HUGEPAGE);
 	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
+}
+
+int gw_put_read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, const uint64_t *start, const uint64_t *shape)
+{
+	const struct godwit_part slice = {.dims = t->is.rank, .shape = start ? shape : t->is.shape, .start = start};
+	const unsigned width = gw_dtype_width((enum gw_dtype)t->is.dtype);
+	struct gw_box box;
+	uint64_t first, run;
+	const int err = box_of(&box, &t->is, &slice);
+
+	if (err || p->local || !box.elements ||
+	    (gw_put_follows_own_version(p) &&
+	     gw_share_read_published(p->share, (uint32_t)(t - p->tensors), &box, p->base.p + t->is.offset)))
+		return err;
+	first = gw_box_element(&box, 0, &run);
+	return gw_put_fetch(p, t->is.offset + first * width, (gw_box_element(&box, box.elements - 1, &run) + 1 - first) * width);
 }
 
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)

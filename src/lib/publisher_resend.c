@@ -19,10 +19,12 @@ enum {
 	UNSUPERVISED_MS = 15000, /* for a service manager, or for a restart by `godwit up` */
 	LOSSES_MAX = 8,		 /* The version itself may be what ends the daemon. */
 	RETRY_MS = 100,
-	EXIT_MS = 10000,     /* A process that has failed must go, even if other ranks never end the version. */
+	EXIT_MS = 10000,     /* A process that has failed must go, even if the daemon does not answer. */
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
-	FREE_MS = 1000,	     /* The caller itself may have yet to end the version on another rank. */
 };
+
+/* The watchers that the process waits for at its exit, and whether it is exiting. */
+static atomic_int senders, is_exiting;
 
 /* The checkpoint is only a guess, so one that cannot be read is no error. */
 static int claim(struct godwit_publisher *p)
@@ -33,7 +35,7 @@ static int claim(struct godwit_publisher *p)
 	if (p->info.checkpoint[0] && gw_share_has_new_parts(p->share) &&
 	    gw_checkpoint_open(&checkpoint, gw_fs_os(), p->info.checkpoint, NULL))
 		checkpoint = NULL;
-	err = gw_share_claim(p->share, checkpoint, &p->writer, &p->why);
+	err = gw_share_claim(p->share, checkpoint, &p->writer, gw_put_link_why(p));
 	gw_checkpoint_close(checkpoint);
 	return err;
 }
@@ -43,8 +45,8 @@ static int write_pass(struct godwit_publisher *p)
 	const struct gw_put_version *v = &p->version;
 
 	if (!v->begin.owns_tiles)
-		return gw_share_send_plain(p->share, !memcmp(v->base_manifest, p->manifest, sizeof p->manifest),
-					   &p->writer, &p->why);
+		return gw_share_send_plain(p->share, gw_put_follows_own_version(p) && !v->is_restoring,
+					   &p->writer, gw_put_link_why(p));
 	if (v->pass == GW_PASS_CLAIMS)
 		return claim(p);
 	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &p->writer)
@@ -56,19 +58,32 @@ static int is_pass_due(const struct godwit_publisher *p)
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
 }
 
-/* A socket that is closed with answers unread is reset, which may discard the last batches. */
-static int has_more_to_send(const struct godwit_publisher *p)
+/* The last rank to leave waits for the outcome, so that a job's versions are published when it has ended. */
+static int holds_exit(const struct godwit_publisher *p)
 {
-	return p->version.stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
-	       (p->state != GW_PUT_END || p->taken < p->sent);
+	const struct gw_put_version *v = &p->version;
+
+	return v->stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
+	       (!v->is_received || v->has_all_ranks || p->info.ranks == 1);
+}
+
+static int must_urge(const struct godwit_publisher *p)
+{
+	return p->state == GW_PUT_PAUSED && !p->version.has_urged &&
+	       (!p->version.begin.is_background || is_exiting || p->watcher.is_last);
 }
 
 int gw_put_step(struct godwit_publisher *p, int timeout_ms)
 {
 	struct gw_put_version *v = &p->version;
 	const int is_last = !v->begin.owns_tiles || v->pass == GW_PASS_BODIES;
+	struct gw_msg m = {.type = GW_MSG_pub_receipt};
 	int err;
 
+	if (must_urge(p)) {
+		v->has_urged = 1;
+		return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.is_urgent = 1});
+	}
 	if (!is_pass_due(p))
 		return gw_put_hear(p, timeout_ms);
 	err = write_pass(p);
@@ -76,23 +91,20 @@ int gw_put_step(struct godwit_publisher *p, int timeout_ms)
 		err = gw_batch_flush(&p->writer);
 	if (err)
 		return err == GW_EAGAIN && (p->state != GW_PUT_OPEN || p->watcher.must_stop) ? 0 : err;
-	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt = {p->sent, p->served.findings.trial}});
+	m.u.pub_receipt.trial = p->served.findings.trial;
+	m.u.pub_receipt.batches = p->sent;
+	m.u.pub_receipt.is_current = gw_put_follows_own_version(p) && gw_share_is_current(p->share);
+	err = gw_put_send(p, &m);
 	v->may_be_published |= is_last && !err && !p->is_broken;
-	p->state = is_last ? GW_PUT_END : GW_PUT_PAUSED;
-	return err;
+	p->state = GW_PUT_PAUSED;
+	return !err && is_last ? gw_put_await_outcome(p) : err;
 }
 
 /* Without a daemon the rank goes on, since others may wait for it in a collective. */
 int gw_put_keep_alive(struct godwit_publisher *p)
 {
-	const uint64_t now_ns = gw_clock_mono_ns();
-	int err;
-
-	if (p->state != GW_PUT_OPEN || now_ns - p->polled_ns < (uint64_t)RETRY_MS * 1000000)
-		return 0;
-	p->polled_ns = now_ns;
-	err = p->pinged_ns ? gw_put_hear(p, 0) : 0;
-	return err || p->state != GW_PUT_OPEN ? err : gw_put_hear(p, 0);
+	p->has_put = 1;
+	return p->watcher.err ? gw_put_unwatch(p) : 0;
 }
 
 void gw_put_forget_version(struct godwit_publisher *p)
@@ -124,14 +136,14 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 		p->lost_err = err;
 		p->version.losses += p->version.stage != GW_STAGE_NONE && p->state != GW_PUT_HELLO;
 	}
+	/* A rank that is still putting does not need the daemon yet. */
+	if (p->version.stage == GW_STAGE_FILLING && p->watcher.is_running)
+		p->lost_ns = now_ns;
 	return (err == GW_ECLOSED || err == GW_EUNREACH || err == GW_ENOENT || err == GW_ETRUNC) &&
 	       p->version.losses <= LOSSES_MAX && now_ns - p->lost_ns < patience_ms(p) * 1000000;
 }
 
 /* --- The watcher. One rank may wait for the answer while the others train, or wait for it in a collective. --- */
-
-/* A program may exit once it has ended a version, but the version still needs that rank's tiles. */
-static atomic_int senders, is_exiting;
 
 static void forget_senders(void)
 {
@@ -147,7 +159,7 @@ void godwit_before_exit(int status)
 	while (senders && gw_clock_mono_ns() < deadline_ns)
 		(void)poll(NULL, 0, 1);
 	if (senders)
-		(void)fputs("godwit: the last version is lost, because the process exits before it was sent\n", stderr);
+		(void)fputs("godwit: the last version may be lost, because the process exits before the daemon has answered\n", stderr);
 }
 
 static void await_senders(int status, void *arg)
@@ -173,40 +185,59 @@ static void close_watcher(struct gw_put_watcher *w)
 {
 	gw_seq_close_fds(&w->stop_fd, 1);
 	gw_seq_close_fds(&w->done_fd, 1);
+	gw_seq_close_fds(&w->sent_fd, 1);
 	*w = (struct gw_put_watcher){0};
+}
+
+/* No call is left that could return the error. */
+static void report_failure(struct godwit_publisher *p)
+{
+	if (p->watcher.err && p->version.stage == GW_STAGE_ENDED && !p->version.is_ignored && !atomic_exchange(&p->watcher.is_reported, 1))
+		(void)fprintf(stderr, "godwit: version %llu was not published: %s\n", (unsigned long long)p->result.version,
+			      p->watcher.why.text);
+}
+
+static int next_step_ms(const struct godwit_publisher *p)
+{
+	const int is_filling = p->version.stage == GW_STAGE_FILLING;
+
+	if (is_pass_due(p) || must_urge(p))
+		return 0;
+	if (!p->channel && is_filling && p->local && p->info.ranks == 1) /* Nobody waits for it to connect again. */
+		return -1;
+	return !p->channel || is_filling || p->watcher.is_awaited ? RETRY_MS : IDLE_PING_MS;
 }
 
 static void *watch(void *arg)
 {
 	struct godwit_publisher *p = arg;
 	struct gw_put_watcher *w = &p->watcher;
+	int err = 0;
 
-	while (!w->err && p->state != GW_PUT_ANSWERED) {
-		const int is_filling = p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_FILLING;
-		const int wait_ms = is_filling			   ? -1
-				    : is_pass_due(p)		   ? 0
-				    : p->channel && !w->is_awaited ? IDLE_PING_MS
-								   : RETRY_MS;
+	while (!err && p->state != GW_PUT_ANSWERED) {
 		struct pollfd fds[] = {
 			{.fd = w->stop_fd, .events = POLLIN},
-			{.fd = p->channel ? gw_channel_fd(p->channel) : -1, .events = is_filling ? POLLRDHUP : POLLIN},
+			{.fd = p->channel ? gw_channel_fd(p->channel) : -1, .events = POLLIN},
 		};
 
-		if (poll(fds, 2, wait_ms) > 0 && fds[0].revents)
+		if (poll(fds, 2, next_step_ms(p)) > 0 && fds[0].revents)
 			break;
-		w->err = gw_put_step(p, 0);
-		set_sending(w, has_more_to_send(p));
+		err = gw_put_step(p, 0);
+		set_sending(w, holds_exit(p));
+		if (p->version.is_received)
+			(void)eventfd_write(w->sent_fd, 1);
 	}
-	if (w->err) {
-		const char *reason = p->why.text[0] ? p->why.text : gw_err_text(w->err);
-
-		gw_put_send_abort(p, reason, 1); /* The other ranks must not wait for this one's next call. */
-		if (w->is_last || is_exiting)	 /* No call is left that could return the error. */
-			(void)fprintf(stderr, "godwit: publishing the last version failed: %s\n", reason);
+	if (err) {
+		w->err = gw_diag_set(&w->why, err, "%s", gw_err_text(err));
+		gw_put_send_abort(p, w->why.text, 1); /* The other ranks must not wait for this one's next call. */
 	}
+	if (is_exiting || w->is_last)
+		report_failure(p);
 	set_sending(w, 0);
+	(void)eventfd_write(w->sent_fd, 1);
 	(void)eventfd_write(w->done_fd, 1);
 	if (atomic_exchange(&w->is_last, 1)) {
+		report_failure(p);
 		close_watcher(w);
 		godwit_publisher_free(p);
 	}
@@ -222,18 +253,19 @@ void gw_put_watch(struct godwit_publisher *p)
 		return;
 	w->stop_fd = eventfd(0, EFD_CLOEXEC);
 	w->done_fd = eventfd(0, EFD_CLOEXEC);
+	w->sent_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
-	set_sending(w, has_more_to_send(p));
-	if (w->stop_fd < 0 || w->done_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
+	set_sending(w, holds_exit(p));
+	if (w->stop_fd < 0 || w->done_fd < 0 || w->sent_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
 		set_sending(w, 0);
 		close_watcher(w);
 	}
 }
 
-int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms)
+int gw_put_is_busy(struct godwit_publisher *p, int fd, int timeout_ms)
 {
 	struct gw_put_watcher *w = &p->watcher;
-	struct pollfd done = {.fd = w->done_fd, .events = POLLIN};
+	struct pollfd done = {.fd = fd, .events = POLLIN};
 	int ready;
 
 	if (!w->is_running || p->version.stage != GW_STAGE_ENDED || p->pid != getpid())
@@ -246,19 +278,17 @@ int gw_put_is_busy(struct godwit_publisher *p, int timeout_ms)
 	return ready <= 0;
 }
 
-/* The caller may go on to _exit, so the tiles are sent first where that cannot hang. */
 int gw_put_leave_to_watcher(struct godwit_publisher *p)
 {
 	struct gw_put_watcher *w = &p->watcher;
 	const pthread_t thread = w->thread;
-	const uint64_t deadline_ns = p->info.ranks > 1 ? gw_clock_mono_ns() + (uint64_t)FREE_MS * 1000000 : UINT64_MAX;
 
-	do {
-		if (!gw_put_is_busy(p, RETRY_MS))
-			return 0;
-	} while (w->is_sending && p->state != GW_PUT_AWAY && gw_clock_mono_ns() < deadline_ns);
-	if (atomic_exchange(&w->is_last, 1))
+	if (!w->is_running || p->version.stage != GW_STAGE_ENDED || p->pid != getpid())
 		return 0;
+	if (atomic_exchange(&w->is_last, 1)) {
+		report_failure(p);
+		return 0;
+	}
 	(void)pthread_detach(thread);
 	return 1;
 }
@@ -274,6 +304,8 @@ int gw_put_unwatch(struct godwit_publisher *p)
 	if (p->pid == getpid() && !eventfd_write(w->stop_fd, 1)) /* A child of fork has no such thread. */
 		(void)pthread_join(w->thread, NULL);
 	err = w->err;
+	if (err)
+		(void)gw_diag_set(&p->why, err, "%s", w->why.text);
 	close_watcher(w);
 	return err;
 }

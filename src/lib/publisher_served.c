@@ -44,8 +44,10 @@ const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_pu
 	const struct gw_tensor *t = &p->tensors[part->tensor].is;
 	const uint8_t *copy = gw_share_old_bits(part->copy), *whole = NULL;
 
-	if (!copy || p->flags & GODWIT_REWIND)
+	if ((!copy && !p->version.is_shared) || p->flags & GODWIT_REWIND)
 		whole = in_checkpoint(p, t);
+	if (!whole && p->version.is_shared)
+		whole = p->base.p + t->offset;
 	*is_copy = !whole;
 	p->served.is_unchecked |= !whole && !copy && p->served.rules & GW_RULES_UNSETTLED;
 	return whole ? whole + offset : copy;

@@ -82,7 +82,7 @@ class Trainer:
 
 def publish(p: Publisher, t: Trainer, hearer: Host) -> Figures:
     began = time.perf_counter()
-    with p.version(wait=False) as v:
+    with p.version(wait=False, background=True) as v:
         opened = time.perf_counter()
         v.put_all(t.now)
         put = time.perf_counter()

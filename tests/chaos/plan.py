@@ -29,7 +29,7 @@ BACKGROUND = "background work"
 SLICE_WAYS = ("local ranks", "remote ranks")
 FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128")
 LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
-RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks")
+RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks", "reset rank", "leaving ranks")
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
@@ -148,7 +148,7 @@ def draw_model_and_ranks(rng: random.Random, options: set[str], training: list[E
         options -= set(SLICE_OPTIONS)
     if "quantised" in options:
         options.add(rng.choice(FORMATS))
-    if "quantised" not in options or options.isdisjoint(("local ranks", "trainer hook")):
+    if "quantised" not in options or options.isdisjoint(RANK_WAYS):
         options.discard("kept scales")
     of_slices = [event for event in training if event.target in SLICE_WAYS]
     return [Event(before.at_s + 0.002, what, before.target) for what in (*RANK_EVENTS, "held anchor") if what in options

@@ -6,9 +6,11 @@ With the file it publishes through godwit_trainers, which needs PyTorch.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
+import socket
 import sys
 import time
 from pathlib import Path
@@ -18,6 +20,15 @@ import numpy as np
 from godwit.demo.model import list_tensors
 
 RANK, RANKS, OPTIONS = int(sys.argv[1]), int(sys.argv[2]), json.loads(sys.argv[3])
+
+
+def cut_connections():
+    for descriptor in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            if os.readlink(f"/proc/self/fd/{descriptor}").startswith("socket:"):
+                with socket.socket(fileno=os.dup(int(descriptor))) as connection:
+                    if connection.family != socket.AF_UNIX:
+                        connection.shutdown(socket.SHUT_RDWR)
 
 
 class Slices:
@@ -72,7 +83,11 @@ for line in sys.stdin:
     try:
         trainer = trainer or (Replicas if len(sys.argv) > 4 else Slices)()
         tensors = read(order["directory"], order["names"][RANK])
-        trainer.hand_over(tensors, order, partial=order["partial"], rewind=order["rewind"])
+        trainer.hand_over(tensors, order, partial=order["partial"], rewind=order["rewind"], **order["flags"])
+        if order["then"] == "die":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if order["then"] == "reset":
+            cut_connections()
         if order["then"] != "wait":  # The next step of training overwrites the weights.
             for bits in tensors.values():
                 bits[...] = 0

@@ -128,7 +128,6 @@ class Ranks:
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=(directory / f"rank-{rank}.log").open("w")))
 
     def order(self, **order):
-        """A script that ends with the status 0 has been told that its last step is published."""
         for process in self.processes:
             print(json.dumps(order | {"boxes": self.boxes}), file=process.stdin, flush=True)
         lines = [process.stdout.readline() for process in self.processes]
@@ -140,7 +139,10 @@ class Ranks:
             if not all(line and json.loads(line) for line in lines):
                 raise Failed(f"a rank has died in the middle of a version, and the others answered {lines}")
             raise Refused(KILLED, lines)
-        if order["then"] == "exit":
+        if order["then"] == "die":
+            self.processes = [process for process, line in zip(self.processes, lines, strict=True)
+                              if line or process.wait(PATIENCE_S) != -signal.SIGKILL]
+        if order["then"] in ("exit", "die"):
             statuses = self.end()
             if any(lines) or any(statuses):
                 raise Refused(f"{lines} {statuses}")
@@ -306,11 +308,17 @@ class Trainer:
         self.history.pop()
         self.recover()
 
-    def recover(self, refusals_allowed=0):
+    def recover(self, refusals_allowed=0, then="wait"):
         """Unless a fault of the trainer's host may be the cause, the step fails only so often, and then on all ranks."""
-        refusals = self.step(is_whole_model=True, then="wait")
+        refusals = self.step(is_whole_model=True, then=then)
         if self.is_undisturbed and (len(refusals) > refusals_allowed or any(len(r.args[0]) < self.ranks.count for r in refusals)):
             raise Failed(f"the step of {self.ranks.count} ranks may fail {refusals_allowed} times, and on all of them: {refusals}")
+
+    def reset_rank(self):
+        self.recover(then="reset")
+
+    def leaving_ranks(self):
+        self.recover(then="die")
 
     def dying_rank(self):
         self.train(len(self.base_weights))
@@ -392,7 +400,8 @@ class Trainer:
             time.sleep(0.5)
 
     def keeps_scales(self, way):
-        return "kept scales" in self.fleet.options and way in ("local ranks", "trainer hook")
+        return "kept scales" in self.fleet.options and (
+            way in ("local ranks", "trainer hook") or (way == "remote ranks" and "released ranks" not in self.fleet.options))
 
     def names_to_put(self, rewind):
         is_partial = "partial" in self.fleet.options and not rewind
@@ -514,14 +523,25 @@ class Trainer:
             held = [pair for pair in held if pair[0] != EMBEDDINGS]
         other = self.random.sample(held, len(held)) if is_first and self.random.random() < 0.5 else held
         then = then or (self.random.choice(("train", "exit")[:1 + is_current]) if "wait=False" in options else "wait")
+        then = "wait" if then in ("reset", "die") and not is_current else then
+        is_background = is_current and then != "die" and (then == "reset" or self.random.random() < 0.5)
+        before = self.seed("status") if then in ("exit", "die") else None
         print(f"rank 0 holds {[name for name, _ in held]}, rank 1 in {'the same' if other == held else 'another'} order; then {then}")
         if self.format != "bf16" or not directory:
             directory = save(self.new_directory(), served_from(weights, ()), self.template)
         peaks = {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
                  for name in names if self.format == "nvfp4" and "_proj" in name}
         self.ranks.order(directory=str(directory), names=[held, *[other] * (self.ranks.count - 1)], number=len(self.history) - 1,
-                         partial=is_partial, rewind=rewind, then=then, peaks=peaks,
+                         partial=is_partial, rewind=rewind, then=then, peaks=peaks, flags={"background": True} if is_background else {},
                          dies=self.random.randrange(self.ranks.count) if has_death else None)
+        if before:  # Ranks that have gone are not told the outcome.
+            until("the daemon is done with the version", lambda: not self.seed("status")["publishing"])
+            after = self.seed("status")
+            may_be_lost = rewind and after["run"] == before["run"]
+            if after["version"] != len(self.history) - 1 or after["last_error"]:
+                raise Refused([after["last_error"] or "the version is lost"] * self.ranks.count)
+            if may_be_lost:
+                self.through_ranks(way, directory, rewind, False, then="wait")
 
     def end_job(self):
         if self.ranks:

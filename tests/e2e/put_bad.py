@@ -272,7 +272,7 @@ def back_pressure(host: Host) -> None:
     for where in ({}, from_afar(host)):
         w.step()["large"] = w.rng.integers(0, 2**64, 1 << 20, "u8")
         with Publisher(**where) as p:
-            with p.version(wait=False) as v:
+            with p.version(wait=False, background=True) as v:
                 host.process.send(signal.SIGSTOP)
                 v.put_all(w)
             host.process.send(signal.SIGCONT)

@@ -1,30 +1,27 @@
 #!/usr/bin/python3
-"""A script that ends without waiting for its last version waits at its exit, and fails if that version is refused.
-Neither an abort, nor freeing the publisher, nor os._exit takes an ended version back, and the daemon shows one that is lost."""
+"""A version that a rank has ended stands, however its process ends, and the exit status stays the program's own."""
 
 import os
 import signal
 import subprocess
 import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
 from common import TOP, main
-from putting import POLICY, Weights, check, from_afar, refused, trainer_host
+from putting import POLICY, Island, Weights, check, from_afar, refused, trainer_host
 
-from godwit import Publisher, at_exit
+from godwit import Publisher
 from mesh import Host
 
 SCRIPT = """
 import contextlib, multiprocessing, os, signal, sys, godwit, numpy
 
-def step(names=sys.argv[1], publisher=None):
+def step(names=sys.argv[1], publisher=None, background=False):
     publisher = publisher or godwit.Publisher()
-    with publisher.version(wait=False) as version:
-        version.put_all((name, numpy.ones(4, "f4")) for name in names)
+    with publisher.version(wait=False, background=background) as version:
+        version.put_all((name, numpy.full(4, version.number, "f4")) for name in names)
     return publisher
 
 def interrupted():
@@ -40,11 +37,21 @@ def inherited():
     for _ in range(20):
         step(publisher=publisher).wait()
 
-def first_rank(then):
-    kept = step(publisher=godwit.Publisher(ranks=2))
-    log.flush()
-    print("ended", flush=True)
-    then()
+def rank(number, then, background=False, **where):
+    with godwit.Publisher(rank=number, ranks=2, **where) as publisher:
+        step(publisher=publisher, background=background)
+        log.flush()
+        then()
+
+def die():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+def task():
+    step()
+
+def in_pool():
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        pool.apply(task)
 
 def in_child(method, target=step):
     child = multiprocessing.get_context(method).Process(target=target)
@@ -60,7 +67,6 @@ if __name__ == "__main__":
 REFUSAL = "no rank sent b"
 
 
-
 def environment(host: Host) -> dict[str, str]:
     return os.environ | {"PYTHONPATH": str(TOP / "contrib/python"), "GODWIT_RUN": str(host.sockets)}
 
@@ -72,7 +78,6 @@ def end_version(publisher: Publisher, name: str) -> None:
 
 def free(publisher: Publisher) -> None:
     """Calls godwit_publisher_free without waiting for the result, as a program in C may."""
-    at_exit.forget(publisher._handle.value)
     publisher._free()
 
 
@@ -99,11 +104,10 @@ def ended_versions_go_on(host: Host) -> None:
 
 
 def leaving_ranks(host: Host, script: Path, log: Path) -> None:
-    """Rank 0 leaves while the daemon still needs its tiles."""
-    def leave(code: str) -> "subprocess.Popen[bytes]":
-        rank = subprocess.Popen([sys.executable, "-B", script, "a", log, code], stdout=subprocess.PIPE, env=environment(host))
-        check(rank.stdout and rank.stdout.readline() == b"ended\n", f"{code}: the rank has not ended the version")
-        return rank
+    """One process for each rank, run in turn."""
+    def leave(names: str, code: str, status: int) -> None:
+        done = subprocess.run([sys.executable, "-B", script, names, log, code], env=environment(host), timeout=120)
+        check(done.returncode == status, f"{code} has exited with {done.returncode}")
 
     def seed_error() -> str:
         status = host.lab.tools.json("seed", "status", "--policy", POLICY, "--run", str(host.sockets), ok=(0, 4))
@@ -117,12 +121,19 @@ def leaving_ranks(host: Host, script: Path, log: Path) -> None:
         host.lab.wait(f"seed status says {words}", 60, lambda: words in seed_error())
         host.lab.wait(f"health says {words}", 60, lambda: (note := health_note())[0] == "version_lost" and words in note[1])
 
-    with leave("first_rank(lambda: os.kill(os.getpid(), signal.SIGKILL))"):
-        loss_is_shown("rank 0 disconnected")
-    for code in "first_rank(lambda: os._exit(0))", "in_child('fork', lambda: first_rank(lambda: None))":
-        with leave(code) as rank, Publisher(rank=1, ranks=2, timeout=60) as second:
-            second.publish({"b": np.ones(4, "f4")})
-        check(rank.returncode == 0, f"{code} has exited with {rank.returncode}")
+    island, remote = Island(host), {name: str(value) for name, value in from_afar(host).items()}
+    leave("a", f"rank(0, die, True, **{remote})", -signal.SIGKILL)
+    loss_is_shown("rank 0 disconnected")
+    number = Publisher().newest
+    for where in remote, {}:
+        for then, status in (("die", -signal.SIGKILL), ("lambda: os._exit(7)", 7), ("lambda: sys.exit(99)", 99),
+                             ("lambda: sys.exit(99), True", 99)):
+            for rank, name in enumerate("ab"):
+                leave(name, f"rank({rank}, {then}, **{where})", status)
+            number += 1
+            island.equals(number, dict.fromkeys("ab", np.full(4, number, "f4")))
+    leave("ab", "in_pool()", 0)
+    island.equals(number + 1, dict.fromkeys("ab", np.full(4, number + 1, "f4")))
     host.lab.wait("health forgets the loss", 60, lambda: health_note()[0] != "version_lost")
 
     with Publisher() as publisher:
@@ -147,28 +158,22 @@ def test() -> None:
             check("not flushed" in log.read_text(), f"{code}: the script's own file was not written")
 
         for code in "kept = step()", "step()", "step(); sys.exit(0)", "in_child('fork')", "in_child('spawn')":
-            ends(code, "a", 1, 1)
+            ends(code, "a", 0, 1)
         ends("step().close()", "a", 1, 1)
         ends("with contextlib.suppress(godwit.GodwitError): step().wait()", "a", 0, 0)
         ends("step(); step('ab')", "a", 0, 1)
-        ends("kept = step(); os.fork() or sys.exit(0); assert not os.wait()[1]", "a", 1, 1)
-        ends("kept = step()", "ab", 0, 0)
+        ends("kept = step(); os.fork() or sys.exit(0); assert not os.wait()[1]", "a", 0, 1)
+        ends("before = os._exit; kept = step(); assert os._exit is before", "ab", 0, 0)
         check(Publisher().newest == 2, "a script has ended before its version was published")
         ends("import ctypes; kept = step(); log.flush(); ctypes.CDLL(None).exit(0)", "ab", 0, 0)  # as a program in C would
         host.lab.wait("the version of a program that did not wait is published", 60, lambda: Publisher().newest == 3)
-        with ThreadPoolExecutor() as threads, Publisher(rank=1, ranks=2) as late:
-            early = threads.submit(ends, "import ctypes; kept = step(publisher=godwit.Publisher(ranks=2)); log.flush(); "
-                                   "ctypes.CDLL(None).exit(0)", "a", 0, 0)
-            with late.version() as version:
-                time.sleep(11)  # A process that has failed waits for only 10 s.
-                version.put("b", np.ones(4, "f4"))
-            early.result()
+        ends("kept = step(background=True); sys.exit(3)", "ab", 3, 0)
         ends("inherited()", "ab", 0, 0)
         check(Publisher().newest == 24, "a child of fork cannot publish with its parent's publisher")
         ended_versions_go_on(host)
         leaving_ranks(host, script, log)
         ends("log.flush(); interrupted()", "a", -signal.SIGINT, 0)
-    print("a script whose last version is refused reports that, and exits with 1")
+    print("a script whose last version is refused reports that, and ended versions outlive their processes")
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import os
 import re
 import signal
 import socket
+import struct
 import sys
 import threading
 from collections.abc import Callable
@@ -52,12 +53,14 @@ class Relay:
 
     def __init__(self, host: Host) -> None:
         self.host, self.sizes = host, [0]
+        self.connections = self.resets = self._countdown = 0
         self.listener = socket.create_server((host.address, 0))
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self) -> None:
         while True:
             rank = self.listener.accept()[0]
+            self.connections += 1
             with contextlib.suppress(OSError):
                 daemon = socket.create_connection((self.host.address, PORT))
                 for end, other in (rank, daemon), (daemon, rank):
@@ -65,10 +68,20 @@ class Relay:
                     threading.Thread(target=self._copy, args=(end, other), daemon=True).start()
             del rank
 
+    def reset_after(self, count: int) -> None:
+        """The connection that carries that chunk from now on is reset instead."""
+        self._countdown = count
+
     def _copy(self, source: socket.socket, target: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 20):
                 self.sizes.append(len(data))
+                self._countdown -= 1
+                if not self._countdown:
+                    self.resets += 1
+                    for end in source, target:
+                        end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                    break
                 target.sendall(data)
         with contextlib.suppress(OSError):
             target.shutdown(socket.SHUT_RDWR)
@@ -85,8 +98,8 @@ def step(w: Weights) -> Weights:
     return w
 
 
-def put(p: Publisher, w: Weights, layout: Layout, number: int | None = None) -> None:
-    with p.version(number, wait=False) as version:
+def put(p: Publisher, w: Weights, layout: Layout, number: int | None = None, **flags: bool) -> None:
+    with p.version(number, wait=False, **flags) as version:
         for name, bits in w.items():
             if cut := layout(name):
                 axis, share = cut[0], (p.rank + cut[1]) % p.ranks
@@ -94,10 +107,10 @@ def put(p: Publisher, w: Weights, layout: Layout, number: int | None = None) -> 
                 version.put(name, bits.take(range(first, end), axis), [first * (a == axis) for a in range(bits.ndim)])
 
 
-def publish(ranks: list[Publisher], w: Weights, layout: Layout, number: int | None = None) -> Published:
+def publish(ranks: list[Publisher], w: Weights, layout: Layout, number: int | None = None, **flags: bool) -> Published:
     """One thread serves all ranks, so none may wait for another's next call."""
     for p in ranks:
-        put(p, w, layout, number)
+        put(p, w, layout, number, **flags)
     answers = {p.wait() for p in reversed(ranks)}
     check(len(answers) == 1, f"the ranks were told {answers}")
     return answers.pop()
@@ -152,13 +165,26 @@ def restarts(host: Host, w: Weights, island: Island, relay: Relay) -> None:
     check(sum(relay.sizes) < MODEL_BYTES / 10, f"the copies did not outlive the daemon: {sum(relay.sizes)} bytes")
 
 
-def dead_rank(w: Weights, island: Island) -> None:
-    """The rank has ended the version, but the daemon still needs its tiles."""
+def shared_base(host: Host, w: Weights, island: Island) -> None:
+    """One model is in memory, however many processes hold each weight."""
+    kept = []
+    for count in 1, 1, 1, 5:
+        kept += (ranks := [Publisher(rank=r, ranks=count) for r in range(count)])
+        step(w)["l.experts.down_proj"][0, 0] += 1
+        bits = w["l.experts.down_proj"]
+        before = len(find_copies(bits))
+        island.equals(together(ranks, lambda _, p: p.publish(w))[0].version, w)
+        check(len(find_copies(bits)) <= before, f"{count} ranks have made copies")
+        check(MODEL_BYTES * 0.9 < held_bytes(host) < MODEL_BYTES * 1.2, f"the daemon holds {held_bytes(host)} bytes")
+
+
+def dead_rank(host: Host, w: Weights, island: Island) -> None:
+    """The rank has ended the version in the background, and the daemon still needs its tiles."""
     ready, ended = os.pipe()
     step(w)
     if not (child := os.fork()):
         try:
-            put(rank := Publisher(rank=1, ranks=2), w, whole_tiles)
+            put(rank := Publisher(rank=1, ranks=2, **from_afar(host)), w, whole_tiles, background=True)
             os.write(ended, b"x")
             rank.wait()
         finally:
@@ -171,9 +197,8 @@ def dead_rank(w: Weights, island: Island) -> None:
     island.equals(publish([Publisher(rank=r, ranks=2) for r in range(2)], w, whole_tiles).version, w)
 
 
-def damage_copies(bits: Any) -> None:
-    """Flips a bit wherever private memory has the first MiB of these bits, aligned like a rank's copy. To the weights
-    themselves that is only another change, and the island's engine has its weights in shared memory."""
+def find_copies(bits: Any) -> list[int]:
+    """Returns where private memory has the first MiB of these bits, aligned like a rank's copy."""
     start, copies = bits.tobytes()[:1 << 20], []
     spans = re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:\[heap\])?$", Path("/proc/self/maps").read_text(), re.M)
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
@@ -190,8 +215,14 @@ def damage_copies(bits: Any) -> None:
                 places = (at + found.start() for found in re.finditer(re.escape(start[:64]), data))
                 copies += [address for address in places if address % 64 == 0 and read(address, len(start)) == start]
                 at += len(data) or mmap.PAGESIZE
-        check(copies, "the rank's copy was not found")
-        flipped = bytes([start[512] ^ 1])
+    return copies
+
+
+def damage_copies(bits: Any) -> None:
+    """To the weights themselves that is only another change, and the island's engine has its weights in shared memory."""
+    copies, flipped = find_copies(bits), bytes([bits.tobytes()[512] ^ 1])
+    check(copies, "the rank's copy was not found")
+    with open("/proc/self/mem", "r+b", buffering=0) as memory:
         for address in copies:
             with contextlib.suppress(OSError):
                 os.pwrite(memory.fileno(), flipped, address + 512)
@@ -258,7 +289,9 @@ def test() -> None:
         print("the daemon holds only tiles that straddle ranks, or whose scales are elsewhere")
         restarts(host, w, island, relay)
         print("new ranks prove their weights or get the old bits, and copies outlive the daemon")
-        dead_rank(w, island)
+        shared_base(host, w, island)
+        print("replicas and short-lived processes on the daemon's host share its base")
+        dead_rank(host, w, island)
         damaged_copy(host, w, island)
         print("a dead rank and a damaged copy fail one version")
         packed_ties(host)

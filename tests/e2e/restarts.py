@@ -106,7 +106,7 @@ def put_step(trainer, ranks, *, between=lambda: None, after=lambda: None, **opti
     kept = w["c"].copy()
     w.step()["c"][:] = kept
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
-        blocks = [rank.version(partial=True, wait=False, **options) for rank in ranks]
+        blocks = [rank.version(partial=True, wait=False, background=True, **options) for rank in ranks]
         first, second = pool.map(stack.enter_context, blocks)
         first.put("a", w["a"][:256].copy(), (0, 0))
         between()

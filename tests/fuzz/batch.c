@@ -201,17 +201,23 @@ static int end_pass(struct gw_assembly *a, enum gw_batch_pass pass)
 	struct gw_wr models;
 	int err;
 
+	for (uint32_t rank = 0; rank < RANKS; rank++)
+		gw_assembly_begin_pass(a, rank, pass + 1);
 	if (pass == GW_PASS_CLAIMS) {
+		for (uint32_t rank = 0; rank < RANKS; rank++) { /* Each is served alone, before the claims are checked. */
+			gw_assembly_ask_corrections(a, rank, 1);
+			if (gw_assembly_plan_corrections(a))
+				assert(!gw_assembly_make_corrections(a, &(struct gw_image_source){0}, 0, NULL));
+			assert(gw_assembly_next_corrections(a, rank, old_bits) <= 9 * data_bytes);
+			assert(gw_assembly_is_corrected(a, rank));
+		}
 		err = gw_assembly_check(a, 1, NULL);
-		while (!err && gw_assembly_want_old_bits(a))
-			for (uint32_t rank = 0; rank < RANKS; rank++)
-				assert(gw_assembly_old_bits(a, rank, old_bits) <= 9 * data_bytes);
 		return err;
 	}
 	gw_wr_init(&models, GW_OLD_BITS_MAX);
 	err = gw_assembly_want_tiles(a, NULL);
 	if (!err)
-		err = gw_assembly_choose_models(a, &models);
+		err = gw_assembly_choose_models(a, 1, &models);
 	gw_wr_free(&models);
 	return err;
 }

@@ -78,40 +78,6 @@ def _put_many(lib: c.CDLL, handle: c.c_void_p, parts: list[_Part]) -> None:
         raise GodwitError(code, lib.godwit_publisher_error(handle).decode(errors="replace"))
 
 
-def _is_answered(lib: c.CDLL, handle: c.c_void_p, timeout_ms: int) -> bool:
-    if (code := lib.godwit_publisher_wait(handle, timeout_ms)) < 0:
-        raise GodwitError(code, lib.godwit_publisher_error(handle).decode(errors="replace"))
-    return bool(code)
-
-
-def _wait_for_answer(lib: c.CDLL, handle: c.c_void_p) -> None:
-    while not _is_answered(lib, handle, 200):
-        pass
-
-
-_dropped: dict[object, list[c.c_void_p]] = {}
-"""Publishers that were garbage-collected before the result of their last version was read, by daemon and policy."""
-
-
-def _release(lib: c.CDLL, handle: c.c_void_p, target: object) -> None:
-    if at_exit.is_pending(handle.value):
-        _dropped.setdefault(target, []).append(handle)
-    else:
-        lib.godwit_publisher_free(handle)
-
-
-def _reap_dropped(lib: c.CDLL, target: object) -> None:
-    """A later version has begun, so the errors of these publishers are only logged."""
-    for handle in _dropped.pop(target, ()):
-        try:
-            if not at_exit.is_pending(handle.value) or _is_answered(lib, handle, 200):
-                at_exit.forget(handle.value)
-        except GodwitError as error:
-            at_exit.forget(handle.value)
-            logging.getLogger("godwit").error("godwit: an earlier version was not published: %s", error)
-        _release(lib, handle, target)
-
-
 def _identify(lib: c.CDLL, policy: str | None, daemon: _Path, secret: _Path) -> int | None:
     """Returns the instance of the daemon that answers there, or None. The hello of a rank other than 0 changes nothing."""
     handle, texts = c.c_void_p(), (None if text is None else os.fsencode(text) for text in (daemon, secret, policy))
@@ -158,7 +124,7 @@ class Publisher:
     remote      the daemon's host:port, with `secret`. As with `cluster`, a rank on the daemon's host uses its socket instead
     timeout     seconds for which the daemon, or all other ranks, may be silent
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
-    keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host
+    keep_scales its scales stay while they fit, for smaller patches
     keep        shell patterns for tensors that the trainer never loads; they keep the checkpoint's bits
     progress    rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second
     """
@@ -183,8 +149,7 @@ class Publisher:
                      (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress, _REWIND * bool(rewind))
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
-        self._target = info.daemon, info.policy
-        self._free = weakref.finalize(self, _release, self._lib, self._handle, self._target)
+        self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
         with base.explaining_errors():
             self._do("connect")
             # A caller that names neither a run nor a checkpoint has asked for the current run, so that is no surprise.
@@ -200,12 +165,14 @@ class Publisher:
         code: int = self._call(name, *arguments)
         if code < 0:
             self._ended = False
+            at_exit.note_answered(self)
             raise GodwitError(code, self._call("error").decode(errors="replace"))
         return code
 
     def _answer(self, level: int = logging.WARNING) -> None:
         while not self._do("wait", 200):  # in between, signals are handled
             self._log_note(logging.WARNING)
+        at_exit.note_answered(self)
         self._log_note(level)
 
     def _log_note(self, level: int) -> None:
@@ -225,20 +192,18 @@ class Publisher:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
         partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
-        Without `wait` the block ends as soon as this rank's part is compared. It is then encoded and sent in the
-        background, and an error comes from wait(), close() or the next version(). If none is called,
-        the process waits at its exit, and exits with 1 after an error.
+        Without `wait` the block ends when the daemon has this rank's share, so the process may then exit or be killed.
+        An error comes from wait(), close() or the next version(), or else goes to stderr.
+        background: the block ends even sooner, and the share is encoded meanwhile. The process must live until wait() returns.
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
         last_ended, self._last_ended = self._last_ended if self._ended else None, None
         try:
             self._ended = False
-            at_exit.forget(self._handle.value)
             self._do("begin", _NONE if number is None else _number(number),
                      _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background))
             self._answer()
             self._begun += 1
-            _reap_dropped(self._lib, self._target)
             run = bytes(self._call("result").contents.run)
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
@@ -249,15 +214,15 @@ class Publisher:
             self._staging.discard()
             self._call("abort", f"{type(e).__name__}: {e}".encode(errors="replace"))
             raise
-        self._do("end")
         self._ended, self._last_ended = True, (run, version.number)
-        self._wait_at_exit()
-        at_exit.guard_immediate_exit(self._lib)
+        at_exit.note_ended(self, self._free, self._lib)
+        if hasattr(self._lib, "godwit_publisher_end_within"):
+            while not self._do("end_within", 200):
+                self._log_note(logging.WARNING)
+        else:
+            self._do("end")
         if wait:
             version.published = self.wait()
-
-    def _wait_at_exit(self) -> None:
-        at_exit.wait_for(self._handle.value, functools.partial(_wait_for_answer, self._lib, self._handle))
 
     def publish(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any], number: int | None = None, *,
                 partial: bool = False, rewind: bool = False) -> Published:
@@ -270,12 +235,7 @@ class Publisher:
         """Until the version that was ended last is published."""
         if not self._ended:
             raise ValueError("there is no result to wait for: no version was ended, or it was aborted")
-        try:
-            at_exit.forget(self._handle.value)
-            self._answer()
-        except (KeyboardInterrupt, SystemExit):  # The library's own wait at the exit is deaf to signals.
-            self._wait_at_exit()
-            raise
+        self._answer()
         r = self._call("result").contents
         return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))
 
@@ -285,10 +245,13 @@ class Publisher:
                 self.wait()
         finally:
             self._staging.discard()
+            at_exit.note_answered(self)
             self._free()
 
     def __enter__(self) -> Publisher:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        if kind and not issubclass(kind, Exception):  # Waiting for other ranks would delay the exit, and might change its status.
+            self._ended = False
         self.close()

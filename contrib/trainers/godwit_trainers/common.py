@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import TypeVar
 
 import torch
@@ -75,17 +76,17 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
 
 def in_background(work: Callable[[], T]) -> Future[T]:
     """An error is logged at once, because the trainer looks at the result only at its next step. Unless result_of is called,
-    the process waits for the work at its exit, and fails if the work does."""
-    def logged() -> T:
-        try:
-            return work()
-        except Exception:
-            logging.getLogger("godwit").exception("godwit: the last version was not published or is not served")
-            raise
+    the process waits for the work at its exit, but not for ranks that are stuck."""
+    future: Future[T] = Future()
 
-    thread = ThreadPoolExecutor(1, "godwit-update")
-    future = thread.submit(logged)
-    thread.shutdown(wait=False)
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            logging.getLogger("godwit").exception("godwit: the last version was not published or is not served")
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="godwit-update", daemon=True).start()
     at_exit.wait_for(future, future.result)
     return future
 

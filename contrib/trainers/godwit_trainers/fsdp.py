@@ -34,8 +34,6 @@ def publisher(run: str | None = None, **options: Any) -> Publisher:
     """That of this rank of the default group. Ranks on other hosts than the daemon's give `daemon` and `secret`,
     or all ranks give `remote` and `secret`, as for Ranks."""
     if options.get("remote"):
-        if options.get("keep_scales"):
-            raise ValueError("keep_scales works only on the daemon's host, so it cannot be combined with remote")
         ranks = Ranks(run, **options)
         assert ranks.publisher
         return ranks.publisher

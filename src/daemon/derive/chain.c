@@ -103,7 +103,7 @@ static int add_patch(struct gw_chain_reader *r, const struct gw_digest *id)
 		err = gw_object_find(&l->object, r->ws.store, &m, bytes, n, r->why);
 	if (!err) {
 		r->n++;
-		err = gw_object_map(l->object, &l->view);
+		err = (r->ws.reads_damaged ? gw_object_map_incomplete : gw_object_map)(l->object, &l->view);
 		if (err)
 			l->view.object = NULL;
 		/* This host wrote the whole object, so a piece is missing only if an audit has found it damaged. */

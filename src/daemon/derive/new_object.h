@@ -18,6 +18,7 @@ struct gw_workspace {
 	const struct gw_root *root;
 	struct gw_pool *pool;
 	struct gw_meter *meter; /* NULL if nobody watches; otherwise `pool` is its pool */
+	int reads_damaged; /* Chains open although pieces are damaged, because the reader verifies what it decodes. */
 };
 
 /* The fields of a manifest that do not follow from the patch. An anchor's `from` is ignored. */

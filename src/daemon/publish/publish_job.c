@@ -244,6 +244,28 @@ static int decide_rewind(struct gw_publish_job *j, const char *path, const struc
 	return 0;
 }
 
+/* Without the old bits of a damaged tensor no patch can be made, so the ranks' version becomes an anchor. */
+static int write_ranks_version(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	const struct gw_image *image = j->resident->image;
+	struct gw_diag *why = &j->result.why;
+	struct gw_diff_options opt = {0};
+	struct gw_diff_target target;
+	int err = gw_image_has_lost_tensors(image) ? gw_assembly_restore(j->assembly, why) : 0;
+
+	if (err || !gw_image_has_lost_tensors(image))
+		return err ? err : gw_assembly_write(j->assembly, path, report, why);
+	j->anchor = 1;
+	j->same_only = j->same_only && !j->rewinds;
+	gw_publish_job_note(j, "the stored copy of the previous version is damaged, so this one is published in full");
+	gw_divergence_observe(j->divergence, 0, &opt);
+	err = gw_new_object_begin(&j->object, &j->ws, &target, &opt, why);
+	if (!err)
+		err = gw_image_anchor(image, j->ws.fs, j->ws.pool, &opt, report, why);
+	j->object.draft_offset = report->offset;
+	return err;
+}
+
 static int write_patch(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	int err;
@@ -252,7 +274,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
 	if (!j->source)
 		(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
-	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
+	err = j->source ? gw_source_diff(j, path, report) : write_ranks_version(j, path, report);
 	if (!err && j->may_defer_anchor && !gw_digest_equal(&j->chain.last, &j->newest.last))
 		err = rebase_on_newest(j, path, report);
 	if (!err && (!j->same_only || j->rewinds))

@@ -262,6 +262,17 @@ int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_
 	return 0;
 }
 
+enum gw_repair_state gw_repair_state(const struct gw_repair *r)
+{
+	return !r || !r->damage.pieces ? GW_REPAIR_NONE : r->failure.text[0] ? GW_REPAIR_FAILED : GW_REPAIR_UNDER_WAY;
+}
+
+void gw_repair_retry(struct gw_repair *r)
+{
+	r->failure.text[0] = 0;
+	r->replace_ns = 0;
+}
+
 void gw_repair_survey_again(struct gw_repair *r)
 {
 	r->surveyed = UINT64_MAX;

@@ -46,7 +46,9 @@ static void rank_lost(struct gw_rank *k, int err)
 
 	if (k->state == GW_RANK_NEW && err == GW_ESIGNATURE)
 		GW_LOG(trainer_refused, "address", gw_tcp_other_end(gw_channel_fd(k->channel), &peer) ? NULL : peer.address, NULL);
-	if (gw_rank_is_needed(k))
+	if (gw_rank_is_needed(k) && !k->local && k->begin.token && (err == GW_ECLOSED || err == GW_ETRUNC))
+		gw_rank_expect_back(k);
+	else if (gw_rank_is_needed(k))
 		gw_round_fail(k->round, err, "rank %u disconnected before it had finished sending the version (%s)",
 			      k->rank, gw_err_text(err));
 	if (k->round && k->round->seeder == k)
@@ -180,7 +182,13 @@ static void rank_ready(void *ctx, uint32_t events)
 
 	if (events & EPOLLOUT)
 		flush(k);
-	if (!k->local && k->state == GW_RANK_PUTTING && r->stage == GW_STAGE_BODIES) {
+	if (k->state == GW_RANK_PUTTING && r->working) {
+		gw_loop_unwatch(k->watch);
+		k->watch = NULL;
+		k->is_held = 1;
+		return;
+	}
+	if (!k->local && k->state == GW_RANK_PUTTING && gw_rank_seat(k)->passes == GW_PASS_BODIES) {
 		k->batch.n = 0;
 		gw_rank_queue(k);
 		return;
@@ -201,6 +209,7 @@ void gw_rank_resume(struct gw_rank *k)
 {
 	int err = gw_loop_watch(k->all->env->loop, gw_channel_fd(k->channel), EPOLLIN, rank_ready, k, &k->watch);
 
+	k->is_held = 0;
 	if (err)
 		rank_lost(k, err);
 	else

@@ -1,5 +1,5 @@
 /* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _run.c decides which run it joins,
- * _round.c leads all of them through a version, and _passes.c does the work between the version's passes. */
+ * _join.c which round, _round.c leads all of them through a version, and _passes.c does the work between their passes. */
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
@@ -37,6 +37,11 @@ struct gw_rank {
 	uint64_t serial; /* Later connections have higher ones. */
 	enum gw_rank_state state;
 	int local;
+	int is_reconnecting; /* as in its hello */
+	int is_shared;       /* as in pub_begun */
+	int is_urgent;       /* as in pub_ping */
+	int is_served;       /* by the round's job */
+	int is_held;         /* Its messages are not read until that job is done. */
 	int rewinds;       /* the run is to go back to its checkpoint */
 	int is_not_origin; /* its checkpoint is not the run's first, as `why` says, but may be the newest version */
 	uint32_t rank, ranks;
@@ -52,22 +57,29 @@ struct gw_rank {
 	struct gw_bytes batch;
 	struct gw_msg message;	/* that the pool has read, unless read_err is set */
 	int read_err, take_err; /* The second is that of the message's batch, if batch.n is not 0. */
-	uint64_t batches;
+	uint64_t batches, pass_batches; /* in this version, and in this pass */
 	uint64_t missed_turn; /* of a round that failed before this rank came, */
 	int missed_err;
 	struct gw_diag why; /* and why; or why its batch did */
 };
 
 enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
-/* How far an open round is. The old bits come between two passes of the ranks. */
-enum gw_round_stage { GW_STAGE_CLAIMS, GW_STAGE_OLD_BITS, GW_STAGE_PROPOSALS, GW_STAGE_BODIES, GW_STAGE_COMPLETE };
 /* What the base must hold before a rank can begin. */
 enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS_ALL };
-enum gw_seat { GW_SEAT_EMPTY, GW_SEAT_TAKEN, GW_SEAT_ENDED };
+
+/* What a round knows of a rank. It outlives the rank's connection. */
+struct gw_seat {
+	int is_taken, has_begun;
+	int is_waiting;			  /* for the daemon or the other ranks */
+	enum gw_batch_pass passes;	  /* how many it has ended */
+	uint64_t token;			  /* of its pub_begin; 0 if the rank cannot resume */
+	uint64_t batches[GW_PASS_BODIES]; /* that the assembly has taken of the first two passes */
+	uint64_t absent_until_ns;	  /* 0 unless it has lost its connection */
+};
 
 /* A failed round of several ranks. It is kept for those that were not connected when it failed. */
 struct gw_round_failure {
-	uint64_t turn;
+	uint64_t turn, at_ns;
 	uint32_t ranks; /* 0 in an unused entry */
 	int err;
 	struct gw_diag why;
@@ -88,14 +100,22 @@ struct gw_round {
 	uint64_t version;
 	uint64_t heard_ns;      /* when a rank last sent anything for it */
 	uint64_t opener_serial; /* of its rank 0 */
-	uint32_t ranks, ended;	/* The second counts those that wait for the next stage. */
+	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */
 	int is_withdrawn;	/* The trainer has chosen to abort it, which is no fault. */
-	enum gw_round_stage stage, next_stage; /* The second belongs to the job. */
+	int has_remote, had_remote; /* A rank on another host is in this round, or was in the one before. */
+	int is_base_wanted;	/* Ranks that can map the base should do so. */
+	int is_restoring;	/* as in pub_begun */
+	int must_restore;	/* The store has failed to give what ranks needed. */
+	int is_unreadable;	/* The job has just found that. */
+	/* How many passes all ranks had ended when the job began, and after how many the daemon has done its part: */
+	enum gw_batch_pass passes, passes_done;
+	int makes_corrections, chooses_models; /* The job does, for the ranks that it serves. */
 	enum gw_base_need needed, preparing, prepared;
-	int has_loaded_old_bits; /* for this stage alone */
 	struct gw_wr models;	 /* for pub_proceed */
-	uint8_t seats[GW_PUT_RANKS_MAX];
+	struct gw_seat seats[GW_PUT_RANKS_MAX];
+	struct gw_publish_result outcome; /* of the last round, for its ranks that have lost their connections */
+	uint64_t outcome_tokens[GW_PUT_RANKS_MAX];
 	struct gw_round_failure failures[GW_ROUND_FAILURES_MAX]; /* indexed by the turn, modulo their number */
 	struct gw_publish_job newest; /* its result.why is the job's, and it has the base */
 	struct gw_assembly *assembly;
@@ -141,6 +161,27 @@ static inline int gw_rank_is_needed(const struct gw_rank *k)
 	return k->state >= GW_RANK_JOINED && k->state < GW_RANK_ENDED;
 }
 
+static inline int gw_rank_is_in(const struct gw_round *r, const struct gw_rank *k)
+{
+	return k->round == r && k->state >= GW_RANK_JOINED && k->state <= GW_RANK_ENDED;
+}
+
+static inline struct gw_seat *gw_rank_seat(const struct gw_rank *k)
+{
+	return &k->round->seats[k->rank];
+}
+
+static inline int gw_round_is_open(const struct gw_round *r)
+{
+	return r->phase == GW_ROUND_PREPARING || r->phase == GW_ROUND_OPEN;
+}
+
+static inline void gw_seat_set_waiting(struct gw_round *r, struct gw_seat *s, int is_waiting)
+{
+	r->ended += (uint32_t)(is_waiting - s->is_waiting);
+	s->is_waiting = is_waiting;
+}
+
 /* --- trainers.c --- */
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Its last message. */
@@ -158,7 +199,19 @@ int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Tries to answer the hello of a rank that is SEEDING, by continuing, beginning or rewinding the run. */
 void gw_rank_seed(struct gw_rank *k);
 
+/* --- trainers_join.c --- */
+/* Whether the rank has yet to join the open round. */
+int gw_round_expects(const struct gw_round *r, const struct gw_rank *k);
+/* Lets a rank that is WAITING open, join or rejoin a round, or refuses it. */
+void gw_rank_join(struct gw_rank *k);
+/* Answers the pub_begin of a rank that is JOINED, if the base is ready for it. */
+void gw_rank_let_put(struct gw_rank *k);
+/* The round still needs this rank, whose connection is lost. It gets a moment to connect again. */
+void gw_rank_expect_back(struct gw_rank *k);
+
 /* --- trainers_round.c --- */
+/* Tells a rank how the last round has ended. */
+void gw_rank_answer(struct gw_rank *k);
 /* Does all that can be done now; after every event. */
 void gw_round_drive(struct gw_round *r);
 /* Writes which ranks have not finished the open round. */
@@ -167,15 +220,18 @@ void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES
 void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 
 /* --- trainers_passes.c --- */
-/* These two are the round's jobs. The first gives the base what the ranks need, and the second sets next_stage. */
+/* These two are the round's jobs. The first gives the base what the ranks need to begin. */
 int gw_round_prepare(struct gw_job *job, unsigned worker);
-int gw_round_end_stage(struct gw_job *job, unsigned worker);
-/* Tells the ranks that own tiles what to do in the stage that has begun. */
-void gw_round_begin_stage(struct gw_round *r);
-/* The rank has done its part of the stage. */
-void gw_rank_end_stage(struct gw_rank *k);
-/* Sends the rank's next old bits, or ends its part of the stage. */
-void gw_rank_send_old_bits(struct gw_rank *k);
+int gw_round_serve(struct gw_job *job, unsigned worker);
+/* Chooses the work of gw_round_serve, and returns whether there is any. */
+int gw_round_plan_service(struct gw_round *r);
+/* Sends the ranks what that job has made for them. */
+void gw_round_end_service(struct gw_round *r);
+/* Returns how many passes all ranks have ended. */
+enum gw_batch_pass gw_round_passes(const struct gw_round *r);
+/* `is_current` is as in pub_receipt. */
+void gw_rank_end_pass(struct gw_rank *k, int is_current);
+void gw_rank_send_corrections(struct gw_rank *k);
 
 /* --- trainers_stall.c --- */
 /* Tells `health` of a publication that makes no progress, and sets the timer stall_check to do so again. */

@@ -3,8 +3,15 @@
 
 #include "daemon/ranks/trainers_inside.h"
 #include "export/cover.h"
+#include "io/os/seqpacket.h"
 
 /* --- on the round's worker --- */
+
+static int note_damage(struct gw_round *r, int err)
+{
+	r->is_unreadable = err && gw_err_whose(err) == GW_WHOSE_PEER;
+	return err;
+}
 
 static int fill_base(struct gw_round *r, enum gw_phase afterwards)
 {
@@ -13,7 +20,9 @@ static int fill_base(struct gw_round *r, enum gw_phase afterwards)
 
 	if (gw_image_wanted_bytes(j->resident->image)) {
 		gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-		err = gw_publish_job_fill_base(j);
+		gw_image_tolerate_loss(j->resident->image, r->is_restoring);
+		err = note_damage(r, gw_publish_job_fill_base(j));
+		gw_image_tolerate_loss(j->resident->image, 0);
 	}
 	gw_meter_end(j->ws.meter);
 	gw_stopwatch_enter(&j->watch, afterwards);
@@ -29,8 +38,11 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-	if (!r->assembly)
-		err = r->preparing == GW_NEEDS_ALL ? gw_publish_job_load_base(j) : gw_publish_job_open_base(j);
+	if (!r->prepared) { /* A round that starts over has an assembly from before. */
+		gw_assembly_free(r->assembly);
+		r->assembly = NULL;
+		err = gw_publish_job_open_base(j);
+	}
 	if (err) {
 		gw_meter_end(j->ws.meter);
 		return err;
@@ -38,6 +50,8 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 	if (r->preparing > GW_NEEDS_LAYOUT)
 		gw_image_want_all(j->resident->image, r->preparing == GW_NEEDS_SCALES);
 	err = fill_base(r, GW_PHASE_COMPARING);
+	if (!err && !r->assembly && r->preparing == GW_NEEDS_ALL && !j->resident->memory.p)
+		err = gw_publish_job_load_base(j); /* All tensors are empty. */
 	return err || r->assembly ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }
 
@@ -88,87 +102,162 @@ static int check_parts(struct gw_round *r)
 	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
 }
 
-/* The base holds the old bits of only a few tensors at a time. */
-static int load_old_bits(struct gw_round *r)
+static int correct_from(void *round, const struct gw_image_source *from)
 {
-	struct gw_base *b = r->newest.resident;
+	struct gw_round *r = round;
+	const uint64_t newest = r->newest.chain.version;
 
-	if (r->has_loaded_old_bits)
-		gw_base_empty(b);
-	r->next_stage = gw_assembly_want_old_bits(r->assembly) ? GW_STAGE_OLD_BITS : GW_STAGE_PROPOSALS;
-	r->has_loaded_old_bits = gw_image_wanted_bytes(b->image) != 0;
-	return fill_base(r, r->next_stage == GW_STAGE_OLD_BITS ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
+	return gw_assembly_make_corrections(r->assembly, from, r->version < newest ? newest - r->version : 0,
+					    &r->newest.result.why);
 }
 
-static int choose_models(struct gw_round *r)
+static int make_corrections(struct gw_round *r)
+{
+	struct gw_publish_job *j = &r->newest;
+	struct gw_chain steps = j->chain;
+	struct gw_chain_reader *reader;
+
+	if (!gw_assembly_plan_corrections(r->assembly))
+		return 0;
+	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
+	steps.cumulative = (struct gw_digest){0}; /* It may lead past the version that the ranks hold. */
+	if (r->begin.rewind && !gw_chain_open(&reader, &steps, &j->ws, NULL))
+		return gw_chain_close(reader, correct_from(r, gw_chain_source(reader)));
+	if (gw_image_is_whole(j->resident->image))
+		return correct_from(r, &(struct gw_image_source){0});
+	return gw_chain_read(&j->chain, &j->ws, correct_from, r, &j->result.why);
+}
+
+static int choose_models(struct gw_round *r, int is_final)
 {
 	struct gw_diag *why = &r->newest.result.why;
-	int err = gw_assembly_want_tiles(r->assembly, why);
+	int err = is_final ? gw_assembly_want_tiles(r->assembly, why) : 0;
 
 	gw_wr_free(&r->models);
 	gw_wr_init(&r->models, GW_OLD_BITS_MAX);
 	if (!err)
 		err = fill_base(r, GW_PHASE_ENCODING);
 	if (!err)
-		err = gw_assembly_choose_models(r->assembly, &r->models);
-	r->next_stage = GW_STAGE_BODIES;
+		err = gw_assembly_choose_models(r->assembly, is_final, &r->models);
 	if (gw_image_is_damaged(r->newest.resident->image))
 		return gw_diag_set(why, GW_EBASE, GW_IMAGE_DAMAGED);
 	return err ? gw_diag_set(why, err, "cannot choose the coding tables: %s", gw_err_text(err)) : 0;
 }
 
-int gw_round_end_stage(struct gw_job *job, unsigned worker)
+static int have_all_just_ended(const struct gw_round *r, enum gw_batch_pass pass)
+{
+	return r->passes > pass && r->passes_done <= pass;
+}
+
+int gw_round_serve(struct gw_job *job, unsigned worker)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
-	const int err = r->stage == GW_STAGE_CLAIMS ? check_parts(r) : 0;
+	const int is_final = r->has_owners && have_all_just_ended(r, GW_PASS_PROPOSALS);
+	int err = have_all_just_ended(r, GW_PASS_CLAIMS) ? check_parts(r) : 0;
 
 	(void)worker;
-	r->next_stage = GW_STAGE_COMPLETE;
-	if (err || !r->has_owners || r->stage == GW_STAGE_BODIES)
-		return err;
-	return r->stage == GW_STAGE_PROPOSALS ? choose_models(r) : load_old_bits(r);
+	if (!err && r->makes_corrections && (err = note_damage(r, make_corrections(r))))
+		(void)gw_diag_wrap(&r->newest.result.why, err, "cannot read this host's copy of version %llu",
+				   (unsigned long long)r->newest.chain.version);
+	gw_stopwatch_enter(&r->newest.watch, GW_PHASE_ENCODING);
+	return !err && (is_final || r->chooses_models) ? choose_models(r, is_final) : err;
 }
 
 /* --- on the loop's thread --- */
 
-void gw_rank_end_stage(struct gw_rank *k)
+enum gw_batch_pass gw_round_passes(const struct gw_round *r)
 {
-	struct gw_round *r = k->round;
+	enum gw_batch_pass least = GW_PASSES;
 
-	k->state = k->begin.owns_tiles && r->stage != GW_STAGE_BODIES ? GW_RANK_PAUSED : GW_RANK_ENDED;
-	r->seats[k->rank] = GW_SEAT_ENDED;
-	r->ended++;
+	for (const struct gw_seat *s = r->seats; least && s < r->seats + r->ranks; s++)
+		least = s->passes < least ? s->passes : least;
+	return least;
 }
 
-void gw_rank_send_old_bits(struct gw_rank *k)
+/* Ranks share each read of the store, and claims that are about to come may make it unnecessary. */
+static int corrections_should_wait(const struct gw_round *r)
+{
+	for (const struct gw_rank *k = r->all->ranks; k; k = k->next)
+		if (k->round == r && (k->state == GW_RANK_FETCHING ||
+				      (k->state == GW_RANK_PUTTING && !gw_seq_wait(gw_channel_fd(k->channel), 0, 0))))
+			return 1;
+	return 0;
+}
+
+int gw_round_plan_service(struct gw_round *r)
+{
+	int waits = -1;
+
+	r->passes = gw_round_passes(r);
+	r->makes_corrections = r->chooses_models = 0;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
+		if (k->round != r)
+			continue;
+		k->is_served = k->state == GW_RANK_PAUSED && (k->is_urgent || gw_rank_seat(k)->passes == r->passes);
+		if (k->is_served && gw_rank_seat(k)->passes == GW_PASS_BODIES) {
+			r->chooses_models = 1;
+		} else if (k->is_served) {
+			waits = waits < 0 ? corrections_should_wait(r) : waits;
+			k->is_served = r->makes_corrections = !waits;
+			gw_assembly_ask_corrections(r->assembly, k->rank, k->begin.token != 0);
+		}
+	}
+	return r->makes_corrections || r->chooses_models || r->passes > r->passes_done;
+}
+
+static void enter(struct gw_rank *k, enum gw_rank_state state)
+{
+	k->state = state;
+	k->round->heard_ns = gw_trainers_in(k->all, 0);
+	gw_seat_set_waiting(k->round, gw_rank_seat(k), state == GW_RANK_PAUSED || state == GW_RANK_ENDED);
+}
+
+static void begin_next_pass(struct gw_rank *k)
+{
+	const struct gw_round *r = k->round;
+	struct gw_msg m = {.type = GW_MSG_pub_proceed};
+
+	if (gw_rank_seat(k)->passes == GW_PASS_BODIES)
+		m.u.pub_proceed.models = (struct gw_bytes){r->models.p, r->models.n};
+	gw_assembly_begin_pass(r->assembly, k->rank, gw_rank_seat(k)->passes);
+	k->pass_batches = 0;
+	enter(k, GW_RANK_PUTTING);
+	gw_rank_send(k, &m, -1);
+}
+
+/* If a rank is wrong about being current, its tiles do not add up in the end. */
+void gw_rank_end_pass(struct gw_rank *k, int is_current)
+{
+	struct gw_seat *seat = gw_rank_seat(k);
+
+	seat->passes = k->begin.owns_tiles ? seat->passes + 1 : GW_PASSES;
+	if (seat->passes == GW_PASS_PROPOSALS && is_current)
+		begin_next_pass(k);
+	else
+		enter(k, seat->passes == GW_PASSES ? GW_RANK_ENDED : GW_RANK_PAUSED);
+}
+
+void gw_rank_send_corrections(struct gw_rank *k)
 {
 	uint8_t records[GW_OLD_BITS_MAX];
-	const size_t n = gw_assembly_old_bits(k->round->assembly, k->rank, records);
+	const size_t n = gw_assembly_next_corrections(k->round->assembly, k->rank, records);
 
-	k->round->heard_ns = gw_trainers_in(k->all, 0);
-	k->state = GW_RANK_FETCHING;
+	enter(k, n ? GW_RANK_FETCHING : GW_RANK_PAUSED);
 	if (n)
 		gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_old, .u.pub_old.records = {records, n}}, -1);
-	else
-		gw_rank_end_stage(k);
+	else if (gw_assembly_is_corrected(k->round->assembly, k->rank))
+		begin_next_pass(k);
 }
 
-void gw_round_begin_stage(struct gw_round *r)
+void gw_round_end_service(struct gw_round *r)
 {
-	struct gw_msg proceed = {.type = GW_MSG_pub_proceed};
-
-	if (r->stage == GW_STAGE_BODIES)
-		proceed.u.pub_proceed.models = (struct gw_bytes){r->models.p, r->models.n};
-	r->heard_ns = gw_trainers_in(r->all, 0);
+	r->passes_done = r->passes > r->passes_done ? r->passes : r->passes_done;
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
-		if (k->round != r || k->state != GW_RANK_PAUSED)
+		if (k->round != r || k->state != GW_RANK_PAUSED || !k->is_served)
 			continue;
-		k->state = GW_RANK_PUTTING;
-		r->seats[k->rank] = GW_SEAT_TAKEN;
-		r->ended--;
-		if (r->stage == GW_STAGE_OLD_BITS)
-			gw_rank_send_old_bits(k);
+		if (gw_rank_seat(k)->passes == GW_PASS_BODIES)
+			begin_next_pass(k);
 		else
-			gw_rank_send(k, &proceed, -1);
+			gw_rank_send_corrections(k);
 	}
 }

@@ -53,6 +53,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	k->ranks = m->ranks;
 	k->first_version = m->first_version;
 	k->rewinds = m->rewind;
+	k->is_reconnecting = m->is_reconnecting;
 	k->state = GW_RANK_SEEDING;
 	if (err)
 		gw_rank_refuse(k, err, k->why.text);
@@ -74,17 +75,20 @@ static void forget_failures(struct gw_round *r, uint64_t first_turn)
 static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
 {
 	const struct gw_round_failure *failure = &k->round->failures[m->turn % GW_ROUND_FAILURES_MAX];
+	/* In the first turn, a publisher that is younger than the failure belongs to a restarted trainer. */
+	const int is_same_trainer = m->turn > 1 || m->age_ms > (gw_trainers_in(k->all, 0) - failure->at_ns) / 1000000;
 
-	if (!k->rank && k->ranks > 1)
+	if (!k->rank && k->ranks > 1 && !m->resumes)
 		forget_failures(k->round, m->turn);
 	k->begin = *m;
 	k->begun = gw_usage_now();
-	k->batches = 0;
+	k->batches = k->pass_batches = 0;
+	k->is_shared = k->is_urgent = 0;
 	k->deadline_ns = gw_trainers_in(k->all, m->timeout_ms);
 	k->state = GW_RANK_WAITING;
 	if (k->missed_err && k->missed_turn == m->turn)
 		gw_rank_refuse(k, k->missed_err, k->why.text);
-	else if (failure->turn == m->turn && failure->ranks == k->ranks)
+	else if (failure->turn == m->turn && failure->ranks == k->ranks && is_same_trainer)
 		gw_rank_refuse(k, failure->err, failure->why.text);
 	k->missed_err = 0;
 	k->why.text[0] = 0;
@@ -117,13 +121,34 @@ static int list(struct gw_rank *k, uint32_t first)
 	return 0;
 }
 
+static int read_scales(struct gw_rank *k, const struct gw_m_pub_read *m)
+{
+	const struct gw_shm *base = &k->round->newest.resident->memory;
+
+	if (!m->bytes || m->bytes > GW_OLD_BITS_MAX || m->offset > base->n || m->bytes > base->n - m->offset)
+		return GW_EMALFORMED;
+	k->round->heard_ns = gw_trainers_in(k->all, 0);
+	gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_old, .u.pub_old.records = {base->p + m->offset, m->bytes}}, -1);
+	return 0;
+}
+
+/* A rank that has connected again repeats its batches. Only bodies may reach the assembly twice. */
 static int take(struct gw_rank *k, const struct gw_m_pub_batch *m)
 {
+	struct gw_seat *seat = gw_rank_seat(k);
+
 	if (m->slot >= GW_RING_SLOTS || m->slot_bytes > GW_BATCH_MAX)
 		return GW_ELIMIT;
 	k->batch = k->local ? (struct gw_bytes){k->ring.p + (size_t)m->slot * GW_BATCH_MAX, m->slot_bytes} : m->records;
 	if (!k->batch.n || k->batch.n > GW_BATCH_MAX)
 		return GW_EMALFORMED;
+	if (seat->passes < GW_PASS_BODIES && k->pass_batches++ < seat->batches[seat->passes]) {
+		k->round->heard_ns = gw_trainers_in(k->all, 0);
+		gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches}, -1);
+		return 0;
+	}
+	if (seat->passes < GW_PASS_BODIES)
+		seat->batches[seat->passes]++;
 	gw_rank_queue(k);
 	return 0;
 }
@@ -133,7 +158,7 @@ static int receipt(struct gw_rank *k, const struct gw_m_pub_receipt *m)
 	if (m->batches != k->batches)
 		return GW_ETRUNC;
 	k->round->newest.trial |= m->trial;
-	gw_rank_end_stage(k);
+	gw_rank_end_pass(k, m->is_current);
 	return 0;
 }
 
@@ -154,11 +179,14 @@ static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
 	struct gw_msg m = {.type = GW_MSG_pub_ping};
 	struct gw_r_host_status now = {0};
 
-	if (k->state == GW_RANK_PUTTING && k->begin.owns_tiles) /* Such a rank sends nothing else while it compares. */
+	/* Such a rank sends nothing else while it compares. */
+	if (k->state == GW_RANK_PUTTING && (k->begin.owns_tiles || k->begin.token) && !ping->is_idle)
 		k->round->heard_ns = gw_trainers_in(k->all, 0);
 	if (k->round)
 		gw_publisher_progress(k->round->publisher, &now);
-	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, now.total_bytes};
+	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, .total_bytes = now.total_bytes};
+	m.u.pub_ping.has_all_ranks = k->round && k->state == GW_RANK_ENDED && gw_round_passes(k->round);
+	k->is_urgent |= ping->is_urgent;
 	gw_rank_send(k, &m, -1);
 }
 
@@ -175,6 +203,8 @@ int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
 		return k->state == GW_RANK_IDLE ? begin(k, &m->u.pub_begin) : GW_ESTATE;
 	case GW_MSG_pub_list:
 		return putting ? list(k, m->u.pub_list.first) : GW_ESTATE;
+	case GW_MSG_pub_read:
+		return putting && k->begin.maps_scales ? read_scales(k, &m->u.pub_read) : GW_ESTATE;
 	case GW_MSG_pub_batch:
 		return putting ? take(k, &m->u.pub_batch) : GW_ESTATE;
 	case GW_MSG_pub_receipt:
@@ -182,7 +212,7 @@ int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
 	case GW_MSG_pub_taken:
 		if (k->state != GW_RANK_FETCHING)
 			return GW_ESTATE;
-		gw_rank_send_old_bits(k);
+		gw_rank_send_corrections(k);
 		return 0;
 	case GW_MSG_pub_abort:
 		return give_up(k, &m->u.pub_abort);

@@ -50,7 +50,7 @@ static void welcome(struct gw_rank *k, const char *note)
 				 : has_begun(k) ? gw_publisher_newest(k->round->publisher)
 						: UINT64_MAX;
 	m.u.pub_welcome.note = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, note)};
-	m.u.pub_welcome.knows_rewind = 1;
+	m.u.pub_welcome.knows_rewind = m.u.pub_welcome.knows_tokens = 1;
 	m.u.pub_welcome.instance = k->all->instance;
 	memcpy(m.u.pub_welcome.manifest, k->round->publisher->rec.manifest.b, sizeof m.u.pub_welcome.manifest);
 	k->state = GW_RANK_IDLE;

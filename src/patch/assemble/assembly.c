@@ -65,6 +65,7 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	if (!a)
 		return GW_ENOMEM;
 	a->base = base;
+	a->may_forward_patches = !base->has_forwarded_patches;
 	a->fs = opt->fs;
 	a->rank_count = opt->ranks;
 	a->diff.pool = opt->pool;
@@ -106,8 +107,9 @@ void gw_assembly_free(struct gw_assembly *a)
 	a->diff.rows = NULL;
 	gw_diff_free(&a->diff);
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
-		gw_model_free(a->proposals[i].model);
+		gw_wr_free(&a->proposals[i].model);
 	for (uint32_t i = 0; a->ranks && i < a->rank_count; i++) {
+		gw_assembly_forget_corrections(&a->ranks[i]);
 		gw_wr_free(&a->ranks[i].claims);
 		gw_wr_free(&a->ranks[i].body);
 	}

@@ -5,10 +5,11 @@
  *     new;  take, take, …, check;  write;  when that is durable: advance;  free
  *     new;  put, put, …;           write;  when that is durable: advance;  free
  *
- * If ranks own tiles (patch/assemble/share.h), this comes between `check` and `write`. The caller fills the image after
- * each `want`:
+ * Ranks that own tiles (patch/assemble/share.h) go through their passes independently of each other:
  *
- *     want_old_bits, old_bits, …;  take, …;  want_tiles;  choose_models;  take, …
+ *     take, …;  corrections, …;  begin_pass;  take, …;  choose_models;  begin_pass;  take, …
+ *
+ * `check` then comes when all have claimed their parts, and `want_tiles` when all have proposed.
  *
  * Changes are sorted by tile as they come, however the tensors were cut, and wait in patch/assemble/scratch.h. The image
  * is not written before `advance`. Unless ranks own tiles, the patch has the same bytes as that of gw_diff.
@@ -46,6 +47,8 @@ void gw_assembly_free(struct gw_assembly *a);
 
 /* The rank sends claims and coded tiles. Any other rank, and `put`, need an image that is whole. */
 void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank);
+/* A rank that has lost its connection begins again with the claims. Batches of the first two passes must not be taken twice. */
+void gw_assembly_begin_pass(struct gw_assembly *a, uint32_t rank, enum gw_batch_pass pass);
 /* A rank's next batch: hostile bytes, which are copied first. Messages name ranks and tensor. GW_EDUPLICATE: put twice,
  * or parts overlap. The pool sorts the changes of several batches at once, so errors of the disk may come with a later call.
  * Batches of bodies are not copied, and those of different ranks may be taken at the same time. */
@@ -70,14 +73,25 @@ void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin);
  * the same part with different bits. */
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
 
-/* Wants the next few tensors whose old bits the ranks guessed wrong. Returns 0 if all ranks have the right ones. */
-int gw_assembly_want_old_bits(struct gw_assembly *a);
-/* Writes the rank's next pub_old, and returns its size. That is 0 if it needs no more of those tensors. */
-size_t gw_assembly_old_bits(struct gw_assembly *a, uint32_t rank, uint8_t out[GW_OLD_BITS_MAX]);
-/* Wants the tiles that the ranks have left to the daemon. */
+/* The rank has made all its claims, and its old bits are guesses. */
+void gw_assembly_ask_corrections(struct gw_assembly *a, uint32_t rank, int takes_differences);
+/* Checks the next few tensors of those ranks. Returns whether gw_assembly_make_corrections must follow. */
+int gw_assembly_plan_corrections(struct gw_assembly *a);
+/* The source may be empty if the image is whole. `steps_back` is a hint at the version that the ranks hold, or 0. */
+int gw_assembly_make_corrections(struct gw_assembly *a, const struct gw_image_source *from, uint64_t steps_back,
+				 struct gw_diag *why);
+/* Writes the rank's next pub_old, and returns its size. That is 0 if it needs no more for those tensors. */
+size_t gw_assembly_next_corrections(struct gw_assembly *a, uint32_t rank, uint8_t out[GW_OLD_BITS_MAX]);
+int gw_assembly_is_corrected(const struct gw_assembly *a, uint32_t rank);
+/* Wants the tiles that the ranks have left to the daemon. The caller then fills the image. */
 int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why);
-/* Writes the coding tables that all ranks must use. */
-int gw_assembly_choose_models(struct gw_assembly *a, struct gw_wr *models);
+/* Writes the coding tables for the ranks that have proposed. A later call only adds tables for further dtypes.
+ * `is_final` says that all have proposed, and that the image has the daemon's tiles. */
+int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr *models);
+
+/* For an image that has lost tensors, before `write`: puts the new bits into its memory. If they are those of its own
+ * version, the image is intact again, and the patch is empty. Otherwise gw_image_anchor takes the place of `write`. */
+int gw_assembly_restore(struct gw_assembly *a, struct gw_diag *why);
 
 /* The patch, as a scratch file that is not synced. May be tried again. */
 int gw_assembly_write(struct gw_assembly *a, const char *path, struct gw_diff_report *report, struct gw_diag *why);

@@ -1,10 +1,7 @@
-/* Ranks that own tiles: the fingerprints that they claim, old bits for those that guessed wrong, and coding tables. */
+/* Ranks that own tiles: the fingerprints that they claim, the coding tables, and their bodies. */
 #include <string.h>
 
 #include "patch/assemble/assembly_inside.h"
-
-/* Old bits are loaded for so many tensors at a time that they make this share of the model, or this many bytes. */
-enum { WINDOW_SHARE = 64, WINDOW_BYTES_MIN = 4 << 20 };
 
 /* --- claims --- */
 
@@ -22,9 +19,6 @@ static void complete_plain_part(const struct gw_tensor *t, struct gw_assembly_pa
 int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why)
 {
 	struct gw_assembly_tensor *t = &a->tensors[i];
-	const uint64_t *published = a->base->prints[i];
-	uint64_t old_print[2] = {0, 0};
-	int agree = 1;
 
 	for (struct gw_assembly_part *p = t->parts; p && t->is_claimed && t->has_plain_parts; p = p->next)
 		if (!a->ranks[p->rank].owns_tiles)
@@ -33,59 +27,10 @@ int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *
 		if (p->new_print[0] != p->first->new_print[0] || p->new_print[1] != p->first->new_print[1])
 			return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s",
 					   p->first->rank, p->rank, a->base->tensors[i].name);
-		agree &= !memcmp(p->old_print, p->first->old_print, sizeof p->old_print);
-		for (int k = 0; p == p->first && k < 2; k++) {
-			old_print[k] += p->old_print[k];
+		for (int k = 0; p == p->first && k < 2; k++)
 			t->new_print[k] += p->new_print[k];
-		}
 	}
-	if (t->is_claimed && (!agree || memcmp(old_print, published, sizeof old_print) != 0))
-		t->guess = memcmp(t->new_print, published, sizeof t->new_print) ? GW_GUESS_WRONG : GW_GUESS_NEW_BITS;
 	return 0;
-}
-
-/* --- old bits --- */
-
-int gw_assembly_want_old_bits(struct gw_assembly *a)
-{
-	const uint64_t most = gw_max_u64(a->base->bytes / WINDOW_SHARE, WINDOW_BYTES_MIN);
-	int is_needed = 0;
-
-	for (; a->window_end < a->base->count && gw_image_wanted_bytes(a->base) < most; a->window_end++) {
-		is_needed |= a->tensors[a->window_end].guess != GW_GUESS_RIGHT;
-		if (a->tensors[a->window_end].guess == GW_GUESS_WRONG)
-			gw_image_want(a->base, a->window_end);
-	}
-	return is_needed || a->window_end < a->base->count;
-}
-
-size_t gw_assembly_old_bits(struct gw_assembly *a, uint32_t rank, uint8_t out[GW_OLD_BITS_MAX])
-{
-	struct gw_assembly_rank *k = &a->ranks[rank];
-	const struct gw_assembly_part *p;
-	size_t n = 0;
-
-	while (n + 16 <= GW_OLD_BITS_MAX && (p = gw_assembly_claim(k, k->corrected)) && p->tensor < a->window_end) {
-		const struct gw_tensor *t = &a->base->tensors[p->tensor];
-		const enum gw_assembly_guess guess = a->tensors[p->tensor].guess;
-		const unsigned width = gw_tensor_width(t);
-		struct gw_box box;
-		uint64_t elements = 0;
-
-		gw_box_of_ranges(&box, t, p->ranges);
-		if (guess == GW_GUESS_WRONG) {
-			elements = gw_min_u64(box.elements - k->corrected_elements, (GW_OLD_BITS_MAX - n - 8) / width);
-			gw_box_gather(&box, width, t->p, k->corrected_elements, elements, out + n + 8);
-		}
-		if (guess != GW_GUESS_RIGHT) {
-			gw_put_le32(out + n, k->corrected);
-			gw_put_le32(out + n + 4, (uint32_t)(elements * width));
-			n += 8 + elements * width;
-		}
-		k->corrected_elements = (k->corrected_elements + elements) % box.elements;
-		k->corrected += !k->corrected_elements;
-	}
-	return n;
 }
 
 /* --- coding tables --- */
@@ -104,12 +49,16 @@ int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_r
 	err = proposal.err || !gw_dtype_name(dtype) ? GW_EMALFORMED : gw_model_read(&model, dtype, &proposal);
 	if (!err)
 		err = gw_rd_end(&proposal);
-	if (!err && (!a->proposals[dtype].model || weight > a->proposals[dtype].weight)) {
-		gw_model_free(a->proposals[dtype].model);
-		a->proposals[dtype] = (struct gw_assembly_proposal){model, weight};
-	} else {
-		gw_model_free(model);
+	if (!err && (!a->proposals[dtype].model.n || weight > a->proposals[dtype].weight)) {
+		struct gw_assembly_proposal *best = &a->proposals[dtype];
+
+		gw_wr_free(&best->model);
+		gw_wr_init(&best->model, GW_BATCH_MAX);
+		gw_model_write(model, &best->model);
+		best->weight = weight;
+		err = best->model.err;
 	}
+	gw_model_free(model);
 	return err;
 }
 
@@ -129,27 +78,43 @@ int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
 	return err;
 }
 
+/* The first ranks may hold too few changes to stand for those that are still to come. */
+static int read_proposal(const struct gw_assembly *a, enum gw_dtype dtype, int is_final, struct gw_model **out)
+{
+	enum { SMALL_SHARE = 8 };
+	const struct gw_assembly_proposal *best = &a->proposals[dtype], *previous = &a->base->proposals[dtype];
+	struct gw_rd r;
+
+	if (!is_final && best->weight < previous->weight / SMALL_SHARE)
+		best = previous;
+	gw_rd_init(&r, best->model.p + 1, best->model.n - 1);
+	return gw_model_read(out, dtype, &r);
+}
+
 /* Summing the ranks' samples would take two more passes, and tables that are learned from one share are nearly as good.
  */
-int gw_assembly_choose_models(struct gw_assembly *a, struct gw_wr *models)
+int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr *models)
 {
-	struct gw_model **model = a->diff.model;
+	struct gw_model **model = a->diff.model, *chosen[GW_PATCH_DTYPES];
 	int learns = 0, err;
 
-	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
-		learns |= a->own_changes[i] > a->proposals[i].weight;
+	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
+		chosen[i] = model[i];
+		model[i] = NULL;
+		learns |= is_final && !chosen[i] && a->own_changes[i] > a->proposals[i].weight;
+	}
 	err = learns ? gw_assembly_learn(a) : 0;
-	for (unsigned i = 0; !err && i < GW_PATCH_DTYPES; i++) {
-		if (a->proposals[i].model && (!model[i] || a->own_changes[i] <= a->proposals[i].weight)) {
+	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
+		if (!err && !chosen[i] && a->proposals[i].model.n && (!model[i] || a->own_changes[i] <= a->proposals[i].weight))
+			err = read_proposal(a, (enum gw_dtype)i, is_final, &chosen[i]);
+		if (chosen[i]) {
 			gw_model_free(model[i]);
-			model[i] = a->proposals[i].model;
-			a->proposals[i].model = NULL;
+			model[i] = chosen[i];
 		}
 		if (model[i])
 			gw_model_write(model[i], models);
 	}
-	a->has_learned = 1;
-	a->pass = GW_PASS_BODIES;
+	a->has_learned |= is_final;
 	return err ? err : models->err;
 }
 

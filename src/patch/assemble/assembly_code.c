@@ -124,7 +124,7 @@ static int check_sums(struct gw_assembly *a, struct gw_diag *why)
 
 		if (!t->is_claimed || !memcmp(t->new_print, a->diff.rows[i].print_new, sizeof t->new_print))
 			continue;
-		a->base->is_damaged |= t->guess == GW_GUESS_WRONG; /* The ranks got their old bits from it. */
+		a->base->is_damaged |= t->was_corrected_from_memory;
 		return gw_diag_set(why, GW_EFINGERPRINT,
 				   "the tiles of %s do not add up to the fingerprint that the ranks gave; publish this "
 				   "version again",

@@ -1,5 +1,6 @@
 /* Inside an assembly: assembly.c makes one, _take.c reads batches and knows who put what, _claim.c deals with ranks that own
- * tiles, _put.c compares tensors that are at hand, _spool.c keeps changes by tile, _code.c makes the patch of them. */
+ * tiles, _correct.c gives them old bits,
+ * _put.c compares tensors that are at hand, _spool.c keeps changes by tile, _code.c makes the patch of them. */
 #ifndef GW_PATCH_ASSEMBLY_INSIDE_H
 #define GW_PATCH_ASSEMBLY_INSIDE_H
 
@@ -15,6 +16,11 @@
 struct gw_image_tile {
 	uint64_t checksum; /* of its bits, while it is resident */
 	enum { GW_TILE_ABSENT, GW_TILE_WANTED, GW_TILE_RESIDENT } state;
+};
+
+struct gw_assembly_proposal {
+	struct gw_wr model; /* a row of a patch's table of models, or empty */
+	uint64_t weight;    /* about how many changes its rank has to code */
 };
 
 struct gw_image {
@@ -33,6 +39,11 @@ struct gw_image {
 	uint64_t tensor_bytes, resident_bytes, wanted_bytes;
 	int wants_scales; /* None of them is absent. */
 	atomic_int is_damaged;
+	int tolerates_loss;
+	uint8_t *is_lost; /* for each tensor */
+	atomic_int has_lost_tensors;
+	atomic_int has_forwarded_patches; /* to ranks, for a version that is not published yet */
+	struct gw_assembly_proposal proposals[GW_PATCH_DTYPES]; /* the heaviest of the previous step */
 };
 
 static inline struct gw_image_tile *gw_image_tile(const struct gw_image *im, uint32_t tensor, uint32_t tile)
@@ -67,7 +78,10 @@ struct gw_assembly_part {
 	struct gw_assembly_part *next;
 	struct gw_assembly_part *first; /* of those with this box: its changes are kept, the others' only summed */
 	uint64_t old_print[2], new_print[2]; /* A plain part, which is no claim, begins with zeros. */
-	uint32_t rank, tensor;
+	uint32_t rank, tensor, claim;
+	enum gw_correction correction;
+	uint8_t *data; /* of the correction, until it is sent */
+	size_t data_bytes;
 	uint64_t ranges[];
 };
 
@@ -81,17 +95,13 @@ struct gw_assembly_queue {
 	size_t count, most;
 };
 
-/* What the fingerprints say about the old bits that the ranks have. */
-enum gw_assembly_guess { GW_GUESS_RIGHT, GW_GUESS_NEW_BITS, GW_GUESS_WRONG };
-
 struct gw_assembly_tensor {
 	struct gw_assembly_tile *tiles;
 	struct gw_assembly_part *parts;
 	uint64_t covered; /* elements of parts that have ended, copies aside */
 	int is_required;  /* even in a partial version */
 	uint32_t twin;	  /* one more than the number of the tensor whose new bits it gets, or 0 */
-	int is_claimed, has_plain_parts, has_left_tiles;
-	enum gw_assembly_guess guess;
+	int is_claimed, has_plain_parts, has_left_tiles, was_corrected_from_memory;
 	uint64_t new_print[2]; /* as it is claimed */
 };
 
@@ -101,10 +111,11 @@ struct gw_assembly_rank {
 	uint32_t tensor;
 	struct gw_box box;
 	uint64_t done; /* elements */
-	int owns_tiles;
+	int owns_tiles, wants_corrections, takes_differences;
+	enum gw_batch_pass pass;
 	struct gw_wr claims; /* pointers to its parts */
 	uint32_t corrected;  /* the claims that need no more old bits */
-	uint64_t corrected_elements; /* of the next one */
+	uint64_t corrected_bytes; /* of the next one */
 	/* The tile of that tensor whose body is arriving, unless coded.size is 0: */
 	uint32_t tile;
 	uint64_t tile_bytes;
@@ -117,11 +128,6 @@ static inline struct gw_assembly_part *gw_assembly_claim(const struct gw_assembl
 {
 	return i < k->claims.n / sizeof(void *) ? ((struct gw_assembly_part **)(void *)k->claims.p)[i] : NULL;
 }
-
-struct gw_assembly_proposal {
-	struct gw_model *model;
-	uint64_t weight; /* about how many changes its rank has to code */
-};
 
 struct gw_assembly {
 	struct gw_image *base;
@@ -142,8 +148,9 @@ struct gw_assembly {
 	uint32_t *complete, complete_count; /* tensors, as they became so */
 	int has_learned;		    /* the models, by an earlier attempt to write */
 	/* of ranks that own tiles */
-	enum gw_batch_pass pass;
-	uint32_t window_end; /* The old bits of the tensors before it have been wanted. */
+	uint32_t window_first, window_end; /* the tensors that are being corrected */
+	uint64_t steps_back;
+	int may_forward_patches; /* A stored patch may be damaged, so the attempt after a failure reads them here. */
 	struct gw_assembly_proposal proposals[GW_PATCH_DTYPES]; /* the heaviest */
 	uint64_t own_changes[GW_PATCH_DTYPES];			/* about how many the daemon has to code */
 };
@@ -152,13 +159,23 @@ struct gw_assembly {
 /* Makes the model's fingerprint from those of the tensors. */
 void gw_image_sum_prints(struct gw_image *im);
 void gw_image_want_tile(struct gw_image *im, uint32_t tensor, uint32_t tile);
+/* Runs n tasks on the pool. Each worker has its own reader of the source. */
+struct gw_chain;
+typedef int gw_image_source_task(void *ctx, struct gw_chain *reader, uint32_t i, unsigned worker);
+int gw_image_source_run(const struct gw_image_source *from, struct gw_pool *pool, uint32_t n, gw_image_source_task *task,
+			void *ctx, struct gw_diag *why);
+/* Decodes tensor i into `bits`, and verifies its fingerprint. */
+int gw_image_read_tensor(struct gw_image *im, struct gw_chain *reader, uint32_t i, uint8_t *bits);
+
+/* --- assembly_correct.c --- */
+void gw_assembly_forget_corrections(struct gw_assembly_rank *k);
 
 /* --- assembly_take.c --- */
 /* Gives each tied tensor what has come for its twin. */
 void gw_assembly_copy_ties(struct gw_assembly *a);
 
 /* --- assembly_claim.c --- */
-/* Compares the replicas of a tensor that is complete, and its claims with the published fingerprint. */
+/* Compares the replicas of a tensor that is complete, and adds up its new fingerprint. */
 int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why);
 /* Each reads the rest of a record with that number. */
 int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_rd *r);

@@ -72,6 +72,8 @@ static int begin_part(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 		return GW_ELIMIT;
 	p->rank = rank;
 	p->tensor = tensor;
+	p->claim = (uint32_t)(k->claims.n / sizeof(void *));
+	p->correction = GW_CORRECTION_UNKNOWN;
 	return place_part(a, k, p, why);
 }
 
@@ -111,22 +113,15 @@ void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank)
 	gw_wr_init(&a->ranks[rank].claims, SIZE_MAX / 2);
 }
 
-/* --- stretches of their elements, on the workers --- */
-
-/* The changes of n elements of a box from `first` on, numbered from 0; how many. */
-static size_t scan_box(struct gw_changes_buf *b, const struct gw_box *box, uint64_t first, uint32_t n, unsigned width,
-		       const uint8_t *tensor, const uint8_t *bits)
+void gw_assembly_begin_pass(struct gw_assembly *a, uint32_t rank, enum gw_batch_pass pass)
 {
-	size_t count = 0;
-
-	for (uint64_t at = 0, run; at < n; at += run) {
-		uint64_t element = gw_box_element(box, first + at, &run);
-
-		run = gw_min_u64(run, n - at);
-		count = gw_scan_run(b, count, tensor + element * width, bits + at * width, run, width, (uint32_t)at);
-	}
-	return count;
+	a->ranks[rank].pass = pass;
+	a->ranks[rank].coded.size = 0;
+	if (pass == GW_PASS_CLAIMS)
+		gw_assembly_forget_corrections(&a->ranks[rank]);
 }
+
+/* --- stretches of their elements, on the workers --- */
 
 /* Replicas are compared by their fingerprints. */
 static void add_to_print(struct gw_assembly_part *p, const struct gw_tensor *t, const uint64_t *elements,
@@ -162,7 +157,7 @@ static int sort_stretch(void *arg, size_t i, unsigned worker)
 	} else {
 		gw_box_of_ranges(&box, t, s->part->ranges);
 		if (!s->places)
-			count = scan_box(found, &box, s->first, s->n, gw_tensor_width(t), t->p, s->bits);
+			count = gw_box_scan(&box, gw_tensor_width(t), t->p, s->first, s->n, s->bits, found, 0, 0);
 		gw_box_elements(&box, s->first, found->at, count, spooler->elements);
 		if (a->rank_count > 1)
 			add_to_print(s->part, t, spooler->elements, bits, count, found->old_bits);
@@ -251,12 +246,14 @@ static int take_record(struct gw_assembly *a, uint32_t rank, struct gw_rd *r, st
 	const enum gw_batch_pass pass = kind <= GW_BATCH_CLAIM	    ? GW_PASS_CLAIMS
 					: kind <= GW_BATCH_PROPOSAL ? GW_PASS_PROPOSALS
 								    : GW_PASS_BODIES;
+	int err;
 
-	if (r->err || pass != a->pass || (kind != GW_BATCH_PART && k->owns_tiles != (kind >= GW_BATCH_CLAIM)))
+	if (r->err || pass != k->pass || (kind != GW_BATCH_PART && k->owns_tiles != (kind >= GW_BATCH_CLAIM)))
 		return GW_EMALFORMED;
 	switch (kind) {
 	case GW_BATCH_PART:
-		return begin_part(a, rank, number, r, why);
+		err = begin_part(a, rank, number, r, why);
+		return !err && k->owns_tiles && k->part ? GW_EMALFORMED : err;
 	case GW_BATCH_CHANGES:
 	case GW_BATCH_BITS:
 		return take_stretch(a, k, kind, number, r, why);
@@ -297,7 +294,7 @@ static int make_room(struct gw_assembly *a, size_t n, struct gw_diag *why)
 
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why)
 {
-	const int is_queued = a->pass != GW_PASS_BODIES;
+	const int is_queued = rank < a->rank_count && a->ranks[rank].pass != GW_PASS_BODIES;
 	int err = rank >= a->rank_count || n > GW_BATCH_MAX ? GW_ELIMIT : is_queued ? make_room(a, n, why) : 0;
 	struct gw_rd r;
 
@@ -401,6 +398,5 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 		else if ((err = gw_assembly_check_prints(a, i, why)))
 			return err;
 	}
-	a->pass = GW_PASS_PROPOSALS;
 	return partial || put == a->complete_count ? 0 : name_missing(a, put, why);
 }

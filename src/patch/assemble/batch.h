@@ -33,8 +33,24 @@ enum gw_batch_record {
 	GW_BATCH_BODY = 8,
 };
 
-/* Such a rank sends a version in three passes, and each begins when all ranks have ended the one before. */
-enum gw_batch_pass { GW_PASS_CLAIMS, GW_PASS_PROPOSALS, GW_PASS_BODIES };
+/* Such a rank sends a version in three passes, and waits for the daemon's answer after each. */
+enum gw_batch_pass { GW_PASS_CLAIMS, GW_PASS_PROPOSALS, GW_PASS_BODIES, GW_PASSES };
+
+/* Whether a rank would compare with the daemon's base, and keep no copy of its own. */
+enum gw_sharing { GW_SHARING_NEVER, GW_SHARING_POSSIBLE, GW_SHARING_WANTED };
+
+/* How the old bits of a claim are corrected. The first four are the top bits of a record's number in pub_old. */
+enum gw_correction {
+	GW_CORRECTION_BITS,
+	GW_CORRECTION_CHANGES,
+	GW_CORRECTION_PATCHES,
+	GW_CORRECTION_CONTINUED,
+	GW_CORRECTION_NONE,
+	GW_CORRECTION_PENDING, /* The fingerprints alone do not decide it. */
+	GW_CORRECTION_UNKNOWN,
+};
+enum { GW_CORRECTION_SHIFT = 30 };
+enum gw_bodies { GW_BODIES_ALONE, GW_BODIES_OF_SCALES, GW_BODIES_AFTER_SCALES };
 
 struct gw_batch_writer {
 	uint8_t *p; /* room for GW_BATCH_MAX bytes */

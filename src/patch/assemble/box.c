@@ -85,7 +85,7 @@ uint64_t gw_box_before(const struct gw_box *b, uint64_t element)
 	return count + element;
 }
 
-void gw_box_split(const struct gw_box *b, unsigned axis, struct gw_box *outer, struct gw_box *inner)
+static void split(const struct gw_box *b, unsigned axis, struct gw_box *outer, struct gw_box *inner)
 {
 	outer->dims = inner->dims = 0;
 	for (unsigned k = 0; k < b->dims; k++) {
@@ -107,6 +107,37 @@ void gw_box_gather(const struct gw_box *b, unsigned width, const uint8_t *tensor
 		run = gw_min_u64(run, n - at);
 		memcpy(out + at * width, tensor + element * width, run * width);
 	}
+}
+
+uint64_t gw_box_overlap(const struct gw_box *b, unsigned axis, const struct gw_tile_rect *rect, struct gw_box_overlap *o)
+{
+	split(b, axis, &o->rows, &o->cols);
+	o->row0 = gw_box_before(&o->rows, rect->row0);
+	o->row_end = gw_box_before(&o->rows, rect->row0 + rect->rows);
+	o->col0 = gw_box_before(&o->cols, rect->col0);
+	o->col_end = gw_box_before(&o->cols, rect->col0 + rect->cols);
+	return (o->row_end - o->row0) * (o->col_end - o->col0);
+}
+
+void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint8_t *tensor)
+{
+	for (uint64_t at = 0, run; at < b->elements; at += run) {
+		const uint64_t element = gw_box_element(b, at, &run);
+
+		memcpy(tensor + element * width, bits + at * width, run * width);
+	}
+}
+
+size_t gw_box_scan(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n,
+		   const uint8_t *bits, struct gw_changes_buf *found, size_t count, uint32_t base)
+{
+	for (uint64_t at = 0, run; at < n; at += run) {
+		const uint64_t element = gw_box_element(b, first + at, &run);
+
+		run = gw_min_u64(run, n - at);
+		count = gw_scan_run(found, count, tensor + element * width, bits + at * width, run, width, base + (uint32_t)at);
+	}
+	return count;
 }
 
 void gw_box_print(const struct gw_box *b, unsigned width, const uint8_t *bits, int is_whole, uint64_t print[2])

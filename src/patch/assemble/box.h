@@ -6,6 +6,7 @@
 #ifndef GW_PATCH_BOX_H
 #define GW_PATCH_BOX_H
 
+#include "patch/diff/scan.h"
 #include "weights/checkpoint.h"
 
 struct gw_box {
@@ -25,10 +26,20 @@ uint64_t gw_box_element(const struct gw_box *b, uint64_t i, uint64_t *left);
 void gw_box_elements(const struct gw_box *b, uint64_t first, const uint32_t *at, size_t count, uint64_t *elements);
 /* The reverse: how many elements of the box, which is not empty, come before that element of the tensor. */
 uint64_t gw_box_before(const struct gw_box *b, uint64_t element);
-/* The dimensions before `axis`, and the others, as two boxes. */
-void gw_box_split(const struct gw_box *b, unsigned axis, struct gw_box *outer, struct gw_box *inner);
+/* A box is a matrix too, whose rows and columns are some of those of a tiling. */
+struct gw_box_overlap {
+	struct gw_box rows, cols;
+	uint64_t row0, row_end, col0, col_end; /* of the box, that lie in the rectangle */
+};
+/* Returns how many elements the box has in a rectangle, whose rows are the dimensions before `axis`. */
+uint64_t gw_box_overlap(const struct gw_box *b, unsigned axis, const struct gw_tile_rect *rect, struct gw_box_overlap *o);
 /* Copies n elements of the box, from `first` on, out of the whole tensor. */
 void gw_box_gather(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n, uint8_t *out);
+/* The reverse, for all of the box. */
+void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint8_t *tensor);
+/* Like gw_scan_run, from n elements of the box in the whole tensor to `bits`. */
+size_t gw_box_scan(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n,
+		   const uint8_t *bits, struct gw_changes_buf *found, size_t count, uint32_t base);
 /* The box's part of the tensor's fingerprint. `bits` are the box's own, or the whole tensor's. */
 void gw_box_print(const struct gw_box *b, unsigned width, const uint8_t *bits, int is_whole, uint64_t print[2]);
 

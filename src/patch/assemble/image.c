@@ -50,7 +50,8 @@ static int follow_patch(struct gw_image *im, const struct gw_patch *pt)
 static int lay_out(struct gw_image *im, int has_prints)
 {
 	im->prints = gw_arena_array(&im->arena, im->count, sizeof *im->prints);
-	if (!im->prints)
+	im->is_lost = gw_arena_array(&im->arena, im->count, 1);
+	if (!im->prints || !im->is_lost)
 		return GW_ENOMEM;
 	for (struct gw_tensor *t = im->tensors; t < im->tensors + im->count; t++) {
 		t->name = gw_arena_copy(&im->arena, t->name, strlen(t->name));
@@ -146,6 +147,8 @@ void gw_image_free(struct gw_image *im)
 {
 	if (!im)
 		return;
+	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
+		gw_wr_free(&im->proposals[i].model);
 	gw_checkpoint_close(im->checkpoint);
 	gw_file_list_free(&im->files);
 	gw_map_free(&im->contents, free);
@@ -193,7 +196,17 @@ uint64_t gw_image_layout(const struct gw_image *im)
 
 int gw_image_is_damaged(const struct gw_image *im)
 {
-	return im->is_damaged;
+	return im->is_damaged || im->has_lost_tensors;
+}
+
+void gw_image_tolerate_loss(struct gw_image *im, int tolerates)
+{
+	im->tolerates_loss = tolerates;
+}
+
+int gw_image_has_lost_tensors(const struct gw_image *im)
+{
+	return im->has_lost_tensors;
 }
 
 int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes)

@@ -36,8 +36,11 @@ int gw_image_is_whole(const struct gw_image *im);
 int gw_image_wants_whole(const struct gw_image *im);
 /* Gives up the memory. Its tiles are wanted again, or else nothing is wanted any more. */
 void gw_image_empty(struct gw_image *im, int wants_again);
-/* Whether an assembly has found that the memory is not as it was left. */
+/* Whether an assembly has found that the memory is not as it was left, or it has lost tensors. */
 int gw_image_is_damaged(const struct gw_image *im);
+/* While this is set, a fill puts zeros in place of a damaged tensor. See gw_assembly_restore. */
+void gw_image_tolerate_loss(struct gw_image *im, int tolerates);
+int gw_image_has_lost_tensors(const struct gw_image *im);
 /* Reads what is wanted into `memory`, which stays the same until the image is emptied, as it must be after an error. From a
  * source with a base, it reads everything. */
 int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8_t *memory, struct gw_pool *pool,

@@ -71,9 +71,9 @@ struct filler {
 };
 
 struct filling {
-	struct gw_image *im;
 	struct filler *fillers;
-	int is_checkpoint; /* The fingerprints are not known yet. */
+	gw_image_source_task *task;
+	void *ctx;
 };
 
 /* `bits` are those of the whole tensor, in the image or elsewhere. */
@@ -93,40 +93,68 @@ static void keep_tile(struct gw_image *im, uint32_t i, uint32_t tile, const uint
 		gw_checksum(gw_tile_gather(bits, width, &r, room), r.rows * r.cols * width), GW_TILE_RESIDENT};
 }
 
-static int fill_tensor(void *arg, size_t task, unsigned worker)
+int gw_image_read_tensor(struct gw_image *im, struct gw_chain *reader, uint32_t i, uint8_t *bits)
 {
-	const struct filling *f = arg;
-	const uint32_t i = (uint32_t)task, tiles = f->im->rows[i].tiling.count;
-	const struct gw_tensor *t = &f->im->tensors[i];
-	struct filler *w = &f->fillers[worker];
+	const struct gw_tensor *t = &im->tensors[i];
+	const int err = gw_chain_tensor_into(reader, t->name, bits, t->bytes);
 	uint64_t print[2] = {0, 0};
+
+	if (err)
+		return err;
+	gw_print_run(print, gw_tensor_width(t), 0, bits, t->bytes / gw_tensor_width(t));
+	if (reader->base) /* A checkpoint's fingerprints are not known yet. */
+		memcpy(im->prints[i], print, sizeof print);
+	if (memcmp(print, im->prints[i], sizeof print) != 0)
+		return gw_diag_set(reader->why, GW_EFINGERPRINT, "the weights do not have the published fingerprint");
+	return 0;
+}
+
+static int fill_tensor(void *image, struct gw_chain *reader, uint32_t i, unsigned worker)
+{
+	struct gw_image *im = image;
+	const uint32_t tiles = im->rows[i].tiling.count;
+	const struct gw_tensor *t = &im->tensors[i];
 	uint32_t wanted = 0;
 	uint8_t *bits;
+	int err;
 
+	(void)worker;
 	for (uint32_t tile = 0; tile < tiles; tile++)
-		wanted += gw_image_tile(f->im, i, tile)->state == GW_TILE_WANTED;
-	if (w->err || !wanted)
-		return w->err;
-	bits = wanted == tiles ? f->im->memory + t->offset : malloc(t->bytes);
-	w->err = bits ? gw_chain_tensor_into(&w->chain, t->name, bits, t->bytes) : GW_ENOMEM;
-	if (!w->err)
-		gw_print_run(print, gw_tensor_width(t), 0, bits, t->bytes / gw_tensor_width(t));
-	if (f->is_checkpoint)
-		memcpy(f->im->prints[i], print, sizeof print);
-	if (!w->err && memcmp(print, f->im->prints[i], sizeof print) != 0)
-		w->err = gw_diag_set(&w->why, GW_EFINGERPRINT, "the weights do not have the published fingerprint");
-	for (uint32_t tile = 0; !w->err && tile < tiles; tile++)
-		if (gw_image_tile(f->im, i, tile)->state == GW_TILE_WANTED)
-			keep_tile(f->im, i, tile, bits, w->chain.workers[0].room);
+		wanted += gw_image_tile(im, i, tile)->state == GW_TILE_WANTED;
+	if (!wanted)
+		return 0;
+	bits = wanted == tiles ? im->memory + t->offset : malloc(t->bytes);
+	if (!bits)
+		return GW_ENOMEM;
+	err = gw_image_read_tensor(im, reader, i, bits);
+	im->is_lost[i] = err && err != GW_ENOMEM && im->tolerates_loss;
+	if (im->is_lost[i]) {
+		memset(bits, 0, t->bytes);
+		im->has_lost_tensors = 1;
+		err = 0;
+	}
+	for (uint32_t tile = 0; !err && tile < tiles; tile++)
+		if (gw_image_tile(im, i, tile)->state == GW_TILE_WANTED)
+			keep_tile(im, i, tile, bits, reader->workers[0].room);
 	if (wanted < tiles)
 		free(bits);
+	return err;
+}
+
+static int run_task(void *arg, size_t i, unsigned worker)
+{
+	const struct filling *f = arg;
+	struct filler *w = &f->fillers[worker];
+
+	if (!w->err)
+		w->err = f->task(f->ctx, &w->chain, (uint32_t)i, worker);
 	return w->err;
 }
 
-static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool,
-			struct gw_diag *why)
+int gw_image_source_run(const struct gw_image_source *from, struct gw_pool *pool, uint32_t n, gw_image_source_task *task,
+			void *ctx, struct gw_diag *why)
 {
-	struct filling f = {im, calloc(pool->width, sizeof *f.fillers), from->base != NULL};
+	struct filling f = {calloc(pool->width, sizeof *f.fillers), task, ctx};
 	struct gw_pool serial = gw_pool_serial();
 	int err = f.fillers ? 0 : GW_ENOMEM;
 
@@ -136,7 +164,7 @@ static int fill_tensors(struct gw_image *im, const struct gw_image_source *from,
 		err = gw_chain_init(&f.fillers[i].chain);
 	}
 	if (!err)
-		err = pool->run(pool, im->count, fill_tensor, &f);
+		err = pool->run(pool, n, run_task, &f);
 	for (unsigned i = 0; f.fillers && i < pool->width; i++) {
 		if (err && f.fillers[i].err == err && f.fillers[i].why.text[0])
 			(void)gw_diag_set(why, err, "%s", f.fillers[i].why.text);
@@ -156,7 +184,7 @@ int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8
 		im->tensors[i].p = memory + im->tensors[i].offset;
 	if (from->base)
 		gw_image_want_all(im, 0);
-	err = fill_tensors(im, from, pool, why);
+	err = gw_image_source_run(from, pool, im->count, fill_tensor, im, why);
 	if (err)
 		return err;
 	im->resident_bytes += im->wanted_bytes;

@@ -54,21 +54,24 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled)
 {
-	const unsigned width = gw_dtype_width((enum gw_dtype)s->tensors[tensor].is->dtype);
+	const struct gw_tensor *t = s->tensors[tensor].is;
+	const unsigned width = gw_dtype_width((enum gw_dtype)t->dtype);
 	struct gw_copy **at = &s->tensors[tensor].copies, *c;
 	uint64_t run, first = box->elements ? gw_box_element(box, 0, &run) : 0;
 
 	if (box->elements > UINT32_MAX)
 		return GW_ELIMIT;
+	if (s->base && (t->offset > s->base_bytes || t->bytes > s->base_bytes - t->offset))
+		return GW_EMALFORMED;
 	/* A part that is put twice gets a second copy, and the daemon refuses the claims. */
 	for (; (c = *at) && c->first <= first; at = &c->next)
 		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
 			break;
 	if (!c || c->first > first) {
 		const size_t alignment = box->elements * width < GW_COPY_LARGE_BYTES ? LINE_BYTES : HUGE_PAGE_BYTES;
-		uint8_t *bits = aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
+		uint8_t *bits = s->base ? NULL : aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
 
-		c = bits ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
+		c = bits || s->base ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
 			free(bits);
 			return GW_ENOMEM;
@@ -106,7 +109,8 @@ static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, s
 	return 0;
 }
 
-static int find_changes(struct gw_copy *c, const uint8_t *old, const uint8_t *bits, gw_share_rounding *round,
+/* With a box, `old` is the whole tensor. */
+static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8_t *old, const uint8_t *bits, gw_share_rounding *round,
 			struct gw_share_worker *w)
 {
 	const uint64_t most = GW_BATCH_STRETCH / c->width;
@@ -115,11 +119,12 @@ static int find_changes(struct gw_copy *c, const uint8_t *old, const uint8_t *bi
 
 	for (uint64_t at = 0; !err && at < c->elements; at += most) {
 		const uint64_t n = gw_min_u64(most, c->elements - at);
+		const uint8_t *next = round ? w->rounded : bits + at * c->width;
 
 		if (round && (err = round(bits + 2 * at * c->width, n, w->rounded)))
 			return err;
-		count = gw_scan_run(&w->changes, count, old + at * c->width, round ? w->rounded : bits + at * c->width,
-				    n, c->width, (uint32_t)at);
+		count = box ? gw_box_scan(box, c->width, old, at, n, next, &w->changes, count, (uint32_t)at)
+			    : gw_scan_run(&w->changes, count, old + at * c->width, next, n, c->width, (uint32_t)at);
 		if (count && (at + n == c->elements || count + most > GW_TILE_ELEMENTS_MAX)) {
 			err = keep_changes(c, &w->changes, count);
 			count = 0;
@@ -133,8 +138,14 @@ int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits,
 {
 	int err = 0;
 
+	if (s->base) {
+		struct gw_box box;
+
+		gw_copy_box(s, c, &box);
+		return find_changes(c, &box, s->base + s->tensors[c->tensor].is->offset, bits, round, &s->workers[worker]);
+	}
 	if (c->state != GW_COPY_EMPTY)
-		return find_changes(c, c->bits, bits, round, &s->workers[worker]);
+		return find_changes(c, NULL, c->bits, bits, round, &s->workers[worker]);
 	if (round)
 		err = round(bits, c->elements, c->bits);
 	else if (c->elements)
@@ -155,16 +166,21 @@ static void forget_changes(struct gw_copy *c)
 	c->changes = 0;
 }
 
+void gw_copy_assume_unchanged(struct gw_copy *c)
+{
+	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
+	forget_changes(c);
+	c->state = GW_COPY_UNSUMMED;
+	c->published_in = 0;
+}
+
 /* Keeps the new bits, and puts `old` in the place of the copy. NULL stands for the new bits. */
 static int replace_old_bits(struct gw_copy *c, const uint8_t *old, struct gw_share_worker *w)
 {
 	int err;
 
-	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
-	forget_changes(c);
-	c->state = GW_COPY_UNSUMMED;
-	c->published_in = 0;
-	err = old ? find_changes(c, old, c->bits, NULL, w) : 0;
+	gw_copy_assume_unchanged(c);
+	err = old ? find_changes(c, NULL, old, c->bits, NULL, w) : 0;
 	if (old && !err)
 		memcpy(c->bits, old, c->elements * c->width);
 	return err;
@@ -278,6 +294,8 @@ static void forget_plan(struct gw_share *s)
 	gw_diff_free(&s->diff);
 	s->diff = (struct gw_diff){.pool = s->pool};
 	gw_arena_reset(&s->arena);
+	gw_tile_decoder_free(s->decoder);
+	s->decoder = NULL;
 	gw_wr_free(&s->arriving);
 	gw_wr_init(&s->arriving, SIZE_MAX / 2);
 	s->part_count = 0;
@@ -355,30 +373,44 @@ int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, s
 	return check_copies(s, why) ? GW_EDIGEST : err;
 }
 
-int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n)
+int gw_copy_correct(struct gw_share *s, struct gw_copy *c, const uint8_t *old)
 {
+	const int err = replace_old_bits(c, old, s->workers);
 	struct gw_box box;
-	struct gw_rd r;
-	int err = 0;
 
-	for (gw_rd_init(&r, records, n); !err && gw_rd_left(&r);) {
-		const uint32_t part = gw_rd_u32(&r), bytes = gw_rd_u32(&r);
-		const uint8_t *bits = gw_rd_bytes(&r, bytes);
-		struct gw_copy *c = bits && part < s->part_count ? s->parts[part] : NULL;
+	gw_copy_box(s, c, &box);
+	return err ? err : sum_copy(s, c, &box);
+}
 
-		if (!c || s->arriving.n + bytes > c->elements * c->width)
-			return GW_EMALFORMED;
-		gw_wr_bytes(&s->arriving, bits, bytes);
-		err = s->arriving.err;
-		if (err || (bytes && s->arriving.n < c->elements * c->width))
-			continue;
-		s->arriving.n = 0;
-		gw_copy_box(s, c, &box);
-		err = replace_old_bits(c, bytes ? s->arriving.p : NULL, s->workers);
-		if (!err)
-			err = sum_copy(s, c, &box);
+static int is_current(const struct gw_share *s, const struct gw_copy *c)
+{
+	return c->published_in && c->published_in == s->published;
+}
+
+int gw_share_is_current(const struct gw_share *s)
+{
+	for (uint32_t i = 0; i < s->part_count; i++)
+		if (!is_current(s, s->parts[i]))
+			return 0;
+	return 1;
+}
+
+int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const struct gw_box *box, uint8_t *bits)
+{
+	uint64_t covered = 0;
+	struct gw_box held;
+
+	for (const struct gw_copy *c = s->tensors[tensor].copies; c; c = c->next) {
+		int is_inside = is_current(s, c);
+
+		gw_copy_box(s, c, &held);
+		for (unsigned i = 0; i < box->dims; i++)
+			is_inside &= held.start[i] >= box->start[i] && held.start[i] + held.size[i] <= box->start[i] + box->size[i];
+		if (is_inside)
+			gw_box_scatter(&held, c->width, c->bits, bits);
+		covered += is_inside ? c->elements : 0;
 	}
-	return err;
+	return covered == box->elements;
 }
 
 int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_batch_writer *w, struct gw_diag *why)
@@ -386,9 +418,9 @@ int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_b
 	struct gw_box box;
 	int err = plan(s, w);
 
-	if (!err)
+	if (!err && !s->base)
 		err = s->pool->run(s->pool, s->part_count, sum_part, &(struct summing){s, NULL, s->parts});
-	if (!err)
+	if (!err && !s->base)
 		err = check_copies(s, why);
 	for (uint32_t i = 0; !err && i < s->part_count; i++) {
 		struct gw_copy *c = s->parts[i];
@@ -396,7 +428,7 @@ int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_b
 
 		gw_copy_box(s, c, &box);
 		err = gw_batch_part(w, c->tensor, &box, NULL);
-		if (!err && follows_own_version && c->published_in && c->published_in == s->published)
+		if (!err && (s->base || (follows_own_version && is_current(s, c))))
 			err = gw_batch_changes(w, c->elements, c->width, &changes);
 		else if (!err && !(err = replace_old_bits(c, NULL, NULL)))
 			err = gw_batch_bits(w, c->elements, c->width, c->bits);
@@ -437,7 +469,7 @@ static void end_copies(struct gw_share *s, struct gw_share_tensor *t, int drops_
 
 void gw_share_end(struct gw_share *s, int is_published, int is_partial)
 {
-	if (is_published) {
+	if (is_published && !s->base) {
 		(void)s->pool->run(s->pool, s->part_count, advance_part, s);
 		s->published = s->version;
 	}
@@ -446,6 +478,14 @@ void gw_share_end(struct gw_share *s, int is_published, int is_partial)
 	forget_plan(s);
 	s->version++;
 	s->added = s->new_parts = 0;
+}
+
+void gw_share_use_base(struct gw_share *s, const uint8_t *base, uint64_t bytes)
+{
+	for (uint32_t i = 0; base && !s->base && i < s->count; i++)
+		end_copies(s, &s->tensors[i], 1);
+	s->base = base;
+	s->base_bytes = bytes;
 }
 
 void gw_share_free(struct gw_share *s)

@@ -29,6 +29,13 @@ void gw_share_free(struct gw_share *s);
 int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
 		      int is_mirrored);
 
+/* Before a version: unless `base` is NULL, the copies are dropped, and parts are compared with the tensors in that memory.
+ * Such a version can only be sent plain. */
+void gw_share_use_base(struct gw_share *s, const uint8_t *base, uint64_t bytes);
+/* Writes the copies of the version that was published last into a whole tensor, if they cover the box. Returns whether
+ * they do. */
+int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const struct gw_box *box, uint8_t *bits);
+
 /* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more.
  * `unfilled` is the copy's memory if that has no bits yet, and otherwise NULL. */
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
@@ -44,6 +51,8 @@ int gw_share_has_new_parts(const struct gw_share *s);
  * is NULL. GW_EDIGEST if a copy is damaged; the next version then replaces it. */
 int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, struct gw_batch_writer *w,
 		   struct gw_diag *why);
+/* Whether all claimed parts were in the version that was published last. */
+int gw_share_is_current(const struct gw_share *s);
 /* Takes the records of a pub_old, which correct the guesses. */
 int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n);
 /* Writes the changes that the daemon needs, and proposes coding tables. */

@@ -1,4 +1,5 @@
-/* Inside a share: share.c keeps the copies of parts, and share_tiles.c sees them as tiles and encodes those. */
+/* Inside a share: share.c keeps the copies of parts, share_correct.c takes the daemon's corrections of them, and
+ * share_tiles.c sees them as tiles and encodes those. */
 #ifndef GW_PATCH_SHARE_INSIDE_H
 #define GW_PATCH_SHARE_INSIDE_H
 
@@ -7,7 +8,7 @@
 #include "patch/diff/diff_inside.h"
 
 enum gw_copy_state {
-	GW_COPY_EMPTY,	  /* It is new or damaged. */
+	GW_COPY_EMPTY,	  /* It is new or damaged, or the share compares with the base. */
 	GW_COPY_FRESH,	  /* It has the bits that were just put, for want of older ones. */
 	GW_COPY_UNSUMMED, /* It has other old bits than it had, whose sums are not known yet. */
 	GW_COPY_SUMMED,
@@ -59,6 +60,8 @@ struct gw_share {
 	struct gw_share_worker *workers;
 	struct gw_share_tensor *tensors;
 	uint32_t count;
+	const uint8_t *base; /* of the daemon, or NULL */
+	uint64_t base_bytes;
 	uint64_t version, published; /* Versions are counted from 1. */
 	uint32_t added, new_parts;   /* in this version */
 	/* The plan, from the claims on: */
@@ -68,12 +71,18 @@ struct gw_share {
 	struct gw_diff diff; /* A row's item is the number of its tensor. */
 	struct gw_diff_source source;
 	struct gw_share_row *rows;
-	struct gw_wr arriving; /* the old bits of one part */
+	struct gw_wr arriving; /* the correction of one part */
+	struct gw_tile_decoder *decoder; /* NULL until a correction needs it */
 };
 
 static inline void gw_copy_box(const struct gw_share *s, const struct gw_copy *c, struct gw_box *box)
 {
 	gw_box_of_ranges(box, s->tensors[c->tensor].is, c->ranges);
 }
+
+/* Makes the new bits the old ones too. */
+void gw_copy_assume_unchanged(struct gw_copy *c);
+/* Keeps the new bits, and takes `old` as the old ones. NULL stands for the new bits. */
+int gw_copy_correct(struct gw_share *s, struct gw_copy *c, const uint8_t *old);
 
 #endif

@@ -27,15 +27,9 @@ static uint64_t end_of(const struct gw_tile_rect *rect)
 
 /* --- a part and a tile --- */
 
-/* A part is a matrix too, whose rows and columns are some of those of the tiling. */
-struct overlap {
-	struct gw_box rows, cols;
-	uint64_t row0, row_end, col0, col_end; /* of the part, that lie in the rectangle */
-};
-
 /* Returns how many elements the two have in common. */
 static uint64_t find_overlap(const struct gw_share *s, const struct gw_copy *c, const struct gw_tile_rect *rect,
-			     struct overlap *o)
+			     struct gw_box_overlap *o)
 {
 	const struct gw_share_tensor *t = &s->tensors[c->tensor];
 	struct gw_box box;
@@ -43,17 +37,12 @@ static uint64_t find_overlap(const struct gw_share *s, const struct gw_copy *c, 
 	if (c->last < first_of(rect) || c->first >= end_of(rect))
 		return 0;
 	gw_copy_box(s, c, &box);
-	gw_box_split(&box, box.dims == t->is->rank ? t->axis : 0, &o->rows, &o->cols);
-	o->row0 = gw_box_before(&o->rows, rect->row0);
-	o->row_end = gw_box_before(&o->rows, rect->row0 + rect->rows);
-	o->col0 = gw_box_before(&o->cols, rect->col0);
-	o->col_end = gw_box_before(&o->cols, rect->col0 + rect->cols);
-	return (o->row_end - o->row0) * (o->col_end - o->col0);
+	return gw_box_overlap(&box, box.dims == t->is->rank ? t->axis : 0, rect, o);
 }
 
 /* Copies what the part has of the tile into `room`, and returns that. A tile that needs no copy is returned in place.
  */
-static const uint8_t *gather(const struct gw_copy *c, const struct overlap *o, const struct gw_tile_rect *rect,
+static const uint8_t *gather(const struct gw_copy *c, const struct gw_box_overlap *o, const struct gw_tile_rect *rect,
 			     uint8_t *room)
 {
 	struct gw_tile_rect block = {.tensor_cols = o->cols.elements};
@@ -155,7 +144,7 @@ static int old_bits_of_tile(void *ctx, const struct gw_diff_row *r, uint32_t til
 	const struct gw_share *s = ctx;
 	const struct gw_share_row *held = held_of(s, r);
 	struct gw_tile_rect rect;
-	struct overlap o;
+	struct gw_box_overlap o;
 
 	*old = NULL;
 	gw_tiling_rect(&r->tiling, tile, &rect);
@@ -171,7 +160,7 @@ static int holds(const struct gw_share *s, const struct gw_diff_row *r, const st
 {
 	const struct gw_share_row *held = held_of(s, r);
 	uint64_t elements = 0;
-	struct overlap o;
+	struct gw_box_overlap o;
 
 	if (held->covered == r->elements)
 		return 1;
@@ -251,7 +240,7 @@ static int send_row(struct gw_share *s, const struct gw_diff_row *r, struct gw_b
 	const struct gw_share_row *held = held_of(s, r);
 	const int sends_all = s->tensors[r->item].is_mirrored || held->owned_users < s->tensors[r->item].users;
 	struct gw_tile_rect rect;
-	struct overlap o;
+	struct gw_box_overlap o;
 	int err = 0;
 
 	for (uint32_t tile = 0; !err && tile < r->tiling.count; tile++) {

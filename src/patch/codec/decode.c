@@ -68,14 +68,13 @@ const char *gw_patch_mode_name(enum gw_patch_mode mode)
 	return (unsigned)mode < GW_MODE_COUNT ? names[mode] : "unknown";
 }
 
-static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t,
-		       uint32_t tile, const void *old, const uint64_t *hot, struct gw_tile_changes *out)
+int gw_body_decode(struct gw_tile_decoder *d, const struct gw_model *m, const uint8_t *body, size_t bytes,
+		   const struct gw_tile_rect *r, unsigned width, const void *old, const uint64_t *hot,
+		   struct gw_tile_changes *out)
 {
-	uint64_t at = t->tile_at[tile], bytes = t->tile_at[tile + 1] - at;
 	struct gw_changes_buf *b = &d->changes;
 	const uint8_t *payload, *raw;
 	enum gw_patch_mode mode;
-	struct gw_tile_rect r;
 	size_t payload_bytes;
 	uint32_t elements, base;
 	int err;
@@ -83,26 +82,23 @@ static int decode_body(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 	*out = (struct gw_tile_changes){0, b->at, b->old_bits, b->new_bits};
 	if (!bytes)
 		return 0;
-	err = gw_body_open(pt->p + at, bytes, &mode, &payload, &payload_bytes, &base);
+	err = gw_body_open(body, bytes, &mode, &payload, &payload_bytes, &base);
 	if (err)
 		return err;
-	gw_tiling_rect(&t->tiling, tile, &r);
-	elements = (uint32_t)(r.rows * r.cols);
+	elements = (uint32_t)(r->rows * r->cols);
 	if (mode == GW_MODE_CODED) {
-		const struct gw_model *m = pt->model[t->dtype];
-
 		if (!m)
 			return GW_EMALFORMED;
 		err = gw_tile_uncode(d->coder, m, payload, payload_bytes, old, elements, hot, b->at, b->old_bits,
 				     b->new_bits, &out->n);
 		/* Its bytes are damaged or the old bits are: nobody can tell. */
-		return err || base != gw_body_base(out, t->width) ? GW_EDIGEST : 0;
+		return err || base != gw_body_base(out, width) ? GW_EDIGEST : 0;
 	}
-	err = gw_body_unpack(d->unpacker, mode, payload, payload_bytes, (size_t)elements * t->width, t->width, d->raw,
+	err = gw_body_unpack(d->unpacker, mode, payload, payload_bytes, (size_t)elements * width, width, d->raw,
 			     &raw);
 	if (err)
 		return err;
-	out->n = gw_scan_run(b, 0, old, raw, elements, t->width, 0);
+	out->n = gw_scan_run(b, 0, old, raw, elements, width, 0);
 	return out->n ? 0 : GW_EMALFORMED;
 }
 
@@ -122,12 +118,14 @@ int gw_tile_decode_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 	/* In a set of hot elements, the rows of each part follow those of the previous one. */
 	for (uint32_t k = 0; k < count; k++, r.row0 += t->tiling.rows) {
 		const struct gw_patch_tensor *row = copy ? t->parts[k] : t;
+		const struct gw_patch *in = copy ? pt->parts[k] : pt;
 		int err;
 
 		if (!row)
 			continue;
-		err = decode_body(d, copy ? pt->parts[k] : pt, row, tile, copy ? copy : old,
-				  gw_hot_tile(row->companion ? hot : NULL, count * t->elements, &r, d->hot), out);
+		err = gw_body_decode(d, in->model[row->dtype], in->p + row->tile_at[tile],
+				     row->tile_at[tile + 1] - row->tile_at[tile], &r, width, copy ? copy : old,
+				     gw_hot_tile(row->companion ? hot : NULL, count * t->elements, &r, d->hot), out);
 		if (err)
 			return err;
 		for (size_t i = 0; found && i < out->n; i++)

@@ -52,6 +52,11 @@ int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *coun
 
 const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name);
 
+/* Like gw_tile_decode, for a body outside its patch. `m` is the patch's model for that dtype, or NULL. */
+int gw_body_decode(struct gw_tile_decoder *d, const struct gw_model *m, const uint8_t *body, size_t bytes,
+		   const struct gw_tile_rect *r, unsigned width, const void *old, const uint64_t *hot,
+		   struct gw_tile_changes *out);
+
 /* Chunks of a blob of so many bytes. */
 static inline uint64_t gw_patch_chunks(uint64_t bytes)
 {

@@ -68,7 +68,7 @@ def run_rank(options: dict[str, Any], sides: list[list[Part]], pipe: Connection)
     while True:
         number, rewind = pipe.recv()
         wall, cpu = time.perf_counter(), time.process_time()
-        with publisher.version(number, wait=False, rewind=rewind) as version:
+        with publisher.version(number, wait=False, background=True, rewind=rewind) as version:
             for part in sides[number % 2]:
                 version.put(*part)
         call = {"blocked": time.perf_counter() - wall, "blocked_cpu": time.process_time() - cpu}
