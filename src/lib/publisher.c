@@ -124,7 +124,7 @@ static int is_waiting(const struct godwit_publisher *p)
 static void note_absence(struct godwit_publisher *p)
 {
 	if (p->state == GW_PUT_AWAY)
-		(void)snprintf(p->note, sizeof p->note, "the daemon at %.160s has ended; waiting until it is back",
+		(void)snprintf(p->note, sizeof p->note, "the connection to the daemon at %.160s has ended; waiting until it is back",
 			       p->info.daemon);
 }
 

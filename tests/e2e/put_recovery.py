@@ -58,7 +58,7 @@ def failure_after_a_restart(host, w):
     """The second rank has no connection when the first one fails."""
     first, second = (Publisher(rank=rank, ranks=2, timeout=60) for rank in range(2))
     for turn in range(2):
-        host.stop()
+        host.kill()
         host.start()
         with suppress(ValueError), first.version():
             raise ValueError(f"turn {turn}")
@@ -66,7 +66,7 @@ def failure_after_a_restart(host, w):
             second.publish(w)
     with suppress(ValueError), first.version():
         raise ValueError
-    host.stop()
+    host.kill()
     host.start()
     put(first, w, whole_tiles)
     with refused("rank 0 has given this version up"):
@@ -127,6 +127,7 @@ def test():
         island.host.stop()
         failure_after_a_restart(host, w)
         print("a rank hears of a failure although the daemon was restarted")
+    with trainer_host() as host:
         damaged_anchors(host)
         print("ranks replace or repair a damaged anchor")
 

@@ -182,7 +182,7 @@ static void open_or_join(struct gw_round *r, struct gw_rank *k)
 	else if (!err && joins)
 		join(r, k);
 	else if (!err && k->rank && gw_round_is_open(r) && k->ranks == r->ranks && k->begin.turn < r->begin.turn &&
-		 !sodium_is_zero(k->begin.run, GW_RUN_BYTES))
+		 k->begin.turn > 1) /* In the first turn, the rank may belong to a restarted trainer. */
 		err = gw_diag_set(&why, GW_EINTR, "rank 0 has given this version up, and has begun a later one");
 	if (!err && k->state == GW_RANK_WAITING && gw_trainers_in(r->all, 0) > k->deadline_ns)
 		err = k->rank ? gw_diag_set(&why, GW_ETIMEOUT,
