@@ -42,6 +42,7 @@ struct gw_put_version {
 	enum gw_batch_pass pass; /* on this connection */
 	int may_be_published; /* A daemon has been sent the last receipt. */
 	int is_shared, is_restoring; /* as in pub_begun */
+	struct gw_share_repair repair;
 	int has_urged;	      /* on this connection */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */

@@ -147,6 +147,7 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 	v->pass = GW_PASS_CLAIMS;
 	v->instance = p->instance;
 	v->is_restoring = m->is_restoring;
+	v->repair = (struct gw_share_repair){m->is_collecting, m->lost_first, m->lost_end};
 	v->begin.owns_tiles &= m->layout && !m->is_shared && !m->is_restoring;
 	v->begin.sharing = GW_SHARING_NEVER; /* If the version is sent again, it is sent in the same way. */
 	if (v->stage != GW_STAGE_ASKED) {

@@ -49,7 +49,7 @@ static int write_pass(struct godwit_publisher *p)
 					   &p->writer, gw_put_link_why(p));
 	if (v->pass == GW_PASS_CLAIMS)
 		return claim(p);
-	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &p->writer)
+	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &v->repair, &p->writer)
 					    : gw_share_code(p->share, &p->writer);
 }
 

@@ -94,7 +94,8 @@ def resumes(host, w, island, relay):
 
 def damaged_anchors(host):
     """No island runs while the anchor is damaged, so no peer has the block."""
-    for case, (where, steps_back) in enumerate([(from_afar(host), 1), ({}, 1), (from_afar(host), 0)]):
+    remote = from_afar(host)
+    for case, (where, steps_back, layout) in enumerate([(remote, 1, by_rows), ({}, 1, by_rows), ({}, 0, by_rows), (remote, 0, whole_tiles)]):
         w = step(Weights(SPECS, seed=case))
         directory = w.save(host.lab.root / f"base-{case}")
         with Publisher(f"job-{case}", checkpoint=directory) as first:
@@ -107,9 +108,12 @@ def damaged_anchors(host):
         host.start()
         w.update(held)
         ranks = [Publisher(rank=rank, ranks=2, **where) for rank in range(2)]
-        done = publish(ranks, w, by_rows, saved.version, rewind=True)
+        done = publish(ranks, w, layout, saved.version, rewind=True, background=layout is whole_tiles)
         check(done.already == (not steps_back), f"the resume gave {done}")
-        done = publish(ranks, step(w), by_rows)
+        if layout is whole_tiles:  # These ranks have needed nothing from the anchor, so the damage shows while they train.
+            data.touch()
+            host.lab.wait("the repair fails", 60, lambda: "cannot be repaired" in str(host.must_status()["health"]))
+        done = publish(ranks, step(w), layout)
         check(done.patch_bytes < MODEL_BYTES / 20, f"the step after the resume is {done}")
         island = Island(host)
         island.equals(done.version, w, done.run)

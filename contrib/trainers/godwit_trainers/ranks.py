@@ -87,10 +87,9 @@ class Ranks:
         has_address = _exchange(bool(remote or has_cluster), group)
         if has_address[0] and not all(has_address):
             raise ValueError(f"rank {has_address.index(False)} lacks GODWIT_CLUSTER or `remote`, which rank 0 has; give it to all")
-        # Scales can be kept only by ranks that see the daemon's copy of the model.
-        reaches_all = all(has_address) and not options.get("keep_scales")
+        reaches_all = all(has_address)
         self._publishing = [rank for rank, place in enumerate(places) if reaches_all or place == places[0]]
-        if len(self._publishing) < self.count and not self.rank and not options.get("keep_scales"):
+        if len(self._publishing) < self.count and not self.rank:
             logging.getLogger("godwit").warning(
                 "godwit: only %d of %d ranks are on the daemon's host and share the work of publishing; set GODWIT_CLUSTER "
                 "(`godwit up --cluster`), or give remote and secret, so that all do", len(self._publishing), self.count)

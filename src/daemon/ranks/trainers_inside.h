@@ -12,6 +12,8 @@
 #include "patch/assemble/assembly.h"
 #include "patch/assemble/batch.h"
 
+#define GW_ROUND_DAMAGED "this host's copy of the previous version is damaged; publish this version again, which replaces it"
+
 enum gw_rank_state {
 	GW_RANK_NEW,
 	GW_RANK_SEEDING, /* its checkpoint is to begin the run */
@@ -105,7 +107,9 @@ struct gw_round {
 	int is_withdrawn;	/* The trainer has chosen to abort it, which is no fault. */
 	int has_remote, had_remote; /* A rank on another host is in this round, or was in the one before. */
 	int is_base_wanted;	/* Ranks that can map the base should do so. */
-	int is_restoring;	/* as in pub_begun */
+	int is_restoring, is_collecting; /* as in pub_begun, with the next two */
+	uint32_t lost_first, lost_end;
+	int has_collected;	/* for the damage that the store has now */
 	int must_restore;	/* The store has failed to give what ranks needed. */
 	int is_unreadable;	/* The job has just found that. */
 	/* How many passes all ranks had ended when the job began, and after how many the daemon has done its part: */

@@ -45,7 +45,7 @@ static enum gw_base_need need_of(const struct gw_rank *k)
 /* If all ranks are on this host, one base in the daemon can replace their copies (proto/PUBLISH.md, "The base"). */
 static int should_share(const struct gw_round *r, const struct gw_rank *k)
 {
-	if (!k->local || !k->begin.sharing || (r->ranks > 1 && (r->has_remote || r->had_remote)))
+	if (!k->local || !k->begin.sharing || r->is_collecting || (r->ranks > 1 && (r->has_remote || r->had_remote)))
 		return 0;
 	for (const struct gw_rank *other = r->all->ranks; other && r->ranks > 1; other = other->next)
 		if (other->round == r && other->ranks == r->ranks && !other->local)
@@ -131,12 +131,13 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	const enum gw_repair_state repair = gw_repair_state(r->publisher->repair);
 
 	/* A rewind needs an intact store, and a repair needs the base that the last round has restored. */
-	if ((repair == GW_REPAIR_UNDER_WAY && (k->begin.rewind || r->is_restoring)) ||
+	if ((repair == GW_REPAIR_UNDER_WAY && (k->begin.rewind || r->is_restoring || r->is_collecting)) ||
 	    (k->begin.rewind && gw_publisher_prepare_rewind(r->publisher, k->begin.version)) ||
 	    gw_publisher_hold(r->publisher, &r->newest))
 		return;
-	r->is_restoring = r->must_restore || (repair == GW_REPAIR_FAILED && (k->begin.turn == 1 || k->begin.rewind ||
-									     gw_publisher_lacks_anchor(r->publisher)));
+	r->is_restoring = r->must_restore || (repair == GW_REPAIR_FAILED && k->begin.rewind);
+	r->is_collecting = repair == GW_REPAIR_FAILED && !r->is_restoring && !r->has_collected && k->begin.token && k->begin.owns_tiles;
+	r->has_collected = repair != GW_REPAIR_NONE && (r->has_collected || r->is_collecting);
 	r->is_base_wanted = is_base_wanted(r, k);
 	r->had_remote = r->has_remote && r->ranks == k->ranks;
 	r->newest.ws.reads_damaged = 1;
@@ -152,7 +153,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->has_owners = r->has_remote = r->is_withdrawn = r->must_restore = 0;
 	r->passes_done = GW_PASS_CLAIMS;
 	r->prepared = GW_NEEDS_NOTHING;
-	r->needed = r->is_restoring ? GW_NEEDS_ALL : GW_NEEDS_NOTHING;
+	r->needed = r->is_restoring || r->is_collecting ? GW_NEEDS_ALL : GW_NEEDS_NOTHING;
 	r->remark[0] = 0;
 	r->spoilt = 0;
 	memset(r->seats, 0, sizeof r->seats);
@@ -221,11 +222,19 @@ void gw_rank_let_put(struct gw_rank *k)
 	/* The intake may still have a batch of the rank's earlier connection. */
 	if (r->phase != GW_ROUND_OPEN || r->working || need_of(k) > r->prepared || (seat->has_begun && r->taking))
 		return;
+	if (r->is_collecting && !k->begin.owns_tiles) { /* It would compare with tensors that are lost. */
+		r->must_restore = 1;
+		gw_round_fail(r, GW_EDIGEST, GW_ROUND_DAMAGED);
+		return;
+	}
 	*b = (struct gw_m_pub_begun){.from = r->newest.chain.version,
 				     .version = r->version,
 				     .base = r->newest.resident->id,
 				     .base_bytes = r->newest.resident->memory.n,
 				     .tensors = gw_image_tensors(r->newest.resident->image)};
+	b->is_collecting = r->is_collecting != 0;
+	b->lost_first = r->lost_first;
+	b->lost_end = r->lost_end;
 	b->is_restoring = r->is_restoring != 0;
 	b->is_shared = k->is_shared && !r->is_restoring;
 	k->begin.owns_tiles &= !r->is_restoring;

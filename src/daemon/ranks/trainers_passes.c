@@ -20,7 +20,7 @@ static int fill_base(struct gw_round *r, enum gw_phase afterwards)
 
 	if (gw_image_wanted_bytes(j->resident->image)) {
 		gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
-		gw_image_tolerate_loss(j->resident->image, r->is_restoring);
+		gw_image_tolerate_loss(j->resident->image, !r->prepared && (r->is_restoring || r->is_collecting));
 		err = note_damage(r, gw_publish_job_fill_base(j));
 		gw_image_tolerate_loss(j->resident->image, 0);
 	}
@@ -52,6 +52,13 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 	err = fill_base(r, GW_PHASE_COMPARING);
 	if (!err && !r->assembly && r->preparing == GW_NEEDS_ALL && !j->resident->memory.p)
 		err = gw_publish_job_load_base(j); /* All tensors are empty. */
+	r->lost_first = r->lost_end = 0;
+	for (uint32_t i = 0; !err && r->is_collecting && i < gw_image_tensors(j->resident->image); i++) {
+		if (!gw_image_has_lost(j->resident->image, i))
+			continue;
+		r->lost_first = r->lost_end ? r->lost_first : i;
+		r->lost_end = i + 1;
+	}
 	return err || r->assembly ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }
 
@@ -123,7 +130,7 @@ static int make_corrections(struct gw_round *r)
 	steps.cumulative = (struct gw_digest){0}; /* It may lead past the version that the ranks hold. */
 	if (r->begin.rewind && !gw_chain_open(&reader, &steps, &j->ws, NULL))
 		return gw_chain_close(reader, correct_from(r, gw_chain_source(reader)));
-	if (gw_image_is_whole(j->resident->image))
+	if (gw_image_is_whole(j->resident->image) && !gw_image_has_lost_tensors(j->resident->image))
 		return correct_from(r, &(struct gw_image_source){0});
 	return gw_chain_read(&j->chain, &j->ws, correct_from, r, &j->result.why);
 }

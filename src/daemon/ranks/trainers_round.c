@@ -85,7 +85,7 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	struct gw_round *r = ctx;
 
 	end_round(r, res);
-	if (r->is_restoring)
+	if (r->is_restoring || r->is_collecting)
 		gw_repair_retry(r->publisher->repair);
 	gw_round_drive(r);
 }
@@ -183,8 +183,7 @@ static void start_restoring(struct gw_round *r, int err)
 		lacking -= gw_rank_is_in(r, k) && gw_rank_seat(k)->has_begun && k->begin.token;
 	r->must_restore = lacking != 0;
 	if (lacking) {
-		gw_round_fail(r, err, "this host's copy of version %llu is damaged; publish this version again, which replaces it",
-			      (unsigned long long)r->newest.chain.version);
+		gw_round_fail(r, err, GW_ROUND_DAMAGED);
 		return;
 	}
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
@@ -199,7 +198,7 @@ static void start_restoring(struct gw_round *r, int err)
 	r->prepared = GW_NEEDS_NOTHING;
 	r->passes_done = GW_PASS_CLAIMS;
 	r->ended = 0;
-	r->has_owners = 0;
+	r->has_owners = r->is_collecting = 0;
 	r->is_restoring = 1;
 }
 

@@ -66,6 +66,7 @@ int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
 {
 	int err = gw_assembly_drain(a, why);
 
+	gw_assembly_end_collection(a);
 	gw_assembly_copy_ties(a);
 	for (uint32_t i = 0; !err && i < a->base->count; i++) {
 		const struct gw_assembly_tensor *t = &a->tensors[i];

@@ -251,7 +251,7 @@ static int read_and_correct(struct gw_assembly *a, struct gw_chain *c, uint32_t 
 	uint64_t bytes = 0;
 	int err = 0;
 
-	if (gw_image_is_whole(a->base))
+	if (gw_image_is_whole(a->base) && !gw_image_has_lost(a->base, i))
 		a->tensors[i].was_corrected_from_memory = 1;
 	else
 		err = (old = malloc(t->bytes)) ? gw_image_read_tensor(a->base, c, i, old) : GW_ENOMEM;

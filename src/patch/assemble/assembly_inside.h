@@ -1,5 +1,5 @@
 /* Inside an assembly: assembly.c makes one, _take.c reads batches and knows who put what, _claim.c deals with ranks that own
- * tiles, _correct.c gives them old bits,
+ * tiles, _correct.c gives them old bits, _restore.c takes lost ones from them,
  * _put.c compares tensors that are at hand, _spool.c keeps changes by tile, _code.c makes the patch of them. */
 #ifndef GW_PATCH_ASSEMBLY_INSIDE_H
 #define GW_PATCH_ASSEMBLY_INSIDE_H
@@ -159,6 +159,8 @@ struct gw_assembly {
 /* Makes the model's fingerprint from those of the tensors. */
 void gw_image_sum_prints(struct gw_image *im);
 void gw_image_want_tile(struct gw_image *im, uint32_t tensor, uint32_t tile);
+/* Makes the tile resident. `bits` are those of the whole tensor, in the image or elsewhere, and `room` holds a tile. */
+void gw_image_keep_tile(struct gw_image *im, uint32_t i, uint32_t tile, const uint8_t *bits, uint8_t *room);
 /* Runs n tasks on the pool. Each worker has its own reader of the source. */
 struct gw_chain;
 typedef int gw_image_source_task(void *ctx, struct gw_chain *reader, uint32_t i, unsigned worker);
@@ -169,6 +171,15 @@ int gw_image_read_tensor(struct gw_image *im, struct gw_chain *reader, uint32_t 
 
 /* --- assembly_correct.c --- */
 void gw_assembly_forget_corrections(struct gw_assembly_rank *k);
+
+/* --- assembly_restore.c --- */
+int gw_assembly_take_old_bits(struct gw_assembly *a, const struct gw_assembly_part *p, struct gw_rd *r);
+/* Afterwards the image has lost no tensor: it has their old bits from the ranks, or it is empty. */
+void gw_assembly_end_collection(struct gw_assembly *a);
+
+/* --- assembly_put.c --- */
+/* Writes the changes into the resident tiles. */
+int gw_assembly_advance_memory(struct gw_assembly *a);
 
 /* --- assembly_take.c --- */
 /* Gives each tied tensor what has come for its twin. */

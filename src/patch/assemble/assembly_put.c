@@ -5,7 +5,6 @@
 #include "patch/assemble/assembly_inside.h"
 #include "patch/assemble/checksum.h"
 #include "patch/element.h"
-#include "patch/fingerprint.h"
 
 int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n,
 		    unsigned worker)
@@ -137,47 +136,9 @@ static int can_advance_memory(const struct gw_assembly *a)
 	return im->resident_bytes != 0;
 }
 
-static int restore_tensor(void *assembly, size_t i, unsigned worker)
+int gw_assembly_advance_memory(struct gw_assembly *a)
 {
-	struct gw_assembly *a = assembly;
-	struct gw_image *im = a->base;
-	const struct gw_tensor *t = &im->tensors[i];
-	const uint32_t twin = a->tensors[i].twin;
-	uint64_t print[2] = {0, 0};
-
-	(void)worker;
-	if (twin) {
-		memcpy(im->memory + t->offset, im->tensors[twin - 1].p, t->bytes);
-		memcpy(gw_image_tile(im, (uint32_t)i, 0), gw_image_tile(im, twin - 1, 0), im->rows[i].tiling.count * sizeof *im->tiles);
-	}
-	gw_print_run(print, gw_tensor_width(t), 0, t->p, im->rows[i].elements);
-	if (memcmp(print, im->prints[i], sizeof print) != 0)
-		im->has_lost_tensors = 1;
-	return 0;
-}
-
-int gw_assembly_restore(struct gw_assembly *a, struct gw_diag *why)
-{
-	struct gw_image *im = a->base;
-	int err;
-
-	for (uint32_t i = 0; i < im->count; i++)
-		if (im->is_lost[i] && !a->tensors[i].parts && !a->tensors[i].twin)
-			return gw_diag_set(why, GW_EDIGEST,
-					   "this host's copy of %s is damaged, and no rank has put that tensor; put it too, or "
-					   "publish a complete checkpoint with `godwit seed publish DIR --anchor`",
-					   im->tensors[i].name);
-	a->has_learned = 1;
-	err = gw_assembly_learn(a);
-	if (!err)
-		err = each_band(&(struct banding){.a = a, .each = advance_band});
-	if (err)
-		return err;
-	memset(a->tiles, 0, im->first_tiles[im->count] * sizeof *a->tiles);
-	im->has_lost_tensors = 0;
-	err = a->diff.pool->run(a->diff.pool, im->count, restore_tensor, a);
-	im->has_lost_tensors |= err != 0;
-	return err;
+	return each_band(&(struct banding){.a = a, .each = advance_band});
 }
 
 int gw_assembly_advance(struct gw_assembly *a)
@@ -203,7 +164,7 @@ int gw_assembly_advance(struct gw_assembly *a)
 	a->files = (struct gw_file_list){0};
 	gw_image_keep_files(im, NULL);
 	if (can_advance_memory(a))
-		err = each_band(&(struct banding){.a = a, .each = advance_band});
+		err = gw_assembly_advance_memory(a);
 	else
 		gw_image_empty(im, 0);
 	gw_diff_dismiss(&a->diff);

@@ -244,7 +244,7 @@ static int take_record(struct gw_assembly *a, uint32_t rank, struct gw_rd *r, st
 	const unsigned kind = gw_rd_u8(r);
 	const uint32_t number = gw_rd_u32(r);
 	const enum gw_batch_pass pass = kind <= GW_BATCH_CLAIM	    ? GW_PASS_CLAIMS
-					: kind <= GW_BATCH_PROPOSAL ? GW_PASS_PROPOSALS
+					: kind <= GW_BATCH_PROPOSAL || kind == GW_BATCH_OLD_BITS ? GW_PASS_PROPOSALS
 								    : GW_PASS_BODIES;
 	int err;
 
@@ -261,6 +261,8 @@ static int take_record(struct gw_assembly *a, uint32_t rank, struct gw_rd *r, st
 		return take_claim(a, rank, number, r, why);
 	case GW_BATCH_TILE_CHANGES:
 		return take_tile_changes(a, gw_assembly_claim(k, number), r, why);
+	case GW_BATCH_OLD_BITS:
+		return gw_assembly_take_old_bits(a, gw_assembly_claim(k, number), r);
 	case GW_BATCH_PROPOSAL:
 		return gw_assembly_take_proposal(a, number, r);
 	case GW_BATCH_TILE:

@@ -31,6 +31,7 @@ enum gw_batch_record {
 	GW_BATCH_PROPOSAL = 6,
 	GW_BATCH_TILE = 7,
 	GW_BATCH_BODY = 8,
+	GW_BATCH_OLD_BITS = 9,
 };
 
 /* Such a rank sends a version in three passes, and waits for the daemon's answer after each. */

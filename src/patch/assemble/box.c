@@ -119,11 +119,12 @@ uint64_t gw_box_overlap(const struct gw_box *b, unsigned axis, const struct gw_t
 	return (o->row_end - o->row0) * (o->col_end - o->col0);
 }
 
-void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint8_t *tensor)
+void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint64_t first, uint64_t n, uint8_t *tensor)
 {
-	for (uint64_t at = 0, run; at < b->elements; at += run) {
-		const uint64_t element = gw_box_element(b, at, &run);
+	for (uint64_t at = 0, run; at < n; at += run) {
+		const uint64_t element = gw_box_element(b, first + at, &run);
 
+		run = gw_min_u64(run, n - at);
 		memcpy(tensor + element * width, bits + at * width, run * width);
 	}
 }

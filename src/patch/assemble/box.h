@@ -35,8 +35,8 @@ struct gw_box_overlap {
 uint64_t gw_box_overlap(const struct gw_box *b, unsigned axis, const struct gw_tile_rect *rect, struct gw_box_overlap *o);
 /* Copies n elements of the box, from `first` on, out of the whole tensor. */
 void gw_box_gather(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n, uint8_t *out);
-/* The reverse, for all of the box. */
-void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint8_t *tensor);
+/* The reverse. */
+void gw_box_scatter(const struct gw_box *b, unsigned width, const uint8_t *bits, uint64_t first, uint64_t n, uint8_t *tensor);
 /* Like gw_scan_run, from n elements of the box in the whole tensor to `bits`. */
 size_t gw_box_scan(const struct gw_box *b, unsigned width, const uint8_t *tensor, uint64_t first, uint64_t n,
 		   const uint8_t *bits, struct gw_changes_buf *found, size_t count, uint32_t base);

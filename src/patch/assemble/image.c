@@ -209,6 +209,11 @@ int gw_image_has_lost_tensors(const struct gw_image *im)
 	return im->has_lost_tensors;
 }
 
+int gw_image_has_lost(const struct gw_image *im, uint32_t tensor)
+{
+	return im->has_lost_tensors && im->is_lost[tensor];
+}
+
 int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes)
 {
 	const struct gw_diff_file *f = gw_file_list_find(&im->files, name);

@@ -41,6 +41,7 @@ int gw_image_is_damaged(const struct gw_image *im);
 /* While this is set, a fill puts zeros in place of a damaged tensor. See gw_assembly_restore. */
 void gw_image_tolerate_loss(struct gw_image *im, int tolerates);
 int gw_image_has_lost_tensors(const struct gw_image *im);
+int gw_image_has_lost(const struct gw_image *im, uint32_t tensor);
 /* Reads what is wanted into `memory`, which stays the same until the image is emptied, as it must be after an error. From a
  * source with a base, it reads everything. */
 int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8_t *memory, struct gw_pool *pool,

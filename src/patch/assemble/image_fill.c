@@ -76,8 +76,7 @@ struct filling {
 	void *ctx;
 };
 
-/* `bits` are those of the whole tensor, in the image or elsewhere. */
-static void keep_tile(struct gw_image *im, uint32_t i, uint32_t tile, const uint8_t *bits, uint8_t *room)
+void gw_image_keep_tile(struct gw_image *im, uint32_t i, uint32_t tile, const uint8_t *bits, uint8_t *room)
 {
 	const unsigned width = gw_tensor_width(&im->tensors[i]);
 	uint8_t *own = im->memory + im->tensors[i].offset;
@@ -135,7 +134,7 @@ static int fill_tensor(void *image, struct gw_chain *reader, uint32_t i, unsigne
 	}
 	for (uint32_t tile = 0; !err && tile < tiles; tile++)
 		if (gw_image_tile(im, i, tile)->state == GW_TILE_WANTED)
-			keep_tile(im, i, tile, bits, reader->workers[0].room);
+			gw_image_keep_tile(im, i, tile, bits, reader->workers[0].room);
 	if (wanted < tiles)
 		free(bits);
 	return err;

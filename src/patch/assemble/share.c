@@ -407,7 +407,7 @@ int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const str
 		for (unsigned i = 0; i < box->dims; i++)
 			is_inside &= held.start[i] >= box->start[i] && held.start[i] + held.size[i] <= box->start[i] + box->size[i];
 		if (is_inside)
-			gw_box_scatter(&held, c->width, c->bits, bits);
+			gw_box_scatter(&held, c->width, c->bits, 0, c->elements, bits);
 		covered += is_inside ? c->elements : 0;
 	}
 	return covered == box->elements;

@@ -55,8 +55,13 @@ int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, s
 int gw_share_is_current(const struct gw_share *s);
 /* Takes the records of a pub_old, which correct the guesses. */
 int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n);
+/* A daemon that repairs its store needs all changes, and the old bits of a range of tensors. */
+struct gw_share_repair {
+	int is_wanted;
+	uint32_t first, end;
+};
 /* Writes the changes that the daemon needs, and proposes coding tables. */
-int gw_share_propose(struct gw_share *s, struct gw_batch_writer *w);
+int gw_share_propose(struct gw_share *s, const struct gw_share_repair *repair, struct gw_batch_writer *w);
 int gw_share_take_models(struct gw_share *s, const uint8_t *models, size_t n);
 /* Writes the bodies of the tiles that this rank owns. */
 int gw_share_code(struct gw_share *s, struct gw_batch_writer *w);

@@ -41,7 +41,7 @@ static uint8_t *spread_new_bits(const struct gw_share *s, const struct gw_share_
 		if (c->put_in != s->version)
 			continue;
 		gw_copy_box(s, c, &box);
-		gw_box_scatter(&box, c->width, c->bits, bits);
+		gw_box_scatter(&box, c->width, c->bits, 0, c->elements, bits);
 		for (size_t i = 0; i < c->changes; i++)
 			memcpy(bits + gw_box_element(&box, c->at[i], &run) * c->width, c->new_bits + i * c->width,
 			       c->width);

@@ -235,10 +235,10 @@ static int send_changes(struct gw_share *s, uint32_t part, uint32_t tile, const 
 }
 
 /* The daemon needs the changes of the tiles that it codes, of their scales, and of the tensors that it mirrors. */
-static int send_row(struct gw_share *s, const struct gw_diff_row *r, struct gw_batch_writer *w)
+static int send_row(struct gw_share *s, const struct gw_diff_row *r, int mirrors_all, struct gw_batch_writer *w)
 {
 	const struct gw_share_row *held = held_of(s, r);
-	const int sends_all = s->tensors[r->item].is_mirrored || held->owned_users < s->tensors[r->item].users;
+	const int sends_all = mirrors_all || s->tensors[r->item].is_mirrored || held->owned_users < s->tensors[r->item].users;
 	struct gw_tile_rect rect;
 	struct gw_box_overlap o;
 	int err = 0;
@@ -252,6 +252,23 @@ static int send_row(struct gw_share *s, const struct gw_diff_row *r, struct gw_b
 				err = send_changes(s, part, tile, &rect, held->owns[tile], w);
 	}
 	return err;
+}
+
+static int send_old_bits(const struct gw_copy *c, uint32_t part, struct gw_batch_writer *w)
+{
+	for (uint64_t first = 0, n; first < c->elements; first += n) {
+		uint8_t *p;
+		int err;
+
+		n = gw_min_u64(GW_BATCH_STRETCH / c->width, c->elements - first);
+		err = gw_batch_record(w, GW_BATCH_OLD_BITS, part, 8 + n * c->width, &p);
+		if (err)
+			return err;
+		gw_put_le32(p, (uint32_t)first);
+		gw_put_le32(p + 4, (uint32_t)n);
+		memcpy(p + 8, c->bits + first * c->width, n * c->width);
+	}
+	return 0;
 }
 
 static int send_proposal(const struct gw_model *m, uint64_t weight, struct gw_batch_writer *w)
@@ -270,7 +287,7 @@ static int send_proposal(const struct gw_model *m, uint64_t weight, struct gw_ba
 	return err;
 }
 
-int gw_share_propose(struct gw_share *s, struct gw_batch_writer *w)
+int gw_share_propose(struct gw_share *s, const struct gw_share_repair *repair, struct gw_batch_writer *w)
 {
 	uint64_t weights[GW_PATCH_DTYPES] = {0};
 	struct gw_diff *d = &s->diff;
@@ -281,7 +298,10 @@ int gw_share_propose(struct gw_share *s, struct gw_batch_writer *w)
 	for (uint32_t i = 0; !err && i < d->row_count; i++)
 		err = choose_tiles(s, &d->rows[i], weights);
 	for (uint32_t i = 0; !err && i < d->row_count; i++)
-		err = send_row(s, &d->rows[i], w);
+		err = send_row(s, &d->rows[i], repair->is_wanted, w);
+	for (uint32_t i = 0; !err && i < s->part_count; i++)
+		if (s->parts[i]->tensor >= repair->first && s->parts[i]->tensor < repair->end)
+			err = send_old_bits(s->parts[i], i, w);
 	if (!err)
 		err = gw_batch_flush(w);
 	if (!err)
