@@ -98,7 +98,7 @@ class Story(Pooled):
         self.start(self.first)
         self.wait_ready(2)
 
-    def keep_a_cache(self, is_kept: bool, stamps_events: bool) -> None:
+    def keep_a_cache(self, is_kept: bool) -> None:
         """A pool of 0.2.0 passes the age on, and its gate ignores it. With either, only the comment has a stream's bounds."""
         def turn(stream: bool) -> Reply:
             return Asked(self.port, body_of("", TOKENS, stream), f"min={first}",
@@ -112,8 +112,7 @@ class Story(Pooled):
             for reply in turn(False), turn(True):
                 assert reply.stamp() == (first if is_kept else self.version, self.version), reply
                 assert reply.headers.get("policy-cache-age") == ("1" if is_kept else None), reply
-                assert set(reply.versions()) == {self.version}, reply
-                assert ("weight_version_end" in "".join(reply.events)) == (stamps_events and bool(reply.events)), reply
+                assert set(reply.versions()) == {self.version} and "weight_version_end" not in "".join(reply.events), reply
 
     def through_the_pool(self) -> dict[tuple[int, str, bool], str]:
         return {(self.port, CHAT, False): "whole", (self.port, MESSAGES, False): "whole", (self.port, "/api/chat", False): "whole",
@@ -299,7 +298,7 @@ class Story(Pooled):
             self.wait_ready(2)
             if tools is older:
                 keeps_caches = "max_cache_age" in run([older.godwitd, "--print-config"]).stdout
-                self.keep_a_cache(is_kept=keeps_caches or h is self.trainer, stamps_events=keeps_caches)
+                self.keep_a_cache(is_kept=keeps_caches or h is self.trainer)
                 self.hand_over(self.through_the_pool())
 
 
