@@ -54,9 +54,9 @@ static inline float power_of_two(float peak, float top)
 }
 
 /* Stores the scale, and returns the divisor. */
-static inline float fresh_scale(const struct gw_matrix *m, const struct gw_rule *r, float peak, uint8_t *out)
+static inline __attribute__((always_inline)) float fresh_scale(const struct gw_matrix *m, enum gw_dtype dtype,
+							       const struct gw_rule *r, float peak, uint8_t *out)
 {
-	const enum gw_dtype dtype = m->format->stored[GW_STORED_SCALES].dtype;
 	float scale;
 
 	if (dtype == GW_DT_F8_E4M3) {
@@ -123,6 +123,7 @@ static struct gw_row row_of(const struct gw_matrix *m, uint64_t i)
 
 static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scales)
 {
+	const enum gw_dtype dtype = s->m->format->stored[GW_STORED_SCALES].dtype;
 	const struct gw_rule rule = *s->rule;
 
 	for (uint64_t g = 0; g < s->groups; g++) {
@@ -133,9 +134,9 @@ static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scal
 			return GW_EMALFORMED;
 		if (s->m->above && s->peaks[g] >= s->m->above)
 			return GW_ELIMIT;
-		s->divisors[g] = fresh_scale(s->m, &rule, peak, scale);
+		s->divisors[g] = fresh_scale(s->m, dtype, &rule, peak, scale);
 		kept = old ? divisor_of(s->m, old + g * s->scale_width) : 0;
-		if (fits(peak, kept, rule.kept[0], rule.kept[1]) && kept != divisor_of(s->m, scale)) {
+		if (old && fits(peak, kept, rule.kept[0], rule.kept[1]) && kept != divisor_of(s->m, scale)) {
 			memcpy(scale, old + g * s->scale_width, s->scale_width);
 			s->divisors[g] = kept;
 		}
@@ -158,7 +159,7 @@ static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
 	s->with->encode(&(struct gw_row){peaks, s->groups, 4, GW_ROW_ONE_GROUP, peaks}, GW_CODE_E4M3, &divisor, scales);
 	for (uint64_t g = 0; g < s->groups; g++) {
 		if (!scales[g])
-			(void)fresh_scale(s->m, s->rule, gw_f32_of(s->peaks[g]), scales + g);
+			(void)fresh_scale(s->m, GW_DT_F8_E4M3, s->rule, gw_f32_of(s->peaks[g]), scales + g);
 		s->divisors[g] = s->nvfp4_divisors[scales[g]];
 	}
 	return 0;
@@ -174,22 +175,37 @@ static void survey_row(const struct pass *s, uint64_t i)
 	s->with->peaks(&row, s->peaks);
 }
 
+/* The compiler vectorises these loops if n is a constant. */
+static inline __attribute__((always_inline)) void divide(const uint8_t *restrict p, unsigned width, unsigned n,
+							 float divisor, unsigned flags, float *restrict out)
+{
+	if (width == 4)
+		memcpy(out, p, n * sizeof *out);
+	else
+		for (unsigned i = 0; i < n; i++)
+			out[i] = gw_master_at(p, 2, i);
+	if (flags & GW_RULE_ROUNDED_QUOTIENT)
+		for (unsigned i = 0; i < n; i++)
+			out[i] = gw_bf16_value(out[i] / divisor);
+	else
+		for (unsigned i = 0; i < n; i++)
+			out[i] *= 1 / divisor;
+	if (flags & GW_RULE_TIES_TO_ZERO) /* A number that may be a tie becomes the one just below it. */
+		for (unsigned i = 0; i < n; i++)
+			out[i] = gw_f32_of(gw_f32_bits(out[i]) - (!(gw_f32_bits(out[i]) << 11) & (out[i] != 0)));
+}
+
 static void encode_by_rule(const struct pass *s, struct gw_row row, uint8_t *out)
 {
-	const unsigned flags = s->rule->flags;
 	const uint8_t *quotients = (const uint8_t *)s->quotients;
+	uint64_t i = 0;
 
-	for (uint64_t g = 0, i = 0; g < s->groups; g++) {
-		const float divisor = s->divisors[g], reciprocal = 1 / divisor;
-		const uint64_t end = gw_min_u64((g + 1) << row.shift, row.n);
-
-		for (; flags & GW_RULE_ROUNDED_QUOTIENT && i < end; i++)
-			s->quotients[i] = gw_bf16_value(gw_master_at(row.p, 2, i) / divisor);
-		for (; i < end; i++)
-			s->quotients[i] = gw_master_at(row.p, row.width, i) * reciprocal;
-	}
-	for (uint64_t i = 0; flags & GW_RULE_TIES_TO_ZERO && i < row.n; i++) /* Only these numbers can be ties. */
-		s->quotients[i] *= gw_f32_bits(s->quotients[i]) << 11 ? 1 : 0.999f;
+	for (; i + 32 <= row.n; i += 32)
+		divide(row.p + i * row.width, row.width, 32, s->divisors[i >> row.shift], s->rule->flags,
+		       s->quotients + i);
+	for (; i < row.n; i++)
+		divide(row.p + i * row.width, row.width, 1, s->divisors[i >> row.shift], s->rule->flags,
+		       s->quotients + i);
 	s->with->encode(&(struct gw_row){quotients, row.n, 4, GW_ROW_ONE_GROUP, quotients}, s->code, &(float){1}, out);
 }
 
@@ -230,7 +246,7 @@ int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8
 	if (s.code == GW_CODE_INT4 && !(rounds && m->format->stored[GW_STORED_SCALES].dtype == GW_DT_BF16))
 		s.code = GW_CODE_INT4_DIRECT;
 	for (uint8_t code = 0; m->format->scheme == GW_SCHEME_NVFP4 && code < 128; code++)
-		s.nvfp4_divisors[code] = divisor_of(m, &code);
+		s.nvfp4_divisors[code] = gw_code_value(GW_CODE_E4M3, code) * m->global;
 	s.peaks = calloc(s.groups, sizeof *s.peaks);
 	s.divisors = calloc(s.groups, sizeof *s.divisors);
 	if (is_by_rule)

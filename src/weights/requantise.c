@@ -51,39 +51,53 @@ static int is_unchanged(const struct gw_matrix *m, uint64_t first_row, uint64_t 
 	return isfinite(scale) && (is_exact || has_code); /* The scale of a group of zeros is arbitrary. */
 }
 
-/* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1. */
-static inline int differs_in_signs(const uint8_t *a, const uint8_t *b, uint64_t bytes)
+/* The first byte from `at` on in which the two differ, or else n. */
+static uint64_t next_change(const uint8_t *a, const uint8_t *b, uint64_t at, uint64_t n)
 {
-	const uint64_t bits = (gw_le64(a) ^ gw_le64(b)) | (gw_le64(a + bytes - 8) ^ gw_le64(b + bytes - 8));
-
-	return (bits != 0) & !(bits & 0x7777777777777777);
+	while (at + 8 <= n && gw_le64(a + at) == gw_le64(b + at))
+		at += 8;
+	while (at < n && a[at] == b[at])
+		at++;
+	return at;
 }
 
+/* The same for words of E2M1 codes that differ in a sign. */
+static uint64_t next_sign_change(const uint8_t *a, const uint8_t *b, uint64_t at, uint64_t n)
+{
+	while (at < n && !((gw_le64(a + at) ^ gw_le64(b + at)) & 0x8888888888888888))
+		at += 8;
+	return at;
+}
+
+/* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1. */
 static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
 {
 	const struct gw_format *f = m->format;
 	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->served;
 	const uint64_t cols = f->group_cols ? f->group_cols : m->size[1], bytes = f->packed > 1 ? cols / 2 : cols;
-	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype), groups = made.pitch[1] / width;
-	const int is_e2m1 = f->packed == 2;
+	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype);
 
 	for (uint64_t row = 0; row < m->size[0]; row += f->group_rows, scales += made.pitch[1]) {
 		const uint8_t *old_values = old.p[0] + row * old.pitch[0],
 			      *old_scales = old.p[1] + row / f->group_rows * old.pitch[1];
 		uint8_t *out = values + row * made.pitch[0];
 
-		for (uint64_t g = 0, at = 0; g < groups; g++, at += bytes) {
-			int differs = is_e2m1 && differs_in_signs(out + at, old_values + at, bytes);
+		for (uint64_t at = 0; (at = next_change(scales, old_scales, at, made.pitch[1])) < made.pitch[1];) {
+			const uint64_t g = at / width, first = g * bytes;
 
-			for (uint64_t i = g * width; i < (g + 1) * width; i++)
-				differs |= scales[i] ^ old_scales[i];
-			if (!differs || !is_unchanged(m, row, g, cols, slack))
+			at = (g + 1) * width;
+			if (!is_unchanged(m, row, g, cols, slack))
 				continue;
 			memcpy(scales + g * width, old_scales + g * width, width);
 			for (uint64_t i = 0; i < gw_min_u64(f->group_rows, m->size[0] - row); i++)
-				memcpy(out + i * made.pitch[0] + at, old_values + i * old.pitch[0] + at,
-				       gw_min_u64(bytes, made.pitch[0] - at));
+				memcpy(out + i * made.pitch[0] + first, old_values + i * old.pitch[0] + first,
+				       gw_min_u64(bytes, made.pitch[0] - first));
 		}
+		for (uint64_t at = 0;
+		     f->packed == 2 && (at = next_sign_change(out, old_values, at, made.pitch[0])) < made.pitch[0];
+		     at += 8)
+			if (is_unchanged(m, row, at / bytes, cols, slack))
+				memcpy(out + at, old_values + at, 8);
 	}
 }
 

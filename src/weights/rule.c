@@ -205,6 +205,15 @@ void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f)
 				    sum->moved + f->moved,	   sum->changed + f->changed};
 }
 
+static const char *remedy(const struct gw_findings *f, uint32_t rules)
+{
+	if (!rules)
+		return "begin a new run with that checkpoint on an upgraded daemon";
+	if (f->rule->flags & GW_RULE_POWER_OF_TWO && !(rules & GW_RULES_FOREIGN) && f->to_result > 4 * f->to_masters)
+		return "keep its scales with the options project and keep_scales";
+	return "begin a new run with that of `godwit project --to FORMAT`";
+}
+
 /* Training moves the result about as far as the masters. Another grid moves it although they have stayed. */
 const char *gw_findings_warning(const struct gw_findings *f, uint32_t rules, char out[GW_FINDINGS_TEXT])
 {
@@ -218,10 +227,8 @@ const char *gw_findings_warning(const struct gw_findings *f, uint32_t rules, cha
 	out[0] = 0;
 	if (is_regridded && error > 0.005)
 		(void)snprintf(out, GW_FINDINGS_TEXT,
-			       "quantising by the rule '%s' does not reproduce the checkpoint, and is %.1f %% off its "
-			       "weights; "
-			       "publish the output of the checkpoint's own quantiser, or begin a new run with %s",
-			       f->rule->name, 100 * error,
-			       rules ? "that of `godwit project --to FORMAT`" : "it on an upgraded daemon");
+			       "quantising by the rule '%s' does not reproduce the checkpoint, and is %.1f %% off "
+			       "its weights; publish the output of the checkpoint's own quantiser, or %s",
+			       f->rule->name, 100 * error, remedy(f, rules));
 	return out;
 }

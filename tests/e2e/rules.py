@@ -19,8 +19,8 @@ sys.path.insert(0, str(TOP / "tests/py"))
 from project_ref import E2M1, E4M3, F, Tensor, bf16, floats, nearest
 from projecting import load, same, save
 
-MATRICES = {"l.q_proj.weight": (256, 512), "l.k_proj.weight": (128, 512)}
-STACK = {"l.experts.down_proj": (3, 256, 512)}
+MATRICES = {"l.q_proj.weight": (256, 256), "l.k_proj.weight": (128, 256)}
+STACK = {"l.experts.down_proj": (3, 128, 256)}
 WARNING = "does not reproduce the checkpoint"
 
 
@@ -134,15 +134,16 @@ class Rules(Fitting):
         self.publish(base, "--run-name", base.name)
         return base, values
 
-    def in_halves(self, w, **options):
+    def in_halves(self, w):
         """The second rank is on another host."""
         def put(rank, publisher):
             with publisher, publisher.version() as v:
                 for name, x in w.items():
-                    v.put(name, bf16(x).array[..., 256 * rank:][..., :256], (*[0] * (x.ndim - 1), 256 * rank), peak=abs(rounded(x)).max())
+                    start = *[0] * (x.ndim - 1), 128 * rank
+                    v.put(name, bf16(x).array[..., 128 * rank:][..., :128], start, peak=abs(rounded(x)).max())
             return v.published.changed
 
-        return together([Publisher(rank=r, ranks=2, **options, **(from_afar(self.host) if r else {})) for r in range(2)], put)[0]
+        return together([Publisher(rank=r, ranks=2, **(from_afar(self.host) if r else {})) for r in range(2)], put)[0]
 
     def follows(self, quantiser):
         wide = masters(STACK if quantiser is gpt_oss else MATRICES)
@@ -191,6 +192,10 @@ class Rules(Fitting):
                 check(not p.publish(arrays(w)).changed, "kept scales give a patch")
                 p.publish(arrays(w := trained(w)))
                 check(not p.publish(arrays(w)).changed, "kept scales give a patch after a step")
+        for keeps in False, True:  # The smallest step takes a dequantised peak of 6 to the next power of two.
+            _, values = self.start(gpt_oss, masters(STACK))
+            done = Publisher(project="mxfp4", keep_scales=keeps).publish(each(lambda x: x * F(1.0001), values))
+            check(("keep_scales" in self.said()) != keeps, f"{keeps}: {done}")
 
     def an_unknown_grid_is_reported(self):
         quantiser, w = partial(int4, scale=lambda peak: peak / F(6)), each(rounded, masters())
@@ -214,6 +219,8 @@ class Rules(Fitting):
         self.host.start()
         self.publish(self.saved(values), says=["peak / 7.5", WARNING])
         self.is_newest(self.quantised(by_seven_and_a_half, each(rounded, values))[0])
+        self.start(by_division, masters())
+        check(not self.in_halves(values), "the remedy gives a patch")
 
     def the_checkpoint_is_elsewhere(self):
         for is_given in False, True:
@@ -230,7 +237,7 @@ class Rules(Fitting):
         self.publish(self.saved(given))
         self.is_newest(base)
         q = values["l.q_proj.weight"]
-        for odd, words in (({"l.query.weight": q}, "closest is l.q_proj"), ({"l.q_proj.weight": q[:99]}, "[256, 512]")):
+        for odd, words in (({"l.query.weight": q}, "closest is l.q_proj"), ({"l.q_proj.weight": q[:99]}, "[256, 256]")):
             with refused(words, "checkpoint of a new run name"):
                 Publisher().publish(values | odd)
             saved = self.saved(values | odd)

@@ -89,6 +89,7 @@ static void compare(struct gw_matrix m, struct gw_rng *rng)
 	for (uint64_t i = 1; i <= n * m.width; i++)
 		in[i] = (uint8_t)(i % m.width ? gw_rng_u64(rng) : (gw_rng_u64(rng) & 0x83) + exponent);
 	m.p = in + 1;
+	m.rules = (uint32_t)gw_rng_u64(rng) & (uint32_t)gw_rng_u64(rng);
 	m.global = gw_quantise_global(gw_quantise_peak(m.p, m.width, n, 0), NULL);
 	ck_assert_int_eq(gw_quantise(&gw_rounding_scalar, &m, want, want + values), 0);
 	ck_assert_int_eq(gw_quantise(gw_rounding_best(), &m, got, got + values), 0);
