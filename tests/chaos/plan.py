@@ -27,7 +27,7 @@ INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVE
 BACKGROUND = "background work"
 # These are about a larger or quantised model, and about the ranks of the SLICE_WAYS. A quantised model has one of the FORMATS.
 SLICE_WAYS = ("local ranks", "remote ranks")
-FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128")
+FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128", "kimi")
 LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
 RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks", "reset rank", "leaving ranks")
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")

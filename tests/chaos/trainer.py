@@ -101,6 +101,7 @@ class Ranks:
         directory.mkdir()
         layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
         self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
+        self.is_released &= trainer.format != "kimi"  # They refuse that layout.
         trainer.jobs += way in SLICE_WAYS
         tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
         python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))
@@ -120,7 +121,7 @@ class Ranks:
             if "head node" in fleet.options and not self.is_released:  # A remote rank must not find the daemon's socket.
                 options |= {"cluster": fleet.cluster, "secret": None, "daemon": "/nowhere" if is_remote else None}
             if trainer.keeps_scales(way):
-                options |= {"project": trainer.format, "keep_scales": True}
+                options |= {"project": trainer.format.replace("kimi", "int4-g32"), "keep_scales": True}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
             command = [*command, python, "-m", "rank", str(rank), str(self.count), json.dumps(options)]
             self.processes.append(subprocess.Popen(

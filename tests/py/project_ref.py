@@ -22,7 +22,8 @@ E4M3 = F([m / 512 if e == 0 else (8 + m) * 2.0 ** (e - 10) for e in range(16) fo
 GROUPS = {"fp8-block128": (128, 128), "fp8-channel": (1, 0), "nvfp4": (1, 16), "mxfp4": (1, 32), "int4-g32": (1, 32),
           "int4-g128": (1, 128)}
 FORMATS = ["bf16", *GROUPS]
-FITS = {"fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75)}
+# "kimi" is int4-g32 in the layout and by the rule of slime, which only a checkpoint can ask for.
+FITS = {"kimi": (6.5, 7.25), "fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75)}
 LEFT = (r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
         r"eh_proj|mtp\.fc\.|indexer\.weights_proj|\.in_proj_(a|b|ba)\.")
 LEFT_F32 = "e_score_correction_bias|expert_bias|A_log|inv_freq"
@@ -45,6 +46,10 @@ def nearest(x: Any, numbers: Any) -> Any:
     return (below + (middles[below] == abs(x)) * (below % 2)).astype("u1")
 
 
+def seventh(peak: Any) -> Any:
+    return np.maximum(peak * F(1 / 7), F(1e-5))
+
+
 def fresh_scales(kind: str, peak: Any, g: Any) -> Tensor:
     if kind == "fp8":
         return Tensor("F32", np.where(peak / F(448) == 0, F(2**-23), peak / F(448)))
@@ -54,6 +59,8 @@ def fresh_scales(kind: str, peak: Any, g: Any) -> Tensor:
     if kind == "mxfp4":
         fraction, exponent = np.frexp(peak)
         return Tensor("U8", (np.maximum(exponent + 124 + (fraction >= 0.875), 0) * (peak > 0)).astype("u1"))
+    if kind == "kimi":
+        return bf16(seventh(peak))
     s = floats(bf16(peak / F(7.5)))
     return bf16(np.where(s == 0, F(2**-7), s))
 
@@ -83,6 +90,8 @@ def global_scale(names: list[str], masters: Tensors, old: Tensors | None) -> Any
 def values(kind: str, q: Any, master: str, g: Any) -> Tensors:
     if kind == "fp8":
         return {"": Tensor("F8_E4M3", nearest(q, E4M3) | np.signbit(q).astype("u1") << 7)}
+    if kind == "kimi":
+        return values("int4", q, "F32", g) | {"_shape": Tensor("I32", np.array(q.shape, "i4"))}
     if kind == "int4":
         codes = np.rint(floats(bf16(q)) if master == "BF16" else q).clip(-8, 7) + 8
     else:
@@ -95,13 +104,16 @@ def values(kind: str, q: Any, master: str, g: Any) -> Tensors:
 
 def quantise(name: str, masters: Tensors, to: str, old: Tensors | None) -> Tensors:
     x, kind, suffix = floats(masters[name]), to.split("-")[0], "_scale_inv" if to == "fp8-block128" else "_scale"
-    rows, cols = GROUPS[to][0], GROUPS[to][1] or x.shape[1]
+    rows, cols = (1, 32) if to == "kimi" else (GROUPS[to][0], GROUPS[to][1] or x.shape[1])
     peak = np.maximum.reduceat(np.maximum.reduceat(abs(x), range(0, x.shape[1], cols), 1), range(0, len(x), rows), 0)
     g = global_scale(fused(name, masters), masters, old) if kind == "nvfp4" else None
     scales = fresh_scales(kind, peak, g)
     if old:
         np.copyto(scales.array, old[name + suffix].array, where=fits(peak, divisors(old[name + suffix], g), *FITS[kind]))
-    q = x / divisors(scales, g).repeat(rows, 0).repeat(cols, 1)[:len(x), :x.shape[1]]
+    d = divisors(scales, g)
+    if kind == "kimi":
+        d = np.where(scales.array == bf16(seventh(peak)).array, seventh(peak), d)
+    q = x / d.repeat(rows, 0).repeat(cols, 1)[:len(x), :x.shape[1]]
     return {name + s: t for s, t in {suffix: scales, **values(kind, q, masters[name].dtype, g)}.items()}
 
 
