@@ -44,11 +44,12 @@ class ModelName(str):
 
 
 def _models_of(checkpoint: str) -> list[tuple[type, Any]]:
-    """The classes as which transformers can load the checkpoint for generation, with their configurations."""
+    """The classes as which transformers can load the checkpoint, with their configurations."""
     transformers = sys.modules["transformers"]
     config = transformers.AutoConfig.from_pretrained(checkpoint, local_files_only=True, trust_remote_code=False)
     tables = (getattr(transformers, f"MODEL_FOR_{task}_MAPPING", {}) for task in ("IMAGE_TEXT_TO_TEXT", "MULTIMODAL_LM", "CAUSAL_LM"))
     classes = dict.fromkeys(table[type(config)] for table in tables if type(config) in table)
+    classes |= {getattr(transformers, name): None for name in config.architectures or () if hasattr(transformers, name)}
     return [(cls, config if isinstance(config, cls.config_class) else config.get_text_config()) for cls in classes]
 
 
@@ -87,12 +88,10 @@ class Conversion:
         rules = conversion_mapping.get_model_conversion_mapping(self._model)
         renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
         converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
-        for name in sorted((_PACKED.sub("", name) for name in stored), key=loading.dot_natural_key):
-            if not _LATER_EXPERT.search(name):
-                renamed = loading.rename_source_key(name, renamings, [])[0]
-                own, pattern = loading.rename_source_key(renamed, [], converters, self._prefix, self.state)
-                converter = next(rule for rule in converters if rule.rename_source_key(renamed)[1]) if pattern else None
-                self._add(own, converter, renamed, name)
+        for name in sorted((_PACKED.sub("", name) for name in stored if not _LATER_EXPERT.search(name)), key=loading.dot_natural_key):
+            renamed = loading.rename_source_key(name, renamings, [])[0]
+            own, pattern = loading.rename_source_key(renamed, [], converters, self._prefix, self.state)
+            self._add(own, next(rule for rule in converters if rule.rename_source_key(renamed)[1]) if pattern else None, renamed, name)
         for own, target in self._targets.items():
             if isinstance(target, _Converted):
                 self._targets[own] = target.as_stack() or target

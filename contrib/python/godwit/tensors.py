@@ -81,6 +81,20 @@ def _ranges(mesh: Any, placements: tuple[Any, ...], shape: Shape, dim: int) -> l
     return [(slice(first, end), int(mine[first])) for first, end in itertools.pairwise(edges)]
 
 
+@functools.lru_cache(maxsize=1024)
+def _nested_range(mesh: Any, placements: tuple[Any, ...], shape: Shape, dim: int) -> list[tuple[slice, int]]:
+    """FSDP2 divides the shard of tensor parallelism, and calls that a strided shard. With uneven rows, PyTorch would cut a
+    tensor with those placements in other places. The result is empty for all other placements."""
+    cuts = [i for i, p in enumerate(placements) if not p.is_replicate() and p.dim % len(shape) == dim]
+    order, rows, parts = sorted(cuts, key=lambda i: getattr(placements[i], "split_factor", 1)), range(shape[dim]), 1
+    for i in order:
+        if getattr(placements[i], "split_factor", parts) != parts:
+            return []
+        size = -(-len(rows) // mesh.size(i))
+        rows, parts = rows[size * mesh.get_local_rank(i):][:size], parts * mesh.size(i)
+    return [(slice(0, len(rows)), rows.start)] if order == [*cuts[1:], *cuts[:1]] != cuts else []
+
+
 def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
     """What this rank holds of a DTensor, and where that starts."""
     if any(p.is_partial() for p in tensor.placements):
@@ -90,10 +104,11 @@ def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
     if not local.numel():
         return
     mesh, placements, shape = tensor.device_mesh, tensor.placements, tuple(tensor.shape)
-    ranges = [_ranges(mesh, placements, shape, d) for d in range(len(shape))]
+    nested = (_nested_range(mesh, placements, shape, d) for d in range(len(shape)))
+    ranges = [r if r and r[0][0].stop == local.shape[d] else _ranges(mesh, placements, shape, d) for d, r in enumerate(nested)]
     if [r[-1][0].stop if r else 0 for r in ranges] != list(local.shape):
         raise ValueError(f"the local shard has shape {tuple(local.shape)}, which does not match the placements "
-                         f"{tensor.placements} for a tensor of shape {tuple(tensor.shape)}")
+                         f"{tensor.placements} for a tensor of shape {tuple(tensor.shape)}; put the local tensor with its start")
     for box in itertools.product(*ranges):
         yield local[tuple(cut for cut, _ in box)], tuple(start for _, start in box)
 

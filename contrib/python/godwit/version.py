@@ -8,7 +8,7 @@ import math
 import operator
 import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
@@ -138,7 +138,16 @@ class Version:
 
     def converted(self, tensors: Pairs) -> Pairs:
         """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
+        if isinstance(tensors, Collection):  # compressed-tensors leaves the old scales beside the weights that it dequantises.
+            given = dict(tensors)
+            tensors = [(name, tensor) for name, tensor in tensors if not self._is_left_over(name, given)]
         return self._conversions.convert(tensors, self._is_known)
+
+    def _is_left_over(self, name: str, given: Mapping[str, Any]) -> bool:
+        if not name.endswith((".weight_scale", ".weight_shape")) or (weight := name.rpartition("_")[0]) not in given:
+            return False
+        is_master = str(getattr(given[weight], "dtype", "")).endswith(("float16", "float32"))
+        return is_master and (slicing := self.slicing(weight, 2)) is not None and not slicing.dtype
 
     def _is_known(self, name: str, tensor: Any) -> bool:
         return name in self.tensors or bool(self.slicing(name, getattr(tensor, "ndim", 0)))

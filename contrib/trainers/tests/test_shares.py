@@ -12,13 +12,17 @@ from unittest import TestCase, mock
 
 import torch
 import torch.distributed as dist
+import transformers
 from forked_ranks import join_group
 from safetensors.torch import load_file, save_file
+from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import DTensor, Replicate, Shard, distribute_tensor, init_device_mesh
+from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_module
 from torch.distributed.tensor.placement_types import _StridedShard
 from torch.utils._pytree import tree_map_only
 
 sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__).parents[1])]
+import rules  # noqa: E402
 from common import BUILD, main  # noqa: E402
 from putting import check, from_afar, refused, trainer_host  # noqa: E402
 
@@ -240,6 +244,61 @@ def disagreements(host):
     on_four_ranks(host, work)
 
 
+def uneven_rows(host):
+    """FSDP2 over tensor parallelism, where neither divides the rows."""
+    def model():
+        torch.manual_seed(1)
+        return torch.nn.Sequential(*(torch.nn.Linear(8, rows) for rows in range(1, 16)))
+
+    def work(rank):
+        mesh, sharded = init_device_mesh("cpu", (2, 2), mesh_dim_names=("data", "tensor")), model()
+        fully_shard(parallelize_module(sharded, mesh["tensor"], {"*": ColwiseParallel()}), mesh=mesh["data"])
+        with fsdp.publisher("uneven", checkpoint=base, timeout=120) as publisher:
+            fsdp.publish(publisher, sharded)
+            check(not publisher.wait().changed, "rows are misplaced")
+
+    (base := host.lab.root / "uneven").mkdir()
+    save_file(model().state_dict(), base / "model.safetensors")
+    on_four_ranks(host, work)
+
+
+def converted(host):
+    """Of a sharded Kimi-K2.5, only the vision tower's attention is gathered, which transformers has split and permuted."""
+    def work(rank):
+        fully_shard(model, mesh=init_device_mesh("cpu", (4,)))
+        with (fsdp.publisher("kimi", checkpoint=base, timeout=120) as publisher,
+              mock.patch.object(DTensor, "full_tensor", side_effect=DTensor.full_tensor, autospec=True) as gather):
+            fsdp.publish(publisher, model)
+            check(not publisher.wait().changed and gather.call_count == 6, f"{gather.call_count} gathers: {publisher.wait()}")
+            with raises(ValueError, "whole layer"):
+                publisher.publish({name: t for name, t in model.state_dict().items() if ".attn.q_proj" in name}, partial=True)
+        with fsdp.publisher("kimi", timeout=120) as publisher:
+            layer = {f"module.{name}": t for name, t in model.state_dict().items() if "vision_tower.layers.0" in name}
+            check(not publisher.publish(layer, partial=True).changed, "a whole layer gives a patch")
+
+    sizes = {"hidden_size": 64, "intermediate_size": 96, "num_hidden_layers": 1, "num_attention_heads": 2}
+    text = {**sizes, "vocab_size": 64, "moe_intermediate_size": 32, "n_routed_experts": 16, "first_k_dense_replace": 0}
+    config = transformers.AutoConfig.for_model("kimi_k25", text_config=text, vision_config=sizes, projection_hidden_size=64)
+    model = transformers.AutoModelForImageTextToText.from_config(config)
+    model.save_pretrained(base := host.lab.root / "kimi")
+    on_four_ranks(host, work)
+
+
+def transposed_stacks(host):
+    """The groups of gpt-oss run along the second dimension of its masters."""
+    def work(rank):
+        together = ranks.Ranks("stack", checkpoint=base, remote=afar["daemon"], secret=afar["secret"])
+        line = init_device_mesh("cpu", (4,))
+        for placement in Shard(0), Shard(1), Shard(2), Replicate():
+            together.publish({name: distribute_tensor(torch.tensor(values), line, [placement], src_data_rank=None)})
+            check(not together.wait().changed, f"{placement} gives a patch")
+
+    name, afar = "l.experts.down_proj", from_afar(host)
+    stored, values = rules.gpt_oss(name, torch.randn(6, 192, 70).numpy())
+    base = rules.save(host.lab.root, stored)
+    on_four_ranks(host, work)
+
+
 class OnDevice(torch.Tensor):
     """A tensor that only PyTorch can read, like one on a GPU. It counts the bytes that are copied to the host."""
 
@@ -300,7 +359,8 @@ def tiles(host):
 
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles"):
+    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
+                                 "converted", "transposed_stacks"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
