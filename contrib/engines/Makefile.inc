@@ -114,7 +114,7 @@ bench-engines: all gpu-libraries/ready
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
 	done
 
-check-quantisers: tools/godwit $(VENV)/ready
+check-quantisers: check-trainers-quantisers tools/godwit $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/tests/py/check_quantisers.py
 	for e in vllm sglang; do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \

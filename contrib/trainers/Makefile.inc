@@ -17,7 +17,7 @@ venv-trl/ready: $(VENV)/ready
 	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-trl trl==1.20.0
 	touch $@
 
-check-trainers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-trl/ready
+check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-trl/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py \
 		trl_ranks trl_async_ranks trl
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_post_write.py
@@ -29,6 +29,23 @@ check-trainers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-trl/re
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
+
+# The engines pin an older transformers. SLIME and MILES name the sources of those trainers, which are not on PyPI.
+venv-transformers/ready: $(VENV)/ready
+	rm -rf venv-transformers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-transformers \
+		transformers==5.27.1 timm==1.0.32
+	touch $@
+
+check-trainers-quantisers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-transformers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers:venv-trainers:venv-megatron $(RUN_IN_VENV) \
+		$(srcdir)/contrib/trainers/tests/test_quantisers.py
+
+check-families: $(LAB_TOOLS) venv-transformers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_families.py
+
+EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py
+.PHONY: check-families check-trainers-quantisers
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready
 	@$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/tests/bench/trainer.py
