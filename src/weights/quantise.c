@@ -182,8 +182,8 @@ static inline __attribute__((always_inline)) void divide(const uint8_t *restrict
 	if (width == 4)
 		memcpy(out, p, n * sizeof *out);
 	else
-		for (unsigned i = 0; i < n; i++)
-			out[i] = gw_master_at(p, 2, i);
+		for (size_t i = 0; i < n; i++)
+			out[i] = gw_f32_of((uint32_t)(p[2 * i] | p[2 * i + 1] << 8) << 16);
 	if (flags & GW_RULE_ROUNDED_QUOTIENT)
 		for (unsigned i = 0; i < n; i++)
 			out[i] = gw_bf16_value(out[i] / divisor);

@@ -151,7 +151,8 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 
 		gw_findings_add(found, &(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
 							     (result - served) * (result - served), 1,
-							     fabs(x - code * scale) < fabs(x - served), code != old});
+							     fabs(x - code * scale) < fabs(x - served),
+							     code != old && result != served});
 	}
 	found->rule = gw_rule_for(m->rules, m->format);
 }

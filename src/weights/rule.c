@@ -209,7 +209,7 @@ static const char *remedy(const struct gw_findings *f, uint32_t rules)
 {
 	if (!rules)
 		return "begin a new run with that checkpoint on an upgraded daemon";
-	if (f->rule->flags & GW_RULE_POWER_OF_TWO && !(rules & GW_RULES_FOREIGN) && f->to_result > 4 * f->to_masters)
+	if (f->rule->flags & GW_RULE_POWER_OF_TWO && !(rules & GW_RULES_FOREIGN))
 		return "keep its scales with the options project and keep_scales";
 	return "begin a new run with that of `godwit project --to FORMAT`";
 }

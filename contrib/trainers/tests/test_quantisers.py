@@ -148,8 +148,8 @@ class Quantisers(Fitting):
         plain.load_state_dict({name: model.state_dict()[name] for name in plain.state_dict()})
         self.is_newest(trained := self.released(plain, quantiser, settings))
         old, new = (load_file(folder / "model.safetensors") for folder in (base, trained))
-        check(any(not old[name].view(torch.uint8).equal(new[name].view(torch.uint8)) for name in old if old[name].dtype != plain.dtype),
-              "the step has changed no quantised weight")
+        codes = [name for name in old if old[name].dtype != plain.dtype]
+        check(any(not old[name].view(torch.uint8).equal(new[name].view(torch.uint8)) for name in codes), "no code has changed")
 
 
 def cases(story):
