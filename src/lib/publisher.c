@@ -277,7 +277,7 @@ static int end_version(struct godwit_publisher *p)
 	return outcome(p, err);
 }
 
-/* A refusal comes from the next call, as for the other ranks. But nobody else could report a daemon that is gone. */
+/* A refusal comes from the next call, as for the other ranks. Any other error means that the daemon lacks the share. */
 static int await_receipt(struct godwit_publisher *p, int timeout_ms)
 {
 	int err = 0;
@@ -290,7 +290,7 @@ static int await_receipt(struct godwit_publisher *p, int timeout_ms)
 	}
 	while (!p->watcher.is_running && !err && !p->version.is_received)
 		err = gw_put_step(p, -1);
-	if (p->watcher.err == GW_EUNREACH)
+	if (p->watcher.err && !p->version.is_refused && !p->version.is_received)
 		err = gw_put_unwatch(p);
 	return err ? outcome(p, err) : 1;
 }

@@ -43,6 +43,7 @@ struct gw_put_version {
 	int may_be_published; /* A daemon has been sent the last receipt. */
 	int is_shared, is_restoring; /* as in pub_begun */
 	struct gw_share_repair repair;
+	int is_refused;	      /* by the daemon */
 	int has_urged;	      /* on this connection */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */

@@ -215,7 +215,7 @@ void gw_put_take_answer(struct godwit_publisher *p)
 	memcpy(p->note, p->version.note, sizeof p->note);
 	gw_put_note_findings(p);
 	p->newest = m->version;
-	memcpy(p->manifest, m->manifest, sizeof p->manifest);
+	memcpy(p->manifest, m->already ? p->version.base_manifest : m->manifest, sizeof p->manifest);
 	p->state = GW_PUT_IDLE;
 	gw_put_forget_version(p);
 }
@@ -232,12 +232,13 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 
 	switch (m->type) {
 	case GW_MSG_ctl_reply:
+		p->version.is_refused = 1;
 		return refused(p, &m->u.ctl_reply);
 	case GW_MSG_pub_ping:
 		p->pinged_ns = 0;
-		if (m->u.pub_ping.value && p->state == GW_PUT_END) {
+		if ((m->u.pub_ping.value || p->version.is_received) && p->state == GW_PUT_END) {
 			p->version.is_received = 1;
-			p->version.has_all_ranks = m->u.pub_ping.has_all_ranks;
+			p->version.has_all_ranks |= m->u.pub_ping.has_all_ranks;
 		}
 		gw_put_progress_heard(p, &m->u.pub_ping);
 		return 0;
@@ -368,8 +369,6 @@ int gw_put_send_batch(void *publisher, struct gw_batch_writer *w)
 
 	while (!err && p->state == GW_PUT_OPEN && !p->watcher.must_stop && p->sent - p->taken == GW_RING_SLOTS)
 		err = gw_put_hear(p, REDIAL_MS);
-	while (!err && p->state == GW_PUT_OPEN && p->is_broken) /* The daemon waits only briefly for this rank. */
-		err = gw_put_hear(p, REDIAL_MS);
 	if (err || p->state != GW_PUT_OPEN || p->watcher.must_stop)
 		return err ? err : GW_EAGAIN;
 	if (p->local) {
@@ -377,7 +376,10 @@ int gw_put_send_batch(void *publisher, struct gw_batch_writer *w)
 		m.u.pub_batch = (struct gw_m_pub_batch){.slot = slot, .slot_bytes = (uint32_t)w->n};
 	}
 	p->sent++;
-	return gw_put_send(p, &m);
+	err = gw_put_send(p, &m);
+	while (!err && p->state == GW_PUT_OPEN && p->is_broken) /* The daemon waits only briefly for this rank. */
+		err = gw_put_hear(p, REDIAL_MS);
+	return err || p->state == GW_PUT_OPEN ? err : GW_EAGAIN;
 }
 
 /* --- connecting --- */

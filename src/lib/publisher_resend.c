@@ -45,8 +45,8 @@ static int write_pass(struct godwit_publisher *p)
 	const struct gw_put_version *v = &p->version;
 
 	if (!v->begin.owns_tiles)
-		return gw_share_send_plain(p->share, gw_put_follows_own_version(p) && !v->is_restoring,
-					   &p->writer, gw_put_link_why(p));
+		return gw_share_send_plain(p->share, gw_put_follows_own_version(p) && !v->is_restoring, &p->writer,
+					   gw_put_link_why(p));
 	if (v->pass == GW_PASS_CLAIMS)
 		return claim(p);
 	return v->pass == GW_PASS_PROPOSALS ? gw_share_propose(p->share, &v->repair, &p->writer)
@@ -159,7 +159,9 @@ void godwit_before_exit(int status)
 	while (senders && gw_clock_mono_ns() < deadline_ns)
 		(void)poll(NULL, 0, 1);
 	if (senders)
-		(void)fputs("godwit: the last version may be lost, because the process exits before the daemon has answered\n", stderr);
+		(void)fputs("godwit: the last version may be lost, because the process exits before the daemon has "
+			    "answered\n",
+			    stderr);
 }
 
 static void await_senders(int status, void *arg)
@@ -192,9 +194,10 @@ static void close_watcher(struct gw_put_watcher *w)
 /* No call is left that could return the error. */
 static void report_failure(struct godwit_publisher *p)
 {
-	if (p->watcher.err && p->version.stage == GW_STAGE_ENDED && !p->version.is_ignored && !atomic_exchange(&p->watcher.is_reported, 1))
-		(void)fprintf(stderr, "godwit: version %llu was not published: %s\n", (unsigned long long)p->result.version,
-			      p->watcher.why.text);
+	if (p->watcher.err && p->version.stage == GW_STAGE_ENDED && !p->version.is_ignored &&
+	    !atomic_exchange(&p->watcher.is_reported, 1))
+		(void)fprintf(stderr, "godwit: version %llu was not published: %s\n",
+			      (unsigned long long)p->result.version, p->watcher.why.text);
 }
 
 static int next_step_ms(const struct godwit_publisher *p)
@@ -205,7 +208,9 @@ static int next_step_ms(const struct godwit_publisher *p)
 		return 0;
 	if (!p->channel && is_filling && p->local && p->info.ranks == 1) /* Nobody waits for it to connect again. */
 		return -1;
-	return !p->channel || is_filling || p->watcher.is_awaited ? RETRY_MS : IDLE_PING_MS;
+	if (p->channel && is_filling)
+		return (int)gw_min_u64(IDLE_PING_MS / 2, p->info.timeout_ms / 4 + 1);
+	return !p->channel || p->watcher.is_awaited ? RETRY_MS : IDLE_PING_MS;
 }
 
 static void *watch(void *arg)
@@ -256,7 +261,8 @@ void gw_put_watch(struct godwit_publisher *p)
 	w->sent_fd = eventfd(0, EFD_CLOEXEC);
 	w->is_running = 1;
 	set_sending(w, holds_exit(p));
-	if (w->stop_fd < 0 || w->done_fd < 0 || w->sent_fd < 0 || gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
+	if (w->stop_fd < 0 || w->done_fd < 0 || w->sent_fd < 0 ||
+	    gw_thread_start(&w->thread, "godwit-watcher", watch, p)) {
 		set_sending(w, 0);
 		close_watcher(w);
 	}

@@ -533,7 +533,8 @@ class Trainer:
         peaks = {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
                  for name in names if self.format == "nvfp4" and "_proj" in name}
         self.ranks.order(directory=str(directory), names=[held, *[other] * (self.ranks.count - 1)], number=len(self.history) - 1,
-                         partial=is_partial, rewind=rewind, then=then, peaks=peaks, flags={"background": True} if is_background else {},
+                         partial=is_partial, rewind=rewind, then=then, peaks=peaks,
+                         flags={"background": True} if is_background else {},
                          dies=self.random.randrange(self.ranks.count) if has_death else None)
         if before:  # Ranks that have gone are not told the outcome.
             until("the daemon is done with the version", lambda: not self.seed("status")["publishing"])

@@ -6,22 +6,11 @@ import shutil
 
 from common import BUILD, KEEP, main, together
 from exports import await_idle, ends
-from putting import POLICY, Island, Weights, godwit, refused
+from putting import POLICY, Island, Weights, flip, godwit, refused
 
 from mesh import Lab
 
 SPECS = {"a.weight": ("I16", (1024, 1500)), "b.weight": ("I16", (300, 257))}
-
-
-def flip(path, at=-2000):
-    """The file keeps its size and its time of modification."""
-    before = path.stat()
-    with path.open("r+b") as file:
-        file.seek(at, os.SEEK_END)
-        byte = file.read(1)[0]
-        file.seek(at, os.SEEK_END)
-        file.write(bytes([byte ^ 1]))
-    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 class Story(Lab):

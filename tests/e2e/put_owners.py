@@ -19,7 +19,7 @@ from unittest import mock
 
 import numpy as np
 from common import main
-from putting import PORT, Island, Specs, Weights, check, from_afar, refused, together, trainer_host
+from putting import POLICY, PORT, Island, Specs, Weights, check, from_afar, refused, together, trainer_host
 
 from godwit import Published, Publisher
 from mesh import Host, Tools
@@ -165,17 +165,26 @@ def restarts(host: Host, w: Weights, island: Island, relay: Relay) -> None:
     check(sum(relay.sizes) < MODEL_BYTES / 10, f"the copies did not outlive the daemon: {sum(relay.sizes)} bytes")
 
 
-def shared_base(host: Host, w: Weights, island: Island) -> None:
-    """One model is in memory, however many processes hold each weight."""
-    kept = []
-    for count in 1, 1, 1, 5:
-        kept += (ranks := [Publisher(rank=r, ranks=count) for r in range(count)])
-        step(w)["l.experts.down_proj"][0, 0] += 1
-        bits = w["l.experts.down_proj"]
-        before = len(find_copies(bits))
-        island.equals(together(ranks, lambda _, p: p.publish(w))[0].version, w)
-        check(len(find_copies(bits)) <= before, f"{count} ranks have made copies")
-        check(MODEL_BYTES * 0.9 < held_bytes(host) < MODEL_BYTES * 1.2, f"the daemon holds {held_bytes(host)} bytes")
+def shared_base(host: Host) -> None:
+    """One model is in memory, however many publishers hold each weight."""
+    def private_bytes() -> int:
+        return 1024 * int(Path("/proc/self/status").read_text().split("RssAnon:")[1].split()[0])
+
+    w, kept = Weights({"large": ("I16", (4096, 6144))}), []
+    model_bytes = w["large"].nbytes
+    for counts in [4], [1, 1, 1]:  # Replicas, and the workers of a pool that take turns.
+        with Publisher(f"shared-{len(counts)}", checkpoint=w.save(host.lab.root / "shared")) as first:
+            first.publish(w.step())
+        check(not held_bytes(host), "the daemon holds a base for a single rank")
+        before = private_bytes()
+        for count in counts:
+            kept += (ranks := [Publisher(rank=r, ranks=count) for r in range(count)])
+            w.step()
+            together(ranks, lambda _, p: p.publish(w))
+        check(private_bytes() - before < model_bytes, f"{counts} ranks have taken {private_bytes() - before} bytes")
+        check(model_bytes <= held_bytes(host) < 1.2 * model_bytes, f"the daemon holds {held_bytes(host)} bytes")
+        check(host.publish(POLICY, w.save(host.lab.root / "shared"))["already"], "other bits were published than were put")
+        kept.clear()
 
 
 def dead_rank(host: Host, w: Weights, island: Island) -> None:
@@ -197,8 +206,9 @@ def dead_rank(host: Host, w: Weights, island: Island) -> None:
     island.equals(publish([Publisher(rank=r, ranks=2) for r in range(2)], w, whole_tiles).version, w)
 
 
-def find_copies(bits: Any) -> list[int]:
-    """Returns where private memory has the first MiB of these bits, aligned like a rank's copy."""
+def damage_copies(bits: Any) -> None:
+    """Flips a bit wherever private memory has the first MiB of these bits, aligned like a rank's copy. To the weights
+    themselves that is only another change, and the island's engine has its weights in shared memory."""
     start, copies = bits.tobytes()[:1 << 20], []
     spans = re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:\[heap\])?$", Path("/proc/self/maps").read_text(), re.M)
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
@@ -215,14 +225,8 @@ def find_copies(bits: Any) -> list[int]:
                 places = (at + found.start() for found in re.finditer(re.escape(start[:64]), data))
                 copies += [address for address in places if address % 64 == 0 and read(address, len(start)) == start]
                 at += len(data) or mmap.PAGESIZE
-    return copies
-
-
-def damage_copies(bits: Any) -> None:
-    """To the weights themselves that is only another change, and the island's engine has its weights in shared memory."""
-    copies, flipped = find_copies(bits), bytes([bits.tobytes()[512] ^ 1])
-    check(copies, "the rank's copy was not found")
-    with open("/proc/self/mem", "r+b", buffering=0) as memory:
+        check(copies, "the rank's copy was not found")
+        flipped = bytes([start[512] ^ 1])
         for address in copies:
             with contextlib.suppress(OSError):
                 os.pwrite(memory.fileno(), flipped, address + 512)
@@ -289,12 +293,13 @@ def test() -> None:
         print("the daemon holds only tiles that straddle ranks, or whose scales are elsewhere")
         restarts(host, w, island, relay)
         print("new ranks prove their weights or get the old bits, and copies outlive the daemon")
-        shared_base(host, w, island)
-        print("replicas and short-lived processes on the daemon's host share its base")
         dead_rank(host, w, island)
         damaged_copy(host, w, island)
         print("a dead rank and a damaged copy fail one version")
+        island.host.stop()
         packed_ties(host)
+        shared_base(host)
+        print("replicas and short-lived processes on the daemon's host share its base")
 
 
 if __name__ == "__main__":

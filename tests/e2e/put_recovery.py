@@ -7,9 +7,8 @@ import sys
 from contextlib import suppress
 
 from common import TOP, main
-from damage import flip
 from put_owners import MODEL_BYTES, SPECS, Relay, by_rows, held_bytes, publish, put, step, whole_tiles
-from putting import POLICY, Island, Weights, check, from_afar, refused, trainer_host
+from putting import POLICY, Island, Weights, check, flip, from_afar, refused, trainer_host
 
 from godwit import Publisher
 
@@ -95,7 +94,8 @@ def resumes(host, w, island, relay):
 def damaged_anchors(host):
     """No island runs while the anchor is damaged, so no peer has the block."""
     remote = from_afar(host)
-    for case, (where, steps_back, layout) in enumerate([(remote, 1, by_rows), ({}, 1, by_rows), ({}, 0, by_rows), (remote, 0, whole_tiles)]):
+    cases = (remote, 0, whole_tiles), (remote, 1, by_rows), ({}, 1, by_rows), ({}, 0, by_rows)
+    for case, (where, steps_back, layout) in enumerate(cases):
         w = step(Weights(SPECS, seed=case))
         directory = w.save(host.lab.root / f"base-{case}")
         with Publisher(f"job-{case}", checkpoint=directory) as first:
@@ -112,12 +112,13 @@ def damaged_anchors(host):
         check(done.already == (not steps_back), f"the resume gave {done}")
         if layout is whole_tiles:  # These ranks have needed nothing from the anchor, so the damage shows while they train.
             data.touch()
-            host.lab.wait("the repair fails", 60, lambda: "cannot be repaired" in str(host.must_status()["health"]))
+            host.lab.wait("the repair fails", 60, lambda: host.log_has("event=repair_failed"))
         done = publish(ranks, step(w), layout)
         check(done.patch_bytes < MODEL_BYTES / 20, f"the step after the resume is {done}")
         island = Island(host)
         island.equals(done.version, w, done.run)
         island.host.stop()
+        ranks.clear()
 
 
 def test():

@@ -128,6 +128,17 @@ def together(ranks: Sequence[godwit.Publisher], work: Callable[[int, godwit.Publ
         return list(pool.map(work, range(len(ranks)), ranks))
 
 
+def flip(path: Path, at: int = -2000) -> None:
+    """The file keeps its size and its time of modification."""
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(at, os.SEEK_END)
+        byte = file.read(1)[0]
+        file.seek(at, os.SEEK_END)
+        file.write(bytes([byte ^ 1]))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
 def check(holds: object, otherwise: str) -> None:
     if not holds:
         raise Failed(otherwise)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import ctypes
+import logging
 import os
 import sys
 import time
@@ -53,10 +54,15 @@ def _watch_child() -> None:
             util.Finalize(None, _end_forked_child, exitpriority=-sys.maxsize)
 
 
+def _is_failing() -> bool:
+    error = sys.exc_info()[1]
+    return hasattr(sys, "last_value") or bool(error.code if isinstance(error, SystemExit) else error)
+
+
 def _hand_over() -> None:
     for library in _libraries.values():
         if hasattr(library, "godwit_before_exit"):  # Older libraries send before they return.
-            library.godwit_before_exit(0)
+            library.godwit_before_exit(int(_is_failing()))
 
 
 def _end_forked_child() -> None:
@@ -69,12 +75,14 @@ def _end_forked_child() -> None:
 def _finish() -> None:
     """A hook's thread may still have to resume the pool, but it is abandoned if its version lacks other ranks."""
     for _ in range(10 * _GRACE_SECONDS):
-        if _pending and _unanswered:
+        if _pending and _unanswered and not _is_failing():
             _hand_over()
             time.sleep(0.1)
-    while _pending and not _unanswered:
+    while _pending and not _unanswered and not _is_failing():
         with contextlib.suppress(Exception):
             _pending.popitem()[1]()
+    if _pending and _unanswered:
+        logging.getLogger("godwit").warning("godwit: the process exits before its last version is published and served")
     for finalizer in list(_unanswered.values()) if _pending else ():
         finalizer.atexit = False  # The thread still uses its publisher.
 

@@ -20,6 +20,7 @@ enum {
 	CONNECTIONS_MAX = 2 * GW_PUT_RANKS_MAX,
 	STRANGERS_MAX = 256, /* connections from other hosts that have not shown the secret; then the oldest goes */
 	HELLO_MS = 10000,
+	HELD_PING_MS = 1000,
 	TICK_MS = 100,
 };
 
@@ -186,6 +187,7 @@ static void rank_ready(void *ctx, uint32_t events)
 		gw_loop_unwatch(k->watch);
 		k->watch = NULL;
 		k->is_held = 1;
+		k->deadline_ns = gw_trainers_in(k->all, HELD_PING_MS);
 		return;
 	}
 	if (!k->local && k->state == GW_RANK_PUTTING && gw_rank_seat(k)->passes == GW_PASS_BODIES) {
@@ -201,7 +203,7 @@ static void rank_ready(void *ctx, uint32_t events)
 	gw_seq_close_fds(&fd, 1);
 	if (err)
 		rank_lost(k, err);
-	if (r)
+	if (r && (err || m.type != GW_MSG_pub_ping || m.u.pub_ping.is_urgent)) /* Each drive visits all ranks. */
 		gw_round_drive(r);
 }
 
@@ -277,6 +279,13 @@ static void listener_ready(void *ctx, uint32_t events)
 
 /* --- from time to time --- */
 
+/* The rank's own pings are not read meanwhile, so it would take the daemon for frozen. */
+static void ping_held_rank(struct gw_rank *k)
+{
+	k->deadline_ns = gw_trainers_in(k->all, HELD_PING_MS);
+	gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_ping}, -1);
+}
+
 static void tick(void *ctx)
 {
 	struct gw_trainers *t = ctx;
@@ -288,6 +297,8 @@ static void tick(void *ctx)
 			rank_free(k);
 		else if (k->state == GW_RANK_SEEDING)
 			gw_rank_seed(k);
+		else if (k->is_held && k->begin.token && gw_trainers_in(t, 0) >= k->deadline_ns)
+			ping_held_rank(k);
 	}
 	for (uint32_t i = 0; i < t->publishers->count; i++) {
 		gw_round_drive(&t->rounds[i]);

@@ -54,7 +54,7 @@ struct gw_rank {
 	int has_copy;			  /* `checkpoint` names this host's copy of that rank's, and `proof` is the copy's */
 	struct gw_m_pub_begin begin;
 	struct gw_usage begun; /* when that arrived */
-	uint64_t deadline_ns; /* while NEW or WAITING */
+	uint64_t deadline_ns; /* while NEW or WAITING; of its next ping while it is held */
 	struct gw_shm ring;
 	struct gw_bytes batch;
 	struct gw_msg message;	/* that the pool has read, unless read_err is set */
@@ -101,6 +101,7 @@ struct gw_round {
 	char remark[256];	     /* about the tensors that nobody put */
 	uint64_t version;
 	uint64_t heard_ns;      /* when a rank last sent anything for it */
+	uint64_t worked_ns;     /* when its last job ended */
 	uint64_t opener_serial; /* of its rank 0 */
 	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */

@@ -32,8 +32,8 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 				   strcmp(k->run_name, name) ? "" : ", or another program has rewound it");
 	if (k->run_name[0] && name[0] && strcmp(k->run_name, name))
 		return gw_diag_set(why, GW_EWRONGRUN,
-				   "the current run is '%s', not '%s'; a new run must begin with a checkpoint",
-				   name, k->run_name);
+				   "the current run is '%s', not '%s'; a new run must begin with a checkpoint", name,
+				   k->run_name);
 	return 0;
 }
 
@@ -83,7 +83,8 @@ static void join(struct gw_round *r, struct gw_rank *k)
 		 k->begin.rewind != r->begin.rewind)
 		gw_round_fail(r, GW_EINVAL,
 			      "rank %u and rank 0 disagree about the version number, or about whether the version is "
-			      "partial or rewinds the run", k->rank);
+			      "partial or rewinds the run",
+			      k->rank);
 }
 
 void gw_rank_expect_back(struct gw_rank *k)
@@ -113,7 +114,8 @@ static void rejoin(struct gw_round *r, struct gw_rank *k)
 static void refuse_orphans(struct gw_round *r)
 {
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
-		if (k->round == r && k->rank && k->state == GW_RANK_WAITING && !sodium_is_zero(k->begin.run, GW_RUN_BYTES))
+		if (k->round == r && k->rank && k->state == GW_RANK_WAITING &&
+		    !sodium_is_zero(k->begin.run, GW_RUN_BYTES))
 			gw_rank_refuse(k, GW_EWRONGRUN, "another trainer has taken the place of this rank's trainer");
 }
 
@@ -122,8 +124,9 @@ static int is_base_wanted(const struct gw_round *r, const struct gw_rank *k)
 {
 	const struct gw_image *image = r->newest.resident->image;
 
-	return (image && gw_image_is_whole(image)) || (k->begin.turn == 1 && !k->begin.rewind && !k->begin.is_background &&
-						       gw_digest_equal(&r->outcome.manifest, &r->newest.chain.last));
+	return (image && gw_image_is_whole(image)) ||
+	       (k->begin.turn == 1 && !k->begin.rewind && !k->begin.is_background &&
+		gw_digest_equal(&r->outcome.manifest, &r->newest.chain.last));
 }
 
 static void open_round(struct gw_round *r, struct gw_rank *k)
@@ -136,7 +139,8 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	    gw_publisher_hold(r->publisher, &r->newest))
 		return;
 	r->is_restoring = r->must_restore || (repair == GW_REPAIR_FAILED && k->begin.rewind);
-	r->is_collecting = repair == GW_REPAIR_FAILED && !r->is_restoring && !r->has_collected && k->begin.token && k->begin.owns_tiles;
+	r->is_collecting = repair == GW_REPAIR_FAILED && !r->is_restoring && !r->has_collected && k->begin.token &&
+			   k->begin.owns_tiles;
 	r->has_collected = repair != GW_REPAIR_NONE && (r->has_collected || r->is_collecting);
 	r->is_base_wanted = is_base_wanted(r, k);
 	r->had_remote = r->has_remote && r->ranks == k->ranks;
@@ -168,7 +172,8 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 
 static void open_or_join(struct gw_round *r, struct gw_rank *k)
 {
-	int opens = !k->rank && r->phase == GW_ROUND_NONE, joins = gw_round_is_open(r) && gw_round_expects(r, k), err = 0;
+	int opens = !k->rank && r->phase == GW_ROUND_NONE, joins = gw_round_is_open(r) && gw_round_expects(r, k),
+	    err = 0;
 	struct gw_diag why = {""};
 
 	if (gw_publisher_is_repairing(r->publisher))
@@ -186,10 +191,11 @@ static void open_or_join(struct gw_round *r, struct gw_rank *k)
 		 k->begin.turn > 1) /* In the first turn, the rank may belong to a restarted trainer. */
 		err = gw_diag_set(&why, GW_EINTR, "rank 0 has given this version up, and has begun a later one");
 	if (!err && k->state == GW_RANK_WAITING && gw_trainers_in(r->all, 0) > k->deadline_ns)
-		err = k->rank ? gw_diag_set(&why, GW_ETIMEOUT,
-					    "rank 0 of %u has not begun this version (publication %llu on rank %u) within "
-					    "%u ms",
-					    k->ranks, (unsigned long long)k->begin.turn, k->rank, k->begin.timeout_ms)
+		err = k->rank ? gw_diag_set(
+					&why, GW_ETIMEOUT,
+					"rank 0 of %u has not begun this version (publication %llu on rank %u) within "
+					"%u ms",
+					k->ranks, (unsigned long long)k->begin.turn, k->rank, k->begin.timeout_ms)
 			      : gw_diag_set(&why, GW_ETIMEOUT,
 					    "timed out after %u ms while waiting for another publication to finish",
 					    k->begin.timeout_ms);
@@ -206,8 +212,9 @@ void gw_rank_join(struct gw_rank *k)
 	else if (k->begin.token && k->begin.token == gw_rank_seat(k)->token)
 		rejoin(r, k);
 	else if (k->begin.resumes)
-		gw_rank_refuse(k, GW_EDOUBT, "the rank was disconnected for so long that the outcome of its version is not known; "
-					     "publish it again with the same number");
+		gw_rank_refuse(k, GW_EDOUBT,
+			       "the rank was disconnected for so long that the outcome of its version is not known; "
+			       "publish it again with the same number");
 	else
 		open_or_join(r, k);
 }

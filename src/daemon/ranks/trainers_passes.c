@@ -146,7 +146,7 @@ static int choose_models(struct gw_round *r, int is_final)
 		err = fill_base(r, GW_PHASE_ENCODING);
 	if (!err)
 		err = gw_assembly_choose_models(r->assembly, is_final, &r->models);
-	if (gw_image_is_damaged(r->newest.resident->image))
+	if (is_final && gw_image_is_damaged(r->newest.resident->image))
 		return gw_diag_set(why, GW_EBASE, GW_IMAGE_DAMAGED);
 	return err ? gw_diag_set(why, err, "cannot choose the coding tables: %s", gw_err_text(err)) : 0;
 }
@@ -184,9 +184,12 @@ enum gw_batch_pass gw_round_passes(const struct gw_round *r)
 /* Ranks share each read of the store, and claims that are about to come may make it unnecessary. */
 static int corrections_should_wait(const struct gw_round *r)
 {
+	enum { YIELD_MS = 200 };
+	const int yields = gw_trainers_in(r->all, 0) < r->worked_ns + YIELD_MS * 1000000ULL;
+
 	for (const struct gw_rank *k = r->all->ranks; k; k = k->next)
 		if (k->round == r && (k->state == GW_RANK_FETCHING ||
-				      (k->state == GW_RANK_PUTTING && !gw_seq_wait(gw_channel_fd(k->channel), 0, 0))))
+				      (yields && k->state == GW_RANK_PUTTING && !gw_seq_wait(gw_channel_fd(k->channel), 0, 0))))
 			return 1;
 	return 0;
 }

@@ -73,6 +73,8 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	GW_LOG(publish_failed,
 	       GW_LOG_VERSION(gw_publisher_policy(r->publisher), gw_publisher_run(r->publisher), r->version), "error",
 	       why.text, NULL);
+	if (r->is_withdrawn && r->is_collecting)
+		r->has_collected = 0;
 	if (!r->is_withdrawn)
 		gw_publisher_note_loss(r->publisher, why.text);
 	if (err == GW_ENOSPACE)
@@ -190,8 +192,10 @@ static void start_restoring(struct gw_round *r, int err)
 		if (!gw_rank_is_in(r, k))
 			continue;
 		*gw_rank_seat(k) = (struct gw_seat){.is_taken = 1, .token = k->begin.token};
-		if (k->state != GW_RANK_JOINED)
-			gw_rank_expect_back(k);
+		if (k->state == GW_RANK_JOINED)
+			continue;
+		gw_rank_expect_back(k);
+		gw_rank_seat(k)->absent_until_ns = gw_trainers_in(r->all, r->begin.timeout_ms); /* It is known to live. */
 	}
 	r->phase = GW_ROUND_PREPARING;
 	r->needed = GW_NEEDS_ALL;
@@ -219,7 +223,7 @@ static void work_done(struct gw_job *job, int err)
 	struct gw_round *r = (struct gw_round *)(void *)job;
 
 	r->working = 0;
-	r->heard_ns = gw_trainers_in(r->all, 0);
+	r->heard_ns = r->worked_ns = gw_trainers_in(r->all, 0);
 	if (job->work == clear) {
 		r->phase = GW_ROUND_NONE;
 		gw_publisher_let_go(r->publisher);

@@ -106,7 +106,8 @@ int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr 
 	}
 	err = learns ? gw_assembly_learn(a) : 0;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
-		if (!err && !chosen[i] && a->proposals[i].model.n && (!model[i] || a->own_changes[i] <= a->proposals[i].weight))
+		if (!err && !chosen[i] && a->proposals[i].model.n &&
+		    (!model[i] || a->own_changes[i] <= a->proposals[i].weight))
 			err = read_proposal(a, (enum gw_dtype)i, is_final, &chosen[i]);
 		if (chosen[i]) {
 			gw_model_free(model[i]);

@@ -62,10 +62,11 @@ int gw_assembly_restore(struct gw_assembly *a, struct gw_diag *why)
 
 	for (uint32_t i = 0; i < im->count; i++)
 		if (gw_image_has_lost(im, i) && !a->tensors[i].parts && !a->tensors[i].twin)
-			return gw_diag_set(why, GW_EDIGEST,
-					   "this host's copy of %s is damaged, and no rank has put that tensor; put it too, or "
-					   "publish a complete checkpoint with `godwit seed publish DIR --anchor`",
-					   im->tensors[i].name);
+			return gw_diag_set(
+				why, GW_EDIGEST,
+				"this host's copy of %s is damaged, and no rank has put that tensor; put it too, or "
+				"publish a complete checkpoint with `godwit seed publish DIR --anchor`",
+				im->tensors[i].name);
 	a->has_learned = 1;
 	err = gw_assembly_learn(a);
 	if (!err)

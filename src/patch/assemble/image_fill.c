@@ -150,8 +150,8 @@ static int run_task(void *arg, size_t i, unsigned worker)
 	return w->err;
 }
 
-int gw_image_source_run(const struct gw_image_source *from, struct gw_pool *pool, uint32_t n, gw_image_source_task *task,
-			void *ctx, struct gw_diag *why)
+int gw_image_source_run(const struct gw_image_source *from, struct gw_pool *pool, uint32_t n,
+			gw_image_source_task *task, void *ctx, struct gw_diag *why)
 {
 	struct filling f = {calloc(pool->width, sizeof *f.fillers), task, ctx};
 	struct gw_pool serial = gw_pool_serial();

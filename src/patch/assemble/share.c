@@ -8,7 +8,7 @@
 #include "patch/element.h"
 #include "patch/fingerprint.h"
 
-enum { LINE_BYTES = 64, HUGE_PAGE_BYTES = 2 << 20, CLAIMED_AT_ONCE_BYTES = 1 << 30 };
+enum { LINE_BYTES = 64, HUGE_PAGE_BYTES = 2 << 20, CLAIMED_AT_ONCE_BYTES = 128 << 20 };
 
 int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
 {
@@ -69,7 +69,8 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 			break;
 	if (!c || c->first > first) {
 		const size_t alignment = box->elements * width < GW_COPY_LARGE_BYTES ? LINE_BYTES : HUGE_PAGE_BYTES;
-		uint8_t *bits = s->base ? NULL : aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
+		uint8_t *bits =
+			s->base ? NULL : aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
 
 		c = bits || s->base ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
@@ -110,8 +111,8 @@ static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, s
 }
 
 /* With a box, `old` is the whole tensor. */
-static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8_t *old, const uint8_t *bits, gw_share_rounding *round,
-			struct gw_share_worker *w)
+static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8_t *old, const uint8_t *bits,
+			gw_share_rounding *round, struct gw_share_worker *w)
 {
 	const uint64_t most = GW_BATCH_STRETCH / c->width;
 	size_t count = 0;
@@ -142,7 +143,8 @@ int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits,
 		struct gw_box box;
 
 		gw_copy_box(s, c, &box);
-		return find_changes(c, &box, s->base + s->tensors[c->tensor].is->offset, bits, round, &s->workers[worker]);
+		return find_changes(c, &box, s->base + s->tensors[c->tensor].is->offset, bits, round,
+				    &s->workers[worker]);
 	}
 	if (c->state != GW_COPY_EMPTY)
 		return find_changes(c, NULL, c->bits, bits, round, &s->workers[worker]);
@@ -405,7 +407,8 @@ int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const str
 
 		gw_copy_box(s, c, &held);
 		for (unsigned i = 0; i < box->dims; i++)
-			is_inside &= held.start[i] >= box->start[i] && held.start[i] + held.size[i] <= box->start[i] + box->size[i];
+			is_inside &= held.start[i] >= box->start[i] &&
+				     held.start[i] + held.size[i] <= box->start[i] + box->size[i];
 		if (is_inside)
 			gw_box_scatter(&held, c->width, c->bits, 0, c->elements, bits);
 		covered += is_inside ? c->elements : 0;

@@ -29,8 +29,8 @@ void gw_share_free(struct gw_share *s);
 int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
 		      int is_mirrored);
 
-/* Before a version: unless `base` is NULL, the copies are dropped, and parts are compared with the tensors in that memory.
- * Such a version can only be sent plain. */
+/* Before a version: unless `base` is NULL, the copies are dropped, and parts are compared with the tensors in that
+ * memory. Such a version can only be sent plain. */
 void gw_share_use_base(struct gw_share *s, const uint8_t *base, uint64_t bytes);
 /* Writes the copies of the version that was published last into a whole tensor, if they cover the box. Returns whether
  * they do. */

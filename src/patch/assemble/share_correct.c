@@ -74,7 +74,8 @@ static int apply_body(struct replay *p, enum gw_bodies kind, const struct gw_mod
 	gw_tiling_rect(&row->tiling, tile, &rect);
 	err = gw_body_decode(p->share->decoder, model, body, bytes, &rect, width,
 			     gw_tile_gather(p->bits[of_scales], width, &rect, p->tile),
-			     gw_hot_tile(kind == GW_BODIES_AFTER_SCALES ? p->hot : NULL, row->elements, &rect, hot), &c);
+			     gw_hot_tile(kind == GW_BODIES_AFTER_SCALES ? p->hot : NULL, row->elements, &rect, hot),
+			     &c);
 	for (size_t i = 0; !err && i < c.n; i++) {
 		const uint64_t element = gw_tile_element(&rect, c.at[i]);
 

@@ -71,7 +71,7 @@ struct gw_share {
 	struct gw_diff diff; /* A row's item is the number of its tensor. */
 	struct gw_diff_source source;
 	struct gw_share_row *rows;
-	struct gw_wr arriving; /* the correction of one part */
+	struct gw_wr arriving;		 /* the correction of one part */
 	struct gw_tile_decoder *decoder; /* NULL until a correction needs it */
 };
 

@@ -238,7 +238,8 @@ static int send_changes(struct gw_share *s, uint32_t part, uint32_t tile, const 
 static int send_row(struct gw_share *s, const struct gw_diff_row *r, int mirrors_all, struct gw_batch_writer *w)
 {
 	const struct gw_share_row *held = held_of(s, r);
-	const int sends_all = mirrors_all || s->tensors[r->item].is_mirrored || held->owned_users < s->tensors[r->item].users;
+	const int sends_all =
+		mirrors_all || s->tensors[r->item].is_mirrored || held->owned_users < s->tensors[r->item].users;
 	struct gw_tile_rect rect;
 	struct gw_box_overlap o;
 	int err = 0;
