@@ -91,6 +91,17 @@ def resumes(host, w, island, relay):
         island.equals(publish(ranks, step(w), layout).version, w, done.run)
 
 
+def step_beside_the_first_anchor(host):
+    """The step reads the long chain of the run before, which the store evicts once the new run has its anchor."""
+    w = Weights({"a": ("I16", (128, 256))})
+    base = w.save(host.lab.root / "small")
+    with Publisher("long", checkpoint=base) as publisher:
+        for _ in range(80):
+            publisher.publish(w.step(0.001))
+    host.lab.tools.json("seed", "publish", str(base), "--run-name", "next", "--run", str(host.sockets))
+    check(host.publish(POLICY, w.save(host.lab.root / "trained"))["version"] == 1, "the step is not published")
+
+
 def damaged_anchors(host):
     """No island runs while the anchor is damaged, so no peer has the block."""
     remote = from_afar(host)
@@ -135,6 +146,7 @@ def test():
     with trainer_host() as host:
         damaged_anchors(host)
         print("ranks replace or repair a damaged anchor")
+        step_beside_the_first_anchor(host)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ struct gw_deriver {
 	struct gw_yield yield;
 	uint64_t synced_ns;
 	atomic_int stop;
-	int busy, is_made, err;
+	int busy, is_made, is_held, is_due, err;
 };
 
 /* --- on the thread --- */
@@ -139,7 +139,8 @@ void gw_deriver_release(void *deriver)
 	struct gw_deriver *s = deriver;
 	uint8_t *bytes = s->is_made ? s->order.object.manifest : NULL; /* `done` may order the next one */
 
-	if (!s->is_made)
+	s->is_due = s->is_made && s->is_held && !s->stop;
+	if (!s->is_made || s->is_due)
 		return;
 	s->busy = s->is_made = 0;
 	if (s->order.stored)
@@ -151,6 +152,13 @@ void gw_deriver_release(void *deriver)
 		(void)gw_store_drop(s->order.ws.store, &s->order.object.id, NULL);
 	}
 	free(bytes);
+}
+
+void gw_deriver_hold(struct gw_deriver *s, int is_held)
+{
+	s->is_held = is_held;
+	if (s->is_due)
+		gw_deriver_release(s);
 }
 
 static void done(struct gw_job *job, int err)

@@ -52,6 +52,8 @@ void gw_deriver_free(struct gw_deriver *s);
 int gw_deriver_start(struct gw_deriver *s, const struct gw_derivation *d);
 /* What is being derived, or NULL if the deriver is idle. */
 const struct gw_object_spec *gw_deriver_current(const struct gw_deriver *s);
+/* While it is held, `done` waits. A run's first anchor lets the store evict the chain that a job may be about to open. */
+void gw_deriver_hold(struct gw_deriver *s, int is_held);
 /* Calls `done`, if that is waiting. */
 void gw_deriver_release(void *deriver);
 

@@ -409,6 +409,7 @@ static void finish_done(struct gw_job *job, int err)
 		gw_sources_add(&t->p->sources, &t->step, t->p->cfg.store, t->p->policy);
 	gw_takeover_save(t->p);
 	t->p->task = NULL;
+	gw_deriver_hold(t->p->deriver, 0);
 	gw_meter_end(&t->p->meter);
 	gw_publisher_changed(t->p);
 	if (is_published)
@@ -613,6 +614,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
+	gw_deriver_hold(p->deriver, gw_publisher_lacks_anchor(p));
 	/* A requested anchor makes the deriver's work useless, and needs the reverse bridge that its result would replace. */
 	if (req->anchor && !(req->has_version && has_passed(p, req->version)))
 		(void)gw_deriver_stop(p->deriver);

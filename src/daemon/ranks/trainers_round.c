@@ -223,6 +223,8 @@ static void work_done(struct gw_job *job, int err)
 	struct gw_round *r = (struct gw_round *)(void *)job;
 
 	r->working = 0;
+	if (job->work != clear)
+		gw_deriver_hold(r->publisher->deriver, 0);
 	r->heard_ns = r->worked_ns = gw_trainers_in(r->all, 0);
 	if (job->work == clear) {
 		r->phase = GW_ROUND_NONE;
@@ -256,6 +258,8 @@ static void work(struct gw_round *r, int (*what)(struct gw_job *job, unsigned wo
 	r->preparing = r->needed;
 	r->job = (struct gw_job){.work = what, .done = work_done};
 	r->working = !gw_workers_submit(r->all->work, &r->job);
+	if (r->working && what != clear)
+		gw_deriver_hold(r->publisher->deriver, gw_publisher_lacks_anchor(r->publisher));
 }
 
 /* The job has the assembly and the base to itself, so no batch is taken meanwhile. */
