@@ -18,6 +18,8 @@ EXEMPTIONS = [
     Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["def rotten_scratch", "def rotten_base"],
               "they damage the daemon's files for the base and the changes, which ranks now keep themselves"),
     Exemption("1af9e97 13b7fc0 e799bf64", "put_bad", ["check(waited,"], "a put no longer has to wait for a slow daemon"),
+    Exemption("1af9e97 13b7fc0 e799bf64 f08f43e9", "put_projected", ['with refused("keep_scales")'],
+              "it demands a refusal of what works now: a rank on another host keeps scales"),
     Exemption("f08f43e9", "put_bad", ["            host.process.send(signal.SIGSTOP)"],
               "without background=True, ending a version again waits until the daemon has the rank's share"),
     Exemption("f08f43e9", "put_exit", ['ends(code, "a", 1, 1)', "os.fork() or sys.exit(0)"],
@@ -49,7 +51,7 @@ REWORDED = {
         "F16 [300, 400]": "I16 [300, 400]", "f2": "i2"},  # fp16 is now converted, so integers stand for a wrong dtype.
     "test_hooks": {"never rewinds": "versions cannot go back"},
     "test_plain": {"checkpoint folder": "godwit_engines.disk"},
-    "test_shares": {"godwit.publisher.BUFFER_BYTES": "godwit.version.BUFFER_BYTES"},  # It replaces a module's own import.
+    "test_shares": {"godwit.publisher.BUFFER_BYTES": "godwit.staging.BUFFER_BYTES"},  # It replaces a module's own import.
     "test_preparation": {"_on_gpu": "is_on_gpu"},  # It replaces a private function.
     "put_projected": {"does not fit": "does not match", "no weight in nvfp4": "no weights in the format nvfp4",
                       "cuts a group": "group that shares one scale", "needs the peak": "pass as peak",

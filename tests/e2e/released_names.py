@@ -22,6 +22,7 @@ EXEMPT = {
     **dict.fromkeys((f"godwit_engines.{name}" for name in (
         "sglang_adapter.GodwitLoader.load_model", "vllm_adapter.GodwitWorker.model_runner",
         "vllm_adapter.GodwitWorker.reload_weights")), "the class inherits it from the engine's"),
+    "godwit.at_exit.guard_immediate_exit": "it wrapped os._exit, which Godwit no longer does",
     "godwit_engines.sglang_adapter.GodwitLoader.watched": "it held a model only while SGLang, which owns the loader, was loading",
 }
 REORDERED = ("godwit_engines.groups.Group", "godwit_engines.lineage.Root", "godwit_engines.lineage.Storage",

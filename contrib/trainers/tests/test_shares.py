@@ -131,6 +131,22 @@ def all_ranks(host, to):
     return ranks.Ranks(to, checkpoint=projected(host.lab.root, to, 0), remote=afar["daemon"], secret=afar["secret"], timeout=120)
 
 
+def head_node(host):
+    """No rank is on the daemon's host."""
+    def work(rank):
+        os.environ["GODWIT_RUN"], afar, to = "/nowhere", from_afar(host), FORMATS[0]
+        for number in 1, 2:
+            together = all_ranks(host, to) if number == 1 else ranks.Ranks()
+            check(together.publisher.is_remote and together.publish(masters(number)) == number, "the version has another number")
+            together.close()
+            os.environ["GODWIT_CLUSTER"] = f"godwit-cluster-1/{afar['daemon']}//{afar['secret'].read_bytes().hex()}//end"
+            if not rank:
+                confirm(host.lab.root, to, number, number, "a head node")
+
+    projected(host.lab.root, FORMATS[0], 0)
+    on_four_ranks(host, work)
+
+
 def formats(host):
     """No element is put twice or gathered, and the shares of whole tensors are even."""
     def work(rank):
@@ -360,7 +376,7 @@ def tiles(host):
 def test():
     torch.set_num_threads(1)
     for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
-                                 "converted", "transposed_stacks"):
+                                 "converted", "transposed_stacks", "head_node"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
