@@ -5,6 +5,7 @@ import secrets
 import subprocess
 import sys
 from contextlib import ExitStack
+from importlib.util import find_spec
 from pathlib import Path
 
 from served import until
@@ -12,7 +13,7 @@ from served import until
 from machines import ip  # isort: skip
 
 HEAD, HERE = "10.88.1.1", Path(__file__).resolve().parent
-PATHS = [HERE, HERE.parent, HERE.parents[1] / "python", *map(os.path.abspath, os.environ["PYTHONPATH"].split(os.pathsep))]
+PATHS = [HERE, HERE.parent, HERE.parents[1] / "python", Path(find_spec("ray").origin).absolute().parents[1]]
 
 
 def start_ray(stack: ExitStack, home: Path, second: list[str], address: str, more: dict[str, str]) -> dict[str, str]:

@@ -418,6 +418,21 @@ def verl(host: Host) -> None:
     check(reported == [2, None, 3], f"the metrics describe the versions {reported}")
 
 
+def packed_scales(host: Host) -> None:
+    """On Blackwell, the FP8 quantiser of slime and Miles returns its scales as SGLang packs them for DeepGEMM."""
+    from sglang.srt.layers.quantization.fp8_utils import transform_scale_ue8m0
+
+    from godwit_trainers.quantised import as_stored
+
+    deep_gemm = mock.MagicMock(align=lambda n, to: n + -n % to, get_tma_aligned_size=lambda n, size: n + -n % (16 // size))
+    scales = {f"{columns}.weight_scale_inv": torch.randint(-30, 5, (3, columns)).float().exp2() for columns in (1, 4, 7)}
+    publisher = Publisher(checkpoint=save({name: t * 0 for name, t in scales.items()}, host.lab.root / "v0"))
+    with mock.patch.dict(sys.modules, {f"deep_gemm{part}": deep_gemm for part in ("", ".utils", ".utils.layout")}), publisher.version() as v:
+        for name, tensor in scales.items():
+            v.put(name, as_stored(name, transform_scale_ue8m0(tensor, 301, use_torch_impl=True), v.spec(name)))
+    Island(host).equals(1, bits(scales))
+
+
 def verl_settings(host: Host) -> None:
     """verl's override_config does not reach the islands."""
     import hydra
@@ -462,7 +477,7 @@ def slime(host: Host) -> None:
 def test() -> None:
     torch.set_num_threads(1)
     cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step",
-             "dtypes", "slime", "trl", "verl", "verl_settings")  # who forks comes first
+             "dtypes", "slime", "trl", "verl", "verl_settings", "packed_scales")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)

@@ -56,9 +56,10 @@ def run_examples(port):
     assert Path(godwit.__file__).is_relative_to(sys.prefix), f"{godwit.__file__} is not the wheel's"
     run = turns.Run(Path(resolve(MODEL)), f"127.0.0.1:{port}", Path(".local/state/godwit/trainer/run").resolve(), Path.cwd())
     base = [parameter.detach().bfloat16() for parameter in run.load().parameters()]
+    turns.TRAINING["learning_rate"] = 1e-5  # A step that changes every weight takes much longer to publish.
     confirm("AReaL's client", turns.areal(run, steps=1))
 
-    short = turns.TRAINING | {"max_steps": 1, "per_device_train_batch_size": 4, "max_completion_length": 4, "learning_rate": 1e-5}
+    short = turns.TRAINING | {"max_steps": 1, "per_device_train_batch_size": 4, "max_completion_length": 4}
     given = {"reward": turns.high_tokens, "dataset": turns.CHATS, "POOL": run.url}
     trainer = example("replacing_nccl", **given, GRPOTrainer=trl.GRPOTrainer, GRPOConfig=partial(trl.GRPOConfig, **short))["trainer"]
     trainer.vllm_generation.sync_weights()  # TRL sends a step only before the next rollout.
@@ -87,6 +88,7 @@ def run_examples(port):
 
 
 def main(wheel):
+    paths = os.pathsep.join(map(os.path.abspath, os.environ["PYTHONPATH"].split(os.pathsep)))  # Importing served changes it.
     sys.path.append(str(CONTRIB / "engines/tests"))
     from engines import HERE, Setup, Vllm
     from huggingface_hub import constants, snapshot_download
@@ -110,7 +112,6 @@ def main(wheel):
             user.env.update([variable.split("=")])
             gate_after(1, user.start(log := user.home / "serve.log", *serve, *Vllm.command(Path(), Setup(), None)[3:]), log)
             user.run(*wait)
-            paths = os.pathsep.join(map(os.path.abspath, os.environ["PYTHONPATH"].split(os.pathsep)))
             subprocess.run([programs / "python", Path(__file__).resolve(), "--examples", str(port)], cwd=user.home, check=True,
                            env=user.env | {"PYTHONPATH": paths})
 

@@ -73,7 +73,7 @@ class Run:
 def step(model: Any, completion: list[int]) -> None:
     tokens = torch.tensor([PROMPT + completion])
     model(tokens, labels=tokens).loss.backward()
-    torch.optim.AdamW(model.parameters(), lr=1e-3).step()
+    torch.optim.AdamW(model.parameters(), lr=TRAINING["learning_rate"]).step()
     model.zero_grad()
 
 
