@@ -83,7 +83,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
 
     @property
     def _verl_quantises(self) -> bool:
-        return self._wants_fp8 or bool(self._engine and find("verl", self._engine, "_qat_enabled"))
+        return self._wants_fp8 or getattr(self._engine, "_qat_enabled", False)
 
     @functools.cached_property
     def _quantiser(self) -> OwnQuantiser:
@@ -95,7 +95,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
         def check() -> None:
             engine = self._engine
             exports_fp8 = getattr(engine.bridge, "export_weight_dtype", None) == "fp8"
-            if getattr(engine, "vanilla_bridge", False) or self._verl_quantises or engine.peft_cls or exports_fp8:
+            if getattr(engine, "vanilla_bridge", False) or engine._qat_enabled or self._wants_fp8 or engine.peft_cls or exports_fp8:
                 raise ValueError("it uses vanilla_mbridge, QAT, LoRA or an export in FP8")
             if not self._ranks or not self._ranks.publisher:
                 raise ValueError("only some ranks reach the daemon")
