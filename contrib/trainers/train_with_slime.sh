@@ -37,9 +37,12 @@ EOF
 
 # slime prints its flags, so the secret value reaches the workers in the way that `ray job submit` would pass it.
 export CUDA_DEVICE_MAX_CONNECTIONS=1 RAY_ADDRESS=${RAY_ADDRESS:-auto}
-workers="{\"runtime_env\": {\"env_vars\": {\"GODWIT_CLUSTER\": \"$GODWIT_CLUSTER\", \"PYTHONPATH\": \"${PYTHONPATH:-}\",
-	\"CUDA_DEVICE_MAX_CONNECTIONS\": \"1\"}}}"
-export RAY_JOB_CONFIG_JSON_ENV_VAR=${RAY_JOB_CONFIG_JSON_ENV_VAR:-$workers}
+RAY_JOB_CONFIG_JSON_ENV_VAR=$(python3 -c '
+import json, os, sys
+job = json.loads(os.getenv("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}"))
+job.setdefault("runtime_env", {}).setdefault("env_vars", {}).update({name: os.getenv(name, "") for name in sys.argv[1:]})
+print(json.dumps(job))' GODWIT_CLUSTER PYTHONPATH CUDA_DEVICE_MAX_CONNECTIONS)
+export RAY_JOB_CONFIG_JSON_ENV_VAR
 
 godwit=(
 	--custom-megatron-init-path godwit_trainers.slime.install
@@ -54,4 +57,5 @@ job=(
 	--attention-dropout 0 --hidden-dropout 0 --use-dynamic-batch-size --max-tokens-per-gpu 8192
 	--actor-num-nodes 1 --actor-num-gpus-per-node 8 --tensor-model-parallel-size 2
 )
-exec python3 train.py "${MODEL_ARGS[@]}" "${godwit[@]}" "${job[@]}" "$@"
+exec python3 train.py "${MODEL_ARGS[@]}" "${godwit[@]}" "${job[@]}" \
+	--custom-config-path <(echo "godwit: {run: '$(basename "$output")', checkpoint: '$model'}") "$@"

@@ -17,8 +17,12 @@ model=$1 train=$2 validation=$3 output=$4
 shift 4
 
 # verl prints its configuration, so the secret value reaches the workers in the way that `ray job submit` would pass it.
-workers="{\"runtime_env\": {\"env_vars\": {\"GODWIT_CLUSTER\": \"$GODWIT_CLUSTER\"}}}"
-export RAY_JOB_CONFIG_JSON_ENV_VAR=${RAY_JOB_CONFIG_JSON_ENV_VAR:-$workers}
+RAY_JOB_CONFIG_JSON_ENV_VAR=$(python3 -c '
+import json, os, sys
+job = json.loads(os.getenv("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}"))
+job.setdefault("runtime_env", {}).setdefault("env_vars", {}).update({name: os.getenv(name, "") for name in sys.argv[1:]})
+print(json.dumps(job))' GODWIT_CLUSTER)
+export RAY_JOB_CONFIG_JSON_ENV_VAR
 export VERL_USE_EXTERNAL_MODULES=${VERL_USE_EXTERNAL_MODULES:+$VERL_USE_EXTERNAL_MODULES,}godwit_trainers.verl
 
 godwit=(

@@ -12,8 +12,9 @@ from miles.backends.training_utils.weight_update.protocol import WeightTransferP
 
 from .common import Tensors, acceptable
 from .pool import Pool
-from .quantised import as_stored
+from .quantised import as_stored, suits, warn_if_changed
 from .ranks import Ranks, together
+from .replacing import Replacement, find
 
 
 class GodwitProtocol(WeightTransferProtocol):
@@ -21,8 +22,9 @@ class GodwitProtocol(WeightTransferProtocol):
 
     use_weight_update_session = False  # Each island pauses by itself.
 
-    def __init__(self, pool: Pool, args: Namespace) -> None:
+    def __init__(self, pool: Pool, args: Namespace, miles_quantises: bool) -> None:
         super().__init__(args)
+        self._miles_quantises = miles_quantises
         self._pool, self._ranks, self._open_version = pool, Ranks(**getattr(args, "godwit", {})), ExitStack()
         self._last: int | None = None
         self._error: Exception | None = None
@@ -65,6 +67,18 @@ class GodwitProtocol(WeightTransferProtocol):
         with self._open_version:
             if self._error:
                 raise self._error
-        self._last = weight_version
+        last, self._last = self._last, weight_version
         if not self._ranks.rank and self._version.published:
+            if last is None and self._miles_quantises:
+                warn_if_changed(self._version.published)
             self._pool.wait_served(self._version.published)
+
+
+def install(module: str, pool: Pool) -> Replacement:
+    def init(original: Any, updater: Any, args: Namespace, *given: Any, quantization_config: Any, **named: Any) -> None:
+        quantises = suits(quantization_config, getattr(args, "godwit", {}))
+        with Replacement("Miles", module, "get_weight_transfer_protocol", lambda *_: GodwitProtocol(pool, args, quantises)):
+            original(updater, args, *given, quantization_config=quantization_config if quantises else None, **named)
+
+    find("Miles", module, "get_weight_transfer_protocol")
+    return Replacement("Miles", find("Miles", module, "WeightUpdater"), "__init__", init)

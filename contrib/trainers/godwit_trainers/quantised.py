@@ -10,6 +10,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from godwit import Published
 from godwit.publisher import Spec
 from godwit.tensors import DTYPES
 
@@ -18,6 +19,19 @@ from .ranks import Ranks
 
 _TORCH_DTYPES = {stored: name for name, stored in DTYPES.items()}
 _SCALES = ("_scale", "_scale_inv")
+
+
+def suits(quantization_config: Mapping[str, Any] | None, options: Mapping[str, Any]) -> bool:
+    """The quantisers of slime and Miles cannot keep scales, and go by the trainer's GPU instead of the checkpoint's scale_fmt."""
+    return bool(quantization_config and not options.get("keep_scales") and quantization_config.get("scale_fmt") != "ue8m0")
+
+
+def warn_if_changed(first: Published) -> None:
+    if first.changed:
+        logging.getLogger("godwit").warning(
+            "godwit: the job's first version, which the trainer quantises itself, changes %d of %d stored elements. Unless the job "
+            "starts from other weights, its grid is not the run's; with the option keep_scales, Godwit quantises by the run's rule",
+            first.changed, first.elements)
 
 
 def as_stored(name: str, tensor: torch.Tensor, spec: Spec | None) -> torch.Tensor:
@@ -48,6 +62,8 @@ class OwnQuantiser:
         return dict(specs[0])
 
     def _fitted(self, name: str, tensor: torch.Tensor) -> tuple[str, torch.Tensor]:
+        if name.endswith("_scale_inv") and tensor.dtype == torch.int32:
+            raise ValueError("it rounds scales to powers of two, which the checkpoint does not")
         tensor = as_stored(name, tensor, spec := self._specs.get(name))
         if (made := Spec(DTYPES[str(tensor.dtype).removeprefix("torch.")], tuple(tensor.shape))) != spec:
             raise ValueError(f"it makes {name} as {made}, where the checkpoint has {spec}")

@@ -56,10 +56,11 @@ class Replacement:
         if not self._was_called:
             raise _unsupported(self._framework, f"the job has not called {self._name}, which the hook replaces")
 
-    def check_before(self, name: str) -> None:
+    def check_before(self, name: str, when: Callable[[], bool] = lambda: True) -> None:
         """Checks whenever the framework calls that other function of the same owner."""
         def checked(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-            self.check()
+            if when():
+                self.check()
             return original(*args, **kwargs)
 
         Replacement(self._framework, self._owner, name, checked)

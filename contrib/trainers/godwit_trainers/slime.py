@@ -18,6 +18,7 @@ import re
 import subprocess
 import sys
 import uuid
+import zlib
 from argparse import Namespace
 from pathlib import Path
 from typing import Any
@@ -53,7 +54,7 @@ class _Run:
     """The run that this process publishes directories to. In a cluster they go through the pool, which any node can reach."""
 
     def __init__(self) -> None:
-        self.has_published, self._name = False, ""
+        self.has_published, self._name, self._prefix = False, "", ""
 
     def _newest(self) -> int | None:
         if default_url({}):
@@ -61,10 +62,11 @@ class _Run:
                 return publisher.newest
         status = json.loads(_seed("status", "--json"))
         self._name = status["run_name"]
-        return None if status["version"] is None else int(status["version"])
+        is_of_another_job = re.match(r"slime-\w{8}-", self._name) and not self._name.startswith(self._prefix)
+        return None if status["version"] is None or is_of_another_job else int(status["version"])
 
     def _begin(self, checkpoint: str | Path, version: int, is_new: bool = True) -> None:
-        self._name = f"slime-{uuid.uuid4().hex}" if is_new else self._name
+        self._name = self._prefix + uuid.uuid4().hex if is_new else self._name
         if default_url({}):
             Publisher(self._name or None, checkpoint=checkpoint, first_version=version, rewind=True,
                       policy=os.environ.get("GODWIT_POLICY")).close()
@@ -82,9 +84,11 @@ class _Run:
 
     def start(self, args: Namespace, root: Path, version: int | None) -> None:
         """Handles a job's first call. `version` is the one that it has just written, if any."""
-        written = {number: path for path in root.glob("*") if (number := _number(path)) is not None}
+        self._prefix = f"slime-{zlib.crc32(bytes(root.resolve())):08x}-"
+        written = {number: path for path in root.glob("*")
+                   if (number := _number(path)) is not None and (number == version or any(path.glob("*.safetensors*")))}
         start = getattr(args, "update_weight_initial_version", 0) or getattr(args, "update_weight_start_version", 0) or 0
-        if not written:
+        if not written or (version is None and not start and getattr(args, "start_rollout_id", None) == 0):
             return self._begin(args.hf_checkpoint, start)
         deltas = sorted(number for number, path in written.items() for index in path.glob("model.safetensors.index.json")
                         if "base_version" in json.loads(index.read_text()).get("metadata", ()))
@@ -104,7 +108,9 @@ class _Run:
             self._begin(args.hf_checkpoint, 0, is_new=False)  # The daemon keeps no version from before its newest anchor.
             for number in chain:
                 self.publish(written[number], number)
-        self.has_published = version in written  # Otherwise the next call shows where the job has resumed.
+        self.has_published = version in written
+        if not self.has_published:
+            _log.warning("godwit: %s does not show where the job resumes, so version %d is served until its first step", root, newest)
 
 
 _run = _Run()
@@ -141,8 +147,8 @@ def install(args: Namespace) -> None:
                          "--colocate, --offload-train or a critic; publish through the disk instead")
     actor, pool = f"{framework.lower()}.backends.megatron_utils.actor", _pool(args)
     if _MILES_UPDATER in sys.modules:
-        from .miles_protocol import GodwitProtocol
-        factory = Replacement(framework, _MILES_UPDATER, "get_weight_transfer_protocol", lambda _, given: GodwitProtocol(pool, given))
+        from . import miles_protocol
+        factory = miles_protocol.install(_MILES_UPDATER, pool)
     else:
         from .slime_updater import Updater
         factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",

@@ -9,7 +9,7 @@ from typing import Any
 
 from .megatron_layout import Layout
 from .pool import Pool
-from .quantised import OwnQuantiser
+from .quantised import OwnQuantiser, suits, warn_if_changed
 from .ranks import Ranks
 from .replacing import find
 
@@ -24,8 +24,7 @@ class Updater:
         self._gather = find(framework, f"{package}.update_weight.common", "all_gather_param")
         self._convert = partial(find(framework, f"{package}.megatron_to_hf", "convert_to_hf"), args, model_name)
         self._quantise = None
-        # The frameworks cannot keep scales, and they go by the trainer's GPU instead of the checkpoint's scale_fmt.
-        if quantization_config and not options.get("keep_scales") and quantization_config.get("scale_fmt") != "ue8m0":
+        if suits(quantization_config, options):
             self._quantise = partial(find(framework, f"{package}.megatron_to_hf", "quantize_params"), args,
                                      quantization_config=quantization_config)
         if framework == "Miles":
@@ -60,6 +59,8 @@ class Updater:
         """Rank 0 returns when the pool serves the version. A job's first version rewinds the run if that has gone further."""
         self.weight_version += 1
         self._ranks.publish(self._layout.stream(self._tensors()), self.weight_version, rewind=self._is_first, background=True)
-        done, self._is_first = self._ranks.wait(), False
+        done, was_first, self._is_first = self._ranks.wait(), self._is_first, False
         if done and not self._ranks.rank:
+            if was_first and self._quantise:
+                warn_if_changed(done)
             self._pool.wait_served(done)

@@ -25,9 +25,6 @@ _IGNORED = ("_*", "*dtype", "*_class", "*_implementation", "architectures", "aut
             "chunk_size_feed_forward", "gradient_checkpointing", "pretraining_tp", "initializer_range", "*dropout*", "*drop",
             "*jitter*", "*loss*", "pad_token_id", "bos_token_id", "eos_token_id", "num_nextn_predict_layers", "mtp_*", "seq_aux",
             "ep_size")
-# Trainers lower the first to the length of their samples, and verl changes the second for Kimi-VL without telling its own engines.
-# The last matters only if the two tensors differ, which is found when they are put.
-_HARMLESS = ("max_position_embeddings", "topk_method", "tie_word_embeddings")
 _SAMPLE = " The  quick fox's 12345 CAFÉS,\n\n\tend. 你好"
 
 
@@ -35,6 +32,8 @@ def _is_read(config: Any, key: str) -> bool:
     """Whether the code of the model or of one of its parts mentions a setting. If that code cannot be found, it might."""
     import transformers
 
+    if key == "topk_method" and config.model_type == "kimi_vl":
+        return False  # verl changes it for training, and does not tell its own engines either.
     files = [*Path(inspect.getfile(type(config))).parent.glob("modeling*.py")]
     shared = [file for name in ("masking", "modeling_rope") for file in Path(transformers.__file__).parent.glob(f"{name}_utils.py")]
     return (not files or any(re.search(rf"[.\"']{re.escape(name)}\b", file.read_text("utf-8")) for file in files + shared
@@ -61,7 +60,8 @@ def _changed_settings(own: dict[str, Any], served: dict[str, Any], is_read: Call
             continue
         if isinstance(mine, dict) and isinstance(theirs, dict):
             yield from _changed_settings(mine, theirs, is_read, "" if "model_type" in theirs else f"{prefix}{key}.")
-        elif key in _HARMLESS or not is_read(f"{prefix}{key}".partition(".")[0]):
+        elif (key == "max_position_embeddings"  # Trainers lower it to the length of their samples.
+              or (not theirs if key == "tie_word_embeddings" else not is_read(f"{prefix}{key}".partition(".")[0]))):
             _log.warning("godwit: the trainer's %s%s is %s, but the engines' checkpoint has %s", prefix, key, mine, theirs)
         else:
             yield f"{prefix}{key} is {mine!r:.80} instead of {theirs!r:.80}"

@@ -9,6 +9,7 @@ For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -150,10 +151,13 @@ class WeightTransfer:
             generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
 
     def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
-        if generation.mode == "server":
-            ranks = self._join_ranks(generation.model, generation.processing_class)
-            Replacement("TRL", generation, "sync_weights", partial(self._sync_weights, generation, ranks)).check_before("generate")
-        if generation.mode != "server" or ranks.rank:
+        if generation.mode != "server":
+            logging.getLogger("godwit").warning('godwit: nothing will be published, because the trainer lacks vllm_mode="server"')
+            return original(generation)
+        ranks = self._join_ranks(generation.model, generation.processing_class)
+        sync = Replacement("TRL", generation, "sync_weights", partial(self._sync_weights, generation, ranks))
+        sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
+        if ranks.rank:
             return original(generation)
         client = find("TRL", _GENERATION, "VLLMClient")
         # Which of these two prepares for NCCL depends on the releases of TRL and vLLM.

@@ -29,7 +29,7 @@ from . import verl_pool  # It may be half imported: a Ray worker imports it firs
 from .common import Tensors, drain, in_background, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
-from .quantised import OwnQuantiser
+from .quantised import OwnQuantiser, warn_if_changed
 from .ranks import Ranks, together
 from .replacing import Replacement, find
 
@@ -176,6 +176,8 @@ class GodwitCheckpointEngine(CheckpointEngine):
 
     def _serve(self, publisher: Publisher) -> Published:
         done = publisher.wait()
+        if self._verl_quantises and not self._has_sent:
+            warn_if_changed(done)
         self._has_sent = True
         wait_served(self._gates, done, self._timeout)
         if self._pool:

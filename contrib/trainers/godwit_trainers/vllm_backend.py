@@ -44,7 +44,7 @@ class GodwitTrainerInitInfo(TrainerInitInfo):
     checkpoint: str | None = None
     step: Callable[[], int] | None = None
     wait: bool = True
-    options: dict[str, Any] = field(default_factory=dict)
+    options: dict[str, Any] = field(default_factory=dict, repr=False)  # `cluster` may be a secret.
 
 
 class _Pieces:

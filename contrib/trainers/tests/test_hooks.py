@@ -271,7 +271,12 @@ def miles_protocol(host: Host) -> None:
 
     def work(rank: int) -> None:
         package, actor = "miles.backends.training_utils.weight_update", type("Actor", (), {})
-        updater = Namespace()
+
+        class WeightUpdater:
+            def __init__(self, args: Namespace, model: object, *, quantization_config: object) -> None:
+                self.protocol, self.config = updater.get_weight_transfer_protocol(args), quantization_config
+
+        updater = Namespace(WeightUpdater=WeightUpdater)
         sys.modules.update({"miles.backends.megatron_utils.actor": Namespace(MegatronTrainRayActor=actor), f"{package}.updater": updater,
                             f"{package}.protocol": Namespace(WeightTransferProtocol=type("Base", (), {"__init__": lambda *_: None}))})
         args = Namespace(update_weight_transfer_mode="broadcast", colocate=False, offload_train=False,
@@ -281,9 +286,11 @@ def miles_protocol(host: Host) -> None:
         updater.get_weight_transfer_protocol = None
         with mock.patch.object(hook, "Pool") as pool:
             hook.install(args)
-        with raises(RuntimeError, "has not called get_weight_transfer_protocol"):
+        with raises(RuntimeError, "has not called"):
             actor().weight_updater = "one that uses NCCL"
-        actor().weight_updater = protocol = updater.get_weight_transfer_protocol(args)
+        actor().weight_updater = made = WeightUpdater(args, [], quantization_config={"scale_fmt": "ue8m0"})
+        check(made.config is None, "Miles would choose the scales by the trainer's GPU")
+        protocol = made.protocol
         state, placement = Namespace(pp=Namespace(rank=rank // 2)), Namespace(gather_pp=False)
         protocol.connect([], None, [1], [0], state, placement)
         protocol.connect(rollout_engines=[], engine_cell_ids=[], parallel_state=state, placement=placement, selector="all")
