@@ -245,6 +245,7 @@ class Trainer:
         self.train(3)
         directory, number = self.prepare("directories"), len(self.history) - 1
         self.new_run()
+        self.step("pool directory")  # Until the new job has published, the update could be that of a resume.
         self.insist("the replaced job's update", stale_update)
 
     def kept_deltas(self):

@@ -120,7 +120,7 @@ def compare(commit: str) -> Iterator[tuple[str, str]]:
 def test() -> None:
     found = dict(compare(os.environ["OLD"]))
     for name in [name for name, problem in found.items() if problem]:
-        if name in EXEMPT or (name in REORDERED and found[name] != "is gone"):
+        if name in EXEMPT or (name in REORDERED and os.environ["OLD"].startswith(("13b7fc0", "e799bf6")) and found[name] != "is gone"):
             print(f"- exempt: {name} {found.pop(name)}; {EXEMPT.get(name, 'two releases disagree about the order')}")
     if broken := [f"{name} {problem}" for name, problem in found.items() if problem]:
         raise Failed("\n".join(["released names have changed:", *broken]))

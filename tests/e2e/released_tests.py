@@ -26,6 +26,7 @@ OF_LIBRARY = [f"tests/e2e/{name}.py" for name in ("put", "put_bad", "put_project
 OF_LIBRARY += ["contrib/python/test_godwit.py", "contrib/engines/tests/test_plain.py"]
 WITHOUT_TORCH = [*OF_LIBRARY, "tests/e2e/engine.py", "tests/e2e/following.py",
                  "contrib/python/test_client.py", "contrib/python/test_openai.py"]
+WITHOUT_TORCH += [f"tests/e2e/{name}.py" for name in ("restarts", "damage", "non_finite", "fitting")]
 WITH_TORCH = [f"contrib/trainers/tests/test_{name}.py"
               for name in ("hooks", "shares", "callback", "hub", "models", "vllm_backend", "megatron")]
 WITH_TORCH += [f"contrib/engines/tests/test_{name}.py"

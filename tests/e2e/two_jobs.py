@@ -75,12 +75,24 @@ class Story(Pooled):
         assert "this ends the run 'one'" in self.begin_job("two")
         self.trainer.kill()
         self.trainer.start()
+        self.update("two", 1)
         assert "another job has taken over the policy with the run 'two'" in self.update("one", 2, 3, status=400)
         self.health_says("was refused")
-        assert WARNING in self.update("two", 1)
+        assert WARNING in self.update("two", 2)
         assert "--version 0 --rewind" in self.update("one", 2, status=400)
         self.begin_job("one")
         assert WARNING not in self.update("one", 2)
+
+    def doubtful_updates_are_reported(self) -> None:
+        """A job is replaced before its first update, and later resumes under a new name."""
+        self.begin_job("early")
+        assert "this ends the run 'early'" in self.begin_job("late")
+        self.update("early", 1)
+        self.update("late", 2)
+        assert "in turns" in self.update("early", 3)
+        self.begin_job("renamed")
+        assert "only if it has resumed" in self.update("early", 4)
+        self.health_says("only if it has resumed")
 
     def the_same_script_runs_twice(self) -> None:
         engine = self.engines[self.island]
@@ -118,8 +130,8 @@ class Story(Pooled):
 def test() -> None:
     with Lab(BUILD, ["eu"], ["p"], KEEP) as lab:
         s = Story(lab)
-        for step in (s.restarts_are_no_takeover, s.the_replaced_jobs_update_is_refused, s.the_same_script_runs_twice,
-                     s.commands_take_the_policy_in_turns, s.trainers_are_told):
+        for step in (s.restarts_are_no_takeover, s.doubtful_updates_are_reported, s.the_replaced_jobs_update_is_refused,
+                     s.the_same_script_runs_twice, s.commands_take_the_policy_in_turns, s.trainers_are_told):
             step()
             print(f"- {step.__name__.replace('_', ' ')}")
 

@@ -83,7 +83,9 @@ class Ranks:
         places = _exchange(_place(), group)
         if remote:
             options["remote" if places[self.rank] == places[0] else "daemon"] = remote
-        has_cluster = options.get("cluster") or (not options.get("daemon") and os.environ.get("GODWIT_CLUSTER"))
+        has_cluster = options.get("cluster")
+        if has_cluster is None and not options.get("daemon"):
+            has_cluster = os.environ.get("GODWIT_CLUSTER")
         has_address = _exchange(bool(remote or has_cluster), group)
         if has_address[0] and not all(has_address):
             raise ValueError(f"rank {has_address.index(False)} lacks GODWIT_CLUSTER or `remote`, which rank 0 has; give it to all")

@@ -66,13 +66,13 @@ static int is_of_replaced_job(const struct gw_publisher *p, const struct gw_publ
 	const struct gw_job_trace *old = &t->saved.replaced, *now = &t->saved.current;
 	const uint64_t v = req->version;
 
-	if (!req->is_pool_update || req->rewind || gw_takeover_writer(req) != old->writer)
+	if (!req->is_pool_update || (req->rewind && v <= p->rec.newest) || gw_takeover_writer(req) != old->writer)
 		return 0;
 	if (now->writer && now->writer != old->writer)
 		return !req->has_version || v > old->version;
 	return req->has_version && p->rec.newest < old->version && v >= old->version + old->stride &&
 	       v <= gw_max_u64(old->version, t->saved.refused) + old->stride &&
-	       (now->writer ? v != now->version + now->stride : t->saved.is_other_job != 0);
+	       (now->writer ? v != now->version + now->stride : t->saved.was_renamed || t->saved.was_in_use);
 }
 
 int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why)
@@ -85,6 +85,10 @@ int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *r
 	}
 	if (!is_of_replaced_job(p, req))
 		return 0;
+	if (req->rewind || (!t->saved.current.writer && !t->saved.was_in_use)) {
+		report(p, "a replaced run's job has updated the new run, which is right only if it has resumed", 1);
+		return 0;
+	}
 	t->saved.refused = req->has_version ? req->version : 1;
 	t->must_save = 1;
 	report(p, "the job whose run was replaced has sent another update, which was refused", 1);
@@ -111,15 +115,16 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 		evidence = "a job whose run was replaced has taken the policy back";
 	if (evidence)
 		report(p, evidence, 1);
-	else if (is_renamed && writer > RANKS)
-		gw_publish_job_note(j, "this ends the run '%s', whose job can no longer update the pool",
+	else if (is_renamed && t->pool_requests && writer != RANKS)
+		gw_publish_job_note(j, "this ends the run '%s', whose job must no longer use the pool",
 				    p->rec.run_name);
 	if (writer) {
 		t->saved.replaced = is_own ? (struct gw_job_trace){0} : t->saved.current;
-		t->saved.is_other_job = t->saved.refused = 0;
+		t->saved.was_renamed = t->saved.was_in_use = t->saved.refused = 0;
 	}
-	t->saved.is_other_job |= is_renamed || evidence;
-	t->saved.current.writer = 0;
+	t->saved.was_renamed |= (uint64_t)is_renamed;
+	t->saved.was_in_use |= evidence != NULL;
+	t->saved.current.writer = t->earlier_writer = 0;
 	memcpy(t->replaced_name, p->rec.run_name, sizeof t->replaced_name);
 	t->replaced_newest = p->rec.newest;
 }
@@ -134,6 +139,10 @@ void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const
 		observe_new_run(p, j, run_name);
 	else if (j->writer == RANKS && t->has_other_trainer && t->has_other_trainer(t->ctx, 0))
 		report(p, "two trainers publish to one run in turns", 2);
+	else if (j->writer > RANKS && j->writer == t->earlier_writer && now->writer > RANKS)
+		gw_publish_job_warn(j, "updates come from two directories in turns, so two jobs may be using the pool");
+	if (j->writer && j->writer != now->writer)
+		t->earlier_writer = now->writer;
 	if (j->writer)
 		*now = (struct gw_job_trace){j->writer, j->to, now->writer == j->writer ? j->to - now->version : 1};
 	if (t->untold) {

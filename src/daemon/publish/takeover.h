@@ -15,10 +15,11 @@ struct gw_job_trace {
 struct gw_takeover {
 	struct {
 		struct gw_job_trace current, replaced;
-		uint64_t is_other_job; /* The run got another name, or was in use when it was replaced. */
-		uint64_t refused;      /* the last update of the replaced job that was refused, or 0 */
-	} saved;		       /* in the slot "jobs-POLICY", in this machine's byte order */
+		uint64_t was_renamed, was_in_use; /* the run, when it was replaced */
+		uint64_t refused;		  /* the last update of the replaced job that was refused, or 0 */
+	} saved;				  /* in the slot "jobs-POLICY", in this machine's byte order */
 	int must_save;
+	uint64_t earlier_writer; /* of the current run, or 0 */
 	char replaced_name[GW_RUN_NAME_MAX + 1];
 	uint64_t replaced_newest;
 	struct gw_diag text; /* for `health`, until until_ns */
@@ -36,7 +37,7 @@ void gw_takeover_load(struct gw_publisher *p);
 void gw_takeover_save(struct gw_publisher *p);
 /* Returns a number for the job that makes the request, or 0 for a command, which any job's script may run. */
 uint64_t gw_takeover_writer(const struct gw_publish_request *req);
-/* Refuses the next update of a job whose run has been replaced. */
+/* Refuses the next update of a job whose run has been replaced, or reports it if it may be a resume. */
 int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why);
 /* The job's version is published under `run_name`, but p->rec is still the record from before it. */
 void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name);

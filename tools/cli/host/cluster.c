@@ -24,10 +24,10 @@ static int read_as_hex(struct args *a, const char *path, char out[2 * SECRET_MAX
 }
 
 /* The configuration may have only a wildcard address, so the file itself remembers the host of --cluster. */
-static void recall_host(struct host *h, const char *path)
+void cluster_recall(struct host *h)
 {
-	char address[128];
-	FILE *f = fopen(path, "re");
+	char address[128], path[PATH_MAX];
+	FILE *f = fopen(host_path(path, h->dir, "cluster"), "re");
 
 	if (f && fscanf(f, "godwit-cluster-1/%127[^/]", address) == 1)
 		(void)host_of(h->cluster, address);
@@ -46,7 +46,7 @@ int cluster_write(struct host *h, char path[PATH_MAX])
 
 	(void)host_path(path, h->dir, "cluster");
 	if (!h->cluster[0])
-		recall_host(h, path);
+		cluster_recall(h);
 	if (!h->cluster[0] || !c->publish_listen[0]) {
 		path[0] = 0;
 		return 0;

@@ -100,6 +100,8 @@ int configure_cluster(struct host *h);
 int configure_pool(struct host *h);
 /* Writes the file for GODWIT_CLUSTER. The path is empty unless the host has been given --cluster (cluster.c). */
 int cluster_write(struct host *h, char path[PATH_MAX]);
+/* Sets h->cluster from that file, if there is one. */
+void cluster_recall(struct host *h);
 
 /* --- a serving host's base (base.c) --- */
 

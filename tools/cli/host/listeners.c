@@ -276,6 +276,7 @@ int configure_cluster(struct host *h)
 	struct outside out = {"", 0};
 	int err;
 
+	cluster_recall(h);
 	if (!arg_value(h->a, "cluster"))
 		return 0;
 	if (!h->cfg.publish_policy[0])
