@@ -250,7 +250,7 @@ def start_files(host: Host) -> None:
                                 ("norm_topk_prob", True, True), ("sliding_window", 4, True), ("hidden_act", "gelu", True)):
         (config := load(host).config).notes = "first"
         config.save_pretrained(host.lab.root / "noted")
-        setattr(config, key, value)
+        vars(config)[key] = value
         with raises(ValueError, key) if matters else nullcontext():
             check_start_files(host.lab.root / "noted", config)
     with mock.patch.object(_Checkpoint, "_stop_tokens", side_effect=KeyError), raises(ValueError, "vocabulary differs"):
