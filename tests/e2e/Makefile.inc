@@ -6,7 +6,8 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trus
 	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la venv-trainers/ready venv-megatron/ready
+check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la tests/apply/libcuda.la \
+		venv-trainers/ready venv-megatron/ready
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; set -e; olds='$(OLD)'; for OLD in $${olds:-$$RELEASES}; do \
 		echo "From $$OLD:"; export OLD; \
 		if [ -d "$$OLD" ]; then echo "- a directory has no commit, so its names and its own tests are not checked"; else \
