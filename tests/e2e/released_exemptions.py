@@ -27,6 +27,7 @@ EXEMPTIONS = [
     Exemption("f08f43e9", "put_exit", ["os.kill(os.getpid(), signal.SIGKILL)"], "a rank that is killed after the end loses nothing"),
     Exemption("f08f43e9", "restarts", ["def ranks_outlive_their_daemon"],
               "it freezes the daemon and holds its answers back, and without background=True the end of a version waits for those"),
+    Exemption("f08f43e9", "test_hooks", ["check(process.exitcode == code"], "Godwit no longer changes an exit status"),
     Exemption("f08f43e9", "put_owners", ["def dead_rank"], "a rank that is killed after the end loses nothing"),
     Exemption("13b7fc0 e799bf64", "test_updates", ["def reload_that_fails"],
               "it demands that the engine stop after a failed self-test, even if that has done no harm"),
