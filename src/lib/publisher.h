@@ -265,8 +265,10 @@ int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why);
 
 /* --- publisher_served.c --- */
 void gw_put_take_rules(struct godwit_publisher *p, const struct gw_m_pub_begun *m);
-/* Returns the rank's copy of the part, or else the byte at `offset` in the whole tensor, or NULL. */
-const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_put_target *part, uint64_t offset, int *is_copy);
+/* Returns the rank's copy of the part, or else the byte at `offset` in the whole tensor, or NULL. They are of the
+ * previous version, unless `wants_origin` is set and the run's first checkpoint can be read. */
+const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_put_target *part, uint64_t offset,
+				  int wants_origin, int *is_copy);
 void gw_put_close_checkpoint(struct godwit_publisher *p);
 /* Puts any warning before the publisher's note. */
 void gw_put_note_findings(struct godwit_publisher *p);

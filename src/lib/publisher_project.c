@@ -182,24 +182,25 @@ static int locate(struct godwit_publisher *p, const struct weight *w, enum gw_st
 {
 	struct gw_put_target *out = which == GW_STORED_VALUES ? &band->values : &band->scales;
 	const uint64_t above[2] = {w->start[0], w->whole[1]}, left[2] = {1, w->start[1]};
-	struct gw_quantised *served = &band->masters.served;
+	const uint64_t offset = gw_format_bytes(w->m.format, which, above) + gw_format_bytes(w->m.format, which, left);
 	struct godwit_part part = w->stored[which]->shown;
 	uint64_t shape[4], start[4];
-	int err, is_copy;
+	int err, is_copy = 0;
 
 	slice_of(w, which, start, shape);
 	part.shape = shape;
 	part.start = start;
 	part.bytes = gw_format_bytes(w->m.format, which, w->m.size);
 	err = gw_put_locate(p, &part, out);
-	if (err)
-		return err;
-	served->p[which] = gw_put_served_bits(
-		p, out, gw_format_bytes(w->m.format, which, above) + gw_format_bytes(w->m.format, which, left),
-		&is_copy);
-	served->pitch[which] =
-		gw_format_bytes(w->m.format, which, (uint64_t[]){1, is_copy ? w->m.size[1] : w->whole[1]});
-	return 0;
+	for (int is_origin = 0; !err && is_origin < 2; is_origin++) {
+		struct gw_quantised *q = is_origin ? &band->masters.origin : &band->masters.served;
+
+		q->p[which] = gw_put_served_bits(p, out, offset, is_origin, &is_copy);
+		q->pitch[which] = gw_format_bytes(w->m.format, which, (uint64_t[]){1, is_copy ? w->m.size[1] : w->whole[1]});
+		if (!q->p[which]) /* Values are of no use without their scales. */
+			q->p[GW_STORED_VALUES] = NULL;
+	}
+	return err;
 }
 
 static int put_band(struct godwit_publisher *p, const struct weight *w)
@@ -209,8 +210,6 @@ static int put_band(struct godwit_publisher *p, const struct weight *w)
 
 	if (!err)
 		err = locate(p, w, GW_STORED_SCALES, &band);
-	if (!band.masters.served.p[GW_STORED_SCALES])
-		band.masters.served = (struct gw_quantised){0};
 	return err ? err : gw_put_queue(p, &band);
 }
 
@@ -268,10 +267,11 @@ static int put_global(struct godwit_publisher *p, struct gw_put_tensor *t, const
 {
 	struct gw_put_target target;
 	const int err = locate_whole(p, t, &target);
-	const uint8_t *served = err ? NULL : gw_put_served_bits(p, &target, 0, &(int){0});
+	const uint8_t *served = err ? NULL : gw_put_served_bits(p, &target, 0, 0, &(int){0});
+	const uint8_t *origin = err ? NULL : gw_put_served_bits(p, &target, 0, 1, &(int){0});
 
 	t->served = served ? gw_master_at(served, 4, 0) : 0;
-	t->global = gw_requantise_global(t->peak, kept, served, p->served.rules, &p->served.findings);
+	t->global = gw_requantise_global(t->peak, kept, origin, p->served.rules, &p->served.findings);
 	return err ? err : gw_share_compare(p->share, target.copy, (const uint8_t *)&t->global, NULL, 0);
 }
 

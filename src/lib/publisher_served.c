@@ -1,5 +1,5 @@
-/* Finds the served bits of a part that is about to be quantised, without asking the daemon. They need not be the newest
- * ones, because they are kept only where they are right for the masters. */
+/* Finds earlier bits of a part that is about to be quantised, without asking the daemon. Only those of the run's first
+ * checkpoint decide the result, so that it is the same on every rank and after a restart. */
 #include <stdio.h>
 #include <unistd.h>
 
@@ -29,27 +29,31 @@ void gw_put_close_checkpoint(struct godwit_publisher *p)
 static const uint8_t *in_checkpoint(struct godwit_publisher *p, const struct gw_tensor *t)
 {
 	struct gw_put_served *s = &p->served;
+	const char *path = access(s->path, R_OK) ? p->info.checkpoint : s->path;
 	const struct gw_tensor *saved;
 
 	if (!s->checkpoint && !s->is_unreadable)
-		s->is_unreadable =
-			gw_checkpoint_open_model(&s->checkpoint, gw_fs_os(), godwit_publisher_checkpoint(p), NULL) != 0;
+		s->is_unreadable = gw_checkpoint_open_model(&s->checkpoint, gw_fs_os(), path, NULL) != 0;
 	saved = s->checkpoint ? gw_checkpoint_find(s->checkpoint, t->name) : NULL;
 	return saved && saved->dtype == t->dtype && saved->bytes == t->bytes ? saved->p : NULL;
 }
 
 const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_put_target *part, uint64_t offset,
-				  int *is_copy)
+				  int wants_origin, int *is_copy)
 {
 	const struct gw_tensor *t = &p->tensors[part->tensor].is;
 	const uint8_t *copy = gw_share_old_bits(part->copy), *whole = NULL;
+	const uint32_t rules = p->served.rules;
+	const int lacks_previous = (!copy && !p->version.is_shared) || p->flags & GODWIT_REWIND;
 
-	if ((!copy && !p->version.is_shared) || p->flags & GODWIT_REWIND)
+	if (lacks_previous && !wants_origin && rules && !(rules & GW_RULES_UNSETTLED))
+		return NULL;
+	if (lacks_previous || (wants_origin && rules))
 		whole = in_checkpoint(p, t);
 	if (!whole && p->version.is_shared)
 		whole = p->base.p + t->offset;
 	*is_copy = !whole;
-	p->served.is_unchecked |= !whole && !copy && p->served.rules & GW_RULES_UNSETTLED;
+	p->served.is_unchecked |= !whole && !copy && rules;
 	return whole ? whole + offset : copy;
 }
 

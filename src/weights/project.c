@@ -110,15 +110,37 @@ static int write_all(struct gw_projection *p, const char *path)
 	return err ? gw_diag_set(p->why, err, "cannot write %s: %s", path, gw_err_text(err)) : 0;
 }
 
+/* Quantisation-aware training leaves masters on the grid of peak / 7, which the default rule would move. */
+static uint32_t lossless_rules(const struct gw_projection *p)
+{
+	int64_t votes = 0;
+	uint8_t wide[4 * 128];
+
+	for (const struct gw_project_item *item = p->items; item < p->items + p->count; item++)
+		for (uint64_t i = 0; item->treatment == GW_QUANTISED && item->format->scheme == GW_SCHEME_INT4 && i < 16; i++) {
+			const struct gw_tensor *t = item->master;
+			const unsigned n = item->format->group_cols, width = gw_dtype_width(t->dtype);
+			const uint8_t *group = t->p + i * n * width % t->bytes;
+
+			if (t->dtype == GW_DT_F16)
+				gw_half_widen(group, n, wide);
+			votes += (t->dtype == GW_DT_F16 ? gw_is_on_grid(wide, 4, n, 7) : gw_is_on_grid(group, width, n, 7)) ? 1 : -16;
+		}
+	return votes > 0 ? GW_RULES_BY_SEVEN : 0;
+}
+
 int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_pool *pool,
 	       const struct gw_project_options *opt, const char *path, struct gw_project_report *report,
 	       struct gw_diag *why)
 {
-	struct gw_projection p = {.masters = masters, .opt = opt, .fs = fs, .pool = pool, .why = why};
+	struct gw_project_options chosen = *opt;
+	struct gw_projection p = {.masters = masters, .opt = &chosen, .fs = fs, .pool = pool, .why = why};
 	int err;
 
 	gw_arena_init(&p.arena, GW_PROJECT_PLAN_BYTES);
 	err = gw_project_plan(&p);
+	if (!err && !opt->rules)
+		chosen.rules = lossless_rules(&p);
 	if (!err)
 		err = write_all(&p, path);
 	if (!err)

@@ -52,8 +52,9 @@ int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkp
 			  struct gw_pool *pool, struct gw_diag *why);
 /* The tensors that it makes. Those that are copied have the masters' `p`, and for the others it is NULL. */
 const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_stream *s);
-/* Gives the sink the bits of those whose `p` is NULL. */
-int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink, struct gw_findings *found);
+/* Gives the sink the bits of those whose `p` is NULL. `origin` is where the run's first checkpoint was. */
+int gw_project_stream_run(struct gw_project_stream *s, struct gw_fs *fs, const char *origin,
+			  const struct gw_tensor_sink *sink, struct gw_findings *found);
 void gw_project_stream_free(struct gw_project_stream *s);
 
 /* Whether the reference stores the master weight in a narrower dtype, or quantised. */

@@ -84,8 +84,9 @@ static int cast_band(const struct converting *c, const struct band *b, unsigned 
 	return store(c, b->item->out, 2 * first, out, 2 * n, worker);
 }
 
-static struct gw_matrix matrix_of(const struct gw_project_item *item)
+static struct gw_matrix matrix_of(const struct gw_project_item *item, const struct gw_checkpoint *origin)
 {
+	struct gw_weight first;
 	const struct gw_tensor *t = item->master;
 	struct gw_matrix m = {.format = item->format,
 			      .p = t->p,
@@ -96,7 +97,9 @@ static struct gw_matrix matrix_of(const struct gw_project_item *item)
 
 	m.old_pitch = gw_quantised_at(&m, NULL, NULL).pitch[GW_STORED_SCALES];
 	if (item->like.format)
-		m.served = gw_quantised_of(&item->like);
+		m.origin = m.served = gw_quantised_of(&item->like);
+	if (origin && gw_project_weight_like(origin, t, &first) && first.format == item->format)
+		m.origin = gw_quantised_of(&first);
 	return m;
 }
 
@@ -121,7 +124,7 @@ static int store_global_and_shape(const struct converting *c, const struct gw_pr
 static int quantise_band(const struct converting *c, const struct band *b, unsigned worker)
 {
 	const struct gw_format *f = b->item->format;
-	const struct gw_matrix whole = matrix_of(b->item);
+	const struct gw_matrix whole = matrix_of(b->item, c->p->origin);
 	uint64_t rows = band_rows(b->item, &whole), above[2] = {b->index * rows, whole.size[1]};
 	struct gw_matrix m = gw_quantise_band(&whole, above[0], rows);
 	uint64_t bytes[] = {gw_format_bytes(f, GW_STORED_VALUES, m.size), gw_format_bytes(f, GW_STORED_SCALES, m.size)};
@@ -191,14 +194,14 @@ static void ask_for_peaks(struct converting *c, const struct gw_project_item *it
 static void set_global(struct gw_projection *p, struct gw_project_item *item)
 {
 	struct gw_project_item *all[GW_FUSED_MAX] = {item};
-	const struct gw_tensor *served = item->like.stored[GW_STORED_GLOBAL];
+	const uint8_t *origin = matrix_of(item, p->origin).origin.global;
 	unsigned n = gw_rules_fuse(p->opt->rules, item->master->name) ? gw_project_fused(p, item, all) : 1;
 	float peak = 0;
 
 	for (unsigned i = 0; i < n; i++)
 		peak = gw_quantise_peak((const uint8_t *)&all[i]->peak, sizeof peak, 1, peak);
-	item->global = gw_requantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old, served ? served->p : NULL,
-					    p->opt->rules, &p->report.findings);
+	item->global = gw_requantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old, origin, p->opt->rules,
+					    &p->report.findings);
 }
 
 /* --- batches of bands --- */
@@ -239,7 +242,7 @@ static uint64_t bands_of(const struct gw_project_item *item)
 
 	if (item->treatment != GW_QUANTISED)
 		return gw_div_up(item->master->bytes / gw_dtype_width(item->master->dtype), BAND_ELEMENTS);
-	m = matrix_of(item);
+	m = matrix_of(item, NULL);
 	return gw_div_up(m.size[0], band_rows(item, &m));
 }
 

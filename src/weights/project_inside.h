@@ -31,6 +31,7 @@ struct gw_project_item {
 struct gw_projection {
 	const struct gw_checkpoint *masters;
 	const struct gw_project_options *opt;
+	struct gw_checkpoint *origin; /* the run's first checkpoint, or NULL */
 	struct gw_fs *fs;
 	struct gw_pool *pool;
 	struct gw_diag *why;

@@ -83,11 +83,14 @@ static int put(void *ctx, const struct gw_project_output *o, uint64_t at, const 
 	return sink->put(sink->ctx, o->spec.name, at, p, n, worker);
 }
 
-int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink, struct gw_findings *found)
+int gw_project_stream_run(struct gw_project_stream *s, struct gw_fs *fs, const char *origin,
+			  const struct gw_tensor_sink *sink, struct gw_findings *found)
 {
 	int err;
 
 	s->sink = sink;
+	if (s->opt.rules) /* If it is gone, the reference takes its place. */
+		(void)gw_checkpoint_open_model(&s->p.origin, fs, origin, NULL);
 	err = gw_project_convert(&s->p, &(struct gw_project_store){is_converted, put, s});
 	*found = s->p.report.findings;
 	return err;
@@ -98,6 +101,7 @@ void gw_project_stream_free(struct gw_project_stream *s)
 	if (!s)
 		return;
 	gw_checkpoint_close(s->result);
+	gw_checkpoint_close(s->p.origin);
 	gw_arena_reset(&s->p.arena);
 	free(s);
 }

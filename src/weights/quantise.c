@@ -346,6 +346,8 @@ struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uin
 		band.old += first / m->format->group_rows * m->old_pitch;
 	for (unsigned k = 0; m->served.p[0] && k < 2; k++)
 		band.served.p[k] += first / (k ? m->format->group_rows : 1) * m->served.pitch[k];
+	for (unsigned k = 0; m->origin.p[0] && k < 2; k++)
+		band.origin.p[k] += first / (k ? m->format->group_rows : 1) * m->origin.pitch[k];
 	return band;
 }
 

@@ -27,7 +27,8 @@ struct gw_matrix {
 	const uint8_t *old; /* scales that stay where they fit, or NULL */
 	uint64_t old_pitch; /* bytes from one row of them to the next */
 	uint32_t rules;
-	struct gw_quantised served; /* an earlier version of it, or zeros */
+	struct gw_quantised served; /* its previous version, with which the result is compared, or zeros */
+	struct gw_quantised origin; /* its first version, whose bits unchanged groups keep, or zeros */
 };
 
 /* Sums of squares: of the masters, and of their differences from what is served. */
@@ -37,8 +38,10 @@ struct gw_distortion {
 
 /* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. */
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales);
-/* The same, but groups whose masters are the served values keep their bits. It adds to `found`. */
+/* The same, but groups whose masters are the values of `origin` keep their bits. It adds to `found`. */
 int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *scales, struct gw_findings *found);
+/* Whether n masters are multiples of their peak / top, and not only 0 and the peak. */
+int gw_is_on_grid(const uint8_t *p, unsigned width, unsigned n, float top);
 struct gw_quantised gw_quantised_at(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales);
 struct gw_quantised gw_quantised_of(const struct gw_weight *w);
 /* An element is the product of its code's value and its group's scale, which includes m->global. */

@@ -30,19 +30,22 @@ float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served
 	return global;
 }
 
-/* Whether the group's masters are the served values, or within `slack` steps of them. */
-static int is_unchanged(const struct gw_matrix *m, uint64_t first_row, uint64_t group, uint64_t cols, float slack)
+/* Whether the group's masters are the origin's values, or within `slack` steps of them. */
+static int is_unchanged(const struct gw_matrix *m, const float *code_values, uint64_t first_row, uint64_t group,
+			uint64_t cols, float slack)
 {
-	const float scale = gw_quantise_scale(m, &m->served, first_row, group);
+	const float scale = gw_quantise_scale(m, &m->origin, first_row, group);
+	const uint64_t end = gw_min_u64((group + 1) * cols, m->size[1]), is_packed = m->format->packed > 1;
 	int is_exact = 1, has_code = 0;
 
 	for (uint64_t row = first_row; row < gw_min_u64(first_row + m->format->group_rows, m->size[0]); row++)
-		for (uint64_t i = group * cols; i < gw_min_u64((group + 1) * cols, m->size[1]); i++) {
+		for (uint64_t i = group * cols; i < end; i++) {
+			const uint8_t *codes = m->origin.p[0] + row * m->origin.pitch[0];
 			const float x = gw_master_at(m->p, m->width, row * m->size[1] + i);
-			const float code = gw_quantise_code(m, &m->served, row, i);
+			const float code = code_values[is_packed ? codes[i / 2] >> i % 2 * 4 & 15 : codes[i]];
 
 			has_code |= code != 0;
-			if (is_dequantised(x, code, scale))
+			if (x == gw_bf16_value(code * scale) || is_dequantised(x, code, scale))
 				continue;
 			if (!(fabsf(x - code * scale) < slack * fabsf(scale)))
 				return 0;
@@ -73,10 +76,13 @@ static uint64_t next_sign_change(const uint8_t *a, const uint8_t *b, uint64_t at
 static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
 {
 	const struct gw_format *f = m->format;
-	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->served;
+	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->origin;
 	const uint64_t cols = f->group_cols ? f->group_cols : m->size[1], bytes = f->packed > 1 ? cols / 2 : cols;
 	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype);
+	float code_values[256];
 
+	for (unsigned i = 0; i < 256; i++)
+		code_values[i] = gw_quantise_code(m, &(struct gw_quantised){.p = {&(uint8_t){(uint8_t)i}}}, 0, 0);
 	for (uint64_t row = 0; row < m->size[0]; row += f->group_rows, scales += made.pitch[1]) {
 		const uint8_t *old_values = old.p[0] + row * old.pitch[0],
 			      *old_scales = old.p[1] + row / f->group_rows * old.pitch[1];
@@ -86,7 +92,7 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 			const uint64_t g = at / width, first = g * bytes;
 
 			at = (g + 1) * width;
-			if (!is_unchanged(m, row, g, cols, slack))
+			if (!is_unchanged(m, code_values, row, g, cols, slack))
 				continue;
 			memcpy(scales + g * width, old_scales + g * width, width);
 			for (uint64_t i = 0; i < gw_min_u64(f->group_rows, m->size[0] - row); i++)
@@ -96,7 +102,7 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 		for (uint64_t at = 0;
 		     f->packed == 2 && (at = next_sign_change(out, old_values, at, made.pitch[0])) < made.pitch[0];
 		     at += 8)
-			if (is_unchanged(m, row, at / bytes, cols, slack))
+			if (is_unchanged(m, code_values, row, at / bytes, cols, slack))
 				memcpy(out + at, old_values + at, 8);
 	}
 }
@@ -115,7 +121,7 @@ static int reproduces(const struct gw_matrix *m, float slack, uint8_t *values, u
 		keep_unchanged(&band, slack, values, scales);
 		for (unsigned k = 0; k < 2; k++)
 			for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < band.size[0]; i++)
-				if (memcmp(made.p[k] + i * made.pitch[k], band.served.p[k] + i * band.served.pitch[k],
+				if (memcmp(made.p[k] + i * made.pitch[k], band.origin.p[k] + i * band.origin.pitch[k],
 					   made.pitch[k]) != 0)
 					return 0;
 	}
@@ -126,6 +132,8 @@ static uint32_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 {
 	uint32_t trial = GW_RULES_UNSETTLED;
 
+	if (reproduces(&m, slack, values, scales)) /* The other rules then matter only if another band needs them. */
+		m = gw_quantise_band(&m, 0, gw_quantise_band_rows(&m, TRIAL_ELEMENTS));
 	for (unsigned i = 0; gw_rule_at(i); i++) {
 		m.rules = 1u << i;
 		if (gw_rule_at(i)->scheme == m.format->scheme &&
@@ -142,7 +150,7 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 	struct gw_matrix before = *m;
 
 	before.global = m->served.global ? gw_master_at(m->served.global, 4, 0) : m->global;
-	for (uint64_t i = 0; i < gw_min_u64(m->size[1], SAMPLE_ELEMENTS); i++) {
+	for (uint64_t i = 0; m->served.p[0] && i < gw_min_u64(m->size[1], SAMPLE_ELEMENTS); i++) {
 		const uint64_t group = m->format->group_cols ? i / m->format->group_cols : 0;
 		const double x = gw_master_at(m->p, m->width, row * m->size[1] + i);
 		const double scale = gw_quantise_scale(&before, &m->served, row, group);
@@ -152,15 +160,44 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 		gw_findings_add(found, &(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
 							     (result - served) * (result - served), 1,
 							     fabs(x - code * scale) < fabs(x - served),
-							     code != old && result != served});
+							     code != old && result != served, 0, 0});
 	}
-	found->rule = gw_rule_for(m->rules, m->format);
+}
+
+int gw_is_on_grid(const uint8_t *p, unsigned width, unsigned n, float top)
+{
+	const float peak = gw_quantise_peak(p, width, n, 0);
+	int has_inner = 0;
+
+	for (unsigned i = 0; isnormal(peak) && i < n; i++) {
+		const float q = fabsf(gw_master_at(p, width, i)) / peak * top, code = (float)((int)(2 * q + 1) >> 1);
+
+		if (fabsf(q - code) > q / 100)
+			return 0;
+		has_inner |= code > 0 && code < top;
+	}
+	return has_inner;
+}
+
+/* Dequantised int4 shows in the masters themselves, whichever checkpoint they came from. */
+static void measure_grid(const struct gw_matrix *m, struct gw_quantised made, struct gw_findings *found)
+{
+	const unsigned n = m->format->group_cols;
+	const int is_on_grid = gw_is_on_grid(m->p, m->width, n, 7) || gw_is_on_grid(m->p, m->width, n, 8);
+
+	for (unsigned i = 0; i < n; i++) {
+		const double x = gw_master_at(m->p, m->width, i);
+		const double off = x - gw_quantise_code(m, &made, 0, i) * gw_quantise_scale(m, &made, 0, 0);
+
+		found->masters += x * x;
+		found->off_grid += is_on_grid ? off * off : 0;
+	}
 }
 
 int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *scales, struct gw_findings *found)
 {
 	struct gw_matrix m = *masters;
-	const int is_first = m.served.p[0] && m.rules & GW_RULES_UNSETTLED,
+	const int is_first = m.origin.p[0] && m.rules & GW_RULES_UNSETTLED,
 		  is_foreign = (m.rules & GW_RULES_FOREIGN) != 0;
 	/* These rules would move dequantised weights to another grid after the smallest step. */
 	const float slack = is_foreign || gw_rule_for(m.rules, m.format)->top == 7.5f ? 0.125f : 0;
@@ -170,13 +207,16 @@ int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *sca
 	found->trial |= trial;
 	m.rules = gw_rules_settle(m.rules, trial);
 	err = gw_quantise(gw_rounding_best(), &m, values, scales);
-	if (err || !m.served.p[0])
+	if (err)
 		return err;
+	found->rule = gw_rule_for(m.rules, m.format);
 	if (is_first && is_foreign) /* The user hears at the start what training will bring about. */
 		measure(&m, gw_quantised_at(&m, values, scales), found);
-	if (m.rules)
+	if (m.rules && m.origin.p[0])
 		keep_unchanged(&m, slack, values, scales);
 	if (!(is_first && is_foreign))
 		measure(&m, gw_quantised_at(&m, values, scales), found);
+	if (m.format->scheme == GW_SCHEME_INT4)
+		measure_grid(&m, gw_quantised_at(&m, values, scales), found);
 	return 0;
 }

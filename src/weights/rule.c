@@ -8,6 +8,8 @@
 
 enum { IN_BF16 = GW_RULE_ROUNDED_DIVISOR | GW_RULE_ROUNDED_QUOTIENT, SAMPLED_TENSORS = 512, SAMPLED_VALUES = 8192 };
 
+static const double TOLERANCE = 0.005; /* in relative RMS */
+
 /* Of the rules that fit a checkpoint equally well, the first is chosen. New ones go at the end. */
 /* clang-format off */
 static const struct gw_rule table[] = {
@@ -202,30 +204,38 @@ void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f)
 	*sum = (struct gw_findings){sum->trial | f->trial,	   f->rule ? f->rule : sum->rule,
 				    sum->served + f->served,	   sum->to_masters + f->to_masters,
 				    sum->to_result + f->to_result, sum->codes + f->codes,
-				    sum->moved + f->moved,	   sum->changed + f->changed};
+				    sum->moved + f->moved,	   sum->changed + f->changed,
+				    sum->masters + f->masters,	   sum->off_grid + f->off_grid};
 }
 
 static const char *remedy(const struct gw_findings *f, uint32_t rules)
 {
+	if (!f->codes || (rules && f->off_grid > f->masters * TOLERANCE * TOLERANCE && !(rules & GW_RULES_FOREIGN)))
+		return "use that output to begin a new run or for `godwit project --like`";
 	if (!rules)
 		return "begin a new run with that checkpoint on an upgraded daemon";
 	if (f->rule->flags & GW_RULE_POWER_OF_TWO && !(rules & GW_RULES_FOREIGN))
 		return "keep its scales with the options project and keep_scales";
+	if (f->to_masters < f->to_result / 4) /* A projection would be just as far from these masters. */
+		return "serve the weights in bf16";
 	return "begin a new run with that of `godwit project --to FORMAT`";
 }
 
 /* Training moves the result about as far as the masters. Another grid moves it although they have stayed. */
 const char *gw_findings_warning(const struct gw_findings *f, uint32_t rules, char out[GW_FINDINGS_TEXT])
 {
-	double error = f->served > 0;
+	const int has_failed = (gw_rules_settle(rules, f->trial) & f->trial & (GW_RULES_UNSETTLED - 1)) != 0;
 	const int is_regridded = (rules & GW_RULES_FOREIGN && rules & GW_RULES_UNSETTLED) ||
 				 f->to_result > 4 * f->to_masters ||
-				 (f->changed > f->codes / 16 && f->changed > 8 * f->moved);
+				 (f->changed > (has_failed ? 3 : f->codes / 16) && f->changed > 8 * f->moved);
+	const double square =
+		is_regridded && f->served > 0 ? f->to_result / f->served : f->off_grid / (f->masters + DBL_MIN);
+	double error = 1;
 
-	for (int i = 0; error > 0 && i < 40; i++) /* This square root spares the library a dependency on libm. */
-		error = (error + f->to_result / f->served / error) / 2;
+	for (int i = 0; i < 40; i++) /* This square root spares the library a dependency on libm. */
+		error = (error + square / error) / 2;
 	out[0] = 0;
-	if (is_regridded && error > 0.005)
+	if (error > TOLERANCE)
 		(void)snprintf(out, GW_FINDINGS_TEXT,
 			       "quantising by the rule '%s' does not reproduce the checkpoint, and is %.1f %% off "
 			       "its weights; publish the output of the checkpoint's own quantiser, or %s",

@@ -30,6 +30,8 @@ struct gw_rule {
 };
 
 enum {
+	GW_RULES_DEFAULT = 1 | 1 << 6 | 1 << 7 | 1 << 11, /* the first rule of each scheme */
+	GW_RULES_BY_SEVEN = 1 << 12,
 	GW_RULES_UNSETTLED = 1 << 20,	/* No masters have been quantised yet. */
 	GW_RULES_FOREIGN = 1 << 21,	/* The checkpoint cannot have come from any rule. */
 	GW_RULES_KEEP_GLOBAL = 1 << 22, /* nvfp4's global scale stays while the peak is its dequantised value. */
@@ -46,6 +48,7 @@ struct gw_findings {
 	 */
 	double served, to_masters, to_result;
 	uint64_t codes, moved, changed; /* `moved` counts the codes that the masters change under the served scales. */
+	double masters, off_grid; /* The same sums for int4's masters, and for the error of those that lay on a grid. */
 };
 
 /* NULL after the last. */

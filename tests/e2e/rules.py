@@ -3,8 +3,10 @@
 get the checkpoint's rule, and another grid is never served in silence. `make check-quantisers` has the real quantisers."""
 import logging
 import logging.handlers
+import os
 import re
 import shutil
+import subprocess
 import sys
 from functools import partial
 
@@ -185,6 +187,61 @@ class Rules(Fitting):
         check(not self.in_halves(trained(values, 1e-5)), "a small step moved the weights to another grid")
         check("reproduce" not in (said := self.said()), said)
 
+    def history_does_not_matter(self):
+        """Small steps take some groups away from the checkpoint's values, and bring some of them back."""
+        base, values = self.start(by_seven_and_a_half, masters())
+        w, random = values, np.random.default_rng(5)
+        with Publisher() as p:
+            for _ in range(40):
+                p.publish(arrays(w := each(lambda x: x + F(random.normal(0, 6e-5, x.shape)), w)))
+        self.said()  # A step that takes several of the few sampled groups to new scales is reported.
+        self.is_newest(expected := self.project(self.saved(w), "--like", base))
+        self.host.stop()
+        self.host.start()
+        for options in from_afar(self.host), {}, {}:
+            check(Publisher(**options).publish(arrays(w), self.version()).already, "a restarted rank gives other bits")
+        self.publish(base, "--export")
+        self.publish(self.saved(trained(w, 1e-2)))
+        self.publish(self.saved(w))
+        self.is_newest(expected)
+        check("reproduce" not in (said := self.said()), said)
+        later, values = self.quantised(by_seven_and_a_half, trained(w, 2e-3))
+        for options in from_afar(self.host), {}:
+            self.publish(later)
+            Publisher(**options).publish(values)
+            check("that output to begin a new run" in (said := self.said()), f"a later version was moved in silence: {said}")
+        check(not Publisher(later.name, checkpoint=later).publish(values).changed, "the remedy gives a patch")
+
+    def a_near_grid_is_reported(self):
+        w = each(rounded, masters())
+        for top in 6.9, 7.1:
+            self.start(partial(int4, scale=lambda peak, top=top: peak / F(top)), w)
+            self.publish(self.saved(w), says=[WARNING])
+        for quantiser in int4, by_seven_and_a_half, fp8, nvfp4:
+            for size in 1e-5, 1e-4, 1e-3:
+                self.start(quantiser, w)
+                Publisher().publish(arrays(trained(w, size)))
+                check(WARNING not in (said := self.said()), f"trained by {size}: {said}")
+
+    def a_projection_keeps_the_grid(self):
+        values = each(rounded, self.quantised(int4, masters())[1])
+        expected, served = self.quantised(partial(int4, shape="I64"), values)
+        same(load(fresh := self.project(self.saved(values), "--to", "int4-g32")), load(expected), "peak / 7")
+        check(all(np.allclose(served[name], x, rtol=0.01, atol=0) for name, x in values.items()), "the masters were moved")
+        check(not Publisher("on a grid", checkpoint=fresh).publish(values).changed, "the projection gives a patch")
+        values = self.quantised(by_seven_and_a_half, masters())[1]
+        self.project(self.saved(values), "--to", "int4-g32", says=[WARNING, "--like"])
+
+    def a_stream_has_old_scales(self):
+        base, w = self.start(int4, masters())
+        old = [(name, t.array) for name, t in load(base).items()]
+        for order in iter, reversed:
+            w = trained(w, 2e-3)
+            Publisher().publish(order([*w.items(), *(pair for pair in old if "packed" not in pair[0])]))
+            self.is_newest(self.quantised(int4, w)[0])
+            Publisher().publish(order(old))
+            self.is_newest(base)
+
     def scales_are_kept(self):
         for quantiser, shapes, name in (int4, MATRICES, "int4-g32"), (gpt_oss, STACK, "mxfp4"):
             base, _ = self.start(quantiser, w := each(rounded, masters(shapes)))
@@ -204,7 +261,7 @@ class Rules(Fitting):
         self.publish(self.saved(w), says=[WARNING, "own quantiser", "godwit project --to"])
         self.start(quantiser, w)
         check(not self.in_halves(values), "the dequantised checkpoint gives a patch")
-        check(re.search(rf"{WARNING}, and is (9|1[01])\.\d % off", said := self.said()), said)
+        check(re.search(rf"{WARNING}, and is (9|1[01])\.\d % off", said := self.said()) and "--to" not in said, said)
         own = self.quantised(quantiser, w := trained(w))[0]
         Publisher().publish({name: t.array.astype("i8") if "shape" in name else t.array for name, t in load(own).items()})
         self.is_newest(own)
@@ -213,14 +270,27 @@ class Rules(Fitting):
         check("reproduce" not in (said := self.said()), said)
 
     def an_earlier_run_keeps_its_rule(self):
-        _, values = self.start(by_division, masters())
+        base, values = self.start(by_division, masters())
         self.host.stop()
         next(self.host.state.rglob("rules-*")).unlink()
         self.host.start()
-        self.publish(self.saved(values), says=["peak / 7.5", WARNING])
-        self.is_newest(self.quantised(by_seven_and_a_half, each(rounded, values))[0])
+        for resume in lambda: None, lambda: self.publish(base, "--version", 0, "--rewind"):
+            resume()
+            self.publish(self.saved(values), says=["peak / 7.5", WARNING])
+            self.is_newest(self.quantised(by_seven_and_a_half, each(rounded, values))[0])
         self.start(by_division, masters())
         check(not self.in_halves(values), "the remedy gives a patch")
+
+    def an_older_library_is_reported(self):
+        from upgrade import old_build  # noqa: PLC0415
+
+        library = old_build(os.environ.get("OLD", "")) / ".libs/libgodwit.so"
+        program = f"import godwit, numpy; godwit.Publisher().publish({{k: numpy.ones(s, 'f4') for k, s in {MATRICES}.items()}})"
+        env = os.environ | {"GODWIT_LIBRARY": str(library), "PYTHONPATH": str(TOP / "contrib/python")}
+        for quantiser in by_division, ue8m0, by_seven_and_a_half, fp8:
+            self.start(quantiser, masters())
+            done = subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True, check=False)
+            check(not done.returncode and ("too old" in done.stderr) == (quantiser in (by_division, ue8m0)), done.stderr)
 
     def the_checkpoint_is_elsewhere(self):
         for is_given in False, True:
@@ -247,12 +317,16 @@ class Rules(Fitting):
 def test():
     with trainer_host() as host:
         story = Rules(host)
+        if "--with-older" in sys.argv:
+            story.an_older_library_is_reported()
+            return
         for name, quantiser in QUANTISERS.items():
             story.follows(quantiser)
             print(f"{name}: ok")
         for part in (story.the_rule_lasts, story.dequantised_weights_are_trained, story.scales_are_kept,
                      story.an_unknown_grid_is_reported, story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere,
-                     story.names_and_shapes):
+                     story.names_and_shapes, story.history_does_not_matter, story.a_near_grid_is_reported,
+                     story.a_projection_keeps_the_grid, story.a_stream_has_old_scales):
             part()
             print(f"{part.__name__}: ok")
 

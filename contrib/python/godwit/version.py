@@ -138,16 +138,27 @@ class Version:
 
     def converted(self, tensors: Pairs) -> Pairs:
         """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
-        if isinstance(tensors, Collection):  # compressed-tensors leaves the old scales beside the weights that it dequantises.
-            given = dict(tensors)
-            tensors = [(name, tensor) for name, tensor in tensors if not self._is_left_over(name, given)]
-        return self._conversions.convert(tensors, self._is_known)
+        current = self._without_left_overs(tensors)
+        return self._conversions.convert(list(current) if isinstance(tensors, Collection) else current, self._is_known)
 
-    def _is_left_over(self, name: str, given: Mapping[str, Any]) -> bool:
-        if not name.endswith((".weight_scale", ".weight_shape")) or (weight := name.rpartition("_")[0]) not in given:
-            return False
-        is_master = str(getattr(given[weight], "dtype", "")).endswith(("float16", "float32"))
-        return is_master and (slicing := self.slicing(weight, 2)) is not None and not slicing.dtype
+    def _without_left_overs(self, tensors: Pairs) -> Pairs:
+        """compressed-tensors leaves the old scales beside the weights that it dequantises, in any order."""
+        has_master: dict[str, bool] = {}
+        held: dict[str, list[tuple[str, Any]]] = {}
+        for name, tensor in tensors:
+            module, _, leaf = name.rpartition(".")
+            if leaf not in ("weight_scale", "weight_shape"):
+                if leaf in ("weight", "weight_packed"):
+                    is_float = str(getattr(tensor, "dtype", "")).endswith(("float16", "float32"))
+                    has_master[module] = is_float and (slicing := self.slicing(name, 2)) is not None and not slicing.dtype
+                    yield from (pair for pair in held.pop(module, ()) if not has_master[module])
+                yield name, tensor
+            elif module not in has_master and (hasattr(tensor, "clone") or isinstance(tensor, np.ndarray)):
+                # It is copied because a stream may reuse its buffer.
+                held.setdefault(module, []).append((name, tensor.clone() if hasattr(tensor, "clone") else np.array(tensor)))
+            elif not has_master.get(module):
+                yield name, tensor
+        yield from itertools.chain.from_iterable(held.values())
 
     def _is_known(self, name: str, tensor: Any) -> bool:
         return name in self.tensors or bool(self.slicing(name, getattr(tensor, "ndim", 0)))

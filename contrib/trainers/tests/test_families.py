@@ -19,6 +19,7 @@ from putting import check, godwit, trainer_host
 
 from godwit.conversion import Conversion
 from godwit_trainers import fsdp
+from godwit_trainers.model_state import checkpoint_tensors
 
 LARGEST = 40_000_000
 # Some default configurations leave out settings that their models need.
@@ -99,7 +100,8 @@ def loaded(cls, directory):
 
 
 def publishes(model, directory):
-    for way in (lambda publisher: publisher.publish(model.state_dict()), lambda publisher: fsdp.publish(publisher, model)):
+    for way in (lambda publisher: publisher.publish(model.state_dict()), lambda publisher: fsdp.publish(publisher, model),
+                lambda publisher: publisher.publish(checkpoint_tensors(model, iter(model.state_dict().items())))):
         with godwit.Publisher(directory.name, checkpoint=directory) as publisher:
             way(publisher)
             check(not publisher.wait().changed, "the patch is not empty")
@@ -119,12 +121,13 @@ def has_the_saved_names(model):
 def outcome(cls, directory):
     try:
         model = loaded(cls, directory)
-    except Exception:
+    except Exception as reason:
         try:
             model = skeleton(cls, lambda config: config)
         except Exception as error:
-            print(f"SKIP {cls.__name__}: transformers cannot build it: {error!r:.100}")
+            print(f"SKIP: {cls.__name__}: transformers cannot build it: {error!r:.100}")
             return "skipped"
+        print(f"SKIP: {cls.__name__} is checked only by its names, because it cannot be shrunk and loaded: {reason!r:.100}")
         has_the_saved_names(model)
         return "checked by their names"
     publishes(model, directory)

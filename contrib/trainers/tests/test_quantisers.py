@@ -24,6 +24,7 @@ from putting import check, godwit, trainer_host
 from safetensors.torch import load_file, save_file
 
 from godwit_trainers import fsdp
+from godwit_trainers.model_state import checkpoint_tensors
 
 BRIDGE = SimpleNamespace(**runpy.run_path(
     str(Path(find_spec("megatron.bridge").origin).parent / "models/conversion/quantization_utils.py")))
@@ -145,6 +146,8 @@ class Quantisers(Fitting):
             model(input_ids=tokens, labels=tokens).loss.backward()
             torch.optim.Adam(model.parameters(), 1e-3).step()
             fsdp.publish(publisher, model)
+            stream = checkpoint_tensors(model, iter(model.state_dict().items()))
+            check(not publisher.publish(stream).changed, "a stream gives other bits")
         plain.load_state_dict({name: model.state_dict()[name] for name in plain.state_dict()})
         self.is_newest(trained := self.released(plain, quantiser, settings))
         old, new = (load_file(folder / "model.safetensors") for folder in (base, trained))
@@ -190,6 +193,8 @@ def test():
                 try:
                     case()
                     print(f"{name}: an empty patch before training, and the quantiser's bits after a step")
+                    if name.startswith(("slime int4", "miles int4", "dense int4", "Kimi")):
+                        print(f"SKIP: {name} is compared with this test's stand-in, and not with the trainers' CUDA kernel")
                 except Exception as error:
                     print(f"FAILED {name}: {error!r}")
                     failed.append(name)

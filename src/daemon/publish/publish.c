@@ -477,6 +477,7 @@ void gw_publisher_equip(struct gw_publisher *p, struct gw_publish_job *j)
 	j->base_in_file = p->cfg.base_in_file;
 	j->compact = p->cfg.compact;
 	j->rules = p->rules.rules;
+	j->origin = p->rules.checkpoint;
 	j->trial = 0;
 	j->refuses_non_finite = p->cfg.refuses_non_finite;
 	j->divergence = p->divergence;

@@ -42,6 +42,7 @@ struct gw_publish_job {
 	uint64_t to;
 	struct gw_bridges bridges; /* those that are listed; a job that makes an anchor puts its own in their place */
 	uint32_t rules;           /* by which masters are quantised */
+	const char *origin;       /* the path of the run's first checkpoint */
 	/* made */
 	uint32_t trial;           /* of those rules, as in gw_findings */
 	struct gw_stopwatch watch;

@@ -103,7 +103,7 @@ static int put_tensors(struct source *s)
 	else if (!err)
 		err = gw_assembly_put_all(s->j->assembly, bits);
 	if (!err && s->converter)
-		err = gw_project_stream_run(s->converter, &sink, &found);
+		err = gw_project_stream_run(s->converter, s->j->ws.fs, s->j->origin, &sink, &found);
 	s->j->trial = found.trial;
 	if (gw_findings_warning(&found, s->j->rules, warning)[0])
 		gw_publish_job_warn(s->j, warning);

@@ -26,6 +26,7 @@ int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why)
 	size_t n;
 	const int err = gw_store_get(p->cfg.store, slot_name(p, name), &bytes, &n, NULL);
 
+	p->rules.origin = p->sources.origin.fingerprint[0];
 	if (err == GW_ENOENT)
 		return 0;
 	if (err)

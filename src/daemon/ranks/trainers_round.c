@@ -112,6 +112,10 @@ static void seal(struct gw_round *r)
 	struct gw_diag why = {""};
 	int err;
 
+	for (uint32_t i = 0; r->begin.turn == 1 && i < r->ranks; i++)
+		if (!r->seats[i].token && r->newest.rules & ~(uint32_t)(GW_RULES_DEFAULT | GW_RULES_UNSETTLED))
+			req.note = "a rank's libgodwit is too old to quantise by this checkpoint's rule, so any master "
+				   "weights that it puts may be served on another grid; upgrade it";
 	r->phase = GW_ROUND_SEALING;
 	gw_publisher_let_go(r->publisher);
 	err = gw_run_rules_settle(r->publisher, r->newest.trial, &why);
