@@ -310,7 +310,7 @@ def miles_protocol(host: Host) -> None:
 
 
 def last_step(host: Host) -> None:
-    """A job ends while the hook's thread waits for its last step. The exit code says whether that was published."""
+    """A job ends while the hook's thread waits for its last step. Its exit code is its own, even after a refusal."""
     from godwit_trainers.trl import WeightTransfer
 
     def job(tensors: Tensors) -> None:
@@ -321,11 +321,11 @@ def last_step(host: Host) -> None:
 
     state = network().state_dict()
     base = save(served(state), host.lab.root / "v0")
-    for tensors, code in ({}, 1), (state, 0):
+    for tensors in {}, state:
         process = multiprocessing.get_context("fork").Process(target=job, args=(tensors,), daemon=True)
         process.start()
         process.join(120)
-        check(process.exitcode == code, f"the job ended with {process.exitcode}, not {code}")
+        check(process.exitcode == 0, f"the job ended with {process.exitcode}")
     Island(host).equals(1, bits(served(state)))
 
 
