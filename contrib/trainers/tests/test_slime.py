@@ -36,7 +36,17 @@ TINY_JOB = """--actor-num-nodes 2 --actor-num-gpus-per-node 1 --num-gpus-per-nod
     --rollout-max-response-len 4 --rm-type random --lr 1e-3 --override-opt-param-scheduler --spec slime_cpu layer
     --transformer-impl local --distributed-backend gloo --no-rope-fusion --no-persist-layer-norm --no-gradient-accumulation-fusion
     --no-bias-swiglu-fusion --no-masked-softmax-fusion --no-save-optim --no-load-optim --ckpt-format torch"""
-STUBS = {"wandb.py": "", "torch_memory_saver.py": "torch_memory_saver = None",
+# slime's actor for an external engine asks for the number of a GPU, which it never uses. It also takes SGLang's settings for a
+# dataclass, which they are in the release that slime pins.
+WITHOUT_GPU = """import dataclasses, sys
+class Finder:
+    def find_spec(name, *_):
+        if name == "slime.backends.sglang_utils.sglang_engine":
+            sys.modules["slime.utils.accelerator"].resolve_visible_device_id = lambda _: 0
+            from sglang.srt.server_args import ServerArgs
+            ServerArgs.__dataclass_fields__ = dataclasses.make_dataclass("Fields", ServerArgs.__struct_fields__).__dataclass_fields__
+sys.meta_path.insert(0, Finder)"""
+STUBS = {"sitecustomize.py": WITHOUT_GPU, "wandb.py": "", "torch_memory_saver.py": "torch_memory_saver = None",
          "deep_ep.py": "import slime_cpu\nraise ImportError"}  # slime tries this import in each process that uses Megatron.
 
 
