@@ -24,7 +24,7 @@ float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served
 	const float fresh = gw_quantise_global(peak, old), global = served ? gw_master_at(served, 4, 0) : fresh;
 
 	if (!(rules & (GW_RULES_UNSETTLED | GW_RULES_KEEP_GLOBAL)) || global == fresh || !isnormal(global) ||
-	    !is_dequantised(peak, 6, 448 * global))
+	    !is_dequantised(peak, 1, 6 * (448 * global))) /* Rounding twice would also match a trained peak. */
 		return fresh;
 	found->trial |= GW_RULES_KEEP_GLOBAL;
 	return global;

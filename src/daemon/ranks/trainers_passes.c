@@ -188,8 +188,8 @@ static int corrections_should_wait(const struct gw_round *r)
 	const int yields = gw_trainers_in(r->all, 0) < r->worked_ns + YIELD_MS * 1000000ULL;
 
 	for (const struct gw_rank *k = r->all->ranks; k; k = k->next)
-		if (k->round == r && (k->state == GW_RANK_FETCHING ||
-				      (yields && k->state == GW_RANK_PUTTING && !gw_seq_wait(gw_channel_fd(k->channel), 0, 0))))
+		if (k->round == r && (k->state == GW_RANK_FETCHING || (yields && k->state == GW_RANK_PUTTING &&
+								       !gw_seq_wait(gw_channel_fd(k->channel), 0, 0))))
 			return 1;
 	return 0;
 }

@@ -78,7 +78,9 @@ static int find_content(const struct gw_image *im, struct gw_diff_stored *s, str
 {
 	s->fresh = 1;
 	s->p = gw_map_get(&im->contents, s->digest, sizeof s->digest);
-	return s->p || !s->bytes ? 0 : gw_diag_set(why, GW_ENOENT, "%s is damaged, or too large to be kept in memory", s->name);
+	return s->p || !s->bytes
+		       ? 0
+		       : gw_diag_set(why, GW_ENOENT, "%s is damaged, or too large to be kept in memory", s->name);
 }
 
 static int plan_file(const struct gw_image *im, const struct gw_diff_file *from, struct gw_diff *d)
