@@ -68,15 +68,16 @@ check-slime: all venv-trainers/ready
 
 # It needs the same, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.
 # datasets can hash its tables only if pyarrow is in a directory named site-packages.
+# verl's own requirements exclude the newest transformers, so it runs before that is installed.
 RUN_LATEST = PYTHONDONTWRITEBYTECODE= '$(abs_top_builddir)/venv-latest/bin/python'
 ADD_LATEST = venv-latest/bin/uv pip install --quiet --system-certs --python venv-latest/bin/python --refresh --target venv-latest/site-packages
 check-latest: all
 	rm -rf venv-latest
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(abs_top_builddir)/venv-latest' newest newest
 	sed -E 's/^(areal|trl|verl|TransferQueue)==.*/\1/' $(srcdir)/contrib/trainers/packages.txt | $(ADD_LATEST) --no-deps -r -
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_verl.py --short
 	$(ADD_LATEST) transformers "$$(venv-latest/bin/pip freeze | grep '^numpy==')"
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_latest.py $(LATEST_FLAGS)
-	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_verl.py --short
 	$(AM_TESTS_ENVIRONMENT) $(RUN_LATEST) $(srcdir)/contrib/engines/tests/test_three_commands.py --engine sglang $(LATEST_FLAGS)
 
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
