@@ -31,8 +31,8 @@ int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why)
 		return 0;
 	if (err)
 		return gw_diag_set(why, err,
-				   "cannot read how the run is quantised from %s/slots/%s: %s; remove it, and "
-				   "begin a new run if the model is quantised",
+				   "cannot read how the run is quantised from %s/slots/%s: %s; restore it, or "
+				   "remove it and begin a new run if the model is quantised",
 				   p->cfg.state, name, gw_err_text(err));
 	gw_rd_init(&r, bytes, n);
 	gw_rd_copy(&r, found, sizeof found);
