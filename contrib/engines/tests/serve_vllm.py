@@ -14,6 +14,7 @@ import sys
 import time
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 WORKER = "godwit_engines.vllm_adapter.GodwitWorker"
 
@@ -24,6 +25,10 @@ class Engine:
         os.environ.update(HF_HUB_OFFLINE="1", VLLM_NO_USAGE_STATS="1", VLLM_CPU_KVCACHE_SPACE="1", VLLM_LOGGING_LEVEL="WARNING",
                           VLLM_CPU_OMP_THREADS_BIND="nobind", VLLM_ENABLE_V1_MULTIPROCESSING="0" if ranks == 1 else "1",
                           OMP_NUM_THREADS=str(max(1, len(os.sched_getaffinity(0)) // ranks)))
+        with mock.patch.dict(os.environ):  # The import would replace PYTHONPATH.
+            from served import QUICK_COMPILATION, must_be_eager
+        sys.path.insert(0, str(Path(__file__).resolve().with_name("stubs")))
+        os.environ.update(QUICK_COMPILATION)
         from vllm import LLM
 
         own, in_process, draft = (os.environ.get(k) == "1" for k in ("OWN_KERNELS", "IN_PROCESS", "DRAFT"))
@@ -33,7 +38,7 @@ class Engine:
                     "model_loader_extra_config": {"socket": socket, "in_process": in_process, "plain_gemm": not own}}
         if draft:  # out of the same folder: patched with it
             more["speculative_config"] = {"method": "draft_model", "model": folder, "num_speculative_tokens": 3}
-        self.llm = LLM(folder, skip_tokenizer_init=True, enforce_eager=True, max_model_len=512, dtype="bfloat16", seed=0,
+        self.llm = LLM(folder, skip_tokenizer_init=True, enforce_eager=must_be_eager(os.environ), max_model_len=512, dtype="bfloat16", seed=0,
                        tensor_parallel_size=ranks, max_num_seqs=8, **more)
         self.follower: Any = None
         self.requests = 0

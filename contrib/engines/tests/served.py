@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -33,7 +33,26 @@ os.environ.update(GODWIT_LIBRARY=str(next(BUILD.glob(".libs/libgodwit.so.0"))), 
 OFFLINE = {"HF_HUB_OFFLINE": "1", "VLLM_NO_USAGE_STATS": "1", "DO_NOT_TRACK": "1", "VLLM_HOST_IP": "127.0.0.1",
            "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo"}
 """Keeps the engines on the loopback interface and turns their usage reports off."""
+QUICK_COMPILATION = {"VLLM_CPU_CI_ENV": "1", "VLLM_USE_AOT_COMPILE": "0"}
+"""vLLM traces the model with Dynamo, but runs the graph without Inductor, whose C++ takes a minute for each start of a tiny model.
+Inductor still compiles its helper functions. With AOT compilation, it would do that again for each model's path."""
 PORTS = itertools.cycle(random.SystemRandom().sample(range(18000, 22000), 4000))
+
+
+def must_be_eager(env: Mapping[str, str]) -> bool:
+    """The only reason for --enforce-eager: without it, vLLM would warm up all of its kernels in Triton's interpreter."""
+    return "TRITON_INTERPRET" in env
+
+
+def torch_of(engine: str) -> list[Path]:
+    """Returns what an engine needs on its path to get the torch that it pins (see venv.sh)."""
+    return list(Path(sys.prefix).glob(f"{engine}-torch"))
+
+
+def restart_with_torch_of(engine: str) -> None:
+    """For a test that runs an engine's code in its own process."""
+    if missing := [str(path) for path in torch_of(engine) if str(path) not in sys.path]:
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONPATH": os.pathsep.join(missing + sys.path)})
 
 
 def free_port() -> int:
@@ -60,7 +79,7 @@ class Served:
 
     def __enter__(self) -> Any:
         try:
-            until("the server", lambda: self.child.poll() is not None or self._up(), 300)
+            until("the server", lambda: self.child.poll() is not None or self._up(), 900)
             assert self.child.poll() is None, "the server ended before it answered"
         except BaseException as error:
             self.__exit__(type(error))

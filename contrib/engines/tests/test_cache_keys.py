@@ -17,7 +17,7 @@ from unittest import mock
 import torch
 import zoo
 import zoo_formats
-from served import end_on_signals
+from served import end_on_signals, restart_with_torch_of
 from test_gpu_paths import forked, run_platform
 
 CONFIG = zoo.FAMILIES["qwen3"] | {"quantization_config": {"quant_method": "fp8", "activation_scheme": "dynamic",
@@ -93,6 +93,7 @@ def main(name, work):
 
 
 if __name__ == "__main__":
+    restart_with_torch_of(sys.argv[1])
     end_on_signals()
     with tempfile.TemporaryDirectory(prefix="gw-keys-") as temporary:
         main(sys.argv[1], Path(temporary))

@@ -36,7 +36,7 @@ from gpu_cases import CASES, NOT_RUN, REAL_CASES
 from mock_gpu import device, libraries, operators
 from probe import walk
 from safetensors.torch import load_file
-from served import BUILD, OFFLINE, PATHS, end_on_signals, island, until
+from served import BUILD, OFFLINE, PATHS, end_on_signals, island, restart_with_torch_of, until
 
 sys.path[:0] = map(str, PATHS)
 MAY_BE_IGNORED = re.compile(r"^model\.layers\.2\.|kv_a_proj_with_mqa\.(input_scale|weight_scale_2)$")
@@ -190,7 +190,8 @@ def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
 
 
 def run_platform(name: str, gpu: str, cases: list[str], work: Path) -> None:
-    """Turns this process into one that has that engine and that GPU."""
+    """Turns this process into one that has that engine and that GPU. It may start the program again."""
+    restart_with_torch_of(name)
     engine = importlib.import_module(f"mock_gpu.for_{name}")
     caches = ("VLLM_CACHE_ROOT", "SGLANG_CACHE_DIR", "FLASHINFER_WORKSPACE_BASE", "TRITON_CACHE_DIR")
     os.environ.update(OFFLINE | engine.ENVIRONMENT | dict.fromkeys(caches, str(BUILD / "engine-cache/gpu-paths")),

@@ -19,19 +19,9 @@ import test_derived
 import torch
 import toy
 import zoo
-from engines import Setup, Sglang, Vllm, differences, interpret_triton, write_distribution
+from engines import CompiledVllm, Setup, Sglang, Vllm, differences, interpret_triton, write_distribution
 from served import end_on_signals, island
 from test_zoo import route_of, wait_until_settled
-
-
-class CompiledVllm(Vllm):
-    @classmethod
-    def command(cls, *arguments):
-        return [word for word in super().command(*arguments) if word != "--enforce-eager"]
-
-    @classmethod
-    def base_environment(cls, *more_paths):
-        return {name: value for name, value in super().base_environment(*more_paths).items() if name != "TORCHDYNAMO_DISABLE"}
 
 
 @contextmanager
@@ -50,7 +40,7 @@ def log_of(server):
 
 def settled(host, server, version, route):
     status = wait_until_settled(host, server, version)
-    assert route_of(status) == route and not status["engine"]["notice"], status["engine"]
+    assert route_of(status) == route and not status["engine"]["notice_code"], status["engine"]
     assert "compares tensors only" not in log_of(server), "the self-test ran no forward pass"
     assert "godwit: cannot follow" not in log_of(server)
 

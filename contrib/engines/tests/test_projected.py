@@ -16,6 +16,7 @@ from unittest import mock
 import small
 import torch
 from safetensors.torch import load_file
+from served import restart_with_torch_of
 
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE / "stubs"), str(HERE.parents[2] / "tests/py")]
@@ -39,7 +40,7 @@ def vllm_model(folder: Path) -> Iterator[Any]:
     from vllm.engine.arg_utils import EngineArgs
     from vllm.model_executor.model_loader.utils import initialize_model
 
-    config = EngineArgs(str(folder), skip_tokenizer_init=True, enforce_eager=True).create_engine_config()
+    config = EngineArgs(str(folder), skip_tokenizer_init=True).create_engine_config()
     with set_current_vllm_config(config), ExitStack() as stack:
         if not torch.distributed.is_initialized():
             distributed.init_distributed_environment(1, 0, f"file://{folder}.group", 0, "gloo")
@@ -97,5 +98,6 @@ def main(engine: str, work: Path) -> None:
 
 
 if __name__ == "__main__":
+    restart_with_torch_of(sys.argv[1])
     with tempfile.TemporaryDirectory() as temporary:
         main(sys.argv[1], Path(temporary))

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import real_steps
-from engines import Engine, Json, Setup, Sglang, Vllm
+from engines import CompiledVllm, Engine, Json, Setup, Sglang, Vllm
 from served import BUILD, POLICY, TOP, Fleet, Lab, end_on_signals, free_port
 from test_zoo import route_of, stopped, wait_until_settled
 
@@ -32,18 +32,6 @@ REQUESTS = [{"model": "policy", "temperature": 0, "max_tokens": NEW_TOKENS, "ign
     {"prompt": "def fibonacci(n):\n    if n < 2:\n        return", "echo": True},
     {"prompt": " ".join(real_steps.TEXT.read_text().split()[:130])})]
 """The short prompts are scored token by token. The long one fills a block of the prefix cache, so a stale block would show."""
-
-
-class CompiledVllm(Vllm):
-    """vLLM with torch.compile, which is its default."""
-
-    @classmethod
-    def command(cls, checkpoint: Path, setup: Setup, godwit: Json | None) -> list[str]:
-        return [word for word in super().command(checkpoint, setup, godwit) if word != "--enforce-eager"]
-
-    @classmethod
-    def base_environment(cls, *more_paths: Path) -> dict[str, str]:
-        return {name: value for name, value in super().base_environment(*more_paths).items() if name != "TORCHDYNAMO_DISABLE"}
 
 
 def on_port(kind: type[Engine], port: int) -> type[Engine]:
@@ -129,7 +117,7 @@ def follow_versions(kinds: list[type[Engine]], checkpoints: list[Path], fresh: l
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--eager", action="store_true", help="start vLLM with --enforce-eager, which saves its compilation")
+    parser.add_argument("--eager", action="store_true", help="run vLLM's graphs without Inductor, which saves most of its compilation")
     parser.add_argument("--steps", type=Path, metavar="DIR", help="use the checkpoints that `real_steps.py DIR` has written")
     options = parser.parse_args()
     end_on_signals()

@@ -19,7 +19,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE)]
 import small  # noqa: E402
-from served import PATHS, TOP, Host, Served, beside, end_on_signals, godwit, island, until  # noqa: E402
+from served import PATHS, TOP, Host, Served, beside, end_on_signals, godwit, island, torch_of, until  # noqa: E402
 
 TOKENS, LONG = 16, 150
 ADMIN_KEY = os.environ["SGLANG_ADMIN_API_KEY"] = os.urandom(16).hex()
@@ -42,7 +42,7 @@ class Sglang(Served):
         cores = sorted(os.sched_getaffinity(0))
         bind = {"SGLANG_CPU_OMP_THREADS_BIND": "|".join(str(cores[r % len(cores)]) for r in range(ranks)),
                 "SGLANG_NCCL_SO_PATH": "none"} if ranks > 1 else {}
-        paths = [HERE / "stubs", *PATHS, *([work / "plugin"] if options else [])]
+        paths = [*torch_of("sglang"), HERE / "stubs", *PATHS, *([work / "plugin"] if options else [])]
         super().__init__(
             [sys.executable, "-m", "sglang.launch_server", "--model-path", str(folder), "--device", "cpu", "--tp-size", str(ranks),
              "--attention-backend", "torch_native", "--skip-tokenizer-init", "--skip-server-warmup", "--max-total-tokens", "4096",

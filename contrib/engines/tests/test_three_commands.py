@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """The opening of the README, from an installed wheel: three commands and the training snippet bring real steps into real engines.
 
-The commands and the snippet are read from the README. Each version must give other log probabilities than the one before, and
+The commands and the snippet are read from the README, and get no other arguments.
+Each version must give other log probabilities than the one before, and
 the last must give, bit for bit, those of a stock engine that has loaded the trainer's own save. On the way the engine is killed
 once. `make check-three-commands` runs it.
 """
@@ -22,7 +23,7 @@ import textwrap
 import venv
 from pathlib import Path
 
-from engines import ENGINES, HERE, Engine, Setup
+from engines import ENGINES, CompiledVllm, Engine, Setup
 from served import OFFLINE, TOP, end_on_signals, until
 from test_real_model import REQUESTS, scores
 from user import User
@@ -32,6 +33,12 @@ from client import Asked
 
 README = (TOP / "README").read_text()
 SETUP = Setup()
+SMALL_HOST = """
+import os, psutil
+os.environ["VLLM_CPU_KVCACHE_SPACE"] = "1"
+psutil.virtual_memory = lambda real=psutil.virtual_memory: real()._replace(available=3 << 30)
+"""
+"""On a CPU, the engines would otherwise take nearly all of the host's memory for their KV caches."""
 QUESTIONS = [request | {"model": "my-model"} for request in REQUESTS]
 DRIVER = """
 import contextlib, copy, sys
@@ -100,13 +107,14 @@ def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
     """Returns the answers of the last version."""
     up_trainer, up_island, serve_words = (shlex.split(line, comments=True) for line in re.findall(r"\w+\$ +godwit (.*)", README))
     snippet = textwrap.dedent(re.search(r"^    import godwit.*?\n(?=\n\S)", README, re.S | re.M)[0])
-    for_cpu = kind.command(Path("MODEL"), SETUP, None)
-    with User(programs / "godwit", OFFLINE | kind.base_environment() | {"PYTHONPATH": str(HERE / "stubs")}) as user:
+    (site := saved.with_name("site")).mkdir(exist_ok=True)
+    (site / "sitecustomize.py").write_text(SMALL_HOST)
+    with User(programs / "godwit", OFFLINE | kind.base_environment() | {"PYTHONPATH": kind.python_path(site)}) as user:
         del user.env["GODWIT_LIBRARY"]
         said = user.run(*(word.replace("HOST", "127.0.0.1") for word in up_trainer))
         user.run(*(word.replace("TOKEN-FILE", re.search(r"--join (\S+)", said)[1]) for word in up_island))
         log = user.home / "serve.log"
-        serve = user.start(log, *(word.replace("vllm", kind.name) for word in serve_words), *for_cpu[for_cpu.index("MODEL") + 1:])
+        serve = user.start(log, *(word.replace("vllm", kind.name) for word in serve_words))
 
         (user.home / "snippet.py").write_text(snippet)
         online = user.env | {"HF_HUB_OFFLINE": "0", "HF_HOME": os.environ.get("HF_HOME", str(Path.home() / ".cache/huggingface"))}
@@ -139,7 +147,7 @@ def main() -> None:
     end_on_signals()
     with tempfile.TemporaryDirectory(prefix="gw-three-") as work:
         programs, saved = install(options.wheel or build_wheel(Path(work)), Path(work, "venv")), Path(work, "saved")
-        for kind in (ENGINES[name] for name in options.engine or ENGINES):
+        for kind in ((ENGINES | {"vllm": CompiledVllm})[name] for name in options.engine or ENGINES):
             served = follow(kind, programs, saved)
             with kind(saved, Setup(("--served-model-name", "my-model"))) as stock:
                 assert served == [scores(stock.ask("/v1/completions", **question)) for question in QUESTIONS]

@@ -17,7 +17,7 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE)]
 import small  # noqa: E402
 from engines import interpret_triton  # noqa: E402
-from served import PATHS, Host, Served, beside, end_on_signals, godwit, island, until  # noqa: E402
+from served import PATHS, QUICK_COMPILATION, Host, Served, beside, end_on_signals, godwit, island, until  # noqa: E402
 
 TOKENS = 24
 
@@ -125,10 +125,10 @@ class Server(Served):
 
     def __init__(self, folder: Path, *options: str) -> None:
         super().__init__([sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--model", str(folder), "--tokens-only",
-                          "--enforce-eager", "--max-model-len", "256", *options],
+                          "--max-model-len", "256", *options],
                          "/v1/models", {"VLLM_SERVER_DEV_MODE": "1", "VLLM_CPU_KVCACHE_SPACE": "1", "OMP_NUM_THREADS": "1",
-                                        "VLLM_CPU_OMP_THREADS_BIND": "nobind",
-                                        "PYTHONPATH": os.pathsep.join(map(str, (*PATHS, HERE)))})
+                                        "VLLM_CPU_OMP_THREADS_BIND": "nobind", **QUICK_COMPILATION,
+                                        "PYTHONPATH": os.pathsep.join(map(str, (*PATHS, HERE, HERE / "stubs")))})
 
     def generate(self, prompts: list[list[int]]) -> list[Any]:
         params = {"temperature": 0, "max_tokens": TOKENS, "logprobs": 4, "ignore_eos": True}

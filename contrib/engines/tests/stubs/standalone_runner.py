@@ -28,6 +28,7 @@ def register():
     CpuPlatform.check_and_update_config = classmethod(check_as_with_triton)
     CpuPlatform.uses_standalone_cpu_model_runner = classmethod(lambda cls: True)
     vars(_cpu_ops).update({name: kernel for name, kernel in globals().items() if name.endswith("_cpu")})
+    _cpu_ops.cpu_topk_topp_exact = mask_top_k_top_p
 
 
 def rows(idx_mapping, query_start_loc):
@@ -110,6 +111,24 @@ def gumbel_sample_cpu(logits, expanded_idx_mapping, temperature, seeds, position
             scaled = logits[row].float() / (temperature[request] if apply_temperature else 1)
             sampled[row] = torch.multinomial(scaled.softmax(-1), 1, generator=generator)
     return sampled
+
+
+def apply_logit_bias_cpu(logits, expanded_idx_mapping, positions, num_allowed, allowed, num_biased, biased, bias, min_lens, num_stops,
+                         restore_when_all_masked, stops, check_all_masked_rows):
+    for row, request, position in zip(logits, expanded_idx_mapping.tolist(), positions.tolist()):
+        if num_allowed[request]:
+            row[~torch.isin(torch.arange(len(row)), allowed[request, :num_allowed[request]])] = -torch.inf
+        row[biased[request, :num_biased[request]]] += bias[request, :num_biased[request]]
+        if position + 1 < min_lens[request]:
+            without_stops = row.index_fill(0, stops[request, :num_stops[request]].long(), -torch.inf)
+            if not (check_all_masked_rows and restore_when_all_masked[request] and without_stops.isneginf().all()):
+                row.copy_(without_stops)
+
+
+def mask_top_k_top_p(logits, k, p):
+    from vllm.v1.sample.ops.topk_topp_sampler import apply_top_k_top_p_pytorch
+
+    logits.copy_(apply_top_k_top_p_pytorch(logits.clone(), k, p))
 
 
 def chunk_gated_delta_rule_cpu(checkpoint_offsets=None, checkpoint_slots=None, **arguments):

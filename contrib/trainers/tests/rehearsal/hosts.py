@@ -28,7 +28,7 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 JSON = {"Content-Type": "application/json"}
 ENVIRONMENT = OFFLINE | Vllm.base_environment() | {"PYTHONPATH": str(HERE / "stubs")}
 SERVE = ("serve", "vllm", "--logprobs-mode", "processed_logprobs", "--served-model-name", MODEL,
-         "--enforce-eager", "--max-model-len", "64", "--max-num-seqs", "32", "--kv-cache-memory-bytes", str(256 << 20))
+         "--max-model-len", "64", "--max-num-seqs", "32", "--kv-cache-memory-bytes", str(256 << 20))
 
 
 class Island:
