@@ -88,10 +88,11 @@ def interruption(work):
     assert not any(map(Path.exists, held)) and "interrupted" in json.loads((work / "godwit-try-report.json").read_text())["result"]
 
 
-def write_model(directory, tensors):
+def write_model(directory, tensors, columns=1):
     header, data = {}, b""
     for name, (dtype, values) in tensors.items():
-        header[name] = {"dtype": dtype, "shape": [len(values)], "data_offsets": [len(data), len(data) + values.nbytes]}
+        header[name] = {"dtype": dtype, "shape": [len(values) // columns, columns],
+                        "data_offsets": [len(data), len(data) + values.nbytes]}
         data += values.tobytes()
     text = json.dumps(header).encode()
     directory.mkdir()
@@ -124,10 +125,40 @@ def valid_changes(work):
     assert (work / "without-copy").read_bytes() == (work / "with-copy").read_bytes()
     assert (work / "old/model.safetensors").read_bytes() == original
     for bad in ("{", "[]", '{"none": []}', '{"0.weight": 1}', *(f'{{"0.weight": [{pair}]}}' for pair in (
-            '[1, "00"]', '[-1, "00"]', '[0, "0"]', '[0, "zz"]', "[0]", f'[0, "{"00" * 65}"]'))):
+            '[1, "00"]', '[-1, "00"]', '[0, "0"]', '[0, "zz"]', "[0]", '{"one_in": 0, "seed": 1}', '{"one_in": 2}',
+            f'[0, "{"00" * 65}"]'))):
         (work / "changes").write_text(bad)
         done = godwit("diff", work / "old", work / "old", "--overwrite", work / "changes", "-o", work / "bad", ok=(2,))
         assert "--overwrite" in done.stderr and not (work / "bad").exists()
+
+
+def realistic_versions(work):
+    rng = np.random.default_rng(0)
+    tensors = {"a.weight": ("F16", rng.normal(size=1 << 20).astype("f2")),
+               "b.weight": ("F8_E4M3", rng.integers(1, 127, 1 << 20, "u1")),
+               "b.weight_scale_inv": ("F32", np.ones(4096, "f4"))}
+    tensors["tied.weight"] = tensors["a.weight"]
+    write_model(work / "base", tensors, 1024)
+    write_model(work / "served", tensors, 1024)
+    stored, old = changes.list_tensors(work / "base"), {name: values for name, (_, values) in tensors.items()}
+    (work / "0").write_text("{}")
+    for n, version in enumerate(changes.versions(stored, (), 0.01), 1):
+        (work / str(n)).write_text(json.dumps(version))
+        godwit("diff", work / "base", work / "base", "--overwrite-old", work / str(n - 1), "--overwrite", work / str(n),
+               "-o", work / f"{n}.gwp")
+        godwit("apply", "--in-place", work / f"{n}.gwp", work / "served")
+        data = (work / "served/model.safetensors").read_bytes()
+        new = {name: np.frombuffer(data[t.start:t.start + t.size], old[name].dtype) for name, t in stored.items()}
+        for name in "a.weight", "b.weight":
+            shares = (new[name] != old[name]).reshape(4, 256, 4, 256).mean((1, 3))
+            assert shares.min() > 0.009 and shares.max() < 0.014, (n, name, shares)
+        assert (new["a.weight"] == new["tied.weight"]).all() and new["b.weight"].min() > 0 and new["b.weight"].max() < 127
+        assert (np.frexp(new["b.weight_scale_inv"])[0] == 0.5).all() and (new["b.weight_scale_inv"] != old["b.weight_scale_inv"]).any()
+        old = new
+    fresh = changes.Changed(work / "base", version)
+    assert all(fresh.bytes_of(name).tobytes() == values.tobytes() for name, values in new.items())
+    done = godwit("diff", "--from-nothing", work / "base", "--overwrite-old", work / "0", "-o", work / "bad", ok=(2,))
+    assert "needs OLD" in done.stderr
 
 
 def rules(work):
@@ -160,4 +191,4 @@ def in_directory(story):
 
 
 if __name__ == "__main__":
-    tell(list(map(in_directory, (bad_arguments, failing_engine, interruption, valid_changes, rules))))
+    tell(list(map(in_directory, (bad_arguments, failing_engine, interruption, valid_changes, realistic_versions, rules))))

@@ -40,7 +40,7 @@ def run_case(kind: type[Engine], case: str, programs: Path | None, work: Path) -
     env = os.environ | OFFLINE | kind.base_environment(place) | {"GODWIT_CACHE": str(place), "GODWIT_PYTHON": sys.executable}
     if programs:
         del env["GODWIT_LIBRARY"]
-        env["PYTHONPATH"] = os.pathsep.join(map(str, (HERE / "stubs", HERE, place)))
+        env["PYTHONPATH"] = kind.python_path(HERE, place)
     else:
         project = tomllib.loads((PATHS[0] / "pyproject.toml").read_text())["project"]
         write_distribution(place, project["name"], project["version"], project["entry-points"])
@@ -63,7 +63,11 @@ def run_case(kind: type[Engine], case: str, programs: Path | None, work: Path) -
     assert code == (6 if case == "stale" else 0), json.dumps(report, indent=1)
     scores, tensors = report["log_probabilities"], report["tensors"]
     assert report["passed"] == (not code) and scores["effect"] > scores["spread"] == 0 and len(report["workers"]) == setup.ranks
-    assert report["daemon"]["served"] == 1 and tensors["equal"] > 10 * setup.ranks
+    assert report["daemon"]["served"] == 4 and tensors["equal"] > 10 * setup.ranks
+    _, step, catch_up = report["updates"]
+    assert catch_up["elements"] > 1.3 * step["elements"] and step["pause_ms"] > 0 < catch_up["pause_ms"], report["updates"]
+    assert step["elements"] > 0.009 * report["daemon"]["bytes_in_place"] / 2, step
+    assert not report["daemon"]["bytes_by_loader"] or (step["preparation_ms"] > 0 and "loader" in report["daemon"]["notice"]), step
     if case == "stale":
         assert tensors["wrong"] == ["the global probe.stale.GAINS.mlp (rank 0)"] and tensors["wrong"][0] in report["result"], tensors
     else:

@@ -69,19 +69,24 @@ void gw_diff_sort_files(struct gw_diff *d)
 struct two {
 	const struct gw_checkpoint *old, *new_;
 	int omits_digests;
+	const struct gw_diff_options *opt;
 };
 
 static int two_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_room *room,
 		    const uint8_t **old, const uint8_t **new_bits)
 {
 	unsigned width = gw_dtype_width((enum gw_dtype)r->new_->dtype);
+	const struct gw_diff_options *o = ((struct two *)ctx)->opt;
 	struct gw_tile_rect t;
 
-	(void)ctx;
 	(void)worker;
 	gw_tiling_rect(&r->tiling, tile, &t);
 	*old = gw_tile_gather(r->old->p, width, &t, room->old);
 	*new_bits = gw_tile_gather(r->new_->p, width, &t, room->new_bits);
+	if (o && o->alter) {
+		*old = o->alter(o->ctx, 0, r->old, &t, *old, room->old);
+		*new_bits = o->alter(o->ctx, 1, r->new_, &t, *new_bits, room->new_bits);
+	}
 	return 0;
 }
 
@@ -210,17 +215,17 @@ static int plan_files(struct gw_diff *d, const struct two *two)
 
 int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c)
 {
-	return plan_files(d, &(struct two){NULL, c, 1});
+	return plan_files(d, &(struct two){NULL, c, 1, NULL});
 }
 
 int gw_diff_plan_files_with_digests(struct gw_diff *d, const struct gw_checkpoint *c)
 {
-	return plan_files(d, &(struct two){NULL, c, 0});
+	return plan_files(d, &(struct two){NULL, c, 0, NULL});
 }
 
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs)
 {
-	struct two two = {NULL, tensors, 0};
+	struct two two = {NULL, tensors, 0, NULL};
 	const struct gw_diff_source source = {&two, two_tile, two_chunk, NULL, NULL, NULL, two_check, NULL, NULL};
 	int err;
 
@@ -236,7 +241,7 @@ int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struc
 int gw_diff(const struct gw_checkpoint *old, const struct gw_checkpoint *new_, struct gw_fs *fs, struct gw_pool *pool,
 	    const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {
-	struct two two = {old, new_, 0};
+	struct two two = {old, new_, 0, opt};
 	const struct gw_diff_source source = {&two, two_tile, two_chunk, NULL, NULL, NULL, two_check, NULL, NULL};
 	struct gw_diff d = {.source = &source, .pool = pool, .opt = opt, .anchor = !old, .why = why};
 	int err = plan_rows(&d, &two);

@@ -29,6 +29,8 @@ struct gw_diff_target {
 	uint64_t (*row_bytes)(const char *name, unsigned rank);
 };
 
+struct gw_tile_rect;
+
 struct gw_diff_options {
 	/* The slicing axis of a tensor, less than rank (0 for rank 0); NULL: gw_slicing_axis (for a fold: as the
 	 * patches have it). */
@@ -44,6 +46,10 @@ struct gw_diff_options {
 	 * as new, and one that is removed as whole and empty. May be NULL. */
 	void (*non_finite)(void *ctx, const char *tensor, int is_whole, const struct gw_non_finite *found);
 	void *non_finite_ctx;
+	/* For gw_diff, on its workers: returns the bits to use for a tile of a tensor that both versions have. They are
+	 * `bits`, or are in `room`, where `bits` may be too. It gets `ctx`, and may be NULL. */
+	const uint8_t *(*alter)(void *ctx, int is_new, const struct gw_tensor *t, const struct gw_tile_rect *tile,
+				const uint8_t *bits, uint8_t *room);
 };
 
 struct gw_diff_report {

@@ -30,7 +30,9 @@ static void tell_other_dtype(const struct gw_checkpoint *old, const struct gw_ch
 
 static int run(struct args *a)
 {
+	json_t *overwrites[2] = {NULL, NULL};
 	struct gw_diff_options opt = {
+		.alter = overwrite_scattered, .ctx = overwrites,
 		.replace = arg_flag(a, "force"), .compact = arg_flag(a, "compact"), .watch = progress_bar("diff")};
 	struct gw_checkpoint *old = NULL, *new_ = NULL;
 	const char *out;
@@ -55,12 +57,17 @@ static int run(struct args *a)
 	if (!err && !arg_flag(a, "as-is"))
 		err = gw_cover_placeholders(new_, &a->why);
 	if (!err && arg_value(a, "overwrite"))
-		err = overwrite_in_memory(new_, arg_value(a, "overwrite"), &a->why);
+		err = overwrite_in_memory(new_, arg_value(a, "overwrite"), &overwrites[1], &a->why);
+	if (!err && arg_value(a, "overwrite-old"))
+		err = old ? overwrite_in_memory(old, arg_value(a, "overwrite-old"), &overwrites[0], &a->why)
+			  : gw_diag_set(&a->why, GW_EINVAL, "--overwrite-old needs OLD; leave out --from-nothing");
 	if (!err)
 		tell_other_dtype(old, new_);
 	if (!err)
 		err = gw_diff(old, new_, a->fs, pool, &opt, out, NULL, &a->why);
 	progress_end();
+	json_decref(overwrites[0]);
+	json_decref(overwrites[1]);
 	gw_checkpoint_close(old);
 	gw_checkpoint_close(new_);
 	return err ? err : patch_told(a, out);
@@ -71,6 +78,7 @@ static const struct opt opts[] = {
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
 	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
 	{"overwrite", "FILE", "treat NEW as if it had the bytes that this JSON file lists"},
+	{"overwrite-old", "FILE", "the same for OLD"},
 	{"compact", NULL, "compress the patch's tables (patch format 2)"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
 	{"threads", "N", "maximum number of threads (default: one per usable core)"},

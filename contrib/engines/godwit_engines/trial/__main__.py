@@ -6,9 +6,11 @@ import json
 import os
 import platform
 import re
+import shutil
 import sys
 import time
 import traceback
+from functools import partial
 from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
@@ -23,6 +25,8 @@ from .arguments import Arguments
 from .processes import Engine, Processes, end_of
 
 _WRONG, _PARTLY_DONE = 6, 8
+_SHARE, _ROOM_PER_BYTE = 0.01, 32
+"""A version changes that share of the weights, or less if its bytes do not fit so many times into memory and onto the disk."""
 _PACKAGES = re.compile(r"godwit|vllm|sglang|torch$|triton|transformers|flashinfer|nvidia-nccl")
 _ROUTES = {"bytes_in_place": "in place", "bytes_by_loader": "through the loader", "bytes_unverified": "by reload"}
 
@@ -78,19 +82,41 @@ class Trial:
         self._processes.running.clear()
         self._descendants.kill()
 
-    def _make_patch(self, by_reload: set[str]) -> Path:
-        tensors, patch = changes.list_tensors(self._model), self._changes.with_name("patch")
-        chosen = changes.choose(tensors, by_reload)
-        self._report["change"] = {"tensors": len(chosen), "left_alone": sorted({
+    def _make_patches(self, by_reload: set[str]) -> None:
+        from ..host_copies import host_memory
+
+        tensors, directory = changes.list_tensors(self._model), self._processes.directory
+        room = min(host_memory(), shutil.disk_usage(directory).free)
+        share = min(_SHARE, (1 + room) / _ROOM_PER_BYTE / (1 + sum(t.size for t in tensors.values())))
+        versions = changes.versions(tensors, by_reload, share)
+        chosen = versions[-1]
+        self._report["change"] = {"tensors": len(chosen), "share": share, "left_alone": sorted({
             f"{re.sub(r'[0-9]+', 'N', name)} ({t.dtype})" for name, t in tensors.items() if name not in chosen})}
         if by_reload:
             self._doubts.append(f"{len(by_reload)} of {len(tensors)} tensors need a reload or a restart from a checkpoint on disk, "
                                 f"which the trial does not write, so they were not tried: {_some(sorted(by_reload))}")
         if not chosen:
             raise DemoError("".join(self._doubts) or "the model has no tensor that can be changed safely", _PARTLY_DONE)
-        self._changes.write_text(json.dumps(chosen))
-        self._processes.godwit("diff", self._model, self._model, "--overwrite", self._changes, "-o", patch)
-        return patch
+        if share < _SHARE:
+            print(f"  Memory or $TMPDIR has only {human_bytes(room)}, so the versions are smaller than a training step's.", flush=True)
+        self._changes.write_text("{}")
+        for number, version in enumerate(versions, 1):
+            old = self._changes.replace(directory / "old.json")
+            self._changes.write_text(json.dumps(version))
+            self._processes.godwit("diff", self._model, self._model, "--overwrite-old", old, "--overwrite", self._changes,
+                                   "-o", directory / f"{number}.gwp")
+
+    def _commit(self, engine: Engine, title: str, *numbers: int) -> None:
+        """These versions go into one commit."""
+        p = self._processes
+        lost = p.step(title, partial(engine.time_lost, numbers[-1], lambda: [
+            p.godwit("engine", "apply", p.directory / f"{n}.gwp", "--from", n - 1, "--to", n, "--run", p.short / "run",
+                     *["--stage-only"] * (n < numbers[-1])) for n in numbers]))
+        lost["pause_ms"] = max(lost["pause_ms"], p.status["last_pause_ms"])
+        self._report.setdefault("updates", []).append(lost | {"versions": len(numbers), "elements": p.status["last_records"]})
+        print(f"  Pause: {lost['pause_ms']:.1f} ms, for {p.status['last_records']:,} changes in {self._report['change']['tensors']} "
+              f"tensors\n  Serving lost {sum(lost.values()):.1f} ms, with {lost['preparation_ms']:.1f} ms of preparation "
+              "between steps", flush=True)
 
     def _update(self) -> tuple[verdict.Observation, verdict.Observation]:
         """Returns what the engine holds and computes before the update and after it."""
@@ -103,23 +129,21 @@ class Trial:
         print(f"  Time to attach: {self._report['start_s']['engine']} s, from the engine's start\n  Routes: "
               + ", ".join(f"{100 * p.status[key] / max(1, total):.4g} % {route}" for key, route in _ROUTES.items()), flush=True)
         if p.status["notice"]:
-            print(f"  {p.status['notice_code']}: {p.status['notice']}", flush=True)
+            print(f"  {p.status['notice_code'] or 'Costs'}: {p.status['notice']}", flush=True)
         workers = p.step("Finding the workers", lambda: engine.ask_workers("state"))
         if len(workers) != p.status["ranks"]:
             raise DemoError(f"only {len(workers)} of the engine's {p.status['ranks']} workers can be examined; the trial needs all "
                             "of them on this host, started by the engine itself and not by Ray")
-        patch = p.step("Making a patch that changes a few values of every tensor",
-                       lambda: self._make_patch({name for worker in workers for name in worker["by_reload"]}))
-        before = p.step("Reading tensors and log probabilities", engine.observe)
-
-        def commit() -> list[dict[str, Any]]:
-            engine.ask_workers("state")  # This resets the peak of the GPU's memory.
-            p.godwit("engine", "apply", patch, "--from", 0, "--to", 1, "--run", p.short / "run")
-            return [worker | {"by_reload": len(worker["by_reload"])} for worker in engine.ask_workers("state")]
-
-        workers = self._report["workers"] = p.step("Updating the engine", commit)
-        print(f"  Pause: {p.status['last_pause_ms']:.1f} ms, for changes in {self._report['change']['tensors']} tensors\n"
-              f"  Host copies: {human_bytes(sum(worker['host_copy_bytes'] for worker in workers))}", flush=True)
+        p.step("Making four versions", lambda: self._make_patches({name for worker in workers for name in worker["by_reload"]}))
+        # Asking for the state resets the peak of the GPU's memory.
+        before, _ = p.step("Reading tensors and log probabilities", lambda: (engine.observe(), engine.ask_workers("state")))
+        self._commit(engine, f"Updating {100 * self._report['change']['share']:.2g} % of the weights", 1)
+        self._commit(engine, "Updating as many again", 2)
+        p.step("Verifying them", lambda: p.godwit("scrub", "--run", p.short / "run"))
+        self._commit(engine, "Catching up over two more such versions", 3, 4)
+        workers = self._report["workers"] = [worker | {"by_reload": len(worker["by_reload"])}
+                                             for worker in p.step("Measuring memory", lambda: engine.ask_workers("state"))]
+        print(f"  Host copies: {human_bytes(sum(worker['host_copy_bytes'] for worker in workers))}", flush=True)
         if gpus := [worker["gpu"] for worker in workers if "gpu" in worker]:
             print(f"  GPU memory: the update took up to {human_bytes(max(gpu['peak_bytes'] for gpu in gpus))} from torch, and at "
                   f"least {human_bytes(min(gpu['free_bytes'] for gpu in gpus))} are free on each GPU", flush=True)

@@ -1,4 +1,4 @@
-"""Chooses new values for a few elements of every tensor, and reads tensors with those values. No file is written or copied."""
+"""Chooses new values for the trial's versions, and reads tensors with the last one's. No file is written or copied."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _other_value(bits: int, dtype: str, is_scale: bool) -> int:
     return bits - step if bits % (1 << 8 * width - 1) > step else bits + step
 
 
-def choose(tensors: dict[str, Stored], leave: Collection[str] = ()) -> Changes:
+def choose(tensors: dict[str, Stored], leave: Collection[str] = (), steps: int = 1) -> Changes:
     """Every tensor changes, and so does every rank. Equal tensors change alike, because an engine may have tied them."""
     alike, changes = Counter((t.dtype, t.size) for t in tensors.values()), {}
     for name, t in tensors.items():
@@ -72,10 +72,26 @@ def choose(tensors: dict[str, Stored], leave: Collection[str] = ()) -> Changes:
             places = random.Random(os.pread(stream.fileno(), run, t.start))
             for at in sorted(places.sample(range(0, t.size - run + 1, run), count)):
                 old = np.frombuffer(os.pread(stream.fileno(), run, t.start + at), f"<u{width}")
-                new = [_other_value(bits, t.dtype, "scale" in name) for bits in old.tolist()]
+                new = old.tolist()
+                for _ in range(steps):
+                    new = [_other_value(bits, t.dtype, "scale" in name) for bits in new]
                 pairs.append((at, np.array(new, old.dtype).tobytes().hex()))
         changes[name] = pairs
     return changes
+
+
+def versions(tensors: dict[str, Stored], leave: Collection[str], share: float) -> list[dict[str, list[Any]]]:
+    """Four versions. Each differs from the one before in `share` of the weights, and in a few values of every tensor.
+
+    The last two take the scattered changes back, because a fresh start could read those only from a copy of the model."""
+    def scattered(name: str, seeds: tuple[int, ...]) -> list[dict[str, int]]:
+        dtype = tensors[name].dtype
+        packed = 2 * _CODES[dtype] if dtype in _CODES and dtype != "I8" else 1
+        may_be_power_of_two = "scale" in name and dtype != "F8_E4M3"
+        return [{"one_in": round(1 / share / packed), "seed": seed} for seed in seeds if not may_be_power_of_two]
+
+    return [{name: [*pairs, *scattered(name, seeds)] for name, pairs in choose(tensors, leave, steps).items()}
+            for steps, seeds in ((3, (1,)), (2, (1, 2)), (3, (2,)), (1, ()))]
 
 
 class Changed:

@@ -13,6 +13,7 @@ import re
 import socket
 import sys
 import threading
+import time
 import traceback
 import types
 from collections import deque
@@ -121,6 +122,23 @@ def _note_loaded(models: list[torch.nn.Module]) -> None:
         _loaded.update(_digests(models))
 
 
+@functools.cache
+def _time_updates() -> None:
+    """Appends a line to a file for each stop of the engine, and for each turn that a worker takes between two steps."""
+    from ..session import Session
+    from ..turns import Follower
+
+    def timed(original: Callable[..., Any], owner: Any, *args: Any) -> Any:
+        began, result = time.monotonic(), original(owner, *args)
+        if isinstance(owner, Follower) or not args[0]:
+            with open(f"{_SETTINGS['sockets']}.times", "a") as file:
+                file.write(json.dumps([os.getpid(), getattr(result, "version", None), 1e3 * (time.monotonic() - began)]) + "\n")
+        return result
+
+    for owner, name in (Session, "turn"), (Follower, "stop"):
+        setattr(owner, name, functools.partialmethod(functools.partial(timed, getattr(owner, name))))
+
+
 def _listen(rank: int, replica: int, state: Any, get_models: Callable[[], list[torch.nn.Module]]) -> None:
     """Answers each line with a JSON object. `state` is the adapter's, and the command asks only while the engine is idle."""
     _note_loaded(get_models())
@@ -183,6 +201,7 @@ def watch_vllm() -> None:
 
     from .. import vllm_adapter
 
+    _time_updates()
     load_model, read = Worker.load_model, DefaultModelLoader._get_weights_iterator
 
     @functools.wraps(load_model)
@@ -210,6 +229,7 @@ def watch_sglang() -> None:
     def load_and_listen(original: Callable[..., Any], runner: Any, *args: Any, **named: Any) -> None:
         from .. import sglang_adapter, sglang_internals
 
+        _time_updates()
         original(runner, *args, **named)
         if runner is RUNNERS[0]:
             ranks = sglang_internals._ranks()

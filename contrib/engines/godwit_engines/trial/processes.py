@@ -13,6 +13,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -159,6 +160,19 @@ class Engine:
             if "error" in answers[-1]:
                 raise DemoError(f"a worker cannot describe its tensors: {answers[-1]['error']}")
         return sorted(answers, key=lambda answer: answer["rank"])
+
+    def time_lost(self, version: int, update: Callable[[], object]) -> dict[str, float]:
+        """Returns what an update to that version takes from serving in the slowest process, as probe.py has timed it."""
+        (file := self._sockets.with_suffix(".times")).write_text("")
+        update()
+        lines: list[Any] = []
+        while not any(reached == version for _, reached, _ in lines):
+            time.sleep(_POLL_S)
+            lines = [json.loads(line) for line in file.read_text().split("\n")[:-1]]
+        sums = {key: defaultdict[int, float](float) for key in ("pause_ms", "preparation_ms")}
+        for process, reached, ms in lines:
+            sums["preparation_ms" if reached is None else "pause_ms"][process] += ms
+        return {key: max(each.values(), default=0) for key, each in sums.items()}
 
     def _complete(self, prompt: list[int], replica: int) -> Answer:
         """Because the prompt's log probabilities are asked for, neither engine takes it from its prefix cache."""
