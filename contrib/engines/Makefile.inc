@@ -22,7 +22,7 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 		$(RUN_IN_VENV) $$script "$$@" || exit 1; \
 	done
 
-# This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
+# This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager leaves Inductor out of vLLM's five compilations.
 check-real-model: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
 
@@ -107,6 +107,7 @@ check-gpu-paths: all gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_warm_up.py
 	for e in vllm sglang; do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_cache_keys.py $$e || exit 1; \
+		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_costs.py $$e || exit 1; \
 	done
 
 bench-engines: all gpu-libraries/ready

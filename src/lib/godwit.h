@@ -72,7 +72,8 @@ int godwit_engine_detach(struct godwit_engine *e);
 enum godwit_notice {
 	GODWIT_NOTICE_FALLBACK = 1,      /* the engine takes versions, or some tensors, by a slower route; the host stays healthy */
 	GODWIT_NOTICE_NOT_FOLLOWING = 2, /* the engine runs, but nothing makes it follow versions; the host is unhealthy */
-	GODWIT_NOTICE_STOPPED = 3        /* the engine has stopped serving until it is restarted; the host is unhealthy */
+	GODWIT_NOTICE_STOPPED = 3,       /* the engine has stopped serving until it is restarted; the host is unhealthy */
+	GODWIT_NOTICE_COST = 4           /* what the engine's layouts and options cost; it is no trouble, and hides none */
 };
 /* Tells the daemon something that `godwit health` should show. The text gives the cause and the remedy, and is cut to 511 bytes. The
  * daemon keeps the latest text of each kind for 10 s, so repeat the call every second or two while the notice is true. It needs no

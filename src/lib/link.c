@@ -131,7 +131,7 @@ int godwit_engine_notice(const char *socket_path, enum godwit_notice kind, const
 	char clean[512];
 	int sock, err;
 
-	if (!socket_path || !text || kind < GODWIT_NOTICE_FALLBACK || kind > GODWIT_NOTICE_STOPPED)
+	if (!socket_path || !text || kind < GODWIT_NOTICE_FALLBACK || kind > GODWIT_NOTICE_COST)
 		return GW_EINVAL;
 	m.u.eng_notice.kind = (uint8_t)kind;
 	m.u.eng_notice.text = (struct gw_text){.p = clean, .n = gw_utf8_clean(clean, sizeof clean, text)};

@@ -135,6 +135,23 @@ def a_self_test_costs_one_restart_and_is_shown() -> None:
         wait_for("serve shows the notice", 120, is_shown, [])
 
 
+def a_cost_is_shown_and_is_no_trouble() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        log, text = user.home / "serve.log", "A draft model stays."
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", VERSIONS[0])
+        user.start(log, "serve", "vllm")
+        words = get(f"{serving(log, 1)}/v1/models")["words"]
+
+        def is_shown() -> bool:
+            get(f"http://127.0.0.1:{words[words.index('--port') + 1]}/cost")
+            host = user.json("status", "--run", sockets(user))["health"][0]
+            return (f"godwit: {text}" in log.read_text() and text in " ".join(user.run("health").split())
+                    and host["notice"] == text and not host["trouble"] and not host["last_error"])
+
+        wait_for("serve and health show the cost", 120, is_shown, [])
+
+
 def a_watcher_finds_a_daemon_that_starts_after_it() -> None:
     with User(BUILD / "tools/godwit") as user:
         log, watched = user.home / "watch.log", user.home / "watched"
@@ -204,4 +221,5 @@ def starts_and_restarts() -> None:
 
 if __name__ == "__main__":
     main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate, a_self_test_costs_one_restart_and_is_shown,
-                       a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died))
+                       a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died,
+                       a_cost_is_shown_and_is_no_trouble))

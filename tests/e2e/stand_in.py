@@ -44,6 +44,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/stop":
             notice("STOPPED", "a self-test changed the engine")
+        if self.path == "/cost":
+            notice("COST", "A draft model stays.")
         if self.path == "/slow":
             notice("FALLBACK", "layers.0.scale is in doubt")
         body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config}).encode()

@@ -17,6 +17,7 @@ from typing import Any
 import godwit
 import torch
 
+from .costs import fit, list_costs
 from .derived import Derived, UseGraphs
 from .host_copies import host_memory
 from .hosts import Setup
@@ -34,15 +35,11 @@ log = logging.getLogger("godwit")
 
 _SWITCH = re.compile(r"(VLLM|SGLANG)_(.*_)?(USE|OPT|ENABLE|DISABLE|FORCE|BACKEND)(_|$)")
 """Environment variables by which the engines choose kernels."""
-_NOTICE_MAX = 511
 
 
-def _notice(cost: str, *causes: Verdict) -> str:
-    """The daemon cuts a longer text, and the option must not be what is lost."""
-    option = next(filter(None, (cause.option() for cause in causes)), "")
-    text = f"{cost}, because {', and '.join(dict.fromkeys(cause.why for cause in causes if cause))}"
-    log.info("godwit: %s", text)
-    return f"{text[:_NOTICE_MAX - len(option) - 2]}. {option}".strip()
+def _notice(cost: str, *causes: Verdict, more: Sequence[str] = ()) -> str:
+    return fit([f"{cost}, because {', and '.join(dict.fromkeys(cause.why for cause in causes if cause))}", *more],
+               next(filter(None, (cause.option() for cause in causes)), ""))
 
 
 class Choice:
@@ -65,6 +62,8 @@ class Choice:
         """The reason, if any, why the engine's reload is not safe."""
         self.cost = self.must_restart = ""
         """The notices for an engine that is slower than it could be, and for one that must not serve."""
+        self.usual_cost = ""
+        """The notice for what the layouts and options cost, if nothing has fallen back. Otherwise it is a part of `cost`."""
 
     def make(self, watch: Watch, forward: Callable[[], torch.Tensor | None], use_graphs: UseGraphs | None) -> None:
         setup, passes = self._setup, Passes(forward)
@@ -102,9 +101,12 @@ class Choice:
                      doubt or no_loader or Verdict(f"it cannot be updated from memory ({why})"))
         elif no_gpu:
             costs.append("each version goes through the engine's loader, from host memory")
+        usual = list_costs(setup, self._models)
         if cost := ", and ".join(costs):
             self.cost = _notice(cost[0].upper() + cost[1:], derived.without_graphs, no_gpu,
-                                *((cause, self.no_reload) if by_disk else ()))
+                                *((cause, self.no_reload) if by_disk else ()), more=usual)
+        else:
+            self.usual_cost = fit(usual)
 
     def _share(self, test: SelfTest, unsupported: str, doubt: Verdict) -> Verdict:
         """Returns why nothing is patched in place on the GPU. libgodwit tests that when it gets the first weights."""

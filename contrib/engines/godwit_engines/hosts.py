@@ -46,6 +46,8 @@ class Setup:
     """For each rank, the lowest rank that reaches the same daemon. `connect_worker` sets it."""
     may_serve_alone: bool = True
     """Whether the engine may compute before any daemon has verified it. Hosts that have loaded different directories must not."""
+    other_models: list[str] = field(default_factory=list)
+    """The paths of draft models that the worker has loaded from other checkpoints."""
 
 
 def _names_of_daemon(path: str) -> set[tuple[object, ...]]:

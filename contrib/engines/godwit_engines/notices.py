@@ -42,16 +42,16 @@ class Notices:
             return
         self._texts = self._texts | {kind: text}
         if text:
-            log.log(logging.WARNING if kind is godwit.Notice.FALLBACK else logging.ERROR, "godwit: %s", text)
+            log.log(logging.WARNING if kind in (godwit.Notice.FALLBACK, godwit.Notice.COST) else logging.ERROR, "godwit: %s", text)
             self._send()
 
     def close(self) -> None:
         self._closed.set()
 
     def _send(self) -> None:
-        with contextlib.suppress(godwit.GodwitError):
-            for kind, text in self._texts.items():
-                if text:
+        for kind, text in self._texts.items():
+            if text:
+                with contextlib.suppress(godwit.GodwitError):  # An older library refuses a kind that it does not know.
                     godwit.notice(self._socket, kind, text)
 
     def _repeat(self) -> None:

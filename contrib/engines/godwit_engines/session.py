@@ -160,6 +160,7 @@ class Session:
             else:
                 self._declare()
                 self._notices.set(godwit.Notice.FALLBACK, choice.cost)
+                self._notices.set(godwit.Notice.COST, choice.usual_cost)
             for model in self.models:
                 model.ready()
             self.checkpoint, self.finished = {}, True
@@ -178,8 +179,6 @@ class Session:
         self._prepares = any(model.groups for model in self.models)
         if self._prepares:
             self._copies.engine.prepare_commits()
-        for why in {model.in_pause for model in self.models if model.groups and model.in_pause}:
-            log.warning("godwit: the engine's loader has to run inside each pause, since %s", why)
         by_loader = {name: model.plans[name].text for model in self.models for name in model.by_loader()}
         self.declared.opaque |= by_loader
         log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,

@@ -35,6 +35,7 @@ from .session import ASLEEP, Session, Setup
 from .sglang_label import send_labels
 from .sglang_resumption import finish_before_abort, restore_output
 from .turns import KEPT_CACHE, Follower
+from .unfilled import pool_has_memory
 from .versions import SGLANG, Refused, how_known, require
 
 __all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
@@ -45,7 +46,7 @@ METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker[Session]()
 
-_IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
+_IN_PLACE = {"enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
              "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
 """Weights can only be patched in place with these values. With others, each version is reloaded from disk."""
 _IN_STEP = {"enable_dp_attention_local_control_broadcast": False}
@@ -57,8 +58,8 @@ _OVERWRITTEN = ("The engine was told to change its weights by itself, so they ar
 
 
 def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
-    return next((f"--{name.replace('_', '-')} {args[name]}".removesuffix(" True") for name, value in usual.items()
-                 if args.get(name, value) != value), "")
+    return " and ".join(f"--{name.replace('_', '-')} {args[name]}".removesuffix(" True") for name, value in usual.items()
+                        if args.get(name, value) != value)
 
 
 def refuse_unknown(args: dict[str, Any]) -> str:
@@ -173,7 +174,7 @@ class GodwitLoader(DefaultModelLoader):
         assert session is not None
         session.watch.stop()
         watched = Watched(session.engine, model)
-        with watched.recorder:
+        with pool_has_memory(), watched.recorder:
             super().load_weights_and_postprocess(model, watched.sources(weights), target_device)
         watched.processed()
         context = (model, self._config.dtype, target_device)
@@ -343,6 +344,9 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
         elif not session.finished:
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)
+            draft = internals.server_args().get("speculative_draft_model_path")
+            if draft and draft != STATE.folder and os.path.realpath(draft) != session.setup.directory:
+                session.setup.other_models.append(draft)
             session.finish(partial(internals.forward, runner), internals.graph_switch(runner))
             STATE.declared = session.declared
             driver = _Driver(session, scheduler, recompute, has_stages)

@@ -16,7 +16,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from .reachable import bytes_of, key_of
 
-__all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "spare_pools"]
+__all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "pool_has_memory", "spare_pools"]
 
 aten = torch.ops.aten
 ALLOCATIONS = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
@@ -44,6 +44,16 @@ def spare_pools() -> None:
             _POOLS.remove(threading.get_ident())
 
     torch.cuda.use_mem_pool = torch.cuda.memory.use_mem_pool = use_mem_pool
+
+
+@contextmanager
+def pool_has_memory() -> Iterator[None]:
+    """For loading weights into a pool, as under SGLang's memory saver."""
+    entered = [_POOLS.pop() for _ in range(len(_POOLS))]
+    try:
+        yield
+    finally:
+        _POOLS.extend(entered)
 
 
 def may_touch(tensor: torch.Tensor) -> bool:

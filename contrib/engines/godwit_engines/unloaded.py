@@ -65,6 +65,12 @@ class Unloaded:
             for name in [name for name, value in before.items() if name in now and now[name] is value]:
                 del before[name]
 
+    def has_new_number(self) -> bool:
+        """Whether loading has set a float, other than one of vLLM's timings."""
+        return any(isinstance(value, float) and (name in before or name in added) and not str(name).endswith("_time")
+                   for (holder, before), added in zip(self._before, self._added, strict=True)
+                   for name, value in contents(holder).items())
+
     def replaced(self, module: nn.Module) -> set[int]:
         """The storages that the module had before loading and no longer has, such as a scale that is not in the checkpoint."""
         before = {v.key for _, state in self._before for v in state.values() if isinstance(v, _Blank)}

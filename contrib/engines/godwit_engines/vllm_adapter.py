@@ -88,17 +88,16 @@ def refuse_unknown(config: VllmConfig) -> str:
     """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
     how = how_known("vllm", vllm.__version__, VLLM)
     offload = getattr(config, "offload_config", None)
-    for what, is_so in {
+    settings = {
         f"the platform {current_platform.device_type}": not current_platform.is_cpu() and not current_platform.is_cuda(),
-        "sleep mode": config.model_config.enable_sleep_mode,
         "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
         "elastic expert parallelism": getattr(config.parallel_config, "enable_elastic_ep", False),
         "weight offloading": getattr(offload, "offload_backend", "auto") not in ("auto", "none") or bool(
             getattr(getattr(offload, "uva", None), "cpu_offload_gb", 0)
             or getattr(getattr(offload, "prefetch", None), "offload_group_size", 0)),
-    }.items():
-        if is_so:
-            raise Refused(what)
+    }
+    if any(settings.values()):
+        raise Refused(" and ".join(what for what, is_so in settings.items() if is_so))
     return how
 
 
@@ -320,6 +319,18 @@ def share_caches(worker: Any) -> None:
     for_vllm(worker, _session(), STATE.folder, DRIVER.code)
 
 
+def _leave_before_sleep(worker: Any) -> None:
+    """The allocator of sleep mode keeps the weights mapped until one of these calls, which need not come through vllm_core."""
+    def leave_first(release: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        leave(worker)
+        return release(*args, **kwargs)
+
+    config = worker.vllm_config.model_config
+    for name in ("sleep", "checkpoint_prepare"):
+        if hasattr(worker, name) and (config.enable_sleep_mode or getattr(config, "enable_cumem_allocator", False)):
+            setattr(worker, name, partial(leave_first, getattr(worker, name)))
+
+
 def finish(worker: Any) -> None:
     """After warm-up. Every worker of the engine must get this call at the same time."""
     session, DRIVER.worker = _session(), worker
@@ -332,6 +343,10 @@ def finish(worker: Any) -> None:
         runner = getattr(worker, "model_runner", None)
         if hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
             session.after_update = torch.inference_mode()(runner.on_target_weights_replaced)
+        _leave_before_sleep(worker)
+        draft = getattr(worker.vllm_config.speculative_config, "draft_model_config", None)
+        if draft and draft.model != STATE.folder and os.path.realpath(draft.model) != session.setup.directory:
+            session.setup.other_models.append(draft.model)
         with DRIVER.lora.swapped():
             session.finish(_forward, _graph_switch(runner))
         session.expect_turns(UNDRIVEN)

@@ -12,6 +12,7 @@ import importlib
 import multiprocessing
 import os
 import statistics
+import sys
 import tempfile
 import time
 from contextlib import contextmanager
@@ -25,7 +26,7 @@ import zoo
 import zoo_formats
 from engines import ENGINES, Json, differences
 from mock_gpu import device
-from served import end_on_signals, island
+from served import end_on_signals, island, torch_of
 from test_gpu_paths import forked, load_fresh, observe, run_platform
 
 from godwit_engines.checkpoint import Checkpoint
@@ -137,11 +138,27 @@ def measure(scratch: Path, engine, checkpoints: list[Path], fresh: list[Json]) -
         "loader_pct": 100 * by_loader / (in_place + by_loader), "model_mb": (in_place + by_loader) / 1e6}
 
 
-def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path) -> None:
+def time_start(scratch: Path, engine, checkpoint: Path, with_godwit: bool) -> float:
+    """Returns the processor seconds of a stock load, or of a watched one with the choice of routes and no remembered self-test."""
+    os.environ["GODWIT_CACHE"] = str(scratch)
+    started = time.process_time()
+    _, session = engine.load(checkpoint, {"socket": str(scratch / "socket")} if with_godwit else None, scratch)
+    if with_godwit:
+        session.finish(lambda: None)
+    return time.process_time() - started
+
+
+def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path, only_start: bool) -> None:
     end_on_signals()
     run_platform(name, gpu, [], work)
     engine, log = importlib.import_module(f"mock_gpu.for_{name}"), work / f"{name}-{gpu}.log"
     try:
+        forked(log, load_fresh, engine, zoo_formats.versions("qwen3-moe", "nvfp4", work)[0])  # for the imports
+        stock, cold = (forked(log, time_start, engine, checkpoints[0], with_godwit) for with_godwit in (False, True))
+        print(f"RESULT engine.start.{name}.{gpu} {cold:.1f} s ratio={cold / stock:.2f} stock={stock:.1f}",
+              f"{name}={version(name)}", flush=True)
+        if only_start:
+            return
         fresh = [forked(log, load_stock_sglang if name == "sglang" else load_fresh, engine, path) for path in checkpoints]
         result = forked(log, measure, engine, checkpoints, fresh)
     except AssertionError:
@@ -156,15 +173,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=list(ENGINES), help="measure only this engine")
     parser.add_argument("--gpu", choices=list(device.GPUS), help="mock only this GPU")
+    parser.add_argument("--start", action="store_true", help="measure only the start")
     options = parser.parse_args()
     end_on_signals()
     with tempfile.TemporaryDirectory(prefix="gw-bench-") as work:
         checkpoints = write_versions(Path(work))
         for name in [options.engine] if options.engine else ENGINES:
             for gpu in [options.gpu] if options.gpu else device.GPUS:
-                arguments = (name, gpu, checkpoints, Path(work))
+                arguments = (name, gpu, checkpoints, Path(work), options.start)
                 child = multiprocessing.get_context("spawn").Process(target=measure_platform, args=arguments)
-                child.start()
+                with mock.patch.object(sys, "path", [*map(str, torch_of(name)), *sys.path]):
+                    child.start()
                 try:
                     child.join()
                 finally:

@@ -20,6 +20,7 @@ from engines import Setup, Sglang, Vllm, differences
 from safetensors.torch import load_file, save_file
 from served import beside, end_on_signals, godwit, island, until
 from test_zoo import route_of, wait_until_settled
+from zoo_cases import CASES
 
 PLAIN = Setup()
 EXTENSION = Setup(("--worker-extension-cls", "godwit_engines.vllm_adapter.GodwitWorker"))
@@ -46,7 +47,9 @@ def in_fp32(checkpoints, part):
     return checkpoints
 
 
-def by_loader(kind, checkpoints, setup, prepared=True):
+def by_loader(kind, checkpoints, setup, in_pause=""):
+    """`in_pause` is the reason that `godwit health` must give, if the loader cannot run between steps."""
+    prepared = not in_pause
     with island(checkpoints[0]) as (fleet, current, socket), kind(current, setup, {"socket": str(socket)}) as server:
         directories = set(current.parent.iterdir())
         for number, checkpoint in enumerate([*checkpoints[:2], checkpoints[0]]):
@@ -61,6 +64,8 @@ def by_loader(kind, checkpoints, setup, prepared=True):
         assert "compares tensors only" not in log, "the self-test ran no forward pass"
         pauses = re.findall(r"and (\d+) prepared bytes, and loaded (\d+)", log)
         assert pauses and all((written != "0", loaded == "0") == (prepared, prepared) for written, loaded in pauses), pauses
+        code, text = trouble(fleet.islands[0], None)
+        assert code == 0 and ("loader between steps" if prepared else f"pause, because {in_pause}") in text, text
         assert godwit("scrub", "--run", fleet.islands[0].sockets).stdout.startswith("partly proven")
 
 
@@ -99,7 +104,7 @@ def held_by_a_library(work):
     checkpoints = [small.quantised(checkpoint, "int8-channel") for checkpoint in zoo.versions("qwen3", work)[:2]]
     for checkpoint in checkpoints:
         zoo.write_tokenizer(checkpoint)
-    by_loader(Vllm, checkpoints, Setup(), prepared=False)
+    by_loader(Vllm, checkpoints, Setup(), "a library holds them")
 
 
 def quantised_while_loading(work):
@@ -108,7 +113,18 @@ def quantised_while_loading(work):
     tensors = {name: t.clone() for name, t in load_file(checkpoints[0] / "model.safetensors").items()}
     tensors["model.layers.1.mlp.down_proj.weight"][:, 0] = 1
     save_file(tensors, checkpoints[1] / "model.safetensors")
-    by_loader(Vllm, checkpoints, Setup(("--quantization", "fp8_per_channel", "--tensor-parallel-size", "2"), 2), prepared=False)
+    by_loader(Vllm, checkpoints, Setup(("--quantization", "fp8_per_channel", "--tensor-parallel-size", "2"), 2),
+              "the workers exchange values as they quantise to fp8_per_channel")
+
+
+def separate_draft_in_sglang(work):
+    target, draft = zoo.versions("glm4-moe", work)[:2]
+    mtp = CASES["glm4-moe-mtp"].setups["sglang"]
+    setup = Setup((*mtp.arguments, "--speculative-draft-model-path", str(draft)), stand_ins=mtp.stand_ins)
+    with island(target) as (fleet, current, socket), Sglang(current, setup, {"socket": str(socket), "recompute": True}) as server:
+        wait_until_settled(fleet.islands[0], server, 0)
+        code, text = trouble(fleet.islands[0], None)
+        assert code == 0 and f"{draft} keeps its own weights" in text and '"recompute"' in text, text
 
 
 def fallback(work):
@@ -224,7 +240,8 @@ def under_load(work):
 
 
 STORIES = (opaque_experts, refused_gpu, opaque_latent_attention, held_by_a_library, quantised_while_loading, fallback,
-           fallback_in_sglang, reload_is_wrong, disk_command_tests_the_reload, control_command_alone, under_load)
+           fallback_in_sglang, reload_is_wrong, disk_command_tests_the_reload, control_command_alone, under_load,
+           separate_draft_in_sglang)
 
 
 def main():

@@ -79,6 +79,8 @@ class Notice(enum.IntEnum):
     """The engine runs, but nothing makes it follow versions. The host is unhealthy."""
     STOPPED = 3
     """The engine has stopped serving until it is restarted. The host is unhealthy."""
+    COST = 4
+    """What the engine's layouts and options cost. It is shown while the host has no trouble with an engine."""
 
 
 class Codec(enum.IntEnum):

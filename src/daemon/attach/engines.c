@@ -114,7 +114,7 @@ struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e)
 
 void gw_engines_take_notice(struct gw_engines *e, const struct gw_m_eng_notice *m)
 {
-	static const char *const names[GW_ENGINE_NOTICES] = {NULL, "fallback", "not_following", "stopped"};
+	static const char *const names[GW_ENGINE_NOTICES] = {NULL, "fallback", "not_following", "stopped", "cost"};
 	uint64_t now_ns = gw_loop_now_ns(e->loop);
 	char raw[512], text[512];
 	struct notice *n;
@@ -150,6 +150,8 @@ enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char *
 	while (kind != GW_ENGINE_NOTICE_NONE && gw_loop_now_ns(e->loop) >= e->notices[kind].until_ns)
 		kind--;
 	*text = e->notices[kind].text;
+	if (kind == GW_ENGINE_NOTICE_NONE && gw_loop_now_ns(e->loop) < e->notices[GW_ENGINE_NOTICE_COST].until_ns)
+		*text = e->notices[GW_ENGINE_NOTICE_COST].text;
 	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || !any_unanswered(e))
 		return kind;
 	*text = "an attached engine does not answer the daemon's request to stage a version or to pause for it; read the engine's log, "

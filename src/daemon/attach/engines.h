@@ -30,6 +30,7 @@ enum gw_engine_notice {
 	GW_ENGINE_NOTICE_FALLBACK,
 	GW_ENGINE_NOTICE_NOT_FOLLOWING,
 	GW_ENGINE_NOTICE_STOPPED,
+	GW_ENGINE_NOTICE_COST, /* the exception: gw_engines_notice gives its text with GW_ENGINE_NOTICE_NONE */
 	GW_ENGINE_NOTICES
 };
 /* How long an engine may fail to follow versions before the daemon says so by itself. */

@@ -208,9 +208,10 @@ static void report_served(struct gw_rollout *i)
 	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
 	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_adapters_advice(i->adapters));
-	if (!all.error[0]) /* for askers that do not know the field `notice` */
+	if (!all.error[0] && all.notice) /* for askers that do not know the field `notice` */
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
-	all.s.notice = gw_text_of(notice);
+	if (all.notice || !all.s.trouble) /* Askers would take a cost for the cause of the trouble. */
+		all.s.notice = gw_text_of(notice);
 	all.s.bytes_in_place = bytes.in_place;
 	all.s.bytes_by_loader = bytes.by_loader;
 	all.s.bytes_unverified = bytes.unverified;

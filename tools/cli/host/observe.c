@@ -120,6 +120,9 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
 				    out->trouble == GW_TROUBLE_RELOADS;
 
+	if (out->trouble == GW_TROUBLE_NONE && h->notice.n)
+		(void)snprintf(out->cause, sizeof out->cause, "%.*s", (int)h->notice.n, h->notice.p);
+
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
 	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_CRASHED)
 		return;

@@ -61,8 +61,8 @@ static void print_coverage(const struct gw_m_ctl_engine *e)
 
 	if (doc_shares(o, shares))
 		printf("%s\n", shares);
-	if (e->notice_kind)
-		printf("%s: %s\n", doc_text(o, "notice_code"), doc_text(o, "notice"));
+	if (e->notice.n)
+		printf("%s: %s\n", e->notice_kind ? doc_text(o, "notice_code") : "notice", doc_text(o, "notice"));
 	json_decref(o);
 }
 

@@ -174,13 +174,16 @@ static void say_adapters(struct sheet *s, const json_t *doc, int all)
 static void say_shares(struct sheet *s, const json_t *doc, int all)
 {
 	json_t *groups = json_object(), *v;
-	char text[DOC_SHARES_MAX];
+	char shares[DOC_SHARES_MAX], text[DOC_SHARES_MAX + 520];
 	const char *key;
 	size_t shown = 0;
 
-	for (struct walk w = {.doc = doc}; next_host(&w);)
-		if (doc_shares(w.host, text))
+	for (struct walk w = {.doc = doc}; next_host(&w);) {
+		const char *cost = json_is_object(w.trouble) ? "" : doc_text(w.host, "notice");
+
+		if (doc_shares(w.host, shares) && snprintf(text, sizeof text, "%s%s%s", shares, cost[0] ? ". " : "", cost) > 0)
 			file_under(groups, text, w.host);
+	}
 	json_object_foreach(groups, key, v) {
 		const char *first = doc_text(json_array_get(v, 0), "name");
 

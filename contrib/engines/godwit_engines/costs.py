@@ -1,0 +1,69 @@
+"""Says what the routes that were chosen take from serving, for the notice that `godwit serve`, `health` and `try` show."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from math import prod
+
+from .groups import Group
+from .hosts import Setup
+from .lineage import Reason
+from .models import Model
+
+__all__ = ["fit", "list_costs"]
+
+log = logging.getLogger("godwit")
+
+_NOTICE_BYTES = 511
+
+
+def fit(sentences: Sequence[str], end: str = "") -> str:
+    """Shortens the longest sentences until the daemon takes all of them and `end`. The engine's log gets them whole."""
+    for sentence in sentences:
+        log.info("godwit: %s.", sentence)
+    for limit in range(_NOTICE_BYTES, 0, -1):
+        text = " ".join([*(f"{s}." if len(s) <= limit else f"{s[:limit]}..." for s in sentences), end]).strip()
+        if len(text.encode(errors="replace")) <= _NOTICE_BYTES:
+            break
+    return text
+
+
+def _when_loaded(setup: Setup, model: Model, group: Group) -> str:
+    if model.can_prepare(group):
+        return "between steps, which takes time from serving"
+    if group.exchanged:
+        return "inside every pause, because the workers exchange values as they " + (
+            f"quantise to {setup.quantisation}" if setup.quantisation else "load")
+    return f"inside the pause, because {model.in_pause or 'a library holds them'}"
+
+
+def _made_into_numbers(model: Model) -> Iterator[str]:
+    """The scalars that the loader has read, in groups whose modules keep a Python number that it has set."""
+    for group in model.groups:
+        if not group.captured and any(unloaded.has_new_number() for _, unloaded in group.modules.values()):
+            yield from (name for name in group.names
+                        if model.plans[name].reason is Reason.VALUES and prod(model.plans[name].found.shape) == 1)
+
+
+def list_costs(setup: Setup, models: Sequence[Model]) -> list[str]:
+    """All workers call it together and get the same sentences, since a daemon keeps one notice for all of them."""
+    sizes, largest, total = Counter[str](), dict[str, tuple[int, str]](), 0
+    for model in models:
+        roots = model.watched.recorder.roots
+        total += sum(root.size for root in roots.values() if root.storages)
+        for group in model.groups:
+            when = _when_loaded(setup, model, group)
+            sizes[when] += sum(roots[name].size for name in group.names)
+            largest[when] = max(largest.get(when, (0, "")), *((roots[name].size, name) for name in group.names))
+    costs = {path: f"The draft model {path} keeps its own weights, which do not follow versions" for path in setup.other_models}
+    if numbers := [name for model in models for name in _made_into_numbers(model)]:
+        costs["numbers"] = (f"The engine needs a restart for a version that changes {min(numbers)}"
+                            + f" or any of {len(numbers) - 1} more scalars" * (len(numbers) > 1))
+    if setup.options.get("recompute"):
+        costs["recompute"] = 'With "recompute", running requests wait for a new KV cache after each update'
+    for when, size in sizes.items():
+        costs[when] = (f"{100 * size / max(total, size, 1):.3g} % of the weights go through the engine's loader {when} "
+                       f"(the largest is {largest[when][1]})")
+    return list({key: text for each in reversed(setup.gather(costs)) for key, text in each.items()}.values())
