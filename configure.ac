@@ -56,13 +56,15 @@ dnl CUDA: nvcc makes a fatbin that is embedded; nothing is linked, the driver is
 AC_ARG_WITH([cuda], [AS_HELP_STRING([--with-cuda=auto|yes|no], [build the CUDA device (default: auto; yes: for sm_80, sm_90 and sm_100, or fail)])],
   [], [with_cuda=auto])
 AC_ARG_VAR([NVCC], [the CUDA compiler])
-AS_IF([test "$with_cuda" != no], [AC_PATH_PROG([NVCC], [nvcc], [], [$PATH:/usr/local/cuda/bin])])
-AS_IF([test "$with_cuda" = yes && test -z "$NVCC"], [AC_MSG_ERROR([--with-cuda=yes, but nvcc was not found])])
+AC_ARG_VAR([NVRTC_PYTHON], [a Python with the packages that gpu/nvrtc.py names, which then compiles the kernels in place of nvcc])
+AS_IF([test "$with_cuda" = no || test -n "$NVRTC_PYTHON"], [NVCC=], [AC_PATH_PROG([NVCC], [nvcc], [], [$PATH:/usr/local/cuda/bin])])
+AS_IF([test "$with_cuda" = yes && test -z "$NVCC$NVRTC_PYTHON"], [AC_MSG_ERROR([--with-cuda=yes, but nvcc was not found])])
 dnl Machine code for those of these that nvcc knows, and PTX of the last one for all later.
 NVCC_TARGETS=
 NVCC_VERSION=0
 gw_archs=
-AS_IF([test "$with_cuda" != no && test -n "$NVCC"],
+gw_release=
+AS_IF([test -n "$NVCC"],
   [gw_known=`"$NVCC" --list-gpu-arch`
    for gw_arch in 80 90 100; do
      AS_CASE(["$gw_known"], [*compute_$gw_arch*],
@@ -75,12 +77,16 @@ AS_IF([test "$with_cuda" != no && test -n "$NVCC"],
    AS_IF([test -z "$NVCC_TARGETS"], [AC_MSG_ERROR([$NVCC knows none of sm_80, sm_90, sm_100; --with-cuda=no builds without])])
    NVCC_TARGETS="$NVCC_TARGETS -gencode arch=compute_$gw_last,code=compute_$gw_last"
    gw_release=`"$NVCC" --version | sed -n 's/.*release \([[0-9]]*\.[[0-9]]*\),.*/\1/p'`
-   AS_IF([test -z "$gw_release"], [AC_MSG_ERROR([$NVCC --version does not name a release of CUDA])])
-   gw_major=${gw_release%.*}
+   AS_IF([test -z "$gw_release"], [AC_MSG_ERROR([$NVCC --version does not name a release of CUDA])])],
+  [test "$with_cuda" != no && test -n "$NVRTC_PYTHON"],
+  [gw_release=`"$NVRTC_PYTHON" "$srcdir/gpu/nvrtc.py" --release` || AC_MSG_ERROR([$NVRTC_PYTHON cannot load NVRTC])])
+AS_IF([test -n "$gw_release"],
+  [gw_major=${gw_release%.*}
    NVCC_VERSION=$((gw_major * 1000 + ${gw_release@%:@*.} * 10))])
 AC_SUBST([NVCC_TARGETS])
 AC_SUBST([NVCC_VERSION])
-AM_CONDITIONAL([HAVE_NVCC], [test "$with_cuda" != no && test -n "$NVCC"])
+AM_CONDITIONAL([HAVE_KERNELS], [test -n "$gw_release"])
+AM_CONDITIONAL([HAVE_NVCC], [test -n "$NVCC"])
 
 AC_CHECK_HEADERS([linux/memfd.h])
 AC_ARG_VAR([PANDOC], [pandoc, which converts the manual pages from Markdown])
@@ -100,10 +106,10 @@ AC_OUTPUT
 AS_ECHO([])
 AS_ECHO(["  compiler: $CC ($CFLAGS)"])
 AS_ECHO(["  sanitizer: $with_sanitizer"])
-AS_IF([test "$with_cuda" != no && test -n "$NVCC"],
-  [AS_ECHO(["  CUDA: $NVCC ($gw_release); the kernels need a driver for CUDA $gw_major.0 or later"])],
+AS_IF([test -n "$gw_release"],
+  [AS_ECHO(["  CUDA: ${NVCC:-NVRTC} ($gw_release); the kernels need a driver for CUDA $gw_major.0 or later"])],
   [AS_ECHO(["  CUDA: not built"])])
 AS_IF([test "$NVCC_VERSION" -ge 13000],
-  [AS_ECHO(["        Drivers for CUDA 12 (525 to 575) cannot load them. To support those, set NVCC to an nvcc 12.8."])])
+  [AS_ECHO(["        Drivers for CUDA 12 (525 to 575) cannot load them. To support those, set NVCC to an nvcc 12.8, or NVRTC_PYTHON=python3."])])
 AS_ECHO(["  manual pages: $gw_manual"])
 AS_IF([test "$have_check" = no], [AS_ECHO(["  libcheck: missing; make check needs it"])])

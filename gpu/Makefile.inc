@@ -4,12 +4,15 @@ libgw_gpu_la_SOURCES = gpu/cuda.c gpu/cuda.h gpu/driver.c gpu/driver.h gpu/insid
 
 KERNELS = gpu/decode.cu gpu/device.h gpu/kernels.cu gpu/layout.h gpu/overwrite.cu gpu/warp.h
 
-if HAVE_NVCC
+if HAVE_KERNELS
 # The kernels travel inside the library, for the architectures that configure found and as PTX for later ones.
 libgw_gpu_la_SOURCES += gpu/image.S
 
 AM_CCASFLAGS = -DGW_NVCC_VERSION=$(NVCC_VERSION)
 
+KERNEL_INPUTS = config.status $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
+
+if HAVE_NVCC
 gpu/image.lo: gpu/kernels.fatbin gpu/driver_check.stamp
 
 gpu/driver_check.stamp: gpu/driver_check.cc gpu/driver.h config.status
@@ -17,13 +20,19 @@ gpu/driver_check.stamp: gpu/driver_check.cc gpu/driver.h config.status
 		-o $@ $(top_srcdir)/gpu/driver_check.cc
 
 # Uncompressed, because drivers before 550 cannot read all of the formats that nvcc compresses to.
-gpu/kernels.fatbin: config.status $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
+gpu/kernels.fatbin: $(KERNEL_INPUTS)
 	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin --no-compress -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
 		$(NVCC_TARGETS) -o $@ $(top_srcdir)/gpu/kernels.cu
+else
+gpu/image.lo: gpu/kernels.fatbin
+
+gpu/kernels.fatbin: $(KERNEL_INPUTS) gpu/nvrtc.py
+	$(AM_V_GEN)$(MKDIR_P) gpu && '$(NVRTC_PYTHON)' $(top_srcdir)/gpu/nvrtc.py $@
+endif
 
 CLEANFILES += gpu/driver_check.stamp gpu/kernels.fatbin
 else
 libgw_gpu_la_SOURCES += gpu/image_none.c
 endif
 
-EXTRA_DIST += $(KERNELS) gpu/README gpu/driver_check.cc gpu/emu.h
+EXTRA_DIST += $(KERNELS) gpu/README gpu/driver_check.cc gpu/emu.h gpu/nvrtc.py

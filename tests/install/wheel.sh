@@ -48,6 +48,21 @@ names_all_missing_packages() {
 	done
 }
 
+prefers_cuda_12() {
+	local release asked
+	mkdir -p "$work/cuda/bin"
+	for release in 11.8 12.4 13.0; do
+		printf '#!/bin/sh\necho "Cuda compilation tools, release %s, V0"\n' "$release" >"$work/cuda/bin/nvcc"
+		chmod +x "$work/cuda/bin/nvcc"
+		asked=$(NVCC='' GODWIT_CUDA=yes CUDA_HOME=$work/cuda PATH=$work/cuda/bin:$PATH PYTHONPATH=$top/contrib/python/backend \
+			"$python" -c 'import godwit_build; print(*godwit_build.get_requires_for_build_wheel()[2:])')
+		case $release:$asked in
+		12.4: | 1[13].?:'nvidia-cuda-nvrtc-cu12==12.8.* nvidia-nvfatbin-cu12==12.8.*') ;;
+		*) fail "with nvcc $release, the build asks for: $asked" ;;
+		esac
+	done
+}
+
 # The versions are those of Ubuntu 22.04's libcurl and zstd, and of RHEL 9's Autoconf.
 names_all_outdated_packages() {
 	mkdir "$work/old"
@@ -102,7 +117,7 @@ upgrades_the_released_parts() {
 	uses to-wheel
 }
 
-# The machine's nvcc is hidden, so the build has to take the one from PyPI.
+# The machine's nvcc is hidden, so the build has to take NVRTC from PyPI.
 installs_from_git() {
 	new_venv git
 	step git env -u NVCC PATH=/usr/bin CUDA_HOME=/nonexistent "$work/tools/bin/pip" --python "$work/git/bin/python" install \
@@ -133,6 +148,7 @@ step tools tools/bin/pip install --no-compile build 'pip>=22.3'
 
 names_all_missing_packages
 names_all_outdated_packages
+prefers_cuda_12
 [ "${1:-}" = --all ] || exit 0
 
 builds_through_the_sdist

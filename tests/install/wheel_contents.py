@@ -65,6 +65,8 @@ def kernels_are_included():
     for path in (LIBRARY, *PROGRAMS.iterdir()):
         content = path.read_bytes()
         assert fatbin_header in content and b".target sm_" in content, path
+        # PTX 8 is that of CUDA 12, whose machine code loads on driver 525.
+        assert set(re.findall(rb"\.version (\d+)\.\d+\s+\.target sm_", content)) == {b"8"}, f"the kernels in {path} need driver 580"
 
 
 def the_bundled_library_comes_second():

@@ -16,7 +16,6 @@ import sysconfig
 import tarfile
 import tempfile
 from collections.abc import Iterator
-from importlib import metadata
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parent.parent
@@ -49,9 +48,7 @@ MODULES = {
     "libzmq": "libzmq3-dev", "msgpack msgpack-c": "libmsgpack-dev", "inih": "libinih-dev", "jansson": "libjansson-dev",
     "libcurl": "libcurl4-openssl-dev",
 }
-# NVIDIA publishes no complete nvcc 12 on PyPI. Release 13.0 is the one whose kernels the most drivers can load.
-NVCC_REQUIREMENTS = [f"{name}==13.0.*" for name in
-                     ("nvidia-cuda-nvcc", "nvidia-nvvm", "nvidia-cuda-crt", "nvidia-cuda-runtime", "nvidia-cuda-cccl")]
+NVRTC_REQUIREMENTS = re.findall(r'"(nvidia-\S+==\S+)"', (TOP / "gpu/nvrtc.py").read_text())
 # The hardening of the Debian packages. The environment overrides these.
 FLAGS = {"CFLAGS": "-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2", "LDFLAGS": "-Wl,-z,relro -Wl,-z,now"}
 
@@ -162,24 +159,27 @@ def check_system_packages() -> None:
                                          "Linux with glibc 2.28 or later."]))
 
 
-def machine_nvcc() -> str | None:
-    """Returns $NVCC, or else an installed nvcc of release 12 or later."""
+def machine_nvcc(newest: int = 12) -> str | None:
+    """Returns $NVCC, or else an installed nvcc from release 12 to `newest`. Later releases need later drivers than vLLM does."""
     if os.environ.get("NVCC"):
         return os.environ["NVCC"]
     for nvcc in (shutil.which("nvcc"), os.path.join(os.environ.get("CUDA_HOME", "/usr/local/cuda"), "bin/nvcc")):
         release = re.search(r"release (\d+)\.", nvcc and output_of(nvcc, "--version") or "")
-        if release and int(release[1]) >= 12:
+        if release and 12 <= int(release[1]) <= newest:
             return nvcc
     return None
 
 
-def pypi_nvcc() -> str:
-    with contextlib.suppress(metadata.PackageNotFoundError):
-        for file in metadata.files("nvidia-cuda-nvcc") or []:
-            if file.match("bin/nvcc"):
-                return str(file.locate())
-    sys.exit("Cannot build Godwit's CUDA kernels, because nvcc was not found. Set NVCC to its path, or set GODWIT_CUDA=no to "
-             "build a wheel that cannot update weights on a GPU.")
+def kernel_compiler() -> str:
+    """Returns the argument with which configure either builds the kernels or fails."""
+    # A build without isolation may lack NVRTC. Then any nvcc has to do, and configure says which drivers that leaves out.
+    has_nvrtc = output_of(sys.executable, TOP / "gpu/nvrtc.py", "--release")
+    if nvcc := machine_nvcc(12 if has_nvrtc else sys.maxsize):
+        return f"NVCC={nvcc}"
+    if has_nvrtc:
+        return f"NVRTC_PYTHON={sys.executable}"
+    sys.exit(f"Cannot build Godwit's CUDA kernels, because no compiler was found. Run `pip install {shlex.join(NVRTC_REQUIREMENTS)}`, "
+             "set NVCC to the path of nvcc, or set GODWIT_CUDA=no to build a wheel that cannot update weights on a GPU.")
 
 
 # --- the steps of a build ---
@@ -193,9 +193,8 @@ def compile_programs(source: Path) -> Path:
     env = FLAGS | {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "MFLAGS", "MAKELEVEL")}
     cuda, advice = "--with-cuda=no", ""
     if wants_kernels():
-        # With NVCC set, configure either builds the kernels or fails.
-        cuda = f"NVCC={machine_nvcc() or pypi_nvcc()}"
-        advice = f"The build used {cuda}. If the error is nvcc's, set NVCC to another one, or GODWIT_CUDA=no to do without GPUs."
+        cuda = kernel_compiler()
+        advice = f"The build used {cuda}. If that compiler failed, set NVCC to another one, or GODWIT_CUDA=no to do without GPUs."
     cross = [] if target_machine() == platform.machine() else [f"--host={target_machine()}-linux-gnu"]
     run("autoreconf", "--install", cwd=source, env=env)
     run("../configure", "--quiet", "--disable-dependency-tracking", cuda, *cross, cwd=build, env=env)
@@ -267,7 +266,7 @@ def add_licences(tree: Path, build: Path) -> None:
 
 def get_requires_for_build_wheel(config_settings: object = None) -> list[str]:
     check_system_packages()
-    return ["auditwheel>=6.4", "patchelf>=0.17", *(NVCC_REQUIREMENTS if wants_kernels() and not machine_nvcc() else [])]
+    return ["auditwheel>=6.4", "patchelf>=0.17", *(NVRTC_REQUIREMENTS if wants_kernels() and not machine_nvcc() else [])]
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: object = None) -> str:
