@@ -24,6 +24,7 @@ enum gw_answer {
 	GW_ANSWER_ABORTED,     /* 503 RequestAborted */
 	GW_ANSWER_ADDRESS,     /* 403: the client is not in the allow-list */
 	GW_ANSWER_ENCODING,    /* 415: the body is compressed */
+	GW_ANSWER_QUARANTINED, /* 400, of a pool: the request crashes engines */
 };
 
 /* Writes a whole reply, head and JSON body, to a request. text: for people, or NULL for the table's. close: it ends the

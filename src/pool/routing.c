@@ -11,6 +11,7 @@
 #define SESSION_NS (3600 * 1000000000ull) /* and a session */
 
 enum { PLACES = 1 << 16, WAYS = 4 };
+enum { RESTART_WAITS = 10 }; /* A large engine needs minutes to start again. */
 
 /* A shorter prompt does not fill one block of a prefix cache, so there is nothing to gain from keeping its samples
  * together. A prefix is also this much longer than the one before, or a 512th of its length if that is more. */
@@ -28,22 +29,26 @@ struct gw_routing {
 	struct gw_target **targets; /* sorted by island */
 	uint32_t target_n, freed_n;
 	uint64_t serials, turns;
-	struct gw_routed_list undecided, queued, waiting;
+	struct gw_routed_list undecided, queued, waiting, held;
 	uint32_t in_flight;
 	uint64_t deadline_ns;
 	struct gw_routing_promises promised;
 	struct place places[PLACES], prefixes[PLACES];
+	struct gw_quarantine quarantine;
 };
 
 /* --- lists --- */
 
+/* Suspects go before all others, in the order of their trials. */
 static void append(struct gw_routed_list *l, struct gw_routed *q)
 {
 	q->list = l;
-	q->next = NULL;
-	q->before = l->last;
-	*(l->last ? &l->last->next : &l->first) = q;
-	l->last = q;
+	q->next = q->rank ? l->first : NULL;
+	while (q->next && q->next->rank && q->next->rank <= q->rank)
+		q->next = q->next->next;
+	q->before = q->next ? q->next->before : l->last;
+	*(q->before ? &q->before->next : &l->first) = q;
+	*(q->next ? &q->next->before : &l->last) = q;
 	l->n++;
 	l->tried_n += q->tries != 0;
 }
@@ -112,7 +117,7 @@ static int refuses(const struct gw_routing *r, const struct gw_target *t, const 
 	const int wants_newest = !q->is_light && !q->want.run_digits;
 	struct gw_admit_rules rules = t->rules;
 
-	if (t->is_ejected || !(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
+	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
@@ -161,6 +166,10 @@ static uint64_t load_of(const struct gw_routing *r, const struct gw_target *t, c
 {
 	if (!has_room(r, t, q))
 		return UINT64_MAX;
+	if (q->rank) /* Copies of a suspect share a trial, and different suspects are spread. */
+		return q->trial->site == &t->trials
+			       ? 0
+			       : ((1ull + t->trials.n[gw_suspect_level(q->trial)]) << 32) + t->outstanding;
 	if (!t->test_turn || q->is_light)
 		return 1ull + t->outstanding;
 	return r->turns < t->test_turn ? (uint64_t)UINT32_MAX + t->outstanding : 0;
@@ -235,6 +244,10 @@ void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, str
 
 	if (prompt.n < PREFIX_STEP_BYTES)
 		return;
+	if (q->affinity == GW_AFFINITY_SESSION) {
+		q->earlier_prefix = q->fingerprint;
+		return;
+	}
 	for (size_t step; (step = gw_max_u64(at / PREFIX_STEPS, PREFIX_STEP_BYTES)) < prompt.n - at; at += step) {
 		if (is_known_prefix(r, q->prefix))
 			q->earlier_prefix = q->prefix;
@@ -268,7 +281,7 @@ static void note_prefixes(struct gw_routing *r, const struct gw_routed *q, struc
 static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s,
 				int is_session)
 {
-	if (!s->own || s->own->test_turn || !load_of(r, s->idlest, q) || !has_room(r, s->own, q))
+	if (!s->own || q->rank || s->own->test_turn || !load_of(r, s->idlest, q) || !has_room(r, s->own, q))
 		return s->idlest;
 	return is_session || s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK ? s->own : s->idlest;
 }
@@ -276,6 +289,7 @@ static struct gw_target *choose(const struct gw_routing *r, const struct gw_rout
 static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
 {
 	q->target = t;
+	q->rank = 0;
 	q->tries++;
 	q->sent_ns = now_ns;
 	t->outstanding++;
@@ -294,9 +308,21 @@ static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *
 {
 	if (refusal == GW_REFUSE_NEVER)
 		return 0;
+	if (q->has_seen_crash && refusal == GW_REFUSE_DOWN && q->want.wait_ns >= r->cfg.wait_max_ns)
+		return gw_max_u64(RESTART_WAITS * r->cfg.island_wait_ns,
+				  q->want.wait_ns == GW_WANT_ANY ? 0 : r->cfg.wait_max_ns);
 	if (q->want.wait_ns != GW_WANT_ANY)
 		return gw_min_u64(q->want.wait_ns, r->cfg.wait_max_ns);
 	return refusal == GW_REFUSE_NOT_YET ? r->cfg.version_wait_ns : r->cfg.island_wait_ns;
+}
+
+static int is_doubted(const struct gw_routing *r, const struct gw_routed *q)
+{
+	for (uint32_t i = 0; q->fingerprint && !q->doubted && i < r->target_n; i++)
+		for (uint32_t k = 0; k < r->targets[i]->doubted_n; k++)
+			if (r->targets[i]->doubted[k].fingerprint == q->fingerprint)
+				return 1;
+	return q->doubted != NULL;
 }
 
 /* Returns 0 if the request has to stay. */
@@ -306,10 +332,20 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	struct place *earlier =
 		p && !p->until_ns && q->earlier_prefix ? place_in(r->prefixes, q->earlier_prefix, now_ns) : NULL;
 	const int is_session = earlier || q->affinity == GW_AFFINITY_SESSION;
+	struct gw_suspect *suspect = gw_quarantine_find(&r->quarantine, q->fingerprint, now_ns);
 	struct survey s;
 	uint64_t until_ns;
 
 	d->request = q;
+	d->kind = GW_DECIDE_CONVICTED;
+	if (suspect && suspect->state == GW_CONVICTED)
+		return 1;
+	q->trial = suspect;
+	q->rank = suspect && suspect->state != GW_PASSED ? gw_suspect_rank(suspect) : 0;
+	if (is_doubted(r, q)) {
+		append(&r->held, q);
+		return 0;
+	}
 	d->kind = GW_DECIDE_GIVE_UP;
 	survey(r, q, earlier ? serial_to_follow(earlier) : p ? p->serial : 0, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
@@ -325,6 +361,11 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		append(&r->queued, q);
 		return 0;
 	}
+	if (s.idlest && suspect && !gw_quarantine_admit(&r->quarantine, suspect, &s.idlest->trials, now_ns)) {
+		q->waits_since_ns = 0;
+		append(&r->held, q);
+		return 0;
+	}
 	if (s.idlest) {
 		d->kind = GW_DECIDE_SEND;
 		send_to(r, q, choose(r, q, &s, is_session), p, now_ns);
@@ -338,7 +379,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	if (until_ns <= gw_max_u64(now_ns, 1))
 		return 1;
 	r->deadline_ns = gw_min_u64(r->deadline_ns, until_ns);
-	append(&r->waiting, q);
+	append(suspect && suspect->state == GW_ACCUSED ? &r->held : &r->waiting, q);
 	return 0;
 }
 
@@ -408,6 +449,8 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 	unlink_request(q);
 	if (!t)
 		return;
+	if (q->trial && q->trial->site == &t->trials)
+		gw_suspect_set(q->trial, GW_UNTRIED);
 	q->target = NULL;
 	t->outstanding--;
 	r->in_flight--;
@@ -508,6 +551,23 @@ void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
 	reopen_all(r);
 }
 
+void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down)
+{
+	if (t->is_down != is_down)
+		reopen_all(r);
+	t->is_down = is_down;
+}
+
+struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r)
+{
+	return &r->quarantine;
+}
+
+void gw_routing_review(struct gw_routing *r)
+{
+	reopen(r, &r->held);
+}
+
 void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random)
 {
 	t->test_turn = r->turns + random % (2ull * r->target_n);
@@ -546,9 +606,10 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
 {
-	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n,
+	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n + r->held.n,
 					  .in_flight = r->in_flight,
-					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n,
+					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n +
+						      r->held.tried_n,
 					  .paused = r->promised.pause != GW_PAUSE_NONE};
 }
 
@@ -561,7 +622,8 @@ void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint6
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests && !t->is_ejected && (t->has_caught_up || !is_behind(r, t))) {
+		if (t->rules.takes_requests && !t->is_ejected && !t->is_down &&
+		    (t->has_caught_up || !is_behind(r, t))) {
 			one.in_service = 1;
 			one.ready |= !is_behind(r, t);
 			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;

@@ -7,13 +7,14 @@
  *     ask ─> undecided ─> sent ─ returned ─> undecided          gw_routing_end() takes a request out in any state
  *                      ─> queued   (a target accepts it but is full, or the pool is paused; no deadline)
  *                      ─> waiting  (no target accepts it; until a deadline)
+ *                      ─> held     (it may have crashed an engine; until gw_routing_review())
  *                      ─> refused
  */
 #ifndef GW_POOL_ROUTING_H
 #define GW_POOL_ROUTING_H
 
 #include "gate/admit.h"
-#include "wire/msg.h"
+#include "pool/quarantine.h"
 
 enum {
 	GW_ROUTING_AVOIDED_MAX = 8, /* targets that may turn one request away for a reason of their own */
@@ -56,12 +57,16 @@ struct gw_target {
 	uint64_t island; /* equal for the gates of one island */
 	unsigned kind;	 /* enum gw_engine_kind */
 	struct gw_admit_rules rules;
+	/* While the owner finds out whether it has crashed, copies of these requests are held. */
+	const struct gw_presence *doubted;
+	uint32_t doubted_n;
 	/* The machine's: */
 	uint64_t serial, last_used;
 	uint32_t outstanding;
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
-	int has_freed_room, is_ejected;
+	int has_freed_room, is_ejected, is_down;
+	struct gw_trials trials;
 	int has_caught_up; /* It has reached the floor since it began to take requests. */
 	struct gw_track_record record;
 };
@@ -79,6 +84,9 @@ struct gw_routed {
 	enum gw_affinity affinity;
 	uint64_t key;			 /* of the session or the group */
 	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */
+	uint64_t fingerprint;		 /* as in pool/quarantine.h; 0: none */
+	const struct gw_target *doubted; /* It is held until the owner knows whether this target has crashed. */
+	int has_seen_crash;		 /* It waits long enough for an engine to start again. */
 
 	struct gw_routed *next, *before;
 	struct gw_routed_list *list;
@@ -86,15 +94,18 @@ struct gw_routed {
 	uint64_t waits_since_ns, sent_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries;
+	struct gw_suspect *trial;			    /* its record when it was last decided about, or NULL */
+	uint64_t rank;					    /* of a suspect that waits, or else 0 */
 	uint64_t turn;					    /* of its last sending */
 	struct gw_failure failures[GW_ROUTING_AVOIDED_MAX]; /* for pool/outlier.h */
 	uint32_t failure_n;
 };
 
 enum gw_decision_kind {
-	GW_DECIDE_SEND,	   /* to request->target */
-	GW_DECIDE_REFUSE,  /* `refusal`, by the rules of `by`; `by` is NULL if no target takes requests */
-	GW_DECIDE_GIVE_UP, /* every target that accepts it has turned it away, so the last one's answer stands */
+	GW_DECIDE_SEND,	     /* to request->target */
+	GW_DECIDE_REFUSE,    /* `refusal`, by the rules of `by`; `by` is NULL if no target takes requests */
+	GW_DECIDE_GIVE_UP,   /* every target that accepts it has turned it away, so the last one's answer stands */
+	GW_DECIDE_CONVICTED, /* it crashes engines */
 };
 
 struct gw_decision {
@@ -116,6 +127,11 @@ void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct g
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t);
 /* An ejected target counts as one that takes no requests. */
 void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected);
+/* So does one whose engine has failed the owner's health check. */
+void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down);
+struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r);
+/* Decides again about the requests that are held. */
+void gw_routing_review(struct gw_routing *r);
 /* A target that fails at once is always the idlest. This makes it the last choice, even for its sessions, for a number
  * of turns that `random` decides, and then the first choice for one request. */
 void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random);
@@ -127,7 +143,8 @@ uint64_t gw_routing_turn(const struct gw_routing *r);
 struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i);
 
 /* Makes a request without a session one of the group that has the same prompt. If the prompt begins with an earlier
- * one, the request is also taken for the next turn of that session. Call it before gw_routing_ask(). */
+ * one, the request is also taken for the next turn of that session. Sessions that begin with the same request
+ * are kept together too. Call it before gw_routing_ask(). */
 void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_bytes prompt);
 void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */

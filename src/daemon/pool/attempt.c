@@ -92,6 +92,7 @@ static int take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
 		r->head.n = used;
 	}
 	err = gw_front_gather(&r->body, bytes, n, &content, &used);
+	r->parts += r->has_events && content.n && memmem(content.p, content.n, "data:", strlen("data:"));
 	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
 	return err ? err : err_of_memory;
 }
@@ -225,7 +226,7 @@ static int is_handed_over(const struct gw_pool_request *p)
 /* A gate that is leaving is not avoided. It takes no requests now, and may come back with a new engine. */
 static void route_again(struct gw_pool_request *p, int has_failed)
 {
-	const int avoid = has_failed && !gw_pool_island_of(p->routed.target)->is_leaving;
+	struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
 
 	close_stream(p);
 	gw_front_under_way(p->client, 0);
@@ -236,7 +237,8 @@ static void route_again(struct gw_pool_request *p, int has_failed)
 	}
 	free_reply(&p->reply);
 	count_held(p, 0);
-	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, avoid);
+	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, has_failed && !island->is_leaving);
+	gw_pool_note_return(p, island, has_failed);
 }
 
 static void retry(struct gw_pool_request *p, int avoid)
@@ -268,6 +270,8 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 	const int has_told_cause = p->generation ? gw_generation_error(p->generation).n != 0 : !is_lost;
 	const char *obstacle = NULL;
 
+	if (!is_lost && p->judged_turn != p->routed.turn)
+		gw_pool_note_failure(gw_pool_island_of(p->routed.target));
 	if (!is_lost)
 		gw_pool_judge_failure(p, text);
 	if (c->is_aborted && !c->begun) {
@@ -403,6 +407,17 @@ static int is_large_handover(const struct gw_pool_request *p)
 	       gw_generation_is_aborted(bytes_of(&p->reply.content));
 }
 
+static void judge(struct gw_pool_request *p)
+{
+	const enum gw_outcome outcome = gw_pool_judge_reply(p);
+
+	if (outcome == GW_OUTCOME_SUCCESS && !gw_pool_island_of(p->routed.target)->is_leaving)
+		gw_quarantine_answered(gw_routing_quarantine(gw_island_pool_of(p->client)->routing),
+				       p->routed.fingerprint);
+	else if (outcome == GW_OUTCOME_ENGINE_ERROR)
+		gw_pool_note_failure(gw_pool_island_of(p->routed.target));
+}
+
 static void on_data(void *owner, uint8_t *bytes, size_t n)
 {
 	struct gw_pool_request *p = owner;
@@ -419,7 +434,7 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		break_off(p, "the island's response is not valid HTTP/1.1", 0);
 		return;
 	}
-	gw_pool_judge_reply(p);
+	judge(p);
 	if (drop_doubtful_reply(p))
 		return;
 	if (gw_continuation_follow(p, is_handed_over(p), &verdict)) {
@@ -461,7 +476,8 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 		(void)take(p, copy.p, copy.n);
 	gw_gate_bytes_free(&copy);
 	if (avoid && p->reply.status == 502) /* The engine accepts no connection. */
-		gw_pool_judge_reply(p);
+		judge(p);
+	gw_pool_note_unseen(p);
 	gw_gate_count(&gw_island_pool_of(p->client)->retries, 1);
 	route_again(p, avoid);
 }
@@ -490,6 +506,7 @@ void gw_attempt_begin(struct gw_pool_request *p)
 	struct gw_front_client *c = p->client;
 
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
+	p->earlier_retries = p->retries;
 	gw_front_under_way(c, 1);
 	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept) || gw_continuation_send(p))
 		gw_front_gone(c);

@@ -100,14 +100,15 @@ static void act(struct gw_front *f)
 	struct gw_island_pool *pool = (struct gw_island_pool *)f;
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop);
 	struct gw_decision d;
-	uint64_t at_ns;
+	uint64_t at_ns = gw_pool_poll_crashes(pool, now_ns);
 
 	do {
 		while (gw_routing_next(pool->routing, now_ns, &d))
 			gw_pool_request_decided(&d);
 	} while (gw_calls_look(pool));
 	publish_counts(pool);
-	at_ns = gw_min_u64(gw_routing_deadline(pool->routing), pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
+	at_ns = gw_min_u64(at_ns, gw_routing_deadline(pool->routing));
+	at_ns = gw_min_u64(at_ns, pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
 	at_ns = gw_min_u64(at_ns, gw_pool_promises_save(pool, now_ns));
 	if (at_ns >= pool->timer_ns)
 		return;
@@ -165,6 +166,10 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 			       "%s has had no request for %llu s, because it stays behind the version that the pool "
 			       "has confirmed",
 			       pool->unused_island, pool->unused_ns / 1000000000ull);
+	}
+	if (!found && gw_clock_mono_ns() < pool->convicted_until_ns) {
+		found = GW_TROUBLE_REQUEST_QUARANTINED;
+		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->convicted_text);
 	}
 	pthread_mutex_unlock(&pool->lock);
 	return found;

@@ -3,7 +3,7 @@
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
  * attempt.c, then pool_update.c and continuation.c, then pool_promises.c, and last pool_call.c, pool_errand.c,
- * pool_outliers.c and pool_publish.c.
+ * pool_outliers.c and pool_publish.c. pool_crashes.c is used by attempt.c and those above it.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -13,6 +13,7 @@
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
 #include "daemon/tunnel/tunnel_set.h"
+#include "gate/control.h"
 #include "pool/engine_load.h"
 #include "pool/generation.h"
 #include "pool/outlier.h"
@@ -23,7 +24,17 @@ struct gw_pool_probe {
 	void (*done)(struct gw_pool_island *island, unsigned status); /* The status is 0 if there is no answer. */
 	struct gw_tunnel_stream *stream;			      /* or NULL */
 	struct gw_gate_bytes kept;
-	char line[16]; /* the beginning of its reply */
+	char line[16]; /* the beginning of its reply, or of the gate's refusal */
+};
+
+/* Of pool_crashes.c: an engine that may have crashed, until it answers again. */
+struct gw_pool_doubt {
+	struct gw_presence *present; /* its requests at the first sign of trouble; NULL if there is no doubt */
+	uint32_t n;
+	uint64_t turn;		 /* of the last of them */
+	uint64_t interrupted_ns; /* when the first of them failed or was handed over, or 0 */
+	int has_failed;
+	uint64_t crash; /* its number, once it is certain */
 };
 
 /* One gate of an island. */
@@ -37,6 +48,10 @@ struct gw_pool_island {
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
+	/* Of pool_crashes.c: */
+	struct gw_pool_doubt doubt;
+	struct gw_pool_probe crash_check, trial_probe;
+	uint64_t trial_probed_ns;
 	/* Of pool_outliers.c: */
 	struct gw_pool_probe probe, health_check;
 	int lacks_health_check;
@@ -49,6 +64,7 @@ struct gw_pool_reply {
 	struct gw_http_body body;
 	unsigned status; /* 0 until the head is whole */
 	int has_events;
+	uint64_t parts; /* in which its events have come */
 	char island[64];
 };
 
@@ -67,10 +83,10 @@ struct gw_pool_request {
 	struct gw_tunnel_stream *stream;
 	struct gw_gate_bytes kept; /* what the tunnel has not taken yet */
 	struct gw_pool_reply reply;
-	struct gw_pool_reply last_error; /* which stands if no other island takes the request */
-	uint64_t reply_bytes;		 /* of the budget */
-	unsigned retries;
-	uint64_t judged_turn; /* of the last attempt whose outcome pool_outliers.c has had */
+	struct gw_pool_reply last_error;   /* which stands if no other island takes the request */
+	uint64_t reply_bytes;		   /* of the budget */
+	unsigned retries, earlier_retries; /* now, and when this attempt began */
+	uint64_t judged_turn;		   /* of the last attempt whose outcome pool_outliers.c has had */
 
 	/* Of continuation.c: */
 	enum gw_generation_route generation_route;
@@ -128,7 +144,7 @@ struct gw_island_pool {
 	struct gw_pool_saver saver;
 	struct gw_generation_budget kept_tokens;
 	struct gw_timer timer;
-	uint64_t timer_ns;
+	uint64_t timer_ns, poll_ns;
 	struct gw_pool_request *calls; /* that wait */
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
@@ -153,6 +169,8 @@ struct gw_island_pool {
 	 */
 	char unused_island[GW_ISLAND_POOL_TEXT_BYTES / 2];
 	uint64_t unused_ns, unused_until_ns;
+	char convicted_text[GW_ISLAND_POOL_TEXT_BYTES]; /* And these, about the last request that was convicted. */
+	uint64_t convicted_until_ns;
 
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
@@ -168,6 +186,11 @@ static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_cli
 static inline struct gw_pool_request *gw_pool_request_of(const struct gw_front_client *c)
 {
 	return ((const struct gw_pool_client *)c)->request;
+}
+
+static inline struct gw_pool_request *gw_pool_request_at(struct gw_routed *q)
+{
+	return (struct gw_pool_request *)((char *)q - offsetof(struct gw_pool_request, routed));
 }
 
 static inline struct gw_pool_island *gw_pool_island_of(struct gw_target *t)
@@ -217,9 +240,30 @@ const char *gw_continuation_interrupt(struct gw_pool_request *p);
 int gw_continuation_restart(struct gw_pool_request *p);
 void gw_continuation_free(struct gw_pool_request *p);
 
+/* pool_crashes.c */
+/* The island's engine may have crashed. */
+void gw_pool_doubt(struct gw_pool_island *l);
+void gw_pool_check_engine(struct gw_pool_island *l);
+/* It works, or else its tunnel has ended. */
+void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost);
+/* It has failed a request in a way that a crash would. */
+void gw_pool_note_failure(struct gw_pool_island *l);
+void gw_pool_note_crash(struct gw_pool_island *l);
+/* The request has not reached its engine. */
+void gw_pool_note_unseen(const struct gw_pool_request *p);
+/* The request has gone back to the routing. */
+void gw_pool_note_return(struct gw_pool_request *p, struct gw_pool_island *l, int has_failed);
+/* To be called every second, and at the time that it returns. */
+uint64_t gw_pool_poll_crashes(struct gw_island_pool *pool, uint64_t now_ns);
+void gw_pool_refuse_convicted(struct gw_pool_request *p);
+
 /* pool_outliers.c: only the first outcome of an attempt counts */
+enum gw_outcome { GW_OUTCOME_OTHER, GW_OUTCOME_SUCCESS, GW_OUTCOME_ENGINE_ERROR };
 /* More of p->reply has come. */
-void gw_pool_judge_reply(struct gw_pool_request *p);
+enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p);
+void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
+			const struct gw_engine_control_ask *ask,
+			void (*done)(struct gw_pool_island *island, unsigned status));
 /* The island has broken the reply off, although its tunnel stands. */
 void gw_pool_judge_failure(struct gw_pool_request *p, const char *text);
 /* To be called once a second. Returns 1 if the island's requests hang. */

@@ -57,6 +57,10 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	memcpy(r.run, s->run, sizeof r.run);
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
+	if (r.takes_requests && !l->target.rules.takes_requests)
+		gw_pool_end_doubt(l, 0);
+	else if (!r.takes_requests && l->target.rules.takes_requests)
+		gw_pool_doubt(l);
 	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
 	gw_routing_update(pool->routing, &l->target, &r);
 	take_load(l, s->load);
@@ -110,10 +114,14 @@ static void on_tick(void *ctx, unsigned silent_s)
 
 	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
 						       .u.pool_hello.policy = {pool->policy, strlen(pool->policy)}});
-	if (l->is_target && gw_pool_judge_silence(pool, l))
+	if (l->is_target && gw_pool_judge_silence(pool, l)) {
+		gw_pool_note_crash(l); /* A request may hang every engine that it is sent to. */
 		while (l->target.sent.first)
-			gw_attempt_abandon((struct gw_pool_request *)((char *)l->target.sent.first -
-								      offsetof(struct gw_pool_request, routed)));
+			gw_attempt_abandon(gw_pool_request_at(l->target.sent.first));
+		gw_pool_end_doubt(l, 0);
+	}
+	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
+		gw_pool_check_engine(l);
 	judge_use(pool, l);
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
@@ -126,6 +134,7 @@ static void on_lost(void *ctx)
 {
 	struct gw_pool_island *l = ctx;
 
+	gw_pool_end_doubt(l, 1);
 	if (l->is_target)
 		gw_routing_remove(pool_at(l)->routing, &l->target);
 	pool_at(l)->islands_changed = 1;

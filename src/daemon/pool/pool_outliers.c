@@ -46,7 +46,7 @@ static struct gw_bytes error_event(struct gw_bytes events)
 	return (struct gw_bytes){at, (size_t)(end - at)};
 }
 
-static void judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
+static enum gw_outcome judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
 {
 	const struct gw_bytes error = gw_pick(body, "error"), message = gw_pick(error, "message");
 	const struct gw_bytes shown = message.n ? message : body;
@@ -56,13 +56,15 @@ static void judge_error(struct gw_pool_request *p, unsigned status, struct gw_by
 	(void)snprintf(text, sizeof text, "status %u: %.*s", status, (int)gw_min_u64(shown.n, sizeof text - 32),
 		       shown.n ? (const char *)shown.p : "");
 	if (status == 409 || status == 429 || !strcmp(type, "WeightVersionEnded") || !strcmp(type, "RequestAborted") ||
-	    !strcmp(type, "EngineUnavailable"))
+	    !strcmp(type, "EngineUnavailable")) {
 		(void)is_evidence(p);
-	else
-		gw_pool_judge_failure(p, text);
+		return GW_OUTCOME_OTHER;
+	}
+	gw_pool_judge_failure(p, text);
+	return status / 100 == 4 ? GW_OUTCOME_OTHER : GW_OUTCOME_ENGINE_ERROR;
 }
 
-void gw_pool_judge_reply(struct gw_pool_request *p)
+enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 	const struct gw_pool_reply *r = &p->reply;
@@ -70,11 +72,14 @@ void gw_pool_judge_reply(struct gw_pool_request *p)
 	const struct gw_bytes event = r->has_events ? error_event(content) : (struct gw_bytes){0};
 
 	if (event.n || (r->status >= 400 && r->body.done))
-		judge_error(p, r->status, event.n ? event : content);
-	else if (r->body.done && is_evidence(p))
+		return judge_error(p, r->status, event.n ? event : content);
+	if (r->body.done && is_evidence(p)) {
 		gw_outliers_succeeded(&pool->outliers, &p->routed, now_of(pool));
-	else if (content.n && r->status < 400 && !p->routed.is_light)
+		return GW_OUTCOME_SUCCESS;
+	}
+	if (content.n && r->status < 400 && !p->routed.is_light)
 		gw_outliers_progress(&pool->outliers, p->routed.target, now_of(pool));
+	return GW_OUTCOME_OTHER;
 }
 
 /* --- probes --- */
@@ -93,16 +98,17 @@ static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes 
 	struct gw_pool_probe *probe = owner;
 	const char *status = how == GW_STREAM_CLOSED ? strchr(probe->line, ' ') : NULL;
 
-	(void)refusal;
+	if (refusal.n)
+		(void)snprintf(probe->line, sizeof probe->line, "%.*s", (int)refusal.n, (const char *)refusal.p);
 	probe->stream = NULL;
 	gw_gate_bytes_free(&probe->kept);
 	probe->done(probe->island, status ? (unsigned)strtoul(status, NULL, 10) : 0);
 }
 
 /* It replaces the one that is under way. */
-static void send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
-		       const struct gw_engine_control_ask *ask,
-		       void (*done)(struct gw_pool_island *island, unsigned status))
+void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
+			const struct gw_engine_control_ask *ask,
+			void (*done)(struct gw_pool_island *island, unsigned status))
 {
 	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
 	char request[256];
@@ -148,11 +154,11 @@ int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *is
 	action = gw_outliers_tick(&pool->outliers, t, now_of(pool));
 	if (action == GW_OUTLIER_PROBE) {
 		gw_engine_control_token_ask(t->kind, &ask);
-		send_probe(island, &island->probe, &ask, on_probed);
+		gw_pool_send_probe(island, &island->probe, &ask, on_probed);
 	}
 	if (gw_outliers_doubts(t) && !island->load.is_known && !island->health_check.stream &&
 	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
-		send_probe(island, &island->health_check, &health_check, on_health_checked);
+		gw_pool_send_probe(island, &island->health_check, &health_check, on_health_checked);
 	return action == GW_OUTLIER_HANGS;
 }
 

@@ -6,11 +6,6 @@
 #include "base/map.h"
 #include "daemon/pool/pool_inside.h"
 
-static struct gw_pool_request *request_of(struct gw_routed *q)
-{
-	return (struct gw_pool_request *)((char *)q - offsetof(struct gw_pool_request, routed));
-}
-
 /* --- refusing --- */
 
 static void write_refusal(struct gw_front_client *c, const struct gw_decision *d, unsigned deny)
@@ -172,9 +167,9 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 		return err;
 	gw_front_abort_note(c);
 	q->is_streamed = s->stream;
-	if (!q->affinity)
-		gw_routing_note_prompt(gw_island_pool_of(c)->routing, q,
-				       (struct gw_bytes){c->held.p + s->prompt.from, s->prompt.to - s->prompt.from});
+	q->fingerprint = gw_quarantine_fingerprint((struct gw_bytes){c->held.p, c->held.n});
+	gw_routing_note_prompt(gw_island_pool_of(c)->routing, q,
+			       (struct gw_bytes){c->held.p + s->prompt.from, s->prompt.to - s->prompt.from});
 	return 0;
 }
 
@@ -229,12 +224,14 @@ void gw_pool_request_ask(struct gw_front_client *c)
 
 void gw_pool_request_decided(const struct gw_decision *d)
 {
-	struct gw_pool_request *p = request_of(d->request);
+	struct gw_pool_request *p = gw_pool_request_at(d->request);
 
 	if (d->kind == GW_DECIDE_SEND) {
 		gw_attempt_begin(p);
 	} else if (d->kind == GW_DECIDE_REFUSE && gw_continuation_restart(p)) {
 		gw_routing_ask(gw_island_pool_of(p->client)->routing, &p->routed);
+	} else if (d->kind == GW_DECIDE_CONVICTED) {
+		gw_pool_refuse_convicted(p);
 	} else if (d->kind == GW_DECIDE_GIVE_UP) {
 		gw_attempt_give_up(p);
 	} else if (p->client->begun) {

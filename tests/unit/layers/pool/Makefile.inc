@@ -9,6 +9,11 @@ tests_unit_outlier_SOURCES = tests/unit/layers/pool/outlier.c tests/unit/support
 tests_unit_outlier_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_outlier_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/quarantine
+tests_unit_quarantine_SOURCES = tests/unit/layers/pool/quarantine.c tests/unit/support/unit.h
+tests_unit_quarantine_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_quarantine_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/generation
 tests_unit_generation_SOURCES = tests/unit/layers/pool/generation.c tests/unit/support/unit.h
 tests_unit_generation_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)

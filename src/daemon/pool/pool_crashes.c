@@ -1,0 +1,238 @@
+/*
+ * Carries out pool/quarantine.h: finds out whether an engine has crashed, probes trials, and reports convictions.
+ *
+ * A failed request does not show a crash. When vLLM's core dies, its server sends the same status 500 or error event as
+ * for a harmless error. When SGLang's scheduler dies, its server is silent for up to 65 s, and `godwit serve` may hand
+ * its requests over meanwhile. The pool therefore doubts such an engine until it has answered /health.
+ */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "daemon/pool/pool_inside.h"
+
+#define POLL_NS 100000000ull
+#define ANSWER_NS 5000000000ull	  /* how long interrupted requests wait for the answer to /health */
+#define HOST_END_NS 1000000000ull /* A host that is killed may lose its engine this long before its daemon. */
+
+/* A stream that has come in more parts is past its prompt, and past the tokens that an earlier crash has lost. */
+enum { FIRST_PARTS = 4 };
+
+static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
+{
+	return l->link.set->cfg.hooks.thread;
+}
+
+static uint64_t now_at(const struct gw_pool_island *l)
+{
+	return gw_loop_now_ns(pool_at(l)->front.loop);
+}
+
+/* --- whether an engine has crashed --- */
+
+static void set_down(struct gw_pool_island *l, int is_down)
+{
+	gw_routing_set_down(pool_at(l)->routing, &l->target, is_down);
+	pool_at(l)->islands_changed = 1;
+}
+
+/* A crash costs a request no retry, and it may return to the island's next engine. */
+static void release(struct gw_pool_request *p, const struct gw_pool_island *l)
+{
+	p->routed.doubted = NULL;
+	if (!l->doubt.crash)
+		return;
+	p->retries = p->earlier_retries;
+	p->routed.avoided_n -= p->routed.avoided_n && p->routed.avoided[p->routed.avoided_n - 1] == l->target.serial;
+	p->routed.has_seen_crash = 1;
+}
+
+static void release_all(struct gw_pool_island *l)
+{
+	for (struct gw_front_client *c = pool_at(l)->front.clients; c; c = c->next)
+		if (gw_pool_request_of(c) && gw_pool_request_of(c)->routed.doubted == &l->target)
+			release(gw_pool_request_of(c), l);
+	l->target.doubted_n = 0;
+	gw_routing_review(pool_at(l)->routing);
+}
+
+void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost)
+{
+	if (!l->doubt.present)
+		return;
+	if (is_lost && l->doubt.crash && now_at(l) - l->doubt.interrupted_ns < HOST_END_NS)
+		gw_quarantine_acquit(gw_routing_quarantine(pool_at(l)->routing), l->doubt.crash);
+	release_all(l);
+	set_down(l, 0);
+	free(l->doubt.present);
+	l->doubt = (struct gw_pool_doubt){0};
+}
+
+void gw_pool_note_crash(struct gw_pool_island *l)
+{
+	gw_pool_doubt(l);
+	if (l->doubt.crash || !l->doubt.present)
+		return;
+	l->doubt.crash = gw_quarantine_crashed(gw_routing_quarantine(pool_at(l)->routing), l->doubt.present, l->doubt.n,
+					       now_at(l));
+	release_all(l);
+}
+
+/* A drained gate refuses the question with 503, which means a crash only if a request had failed before. */
+static void on_health(struct gw_pool_island *l, unsigned status)
+{
+	const char *line = l->crash_check.line;
+
+	if (!l->doubt.present || !line[0])
+		return;
+	/* vLLM's server also answers while its core hangs, so a gate that is not ready knows better. */
+	if (status && status < 500 && !l->target.rules.takes_requests)
+		return;
+	if (!strstr(line, " 5") || (!status && strstr(line, " 503") && !l->doubt.has_failed && !l->target.is_down))
+		gw_pool_end_doubt(l, 0);
+	else
+		set_down(l, 1);
+	if (l->target.is_down && l->doubt.interrupted_ns)
+		gw_pool_note_crash(l);
+}
+
+void gw_pool_check_engine(struct gw_pool_island *l)
+{
+	gw_pool_send_probe(l, &l->crash_check, &(struct gw_engine_control_ask){"GET", "/health", ""}, on_health);
+}
+
+void gw_pool_doubt(struct gw_pool_island *l)
+{
+	struct gw_pool_doubt *d = &l->doubt;
+
+	if (d->present || l->is_leaving || !l->target.outstanding)
+		return;
+	d->turn = l->target.last_used;
+	d->present = calloc(l->target.outstanding, sizeof *d->present);
+	for (struct gw_routed *q = l->target.sent.first; q && d->present; q = q->next)
+		d->present[d->n++] =
+			(struct gw_presence){q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
+					     gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
+	gw_pool_check_engine(l);
+}
+
+static void note_interruption(struct gw_pool_island *l)
+{
+	if (l->doubt.present && !l->doubt.interrupted_ns && !l->doubt.crash) {
+		l->doubt.interrupted_ns = now_at(l);
+		l->target.doubted = l->doubt.present;
+		l->target.doubted_n = l->doubt.n;
+	}
+	if (l->target.is_down)
+		gw_pool_note_crash(l);
+}
+
+void gw_pool_note_failure(struct gw_pool_island *l)
+{
+	gw_pool_doubt(l);
+	l->doubt.has_failed |= l->doubt.present && !l->is_leaving;
+	note_interruption(l);
+}
+
+void gw_pool_note_unseen(const struct gw_pool_request *p)
+{
+	struct gw_pool_doubt *d = &gw_pool_island_of(p->routed.target)->doubt;
+
+	for (uint32_t i = d->n; p->routed.turn <= d->turn && i--;)
+		if (d->present[i].fingerprint == p->routed.fingerprint) {
+			d->present[i].fingerprint = 0;
+			return;
+		}
+}
+
+void gw_pool_note_return(struct gw_pool_request *p, struct gw_pool_island *l, int has_failed)
+{
+	if (l->is_leaving)
+		note_interruption(l);
+	if (l->doubt.crash)
+		release(p, l);
+	else if (l->doubt.interrupted_ns && (has_failed || l->is_leaving))
+		p->routed.doubted = &l->target;
+}
+
+/* --- trials and verdicts --- */
+
+static struct gw_suspect *trial_due(struct gw_pool_island *l, uint64_t by_ns)
+{
+	for (const struct gw_routed *q = l->target.sent.first; q && !l->doubt.present; q = q->next)
+		if (q->trial && q->trial->site == &l->target.trials && q->trial->due_ns <= by_ns)
+			return q->trial;
+	return NULL;
+}
+
+static void on_trial_probed(struct gw_pool_island *l, unsigned status)
+{
+	for (struct gw_suspect *s; status && status < 500 && (s = trial_due(l, l->trial_probed_ns));)
+		gw_suspect_set(s, GW_PASSED);
+}
+
+static void poll_island(struct gw_pool_island *l, uint64_t now_ns)
+{
+	struct gw_engine_control_ask ask;
+
+	if (l->doubt.interrupted_ns && !l->doubt.crash && now_ns - l->doubt.interrupted_ns > ANSWER_NS) {
+		if (l->target.rules.takes_requests)
+			gw_pool_end_doubt(l, 0);
+		else
+			gw_pool_note_crash(l);
+	}
+	if (l->trial_probe.stream || !l->target.rules.takes_requests || !trial_due(l, now_ns))
+		return;
+	l->trial_probed_ns = now_ns;
+	gw_engine_control_token_ask(l->target.kind, &ask);
+	gw_pool_send_probe(l, &l->trial_probe, &ask, on_trial_probed);
+}
+
+static void report(struct gw_island_pool *pool, const struct gw_suspect *s)
+{
+	const char *id = "";
+	char name[17];
+
+	for (struct gw_front_client *c = pool->front.clients; c; c = c->next)
+		if (gw_pool_request_of(c) && gw_pool_request_of(c)->routed.fingerprint == s->last.fingerprint)
+			id = c->request_id;
+	(void)snprintf(name, sizeof name, "%016" PRIx64, s->last.fingerprint);
+	GW_LOG(request_quarantined, "fingerprint", name, "crashes", GW_LOG_U64(s->strikes), NULL);
+	pthread_mutex_lock(&pool->lock);
+	(void)snprintf(pool->convicted_text, sizeof pool->convicted_text,
+		       "the request with the fingerprint %s%s%.100s has crashed %u engines", name,
+		       id[0] ? " and the id " : "", id, s->strikes);
+	pool->convicted_until_ns = s->crashed_ns + GW_QUARANTINE_NS;
+	pthread_mutex_unlock(&pool->lock);
+}
+
+uint64_t gw_pool_poll_crashes(struct gw_island_pool *pool, uint64_t now_ns)
+{
+	struct gw_quarantine *q = gw_routing_quarantine(pool->routing);
+	const int has_suspects = q->crashes && now_ns < q->crashed_ns + GW_QUARANTINE_NS;
+	const struct gw_suspect *s;
+	struct gw_target *t;
+
+	if (now_ns >= pool->poll_ns) {
+		pool->poll_ns = now_ns + POLL_NS;
+		for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++)
+			poll_island(gw_pool_island_of(t), now_ns);
+		while (has_suspects && (s = gw_quarantine_convict(q, pool->ready_islands != 0, now_ns)))
+			report(pool, s);
+		gw_routing_review(pool->routing);
+	}
+	return has_suspects ? pool->poll_ns : UINT64_MAX;
+}
+
+void gw_pool_refuse_convicted(struct gw_pool_request *p)
+{
+	char text[192];
+
+	(void)snprintf(text, sizeof text,
+		       "this request (fingerprint %016" PRIx64 ") crashes engines, so the pool refuses it for an hour; "
+		       "drop it, or change its prompt or parameters",
+		       p->routed.fingerprint);
+	(p->client->begun ? gw_front_break : gw_front_fail)(p->client, GW_ANSWER_QUARANTINED, text);
+}

@@ -1,0 +1,226 @@
+#include "pool/quarantine.h"
+
+#include "base/map.h"
+#include "base/num.h"
+#include "pool/json_text.h"
+
+#define SECOND_NS UINT64_C(1000000000)
+#define JITTER_NS (SECOND_NS / 4)
+#define SETTLE_NS (SECOND_NS / 2) /* Engines that die of one cause have done so by then. */
+#define YOUNG_NS (3 * SECOND_NS)  /* A short trial can repeat a run of this length. */
+#define WAIT_NS (6 * SECOND_NS)	  /* the longest wait for a short trial */
+
+enum { WAYS = 8, LONG_TRIAL_STRIKES = 3, BATCHES = 4 };
+
+uint64_t gw_quarantine_fingerprint(struct gw_bytes body)
+{
+	static const char *const ignored[] = {"rid",	       "request_id",  "seed",	    "sampling_seed",
+					      "user",	       "metadata",    "session_id", "cache_salt",
+					      "extra_key",     "routing_key", "stream",	    "stream_options",
+					      "weight_version"};
+	struct gw_skim r = {.p = body.p, .n = body.n};
+	struct gw_bytes name = {0}, value, sampling = {0};
+	uint64_t sum = 0;
+
+	for (int level = 0; level < 2 && r.n; level++) {
+		while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
+			int counts = !gw_bytes_are(name, "sampling_params") || value.p[0] != '{';
+
+			sampling = counts ? sampling : value;
+			for (size_t i = 0; i < sizeof ignored / sizeof ignored[0]; i++)
+				counts &= !gw_bytes_are(name, ignored[i]);
+			sum += counts ? gw_siphash13(gw_siphash13(0, 0, name.p, name.n), 0, value.p, value.n) : 0;
+		}
+		r = (struct gw_skim){.p = sampling.p, .n = sampling.n};
+		name = (struct gw_bytes){0};
+	}
+	return sum ? sum : 1;
+}
+
+static void forget_suspect(struct gw_suspect *s)
+{
+	gw_suspect_set(s, GW_UNTRIED);
+	*s = (struct gw_suspect){0};
+}
+
+/* Returns the request's record, or else the oldest one of its set. */
+static struct gw_suspect *slot_of(struct gw_quarantine *q, uint64_t fingerprint)
+{
+	struct gw_suspect *set = &q->suspects[fingerprint % (GW_SUSPECTS / WAYS) * WAYS], *oldest = set;
+
+	for (struct gw_suspect *s = set; s < set + WAYS; s++) {
+		if (s->last.fingerprint == fingerprint)
+			return s;
+		oldest = s->crash < oldest->crash ? s : oldest;
+	}
+	return oldest;
+}
+
+struct gw_suspect *gw_quarantine_find(struct gw_quarantine *q, uint64_t fingerprint, uint64_t now_ns)
+{
+	struct gw_suspect *s = slot_of(q, fingerprint);
+
+	if (s->crash && now_ns > s->crashed_ns + GW_QUARANTINE_NS)
+		forget_suspect(s);
+	return fingerprint && s->last.fingerprint == fingerprint ? s : NULL;
+}
+
+uint32_t gw_suspect_level(const struct gw_suspect *s)
+{
+	return s->strikes < LONG_TRIAL_STRIKES ? 1 : s->strikes;
+}
+
+void gw_suspect_set(struct gw_suspect *s, enum gw_suspect_state state)
+{
+	if (s->site)
+		s->site->n[gw_suspect_level(s)]--;
+	s->site = NULL;
+	s->due_ns = 0;
+	s->state = state;
+}
+
+void gw_quarantine_answered(struct gw_quarantine *q, uint64_t fingerprint)
+{
+	struct gw_suspect *s = slot_of(q, fingerprint);
+
+	q->answered[fingerprint % GW_SUSPECTS] = fingerprint;
+	if (s->last.fingerprint == fingerprint && s->state != GW_CONVICTED)
+		forget_suspect(s);
+}
+
+/* --- trials --- */
+
+/* Most requests that crash an engine do so when it first computes them. */
+uint64_t gw_suspect_rank(const struct gw_suspect *s)
+{
+	return 1 + s->last.ran_ns + (s->last.was_decoding ? GW_QUARANTINE_NS : 0);
+}
+
+static uint64_t repeats_within_ns(const struct gw_suspect *s)
+{
+	return s->last.ran_ns * 3 / 2 + JITTER_NS;
+}
+
+int gw_quarantine_admit(const struct gw_quarantine *q, struct gw_suspect *s, struct gw_trials *site, uint64_t now_ns)
+{
+	const int is_long = s->strikes >= LONG_TRIAL_STRIKES;
+
+	if (s->state != GW_UNTRIED)
+		return s->state == GW_PASSED || s->site == site;
+	if (s->due_ns < q->crashed_ns + WAIT_NS)
+		s->due_ns = now_ns + WAIT_NS;
+	if (now_ns < q->crashed_ns + SETTLE_NS ||
+	    (site->n[gw_suspect_level(s)] >= s->batch && (is_long || now_ns < s->due_ns)))
+		return 0;
+	s->state = GW_ON_TRIAL;
+	s->site = site;
+	site->n[gw_suspect_level(s)]++;
+	s->due_ns = s->last.ran_ns <= YOUNG_NS ? now_ns + repeats_within_ns(s)
+		    : is_long		       ? UINT64_MAX
+					       : now_ns + JITTER_NS;
+	return 1;
+}
+
+/* --- crashes --- */
+
+static int has_run_as_long(const struct gw_suspect *s, const struct gw_presence *p)
+{
+	return p->ran_ns + JITTER_NS >= s->last.ran_ns / 2 && p->ran_ns <= repeats_within_ns(s);
+}
+
+/* How well a suspect explains a crash. A short trial says nothing about a crash late in a generation. */
+static uint32_t weight_of(const struct gw_suspect *s, const struct gw_presence *p)
+{
+	if (!s || ((s->state == GW_PASSED || !p->was_suspect) && !has_run_as_long(s, p)))
+		return 0;
+	if (s->state >= GW_ACCUSED)
+		return UINT32_MAX;
+	return s->last.ran_ns > YOUNG_NS && has_run_as_long(s, p) ? s->strikes : gw_suspect_level(s);
+}
+
+/* Two crashes are evidence only if the request got no further in the second one, and has not been answered before. */
+static int is_repeated(const struct gw_quarantine *q, const struct gw_suspect *s, const struct gw_presence *p)
+{
+	if (s->strikes + (uint32_t)has_run_as_long(s, p) >= LONG_TRIAL_STRIKES)
+		return 1;
+	return s->state != GW_PASSED && p->was_suspect && q->answered[p->fingerprint % GW_SUSPECTS] != p->fingerprint &&
+	       (p->is_streamed ? !p->was_decoding : p->ran_ns + JITTER_NS >= s->last.ran_ns / 2);
+}
+
+uint64_t gw_quarantine_crashed(struct gw_quarantine *q, const struct gw_presence *present, size_t n, uint64_t now_ns)
+{
+	const uint64_t crash = ++q->crashes;
+	uint32_t most = 0, candidates = 0;
+	const struct gw_suspect *first = NULL;
+
+	q->crashed_ns = now_ns;
+	for (const struct gw_presence *p = present; p < present + n; p++) {
+		const struct gw_suspect *s = gw_quarantine_find(q, p->fingerprint, now_ns);
+
+		if (weight_of(s, p) > most) {
+			most = weight_of(s, p);
+			first = s;
+			candidates = 1;
+		}
+		candidates += s != first && weight_of(s, p) == most;
+	}
+	for (const struct gw_presence *p = present; p < present + n; p++) {
+		struct gw_suspect *s = slot_of(q, p->fingerprint);
+		int is_candidate, is_accused;
+
+		if (!p->fingerprint)
+			continue;
+		if (s->last.fingerprint != p->fingerprint)
+			forget_suspect(s);
+		if (s->crash == crash || s->state >= GW_ACCUSED)
+			continue;
+		is_candidate = !s->strikes || weight_of(s, p) == most;
+		is_accused = s == first && s->strikes && candidates == 1 && is_repeated(q, s, p);
+		if (s->strikes && is_candidate && is_repeated(q, s, p))
+			gw_quarantine_acquit(q, s->crash);
+		gw_suspect_set(s, is_accused ? GW_ACCUSED : GW_UNTRIED);
+		s->strikes += is_candidate && s->strikes < GW_STRIKES_MAX;
+		if (is_candidate)
+			s->batch = s->strikes < LONG_TRIAL_STRIKES ? 1 : (uint32_t)gw_div_up(candidates, BATCHES);
+		s->first_crash = s->crash ? s->first_crash : crash;
+		s->crash = crash;
+		s->crashed_ns = now_ns;
+		s->last = *p;
+	}
+	return crash;
+}
+
+void gw_quarantine_acquit(struct gw_quarantine *q, uint64_t crash)
+{
+	for (struct gw_suspect *s = q->suspects; s < q->suspects + GW_SUSPECTS; s++)
+		if (s->crash == crash && s->state >= GW_ACCUSED) {
+			gw_suspect_set(s, GW_UNTRIED);
+			s->strikes--;
+		}
+}
+
+const struct gw_suspect *gw_quarantine_convict(struct gw_quarantine *q, int can_try, uint64_t now_ns)
+{
+	struct gw_suspect *const end = q->suspects + GW_SUSPECTS;
+
+	for (struct gw_suspect *s = q->suspects; s < end; s++) {
+		int awaits_trials = 0;
+
+		if (s->state != GW_ACCUSED || now_ns < s->crashed_ns + 2 * SETTLE_NS)
+			continue;
+		/* Suspects whose clients have left are never tried. */
+		if (!s->due_ns || !can_try)
+			s->due_ns = now_ns + 2 * WAIT_NS;
+		for (const struct gw_suspect *other = q->suspects; other < end; other++)
+			awaits_trials |= other->crash == s->crash && other->state < GW_PASSED;
+		if (awaits_trials && now_ns < s->due_ns)
+			continue;
+		s->state = GW_CONVICTED;
+		for (struct gw_suspect *other = q->suspects; other < end; other++)
+			if (other->crash >= s->first_crash && other->crash <= s->crash && other->state < GW_ACCUSED &&
+			    (other->state == GW_PASSED || other->strikes >= LONG_TRIAL_STRIKES))
+				forget_suspect(other);
+		return s;
+	}
+	return NULL;
+}

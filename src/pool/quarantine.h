@@ -1,0 +1,74 @@
+/*
+ * Finds the requests that crash engines (proto/POOL.md, "Requests that crash engines"). A request is known by its
+ * fingerprint, so that its copies and its client's retries share one record. The module reads no clock and does no I/O.
+ *
+ *     present at a crash ─> untried ─> on trial ─> passed ─ a whole reply ─> forgotten
+ *                                               ─ the only one to explain another crash ─> accused ─> convicted
+ *
+ * Ordinary requests never wait for a trial, so one of them may have caused the crash during it. That is why an accused
+ * request is convicted only when the others of that crash have had their own trials.
+ */
+#ifndef GW_POOL_QUARANTINE_H
+#define GW_POOL_QUARANTINE_H
+
+#include "wire/msg.h"
+
+#define GW_QUARANTINE_NS (3600 * 1000000000ull) /* how long a record is kept after its last crash */
+
+enum { GW_SUSPECTS = 8192, GW_STRIKES_MAX = 15 };
+
+/* A request that an engine held when it crashed. */
+struct gw_presence {
+	uint64_t fingerprint; /* 0: none */
+	uint64_t ran_ns;
+	int is_streamed, was_decoding;
+	int was_suspect; /* when it was sent */
+};
+
+/* An engine's trials, counted by their suspects' levels. */
+struct gw_trials {
+	uint32_t n[GW_STRIKES_MAX + 1];
+};
+
+enum gw_suspect_state { GW_UNTRIED, GW_ON_TRIAL, GW_PASSED, GW_ACCUSED, GW_CONVICTED };
+
+struct gw_suspect {
+	struct gw_presence last;
+	enum gw_suspect_state state;
+	uint32_t strikes, batch;     /* how many crashes count against it, and how many suspects may share its trial */
+	uint64_t first_crash, crash; /* the numbers of the first and the last one */
+	uint64_t crashed_ns;
+	uint64_t due_ns;	/* when its wait for a trial, the trial, or its wait for a verdict may end */
+	struct gw_trials *site; /* while it is on trial */
+};
+
+/* The owner zeroes it. */
+struct gw_quarantine {
+	uint64_t crashes, crashed_ns;
+	struct gw_suspect suspects[GW_SUSPECTS];
+	uint64_t answered[GW_SUSPECTS]; /* recent fingerprints */
+};
+
+/* A digest of a JSON body without its ids and seeds. It is never 0. */
+uint64_t gw_quarantine_fingerprint(struct gw_bytes body);
+/* Returns NULL if the request is not under suspicion. */
+struct gw_suspect *gw_quarantine_find(struct gw_quarantine *q, uint64_t fingerprint, uint64_t now_ns);
+/* An engine has given the request a whole reply. */
+void gw_quarantine_answered(struct gw_quarantine *q, uint64_t fingerprint);
+/* Returns the crash's number. */
+uint64_t gw_quarantine_crashed(struct gw_quarantine *q, const struct gw_presence *present, size_t n, uint64_t now_ns);
+/* The crash has turned out to have another cause than the request that it was blamed on. */
+void gw_quarantine_acquit(struct gw_quarantine *q, uint64_t crash);
+/* Convicts an accused request if one is due, and returns it. `can_try`: an engine is ready for trials. */
+const struct gw_suspect *gw_quarantine_convict(struct gw_quarantine *q, int can_try, uint64_t now_ns);
+
+/* Whether the suspect may go to that engine now. An untried one is then on trial. */
+int gw_quarantine_admit(const struct gw_quarantine *q, struct gw_suspect *s, struct gw_trials *site, uint64_t now_ns);
+/* Only trials of the same level wait for each other. All short trials have the same one. */
+uint32_t gw_suspect_level(const struct gw_suspect *s);
+/* Suspects are tried in ascending order of this. */
+uint64_t gw_suspect_rank(const struct gw_suspect *s);
+/* Ends its trial, if it has one. It passes if its engine generates a token that is asked for after `due_ns`. */
+void gw_suspect_set(struct gw_suspect *s, enum gw_suspect_state state);
+
+#endif

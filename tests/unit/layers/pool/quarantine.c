@@ -1,0 +1,245 @@
+/* The quarantine behind the real routing, with engines that start again after each crash. Time is virtual. */
+#include "pool/quarantine.h"
+
+#include <string.h>
+
+#include "pool/routing.h"
+#include "tests/unit/support/unit.h"
+
+#define SECOND_NS UINT64_C(1000000000)
+#define STEP_NS (SECOND_NS / 10)
+#define RESTART_NS (100 * SECOND_NS)
+#define GENERATION_NS (120 * SECOND_NS)
+
+enum { ISLANDS_MAX = 6, REQUESTS_MAX = 160 };
+
+static struct request {
+	struct gw_routed routed;
+	uint64_t crashes_after_ns; /* 0: never */
+	enum { RUNNING, ANSWERED, REFUSED } outcome;
+} requests[REQUESTS_MAX];
+static struct gw_target targets[ISLANDS_MAX];
+static uint64_t back_ns[ISLANDS_MAX], now_ns;
+static unsigned request_n, island_n;
+static struct gw_routing *routing;
+static struct gw_quarantine *quarantine;
+
+static void ask(uint64_t fingerprint, uint64_t crashes_after_ns)
+{
+	struct request *r = &requests[request_n++];
+
+	*r = (struct request){
+		{.kinds = ~0u, .fingerprint = fingerprint, .has_seen_crash = 1}, crashes_after_ns, RUNNING};
+	gw_want_any(&r->routed.want);
+	gw_routing_ask(routing, &r->routed);
+}
+
+static uint64_t crash(struct gw_target *t)
+{
+	struct gw_presence present[REQUESTS_MAX];
+	size_t n = 0;
+
+	for (struct gw_routed *q; (q = t->sent.first); gw_routing_returned(routing, q, 0))
+		present[n++] = (struct gw_presence){q->fingerprint, now_ns - q->sent_ns, 0, 0, q->trial != NULL};
+	gw_routing_set_down(routing, t, 1);
+	back_ns[t - targets] = now_ns + RESTART_NS;
+	return gw_quarantine_crashed(quarantine, present, n, now_ns);
+}
+
+static void compute(struct request *r)
+{
+	struct gw_suspect *s = gw_quarantine_find(quarantine, r->routed.fingerprint, now_ns);
+
+	if (r->crashes_after_ns && now_ns - r->routed.sent_ns >= r->crashes_after_ns) {
+		(void)crash(r->routed.target);
+	} else if (now_ns - r->routed.sent_ns >= GENERATION_NS) {
+		r->outcome = ANSWERED;
+		gw_quarantine_answered(quarantine, r->routed.fingerprint);
+		gw_routing_end(routing, &r->routed);
+	} else if (s && s->site && now_ns >= s->due_ns) {
+		gw_suspect_set(s, GW_PASSED);
+	}
+}
+
+static void run(uint64_t ns)
+{
+	for (const uint64_t end_ns = now_ns + ns; now_ns < end_ns; now_ns += STEP_NS) {
+		struct gw_decision d;
+		int can_try = 0;
+
+		for (unsigned i = 0; i < request_n; i++)
+			if (requests[i].routed.target)
+				compute(&requests[i]);
+		for (unsigned i = 0; i < island_n; i++) {
+			gw_routing_set_down(routing, &targets[i], now_ns < back_ns[i]);
+			can_try |= !targets[i].is_down;
+		}
+		if (now_ns % SECOND_NS == 0)
+			(void)gw_quarantine_convict(quarantine, can_try, now_ns);
+		gw_routing_review(routing);
+		while (gw_routing_next(routing, now_ns, &d)) {
+			ck_assert(d.kind == GW_DECIDE_SEND || d.kind == GW_DECIDE_CONVICTED);
+			((struct request *)d.request)->outcome = d.kind == GW_DECIDE_SEND ? RUNNING : REFUSED;
+		}
+	}
+}
+
+static void begin(unsigned islands, unsigned bystanders)
+{
+	const struct gw_routing_config cfg = {512, 0, 60 * SECOND_NS, 60 * SECOND_NS};
+
+	ck_assert_int_eq(gw_routing_new(&routing, &cfg), 0);
+	quarantine = gw_routing_quarantine(routing);
+	now_ns = SECOND_NS;
+	request_n = 0;
+	for (island_n = 0; island_n < islands; island_n++) {
+		targets[island_n].island = island_n;
+		back_ns[island_n] = 0;
+		ck_assert_int_eq(gw_routing_add(routing, &targets[island_n]), 0);
+		gw_routing_update(routing, &targets[island_n], &(struct gw_admit_rules){.takes_requests = 1});
+	}
+	while (request_n < bystanders)
+		ask(1000 + request_n, 0);
+}
+
+static struct gw_routing_counts counts(void)
+{
+	struct gw_routing_counts n;
+
+	gw_routing_counts(routing, &n);
+	return n;
+}
+
+/* Every culprit is refused, and every other request is answered. */
+static void finish(uint64_t crashes_max)
+{
+	while (counts().waiting + counts().in_flight && now_ns < GW_QUARANTINE_NS)
+		run(SECOND_NS);
+	for (unsigned i = 0; i < request_n; i++)
+		ck_assert_int_eq(requests[i].outcome, requests[i].crashes_after_ns ? REFUSED : ANSWERED);
+	ck_assert_uint_le(quarantine->crashes, crashes_max);
+	for (unsigned i = 0; i < island_n; i++)
+		ck_assert_mem_eq(&targets[i].trials, &(struct gw_trials){{0}}, sizeof targets[i].trials);
+	gw_routing_free(routing);
+}
+
+static const unsigned fleets[] = {1, 2, 6};
+
+START_TEST(a_request_that_crashes_an_engine_at_once_ends_two)
+{
+	begin(fleets[_i], 128);
+	run(20 * SECOND_NS);
+	ask(1, 2 * STEP_NS);
+	run(SECOND_NS / 2);
+	for (unsigned i = 0; i < 15; i++)
+		ask(1, 2 * STEP_NS);
+	finish(2);
+}
+END_TEST
+
+START_TEST(so_does_one_that_came_together_with_the_others)
+{
+	begin(6, 97);
+	requests[_i * 12].crashes_after_ns = 5 * STEP_NS;
+	finish(2);
+}
+END_TEST
+
+START_TEST(a_crash_late_in_a_generation_is_narrowed_down)
+{
+	static const unsigned crashes_max[] = {7, 6, 4};
+
+	begin(fleets[_i % 3], 128);
+	requests[77].crashes_after_ns = (_i < 3 ? 4 : 40) * SECOND_NS;
+	finish(crashes_max[_i % 3]);
+}
+END_TEST
+
+START_TEST(a_second_culprit_does_not_get_a_bystander_convicted)
+{
+	begin(6, 96);
+	ask(1, 2 * STEP_NS);
+	run((uint64_t)(_i + 1) * STEP_NS);
+	ask(2, 2 * STEP_NS);
+	finish(5);
+}
+END_TEST
+
+START_TEST(engines_that_are_killed_convict_nobody_and_hold_nobody_for_long)
+{
+	begin(3, 128);
+	run(30 * SECOND_NS);
+	(void)crash(&targets[0]);
+	ask(1, 0);
+	run(STEP_NS);
+	ck_assert_ptr_nonnull(requests[128].routed.target);
+	run((uint64_t)(_i * _i) * SECOND_NS);
+	(void)crash(&targets[1]);
+	run(6 * SECOND_NS + STEP_NS);
+	ck_assert_uint_eq(counts().waiting, 0);
+	finish(2);
+}
+END_TEST
+
+START_TEST(a_crash_with_another_cause_is_taken_back)
+{
+	begin(3, 1);
+	if (_i)
+		gw_quarantine_answered(quarantine, 1000);
+	run(SECOND_NS);
+	(void)crash(requests[0].routed.target);
+	run(3 * SECOND_NS / 2);
+	(void)crash(requests[0].routed.target);
+	ck_assert_int_eq(gw_quarantine_find(quarantine, 1000, now_ns)->state, _i ? GW_UNTRIED : GW_ACCUSED);
+	gw_quarantine_acquit(quarantine, quarantine->crashes);
+	finish(2);
+}
+END_TEST
+
+START_TEST(a_conviction_expires)
+{
+	begin(3, 0);
+	ask(1, STEP_NS);
+	run(5 * SECOND_NS);
+	ck_assert_int_eq(gw_quarantine_find(quarantine, 1, GW_QUARANTINE_NS)->state, GW_CONVICTED);
+	ck_assert_ptr_null(gw_quarantine_find(quarantine, 1, now_ns + GW_QUARANTINE_NS));
+	finish(2);
+}
+END_TEST
+
+static uint64_t fingerprint(const char *body)
+{
+	return gw_quarantine_fingerprint((struct gw_bytes){(const uint8_t *)body, strlen(body)});
+}
+
+START_TEST(a_fingerprint_ignores_ids_seeds_and_order)
+{
+	const uint64_t plain = fingerprint("{\"text\":\"a\",\"sampling_params\":{\"top_k\":1}}");
+
+	ck_assert(plain == fingerprint(" {\"sampling_params\": {\"sampling_seed\": 7, \"top_k\": 1}, \"rid\": \"x\", "
+				       "\"text\": \"a\"}"));
+	ck_assert(plain != fingerprint("{\"text\":\"b\",\"sampling_params\":{\"top_k\":1}}"));
+	ck_assert(plain != fingerprint("{\"text\":\"a\",\"sampling_params\":{\"top_k\":2}}"));
+	ck_assert(fingerprint("") && fingerprint("{}") && fingerprint("{\"sampling_params\":[{"));
+}
+END_TEST
+
+static Suite *quarantine_suite(void)
+{
+	Suite *s = suite_create("quarantine");
+	TCase *t = tcase_create("quarantine");
+
+	tcase_set_timeout(t, 60);
+	tcase_add_loop_test(t, a_request_that_crashes_an_engine_at_once_ends_two, 0, 3);
+	tcase_add_loop_test(t, so_does_one_that_came_together_with_the_others, 0, 9);
+	tcase_add_loop_test(t, a_crash_late_in_a_generation_is_narrowed_down, 0, 6);
+	tcase_add_loop_test(t, a_second_culprit_does_not_get_a_bystander_convicted, 0, 30);
+	tcase_add_loop_test(t, engines_that_are_killed_convict_nobody_and_hold_nobody_for_long, 0, 7);
+	tcase_add_loop_test(t, a_crash_with_another_cause_is_taken_back, 0, 2);
+	tcase_add_test(t, a_conviction_expires);
+	tcase_add_test(t, a_fingerprint_ignores_ids_seeds_and_order);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(quarantine_suite)
