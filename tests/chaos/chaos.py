@@ -23,6 +23,7 @@ sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / name) for name in ("e
 from common import BUILD, KEEP, main
 
 # isort: split
+import culprits
 import numpy as np
 import thin_link
 import watch
@@ -30,7 +31,7 @@ from clients import Clients, fault_of
 from debian import program
 from hosts import PATIENCE_S, Fleet, until
 from machines import ip
-from plan import ALL_PAIRS, COSTLY, FAULTS, SESSION_OPTIONS, draw, pairs_of
+from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, SESSION_OPTIONS, draw, pairs_of
 from procs import Failed, short_temp_dir
 from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
@@ -103,7 +104,8 @@ def run_plan(plan, root, arguments):
             kind = event.what if event.what in ("cut link", "long cut", "slow link", "full disk") else "processes"
             lanes[(event.target, kind) if event.what in FAULTS else "training"].append(event)
         began = time.monotonic()
-        threads.wait([threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),
+        crashing = [threads.start(culprits.send_among_faults, fleet, plan, on=fleet.trainer)] if CULPRITS in plan.options else []
+        threads.wait([*crashing, threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),
                       *(threads.start(play, events, fleet.apply, began) for events in lanes.values())])
         trainer.end_job()
         threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: clients.serves_newest(h), on=host)
@@ -111,6 +113,10 @@ def run_plan(plan, root, arguments):
         threads.wait([threads.start(until, "the run has an anchor", lambda: bool(trainer.seed("status")["anchors"]),
                                     on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
+        if CULPRITS in plan.options:
+            culprits.send_after_faults(fleet, plan, clients, threads)
+            threads.wait([threads.start(until, f"{host.name} serves again", lambda h=host: clients.serves_newest(h), on=host)
+                          for host in fleet.serving if host.is_present])
         clients.is_running = False
         threads.wait(asking)
     except Exception:
@@ -128,13 +134,14 @@ def run_plan(plan, root, arguments):
     fleet.shut_down()
     fleet.check_alive()
     log = (fleet.trainer.directory / "godwitd.log").read_text(errors="replace")
+    culprits.check_convictions(fleet, plan, log)
     continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
     print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
           f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "
           f"{clients.turns} growing turns, {log.count('event=skip_published')} cumulative patches, "
-          f"{log.count('event=anchor_published')} anchors")
+          f"{log.count('event=anchor_published')} anchors, {[*fleet.culprits.values()]} crashes by requests")
 
 
 def run_inside(plan, arguments):

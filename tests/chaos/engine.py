@@ -119,7 +119,7 @@ class Server(ThreadingHTTPServer):
 
     def __init__(self):
         super().__init__((option("--host"), int(option("--port"))), Handler)
-        self.running, self.adapters = set(), {}
+        self.running, self.adapters, self.is_dead = set(), {}, False
 
     def handle_error(self, *details):
         if not isinstance(sys.exc_info()[1], ConnectionError):
@@ -148,7 +148,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.reply({"data": [{"id": option("--served-model-name")},
-                             *({"id": name, "root": path} for name, (path, _) in list(self.server.adapters.items()))]})
+                             *({"id": name, "root": path} for name, (path, _) in list(self.server.adapters.items()))]},
+                   503 if self.server.is_dead else 200)
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
@@ -163,7 +164,26 @@ class Handler(BaseHTTPRequestHandler):
             return self.generate(body)
         self.reply({})
 
+    def crash(self, body):
+        """When only vLLM's core dies, its server still sends errors for a while."""
+        log = max(Path.home().glob("serve-*.log"), key=lambda path: int(path.stem[len("serve-"):])).read_text(errors="replace")
+        # `serve` may give up on an engine that it has not seen serving, and the released one does after six deaths.
+        is_spared = (Path.home() / ".local/state/godwit/released").exists() and log.count("has ended with status") >= 3
+        if is_spared or "godwit: serving" not in log.rpartition("godwit: starting")[2]:
+            return self.reply({"error": {"message": "not now"}}, 400)
+        self.server.is_dead = True
+        with (Path.home() / "crashes").open("a") as file:
+            print(body["crash"], file=file)
+        if not body["crashes_core"]:
+            os._exit(1)
+        threading.Timer(0.3, os._exit, [1]).start()
+        return self.generate(body)
+
     def generate(self, body):
+        if self.server.is_dead:
+            return self.reply({"error": {"type": "InternalServerError", "code": 500}}, 500)
+        if "crash" in body:
+            return self.crash(body)
         base = option("--served-model-name")
         name = body.get("lora_path") or body.get("model", base).rpartition(":")[2]
         adapter = (None, "") if name == base else self.server.adapters.get(name)

@@ -322,12 +322,17 @@ class ServingHost(Host):
         with self.frozen(PYTHON) as is_there:
             self.await_complaint(is_there)
 
+    def crashes(self):
+        """The names of the requests that have crashed its engines."""
+        file = self.machine.home / "crashes"
+        return file.read_text().split() if file.exists() else []
+
     def deaths(self):
         said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
         deaths = [f"{self.name}: {line}" for line in said
                   if "has to be restarted" in line and not (PLANNED_RESTART.search(line) or ENGINE_END.search(line))]
         del deaths[:self.was_stuck]
-        if len(lines := [line for line in said if ENGINE_END.search(line)]) > self.engine_kills:
+        if len(lines := [line for line in said if ENGINE_END.search(line)]) > self.engine_kills + len(self.crashes()):
             deaths.append(f"{self.name}: the test has killed {self.engine_kills} engines, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
             deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")
@@ -356,6 +361,7 @@ class Fleet:
         ip(f"route add blackhole {BLACK_HOLE}.0/24")
         self.may_lose_messages = not self.options.isdisjoint(LOSE_MESSAGES)
         self.hosts, self.mirror, self.net.proxied_ports = {}, None, range(PORT - 2, PORT + 1)
+        self.culprits = {}  # How many engines each refused request has crashed, by its fingerprint.
         self._start_trainer()
         self.serving = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
         self.hosts |= {host.name: host for host in self.serving}

@@ -25,6 +25,7 @@ FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine
 INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS, *SESSION_OPTIONS)
 # With this option, hosts scrub all the time, and a burst of steps brings cumulative patches and anchors.
 BACKGROUND = "background work"
+CULPRITS = "crashing requests"
 # These are about a larger or quantised model, and about the ranks of the SLICE_WAYS. A quantised model has one of the FORMATS.
 SLICE_WAYS = ("local ranks", "remote ranks")
 FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128", "kimi")
@@ -36,7 +37,7 @@ JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -164,6 +165,8 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(BACKGROUND)
         before = rng.choice(training[:len(training) // 2])
         schedule.append(Event(before.at_s + 0.005, "burst", before.target))
+    if random.Random(f"{seed} {CULPRITS}").random() < 0.35 and CULPRITS not in without:
+        options.add(CULPRITS)
     schedule += draw_model_and_ranks(rng, options, training, without)
     options |= {option for option in JOB_OPTIONS if rng.random() < 0.6} - set(without)
     schedule += [Event(before.at_s + 0.007, what, before.target) for what in JOB_EVENTS if what in options
@@ -178,4 +181,4 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS,
-                      *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+                      CULPRITS, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
