@@ -21,8 +21,8 @@ from unittest import mock
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
-from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 
+from .modes import Observer, callers_state
 from .reachable import bytes_of, key_of, memory_of
 from .unfilled import ALLOCATIONS, checksum, fill, may_touch
 
@@ -139,14 +139,8 @@ class Recipe:
         return memory[self._origin]
 
 
-class Watch(TorchDispatchMode):
+class Watch(Observer):
     """For all models of one worker, in the thread that loads them and warms them up."""
-
-    supports_higher_order_operators = True
-
-    @classmethod
-    def ignore_compile_internals(cls) -> bool:
-        return True
 
     def __init__(self) -> None:
         super().__init__()
@@ -174,16 +168,18 @@ class Watch(TorchDispatchMode):
 
     def start(self) -> None:
         def compiling(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-            with _disable_current_modes():  # torch does this itself when it compiles just in time.
+            with self.suspended():  # torch does this itself when it compiles just in time.
                 return original(*args, **kwargs)
 
         def begin_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
             original(*args, **kwargs)
             self.has_captured = True
-            self._capturing.enter_context(_disable_current_modes())
+            if self._thread == threading.get_ident():
+                self._capturing.enter_context(self.suspended())
 
         def end_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
-            self._capturing.close()
+            if self._thread == threading.get_ident():
+                self._capturing.close()
             original(*args, **kwargs)
 
         def export(original: Callable[..., Any], tensor: torch.Tensor, **kwargs: Any) -> Any:
@@ -226,13 +222,16 @@ class Watch(TorchDispatchMode):
                 or torch.compiler.is_compiling() or func is aten.record_stream.default:
             return func(*args, **kwargs)
         given = _tensors((args, kwargs))
-        if func.namespace == "aten" or not given or "c10d" in func.namespace:
+        if func.namespace == "aten" or "c10d" in func.namespace:
             out = func(*args, **kwargs)
+        elif not given:
+            with callers_state(func):
+                out = func(*args, **kwargs)
         else:  # Attention and experts are such operators, written in Python, and that is where layers derive their tensors.
             keys = torch._C._dispatch_keys(given[0])
             for tensor in given[1:]:
                 keys = keys | torch._C._dispatch_keys(tensor)
-            with self:
+            with callers_state(func, given), self:
                 out = func.redispatch(keys & _BELOW_MODES, *args, **kwargs)
         try:
             self._note(func, args, kwargs, given, out)

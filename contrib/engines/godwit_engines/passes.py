@@ -45,9 +45,10 @@ class Passes:
         """Memory has run out since this was last reset."""
 
     def run(self, count: int = _PASSES) -> list[torch.Tensor]:
-        """A stage of a pipeline may have no results."""
+        """A stage of a pipeline may have no results. What the engine has not compiled for such a pass runs eagerly."""
         try:
-            return [out.detach().cpu().double().clone() for _ in range(count) if (out := self._forward()) is not None]
+            with torch.compiler.set_stance("eager_on_recompile"):
+                return [out.detach().cpu().double().clone() for _ in range(count) if (out := self._forward()) is not None]
         except Exception as error:  # The engine's dummy run is not part of its interface, and may raise anything.
             self.ran_out |= is_out_of_memory(error)
             self._trace = traceback.format_exc()

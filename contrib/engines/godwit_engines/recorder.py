@@ -31,11 +31,12 @@ from typing import Any
 from unittest import mock
 
 import torch
+from torch._inductor.output_code import CompiledFxGraph
 from torch.multiprocessing.reductions import StorageWeakRef
-from torch.utils._python_dispatch import TorchDispatchMode
 
 from .geometry import Axis, Copy, Unclear, compose
 from .lineage import Found, Part, Parts, Reason, Root, Storage, View, rare_collections, roots_of
+from .modes import Observer, callers_state
 from .moves import Packings, gathered
 from .unfilled import ALLOCATIONS, fill
 
@@ -146,7 +147,7 @@ class _AttributeShortcut(_Shortcut):
         self._original.__set__(tensor, value)
 
 
-class _Deputy(TorchDispatchMode):
+class _Deputy(Observer):
     """The recorder in another thread: dispatch modes are of one."""
 
     def __init__(self, recorder: Recorder) -> None:
@@ -158,7 +159,7 @@ class _Deputy(TorchDispatchMode):
         return self._recorder.__torch_dispatch__(func, types, args, kwargs)
 
 
-class Recorder(TorchDispatchMode):
+class Recorder(Observer):
     """Watches a loader, and the threads that it starts."""
 
     def __init__(self, execute: bool = True) -> None:
@@ -195,6 +196,7 @@ class Recorder(TorchDispatchMode):
         self._patches.enter_context(mock.patch.multiple(torch.Tensor, **shortcuts))
         for owner, name in _PAST_DISPATCH:
             self._patches.enter_context(mock.patch.object(owner, name, self._reporting(getattr(owner, name), owner is torch.Tensor)))
+        self._patches.enter_context(mock.patch.object(CompiledFxGraph, "__call__", self._following(CompiledFxGraph.__call__)))
         self._watching = True
         super().__enter__()
         return self
@@ -227,6 +229,20 @@ class Recorder(TorchDispatchMode):
                         return call(to, *args, **kwargs)
             return call(to, *args, **kwargs)
         return copy_
+
+    def _following(self, call: Callable[..., Any]) -> Callable[..., Any]:
+        def run(graph: CompiledFxGraph, inputs: list[Any]) -> Any:
+            """Inductor's kernels use raw pointers, so a compiled function counts as one operation."""
+            with self._turn, torch._C._DisableTorchDispatch():
+                roots = self._roots_of([t for t in _tensors(inputs) if self._known(t)])
+                for root in roots:
+                    root.seen = True
+                written = [inputs[number] for number in graph.mutated_input_idxs]
+                out = call(graph, inputs)
+                for t in (*written, *(t for t in _tensors(out) if not self._known(t))) if roots else ():
+                    self._put(t, Part(_box(t), None, roots, "a compiled function"))
+            return out
+        return run
 
     def _reporting(self, call: Callable[..., Any], exports: bool) -> Callable[..., Any]:
         """A TorchFunctionMode would see these calls too, but it also sees every `.shape`, and doubles the time of a load."""
@@ -341,7 +357,7 @@ class Recorder(TorchDispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (),
                            kwargs: dict[str, Any] | None = None) -> Any:
-        if not self._watching:
+        if not self._watching or not isinstance(func, torch._ops.OpOverload):
             return func(*args, **(kwargs or {}))
         if func in _VIEWS:  # most of what a loader does
             if (s := self._known(args[0])) and (root := s.root or s.clone_of):
@@ -350,7 +366,8 @@ class Recorder(TorchDispatchMode):
         with self._turn:
             if func is aten.copy_.default and self._loads(*args[:2]):
                 return func(*args, **(kwargs or {}))
-            out = self._operation(func, args, kwargs or {})
+            with callers_state(func):
+                out = self._operation(func, args, kwargs or {})
             if func in ALLOCATIONS:
                 fill(out)
             else:

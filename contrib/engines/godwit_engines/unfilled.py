@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Any
 
 import torch
-from torch.utils._python_dispatch import TorchDispatchMode
 
+from .modes import Observer, callers_state
 from .reachable import bytes_of, key_of
 
 __all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "pool_has_memory", "spare_pools"]
@@ -90,17 +90,12 @@ def is_untouched(tensor: torch.Tensor) -> bool:
     return bool(key_of(tensor)) and all(int(end) == _PATTERN for end in bytes_of(tensor.untyped_storage()).aminmax())
 
 
-class Filling(TorchDispatchMode):
+class Filling(Observer):
     """Fills what is allocated in its context."""
 
-    supports_higher_order_operators = True
-
-    @classmethod
-    def ignore_compile_internals(cls) -> bool:
-        return True
-
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
-        out = func(*args, **(kwargs or {}))
+        with callers_state(func):
+            out = func(*args, **(kwargs or {}))
         if func in ALLOCATIONS:
             fill(out)
         return out

@@ -26,9 +26,13 @@ def install(directory: Path) -> None:
     spec = importlib.util.spec_from_file_location("sgl_kernel.scalar_type", directory / "sgl_kernel/scalar_type.py")
     sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(sys.modules[spec.name])
+    register = torch.library.Library.impl
+    torch.library.Library.impl = lambda library, name, function, dispatch_key="", **more: register(
+        library, name, function, "CPU" if (library.ns, dispatch_key) == ("sglang", "CUDA") else dispatch_key, **more)
     from sglang.kernels.jit import utils
 
     utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(name, gptq_marlin_repack=gptq_marlin_repack)
+    importlib.import_module("sglang.kernels.jit.utils.occupancy").load_jit = utils.load_jit
     from sglang.srt.distributed import bootstrap
     from sglang.srt.layers.quantization import mxfp4
 
@@ -46,34 +50,42 @@ def check_stand_ins(scratch: Path) -> None:
     assert torch.equal(got, wanted) and got.stride() == wanted.stride()
 
 
-def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tuple[torch.nn.Module, Any]:
-    """Returns the model, and Godwit's session if `godwit` has the loader's options."""
+def make_runner(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **options: Any) -> Any:
     from sglang.benchmark.one_batch import _init_process_global_configs
     from sglang.srt.configs.model_config import ModelConfig
     from sglang.srt.distributed import bootstrap
-    from sglang.srt.managers import scheduler  # noqa: F401 (The plugin acts only in a process that has imported it.)
+    from sglang.srt.managers import scheduler  # The plugin acts only in a process that has imported it.
     from sglang.srt.model_executor.model_runner import ModelRunner
     from sglang.srt.plugins.hook_registry import HookRegistry
     from sglang.srt.runtime_context import SpawnRanks, publish
     from sglang.srt.server_args import ServerArgs
 
     if godwit:
-        from godwit_engines import sglang_adapter, sglang_internals, sglang_plugin
+        from godwit_engines import sglang_plugin
 
         sglang_plugin.register()
         HookRegistry.apply_hooks()
     os.environ["SGLANG_DISTRIBUTED_INIT_METHOD_OVERRIDE"] = f"file://{scratch}/group"
     arguments = ServerArgs(model_path=str(checkpoint), device="cuda", skip_tokenizer_init=True,
-                           model_loader_extra_config=json.dumps(godwit or {}))
+                           model_loader_extra_config=json.dumps(godwit or {}), **options)
     arguments.resolve_once()
     publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0, gpu_id=0))
     _init_process_global_configs()
     config = ModelConfig.from_server_args(arguments)
     bootstrap.init_parallel_runtime(server_args=arguments, device="cuda", dist_port=0)
     bootstrap.init_layer_runtime(model_config=config)
-    model = ModelRunner(model_config=config, mem_fraction_static=0.8, gpu_id=0, nccl_port=0, server_args=arguments).model
+    if options:  # A forward pass needs what the scheduler resolves.
+        scheduler.install_model_execution_configs(scheduler.resolve_model_execution_configs({scheduler.ModelRole.TARGET: config}))
+    return ModelRunner(model_config=config, mem_fraction_static=0.8, gpu_id=0, nccl_port=0, server_args=arguments)
+
+
+def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tuple[torch.nn.Module, Any]:
+    """Returns the model, and Godwit's session if `godwit` has the loader's options."""
+    model = make_runner(checkpoint, godwit, scratch).model
     if not godwit:
         return model, None
+    from godwit_engines import sglang_adapter, sglang_internals
+
     if why := sglang_internals.why_no_updates(model):
         sglang_adapter.STATE.rank.refuse_reloads(why)
     return model, sglang_adapter.STATE.rank
