@@ -5,7 +5,7 @@ RUN_IN_VENV = PYTHONDONTWRITEBYTECODE= '$(VENV)/bin/python'
 
 # The short settings name some stories of the tests that start real engines, because every start takes most of a minute.
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
-	test_derived test_resumption test_shortcuts test_gpu_fallback test_hosts_toy test_following \
+	test_derived test_modes test_unwatched test_resumption test_shortcuts test_gpu_fallback test_hosts_toy test_following \
 	'test_vllm $(call short_or_long,in-process http,)' \
 	'test_vllm_serving $(call short_or_long,pause room,)' \
 	'test_sglang $(call short_or_long,experts,)' \
@@ -103,6 +103,8 @@ gpu-libraries/ready: $(VENV)/ready
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
 check-gpu-paths: all gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_start.py \
+		$(if $(filter --real,$(GPU_PATHS_FLAGS)),qwen3/bf16,$(GPU_PATHS_FLAGS))
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm_lora.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_warm_up.py
 	for e in vllm sglang; do \

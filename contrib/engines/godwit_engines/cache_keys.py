@@ -47,7 +47,7 @@ def for_vllm(worker: Any, session: Session, given: str, code: str) -> None:
     """All workers call it together, between loading and compiling. They must all hit or all miss, because they tune together.
 
     `given` is the model's path as vLLM has it, and `code` what `code_in` has said of that before loading."""
-    if not session.checkpoint:  # The model is not given as a directory.
+    if session.unwatched or not session.checkpoint:  # The latter model is not given as a directory.
         return
     directory, kind = Path(session.setup.directory), type(worker.vllm_config)
     identity = _digest(session.setup.gather(_digest((code, [list(_traits(model.module)) for model in session.models]))))

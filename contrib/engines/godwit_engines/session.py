@@ -92,7 +92,12 @@ class Session:
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
         self.declared, self.watch, self._trust = Declared(), Watch(), Trust(setup.options.get("trust", []))
-        spare_pools()
+        self.unwatched: str = next(filter(None, setup.gather(os.environ.get("GODWIT_UNWATCHED"))), "")
+        """The error that has ended an earlier start on any host. The adapter then adds no models, and nothing is tested."""
+        if self.unwatched:
+            setup.unsupported, setup.on_gpu = "GODWIT_UNWATCHED", False
+        else:
+            spare_pools()
         self.finished = self._together = self._exchanges_last = self._must_exchange = False
         self.ring: Callable[[], None] = lambda: None
         """Called from another thread when the daemon wants the engine stopped, and whenever `wants_turn` is true."""
@@ -130,7 +135,7 @@ class Session:
     def watch_warm_up(self) -> None:
         """Called when a model has been loaded, in the thread that will warm it up. Without it, more tensors are in doubt."""
         self._note_loaded()
-        if not self._trust("*"):
+        if not self._trust("*") and not self.unwatched:
             self.watch.start()
 
     def _note_loaded(self) -> None:
@@ -140,6 +145,17 @@ class Session:
 
     def finish(self, forward: Callable[[], torch.Tensor | None], use_graphs: UseGraphs | None = None) -> None:
         """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
+        if self.unwatched:
+            for name in self.checkpoint:
+                self.engine.opaque(name, godwit.Opaque.UNKNOWN_OPERATION)
+            self._notices.set(godwit.Notice.FALLBACK, "Each version needs a restart of the engine, which runs without Godwit's "
+                              f"watch and self-test because an earlier start died: {self.unwatched}")
+        else:
+            self._choose_routes(forward, use_graphs)
+        self.checkpoint, self.finished = {}, True
+        threading.Thread(target=self._listen, name="godwit-listener", daemon=True).start()
+
+    def _choose_routes(self, forward: Callable[[], torch.Tensor | None], use_graphs: UseGraphs | None) -> None:
         self.watch.stop()
         self._note_loaded()
         with self._lock, rare_collections():
@@ -163,8 +179,6 @@ class Session:
                 self._notices.set(godwit.Notice.COST, choice.usual_cost)
             for model in self.models:
                 model.ready()
-            self.checkpoint, self.finished = {}, True
-        threading.Thread(target=self._listen, name="godwit-listener", daemon=True).start()
 
     def refuse_reloads(self, why: str) -> None:
         """The engine itself says that it cannot take new weights. To be called before `finish`."""
@@ -339,6 +353,8 @@ class Session:
         if directory == self._reloaded:
             return
         try:
+            if self.unwatched:
+                raise Untrusted("it was started without Godwit's watch and self-test")
             checkpoint = Checkpoint(directory)
             for model in self.models:
                 if not model.by_disk():

@@ -11,6 +11,7 @@ import copy
 import hashlib
 import logging
 import os
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -45,6 +46,8 @@ log = logging.getLogger("godwit.sglang")
 METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker[Session]()
+_LOADED = weakref.WeakSet[nn.Module]()
+"""The models that have read the session's directory."""
 
 _IN_PLACE = {"enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
              "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
@@ -98,7 +101,7 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
                             STATE.refused, on_gpu=args["device"] == "cuda",
                             address=str(args.get("dist_init_addr") or "").rpartition(":")[0].strip("[]")))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
-    if device and session.checkpoint:
+    if device and session.checkpoint and not session.unwatched:
         cache_keys.for_sglang(session.checkpoint)
     _listen(session, bool(options.get("recompute", False)), args.get("pp_size", 1) > 1)
     return session
@@ -167,11 +170,15 @@ class GodwitLoader(DefaultModelLoader):
         assert STATE.rank is not None
         self._config = copy.copy(model_config)
         self._config.model_path = STATE.rank.setup.directory
+        _LOADED.add(model)
         return super()._get_all_weights(self._config, model)
 
     def load_weights_and_postprocess(self, model: nn.Module, weights: Any, target_device: Any) -> None:
         session = STATE.rank
         assert session is not None
+        if session.unwatched:
+            super().load_weights_and_postprocess(model, weights, target_device)
+            return
         session.watch.stop()
         watched = Watched(session.engine, model)
         with pool_has_memory(), watched.recorder:
@@ -339,7 +346,7 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
         nonlocal driver
         runner = scheduler.tp_worker.model_runner
         session.watch.stop()
-        if not session.models or session.models[0].module is not runner.model:
+        if runner.model not in (_LOADED if session.unwatched else [model.module for model in session.models[:1]]):
             _cannot_follow(dict(session.setup.options), "it loaded the model in a way that Godwit cannot trace")
         elif not session.finished:
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):

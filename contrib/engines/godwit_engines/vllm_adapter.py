@@ -217,12 +217,14 @@ class GodwitLoader(DefaultModelLoader):
         session = STATE.rank
         self.watch = model_config.model == STATE.folder or os.path.realpath(model_config.model) == session.setup.directory
         model: nn.Module
-        if not self.watch:  # a draft model of its own, which no version changes
+        if self.watch:
+            model_config = copy.copy(model_config)
+            model_config.model = session.setup.directory
+        self.watch &= not session.unwatched
+        if not self.watch:  # for example a draft model of its own, which no version changes
             model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
             return model
         session.watch.stop()
-        model_config = copy.copy(model_config)
-        model_config.model = session.setup.directory
         # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
         model_config.word_embeddings_untied_by_checkpoint = False
         with self.watching:
@@ -248,8 +250,6 @@ class GodwitLoader(DefaultModelLoader):
         except Refused as e:
             STATE.refused = str(e)
         frozen = config.compilation_config.inductor_compile_config.get("max_autotune") and current_platform.is_cpu()
-        if current_platform.is_cpu() and self.godwit.get("plain_gemm", True):
-            _plain_gemm()
         DRIVER.recompute = bool(self.godwit.get("recompute", False))
         p, replicas = config.parallel_config, int(self.godwit.get("replicas", 1))
         settings = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
@@ -262,6 +262,8 @@ class GodwitLoader(DefaultModelLoader):
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
             address=get_ip() if get_world_group().world_size > 1 and p.distributed_executor_backend != "external_launcher" else "",
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
+        if current_platform.is_cpu() and self.godwit.get("plain_gemm", True) and not session.unwatched:
+            _plain_gemm()
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
         if getattr(p, "enable_eplb", False):
@@ -310,7 +312,7 @@ def before_warm_up(worker: Any) -> None:
     """vLLM is about to measure how much memory is left for the KV cache."""
     for model in _session().models:
         model.watched.forget_removed()
-    if hasattr(worker, "requested_memory"):  # A worker on a CPU has none.
+    if hasattr(worker, "requested_memory") and not _session().unwatched:  # A worker on a CPU has none.
         leave_room(worker, (model.module for model in _session().models))
     _session().watch_warm_up()
 
@@ -341,7 +343,7 @@ def finish(worker: Any) -> None:
         if worker.vllm_config.lora_config:
             DRIVER.lora = Wrappers(model.module for model in session.models)
         runner = getattr(worker, "model_runner", None)
-        if hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
+        if session.models and hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
             session.after_update = torch.inference_mode()(runner.on_target_weights_replaced)
         _leave_before_sleep(worker)
         draft = getattr(worker.vllm_config.speculative_config, "draft_model_config", None)
