@@ -23,7 +23,7 @@ import zoo_formats
 from engines import ENGINES
 from gpu_cases import CASES, NOT_RUN
 from mock_gpu import device
-from served import end_on_signals
+from served import end_on_signals, restart_with_torch_of
 from test_gpu_paths import become_platform, forked
 
 
@@ -90,6 +90,8 @@ def main():
         parser.error(f"no such case: {', '.join(sorted(unknown))}")
     cases = [case for case in CASES if not options.cases or {case, *case.split("/")} & set(options.cases)]
     end_on_signals()
+    if options.engine and options.gpu:
+        restart_with_torch_of(options.engine)
     with tempfile.TemporaryDirectory(prefix="gw-gpu-") as temporary:
         work = options.work or Path(temporary)
         work.mkdir(exist_ok=True)

@@ -23,12 +23,15 @@ from pathlib import Path
 import start_faults
 import zoo
 from engines import ENGINES, PROMPTS, Setup, write_distribution
-from served import BUILD, OFFLINE, PATHS, TOP, end_on_signals, until
+from served import BUILD, OFFLINE, PATHS, TOP, end_on_signals, island, until
 from test_three_commands import gate_after
 from user import User
 
-sys.path[:0] = [str(TOP / "tests/gate")]
+sys.path[:0] = map(str, (TOP / "tests/gate", *PATHS))
 from client import Asked
+
+from godwit_engines import hosts
+from godwit_engines.session import Session
 
 FAULTS = {"vllm": [("load raise", "warm-up abort"), ("declaration abort", "")], "sglang": [("self-test raise", "probing abort")]}
 """For each run of `godwit serve`, the faults at its first version and at the next, for which it tries a watched start again."""
@@ -99,12 +102,24 @@ def survive(kind, env, faults, checkpoints, wanted):
             print(f"  ok: {kind.title} serves version {version} with {fault or 'no fault'}", flush=True)
 
 
+def other_directory(checkpoints):
+    """Only the daemon's own directories have known versions. Here the variable is set only for another worker."""
+    with island(checkpoints[0]) as (_, _, path):
+        session = Session(hosts.Setup("toy", "1", "", {"socket": str(path)}, str(checkpoints[1]), "",
+                                      lambda value: [None, "an error"] if value is None else [value], 0))
+        session.finish(None)
+        status = until("the stop", lambda: (now := session.turn(True, 0.01))["state"] in ("serving", "stopped") and now)
+        assert status["text"].startswith("The engine cannot load version 0"), status
+        session.close()
+
+
 def main():
     end_on_signals()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     for kind in (ENGINES[name] for name in sys.argv[1:] or ENGINES):
         with tempfile.TemporaryDirectory(prefix="gw-unwatched-") as work:
             checkpoints = zoo.versions("qwen3", Path(work))[:2]
+            other_directory(checkpoints)
             wanted = [fresh(kind, checkpoint) for checkpoint in checkpoints]
             assert wanted[0] != wanted[1]
             env = environment(kind, Path(work))
