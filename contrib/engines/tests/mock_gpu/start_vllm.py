@@ -14,7 +14,7 @@ def start(checkpoint, godwit, scratch):
     from vllm import distributed
     from vllm.config import set_current_vllm_config
     from vllm.engine.arg_utils import EngineArgs
-    from vllm.model_executor.kernels.linear.cute_dsl import ll_bf16
+    from vllm.model_executor.kernels.linear.cute_dsl import ll_bf16, ll_fp32w
     from vllm.platforms import current_platform
     from vllm.v1.attention.backends.mla import index_group
     from vllm.v1.engine import core
@@ -25,7 +25,8 @@ def start(checkpoint, godwit, scratch):
 
     current_platform.get_accelerator_view_from_cpu_tensor = lambda tensor: tensor
     torch.ops._C_cache_ops = libraries.Missing("_C_cache_ops")
-    ll_bf16.validate_common_gemm_inputs = lambda *args, **kwargs: None  # It refuses tensors in host memory.
+    for kernel in ll_bf16, ll_fp32w:
+        kernel.validate_common_gemm_inputs = lambda *args, **kwargs: None  # It refuses tensors in host memory.
     index_group.torch = SimpleNamespace(**vars(torch) | {"Stream": device.Idle})
     options = {}
     if godwit:
