@@ -86,8 +86,8 @@ spec:
             - {name: bulk, containerPort: 7602}
             - {name: gate, containerPort: 8100}
           # Not /readyz: the engine starts only after this probe, and without an engine the host is never ready.
-          startupProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 1, failureThreshold: 120}
-          livenessProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 10, timeoutSeconds: 5}
+          startupProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 1, failureThreshold: 600}
+          livenessProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 12}
           readinessProbe: {httpGet: {path: /readyz, port: 7600}, periodSeconds: 2}
           lifecycle:
             preStop:

@@ -42,6 +42,9 @@ check-engine-hosts: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
 
 # HANDOVER_FLAGS=vllm runs one engine.
+check-long-step: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_long_step.py $(LONG_STEP_FLAGS)
+
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
@@ -129,5 +132,5 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try \
+	check-base-model check-engine-hosts check-handover check-long-step check-next-job check-rented check-three-commands check-try \
 	check-agents check-rollouts

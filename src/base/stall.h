@@ -8,6 +8,9 @@
 
 #include <stdint.h>
 
+/* vLLM and SGLang let one step take this long by default, and their warm-up twice as long. */
+#define GW_ENGINE_STEP_NS 300000000000ull
+
 /* All zeros is the idle state. */
 struct gw_stall {
 	uint64_t count, since_ns;

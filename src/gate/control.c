@@ -145,6 +145,16 @@ static void step(struct gw_engine_control *c, uint64_t now_ns, int go_on)
 
 /* --- what it said --- */
 
+int gw_engine_output_is_work(const uint8_t *p, size_t n)
+{
+	for (size_t i = 0, is_comment = 0; i < n; i++) {
+		is_comment = p[i] != '\n' && (is_comment || p[i] == ':');
+		if (!is_comment && p[i] > ' ')
+			return 1;
+	}
+	return 0;
+}
+
 static void told_pause(struct gw_engine_control *c, uint64_t now_ns, unsigned status, const char *body, size_t n)
 {
 	static const char name[] = "\"is_paused\"";

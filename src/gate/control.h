@@ -76,6 +76,8 @@ void gw_engine_control_init(struct gw_engine_control *c, enum gw_engine_kind kin
 void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint64_t version);
 void gw_engine_control_changes(struct gw_engine_control *c);
 void gw_engine_control_probes(struct gw_engine_control *c);
+/* Whether a part of a reply has more than white space and comments, which servers send to keep a connection open. */
+int gw_engine_output_is_work(const uint8_t *p, size_t n);
 /* The request for one token, which the pool sends too. */
 void gw_engine_control_token_ask(enum gw_engine_kind kind, struct gw_engine_control_ask *ask);
 /* 1 and what to ask; 0: nothing now. */

@@ -8,6 +8,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+#include "base/stall.h"
 #include "base/num.h"
 #include "engine/map.h"
 #include "engine/plan.h"
@@ -407,7 +408,7 @@ static int make_client(struct godwit_engine *e)
 {
 	struct gw_client_config cfg = {.rank = e->rank, .ranks = e->ranks,
 				       .dev = gw_lib_prepare_device(e), .mem = e->mem, .segments = (uint32_t)e->segment_n,
-				       .settle_ns = 30000000000, .doubt_ns = 60000000000};
+				       .settle_ns = GW_ENGINE_STEP_NS, .doubt_ns = 60000000000};
 	int err;
 
 	if (e->client)

@@ -70,7 +70,7 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 
 	if (said == GW_TROUBLE_POISONED || gw_trouble_is_engine_down(said)) /* `wait` goes by these */
 		return said;
-	if (said == GW_TROUBLE_DISK)
+	if (said == GW_TROUBLE_DISK || said == GW_TROUBLE_ENGINE_FAILED)
 		return said;
 	if (disk_err) {
 		(void)snprintf(words, WORDS, "cannot write to disk: %s", gw_err_text(disk_err));

@@ -6,11 +6,13 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "base/stall.h"
 #include "base/utf8.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 #define BACKOFF_MIN_NS (2 * SECOND_NS)
 #define BACKOFF_MAX_NS (64 * SECOND_NS)
+#define EJECT_NS (30 * SECOND_NS)
 #define SILENCE_MEMORY_NS (3600 * SECOND_NS)
 
 enum {
@@ -42,7 +44,7 @@ static int has_witness(const struct gw_outliers *o, const struct gw_target *t,
 static void end_silence(struct gw_track_record *r, uint64_t now_ns)
 {
 	r->silent_since_ns = now_ns;
-	r->is_probed = 0;
+	r->is_probed = r->is_silent = 0;
 }
 
 static void back_off(struct gw_track_record *r, uint64_t now_ns)
@@ -161,12 +163,27 @@ void gw_outliers_alive(struct gw_target *t, uint64_t now_ns)
 		end_silence(&t->record, now_ns);
 }
 
-/* An opaque engine that is full of unstreamed requests looks like one that hangs, until the first of them ends. */
-static uint64_t hang_timeout(const struct gw_outliers *o, const struct gw_target *t)
+static uint64_t shortest_silence(const struct gw_outliers *o)
+{
+	return gw_min_u64(o->hang_ns, EJECT_NS);
+}
+
+/* The silence after which new requests go elsewhere. An opaque engine that is full of unstreamed requests looks like
+ * one that hangs, until the first of them ends. */
+static uint64_t eject_timeout(const struct gw_outliers *o, const struct gw_target *t)
 {
 	if (!t->record.is_opaque || !t->sent.first || t->sent.first->is_streamed)
-		return o->hang_ns;
-	return gw_max_u64(SILENCE_FACTOR * o->hang_ns, 2 * o->longest_reply_ns);
+		return shortest_silence(o);
+	return gw_max_u64(SILENCE_FACTOR * shortest_silence(o), 2 * o->longest_reply_ns);
+}
+
+/* The silence after which its requests are taken away. The island can see whether its engine works, so it decides,
+ * unless the user wants less time than engines allow for a step. */
+static uint64_t hang_timeout(const struct gw_outliers *o, const struct gw_target *t)
+{
+	const uint64_t timeout_ns = gw_max_u64(o->hang_ns, eject_timeout(o, t));
+
+	return o->hang_ns < GW_ENGINE_STEP_NS ? timeout_ns : gw_max_u64(timeout_ns, t->record.patience_ns);
 }
 
 void gw_outliers_probed(struct gw_outliers *o, struct gw_target *t, unsigned status, uint64_t now_ns)
@@ -199,7 +216,7 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	const int is_needed = !has_witness(o, t, exists);
 	const uint64_t wait_ns = r->is_probed ? BACKOFF_MAX_NS : is_needed ? BACKOFF_MIN_NS : r->backoff_ns;
 	const int fails_probes =
-		r->backoff_ns > BACKOFF_MIN_NS || (r->is_probed && now_ns - r->backoff_began_ns >= o->hang_ns);
+		r->is_silent || r->backoff_ns > BACKOFF_MIN_NS || (r->is_probed && now_ns - r->backoff_began_ns >= shortest_silence(o));
 
 	if (o->hang_ns && t->sent.first && !is_needed && fails_probes &&
 	    now_ns - r->silent_since_ns >= hang_timeout(o, t))
@@ -230,14 +247,15 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 	}
 	silence_ns = now_ns - r->silent_since_ns;
 	if (!r->is_probed) {
-		r->is_probed = silence_ns >= o->hang_ns / SILENCE_FACTOR;
+		r->is_probed = silence_ns >= shortest_silence(o) / SILENCE_FACTOR;
 		return r->is_probed ? GW_OUTLIER_PROBE : GW_OUTLIER_NOTHING;
 	}
-	if (silence_ns < gw_max_u64(hang_timeout(o, t), SILENCE_FACTOR * o->longest_silence_ns) ||
+	if (silence_ns < gw_max_u64(eject_timeout(o, t), SILENCE_FACTOR * o->longest_silence_ns) ||
 	    !has_witness(o, t, is_livelier))
 		return GW_OUTLIER_NOTHING;
 	(void)snprintf(r->last_error, sizeof r->last_error,
-		       "the engine hangs: it has generated nothing for %" PRIu64 " s", silence_ns / SECOND_NS);
+		       "the engine hangs or is in a long step: it has generated nothing for %" PRIu64 " s", silence_ns / SECOND_NS);
 	eject(o, t, now_ns);
-	return GW_OUTLIER_HANGS;
+	r->is_silent = 1;
+	return silence_ns < hang_timeout(o, t) ? GW_OUTLIER_NOTHING : GW_OUTLIER_HANGS;
 }

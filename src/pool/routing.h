@@ -44,6 +44,8 @@ struct gw_track_record {
 	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
 	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
 	int is_probed; /* A probe has been sent, and there has been no sign of life since. */
+	int is_silent; /* That is why it was ejected. */
+	uint64_t patience_ns; /* The owner sets this as in pool_state. */
 	int is_opaque; /* The owner sets this if nothing but replies can show that the engine is computing. */
 	char last_error[160];
 };

@@ -31,7 +31,7 @@ from clients import Clients, fault_of
 from debian import program
 from hosts import PATIENCE_S, Fleet, until
 from machines import ip
-from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, SESSION_OPTIONS, draw, pairs_of
+from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, SESSION_OPTIONS, SLOW_ENGINE, draw, pairs_of
 from procs import Failed, short_temp_dir
 from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
@@ -102,7 +102,7 @@ def run_plan(plan, root, arguments):
         lanes = defaultdict(list)
         for event in plan.schedule:
             kind = event.what if event.what in ("cut link", "long cut", "slow link", "full disk") else "processes"
-            lanes[(event.target, kind) if event.what in FAULTS else "training"].append(event)
+            lanes[(event.target, kind) if event.what in (*FAULTS, SLOW_ENGINE) else "training"].append(event)
         began = time.monotonic()
         crashing = [threads.start(culprits.send_among_faults, fleet, plan, on=fleet.trainer)] if CULPRITS in plan.options else []
         threads.wait([*crashing, threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),

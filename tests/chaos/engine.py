@@ -6,6 +6,7 @@ Its replies have the shapes of the real engines' replies, also after an abort: /
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import os
 import queue
@@ -233,6 +234,20 @@ class Handler(BaseHTTPRequestHandler):
         self.chunk("")
 
 
+def take_long_step(order):
+    """The file says for how long the scheduler is away, and what its process does meanwhile. The HTTP server goes on."""
+    how, seconds = order.read_text().split()
+    end = time.monotonic() + float(seconds)
+    while time.monotonic() < end and order.exists():
+        if how == "loads":
+            Path(sys.executable).read_bytes()
+        busy_until = time.thread_time() + 0.03 * (how == "computes")
+        while time.thread_time() < busy_until:
+            pass
+        time.sleep(0.15)
+    order.unlink(missing_ok=True)
+
+
 def main():
     directory, remembered = Path(sys.argv[2]).resolve(), Path.home() / "self-test"
     if "--faulty-gpu" in sys.argv and not remembered.exists():
@@ -249,8 +264,10 @@ def main():
     model.attach()
     server = Server()
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    due = 0.0
+    due, order = 0.0, Path.home() / "long-step"
     while True:
+        with contextlib.suppress(FileNotFoundError):
+            take_long_step(order)
         is_serving = model.rank.turn(True, TOKEN_S)["state"] == "serving"
         if is_serving and server.running and time.monotonic() > due:
             due, digest = time.monotonic() + TOKEN_S / 2, model.digest()

@@ -31,6 +31,7 @@ DEFAULT_CACHE_AGE = 2
 RELAYS = {"relay": f"10.99.0.1:{PORT}", "relay2": f"10.99.0.2:{PORT}"}
 BLACK_HOLE = "10.77.0"  # Packets to these addresses vanish.
 STALL_S, SLOW_BYTES_PER_S = 10, 40000
+STEP_LIMIT_S = 20  # the engines' own limit for a step
 UNREACHABLE = 3  # an exit code of `godwit`
 PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 """Whatever has not happened after this time is taken for a stall."""
@@ -261,6 +262,8 @@ class ServingHost(Host):
         log.touch()  # Another thread reads it as soon as it is listed.
         self.logs.append(log)
         flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
+        flags += ["--watchdog-timeout", STEP_LIMIT_S] * (self.fleet.kind == "sglang")
+        self.machine.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = str(STEP_LIMIT_S)
         with self._disk_lock:
             self.serve = self.machine.start(self.logs[-1], "serve", "--name", self.name, "--gate", GATE_PORT, self.fleet.kind, *flags)
             self.await_line("godwit: (?!restarting the daemon)")
@@ -315,6 +318,17 @@ class ServingHost(Host):
     def frozen_engine(self, seconds):
         with self.frozen(PYTHON):
             time.sleep(seconds)
+
+    def slow_engine(self, seconds):
+        """It is healthy, so `deaths` allows no restart for it. It waits within its own limit, or works for longer."""
+        self.await_line("godwit: serving")
+        order = self.machine.home / "long-step"
+        how = "waits" if seconds < STEP_LIMIT_S else ("computes", "loads")[seconds % 2]
+        order.with_suffix(".new").write_text(f"{how} {seconds}")
+        order.with_suffix(".new").rename(order)
+        with contextlib.suppress(Failed):  # Another fault may end the engine, and the next one takes the step again.
+            wait_for("the step is over", seconds + 5, lambda: not order.exists(), every=0.5)
+        order.unlink(missing_ok=True)
 
     def stuck_engine(self, _seconds):
         self.await_line("godwit: serving")

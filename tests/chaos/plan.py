@@ -35,9 +35,10 @@ SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
+SLOW_ENGINE = "slow engine"
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -171,6 +172,9 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     options |= {option for option in JOB_OPTIONS if rng.random() < 0.6} - set(without)
     schedule += [Event(before.at_s + 0.007, what, before.target) for what in JOB_EVENTS if what in options
                  for before in [rng.choice(training)]]
+    if rng.random() < 0.35 and SLOW_ENGINE not in without:  # The first host never leaves.
+        options.add(SLOW_ENGINE)
+        schedule.append(Event(rng.choice(training).at_s, SLOW_ENGINE, "a", rng.choice((18, 50, 51, 70))))
     return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
@@ -181,4 +185,4 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS,
-                      CULPRITS, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+                      CULPRITS, SLOW_ENGINE, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

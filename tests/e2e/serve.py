@@ -80,6 +80,7 @@ def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
         log = user.home / "serve.log"
         user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
         user.run("seed", "publish", VERSIONS[0])
+        user.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = "1"
         user.start(log, "serve", "vllm")
         hung = get(f"{serving(log, 1)}/v1/models")["pid"]
         os.kill(hung, signal.SIGSTOP)
@@ -152,6 +153,70 @@ def a_cost_is_shown_and_is_no_trouble() -> None:
         wait_for("serve and health show the cost", 120, is_shown, [])
 
 
+def a_start_that_dies_is_repeated_unwatched_and_then_reported() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        log, trainer = user.home / "serve.log", ("--run", user.home / ".local/state/godwit/trainer/run")
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", VERSIONS[0])
+        assert "again" not in user.run("serve", "vllm", "--unknown", code=1)
+        assert "See root cause above" in user.run("serve", "vllm", "--broken", code=1)
+        error = "vllm has ended with status 9: torch.OutOfMemoryError: CUDA out of memory"
+        for host in trainer, ("--run", sockets(user)):
+            wait_for("health has the error", 60, lambda host=host: error in user.run("health", *host, code=None), [])
+            assert "engine_failed" in user.run("health", "--json", *host, code=4)
+            assert user.run("wait", "--version", 0, "--timeout", 3, *host, code=5).count(f"gpu0: {error}") == 1
+
+        # The second watched start shows that the first death was no chance.
+        user.start(log, "serve", "vllm", "--dies-when-watched")
+        for start, deaths in (1, 1), (2, 2), (3, 2):
+            engine = get(f"{serving(log, start)}/v1/models")
+            assert engine["unwatched"].endswith("RuntimeError: cannot compile during capture"), engine
+            assert log.read_text().count("Traceback") == deaths
+            wait_for("health forgets the error", 60, lambda: "has ended" not in user.run("health", *trainer, code=None), [])
+            os.kill(engine["pid"], signal.SIGKILL)
+
+
+def only_real_work_keeps_a_stalled_engine() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        token, logs, engines = begin(user), {how: user.home / f"{how}.log" for how in ("loads", "compiles", "spins")}, {}
+        user.run("seed", "publish", VERSIONS[0])
+        user.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = "8"
+        for how, log in logs.items():
+            user.run("up", "--join", token, "--region", "us", "--name", how)
+            with (user.home / f".config/godwit/{how}.conf").open("a") as file:
+                file.write("\n[limits]\nstall = 1s\n")
+            user.start(log, "serve", "--name", how, "vllm")
+            words = get(f"{serving(log, 1)}/v1/models")["words"]
+            engines[how] = f"http://127.0.0.1:{words[words.index('--port') + 1]}"
+        for how, log in logs.items():
+            get(f"{engines[how]}/{how}")
+            says(log, "does not answer its gate")
+        serving(logs["spins"], 2)
+        assert "it has completed no work for more than 8 s" in logs.pop("spins").read_text()
+        for how, log in logs.items():
+            assert "has to be restarted" not in log.read_text(), how
+            get(f"{engines[how]}/finish")
+        user.run("seed", "publish", VERSIONS[1])
+        user.run("wait", "--run", user.home / ".local/state/godwit/trainer/run", "--version", 1, "--timeout", 120)
+
+
+def options_in_a_file_count() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        log, file = user.home / "serve.log", user.home / "e.yaml"
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", VERSIONS[0])
+        for text, error in ("a: [", "expected a YAML file"), ("text", "expected a YAML file"), ("port: x", "--port x"):
+            file.write_text(text)
+            assert error in user.run("serve", "vllm", "--config", file, code=2)
+        file.write_text("\ufeffserved_model_name: mine\r\nport: 8765\r\nmodel: org/other\r\nheadless: false\r\n"
+                        "model-loader-extra-config: {recompute: true}\r\n")
+        user.start(log, "serve", "vllm", "--config", file, "--model-loader-extra-config.trust", "gpu")
+        words = get(f"{serving(log, 1)}/v1/models")["words"]
+        assert get("http://127.0.0.1:8765/v1/models")["words"] == words and "tiny" not in words, words
+        assert json.loads(words[3]).items() > {"recompute": True, "trust": "gpu"}.items(), words
+        assert "is not used, because the model comes from the mesh" in log.read_text()
+
+
 def a_watcher_finds_a_daemon_that_starts_after_it() -> None:
     with User(BUILD / "tools/godwit") as user:
         log, watched = user.home / "watch.log", user.home / "watched"
@@ -207,7 +272,7 @@ def starts_and_restarts() -> None:
         wait_for("the worker ends", 30, lambda: is_gone(third["worker"]), [])
 
         said = user.run("serve", "vllm", "--broken", code=1)
-        assert "status 9" in said and "again" not in said, said
+        assert "status 9" in said and said.count("starting vllm again") == 1, said
         with socket.create_server(("127.0.0.1", 0)) as taken:
             assert "another program" in user.run("serve", "vllm", "--port", taken.getsockname()[1], code=1)
 
@@ -222,4 +287,5 @@ def starts_and_restarts() -> None:
 if __name__ == "__main__":
     main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate, a_self_test_costs_one_restart_and_is_shown,
                        a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died,
-                       a_cost_is_shown_and_is_no_trouble))
+                       a_start_that_dies_is_repeated_unwatched_and_then_reported, options_in_a_file_count,
+                       only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble))

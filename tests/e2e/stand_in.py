@@ -20,7 +20,17 @@ STAND_IN = '''
 import http.server, json, os, subprocess, sys
 words = sys.argv[1:]
 if "--broken" in words:
+    print("(Worker pid=7) ERROR [core.py:9] torch.OutOfMemoryError: CUDA out of memory", flush=True)
+    print("RuntimeError: Engine core initialization failed. See root cause above.", file=sys.stderr)
     sys.exit(9)
+if "--unknown" in words:
+    print("vllm: error: unrecognized arguments: --unknown", file=sys.stderr)
+    sys.exit(2)
+if "--dies-when-watched" in words and "GODWIT_UNWATCHED" not in os.environ:
+    raise RuntimeError("cannot compile during capture")
+if "--config" in words:
+    import yaml
+    words += ["--port", str(yaml.safe_load(open("e.yaml", "rb"))["port"])]
 after = lambda name: words[words.index(name) + 1]
 config = json.load(open(words[1] + "/config.json"))
 socket = json.loads(after("--model-loader-extra-config"))["socket"]
@@ -40,16 +50,27 @@ if "--headless" in words:
     json.dump(words, open("headless.json", "w"))
     sys.exit(worker.wait())
 
+WORK = {"/spins": "while True: time.sleep(time.monotonic() % 1 > 0.5 and 0.5)",
+        "/loads": "while True: open(sys.executable, 'rb').read(); time.sleep(0.2)",
+        "/compiles": "while not subprocess.call([sys.executable, '-c', 'import time\\\\nwhile time.process_time() < 1.1: pass'], "
+                     "process_group=0): time.sleep(2)"}
+stall = []
+
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
+        if self.path in WORK:
+            stall.append(subprocess.Popen([sys.executable, "-c", "import subprocess, sys, time\\n" + WORK[self.path]]))
+        if self.path == "/finish":
+            stall.pop().kill()
         if self.path == "/stop":
             notice("STOPPED", "a self-test changed the engine")
         if self.path == "/cost":
             notice("COST", "A draft model stays.")
         if self.path == "/slow":
             notice("FALLBACK", "layers.0.scale is in doubt")
-        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config}).encode()
-        self.send_response(200)
+        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config,
+                           "unwatched": os.environ.get("GODWIT_UNWATCHED")}).encode()
+        self.send_response(503 if stall and self.path == "/health" else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -22,8 +22,8 @@ __all__ = ["connect"]
 log = logging.getLogger("godwit")
 
 _CONNECT_S = 10
-_KEEPALIVE = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 3, socket.TCP_KEEPCNT: 5}
-"""A host counts as lost when its kernel has not answered for 20 s."""
+_KEEPALIVE = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 3, socket.TCP_KEEPCNT: 10}
+"""A host counts as lost when its kernel has not answered for 35 s. NCCL gives up on InfiniBand after about 30 s."""
 
 
 def connect(gather: Callable[[Any], list[Any]], rank: int, firsts: Sequence[int], address: str) -> None:

@@ -14,7 +14,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Routes:
-    def __init__(self, url: str, timeout: float = 600, key: str = "") -> None:
+    def __init__(self, url: str, timeout: float | None = None, key: str = "") -> None:
         """`key` is sent as a bearer token with each POST."""
         self._url, self._timeout = url.rstrip("/"), timeout
         self._headers = {"Content-Type": "application/json", **({"Authorization": f"Bearer {key}"} if key else {})}

@@ -12,7 +12,7 @@ __all__ = ["Server"]
 
 
 class Server(Routes):
-    def __init__(self, url: str, timeout: float = 600) -> None:
+    def __init__(self, url: str, timeout: float | None = None) -> None:
         super().__init__(url, timeout, os.environ.get("SGLANG_ADMIN_API_KEY", ""))
 
     def post(self, route: str, **body: Any) -> Any:

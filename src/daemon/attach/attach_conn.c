@@ -4,10 +4,11 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/stall.h"
 #include "daemon/attach/attach_inside.h"
 #include "io/os/pidfd.h"
 
-static const uint64_t declare_ns = 60000000000;
+static const uint64_t declare_ns = GW_ENGINE_STEP_NS;
 
 /* --- ends --- */
 

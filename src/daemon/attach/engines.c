@@ -19,6 +19,7 @@ struct notice {
 struct gw_engines {
 	struct gw_loop *loop;
 	struct notice notices[GW_ENGINE_NOTICES];
+	struct gw_supervision supervision;
 	struct gw_server *server;
 	uint32_t n;
 	struct gw_attach *v[GW_ENGINES_MAX];
@@ -110,6 +111,11 @@ struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e)
 	return sum;
 }
 
+struct gw_supervision *gw_engines_supervision(struct gw_engines *e)
+{
+	return &e->supervision;
+}
+
 /* --- notices --- */
 
 void gw_engines_take_notice(struct gw_engines *e, const struct gw_m_eng_notice *m)
@@ -154,7 +160,7 @@ enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char *
 		*text = e->notices[GW_ENGINE_NOTICE_COST].text;
 	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || !any_unanswered(e))
 		return kind;
-	*text = "an attached engine does not answer the daemon's request to stage a version or to pause for it; read the engine's log, "
-		"and restart the engine if it hangs";
+	*text = "an attached engine does not answer the daemon's request to stage a version or to pause for it; it may be in a long "
+		"step, so read its log, and restart the engine if it hangs";
 	return GW_ENGINE_NOTICE_NOT_FOLLOWING;
 }

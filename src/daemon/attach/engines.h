@@ -24,6 +24,13 @@ struct gw_attach *gw_engines_at(const struct gw_engines *e, uint32_t i);
 /* Summed over the attached engines. */
 struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e);
 
+/* What `godwit serve` has last said in ctl_status. It outlasts that command. */
+struct gw_supervision {
+	char failure[257];
+	uint64_t patience_ns;
+};
+struct gw_supervision *gw_engines_supervision(struct gw_engines *e);
+
 /* The kinds of eng_notice, from the least to the most serious. */
 enum gw_engine_notice {
 	GW_ENGINE_NOTICE_NONE,

@@ -11,6 +11,7 @@
 #include "base/buf.h"
 #include "base/num.h"
 #include "engine/map.h"
+#include "base/stall.h"
 #include "engine/remote.h"
 #include "io/os/memfd.h"
 #include "io/os/seqpacket.h"
@@ -19,7 +20,7 @@
 enum {
 	ROOM_BYTES = GW_TILE_ELEMENTS_MAX * 8, /* the largest tile, so that staging asks once for each */
 	FRAME_BYTES = 1024,
-	ANSWER_MS = 60000, /* a window is read in milliseconds */
+	ANSWER_MS = GW_ENGINE_STEP_NS / 1000000, /* A read from a GPU may wait behind a step. */
 };
 
 enum { PRINT = 1, GATHER = 2 };

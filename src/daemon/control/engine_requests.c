@@ -102,10 +102,15 @@ static uint32_t attached_from(const struct gw_engine_requests *r, uint32_t i)
 	return i;
 }
 
-static void status(struct gw_engine_requests *r, uint64_t who)
+static void status(struct gw_engine_requests *r, uint64_t who, const struct gw_m_ctl_status *m)
 {
 	uint32_t n = gw_engines_count(r->engines), i = attached_from(r, 0), next;
+	struct gw_supervision *s = gw_engines_supervision(r->engines);
 
+	if (m->engine_failure.n)
+		(void)snprintf(s->failure, sizeof s->failure, "%.*s", (int)m->engine_failure.n, m->engine_failure.p);
+	if (m->patience_ns)
+		s->patience_ns = m->patience_ns;
 	if (i == n) /* what the last one left behind */
 		send_status(r, who, 0, 0);
 	for (; i < n; i = next) {
@@ -230,7 +235,7 @@ int gw_engine_requests_handle(struct gw_engine_requests *r, uint64_t who, const 
 
 	switch (m->type) {
 	case GW_MSG_ctl_status:
-		status(r, who);
+		status(r, who, &m->u.ctl_status);
 		return 0;
 	case GW_MSG_ctl_apply_file:
 		err = apply_file(r, &m->u.ctl_apply_file, &why);

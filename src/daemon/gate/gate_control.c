@@ -248,8 +248,9 @@ uint64_t gw_gate_unattached_ns(struct gw_gate *g)
 	return since_ns ? gw_clock_mono_ns() - since_ns : 0;
 }
 
-int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns)
+int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns, uint64_t patience_ns)
 {
+	g->control.patience_ns = patience_ns;
 	g->control.stall_ns = stall_ns;
 	return g->control.is_stalled;
 }

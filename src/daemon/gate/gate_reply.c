@@ -179,7 +179,7 @@ static void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 			begin(e, h);
 	}
 	err = gw_front_gather(&e->body, p, n, &data, &used);
-	e->g->control.reply_parts += e->is_generating && data.n;
+	e->g->control.reply_parts += e->is_generating && gw_engine_output_is_work(data.p, data.n);
 	if (e->is_filtered) {
 		gw_wr_bytes(&c->held, data.p, data.n);
 		if (err || c->held.err || e->body.done)

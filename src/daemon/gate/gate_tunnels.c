@@ -1,6 +1,7 @@
 /* The tunnels of a gate. Each stream is a client with one request, and each pool is told the gate's state. */
 #include <string.h>
 
+#include "base/num.h"
 #include "daemon/gate/gate_inside.h"
 
 static struct gw_gate *gate_at(const struct gw_tunnel_link *l)
@@ -38,6 +39,7 @@ static void say_state(struct gw_tunnel_link *l)
 				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
 				      .reports_aborts = 1,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
+	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);
 	memcpy(s->newest_run, r->newest_run, sizeof s->newest_run);

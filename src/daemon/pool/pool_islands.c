@@ -51,6 +51,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 			return "out of memory";
 		l->is_target = pool->islands_changed = 1;
 	}
+	l->target.record.patience_ns = s->patience_ns;
 	l->is_leaving = s->leaving;
 	l->keeps_kv_cache = s->keeps_kv_cache;
 	l->reports_aborts = s->reports_aborts;

@@ -77,7 +77,7 @@ enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p)
 		gw_outliers_succeeded(&pool->outliers, &p->routed, now_of(pool));
 		return GW_OUTCOME_SUCCESS;
 	}
-	if (content.n && r->status < 400 && !p->routed.is_light)
+	if (gw_engine_output_is_work(content.p, content.n) && r->status < 400 && !p->routed.is_light)
 		gw_outliers_progress(&pool->outliers, p->routed.target, now_of(pool));
 	return GW_OUTCOME_OTHER;
 }
@@ -142,7 +142,7 @@ static void on_health_checked(struct gw_pool_island *island, unsigned status)
 }
 
 /* The scheduler of vLLM and of SGLang answers /health_generate between two steps, however long its queue is. Token
- * counters are better evidence, so an engine that has them is not asked. */
+ * counters do not replace that, because vLLM counts a prompt only when it has read all of it. */
 int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
 {
 	static const struct gw_engine_control_ask health_check = {"GET", "/health_generate", ""};
@@ -156,7 +156,7 @@ int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *is
 		gw_engine_control_token_ask(t->kind, &ask);
 		gw_pool_send_probe(island, &island->probe, &ask, on_probed);
 	}
-	if (gw_outliers_doubts(t) && !island->load.is_known && !island->health_check.stream &&
+	if (gw_outliers_doubts(t) && !island->health_check.stream &&
 	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
 		gw_pool_send_probe(island, &island->health_check, &health_check, on_health_checked);
 	return action == GW_OUTLIER_HANGS;

@@ -2,6 +2,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "daemon/state/identity.h"
@@ -9,8 +10,8 @@
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 
-/* Heads are signed on the loop's thread: it must not stand still for long. */
-enum { ANSWER_MS = 1000 };
+/* Heads are signed on the loop's thread: it must not stand still for long. A worker signs a whole version, and can wait. */
+enum { ANSWER_MS = 1000, WORKER_ANSWER_MS = 10000 };
 
 static int exchange(int fd, const struct gw_msg *m, uint8_t *frame, struct gw_arena *arena, struct gw_msg *answer)
 {
@@ -24,7 +25,7 @@ static int exchange(int fd, const struct gw_msg *m, uint8_t *frame, struct gw_ar
 		err = gw_seq_send(fd, w.p, w.n, NULL, 0);
 	gw_wr_free(&w);
 	if (!err)
-		err = gw_seq_wait(fd, 0, ANSWER_MS);
+		err = gw_seq_wait(fd, 0, syscall(SYS_gettid) == getpid() ? ANSWER_MS : WORKER_ANSWER_MS);
 	if (!err)
 		err = gw_seq_recv(fd, frame, GW_SEQ_MESSAGE_MAX, &n, NULL, 0, &nfds);
 	if (!err)

@@ -24,7 +24,7 @@ struct engines {
 	uint32_t present; /* attached, or away to load a version */
 	uint32_t away;
 	enum gw_engine_notice notice;
-	int poisoned, loads, refused;
+	int poisoned, loads, refused, has_failed, was_let_go;
 };
 
 /* "vllm 0.11, vllm 0.11 (waiting)": as many as fit. */
@@ -68,6 +68,7 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	all->present += st.ranks || is_away(e);
 	all->away += is_away(e) != 0;
 	all->loads |= is_away(e);
+	all->was_let_go |= !st.ranks && st.let_go_ns;
 	all->refused |= is_refused(e, &st);
 	if (!all->error[0] || e->poisoned || (!all->poisoned && is_refused(e, &st)))
 		(void)gw_utf8_clean(all->error, sizeof all->error, st.last_error);
@@ -97,7 +98,7 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 }
 
 /* The engines' own notice, unless a server that never attached is the more serious matter. */
-static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away, const char **text)
+static enum gw_engine_notice notice_of(const struct gw_rollout *i, const struct engines *all, const char **text)
 {
 	enum gw_engine_notice kind = gw_engines_notice(i->engines, text);
 	uint32_t unattached = 0;
@@ -105,9 +106,11 @@ static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away
 
 	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++)
 		unattached += gw_gate_unattached_ns(g) >= GW_ENGINES_PATIENCE_NS;
-	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
+	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= all->away)
 		return kind;
-	*text =
+	*text = all->was_let_go ?
+		"a server answers at gate.engine but has not attached again; it may be in a long step or have lost a "
+		"worker, so read its log" :
 		"a server answers at gate.engine but has not attached; install the package godwit and start the engine "
 		"with `--model-loader-extra-config '{\"socket\": ...}'` (vLLM also needs `--load-format godwit`); if "
 		"the engine has attached, set gate.engine to the address that it reports";
@@ -162,6 +165,8 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_ENGINE_SILENT;
 	if (all->present + (uint32_t)__builtin_popcountll(i->retired) < i->expected && !all->s.draining)
 		return GW_TROUBLE_ENGINE_GONE;
+	if (all->has_failed)
+		return GW_TROUBLE_ENGINE_FAILED;
 	if (all->refused || (all->error[0] && !all->loads))
 		return GW_TROUBLE_FAILED;
 	if (adapter_refused)
@@ -184,6 +189,21 @@ static enum gw_host_state state_of(const struct gw_rollout *i, const struct engi
 	return all->poisoned ? GW_HOST_POISONED : GW_HOST_IDLE;
 }
 
+/* A failure is forgotten when no engine is missing, or when none is wanted. */
+static void add_supervision(struct gw_rollout *i, struct engines *all)
+{
+	struct gw_supervision *s = gw_engines_supervision(i->engines);
+	const uint64_t stall_ns = i->env->cfg->limits_stall;
+
+	if (all->s.draining || (all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE)))
+		s->failure[0] = 0;
+	if ((all->has_failed = s->failure[0] != 0))
+		(void)gw_utf8_clean(all->error, sizeof all->error, s->failure);
+	for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
+		if (gw_gate_is_stalled(gw_gates_at(i->gates, k), stall_ns, s->patience_ns))
+			(void)snprintf(all->error, sizeof all->error, "%s", GW_ENGINE_STALLED_TEXT);
+}
+
 static void report_served(struct gw_rollout *i)
 {
 	struct engines all = {.s = {.staged = -1, .draining = (uint8_t)is_draining(i)}};
@@ -195,11 +215,9 @@ static void report_served(struct gw_rollout *i)
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		add_engine(&all, &i->e[k]);
 	expect(i, all.present);
-	all.s.for_engines = all.present || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
-	for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
-		if (gw_gate_is_stalled(gw_gates_at(i->gates, k), i->env->cfg->limits_stall))
-			(void)snprintf(all.error, sizeof all.error, "%s", GW_ENGINE_STALLED_TEXT);
-	all.notice = notice_of(i, all.away, &notice);
+	add_supervision(i, &all);
+	all.s.for_engines = all.present || all.has_failed || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
+	all.notice = notice_of(i, &all, &notice);
 	if (gw_space_refusal(i->space)[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_space_refusal(i->space));
 	if (!all.error[0])

@@ -186,6 +186,17 @@ static int choose_gate(struct serve *s, const char *file)
 	return engine_check_port(&s->engine, s->address);
 }
 
+/* A daemon that this command cannot configure says where its engines listen, and a shared file of options gives way. */
+static void keep_daemons_address(struct serve *s)
+{
+	json_t *options = s->engine.file_options;
+
+	if ((!s->host[0] || strchr(s->cfg.gate_listen, ',')) &&
+	    !json_object_del(options, "--host") + !json_object_del(options, "--port"))
+		(void)fprintf(stderr, "godwit: the daemon's gate.engine takes the place of the host and port in %s\n",
+			      engine_option(&s->engine, "--config"));
+}
+
 static int check_no_gate(struct serve *s, const char *file)
 {
 	if (s->cfg.gate_listen[0])
@@ -250,7 +261,7 @@ static int find_daemon(struct serve *s, char file[PATH_MAX])
 
 static int serve(struct serve *s)
 {
-	const char *host = engine_option(&s->engine, "--host");
+	const char *host;
 	char file[PATH_MAX] = "";
 	int err;
 
@@ -261,9 +272,12 @@ static int serve(struct serve *s)
 	if (!err)
 		err = open_gate(s, file);
 	if (!err)
+		keep_daemons_address(s);
+	if (!err)
 		err = s->engine.is_headless ? check_no_gate(s, file) : choose_gate(s, file);
 	if (err || s->engine.is_headless)
 		return err ? err : supervise(s);
+	host = engine_option(&s->engine, "--host");
 	if (host && !is_loopback(host) && strcmp(host, "::1") != 0)
 		(void)fprintf(stderr,
 			      "godwit: requests that go to --host %s bypass the gate and its version checks; use "

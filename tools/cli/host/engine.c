@@ -1,6 +1,5 @@
 #include "tools/cli/host/engine.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -8,10 +7,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/num.h"
+#include "base/stall.h"
 #include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
 
@@ -31,6 +33,14 @@ static const char check_installed[] =
 	"import importlib.metadata as m, importlib.util as u, sys\n"
 	"sys.exit(3 if not u.find_spec(sys.argv[1]) else 0 if m.entry_points(group=sys.argv[2], name='godwit') else 4)";
 
+/* Both engines read the file with PyYAML. It is still passed on, so that their own rules apply to it. */
+static const char print_file_options[] =
+	"import json, sys, yaml\n"
+	"sys.tracebacklimit = 0\n"
+	"options = dict(yaml.safe_load(open(sys.argv[1], 'rb')) or {})\n"
+	"text = lambda v: json.dumps(v) if isinstance(v, dict) else str(v)\n"
+	"print(json.dumps({f'--{k}'.replace('_', '-'): text(v) for k, v in options.items() if v is not False and v != []}))";
+
 static const char *python(void)
 {
 	const char *named = getenv("GODWIT_PYTHON");
@@ -49,7 +59,7 @@ static const char *after_name(const char *word, const char *name)
 
 const char *engine_option(const struct engine *e, const char *name)
 {
-	const char *found = NULL;
+	const char *found = json_string_value(json_object_get(e->file_options, name));
 
 	for (unsigned i = 1; i < e->a->count; i++) {
 		const char *rest = after_name(e->a->pos[i], name);
@@ -100,7 +110,7 @@ static void exec_words(const struct engine *e)
 }
 
 /* The engine gets a process group of its own, so that all of its workers can be ended with it. */
-int engine_start(struct engine *e)
+static int spawn(struct engine *e, int out, int errors, const char *earlier_error)
 {
 	const pid_t parent = getpid();
 	pid_t pid;
@@ -114,12 +124,27 @@ int engine_start(struct engine *e)
 		int in = open("/dev/null", O_RDONLY | O_CLOEXEC);
 
 		(void)signal(SIGTERM, SIG_DFL);
-		if (in < 0 || dup2(in, STDIN_FILENO) < 0 || prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
+		(void)setenv("PYTHONUNBUFFERED", "1", 0);
+		if (earlier_error)
+			(void)setenv("GODWIT_UNWATCHED", earlier_error, 1);
+		if (in < 0 || dup2(in, STDIN_FILENO) < 0 || dup2(out, STDOUT_FILENO) < 0 || dup2(errors, STDERR_FILENO) < 0 || prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
 			_exit(NOT_RUN);
 		exec_words(e);
 	}
 	e->pid = pid;
 	return 0;
+}
+
+int engine_start(struct engine *e, const char *earlier_error)
+{
+	int fds[2], err = engine_output_open(&e->output, fds);
+
+	if (err)
+		return err;
+	err = spawn(e, fds[0], fds[1], earlier_error);
+	(void)close(fds[0]);
+	(void)close(fds[1]);
+	return err;
 }
 
 int engine_has_ended(struct engine *e, int *status)
@@ -131,29 +156,25 @@ int engine_has_ended(struct engine *e, int *status)
 		return 0;
 	(void)kill(-e->pid, SIGKILL);
 	(void)waitpid(e->pid, NULL, 0);
+	engine_output_close(&e->output);
 	e->pid = 0;
 	*status = info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;
 	return 1;
 }
 
-/* proc_pid_stat(5) numbers the fields. The second is the name, which may contain spaces. */
-uint64_t engine_ticks(const struct engine *e)
+static uint64_t seconds_or(const char *text, uint64_t default_ns)
 {
-	enum { GROUP = 5, USER_TIME = 14, SYSTEM_TIME = 15 };
-	DIR *all = opendir("/proc");
-	uint64_t ticks = 0;
+	const double seconds = text ? strtod(text, NULL) : 0;
 
-	for (const struct dirent *entry; all && (entry = readdir(all));) {
-		char text[PROCESS_STAT_BYTES], *at = process_stat((pid_t)strtol(entry->d_name, NULL, 10), text);
-		uint64_t fields[SYSTEM_TIME + 1] = {0};
+	return seconds > 0 ? (uint64_t)((seconds < 1e8 ? seconds : 1e8) * 1e9) : default_ns;
+}
 
-		for (int i = 4; at && i <= SYSTEM_TIME; i++)
-			fields[i] = strtoull(at + 1, &at, 10);
-		ticks += fields[GROUP] == (uint64_t)e->pid ? fields[USER_TIME] + fields[SYSTEM_TIME] : 0;
-	}
-	if (all)
-		(void)closedir(all);
-	return ticks;
+uint64_t engine_own_limit_ns(const struct engine *e, int is_starting)
+{
+	const char *step = is_vllm(e) ? getenv("VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS") : engine_option(e, "--watchdog-timeout");
+	const char *start = getenv(is_vllm(e) ? "VLLM_ENGINE_READY_TIMEOUT_S" : "SGLANG_WARMUP_TIMEOUT");
+
+	return gw_max_u64(seconds_or(step, GW_ENGINE_STEP_NS), is_starting ? seconds_or(start, 2 * GW_ENGINE_STEP_NS) : 0);
 }
 
 void engine_kill(struct engine *e)
@@ -187,6 +208,15 @@ int engine_check_port(struct engine *e, const char *address)
 	return 0;
 }
 
+static int run_words(struct engine *e, int out, int *status)
+{
+	const int err = spawn(e, out, STDERR_FILENO, NULL);
+
+	while (!err && !engine_has_ended(e, status))
+		(void)poll(NULL, 0, POLL_MS);
+	return err;
+}
+
 static int check_python(struct engine *e)
 {
 	struct gw_diag *why = &e->a->why;
@@ -195,9 +225,7 @@ static int check_python(struct engine *e)
 	begin(e, "-c", check_installed);
 	add(e, e->kind->name);
 	add(e, e->kind->plugins);
-	err = engine_start(e);
-	while (!err && !engine_has_ended(e, &status))
-		(void)poll(NULL, 0, POLL_MS);
+	err = run_words(e, STDOUT_FILENO, &status);
 	if (status == NO_ENGINE || status == NO_PLUGIN)
 		return gw_diag_set(why, GW_ENOENT,
 				   "%s is not installed for %s; install %s and godwit in one virtual environment, and "
@@ -208,11 +236,54 @@ static int check_python(struct engine *e)
 		      : err;
 }
 
+static int read_file_options(struct engine *e, const char *file)
+{
+	static const char *const ours[] = {"--model", "--model-path", "--load-format"};
+	const int out = memfd_create("options", MFD_CLOEXEC);
+	int status = 0;
+
+	if (out < 0)
+		return GW_ENOMEM;
+	begin(e, "-c", print_file_options);
+	add(e, file);
+	if (!run_words(e, out, &status) && !status && !lseek(out, 0, SEEK_SET))
+		e->file_options = json_loadfd(out, 0, NULL);
+	(void)close(out);
+	if (!e->file_options)
+		return gw_diag_set(&e->a->why, GW_EINVAL, "--config %s: expected a YAML file with the engine's options", file);
+	for (size_t i = 0; i < sizeof ours / sizeof ours[0] - !e->kind->load_format; i++)
+		if (!json_object_del(e->file_options, ours[i]))
+			(void)fprintf(stderr, "godwit: %s in %s is not used, because the model comes from the mesh\n", ours[i] + 2, file);
+	return 0;
+}
+
+/* vLLM also takes a member as "--option.KEY VALUE" or "--option.KEY=VALUE". Returns where the key begins, or NULL. */
+static const char *extra_key(const char *word)
+{
+	char name[sizeof EXTRA];
+
+	(void)snprintf(name, sizeof name, "%.*s", (int)strlen(EXTRA), word);
+	return after_name(name, EXTRA) && word[strlen(EXTRA)] == '.' ? word + sizeof EXTRA : NULL;
+}
+
 static json_t *own_extra(const struct engine *e)
 {
 	const char *given = engine_option(e, EXTRA);
+	json_t *extra = given ? json_loads(given, 0, NULL) : json_object();
 
-	return given ? json_loads(given, 0, NULL) : json_object();
+	for (unsigned i = 1; i < e->a->count; i++) {
+		const char *key = extra_key(e->a->pos[i]), *text;
+		char name[64];
+		json_t *value;
+
+		if (!key)
+			continue;
+		(void)snprintf(name, sizeof name, "%.*s", (int)strcspn(key, "="), key);
+		text = strchr(key, '=') ? strchr(key, '=') + 1 : i + 1 < e->a->count ? e->a->pos[i + 1] : "";
+		value = json_loads(text, JSON_DECODE_ANY, NULL);
+		(void)json_object_set_new(extra, name, value ? value : json_string(text));
+	}
+	return extra;
 }
 
 static int check_arguments(const struct engine *e)
@@ -284,10 +355,14 @@ int engine_open(struct engine *e, struct args *a)
 			e->kind = &kinds[i];
 	if (!e->kind)
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: expected vllm or sglang", a->pos[0]);
-	find_place(e);
 	err = e->words ? check_arguments(e) : GW_ENOMEM;
 	if (!err)
 		err = check_python(e);
+	if (!err && engine_option(e, "--config"))
+		err = read_file_options(e, engine_option(e, "--config"));
+	if (!err && e->file_options)
+		err = check_arguments(e);
+	find_place(e);
 	if (!err && (engine_option(e, "--help") || engine_option(e, "-h"))) {
 		begin(e, "-m", e->kind->module);
 		if (e->kind->before_model[0] != '-')
@@ -302,6 +377,8 @@ int engine_open(struct engine *e, struct args *a)
 void engine_close(struct engine *e)
 {
 	engine_stop(e);
+	engine_output_close(&e->output);
+	json_decref(e->file_options);
 	json_decref(e->words);
 }
 
@@ -337,10 +414,8 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 		add_default(e, "--port", strrchr(address, ':') + 1);
 	}
 	for (unsigned i = 1; i < e->a->count; i++) {
-		const char *rest = after_name(e->a->pos[i], EXTRA);
-
-		if (rest)
-			i += !*rest;
+		if (after_name(e->a->pos[i], EXTRA) || extra_key(e->a->pos[i]))
+			i += !strchr(e->a->pos[i], '=');
 		else
 			add(e, e->a->pos[i]);
 	}

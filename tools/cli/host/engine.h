@@ -6,6 +6,7 @@
 
 #include "config/config.h"
 #include "tools/cli/cmd.h"
+#include "tools/cli/host/engine_output.h"
 
 struct engine_kind;
 
@@ -13,6 +14,8 @@ struct engine {
 	struct args *a; /* pos[0] names the engine, and the rest are its own arguments */
 	const struct engine_kind *kind;
 	json_t *words; /* the command line */
+	json_t *file_options; /* the text of each option in the file of --config */
+	struct engine_output output;
 	pid_t pid;     /* 0 if it does not run */
 	int spans_hosts;
 	int is_headless; /* It spans hosts, and another one has its HTTP server. */
@@ -21,18 +24,19 @@ struct engine {
 /* Checks the arguments, and that the engine and Godwit's plugin are installed. With --help, it becomes the engine. */
 int engine_open(struct engine *e, struct args *a);
 void engine_close(struct engine *e);
-/* Returns the value of one of the engine's own options, or NULL. */
+/* Returns the value of one of the engine's own options, from the command line or else from its file, or NULL. */
 const char *engine_option(const struct engine *e, const char *name);
 /* `address` is where the gate expects the engine, or "" if it is headless. */
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
 /* Fails if another program listens there. */
 int engine_check_port(struct engine *e, const char *address);
-int engine_start(struct engine *e);
+/* With the error of an earlier start, the plugin neither watches nor tests the engine. Otherwise that is NULL. */
+int engine_start(struct engine *e, const char *earlier_error);
 /* Returns 1, with the status as a shell reports it, if the engine has ended. Its remaining processes are then killed.
  */
 int engine_has_ended(struct engine *e, int *status);
-/* Returns the processor time of all its processes together, in clock ticks. */
-uint64_t engine_ticks(const struct engine *e);
+/* Returns how long the engine itself lets a step or its warm-up take. */
+uint64_t engine_own_limit_ns(const struct engine *e, int is_starting);
 void engine_kill(struct engine *e);
 /* Asks the engine to end, and kills it if that takes too long or a second signal comes (ending.h). */
 void engine_stop(struct engine *e);

@@ -7,6 +7,7 @@
 #include "io/os/stream.h"
 #include "lib/godwit.h"
 #include "tools/cli/control.h"
+#include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/supervise.h"
 #include "trust/member.h"
 
@@ -50,7 +51,8 @@ static int text_equals(struct gw_text text, const char *word)
 static int ask_engine(const struct serve *s, struct control *c, struct observation *out)
 {
 	const int is_only = !strchr(s->cfg.gate_listen, ',');
-	struct gw_msg request = {.type = GW_MSG_ctl_status}, answer;
+	struct gw_msg request = {.type = GW_MSG_ctl_status, .u.ctl_status = {.engine_failure = gw_text_of(s->failure), .patience_ns = s->patience_ns}};
+	struct gw_msg answer;
 	const struct gw_m_ctl_engine *e = &answer.u.ctl_engine;
 	struct gw_diag ignored = {""};
 	int err = control_ask(c, &request, GW_MSG_ctl_engine, ANSWER_MS, &answer, &ignored);
@@ -59,12 +61,12 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 		if (e->ranks && e->ranks == e->ranks_wanted &&
 		    (is_only || !e->address.n || text_equals(e->address, s->address))) {
 			out->is_attached = 1;
+			out->served = e->served;
 			out->is_verified = e->served != GW_VERSION_NONE && (is_only || e->address.n);
 			out->is_poisoned = text_equals(e->state, "poisoned");
 			out->gate_is_ready = out->is_verified && !out->is_poisoned && !text_equals(e->state, "waiting");
 			out->has_error = is_only || e->last_error.n;
 		}
-		out->has_verdict |= e->notice_kind == GODWIT_NOTICE_STOPPED || e->notice_kind == GODWIT_NOTICE_FALLBACK;
 		if (is_only && e->notice_kind == GODWIT_NOTICE_STOPPED)
 			(void)snprintf(out->stopped, sizeof out->stopped, "%.*s", (int)e->notice.n, e->notice.p);
 		if (!e->more)
@@ -124,7 +126,7 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 		(void)snprintf(out->cause, sizeof out->cause, "%.*s", (int)h->notice.n, h->notice.p);
 
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
-	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_CRASHED)
+	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_ENGINE_FAILED || out->trouble == GW_TROUBLE_CRASHED)
 		return;
 	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", what, detail.n ? ": " : "", (int)detail.n,
 		       detail.n ? detail.p : "", is_about_engine ? "" : "; ",
@@ -182,5 +184,19 @@ void observe(const struct serve *s, struct observation *out)
 		if (!s->engine.is_headless)
 			out->gate_is_ready = gate_answers(s, "/readyz");
 	}
+	control_close(&c);
+}
+
+void observe_limit(struct serve *s)
+{
+	struct gw_diag ignored = {""};
+	struct gw_config cfg;
+	char file[PATH_MAX];
+	struct control c;
+
+	if (control_open(&c, s->cfg.host_run, &ignored))
+		return;
+	if (!settings_ask(&c, 0, &cfg, file, &ignored))
+		s->cfg.limits_stall = cfg.limits_stall;
 	control_close(&c);
 }

@@ -11,29 +11,32 @@
 #include <unistd.h>
 
 #include "base/num.h"
-#include "base/stall.h"
+#include "base/utf8.h"
 #include "export/startup.h"
 #include "io/os/clock.h"
 #include "tools/cli/host/ending.h"
+#include "tools/cli/host/hang.h"
 #include "tools/cli/leave.h"
 #include "tools/cli/status/follow.h"
 
 #define SECOND_NS 1000000000ull
 /* A daemon repeats the notice of an engine for ten seconds after that engine has gone. */
 #define OLD_NOTICE_NS (12 * SECOND_NS)
-/* Workers that are alive reconnect within this time. */
+/* The kernel frees the memory of killed workers within this time. */
 #define DETACHED_NS (15 * SECOND_NS)
-/* A long step, a new daemon or a repair from an anchor may explain this much. */
-#define HUNG_NS (60 * SECOND_NS)
+/* An engine that is known to be broken is restarted if no repair has been under way for this long. */
+#define REPAIR_NS (60 * SECOND_NS)
 /* A process that has run for this long is not counted as failing over and over. */
 #define STABLE_NS (600 * SECOND_NS)
 
 /* How the plugin's notice begins when a version, and not the engine, is the reason for its stop. */
 #define CANNOT_LOAD "The engine cannot load version"
+/* And when it has too little memory to prepare one. */
+#define KEEPS_VERSION "The engine keeps its version"
 
 extern const struct cmd cmd_down;
 
-enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30 };
+enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
 
 struct supervisor {
 	struct serve *s;
@@ -45,6 +48,10 @@ struct supervisor {
 	int has_seen_death; /* of the daemon, which has not answered since */
 	int has_left;	    /* The daemon has been told that the engine will not come back. */
 	uint64_t crash_shown_ns;
+	/* After a watched start has died, so many starts are not watched. It may have been chance, so the first time it
+	 * is only one. */
+	uint64_t unwatched_starts, unwatched_left;
+	char watched_failure[sizeof(struct serve){0}.failure];
 };
 
 /* One start of the engine. */
@@ -55,13 +62,13 @@ struct attempt {
 	char changed[256];	 /* the file that differs there, or "" */
 	char base[PATH_MAX];	 /* the directory that it was started from if that was not CURRENT, or "" */
 	char loaded[PATH_MAX];	 /* the real path of the directory that it was started from, or "" */
-	int was_without_verdict; /* No earlier engine's verdict is left, so one that comes now is this one's. */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
-	int has_attached, has_served;
+	int has_attached, has_served, has_died;
 	int announced;		   /* It has served through the present daemon. */
 	pid_t announced_by;	   /* that daemon */
-	struct gw_stall reloading; /* The processor time of an engine is the only sign of life while it reloads. */
-	uint64_t unwell_ns;	   /* for how long it has had a problem that a restart would cure */
+	uint64_t served; /* the version that was last seen */
+	struct hang hang;
+	uint64_t broken_ns;
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };
@@ -251,47 +258,67 @@ static void compare_files(const struct supervisor *v, struct attempt *t)
 
 /* --- The engine --- */
 
-/* Returns the engine's problem if a restart would cure it, and how long it may last before that is tried. */
-static const char *find_problem(const struct supervisor *v, struct attempt *t, uint64_t *patience_ns)
+/* Returns the work that the engine owes and does not complete, or NULL. It may be slow, or hang. */
+static const char *find_stall(const struct observation *now, const struct attempt *t)
 {
-	const struct observation *now = &v->now;
-	const int reloads = !now->is_verified && now->trouble == GW_TROUBLE_RELOADS && v->s->cfg.limits_stall;
-
-	*patience_ns = HUNG_NS;
-	if (!t->has_attached)
+	if (!t->has_attached || now->is_poisoned)
 		return NULL;
-	if (gw_stall_observe(&t->reloading, reloads, reloads ? engine_ticks(&v->s->engine) : 0, gw_clock_mono_ns())) {
-		*patience_ns = gw_max_u64(v->s->cfg.limits_stall, DETACHED_NS);
-		return "it should be reloading its weights, but does nothing";
-	}
-	if (!now->is_attached && now->trouble != GW_TROUBLE_RELOADS) {
-		*patience_ns = now->daemon == t->verified_by ? DETACHED_NS : HUNG_NS;
-		return "it has lost a worker, or a worker does not attach to the daemon again";
-	}
-	if (now->is_poisoned && !access(v->current, F_OK))
-		return now->stopped[0] ? now->stopped
-				       : "its weights cannot be verified, and no anchor has repaired them";
-	if (strstr(now->cause, GW_ENGINE_STALLED_TEXT)) /* The gate has already waited for limits.stall. */
-		*patience_ns = DETACHED_NS;
-	if ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
-	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->has_served && !now->gate_is_ready))
+	if (!now->is_attached)
+		return "its workers do not attach to the daemon again";
+	if (now->served == t->served && ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
+	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && !now->gate_is_ready)))
 		return now->cause;
 	return NULL;
 }
 
+/* Returns what is known to be wrong with the engine if a restart would cure that, or NULL. */
+static const char *find_damage(const struct supervisor *v, const struct attempt *t)
+{
+	const struct observation *now = &v->now;
+
+	if (!t->has_attached)
+		return NULL;
+	if (now->is_poisoned && !access(v->current, F_OK))
+		return now->stopped[0] ? now->stopped
+				       : "its weights cannot be verified, and no anchor has repaired them";
+	return now->has_error && strstr(now->cause, KEEPS_VERSION) ? now->cause : NULL;
+}
+
+/* Writes the reason if the engine hangs or is broken. */
+static void judge_health(const struct supervisor *v, struct attempt *t, uint64_t now_ns)
+{
+	const struct observation *now = &v->now;
+	const char *stall = find_stall(now, t), *damage = find_damage(v, t);
+	struct serve *s = v->s;
+	uint64_t limit_ns;
+
+	if (stall || damage)
+		observe_limit(s);
+	limit_ns = gw_max_u64(engine_own_limit_ns(&s->engine, !t->has_served), s->cfg.limits_stall);
+	s->patience_ns = s->cfg.limits_stall ? (HANG_BUSY_FACTOR + 1) * limit_ns : UINT64_MAX;
+	t->served = now->served;
+	/* Time in which this process did not run, or in which a repair is on its way, does not count. */
+	if (!damage)
+		t->broken_ns = 0;
+	else if (!now->is_poisoned || !now->is_working)
+		t->broken_ns += gw_min_u64(now_ns - t->looked_ns, 5 * SECOND_NS);
+	t->looked_ns = now_ns;
+	if (damage && t->broken_ns > gw_max_u64(REPAIR_NS, s->cfg.limits_stall))
+		(void)snprintf(t->reason, sizeof t->reason, "%s", damage);
+	else if (!stall)
+		t->hang = (struct hang){0};
+	else if (hang_observe(&t->hang, s->engine.pid, s->engine.spans_hosts, now_ns) > limit_ns && s->cfg.limits_stall)
+		(void)snprintf(t->reason, sizeof t->reason, "it has completed no work for more than %llu s: %.900s",
+			       limit_ns / SECOND_NS, stall);
+	else if (t->hang.dead_ns > DETACHED_NS && !now->is_attached && now->daemon == t->verified_by)
+		(void)snprintf(t->reason, sizeof t->reason, "it has lost a worker");
+}
+
 static void judge(const struct supervisor *v, struct attempt *t)
 {
-	const uint64_t now_ns = gw_clock_mono_ns(), elapsed_ns = now_ns - t->looked_ns;
+	const uint64_t now_ns = gw_clock_mono_ns();
 	const struct observation *now = &v->now;
-	uint64_t patience_ns = 0;
-	const char *problem = now->has_answered ? find_problem(v, t, &patience_ns) : NULL;
 
-	t->looked_ns = now_ns;
-	/* Time in which this process did not run, or in which a repair is on its way, does not count. */
-	if (!problem)
-		t->unwell_ns = 0;
-	else if (!now->is_poisoned || !now->is_working)
-		t->unwell_ns += gw_min_u64(elapsed_ns, 5 * SECOND_NS);
 	compare_files(v, t);
 	/* The daemon closes the gate when the requests that need the old version have ended. */
 	t->is_planned = t->changed[0] && (!t->announced || (now->has_answered && !now->gate_is_ready));
@@ -305,13 +332,13 @@ static void judge(const struct supervisor *v, struct attempt *t)
 		/* An engine that cannot reload safely takes each version by a restart. */
 		t->is_planned =
 			!strncmp(now->stopped, CANNOT_LOAD, strlen(CANNOT_LOAD)) && strcmp(t->compared, t->loaded) != 0;
-	} else if (problem && t->unwell_ns > patience_ns)
-		(void)snprintf(t->reason, sizeof t->reason, "%s", problem);
+	} else if (now->has_answered)
+		judge_health(v, t, now_ns);
 }
 
 static void note_progress(const struct supervisor *v, struct attempt *t)
 {
-	const struct serve *s = v->s;
+	struct serve *s = v->s;
 
 	if (v->now.daemon != t->announced_by)
 		t->announced = 0;
@@ -324,6 +351,7 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 		return;
 	t->announced = t->has_served = t->has_attached = 1;
 	t->announced_by = v->now.daemon;
+	s->failure[0] = 0;
 	if (s->engine.spans_hosts && is_alone_in_island(s))
 		(void)fprintf(
 			stderr,
@@ -369,6 +397,8 @@ static void drain_and_stop(struct supervisor *v, int is_restart)
 	const int is_open = !control_open(&c, s->cfg.host_run, &why);
 	int err = is_open ? 0 : GW_EUNREACH;
 
+	if (!is_restart)
+		s->failure[0] = 0;
 	if (!err)
 		err = leave(&c, how, is_restart ? NULL : show_drain, v, &requests, &why);
 	if (err && err != GW_EUNREACH)
@@ -386,6 +416,15 @@ static void drain_and_stop(struct supervisor *v, int is_restart)
 	v->has_left = !is_restart;
 }
 
+static void note_failure(struct serve *s, const struct attempt *t, int status)
+{
+	const char *error = s->engine.output.error;
+	char text[sizeof t->reason];
+
+	(void)snprintf(text, sizeof text, "%s has ended with status %d%s%s", s->a->pos[0], status, error[0] ? ": " : "", error);
+	(void)gw_utf8_clean(s->failure, sizeof s->failure, t->reason[0] ? t->reason : text);
+}
+
 /* Runs the engine until it ends or has to be restarted. */
 static int run_once(struct supervisor *v, struct attempt *t)
 {
@@ -400,13 +439,10 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		loaded[0] = 0;
 	else if (!read_files(v, loaded, &t->files)) /* Otherwise the engine will say what is wrong with it. */
 		memcpy(t->compared, loaded, sizeof t->compared);
-	observe(s, &v->now);
-	t->was_without_verdict = !v->now.has_verdict;
 	if (!err)
-		err = engine_start(&s->engine);
+		err = engine_start(&s->engine, v->unwatched_left ? v->watched_failure : NULL);
 	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
 		v->is_starting = !t->has_served;
-		t->was_without_verdict |= !v->now.has_verdict && v->now.has_answered;
 		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
 		if (ending_signal())
 			break;
@@ -417,6 +453,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	if (!err && !ending_signal() && !t->reason[0]) {
 		const int has_vanished = (!t->base[0] && is_missing(v->current)) || (loaded[0] && is_missing(loaded));
 
+		t->has_died = 1;
 		pause_and_observe(v, 0);
 		compare_files(v, t);
 		t->is_planned = t->changed[0] || has_wrong_base(v, t) || (!t->has_attached && has_vanished);
@@ -431,15 +468,34 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
 	if (s->engine.pid)
 		drain_and_stop(v, !ending_signal());
+	if (!err && !ending_signal() && !t->is_planned)
+		note_failure(s, t, status);
 	gw_startup_free(&t->files);
 	s->a->exit_code = status;
 	return err;
 }
 
+/* Returns whether the next start is not watched because of how this one has ended. A self-test that asks for a restart
+ * has remembered its result, and gets one more chance. */
+static int stops_watching(struct supervisor *v, const struct attempt *t, unsigned failed_starts)
+{
+	if (v->unwatched_left) {
+		v->unwatched_left -= t->has_served != 0;
+		return 0;
+	}
+	if (t->has_served)
+		v->unwatched_starts = 0;
+	if (t->has_served || t->is_planned || (t->has_died ? v->s->a->exit_code == USAGE_ERROR : !failed_starts))
+		return 0;
+	v->unwatched_left = v->unwatched_starts = gw_max_u64(1, UNWATCHED_GROWTH * v->unwatched_starts);
+	memcpy(v->watched_failure, v->s->failure, sizeof v->watched_failure);
+	return 1;
+}
+
 static int keep_engine(struct supervisor *v)
 {
 	struct serve *s = v->s;
-	unsigned failures = 0;
+	unsigned failures = 0, failed_starts = 0;
 	int has_served = 0;
 
 	while (!ending_signal()) {
@@ -457,19 +513,20 @@ static int keep_engine(struct supervisor *v)
 		if (err || ending_signal())
 			return err;
 		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
-		 * may only have met what was left of the last start on another one. A self-test that has ended it is
-		 * left out of the next start. */
-		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts &&
-		    (failures || !t.was_without_verdict || !v->now.has_verdict))
-			return gw_diag_set(&s->a->why, GW_ESTATE,
-					   "the engine ended before it served; its own output says why");
+		 * may only have met what was left of the last start on another one. */
+		if (!stops_watching(v, &t, failed_starts) && t.has_died && !t.is_planned && !t.has_attached && !has_served &&
+		    !s->engine.spans_hosts)
+			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine ended before it served; %s",
+					   s->engine.output.error[0] ? s->engine.output.error : "its own output says why");
 		has_served |= t.has_attached || t.is_planned;
 		if (t.is_planned || (t.has_attached && gw_clock_mono_ns() - t.began_ns > STABLE_NS))
 			failures = 0;
-		if (failures == RESTARTS_MAX)
+		/* A request may end an engine that serves, so only starts that fail are a reason to give up. */
+		failed_starts = t.has_served || t.is_planned ? 0 : failed_starts + 1;
+		if (failed_starts > RESTARTS_MAX)
 			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine has failed %u times in a row",
-					   failures + 1);
-		(void)fprintf(stderr, "godwit: starting %s again\n", s->a->pos[0]);
+					   failed_starts);
+		(void)fprintf(stderr, "godwit: starting %s again%s\n", s->a->pos[0], v->unwatched_left ? ", without watching or testing its start" : "");
 		restart_ns = gw_clock_mono_ns() + backoff_ns(failures);
 		failures += !t.is_planned;
 		while (!ending_signal() && gw_clock_mono_ns() < restart_ns)
@@ -493,6 +550,8 @@ int supervise(struct serve *s)
 			      s->engine.is_headless ? "without a gate" : "behind the gate at ", s->gate);
 		err = keep_engine(&v);
 	}
+	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
+		await_detachment(&v);
 	if (ending_signal() && !v.has_left)
 		drain_and_stop(&v, 0);
 	if (ending_signal())

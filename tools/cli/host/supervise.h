@@ -13,6 +13,9 @@ struct serve {
 	char host[GW_HOME_NAME];    /* its name for `godwit up`, or "" if something else keeps the daemon */
 	char gate[64], address[64]; /* of this engine's gate, and of the engine */
 	int lock;
+	/* Each observation tells the daemon these, as in ctl_status. */
+	char failure[GW_RECORD_ERROR_MAX + 1];
+	uint64_t patience_ns;
 };
 
 /* Waits for the checkpoint, and runs the engine until a signal ends it or it fails too often (supervise.c). */
@@ -28,16 +31,18 @@ struct observation {
 	enum gw_trouble trouble; /* of the host */
 	int is_working;		 /* The daemon is fetching or writing a version. */
 	char cause[1024];	 /* why the host does not serve or is unhealthy, or "" */
-	int has_verdict;	 /* An engine says that it has stopped, or that it takes a slower route. */
 	struct base_status base;
 
 	int is_attached; /* this engine, with all of its workers */
 	int is_verified, is_poisoned, has_error;
+	uint64_t served;
 	int gate_is_ready; /* A headless engine has no gate, and counts as ready while the daemon lets it serve. */
 	char stopped[512]; /* the notice of an engine that has stopped, if it can only be about this one */
 };
 
 void observe(const struct serve *s, struct observation *out);
+/* Reads limits.stall again, which the user may raise while an engine is slow. */
+void observe_limit(struct serve *s);
 /* Whether the daemon knows of no other host in its island. */
 int is_alone_in_island(const struct serve *s);
 /* Whether the gate answers a GET request for that path with success. */

@@ -48,6 +48,7 @@ struct waiting {
 	size_t hosts, islands, serving, gone;
 	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
 	char behind[256], left_out[64];
+	struct gw_map errors; /* the lines about engines that have been printed */
 	struct slowest shown, slowest; /* the latter is of the round under way */
 };
 
@@ -111,6 +112,24 @@ static void draw_progress(struct waiting *w)
 		follow_policy(arg_value(w->a, "run"), arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy);
 }
 
+/* Each error of an engine that has ended or stopped is printed once. */
+static void show_error(struct waiting *w, const struct gw_r_host_status *h)
+{
+	char *line;
+
+	if (!h->last_error.n ||
+	    (h->trouble != GW_TROUBLE_ENGINE_FAILED && h->trouble != GW_TROUBLE_ENGINE_GONE && h->trouble != GW_TROUBLE_ENGINE_STOPPED) ||
+	    asprintf(&line, "%.*s: %.*s", (int)h->name.n, h->name.p, (int)h->last_error.n, h->last_error.p) < 0)
+		return;
+	gw_report_clean(line);
+	if (gw_map_get(&w->errors, line, strlen(line)) || gw_map_put(&w->errors, line, strlen(line), line, NULL)) {
+		free(line);
+		return;
+	}
+	progress_end();
+	(void)fprintf(stderr, "godwit: %s\n", line);
+}
+
 static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
 {
 	const struct gw_text *name = h->island.n ? &h->island : &h->name;
@@ -136,6 +155,7 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 			return GW_ENOMEM;
 		}
 	}
+	show_error(w, h);
 	it->behind |= !serves(w, h);
 	if (!serves(w, h))
 		compare_progress(w, h);
@@ -247,6 +267,7 @@ static int run(struct args *a)
 
 	if (err)
 		return err;
+	gw_map_init(&w.errors, gw_fs_nonce(a->fs));
 	for (unsigned deaths = 0;;) {
 		if (!(err = control_open(&w.c, arg_value(a, "run"), &a->why))) {
 			err = until_met(&w);
@@ -256,6 +277,7 @@ static int run(struct args *a)
 		if (!control_await_restart(arg_value(a, "run"), err, &deaths, left_ms(&w), &a->why))
 			break;
 	}
+	gw_map_free(&w.errors, free);
 	if (err == GW_ENOTREADY)
 		(void)show(&w, 0);
 	return err ? err : show(&w, 1);

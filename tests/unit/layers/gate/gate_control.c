@@ -234,6 +234,15 @@ START_TEST(only_an_engine_that_generates_nothing_is_stalled)
 }
 END_TEST
 
+START_TEST(keepalives_are_no_work)
+{
+	static const char *const parts[] = {"", " \r\n", ": keep-alive\n\n", ": keep-alive\n\ndata: {}\n\n", "{\"a\": 1}"};
+
+	for (int i = 0; i < 5; i++)
+		ck_assert_int_eq(gw_engine_output_is_work((const uint8_t *)parts[i], strlen(parts[i])), i >= 3);
+}
+END_TEST
+
 TCase *gate_control_tests(void)
 {
 	TCase *t = tcase_create("control");
@@ -245,5 +254,6 @@ TCase *gate_control_tests(void)
 	tcase_add_test(t, odd_answers_about_a_pause_are_none);
 	tcase_add_test(t, a_server_that_has_not_attached_is_only_probed);
 	tcase_add_test(t, only_an_engine_that_generates_nothing_is_stalled);
+	tcase_add_test(t, keepalives_are_no_work);
 	return t;
 }

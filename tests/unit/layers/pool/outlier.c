@@ -236,6 +236,27 @@ START_TEST(a_long_rollout_is_no_hang_but_an_unanswered_probe_is)
 }
 END_TEST
 
+START_TEST(a_silent_island_loses_new_requests_early_and_its_own_late)
+{
+	static const struct {
+		unsigned setting_s, patience_s, moved_s;
+	} rows[] = {{300, 0, 300}, {300, 60, 300}, {300, 2100, 2100}, {3000, 2100, 3000}, {100, 2100, 100}};
+	unsigned s = 0;
+
+	begin(2);
+	outliers.hang_ns = rows[_i].setting_s * SECOND_NS;
+	islands[0].record.patience_ns = rows[_i].patience_s * SECOND_NS;
+	send_request(&held[0], 0);
+	for (; s < 9999 && gw_outliers_tick(&outliers, &islands[0], now_ns) != GW_OUTLIER_HANGS; s++) {
+		ck_assert_uint_eq(ejected(), s >= HANG_S);
+		if (s == 60) /* Its gate closes. */
+			gw_routing_update(outliers.routing, &islands[0], &(struct gw_admit_rules){0});
+		now_ns += SECOND_NS;
+	}
+	ck_assert_uint_eq(s, rows[_i].moved_s);
+}
+END_TEST
+
 START_TEST(a_full_engine_may_keep_a_probe_waiting)
 {
 	begin(2);
@@ -385,6 +406,7 @@ static Suite *outlier_suite(void)
 	tcase_add_test(t, errors_that_overtake_long_rollouts_are_not_in_a_row);
 	tcase_add_test(t, probes_back_off_and_the_last_island_stays);
 	tcase_add_test(t, a_long_rollout_is_no_hang_but_an_unanswered_probe_is);
+	tcase_add_loop_test(t, a_silent_island_loses_new_requests_early_and_its_own_late, 0, 5);
 	tcase_add_test(t, a_full_engine_may_keep_a_probe_waiting);
 	tcase_add_test(t, an_engine_that_says_it_computes_is_no_hang);
 	tcase_add_loop_test(t, an_opaque_engine_gets_time_for_unstreamed_requests, 0, 3);

@@ -1,0 +1,34 @@
+/*
+ * The one rule by which an engine that has stopped advancing is ended (proto/TIMEOUTS.md).
+ *
+ * An engine is stalled while it owes work and completes none. Its processes then tell a slow engine from a hung one.
+ * Finished compiler runs and bulk reads are real work, and start the time again. Processor time alone is not, because
+ * a process that waits for a hung GPU spins. It may be a long computation, though, so it slows the clock.
+ */
+#ifndef GW_TOOLS_HOST_HANG_H
+#define GW_TOOLS_HOST_HANG_H
+
+#include <stdint.h>
+#include <sys/types.h>
+
+/* This makes 30 minutes of the default limit. SGLang expects a compilation to take up to 20. */
+enum { HANG_BUSY_FACTOR = 6 };
+
+/* Sums over a process and all of its descendants, including those that have ended. */
+struct usage {
+	uint64_t processor_ns, ended_processor_ns, read_bytes;
+	int has_dead_process; /* One has failed, and its parent has not noticed. */
+};
+
+/* All zeros is an engine that is not stalled. */
+struct hang {
+	struct usage usage;
+	uint64_t sampled_ns, stalled_ns;
+	uint64_t dead_ns; /* for how long it has been idle and has had a dead process */
+};
+
+/* Observes a stalled engine, and returns the time to compare with its limit. Work on other hosts cannot be seen, so an
+ * engine that spans hosts counts as busy. */
+uint64_t hang_observe(struct hang *h, pid_t engine, int spans_hosts, uint64_t now_ns);
+
+#endif
