@@ -150,7 +150,7 @@ struct godwit_publisher {
 	uint64_t turn;
 	uint8_t manifest[32]; /* that this rank has published last */
 	struct godwit_published result;
-	char note[256];
+	char note[1024];
 	struct gw_put_progress progress;
 	/* projection */
 	const struct gw_format *format; /* of the weight that is being put */

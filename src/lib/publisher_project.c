@@ -507,7 +507,5 @@ int gw_put_check_format(struct godwit_publisher *p)
 
 int gw_put_choose_format(struct godwit_publisher *p)
 {
-	if (p->info.keep_scales && !p->info.project[0])
-		return gw_diag_set(&p->why, GW_EINVAL, "keep_scales works only with project");
 	return p->info.project[0] ? gw_format_find(&p->format, p->info.project, &p->why) : 0;
 }

@@ -169,14 +169,15 @@ static const char *closest_name(const struct godwit_publisher *p, const char *na
 	const char *closest = "";
 
 	for (size_t i = 0, most = 0, n = strlen(name); i < p->listed; i++) {
-		const char *other = p->tensors[i].is.name;
+		char weight[GW_FORMAT_NAME_MAX];
+		const char *other = gw_format_weight_name(p->tensors[i].is.name, weight);
 		size_t m = strlen(other), head = 0, tail = 0;
 
 		while (name[head] && name[head] == other[head])
 			head++;
 		while (head + tail < gw_min_u64(n, m) && name[n - 1 - tail] == other[m - 1 - tail])
 			tail++;
-		closest = !i || head + tail > most ? other : closest;
+		closest = !i || head + tail > most ? p->tensors[i].is.name : closest;
 		most = gw_max_u64(most, head + tail);
 	}
 	return closest;

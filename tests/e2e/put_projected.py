@@ -45,8 +45,6 @@ def refusals(host: Host, w: ref.Tensors, to: str) -> None:
             Publisher(project="int3")
         with refused("no weights in the format nvfp4"):
             Publisher(project="nvfp4").publish(arrays(w))
-        with refused("keep_scales"):
-            Publisher(keep_scales=True)
         return
     with refused(name, "group that shares one scale"), p.version() as v:
         v.put(name, q[:, 8:], (0, 8))
@@ -105,7 +103,7 @@ def run(host: Host, to: str) -> None:
     for seed in 5, 6:  # The old scales come from the daemon, and then from the ranks' own copies.
         w = stepped(w, seed, 0.02)
         old = served(together(ranks, lambda r, mine: put_share(mine, r, w, to))[0], "--keep-scales", old)
-    w, p = stepped(w, 4, 0.02), Publisher(project=to, keep_scales=True)
+    w, p = stepped(w, 4, 0.02), Publisher(keep_scales=True)
     served(p.publish(arrays(w)), "--keep-scales", old)
     check(p.publish(arrays(w), p.newest).already, "the same masters gave other bits")
 

@@ -307,6 +307,8 @@ class Rules(Fitting):
         self.publish(self.saved(given))
         self.is_newest(base)
         q = values["l.q_proj.weight"]
+        with refused("closest is l.q_proj"):
+            Publisher().publish({"policy.l.q_proj.weight": q})
         for odd, words in (({"l.query.weight": q}, "closest is l.q_proj"), ({"l.q_proj.weight": q[:99]}, "[256, 256]")):
             with refused(words, "checkpoint of a new run name"):
                 Publisher().publish(values | odd)

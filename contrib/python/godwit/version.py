@@ -149,7 +149,7 @@ class Version:
             module, _, leaf = name.rpartition(".")
             if leaf not in ("weight_scale", "weight_shape"):
                 if leaf in ("weight", "weight_packed"):
-                    is_float = str(getattr(tensor, "dtype", "")).endswith(("float16", "float32"))
+                    is_float = str(getattr(tensor, "dtype", "")).endswith(("float16", "float32", "uint16"))
                     has_master[module] = is_float and (slicing := self.slicing(name, 2)) is not None and not slicing.dtype
                     yield from (pair for pair in held.pop(module, ()) if not has_master[module])
                 yield name, tensor
@@ -165,6 +165,7 @@ class Version:
 
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
+        name = name if name in self.tensors else unwrapped(name)
         if self._takes_masters(name, self._publisher._viewer.view(elements[:0]).dtype):
             raise ValueError(f"{name} is quantised in groups, which a flat range would split; pass it as slices instead")
         spec, at = self.tensors[name], 0
@@ -196,7 +197,7 @@ class Version:
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
             raise ValueError(f"version {self.number} has already ended")
-        stored = name
+        stored = name = unwrapped(name) if name not in self.tensors and unwrapped(name) in self.tensors else name
         if name not in self.tensors:
             stored = self._ties.get(unwrapped(name)) or self._ties.get(_TIED if name.endswith(_EMBEDDINGS) else name, name)
         elif name.endswith(".weight_shape") and self.tensors[name].dtype in ("I32", "I64") and hasattr(tensor, "tolist"):

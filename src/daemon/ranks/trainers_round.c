@@ -141,11 +141,31 @@ static int has_successor(const struct gw_round *r)
 	return gw_publisher_is_contested(r->publisher);
 }
 
+/* Rank 0 has gone before all ranks had begun its first version, and another rank 0 is there. The missing ranks would
+ * now come from the restarted job, and the version would have weights of both. */
+static int is_restarted(const struct gw_round *r)
+{
+	int is_replaced = 0, lacks_rank = 0;
+
+	if (!gw_round_is_open(r) || r->begin.turn != 1)
+		return 0;
+	for (const struct gw_rank *k = r->all->ranks; k && k->serial >= r->opener_serial; k = k->next) {
+		if (k->serial == r->opener_serial)
+			return 0;
+		is_replaced |= k->round == r && !k->rank && k->ranks > 1 && !k->is_reconnecting &&
+			       (k->state == GW_RANK_IDLE || k->state == GW_RANK_WAITING || k->state == GW_RANK_SEEDING);
+	}
+	for (uint32_t i = 0; is_replaced && i < r->ranks; i++)
+		lacks_rank |= !r->seats[i].is_taken;
+	return lacks_rank;
+}
+
 /* A dead trainer may leave ranks that hang, and a lost machine closes no connection. */
 static void give_way(struct gw_round *r)
 {
 	r->begin.turn = 0; /* No other rank is expected now, so the successor's do not hear of this failure. */
-	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %d s while a later trainer was waiting", TAKEOVER_MS / 1000);
+	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %d s while a later trainer was waiting",
+		      (int)((gw_trainers_in(r->all, 0) - r->heard_ns) / 1000000000));
 }
 
 void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES])
@@ -281,7 +301,7 @@ void gw_round_drive(struct gw_round *r)
 {
 	if (r->all->stopping)
 		return;
-	if (is_silent_for(r, TAKEOVER_MS) && has_successor(r))
+	if (is_restarted(r) || (is_silent_for(r, TAKEOVER_MS) && has_successor(r)))
 		give_way(r);
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (k->round == r && k->state == GW_RANK_WAITING)
