@@ -212,7 +212,7 @@ void gw_put_take_answer(struct godwit_publisher *p)
 	p->result.elements = m->elements;
 	p->result.patch_bytes = m->patch_bytes;
 	p->result.already = m->already;
-	memcpy(p->note, p->version.note, sizeof p->note);
+	memcpy(p->note, p->version.note, sizeof p->version.note);
 	gw_put_note_findings(p);
 	p->newest = m->version;
 	memcpy(p->manifest, m->already ? p->version.base_manifest : m->manifest, sizeof p->manifest);

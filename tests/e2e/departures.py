@@ -134,8 +134,7 @@ def an_engine_that_generates_nothing_is_restarted():
         fleet = Fleet(user)
         a, file = fleet.a, user.home / ".config/godwit/a.conf"
         file.write_text(file.read_text() + "\n[limits]\nstall = 1s\n[gate]\nhealth = 500ms\n")
-        user.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = "5"
-        a.start(FOR_EVER)
+        a.start(FOR_EVER, "--watchdog-timeout", "5")
         until("serve has seen its engine", lambda: "godwit: serving" in a.log.read_text())
         fleet.await_serving("a")
         worker = a.ask_engine("/deadlock")["worker"]
