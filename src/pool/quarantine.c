@@ -128,13 +128,14 @@ static int has_run_as_long(const struct gw_suspect *s, const struct gw_presence 
 	return p->ran_ns + JITTER_NS >= s->last.ran_ns / 2 && p->ran_ns <= repeats_within_ns(s);
 }
 
-/* How well a suspect explains a crash. A short trial says nothing about a crash late in a generation. */
+/* How well a suspect explains a crash. A short trial says nothing about a crash late in a generation. Copies
+ * that were sent before the suspicion do not count, since a common request has them on every engine. */
 static uint32_t weight_of(const struct gw_suspect *s, const struct gw_presence *p)
 {
-	if (!s || ((s->state == GW_PASSED || !p->was_suspect) && !has_run_as_long(s, p)))
-		return 0;
-	if (s->state >= GW_ACCUSED)
+	if (s && s->state >= GW_ACCUSED)
 		return UINT32_MAX;
+	if (!s || !p->was_suspect || (s->state == GW_PASSED && !has_run_as_long(s, p)))
+		return 0;
 	return s->last.ran_ns > YOUNG_NS && has_run_as_long(s, p) ? s->strikes : gw_suspect_level(s);
 }
 
@@ -172,7 +173,7 @@ uint64_t gw_quarantine_crashed(struct gw_quarantine *q, const struct gw_presence
 			continue;
 		if (s->last.fingerprint != p->fingerprint)
 			forget_suspect(s);
-		if (s->crash == crash || s->state >= GW_ACCUSED)
+		if (s->crash == crash || s->state >= GW_ACCUSED || (s == first && weight_of(s, p) < most))
 			continue;
 		is_candidate = !s->strikes || weight_of(s, p) == most;
 		is_accused = s == first && s->strikes && candidates == 1 && is_repeated(q, s, p);

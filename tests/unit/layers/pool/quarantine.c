@@ -145,6 +145,17 @@ START_TEST(so_does_one_that_came_together_with_the_others)
 }
 END_TEST
 
+START_TEST(bystanders_that_are_copies_of_each_other_do_not_hide_it)
+{
+	begin(6, 0);
+	while (request_n < 96)
+		ask(1000 + request_n % 5, 0);
+	run((uint64_t)(_i * _i) * SECOND_NS);
+	ask(1, 2 * STEP_NS);
+	finish(2);
+}
+END_TEST
+
 START_TEST(a_crash_late_in_a_generation_is_narrowed_down)
 {
 	static const unsigned crashes_max[] = {7, 6, 4};
@@ -232,6 +243,7 @@ static Suite *quarantine_suite(void)
 	tcase_set_timeout(t, 60);
 	tcase_add_loop_test(t, a_request_that_crashes_an_engine_at_once_ends_two, 0, 3);
 	tcase_add_loop_test(t, so_does_one_that_came_together_with_the_others, 0, 9);
+	tcase_add_loop_test(t, bystanders_that_are_copies_of_each_other_do_not_hide_it, 0, 5);
 	tcase_add_loop_test(t, a_crash_late_in_a_generation_is_narrowed_down, 0, 6);
 	tcase_add_loop_test(t, a_second_culprit_does_not_get_a_bystander_convicted, 0, 30);
 	tcase_add_loop_test(t, engines_that_are_killed_convict_nobody_and_hold_nobody_for_long, 0, 7);
