@@ -136,7 +136,9 @@ static uint32_t weight_of(const struct gw_suspect *s, const struct gw_presence *
 		return UINT32_MAX;
 	if (!s || !p->was_suspect || (s->state == GW_PASSED && !has_run_as_long(s, p)))
 		return 0;
-	return s->last.ran_ns > YOUNG_NS && has_run_as_long(s, p) ? s->strikes : gw_suspect_level(s);
+	if (s->strikes >= LONG_TRIAL_STRIKES || (s->last.ran_ns > YOUNG_NS && has_run_as_long(s, p)))
+		return 1 + s->strikes;
+	return 1 + (uint32_t)has_run_as_long(s, p);
 }
 
 /* Two crashes are evidence only if the request got no further in the second one, and has not been answered before. */

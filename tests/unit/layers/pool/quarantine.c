@@ -21,6 +21,7 @@ static struct request {
 static struct gw_target targets[ISLANDS_MAX];
 static uint64_t back_ns[ISLANDS_MAX], now_ns;
 static unsigned request_n, island_n;
+static int culprits_stall; /* An engine answers no probe from the moment that it has a culprit. */
 static struct gw_routing *routing;
 static struct gw_quarantine *quarantine;
 
@@ -56,7 +57,8 @@ static void compute(struct request *r)
 		r->outcome = ANSWERED;
 		gw_quarantine_answered(quarantine, r->routed.fingerprint);
 		gw_routing_end(routing, &r->routed);
-	} else if (s && s->site && now_ns >= s->due_ns) {
+	} else if (s && s->site && now_ns >= s->due_ns &&
+		   !(culprits_stall && r->routed.target == requests[request_n - 1].routed.target)) {
 		gw_suspect_set(s, GW_PASSED);
 	}
 }
@@ -92,6 +94,7 @@ static void begin(unsigned islands, unsigned bystanders)
 	quarantine = gw_routing_quarantine(routing);
 	now_ns = SECOND_NS;
 	request_n = 0;
+	culprits_stall = 0;
 	for (island_n = 0; island_n < islands; island_n++) {
 		targets[island_n].island = island_n;
 		back_ns[island_n] = 0;
@@ -152,6 +155,17 @@ START_TEST(bystanders_that_are_copies_of_each_other_do_not_hide_it)
 		ask(1000 + request_n % 5, 0);
 	run((uint64_t)(_i * _i) * SECOND_NS);
 	ask(1, 2 * STEP_NS);
+	finish(2);
+}
+END_TEST
+
+/* SGLang takes longer to end after a crash than the other suspects wait for their trials. */
+START_TEST(a_crash_that_shows_late_ends_two_as_well)
+{
+	begin(fleets[_i], 128);
+	run(4 * SECOND_NS);
+	culprits_stall = 1;
+	ask(1, 8 * SECOND_NS);
 	finish(2);
 }
 END_TEST
@@ -244,6 +258,7 @@ static Suite *quarantine_suite(void)
 	tcase_add_loop_test(t, a_request_that_crashes_an_engine_at_once_ends_two, 0, 3);
 	tcase_add_loop_test(t, so_does_one_that_came_together_with_the_others, 0, 9);
 	tcase_add_loop_test(t, bystanders_that_are_copies_of_each_other_do_not_hide_it, 0, 5);
+	tcase_add_loop_test(t, a_crash_that_shows_late_ends_two_as_well, 0, 3);
 	tcase_add_loop_test(t, a_crash_late_in_a_generation_is_narrowed_down, 0, 6);
 	tcase_add_loop_test(t, a_second_culprit_does_not_get_a_bystander_convicted, 0, 30);
 	tcase_add_loop_test(t, engines_that_are_killed_convict_nobody_and_hold_nobody_for_long, 0, 7);
