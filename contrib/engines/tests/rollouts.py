@@ -33,7 +33,7 @@ Json = dict[str, Any]
 BOTH = ("--reasoning-parser", "qwen3", "--enable-return-routed-experts")
 SETUPS = {
     "vllm": Setup((*BOTH, "--max-model-len", "512", "--max-num-seqs", "8", "--enable-prefix-caching", "--enable-auto-tool-choice",
-                   "--tool-call-parser", "hermes"), stand_ins=("routed_experts", "logit_bias")),
+                   "--tool-call-parser", "hermes"), stand_ins=("routed_experts",)),
     "sglang": Setup((*BOTH, "--max-total-tokens", "8192", "--max-running-requests", "8", "--tool-call-parser", "qwen"),
                     stand_ins=("routed_experts",)),
 }

@@ -112,18 +112,6 @@ def routed_experts() -> None:
     Runner.initialize_kv_cache, Runner.update_requests, Runner.sample_tokens = initialize_kv_cache, update_requests, sample_tokens
 
 
-def logit_bias() -> None:
-    """Adds the part of a sampling operator that applies biases. The compiled CPU kernels are too old to have it."""
-    from vllm import _cpu_ops
-
-    def apply(logits: torch.Tensor, requests: torch.Tensor, _positions: Any, _allowed_counts: Any, _allowed: Any,
-              counts: torch.Tensor, tokens: torch.Tensor, biases: torch.Tensor, *_: Any) -> None:
-        for row, request in enumerate(requests.tolist()):
-            logits[row, tokens[request, :counts[request]].long()] += biases[request, :counts[request]]
-
-    _cpu_ops.apply_logit_bias_cpu = apply
-
-
 def long_stops() -> None:
     """Makes Godwit's stops last while the file `hold` exists, and lists in the file `events` what happens during them."""
     from godwit_engines.vllm_core import _Core
@@ -152,7 +140,7 @@ def long_stops() -> None:
 
 
 OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, gloo_collectives, triton_fp8, long_stops,
-                                                  routed_experts, logit_bias, report.weights_as_on_a_gpu)}
+                                                  routed_experts, report.weights_as_on_a_gpu)}
 
 
 def models(runner: Any) -> dict[str, Any]:
