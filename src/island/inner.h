@@ -35,6 +35,10 @@ struct gw_island_engine {
 	uint8_t load_run[GW_RUN_BYTES];
 	uint64_t load;	/* is to be loaded from the checkpoint directory: `needs` or a later version */
 	int loads_base; /* `load` is the base, to which the board goes back. */
+	uint8_t left_instance[16];	   /* that was last told to reload, */
+	uint64_t left_ns;		   /* and when; 0 once an engine is back */
+	unsigned late_restarts;		   /* in a row, after each of which a newer version was already waiting */
+	uint64_t serves_until_ns;
 
 	uint8_t next_run[GW_RUN_BYTES];
 	uint64_t next; /* the staged version for which its gate will drain */
@@ -165,6 +169,7 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 
 /* Whether an engine has left to reload, and may still come back. */
 int gw_island_loads(const struct gw_island *i);
+void gw_island_note_return(struct gw_island_engine *e, const struct gw_island_engine_status *st, int is_behind);
 /* The engine will load that version, or whatever later one the directory holds by then. */
 void gw_island_plan_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version);
 /* Patches cannot take the engine to `needs`, so it will load the newest version that is here now. The choice is made

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "island/inner.h"
 
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
@@ -152,6 +153,17 @@ static void refresh(struct gw_island_engine *e)
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS);
 }
 
+/* An engine that takes versions by restarts, more slowly than they come, would never serve. It gets half of the time. */
+void gw_island_note_return(struct gw_island_engine *e, const struct gw_island_engine_status *st, int is_behind)
+{
+	const uint64_t now_ns = gw_island_now_ns(e->island);
+	const int is_late = is_behind && memcmp(e->left_instance, st->instance, sizeof st->instance) != 0;
+
+	e->late_restarts = is_late ? e->late_restarts + 1 : 0;
+	e->serves_until_ns = e->late_restarts > 1 ? now_ns + gw_min_u64(now_ns - e->left_ns, LOAD_NS) : 0;
+	e->left_ns = 0;
+}
+
 void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
 	struct gw_island *i = e->island;
@@ -162,6 +174,10 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	int err;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
+	if (is_serving && gw_island_now_ns(i) < e->serves_until_ns) {
+		load_farthest(e);
+		return;
+	}
 	if (!gw_island_heads_durable(i))
 		return;
 	if (!gw_island_checkpoint_version(i, run, &version)) {
@@ -186,8 +202,10 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	reload.version = version;
 	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
 	err = gw_island_command(e, reload);
-	if (!err)
-		i->left_ns = gw_island_now_ns(i);
+	if (!err) {
+		i->left_ns = e->left_ns = gw_island_now_ns(i);
+		memcpy(e->left_instance, st->instance, sizeof e->left_instance);
+	}
 	if (!err || err == GW_EOPAQUE) { /* That version needs a restart, but a later one may not. */
 		e->load = GW_VERSION_NONE;
 		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */

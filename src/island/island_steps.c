@@ -508,6 +508,8 @@ static void tend_engine(struct gw_island_engine *e)
 	    (st.state != GW_ENGINE_SERVING && st.state != GW_ENGINE_STAGED && st.state != GW_ENGINE_WAITING &&
 	     st.state != GW_ENGINE_POISONED))
 		return;
+	if (e->left_ns)
+		gw_island_note_return(e, &st, gw_island_policy(i, st.run, &p) && p.fetched != GW_VERSION_NONE && p.fetched > st.holds);
 	if (e->loads_base && e->load != GW_VERSION_NONE && !gw_island_goes_back(i, &p)) {
 		e->load = GW_VERSION_NONE;
 		i->error[0] = 0;

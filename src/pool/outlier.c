@@ -215,8 +215,8 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	struct gw_track_record *r = &t->record;
 	const int is_needed = !has_witness(o, t, exists);
 	const uint64_t wait_ns = r->is_probed ? BACKOFF_MAX_NS : is_needed ? BACKOFF_MIN_NS : r->backoff_ns;
-	const int fails_probes =
-		r->is_silent || r->backoff_ns > BACKOFF_MIN_NS || (r->is_probed && now_ns - r->backoff_began_ns >= shortest_silence(o));
+	const int fails_probes = r->is_silent || r->backoff_ns > BACKOFF_MIN_NS ||
+				 (r->is_probed && now_ns - r->backoff_began_ns >= shortest_silence(o));
 
 	if (o->hang_ns && t->sent.first && !is_needed && fails_probes &&
 	    now_ns - r->silent_since_ns >= hang_timeout(o, t))
@@ -241,7 +241,14 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 		r->excused_turn = gw_routing_turn(o->routing);
 	if (t->is_ejected)
 		return tick_ejected(o, t, now_ns);
-	if (!o->hang_ns || !t->rules.takes_requests || !r->silent_since_ns || (!t->sent.first && !r->is_probed)) {
+	if (o->hang_ns && !t->rules.takes_requests && r->is_probed) { /* Its gate has noticed first. */
+		r->is_silent = 1;
+		return t->sent.first && now_ns - r->silent_since_ns >= hang_timeout(o, t) && has_witness(o, t, exists)
+			       ? GW_OUTLIER_HANGS
+			       : GW_OUTLIER_NOTHING;
+	}
+	if (!o->hang_ns || !t->rules.takes_requests || r->is_silent || !r->silent_since_ns ||
+	    (!t->sent.first && !r->is_probed)) {
 		end_silence(r, now_ns);
 		return GW_OUTLIER_NOTHING;
 	}
@@ -254,7 +261,8 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 	    !has_witness(o, t, is_livelier))
 		return GW_OUTLIER_NOTHING;
 	(void)snprintf(r->last_error, sizeof r->last_error,
-		       "the engine hangs or is in a long step: it has generated nothing for %" PRIu64 " s", silence_ns / SECOND_NS);
+		       "the engine hangs or is in a long step: it has generated nothing for %" PRIu64 " s",
+		       silence_ns / SECOND_NS);
 	eject(o, t, now_ns);
 	r->is_silent = 1;
 	return silence_ns < hang_timeout(o, t) ? GW_OUTLIER_NOTHING : GW_OUTLIER_HANGS;

@@ -318,10 +318,17 @@ static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *
 
 static int is_doubted(const struct gw_routing *r, const struct gw_routed *q)
 {
-	for (uint32_t i = 0; q->fingerprint && !q->doubted && i < r->target_n; i++)
-		for (uint32_t k = 0; k < r->targets[i]->doubted_n; k++)
-			if (r->targets[i]->doubted[k].fingerprint == q->fingerprint)
-				return 1;
+	const int was_answered = r->quarantine.answered[q->fingerprint % GW_SUSPECTS] == q->fingerprint;
+
+	for (uint32_t i = 0, silent = 0; q->fingerprint && !q->doubted && i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+		uint32_t k = 0;
+
+		while (k < t->doubted_n && t->doubted[k].fingerprint != q->fingerprint)
+			k++;
+		if (k < t->doubted_n && (t->is_interrupted || (!was_answered && t->record.is_silent && silent++)))
+			return 1;
+	}
 	return q->doubted != NULL;
 }
 

@@ -43,10 +43,10 @@ struct gw_track_record {
 	uint64_t first_error_turn, success_turn;
 	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
 	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
-	int is_probed; /* A probe has been sent, and there has been no sign of life since. */
-	int is_silent; /* That is why it was ejected. */
+	int is_probed;	      /* A probe has been sent, and there has been no sign of life since. */
+	int is_silent;	      /* It was ejected for that, or its gate has closed meanwhile. */
 	uint64_t patience_ns; /* The owner sets this as in pool_state. */
-	int is_opaque; /* The owner sets this if nothing but replies can show that the engine is computing. */
+	int is_opaque;	      /* The owner sets this if nothing but replies can show that the engine is computing. */
 	char last_error[160];
 };
 
@@ -62,6 +62,8 @@ struct gw_target {
 	/* While the owner finds out whether it has crashed, copies of these requests are held. */
 	const struct gw_presence *doubted;
 	uint32_t doubted_n;
+	int is_interrupted; /* Otherwise it may only be slow, and a request is held if two targets are silent with it.
+			     */
 	/* The machine's: */
 	uint64_t serial, last_used;
 	uint32_t outstanding;

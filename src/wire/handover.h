@@ -17,6 +17,7 @@ enum gw_leave {
 	GW_STAYS,
 	GW_LEAVES,     /* The gate is drained, and its pools continue elsewhere whatever its engine aborts. */
 	GW_HANDS_OVER, /* It also asks the engine to abort everything. */
+	GW_RESTARTS,   /* It also tells its pools that a version, and no fault, is the cause. */
 };
 
 #endif

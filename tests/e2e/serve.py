@@ -210,7 +210,7 @@ def options_in_a_file_count() -> None:
             assert error in user.run("serve", "vllm", "--config", file, code=2)
         file.write_text("\ufeffserved_model_name: mine\r\nport: 8765\r\nmodel: org/other\r\nheadless: false\r\n"
                         "model-loader-extra-config: {recompute: true}\r\n")
-        user.start(log, "serve", "vllm", "--config", file, "--model-loader-extra-config.trust", "gpu")
+        user.start(log, "serve", "vllm", f"--config={file}", "--model-loader-extra-config.trust", "gpu")
         words = get(f"{serving(log, 1)}/v1/models")["words"]
         assert get("http://127.0.0.1:8765/v1/models")["words"] == words and "tiny" not in words, words
         assert json.loads(words[3]).items() > {"recompute": True, "trust": "gpu"}.items(), words

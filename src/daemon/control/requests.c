@@ -373,7 +373,7 @@ static void leave(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_lea
 		gw_service_retire(r->to.rollout, m->gate);
 	out.u.ctl_draining.stop_wait_ns = r->to.env->cfg->host_stop_wait;
 	out.u.ctl_draining.requests =
-		gw_service_leave(r->to.rollout, who, m->gate, m->hand_over ? GW_HANDS_OVER : GW_LEAVES);
+		gw_service_leave(r->to.rollout, who, m->gate, m->is_planned ? GW_RESTARTS : m->hand_over ? GW_HANDS_OVER : GW_LEAVES);
 	gw_control_send(r->control, who, &out);
 }
 

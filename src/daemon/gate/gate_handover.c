@@ -18,7 +18,7 @@ static int is_due(struct gw_gate *g, enum gw_leave phase)
 	struct gw_admit_view view;
 
 	gw_gate_view(g, &view);
-	return phase == GW_HANDS_OVER || view.low == GW_WANT_ANY;
+	return phase >= GW_HANDS_OVER || view.low == GW_WANT_ANY;
 }
 
 /* Ends the requests whose replies would not say that they were aborted. Their clients may send them again. */

@@ -39,6 +39,7 @@ static void say_state(struct gw_tunnel_link *l)
 				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
 				      .reports_aborts = 1,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
+	s->is_planned = gate_at(l)->handover.phase == GW_RESTARTS;
 	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);

@@ -115,6 +115,9 @@ void gw_pool_doubt(struct gw_pool_island *l)
 		d->present[d->n++] =
 			(struct gw_presence){q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
 					     gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
+	l->target.doubted = d->present;
+	l->target.doubted_n = d->n;
+	l->target.is_interrupted = 0;
 	gw_pool_check_engine(l);
 }
 
@@ -122,8 +125,7 @@ static void note_interruption(struct gw_pool_island *l)
 {
 	if (l->doubt.present && !l->doubt.interrupted_ns && !l->doubt.crash) {
 		l->doubt.interrupted_ns = now_at(l);
-		l->target.doubted = l->doubt.present;
-		l->target.doubted_n = l->doubt.n;
+		l->target.is_interrupted = 1;
 	}
 	if (l->target.is_down)
 		gw_pool_note_crash(l);
@@ -134,6 +136,16 @@ void gw_pool_note_failure(struct gw_pool_island *l)
 	gw_pool_doubt(l);
 	l->doubt.has_failed |= l->doubt.present && !l->is_leaving;
 	note_interruption(l);
+}
+
+void gw_pool_note_leaving(struct gw_pool_island *l, int is_planned)
+{
+	if (is_planned && l->doubt.crash)
+		gw_quarantine_acquit(gw_routing_quarantine(pool_at(l)->routing), l->doubt.crash);
+	if (is_planned)
+		gw_pool_end_doubt(l, 0);
+	else if (!l->target.outstanding)
+		note_interruption(l);
 }
 
 void gw_pool_note_unseen(const struct gw_pool_request *p)

@@ -62,6 +62,8 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		gw_pool_end_doubt(l, 0);
 	else if (!r.takes_requests && l->target.rules.takes_requests)
 		gw_pool_doubt(l);
+	if (s->leaving)
+		gw_pool_note_leaving(l, s->is_planned);
 	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
 	gw_routing_update(pool->routing, &l->target, &r);
 	take_load(l, s->load);

@@ -85,6 +85,8 @@ static int set_gate(struct serve *s, struct host *h)
 		return err;
 	if (!named && !(port && port_is_free(port)))
 		err = ports_choose(h, ENGINE_PORTS + port_of(h->cfg.gate_listen) % ENGINE_PORTS, 100, 1, &port);
+	if (!err && !named && port == port_of(h->cfg.gate_listen))
+		err = ports_choose(h, port + 100, 100, 1, &port);
 	(void)named_address(s, address, port);
 	return err ? err : HOST_SET(h, gate_engine, "%s", address);
 }

@@ -34,12 +34,12 @@ static const char check_installed[] =
 	"sys.exit(3 if not u.find_spec(sys.argv[1]) else 0 if m.entry_points(group=sys.argv[2], name='godwit') else 4)";
 
 /* Both engines read the file with PyYAML. It is still passed on, so that their own rules apply to it. */
-static const char print_file_options[] =
-	"import json, sys, yaml\n"
-	"sys.tracebacklimit = 0\n"
-	"options = dict(yaml.safe_load(open(sys.argv[1], 'rb')) or {})\n"
-	"text = lambda v: json.dumps(v) if isinstance(v, dict) else str(v)\n"
-	"print(json.dumps({f'--{k}'.replace('_', '-'): text(v) for k, v in options.items() if v is not False and v != []}))";
+static const char print_file_options[] = "import json, sys, yaml\n"
+					 "sys.tracebacklimit = 0\n"
+					 "options = dict(yaml.safe_load(open(sys.argv[1], 'rb')) or {})\n"
+					 "text = lambda v: json.dumps(v) if isinstance(v, dict) else str(v)\n"
+					 "print(json.dumps({f'--{k}'.replace('_', '-'): text(v) for k, v in "
+					 "options.items() if v is not False and v != []}))";
 
 static const char *python(void)
 {
@@ -127,7 +127,8 @@ static int spawn(struct engine *e, int out, int errors, const char *earlier_erro
 		(void)setenv("PYTHONUNBUFFERED", "1", 0);
 		if (earlier_error)
 			(void)setenv("GODWIT_UNWATCHED", earlier_error, 1);
-		if (in < 0 || dup2(in, STDIN_FILENO) < 0 || dup2(out, STDOUT_FILENO) < 0 || dup2(errors, STDERR_FILENO) < 0 || prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
+		if (in < 0 || dup2(in, STDIN_FILENO) < 0 || dup2(out, STDOUT_FILENO) < 0 ||
+		    dup2(errors, STDERR_FILENO) < 0 || prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
 			_exit(NOT_RUN);
 		exec_words(e);
 	}
@@ -171,10 +172,12 @@ static uint64_t seconds_or(const char *text, uint64_t default_ns)
 
 uint64_t engine_own_limit_ns(const struct engine *e, int is_starting)
 {
-	const char *step = is_vllm(e) ? getenv("VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS") : engine_option(e, "--watchdog-timeout");
+	const char *step =
+		is_vllm(e) ? getenv("VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS") : engine_option(e, "--watchdog-timeout");
 	const char *start = getenv(is_vllm(e) ? "VLLM_ENGINE_READY_TIMEOUT_S" : "SGLANG_WARMUP_TIMEOUT");
 
-	return gw_max_u64(seconds_or(step, GW_ENGINE_STEP_NS), is_starting ? seconds_or(start, 2 * GW_ENGINE_STEP_NS) : 0);
+	return gw_max_u64(seconds_or(step, GW_ENGINE_STEP_NS),
+			  is_starting ? seconds_or(start, 2 * GW_ENGINE_STEP_NS) : 0);
 }
 
 void engine_kill(struct engine *e)
@@ -250,10 +253,12 @@ static int read_file_options(struct engine *e, const char *file)
 		e->file_options = json_loadfd(out, 0, NULL);
 	(void)close(out);
 	if (!e->file_options)
-		return gw_diag_set(&e->a->why, GW_EINVAL, "--config %s: expected a YAML file with the engine's options", file);
+		return gw_diag_set(&e->a->why, GW_EINVAL, "--config %s: expected a YAML file with the engine's options",
+				   file);
 	for (size_t i = 0; i < sizeof ours / sizeof ours[0] - !e->kind->load_format; i++)
 		if (!json_object_del(e->file_options, ours[i]))
-			(void)fprintf(stderr, "godwit: %s in %s is not used, because the model comes from the mesh\n", ours[i] + 2, file);
+			(void)fprintf(stderr, "godwit: %s in %s is not used, because the model comes from the mesh\n",
+				      ours[i] + 2, file);
 	return 0;
 }
 
@@ -416,8 +421,12 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	for (unsigned i = 1; i < e->a->count; i++) {
 		if (after_name(e->a->pos[i], EXTRA) || extra_key(e->a->pos[i]))
 			i += !strchr(e->a->pos[i], '=');
-		else
+		else if (!after_name(e->a->pos[i], "--config") || !strchr(e->a->pos[i], '='))
 			add(e, e->a->pos[i]);
+		else { /* Both engines ignore the file unless it is a word of its own. */
+			add(e, "--config");
+			add(e, strchr(e->a->pos[i], '=') + 1);
+		}
 	}
 	return 0;
 }

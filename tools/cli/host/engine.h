@@ -13,10 +13,10 @@ struct engine_kind;
 struct engine {
 	struct args *a; /* pos[0] names the engine, and the rest are its own arguments */
 	const struct engine_kind *kind;
-	json_t *words; /* the command line */
+	json_t *words;	      /* the command line */
 	json_t *file_options; /* the text of each option in the file of --config */
 	struct engine_output output;
-	pid_t pid;     /* 0 if it does not run */
+	pid_t pid; /* 0 if it does not run */
 	int spans_hosts;
 	int is_headless; /* It spans hosts, and another one has its HTTP server. */
 };

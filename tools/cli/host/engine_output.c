@@ -13,10 +13,13 @@
 
 /* An older error was survived. SGLang may spend more than a minute on dumps before it exits. */
 #define RECENT_NS 180000000000ull
-/* The last line of a traceback, or a message of argparse, of Python's fault handler or of the C++ runtime. */
-#define ERROR_PATTERN "([A-Za-z_.]*(Error|Exception)(: |$)|(Fatal Python )?error: |what\\(\\): )"
+/* The last line of a traceback, or a message of argparse or pydantic, of Python's fault handler or of the C++ runtime.
+ */
+#define ERROR_PATTERN                                                                                                  \
+	"([A-Za-z_.]*(Error|Exception)(: |$)|(Fatal Python )?error: |Value error, |Assertion failed, |what\\(\\): )"
 /* Parent processes only repeat that a child has failed, and a harmless traceback is logged at a lower level. */
-#define NO_CAUSE_PATTERN "root cause|EngineDeadError|EOFError|CancelledError|(WARNING|INFO|DEBUG) |Ignore import|except "
+#define NO_CAUSE_PATTERN                                                                                               \
+	"root cause|EngineDeadError|EOFError|CancelledError|(WARNING|INFO|DEBUG) |Ignore import|except "
 
 enum { POLL_MS = 100, READ_BYTES = 1 << 16 };
 
@@ -31,6 +34,8 @@ static void end_line(struct engine_output *o, struct output_stream *s, const str
 	s->line[s->length] = 0;
 	s->length = 0;
 	if (regexec(&patterns->error, s->line, 1, &match, 0) || !regexec(&patterns->no_cause, s->line, 0, NULL, 0))
+		return;
+	if (o->error[0] && strstr(s->line, "died during initialization")) /* SGLang then only guesses the cause. */
 		return;
 	(void)snprintf(o->error, sizeof o->error, "%s", s->line + match.rm_so);
 	o->error_ns = gw_clock_mono_ns();

@@ -16,7 +16,17 @@
 /* Health checks and the engines' polling threads stay below these. */
 enum { BUSY_PERCENT = 5, WORK_BYTES = 1 << 20 };
 /* The fields of proc_pid_stat(5). */
-enum { PARENT = 4, GROUP = 5, MAJOR_FAULTS = 12, USER = 14, SYSTEM, ENDED_USER, ENDED_SYSTEM, EXIT_STATUS = 52, FIELDS };
+enum {
+	PARENT = 4,
+	GROUP = 5,
+	MAJOR_FAULTS = 12,
+	USER = 14,
+	SYSTEM,
+	ENDED_USER,
+	ENDED_SYSTEM,
+	EXIT_STATUS = 52,
+	FIELDS
+};
 enum { ANCESTORS_MAX = 64 };
 
 /* Returns the state's letter, or 0 if there is no such process. */
@@ -93,12 +103,12 @@ uint64_t hang_observe(struct hang *h, pid_t engine, int spans_hosts, uint64_t no
 	if (elapsed_ns < SECOND_NS)
 		return h->stalled_ns;
 	h->usage = usage_of(engine);
-	is_busy = spans_hosts || now->processor_ns > before.processor_ns + elapsed_ns / 100 * BUSY_PERCENT;
+	is_busy = now->processor_ns > before.processor_ns + elapsed_ns / 100 * BUSY_PERCENT;
 	if (!h->sampled_ns || now->ended_processor_ns >= before.ended_processor_ns + SECOND_NS ||
 	    now->read_bytes >= before.read_bytes + WORK_BYTES * (elapsed_ns / SECOND_NS))
 		h->stalled_ns = 0;
 	else
-		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) / (is_busy ? HANG_BUSY_FACTOR : 1);
+		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) / (is_busy || spans_hosts ? HANG_BUSY_FACTOR : 1);
 	h->dead_ns = now->has_dead_process && !is_busy ? h->dead_ns + gw_min_u64(elapsed_ns, GAP_NS) : 0;
 	h->sampled_ns = now_ns;
 	return h->stalled_ns;

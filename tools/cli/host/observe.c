@@ -51,7 +51,9 @@ static int text_equals(struct gw_text text, const char *word)
 static int ask_engine(const struct serve *s, struct control *c, struct observation *out)
 {
 	const int is_only = !strchr(s->cfg.gate_listen, ',');
-	struct gw_msg request = {.type = GW_MSG_ctl_status, .u.ctl_status = {.engine_failure = gw_text_of(s->failure), .patience_ns = s->patience_ns}};
+	struct gw_msg request = {
+		.type = GW_MSG_ctl_status,
+		.u.ctl_status = {.engine_failure = gw_text_of(s->failure), .patience_ns = s->patience_ns}};
 	struct gw_msg answer;
 	const struct gw_m_ctl_engine *e = &answer.u.ctl_engine;
 	struct gw_diag ignored = {""};
@@ -126,7 +128,8 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 		(void)snprintf(out->cause, sizeof out->cause, "%.*s", (int)h->notice.n, h->notice.p);
 
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
-	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_ENGINE_FAILED || out->trouble == GW_TROUBLE_CRASHED)
+	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_ENGINE_FAILED ||
+	    out->trouble == GW_TROUBLE_CRASHED)
 		return;
 	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", what, detail.n ? ": " : "", (int)detail.n,
 		       detail.n ? detail.p : "", is_about_engine ? "" : "; ",

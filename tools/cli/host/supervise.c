@@ -64,9 +64,10 @@ struct attempt {
 	char loaded[PATH_MAX];	 /* the real path of the directory that it was started from, or "" */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
 	int has_attached, has_served, has_died;
-	int announced;		   /* It has served through the present daemon. */
-	pid_t announced_by;	   /* that daemon */
-	uint64_t served; /* the version that was last seen */
+	int was_ready;	    /* Its gate has been open, so a request may have ended it before `has_served` was set. */
+	int announced;	    /* It has served through the present daemon. */
+	pid_t announced_by; /* that daemon */
+	uint64_t served;    /* the version that was last seen */
 	struct hang hang;
 	uint64_t broken_ns;
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
@@ -259,16 +260,20 @@ static void compare_files(const struct supervisor *v, struct attempt *t)
 /* --- The engine --- */
 
 /* Returns the work that the engine owes and does not complete, or NULL. It may be slow, or hang. */
-static const char *find_stall(const struct observation *now, const struct attempt *t)
+static const char *find_stall(const struct supervisor *v, const struct attempt *t)
 {
-	if (!t->has_attached || now->is_poisoned)
+	const struct observation *now = &v->now;
+
+	/* The plugin's watch may hang. Without it, or on several hosts, a start may be waiting for a good reason. */
+	if (!t->has_attached && (now->is_attached || now->cause[0] || v->unwatched_left || v->s->engine.spans_hosts))
 		return NULL;
 	if (!now->is_attached)
-		return "its workers do not attach to the daemon again";
-	if (now->served == t->served && ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
-	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && !now->gate_is_ready)))
+		return "its workers do not attach to the daemon";
+	if (now->is_poisoned)
+		return NULL;
+	if (now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error && now->served == t->served)
 		return now->cause;
-	return NULL;
+	return now->trouble == GW_TROUBLE_ENGINE_SILENT && !now->gate_is_ready ? now->cause : NULL;
 }
 
 /* Returns what is known to be wrong with the engine if a restart would cure that, or NULL. */
@@ -288,7 +293,7 @@ static const char *find_damage(const struct supervisor *v, const struct attempt 
 static void judge_health(const struct supervisor *v, struct attempt *t, uint64_t now_ns)
 {
 	const struct observation *now = &v->now;
-	const char *stall = find_stall(now, t), *damage = find_damage(v, t);
+	const char *stall = find_stall(v, t), *damage = find_damage(v, t);
 	struct serve *s = v->s;
 	uint64_t limit_ns;
 
@@ -305,8 +310,11 @@ static void judge_health(const struct supervisor *v, struct attempt *t, uint64_t
 	t->looked_ns = now_ns;
 	if (damage && t->broken_ns > gw_max_u64(REPAIR_NS, s->cfg.limits_stall))
 		(void)snprintf(t->reason, sizeof t->reason, "%s", damage);
-	else if (!stall)
-		t->hang = (struct hang){0};
+	else if (!stall) /* A commit opens the gate of a silent engine for a while, which is no recovery. */
+		t->hang = t->hang.sampled_ns && now->gate_is_ready && !s->engine.is_headless &&
+					  !gate_answers(s, "/health")
+				  ? t->hang
+				  : (struct hang){0};
 	else if (hang_observe(&t->hang, s->engine.pid, s->engine.spans_hosts, now_ns) > limit_ns && s->cfg.limits_stall)
 		(void)snprintf(t->reason, sizeof t->reason, "it has completed no work for more than %llu s: %.900s",
 			       limit_ns / SECOND_NS, stall);
@@ -346,10 +354,11 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 		t->has_attached = 1;
 		t->verified_by = v->now.daemon;
 	}
+	t->was_ready |= v->now.gate_is_ready && t->has_attached;
 	/* An engine attaches before its HTTP server is up. */
 	if (t->announced || !v->now.gate_is_ready || !(s->engine.is_headless || gate_answers(s, "/health")))
 		return;
-	t->announced = t->has_served = t->has_attached = 1;
+	t->announced = t->was_ready = t->has_served = t->has_attached = 1;
 	t->announced_by = v->now.daemon;
 	s->failure[0] = 0;
 	if (s->engine.spans_hosts && is_alone_in_island(s))
@@ -385,11 +394,11 @@ static void await_detachment(struct supervisor *v)
 
 /* The connection keeps the gate out of service until the engine has gone. A restart hands its requests over at once,
  * because vLLM aborts them at SIGTERM, and only the gate can keep their replies from looking whole. */
-static void drain_and_stop(struct supervisor *v, int is_restart)
+static void drain_and_stop(struct supervisor *v, int is_restart, int is_planned)
 {
 	struct serve *s = v->s;
 	const struct gw_m_ctl_leave how = {gw_text_of(s->gate), is_restart != 0, !is_restart,
-					   !is_restart && stops_host(s)};
+					   !is_restart && stops_host(s), is_restart && is_planned};
 	const pid_t daemon = daemon_pid(s->cfg.host_run);
 	struct gw_diag why = {""};
 	uint32_t requests = 0;
@@ -421,7 +430,8 @@ static void note_failure(struct serve *s, const struct attempt *t, int status)
 	const char *error = s->engine.output.error;
 	char text[sizeof t->reason];
 
-	(void)snprintf(text, sizeof text, "%s has ended with status %d%s%s", s->a->pos[0], status, error[0] ? ": " : "", error);
+	(void)snprintf(text, sizeof text, "%s has ended with status %d%s%s", s->a->pos[0], status, error[0] ? ": " : "",
+		       error);
 	(void)gw_utf8_clean(s->failure, sizeof s->failure, t->reason[0] ? t->reason : text);
 }
 
@@ -467,7 +477,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	else if (!err && !ending_signal())
 		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
 	if (s->engine.pid)
-		drain_and_stop(v, !ending_signal());
+		drain_and_stop(v, !ending_signal(), t->is_planned);
 	if (!err && !ending_signal() && !t->is_planned)
 		note_failure(s, t, status);
 	gw_startup_free(&t->files);
@@ -476,16 +486,18 @@ static int run_once(struct supervisor *v, struct attempt *t)
 }
 
 /* Returns whether the next start is not watched because of how this one has ended. A self-test that asks for a restart
- * has remembered its result, and gets one more chance. */
+ * has remembered its result, and gets one more chance. So does an engine that another of its hosts may have ended. */
 static int stops_watching(struct supervisor *v, const struct attempt *t, unsigned failed_starts)
 {
 	if (v->unwatched_left) {
-		v->unwatched_left -= t->has_served != 0;
+		v->unwatched_left -= t->has_attached || t->is_planned;
 		return 0;
 	}
-	if (t->has_served)
+	if (t->was_ready)
 		v->unwatched_starts = 0;
-	if (t->has_served || t->is_planned || (t->has_died ? v->s->a->exit_code == USAGE_ERROR : !failed_starts))
+	if (t->was_ready || t->is_planned || (t->has_died && v->s->a->exit_code == USAGE_ERROR))
+		return 0;
+	if (!failed_starts && (t->has_died ? v->s->engine.spans_hosts : v->now.stopped[0]))
 		return 0;
 	v->unwatched_left = v->unwatched_starts = gw_max_u64(1, UNWATCHED_GROWTH * v->unwatched_starts);
 	memcpy(v->watched_failure, v->s->failure, sizeof v->watched_failure);
@@ -514,19 +526,21 @@ static int keep_engine(struct supervisor *v)
 			return err;
 		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
 		 * may only have met what was left of the last start on another one. */
-		if (!stops_watching(v, &t, failed_starts) && t.has_died && !t.is_planned && !t.has_attached && !has_served &&
-		    !s->engine.spans_hosts)
+		if (!stops_watching(v, &t, failed_starts) && t.has_died && !t.is_planned && !t.has_attached &&
+		    !has_served && !s->engine.spans_hosts)
 			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine ended before it served; %s",
-					   s->engine.output.error[0] ? s->engine.output.error : "its own output says why");
+					   s->engine.output.error[0] ? s->engine.output.error
+								     : "its own output says why");
 		has_served |= t.has_attached || t.is_planned;
 		if (t.is_planned || (t.has_attached && gw_clock_mono_ns() - t.began_ns > STABLE_NS))
 			failures = 0;
 		/* A request may end an engine that serves, so only starts that fail are a reason to give up. */
-		failed_starts = t.has_served || t.is_planned ? 0 : failed_starts + 1;
+		failed_starts = t.was_ready || t.is_planned ? 0 : failed_starts + 1;
 		if (failed_starts > RESTARTS_MAX)
 			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine has failed %u times in a row",
 					   failed_starts);
-		(void)fprintf(stderr, "godwit: starting %s again%s\n", s->a->pos[0], v->unwatched_left ? ", without watching or testing its start" : "");
+		(void)fprintf(stderr, "godwit: starting %s again%s\n", s->a->pos[0],
+			      v->unwatched_left ? ", without watching or testing its start" : "");
 		restart_ns = gw_clock_mono_ns() + backoff_ns(failures);
 		failures += !t.is_planned;
 		while (!ending_signal() && gw_clock_mono_ns() < restart_ns)
@@ -553,7 +567,7 @@ int supervise(struct serve *s)
 	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
 		await_detachment(&v);
 	if (ending_signal() && !v.has_left)
-		drain_and_stop(&v, 0);
+		drain_and_stop(&v, 0, 0);
 	if (ending_signal())
 		s->a->exit_code = ending_signal() == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
 	else if (err)

@@ -21,7 +21,7 @@ static struct {
 	int commands, stages, commits, reloads;
 	size_t chain; /* the steps of the last staging */
 	int gate_is_busy, drains;
-	uint64_t drains_for;
+	uint64_t drains_for, elapsed_ns;
 	struct gw_manifest anchors[3]; /* by run, which is also the first byte of the ID */
 	int checkpoint_is_busy, anchor_writes;
 
@@ -67,7 +67,7 @@ static int feed(struct gw_engine_event ev)
 static uint64_t now_ns(void *ctx)
 {
 	(void)ctx;
-	return 1000000000;
+	return 1000000000 + there.elapsed_ns;
 }
 
 static void set_timer(void *ctx, uint64_t at_ns)
@@ -276,6 +276,23 @@ START_TEST(a_checkpoint_of_a_later_run_is_loaded)
 }
 END_TEST
 
+/* It is behind after none, one or both of two restarts, which take 1000 ns each. */
+START_TEST(an_engine_that_keeps_restarting_too_slowly_gets_time_to_serve)
+{
+	there.checkpoint = needed;
+	engine_attaches(0, GW_ENGINE_SERVING, before);
+	for (int k = 0; k < 2; k++) {
+		island->e[0].left_ns = now_ns(NULL) - 1000;
+		gw_island_note_return(&island->e[0], &there.engines[0], k + _i >= 2);
+	}
+	step_is_opaque(opaque_patch);
+	ck_assert_int_eq(there.reloads, _i < 2);
+	there.elapsed_ns = 1000;
+	gw_island_tend(island);
+	check_one_reload(needed);
+}
+END_TEST
+
 START_TEST(a_checkpoint_of_an_earlier_run_is_not_loaded)
 {
 	there.checkpoint = (struct version){0, 9};
@@ -467,6 +484,7 @@ static Suite *suite(void)
 
 	tcase_add_checked_fixture(t, set_up, tear_down);
 	tcase_add_test(t, a_checkpoint_of_a_later_run_is_loaded);
+	tcase_add_loop_test(t, an_engine_that_keeps_restarting_too_slowly_gets_time_to_serve, 0, 3);
 	tcase_add_test(t, a_checkpoint_of_an_earlier_run_is_not_loaded);
 	tcase_add_loop_test(t, the_last_host_leaves_for_a_peer_that_can_go_on, 0, 3);
 	tcase_add_test(t, the_last_host_leaves_for_a_peer_that_has_not_reached_the_new_run);

@@ -239,8 +239,12 @@ END_TEST
 START_TEST(a_silent_island_loses_new_requests_early_and_its_own_late)
 {
 	static const struct {
-		unsigned setting_s, patience_s, moved_s;
-	} rows[] = {{300, 0, 300}, {300, 60, 300}, {300, 2100, 2100}, {3000, 2100, 3000}, {100, 2100, 100}};
+		unsigned setting_s, patience_s, closed_s, moved_s;
+	} rows[] = {{300, 0, 60, 300},
+		    {300, 60, 20, 300},
+		    {300, 2100, 60, 2100},
+		    {3000, 2100, 60, 3000},
+		    {100, 2100, 60, 100}};
 	unsigned s = 0;
 
 	begin(2);
@@ -248,12 +252,33 @@ START_TEST(a_silent_island_loses_new_requests_early_and_its_own_late)
 	islands[0].record.patience_ns = rows[_i].patience_s * SECOND_NS;
 	send_request(&held[0], 0);
 	for (; s < 9999 && gw_outliers_tick(&outliers, &islands[0], now_ns) != GW_OUTLIER_HANGS; s++) {
-		ck_assert_uint_eq(ejected(), s >= HANG_S);
-		if (s == 60) /* Its gate closes. */
+		ck_assert_uint_eq(ejected(), s >= HANG_S && rows[_i].closed_s > HANG_S);
+		if (s == rows[_i].closed_s) /* Its gate closes. */
 			gw_routing_update(outliers.routing, &islands[0], &(struct gw_admit_rules){0});
 		now_ns += SECOND_NS;
 	}
 	ck_assert_uint_eq(s, rows[_i].moved_s);
+}
+END_TEST
+
+START_TEST(a_request_that_has_silenced_two_islands_gets_no_third)
+{
+	static const struct gw_presence present = {.fingerprint = 7};
+	struct gw_decision d;
+
+	begin(3);
+	for (int i = 0; i < 2; i++) {
+		islands[i].doubted = &present;
+		islands[i].doubted_n = 1;
+		islands[i].record.is_silent = 1;
+		held[i] = (struct gw_routed){.kinds = ~0u, .fingerprint = 7};
+		gw_want_any(&held[i].want);
+		gw_routing_ask(outliers.routing, &held[i]);
+		ck_assert_int_eq(gw_routing_next(outliers.routing, now_ns, &d), i == 0);
+	}
+	gw_outliers_alive(&islands[0], now_ns);
+	gw_routing_review(outliers.routing);
+	ck_assert(is_sent());
 }
 END_TEST
 
@@ -407,6 +432,7 @@ static Suite *outlier_suite(void)
 	tcase_add_test(t, probes_back_off_and_the_last_island_stays);
 	tcase_add_test(t, a_long_rollout_is_no_hang_but_an_unanswered_probe_is);
 	tcase_add_loop_test(t, a_silent_island_loses_new_requests_early_and_its_own_late, 0, 5);
+	tcase_add_test(t, a_request_that_has_silenced_two_islands_gets_no_third);
 	tcase_add_test(t, a_full_engine_may_keep_a_probe_waiting);
 	tcase_add_test(t, an_engine_that_says_it_computes_is_no_hang);
 	tcase_add_loop_test(t, an_opaque_engine_gets_time_for_unstreamed_requests, 0, 3);
