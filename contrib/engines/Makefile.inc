@@ -80,7 +80,8 @@ check-engine-releases: all
 	$(AM_TESTS_ENVIRONMENT) rm -f zoo-release-*.json; status=0; zoo='$(srcdir)/contrib/engines/tests/test_zoo.py'; \
 	for pair in $(ENGINE_RELEASES); do \
 		vllm=$${pair%:*}; sglang=$${pair#*:}; venv='$(RELEASE_VENVS)'/vllm-$$vllm-sglang-$$sglang; \
-		test -e "$$venv/ready" || PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh "$$venv" $$vllm $$sglang || \
+		test "$$venv/ready" -nt $(srcdir)/contrib/engines/venv.sh || \
+			PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh "$$venv" $$vllm $$sglang || \
 			{ status=1; continue; }; \
 		python=$$venv/bin/python; \
 		for release in vllm-$$vllm sglang-$$sglang; do \

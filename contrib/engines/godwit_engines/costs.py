@@ -12,7 +12,7 @@ from .hosts import Setup
 from .lineage import Reason
 from .models import Model
 
-__all__ = ["fit", "list_costs"]
+__all__ = ["after_update", "fit", "list_costs"]
 
 log = logging.getLogger("godwit")
 
@@ -67,3 +67,11 @@ def list_costs(setup: Setup, models: Sequence[Model]) -> list[str]:
         costs[when] = (f"{100 * size / max(total, size, 1):.3g} % of the weights go through the engine's loader {when} "
                        f"(the largest is {largest[when][1]})")
     return list({key: text for each in reversed(setup.gather(costs)) for key, text in each.items()}.values())
+
+
+def after_update(usual: str, models: Sequence[Model]) -> str:
+    """Adds to the usual notice if the last preparation has left work to the pause."""
+    if not any(model.can_prepare(group) for model in models for group in model.unprepared):
+        return usual
+    return fit(["A part of the last version was loaded inside the pause, because it changed too many bytes or could not be prepared",
+                usual.removesuffix(".")])

@@ -17,6 +17,7 @@ from typing import Any
 import godwit
 import torch
 
+from . import costs
 from .checkpoint import Checkpoint
 from .choice import Choice
 from .derived import UseGraphs
@@ -105,7 +106,7 @@ class Session:
         """Called in each pause when the weights have changed, for what the engine derives from them outside these models."""
         self.staged_bytes = self.pause_bytes = 0
         """What the last update changed in the host copies; and what its pause wrote to them and to the loader's results."""
-        self._prepares, self._no_memory = False, ""
+        self._prepares, self._no_memory, self._usual_cost = False, "", ""
         self._preparation: Preparation | None = None
         given = setup.directory
         if os.path.isdir(setup.directory):  # CURRENT may be made to point to a newer version while the engine loads
@@ -177,6 +178,7 @@ class Session:
                 self._declare()
                 self._notices.set(godwit.Notice.FALLBACK, choice.cost)
                 self._notices.set(godwit.Notice.COST, choice.usual_cost)
+                self._usual_cost = choice.usual_cost
             for model in self.models:
                 model.ready()
 
@@ -316,6 +318,7 @@ class Session:
             self._fail(f"version {self.engine.version}", error)
             return
         self.pause_bytes, self._no_memory = self.staged_bytes + prepared + loaded, ""
+        self._notices.set(godwit.Notice.COST, costs.after_update(self._usual_cost, self.models))
         if self.pause_bytes:
             log.info("godwit: the pause wrote %d bytes of host copies and %d prepared bytes, and loaded %d", self.staged_bytes,
                      prepared, loaded)

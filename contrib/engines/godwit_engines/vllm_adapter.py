@@ -323,14 +323,15 @@ def share_caches(worker: Any) -> None:
 
 def _leave_before_sleep(worker: Any) -> None:
     """The allocator of sleep mode keeps the weights mapped until one of these calls, which need not come through vllm_core."""
-    def leave_first(release: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        leave(worker)
+    def leave_first(name: str, release: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        if name != "discard" or "weights" in (args[0] if args else kwargs["tags"]):
+            leave(worker)
         return release(*args, **kwargs)
 
     config = worker.vllm_config.model_config
-    for name in ("sleep", "checkpoint_prepare"):
+    for name in ("sleep", "discard", "checkpoint_prepare"):
         if hasattr(worker, name) and (config.enable_sleep_mode or getattr(config, "enable_cumem_allocator", False)):
-            setattr(worker, name, partial(leave_first, getattr(worker, name)))
+            setattr(worker, name, partial(leave_first, name, getattr(worker, name)))
 
 
 def finish(worker: Any) -> None:

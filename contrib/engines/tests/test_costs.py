@@ -39,7 +39,7 @@ def start_vllm(load, adjust=lambda config: None, draft=None, **arguments):
     with mock.patch.object(EngineArgs, "create_engine_config", configure):
         session = load()[1]
     worker = vllm_adapter.DRIVER.worker
-    worker.vllm_config, worker.sleep = configs[0], lambda level: session.state
+    worker.vllm_config, worker.sleep, worker.discard = configs[0], lambda level: session.state, lambda tags: session.state
     if draft:
         configs[0].speculative_config = SimpleNamespace(draft_model_config=SimpleNamespace(model=draft(configs[0].model_config.model)))
     with mock.patch.object(vllm_adapter, "_forward", lambda: None):
@@ -127,6 +127,9 @@ def sleep_mode(scratch, name):
         if name == "vllm":
             from godwit_engines.vllm_adapter import DRIVER
 
+            with mock.patch.object(session, "leave") as leave:
+                assert DRIVER.worker.discard(("kv_cache",)) and not leave.called
+                assert DRIVER.worker.discard(tags=("weights",)) and leave.called
             assert DRIVER.worker.sleep(level=1) == "alone", "the worker released weights that the daemon could still write"
             until("the daemon lets go", lambda: fleet.islands[0].served() is None)
 

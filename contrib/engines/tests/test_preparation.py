@@ -152,6 +152,11 @@ def too_many_changes(work):
         until("the version", lambda: engine.follower.served == 1)
         assert [when for _, when in loads] == ["before", "before", "in the pause"], loads
         check(engine, versions[1], kinds, 1)
+        until("the notice", lambda: "loaded inside the pause" in fleet.islands[0].must_status()["engine"]["notice"])
+        preparation._CHANGES_MIN = 1 << 30
+        fleet.publish(versions[2])
+        check(engine, versions[2], kinds, 2)
+        until("the usual notice", lambda: "pause" not in fleet.islands[0].must_status()["engine"]["notice"])
 
 
 def writes_served_memory(work):

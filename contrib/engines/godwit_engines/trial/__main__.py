@@ -82,11 +82,14 @@ class Trial:
         self._processes.running.clear()
         self._descendants.kill()
 
-    def _make_patches(self, by_reload: set[str]) -> None:
+    def _make_patches(self, workers: list[dict[str, Any]]) -> None:
         from ..host_copies import host_memory
 
         tensors, directory = changes.list_tensors(self._model), self._processes.directory
-        room = min(host_memory(), shutil.disk_usage(directory).free)
+        by_reload = {name for worker in workers for name in worker["by_reload"]}
+        available = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]) << 10
+        below_limit = max(0, host_memory() - sum(worker["host_copy_bytes"] for worker in workers))
+        room = min(available, below_limit, shutil.disk_usage(directory).free)
         share = min(_SHARE, (1 + room) / _ROOM_PER_BYTE / (1 + sum(t.size for t in tensors.values())))
         versions = changes.versions(tensors, by_reload, share)
         chosen = versions[-1]
@@ -112,6 +115,8 @@ class Trial:
         lost = p.step(title, partial(engine.time_lost, numbers[-1], lambda: [
             p.godwit("engine", "apply", p.directory / f"{n}.gwp", "--from", n - 1, "--to", n, "--run", p.short / "run",
                      *["--stage-only"] * (n < numbers[-1])) for n in numbers]))
+        for n in numbers:
+            (p.directory / f"{n}.gwp").unlink()
         lost["pause_ms"] = max(lost["pause_ms"], p.status["last_pause_ms"])
         self._report.setdefault("updates", []).append(lost | {"versions": len(numbers), "elements": p.status["last_records"]})
         print(f"  Pause: {lost['pause_ms']:.1f} ms, for {p.status['last_records']:,} changes in {self._report['change']['tensors']} "
@@ -134,7 +139,7 @@ class Trial:
         if len(workers) != p.status["ranks"]:
             raise DemoError(f"only {len(workers)} of the engine's {p.status['ranks']} workers can be examined; the trial needs all "
                             "of them on this host, started by the engine itself and not by Ray")
-        p.step("Making four versions", lambda: self._make_patches({name for worker in workers for name in worker["by_reload"]}))
+        p.step("Making four versions", lambda: self._make_patches(workers))
         # Asking for the state resets the peak of the GPU's memory.
         before, _ = p.step("Reading tensors and log probabilities", lambda: (engine.observe(), engine.ask_workers("state")))
         self._commit(engine, f"Updating {100 * self._report['change']['share']:.2g} % of the weights", 1)
