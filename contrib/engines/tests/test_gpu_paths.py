@@ -193,7 +193,7 @@ def become_platform(name: str, gpu: str) -> Any:
     """Turns this process into one that has that engine and that GPU. It may start the program again."""
     restart_with_torch_of(name)
     engine = importlib.import_module(f"mock_gpu.for_{name}")
-    caches = ("VLLM_CACHE_ROOT", "SGLANG_CACHE_DIR", "FLASHINFER_WORKSPACE_BASE", "TRITON_CACHE_DIR")
+    caches = ("VLLM_CACHE_ROOT", "SGLANG_CACHE_DIR", "FLASHINFER_WORKSPACE_BASE", "TRITON_CACHE_DIR", "TORCHINDUCTOR_CACHE_DIR")
     os.environ.update(OFFLINE | engine.ENVIRONMENT | dict.fromkeys(caches, str(BUILD / "engine-cache/gpu-paths")),
                       FLASHINFER_NO_DOWNLOAD="1", TRITON_INTERPRET="1")
     sys.dont_write_bytecode = False  # Compiling the engines takes longer than all the rest of a start.
@@ -205,7 +205,6 @@ def become_platform(name: str, gpu: str) -> Any:
 
 
 def run_platform(name: str, gpu: str, cases: list[str], work: Path) -> None:
-    os.environ["TORCHDYNAMO_DISABLE"] = "1"
     engine = become_platform(name, gpu)
     forked(work / f"{name}-{gpu}.log", engine.check_stand_ins)
     (work / f"{name}-{gpu}.json").write_text(json.dumps([run_case(name, gpu, case, engine, work) for case in cases]))

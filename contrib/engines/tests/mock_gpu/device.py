@@ -47,7 +47,8 @@ class OnHost(TorchFunctionMode):
         if kwargs.get("pin_memory"):
             kwargs["pin_memory"] = False
         out = func(*args, **kwargs)
-        if func in UNFILLED and not out.is_meta and out.untyped_storage().nbytes() <= FILLED_MAX:
+        if not torch.compiler.is_compiling() and func in UNFILLED and not out.is_meta \
+                and out.untyped_storage().nbytes() <= FILLED_MAX:
             with torch._C._DisableTorchDispatch():
                 out.untyped_storage().fill_(0x11)
         return out
@@ -69,7 +70,7 @@ class Idle(contextlib.nullcontext):
 
 def install(gpu: Gpu) -> None:
     """Must be called before an engine is imported, because the engines choose much of their code while they are."""
-    import torch._dynamo  # noqa: F401 (It looks at the real torch.cuda while it is imported.)
+    import torch._dynamo  # It looks at the real torch.cuda while it is imported.
     import triton
     from triton.backends.compiler import GPUTarget
 
@@ -99,4 +100,6 @@ def install(gpu: Gpu) -> None:
             run(thread)
 
     mock.patch.object(threading.Thread, "run", run_on_host).start()
+    torch._dynamo.eval_frame.skip_code(OnHost.__torch_function__.__code__)
+    torch.cuda.get_rng_state, torch.cuda.set_rng_state = torch.get_rng_state, lambda state: None
     OnHost().__enter__()

@@ -106,6 +106,8 @@ def install():
     torch.Event = torch.cpu.device = device.Idle
     libraries.COMPILED += ("sgl_fa3", "flash_mla")
     replace_wrappers()
+    latent = importlib.import_module("flashinfer.mla").BatchMLAPagedAttentionWrapper
+    latent.plan, latent.run = libraries.Missing("plan"), libraries.Missing("trtllm_batch_decode_with_kv_cache_mla")
     importlib.import_module("flashinfer.jit.cute_dsl_core")._get_cute_dsl_version()  # It is slow, and cached.
     skip_code(also_inside_operators.__code__)
     type(importlib.import_module("cutlass.cute").compile).__call__ = lambda *args, **kwargs: libraries.Missing("cute")
@@ -116,7 +118,6 @@ def install():
     torch.cuda.CUDAGraph, torch.cuda.graph, torch.cuda.graph_pool_handle = Graph, capture, lambda: (0, 1)
     torch.cuda.is_current_stream_capturing = lambda: bool(Graph.capturing)
     torch.cuda.memory_stats = torch.accelerator.memory_stats = lambda *args: defaultdict(int)
-    torch.cuda.get_rng_state, torch.cuda.set_rng_state = torch.get_rng_state, lambda state: None
     torch.Tensor.record_stream = lambda tensor, stream: None
     torch.Tensor.is_pinned = lambda tensor: True
     device.Idle.record_event = lambda *args: device.Idle()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import torch
 
 
@@ -30,6 +32,10 @@ def flash_attention(q, *args, out=None, return_softmax_lse=False, **named):
     values = args[1] if args else named.get("v_cache", named.get("v"))
     out = zeros(*q.shape[:-1], values.shape[-1]) if out is None else out
     return (out, zeros(q.shape[1], len(q), dtype=torch.float32)) if return_softmax_lse else out
+
+
+def latent_attention(q, *args, **named):
+    return zeros(*q.shape[:-1], 512), zeros(*q.shape[:-1], dtype=torch.float32).mT
 
 
 def product(a, b, *args, **named):
@@ -70,6 +76,10 @@ WRAPPERS = {
 }
 """The libraries' Python functions that would compile, fetch or check something before they launch a kernel."""
 RESULTS = WRAPPERS | {
+    "get_mla_metadata": lambda *args, **named: (SimpleNamespace(), None),
+    "get_mla_decoding_metadata_dense_fp8": lambda lengths, *args: (zeros(132, 8).int(), zeros(len(lengths) + 1).int()),
+    "fwd_kvcache_mla_fp8": latent_attention,
+    "flash_mla_with_kvcache": latent_attention,
     "grouped_topk": lambda scores, groups, top_groups, top, *args: (scores[:, :top].float().contiguous(), scores[:, :top].int()),
     "marlin_gemm": lambda *args: zeros(*args[9:11]),
     "moe_wna16_marlin_gemm": lambda x, out, *args: out,

@@ -24,7 +24,8 @@ def start(checkpoint, godwit, scratch):
     from vllm.v1.worker.workspace import init_workspace_manager
 
     current_platform.get_accelerator_view_from_cpu_tensor = lambda tensor: tensor
-    torch.ops._C_cache_ops = libraries.Missing("_C_cache_ops")
+    for name in "_C_cache_ops", "_flashmla_extension_C":
+        setattr(torch.ops, name, libraries.Missing(name))
     for kernel in ll_bf16, ll_fp32w:
         kernel.validate_common_gemm_inputs = lambda *args, **kwargs: None  # It refuses tensors in host memory.
     index_group.torch = SimpleNamespace(**vars(torch) | {"Stream": device.Idle})
