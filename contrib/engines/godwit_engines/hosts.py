@@ -86,7 +86,7 @@ def connect_worker(s: Setup, given: str) -> tuple[godwit.Engine, godwit.Engine, 
         s.may_serve_alone = len(set(loaded)) == 1
         lifeline.connect(s.gather, s.rank, sorted(set(s.hosts)), s.address)
     named = re.search(r"/checkpoints/[^/]+/(\d+)-([0-9a-f]{32})$", s.directory)
-    if s.unsupported and named and "base_version" not in options:  # the daemon has no weights to tell the version by
+    if s.unsupported and named:  # the daemon has no weights to tell the version by
         options["base_version"], run = named[1], bytes.fromhex(named[2])
     worker, workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
     instance = bytes.fromhex(instances[here[0]])

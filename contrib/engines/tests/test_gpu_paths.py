@@ -37,6 +37,7 @@ from mock_gpu import device, libraries, operators
 from probe import walk
 from safetensors.torch import load_file
 from served import BUILD, OFFLINE, PATHS, end_on_signals, island, restart_with_torch_of, until
+from torch._subclasses.fake_tensor import is_fake
 
 sys.path[:0] = map(str, PATHS)
 MAY_BE_IGNORED = re.compile(r"^model\.layers\.2\.|kv_a_proj_with_mqa\.(input_scale|weight_scale_2)$")
@@ -78,7 +79,8 @@ def forked(log: Path, function: Callable[..., Any], *arguments: Any) -> Any:
 def observe(model: torch.nn.Module) -> Json:
     gc.collect()
     storages = {storage.data_ptr(): storage.nbytes() for thing in gc.get_objects()
-                if issubclass(type(thing), torch.Tensor) and not thing.is_meta for storage in [thing.untyped_storage()]}
+                if issubclass(type(thing), torch.Tensor) and not thing.is_meta
+                and not (is_fake(thing) or torch._is_functional_tensor(thing)) for storage in [thing.untyped_storage()]}
     return {"tensors": {f"0 {path}": digest for path, digest in walk.tensors({"model": model}).items()}, "generated": None,
             "bytes": sum(size for size in storages.values() if size > SMALL_BYTES)}
 
@@ -205,6 +207,7 @@ def become_platform(name: str, gpu: str) -> Any:
 
 
 def run_platform(name: str, gpu: str, cases: list[str], work: Path) -> None:
+    os.environ.setdefault("TORCHDYNAMO_DISABLE", "1")  # With 0, inductor compiles vLLM's requantisation in every load of fp8.
     engine = become_platform(name, gpu)
     forked(work / f"{name}-{gpu}.log", engine.check_stand_ins)
     (work / f"{name}-{gpu}.json").write_text(json.dumps([run_case(name, gpu, case, engine, work) for case in cases]))

@@ -19,6 +19,7 @@ import threading
 import tomllib
 from contextlib import suppress
 from pathlib import Path
+from unittest import mock
 
 import start_faults
 import zoo
@@ -113,6 +114,15 @@ def other_directory(checkpoints):
         session.close()
 
 
+def stale_base_version(checkpoints):
+    """The option stays the same when the engine is restarted on another version."""
+    with island(checkpoints[0]) as (_, current, path), mock.patch.dict(os.environ, GODWIT_UNWATCHED="an error"):
+        session = Session(hosts.Setup("toy", "1", "", {"socket": str(path), "base_version": 1}, str(current), "", lambda x: [x], 0))
+        session.finish(None)
+        assert session.attach(60) == 0
+        session.close()
+
+
 def main():
     end_on_signals()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -120,6 +130,7 @@ def main():
         with tempfile.TemporaryDirectory(prefix="gw-unwatched-") as work:
             checkpoints = zoo.versions("qwen3", Path(work))[:2]
             other_directory(checkpoints)
+            stale_base_version(checkpoints)
             wanted = [fresh(kind, checkpoint) for checkpoint in checkpoints]
             assert wanted[0] != wanted[1]
             env = environment(kind, Path(work))

@@ -104,10 +104,10 @@ def install():
     device.OnHost.__torch_function__ = also_inside_operators
     torch.cuda.get_device_properties().max_threads_per_block = 1024
     torch.Event = torch.cpu.device = device.Idle
+    if torch.__version__ >= "2.15":
+        torch.accelerator.is_available = lambda: False  # Otherwise compiled code asks the driver for its stream.
     libraries.COMPILED += ("sgl_fa3", "flash_mla")
     replace_wrappers()
-    latent = importlib.import_module("flashinfer.mla").BatchMLAPagedAttentionWrapper
-    latent.plan, latent.run = libraries.Missing("plan"), libraries.Missing("trtllm_batch_decode_with_kv_cache_mla")
     importlib.import_module("flashinfer.jit.cute_dsl_core")._get_cute_dsl_version()  # It is slow, and cached.
     skip_code(also_inside_operators.__code__)
     type(importlib.import_module("cutlass.cute").compile).__call__ = lambda *args, **kwargs: libraries.Missing("cute")

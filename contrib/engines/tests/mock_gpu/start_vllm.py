@@ -11,12 +11,13 @@ from . import device, libraries
 
 def start(checkpoint, godwit, scratch):
     """With the loader's options in `godwit`, it returns the session and the self-test's forward pass."""
+    from flashinfer.mla import BatchMLAPagedAttentionWrapper
     from vllm import distributed
     from vllm.config import set_current_vllm_config
     from vllm.engine.arg_utils import EngineArgs
     from vllm.model_executor.kernels.linear.cute_dsl import ll_bf16, ll_fp32w
     from vllm.platforms import current_platform
-    from vllm.v1.attention.backends.mla import index_group
+    from vllm.v1.attention.backends.mla import flashinfer_mla_sparse_sm90, index_group
     from vllm.v1.engine import core
     from vllm.v1.worker.gpu import cudagraph_utils
     from vllm.v1.worker.gpu.model_runner import GPUModelRunner
@@ -29,6 +30,8 @@ def start(checkpoint, godwit, scratch):
     for kernel in ll_bf16, ll_fp32w:
         kernel.validate_common_gemm_inputs = lambda *args, **kwargs: None  # It refuses tensors in host memory.
     index_group.torch = SimpleNamespace(**vars(torch) | {"Stream": device.Idle})
+    flashinfer_mla_sparse_sm90._SM90State.plan = libraries.Missing("plan")
+    BatchMLAPagedAttentionWrapper.run = libraries.Missing("trtllm_batch_decode_with_kv_cache_mla")
     options = {}
     if godwit:
         from godwit_engines import vllm_adapter
