@@ -8,11 +8,13 @@ from . import for_sglang
 def start(checkpoint, godwit, scratch):
     """With the loader's options in `godwit`, it returns the session and the self-test's forward pass."""
     from sglang.srt.layers.deep_gemm_wrapper import compile_utils
+    from sglang.srt.model_executor.runner_backend import full_cuda_graph_backend
     from sglang.srt.plugins import hook_registry
 
     propagate = hook_registry._propagate_patch  # It searches all modules, where it cannot find a method.
     hook_registry._propagate_patch = lambda original, *args: 0 if "." in original.__qualname__ else propagate(original, *args)
     compile_utils._compile_deep_gemm_one_type_all = lambda *args, **kwargs: None  # It launches a kernel for each of 16,384 sizes.
+    full_cuda_graph_backend._upload_cuda_graph = lambda *args: None
     runner = for_sglang.make_runner(checkpoint, godwit, scratch, max_total_tokens=512, max_running_requests=4, context_length=256,
                                     chunked_prefill_size=64, max_mamba_cache_size=24, cuda_graph_bs_decode=[4],
                                     disable_prefill_cuda_graph=True, disable_flashinfer_autotune=True)
