@@ -17,6 +17,7 @@ from triton.runtime import interpreter, jit
 from . import device, libraries
 from .results import RESULTS, WRAPPERS
 
+ATEN = torch.library.Library("aten", "IMPL")
 COMPILED = []
 """A line for each function that dynamo has traced, followed by the code of its graph."""
 CAPTURED = []
@@ -104,6 +105,7 @@ def install():
     device.OnHost.__torch_function__ = also_inside_operators
     torch.cuda.get_device_properties().max_threads_per_block = 1024
     torch.Event = torch.cpu.device = device.Idle
+    ATEN.impl("mm.dtype", lambda a, b, dtype: a.to(dtype) @ b.to(dtype), "CPU")
     if torch.__version__ >= "2.15":
         torch.accelerator.is_available = lambda: False  # Otherwise compiled code asks the driver for its stream.
     libraries.COMPILED += ("sgl_fa3", "flash_mla")
