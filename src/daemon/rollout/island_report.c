@@ -24,7 +24,7 @@ struct engines {
 	uint32_t present; /* attached, or away to load a version */
 	uint32_t away;
 	enum gw_engine_notice notice;
-	int poisoned, loads, refused, has_failed, was_let_go;
+	int poisoned, loads, refused, has_failed;
 };
 
 /* "vllm 0.11, vllm 0.11 (waiting)": as many as fit. */
@@ -68,7 +68,6 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	all->present += st.ranks || is_away(e);
 	all->away += is_away(e) != 0;
 	all->loads |= is_away(e);
-	all->was_let_go |= !st.ranks && st.let_go_ns;
 	all->refused |= is_refused(e, &st);
 	if (!all->error[0] || e->poisoned || (!all->poisoned && is_refused(e, &st)))
 		(void)gw_utf8_clean(all->error, sizeof all->error, st.last_error);
@@ -98,7 +97,7 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 }
 
 /* The engines' own notice, unless a server that never attached is the more serious matter. */
-static enum gw_engine_notice notice_of(const struct gw_rollout *i, const struct engines *all, const char **text)
+static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away, const char **text)
 {
 	enum gw_engine_notice kind = gw_engines_notice(i->engines, text);
 	uint32_t unattached = 0;
@@ -106,12 +105,11 @@ static enum gw_engine_notice notice_of(const struct gw_rollout *i, const struct 
 
 	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++)
 		unattached += gw_gate_unattached_ns(g) >= GW_ENGINES_PATIENCE_NS;
-	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= all->away)
+	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
 		return kind;
-	*text = all->was_let_go ?
-		"a server answers at gate.engine but has not attached again; it may be in a long step or have lost a "
-		"worker, so read its log" :
-		"a server answers at gate.engine but has not attached; install the package godwit and start the engine "
+	*text =
+		"a server answers at gate.engine but has not attached; unless it is in a long step, install the package "
+		"godwit and start the engine "
 		"with `--model-loader-extra-config '{\"socket\": ...}'` (vLLM also needs `--load-format godwit`); if "
 		"the engine has attached, set gate.engine to the address that it reports";
 	return GW_ENGINE_NOTICE_NOT_FOLLOWING;
@@ -217,7 +215,7 @@ static void report_served(struct gw_rollout *i)
 	expect(i, all.present);
 	add_supervision(i, &all);
 	all.s.for_engines = all.present || all.has_failed || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
-	all.notice = notice_of(i, &all, &notice);
+	all.notice = notice_of(i, all.away, &notice);
 	if (gw_space_refusal(i->space)[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_space_refusal(i->space));
 	if (!all.error[0])

@@ -16,17 +16,7 @@
 /* Health checks and the engines' polling threads stay below these. */
 enum { BUSY_PERCENT = 5, WORK_BYTES = 1 << 20 };
 /* The fields of proc_pid_stat(5). */
-enum {
-	PARENT = 4,
-	GROUP = 5,
-	MAJOR_FAULTS = 12,
-	USER = 14,
-	SYSTEM,
-	ENDED_USER,
-	ENDED_SYSTEM,
-	EXIT_STATUS = 52,
-	FIELDS
-};
+enum { PARENT = 4, GROUP = 5, MAJOR_FAULTS = 12, USER = 14, SYSTEM, ENDED_USER, ENDED_SYSTEM, FIELDS };
 enum { ANCESTORS_MAX = 64 };
 
 /* Returns the state's letter, or 0 if there is no such process. */
@@ -83,7 +73,7 @@ static struct usage usage_of(pid_t engine)
 
 		if (!belongs_to(pid, engine))
 			continue;
-		sum.has_dead_process |= read_fields(pid, fields) == 'Z' && fields[EXIT_STATUS];
+		sum.has_dead_process |= read_fields(pid, fields) == 'Z';
 		sum.ended_processor_ns += (fields[ENDED_USER] + fields[ENDED_SYSTEM]) * tick_ns;
 		sum.processor_ns += (fields[USER] + fields[SYSTEM]) * tick_ns;
 		sum.read_bytes += bytes_read_by(pid) + fields[MAJOR_FAULTS] * (uint64_t)getpagesize();

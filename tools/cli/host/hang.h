@@ -17,7 +17,7 @@ enum { HANG_BUSY_FACTOR = 6 };
 /* Sums over a process and all of its descendants, including those that have ended. */
 struct usage {
 	uint64_t processor_ns, ended_processor_ns, read_bytes;
-	int has_dead_process; /* One has failed, and its parent has not noticed. */
+	int has_dead_process; /* One has ended, and its parent has not noticed. */
 };
 
 /* All zeros is an engine that is not stalled. */

@@ -137,7 +137,7 @@ pid_t daemon_pid(const char *run);
 /* A daemon that is stopped removes its socket, and one that dies leaves it. */
 int daemon_has_died(const char *run);
 /* Reads /proc/PID/stat, and returns its text from the state on, or NULL. */
-enum { PROCESS_STAT_BYTES = 1024 };
+enum { PROCESS_STAT_BYTES = 512 };
 char *process_stat(pid_t pid, char text[PROCESS_STAT_BYTES]);
 /* Returns the state of a process as /proc has it. It is 'Z' for any process that has ended. */
 int process_state(pid_t pid);

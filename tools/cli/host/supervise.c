@@ -69,6 +69,7 @@ struct attempt {
 	pid_t announced_by; /* that daemon */
 	uint64_t served;    /* the version that was last seen */
 	struct hang hang;
+	int has_dropped_out; /* Its stall began with a detachment that no slow step, reload or new daemon explains. */
 	uint64_t broken_ns;
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
@@ -302,6 +303,8 @@ static void judge_health(const struct supervisor *v, struct attempt *t, uint64_t
 	limit_ns = gw_max_u64(engine_own_limit_ns(&s->engine, !t->has_served), s->cfg.limits_stall);
 	s->patience_ns = s->cfg.limits_stall ? (HANG_BUSY_FACTOR + 1) * limit_ns : UINT64_MAX;
 	t->served = now->served;
+	t->has_dropped_out = (t->has_dropped_out || !t->hang.sampled_ns) && !now->is_attached &&
+			     now->trouble != GW_TROUBLE_RELOADS && now->daemon == t->verified_by;
 	/* Time in which this process did not run, or in which a repair is on its way, does not count. */
 	if (!damage)
 		t->broken_ns = 0;
@@ -318,7 +321,7 @@ static void judge_health(const struct supervisor *v, struct attempt *t, uint64_t
 	else if (hang_observe(&t->hang, s->engine.pid, s->engine.spans_hosts, now_ns) > limit_ns && s->cfg.limits_stall)
 		(void)snprintf(t->reason, sizeof t->reason, "it has completed no work for more than %llu s: %.900s",
 			       limit_ns / SECOND_NS, stall);
-	else if (t->hang.dead_ns > DETACHED_NS && !now->is_attached && now->daemon == t->verified_by)
+	else if (t->hang.dead_ns > DETACHED_NS && t->has_dropped_out)
 		(void)snprintf(t->reason, sizeof t->reason, "it has lost a worker");
 }
 

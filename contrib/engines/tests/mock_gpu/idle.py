@@ -80,7 +80,7 @@ def compile_frame(code, *args, original=convert_frame._compile, **kwargs):
 def replace_wrappers():
     """Also where an engine has imported them under another name."""
     for name in (("triton_kernels.matmul_ogs", "vllm.vllm_flash_attn") if "mock_gpu.for_vllm" in sys.modules else
-                 ("sglang.kernels.ops.gemm.nvfp4_gemm_swiglu_nvfp4_quant",)):
+                 ("sglang.kernels.ops.gemm.nvfp4_gemm_swiglu_nvfp4_quant", "sglang.kernels.ops.gemm.cutedsl_dual_gemm")):
         importlib.import_module(name)
     owners = ("flashinfer", "vllm.vllm_flash_attn", "triton_kernels", "sglang.kernels.ops.gemm")
     for module in [module for name, module in sys.modules.items() if name.startswith((*owners, "vllm", "sglang"))]:
