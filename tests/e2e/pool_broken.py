@@ -84,6 +84,21 @@ class Story(Pooled):
         assert all(r.status == 200 and r.whole for r in map(Asked.reply, asked))
         self.is_named_and_recovers("hangs")
 
+    def a_silent_island_keeps_its_requests_but_holds_no_pause(self) -> None:
+        self.trainer.stop()
+        self.trainer.set("pool", hang_timeout="5m")
+        self.trainer.start()
+        self.wait_ready(3)
+        self.answer(0, self.broken)
+        self.answer(0, self.broken, route="/abort_requests")
+        asked = [Asked(self.port, body_of("late=1000", stream=True), timeout=240) for _ in range(6)]
+        self.lab.wait("it is ejected", 200, lambda: self.metric("ejected_islands") == 1, every=0.5)
+        assert (kept := self.metric("in_flight"))
+        assert Asked(self.port, path="/pause?mode=abort", timeout=60).reply().status == 200
+        assert sum(b'"abort"' in request.reply().body for request in asked) == kept
+        assert ask(self.port, path="/resume").status == 200
+        self.answer(200, self.broken)
+
     def it_works_without_retries(self) -> None:
         self.trainer.stop()
         self.trainer.set("pool", retries="0")
@@ -106,7 +121,8 @@ def test() -> None:
         s = Story(lab)
         for step in (s.bad_requests_and_errors_on_all_islands_eject_nobody, s.a_long_rollout_is_no_hang,
                      s.an_island_with_errors_fails_no_request, s.requests_that_hang_move_to_other_islands,
-                     s.it_works_without_retries, s.the_last_island_is_not_ejected):
+                     s.a_silent_island_keeps_its_requests_but_holds_no_pause, s.it_works_without_retries,
+                     s.the_last_island_is_not_ejected):
             step()
             print(f"- {step.__name__.replace('_', ' ')}", flush=True)
 

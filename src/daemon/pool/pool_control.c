@@ -4,12 +4,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/num.h"
+#include "base/stall.h"
 #include "daemon/pool/pool_inside.h"
 #include "gate/info.h"
 #include "gate/pick.h"
 
 #define ABORT_AGAIN_NS 1000000000ull
+#define ABORT_NS (60 * 1000000000ull) /* An engine's server confirms an abort without waiting for a step. */
 
 struct gw_call_row {
 	const char *method, *path;
@@ -25,12 +26,6 @@ static struct gw_bytes body_of(const struct gw_pool_request *p)
 static uint64_t now_of(const struct gw_pool_request *p)
 {
 	return gw_loop_now_ns(p->client->front->loop);
-}
-
-/* For islands to answer an errand, or to end what was aborted. An engine does that only between two steps. */
-static uint64_t answer_deadline(const struct gw_pool_request *p)
-{
-	return now_of(p) + gw_max_u64(GW_ENGINE_STEP_NS, gw_island_pool_of(p->client)->update_timeout_ns);
 }
 
 static void succeed(struct gw_pool_request *p)
@@ -106,7 +101,7 @@ static void abort_requests(struct gw_pool_request *p, int is_vllm)
 	}
 	(void)gw_front_abort(p->client->front, &a, only_the_pool_can);
 	abort_at_islands(p, &a);
-	p->until_ns = answer_deadline(p);
+	p->until_ns = now_of(p) + ABORT_NS;
 	gw_call_wait(p, is_aborted);
 }
 
@@ -182,7 +177,7 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 	p->change = gw_pool_promise(gw_island_pool_of(p->client));
 	if (p->aborts)
 		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
-	p->until_ns = answer_deadline(p);
+	p->until_ns = now_of(p) + GW_ENGINE_STEP_NS;
 	if (keeps)
 		gw_call_answer_when_saved(p, p->row->text);
 	else
@@ -339,7 +334,7 @@ static void info(struct gw_pool_request *p)
 	if (!t)
 		return;
 	p->version = t->rules.served;
-	p->until_ns = answer_deadline(p);
+	p->until_ns = now_of(p) + GW_ENGINE_STEP_NS;
 	gw_call_wait(p, is_late);
 	if (gw_errand_send(p, gw_link_of(t), "GET",
 			   t->kind == GW_KIND_VLLM && !strcmp(p->row->path, "/server_info")

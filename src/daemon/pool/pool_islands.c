@@ -109,6 +109,16 @@ static void judge_use(struct gw_island_pool *pool, struct gw_pool_island *l)
 	pthread_mutex_unlock(&pool->lock);
 }
 
+/* A trainer's pause must not wait until a silent engine is known to hang. */
+static void end_aborted_requests(const struct gw_pool_island *l)
+{
+	for (struct gw_routed *q = l->target.sent.first, *next; q; q = next) {
+		next = q->next;
+		if (gw_pool_request_at(q)->client->is_aborted)
+			gw_front_abort_one(gw_pool_request_at(q)->client);
+	}
+}
+
 static void on_tick(void *ctx, unsigned silent_s)
 {
 	struct gw_pool_island *l = ctx;
@@ -123,6 +133,8 @@ static void on_tick(void *ctx, unsigned silent_s)
 			gw_attempt_abandon(gw_pool_request_at(l->target.sent.first));
 		gw_pool_end_doubt(l, 0);
 	}
+	if (l->target.record.is_silent)
+		end_aborted_requests(l);
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
