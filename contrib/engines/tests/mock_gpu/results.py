@@ -71,6 +71,7 @@ WRAPPERS = {
     "nvfp4_gemm_swiglu_nvfp4_quant": lambda x, scales, weight, *args, **named: (
         zeros(len(x), len(weight) // 4, dtype=torch.uint8), zeros(128, len(weight) // 32, dtype=torch.float8_e4m3fn)),
     "dual_gemm_swiglu": lambda x, weight, *args, **named: zeros(len(x), len(weight) // 2),
+    "gemm_fp8_nt_groupwise": lambda x, weight, *args, **named: zeros(len(x), len(weight)),
     "cute_dsl_fused_moe_bf16": like_first,
     "trtllm_ragged_attention_deepseek": lambda query, key, value, out=None, **named: flash_attention(query, key, value, out=out),
     "get_scheduler_metadata": lambda *args, **named: zeros(1, dtype=torch.int32),

@@ -31,7 +31,9 @@ def start(checkpoint, godwit, scratch):
         kernel.validate_common_gemm_inputs = lambda *args, **kwargs: None  # It refuses tensors in host memory.
     index_group.torch = SimpleNamespace(**vars(torch) | {"Stream": device.Idle})
     flashinfer_mla_sparse_sm90._SM90State.plan = libraries.Missing("plan")
-    BatchMLAPagedAttentionWrapper.run = libraries.Missing("trtllm_batch_decode_with_kv_cache_mla")
+    attend = libraries.Missing("trtllm_batch_decode_with_kv_cache_mla")
+    # vLLM recognises the release of FlashInfer by this keyword.
+    BatchMLAPagedAttentionWrapper.run = lambda self, *args, ckv_scale_arr=None, **named: attend(*args, **named)
     options = {}
     if godwit:
         from godwit_engines import vllm_adapter
