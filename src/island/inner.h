@@ -33,11 +33,11 @@ struct gw_island_engine {
 	uint64_t needs;		   /* with `load`: the first version that patches cannot reach */
 
 	uint8_t load_run[GW_RUN_BYTES];
-	uint64_t load;	/* is to be loaded from the checkpoint directory: `needs` or a later version */
-	int loads_base; /* `load` is the base, to which the board goes back. */
-	uint8_t left_instance[16];	   /* that was last told to reload, */
-	uint64_t left_ns;		   /* and when; 0 once an engine is back */
-	unsigned late_restarts;		   /* in a row, after each of which a newer version was already waiting */
+	uint64_t load;		   /* is to be loaded from the checkpoint directory: `needs` or a later version */
+	int loads_base;		   /* `load` is the base, to which the board goes back. */
+	uint8_t left_instance[16]; /* that was last told to reload, */
+	uint64_t left_ns;	   /* and when; 0 once an engine is back */
+	unsigned late_restarts;	   /* in a row, after each of which a newer version was already waiting */
 	uint64_t serves_until_ns;
 
 	uint8_t next_run[GW_RUN_BYTES];
