@@ -218,7 +218,7 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	const int fails_probes = r->is_silent || r->backoff_ns > BACKOFF_MIN_NS ||
 				 (r->is_probed && now_ns - r->backoff_began_ns >= shortest_silence(o));
 
-	if (o->hang_ns && t->sent.first && !is_needed && fails_probes &&
+	if (o->hang_ns && (t->sent.first || t->doubted_n) && !is_needed && fails_probes &&
 	    now_ns - r->silent_since_ns >= hang_timeout(o, t))
 		return GW_OUTLIER_HANGS;
 	if (!t->rules.takes_requests || now_ns - r->backoff_began_ns < wait_ns)
@@ -243,7 +243,8 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 		return tick_ejected(o, t, now_ns);
 	if (o->hang_ns && !t->rules.takes_requests && r->is_probed) { /* Its gate has noticed first. */
 		r->is_silent = 1;
-		return t->sent.first && now_ns - r->silent_since_ns >= hang_timeout(o, t) && has_witness(o, t, exists)
+		/* A gate that was only drained is in no doubt. */
+		return t->doubted_n && now_ns - r->silent_since_ns >= hang_timeout(o, t) && has_witness(o, t, exists)
 			       ? GW_OUTLIER_HANGS
 			       : GW_OUTLIER_NOTHING;
 	}

@@ -136,8 +136,9 @@ def leaving_ranks(host: Host, script: Path, log: Path) -> None:
     island.equals(number + 1, dict.fromkeys("ab", np.full(4, number + 1, "f4")))
     leave("a", "rank(0, die)", -signal.SIGKILL)  # The job is restarted before its rank 1 has begun.
     with Publisher(ranks=2, timeout=60) as first, Publisher(rank=1, ranks=2, timeout=60) as second:
-        end_version(first, "a")
-        with second.version() as version:
+        with first.version(number + 2, wait=False) as version:
+            version.put("a", np.ones(4, "f4"))
+        with second.version(number + 2) as version:
             version.put_flat("module.b", np.ones(4, "f4"), 0)
     island.equals(number + 2, dict.fromkeys("ab", np.ones(4, "f4")))
     host.lab.wait("health forgets the loss", 60, lambda: health_note()[0] != "version_lost")

@@ -133,7 +133,8 @@ static void on_tick(void *ctx, unsigned silent_s)
 			gw_attempt_abandon(gw_pool_request_at(l->target.sent.first));
 		gw_pool_end_doubt(l, 0);
 	}
-	if (l->target.record.is_silent)
+	if (l->target.record.is_silent &&
+	    gw_loop_now_ns(pool->front.loop) - l->target.record.silent_since_ns > SUSPECT_S * 1000000000ull)
 		end_aborted_requests(l);
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);

@@ -99,7 +99,8 @@ uint64_t hang_observe(struct hang *h, pid_t engine, int spans_hosts, uint64_t no
 		h->stalled_ns = 0;
 	else
 		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) / (is_busy || spans_hosts ? HANG_BUSY_FACTOR : 1);
-	h->dead_ns = now->has_dead_process && !is_busy ? h->dead_ns + gw_min_u64(elapsed_ns, GAP_NS) : 0;
+	h->dead_ns =
+		now->has_dead_process && !is_busy && h->stalled_ns ? h->dead_ns + gw_min_u64(elapsed_ns, GAP_NS) : 0;
 	h->sampled_ns = now_ns;
 	return h->stalled_ns;
 }

@@ -253,6 +253,7 @@ START_TEST(a_silent_island_loses_new_requests_early_and_its_own_late)
 	send_request(&held[0], 0);
 	for (; s < 9999 && gw_outliers_tick(&outliers, &islands[0], now_ns) != GW_OUTLIER_HANGS; s++) {
 		ck_assert_uint_eq(ejected(), s >= HANG_S && rows[_i].closed_s > HANG_S);
+		islands[0].doubted_n = s >= rows[_i].closed_s;
 		if (s == rows[_i].closed_s) /* Its gate closes. */
 			gw_routing_update(outliers.routing, &islands[0], &(struct gw_admit_rules){0});
 		now_ns += SECOND_NS;
