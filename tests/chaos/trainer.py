@@ -313,8 +313,8 @@ class Trainer:
     def recover(self, refusals_allowed=0, then="wait"):
         """Unless a fault of the trainer's host may be the cause, the step fails only so often, and then on all ranks."""
         refusals = self.step(is_whole_model=True, then=then)
-        if self.is_undisturbed and (len(refusals) > refusals_allowed or any(len(r.args[0]) < self.ranks.count for r in refusals)):
-            raise Failed(f"the step of {self.ranks.count} ranks may fail {refusals_allowed} times, and on all of them: {refusals}")
+        if self.is_undisturbed and (len(refusals) > refusals_allowed or any(len(errors) < ranks for errors, ranks in refusals)):
+            raise Failed(f"the step may fail {refusals_allowed} times, and on all ranks: {refusals}")
 
     def reset_rank(self):
         self.recover(then="reset")
@@ -416,12 +416,12 @@ class Trainer:
         return save(self.new_directory(), self.pending, self.template)
 
     def publish(self, way, rewind=False, **order):
-        """Returns the refusals that came before the success."""
+        """Returns the refusals that came before the success, each with the number of ranks that the job then had."""
         def attempt(is_first):
             try:
                 self.attempt(way, directory, rewind, is_first and not order, **order)
             except Refused as refusal:
-                refusals.append(refusal)
+                refusals.append((refusal.args[0], self.ranks and self.ranks.count))
                 raise
 
         number, directory, refusals = len(self.history) - 1, self.prepare(way, rewind), []
