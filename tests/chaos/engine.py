@@ -241,10 +241,10 @@ def take_long_step(order):
     while time.monotonic() < end and order.exists():
         if how == "loads":
             Path(sys.executable).read_bytes()
-        busy_until = time.thread_time() + 0.03 * (how == "computes")
+        busy_until, next_at = time.thread_time() + 0.03 * (how == "computes"), time.monotonic() + 0.18
         while time.thread_time() < busy_until:
             pass
-        time.sleep(0.15)
+        time.sleep(max(0, next_at - time.monotonic()))
     order.unlink(missing_ok=True)
 
 

@@ -131,21 +131,6 @@ static int ask_settings(const char *run, int reload, struct gw_config *out, stru
 	return err;
 }
 
-char *process_stat(pid_t pid, char text[PROCESS_STAT_BYTES])
-{
-	char path[64], *name_end;
-	int fd;
-
-	(void)snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
-	memset(text, 0, PROCESS_STAT_BYTES);
-	fd = open(path, O_RDONLY | O_CLOEXEC);
-	if (fd < 0)
-		return NULL;
-	name_end = read(fd, text, PROCESS_STAT_BYTES - 1) > 0 ? strrchr(text, ')') : NULL;
-	(void)close(fd);
-	return name_end ? name_end + 2 : NULL;
-}
-
 /* A process that has ended stays a zombie in a container without an init, so its id cannot tell that it is gone. */
 int process_state(pid_t pid)
 {

@@ -1,6 +1,7 @@
 #include "tools/cli/host/hang.h"
 
 #include <dirent.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +19,21 @@ enum { BUSY_PERCENT = 5, WORK_BYTES = 1 << 20 };
 /* The fields of proc_pid_stat(5). */
 enum { PARENT = 4, GROUP = 5, MAJOR_FAULTS = 12, USER = 14, SYSTEM, ENDED_USER, ENDED_SYSTEM, FIELDS };
 enum { ANCESTORS_MAX = 64 };
+
+char *process_stat(pid_t pid, char text[PROCESS_STAT_BYTES])
+{
+	char path[64], *name_end;
+	int fd;
+
+	(void)snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+	memset(text, 0, PROCESS_STAT_BYTES);
+	fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return NULL;
+	name_end = read(fd, text, PROCESS_STAT_BYTES - 1) > 0 ? strrchr(text, ')') : NULL;
+	(void)close(fd);
+	return name_end ? name_end + 2 : NULL;
+}
 
 /* Returns the state's letter, or 0 if there is no such process. */
 static int read_fields(pid_t pid, uint64_t fields[FIELDS])
@@ -61,6 +77,23 @@ static uint64_t bytes_read_by(pid_t pid)
 	return bytes;
 }
 
+static int has_runnable_thread(pid_t pid)
+{
+	char path[64];
+	uint64_t fields[FIELDS];
+	int is_found = 0;
+	DIR *threads;
+
+	(void)snprintf(path, sizeof path, "/proc/%d/task", (int)pid);
+	threads = opendir(path);
+	if (!threads)
+		return 0;
+	for (const struct dirent *entry; !is_found && (entry = readdir(threads));)
+		is_found = read_fields((pid_t)strtol(entry->d_name, NULL, 10), fields) == 'R';
+	(void)closedir(threads);
+	return is_found;
+}
+
 static struct usage usage_of(pid_t engine)
 {
 	const uint64_t tick_ns = SECOND_NS / (uint64_t)sysconf(_SC_CLK_TCK);
@@ -73,6 +106,7 @@ static struct usage usage_of(pid_t engine)
 
 		if (!belongs_to(pid, engine))
 			continue;
+		sum.is_runnable = sum.is_runnable || has_runnable_thread(pid);
 		sum.has_dead_process |= read_fields(pid, fields) == 'Z';
 		sum.ended_processor_ns += (fields[ENDED_USER] + fields[ENDED_SYSTEM]) * tick_ns;
 		sum.processor_ns += (fields[USER] + fields[SYSTEM]) * tick_ns;
@@ -98,7 +132,8 @@ uint64_t hang_observe(struct hang *h, pid_t engine, int spans_hosts, uint64_t no
 	    now->read_bytes >= before.read_bytes + WORK_BYTES * (elapsed_ns / SECOND_NS))
 		h->stalled_ns = 0;
 	else
-		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) / (is_busy || spans_hosts ? HANG_BUSY_FACTOR : 1);
+		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) /
+				 (is_busy || now->is_runnable || spans_hosts ? HANG_BUSY_FACTOR : 1);
 	h->dead_ns =
 		now->has_dead_process && !is_busy && h->stalled_ns ? h->dead_ns + gw_min_u64(elapsed_ns, GAP_NS) : 0;
 	h->sampled_ns = now_ns;

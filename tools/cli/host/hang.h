@@ -18,6 +18,7 @@ enum { HANG_BUSY_FACTOR = 6 };
 struct usage {
 	uint64_t processor_ns, ended_processor_ns, read_bytes;
 	int has_dead_process; /* One has ended, and its parent has not noticed. */
+	int is_runnable;      /* One wants a processor. On an overloaded machine it may get almost no time. */
 };
 
 /* All zeros is an engine that is not stalled. */

@@ -11,6 +11,11 @@ tests_unit_crash_SOURCES = tests/unit/layers/daemon/crash.c src/daemon/crash.c
 tests_unit_crash_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_crash_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/hang
+tests_unit_hang_SOURCES = tests/unit/layers/daemon/hang.c tools/cli/host/hang.c
+tests_unit_hang_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_hang_LDADD = libgw_base.la $(CHECK_LIBS)
+
 DAEMON_WORLD = tests/unit/layers/daemon/daemon_world.c tests/unit/layers/daemon/daemon_world.h \
 	tests/unit/support/model.c tests/unit/support/model.h tests/unit/support/os.h \
 	tests/unit/support/trust_fixture.c tests/unit/support/trust_fixture.h tests/unit/support/unit.h
