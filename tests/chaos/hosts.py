@@ -40,7 +40,7 @@ ENGINES = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins"),
 PYTHON = Path(sys.executable).name[:15]  # the name of an engine's process
 PLANNED_RESTART = re.compile(r"the new version has another|not the base|while it was loading \(status 66\)")
 """The daemon removes an outdated checkpoint for a new anchor. An engine that still wants to read it ends with status 66."""
-ENGINE_END = re.compile(r"has ended with status|while it was loading \(status (?!66\))")
+ENGINE_END = re.compile(r"godwit: \w+ has ended with status|while it was loading \(status (?!66\))")
 
 
 def until(what, condition):
