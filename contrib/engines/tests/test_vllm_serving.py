@@ -44,7 +44,7 @@ def size_kv_cache(model, utilization, with_godwit):
     cache.configure_mock(physical_bytes=0, reserved_headroom_bytes=activations, torch_reserve_growth_bytes=0, bytes_per_block=block,
                          blocks_within=lambda size: size // block, physical_bytes_for=lambda blocks: blocks * block)
     if with_godwit:
-        with mock.patch.object(vllm_adapter.STATE, "rank", mock.Mock(models=[mock.Mock(module=model)])):
+        with mock.patch.object(vllm_adapter.STATE, "rank", mock.Mock(models=[mock.Mock(module=model)], unwatched="")):
             vllm_adapter.before_warm_up(worker)
     kernels = ("PeakTracker", "kernel_warmup", "warmup_kernels", "preserve_serving_state", "run_kv_cache_sizing_warmup",
                "set_random_seed", "freeze_gc_heap")
