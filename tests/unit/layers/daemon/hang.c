@@ -14,8 +14,9 @@ START_TEST(an_engine_that_waits_for_a_processor_is_not_idle)
 	struct hang starved = {0}, stopped = {0};
 
 	ck_assert_int_ge(engine, 0);
-	while (!engine)
-		(void)getppid();
+	if (!engine)
+		for (;;)
+			(void)getppid();
 	(void)setpgid(engine, engine);
 	for (uint64_t hours = 1; hours <= 2; hours++)
 		(void)hang_observe(&starved, engine, 0, hours * hour_ns);
