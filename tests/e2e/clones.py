@@ -27,7 +27,8 @@ def copy_of(h: Host, region: str = "") -> Host:
     """Another machine with the same disk."""
     copy = h.lab.add_host(f"copy-of-{h.name}", region or h.region, h.island, h.serves)
     shutil.rmtree(copy.state)
-    shutil.copytree(h.state, copy.state, symlinks=True, ignore=shutil.ignore_patterns("claim"))  # It would take 10 s to expire.
+    # The claim would take 10 s to expire, and a running daemon renames its temporary files.
+    shutil.copytree(h.state, copy.state, symlinks=True, ignore=shutil.ignore_patterns("claim", ".*.tmp-*"))
     copy.set("host", name=h.name)
     return copy
 
