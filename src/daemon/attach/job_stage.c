@@ -51,7 +51,7 @@ static int stage_early(struct gw_attach_job *job)
 	assert(!job->lists);
 	gw_incoming_refresh(incoming);
 	while (!err && !job->stage.opened) {
-		err = gw_incoming_open(incoming, &job->stage.opened);
+		err = gw_incoming_open(incoming, job->instance->cfg->pool, &job->stage.opened);
 		if (err == GW_EAGAIN)
 			err = incoming->arriving.wait(incoming);
 	}
@@ -78,7 +78,7 @@ static int open_chain(struct gw_attach_job *job, struct gw_patch **chain, uint32
 		struct gw_patch_info info;
 
 		assert(*count < GW_PATCH_JOIN_MAX);
-		err = chain[*count] ? 0 : gw_patch_open(&chain[*count], p->p, p->n, why);
+		err = chain[*count] ? 0 : gw_patch_open_on(&chain[*count], p->p, p->n, job->instance->cfg->pool, why);
 		if (err)
 			return err;
 		gw_patch_info(chain[*count], &info);

@@ -59,12 +59,12 @@ int gw_incoming_has_tail(struct gw_incoming *in, uint64_t at)
 	return is_verified(in, at, in->view.payload_bytes - at);
 }
 
-int gw_incoming_open(struct gw_incoming *in, struct gw_patch **out)
+int gw_incoming_open(struct gw_incoming *in, struct gw_pool *pool, struct gw_patch **out)
 {
 	if (!is_verified(in, 0, GW_UNPACK_HEADER_BYTES) ||
 	    !gw_incoming_has_tail(in, gw_unpack_tables_at(in->view.payload)))
 		return GW_EAGAIN;
-	return gw_patch_open(out, in->view.payload, in->view.payload_bytes, NULL);
+	return gw_patch_open_on(out, in->view.payload, in->view.payload_bytes, pool, NULL);
 }
 
 void gw_incoming_stop_waiting(struct gw_incoming *in)

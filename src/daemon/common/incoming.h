@@ -31,7 +31,7 @@ void gw_incoming_refresh(struct gw_incoming *in);
 /* Whether everything from `at` to the end of the patch file is verified. */
 int gw_incoming_has_tail(struct gw_incoming *in, uint64_t at);
 /* Opens the patch, or returns GW_EAGAIN if its header or tables are still missing. */
-int gw_incoming_open(struct gw_incoming *in, struct gw_patch **out);
+int gw_incoming_open(struct gw_incoming *in, struct gw_pool *pool, struct gw_patch **out);
 
 /* From now on arriving.wait never blocks, and fails if no further piece is there. */
 void gw_incoming_stop_waiting(struct gw_incoming *in);

@@ -68,7 +68,7 @@ static int advance(struct gw_job *job, unsigned worker)
 	(void)worker;
 	gw_incoming_refresh(a->in);
 	if (!a->patch)
-		err = gw_incoming_open(a->in, &a->patch);
+		err = gw_incoming_open(a->in, NULL, &a->patch);
 	if (err == GW_EAGAIN)
 		return 0;
 	if (!err && !a->unpack && gw_incoming_has_tail(a->in, gw_unpack_files_at(a->patch)))

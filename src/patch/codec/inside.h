@@ -20,6 +20,7 @@ enum {
 	GW_PATCH_DIGESTED = 96,    /* bytes of the header that are under the digest, which follows them */
 	GW_PATCH_DTYPES = 32,      /* above all numbers in dtype.def */
 	GW_PATCH_RANK_MAX = 32,
+	GW_PATCH_SLICES_MAX = 64, /* of the table of tensors, which are read side by side */
 	GW_FILE_NAME_MAX = 255,
 	GW_PATCH_OTHER_MAX = 64 * 1024 * 1024,
 	GW_PATCH_SHARD_HEADER_MAX = 100 * 1000 * 1000 + 8,
@@ -32,7 +33,7 @@ struct gw_patch {
 	const uint8_t *p;
 	size_t n;
 	struct gw_patch_info info;
-	struct gw_arena arena;
+	struct gw_arena arena, slice_arenas[GW_PATCH_SLICES_MAX];
 	struct gw_patch_tensor *tensors;
 	struct gw_patch_file *files;
 	struct gw_model *model[GW_PATCH_DTYPES];
@@ -46,9 +47,9 @@ struct gw_patch_counts {
 	uint64_t changed;
 };
 
-/* Fills models, tensors and files from the n bytes of the tables, which it does not keep. The bodies end at tables_at. */
+/* Checks the digest of the header and the tables, and fills models, tensors and files. The bodies end at tables_at. */
 int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
-			 const uint8_t *tables, size_t n, struct gw_diag *why);
+			 struct gw_pool *pool, struct gw_diag *why);
 
 const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name);
 

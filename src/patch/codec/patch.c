@@ -5,23 +5,8 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/codec/compact.h"
+#include "base/names.h"
 #include "patch/codec/inside.h"
-
-static int check_digest(const struct gw_patch *pt, uint64_t tables_at, struct gw_diag *why)
-{
-	uint8_t d[GW_DIGEST_BYTES];
-	struct gw_hash h;
-
-	gw_hash_begin(&h);
-	gw_hash_add(&h, pt->p, GW_PATCH_DIGESTED);
-	gw_hash_add(&h, pt->p + tables_at, pt->n - tables_at);
-	gw_hash_end(&h, d);
-	if (memcmp(d, pt->p + GW_PATCH_DIGESTED, sizeof d))
-		return gw_diag_set(why, GW_EDIGEST,
-				   "patch file: the header or tables are damaged (their digest does not match); copy it again");
-	return 0;
-}
 
 static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint64_t *tables_at, struct gw_diag *why)
 {
@@ -70,22 +55,15 @@ static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint
 	info->anchor = flags & GW_PATCH_FROM_NOTHING;
 	if (flags & ~GW_PATCH_FROM_NOTHING || (info->anchor && (info->from_print[0] | info->from_print[1])))
 		return gw_diag_set(why, GW_EMALFORMED, "patch file: the header has unknown or inconsistent flags");
-	return check_digest(pt, *tables_at, why);
-}
-
-static int read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t at, struct gw_diag *why)
-{
-	uint8_t *expanded = NULL;
-	size_t n = pt->n - (size_t)at;
-	int err = pt->info.compact ? gw_compact_unpack(pt->p + at, n, &expanded, &n) : 0;
-
-	if (!err)
-		err = gw_patch_read_tables(pt, counts, at, expanded ? expanded : pt->p + at, n, why);
-	free(expanded);
-	return err;
+	return 0;
 }
 
 int gw_patch_open(struct gw_patch **out, const void *p, size_t n, struct gw_diag *why)
+{
+	return gw_patch_open_on(out, p, n, NULL, why);
+}
+
+int gw_patch_open_on(struct gw_patch **out, const void *p, size_t n, struct gw_pool *pool, struct gw_diag *why)
 {
 	struct gw_patch_counts counts;
 	struct gw_patch *pt = calloc(1, sizeof *pt);
@@ -98,7 +76,7 @@ int gw_patch_open(struct gw_patch **out, const void *p, size_t n, struct gw_diag
 	pt->n = n;
 	err = read_header(pt, &counts, &tables_at, why);
 	if (!err)
-		err = read_tables(pt, &counts, tables_at, why);
+		err = gw_patch_read_tables(pt, &counts, tables_at, pool, why);
 	if (err) {
 		gw_patch_close(pt);
 		return gw_diag_set(why, err, "patch file: %s", gw_err_text(err));
@@ -113,7 +91,9 @@ void gw_patch_close(struct gw_patch *pt)
 		return;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
 		gw_model_free(pt->model[i]);
-	free(pt->parts ? pt->tensors : NULL);
+	for (unsigned i = 0; i < GW_PATCH_SLICES_MAX; i++)
+		gw_arena_reset(&pt->slice_arenas[i]);
+	free(pt->tensors);
 	gw_arena_reset(&pt->arena);
 	free(pt);
 }
@@ -135,33 +115,17 @@ const struct gw_patch_file *gw_patch_file(const struct gw_patch *pt, uint32_t i)
 	return &pt->files[i];
 }
 
-static int by_tensor_name(const void *name, const void *row)
-{
-	return strcmp(name, ((const struct gw_patch_tensor *)row)->name);
-}
-
-static int by_file_name(const void *name, const void *row)
-{
-	return strcmp(name, ((const struct gw_patch_file *)row)->name);
-}
-
 const struct gw_patch_tensor *gw_patch_find(const struct gw_patch *pt, const char *name)
 {
-	return pt->info.tensors ? bsearch(name, pt->tensors, pt->info.tensors, sizeof *pt->tensors, by_tensor_name)
-				: NULL;
+	return gw_names_seek(pt->tensors, pt->info.tensors, sizeof *pt->tensors, name, &(size_t){0});
 }
 
 const struct gw_patch_file *gw_patch_find_file(const struct gw_patch *pt, const char *name)
 {
-	return pt->info.files ? bsearch(name, pt->files, pt->info.files, sizeof *pt->files, by_file_name) : NULL;
-}
-
-static int by_carried_name(const void *name, const void *row)
-{
-	return strcmp(name, ((const struct gw_patch_carried *)row)->name);
+	return gw_names_seek(pt->files, pt->info.files, sizeof *pt->files, name, &(size_t){0});
 }
 
 const struct gw_patch_carried *gw_patch_find_carried(const struct gw_patch_file *f, const char *name)
 {
-	return f->carried_count ? bsearch(name, f->carried, f->carried_count, sizeof *f->carried, by_carried_name) : NULL;
+	return gw_names_seek(f->carried, f->carried_count, sizeof *f->carried, name, &(size_t){0});
 }

@@ -33,6 +33,7 @@ enum {
 
 struct gw_patch;
 struct gw_model;
+struct gw_pool;
 
 /* Bytes that travel whole, in chunks of GW_PATCH_CHUNK. */
 struct gw_patch_blob {
@@ -103,6 +104,8 @@ struct gw_patch_info {
 /* p must stay valid and unchanged until close. Checks header, tables, every offset and count and the
  * file's own digest of its tables; tile and chunk bodies carry check words and are checked when decoded. */
 int gw_patch_open(struct gw_patch **out, const void *p, size_t n, struct gw_diag *why);
+/* The same, but large tables are read on a pool, which may be NULL. */
+int gw_patch_open_on(struct gw_patch **out, const void *p, size_t n, struct gw_pool *pool, struct gw_diag *why);
 void gw_patch_close(struct gw_patch *pt);
 
 void gw_patch_info(const struct gw_patch *pt, struct gw_patch_info *info);

@@ -1,10 +1,13 @@
 /* Reading a patch's tables: proto/PATCH.md, "Tables". All lengths and counts are checked here, once. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "base/names.h"
+#include "base/pool.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "patch/codec/compact.h"
 #include "patch/codec/inside.h"
 
 enum {
@@ -12,6 +15,7 @@ enum {
 	FILE_ROW_MIN = 2 + 1 + 1,
 	CARRIED_ROW_MIN = 1 + 1 + 1 + 1 + GW_FILE_DIGEST_BYTES,
 	MODEL_ROW_MIN = 1 + 1 + 2 + 8 + 18, /* with all its tables empty */
+	SLICE_ROWS_MIN = 256,
 };
 
 /* As safetensors counts, in bits: nothing overflows later. */
@@ -20,11 +24,30 @@ enum {
 /* Where reading is. `at`: where the next body begins; a body ends at `bodies_end` at the latest. */
 struct reading {
 	struct gw_patch *pt;
+	struct gw_arena *arena;
 	struct gw_rd r;
 	uint64_t at, bodies_end;
 	const char *table; /* for messages */
 	const char *name;  /* of the row, or NULL */
 	struct gw_diag *why;
+};
+
+/* Consecutive rows of the table of tensors, which one task reads. */
+struct slice {
+	struct reading g;
+	struct gw_arena arena;
+	uint32_t first, end;
+	uint64_t changed, elements;
+	struct gw_diag why;
+};
+
+struct opening {
+	struct reading g;
+	const struct gw_patch_counts *counts;
+	uint8_t *expanded; /* the tables, if the file has them compressed */
+	uint8_t *rules;    /* for each tensor, how its companion is named */
+	uint32_t slice_count;
+	struct slice slices[GW_PATCH_SLICES_MAX];
 };
 
 static int odd(struct reading *g, int err, const char *what)
@@ -42,7 +65,7 @@ static int reader_error(struct reading *g)
 
 static void *take(struct reading *g, size_t count, size_t size)
 {
-	void *p = gw_arena_array(&g->pt->arena, count, size);
+	void *p = gw_arena_array(g->arena, count, size);
 
 	if (!p)
 		gw_rd_fail(&g->r, GW_ENOMEM);
@@ -153,10 +176,9 @@ static void read_print(struct reading *g, uint64_t lane[2])
 	lane[1] = gw_rd_u64(&g->r);
 }
 
-/* dtype, rank, axis, shape, and what follows from them. */
-static int read_shape(struct reading *g, struct gw_patch_tensor *t)
+/* dtype, rank, axis, shape, and what follows from them. `shape` has room for any rank, or is NULL for the arena. */
+static int read_shape(struct reading *g, struct gw_patch_tensor *t, uint64_t *shape)
 {
-	uint64_t *shape;
 	int err = 0;
 
 	t->dtype = (enum gw_dtype)gw_rd_u8(&g->r);
@@ -165,7 +187,7 @@ static int read_shape(struct reading *g, struct gw_patch_tensor *t)
 	t->width = gw_dtype_width(t->dtype);
 	if (!g->r.err && (!t->width || t->rank > GW_PATCH_RANK_MAX))
 		return odd(g, GW_EMALFORMED, "unknown dtype, or too many dimensions");
-	shape = take(g, t->rank, sizeof *shape);
+	shape = shape ? shape : take(g, t->rank, sizeof *shape);
 	for (unsigned i = 0; shape && i < t->rank; i++)
 		shape[i] = gw_rd_varint(&g->r);
 	if (g->r.err)
@@ -181,17 +203,17 @@ static int read_shape(struct reading *g, struct gw_patch_tensor *t)
 	return err ? odd(g, err, "the size is too large") : 0;
 }
 
-static int read_tensor(struct reading *g, struct gw_patch_tensor *t, const char *last, uint8_t *rule)
+static int read_tensor(struct reading *g, struct gw_patch_tensor *t, uint8_t *rule)
 {
 	uint64_t before = g->at;
 	uint8_t kind;
 	int err;
 
-	t->name = read_name(g, last, GW_PATCH_NAME_MAX);
+	*t = (struct gw_patch_tensor){.name = read_name(g, g->name, GW_PATCH_NAME_MAX)};
 	kind = gw_rd_u8(&g->r);
 	t->kind = (enum gw_patch_tensor_kind)(kind & 15);
 	*rule = kind >> 4;
-	err = g->r.err ? reader_error(g) : read_shape(g, t);
+	err = g->r.err ? reader_error(g) : read_shape(g, t, NULL);
 	if (err)
 		return err;
 	switch (t->kind) {
@@ -255,7 +277,7 @@ static int read_carried(struct reading *g, struct gw_patch_file *f)
 
 		if (!p || !is_text(p, n))
 			gw_rd_fail(&g->r, GW_EMALFORMED);
-		c[i].name = g->r.err ? NULL : gw_arena_copy(&g->pt->arena, p, n);
+		c[i].name = g->r.err ? NULL : gw_arena_copy(g->arena, p, n);
 		if (!c[i].name || (i && strcmp(c[i - 1].name, c[i].name) >= 0))
 			gw_rd_fail(&g->r, GW_EMALFORMED);
 		err = reader_error(g);
@@ -310,52 +332,120 @@ static int read_models(struct reading *g, uint32_t count)
 	return reader_error(g);
 }
 
-/* Companions, once all rows are there. */
-static int find_companion(struct reading *g, struct gw_patch_tensor *t, unsigned rule)
+/* Passes over a tensor's row, and returns the length of its name, or 0. What is wrong with it is left to read_tensor. */
+static size_t skip_tensor(struct reading *g, char name[GW_PATCH_NAME_MAX])
 {
-	char name[GW_COMPANION_NAME_MAX];
-	size_t near = (size_t)(t - g->pt->tensors) + 1;
-	const struct gw_patch_tensor *c = NULL;
+	const uint64_t shared = gw_rd_varint(&g->r), more = gw_rd_varint(&g->r);
+	uint64_t shape[GW_PATCH_RANK_MAX], lengths, sum = 0;
+	struct gw_patch_tensor t;
+	const uint8_t *p;
 
-	if (!rule)
+	if (shared > GW_PATCH_NAME_MAX || more > GW_PATCH_NAME_MAX - shared)
 		return 0;
-	g->name = t->name;
-	if (!gw_companion_name(rule, t->name, name))
-		c = gw_names_seek(g->pt->tensors, g->pt->info.tensors, sizeof *t, name, &near);
-	if (!c || c->kind != GW_TENSOR_CHANGED || gw_companion_fits(t->dtype, t->elements, c->elements))
-		return odd(g, GW_EMALFORMED, "its scale tensor is missing or has the wrong size");
-	t->companion = c;
+	gw_rd_copy(&g->r, name + shared, more);
+	t.kind = (enum gw_patch_tensor_kind)(gw_rd_u8(&g->r) & 15);
+	if (read_shape(g, &t, shape) || !gw_rd_bytes(&g->r, sizeof t.print_old))
+		return 0;
+	lengths = t.kind == GW_TENSOR_WHOLE ? gw_patch_chunks(t.bytes) : 0;
+	if (t.kind == GW_TENSOR_CHANGED && gw_rd_bytes(&g->r, sizeof t.print_new) && gw_rd_varint(&g->r))
+		lengths = t.tiling.count;
+	p = g->r.p + g->r.at;
+	for (unsigned shift = 0; lengths && p < g->r.p + g->r.n; p++) { /* adds up varints without a branch on their size */
+		sum += (uint64_t)(*p & 127) << shift % 64;
+		shift = (shift + 7) & -(unsigned)(*p >> 7);
+		lengths -= *p < 128;
+	}
+	g->r.at = (size_t)(p - g->r.p);
+	g->at += sum;
+	return shared + more;
+}
+
+/* A slice with a row that cannot be skipped takes all that follow too. */
+static void find_slices(struct opening *o, uint32_t count)
+{
+	char name[GW_PATCH_NAME_MAX] = "";
+	struct reading g = o->g;
+	size_t room = g.arena->max, n = 1;
+
+	g.why = NULL;
+	for (uint32_t k = 0, i = 0; k < o->slice_count; k++) {
+		struct slice *s = &o->slices[k];
+
+		*s = (struct slice){.g = g, .first = i, .end = (uint32_t)((k + 1ull) * count / o->slice_count)};
+		s->g.why = &s->why;
+		gw_arena_init(&s->arena, room);
+		for (; s->end < count && i < s->end && (n = skip_tensor(&g, name)) && n <= room; i++)
+			room -= n;
+		if (i < s->end || !(g.name = gw_arena_copy(g.arena, name, n))) {
+			s->end = count;
+			o->slice_count = k + 1;
+		}
+	}
+}
+
+static int read_slice(void *arg, size_t k, unsigned worker)
+{
+	struct opening *o = arg;
+	struct slice *s = &o->slices[k];
+	int err = 0;
+
+	(void)worker;
+	s->g.arena = &s->arena;
+	for (uint32_t i = s->first; !err && i < s->end; i++) {
+		struct gw_patch_tensor *t = &s->g.pt->tensors[i];
+
+		err = read_tensor(&s->g, t, &o->rules[i]);
+		s->changed += t->changed; /* which is at most its elements */
+		if (!err && t->kind != GW_TENSOR_REMOVED && gw_add_u64(s->elements, t->elements, &s->elements))
+			err = odd(&s->g, GW_EOVERFLOW, "the element count overflows");
+	}
+	s->g.pt->slice_arenas[k] = s->arena;
+	return err;
+}
+
+static int find_companions(void *arg, size_t k, unsigned worker)
+{
+	struct opening *o = arg;
+	struct slice *s = &o->slices[k];
+	struct gw_patch_tensor *all = s->g.pt->tensors;
+	char name[GW_COMPANION_NAME_MAX];
+
+	(void)worker;
+	for (size_t i = s->first; i < s->end; i++) {
+		const struct gw_patch_tensor *c = NULL;
+
+		if (!o->rules[i])
+			continue;
+		s->g.name = all[i].name;
+		if (!gw_companion_name(o->rules[i], all[i].name, name))
+			c = gw_names_seek(all, o->counts->tensors, sizeof *all, name, &(size_t){i + 1});
+		if (!c || c->kind != GW_TENSOR_CHANGED || gw_companion_fits(all[i].dtype, all[i].elements, c->elements))
+			return odd(&s->g, GW_EMALFORMED, "its scale tensor is missing or has the wrong size");
+		if (o->rules[c - all]) /* Otherwise its tiles could not be decoded first. */
+			return odd(&s->g, GW_EMALFORMED, "its scale tensor has a scale tensor of its own");
+		all[i].companion = c;
+	}
 	return 0;
 }
 
-static int read_tensors(struct reading *g, uint32_t count)
+static int read_tensors(struct opening *o, struct gw_pool *pool)
 {
-	struct gw_patch_info *info = &g->pt->info;
-	struct gw_patch_tensor *t;
-	uint8_t *rules;
-	int err = 0;
+	struct gw_patch_info *info = &o->g.pt->info;
+	int err = pool->run(pool, o->slice_count, read_slice, o);
 
-	g->table = "tensor";
-	t = g->pt->tensors = rows(g, count, TENSOR_ROW_MIN, sizeof *t);
-	rules = t ? take(g, count, sizeof *rules) : NULL;
-	for (uint32_t i = 0; rules && !err && i < count; i++) {
-		err = read_tensor(g, &t[i], i ? t[i - 1].name : NULL, &rules[i]);
-		if (err)
-			break;
-		if (gw_add_u64(info->changed, t[i].changed, &info->changed) ||
-		    gw_add_u64(info->named_elements, t[i].kind == GW_TENSOR_REMOVED ? 0 : t[i].elements,
-			       &info->named_elements))
-			err = odd(g, GW_EOVERFLOW, "the element count overflows");
-		info->tensors = i + 1;
+	if (!err)
+		err = pool->run(pool, o->slice_count, find_companions, o);
+	for (const struct slice *s = o->slices; s < o->slices + o->slice_count; s++) {
+		if (s->why.text[0])
+			return gw_diag_set(o->g.why, err, "%s", s->why.text);
+		if (gw_add_u64(info->named_elements, s->elements, &info->named_elements))
+			return odd(&o->g, GW_EOVERFLOW, "the element count overflows");
+		info->changed += s->changed;
+		info->tensors = s->end;
+		o->g.r = s->g.r;
+		o->g.at = s->g.at;
 	}
-	for (uint32_t i = 0; rules && !err && !g->r.err && i < count; i++)
-		err = find_companion(g, &t[i], rules[i]);
-	/* No companion has one itself: its tiles can be decoded first. */
-	for (uint32_t i = 0; rules && !err && !g->r.err && i < count; i++)
-		if (t[i].companion && t[i].companion->companion)
-			err = odd(g, GW_EMALFORMED, "its scale tensor has a scale tensor of its own");
-	g->name = NULL;
-	return err ? err : reader_error(g);
+	return err;
 }
 
 static int read_files(struct reading *g, uint32_t count)
@@ -373,26 +463,74 @@ static int read_files(struct reading *g, uint32_t count)
 	return err ? err : reader_error(g);
 }
 
-int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
-			 const uint8_t *tables, size_t n, struct gw_diag *why)
+static int check_digest(const struct gw_patch *pt, uint64_t tables_at)
 {
-	struct reading g = {.pt = pt, .at = GW_PATCH_HEADER, .bodies_end = tables_at, .why = why};
-	int err;
+	uint8_t d[GW_DIGEST_BYTES];
+	struct gw_hash h;
+
+	gw_hash_begin(&h);
+	gw_hash_add(&h, pt->p, GW_PATCH_DIGESTED);
+	gw_hash_add(&h, pt->p + tables_at, pt->n - tables_at);
+	gw_hash_end(&h, d);
+	return memcmp(d, pt->p + GW_PATCH_DIGESTED, sizeof d) ? GW_EDIGEST : 0;
+}
+
+/* Reads the models, and finds where the slices begin. */
+static int begin_tables(struct opening *o)
+{
+	struct reading *g = &o->g;
+	const uint8_t *stored = g->pt->p + g->bodies_end;
+	size_t n = g->pt->n - g->bodies_end;
+	int err = g->pt->info.compact ? gw_compact_unpack(stored, n, &o->expanded, &n) : 0;
 
 	/* The largest growth is that of the smallest rows; nothing here multiplies further. */
-	gw_arena_init(&pt->arena, n * 64 + (1024 * 1024));
-	gw_rd_init(&g.r, tables, n);
-	err = read_models(&g, counts->models);
-	if (!err)
-		err = read_tensors(&g, counts->tensors);
-	if (!err)
-		err = read_files(&g, counts->files);
-	if (err)
+	gw_arena_init(g->arena, n * 64 + (1024 * 1024));
+	gw_rd_init(&g->r, o->expanded ? o->expanded : stored, n);
+	if (err || (err = read_models(g, o->counts->models)))
 		return err;
-	err = gw_rd_end(&g.r);
+	g->table = "tensor";
+	o->rules = rows(g, o->counts->tensors, TENSOR_ROW_MIN, sizeof *o->rules);
+	if (!o->rules)
+		return reader_error(g);
+	find_slices(o, o->counts->tensors);
+	g->pt->tensors = reallocarray(NULL, o->counts->tensors + 1ull, sizeof *g->pt->tensors);
+	return g->pt->tensors ? 0 : GW_ENOMEM;
+}
+
+/* Neither can be divided, so they run side by side. */
+static int check_digest_or_begin(void *arg, size_t i, unsigned worker)
+{
+	struct opening *o = arg;
+
+	(void)worker;
+	return i ? begin_tables(o) : check_digest(o->g.pt, o->g.bodies_end);
+}
+
+int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
+			 struct gw_pool *pool, struct gw_diag *why)
+{
+	struct gw_diag fault = {""};
+	struct opening o = {.g = {.pt = pt, .arena = &pt->arena, .at = GW_PATCH_HEADER, .bodies_end = tables_at, .why = &fault},
+			    .counts = counts};
+	struct gw_pool serial = gw_pool_serial();
+	int err;
+
+	pool = pool && counts->tensors > SLICE_ROWS_MIN ? pool : &serial;
+	o.slice_count = (uint32_t)gw_min_u64(counts->tensors / SLICE_ROWS_MIN + 1, gw_min_u64(pool->width, GW_PATCH_SLICES_MAX));
+	err = pool->run(pool, 2, check_digest_or_begin, &o);
+	if (!err)
+		err = read_tensors(&o, pool);
+	if (!err)
+		err = read_files(&o.g, counts->files);
+	if (!err && (err = gw_rd_end(&o.g.r)))
+		(void)odd(&o.g, err, gw_err_text(err));
+	free(o.expanded);
+	if (err == GW_EDIGEST)
+		return gw_diag_set(why, err,
+				   "patch file: the header or tables are damaged (their digest does not match); copy it again");
 	if (err)
-		return odd(&g, err, gw_err_text(err));
-	if (g.at != g.bodies_end)
+		return gw_diag_set(why, err, "%s", fault.text);
+	if (o.g.at != tables_at)
 		return gw_diag_set(why, GW_EMALFORMED, "patch file: it contains data that no table refers to");
 	if (pt->info.changed != counts->changed || pt->info.elements < pt->info.named_elements)
 		return gw_diag_set(why, GW_EMALFORMED, "patch file: the counts in the header and in the tables differ");

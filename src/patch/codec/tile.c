@@ -30,15 +30,6 @@ static uint64_t cut(uint64_t n, uint32_t parts, uint64_t k)
 	return k * (n / parts) + k * (n % parts) / parts;
 }
 
-static uint32_t gcd_slices(uint64_t extent)
-{
-	uint32_t g = SLICES;
-
-	while (extent % g)
-		g /= 2;
-	return g;
-}
-
 /* rows, cols, and how many columns an index of the slicing axis has. */
 static int matrix(struct gw_tiling *t, enum gw_dtype dtype, unsigned rank, const uint64_t *shape, unsigned axis,
 		  uint64_t *extent, uint64_t *inner)
@@ -90,16 +81,16 @@ int gw_tiling_init(struct gw_tiling *t, enum gw_dtype dtype, unsigned rank, cons
 	if (!t->rows || !t->cols)
 		return 0;
 	if (t->rows * t->cols >= (uint64_t)SLICES * SLICE_ELEMENTS_MIN)
-		t->slices = gcd_slices(extent);
-	t->slice_cols = t->cols / t->slices;
+		t->slices = 1u << __builtin_ctzll(extent | SLICES); /* their greatest common divisor */
+	t->slice_cols = gw_div(t->cols, t->slices);
 	if (t->slice_cols <= GW_TILE_ELEMENTS_MAX) {
 		t->by_rows = 1;
 		t->unit = t->slice_cols;
-		parts = gw_div_up(t->rows, GW_TILE_ELEMENTS_MAX / t->slice_cols);
+		parts = gw_div(t->rows - 1, gw_div(GW_TILE_ELEMENTS_MAX, t->slice_cols)) + 1;
 		count = parts;
 	} else {
 		t->unit = inner <= GW_TILE_ELEMENTS_MAX ? inner : 1;
-		parts = gw_div_up(t->slice_cols / t->unit, GW_TILE_ELEMENTS_MAX / t->unit);
+		parts = gw_div(gw_div(t->slice_cols, t->unit) - 1, gw_div(GW_TILE_ELEMENTS_MAX, t->unit)) + 1;
 		err = gw_mul_u64(parts, t->rows, &count);
 	}
 	if (!err)

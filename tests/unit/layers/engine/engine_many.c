@@ -11,6 +11,7 @@
 #include "engine/stage.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/threads/pool.h"
+#include "patch/codec/inside.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "tests/unit/support/unit.h"
@@ -123,7 +124,7 @@ static void make_patch(void)
 	must(gw_diff(from, to, gw_fs_os(), &pool, NULL, path, NULL, NULL));
 	must(gw_fs_open(gw_fs_os(), path, GW_OPEN_READ, &f));
 	must(gw_fs_map(gw_fs_os(), f, &map));
-	must(gw_patch_open(&patch, map.p, map.n, NULL));
+	must(gw_patch_open_on(&patch, map.p, map.n, &pool, NULL));
 	gw_fs_close(gw_fs_os(), f);
 	gw_checkpoint_close(from);
 	gw_checkpoint_close(to);
@@ -310,6 +311,53 @@ START_TEST(a_tensor_is_removed_renamed_or_reshaped)
 }
 END_TEST
 
+static int is_same_row(const struct gw_patch_tensor *a, const struct gw_patch_tensor *b)
+{
+	return !strcmp(a->name, b->name) && a->coded_bytes == b->coded_bytes && !a->companion == !b->companion &&
+	       (!a->tiles || a->tile_at[0] == b->tile_at[0]) && (!a->blob.chunks || a->blob.at[0] == b->blob.at[0]);
+}
+
+/* The tables have rows of all kinds. After the first round one bit is wrong, and the digest mostly agrees with it. */
+START_TEST(a_pool_reads_or_refuses_tables_as_one_thread_does)
+{
+	unsigned refused = 0;
+	uint8_t *file, *tables;
+	size_t n;
+
+	next.names[30][0] = 0;
+	next.shapes[60] = other_shape;
+	make_patch();
+	file = malloc(map.n);
+	tables = file + gw_le64(map.p + 32);
+	n = (size_t)(file + map.n - tables);
+	for (size_t round = 0; round < 200; round++) {
+		struct gw_patch *alone = NULL, *pooled = NULL;
+		struct gw_diag why[2] = {{""}, {""}};
+		struct gw_hash h;
+		int err;
+
+		memcpy(file, map.p, map.n);
+		tables[round * STRIDE % n] ^= round ? 1 << round % 8 : 0;
+		gw_hash_begin(&h);
+		gw_hash_add(&h, file, GW_PATCH_DIGESTED);
+		gw_hash_add(&h, tables, n);
+		if (round % 9)
+			gw_hash_end(&h, file + GW_PATCH_DIGESTED);
+		err = gw_patch_open(&alone, file, map.n, &why[0]);
+		ck_assert_int_eq(gw_patch_open_on(&pooled, file, map.n, &pool, &why[1]), err);
+		ck_assert_str_eq(why[0].text, why[1].text);
+		ck_assert_int_eq(err == GW_EDIGEST, round && round % 9 == 0);
+		for (uint32_t i = 0; !err && i < alone->info.tensors; i++)
+			must(is_same_row(gw_patch_tensor(alone, i), gw_patch_tensor(pooled, i)) ? 0 : GW_EMALFORMED);
+		refused += err && err != GW_EDIGEST;
+		gw_patch_close(alone);
+		gw_patch_close(pooled);
+	}
+	ck_assert_uint_gt(refused, 20);
+	free(file);
+}
+END_TEST
+
 TCase *engine_many_tests(void)
 {
 	TCase *t = tcase_create("many");
@@ -318,6 +366,7 @@ TCase *engine_many_tests(void)
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_add_test(t, a_tensor_takes_at_most_1000_bytes);
 	tcase_add_test(t, a_step_reaches_every_tensor);
+	tcase_add_test(t, a_pool_reads_or_refuses_tables_as_one_thread_does);
 	tcase_add_loop_test(t, one_wrong_tensor_in_the_base_is_refused, 0, 2);
 	tcase_add_loop_test(t, a_tensor_is_removed_renamed_or_reshaped, 0, 3);
 	return t;
