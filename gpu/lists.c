@@ -88,7 +88,8 @@ static int make_room(struct gw_cuda *c)
 }
 
 /* Ready for the kernels. Nothing to do for the list that was used last. */
-static int place(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments)
+static int place(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
+		 int is_checked)
 {
 	struct gw_cuda_lists *l = &c->lists;
 	int err;
@@ -97,7 +98,7 @@ static int place(struct gw_cuda *c, const struct gw_list_header *list, const str
 		return 0;
 	gw_cuda_lists_free(c);
 	gw_cuda_work_free(c);
-	err = gw_list_bounds(list, mem, segments);
+	err = is_checked ? 0 : gw_list_bounds(list, mem, segments);
 	if (err)
 		return err;
 	*l = (struct gw_cuda_lists){.list = list,
@@ -237,7 +238,7 @@ static int run(struct gw_cuda *c, const struct gw_list_header *list, const struc
 
 	if (err)
 		return err;
-	err = place(c, list, mem, segments);
+	err = place(c, list, mem, segments, !found);
 	if (!err && found)
 		err = run_placed(c, pass, found);
 	gw_cuda_leave(c);

@@ -188,14 +188,6 @@ static uint64_t ones(unsigned bits)
 	return bits == 64 ? UINT64_MAX : ((uint64_t)1 << bits) - 1;
 }
 
-int gw_window_encode(const struct gw_dev_window *w, uint64_t element_bits, unsigned part, uint64_t *place_bits)
-{
-	if (w->layout)
-		return gw_layout_encode(w->layout, gw_layout_cut(w->layout, element_bits, part), place_bits);
-	*place_bits = element_bits;
-	return 0;
-}
-
 int gw_window_decode(const struct gw_dev_window *w, uint64_t place_bits, unsigned part, uint64_t *bits, uint64_t *mask)
 {
 	unsigned n = w->layout ? gw_layout_part_bits(w->layout) : 8 * w->width;

@@ -35,9 +35,8 @@ int gw_window_place(const struct gw_dev_window *w, uint64_t element, unsigned pa
 int gw_window_element(const struct gw_dev_window *w, uint64_t at, uint64_t *element, unsigned *part,
 		      struct gw_layout_inverse *kept);
 
-/* What the place of a part holds for an element's bits, and the bits of the part for what the place holds, where they
- * stand in the element (*mask: which they are). GW_EOPAQUE where the layout's codec has none. */
-int gw_window_encode(const struct gw_dev_window *w, uint64_t element_bits, unsigned part, uint64_t *place_bits);
+/* The bits of a part for what its place holds, where they stand in the element (*mask: which they are). GW_EOPAQUE where
+ * the layout's codec has none. */
 int gw_window_decode(const struct gw_dev_window *w, uint64_t place_bits, unsigned part, uint64_t *bits, uint64_t *mask);
 
 /* First and last element of the tensor that the window holds; first and last byte between which it lies (not always the

@@ -250,19 +250,6 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 
 /* --- all of it --- */
 
-static int make_lists(struct staging *g, struct gw_refusal *no)
-{
-	for (uint32_t i = 0; i < g->ranks; i++) {
-		struct gw_diag why = {""};
-		int err = gw_list_finish_on(g->builds[i], g->s->pool, &g->s->lists[i], &why);
-
-		if (err)
-			return gw_refuse(no, err, NULL, "cannot build the write list for rank %u: %s",
-					 i, why.text[0] ? why.text : gw_err_text(err));
-	}
-	return 0;
-}
-
 static int init(struct staging *g)
 {
 	struct gw_stage *s = g->s;
@@ -323,10 +310,10 @@ int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
 	if (!err)
 		err = run_tensors(&g, no);
 	if (!err)
-		err = make_lists(&g, no);
+		err = gw_lists_finish(g.builds, g.ranks, s->pool, s->lists, &why);
 	fini(&g);
 	if (err) {
-		gw_refuse(no, err, NULL, "%s", gw_err_text(err));
+		gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
 		gw_table_free(s->table);
 		s->table = NULL;
 	}

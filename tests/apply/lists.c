@@ -9,6 +9,7 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "patch/device/list_impl.h"
+#include "patch/fingerprint.h"
 
 static void *grow(void *ctx, size_t n)
 {
@@ -108,5 +109,8 @@ uint8_t *lists_snapshot(const struct lists *l, size_t *n)
 
 void lists_seal(struct gw_list_header *h)
 {
-	gw_list_sum(h, h->check);
+	h->check[0] = h->check[1] = 0;
+	gw_print_run(h->check, 4, 0, h->magic, 2);
+	gw_print_run(h->check, 4, 3, &h->flags, 17);
+	gw_print_run(h->check, 4, 24, h + 1, (h->bytes - sizeof *h) / 4);
 }

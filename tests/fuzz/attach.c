@@ -90,7 +90,8 @@ static void check_bits(const struct gw_dev_window *w, uint64_t bits, unsigned pa
 
 	if (w->width < 8)
 		bits &= ((uint64_t)1 << 8 * w->width) - 1;
-	if (!gw_window_encode(w, bits, part, &place))
+	place = bits;
+	if (!w->layout || !gw_layout_encode(w->layout, gw_layout_cut(w->layout, bits, part), &place))
 		assert(!gw_window_decode(w, place, part, &back, &mask) && back == (bits & mask));
 	(void)gw_window_decode(w, bits, part, &back, &mask);
 }

@@ -8,6 +8,7 @@
 #include "base/num.h"
 #include "patch/device/apply.h"
 #include "patch/device/list_impl.h"
+#include "patch/fingerprint.h"
 
 const char fuzz_name[] = "list";
 
@@ -67,7 +68,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	n += sizeof h->magic;
 	if (h->bytes < sizeof *h || h->bytes > n)
 		h->bytes = n;
-	gw_list_sum(h, h->check);
+	h->check[0] = h->check[1] = 0;
+	gw_print_run(h->check, 4, 0, h->magic, 2);
+	gw_print_run(h->check, 4, 3, &h->flags, 17);
+	gw_print_run(h->check, 4, 24, h + 1, (h->bytes - sizeof *h) / 4);
 	if (gw_list_check(list, n, sizes, SEGMENTS, NULL))
 		return 0;
 	memset(named, 0, sizeof named);

@@ -146,11 +146,14 @@ static int place_list(void *arg, size_t rank, unsigned worker)
 	const struct gw_attach_job *job = arg;
 	const struct gw_attach_rank *r = job->instance->ranks[rank];
 	const struct gw_rank_mem *m = &job->instance->memory[rank];
+	const struct gw_list_header *list = job->stage.built->headers[rank];
+	int err;
 
 	(void)worker;
 	if (!r->device.ops || r->info->in_process)
 		return 0;
-	return m->dev.ops->check(m->dev.dev, job->stage.built->headers[rank], m->mem, m->segments, NULL);
+	err = gw_list_bounds(list, m->mem, m->segments);
+	return err ? err : m->dev.ops->check(m->dev.dev, list, m->mem, m->segments, NULL);
 }
 
 static int stage(struct gw_attach_job *job)

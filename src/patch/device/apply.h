@@ -91,7 +91,7 @@ enum { GW_DEV_BATCH_BYTES = 64 << 20 };
 struct gw_device_ops {
 	const char *name; /* "cpu", "cuda" */
 	/* Reads every place of the list. 0 also where places hold something else: *found tells. A GPU also takes NULL
-	 * for `found`, and then only gets its copy of the list. */
+	 * for `found`, and then only gets its copy of the list, whose bounds the caller must have checked. */
 	int (*check)(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		     struct gw_list_found *found);
 	/* Overwrites every place with the new bits (to_new) or the old, and reads it back: *found tells, as for check.

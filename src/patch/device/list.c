@@ -4,53 +4,12 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/fingerprint.h"
 #include "patch/device/list_impl.h"
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "lists are used as they lie in memory");
 _Static_assert(sizeof(struct gw_list_header) == 96 && sizeof(struct gw_list_run) == 24, "proto/LIST.md");
 
 const uint8_t gw_list_magic[8] = {'G', 'W', 'L', 'I', 'S', 'T', '1', 0};
-
-enum { SUM_BYTES = 1024 * 1024 }; /* of one task */
-
-struct summing {
-	const struct gw_list_header *h;
-	uint64_t sum[2];
-};
-
-static int sum_stretch(void *arg, size_t i, unsigned worker)
-{
-	struct summing *s = arg;
-	const uint64_t at = sizeof *s->h + i * SUM_BYTES;
-	uint64_t sum[2] = {0, 0};
-
-	(void)worker;
-	gw_print_run(sum, 4, at / 4, (const uint8_t *)s->h + at, gw_min_u64(SUM_BYTES, s->h->bytes - at) / 4);
-	(void)__atomic_fetch_add(&s->sum[0], sum[0], __ATOMIC_RELAXED);
-	(void)__atomic_fetch_add(&s->sum[1], sum[1], __ATOMIC_RELAXED);
-	return 0;
-}
-
-void gw_list_sum_on(const struct gw_list_header *h, struct gw_pool *pool, uint64_t sum[2])
-{
-	const uint8_t *p = (const uint8_t *)h;
-	const size_t state = offsetof(struct gw_list_header, state), flags = offsetof(struct gw_list_header, flags);
-	const size_t check = offsetof(struct gw_list_header, check);
-	struct summing s = {h, {0, 0}};
-
-	gw_print_run(s.sum, 4, 0, p, state / 4);
-	gw_print_run(s.sum, 4, flags / 4, p + flags, (check - flags) / 4);
-	(void)pool->run(pool, gw_div_up(h->bytes - sizeof *h, SUM_BYTES), sum_stretch, &s);
-	memcpy(sum, s.sum, sizeof s.sum);
-}
-
-void gw_list_sum(const struct gw_list_header *h, uint64_t sum[2])
-{
-	struct gw_pool serial = gw_pool_serial();
-
-	gw_list_sum_on(h, &serial, sum);
-}
 
 const struct gw_list_run *gw_list_runs(const struct gw_list_header *h)
 {

@@ -95,6 +95,9 @@ int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, s
 /* The same, with the checks and the checksum spread over a pool. */
 int gw_list_finish_on(struct gw_list_build *b, struct gw_pool *pool, const struct gw_list_header **out,
 		      struct gw_diag *why);
+/* The same for n lists at once, so that what cannot be divided for one runs beside that of the others. */
+int gw_lists_finish(struct gw_list_build *const *builds, size_t n, struct gw_pool *pool,
+		    const struct gw_list_header **out, struct gw_diag *why);
 
 /*
  * Building one list on several threads. Each thread adds records to a draft, which is a builder with memory of its own,

@@ -308,30 +308,48 @@ int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, s
 int gw_list_finish_on(struct gw_list_build *b, struct gw_pool *pool, const struct gw_list_header **out,
 		      struct gw_diag *why)
 {
-	struct gw_list_header *h;
+	return gw_lists_finish(&b, 1, pool, out, why);
+}
+
+static int write_run_table(void *arg, size_t i, unsigned worker)
+{
+	struct gw_list_build *b = (*(struct gw_list_build *const **)arg)[i];
 	uint64_t table;
 
+	(void)worker;
 	if (!b->err)
 		b->err = close_run(b);
 	table = (uint64_t)b->h.run_count * sizeof *b->runs;
-	if (!b->err)
-		b->err = need(b, b->at + table);
-	if (b->err)
-		return gw_diag_set(why, b->err,
-				   "cannot build a write list of %llu records: %s (the limit is %llu bytes)",
-				   (unsigned long long)b->h.records, gw_err_text(b->err), (unsigned long long)b->max);
+	if (b->err || (b->err = need(b, b->at + table)))
+		return b->err;
 	if (table)
 		memcpy(b->p + b->at, b->runs, table);
 	b->h.runs_at = b->at;
 	b->h.bytes = b->at + table;
 	memcpy(b->p, &b->h, sizeof b->h);
-	h = (struct gw_list_header *)b->p;
-	b->err = gw_list_disjoint(h, pool, why);
-	if (b->err)
-		return b->err;
-	gw_list_sum_on(h, pool, h->check);
-	__atomic_store_n(&h->state, (uint32_t)GW_LIST_STAGED, __ATOMIC_RELEASE);
-	b->err = GW_ESTATE; /* finished: nothing more can be added */
-	*out = h;
 	return 0;
+}
+
+int gw_lists_finish(struct gw_list_build *const *builds, size_t n, struct gw_pool *pool,
+		    const struct gw_list_header **out, struct gw_diag *why)
+{
+	struct gw_list_header **lists = calloc(n, sizeof(struct gw_list_header *));
+	int err = lists ? pool->run(pool, n, write_run_table, &builds) : GW_ENOMEM;
+
+	for (size_t i = 0; !err && i < n; i++)
+		lists[i] = (struct gw_list_header *)builds[i]->p;
+	if (!err)
+		err = gw_lists_seal(lists, n, pool, why);
+	for (size_t i = 0; i < n; i++) {
+		struct gw_list_build *b = builds[i];
+
+		if (b->err)
+			gw_diag_set(why, err, "cannot build a write list of %llu records: %s (the limit is %llu bytes)",
+				    (unsigned long long)b->h.records, gw_err_text(b->err), (unsigned long long)b->max);
+		if (!err)
+			out[i] = lists[i];
+		b->err = err ? err : GW_ESTATE; /* Nothing more can be added. */
+	}
+	free(lists);
+	return err;
 }

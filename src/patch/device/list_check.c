@@ -5,11 +5,18 @@
 #include "base/sort.h"
 #include "patch/device/list.h"
 #include "patch/device/list_impl.h"
+#include "patch/fingerprint.h"
+
+enum {
+	CHUNK_BYTES = 256 << 10, /* of a list, which stay in the cache from the checksum to the check of their runs */
+	GAPS_AHEAD = 512,	 /* bytes of each interleaved run that are prefetched */
+};
 
 /* A run's stretch of its segment. */
 struct span {
 	uint64_t first, end;
-	uint32_t segment, run;
+	uint32_t segment;
+	uint32_t interleaved; /* In the first of several sorted spans that interleave, their number. */
 };
 
 /* Where a walk over a run stands. */
@@ -27,27 +34,6 @@ struct seen {
 	uint64_t number; /* of the stretch */
 	uint64_t bits[(STRETCH + SPILL) / 64];
 };
-
-/* Returns the spans by segment and first byte, or NULL. It frees those that it is given. */
-static struct span *sort_spans(struct span *spans, size_t n)
-{
-	struct gw_sort_item *order = reallocarray(NULL, 2 * n + 1, sizeof *order);
-	struct span *sorted = order ? reallocarray(NULL, n + 1, sizeof *sorted) : NULL;
-
-	if (sorted) {
-		for (size_t i = 0; i < n; i++)
-			order[i] = (struct gw_sort_item){spans[i].first, i};
-		gw_sort(order, n);
-		for (size_t i = 0; i < n; i++)
-			order[i].key = spans[order[i].value].segment;
-		gw_sort(order, n);
-		for (size_t i = 0; i < n; i++)
-			sorted[i] = spans[order[i].value];
-	}
-	free(order);
-	free(spans);
-	return sorted;
-}
 
 static void sift_up(struct cursor *heap, size_t at)
 {
@@ -113,13 +99,13 @@ static int note(struct seen *s, struct cursor *c)
 }
 
 /* n runs that interleave, stretch by stretch: all that lies in one is looked at before any of the next. */
-static int compare(const struct gw_list_header *h, const struct span *s, size_t n, struct gw_diag *why)
+static int compare(const struct gw_list_header *h, const struct gw_sort_item *order, size_t n, struct gw_diag *why)
 {
 	/* Unlike calloc, small calls of malloc take no lock. */
 	struct cursor *heap = malloc((n + 1) * sizeof *heap); /* one is read behind the last */
 	struct walk *runs = malloc(n * sizeof *runs);
 	struct seen *seen = &(struct seen){0};
-	uint32_t segment = s->segment;
+	uint32_t segment = (uint32_t)order->key;
 	int err = 0;
 
 	if (!heap || !runs) {
@@ -128,7 +114,9 @@ static int compare(const struct gw_list_header *h, const struct span *s, size_t 
 	}
 	heap[n].half = 0;
 	for (size_t i = 0; i < n; i++) {
-		gw_list_part(h, s[i].run, &runs[i].part);
+		gw_list_part(h, (uint32_t)order[i].value, &runs[i].part);
+		for (size_t at = 0; at < gw_min_u64(2ull * runs[i].part.count, GAPS_AHEAD); at += 64)
+			__builtin_prefetch(runs[i].part.gaps + at, 0, 2);
 		runs[i].i = 0;
 		heap[i] = (struct cursor){2 * runs[i].part.base, &runs[i]};
 		step(&heap[i]);
@@ -152,86 +140,6 @@ static int compare(const struct gw_list_header *h, const struct span *s, size_t 
 out:
 	free(runs);
 	free(heap);
-	return err;
-}
-
-enum { SPANS_PER_TASK = 64 };
-
-struct comparing {
-	const struct gw_list_header *h;
-	struct span *spans;
-	struct cluster {
-		size_t first, n; /* spans that interleave */
-		int err;
-	} *clusters;
-};
-
-static int find_spans(void *arg, size_t task, unsigned worker)
-{
-	const struct comparing *c = arg;
-	const size_t end = gw_min_u64((task + 1) * SPANS_PER_TASK, c->h->run_count);
-	int err = 0;
-
-	(void)worker;
-	for (size_t i = task * SPANS_PER_TASK; i < end && !err; i++) {
-		struct span *s = &c->spans[i];
-		struct gw_list_part part;
-
-		s->run = (uint32_t)i;
-		err = gw_list_part(c->h, (uint32_t)i, &part);
-		if (!err)
-			err = gw_list_part_span(&part, &s->first, &s->end);
-		if (!err)
-			s->segment = part.segment;
-	}
-	return err;
-}
-
-static int compare_cluster(void *arg, size_t i, unsigned worker)
-{
-	const struct comparing *c = arg;
-
-	(void)worker;
-	return c->clusters[i].err = compare(c->h, c->spans + c->clusters[i].first, c->clusters[i].n, NULL);
-}
-
-int gw_list_disjoint(const struct gw_list_header *h, struct gw_pool *pool, struct gw_diag *why)
-{
-	const size_t n = h->run_count;
-	struct span *spans = calloc(n + 1, sizeof *spans);
-	struct comparing c = {h, spans, calloc(n / 2 + 1, sizeof *c.clusters)};
-	size_t clusters = 0;
-	int err;
-
-	if (!spans || !c.clusters) {
-		err = gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %u runs", h->run_count);
-		goto out;
-	}
-	err = pool->run(pool, gw_div_up(n, SPANS_PER_TASK), find_spans, &c);
-	if (err)
-		goto out;
-	c.spans = spans = sort_spans(spans, n);
-	if (!spans) {
-		err = gw_diag_set(why, GW_ENOMEM, "write list: out of memory while sorting %u runs", h->run_count);
-		goto out;
-	}
-	/* Only runs that interleave can name a byte twice. */
-	for (size_t i = 0, k; i < n; i = k) {
-		uint64_t end = spans[i].end;
-
-		for (k = i + 1; k < n && spans[k].segment == spans[i].segment && spans[k].first < end; k++)
-			end = gw_max_u64(end, spans[k].end);
-		if (k - i > 1)
-			c.clusters[clusters++] = (struct cluster){i, k - i, 0};
-	}
-	err = pool->run(pool, clusters, compare_cluster, &c);
-	/* The first cluster that failed is compared again, for the message. */
-	for (size_t i = 0; err && i < clusters; i++)
-		if (c.clusters[i].err && compare(h, spans + c.clusters[i].first, c.clusters[i].n, why))
-			break;
-out:
-	free(c.clusters);
-	free(spans);
 	return err;
 }
 
@@ -281,36 +189,6 @@ static int check_header(const struct gw_list_header *h, size_t n, uint32_t segme
 	return 0;
 }
 
-static int check_run(const struct gw_list_header *h, uint32_t i, uint64_t data_at, const uint64_t *segment_bytes,
-		     struct gw_list_part *part, struct gw_diag *why)
-{
-	uint64_t column, first, end;
-
-	if (gw_list_part(h, i, part) || gw_list_runs(h)[i].data_at != data_at || part->segment >= h->segment_count)
-		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has an invalid table entry", i);
-	column = (uint64_t)part->count * gw_list_unit(part->width);
-	if (!padded(part->gaps, 2ull * part->count) || !padded(part->old_bits, column) ||
-	    !padded(part->new_bits, column))
-		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has invalid padding", i);
-	if (!in_nibbles(part))
-		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has 4-bit values above 15", i);
-	if (gw_list_part_span(part, &first, &end))
-		return gw_diag_set(why, GW_EMALFORMED, "write list: the offsets of run %u are not in increasing order",
-				   i);
-	if (end > segment_bytes[part->segment])
-		return gw_diag_set(
-			why, GW_EMALFORMED,
-			"write list: run %u reaches byte %llu of segment %u, which has only %llu bytes", i,
-			(unsigned long long)end, part->segment, (unsigned long long)segment_bytes[part->segment]);
-	return 0;
-}
-
-struct checking {
-	const struct gw_list_header *h;
-	const uint64_t *segment_bytes;
-	struct gw_diag *why;
-};
-
 /* Where the data of the first n runs end. */
 static uint64_t data_end(const struct gw_list_header *h, size_t n)
 {
@@ -319,33 +197,192 @@ static uint64_t data_end(const struct gw_list_header *h, size_t n)
 	return n ? last->data_at + gw_list_data_bytes(last->count, last->width) : sizeof *h;
 }
 
-static int check_range(void *arg, size_t from, size_t to)
+/* `segment_bytes` is NULL for a list that this process has built. */
+static int check_run(const struct gw_list_header *h, uint32_t i, const uint64_t *segment_bytes, struct span *span,
+		     struct gw_diag *why)
 {
-	const struct checking *c = arg;
-	struct gw_list_part part;
+	struct gw_list_part run, *part = &run;
+	uint64_t column, first, end;
+
+	if (gw_list_part(h, i, part) || gw_list_runs(h)[i].data_at != data_end(h, i) || part->segment >= h->segment_count)
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has an invalid table entry", i);
+	column = (uint64_t)part->count * gw_list_unit(part->width);
+	if (!padded(part->gaps, 2ull * part->count) || !padded(part->old_bits, column) ||
+	    !padded(part->new_bits, column))
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has invalid padding", i);
+	if (segment_bytes && !in_nibbles(part))
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has 4-bit values above 15", i);
+	if (gw_list_part_span(part, &first, &end))
+		return gw_diag_set(why, GW_EMALFORMED, "write list: the offsets of run %u are not in increasing order",
+				   i);
+	*span = (struct span){first, end, part->segment, 0};
+	if (segment_bytes && end > segment_bytes[part->segment])
+		return gw_diag_set(
+			why, GW_EMALFORMED,
+			"write list: run %u reaches byte %llu of segment %u, which has only %llu bytes", i,
+			(unsigned long long)end, part->segment, (unsigned long long)segment_bytes[part->segment]);
+	return 0;
+}
+
+/* Lists are examined together. Task i of a round has list i % count, and the share i / count of its work. */
+struct scan {
+	int is_foreign;		       /* Another process has built the list, for these segments. */
+	const uint64_t *segment_bytes;
+	struct gw_diag *why;	       /* NULL while several threads work */
+	size_t count, shares;
+	struct scanned {
+		const struct gw_list_header *h;
+		struct span *spans;
+		struct gw_sort_item *order;
+		_Atomic uint64_t sum[2], records;
+		_Atomic int is_unsound, names_last_segment;
+	} *lists;
+};
+
+/* The result never falls as `at` rises, even if the table is out of order. So the chunks always cover each run once. */
+static uint32_t runs_before(const struct gw_list_header *h, uint64_t at)
+{
+	uint32_t low = at < h->bytes ? 0 : h->run_count, high = h->run_count;
+
+	while (low < high) {
+		const uint32_t middle = low + (high - low) / 2;
+
+		if (gw_list_runs(h)[middle].data_at < at)
+			low = middle + 1;
+		else
+			high = middle;
+	}
+	return low;
+}
+
+/* Adds a chunk to the checksum, and checks the runs that begin in it. */
+static int read_chunk(void *arg, size_t task, unsigned worker)
+{
+	const struct scan *s = arg;
+	struct scanned *l = &s->lists[task % s->count];
+	const struct gw_list_header *h = l->h;
+	const uint64_t at = task / s->count * CHUNK_BYTES, end = gw_min_u64(at + CHUNK_BYTES, h->bytes);
+	const uint64_t from = at ? at : sizeof *h, flags = offsetof(struct gw_list_header, flags) / 4;
+	uint64_t sum[2] = {0, 0}, records = 0;
+
+	(void)worker;
+	if (at >= end)
+		return 0;
+	if (!at) {
+		gw_print_run(sum, 4, 0, h, offsetof(struct gw_list_header, state) / 4);
+		gw_print_run(sum, 4, flags, &h->flags, offsetof(struct gw_list_header, check) / 4 - flags);
+	}
+	gw_print_run(sum, 4, from / 4, (const uint8_t *)h + from, (end - from) / 4);
+	for (uint32_t i = runs_before(h, at), last = runs_before(h, end); i < last; i++) {
+		if (check_run(h, i, s->segment_bytes, &l->spans[i], NULL))
+			l->is_unsound = 1;
+		else if (l->spans[i].segment + 1 == h->segment_count && !l->names_last_segment)
+			l->names_last_segment = 1;
+		records += gw_list_runs(h)[i].count;
+	}
+	l->sum[0] += sum[0];
+	l->sum[1] += sum[1];
+	l->records += records;
+	return 0;
+}
+
+static int judge_runs(const struct scan *s, const struct scanned *l, struct gw_diag *why)
+{
+	const struct gw_list_header *h = l->h;
+
+	if (s->is_foreign && (l->sum[0] != h->check[0] || l->sum[1] != h->check[1]))
+		return gw_diag_set(why, GW_EDIGEST, "write list: the checksum does not match");
+	for (uint32_t i = 0; l->is_unsound && i < h->run_count; i++)
+		if (check_run(h, i, s->segment_bytes, l->spans, why))
+			return GW_EMALFORMED;
+	if (l->is_unsound || l->records != h->records || data_end(h, h->run_count) != h->runs_at ||
+	    (h->segment_count && !l->names_last_segment))
+		return gw_diag_set(why, GW_EMALFORMED, "write list: the runs do not match the header");
+	return 0;
+}
+
+/* Sorts the spans by segment and first byte, and finds those that interleave. Only they can name a byte twice. */
+static int sort_spans(void *arg, size_t list, unsigned worker)
+{
+	struct scanned *l = &((struct scan *)arg)->lists[list];
+	const size_t n = l->h->run_count;
+	struct gw_sort_item *order = l->order;
+
+	(void)worker;
+	for (size_t i = 0; i < n; i++)
+		order[i] = (struct gw_sort_item){l->spans[i].first, i};
+	gw_sort(order, n);
+	for (size_t i = 0; i < n; i++)
+		order[i].key = l->spans[order[i].value].segment;
+	gw_sort(order, n);
+	for (size_t i = 0, k; i < n; i = k) {
+		uint64_t end = l->spans[order[i].value].end;
+
+		for (k = i + 1; k < n && order[k].key == order[i].key && l->spans[order[k].value].first < end; k++)
+			end = gw_max_u64(end, l->spans[order[k].value].end);
+		l->spans[order[i].value].interleaved = (uint32_t)(k - i);
+	}
+	return 0;
+}
+
+static int compare_share(void *arg, size_t task, unsigned worker)
+{
+	const struct scan *s = arg;
+	const struct scanned *l = &s->lists[task % s->count];
+	const uint64_t n = l->h->run_count, share = task / s->count, end = n * (share + 1) / s->shares;
 	int err = 0;
 
-	for (size_t i = from; !err && i < to; i++)
-		err = check_run(c->h, (uint32_t)i, data_end(c->h, i), c->segment_bytes, &part, c->why);
+	(void)worker;
+	for (uint64_t i = n * share / s->shares; !err && i < end; i++)
+		if (l->spans[l->order[i].value].interleaved > 1)
+			err = compare(l->h, l->order + i, l->spans[l->order[i].value].interleaved, s->why);
 	return err;
 }
 
-static int check_runs(const struct gw_list_header *h, const uint64_t *segment_bytes, struct gw_pool *pool, struct gw_diag *why)
+static int scan_lists(struct scan *s, struct gw_pool *pool, struct gw_diag *why)
 {
-	const struct gw_list_run *runs = gw_list_runs(h);
-	uint64_t records = 0, segments = 0;
+	struct gw_pool serial = gw_pool_serial();
+	int err = 0;
 
-	if (gw_pool_ranges(pool, h->run_count, check_range, &(struct checking){h, segment_bytes, NULL})) {
-		(void)check_range(&(struct checking){h, segment_bytes, why}, 0, h->run_count); /* for the message */
-		return GW_EMALFORMED;
+	for (struct scanned *l = s->lists; l < s->lists + s->count; l++) {
+		s->shares = gw_max_u64(s->shares, gw_div_up(l->h->bytes, CHUNK_BYTES));
+		l->spans = reallocarray(NULL, l->h->run_count + 1ull, sizeof *l->spans);
+		l->order = reallocarray(NULL, l->h->run_count + 1ull, 2 * sizeof *l->order);
+		if (!l->spans || !l->order)
+			err = gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %u runs", l->h->run_count);
 	}
-	for (uint32_t i = 0; i < h->run_count; i++) {
-		records += runs[i].count;
-		segments = gw_max_u64(segments, runs[i].segment + 1ull);
+	if (!err)
+		err = pool->run(pool, s->count * s->shares, read_chunk, s);
+	for (size_t i = 0; !err && i < s->count; i++)
+		err = judge_runs(s, &s->lists[i], why);
+	if (!err)
+		err = pool->run(pool, s->count, sort_spans, s);
+	if (!err && pool->run(pool, s->count * s->shares, compare_share, s)) {
+		s->why = why; /* One thread finds the first fault again, and describes it. */
+		err = serial.run(&serial, s->count * s->shares, compare_share, s);
 	}
-	if (records != h->records || data_end(h, h->run_count) != h->runs_at || segments != h->segment_count)
-		return gw_diag_set(why, GW_EMALFORMED, "write list: the runs do not match the header");
-	return 0;
+	for (size_t i = 0; i < s->count; i++) {
+		free(s->lists[i].spans);
+		free(s->lists[i].order);
+	}
+	return err;
+}
+
+int gw_lists_seal(struct gw_list_header *const *lists, size_t n, struct gw_pool *pool, struct gw_diag *why)
+{
+	struct scan s = {.count = n, .lists = calloc(n, sizeof *s.lists)};
+	int err;
+
+	for (size_t i = 0; s.lists && i < n; i++)
+		s.lists[i].h = lists[i];
+	err = s.lists ? scan_lists(&s, pool, why) : GW_ENOMEM;
+	for (size_t i = 0; !err && i < n; i++) {
+		lists[i]->check[0] = s.lists[i].sum[0];
+		lists[i]->check[1] = s.lists[i].sum[1];
+		__atomic_store_n(&lists[i]->state, (uint32_t)GW_LIST_STAGED, __ATOMIC_RELEASE);
+	}
+	free(s.lists);
+	return err;
 }
 
 int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32_t segments, struct gw_diag *why)
@@ -358,18 +395,11 @@ int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32
 int gw_list_check_on(const void *p, size_t n, const uint64_t *segment_bytes, uint32_t segments, struct gw_pool *pool,
 		     struct gw_diag *why)
 {
-	const struct gw_list_header *h = p;
-	uint64_t sum[2];
+	struct scan s = {.is_foreign = 1, .segment_bytes = segment_bytes, .count = 1, .lists = &(struct scanned){.h = p}};
 	int err;
 
 	if ((uintptr_t)p % 8)
 		return gw_diag_set(why, GW_EINVAL, "write list: the address is not aligned to 8 bytes");
-	err = check_header(h, n, segments, why);
-	if (err)
-		return err;
-	gw_list_sum_on(h, pool, sum);
-	if (sum[0] != h->check[0] || sum[1] != h->check[1])
-		return gw_diag_set(why, GW_EDIGEST, "write list: the checksum does not match");
-	err = check_runs(h, segment_bytes, pool, why);
-	return err ? err : gw_list_disjoint(h, pool, why);
+	err = check_header(p, n, segments, why);
+	return err ? err : scan_lists(&s, pool, why);
 }

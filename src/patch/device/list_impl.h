@@ -29,14 +29,10 @@ static inline uint64_t gw_list_data_bytes(unsigned count, unsigned width)
 	return gw_list_pad(2ull * count) + 2 * gw_list_pad((uint64_t)count * gw_list_unit(width));
 }
 
-/* What `check` in the header must be. h->bytes must be true. */
-void gw_list_sum(const struct gw_list_header *h, uint64_t sum[2]);
-void gw_list_sum_on(const struct gw_list_header *h, struct gw_pool *pool, uint64_t sum[2]);
-
 /* The first byte named, and the one behind the last. GW_EMALFORMED where places do not rise, or reach too far. */
 int gw_list_part_span(const struct gw_list_part *part, uint64_t *first, uint64_t *end);
 
-/* GW_EDUPLICATE where two runs name the same byte or half. Runs must be sound. O(n log k) for k interleaved runs. */
-int gw_list_disjoint(const struct gw_list_header *h, struct gw_pool *pool, struct gw_diag *why);
+/* Gives complete lists their checksum and the state STAGED. GW_EDUPLICATE where two runs of one name the same byte or half. */
+int gw_lists_seal(struct gw_list_header *const *lists, size_t n, struct gw_pool *pool, struct gw_diag *why);
 
 #endif

@@ -282,8 +282,9 @@ static void load_element(const struct gw_dev_window *w, uint8_t *memory, uint64_
 	for (unsigned part = 0; part < gw_window_parts(w); part++) {
 		if (!gw_window_place(w, element, part, &at))
 			return;
-		if (gw_window_encode(w, bits, part, &unit)) /* not ck_assert, which tells the parent each time */
-			ck_abort();
+		unit = bits;
+		if (w->layout && gw_layout_encode(w->layout, gw_layout_cut(w->layout, bits, part), &unit))
+			ck_abort(); /* not ck_assert, which tells the parent each time */
 		if (gw_window_record(w) == GW_LIST_NIBBLE)
 			memory[at / 2] = (uint8_t)(at % 2 ? (memory[at / 2] & 0x0f) | unit << 4 : (memory[at / 2] & 0xf0) | unit);
 		else
