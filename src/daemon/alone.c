@@ -77,7 +77,7 @@ static int open_versions(struct gw_alone *a, struct gw_diag *why)
 	if (!t) {
 		err = gw_versions_scan(a->cfg.fs, a->cfg.base, a->cfg.base_run, a->cfg.base_version, &a->pool, &t, why);
 		if (!err)
-			err = gw_versions_keep(a->versions, t, why);
+			err = gw_versions_keep(a->versions, t, &a->pool, why);
 		if (err)
 			return gw_diag_wrap(why, err, "cannot use the base checkpoint %s", a->cfg.base);
 	}

@@ -12,7 +12,7 @@
 #include "patch/fingerprint.h"
 #include "trust/manifest.h"
 
-enum { PIECE_BYTES = 512 << 10 }; /* A file is made in pieces that stay in the processor's cache. */
+enum { PIECE_ROWS = 4096 }; /* of a file, which one task encodes */
 
 struct rows {
 	atomic_uint holders;
@@ -398,47 +398,76 @@ int gw_table_patched(struct gw_pool *pool, const struct gw_table *from, const st
 
 /* --- as a file --- */
 
-static int write_row(const struct gw_table *t, uint32_t i, struct gw_wr *w)
-{
-	const struct gw_table_row *r = &t->rows->v[i];
-	struct gw_tensor_row row = {.name = r->name, .name_bytes = strlen(r->name), .dtype = (uint16_t)r->dtype,
-				    .rank = (uint8_t)r->dims, .print = {t->prints[i][0], t->prints[i][1]}};
-
-	memcpy(row.shape, r->shape, r->dims * sizeof *r->shape);
-	return gw_tensor_table_add(w, &row);
-}
-
-int gw_table_write(const struct gw_table *t, int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx)
-{
-	uint8_t digest[GW_DIGEST_BYTES];
+struct writing {
+	const struct gw_table *t;
+	int (*put)(void *ctx, uint64_t at, const void *p, size_t n);
+	void *ctx;
+	struct gw_wr *pieces;
+	size_t count;
+	uint64_t at;
 	struct gw_hash hash;
+};
+
+static int encode_piece(void *arg, size_t piece, unsigned worker)
+{
+	const struct writing *g = arg;
+	const struct gw_table *t = g->t;
 	struct gw_wr w;
-	uint64_t at = 0;
 	int err = 0;
 
-	gw_hash_begin(&hash);
+	(void)worker;
 	gw_wr_init(&w, SIZE_MAX);
-	gw_wr_bytes(&w, magic, sizeof magic);
-	gw_wr_bytes(&w, t->run, sizeof t->run);
-	gw_wr_u64(&w, t->version);
-	gw_wr_u64(&w, GW_TENSOR_TABLE_HEADER + t->rows->file_bytes);
-	gw_tensor_table_begin(&w, t->rows->n);
-	for (uint32_t i = 0; !err && i < t->rows->n; i++) {
-		err = write_row(t, i, &w);
-		if (err || w.n < PIECE_BYTES)
-			continue;
-		gw_hash_add(&hash, w.p, w.n);
-		err = put(ctx, at, w.p, w.n);
-		at += w.n;
-		w.n = 0;
+	if (!piece) {
+		gw_wr_bytes(&w, magic, sizeof magic);
+		gw_wr_bytes(&w, t->run, sizeof t->run);
+		gw_wr_u64(&w, t->version);
+		gw_wr_u64(&w, GW_TENSOR_TABLE_HEADER + t->rows->file_bytes);
+		gw_tensor_table_begin(&w, t->rows->n);
 	}
-	gw_hash_add(&hash, w.p, w.n);
-	gw_hash_end(&hash, digest);
-	gw_wr_bytes(&w, digest, sizeof digest);
-	if (!err)
-		err = w.err ? w.err : put(ctx, at, w.p, w.n);
-	gw_wr_free(&w);
+	for (size_t i = piece * PIECE_ROWS; !err && i < gw_min_u64((piece + 1) * PIECE_ROWS, t->rows->n); i++) {
+		const struct gw_table_row *r = &t->rows->v[i];
+		struct gw_tensor_row row = {.name = r->name, .name_bytes = strlen(r->name), .dtype = (uint16_t)r->dtype,
+					    .rank = (uint8_t)r->dims, .print = {t->prints[i][0], t->prints[i][1]}};
+
+		memcpy(row.shape, r->shape, r->dims * sizeof *r->shape);
+		err = gw_tensor_table_add(&w, &row);
+	}
+	g->pieces[piece] = w;
+	return err ? err : w.err;
+}
+
+static int put_or_hash(void *arg, size_t hashes, unsigned worker)
+{
+	struct writing *g = arg;
+	int err = 0;
+
+	(void)worker;
+	for (size_t i = 0; hashes && i < g->count; i++)
+		gw_hash_add(&g->hash, g->pieces[i].p, g->pieces[i].n);
+	for (size_t i = 0; !hashes && !err && i < g->count; g->at += g->pieces[i++].n)
+		err = g->put(g->ctx, g->at, g->pieces[i].p, g->pieces[i].n);
 	return err;
+}
+
+int gw_table_write(const struct gw_table *t, struct gw_pool *pool,
+		   int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx)
+{
+	struct writing g = {.t = t, .put = put, .ctx = ctx, .count = gw_max_u64(gw_div_up(t->rows->n, PIECE_ROWS), 1)};
+	struct gw_pool serial = gw_pool_serial();
+	uint8_t digest[GW_DIGEST_BYTES];
+	int err;
+
+	pool = pool && g.count > 1 ? pool : &serial;
+	g.pieces = calloc(g.count, sizeof *g.pieces);
+	err = g.pieces ? pool->run(pool, g.count, encode_piece, &g) : GW_ENOMEM;
+	gw_hash_begin(&g.hash);
+	if (!err)
+		err = pool->run(pool, 2, put_or_hash, &g);
+	gw_hash_end(&g.hash, digest);
+	for (size_t i = 0; g.pieces && i < g.count; i++)
+		gw_wr_free(&g.pieces[i]);
+	free(g.pieces);
+	return err ? err : put(ctx, g.at, digest, sizeof digest);
 }
 
 static int read_rows(struct gw_table *t, const uint8_t *p, size_t n, struct gw_diag *why)

@@ -83,8 +83,10 @@ int gw_table_patched(struct gw_pool *pool, const struct gw_table *from, const st
 /* The same tensors as another run and version: for a folder of which it turns out what it is. */
 int gw_table_named(const struct gw_table *t, const uint8_t run[16], uint64_t version, struct gw_table **out);
 
-/* Passes the table's file to `put`, piece by piece and in order. Stops at the first error, and returns it. */
-int gw_table_write(const struct gw_table *t, int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx);
+/* Passes the table's file to `put`, piece by piece and in order. Stops at the first error, and returns it. The pool may be
+ * NULL. */
+int gw_table_write(const struct gw_table *t, struct gw_pool *pool,
+		   int (*put)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx);
 int gw_table_read(const void *p, size_t n, struct gw_table **out, struct gw_diag *why);
 
 #endif

@@ -108,7 +108,7 @@ static void keep_table(struct folders_life *l, uint64_t version)
 		gw_table_free(t);
 		t = next;
 	}
-	ck_assert_int_eq(gw_versions_keep(l->versions, t, NULL), 0);
+	ck_assert_int_eq(gw_versions_keep(l->versions, t, NULL, NULL), 0);
 	gw_table_free(t);
 }
 

@@ -134,7 +134,7 @@ static void table(int seal)
 		seal_behind();
 	if (gw_table_read(given.p, given.n, &t, NULL))
 		return;
-	(void)gw_table_write(t, append, &written);
+	(void)gw_table_write(t, NULL, append, &written);
 	check_same();
 	for (uint32_t i = 0; i < gw_table_rows(t); i++)
 		assert(gw_table_find(t, gw_table_row(t, i)->name) == gw_table_row(t, i));

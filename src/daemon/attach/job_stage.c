@@ -169,7 +169,7 @@ static int stage(struct gw_attach_job *job)
 	if (!err)
 		err = create_commit_page(job->stage.built);
 	if (!err) /* A restarted daemon must know every version that a commit may have led to. */
-		err = gw_versions_keep(in->cfg->versions, job->stage.built->table, &why);
+		err = gw_versions_keep(in->cfg->versions, job->stage.built->table, in->cfg->pool, &why);
 	return err ? gw_refuse(&job->refusal, err, NULL, "%s", gw_attach_explain(&why, err)) : 0;
 }
 

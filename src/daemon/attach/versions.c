@@ -292,7 +292,7 @@ static int write_piece(void *ctx, uint64_t at, const void *p, size_t n)
 	return gw_fs_pwrite(out->fs, out->file, p, n, at);
 }
 
-int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *why)
+int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_pool *pool, struct gw_diag *why)
 {
 	char *path = file_of(v, t);
 	struct gw_publish out = {0};
@@ -304,7 +304,7 @@ int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *
 	if (!err)
 		err = gw_publish_begin(&out, v->fs, path, GW_PUBLISH_REPLACE, why);
 	if (!err)
-		err = gw_table_write(t, write_piece, &out);
+		err = gw_table_write(t, pool, write_piece, &out);
 	err = err ? gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err)) : gw_publish_commit(&out, why);
 	gw_publish_abort(&out);
 	free(path);

@@ -27,8 +27,9 @@ struct gw_versions;
 int gw_versions_open(struct gw_versions **out, struct gw_fs *fs, const char *state, struct gw_diag *why);
 void gw_versions_free(struct gw_versions *v);
 
-/* Durable when it returns 0. An equal (run, version) counts as kept anew; removes the oldest that are too many. */
-int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *why);
+/* Durable when it returns 0. An equal (run, version) counts as kept anew; removes the oldest that are too many. The pool
+ * may be NULL. */
+int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_pool *pool, struct gw_diag *why);
 /* Pin it before it is kept, and unpin it when its folder is gone. Of more than GW_VERSIONS_PINS_MAX the first is
  * forgotten. */
 void gw_versions_pin(struct gw_versions *v, const uint8_t run[16], uint64_t version);

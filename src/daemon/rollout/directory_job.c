@@ -27,7 +27,7 @@ static int store_table(struct gw_directory_work *w, struct gw_patch *const *patc
 		table = next;
 	}
 	if (!err)
-		err = gw_versions_keep(w->versions, table, &w->why);
+		err = gw_versions_keep(w->versions, table, w->env->pool, &w->why);
 	gw_table_free(table);
 	return err;
 }

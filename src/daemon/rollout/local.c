@@ -233,7 +233,7 @@ static int keep_work(struct gw_job *job, unsigned worker)
 	struct gw_local *l = (struct gw_local *)(void *)job;
 
 	(void)worker;
-	return gw_versions_keep(l->versions, l->table, &l->why);
+	return gw_versions_keep(l->versions, l->table, NULL, &l->why);
 }
 
 static void save_slot(const struct gw_local *l)

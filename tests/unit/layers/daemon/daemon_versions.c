@@ -79,7 +79,7 @@ static void keep(const uint8_t of[16], uint64_t version)
 
 	ck_assert_int_eq(gw_table_new(&t, of, version), 0);
 	ck_assert_int_eq(gw_table_add(t, "x", GW_DT_BF16, 1, shape, lanes), 0);
-	ck_assert_int_eq(gw_versions_keep(versions, t, NULL), 0);
+	ck_assert_int_eq(gw_versions_keep(versions, t, NULL, NULL), 0);
 	gw_table_free(t);
 }
 

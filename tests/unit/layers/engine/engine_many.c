@@ -229,7 +229,7 @@ static void check_patched_table(const struct gw_table *from)
 	must(gw_table_patched(&pool, from, patch, NULL, 1, &tables[1], NULL));
 	for (int i = 0; i < 2; i++) {
 		gw_wr_init(&files[i], SIZE_MAX);
-		must(gw_table_write(tables[i], engine_append, &files[i]));
+		must(gw_table_write(tables[i], i ? &pool : NULL, engine_append, &files[i]));
 	}
 	ck_assert(files[0].n == files[1].n && !memcmp(files[0].p, files[1].p, files[0].n));
 	must(gw_table_read(files[1].p, files[1].n, &tables[2], NULL));

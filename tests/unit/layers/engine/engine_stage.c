@@ -815,7 +815,7 @@ START_TEST(tables_as_files)
 	make_model(&m, &r);
 	t = table_of(&m, 3);
 	gw_wr_init(&w, SEGMENT);
-	ck_assert_int_eq(gw_table_write(t, engine_append, &w), 0);
+	ck_assert_int_eq(gw_table_write(t, NULL, engine_append, &w), 0);
 	ck_assert_int_eq(gw_table_read(w.p, w.n, &u, NULL), 0);
 	ck_assert_uint_eq(gw_table_version(u), 3);
 	ck_assert_uint_eq(gw_table_rows(u), TENSORS);
