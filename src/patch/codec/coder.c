@@ -375,13 +375,17 @@ static INLINE void refill(struct popping *s)
 		s->x = s->x << 32 | *s->p++;
 }
 
-/* Where nobody can guess: without a branch. The word behind the last may be read. */
+/* Where nobody can guess: without a branch. */
 static INLINE void refill_often(struct popping *s)
 {
-	uint64_t low = (uint64_t)(s->x >> 32 == 0) & (s->p < s->end);
+	uint64_t refilled, limit = 1ull << 32;
 
-	s->x = s->x << 32 * low | (*s->p & -low);
-	s->p += low;
+	if (__builtin_expect(s->p == s->end, 0))
+		return;
+	refilled = s->x << 32 | *s->p;
+	s->p += s->x < limit;
+	__asm__("" : "+r"(refilled), "+r"(limit)); /* Otherwise gcc joins both comparisons in a branch. */
+	s->x = s->x < limit ? refilled : s->x;
 }
 
 /* bits <= 32 */
@@ -457,7 +461,6 @@ static INLINE int open_stack(struct gw_coder *k, struct popping *s, const uint8_
 		s->x |= (uint64_t)p[i] << 8 * i;
 	for (size_t i = 0; i < words; i++)
 		s->p[i] = gw_le32(p + top + 4 * i);
-	*s->end = 0; /* is read, never used */
 	return 0;
 }
 
@@ -473,11 +476,11 @@ static INLINE int pop_step(struct popping *s, const struct gw_model *m, struct t
 {
 	int bits;
 
-	y->symbol = pop_symbol(s, &m->step, 0);
+	y->symbol = pop_symbol(s, &m->step, 1);
 	bits = m->extra_bits[y->symbol];
 	if (bits < 0 || !y->symbol || (m->plan.kind == GW_STEPS_VALUE && y->symbol <= 2))
 		return GW_EMALFORMED;
-	y->extra = pop_long(s, (unsigned)bits);
+	y->extra = bits ? pop_long(s, (unsigned)bits) : 0;
 	return 0;
 }
 
@@ -673,25 +676,18 @@ static INLINE uint32_t pop_listed_integers(struct gw_coder *k, struct popping *s
 					   uint32_t n, const uint64_t *hot, unsigned width)
 {
 	const uint64_t all = m->plan.edge ? UINT64_MAX : 0;
-	const size_t word_count = (n + 63) / 64, searched = hot && !all ? word_count : 0;
-	uint32_t found = 0, *steps = k->parts.listed_at, *used = k->listed_steps;
-	size_t words = 0;
+	uint32_t found = 0, *steps = k->parts.listed_at;
 	uint8_t *extras = k->listed_bits;
 
-	for (; all && words < word_count; words++)
-		used[words] = (uint32_t)words;
-#pragma GCC unroll 8
-	for (size_t i = 0; i < searched; i++) {
-		used[words] = (uint32_t)i;
-		words += hot[i] != 0;
-	}
-	for (size_t i = 0; i < words; i++) {
-		const uint32_t first = 64 * used[i];
-		const uint64_t hot_bits = hot ? hot[first / 64] : 0;
+	for (size_t word = 0, words = hot || all ? (n + 63) / 64 : 0; word < words; word++) {
+		while (!all && word + 4 < words && !(hot[word] | hot[word + 1] | hot[word + 2] | hot[word + 3]))
+			word += 4;
+		const uint32_t first = 64 * (uint32_t)word;
+		const uint64_t hot_bits = hot ? hot[word] : 0;
 
 		for (uint64_t rest = (all | hot_bits) & UINT64_MAX >> (64 - gw_min_u64(n - first, 64)); rest; rest &= rest - 1) {
 			const uint32_t at = first + (uint32_t)__builtin_ctzll(rest);
-			const unsigned symbol = pop_symbol(s, &m->listed[rest & -rest & hot_bits ? GW_CLASS_HOT : 0], 0);
+			const unsigned symbol = pop_symbol(s, &m->listed[rest & -rest & hot_bits ? GW_CLASS_HOT : 0], 1);
 			const int bits = m->extra_bits[symbol];
 
 			s->err |= bits < 0;
@@ -704,18 +700,22 @@ static INLINE uint32_t pop_listed_integers(struct gw_coder *k, struct popping *s
 	return found;
 }
 
-static INLINE int apply_integer_steps(const struct gw_model *m, const struct rows *r, size_t count, uint32_t *at, uint8_t *old_bits,
-				      uint8_t *new_bits, const struct gw_shape sh)
+/* Merges both kinds of changes from the back. Listed ones come in clusters, so a branch is mostly guessed right. */
+static INLINE int apply_integer_steps(const struct gw_coder *k, enum gw_step_kind kind, const struct rows *r, size_t listed,
+				      uint32_t *at, uint8_t *old_bits, uint8_t *new_bits, const struct gw_shape sh)
 {
-	const enum gw_step_kind kind = m->plan.kind;
+	const uint32_t *listed_at = k->parts.listed_at;
 	int is_same = 0;
 
-	for (size_t i = 0; i < count; i++) {
-		const uint64_t was = gw_element_load_once(address_of(r, at[i] >> 8, sh.width), sh.width);
-		const uint64_t now = gw_step_apply(&sh, kind, was, at[i] & 255, load(&sh, new_bits, i));
+	for (size_t i = k->parts.timed + listed; i--;) {
+		const int is_listed = listed && (i < listed || listed_at[listed - 1] > at[i - listed]);
+		const uint32_t step = is_listed ? listed_at[--listed] : at[i - listed];
+		const uint64_t extra = is_listed ? load(&sh, k->listed_bits, listed) : load(&sh, new_bits, i - listed);
+		const uint64_t was = gw_element_load_once(address_of(r, step >> 8, sh.width), sh.width);
+		const uint64_t now = gw_step_apply(&sh, kind, was, step & 255, extra);
 
 		is_same |= now == was;
-		at[i] >>= 8;
+		at[i] = step >> 8;
 		gw_element_store(old_bits + i * sh.width, sh.width, was);
 		gw_element_store(new_bits + i * sh.width, sh.width, now);
 	}
@@ -735,8 +735,7 @@ static INLINE int pop_integers(struct gw_coder *k, struct popping s, const struc
 	if (s.err || s.x || s.p != s.end || !(timed + listed))
 		return GW_EMALFORMED;
 	*changes = timed + listed;
-	(void)merge(k, timed, listed, at, new_bits, sh);
-	return apply_integer_steps(m, &r, *changes, at, old_bits, new_bits, sh);
+	return apply_integer_steps(k, m->plan.kind, &r, listed, at, old_bits, new_bits, sh);
 }
 
 /* Sets k->parts.timed. */

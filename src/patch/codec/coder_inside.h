@@ -20,6 +20,7 @@ enum {
 	GW_ESCAPE = 255,     /* a symbol that the table has not follows in 8 bits */
 	GW_GAP_SYMBOLS = 224, /* 2 * (4 * (exponent - 2) + mantissa) + other */
 	GW_STEP_XOR = 254,   /* nibbles: more than one changed */
+	GW_NIBBLE_STEPS = 15,
 	GW_GROUP = 32,       /* elements that share an entry of the survey */
 	GW_BATCH = 32,
 	GW_SURVEY_SLACK = 64, /* entries behind a survey's last that no time reaches */
@@ -133,7 +134,21 @@ static inline uint64_t gw_value_apply(const struct gw_shape *s, uint64_t old, un
 }
 
 struct gw_step gw_nibble_step(const struct gw_shape *s, uint64_t old, uint64_t new_bits);
-uint64_t gw_nibble_apply(uint64_t old, unsigned symbol, uint64_t extra);
+
+static inline uint64_t gw_nibble_apply(uint64_t old, unsigned symbol, uint64_t extra)
+{
+	unsigned shift;
+	uint64_t nibble;
+
+	if (!symbol)
+		return old;
+	if (symbol == GW_STEP_XOR)
+		/* One nibble alone has a symbol of its own. */
+		return extra && extra >> (__builtin_ctzll(extra) & ~3) > 15 ? old ^ extra : old;
+	shift = 4 * ((symbol - 1) / GW_NIBBLE_STEPS);
+	nibble = ((old >> shift) + (symbol - 1) % GW_NIBBLE_STEPS + 1) & 15;
+	return (old & ~(15ull << shift)) | nibble << shift;
+}
 
 static inline __attribute__((always_inline)) struct gw_step gw_step_of(const struct gw_shape *s, enum gw_step_kind kind,
 								       uint64_t old, uint64_t new_bits)
@@ -148,8 +163,8 @@ static inline __attribute__((always_inline)) struct gw_step gw_step_of(const str
 }
 
 /* The new bits; equal to the old ones where the step is none that gw_step_of gives. */
-static inline uint64_t gw_step_apply(const struct gw_shape *s, enum gw_step_kind kind, uint64_t old, unsigned symbol,
-				     uint64_t extra)
+static inline __attribute__((always_inline)) uint64_t gw_step_apply(const struct gw_shape *s, enum gw_step_kind kind,
+								    uint64_t old, unsigned symbol, uint64_t extra)
 {
 	return s->is_float || kind == GW_STEPS_VALUE ? gw_value_apply(s, old, symbol, extra)
 						     : gw_nibble_apply(old, symbol, extra);
@@ -241,10 +256,9 @@ const struct gw_survey_ops *gw_survey_for(const struct gw_plan *p);
 extern const struct gw_survey_ops gw_survey_scalar;
 /* NULL where the machine or the build has not got it. */
 const struct gw_survey_ops *gw_survey_avx2(void);
-const struct gw_survey_ops *gw_survey_avx512(void);
 
 /* Which implementation is used, as gw_print_use: tests and benchmarks choose. */
-enum gw_survey_impl { GW_SURVEY_SCALAR, GW_SURVEY_AVX2, GW_SURVEY_AVX512 };
+enum gw_survey_impl { GW_SURVEY_SCALAR, GW_SURVEY_AVX2 };
 int gw_survey_use(enum gw_survey_impl impl);
 enum gw_survey_impl gw_survey_used(void);
 /* Any others, until the next gw_survey_use: tests that change old bits between the steps of decoding. */

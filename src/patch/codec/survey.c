@@ -96,14 +96,6 @@ static void take_flat(struct gw_survey *v, const struct gw_plan *p, const uint8_
 	v->before[groups] = p->edge ? 0 : n; /* Nothing reads the other entries. */
 }
 
-static void find_flat(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-		      const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place)
-{
-	(void)v, (void)p, (void)old, (void)n, (void)group;
-	for (unsigned k = 0; k < count; k++)
-		place[k] = (struct gw_place){time[k], time[k], 0};
-}
-
 static void begin_flat(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 		       const uint32_t *at, size_t count, uint32_t *begin)
 {
@@ -111,35 +103,19 @@ static void begin_flat(const struct gw_survey *v, const struct gw_plan *p, const
 	memcpy(begin, at, count * sizeof *begin);
 }
 
-static const struct gw_survey_ops flat = {take_flat, listed, find_flat, begin_flat};
+/* Decoding such tiles needs no survey. */
+static const struct gw_survey_ops flat = {take_flat, listed, NULL, begin_flat};
 
 /* --- choice ----------------------------------------------------------------------------------- */
 
 static _Atomic(const struct gw_survey_ops *) used;
 
-static const struct gw_survey_ops *ops_of(enum gw_survey_impl impl)
-{
-	switch (impl) {
-	case GW_SURVEY_SCALAR:
-		return &gw_survey_scalar;
-	case GW_SURVEY_AVX2:
-		return gw_survey_avx2();
-	default:
-		return gw_survey_avx512();
-	}
-}
-
-/* Any thread may come first; all choose alike. */
 static const struct gw_survey_ops *best(void)
 {
 	const struct gw_survey_ops *o = atomic_load_explicit(&used, memory_order_acquire);
 
-	for (int i = GW_SURVEY_AVX512; !o; i--) {
-		o = ops_of((enum gw_survey_impl)i);
-		if (o)
-			atomic_store_explicit(&used, o, memory_order_release);
-	}
-	return o;
+	o = o ? o : gw_survey_avx2();
+	return o ? o : &gw_survey_scalar;
 }
 
 const struct gw_survey_ops *gw_survey_for(const struct gw_plan *p)
@@ -149,7 +125,7 @@ const struct gw_survey_ops *gw_survey_for(const struct gw_plan *p)
 
 int gw_survey_use(enum gw_survey_impl impl)
 {
-	const struct gw_survey_ops *o = ops_of(impl);
+	const struct gw_survey_ops *o = impl == GW_SURVEY_SCALAR ? &gw_survey_scalar : gw_survey_avx2();
 
 	if (!o)
 		return GW_EUNSUP;
@@ -164,7 +140,5 @@ void gw_survey_plant(const struct gw_survey_ops *ops)
 
 enum gw_survey_impl gw_survey_used(void)
 {
-	const struct gw_survey_ops *o = best();
-
-	return o == &gw_survey_scalar ? GW_SURVEY_SCALAR : o == gw_survey_avx2() ? GW_SURVEY_AVX2 : GW_SURVEY_AVX512;
+	return best() == &gw_survey_scalar ? GW_SURVEY_SCALAR : GW_SURVEY_AVX2;
 }

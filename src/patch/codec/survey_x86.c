@@ -1,4 +1,4 @@
-/* The survey with vectors: 32 elements at a time, each seen by its highest 16 bits. */
+/* The survey with AVX2: 32 elements at a time, each seen by its highest 16 bits. */
 #include "patch/ahead.h"
 #include "patch/codec/coder_inside.h"
 
@@ -8,8 +8,14 @@
 #include <string.h>
 
 #define AVX2 __attribute__((target("avx2,bmi,popcnt")))
-#define AVX512 __attribute__((target("avx512f,avx512bw,avx512dq,avx512vl,bmi,popcnt")))
 #define INLINE inline __attribute__((always_inline))
+
+/* Calls a function whose last argument is the width of the plan's elements as a constant. */
+#define BY_WIDTH(function, plan, ...) \
+	((plan)->shape.width == 1   ? function(__VA_ARGS__, 1) \
+	 : (plan)->shape.width == 2 ? function(__VA_ARGS__, 2) \
+	 : (plan)->shape.width == 4 ? function(__VA_ARGS__, 4) \
+				    : function(__VA_ARGS__, 8))
 
 /* The search for the groups of times has two steps, because each search has to wait for the one before it only in the first.
  * This is the first: place[k].at becomes a group that is less than NEAR before that of time[k]. */
@@ -45,252 +51,13 @@ static INLINE struct gw_place place_of(const struct gw_survey *v, uint32_t group
 				 (unsigned)__builtin_ctz(((unsigned)sums[i + 1] - sums[i]) | 1u << GW_WEIGHT_LOG)};
 }
 
-/* --- AVX-512 ---------------------------------------------------------------------------------- */
-
-struct lut512 {
-	__m512i weights, edge;
-	__m128i shift;
-};
-
-static AVX512 INLINE struct lut512 lut512(const struct gw_plan *p)
-{
-	const __m512i logs = _mm512_cvtepu8_epi16(_mm256_broadcastsi128_si256(_mm_loadu_si128((const void *)p->weight_log)));
-
-	return (struct lut512){_mm512_sllv_epi16(_mm512_set1_epi16(1), logs), _mm512_set1_epi16((short)p->edge),
-			       _mm_cvtsi32_si128((int)p->shape.shift)};
-}
-
-/* The highest 16 bits of 32 elements. */
-static AVX512 INLINE __m512i heads512(unsigned width, const uint8_t *p)
-{
-	switch (width) {
-	case 1:
-		return _mm512_slli_epi16(_mm512_cvtepu8_epi16(_mm256_loadu_si256((const void *)p)), 8);
-	case 2:
-		return _mm512_loadu_si512(p);
-	case 4:
-		return _mm512_inserti64x4(
-			_mm512_castsi256_si512(_mm512_cvtepi32_epi16(_mm512_srli_epi32(_mm512_loadu_si512(p), 16))),
-			_mm512_cvtepi32_epi16(_mm512_srli_epi32(_mm512_loadu_si512(p + 64), 16)), 1);
-	default: {
-		__m128i q[4];
-
-		for (int i = 0; i < 4; i++)
-			q[i] = _mm512_cvtepi64_epi16(_mm512_srli_epi64(_mm512_loadu_si512(p + 64 * i), 48));
-		return _mm512_inserti64x4(_mm512_castsi256_si512(_mm256_set_m128i(q[1], q[0])),
-					  _mm256_set_m128i(q[3], q[2]), 1);
-	}
-	}
-}
-
-/* Weights of 32 elements, 0 where listed; which are listed. */
-static AVX512 INLINE __m512i weights512(const struct lut512 *t, __m512i heads, uint32_t *listed)
-{
-	__m512i e = _mm512_srl_epi16(_mm512_and_si512(heads, _mm512_set1_epi16(0x7fff)), t->shift);
-	__mmask32 timed = _mm512_cmpge_epu16_mask(e, t->edge);
-	__m512i c = _mm512_min_epu16(_mm512_sub_epi16(e, t->edge), _mm512_set1_epi16(GW_CLASSES - 1));
-
-	*listed = ~(uint32_t)timed;
-	return _mm512_maskz_permutexvar_epi16(timed, c, t->weights);
-}
-
-static AVX512 INLINE __m128i sums4(const __m512i r[4])
-{
-	__m512i x = _mm512_add_epi32(_mm512_unpacklo_epi32(r[0], r[1]), _mm512_unpackhi_epi32(r[0], r[1]));
-	__m512i y = _mm512_add_epi32(_mm512_unpacklo_epi32(r[2], r[3]), _mm512_unpackhi_epi32(r[2], r[3]));
-	__m512i z = _mm512_add_epi32(_mm512_unpacklo_epi64(x, y), _mm512_unpackhi_epi64(x, y));
-	__m256i u = _mm256_add_epi32(_mm512_castsi512_si256(z), _mm512_extracti64x4_epi64(z, 1));
-
-	return _mm_add_epi32(_mm256_castsi256_si128(u), _mm256_extracti128_si256(u, 1));
-}
-
-static AVX512 INLINE void take512_width(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-					unsigned width)
-{
-	struct lut512 t = lut512(p);
-	const __m512i one = _mm512_set1_epi16(1);
-	uint32_t i = 0, time;
-	__m128i before = _mm_setzero_si128();
-
-	for (; i + 128 <= n; i += 128) {
-		__m512i r[4];
-		uint32_t m[4];
-		__m128i s;
-
-#pragma GCC unroll 16
-		for (unsigned line = 0; line < 2 * width; line++)
-			gw_ask_ahead(old + (size_t)i * width, line);
-#pragma GCC unroll 4
-		for (unsigned k = 0; k < 4; k++) {
-			const uint8_t *at = old + (size_t)(i + 32 * k) * width;
-
-			r[k] = _mm512_madd_epi16(weights512(&t, heads512(width, at), &m[k]), one);
-		}
-		v->listed[i / 64] = m[0] | (uint64_t)m[1] << 32;
-		v->listed[i / 64 + 1] = m[2] | (uint64_t)m[3] << 32;
-		s = sums4(r);
-		s = _mm_add_epi32(s, _mm_slli_si128(s, 4));
-		s = _mm_add_epi32(s, _mm_slli_si128(s, 8));
-		s = _mm_add_epi32(s, before);
-		_mm_storeu_si128((void *)(v->before + i / 32 + 1), s);
-		before = _mm_shuffle_epi32(s, 0xff);
-	}
-	v->before[0] = 0;
-	time = (uint32_t)_mm_cvtsi128_si32(before);
-	for (; i < n; i += 32) {
-		uint8_t rest[32 * 8] = {0};
-		uint32_t left = n - i < 32 ? n - i : 32, m, mask = left < 32 ? (1u << left) - 1 : UINT32_MAX;
-		__m512i w;
-
-		memcpy(rest, old + (size_t)i * width, (size_t)left * width);
-		w = weights512(&t, heads512(width, rest), &m);
-		w = _mm512_maskz_mov_epi16(mask, w);
-		if (i % 64)
-			v->listed[i / 64] |= (uint64_t)(m & mask) << 32;
-		else
-			v->listed[i / 64] = m & mask;
-		v->before[i / 32] = time;
-		time += (uint32_t)_mm512_reduce_add_epi32(_mm512_madd_epi16(w, one));
-		v->before[i / 32 + 1] = time;
-	}
-	memset(v->before + (n + 31) / 32 + 1, 0xff, GW_SURVEY_SLACK * sizeof *v->before);
-}
-
-static AVX512 void take512(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n)
-{
-	switch (p->shape.width) {
-	case 1:
-		take512_width(v, p, old, n, 1);
-		break;
-	case 2:
-		take512_width(v, p, old, n, 2);
-		break;
-	case 4:
-		take512_width(v, p, old, n, 4);
-		break;
-	default:
-		take512_width(v, p, old, n, 8);
-	}
-}
-
-/* Group's weights; a group that the tile cuts off is filled up with zeros. */
-static AVX512 INLINE __m512i group512(const struct lut512 *t, unsigned width, const uint8_t *old, uint32_t n,
-				      uint32_t group)
-{
-	const uint8_t *p = old + (size_t)group * 32 * width;
-	uint32_t left = n - group * 32, m;
-	uint8_t rest[32 * 8] = {0};
-
-	if (__builtin_expect(left >= 32, 1))
-		return weights512(t, heads512(width, p), &m);
-	memcpy(rest, p, (size_t)left * width);
-	return _mm512_maskz_mov_epi16((1u << left) - 1, weights512(t, heads512(width, rest), &m));
-}
-
-/* Sums up to and with each of 32 weights. */
-static AVX512 INLINE __m512i running512(__m512i w)
-{
-	const __m512i last = _mm512_set_epi16(23, 23, 23, 23, 23, 23, 23, 23, 15, 15, 15, 15, 15, 15, 15, 15, 7, 7, 7,
-					      7, 7, 7, 7, 7, 0, 0, 0, 0, 0, 0, 0, 0);
-	__m512i lane;
-
-	w = _mm512_add_epi16(w, _mm512_bslli_epi128(w, 2));
-	w = _mm512_add_epi16(w, _mm512_bslli_epi128(w, 4));
-	w = _mm512_add_epi16(w, _mm512_bslli_epi128(w, 8));
-	/* What the 128-bit lanes before sum up to: by one lane, then by one and by two. */
-	lane = _mm512_maskz_permutexvar_epi16(0xffffff00u, last, w);
-	lane = _mm512_add_epi16(lane, _mm512_maskz_shuffle_i64x2(0xfc, lane, lane, _MM_SHUFFLE(2, 1, 0, 0)));
-	lane = _mm512_add_epi16(lane, _mm512_maskz_shuffle_i64x2(0xf0, lane, lane, _MM_SHUFFLE(1, 0, 0, 0)));
-	w = _mm512_add_epi16(w, lane);
-	return w;
-}
-
-static AVX512 INLINE void find512_width(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old,
-					uint32_t n, const uint32_t *time, unsigned count, uint32_t *group,
-					struct gw_place *place, unsigned width)
-{
-	struct lut512 t = lut512(p);
-	uint16_t sums[GW_BATCH][34];
-	unsigned within[GW_BATCH];
-
-	approach(v->before, *group, time, count, place);
-	for (unsigned k = 0; k < count; k++) {
-		place[k].at += (unsigned)_mm_popcnt_u32(_mm512_cmple_epu32_mask(
-			_mm512_loadu_si512(v->before + place[k].at + 1), _mm512_set1_epi32((int)time[k])));
-		ask_for_group(old, place[k].at, width);
-	}
-	if (count)
-		*group = place[count - 1].at;
-	for (unsigned k = 0; k < count; k++) {
-		const __m512i s = running512(group512(&t, width, old, n, place[k].at));
-
-		sums[k][0] = sums[k][33] = 0;
-		_mm512_storeu_si512(sums[k] + 1, s);
-		within[k] = (unsigned)_mm_popcnt_u32(
-			_mm512_cmple_epu16_mask(s, _mm512_set1_epi16((short)(time[k] - v->before[place[k].at]))));
-	}
-	for (unsigned k = 0; k < count; k++)
-		place[k] = place_of(v, place[k].at, sums[k], within[k]);
-}
-
-static AVX512 void find512(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-			   const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place)
-{
-	switch (p->shape.width) {
-	case 1:
-		find512_width(v, p, old, n, time, count, group, place, 1);
-		break;
-	case 2:
-		find512_width(v, p, old, n, time, count, group, place, 2);
-		break;
-	case 4:
-		find512_width(v, p, old, n, time, count, group, place, 4);
-		break;
-	default:
-		find512_width(v, p, old, n, time, count, group, place, 8);
-	}
-}
-
-static AVX512 INLINE void begin512_width(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old,
-					 uint32_t n, const uint32_t *at, size_t count, uint32_t *begin, unsigned width)
-{
-	struct lut512 t = lut512(p);
-
-	for (size_t k = 0; k < count; k++) {
-		__m512i w = group512(&t, width, old, n, at[k] / 32);
-
-		w = _mm512_maskz_mov_epi16((1u << at[k] % 32) - 1, w);
-		begin[k] = v->before[at[k] / 32] +
-			   (uint32_t)_mm512_reduce_add_epi32(_mm512_madd_epi16(w, _mm512_set1_epi16(1)));
-	}
-}
-
-static AVX512 void begin512(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-			    const uint32_t *at, size_t count, uint32_t *begin)
-{
-	switch (p->shape.width) {
-	case 1:
-		begin512_width(v, p, old, n, at, count, begin, 1);
-		break;
-	case 2:
-		begin512_width(v, p, old, n, at, count, begin, 2);
-		break;
-	case 4:
-		begin512_width(v, p, old, n, at, count, begin, 4);
-		break;
-	default:
-		begin512_width(v, p, old, n, at, count, begin, 8);
-	}
-}
-
-/* --- AVX2 ------------------------------------------------------------------------------------- */
-
 enum { LARGE_LOG = 6 };
 
 struct lut256 {
 	__m256i low, high;    /* the bytes of the 16 weights, in both halves */
 	__m256i small, large; /* the same, but split at bit LARGE_LOG, so that the sum of two fits in a byte */
 	__m256i edge;
+	__m256i byte_edge, byte_shift, byte_exponents; /* for elements of one byte */
 	__m128i shift;
 };
 
@@ -313,6 +80,9 @@ static AVX2 INLINE struct lut256 lut256(const struct gw_plan *p)
 			       powers256(p, 0, LARGE_LOG),
 			       powers256(p, LARGE_LOG, GW_WEIGHT_LOG + 1),
 			       _mm256_set1_epi16((short)p->edge),
+			       _mm256_set1_epi8((char)p->edge),
+			       _mm256_set1_epi32((int)p->shape.shift % 8),
+			       _mm256_set1_epi8((char)(0x7fff >> p->shape.shift)),
 			       _mm_cvtsi32_si128((int)p->shape.shift)};
 }
 
@@ -320,8 +90,6 @@ static AVX2 INLINE struct lut256 lut256(const struct gw_plan *p)
 static AVX2 INLINE __m256i heads256(unsigned width, const uint8_t *p)
 {
 	switch (width) {
-	case 1:
-		return _mm256_slli_epi16(_mm256_cvtepu8_epi16(_mm_loadu_si128((const void *)p)), 8);
 	case 2:
 		return _mm256_loadu_si256((const void *)p);
 	case 4: {
@@ -355,7 +123,12 @@ static AVX2 INLINE __m256i mixed_classes256(const struct lut256 *t, unsigned wid
 /* The classes of 32 elements in order. */
 static AVX2 INLINE __m256i classes256(const struct lut256 *t, unsigned width, const uint8_t *p)
 {
-	return _mm256_permute4x64_epi64(mixed_classes256(t, width, p, p + 16 * (size_t)width), 0xd8);
+	__m256i exponents;
+
+	if (width > 1)
+		return _mm256_permute4x64_epi64(mixed_classes256(t, width, p, p + 16 * (size_t)width), 0xd8);
+	exponents = _mm256_and_si256(_mm256_srlv_epi32(_mm256_loadu_si256((const void *)p), t->byte_shift), t->byte_exponents);
+	return _mm256_min_epi8(_mm256_sub_epi8(exponents, t->byte_edge), _mm256_set1_epi8(GW_CLASSES - 1));
 }
 
 /* The sum of their weights: a negative class finds zero. */
@@ -378,22 +151,24 @@ static AVX2 INLINE uint32_t group256(const struct lut256 *t, unsigned width, con
 }
 
 /* The times of the two groups at p, as four sums of 64 bits that belong to the first and the second in turn. The eight bytes
- * of `listed` belong to them in turn too. */
+ * of `listed` belong to them in turn too, unless elements are bytes. */
 static AVX2 INLINE __m256i two_groups256(const struct lut256 *t, unsigned width, const uint8_t *p, uint8_t *listed)
 {
 	const size_t half = 16 * (size_t)width;
-	const __m256i a = mixed_classes256(t, width, p, p + 2 * half), b = mixed_classes256(t, width, p + half, p + 3 * half);
+	const __m256i x = width == 1 ? classes256(t, 1, p) : mixed_classes256(t, width, p, p + 2 * half);
+	const __m256i y = width == 1 ? classes256(t, 1, p + 32) : mixed_classes256(t, width, p + half, p + 3 * half);
+	const __m256i a = width == 1 ? _mm256_unpacklo_epi64(x, y) : x, b = width == 1 ? _mm256_unpackhi_epi64(x, y) : y;
 	const __m256i small = _mm256_add_epi8(_mm256_shuffle_epi8(t->small, a), _mm256_shuffle_epi8(t->small, b));
 	const __m256i large = _mm256_add_epi8(_mm256_shuffle_epi8(t->large, a), _mm256_shuffle_epi8(t->large, b));
 
-	gw_put_le32(listed, (uint32_t)_mm256_movemask_epi8(a));
-	gw_put_le32(listed + 4, (uint32_t)_mm256_movemask_epi8(b));
+	gw_put_le32(listed, (uint32_t)_mm256_movemask_epi8(x));
+	gw_put_le32(listed + 4, (uint32_t)_mm256_movemask_epi8(y));
 	return _mm256_add_epi64(_mm256_sad_epu8(small, _mm256_setzero_si256()),
 				_mm256_slli_epi64(_mm256_sad_epu8(large, _mm256_setzero_si256()), LARGE_LOG));
 }
 
 /* Turns the times of groups into the times before groups, and puts the bytes of `listed` in order. Returns the whole time. */
-static AVX2 INLINE uint32_t sum_up256(uint32_t *times, uint8_t *listed, size_t groups)
+static AVX2 INLINE uint32_t sum_up256(uint32_t *times, uint8_t *listed, size_t groups, unsigned width)
 {
 	const __m256i order = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 2, 4, 6, 1, 3, 5, 7, 8, 10, 12, 14, 9, 11, 13, 15));
 	__m256i so_far = _mm256_setzero_si256();
@@ -406,8 +181,9 @@ static AVX2 INLINE uint32_t sum_up256(uint32_t *times, uint8_t *listed, size_t g
 		s = _mm256_add_epi32(s, _mm256_shuffle_epi32(_mm256_permute2x128_si256(s, s, 0x08), 0xff));
 		_mm256_storeu_si256((void *)(times + g), _mm256_add_epi32(s, so_far));
 		so_far = _mm256_add_epi32(so_far, _mm256_permutevar8x32_epi32(s, _mm256_set1_epi32(7)));
-		_mm256_storeu_si256((void *)(listed + 4 * g),
-				    _mm256_shuffle_epi8(_mm256_loadu_si256((const void *)(listed + 4 * g)), order));
+		if (width > 1)
+			_mm256_storeu_si256((void *)(listed + 4 * g),
+					    _mm256_shuffle_epi8(_mm256_loadu_si256((const void *)(listed + 4 * g)), order));
 	}
 	return (uint32_t)_mm256_cvtsi256_si32(so_far);
 }
@@ -434,7 +210,7 @@ static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan 
 		_mm_storeu_si128((void *)(before + i / 32 + 1),
 				 _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1)));
 	}
-	time = sum_up256(before + 1, listed, i / 32);
+	time = sum_up256(before + 1, listed, i / 32, width);
 	for (; i + 32 <= n; i += 32) {
 		before[i / 32] = time;
 		time += group256(&t, width, old + i * width, &m);
@@ -460,19 +236,7 @@ static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan 
 
 static AVX2 void take256(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n)
 {
-	switch (p->shape.width) {
-	case 1:
-		take256_width(v, p, old, n, 1);
-		break;
-	case 2:
-		take256_width(v, p, old, n, 2);
-		break;
-	case 4:
-		take256_width(v, p, old, n, 4);
-		break;
-	default:
-		take256_width(v, p, old, n, 8);
-	}
+	BY_WIDTH(take256_width, p, v, p, old, n);
 }
 
 /* Words without any are passed over, and of the others four are written whatever the count is: branches on either would
@@ -566,10 +330,7 @@ static AVX2 INLINE void find256_width(const struct gw_survey *v, const struct gw
 static AVX2 void find256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 			 const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place)
 {
-	if (p->shape.width == 2)
-		find256_width(v, p, old, n, time, count, group, place, 2);
-	else
-		find256_width(v, p, old, n, time, count, group, place, p->shape.width);
+	BY_WIDTH(find256_width, p, v, p, old, n, time, count, group, place);
 }
 
 /* Places rise, so those in a group that the tile cuts off come last: they are left to the reference. */
@@ -593,14 +354,10 @@ static AVX2 INLINE void begin256_width(const struct gw_survey *v, const struct g
 static AVX2 void begin256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 			  const uint32_t *at, size_t count, uint32_t *begin)
 {
-	if (p->shape.width == 2)
-		begin256_width(v, p, old, n, at, count, begin, 2);
-	else
-		begin256_width(v, p, old, n, at, count, begin, p->shape.width);
+	BY_WIDTH(begin256_width, p, v, p, old, n, at, count, begin);
 }
 
-static const struct gw_survey_ops ops256 = {take256, listed256, find256, begin256},
-				  ops512 = {take512, listed256, find512, begin512};
+static const struct gw_survey_ops ops256 = {take256, listed256, find256, begin256};
 
 const struct gw_survey_ops *gw_survey_avx2(void)
 {
@@ -609,23 +366,9 @@ const struct gw_survey_ops *gw_survey_avx2(void)
 		       : NULL;
 }
 
-const struct gw_survey_ops *gw_survey_avx512(void)
-{
-	return __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw") &&
-			       __builtin_cpu_supports("avx512dq") && __builtin_cpu_supports("avx512vl") &&
-			       __builtin_cpu_supports("bmi") && __builtin_cpu_supports("popcnt")
-		       ? &ops512
-		       : NULL;
-}
-
 #else
 
 const struct gw_survey_ops *gw_survey_avx2(void)
-{
-	return NULL;
-}
-
-const struct gw_survey_ops *gw_survey_avx512(void)
 {
 	return NULL;
 }

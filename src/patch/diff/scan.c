@@ -8,6 +8,7 @@
 #include "base/err.h"
 #include "base/num.h"
 #include "patch/element.h"
+#include "patch/ahead.h"
 #include "patch/diff/scan_impl.h"
 
 enum { BLOCK = 64 }; /* bytes compared at once */
@@ -158,9 +159,13 @@ const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struc
 
 	if (r->rows == 1 || r->cols == r->tensor_cols)
 		return p;
-	if (bytes == 8) { /* A slice of an expert's NVFP4 scales is so narrow that calling memcpy would dominate. */
-		for (size_t row = 0; row < r->rows; row++)
-			memcpy(out + row * 8, p + row * pitch, 8);
+	if (bytes == 8 && r->rows % 4 == 0) { /* A slice of an expert's NVFP4 scales is so narrow that calling memcpy would dominate. */
+		for (uint8_t *to = out, *end = out + r->rows * 8; to < end; to += 32, p += 4 * pitch) {
+			gw_ask_ahead(p, 0);
+#pragma GCC unroll 4
+			for (size_t row = 0; row < 4; row++)
+				memcpy(to + row * 8, p + row * pitch, 8);
+		}
 		return out;
 	}
 	for (size_t row = 0; row < r->rows; row++) {
