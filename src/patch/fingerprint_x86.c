@@ -21,6 +21,7 @@
 
 #define AVX2 __attribute__((target("avx2")))
 #define AVX512 __attribute__((target("avx512f,avx512bw,avx512dq,avx512vl,avx512vnni")))
+#define AVX512DQ __attribute__((target("avx512f,avx512dq")))
 #define INLINE inline __attribute__((always_inline))
 
 static void tail_sum(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
@@ -243,7 +244,7 @@ const struct gw_print_ops *gw_print_avx2(void)
 }
 
 /* Not _mm512_reduce_add_epi64, which some compilers write with signed additions that may overflow. */
-static AVX512 uint64_t total8(__m512i v)
+static AVX512DQ uint64_t total8(__m512i v)
 {
 	_Alignas(64) uint64_t x[8];
 
@@ -431,7 +432,7 @@ static AVX512 void avx512_blocks(uint64_t lane[2], unsigned width, uint64_t bloc
 	gw_print_blocks_by(avx512_part, lane, width, block + most, p + most * width * GW_PRINT_BLOCK, count - most);
 }
 
-static AVX512 INLINE __m512i load8(unsigned width, const uint8_t *p)
+static AVX512DQ INLINE __m512i load8(unsigned width, const uint8_t *p)
 {
 	if (width == 4)
 		return _mm512_cvtepu32_epi64(_mm256_loadu_si256((const void *)p));
@@ -441,11 +442,11 @@ static AVX512 INLINE __m512i load8(unsigned width, const uint8_t *p)
 }
 
 /* gw_print_block_key of eight blocks. */
-static AVX512 INLINE __m512i block_keys(unsigned lane, __m512i block)
+static AVX512DQ INLINE __m512i block_keys(uint64_t seed, __m512i block)
 {
 	const __m512i one = _mm512_set1_epi64(1), step = _mm512_set1_epi64((long long)GW_SPLITMIX_STEP);
 	__m512i z = _mm512_add_epi64(_mm512_mullo_epi64(_mm512_add_epi64(block, one), step),
-				     _mm512_set1_epi64((long long)gw_print_block_seed(lane)));
+				     _mm512_set1_epi64((long long)seed));
 
 	z = _mm512_mullo_epi64(_mm512_xor_si512(z, _mm512_srli_epi64(z, 30)), _mm512_set1_epi64((long long)GW_SPLITMIX_MIX1));
 	z = _mm512_mullo_epi64(_mm512_xor_si512(z, _mm512_srli_epi64(z, 27)), _mm512_set1_epi64((long long)GW_SPLITMIX_MIX2));
@@ -453,10 +454,11 @@ static AVX512 INLINE __m512i block_keys(unsigned lane, __m512i block)
 }
 
 /* Sparse changes lie blocks apart: eight keys at a time cost less than to tell whether the last one still holds. */
-static AVX512 INLINE size_t update8(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
+static AVX512DQ INLINE size_t update8(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
 				    const uint8_t *new_bits, size_t n)
 {
 	__m512i total[2] = {_mm512_setzero_si512(), _mm512_setzero_si512()};
+	const uint64_t seed[2] = {gw_print_block_seed(0), gw_print_block_seed(1)};
 	size_t i = 0;
 
 	for (; i + 8 <= n; i += 8) {
@@ -466,7 +468,7 @@ static AVX512 INLINE size_t update8(uint64_t lane[2], unsigned width, const uint
 
 #pragma GCC unroll 2
 		for (unsigned l = 0; l < 2; l++) {
-			__m512i key = _mm512_mullo_epi64(block_keys(l, block),
+			__m512i key = _mm512_mullo_epi64(block_keys(seed[l], block),
 							 _mm512_i64gather_epi64(offset, gw_print_offset_table[l], 8));
 
 			total[l] = _mm512_add_epi64(total[l], _mm512_mullo_epi64(key, change));
@@ -479,7 +481,7 @@ static AVX512 INLINE size_t update8(uint64_t lane[2], unsigned width, const uint
 
 static_assert(GW_PRINT_BLOCK == 1 << 10, "update8 shifts by it");
 
-static AVX512 size_t avx512_update(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
+static AVX512DQ size_t avx512_update(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
 				   const uint8_t *new_bits, size_t n)
 {
 	if (width == 1)
@@ -488,13 +490,15 @@ static AVX512 size_t avx512_update(uint64_t lane[2], unsigned width, const uint6
 }
 
 static const struct gw_print_ops avx512_ops = {avx512_part, avx512_blocks, avx512_init, avx512_update};
+static const struct gw_print_ops ops_without_vnni = {avx2_part, avx2_blocks, avx2_init, avx512_update};
 
 const struct gw_print_ops *gw_print_avx512(void)
 {
 	return __builtin_cpu_supports("avx512vnni") && __builtin_cpu_supports("avx512bw") &&
 			       __builtin_cpu_supports("avx512dq") && __builtin_cpu_supports("avx512vl")
 		       ? &avx512_ops
-		       : NULL;
+	       : __builtin_cpu_supports("avx512dq") ? &ops_without_vnni
+						    : NULL;
 }
 
 #else
