@@ -22,6 +22,12 @@ def mean_work(readings: Readings, threads: str, start: str, end: str) -> Work:
     return Work(*map(statistics.mean, zip(*(minus(getattr(r[end], threads), getattr(r[start], threads)) for r in readings))))
 
 
+def background_seconds(readings: Readings, start: str, end: str) -> float:
+    """The time of a worker's background threads, of which only the pools' tasks run side by side."""
+    pooled = Usage(*map(statistics.mean, zip(*(minus(r[end].worker, r[start].worker) for r in readings))))
+    return mean_work(readings, "background", start, end).cpu - pooled.tasks + pooled.parallel(budget.RANK_THREADS)
+
+
 def device_seconds(work: Work) -> float:
     return (budget.gpu_seconds(work.launches, work.waits, work.to_host + work.to_device)
             + work.warp_steps * budget.WARP_STEP_S + work.accesses / budget.GPU_ACCESSES_PER_S)
@@ -80,7 +86,6 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     daemon, staged = timed[(len(timed) - 1) // 2]
     paused = minus(min(r["resume"].daemon for r in committed), max(r["pause"].daemon for r in committed))
     staging = mean_work(staged, "background", "start", "pause")
-    pooled = Usage(*map(statistics.mean, zip(*(minus(r["pause"].worker, r["start"].worker) for r in staged))))
     taking, pause, freeing = (mean_work(committed, "events", *span)
                               for span in (("start", "pause"), ("pause", "resume"), ("resume", "end")))
     helping = mean_work(committed, "background", "pause", "resume")
@@ -93,7 +98,8 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
            pool_span=factor * daemon.span, taking_list=factor * taking.cpu, freeing_list=factor * freeing.cpu,
            measured_gb=count * block.bytes / GB)
     seconds = {"staging_serial": daemon.serial, "staging_parallel": daemon.parallel(budget.CORES),
-               "staging_worker": staging.cpu - pooled.tasks + pooled.parallel(budget.RANK_THREADS),
+               "staging_worker": background_seconds(staged, "start", "pause"),
                "staging_gpu": device_seconds(staging), "list": sum(work.cpu + device_seconds(work) for work in (taking, freeing)),
-               "pause": sum(work.cpu + device_seconds(work) for work in (pause, helping)) + paused.serial + paused.span}
+               "pause": pause.cpu + background_seconds(committed, "pause", "resume") + device_seconds(pause) + device_seconds(helping)
+               + paused.serial + paused.span}
     return {item: factor * value for item, value in seconds.items()} | {"factor": factor}
