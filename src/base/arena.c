@@ -40,7 +40,7 @@ static struct gw_arena_chunk *chunk_new(struct gw_arena *a, size_t need)
 	return c;
 }
 
-void *gw_arena_alloc(struct gw_arena *a, size_t n)
+void *gw_arena_take(struct gw_arena *a, size_t n)
 {
 	const size_t align = _Alignof(max_align_t);
 	struct gw_arena_chunk *c = a->chunks;
@@ -61,7 +61,14 @@ void *gw_arena_alloc(struct gw_arena *a, size_t n)
 	p = c->bytes + c->at;
 	c->at += n;
 	a->used += n;
-	return memset(p, 0, n);
+	return p;
+}
+
+void *gw_arena_alloc(struct gw_arena *a, size_t n)
+{
+	void *p = gw_arena_take(a, n);
+
+	return p ? memset(p, 0, n) : NULL;
 }
 
 void *gw_arena_array(struct gw_arena *a, size_t count, size_t size)

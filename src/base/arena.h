@@ -17,6 +17,8 @@ struct gw_arena {
 void gw_arena_init(struct gw_arena *a, size_t max);
 /* Zeroed, aligned for any type; NULL when over the limit or out of memory. n = 0 gives non-NULL. */
 void *gw_arena_alloc(struct gw_arena *a, size_t n);
+/* The same, but not zeroed. */
+void *gw_arena_take(struct gw_arena *a, size_t n);
 /* count * size, checked. */
 void *gw_arena_array(struct gw_arena *a, size_t count, size_t size);
 /* A copy of n bytes and a NUL behind them. */

@@ -75,6 +75,8 @@ uint64_t gw_rd_varint(struct gw_rd *r)
 {
 	uint64_t v = 0;
 
+	if (!r->err && r->at < r->n && r->p[r->at] < 0x80)
+		return r->p[r->at++];
 	for (unsigned shift = 0; shift < 64; shift += 7) {
 		uint8_t b = !r->err && r->at < r->n ? r->p[r->at++] : gw_rd_u8(r);
 
@@ -178,7 +180,7 @@ void gw_wr_print(struct gw_wr *w, const char *fmt, ...)
 	gw_wr_bytes(w, text, n < 0 ? 0 : (size_t)n < sizeof text ? (size_t)n : sizeof text - 1);
 }
 
-void gw_wr_u8(struct gw_wr *w, uint8_t v)
+inline void gw_wr_u8(struct gw_wr *w, uint8_t v)
 {
 	if (!w->err && w->n < w->cap)
 		w->p[w->n++] = v;

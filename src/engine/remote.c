@@ -112,6 +112,12 @@ void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint
 		gw_model_write(models.v[i], w);
 	gw_wr_varint(w, n);
 	for (const struct gw_dev_tile *t = tiles; t < tiles + n; t++) {
+		if (t + 2 < tiles + n) { /* Other threads have prepared these, so they are in no cache. */
+			__builtin_prefetch(t[2].hot_at);
+			__builtin_prefetch(t[2].hot);
+			for (size_t at = 0; at < gw_min_u64(t[2].bytes, 1024); at += 64)
+				__builtin_prefetch(t[2].payload + at);
+		}
 		if (!is_old_form) {
 			gw_wr_varint(w, (uint32_t)gw_dev_models_find(&models, t->model));
 			gw_wr_u8(w, t->follows != 0);
@@ -145,7 +151,7 @@ int gw_remote_take_decode(const uint8_t *answer, size_t bytes, struct gw_dev_til
 struct answering {
 	const struct gw_remote_device *d;
 	struct gw_rd r;
-	struct gw_arena arena; /* Everything is copied there, because the answer overwrites the request. */
+	struct gw_arena arena; /* for copies of what must be aligned, or what the answer overwrites */
 	uint8_t *room;
 	size_t room_bytes;
 	uint64_t bytes; /* of the answer */
@@ -176,7 +182,7 @@ static uint32_t take_count(struct answering *a, size_t least)
 static const void *take_bytes(struct answering *a, uint64_t n)
 {
 	const uint8_t *from = gw_rd_bytes(&a->r, n);
-	void *to = allocate(a, n, 1);
+	void *to = n ? allocate(a, n, 1) : NULL;
 
 	return to && from ? memcpy(to, from, n) : NULL;
 }
@@ -241,7 +247,7 @@ static void take_hot(struct answering *a, struct gw_dev_tile *t)
 	if (!a->is_old_form) {
 		t->hot_count = take_count(a, sizeof *t->hot_at);
 		t->hot_at = take_bytes(a, t->hot_count * sizeof *t->hot_at);
-		t->hot = take_bytes(a, t->hot_count);
+		t->hot = gw_rd_bytes(&a->r, t->hot_count);
 		return;
 	}
 	if (!gw_rd_u8(&a->r))
@@ -279,7 +285,7 @@ static void take_tile(struct answering *a, struct gw_dev_tile *t)
 	t->flips = take_bytes(a, (uint64_t)t->flip_count * t->w.width);
 	take_hot(a, t);
 	t->bytes = take_count(a, 1);
-	t->payload = take_bytes(a, t->bytes);
+	t->payload = a->is_old_form ? take_bytes(a, t->bytes) : gw_rd_bytes(&a->r, t->bytes);
 }
 
 static void *grow_in_room(void *ctx, size_t n)
@@ -294,21 +300,26 @@ static int decode_tiles(struct answering *a)
 	const struct gw_remote_device *d = a->d;
 	uint32_t n = take_count(a, WINDOW_FIELDS);
 	struct gw_dev_tile *tiles = allocate(a, n, sizeof *tiles);
+	const size_t start = gw_remote_answer_start(a->r.n, a->is_old_form);
 	const struct gw_list_header *changes;
+	size_t fetched = 0;
 	int err;
 
-	for (uint32_t i = 0; !a->r.err && i < n; i++)
+	for (uint32_t i = 0; !a->r.err && i < n; i++) {
+		for (; fetched < gw_min_u64(a->r.at + 2048, a->r.n); fetched += 64)
+			__builtin_prefetch(a->room + fetched);
 		take_tile(a, &tiles[i]);
-	a->bytes = flags_bytes(n);
-	err = gw_rd_end(&a->r);
+	}
+	a->bytes = start + flags_bytes(n);
+	err = a->bytes > a->room_bytes ? GW_ENOMEM : gw_rd_end(&a->r);
 	if (!err)
 		err = d->dev.ops->decode(d->dev.dev, tiles, n, d->mem, d->segments,
 					 (struct gw_list_mem){a, grow_in_room}, &changes);
 	if (err)
 		return err;
-	memset(a->room, 0, a->bytes);
+	memset(a->room + start, 0, flags_bytes(n));
 	for (uint32_t i = 0; i < n; i++)
-		a->room[i] = tiles[i].failed != 0;
+		a->room[start + i] = tiles[i].failed != 0;
 	a->bytes += changes->bytes;
 	return 0;
 }

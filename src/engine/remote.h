@@ -17,6 +17,11 @@ int gw_remote_take_read(const uint8_t *answer, size_t bytes, struct gw_dev_read 
 /* Libraries up to 0.3.0 answer GW_EINVAL unless `is_old_form` is set. In that form, a tile fails if it follows another,
  * or if its model is not that of the first one. */
 void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n, int is_old_form);
+/* The answer follows a request to decode, so that its payloads need no copy. */
+static inline size_t gw_remote_answer_start(size_t request_bytes, int is_old_form)
+{
+	return is_old_form ? 0 : (request_bytes + 7) / 8 * 8;
+}
 int gw_remote_take_decode(const uint8_t *answer, size_t bytes, struct gw_dev_tile *tiles, uint32_t n,
 			  struct gw_list_mem out, const struct gw_list_header **changes);
 
@@ -28,7 +33,7 @@ struct gw_remote_device {
 	size_t layout_count;
 };
 
-/* Replaces the request of *bytes at the start of `room` with its answer, and sets *bytes to that answer's size. */
+/* Answers the request of *bytes at the start of `room`, and sets *bytes to where the answer ends. */
 int gw_remote_answer(const struct gw_remote_device *d, uint8_t *room, size_t room_bytes, uint64_t *bytes);
 
 #endif

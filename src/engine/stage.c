@@ -132,17 +132,8 @@ static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const s
 		err = gw_tiling_init(&tiling, t->dtype, t->dims, t->shape, 0);
 	if (err)
 		return gw_refuse(no, err, t->name, "tensor %s: %s", t->name, gw_err_text(err));
-	if (gw_ahead_replaces(g->ahead, t))
-		err = gw_stage_batch_flush(g->batch);
-	if (err)
-		return err;
-	tile.hot = gw_ahead_enter(g->ahead, t);
-	err = gw_stage_batch_begin_tensor(g->batch, &tile, companion, &tiling);
-	for (uint32_t i = 0; !err && i < tiling.count; i++)
-		err = gw_stage_batch_add(g->batch, i, gw_ahead_tile(g->ahead, i));
-	if (!err)
-		gw_stage_batch_end_tensor(g->batch);
-	return err;
+	err = gw_ahead_enter(g->ahead, &tile);
+	return err ? err : gw_stage_batch_add(g->batch, &tile, companion, &tiling);
 }
 
 static int staged_places(const struct staging *g, const struct gw_plan_tensor *t)
@@ -273,7 +264,7 @@ static int init(struct staging *g)
 	}
 	if (!err)
 		err = gw_stage_batch_new(&g->batch, s, g->builds, g->no);
-	return err ? err : gw_ahead_new(&g->ahead, s, g->over, g->named, g->held);
+	return err ? err : gw_ahead_new(&g->ahead, s, g->batch, g->over, g->named, g->held);
 }
 
 static void fini(struct staging *g)

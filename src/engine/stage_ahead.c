@@ -16,6 +16,7 @@ struct tensor {
 
 struct gw_ahead {
 	const struct gw_stage *s;
+	struct gw_stage_batch *batch;
 	const struct gw_overlay *over;
 	const struct gw_patch_tensor *const *named;
 	const struct gw_plan_tensor *const *held;
@@ -25,11 +26,9 @@ struct gw_ahead {
 	struct gw_lot_tensor **chosen;
 	uint64_t bytes, most;
 	const struct gw_plan_tensor *const *next, *const *end; /* the tensors of the round that were not looked at */
-	const struct tensor *entered;
-	int is_unchanged; /* the tensor that was entered is not in the patch, and need not be read */
 };
 
-int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over,
+int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, struct gw_stage_batch *batch, const struct gw_overlay *over,
 		 const struct gw_patch_tensor *const *named, const struct gw_plan_tensor *const *held)
 {
 	uint32_t ranks = gw_plan_ranks(s->plan), able = 0;
@@ -43,11 +42,11 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct g
 	a = calloc(1, sizeof *a);
 	if (!a)
 		return GW_ENOMEM;
-	*a = (struct gw_ahead){.s = s, .over = over, .named = named, .held = held, .most = GW_DEV_BATCH_BYTES * gw_max_u64(able, 1)};
+	*a = (struct gw_ahead){.s = s, .batch = batch, .over = over, .named = named, .held = held, .most = GW_DEV_BATCH_BYTES / 2 * gw_max_u64(able, 1)};
 	a->tensors = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->tensors);
 	a->chosen = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_lot_tensor *));
 	*out = a;
-	return a->tensors && a->chosen ? gw_lot_new(&a->decoder, s) : GW_ENOMEM;
+	return a->tensors && a->chosen ? gw_lot_new(&a->decoder, s, batch) : GW_ENOMEM;
 }
 
 static void forget(struct gw_ahead *a)
@@ -100,8 +99,7 @@ static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor
 	added->in_lot.common = (struct gw_stage_tile){.stage = a->s, .over = a->over, .tensor = t, .patch = p};
 	added->next = a->lot;
 	a->lot = added;
-	a->bytes += ((uint64_t)p->tiles * TILE_OVERHEAD + (p->companion ? p->companion->elements / 8 : 0)) *
-			    gw_patch_part_count(a->s->patch) +
+	a->bytes += (uint64_t)p->tiles * TILE_OVERHEAD * gw_patch_part_count(a->s->patch) +
 		    p->changed * (4 + 2 * p->width) * (a->over || p->parts ? 2 : 1);
 	return added;
 }
@@ -125,7 +123,8 @@ static void decode(struct gw_ahead *a, int with_companions)
 	gw_lot_decode(a->decoder, a->chosen, n);
 }
 
-static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
+/* Decodes the next lot, while the batch finishes the previous one. */
+static int look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 {
 	forget(a);
 	gw_lot_forget(a->decoder);
@@ -140,6 +139,7 @@ static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 	}
 	decode(a, 0);
 	decode(a, 1);
+	return gw_stage_batch_flush(a->batch);
 }
 
 void gw_ahead_begin(struct gw_ahead *a, const struct gw_plan_tensor *const *round, size_t n)
@@ -150,28 +150,16 @@ void gw_ahead_begin(struct gw_ahead *a, const struct gw_plan_tensor *const *roun
 	a->end = round + n;
 }
 
-int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t)
-{
-	return a && a->next < a->end && t >= *a->next;
-}
-
-const struct gw_hot *gw_ahead_enter(struct gw_ahead *a, const struct gw_plan_tensor *t)
-{
-	if (!a)
-		return NULL;
-	if (gw_ahead_replaces(a, t))
-		look_ahead(a, t);
-	a->entered = tensor_of(a, t);
-	a->is_unchanged = !a->named[a->entered - a->tensors] && is_on_device(a, t) && may_be_unread(a, t);
-	return a->entered->in_lot.common.hot;
-}
-
-const struct gw_tile_changes *gw_ahead_tile(const struct gw_ahead *a, uint32_t tile)
+int gw_ahead_enter(struct gw_ahead *a, struct gw_stage_tile *common)
 {
 	static const struct gw_tile_changes none;
-	const struct gw_tile_changes *all = a ? a->entered->in_lot.changes : NULL;
+	const struct gw_plan_tensor *t = common->tensor;
+	int err;
 
-	if (!all)
-		return a && a->is_unchanged ? &none : NULL;
-	return is_decoded(a->entered) || all[tile].at ? &all[tile] : NULL;
+	if (!a)
+		return 0;
+	err = a->next < a->end && t >= *a->next ? look_ahead(a, t) : 0;
+	common->hot = tensor_of(a, t)->in_lot.common.hot;
+	common->ready = !common->patch && is_on_device(a, t) && may_be_unread(a, t) ? &none : tensor_of(a, t)->in_lot.changes;
+	return err;
 }

@@ -1,7 +1,6 @@
 #include "engine/stage_batch.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/num.h"
 #include "engine/stage_put.h"
@@ -9,34 +8,25 @@
 enum {
 	/* A batch is flushed when it reaches one of these for each worker. Every flush wakes all workers twice. */
 	TASKS_PER_WORKER = 32,
-	TILES_PER_WORKER = 1024,
+	RANGES_PER_WORKER = 128,
 	RECORDS_PER_WORKER = 512 * 1024,
 	/* A task takes tiles until it reaches one of these. The number of records is an estimate that bounds memory. */
-	TASK_TILES = 32,
+	TASK_RANGES = 16,
 	TASK_ELEMENTS = 1024 * 1024,
-	TASK_RECORDS = 64 * 1024,
+	TASK_RECORDS = 32 * 1024,
 };
 
-struct tensor {
-	struct tensor *next;
-	struct gw_stage_tile common;
-	struct gw_hot *hot; /* what the patch changes of the companion */
+/* Consecutive tiles of one tensor. */
+struct range {
+	struct gw_stage_tile first;
 	struct gw_tiling tiling;
-	uint64_t tile_elements, tile_records; /* on average */
-	uint64_t lane[2];
-	int ended;
-};
-
-struct tile {
-	struct tensor *tensor;
-	uint32_t index;
-	const struct gw_tile_changes *ready;
+	uint32_t end;
 	uint64_t lane[2];
 };
 
 struct task {
-	struct tile *tiles;   /* among the batch's */
-	unsigned count, done; /* if done < count, that tile failed */
+	struct range *ranges; /* among the batch's */
+	unsigned count, done; /* if done < count, that range failed */
 	uint64_t elements, expected_records, records;
 	const struct gw_refusal *refusal; /* of the worker that ran it */
 	int err;
@@ -54,14 +44,15 @@ struct gw_stage_batch {
 	struct gw_list_build *const *lists;
 	struct gw_refusal *no;
 	uint32_t ranks;
-	struct worker **workers;     /* each made by its first task */
-	struct tensor *first, *last; /* whose fingerprints are not checked yet */
+	struct worker **workers; /* each made by its first task */
+	uint64_t lane[2];	 /* of the tiles that have run of a tensor that has not ended */
 	struct task *tasks;
 	struct gw_list_fragment **fragments; /* by task and rank */
 	size_t task_count, task_max;
-	struct tile *tiles;
-	size_t tile_count, tile_max;
+	struct range *ranges;
+	size_t range_count, range_max;
 	uint64_t expected_records;
+	int is_reserved, err; /* The tasks have run, and their fragments have places. */
 };
 
 /* --- on the workers --- */
@@ -106,25 +97,27 @@ static void chunk_rect(const struct gw_plan_tensor *t, uint32_t i, struct gw_til
 	*r = (struct gw_tile_rect){.rows = 1, .col0 = first, .cols = n, .tensor_cols = t->elements};
 }
 
-static int stage_tile(struct worker *w, struct task *task, unsigned i)
+static int stage_tile(struct worker *w, struct task *task, struct range *range, uint32_t i)
 {
-	struct gw_stage_tile tile = task->tiles[i].tensor->common;
+	struct gw_stage_tile tile = range->first;
 	const struct gw_plan_window *windows = tile.only ? tile.only : tile.tensor->windows;
 	const size_t window_count = tile.only ? 1 : tile.tensor->window_n;
 	struct gw_stage_result result;
 	int err;
 
-	tile.tile = task->tiles[i].index;
-	tile.ready = task->tiles[i].ready;
+	tile.tile = i;
+	if (tile.ready && tile.patch)
+		tile.ready = tile.ready[i].at ? &tile.ready[i] : NULL;
 	if (tile.patch && tile.patch->kind == GW_TENSOR_WHOLE)
 		chunk_rect(tile.tensor, tile.tile, &tile.rect);
 	else if (tile.over || tile.ready || gw_tile_mode(tile.stage->patch, tile.patch, tile.tile) != GW_MODE_NONE)
-		gw_tiling_rect(&task->tiles[i].tensor->tiling, tile.tile, &tile.rect);
+		gw_tiling_rect(&range->tiling, tile.tile, &tile.rect);
 	else
 		return 0; /* Neither the patch nor a staged list changes it. */
 	gw_stage_fold_rect(tile.tensor, &tile.rect);
 	err = gw_stage_tile_run(&tile, &w->tile, &result);
-	memcpy(task->tiles[i].lane, result.lane, sizeof result.lane);
+	range->lane[0] += result.lane[0];
+	range->lane[1] += result.lane[1];
 	for (size_t k = 0; !err && result.n && k < window_count; k++) {
 		struct gw_list_build **draft = &w->drafts[windows[k].rank];
 
@@ -135,9 +128,8 @@ static int stage_tile(struct worker *w, struct task *task, unsigned i)
 	return err;
 }
 
-static int run_task(void *arg, size_t i, unsigned worker)
+static int run_task(struct gw_stage_batch *b, size_t i, unsigned worker)
 {
-	struct gw_stage_batch *b = arg;
 	struct task *task = &b->tasks[i];
 	struct worker *w;
 
@@ -146,7 +138,10 @@ static int run_task(void *arg, size_t i, unsigned worker)
 		return task->err;
 	task->refusal = &w->refusal;
 	while (!task->err && task->done < task->count) {
-		task->err = stage_tile(w, task, task->done);
+		struct range *range = &task->ranges[task->done];
+
+		for (uint32_t k = range->first.tile; !task->err && k < range->end; k++)
+			task->err = stage_tile(w, task, range, k);
 		task->done += !task->err;
 	}
 	for (uint32_t rank = 0; !task->err && rank < b->ranks; rank++)
@@ -155,18 +150,34 @@ static int run_task(void *arg, size_t i, unsigned worker)
 	return task->err;
 }
 
-static int fill_lists(void *arg, size_t i, unsigned worker)
+static int fill_lists(const struct gw_stage_batch *b, size_t i)
 {
-	const struct gw_stage_batch *b = arg;
 	struct gw_list_fragment **fragments = &b->fragments[i * b->ranks];
 
-	(void)worker;
 	for (uint32_t rank = 0; rank < b->ranks; rank++) {
 		if (fragments[rank])
 			gw_list_fill(b->lists[rank], fragments[rank]);
 		free(fragments[rank]);
 		fragments[rank] = NULL;
 	}
+	return 0;
+}
+
+struct round {
+	struct gw_stage_batch *batch;
+	size_t waits;
+	void (*wait)(void *arg, size_t i);
+	void *arg;
+};
+
+static int run_in_round(void *arg, size_t i, unsigned worker)
+{
+	const struct round *r = arg;
+
+	if (i >= r->waits)
+		return r->batch->is_reserved ? fill_lists(r->batch, i - r->waits)
+					     : run_task(r->batch, i - r->waits, worker);
+	r->wait(r->arg, i);
 	return 0;
 }
 
@@ -183,13 +194,16 @@ static int refuse_tensor(const struct gw_stage_batch *b, const char *name, int e
 			 name, (unsigned long long)b->stage->from);
 }
 
-static int check_fingerprint(const struct gw_stage_batch *b, const struct tensor *t)
+/* Checks the fingerprint if the range ends its tensor. */
+static int take_range(struct gw_stage_batch *b, const struct range *range)
 {
-	const struct gw_patch_tensor *p = t->common.patch;
+	const struct gw_patch_tensor *p = range->end == range->tiling.count ? range->first.patch : NULL;
 
+	for (int k = 0; k < 2; k++)
+		b->lane[k] = range->lane[k] + (range->first.tile ? b->lane[k] : 0);
 	/* The tiles of a changed tensor say what is added to the old fingerprint. */
 	for (int k = 0; p && k < 2; k++)
-		if (t->lane[k] + (p->kind == GW_TENSOR_CHANGED ? p->print_old[k] : 0) != p->print_new[k])
+		if (b->lane[k] + (p->kind == GW_TENSOR_CHANGED ? p->print_old[k] : 0) != p->print_new[k])
 			return gw_refuse(b->no, GW_EFINGERPRINT, p->name,
 					 "tensor %s: patching the weights in memory does not give the fingerprint of "
 					 "version %llu",
@@ -197,43 +211,22 @@ static int check_fingerprint(const struct gw_stage_batch *b, const struct tensor
 	return 0;
 }
 
-static void drop_first_tensor(struct gw_stage_batch *b)
-{
-	struct tensor *t = b->first;
-
-	b->first = t->next;
-	gw_hot_free(t->hot);
-	free(t);
-}
-
-/* Checks and drops the tensors that have ended, up to `end`, which may be NULL. */
-static int finish_tensors(struct gw_stage_batch *b, const struct tensor *end)
-{
-	int err = 0;
-
-	while (!err && b->first && b->first != end && b->first->ended) {
-		err = check_fingerprint(b, b->first);
-		drop_first_tensor(b);
-	}
-	return err;
-}
-
 /* This is slow, and only for a companion that was not decoded ahead. Mostly it finds out why. */
-static int decode_companion(struct gw_stage_batch *b, struct tensor *t, const struct gw_plan_tensor *companion)
+static int decode_companion(struct gw_stage_batch *b, const struct gw_stage_tile *common,
+			    const struct gw_plan_tensor *companion, struct gw_hot **hot)
 {
-	const struct gw_patch_tensor *c = t->common.patch->companion;
-	struct gw_stage_tile tile = {.stage = b->stage, .over = t->common.over, .tensor = companion, .patch = c};
+	const struct gw_patch_tensor *c = common->patch->companion;
+	struct gw_stage_tile tile = {.stage = b->stage, .over = common->over, .tensor = companion, .patch = c};
 	struct worker *w = NULL;
-	int err = get_worker(b, 0, &w) ? GW_ENOMEM : gw_patch_hot_new(&t->hot, b->stage->patch, c);
+	int err = get_worker(b, 0, &w) ? GW_ENOMEM : gw_patch_hot_new(hot, b->stage->patch, c);
 
 	for (; !err && tile.tile < c->tiles; tile.tile++) {
 		if (gw_tile_mode(b->stage->patch, c, tile.tile) == GW_MODE_NONE)
 			continue;
 		gw_tiling_rect(&c->tiling, tile.tile, &tile.rect);
 		gw_stage_fold_rect(companion, &tile.rect);
-		err = gw_stage_tile_hot(&tile, &w->tile, t->hot, &(struct gw_tile_changes){0});
+		err = gw_stage_tile_hot(&tile, &w->tile, *hot, &(struct gw_tile_changes){0});
 	}
-	t->common.hot = t->hot;
 	return err ? refuse_tensor(b, companion->name, err) : 0;
 }
 
@@ -241,17 +234,13 @@ static int decode_companion(struct gw_stage_batch *b, struct tensor *t, const st
 static int take_task(struct gw_stage_batch *b, size_t i)
 {
 	const struct task *task = &b->tasks[i];
-	struct tensor *t = task->tiles[0].tensor;
-	int err;
+	const struct range *last = &task->ranges[task->done - (task->done == task->count)];
+	int err = 0;
 
-	for (unsigned k = 0; k < task->count && k <= task->done; k++) {
-		t = task->tiles[k].tensor;
-		err = finish_tensors(b, t);
-		if (err)
-			return err;
-		t->lane[0] += task->tiles[k].lane[0];
-		t->lane[1] += task->tiles[k].lane[1];
-	}
+	for (unsigned k = 0; !err && k < task->done; k++)
+		err = take_range(b, &task->ranges[k]);
+	if (err)
+		return err;
 	err = task->err;
 	if (err && task->refusal && task->refusal->err)
 		*b->no = *task->refusal;
@@ -259,80 +248,87 @@ static int take_task(struct gw_stage_batch *b, size_t i)
 		if (b->fragments[i * b->ranks + rank])
 			err = gw_list_reserve(b->lists[rank], b->fragments[i * b->ranks + rank]);
 	b->stage->records += task->records;
-	return err ? refuse_tensor(b, t->common.tensor->name, err) : 0;
+	return err ? refuse_tensor(b, last->first.tensor->name, err) : 0;
+}
+
+void gw_stage_batch_run_beside(struct gw_stage_batch *b, size_t n, void (*wait)(void *arg, size_t i), void *arg)
+{
+	struct gw_pool *pool = b->stage->pool;
+	const int err =
+		pool->run(pool, n + (b->err ? 0 : b->task_count), run_in_round, &(struct round){b, n, wait, arg});
+
+	/* Every task before the first that failed has run, so take_task meets that one first. */
+	for (size_t i = 0; !b->err && !b->is_reserved && i < b->task_count; i++)
+		b->err = take_task(b, i);
+	b->err = b->err ? b->err : err;
+	if (b->is_reserved && !b->err)
+		b->expected_records = b->task_count = b->range_count = 0;
+	b->is_reserved = b->task_count != 0;
 }
 
 int gw_stage_batch_flush(struct gw_stage_batch *b)
 {
-	struct gw_pool *pool = b->stage->pool;
-	int err = 0;
-
-	/* Every task before the first that failed has run, so take_task meets that one first. */
-	(void)pool->run(pool, b->task_count, run_task, b);
-	for (size_t i = 0; !err && i < b->task_count; i++)
-		err = take_task(b, i);
-	if (err)
-		return err;
-	(void)pool->run(pool, b->task_count, fill_lists, b);
-	b->task_count = b->tile_count = 0;
-	b->expected_records = 0;
-	return finish_tensors(b, NULL);
+	while (!b->err && b->task_count)
+		gw_stage_batch_run_beside(b, 0, NULL, NULL);
+	return b->err;
 }
 
 static int is_full(const struct task *task)
 {
-	return task->count == TASK_TILES || task->elements >= TASK_ELEMENTS || task->expected_records >= TASK_RECORDS;
+	return task->count == TASK_RANGES || task->elements >= TASK_ELEMENTS || task->expected_records >= TASK_RECORDS;
 }
 
 static int has_room_for_task(const struct gw_stage_batch *b)
 {
-	return b->task_count < b->task_max && b->tile_count + TASK_TILES <= b->tile_max &&
+	return b->task_count < b->task_max && b->range_count + TASK_RANGES <= b->range_max &&
 	       b->expected_records < (uint64_t)b->stage->pool->width * RECORDS_PER_WORKER;
 }
 
-int gw_stage_batch_add(struct gw_stage_batch *b, uint32_t tile, const struct gw_tile_changes *ready)
+static int add_tiles(struct gw_stage_batch *b, struct range range)
 {
-	const uint64_t elements = ready ? 0 : b->last->tile_elements, records = b->last->tile_records;
-	struct task *task;
+	/* These are for an average tile. One that is decoded costs little besides its records. */
+	const uint32_t tiles = range.tiling.count;
+	const uint64_t elements = gw_div(range.first.tensor->elements, tiles) / (range.first.ready ? 32 : 1) + 1;
+	const uint64_t records = (range.first.patch ? gw_div(range.first.patch->changed, tiles) : 0) + 1;
 
-	if (!b->task_count || is_full(&b->tasks[b->task_count - 1])) {
-		int err = has_room_for_task(b) ? 0 : gw_stage_batch_flush(b);
+	for (uint64_t count; range.end < tiles; range.first.tile = range.end) {
+		struct task *task;
 
-		if (err)
-			return err;
-		b->tasks[b->task_count++] = (struct task){.tiles = b->tiles + b->tile_count};
+		if (!b->task_count || is_full(&b->tasks[b->task_count - 1])) {
+			int err = has_room_for_task(b) ? 0 : gw_stage_batch_flush(b);
+
+			if (err)
+				return err;
+			b->tasks[b->task_count++] = (struct task){.ranges = b->ranges + b->range_count};
+		}
+		task = &b->tasks[b->task_count - 1];
+		count = 1 + gw_min_u64(gw_div(TASK_ELEMENTS - task->elements, elements),
+				       gw_div(TASK_RECORDS - task->expected_records, records));
+		count = gw_min_u64(count, tiles - range.end);
+		range.end += (uint32_t)count;
+		b->ranges[b->range_count++] = range;
+		b->expected_records += count * records;
+		task->count++;
+		task->elements += count * elements;
+		task->expected_records += count * records;
 	}
-	task = &b->tasks[b->task_count - 1];
-	b->tiles[b->tile_count++] = (struct tile){b->last, tile, ready, {0, 0}};
-	b->expected_records += records;
-	task->count++;
-	task->elements += elements;
-	task->expected_records += records;
 	return 0;
 }
 
-int gw_stage_batch_begin_tensor(struct gw_stage_batch *b, const struct gw_stage_tile *common,
-				const struct gw_plan_tensor *companion, const struct gw_tiling *tiling)
+int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *common,
+		       const struct gw_plan_tensor *companion, const struct gw_tiling *tiling)
 {
-	struct tensor *t = calloc(1, sizeof *t);
+	struct range all = {.first = *common, .tiling = *tiling};
+	struct gw_hot *hot = NULL;
+	int err = companion && !common->hot ? decode_companion(b, common, companion, &hot) : 0;
 
-	if (!t)
-		return refuse_tensor(b, common->tensor->name, GW_ENOMEM);
-	t->common = *common;
-	t->tiling = *tiling;
-	t->tile_elements = gw_div(common->tensor->elements, tiling->count);
-	t->tile_records = common->patch ? gw_div(common->patch->changed, tiling->count) : 0;
-	if (b->first)
-		b->last->next = t;
-	else
-		b->first = t;
-	b->last = t;
-	return companion && !common->hot ? decode_companion(b, t, companion) : 0;
-}
-
-void gw_stage_batch_end_tensor(struct gw_stage_batch *b)
-{
-	b->last->ended = 1;
+	all.first.hot = hot ? hot : common->hot;
+	if (!err)
+		err = add_tiles(b, all);
+	if (!err && hot)
+		err = gw_stage_batch_flush(b);
+	gw_hot_free(hot);
+	return err;
 }
 
 int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct gw_list_build *const *lists,
@@ -344,12 +340,12 @@ int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct g
 		return GW_ENOMEM;
 	*b = (struct gw_stage_batch){.stage = s, .lists = lists, .no = no, .ranks = gw_plan_ranks(s->plan)};
 	b->task_max = (size_t)s->pool->width * TASKS_PER_WORKER;
-	b->tile_max = (size_t)s->pool->width * TILES_PER_WORKER;
+	b->range_max = (size_t)s->pool->width * RANGES_PER_WORKER;
 	b->workers = calloc(s->pool->width, sizeof(struct worker *));
 	b->tasks = reallocarray(NULL, b->task_max, sizeof *b->tasks);
-	b->tiles = reallocarray(NULL, b->tile_max, sizeof *b->tiles);
+	b->ranges = reallocarray(NULL, b->range_max, sizeof *b->ranges);
 	b->fragments = calloc(b->task_max * b->ranks, sizeof(struct gw_list_fragment *));
-	if (!b->workers || !b->tasks || !b->tiles || !b->fragments) {
+	if (!b->workers || !b->tasks || !b->ranges || !b->fragments) {
 		gw_stage_batch_free(b);
 		return GW_ENOMEM;
 	}
@@ -366,11 +362,9 @@ void gw_stage_batch_free(struct gw_stage_batch *b)
 		(void)b->stage->pool->run(b->stage->pool, b->stage->pool->width, free_worker, b);
 	for (size_t i = 0; i < b->task_count * b->ranks; i++)
 		free(b->fragments[i]);
-	while (b->first)
-		drop_first_tensor(b);
 	free(b->workers);
 	free(b->tasks);
-	free(b->tiles);
+	free(b->ranges);
 	free(b->fragments);
 	free(b);
 }

@@ -18,14 +18,16 @@ int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct g
 		       struct gw_refusal *no);
 void gw_stage_batch_free(struct gw_stage_batch *b);
 
-/* `common` has the fields that all tiles of the tensor share. Without `hot`, the batch decodes the companion. For a
- * WHOLE tensor, `tiling` gives only the number of chunks. */
-int gw_stage_batch_begin_tensor(struct gw_stage_batch *b, const struct gw_stage_tile *common,
-				const struct gw_plan_tensor *companion, const struct gw_tiling *tiling);
-int gw_stage_batch_add(struct gw_stage_batch *b, uint32_t tile, const struct gw_tile_changes *ready);
-void gw_stage_batch_end_tensor(struct gw_stage_batch *b);
+/* `common` has the fields that all tiles of the tensor share, but its `ready` is NULL or an array for all tiles, as
+ * gw_ahead_enter sets it. Without `hot`, the batch decodes the companion. For a WHOLE tensor, `tiling` gives only the
+ * number of chunks. */
+int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *common,
+		       const struct gw_plan_tensor *companion, const struct gw_tiling *tiling);
 
-/* Runs all that was added, and checks the fingerprints of the tensors that have ended. */
+/* Runs n tasks that wait for devices and cannot fail, while the other workers do the batch's next round. The batch must
+ * be flushed before more is added, which also reports that round's error. */
+void gw_stage_batch_run_beside(struct gw_stage_batch *b, size_t n, void (*wait)(void *arg, size_t i), void *arg);
+/* Runs all that was added, and checks the tensors' fingerprints. */
 int gw_stage_batch_flush(struct gw_stage_batch *b);
 
 #endif

@@ -13,6 +13,8 @@
 /* What the thread of every rank reads of all jobs. */
 struct ticket {
 	struct tile_job *job;
+	const struct tile_step *steps;
+	uint32_t step_count, traffic;
 	uint32_t rank, number; /* of its first step in the rank's request */
 	enum place place;      /* where it is to be decoded next */
 	enum gw_dtype dtype;
@@ -34,11 +36,13 @@ struct request {
 /* All threads share one lock of malloc, so each has its own memory. */
 struct lot_worker {
 	struct gw_stage_worker tile;
-	struct gw_arena arena;
+	struct gw_arena arena, previous;
 };
 
 struct gw_lot {
 	const struct gw_stage *s;
+	struct gw_stage_batch *batch;
+	uint32_t devices[GW_PLAN_RANKS_MAX], device_count; /* the ranks that can decode */
 	struct gw_lot_tensor *const *tensors;
 	struct buffer ticket_memory;
 	struct ticket *tickets;
@@ -69,6 +73,7 @@ static int make_jobs(void *arg, size_t i, unsigned worker)
 	struct gw_lot *l = arg;
 	struct gw_lot_tensor *t = l->tensors[i];
 	const struct gw_patch_tensor *p = t->common.patch;
+	const uint64_t parts = gw_patch_part_count(l->s->patch);
 
 	t->changes = gw_arena_array(&l->workers[worker].arena, p->tiles, sizeof *t->changes);
 	for (uint32_t k = 0; t->changes && k < p->tiles; k++) {
@@ -81,8 +86,9 @@ static int make_jobs(void *arg, size_t i, unsigned worker)
 		j->tile.tile = k;
 		l->tickets[t->first_job + k] = (struct ticket){.job = j, .dtype = p->dtype};
 	}
-	if (t->is_companion)
-		t->hot = gw_hot_in_arena(&l->workers[worker].arena, p->elements * gw_patch_part_count(l->s->patch));
+	if (t->is_companion) /* A joined patch counts no more changes than there are elements. */
+		t->hot = gw_hot_in_arena(&l->workers[worker].arena, parts * p->elements, parts * p->tiles,
+					 p->changed < p->elements ? p->changed : UINT64_MAX);
 	return t->changes ? 0 : GW_ENOMEM;
 }
 
@@ -98,7 +104,7 @@ static void set_decoded(struct ticket *ticket, struct gw_tile_changes changes)
 /* Makes room for n changes, of which none is there yet. */
 static int begin_changes(struct change_block *c, size_t n, size_t width, struct gw_arena *arena)
 {
-	c->at = gw_arena_array(arena, n, sizeof *c->at + 2 * width);
+	c->at = gw_arena_take(arena, n * (sizeof *c->at + 2 * width));
 	if (!c->at)
 		return GW_ENOMEM;
 	c->count = 0;
@@ -173,6 +179,20 @@ static void keep_copy(struct ticket *ticket, const struct gw_tile_changes *c, st
 
 /* --- on the devices --- */
 
+/* About the larger of the request and the answer. */
+static uint64_t traffic_of(const struct tile_job *j)
+{
+	const struct gw_patch_tensor *p = j->tile.patch;
+	const uint64_t record = 4 + 2 * p->width;
+	uint64_t bytes = (gw_div(p->changed, p->tiles) + j->dev.flip_count) * record;
+
+	/* An older library gets a whole bitmap for the first step, in a room of four times the size of a batch. */
+	bytes += j->dev.part_count * sizeof *j->parts + (j->steps->dev.hot_count ? elements_of(j) / 8 / 3 : 0);
+	for (uint32_t k = 0; k < j->step_count; k++)
+		bytes += j->steps[k].dev.bytes + 3ull * j->steps[k].dev.hot_count;
+	return bytes;
+}
+
 static int prepare(void *arg, size_t i, unsigned worker)
 {
 	static const uint32_t nowhere;
@@ -198,21 +218,10 @@ static int prepare(void *arg, size_t i, unsigned worker)
 		return 0;
 	ticket->rank = j->ranks[0];
 	ticket->place = place == ON_DEVICE && gw_tile_job_find_steps(j, &w->arena) ? ON_DEVICE : ON_HOST;
+	ticket->steps = j->steps;
+	ticket->step_count = j->step_count;
+	ticket->traffic = ticket->place == ON_DEVICE ? (uint32_t)gw_min_u64(traffic_of(j), GW_DEV_BATCH_BYTES) : 0;
 	return 0;
-}
-
-/* About the larger of the request and the answer. */
-static uint64_t traffic_of(const struct tile_job *j)
-{
-	const struct gw_patch_tensor *p = j->tile.patch;
-	const uint64_t record = 4 + 2 * p->width;
-	uint64_t bytes = (gw_div(p->changed, p->tiles) + j->dev.flip_count) * record;
-
-	/* An older library gets a whole bitmap for the first step, in a room of four times the size of a batch. */
-	bytes += j->dev.part_count * sizeof *j->parts + (j->steps->dev.hot_count ? elements_of(j) / 8 / 3 : 0);
-	for (uint32_t k = 0; k < j->step_count; k++)
-		bytes += j->steps[k].dev.bytes + 3ull * j->steps[k].dev.hot_count;
-	return bytes;
 }
 
 /* Collects jobs of the rank that have the dtype of the first one. */
@@ -232,35 +241,35 @@ static void collect(struct gw_lot *l, size_t rank, struct request *r)
 			has_more = 1;
 			continue;
 		}
-		tiles = grow(&r->tiles, ((size_t)r->n + t->job->step_count) * sizeof *tiles);
+		tiles = grow(&r->tiles, ((size_t)r->n + t->step_count) * sizeof *tiles);
 		t->place = tiles ? ANSWERED : ON_HOST;
 		t->number = r->n;
-		bytes += traffic_of(t->job);
+		bytes += t->traffic;
 		dtype = t->dtype;
-		for (uint32_t k = 0; tiles && k < t->job->step_count; k++)
-			tiles[r->n++] = t->job->steps[k].dev;
+		for (uint32_t k = 0; tiles && k < t->step_count; k++)
+			tiles[r->n++] = t->steps[k].dev;
 	}
 	l->has_more |= has_more;
 }
 
-static int ask_device(void *arg, size_t rank, unsigned worker)
+static void ask_device(void *arg, size_t device)
 {
 	struct gw_lot *l = arg;
+	const uint32_t rank = l->devices[device];
 	const struct gw_rank_mem *m = &l->s->ranks[rank];
 	struct request *r = &l->requests[rank];
 	const struct gw_list_header *list;
 	struct gw_list_part run;
 	uint32_t *links;
 
-	(void)worker;
 	collect(l, rank, r);
 	r->answer = NULL;
 	if (!r->n || m->dev.ops->decode(m->dev.dev, r->tiles.p, r->n, m->mem, m->segments,
 					(struct gw_list_mem){&r->list, grow}, &list))
-		return 0;
+		return;
 	links = grow(&r->links, ((size_t)r->n + list->run_count) * sizeof *links);
 	if (!links)
-		return 0;
+		return;
 	memset(links, 0xff, r->n * sizeof *links);
 	for (uint32_t i = list->run_count; i--;)
 		if (!gw_list_part(list, i, &run) && run.segment < r->n &&
@@ -269,7 +278,6 @@ static int ask_device(void *arg, size_t rank, unsigned worker)
 			links[run.segment] = i;
 		}
 	r->answer = list;
-	return 0;
 }
 
 /* Returns whether the device has decoded that tile of the request. */
@@ -311,14 +319,13 @@ static void take_steps(const struct request *r, struct ticket *ticket, struct lo
 	const struct tile_job *j = ticket->job;
 
 	ticket->place = ON_HOST;
-	for (uint32_t k = 0; k < j->step_count; k++) {
-		struct tile_step *s = &j->steps[k];
-
-		if (!take_answer(r, ticket->number + k, &s->changes, &w->arena) || !is_sound(j, s))
+	for (uint32_t k = 0; k < j->step_count; k++)
+		if (!take_answer(r, ticket->number + k, &j->steps[k].changes, &w->arena) || !is_sound(j, &j->steps[k]))
 			return;
-		for (size_t c = 0; j->tensor->hot && c < s->changes.count; c++)
-			gw_hot_add(j->tensor->hot, gw_tile_element(&s->hot_rect, s->changes.at[c]));
-	}
+	ticket->place = NOWHERE;
+	for (const struct tile_step *s = j->steps; j->tensor->hot && s < j->steps + j->step_count; s++)
+		if (gw_hot_add(j->tensor->hot, &s->hot_rect, s->changes.at, s->changes.count))
+			return;
 	if (j->step_count == 1)
 		set_decoded(ticket, changes_of(&j->steps->changes));
 	else
@@ -443,7 +450,7 @@ void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_
 	(void)pool->run(pool, l->n, prepare, l);
 	do {
 		l->has_more = 0;
-		(void)pool->run(pool, gw_plan_ranks(l->s->plan), ask_device, l);
+		gw_stage_batch_run_beside(l->batch, l->device_count, ask_device, l);
 		(void)pool->run(pool, l->n, check_decoded, l);
 	} while (l->has_more);
 	if (l->needs_host)
@@ -452,11 +459,16 @@ void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_
 
 void gw_lot_forget(struct gw_lot *l)
 {
-	for (unsigned i = 0; i < l->s->pool->width; i++)
+	for (unsigned i = 0; i < l->s->pool->width; i++) {
+		const struct gw_arena older = l->workers[i].previous;
+
+		l->workers[i].previous = l->workers[i].arena;
+		l->workers[i].arena = older;
 		gw_arena_recycle(&l->workers[i].arena);
+	}
 }
 
-int gw_lot_new(struct gw_lot **out, const struct gw_stage *s)
+int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_stage_batch *batch)
 {
 	struct gw_lot *l = calloc(1, sizeof *l + s->pool->width * sizeof *l->workers);
 
@@ -465,8 +477,14 @@ int gw_lot_new(struct gw_lot **out, const struct gw_stage *s)
 		return GW_ENOMEM;
 	}
 	l->s = s;
-	for (unsigned i = 0; i < s->pool->width; i++)
+	l->batch = batch;
+	for (uint32_t i = 0; i < gw_plan_ranks(s->plan); i++)
+		if (s->ranks[i].dev.ops->decode)
+			l->devices[l->device_count++] = i;
+	for (unsigned i = 0; i < s->pool->width; i++) {
 		gw_arena_init(&l->workers[i].arena, SIZE_MAX);
+		gw_arena_init(&l->workers[i].previous, SIZE_MAX);
+	}
 	*out = l;
 	return 0;
 }
@@ -494,6 +512,7 @@ void gw_lot_free(struct gw_lot *l)
 	for (unsigned i = 0; i < l->s->pool->width; i++) {
 		gw_stage_worker_free(&l->workers[i].tile);
 		gw_arena_reset(&l->workers[i].arena);
+		gw_arena_reset(&l->workers[i].previous);
 	}
 	free(l->ticket_memory.p);
 	free(l->requests);

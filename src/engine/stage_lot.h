@@ -8,12 +8,12 @@
 #ifndef GW_ENGINE_STAGE_LOT_H
 #define GW_ENGINE_STAGE_LOT_H
 
-#include "engine/stage_tile.h"
+#include "engine/stage_batch.h"
 
 struct gw_lot_tensor {
 	struct gw_stage_tile common;
 	int is_companion;
-	/* The rest are results, which last until gw_lot_forget. */
+	/* The rest are results, which last until the second call of gw_lot_forget. */
 	struct gw_hot *hot;		 /* what changes, if it is a companion */
 	struct gw_tile_changes *changes; /* for each tile, where `at` is NULL unless it was decoded; or NULL */
 	_Atomic uint32_t decoded_count;
@@ -24,7 +24,8 @@ struct gw_lot_tensor {
  * millions. */
 struct gw_lot;
 
-int gw_lot_new(struct gw_lot **out, const struct gw_stage *s);
+/* The batch runs while the devices decode. */
+int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_stage_batch *batch);
 void gw_lot_free(struct gw_lot *l);
 void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_t count);
 void gw_lot_forget(struct gw_lot *l);

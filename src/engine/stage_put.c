@@ -3,9 +3,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "base/sort.h"
 #include "engine/alias.h"
 #include "engine/map.h"
+#include "engine/places_x86.h"
 #include "patch/element.h"
 
 #define INLINE inline __attribute__((always_inline))
@@ -21,9 +23,9 @@ void gw_stage_put_free(struct gw_stage_put *p)
 
 static int room(struct gw_stage_put *p, size_t n)
 {
-	size_t cap = n < 4096 ? 4096 : n + 1; /* one is written ahead */
+	size_t cap = (n < 4096 ? 4096 : n) + GW_PLACES_SLACK;
 
-	if (n < p->cap)
+	if (n + GW_PLACES_SLACK <= p->cap)
 		return 0;
 	gw_stage_put_free(p);
 	p->order = calloc(2 * cap, sizeof *p->order);
@@ -71,30 +73,27 @@ static int straight(const struct gw_dev_window *w)
 	return rises(w) && w->cols == w->tensor_cols && w->col_pitch == w->width && w->row_pitch == w->cols * w->width;
 }
 
-static int put_straight(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, size_t from,
-			size_t to, struct gw_list_build *list, uint64_t *records)
+static int put_straight(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, struct gw_list_build *list, uint64_t *records)
 {
 	const struct gw_dev_window *w = &pw->w;
 	uint64_t first = w->base - w->row0 * w->row_pitch; /* where the tensor would begin */
 
-	for (size_t i = from; i < to; i++)
-		p->at[i - from] = first + r->elements[i] * w->width;
-	*records += to - from;
-	return gw_list_add(list, w->segment, w->width, p->at, r->old_bits + from * w->width, r->new_bits + from * w->width, to - from);
+	for (size_t i = 0; i < r->n; i++)
+		p->at[i] = first + r->elements[i] * w->width;
+	*records += r->n;
+	return gw_list_add(list, w->segment, w->width, p->at, r->old_bits, r->new_bits, r->n);
 }
 
-static int put_rising(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, size_t from,
-		      size_t to, struct gw_list_build *list, uint64_t *records)
+static int put_rising(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, struct gw_list_build *list, uint64_t *records)
 {
 	const struct gw_dev_window *w = &pw->w;
-	const uint8_t *old_bits = r->old_bits + from * w->width, *new_bits = r->new_bits + from * w->width;
 	const uint64_t reciprocal = UINT64_MAX / w->tensor_cols;
 	/* Whether the window has all columns of the tile. */
 	const int whole = w->cols == w->tensor_cols || (w->tensor_cols == r->rect.tensor_cols && w->col0 <= r->rect.col0 &&
 							r->rect.col0 + r->rect.cols <= w->col0 + w->cols);
 	size_t n = 0;
 
-	for (size_t i = from; i < to; i++) {
+	for (size_t i = 0; i < r->n; i++) {
 		const uint64_t row = row_of(r->elements[i], w->tensor_cols, reciprocal), col = r->elements[i] - row * w->tensor_cols - w->col0;
 
 		p->at[n] = w->base + (row - w->row0) * w->row_pitch + col * w->col_pitch;
@@ -105,7 +104,7 @@ static int put_rising(struct gw_stage_put *p, const struct gw_plan_window *pw, c
 		n += col < w->cols; /* not to the left of it either */
 	}
 	*records += n;
-	return gw_list_add(list, w->segment, w->width, p->at, whole ? old_bits : p->old_bits, whole ? new_bits : p->new_bits, n);
+	return gw_list_add(list, w->segment, w->width, p->at, whole ? r->old_bits : p->old_bits, whole ? r->new_bits : p->new_bits, n);
 }
 
 /* --- any window --- */
@@ -126,13 +125,13 @@ static int refuse_shared(const struct gw_plan_window *pw, uint64_t place, struct
 
 /* Lists the places that change, and returns their number. Each value is the first bit of its part in the columns of *r. */
 static INLINE size_t find_places(struct gw_sort_item *restrict places, const struct gw_dev_window *w, const struct gw_stage_result *r,
-				 size_t from, size_t to, unsigned width, unsigned bits)
+				 unsigned width, unsigned bits)
 {
 	const unsigned record = gw_window_record(w), unit = gw_list_unit(record);
 	const uint64_t reciprocal = UINT64_MAX / w->tensor_cols, base = record == GW_LIST_NIBBLE ? 2 * w->base : w->base;
 	size_t n = 0;
 
-	for (size_t i = from; i < to; i++) {
+	for (size_t i = 0; i < r->n; i++) {
 		const uint64_t line = row_of(r->elements[i], w->tensor_cols, reciprocal);
 		const uint64_t row = line - w->row0, col = r->elements[i] - line * w->tensor_cols - w->col0;
 		uint64_t changed = bits == 8 * width ? 1 : gw_element_load(r->old_bits + i * width, width) ^ gw_element_load(r->new_bits + i * width, width);
@@ -154,37 +153,50 @@ static INLINE uint64_t part_at(const uint8_t *column, uint64_t bit, unsigned bit
 	return bits == 4 ? column[bit / 8] >> bit % 8 & 15 : gw_element_load(column + bit / 8, bits / 8);
 }
 
-static INLINE int put_parts(const struct gw_stage_put p, const struct gw_plan_window *pw, const struct gw_stage_result r, size_t from,
-			    size_t to, size_t *count, unsigned width, unsigned bits)
+/* Does what gw_places_x86 does, for any window. Each part takes `bytes` of its column. */
+static INLINE size_t put_parts(const struct gw_stage_put p, const struct gw_dev_window *w, const struct gw_stage_result r, unsigned width,
+			       unsigned bits, unsigned bytes)
 {
-	const struct gw_layout *coded = pw->w.layout && pw->w.layout->codec != GW_CODEC_SAME ? pw->w.layout : NULL;
-	const unsigned bytes = gw_list_unit(gw_window_record(&pw->w));
-	const size_t n = *count = find_places(p.order, &pw->w, &r, from, to, width, bits);
+	const size_t n = find_places(p.order, w, &r, width, bits);
 
 	gw_sort(p.order, n);
 	for (size_t i = 0; i < n; i++) {
-		uint64_t was = part_at(r.old_bits, p.order[i].value, bits), now = part_at(r.new_bits, p.order[i].value, bits);
-
 		p.at[i] = p.order[i].key;
-		if (coded && (gw_layout_encode(coded, was, &was) || gw_layout_encode(coded, now, &now)))
-			return GW_EOPAQUE;
 		/* The columns have room for eight bytes each, and the next record overwrites what is too much. */
-		memcpy(p.old_bits + i * bytes, &was, sizeof was);
-		memcpy(p.new_bits + i * bytes, &now, sizeof now);
+		gw_put_le64(p.old_bits + i * bytes, part_at(r.old_bits, p.order[i].value, bits));
+		gw_put_le64(p.new_bits + i * bytes, part_at(r.new_bits, p.order[i].value, bits));
+	}
+	return n;
+}
+
+static int encode_column(const struct gw_layout *l, uint8_t *column, size_t n, unsigned bytes, unsigned unit)
+{
+	for (size_t i = 0; l && l->codec != GW_CODEC_SAME && i < n; i++) {
+		uint64_t bits;
+
+		if (gw_layout_encode(l, gw_element_load(column + i * bytes, bytes), &bits))
+			return GW_EOPAQUE;
+		gw_element_store(column + i * unit, unit, bits);
 	}
 	return 0;
 }
 
-static int put_any(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, size_t from,
-		   size_t to, struct gw_list_build *list, uint64_t *records, struct gw_refusal *no)
+static int put_any(struct gw_stage_put *p, const struct gw_plan_window *pw, const struct gw_stage_result *r, struct gw_list_build *list,
+		   uint64_t *records, struct gw_refusal *no)
 {
-	const unsigned width = pw->w.width, bits = 8 * width / gw_window_parts(&pw->w);
-	size_t n;
-	/* Bytes get loops of their own. */
-	int err = width > 1   ? put_parts(*p, pw, *r, from, to, &n, width, bits)
-		  : bits == 8 ? put_parts(*p, pw, *r, from, to, &n, 1, 8)
-			      : put_parts(*p, pw, *r, from, to, &n, 1, 4);
+	const struct gw_dev_window *w = &pw->w;
+	const unsigned bits = 8 * w->width / gw_window_parts(w), unit = gw_list_unit(gw_window_record(w));
+	const unsigned bytes = bits / 8 > unit ? bits / 8 : unit;
+	size_t n = gw_places_x86(&(struct gw_places){p->at, p->old_bits, p->new_bits}, w, r);
+	int err;
 
+	if (n == SIZE_MAX) /* Bytes get loops of their own. */
+		n = w->width > 1 ? put_parts(*p, w, *r, w->width, bits, bytes)
+		    : bits == 8  ? put_parts(*p, w, *r, 1, 8, bytes)
+				 : put_parts(*p, w, *r, 1, 4, bytes);
+	err = encode_column(w->layout, p->old_bits, n, bytes, unit);
+	if (!err)
+		err = encode_column(w->layout, p->new_bits, n, bytes, unit);
 	for (size_t i = 0; !err && pw->near_n && i < n; i++)
 		err = refuse_shared(pw, p->at[i], no);
 	*records += n;
@@ -195,6 +207,7 @@ int gw_stage_put(struct gw_stage_put *p, const struct gw_plan_window *pw, const 
 		 struct gw_list_build *list, uint64_t *records, struct gw_refusal *no)
 {
 	uint64_t first, last;
+	struct gw_stage_result part;
 	size_t from, to;
 	int err;
 
@@ -204,15 +217,16 @@ int gw_stage_put(struct gw_stage_put *p, const struct gw_plan_window *pw, const 
 	if (pw->w.tensor_cols == r->rect.tensor_cols &&
 	    (pw->w.col0 >= r->rect.col0 + r->rect.cols || r->rect.col0 >= pw->w.col0 + pw->w.cols))
 		return 0;
-	from = first_from(r, first);
-	to = first_from(r, last + 1);
+	from = first > r->elements[0] ? first_from(r, first) : 0;
+	to = last < r->elements[r->n - 1] ? first_from(r, last + 1) : r->n;
 	if (from == to)
 		return 0;
 	err = room(p, (to - from) * gw_window_parts(&pw->w));
 	if (err)
 		return err;
+	part = (struct gw_stage_result){to - from, r->elements + from, r->old_bits + from * pw->w.width,
+					r->new_bits + from * pw->w.width, r->rect, {0, 0}};
 	if (pw->near_n || !rises(&pw->w))
-		return put_any(p, pw, r, from, to, list, records, no);
-	return straight(&pw->w) ? put_straight(p, pw, r, from, to, list, records)
-				: put_rising(p, pw, r, from, to, list, records);
+		return put_any(p, pw, &part, list, records, no);
+	return straight(&pw->w) ? put_straight(p, pw, &part, list, records) : put_rising(p, pw, &part, list, records);
 }

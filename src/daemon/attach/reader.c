@@ -158,7 +158,7 @@ static struct gw_wr begin_batch(struct reader *r)
 	return (struct gw_wr){.p = r->room.p, .cap = r->room.n, .max = r->room.n};
 }
 
-/* The answer replaces the request. */
+/* Afterwards, the batch ends where the answer does. */
 static int send_batch(struct reader *r, struct gw_wr *batch)
 {
 	const struct gw_msg m = {.type = GW_MSG_eng_batch, .u.eng_batch.bytes = batch->n};
@@ -192,18 +192,21 @@ static int reader_decode(void *dev, struct gw_dev_tile *tiles, uint32_t n,
 {
 	struct reader *r = dev;
 	struct gw_wr batch = begin_batch(r);
+	size_t start;
 	int err;
 
 	(void)mem, (void)segments;
 	for (r->is_staging = 1;; r->needs_old_form = 1) {
 		batch.n = 0;
 		gw_remote_ask_decode(&batch, tiles, n, r->needs_old_form);
+		start = gw_remote_answer_start(batch.n, r->needs_old_form);
 		err = send_batch(r, &batch);
 		if (err != GW_EINVAL || r->needs_old_form)
 			break;
 	}
 	r->needs_old_form &= err != GW_EINVAL; /* Then the form was not the reason. */
-	err = err ? err : gw_remote_take_decode(batch.p, batch.n, tiles, n, out, changes);
+	if (!err)
+		err = batch.n < start ? GW_ETRUNC : gw_remote_take_decode(batch.p + start, batch.n - start, tiles, n, out, changes);
 	pthread_mutex_unlock(&r->turn);
 	return err;
 }

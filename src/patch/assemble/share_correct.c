@@ -76,14 +76,9 @@ static int apply_body(struct replay *p, enum gw_bodies kind, const struct gw_mod
 			     gw_tile_gather(p->bits[of_scales], width, &rect, p->tile),
 			     gw_hot_tile(kind == GW_BODIES_AFTER_SCALES ? p->hot : NULL, row->elements, &rect, hot),
 			     &c);
-	for (size_t i = 0; !err && i < c.n; i++) {
-		const uint64_t element = gw_tile_element(&rect, c.at[i]);
-
-		memcpy(p->bits[of_scales] + element * width, c.new_bits + i * width, width);
-		if (of_scales)
-			gw_hot_add(p->hot, element);
-	}
-	return err;
+	for (size_t i = 0; !err && i < c.n; i++)
+		memcpy(p->bits[of_scales] + gw_tile_element(&rect, c.at[i]) * width, c.new_bits + i * width, width);
+	return !err && of_scales ? gw_hot_add(p->hot, &rect, c.at, c.n) : err;
 }
 
 /* Reads what one patch has for one of the two tensors. */
@@ -100,7 +95,7 @@ static int apply_bodies(struct replay *p, struct gw_rd *r)
 	if (!err && kind == GW_BODIES_OF_SCALES) {
 		gw_hot_free(p->hot);
 		p->hot = NULL;
-		err = gw_hot_new(&p->hot, t->row->elements);
+		err = gw_hot_new(&p->hot, t->row->elements, t->row->tiling.count);
 	}
 	for (uint32_t bytes; !err && (bytes = gw_rd_u32(r));)
 		err = apply_body(p, kind, model, bytes, r);

@@ -1,6 +1,5 @@
 #include "patch/codec/companion.h"
 
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -33,33 +32,33 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 	return gw_dtype_is_float(packed) || !companion_elements || packed_elements % companion_elements ? GW_EINVAL : 0;
 }
 
-struct gw_hot {
-	uint64_t elements;
-	uint64_t bits[];
+/* A bitmap of a tile's changes, without its zeros: an entry has a word of 16 bits below that word's number. */
+struct changed_tile {
+	struct gw_tile_rect rect;
+	const uint32_t *entries, *end;
 };
 
-/* With the header, and one word that may be read behind the last. */
-static size_t words_for(uint64_t elements)
-{
-	return elements / 64 + 3;
-}
+struct gw_hot {
+	uint64_t elements, tile_max, entry_max;
+	_Atomic uint64_t tile_count, entry_count;
+	struct changed_tile tiles[]; /* in any order, and followed by the entries */
+};
 
-static struct gw_hot *with_size(struct gw_hot *h, uint64_t elements)
+struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t changes)
 {
+	const uint64_t entries = gw_min_u64(changes, companion_elements / 16 + tiles);
+	const size_t bytes = sizeof(struct gw_hot) + tiles * sizeof(struct changed_tile) + entries * sizeof(uint32_t);
+	struct gw_hot *h = arena ? gw_arena_take(arena, bytes) : malloc(bytes);
+
 	if (h)
-		h->elements = elements;
+		*h = (struct gw_hot){.elements = companion_elements, .tile_max = tiles, .entry_max = entries};
 	return h;
 }
 
-int gw_hot_new(struct gw_hot **out, uint64_t companion_elements)
+int gw_hot_new(struct gw_hot **out, uint64_t companion_elements, uint64_t tiles)
 {
-	*out = with_size(calloc(words_for(companion_elements), sizeof(uint64_t)), companion_elements);
+	*out = gw_hot_in_arena(NULL, companion_elements, tiles, UINT64_MAX);
 	return *out ? 0 : GW_ENOMEM;
-}
-
-struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements)
-{
-	return with_size(gw_arena_array(arena, words_for(companion_elements), sizeof(uint64_t)), companion_elements);
 }
 
 void gw_hot_free(struct gw_hot *h)
@@ -67,68 +66,121 @@ void gw_hot_free(struct gw_hot *h)
 	free(h);
 }
 
-void gw_hot_add(struct gw_hot *h, uint64_t element)
+int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *at, size_t n)
 {
-	assert(element < h->elements);
-	(void)__atomic_fetch_or(&h->bits[element / 64], 1ull << element % 64, __ATOMIC_RELAXED);
+	uint64_t count = 1, end, tile;
+	uint32_t *entry;
+
+	if (!n)
+		return 0;
+	for (size_t i = 1; i < n; i++)
+		count += at[i] / 16 != at[i - 1] / 16;
+	end = h->entry_count += count;
+	tile = h->tile_count++;
+	if (end > h->entry_max || tile >= h->tile_max)
+		return GW_ELIMIT;
+	entry = memset((uint32_t *)(h->tiles + h->tile_max) + end - count, 0, count * sizeof *entry);
+	h->tiles[tile] = (struct changed_tile){*r, entry, entry + count};
+	for (size_t i = 0; i < n; i++) {
+		entry += i && at[i] / 16 != at[i - 1] / 16;
+		*entry |= at[i] / 16 << 16 | 1u << at[i] % 16;
+	}
+	return 0;
 }
 
-enum { GROUPS_AT_ONCE = 56 }; /* that one unaligned load always has */
-
-static uint64_t groups_from(const struct gw_hot *h, uint64_t g)
+static uint64_t first_of(const struct gw_tile_rect *r)
 {
-	return gw_le64((const uint8_t *)h->bits + g / 8) >> g % 8;
+	return r->row0 * r->tensor_cols + r->col0;
 }
 
-/* Adds the hot ones among n elements from `first` on, which begin at that position of the tile. */
-__attribute__((noinline)) static void add_stretch(struct gw_hot_bytes *out, const struct gw_hot *h, uint64_t group, uint64_t first, uint64_t n, uint64_t position)
+static uint64_t end_of(const struct gw_tile_rect *r)
 {
-	const uint64_t end = first + n;
-	uint32_t count = out->count;
+	return first_of(r) + (r->rows - 1) * r->tensor_cols + r->cols;
+}
 
-	for (uint64_t g = gw_div(first, group); g * group < end; g += GROUPS_AT_ONCE)
-		for (uint64_t rest = groups_from(h, g) & ((1ull << GROUPS_AT_ONCE) - 1); rest; rest &= rest - 1) {
-			const uint64_t start = (g + (unsigned)__builtin_ctzll(rest)) * group;
-			const uint64_t to = position + gw_min_u64(start + group, end) - first;
+/* Returns the first of the companion's tiles from t on that may have scales for the packed tile r, or NULL. */
+static const struct changed_tile *find_tile(const struct gw_hot *h, const struct changed_tile *t, uint64_t group, const struct gw_tile_rect *r)
+{
+	for (const struct changed_tile *end = h->tiles + h->tile_count; t < end; t++) {
+		const struct gw_tile_rect *s = &t->rect;
 
-			for (uint64_t at = position + gw_max_u64(start, first) - first; at < to; at = (at | 7) + 1) {
-				const uint8_t bits = (uint8_t)(255u >> (8 - gw_min_u64(to - at, 8)) << at % 8);
+		if (first_of(s) * group < end_of(r) && first_of(r) < end_of(s) * group &&
+		    (s->tensor_cols * group != r->tensor_cols || (s->col0 * group < r->col0 + r->cols && r->col0 < (s->col0 + s->cols) * group)))
+			return t;
+	}
+	return NULL;
+}
 
-				if (count && out->at[count - 1] == at / 8) {
-					out->bits[count - 1] |= bits;
-					continue;
-				}
-				out->at[count] = (uint16_t)(at / 8);
-				out->bits[count++] = bits;
+/* Appends the positions from `at` up to `to` to the `count` bytes that are there, and returns their new number. */
+static uint32_t add_stretch(struct gw_hot_bytes *out, uint32_t count, uint64_t at, uint64_t to)
+{
+	for (; at < to; at = (at | 7) + 1) {
+		const uint8_t bits = (uint8_t)(255u >> (8 - gw_min_u64(to - at, 8)) << at % 8);
+
+		if (count && out->at[count - 1] == at / 8) {
+			out->bits[count - 1] |= bits;
+			continue;
+		}
+		out->at[count] = (uint16_t)(at / 8);
+		out->bits[count++] = bits;
+	}
+	return count;
+}
+
+/* Lists the hot elements that one tile of the companion gives the packed tile r. */
+static void list_bytes(const struct changed_tile t, uint64_t group, const struct gw_tile_rect r, struct gw_hot_bytes *out)
+{
+	const uint64_t first = first_of(&r), end = end_of(&r), scale = first_of(&t.rect);
+	const uint64_t reciprocal = (1ull << 36) / t.rect.cols + 1, between_rows = t.rect.tensor_cols - t.rect.cols;
+	uint64_t start = 0;
+	uint32_t count = 0;
+
+	for (const uint32_t *entry = t.entries; entry < t.end && start < end; entry++)
+		for (uint32_t rest = *entry & 0xffff; rest; rest &= rest - 1) {
+			const uint64_t at = (*entry >> 16) * 16 + (unsigned)__builtin_ctz(rest);
+
+			start = (scale + at + (at * reciprocal >> 36) * between_rows) * group; /* as in gw_tile_elements */
+			/* A group can reach over several rows. */
+			for (uint64_t from = gw_max_u64(start, first), to = gw_min_u64(start + group, end); from < to;) {
+				const uint64_t row = gw_div(from - first, r.tensor_cols), line = first + row * r.tensor_cols;
+
+				count = add_stretch(out, count, row * r.cols + from - line, row * r.cols + gw_min_u64(to - line, r.cols));
+				from = line + r.tensor_cols;
 			}
 		}
 	out->count = count;
 }
 
-void gw_hot_bytes(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r, struct gw_hot_bytes *out)
-{
-	const uint64_t rows = r->cols == r->tensor_cols ? 1 : r->rows, n = r->rows / rows * r->cols;
-	const uint64_t first = r->row0 * r->tensor_cols + r->col0, group = h ? packed_elements / h->elements : 1;
-	const uint64_t pitch = r->tensor_cols / group, groups = gw_div_up(first % group + n, group);
-	/* One load tells whether a narrow row has hot elements, and most have none. */
-	const uint64_t narrow = r->tensor_cols % group || groups > GROUPS_AT_ONCE ? 0 : (1ull << groups) - 1;
-
-	out->count = 0;
-	for (uint64_t row = 0, g = first / group; h && row < rows; row++, g += pitch)
-		if (!narrow || __builtin_expect((groups_from(h, g) & narrow) != 0, 0))
-			add_stretch(out, h, group, first + row * r->tensor_cols, n, row * n);
-}
-
 const uint64_t *gw_hot_tile(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r,
 			    uint64_t bits[GW_TILE_ELEMENTS_MAX / 64])
 {
+	const uint64_t group = h ? gw_div(packed_elements, h->elements) : 0, *found = NULL;
 	struct gw_hot_bytes hot;
 
-	gw_hot_bytes(h, packed_elements, r, &hot);
-	if (!hot.count)
-		return NULL;
-	memset(bits, 0, gw_div_up(r->rows * r->cols, 64) * sizeof *bits);
-	for (uint32_t i = 0; i < hot.count; i++)
-		((uint8_t *)bits)[hot.at[i]] = hot.bits[i];
-	return bits;
+	for (const struct changed_tile *t = h ? find_tile(h, h->tiles, group, r) : NULL; t; t = find_tile(h, t + 1, group, r)) {
+		list_bytes(*t, group, *r, &hot);
+		if (hot.count && !found)
+			found = memset(bits, 0, gw_div_up(r->rows * r->cols, 64) * sizeof *bits);
+		for (uint32_t i = 0; i < hot.count; i++)
+			((uint8_t *)bits)[hot.at[i]] |= hot.bits[i];
+	}
+	return found;
+}
+
+void gw_hot_bytes(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r, struct gw_hot_bytes *out)
+{
+	const uint64_t group = h ? gw_div(packed_elements, h->elements) : 0;
+	const struct changed_tile *t = h ? find_tile(h, h->tiles, group, r) : NULL;
+	uint64_t bits[GW_TILE_ELEMENTS_MAX / 64];
+
+	out->count = 0;
+	if (t && !find_tile(h, t + 1, group, r))
+		list_bytes(*t, group, *r, out);
+	else if (t && gw_hot_tile(h, packed_elements, r, bits))
+		for (size_t word = 0; word * 64 < r->rows * r->cols; word++)
+			for (uint64_t rest = bits[word], at = 8 * word; rest; rest >>= 8, at++) {
+				out->at[out->count] = (uint16_t)at;
+				out->bits[out->count] = (uint8_t)rest;
+				out->count += (uint8_t)rest != 0;
+			}
 }

@@ -27,13 +27,14 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 
 /* Which elements of a companion change. */
 struct gw_hot;
-int gw_hot_new(struct gw_hot **out, uint64_t companion_elements);
+int gw_hot_new(struct gw_hot **out, uint64_t companion_elements, uint64_t tiles);
 void gw_hot_free(struct gw_hot *h);
-/* An empty set that lasts as long as the arena, or NULL. */
+/* An empty set with room for so many changes, which lasts as long as the arena; or NULL. */
 struct gw_arena;
-struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements);
-/* Several threads may add at once. */
-void gw_hot_add(struct gw_hot *h, uint64_t element);
+struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t changes);
+/* Adds the rising positions that change in one of the companion's tiles. Several threads may add at once. After GW_ELIMIT, the
+ * set can only be freed. */
+int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *at, size_t n);
 
 /* The hot elements of a tile of the packed tensor: a bit each, in words of 64, the last word's rest 0. Returns bits, or
  * NULL where none is hot or h is NULL. */

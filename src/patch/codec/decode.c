@@ -126,10 +126,10 @@ int gw_tile_decode_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, con
 		err = gw_body_decode(d, in->model[row->dtype], in->p + row->tile_at[tile],
 				     row->tile_at[tile + 1] - row->tile_at[tile], &r, width, copy ? copy : old,
 				     gw_hot_tile(row->companion ? hot : NULL, count * t->elements, &r, d->hot), out);
+		if (!err && found)
+			err = gw_hot_add(found, &r, out->at, out->n);
 		if (err)
 			return err;
-		for (size_t i = 0; found && i < out->n; i++)
-			gw_hot_add(found, gw_tile_element(&r, out->at[i]));
 		for (size_t i = 0; copy && i < out->n; i++)
 			gw_element_store(copy + (size_t)out->at[i] * width, width,
 					 gw_element_load(out->new_bits + i * width, width));
@@ -171,7 +171,9 @@ int gw_tile_decode_sparse(struct gw_tile_decoder *d, const struct gw_patch *pt, 
 
 int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion)
 {
-	return gw_hot_new(out, companion->elements * (pt->parts ? pt->part_count : 1));
+	const uint64_t count = pt->parts ? pt->part_count : 1;
+
+	return gw_hot_new(out, count * companion->elements, count * companion->tiles);
 }
 
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,

@@ -94,23 +94,25 @@ void gw_list_build_free(struct gw_list_build *b)
 	free(b);
 }
 
-static int push_run(struct gw_list_build *b, const struct gw_list_run *r)
+/* Adds runs to the header, and leaves their rows of the table to the caller. */
+static int count_runs(struct gw_list_build *b, uint32_t runs, uint64_t records, uint32_t segment_count)
 {
-	if (b->h.run_count == UINT32_MAX)
-		return GW_ELIMIT;
-	if (b->h.run_count == b->run_cap) {
-		size_t cap = b->run_cap ? 2 * b->run_cap : 64;
-		struct gw_list_run *runs = realloc(b->runs, cap * sizeof *runs);
+	const size_t count = (size_t)b->h.run_count + runs;
 
-		if (!runs)
+	if (count > UINT32_MAX)
+		return GW_ELIMIT;
+	if (count > b->run_cap) {
+		struct gw_list_run *table = reallocarray(b->runs, 2 * count, sizeof *table);
+
+		if (!table)
 			return GW_ENOMEM;
-		b->runs = runs;
-		b->run_cap = cap;
+		b->runs = table;
+		b->run_cap = 2 * count;
 	}
-	b->runs[b->h.run_count++] = *r;
-	b->h.records += r->count;
-	if (r->segment >= b->h.segment_count)
-		b->h.segment_count = r->segment + 1;
+	b->h.run_count += runs;
+	b->h.records += records;
+	if (segment_count > b->h.segment_count)
+		b->h.segment_count = segment_count;
 	return 0;
 }
 
@@ -136,9 +138,10 @@ static int close_run(struct gw_list_build *b)
 	if (err)
 		return err;
 	r->data_at = b->at;
-	err = push_run(b, r);
+	err = count_runs(b, 1, r->count, r->segment + 1);
 	if (err)
 		return err;
+	b->runs[b->h.run_count - 1] = *r;
 	put_column(b, b->gaps, 2ull * r->count);
 	put_column(b, b->old_bits, (uint64_t)r->count * gw_list_unit(r->width));
 	put_column(b, b->new_bits, (uint64_t)r->count * gw_list_unit(r->width));
@@ -238,7 +241,8 @@ int gw_list_add(struct gw_list_build *b, uint32_t segment, unsigned width, const
 /* The runs' data follows the runs, and their data_at counts from its start. */
 struct gw_list_fragment {
 	uint64_t at, bytes; /* of the data in the list */
-	uint32_t run_count;
+	uint64_t records;
+	uint32_t first_run, run_count, segment_count;
 	struct gw_list_run runs[];
 };
 
@@ -256,11 +260,11 @@ int gw_list_cut(struct gw_list_build *draft, struct gw_list_fragment **out)
 	f = malloc(sizeof *f + table + draft->at);
 	if (!f)
 		return draft->err = GW_ENOMEM;
-	*f = (struct gw_list_fragment){.bytes = draft->at, .run_count = draft->h.run_count};
+	*f = (struct gw_list_fragment){0, draft->at, draft->h.records, 0, draft->h.run_count, draft->h.segment_count};
 	memcpy(f->runs, draft->runs, table);
 	memcpy(f->runs + f->run_count, draft->p, f->bytes);
 	draft->at = 0;
-	draft->h.run_count = 0;
+	memset(&draft->h, 0, sizeof draft->h);
 	*out = f;
 	return 0;
 }
@@ -277,13 +281,8 @@ static int reserve(struct gw_list_build *b, struct gw_list_fragment *f)
 	err = need(b, end);
 	f->at = b->at;
 	b->at = end;
-	for (uint32_t i = 0; !err && i < f->run_count; i++) {
-		struct gw_list_run r = f->runs[i];
-
-		r.data_at += f->at;
-		err = push_run(b, &r);
-	}
-	return err;
+	f->first_run = b->h.run_count;
+	return err ? err : count_runs(b, f->run_count, f->records, f->segment_count);
 }
 
 int gw_list_reserve(struct gw_list_build *b, struct gw_list_fragment *f)
@@ -296,6 +295,10 @@ int gw_list_reserve(struct gw_list_build *b, struct gw_list_fragment *f)
 void gw_list_fill(const struct gw_list_build *b, const struct gw_list_fragment *f)
 {
 	memcpy(b->p + f->at, f->runs + f->run_count, f->bytes);
+	for (uint32_t i = 0; i < f->run_count; i++) {
+		b->runs[f->first_run + i] = f->runs[i];
+		b->runs[f->first_run + i].data_at += f->at;
+	}
 }
 
 int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, struct gw_diag *why)

@@ -64,12 +64,12 @@ static int compare_companion(void *arg, size_t task, unsigned worker)
 		struct gw_diff_tile t;
 		int err = gw_diff_look(h->d, r->companion, tile, worker, &t);
 
+		if (!err)
+			err = gw_hot_add(r->hot, &t.rect, t.changes.at, t.changes.n);
 		if (err)
 			return err;
 		if (t.changes.n)
 			h->changes[task / h->tasks] = 1;
-		for (size_t i = 0; i < t.changes.n; i++)
-			gw_hot_add(r->hot, gw_tile_element(&t.rect, t.changes.at[i]));
 	}
 	return 0;
 }
@@ -89,7 +89,7 @@ int gw_diff_heat_queued(struct gw_diff *d)
 			h.rows[n++] = d->cold;
 			h.tasks = (uint32_t)gw_min_u64(TASKS_PER_ROW, gw_max_u64(h.tasks, d->cold->companion->tiling.count));
 			if (!err)
-				err = gw_hot_new(&d->cold->hot, d->cold->companion->elements);
+				err = gw_hot_new(&d->cold->hot, d->cold->companion->elements, d->cold->companion->tiling.count);
 		}
 		if (!err)
 			err = d->pool->run(d->pool, n * h.tasks, compare_companion, &h);

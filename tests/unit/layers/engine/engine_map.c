@@ -6,6 +6,9 @@
 #include "base/rng.h"
 #include "engine.h"
 #include "engine/map.h"
+#include "engine/places_x86.h"
+#include "patch/element.h"
+#include "random_layout.h"
 #include "tests/unit/support/unit.h"
 
 static const unsigned widths[] = {1, 2, 4, 8};
@@ -153,6 +156,68 @@ START_TEST(tiles_of_any_view)
 }
 END_TEST
 
+enum { CHANGES_MAX = 5000 };
+
+/* Returns whether the vector code has taken these changes. Its places rise, so it is right if each of them is, and none is missing. */
+static int check_places(const struct gw_dev_window *w, const struct gw_stage_result *r, const uint64_t *change_of)
+{
+	static uint64_t at[8 * CHANGES_MAX + GW_PLACES_SLACK];
+	static uint8_t was[sizeof at / 8], now[sizeof at / 8];
+	const size_t n = gw_places_x86(&(struct gw_places){at, was, now}, w, r);
+	size_t expected = 0, wrong = 0;
+	uint64_t element = 0;
+	unsigned part;
+
+	if (n == SIZE_MAX)
+		return 0;
+#define PART(column, i) gw_layout_cut(w->layout, gw_element_load(r->column + (i) * w->width, w->width), part)
+	for (size_t i = 0; i < r->n; i++)
+		for (part = 0; part < w->layout->parts; part++)
+			expected += gw_window_place(w, r->elements[i], part, &(uint64_t){0}) && PART(old_bits, i) != PART(new_bits, i);
+	for (size_t i = 0; i < n; i++)
+		wrong += (i && at[i] <= at[i - 1]) || was[i] == now[i] || !gw_window_element(w, at[i], &element, &part, NULL) ||
+			 was[i] != PART(old_bits, change_of[element - w->row0 * w->tensor_cols]) ||
+			 now[i] != PART(new_bits, change_of[element - w->row0 * w->tensor_cols]);
+	ck_assert_msg(n == expected && !wrong, "%zu of %zu places are wrong, and %zu were expected", wrong, n, expected);
+	return 1;
+}
+
+START_TEST(vectors_find_every_changed_part_in_order)
+{
+	static uint64_t elements[CHANGES_MAX], change_of[CHANGES_MAX];
+	static uint8_t was[4 * CHANGES_MAX], now[4 * CHANGES_MAX];
+	struct gw_rng r;
+	int taken = 0;
+
+	gw_rng_init(&r, 1);
+	for (int round = 0; round < 5000; round++) {
+		struct gw_dev_window w = {.width = round % 2 ? 1 : 4, .base = gw_rng_below(&r, 1ull << 50), .row0 = gw_rng_below(&r, 1ull << 40),
+					  .rows = 1 + gw_rng_below(&r, 50), .col0 = gw_rng_below(&r, 5), .cols = 1 + gw_rng_below(&r, 90)};
+		struct gw_layout *layout = random_layout(&r, round % 2 ? GW_DT_U8 : GW_DT_I32, w.rows, w.cols, w.from, &(uint64_t){0});
+		struct gw_stage_result changes = {.elements = elements, .old_bits = was, .new_bits = now};
+		const uint64_t gap = 1ull << gw_rng_below(&r, 7);
+
+		w.layout = layout;
+		w.tensor_cols = w.col0 + w.cols + gw_rng_below(&r, 5);
+		for (uint64_t i = 0; i < w.rows * w.tensor_cols; i += 1 + gw_rng_below(&r, gap)) {
+			const uint64_t bits = gw_rng_u64(&r);
+
+			gw_element_store(was + changes.n * w.width, w.width, bits);
+			gw_element_store(now + changes.n * w.width, w.width, bits ^ (bits >> 32 & gw_rng_u64(&r)));
+			change_of[i] = changes.n;
+			elements[changes.n++] = w.row0 * w.tensor_cols + i;
+		}
+		taken += check_places(&w, &changes, change_of);
+		gw_layout_free(layout);
+	}
+#ifdef __x86_64__
+	ck_assert(taken > 100 || !__builtin_cpu_supports("avx512vl"));
+#endif
+	if (!taken)
+		(void)puts("NOT RUN: the vector code for places needs AVX-512");
+}
+END_TEST
+
 START_TEST(what_is_refused)
 {
 	const struct gw_dev_window ok = {.width = 2, .base = 4, .row_pitch = 20, .col_pitch = 2, .rows = 3, .cols = 5,
@@ -202,6 +267,7 @@ TCase *engine_map_tests(void)
 
 	tcase_add_loop_test(t, place_and_element_are_inverse, 0, 4);
 	tcase_add_loop_test(t, tiles_of_any_view, 0, 4);
+	tcase_add_test(t, vectors_find_every_changed_part_in_order);
 	tcase_add_test(t, what_is_refused);
 	return t;
 }

@@ -169,10 +169,32 @@ START_TEST(tiles_of_odd_tensors)
 }
 END_TEST
 
+/* The multiples of `every` change. They come in up to four tiles, the last of them first. */
+static struct gw_hot *hot_in_tiles(struct gw_rng *r, uint64_t scales, uint64_t cols, uint64_t every)
+{
+	static uint32_t at[GW_TILE_ELEMENTS_MAX];
+	const uint64_t y[3] = {0, gw_rng_below(r, scales / cols), scales / cols}, x[3] = {0, gw_rng_below(r, cols), cols};
+	struct gw_hot *hot;
+
+	ck_assert_int_eq(gw_hot_new(&hot, scales, 4), 0);
+	for (int k = 4; k--;) {
+		const struct gw_tile_rect t = {.row0 = y[k / 2], .rows = y[k / 2 + 1] - y[k / 2], .col0 = x[k % 2],
+					       .cols = x[k % 2 + 1] - x[k % 2], .tensor_cols = cols};
+		size_t n = 0;
+
+		for (uint32_t i = 0; i < t.rows * t.cols; i++)
+			if (gw_tile_element(&t, i) % every == 0)
+				at[n++] = i;
+		ck_assert_int_eq(gw_hot_add(hot, &t, at, n), 0);
+	}
+	return hot;
+}
+
 /* The encoder and the decoder share this rule, so a round trip would not show a fault in it. */
 START_TEST(an_element_is_hot_exactly_if_its_scale_has_changed)
 {
 	static uint64_t bits[GW_TILE_ELEMENTS_MAX / 64];
+	static struct gw_hot_bytes listed;
 	struct gw_rng r;
 	int wrong = 0;
 
@@ -189,10 +211,14 @@ START_TEST(an_element_is_hot_exactly_if_its_scale_has_changed)
 			t.col0 = gw_rng_below(&r, cols);
 			t.cols = 1 + gw_rng_below(&r, cols - t.col0);
 		}
-		ck_assert_int_eq(gw_hot_new(&hot, scales), 0);
-		for (uint64_t i = 0; i < scales; i += every)
-			gw_hot_add(hot, i);
+		hot = hot_in_tiles(&r, scales, round % 4 == 1 ? cols / group : cols, every);
 		found = gw_hot_tile(hot, rows * cols, &t, bits);
+		gw_hot_bytes(hot, rows * cols, &t, &listed);
+		for (uint32_t i = (uint32_t)(t.rows * t.cols + 7) / 8; found && i--;)
+			if (((const uint8_t *)found)[i])
+				wrong += !listed.count || listed.at[--listed.count] != i ||
+					 listed.bits[listed.count] != ((const uint8_t *)found)[i];
+		wrong += listed.count != 0;
 		for (uint32_t i = 0; i % 64 || i < t.rows * t.cols; i++)
 			wrong += (found && found[i / 64] >> i % 64 & 1) !=
 				 (i < t.rows * t.cols && gw_tile_element(&t, i) / group % every == 0);
