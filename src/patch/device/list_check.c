@@ -9,7 +9,7 @@
 
 enum {
 	CHUNK_BYTES = 256 << 10, /* of a list, which stay in the cache from the checksum to the check of their runs */
-	GAPS_AHEAD = 512,	 /* bytes of each interleaved run that are prefetched */
+	GAPS_AHEAD = 1024,	 /* bytes of each interleaved run that are prefetched */
 };
 
 /* A run's stretch of its segment. */
@@ -77,20 +77,24 @@ static void move_on(struct seen *s, uint64_t number)
 }
 
 /* Notes the places of a run that lie in the stretch at hand. 0 at one that is named already. */
-static int note(struct seen *s, struct cursor *c)
+static inline __attribute__((always_inline)) int note(struct seen *s, struct cursor *c, unsigned width)
 {
 	const struct gw_list_part part = c->run->part;
-	const unsigned halves = halves_of(part.width);
+	const unsigned halves = halves_of(width);
 	const uint64_t ones = ((uint64_t)1 << halves) - 1;
 	uint64_t at = c->half % STRETCH, twice = 0;
 	unsigned i = c->run->i;
 
 	for (; at < STRETCH; at += (uint64_t)gw_le16(part.gaps + 2ull * i) * halves) {
-		uint8_t *bits = (uint8_t *)s->bits + at / 32 * 4;
-		const uint64_t named = gw_le64(bits), mask = ones << at % 32;
+		uint64_t *word = &s->bits[at / 64];
 
-		gw_put_le64(bits, named | mask);
-		if ((twice = named & mask) || ++i == part.count)
+		twice = *word & ones << at % 64;
+		*word |= ones << at % 64;
+		if (__builtin_expect(at % 64 + halves > 64, 0)) {
+			twice |= word[1] & ones >> (64 - at % 64);
+			word[1] |= ones >> (64 - at % 64);
+		}
+		if (twice || ++i == part.count)
 			break;
 	}
 	c->half = s->number * STRETCH + at;
@@ -125,10 +129,11 @@ static int compare(const struct gw_list_header *h, const struct gw_sort_item *or
 	}
 	while (n) {
 		struct cursor *c = heap;
+		const unsigned width = c->run->part.width;
 
 		if (c->half / STRETCH != seen->number)
 			move_on(seen, c->half / STRETCH);
-		if (!note(seen, c)) {
+		if (!(width == GW_LIST_NIBBLE ? note(seen, c, GW_LIST_NIBBLE) : note(seen, c, width))) {
 			err = gw_diag_set(why, GW_EDUPLICATE, "write list: byte %llu of segment %u is written twice",
 					  (unsigned long long)c->half / 2, segment);
 			break;

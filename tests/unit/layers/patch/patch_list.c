@@ -484,6 +484,47 @@ START_TEST(worked_bytes_of_the_page)
 }
 END_TEST
 
+/* Lists of 0, 1.3 and 2.6 MB, whose runs interleave in pairs. In the second round, the last pair has a byte in common. */
+START_TEST(large_lists_are_finished_together_and_checked_to_their_end)
+{
+	enum { LISTS = 3, RUNS = 80, N = GW_LIST_RUN_MAX };
+	static const uint8_t zeros[N];
+	static uint64_t at[N];
+	const uint64_t bytes = 2 * RUNS * N;
+	struct gw_pool pool = gw_pool_serial();
+	struct lists_memory memory[LISTS] = {{0}};
+	struct gw_list_build *builds[LISTS];
+	const struct gw_list_header *lists[LISTS];
+
+	for (size_t k = 0; k < LISTS; k++) {
+		ck_assert_int_eq(gw_list_build_new(&builds[k], lists_mem(&memory[k]), zeros, 0, 1, 1 << 24), 0);
+		for (size_t run = 0; run < k * RUNS; run++) {
+			for (size_t i = 0; i < N; i++)
+				at[i] = run / 2 * 2 * N + 2 * i + run % 2;
+			at[N - 1] -= _i && run == 2 * RUNS - 1;
+			ck_assert_int_eq(gw_list_add(builds[k], 0, 1, at, zeros, zeros, N), 0);
+		}
+	}
+	ck_assert_int_eq(gw_lists_finish(builds, LISTS, &pool, lists, NULL), _i ? GW_EDUPLICATE : 0);
+	for (size_t k = 0; k < LISTS; k++) {
+		struct gw_list_header *h = (struct gw_list_header *)memory[k].p;
+		struct gw_list_run *runs = (struct gw_list_run *)(memory[k].p + h->runs_at);
+
+		ck_assert_int_eq(gw_list_check(h, h->bytes, &bytes, 1, NULL), _i ? GW_ESTATE : 0);
+		for (uint32_t run = 0; !_i && run < h->run_count; run++) {
+			uint64_t *field = run % 3 ? &runs[run].base : &runs[run].data_at;
+
+			*field ^= 1 << 20;
+			lists_seal(h);
+			ck_assert_int_eq(gw_list_check(h, h->bytes, &bytes, 1, NULL), GW_EMALFORMED);
+			*field ^= 1 << 20;
+		}
+		gw_list_build_free(builds[k]);
+		free(memory[k].p);
+	}
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("patch: staged list");
@@ -501,6 +542,7 @@ static Suite *suite(void)
 	tcase_add_test(c, the_builder_refuses_what_it_must);
 	tcase_add_test(c, runs_are_cut_where_they_must_be);
 	tcase_add_test(c, fragments_make_one_list);
+	tcase_add_loop_test(c, large_lists_are_finished_together_and_checked_to_their_end, 0, 2);
 	tcase_add_test(c, full_runs_are_closed);
 	tcase_add_test(c, states_move_as_the_header_says);
 	tcase_add_test(c, worked_bytes_of_the_page);
