@@ -13,7 +13,7 @@ from processes import Usage, minus, wait_until_idle
 from results import GB, aim, result
 from zero_model import ZeroModel, block_steps
 
-TRAFFIC_AIM, HOST_COPY_BYTES = 0.03, 4 << 30
+TRAFFIC_AIM, HOST_COPY_BYTES = 0.03, 8 << 30
 Readings = list[dict[str, Reading]]
 
 
