@@ -298,6 +298,7 @@ static int take_answer(const struct request *r, uint32_t number, struct change_b
 		uint32_t *at = add_changes(out, run.old_bits, run.new_bits, run.count, run.width),
 			 place = (uint32_t)run.base / run.width;
 
+#pragma GCC unroll 4
 		for (size_t k = 0, n = run.count; k < n; k++)
 			at[k] = place += gw_le16(run.gaps + 2 * k);
 	}
@@ -308,6 +309,7 @@ static int is_sound(const struct tile_job *j, const struct tile_step *s)
 {
 	const struct gw_tile_changes c = changes_of(&s->changes);
 
+#pragma GCC unroll 4
 	for (size_t i = 1; i < c.n; i++)
 		if (c.at[i] <= c.at[i - 1])
 			return 0;

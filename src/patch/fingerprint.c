@@ -250,6 +250,35 @@ static inline __attribute__((always_inline)) void update(uint64_t lane[2], unsig
 	}
 }
 
+/* These cover an expert's packed matrix, and fit a core's cache. Looking a key up takes half the time of computing it. */
+enum { FIRST_BLOCKS = 16384 };
+static uint64_t first_block_keys[FIRST_BLOCKS][2];
+
+static void init_first_block_keys(void)
+{
+	for (unsigned i = 0; i < 2 * FIRST_BLOCKS; i++)
+		first_block_keys[i / 2][i % 2] = key(block_seed[i % 2], i / 2);
+}
+
+/* Takes changes of bytes while they lie in the first blocks, and returns their number. */
+static size_t update_first_blocks(uint64_t lane[2], const uint64_t *index, const uint8_t *was, const uint8_t *is, size_t n)
+{
+	static pthread_once_t keys_once = PTHREAD_ONCE_INIT;
+	uint64_t sum0 = 0, sum1 = 0;
+	size_t i = 0;
+
+	pthread_once(&keys_once, init_first_block_keys);
+	for (; i < n && index[i] / GW_PRINT_BLOCK < FIRST_BLOCKS; i++) {
+		const uint64_t *keys = first_block_keys[index[i] / GW_PRINT_BLOCK], change = (uint64_t)is[i] - was[i];
+
+		sum0 += keys[0] * gw_print_offset_table[0][index[i] % GW_PRINT_BLOCK] * change;
+		sum1 += keys[1] * gw_print_offset_table[1][index[i] % GW_PRINT_BLOCK] * change;
+	}
+	lane[0] += sum0;
+	lane[1] += sum1;
+	return i;
+}
+
 /* One copy for each width, so that the compiler sees it as a constant. */
 void gw_print_update(uint64_t lane[2], unsigned width, const uint64_t *index, const void *old_bits,
 		     const void *new_bits, size_t n)
@@ -258,9 +287,11 @@ void gw_print_update(uint64_t lane[2], unsigned width, const uint64_t *index, co
 	const uint8_t *was = old_bits, *is = new_bits;
 
 	assert(width == 1 || width == 2 || width == 4 || width == 8);
-	if (o->update && was && is && width != 8) {
-		size_t done = o->update(lane, width, index, was, is, n);
+	if (was && is && width != 8) {
+		size_t done = width == 1 ? update_first_blocks(lane, index, was, is, n) : 0;
 
+		if (o->update && done < n)
+			done += o->update(lane, width, index + done, was + done, is + done, n - done);
 		index += done, was += done * width, is += done * width, n -= done;
 	}
 	switch (width) {

@@ -21,7 +21,6 @@
 
 #define AVX2 __attribute__((target("avx2")))
 #define AVX512 __attribute__((target("avx512f,avx512bw,avx512dq,avx512vl,avx512vnni")))
-#define AVX512DQ __attribute__((target("avx512f,avx512dq")))
 #define INLINE inline __attribute__((always_inline))
 
 static void tail_sum(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
@@ -244,7 +243,7 @@ const struct gw_print_ops *gw_print_avx2(void)
 }
 
 /* Not _mm512_reduce_add_epi64, which some compilers write with signed additions that may overflow. */
-static AVX512DQ uint64_t total8(__m512i v)
+static AVX512 uint64_t total8(__m512i v)
 {
 	_Alignas(64) uint64_t x[8];
 
@@ -432,7 +431,7 @@ static AVX512 void avx512_blocks(uint64_t lane[2], unsigned width, uint64_t bloc
 	gw_print_blocks_by(avx512_part, lane, width, block + most, p + most * width * GW_PRINT_BLOCK, count - most);
 }
 
-static AVX512DQ INLINE __m512i load8(unsigned width, const uint8_t *p)
+static AVX512 INLINE __m512i load8(unsigned width, const uint8_t *p)
 {
 	if (width == 4)
 		return _mm512_cvtepu32_epi64(_mm256_loadu_si256((const void *)p));
@@ -442,7 +441,7 @@ static AVX512DQ INLINE __m512i load8(unsigned width, const uint8_t *p)
 }
 
 /* gw_print_block_key of eight blocks. */
-static AVX512DQ INLINE __m512i block_keys(uint64_t seed, __m512i block)
+static AVX512 INLINE __m512i block_keys(uint64_t seed, __m512i block)
 {
 	const __m512i one = _mm512_set1_epi64(1), step = _mm512_set1_epi64((long long)GW_SPLITMIX_STEP);
 	__m512i z = _mm512_add_epi64(_mm512_mullo_epi64(_mm512_add_epi64(block, one), step),
@@ -454,7 +453,7 @@ static AVX512DQ INLINE __m512i block_keys(uint64_t seed, __m512i block)
 }
 
 /* Sparse changes lie blocks apart: eight keys at a time cost less than to tell whether the last one still holds. */
-static AVX512DQ INLINE size_t update8(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
+static AVX512 INLINE size_t update8(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
 				    const uint8_t *new_bits, size_t n)
 {
 	__m512i total[2] = {_mm512_setzero_si512(), _mm512_setzero_si512()};
@@ -481,7 +480,7 @@ static AVX512DQ INLINE size_t update8(uint64_t lane[2], unsigned width, const ui
 
 static_assert(GW_PRINT_BLOCK == 1 << 10, "update8 shifts by it");
 
-static AVX512DQ size_t avx512_update(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
+static AVX512 size_t avx512_update(uint64_t lane[2], unsigned width, const uint64_t *unit, const uint8_t *old_bits,
 				   const uint8_t *new_bits, size_t n)
 {
 	if (width == 1)
@@ -490,15 +489,13 @@ static AVX512DQ size_t avx512_update(uint64_t lane[2], unsigned width, const uin
 }
 
 static const struct gw_print_ops avx512_ops = {avx512_part, avx512_blocks, avx512_init, avx512_update};
-static const struct gw_print_ops ops_without_vnni = {avx2_part, avx2_blocks, avx2_init, avx512_update};
 
 const struct gw_print_ops *gw_print_avx512(void)
 {
 	return __builtin_cpu_supports("avx512vnni") && __builtin_cpu_supports("avx512bw") &&
 			       __builtin_cpu_supports("avx512dq") && __builtin_cpu_supports("avx512vl")
 		       ? &avx512_ops
-	       : __builtin_cpu_supports("avx512dq") ? &ops_without_vnni
-						    : NULL;
+		       : NULL;
 }
 
 #else

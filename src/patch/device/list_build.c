@@ -187,7 +187,9 @@ static size_t add_gaps(struct gw_list_build *b, const uint64_t *at, size_t n, un
 	uint16_t *gaps = b->gaps + b->open.count;
 	size_t i = 1;
 
-	for (n = gw_min_u64(n, GW_LIST_RUN_MAX - b->open.count); i < n; i++) {
+	n = gw_min_u64(n, GW_LIST_RUN_MAX - b->open.count);
+#pragma GCC unroll 4
+	for (; i < n; i++) {
 		const uint64_t distance = at[i] - at[i - 1];
 
 		if (!distance || distance & ~((uint64_t)UINT16_MAX << shift))

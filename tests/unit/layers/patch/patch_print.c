@@ -160,9 +160,10 @@ START_TEST(changes_update_as_a_scan_would)
 	struct gw_rng r;
 
 	gw_rng_init(&r, unit_seed());
-	for (int k = 0; k < 4; k++) {
-		unsigned width = widths[k];
-		uint64_t index[64], print[2] = {0, 0}, want[2] = {0, 0}, first = gw_rng_u64(&r) >> 2;
+	for (int k = 0; k < 8; k++) {
+		unsigned width = widths[k % 4];
+		uint64_t index[64], print[2] = {0, 0}, want[2] = {0, 0};
+		uint64_t first = k < 4 ? gw_rng_u64(&r) >> 2 : (1 << 24) - N / 2; /* where the table of keys ends */
 		uint8_t old_bits[64 * 8], new_bits[64 * 8];
 
 		fill(&r, old, sizeof old);
