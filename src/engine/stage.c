@@ -241,6 +241,14 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 
 /* --- all of it --- */
 
+static int init_overlay(void *arg, size_t rank, unsigned worker)
+{
+	const struct staging *g = arg;
+
+	(void)worker;
+	return gw_overlay_init(&g->over[rank], g->s->over[rank]);
+}
+
 static int init(struct staging *g)
 {
 	struct gw_stage *s = g->s;
@@ -257,11 +265,10 @@ static int init(struct staging *g)
 	g->round = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_plan_tensor *));
 	if (!g->builds || !g->held || !g->named || !g->pending || !g->round || (s->over && !g->over))
 		return GW_ENOMEM;
-	for (uint32_t i = 0; !err && i < g->ranks; i++) {
+	for (uint32_t i = 0; !err && i < g->ranks; i++)
 		err = gw_list_build_new(&g->builds[i], s->mem[i], s->run, s->from, s->to, s->list_max_bytes);
-		if (!err && s->over)
-			err = gw_overlay_init(&g->over[i], s->over[i]);
-	}
+	if (!err && s->over)
+		err = s->pool->run(s->pool, g->ranks, init_overlay, g);
 	if (!err)
 		err = gw_stage_batch_new(&g->batch, s, g->builds, g->no);
 	return err ? err : gw_ahead_new(&g->ahead, s, g->batch, g->over, g->named, g->held);

@@ -86,6 +86,12 @@ static int may_be_unread(const struct gw_ahead *a, const struct gw_plan_tensor *
 	return t->opaque == GW_OPAQUE_NONE && (!a->over || gw_stage_places_suffice(t));
 }
 
+/* Each level of merging versions makes one, and staged changes take about as much as two. */
+static uint64_t copies_of_a_change(const struct gw_ahead *a)
+{
+	return 32u - (unsigned)__builtin_clz(2 * gw_patch_part_count(a->s->patch) - 1) + (a->over ? 2 : 0);
+}
+
 /* Returns the tensor in the lot, or NULL if it is left out. */
 static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
@@ -100,7 +106,7 @@ static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor
 	added->next = a->lot;
 	a->lot = added;
 	a->bytes += (uint64_t)p->tiles * TILE_OVERHEAD * gw_patch_part_count(a->s->patch) +
-		    p->changed * (4 + 2 * p->width) * (a->over || p->parts ? 2 : 1);
+		    p->changed * (4 + 2 * p->width) * copies_of_a_change(a);
 	return added;
 }
 
@@ -152,7 +158,7 @@ void gw_ahead_begin(struct gw_ahead *a, const struct gw_plan_tensor *const *roun
 
 int gw_ahead_enter(struct gw_ahead *a, struct gw_stage_tile *common)
 {
-	static const struct gw_tile_changes none;
+	static const struct gw_ready_tile none;
 	const struct gw_plan_tensor *t = common->tensor;
 	int err;
 

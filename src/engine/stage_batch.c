@@ -20,6 +20,7 @@ enum {
 struct range {
 	struct gw_stage_tile first;
 	struct gw_tiling tiling;
+	struct gw_hot *owned; /* first.hot, in the last range of a tensor whose companion the batch has decoded */
 	uint32_t end;
 	uint64_t lane[2];
 };
@@ -107,7 +108,7 @@ static int stage_tile(struct worker *w, struct task *task, struct range *range, 
 
 	tile.tile = i;
 	if (tile.ready && tile.patch)
-		tile.ready = tile.ready[i].at ? &tile.ready[i] : NULL;
+		tile.ready = tile.ready[i].patched.at ? &tile.ready[i] : NULL;
 	if (tile.patch && tile.patch->kind == GW_TENSOR_WHOLE)
 		chunk_rect(tile.tensor, tile.tile, &tile.rect);
 	else if (tile.over || tile.ready || gw_tile_mode(tile.stage->patch, tile.patch, tile.tile) != GW_MODE_NONE)
@@ -195,10 +196,12 @@ static int refuse_tensor(const struct gw_stage_batch *b, const char *name, int e
 }
 
 /* Checks the fingerprint if the range ends its tensor. */
-static int take_range(struct gw_stage_batch *b, const struct range *range)
+static int take_range(struct gw_stage_batch *b, struct range *range)
 {
 	const struct gw_patch_tensor *p = range->end == range->tiling.count ? range->first.patch : NULL;
 
+	gw_hot_free(range->owned);
+	range->owned = NULL;
 	for (int k = 0; k < 2; k++)
 		b->lane[k] = range->lane[k] + (range->first.tile ? b->lane[k] : 0);
 	/* The tiles of a changed tensor say what is added to the old fingerprint. */
@@ -326,8 +329,9 @@ int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *com
 	if (!err)
 		err = add_tiles(b, all);
 	if (!err && hot)
-		err = gw_stage_batch_flush(b);
-	gw_hot_free(hot);
+		b->ranges[b->range_count - 1].owned = hot;
+	else
+		gw_hot_free(hot);
 	return err;
 }
 
@@ -362,6 +366,8 @@ void gw_stage_batch_free(struct gw_stage_batch *b)
 		(void)b->stage->pool->run(b->stage->pool, b->stage->pool->width, free_worker, b);
 	for (size_t i = 0; i < b->task_count * b->ranks; i++)
 		free(b->fragments[i]);
+	for (size_t i = 0; i < b->range_count; i++)
+		gw_hot_free(b->ranges[i].owned);
 	free(b->workers);
 	free(b->tasks);
 	free(b->ranges);

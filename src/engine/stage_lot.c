@@ -8,7 +8,6 @@
 #include "engine/tile_job.h"
 #include "patch/codec/body.h"
 #include "patch/codec/join.h"
-#include "patch/element.h"
 
 /* What the thread of every rank reads of all jobs. */
 struct ticket {
@@ -94,7 +93,7 @@ static int make_jobs(void *arg, size_t i, unsigned worker)
 
 static void set_decoded(struct ticket *ticket, struct gw_tile_changes changes)
 {
-	ticket->job->tensor->changes[ticket->job->tile.tile] = changes;
+	ticket->job->tensor->changes[ticket->job->tile.tile].patched = changes;
 	ticket->job->tensor->decoded_count++;
 	ticket->place = NOWHERE;
 }
@@ -128,53 +127,37 @@ static struct gw_tile_changes changes_of(const struct change_block *c)
 	return (struct gw_tile_changes){c->count, c->at, c->old_bits, c->new_bits};
 }
 
-/* Each element goes from its first old bits to its last new bits, which may be the same. */
-static void set_net_changes(struct ticket *ticket, struct gw_stage_worker *w, struct gw_arena *arena)
+static int copy_changes(struct change_block *to, struct gw_tile_changes c, size_t width, struct gw_arena *arena)
 {
-	const struct tile_job *j = ticket->job;
-	const unsigned width = j->dev.w.width;
-	uint64_t seen[GW_TILE_ELEMENTS_MAX / 64] = {0};
-	struct change_block net;
-	size_t count = 0;
-
-	for (const struct tile_step *s = j->steps; w && s < j->steps + j->step_count; s++)
-		for (size_t i = 0; i < s->changes.count; i++) {
-			const size_t at = s->changes.at[i];
-
-			gw_element_store(w->view + at * width, width,
-					 gw_element_load(s->changes.new_bits + i * width, width));
-			if (seen[at / 64] >> at % 64 & 1)
-				continue;
-			gw_element_store(w->gather + at * width, width,
-					 gw_element_load(s->changes.old_bits + i * width, width));
-			seen[at / 64] |= 1ull << at % 64;
-			count++;
-		}
-	if (!w || begin_changes(&net, count, width, arena))
-		return;
-	for (size_t word = 0; word * 64 < elements_of(j); word++)
-		for (uint64_t rest = seen[word]; rest; rest &= rest - 1) {
-			const size_t at = word * 64 + (size_t)__builtin_ctzll(rest);
-			const uint64_t was = gw_element_load(w->gather + at * width, width);
-			const uint64_t now = gw_element_load(w->view + at * width, width);
-
-			net.at[net.count] = (uint32_t)at;
-			gw_element_store(net.old_bits + net.count * width, width, was);
-			gw_element_store(net.new_bits + net.count * width, width, now);
-			net.count += was != now;
-		}
-	set_decoded(ticket, changes_of(&net));
+	if (begin_changes(to, c.n, width, arena))
+		return GW_ENOMEM;
+	memcpy(add_changes(to, c.old_bits, c.new_bits, c.n, width), c.at, c.n * sizeof *c.at);
+	return 0;
 }
 
 static void keep_copy(struct ticket *ticket, const struct gw_tile_changes *c, struct gw_arena *arena)
 {
-	const unsigned width = ticket->job->dev.w.width;
 	struct change_block block;
 
-	if (begin_changes(&block, c->n, width, arena))
-		return;
-	memcpy(add_changes(&block, c->old_bits, c->new_bits, c->n, width), c->at, c->n * sizeof *c->at);
-	set_decoded(ticket, changes_of(&block));
+	if (!copy_changes(&block, *c, ticket->job->dev.w.width, arena))
+		set_decoded(ticket, changes_of(&block));
+}
+
+/* Merges the steps in pairs, until the first has the net changes of all. */
+static int merge_steps(const struct tile_job *j, struct lot_worker *w)
+{
+	const unsigned width = j->dev.w.width;
+
+	for (uint32_t distance = 1; distance < j->step_count; distance *= 2)
+		for (uint32_t k = 0; k + distance < j->step_count; k += 2 * distance) {
+			struct change_block *first = &j->steps[k].changes, *next = &j->steps[k + distance].changes;
+
+			if (!scratch_of(w) ||
+			    copy_changes(first, gw_stage_merge(&w->tile, width, changes_of(first), changes_of(next)),
+					 width, &w->arena))
+				return GW_ENOMEM;
+		}
+	return 0;
 }
 
 /* --- on the devices --- */
@@ -214,7 +197,8 @@ static int prepare(void *arg, size_t i, unsigned worker)
 	if (!place && j->tensor->hot && !j->tile.patch->companion && scratch_of(w) &&
 	    !gw_stage_tile_hot(&j->tile, &w->tile, j->tensor->hot, &changes))
 		keep_copy(ticket, &changes, &w->arena);
-	if (!place || (j->tile.over && gw_tile_job_find_flips(j, scratch_of(w), &w->arena)))
+	if (!place || (j->tile.over &&
+		       gw_tile_job_find_flips(j, scratch_of(w), &w->arena, &j->tensor->changes[j->tile.tile].staged)))
 		return 0;
 	ticket->rank = j->ranks[0];
 	ticket->place = place == ON_DEVICE && gw_tile_job_find_steps(j, &w->arena) ? ON_DEVICE : ON_HOST;
@@ -328,10 +312,8 @@ static void take_steps(const struct request *r, struct ticket *ticket, struct lo
 	for (const struct tile_step *s = j->steps; j->tensor->hot && s < j->steps + j->step_count; s++)
 		if (gw_hot_add(j->tensor->hot, &s->hot_rect, s->changes.at, s->changes.count))
 			return;
-	if (j->step_count == 1)
+	if (!merge_steps(j, w))
 		set_decoded(ticket, changes_of(&j->steps->changes));
-	else
-		set_net_changes(ticket, scratch_of(w), &w->arena);
 }
 
 static int check_decoded(void *arg, size_t i, unsigned worker)

@@ -14,8 +14,8 @@ struct gw_lot_tensor {
 	struct gw_stage_tile common;
 	int is_companion;
 	/* The rest are results, which last until the second call of gw_lot_forget. */
-	struct gw_hot *hot;		 /* what changes, if it is a companion */
-	struct gw_tile_changes *changes; /* for each tile, where `at` is NULL unless it was decoded; or NULL */
+	struct gw_hot *hot;	       /* what changes, if it is a companion */
+	struct gw_ready_tile *changes; /* for each tile; or NULL */
 	_Atomic uint32_t decoded_count;
 	size_t first_job;
 };

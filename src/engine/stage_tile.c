@@ -39,7 +39,6 @@ void gw_stage_worker_free(struct gw_stage_worker *w)
 	free(w->view);
 	free(w->gather);
 	free(w->places);
-	free(w->order);
 	free(w->index);
 	free(w->at);
 	free(w->merged);
@@ -61,59 +60,50 @@ struct gathering {
 	const struct gw_stage_tile *t;
 	struct gw_stage_worker *w;
 	uint32_t rank;
-	struct gw_dev_window piece;
+	struct gw_dev_window piece; /* whose elements are numbered by their positions in the tile */
+	unsigned record;
 	struct gw_layout_inverse *inverse; /* of the piece */
-	uint64_t tile_at;     /* the position of the piece in the tile */
 	uint64_t row, row_at; /* the row of the piece that note_plain_place saw last, and its first byte */
 	int unread; /* The view is not gathered. The commit will check the old bits. */
 };
 
-static int add_place(struct gw_stage_worker *w, const struct gw_staged_place *p)
+/* Lays the staged bits of one part of an element over the view. */
+static inline int add_place(const struct gathering *g, uint64_t at, uint64_t mask, uint64_t was, uint64_t now)
 {
-	if (w->place_n == w->place_cap) {
-		size_t cap = w->place_cap ? w->place_cap * 2 : 1024;
-		struct gw_staged_place *v = reallocarray(w->places, 2 * cap, sizeof *v); /* with room for sorting */
-		struct gw_sort_item *order = reallocarray(w->order, 2 * cap, sizeof *order);
+	struct gw_stage_worker *w = g->w;
+	const unsigned width = g->piece.width;
+	const uint64_t here = gw_element_load(w->view + at * width, width);
 
-		w->places = v ? v : w->places;
-		w->order = order ? order : w->order;
-		if (!v || !order)
+	if (!g->unread && (here & mask) != was)
+		return GW_EBASE;
+	gw_element_store(w->view + at * width, width, (here & ~mask) | now);
+	if (w->place_n == w->place_cap) {
+		const size_t cap = w->place_cap ? w->place_cap * 2 : 1024;
+		struct gw_sort_item *places = reallocarray(w->places, 3 * cap, sizeof *places); /* with room for order_places */
+
+		if (!places)
 			return GW_ENOMEM;
+		w->places = places;
 		w->place_cap = cap;
 	}
-	w->order[w->place_n] = (struct gw_sort_item){p->at, w->place_n};
-	w->places[w->place_n++] = *p;
+	w->places[w->place_n++] = (struct gw_sort_item){at, was ^ now};
 	return 0;
 }
 
 static int note_place(void *ctx, unsigned record, uint64_t at, const uint8_t *old_bits, const uint8_t *new_bits)
 {
-	struct gathering *g = ctx;
-	const struct gw_tile_rect *rect = &g->t->rect;
-	unsigned width = g->t->tensor->width, bytes = record == GW_LIST_NIBBLE ? 1 : record, part;
-	uint64_t element, row, was, now, here;
-	struct gw_staged_place p = {0};
-	uint8_t *view;
+	const struct gathering *g = ctx;
+	uint64_t position, was, now, mask;
+	unsigned part;
 	int err;
 
 	/* Between this window's places may lie another's, of another width. */
-	if (record != gw_window_record(&g->piece) || !gw_window_element(&g->piece, at, &element, &part, g->inverse))
+	if (record != g->record || !gw_window_element(&g->piece, at, &position, &part, g->inverse))
 		return 0;
-	was = gw_element_load(old_bits, bytes);
-	now = gw_element_load(new_bits, bytes);
-	err = gw_window_decode(&g->piece, was, part, &p.old_bits, &p.mask);
+	err = gw_window_decode(&g->piece, gw_element_load(old_bits, gw_list_unit(record)), part, &was, &mask);
 	if (!err)
-		err = gw_window_decode(&g->piece, now, part, &now, &p.mask);
-	if (err)
-		return err;
-	row = gw_div(element, rect->tensor_cols);
-	p.at = (uint32_t)((row - rect->row0) * rect->cols + element - row * rect->tensor_cols - rect->col0);
-	view = g->w->view + (size_t)p.at * width;
-	here = gw_element_load(view, width);
-	if (!g->unread && (here & p.mask) != p.old_bits)
-		return GW_EBASE;
-	gw_element_store(view, width, (here & ~p.mask) | now);
-	return add_place(g->w, &p);
+		err = gw_window_decode(&g->piece, gw_element_load(new_bits, gw_list_unit(record)), part, &now, &mask);
+	return err ? err : add_place(g, position, mask, was, now);
 }
 
 /* Whether the piece's rows lie in order, each in one stretch of memory and with the checkpoint's bits. */
@@ -127,8 +117,6 @@ static int note_plain_place(void *ctx, unsigned record, uint64_t at, const uint8
 {
 	struct gathering *g = ctx;
 	const unsigned width = g->piece.width;
-	struct gw_staged_place p;
-	uint8_t *view;
 
 	if (at - g->row_at >= g->piece.row_pitch) {
 		g->row = (at - g->piece.base) / g->piece.row_pitch;
@@ -137,14 +125,8 @@ static int note_plain_place(void *ctx, unsigned record, uint64_t at, const uint8
 	at -= g->row_at;
 	if (record != width || at >= g->piece.cols * width || (at & (width - 1)) || g->row >= g->piece.rows)
 		return 0;
-	p.at = (uint32_t)(g->tile_at + g->row * g->t->rect.cols + (at >> __builtin_ctz(width)));
-	p.old_bits = gw_element_load(old_bits, width);
-	p.mask = UINT64_MAX >> (64 - 8 * width);
-	view = g->w->view + (size_t)p.at * width;
-	if (!g->unread && gw_element_load(view, width) != p.old_bits)
-		return GW_EBASE;
-	gw_element_store(view, width, gw_element_load(new_bits, width));
-	return add_place(g->w, &p);
+	return add_place(g, g->piece.col0 + g->row * g->piece.tensor_cols + (at >> __builtin_ctz(width)), UINT64_MAX >> (64 - 8 * width),
+			 gw_element_load(old_bits, width), gw_element_load(new_bits, width));
 }
 
 /* Copies a piece out of a rank's memory. Rows that lie apart in the CPU's memory are copied as the codec does it, which asks
@@ -185,7 +167,10 @@ static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t t
 	inverse.count = 0;
 	g->inverse = &inverse;
 	g->piece = *piece;
-	g->tile_at = tile_at;
+	g->piece.row0 = 0;
+	g->piece.col0 = tile_at;
+	g->piece.tensor_cols = g->t->rect.cols;
+	g->record = gw_window_record(piece);
 	g->row = 0;
 	g->row_at = piece->base;
 	gw_window_bytes(piece, &first, &last);
@@ -195,28 +180,29 @@ static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t t
 	return err;
 }
 
-/* Sorted, and the parts of an element as one. */
-static void order_places(struct gw_stage_worker *w)
+/* Makes w->staged of the places, in the memory behind them. */
+static void order_places(struct gw_stage_worker *w, unsigned width)
 {
+	const size_t count = w->place_n;
+	uint32_t *at = (uint32_t *)(w->places + count);
+	uint8_t *old_bits = (uint8_t *)(at + count), *new_bits = old_bits + count * width;
 	size_t n = 0, rising = 1;
 
-	while (rising < w->place_n && w->places[rising - 1].at < w->places[rising].at)
+	while (rising < count && w->places[rising - 1].key <= w->places[rising].key)
 		rising++;
-	if (rising >= w->place_n)
-		return;
-	gw_sort(w->order, w->place_n);
-	memcpy(w->places + w->place_n, w->places, w->place_n * sizeof *w->places);
-	for (size_t i = 0; i < w->place_n; i++)
-		w->places[i] = w->places[w->place_n + w->order[i].value];
-	for (size_t i = 1; i < w->place_n; i++) {
-		if (w->places[i].at != w->places[n].at) {
-			w->places[++n] = w->places[i];
-			continue;
-		}
-		w->places[n].old_bits |= w->places[i].old_bits;
-		w->places[n].mask |= w->places[i].mask;
+	if (rising < count)
+		gw_sort(w->places, count);
+	for (size_t i = 0; i < count; n++) {
+		const uint64_t position = w->places[i].key, now = gw_element_load(w->view + position * width, width);
+		uint64_t flipped = 0;
+
+		while (i < count && w->places[i].key == position)
+			flipped |= w->places[i++].value;
+		at[n] = (uint32_t)position;
+		gw_element_store(old_bits + n * width, width, now ^ flipped);
+		gw_element_store(new_bits + n * width, width, now);
 	}
-	w->place_n = n + 1;
+	w->staged = (struct gw_tile_changes){n, at, old_bits, new_bits};
 }
 
 /* The tile where it lies, or NULL: it must be copied. */
@@ -260,7 +246,8 @@ static int gather_parts(struct gathering *g)
 		if (err)
 			return err;
 	}
-	order_places(g->w);
+	if (g->w->place_n)
+		order_places(g->w, t->tensor->width);
 	return 0;
 }
 
@@ -269,7 +256,7 @@ static int gather_tile(const struct gw_stage_tile *t, struct gw_stage_worker *w)
 {
 	struct gathering g = {.t = t, .w = w};
 
-	w->place_n = 0;
+	w->staged.n = w->place_n = 0;
 	w->base = find_tile(t);
 	if (w->base)
 		return 0;
@@ -280,7 +267,8 @@ static int gather_tile(const struct gw_stage_tile *t, struct gw_stage_worker *w)
 		memset(w->view, 0, t->rect.rows * t->rect.cols * t->tensor->width);
 		g.rank = t->only->rank;
 		err = gw_window_in_tile(&t->only->w, &t->rect, gather_piece, &g);
-		order_places(w);
+		if (w->place_n)
+			order_places(w, t->tensor->width);
 		return err;
 	}
 	return gather_parts(&g);
@@ -298,7 +286,7 @@ int gw_stage_tile_places(const struct gw_stage_tile *t, struct gw_stage_worker *
 {
 	struct gathering g = {.t = t, .w = w, .unread = 1};
 
-	w->place_n = 0;
+	w->staged.n = w->place_n = 0;
 	return t->over ? gather_parts(&g) : 0;
 }
 
@@ -356,7 +344,7 @@ static int decode(const struct gw_stage_tile *t, struct gw_stage_worker *w, stru
 	const uint8_t *rows = t->patch && gw_tile_is_sparse(t->stage->patch, t->patch, t->tile) ? find_rows(t, &pitch) : NULL;
 	int err;
 
-	w->place_n = 0;
+	w->staged.n = w->place_n = 0;
 	if (rows)
 		return gw_tile_decode_sparse(w->decoder, t->stage->patch, t->patch, t->tile, &t->rect, rows, pitch, t->hot, c);
 	err = gather_tile(t, w);
@@ -367,58 +355,53 @@ static int decode(const struct gw_stage_tile *t, struct gw_stage_worker *w, stru
 	return gw_tile_decode(w->decoder, t->stage->patch, t->patch, t->tile, w->base, t->hot, c);
 }
 
-/* From what memory holds (staged places tell it) to what the patch says. Both are in rising order. */
-static void merge(const struct gw_stage_tile *t, const struct gw_stage_worker *w, const struct gw_tile_changes *c,
-		  struct gw_stage_result *out)
+struct gw_tile_changes gw_stage_merge(struct gw_stage_worker *w, unsigned width, const struct gw_tile_changes s, const struct gw_tile_changes c)
 {
-	const unsigned width = t->tensor->width;
 	uint8_t *old_bits = w->gather, *new_bits = w->gather + GW_STAGE_TILE_BYTES;
 	size_t i = 0, k = 0, n = 0;
 
-	while (i < w->place_n || k < c->n) {
-		const uint32_t staged = i < w->place_n ? w->places[i].at : UINT32_MAX;
-		const uint32_t changed = k < c->n ? c->at[k] : UINT32_MAX;
-		uint64_t was, now;
+	while (i < s.n || k < c.n) {
+		const uint32_t staged = i < s.n ? s.at[i] : UINT32_MAX, changed = k < c.n ? c.at[k] : UINT32_MAX;
+		uint64_t was = 0, now = 0;
 
 		if (staged <= changed) {
-			now = gw_element_load(w->view + (size_t)staged * width, width);
-			if (t->ready) /* The view has only the staged parts. The others do not change unless the patch says so. */
-				now = staged == changed ? gw_element_load(c->old_bits + k * width, width) : now & w->places[i].mask;
-			was = (now & ~w->places[i].mask) | w->places[i].old_bits;
-			i++;
-		} else {
-			now = was = gw_element_load(c->old_bits + k * width, width);
+			was = gw_element_load(s.old_bits + i * width, width);
+			now = gw_element_load(s.new_bits + i++ * width, width);
 		}
-		if (changed <= staged)
-			now = gw_element_load(c->new_bits + k++ * width, width);
+		if (changed <= staged) { /* The patch knows all parts of the element. */
+			was ^= now ^ gw_element_load(c.old_bits + k * width, width);
+			now = gw_element_load(c.new_bits + k++ * width, width);
+		}
 		w->merged[n] = staged < changed ? staged : changed;
 		gw_element_store(old_bits + n * width, width, was);
 		gw_element_store(new_bits + n * width, width, now);
 		n += was != now;
 	}
-	gw_tile_elements(&t->rect, w->merged, n, w->index);
-	out->old_bits = old_bits;
-	out->new_bits = new_bits;
-	out->n = n;
+	return (struct gw_tile_changes){n, w->merged, old_bits, new_bits};
 }
 
 int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_stage_result *out)
 {
-	struct gw_tile_changes c = t->ready ? *t->ready : (struct gw_tile_changes){0};
-	int err;
+	struct gw_tile_changes c = t->ready ? t->ready->patched : (struct gw_tile_changes){0};
+	int err = 0;
 
 	*out = (struct gw_stage_result){.elements = w->index, .rect = t->rect};
-	err = t->ready ? gw_stage_tile_places(t, w) : decode(t, w, &c, out->lane);
+	if (t->ready && t->ready->staged.at)
+		w->staged = t->ready->staged;
+	else
+		err = t->ready ? gw_stage_tile_places(t, w) : decode(t, w, &c, out->lane);
 	if (err)
 		return err;
 	gw_tile_elements(&t->rect, c.at, c.n, w->index);
 	if (c.n && t->patch->kind == GW_TENSOR_CHANGED)
 		gw_print_update(out->lane, t->tensor->width, w->index, c.old_bits, c.new_bits, c.n);
+	if (w->staged.n) {
+		c = gw_stage_merge(w, t->tensor->width, w->staged, c);
+		gw_tile_elements(&t->rect, c.at, c.n, w->index);
+	}
 	out->n = c.n;
 	out->old_bits = c.old_bits;
 	out->new_bits = c.new_bits;
-	if (w->place_n)
-		merge(t, w, &c, out);
 	return 0;
 }
 

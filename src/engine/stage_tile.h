@@ -14,10 +14,10 @@
 
 enum { GW_STAGE_TILE_BYTES = GW_TILE_ELEMENTS_MAX * 8 };
 
-/* A position of the tile whose element, or part of it, a staged list names, and what memory holds there. */
-struct gw_staged_place {
-	uint32_t at;
-	uint64_t old_bits, mask; /* which bits of the element these are */
+/* A tile that was decoded ahead (stage_ahead.h). */
+struct gw_ready_tile {
+	struct gw_tile_changes patched; /* `at` is NULL if it was not. */
+	struct gw_tile_changes staged;  /* as in gw_stage_worker; `at` is NULL if they are yet to be found. */
 };
 
 /* Scratch of one worker. */
@@ -26,9 +26,9 @@ struct gw_stage_worker {
 	const uint8_t *base; /* the tile as the patch's base has it: the engine's memory itself, or the view */
 	uint8_t *view;
 	uint8_t *gather; /* has room for two tiles */
-	struct gw_staged_place *places; /* of the tile that staged lists name */
-	struct gw_sort_item *order;
+	struct gw_sort_item *places; /* positions of the tile that staged lists name, and the bits that they flip */
 	size_t place_n, place_cap;
+	struct gw_tile_changes staged; /* The same by element. Unless the tile was read, parts that stay have arbitrary bits. */
 	uint64_t *index; /* positions as elements, for fingerprints */
 	uint32_t *at;    /* changes of a WHOLE tensor's chunk, as gw_tile_decode gives those of a tile */
 	uint8_t *old_bits, *new_bits;
@@ -55,7 +55,7 @@ struct gw_stage_tile {
 	const struct gw_patch_tensor *patch;  /* NULL: the patch leaves the tensor alone, only staged places count */
 	const struct gw_hot *hot;             /* what the patch changes of the tensor's companion, if it has one */
 	uint32_t tile;                        /* or chunk, of a WHOLE one */
-	const struct gw_tile_changes *ready;  /* if it was decoded ahead (stage_ahead.h), or NULL */
+	const struct gw_ready_tile *ready;    /* or NULL */
 	struct gw_tile_rect rect;
 };
 
@@ -64,9 +64,12 @@ void gw_stage_fold_rect(const struct gw_plan_tensor *t, struct gw_tile_rect *r);
 
 int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_stage_result *out);
 
+/* Returns the net effect of s and then c, in w's memory. */
+struct gw_tile_changes gw_stage_merge(struct gw_stage_worker *w, unsigned width, struct gw_tile_changes s, struct gw_tile_changes c);
+
 /* Whether all windows of the tensor cut its elements alike. The parts that no staged list names then need not be read. */
 int gw_stage_places_suffice(const struct gw_plan_tensor *t);
-/* For a tile of such a tensor: finds w->places, and sets w->view at those positions to the staged bits. */
+/* For a tile of such a tensor: finds w->staged. */
 int gw_stage_tile_places(const struct gw_stage_tile *t, struct gw_stage_worker *w);
 
 /* Adds what the patch changes of a CHANGED tensor's tile, and returns those changes. */

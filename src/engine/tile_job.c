@@ -2,9 +2,9 @@
 
 #include <string.h>
 
+#include "base/num.h"
 #include "engine/map.h"
 #include "patch/codec/join.h"
-#include "patch/element.h"
 
 struct finding {
 	struct tile_job *job;
@@ -75,26 +75,26 @@ enum place gw_tile_job_find_parts(struct tile_job *j, struct gw_arena *arena)
 	return j->dev.part_count ? place : NOWHERE;
 }
 
-int gw_tile_job_find_flips(struct tile_job *j, struct gw_stage_worker *w, struct gw_arena *arena)
+int gw_tile_job_find_flips(struct tile_job *j, struct gw_stage_worker *w, struct gw_arena *arena,
+			   struct gw_tile_changes *staged)
 {
-	const unsigned width = j->dev.w.width;
+	const int err = w ? gw_stage_tile_places(&j->tile, w) : GW_ENOMEM;
+	const size_t n = err ? 0 : w->staged.n, bytes = n * j->dev.w.width;
 	uint32_t *at;
 	uint8_t *flips;
-	int err = w ? gw_stage_tile_places(&j->tile, w) : GW_ENOMEM;
 
-	if (err || !w->place_n)
+	if (!n)
 		return err;
-	at = gw_arena_array(arena, w->place_n, sizeof *at + width);
+	at = gw_arena_take(arena, n * sizeof *at + 3 * bytes);
 	if (!at)
 		return GW_ENOMEM;
-	flips = (uint8_t *)(at + w->place_n);
-	for (size_t i = 0; i < w->place_n; i++) {
-		const uint64_t staged = gw_element_load(w->view + (size_t)w->places[i].at * width, width);
-
-		at[i] = w->places[i].at;
-		gw_element_store(flips + i * width, width, (staged & w->places[i].mask) ^ w->places[i].old_bits);
-	}
-	j->dev.flip_count = (uint32_t)w->place_n;
+	flips = (uint8_t *)(at + n);
+	*staged = (struct gw_tile_changes){n, memcpy(at, w->staged.at, n * sizeof *at),
+					   memcpy(flips + bytes, w->staged.old_bits, bytes),
+					   memcpy(flips + 2 * bytes, w->staged.new_bits, bytes)};
+	for (size_t i = 0; i < bytes; i++)
+		flips[i] = flips[bytes + i] ^ flips[2 * bytes + i];
+	j->dev.flip_count = (uint32_t)n;
 	j->dev.flip_at = at;
 	j->dev.flips = flips;
 	return 0;

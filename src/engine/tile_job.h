@@ -41,8 +41,9 @@ static inline uint64_t elements_of(const struct tile_job *j)
 
 /* These fill in a job, in this order, from its `tile`. The first returns where it can be decoded. */
 enum place gw_tile_job_find_parts(struct tile_job *j, struct gw_arena *arena);
-/* Returns an error. w is NULL if there was no memory for it. */
-int gw_tile_job_find_flips(struct tile_job *j, struct gw_stage_worker *w, struct gw_arena *arena);
+/* Returns an error. w is NULL if there was no memory for it. *staged gets a copy of w->staged, unless that is empty. */
+int gw_tile_job_find_flips(struct tile_job *j, struct gw_stage_worker *w, struct gw_arena *arena,
+			   struct gw_tile_changes *staged);
 /* Returns whether a device can decode all steps. */
 int gw_tile_job_find_steps(struct tile_job *j, struct gw_arena *arena);
 
