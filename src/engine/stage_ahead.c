@@ -9,9 +9,8 @@
 enum { TILE_OVERHEAD = 1024 }; /* about the bytes that describe a tile while it is decoded */
 
 struct tensor {
-	struct tensor *next; /* of the lot */
 	struct tensor *companion;
-	struct gw_lot_tensor in_lot; /* all zero if it is not */
+	struct gw_lot_tensor in_lot;
 };
 
 struct gw_ahead {
@@ -20,8 +19,9 @@ struct gw_ahead {
 	const struct gw_overlay *over;
 	const struct gw_patch_tensor *const *named;
 	const struct gw_plan_tensor *const *held;
-	struct tensor *tensors; /* as in the plan */
-	struct tensor *lot;
+	struct tensor *lot; /* Entry 0 is all zero, and `count` others follow. Every lot reuses the same few pages. */
+	uint32_t count;
+	uint32_t *entries; /* in the lot, for each tensor of the plan */
 	struct gw_lot *decoder;
 	struct gw_lot_tensor **chosen;
 	uint64_t bytes, most;
@@ -43,37 +43,35 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, struct gw_stag
 	if (!a)
 		return GW_ENOMEM;
 	*a = (struct gw_ahead){.s = s, .batch = batch, .over = over, .named = named, .held = held, .most = GW_DEV_BATCH_BYTES / 2 * gw_max_u64(able, 1)};
-	a->tensors = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->tensors);
+	a->lot = reallocarray(NULL, (size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->lot);
+	a->entries = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->entries);
 	a->chosen = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_lot_tensor *));
 	*out = a;
-	return a->tensors && a->chosen ? gw_lot_new(&a->decoder, s, batch) : GW_ENOMEM;
-}
-
-static void forget(struct gw_ahead *a)
-{
-	while (a->lot) {
-		struct tensor *t = a->lot;
-
-		a->lot = t->next;
-		*t = (struct tensor){0};
-	}
-	a->bytes = 0;
+	if (!a->lot || !a->entries || !a->chosen)
+		return GW_ENOMEM;
+	a->lot[0] = (struct tensor){0};
+	return gw_lot_new(&a->decoder, s, batch);
 }
 
 void gw_ahead_free(struct gw_ahead *a)
 {
 	if (!a)
 		return;
-	forget(a);
 	gw_lot_free(a->decoder);
 	free(a->chosen);
-	free(a->tensors);
+	free(a->entries);
+	free(a->lot);
 	free(a);
+}
+
+static size_t number_of(const struct gw_ahead *a, const struct gw_plan_tensor *t)
+{
+	return (size_t)(t - gw_plan_tensor(a->s->plan, 0));
 }
 
 static struct tensor *tensor_of(const struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	return &a->tensors[t - gw_plan_tensor(a->s->plan, 0)];
+	return &a->lot[a->entries[number_of(a, t)]];
 }
 
 static int is_on_device(const struct gw_ahead *a, const struct gw_plan_tensor *t)
@@ -96,15 +94,16 @@ static uint64_t copies_of_a_change(const struct gw_ahead *a)
 static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
 	struct tensor *added = t ? tensor_of(a, t) : NULL;
-	const struct gw_patch_tensor *p = t ? a->named[added - a->tensors] : NULL;
+	const struct gw_patch_tensor *p = t ? a->named[number_of(a, t)] : NULL;
 
 	if (!p || p->kind != GW_TENSOR_CHANGED || !may_be_unread(a, t))
 		return NULL;
 	if (added->in_lot.common.patch)
 		return added;
-	added->in_lot.common = (struct gw_stage_tile){.stage = a->s, .over = a->over, .tensor = t, .patch = p};
-	added->next = a->lot;
-	a->lot = added;
+	a->entries[number_of(a, t)] = ++a->count;
+	added = &a->lot[a->count];
+	*added = (struct tensor){.in_lot.common = {.stage = a->s, .over = a->over, .tensor = t, .patch = p}};
+	__builtin_prefetch(t->parts, 0, 2); /* for is_on_device */
 	a->bytes += (uint64_t)p->tiles * TILE_OVERHEAD * gw_patch_part_count(a->s->patch) +
 		    p->changed * (4 + 2 * p->width) * copies_of_a_change(a);
 	return added;
@@ -119,7 +118,7 @@ static void decode(struct gw_ahead *a, int with_companions)
 {
 	size_t n = 0;
 
-	for (struct tensor *t = a->lot; t; t = t->next) {
+	for (struct tensor *t = a->lot + a->count; t > a->lot; t--) {
 		t->in_lot.common.hot = is_decoded(t->companion) ? t->companion->in_lot.hot : NULL;
 		if (!t->in_lot.is_companion && !is_on_device(a, t->in_lot.common.tensor))
 			continue;
@@ -132,7 +131,8 @@ static void decode(struct gw_ahead *a, int with_companions)
 /* Decodes the next lot, while the batch finishes the previous one. */
 static int look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 {
-	forget(a);
+	for (a->bytes = 0; a->count; a->count--)
+		a->entries[number_of(a, a->lot[a->count].in_lot.common.tensor)] = 0;
 	gw_lot_forget(a->decoder);
 	while (*a->next != from)
 		a->next++;

@@ -240,6 +240,9 @@ static int take_task(struct gw_stage_batch *b, size_t i)
 	const struct range *last = &task->ranges[task->done - (task->done == task->count)];
 	int err = 0;
 
+	for (uint32_t rank = 0; i + 1 < b->task_count && rank < b->ranks; rank++)
+		if (b->fragments[(i + 1) * b->ranks + rank])
+			__builtin_prefetch(b->fragments[(i + 1) * b->ranks + rank], 1);
 	for (unsigned k = 0; !err && k < task->done; k++)
 		err = take_range(b, &task->ranges[k]);
 	if (err)
