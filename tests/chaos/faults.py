@@ -20,7 +20,7 @@ from pathlib import Path
 from harness import BUILD, LIBC, TOP, Failed, Fleet, Host, environment_for, hosts_of, install_mock, wait_for, write_script
 from debian import program
 from machines import Internet, ip
-from plan import BACKGROUND, LOSE_MESSAGES, HostPlan
+from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -237,6 +237,7 @@ class ServingHost(FaultyHost):
         log.touch()  # Another thread reads it as soon as it is listed.
         self.logs.append(log)
         flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
+        flags += ["--rearranged"] * (REARRANGED in self.fleet.options)
         flags += ["--watchdog-timeout", STEP_LIMIT_S] * (self.fleet.kind == "sglang")
         self.machine.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = str(STEP_LIMIT_S)
         with self._disk_lock:

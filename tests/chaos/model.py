@@ -23,16 +23,34 @@ TOKEN_S = 0.04
 OPAQUE = "model.norm.weight"
 
 
+def place_even_bytes_first(engine, tensor, segment, offset):
+    rows, cols = tensor.shape
+    width = tensor.size // (rows * cols)
+    layout = godwit.Layout(width, godwit.Axis([(0, cols * width // 2)]), godwit.Axis([(2, tensor.size // 2), (0, 1)]), 8, width, 1)
+    engine.window(engine.declare(tensor.name, tensor.dtype, tensor.shape), segment, base=offset, rows=rows, cols=cols,
+                  row0=0, col0=0, tensor_cols=cols, layout=engine.layout(layout))
+
+
+def interleaved(memory):
+    stored, half = bytearray(len(memory)), len(memory) // 2
+    stored[::2], stored[1::2] = bytes(memory[:half]), bytes(memory[half:])
+    return stored
+
+
 class Model:
     def __init__(self, directory):
         engine = godwit.Engine(daemon_socket(), name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True)
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
+        self.rearranged = set()
         engine.directory(directory)
         tensors = list_tensors(directory)
         segment, offset = engine.segment(sum(tensor.size for tensor in tensors)), 0
         for tensor in tensors:
             if tensor.name == OPAQUE and "--reloads" in sys.argv:
                 engine.opaque(tensor.name, godwit.Opaque.VALUES_CHANGE)
+            elif "--rearranged" in sys.argv and len(tensor.shape) == 2 and tensor.size // tensor.shape[0] % 2 == 0:
+                place_even_bytes_first(engine, tensor, segment, offset)
+                self.rearranged.add(tensor.name)
             else:
                 engine.place(tensor.name, tensor.dtype, tensor.shape, segment, offset)
             self.memory[tensor.name] = segment.bytes[offset:offset + tensor.size]
@@ -41,7 +59,9 @@ class Model:
 
     def load(self, directory):
         for tensor in list_tensors(Path(directory)):
-            tensor.read_into(self.memory[tensor.name])
+            tensor.read_into(memory := self.memory[tensor.name])
+            if tensor.name in self.rearranged:
+                memoryview(memory)[:] = bytes(memory)[::2] + bytes(memory)[1::2]
 
     def attach(self):
         """Like Godwit's plugins, it tries again after a refusal."""
@@ -53,7 +73,7 @@ class Model:
                 time.sleep(0.2)
 
     def digest(self):
-        return digests.of_weights(self.memory) + self.files
+        return digests.of_weights(self.memory | {name: interleaved(self.memory[name]) for name in self.rearranged}) + self.files
 
 
 class Digests(FaultyEngine):

@@ -36,6 +36,7 @@ MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 SLOW_ENGINE = "slow engine"
+REARRANGED = "rearranged weights"
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE)
@@ -176,6 +177,8 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if rng.random() < 0.35 and SLOW_ENGINE not in without:  # The first host never leaves.
         options.add(SLOW_ENGINE)
         schedule.append(Event(rng.choice(training).at_s, SLOW_ENGINE, "a", rng.choice((18, 50, 51, 70))))
+    if rng.random() < 0.5 and REARRANGED not in without:
+        options.add(REARRANGED)
     return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
@@ -186,4 +189,4 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS,
-                      CULPRITS, SLOW_ENGINE, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+                      CULPRITS, SLOW_ENGINE, REARRANGED, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
