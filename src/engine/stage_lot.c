@@ -86,7 +86,7 @@ static int make_jobs(void *arg, size_t i, unsigned worker)
 		l->tickets[t->first_job + k] = (struct ticket){.job = j, .dtype = p->dtype};
 	}
 	if (t->is_companion) /* A joined patch counts no more changes than there are elements. */
-		t->hot = gw_hot_in_arena(&l->workers[worker].arena, parts * p->elements, parts * p->tiles,
+		t->hot = gw_hot_in_arena(&l->workers[worker].arena, p->elements, p->tiles, parts,
 					 p->changed < p->elements ? p->changed : UINT64_MAX);
 	return t->changes ? 0 : GW_ENOMEM;
 }

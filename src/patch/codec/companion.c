@@ -1,5 +1,6 @@
 #include "patch/codec/companion.h"
 
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -36,34 +37,48 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 struct changed_tile {
 	struct gw_tile_rect rect;
 	const uint32_t *entries, *end;
+	const struct changed_tile *next;
 };
 
+enum { LISTS = 64 };
+
 struct gw_hot {
-	uint64_t elements, tile_max, entry_max;
+	const struct changed_tile *_Atomic lists[LISTS]; /* by version, so that a search does not go over all of them */
+	uint64_t elements, versions, tile_max, entry_max;
 	_Atomic uint64_t tile_count, entry_count;
 	struct changed_tile tiles[]; /* in any order, and followed by the entries */
 };
 
-struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t changes)
+struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t versions, uint64_t changes)
 {
-	const uint64_t entries = gw_min_u64(changes, companion_elements / 16 + tiles);
-	const size_t bytes = sizeof(struct gw_hot) + tiles * sizeof(struct changed_tile) + entries * sizeof(uint32_t);
+	const uint64_t entries = gw_min_u64(changes, versions * (companion_elements / 16 + tiles));
+	const size_t bytes = sizeof(struct gw_hot) + versions * tiles * sizeof(struct changed_tile) + entries * sizeof(uint32_t);
 	struct gw_hot *h = arena ? gw_arena_take(arena, bytes) : malloc(bytes);
 
 	if (h)
-		*h = (struct gw_hot){.elements = companion_elements, .tile_max = tiles, .entry_max = entries};
+		*h = (struct gw_hot){.elements = companion_elements, .versions = versions, .tile_max = versions * tiles, .entry_max = entries};
 	return h;
 }
 
 int gw_hot_new(struct gw_hot **out, uint64_t companion_elements, uint64_t tiles)
 {
-	*out = gw_hot_in_arena(NULL, companion_elements, tiles, UINT64_MAX);
+	*out = gw_hot_in_arena(NULL, companion_elements, tiles, 1, UINT64_MAX);
 	return *out ? 0 : GW_ENOMEM;
 }
 
 void gw_hot_free(struct gw_hot *h)
 {
 	free(h);
+}
+
+static uint64_t first_of(const struct gw_tile_rect *r)
+{
+	return r->row0 * r->tensor_cols + r->col0;
+}
+
+static uint64_t end_of(const struct gw_tile_rect *r)
+{
+	return first_of(r) + (r->rows - 1) * r->tensor_cols + r->cols;
 }
 
 int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *at, size_t n)
@@ -80,7 +95,8 @@ int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *a
 	if (end > h->entry_max || tile >= h->tile_max)
 		return GW_ELIMIT;
 	entry = memset((uint32_t *)(h->tiles + h->tile_max) + end - count, 0, count * sizeof *entry);
-	h->tiles[tile] = (struct changed_tile){*r, entry, entry + count};
+	h->tiles[tile] = (struct changed_tile){*r, entry, entry + count,
+		atomic_exchange(&h->lists[gw_div(first_of(r), h->elements) % LISTS], &h->tiles[tile])};
 	for (size_t i = 0; i < n; i++) {
 		entry += i && at[i] / 16 != at[i - 1] / 16;
 		*entry |= at[i] / 16 << 16 | 1u << at[i] % 16;
@@ -88,20 +104,10 @@ int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *a
 	return 0;
 }
 
-static uint64_t first_of(const struct gw_tile_rect *r)
-{
-	return r->row0 * r->tensor_cols + r->col0;
-}
-
-static uint64_t end_of(const struct gw_tile_rect *r)
-{
-	return first_of(r) + (r->rows - 1) * r->tensor_cols + r->cols;
-}
-
-/* Returns the first of the companion's tiles from t on that may have scales for the packed tile r, or NULL. */
+/* Returns the next of the companion's tiles after t, or the first, that may have scales for the packed tile r, or NULL. */
 static const struct changed_tile *find_tile(const struct gw_hot *h, const struct changed_tile *t, uint64_t group, const struct gw_tile_rect *r)
 {
-	for (const struct changed_tile *end = h->tiles + h->tile_count; t < end; t++) {
+	for (t = t ? t->next : h->lists[gw_div(first_of(r), group * h->elements) % LISTS]; t; t = t->next) {
 		const struct gw_tile_rect *s = &t->rect;
 
 		if (first_of(s) * group < end_of(r) && first_of(r) < end_of(s) * group &&
@@ -154,10 +160,10 @@ static void list_bytes(const struct changed_tile t, uint64_t group, const struct
 const uint64_t *gw_hot_tile(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r,
 			    uint64_t bits[GW_TILE_ELEMENTS_MAX / 64])
 {
-	const uint64_t group = h ? gw_div(packed_elements, h->elements) : 0, *found = NULL;
+	const uint64_t group = h ? gw_div(packed_elements, h->versions * h->elements) : 0, *found = NULL;
 	struct gw_hot_bytes hot;
 
-	for (const struct changed_tile *t = h ? find_tile(h, h->tiles, group, r) : NULL; t; t = find_tile(h, t + 1, group, r)) {
+	for (const struct changed_tile *t = h ? find_tile(h, NULL, group, r) : NULL; t; t = find_tile(h, t, group, r)) {
 		list_bytes(*t, group, *r, &hot);
 		if (hot.count && !found)
 			found = memset(bits, 0, gw_div_up(r->rows * r->cols, 64) * sizeof *bits);
@@ -169,12 +175,12 @@ const uint64_t *gw_hot_tile(const struct gw_hot *h, uint64_t packed_elements, co
 
 void gw_hot_bytes(const struct gw_hot *h, uint64_t packed_elements, const struct gw_tile_rect *r, struct gw_hot_bytes *out)
 {
-	const uint64_t group = h ? gw_div(packed_elements, h->elements) : 0;
-	const struct changed_tile *t = h ? find_tile(h, h->tiles, group, r) : NULL;
+	const uint64_t group = h ? gw_div(packed_elements, h->versions * h->elements) : 0;
+	const struct changed_tile *t = h ? find_tile(h, NULL, group, r) : NULL;
 	uint64_t bits[GW_TILE_ELEMENTS_MAX / 64];
 
 	out->count = 0;
-	if (t && !find_tile(h, t + 1, group, r))
+	if (t && !find_tile(h, t, group, r))
 		list_bytes(*t, group, *r, out);
 	else if (t && gw_hot_tile(h, packed_elements, r, bits))
 		for (size_t word = 0; word * 64 < r->rows * r->cols; word++)

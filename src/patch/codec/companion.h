@@ -29,9 +29,11 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 struct gw_hot;
 int gw_hot_new(struct gw_hot **out, uint64_t companion_elements, uint64_t tiles);
 void gw_hot_free(struct gw_hot *h);
-/* An empty set with room for so many changes, which lasts as long as the arena; or NULL. */
+/* An empty set with room for so many changes, which lasts as long as the arena if there is one; or NULL. The rows of each
+ * version follow those of the previous one. */
 struct gw_arena;
-struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t changes);
+struct gw_hot *gw_hot_in_arena(struct gw_arena *arena, uint64_t companion_elements, uint64_t tiles, uint64_t versions,
+			       uint64_t changes);
 /* Adds the rising positions that change in one of the companion's tiles. Several threads may add at once. After GW_ELIMIT, the
  * set can only be freed. */
 int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *at, size_t n);

@@ -171,9 +171,8 @@ int gw_tile_decode_sparse(struct gw_tile_decoder *d, const struct gw_patch *pt, 
 
 int gw_patch_hot_new(struct gw_hot **out, const struct gw_patch *pt, const struct gw_patch_tensor *companion)
 {
-	const uint64_t count = pt->parts ? pt->part_count : 1;
-
-	return gw_hot_new(out, count * companion->elements, count * companion->tiles);
+	*out = gw_hot_in_arena(NULL, companion->elements, companion->tiles, pt->parts ? pt->part_count : 1, UINT64_MAX);
+	return *out ? 0 : GW_ENOMEM;
 }
 
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
