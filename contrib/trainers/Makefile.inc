@@ -104,6 +104,7 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_t
 	contrib/trainers/tests/test_pool.py contrib/trainers/tests/turns.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_trainers/shares.py \
 	contrib/trainers/godwit_trainers/agreement.py contrib/trainers/godwit_trainers/straddling.py \
+	contrib/trainers/godwit_trainers/rendezvous.py \
 	contrib/trainers/godwit_trainers/ownership.py contrib/trainers/tests/test_shares.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/tests/test_vllm_backend.py \
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \

@@ -17,6 +17,7 @@ from godwit import Published, Publisher, Version
 
 from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
+from .rendezvous import Rendezvous
 from .shares import Replicas, put_share
 from .start_files import check_start_files
 
@@ -77,6 +78,7 @@ class Ranks:
         if remote and not options.get("secret"):
             raise ValueError("remote needs secret, a file with the bytes of the daemon's publish.secret")
         self._group = group
+        self._rendezvous: Rendezvous | None = None
         self.publisher: Publisher | None = None
         self.rank: int = dist.get_rank(group) if dist.is_initialized() else 0
         self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
@@ -119,8 +121,11 @@ class Ranks:
         """
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors
         group = (self._group or dist.group.WORLD) if self.count > 1 else None
-        requests = _exchange((number, partial, rewind, isinstance(tensors, _AT_HAND)), self._group)
-        number, partial, rewind, _ = requests[0]
+        requests = _exchange((number, partial, rewind, os.urandom(8).hex(), isinstance(tensors, _AT_HAND)), self._group)
+        number, partial, rewind, key, _ = requests[0]
+        if self._rendezvous:
+            self._rendezvous.clear()
+        self._rendezvous = Rendezvous(key) if self.count > 1 else None
         if are_at_hand := all(request[-1] for request in requests):
             stream = agreed(stream, group)
         everyone_publishes = len(self._publishing) == self.count
@@ -143,7 +148,7 @@ class Ranks:
                 drain(stream)
                 return begun
             put_share(version, stream, Replicas(self.publisher.rank, self.publisher.ranks),
-                      isinstance(tensors, Mapping) and everyone_publishes)
+                      isinstance(tensors, Mapping) and everyone_publishes, self._rendezvous)
         return begun
 
     def wait(self) -> Published | None:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
-from torch.distributed.tensor import DTensor
+from torch.distributed.tensor import DTensor, Shard
 
 from godwit import Version
 from godwit.tensors import Shape, local_slices
@@ -19,7 +19,8 @@ from godwit.version import Slicing
 
 from . import ownership
 from .common import Tensors, acceptable
-from .straddling import Exchange, Piece, shard_groups, whole_groups
+from .rendezvous import Rendezvous
+from .straddling import Exchange, Piece, is_layout_new, shard_groups, shard_ranks, whole_groups
 
 PIECE_ELEMENTS = 1 << 20
 """A tensor is not divided into pieces that are much smaller."""
@@ -107,8 +108,8 @@ def _has_peak_on_device(name: str, tensor: torch.Tensor, slicing: Slicing) -> bo
 
 
 class _Share:
-    def __init__(self, version: Version, everyone: Replicas, lasting: bool) -> None:
-        self._version, self._everyone, self._lasting = version, everyone, lasting
+    def __init__(self, version: Version, everyone: Replicas, lasting: bool, rendezvous: Rendezvous | None) -> None:
+        self._version, self._everyone, self._lasting, self._rendezvous = version, everyone, lasting, rendezvous
         self._loads: dict[Replicas, list[int]] = {}
         self._groups: dict[Hashable, tuple[Replicas, list[Any]]] = {}
         self._takers: dict[Hashable, list[int]] = {}
@@ -171,6 +172,13 @@ class _Share:
             self._groups[layout] = _replicas_of(*layout), shard_groups(*layout)
         return self._groups[layout]
 
+    def _meet(self, tensor: Any, names: Sequence[str]) -> None:
+        """It comes between reading the stream and a collective call for the DTensor. A new layout may involve the replicas too."""
+        if self._rendezvous:
+            mesh, is_nested = tensor.device_mesh, len(self._groups_of(tensor)[1]) > 1
+            placements = (Shard(0),) * mesh.ndim if is_nested and is_layout_new(tensor) else tensor.placements
+            self._rendezvous.meet(shard_ranks(mesh, placements), names)
+
     def _puts(self, name: str, tensor: torch.Tensor, moved: list[Piece] | None = None) -> Iterator[_Put]:
         if isinstance(tensor, DTensor):
             replicas, shards = self._groups_of(tensor)
@@ -185,6 +193,8 @@ class _Share:
             axis, step = 0, 0
         else:
             axis, step = _cuts(tuple(tensor.shape), slicing, *self._version.tiling(name, tensor.ndim))
+        if groups and shards and moved is None and (not are_matrices_whole or is_layout_new(tensor)):
+            self._meet(tensor, [name])
         held = self._held(tensor, groups, shards) if moved is None else moved
         mine = [part for piece in held for part in self._divide(piece, replicas, axis, step, slicing.key if slicing else name)]
         if groups and groups.fused and not finds_peak:
@@ -196,7 +206,8 @@ class _Share:
 
     def _finish_exchange(self, key: Hashable) -> Iterator[_Put]:
         exchange, waiting = self._exchanges[key]
-        exchange.check_names([name for name, _, _ in waiting])
+        if waiting:
+            self._meet(waiting[0][1], [name for name, _, _ in waiting])
         exchange.run()
         while waiting:
             yield from self._puts(*waiting.pop(0))
@@ -210,33 +221,37 @@ class _Share:
         if shards and slicing and may_move and tensor.dtype in _MASTERS and tensor.numel() >= ownership.RANGE_ELEMENTS_MIN:
             exchange, waiting = self._exchanges.setdefault(key := tuple(shards), (Exchange(shards), []))
             step = _tile_step(tuple(tensor.shape), slicing, axis, slices)
+            if is_layout_new(tensor):
+                self._meet(tensor, [name])
             if (moved := exchange.whole_tiles(tensor, axis, step, slicing.key, self._lasting)) is not None:
                 waiting.append((name, tensor, moved))
                 return self._finish_exchange(key) if exchange.is_due() else iter(())
         return self._puts(name, tensor)
 
     def puts(self, tensors: Tensors) -> Iterator[_Put]:
+        has_failed = True
         try:
-            for name, tensor in tensors:
+            for name, tensor in self._version.converted(tensors):
                 if not isinstance(tensor, DTensor):
                     yield from self._puts(name, tensor)
                 elif tensor.device_mesh.get_coordinate() is not None:
                     yield from self._sharded_puts(name, tensor)
-            for key in list(self._exchanges):
+            for key in self._exchanges:
                 yield from self._finish_exchange(key)
-                del self._exchanges[key]
-        except Exception:
-            for exchange, _ in self._exchanges.values():
-                exchange.give_up()
-            raise
+            has_failed = False
+        finally:
+            if self._rendezvous:
+                self._rendezvous.leave(has_failed)
         for scale in self._waiting.values():
             raise ValueError(f"{next(iter(scale.pieces))} shares a scale with weights that were not given; publish those too")
 
 
-def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: bool = False) -> None:
+def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: bool = False,
+              rendezvous: Rendezvous | None = None) -> None:
     """Every rank calls it. All of `everyone` give the same plain tensors, and the ranks of a mesh the same DTensors, in the
-    same order, which agreement.py checks. `lasting` says that a tensor keeps its values while later ones are given."""
-    puts = _Share(version, everyone, lasting).puts(version.converted(tensors))
+    same order, which agreement.py checks. `lasting` says that a tensor keeps its values while later ones are given.
+    Tensors that can fail to come on one rank need a `rendezvous`."""
+    puts = _Share(version, everyone, lasting, rendezvous).puts(tensors)
     try:
         for name, piece, start, peak in puts:
             version.put(name, acceptable(version, name, piece), start, peak=peak)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import zlib
 from collections.abc import Hashable
 from typing import Any, NamedTuple
 
@@ -48,8 +47,20 @@ def shard_groups(mesh: Any, placements: tuple[Any, ...]) -> list[dist.ProcessGro
     return [mesh.get_group(i) for i, p in enumerate(placements) if not p.is_replicate() and mesh.size(i) > 1]
 
 
+@functools.cache
+def shard_ranks(mesh: Any, placements: tuple[Any, ...]) -> tuple[int, ...]:
+    """The ranks that hold one replica together with this one."""
+    index = tuple(at if p.is_replicate() else slice(None) for p, at in zip(placements, mesh.get_coordinate(), strict=True))
+    return tuple(sorted(mesh.mesh[index].flatten().tolist()))
+
+
 _held: dict[_Layout, tuple[list[int], Holdings]] = {}
 """The ranks of one replica, and what they hold."""
+
+
+def is_layout_new(tensor: Any) -> bool:
+    """Learning it takes collective calls."""
+    return _Layout(tensor.device_mesh, tensor.placements, tuple(tensor.shape)) not in _held
 
 
 def _learn_layout(tensor: DTensor, pieces: list[Piece], groups: list[dist.ProcessGroup]) -> _Layout:
@@ -108,7 +119,7 @@ class Exchange:
     so the transfers of many run together, after which all ranks have work."""
 
     def __init__(self, groups: list[dist.ProcessGroup]) -> None:
-        self._groups, self._owners, self._device = groups, Owners(), ""
+        self._groups, self._owners = groups, Owners()
         self._transfers: list[dist.P2POp] = []
         self._arriving: list[tuple[torch.Tensor, torch.Tensor]] = []
         self._bytes: dict[int, int] = {}
@@ -141,33 +152,12 @@ class Exchange:
         layout = _learn_layout(tensor, pieces, self._groups)
         if not (wanted := self._owners.assign(_held[layout][1], axis, step, key)):
             return None
-        self._device = layout.mesh.device_type
         for shard, box in wanted:
             self._bytes[shard] = self._bytes.get(shard, 0) + volume(box) * tensor.dtype.itemsize
         return self._add(tensor, pieces if lasting else [(piece.clone(), start) for piece, start in pieces], _plan(layout, wanted))
 
     def is_due(self) -> bool:
         return max(self._bytes.values()) >= ROUND_BYTES
-
-    def check_names(self, names: list[str]) -> None:
-        """Transfers of different tensors would hang. Ranks that have never moved a tensor make no collective call here."""
-        if not self._device:
-            return
-        checksum = zlib.crc32("\n".join(names).encode())
-        extremes = torch.tensor([checksum, -checksum], device=self._device)
-        for group in self._groups:
-            dist.all_reduce(extremes, dist.ReduceOp.MAX, group)
-        if extremes.sum():
-            self._device = ""
-            if extremes[1] > 0:
-                raise RuntimeError("another rank has failed while it read this version's tensors; its own error says why")
-            raise ValueError(f"the ranks disagree about what the version holds: rank {dist.get_rank()} has {len(names)} sharded "
-                             f"tensors to exchange, beginning with {names[:1]}. Give all ranks the same tensors in the same order")
-
-    def give_up(self) -> None:
-        """Makes the other ranks' next check_names raise, and does not wait for them."""
-        for group in self._groups if self._device else ():
-            dist.all_reduce(torch.tensor([1, 1], device=self._device), dist.ReduceOp.MAX, group, async_op=True)
 
     def run(self) -> None:
         for transfer in dist.batch_isend_irecv(self._transfers) if self._transfers else ():

@@ -409,11 +409,6 @@ def tiles(host):
 
 def whole_tiles(host):
     """The shards of FSDP cut nearly every tile of these matrices, but the daemon gets none, unless they are too large to move."""
-    def broken(tensors, rank):
-        yield from tensors.items()
-        if rank == 3:
-            raise KeyError("the source is broken")
-
     def work(rank):
         sharded, shares.PIECE_ELEMENTS = layouts()["shards of the first dimension"], 1 << 20
         for to, is_moved in ("bf16", True), ("fp8-block128", True), ("nvfp4", True), ("mxfp4", False):
@@ -433,9 +428,6 @@ def whole_tiles(host):
                 check(not together.wait().changed, "the same masters give a patch")
             if to == "bf16":
                 tensors = masters(1)
-                for lay_out in sharded, layouts()["shards of two dimensions"]:
-                    with raises((KeyError, RuntimeError), "is broken|another rank"):
-                        together.publish(broken(lay_out(tensors), rank))
                 with raises(ValueError, "same order"):
                     together.publish(pair for pair in sharded(tensors).items() if rank != 2 or "gate" not in pair[0])
                 with raises((ValueError, godwit.GodwitError), "tied"):
@@ -443,10 +435,38 @@ def whole_tiles(host):
                     together.wait()
             together.close()
 
+    with_large_matrices(host, work, FORMATS)
+
+
+def broken_streams(host):
+    """One rank's stream fails after any number of tensors, while the layouts are new and when they are known."""
+    def broken(tensors, count):
+        yield from list(tensors.items())[:count]
+        raise KeyError("the source is broken")
+
+    def work(rank):
+        for to, way, straddling.ROUND_BYTES in (("bf16", "shards of the first dimension", 1 << 28),
+                                                ("bf16", "shards of two dimensions", 1), ("nvfp4", "shards of two dimensions", 1)):
+            together, tensors = all_ranks(host, to), layouts()[way](masters(1))
+            for count in *range(len(tensors) + 1), 0, 2:
+                is_broken = rank == count % 4
+                with raises(KeyError if is_broken else (RuntimeError, godwit.GodwitError), "is broken|another rank"):
+                    together.publish(broken(tensors, count) if is_broken else iter(tensors.items()))
+                    together.wait()
+            number = together.publish(iter(tensors.items()))
+            together.wait()
+            if not rank:
+                confirm(host.fleet.root, to, 1, number, "after broken streams")
+            together.close()
+
+    with_large_matrices(host, work, ("bf16", "nvfp4"))
+
+
+def with_large_matrices(host, work, formats):
     shapes = {"embed_tokens": (1001, 640), "layers.0.mlp.gate_proj": (1026, 512), "layers.0.mlp.up_proj": (1026, 512),
               "layers.0.mlp.down_proj": (510, 2048)}
     with mock.patch.dict(SHAPES, {f"model.{name}.weight": shape for name, shape in shapes.items()}, clear=True):
-        for to in FORMATS:
+        for to in formats:
             projected(host.fleet.root, to, 0)
         on_four_ranks(host, work)
 
@@ -455,7 +475,8 @@ def test():
     torch.set_num_threads(1)
     for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
                                  "converted", "transposed_stacks", "head_node", "whole_tiles", "peaks_on_device",
-                                 "transposed_experts"):
+                                 "transposed_experts",
+                                 "broken_streams"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
