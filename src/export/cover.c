@@ -66,18 +66,19 @@ static int same_form(const struct gw_tensor *a, const struct gw_tensor *b)
 
 /* The tensor of `without` whose namesake in `with` is tied to t. Equal bits alone say nothing: all norms begin as ones.
  */
-static const struct gw_tensor *twin(const struct gw_checkpoint *with, const struct gw_tensor *t,
-				    const struct gw_checkpoint *without, const uint64_t *prints)
+static const struct gw_tensor *twin(const struct gw_cover *c, const struct gw_checkpoint *with, const struct gw_tensor *t,
+				    const struct gw_checkpoint *without)
 {
 	static const char *const tied[] = {"lm_head.weight",	"embed_tokens.weight", "wte.weight",
 					   "embeddings.weight", "shared.weight",       NULL};
+	const uint64_t *prints = with == c->base ? c->base_prints : NULL;
 
 	for (uint32_t i = 0; ends_with_any(t->name, tied) && i < gw_checkpoint_tensors(with); i++) {
 		const struct gw_tensor *other = gw_checkpoint_tensor(with, i);
 		const struct gw_tensor *there =
 			ends_with_any(other->name, tied) ? gw_checkpoint_find(without, other->name) : NULL;
 
-		if (there && same_form(t, other) &&
+		if (there && (!c->has || c->has(c, i)) && same_form(t, other) &&
 		    !(prints ? memcmp(prints + 2 * (t - gw_checkpoint_tensor(with, 0)), prints + 2 * (size_t)i, 2 * sizeof *prints)
 			     : memcmp(t->p, other->p, t->bytes)))
 			return there;
@@ -97,16 +98,16 @@ static const struct gw_tensor *tied_to(const struct gw_cover *c, const struct gw
 {
 	if (c->keep.config.untied || gw_model_config_part(&c->keep.config, t->name) != GW_PART_MAIN)
 		return NULL;
-	if (with == c->next) {
+	if (with != c->base) {
 		with = c->saved;
 		t = gw_checkpoint_find(with, t->name);
 	}
-	return t ? twin(with, t, without, with == c->base ? c->base_prints : NULL) : NULL;
+	return t ? twin(c, with, t, without) : NULL;
 }
 
 const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t)
 {
-	const struct gw_tensor *found = gw_checkpoint_find(c->next, t->name);
+	const struct gw_tensor *found = c->has ? NULL : gw_checkpoint_find(c->next, t->name);
 
 	return found ? found : tied_to(c, c->base, t, c->next);
 }

@@ -19,6 +19,7 @@ struct gw_cover {
 	const struct gw_checkpoint *base, *next;
 	const struct gw_checkpoint *saved; /* `next` before it was converted, where its bits are compared */
 	const uint64_t *base_prints; /* two words for each tensor of a base whose bits are not at hand, or NULL */
+	int (*has)(const struct gw_cover *c, uint32_t i); /* If it is set, `next` is the base, and has only these tensors. */
 	/* gw_cover_check counts what is kept, and sets `tied`. */
 	struct gw_keep keep;
 	const char *tied; /* the name of a tied tensor that only one of the two has, or NULL */
@@ -32,7 +33,7 @@ void gw_cover_init(struct gw_cover *c);
 int gw_cover_check(struct gw_cover *c, struct gw_diag *why);
 
 /* The tensor of `next` that gives the base's tensor its bits: that of its name, or of the one it is tied to; or NULL.
- */
+ * With `has`, the tensor must be a missing one. */
 const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t);
 
 #endif

@@ -1,12 +1,17 @@
 #include "export/keep.h"
 
+#include <stdatomic.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "weights/format.h"
 
 void gw_keep_supplied(struct gw_keep *k, const char *tensor)
 {
-	k->supplied[gw_model_config_part(&k->config, tensor)] = 1;
+	const enum gw_model_part part = gw_model_config_part(&k->config, tensor);
+
+	if (!k->supplied[part]) /* Writing every time would make the threads queue. */
+		k->supplied[part] = 1;
 }
 
 /* A trainer that supplies some tensors of a part has loaded it, so the others were lost. */
@@ -24,8 +29,9 @@ int gw_keep_tensor(struct gw_keep *k, const char *missing)
 		k->dropped[part] = 1;
 	else if (!gw_format_matches(missing, k->patterns))
 		return 0;
-	if (!k->count++)
-		k->first = missing;
+	k->count++;
+	for (const char *first = k->first; !first || strcmp(missing, first) < 0;)
+		(void)atomic_compare_exchange_weak(&k->first, &first, missing);
 	return 1;
 }
 

@@ -9,14 +9,14 @@
 struct gw_keep {
 	struct gw_model_config config; /* the base's */
 	const char *patterns;	       /* the user's, separated by commas, or NULL */
-	int supplied[GW_PART_COUNT];
+	_Atomic int supplied[GW_PART_COUNT];
 	/* gw_keep_tensor sets the rest. */
-	int dropped[GW_PART_COUNT];
-	uint32_t count;
-	const char *first;
+	_Atomic int dropped[GW_PART_COUNT];
+	_Atomic uint32_t count;
+	const char *_Atomic first; /* in the order of names */
 };
 
-/* Call this for each tensor that the trainer supplied, before the functions below. */
+/* Call this for each tensor that the trainer supplied, before the functions below. Any thread may call them. */
 void gw_keep_supplied(struct gw_keep *k, const char *tensor);
 /* Returns whether a missing tensor keeps its bits, and counts it if so. */
 int gw_keep_tensor(struct gw_keep *k, const char *missing);

@@ -12,6 +12,7 @@ import socket
 import struct
 import sys
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -230,14 +231,14 @@ def damage_copies(bits: Any) -> None:
                 os.pwrite(memory.fileno(), flipped, address + 512)
 
 
-def damaged_copy(host: Host, w: Weights, island: Island) -> None:
+def damaged_copy(host: Host, w: Weights, island: Island, name: str, of_second_rank: Any) -> None:
     ranks = [Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2, **from_afar(host))]
     publish(ranks, step(w), whole_tiles)
-    damage_copies(w["embed_tokens.weight"][2400:])
+    damage_copies(w[name][of_second_rank])
     step(w)
 
     def fails(_: int, p: Publisher) -> None:
-        with refused("copy of the previous embed_tokens.weight is damaged"):
+        with refused(f"copy of the previous {name} is damaged"):
             put(p, w, whole_tiles)
             p.wait()
 
@@ -255,6 +256,52 @@ def packed_ties(host: Host) -> None:
         with refused("tied to lm_head.weight"):
             p.publish({name: bits for name, bits in w.items() if name.startswith("embed")}, partial=True)
         check(p.publish(w).changed, "the complete version changed nothing")
+
+
+def many_tensors(host: Host) -> None:
+    """Workers write the tables in sections, of which some are empty. The tensor table takes several blocks of the object."""
+    w = Weights({f"{i:04}.{'long' * 150}.{'weight' if i % 4 else 'frozen'}": ("U8", (8, 64)) for i in range(3000)})
+    with Publisher("many", checkpoint=w.save(host.fleet.root / "many"), keep="*.frozen") as p:
+        trained = {name: bits for name, bits in w.items() if name.endswith("weight")}
+        for name in (changed := [name for name in trained if not "0400" < name < "1700"]):
+            w[name] += w.rng.integers(1, 256, (8, 64), "u1")
+        done = p.publish(trained)
+    check(done.changed == 512 * len(changed), f"it is {done}")
+    host.stop()
+    host.start()
+    check(host.publish(POLICY, w.save(host.fleet.root / "many"))["already"], "the store has other bits than were put")
+
+
+def sizes_by_order(host: Host, make: Callable[..., Publisher], run: str, *ways: dict[str, bool]) -> list[int]:
+    """The ranks' tensors change at different rates. Each step flips the same bits, and the ranks end it in another order."""
+    rates, sizes = (0.001, 0.002, 0.004, 0.005, 0.006), []
+    w = Weights({f"layers.{rank}.weight": ("U8", (1024, 1024)) for rank in range(len(rates))})
+    flips = [w.rng.random((1024, 1024)) < rate for rate in rates]
+    where = from_afar(host)
+    make(run=run, checkpoint=w.save(host.fleet.root / run)).close()
+
+    def send(rank: int, p: Publisher) -> Published:
+        with p.version(wait=False, **flags) as version:
+            all_begun.wait(60)
+            time.sleep(0.03 * order.index(str(rank)))
+            version.put(*list(w.items())[rank])
+        return p.wait()
+
+    for flags in ways:  # noqa: B007
+        ranks, all_begun = [make(rank=r, ranks=len(rates), **where) for r in range(len(rates))], threading.Barrier(len(rates))
+        for order in "01234", "43210", "04132", "12340", "30421":  # noqa: B007
+            for bits, flip in zip(w.values(), flips):
+                bits[flip] ^= 1
+            sizes.append(together(ranks, send)[0].patch_bytes)
+    return sizes
+
+
+def orders(host: Host, rival_bytes: int = 0) -> None:
+    sizes = sizes_by_order(host, Publisher, "orders", {}, {"background": True})
+    # A rank that is held up for a second in the first version is not awaited, so that version's size depends on the clock.
+    check(max(sizes[1:]) < 1.01 * min(sizes), f"the order of the ranks changes the size of a patch: {sizes}")
+    check(not rival_bytes or max(sizes[1:]) < 1.03 * rival_bytes, f"patches have grown from {rival_bytes} to {sizes} bytes")
+    print(f"in any order of the ranks, a patch has {min(sizes)} to {max(sizes)} bytes")
 
 
 def with_older(host: Host, w: Weights) -> None:
@@ -277,6 +324,12 @@ def with_older(host: Host, w: Weights) -> None:
             for layout in whole_tiles, whole_tiles, by_rows, scales_elsewhere:
                 island.equals(publish(ranks, step(w), layout).version, w)
         print(f"new, released and mixed ranks publish through the {'new' if tools is new else 'released'} daemon to a released island")
+    island.host.stop()
+    print(f"the release's patches have {(sizes := sizes_by_order(host, released, 'released', {}))} bytes")
+    host.stop()
+    host.fleet.tools = new
+    host.start()
+    orders(host, min(sizes))
 
 
 def test() -> None:
@@ -292,9 +345,12 @@ def test() -> None:
         restarts(host, w, island, relay)
         print("new ranks prove their weights or get the old bits, and copies outlive the daemon")
         dead_rank(host, w, island)
-        damaged_copy(host, w, island)
+        damaged_copy(host, w, island, "embed_tokens.weight", np.s_[2400:])
+        damaged_copy(host, w, island, "l.down_proj.weight", np.s_[:, 2048:])
         print("a dead rank and a damaged copy fail one version")
         island.host.stop()
+        orders(host)
+        many_tensors(host)
         packed_ties(host)
         shared_base(host)
         print("replicas and short-lived processes on the daemon's host share its base")

@@ -77,7 +77,7 @@ static void list_link(struct gw_chain_reader *r, const char *name)
 static int add_file(struct gw_chain_reader *r, const char *path)
 {
 	struct link *l = &r->v[r->n];
-	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_mapped_patch_open(&l->file, r->ws.fs, NULL, path, r->why);
+	int err = r->n == PATCHES_MAX ? GW_ELIMIT : gw_mapped_patch_open(&l->file, r->ws.fs, path, r->why);
 
 	if (err)
 		return err;

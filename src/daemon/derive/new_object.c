@@ -16,9 +16,11 @@ struct object {
 	struct gw_new_object *made;
 	const struct gw_workspace *ws;
 	struct gw_diag *why;
-	const struct gw_wr *table;
+	struct gw_patch_info info;
+	struct gw_wr table;
+	uint64_t table_bytes;
 	struct gw_digest table_digest;
-	const uint8_t *patch;
+	struct gw_bytes patch;
 	uint8_t *blocks; /* one for each worker, of whole pieces */
 	size_t block_bytes;
 	uint8_t *digests; /* 32 bytes a piece */
@@ -27,12 +29,10 @@ struct object {
 	uint64_t tag_ns; /* of an anchor's start-up files, or 0 */
 };
 
-static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag *why)
+static int make_table(const struct gw_patch *pt, struct gw_patch_info info, struct gw_wr *w, struct gw_diag *why)
 {
-	struct gw_patch_info info;
 	uint32_t rows = 0;
 
-	gw_patch_info(pt, &info);
 	if (info.compact) { /* The patch has all that the rows would say. */
 		gw_tensor_table_begin(w, 0);
 		return w->err;
@@ -63,21 +63,47 @@ static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag
 	return w->err;
 }
 
-/* Gathers a block of the object, and hashes and writes it while it is in the cache. */
-static int store_block(struct object *o, uint64_t at, unsigned worker)
+/* Checks the patch's tables, and takes from them what the object and its manifest need. */
+static int describe(struct object *o)
 {
-	const size_t n = gw_min_u64(o->block_bytes, o->bytes - at), table_at = gw_min_u64(at, o->table->n);
-	const size_t of_table = gw_min_u64(n, o->table->n - table_at), unwritten = o->made->draft_offset ? of_table : n;
+	struct gw_startup files = {0};
+	struct gw_patch *pt;
+	int err = gw_patch_open(&pt, o->patch.p, o->patch.n, o->why);
+
+	if (err)
+		return err;
+	gw_patch_info(pt, &o->info);
+	gw_patch_remark(pt, o->made->remark, sizeof o->made->remark);
+	err = make_table(pt, o->info, &o->table, o->why);
+	if (!err)
+		gw_digest_of(o->table.p, o->table.n, &o->table_digest);
+	if (!err && o->made->spec.kind == GW_KIND_ANCHOR)
+		err = gw_startup_apply_patch(&files, pt, o->why);
+	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
+	gw_startup_free(&files);
+	gw_patch_close(pt);
+	return !err && o->table_bytes && o->table_bytes != o->table.n ? GW_ESTATE : err;
+}
+
+/* Gathers a block of the object, and hashes and writes it while it is in the cache. */
+static int store_block(void *arg, size_t i, unsigned worker)
+{
+	struct object *o = arg;
+	const uint64_t at = i * o->block_bytes;
+	const size_t n = gw_min_u64(o->block_bytes, o->bytes - at), table_at = gw_min_u64(at, o->table_bytes);
+	const size_t of_table = gw_min_u64(n, o->table_bytes - table_at),
+		     unwritten = o->made->draft_offset ? of_table : n;
 	struct gw_file *f = gw_draft_file(o->made->draft);
 	uint8_t *block = o->blocks + worker * o->block_bytes, *rest = block + of_table;
 	/* An anchor is there already. Reading a hole allocates its pages, which a write would do under a lock. */
 	int err = gw_fs_pread(o->ws->fs, f, block, n, at);
 
-	memcpy(block, o->table->p + table_at, of_table);
+	if (of_table)
+		memcpy(block, o->table.p + table_at, of_table);
 	if (!err && o->made->bodies)
-		err = gw_assembly_read(o->made->bodies, o->patch, at - table_at, n - of_table, rest, worker);
+		err = gw_assembly_read(o->made->bodies, o->patch.p, at - table_at, n - of_table, rest, worker);
 	else if (!o->made->draft_offset)
-		memcpy(rest, o->patch + (at - table_at), n - of_table);
+		memcpy(rest, o->patch.p + (at - table_at), n - of_table);
 	for (size_t done = 0; !err && done < n; done += o->piece_bytes) {
 		struct gw_digest d;
 
@@ -87,40 +113,41 @@ static int store_block(struct object *o, uint64_t at, unsigned worker)
 	return err || !unwritten ? err : gw_fs_pwrite(o->ws->fs, f, block, unwritten, at);
 }
 
-/* The table's digest takes longest, so it begins first. */
-static int run_task(void *arg, size_t i, unsigned worker)
+/* One worker makes the table, while the others store the blocks behind it. */
+static int describe_or_store(void *arg, size_t i, unsigned worker)
 {
 	struct object *o = arg;
 
 	if (!i)
-		gw_digest_of(o->table->p, o->table->n, &o->table_digest);
-	return i ? store_block(o, (i - 1) * o->block_bytes, worker) : 0;
+		return o->table.n ? 0 : describe(o);
+	return i * o->block_bytes < o->table_bytes ? 0 : store_block(o, i, worker);
 }
 
 static int write_object(struct object *o, const struct gw_mapping *patch)
 {
-	const uint64_t offset = o->made->draft_offset;
-	uint64_t n;
-	int err;
+	struct gw_pool *pool = o->ws->pool;
+	int err = o->table_bytes ? 0 : describe(o);
 
-	o->patch = patch->p + offset;
-	o->bytes = o->table->n + patch->n - offset;
+	if (err)
+		return err;
+	o->table_bytes = gw_max_u64(o->table_bytes, o->table.n);
+	o->bytes = o->table_bytes + o->patch.n;
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
-	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
 	if (o->bytes > GW_OBJECT_MAX_BYTES)
 		return gw_diag_set(o->why, GW_ELIMIT, "the patch or anchor has %llu bytes, but the limit is %llu",
 				   (unsigned long long)o->bytes, GW_OBJECT_MAX_BYTES);
-	o->pieces = (uint32_t)n;
-	o->digests = malloc(32 * (size_t)n);
+	o->pieces = (uint32_t)gw_div_up(o->bytes, o->piece_bytes);
+	o->digests = malloc(32 * (size_t)o->pieces);
 	o->block_bytes = gw_max_u64(o->piece_bytes, BLOCK_BYTES_MIN);
-	o->blocks = malloc(o->ws->pool->width * o->block_bytes);
+	o->blocks = malloc(pool->width * o->block_bytes);
 	if (!o->digests || !o->blocks)
 		return GW_ENOMEM;
 	gw_meter_begin_run(o->ws->meter, GW_ACTIVITY_STORING, o->bytes);
-	err = offset && offset != o->table->n ? GW_ESTATE
-					      : gw_fs_resize(o->ws->fs, gw_draft_file(o->made->draft), o->bytes);
+	err = gw_fs_resize(o->ws->fs, gw_draft_file(o->made->draft), o->bytes);
 	if (!err)
-		err = o->ws->pool->run(o->ws->pool, 1 + gw_div_up(o->bytes, o->block_bytes), run_task, o);
+		err = pool->run(pool, gw_div_up(o->bytes, o->block_bytes), describe_or_store, o);
+	if (!err)
+		err = pool->run(pool, gw_div_up(o->table_bytes, o->block_bytes), store_block, o);
 	if (!err)
 		err = gw_fs_mapping_check(o->ws->fs, patch);
 	return err ? gw_diag_set(o->why, err, "cannot write the patch or anchor to the store: %s", gw_err_text(err))
@@ -170,7 +197,7 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, st
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
 	m->previous = spec->previous;
 	m->object_bytes = o->bytes;
-	m->tensor_table_bytes = o->table->n;
+	m->tensor_table_bytes = o->table.n;
 	m->changed = info->changed;
 	m->elements = info->named_elements;
 	m->piece_bytes = o->piece_bytes;
@@ -198,7 +225,7 @@ static int adopt(const struct object *o, struct gw_manifest *m)
 		"this host encodes it differently; the publisher may run another release of Godwit or libzstd");
 }
 
-static int sign_and_store(struct object *o, const struct gw_patch_info *info)
+static int sign_and_store(struct object *o)
 {
 	struct gw_new_object *made = o->made;
 	const int signs = made->action.kind == GW_OBJECT_SIGN;
@@ -206,7 +233,7 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info)
 	struct gw_manifest m;
 	int err;
 
-	fill_manifest(o, info, &m);
+	fill_manifest(o, &o->info, &m);
 	hash_leaves(o, &m, leaf_digests);
 	err = signs ? gw_manifest_sign_by(&m, &made->action.signer, &made->manifest, &made->manifest_bytes, o->why)
 		    : adopt(o, &m);
@@ -219,16 +246,6 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info)
 	made->id = m.id;
 	made->bytes = o->bytes;
 	made->pieces = o->pieces;
-	return err;
-}
-
-static int tag_startup_files(struct object *o, const struct gw_patch *pt)
-{
-	struct gw_startup files = {0};
-	int err = gw_startup_apply_patch(&files, pt, o->why);
-
-	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
-	gw_startup_free(&files);
 	return err;
 }
 
@@ -254,29 +271,43 @@ static int repair(struct object *o)
 	return err == GW_EDIGEST ? gw_diag_set(o->why, err, "another release has encoded it differently") : err;
 }
 
-int gw_new_object_store(struct gw_new_object *made, const struct gw_workspace *ws, const struct gw_mapped_patch *p,
-			struct gw_diag *why)
+static int map_file(struct gw_fs *fs, const char *path, struct gw_mapping *out, struct gw_diag *why)
 {
-	struct gw_wr table;
-	struct object o = {.made = made, .ws = ws, .why = why, .table = &table};
-	struct gw_patch_info info;
-	int err;
+	struct gw_file *f;
+	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
 
-	gw_patch_info(p->patch, &info);
-	gw_wr_init(&table, GW_TENSOR_TABLE_MAX);
-	err = make_table(p->patch, &table, why);
-	if (!err && made->spec.kind == GW_KIND_ANCHOR)
-		err = tag_startup_files(&o, p->patch);
-	if (!err && !made->draft)
-		err = gw_draft_new(&made->draft, ws->store, GW_OPEN_CROWDED | GW_OPEN_EAGER, why);
+	if (!err) {
+		err = gw_fs_map(fs, f, out);
+		gw_fs_close(fs, f);
+	}
+	if (err)
+		(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
+	return err;
+}
+
+int gw_new_object_finish(struct gw_new_object *made, const struct gw_workspace *ws, const char *path,
+			 struct gw_diag *why)
+{
+	const uint64_t offset = made->draft_offset;
+	struct object o = {made, ws, why, .table.max = GW_TENSOR_TABLE_MAX,
+			   .table_bytes = offset ? offset : made->table_bytes};
+	struct gw_mapping file;
+	int err =
+		made->draft ? gw_fs_map(ws->fs, gw_draft_file(made->draft), &file) : map_file(ws->fs, path, &file, why);
+
+	if (!err) {
+		o.patch = file.n > offset ? (struct gw_bytes){file.p + offset, file.n - offset} : o.patch;
+		err = made->draft ? 0 : gw_draft_new(&made->draft, ws->store, GW_OPEN_CROWDED | GW_OPEN_EAGER, why);
+		if (!err)
+			err = write_object(&o, &file);
+		(void)gw_fs_unmap(ws->fs, &file);
+	}
 	if (!err)
-		err = write_object(&o, &p->bytes);
-	if (!err)
-		err = made->action.kind == GW_OBJECT_REPAIR ? repair(&o) : sign_and_store(&o, &info);
+		err = made->action.kind == GW_OBJECT_REPAIR ? repair(&o) : sign_and_store(&o);
 	gw_new_object_abandon(made);
 	free(o.blocks);
 	free(o.digests);
-	gw_wr_free(&table);
+	gw_wr_free(&o.table);
 	return err;
 }
 
@@ -308,30 +339,16 @@ void gw_new_object_abandon(struct gw_new_object *o)
 {
 	gw_draft_abort(o->draft);
 	o->draft = NULL;
-	o->draft_offset = 0;
+	o->draft_offset = o->table_bytes = 0;
 	o->bodies = NULL;
 }
 
-int gw_mapped_patch_open(struct gw_mapped_patch *out, struct gw_fs *fs, const struct gw_new_object *o, const char *path,
-			 struct gw_diag *why)
+int gw_mapped_patch_open(struct gw_mapped_patch *out, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
-	const int is_draft = o && o->draft;
-	const uint64_t offset = is_draft ? o->draft_offset : 0;
-	struct gw_mapping *bytes = &out->bytes;
-	struct gw_file *f;
-	int err = is_draft ? gw_fs_map(fs, gw_draft_file(o->draft), bytes) : gw_fs_open(fs, path, GW_OPEN_READ, &f);
+	int err = map_file(fs, path, &out->bytes, why);
 
-	if (!err && !is_draft) {
-		err = gw_fs_map(fs, f, bytes);
-		gw_fs_close(fs, f);
-	}
-	if (err) {
-		(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
-		return err;
-	}
-	err = bytes->n < offset ? GW_ETRUNC : gw_patch_open(&out->patch, bytes->p + offset, bytes->n - offset, why);
-	if (err)
-		(void)gw_fs_unmap(fs, bytes);
+	if (!err && (err = gw_patch_open(&out->patch, out->bytes.p, out->bytes.n, why)))
+		(void)gw_fs_unmap(fs, &out->bytes);
 	return err;
 }
 
@@ -339,19 +356,6 @@ void gw_mapped_patch_close(struct gw_mapped_patch *p, struct gw_fs *fs)
 {
 	gw_patch_close(p->patch);
 	(void)gw_fs_unmap(fs, &p->bytes); /* whether it shrank was asked before anything was signed */
-}
-
-int gw_new_object_finish(struct gw_new_object *o, const struct gw_workspace *ws, const char *path, struct gw_diag *why)
-{
-	struct gw_mapped_patch p;
-	int err = gw_mapped_patch_open(&p, ws->fs, o, path, why);
-
-	if (!err) {
-		err = gw_new_object_store(o, ws, &p, why);
-		gw_mapped_patch_close(&p, ws->fs);
-	}
-	gw_new_object_abandon(o);
-	return err;
 }
 
 int gw_stored_manifest(struct gw_store *store, const struct gw_digest *id, struct gw_manifest *out)

@@ -45,7 +45,9 @@ struct gw_new_object {
 	struct gw_draft *draft; /* An anchor is encoded in place, at draft_offset, behind the room for its table. */
 	uint64_t draft_offset;
 	const struct gw_assembly *bodies; /* has what the patch's file lacks, or is NULL */
+	uint64_t table_bytes; /* of the tensor table, or 0. If it is known, writing need not wait for that table. */
 	/* Once it is stored: */
+	char remark[256]; /* as from gw_patch_remark */
 	struct gw_digest id;
 	uint64_t bytes;
 	uint32_t pieces;
@@ -58,9 +60,7 @@ struct gw_mapped_patch {
 	struct gw_patch *patch;
 };
 
-/* Maps the patch in the draft of `o`. If `o` is NULL or has no draft, it maps the file `path`. */
-int gw_mapped_patch_open(struct gw_mapped_patch *out, struct gw_fs *fs, const struct gw_new_object *o, const char *path,
-			 struct gw_diag *why);
+int gw_mapped_patch_open(struct gw_mapped_patch *out, struct gw_fs *fs, const char *path, struct gw_diag *why);
 void gw_mapped_patch_close(struct gw_mapped_patch *p, struct gw_fs *fs);
 
 /* Begins the draft, and completes `opt` so that a diff writes its anchor there. Copy the report's offset to
@@ -72,9 +72,6 @@ int gw_new_object_encode(struct gw_new_object *o, const struct gw_workspace *ws,
 			 struct gw_diff_options opt, struct gw_diff_report *report, struct gw_diag *why);
 /* Carries out the action for the draft, or else for the patch file `path`. The draft is gone afterwards. */
 int gw_new_object_finish(struct gw_new_object *o, const struct gw_workspace *ws, const char *path, struct gw_diag *why);
-/* The same for a patch that is mapped already. */
-int gw_new_object_store(struct gw_new_object *o, const struct gw_workspace *ws, const struct gw_mapped_patch *p,
-			struct gw_diag *why);
 /* Removes the draft, if there is one. */
 void gw_new_object_abandon(struct gw_new_object *o);
 

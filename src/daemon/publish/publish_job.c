@@ -10,6 +10,7 @@
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "trust/anchor_lifetime.h"
+#include "trust/tensor_table.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
@@ -19,23 +20,9 @@
 #include "patch/diff/diff.h"
 
 /* Nothing differs: no tensor, no file. */
-static int is_empty(const struct gw_patch *pt)
+static int is_empty(const struct gw_diff_report *report)
 {
-	struct gw_patch_info info;
-
-	gw_patch_info(pt, &info);
-	if (info.tensors)
-		return 0;
-	for (uint32_t i = 0; i < info.files; i++) {
-		const struct gw_patch_file *f = gw_patch_file(pt, i);
-
-		if (f->fresh || f->kind == GW_PATCH_GONE)
-			return 0;
-		for (uint32_t k = 0; k < f->carried_count; k++)
-			if (f->carried[k].fresh)
-				return 0;
-	}
-	return 1;
+	return !report->tensors_changed && !report->tensors_whole && !report->tensors_removed && !report->changes_files;
 }
 
 /* Nobody could apply what is made of a base that has changed since it was published. */
@@ -122,7 +109,7 @@ static void make_bridges(struct gw_publish_job *j, const char *path)
 	gw_bridges_make(&j->bridges, &j->ws, &j->object, &order);
 }
 
-static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, const char *path)
+static int store(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
 	struct gw_new_object *o = &j->object;
 	int err;
@@ -136,12 +123,16 @@ static int store(struct gw_publish_job *j, const struct gw_mapped_patch *patch, 
 	memcpy(o->spec.run, j->run, sizeof j->run);
 	if (!j->new_run || j->defers_anchor)
 		o->spec.previous = j->chain.last;
-	err = gw_new_object_store(o, &j->ws, patch, &j->result.why);
+	if (o->bodies && !j->compact)
+		o->table_bytes = GW_TENSOR_TABLE_HEADER + report->tensors_changed * gw_tensor_row_bytes("", 0) +
+				 report->name_bytes + report->dimensions * sizeof(uint64_t);
+	err = gw_new_object_finish(o, &j->ws, path, &j->result.why);
 	gw_publish_result_describe(&j->result, o);
 	if (!err && j->defers_anchor)
 		gw_publish_job_note(j, "a patch is sent now, and the full checkpoint follows in the background");
 	else if (!err && j->anchor)
 		make_bridges(j, path);
+	gw_publish_job_note(j, "%s", err ? "" : o->remark);
 	return err;
 }
 
@@ -175,29 +166,15 @@ void gw_publish_job_warn(struct gw_publish_job *j, const char *text)
 	gw_publish_job_note(j, "%s", remarks);
 }
 
-static int with_patch(struct gw_publish_job *j, const char *path)
+static int with_patch(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
-	struct gw_mapped_patch p;
-	int err = gw_mapped_patch_open(&p, j->ws.fs, &j->object, path, &j->result.why);
-
-	if (err)
-		return err;
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
-	j->result.already = !j->anchor && is_empty(p.patch) && (!j->number_counts || j->same_only);
+	j->result.already = !j->anchor && is_empty(report) && (!j->number_counts || j->same_only);
 	if (!j->result.already && j->same_only)
-		err = gw_diag_set(&j->result.why, GW_EINVAL,
+		return gw_diag_set(&j->result.why, GW_EINVAL,
 				  "version %llu is already published with different content; versions cannot be replaced, so "
 				  "publish these weights under a new version number. " GW_REWIND_HINT, (unsigned long long)j->to);
-	else if (!j->result.already)
-		err = store(j, &p, path);
-	if (!err && !j->result.already) {
-		char remark[sizeof j->result.note];
-
-		gw_patch_remark(p.patch, remark, sizeof remark);
-		gw_publish_job_note(j, "%s", remark);
-	}
-	gw_mapped_patch_close(&p, j->ws.fs);
-	return err;
+	return j->result.already ? 0 : store(j, path, report);
 }
 
 /* The version has the base's files, which only the store holds. */
@@ -229,19 +206,12 @@ static int rebase_on_newest(struct gw_publish_job *j, const char *path, struct g
 }
 
 /* The patch leads from the newest version to the trainer's weights. A new run begins with it, or with an anchor. */
-static int decide_rewind(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
+static void decide_rewind(struct gw_publish_job *j, const struct gw_diff_report *report)
 {
-	struct gw_mapped_patch p;
-	int err = gw_mapped_patch_open(&p, j->ws.fs, &j->object, path, &j->result.why);
-
-	if (err)
-		return err;
-	j->same_only = j->same_only && is_empty(p.patch);
+	j->same_only = j->same_only && is_empty(report);
 	j->anchor = !j->same_only;
 	j->defers_anchor = j->anchor && may_be_bridge(j, report) &&
 			   (!j->has_own_files || has_same_startup_files(j, j->given));
-	gw_mapped_patch_close(&p, j->ws.fs);
-	return 0;
 }
 
 /* The bodies of an ordinary step go straight to the store. They pass through the file only if more is derived from it. */
@@ -291,7 +261,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	j->has_step = 1;
 	err = check_base(j, report, &j->result.why);
 	if (!err && j->rewinds)
-		err = decide_rewind(j, path, report);
+		decide_rewind(j, report);
 	return !err && j->anchor && !j->defers_anchor ? fold_into_anchor(j, path, report) : err;
 }
 
@@ -324,7 +294,7 @@ static int run_once(struct gw_publish_job *j)
 		j->result.changed = report.changed;
 		j->result.elements = report.elements;
 		gw_stopwatch_enter(&j->watch, GW_PHASE_STORING);
-		err = with_patch(j, path);
+		err = with_patch(j, path, &report);
 	}
 	gw_new_object_abandon(&j->object);
 	if (path)

@@ -57,24 +57,17 @@ static void rank_lost(struct gw_rank *k, int err)
 	rank_free(k);
 }
 
-static void flush(struct gw_rank *k)
-{
-	int more = gw_channel_flush(k->channel) == GW_EAGAIN;
-
-	if (k->watch && !k->local)
-		(void)gw_loop_watch_events(k->watch, more ? EPOLLIN | EPOLLOUT : EPOLLIN);
-}
-
-static void append(struct gw_rank *k, const struct gw_msg *m, int fd)
-{
-	if (gw_channel_send(k->channel, m, fd))
-		(void)shutdown(gw_channel_fd(k->channel), SHUT_RDWR); /* its end comes as an event */
-}
-
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd)
 {
-	append(k, m, fd);
-	flush(k);
+	int more;
+
+	(void)pthread_mutex_lock(&k->sending);
+	if (m && gw_channel_send(k->channel, m, fd))
+		(void)shutdown(gw_channel_fd(k->channel), SHUT_RDWR); /* its end comes as an event */
+	more = gw_channel_flush(k->channel) == GW_EAGAIN;
+	(void)pthread_mutex_unlock(&k->sending);
+	if (!k->is_queued && !k->is_held && (more || !m))
+		(void)gw_loop_watch_events(k->watch, EPOLLONESHOT | EPOLLIN | (more ? EPOLLOUT : 0));
 }
 
 void gw_rank_refuse(struct gw_rank *k, int err, const char *text)
@@ -95,11 +88,13 @@ static void take_batch(struct gw_rank *k)
 	k->take_err = k->round->spoilt ? 0 : gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
 	if (k->take_err)
 		k->round->spoilt = 1;
+	else
+		gw_rank_send(k, &(struct gw_msg){.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches}, -1);
 	k->batch.n = 0;
 	k->taken++;
 }
 
-/* The pool receives, decrypts and takes the claims and bodies of many ranks at once, up to a message of another kind. */
+/* The pool receives, decrypts and answers the claims and bodies of many ranks at once, up to a message of another kind. */
 static int read_batches(void *queue, size_t i, unsigned worker)
 {
 	struct gw_rank *k = ((struct gw_rank **)queue)[i];
@@ -152,8 +147,6 @@ static void intake_done(struct gw_job *job, int job_err)
 			seat->batches[seat->passes] = k->pass_batches += k->taken;
 		if (k->take_err)
 			gw_round_fail(r, k->take_err, "%s", k->why.text);
-		for (; k->taken && k->state == GW_RANK_PUTTING; k->taken--)
-			append(k, &(struct gw_msg){.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches}, -1);
 		if (!err && k->is_parallel)
 			err = k->read_err ? k->read_err : gw_rank_message(k, &k->message, -1);
 		if (err && err != GW_EAGAIN)
@@ -185,8 +178,7 @@ void gw_rank_queue(struct gw_rank *k)
 	k->take_err = 0;
 	k->taken = 0;
 	k->round->taking++;
-	gw_loop_unwatch(k->watch);
-	k->watch = NULL;
+	k->is_queued = 1;
 	k->all->queue[k->all->queued++] = k;
 	start_intake(k->all);
 }
@@ -207,11 +199,11 @@ static void rank_ready(void *ctx, uint32_t events)
 	struct gw_msg m;
 	int fd, err;
 
+	if (k->is_queued || k->is_held)
+		return;
 	if (events & EPOLLOUT)
-		flush(k);
+		gw_rank_send(k, NULL, -1);
 	if (k->state == GW_RANK_PUTTING && r->working) {
-		gw_loop_unwatch(k->watch);
-		k->watch = NULL;
 		k->is_held = 1;
 		k->deadline_ns = gw_trainers_in(k->all, HELD_PING_MS);
 		return;
@@ -222,6 +214,7 @@ static void rank_ready(void *ctx, uint32_t events)
 		return;
 	}
 	err = gw_channel_receive(k->channel, &m, &fd);
+	gw_rank_resume(k);
 	if (err == GW_EAGAIN)
 		return;
 	if (!err)
@@ -235,13 +228,8 @@ static void rank_ready(void *ctx, uint32_t events)
 
 void gw_rank_resume(struct gw_rank *k)
 {
-	int err = gw_loop_watch(k->all->env->loop, gw_channel_fd(k->channel), EPOLLIN, rank_ready, k, &k->watch);
-
-	k->is_held = 0;
-	if (err)
-		rank_lost(k, err);
-	else
-		flush(k);
+	k->is_held = k->is_queued = 0;
+	gw_rank_send(k, NULL, -1);
 }
 
 static int make_room(struct gw_trainers *t)
@@ -277,11 +265,12 @@ static void admit(struct gw_trainers *t, int fd, int local)
 		return;
 	}
 	*k = (struct gw_rank){.next = t->ranks, .all = t, .local = local, .deadline_ns = gw_trainers_in(t, HELLO_MS),
-			      .pidfd = -1, .serial = ++t->serial};
+			      .pidfd = -1, .serial = ++t->serial, .sending = PTHREAD_MUTEX_INITIALIZER};
 	t->ranks = k;
 	if (local && !gw_pidfd_of_peer(fd, &k->pidfd))
 		(void)gw_loop_watch(t->env->loop, k->pidfd, EPOLLIN, process_ended, k, &k->process_watch);
-	if (gw_channel_new(&k->channel, fd, local ? NULL : &t->secret, 1))
+	if (gw_channel_new(&k->channel, fd, local ? NULL : &t->secret, 1) ||
+	    gw_loop_watch(t->env->loop, fd, EPOLLONESHOT, rank_ready, k, &k->watch))
 		rank_free(k);
 	else
 		gw_rank_resume(k);

@@ -3,6 +3,8 @@
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
+#include <pthread.h>
+
 #include "base/stall.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_record.h"
@@ -33,6 +35,7 @@ struct gw_rank {
 	struct gw_trainers *all;
 	struct gw_round *round; /* of its policy, from hello on */
 	struct gw_channel *channel;
+	pthread_mutex_t sending; /* The intake answers batches while the loop may refuse the rank. */
 	struct gw_watch *watch;
 	int pidfd; /* of its process, or -1 */
 	struct gw_watch *process_watch;
@@ -44,6 +47,7 @@ struct gw_rank {
 	int is_urgent;       /* as in pub_ping */
 	int is_served;       /* by the round's job */
 	int is_held;         /* Its messages are not read until that job is done. */
+	int is_queued;       /* The intake reads them. */
 	int rewinds;       /* the run is to go back to its checkpoint */
 	int is_not_origin; /* its checkpoint is not the run's first, as `why` says, but may be the newest version */
 	uint32_t rank, ranks;
@@ -74,6 +78,7 @@ enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS
 /* What a round knows of a rank. It outlives the rank's connection. */
 struct gw_seat {
 	int is_taken, has_begun, owns_tiles;
+	int has_exited;			  /* with success, after its last receipt */
 	int is_waiting;			  /* for the daemon or the other ranks */
 	enum gw_batch_pass passes;	  /* how many it has ended */
 	uint64_t token;			  /* of its pub_begin; 0 if the rank cannot resume */
@@ -190,12 +195,13 @@ static inline void gw_seat_set_waiting(struct gw_round *r, struct gw_seat *s, in
 }
 
 /* --- trainers.c --- */
+/* Without a message, it sends what is still waiting, and asks for the connection's next event. */
 void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
 /* Its last message. */
 void gw_rank_refuse(struct gw_rank *k, int err, const char *text);
 /* The intake takes k->batch unless that is empty, and may read on. The connection is not watched meanwhile. */
 void gw_rank_queue(struct gw_rank *k);
-/* Watches it again; where that fails it is gone on return. */
+/* Watches it again. A watch ends with each event, which costs less than removing it for every batch. */
 void gw_rank_resume(struct gw_rank *k);
 
 /* --- trainers_rank.c --- */

@@ -1,6 +1,5 @@
 /* What the daemon does before and between the passes in which ranks send a version (proto/PUBLISH.md). */
-#include <stdlib.h>
-
+#include "base/num.h"
 #include "daemon/ranks/trainers_inside.h"
 #include "export/cover.h"
 #include "io/os/sockets/seqpacket.h"
@@ -62,50 +61,56 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 	return err || r->assembly ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }
 
-/* Tensors that nobody put follow the rules for directories: they may be tied to another one, or be kept. */
-static int fill_gaps(struct gw_round *r)
+struct gaps {
+	struct gw_cover cover;
+	struct gw_round *round;
+};
+
+static int is_put(const struct gw_cover *gaps, uint32_t i)
 {
-	const struct gw_base *b = r->newest.resident;
-	struct gw_cover c = {.base = gw_image_checkpoint(b->image),
-			     .base_prints = gw_image_prints(b->image),
-			     .keep = {.config = b->config, .patterns = r->keep}};
-	uint32_t count = gw_checkpoint_tensors(c.base), n = 0;
-	struct gw_checkpoint *supplied;
-	struct gw_tensor *put;
+	return gw_assembly_has(((const struct gaps *)gaps)->round->assembly, i);
+}
 
-	if (gw_assembly_is_complete(r->assembly))
-		return 0;
-	put = calloc((size_t)count + 1, sizeof *put);
-	for (uint32_t i = 0; put && i < count; i++)
-		if (gw_assembly_has(r->assembly, i))
-			put[n++] = *gw_checkpoint_tensor(c.base, i);
-	if (!put || gw_checkpoint_of_tensors(&supplied, "the version", put, n)) {
-		free(put);
-		return GW_ENOMEM;
-	}
-	c.next = c.saved = supplied;
-	gw_cover_init(&c);
-	for (uint32_t i = 0; i < count; i++) {
-		const struct gw_tensor *t = gw_checkpoint_tensor(c.base, i), *source;
+static int note_supplied(void *gaps, size_t from, size_t to)
+{
+	struct gw_cover *c = gaps;
 
-		if (gw_assembly_has(r->assembly, i))
+	for (uint32_t i = (uint32_t)from; i < to; i++)
+		if (is_put(c, i))
+			gw_keep_supplied(&c->keep, gw_checkpoint_tensor(c->base, i)->name);
+	return 0;
+}
+
+/* Tensors that nobody put follow the rules for directories: they may be tied to another one, or be kept. */
+static int fill_gaps(void *gaps, size_t from, size_t to)
+{
+	struct gaps *g = gaps;
+
+	for (uint32_t i = (uint32_t)from; i < to; i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(g->cover.base, i), *source;
+
+		if (is_put(&g->cover, i))
 			continue;
-		source = gw_cover_source(&c, t);
+		source = gw_cover_source(&g->cover, t);
 		if (source)
-			gw_assembly_tie(r->assembly, i, (uint32_t)(gw_checkpoint_find(c.base, source->name) - (t - i)));
-		else if (!r->begin.partial && gw_keep_tensor(&c.keep, t->name))
-			gw_assembly_keep(r->assembly, i);
+			gw_assembly_tie(g->round->assembly, i, (uint32_t)(source - (t - i)));
+		else if (!g->round->begin.partial && gw_keep_tensor(&g->cover.keep, t->name))
+			gw_assembly_keep(g->round->assembly, i);
 	}
-	gw_keep_remark(&c.keep, r->remark, sizeof r->remark);
-	gw_checkpoint_close(supplied);
-	free(put);
 	return 0;
 }
 
 static int check_parts(struct gw_round *r)
 {
-	const int err = fill_gaps(r);
+	const struct gw_base *b = r->newest.resident;
+	const struct gw_checkpoint *base = gw_image_checkpoint(b->image);
+	struct gaps g = {
+		{base, base, base, gw_image_prints(b->image), is_put, .keep = {b->config, .patterns = r->keep}}, r};
+	int err = gw_pool_ranges(r->newest.ws.pool, gw_checkpoint_tensors(base), note_supplied, &g);
 
+	if (!err)
+		err = gw_pool_ranges(r->newest.ws.pool, gw_checkpoint_tensors(base), fill_gaps, &g);
+	gw_keep_remark(&g.cover.keep, r->remark, sizeof r->remark);
 	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
 }
 
@@ -194,8 +199,22 @@ static int corrections_should_wait(const struct gw_round *r)
 	return 0;
 }
 
+/* In a trainer's first version nothing stands in for missing proposals, and the quickest rank has the fewest changes.
+ * The others are awaited only while they make progress, since they may in turn be waiting for the urgent rank. */
+static int models_should_wait(const struct gw_round *r)
+{
+	enum { SILENCE_MS = 1000 };
+	int is_due = 0;
+
+	for (uint32_t i = 0; !r->models.n && i < r->ranks; i++)
+		is_due |= r->seats[i].is_taken && r->seats[i].passes < GW_PASS_BODIES;
+	return is_due &&
+	       gw_trainers_in(r->all, 0) < r->heard_ns + gw_min_u64(SILENCE_MS, r->begin.timeout_ms / 4) * 1000000;
+}
+
 int gw_round_plan_service(struct gw_round *r)
 {
+	const int has_proposals = !models_should_wait(r);
 	int waits = -1;
 
 	r->passes = gw_round_passes(r);
@@ -205,7 +224,7 @@ int gw_round_plan_service(struct gw_round *r)
 			continue;
 		k->is_served = k->state == GW_RANK_PAUSED && (k->is_urgent || gw_rank_seat(k)->passes == r->passes);
 		if (k->is_served && gw_rank_seat(k)->passes == GW_PASS_BODIES) {
-			r->chooses_models = 1;
+			k->is_served = r->chooses_models = has_proposals;
 		} else if (k->is_served) {
 			waits = waits < 0 ? corrections_should_wait(r) : waits;
 			k->is_served = r->makes_corrections = !waits;

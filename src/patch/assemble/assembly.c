@@ -64,6 +64,7 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	if (!a)
 		return GW_ENOMEM;
 	a->base = base;
+	base->assemblies++;
 	a->may_forward_patches = !base->has_forwarded_patches;
 	a->fs = opt->fs;
 	a->rank_count = opt->ranks;
@@ -103,8 +104,6 @@ void gw_assembly_free(struct gw_assembly *a)
 		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
 	a->diff.rows = NULL;
 	gw_diff_free(&a->diff);
-	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
-		gw_wr_free(&a->proposals[i].model);
 	for (uint32_t i = 0; a->ranks && i < a->rank_count; i++) {
 		gw_assembly_forget_corrections(&a->ranks[i]);
 		gw_arena_reset(&a->ranks[i].parts);

@@ -61,11 +61,9 @@ int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const u
 /* Puts each tensor of the image whose entry is not NULL. */
 int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits);
 
-/* Whether every element of every tensor was put. */
-int gw_assembly_is_complete(const struct gw_assembly *a);
 /* Whether any element of the image's tensor i was put. */
 int gw_assembly_has(const struct gw_assembly *a, uint32_t i);
-/* Tensor i, of which nothing was put, keeps its bits. */
+/* Tensor i, of which nothing was put, keeps its bits. Several workers may keep and tie at the same time. */
 void gw_assembly_keep(struct gw_assembly *a, uint32_t i);
 /* The same, but it gets the new bits of tensor `twin`, whose old bits equal its own. */
 void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin);

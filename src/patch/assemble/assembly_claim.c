@@ -16,54 +16,49 @@ static void complete_plain_part(const struct gw_tensor *t, struct gw_assembly_pa
 	p->new_print[1] += p->old_print[1];
 }
 
-int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why)
+int gw_assembly_sum_prints(void *assembly, size_t from, size_t to)
 {
-	struct gw_assembly_tensor *t = &a->tensors[i];
+	struct gw_assembly *a = assembly;
 
-	for (struct gw_assembly_part *p = t->parts; p && t->is_claimed && t->has_plain_parts; p = p->next)
-		if (!a->ranks[p->rank].owns_tiles)
-			complete_plain_part(&a->base->tensors[i], p);
-	for (const struct gw_assembly_part *p = t->parts; p; p = p->next) {
-		if (p->new_print[0] != p->first->new_print[0] || p->new_print[1] != p->first->new_print[1])
-			return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s",
-					   p->first->rank, p->rank, a->base->tensors[i].name);
-		for (int k = 0; p == p->first && k < 2; k++)
-			t->new_print[k] += p->new_print[k];
+	for (struct gw_assembly_tensor *t = a->tensors + from; t < a->tensors + to; t++) {
+		for (struct gw_assembly_part *p = t->parts; p && t->is_claimed && t->has_plain_parts; p = p->next)
+			if (!a->ranks[p->rank].owns_tiles)
+				complete_plain_part(&a->base->tensors[p->tensor], p);
+		for (const struct gw_assembly_part *p = t->parts; p && !t->odd_replica; p = p->next) {
+			if (memcmp(p->new_print, p->first->new_print, sizeof p->new_print) != 0)
+				t->odd_replica = p;
+			for (int k = 0; p == p->first && k < 2; k++)
+				t->new_print[k] += p->new_print[k];
+		}
 	}
 	return 0;
 }
 
 /* --- coding tables --- */
 
-int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_rd *r)
+int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t bytes, struct gw_rd *r)
 {
-	struct gw_assembly_proposal *best;
-	struct gw_model *model = NULL;
+	struct gw_image *im = a->base;
+	struct gw_assembly_proposal *p;
 	struct gw_rd proposal;
-	enum gw_dtype dtype;
 	uint64_t weight;
-	double mean;
-	int err;
+	uint8_t dtype;
 
 	gw_rd_sub(r, bytes, &proposal);
 	weight = gw_rd_u64(&proposal);
-	dtype = (enum gw_dtype)gw_rd_u8(&proposal);
-	if (proposal.err || !gw_dtype_name(dtype))
+	dtype = gw_rd_u8(&proposal);
+	if (proposal.err || !gw_dtype_name((enum gw_dtype)dtype))
 		return GW_EMALFORMED;
-	best = &a->proposals[dtype];
-	mean = (best->squares += (double)weight * (double)weight) / ((best->sum += (double)weight) + 0x1p-9);
-	if (best->model.n && fabs((double)weight - mean) >= fabs((double)best->weight - mean))
-		return 0; /* The rank with most changes may be an outlier, so a typical one is chosen. */
-	err = gw_model_read(&model, dtype, &proposal);
-	if (!err && !(err = gw_rd_end(&proposal))) {
-		gw_wr_free(&best->model);
-		gw_wr_init(&best->model, GW_BATCH_MAX);
-		gw_model_write(model, &best->model);
-		best->weight = weight;
-		err = best->model.err;
-	}
-	gw_model_free(model);
-	return err;
+	if (!im->proposals[dtype] && !(im->proposals[dtype] = gw_arena_array(&im->arena, GW_PUT_RANKS_MAX, sizeof *p)))
+		return GW_ENOMEM;
+	p = &im->proposals[dtype][rank];
+	p->previous_weight = p->assembly + 1 == im->assemblies ? p->weight : 0;
+	p->weight = weight;
+	p->assembly = im->assemblies;
+	gw_wr_free(&p->model);
+	gw_wr_init(&p->model, GW_BATCH_MAX);
+	gw_wr_bytes(&p->model, proposal.p + proposal.at, gw_rd_left(&proposal));
+	return p->model.err;
 }
 
 int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
@@ -74,44 +69,74 @@ int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)
 	gw_assembly_copy_ties(a);
 	for (uint32_t i = 0; !err && i < a->base->count; i++) {
 		const struct gw_assembly_tensor *t = &a->tensors[i];
+		const int must_check = !t->is_claimed && a->base->resident_bytes; /* for damage */
 
 		for (uint32_t tile = 0; t->has_left_tiles && tile < a->diff.rows[i].tiling.count; tile++)
 			if (t->tiles[tile].is_left)
 				gw_image_want_tile(a->base, i, tile);
-		a->diff.rows[i].is_coded_elsewhere = !t->has_left_tiles && !t->has_plain_parts && !t->twin;
+		a->diff.rows[i].is_coded_elsewhere =
+			!t->has_left_tiles && !t->has_plain_parts && !t->twin && !must_check;
 	}
 	return err;
 }
 
-/* The first ranks may hold too few changes to stand for those that are still to come. */
-static int read_proposal(const struct gw_assembly *a, enum gw_dtype dtype, int is_final, struct gw_model **out)
+/* Returns the proposal whose rank has about as many changes as the rank of an average change, or NULL. Ranks that are
+ * still to come count with their previous proposals, and their changes are taken to have grown like the others'. */
+static const struct gw_assembly_proposal *typical_proposal(const struct gw_assembly *a, unsigned dtype, int is_final)
 {
-	enum { SMALL_SHARE = 8 };
-	const struct gw_assembly_proposal *best = &a->proposals[dtype], *previous = &a->base->proposals[dtype];
-	struct gw_rd r;
+	enum { FEW_CHANGES = 100 }; /* These say nothing about that growth. */
+	const struct gw_assembly_proposal *all = a->base->proposals[dtype], *best = NULL;
+	const uint64_t now = a->base->assemblies, oldest = now - !is_final;
+	double grown = FEW_CHANGES, previous = FEW_CHANGES, sum = 1, squares = 0;
 
-	if (!is_final && best->weight < previous->weight / SMALL_SHARE)
-		best = previous;
-	gw_rd_init(&r, best->model.p + 1, best->model.n - 1);
-	return gw_model_read(out, dtype, &r);
+	for (const struct gw_assembly_proposal *p = all; p && p < all + a->rank_count; p++) {
+		if (p->assembly != now)
+			continue;
+		best = p;
+		grown += p->previous_weight ? (double)p->weight : 0;
+		previous += (double)p->previous_weight;
+	}
+	for (const struct gw_assembly_proposal *p = all; best && p < all + a->rank_count; p++) {
+		const double weight =
+			p->assembly < oldest ? 0 : (double)p->weight * (p->assembly < now ? grown / previous : 1);
+
+		sum += weight;
+		squares += weight * weight;
+	}
+	for (const struct gw_assembly_proposal *p = all; best && p < all + a->rank_count; p++)
+		if (p->model.n && p->assembly >= oldest &&
+		    fabs((double)p->weight - squares / sum) < fabs((double)best->weight - squares / sum))
+			best = p;
+	return best;
+}
+
+static int read_proposal(const struct gw_assembly_proposal *p, enum gw_dtype dtype, struct gw_model **out)
+{
+	struct gw_rd r;
+	int err;
+
+	gw_rd_init(&r, p->model.p, p->model.n);
+	err = gw_model_read(out, dtype, &r);
+	return err ? err : gw_rd_end(&r);
 }
 
 /* Summing the ranks' samples would take two more passes, and tables that come from one share are nearly as good. */
 int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr *models)
 {
 	struct gw_model **model = a->diff.model, *chosen[GW_PATCH_DTYPES];
+	const struct gw_assembly_proposal *best[GW_PATCH_DTYPES];
 	int learns = 0, err;
 
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
 		chosen[i] = model[i];
 		model[i] = NULL;
-		learns |= is_final && !chosen[i] && a->own_changes[i] > a->proposals[i].weight;
+		best[i] = chosen[i] ? NULL : typical_proposal(a, i, is_final);
+		learns |= is_final && !chosen[i] && a->own_changes[i] > (best[i] ? best[i]->weight : 0);
 	}
 	err = learns ? gw_assembly_learn(a) : 0;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
-		if (!err && !chosen[i] && a->proposals[i].model.n &&
-		    (!model[i] || a->own_changes[i] <= a->proposals[i].weight))
-			err = read_proposal(a, (enum gw_dtype)i, is_final, &chosen[i]);
+		if (!err && best[i] && (!model[i] || a->own_changes[i] <= best[i]->weight))
+			err = read_proposal(best[i], (enum gw_dtype)i, &chosen[i]);
 		if (chosen[i]) {
 			gw_model_free(model[i]);
 			model[i] = chosen[i];

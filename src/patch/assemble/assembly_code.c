@@ -33,7 +33,7 @@ static int old_bits_of_tile(void *ctx, const struct gw_diff_row *r, uint32_t til
 	return GW_EBASE;
 }
 
-static int code_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_coded *out)
+static int code_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker)
 {
 	struct gw_assembly *a = ctx;
 	const struct gw_assembly_tensor *tensor = &a->tensors[r->item];
@@ -42,21 +42,25 @@ static int code_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsi
 	const uint8_t *old;
 
 	if (t->changes && !t->has_body) {
-		const int err = gw_diff_code_known(&a->diff, r, tile, worker, out);
+		const int err = gw_diff_code_known(&a->diff, r, tile, worker, &t->coded);
 
-		t->coded = *out;
 		return err ? err : gw_spool_add_body(a, &a->spoolers[worker], t, w->body);
 	}
-	*out = t->coded;
 	/* If the new bits were compared with the image, damage to it may have hidden a change. */
 	return t->has_body || (tensor->is_claimed && !tensor->has_plain_parts) ? 0 : old_bits_of_tile(a, r, tile, w->room.old, &old);
+}
+
+static const struct gw_diff_coded *coded_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile)
+{
+	return &((struct gw_assembly *)ctx)->tensors[r->item].tiles[tile].coded;
 }
 
 void gw_assembly_join(struct gw_assembly *a)
 {
 	a->source = (struct gw_diff_source){.ctx = a, .changes = changes_of_tile, .old = old_bits_of_tile};
 	a->diff.source = &a->source;
-	a->diff.coded = code_tile;
+	a->diff.code = code_tile;
+	a->diff.coded = coded_tile;
 	a->diff.base_print = a->base->print;
 }
 
@@ -81,24 +85,14 @@ int gw_assembly_learn(struct gw_assembly *a)
 	return err;
 }
 
-static int has_changes(const struct gw_assembly *a, const struct gw_diff_row *r)
-{
-	const struct gw_assembly_tile *tiles = a->tensors[r->item].tiles;
-
-	for (uint32_t i = 0; i < r->tiling.count; i++)
-		if (tiles[i].changes || tiles[i].coded.size)
-			return 1;
-	return 0;
-}
-
 /* Also forgets what an attempt that failed has summed. */
 static int begin_rows(void *assembly, size_t from, size_t to)
 {
 	struct gw_assembly *a = assembly;
 
 	for (struct gw_diff_row *r = a->diff.rows + from; r < a->diff.rows + to; r++) {
-		r->changed = 0;
-		r->names_companion = r->companion && a->tensors[r->item].is_claimed && has_changes(a, r->companion);
+		r->changed = r->bodies_bytes = 0;
+		r->non_finite = (struct gw_non_finite){0};
 		memcpy(r->print_old, a->base->prints[r->item], sizeof r->print_old);
 		memcpy(r->print_new, r->print_old, sizeof r->print_new);
 	}
@@ -107,7 +101,7 @@ static int begin_rows(void *assembly, size_t from, size_t to)
 
 static uint64_t bodies_begin(const struct gw_assembly *a, uint32_t row)
 {
-	return row ? a->diff.rows[row - 1].bodies_end : GW_PATCH_HEADER;
+	return row ? a->diff.rows[row - 1].bodies_at + a->diff.rows[row - 1].bodies_bytes : GW_PATCH_HEADER;
 }
 
 int gw_assembly_read(const struct gw_assembly *a, const uint8_t *file, uint64_t at, size_t n, uint8_t *out, unsigned worker)

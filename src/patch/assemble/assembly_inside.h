@@ -19,9 +19,10 @@ struct gw_image_tile {
 };
 
 struct gw_assembly_proposal {
-	struct gw_wr model; /* a row of a patch's table of models, or empty */
+	struct gw_wr model; /* a row of a patch's table of models without the dtype, or empty */
 	uint64_t weight;    /* about how many changes its rank has to code */
-	double sum, squares; /* of the weights of all proposals */
+	uint64_t previous_weight; /* in the version before, or 0 */
+	uint64_t assembly;	  /* as the image counts them */
 };
 
 struct gw_image {
@@ -44,7 +45,8 @@ struct gw_image {
 	uint8_t *is_lost; /* for each tensor */
 	atomic_int has_lost_tensors;
 	atomic_int has_forwarded_patches; /* to ranks, for a version that is not published yet */
-	struct gw_assembly_proposal proposals[GW_PATCH_DTYPES]; /* those of the previous step */
+	struct gw_assembly_proposal *proposals[GW_PATCH_DTYPES]; /* the latest of each possible rank, or NULL */
+	uint64_t assemblies;
 };
 
 static inline struct gw_image_tile *gw_image_tile(const struct gw_image *im, uint32_t tensor, uint32_t tile)
@@ -111,6 +113,7 @@ struct gw_assembly_tensor {
 	uint32_t twin;	  /* one more than the number of the tensor whose new bits it gets, or 0 */
 	int is_claimed, has_plain_parts, has_left_tiles, was_corrected_from_memory;
 	uint64_t new_print[2]; /* as it is claimed */
+	const struct gw_assembly_part *odd_replica; /* whose bits differ from those of the first, or NULL */
 };
 
 struct gw_assembly_rank {
@@ -155,15 +158,14 @@ struct gw_assembly {
 	struct gw_assembly_rank *ranks;
 	uint32_t rank_count;
 	struct gw_assembly_queue queue;
-	_Atomic uint32_t complete_count; /* of tensors */
+	atomic_int has_ties;
 	_Atomic uint64_t parts_bytes; /* of all ranks */
 	int has_learned;		    /* the models, by an earlier attempt to write */
 	/* of ranks that own tiles */
 	uint32_t window_first, window_end; /* the tensors that are being corrected */
 	uint64_t steps_back;
 	int may_forward_patches; /* A stored patch may be damaged, so the attempt after a failure reads them here. */
-	struct gw_assembly_proposal proposals[GW_PATCH_DTYPES]; /* the most typical */
-	uint64_t own_changes[GW_PATCH_DTYPES];			/* about how many the daemon has to code */
+	uint64_t own_changes[GW_PATCH_DTYPES]; /* about how many the daemon has to code */
 };
 
 /* --- image.c and image_fill.c --- */
@@ -197,10 +199,10 @@ int gw_assembly_advance_memory(struct gw_assembly *a);
 void gw_assembly_copy_ties(struct gw_assembly *a);
 
 /* --- assembly_claim.c --- */
-/* Compares the replicas of a tensor that is complete, and adds up its new fingerprint. */
-int gw_assembly_check_prints(struct gw_assembly *a, uint32_t i, struct gw_diag *why);
+/* For gw_pool_ranges: compares the replicas of tensors, and adds up their new fingerprints. */
+int gw_assembly_sum_prints(void *assembly, size_t from, size_t to);
 /* Each reads the rest of a record with that number. */
-int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t bytes, struct gw_rd *r);
+int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t bytes, struct gw_rd *r);
 int gw_assembly_take_tile(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t part, struct gw_rd *r);
 int gw_assembly_take_body(struct gw_assembly *a, struct gw_assembly_rank *k, uint32_t bytes, struct gw_rd *r,
 			  struct gw_diag *why);

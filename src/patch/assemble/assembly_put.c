@@ -144,11 +144,6 @@ int gw_assembly_advance(struct gw_assembly *a)
 		gw_image_empty(im, 0);
 		return 0;
 	}
-	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
-		gw_wr_free(&im->proposals[i].model);
-		im->proposals[i] = a->proposals[i];
-		a->proposals[i] = (struct gw_assembly_proposal){0};
-	}
 	im->has_forwarded_patches = 0;
 	for (uint32_t i = 0; i < im->count; i++)
 		memcpy(im->prints[i], im->rows[i].print_new, sizeof *im->prints);
@@ -161,6 +156,6 @@ int gw_assembly_advance(struct gw_assembly *a)
 		err = gw_assembly_advance_memory(a);
 	else
 		gw_image_empty(im, 0);
-	gw_diff_dismiss(&a->diff);
+	gw_diff_dismiss(&a->diff, a->diff.pool);
 	return err;
 }

@@ -81,16 +81,11 @@ static int begin_part(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 static void end_part(struct gw_assembly *a, struct gw_assembly_rank *k)
 {
 	struct gw_assembly_tensor *t = &a->tensors[k->tensor];
-	const int is_replica = k->part->first != k->part;
 
 	t->is_claimed |= k->owns_tiles;
 	t->has_plain_parts |= !k->owns_tiles;
+	t->covered += k->part->first == k->part ? k->box.elements : 0;
 	k->part = NULL;
-	if (is_replica)
-		return;
-	t->covered += k->box.elements;
-	if (t->covered == a->diff.rows[k->tensor].elements)
-		a->complete_count++;
 }
 
 static int take_claim(struct gw_assembly *a, uint32_t rank, uint32_t tensor, struct gw_rd *r, struct gw_diag *why)
@@ -268,7 +263,7 @@ static int take_record(struct gw_assembly *a, uint32_t rank, struct gw_rd *r, st
 	case GW_BATCH_OLD_BITS:
 		return gw_assembly_take_old_bits(a, gw_assembly_claim(k, number), r);
 	case GW_BATCH_PROPOSAL:
-		return gw_assembly_take_proposal(a, number, r);
+		return gw_assembly_take_proposal(a, rank, number, r);
 	case GW_BATCH_TILE:
 		return gw_assembly_take_tile(a, k, number, r);
 	case GW_BATCH_BODY:
@@ -324,19 +319,13 @@ int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch,
 
 /* --- all of them --- */
 
-int gw_assembly_is_complete(const struct gw_assembly *a)
-{
-	return a->complete_count == a->base->count;
-}
-
 int gw_assembly_has(const struct gw_assembly *a, uint32_t i)
 {
-	return a->tensors[i].covered != 0;
+	return a->tensors[i].parts != NULL;
 }
 
 void gw_assembly_keep(struct gw_assembly *a, uint32_t i)
 {
-	a->complete_count += a->tensors[i].covered < a->diff.rows[i].elements;
 	a->tensors[i].covered = a->diff.rows[i].elements;
 }
 
@@ -351,12 +340,13 @@ void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin)
 		return;
 	}
 	a->tensors[i].twin = twin + 1;
+	a->has_ties = 1;
 	gw_assembly_keep(a, i);
 }
 
 void gw_assembly_copy_ties(struct gw_assembly *a)
 {
-	for (uint32_t i = 0; i < a->base->count; i++) {
+	for (uint32_t i = 0; a->has_ties && i < a->base->count; i++) {
 		struct gw_assembly_tensor *t = &a->tensors[i];
 
 		if (!t->twin)
@@ -372,7 +362,7 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 	uint32_t missing = 0;
 	int err = gw_assembly_drain(a, why);
 
-	if (err)
+	if (err || (err = gw_pool_ranges(a->diff.pool, a->base->count, gw_assembly_sum_prints, a)))
 		return err;
 	for (uint32_t i = 0; i < a->rank_count; i++)
 		if (a->ranks[i].part)
@@ -380,6 +370,7 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 					   name_of(a, &a->ranks[i]));
 	for (uint32_t i = 0; i < a->base->count; i++) {
 		unsigned long long have = a->tensors[i].covered, all = a->diff.rows[i].elements;
+		const struct gw_assembly_part *odd = a->tensors[i].odd_replica;
 
 		if (have && have < all)
 			return gw_diag_set(why, GW_ETRUNC,
@@ -391,8 +382,9 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 					   a->base->tensors[i].name);
 		if (have < all && missing++ < NAMED_MAX)
 			(void)sprintf(names + strlen(names), "%s%.100s", names[0] ? ", " : "", a->base->tensors[i].name);
-		if ((err = gw_assembly_check_prints(a, i, why)))
-			return err;
+		if (odd)
+			return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s",
+					   odd->first->rank, odd->rank, a->base->tensors[i].name);
 	}
 	if (partial || !missing)
 		return 0;

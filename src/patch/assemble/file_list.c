@@ -5,16 +5,10 @@
 
 #include "weights/selection.h"
 
-/* Files and carried tensors both begin with their name. */
-static int by_name(const void *a, const void *b)
-{
-	return strcmp(((const struct gw_diff_stored *)a)->name, ((const struct gw_diff_stored *)b)->name);
-}
-
 const struct gw_diff_file *gw_file_list_find(const struct gw_file_list *l, const char *name)
 {
 	const struct gw_diff_stored key = {.name = name};
-	const struct gw_diff_file *f = l->count ? bsearch(&key, l->files, l->count, sizeof *f, by_name) : NULL;
+	const struct gw_diff_file *f = l->count ? bsearch(&key, l->files, l->count, sizeof *f, gw_diff_by_name) : NULL;
 
 	return f && f->kind != GW_PATCH_GONE ? f : NULL;
 }
@@ -105,7 +99,8 @@ static int add_compared(struct gw_file_list *l, const struct gw_diff_file *given
 	compare(&f->is, &given->is, old ? &old->is : NULL, contents);
 	for (uint32_t i = 0; i < f->carried_count; i++)
 		compare(&f->carried[i], &given->carried[i],
-			old ? bsearch(&f->carried[i], old->carried, old->carried_count, sizeof *f->carried, by_name)
+			old ? bsearch(&f->carried[i], old->carried, old->carried_count, sizeof *f->carried,
+				      gw_diff_by_name)
 			    : NULL,
 			contents);
 	return 0;
@@ -115,7 +110,7 @@ int gw_file_list_of_checkpoint(struct gw_file_list *out, const struct gw_file_li
 			       const struct gw_map *contents, const struct gw_checkpoint *c)
 {
 	struct gw_diff plan = {0};
-	int err = gw_diff_plan_files(&plan, c);
+	int err = gw_diff_plan_files(&plan, c, 0);
 	const struct gw_file_list given = {.files = plan.files, .count = plan.file_count};
 
 	if (!err)
@@ -126,7 +121,7 @@ int gw_file_list_of_checkpoint(struct gw_file_list *out, const struct gw_file_li
 		if (before->files[i].kind != GW_PATCH_GONE && !gw_file_list_find(&given, before->files[i].is.name))
 			err = add_gone(out, before->files[i].is.name);
 	if (!err)
-		qsort(out->files, out->count, sizeof *out->files, by_name);
+		qsort(out->files, out->count, sizeof *out->files, gw_diff_by_name);
 	gw_diff_free(&plan);
 	return err;
 }

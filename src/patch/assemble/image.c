@@ -149,7 +149,8 @@ void gw_image_free(struct gw_image *im)
 	if (!im)
 		return;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
-		gw_wr_free(&im->proposals[i].model);
+		for (uint32_t rank = 0; im->proposals[i] && rank < GW_PUT_RANKS_MAX; rank++)
+			gw_wr_free(&im->proposals[i][rank].model);
 	gw_checkpoint_close(im->checkpoint);
 	gw_file_list_free(&im->files);
 	gw_map_free(&im->contents, free);

@@ -26,8 +26,7 @@ struct gw_image_source {
 int gw_image_new(struct gw_image **out, const struct gw_image_source *from, const char *name);
 /* The memory that it takes, which is never 0. */
 uint64_t gw_image_bytes(const struct gw_image *im);
-/* These say what the next fill reads, unless it is in memory already. */
-void gw_image_want(struct gw_image *im, uint32_t tensor);
+/* This says what the next fill reads, unless it is in memory already. */
 void gw_image_want_all(struct gw_image *im, int only_scales);
 uint64_t gw_image_wanted_bytes(const struct gw_image *im);
 uint64_t gw_image_resident_bytes(const struct gw_image *im);

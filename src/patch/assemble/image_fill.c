@@ -19,17 +19,12 @@ void gw_image_want_tile(struct gw_image *im, uint32_t tensor, uint32_t tile)
 	im->wanted_bytes += rect.rows * rect.cols * gw_tensor_width(&im->tensors[tensor]);
 }
 
-void gw_image_want(struct gw_image *im, uint32_t tensor)
-{
-	for (uint32_t tile = 0; tile < im->rows[tensor].tiling.count; tile++)
-		gw_image_want_tile(im, tensor, tile);
-}
-
 void gw_image_want_all(struct gw_image *im, int only_scales)
 {
 	for (uint32_t i = 0; !gw_image_is_whole(im) && !(only_scales && im->wants_scales) && i < im->count; i++)
 		if (!only_scales || gw_batch_is_scale(im->tensors[i].name))
-			gw_image_want(im, i);
+			for (uint32_t tile = 0; tile < im->rows[i].tiling.count; tile++)
+				gw_image_want_tile(im, i, tile);
 	im->wants_scales = 1;
 }
 

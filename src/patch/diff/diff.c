@@ -46,22 +46,17 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 	return 0;
 }
 
-static int by_stored_name(const void *a, const void *b)
+int gw_diff_by_name(const void *a, const void *b)
 {
 	return strcmp(((const struct gw_diff_stored *)a)->name, ((const struct gw_diff_stored *)b)->name);
 }
 
-static int by_file_name(const void *a, const void *b)
-{
-	return by_stored_name(&((const struct gw_diff_file *)a)->is, &((const struct gw_diff_file *)b)->is);
-}
-
 void gw_diff_sort_files(struct gw_diff *d)
 {
-	qsort(d->files, d->file_count, sizeof *d->files, by_file_name);
+	qsort(d->files, d->file_count, sizeof *d->files, gw_diff_by_name);
 	for (uint32_t i = 0; i < d->file_count; i++)
 		if (d->files[i].carried_count)
-			qsort(d->files[i].carried, d->files[i].carried_count, sizeof *d->files[i].carried, by_stored_name);
+			qsort(d->files[i].carried, d->files[i].carried_count, sizeof *d->files[i].carried, gw_diff_by_name);
 }
 
 /* --- two checkpoints ---------------------------------------------------------------------------- */
@@ -213,14 +208,9 @@ static int plan_files(struct gw_diff *d, const struct two *two)
 	return err;
 }
 
-int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c)
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c, int with_digests)
 {
-	return plan_files(d, &(struct two){NULL, c, 1, NULL});
-}
-
-int gw_diff_plan_files_with_digests(struct gw_diff *d, const struct gw_checkpoint *c)
-{
-	return plan_files(d, &(struct two){NULL, c, 0, NULL});
+	return plan_files(d, &(struct two){NULL, c, !with_digests, NULL});
 }
 
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs)

@@ -55,9 +55,11 @@ struct gw_diff_options {
 struct gw_diff_report {
 	uint64_t from_print[2], to_print[2];
 	uint32_t tensors_changed, tensors_whole, tensors_removed;
+	int changes_files;
 	uint64_t changed;         /* elements, whole tensors included */
 	uint64_t elements, bytes; /* of the new version */
 	uint64_t patch_bytes;
+	uint64_t name_bytes, dimensions; /* in all, of the tensors that the patch names */
 	uint64_t offset;          /* of the patch in the target */
 };
 

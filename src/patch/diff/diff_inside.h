@@ -23,13 +23,14 @@ struct gw_diff_row {
 	uint64_t elements, changed;
 	uint64_t unowned; /* elements that a rank cannot sample */
 	uint64_t print_old[2], print_new[2];
-	uint64_t bodies_end; /* in the patch, once the row is written */
+	struct gw_non_finite non_finite;
+	uint64_t bodies_at, bodies_bytes; /* that the source keeps, in the patch */
+	uint32_t lengths_end;		  /* of its bodies' lengths, among those of all rows */
 	uint32_t item; /* the source's */
 	struct gw_diff_row *companion; /* patch/codec/companion.h, or NULL */
 	unsigned rule;                 /* by which it is */
 	int heated;
 	int is_coded_elsewhere; /* No tile is coded here, so the row is never heated. */
-	int names_companion;    /* Tiles that were coded elsewhere may depend on the companion. */
 	struct gw_diff_row *next_cold; /* in the diff's queue */
 	struct gw_hot *hot; /* what changes of the companion, while the row is at hand; NULL: nothing does */
 };
@@ -111,10 +112,13 @@ struct gw_diff {
 	struct gw_diff_worker *workers; /* pool->width */
 	struct gw_model *model[GW_PATCH_DTYPES];
 	struct gw_diff_row *cold; /* rows that wait for gw_diff_heat_queued */
-	/* For a source that knows the changes: describes a tile's body. The source keeps it, and the file gets a hole. ctx is
-	 * the source's. Both fingerprints of each row begin as its old one, and base_print is that of the old model. */
-	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_coded *out);
+	/* For a source that keeps the bodies, so that the file gets a hole: `code` makes a tile's body, unless its row is
+	 * coded elsewhere, and `coded` describes it. ctx is the source's. Both fingerprints of each row begin as its old
+	 * one, and base_print is that of the old model. */
+	int (*code)(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker);
+	const struct gw_diff_coded *(*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile);
 	const uint64_t *base_print;
+	int has_old_bits; /* The source's `changes` writes those too, and they differ from the new ones. */
 	struct gw_diff_report report;
 	struct gw_diag *why;
 };
@@ -124,20 +128,20 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 		     unsigned axis);
 /* The axis that the options name, or that names give. */
 unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *tensors, uint32_t count, uint32_t i);
-/* The files of a checkpoint, without their digests; they point into it. */
-int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c);
-int gw_diff_plan_files_with_digests(struct gw_diff *d, const struct gw_checkpoint *c);
+/* The files of a checkpoint; they point into it. */
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *c, int with_digests);
 /* Runs a diff whose files, pool and options are set as an anchor of these tensors, to the target of its options. */
 int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs);
-/* Sorts the files and what they carry. */
+/* Sorts the files and what they carry, with the comparison below. */
 void gw_diff_sort_files(struct gw_diff *d);
+int gw_diff_by_name(const void *a, const void *b);
 
 /* All that follows a plan: sample, pass, tables, publication. Messages are set. */
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path);
 /* Its first step, for who takes the others one by one: the workers. */
 int gw_diff_equip(struct gw_diff *d);
 /* Frees the workers' memory on the pool, which is quicker than leaving it to gw_diff_free. */
-void gw_diff_dismiss(struct gw_diff *d);
+void gw_diff_dismiss(struct gw_diff *d, struct gw_pool *on);
 void gw_diff_free(struct gw_diff *d);
 
 /* What came of a tile. */
@@ -154,8 +158,9 @@ int gw_diff_fetch(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile,
 void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t);
 int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		 struct gw_diff_tile *out);
-/* What gw_diff_look does for a source that knows the changes. Without old bits, only the changes' places count. */
-int gw_diff_look_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+/* What gw_diff_look does for a source that knows the changes. Without old bits, only the changes' places count.
+ * Unless it `needs_tile`, it leaves out->old NULL if it can. */
+int gw_diff_look_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker, int needs_tile,
 		       struct gw_diff_tile *out);
 /* Codes a tile of such a source into the worker's body. */
 int gw_diff_code_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,

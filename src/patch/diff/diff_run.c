@@ -41,7 +41,7 @@ static int make_workers(struct gw_diff *d, struct gw_pool *on)
 	return d->workers ? on->run(on, d->pool->width, make_worker, d->workers) : GW_ENOMEM;
 }
 
-static void free_workers(struct gw_diff *d, struct gw_pool *on)
+void gw_diff_dismiss(struct gw_diff *d, struct gw_pool *on)
 {
 	/* A pool that has been stopped leaves tasks out. */
 	if (d->workers && on->run(on, d->pool->width, free_worker, d->workers))
@@ -59,16 +59,11 @@ int gw_diff_equip(struct gw_diff *d)
 	return make_workers(d, &serial);
 }
 
-void gw_diff_dismiss(struct gw_diff *d)
-{
-	free_workers(d, d->pool);
-}
-
 void gw_diff_free(struct gw_diff *d)
 {
 	struct gw_pool serial = gw_pool_serial();
 
-	free_workers(d, &serial);
+	gw_diff_dismiss(d, &serial);
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
 		gw_model_free(d->model[i]);
 	for (uint32_t i = 0; i < d->row_count; i++)
@@ -105,7 +100,7 @@ int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, 
 	int err;
 
 	if (d->source->changes)
-		return gw_diff_look_known(d, r, tile, worker, out);
+		return gw_diff_look_known(d, r, tile, worker, 1, out);
 	err = gw_diff_fetch(d, r, tile, worker, out);
 	if (!err)
 		gw_diff_compare(d, worker, out);
@@ -133,7 +128,7 @@ static int write_checked(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f)
 		err = gw_diff_learn(d);
 	if (!err)
 		err = gw_diff_write(d, fs, f);
-	free_workers(d, d->pool); /* unmapping the scratch memory of many workers takes milliseconds */
+	gw_diff_dismiss(d, d->pool); /* unmapping the scratch memory of many workers takes milliseconds */
 	return err ? err : d->source->check(d->source->ctx, d);
 }
 

@@ -1,7 +1,7 @@
 /*
  * The pass of a diff: each tile is compared, summed and coded at once, in slots that are worked on side by side. They are
- * taken in order: bodies go to the file, and the rows of the tables grow in memory, since a row holds what came of all
- * its tiles. Slots hold tiles of as many tensors as it takes to fill them.
+ * taken in order: bodies go to the file, and their lengths wait in memory. Slots hold tiles of as many tensors as it
+ * takes to fill them. The workers then write the table of tensors in sections.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +13,7 @@
 
 enum {
 	SLOTS_PER_WORKER = 256,
-	CODED_TILES = 256,                  /* that share a slot if they were coded elsewhere */
+	SECTION_ROWS = 512,                 /* that one task writes to the table */
 	BATCH_PER_WORKER = 4 * 1024 * 1024, /* bytes of bodies that slots may come to hold, as a rule */
 	RUN_ELEMENTS = 512 * 1024,          /* of a tensor that is only summed */
 	PENDING = 256 * 1024,               /* bytes of bodies that go to the file together */
@@ -21,7 +21,7 @@ enum {
 
 enum slot_kind {
 	SLOT_TILE,
-	SLOT_CODED,   /* tiles whose bodies the source keeps; the slot's body is their lengths */
+	SLOT_CODED,   /* a tile whose body the source keeps */
 	SLOT_CHUNK,   /* of a whole tensor */
 	SLOT_SUM_OLD, /* a stretch of a tensor that goes */
 	SLOT_BYTES,   /* a chunk of a file */
@@ -36,11 +36,16 @@ struct slot {
 	uint64_t index; /* tile, chunk, stretch */
 	const uint8_t *p; /* BYTES */
 	uint64_t raw;     /* bytes gone through */
-	uint64_t tiles, kept_bytes; /* CODED */
 	uint8_t *body;
 	size_t size, cap;
 	uint64_t changed, print_old[2], print_new[2];
 	struct gw_non_finite non_finite;
+};
+
+struct section {
+	struct gw_wr rows;
+	size_t at; /* in the tables */
+	uint64_t name_bytes, dimensions;
 };
 
 struct writing {
@@ -48,14 +53,10 @@ struct writing {
 	struct gw_fs *fs;
 	struct gw_file *file;
 	uint64_t at;      /* where the next body goes */
-	uint64_t written; /* where what is pending goes */
 	uint8_t *pending;
 	size_t pending_bytes;
-	struct gw_wr table, lengths; /* lengths: of the row that is being made */
-	struct gw_wr *into;          /* where lengths of bodies go */
-	const char *last;            /* name of the row before */
-	uint32_t tensors;
-	struct gw_non_finite non_finite; /* of the row that is being made */
+	struct gw_wr table, lengths; /* The second is for the bodies of tensors. */
+	struct section *sections;
 	struct slot *slots;
 	size_t slot_count, used, used_before; /* in this round, and in the one before */
 	uint64_t held; /* bytes that the used slots may come to hold */
@@ -63,18 +64,18 @@ struct writing {
 
 /* --- on the workers ----------------------------------------------------------------------------- */
 
-/* Moves the sums of a tile from old to new bits. */
-static void update_print(uint64_t lane[2], unsigned width, const struct gw_tile_rect *r,
-			 const struct gw_tile_changes *c)
+void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], uint64_t print_new[2])
 {
 	enum { STEP = 512 };
+	const struct gw_tile_changes *c = &t->changes;
 	uint64_t index[STEP];
 
+	memcpy(print_new, print_old, 2 * sizeof *print_new);
 	for (size_t i = 0; i < c->n; i += STEP) {
 		size_t n = c->n - i < STEP ? c->n - i : STEP;
 
-		gw_tile_elements(r, c->at + i, n, index);
-		gw_print_update(lane, width, index, c->old_bits + i * width, c->new_bits + i * width, n);
+		gw_tile_elements(&t->rect, c->at + i, n, index);
+		gw_print_update(print_new, t->width, index, c->old_bits + i * t->width, c->new_bits + i * t->width, n);
 	}
 }
 
@@ -92,12 +93,6 @@ static void sum_old_tile(const struct gw_diff_tile *t, uint64_t print_old[2])
 
 	print_old[0] = print_old[1] = 0;
 	gw_print_window(print_old, &window, t->old);
-}
-
-void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], uint64_t print_new[2])
-{
-	memcpy(print_new, print_old, 2 * sizeof *print_new);
-	update_print(print_new, t->width, &t->rect, &t->changes);
 }
 
 static void count_non_finite(const struct gw_diff *d, struct slot *s, const uint8_t *old_bits, const uint8_t *new_bits,
@@ -135,28 +130,6 @@ static void add_non_finite(struct gw_non_finite *sum, const struct gw_non_finite
 	sum->rose += more->rose;
 	sum->fell += more->fell;
 	sum->nans += more->nans;
-}
-
-static int do_coded(struct gw_diff *d, struct slot *s, unsigned worker)
-{
-	struct gw_wr lengths = {.p = s->body, .cap = s->cap, .max = GW_PATCH_TABLES_MAX};
-	int err = 0;
-
-	for (uint64_t tile = s->index; !err && tile < s->index + s->tiles; tile++) {
-		struct gw_diff_coded c = {0};
-
-		err = d->coded(d->source->ctx, s->row, (uint32_t)tile, worker, &c);
-		gw_wr_varint(&lengths, c.size);
-		s->kept_bytes += c.size;
-		s->changed += c.changed;
-		add_non_finite(&s->non_finite, &c.non_finite);
-		for (int k = 0; k < 2; k++)
-			s->print_new[k] += c.print_change[k];
-	}
-	s->body = lengths.p;
-	s->size = lengths.n;
-	s->cap = lengths.cap;
-	return err ? err : lengths.err;
 }
 
 static int do_chunk(struct gw_diff *d, struct slot *s, unsigned worker)
@@ -212,7 +185,7 @@ static int do_slot(void *arg, size_t i, unsigned worker)
 		err = do_tile(w->d, s, worker);
 		break;
 	case SLOT_CODED:
-		return do_coded(w->d, s, worker);
+		return w->d->code(w->d->source->ctx, s->row, (uint32_t)s->index, worker);
 	case SLOT_CHUNK:
 		err = do_chunk(w->d, s, worker);
 		break;
@@ -239,9 +212,8 @@ static int write_at(struct writing *w, const void *p, size_t n, uint64_t at)
 
 static int write_pending(struct writing *w)
 {
-	int err = write_at(w, w->pending, w->pending_bytes, w->written);
+	int err = write_at(w, w->pending, w->pending_bytes, w->at - w->pending_bytes);
 
-	w->written += w->pending_bytes;
 	w->pending_bytes = 0;
 	return err;
 }
@@ -251,102 +223,12 @@ static int put_body(struct writing *w, const uint8_t *p, size_t n)
 	int err = n > PENDING - w->pending_bytes ? write_pending(w) : 0;
 
 	w->at += n;
-	if (err)
-		return err;
-	if (n > PENDING) {
-		err = write_at(w, p, n, w->written);
-		w->written += n;
-		return err;
-	}
+	if (err || n > PENDING)
+		return err ? err : write_at(w, p, n, w->at - n);
 	if (n)
 		memcpy(w->pending + w->pending_bytes, p, n);
 	w->pending_bytes += n;
 	return 0;
-}
-
-static void put_name(struct gw_wr *w, const char *last, const char *name)
-{
-	size_t shared = 0, n = strlen(name);
-
-	while (last && last[shared] && last[shared] == name[shared])
-		shared++;
-	gw_wr_varint(w, shared);
-	gw_wr_varint(w, n - shared);
-	gw_wr_bytes(w, name + shared, n - shared);
-}
-
-static void put_print(struct gw_wr *w, const uint64_t lane[2])
-{
-	gw_wr_u64(w, lane[0]);
-	gw_wr_u64(w, lane[1]);
-}
-
-static void add_print(uint64_t model[2], const struct gw_tensor *t, const uint64_t lane[2])
-{
-	if (t)
-		gw_model_print_add(model, t->name, gw_dtype_name((enum gw_dtype)t->dtype), t->rank, t->shape, lane);
-}
-
-/* Adds these rows to the fingerprints of both versions. */
-static int sum_rows(void *arg, size_t from, size_t to)
-{
-	struct gw_diff *d = arg;
-	uint64_t before[2] = {0, 0}, after[2] = {0, 0}, both[2] = {0, 0};
-
-	for (const struct gw_diff_row *r = d->rows + from; r < d->rows + to; r++) {
-		const int is_same = r->kind == GW_TENSOR_CHANGED && !memcmp(r->print_old, r->print_new, sizeof r->print_old);
-
-		if (is_same && d->base_print)
-			continue;
-		add_print(is_same ? both : before, r->old, r->print_old);
-		add_print(after, is_same ? NULL : r->new_, r->print_new);
-	}
-	for (int k = 0; k < 2; k++) {
-		(void)__atomic_fetch_add(&d->report.from_print[k], before[k] + both[k], __ATOMIC_RELAXED);
-		(void)__atomic_fetch_add(&d->report.to_print[k], after[k] + both[k], __ATOMIC_RELAXED);
-	}
-	return 0;
-}
-
-static void write_row(struct writing *w, const struct gw_diff_row *r)
-{
-	const struct gw_tensor *t = r->new_ ? r->new_ : r->old;
-
-	put_name(&w->table, w->last, t->name);
-	w->last = t->name;
-	w->tensors++;
-	gw_wr_u8(&w->table, (uint8_t)(r->kind | (r->hot || r->names_companion ? r->rule << 4 : 0)));
-	gw_wr_u8(&w->table, t->dtype);
-	gw_wr_u8(&w->table, t->rank);
-	gw_wr_u8(&w->table, (uint8_t)r->axis);
-	for (unsigned i = 0; i < t->rank; i++)
-		gw_wr_varint(&w->table, t->shape[i]);
-	if (r->kind != GW_TENSOR_WHOLE)
-		put_print(&w->table, r->print_old);
-	if (r->kind != GW_TENSOR_REMOVED)
-		put_print(&w->table, r->print_new);
-	if (r->kind == GW_TENSOR_CHANGED)
-		gw_wr_varint(&w->table, r->changed);
-	gw_wr_bytes(&w->table, w->lengths.p, w->lengths.n);
-}
-
-static void end_row(struct writing *w, struct gw_diff_row *r)
-{
-	struct gw_diff_report *p = &w->d->report;
-
-	r->bodies_end = w->at;
-	p->changed += r->changed;
-	p->tensors_changed += r->kind == GW_TENSOR_CHANGED && r->changed;
-	p->tensors_whole += r->kind == GW_TENSOR_WHOLE;
-	p->tensors_removed += r->kind == GW_TENSOR_REMOVED;
-	if (r->kind != GW_TENSOR_CHANGED || r->changed)
-		write_row(w, r);
-	if (w->d->opt && w->d->opt->non_finite)
-		w->d->opt->non_finite(w->d->opt->non_finite_ctx, (r->new_ ? r->new_ : r->old)->name,
-				      r->kind != GW_TENSOR_CHANGED, &w->non_finite);
-	w->non_finite = (struct gw_non_finite){0};
-	gw_diff_cool(r);
-	w->lengths.n = 0;
 }
 
 static int take_slot(struct writing *w, struct slot *s)
@@ -355,22 +237,20 @@ static int take_slot(struct writing *w, struct slot *s)
 	int err = 0;
 
 	if (s->kind == SLOT_TILE || s->kind == SLOT_CHUNK || s->kind == SLOT_BYTES) {
-		gw_wr_varint(w->into, s->size);
+		gw_wr_varint(r ? &w->lengths : &w->table, s->size);
 		err = put_body(w, s->body, s->size);
-	} else if (s->kind == SLOT_CODED) {
-		gw_wr_bytes(w->into, s->body, s->size);
-		w->written = w->at += s->kept_bytes;
 	}
 	if (r) {
 		r->changed += s->changed;
-		add_non_finite(&w->non_finite, &s->non_finite);
+		r->lengths_end = (uint32_t)w->lengths.n;
+		add_non_finite(&r->non_finite, &s->non_finite);
 		for (int k = 0; k < 2; k++) {
 			r->print_old[k] += s->print_old[k];
 			r->print_new[k] += s->print_new[k];
 		}
 	}
-	if (!err && s->ends_row)
-		end_row(w, r);
+	if (s->ends_row)
+		gw_diff_cool(r);
 	return err;
 }
 
@@ -407,8 +287,8 @@ static int add(struct writing *w, struct slot what)
 	what.cap = s->cap;
 	*s = what;
 	/* Bodies of changed tiles are short, unless everything changed. */
-	if (what.kind != SLOT_SUM_OLD && !(what.row && what.row->is_coded_elsewhere))
-		w->held += what.tiles ? what.raw / 4 : what.raw;
+	if (what.kind != SLOT_SUM_OLD)
+		w->held += what.kind == SLOT_TILE || what.kind == SLOT_CODED ? what.raw / 4 : what.raw;
 	if (ends_round || w->used == w->slot_count || w->held >= (uint64_t)BATCH_PER_WORKER * w->d->pool->width)
 		return flush(w);
 	return 0;
@@ -419,17 +299,15 @@ static int add(struct writing *w, struct slot what)
 /* A tensor's tiles have about the same size, which is good enough for counting the work. */
 static int add_tiles(struct writing *w, struct gw_diff_row *r)
 {
-	const uint64_t count = r->tiling.count, step = r->is_coded_elsewhere ? CODED_TILES : 1;
-	const uint64_t each = r->new_->bytes / count;
+	const uint64_t count = r->tiling.count, each = r->new_->bytes / count;
 	int err = 0;
 
-	for (uint64_t i = 0; !err && i < count; i += step)
+	for (uint64_t i = 0; !err && i < count; i++)
 		err = add(w, (struct slot){.kind = w->d->coded ? SLOT_CODED : SLOT_TILE,
 					   .row = r,
 					   .index = i,
-					   .tiles = gw_min_u64(step, count - i),
-					   .raw = i + step < count ? step * each : r->new_->bytes - i * each,
-					   .ends_row = i + step >= count});
+					   .raw = i + 1 < count ? each : r->new_->bytes - i * each,
+					   .ends_row = i + 1 == count});
 	return err;
 }
 
@@ -466,6 +344,165 @@ static int add_row(struct writing *w, struct gw_diff_row *r)
 	return r->kind == GW_TENSOR_CHANGED ? add_tiles(w, r) : add_stretches(w, r);
 }
 
+/* --- the table of tensors ----------------------------------------------------------------------- */
+
+static void put_name(struct gw_wr *w, const char *last, const char *name)
+{
+	size_t shared = 0, n = strlen(name);
+
+	while (last && last[shared] && last[shared] == name[shared])
+		shared++;
+	gw_wr_varint(w, shared);
+	gw_wr_varint(w, n - shared);
+	gw_wr_bytes(w, name + shared, n - shared);
+}
+
+static void put_print(struct gw_wr *w, const uint64_t lane[2])
+{
+	gw_wr_u64(w, lane[0]);
+	gw_wr_u64(w, lane[1]);
+}
+
+static void add_print(uint64_t model[2], const struct gw_tensor *t, const uint64_t lane[2])
+{
+	if (t)
+		gw_model_print_add(model, t->name, gw_dtype_name((enum gw_dtype)t->dtype), t->rank, t->shape, lane);
+}
+
+static void sum_coded_tiles(const struct gw_diff *d, struct gw_diff_row *r)
+{
+	for (uint32_t tile = 0; d->coded && tile < r->tiling.count; tile++) {
+		const struct gw_diff_coded *c = d->coded(d->source->ctx, r, tile);
+
+		r->bodies_bytes += c->size;
+		r->changed += c->changed;
+		add_non_finite(&r->non_finite, &c->non_finite);
+		for (int k = 0; k < 2; k++)
+			r->print_new[k] += c->print_change[k];
+	}
+}
+
+/* Adds these rows to the fingerprints of both versions. */
+static int sum_rows(void *arg, size_t from, size_t to)
+{
+	struct gw_diff *d = arg;
+	uint64_t before[2] = {0, 0}, after[2] = {0, 0}, both[2] = {0, 0};
+
+	for (size_t i = from; i < to; i++)
+		sum_coded_tiles(d, &d->rows[i]);
+	for (const struct gw_diff_row *r = d->rows + from; r < d->rows + to; r++) {
+		const int is_same = r->kind == GW_TENSOR_CHANGED && !memcmp(r->print_old, r->print_new, sizeof r->print_old);
+
+		if (is_same && d->base_print)
+			continue;
+		add_print(is_same ? both : before, r->old, r->print_old);
+		add_print(after, is_same ? NULL : r->new_, r->print_new);
+	}
+	for (int k = 0; k < 2; k++) {
+		(void)__atomic_fetch_add(&d->report.from_print[k], before[k] + both[k], __ATOMIC_RELAXED);
+		(void)__atomic_fetch_add(&d->report.to_print[k], after[k] + both[k], __ATOMIC_RELAXED);
+	}
+	return 0;
+}
+
+/* Returns NULL if the table leaves the row out. */
+static const struct gw_tensor *named_tensor(const struct gw_diff_row *r)
+{
+	return r->kind == GW_TENSOR_CHANGED && !r->changed ? NULL : r->new_ ? r->new_ : r->old;
+}
+
+static void write_row(const struct writing *w, const struct gw_diff_row *r, struct section *s)
+{
+	const struct gw_diff *d = w->d;
+	const struct gw_tensor *t = named_tensor(r), *last = NULL;
+	const uint32_t lengths_at = r > d->rows ? r[-1].lengths_end : 0;
+	const unsigned rule = r->companion && r->companion->changed ? r->rule : 0;
+
+	for (const struct gw_diff_row *before = r; !last && before > d->rows;)
+		last = named_tensor(--before);
+	put_name(&s->rows, last ? last->name : NULL, t->name);
+	gw_wr_bytes(&s->rows, (uint8_t[]){(uint8_t)(r->kind | rule << 4), t->dtype, t->rank, (uint8_t)r->axis}, 4);
+	for (unsigned i = 0; i < t->rank; i++)
+		gw_wr_varint(&s->rows, t->shape[i]);
+	if (r->kind != GW_TENSOR_WHOLE)
+		put_print(&s->rows, r->print_old);
+	if (r->kind != GW_TENSOR_REMOVED)
+		put_print(&s->rows, r->print_new);
+	if (r->kind == GW_TENSOR_CHANGED)
+		gw_wr_varint(&s->rows, r->changed);
+	for (uint32_t tile = 0; d->coded && tile < r->tiling.count; tile++)
+		gw_wr_varint(&s->rows, d->coded(d->source->ctx, r, tile)->size);
+	if (r->lengths_end > lengths_at)
+		gw_wr_bytes(&s->rows, w->lengths.p + lengths_at, r->lengths_end - lengths_at);
+	s->name_bytes += strlen(t->name);
+	s->dimensions += t->rank;
+}
+
+static int write_section(void *arg, size_t i, unsigned worker)
+{
+	const struct writing *w = arg;
+	struct section s = {.rows.max = GW_PATCH_TABLES_MAX};
+
+	(void)worker;
+	for (size_t row = i * SECTION_ROWS; row < gw_min_u64((i + 1) * SECTION_ROWS, w->d->row_count); row++)
+		if (named_tensor(&w->d->rows[row]))
+			write_row(w, &w->d->rows[row], &s);
+	w->sections[i] = s;
+	return s.rows.err;
+}
+
+static int move_section(void *arg, size_t i, unsigned worker)
+{
+	const struct writing *w = arg;
+	struct section *s = &w->sections[i];
+
+	(void)worker;
+	if (s->rows.n)
+		memcpy(w->table.p + s->at, s->rows.p, s->rows.n);
+	gw_wr_free(&s->rows);
+	return 0;
+}
+
+static int write_table(struct writing *w)
+{
+	struct gw_diff *d = w->d;
+	const size_t count = gw_div_up(d->row_count, SECTION_ROWS);
+	size_t end = w->table.n;
+	int err;
+
+	w->sections = calloc(count + 1, sizeof *w->sections);
+	if (!w->sections)
+		return GW_ENOMEM;
+	err = d->pool->run(d->pool, count, write_section, w);
+	for (struct section *s = w->sections; s < w->sections + count; end += s++->rows.n) {
+		s->at = end;
+		d->report.name_bytes += s->name_bytes;
+		d->report.dimensions += s->dimensions;
+	}
+	if (!err && gw_wr_reserve(&w->table, end - w->table.n))
+		err = d->pool->run(d->pool, count, move_section, w);
+	for (size_t i = 0; i < count; i++)
+		gw_wr_free(&w->sections[i].rows);
+	free(w->sections);
+	return err;
+}
+
+static void report_row(struct writing *w, struct gw_diff_row *r)
+{
+	const struct gw_diff_options *opt = w->d->opt;
+	struct gw_diff_report *p = &w->d->report;
+
+	r->bodies_at = w->at;
+	w->at += r->bodies_bytes;
+	p->changed += r->changed;
+	p->tensors_changed += r->kind == GW_TENSOR_CHANGED && r->changed;
+	p->tensors_whole += r->kind == GW_TENSOR_WHOLE;
+	p->tensors_removed += r->kind == GW_TENSOR_REMOVED;
+	if (opt && opt->non_finite)
+		opt->non_finite(opt->non_finite_ctx, (r->new_ ? r->new_ : r->old)->name, r->kind != GW_TENSOR_CHANGED,
+				&r->non_finite);
+}
+
 /* --- files -------------------------------------------------------------------------------------- */
 
 /* fresh, size, digest, and the blob. */
@@ -480,6 +517,7 @@ static int write_stored(struct writing *w, const struct gw_diff_file *f, const s
 	gw_wr_bytes(&w->table, s->digest, sizeof s->digest);
 	if (!s->fresh)
 		return 0;
+	w->d->report.changes_files = 1;
 	if (src->stored)
 		err = src->stored(src->ctx, f, s == &f->is ? NULL : s, &p);
 	for (uint64_t i = 0; !err && i < gw_patch_chunks(s->bytes); i++)
@@ -493,9 +531,9 @@ static int write_file(struct writing *w, const struct gw_diff_file *f)
 {
 	int err;
 
-	put_name(&w->table, w->last, f->is.name);
-	w->last = f->is.name;
+	put_name(&w->table, f > w->d->files ? f[-1].is.name : NULL, f->is.name);
 	gw_wr_u8(&w->table, (uint8_t)f->kind);
+	w->d->report.changes_files |= f->kind == GW_PATCH_GONE;
 	if (f->kind == GW_PATCH_GONE)
 		return 0;
 	err = write_stored(w, f, &f->is);
@@ -538,7 +576,7 @@ static void put_header(struct writing *w, uint8_t out[GW_PATCH_HEADER], uint32_t
 	memcpy(out, GW_PATCH_MAGIC, sizeof GW_PATCH_MAGIC);
 	gw_put_le16(out + 8, compact ? GW_PATCH_VERSION_COMPACT : GW_PATCH_VERSION);
 	gw_put_le16(out + 10, w->d->anchor ? GW_PATCH_FROM_NOTHING : 0);
-	gw_put_le32(out + 12, w->tensors);
+	gw_put_le32(out + 12, p->tensors_changed + p->tensors_whole + p->tensors_removed);
 	gw_put_le32(out + 16, w->d->file_count);
 	gw_put_le32(out + 20, models);
 	gw_put_le64(out + 24, p->patch_bytes);
@@ -563,9 +601,8 @@ static int write_all(struct writing *w)
 	uint32_t models = write_models(w);
 	int err = 0, compact;
 
-	w->into = &w->lengths;
 	for (uint32_t i = 0; !err && i < d->row_count; i++)
-		err = add_row(w, &d->rows[i]);
+		err = d->rows[i].is_coded_elsewhere ? 0 : add_row(w, &d->rows[i]);
 	if (!err)
 		err = flush(w);
 	if (!err)
@@ -574,8 +611,10 @@ static int write_all(struct writing *w)
 		d->report.to_print[k] += d->base_print[k] - d->report.from_print[k];
 		d->report.from_print[k] = d->base_print[k];
 	}
-	w->into = &w->table;
-	w->last = NULL;
+	for (uint32_t i = 0; !err && i < d->row_count; i++)
+		report_row(w, &d->rows[i]);
+	if (!err)
+		err = write_table(w);
 	for (uint32_t i = 0; !err && i < d->file_count; i++)
 		err = write_file(w, &d->files[i]);
 	if (!err)
@@ -598,7 +637,7 @@ static int write_all(struct writing *w)
 
 int gw_diff_write(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f)
 {
-	struct writing w = {.d = d, .fs = fs, .file = f, .at = GW_PATCH_HEADER, .written = GW_PATCH_HEADER};
+	struct writing w = {.d = d, .fs = fs, .file = f, .at = GW_PATCH_HEADER};
 	int err;
 
 	gw_wr_init(&w.table, GW_PATCH_TABLES_MAX);

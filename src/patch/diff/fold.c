@@ -490,7 +490,7 @@ static int plan_files(struct gw_diff *d, const struct fold *f)
 static int plan_next_files(struct gw_diff *d, const struct fold *f)
 {
 	const struct gw_patch *old = f->chain.patches[f->start - 1].pt;
-	int err = gw_diff_plan_files_with_digests(d, f->next);
+	int err = gw_diff_plan_files(d, f->next, 1);
 	struct gw_diff_file *files = err ? NULL : realloc(d->files, (d->file_count + old->info.files + 1) * sizeof *files);
 
 	if (!files)

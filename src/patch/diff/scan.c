@@ -1,15 +1,13 @@
 #include "patch/diff/scan.h"
 
 #include <assert.h>
-#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "base/num.h"
 #include "patch/element.h"
-#include "patch/ahead.h"
-#include "patch/diff/scan_impl.h"
+#include "patch/diff/scan_vectors.h"
 
 enum { BLOCK = 64 }; /* bytes compared at once */
 /* A gather asks for ROWS_ASKED rows at a time, ROWS_AHEAD rows ahead, and for up to ROW_ASKED bytes of each. */
@@ -36,7 +34,7 @@ void gw_changes_buf_free(struct gw_changes_buf *b)
 	*b = (struct gw_changes_buf){0};
 }
 
-static inline int block_differs(const uint8_t *a, const uint8_t *b)
+static INLINE int block_differs(const uint8_t *a, const uint8_t *b)
 {
 	uint64_t x = 0;
 
@@ -45,94 +43,40 @@ static inline int block_differs(const uint8_t *a, const uint8_t *b)
 	return x != 0;
 }
 
-static inline size_t scan(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
-			  size_t from, size_t to, unsigned width, uint32_t base)
+static INLINE size_t append_block(const struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
+				  unsigned width, uint32_t base)
 {
-	for (size_t i = from; i < to; i++) {
-		uint64_t o = gw_element_load(old + i * width, width), n = gw_element_load(new_bits + i * width, width);
-
-		if (o == n)
-			continue;
-		b->at[count] = base + (uint32_t)i;
-		gw_element_store(b->old_bits + count * width, width, o);
-		gw_element_store(b->new_bits + count * width, width, n);
-		count++;
-	}
-	return count;
+	return append_elements(b, count, old, new_bits, VECTOR / width, width, base);
 }
 
-/* One copy for each width, so that the compiler sees it as a constant. */
-#define SCAN_WIDTH(w) \
-	static size_t run_##w(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, \
-			      size_t n, uint32_t base) \
-	{ \
-		const size_t step = BLOCK / (w); \
-		size_t i = 0; \
-		for (; i + step <= n; i += step) \
-			if (block_differs(old + i * (w), new_bits + i * (w))) \
-				count = scan(b, count, old, new_bits, i, i + step, (w), base); \
-		return scan(b, count, old, new_bits, i, n, (w), base); \
-	}
-SCAN_WIDTH(1)
-SCAN_WIDTH(2)
-SCAN_WIDTH(4)
-SCAN_WIDTH(8)
-
-size_t gw_scan_scalar(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
-		      unsigned width, uint32_t base)
+static size_t run_scalar(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
+			 unsigned width, uint32_t base)
 {
-	switch (width) {
-	case 1:
-		return run_1(b, count, old, new_bits, n, base);
-	case 2:
-		return run_2(b, count, old, new_bits, n, base);
-	case 4:
-		return run_4(b, count, old, new_bits, n, base);
-	default:
-		return run_8(b, count, old, new_bits, n, base);
-	}
+	return by_width(block_differs, append_block, b, count, old, new_bits, n, width, base);
 }
 
-/* The choice is made once, on first use, whichever thread comes first. */
-static pthread_once_t once = PTHREAD_ONCE_INIT;
 static gw_scan_fn *run;
 static enum gw_scan_impl used;
 
-static gw_scan_fn *impl_run(enum gw_scan_impl impl)
-{
-	switch (impl) {
-	case GW_SCAN_AVX2:
-		return gw_scan_avx2();
-	case GW_SCAN_AVX512:
-		return gw_scan_avx512();
-	case GW_SCAN_NEON:
-		return gw_scan_neon();
-	default:
-		return gw_scan_scalar;
-	}
-}
-
-static void choose(void)
-{
-	for (used = GW_SCAN_NEON; !(run = impl_run(used)); used--)
-		;
-}
-
 int gw_scan_use(enum gw_scan_impl impl)
 {
-	gw_scan_fn *f = impl_run(impl);
+	gw_scan_fn *const all[] = {run_scalar, gw_scan_avx2(), gw_scan_avx512(), gw_scan_neon()};
 
-	(void)pthread_once(&once, choose);
-	if (!f)
+	if (!all[impl])
 		return GW_EUNSUP;
-	run = f;
+	run = all[impl];
 	used = impl;
 	return 0;
 }
 
+__attribute__((constructor)) static void choose(void)
+{
+	for (enum gw_scan_impl impl = GW_SCAN_SCALAR; impl <= GW_SCAN_NEON; impl++)
+		(void)gw_scan_use(impl);
+}
+
 enum gw_scan_impl gw_scan_used(void)
 {
-	(void)pthread_once(&once, choose);
 	return used;
 }
 
@@ -140,7 +84,6 @@ size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, c
 		   unsigned width, uint32_t base)
 {
 	assert(count <= GW_TILE_ELEMENTS_MAX && n <= GW_TILE_ELEMENTS_MAX - count);
-	(void)pthread_once(&once, choose);
 	return run(b, count, old, new_bits, n, width, base);
 }
 

@@ -31,7 +31,7 @@ void gw_elements_scatter(uint8_t *to, unsigned width, const uint32_t *at, const 
  * tile is one stretch of it. */
 const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struct gw_tile_rect *r, uint8_t *out);
 
-/* Which implementation scans use. The first use picks the fastest this machine has; tests and benchmarks choose.
+/* Which implementation scans use. It begins as the fastest that this machine has; tests and benchmarks choose.
  * GW_EUNSUP where this machine or build lacks it. Not while another thread scans. */
 enum gw_scan_impl { GW_SCAN_SCALAR, GW_SCAN_AVX2, GW_SCAN_AVX512, GW_SCAN_NEON };
 int gw_scan_use(enum gw_scan_impl impl);

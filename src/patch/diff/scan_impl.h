@@ -10,9 +10,6 @@ typedef size_t gw_scan_fn(struct gw_changes_buf *b, size_t count, const uint8_t 
 
 enum { GW_SCAN_SLACK = 256 };
 
-/* Element by element; also for what vectors leave over. */
-gw_scan_fn gw_scan_scalar;
-
 /* NULL where the machine or the build has not got it. */
 gw_scan_fn *gw_scan_avx2(void);
 gw_scan_fn *gw_scan_avx512(void);

@@ -25,6 +25,28 @@ typedef int differs_fn(const uint8_t *old, const uint8_t *new_bits);
 typedef size_t append_fn(const struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
 			 unsigned width, uint32_t base);
 
+/* Appends the first element that differs. If none does, it writes the last one, but does not count it. */
+static INLINE size_t append_first(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				  const uint8_t *new_bits, uint64_t differ, unsigned width, uint32_t base)
+{
+	unsigned at = (unsigned)__builtin_ctzll(differ | (uint64_t)1 << (VECTOR - width));
+
+	b->at[count] = base + at / width;
+	memcpy(b->old_bits + count * width, old + at, width);
+	memcpy(b->new_bits + count * width, new_bits + at, width);
+	return count + (differ != 0);
+}
+
+static INLINE size_t append_elements(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				     const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+{
+	for (size_t i = 0; i < n; i++)
+		if (memcmp(old + i * width, new_bits + i * width, width) != 0)
+			count = append_first(b, count, old + i * width, new_bits + i * width, 1, width,
+					     base + (uint32_t)i);
+	return count;
+}
+
 static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
 			  const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
 {
@@ -46,8 +68,8 @@ static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_chan
 		for (size_t i = 0; i < vectors; i++)
 			count = append(&to, count, old + found[i], new_bits + found[i], width, base + found[i] / width);
 	}
-	return gw_scan_scalar(b, count, old + bytes, new_bits + bytes, n - bytes / width, width,
-			      base + (uint32_t)(bytes / width));
+	return append_elements(&to, count, old + bytes, new_bits + bytes, n - bytes / width, width,
+			       base + (uint32_t)(bytes / width));
 }
 
 /* One copy for each width, so that the compiler sees it as a constant. */
@@ -64,18 +86,6 @@ static INLINE size_t by_width(differs_fn *differs, append_fn *append, struct gw_
 	default:
 		return scan(differs, append, b, count, old, new_bits, n, 8, base);
 	}
-}
-
-/* Appends the first element that differs. If none does, it writes the last one, but does not count it. */
-static INLINE size_t append_first(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
-				  const uint8_t *new_bits, uint64_t differ, unsigned width, uint32_t base)
-{
-	unsigned at = (unsigned)__builtin_ctzll(differ | (uint64_t)1 << (VECTOR - width));
-
-	b->at[count] = base + at / width;
-	memcpy(b->old_bits + count * width, old + at, width);
-	memcpy(b->new_bits + count * width, new_bits + at, width);
-	return count + (differ != 0);
 }
 
 /* Appends the elements of a vector whose bytes have their bits set in `marks`. */

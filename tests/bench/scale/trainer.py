@@ -152,6 +152,10 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
            idle_rank=every_rank, **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
     result("patch.receiving", lanes + sum(others), "core_s", model=name, lanes=lanes, busiest_other_thread=max(others),
            writing_s=storing)
-    seconds = {"publishing": every_rank + serial + (cpu - serial) / budget.CORES, "writing": writing,
+    # The phase "storing" is the round of the pool in which the writes are made. Other builds make their tables before that round.
+    beside_writing = sum(phase["serial_ms"] + (phase["cpu_ms"] - phase["serial_ms"]) / budget.CORES for phase in own
+                         if phase["name"] == "storing" and "OWN_BUILD" not in os.environ) / 1e3
+    seconds = {"publishing": every_rank + serial + (cpu - serial) / budget.CORES - beside_writing,
+               "writing": max(writing, beside_writing),
                "receiving": max(lanes / budget.LANE_THREADS, *others, storing)}
     return {item: value * block.target.blocks / count for item, value in seconds.items()}

@@ -796,8 +796,8 @@ static void write_wrong_patch(void)
 	model.t[0].p[0] ^= 1;
 	write_diff("v0", "v1", "right");
 	write_diff("v0", "almost", "wrong");
-	ck_assert_int_eq(gw_mapped_patch_open(&right, w.fs, NULL, world_path(&w, "right"), NULL), 0);
-	ck_assert_int_eq(gw_mapped_patch_open(&wrong, w.fs, NULL, world_path(&w, "wrong"), NULL), 0);
+	ck_assert_int_eq(gw_mapped_patch_open(&right, w.fs, world_path(&w, "right"), NULL), 0);
+	ck_assert_int_eq(gw_mapped_patch_open(&wrong, w.fs, world_path(&w, "wrong"), NULL), 0);
 	p = read_whole(w.fs, world_path(&w, "wrong"), &n);
 	tables = gw_le64(p + 32);
 	print = memmem(p + tables, n - tables, gw_patch_find(wrong.patch, model.t[0].name)->print_new, 16);

@@ -235,7 +235,7 @@ int world_chain_equals(const struct gw_chain *c, const struct gw_workspace *ws, 
 	from = gw_chain_source(r);
 	ck_assert_msg(!gw_chain_close(r, gw_fold(NULL, from->patches, from->count, ws->fs, ws->pool, NULL, path, NULL, &why)),
 		      "%s", why.text);
-	ck_assert_int_eq(gw_mapped_patch_open(&anchor, ws->fs, NULL, path, NULL), 0);
+	ck_assert_int_eq(gw_mapped_patch_open(&anchor, ws->fs, path, NULL), 0);
 	ck_assert_int_eq(gw_disk_apply(anchor.patch, NULL, ws->fs, ws->pool, NULL, unpacked, NULL, NULL), 0);
 	gw_mapped_patch_close(&anchor, ws->fs);
 	is_equal = same_tree(ws->fs, unpacked, dir);
