@@ -78,6 +78,7 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 			return GW_ENOMEM;
 		}
 		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first, .bits = bits};
+		c->is_packed = !gw_dtype_is_float((enum gw_dtype)t->dtype);
 		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
 		gw_box_ranges(box, c->ranges);
 		*at = c;
@@ -95,26 +96,26 @@ const uint8_t *gw_share_old_bits(const struct gw_copy *c)
 	return c->state == GW_COPY_EMPTY ? NULL : c->bits;
 }
 
-static int keep_changes(struct gw_copy *c, const struct gw_changes_buf *found, size_t count)
+/* Adds `count` items behind the c->changes that the column has. If that fails, the column stays as it is. */
+static void *extend(const struct gw_copy *c, void *column, const void *items, size_t count, size_t width, int *err)
 {
-	uint32_t *at = realloc(c->at, (c->changes + count) * sizeof *at);
-	uint8_t *bits = realloc(c->new_bits, (c->changes + count) * c->width);
+	uint8_t *longer = realloc(column, (c->changes + count) * width);
 
-	c->at = at ? at : c->at;
-	c->new_bits = bits ? bits : c->new_bits;
-	if (!at || !bits)
-		return GW_ENOMEM;
-	memcpy(at + c->changes, found->at, count * sizeof *at);
-	memcpy(bits + c->changes * c->width, found->new_bits, count * c->width);
-	c->changes += count;
-	return 0;
+	if (longer)
+		memcpy(longer + c->changes * width, items, count * width);
+	else
+		*err = GW_ENOMEM;
+	return longer ? longer : column;
 }
 
-/* With a box, `old` is the whole tensor. */
+/* With a box, `old` is the whole tensor. Coding a sparse step does not read packed codes again, so this verifies them.
+ */
 static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8_t *old, const uint8_t *bits,
 			gw_share_rounding *round, struct gw_share_worker *w)
 {
 	const uint64_t most = GW_BATCH_STRETCH / c->width;
+	const int verifies = c->is_packed && c->state == GW_COPY_SUMMED;
+	uint64_t checksum = 0;
 	size_t count = 0;
 	int err = 0;
 
@@ -126,11 +127,16 @@ static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8
 			return err;
 		count = box ? gw_box_scan(box, c->width, old, at, n, next, &w->changes, count, (uint32_t)at)
 			    : gw_scan_run(&w->changes, count, old + at * c->width, next, n, c->width, (uint32_t)at);
+		checksum += verifies ? gw_checksum(old + at * c->width, n * c->width) : 0;
 		if (count && (at + n == c->elements || count + most > GW_TILE_ELEMENTS_MAX)) {
-			err = keep_changes(c, &w->changes, count);
+			c->at = extend(c, c->at, w->changes.at, count, sizeof *c->at, &err);
+			c->old_bits = extend(c, c->old_bits, w->changes.old_bits, count, c->width, &err);
+			c->new_bits = extend(c, c->new_bits, w->changes.new_bits, count, c->width, &err);
+			c->changes += err ? 0 : count;
 			count = 0;
 		}
 	}
+	c->is_verified = verifies && checksum == c->checksum;
 	return err;
 }
 
@@ -161,10 +167,12 @@ int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits,
 static void forget_changes(struct gw_copy *c)
 {
 	free(c->at);
+	free(c->old_bits);
 	free(c->new_bits);
 	free(c->slices);
 	c->at = NULL;
-	c->new_bits = c->slices = NULL;
+	c->old_bits = c->new_bits = c->slices = NULL;
+	c->is_verified = 0;
 	c->changes = 0;
 }
 
@@ -212,7 +220,7 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 {
 	enum { STEP = 512 };
 	const int is_side_by_side = c->changes && tiling->by_rows && tiling->rows > 1 && tiling->slices > 1;
-	uint64_t elements[STEP], old[STEP];
+	uint64_t elements[STEP];
 
 	if (is_side_by_side && !c->slices && !(c->slices = malloc(c->changes)))
 		return GW_ENOMEM;
@@ -220,20 +228,18 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 	c->new_checksum = c->checksum;
 	for (size_t first = 0; first < c->changes; first += STEP) {
 		const size_t n = gw_min_u64(STEP, c->changes - first);
-		const uint8_t *new_bits = c->new_bits + first * c->width;
+		const uint8_t *old = c->old_bits + first * c->width, *new_bits = c->new_bits + first * c->width;
 		const uint32_t *at = c->at + first;
 
-		for (size_t i = 0; i < n; i++) {
-			const uint64_t bits = gw_element_load(c->bits + (size_t)at[i] * c->width, c->width);
-
-			gw_element_store((uint8_t *)old + i * c->width, c->width, bits);
-			c->new_checksum += gw_checksum_change(at[i], c->width, bits,
-							      gw_element_load(new_bits + i * c->width, c->width));
-		}
+		for (size_t i = 0; i < n; i++)
+			c->new_checksum +=
+				gw_checksum_change(at[i], c->width, gw_element_load(old + i * c->width, c->width),
+						   gw_element_load(new_bits + i * c->width, c->width));
 		gw_box_elements(box, 0, at, n, elements);
 		gw_print_update(c->prints + 2, c->width, elements, old, new_bits, n);
-		for (size_t i = 0; is_side_by_side && i < n; i++)
-			c->slices[first + i] = (uint8_t)(elements[i] % tiling->cols / tiling->slice_cols);
+		for (size_t i = 0; is_side_by_side && i < n; i++) /* Slices are a power of two. */
+			c->slices[first + i] =
+				(uint8_t)(gw_div(elements[i], tiling->slice_cols) & (tiling->slices - 1));
 	}
 	return 0;
 }
@@ -241,7 +247,7 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 /* A damaged copy becomes empty. */
 static int sum_copy(const struct gw_share *s, struct gw_copy *c, const struct gw_box *box)
 {
-	const uint64_t checksum = gw_checksum(c->bits, c->elements * c->width);
+	const uint64_t checksum = c->is_verified ? c->checksum : gw_checksum(c->bits, c->elements * c->width);
 
 	if (c->state == GW_COPY_SUMMED && checksum != c->checksum) {
 		c->state = GW_COPY_EMPTY;
@@ -294,7 +300,7 @@ static void forget_plan(struct gw_share *s)
 	for (uint32_t i = 0; i < s->diff.row_count; i++)
 		s->tensors[s->diff.rows[i].item].row = NULL;
 	gw_diff_free(&s->diff);
-	s->diff = (struct gw_diff){.pool = s->pool};
+	s->diff = (struct gw_diff){.pool = s->pool, .has_old_bits = 1};
 	gw_arena_reset(&s->arena);
 	gw_tile_decoder_free(s->decoder);
 	s->decoder = NULL;

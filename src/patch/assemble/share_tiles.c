@@ -85,12 +85,20 @@ static size_t changes_before(const struct gw_copy *c, uint64_t element)
 	return low;
 }
 
+static inline void take_changes(const struct gw_copy *c, size_t i, size_t count, struct gw_changes_buf *out, size_t n)
+{
+	memcpy(out->at + n, c->at + i, count * sizeof *c->at);
+	memcpy(out->old_bits + n * c->width, c->old_bits + i * c->width, count * c->width);
+	memcpy(out->new_bits + n * c->width, c->new_bits + i * c->width, count * c->width);
+}
+
 /* Appends the part's changes in the tile to the n that `out` has, and returns how many there are then. */
 static size_t add_changes(const struct gw_share *s, const struct gw_copy *c, const struct gw_tile_rect *rect,
 			  struct gw_changes_buf *out, size_t n)
 {
 	enum { STEP = 512 };
-	const int has_neighbours = rect->rows > 1 && rect->cols < rect->tensor_cols;
+	const int has_neighbours = rect->rows > 1 && rect->cols < rect->tensor_cols,
+		  slice = (int)(rect->col0 / rect->cols);
 	const uint32_t pitch = (uint32_t)rect->tensor_cols, gap = (uint32_t)(rect->tensor_cols - rect->cols);
 	const uint64_t origin = first_of(rect);
 	uint64_t elements[STEP];
@@ -102,15 +110,13 @@ static size_t add_changes(const struct gw_share *s, const struct gw_copy *c, con
 	gw_copy_box(s, c, &box);
 	i = changes_before(c, gw_box_before(&box, origin));
 	end = changes_before(c, gw_box_before(&box, end_of(rect)));
-	for (const int slice = (int)(rect->col0 / rect->cols); i < end; i++, n++) {
-		const uint8_t *next = has_neighbours ? memchr(c->slices + i, slice, end - i) : NULL;
-
-		if (has_neighbours && !next)
-			break;
-		i = next ? (size_t)(next - c->slices) : i;
-		out->at[n] = c->at[i];
-		gw_element_store(out->new_bits + n * c->width, c->width,
-				 gw_element_load(c->new_bits + i * c->width, c->width));
+	for (const uint8_t *next; has_neighbours && (next = memchr(c->slices + i, slice, end - i));) {
+		i = (size_t)(next - c->slices);
+		take_changes(c, i++, 1, out, n++);
+	}
+	if (!has_neighbours) {
+		take_changes(c, i, end - i, out, n);
+		n += end - i;
 	}
 	for (size_t count; first < n; first += count) {
 		count = gw_min_u64(STEP, n - first);

@@ -171,9 +171,18 @@ static INLINE uint32_t pull_bits(struct pushing *s, unsigned bits)
 	return v;
 }
 
+/* Dividing 64 bits takes some processors longer than all the rest of a symbol. */
+static uint64_t reciprocals[GW_TABLE_SIZE + 1];
+
+__attribute__((constructor)) static void make_reciprocals(void)
+{
+	for (unsigned slots = 1; slots <= GW_TABLE_SIZE; slots++)
+		reciprocals[slots] = UINT64_MAX / slots;
+}
+
 static INLINE void push_symbol(struct pushing *s, const struct gw_table *t, unsigned symbol, int often)
 {
-	uint64_t slots = t->slots[symbol];
+	uint64_t slots = t->slots[symbol], quotient;
 
 	if (__builtin_expect(!slots, 0)) {
 		push_bits(s, symbol, 8);
@@ -184,7 +193,9 @@ static INLINE void push_symbol(struct pushing *s, const struct gw_table *t, unsi
 		push_word_if(s, s->x >> (64 - GW_TABLE_BITS) >= slots);
 	else if (__builtin_expect(s->x >> (64 - GW_TABLE_BITS) >= slots, 0))
 		push_word_if(s, 1);
-	s->x = (s->x / slots << GW_TABLE_BITS) + s->x % slots + t->first[symbol];
+	quotient = (uint64_t)((__uint128_t)s->x * reciprocals[slots] >> 64); /* It is at most 1 too small. */
+	quotient += s->x - quotient * slots >= slots;
+	s->x += quotient * (GW_TABLE_SIZE - slots) + t->first[symbol];
 }
 
 /* --- coding ----------------------------------------------------------------------------------- */
@@ -226,6 +237,11 @@ static INLINE void load_listed(struct gw_coder *k, const uint8_t *old, const str
 	 : (plan)->shape.dtype == GW_DT_U8	? function(__VA_ARGS__, gw_shape_make(GW_DT_U8, 1, 0)) \
 						: function(__VA_ARGS__, (plan)->shape))
 
+static INLINE struct gw_step step_of(const struct gw_model *m, const struct gw_tile_changes *c, size_t i, const struct gw_shape *sh)
+{
+	return gw_step_of(sh, m->plan.kind, load(sh, c->old_bits, i), load(sh, c->new_bits, i));
+}
+
 /* The steps of those that changed are worked out first, so that the loop over all has no branch on whether one did. */
 static INLINE int push_listed(struct gw_coder *k, struct pushing *s, const struct gw_model *m, const void *old,
 			      const struct gw_tile_changes *c, const struct gw_shape sh)
@@ -234,21 +250,18 @@ static INLINE int push_listed(struct gw_coder *k, struct pushing *s, const struc
 	uint32_t *steps = k->listed_steps;
 	size_t count = k->parts.listed, left = k->parts.listed_changes;
 
-	load_listed(k, old, &sh);
+	if (sh.is_float)
+		load_listed(k, old, &sh);
 	steps[0] = UINT32_MAX;
-	for (size_t i = 0; i < left; i++) {
-		uint32_t at = c->at[change[i]];
-
-		steps[i + 1] =
-			at << 8 | gw_step_of(&sh, m->plan.kind, load(&sh, old, at), load(&sh, c->new_bits, change[i])).symbol;
-	}
+	for (size_t i = 0; i < left; i++)
+		steps[i + 1] = c->at[change[i]] << 8 | step_of(m, c, change[i], &sh).symbol;
 	while (count--) {
 		uint32_t at = places[count], changed = steps[left] >> 8 == at, symbol = steps[left] & 255 & -changed;
-		uint64_t was = load(&sh, k->listed_bits, count);
+		uint64_t was = sh.is_float ? load(&sh, k->listed_bits, count) : 0;
 
 		left -= changed;
 		if (__builtin_expect(m->extra_bits[symbol] > 0, 0)) {
-			struct gw_step y = gw_step_of(&sh, m->plan.kind, was, load(&sh, c->new_bits, change[left]));
+			struct gw_step y = step_of(m, c, change[left], &sh);
 
 			push_long(s, y.extra, y.extra_bits);
 		}
@@ -275,8 +288,13 @@ static INLINE void push_timed(struct pushing *s, const struct gw_model *m, const
 	push_symbol(s, &m->gap, symbol, 1);
 }
 
+static INLINE unsigned weight_log(const struct gw_model *m, const struct gw_tile_changes *c, size_t i, const struct gw_shape *sh)
+{
+	return sh->is_float ? m->plan.weight_log[gw_timed_class(&m->plan, gw_exponent(sh, load(sh, c->old_bits, i)))] : 0;
+}
+
 /* Batches from the last to the first. */
-static INLINE int push_all_timed(struct gw_coder *k, struct pushing *s, const struct gw_model *m, const void *old,
+static INLINE int push_all_timed(struct gw_coder *k, struct pushing *s, const struct gw_model *m,
 				 const struct gw_tile_changes *c, const struct gw_shape sh)
 {
 	uint32_t sizes[64 + GW_TILE_ELEMENTS_MAX / GW_BATCH], batches = 0, first = k->parts.timed;
@@ -290,18 +308,11 @@ static INLINE int push_all_timed(struct gw_coder *k, struct pushing *s, const st
 
 		first -= size;
 		for (uint32_t i = size; i--;) {
-			uint64_t was = load(&sh, old, p->timed_at[first + i]);
-			unsigned log = m->plan.weight_log[gw_timed_class(&m->plan, gw_exponent(&sh, was))];
-
-			time[i] = p->begin[first + i] + pull_bits(s, log);
-			y[i] = gw_step_of(&sh, m->plan.kind, was, load(&sh, c->new_bits, p->timed_change[first + i]));
+			time[i] = p->begin[first + i] + pull_bits(s, weight_log(m, c, p->timed_change[first + i], &sh));
+			y[i] = step_of(m, c, p->timed_change[first + i], &sh);
 		}
-		if (first) {
-			uint64_t was = load(&sh, old, p->timed_at[first - 1]);
-
-			base = p->begin[first - 1] +
-			       (1u << m->plan.weight_log[gw_timed_class(&m->plan, gw_exponent(&sh, was))]);
-		}
+		if (first)
+			base = p->begin[first - 1] + (1u << weight_log(m, c, p->timed_change[first - 1], &sh));
 		for (uint32_t i = size; i--;)
 			push_timed(s, m, &y[i], time[i] - (i ? time[i - 1] + 1 : base));
 	}
@@ -345,7 +356,7 @@ size_t gw_tile_code(struct gw_coder *k, const struct gw_model *m, const void *ol
 	*s.p = 0; /* may be read, is never used */
 	split(k, &m->plan, old, n, hot, c);
 	(void)BY_SHAPE(push_listed, &m->plan, k, &s, m, old, c);
-	(void)BY_SHAPE(push_all_timed, &m->plan, k, &s, m, old, c);
+	(void)BY_SHAPE(push_all_timed, &m->plan, k, &s, m, c);
 	head = put_count(out, cap, k->parts.timed);
 	if (!head)
 		return 0;

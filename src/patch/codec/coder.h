@@ -66,7 +66,7 @@ void gw_model_write(const struct gw_model *m, struct gw_wr *w);
 int gw_model_read(struct gw_model **out, enum gw_dtype dtype, struct gw_rd *r);
 
 /* Codes c->n >= 1 changes of a tile. Returns the payload's bytes; 0 where it would be longer than cap, and then
- * out may have been written. */
+ * out may have been written. `old` is read only if the dtype has exponents. */
 size_t gw_tile_code(struct gw_coder *k, const struct gw_model *m, const void *old, uint32_t n, const uint64_t *hot,
 		    const struct gw_tile_changes *c, uint8_t *out, size_t cap);
 
