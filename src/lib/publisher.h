@@ -45,6 +45,7 @@ struct gw_put_version {
 	struct gw_share_repair repair;
 	int is_refused;	      /* by the daemon */
 	int has_urged;	      /* on this connection */
+	int is_dismissed;     /* The daemon has answered GW_PING_FAREWELL. */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */
 	uint64_t instance;    /* of the daemon that has last begun it */
@@ -57,6 +58,7 @@ struct gw_put_version {
 /* A thread that looks after the connection while a version is open. Once that is ended, it encodes and sends it, and runs
  * until the answer. It changes nothing that the accessors of godwit.h read. */
 struct gw_put_watcher {
+	uint64_t ping; /* the value of its pings */
 	pthread_t thread;
 	int is_running, stop_fd, done_fd;
 	int sent_fd; /* It is signalled when the daemon has the share, or the thread is done. */

@@ -238,6 +238,7 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		p->pinged_ns = 0;
 		if ((m->u.pub_ping.value || p->version.is_received) && p->state == GW_PUT_END) {
 			p->version.is_received = 1;
+			p->version.is_dismissed |= m->u.pub_ping.value == GW_PING_FAREWELL;
 			p->version.has_all_ranks |= m->u.pub_ping.has_all_ranks;
 		}
 		gw_put_progress_heard(p, &m->u.pub_ping);
@@ -279,7 +280,7 @@ static int mind_silence(struct godwit_publisher *p)
 	if (is_idle && p->state == GW_PUT_OPEN && (p->local || !p->daemon_knows_tokens))
 		return 0; /* Only TCP needs traffic to show a reset, and an older daemon would take it for progress. */
 	p->pinged_ns = now;
-	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.is_idle = is_idle != 0});
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping = {p->watcher.ping, .is_idle = is_idle != 0}});
 }
 
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms)

@@ -190,6 +190,8 @@ static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
 		gw_publisher_progress(k->round->publisher, &now);
 	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, .total_bytes = now.total_bytes};
 	m.u.pub_ping.has_all_ranks = k->round && k->state == GW_RANK_ENDED && gw_round_passes(k->round);
+	if (k->round && k->state == GW_RANK_ENDED && ping->value == GW_PING_FAREWELL)
+		gw_rank_seat(k)->has_exited = 1;
 	k->is_urgent |= ping->is_urgent;
 	gw_rank_send(k, &m, -1);
 }

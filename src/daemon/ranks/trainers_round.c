@@ -143,10 +143,11 @@ static int has_successor(const struct gw_round *r)
 
 /* Rank 0 has gone before all ranks had begun its first version, and another rank 0 is there. The missing ranks would
  * now come from the restarted job, and the version would have weights of both. It may instead be a job with a
- * process for each step and a late rank, so this needs version numbers, which keep that rank out of the next round. */
+ * process for each step and a late rank, so rank 0 must have died, unless version numbers keep that rank out of the
+ * next round. A rank without a token never says that it exits. */
 static int is_restarted(const struct gw_round *r)
 {
-	const int is_numbered = r->begin.version != UINT64_MAX;
+	const int is_certain = r->begin.version != UINT64_MAX || (r->seats->token && !r->seats->has_exited);
 	int is_replaced = 0, lacks_rank = 0;
 
 	if (!gw_round_is_open(r) || r->begin.turn != 1)
@@ -155,8 +156,8 @@ static int is_restarted(const struct gw_round *r)
 		if (k->serial == r->opener_serial)
 			return 0;
 		is_replaced |= k->round == r && !k->rank && k->ranks > 1 && !k->is_reconnecting &&
-			       ((k->state == GW_RANK_IDLE && is_numbered) ||
-				(k->state == GW_RANK_WAITING && (is_numbered || k->begin.version != UINT64_MAX)));
+			       ((k->state == GW_RANK_IDLE && is_certain) ||
+				(k->state == GW_RANK_WAITING && (is_certain || k->begin.version != UINT64_MAX)));
 	}
 	for (uint32_t i = 0; is_replaced && i < r->ranks; i++)
 		lacks_rank |= !r->seats[i].is_taken;
@@ -268,11 +269,9 @@ static void work_done(struct gw_job *job, int err)
 		if (r->passes == GW_PASSES)
 			seal(r);
 	}
-	for (struct gw_rank *k = r->all->ranks, *next; k; k = next) {
-		next = k->next;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
 		if (k->round == r && k->is_held)
 			gw_rank_resume(k);
-	}
 	gw_round_drive(r);
 }
 
