@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/pool.h"
 #include "patch/codec/coder_inside.h"
 #include "patch/codec/inside.h"
 #include "patch_base.h"
@@ -134,11 +135,21 @@ static void check_whole(const struct gw_patch *pt, const struct gw_patch_tensor 
 static void walk(const uint8_t *p, size_t n, uint8_t *sealed, struct gw_tile_decoder *d, const uint8_t *old)
 {
 	struct gw_patch_info info;
-	struct gw_patch *pt;
+	struct gw_patch *pt, *sliced;
+	struct gw_pool wide = {NULL, 4, gw_pool_serial().run};
+	const int err = gw_patch_open(&pt, p, n, NULL);
 
-	if (gw_patch_open(&pt, p, n, NULL))
+	if (!gw_patch_open_on(&sliced, p, n, &wide, NULL) != !err)
+		abort();
+	if (err)
 		return;
 	gw_patch_info(pt, &info);
+	for (uint32_t i = 0; i < info.tensors; i++) {
+		const struct gw_patch_tensor *a = gw_patch_tensor(pt, i), *b = gw_patch_tensor(sliced, i);
+
+		assert(!strcmp(a->name, b->name) && (!a->tiles || a->tile_at[0] == b->tile_at[0]));
+	}
+	gw_patch_close(sliced);
 	/* Those with a companion last: what they say depends on it. */
 	for (uint32_t i = 0; i < 2 * info.tensors; i++) {
 		const struct gw_patch_tensor *t = gw_patch_tensor(pt, i % info.tensors);

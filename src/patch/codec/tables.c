@@ -185,7 +185,9 @@ static int read_shape(struct reading *g, struct gw_patch_tensor *t, uint64_t *sh
 	t->rank = gw_rd_u8(&g->r);
 	t->axis = gw_rd_u8(&g->r);
 	t->width = gw_dtype_width(t->dtype);
-	if (!g->r.err && (!t->width || t->rank > GW_PATCH_RANK_MAX))
+	if (g->r.err)
+		return reader_error(g);
+	if (!t->width || t->rank > GW_PATCH_RANK_MAX)
 		return odd(g, GW_EMALFORMED, "unknown dtype, or too many dimensions");
 	shape = shape ? shape : take(g, t->rank, sizeof *shape);
 	for (unsigned i = 0; shape && i < t->rank; i++)
@@ -515,8 +517,10 @@ int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *coun
 	struct gw_pool serial = gw_pool_serial();
 	int err;
 
+	/* Even a small table has two slices, so that fuzzing reaches them. */
+	o.slice_count = (uint32_t)gw_min_u64(counts->tensors / SLICE_ROWS_MIN + 2,
+					     gw_min_u64(pool && counts->tensors > 1 ? pool->width : 1, GW_PATCH_SLICES_MAX));
 	pool = pool && counts->tensors > SLICE_ROWS_MIN ? pool : &serial;
-	o.slice_count = (uint32_t)gw_min_u64(counts->tensors / SLICE_ROWS_MIN + 1, gw_min_u64(pool->width, GW_PATCH_SLICES_MAX));
 	err = pool->run(pool, 2, check_digest_or_begin, &o);
 	if (!err)
 		err = read_tensors(&o, pool);

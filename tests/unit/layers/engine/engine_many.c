@@ -358,6 +358,27 @@ START_TEST(a_pool_reads_or_refuses_tables_as_one_thread_does)
 }
 END_TEST
 
+START_TEST(tables_that_end_after_too_high_a_rank_are_refused)
+{
+	enum { NAME = 120, SIZE = GW_PATCH_HEADER + 2 + NAME + 3 };
+	uint8_t file[SIZE] = "GWPATCH";
+	struct gw_patch *opened;
+	struct gw_hash h;
+
+	file[8] = 1;  /* format */
+	file[12] = 2; /* tensors */
+	gw_put_le64(file + 24, SIZE);
+	gw_put_le64(file + 32, GW_PATCH_HEADER);
+	memset(file + GW_PATCH_HEADER + 1, NAME, 1 + NAME);
+	memcpy(file + SIZE - 3, ((uint8_t[]){GW_TENSOR_REMOVED, GW_DT_U8, 255}), 3);
+	gw_hash_begin(&h);
+	gw_hash_add(&h, file, GW_PATCH_DIGESTED);
+	gw_hash_add(&h, file + GW_PATCH_HEADER, SIZE - GW_PATCH_HEADER);
+	gw_hash_end(&h, file + GW_PATCH_DIGESTED);
+	ck_assert_int_eq(gw_patch_open_on(&opened, file, SIZE, &pool, NULL), GW_ETRUNC);
+}
+END_TEST
+
 TCase *engine_many_tests(void)
 {
 	TCase *t = tcase_create("many");
@@ -367,6 +388,7 @@ TCase *engine_many_tests(void)
 	tcase_add_test(t, a_tensor_takes_at_most_1000_bytes);
 	tcase_add_test(t, a_step_reaches_every_tensor);
 	tcase_add_test(t, a_pool_reads_or_refuses_tables_as_one_thread_does);
+	tcase_add_test(t, tables_that_end_after_too_high_a_rank_are_refused);
 	tcase_add_loop_test(t, one_wrong_tensor_in_the_base_is_refused, 0, 2);
 	tcase_add_loop_test(t, a_tensor_is_removed_renamed_or_reshaped, 0, 3);
 	return t;
