@@ -20,6 +20,7 @@ from .common import Tensors, drain, gathered
 from .rendezvous import Rendezvous
 from .shares import Replicas, put_share
 from .start_files import check_start_files
+from .straddling import shard_ranks
 
 T = TypeVar("T")
 
@@ -108,6 +109,8 @@ class Ranks:
         for name, tensor in tensors:
             if isinstance(tensor, DTensor) and tensor.device_mesh.size() < self.count:
                 raise ValueError(f"only some ranks hold {name}, so all must publish; set GODWIT_CLUSTER, or give remote and secret")
+            if isinstance(tensor, DTensor) and self._rendezvous:
+                self._rendezvous.meet(shard_ranks(tensor.device_mesh, tensor.placements), [name])
             yield name, gathered(tensor)
 
     @torch.no_grad()  # Sources of tensors run faster without autograd.
@@ -142,6 +145,8 @@ class Ranks:
             begun = together(begin, self._group)
             if not are_at_hand:
                 stream = stack.enter_context(agreed_afterwards(stream, group, daemon_reports=everyone_publishes))
+            if rendezvous := self._rendezvous:
+                stack.push(lambda error, *_: rendezvous.leave(error is not None))
             if not everyone_publishes:
                 stream = self._gathered(stream)
             if not version or not self.publisher:

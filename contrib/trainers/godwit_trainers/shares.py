@@ -229,19 +229,13 @@ class _Share:
         return self._puts(name, tensor)
 
     def puts(self, tensors: Tensors) -> Iterator[_Put]:
-        has_failed = True
-        try:
-            for name, tensor in self._version.converted(tensors):
-                if not isinstance(tensor, DTensor):
-                    yield from self._puts(name, tensor)
-                elif tensor.device_mesh.get_coordinate() is not None:
-                    yield from self._sharded_puts(name, tensor)
-            for key in self._exchanges:
-                yield from self._finish_exchange(key)
-            has_failed = False
-        finally:
-            if self._rendezvous:
-                self._rendezvous.leave(has_failed)
+        for name, tensor in self._version.converted(tensors):
+            if not isinstance(tensor, DTensor):
+                yield from self._puts(name, tensor)
+            elif tensor.device_mesh.get_coordinate() is not None:
+                yield from self._sharded_puts(name, tensor)
+        for key in self._exchanges:
+            yield from self._finish_exchange(key)
         for scale in self._waiting.values():
             raise ValueError(f"{next(iter(scale.pieces))} shares a scale with weights that were not given; publish those too")
 
@@ -250,7 +244,7 @@ def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: b
               rendezvous: Rendezvous | None = None) -> None:
     """Every rank calls it. All of `everyone` give the same plain tensors, and the ranks of a mesh the same DTensors, in the
     same order, which agreement.py checks. `lasting` says that a tensor keeps its values while later ones are given.
-    Tensors that can fail to come on one rank need a `rendezvous`."""
+    Tensors that can fail to come on one rank need a `rendezvous`, which the caller leaves afterwards."""
     puts = _Share(version, everyone, lasting, rendezvous).puts(tensors)
     try:
         for name, piece, start, peak in puts:

@@ -458,6 +458,9 @@ def broken_streams(host):
             if not rank:
                 confirm(host.fleet.root, to, 1, number, "after broken streams")
             together.close()
+        gathering = ranks.Ranks()  # Only two of the ranks reach the daemon.
+        with raises((KeyError, RuntimeError), "is broken|another rank"):
+            gathering.publish(broken(tensors, 1) if rank == 3 else iter(tensors.items()))
 
     with_large_matrices(host, work, ("bf16", "nvfp4"))
 
