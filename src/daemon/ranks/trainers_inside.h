@@ -112,6 +112,7 @@ struct gw_round {
 	uint64_t opener_serial; /* of its rank 0 */
 	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */
+	int awaits_proposals;	/* It has none from the version before, and has not chosen yet. */
 	int is_withdrawn;	/* The trainer has chosen to abort it, which is no fault. */
 	int has_remote, had_remote; /* A rank on another host is in this round, or was in the one before. */
 	int is_base_wanted;	/* Ranks that can map the base should do so. */

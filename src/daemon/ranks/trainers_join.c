@@ -147,8 +147,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->newest.ws.reads_damaged = 1;
 	if (k->begin.turn == 1 && k->ranks > 1)
 		refuse_orphans(r);
-	if (k->begin.turn == 1)
-		r->models.n = 0;
+	r->awaits_proposals = k->begin.turn == 1 || !r->models.n;
 	r->phase = GW_ROUND_PREPARING;
 	r->newest.watch.since = k->begun;
 	r->begin = k->begin;

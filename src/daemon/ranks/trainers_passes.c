@@ -206,7 +206,7 @@ static int models_should_wait(const struct gw_round *r)
 	enum { SILENCE_MS = 1000 };
 	int is_due = 0;
 
-	for (uint32_t i = 0; !r->models.n && i < r->ranks; i++)
+	for (uint32_t i = 0; r->awaits_proposals && i < r->ranks; i++)
 		is_due |= r->seats[i].is_taken && r->seats[i].passes < GW_PASS_BODIES;
 	return is_due &&
 	       gw_trainers_in(r->all, 0) < r->heard_ns + gw_min_u64(SILENCE_MS, r->begin.timeout_ms / 4) * 1000000;
@@ -280,6 +280,7 @@ void gw_rank_send_corrections(struct gw_rank *k)
 
 void gw_round_end_service(struct gw_round *r)
 {
+	r->awaits_proposals &= !r->chooses_models;
 	r->passes_done = r->passes > r->passes_done ? r->passes : r->passes_done;
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (k->round != r || k->state != GW_RANK_PAUSED || !k->is_served)

@@ -40,15 +40,20 @@ int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t byt
 {
 	struct gw_image *im = a->base;
 	struct gw_assembly_proposal *p;
-	struct gw_rd proposal;
+	struct gw_model *model = NULL;
+	struct gw_rd proposal, row;
 	uint64_t weight;
 	uint8_t dtype;
+	int err;
 
 	gw_rd_sub(r, bytes, &proposal);
 	weight = gw_rd_u64(&proposal);
 	dtype = gw_rd_u8(&proposal);
-	if (proposal.err || !gw_dtype_name((enum gw_dtype)dtype))
-		return GW_EMALFORMED;
+	row = proposal;
+	err = gw_dtype_name((enum gw_dtype)dtype) ? gw_model_read(&model, (enum gw_dtype)dtype, &row) : GW_EMALFORMED;
+	gw_model_free(model);
+	if (err || (err = gw_rd_end(&row)))
+		return err;
 	if (!im->proposals[dtype] && !(im->proposals[dtype] = gw_arena_array(&im->arena, GW_PUT_RANKS_MAX, sizeof *p)))
 		return GW_ENOMEM;
 	p = &im->proposals[dtype][rank];
@@ -110,16 +115,6 @@ static const struct gw_assembly_proposal *typical_proposal(const struct gw_assem
 	return best;
 }
 
-static int read_proposal(const struct gw_assembly_proposal *p, enum gw_dtype dtype, struct gw_model **out)
-{
-	struct gw_rd r;
-	int err;
-
-	gw_rd_init(&r, p->model.p, p->model.n);
-	err = gw_model_read(out, dtype, &r);
-	return err ? err : gw_rd_end(&r);
-}
-
 /* Summing the ranks' samples would take two more passes, and tables that come from one share are nearly as good. */
 int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr *models)
 {
@@ -136,7 +131,8 @@ int gw_assembly_choose_models(struct gw_assembly *a, int is_final, struct gw_wr 
 	err = learns ? gw_assembly_learn(a) : 0;
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++) {
 		if (!err && best[i] && (!model[i] || a->own_changes[i] <= best[i]->weight))
-			err = read_proposal(best[i], (enum gw_dtype)i, &chosen[i]);
+			err = gw_model_read(&chosen[i], (enum gw_dtype)i,
+					    &(struct gw_rd){.p = best[i]->model.p, .n = best[i]->model.n});
 		if (chosen[i]) {
 			gw_model_free(model[i]);
 			model[i] = chosen[i];

@@ -78,7 +78,6 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 			return GW_ENOMEM;
 		}
 		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first, .bits = bits};
-		c->is_packed = !gw_dtype_is_float((enum gw_dtype)t->dtype);
 		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
 		gw_box_ranges(box, c->ranges);
 		*at = c;
@@ -108,14 +107,11 @@ static void *extend(const struct gw_copy *c, void *column, const void *items, si
 	return longer ? longer : column;
 }
 
-/* With a box, `old` is the whole tensor. Coding a sparse step does not read packed codes again, so this verifies them.
- */
+/* With a box, `old` is the whole tensor. */
 static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8_t *old, const uint8_t *bits,
 			gw_share_rounding *round, struct gw_share_worker *w)
 {
 	const uint64_t most = GW_BATCH_STRETCH / c->width;
-	const int verifies = c->is_packed && c->state == GW_COPY_SUMMED;
-	uint64_t checksum = 0;
 	size_t count = 0;
 	int err = 0;
 
@@ -127,7 +123,6 @@ static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8
 			return err;
 		count = box ? gw_box_scan(box, c->width, old, at, n, next, &w->changes, count, (uint32_t)at)
 			    : gw_scan_run(&w->changes, count, old + at * c->width, next, n, c->width, (uint32_t)at);
-		checksum += verifies ? gw_checksum(old + at * c->width, n * c->width) : 0;
 		if (count && (at + n == c->elements || count + most > GW_TILE_ELEMENTS_MAX)) {
 			c->at = extend(c, c->at, w->changes.at, count, sizeof *c->at, &err);
 			c->old_bits = extend(c, c->old_bits, w->changes.old_bits, count, c->width, &err);
@@ -136,7 +131,6 @@ static int find_changes(struct gw_copy *c, const struct gw_box *box, const uint8
 			count = 0;
 		}
 	}
-	c->is_verified = verifies && checksum == c->checksum;
 	return err;
 }
 
@@ -172,7 +166,6 @@ static void forget_changes(struct gw_copy *c)
 	free(c->slices);
 	c->at = NULL;
 	c->old_bits = c->new_bits = c->slices = NULL;
-	c->is_verified = 0;
 	c->changes = 0;
 }
 
@@ -247,7 +240,7 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 /* A damaged copy becomes empty. */
 static int sum_copy(const struct gw_share *s, struct gw_copy *c, const struct gw_box *box)
 {
-	const uint64_t checksum = c->is_verified ? c->checksum : gw_checksum(c->bits, c->elements * c->width);
+	const uint64_t checksum = gw_checksum(c->bits, c->elements * c->width);
 
 	if (c->state == GW_COPY_SUMMED && checksum != c->checksum) {
 		c->state = GW_COPY_EMPTY;

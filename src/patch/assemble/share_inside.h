@@ -28,8 +28,7 @@ struct gw_copy {
 	size_t changes;
 	uint32_t *at;
 	uint8_t *old_bits, *new_bits;
-	int is_packed, is_verified; /* Its dtype has no exponents; the comparison has found the checksum right. */
-	uint8_t *slices;	    /* For each, the slice that it lies in. It is NULL unless tiles lie side by side. */
+	uint8_t *slices; /* For each, the slice that it lies in. It is NULL unless tiles lie side by side. */
 	uint64_t ranges[];
 };
 

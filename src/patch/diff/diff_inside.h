@@ -156,7 +156,7 @@ struct gw_diff_tile {
 int gw_diff_fetch(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		  struct gw_diff_tile *out);
 void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t);
-int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker, int needs_tile,
 		 struct gw_diff_tile *out);
 /* What gw_diff_look does for a source that knows the changes. Without old bits, only the changes' places count.
  * Unless it `needs_tile`, it leaves out->old NULL if it can. */

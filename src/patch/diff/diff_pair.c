@@ -62,8 +62,7 @@ static int compare_companion(void *arg, size_t task, unsigned worker)
 
 	for (uint32_t tile = (uint32_t)(task % h->tasks); tile < r->companion->tiling.count; tile += h->tasks) {
 		struct gw_diff_tile t;
-		int err = h->d->has_old_bits ? gw_diff_look_known(h->d, r->companion, tile, worker, 0, &t)
-					     : gw_diff_look(h->d, r->companion, tile, worker, &t);
+		int err = gw_diff_look(h->d, r->companion, tile, worker, 0, &t);
 
 		if (!err)
 			err = gw_hot_add(r->hot, &t.rect, t.changes.at, t.changes.n);

@@ -94,13 +94,13 @@ void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t)
 					   t->rect.rows * t->rect.cols, t->width, 0);
 }
 
-int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker, int needs_tile,
 		 struct gw_diff_tile *out)
 {
 	int err;
 
 	if (d->source->changes)
-		return gw_diff_look_known(d, r, tile, worker, 1, out);
+		return gw_diff_look_known(d, r, tile, worker, needs_tile, out);
 	err = gw_diff_fetch(d, r, tile, worker, out);
 	if (!err)
 		gw_diff_compare(d, worker, out);

@@ -76,7 +76,7 @@ static int look(void *arg, size_t i, unsigned worker)
 	struct gw_sample *sample;
 	struct gw_diff_tile t;
 	uint32_t elements;
-	int err = gw_diff_look(s->d, r, s->jobs[i].tile, worker, &t);
+	int err = gw_diff_look(s->d, r, s->jobs[i].tile, worker, 1, &t);
 
 	if (!err && t.old)
 		err = sample_of(w, r->new_->dtype, &sample);

@@ -152,9 +152,10 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
            idle_rank=every_rank, **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
     result("patch.receiving", lanes + sum(others), "core_s", model=name, lanes=lanes, busiest_other_thread=max(others),
            writing_s=storing)
-    # The phase "storing" is the round of the pool in which the writes are made. Other builds make their tables before that round.
-    beside_writing = sum(phase["serial_ms"] + (phase["cpu_ms"] - phase["serial_ms"]) / budget.CORES for phase in own
-                         if phase["name"] == "storing" and "OWN_BUILD" not in os.environ) / 1e3
+    # The pool hashes in the round in which it writes. This build also makes the tensor table in that round, and others before it.
+    stored = next(phase for phase in own if phase["name"] == "storing")
+    table_ms = 0 if "OWN_BUILD" in os.environ else stored["serial_ms"]
+    beside_writing = (table_ms + (stored["cpu_ms"] - stored["serial_ms"]) / budget.CORES) / 1e3
     seconds = {"publishing": every_rank + serial + (cpu - serial) / budget.CORES - beside_writing,
                "writing": max(writing, beside_writing),
                "receiving": max(lanes / budget.LANE_THREADS, *others, storing)}
