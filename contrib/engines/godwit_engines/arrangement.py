@@ -104,24 +104,33 @@ class Arrangement:
 
     def hold(self, memory: torch.Tensor, matrices: torch.Tensor) -> list[bool]:
         """For each matrix of a stack, whether it lies in its row of `memory`, which has the bytes from its base on."""
-        if self.unit_bits > 4 and not self.xor and prod(radix for axis in self.digits for radix, _ in axis) == prod(self.shape):
-            radices, strides = zip((len(memory), self.size * 8 // self.unit_bits), *self.digits[0][::-1], *self.digits[1][::-1],
-                                   strict=True)
-            tiles = self._units(memory[:, :self.size]).as_strided(radices, list(map(abs, strides)))
-            backwards = [axis for axis, stride in enumerate(strides) if stride < 0]
-            if same_bits(tiles.flip(backwards) if backwards else tiles, self._units(matrices.to(memory.device)).view(radices)):
-                return [True] * len(matrices)  # Whole tiles need no index for each unit.
+        if (whole := self._whole_tiles(memory, matrices)) and same_bits(*whole):
+            return [True] * len(matrices)
         units, same = self._units(memory[:, :self.size]), torch.ones(len(matrices), dtype=torch.bool, device=memory.device)
         for index, values in self._chunks(matrices, memory.device):
             same &= units.index_select(1, index).bitwise_xor_(values).view(torch.uint8).amax(1) == 0
         return same.tolist()
 
     def write(self, memory: torch.Tensor, matrix: torch.Tensor) -> None:
+        if whole := self._whole_tiles(memory[None], matrix[None]):
+            whole[0].copy_(whole[1])
+            return
         units = self._units(memory[:self.size])
         for index, values in self._chunks(matrix, memory.device):
             units[index] = values
         if self.unit_bits == 4:
             memory[:self.size] = units[::2] | units[1::2] << 4
+
+    def _whole_tiles(self, memory: torch.Tensor, matrices: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor] | None:
+        """Whole tiles need no index for each unit. Returns a view of the memory, and what it should hold."""
+        if self.unit_bits == 4 or self.xor or prod(radix for axis in self.digits for radix, _ in axis) != prod(self.shape):
+            return None
+        radices, strides = zip((len(memory), self.size * 8 // self.unit_bits), *self.digits[0][::-1], *self.digits[1][::-1],
+                               strict=True)
+        tiles = self._units(memory[:, :self.size]).as_strided(radices, list(map(abs, strides)))
+        units = self._units(matrices.to(memory.device).contiguous()).view(radices)
+        backwards = [axis for axis, stride in enumerate(strides) if stride < 0]
+        return tiles, units.flip(backwards) if backwards else units
 
     def _units(self, data: torch.Tensor) -> torch.Tensor:
         """It is a view, except for half bytes."""

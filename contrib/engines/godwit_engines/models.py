@@ -181,8 +181,8 @@ class Model:
         return lambda name: copies.tensor(name, alter(copies.values(name)))
 
     def rehearse(self, groups: Sequence[Group], alter: Callable[[torch.Tensor], torch.Tensor]) -> None:
-        """Runs the loader on other values than those of the host copies, and drops the results."""
-        with loaded(groups, self._source(alter), self._load):
+        """Runs the loader on other values than those of the host copies, and drops the results, which thus need no filling."""
+        with loaded(groups, self._source(alter), self._engine_load):
             pass
 
     def load(self, groups: Sequence[Group], zeros: bool = False) -> int:

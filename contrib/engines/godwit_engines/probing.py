@@ -7,7 +7,8 @@ group's loader is run on altered tensors, into scratch memory, and its results a
    as the other experts. Each pass inverts other bits of them, and together the passes spell each mark's number.
 2. The arrangement that the marks suggest must predict every byte of every result for random contents.
 3. The storages that hold such tensors must not change when all other tensors do.
-4. The other results must not change when such tensors are zeros, because that is what the loader gets from now on.
+4. The other results must not change when such tensors are zeros, because that is what the loader gets from now on. Those of
+   single experts, which take most of the loader's time, are left out altogether if that does not change the other results either.
 
 Layers of the same form are probed once. Each of them is then compared with the checkpoint.
 """
@@ -18,6 +19,7 @@ import logging
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import prod
 from typing import TypeVar
@@ -48,6 +50,7 @@ _CHUNK_BYTES = 64 << 20
 _MARKS = 15
 """A half byte can be changed in so many ways."""
 _NUMBER = re.compile(r"\.\d+(?=\.|$)")
+_EXPERT = re.compile(r"\.experts\.\d+\.")
 
 
 def in_any_layer(name: str) -> str:
@@ -130,6 +133,7 @@ class _Trials:
         self._generator = torch.Generator().manual_seed(0)
         self._given = {name: torch.empty(piece.root.found.shape, dtype=piece.root.dtype) for name, piece in slices.items()}
         self._restore(slices)
+        self.left_out: set[str] = set()
 
     def _restore(self, names: Collection[str]) -> None:
         for name in names:
@@ -140,7 +144,8 @@ class _Trials:
         def tensor(name: str) -> torch.Tensor:  # The recorder has seen which of them the loader writes into.
             return self._given[name].clone() if self._slices[name].root.written else self._given[name]
 
-        with loaded([self._group], tensor, self._load) as made:
+        names = [name for name in self._group.names if name not in self.left_out]
+        with loaded([replace(self._group, names=names)], tensor, self._load) as made:
             out = {}
             for (module, path), old in self._live.items():
                 new = made[module].get(path)
@@ -239,9 +244,21 @@ class _Trials:
                 self._restore(others)
                 for name in maps:
                     self._slices[name].of(self._given[name]).copy_(torch.zeros((), dtype=self._given[name].dtype))
-                return maps if self._changed() <= {result for windows in maps.values() for result, _ in windows} else {}
+                return maps if self._does_without(maps) else {}
             maps = {name: windows for name, windows in maps.items() if not changed & {result for result, _ in windows}}
         return maps
+
+    def _does_without(self, maps: Maps[Result]) -> bool:
+        """Whether the other results stay when these tensors are zeros. If so, it tries to leave those of experts out."""
+        mapped = {result for windows in maps.values() for result, _ in windows}
+        if not self._changed() <= mapped:
+            return False
+        self.left_out, is_same = set(filter(_EXPERT.search, maps)), False
+        with suppress(Exception):  # The loader may miss them.
+            is_same = bool(self.left_out) and self._changed() <= mapped
+        if not is_same:
+            self.left_out.clear()
+        return True
 
 
 @dataclass
@@ -253,6 +270,9 @@ class Prober:
 
     def __post_init__(self) -> None:
         self._known: dict[tuple[object, ...], Maps[int]] = {}
+        self._left_out: dict[tuple[object, ...], set[str]] = {}
+        self.left_out: set[str] = set()
+        """Those of the last group's rearranged tensors for which the loader needs no zeros."""
 
     def rearranged(self, group: Group, roots: Sequence[Root], candidates: Collection[str]) -> Maps[torch.Tensor]:
         """Those of the candidates that can be patched in place. Each window comes with a tensor that shows its storage."""
@@ -274,13 +294,15 @@ class Prober:
             least = _LEAST_SHARE * sum(piece.data.nbytes for piece in slices.values())
             large = [names for names in kinds.values() if len(names) * slices[names[0]].data.nbytes >= least]
             try:
-                maps = _Trials(group, slices, self.checkpoint, self.load, live).find(large) if large else {}
+                maps = (trials := _Trials(group, slices, self.checkpoint, self.load, live)).find(large) if large else {}
+                self._left_out[form] = set(map(in_any_layer, trials.left_out if maps else ()))
             except Exception as error:  # The loader is the engine's, and may also run out of memory.
                 log.warning("godwit: %s and the tensors beside it stay with the engine's loader, because probing it failed: %s: %s",
                             group.names[0], type(error).__name__, str(error)[:200])
                 maps = {}
             known = self._known[form] = {in_any_layer(name): [(list(live).index(result), window) for result, window in windows]
                                          for name, windows in maps.items()}
-        storages = list(live.values())
+        storages, left_out = list(live.values()), self._left_out.get(form, ())
+        self.left_out = {name for name in slices if in_any_layer(name) in left_out}
         return {name: [(storages[number], window) for number, window in windows]
                 for name in slices if (windows := known.get(in_any_layer(name)))}

@@ -239,7 +239,8 @@ class Sorting:
             return
         for root, found in kept.items():
             self._found[root] = found
-            group.unused[found.name] = (found.shape, root.dtype)
+            if found.name not in prober.left_out:
+                group.unused[found.name] = (found.shape, root.dtype)
         group.names = [root.found.name for root in roots if root not in kept]
         group.kept = {(name, path) for name in group.modules for path, t in self._tensors[name].items() if key_of(t) in keys}
         group.results -= group.kept

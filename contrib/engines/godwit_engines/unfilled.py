@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from .modes import VIEWS, Observer, callers_state
+from .modes import Observer, callers_state
 from .reachable import bytes_of, key_of
 
 __all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "pool_has_memory", "spare_pools"]
@@ -94,7 +94,7 @@ class Filling(Observer):
     """Fills what is allocated in its context."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
-        if func in VIEWS or func is aten.copy_.default:
+        if func not in ALLOCATIONS and func.namespace == "aten":
             return func(*args, **(kwargs or {}))
         with callers_state(func):
             out = func(*args, **(kwargs or {}))

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import sys
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 from served import PATHS, island, until
 
@@ -143,6 +145,17 @@ class OddExpert(Layer):
         return packed
 
 
+class WaitsForWeights(Layer):
+    """It cannot do without zeros in place of its weights."""
+
+    def load(self, name, tensor):
+        super().load(name, tensor)
+        setattr(self, f"has_{name}", True)
+
+    def derive(self, weight):
+        return self.scale * hasattr(self, "has_weight")
+
+
 KINDS = [Layer, *Layer.__subclasses__()]
 
 
@@ -190,13 +203,16 @@ def follow(work, ranks, on_gpu):
             with watched.recorder:
                 net.load(watched.sources(session.checkpoint.items()))
             session.models.append(Model(watched, session.checkpoint, net.load, net.load))
-            session.finish(lambda: None)
+            with mock.patch("godwit_engines.probing._EXPERT", re.compile("Marlin|UnlessZero|WaitsForWeights")):
+                session.finish(lambda: None)
             sessions.append(session)
             model = session.models[0]
             found = {name for name, plan in model.plans.items() if plan.reason is None}
             wanted = {f"layers.{layer}.{kind.__name__}.weight" for layer in range(2) for kind in KINDS if kind.in_place}
             wanted.remove("layers.1.OddExpert.weight")
             assert found == wanted and not model.by_disk(), (found ^ wanted, model.by_disk())
+            left_out = found - {name for group in model.groups for name in group.unused}
+            assert left_out == {"layers.0.Marlin.weight", "layers.1.Marlin.weight"}, left_out
 
         def check(directory):
             for rank, net in enumerate(nets):
