@@ -34,6 +34,7 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/python/example.py contrib/python/godwit/__init__.py contrib/python/godwit/errors.py \
 	contrib/python/godwit/at_exit.py contrib/python/godwit/cluster.py contrib/python/godwit/hub.py \
 	contrib/python/godwit/library.py contrib/python/godwit/publisher.py contrib/python/godwit/staging.py \
+	contrib/python/godwit/recoding.py \
 	contrib/python/godwit/tensors.py \
 	contrib/python/godwit/conversion.py contrib/python/godwit/version.py \
 	contrib/python/godwit_client.py contrib/systemd/README

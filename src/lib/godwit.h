@@ -211,10 +211,21 @@ int godwit_engine_prepare_commits(struct godwit_engine *e);
 /* Copies bytes of a segment to `out`, unless that is NULL, as they will be after the commit. *changed: how many of them it writes. */
 int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes, void *out,
 			      uint64_t *changed);
-/* Lists only the bytes that it writes, in any order, with their distances from `offset`. *count is the room in both arrays, and
- * then the number of changes. It fails if they do not fit, or if a layout stores half bytes there. */
-int godwit_engine_read_changes(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes,
-			       uint64_t *offsets, uint8_t *new_bytes, uint64_t *count);
+/* Lists the bytes that it writes, in any order, as (distance from `offset`) << 16 | old << 8 | new. *count is the room, and then
+ * their number. It fails, without a text, if they do not fit or are half bytes. It must follow a godwit_engine_read_staged of this
+ * version. Other threads may call it while the engine's thread does nothing but read and add changes. */
+int godwit_engine_read_changes(const struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes,
+			       uint64_t *changes, uint64_t *count);
+/* How a loader moves and translates each byte of a stack of matrices, which is not empty and has at most 4 GiB. */
+struct godwit_recoding {
+	uint32_t rows, columns, block_bits, peak_mask; /* Square blocks of side 2^block_bits, up to 2^31, cover the stack. */
+	uint64_t blocks, matrix_bytes;
+	const uint64_t *row_at, *column_at, *table_of; /* the offsets in a matrix of the result, and each block's table */
+	const uint8_t (*tables)[256];
+	uint8_t (*peaks)[2]; /* Each block's pair is raised to its largest old and new changed byte, under peak_mask. */
+};
+/* Replaces such changes by those of the loader's result, which may be fewer. */
+int godwit_recode_changes(const struct godwit_recoding *recoding, uint64_t *changes, uint64_t *count);
 /* Adds `count` changed bytes of the memory at `address`, which is no part of a segment and must stay until the commit is over. The
  * offsets rise. After an error the commit is unprepared. Changes on a GPU take at most an eighth of serve.gpu_memory there. */
 int godwit_engine_add_changes(struct godwit_engine *e, uint64_t address, uint64_t bytes, int on_gpu, uint64_t count,

@@ -215,7 +215,7 @@ static void answer_daemon(struct godwit_engine *e, int err, int preparing)
 struct reading {
 	uint64_t begin, end, changed;
 	uint8_t *out;		 /* holds the bytes from `begin` to `end`; or NULL */
-	uint64_t *offsets, room; /* With offsets, `out` gets only the changed bytes. */
+	uint64_t *changes, room; /* or NULL */
 };
 
 static int read_record(void *ctx, unsigned width, uint64_t place, const uint8_t *old_bits, const uint8_t *bits)
@@ -225,25 +225,38 @@ static int read_record(void *ctx, unsigned width, uint64_t place, const uint8_t 
 	const unsigned shift = 4 * (unsigned)(place % 2);
 
 	(void)old_bits;
-	for (uint64_t k = gw_max_u64(at, r->begin); k < gw_min_u64(at + gw_list_unit(width), r->end); k++) {
-		const uint64_t n = r->changed++;
-
-		if (r->offsets && (n >= r->room || width == GW_LIST_NIBBLE))
-			return GW_EINVAL;
-		if (r->offsets)
-			r->offsets[n] = k - r->begin;
+	for (uint64_t k = gw_max_u64(at, r->begin); k < gw_min_u64(at + gw_list_unit(width), r->end); k++, r->changed++)
 		if (r->out && width == GW_LIST_NIBBLE)
 			r->out[k - r->begin] = (uint8_t)((r->out[k - r->begin] & (0xf0 >> shift)) | *bits << shift);
 		else if (r->out)
-			r->out[r->offsets ? n : k - r->begin] = bits[k - at];
-	}
+			r->out[k - r->begin] = bits[k - at];
 	return 0;
 }
 
-static int read_records(struct godwit_engine *e, uint32_t segment, struct reading r, uint64_t *changed)
+static int list_record(void *ctx, unsigned width, uint64_t at, const uint8_t *old_bits, const uint8_t *bits)
+{
+	struct reading *r = ctx;
+
+	for (uint64_t k = 0, offset = at - r->begin; k < width; k++, offset++)
+		if (offset < r->end - r->begin && r->changed++ < r->room)
+			*r->changes++ = offset << 16 | (unsigned)old_bits[k] << 8 | bits[k];
+	return width == GW_LIST_NIBBLE || r->changed > r->room ? GW_ELIMIT : 0;
+}
+
+static int read_records(const struct gw_lib_prepare *p, uint32_t segment, struct reading r, uint64_t *changed)
+{
+	/* A record of eight bytes may begin seven bytes before the first that is read. */
+	int err = gw_overlay_records(&p->overlay, segment, r.begin - gw_min_u64(r.begin, 7), r.end,
+				     r.changes ? list_record : read_record, &r);
+
+	*changed = r.changed;
+	return err;
+}
+
+int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes, void *out,
+			      uint64_t *changed)
 {
 	struct gw_lib_prepare *p = e->prepare;
-	const uint64_t offset = r.begin, bytes = r.end - r.begin;
 	int err = require_preparation(e);
 
 	if (err)
@@ -256,29 +269,41 @@ static int read_records(struct godwit_engine *e, uint32_t segment, struct readin
 		return gw_diag_set(&e->why, err, "cannot read the staged version: %s", gw_err_text(err));
 	if (gw_clock_mono_ns() - p->progress_ns >= PROGRESS_NS)
 		answer_daemon(e, 0, 1);
-	if (r.out && !r.offsets)
-		memcpy(r.out, (const uint8_t *)e->segments[segment].shm.p + offset, bytes);
-	/* A record of eight bytes may begin seven bytes before the first that is read. */
-	err = gw_overlay_records(&p->overlay, segment, offset - gw_min_u64(offset, 7), r.end, read_record, &r);
-	*changed = r.changed;
-	return err ? gw_diag_set(&e->why, err, "cannot list the changes: they exceed the room, or are half bytes") : 0;
+	if (out)
+		memcpy(out, (const uint8_t *)e->segments[segment].shm.p + offset, bytes);
+	return read_records(p, segment, (struct reading){.begin = offset, .end = offset + bytes, .out = out}, changed);
 }
 
-int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes, void *out,
-			      uint64_t *changed)
+int godwit_engine_read_changes(const struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes,
+			       uint64_t *changes, uint64_t *count)
 {
-	return read_records(e, segment, (struct reading){.begin = offset, .end = offset + bytes, .out = out}, changed);
+	const struct reading r = {.begin = offset, .end = offset + bytes, .changes = changes, .room = *count};
+
+	return e->prepare && e->prepare->overlay.runs ? read_records(e->prepare, segment, r, count) : GW_ESTATE;
 }
 
-int godwit_engine_read_changes(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes,
-			       uint64_t *offsets, uint8_t *new_bytes, uint64_t *count)
+int godwit_recode_changes(const struct godwit_recoding *recoding, uint64_t *changes, uint64_t *count)
 {
-	const struct reading r = {
-		.begin = offset, .end = offset + bytes, .out = new_bytes, .offsets = offsets, .room = *count};
+	const struct godwit_recoding r = *recoding;
+	const uint64_t across = ((r.columns - 1) >> r.block_bits) + 1;
+	uint64_t *out = changes;
 
-	if (!offsets || !new_bytes)
-		return gw_diag_set(&e->why, GW_EINVAL, "the arrays for the changes must not be NULL");
-	return read_records(e, segment, r, count);
+	for (const uint64_t *c = changes, *end = c + *count; c < end; c++) {
+		const uint32_t at = (uint32_t)(*c >> 16), row = at / r.columns, column = at % r.columns;
+		const uint64_t block = (row >> r.block_bits) * across + (column >> r.block_bits);
+		const uint64_t to = row / r.rows * r.matrix_bytes + r.row_at[row % r.rows] + r.column_at[column];
+		const uint8_t old_byte = (uint8_t)(*c >> 8), new_byte = (uint8_t)*c, *table;
+
+		if (*c >> 48 || block >= r.blocks)
+			return GW_EINVAL;
+		r.peaks[block][0] = (uint8_t)gw_max_u64(r.peaks[block][0], old_byte & r.peak_mask);
+		r.peaks[block][1] = (uint8_t)gw_max_u64(r.peaks[block][1], new_byte & r.peak_mask);
+		table = r.tables[r.table_of[block]];
+		if (table[old_byte] != table[new_byte])
+			*out++ = to << 16 | (unsigned)table[old_byte] << 8 | table[new_byte];
+	}
+	*count = (uint64_t)(out - changes);
+	return 0;
 }
 
 static void *grow_list(void *ctx, size_t n)

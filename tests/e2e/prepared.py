@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from unittest import TestCase
 
 import numpy as np
 from harness import Fleet, Host, main
@@ -99,12 +100,27 @@ class Worker:
                 assert self.copies.read_staged(self.segment, offset + int(i), 1, part[:1]) == 1 and part[0] == staged[i]
                 assert self.copies.read_staged(self.segment, offset + int(i), 0) == 0
             assert len(at), f"{name} is the same in both versions"
+            refused(None, self.copies.read_changes, self.segment, offset, size, len(at) - 1)
+            recoder = godwit.Recoder([0], np.arange(size)[::-1], size, 255 - np.arange(256))
+            recoded, _ = recoder.recode(self.copies.read_changes(self.segment, offset, size, size), [0])
+            assert np.array_equal(np.sort(recoded), at << 16 | old[at].astype(int) << 8 | new[at])
             self.copies.add_changes(address, size, name == KEY, at, old[at], new[at])
             total += len(at)
         return total
 
 
+def recode_blocks() -> None:
+    """Two matrices of two rows and three columns are transposed. Their four blocks use a table of zeros, or one that adds 1."""
+    recoder = godwit.Recoder([0, 1], [0, 2, 4], 100, [np.zeros(256), np.roll(np.arange(256), -1)], block_bits=1, peak_mask=127)
+    changes, peaks = recoder.recode(np.array([0x00_85_02, 0x04_03_04, 0x05_07_08, 0x0B_09_01]), [1, 0, 0, 1])
+    assert changes.tolist() == [0x00_86_03, 0x03_04_05, 105 << 16 | 0x0A_02] and peaks.tolist() == [[5, 4], [7, 8], [0, 0], [9, 1]]
+    for change, table in (12 << 16, 1), (1 << 48, 1), (-1, 1), (0, 2), (0.0, 1):
+        with TestCase().assertRaises(ValueError):
+            recoder.recode(np.array([change]), [table] * 4)
+
+
 def test() -> None:
+    recode_blocks()
     with Fleet({"us": 1}, regions=["us"]) as fleet:
         host = fleet.islands[0]
         fleet.start_mesh()
@@ -112,6 +128,7 @@ def test() -> None:
         fleet.current(host)
         w = Worker(host)
         refused(godwit.NOT_STAGED, w.copies.prepared)
+        refused(godwit.NOT_STAGED, w.copies.read_changes, w.segment, 0, 1, 1)
 
         fleet.publish(VERSIONS[1])
         w.wait_for_staging()

@@ -10,7 +10,8 @@ from __future__ import annotations
 import itertools
 import logging
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from math import prod
 
 import numpy as np
 import torch
@@ -20,7 +21,10 @@ from .groups import Group, Load, loaded, remade
 from .host_copies import HostCopies
 from .probing import in_any_layer
 from .reachable import bytes_of, digest, key_of, name_of, tensors_of
-from .recoding import BlockFp8, BlockScales, Changes, Read, Stack
+from .recoding import Changes, Read, Recoding, Stack, records_of
+from .recoding_fp8 import BlockFp8
+from .recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
+from .recoding_nvfp4 import BlockScales
 from .replay import Array, Replay
 from .unloaded import SMALL_BYTES
 
@@ -31,7 +35,22 @@ log = logging.getLogger("godwit")
 _VARIANTS_MAX = 3
 """Groups of one form may take different branches of the loader. So many are learnt."""
 _CHANGES_MIN = 1 << 20
-"""A changed byte takes about a hundred on its way. Beyond this many and a sixteenth of a stack, the loader is better."""
+"""A changed byte takes at least ten on its way. Beyond this many and a sixteenth of a stack, the loader is better."""
+
+
+def _recodings(values: Array, stacks: dict[str, Stack], live: dict[str, torch.Tensor]) -> Iterator[Recoding]:
+    """The stacks are named after the parameters that they are loaded into."""
+    latent = [next((t for name, t in live.items() if name.endswith(ends)), None) for ends in (("W_UK_T", "w_kc"), ("W_UV", "w_vc"))]
+    for name, stack in ((name, stack) for name, stack in stacks.items() if name in live):
+        scales = next((each for each in (f"{name}_scale_inv", f"{name}_scale") if each in stacks), "")
+        if stack.dtype == torch.float8_e4m3fn and name.endswith("weight_scale"):
+            yield BlockScales(values, stack, live[name], name.endswith("w13_weight_scale"))
+        elif stack.dtype == torch.float8_e4m3fn and scales in live:
+            yield BlockFp8(stack, stacks[scales], [live[name], live[scales], *(t for t in latent if t is not None)])
+        elif stack.dtype == torch.uint8 and live[name].dim() == 3:
+            yield ExpandedFp4([stack, stacks[scales]], [live[name]]) if scales else ShuffledFp4([stack], [live[name]])
+        elif stack.dtype == torch.bfloat16 and name.endswith("bias"):
+            yield Biases([stack], [live[name]])
 
 
 class FastPath:
@@ -45,17 +64,13 @@ class FastPath:
         self._small_span = slice(0, max((piece.offset + piece.data.nbytes - self._start for piece in self._small), default=0))
         stacks = {}
         for name, (first, *rest) in itertools.groupby(pieces[len(self._small):], lambda piece: piece.root.place[0]):
-            result, start = self._live.get(in_any_layer(name)), first.offset - self._start
-            if result is None or first.data.dim() < 2:
+            start, shape = first.offset - self._start, first.data.shape
+            if len(shape) < 2:
                 raise Unclear(f"{first.root.found.name} is neither small nor a part of a matrix")
-            stacks[name] = Stack(slice(start, start + sum(piece.data.nbytes for piece in (first, *rest))), first.data.dtype,
-                                 first.data.shape[-1], result)
-        self._recodings: list[BlockScales | BlockFp8] = []
-        for name, stack in stacks.items():
-            if stack.dtype == torch.float8_e4m3fn and name.endswith("weight_scale"):
-                self._recodings.append(BlockScales(self._values, stack, name.endswith("w13_weight_scale")))
-            elif stack.dtype == torch.float8_e4m3fn and (scales := stacks.get(f"{name}_scale_inv") or stacks.get(f"{name}_scale")):
-                self._recodings.append(BlockFp8(stack, scales))
+            stacks[in_any_layer(name)] = Stack(slice(start, start + sum(piece.data.nbytes for piece in (first, *rest))),
+                                               first.data.dtype, prod(shape[2:] or shape[1:]))
+        self._recodings = list(_recodings(self._values, stacks, self._live))
+        self.has_matrices = bool(stacks)
         if sum(len(each.stacks) for each in self._recodings) != len(stacks) or len(self._live) != len(group.results):
             raise Unclear("its matrices are not recoded in a known way, or it spans several layers")
         self.form = sys.intern(repr((
@@ -74,22 +89,16 @@ class FastPath:
 
     # --- in a step ---
 
-    def read_staged(self, span: slice) -> tuple[Array, Array]:
+    def _read_staged(self, span: slice) -> Array:
         size = span.stop - span.start
-        most = size if span == self._small_span else min(size, max(_CHANGES_MIN, size // 16))
-        return self._copies.changes(self._start + span.start, size, most)
+        return self._copies.changes(self._start + span.start, size, min(size, max(_CHANGES_MIN, size // 16)))
 
-    def read_ahead(self) -> tuple[Read, int]:
-        """Returns the argument for `changes`, and the number of changes that it holds."""
-        staged = {stack.span.start: self.read_staged(stack.span) for each in self._recodings for stack in each.stacks}
-        return lambda span: staged[span.start], sum(len(at) for at, _ in staged.values())
-
-    def gather(self, read: Read) -> list[torch.Tensor]:
+    def gather(self) -> list[torch.Tensor]:
         """Returns the argument for `replay`, which is empty if there is no need for one."""
-        values = self._values[self._small_span].copy()
-        at, new = read(self._small_span)
-        values[at] = new
-        return self._replay.gather(values) if len(at) or self._must_replay else []
+        if not self._small:
+            return []
+        values, changed = self._copies.read_staged(self._start, self._small_span.stop)
+        return self._replay.gather(values) if changed or self._must_replay else []
 
     def replay(self, gathered: list[torch.Tensor]) -> Array:
         """Only this part uses the device. It returns two rows: the bytes that the replayed results have, and those that they get."""
@@ -97,8 +106,9 @@ class FastPath:
             self._replay.run(gathered)
         return (torch.cat(self._compared).cpu().numpy() if gathered and self._compared else self._values[:0]).reshape(2, -1)
 
-    def changes(self, replayed: Array, read: Read) -> list[Changes]:
-        changes = [some for each in self._recodings for some in each.changes(self._values, read)]
+    def changes(self, replayed: Array, read: Read | None = None) -> list[Changes]:
+        """Several groups may do this at once."""
+        changes = [some for each in self._recodings for some in each.changes(self._values, read or self._read_staged)]
         for memory in self._compared[:len(self._outputs)]:
             (old, new), replayed = replayed[:, :memory.nbytes], replayed[:, memory.nbytes:]
             if len(at := (old != new).nonzero()[0]):
@@ -109,8 +119,7 @@ class FastPath:
         """The host copies have changed, either to the version that `changes` saw last or to another."""
         self._must_replay = not as_recoded  # The present values may take another branch of the loader.
         for each in self._recodings:
-            if isinstance(each, BlockFp8):
-                each.peaks = each.staged_peaks if as_recoded else None
+            each.state = each.staged_state if as_recoded else None
 
     def has_moved(self) -> bool:
         return list(map(key_of, self._tensors().values())) != list(map(key_of, self._live.values()))
@@ -125,7 +134,7 @@ class FastPath:
             mine.rule = theirs.rule
         try:
             return np.array_equal(*self.replay(self._replay.gather(self._values[self._small_span]))) and all(
-                each.matches(self._values, [stack.result for stack in each.stacks]) for each in self._recodings)
+                each.matches(self._values, each.results) for each in self._recodings)
         except Unclear:
             return False
 
@@ -154,20 +163,20 @@ class FastPath:
         with loaded([self._group], given.pop, self._replay.recording()(load)):
             made, names = self._tensors(), {key_of(t): name for name, t in self._live.items()}
         for each in self._recodings:
-            results = [made[name] for stack in each.stacks for name, t in self._live.items() if t is stack.result]
+            results = [made[name] for result in each.results for name, t in self._live.items() if t is result]
             if not each.learn(values, results):
                 raise Unclear("the loader recodes its matrices in another way")
-            for stack in each.stacks:
-                del names[key_of(stack.result)]
+            for key in set(map(key_of, each.results)):
+                del names[key]
         self._outputs = {name: out for name in names.values() if (out := self._replay.add_output(made[name])) is not None}
         for name in set(names.values()) - self._outputs.keys():  # The recorder may take a default, such as a scale of 1, for a result.
             if made[name].numel() > 1 or digest(made[name]) != digest(self._live[name]):
                 raise Unclear(f"{name} was not seen to come from the small tensors")
 
     def _predicts_a_step(self, load: Load) -> bool:
-        def read(span: slice) -> tuple[Array, Array]:
+        def read(span: slice) -> Array:
             at = np.flatnonzero(values[span] != self._values[span])
-            return at, values[span][at]
+            return records_of(at, self._values[span][at], values[span][at])
 
         values = self._values.copy()
         for piece in self._small:  # Equal values stay equal, since a loader may compare them.
@@ -176,10 +185,13 @@ class FastPath:
             tensor.copy_(torch.from_numpy((numbers + (numbers == 0)) * (0.2 + numbers.view(np.uint64) % 997 / 4000)))
         for each in self._recodings:
             each.alter(values)
-        predicted = {}
-        for result, at, old, new in self.changes(self.replay(self.gather(read)), read):
-            memory = predicted[key_of(result)] = bytes_of(result.untyped_storage()).to("cpu", copy=True)
-            memory.numpy()[at] ^= old ^ new
+        predicted: dict[int, torch.Tensor] = {}
+        for result, at, old, new in self.changes(self.replay(self._replay.gather(values[self._small_span])), read):
+            if (key := key_of(result)) not in predicted:
+                predicted[key] = bytes_of(result.untyped_storage()).to("cpu", copy=True)
+            if not np.array_equal(predicted[key].numpy()[at], old):
+                return False
+            predicted[key].numpy()[at] = new
         with remade([self._group], self._given(values).pop, load) as pairs:
             return predicted.keys() <= {key_of(old) for old, _ in pairs} and all(digest(new) == digest(
                 predicted[key_of(old)].view(old.dtype).as_strided(old.shape, old.stride(), old.storage_offset())

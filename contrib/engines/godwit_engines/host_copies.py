@@ -23,6 +23,7 @@ import torch
 
 from .geometry import Copy, Window, windows
 from .lineage import Found, Root, View
+from .lock_time import unlocked
 from .placement import Plan
 from .reachable import digest
 
@@ -154,8 +155,13 @@ class HostCopies:
         start, size = self._span(names)
         return self._segment.bytes[start:start + size]
 
-    def changes(self, start: int, size: int, most: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.uint8]]:
-        return self._engine.read_changes(self._segment, start, size, most)
+    def changes(self, start: int, size: int, most: int) -> npt.NDArray[np.int64]:
+        return unlocked(self._engine.read_changes, self._segment, start, size, most)
+
+    def read_staged(self, start: int, size: int) -> tuple[npt.NDArray[np.uint8], int]:
+        """Returns these bytes as they will be after the commit, and how many of them it writes."""
+        values = np.empty(size, np.uint8)
+        return values, unlocked(self._engine.read_staged, self._segment, start, size, values)
 
     def is_staged(self, names: Sequence[str]) -> bool:
         """Whether the staged version changes any of a group's copies."""

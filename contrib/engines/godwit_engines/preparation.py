@@ -12,16 +12,19 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import godwit
 import torch
 
 from .groups import Group, Pairs, batches, copy_result, is_out_of_memory
+from .lock_time import locked_seconds, unlocked
 from .models import Model
 from .reachable import bytes_of, is_on_gpu, key_of
+from .recoding import Changes
 from .replay import Array
 
 __all__ = ["Preparation"]
@@ -32,8 +35,8 @@ _BATCH_BYTES = 32 << 20
 """A step of the engine waits for one batch, so they are smaller than in a pause."""
 _TURN_S = 0.02
 """Operations are replayed for so long between two steps."""
-_THREADS, _CHANGES_AT_ONCE, _GROUP_COST = 4, 4 << 20, 1 << 16
-"""A batch of fast paths ends at so many changes, which bounds its memory and time. Each group counts as at least the last number."""
+_THREADS, _GROUPS_AHEAD, _RECODING_S = 8, 24, 0.25
+"""Only so many groups are recoded ahead, which bounds their memory. After that time, the daemon is answered before more begin."""
 _CHUNK_BYTES = 8 << 20
 """So many bytes are compared at once. If all differ, their offsets take eight times as much on the device."""
 _CHANGES_MIN = 64 << 20
@@ -73,6 +76,12 @@ class Preparation:
         self.out_of_memory = ""
         self.in_background = False
         """Whether the next `step` may run in any thread, while the engine computes."""
+        self._locked_s: list[float] = []
+
+    def take_locked_seconds(self) -> float:
+        """Returns for how long the recoding threads have held the interpreter lock since the last call."""
+        seconds, self._locked_s = sum(self._locked_s), []
+        return seconds
 
     def step(self) -> bool:
         """Prepares one batch, or else answers the daemon. Returns whether there is more to do."""
@@ -80,7 +89,7 @@ class Preparation:
         try:
             if next(self._batches, False):
                 return True
-            self._engine.prepared(bool(self.out_of_memory))
+            unlocked(self._engine.prepared, bool(self.out_of_memory))
         except godwit.GodwitError as error:
             if error.code != godwit.NOT_STAGED:  # otherwise the daemon has withdrawn the version, or is gone
                 raise
@@ -90,7 +99,7 @@ class Preparation:
         """The daemon waits for as long as something is read. If it has withdrawn the version, a later step finds that out."""
         with suppress(godwit.GodwitError):
             for copies in (model.copies for model in self._models if model.copies and model.copies.size):
-                copies.changes(0, 0, 0)
+                copies.read_staged(0, 0)
 
     def _prepare(self, models: Sequence[Model]) -> Iterator[bool]:
         if any(model.fast_paths for model in models) and torch.cuda.is_initialized():
@@ -112,7 +121,7 @@ class Preparation:
     def _take_fast_paths(self, model: Model) -> Iterator[bool]:
         yield from self._move(to_background=True)  # The first read sorts the daemon's list.
         paths = {group: model.fast_paths[group] for group in model.groups if group in model.fast_paths and model.can_prepare(group)}
-        gathered, replayed = {group: path.gather(path.read_staged) for group, path in paths.items()}, {}
+        gathered, replayed = {group: path.gather() for group, path in paths.items()}, {}
         yield from self._move(not any(gathered.values()))
         for group, path in paths.items():
             with _or_by_loader(group):
@@ -121,22 +130,38 @@ class Preparation:
                 yield True
                 self.report_progress()
         yield from self._move(to_background=True)
-        torch.get_num_threads()  # In a forked process, torch fails if several new threads are the first to set themselves up.
-        todo = list(replayed)
-        while todo and self._changes_left > 0:
-            with ThreadPoolExecutor(_THREADS, "godwit-recode") as pool:  # libgodwit is called from this thread alone.
-                jobs, count = {}, 0
-                while todo and count < _CHANGES_AT_ONCE:
-                    with _or_by_loader(group := todo.pop()):
-                        read, more = paths[group].read_ahead()
-                        jobs[group], count = pool.submit(paths[group].changes, replayed[group], read), count + max(more, _GROUP_COST)
-                for group, job in jobs.items():
-                    with _or_by_loader(group):
-                        for result, *columns in job.result():
-                            self._add(result, *columns)
-                        model.recoded.add(group)
-                    self.report_progress()
+        while replayed and self._changes_left > 0:
+            self._recode(model, replayed)
             yield True
+
+    def _recode(self, model: Model, replayed: dict[Group, Array]) -> None:
+        """Takes some of these groups. No thread outlives the call, since the daemon's next message may free the staged list."""
+        def in_pool(group: Group, small: Array) -> list[Changes]:
+            began = locked_seconds()
+            try:
+                return model.fast_paths[group].changes(small)
+            finally:
+                self._locked_s.append(locked_seconds() - began)
+
+        def add_oldest() -> None:
+            group, small, job = jobs.popleft()
+            with _or_by_loader(group):
+                for result, *columns in job.result() if job else model.fast_paths[group].changes(small):
+                    self._add(result, *columns)
+                model.recoded.add(group)
+            if time.monotonic() > end:
+                self.report_progress()
+
+        jobs, end = deque[tuple[Group, Array, Future[list[Changes]] | None]](), time.monotonic() + _RECODING_S
+        self.report_progress()
+        with ThreadPoolExecutor(_THREADS, "godwit-recode") as pool:
+            while replayed and self._changes_left > 0 and time.monotonic() < end:
+                group, small = replayed.popitem()
+                jobs.append((group, small, pool.submit(in_pool, group, small) if model.fast_paths[group].has_matrices else None))
+                if len(jobs) == _GROUPS_AHEAD:
+                    add_oldest()
+            while jobs:
+                add_oldest()
 
     def _run_loader(self, models: Sequence[Model]) -> Iterator[bool]:
         for model in models:
@@ -178,4 +203,4 @@ class Preparation:
     def _add(self, result: torch.Tensor, offsets: Array, old: Array, new: Array) -> None:
         self._changes_left -= len(offsets)
         storage = result.untyped_storage()
-        self._engine.add_changes(storage.data_ptr(), storage.nbytes(), is_on_gpu(result), offsets, old, new)
+        unlocked(self._engine.add_changes, storage.data_ptr(), storage.nbytes(), is_on_gpu(result), offsets, old, new)

@@ -101,12 +101,13 @@ class Replay(Observer):
         """Raises Unclear if the loader might treat these values in another way."""
         for (arena, _), data in zip(self._arenas.values(), gathered, strict=True):
             arena.copy_(data, non_blocking=True)
-        for func, args, kwargs, slots, visible in self._steps:
-            out = func(*args, **kwargs)
-            if visible and _visible(out) != visible:
-                raise Unclear(f"{func} has another result than when the loader was recorded")
-            for slot, result in zip(slots, tensors_among(out), strict=False):
-                slot.copy_(result)
+        with torch._C.DisableTorchFunction():  # The operations were recorded below that layer.
+            for func, args, kwargs, slots, visible in self._steps:
+                out = func(*args, **kwargs)
+                if visible and _visible(out) != visible:
+                    raise Unclear(f"{func} has another result than when the loader was recorded")
+                for slot, result in zip(slots, tensors_among(out) if visible else (out,), strict=False):
+                    slot.copy_(result)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         kwargs = kwargs or {}

@@ -25,6 +25,7 @@ from .groups import Untrusted, is_out_of_memory
 from .hosts import Setup, connect_worker
 from .lineage import rare_collections
 from .loading import SOCKET
+from .lock_time import locked_seconds, unlocked
 from .models import Model
 from .notices import Notices, wait_for_input
 from .origins import Watch
@@ -43,6 +44,8 @@ log = logging.getLogger("godwit")
 ASLEEP = ("The engine was told to release its weights, so they are no longer known. Restart it to make it follow versions again, "
           "and do not put it to sleep.")
 _TIMED_OUT = -10
+_IDLE_TURN_S = 0.001
+"""A turn that takes longer has done some of the staging, or has waited for the thread that does."""
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
 
@@ -242,14 +245,16 @@ class Session:
         with self._lock:
             if self._fault:
                 raise self._fault
+            was_serving = self.state == "serving"
             if stopped and torch.cuda.is_initialized():
                 torch.cuda.synchronize()  # the last step may still run
             if wait and self.state not in ("serving", "reload"):
                 wait_for_input([] if self._stopped or self._alone else [c.engine for c in self._connections], wait)
             self._step(stopped)
-            if self.wants_turn:
+            if prepares := self.wants_turn:
                 self._prepare()
-                self._copies.engine.stalled(0 if stopped else time.monotonic() - began)
+            if prepares or (was_serving and time.monotonic() - began > _IDLE_TURN_S):
+                self._report_stall(0 if stopped else time.monotonic() - began)
             self._last_turn = time.monotonic()
             if not self.wants_stop:
                 self._serving.set()
@@ -276,6 +281,10 @@ class Session:
         self.watch.stop()
         self.leave("")
         self._notices.close()
+
+    def _report_stall(self, seconds: float) -> None:
+        if hasattr(self._copies.engine, "stalled"):  # The package godwit has it from 0.4.0 on.
+            self._copies.engine.stalled(seconds)
 
     def _detach(self) -> None:
         for connection in self._connections:
@@ -324,6 +333,7 @@ class Session:
             self.ring()
 
     def _prepare_in_background(self, preparation: Preparation) -> None:
+        began = time.monotonic()
         with self._lock:
             try:
                 while preparation.in_background and not self._copies.must_prepare and self.state in ("serving", "exchanging"):
@@ -333,6 +343,7 @@ class Session:
                     self._step(False)
             except Exception as error:  # The next turn raises it.
                 self._fault = error
+            self._report_stall(min(locked_seconds() + preparation.take_locked_seconds(), time.monotonic() - began))
             self.in_background = False
         self.ring()
 
@@ -373,7 +384,7 @@ class Session:
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
             self._must_exchange = False
-            self._copies.engine.stalled(time.monotonic() - began)
+            self._report_stall(time.monotonic() - began)
         except Exception as error:
             self._fail(f"version {self.engine.version}", error)
 
@@ -430,10 +441,12 @@ class Session:
                 self.ring()
                 self._serving.wait(1)
                 continue
-            wait_for_input([] if self._alone else [c.engine for c in self._connections], 0.5)
+            began = locked_seconds()
+            has_input = wait_for_input([] if self._alone else [c.engine for c in self._connections], 0.5)
             with self._lock:
                 if not self.wants_stop:
-                    self._step(False)
+                    unlocked(self._step, False)
+                    self._report_stall(locked_seconds() - began if has_input else 0)
             if self.wants_turn:
                 self.ring()
         self.ring()

@@ -14,6 +14,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections import Counter
 from contextlib import contextmanager, nullcontext
@@ -98,8 +99,17 @@ def counting(counts: Counter):
         yield
 
 
+def publish_without_fork(fleet, version: Path) -> None:
+    """With a `preexec_fn`, Python forks this process, and the step would then take a fault on each page that it writes."""
+    def start(*arguments, original=subprocess.Popen, **options):
+        return original(*arguments, **options | {"preexec_fn": None})
+
+    with mock.patch.object(subprocess, "Popen", start):
+        fleet.publish(version)
+
+
 def measure(scratch: Path, engine, versions: list[Path]) -> Json:
-    from godwit_engines.fast_path import FastPath
+    from godwit_engines.lock_time import locked_seconds
 
     os.environ["GODWIT_CACHE"] = str(scratch)
     logging.getLogger("godwit").addHandler(logging.StreamHandler())
@@ -114,21 +124,22 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
         def step(count: bool = False) -> Counter:
             def in_background(*arguments, run=session._prepare_in_background):
                 run(*arguments)
-                costs["background_s"] += time.thread_time()
+                costs.update(background_s=time.thread_time() - locked_seconds(), locked_s=locked_seconds())
 
-            def recode(*arguments, run=FastPath.changes):
-                began, changes = time.thread_time(), run(*arguments)
-                pooled.append(time.thread_time() - began)
-                return changes
+            def run_thread(thread, run=threading.Thread.run):
+                run(thread)
+                if thread.name.startswith("godwit-recode"):
+                    pooled.append({"pooled_s": time.thread_time() - locked_seconds(), "locked_s": locked_seconds()})
 
             def add_changes(*arguments, add=session._copies.engine.add_changes):
                 costs["changed_bytes"] += len(arguments[-1])
                 add(*arguments)
 
             costs, pooled, number, deadline = Counter(), [], session.engine.version + 1, time.monotonic() + 300
-            with mock.patch.object(session, "_prepare_in_background", in_background), mock.patch.object(FastPath, "changes", recode), \
+            with mock.patch.object(session, "_prepare_in_background", in_background), \
+                    mock.patch.object(threading.Thread, "run", run_thread), \
                     mock.patch.object(session._copies.engine, "add_changes", add_changes):
-                fleet.publish(versions[number % 2])
+                publish_without_fork(fleet, versions[number % 2])
                 while (session.state, session.engine.version) != ("serving", number):
                     assert time.monotonic() < deadline and session.state != "stopped", session.status()
                     if not ((stopped := session.wants_stop) or session.wants_turn):
@@ -139,7 +150,8 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
                         session.turn(stopped, 0.05)
                         costs["pause_s" if stopped else "prepare_s"] += time.thread_time() - began
             assert not ours.unprepared, "the loader ran in the pause"
-            costs["pooled_s"] = sum(pooled)
+            for each in pooled:
+                costs.update(each)
             return costs
 
         counted, wanted = step(count=True), walk.tensors({"model": model})
@@ -149,7 +161,7 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
         assert walk.tensors({"model": model}) == wanted, "the loader gives other results"
         session.close()
     return {**{key: round(statistics.median(each[key] for each in timed), 6)
-               for key in ("prepare_s", "background_s", "pooled_s", "pause_s")},
+               for key in ("prepare_s", "locked_s", "background_s", "pooled_s", "pause_s")},
             **{key: counted[key] for key in ("launches", "waits", "bus_bytes", "device_bytes", "changed_bytes")},
             "loader_s": round(by_loader, 6), **groups}
 

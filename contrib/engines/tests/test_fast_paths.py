@@ -102,15 +102,18 @@ class FactorForEachExpert(Marlin):
 
 
 class DeepGemm(Scalars):
-    through, largest = torch.float32, 448
+    through, largest, blocks = torch.float32, 448, 2
 
-    @staticmethod
-    def expert():
-        return {"weight": codes(0x80, 0xF0, 128, 256), "weight_scale_inv": (torch.rand(1, 2) + 1) * 1e-4}
+    @classmethod
+    def expert(cls):
+        return {"weight": codes(0x80, 0xF0, 128, 128 * cls.blocks), "weight_scale_inv": (torch.rand(1, cls.blocks) + 1) * 1e-4}
+
+    def round_up(self, scales):
+        return scales.log2().ceil().exp2()
 
     def process(self):
-        blocks = (self.weight.float().view(EXPERTS, 128, 2, 128) * self.weight_scale_inv[..., None]).to(self.through).float()
-        scales = (blocks.abs().amax((1, 3), keepdim=True).clamp(1e-4) / self.largest).log2().ceil().exp2()
+        blocks = (self.weight.float().view(EXPERTS, 128, -1, 128) * self.weight_scale_inv[..., None]).to(self.through).float()
+        scales = self.round_up(blocks.abs().amax((1, 3), keepdim=True).clamp(1e-4) / self.largest)
         self.weight.data, self.weight_scale_inv.data = (blocks / scales).to(FP8).flatten(2), scales[..., 0]
 
 
@@ -120,6 +123,56 @@ class ThroughBf16(DeepGemm):
 
 class OtherRange(DeepGemm):
     largest = 440
+
+
+class Wide(DeepGemm):
+    blocks = 40
+
+
+class ExactLogarithm(Wide):
+    def round_up(self, scales):
+        return super().round_up(scales.double()).float()
+
+
+class Latent(DeepGemm):
+    """It keeps the weights as they are. Its two heads end inside blocks."""
+
+    def process(self):
+        heads = (self.weight.float() * self.weight_scale_inv.repeat_interleave(128, -1)).bfloat16().view(2, 192, 256)
+        self.w_kc, self.w_vc = heads[:, :72].mT.contiguous().mT, heads[:, 72:].contiguous().mT
+
+
+class LatentByProduct(DeepGemm):
+    def process(self):
+        super().process()
+        heads = (torch.eye(256) @ (self.weight.float() * self.weight_scale_inv.repeat_interleave(128, -1)).view(-1, 256).T).bfloat16()
+        self.W_UK_T, self.W_UV = heads.view(256, 2, 192)[..., :72].permute(1, 2, 0), heads.view(256, 2, 192)[..., 72:].transpose(0, 1)
+
+
+class Shuffled(Scalars):
+    """It pads and swaps two projections, and rotates the bits of each word."""
+
+    @staticmethod
+    def expert():
+        return {"weight": torch.randint(256, (120, 44), dtype=torch.uint8), "bias": torch.randn(1, 120).bfloat16()}
+
+    def process(self):
+        padded = nn.functional.pad(self.weight.view(EXPERTS, 2, 60, 44).flip(1), (0, 4, 0, 4))
+        words = padded.view(-1, 2, 8, 3, 2, 2, 4).permute(0, 4, 2, 3, 6, 5, 1).reshape(EXPERTS, 128, 48).view(torch.int32)
+        self.weight.data = (words << 3 | words >> 29 & 7).view(torch.uint8)
+        self.bias.data = self.bias.float().roll(60, -1)
+
+
+class Expanded(Scalars):
+    @staticmethod
+    def expert():
+        return {"weight": torch.randint(256, (128, 256), dtype=torch.uint8),
+                "weight_scale": torch.randint(110, 130, (128, 16), dtype=torch.uint8)}
+
+    def process(self):
+        numbers = torch.stack((self.weight & 15, self.weight >> 4), -1).view(EXPERTS, 128, 16, 32) - 7.5
+        self.weight.data = (numbers * (self.weight_scale[..., None] - 127.0).exp2()).flatten(2).bfloat16()
+        del self.weight_scale
 
 
 class Net(nn.Module):
@@ -176,7 +229,7 @@ def serving(work, *kinds):
 
 def train(tensors, drift=1.001):
     for tensor in tensors.values():
-        if tensor.dtype == FP8:
+        if tensor.itemsize == 1:
             tensor.view(-1).view(torch.uint8)[torch.randint(tensor.numel(), (30,))] &= 0xEE
         else:
             tensor *= drift
@@ -229,6 +282,32 @@ def peaks_and_scales_of_blocks(work):
             assert step() == loaded, scale
 
 
+def scales_near_a_power_of_two(work):
+    with serving(work, Wide, ExactLogarithm) as (tensors, step, _):
+        for ulps in torch.arange(-4, 36), torch.arange(36, -4, -1):
+            for layer in range(2):
+                tensors[f"layers.{layer}.1.weight"].view(torch.uint8)[9, ::128] = 0x7E
+                tensors[f"layers.{layer}.1.weight_scale_inv"][0] = (1 + ulps * 2 ** -23) / 4096
+            assert step() == []
+
+
+def latent_attention(work):
+    with serving(work, Latent, LatentByProduct, Latent) as (tensors, step, _):
+        for drift in 1, 1.0003, 0.3:
+            train(tensors, drift)
+            assert step() == [], drift
+
+
+def mxfp4(work):
+    with serving(work, Shuffled, Expanded, Shuffled, Expanded) as (tensors, step, _):
+        train(tensors, 1.1)
+        assert step() == []
+        for name in "0.2.weight", "1.2.weight", "1.2.weight_scale":
+            tensors[f"layers.{name}"] += 1
+        with mock.patch("godwit_engines.recoding_mxfp4._CHUNK_BYTES", 11000):
+            assert step() == []
+
+
 def many_changes(work):
     """The loader takes one version, after which the peaks of the blocks have to be found again."""
     with serving(work, DeepGemm) as (tensors, step, _):
@@ -258,20 +337,27 @@ def time_lost(work):
         versions = json.loads(godwit("ledger", "--run", host.sockets, "--json").stdout)["versions"]
         return {each["version"]: each["lost_ms"]["max"] - each["pause_ms"]["max"] for each in versions if each["lost_ms"]}
 
-    with serving(work, Number) as (tensors, step, host):
+    def hold_the_lock(*arguments, changes=FastPath.changes):
+        end = time.thread_time() + 0.2
+        while time.thread_time() < end:
+            pass
+        return changes(*arguments)
+
+    with serving(work, Number, Marlin) as (tensors, step, host):
         train(tensors)
-        with mock.patch.object(Number, "process", lambda layer, process=Number.process: (time.sleep(0.3), process(layer))):
+        with mock.patch.object(Number, "process", lambda layer, process=Number.process: (time.sleep(0.3), process(layer))), \
+                mock.patch.object(FastPath, "changes", hold_the_lock):
             step()
         stalled = until("the ledger", lambda: ledger().get(1))
         health = host.must_status()["health"][0]
-        assert stalled >= 300 and abs(health["last_lost_ms"] - health["last_pause_ms"] - stalled) < 0.01, (stalled, health)
+        assert stalled >= 500 and abs(health["last_lost_ms"] - health["last_pause_ms"] - stalled) < 0.01, (stalled, health)
 
 
 def main():
     end_on_signals()
     torch.set_num_threads(1)
-    for story in (other_branch, slices, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks, many_changes, another_worker,
-                  time_lost):
+    for story in (other_branch, slices, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks, scales_near_a_power_of_two,
+                  latent_attention, mxfp4, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             torch.manual_seed(0)

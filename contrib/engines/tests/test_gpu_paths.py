@@ -42,7 +42,7 @@ from torch._subclasses.fake_tensor import is_fake
 sys.path[:0] = map(str, PATHS)
 MAY_BE_IGNORED = re.compile(r"^model\.layers\.2\.|kv_a_proj_with_mqa\.(input_scale|weight_scale_2)$")
 """GLM's layer for speculative decoding, and scales that SGLang takes from the other half of a fused layer."""
-MUST_BE_FAST = re.compile(r"\.(gate|up|down|o)_proj\.weight_scale")
+MUST_BE_FAST = re.compile(r"\.(gate|up|down|o|kv_b)_proj(\.weight_scale|\.weight_packed|_blocks|_bias)")
 SMALL_BYTES = 1 << 16
 """Godwit keeps the first contents of storages up to this size, so they are not counted as weights."""
 
@@ -119,7 +119,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         session.finish(lambda: None)
         assert not any(group.captured for group in ours.groups), "on a GPU, these groups would need a reload"
         assert not ours.by_disk(), f"{min(ours.by_disk().items())} needs a reload"
-        if checkpoints[0].parent.name.startswith(("nvfp4", "fp8")):
+        if checkpoints[0].parent.name.startswith(("nvfp4", "fp8", "mxfp4")):
             slow = [name for group in ours.groups if group not in ours.fast_paths for name in group.names if MUST_BE_FAST.search(name)]
             assert not slow, f"{slow[0]} has no fast path"
         addresses = {name: tensor.data_ptr() for name, tensor in (*model.named_parameters(), *model.named_buffers())}

@@ -16,10 +16,11 @@ import numpy.typing as npt
 from .errors import GodwitError
 from .library import open_library
 from .publisher import IN_DOUBT, Published, Publisher, Version
+from .recoding import Recoder
 
 __all__ = ["Axis", "Codec", "DEVICE_FAILED", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind",
-           "LOAD_FIRST", "Layout", "NOT_STAGED", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version",
-           "Wrote", "notice"]
+           "LOAD_FIRST", "Layout", "NOT_STAGED", "Notice", "Opaque", "Published", "Publisher", "Recoder", "Segment", "UNKNOWN",
+           "Version", "Wrote", "notice"]
 
 UNKNOWN = 2**64 - 1
 """A version that is not known."""
@@ -209,7 +210,7 @@ def _load() -> c.CDLL:
     }
     if hasattr(lib, "godwit_engine_stalled"):
         calls["stalled"] = (None, [handle, u64])
-        calls["read_changes"] = (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.c_void_p, c.POINTER(u64)])
+        calls["read_changes"] = (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)])
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_engine_{name}")
         function.restype, function.argtypes = result, arguments
@@ -417,17 +418,14 @@ class Engine:
                                                         None if out is None else out.ctypes.data, c.byref(changed)))
         return changed.value
 
-    def read_changes(self, segment: Segment, offset: int, size: int, most: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.uint8]]:
-        """Returns where among these bytes the commit writes, in any order, and what. It fails for more than `most` changes."""
-        if not hasattr(self._lib, "godwit_engine_read_changes"):
-            if self.read_staged(segment, offset, size, staged := np.empty(size, np.uint8)) > most:
-                raise ValueError(f"more than {most} bytes change")
-            differs = np.flatnonzero(staged != segment.bytes[offset:offset + size])
-            return differs, staged[differs]
-        offsets, new, count = np.empty(most, np.int64), np.empty(most, np.uint8), c.c_uint64(most)
-        self._check(self._lib.godwit_engine_read_changes(self._handle, segment.number, offset, size, offsets.ctypes.data,
-                                                         new.ctypes.data, c.byref(count)))
-        return offsets[:count.value], new[:count.value]
+    def read_changes(self, segment: Segment, offset: int, size: int, most: int) -> npt.NDArray[np.int64]:
+        """Lists what the commit writes among these bytes, as godwit.h describes. It fails for more than `most` changes."""
+        for room in min(most, size // 64 + 16384), most:  # The first usually suffices, and is quicker to allocate.
+            changes, count = np.empty(room, np.int64), c.c_uint64(room)
+            if not (err := self._lib.godwit_engine_read_changes(self._handle, segment.number, offset, size, changes.ctypes.data,
+                                                                c.byref(count))):
+                return changes[:count.value]
+        raise GodwitError(err, f"cannot list the changes in room for {most}: {self._lib.godwit_strerror(err).decode()}")
 
     def add_changes(self, address: int, size: int, on_gpu: bool, offsets: npt.ArrayLike, old: npt.ArrayLike,
                     new: npt.ArrayLike) -> None:

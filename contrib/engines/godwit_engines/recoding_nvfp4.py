@@ -1,0 +1,82 @@
+"""The block scales of nvfp4, which a loader moves, and translates by a table.
+
+For Marlin, vLLM multiplies them by the power of two that takes the largest closest to 448. The table holds while that power stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import godwit
+import numpy as np
+import torch
+
+from .geometry import Unclear
+from .lock_time import unlocked
+from .recoding import Changes, Read, Recoding, Stack, sorted_changes, staged
+from .replay import Array
+
+__all__ = ["BlockScales"]
+
+_LARGEST = 0x7E
+"""The code of 448 in E4M3."""
+_CHUNK_BYTES = 4 << 20
+
+
+class BlockScales(Recoding):
+    """The form and the state are the largest code that has the same power as the scales."""
+
+    def __init__(self, values: Array, stack: Stack, result: torch.Tensor, is_gated: bool) -> None:
+        super().__init__([stack], [result])
+        self._stack, self._is_gated, self._size = stack, is_gated, result.shape[-2:].numel()
+        self.form = self.state = self.staged_state = self._ceiling(values)
+
+    def _ceiling(self, values: Array) -> int:
+        peak = int(unlocked(values[self._stack.span].max))
+        if not 15 <= peak <= _LARGEST:
+            raise Unclear("a block scale is negative or not a number, or all are tiny")
+        return peak + (_LARGEST - peak) % 8
+
+    def _layouts(self, values: Array) -> Iterator[tuple[Array, Array]]:
+        stack, width = self._stack, self.results[0].shape[-1]
+        row, column = np.arange(len(stack.of(values)) * self._size // self.results[0].numel()), np.arange(stack.columns)
+        yield row // 128 * 128 * width + row % 32 * 16 + row % 128 // 32 * 4, column // 4 * 512 + column % 4  # Blackwell's tiles
+        row[len(row) // 2:] += (width - len(row)) // 2 * self._is_gated  # Marlin pads each of the two projections, and transposes.
+        yield np.arange(width).reshape(-1, 8, 2, 2, 2).transpose(0, 2, 4, 3, 1).ravel()[row], column * width
+
+    def _unpermuted(self, result: torch.Tensor, *offsets: Array) -> torch.Tensor:
+        rows, columns = (torch.from_numpy(each).to(result.device) for each in offsets)
+        return result.view(torch.uint8).view(-1, self._size).index_select(1, (rows[:, None] + columns).flatten()).flatten()
+
+    def sample(self, values: Array) -> None:
+        """Only the first matrix gets large scales, which would expose a factor for each expert."""
+        codes = values[self._stack.span]
+        codes[:] = np.random.default_rng(0).integers(self.form - 15, size=len(codes), dtype=np.uint8)
+        codes[:self.form + 1] = range(self.form + 1)
+
+    def guesses(self, values: Array, results: Sequence[torch.Tensor]) -> Iterator[godwit.Recoder]:
+        for rows, columns in self._layouts(values):
+            if rows.max() + columns.max() < self._size:
+                table = self._unpermuted(results[0], rows, columns)[:self.form + 1].cpu().numpy()
+                yield godwit.Recoder(rows, columns, self._size, np.resize(table, 256))
+
+    def matches(self, values: Array, results: Sequence[torch.Tensor]) -> bool:
+        table = torch.from_numpy(self.rule.tables[0]).to(results[0].device)
+        both = torch.from_numpy(values[self._stack.span]), self._unpermuted(results[0], self.rule.row_at, self.rule.column_at)
+        return all(torch.equal(table.index_select(0, codes.to(table.device).int()), made)
+                   for codes, made in zip(*(each.split(_CHUNK_BYTES) for each in both), strict=True))
+
+    def alter(self, values: Array) -> None:
+        codes = values[self._stack.span]
+        codes[::251] //= 2
+        np.minimum(codes, self.form - 7, out=codes)[1] = self.form - 7
+
+    def changes(self, values: Array, read: Read) -> Iterator[Changes]:
+        stack, least = self._stack, self.form - 7
+        records, peaks = unlocked(self.rule.recode, read(stack.span), [0])
+        old_peak, new_peak = peaks[0].tolist()
+        has_fallen = new_peak < least <= old_peak and all(staged(values, read, stack.part(start, _CHUNK_BYTES)).max() < least
+                                                          for start in range(0, len(values[stack.span]), _CHUNK_BYTES))
+        if has_fallen or new_peak > self.form or (self.state or self._ceiling(values)) != self.form:
+            raise Unclear("the largest block scale has moved to another power of two, or a scale is negative")
+        yield sorted_changes(self.results[0], records)
