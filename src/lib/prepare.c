@@ -279,7 +279,11 @@ int godwit_engine_read_changes(const struct godwit_engine *e, uint32_t segment, 
 {
 	const struct reading r = {.begin = offset, .end = offset + bytes, .changes = changes, .room = *count};
 
-	return e->prepare && e->prepare->overlay.runs ? read_records(e->prepare, segment, r, count) : GW_ESTATE;
+	if (!e->prepare || !e->prepare->overlay.runs || e->detached)
+		return GW_ESTATE;
+	if (!changes || segment >= e->segment_n || r.end < offset || r.end > e->mem[segment].bytes)
+		return GW_EINVAL;
+	return read_records(e->prepare, segment, r, count);
 }
 
 int godwit_recode_changes(const struct godwit_recoding *recoding, uint64_t *changes, uint64_t *count)

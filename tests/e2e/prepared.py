@@ -101,6 +101,8 @@ class Worker:
                 assert self.copies.read_staged(self.segment, offset + int(i), 0) == 0
             assert len(at), f"{name} is the same in both versions"
             refused(None, self.copies.read_changes, self.segment, offset, size, len(at) - 1)
+            for too_many in len(self.segment.bytes), 2**64 - 1:
+                refused(None, self.copies.read_changes, self.segment, 1, too_many, len(self.segment.bytes))
             recoder = godwit.Recoder([0], np.arange(size)[::-1], size, 255 - np.arange(256))
             recoded, _ = recoder.recode(self.copies.read_changes(self.segment, offset, size, size), [0])
             assert np.array_equal(np.sort(recoded), at << 16 | old[at].astype(int) << 8 | new[at])

@@ -112,7 +112,7 @@ class Arrangement:
         return same.tolist()
 
     def write(self, memory: torch.Tensor, matrix: torch.Tensor) -> None:
-        if whole := self._whole_tiles(memory[None], matrix[None]):
+        if prod(self.shape) <= _CHUNK_UNITS and (whole := self._whole_tiles(memory[None], matrix[None])):
             whole[0].copy_(whole[1])
             return
         units = self._units(memory[:self.size])

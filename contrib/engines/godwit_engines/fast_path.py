@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from math import prod
 
+import godwit
 import numpy as np
 import torch
 
@@ -70,7 +71,9 @@ class FastPath:
             stacks[in_any_layer(name)] = Stack(slice(start, start + sum(piece.data.nbytes for piece in (first, *rest))),
                                                first.data.dtype, prod(shape[2:] or shape[1:]))
         self._recodings = list(_recodings(self._values, stacks, self._live))
-        self.has_matrices = bool(stacks)
+        self.matrix_bytes = sum(stack.span.stop - stack.span.start for stack in stacks.values())
+        if stacks and not (hasattr(godwit, "Recoder") and hasattr(godwit.library.open_library(), "godwit_recode_changes")):
+            raise Unclear("libgodwit or its Python package is older than 0.4.0")
         if sum(len(each.stacks) for each in self._recodings) != len(stacks) or len(self._live) != len(group.results):
             raise Unclear("its matrices are not recoded in a known way, or it spans several layers")
         self.form = sys.intern(repr((

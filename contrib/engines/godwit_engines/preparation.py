@@ -14,7 +14,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 
 import godwit
@@ -35,8 +35,8 @@ _BATCH_BYTES = 32 << 20
 """A step of the engine waits for one batch, so they are smaller than in a pause."""
 _TURN_S = 0.02
 """Operations are replayed for so long between two steps."""
-_THREADS, _GROUPS_AHEAD, _RECODING_S = 8, 24, 0.25
-"""Only so many groups are recoded ahead, which bounds their memory. After that time, the daemon is answered before more begin."""
+_THREADS, _BYTES_AHEAD, _RECODING_S = 8, 1 << 30, 0.25
+"""Matrices of so many bytes are recoded ahead, which bounds the memory. After that time, the daemon is answered before more begin."""
 _CHUNK_BYTES = 8 << 20
 """So many bytes are compared at once. If all differ, their offsets take eight times as much on the device."""
 _CHANGES_MIN = 64 << 20
@@ -143,25 +143,32 @@ class Preparation:
             finally:
                 self._locked_s.append(locked_seconds() - began)
 
-        def add_oldest() -> None:
+        def add_oldest() -> int:
             group, small, job = jobs.popleft()
+            while job and not job.done() and wait([job], 1).not_done:
+                self.report_progress()
             with _or_by_loader(group):
                 for result, *columns in job.result() if job else model.fast_paths[group].changes(small):
                     self._add(result, *columns)
                 model.recoded.add(group)
             if time.monotonic() > end:
                 self.report_progress()
+            return model.fast_paths[group].matrix_bytes
 
-        jobs, end = deque[tuple[Group, Array, Future[list[Changes]] | None]](), time.monotonic() + _RECODING_S
-        self.report_progress()
+        jobs, ahead, end = deque[tuple[Group, Array, Future[list[Changes]] | None]](), 0, time.monotonic() + _RECODING_S
+        assert model.copies is not None
+        model.copies.read_staged(0, 0)  # The threads need the daemon's list sorted.
         with ThreadPoolExecutor(_THREADS, "godwit-recode") as pool:
-            while replayed and self._changes_left > 0 and time.monotonic() < end:
-                group, small = replayed.popitem()
-                jobs.append((group, small, pool.submit(in_pool, group, small) if model.fast_paths[group].has_matrices else None))
-                if len(jobs) == _GROUPS_AHEAD:
-                    add_oldest()
-            while jobs:
-                add_oldest()
+            while self._changes_left > 0:
+                if replayed and ahead < _BYTES_AHEAD and time.monotonic() < end:
+                    group, small = replayed.popitem()
+                    ahead += (size := model.fast_paths[group].matrix_bytes)
+                    jobs.append((group, small, pool.submit(in_pool, group, small) if size else None))
+                elif jobs:
+                    ahead -= add_oldest()
+                else:
+                    break
+            pool.shutdown(cancel_futures=True)
 
     def _run_loader(self, models: Sequence[Model]) -> Iterator[bool]:
         for model in models:

@@ -29,6 +29,7 @@ _CODE_OF_256, _CODE_OF_448, _BITS_OF_448 = 0x78, 0x7E, 0x43E00000
 _BLOCK_BITS, _BLOCK = 7, 128
 _NEAR = 32
 """Up to so many ulps above 448 times a power of two, the rounding of the GPU's logarithm decides on a block's power."""
+_TRIED_ULPS = range(-2, _NEAR + 1)
 _FIRST_SCALES = (1.0635 / 4096, 1 / 4096, 1e-9, 0)
 """In a sample, the first tells fp32 from bf16. The others are a power of two, one below the least, and a zero."""
 
@@ -126,12 +127,13 @@ class BlockFp8(Recoding):
         """As many blocks as fit try the peaks on which a logarithm decides, beginning with those nearest to the real ones."""
         codes, scales, first = self._weights.of(values), values[self._scales.span].view(np.float32), len(_FIRST_SCALES)
         usual = int(np.median(np.frexp(scales)[1]))
-        exponents = sorted(range(-22, 0), key=lambda exponent: abs(exponent - usual + 0.6))[:max(0, len(scales) - first) // _NEAR]
+        exponents = sorted(range(-22, 0), key=lambda exponent: abs(exponent - usual + 0.6))
+        del exponents[max(0, len(scales) - first) // len(_TRIED_ULPS):]
         codes[:] = np.random.default_rng(0).integers(256, size=codes.shape, dtype=np.uint8)
         codes -= (codes & 127) > _CODE_OF_448
         scales[:first] = _FIRST_SCALES[:len(scales)]
-        self._sampled = first + np.arange(len(exponents) * _NEAR)
-        for block, (exponent, ulps) in enumerate(itertools.product(exponents, range(1, _NEAR + 1)), first):
+        self._sampled = first + np.arange(len(exponents) * len(_TRIED_ULPS))
+        for block, (exponent, ulps) in enumerate(itertools.product(exponents, _TRIED_ULPS), first):
             row, column = (_BLOCK * index for index in divmod(block, self._scales.columns))
             codes[row:row + _BLOCK, column:column + _BLOCK] &= 0xF7
             codes[row, column] = _CODE_OF_256
@@ -145,7 +147,7 @@ class BlockFp8(Recoding):
         largest, stored = values[self._scales.span].view(np.int32) + (8 << 23), bytes_of(results[1].untyped_storage()).cpu().numpy()
         lower, near = ((largest >> 23) - 8 << 23).view(np.float32), {}
         for number, block in enumerate(self._sampled, 1):  # The farthest of each series must be rounded up.
-            is_lower = number % _NEAR and self._has_scales(stored, np.array([block]), lower)
+            is_lower = number % len(_TRIED_ULPS) and self._has_scales(stored, np.array([block]), lower)
             near[int(largest[block])] = float(lower[block]) * (1 if is_lower else 2)
         for through in (torch.float32, torch.bfloat16, None):
             ratios, tables = _tables(through is torch.bfloat16)

@@ -10,6 +10,7 @@ import godwit
 import numpy as np
 import torch
 
+from .geometry import Unclear
 from .lock_time import unlocked
 from .reachable import bytes_of
 from .recoding import Changes, Read, Recoding, records_of, sorted_changes
@@ -19,7 +20,7 @@ __all__ = ["Biases", "ExpandedFp4", "ShuffledFp4"]
 
 _BLOCK_BYTES = 16
 """So many bytes of weights share a scale."""
-_CHUNK_BYTES = 32 << 20
+_CHUNK_BYTES, _WORDS_MAX = 32 << 20, 2 << 20
 """The changes of about so many bytes of experts are recoded at once, since each takes over a hundred bytes on its way."""
 
 
@@ -151,6 +152,8 @@ class ExpandedFp4(_Experts):
         return True
 
     def _changed_words(self, parts: list[Array], records: list[Array]) -> tuple[Array, Array, Array]:
+        if len(records[0]) + _BLOCK_BYTES * len(records[1]) > _WORDS_MAX:
+            raise Unclear("so many weights change that the loader needs less memory")
         changed, rescaled = records[0] >> 16, (records[1][:, None] >> 16) * _BLOCK_BYTES + np.arange(_BLOCK_BYTES)
         at = unlocked(np.sort, np.append(changed, rescaled))
         at = at[np.diff(at, prepend=-1) > 0]

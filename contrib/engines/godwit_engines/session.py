@@ -46,6 +46,7 @@ ASLEEP = ("The engine was told to release its weights, so they are no longer kno
 _TIMED_OUT = -10
 _IDLE_TURN_S = 0.001
 """A turn that takes longer has done some of the staging, or has waited for the thread that does."""
+_STAGING_GAP_S = 5
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
 
@@ -122,6 +123,7 @@ class Session:
         self.checkpoint: Mapping[str, torch.Tensor] = Checkpoint(setup.directory)
         """Until `finish`. It is empty for a model that is not given as a directory of safetensors files."""
         self._undriven = ""
+        self._staging_s = self._staged_at = 0.0
         self._fault: Exception | None = None
         self._socket = str(setup.options.get("socket", SOCKET))
         self._lock, self._serving = threading.Lock(), threading.Event()
@@ -251,10 +253,11 @@ class Session:
             if wait and self.state not in ("serving", "reload"):
                 wait_for_input([] if self._stopped or self._alone else [c.engine for c in self._connections], wait)
             self._step(stopped)
-            if prepares := self.wants_turn:
+            if self.wants_turn:
                 self._prepare()
-            if prepares or (was_serving and time.monotonic() - began > _IDLE_TURN_S):
                 self._report_stall(0 if stopped else time.monotonic() - began)
+            elif was_serving and not stopped and time.monotonic() - began > _IDLE_TURN_S:
+                self._note_staging(time.monotonic() - began)
             self._last_turn = time.monotonic()
             if not self.wants_stop:
                 self._serving.set()
@@ -285,6 +288,11 @@ class Session:
     def _report_stall(self, seconds: float) -> None:
         if hasattr(self._copies.engine, "stalled"):  # The package godwit has it from 0.4.0 on.
             self._copies.engine.stalled(seconds)
+
+    def _note_staging(self, seconds: float) -> None:
+        """The daemon does not say when staging begins, so such time counts only if an update follows without a long gap."""
+        now = time.monotonic()
+        self._staging_s, self._staged_at = seconds + self._staging_s * (now - seconds - self._staged_at < _STAGING_GAP_S), now
 
     def _detach(self) -> None:
         for connection in self._connections:
@@ -368,6 +376,8 @@ class Session:
             log.info("godwit: the pause wrote %d bytes of host copies and %d prepared bytes, and loaded %d", self.staged_bytes,
                      prepared, loaded)
         self._reloaded, self._ever_served, self._must_exchange = "", True, self._exchanges_last
+        self._report_stall(self._staging_s)
+        self._staging_s = 0
         for connection in self._connections:
             connection.resume()
 
@@ -446,7 +456,8 @@ class Session:
             with self._lock:
                 if not self.wants_stop:
                     unlocked(self._step, False)
-                    self._report_stall(locked_seconds() - began if has_input else 0)
+                    if has_input:
+                        self._note_staging(locked_seconds() - began)
             if self.wants_turn:
                 self.ring()
         self.ring()

@@ -32,11 +32,12 @@ def run_script(source: Path, build: Path, gpu: str, models: list[str]) -> list[J
 def seconds_of_a_layer(calls: Json, changes: Json) -> tuple[float, float]:
     """Returns the time between the engine's steps or with the interpreter lock, and the rest of that in the background. The first
     case has the real number of calls for a layer, and the second the real number of changes."""
-    calling = calls["prepare_s"] + calls["locked_s"] + budget.gpu_seconds(calls["launches"], calls["waits"], 0)
+    calling = calls["prepare_s"] + budget.gpu_seconds(calls["launches"], calls["waits"], 0)
     moving = (changes["bus_bytes"] / budget.BUS_BYTES_PER_S + changes["device_bytes"] / budget.GPU_BYTES_PER_S
               + changes["changed_bytes"] * (RECORD_BYTES / budget.BUS_BYTES_PER_S + ACCESSES / budget.GPU_ACCESSES_PER_S))
     background = changes["background_s"] + changes["pooled_s"] / POOL_THREADS
-    return calling / calls["layers"] + moving / changes["layers"], background / changes["layers"]
+    locked = max(case["locked_s"] / case["layers"] for case in (calls, changes))
+    return calling / calls["layers"] + locked + moving / changes["layers"], background / changes["layers"]
 
 
 def measure(forms: list[str]) -> dict[str, budget.Seconds]:
