@@ -35,17 +35,17 @@ from torch.utils._pytree import tree_leaves
 
 CHANGED_SHARE, SCALE_DRIFT, TIMED_STEPS = 0.0025, 1e-5, 3
 REAL_SCALES = 384 * 7168 * 2048 // 16 // 8
-"""A worker's block scales of one projection in a layer. The experts here are smaller, but as many scales change in a single layer."""
+"""A worker's block scales of one projection in a layer. The experts here are smaller, but as many scales change in each layer."""
 NVFP4 = zoo.QWEN3_MOE | {"num_hidden_layers": 1, "quantization_config": {
     "quant_method": "modelopt", "quant_algo": "NVFP4", "group_size": 16,
     "ignore": ["lm_head", "model.embed_tokens", *(f"model.layers.{layer}.mlp.gate" for layer in range(61))]}}
 CONFIGS = {
     "nvfp4": NVFP4 | {"num_experts": 384},
-    "nvfp4-few": NVFP4 | {"num_experts": 16, "hidden_size": 1024, "moe_intermediate_size": 512},
+    "nvfp4-few": NVFP4 | {"num_experts": 16, "hidden_size": 1024, "moe_intermediate_size": 512, "num_hidden_layers": 12},
     "nvfp4-deep": NVFP4 | {"num_experts": 2, "num_hidden_layers": 61},
     "fp8": zoo.FAMILIES["qwen3"] | {
         "hidden_size": 5120, "intermediate_size": 3200, "num_attention_heads": 8, "num_key_value_heads": 1, "head_dim": 128,
-        "num_hidden_layers": 1,
+        "num_hidden_layers": 3,
         "quantization_config": {"quant_method": "fp8", "activation_scheme": "dynamic", "weight_block_size": [128, 128]}}}
 
 
@@ -72,7 +72,7 @@ def write_versions(model: str, work: Path) -> None:
             tensor *= 1 + SCALE_DRIFT
         elif tensor.dtype == torch.float8_e4m3fn:
             codes = tensor.view(-1).view(torch.uint8)
-            count = REAL_SCALES / config["num_experts"] if ".experts." in name and config["num_hidden_layers"] == 1 else len(codes)
+            count = REAL_SCALES / config["num_experts"] if ".experts." in name and model != "nvfp4-deep" else len(codes)
             places = torch.randint(len(codes), (round(count * CHANGED_SHARE),), generator=rng)
             codes[places[codes[places] != 0x7E]] ^= 1
     zoo_formats.write(work / model / "v1", config, tensors)
