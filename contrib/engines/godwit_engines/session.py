@@ -46,7 +46,6 @@ ASLEEP = ("The engine was told to release its weights, so they are no longer kno
 _TIMED_OUT = -10
 _IDLE_TURN_S = 0.001
 """A turn that takes longer has done some of the staging, or has waited for the thread that does."""
-_STAGING_GAP_S = 5
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
 
@@ -123,7 +122,7 @@ class Session:
         self.checkpoint: Mapping[str, torch.Tensor] = Checkpoint(setup.directory)
         """Until `finish`. It is empty for a model that is not given as a directory of safetensors files."""
         self._undriven = ""
-        self._staging_s = self._staged_at = 0.0
+        self._staging_s = 0.0  # The daemon does not say when staging begins, so this counts from the previous update.
         self._fault: Exception | None = None
         self._socket = str(setup.options.get("socket", SOCKET))
         self._lock, self._serving = threading.Lock(), threading.Event()
@@ -257,7 +256,7 @@ class Session:
                 self._prepare()
                 self._report_stall(0 if stopped else time.monotonic() - began)
             elif was_serving and not stopped and time.monotonic() - began > _IDLE_TURN_S:
-                self._note_staging(time.monotonic() - began)
+                self._staging_s += time.monotonic() - began
             self._last_turn = time.monotonic()
             if not self.wants_stop:
                 self._serving.set()
@@ -288,11 +287,6 @@ class Session:
     def _report_stall(self, seconds: float) -> None:
         if hasattr(self._copies.engine, "stalled"):  # The package godwit has it from 0.4.0 on.
             self._copies.engine.stalled(seconds)
-
-    def _note_staging(self, seconds: float) -> None:
-        """The daemon does not say when staging begins, so such time counts only if an update follows without a long gap."""
-        now = time.monotonic()
-        self._staging_s, self._staged_at = seconds + self._staging_s * (now - seconds - self._staged_at < _STAGING_GAP_S), now
 
     def _detach(self) -> None:
         for connection in self._connections:
@@ -457,7 +451,7 @@ class Session:
                 if not self.wants_stop:
                     unlocked(self._step, False)
                     if has_input:
-                        self._note_staging(locked_seconds() - began)
+                        self._staging_s += locked_seconds() - began
             if self.wants_turn:
                 self.ring()
         self.ring()

@@ -160,7 +160,7 @@ static void show(struct sheet *s, const struct args *a, const json_t *doc)
 	size_t n = json_array_size(versions);
 
 	if (n)
-		sheet_say(s, INK_PLAIN, 0, "policy %s, %zu version%s; times are in ms since publication",
+		sheet_say(s, INK_PLAIN, 0, "policy %s, %zu version%s; times are in ms since publication, but PAUSE and LOST are durations",
 			  doc_text(doc, "policy"), n, plural(n));
 	else
 		sheet_say(s, INK_PLAIN, 0, "no entries");
