@@ -51,7 +51,7 @@ def print_table(columns: Mapping[str, Seconds]) -> None:
     row("Taken from serving (*)", *FROM_SERVING)
     print(f"{'Largest item':40}" + "".join(f"{max(c.keys() & ITEMS, key=c.__getitem__):>19}" for c in columns.values()))
     row("Staging and pause were multiplied by", "factor")
-    print("The plugin's work on changes is scaled up from 1 to 12 layers. All workers are taken to stall at the same time.")
+    print("The plugin's work on changes was measured on at most 12 layers. All workers are taken to stall at the same time.")
     print(f"\nNo GPU was used. Assumed: {CORES} cores like this machine's in a host, and a disk of {DISK_BYTES_PER_S / 1e9:g} GB/s.\n"
           f"A GPU has a bus of {BUS_BYTES_PER_S / 1e9:g} GB/s and memory of {GPU_BYTES_PER_S / 1e12:g} TB/s or "
           f"{GPU_ACCESSES_PER_S / 1e9:g} G scattered accesses/s.\nA launch takes {LAUNCH_S * 1e6:g} us, a wait {WAIT_S * 1e6:g} us, "
