@@ -82,7 +82,7 @@ static AVX512 size_t find_records(uint64_t *records, const struct gw_dev_window 
 	size_t n = 0;
 
 	for (size_t i = 0; i < r.n; i += LANES) {
-		__mmask8 lanes = r.n - i < LANES ? (__mmask8)((1u << (r.n - i)) - 1) : 0xff;
+		__mmask8 lanes = (__mmask8)(r.n - i < LANES ? (1u << (r.n - i)) - 1 : 0xff);
 		const vector element = (vector)_mm512_maskz_loadu_epi64(lanes, r.elements + i) - first;
 		const vector row =
 			(vector)_mm512_cvttpd_epu64((_mm512_cvtepu64_pd((__m512i)element) + 0.5) * reciprocal);
@@ -100,7 +100,7 @@ static AVX512 size_t find_records(uint64_t *records, const struct gw_dev_window 
 				NORMAL | unit << UNIT_SHIFT | (was >> shift & ones) << 8 | (now >> shift & ones);
 
 			if (n > RECORDS_MAX ||
-			    _mm512_mask_test_epi64_mask(lanes, (__m512i)unit, _mm512_set1_epi64(-(1ll << UNIT_BITS))))
+			    _mm512_mask_test_epi64_mask(lanes, (__m512i)unit, _mm512_set1_epi64(-(1LL << UNIT_BITS))))
 				return SIZE_MAX;
 			_mm512_storeu_si512(records + n, _mm512_maskz_compress_epi64(lanes, (__m512i)record));
 			n += (size_t)__builtin_popcount(lanes);

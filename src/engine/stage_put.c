@@ -150,7 +150,7 @@ static INLINE size_t find_places(struct gw_sort_item *restrict places, const str
 
 static INLINE uint64_t part_at(const uint8_t *column, uint64_t bit, unsigned bits)
 {
-	return bits == 4 ? column[bit / 8] >> bit % 8 & 15 : gw_element_load(column + bit / 8, bits / 8);
+	return bits == 4 ? (uint64_t)column[bit / 8] >> bit % 8 & 15 : gw_element_load(column + bit / 8, bits / 8);
 }
 
 /* Does what gw_places_x86 does, for any window. Each part takes `bytes` of its column. */
