@@ -308,7 +308,9 @@ int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch,
 	}
 	while (!err && gw_rd_left(&r))
 		err = take_record(a, rank, &r, why);
-	if (!err && (a->parts_bytes += k->parts.used - parts_bytes) > PARTS_BYTES)
+	if (!err)
+		a->parts_bytes += k->parts.used - parts_bytes;
+	if (!err && a->parts_bytes > PARTS_BYTES)
 		err = GW_ELIMIT;
 	if (!err && is_queued && a->queue.bytes > a->spool.memory_bytes)
 		err = gw_assembly_drain(a, why);

@@ -90,7 +90,7 @@ int gw_hot_add(struct gw_hot *h, const struct gw_tile_rect *r, const uint32_t *a
 		return 0;
 	for (size_t i = 1; i < n; i++)
 		count += at[i] / 16 != at[i - 1] / 16;
-	end = h->entry_count += count;
+	end = atomic_fetch_add(&h->entry_count, count) + count;
 	tile = h->tile_count++;
 	if (end > h->entry_max || tile >= h->tile_max)
 		return GW_ELIMIT;
