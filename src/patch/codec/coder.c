@@ -745,8 +745,10 @@ static INLINE int pop_integers(struct gw_coder *k, struct popping s, const struc
 	listed = pop_listed_integers(k, &s, m, &r, n, hot, sh.width);
 	if (s.err || s.x || s.p != s.end || !(timed + listed))
 		return GW_EMALFORMED;
+	if (apply_integer_steps(k, m->plan.kind, &r, listed, at, old_bits, new_bits, sh))
+		return GW_EMALFORMED;
 	*changes = timed + listed;
-	return apply_integer_steps(k, m->plan.kind, &r, listed, at, old_bits, new_bits, sh);
+	return 0;
 }
 
 /* Sets k->parts.timed. */
