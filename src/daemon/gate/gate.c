@@ -35,6 +35,7 @@ const char *gw_gate_address(const struct gw_gate *g)
 
 static void release(struct gw_gate *g)
 {
+	gw_tunnel_set_stop_workers(&g->tunnels);
 	gw_front_close(&g->front);
 	gw_tunnel_set_free(&g->tunnels);
 	while (g->idle)

@@ -234,6 +234,7 @@ static const struct gw_backend backend = {.client_bytes = sizeof(struct gw_pool_
 
 static void release(struct gw_island_pool *pool)
 {
+	gw_tunnel_set_stop_workers(&pool->tunnels);
 	gw_workers_free(pool->lookups);
 	pool->lookups = NULL;
 	gw_pool_promises_close(pool);

@@ -4,6 +4,7 @@
 
 #include "base/map.h"
 #include "daemon/pool/pool_inside.h"
+#include "io/os/threads/thread.h"
 
 #define UNUSED_LASTS_NS 3000000000ull /* a few ticks */
 
@@ -163,11 +164,13 @@ static void settle(void *pool)
 
 int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes)
 {
+	const unsigned workers = (unsigned)pool->publisher.env->cfg->limits_workers;
 	const struct gw_tunnel_set_config cfg = {
 		.loop = pool->front.loop,
 		.policy = pool->policy,
 		.link_bytes = sizeof(struct gw_pool_island),
 		.memory_bytes = memory_bytes,
+		.threads = workers ? workers : gw_thread_cpus(),
 		.hooks = {.message = on_message, .tick = on_tick, .lost = on_lost, .settle = settle, .thread = pool}};
 
 	return gw_tunnel_set_init(&pool->tunnels, &cfg);

@@ -256,6 +256,27 @@ int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n)
 	return err;
 }
 
+int gw_stream_give(struct gw_tunnel_stream *s, struct gw_gate_bytes *bytes)
+{
+	int err = 0;
+
+	if (gw_gate_bytes_left(s->kept)) {
+		err = gw_gate_bytes_add(s->kept, bytes->p + bytes->at, gw_gate_bytes_left(bytes));
+		gw_gate_bytes_free(bytes);
+	} else {
+		gw_gate_bytes_free(s->kept);
+		*s->kept = *bytes;
+		*bytes = (struct gw_gate_bytes){0};
+	}
+	await_turn(s);
+	return err;
+}
+
+int gw_stream_is_sending(const struct gw_tunnel_stream *s)
+{
+	return !s->is_known || gw_gate_bytes_left(s->kept);
+}
+
 void gw_stream_cork(struct gw_tunnel_stream *s)
 {
 	s->is_corked = 1;
@@ -650,7 +671,7 @@ void gw_tunnel_end(struct gw_tunnel *t, const char *reason)
 		struct gw_tunnel_stream *s = e->value;
 
 		end_stream(s,
-			   gw_gate_bytes_left(s->kept) || s->written_to > t->sent ? GW_STREAM_UNSENT : GW_STREAM_LOST,
+			   gw_stream_is_sending(s) || s->written_to > t->sent ? GW_STREAM_UNSENT : GW_STREAM_LOST,
 			   (struct gw_bytes){0});
 	}
 	t->hooks.lost(t->hooks.ctx);

@@ -76,6 +76,11 @@ int gw_stream_open(struct gw_tunnel *t, struct gw_tunnel_stream **out, const str
 void gw_stream_adopt(struct gw_tunnel_stream *s, const struct gw_stream_hooks *hooks, void *owner,
 		     struct gw_gate_bytes *kept);
 int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n);
+/* Takes over a buffer from malloc(), also after an error, and zeroes *bytes. `drained` comes when it has been freed,
+ * and never from within this call. */
+int gw_stream_give(struct gw_tunnel_stream *s, struct gw_gate_bytes *bytes);
+/* Whether a small write on another stream could overtake this one's bytes. That includes a stream with none so far. */
+int gw_stream_is_sending(const struct gw_tunnel_stream *s);
 /* The rest of the stream is of use only as a whole, so its last few KiB may wait for the next write or the close. */
 void gw_stream_cork(struct gw_tunnel_stream *s);
 /* The owner is done with all data so far. */

@@ -6,8 +6,11 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "daemon/tunnel/tunnel_codec.h"
 #include "trust/key.h"
+
+enum { THREADS_MAX = 16 };
 
 /* A tunnel on its way to the owner's thread. */
 struct gw_tunnel_arrival {
@@ -127,14 +130,24 @@ int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_con
 	*set = (struct gw_tunnel_set){.cfg = *cfg, .arrival.fn = on_arrival};
 	(void)pthread_mutex_init(&set->lock, NULL);
 	set->shared.memory_bytes = cfg->memory_bytes;
+	if (cfg->threads &&
+	    gw_workers_new(&set->workers, cfg->loop, (unsigned)gw_min_u64(cfg->threads, THREADS_MAX), SIZE_MAX, NULL))
+		return GW_ENOMEM;
 	set->shared.codec = gw_tunnel_codec_new();
 	return set->shared.codec ? gw_loop_idle(cfg->loop, flush_all, set) : GW_ENOMEM;
+}
+
+void gw_tunnel_set_stop_workers(struct gw_tunnel_set *set)
+{
+	gw_workers_free(set->workers);
+	set->workers = NULL;
 }
 
 void gw_tunnel_set_free(struct gw_tunnel_set *set)
 {
 	if (!set->cfg.loop)
 		return;
+	gw_tunnel_set_stop_workers(set);
 	take_arrivals(set, 0);
 	while (set->links)
 		gw_tunnel_end(set->links->tunnel, "the daemon is stopping");

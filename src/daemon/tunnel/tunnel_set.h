@@ -5,6 +5,7 @@
 #include <pthread.h>
 
 #include "daemon/tunnel/tunnel.h"
+#include "io/os/threads/worker.h"
 
 /* The owner's own structure for a tunnel begins with this one. */
 struct gw_tunnel_link {
@@ -20,6 +21,7 @@ struct gw_tunnel_set_config {
 	const char *policy;
 	size_t link_bytes;
 	uint64_t memory_bytes; /* as in gw_tunnel_shared */
+	unsigned threads;      /* of the workers; with 0, two start when the first tunnel opens */
 	/* Their `ctx` is the link. `tick` also comes when a tunnel opens, and `lost` may be NULL. */
 	struct gw_tunnel_hooks hooks;
 	/* Comes with hooks.thread before the tunnels are flushed. May be NULL. */
@@ -29,6 +31,7 @@ struct gw_tunnel_set_config {
 struct gw_tunnel_set {
 	struct gw_tunnel_set_config cfg;
 	struct gw_tunnel_shared shared;
+	struct gw_workers *workers; /* The owner may submit jobs too, which must not wait for a disk. */
 	struct gw_tunnel_link *links;
 	pthread_mutex_t lock; /* over the arrivals */
 	struct gw_tunnel_arrival *arrivals;
@@ -36,6 +39,8 @@ struct gw_tunnel_set {
 };
 
 int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_config *cfg);
+/* Calls back all jobs, and refuses further ones. It turns the loop, so call it before closing the owner's clients. */
+void gw_tunnel_set_stop_workers(struct gw_tunnel_set *set);
 /* Ends all tunnels. It also takes a zeroed set. */
 void gw_tunnel_set_free(struct gw_tunnel_set *set);
 /* Takes a tunnel, on any thread. Its descriptor is shut down and closed in the end. */

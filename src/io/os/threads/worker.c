@@ -108,7 +108,7 @@ void gw_workers_replace_stalled(struct gw_workers *w)
 
 int gw_workers_submit(struct gw_workers *w, struct gw_job *j)
 {
-	if (w->pending >= w->max_jobs || w->quit)
+	if (!w || w->pending >= w->max_jobs || w->quit)
 		return GW_EAGAIN;
 	w->pending++;
 	j->post.fn = call_back;

@@ -31,7 +31,7 @@ void gw_workers_replace_stalled(struct gw_workers *w);
 /* Waits for the jobs that run; those that have not begun are done with GW_EINTR; all are called back before
  * this returns. On the loop's thread, before the loop is freed. */
 void gw_workers_free(struct gw_workers *w);
-/* On the loop's thread. On error the job was not taken and done is not called. */
+/* On the loop's thread. On error the job was not taken and done is not called. NULL takes no job. */
 int gw_workers_submit(struct gw_workers *w, struct gw_job *job);
 size_t gw_workers_pending(const struct gw_workers *w);
 
