@@ -25,13 +25,12 @@ enum gw_generation_route gw_generation_route_of(struct gw_http_text target)
 }
 
 struct gw_generation *gw_generation_new(enum gw_generation_route route, struct gw_bytes body,
-					const struct gw_want *want, struct gw_generation_budget *budget)
+					const struct gw_want *want)
 {
 	struct gw_generation *g = calloc(1, sizeof *g);
 
 	if (!g)
 		return NULL;
-	g->budget = budget;
 	g->route = route;
 	g->want = *want;
 	g->mode = route == GW_GENERATION_SGLANG ? GW_MODE_UNKNOWN : GW_MODE_INCREMENTAL;
@@ -41,7 +40,7 @@ struct gw_generation *gw_generation_new(enum gw_generation_route route, struct g
 		gw_generation_give_up(g, "the pool does not continue generations on this route");
 	else
 		gw_generation_read_request(g, body);
-	gw_generation_account(g);
+	gw_generation_trim(g);
 	return g;
 }
 
@@ -51,7 +50,6 @@ void gw_generation_free(struct gw_generation *g)
 		return;
 	for (int i = 0; i < GW_KEPT_BUFFERS; i++)
 		gw_wr_free(&g->kept[i]);
-	g->budget->used_bytes -= g->charged_bytes;
 	free(g);
 }
 
@@ -60,32 +58,22 @@ void gw_generation_hold(struct gw_generation *g)
 	g->is_held = 1;
 }
 
-static uint64_t memory_of(const struct gw_generation *g, int *has_failed)
+uint64_t gw_generation_bytes(const struct gw_generation *g)
 {
-	uint64_t bytes = 0;
+	uint64_t bytes = sizeof *g;
 
-	for (int i = 0; i < GW_KEPT_BUFFERS; i++) {
+	for (int i = 0; i < GW_KEPT_BUFFERS; i++)
 		bytes += g->kept[i].cap;
-		*has_failed |= g->kept[i].err != 0;
-	}
 	return bytes;
 }
 
-void gw_generation_account(struct gw_generation *g)
+void gw_generation_trim(struct gw_generation *g)
 {
-	int has_failed = 0;
-	uint64_t bytes = memory_of(g, &has_failed);
-
-	g->budget->used_bytes -= g->charged_bytes;
-	if (has_failed || (bytes > g->charged_bytes && g->budget->used_bytes + bytes > g->budget->max_bytes))
-		gw_generation_give_up(g, "the pool had no room for its tokens (pool.body_budget)");
-	if (!gw_generation_can_continue(g)) {
-		for (int i = 0; i < GW_KEPT_FIRST; i++)
-			gw_wr_free(&g->kept[i]);
-		bytes = memory_of(g, &has_failed);
-	}
-	g->charged_bytes = bytes;
-	g->budget->used_bytes += bytes;
+	for (int i = 0; i < GW_KEPT_BUFFERS; i++)
+		if (g->kept[i].err)
+			gw_generation_give_up(g, "the pool ran out of memory for its tokens");
+	for (int i = 0; !gw_generation_can_continue(g) && i < GW_KEPT_FIRST; i++)
+		gw_wr_free(&g->kept[i]);
 }
 
 /* --- parts --- */
@@ -166,11 +154,11 @@ static int keep_token_ids(struct gw_generation *g, const struct gw_fields *f)
 	g->tokens += n;
 	if (!gw_generation_can_continue(g))
 		return 1;
-	if (!g->kept[GW_KEPT_PROMPT].n)
+	if (!gw_generation_knows_prompt(g))
 		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f->value[GW_FIELD_prompt_token_ids]));
 	gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
 	gw_append(&g->kept[GW_KEPT_IDS], gw_inside(ids));
-	if (!g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_SGLANG)
+	if (!gw_generation_knows_prompt(g) && g->route != GW_GENERATION_SGLANG)
 		gw_generation_give_up(g, "the engine did not return the prompt's token ids");
 	if (!f->value[GW_FIELD_text].n && g->kept[GW_KEPT_STOPS].n)
 		gw_generation_give_up(g, "the request has stop strings, but its reply has no text");
@@ -276,7 +264,7 @@ const char *gw_generation_interrupt(struct gw_generation *g)
 		gw_generation_give_up(g, "only the end of the reply is missing");
 	if (gw_generation_can_continue(g) && g->tokens > g->seam.tokens)
 		make_seam(g);
-	gw_generation_account(g);
+	gw_generation_trim(g);
 	if (!gw_generation_can_continue(g) && !gw_generation_can_restart(g))
 		return g->obstacle;
 	if (!gw_generation_can_continue(g))
@@ -376,7 +364,7 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 		return GW_GENERATION_AGAIN;
 	if (g->part.is_lookup) {
 		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f.value[GW_FIELD_prompt_token_ids]));
-		if (!g->kept[GW_KEPT_PROMPT].n && !is_handed_over)
+		if (!gw_generation_knows_prompt(g) && !is_handed_over)
 			gw_generation_give_up(g, "the engine did not return the prompt's token ids");
 		return GW_GENERATION_AGAIN;
 	}
@@ -413,6 +401,6 @@ enum gw_generation_verdict gw_generation_whole(struct gw_generation *g, struct g
 	const enum gw_generation_verdict verdict =
 		take_whole(g, reply, news->is_leaving && gw_generation_is_aborted(reply), out);
 
-	gw_generation_account(g);
+	gw_generation_trim(g);
 	return verdict;
 }

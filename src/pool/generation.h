@@ -1,6 +1,7 @@
 /*
  * One generation request over all of its attempts (proto/POOL.md, "Continuing a generation"). It writes the body of
- * each attempt, follows the replies, and joins their parts into the one reply that the client sees. It does no I/O.
+ * each attempt, follows the replies, and joins their parts into the one reply that the client sees. It does no I/O,
+ * and any one thread at a time may use it.
  *
  *     new ─> attempt ─> begin ─> events … end         an event stream
  *               ^             ─> whole                a JSON reply
@@ -17,12 +18,6 @@
 #include "gate/want.h"
 #include "wire/msg.h"
 
-/* The memory of all generations. One that would exceed it frees its tokens, and can no longer be continued. */
-struct gw_generation_budget {
-	uint64_t used_bytes, max_bytes;
-	uint64_t held_max_bytes; /* of one stream that is held */
-};
-
 /* What the head of a successful reply says. */
 struct gw_generation_origin {
 	uint8_t run[16];
@@ -35,6 +30,7 @@ struct gw_generation_origin {
 struct gw_generation_news {
 	uint64_t highest_version; /* No token so far was computed by a later one. */
 	int is_leaving;		  /* It aborts requests in order to hand them over, and no client has asked for that. */
+	uint64_t held_max_bytes;  /* A stream that has grown beyond this is no longer held. */
 };
 
 enum gw_generation_verdict {
@@ -54,11 +50,13 @@ enum gw_generation_route {
 struct gw_generation;
 
 enum gw_generation_route gw_generation_route_of(struct gw_http_text target);
-/* `body` is a JSON object, and is copied if it is needed. Returns NULL if there is no memory. */
+/* `body` is a JSON object, which the caller keeps for the attempts. Returns NULL if there is no memory. */
 struct gw_generation *gw_generation_new(enum gw_generation_route route, struct gw_bytes body,
-					const struct gw_want *want, struct gw_generation_budget *budget);
+					const struct gw_want *want);
 void gw_generation_free(struct gw_generation *g);
-/* Nothing of a stream comes out before its end, so that it can be started again, unless it outgrows the budget. */
+uint64_t gw_generation_bytes(const struct gw_generation *g);
+int gw_generation_can_continue(const struct gw_generation *g);
+/* Nothing of a stream comes out before its end, so that it can be started again, unless it grows too large. */
 void gw_generation_hold(struct gw_generation *g);
 /* Notes why the generation cannot be continued, unless there is a reason already. */
 void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
@@ -69,8 +67,9 @@ int gw_generation_is_aborted(struct gw_bytes reply);
 uint64_t gw_generation_kept_tokens(const struct gw_generation *g);
 /* The version constraint of the next attempt. Returns the only kind of engine that can take it, or -1 for any. */
 int gw_generation_needs(const struct gw_generation *g, struct gw_want *want);
-/* Writes the body for an engine of this kind, or nothing if the client's own body is to be sent. */
-void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, struct gw_wr *body);
+/* Writes the body for an engine of this kind, or nothing if the client's `original` is to be sent. */
+void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, struct gw_bytes original,
+			   struct gw_wr *body);
 
 /* These are for replies with status 200. They append to `out` what the client is to get, whatever the verdict. */
 void gw_generation_begin(struct gw_generation *g, const struct gw_generation_origin *origin);

@@ -9,9 +9,8 @@ enum { GW_HELD_EVENTS_MAX = 32 };
 
 enum gw_generation_buffer {
 	/* These are needed only for another attempt, and are freed when there can be none. */
-	GW_KEPT_BODY,
 	GW_KEPT_STOPS,	/* the stop strings, each followed by a NUL */
-	GW_KEPT_PROMPT, /* its token ids, without brackets */
+	GW_KEPT_PROMPT, /* the token ids of a prompt that is text, without brackets */
 	GW_KEPT_IDS,	/* those of the output, or a chat's steps, each after a comma */
 	GW_KEPT_LAST,	/* the latest object as the client sees it */
 	GW_KEPT_TEXT,	/* the UTF-8 of this attempt's events */
@@ -56,8 +55,6 @@ struct gw_generation_part {
 };
 
 struct gw_generation {
-	struct gw_generation_budget *budget;
-	uint64_t charged_bytes;
 	enum gw_generation_route route;
 	enum gw_engine_kind kind; /* of the latest attempt */
 	char obstacle[128];	  /* why it cannot be continued, or "" */
@@ -68,6 +65,7 @@ struct gw_generation {
 	uint64_t max_tokens, min_tokens; /* The maximum is UINT64_MAX if the request sets none. */
 	uint64_t text_lag;		 /* the characters by which vLLM's text follows its tokens */
 	int wants_token_ids;
+	size_t prompt_at, prompt_bytes; /* of its token ids, without brackets */
 
 	uint64_t tokens;      /* that the client has, or that are kept for it */
 	int has_sent;	      /* A part of the stream has been written, */
@@ -80,9 +78,9 @@ struct gw_generation {
 	struct gw_generation_part part;
 };
 
-static inline int gw_generation_can_continue(const struct gw_generation *g)
+static inline int gw_generation_knows_prompt(const struct gw_generation *g)
 {
-	return !g->obstacle[0];
+	return g->prompt_bytes || g->kept[GW_KEPT_PROMPT].n;
 }
 
 static inline int gw_generation_can_restart(const struct gw_generation *g)
@@ -94,8 +92,8 @@ static inline int gw_generation_can_restart(const struct gw_generation *g)
 void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
 
 /* generation.c */
-/* Settles with the budget. Memory is freed only here, so that nothing vanishes in the middle of a call. */
-void gw_generation_account(struct gw_generation *g);
+/* Memory is freed only here, so that nothing vanishes in the middle of a call. */
+void gw_generation_trim(struct gw_generation *g);
 /* Returns 0, and gives up, if an object of the reply cannot be joined with another part. NULL is a malformed one. */
 int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f);
 /* Keeps what another attempt would need. `joined` is the object as the client sees it. */

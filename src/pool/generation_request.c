@@ -10,6 +10,11 @@
 #include "gate/pick.h"
 #include "pool/generation_inside.h"
 
+int gw_generation_can_continue(const struct gw_generation *g)
+{
+	return !g->obstacle[0];
+}
+
 void gw_generation_give_up(struct gw_generation *g, const char *format, ...)
 {
 	va_list args;
@@ -199,15 +204,18 @@ static void read_stop(struct gw_generation *g, struct gw_bytes string, int is_he
 	gw_wr_u8(stops, 0);
 }
 
-static void read_prompt(struct gw_generation *g, struct gw_bytes prompt)
+static void read_prompt(struct gw_generation *g, struct gw_bytes body, struct gw_bytes prompt)
 {
 	struct gw_bytes element = {0};
 	const int is_list = gw_next_element(prompt, &element);
 
-	if (is_list && element.p[0] >= '0' && element.p[0] <= '9')
-		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(prompt));
-	else if (!prompt.n || (is_list && (g->route != GW_GENERATION_COMPLETIONS || gw_next_element(prompt, &element))))
+	if (is_list && element.p[0] >= '0' && element.p[0] <= '9') {
+		g->prompt_at = (size_t)(gw_inside(prompt).p - body.p);
+		g->prompt_bytes = gw_inside(prompt).n;
+	} else if (!prompt.n ||
+		   (is_list && (g->route != GW_GENERATION_COMPLETIONS || gw_next_element(prompt, &element)))) {
 		gw_generation_give_up(g, "the request does not have exactly one prompt");
+	}
 }
 
 void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
@@ -219,7 +227,7 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 	if (g->route != GW_GENERATION_CHAT) {
 		read_members(g, body, routes[g->route].top, values);
 		read_members(g, values[SAMPLING], routes[g->route].sampling, values);
-		read_prompt(g, values[PROMPT]);
+		read_prompt(g, body, values[PROMPT]);
 	}
 	g->min_tokens = gw_number_of(values[MIN_TOKENS]);
 	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || values[RETURN_IDS].n;
@@ -228,11 +236,15 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 		read_stop(g, values[STOP], is_held_back);
 	while (gw_next_element(values[STOP], &stop))
 		read_stop(g, stop, is_held_back);
-	if (gw_generation_can_continue(g))
-		gw_append(&g->kept[GW_KEPT_BODY], body);
 }
 
 /* --- writing --- */
+
+static struct gw_bytes prompt_ids(const struct gw_generation *g, struct gw_bytes original)
+{
+	return g->prompt_bytes ? (struct gw_bytes){original.p + g->prompt_at, g->prompt_bytes}
+			       : gw_written(&g->kept[GW_KEPT_PROMPT]);
+}
 
 static int is_replaced(const struct gw_generation *g, enum role role)
 {
@@ -256,9 +268,9 @@ static void copy_members(const struct gw_generation *g, struct gw_bytes object, 
 			continue;
 		}
 		gw_wr_bytes(out, name.p - 1, (size_t)(value.p - name.p) + 1);
-		if (role == EXPERTS_START && gw_bytes_are(value, "-1") && g->kept[GW_KEPT_PROMPT].n)
+		if (role == EXPERTS_START && gw_bytes_are(value, "-1") && gw_generation_knows_prompt(g))
 			/* It means the last token of the prompt, which is now longer. */
-			gw_wr_print(out, "%" PRIu64, gw_count_numbers(gw_written(&g->kept[GW_KEPT_PROMPT])) - 1);
+			gw_wr_print(out, "%" PRIu64, gw_count_numbers(prompt_ids(g, object)) - 1);
 		else
 			gw_append(out, value);
 		gw_wr_u8(out, ',');
@@ -312,7 +324,8 @@ static void write_id(const struct gw_generation *g, struct gw_wr *out)
 	gw_wr_u8(out, ',');
 }
 
-static void write_continuation(const struct gw_generation *g, struct gw_bytes *values, struct gw_wr *out)
+static void write_continuation(const struct gw_generation *g, struct gw_bytes original, struct gw_bytes *values,
+			       struct gw_wr *out)
 {
 	write_constraint(g, out);
 	if (g->route == GW_GENERATION_CHAT) {
@@ -324,7 +337,7 @@ static void write_continuation(const struct gw_generation *g, struct gw_bytes *v
 	} else {
 		write_id(g, out);
 		gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
-		gw_append(out, gw_written(&g->kept[GW_KEPT_PROMPT]));
+		gw_append(out, prompt_ids(g, original));
 		gw_append(out, gw_written(&g->kept[GW_KEPT_IDS]));
 		gw_wr_print(out, "],");
 	}
@@ -337,7 +350,8 @@ static void write_continuation(const struct gw_generation *g, struct gw_bytes *v
 		end_object(out);
 }
 
-void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, struct gw_wr *body)
+void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, struct gw_bytes original,
+			   struct gw_wr *body)
 {
 	struct gw_bytes values[ROLES] = {{0}};
 
@@ -345,15 +359,15 @@ void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, st
 	if (g->route != GW_GENERATION_CHAT &&
 	    kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
 		gw_generation_give_up(g, "the pool does not know this route of this kind of engine");
-	g->part.is_lookup = g->tokens && !g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_CHAT;
+	g->part.is_lookup = g->tokens && !gw_generation_knows_prompt(g) && g->route != GW_GENERATION_CHAT;
 	g->seam.hides_token_ids = gw_generation_can_continue(g) && !g->wants_token_ids;
 	if (!g->tokens && !g->seam.hides_token_ids && gw_generation_can_restart(g))
 		return;
 	gw_wr_u8(body, '{');
-	copy_members(g, gw_written(&g->kept[GW_KEPT_BODY]), routes[g->route].top, values, body);
+	copy_members(g, original, routes[g->route].top, values, body);
 	if (g->route == GW_GENERATION_COMPLETIONS)
 		gw_wr_print(body, "\"return_token_ids\":true,");
 	if (g->tokens)
-		write_continuation(g, values, body);
+		write_continuation(g, original, values, body);
 	end_object(body);
 }

@@ -313,7 +313,7 @@ static struct gw_bytes next_event(struct gw_generation *g)
 }
 
 /* Keeps what has just been written of a held stream, or gives all of it to the client. */
-static void hold_output(struct gw_generation *g, size_t from, int is_over, struct gw_wr *out)
+static void hold_output(struct gw_generation *g, size_t from, uint64_t max_bytes, struct gw_wr *out)
 {
 	struct gw_wr *held = &g->kept[GW_KEPT_OUTPUT];
 
@@ -323,9 +323,7 @@ static void hold_output(struct gw_generation *g, size_t from, int is_over, struc
 		gw_wr_bytes(held, out->p + from, out->n - from);
 	out->n = from;
 	out->err = held->err;
-	/* Half of the budget is left for tokens. */
-	if (is_over || held->n > g->budget->held_max_bytes ||
-	    (held->n && g->budget->used_bytes + held->cap > g->budget->max_bytes / 2)) {
+	if (held->n > max_bytes) {
 		gw_append(out, gw_written(held));
 		gw_wr_free(held);
 		g->is_held = 0;
@@ -354,8 +352,8 @@ enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct 
 		part->scanned -= part->released;
 		part->released = 0;
 	}
-	hold_output(g, from, !verdict && part->error.n, out);
-	gw_generation_account(g);
+	hold_output(g, from, !verdict && part->error.n ? 0 : news->held_max_bytes, out);
+	gw_generation_trim(g);
 	return events->err ? GW_GENERATION_AGAIN : verdict;
 }
 
@@ -368,7 +366,7 @@ enum gw_generation_verdict gw_generation_end(struct gw_generation *g, struct gw_
 		return GW_GENERATION_AGAIN;
 	if (events->n > g->part.released)
 		gw_wr_bytes(out, events->p + g->part.released, events->n - g->part.released);
-	hold_output(g, from, 1, out);
+	hold_output(g, from, 0, out);
 	return GW_GENERATION_PASS;
 }
 

@@ -40,22 +40,22 @@ static enum gw_generation_verdict stream(struct gw_generation *g, struct gw_byte
 static void run(uint8_t flags, struct gw_bytes body, struct gw_bytes rest, size_t step, struct gw_wr *out)
 {
 	const enum gw_generation_route route = (flags & ROUTE_MASK) % (GW_GENERATION_CHAT + 1u);
-	const struct gw_generation_news news = {.highest_version = 3, .is_leaving = flags & IS_LEAVING};
-	struct gw_generation_budget budget = {.max_bytes = 1 << 28, .held_max_bytes = 1 << 26};
+	const struct gw_generation_news news = {
+		.highest_version = 3, .is_leaving = flags & IS_LEAVING, .held_max_bytes = 1 << 26};
 	struct gw_generation *g;
 	struct gw_want want;
 	struct gw_wr request;
 
 	gw_want_any(&want);
 	gw_wr_init(&request, 1 << 26);
-	g = gw_generation_new(route, body, &want, &budget);
+	g = gw_generation_new(route, body, &want);
 	if (flags & IS_HELD)
 		gw_generation_hold(g);
 	while (rest.n) {
 		const struct gw_bytes reply = next_piece(&rest);
 
 		request.n = 0;
-		gw_generation_attempt(g, route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM, &request);
+		gw_generation_attempt(g, route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM, body, &request);
 		gw_generation_begin(g, &(struct gw_generation_origin){.version = 3, .island = "a"});
 		if (reply.n && reply.p[0] == '{') {
 			if (!gw_generation_whole(g, reply, &news, out))
@@ -71,7 +71,6 @@ static void run(uint8_t flags, struct gw_bytes body, struct gw_bytes rest, size_
 	}
 	gw_generation_free(g);
 	gw_wr_free(&request);
-	assert(!budget.used_bytes);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)

@@ -161,7 +161,6 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 		gw_wr_print(&c->front->text, "Policy-Restarts: %u\r\n", p->restarts);
 	gw_front_reply_begin(c, h, length);
 	c->has_events = (uint8_t)r->has_events;
-	gw_front_sent(c);
 }
 
 /* Sends the first n bytes of the content. Returns 0 if the request has ended. */

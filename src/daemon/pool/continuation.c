@@ -17,8 +17,7 @@ int gw_continuation_begin(struct gw_pool_request *p)
 	if (p->routed.is_light || !pool->retries_max)
 		return 0;
 	p->kinds = p->routed.kinds;
-	p->generation = gw_generation_new(p->generation_route, (struct gw_bytes){c->held.p, c->held.n}, &c->want,
-					  &pool->kept_tokens);
+	p->generation = gw_generation_new(p->generation_route, (struct gw_bytes){c->held.p, c->held.n}, &c->want);
 	if (!p->generation ||
 	    (p->generation_route == GW_GENERATION_CHAT && gw_gate_bytes_add(&c->request, resumable, strlen(resumable))))
 		return GW_ENOMEM;
@@ -44,7 +43,8 @@ int gw_continuation_send(struct gw_pool_request *p)
 
 	gw_wr_init(&body, REWRITTEN_MAX_BYTES);
 	if (p->generation)
-		gw_generation_attempt(p->generation, (enum gw_engine_kind)p->routed.target->kind, &body);
+		gw_generation_attempt(p->generation, (enum gw_engine_kind)p->routed.target->kind,
+				      (struct gw_bytes){request->p + p->body_at, request->n - p->body_at}, &body);
 	if (!body.n && !body.err)
 		return gw_stream_write(p->stream, &(struct iovec){request->p, request->n}, 1);
 	(void)snprintf(length, sizeof length, "Content-Length: %zu\r\n\r\n", body.n);
@@ -92,7 +92,8 @@ static uint64_t highest_version(const struct gw_admit_rules *r)
 
 int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_generation_verdict *verdict)
 {
-	const struct gw_generation_news news = {highest_version(&p->routed.target->rules), is_leaving};
+	const struct gw_generation_news news = {highest_version(&p->routed.target->rules), is_leaving,
+						p->client->front->cfg.body_max_bytes};
 	struct gw_pool_reply *r = &p->reply;
 	const struct gw_bytes content = {r->content.p, r->content.n};
 	struct gw_wr out;

@@ -142,7 +142,6 @@ struct gw_island_pool {
 	struct gw_engine_load counted; /* the sums of the engines' counters */
 	struct gw_pool_publisher publisher;
 	struct gw_pool_saver saver;
-	struct gw_generation_budget kept_tokens;
 	struct gw_timer timer;
 	uint64_t timer_ns, poll_ns;
 	struct gw_pool_request *calls; /* that wait */

@@ -24,7 +24,7 @@
 
 enum { PASS = GW_GENERATION_PASS, AGAIN = GW_GENERATION_AGAIN, FAILED = GW_GENERATION_FAILED };
 
-static struct gw_generation_budget budget;
+static char original[4096];
 static struct gw_generation_news news;
 static struct gw_generation *g;
 static enum gw_engine_kind kind;
@@ -47,7 +47,6 @@ static struct gw_bytes json(const char *text)
 
 static void setup(void)
 {
-	budget = (struct gw_generation_budget){.max_bytes = 1 << 20, .held_max_bytes = 1000};
 	g = NULL;
 	gw_want_any(&want);
 	gw_wr_init(&out, 1 << 20);
@@ -57,7 +56,6 @@ static void teardown(void)
 {
 	gw_generation_free(g);
 	gw_wr_free(&out);
-	ck_assert_uint_eq(budget.used_bytes, 0);
 }
 
 /* What has been written since the last call. */
@@ -72,15 +70,16 @@ static const char *written(void)
 
 static void attempt(uint64_t version, const char *island)
 {
-	gw_generation_attempt(g, kind, &out);
+	gw_generation_attempt(g, kind, json(original), &out);
 	gw_generation_begin(g, &(struct gw_generation_origin){.run = {0x1f}, .version = version, .island = island});
-	news = (struct gw_generation_news){.highest_version = version};
+	news = (struct gw_generation_news){.highest_version = version, .held_max_bytes = 1000};
 }
 
 static void ask(enum gw_generation_route route, const char *body)
 {
 	gw_generation_free(g);
-	g = gw_generation_new(route, json(body), &want, &budget);
+	g = gw_generation_new(route, json(body), &want);
+	(void)snprintf(original, sizeof original, "%s", body);
 	kind = route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
 	out.n = 0;
 	attempt(3, "a");
@@ -332,19 +331,6 @@ START_TEST(another_adapter_is_not_joined)
 }
 END_TEST
 
-START_TEST(a_stream_goes_on_beyond_the_budget_without_its_tokens)
-{
-	budget.max_bytes = 2000;
-	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':2000,'return_token_ids':true}");
-	for (int i = 0; i < 1000; i++) {
-		ck_assert_int_eq(events(EVENT("a", "7")), PASS);
-		assert_written(EVENT("a", "7"));
-		ck_assert_uint_le(budget.used_bytes, budget.max_bytes);
-	}
-	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "no room"));
-}
-END_TEST
-
 START_TEST(a_null_limit_is_the_default_only_for_completions)
 {
 	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':null}");
@@ -479,8 +465,8 @@ START_TEST(a_held_stream_starts_again_until_it_is_too_large)
 	go_on(3);
 	while (!out.n)
 		events(DELTA("b", "y"));
-	ck_assert_uint_gt(out.n, budget.held_max_bytes);
-	ck_assert_uint_lt(out.n, budget.held_max_bytes + 100);
+	ck_assert_uint_gt(out.n, news.held_max_bytes);
+	ck_assert_uint_lt(out.n, news.held_max_bytes + 100);
 	ck_assert_ptr_null(strchr(written(), 'x'));
 	ck_assert_ptr_nonnull(gw_generation_interrupt(g));
 }
@@ -546,7 +532,6 @@ static Suite *generation_suite(void)
 	tcase_add_loop_test(t, only_the_failure_of_an_engine_is_hidden, 0, 2);
 	tcase_add_loop_test(t, a_stream_that_was_aborted_in_the_queue_is_handed_over, 0, 2);
 	tcase_add_test(t, another_adapter_is_not_joined);
-	tcase_add_test(t, a_stream_goes_on_beyond_the_budget_without_its_tokens);
 	tcase_add_test(t, a_null_limit_is_the_default_only_for_completions);
 	tcase_add_test(t, sglang_reports_about_the_prompt_of_the_client);
 	tcase_add_test(t, a_chat_stream_goes_on_after_its_last_whole_step);
