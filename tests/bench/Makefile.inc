@@ -92,8 +92,15 @@ bench-rollouts: all tools/lab/wan/delay
 EXTRA_DIST += tests/bench/rollouts.py tests/bench/rollouts_payloads.py
 .PHONY: bench-rollouts
 
-bench-pool: all
+venv-bench/ready:
+	$(PYTHON3) -m venv --clear venv-bench
+	venv-bench/bin/pip --quiet --disable-pip-version-check install sglang-router==0.3.2
+	touch $@
+
+bench-pool: all venv-bench/ready
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/fleet.py
+EXTRA_DIST += tests/bench/fleet.py tests/bench/fleet_engines.py
 
 noinst_PROGRAMS += tests/bench/plain_tcp
 tests_bench_plain_tcp_SOURCES = tests/bench/plain_tcp.c
