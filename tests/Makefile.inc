@@ -39,6 +39,7 @@ scripts_of_gate = tests/e2e/adapters.py tests/e2e/gate.py tests/e2e/gate_island.
 programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \
 	tests/fuzz/gate tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/sim/gate_check
 scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_cluster.py tests/e2e/pool_continue.py \
+	tests/e2e/pool_memory.py \
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
 programs_of_pool = tests/unit/generation tests/unit/outlier tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
@@ -109,7 +110,7 @@ tests_of_plain = $(filter-out tests/unit/% tests/chaos/% tests/crash/harm tests/
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
-	pool_continue pool_crashes pool_retries put_projected rented replays rewind rules small_disks stopping watch))
+	pool_continue pool_crashes pool_memory pool_retries put_projected rented replays rewind rules small_disks stopping watch))
 SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.

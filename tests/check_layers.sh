@@ -141,6 +141,7 @@ for layer in $pure; do
 	gate) more='crypto_aead_.*|crypto_kdf_.*' ;; # the records of tunnels
 	trust) more='crypto_.*|randombytes_buf|sodium_.*' ;; # keys are made here, by libsodium
 	weights) more='fnmatch' ;;
+	pool) more='XXH.*' ;;
 	export) more='XXH.*|adler32_z' ;;
 	patch) more='pthread_once' ;;                        # which instructions the processor has
 	esac

@@ -4,9 +4,6 @@
 
 #define MIB (1ull << 20)
 
-/* The pool may have a body in memory twice, and as many bytes of tokens. */
-enum { POOL_COPIES = 3 };
-
 static uint64_t choose(uint64_t set, uint64_t share, uint64_t least, uint64_t most)
 {
 	return set ? set : gw_max_u64(gw_min_u64(share, most), least);
@@ -22,10 +19,11 @@ struct gw_budgets gw_config_budgets(const struct gw_config *c, uint64_t memory_b
 		.transit = choose(c->limits_memory, memory_bytes / 8, 16 * MIB, 256 * MIB),
 		.gate = choose(c->gate_body_budget, memory_bytes / 8 / gw_max_u64(gate_count, 1), c->gate_body_max,
 			       256 * MIB),
-		.pool = choose(c->pool_body_budget, memory_bytes / 4 / POOL_COPIES, c->gate_body_max, 1024 * MIB),
+		.pool = choose(c->pool_body_budget, memory_bytes / 4, c->gate_body_max, 32768 * MIB),
 		.tunnels = choose(c->limits_tunnel_memory, memory_bytes / 16 / gw_max_u64(fronts, 1), MIB, 2048 * MIB),
 	};
 
-	b.total = b.transit + gate_count * b.gate + (c->pool_listen[0] ? POOL_COPIES * b.pool : 0) + fronts * b.tunnels;
+	b.pool_tunnels = choose(c->limits_tunnel_memory, b.pool / 4, MIB, UINT64_MAX);
+	b.total = b.transit + gate_count * (b.gate + b.tunnels) + (c->pool_listen[0] ? b.pool + b.pool_tunnels : 0);
 	return b;
 }

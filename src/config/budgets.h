@@ -6,9 +6,9 @@
 
 /* All are in bytes. */
 struct gw_budgets {
-	uint64_t transit, gate, pool; /* limits.memory, gate.body_budget and pool.body_budget */
-	uint64_t tunnels;	      /* limits.tunnel_memory */
-	uint64_t total;		      /* the memory that they may take together on this host */
+	uint64_t transit, gate, pool;	/* limits.memory, gate.body_budget and pool.body_budget */
+	uint64_t tunnels, pool_tunnels; /* limits.tunnel_memory, of each gate and of the pool */
+	uint64_t total;			/* the memory that they may take together on this host */
 };
 
 struct gw_budgets gw_config_budgets(const struct gw_config *c, uint64_t memory_bytes);

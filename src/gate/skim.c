@@ -2,8 +2,6 @@
 
 #include <string.h>
 
-#include "base/num.h"
-
 static int fail(struct gw_skim *r, const char *what)
 {
 	if (!r->what)
@@ -32,18 +30,17 @@ int gw_skim_take(struct gw_skim *r, int c, const char *what)
 
 int gw_skim_string(struct gw_skim *r)
 {
-	const uint8_t *at, *end = r->p + r->n, *quote = NULL, *slash;
+	const uint8_t *at, *end = r->p + r->n, *quote;
 
 	if (gw_skim_take(r, '"', "a string is expected"))
 		return -1;
 	/* Prompts are long: what memchr passes over costs next to nothing. */
-	for (at = r->p + r->at; at < end; at = slash + 2) {
-		if (!quote || quote < at)
-			quote = memchr(at, '"', (size_t)(end - at));
-		if (!quote)
-			break;
-		slash = memchr(at, '\\', (size_t)(quote - at));
-		if (!slash) {
+	for (at = r->p + r->at; (quote = memchr(at, '"', (size_t)(end - at))); at = quote + 1) {
+		const uint8_t *backslashes = quote;
+
+		while (backslashes[-1] == '\\')
+			backslashes--;
+		if ((quote - backslashes) % 2 == 0) {
 			r->at = (size_t)(quote + 1 - r->p);
 			return 0;
 		}
@@ -70,37 +67,35 @@ static int scalar(struct gw_skim *r)
 	return at > from ? 0 : fail(r, "a value is expected");
 }
 
-/* --- token ids, eight bytes at a time: all streams wait while a long list of them is read --- */
+/* --- token ids, sixteen bytes at a time --- */
 
-#define EACH(byte) (0x0101010101010101u * (byte))
-#define TOPS EACH(0x80u)
+typedef uint8_t bytes16 __attribute__((vector_size(16)));
+typedef uint64_t words2 __attribute__((vector_size(16)));
 
-/* The top bit of each byte of v that is one of `many` from `first` on. */
-static uint64_t bytes_of(uint64_t v, uint8_t first, uint8_t many)
+/* Whether each byte is a digit, a comma after a digit, or a space after a comma. */
+static int continues_numbers(const uint8_t *p)
 {
-	uint64_t x = v ^ EACH((uint64_t)first); /* `first` has no bits that these count in */
+	bytes16 v, before;
+	words2 good;
 
-	return ~(((x & ~TOPS) + EACH(0x80u - many)) | x) & TOPS;
+	memcpy(&v, p, sizeof v);
+	memcpy(&before, p - 1, sizeof v);
+	good = (words2)((v - '0' < 10) | ((v == ',') & (before - '0' < 10)) | ((v == ' ') & (before == ',')));
+	return (good[0] & good[1]) == UINT64_MAX;
 }
 
 /* From where a number of a list is expected to where another one is, over "12,34, 56,": 0 where that is no step. */
 static int skip_numbers(struct gw_skim *r)
 {
-	uint64_t digit = 0, comma = TOPS; /* among the bytes before */
-	size_t from = r->at;
+	const size_t from = r->at;
+	size_t at = from;
 
-	for (size_t at = from; r->n - at >= 8; at += 8) {
-		uint64_t v = gw_le64(r->p + at), d = bytes_of(v, '0', 10), c = bytes_of(v, ',', 1), s = bytes_of(v, ' ', 1);
-
-		/* A comma follows a digit, and a space a comma: so a digit follows both. */
-		if ((d | c | s) != TOPS || c & ~(d << 8 | digit >> 56) || s & ~(c << 8 | comma >> 56))
-			break;
-		if (c)
-			r->at = at + 8 - (size_t)__builtin_clzll(c) / 8;
-		digit = d;
-		comma = c;
-	}
-	return r->at > from;
+	while (r->n - at >= sizeof(bytes16) && continues_numbers(r->p + at))
+		at += sizeof(bytes16);
+	while (at > from && r->p[at - 1] != ',')
+		at--;
+	r->at = at;
+	return at > from;
 }
 
 /* --- values --- */

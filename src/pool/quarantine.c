@@ -1,6 +1,7 @@
 #include "pool/quarantine.h"
 
-#include "base/map.h"
+#include <xxhash.h>
+
 #include "base/num.h"
 #include "pool/json_text.h"
 
@@ -29,7 +30,7 @@ uint64_t gw_quarantine_fingerprint(struct gw_bytes body)
 			sampling = counts ? sampling : value;
 			for (size_t i = 0; i < sizeof ignored / sizeof ignored[0]; i++)
 				counts &= !gw_bytes_are(name, ignored[i]);
-			sum += counts ? gw_siphash13(gw_siphash13(0, 0, name.p, name.n), 0, value.p, value.n) : 0;
+			sum += counts ? XXH3_64bits_withSeed(value.p, value.n, XXH3_64bits(name.p, name.n)) : 0;
 		}
 		r = (struct gw_skim){.p = sampling.p, .n = sampling.n};
 		name = (struct gw_bytes){0};

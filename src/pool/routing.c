@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
+#include <xxhash.h>
 
 #include "base/map.h"
 #include "base/num.h"
@@ -238,10 +239,11 @@ static int is_known_prefix(const struct gw_routing *r, uint64_t key)
 
 /* The last byte of a prompt closes its list or string, so the next turn does not repeat it. The earlier prefix is
  * shorter than the prompt's own, which it may share with other short questions after the same system prompt. */
-void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_bytes prompt)
+void gw_routing_hash_prompt(struct gw_routed *q, struct gw_wr *prefixes, struct gw_bytes prompt)
 {
 	size_t at = 0;
 
+	gw_wr_init(prefixes, SIZE_MAX);
 	if (prompt.n < PREFIX_STEP_BYTES)
 		return;
 	if (q->affinity == GW_AFFINITY_SESSION) {
@@ -249,12 +251,21 @@ void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, str
 		return;
 	}
 	for (size_t step; (step = gw_max_u64(at / PREFIX_STEPS, PREFIX_STEP_BYTES)) < prompt.n - at; at += step) {
-		if (is_known_prefix(r, q->prefix))
-			q->earlier_prefix = q->prefix;
-		q->prefix = gw_siphash13(q->prefix, 0, prompt.p + at, step);
+		gw_wr_u64(prefixes, q->prefix);
+		q->prefix = XXH3_64bits_withSeed(prompt.p + at, step, q->prefix);
 	}
 	q->affinity = GW_AFFINITY_GROUP;
 	q->key = gw_siphash13(q->prefix, GW_AFFINITY_GROUP, prompt.p + at, prompt.n - at);
+}
+
+void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_wr *prefixes)
+{
+	for (size_t at = prefixes->n; at && !q->earlier_prefix; at -= sizeof q->prefix) {
+		const uint64_t prefix = gw_le64(prefixes->p + at - sizeof prefix);
+
+		q->earlier_prefix = is_known_prefix(r, prefix) ? prefix : 0;
+	}
+	gw_wr_free(prefixes);
 }
 
 /* Many sessions may begin with one prompt. They follow it in batches, each of which begins at the idlest target. */

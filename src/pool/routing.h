@@ -13,6 +13,7 @@
 #ifndef GW_POOL_ROUTING_H
 #define GW_POOL_ROUTING_H
 
+#include "base/buf.h"
 #include "gate/admit.h"
 #include "pool/quarantine.h"
 
@@ -148,8 +149,10 @@ struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i);
 
 /* Makes a request without a session one of the group that has the same prompt. If the prompt begins with an earlier
  * one, the request is also taken for the next turn of that session. Sessions that begin with the same request
- * are kept together too. Call it before gw_routing_ask(). */
-void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_bytes prompt);
+ * are kept together too. Call both before gw_routing_ask(). The first may run on any thread, and the second frees its
+ * `prefixes`. */
+void gw_routing_hash_prompt(struct gw_routed *q, struct gw_wr *prefixes, struct gw_bytes prompt);
+void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_wr *prefixes);
 void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);

@@ -29,23 +29,13 @@ def budgets_follow_the_control_group() -> None:
         f.start_trainer()
         f.publish()
         assert ask(f.port, b"{}", path="/pause").status == 200
-        body = body_of("x" * (8 * MIB - 200))
-
-        def send() -> socket.socket:
+        for _ in range(2):
             client = clients.enter_context(socket.create_connection(("127.0.0.1", f.port), 60))
-            with suppress(ConnectionError):
-                client.sendall(b"POST /v1/completions HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
-            return client
-
-        # The kernel buffers megabytes, so only the pool can say that it has read a body. Of bodies that it reads side by side,
-        # any one may be refused.
-        for sent in range(1, 9):
-            send()
-            f.wait(f"{sent} bodies of 8 MiB wait", 60, lambda sent=sent: f.metric("waiting") == sent)
-        assert send().recv(12) == b"HTTP/1.1 429"
-        assert f.metric("waiting") == 8
+            client.sendall(b"POST /v1/completions HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % (50 * MIB))
+        _, text = f.wait("the second request waits for memory", 30, f.pool_trouble, every=0.3)
+        assert f"pool.body_budget is {128 * MIB} bytes" in text and f.metric("waiting") == 1, text
         said = run([*in_512_mib, f.tools.godwit, "doctor", "--json", "--run", str(f.trainer.sockets)]).stdout
-        assert re.search(r"may need 36\d(\.\d)? MB", said), said
+        assert re.search(r"may need 30\d(\.\d)? MB", said), said
 
 
 def doctor_knows_both_kinds_of_control_group() -> None:
@@ -58,7 +48,7 @@ def doctor_knows_both_kinds_of_control_group() -> None:
                 (system / name).parent.mkdir(parents=True)
                 (system / name).write_text(f"{text}\n")
             said = run([f.tools.godwit, "doctor", "--json", "--config", str(f.trainer.conf), "--system", str(system)]).stdout
-            assert re.search(r"may need 3\.\d+ GB, but .* allows only 53\d", said), said
+            assert re.search(r"may need 1\.\d+ GB, but .* allows only 53\d", said), said
 
 
 def a_refusal_names_its_cause() -> None:

@@ -111,7 +111,6 @@ class Story(Fleet):
 
     def flood(self, asked: list[Asked]) -> None:
         """The pool is paused, and cannot hold all of these requests."""
-        assert asked.pop().reply().error()["type"] == "QueueFull"
         self.version += 1
         directory = write(self.root / f"v{self.version}", self.version)
         self.call("/update_weights_from_disk", f'{{"model_path": "{directory}", "note": "{"x" * 5000}"}}'.encode())
@@ -123,11 +122,15 @@ class Story(Fleet):
 
     def control_calls_get_in_when_descriptors_run_out(self) -> None:
         self.call("/pause")
-        self.flood([Asked(self.port, body_of("")) for _ in range(2 * FILES)])
+        asked = [Asked(self.port, body_of("")) for _ in range(2 * FILES)]
+        assert asked.pop().reply().error()["type"] == "QueueFull"
+        self.flood(asked)
 
     def control_calls_get_in_when_the_budget_is_spent(self) -> None:
         self.call("/pause")
-        self.flood([Asked(self.port, body_of("x" * 2000)) for _ in range(BUDGET // 2000 + 5)])
+        asked = [Asked(self.port, body_of("x" * 2000)) for _ in range(BUDGET // 2000 + 5)]
+        self.wait("all requests wait", 60, lambda: self.metric("waiting") == len(asked))
+        self.flood(asked)
 
     def a_new_run_ends_a_forgotten_pause(self) -> None:
         self.call("/pause")
@@ -135,7 +138,7 @@ class Story(Fleet):
         self.wait("health reports the pause", 100, lambda: (self.pool_trouble() or [""])[0] == "pool_paused", every=0.3)
         self.trainer.call("seed", "publish", str(write(self.root / "next", 0)), "--run-name", "next", "--policy", self.policy)
         assert held.reply().stamp() == (0, 0) and not self.metric("paused")
-        self.wait("health is content", 60, lambda: not self.pool_trouble(), every=0.3)
+        self.wait("the report ends", 60, lambda: (self.pool_trouble() or [""])[0] != "pool_paused", every=0.3)
 
 
 def test() -> None:

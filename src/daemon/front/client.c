@@ -51,7 +51,9 @@ void gw_front_sent(struct gw_front_client *c)
 static void end_request(struct gw_front_client *c)
 {
 	c->can_abort = 0;
+	gw_front_room_leave(c);
 	c->front->backend->end(c);
+	gw_front_charge(c, c->waits_for_room ? c->out.n : 0);
 	gw_wr_free(&c->held);
 	gw_front_sent(c);
 }
@@ -67,6 +69,7 @@ static void close_now(struct gw_front_client *c)
 	if (!c->is_of_pool)
 		(void)close(c->fd);
 	c->stage = GW_GATE_GONE;
+	gw_front_charge(c, 0);
 	gw_front_under_way(c, 0);
 	*c->link = c->next;
 	if (c->next)
@@ -119,6 +122,7 @@ static void next(struct gw_front_client *c)
 	uint64_t now_ns = gw_loop_now_ns(c->front->loop);
 
 	gw_front_under_way(c, 0);
+	gw_front_charge(c, 0);
 	c->trace_id[0] = 0;
 	if (c->is_of_pool || (c->close && c->body.done)) {
 		gw_front_gone(c);

@@ -7,6 +7,8 @@
 #include "daemon/front/front.h"
 #include "io/os/threads/foreground.h"
 
+enum { BODY_READ_MAX = 512 * 1024 };
+
 static void keep(struct gw_front_client *c, const uint8_t *p, size_t n)
 {
 	struct gw_front *f = c->front;
@@ -45,8 +47,11 @@ static void read_some(struct gw_front_client *c)
 {
 	struct gw_front *f = c->front;
 	size_t had = gw_gate_bytes_left(&c->in), used;
-	uint8_t *p = f->from_client, *fresh = p + had;
-	ssize_t n = recv(c->fd, fresh, GW_GATE_READ_MAX - had, 0);
+	const int is_in_place = c->stage == GW_GATE_HOLD && c->body.kind == GW_BODY_LENGTH && !had && c->held.p;
+	const size_t most = c->stage == GW_GATE_HEAD && f->queue_n ? GW_FRONT_PEEK_BYTES : BODY_READ_MAX;
+	uint8_t *p = is_in_place ? c->held.p + c->held.n : f->from_client, *fresh = p + had;
+	ssize_t n =
+		recv(c->fd, fresh, gw_min_u64(is_in_place ? c->held.cap - c->held.n : GW_GATE_READ_MAX - had, most), 0);
 
 	if (n < 0 && (errno == EAGAIN || errno == EINTR))
 		return;
@@ -76,11 +81,12 @@ static void go_on(struct gw_front_client *c)
 {
 	struct gw_gate_bytes in = c->in;
 
-	if (c->stage != GW_GATE_HEAD)
-		return;
 	/* It is read in place, since a copy for each small request in it would take quadratic time. */
 	memset(&c->in, 0, sizeof c->in);
-	in.at += take(c, in.p + in.at, gw_gate_bytes_left(&in));
+	if (in.p)
+		in.at += take(c, in.p + in.at, gw_gate_bytes_left(&in));
+	else
+		gw_front_request_push(c);
 	if (gw_gate_bytes_left(&in))
 		c->in = in;
 	else
@@ -91,10 +97,17 @@ void gw_front_settle(struct gw_front *f)
 {
 	struct gw_front_client *c;
 
-	for (f->backend->act(f); (c = f->going_on); f->backend->act(f)) {
-		f->going_on = c->after;
-		go_on(c);
-	}
+	do {
+		f->backend->act(f);
+		if ((c = f->going_on)) {
+			f->going_on = c->after;
+			if (c->stage == GW_GATE_HEAD)
+				go_on(c);
+		} else if ((c = gw_front_room_next(f))) {
+			go_on(c);
+			gw_front_watch(c);
+		}
+	} while (c);
 	gw_front_free_dead(f);
 }
 
@@ -199,5 +212,6 @@ int gw_front_client_of_stream(struct gw_front *f, struct gw_tunnel_stream *s)
 	c->is_of_pool = 1;
 	gw_stream_adopt(s, &hooks, c, &c->out);
 	enlist(f, c);
+	c->deadline_ns = GW_GATE_NEVER; /* Its body may wait for long behind others, and its tunnel is watched. */
 	return 0;
 }

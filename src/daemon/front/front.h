@@ -11,9 +11,11 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/queue.h>
 #include <sys/uio.h>
 
 #include "base/buf.h"
+#include "base/num.h"
 #include "daemon/common/gate_socket.h"
 #include "daemon/front/token.h"
 #include "daemon/tunnel/tunnel.h"
@@ -26,12 +28,14 @@
 #include "io/os/threads/loop.h"
 
 enum { GW_GATE_READ_MAX = GW_HTTP_HEAD_MAX, GW_FRONT_PARTS_MAX = 8, GW_FRONT_RESERVE_BYTES = 4 << 20 };
+enum { GW_FRONT_PEEK_BYTES = 2048 }; /* So much is read at once of a request that will have to wait for memory. */
 
 #define GW_GATE_NEVER UINT64_MAX
 
 /* What is done with the next bytes of a client. */
 enum gw_gate_stage {
 	GW_GATE_HEAD,	/* A request begins. */
+	GW_GATE_QUEUED, /* They wait until there is memory for the body. */
 	GW_GATE_HOLD,	/* The body is held until it is whole. */
 	GW_GATE_PASS,	/* The body is passed on as it comes. */
 	GW_GATE_BUSY,	/* They wait until the reply is done, */
@@ -45,6 +49,7 @@ struct gw_front_client {
 	struct gw_front *front;
 	struct gw_front_client *next, **link; /* among all */
 	struct gw_front_client *after;	      /* among those that go on */
+	TAILQ_ENTRY(gw_front_client) in_queue;
 	struct gw_watch *watch;
 	int fd;
 	struct gw_tunnel_stream *stream; /* in place of these two, for one request from a pool */
@@ -64,6 +69,7 @@ struct gw_front_client {
 	struct gw_splice splice;
 	struct gw_wr held;
 	uint64_t held_bytes;	      /* of the budget */
+	uint64_t charged_bytes;	      /* see gw_front_charge() */
 	struct gw_gate_bytes request; /* what the backend sends on */
 	char trace_id[GW_TRACE_ID_BYTES];
 	uint8_t under_way; /* An engine or an island has it, or its reply has yet to leave. */
@@ -72,6 +78,7 @@ struct gw_front_client {
 	uint8_t only_head; /* HEAD */
 	uint8_t expects;   /* 100 Continue */
 	uint8_t is_control_call;
+	uint8_t waits_for_room; /* Otherwise it is refused if its body does not fit into the budget. */
 	uint8_t can_abort;
 	uint8_t is_aborted;    /* An abort call has meant it, so it must not run again. */
 	uint8_t reports_abort; /* gw_route_reports_abort() */
@@ -126,6 +133,8 @@ struct gw_front {
 	struct gw_watch *listen;
 	struct gw_front_client *clients, *going_on, *dead;
 	struct gw_timer sweep;
+	TAILQ_HEAD(, gw_front_client) queue; /* for memory */
+	uint64_t queue_n, charged_bytes;
 
 	struct gw_http_head head; /* the one being read */
 	struct gw_wr text;	  /* a reply's head, or a whole reply of our own; empty between uses */
@@ -148,10 +157,21 @@ static inline void gw_front_under_way(struct gw_front_client *c, uint8_t is)
 	c->under_way = is;
 }
 
+/* Sets the memory of a request that the backend has accepted, which is never refused any. */
+static inline void gw_front_charge(struct gw_front_client *c, uint64_t bytes)
+{
+	c->front->charged_bytes += bytes - c->charged_bytes;
+	c->charged_bytes = bytes;
+}
+
+/* For all other bytes. Accepted requests never use up the reserve. */
 static inline int gw_front_has_budget(const struct gw_front *f, uint64_t bytes, int may_use_reserve)
 {
+	const uint64_t left = f->cfg.body_budget_bytes - gw_min_u64(f->charged_bytes, f->cfg.body_budget_bytes);
+	const uint64_t reserve = GW_FRONT_RESERVE_BYTES + f->queue_n * GW_FRONT_PEEK_BYTES;
+
 	return atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + bytes <=
-	       f->cfg.body_budget_bytes + (may_use_reserve && f->cfg.has_reserve ? GW_FRONT_RESERVE_BYTES : 0);
+	       left + (may_use_reserve && f->cfg.has_reserve ? reserve : 0);
 }
 
 /* Empties f->text, and returns whether it had failed to take what was written. */
@@ -205,6 +225,14 @@ int gw_front_request_append(struct gw_front_client *c);
 /* Holds the body in c->held, or answers that it is too large. */
 void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h);
 
+/* --- room.c --- */
+
+/* Sets the stage to HOLD, or to QUEUED. The body has at most c->held.max bytes. */
+void gw_front_room_ask(struct gw_front_client *c);
+void gw_front_room_leave(struct gw_front_client *c);
+/* Admits the first request of the queue, or returns NULL. */
+struct gw_front_client *gw_front_room_next(struct gw_front *f);
+
 /* --- abort.c --- */
 
 /* The body has been scanned, and from now on the request can be aborted. */
@@ -230,7 +258,7 @@ void gw_front_reply_begin(struct gw_front_client *c, const struct gw_http_head *
 void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts, size_t n, int is_last);
 /* Sends the head, and takes over the buffer of a large body, since a copy would stop the loop. Returns 0 if the caller
  * must send the body in the usual way. */
-int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body);
+int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body, int is_last);
 /* Finds the content in the next n bytes of a body, and closes up what lies between its chunks. */
 int gw_front_gather(struct gw_http_body *b, uint8_t *p, size_t n, struct gw_bytes *all, size_t *used);
 /* Reads a reply as far as it has come. Returns 1 if it is whole, or is not HTTP, in which case *status is not set. */

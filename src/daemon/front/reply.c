@@ -62,6 +62,11 @@ static struct iovec iovec_of(const void *p, size_t n)
 	return (struct iovec){(void *)p, n};
 }
 
+static const char *chunk_end(int is_last)
+{
+	return is_last ? "\r\n0\r\n\r\n" : "\r\n";
+}
+
 void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts, size_t n, int is_last)
 {
 	struct iovec v[3 + GW_FRONT_PARTS_MAX] = {iovec_of(c->front->text.p, c->front->text.n)};
@@ -74,7 +79,7 @@ void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts
 		v[count++] = iovec_of(parts[i].p, parts[i].n);
 	}
 	if (c->chunked) {
-		const char *after = bytes ? is_last ? "\r\n0\r\n\r\n" : "\r\n" : is_last ? "0\r\n\r\n" : "";
+		const char *after = bytes ? chunk_end(is_last) : is_last ? "0\r\n\r\n" : "";
 
 		v[1] = iovec_of(size, bytes ? (size_t)snprintf(size, sizeof size, "%zx\r\n", bytes) : 0);
 		v[count++] = iovec_of(after, strlen(after));
@@ -84,15 +89,27 @@ void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts
 		gw_front_gone(c); /* There was no memory for its head. */
 }
 
-int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body)
+int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body, int is_last)
 {
 	enum { LARGE_BYTES = 1 << 20 };
 
-	if (body->n < LARGE_BYTES || c->chunked || c->stream)
+	if (body->n < LARGE_BYTES || c->stream)
 		return 0;
+	if (c->chunked) {
+		gw_wr_print(&c->front->text, "%zx\r\n", body->n);
+		if (gw_gate_bytes_add(body, chunk_end(is_last), strlen(chunk_end(is_last))))
+			c->front->text.err = GW_ENOMEM;
+	}
 	gw_front_reply_send(c, NULL, 0, 0);
-	if (c->stage == GW_GATE_GONE || gw_gate_bytes_left(&c->out))
-		return c->stage == GW_GATE_GONE; /* The body has then been freed with its request. */
+	if (c->stage == GW_GATE_GONE)
+		return 1; /* The body has been freed with its request. */
+	if (gw_gate_bytes_left(&c->out)) {
+		const struct iovec v = {body->p, body->n};
+
+		body->n = 0;
+		gw_front_put(c, &v, 1);
+		return 1;
+	}
 	gw_gate_count(&c->front->tx_bytes, body->n);
 	gw_gate_bytes_free(&c->out);
 	c->out = *body;

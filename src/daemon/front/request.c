@@ -174,7 +174,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	c->only_head = (uint8_t)gw_http_is(h->method, "HEAD");
 	c->close = !h->keep_alive || c->is_of_pool;
 	c->expects = h->expect_continue;
-	c->begun = c->is_aborted = c->is_control_call = 0;
+	c->begun = c->is_aborted = c->is_control_call = c->waits_for_room = 0;
 	gw_http_body_init(&c->body, h);
 	note_id(c, h);
 	gw_trace_id(c->trace_id, h);
@@ -200,21 +200,26 @@ void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h)
 	}
 	if ((c->route == GW_ROUTE_VERSIONED || c->is_control_call) && refuse_compressed(c, h))
 		return;
-	gw_wr_init(&c->held, max);
-	if (h->body == GW_BODY_LENGTH && gw_wr_reserve(&c->held, h->length))
-		c->held.n = 0; /* grown once, and touched as it comes */
-	c->stage = GW_GATE_HOLD;
+	gw_wr_init(&c->held, h->body == GW_BODY_LENGTH ? gw_max_u64(h->length, 1) : max);
+	gw_front_room_ask(c);
 }
 
 static int hold(struct gw_front_client *c, struct gw_bytes data)
 {
 	struct gw_front *f = c->front;
 
-	if (!gw_front_has_budget(f, data.n, c->is_control_call))
-		return GW_EAGAIN;
-	gw_wr_bytes(&c->held, data.p, data.n);
-	c->held_bytes += data.n;
-	gw_gate_count(&f->held_bytes, data.n);
+	if (!c->waits_for_room) {
+		if (!gw_front_has_budget(f, data.n, c->is_control_call))
+			return GW_EAGAIN;
+		c->held_bytes += data.n;
+		gw_gate_count(&f->held_bytes, data.n);
+	} else if (c->held.n + data.n > c->charged_bytes) {
+		gw_front_charge(c, c->held.n + data.n);
+	}
+	if (c->held.n < c->held.cap && data.p == c->held.p + c->held.n)
+		c->held.n += data.n; /* It was received in place. */
+	else
+		gw_wr_bytes(&c->held, data.p, data.n);
 	return c->held.err;
 }
 

@@ -24,19 +24,16 @@ static void free_reply(struct gw_pool_reply *r)
 	*r = (struct gw_pool_reply){0};
 }
 
-static void count_held(struct gw_pool_request *p, uint64_t bytes)
-{
-	gw_gate_count(&p->client->front->held_bytes, bytes - p->reply_bytes);
-	p->reply_bytes = bytes;
-}
-
 /* The gate ends a stream by itself after a whole reply. Otherwise it is told to, and then stops the engine. */
 static void close_stream(struct gw_pool_request *p)
 {
+	gw_pool_job_cancel(p->job);
+	gw_pool_body_stop(p);
 	if (p->stream)
 		gw_stream_close(p->stream, p->reply.body.done ? 0 : GW_FRAME_CLOSE, (struct gw_bytes){0});
 	p->stream = NULL;
 	gw_gate_bytes_free(&p->kept);
+	gw_gate_bytes_free(&p->inbox);
 }
 
 void gw_attempt_free(struct gw_pool_request *p)
@@ -45,97 +42,8 @@ void gw_attempt_free(struct gw_pool_request *p)
 	free_reply(&p->reply);
 	free_reply(&p->last_error);
 	gw_continuation_free(p);
-	count_held(p, 0);
-}
-
-/* --- reading the reply --- */
-
-static int read_head(const struct gw_pool_request *p, const struct gw_gate_bytes *head, size_t *used)
-{
-	const char *method = p->client->only_head ? "HEAD" : "GET";
-
-	return gw_http_response(&p->client->front->head, (struct gw_http_text){method, strlen(method)}, head->p,
-				head->n, used, NULL);
-}
-
-static int is_event_stream(const struct gw_http_head *h)
-{
-	static const char events[] = "text/event-stream";
-	const struct gw_http_field *type = gw_http_find(h, "content-type");
-
-	return h->body != GW_BODY_NONE && !gw_http_find(h, "content-encoding") && type &&
-	       type->value.n >= strlen(events) &&
-	       gw_http_is((struct gw_http_text){type->value.p, strlen(events)}, events);
-}
-
-/* Adds bytes from the tunnel to the reply. A gate sends no interim heads to a pool, which never asks for them. */
-static int take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
-{
-	const struct gw_http_head *h = &p->client->front->head;
-	struct gw_pool_reply *r = &p->reply;
-	struct gw_bytes content;
-	size_t used = 0;
-	int err, err_of_memory;
-
-	if (!r->status) {
-		err = gw_gate_bytes_add(&r->head, bytes, n);
-		if (!err)
-			err = read_head(p, &r->head, &used);
-		if (err || h->upgrade || h->status < 200)
-			return err == GW_EAGAIN ? 0 : GW_EMALFORMED;
-		r->status = h->status;
-		r->has_events = is_event_stream(h);
-		gw_http_body_init(&r->body, h);
-		gw_continuation_head(p, h);
-		bytes = r->head.p + used;
-		n = r->head.n - used;
-		r->head.n = used;
-	}
-	err = gw_front_gather(&r->body, bytes, n, &content, &used);
-	r->parts += r->has_events && content.n && memmem(content.p, content.n, "data:", strlen("data:"));
-	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
-	return err ? err : err_of_memory;
-}
-
-/* Returns where the last whole event ends, or 0. The bytes before `from` are known to end none. */
-static size_t end_of_events(struct gw_bytes b, size_t from)
-{
-	for (size_t end = b.n; end > from && end >= 2; end--)
-		if (b.p[end - 1] == '\n' && (b.p[end - 2] == '\n' || (end >= 3 && !memcmp(b.p + end - 3, "\n\r", 2))))
-			return end;
-	return 0;
-}
-
-/* The error object of a whole reply or of a stream's first event, if it has one. */
-static struct gw_bytes error_of(const struct gw_pool_reply *r)
-{
-	struct gw_bytes json = bytes_of(&r->content);
-
-	if (r->has_events) {
-		const uint8_t *end = json.n ? memchr(json.p, '\n', json.n) : NULL;
-
-		if (!end || end - json.p < 5 || memcmp(json.p, "data:", 5) != 0)
-			return (struct gw_bytes){0};
-		json = (struct gw_bytes){json.p + 5, (size_t)(end - json.p) - 5};
-	}
-	return gw_pick(json, "error");
-}
-
-/* Whether the reply says that the island has failed. Engines report that in an event if they have sent the status 200.
- */
-static int is_failure(const struct gw_pool_reply *r)
-{
-	const struct gw_bytes error = r->status >= 500 || r->has_events ? error_of(r) : (struct gw_bytes){0};
-	uint64_t code = r->status;
-	char type[32];
-
-	(void)gw_pick_text(gw_pick(error, "type"), type, sizeof type);
-	/* The engine may have another key or model name than the others. */
-	if (code == 401 || code == 403 || code == 404)
-		return 1;
-	if (code == 200)
-		(void)gw_pick_number(gw_pick(error, "code"), &code);
-	return code >= 500 && strcmp(type, "WeightVersionEnded") != 0 && strcmp(type, "RequestAborted") != 0;
+	gw_pool_body_free(p);
+	gw_pool_reply_pace(p);
 }
 
 /* --- passing it on --- */
@@ -152,7 +60,7 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 	uint64_t length = UINT64_MAX;
 	size_t used;
 
-	(void)read_head(p, r->status == 200 && p->first_head.n ? &p->first_head : &r->head, &used);
+	(void)gw_pool_reply_head(p, r->status == 200 && p->first_head.n ? &p->first_head : &r->head, &used);
 	if (h->body == GW_BODY_LENGTH && !(r->has_events && p->generation))
 		length = r->body.done ? r->content.n : h->length;
 	gw_front_reply_head(c, h);
@@ -173,7 +81,9 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 		write_head(p, r);
 	if (!is_followed_stream(p, r))
 		gw_continuation_free(p);
-	if (n == r->content.n && gw_front_reply_give(c, &r->content))
+	if (!p->generation || !gw_generation_can_continue(p->generation))
+		gw_pool_body_free(p);
+	if (n == r->content.n && gw_front_reply_give(c, &r->content, is_whole))
 		n = 0;
 	else
 		gw_front_reply_send(c, &(struct gw_bytes){r->content.p, n}, 1, is_whole);
@@ -186,30 +96,15 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 		memmove(r->content.p, r->content.p + n, r->content.n);
 	else
 		gw_gate_bytes_free(&r->content);
-	count_held(p, r->content.n);
 	return 1;
 }
 
 /* --- trying again --- */
 
-/* These members tie a request to state that an engine keeps, so running it twice has other effects than running it
- * once. */
-static int has_side_effects(const struct gw_pool_request *p)
-{
-	static const char *const members[] = {"session_params", "kv_transfer_params", "bootstrap_room"};
-	const struct gw_gate_bytes *request = &p->client->request;
-	const struct gw_bytes body = {request->p + p->body_at, request->n - p->body_at};
-
-	for (size_t i = 0; i < sizeof members / sizeof members[0]; i++)
-		if (gw_pick(body, members[i]).n)
-			return 1;
-	return p->is_stored;
-}
-
 /* A stream that has begun can be continued only if its request has no side effects. */
 static int may_repeat(const struct gw_pool_request *p)
 {
-	return !p->client->is_aborted && (p->client->begun || !has_side_effects(p));
+	return !p->client->is_aborted && (p->client->begun || !p->has_side_effects);
 }
 
 static int may_retry(const struct gw_pool_request *p)
@@ -235,7 +130,7 @@ static void route_again(struct gw_pool_request *p, int has_failed)
 		p->reply = (struct gw_pool_reply){0};
 	}
 	free_reply(&p->reply);
-	count_held(p, 0);
+	gw_pool_reply_pace(p);
 	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, has_failed && !island->is_leaving);
 	gw_pool_note_return(p, island, has_failed);
 }
@@ -340,6 +235,7 @@ void gw_attempt_abandon(struct gw_pool_request *p)
 	char text[128];
 
 	(void)snprintf(text, sizeof text, "the engine of the island %s hangs", p->reply.island);
+	gw_pool_job_cancel(p->job);
 	break_off(p, text, 1);
 }
 
@@ -358,12 +254,13 @@ void gw_attempt_give_up(struct gw_pool_request *p)
 
 /* --- the tunnel's stream --- */
 
-/* A reply that would take too much memory goes to the client as it comes, and can then no longer be replaced. */
-static int may_hold(const struct gw_pool_request *p)
+/* Returns where the last whole event ends, or 0. The bytes before `from` are known to end none. */
+static size_t end_of_events(struct gw_bytes b, size_t from)
 {
-	const struct gw_front *f = p->client->front;
-
-	return p->reply.content.n <= f->cfg.body_max_bytes && f->held_bytes <= f->cfg.body_budget_bytes;
+	for (size_t end = b.n; end > from && end >= 2; end--)
+		if (b.p[end - 1] == '\n' && (b.p[end - 2] == '\n' || (end >= 3 && !memcmp(b.p + end - 3, "\n\r", 2))))
+			return end;
+	return 0;
 }
 
 /* How much of the content the client can get now. `old_n` bytes of it were there before. */
@@ -375,7 +272,7 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 		return r->content.n;
 	if (p->generation && (p->client->begun || p->kept_tokens))
 		return 0;
-	if (!may_hold(p))
+	if (r->content.n > p->client->front->cfg.body_max_bytes)
 		return r->content.n;
 	if (r->has_events)
 		return end_of_events(bytes_of(&r->content), old_n);
@@ -417,40 +314,28 @@ static void judge(struct gw_pool_request *p)
 		gw_pool_note_failure(gw_pool_island_of(p->routed.target));
 }
 
-static void on_data(void *owner, uint8_t *bytes, size_t n)
+/* The generation has seen the reply so far. */
+static void deliver(struct gw_pool_request *p)
 {
-	struct gw_pool_request *p = owner;
 	struct gw_front_client *c = p->client;
 	struct gw_pool_reply *r = &p->reply;
-	const size_t old_n = r->content.n;
-	enum gw_generation_verdict verdict;
 	int is_misfit;
 	size_t ready;
 
-	if (!gw_gate_bytes_left(&c->out))
-		gw_stream_consumed(p->stream);
-	if (take(p, bytes, n)) {
-		break_off(p, "the island's response is not valid HTTP/1.1", 0);
-		return;
-	}
-	judge(p);
-	if (drop_doubtful_reply(p))
-		return;
-	if (gw_continuation_follow(p, is_handed_over(p), &verdict)) {
+	if (p->err) {
 		gw_front_gone(c);
 		return;
 	}
-	count_held(p, r->content.n);
-	if (verdict != GW_GENERATION_PASS) {
-		interrupt(p, verdict);
+	if (p->verdict != GW_GENERATION_PASS) {
+		interrupt(p, p->verdict);
 		return;
 	}
-	ready = ready_bytes(p, old_n);
+	ready = ready_bytes(p, p->earlier_bytes);
 	if (!ready && !r->body.done)
 		return;
 	is_misfit = p->generation && c->begun && !is_followed_stream(p, r);
-	if ((!c->begun || is_misfit) && (is_failure(r) || (r->status >= 500 && is_handed_over(p))) && may_retry(p) &&
-	    !gw_continuation_interrupt(p))
+	if ((!c->begun || is_misfit) && (gw_pool_reply_is_failure(r) || (r->status >= 500 && is_handed_over(p))) &&
+	    may_retry(p) && !gw_continuation_interrupt(p))
 		retry(p, 1);
 	else if (is_misfit)
 		fail_with_reply(p, r);
@@ -472,7 +357,7 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 		return;
 	}
 	if (reply.n && !gw_gate_bytes_add(&copy, reply.p, reply.n))
-		(void)take(p, copy.p, copy.n);
+		(void)gw_pool_reply_take(p, copy.p, copy.n);
 	gw_gate_bytes_free(&copy);
 	if (avoid && p->reply.status == 502) /* The engine accepts no connection. */
 		judge(p);
@@ -487,6 +372,10 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 	char text[192];
 
 	p->stream = NULL;
+	p->end = how;
+	if (p->job && p->is_sent)
+		return;
+	gw_pool_job_cancel(p->job);
 	if (how == GW_STREAM_CLOSED) {
 		break_off(p, "the engine's response ended prematurely", 0);
 	} else if (how != GW_STREAM_LOST && !p->reply.head.n) {
@@ -498,23 +387,86 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 	}
 }
 
+static void on_followed(struct gw_pool_request *p);
+
+static void on_data(void *owner, uint8_t *bytes, size_t n)
+{
+	static const struct gw_pool_task task = {gw_continuation_follow, on_followed};
+	struct gw_pool_request *p = owner;
+	const struct gw_pool_reply *r = &p->reply;
+
+	if (p->job || !p->is_sent) {
+		if (!p->is_sent || gw_gate_bytes_add(&p->inbox, bytes, n))
+			gw_front_gone(p->client);
+		return;
+	}
+	p->earlier_bytes = r->content.n;
+	if (gw_pool_reply_take(p, bytes, n)) {
+		break_off(p, "the island's response is not valid HTTP/1.1", 0);
+		return;
+	}
+	/* A long event is collected here, so that a worker gets all of it. */
+	if (p->stream && is_followed_stream(p, r) && !r->body.done && r->content.n &&
+	    !memchr(r->content.p + p->earlier_bytes, '\n', r->content.n - p->earlier_bytes)) {
+		gw_outliers_progress(&gw_island_pool_of(p->client)->outliers, p->routed.target,
+				     gw_loop_now_ns(p->client->front->loop));
+		gw_pool_reply_pace(p);
+		return;
+	}
+	judge(p);
+	if (!drop_doubtful_reply(p))
+		gw_pool_job_start(&p->job, p, &task, gw_continuation_prepare(p, is_handed_over(p)));
+}
+
+static void on_followed(struct gw_pool_request *p)
+{
+	const struct gw_front_client *c = p->client;
+	struct gw_gate_bytes inbox;
+
+	deliver(p);
+	if (!gw_pool_request_of(c) || !p->is_sent)
+		return;
+	inbox = p->inbox;
+	p->inbox = (struct gw_gate_bytes){0};
+	gw_pool_reply_pace(p);
+	if (inbox.n)
+		on_data(p, inbox.p, inbox.n);
+	else if (!p->stream)
+		on_ended(p, p->end, (struct gw_bytes){0});
+	gw_gate_bytes_free(&inbox);
+}
+
+void gw_attempts_catch_up(struct gw_pool_island *l)
+{
+	for (struct gw_routed *q = l->target.sent.first, *next; q; q = next) {
+		const struct gw_front_client *c = gw_pool_request_at(q)->client;
+		const struct gw_pool_request *p;
+
+		next = q->next;
+		while ((p = gw_pool_request_of(c)) && p->job && p->is_sent)
+			gw_pool_job_finish(p->job);
+	}
+}
+
 void gw_attempt_begin(struct gw_pool_request *p)
 {
-	static const struct gw_stream_hooks hooks = {on_data, NULL, on_ended};
+	static const struct gw_stream_hooks hooks = {on_data, gw_pool_body_drained, on_ended};
 	const struct gw_tunnel_link *l = gw_link_of(p->routed.target);
 	struct gw_front_client *c = p->client;
 
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
 	p->earlier_retries = p->retries;
 	gw_front_under_way(c, 1);
-	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept) || gw_continuation_send(p))
+	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept))
 		gw_front_gone(c);
+	else
+		gw_pool_body_send(p);
 }
 
 void gw_attempt_resume(struct gw_front_client *c)
 {
-	const struct gw_pool_request *p = gw_pool_request_of(c);
+	struct gw_pool_request *p = gw_pool_request_of(c);
 
 	if (p && p->stream)
-		gw_stream_consumed(p->stream);
+		gw_pool_reply_pace(p);
 }

@@ -1,12 +1,9 @@
 /* Connects a request's attempts with its generation (pool/generation.h), which rewrites their bodies and replies. */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/hex.h"
 #include "daemon/pool/pool_inside.h"
 #include "gate/pick.h"
-
-#define REWRITTEN_MAX_BYTES ((size_t)1 << 31)
 
 int gw_continuation_begin(struct gw_pool_request *p)
 {
@@ -23,39 +20,14 @@ int gw_continuation_begin(struct gw_pool_request *p)
 		return GW_ENOMEM;
 	if (p->holds_stream)
 		gw_generation_hold(p->generation);
-	return gw_gate_bytes_add(&p->request_head, c->request.p, c->request.n);
+	return 0;
 }
 
 void gw_continuation_free(struct gw_pool_request *p)
 {
 	gw_generation_free(p->generation);
 	p->generation = NULL;
-	gw_gate_bytes_free(&p->request_head);
 	gw_gate_bytes_free(&p->first_head);
-}
-
-int gw_continuation_send(struct gw_pool_request *p)
-{
-	const struct gw_gate_bytes *request = &p->client->request;
-	struct gw_wr body;
-	char length[48];
-	int err;
-
-	gw_wr_init(&body, REWRITTEN_MAX_BYTES);
-	if (p->generation)
-		gw_generation_attempt(p->generation, (enum gw_engine_kind)p->routed.target->kind,
-				      (struct gw_bytes){request->p + p->body_at, request->n - p->body_at}, &body);
-	if (!body.n && !body.err)
-		return gw_stream_write(p->stream, &(struct iovec){request->p, request->n}, 1);
-	(void)snprintf(length, sizeof length, "Content-Length: %zu\r\n\r\n", body.n);
-	err = body.err ? body.err
-		       : gw_stream_write(p->stream,
-					 (struct iovec[]){{p->request_head.p, p->request_head.n},
-							  {length, strlen(length)},
-							  {body.p, body.n}},
-					 3);
-	gw_wr_free(&body);
-	return err;
 }
 
 void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *h)
@@ -90,31 +62,44 @@ static uint64_t highest_version(const struct gw_admit_rules *r)
 	return version == GW_VERSION_NONE ? 0 : version;
 }
 
-int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_generation_verdict *verdict)
+static int is_followed(const struct gw_pool_request *p)
 {
-	const struct gw_generation_news news = {highest_version(&p->routed.target->rules), is_leaving,
-						p->client->front->cfg.body_max_bytes};
+	return p->generation && p->reply.status == 200 && (p->reply.has_events || p->reply.body.done);
+}
+
+size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
+{
+	const struct gw_front *f = p->client->front;
+	const int is_over_budget = f->charged_bytes > f->cfg.body_budget_bytes;
+
+	p->news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving,
+					      is_over_budget ? 0 : f->cfg.body_max_bytes};
+	return is_followed(p) ? p->reply.content.n : 0;
+}
+
+void gw_continuation_follow(struct gw_pool_request *p)
+{
 	struct gw_pool_reply *r = &p->reply;
 	const struct gw_bytes content = {r->content.p, r->content.n};
 	struct gw_wr out;
 
-	*verdict = GW_GENERATION_PASS;
-	if (!p->generation || r->status != 200 || (!r->has_events && !r->body.done))
-		return 0;
-	gw_wr_init(&out, REWRITTEN_MAX_BYTES);
+	p->verdict = GW_GENERATION_PASS;
+	if (!is_followed(p))
+		return;
+	gw_wr_init(&out, GW_POOL_REWRITTEN_MAX_BYTES);
 	if (r->has_events)
-		*verdict = gw_generation_events(p->generation, content, &news, &out);
+		p->verdict = gw_generation_events(p->generation, content, &p->news, &out);
 	else
-		*verdict = gw_generation_whole(p->generation, content, &news, &out);
-	if (r->has_events && r->body.done && *verdict == GW_GENERATION_PASS)
-		*verdict = gw_generation_end(p->generation, &out);
-	if (r->has_events || out.n || *verdict != GW_GENERATION_PASS) {
+		p->verdict = gw_generation_whole(p->generation, content, &p->news, &out);
+	if (r->has_events && r->body.done && p->verdict == GW_GENERATION_PASS)
+		p->verdict = gw_generation_end(p->generation, &out);
+	if (r->has_events || out.n || p->verdict != GW_GENERATION_PASS) {
 		gw_gate_bytes_free(&r->content);
 		r->content = (struct gw_gate_bytes){.p = out.p, .n = out.n, .cap = out.cap};
 	} else {
 		gw_wr_free(&out);
 	}
-	return out.err;
+	p->err = out.err;
 }
 
 const char *gw_continuation_interrupt(struct gw_pool_request *p)

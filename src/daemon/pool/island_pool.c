@@ -15,6 +15,7 @@
 #include "io/os/process/resources.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
+#define SHORTAGE_SHOWN_NS 60000000000ull
 
 /* --- the newest run --- */
 
@@ -77,7 +78,9 @@ static void publish_counts(struct gw_island_pool *pool)
 	struct gw_routing_counts counts;
 
 	gw_routing_counts(pool->routing, &counts);
-	put(&pool->waiting, counts.waiting);
+	put(&pool->waiting, counts.waiting + pool->front.queue_n);
+	if (pool->front.queue_n || pool->stalled)
+		put(&pool->short_ns, gw_loop_now_ns(pool->front.loop));
 	put(&pool->in_flight, counts.in_flight);
 	put(&pool->unfinished, (uint64_t)counts.in_flight + counts.returned);
 	put(&pool->paused, (uint64_t)counts.paused);
@@ -106,6 +109,8 @@ static void act(struct gw_front *f)
 		while (gw_routing_next(pool->routing, now_ns, &d))
 			gw_pool_request_decided(&d);
 	} while (gw_calls_look(pool));
+	gw_pool_bodies_send(pool);
+	gw_pool_replies_resume(pool);
 	publish_counts(pool);
 	at_ns = gw_min_u64(at_ns, gw_routing_deadline(pool->routing));
 	at_ns = gw_min_u64(at_ns, pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
@@ -144,6 +149,19 @@ void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_co
 		pool->tunnels.shared.wire_bytes};
 }
 
+static enum gw_trouble memory_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES])
+{
+	const uint64_t short_ns = pool->short_ns;
+
+	if (short_ns && gw_clock_mono_ns() < short_ns + SHORTAGE_SHOWN_NS)
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
+			       "requests have waited for memory in the last minute; pool.body_budget is %llu bytes",
+			       (unsigned long long)pool->front.cfg.body_budget_bytes);
+	else
+		return GW_TROUBLE_NONE;
+	return GW_TROUBLE_POOL_MEMORY;
+}
+
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
 				       char text[GW_ISLAND_POOL_TEXT_BYTES])
 {
@@ -172,7 +190,7 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->convicted_text);
 	}
 	pthread_mutex_unlock(&pool->lock);
-	return found;
+	return found ? found : memory_trouble(pool, text);
 }
 
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
@@ -256,6 +274,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	int err;
 
 	(void)pthread_mutex_init(&pool->lock, NULL);
+	TAILQ_INIT(&pool->growing);
 	pool->post.fn = on_newest_run;
 	pool->timer = (struct gw_timer){.fire = on_timer, .ctx = pool};
 	pool->timer_ns = UINT64_MAX;
@@ -272,7 +291,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 		err = gw_routing_new(&pool->routing, &routing);
 	pool->outliers = (struct gw_outliers){.routing = pool->routing, .hang_ns = cfg->pool_hang_timeout};
 	if (!err)
-		err = gw_pool_islands_begin(pool, gw_config_budgets(cfg, gw_resources_read("").memory).tunnels);
+		err = gw_pool_islands_begin(pool, gw_config_budgets(cfg, gw_resources_read("").memory).pool_tunnels);
 	if (!err)
 		err = gw_pool_promises_open(pool, pool->publisher.env->store, why);
 	if (!err && pool->root[0])

@@ -58,8 +58,57 @@ static int speaks_vllm(const struct gw_target *t, const struct gw_abort *a)
  * routes it would not tell the client. */
 static int only_the_pool_can(const struct gw_front_client *c, const struct gw_abort *a)
 {
-	return gw_gate_bytes_left(&gw_pool_request_of(c)->kept) || gw_front_may_hide_abort(c) ||
+	const struct gw_tunnel_stream *stream = gw_pool_request_of(c)->stream;
+
+	return (stream && gw_stream_is_sending(stream)) || gw_front_may_hide_abort(c) ||
 	       (!a->all && speaks_vllm(gw_pool_request_of(c)->routed.target, a) != a->is_vllm);
+}
+
+/* An abort call that is kept for the requests that had arrived, but whose bodies had not been read. */
+struct gw_late_abort {
+	struct gw_late_abort *next;
+	uint64_t arrivals, unread;
+	struct gw_abort abort;
+	uint8_t body[];
+};
+
+static void abort_at_pool(struct gw_pool_request *p, const struct gw_abort *a)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	const size_t n = a->all ? 0 : body_of(p).n;
+	struct gw_late_abort *late = pool->unread ? malloc(sizeof *late + n) : NULL;
+
+	p->failed_errands += pool->unread && !late;
+	if (late) {
+		*late = (struct gw_late_abort){pool->late_aborts, pool->arrivals, pool->unread, {.all = a->all}};
+		if (n)
+			(void)gw_abort_read(&late->abort, a->is_vllm,
+					    (struct gw_bytes){memcpy(late->body, body_of(p).p, n), n});
+		pool->late_aborts = late;
+	}
+	(void)gw_front_abort(&pool->front, a, only_the_pool_can);
+}
+
+int gw_call_has_aborted(struct gw_pool_request *p)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	struct gw_late_abort **at = &pool->late_aborts, *late;
+	int has_aborted = 0;
+
+	if (!p->unread_number)
+		return 0;
+	while ((late = *at) && late->arrivals >= p->unread_number) {
+		has_aborted |= gw_abort_means(&late->abort, p->client->request_id);
+		if (--late->unread) {
+			at = &late->next;
+		} else {
+			*at = late->next;
+			free(late);
+		}
+	}
+	p->unread_number = 0;
+	pool->unread--;
+	return has_aborted;
 }
 
 /* Engines choose ids of their own, so every island that holds any request is told. */
@@ -99,7 +148,7 @@ static void abort_requests(struct gw_pool_request *p, int is_vllm)
 		gw_call_fail(p, 400, "the body must be a JSON object that says which requests to abort");
 		return;
 	}
-	(void)gw_front_abort(p->client->front, &a, only_the_pool_can);
+	abort_at_pool(p, &a);
 	abort_at_islands(p, &a);
 	p->until_ns = now_of(p) + ABORT_NS;
 	gw_call_wait(p, is_aborted);
@@ -176,7 +225,7 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 	p->pauses = 1;
 	p->change = gw_pool_promise(gw_island_pool_of(p->client));
 	if (p->aborts)
-		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
+		abort_at_pool(p, &(struct gw_abort){.all = 1});
 	p->until_ns = now_of(p) + GW_ENGINE_STEP_NS;
 	if (keeps)
 		gw_call_answer_when_saved(p, p->row->text);

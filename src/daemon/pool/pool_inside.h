@@ -2,8 +2,9 @@
  * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
- * attempt.c, then pool_update.c and continuation.c, then pool_promises.c, and last pool_call.c, pool_errand.c,
- * pool_outliers.c and pool_publish.c. pool_crashes.c is used by attempt.c and those above it.
+ * attempt.c, then pool_update.c, pool_reply.c, pool_body.c and continuation.c, then pool_promises.c, and last
+ * pool_job.c, pool_call.c, pool_errand.c, pool_outliers.c and pool_publish.c. pool_crashes.c is used by attempt.c and
+ * those above it.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -17,6 +18,9 @@
 #include "pool/engine_load.h"
 #include "pool/generation.h"
 #include "pool/outlier.h"
+
+enum { GW_POOL_LARGE_BYTES = 32 * 1024 }; /* Fewer bytes are not worth a job for a worker. */
+#define GW_POOL_REWRITTEN_MAX_BYTES ((size_t)1 << 31)
 
 /* A request of pool_outliers.c, of whose reply only the status counts. */
 struct gw_pool_probe {
@@ -48,6 +52,9 @@ struct gw_pool_island {
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
+	/* Of pool_body.c: */
+	uint64_t sending_bytes;
+	int has_unsent;
 	/* Of pool_crashes.c: */
 	struct gw_pool_doubt doubt;
 	struct gw_pool_probe crash_check, trial_probe;
@@ -64,7 +71,7 @@ struct gw_pool_reply {
 	struct gw_http_body body;
 	unsigned status; /* 0 until the head is whole */
 	int has_events;
-	uint64_t parts; /* in which its events have come */
+	uint64_t parts; /* the number of its events */
 	char island[64];
 };
 
@@ -76,26 +83,52 @@ struct gw_update;
 struct gw_pool_request {
 	struct gw_front_client *client;
 	struct gw_routed routed;
-	size_t body_at; /* in client->request */
-	int is_stored;	/* The engine keeps its reply. */
+	int has_side_effects; /* The engine keeps its reply or other state, so it must not run twice. */
+	int is_accepted;
+	/* While there is a job, it owns the generation, the reply's content and the members for its results. */
+	struct gw_pool_job *job;
+
+	/* Of pool_request.c, until the body has been scanned: */
+	uint64_t unread_number; /* in the order of arrival, or 0 */
+	struct gw_wr prefixes;
+	struct gw_diag why;
+
+	/* Of pool_body.c. client->request has only the head, without its length and its end. */
+	size_t body_bytes; /* client->held is compressed if it has fewer. */
+	struct gw_wr outgoing, compressed;
+	struct gw_pool_job *compression;
+	int has_tried_compression;
+	unsigned ticks;
+	enum gw_engine_kind kind;
+	int is_sent;			   /* This attempt's stream has the request. */
+	struct gw_pool_island *sending_to; /* while there is a copy of a large body */
+	uint64_t sending_bytes;		   /* that it counts for there */
+
+	/* Of pool_reply.c: */
+	TAILQ_ENTRY(gw_pool_request) among_growing;
+	int is_growing, is_stalled;
 
 	/* Of attempt.c: */
 	struct gw_tunnel_stream *stream;
 	struct gw_gate_bytes kept; /* what the tunnel has not taken yet */
 	struct gw_pool_reply reply;
 	struct gw_pool_reply last_error;   /* which stands if no other island takes the request */
-	uint64_t reply_bytes;		   /* of the budget */
+	size_t earlier_bytes;		   /* of the reply's content, before the last ones came */
+	struct gw_gate_bytes inbox;	   /* What the stream has brought during a job, */
+	enum gw_stream_end end;		   /* and how it has ended. */
 	unsigned retries, earlier_retries; /* now, and when this attempt began */
 	uint64_t judged_turn;		   /* of the last attempt whose outcome pool_outliers.c has had */
 
 	/* Of continuation.c: */
 	enum gw_generation_route generation_route;
-	struct gw_generation *generation;  /* or NULL */
-	struct gw_gate_bytes request_head; /* without its length and its end */
-	struct gw_gate_bytes first_head;   /* of the reply that the kept tokens began with */
-	uint64_t kept_tokens;		   /* when this attempt began */
-	unsigned kinds;			   /* of engine that have its route */
-	unsigned restarts;		   /* attempts that an engine had begun, and of which nothing was kept */
+	struct gw_generation *generation; /* or NULL */
+	struct gw_generation_news news;
+	enum gw_generation_verdict verdict;
+	int err;			 /* of the last job */
+	struct gw_gate_bytes first_head; /* of the reply that the kept tokens began with */
+	uint64_t kept_tokens;		 /* when this attempt began */
+	unsigned kinds;			 /* of engine that have its route */
+	unsigned restarts;		 /* attempts that an engine had begun, and of which nothing was kept */
 	int holds_stream;
 
 	/* Of a control call: */
@@ -144,7 +177,13 @@ struct gw_island_pool {
 	struct gw_pool_saver saver;
 	struct gw_timer timer;
 	uint64_t timer_ns, poll_ns;
-	struct gw_pool_request *calls; /* that wait */
+	struct gw_pool_request *calls;	     /* that wait */
+	uint64_t arrivals, accepted, unread; /* requests: all so far, those that it holds, and those not yet scanned */
+	struct gw_late_abort *late_aborts;   /* the newest first */
+	uint64_t sending, sending_round;     /* of pool_body.c */
+	int may_send;
+	TAILQ_HEAD(, gw_pool_request) growing; /* of pool_reply.c */
+	uint64_t stalled;
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
@@ -174,6 +213,7 @@ struct gw_island_pool {
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, continued, lost;
+	_Atomic uint64_t short_ns;   /* when a request or a reply last waited for memory, or 0 */
 	_Atomic uint64_t unfinished; /* requests that are in flight or between two attempts */
 };
 
@@ -224,15 +264,54 @@ void gw_attempt_fail(struct gw_pool_request *p, const char *text, const char *ob
 /* Takes the request away from an island that hangs, as if that had been lost. */
 void gw_attempt_abandon(struct gw_pool_request *p);
 void gw_attempt_free(struct gw_pool_request *p);
+/* Deals with all that the island has sent so far, waiting for workers if need be. Call it before its state changes. */
+void gw_attempts_catch_up(struct gw_pool_island *l);
+
+/* pool_job.c */
+struct gw_pool_task {
+	void (*work)(struct gw_pool_request *p); /* on any thread */
+	void (*done)(struct gw_pool_request *p); /* It may end the request. */
+};
+/* Runs the task at once if it has few bytes to read. Otherwise *slot is its job until `done` is called. */
+void gw_pool_job_start(struct gw_pool_job **slot, struct gw_pool_request *p, const struct gw_pool_task *task,
+		       size_t bytes);
+/* These wait for a worker that has begun the job. The first takes NULL, and does not call `done`. */
+void gw_pool_job_cancel(struct gw_pool_job *j);
+void gw_pool_job_finish(struct gw_pool_job *j);
+
+/* pool_body.c */
+/* Charges the budget with what the request holds now. */
+void gw_pool_recount(struct gw_pool_request *p);
+/* Writes the attempt's request to its stream, at once or in a later gw_pool_bodies_send(). It may end the request. */
+void gw_pool_body_send(struct gw_pool_request *p);
+void gw_pool_bodies_send(struct gw_island_pool *pool);
+void gw_pool_body_drained(void *request);
+/* The attempt is over. */
+void gw_pool_body_stop(struct gw_pool_request *p);
+/* No other attempt will follow. */
+void gw_pool_body_free(struct gw_pool_request *p);
+/* To be called once a second. */
+void gw_pool_bodies_tick(struct gw_pool_island *l);
+
+/* pool_reply.c */
+/* Parses into the front's `head`. */
+int gw_pool_reply_head(const struct gw_pool_request *p, const struct gw_gate_bytes *head, size_t *used);
+/* Adds bytes from the tunnel to p->reply. */
+int gw_pool_reply_take(struct gw_pool_request *p, uint8_t *bytes, size_t n);
+/* Whether the reply says that the island has failed. */
+int gw_pool_reply_is_failure(const struct gw_pool_reply *r);
+/* Recounts the request, and lets its island send more if the client and the budget allow that. */
+void gw_pool_reply_pace(struct gw_pool_request *p);
+void gw_pool_replies_resume(struct gw_island_pool *pool);
 
 /* continuation.c */
-/* The body is still held, and client->request has only the head. */
+/* It may run on a worker. */
 int gw_continuation_begin(struct gw_pool_request *p);
-/* Writes the attempt's request to its stream. */
-int gw_continuation_send(struct gw_pool_request *p);
 void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *h);
-/* Replaces the reply's content with what the client is to get of it. */
-int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_generation_verdict *verdict);
+/* Notes the news for the next function, and returns how many bytes that will have to read. */
+size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving);
+/* Replaces the reply's content with what the client is to get of it, and sets `verdict` and `err`. On any thread. */
+void gw_continuation_follow(struct gw_pool_request *p);
 /* Prepares the next attempt and returns NULL, or else returns why there can be none. */
 const char *gw_continuation_interrupt(struct gw_pool_request *p);
 /* Drops the kept tokens, so that the next attempt starts again. Returns 0 if there are none, or the client has them. */
@@ -277,6 +356,8 @@ void gw_pool_report_ejections(struct gw_island_pool *pool);
 const struct gw_call_row *gw_call_find(const struct gw_http_head *h);
 void gw_call_run(struct gw_pool_request *p);
 void gw_call_end(struct gw_pool_request *p);
+/* The request's id is now known, or it ends. Returns 1 if a call has aborted it since it arrived. */
+int gw_call_has_aborted(struct gw_pool_request *p);
 
 /* pool_update.c */
 void gw_update_from_disk(struct gw_pool_request *p);

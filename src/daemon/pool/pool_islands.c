@@ -53,12 +53,14 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		l->is_target = pool->islands_changed = 1;
 	}
 	l->target.record.patience_ns = s->patience_ns;
-	l->is_leaving = s->leaving;
 	l->keeps_kv_cache = s->keeps_kv_cache;
 	l->reports_aborts = s->reports_aborts;
 	memcpy(r.run, s->run, sizeof r.run);
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
+	if (l->is_leaving != s->leaving || !gw_admit_rules_same(&r, &l->target.rules))
+		gw_attempts_catch_up(l);
+	l->is_leaving = s->leaving;
 	if (r.takes_requests && !l->target.rules.takes_requests)
 		gw_pool_end_doubt(l, 0);
 	else if (!r.takes_requests && l->target.rules.takes_requests)
@@ -129,6 +131,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
 						       .u.pool_hello.policy = {pool->policy, strlen(pool->policy)}});
 	if (l->is_target && gw_pool_judge_silence(pool, l)) {
+		gw_attempts_catch_up(l);
 		gw_pool_note_crash(l); /* A request may hang every engine that it is sent to. */
 		while (l->target.sent.first)
 			gw_attempt_abandon(gw_pool_request_at(l->target.sent.first));
@@ -140,6 +143,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
+	gw_pool_bodies_tick(l);
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */
@@ -151,6 +155,7 @@ static void on_lost(void *ctx)
 {
 	struct gw_pool_island *l = ctx;
 
+	gw_attempts_catch_up(l);
 	gw_pool_end_doubt(l, 1);
 	if (l->is_target)
 		gw_routing_remove(pool_at(l)->routing, &l->target);

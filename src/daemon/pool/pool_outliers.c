@@ -8,6 +8,7 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/control.h"
 #include "gate/pick.h"
+#include "pool/json_text.h"
 
 static uint64_t now_of(const struct gw_island_pool *pool)
 {
@@ -36,14 +37,16 @@ void gw_pool_judge_failure(struct gw_pool_request *p, const char *text)
 /* Returns the JSON of the first event that reports an error, or nothing. */
 static struct gw_bytes error_event(struct gw_bytes events)
 {
-	static const char start[] = "data: {\"error\"";
-	const uint8_t *at = events.n ? memmem(events.p, events.n, start, strlen(start)) : NULL;
-	const uint8_t *end = at ? memchr(at, '\n', events.n - (size_t)(at - events.p)) : NULL;
+	const uint8_t *end;
 
-	if (!end || (at != events.p && at[-1] != '\n'))
-		return (struct gw_bytes){0};
-	at += strlen("data: ");
-	return (struct gw_bytes){at, (size_t)(end - at)};
+	while (events.n && (end = memchr(events.p, '\n', events.n))) {
+		const size_t n = (size_t)(end - events.p);
+
+		if (n && gw_bytes_begin(events, "data: {\"error\""))
+			return (struct gw_bytes){events.p + strlen("data: "), n - strlen("data: ")};
+		events = (struct gw_bytes){end + 1, events.n - n - 1};
+	}
+	return (struct gw_bytes){0};
 }
 
 static enum gw_outcome judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)

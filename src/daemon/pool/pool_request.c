@@ -5,6 +5,7 @@
 
 #include "base/map.h"
 #include "daemon/pool/pool_inside.h"
+#include "pool/json_text.h"
 
 /* --- refusing --- */
 
@@ -110,6 +111,23 @@ static int read_hold(const struct gw_http_head *h, int *holds_stream)
 	return !f || *holds_stream || gw_http_is(f->value, "false");
 }
 
+/* A request that is not accepted is refused only when its body has been read, so that its client sees the reason. */
+static void try_to_accept(struct gw_pool_request *p)
+{
+	struct gw_front_client *c = p->client;
+	struct gw_island_pool *pool = gw_island_pool_of(c);
+
+	if (c->is_in_reserve || pool->accepted >= c->front->cfg.requests)
+		return;
+	p->is_accepted = 1;
+	pool->accepted++;
+	c->waits_for_room = !c->body.done;
+	if (!p->routed.is_light) {
+		p->unread_number = ++pool->arrivals;
+		pool->unread++;
+	}
+}
+
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	/* The pool keeps its own token from the islands. */
@@ -139,8 +157,8 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	} else {
 		p->row = row;
 		c->is_control_call = row != NULL;
-		p->is_stored = gw_route_is(h->target, "/v1/responses");
-		p->holds_stream = holds_stream && !p->is_stored;
+		p->has_side_effects = gw_route_is(h->target, "/v1/responses");
+		p->holds_stream = holds_stream && !p->has_side_effects;
 		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
@@ -149,6 +167,8 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		p->routed.awaits_own_target = c->max_cache_age != 0;
 		if (row)
 			note_call(p, h);
+		else
+			try_to_accept(p);
 		gw_front_hold(c, h);
 	}
 }
@@ -165,10 +185,9 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 		err = gw_want_json(&c->want, c->held.p + s->version.from, s->version.to - s->version.from, why);
 	if (err)
 		return err;
-	gw_front_abort_note(c);
 	q->is_streamed = s->stream;
 	q->fingerprint = gw_quarantine_fingerprint((struct gw_bytes){c->held.p, c->held.n});
-	gw_routing_note_prompt(gw_island_pool_of(c)->routing, q,
+	gw_routing_hash_prompt(q, &gw_pool_request_of(c)->prefixes,
 			       (struct gw_bytes){c->held.p + s->prompt.from, s->prompt.to - s->prompt.from});
 	return 0;
 }
@@ -189,16 +208,60 @@ static int add_gate_headers(struct gw_front_client *c)
 	return err;
 }
 
+static int refers_to_engine_state(struct gw_bytes body)
+{
+	struct gw_skim r = {.p = body.p, .n = body.n};
+	struct gw_bytes name = {0}, value;
+
+	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n)
+		if ((gw_bytes_are(name, "session_params") || gw_bytes_are(name, "kv_transfer_params") ||
+		     gw_bytes_are(name, "bootstrap_room")) &&
+		    !gw_bytes_are(value, "null"))
+			return 1;
+	return 0;
+}
+
+static void scan(struct gw_pool_request *p)
+{
+	struct gw_front_client *c = p->client;
+
+	p->err = (!p->routed.is_light && read_body(c, &p->why)) || add_gate_headers(c) || gw_continuation_begin(p);
+	p->has_side_effects |= !p->err && c->held.n && refers_to_engine_state(gw_written(&c->held));
+}
+
+static void route(struct gw_pool_request *p)
+{
+	struct gw_front_client *c = p->client;
+	struct gw_routing *routing = gw_island_pool_of(c)->routing;
+
+	if (p->err) {
+		if (p->why.text[0])
+			gw_front_fail(c, GW_ANSWER_WORDS, p->why.text);
+		else
+			gw_front_gone(c);
+		return;
+	}
+	p->routed.want = c->want;
+	if (p->routed.is_light)
+		gw_want_any(&p->routed.want);
+	else
+		gw_front_abort_note(c);
+	if (gw_call_has_aborted(p)) {
+		gw_front_abort_one(c);
+		return;
+	}
+	gw_pool_recount(p);
+	gw_routing_note_prompt(routing, &p->routed, &p->prefixes);
+	gw_routing_ask(routing, &p->routed);
+}
+
 void gw_pool_request_ask(struct gw_front_client *c)
 {
-	struct gw_island_pool *pool = gw_island_pool_of(c);
+	static const struct gw_pool_task task = {scan, route};
 	struct gw_pool_request *p = gw_pool_request_of(c);
-	struct gw_routing_counts counts;
-	struct gw_diag why = {""};
 
 	c->stage = GW_GATE_BUSY;
 	c->deadline_ns = GW_GATE_NEVER;
-	gw_routing_counts(pool->routing, &counts);
 	if (p->row) {
 		gw_call_run(p);
 	} else if (c->is_in_reserve) {
@@ -206,19 +269,11 @@ void gw_pool_request_ask(struct gw_front_client *c)
 		gw_front_fail(c, GW_ANSWER_BUDGET,
 			      "the pool is short of file descriptors; retry shortly, or raise the daemon's limit on "
 			      "open files");
-	} else if (counts.waiting + counts.in_flight >= c->front->cfg.requests) {
+	} else if (!p->is_accepted) {
 		gw_front_fail(c, GW_ANSWER_BUDGET, "the pool already holds pool.requests requests; retry shortly");
-	} else if (!p->routed.is_light && read_body(c, &why)) {
-		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
-	} else if (add_gate_headers(c) || gw_continuation_begin(p) || gw_front_request_append(c)) {
-		gw_front_gone(c);
 	} else {
-		p->body_at = c->request.n - c->held.n;
-		gw_wr_free(&c->held);
-		p->routed.want = c->want;
-		if (p->routed.is_light)
-			gw_want_any(&p->routed.want);
-		gw_routing_ask(pool->routing, &p->routed);
+		p->body_bytes = c->held.n;
+		gw_pool_job_start(&p->job, p, &task, p->body_bytes);
 	}
 }
 
@@ -251,6 +306,10 @@ void gw_pool_request_end(struct gw_front_client *c)
 
 	if (!p)
 		return;
+	gw_pool_job_cancel(p->job);
+	(void)gw_call_has_aborted(p);
+	gw_wr_free(&p->prefixes);
+	gw_island_pool_of(c)->accepted -= (uint64_t)p->is_accepted;
 	((struct gw_pool_client *)c)->request = NULL;
 	gw_routing_end(gw_island_pool_of(c)->routing, &p->routed);
 	if (p->row)

@@ -42,10 +42,13 @@ static void extend(struct session *s, uint64_t seed, size_t n)
 
 static void submit(struct session *s, int keeps_cache)
 {
+	struct gw_wr prefixes;
+
 	s->request = (struct gw_routed){.kinds = ~0U, .awaits_own_target = keeps_cache};
 	s->prompt[s->n] = ']';
 	gw_want_any(&s->request.want);
-	gw_routing_note_prompt(routing, &s->request, (struct gw_bytes){s->prompt, s->n + 1});
+	gw_routing_hash_prompt(&s->request, &prefixes, (struct gw_bytes){s->prompt, s->n + 1});
+	gw_routing_note_prompt(routing, &s->request, &prefixes);
 	gw_routing_ask(routing, &s->request);
 }
 

@@ -1,0 +1,62 @@
+/* Requests that wait for memory before their bodies are read (proto/POOL.md, "Memory"). */
+#include "daemon/front/front.h"
+
+/* A quarter of the budget is left for what requests need later. One request is admitted however large it is. */
+static int has_room(const struct gw_front *f, uint64_t bytes)
+{
+	return !f->charged_bytes || f->charged_bytes + bytes <= f->cfg.body_budget_bytes / 4 * 3;
+}
+
+/* The length of a chunked body is a guess, and it is charged as it grows. */
+static uint64_t needed_by(const struct gw_front_client *c)
+{
+	enum { STATE_BYTES = 8192 };
+	const uint64_t guess = c->body.kind == GW_BODY_LENGTH ? UINT64_MAX : c->front->cfg.body_budget_bytes / 64;
+
+	return c->request.cap + gw_min_u64(c->held.max, guess) + STATE_BYTES;
+}
+
+static void admit(struct gw_front_client *c)
+{
+	c->stage = GW_GATE_HOLD;
+	if (c->waits_for_room) {
+		gw_front_charge(c, needed_by(c));
+		c->deadline_ns = gw_loop_now_ns(c->front->loop) + c->front->cfg.idle_ns;
+	}
+	if (c->body.kind == GW_BODY_LENGTH && gw_wr_reserve(&c->held, c->held.max))
+		c->held.n = 0; /* Its pages are touched only as the body comes. */
+}
+
+void gw_front_room_ask(struct gw_front_client *c)
+{
+	struct gw_front *f = c->front;
+
+	if (!c->waits_for_room || (!f->queue_n && has_room(f, needed_by(c)))) {
+		admit(c);
+		return;
+	}
+	c->stage = GW_GATE_QUEUED;
+	c->deadline_ns = GW_GATE_NEVER;
+	TAILQ_INSERT_TAIL(&f->queue, c, in_queue);
+	f->queue_n++;
+}
+
+void gw_front_room_leave(struct gw_front_client *c)
+{
+	if (c->stage != GW_GATE_QUEUED)
+		return;
+	TAILQ_REMOVE(&c->front->queue, c, in_queue);
+	c->front->queue_n--;
+	c->stage = GW_GATE_BUSY;
+}
+
+struct gw_front_client *gw_front_room_next(struct gw_front *f)
+{
+	struct gw_front_client *c = TAILQ_FIRST(&f->queue);
+
+	if (!c || !has_room(f, needed_by(c)))
+		return NULL;
+	gw_front_room_leave(c);
+	admit(c);
+	return c;
+}

@@ -1,0 +1,230 @@
+/*
+ * The body of a request (proto/POOL.md, "Memory"). It is held once, in client->held, and is compressed if it stays for
+ * long. Each attempt makes the copy that its tunnel sends only when that tunnel has room for it.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <zstd.h>
+
+#include "base/num.h"
+#include "daemon/pool/pool_inside.h"
+
+enum {
+	COMPRESS_AFTER_TICKS = 5,     /* Most turns of an agent are over before that. */
+	SENDING_MAX_BYTES = 32 << 20, /* for one island; a gate has room for twice as much by default */
+	SENDING_MIN_BODIES = 4,	      /* One huge body must not hold up all others. */
+};
+
+void gw_pool_recount(struct gw_pool_request *p)
+{
+	const struct gw_front_client *c = p->client;
+
+	if (!p->job)
+		gw_front_charge(p->client, sizeof *p + c->request.cap + c->held.cap + c->out.n + p->reply.head.cap +
+						   p->reply.content.n + p->last_error.content.n +
+						   (p->sending_to ? p->body_bytes : 0) +
+						   (p->generation ? gw_generation_bytes(p->generation) : 0));
+}
+
+/* --- compressing --- */
+
+/* With a tiny table zstd finds few matches, and codes the bytes several times faster. */
+static void compress_body(struct gw_pool_request *p)
+{
+	ZSTD_CCtx *z = ZSTD_createCCtx();
+	uint8_t *scratch = z ? malloc(p->body_bytes) : NULL;
+
+	if (scratch) {
+		size_t n;
+
+		(void)ZSTD_CCtx_setParameter(z, ZSTD_c_compressionLevel, 1);
+		(void)ZSTD_CCtx_setParameter(z, ZSTD_c_hashLog, 6);
+		(void)ZSTD_CCtx_setParameter(z, ZSTD_c_minMatch, 7);
+		n = ZSTD_compress2(z, scratch, p->body_bytes - 1, p->client->held.p, p->body_bytes);
+		if (!ZSTD_isError(n)) {
+			gw_wr_init(&p->compressed, n);
+			gw_wr_bytes(&p->compressed, scratch, n);
+		}
+	}
+	free(scratch);
+	(void)ZSTD_freeCCtx(z);
+}
+
+static void keep_compressed(struct gw_pool_request *p)
+{
+	if (!p->compressed.n)
+		return;
+	gw_wr_free(&p->client->held);
+	p->client->held = p->compressed;
+	p->compressed = (struct gw_wr){0};
+	gw_pool_recount(p);
+}
+
+static void consider_compressing(struct gw_pool_request *p)
+{
+	static const struct gw_pool_task task = {compress_body, keep_compressed};
+	const struct gw_front *f = p->client->front;
+
+	if (p->is_sent && !p->has_tried_compression && p->client->held.n >= GW_POOL_LARGE_BYTES &&
+	    (p->ticks >= COMPRESS_AFTER_TICKS || f->charged_bytes > f->cfg.body_budget_bytes / 2)) {
+		p->has_tried_compression = 1;
+		gw_pool_job_start(&p->compression, p, &task, p->body_bytes);
+	}
+}
+
+static void stop_compressing(struct gw_pool_request *p)
+{
+	p->has_tried_compression &= !p->compression;
+	gw_pool_job_cancel(p->compression);
+	gw_wr_free(&p->compressed);
+}
+
+void gw_pool_bodies_tick(struct gw_pool_island *l)
+{
+	for (struct gw_routed *q = l->target.sent.first; q; q = q->next) {
+		gw_pool_request_at(q)->ticks++;
+		consider_compressing(gw_pool_request_at(q));
+	}
+}
+
+void gw_pool_body_free(struct gw_pool_request *p)
+{
+	stop_compressing(p);
+	gw_wr_free(&p->client->held);
+}
+
+/* --- sending --- */
+
+static void write_request(struct gw_pool_request *p)
+{
+	static const char length_format[] = "Content-Length: %10zu\r\n\r\n"; /* of a fixed width */
+	const struct gw_front_client *c = p->client;
+	const size_t expected = c->request.n + p->body_bytes + 1024;
+	struct gw_bytes body = {c->held.p, p->body_bytes};
+	struct gw_wr *w = &p->outgoing;
+	uint8_t *expanded = NULL;
+	char length[48];
+	size_t body_at;
+
+	*w = (struct gw_wr){.p = malloc(expected), .cap = expected, .max = GW_POOL_REWRITTEN_MAX_BYTES};
+	gw_wr_bytes(w, c->request.p, c->request.n);
+	gw_wr_print(w, length_format, body.n);
+	body_at = w->n;
+	if (c->held.n != body.n) {
+		body.p = expanded = malloc(body.n);
+		if (!expanded || ZSTD_decompress(expanded, body.n, c->held.p, c->held.n) != body.n)
+			w->err = GW_ENOMEM;
+	}
+	if (p->generation && !w->err)
+		gw_generation_attempt(p->generation, p->kind, body, w);
+	if (w->n == body_at)
+		gw_wr_bytes(w, body.p, body.n);
+	else if (!w->err)
+		memcpy(w->p + c->request.n, length,
+		       (size_t)snprintf(length, sizeof length, length_format, w->n - body_at));
+	free(expanded);
+}
+
+static void send_request(struct gw_pool_request *p)
+{
+	struct gw_gate_bytes bytes = {.p = p->outgoing.p, .n = p->outgoing.n, .cap = p->outgoing.cap};
+	int err = p->outgoing.err;
+
+	p->outgoing = (struct gw_wr){0};
+	p->is_sent = 1;
+	if (!err)
+		err = p->sending_to ? gw_stream_give(p->stream, &bytes)
+				    : gw_stream_write(p->stream, &(struct iovec){bytes.p, bytes.n}, 1);
+	gw_gate_bytes_free(&bytes);
+	if (err)
+		gw_front_gone(p->client);
+}
+
+static void start_sending(struct gw_pool_request *p)
+{
+	static const struct gw_pool_task task = {write_request, send_request};
+
+	stop_compressing(p);
+	gw_pool_recount(p);
+	gw_pool_job_start(&p->job, p, &task, p->body_bytes);
+}
+
+void gw_pool_body_send(struct gw_pool_request *p)
+{
+	p->kind = (enum gw_engine_kind)p->routed.target->kind;
+	if (p->body_bytes < GW_POOL_LARGE_BYTES)
+		start_sending(p);
+	else
+		gw_pool_island_of(p->routed.target)->has_unsent = gw_island_pool_of(p->client)->may_send = 1;
+}
+
+static void release_copy(struct gw_pool_request *p)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+
+	if (!p->sending_to)
+		return;
+	p->sending_to->sending_bytes -= p->sending_bytes;
+	p->sending_to = NULL;
+	pool->sending--;
+	pool->may_send = 1;
+}
+
+void gw_pool_body_drained(void *request)
+{
+	release_copy(request);
+	gw_pool_recount(request);
+	consider_compressing(request);
+}
+
+void gw_pool_body_stop(struct gw_pool_request *p)
+{
+	gw_wr_free(&p->outgoing);
+	release_copy(p);
+	p->is_sent = 0;
+}
+
+/* Returns 0 if some bodies must wait. */
+static int send_to_island(struct gw_island_pool *pool, struct gw_pool_island *l)
+{
+	const uint64_t budget = pool->front.cfg.body_budget_bytes;
+	const uint64_t share = gw_min_u64(budget / 8 / gw_max_u64(pool->islands, 1), SENDING_MAX_BYTES);
+
+	for (struct gw_routed *q = l->target.sent.first, *next; q; q = next) {
+		struct gw_pool_request *p = gw_pool_request_at(q);
+
+		next = q->next;
+		if (l->sending_bytes > share)
+			return 0;
+		if (p->is_sent || p->sending_to)
+			continue;
+		if (pool->sending && pool->front.charged_bytes + p->body_bytes > budget)
+			return 0;
+		p->sending_to = l;
+		p->sending_bytes = gw_min_u64(p->body_bytes, share / SENDING_MIN_BODIES + 1);
+		l->sending_bytes += p->sending_bytes;
+		pool->sending++;
+		start_sending(p);
+	}
+	return 1;
+}
+
+/* Each round begins at another island, so that none has to wait for ever while memory is short. */
+void gw_pool_bodies_send(struct gw_island_pool *pool)
+{
+	uint32_t n = 0;
+
+	if (!pool->may_send)
+		return;
+	pool->may_send = 0;
+	pool->sending_round++;
+	while (gw_routing_target(pool->routing, n))
+		n++;
+	for (uint32_t i = 0; i < n; i++) {
+		struct gw_pool_island *l =
+			gw_pool_island_of(gw_routing_target(pool->routing, (uint32_t)((pool->sending_round + i) % n)));
+
+		l->has_unsent = l->has_unsent && !send_to_island(pool, l);
+	}
+}

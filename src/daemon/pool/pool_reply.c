@@ -1,0 +1,149 @@
+/* Reads an island's reply from its stream, as fast as the client and the memory allow. */
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include "daemon/pool/pool_inside.h"
+#include "gate/pick.h"
+
+int gw_pool_reply_head(const struct gw_pool_request *p, const struct gw_gate_bytes *head, size_t *used)
+{
+	const char *method = p->client->only_head ? "HEAD" : "GET";
+
+	return gw_http_response(&p->client->front->head, (struct gw_http_text){method, strlen(method)}, head->p,
+				head->n, used, NULL);
+}
+
+static int is_event_stream(const struct gw_http_head *h)
+{
+	static const char events[] = "text/event-stream";
+	const struct gw_http_field *type = gw_http_find(h, "content-type");
+
+	return h->body != GW_BODY_NONE && !gw_http_find(h, "content-encoding") && type &&
+	       type->value.n >= strlen(events) &&
+	       gw_http_is((struct gw_http_text){type->value.p, strlen(events)}, events);
+}
+
+/* Makes room for a reply that will be held. Faults of small pages would cost several times as much as the copy. */
+static void reserve(struct gw_gate_bytes *content, size_t bytes)
+{
+	const uintptr_t huge_page = 2 << 20;
+
+	content->p = malloc(bytes);
+	content->cap = content->p ? bytes : 0;
+	if (content->cap >= 4 * huge_page)
+		(void)madvise(content->p + -(uintptr_t)content->p % huge_page, bytes - huge_page, MADV_HUGEPAGE);
+}
+
+static uint64_t count_events(struct gw_bytes b)
+{
+	uint64_t n = 0;
+
+	for (const uint8_t *at = b.p, *end = b.p + b.n; at && end - at > 5; at = memchr(at, '\n', (size_t)(end - at))) {
+		at += *at == '\n';
+		n += !memcmp(at, "data:", 5);
+	}
+	return n;
+}
+
+/* A gate sends no interim heads to a pool, which never asks for them. */
+int gw_pool_reply_take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
+{
+	const struct gw_http_head *h = &p->client->front->head;
+	struct gw_pool_reply *r = &p->reply;
+	struct gw_bytes content;
+	size_t used = 0;
+	int err, err_of_memory;
+
+	if (!r->status) {
+		err = gw_gate_bytes_add(&r->head, bytes, n);
+		if (!err)
+			err = gw_pool_reply_head(p, &r->head, &used);
+		if (err || h->upgrade || h->status < 200)
+			return err == GW_EAGAIN ? 0 : GW_EMALFORMED;
+		r->status = h->status;
+		r->has_events = is_event_stream(h);
+		gw_http_body_init(&r->body, h);
+		gw_continuation_head(p, h);
+		if (h->body == GW_BODY_LENGTH && h->length >= GW_POOL_LARGE_BYTES)
+			reserve(&r->content, gw_min_u64(h->length, 2 * p->client->front->cfg.body_max_bytes));
+		bytes = r->head.p + used;
+		n = r->head.n - used;
+		r->head.n = used;
+	}
+	err = gw_front_gather(&r->body, bytes, n, &content, &used);
+	r->parts += r->has_events ? count_events(content) : 0;
+	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
+	return err ? err : err_of_memory;
+}
+
+/* The error object of a whole reply or of a stream's first event, if it has one. */
+static struct gw_bytes error_of(const struct gw_pool_reply *r)
+{
+	struct gw_bytes json = {r->content.p, r->content.n};
+
+	if (r->has_events) {
+		const uint8_t *end = json.n ? memchr(json.p, '\n', json.n) : NULL;
+
+		if (!end || end - json.p < 5 || memcmp(json.p, "data:", 5) != 0)
+			return (struct gw_bytes){0};
+		json = (struct gw_bytes){json.p + 5, (size_t)(end - json.p) - 5};
+	}
+	return gw_pick(json, "error");
+}
+
+/* Engines report a failure in an event if they have sent the status 200. */
+int gw_pool_reply_is_failure(const struct gw_pool_reply *r)
+{
+	const struct gw_bytes error = r->status >= 500 || r->has_events ? error_of(r) : (struct gw_bytes){0};
+	uint64_t code = r->status;
+	char type[32];
+
+	(void)gw_pick_text(gw_pick(error, "type"), type, sizeof type);
+	/* The engine may have another key or model name than the others. */
+	if (code == 401 || code == 403 || code == 404)
+		return 1;
+	if (code == 200)
+		(void)gw_pick_number(gw_pick(error, "code"), &code);
+	return code >= 500 && strcmp(type, "WeightVersionEnded") != 0 && strcmp(type, "RequestAborted") != 0;
+}
+
+/* --- memory --- */
+
+/* Beyond the budget, only the oldest of the large replies that are incomplete may grow. */
+static int must_stall(const struct gw_island_pool *pool, const struct gw_pool_request *p)
+{
+	return p != TAILQ_FIRST(&pool->growing) && pool->front.charged_bytes > pool->front.cfg.body_budget_bytes;
+}
+
+static void set_stalled(struct gw_pool_request *p, int is_stalled)
+{
+	gw_island_pool_of(p->client)->stalled += (uint64_t)(is_stalled - p->is_stalled);
+	p->is_stalled = is_stalled;
+	if (!is_stalled && p->stream && !gw_gate_bytes_left(&p->client->out))
+		gw_stream_consumed(p->stream);
+}
+
+void gw_pool_reply_pace(struct gw_pool_request *p)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	int is_growing;
+
+	if (p->job)
+		return;
+	gw_pool_recount(p);
+	is_growing = p->reply.content.n >= GW_POOL_LARGE_BYTES && !gw_gate_bytes_left(&p->client->out);
+	if (is_growing && !p->is_growing)
+		TAILQ_INSERT_TAIL(&pool->growing, p, among_growing);
+	else if (p->is_growing && !is_growing)
+		TAILQ_REMOVE(&pool->growing, p, among_growing);
+	p->is_growing = is_growing;
+	set_stalled(p, is_growing && must_stall(pool, p));
+}
+
+void gw_pool_replies_resume(struct gw_island_pool *pool)
+{
+	for (struct gw_pool_request *p = TAILQ_FIRST(&pool->growing); p && pool->stalled && !must_stall(pool, p);
+	     p = TAILQ_NEXT(p, among_growing))
+		set_stalled(p, 0);
+}
