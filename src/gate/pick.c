@@ -1,5 +1,7 @@
 #include "gate/pick.h"
 
+#include <math.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "weights/json.h"
@@ -67,7 +69,50 @@ int gw_pick_number(struct gw_bytes value, uint64_t *out)
 	return value.n != 0;
 }
 
+double gw_pick_real(struct gw_bytes value)
+{
+	char text[64] = "", *end;
+	double real;
+
+	if (value.n && value.p[0] == '"')
+		(void)gw_pick_text(value, text, sizeof text);
+	else if (value.n && value.n < sizeof text)
+		memcpy(text, value.p, value.n);
+	if (!strcmp(text, "true") || !strcmp(text, "false"))
+		return text[0] == 't';
+	while ((end = strchr(text, '_')))
+		memmove(end, end + 1, strlen(end));
+	real = strtod(text, &end);
+	return end > text && !end[strspn(end, " ")] ? real : (double)NAN;
+}
+
+int gw_pick_count(struct gw_bytes value, uint64_t *out)
+{
+	double real;
+
+	if (gw_pick_number(value, out) || !value.n)
+		return value.n != 0;
+	real = gw_pick_real(value);
+	*out = real >= 0 && real < 0x1p63 ? (uint64_t)real : 0;
+	return real == (double)*out;
+}
+
+int gw_pick_boolean(struct gw_bytes value)
+{
+	static const char *const words[] = {"0", "1", "f", "t", "false", "true", "n", "y", "no", "yes", "off", "on"};
+	char text[8];
+	uint64_t n;
+
+	if (!value.n || value.p[0] != '"')
+		return gw_pick_count(value, &n) && n <= 1 ? (int)n : -1;
+	(void)gw_pick_text(value, text, sizeof text);
+	for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
+		if (!strcasecmp(text, words[i]))
+			return (int)(i % 2);
+	return -1;
+}
+
 int gw_pick_is_true(struct gw_bytes value)
 {
-	return value.n == strlen("true") && !memcmp(value.p, "true", value.n);
+	return gw_pick_boolean(value) == 1;
 }

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "gate/pick.h"
 #include "gate/skim.h"
 
 static int note(struct gw_splice_range *range, size_t from, size_t to, const char *name, struct gw_diag *why)
@@ -43,7 +44,7 @@ static int member(struct gw_splice *s, struct gw_skim *r, size_t comma, const ch
 	}
 	s->empty = 0;
 	if (gw_skim_spells(r, name + 1, name_end - 1, "stream"))
-		s->stream = r->at - from == 4 && !memcmp(r->p + from, "true", 4);
+		s->stream = gw_pick_is_true((struct gw_bytes){r->p + from, r->at - from});
 	if (gw_skim_spells(r, name + 1, name_end - 1, "model"))
 		s->model = (struct gw_splice_range){from, r->at};
 	if (gw_skim_spells(r, name + 1, name_end - 1, "lora_path"))

@@ -15,7 +15,7 @@ tests_probe_http_LDADD = libgw_gate.la libgw_base.la
 
 noinst_PROGRAMS += tests/probe/splice
 tests_probe_splice_SOURCES = tests/probe/splice.c
-tests_probe_splice_LDADD = libgw_gate.la libgw_base.la
+tests_probe_splice_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
 
 # A gate without a mesh, for tests and the benchmark.
 noinst_PROGRAMS += tests/probe/gate

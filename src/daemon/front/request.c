@@ -135,12 +135,16 @@ static int accepted(struct gw_front_client *c, const struct gw_http_head *h, str
 /* A pool's requests get the default age of the pool's host, where the trainer has set it, not that of an island. */
 static int read_session(struct gw_front_client *c, const struct gw_http_head *h, struct gw_diag *why)
 {
-	const struct gw_http_field *name = gw_http_find(h, "x-session-id");
+	static const char *const headers[] = {"x-session-id",	  "x-smg-routing-key",	     "x-sgl-routing-key",
+					      "modal-session-id", "x-multi-turn-session-id", "x-session-affinity"};
 	unsigned ages = 0;
 
-	if (!name)
-		name = gw_http_find(h, "x-smg-routing-key");
-	c->session = name && name->value.n ? gw_siphash13(0, 0, name->value.p, name->value.n) : 0;
+	c->session = 0;
+	for (size_t i = 0; i < sizeof headers / sizeof headers[0] && !c->session; i++) {
+		const struct gw_http_field *name = gw_http_find(h, headers[i]);
+
+		c->session = name && name->value.n ? gw_siphash13(0, 0, name->value.p, name->value.n) : 0;
+	}
 	c->max_cache_age = c->is_of_pool ? 0 : c->front->cfg.max_cache_age;
 	for (size_t i = 0; i < h->field_n; i++) {
 		const struct gw_bytes value = {(const uint8_t *)h->fields[i].value.p, h->fields[i].value.n};

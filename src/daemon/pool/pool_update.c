@@ -356,7 +356,9 @@ static struct gw_update *begin(struct gw_pool_request *p, const char *version_na
 		return NULL;
 	}
 	u->call = p;
-	u->has_version = gw_pick_number(given, &u->version);
+	/* The other members are labels, in which "1.0" does not mean 1. */
+	u->has_version = strcmp(version_name, "target_version") ? gw_pick_number(given, &u->version)
+								: gw_pick_count(given, &u->version);
 	u->rewinds = gw_pick_is_true(member(p, "rewind"));
 	if (!u->has_version && (given.n || needs_version)) {
 		fail(p, 400, "the body must be a JSON object whose %s is a whole number", version_name);
