@@ -5,6 +5,6 @@ libgw_pool_la_SOURCES += src/pool/engine_load.c src/pool/engine_load.h src/pool/
 libgw_pool_la_SOURCES += src/pool/generation.c src/pool/generation.h src/pool/generation_inside.h \
 	src/pool/generation_request.c src/pool/generation_stream.c src/pool/json_text.c src/pool/json_text.h \
 	src/pool/reply_fields.c src/pool/reply_fields.def src/pool/reply_fields.h src/pool/routed_experts.c \
-	src/pool/routed_experts.h
+	src/pool/routed_experts.h src/pool/token_ids.c src/pool/token_ids.h
 
 EXTRA_DIST += src/pool/README

@@ -90,16 +90,17 @@ void gw_generation_begin(struct gw_generation *g, const struct gw_generation_ori
 	(void)snprintf(g->part.island, sizeof g->part.island, "%s", origin->island);
 	g->part.start = origin->version;
 	g->part.admitted = g->part.end = origin->version + origin->cache_age;
-	if (!g->tokens) {
+	if (!g->seam.is_bound) {
 		memcpy(g->run, origin->run, sizeof g->run);
-		g->start = origin->version;
+		g->seam.start = origin->version;
+		g->end = g->part.admitted;
 		adapter->n = 0;
 		if (origin->adapter.n)
 			gw_wr_bytes(adapter, origin->adapter.p, origin->adapter.n);
 	} else if (adapter->n != origin->adapter.n ||
 		   (adapter->n && memcmp(adapter->p, origin->adapter.p, adapter->n) != 0)) {
 		gw_generation_give_up(g, "the next island has another version of the adapter");
-		g->part.is_unjoinable = 1;
+		g->part.has_other_adapter = 1;
 	}
 }
 
@@ -116,11 +117,31 @@ int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f)
 	return 0;
 }
 
-int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step)
+struct gw_chat_step gw_generation_read_step(struct gw_bytes object)
 {
-	uint64_t start;
+	struct gw_skim r;
+	struct gw_chat_step step = {.all = object};
+	struct gw_bytes name = {0}, value;
 
-	if (gw_pick_number(gw_pick(step, "start"), &start) && start == g->tokens)
+	gw_walk(&r, object);
+	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
+		if (gw_bytes_are(name, "start"))
+			step.start = value;
+		else if (gw_bytes_are(name, "token_ids"))
+			step.token_ids = value;
+		else if (gw_bytes_are(name, "characters"))
+			step.characters = value;
+		else if (gw_bytes_are(name, "is_last"))
+			step.is_last = value;
+	}
+	return r.what ? (struct gw_chat_step){0} : step;
+}
+
+int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes start)
+{
+	uint64_t tokens;
+
+	if (gw_pick_number(start, &tokens) && tokens == g->tokens)
 		return 1;
 	gw_generation_give_up(g, g->seam.tokens ? "the next island's engine has not resumed the request"
 						: "the engine cannot resume this request");
@@ -128,55 +149,80 @@ int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step)
 	return 0;
 }
 
-void gw_generation_keep_step(struct gw_generation *g, struct gw_bytes step)
+void gw_generation_keep_step(struct gw_generation *g, const struct gw_chat_step *step)
 {
-	const uint64_t n = gw_count_numbers(gw_pick(step, "token_ids"));
+	const uint64_t n = gw_count_ids(step->token_ids);
 
 	g->tokens += n;
-	if (n && gw_generation_can_continue(g)) {
-		gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
-		gw_append(&g->kept[GW_KEPT_IDS], step);
+	if (!n || !gw_generation_can_continue(g))
+		return;
+	if (g->tokens == n) {
+		gw_append(&g->kept[GW_KEPT_FIRST_STEP], step->all);
+		return;
+	}
+	gw_wr_varint(&g->kept[GW_KEPT_IDS], n);
+	gw_wr_varint(&g->kept[GW_KEPT_IDS], gw_number_of(step->characters));
+	gw_pack_ids(&g->kept[GW_KEPT_IDS], step->token_ids);
+}
+
+static void keep_prompt(struct gw_generation *g, const struct gw_fields *f)
+{
+	struct gw_wr *prompt = &g->kept[GW_KEPT_PROMPT];
+	uint8_t *fitted;
+
+	gw_pack_ids(prompt, f->value[GW_FIELD_prompt_token_ids]);
+	if (prompt->n && (fitted = realloc(prompt->p, prompt->n))) {
+		prompt->p = fitted;
+		prompt->cap = prompt->n;
 	}
 }
 
-/* Returns 0 if the object has no tokens. */
-static int keep_token_ids(struct gw_generation *g, const struct gw_fields *f)
+static void keep_token_ids(struct gw_generation *g, const struct gw_fields *f)
 {
-	const struct gw_bytes ids = gw_fields_token_ids(f);
-	const uint64_t n = gw_count_numbers(ids);
+	const uint64_t before = g->tokens;
 
-	if (!n)
-		return 0;
-	if (g->seam.is_cumulative) {
-		g->tokens = g->seam.tokens;
-		g->kept[GW_KEPT_IDS].n = gw_min_u64(g->part.ids_from, g->kept[GW_KEPT_IDS].n);
-	}
-	g->tokens += n;
+	g->tokens = (g->seam.is_cumulative ? g->seam.tokens : before) + f->tokens;
+	if (g->tokens < before)
+		gw_generation_give_up(g, "the engine has withdrawn tokens");
 	if (!gw_generation_can_continue(g))
-		return 1;
+		return;
 	if (!gw_generation_knows_prompt(g))
-		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f->value[GW_FIELD_prompt_token_ids]));
-	gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
-	gw_append(&g->kept[GW_KEPT_IDS], gw_inside(ids));
+		keep_prompt(g, f);
+	gw_pack_ids(&g->kept[GW_KEPT_IDS], gw_last_ids(f->token_ids, g->tokens - before));
 	if (!gw_generation_knows_prompt(g) && g->route != GW_GENERATION_SGLANG)
 		gw_generation_give_up(g, "the engine did not return the prompt's token ids");
 	if (!f->value[GW_FIELD_text].n && g->kept[GW_KEPT_STOPS].n)
 		gw_generation_give_up(g, "the request has stop strings, but its reply has no text");
-	return 1;
 }
 
-void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined)
+void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f)
 {
-	if (g->route == GW_GENERATION_CHAT)
-		gw_generation_keep_step(g, f->value[GW_FIELD_godwit_resume]);
-	else if (!keep_token_ids(g, f))
+	const int may_repeat_output = g->seam.is_cumulative || g->mode == GW_MODE_UNKNOWN;
+
+	if (g->route == GW_GENERATION_CHAT) {
+		const struct gw_chat_step step = gw_generation_read_step(f->value[GW_FIELD_godwit_resume]);
+
+		gw_generation_keep_step(g, &step);
+	} else if (f->tokens) {
+		keep_token_ids(g, f);
+	} else {
 		return;
+	}
 	if (!gw_generation_can_continue(g))
 		return;
 	if (!g->kept[GW_KEPT_FIRST].n)
-		gw_append(&g->kept[GW_KEPT_FIRST], f->all);
-	g->kept[GW_KEPT_LAST].n = 0;
-	gw_append(&g->kept[GW_KEPT_LAST], joined);
+		gw_fields_keep(f, &g->seam, GW_FIELDS_OF_PROMPT, &g->kept[GW_KEPT_FIRST]);
+	if (may_repeat_output || f->value[GW_FIELD_text_offset].n)
+		gw_fields_keep(f, &g->seam, may_repeat_output ? GW_FIELDS_OF_OUTPUT : GW_FIELDS_OF_OFFSETS,
+			       &g->kept[GW_KEPT_LAST]);
+}
+
+void gw_generation_keep_versions(struct gw_generation *g, struct gw_bytes list)
+{
+	if (!gw_inside(list).n)
+		return;
+	g->kept[GW_KEPT_VERSIONS].n = 0;
+	gw_append(&g->kept[GW_KEPT_VERSIONS], list);
 }
 
 int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text)
@@ -208,20 +254,18 @@ void gw_generation_write_parts(const struct gw_generation *g, uint64_t tokens, s
 	gw_wr_u8(out, ']');
 }
 
-/* An engine lists its own version labels only at the end of a reply. The label is the version's number. */
+/* An engine's label is the version's number. */
 static void keep_spans(struct gw_generation *g)
 {
-	const struct gw_bytes listed = gw_inside(g->seam.last.value[GW_FIELD_weight_versions]);
-	struct gw_wr *spans = &g->kept[GW_KEPT_SPANS];
+	struct gw_wr *listed = &g->kept[GW_KEPT_VERSIONS], spans;
 
-	if (listed.n && !g->has_sent) {
-		spans->n = 0;
-		gw_append(spans, listed);
-	} else if (g->part.admitted == g->part.end) {
-		gw_wr_print(spans, "%s{\"version\":\"%" PRIu64 "\",\"start\":%" PRIu64 ",\"end\":%" PRIu64 "}",
-			    spans->n ? "," : "", g->part.admitted, g->seam.tokens, g->tokens);
-	}
-	g->seam.spans = gw_written(spans);
+	if (!listed->n && g->part.admitted == g->part.end)
+		gw_wr_print(listed, "[{\"version\":\"%" PRIu64 "\"}]", g->part.admitted);
+	gw_wr_init(&spans, BUFFER_MAX_BYTES);
+	gw_fields_join_spans(gw_written(listed), &g->seam, g->tokens, &spans);
+	gw_wr_free(&g->kept[GW_KEPT_SPANS]);
+	g->kept[GW_KEPT_SPANS] = spans;
+	g->seam.spans = gw_inside(gw_written(&spans));
 }
 
 static void make_seam(struct gw_generation *g)
@@ -232,8 +276,9 @@ static void make_seam(struct gw_generation *g)
 	assert(g->part.sent_text <= g->part.text_of_tokens && g->part.text_of_tokens <= g->kept[GW_KEPT_TEXT].n);
 	g->kept[GW_KEPT_BEFORE_SEAM] = g->kept[GW_KEPT_LAST];
 	g->kept[GW_KEPT_LAST] = before;
-	(void)gw_fields_read(&g->seam.first, gw_written(&g->kept[GW_KEPT_FIRST]));
-	(void)gw_fields_read(&g->seam.last, gw_written(&g->kept[GW_KEPT_BEFORE_SEAM]));
+	gw_wr_free(&g->kept[GW_KEPT_LAST]);
+	gw_fields_restore(g->seam.first, gw_written(&g->kept[GW_KEPT_FIRST]));
+	gw_fields_restore(g->seam.last, gw_written(&g->kept[GW_KEPT_BEFORE_SEAM]));
 	owed->n = 0;
 	if (g->part.sent_text < g->part.text_of_tokens)
 		gw_json_write_string(owed, (const char *)g->kept[GW_KEPT_TEXT].p + g->part.sent_text,
@@ -243,7 +288,6 @@ static void make_seam(struct gw_generation *g)
 	write_part(g, g->tokens, &g->kept[GW_KEPT_PARTS]);
 	g->seam.tokens = g->tokens;
 	g->seam.is_resumed = g->route == GW_GENERATION_CHAT;
-	g->seam.start = g->start;
 	g->end = g->part.end;
 }
 
@@ -260,7 +304,7 @@ const char *gw_generation_interrupt(struct gw_generation *g)
 {
 	if (g->is_between_seams)
 		gw_generation_give_up(g, "its last token may be a part of a character or of a stop string");
-	if (g->has_sent && (g->part.has_ended || g->tokens >= g->max_tokens))
+	if (g->has_sent && g->tokens >= g->max_tokens)
 		gw_generation_give_up(g, "only the end of the reply is missing");
 	if (gw_generation_can_continue(g) && g->tokens > g->seam.tokens)
 		make_seam(g);
@@ -269,12 +313,28 @@ const char *gw_generation_interrupt(struct gw_generation *g)
 		return g->obstacle;
 	if (!gw_generation_can_continue(g))
 		forget_tokens(g);
-	g->kept[GW_KEPT_EVENTS].n = g->kept[GW_KEPT_TEXT].n = 0;
-	g->part = (struct gw_generation_part){.ids_from = g->kept[GW_KEPT_IDS].n};
+	gw_wr_free(&g->kept[GW_KEPT_EVENTS]);
+	g->kept[GW_KEPT_TEXT].n = g->kept[GW_KEPT_VERSIONS].n = g->kept[GW_KEPT_ERROR].n = 0;
+	g->seam.is_bound = g->tokens || !gw_generation_can_restart(g);
+	g->part = (struct gw_generation_part){0};
 	return NULL;
 }
 
 /* --- whole replies --- */
+
+/* It looks for the name's underscore, which base64 does not have, because memchr() is much faster than memmem(). */
+static const uint8_t *find_name(struct gw_bytes text, const char *name)
+{
+	const size_t before = strcspn(name, "_");
+	const uint8_t *found;
+
+	for (size_t at = before; at < text.n && (found = memchr(text.p + at, '_', text.n - at)); at++) {
+		at = (size_t)(found - text.p);
+		if (gw_bytes_begin((struct gw_bytes){found - before, text.n - at + before}, name))
+			return found - before;
+	}
+	return NULL;
+}
 
 int gw_generation_is_aborted(struct gw_bytes reply)
 {
@@ -282,7 +342,7 @@ int gw_generation_is_aborted(struct gw_bytes reply)
 	const uint8_t *at;
 
 	/* Within a string the quotes would be escaped. */
-	while (reply.n && (at = memmem(reply.p, reply.n, name, strlen(name)))) {
+	while ((at = find_name(reply, name))) {
 		struct gw_skim r = {.p = reply.p, .n = reply.n, .at = (size_t)(at - reply.p) + strlen(name)};
 		const struct gw_bytes reason = gw_next_value(&r);
 
@@ -301,14 +361,13 @@ int gw_generation_is_aborted(struct gw_bytes reply)
  */
 static int repeats_prompt(const struct gw_generation *g, const struct gw_fields *f)
 {
-	const struct gw_bytes before = gw_inside(g->seam.last.value[GW_FIELD_text]);
+	const struct gw_bytes before = gw_inside(g->seam.last[GW_FIELD_text]);
 	struct gw_bytes text = gw_inside(f->value[GW_FIELD_text]);
 	const uint8_t *at;
 
 	if (g->route == GW_GENERATION_SGLANG || !before.n)
 		return 0;
-	if (gw_bytes_begin(f->value[GW_FIELD_stop_reason], "\"") &&
-	    gw_count_numbers(gw_fields_token_ids(f)) < CHARACTER_MAX_TOKENS)
+	if (gw_bytes_begin(f->value[GW_FIELD_stop_reason], "\"") && f->tokens < CHARACTER_MAX_TOKENS)
 		return 1;
 	while (text.n && (at = memmem(text.p, text.n, before.p, before.n))) {
 		text = (struct gw_bytes){at + 1, text.n - (size_t)(at + 1 - text.p)};
@@ -326,7 +385,7 @@ static int ends_at_seam(struct gw_generation *g, const struct gw_fields *f)
 
 	/* Without these, the gate has answered, or SGLang has done so without decoding the last tokens. */
 	if (!f->value[GW_FIELD_weight_version_end].n || !f->value[GW_FIELD_prompt_tokens].n ||
-	    g->tokens + gw_count_numbers(gw_fields_token_ids(f)) >= g->max_tokens)
+	    g->tokens + f->tokens >= g->max_tokens)
 		return 0;
 	if (!f->value[GW_FIELD_text].n)
 		return 1;
@@ -338,9 +397,10 @@ static int ends_at_seam(struct gw_generation *g, const struct gw_fields *f)
 /* Returns 0, and gives up, unless a whole reply follows the earlier parts. */
 static int can_join_whole(struct gw_generation *g, const struct gw_fields *f)
 {
-	if (g->route == GW_GENERATION_CHAT && !gw_generation_can_join_step(g, f->value[GW_FIELD_godwit_resume]))
+	if (g->route == GW_GENERATION_CHAT &&
+	    !gw_generation_can_join_step(g, gw_pick(f->value[GW_FIELD_godwit_resume], "start")))
 		return 0;
-	if (!g->tokens || gw_experts_fit(gw_inside(g->seam.last.value[GW_FIELD_routed_experts]),
+	if (!g->tokens || gw_experts_fit(gw_inside(g->seam.last[GW_FIELD_routed_experts]),
 					 gw_inside(f->value[GW_FIELD_routed_experts])))
 		return 1;
 	gw_generation_give_up(g, "the routed experts of its parts do not fit together");
@@ -350,7 +410,6 @@ static int can_join_whole(struct gw_generation *g, const struct gw_fields *f)
 static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_bytes reply, int is_handed_over,
 					     struct gw_wr *out)
 {
-	const size_t from = out->n;
 	struct gw_fields f;
 
 	if (!is_handed_over && !g->tokens) {
@@ -360,10 +419,10 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 			gw_fields_join(&f, &g->seam, out);
 		return GW_GENERATION_PASS;
 	}
-	if (g->part.is_unjoinable || !gw_generation_can_join(g, gw_fields_read(&f, reply) ? &f : NULL))
+	if (g->part.has_other_adapter || !gw_generation_can_join(g, gw_fields_read(&f, reply) ? &f : NULL))
 		return GW_GENERATION_AGAIN;
 	if (g->part.is_lookup) {
-		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f.value[GW_FIELD_prompt_token_ids]));
+		keep_prompt(g, &f);
 		if (!gw_generation_knows_prompt(g) && !is_handed_over)
 			gw_generation_give_up(g, "the engine did not return the prompt's token ids");
 		return GW_GENERATION_AGAIN;
@@ -376,21 +435,21 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 		forget_tokens(g);
 		return GW_GENERATION_AGAIN;
 	}
-	if ((is_handed_over && !gw_count_numbers(gw_fields_token_ids(&f))) || !can_join_whole(g, &f))
+	if ((is_handed_over && !f.tokens) || !can_join_whole(g, &f))
 		return GW_GENERATION_AGAIN;
 	g->seam.is_cumulative = 1;
 	g->part.end = gw_max_u64(g->part.start, gw_number_of(f.value[GW_FIELD_weight_version_end]));
-	gw_fields_join(&f, &g->seam, out);
 	if (is_handed_over) {
-		if (!out->err && gw_generation_can_continue(g) && ends_at_seam(g, &f))
-			gw_generation_keep(g, &f, (struct gw_bytes){out->p + from, out->n - from});
-		out->n = from;
+		gw_generation_keep_versions(g, f.value[GW_FIELD_weight_versions]);
+		if (gw_generation_can_continue(g) && ends_at_seam(g, &f))
+			gw_generation_keep(g, &f);
 		return GW_GENERATION_AGAIN;
 	}
+	gw_fields_join(&f, &g->seam, out);
 	while (!out->err && out->p[--out->n] != '}')
 		;
 	gw_wr_print(out, ", \"weight_version_parts\": ");
-	gw_generation_write_parts(g, g->tokens + gw_count_numbers(gw_fields_token_ids(&f)), out);
+	gw_generation_write_parts(g, g->tokens + f.tokens, out);
 	gw_wr_u8(out, '}');
 	return GW_GENERATION_PASS;
 }

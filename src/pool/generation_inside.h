@@ -9,11 +9,13 @@ enum { GW_HELD_EVENTS_MAX = 32 };
 
 enum gw_generation_buffer {
 	/* These are needed only for another attempt, and are freed when there can be none. */
-	GW_KEPT_STOPS,	/* the stop strings, each followed by a NUL */
-	GW_KEPT_PROMPT, /* the token ids of a prompt that is text, without brackets */
-	GW_KEPT_IDS,	/* those of the output, or a chat's steps, each after a comma */
-	GW_KEPT_LAST,	/* the latest object as the client sees it */
-	GW_KEPT_TEXT,	/* the UTF-8 of this attempt's events */
+	GW_KEPT_STOPS,	    /* the stop strings, each followed by a NUL */
+	GW_KEPT_PROMPT,	    /* the packed token ids of a prompt that is text */
+	GW_KEPT_IDS,	    /* Those of the output. A chat's steps begin with their numbers of tokens and characters. */
+	GW_KEPT_FIRST_STEP, /* as the engine wrote it; it is not in GW_KEPT_IDS */
+	GW_KEPT_LAST,	    /* gw_fields_keep() of the latest object */
+	GW_KEPT_TEXT,	    /* the UTF-8 of this attempt's latest events */
+	GW_KEPT_VERSIONS,   /* the engine's list of the versions of this attempt's tokens, as far as it is known */
 	/* These are needed for the rest of this attempt. */
 	GW_KEPT_FIRST,
 	GW_KEPT_BEFORE_SEAM, /* GW_KEPT_LAST when this attempt began */
@@ -21,6 +23,7 @@ enum gw_generation_buffer {
 	GW_KEPT_OWED_TEXT,
 	GW_KEPT_PARTS, /* the stamp's objects for the parts that are over, with commas between them */
 	GW_KEPT_ADAPTER,
+	GW_KEPT_ERROR,
 	GW_KEPT_EVENTS, /* those that are held back, and then the beginning of the next one */
 	GW_KEPT_OUTPUT, /* what the client is to get of a stream that is held */
 	GW_KEPT_BUFFERS
@@ -34,22 +37,27 @@ struct gw_held_event {
 	uint64_t tokens;      /* It is 0 for an event that ends the generation. */
 };
 
+/* What the engine reports about a step of a chat completion. */
+struct gw_chat_step {
+	struct gw_bytes all, start, token_ids, characters, is_last;
+};
+
 /* The state of one attempt. */
 struct gw_generation_part {
 	int is_lookup; /* It only asks SGLang for the token ids of a prompt that is text. */
-	int has_events, has_text, has_ended, holds_malformed, reports_steps;
+	int has_events, has_text, has_ended, holds_malformed, reports_steps, has_other_adapter;
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */
 	uint64_t admitted;     /* the version at its beginning, which is after `start` if it has a kept cache */
 	uint64_t seen_tokens;  /* including those of held events */
 	size_t seen_text;      /* the length of the last cumulative event's escaped text */
-	size_t ids_from;       /* where its token ids begin in GW_KEPT_IDS */
-	size_t released;       /* The held events begin here in GW_KEPT_EVENTS. It is 0 between calls. */
-	size_t scanned;	       /* No further event ends in GW_KEPT_EVENTS before this. */
+	struct gw_bytes input; /* during a call: GW_KEPT_EVENTS, or the caller's bytes if that is empty */
+	size_t released;       /* The held events begin here in the input. It is 0 between calls. */
+	size_t uncopied;       /* during a call: The output begins with so many bytes of GW_KEPT_EVENTS. */
+	size_t scanned;	       /* No further event ends in the input before this. */
 	size_t sent_text;      /* The client has GW_KEPT_TEXT up to here, */
 	size_t text_of_tokens; /* and has the tokens that make it up to here. */
-	struct gw_bytes error;
 	unsigned held_n;
 	struct gw_held_event held[GW_HELD_EVENTS_MAX];
 };
@@ -73,7 +81,7 @@ struct gw_generation {
 	int is_held;	      /* It has been written to GW_KEPT_OUTPUT, and not to the client. */
 	enum gw_stream_mode mode;
 	uint8_t run[16];
-	uint64_t start, end; /* the bounds on the versions of the parts that are over */
+	uint64_t end; /* the upper bound on the versions of the parts that are over */
 	struct gw_seam seam;
 	struct gw_generation_part part;
 };
@@ -96,11 +104,14 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
 void gw_generation_trim(struct gw_generation *g);
 /* Returns 0, and gives up, if an object of the reply cannot be joined with another part. NULL is a malformed one. */
 int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f);
-/* Keeps what another attempt would need. `joined` is the object as the client sees it. */
-void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined);
-/* Returns 0, and gives up, unless the engine reports a step of a chat completion that follows the kept tokens. */
-int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step);
-void gw_generation_keep_step(struct gw_generation *g, struct gw_bytes step);
+/* Keeps what another attempt would need. */
+void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f);
+/* Takes the engine's `weight_versions` for this attempt, unless the list is empty. */
+void gw_generation_keep_versions(struct gw_generation *g, struct gw_bytes list);
+struct gw_chat_step gw_generation_read_step(struct gw_bytes object);
+/* Returns 0, and gives up, unless a step with this start follows the kept tokens. */
+int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes start);
+void gw_generation_keep_step(struct gw_generation *g, const struct gw_chat_step *step);
 /* Whether a stop string could begin in this text and end after it. */
 int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text);
 /* Writes the stamp's list of parts. The present one is the last, and ends after `tokens` tokens in all. */

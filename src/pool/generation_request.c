@@ -28,14 +28,14 @@ void gw_generation_give_up(struct gw_generation *g, const char *format, ...)
 int gw_generation_needs(const struct gw_generation *g, struct gw_want *want)
 {
 	*want = g->want;
-	if (!g->tokens)
+	if (!g->seam.is_bound)
 		return -1;
 	memcpy(want->run, g->run, sizeof want->run);
 	want->run_digits = 2 * sizeof want->run;
 	want->min = g->end;
 	want->max = want->single ? g->end : want->max;
 	want->wait_ns = GW_WANT_ANY - 1; /* as long as the pool allows, because work is at stake */
-	return (int)g->kind;
+	return g->tokens ? (int)g->kind : -1;
 }
 
 /* What a member of a request means for a continuation. */
@@ -44,18 +44,21 @@ enum role {
 	SAME,	 /* It applies to the rest of a generation as it does to the whole. */
 	ZERO,	 /* It must be 0, because it counts only output tokens or cannot be joined. */
 	ONE,
+	OFF, /* a boolean that must be false */
+	IGNORES_EOS,
 	SAMPLING, /* the object with the sampling parameters */
 	STOP,
 	KEEPS_STOP,
 	OUTPUT_MODE,
 	RETURN_IDS,
-	EXPERTS_START,
 	/* A continuation has these in another form, or not at all. */
 	PROMPT,
+	EXPERTS_START,
 	MAX_TOKENS,
 	MIN_TOKENS,
 	ID,
 	FIRST_ONLY,
+	CONSTRAINT,
 	STREAM,
 	ROLES
 };
@@ -84,7 +87,12 @@ static const struct {
 	{TOKENS | SGLANG, SAMPLING, " sampling_params "},
 	{VLLM | SGLANG, STREAM, " stream "},
 	{VLLM | SGLANG, SAME, " model priority cache_salt "},
-	{VLLM | SGLANG | CHAT, FIRST_ONLY, " weight_version logprob_start_len "},
+	{VLLM | SGLANG | CHAT, CONSTRAINT, " weight_version "},
+	{VLLM | SGLANG | CHAT, FIRST_ONLY, " logprob_start_len "},
+	{VLLM, OFF,
+	 " echo use_beam_search return_token_offsets return_mm_kwargs return_prompt_features reasoning_ended "},
+	{VLLM_SAMPLING, OFF, " watermarking flat_logprobs skip_clone skip_reading_prefix_cache "},
+	{SGLANG, OFF, " return_hidden_states return_indexer_topk return_entropy require_reasoning background "},
 	{CHAT, PROMPT, " godwit_resume "},
 	{VLLM, SAME, " stream_options user session_id add_special_tokens return_tokens_as_token_ids "},
 	{VLLM, SAME, " return_weight_versions length_penalty "},
@@ -98,7 +106,8 @@ static const struct {
 	{SGLANG, SAME, " return_prompt_token_ids return_sampling_mask sampling_logprobs_mode log_metrics no_logs "},
 	{SGLANG, SAME, " routing_key routed_dp_rank data_parallel_rank custom_labels return_routed_experts "},
 	{SGLANG, EXPERTS_START, " routed_experts_start_len "},
-	{ANY_SAMPLING, SAME, " temperature top_p top_k min_p logit_bias stop_token_ids ignore_eos stream_interval "},
+	{ANY_SAMPLING, SAME, " temperature top_p top_k min_p logit_bias stop_token_ids stream_interval "},
+	{ANY_SAMPLING, IGNORES_EOS, " ignore_eos "},
 	{ANY_SAMPLING, SAME, " skip_special_tokens spaces_between_special_tokens "},
 	{ANY_SAMPLING, STOP, " stop "},
 	{ANY_SAMPLING, ZERO, " presence_penalty frequency_penalty "},
@@ -158,16 +167,16 @@ static int is_allowed(enum role role, struct gw_bytes value)
 {
 	uint64_t n;
 
-	if (role == ZERO)
-		return gw_bytes_are(value, "0") || gw_bytes_are(value, "0.0");
-	if (role == ONE)
-		return gw_bytes_are(value, "1") || gw_bytes_are(value, "1.0");
+	if (role == ZERO || role == ONE)
+		return gw_pick_real(value) == (role == ONE);
 	if (role == MAX_TOKENS || role == MIN_TOKENS)
-		return gw_pick_number(value, &n);
+		return gw_pick_count(value, &n);
 	if (role == OUTPUT_MODE)
 		return gw_bytes_are(value, "\"tokens\"") || gw_bytes_are(value, "\"text\"");
 	if (role == KEEPS_STOP || role == RETURN_IDS)
-		return gw_pick_is_true(value);
+		return gw_pick_boolean(value) >= 0;
+	if (role == OFF)
+		return !gw_pick_boolean(value);
 	return role == SAMPLING ? value.p[0] == '{' : role != UNKNOWN;
 }
 
@@ -206,14 +215,18 @@ static void read_stop(struct gw_generation *g, struct gw_bytes string, int is_he
 
 static void read_prompt(struct gw_generation *g, struct gw_bytes body, struct gw_bytes prompt)
 {
-	struct gw_bytes element = {0};
-	const int is_list = gw_next_element(prompt, &element);
+	struct gw_bytes first = {0}, second;
 
-	if (is_list && element.p[0] >= '0' && element.p[0] <= '9') {
+	/* vLLM also takes a list of one prompt. */
+	if (g->route == GW_GENERATION_COMPLETIONS && gw_next_element(prompt, &first) && gw_inside(first).p) {
+		second = first;
+		prompt = gw_next_element(prompt, &second) ? (struct gw_bytes){0} : first;
+	}
+	first.n = 0;
+	if (gw_next_element(prompt, &first) && first.p[0] >= '0' && first.p[0] <= '9') {
 		g->prompt_at = (size_t)(gw_inside(prompt).p - body.p);
 		g->prompt_bytes = gw_inside(prompt).n;
-	} else if (!prompt.n ||
-		   (is_list && (g->route != GW_GENERATION_COMPLETIONS || gw_next_element(prompt, &element)))) {
+	} else if (!prompt.n || first.n) {
 		gw_generation_give_up(g, "the request does not have exactly one prompt");
 	}
 }
@@ -230,8 +243,8 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 		read_prompt(g, body, values[PROMPT]);
 	}
 	g->min_tokens = gw_number_of(values[MIN_TOKENS]);
-	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || values[RETURN_IDS].n;
-	is_held_back = g->route != GW_GENERATION_SGLANG && !values[KEEPS_STOP].n;
+	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || gw_pick_is_true(values[RETURN_IDS]);
+	is_held_back = g->route != GW_GENERATION_SGLANG && !gw_pick_is_true(values[KEEPS_STOP]);
 	if (gw_bytes_begin(values[STOP], "\""))
 		read_stop(g, values[STOP], is_held_back);
 	while (gw_next_element(values[STOP], &stop))
@@ -240,20 +253,21 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 
 /* --- writing --- */
 
-static struct gw_bytes prompt_ids(const struct gw_generation *g, struct gw_bytes original)
+static void write_packed(const struct gw_wr *packed, struct gw_wr *out)
 {
-	return g->prompt_bytes ? (struct gw_bytes){original.p + g->prompt_at, g->prompt_bytes}
-			       : gw_written(&g->kept[GW_KEPT_PROMPT]);
+	gw_unpack_ids(out, &(struct gw_rd){.p = packed->p, .n = packed->n}, UINT64_MAX);
 }
 
 static int is_replaced(const struct gw_generation *g, enum role role)
 {
 	if (role == PROMPT || role == STREAM)
 		return g->tokens && g->part.is_lookup == (role == STREAM);
+	if (role == CONSTRAINT)
+		return g->seam.is_bound;
 	return role == RETURN_IDS || (g->tokens && (role > PROMPT || role == SAMPLING));
 }
 
-/* Copies the members that stay, each with a comma after it, and notes the others. */
+/* Copies the members that stay, each with a comma after it, and notes all. */
 static void copy_members(const struct gw_generation *g, struct gw_bytes object, unsigned place, struct gw_bytes *values,
 			 struct gw_wr *out)
 {
@@ -263,16 +277,10 @@ static void copy_members(const struct gw_generation *g, struct gw_bytes object, 
 	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
 		const enum role role = role_of(name, place);
 
-		if (is_replaced(g, role)) {
-			values[role] = is_off(value) ? (struct gw_bytes){0} : value;
+		values[role] = is_off(value) ? (struct gw_bytes){0} : value;
+		if (is_replaced(g, role))
 			continue;
-		}
-		gw_wr_bytes(out, name.p - 1, (size_t)(value.p - name.p) + 1);
-		if (role == EXPERTS_START && gw_bytes_are(value, "-1") && gw_generation_knows_prompt(g))
-			/* It means the last token of the prompt, which is now longer. */
-			gw_wr_print(out, "%" PRIu64, gw_count_numbers(prompt_ids(g, object)) - 1);
-		else
-			gw_append(out, value);
+		gw_wr_bytes(out, name.p - 1, (size_t)(value.p + value.n - name.p) + 1);
 		gw_wr_u8(out, ',');
 	}
 }
@@ -313,8 +321,7 @@ static void write_constraint(const struct gw_generation *g, struct gw_wr *out)
 /* The engine gets the id that the client knows, so that a call to abort it finds the continuation. */
 static void write_id(const struct gw_generation *g, struct gw_wr *out)
 {
-	const struct gw_bytes id =
-		g->seam.first.value[g->route == GW_GENERATION_TOKENS ? GW_FIELD_request_id : GW_FIELD_id];
+	const struct gw_bytes id = g->seam.first[g->route == GW_GENERATION_TOKENS ? GW_FIELD_request_id : GW_FIELD_id];
 	const size_t prefix = strlen(routes[g->route].id_prefix);
 
 	if (!gw_bytes_begin(id, routes[g->route].id_prefix))
@@ -324,27 +331,65 @@ static void write_id(const struct gw_generation *g, struct gw_wr *out)
 	gw_wr_u8(out, ',');
 }
 
+static void write_steps(const struct gw_generation *g, struct gw_wr *out)
+{
+	struct gw_rd packed = {.p = g->kept[GW_KEPT_IDS].p, .n = g->kept[GW_KEPT_IDS].n};
+
+	gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
+	gw_append(out, gw_written(&g->kept[GW_KEPT_FIRST_STEP]));
+	while (gw_rd_left(&packed)) {
+		const uint64_t tokens = gw_rd_varint(&packed);
+
+		gw_wr_print(out, ",{\"characters\":%" PRIu64 ",\"token_ids\":[", gw_rd_varint(&packed));
+		gw_unpack_ids(out, &packed, tokens);
+		gw_wr_print(out, "]}");
+	}
+	gw_wr_u8(out, ']');
+}
+
+static void write_prompt(const struct gw_generation *g, struct gw_bytes original, struct gw_bytes experts_start,
+			 struct gw_wr *out)
+{
+	size_t from, to;
+
+	gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
+	from = out->n;
+	if (g->prompt_bytes)
+		gw_wr_bytes(out, original.p + g->prompt_at, g->prompt_bytes);
+	else
+		write_packed(&g->kept[GW_KEPT_PROMPT], out);
+	to = out->n;
+	gw_wr_u8(out, ',');
+	write_packed(&g->kept[GW_KEPT_IDS], out);
+	gw_wr_print(out, "],");
+	if (!experts_start.n || out->err)
+		return;
+	gw_wr_print(out, "\"routed_experts_start_len\":");
+	if (gw_pick_real(experts_start) == -1) /* It means the last token of the prompt, which is now longer. */
+		gw_append_number(out, gw_count_ids((struct gw_bytes){out->p + from, to - from}) - 1);
+	else
+		gw_append(out, experts_start);
+	gw_wr_u8(out, ',');
+}
+
 static void write_continuation(const struct gw_generation *g, struct gw_bytes original, struct gw_bytes *values,
 			       struct gw_wr *out)
 {
-	write_constraint(g, out);
 	if (g->route == GW_GENERATION_CHAT) {
-		gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
-		gw_wr_bytes(out, g->kept[GW_KEPT_IDS].p + 1, g->kept[GW_KEPT_IDS].n - 1);
-		gw_wr_u8(out, ']');
+		write_steps(g, out);
 	} else if (g->part.is_lookup) {
 		gw_wr_print(out, "\"return_prompt_token_ids\":true,");
 	} else {
 		write_id(g, out);
-		gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
-		gw_append(out, prompt_ids(g, original));
-		gw_append(out, gw_written(&g->kept[GW_KEPT_IDS]));
-		gw_wr_print(out, "],");
+		write_prompt(g, original, values[EXPERTS_START], out);
 	}
 	if (routes[g->route].sampling) {
 		gw_wr_print(out, "\"sampling_params\":{");
 		copy_members(g, values[SAMPLING], routes[g->route].sampling, values, out);
 	}
+	/* SGLang reports the first stop token that it has ignored. The plugin looks for it among these tokens too. */
+	if (g->route == GW_GENERATION_SGLANG && values[IGNORES_EOS].n && !g->part.is_lookup)
+		gw_wr_print(out, "\"custom_params\":{\"godwit_output_in_prompt\":%" PRIu64 "},", g->tokens);
 	write_sampling(g, out);
 	if (routes[g->route].sampling)
 		end_object(out);
@@ -361,12 +406,14 @@ void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, st
 		gw_generation_give_up(g, "the pool does not know this route of this kind of engine");
 	g->part.is_lookup = g->tokens && !gw_generation_knows_prompt(g) && g->route != GW_GENERATION_CHAT;
 	g->seam.hides_token_ids = gw_generation_can_continue(g) && !g->wants_token_ids;
-	if (!g->tokens && !g->seam.hides_token_ids && gw_generation_can_restart(g))
+	if (!g->seam.is_bound && !g->seam.hides_token_ids)
 		return;
 	gw_wr_u8(body, '{');
 	copy_members(g, original, routes[g->route].top, values, body);
 	if (g->route == GW_GENERATION_COMPLETIONS)
 		gw_wr_print(body, "\"return_token_ids\":true,");
+	if (g->seam.is_bound)
+		write_constraint(g, body);
 	if (g->tokens)
 		write_continuation(g, original, values, body);
 	end_object(body);

@@ -7,7 +7,7 @@
 
 int gw_continuation_begin(struct gw_pool_request *p)
 {
-	static const char resumable[] = "Policy-Resumable: true\r\n";
+	static const char resumable[] = "Policy-Resumable: true\r\n", versions[] = "Policy-Token-Versions: true\r\n";
 	struct gw_front_client *c = p->client;
 	struct gw_island_pool *pool = gw_island_pool_of(c);
 
@@ -15,7 +15,7 @@ int gw_continuation_begin(struct gw_pool_request *p)
 		return 0;
 	p->kinds = p->routed.kinds;
 	p->generation = gw_generation_new(p->generation_route, (struct gw_bytes){c->held.p, c->held.n}, &c->want);
-	if (!p->generation ||
+	if (!p->generation || (p->routed.is_streamed && gw_gate_bytes_add(&c->request, versions, strlen(versions))) ||
 	    (p->generation_route == GW_GENERATION_CHAT && gw_gate_bytes_add(&c->request, resumable, strlen(resumable))))
 		return GW_ENOMEM;
 	if (p->holds_stream)

@@ -5,6 +5,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "gate/splice.h"
+#include "pool/reply_fields.h"
 #include "pool/routed_experts.h"
 #include "tests/unit/support/unit.h"
 
@@ -372,7 +374,7 @@ START_TEST(a_chat_stream_goes_on_after_its_last_whole_step)
 	assert_written(DELTA("a", "") DELTA("a", "x"));
 	go_on(4);
 	assert_written("{'messages':[],'frequency_penalty':1,'max_tokens':9," AT_LEAST(
-		3) "'godwit_resume':[{'start':0,'token_ids':[7]}|,{'start':1,'token_ids':[8,9]}|]}");
+		3) "'godwit_resume':[{'start':0,'token_ids':[7]}|,{'characters':0,'token_ids':[8,9]}]}");
 	events(BEGINS(3) DELTA("b", "y") STEP(
 		3, "5") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
 			"[{'version':'4','start':0,'end':5}]}],'usage':{'prompt_tokens':2,'completion_tokens':5}}|"
@@ -482,6 +484,244 @@ START_TEST(a_held_stream_that_its_gate_has_ended_does_not_start_again)
 }
 END_TEST
 
+#define assert_holds(text) ck_assert_msg(strstr(written(), (const char *)json(text).p), "%s", (const char *)out.p)
+#define SPAN(version, start, end) "{'version':'" #version "','start':" #start ",'end':" #end "}"
+#define LISTS(reason, spans)                                                                                           \
+	"data: {'choices':[{'token_ids':[9],'finish_reason':'" reason "','weight_versions':[" spans "]}]}|"
+#define LABELLED(version, n)                                                                                           \
+	"data: {'output_ids':[7],'meta_info':{'completion_tokens':" #n ",'weight_version':'" #version "'}}|"
+
+/* The versions come from the event of an abort, from the comments of vLLM's plugin, or from SGLang's labels. */
+START_TEST(every_token_has_its_version_after_an_update)
+{
+	static const char *const first_parts[] = {
+		FIRST("a", "7") EVENT("", "7") EVENT("c", "7") EVENT("", "8")
+			LISTS("abort", SPAN(3, 0, 2) "," SPAN(4, 2, 5)),
+		": versions [{'version':'3','start':0}]|" FIRST("a", "7")
+			EVENT("", "7") ": versions "
+				       "[{'version':'3','start':0},{'version':'4','start':2},{'version':'5','start':3}]"
+				       "|" EVENT("c", "7"),
+		LABELLED(3, 1) LABELLED(3, 2) LABELLED(4, 3),
+	};
+
+	ask(_i < 2 ? GW_GENERATION_COMPLETIONS : GW_GENERATION_SGLANG, _i < 2 ? "{'prompt':[1]}" : "{'input_ids':[1]}");
+	news = (struct gw_generation_news){.highest_version = 5, .is_leaving = 1};
+	events(first_parts[_i]);
+	ck_assert_ptr_null(strstr(written(), ": versions"));
+	go_on(6);
+	events(_i < 2 ? FIRST("d", "7") : LABELLED(6, 1));
+	go_on(7);
+	events(LISTS("stop", SPAN(7, 0, 1)) STAMP(7, 7));
+	assert_holds("[" SPAN(3, 0, 2) "," SPAN(4, 2, 3) "," SPAN(6, 3, 4) "," SPAN(7, 4, 5) "]");
+}
+END_TEST
+
+START_TEST(a_head_that_has_left_with_a_keepalive_stays_true)
+{
+	struct gw_want next;
+
+	ask(GW_GENERATION_TOKENS, "{'token_ids':[1],'weight_version':{'min_version':1}}");
+	events(": versions []|");
+	go_on(3);
+	assert_written("");
+	events(": keep-alive|");
+	go_on(5);
+	assert_written("{'token_ids':[1],'weight_version':{'run':'" RUN "','min_version':3,'single':false}}");
+	gw_generation_needs(g, &next);
+	ck_assert(next.min == 3 && next.run_digits == 32 && next.run[0] == 0x1f);
+	if (_i)
+		gw_generation_begin(g, &(struct gw_generation_origin){.island = "b", .adapter = {"x@2", 3}});
+	ck_assert_int_eq(events("data: {'prompt_token_ids':[1],'weight_version_start':5}|" STAMP(5, 6)),
+			 _i ? AGAIN : PASS);
+	assert_written(_i ? "" : "data: {'prompt_token_ids':[1],'weight_version_start':3}|" STAMP(3, 6));
+}
+END_TEST
+
+START_TEST(booleans_and_numbers_may_be_spelled_as_the_engines_allow)
+{
+	static const char *const spellings[][5] = {
+		{"1", "0", "20.0", "0e0", "true"},
+		{"1.0", "-0.0", "2e1", "-0.00", "1.00"},
+		{"'YES'", "'off'", "' +20.0 '", "'0'", "'1'"},
+		{"'t'", "'False'", "'2_0'", "false", "1e0"},
+	};
+	const char *const *s = spellings[_i];
+	struct gw_splice splice;
+	char body[256];
+
+	for (int is_off = 0; is_off < 2; is_off++) {
+		(void)snprintf(body, sizeof body,
+			       "{'prompt':[1],'stream':%s,'return_token_ids':%s,'echo':%s,'max_tokens':%s,'presence_"
+			       "penalty':%s,'n':%s}",
+			       s[is_off], s[is_off], s[1], s[2], s[3], s[4]);
+		ck_assert_int_eq(gw_splice_scan(&splice, json(body).p, strlen(body), NULL, NULL), 0);
+		ck_assert_int_eq(splice.stream, !is_off);
+		ask(GW_GENERATION_COMPLETIONS, body);
+		events(FIRST("a", "7"));
+		assert_holds(is_off ? "'token_ids':null" : "'token_ids':[7]");
+		go_on(3);
+		assert_holds("'max_tokens':19}");
+	}
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'return_token_ids':2}");
+	assert_written("");
+}
+END_TEST
+
+#define LENGTH(n, stop)                                                                                                \
+	"data: {'meta_info':{'finish_reason':{'type':'length','length':" #n ",'ignored_stop':" stop "}}}|"
+
+START_TEST(an_ignored_stop_counts_from_the_first_token)
+{
+	ask(GW_GENERATION_SGLANG, "{'input_ids':[1],'sampling_params':{'ignore_eos':true}}");
+	events(SGLANG("a", "7", 1) SGLANG("b", "8", 2));
+	go_on(3);
+	assert_holds("'custom_params':{'godwit_output_in_prompt':2}");
+	events(LENGTH(5, "null") LENGTH(5, "{'position':3}") LENGTH(5, "{'position':-1}") STAMP(3, 3));
+	assert_holds(LENGTH(7, "null") LENGTH(7, "{'position':5}") LENGTH(7, "{'position':1}"));
+}
+END_TEST
+
+#define META(reason, scores, spans, step)                                                                              \
+	"{'id':'chat-a','choices':[{'finish_reason':'" reason "','prompt_token_ids':[1,2],'meta_info':{'id':'a',"      \
+	"'finish_reason':{'length':2},'prompt_tokens':2,'output_token_logprobs':[" scores                              \
+	"],'weight_versions':[" spans "]}}],'usage':{'prompt_tokens':2},'metadata':{'weight_versions':[" spans         \
+	"],'godwit_resume':" step "},'weight_version_end':3"
+
+START_TEST(a_chat_with_meta_info_is_joined_in_both_places)
+{
+	ask(GW_GENERATION_CHAT, "{}");
+	news.is_leaving = 1;
+	whole(META("abort", "[-1,7]", SPAN(3, 0, 1), "{'start':0,'token_ids':[7]}") "}");
+	go_on(4);
+	ck_assert_int_eq(whole(META("length", "[-2,8]", SPAN(4, 0, 2), "{'start':1,'token_ids':[8]}") "}"), PASS);
+	assert_holds(META("length", "[-1,7],[-2,8]", SPAN(3, 0, 1) "," SPAN(4, 1, 2), "null"));
+}
+END_TEST
+
+START_TEST(an_event_reads_the_same_after_any_other)
+{
+	static const char *const objects[] = {
+		"{'id':1,'logprobs':null,'text':'a','x':1}", "{'id':12,'logprobs':null,'text':'\\'}]\\\\','x':1}",
+		"{'id': 1,'logprobs':null,'text':['\\']',{}],'x':1}",
+		"{'id':1,'logprobs':{'tokens':[]},'text':'a','x':1}", "{'id':1,'logprobs':null,'text':'a','x':[1]}",
+		"{'id':1,'id':2}", "{'id':1,'id':34}",
+		/* These are malformed. */
+		"{'id':,'id':2}", "{'id':1,'id':2", "{'id':1,'logprobs':null,'text':'a\\", "{'id':1,}"};
+	const size_t n = sizeof objects / sizeof objects[0];
+	struct gw_fields alone, next;
+
+	for (size_t i = 0; i < n * n; i++) {
+		out.n = 0;
+		gw_append(&out, json(objects[i / n]));
+		gw_fields_read(&next, gw_written(&out));
+		ck_assert_int_eq(gw_fields_read_next(&next, json(objects[i % n])), i % n < 7);
+		gw_fields_read(&alone, json(objects[i % n]));
+		ck_assert_mem_eq(alone.value, next.value, sizeof next.value);
+		ck_assert_uint_eq(alone.unjoinable.n, next.unjoinable.n);
+	}
+}
+END_TEST
+
+enum { LONG_PROMPT = 45000, LONG_OUTPUT = 1000 };
+
+/* In the pattern, @ stands for the ids of a long prompt and # for the number. */
+static struct gw_bytes expand(struct gw_wr *w, const char *pattern, int number)
+{
+	w->n = 0;
+	for (const uint8_t *c = json(pattern).p; *c; c++) {
+		for (int i = 0; *c == '@' && i < LONG_PROMPT; i++)
+			gw_wr_print(w, "%s%d", i ? "," : "", 3 * i);
+		if (*c == '#')
+			gw_wr_print(w, "%d", number);
+		else if (*c != '@')
+			gw_wr_u8(w, *c);
+	}
+	return gw_written(w);
+}
+
+#define ECHO "data: {'id':'a','prompt_token_ids':[@],'choices':[{'text':'a','token_ids':[7]}]}|"
+#define WORD EVENT(" word", "150000")
+
+START_TEST(a_long_prompt_is_not_kept_again)
+{
+	static const struct {
+		enum gw_generation_route route;
+		const char *body, *first, *next, *continuation;
+		uint64_t bytes_for_a_prompt_id;
+	} cases[] = {
+		{GW_GENERATION_COMPLETIONS, "{'prompt':[@],'max_tokens':9999}", ECHO, WORD, "[@,7,150000,", 0},
+		{GW_GENERATION_COMPLETIONS, "{'prompt':[[@]],'max_tokens':9999,'stop':'<e>','return_token_ids':true}",
+		 ECHO, WORD, "[@,7,150000,", 0},
+		{GW_GENERATION_COMPLETIONS, "{'prompt':'@','max_tokens':9999}", ECHO, WORD, "[@,7,150000,", 3},
+		{GW_GENERATION_TOKENS, "{'token_ids':[@],'return_token_ids':true}", ECHO, WORD, "[@,7,150000,", 0},
+		{GW_GENERATION_SGLANG, "{'input_ids':[@],'sampling_params':{'max_new_tokens':null}}",
+		 "data: {'text':'a','output_ids':[7],'prompt_token_ids':[@]}|", SGLANG(" word", "150000", 9999),
+		 "[@,7,150000,", 0},
+		{GW_GENERATION_CHAT, "{'messages':'@'}", BEGINS(0) ECHO STEP(0, "7"),
+		 DELTA("a", " word") ": resume {'start':#,'token_ids':[150000],'characters':5}|",
+		 ",{'characters':5,'token_ids':[150000]}]", 0},
+		{GW_GENERATION_OTHER, "{'input':'@'}", ECHO, WORD, NULL, 0},
+	};
+	const uint64_t fixed = 5000 + cases[_i].bytes_for_a_prompt_id * LONG_PROMPT;
+	struct gw_wr body, text;
+
+	gw_wr_init(&body, 1 << 20);
+	gw_wr_init(&text, 1 << 20);
+	kind = cases[_i].route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
+	news = (struct gw_generation_news){0};
+	g = gw_generation_new(cases[_i].route, expand(&body, cases[_i].body, 0), &want);
+	gw_generation_attempt(g, kind, gw_written(&body), &out);
+	expand(&text, cases[_i].first, 0);
+	gw_generation_events(g, (struct gw_bytes){text.p, 100000}, &news, &out);
+	ck_assert_uint_gt(gw_generation_bytes(g), 100000);
+	gw_generation_events(g, (struct gw_bytes){text.p + 100000, text.n - 100000}, &news, &out);
+	for (int i = 1; i < LONG_OUTPUT; i++) {
+		gw_generation_events(g, expand(&text, cases[_i].next, i), &news, &out);
+		ck_assert_uint_le(gw_generation_bytes(g),
+				  fixed + (cases[_i].route == GW_GENERATION_CHAT ? 10 : 6) * (uint64_t)i);
+	}
+	if (cases[_i].continuation) {
+		ck_assert_pstr_eq(gw_generation_interrupt(g), NULL);
+		out.n = 0;
+		gw_generation_attempt(g, kind, gw_written(&body), &out);
+		expand(&text, cases[_i].continuation, 0);
+		ck_assert_ptr_nonnull(memmem(out.p, out.n, text.p, text.n));
+		ck_assert_uint_le(gw_generation_bytes(g), fixed + 9000);
+	}
+	gw_wr_free(&body);
+	gw_wr_free(&text);
+}
+END_TEST
+
+START_TEST(a_large_event_passes_unchanged)
+{
+	struct gw_wr text;
+
+	gw_wr_init(&text, 1 << 20);
+	ask(GW_GENERATION_TOKENS, "{'token_ids':[1]}");
+	if (_i & 2)
+		gw_generation_hold(g);
+	expand(&text, _i & 1 ? "data: {'routed_experts':'@'}|rest" : "data: {'routed_experts':'@'}|" STAMP(3, 3), 0);
+	gw_generation_events(g, (struct gw_bytes){text.p, 1000}, &news, &out);
+	gw_generation_events(g, (struct gw_bytes){text.p + 1000, text.n - 1000}, &news, &out);
+	ck_assert_int_eq(gw_generation_end(g, &out), PASS);
+	ck_assert(out.n == text.n && !memcmp(out.p, text.p, text.n));
+	ck_assert_uint_lt(gw_generation_bytes(g), 5000);
+	gw_wr_free(&text);
+}
+END_TEST
+
+START_TEST(a_whole_reply_has_the_prompt_of_the_client)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1,22],'return_token_ids':true}");
+	news.is_leaving = 1;
+	whole(WHOLE("a", "7,88", "abort"));
+	go_on(3);
+	whole("{'choices':[{'prompt_token_ids':[1, 22, 7, 88],'token_ids':[9]}]}");
+	assert_holds("'prompt_token_ids':[1, 22],'token_ids':[7,88,9]");
+}
+END_TEST
+
 static struct gw_bytes base64_of(char text[128], const uint8_t *p, size_t n)
 {
 	return (struct gw_bytes){(uint8_t *)text,
@@ -542,6 +782,15 @@ static Suite *generation_suite(void)
 	tcase_add_test(t, a_held_stream_starts_again_until_it_is_too_large);
 	tcase_add_test(t, a_held_stream_that_its_gate_has_ended_does_not_start_again);
 	tcase_add_loop_test(t, experts_are_joined_at_every_bit_of_a_digit, 0, 4);
+	tcase_add_loop_test(t, every_token_has_its_version_after_an_update, 0, 3);
+	tcase_add_loop_test(t, a_head_that_has_left_with_a_keepalive_stays_true, 0, 2);
+	tcase_add_loop_test(t, booleans_and_numbers_may_be_spelled_as_the_engines_allow, 0, 4);
+	tcase_add_test(t, an_ignored_stop_counts_from_the_first_token);
+	tcase_add_test(t, a_chat_with_meta_info_is_joined_in_both_places);
+	tcase_add_test(t, an_event_reads_the_same_after_any_other);
+	tcase_add_loop_test(t, a_long_prompt_is_not_kept_again, 0, 7);
+	tcase_add_test(t, a_whole_reply_has_the_prompt_of_the_client);
+	tcase_add_loop_test(t, a_large_event_passes_unchanged, 0, 4);
 	suite_add_tcase(s, t);
 	return s;
 }
