@@ -10,7 +10,7 @@ void gw_gate_bytes_free(struct gw_gate_bytes *b)
 	memset(b, 0, sizeof *b);
 }
 
-int gw_gate_bytes_add(struct gw_gate_bytes *b, const void *p, size_t n)
+static int grow(struct gw_gate_bytes *b, size_t n)
 {
 	if (n > b->cap - b->n) {
 		/* The first is the size that it keeps, mostly. */
@@ -22,6 +22,23 @@ int gw_gate_bytes_add(struct gw_gate_bytes *b, const void *p, size_t n)
 		b->p = q;
 		b->cap = cap;
 	}
+	return 0;
+}
+
+int gw_gate_bytes_reserve(struct gw_gate_bytes *b, size_t n)
+{
+	if (b->at && n > b->cap - b->n) {
+		b->n -= b->at;
+		memmove(b->p, b->p + b->at, b->n);
+		b->at = 0;
+	}
+	return grow(b, n);
+}
+
+int gw_gate_bytes_add(struct gw_gate_bytes *b, const void *p, size_t n)
+{
+	if (grow(b, n))
+		return GW_ENOMEM;
 	if (n)
 		memcpy(b->p + b->n, p, n);
 	b->n += n;

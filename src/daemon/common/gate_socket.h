@@ -21,6 +21,8 @@ static inline size_t gw_gate_bytes_left(const struct gw_gate_bytes *b)
 }
 
 int gw_gate_bytes_add(struct gw_gate_bytes *b, const void *p, size_t n);
+/* Makes room for n more bytes. It may drop those before `at`, and so change all offsets. */
+int gw_gate_bytes_reserve(struct gw_gate_bytes *b, size_t n);
 void gw_gate_bytes_free(struct gw_gate_bytes *b);
 
 /* Sends what is kept. GW_ECLOSED. */

@@ -3,72 +3,119 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/err.h"
+#include "base/num.h"
+#include "base/rng.h"
 
-static struct gw_map *shard_of(struct gw_chunk_cache *c, struct gw_chunk_key key)
+enum { BUCKET_BITS_MIN = 4 };
+
+static struct gw_chunk **bucket_of(const struct gw_chunk_cache *c, struct gw_chunk_key key)
 {
-	return &c->shards[key.v[0] % GW_CHUNK_SHARDS];
+	return &c->buckets[key.v[0] * c->multiplier >> (64 - c->bucket_bits)];
 }
 
-static void evict_down_to(struct gw_chunk_cache *c, uint64_t bytes)
+static void link_to_bucket(struct gw_chunk_cache *c, struct gw_chunk *chunk)
 {
-	for (struct gw_chunk *oldest = TAILQ_FIRST(&c->by_use), *next; c->used_bytes > bytes; oldest = next) {
-		next = TAILQ_NEXT(oldest, by_use);
-		TAILQ_REMOVE(&c->by_use, oldest, by_use);
-		(void)gw_map_del(shard_of(c, oldest->key), &oldest->key, sizeof oldest->key);
-		c->used_bytes -= oldest->n + GW_CHUNK_OVERHEAD;
-		free(oldest);
-	}
+	chunk->in_bucket = *bucket_of(c, chunk->key);
+	*bucket_of(c, chunk->key) = chunk;
+}
+
+/* Without memory, the old table stays. */
+static void resize(struct gw_chunk_cache *c, unsigned bits)
+{
+	struct gw_chunk **buckets = (struct gw_chunk **)calloc((size_t)1 << bits, sizeof(void *));
+
+	if (!buckets)
+		return;
+	free((void *)c->buckets);
+	c->buckets = buckets;
+	c->bucket_bits = bits;
+	for (struct gw_chunk *chunk = TAILQ_FIRST(&c->by_use); chunk; chunk = TAILQ_NEXT(chunk, by_use))
+		link_to_bucket(c, chunk);
 }
 
 void gw_chunk_cache_init(struct gw_chunk_cache *c, uint64_t seed)
 {
-	*c = (struct gw_chunk_cache){0};
+	*c = (struct gw_chunk_cache){.multiplier = gw_splitmix64(&seed) | 1};
 	TAILQ_INIT(&c->by_use);
-	for (size_t i = 0; i < GW_CHUNK_SHARDS; i++)
-		gw_map_init(&c->shards[i], seed);
 }
 
 void gw_chunk_cache_free(struct gw_chunk_cache *c)
 {
-	for (size_t i = 0; i < GW_CHUNK_SHARDS; i++)
-		gw_map_free(&c->shards[i], free);
+	for (struct gw_chunk *chunk = TAILQ_FIRST(&c->by_use), *next; chunk; chunk = next) {
+		next = TAILQ_NEXT(chunk, by_use);
+		free(chunk);
+	}
+	free((void *)c->buckets);
+}
+
+void gw_chunk_cache_evict(struct gw_chunk_cache *c)
+{
+	struct gw_chunk *oldest = TAILQ_FIRST(&c->by_use), **at = bucket_of(c, oldest->key);
+
+	while (*at != oldest)
+		at = &(*at)->in_bucket;
+	*at = oldest->in_bucket;
+	TAILQ_REMOVE(&c->by_use, oldest, by_use);
+	c->used_bytes -= (uint64_t)oldest->n + GW_CHUNK_OVERHEAD;
+	if (--c->count < 1ull << (c->bucket_bits - 1) && c->bucket_bits > BUCKET_BITS_MIN)
+		resize(c, c->bucket_bits - 1);
+	free(oldest);
 }
 
 void gw_chunk_cache_set_limit(struct gw_chunk_cache *c, uint64_t limit_bytes)
 {
 	c->limit_bytes = limit_bytes;
-	evict_down_to(c, limit_bytes);
+	while (c->used_bytes > limit_bytes)
+		gw_chunk_cache_evict(c);
 }
 
-const struct gw_chunk *gw_chunk_cache_use(struct gw_chunk_cache *c, struct gw_chunk_key key)
+struct gw_chunk *gw_chunk_cache_find(const struct gw_chunk_cache *c, struct gw_chunk_key key)
 {
-	struct gw_chunk *chunk = gw_map_get(shard_of(c, key), &key, sizeof key);
+	struct gw_chunk *chunk = c->buckets ? *bucket_of(c, key) : NULL;
 
-	if (chunk) {
-		TAILQ_REMOVE(&c->by_use, chunk, by_use);
-		TAILQ_INSERT_TAIL(&c->by_use, chunk, by_use);
-	}
+	while (chunk && (chunk->key.v[0] != key.v[0] || chunk->key.v[1] != key.v[1]))
+		chunk = chunk->in_bucket;
 	return chunk;
 }
 
-int gw_chunk_cache_add(struct gw_chunk_cache *c, struct gw_chunk_key key, const uint8_t *bytes, size_t n)
+void gw_chunk_cache_use(struct gw_chunk_cache *c, struct gw_chunk *chunk)
 {
-	const uint64_t cost = n + GW_CHUNK_OVERHEAD;
+	TAILQ_REMOVE(&c->by_use, chunk, by_use);
+	TAILQ_INSERT_TAIL(&c->by_use, chunk, by_use);
+	c->active += chunk->period != c->period;
+	chunk->period = c->period;
+}
+
+struct gw_chunk *gw_chunk_cache_add(struct gw_chunk_cache *c, struct gw_chunk_key key, const uint8_t *bytes, size_t n)
+{
 	struct gw_chunk *chunk;
 
-	if (n < GW_CHUNK_MIN || cost > c->limit_bytes)
-		return 0;
-	evict_down_to(c, c->limit_bytes - cost);
-	chunk = malloc(sizeof *chunk + (bytes ? n : 0));
-	if (!chunk || gw_map_put(shard_of(c, key), &key, sizeof key, chunk, NULL)) {
-		free(chunk);
-		return GW_ENOMEM;
-	}
-	*chunk = (struct gw_chunk){.key = key, .number = c->next_number++, .n = n};
+	while (c->used_bytes + n + GW_CHUNK_OVERHEAD > c->limit_bytes)
+		gw_chunk_cache_evict(c);
+	if (!c->buckets || c->count >= 3ull << (c->bucket_bits - 1))
+		resize(c, c->buckets ? c->bucket_bits + 1 : BUCKET_BITS_MIN);
+	chunk = c->buckets ? malloc(sizeof *chunk + (bytes ? n : 0)) : NULL;
+	if (!chunk)
+		return NULL;
+	*chunk = (struct gw_chunk){.key = key, .number = c->next_number++, .n = (uint16_t)n, .period = c->period};
 	if (bytes)
 		memcpy(chunk->bytes, bytes, n);
+	link_to_bucket(c, chunk);
 	TAILQ_INSERT_TAIL(&c->by_use, chunk, by_use);
-	c->used_bytes += cost;
-	return 0;
+	c->used_bytes += n + GW_CHUNK_OVERHEAD;
+	c->count++;
+	c->active++;
+	return chunk;
+}
+
+uint64_t gw_chunk_cache_active(struct gw_chunk_cache *c, uint64_t now_ns)
+{
+	const uint16_t period = (uint16_t)(now_ns / GW_CHUNK_PERIOD_NS);
+
+	if (period != c->period) {
+		c->period = period;
+		c->active_before = c->active;
+		c->active = 0;
+	}
+	return gw_min_u64(c->active + c->active_before, c->count);
 }

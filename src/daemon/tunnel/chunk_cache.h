@@ -8,15 +8,16 @@
 #ifndef GW_DAEMON_CHUNK_CACHE_H
 #define GW_DAEMON_CHUNK_CACHE_H
 
+#include <stddef.h>
+#include <stdint.h>
 #include <sys/queue.h>
 
-#include "base/map.h"
+#define GW_CHUNK_PERIOD_NS 300000000000ull
 
 enum {
 	GW_CHUNK_MIN = 1024, /* A shorter chunk is not kept. */
 	GW_CHUNK_MAX = 8192,
 	GW_CHUNK_OVERHEAD = 256, /* bytes that a chunk costs besides its own, at either side */
-	GW_CHUNK_SHARDS = 64,	 /* One large hash table would stop the loop for too long when it grows. */
 };
 
 struct gw_chunk_key {
@@ -25,27 +26,38 @@ struct gw_chunk_key {
 
 struct gw_chunk {
 	TAILQ_ENTRY(gw_chunk) by_use;
+	struct gw_chunk *in_bucket;
 	struct gw_chunk_key key;
 	uint64_t number;
-	size_t n;
+	uint32_t used_at; /* for chunk_index.h */
+	uint16_t n, period;
 	uint8_t bytes[]; /* only at the receiver */
 };
 
 struct gw_chunk_cache {
-	struct gw_map shards[GW_CHUNK_SHARDS];
+	struct gw_chunk **buckets;
+	unsigned bucket_bits;
+	uint16_t period;
+	uint64_t multiplier;
 	TAILQ_HEAD(, gw_chunk) by_use; /* the least recently used first */
 	uint64_t limit_bytes, used_bytes;
-	uint64_t next_number;
+	uint64_t count, next_number;
+	uint64_t active, active_before; /* chunks that were used in this period, and in the last */
 };
 
 /* Its limit is 0 at first. */
 void gw_chunk_cache_init(struct gw_chunk_cache *c, uint64_t seed);
 void gw_chunk_cache_free(struct gw_chunk_cache *c);
 void gw_chunk_cache_set_limit(struct gw_chunk_cache *c, uint64_t limit_bytes);
-/* Returns the chunk, which is now the most recently used one, or NULL. */
-const struct gw_chunk *gw_chunk_cache_use(struct gw_chunk_cache *c, struct gw_chunk_key key);
-/* Adds a chunk whose key is not there, unless it is too short or above the limit. The sender passes NULL for the bytes.
- * After GW_ENOMEM the two sides differ, so the tunnel must end. */
-int gw_chunk_cache_add(struct gw_chunk_cache *c, struct gw_chunk_key key, const uint8_t *bytes, size_t n);
+struct gw_chunk *gw_chunk_cache_find(const struct gw_chunk_cache *c, struct gw_chunk_key key);
+/* Makes the chunk the most recently used one. */
+void gw_chunk_cache_use(struct gw_chunk_cache *c, struct gw_chunk *chunk);
+/* Adds a chunk whose key is not there and whose cost is within the limit. The sender passes NULL for the bytes. Returns
+ * NULL without memory. */
+struct gw_chunk *gw_chunk_cache_add(struct gw_chunk_cache *c, struct gw_chunk_key key, const uint8_t *bytes, size_t n);
+/* Evicts the least recently used chunk, which must exist. */
+void gw_chunk_cache_evict(struct gw_chunk_cache *c);
+/* Returns an upper bound on how many of the chunks were used in this period or the last. Call it in every period. */
+uint64_t gw_chunk_cache_active(struct gw_chunk_cache *c, uint64_t now_ns);
 
 #endif

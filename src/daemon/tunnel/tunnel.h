@@ -4,26 +4,38 @@
  *
  * Each request is a stream with a window of its own, so a client that does not read holds up no other. Streams that
  * have much to send go in turns, and only as fast as the kernel sends, so that small writes overtake them. Bodies are
- * compressed if the other side can decode them. Nothing is sent before gw_tunnel_flush(), which the owner calls when
- * its loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to the loop's
- * thread.
+ * compressed if the other side can decode them. Nothing is sent before gw_tunnel_flush_all(), which the owner calls
+ * when its loop is about to sleep, so that one record carries all that a turn has produced. All calls and hooks belong
+ * to the loop's thread, while workers compress, encrypt, send and receive all but small amounts.
  */
 #ifndef GW_DAEMON_TUNNEL_H
 #define GW_DAEMON_TUNNEL_H
 
+#include <pthread.h>
+#include <sys/queue.h>
+
 #include "daemon/common/gate_socket.h"
 #include "daemon/tunnel/tunnel_end.h"
 #include "daemon/tunnel/tunnel_record.h"
-#include "io/os/threads/loop.h"
+#include "io/os/threads/worker.h"
 
 struct gw_tunnel;
 struct gw_tunnel_stream;
 
-/* What the tunnels of one gate or pool have in common. The owner sets the first two members and zeroes the rest. */
+enum { GW_TUNNEL_THREADS_MAX = 16 };
+
+/* What the tunnels of one gate or pool have in common. The owner sets the first three members and zeroes the rest. */
 struct gw_tunnel_shared {
-	struct gw_tunnel_codec *codec;
+	struct gw_workers *workers;
 	uint64_t memory_bytes; /* half for received chunks, a quarter for the index of sent ones, and one for windows */
+	pthread_mutex_t lock;  /* over the next two */
+	int is_short;
+	char short_host[64];
+	struct gw_tunnel_codec *codecs[GW_TUNNEL_THREADS_MAX + 1]; /* of each worker, and of the loop */
+	LIST_HEAD(, gw_tunnel) list;
+	struct gw_tunnel *due; /* those that must be flushed */
 	uint64_t tunnels, cache_bytes, window_bytes;
+	uint64_t reviewed_ns, events, events_per_s;
 	/* Any thread may read these: the bytes of requests and replies in both directions, and those of the records. */
 	_Atomic uint64_t stream_bytes, wire_bytes;
 };
@@ -64,13 +76,16 @@ struct gw_tunnel_hooks {
 /* Takes the descriptor, also after an error. */
 int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, struct gw_tunnel_shared *shared,
 		  const struct gw_tunnel_end *end, const struct gw_tunnel_hooks *hooks);
-/* Ends all streams, calls `lost`, and frees it. Not from one of its own hooks. */
+/* Ends all streams, calls `lost`, and frees it. The owner may call it only when the workers and the loop have stopped.
+ */
 void gw_tunnel_end(struct gw_tunnel *t, const char *reason);
+/* Events that have been gathered leave before the message. */
 void gw_tunnel_say(struct gw_tunnel *t, const struct gw_msg *m);
-/* Returns 1 if it has called hooks or has more to do. The tunnel may be gone then. */
-int gw_tunnel_flush(struct gw_tunnel *t);
+/* Returns 1 if it has called hooks or has more to do. Any tunnel may be gone then. */
+int gw_tunnel_flush_all(struct gw_tunnel_shared *all, uint64_t now_ns);
 
-/* `kept` holds what cannot be sent yet, and must outlive the stream. */
+/* `kept` holds what cannot be sent yet, and must outlive the stream. Workers read it, so the owner changes it only
+ * while it is empty. After an error of a write, the owner must close the stream. */
 int gw_stream_open(struct gw_tunnel *t, struct gw_tunnel_stream **out, const struct gw_stream_hooks *hooks, void *owner,
 		   struct gw_gate_bytes *kept);
 void gw_stream_adopt(struct gw_tunnel_stream *s, const struct gw_stream_hooks *hooks, void *owner,

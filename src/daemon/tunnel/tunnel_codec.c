@@ -1,6 +1,7 @@
 #include "daemon/tunnel/tunnel_codec.h"
 
 #include <assert.h>
+#include <pthread.h>
 #include <sodium.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,29 +18,43 @@ enum {
 	BOUNDARY_BITS = 10, /* A chunk has about 2 KiB. */
 	STRIDE = 16,	    /* Base64 of 32-bit numbers repeats its pattern every 16 characters. */
 	STRIDE_SAMPLE = 512,
+	NUMBERS_SAMPLE = 4096,
 	COLUMN_BLOCKS_MIN = 16 * 1024, /* With fewer bytes, a code for each column costs as much as it saves. */
 };
 
 struct gw_tunnel_codec {
 	ZSTD_CCtx *compressor;
 	ZSTD_DCtx *decompressor;
-	uint64_t gear[256];
-	/* It is secret and no digest leaves the process, so nobody can search for two chunks with the same one. */
-	uint8_t digest_key[crypto_shorthash_siphashx24_KEYBYTES];
 	struct gw_wr frame;
-	uint8_t literals[EXPANDED_MAX], columns[EXPANDED_MAX], decoded[EXPANDED_MAX];
+	uint8_t literals[EXPANDED_MAX], columns[EXPANDED_MAX];
 };
+
+__extension__ typedef unsigned __int128 uint128;
+typedef uint8_t vector __attribute__((vector_size(STRIDE)));
+
+static uint64_t gear[256];
+/* They are secret and no digest leaves the process, so nobody can search for two chunks with the same one. */
+static uint64_t nh_key[GW_CHUNK_MAX / sizeof(uint64_t) + 4];
+static uint8_t digest_key[crypto_shorthash_siphashx24_KEYBYTES];
+
+static void make_keys(void)
+{
+	uint64_t seed = 0;
+
+	for (size_t i = 0; i < sizeof gear / sizeof gear[0]; i++)
+		gear[i] = gw_splitmix64(&seed);
+	randombytes_buf(nh_key, sizeof nh_key);
+	randombytes_buf(digest_key, sizeof digest_key);
+}
 
 struct gw_tunnel_codec *gw_tunnel_codec_new(void)
 {
 	struct gw_tunnel_codec *c = calloc(1, sizeof *c);
-	uint64_t seed = 0;
+	static pthread_once_t once = PTHREAD_ONCE_INIT;
 
 	if (!c)
 		return NULL;
-	for (size_t i = 0; i < sizeof c->gear / sizeof c->gear[0]; i++)
-		c->gear[i] = gw_splitmix64(&seed);
-	randombytes_buf(c->digest_key, sizeof c->digest_key);
+	(void)pthread_once(&once, make_keys);
 	gw_wr_init(&c->frame, GW_TUNNEL_COMPRESSED_FRAME_MAX);
 	c->compressor = ZSTD_createCCtx();
 	c->decompressor = ZSTD_createDCtx();
@@ -60,11 +75,43 @@ void gw_tunnel_codec_free(struct gw_tunnel_codec *c)
 	free(c);
 }
 
+#ifdef __clang__
+#define SHUFFLE(a, b, ...) __builtin_shufflevector(a, b, __VA_ARGS__)
+#else
+#define SHUFFLE(a, b, ...) __builtin_shuffle(a, b, (vector){__VA_ARGS__})
+#endif
+
+/* Interleaving the upper rows with the lower ones four times transposes a square of 16 by 16 bytes. */
+static void transpose_square(uint8_t *to, size_t to_pitch, const uint8_t *from, size_t from_pitch)
+{
+	vector v[5][STRIDE];
+
+#pragma GCC unroll 16
+	for (size_t i = 0; i < STRIDE; i++)
+		memcpy(&v[0][i], from + i * from_pitch, STRIDE);
+#pragma GCC unroll 32
+	for (size_t step = 0; step < 32; step++) {
+		const size_t round = step / 8, i = step % 8;
+		const vector a = v[round][i], b = v[round][i + 8];
+
+		v[round + 1][2 * i] = SHUFFLE(a, b, 0, 16, 1, 17, 2, 18, 3, 19, 4, 20, 5, 21, 6, 22, 7, 23);
+		v[round + 1][2 * i + 1] = SHUFFLE(a, b, 8, 24, 9, 25, 10, 26, 11, 27, 12, 28, 13, 29, 14, 30, 15, 31);
+	}
+#pragma GCC unroll 16
+	for (size_t i = 0; i < STRIDE; i++)
+		memcpy(to + i * to_pitch, &v[4][i], STRIDE);
+}
+
 /* Reads a matrix by rows and writes it by columns. The bytes after it are copied as they are. */
 static void transpose(uint8_t *restrict to, const uint8_t *restrict from, size_t n, size_t rows, size_t columns)
 {
-	for (size_t column = 0; column < columns; column++)
-		for (size_t row = 0; row < rows; row++)
+	const size_t square_rows = rows - rows % STRIDE, square_columns = columns - columns % STRIDE;
+
+	for (size_t column = 0; column < square_columns; column += STRIDE)
+		for (size_t row = 0; row < square_rows; row += STRIDE)
+			transpose_square(to + column * rows + row, rows, from + row * columns + column, columns);
+	for (size_t column = square_rows < rows ? 0 : square_columns; column < columns; column++)
+		for (size_t row = column < square_columns ? square_rows : 0; row < rows; row++)
 			to[column * rows + row] = from[row * columns + column];
 	memcpy(to + rows * columns, from + rows * columns, n - rows * columns);
 }
@@ -83,29 +130,89 @@ static int has_columns(const uint8_t *p, size_t n)
 	return equal >= STRIDE_SAMPLE / 2;
 }
 
-/* Returns the length of the chunk that begins at p, or 0 if it does not end within n bytes. */
-static size_t chunk_length(const struct gw_tunnel_codec *c, const uint8_t *p, size_t n)
+/* Whether a sample is a list of numbers in which few pairs recur. A match of one number is slow and saves nothing. */
+static int has_unrepeated_numbers(const uint8_t *p, size_t n)
+{
+	uint32_t pairs[512] = {0};
+	size_t numbers = 0, repeats = 0;
+
+	if (n < 2 * NUMBERS_SAMPLE)
+		return 0;
+	p += (n - NUMBERS_SAMPLE) / 2;
+	for (const uint8_t *end = p + NUMBERS_SAMPLE; (p = memchr(p, ',', (size_t)(end - p))); p++) {
+		const uint32_t hash = (uint32_t)((gw_le64(p) * 31 + gw_le64(p + 6)) * 0x9e3779b97f4a7c15u >> 32);
+
+		numbers += p[2] >= '0' && p[2] <= '9';
+		repeats += pairs[hash >> 23] == hash;
+		pairs[hash >> 23] = hash;
+	}
+	return numbers > NUMBERS_SAMPLE / 12 && repeats < numbers / 32;
+}
+
+/* Returns the length of the chunk that begins at p, or 0 if it does not end within n bytes. It skips all boundaries in
+ * the first `skipped` bytes. */
+static size_t chunk_length(const uint8_t *p, size_t skipped, size_t n)
 {
 	const size_t end = gw_min_u64(n, GW_CHUNK_MAX);
 	uint64_t hash = 0;
 
-	for (size_t i = GW_CHUNK_MIN - GEAR_BYTES; i < end; i++) {
-		hash = 2 * hash + c->gear[p[i]];
-		if (!(hash >> (64 - BOUNDARY_BITS)) && i >= GW_CHUNK_MIN)
+#pragma GCC unroll 4
+	for (size_t i = skipped - GEAR_BYTES; i < end; i++) {
+		hash = 2 * hash + gear[p[i]];
+		if (__builtin_expect(hash < 1ull << (64 - BOUNDARY_BITS), 0) && i >= skipped)
 			return i + 1;
 	}
 	return end == GW_CHUNK_MAX ? end : 0;
 }
 
-/* Ends the frame with these bytes, compressed in blocks of equal size. Each block has a Huffman code of its own. */
-static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t blocks, struct gw_bytes prefix,
-			struct gw_bytes *frame)
+static inline uint128 nh_term(const uint8_t *p, const uint64_t *key)
+{
+	return (uint128)(gw_le64(p) + key[0]) * (gw_le64(p + 8) + key[1]);
+}
+
+/* NH on 64-bit words, twice with a shifted key (Black et al., "UMAC", 1999). Two chunks of one length have the same
+ * sums with a probability of 2^-128 over the key, whatever they are. SipHash then hides the sums and adds the length.
+ */
+static struct gw_chunk_key digest_of(const uint8_t *p, size_t n)
+{
+	const uint64_t *key = nh_key;
+	uint128 first = 0, second = 0;
+	struct gw_chunk_key digest;
+	uint8_t last[16] = {0};
+
+	for (const uint8_t *end = p + n - n % sizeof last; p < end; p += sizeof last, key += 2) {
+		first += nh_term(p, key);
+		second += nh_term(p, key + 2);
+	}
+	memcpy(last, p, n % sizeof last);
+	const uint128 sums[] = {first + nh_term(last, key), second + nh_term(last, key + 2), n};
+
+	(void)crypto_shorthash_siphashx24((uint8_t *)digest.v, (const uint8_t *)sums, sizeof sums, digest_key);
+	return digest;
+}
+
+/* A repeated body has its chunks in their old order, which spares the search for their boundaries. */
+static const struct gw_chunk *use_predicted(struct gw_chunk_index *index, const uint8_t *p, size_t n)
+{
+	const size_t length = index->next_length;
+
+	if (!length || length > n || chunk_length(p, length - 1, length) != length)
+		return NULL;
+	return gw_chunk_index_use(index, digest_of(p, length));
+}
+
+/* Ends the frame with these bytes, compressed in blocks of equal size. Each block has a Huffman code of its own.
+ * With its smallest table and longest matches, zstd soon gives up searching, and spends its time on that code. */
+static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t blocks, int skips_matches,
+			struct gw_bytes prefix, struct gw_bytes *frame)
 {
 	ZSTD_outBuffer out = {.size = GW_TUNNEL_COMPRESSED_FRAME_MAX, .pos = c->frame.n};
 	ZSTD_inBuffer block = {.src = in.p};
 
 	if (!gw_wr_reserve(&c->frame, out.size - out.pos) ||
 	    ZSTD_isError(ZSTD_CCtx_reset(c->compressor, ZSTD_reset_session_only)) ||
+	    ZSTD_isError(ZSTD_CCtx_setParameter(c->compressor, ZSTD_c_hashLog, skips_matches ? 6 : 0)) ||
+	    ZSTD_isError(ZSTD_CCtx_setParameter(c->compressor, ZSTD_c_minMatch, skips_matches ? 7 : 0)) ||
 	    ZSTD_isError(ZSTD_CCtx_refPrefix(c->compressor, prefix.p, prefix.n)) ||
 	    ZSTD_isError(ZSTD_CCtx_setPledgedSrcSize(c->compressor, in.n)))
 		return GW_ENOMEM;
@@ -134,28 +241,34 @@ static void end_run(struct gw_wr *w, struct run *run)
 }
 
 /* Writes the items for the n bytes in c->literals, and moves the new chunks to its front. Returns their length. */
-static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, size_t n, int holds_tail,
+static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *index, size_t n, int holds_tail,
 			  size_t *expanded)
 {
-	size_t at = 0, new_bytes = 0, length;
+	size_t at = 0, new_bytes = 0, length, piece;
 	struct run run = {0};
 
-	for (; at < n && ((length = chunk_length(c, c->literals + at, n - at)) || !holds_tail); at += length) {
-		const struct gw_chunk *known;
-		struct gw_chunk_key digest;
+	for (; at < n; at += length) {
+		const struct gw_chunk *known = use_predicted(index, c->literals + at, n - at);
+		struct gw_chunk_key digest = {0};
 
+		length = known ? known->n : chunk_length(c->literals + at, GW_CHUNK_MIN, n - at);
+		if (!length && holds_tail)
+			break;
 		length = length ? length : n - at;
-		(void)crypto_shorthash_siphashx24((uint8_t *)digest.v, c->literals + at, length, c->digest_key);
-		known = gw_chunk_cache_use(cache, digest);
+		if (!known) {
+			digest = digest_of(c->literals + at, length);
+			known = gw_chunk_index_use(index, digest);
+		}
 		if (!known || known->number != run.first + run.count)
 			end_run(&c->frame, &run);
 		if (known) {
 			run.first = known->number - run.count++;
 			continue;
 		}
-		gw_wr_varint(&c->frame, 2 * length);
-		if (gw_chunk_cache_add(cache, digest, NULL, length))
-			c->frame.err = GW_ENOMEM;
+		/* The receiver keeps no chunk that comes in short pieces. */
+		piece = gw_chunk_index_admit(index, digest, length) ? length : GW_CHUNK_MIN - 1;
+		for (size_t i = 0; i < length; i += piece)
+			gw_wr_varint(&c->frame, 2 * gw_min_u64(piece, length - i));
 		memmove(c->literals + new_bytes, c->literals + at, length);
 		new_bytes += length;
 	}
@@ -164,7 +277,7 @@ static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_cache *cach
 	return new_bytes;
 }
 
-int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_gate_bytes *tail,
+int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_gate_bytes *tail,
 		     struct gw_bytes in, int holds_tail, struct gw_bytes *frame, size_t *expanded)
 {
 	const size_t n = tail->n + in.n;
@@ -178,7 +291,7 @@ int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, st
 		memcpy(c->literals + tail->n, in.p, in.n);
 	c->frame.n = tail->n = 0;
 	c->frame.err = 0;
-	new_bytes = write_items(c, cache, n, holds_tail, expanded);
+	new_bytes = write_items(c, index, n, holds_tail, expanded);
 	if (gw_gate_bytes_add(tail, c->literals + *expanded, n - *expanded))
 		return GW_ENOMEM;
 	is_transposed = has_columns(c->literals, new_bytes);
@@ -186,7 +299,9 @@ int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, st
 	if (is_transposed)
 		transpose(c->columns, c->literals, new_bytes, new_bytes / STRIDE, STRIDE);
 	return finish_frame(c, (struct gw_bytes){is_transposed ? c->columns : c->literals, new_bytes},
-			    is_transposed && new_bytes >= COLUMN_BLOCKS_MIN ? STRIDE : 1, (struct gw_bytes){0}, frame);
+			    is_transposed && new_bytes >= COLUMN_BLOCKS_MIN ? STRIDE : 1,
+			    is_transposed || has_unrepeated_numbers(c->literals, new_bytes), (struct gw_bytes){0},
+			    frame);
 }
 
 int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes in,
@@ -195,7 +310,7 @@ int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, s
 	assert(in.n && in.n <= GW_TUNNEL_FRAME_MAX);
 	c->frame.n = 0;
 	c->frame.err = 0;
-	if (finish_frame(c, in, 1, (struct gw_bytes){previous->p, previous->n}, frame))
+	if (finish_frame(c, in, 1, 0, (struct gw_bytes){previous->p, previous->n}, frame))
 		return GW_ENOMEM;
 	previous->n = 0;
 	return gw_gate_bytes_add(previous, in.p, in.n);
@@ -204,8 +319,7 @@ int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, s
 /* --- decoding --- */
 
 /* Each chunk takes effect in the cache before the next is read, as it did at the sender. */
-static int read_items(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_rd *items,
-		      struct gw_rd *literals, size_t *n)
+static int read_items(struct gw_chunk_cache *cache, struct gw_rd *items, struct gw_rd *literals, uint8_t *to, size_t *n)
 {
 	for (uint64_t item; (item = gw_rd_varint(items)) > 1;) {
 		const int is_known = item % 2;
@@ -213,23 +327,26 @@ static int read_items(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, s
 
 		for (uint64_t i = 0; i < (is_known ? item / 2 : 1); i++) {
 			const struct gw_chunk_key key = {{first + i}};
-			const struct gw_chunk *known = is_known ? gw_chunk_cache_use(cache, key) : NULL;
+			struct gw_chunk *known = is_known ? gw_chunk_cache_find(cache, key) : NULL;
 			const size_t length = known ? known->n : item / 2;
 			const uint8_t *p = known ? known->bytes : is_known ? NULL : gw_rd_bytes(literals, length);
 
 			if (!p || length > GW_CHUNK_MAX || length > EXPANDED_MAX - *n)
 				return GW_EMALFORMED;
-			memcpy(c->decoded + *n, p, length);
+			memcpy(to + *n, p, length);
 			*n += length;
-			if (!is_known && gw_chunk_cache_add(cache, key, p, length))
+			if (known)
+				gw_chunk_cache_use(cache, known);
+			else if (length >= GW_CHUNK_MIN && length + GW_CHUNK_OVERHEAD <= cache->limit_bytes &&
+				 !gw_chunk_cache_add(cache, key, p, length))
 				return GW_ENOMEM;
 		}
 	}
 	return gw_rd_end(literals) ? GW_EMALFORMED : 0;
 }
 
-int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame, uint8_t **p,
-		     size_t *n)
+int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame,
+		     uint8_t to[GW_TUNNEL_EXPANDED_FRAME_MAX], size_t *n)
 {
 	struct gw_rd items, literals;
 	size_t new_bytes;
@@ -249,18 +366,16 @@ int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, st
 		transpose(c->literals, c->columns, new_bytes, STRIDE, new_bytes / STRIDE);
 	gw_rd_init(&items, frame.p, frame.n);
 	gw_rd_init(&literals, c->literals, new_bytes);
-	*p = c->decoded;
 	*n = 0;
-	return read_items(c, cache, &items, &literals, n);
+	return read_items(cache, &items, &literals, to, n);
 }
 
-int gw_decode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes frame, uint8_t **p,
-		    size_t *n)
+int gw_decode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes frame,
+		    uint8_t to[GW_TUNNEL_FRAME_MAX], size_t *n)
 {
 	if (ZSTD_isError(ZSTD_DCtx_refPrefix(c->decompressor, previous->p, previous->n)))
 		return GW_ENOMEM;
-	*p = c->decoded;
-	*n = ZSTD_decompressDCtx(c->decompressor, c->decoded, GW_TUNNEL_FRAME_MAX, frame.p, frame.n);
+	*n = ZSTD_decompressDCtx(c->decompressor, to, GW_TUNNEL_FRAME_MAX, frame.p, frame.n);
 	previous->n = 0;
-	return ZSTD_isError(*n) ? GW_EMALFORMED : gw_gate_bytes_add(previous, *p, *n);
+	return ZSTD_isError(*n) ? GW_EMALFORMED : gw_gate_bytes_add(previous, to, *n);
 }

@@ -8,13 +8,13 @@
  * before it.
  *
  * One codec serves all tunnels of a thread, since it keeps nothing between calls. What an encoding function returns is
- * valid until the next encoding, and likewise for decoding. After any error the tunnel must end. No I/O.
+ * valid until the next encoding. After any error the tunnel must end. No I/O.
  */
 #ifndef GW_DAEMON_TUNNEL_CODEC_H
 #define GW_DAEMON_TUNNEL_CODEC_H
 
 #include "daemon/common/gate_socket.h"
-#include "daemon/tunnel/chunk_cache.h"
+#include "daemon/tunnel/chunk_index.h"
 #include "daemon/tunnel/tunnel_record.h"
 
 enum { GW_CODEC_INPUT_MAX = GW_TUNNEL_EXPANDED_FRAME_MAX - GW_CHUNK_MAX };
@@ -27,16 +27,16 @@ void gw_tunnel_codec_free(struct gw_tunnel_codec *c);
 
 /* Encodes `tail` followed by `in`, which has at most GW_CODEC_INPUT_MAX bytes. With `holds_tail`, a last chunk that is
  * not complete is left in `tail`. *expanded is the number of bytes that the frame stands for, and may be 0. */
-int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_gate_bytes *tail,
+int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_gate_bytes *tail,
 		     struct gw_bytes in, int holds_tail, struct gw_bytes *frame, size_t *expanded);
-int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame, uint8_t **p,
-		     size_t *n);
+int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame,
+		     uint8_t to[GW_TUNNEL_EXPANDED_FRAME_MAX], size_t *n);
 
 /* `previous` is the stream's last event in that direction, and is replaced. An event has at most GW_TUNNEL_FRAME_MAX
  * bytes. */
 int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes in,
 		    struct gw_bytes *frame);
-int gw_decode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes frame, uint8_t **p,
-		    size_t *n);
+int gw_decode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes frame,
+		    uint8_t to[GW_TUNNEL_FRAME_MAX], size_t *n);
 
 #endif

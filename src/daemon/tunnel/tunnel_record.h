@@ -17,6 +17,9 @@ enum {
 	GW_TUNNEL_EXPANDED_FRAME_MAX = 56 * 1024,   /* bytes that one such frame may stand for, */
 	GW_TUNNEL_EXPANDED_RECORD_MAX = 1 << 20,    /* and all those of one record */
 	GW_TUNNEL_WINDOW = 512 * 1024,		    /* bytes of one stream that may be on their way at first */
+	GW_TUNNEL_LIMITS_BYTES = 24,
+	GW_TUNNEL_LIMIT_AT = 16, /* the offset of the third number in that frame */
+	GW_TUNNEL_GATHER_MS_MAX = 250,
 };
 
 enum gw_tunnel_frame_kind {
@@ -30,7 +33,13 @@ enum gw_tunnel_frame_kind {
 	GW_FRAME_LIMITS,  /* the sizes of the chunk caches; only a side that has sent this gets the next two */
 	GW_FRAME_CHUNKS,  /* data, as tunnel_codec.h encodes them */
 	GW_FRAME_EVENT,
+	GW_FRAME_GATHER,   /* four bytes: for how many milliseconds a gate may hold small writes */
+	GW_FRAME_JOINED,   /* four bytes: how many frames that has saved */
+	GW_FRAME_SHORTAGE, /* four bytes: a gw_tunnel_shortage */
 };
+
+/* Which side lacks the memory for the chunks of one direction. */
+enum gw_tunnel_shortage { GW_SHORT_NOWHERE, GW_SHORT_AT_SENDER, GW_SHORT_AT_RECEIVER };
 
 struct gw_tunnel_frame {
 	uint8_t kind;

@@ -10,7 +10,7 @@
 #include "daemon/tunnel/tunnel_codec.h"
 #include "trust/key.h"
 
-enum { THREADS_MAX = 16 };
+enum { THREADS_BY_DEFAULT = 2 }; /* one for each direction */
 
 /* A tunnel on its way to the owner's thread. */
 struct gw_tunnel_arrival {
@@ -46,9 +46,18 @@ static void on_lost(void *ctx)
 	free(l);
 }
 
+static int start_workers(struct gw_tunnel_set *set, unsigned threads)
+{
+	if (!set->workers)
+		(void)gw_workers_new(&set->workers, set->cfg.loop, (unsigned)gw_min_u64(threads, GW_TUNNEL_THREADS_MAX),
+				     SIZE_MAX, NULL);
+	set->shared.workers = set->workers;
+	return set->workers ? 0 : GW_ENOMEM;
+}
+
 static void open_link(struct gw_tunnel_set *set, const struct gw_tunnel_end *end)
 {
-	struct gw_tunnel_link *l = calloc(1, set->cfg.link_bytes);
+	struct gw_tunnel_link *l = start_workers(set, THREADS_BY_DEFAULT) ? NULL : calloc(1, set->cfg.link_bytes);
 	struct gw_tunnel_hooks hooks = set->cfg.hooks;
 
 	hooks.lost = on_lost;
@@ -72,10 +81,10 @@ static void take_arrivals(struct gw_tunnel_set *set, int to_open)
 {
 	struct gw_tunnel_arrival *a, *following;
 
-	pthread_mutex_lock(&set->lock);
+	pthread_mutex_lock(&set->shared.lock);
 	a = set->arrivals;
 	set->arrivals = NULL;
-	pthread_mutex_unlock(&set->lock);
+	pthread_mutex_unlock(&set->shared.lock);
 	for (; a; a = following) {
 		following = a->next;
 		if (to_open)
@@ -100,47 +109,46 @@ void gw_tunnel_set_take(struct gw_tunnel_set *set, const struct gw_tunnel_end *e
 		close_end(end);
 		return;
 	}
-	pthread_mutex_lock(&set->lock);
+	pthread_mutex_lock(&set->shared.lock);
 	*a = (struct gw_tunnel_arrival){*end, set->arrivals};
 	set->arrivals = a;
 	if (!a->next)
 		gw_loop_post(set->cfg.loop, &set->arrival);
-	pthread_mutex_unlock(&set->lock);
+	pthread_mutex_unlock(&set->shared.lock);
 }
 
-/* Hooks never free another tunnel than their own. */
+int gw_tunnel_set_shortage(struct gw_tunnel_set *set, char host[64])
+{
+	int is_short;
+
+	pthread_mutex_lock(&set->shared.lock);
+	is_short = set->shared.is_short;
+	memcpy(host, set->shared.short_host, sizeof set->shared.short_host);
+	pthread_mutex_unlock(&set->shared.lock);
+	return is_short;
+}
+
 static int flush_all(void *ctx)
 {
 	struct gw_tunnel_set *set = ctx;
-	int more = 0;
 
 	if (set->cfg.before_sleep)
 		set->cfg.before_sleep(set->cfg.hooks.thread);
-	for (struct gw_tunnel_link *l = set->links, *following; l; l = following) {
-		following = l->next;
-		more |= gw_tunnel_flush(l->tunnel);
-	}
-	if (more)
-		set->cfg.hooks.settle(set->cfg.hooks.thread);
-	return more;
+	return gw_tunnel_flush_all(&set->shared, gw_loop_now_ns(set->cfg.loop));
 }
 
 int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_config *cfg)
 {
 	*set = (struct gw_tunnel_set){.cfg = *cfg, .arrival.fn = on_arrival};
-	(void)pthread_mutex_init(&set->lock, NULL);
+	(void)pthread_mutex_init(&set->shared.lock, NULL);
 	set->shared.memory_bytes = cfg->memory_bytes;
-	if (cfg->threads &&
-	    gw_workers_new(&set->workers, cfg->loop, (unsigned)gw_min_u64(cfg->threads, THREADS_MAX), SIZE_MAX, NULL))
-		return GW_ENOMEM;
-	set->shared.codec = gw_tunnel_codec_new();
-	return set->shared.codec ? gw_loop_idle(cfg->loop, flush_all, set) : GW_ENOMEM;
+	return cfg->threads && start_workers(set, cfg->threads) ? GW_ENOMEM : gw_loop_idle(cfg->loop, flush_all, set);
 }
 
 void gw_tunnel_set_stop_workers(struct gw_tunnel_set *set)
 {
 	gw_workers_free(set->workers);
-	set->workers = NULL;
+	set->workers = set->shared.workers = NULL;
 }
 
 void gw_tunnel_set_free(struct gw_tunnel_set *set)
@@ -151,6 +159,7 @@ void gw_tunnel_set_free(struct gw_tunnel_set *set)
 	take_arrivals(set, 0);
 	while (set->links)
 		gw_tunnel_end(set->links->tunnel, "the daemon is stopping");
-	gw_tunnel_codec_free(set->shared.codec);
-	(void)pthread_mutex_destroy(&set->lock);
+	for (size_t i = 0; i <= GW_TUNNEL_THREADS_MAX; i++)
+		gw_tunnel_codec_free(set->shared.codecs[i]);
+	(void)pthread_mutex_destroy(&set->shared.lock);
 }

@@ -2,8 +2,6 @@
 #ifndef GW_DAEMON_TUNNEL_SET_H
 #define GW_DAEMON_TUNNEL_SET_H
 
-#include <pthread.h>
-
 #include "daemon/tunnel/tunnel.h"
 #include "io/os/threads/worker.h"
 
@@ -33,8 +31,7 @@ struct gw_tunnel_set {
 	struct gw_tunnel_shared shared;
 	struct gw_workers *workers; /* The owner may submit jobs too, which must not wait for a disk. */
 	struct gw_tunnel_link *links;
-	pthread_mutex_t lock; /* over the arrivals */
-	struct gw_tunnel_arrival *arrivals;
+	struct gw_tunnel_arrival *arrivals; /* under shared.lock */
 	struct gw_post arrival;
 };
 
@@ -45,6 +42,9 @@ void gw_tunnel_set_stop_workers(struct gw_tunnel_set *set);
 void gw_tunnel_set_free(struct gw_tunnel_set *set);
 /* Takes a tunnel, on any thread. Its descriptor is shut down and closed in the end. */
 void gw_tunnel_set_take(struct gw_tunnel_set *set, const struct gw_tunnel_end *end);
+/* Returns whether bytes have lately been sent again for lack of memory, on any thread. `host` is then the one that
+ * lacks it, or empty for this side. */
+int gw_tunnel_set_shortage(struct gw_tunnel_set *set, char host[64]);
 /* The other side has named its policy. Returns why the tunnel must end, or NULL. */
 const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, struct gw_text policy);
 

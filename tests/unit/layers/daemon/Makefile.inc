@@ -41,6 +41,11 @@ tests_unit_tunnel_limits_SOURCES = tests/unit/layers/daemon/tunnel_limits.c
 tests_unit_tunnel_limits_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_tunnel_limits_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/tunnel_pair
+tests_unit_tunnel_pair_SOURCES = tests/unit/layers/daemon/tunnel_pair.c
+tests_unit_tunnel_pair_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_tunnel_pair_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/tunnels
 tests_unit_tunnels_SOURCES = tests/unit/layers/daemon/tunnels.c
 tests_unit_tunnels_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)

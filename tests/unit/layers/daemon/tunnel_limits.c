@@ -84,8 +84,8 @@ static void hear(struct peer *p)
 
 static void turn(void)
 {
-	for (unsigned i = 0; i < 4; i++)
-		(void)gw_loop_turn(loop, 0);
+	for (unsigned i = 0; i < 4; i = gw_workers_pending(set.workers) ? 0 : i + 1)
+		(void)gw_loop_turn(loop, i ? 0 : 1);
 	for (unsigned i = 0; i < 2; i++)
 		if (peers[i].fd > 0)
 			hear(&peers[i]);
@@ -138,15 +138,16 @@ static int send_zeros(struct peer *p, uint32_t stream, unsigned frames)
 {
 	static const uint8_t zeros[GW_CODEC_INPUT_MAX];
 	struct gw_gate_bytes tail = {0};
-	struct gw_chunk_cache none;
+	struct gw_tunnel_codec *codec = gw_tunnel_codec_new();
+	struct gw_chunk_index none;
 	struct gw_bytes frame;
 	size_t n;
 
-	gw_chunk_cache_init(&none, 0);
-	ck_assert(!gw_encode_chunks(set.shared.codec, &none, &tail, (struct gw_bytes){zeros, sizeof zeros}, 0, &frame,
-				    &n));
+	gw_chunk_index_init(&none, 0);
+	ck_assert(!gw_encode_chunks(codec, &none, &tail, (struct gw_bytes){zeros, sizeof zeros}, 0, &frame, &n));
 	while (frames--)
 		add_frame(p, GW_FRAME_CHUNKS, stream, frame.p, frame.n);
+	gw_tunnel_codec_free(codec);
 	return send_record(p);
 }
 
