@@ -42,6 +42,7 @@ class Story:
                                engine_requests=str(ENGINE_REQUESTS), requests=str(2 * ENGINE_REQUESTS + 3),
                                update_share="50", update_timeout="8s")
         self.fleet.trainer.set("gate", body_max=str(BODY_MAX))
+        self.fleet.trainer.set("pool", body_budget=str(8 * BODY_MAX))
         self.fleet.trainer.set("limits", tunnel_memory=str(TUNNEL_MEMORY))
         for host in self.fleet.islands:
             host.open_gate()

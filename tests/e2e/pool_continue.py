@@ -88,7 +88,7 @@ class Story(Fleet):
 
     def __init__(self) -> None:
         super().__init__(policies=["p"])
-        self.add_pool()
+        self.add_pool(body_budget="8M")
         self.pairs = {kind: [self.add_gated(f"{kind}-{i}", "eu", kind) for i in range(2)] for kind in ("vllm", "sglang")}
         for h in self.gates:
             h.set("host", stop_wait="1s")
@@ -196,4 +196,5 @@ def test() -> None:
         story.too_large_to_hold()
 
 
-main(test)
+if __name__ == "__main__":
+    main(test)

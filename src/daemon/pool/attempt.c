@@ -272,7 +272,7 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 		return r->content.n;
 	if (p->generation && (p->client->begun || p->kept_tokens))
 		return 0;
-	if (r->content.n > p->client->front->cfg.body_max_bytes)
+	if (r->content.n > gw_island_pool_of(p->client)->held_max_bytes)
 		return r->content.n;
 	if (r->has_events)
 		return end_of_events(bytes_of(&r->content), old_n);

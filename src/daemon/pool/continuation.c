@@ -73,7 +73,7 @@ size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
 	const int is_over_budget = f->charged_bytes > f->cfg.body_budget_bytes;
 
 	p->news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving,
-					      is_over_budget ? 0 : f->cfg.body_max_bytes};
+					      is_over_budget ? 0 : gw_island_pool_of(p->client)->held_max_bytes};
 	return is_followed(p) ? p->reply.content.n : 0;
 }
 

@@ -284,6 +284,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->update_share = cfg->pool_update_share;
 	pool->update_timeout_ns = cfg->pool_update_timeout;
 	pool->unmet_status = (unsigned)cfg->gate_unmet_status;
+	pool->held_max_bytes = gw_max_u64(front->body_max_bytes, gw_min_u64(front->body_budget_bytes / 8, 512 << 20));
 	pool->holds_streams = cfg->pool_hold_streams != 0;
 	pool->retries_max = (unsigned)cfg->pool_retries;
 	err = gw_front_init(&pool->front, front, &backend, why);

@@ -190,6 +190,7 @@ struct gw_island_pool {
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
 	struct gw_workers *lookups; /* of directories below the root; NULL without a root */
 	uint64_t update_share, update_timeout_ns, island_wait_ns;
+	uint64_t held_max_bytes; /* A larger reply is passed on as it comes, and can then no longer be replaced. */
 	unsigned unmet_status, retries_max;
 	int holds_streams;
 	/* The last /pull_weights, which the update that follows it names by its local directory. */

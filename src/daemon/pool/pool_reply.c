@@ -66,7 +66,7 @@ int gw_pool_reply_take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
 		gw_http_body_init(&r->body, h);
 		gw_continuation_head(p, h);
 		if (h->body == GW_BODY_LENGTH && h->length >= GW_POOL_LARGE_BYTES)
-			reserve(&r->content, gw_min_u64(h->length, 2 * p->client->front->cfg.body_max_bytes));
+			reserve(&r->content, gw_min_u64(h->length, gw_island_pool_of(p->client)->held_max_bytes));
 		bytes = r->head.p + used;
 		n = r->head.n - used;
 		r->head.n = used;
