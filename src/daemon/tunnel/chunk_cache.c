@@ -1,16 +1,18 @@
 #include "daemon/tunnel/chunk_cache.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/num.h"
 #include "base/rng.h"
 
-enum { BUCKET_BITS_MIN = 4 };
+enum { BUCKET_BITS_MIN = 6, NEIGHBOURS = 1 << BUCKET_BITS_MIN };
 
+/* Consecutive numbers get neighbouring buckets, which spares the receiver a cache miss for each chunk. */
 static struct gw_chunk **bucket_of(const struct gw_chunk_cache *c, struct gw_chunk_key key)
 {
-	return &c->buckets[key.v[0] * c->multiplier >> (64 - c->bucket_bits)];
+	return &c->buckets[(key.v[0] / NEIGHBOURS * c->multiplier >> (64 - c->bucket_bits)) ^ key.v[0] % NEIGHBOURS];
 }
 
 static void link_to_bucket(struct gw_chunk_cache *c, struct gw_chunk *chunk)
@@ -56,6 +58,7 @@ void gw_chunk_cache_evict(struct gw_chunk_cache *c)
 		at = &(*at)->in_bucket;
 	*at = oldest->in_bucket;
 	TAILQ_REMOVE(&c->by_use, oldest, by_use);
+	assert(TAILQ_FIRST(&c->by_use) != oldest);
 	c->used_bytes -= (uint64_t)oldest->n + GW_CHUNK_OVERHEAD;
 	if (--c->count < 1ull << (c->bucket_bits - 1) && c->bucket_bits > BUCKET_BITS_MIN)
 		resize(c, c->bucket_bits - 1);

@@ -1,5 +1,7 @@
 #include "daemon/tunnel/chunk_index.h"
 
+#include <string.h>
+
 enum {
 	KIB = 1024,
 	REACH = 16, /* Protecting chunks that come back after so many times the cache's size would save too little. */
@@ -36,6 +38,7 @@ static int make_room(struct gw_chunk_index *x, uint64_t bytes, uint64_t count, u
 	}
 	while ((oldest = TAILQ_FIRST(&c->by_use)) != stays) {
 		*ghost_of(x, oldest->key) = (struct gw_chunk_ghost){tag_of(oldest->key), oldest->used_at};
+		x->predicted = NULL;
 		gw_chunk_cache_evict(c);
 	}
 	return 1;
@@ -71,9 +74,11 @@ void gw_chunk_index_set_limits(struct gw_chunk_index *x, uint64_t limit_bytes, u
 
 const struct gw_chunk *gw_chunk_index_use(struct gw_chunk_index *x, struct gw_chunk_key digest)
 {
-	struct gw_chunk *chunk = gw_chunk_cache_find(&x->cache, digest);
+	struct gw_chunk *chunk = x->predicted;
 
-	x->next_length = chunk && TAILQ_NEXT(chunk, by_use) ? TAILQ_NEXT(chunk, by_use)->n : 0;
+	if (!chunk || memcmp(&chunk->key, &digest, sizeof digest) != 0)
+		chunk = gw_chunk_cache_find(&x->cache, digest);
+	x->predicted = chunk ? TAILQ_NEXT(chunk, by_use) : NULL;
 	if (!chunk)
 		return NULL;
 	gw_chunk_cache_use(&x->cache, chunk);

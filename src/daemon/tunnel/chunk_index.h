@@ -26,7 +26,7 @@ struct gw_chunk_index {
 	struct gw_chunk_cache cache;
 	uint64_t count_max;
 	uint32_t now, repeated_at, protected_for;
-	size_t next_length; /* of the chunk that came after the one just found when that was last used, or 0 */
+	struct gw_chunk *predicted;	 /* what followed the chunk just found when that was last used, or NULL */
 	uint64_t seen_bytes, lost_bytes; /* of all chunks, and an estimate of those that more memory would have saved */
 	/* Each level samples half as many chunks as the one before, and so remembers them for twice as long. */
 	struct gw_chunk_ghost ghosts[GW_GHOST_LEVELS][GW_GHOSTS_PER_LEVEL];

@@ -194,7 +194,7 @@ static struct gw_chunk_key digest_of(const uint8_t *p, size_t n)
 /* A repeated body has its chunks in their old order, which spares the search for their boundaries. */
 static const struct gw_chunk *use_predicted(struct gw_chunk_index *index, const uint8_t *p, size_t n)
 {
-	const size_t length = index->next_length;
+	const size_t length = index->predicted ? index->predicted->n : 0;
 
 	if (!length || length > n || chunk_length(p, length - 1, length) != length)
 		return NULL;
