@@ -5,6 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "gate/pick.h"
+#include "pool/json_text.h"
+
 enum { LINE_BYTES = 4096, FIRST_COUNTER = GW_LOAD_PREEMPTIONS };
 
 static const struct {
@@ -73,6 +76,27 @@ void gw_engine_load_parse(struct gw_engine_load *out, struct gw_bytes text)
 		sums[GW_LOAD_USED_CACHE_TOKENS] *= sums[GW_LOAD_CACHE_TOKENS] / samples[GW_LOAD_USED_CACHE_TOKENS];
 	for (size_t i = 0; i < GW_LOAD_SERIES; i++)
 		out->v[i] = sums[i] < 1e15 ? (uint64_t)(sums[i] + 0.5) : 0;
+}
+
+/* Each data-parallel rank has an entry. The sixth of its moments counts tokens, even without --enable-metrics. */
+void gw_engine_load_parse_sglang(struct gw_engine_load *out, struct gw_bytes json)
+{
+	const struct gw_bytes loads = gw_pick(json, "loads");
+
+	*out = (struct gw_engine_load){0};
+	for (struct gw_bytes rank = {0}; gw_next_element(loads, &rank);) {
+		const struct gw_bytes moments = gw_pick(rank, "decode_moments");
+		struct gw_bytes moment = {0};
+		char tokens[32] = "";
+
+		for (int i = 0; gw_next_element(moments, &moment); i++)
+			if (i == 5)
+				(void)snprintf(tokens, sizeof tokens, "%.*s", (int)moment.n, (const char *)moment.p);
+		out->is_known |= gw_pick(rank, "num_running_reqs").n != 0;
+		out->v[GW_LOAD_RUNNING] += gw_number_of(gw_pick(rank, "num_running_reqs"));
+		out->v[GW_LOAD_WAITING] += gw_number_of(gw_pick(rank, "num_waiting_reqs"));
+		out->v[GW_LOAD_GENERATION_TOKENS] += (uint64_t)number_at(tokens);
+	}
 }
 
 void gw_engine_load_pack(const struct gw_engine_load *l, struct gw_wr *w)

@@ -26,6 +26,8 @@ struct gw_engine_load {
 
 /* Reads the Prometheus text format, and sums over all labels. The load is known if the text has any of the series. */
 void gw_engine_load_parse(struct gw_engine_load *out, struct gw_bytes text);
+/* Reads SGLang's /v1/loads, of which only the requests and the generated tokens are taken. */
+void gw_engine_load_parse_sglang(struct gw_engine_load *out, struct gw_bytes json);
 /* An unknown load has no bytes. */
 void gw_engine_load_pack(const struct gw_engine_load *l, struct gw_wr *w);
 void gw_engine_load_unpack(struct gw_engine_load *out, struct gw_bytes packed);

@@ -10,8 +10,9 @@
 #define SETTLE_NS (SECOND_NS / 2) /* Engines that die of one cause have done so by then. */
 #define YOUNG_NS (3 * SECOND_NS)  /* A short trial can repeat a run of this length. */
 #define WAIT_NS (6 * SECOND_NS)	  /* the longest wait for a short trial */
+#define RECENT_NS (600 * SECOND_NS)
 
-enum { WAYS = 8, LONG_TRIAL_STRIKES = 3, BATCHES = 4 };
+enum { WAYS = 8, LONG_TRIAL_STRIKES = 3, BATCHES = 4, ENGINES_PER_STRIKE = 12 };
 
 uint64_t gw_quarantine_fingerprint(struct gw_bytes body)
 {
@@ -151,12 +152,22 @@ static int is_repeated(const struct gw_quarantine *q, const struct gw_suspect *s
 	       (p->is_streamed ? !p->was_decoding : p->ran_ns + JITTER_NS >= s->last.ran_ns / 2);
 }
 
+/* In a large fleet every engine gets suspects of a crash, so any further death seems to repeat it. Such a fleet can
+ * afford more evidence: two more strikes, and one for each recent crash that the request has had no part in. */
+static int is_beyond_chance(const struct gw_quarantine *q, uint32_t strikes)
+{
+	const uint64_t others = q->unexplained - gw_min_u64(strikes, q->unexplained);
+
+	return strikes >= gw_min_u64(2 + gw_min_u64(2 + others, q->engines / ENGINES_PER_STRIKE), GW_STRIKES_MAX);
+}
+
 uint64_t gw_quarantine_crashed(struct gw_quarantine *q, const struct gw_presence *present, size_t n, uint64_t now_ns)
 {
 	const uint64_t crash = ++q->crashes;
 	uint32_t most = 0, candidates = 0;
 	const struct gw_suspect *first = NULL;
 
+	q->unexplained = now_ns < q->crashed_ns + RECENT_NS ? q->unexplained + 1 : 1;
 	q->crashed_ns = now_ns;
 	for (const struct gw_presence *p = present; p < present + n; p++) {
 		const struct gw_suspect *s = gw_quarantine_find(q, p->fingerprint, now_ns);
@@ -179,7 +190,8 @@ uint64_t gw_quarantine_crashed(struct gw_quarantine *q, const struct gw_presence
 		if (s->crash == crash || s->state >= GW_ACCUSED || (s == first && weight_of(s, p) < most))
 			continue;
 		is_candidate = !s->strikes || weight_of(s, p) == most;
-		is_accused = s == first && s->strikes && candidates == 1 && is_repeated(q, s, p);
+		is_accused =
+			s == first && candidates == 1 && is_beyond_chance(q, s->strikes + 1) && is_repeated(q, s, p);
 		if (s->strikes && is_candidate && is_repeated(q, s, p))
 			gw_quarantine_acquit(q, s->crash);
 		gw_suspect_set(s, is_accused ? GW_ACCUSED : GW_UNTRIED);
@@ -220,6 +232,7 @@ const struct gw_suspect *gw_quarantine_convict(struct gw_quarantine *q, int can_
 		if (awaits_trials && now_ns < s->due_ns)
 			continue;
 		s->state = GW_CONVICTED;
+		q->unexplained -= (uint32_t)gw_min_u64(s->strikes, q->unexplained);
 		for (struct gw_suspect *other = q->suspects; other < end; other++)
 			if (other->crash >= s->first_crash && other->crash <= s->crash && other->state < GW_ACCUSED &&
 			    (other->state == GW_PASSED || other->strikes >= LONG_TRIAL_STRIKES))

@@ -44,7 +44,9 @@ struct gw_suspect {
 
 /* The owner zeroes it. */
 struct gw_quarantine {
+	uint32_t engines; /* The owner keeps this up to date. */
 	uint64_t crashes, crashed_ns;
+	uint32_t unexplained; /* recent crashes that no convicted request accounts for */
 	struct gw_suspect suspects[GW_SUSPECTS];
 	uint64_t answered[GW_SUSPECTS]; /* recent fingerprints */
 };

@@ -7,9 +7,15 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "base/rng.h"
 
 #define GROUP_NS (60 * 1000000000ull)	  /* how long a group is remembered after its last request, */
 #define SESSION_NS (3600 * 1000000000ull) /* and a session */
+#define FULL_GATE_NS 1000000000ull	  /* the Retry-After of a full gate */
+
+/* A review decides again about all queued and waiting requests. If they are many, the next one must wait for a time in
+ * proportion, so that reviews take a small share of the thread however often the targets change. */
+enum { REVIEW_FREE_REQUESTS = 256, REVIEW_NS_PER_REQUEST = 30000 };
 
 enum { PLACES = 1 << 16, WAYS = 4 };
 enum { RESTART_WAITS = 10 }; /* A large engine needs minutes to start again. */
@@ -32,7 +38,7 @@ struct gw_routing {
 	uint64_t serials, turns;
 	struct gw_routed_list undecided, queued, waiting, held;
 	uint32_t in_flight;
-	uint64_t deadline_ns;
+	uint64_t review_due_ns, review_allowed_ns;
 	struct gw_routing_promises promised;
 	struct place places[PLACES], prefixes[PLACES];
 	struct gw_quarantine quarantine;
@@ -40,14 +46,24 @@ struct gw_routing {
 
 /* --- lists --- */
 
-/* Suspects go before all others, in the order of their trials. */
+/* Suspects go first, in the order of their trials, and then the requests that have been sent before. */
+static uint64_t priority_of(const struct gw_routed *q)
+{
+	return q->rank ? q->rank : q->turn && !q->target ? UINT64_MAX - 1 : UINT64_MAX;
+}
+
 static void append(struct gw_routed_list *l, struct gw_routed *q)
 {
 	q->list = l;
-	q->next = q->rank ? l->first : NULL;
-	while (q->next && q->next->rank && q->next->rank <= q->rank)
-		q->next = q->next->next;
-	q->before = q->next ? q->next->before : l->last;
+	q->before = l->last;
+	if (priority_of(q) != UINT64_MAX) {
+		q->before = l->last_urgent;
+		while (q->before && priority_of(q->before) > priority_of(q))
+			q->before = q->before->before;
+		if (q->before == l->last_urgent)
+			l->last_urgent = q;
+	}
+	q->next = q->before ? q->before->next : l->first;
 	*(q->before ? &q->before->next : &l->first) = q;
 	*(q->next ? &q->next->before : &l->last) = q;
 	l->n++;
@@ -62,6 +78,8 @@ static void unlink_request(struct gw_routed *q)
 		return;
 	*(q->before ? &q->before->next : &l->first) = q->next;
 	*(q->next ? &q->next->before : &l->last) = q->before;
+	if (l->last_urgent == q)
+		l->last_urgent = q->before;
 	l->n--;
 	l->tried_n -= q->tries != 0;
 	q->list = NULL;
@@ -84,11 +102,9 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 	*l = (struct gw_routed_list){0};
 }
 
-static void reopen_all(struct gw_routing *r)
+static void request_review(struct gw_routing *r)
 {
-	reopen(r, &r->waiting);
-	reopen(r, &r->queued);
-	r->deadline_ns = UINT64_MAX;
+	r->review_due_ns = 0;
 }
 
 /* --- judging --- */
@@ -139,9 +155,9 @@ static int is_avoided(const struct gw_routed *q, const struct gw_target *t)
 	return 0;
 }
 
-static int has_room(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
+static int has_room(const struct gw_target *t, const struct gw_routed *q)
 {
-	return q->is_light || t->outstanding < r->cfg.target_requests;
+	return (q->is_light && !q->not_before_ns) || t->outstanding < t->room;
 }
 
 static int is_held(const struct gw_routing *r, const struct gw_routed *q)
@@ -162,32 +178,45 @@ struct survey {
 	int is_own_behind; /* That target is in service, and will accept the request when it has reached the floor. */
 };
 
+/* Copies of a suspect share a trial, and different suspects are spread. In a large fleet that is partly random, so that
+ * a suspect does not keep step with engines that are being ended in their order. */
+static uint64_t load_for_trial(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
+{
+	uint64_t seed = q->turn << 32 | t->serial;
+	const uint32_t noise = (uint32_t)gw_splitmix64(&seed) % (1 + r->target_n / 8);
+
+	if (q->trial->site == &t->trials)
+		return 0;
+	return (1 + t->trials.n[gw_suspect_level(q->trial)]) * GW_CAPACITY_LOAD_MAX +
+	       gw_capacity_load(&t->capacity, t->outstanding + noise);
+}
+
 /* The target with the lowest number is chosen. */
 static uint64_t load_of(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
 {
-	if (!has_room(r, t, q))
+	if (!has_room(t, q))
 		return UINT64_MAX;
-	if (q->rank) /* Copies of a suspect share a trial, and different suspects are spread. */
-		return q->trial->site == &t->trials
-			       ? 0
-			       : ((1ull + t->trials.n[gw_suspect_level(q->trial)]) << 32) + t->outstanding;
+	if (q->rank)
+		return load_for_trial(r, t, q);
 	if (!t->test_turn || q->is_light)
-		return 1ull + t->outstanding;
-	return r->turns < t->test_turn ? (uint64_t)UINT32_MAX + t->outstanding : 0;
+		return 1 + gw_capacity_load(&t->capacity, t->outstanding);
+	return r->turns < t->test_turn ? GW_CAPACITY_LOAD_MAX + t->outstanding : 0;
 }
 
 /* Equally busy targets take turns. */
 static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64_t serial, struct survey *s,
 		   struct gw_routing_choice *d)
 {
+	uint64_t least = 0;
+
 	*s = (struct survey){0};
 	d->by = NULL;
 	d->refusal = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN, .target = GW_WANT_ANY};
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
-		const struct gw_target *best = s->idlest;
-		const int is_idler = !best || load_of(r, t, q) < load_of(r, best, q) ||
-				     (load_of(r, t, q) == load_of(r, best, q) && t->last_used < best->last_used);
+		const uint64_t load = load_of(r, t, q);
+		const int is_idler =
+			!s->idlest || load < least || (load == least && t->last_used < s->idlest->last_used);
 		struct gw_admit_action no;
 
 		if (!is_idler && t->serial != serial)
@@ -203,6 +232,7 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 			s->any_avoided = 1;
 		} else {
 			s->idlest = is_idler ? t : s->idlest;
+			least = is_idler ? load : least;
 			s->own = t->serial == serial ? t : s->own;
 		}
 	}
@@ -289,12 +319,23 @@ static void note_prefixes(struct gw_routing *r, const struct gw_routed *q, struc
 	own->until_ns = now_ns + SESSION_NS;
 }
 
+/* A session has more cache to lose than a group, so it leaves only an engine that reports a lasting queue. */
 static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s,
 				int is_session)
 {
-	if (!s->own || q->rank || s->own->test_turn || !load_of(r, s->idlest, q) || !has_room(r, s->own, q))
-		return s->idlest;
-	return is_session || s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK ? s->own : s->idlest;
+	struct gw_target *own = s->own, *idlest = s->idlest;
+
+	if (!own || q->rank || own->test_turn || !load_of(r, idlest, q) || !has_room(own, q))
+		return idlest;
+	if ((!is_session || gw_capacity_stays_crowded(&own->capacity, &idlest->capacity)) &&
+	    gw_capacity_is_crowded(&own->capacity, own->outstanding, &idlest->capacity, idlest->outstanding))
+		return idlest;
+	if (is_session || own->outstanding < GW_ROUTING_GROUP_SLACK)
+		return own;
+	return gw_capacity_load(&own->capacity, own->outstanding - GW_ROUTING_GROUP_SLACK) <
+			       gw_capacity_load(&idlest->capacity, idlest->outstanding)
+		       ? own
+		       : idlest;
 }
 
 static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
@@ -303,7 +344,7 @@ static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target 
 	q->rank = 0;
 	q->tries++;
 	q->sent_ns = now_ns;
-	t->outstanding++;
+	q->outstanding_when_sent = ++t->outstanding;
 	q->turn = t->last_used = ++r->turns;
 	append(&t->sent, q);
 	if (!q->is_light)
@@ -335,9 +376,11 @@ static int is_doubted(const struct gw_routing *r, const struct gw_routed *q)
 		const struct gw_target *t = r->targets[i];
 		uint32_t k = 0;
 
+		if (!t->is_interrupted && (was_answered || !t->record.is_silent))
+			continue;
 		while (k < t->doubted_n && t->doubted[k].fingerprint != q->fingerprint)
 			k++;
-		if (k < t->doubted_n && (t->is_interrupted || (!was_answered && t->record.is_silent && silent++)))
+		if (k < t->doubted_n && (t->is_interrupted || silent++))
 			return 1;
 	}
 	return q->doubted != NULL;
@@ -351,36 +394,36 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		p && !p->until_ns && q->earlier_prefix ? place_in(r->prefixes, q->earlier_prefix, now_ns) : NULL;
 	const int is_session = earlier || q->affinity == GW_AFFINITY_SESSION;
 	struct gw_suspect *suspect = gw_quarantine_find(&r->quarantine, q->fingerprint, now_ns);
+	const uint64_t since_ns = q->waits_since_ns ? q->waits_since_ns : gw_max_u64(now_ns, 1);
 	struct survey s;
 	uint64_t until_ns;
 
+	q->waits_since_ns = 0; /* Only an unbroken wait for a target that accepts it has a limit. */
 	d->request = q;
 	d->kind = GW_DECIDE_CONVICTED;
 	if (suspect && suspect->state == GW_CONVICTED)
 		return 1;
 	q->trial = suspect;
 	q->rank = suspect && suspect->state != GW_PASSED ? gw_suspect_rank(suspect) : 0;
-	if (is_doubted(r, q)) {
-		append(&r->held, q);
+	if (is_held(r, q) || now_ns < q->not_before_ns || is_doubted(r, q)) {
+		append(is_held(r, q) ? &r->queued : &r->held, q);
 		return 0;
 	}
 	d->kind = GW_DECIDE_GIVE_UP;
 	survey(r, q, earlier ? serial_to_follow(earlier) : p ? p->serial : 0, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
 		return 1;
-	if ((q->waits_since_ns ? now_ns - q->waits_since_ns : 0) >= patience_of(r, q, GW_REFUSE_DOWN))
+	if (gw_max_u64(now_ns, 1) - since_ns >= patience_of(r, q, GW_REFUSE_DOWN))
 		q->awaits_own_target = 0;
 	if (q->awaits_own_target && is_session && s.is_own_behind) {
 		s.idlest = NULL;
 		d->refusal.refusal = GW_REFUSE_DOWN;
 	}
-	if (is_held(r, q) || (s.idlest && !has_room(r, s.idlest, q))) {
-		q->waits_since_ns = 0;
+	if (s.idlest && !has_room(s.idlest, q)) {
 		append(&r->queued, q);
 		return 0;
 	}
 	if (s.idlest && suspect && !gw_quarantine_admit(&r->quarantine, suspect, &s.idlest->trials, now_ns)) {
-		q->waits_since_ns = 0;
 		append(&r->held, q);
 		return 0;
 	}
@@ -390,13 +433,12 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		note_prefixes(r, q, earlier, now_ns);
 		return 1;
 	}
-	if (!q->waits_since_ns)
-		q->waits_since_ns = gw_max_u64(now_ns, 1);
-	until_ns = q->waits_since_ns + patience_of(r, q, d->refusal.refusal);
+	q->waits_since_ns = since_ns;
+	until_ns = since_ns + patience_of(r, q, d->refusal.refusal);
 	d->kind = GW_DECIDE_REFUSE;
 	if (until_ns <= gw_max_u64(now_ns, 1))
 		return 1;
-	r->deadline_ns = gw_min_u64(r->deadline_ns, until_ns);
+	r->review_due_ns = gw_min_u64(r->review_due_ns, until_ns);
 	append(suspect && suspect->state == GW_ACCUSED ? &r->held : &r->waiting, q);
 	return 0;
 }
@@ -407,8 +449,8 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 {
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
-		const int is_open = t->has_freed_room && (!r->promised.pause || r->queued.tried_n) &&
-				    t->outstanding < r->cfg.target_requests;
+		const int is_open =
+			t->has_freed_room && (!r->promised.pause || r->queued.tried_n) && t->outstanding < t->room;
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
@@ -424,9 +466,13 @@ int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_cho
 {
 	struct gw_routed *q;
 
-	if (now_ns >= r->deadline_ns) {
+	if (now_ns >= gw_max_u64(r->review_due_ns, r->review_allowed_ns)) {
+		const uint64_t n = r->waiting.n + r->queued.n;
+
+		r->review_due_ns = UINT64_MAX;
+		r->review_allowed_ns = n > REVIEW_FREE_REQUESTS ? now_ns + n * REVIEW_NS_PER_REQUEST : 0;
 		reopen(r, &r->waiting);
-		r->deadline_ns = UINT64_MAX;
+		reopen(r, &r->queued);
 	}
 	while ((q = next_for_freed_room(r)) || (q = r->undecided.first)) {
 		unlink_request(q);
@@ -438,7 +484,7 @@ int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_cho
 
 uint64_t gw_routing_deadline(const struct gw_routing *r)
 {
-	return r->waiting.n ? r->deadline_ns : UINT64_MAX;
+	return r->waiting.n || r->queued.n ? gw_max_u64(r->review_due_ns, r->review_allowed_ns) : UINT64_MAX;
 }
 
 int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, struct gw_routing_choice *out)
@@ -460,6 +506,15 @@ void gw_routing_ask(struct gw_routing *r, struct gw_routed *q)
 	append(&r->undecided, q);
 }
 
+/* Call it before the target gains room. If it had any before, no queued request fits there. */
+static void note_freed_room(struct gw_routing *r, struct gw_target *t)
+{
+	if (r->queued.n && t->outstanding >= t->room && !t->has_freed_room) {
+		t->has_freed_room = 1;
+		r->freed_n++;
+	}
+}
+
 void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 {
 	struct gw_target *t = q->target;
@@ -470,12 +525,9 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 	if (q->trial && q->trial->site == &t->trials)
 		gw_suspect_set(q->trial, GW_UNTRIED);
 	q->target = NULL;
+	note_freed_room(r, t);
 	t->outstanding--;
 	r->in_flight--;
-	if (r->queued.n && !t->has_freed_room) {
-		t->has_freed_room = 1;
-		r->freed_n++;
-	}
 }
 
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid)
@@ -485,6 +537,38 @@ void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid)
 		q->avoided[q->avoided_n++] = q->target->serial;
 	gw_routing_end(r, q);
 	append(&r->undecided, q);
+}
+
+/* From its second time on, the request lets others pass, since it may be too large for the room that there is. */
+void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns)
+{
+	struct gw_target *t = q->target;
+
+	gw_routing_end(r, q);
+	t->room = (uint32_t)gw_min_u64(t->room, t->outstanding);
+	q->tries--;
+	q->not_before_ns = now_ns + (q->not_before_ns ? FULL_GATE_NS : 0);
+	append(&r->undecided, q);
+}
+
+static void compare_capacities(struct gw_routing *r)
+{
+	struct gw_fleet_capacity fleet = {0};
+
+	for (uint32_t i = 0; i < r->target_n; i++)
+		gw_capacity_add(&fleet, &r->targets[i]->capacity);
+	for (uint32_t i = 0; i < r->target_n; i++)
+		gw_capacity_compare(&r->targets[i]->capacity, &fleet);
+}
+
+void gw_routing_succeeded(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
+{
+	struct gw_target *t = q->target;
+	const struct gw_timed_reply reply = {q->sent_ns, q->turn, t->sent.first->turn, q->outstanding_when_sent,
+					     t->outstanding};
+
+	if (gw_capacity_time(&t->capacity, &reply, now_ns))
+		compare_capacities(r);
 }
 
 int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, int has_failed, uint64_t now_ns)
@@ -502,7 +586,8 @@ int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, in
 void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)
 {
 	r->promised.pause = pause;
-	reopen_all(r);
+	r->review_allowed_ns = 0;
+	request_review(r);
 }
 
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version)
@@ -512,7 +597,7 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 	r->promised.has_floor = 1;
 	memcpy(r->promised.floor_run, run, sizeof r->promised.floor_run);
 	r->promised.floor = version;
-	reopen_all(r);
+	request_review(r);
 }
 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
@@ -520,7 +605,7 @@ void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 	r->promised.any_newest = 1;
 	r->promised.pause = GW_PAUSE_NONE;
 	memcpy(r->promised.newest_run, run, sizeof r->promised.newest_run);
-	reopen_all(r);
+	request_review(r);
 }
 
 /* --- targets --- */
@@ -536,9 +621,20 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 	for (; at && grown[at - 1]->island > t->island; at--)
 		grown[at] = grown[at - 1];
 	grown[at] = t;
-	r->target_n++;
+	r->quarantine.engines = ++r->target_n;
 	*t = (struct gw_target){.island = t->island, .kind = t->kind, .serial = ++r->serials};
+	t->room = r->cfg.target_requests;
+	compare_capacities(r);
 	return 0;
+}
+
+void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_engine_load *load)
+{
+	note_freed_room(r, t);
+	t->room = (uint32_t)gw_min_u64(t->room + t->room / 2 + 1, r->cfg.target_requests);
+	if (t->rules.takes_requests)
+		gw_capacity_report(&t->capacity, load, t->outstanding);
+	compare_capacities(r);
 }
 
 void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules)
@@ -547,7 +643,7 @@ void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct g
 		return;
 	t->rules = *rules;
 	t->has_caught_up = rules->takes_requests && (t->has_caught_up || !is_behind(r, t));
-	reopen_all(r);
+	request_review(r);
 }
 
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
@@ -558,21 +654,21 @@ void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
 	for (uint32_t i = 0; i < r->target_n; i++)
 		if (r->targets[i] != t)
 			r->targets[kept++] = r->targets[i];
-	r->target_n = kept;
+	r->quarantine.engines = r->target_n = kept;
 	r->freed_n -= (uint32_t)t->has_freed_room;
-	reopen_all(r);
+	request_review(r);
 }
 
 void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
 {
 	t->is_ejected = is_ejected;
-	reopen_all(r);
+	request_review(r);
 }
 
 void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down)
 {
 	if (t->is_down != is_down)
-		reopen_all(r);
+		request_review(r);
 	t->is_down = is_down;
 }
 
@@ -628,6 +724,7 @@ void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out
 					  .in_flight = r->in_flight,
 					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n +
 						      r->held.tried_n,
+					  .targets = r->target_n,
 					  .paused = r->promised.pause != GW_PAUSE_NONE};
 }
 
@@ -665,7 +762,7 @@ int gw_routing_new(struct gw_routing **out, const struct gw_routing_config *cfg)
 	if (!r)
 		return GW_ENOMEM;
 	r->cfg = *cfg;
-	r->deadline_ns = UINT64_MAX;
+	r->review_due_ns = UINT64_MAX;
 	*out = r;
 	return 0;
 }

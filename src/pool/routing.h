@@ -7,7 +7,7 @@
  *     ask ─> undecided ─> sent ─ returned ─> undecided          gw_routing_end() takes a request out in any state
  *                      ─> queued   (a target accepts it but is full, or the pool is paused; no deadline)
  *                      ─> waiting  (no target accepts it; until a deadline)
- *                      ─> held     (it may have crashed an engine; until gw_routing_review())
+ *                      ─> held     (it may crash engines, or finds gates full; until gw_routing_review())
  *                      ─> refused
  */
 #ifndef GW_POOL_ROUTING_H
@@ -15,6 +15,7 @@
 
 #include "base/buf.h"
 #include "gate/admit.h"
+#include "pool/capacity.h"
 #include "pool/quarantine.h"
 
 enum {
@@ -33,7 +34,8 @@ struct gw_routing_config {
 
 struct gw_routed_list {
 	struct gw_routed *first, *last;
-	uint32_t n, tried_n; /* all, and those that have been sent before */
+	struct gw_routed *last_urgent; /* of those at the front that go before new requests */
+	uint32_t n, tried_n;	       /* all, and those that have been sent before */
 };
 
 /* How a target has behaved, for pool/outlier.h. A turn is the number that the routing gives each sending. */
@@ -67,7 +69,8 @@ struct gw_target {
 			     */
 	/* The machine's: */
 	uint64_t serial, last_used;
-	uint32_t outstanding;
+	uint32_t outstanding, room; /* It is full when they are equal. */
+	struct gw_capacity capacity;
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
 	int has_freed_room, is_ejected, is_down;
@@ -98,7 +101,8 @@ struct gw_routed {
 	struct gw_target *target; /* while it is sent */
 	uint64_t waits_since_ns, sent_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
-	uint32_t avoided_n, tries;
+	uint32_t avoided_n, tries, outstanding_when_sent;
+	uint64_t not_before_ns;				    /* 0 until a full gate has given it back */
 	struct gw_suspect *trial;			    /* its record when it was last decided about, or NULL */
 	uint64_t rank;					    /* of a suspect that waits, or else 0 */
 	uint64_t turn;					    /* of its last sending */
@@ -128,6 +132,8 @@ void gw_routing_free(struct gw_routing *r);
 /* The target's rules are those of a gate that takes no requests until gw_routing_update() gives others. */
 int gw_routing_add(struct gw_routing *r, struct gw_target *t);
 void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules);
+/* Call it every second, with the engine's latest report. */
+void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_engine_load *load);
 /* All of its requests must have ended or been returned. */
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t);
 /* An ejected target counts as one that takes no requests. */
@@ -156,6 +162,10 @@ void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, str
 void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);
+/* The target had no room for the request. That is held against neither, and the target gets fewer for a while. */
+void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns);
+/* The target has given a whole reply. Call it before gw_routing_end(). */
+void gw_routing_succeeded(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns);
 void gw_routing_end(struct gw_routing *r, struct gw_routed *q);
 
 enum gw_pause {
@@ -192,6 +202,7 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r);
 struct gw_routing_counts {
 	uint32_t waiting, in_flight;
 	uint32_t returned; /* of the waiting ones, those that are between two attempts */
+	uint32_t targets;
 	int paused;
 };
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out);

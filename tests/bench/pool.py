@@ -73,6 +73,17 @@ class Bench(Fleet):
         result("uneven.round_robin", round_robin, "requests/s", capacity=capacity, ratio=round_robin / capacity)
         self.set_engines(UNLIMITED, 1)
 
+    def slots(self) -> None:
+        """Direct connections are divided as the slots are. These engines report no load, so the pool has only their replies."""
+        small, large, *others = self.islands
+        for h in others:
+            h.drain()
+        self.scripted[small].tell("slots 4")
+        self.scripted[large].tell("slots 16")
+        gates = ",".join(f"127.0.0.1:{self.gates[h]}" for h in [small] + 4 * [large])
+        pool, direct = (f["per_s"] for f in medians(*(["-l", ENGINE_MS, "short", to, "20"] for to in (self.pool, gates))))
+        result("slots", pool, "requests/s", direct=direct, ratio=pool / direct)
+
     def generation(self, number: int, stream: bool) -> Asked:
         prompt, sampling = f"id={number} model=1 rate={TOKENS_PER_S}", {"max_tokens": TOKENS, "logprobs": 0}
         body = {"prompt": prompt, "stream": True, **sampling} if stream else {"token_ids": list(prompt.encode()),
@@ -151,6 +162,8 @@ def main() -> None:
         bench.recomputed(is_announced=True)
         bench.broken()
         bench.elastic()
+    with Bench() as bench:
+        bench.slots()
 
 
 if __name__ == "__main__":

@@ -10,6 +10,10 @@ check_PROGRAMS += tests/sim/mesh_test
 tests_sim_mesh_test_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/mesh_test.c
 tests_sim_mesh_test_LDADD = libgw_mesh.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS)
 
+check_PROGRAMS += tests/sim/capacity_test
+tests_sim_capacity_test_SOURCES = tests/sim/capacity_test.c tests/sim/stories.c tests/sim/stories.h
+tests_sim_capacity_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
+
 check_PROGRAMS += tests/sim/pool_test
 tests_sim_pool_test_SOURCES = tests/sim/pool_test.c tests/sim/stories.c tests/sim/stories.h
 tests_sim_pool_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la

@@ -111,9 +111,14 @@ void gw_gate_engine_push(struct gw_front_client *c)
 {
 	struct gw_gate *g = gate_of(c);
 	struct gw_gate_engine *e;
+	const int err = gated(c)->engine ? 0 : take(c);
 	int more;
 
-	if (!gated(c)->engine && take(c)) {
+	if (err == GW_ELIMIT) {
+		gw_front_fail(c, GW_ANSWER_BUDGET, "the gate is short of file descriptors; retry shortly, or raise the daemon's limit on open files");
+		return;
+	}
+	if (err) {
 		gw_gate_count(&g->engine_failures, 1);
 		gw_front_fail(c, GW_ANSWER_FAILED, NULL);
 		return;

@@ -117,11 +117,8 @@ static int is_handed_over(const struct gw_pool_request *p)
 	return gw_pool_island_of(p->routed.target)->is_leaving && may_repeat(p);
 }
 
-/* A gate that is leaving is not avoided. It takes no requests now, and may come back with a new engine. */
-static void route_again(struct gw_pool_request *p, int has_failed)
+static void end_attempt(struct gw_pool_request *p)
 {
-	struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
-
 	close_stream(p);
 	gw_front_under_way(p->client, 0);
 	if (p->reply.body.done && p->reply.status >= 400) {
@@ -131,13 +128,21 @@ static void route_again(struct gw_pool_request *p, int has_failed)
 	}
 	free_reply(&p->reply);
 	gw_pool_reply_pace(p);
+}
+
+/* A gate that is leaving is not avoided. It takes no requests now, and may come back with a new engine. */
+static void route_again(struct gw_pool_request *p, int has_failed)
+{
+	struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
+
+	end_attempt(p);
 	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, has_failed && !island->is_leaving);
 	gw_pool_note_return(p, island, has_failed);
 }
 
-static void retry(struct gw_pool_request *p, int avoid)
+static void retry(struct gw_pool_request *p, int avoid, int is_excused)
 {
-	p->retries++;
+	p->retries += !is_excused;
 	gw_gate_count(&gw_island_pool_of(p->client)->reruns, 1);
 	route_again(p, avoid);
 }
@@ -162,6 +167,7 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 {
 	struct gw_front_client *c = p->client;
 	const int has_told_cause = p->generation ? gw_generation_error(p->generation).n != 0 : !is_lost;
+	const int is_excused = is_lost && gw_pool_excuse_loss(p, gw_pool_island_of(p->routed.target));
 	const char *obstacle = NULL;
 
 	if (!is_lost && p->judged_turn != p->routed.turn)
@@ -172,8 +178,8 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 		gw_front_abort_one(c);
 		return;
 	}
-	if (may_retry(p) && !(obstacle = gw_continuation_interrupt(p))) {
-		retry(p, !is_lost);
+	if ((is_excused ? may_repeat(p) : may_retry(p)) && !(obstacle = gw_continuation_interrupt(p))) {
+		retry(p, !is_lost, is_excused);
 		return;
 	}
 	gw_gate_count(&gw_island_pool_of(c)->lost, (uint64_t)is_lost);
@@ -210,7 +216,7 @@ static void interrupt(struct gw_pool_request *p, enum gw_generation_verdict verd
 	if (verdict == GW_GENERATION_AGAIN) {
 		move(p);
 	} else if (may_retry(p) && !gw_continuation_interrupt(p)) {
-		retry(p, 1);
+		retry(p, 1, 0);
 	} else if (gw_gate_bytes_add(&r->content, "data: ", strlen("data: ")) ||
 		   gw_gate_bytes_add(&r->content, error.p, error.n)) {
 		gw_front_gone(p->client);
@@ -336,7 +342,7 @@ static void deliver(struct gw_pool_request *p)
 	is_misfit = p->generation && c->begun && !is_followed_stream(p, r);
 	if ((!c->begun || is_misfit) && (gw_pool_reply_is_failure(r) || (r->status >= 500 && is_handed_over(p))) &&
 	    may_retry(p) && !gw_continuation_interrupt(p))
-		retry(p, 1);
+		retry(p, 1, 0);
 	else if (is_misfit)
 		fail_with_reply(p, r);
 	else if (is_large_handover(p))
@@ -345,6 +351,18 @@ static void deliver(struct gw_pool_request *p)
 		route_again(p, 0);
 	else
 		(void)pass_on(p, r, ready);
+}
+
+/* A gate says the same of a body that will never fit into its budget. That is taken to be so if the body has kept
+ * being refused for about a minute while the gate had no other request of the pool. */
+static int is_gate_full(struct gw_pool_request *p, struct gw_bytes reply)
+{
+	enum { MISFITS_MAX = 64 };
+
+	if (p->reply.status != 429)
+		return !reply.n;
+	p->misfits += p->routed.target->outstanding == 1 && memmem(reply.p, reply.n, "buffer", strlen("buffer"));
+	return p->misfits < MISFITS_MAX;
 }
 
 /* The gate has given the request back with its own whole reply, and its engine has seen none of it. */
@@ -363,7 +381,20 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 		judge(p);
 	gw_pool_note_unseen(p);
 	gw_gate_count(&gw_island_pool_of(p->client)->retries, 1);
-	route_again(p, avoid);
+	if (!avoid || !is_gate_full(p, reply)) {
+		route_again(p, avoid);
+		return;
+	}
+	free_reply(&p->reply);
+	end_attempt(p);
+	gw_routing_no_room(gw_island_pool_of(p->client)->routing, &p->routed, gw_loop_now_ns(p->client->front->loop));
+}
+
+/* A gate sends its state before a refusal. If that does not explain it, as when an adapter limits the versions, the
+ * gate would refuse again. The first refusals are allowed for, since the state may have changed in between. */
+static int is_refusal_unexplained(const struct gw_routed *q)
+{
+	return q->tries > 2 && !gw_admit_rules_judge(&q->target->rules, &q->want, &(struct gw_admit_action){0});
 }
 
 static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
@@ -379,7 +410,7 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 	if (how == GW_STREAM_CLOSED) {
 		break_off(p, "the engine's response ended prematurely", 0);
 	} else if (how != GW_STREAM_LOST && !p->reply.head.n) {
-		take_back(p, reply, how == GW_STREAM_FAILED);
+		take_back(p, reply, how == GW_STREAM_FAILED || (reply.n && is_refusal_unexplained(&p->routed)));
 	} else {
 		(void)snprintf(text, sizeof text, "the connection to the island %s ended while it held the request",
 			       p->reply.island);

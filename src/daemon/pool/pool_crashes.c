@@ -38,22 +38,36 @@ static void set_down(struct gw_pool_island *l, int is_down)
 	pool_at(l)->islands_changed = 1;
 }
 
+/* Islands often die together, and a request may be sent to one after another before their tunnels end. The allowance
+ * is limited because a request might be what ends them. It is smaller for an island that was heard to be alive. */
+int gw_pool_excuse_loss(struct gw_pool_request *p, const struct gw_pool_island *l)
+{
+	const int was_alive = p->reply.status || l->heard_ns > p->routed.sent_ns;
+	struct gw_routing_counts counts;
+
+	gw_routing_counts(pool_at(l)->routing, &counts);
+	if (!pool_at(l)->retries_max || p->losses >= counts.targets / (was_alive ? 8 : 3))
+		return 0;
+	p->losses++;
+	return 1;
+}
+
 /* A crash costs a request no retry, and it may return to the island's next engine. */
-static void release(struct gw_pool_request *p, const struct gw_pool_island *l)
+static void release(struct gw_pool_request *p, const struct gw_pool_island *l, int is_lost)
 {
 	p->routed.doubted = NULL;
-	if (!l->doubt.crash)
+	if (!l->doubt.crash && !(is_lost && gw_pool_excuse_loss(p, l)))
 		return;
 	p->retries = p->earlier_retries;
 	p->routed.avoided_n -= p->routed.avoided_n && p->routed.avoided[p->routed.avoided_n - 1] == l->target.serial;
-	p->routed.has_seen_crash = 1;
+	p->routed.has_seen_crash |= l->doubt.crash != 0;
 }
 
-static void release_all(struct gw_pool_island *l)
+static void release_all(struct gw_pool_island *l, int is_lost)
 {
-	for (struct gw_front_client *c = pool_at(l)->front.clients; c; c = c->next)
+	for (struct gw_front_client *c = pool_at(l)->front.clients; c && l->doubt.interrupted_ns; c = c->next)
 		if (gw_pool_request_of(c) && gw_pool_request_of(c)->routed.doubted == &l->target)
-			release(gw_pool_request_of(c), l);
+			release(gw_pool_request_of(c), l, is_lost);
 	l->target.doubted_n = 0;
 	gw_routing_review(pool_at(l)->routing);
 }
@@ -64,7 +78,7 @@ void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost)
 		return;
 	if (is_lost && l->doubt.crash && now_at(l) - l->doubt.interrupted_ns < HOST_END_NS)
 		gw_quarantine_acquit(gw_routing_quarantine(pool_at(l)->routing), l->doubt.crash);
-	release_all(l);
+	release_all(l, is_lost);
 	set_down(l, 0);
 	free(l->doubt.present);
 	l->doubt = (struct gw_pool_doubt){0};
@@ -77,7 +91,7 @@ void gw_pool_note_crash(struct gw_pool_island *l)
 		return;
 	l->doubt.crash = gw_quarantine_crashed(gw_routing_quarantine(pool_at(l)->routing), l->doubt.present, l->doubt.n,
 					       now_at(l));
-	release_all(l);
+	release_all(l, 0);
 }
 
 /* A drained gate refuses the question with 503, which means a crash only if a request had failed before. */
@@ -112,9 +126,10 @@ void gw_pool_doubt(struct gw_pool_island *l)
 	d->turn = l->target.last_used;
 	d->present = calloc(l->target.outstanding, sizeof *d->present);
 	for (struct gw_routed *q = l->target.sent.first; q && d->present; q = q->next)
-		d->present[d->n++] =
-			(struct gw_presence){q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
-					     gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
+		if (gw_pool_request_at(q)->is_sent)
+			d->present[d->n++] = (struct gw_presence){
+				q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
+				gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
 	l->target.doubted = d->present;
 	l->target.doubted_n = d->n;
 	l->target.is_interrupted = 0;
@@ -152,7 +167,7 @@ void gw_pool_note_unseen(const struct gw_pool_request *p)
 {
 	struct gw_pool_doubt *d = &gw_pool_island_of(p->routed.target)->doubt;
 
-	for (uint32_t i = d->n; p->routed.turn <= d->turn && i--;)
+	for (uint32_t i = d->n; p->is_sent && p->routed.turn <= d->turn && i--;)
 		if (d->present[i].fingerprint == p->routed.fingerprint) {
 			d->present[i].fingerprint = 0;
 			return;
@@ -164,7 +179,7 @@ void gw_pool_note_return(struct gw_pool_request *p, struct gw_pool_island *l, in
 	if (l->is_leaving)
 		note_interruption(l);
 	if (l->doubt.crash)
-		release(p, l);
+		release(p, l, 0);
 	else if (l->doubt.interrupted_ns && (has_failed || l->is_leaving))
 		p->routed.doubted = &l->target;
 }
@@ -173,7 +188,9 @@ void gw_pool_note_return(struct gw_pool_request *p, struct gw_pool_island *l, in
 
 static struct gw_suspect *trial_due(struct gw_pool_island *l, uint64_t by_ns)
 {
-	for (const struct gw_routed *q = l->target.sent.first; q && !l->doubt.present; q = q->next)
+	if (l->doubt.present || !memcmp(&l->target.trials, &(struct gw_trials){{0}}, sizeof l->target.trials))
+		return NULL;
+	for (const struct gw_routed *q = l->target.sent.first; q; q = q->next)
 		if (q->trial && q->trial->site == &l->target.trials && q->trial->due_ns <= by_ns)
 			return q->trial;
 	return NULL;

@@ -22,13 +22,14 @@
 enum { GW_POOL_LARGE_BYTES = 32 * 1024 }; /* Fewer bytes are not worth a job for a worker. */
 #define GW_POOL_REWRITTEN_MAX_BYTES ((size_t)1 << 31)
 
-/* A request of pool_outliers.c, of whose reply only the status counts. */
+/* A small request of the pool's own to an island's engine. */
 struct gw_pool_probe {
 	struct gw_pool_island *island;
 	void (*done)(struct gw_pool_island *island, unsigned status); /* The status is 0 if there is no answer. */
 	struct gw_tunnel_stream *stream;			      /* or NULL */
 	struct gw_gate_bytes kept;
-	char line[16]; /* the beginning of its reply, or of the gate's refusal */
+	struct gw_wr reply; /* until `done` returns */
+	char line[16];	    /* the beginning of its reply, or of the gate's refusal */
 };
 
 /* Of pool_crashes.c: an engine that may have crashed, until it answers again. */
@@ -47,8 +48,10 @@ struct gw_pool_island {
 	struct gw_target target;
 	int is_target;
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
-	int keeps_kv_cache, reports_aborts; /* as in pool_state */
-	struct gw_engine_load load;
+	int keeps_kv_cache, reports_aborts;	 /* as in pool_state */
+	struct gw_engine_load load, polled_load; /* as its gate sends it, and as SGLang answers `load_probe` */
+	struct gw_pool_probe load_probe;
+	uint64_t heard_ns; /* when its last state came */
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
@@ -117,6 +120,8 @@ struct gw_pool_request {
 	struct gw_gate_bytes inbox;	   /* What the stream has brought during a job, */
 	enum gw_stream_end end;		   /* and how it has ended. */
 	unsigned retries, earlier_retries; /* now, and when this attempt began */
+	unsigned losses;		   /* of islands, which have cost it no retry */
+	unsigned misfits;		   /* times that its body alone was too much for a gate's budget */
 	uint64_t judged_turn;		   /* of the last attempt whose outcome pool_outliers.c has had */
 
 	/* Of continuation.c: */
@@ -331,6 +336,8 @@ void gw_pool_note_failure(struct gw_pool_island *l);
  */
 void gw_pool_note_leaving(struct gw_pool_island *l, int is_planned);
 void gw_pool_note_crash(struct gw_pool_island *l);
+/* The request has lost its island. Returns 1 if that is to cost it no retry. */
+int gw_pool_excuse_loss(struct gw_pool_request *p, const struct gw_pool_island *l);
 /* The request has not reached its engine. */
 void gw_pool_note_unseen(const struct gw_pool_request *p);
 /* The request has gone back to the routing. */

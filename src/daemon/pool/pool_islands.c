@@ -30,6 +30,31 @@ static void take_load(struct gw_pool_island *l, struct gw_bytes packed)
 	l->load = load;
 }
 
+static void on_load_polled(struct gw_pool_island *l, unsigned status)
+{
+	const struct gw_bytes reply = {l->load_probe.reply.p, l->load_probe.reply.n};
+	struct gw_wr body;
+
+	gw_wr_init(&body, reply.n);
+	if (status == 200)
+		(void)gw_front_reply_read(&pool_at(l)->front.head, reply, &body, &status);
+	gw_engine_load_parse_sglang(&l->polled_load, (struct gw_bytes){body.p, body.n});
+	gw_wr_free(&body);
+}
+
+/* SGLang has no /metrics by default. The pool itself asks for its load, so that this works behind every gate. */
+static void measure(struct gw_pool_island *l)
+{
+	static const struct gw_engine_control_ask ask = {"GET", "/v1/loads?include=core", ""};
+	struct gw_target *t = &l->target;
+
+	gw_routing_tick(pool_at(l)->routing, t, l->load.is_known ? &l->load : &l->polled_load);
+	if (!t->outstanding)
+		l->polled_load.is_known = 0;
+	else if (t->kind == GW_KIND_SGLANG && t->rules.takes_requests && !l->load_probe.stream)
+		gw_pool_send_probe(l, &l->load_probe, &ask, on_load_polled);
+}
+
 /* Returns why the tunnel must end, or NULL. */
 static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
@@ -53,6 +78,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		l->is_target = pool->islands_changed = 1;
 	}
 	l->target.record.patience_ns = s->patience_ns;
+	l->heard_ns = gw_loop_now_ns(pool->front.loop);
 	l->keeps_kv_cache = s->keeps_kv_cache;
 	l->reports_aborts = s->reports_aborts;
 	memcpy(r.run, s->run, sizeof r.run);
@@ -144,6 +170,8 @@ static void on_tick(void *ctx, unsigned silent_s)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
 	gw_pool_bodies_tick(l);
+	if (l->is_target)
+		measure(l);
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */

@@ -10,6 +10,8 @@
 #include "gate/pick.h"
 #include "pool/json_text.h"
 
+enum { PROBE_REPLY_MAX = 1 << 20 };
+
 static uint64_t now_of(const struct gw_island_pool *pool)
 {
 	return gw_loop_now_ns(pool->front.loop);
@@ -78,6 +80,7 @@ enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p)
 		return judge_error(p, r->status, event.n ? event : content);
 	if (r->body.done && is_evidence(p)) {
 		gw_outliers_succeeded(&pool->outliers, &p->routed, now_of(pool));
+		gw_routing_succeeded(pool->routing, &p->routed, now_of(pool));
 		return GW_OUTCOME_SUCCESS;
 	}
 	if (gw_engine_output_is_work(content.p, content.n) && r->status < 400 && !p->routed.is_light)
@@ -93,6 +96,7 @@ static void on_probe_data(void *owner, uint8_t *p, size_t n)
 	const size_t had = strlen(probe->line);
 
 	(void)snprintf(probe->line + had, sizeof probe->line - had, "%.*s", (int)n, (const char *)p);
+	gw_wr_bytes(&probe->reply, p, n);
 	gw_stream_consumed(probe->stream);
 }
 
@@ -106,6 +110,7 @@ static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes 
 	probe->stream = NULL;
 	gw_gate_bytes_free(&probe->kept);
 	probe->done(probe->island, status ? (unsigned)strtoul(status, NULL, 10) : 0);
+	gw_wr_free(&probe->reply);
 }
 
 /* It replaces the one that is under way. */
@@ -123,7 +128,9 @@ void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *pro
 	if (probe->stream)
 		gw_stream_close(probe->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
 	gw_gate_bytes_free(&probe->kept);
+	gw_wr_free(&probe->reply);
 	*probe = (struct gw_pool_probe){.island = island, .done = done};
+	gw_wr_init(&probe->reply, PROBE_REPLY_MAX);
 	if (gw_stream_open(island->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
 		on_probe_ended(probe, GW_STREAM_UNSENT, (struct gw_bytes){0});
 	else

@@ -83,7 +83,7 @@ static int make(int *out, const struct gw_stream_address *a)
 	int fd = socket(a->at.ss_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
 
 	if (fd < 0)
-		return gw_err_from_errno(errno);
+		return errno == EMFILE || errno == ENFILE ? GW_ELIMIT : gw_err_from_errno(errno);
 	for (size_t i = 0; a->at.ss_family != AF_UNIX && i < sizeof options / sizeof options[0]; i++)
 		(void)setsockopt(fd, options[i].level, options[i].name, &options[i].value, sizeof options[i].value);
 	*out = fd;

@@ -11,7 +11,7 @@
 #define RESTART_NS (100 * SECOND_NS)
 #define GENERATION_NS (120 * SECOND_NS)
 
-enum { ISLANDS_MAX = 6, REQUESTS_MAX = 160 };
+enum { ISLANDS_MAX = 64, REQUESTS_MAX = 8200 };
 
 static struct request {
 	struct gw_routed routed;
@@ -37,7 +37,7 @@ static void ask(uint64_t fingerprint, uint64_t crashes_after_ns)
 
 static uint64_t crash(struct gw_target *t)
 {
-	struct gw_presence present[REQUESTS_MAX];
+	struct gw_presence present[512];
 	size_t n = 0;
 
 	for (struct gw_routed *q; (q = t->sent.first); gw_routing_returned(routing, q, 0))
@@ -206,6 +206,29 @@ START_TEST(engines_that_are_killed_convict_nobody_and_hold_nobody_for_long)
 }
 END_TEST
 
+START_TEST(nor_does_the_death_of_a_quarter_of_a_large_fleet)
+{
+	static const uint64_t steps_between[] = {0, 3, 10, 20, 70};
+
+	begin(64, 8192);
+	run((_i < 5 ? 1 : 7) * SECOND_NS);
+	for (unsigned i = 0; i < 16; i++) {
+		(void)crash(&targets[i]);
+		run(steps_between[_i % 5] * STEP_NS);
+	}
+	finish(16);
+}
+END_TEST
+
+START_TEST(a_culprit_ends_four_engines_of_a_large_fleet)
+{
+	begin(64, 8192);
+	run(20 * SECOND_NS);
+	ask(1, 2 * STEP_NS);
+	finish(4);
+}
+END_TEST
+
 START_TEST(a_crash_with_another_cause_is_taken_back)
 {
 	begin(3, 1);
@@ -263,6 +286,8 @@ static Suite *quarantine_suite(void)
 	tcase_add_loop_test(t, a_second_culprit_does_not_get_a_bystander_convicted, 0, 30);
 	tcase_add_loop_test(t, engines_that_are_killed_convict_nobody_and_hold_nobody_for_long, 0, 7);
 	tcase_add_loop_test(t, a_crash_with_another_cause_is_taken_back, 0, 2);
+	tcase_add_loop_test(t, nor_does_the_death_of_a_quarter_of_a_large_fleet, 0, 10);
+	tcase_add_test(t, a_culprit_ends_four_engines_of_a_large_fleet);
 	tcase_add_test(t, a_conviction_expires);
 	tcase_add_test(t, a_fingerprint_ignores_ids_seeds_and_order);
 	suite_add_tcase(s, t);

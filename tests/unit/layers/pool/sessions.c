@@ -1,4 +1,4 @@
-/* The routing of sessions that have no header, and are recognised by their prompts. */
+/* The routing of sessions that have no header, and are recognised by their prompts, and of requests that wait. */
 #include <string.h>
 
 #include "base/rng.h"
@@ -164,6 +164,69 @@ START_TEST(a_later_turn_that_keeps_its_cache_waits_for_its_island)
 }
 END_TEST
 
+/* The limit is 9 ns. An attempt, a full gate and a pause each take much longer. */
+START_TEST(only_an_unbroken_wait_for_an_island_counts)
+{
+	struct gw_routed *q = &sessions[0].request;
+	struct gw_routing_choice d;
+
+	for (unsigned i = 0; i < ISLANDS; i++)
+		gw_routing_set_down(routing, &islands[i], 1);
+	submit(&sessions[0], 0);
+	ck_assert(!gw_routing_next(routing, 1, &d));
+	gw_routing_set_down(routing, &islands[0], 0);
+	gw_routing_pause(routing, _i ? GW_PAUSE_NONE : GW_PAUSE_ALL);
+	ck_assert_int_eq(gw_routing_next(routing, 5, &d), _i != 0);
+	if (_i == 1)
+		gw_routing_returned(routing, q, 0);
+	if (_i == 2)
+		gw_routing_no_room(routing, q, 1000);
+	gw_routing_pause(routing, GW_PAUSE_NONE);
+	gw_routing_set_down(routing, &islands[0], 1);
+	ck_assert(!gw_routing_next(routing, 1000, &d));
+	ck_assert_uint_eq(gw_routing_deadline(routing), 1009);
+	ck_assert(gw_routing_next(routing, 1009, &d) && d.kind == GW_DECIDE_REFUSE);
+}
+END_TEST
+
+START_TEST(a_long_queue_is_not_reviewed_for_every_change)
+{
+	static struct gw_routed many[ISLANDS * 1000 + 500];
+	struct gw_target newcomer = {0};
+	struct gw_routing_choice d;
+	uint64_t due_ns;
+
+	for (struct gw_routed *q = many; q < many + sizeof many / sizeof many[0]; q++) {
+		*q = (struct gw_routed){.kinds = ~0U};
+		gw_want_any(&q->want);
+		gw_routing_ask(routing, q);
+		(void)gw_routing_next(routing, 1, &d);
+	}
+	gw_routing_set_down(routing, &islands[0], 1);
+	ck_assert(!gw_routing_next(routing, 2, &d) && !gw_routing_add(routing, &newcomer));
+	gw_routing_update(routing, &newcomer, &(struct gw_admit_rules){.takes_requests = 1});
+	ck_assert(!gw_routing_next(routing, 3, &d));
+	due_ns = gw_routing_deadline(routing);
+	ck_assert_uint_lt(due_ns, 20000000);
+	for (unsigned i = 0; i < 500; i++)
+		ck_assert(gw_routing_next(routing, due_ns, &d) && d.request == &many[ISLANDS * 1000 + i]);
+}
+END_TEST
+
+START_TEST(the_loads_of_sglangs_ranks_are_summed)
+{
+	static const char json[] = "{\"loads\":[{\"num_running_reqs\":4,\"num_waiting_reqs\":6,"
+				   "\"decode_moments\":[1.0,2.0,3.0,4.0,5.0,620.0]},"
+				   "{\"num_running_reqs\":1,\"decode_moments\":null}]}";
+	struct gw_engine_load load;
+
+	for (size_t n = 0; n < sizeof json; n++)
+		gw_engine_load_parse_sglang(&load, (struct gw_bytes){n ? (const uint8_t *)json : NULL, n});
+	ck_assert(load.is_known && load.v[GW_LOAD_RUNNING] == 5 && load.v[GW_LOAD_WAITING] == 6);
+	ck_assert_uint_eq(load.v[GW_LOAD_GENERATION_TOKENS], 620);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("sessions");
@@ -175,6 +238,9 @@ static Suite *suite(void)
 	tcase_add_test(t, short_questions_after_one_system_prompt_are_spread);
 	tcase_add_test(t, a_session_stays_at_the_island_to_which_it_had_to_move);
 	tcase_add_loop_test(t, a_later_turn_that_keeps_its_cache_waits_for_its_island, 0, 2);
+	tcase_add_loop_test(t, only_an_unbroken_wait_for_an_island_counts, 0, 3);
+	tcase_add_test(t, a_long_queue_is_not_reviewed_for_every_change);
+	tcase_add_test(t, the_loads_of_sglangs_ranks_are_summed);
 	suite_add_tcase(s, t);
 	return s;
 }

@@ -1,0 +1,113 @@
+#!/usr/bin/python3
+"""Load follows what engines report of their slots, and a full gate fails no request. --with-older uses released gates."""
+
+from __future__ import annotations
+
+import os
+import resource
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import Asked, Fleet, Tools, ask, body_of, in_order, main
+from harness.mock_faults import FaultyEngine
+from upgrade import old_build
+
+SLOTS, GATE_REQUESTS = {"vllm": 4, "sglang": 16}, 24
+
+
+class Reporting(FaultyEngine):
+    """It reports the held requests beyond its slots as waiting."""
+
+    reports = 0
+
+    def answer(self, call):
+        running, waiting = min(len(self.running), SLOTS[self.kind]), max(0, len(self.running) - SLOTS[self.kind])
+        if self.kind == "vllm":
+            self.answers["/metrics"] = b"vllm:num_requests_running %d\nvllm:num_requests_waiting %d\n" % (running, waiting)
+        else:
+            self.answers["/v1/loads"] = {"loads": [{"num_running_reqs": running, "num_waiting_reqs": waiting, "decode_moments": None}]}
+        self.reports += call.route in self.answers
+        super().answer(call)
+
+
+class Story(Fleet):
+    """The scripted engines only hold the weights."""
+
+    def __init__(self):
+        super().__init__(policies=["p"])
+        self.add_pool(wait="1s", retries="0")
+        self.servers = [Reporting(kind=kind, model="fake") for kind in SLOTS]
+        self.start_trainer()
+        self.publish()
+        for server in self.servers:
+            h = self.add_gated(server.kind, kind=server.kind, requests=str(GATE_REQUESTS), body_budget="1M", health="500ms")
+            h.set("gate", engine=f"127.0.0.1:{server.server_port}")
+            h.join(self.trainer, Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None)
+            self.start_scripted(h)
+        self.wait_ready(len(SLOTS))
+
+    def held(self):
+        return [len(server.running) for server in self.servers]
+
+    def hold(self, count):
+        requests = [Asked(self.port, body_of(str(i), 2, hold=True), timeout=120) for i in range(count)]
+        self.wait("the engines have the requests", 60, lambda: sum(self.held()) == min(count, 2 * GATE_REQUESTS))
+        return requests
+
+    def await_reports(self, count):
+        until = self.servers[1].reports + count
+        self.wait("the pool has asked for the load", 60, lambda: self.servers[1].reports >= until)
+
+    def finish(self, requests):
+        def are_answered():
+            for server in self.servers:
+                server.release()
+            return statuses.done()
+
+        with ThreadPoolExecutor(1) as thread:
+            statuses = thread.submit(lambda: {request.reply().status for request in requests})
+            self.wait("all are answered", 120, are_answered)
+        assert statuses.result() == {200}, statuses.result()
+
+    # The steps, in order.
+
+    def the_pool_learns_the_slots(self):
+        requests = self.hold(40)
+        assert self.held() == [20, 20]
+        self.await_reports(5)
+        self.finish(requests)
+        requests = self.hold(20)
+        assert self.held() == [4, 16], self.held()
+        self.finish(requests)
+
+    def requests_wait_for_full_gates_without_spinning(self):
+        requests = self.hold(300)
+        self.await_reports(3)
+        assert 0 < self.metric("retries_total") < 1000
+        self.finish(requests)
+
+    def bodies_wait_for_the_gates_budgets(self):
+        with ThreadPoolExecutor(12) as threads:
+            replies = threads.map(lambda _: ask(self.port, body_of(os.urandom(400_000).hex())), range(12))
+            assert {reply.status for reply in replies} == {200}
+
+    def a_request_waits_for_file_descriptors(self):
+        """More requests come than the gates can have idle connections for."""
+        before, limits = self.metric("retries_total"), resource.prlimit(self.islands[0].daemon(), resource.RLIMIT_NOFILE)
+        daemon = self.islands[0].daemon()
+        self.islands[1].drain()
+        self.wait_ready(1)
+        resource.prlimit(daemon, resource.RLIMIT_NOFILE, (3, limits[1]))
+        requests = [Asked(self.port, body_of(str(i), 2, hold=True)) for i in range(GATE_REQUESTS)]
+        self.wait("the gate gives a request back", 60, lambda: self.metric("retries_total") > before)
+        resource.prlimit(daemon, resource.RLIMIT_NOFILE, limits)
+        self.finish(requests)
+
+
+def test():
+    with Story() as s:
+        in_order(s.the_pool_learns_the_slots, s.requests_wait_for_full_gates_without_spinning, s.bodies_wait_for_the_gates_budgets,
+                 *[s.a_request_waits_for_file_descriptors] * ("--with-older" not in sys.argv))
+
+
+main(test)
