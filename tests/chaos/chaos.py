@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import pickle
 import re
 import shutil
 import subprocess
@@ -24,6 +25,7 @@ from harness import BUILD, KEEP, Failed, main, short_temp_dir
 
 # isort: split
 import culprits
+import failures
 import numpy as np
 import thin_link
 import watch
@@ -86,10 +88,12 @@ def run_plan(plan, root, arguments):
     try:
         trainer.new_run()
         threads.wait([threads.start(host.join) for host in fleet.islands if host.name != "late"])
+        asking = [threads.start(clients.keep_looking, host, on=host) for host in (fleet.trainer, *fleet.islands)]
         if plan is thin_link.PLAN:
             threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
-        asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
-                  for i, host in enumerate([fleet.trainer] * 4 + fleet.islands)]
+        asking.append(threads.start(clients.keep_hurrying, on=fleet.trainer))
+        asking += [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
+                   for i, host in enumerate([fleet.trainer] * 4 + fleet.islands)]
         asking += [threads.start(clients.grow_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
                    for option, size in SESSION_OPTIONS.items() if option in plan.options]
         asking += [threads.start(clients.keep_chatting, is_stream, is_held, on=fleet.trainer)
@@ -130,12 +134,16 @@ def run_plan(plan, root, arguments):
     for exchange in clients.exchanges:
         if fault := fault_of(exchange, trainer.record, plan.options):
             raise Failed(f"a reply looked successful, but {fault}: {exchange}")
+    for host in fleet.islands:
+        fleet.evidence.read_engine_log(host.name, host.machine.home / "engine-events")
+    (root / "evidence").write_bytes(pickle.dumps(fleet.evidence))
+    judged = failures.check(fleet.evidence)
     fleet.shut_down()
     fleet.check_alive()
     log = fleet.trainer.log.read_text(errors="replace")
     culprits.check_convictions(fleet, plan, log)
     continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
-    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {judged}, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
           f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "

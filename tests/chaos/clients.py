@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import json
 import random
+import re
 import struct
 import time
 from dataclasses import dataclass
 
 import digests
 from harness import Asked, Failed, Reply
+from evidence import Request, Sighting
 from faults import DEFAULT_CACHE_AGE, GATE_PORT, PATIENCE_S, POLICY, POOL_PORT
+from plan import LONG_PROMPTS
 from trainer import ADAPTER
 
 PROMPT = [1, 2, 3]
@@ -74,15 +78,57 @@ def text_of(path, reply):
     return None if choices[-1]["finish_reason"] == "abort" else "".join(texts)
 
 
+def stated_reason(reply):
+    """What a failed request has told its client."""
+    if errors := re.findall(rb'\{"error": ?\{.*', reply.body):
+        return "{type}: {message}".format_map({"type": ""} | json.loads(errors[-1])["error"])
+    if reply.whole and re.search(rb'"(abort|failed|cancelled)"', reply.body):
+        return "aborted"
+    return f"status {reply.status}: {reply.body[-200:]}" if reply.whole else "cut off"
+
+
 class Clients:
     """Each method runs in a thread that has entered the host's network. The trainer's host stands for the pool."""
 
     def __init__(self, fleet, record):
-        self.fleet, self.record, self.exchanges, self.failures, self.is_running = fleet, record, [], 0, True
-        self.turns = 0
+        self.fleet, self.record, self.exchanges, self.is_running = fleet, record, [], True
+        self.turns, self.numbers = 0, itertools.count()
+
+    def port_of(self, host):
+        return POOL_PORT if host is self.fleet.trainer else GATE_PORT
+
+    def send(self, host, path, body, accept="", headers=None, wants_adapter=False):
+        """Records the request as evidence. Returns the reply, and its text if it is a success."""
+        number, sent = next(self.numbers), time.monotonic()
+        headers = (headers or {}) | {"X-Request-Number": str(number)}
+        try:
+            reply = Asked(self.port_of(host), json.dumps(body).encode(), accept, path, timeout=PATIENCE_S,
+                          more_headers=headers).reply()
+        except ConnectionError:
+            reply = Reply(0, {}, b"", False)
+        except TimeoutError:
+            raise Failed(f"a request to {path} at {host.name} has got no answer") from None
+        received, text = time.monotonic(), text_of(path, reply)
+        self.fleet.evidence.requests.append(Request(
+            number, host.name, path, accept, wants_adapter, body["stream"], "Policy-Hold-Stream" in headers,
+            body.keys().isdisjoint(("echo", "repeat_prompt")), sent, received, reply.status, reply.headers,
+            stated_reason(reply) if text is None else None))
+        return reply, text
+
+    def keep_looking(self, host):
+        sightings = self.fleet.evidence.sightings.setdefault(host.name, [])
+        while self.is_running:
+            asked = time.monotonic()
+            try:
+                reply = Asked(self.port_of(host), path="/v1/admit", method="GET", timeout=2).reply()
+            except (ConnectionError, TimeoutError):
+                reply = Reply(0, {}, b"", False)
+            sightings.append(Sighting(asked, time.monotonic(), reply.status, reply.headers.get("policy-run"),
+                                      int(reply.headers.get("policy-version", -1))))
+            time.sleep(0.1)
 
     def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept="", max_cache_age=0, session="",
-            is_held=False, is_resumable=True):
+            is_held=False, is_resumable=True, padding=""):
         """A `max_cache_age` of None leaves it to the setting, which only the pool's host has."""
         headers = ({"X-Session-Id": session} if session else {}) | ({"Policy-Hold-Stream": "true"} if is_held else {})
         if max_cache_age is None:
@@ -91,16 +137,13 @@ class Clients:
             headers["Policy-Max-Cache-Age"] = str(max_cache_age)
         body, sent = body_for(self.fleet.kind, path, length, wants_adapter) | {"stream": is_stream}, time.monotonic()
         body |= {} if is_resumable else {"echo": True}
-        try:
-            reply = Asked(POOL_PORT if host is self.fleet.trainer else GATE_PORT, json.dumps(body).encode(), accept, path,
-                          timeout=PATIENCE_S, more_headers=headers).reply()
-        except ConnectionError:
-            reply = Reply(0, {}, b"", False)
-        except TimeoutError:
-            raise Failed(f"a request to {path} at {host.name} has got no answer") from None
-        if (text := text_of(path, reply)) is None:
-            self.failures += 1
+        if padding:  # The mock engine makes the same tokens of any text, and repeats the member `user`.
+            body |= {"messages": [{"role": "user", "content": padding}], "user": padding}
+        reply, text = self.send(host, path, body, accept, headers, wants_adapter)
+        if text is None:
             return None
+        if padding.encode() not in reply.body:
+            raise Failed(f"a long chat or its reply has changed on its way: {reply.headers}")
         exchange = Exchange(host.name, path, length, wants_adapter, accept, sent, time.monotonic(), reply, [*map(int, text.split())],
                             max_cache_age)
         self.exchanges.append(exchange)
@@ -131,11 +174,8 @@ class Clients:
         path = NATIVE[self.fleet.kind]
         body = {name: value for name, value in body_for(self.fleet.kind, path, 3, False).items() if value is not PROMPT}
         body |= {"text" if path == "/generate" else "prompt": prompt, "repeat_prompt": True, "stream": is_stream}
-        try:
-            reply = Asked(POOL_PORT, json.dumps(body).encode(), "", path, timeout=PATIENCE_S).reply()
-        except ConnectionError:
-            return
-        if text_of(path, reply) is not None:
+        reply, text = self.send(self.fleet.trainer, path, body)
+        if text is not None:
             self.turns += 1
             if b'"%s"' % digests.repetition(prompt).encode() not in reply.body:
                 raise Failed(f"a prompt of {len(prompt)} characters or its reply has changed on its way: {reply.headers}")
@@ -161,8 +201,16 @@ class Clients:
     def keep_chatting(self, is_stream, is_held):
         """Nearly every handover or loss of an island then meets a chat that the pool can continue."""
         while self.is_running:
-            if not self.ask(self.fleet.trainer, "/v1/chat/completions", 40, is_stream, is_held=is_held):
+            padding = random.randbytes(100).hex() * 350 * (LONG_PROMPTS in self.fleet.options)
+            if not self.ask(self.fleet.trainer, "/v1/chat/completions", 40, is_stream, is_held=is_held, padding=padding):
                 time.sleep(0.25)
+
+    def keep_hurrying(self):
+        """Other requests outwait most faults. These make the pool say that it has no island, or none with their version."""
+        for ahead in itertools.takewhile(lambda _: self.is_running, itertools.cycle((None, 0, None, 1))):
+            version = "" if ahead is None else f"min={self.record.newest[1] + ahead}, "
+            self.ask(self.fleet.trainer, NATIVE[self.fleet.kind], 2, accept=f"{version}wait=1s")
+            time.sleep(0.2)
 
     def serves_newest(self, host):
         adapter = self.newest_adapter()
@@ -196,7 +244,7 @@ def fault_of(exchange, record, options):
             end = last["weight_version_end"]
     if exchange.accept == "span=single" and start != end:
         return "it spans versions"
-    if exchange.accept.startswith("min=") and start < int(exchange.accept.removeprefix("min=")):
+    if exchange.accept.startswith("min=") and start < int(exchange.accept.removeprefix("min=").partition(",")[0]):
         return "it is older than its constraint allows"
     if exchange.cache_age > exchange.max_cache_age:
         return "its cache is older than it allowed"

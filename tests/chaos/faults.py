@@ -19,8 +19,9 @@ from pathlib import Path
 
 from harness import BUILD, LIBC, TOP, Failed, Fleet, Host, environment_for, hosts_of, install_mock, wait_for, write_script
 from debian import program
+from evidence import Evidence
 from machines import Internet, ip
-from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, HostPlan
+from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, SMALL_BUDGETS, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -224,7 +225,8 @@ class ServingHost(FaultyHost):
                 *(["--base", self.fleet.base] if "base directory" in options else []),
                 *(self.fleet.advertising(address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
-        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror, limits={"stall": f"{STALL_S}s"},
+        self.configure(host={"stop_wait": "200ms"}, network=mirror, limits=self.fleet.limits,
+                       gate={"drain": "500ms"} | self.fleet.small("body_max", "body_budget"),
                        serve={"scrub_every": "30ms"} if BACKGROUND in self.fleet.options else {})
         self.engine_kills += "faulty gpu" in options
         self.start()
@@ -238,6 +240,7 @@ class ServingHost(FaultyHost):
         self.logs.append(log)
         flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
         flags += ["--rearranged"] * (REARRANGED in self.fleet.options)
+        flags += ["--few-slots"] * (UNEQUAL_SLOTS in self.fleet.options and self.name == "b")
         flags += ["--watchdog-timeout", STEP_LIMIT_S] * (self.fleet.kind == "sglang")
         self.machine.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = str(STEP_LIMIT_S)
         with self._disk_lock:
@@ -353,11 +356,17 @@ class PlannedFleet(Fleet):
         self.may_lose_messages = not self.options.isdisjoint(LOSE_MESSAGES)
         self.mirror, self.net.proxied_ports = None, range(PORT - 2, PORT + 1)
         self.culprits = {}  # How many engines each refused request has crashed, by its fingerprint.
+        self.evidence = Evidence({host.name: host.island for host in plan.hosts})
+        self.limits = {"stall": f"{STALL_S}s"} | ({"tunnel_memory": "1M"} if SMALL_BUDGETS in self.options else {})
         self._start_trainer()
         self.islands = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
 
     def host(self, name):
         return next(host for host in self.hosts if host.name == name)
+
+    def small(self, *settings):
+        """With small budgets, these settings leave room for just one of the largest bodies."""
+        return dict.fromkeys(settings * (SMALL_BUDGETS in self.options), "1100K" if "large bodies" in self.options else "200K")
 
     def _disk_bytes(self, host, schedule):
         """A small disk is little more than what the manual asks for. A trainer's full disk can end the path from the base."""
@@ -386,8 +395,8 @@ class PlannedFleet(Fleet):
         self.cluster, self.secret = made["cluster"], Path(made["cluster"]).with_name("publish.secret")
         publish = {"compact": "yes" if "compact" in self.options else "no"}
         trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}),
-                          gate={"max_cache_age": DEFAULT_CACHE_AGE * ("kept caches" in self.options)},
-                          limits={"stall": f"{STALL_S}s"})
+                          gate={"max_cache_age": DEFAULT_CACHE_AGE * ("kept caches" in self.options)} | self.small("body_max"),
+                          pool=self.small("body_budget"), limits=self.limits)
         self.token = made["token"]
         for name, address in relays.items():
             relay = FaultyHost(self, name, self.net.public(address.split(":")[0]), address)
@@ -405,7 +414,8 @@ class PlannedFleet(Fleet):
     def apply(self, event):
         host = self.host(event.target)
         method = {"kill trainer's daemon": "kill daemon", "long cut": "cut link"}.get(event.what, event.what).replace(" ", "_")
-        getattr(host, method)(event.lasts_s)
+        with self.evidence.during(event.what, host.name):
+            getattr(host, method)(event.lasts_s)
 
     def health(self):
         done = subprocess.run([self.trainer.machine.godwit, "health", "--json", "--policy", POLICY], env=self.trainer.machine.env,

@@ -21,6 +21,12 @@ from harness.mock_process import daemon_socket, fail_at_start, server_arguments
 
 TOKEN_S = 0.04
 OPAQUE = "model.norm.weight"
+SLOTS = 4 if "--few-slots" in sys.argv else 256
+
+
+def log_event(what):
+    with (Path.home() / "engine-events").open("a") as file:
+        file.write(f"{time.monotonic()} {what}\n")
 
 
 def place_even_bytes_first(engine, tensor, segment, offset):
@@ -80,7 +86,7 @@ class Digests(FaultyEngine):
     """A whole reply also has routed experts. The row of each position that was decoded here has the token that followed it."""
 
     def __init__(self):
-        self.computing, self.adapter_digests = set(), {"": ""}
+        self.computing, self.adapter_digests = [], {"": ""}
         self.kept_caches = {}  # It has the model that has computed each cache. Nothing is evicted, not even for a new run.
         super().__init__(*server_arguments())
 
@@ -91,7 +97,7 @@ class Digests(FaultyEngine):
     def compute(self, generation):
         adapter, generation.models = self.adapter_digests[generation.adapter], collections.deque()
         cache = generation.body.get("cache_salt") or generation.body.get("extra_key") or ""
-        self.computing.add(generation)
+        self.computing.append(generation)
         try:
             while not generation.is_aborted and generation.wake.wait():
                 generation.wake.clear()
@@ -100,12 +106,24 @@ class Digests(FaultyEngine):
                     model += self.kept_caches.setdefault((cache, adapter), model) if "godwit-kept-" in cache else ""
                     yield digests.token(model, adapter, len(generation.prompt) + len(generation.tokens))
         finally:
-            self.computing.discard(generation)
+            self.computing.remove(generation)
 
     def step(self, model):
-        for generation in list(self.computing):
-            generation.models.append(model)
-            generation.wake.set()
+        """A health check does not wait for a slot."""
+        for position, generation in enumerate(list(self.computing)):
+            if position < SLOTS or generation.call.route == "/health_generate":
+                generation.models.append(model)
+                generation.wake.set()
+
+    def answer(self, call):
+        if number := call.headers["X-Request-Number"]:
+            log_event(number)
+        running, waiting = len(self.computing[:SLOTS]), len(self.computing[SLOTS:])
+        if self.kind == "vllm":
+            self.answers["/metrics"] = b"vllm:num_requests_running %d\nvllm:num_requests_waiting %d\n" % (running, waiting)
+        else:
+            self.answers["/v1/loads"] = {"loads": [{"num_running_reqs": running, "num_waiting_reqs": waiting}]}
+        super().answer(call)
 
     def describe(self, generation, new, reason):
         reply, body, kept = super().describe(generation, new, reason), generation.body, len(generation.kept)
@@ -114,6 +132,8 @@ class Digests(FaultyEngine):
             reply["routed_experts"] = base64.b64encode(struct.pack(f"<{len(rows)}i", *rows)).decode()
         if reason and body.get("repeat_prompt"):
             reply["repeated"] = digests.repetition(body.get("text") or body["prompt"])
+        if reason and body.get("user"):
+            reply["user"] = body["user"]
         return reply
 
     def generate(self, call):
@@ -126,6 +146,7 @@ class Digests(FaultyEngine):
         is_spared = (Path.home() / ".local/state/godwit/released").exists() and log.count("has ended with status") >= 3
         if is_spared or "godwit: serving" not in log.rpartition("godwit: starting")[2]:
             return call.reply({"error": {"message": "not now"}}, 400)
+        log_event("crash")
         self.die(CORE)
         with (Path.home() / "crashes").open("a") as file:
             print(body["crash"], file=file)
@@ -150,6 +171,7 @@ def take_long_step(order):
 
 
 def main():
+    log_event("start")
     fail_at_start()
     model = Model(Path(sys.argv[2]).resolve())
     model.attach()

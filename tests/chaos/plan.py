@@ -37,6 +37,7 @@ JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 SLOW_ENGINE = "slow engine"
 REARRANGED = "rearranged weights"
+SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE)
@@ -179,6 +180,7 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         schedule.append(Event(rng.choice(training).at_s, SLOW_ENGINE, "a", rng.choice((18, 50, 51, 70))))
     if rng.random() < 0.5 and REARRANGED not in without:
         options.add(REARRANGED)
+    options |= {option for option in POOL_OPTIONS if rng.random() < 0.5} - set(without)
     return Plan(seed, frozenset(options), hosts, sorted(schedule))
 
 
@@ -188,5 +190,5 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
             if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
-ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS,
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
                       CULPRITS, SLOW_ENGINE, REARRANGED, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

@@ -424,6 +424,7 @@ class Trainer:
                 raise
 
         number, directory, refusals = len(self.history) - 1, self.prepare(way, rewind), []
+        began = time.monotonic()
         self.insist(f"version {number} ({way})", attempt)
         self.served = self.pending
         told_at, status = time.monotonic(), self.insist("seed status", lambda _: self.seed("status"))
@@ -431,6 +432,7 @@ class Trainer:
             raise Failed(f"the trainer ({way}) was told that version {number} is published, but the newest is {status['version']}")
         self.verify(directory, status["run"], number, way)
         self.record.newest = status["run"], number
+        self.fleet.evidence.versions.append((began, told_at, *self.record.newest))
         self.record.models[self.record.newest] = digests.of_weights(arrays(self.served)) + digests.of_start_up_files(directory)
         if way == "pool calls":
             self.record.confirmed.append((told_at, *self.record.newest))
@@ -492,7 +494,8 @@ class Trainer:
 
     def call(self, path, **body):
         try:
-            reply = Asked(POOL_PORT, json.dumps(body).encode(), path=path, timeout=PATIENCE_S).reply()
+            with self.fleet.evidence.during("update" if body else path, ""):
+                reply = Asked(POOL_PORT, json.dumps(body).encode(), path=path, timeout=PATIENCE_S).reply()
         except ConnectionError as error:
             raise Refused(error) from None
         if reply.status != 200:
