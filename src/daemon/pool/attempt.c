@@ -409,7 +409,7 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 	gw_pool_job_cancel(p->job);
 	if (how == GW_STREAM_CLOSED) {
 		break_off(p, "the engine's response ended prematurely", 0);
-	} else if (how != GW_STREAM_LOST && !p->reply.head.n) {
+	} else if ((how != GW_STREAM_LOST || !p->is_sent) && !p->reply.head.n) {
 		take_back(p, reply, how == GW_STREAM_FAILED || (reply.n && is_refusal_unexplained(&p->routed)));
 	} else {
 		(void)snprintf(text, sizeof text, "the connection to the island %s ended while it held the request",
