@@ -120,6 +120,7 @@ def run_plan(plan, root, arguments):
             culprits.send_after_faults(fleet, plan, clients, threads)
             threads.wait([threads.start(until, f"{host.name} serves again", lambda h=host: clients.serves_newest(h), on=host)
                           for host in fleet.islands if host.is_present])
+        time.sleep(2 * failures.NEWS_S)  # In this calm, no reason for a failure is true.
         clients.is_running = False
         threads.wait(asking)
     except Exception:
