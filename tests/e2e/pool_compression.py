@@ -137,6 +137,13 @@ class Story:
         prompts = [self.text(300_000) for _ in range(3)]
         assert all(0.05 < self.share(lambda: self.turn(prompts)) < 0.4 for _ in range(2))
 
+        def trouble() -> tuple[str, str] | None:
+            self.turn(prompts)
+            return self.fleet.pool_trouble()
+
+        code, text = self.fleet.wait("health reports the shortage", 60, trouble, every=0.3)
+        assert code == "pool_memory" and "limits.tunnel_memory" in text, (code, text)
+
 
 def test() -> None:
     with Fleet({"us": 1}) as fleet:

@@ -59,6 +59,7 @@ class Story(Fleet):
         leaving = Asked(self.port, body_of(""))
         self.until_waiting(27)
         leaving.leave()
+        self.call("/tokenize", body_of("x" * MIB))
         self.until_waiting(26)
         code, text = self.wait("health reports the shortage", 60, self.pool_trouble, every=0.3)
         assert code == "pool_memory" and "pool.body_budget" in text, (code, text)

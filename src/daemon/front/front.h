@@ -68,9 +68,9 @@ struct gw_front_client {
 	uint64_t max_cache_age; /* in versions */
 	struct gw_splice splice;
 	struct gw_wr held;
-	uint64_t held_bytes;	      /* of the budget */
-	uint64_t charged_bytes;	      /* see gw_front_charge() */
-	struct gw_gate_bytes request; /* what the backend sends on */
+	uint64_t held_bytes;		      /* of the budget */
+	uint64_t charged_bytes, unread_bytes; /* see gw_front_charge() */
+	struct gw_gate_bytes request;	      /* what the backend sends on */
 	char trace_id[GW_TRACE_ID_BYTES];
 	uint8_t under_way; /* An engine or an island has it, or its reply has yet to leave. */
 	uint8_t close;	   /* after this reply */
@@ -135,6 +135,7 @@ struct gw_front {
 	struct gw_timer sweep;
 	TAILQ_HEAD(, gw_front_client) queue; /* for memory */
 	uint64_t queue_n, charged_bytes;
+	uint64_t unread_bytes; /* the part of them that clients have yet to take */
 
 	struct gw_http_head head; /* the one being read */
 	struct gw_wr text;	  /* a reply's head, or a whole reply of our own; empty between uses */
@@ -160,8 +161,17 @@ static inline void gw_front_under_way(struct gw_front_client *c, uint8_t is)
 /* Sets the memory of a request that the backend has accepted, which is never refused any. */
 static inline void gw_front_charge(struct gw_front_client *c, uint64_t bytes)
 {
+	const uint64_t unread = gw_min_u64(bytes, c->out.n);
+
+	c->front->unread_bytes += unread - c->unread_bytes;
+	c->unread_bytes = unread;
 	c->front->charged_bytes += bytes - c->charged_bytes;
 	c->charged_bytes = bytes;
+}
+
+static inline int gw_front_is_over_budget(const struct gw_front *f)
+{
+	return f->charged_bytes > f->cfg.body_budget_bytes;
 }
 
 /* For all other bytes. Accepted requests never use up the reserve. */
@@ -171,7 +181,7 @@ static inline int gw_front_has_budget(const struct gw_front *f, uint64_t bytes, 
 	const uint64_t reserve = GW_FRONT_RESERVE_BYTES + f->queue_n * GW_FRONT_PEEK_BYTES;
 
 	return atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + bytes <=
-	       left + (may_use_reserve && f->cfg.has_reserve ? reserve : 0);
+	       (may_use_reserve && f->cfg.has_reserve ? f->cfg.body_budget_bytes + reserve : left);
 }
 
 /* Empties f->text, and returns whether it had failed to take what was written. */

@@ -1,12 +1,6 @@
 /* Requests that wait for memory before their bodies are read (proto/POOL.md, "Memory"). */
 #include "daemon/front/front.h"
 
-/* A quarter of the budget is left for what requests need later. One request is admitted however large it is. */
-static int has_room(const struct gw_front *f, uint64_t bytes)
-{
-	return !f->charged_bytes || f->charged_bytes + bytes <= f->cfg.body_budget_bytes / 4 * 3;
-}
-
 /* The length of a chunked body is a guess, and it is charged as it grows. */
 static uint64_t needed_by(const struct gw_front_client *c)
 {
@@ -14,6 +8,21 @@ static uint64_t needed_by(const struct gw_front_client *c)
 	const uint64_t guess = c->body.kind == GW_BODY_LENGTH ? UINT64_MAX : c->front->cfg.body_budget_bytes / 64;
 
 	return c->request.cap + gw_min_u64(c->held.max, guess) + STATE_BYTES;
+}
+
+/* A request that generates nothing must get in during a pause, when generations keep their memory. */
+static int has_priority(const struct gw_front_client *c)
+{
+	return c->route != GW_ROUTE_VERSIONED;
+}
+
+/* A quarter of the budget is left for what requests need later. One request is admitted however large it is. */
+static int has_room(const struct gw_front_client *c)
+{
+	const struct gw_front *f = c->front;
+
+	return !f->charged_bytes ||
+	       f->charged_bytes + needed_by(c) <= f->cfg.body_budget_bytes / 4 * (has_priority(c) ? 4 : 3);
 }
 
 static void admit(struct gw_front_client *c)
@@ -31,13 +40,16 @@ void gw_front_room_ask(struct gw_front_client *c)
 {
 	struct gw_front *f = c->front;
 
-	if (!c->waits_for_room || (!f->queue_n && has_room(f, needed_by(c)))) {
+	if (!c->waits_for_room || ((!f->queue_n || has_priority(c)) && has_room(c))) {
 		admit(c);
 		return;
 	}
 	c->stage = GW_GATE_QUEUED;
 	c->deadline_ns = GW_GATE_NEVER;
-	TAILQ_INSERT_TAIL(&f->queue, c, in_queue);
+	if (has_priority(c))
+		TAILQ_INSERT_HEAD(&f->queue, c, in_queue);
+	else
+		TAILQ_INSERT_TAIL(&f->queue, c, in_queue);
 	f->queue_n++;
 }
 
@@ -54,7 +66,7 @@ struct gw_front_client *gw_front_room_next(struct gw_front *f)
 {
 	struct gw_front_client *c = TAILQ_FIRST(&f->queue);
 
-	if (!c || !has_room(f, needed_by(c)))
+	if (!c || !has_room(c))
 		return NULL;
 	gw_front_room_leave(c);
 	admit(c);

@@ -69,12 +69,14 @@ static int is_followed(const struct gw_pool_request *p)
 
 size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
 {
-	const struct gw_front *f = p->client->front;
-	const int is_over_budget = f->charged_bytes > f->cfg.body_budget_bytes;
+	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	const uint64_t held_max_bytes = gw_front_is_over_budget(&pool->front)
+						? pool->front.cfg.body_budget_bytes / pool->accepted
+						: pool->held_max_bytes;
 
-	p->news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving,
-					      is_over_budget ? 0 : gw_island_pool_of(p->client)->held_max_bytes};
-	return is_followed(p) ? p->reply.content.n : 0;
+	p->news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving, held_max_bytes};
+	/* A few bytes can release a huge event that the generation has held back. */
+	return is_followed(p) ? p->reply.content.n + p->client->charged_bytes / 256 : 0;
 }
 
 void gw_continuation_follow(struct gw_pool_request *p)

@@ -79,10 +79,10 @@ static void publish_counts(struct gw_island_pool *pool)
 
 	gw_routing_counts(pool->routing, &counts);
 	put(&pool->waiting, counts.waiting + pool->front.queue_n);
-	if (pool->front.queue_n || pool->stalled)
+	if (pool->front.queue_n || !TAILQ_EMPTY(&pool->stalled))
 		put(&pool->short_ns, gw_loop_now_ns(pool->front.loop));
 	put(&pool->in_flight, counts.in_flight);
-	put(&pool->unfinished, (uint64_t)counts.in_flight + counts.returned);
+	put(&pool->unfinished, (uint64_t)counts.in_flight + counts.returned + (counts.paused ? 0 : pool->unread));
 	put(&pool->paused, (uint64_t)counts.paused);
 	time_pause(pool, counts.paused);
 	if (!pool->islands_changed && !pool->outliers.has_changed)
@@ -152,13 +152,21 @@ void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_co
 static enum gw_trouble memory_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES])
 {
 	const uint64_t short_ns = pool->short_ns;
+	char host[64];
 
 	if (short_ns && gw_clock_mono_ns() < short_ns + SHORTAGE_SHOWN_NS)
 		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
 			       "requests have waited for memory in the last minute; pool.body_budget is %llu bytes",
 			       (unsigned long long)pool->front.cfg.body_budget_bytes);
-	else
+	else if (!gw_tunnel_set_shortage(&pool->tunnels, host))
 		return GW_TROUBLE_NONE;
+	else if (host[0])
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
+			       "repeated bytes are sent again; raise limits.tunnel_memory on %s", host);
+	else
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
+			       "repeated bytes are sent again; raise pool.body_budget, or limits.tunnel_memory if that "
+			       "is set");
 	return GW_TROUBLE_POOL_MEMORY;
 }
 
@@ -274,7 +282,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	int err;
 
 	(void)pthread_mutex_init(&pool->lock, NULL);
-	TAILQ_INIT(&pool->growing);
+	TAILQ_INIT(&pool->stalled);
 	pool->post.fn = on_newest_run;
 	pool->timer = (struct gw_timer){.fire = on_timer, .ctx = pool};
 	pool->timer_ns = UINT64_MAX;

@@ -80,12 +80,10 @@ static void stop_compressing(struct gw_pool_request *p)
 	gw_wr_free(&p->compressed);
 }
 
-void gw_pool_bodies_tick(struct gw_pool_island *l)
+void gw_pool_body_tick(struct gw_pool_request *p)
 {
-	for (struct gw_routed *q = l->target.sent.first; q; q = q->next) {
-		gw_pool_request_at(q)->ticks++;
-		consider_compressing(gw_pool_request_at(q));
-	}
+	p->ticks++;
+	consider_compressing(p);
 }
 
 void gw_pool_body_free(struct gw_pool_request *p)
@@ -167,7 +165,6 @@ static void release_copy(struct gw_pool_request *p)
 		return;
 	p->sending_to->sending_bytes -= p->sending_bytes;
 	p->sending_to = NULL;
-	pool->sending--;
 	pool->may_send = 1;
 }
 
@@ -195,35 +192,27 @@ static int send_to_island(struct gw_island_pool *pool, struct gw_pool_island *l)
 		struct gw_pool_request *p = gw_pool_request_at(q);
 
 		next = q->next;
-		if (l->sending_bytes > share)
+		if (l->sending_bytes > (gw_front_is_over_budget(&pool->front) ? 0 : share))
 			return 0;
 		if (p->is_sent || p->sending_to)
 			continue;
-		if (pool->sending && pool->front.charged_bytes + p->body_bytes > budget)
-			return 0;
 		p->sending_to = l;
 		p->sending_bytes = gw_min_u64(p->body_bytes, share / SENDING_MIN_BODIES + 1);
 		l->sending_bytes += p->sending_bytes;
-		pool->sending++;
 		start_sending(p);
 	}
 	return 1;
 }
 
-/* Each round begins at another island, so that none has to wait for ever while memory is short. */
 void gw_pool_bodies_send(struct gw_island_pool *pool)
 {
-	uint32_t n = 0;
+	struct gw_target *t;
 
 	if (!pool->may_send)
 		return;
 	pool->may_send = 0;
-	pool->sending_round++;
-	while (gw_routing_target(pool->routing, n))
-		n++;
-	for (uint32_t i = 0; i < n; i++) {
-		struct gw_pool_island *l =
-			gw_pool_island_of(gw_routing_target(pool->routing, (uint32_t)((pool->sending_round + i) % n)));
+	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++) {
+		struct gw_pool_island *l = gw_pool_island_of(t);
 
 		l->has_unsent = l->has_unsent && !send_to_island(pool, l);
 	}

@@ -289,6 +289,7 @@ static void load(struct gw_pool_request *p)
 	struct gw_routing_counts n;
 
 	gw_routing_counts(gw_island_pool_of(p->client)->routing, &n);
+	n.waiting += (uint32_t)p->client->front->queue_n;
 	gw_call_answer(p, 200,
 		       "{\"server_load\": %u, \"loads\": [{\"dp_rank\": 0, \"num_running_reqs\": %u, "
 		       "\"num_waiting_reqs\": %u}]}",

@@ -108,8 +108,8 @@ struct gw_pool_request {
 	uint64_t sending_bytes;		   /* that it counts for there */
 
 	/* Of pool_reply.c: */
-	TAILQ_ENTRY(gw_pool_request) among_growing;
-	int is_growing, is_stalled;
+	TAILQ_ENTRY(gw_pool_request) among_stalled;
+	int is_stalled, may_exceed_budget;
 
 	/* Of attempt.c: */
 	struct gw_tunnel_stream *stream;
@@ -185,10 +185,11 @@ struct gw_island_pool {
 	struct gw_pool_request *calls;	     /* that wait */
 	uint64_t arrivals, accepted, unread; /* requests: all so far, those that it holds, and those not yet scanned */
 	struct gw_late_abort *late_aborts;   /* the newest first */
-	uint64_t sending, sending_round;     /* of pool_body.c */
-	int may_send;
-	TAILQ_HEAD(, gw_pool_request) growing; /* of pool_reply.c */
-	uint64_t stalled;
+	int may_send;			     /* of pool_body.c */
+	/* Of pool_reply.c: */
+	TAILQ_HEAD(, gw_pool_request) stalled;
+	uint64_t exceeding, grown_ns; /* the replies that may exceed the budget, and when one of them last grew */
+
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
@@ -220,7 +221,7 @@ struct gw_island_pool {
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, continued, lost;
 	_Atomic uint64_t short_ns;   /* when a request or a reply last waited for memory, or 0 */
-	_Atomic uint64_t unfinished; /* requests that are in flight or between two attempts */
+	_Atomic uint64_t unfinished; /* requests that are unread, in flight or between two attempts */
 };
 
 static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_client *c)
@@ -297,7 +298,7 @@ void gw_pool_body_stop(struct gw_pool_request *p);
 /* No other attempt will follow. */
 void gw_pool_body_free(struct gw_pool_request *p);
 /* To be called once a second. */
-void gw_pool_bodies_tick(struct gw_pool_island *l);
+void gw_pool_body_tick(struct gw_pool_request *p);
 
 /* pool_reply.c */
 /* Parses into the front's `head`. */

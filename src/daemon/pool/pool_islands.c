@@ -169,9 +169,13 @@ static void on_tick(void *ctx, unsigned silent_s)
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
-	gw_pool_bodies_tick(l);
 	if (l->is_target)
 		measure(l);
+	for (struct gw_routed *q = l->target.sent.first; q; q = q->next) {
+		gw_pool_body_tick(gw_pool_request_at(q));
+		if (gw_pool_request_at(q)->is_stalled)
+			gw_pool_reply_pace(gw_pool_request_at(q));
+	}
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */

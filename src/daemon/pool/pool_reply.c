@@ -6,6 +6,8 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/pick.h"
 
+#define STALL_MAX_NS 1000000000ull
+
 int gw_pool_reply_head(const struct gw_pool_request *p, const struct gw_gate_bytes *head, size_t *used)
 {
 	const char *method = p->client->only_head ? "HEAD" : "GET";
@@ -110,16 +112,27 @@ int gw_pool_reply_is_failure(const struct gw_pool_reply *r)
 
 /* --- memory --- */
 
-/* Beyond the budget, only the oldest of the large replies that are incomplete may grow. */
-static int must_stall(const struct gw_island_pool *pool, const struct gw_pool_request *p)
+/* The gate will soon cut the reply off, because it leaves or must serve another version. */
+static int is_urgent(const struct gw_pool_request *p)
 {
-	return p != TAILQ_FIRST(&pool->growing) && pool->front.charged_bytes > pool->front.cfg.body_budget_bytes;
+	const struct gw_admit_rules *r = &p->routed.target->rules;
+	const int is_bound = p->routed.want.single || p->routed.want.max != GW_WANT_ANY;
+
+	return gw_pool_island_of(p->routed.target)->is_leaving ||
+	       (is_bound && (r->changing || (r->any_newest && r->newest != r->served)));
 }
 
 static void set_stalled(struct gw_pool_request *p, int is_stalled)
 {
-	gw_island_pool_of(p->client)->stalled += (uint64_t)(is_stalled - p->is_stalled);
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+
+	if (is_stalled && !p->is_stalled)
+		TAILQ_INSERT_TAIL(&pool->stalled, p, among_stalled);
+	else if (p->is_stalled && !is_stalled)
+		TAILQ_REMOVE(&pool->stalled, p, among_stalled);
 	p->is_stalled = is_stalled;
+	if (p->may_exceed_budget)
+		pool->grown_ns = gw_loop_now_ns(pool->front.loop);
 	if (!is_stalled && p->stream && !gw_gate_bytes_left(&p->client->out))
 		gw_stream_consumed(p->stream);
 }
@@ -127,23 +140,28 @@ static void set_stalled(struct gw_pool_request *p, int is_stalled)
 void gw_pool_reply_pace(struct gw_pool_request *p)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(p->client);
-	int is_growing;
+	int is_large;
 
 	if (p->job)
 		return;
 	gw_pool_recount(p);
-	is_growing = p->reply.content.n >= GW_POOL_LARGE_BYTES && !gw_gate_bytes_left(&p->client->out);
-	if (is_growing && !p->is_growing)
-		TAILQ_INSERT_TAIL(&pool->growing, p, among_growing);
-	else if (p->is_growing && !is_growing)
-		TAILQ_REMOVE(&pool->growing, p, among_growing);
-	p->is_growing = is_growing;
-	set_stalled(p, is_growing && must_stall(pool, p));
+	is_large = p->reply.content.n >= GW_POOL_LARGE_BYTES;
+	pool->exceeding -= p->may_exceed_budget && !is_large;
+	p->may_exceed_budget &= is_large;
+	set_stalled(p, is_large && !p->may_exceed_budget && gw_front_is_over_budget(&pool->front) && !is_urgent(p));
 }
 
+/* Beyond the budget, large replies are read one at a time, as fast as clients take them. Neither a silent island nor a
+ * client that reads in another order holds up the next one for long. */
 void gw_pool_replies_resume(struct gw_island_pool *pool)
 {
-	for (struct gw_pool_request *p = TAILQ_FIRST(&pool->growing); p && pool->stalled && !must_stall(pool, p);
-	     p = TAILQ_NEXT(p, among_growing))
-		set_stalled(p, 0);
+	for (struct gw_pool_request *p; (p = TAILQ_FIRST(&pool->stalled)); set_stalled(p, 0)) {
+		if (!gw_front_is_over_budget(&pool->front))
+			continue;
+		if ((pool->exceeding || pool->front.unread_bytes > pool->held_max_bytes) &&
+		    gw_loop_now_ns(pool->front.loop) < pool->grown_ns + STALL_MAX_NS)
+			return;
+		p->may_exceed_budget = 1;
+		pool->exceeding++;
+	}
 }
