@@ -191,7 +191,8 @@ static void read_members(struct gw_generation *g, struct gw_bytes object, unsign
 		/* On the completion route, vLLM takes null to mean the default. */
 		if (role == MAX_TOKENS && !(is_off(value) && g->route == GW_GENERATION_COMPLETIONS))
 			g->max_tokens = is_off(value) ? UINT64_MAX : gw_number_of(value);
-		if (is_off(value))
+		/* The pool must not replace a value that the engine would refuse. */
+		if (role == RETURN_IDS ? gw_bytes_are(value, "null") : is_off(value))
 			continue;
 		if (!is_allowed(role, value) || (role == PROMPT && values[role].n))
 			gw_generation_give_up(g, "the request sets %.*s", (int)gw_min_u64(name.n, 48), name.p);
@@ -410,7 +411,7 @@ void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, st
 		return;
 	gw_wr_u8(body, '{');
 	copy_members(g, original, routes[g->route].top, values, body);
-	if (g->route == GW_GENERATION_COMPLETIONS)
+	if (g->route == GW_GENERATION_COMPLETIONS && (g->wants_token_ids || g->seam.hides_token_ids))
 		gw_wr_print(body, "\"return_token_ids\":true,");
 	if (g->seam.is_bound)
 		write_constraint(g, body);
