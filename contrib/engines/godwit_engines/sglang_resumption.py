@@ -16,10 +16,20 @@ __all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "restore_outp
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
 
 
+def _find_ignored_stop(request: Any, tokens: list[int]) -> None:
+    """The position counts from the beginning of `output_ids`, so it is 0 or less for tokens at the end of the prompt."""
+    if request.sampling_params.ignore_eos and hasattr(request, "ignored_stop_token_len"):
+        request._check_token_based_finish(tokens)
+
+
 def restore_output(scheduler: Any, request: Any) -> None:
     """In the scheduler, when a request is queued. Its grammar has been compiled by then."""
-    tokens = (request.sampling_params.custom_params or {}).get(KEY)
-    if not tokens or request.output_ids or request.to_finish or request.finished():
+    custom = request.sampling_params.custom_params or {}
+    if not custom or request.output_ids or request.to_finish or request.finished():
+        return
+    if type(count := custom.get("godwit_output_in_prompt")) is int and count > 0:  # The pool continues a request to /generate.
+        _find_ignored_stop(request, list(request.origin_input_ids[-count:]))
+    if not (tokens := custom.get(KEY)):
         return
     try:
         check_tokens(tokens, scheduler.model_config.vocab_size, request.sampling_params.max_new_tokens)
@@ -29,6 +39,7 @@ def restore_output(scheduler: Any, request: Any) -> None:
         request.set_finish_with_abort(str(error))
         return
     request.output_ids.extend(tokens)
+    _find_ignored_stop(request, tokens)
     request.is_retracted, request.logprob_start_len = True, -1
     scheduler.batch_result_processor._maybe_update_reasoning_tokens(request, tokens)
     if request.return_logprob:  # These lists are indexed by the position in the output.
@@ -59,10 +70,14 @@ def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> 
 
 
 class _Chat(Resumption):
+    chat_request: Any = None
+
     async def generate(self, handler: Any, release: str, request: Any, raw_request: Any) -> AsyncGenerator[Any, None]:
         manager = handler.tokenizer_manager
         is_incremental = request.stream and manager.incremental_streaming_output
-        self.begin(request.input_ids or request.text, release, handler.reasoning_parser, handler.tool_call_parser)
+        tool_parser = handler.tool_call_parser and handler._tool_call_parsing_active(self.chat_request) and handler.tool_call_parser
+        self.begin(request.input_ids or request.text, release, handler.reasoning_parser, handler.tool_call_parser,
+                   stream_parsers=(handler.reasoning_parser, tool_parser) if request.stream else ())
         if self.tokens:
             request.rid = self.id
             request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
@@ -103,6 +118,8 @@ class _Chat(Resumption):
         self.count = kept
         if is_incremental or not is_streamed:
             meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
+        if "output_token_sampling_mask_length" in meta:  # The pool adds the earlier rows.
+            meta["output_token_sampling_mask_length"] += kept
         if is_incremental:
             result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
 
@@ -124,12 +141,14 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
     from sglang import __version__
 
     if (raw_request is None or "policy-resumable" not in raw_request.headers or (parse(__version__) or (1, 0, 1)) < (1, 0, 1)
-            or request.n > 1 or request.return_meta_info or request.return_hidden_states or request.bootstrap_room is not None):
+            or request.n > 1 or request.return_hidden_states or request.bootstrap_room is not None
+            or request.return_flat_raw_output_top_logprobs or request.return_flat_raw_sampling_mask):
         return await original(handler, request, raw_request)
     try:
         chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)
     except ValueError as error:
         return handler.create_error_response(str(error))
+    chat.chat_request = request
     own.tokenizer_manager = Intercepted(handler.tokenizer_manager,
                                         generate_request=functools.partial(chat.generate, handler, __version__))
     own._generate_stream_content = functools.partial(_as_one_item, handler._generate_stream_content)

@@ -1,10 +1,12 @@
-"""Resumes chat completions in vLLM; see resumption.py."""
+"""Resumes chat completions in vLLM (see resumption.py), and tells a pool the versions of the tokens of a stream."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import AsyncGenerator
+import json
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
+from contextvars import ContextVar
 from functools import wraps
 from typing import Any
 
@@ -15,6 +17,10 @@ from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import Refused, parse, require
 
 __all__ = ["install_in_core", "install_in_server"]
+
+_CHARACTER_MAX_TOKENS = 4
+_STATES: ContextVar[list[Any]] = ContextVar("godwit_states")
+"""Collects the output processor's states of the stream that the present task serves."""
 
 
 def _tokens_of(request: Any) -> Any:
@@ -70,7 +76,8 @@ class _Chat(Resumption):
                        **more: Any) -> AsyncGenerator[Any, None]:
         parsers = [getattr(handler.parser_cls, name, None) for name in ("reasoning_parser_cls", "tool_parser_cls")]
         self.id = request_id
-        self.begin(handler._extract_prompt_components(prompt).token_ids, vllm.__version__, parsers)
+        self.begin(handler._extract_prompt_components(prompt).token_ids, vllm.__version__, parsers,
+                   stream_parsers=parsers if is_streamed else ())
         if self.tokens:
             params.extra_args = (params.extra_args or {}) | {KEY: self.tokens}
         async with aclosing(handler.engine_client.generate(prompt, params, self.id, **more)) as results:
@@ -93,15 +100,42 @@ class _Chat(Resumption):
         if kept or output.finish_reason == "abort":
             self.whole_step = self.step(list(output.token_ids[kept:]))
         if kept and output.logprobs is not None:
-            output.logprobs = [None] * kept + list(output.logprobs)
+            output.logprobs = [None] * kept + list(output.logprobs)[min(kept, _CHARACTER_MAX_TOKENS):]
         if kept and output.routed_experts is not None:
             missing = len(result.prompt_token_ids) + kept - 1 - experts_start
             output.routed_experts = np.pad(output.routed_experts, ((missing, 0), (0, 0), (0, 0)))
 
 
+async def _relay_with_versions(events: AsyncGenerator[str, None]) -> AsyncGenerator[str, None]:
+    _STATES.set(states := list[Any]())
+    told = 0
+    async with aclosing(events):
+        async for event in events:
+            if len(states) == 1 and len(starts := getattr(states[0], "weight_version_starts", ())) > told:
+                told = len(starts)
+                yield f": versions {json.dumps([{'version': version, 'start': start} for version, start in starts])}\n\n"
+            yield event
+
+
+def _with_versions(create: Callable[..., Any]) -> Callable[..., Any]:
+    """vLLM lists the versions only in a stream's last event, which never comes from an island that is lost."""
+    @wraps(create)
+    async def handle(handler: Any, request: Any, raw_request: Any = None, *more: Any, **named: Any) -> Any:
+        reply = await create(handler, request, raw_request, *more, **named)
+        if (isinstance(reply, AsyncGenerator) and raw_request is not None and "policy-token-versions" in raw_request.headers
+                and getattr(request, "return_weight_versions", True)):
+            return _relay_with_versions(reply)
+        return reply
+
+    return handle
+
+
 def install_in_server() -> None:
     """Raises Refused if this release cannot resume requests."""
     from vllm.entrypoints.openai.chat_completion.serving import OpenAIServingChat
+    from vllm.entrypoints.openai.completion.serving import OpenAIServingCompletion
+    from vllm.entrypoints.scale_out.token_in_token_out.serving import ServingTokens
+    from vllm.logprobs import Logprob
     from vllm.v1.engine.output_processor import RequestState
 
     install_in_core()
@@ -114,6 +148,10 @@ def install_in_server() -> None:
         if tokens := _tokens_of(arguments["request"]):
             state.detokenizer.update(tokens, False)
             state.sent_tokens_offset = len(tokens)
+            if (rows := state.logprobs_processor.logprobs) is not None:  # vLLM completes a character from the rows before it.
+                for token in tokens[-_CHARACTER_MAX_TOKENS:]:
+                    rows.append({token: Logprob(0.0, 1, "")})
+        _STATES.get([]).append(state)
         return state
 
     @wraps(create)
@@ -134,4 +172,7 @@ def install_in_server() -> None:
         return reply
 
     create_chat_completion.godwit = True  # type: ignore[attr-defined]
-    OpenAIServingChat.create_chat_completion, RequestState.from_new_request = create_chat_completion, staticmethod(from_new_request)
+    RequestState.from_new_request = staticmethod(from_new_request)
+    OpenAIServingChat.create_chat_completion = _with_versions(create_chat_completion)
+    OpenAIServingCompletion.create_completion = _with_versions(OpenAIServingCompletion.create_completion)
+    ServingTokens.serve_tokens = _with_versions(ServingTokens.serve_tokens)

@@ -57,10 +57,20 @@ def test_an_error_during_the_replay_is_not_dropped() -> None:
     assert relayed(chat, events()) == [(1, None), ERROR, DONE]
 
 
-def test_another_prompt_or_parser_starts_afresh() -> None:
-    for origin, tokens in (([1], "a"), [7]), (([2], "a"), []), (([1], "b"), []):
-        (chat := Resumption([first_step([1], "a")])).begin(*origin)
-        assert chat.tokens == tokens
+def test_only_a_difference_that_matters_starts_afresh() -> None:
+    for prompt, release, parser, resumes_whole, resumes_stream in (
+            ([1], "1.0.1", "a", True, True), ([2], "1.0.1", "a", False, False), ([1], "1.0.1+cu130", "a", True, True),
+            ([1], "1.0.1.post1", "a", True, True), ([1], "1.1.0", "a", True, False), ([1], "1.0.1", "b", True, False)):
+        for is_streamed, resumes in (False, resumes_whole), (True, resumes_stream):
+            (first := Resumption(None)).begin([1], "1.0.1", "a", stream_parsers=["a"] * is_streamed)
+            (chat := Resumption([first.step([7])])).begin(prompt, release, parser, stream_parsers=[parser] * is_streamed)
+            assert chat.tokens == [7] * resumes, (prompt, release, parser, is_streamed)
+
+
+def test_the_origin_is_that_of_released_plugins() -> None:
+    origin = "487733ec1ddbead24778a30a5884ad47"
+    (chat := Resumption([{"token_ids": [7], "characters": 1, "origin": origin}])).begin([1], "a")
+    assert chat.tokens == [7] and first_step([1], "a")["origin"] == origin
 
 
 def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> None:
