@@ -148,6 +148,7 @@ class Story:
 
     def requests_go_to_the_idlest_island_or_to_their_own(self) -> None:
         for count, body, headers, spread in [(6, {"text": "short"}, {}, [3, 3]), (6, {"text": LONG}, {}, [6]),
+                                             (6, {}, {"Modal_Session_ID": "m"}, [6]), (6, {}, {"X_SGL_Routing_Key": "k"}, [6]),
                                              (6, {}, {"X_SMG_Routing_Key": "s"}, [6]), (12, {"text": LONG}, {}, [4, 8])]:
             held = [self.send("/generate", body | {"hold": True}, **headers) for _ in range(count)]
             self.running(count)
@@ -373,6 +374,30 @@ class Story:
         self.fleet.wait_served(3)
         self.fleet.prove(3)
         self.until(ready_islands=2)
+
+    def a_head_that_has_left_with_a_keepalive_stays_true(self) -> None:
+        for rewinds in False, True:
+            self.b.drain()
+            self.until(ready_islands=1)
+            request = self.send("/generate", {"text": "keepalive", "stream": 1})
+            assert select.select([request.http.sock], [], [], 60)[0]
+            self.a.kill()
+            self.running(0)
+            update = self.send("/update_weights", {"weight_dir": "step_2", "weight_version": 2 if rewinds else 4, "rewind": rewinds})
+            self.fleet.wait("the other island has the update", 60,
+                            lambda rewinds=rewinds: self.b.must_status()["engine"]["served"] == (2 if rewinds else 4))
+            self.b.drain("--undo")
+            update.reply()
+            if not rewinds:
+                self.running(1)
+                self.release()
+            reply = request.reply()
+            if rewinds:
+                assert not reply.whole and len(reply.events) == 2 and "acceptable version" in reply.events[1], reply
+            else:
+                assert reply.stamp() == (3, 4) and '"weight_version_start":3,' in "".join(reply.events), reply
+            self.a.start()
+            self.until(ready_islands=2)
 
     def daemons_stop_with_requests_in_flight(self) -> None:
         held = [self.send("/generate", {"hold": True}) for _ in range(4)]

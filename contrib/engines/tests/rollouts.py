@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import replies
 import zoo
 from engines import PROBE_ENTRY_POINTS, Engine, Setup, write_distribution
 from PIL import Image
@@ -29,8 +30,9 @@ from harness import Request, User
 Json = dict[str, Any]
 BOTH = ("--reasoning-parser", "qwen3", "--enable-return-routed-experts")
 SETUPS = {
+    # On a CPU, Dynamo traces into vLLM's capture of routed experts, and fails there.
     "vllm": Setup((*BOTH, "--max-model-len", "512", "--max-num-seqs", "8", "--enable-prefix-caching", "--enable-auto-tool-choice",
-                   "--tool-call-parser", "hermes"), stand_ins=("routed_experts",)),
+                   "--tool-call-parser", "hermes", "--enable-scale-out", "--enforce-eager"), stand_ins=("routed_experts",)),
     "sglang": Setup((*BOTH, "--max-total-tokens", "8192", "--max-running-requests", "8", "--tool-call-parser", "qwen"),
                     stand_ins=("routed_experts",)),
 }
@@ -92,6 +94,7 @@ class Turn:
         self.path, self.body, self.request_headers = path, body, headers
         self.objects: list[Json] = []
         self.parts: list[Json] = []
+        self.told_versions: list[Json] = []
 
     def run(self, address: tuple[str, int]) -> Turn:
         request = Request(address, self.path, self.body, Content_Type="application/json", **self.request_headers)
@@ -107,6 +110,8 @@ class Turn:
                 self.parts = self.objects[-1].get("weight_version_parts", self.parts)
             elif line.startswith(": policy-version-parts "):
                 self.parts = json.loads(line.split(maxsplit=2)[2])
+            elif line.startswith(": versions "):
+                self.told_versions = json.loads(line.split(maxsplit=2)[2])
         return self
 
     def all(self, *names: str) -> list[Any]:
@@ -313,7 +318,86 @@ class Story:
             self.check_whole(turn)
         print(f"  ok: {turn.path} has the experts of both versions, {seam} and {len(experts) - seam} rows", flush=True)
 
+    def check_split_character(self) -> None:
+        lead, rest = self.tokenizer.encode("é").ids
+        first = self.chat("split", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
+        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        for stream in True, False:
+            turn = self.chat("split", stream, first.request_headers, max_tokens=2, logit_bias={str(rest): 100},
+                             godwit_resume=[step | {"token_ids": [lead], "characters": 0}]).run(self.direct)
+            rows = [bytes(row["bytes"]) for logprobs in turn.all("logprobs") for row in logprobs["content"]]
+            # vLLM gives all bytes of a character to its last token.
+            assert rows == ["é".encode()[0 if self.is_vllm else 1:]], turn.objects
+        print("  ok: a character that a handover splits has its bytes", flush=True)
+
+    @repeated
+    def check_versions(self) -> None:
+        """Streams cross an update, and then a handover with another one."""
+        def streams() -> list[Turn]:
+            if not self.is_vllm:
+                return [self.native([70, 71], 480, stream=True)]
+            return [self.native([70, 71], 480, stream=True, return_weight_versions=True),
+                    self.chat("versions", True, max_tokens=480, ignore_eos=True),
+                    Turn("/inference/v1/generate", {"token_ids": [70, 71], "stream": True,
+                                                    "sampling_params": {"max_tokens": 480, "ignore_eos": True}})]
+
+        def await_events() -> None:
+            seen = [(turn, len(turn.objects)) for turn in pooled + direct]
+            until("the streams go on",
+                  lambda: all(len(turn.objects) > n + 5 for turn, n in seen) or any(run.done() for run in runs), 600)
+
+        pooled, direct = streams(), streams() * self.is_vllm
+        for turn in direct:
+            turn.request_headers = {"Policy_Token_Versions": "true"}
+        runs = [self.threads.submit(turn.run, self.direct if turn in direct else self.pool) for turn in pooled + direct]
+        await_events()
+        self.update()
+        await_events()
+        self.hand_over(self.update)
+        for run in runs:
+            run.result()
+        need_continued(*pooled)
+        for turn in pooled:
+            (spans,) = turn.all("weight_versions")
+            assert [int(span["version"]) - self.version for span in spans] == [-2, -1, 0] and not turn.told_versions, spans
+            assert [i for span in spans for i in range(span["start"], span["end"])] == [*range(480)], spans
+            assert spans[-1]["start"] == turn.parts[0]["tokens"], (spans, turn.parts)
+        for turn in direct:  # A pool that loses its island has only these comments.
+            (spans,) = turn.all("weight_versions")
+            assert turn.told_versions == [{"version": span["version"], "start": span["start"]} for span in spans]
+        print("  ok: every token has its version across an update and a handover", flush=True)
+
+    @repeated
+    def check_meta_info(self) -> None:
+        """Every token is a stop token that SGLang ignores, so the first of them comes before the handover."""
+        stops = {"stop_token_ids": [*range(zoo.VOCAB)]}
+        chat = self.chat("meta", False, max_tokens=200, ignore_eos=True, logit_bias=NO_MARKERS, return_meta_info=True,
+                         return_routed_experts=True, return_prompt_token_ids=True, **stops)
+        native = self.native([70, 71], 200, stream=True, return_prompt_token_ids=True)
+        native.body["sampling_params"] |= stops
+        whole = Turn(CHAT, chat.body).run(self.direct).all("meta_info")[0]
+        runs = [self.threads.submit(turn.run, self.pool) for turn in (chat, native)]
+        until("the stream goes on", lambda: len(native.objects) > 20 or any(run.done() for run in runs), 600)
+        self.hand_over(self.update)
+        need_continued(*[run.result() for run in runs])
+        (meta,) = chat.all("meta_info")
+        assert meta.keys() == whole.keys() and whole["finish_reason"]["ignored_stop"] == {"position": 1}, (meta.keys(), whole)
+        for name in "finish_reason", "prompt_tokens", "completion_tokens", "reasoning_tokens", "output_token_logprobs_length":
+            assert meta[name] == whole[name], (name, meta[name], whole[name])
+        assert [tuple(row[:2]) for row in meta["output_token_logprobs"]] == list(zip(chat.scores(), chat.tokens(), strict=True))
+        assert all(chat.scores()) and [len(row) for row in meta["output_top_logprobs"]] == [2] * 200
+        assert len(chat.experts()) == len(chat.prompt()) + 199 and chat.all("weight_versions") == [meta["weight_versions"]] * 2
+        assert [span["end"] for span in meta["weight_versions"]] == [chat.parts[0]["tokens"], 200]
+        assert native.all("finish_reason") == [whole["finish_reason"]] and native.all("prompt_token_ids")[-1] == [70, 71]
+        print(f"  ok: a chat of {[part['tokens'] for part in chat.parts]} tokens has its whole meta_info", flush=True)
+
     def run(self) -> None:
+        replies.compare("vllm" if self.is_vllm else "sglang", "tiny", self.direct, self.pool)
+        self.check_split_character()
+        self.check_versions()
+        if not self.is_vllm:
+            self.check_meta_info()
         self.check_bad_steps()
         self.check_seam_before_a_partial_character()
         self.check_chats()

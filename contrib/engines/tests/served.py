@@ -37,7 +37,7 @@ PORTS = itertools.cycle(random.SystemRandom().sample(range(18000, 22000), 4000))
 
 
 def must_be_eager(env: Mapping[str, str]) -> bool:
-    """The only reason for --enforce-eager: without it, vLLM would warm up all of its kernels in Triton's interpreter."""
+    """Without --enforce-eager, vLLM would warm up all of its kernels in Triton's interpreter."""
     return "TRITON_INTERPRET" in env
 
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """vLLM and SGLang serve a small model behind a gate: their routes answer with stamps, streams end as they should, and what one
-version has cached serves no other. `make check-engines`."""
+version has cached serves no other. Their replies through a pool equal their own. `make check-engines`."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+import replies
 import zoo
 from engines import ENGINES, Setup
 from served import Served, end_on_signals
 
-from harness import RUN, Gate
+from harness import RUN, Fleet, Gate
 
-ARGUMENTS = {"vllm": ("--enable-prompt-tokens-details", "--enable-prefix-caching"), "sglang": ("--enable-cache-report",)}
+ARGUMENTS = {"vllm": ("--enable-prompt-tokens-details", "--enable-prefix-caching", "--enable-scale-out"),
+             "sglang": ("--enable-cache-report",)}
 PROMPT = " ".join(f"t{i}" for i in range(5, 180))
 CHAT = [{"role": "user", "content": PROMPT}]
 
@@ -75,6 +77,15 @@ def caches(t: Through) -> None:
             assert t.cached("/v1/chat/completions", messages=CHAT, **own) > 100
 
 
+def behind_pool(kind: str, port: int) -> None:
+    """The engine has no plugin, so a scripted one takes the island's weights, and the real one its requests."""
+    with Fleet(policies=["p"]) as fleet:
+        fleet.add_pool()
+        fleet.add_gated("island", kind=kind).set("gate", engine=f"127.0.0.1:{port}")
+        fleet.start_pool()
+        replies.compare(kind, "m", ("127.0.0.1", port), ("127.0.0.1", fleet.port))
+
+
 def main() -> None:
     end_on_signals()
     with tempfile.TemporaryDirectory() as work:
@@ -89,6 +100,7 @@ def main() -> None:
                     caches(t)
                 finally:
                     t.gate.stop()
+                behind_pool(kind, int(engine.url.rsplit(":", 1)[1]))
             print(f"ok: {kind}", flush=True)
 
 

@@ -92,7 +92,9 @@ class FaultyEngine(MockEngine):
 
     def compute(self, generation: Generation) -> Iterator[int]:
         self.seen.append((generation.body, dict(generation.call.headers)))
-        if self.is_deadlocked:
+        if is_slow := generation.body.get("text") == "keepalive":
+            generation.call.event(b": keep-alive")
+        if self.is_deadlocked or is_slow:
             self.hold(generation)
         yield 1
         if generation.body.get("hold"):
