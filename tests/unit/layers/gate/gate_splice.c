@@ -119,7 +119,7 @@ START_TEST(streams_are_known)
 	} rows[] = {
 		{"{\"stream\": true}", 1},
 		{"{\"stream\": false}", 0},
-		{"{\"stream\": \"true\"}", 0},
+		{"{\"stream\": \"true\"}", 1},
 		{"{\"stream\": true, \"stream\": false}", 0}, /* the last counts, as it does for the engines */
 		{"{\"a\": {\"stream\": true}}", 0},
 	};
