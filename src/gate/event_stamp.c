@@ -1,8 +1,11 @@
 #include "gate/event_stamp.h"
 
 #include <inttypes.h>
+#include <string.h>
 
 #include "base/num.h"
+
+enum { BLOCK_BYTES = 128 };
 
 void gw_event_stamp_init(struct gw_event_stamp *s)
 {
@@ -17,6 +20,28 @@ static uint8_t marks_finish(uint64_t recent)
 	       recent == gw_le64("e.incomp");
 }
 
+/* Skips blocks in which no line, object or mark can end, as in token ids and base64, apart from their last bytes. */
+static size_t skip_plain_blocks(struct gw_bytes data, size_t from)
+{
+	size_t at = from;
+
+	for (; data.n - at >= BLOCK_BYTES; at += BLOCK_BYTES) {
+		uint8_t matters = 0;
+
+		/* Compilers turn this loop into vector instructions. */
+		for (size_t i = 0; i < BLOCK_BYTES; i++) {
+			const uint8_t c = data.p[at + i];
+
+			matters |= (uint8_t)((c <= '\r') | (c == '"') | (c == '.') | (c >= '{'));
+		}
+		if (matters)
+			break;
+	}
+	for (size_t recent = 0; at > from && recent < sizeof(uint64_t);)
+		recent += data.p[--at] != ' ';
+	return at;
+}
+
 struct gw_bytes gw_event_stamp_pass(struct gw_event_stamp *s, struct gw_bytes data, int is_last,
 				    const struct gw_admit_span *span, struct gw_wr *out)
 {
@@ -24,8 +49,11 @@ struct gw_bytes gw_event_stamp_pass(struct gw_event_stamp *s, struct gw_bytes da
 	size_t copied = 0;
 
 	for (size_t i = 0; i < data.n; i++) {
-		const uint8_t c = data.p[i] == '\r' ? '\n' : data.p[i];
+		uint8_t c;
 
+		if (i % BLOCK_BYTES == 0 && !memchr(&(uint64_t){now.recent}, '.', sizeof now.recent))
+			i = skip_plain_blocks(data, i);
+		c = data.p[i] == '\r' ? '\n' : data.p[i];
 		if (now.holds_brace && c == '\n')
 			gw_wr_print(out, ",\"weight_version_start\":%" PRIu64 ",\"weight_version_end\":%" PRIu64,
 				    span->start, span->end);

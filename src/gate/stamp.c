@@ -167,6 +167,13 @@ static void is_other(struct gw_stamp *s, struct gw_stamp_out *out)
 	s->state = IN_LINE;
 }
 
+static size_t line_bytes(const uint8_t *p, size_t n)
+{
+	const uint8_t *lf = memchr(p, '\n', n), *cr = memchr(p, '\r', lf ? (size_t)(lf - p) : n);
+
+	return cr ? (size_t)(cr - p) : lf ? (size_t)(lf - p) : n;
+}
+
 static void events_pass(struct gw_stamp *s, const uint8_t *p, size_t n, const struct gw_admit_span *span,
 			struct gw_stamp_out *out)
 {
@@ -186,8 +193,8 @@ static void events_pass(struct gw_stamp *s, const uint8_t *p, size_t n, const st
 		if (s->matched)
 			is_other(s, out);
 		event_byte(s, p[i]);
-		while (s->state == IN_LINE && i + 1 < n && p[i + 1] != '\n' && p[i + 1] != '\r')
-			i++;
+		if (s->state == IN_LINE)
+			i += line_bytes(p + i + 1, n - i - 1);
 		passed = i + 1;
 	}
 	part(out, p, passed);

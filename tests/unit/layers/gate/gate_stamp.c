@@ -166,6 +166,13 @@ static void gains_members(const char *marked)
 
 START_TEST(the_last_events_gain_two_members)
 {
+	char long_runs[400];
+
+	/* Long runs of plain bytes are skipped, but not a mark that begins or ends in one. */
+	(void)snprintf(long_runs, sizeof long_runs, "data: {\"%0280dreason\":\"stop\"@}\n\n", 0);
+	gains_members(long_runs);
+	(void)snprintf(long_runs, sizeof long_runs, "data: {\"%0140de.comple%0140d\":1@}\n\n", 0, 0);
+	gains_members(long_runs);
 	gains_members("data: {\"choices\":[{\"finish_reason\":null}]}\n\n"
 		      "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"stop\"}]@}\n\n"
 		      "data: {\"choices\":[],\"usage\":{\"total_tokens\":3}@}\n\ndata: [DONE]\n\n");
