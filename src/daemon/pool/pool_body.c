@@ -12,6 +12,7 @@
 
 enum {
 	COMPRESS_AFTER_TICKS = 5,     /* Most turns of an agent are over before that. */
+	BUSY_JOBS = 192,	      /* Compression can wait, and tunnels should not wait behind it. */
 	SENDING_MAX_BYTES = 32 << 20, /* for one island; a gate has room for twice as much by default */
 	SENDING_MIN_BODIES = 4,	      /* One huge body must not hold up all others. */
 };
@@ -65,7 +66,10 @@ static void consider_compressing(struct gw_pool_request *p)
 {
 	static const struct gw_pool_task task = {compress_body, keep_compressed};
 	const struct gw_front *f = p->client->front;
+	const struct gw_workers *workers = gw_island_pool_of(p->client)->tunnels.shared.workers;
 
+	if (!workers || gw_workers_pending(workers) >= BUSY_JOBS)
+		return;
 	if (p->is_sent && !p->has_tried_compression && p->client->held.n >= GW_POOL_LARGE_BYTES &&
 	    (p->ticks >= COMPRESS_AFTER_TICKS || f->charged_bytes > f->cfg.body_budget_bytes / 2)) {
 		p->has_tried_compression = 1;

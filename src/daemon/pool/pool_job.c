@@ -70,7 +70,7 @@ void gw_pool_job_start(struct gw_pool_job **slot, struct gw_pool_request *p, con
 					  .slot = slot,
 					  .request = p,
 					  .task = task};
-		if (!gw_workers_submit(gw_island_pool_of(p->client)->tunnels.workers, &j->job)) {
+		if (!gw_workers_submit(gw_island_pool_of(p->client)->tunnels.shared.workers, &j->job)) {
 			*slot = j;
 			return;
 		}

@@ -51,8 +51,10 @@ static void note_loss(struct gw_chunk_index *x, unsigned level, uint64_t age, si
 
 	while ((2ull * GW_GHOSTS_PER_LEVEL << lowest) < age)
 		lowest++;
-	if (level >= lowest)
+	if (level >= lowest) {
 		x->lost_bytes += (uint64_t)n << lowest;
+		x->sampled_bytes += n;
+	}
 	if (age > REACH * x->cache.used_bytes / KIB)
 		return;
 	x->protected_for = (uint32_t)((7ull * x->protected_for + 2 * age) / 8);
@@ -93,7 +95,7 @@ int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, s
 	struct gw_chunk *chunk = NULL;
 	int is_futile;
 
-	if (n < GW_CHUNK_MIN)
+	if (n < GW_CHUNK_MIN || !x->cache.limit_bytes)
 		return 0;
 	x->seen_bytes += n;
 	x->now += (uint32_t)((n + KIB / 2) / KIB);

@@ -28,6 +28,7 @@ struct gw_chunk_index {
 	uint32_t now, repeated_at, protected_for;
 	struct gw_chunk *predicted;	 /* what followed the chunk just found when that was last used, or NULL */
 	uint64_t seen_bytes, lost_bytes; /* of all chunks, and an estimate of those that more memory would have saved */
+	uint64_t sampled_bytes;		 /* on which that estimate rests */
 	/* Each level samples half as many chunks as the one before, and so remembers them for twice as long. */
 	struct gw_chunk_ghost ghosts[GW_GHOST_LEVELS][GW_GHOSTS_PER_LEVEL];
 };

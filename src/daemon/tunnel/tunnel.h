@@ -26,7 +26,7 @@ enum { GW_TUNNEL_THREADS_MAX = 16 };
 
 /* What the tunnels of one gate or pool have in common. The owner sets the first three members and zeroes the rest. */
 struct gw_tunnel_shared {
-	struct gw_workers *workers;
+	struct gw_workers *workers; /* The owner may submit jobs too, which must not wait for a disk. */
 	uint64_t memory_bytes; /* half for received chunks, a quarter for the index of sent ones, and one for windows */
 	pthread_mutex_t lock;  /* over the next two */
 	int is_short;
@@ -34,7 +34,7 @@ struct gw_tunnel_shared {
 	struct gw_tunnel_codec *codecs[GW_TUNNEL_THREADS_MAX + 1]; /* of each worker, and of the loop */
 	LIST_HEAD(, gw_tunnel) list;
 	struct gw_tunnel *due; /* those that must be flushed */
-	uint64_t tunnels, cache_bytes, window_bytes;
+	uint64_t tunnels, streams, cache_bytes, window_bytes;
 	uint64_t reviewed_ns, events, events_per_s;
 	/* Any thread may read these: the bytes of requests and replies in both directions, and those of the records. */
 	_Atomic uint64_t stream_bytes, wire_bytes;

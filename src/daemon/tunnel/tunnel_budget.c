@@ -13,7 +13,10 @@
 enum {
 	LIGHT_EVENTS_PER_S = 15000, /* Nothing is gathered up to this rate, */
 	HEAVY_EVENTS_PER_S = 25000, /* and from this one on for the longest time. */
+	LONGEST_MS_MIN = 250,	    /* That time grows with the streams, since each costs a write to its client. */
+	STREAMS_PER_MS = 4,
 	LOST_BYTES_MIN = 256 * 1024,
+	SAMPLED_BYTES_MIN = 16 * 1024,
 	LOST_SHARE = 16, /* It is a shortage if one byte in so many is sent again. */
 };
 
@@ -112,13 +115,15 @@ static void find_shortage(struct gw_tunnel_shared *all, uint64_t passed_ns)
 	const char *host = NULL;
 
 	for (struct gw_tunnel *t = LIST_FIRST(&all->list); t; t = LIST_NEXT(t, in_all)) {
-		const int is_short = t->lost_bytes > gw_max_u64(t->seen_bytes / LOST_SHARE, LOST_BYTES_MIN);
+		const int is_short = t->sampled_bytes >= SAMPLED_BYTES_MIN &&
+				     t->lost_bytes > gw_max_u64(t->seen_bytes / LOST_SHARE, LOST_BYTES_MIN);
 		const uint32_t shortage = is_short ? t->bottleneck : GW_SHORT_NOWHERE;
 
 		if (shortage != t->shortage)
 			gw_tunnel_queue_number(t, GW_FRAME_SHORTAGE, 0, shortage);
 		t->shortage = shortage;
 		t->seen_bytes = decay(t->seen_bytes, passed_ns, LOSS_DECAY_NS);
+		t->sampled_bytes = decay(t->sampled_bytes, passed_ns, LOSS_DECAY_NS);
 		t->lost_bytes = decay(t->lost_bytes, passed_ns, LOSS_DECAY_NS);
 		if (shortage == GW_SHORT_AT_SENDER || t->their_shortage == GW_SHORT_AT_RECEIVER)
 			host = "";
@@ -129,6 +134,11 @@ static void find_shortage(struct gw_tunnel_shared *all, uint64_t passed_ns)
 	all->is_short = host != NULL;
 	(void)snprintf(all->short_host, sizeof all->short_host, "%s", host ? host : "");
 	pthread_mutex_unlock(&all->lock);
+}
+
+static uint64_t longest_gather_ms(const struct gw_tunnel_shared *all)
+{
+	return gw_min_u64(gw_max_u64(all->streams / STREAMS_PER_MS, LONGEST_MS_MIN), GW_TUNNEL_GATHER_MS_MAX);
 }
 
 /* The rate includes the writes that gates have joined, so gathering does not lower it. It falls more slowly than it
@@ -142,7 +152,7 @@ static void advise_gates(struct gw_tunnel_shared *all, uint64_t passed_ns)
 	all->events_per_s = rate > all->events_per_s ? rate - decay(rate - all->events_per_s, passed_ns, REVIEW_NS)
 						     : rate + decay(all->events_per_s - rate, passed_ns, SECOND_NS);
 	if (all->events_per_s > LIGHT_EVENTS_PER_S)
-		ms = (uint32_t)(GW_TUNNEL_GATHER_MS_MAX * gw_min_u64(all->events_per_s - LIGHT_EVENTS_PER_S, range) /
+		ms = (uint32_t)(longest_gather_ms(all) * gw_min_u64(all->events_per_s - LIGHT_EVENTS_PER_S, range) /
 				range);
 	for (struct gw_tunnel *t = LIST_FIRST(&all->list); t; t = LIST_NEXT(t, in_all)) {
 		if (!t->hooks.opened && ms != t->told_gather_ms)

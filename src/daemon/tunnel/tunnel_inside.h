@@ -122,14 +122,15 @@ struct gw_tunnel {
 	size_t backlog;				   /* bytes that the last job could not give to the kernel */
 	size_t unpaced; /* bytes of small writes since the last turn; many of them must take turns too */
 	uint32_t gather_ms, told_gather_ms, joined_writes;
+	int is_congested; /* Events must then take turns with other bytes, and are not gathered. */
 
 	int compresses;
 	struct gw_tunnel_share shares[GW_SHARES];
 	uint64_t offer, confirmed_offer;  /* of memory for received chunks */
 	_Atomic uint64_t cache_bytes;	  /* the larger of the two, to which the reader holds the other side */
 	uint64_t their_offer, seen_offer; /* the other side's newest, and the last that this side has confirmed */
-	uint64_t seen_bytes, lost_bytes;  /* decaying sums of those of the index */
-	uint32_t bottleneck, shortage, their_shortage; /* enum gw_tunnel_shortage */
+	uint64_t seen_bytes, lost_bytes, sampled_bytes; /* decaying sums of those of the index */
+	uint32_t bottleneck, shortage, their_shortage;	/* enum gw_tunnel_shortage */
 
 	struct gw_tunnel_writer writer;
 	struct gw_tunnel_reader reader;

@@ -1,4 +1,5 @@
 /* Hands what the reader has decoded to the owners. Functions that return text say why the tunnel must end, or NULL. */
+#include <poll.h>
 #include <string.h>
 
 #include "base/num.h"
@@ -126,6 +127,9 @@ static void finish_job(struct gw_job *job, int is_cancelled)
 
 	if (is_cancelled)
 		return;
+	/* The pool may have given up while a worker was reading its requests. */
+	if (t->is_reading && t->hooks.opened && poll(&(struct pollfd){.fd = t->fd, .events = POLLRDHUP}, 1, 0) > 0)
+		gw_tunnel_break(t, "the other side closed the connection");
 	r->items = (struct gw_gate_bytes){0};
 	t->shared->events += r->events;
 	t->shares[GW_SHARE_CACHE].active = gw_chunk_cache_active(&r->cache, gw_loop_now_ns(t->loop)) *

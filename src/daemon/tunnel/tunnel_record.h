@@ -19,7 +19,7 @@ enum {
 	GW_TUNNEL_WINDOW = 512 * 1024,		    /* bytes of one stream that may be on their way at first */
 	GW_TUNNEL_LIMITS_BYTES = 24,
 	GW_TUNNEL_LIMIT_AT = 16, /* the offset of the third number in that frame */
-	GW_TUNNEL_GATHER_MS_MAX = 250,
+	GW_TUNNEL_GATHER_MS_MAX = 1000,
 };
 
 enum gw_tunnel_frame_kind {

@@ -126,7 +126,8 @@ static void finish_job(struct gw_job *job, int has_not_run)
 		GW_CHUNK_INDEX_BYTES * gw_chunk_cache_active(&x->cache, gw_loop_now_ns(t->loop));
 	t->seen_bytes += x->seen_bytes;
 	t->lost_bytes += x->lost_bytes;
-	x->seen_bytes = x->lost_bytes = 0;
+	t->sampled_bytes += x->sampled_bytes;
+	x->seen_bytes = x->sampled_bytes = x->lost_bytes = 0;
 	t->bottleneck = x->count_max * (x->cache.used_bytes / gw_max_u64(x->cache.count, 1)) < x->cache.limit_bytes
 				? GW_SHORT_AT_SENDER
 				: GW_SHORT_AT_RECEIVER;

@@ -48,11 +48,10 @@ static void on_lost(void *ctx)
 
 static int start_workers(struct gw_tunnel_set *set, unsigned threads)
 {
-	if (!set->workers)
-		(void)gw_workers_new(&set->workers, set->cfg.loop, (unsigned)gw_min_u64(threads, GW_TUNNEL_THREADS_MAX),
-				     SIZE_MAX, NULL);
-	set->shared.workers = set->workers;
-	return set->workers ? 0 : GW_ENOMEM;
+	if (!set->shared.workers)
+		(void)gw_workers_new(&set->shared.workers, set->cfg.loop,
+				     (unsigned)gw_min_u64(threads, GW_TUNNEL_THREADS_MAX), SIZE_MAX, NULL);
+	return set->shared.workers ? 0 : GW_ENOMEM;
 }
 
 static void open_link(struct gw_tunnel_set *set, const struct gw_tunnel_end *end)
@@ -147,8 +146,10 @@ int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_con
 
 void gw_tunnel_set_stop_workers(struct gw_tunnel_set *set)
 {
-	gw_workers_free(set->workers);
-	set->workers = set->shared.workers = NULL;
+	if (set->cfg.loop)
+		take_arrivals(set, 0); /* They would start workers again. */
+	gw_workers_free(set->shared.workers);
+	set->shared.workers = NULL;
 }
 
 void gw_tunnel_set_free(struct gw_tunnel_set *set)

@@ -3,7 +3,6 @@
 #define GW_DAEMON_TUNNEL_SET_H
 
 #include "daemon/tunnel/tunnel.h"
-#include "io/os/threads/worker.h"
 
 /* The owner's own structure for a tunnel begins with this one. */
 struct gw_tunnel_link {
@@ -29,7 +28,6 @@ struct gw_tunnel_set_config {
 struct gw_tunnel_set {
 	struct gw_tunnel_set_config cfg;
 	struct gw_tunnel_shared shared;
-	struct gw_workers *workers; /* The owner may submit jobs too, which must not wait for a disk. */
 	struct gw_tunnel_link *links;
 	struct gw_tunnel_arrival *arrivals; /* under shared.lock */
 	struct gw_post arrival;

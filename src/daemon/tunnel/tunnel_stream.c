@@ -4,8 +4,10 @@
 
 #include "base/num.h"
 #include "daemon/tunnel/tunnel_inside.h"
+#include "io/zmq/tcp.h"
 
 #define MS_NS 1000000ull
+#define IDLE_NS (500 * MS_NS)
 #define WINDOW_NS 1000000000ull /* A stream's window is what it carries in this time. */
 
 enum {
@@ -32,6 +34,7 @@ void gw_stream_adopt(struct gw_tunnel_stream *s, const struct gw_stream_hooks *h
 {
 	s->hooks = hooks;
 	s->owner = owner;
+	s->t->shared->streams++;
 	s->kept = kept;
 }
 
@@ -73,6 +76,7 @@ void gw_tunnel_queue_gathered(void *tunnel)
 	struct gw_tunnel *t = tunnel;
 
 	gw_timer_stop(t->loop, &t->gather);
+	t->is_congested = !TAILQ_EMPTY(&t->turns) && !gw_tcp_send_room(t->fd);
 	while (!TAILQ_EMPTY(&t->gathering))
 		queue_gathered(TAILQ_FIRST(&t->gathering));
 	if (t->joined_writes)
@@ -121,7 +125,8 @@ int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n)
 {
 	struct gw_tunnel *t = s->t;
 	const uint64_t now_ns = gw_loop_now_ns(t->loop), pause_ns = now_ns - s->written_ns;
-	const int may_wait = ++s->writes > FIRST_WRITES && !s->is_corked && pause_ns < 2 * MS_NS * t->gather_ms;
+	const int may_wait = ++s->writes > FIRST_WRITES && !s->is_corked && !t->is_congested &&
+			     pause_ns < gw_min_u64(2 * MS_NS * t->gather_ms, IDLE_NS);
 	struct gw_bytes earlier;
 	size_t bytes = 0;
 	int err;
@@ -202,6 +207,7 @@ void gw_stream_close(struct gw_tunnel_stream *s, enum gw_tunnel_frame_kind last,
 	(void)gw_map_del(&t->streams, &s->id, sizeof s->id);
 	pthread_mutex_unlock(&t->lock);
 	t->shared->window_bytes -= s->window - GW_TUNNEL_WINDOW;
+	t->shared->streams -= s->hooks != NULL;
 	s->hooks = NULL;
 	TAILQ_INSERT_TAIL(&t->closed, s, in_closed);
 }

@@ -84,7 +84,7 @@ static void hear(struct peer *p)
 
 static void turn(void)
 {
-	for (unsigned i = 0; i < 4; i = gw_workers_pending(set.workers) ? 0 : i + 1)
+	for (unsigned i = 0; i < 4; i = gw_workers_pending(set.shared.workers) ? 0 : i + 1)
 		(void)gw_loop_turn(loop, i ? 0 : 1);
 	for (unsigned i = 0; i < 2; i++)
 		if (peers[i].fd > 0)

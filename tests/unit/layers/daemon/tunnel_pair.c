@@ -284,6 +284,9 @@ START_TEST(events_are_gathered_only_under_load_and_never_pass_a_state)
 	start(PLENTY, PLENTY, 1);
 	echoes = 0;
 	e = ask(0, 0);
+	sets[POOL].shared.streams += 8192;
+	ck_assert(gather_ms_at(26000) == 1000 && gather_ms_at(8192) == 0);
+	sets[POOL].shared.streams -= 8192;
 	ck_assert(gather_ms_at(26000) == 250 && gather_ms_at(256 * 50) == 0 && gather_ms_at(1u << 30) == 250);
 	UNTIL(end_n[GATE] && newest(GATE)->gather_ms == 250);
 	ck_assert(!emit(3) && emit(7) && newest(GATE)->joined_writes == 6);
