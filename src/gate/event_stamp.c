@@ -26,7 +26,8 @@ static size_t skip_plain_blocks(struct gw_bytes data, size_t from)
 	size_t at = from;
 
 	for (; data.n - at >= BLOCK_BYTES; at += BLOCK_BYTES) {
-		uint8_t matters = 0;
+		/* The way back passes over spaces, so a long run of them would take quadratic time. */
+		uint8_t matters = !memcmp(data.p + at, "  ", 2);
 
 		/* Compilers turn this loop into vector instructions. */
 		for (size_t i = 0; i < BLOCK_BYTES; i++) {

@@ -173,6 +173,8 @@ START_TEST(the_last_events_gain_two_members)
 	gains_members(long_runs);
 	(void)snprintf(long_runs, sizeof long_runs, "data: {\"%0140de.comple%0140d\":1@}\n\n", 0, 0);
 	gains_members(long_runs);
+	(void)snprintf(long_runs, sizeof long_runs, "data: {\"finish_reason\":%280s\"stop\"@}\n\n", "");
+	gains_members(long_runs);
 	gains_members("data: {\"choices\":[{\"finish_reason\":null}]}\n\n"
 		      "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"stop\"}]@}\n\n"
 		      "data: {\"choices\":[],\"usage\":{\"total_tokens\":3}@}\n\ndata: [DONE]\n\n");
