@@ -14,6 +14,7 @@ from .versions import parse
 __all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "restore_output"]
 
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
+_UNJOINABLE = ("return_flat_raw_output_top_logprobs", "return_flat_raw_sampling_mask")  # A development build may lack them.
 
 
 def _find_ignored_stop(request: Any, tokens: list[int]) -> None:
@@ -75,9 +76,9 @@ class _Chat(Resumption):
     async def generate(self, handler: Any, release: str, request: Any, raw_request: Any) -> AsyncGenerator[Any, None]:
         manager = handler.tokenizer_manager
         is_incremental = request.stream and manager.incremental_streaming_output
-        tool_parser = handler.tool_call_parser and handler._tool_call_parsing_active(self.chat_request) and handler.tool_call_parser
+        parses_tools = not hasattr(handler, "_tool_call_parsing_active") or handler._tool_call_parsing_active(self.chat_request)
         self.begin(request.input_ids or request.text, release, handler.reasoning_parser, handler.tool_call_parser,
-                   stream_parsers=(handler.reasoning_parser, tool_parser) if request.stream else ())
+                   stream_parsers=(handler.reasoning_parser, parses_tools and handler.tool_call_parser) if request.stream else ())
         if self.tokens:
             request.rid = self.id
             request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
@@ -142,7 +143,7 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
 
     if (raw_request is None or "policy-resumable" not in raw_request.headers or (parse(__version__) or (1, 0, 1)) < (1, 0, 1)
             or request.n > 1 or request.return_hidden_states or request.bootstrap_room is not None
-            or request.return_flat_raw_output_top_logprobs or request.return_flat_raw_sampling_mask):
+            or any(getattr(request, name, False) for name in _UNJOINABLE)):
         return await original(handler, request, raw_request)
     try:
         chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)

@@ -132,13 +132,13 @@ def _with_versions(create: Callable[..., Any]) -> Callable[..., Any]:
 
 def install_in_server() -> None:
     """Raises Refused if this release cannot resume requests."""
+    install_in_core()  # It refuses an older release, which may lack these modules.
     from vllm.entrypoints.openai.chat_completion.serving import OpenAIServingChat
     from vllm.entrypoints.openai.completion.serving import OpenAIServingCompletion
     from vllm.entrypoints.scale_out.token_in_token_out.serving import ServingTokens
     from vllm.logprobs import Logprob
     from vllm.v1.engine.output_processor import RequestState
 
-    install_in_core()
     create, new_state = OpenAIServingChat.create_chat_completion, RequestState.from_new_request
     if hasattr(create, "godwit"):
         return

@@ -11,10 +11,11 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.resumption import Resumption
-from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort
+from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort, handle_chat
 
 ERROR, DONE = 'data: {"error": {}}\n\n', "data: [DONE]\n\n"
 
@@ -103,6 +104,22 @@ def test_sglang_replays_only_when_it_has_all_of_the_earlier_text() -> None:
                               tokenizer_manager=SimpleNamespace(incremental_streaming_output=True, generate_request=generate_request))
     chat = _Chat([first_step([1], "1", None, None)])
     assert asyncio.run(pieces()) == [([7], "a", []), ([8, 9], "é", [8, 9])]
+
+
+def test_a_development_build_of_sglang_needs_no_newer_members() -> None:
+    async def generate_request(*_: Any) -> AsyncGenerator[Any, None]:
+        yield result
+
+    async def original(own: Any, *_: Any) -> list[Any]:
+        return [item async for item in own.tokenizer_manager.generate_request(SimpleNamespace(stream=False, input_ids=[1]), None)]
+
+    result = {"meta_info": {"id": "a"}}
+    handler = SimpleNamespace(reasoning_parser=None, tool_call_parser="qwen", _generate_stream_content=None, _build_chat_response=None,
+                              tokenizer_manager=SimpleNamespace(generate_request=generate_request))
+    request = SimpleNamespace(n=1, return_hidden_states=False, bootstrap_room=None)
+    raw_request = SimpleNamespace(headers={"policy-resumable": "true"}, json=AsyncMock(return_value={}))
+    with patch.dict(sys.modules, sglang=SimpleNamespace(__version__="0.5.24.dev1")):
+        assert asyncio.run(handle_chat(original, handler, request, raw_request)) == [result]
 
 
 def test_an_ended_stream_does_not_abort_its_successor() -> None:
