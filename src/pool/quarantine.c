@@ -103,6 +103,13 @@ static uint64_t repeats_within_ns(const struct gw_suspect *s)
 	return s->last.ran_ns * 3 / 2 + JITTER_NS;
 }
 
+void gw_suspect_time_trial(struct gw_suspect *s, uint64_t now_ns)
+{
+	s->due_ns = s->last.ran_ns <= YOUNG_NS	       ? now_ns + repeats_within_ns(s)
+		    : s->strikes >= LONG_TRIAL_STRIKES ? UINT64_MAX
+						       : now_ns + JITTER_NS;
+}
+
 int gw_quarantine_admit(const struct gw_quarantine *q, struct gw_suspect *s, struct gw_trials *site, uint64_t now_ns)
 {
 	const int is_long = s->strikes >= LONG_TRIAL_STRIKES;
@@ -117,9 +124,7 @@ int gw_quarantine_admit(const struct gw_quarantine *q, struct gw_suspect *s, str
 	s->state = GW_ON_TRIAL;
 	s->site = site;
 	site->n[gw_suspect_level(s)]++;
-	s->due_ns = s->last.ran_ns <= YOUNG_NS ? now_ns + repeats_within_ns(s)
-		    : is_long		       ? UINT64_MAX
-					       : now_ns + JITTER_NS;
+	gw_suspect_time_trial(s, now_ns);
 	return 1;
 }
 

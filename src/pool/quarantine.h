@@ -66,6 +66,8 @@ const struct gw_suspect *gw_quarantine_convict(struct gw_quarantine *q, int can_
 
 /* Whether the suspect may go to that engine now. An untried one is then on trial. */
 int gw_quarantine_admit(const struct gw_quarantine *q, struct gw_suspect *s, struct gw_trials *site, uint64_t now_ns);
+/* Starts the time of its trial again. */
+void gw_suspect_time_trial(struct gw_suspect *s, uint64_t now_ns);
 /* Only trials of the same level wait for each other. All short trials have the same one. */
 uint32_t gw_suspect_level(const struct gw_suspect *s);
 /* Suspects are tried in ascending order of this. */

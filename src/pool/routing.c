@@ -219,7 +219,8 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 			!s->idlest || load < least || (load == least && t->last_used < s->idlest->last_used);
 		struct gw_admit_action no;
 
-		if (!is_idler && t->serial != serial)
+		/* Most targets have the same rules, and those that have refused the request need no second look. */
+		if (t->serial != serial && (!is_idler || (d->by && gw_admit_rules_same(&t->rules, &d->by->rules))))
 			continue;
 		if (refuses(r, t, q, &no)) {
 			s->is_own_behind |= t->serial == serial && no.refusal == GW_REFUSE_DOWN && is_behind(r, t) &&
@@ -537,6 +538,13 @@ void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid)
 		q->avoided[q->avoided_n++] = q->target->serial;
 	gw_routing_end(r, q);
 	append(&r->undecided, q);
+}
+
+void gw_routing_departed(struct gw_routed *q, uint64_t now_ns)
+{
+	if (q->trial && q->trial->site == &q->target->trials)
+		gw_suspect_time_trial(q->trial, now_ns);
+	q->sent_ns = now_ns;
 }
 
 /* From its second time on, the request lets others pass, since it may be too large for the room that there is. */

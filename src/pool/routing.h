@@ -162,6 +162,8 @@ void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, str
 void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);
+/* The request has only now left for its target, so its time there and its trial begin again. */
+void gw_routing_departed(struct gw_routed *q, uint64_t now_ns);
 /* The target had no room for the request. That is held against neither, and the target gets fewer for a while. */
 void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns);
 /* The target has given a whole reply. Call it before gw_routing_end(). */

@@ -21,7 +21,7 @@ class Story(Fleet):
         super().__init__(policies=["p"])
         self.add_pool(body_budget=str(BUDGET))
         for name in "ab":
-            self.add_gated(name)
+            self.add_gated(name, body_budget="3M", body_max="3M")
         self.clients = ThreadPoolExecutor(300)
         self.start_pool()
         for host in self.islands if "--with-older" in sys.argv else ():

@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
-from harness import Fleet, Reply, ask, body_of, error_of, in_order, main
+import os
+import signal
+
+from harness import Asked, Fleet, Reply, ask, body_of, error_of, in_order, main
 
 ISLANDS = 4
 
@@ -45,6 +48,23 @@ class Story(Fleet):
             assert self.metric("reruns_total") - before == (status == 500)
         self.scripted[self.islands[0]].tell("route /v1/chat/completions 200")
 
+    def an_island_that_was_already_dead_costs_no_retry(self) -> None:
+        """Some of the requests go to all three before the pool learns of each one's end."""
+        *dead, survivor = self.islands
+        survivor.drain()
+        self.wait_ready(len(dead))
+        for daemon in [h.daemon() for h in dead]:
+            os.kill(daemon, signal.SIGSTOP)
+        requests = [Asked(self.port, body_of("", 5)) for _ in range(24)]
+        self.wait("the pool has the requests", 30, lambda: self.metric("in_flight") + self.metric("waiting") == len(requests))
+        for count, h in enumerate(dead, 1):
+            self.kill_island(h)
+            self.wait("the tunnel has ended", 30, lambda count=count: self.metric("islands") == ISLANDS - count)
+        survivor.drain("--undo")
+        assert {request.reply().status for request in requests} == {200}
+        for h in dead:
+            self.start_island(h)
+
     def a_setting_turns_it_off(self) -> None:
         self.trainer.stop()
         self.trainer.set("pool", retries="0")
@@ -58,7 +78,8 @@ class Story(Fleet):
 def test() -> None:
     with Story() as s:
         in_order(s.a_request_that_breaks_every_engine_runs_three_times, s.a_stored_response_runs_once,
-                 s.only_an_engines_own_errors_are_tried_elsewhere, s.a_setting_turns_it_off)
+                 s.only_an_engines_own_errors_are_tried_elsewhere, s.an_island_that_was_already_dead_costs_no_retry,
+                 s.a_setting_turns_it_off)
 
 
 main(test)

@@ -236,15 +236,6 @@ static void fail_with_reply(struct gw_pool_request *p, const struct gw_pool_repl
 	gw_attempt_fail(p, text, NULL);
 }
 
-void gw_attempt_abandon(struct gw_pool_request *p)
-{
-	char text[128];
-
-	(void)snprintf(text, sizeof text, "the engine of the island %s hangs", p->reply.island);
-	gw_pool_job_cancel(p->job);
-	break_off(p, text, 1);
-}
-
 void gw_attempt_give_up(struct gw_pool_request *p)
 {
 	if (p->last_error.status && p->client->begun)
@@ -359,7 +350,7 @@ static int is_gate_full(struct gw_pool_request *p, struct gw_bytes reply)
 {
 	enum { MISFITS_MAX = 64 };
 
-	if (p->reply.status != 429)
+	if (!reply.n || p->reply.status != 429)
 		return !reply.n;
 	p->misfits += p->routed.target->outstanding == 1 && memmem(reply.p, reply.n, "buffer", strlen("buffer"));
 	return p->misfits < MISFITS_MAX;
@@ -388,6 +379,18 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 	free_reply(&p->reply);
 	end_attempt(p);
 	gw_routing_no_room(gw_island_pool_of(p->client)->routing, &p->routed, gw_loop_now_ns(p->client->front->loop));
+}
+
+void gw_attempt_abandon(struct gw_pool_request *p)
+{
+	char text[128];
+
+	(void)snprintf(text, sizeof text, "the engine of the island %s hangs", p->reply.island);
+	gw_pool_job_cancel(p->job);
+	if (p->is_sent)
+		break_off(p, text, 1);
+	else
+		take_back(p, (struct gw_bytes){0}, 0);
 }
 
 /* A gate sends its state before a refusal. If that does not explain it, as when an adapter limits the versions, the

@@ -174,6 +174,10 @@ static void release_copy(struct gw_pool_request *p)
 
 void gw_pool_body_drained(void *request)
 {
+	struct gw_pool_request *p = request;
+
+	if (p->sending_to)
+		gw_routing_departed(&p->routed, gw_loop_now_ns(p->client->front->loop));
 	release_copy(request);
 	gw_pool_recount(request);
 	consider_compressing(request);

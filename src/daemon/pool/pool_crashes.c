@@ -30,6 +30,14 @@ static uint64_t now_at(const struct gw_pool_island *l)
 	return gw_loop_now_ns(pool_at(l)->front.loop);
 }
 
+/* A large body may wait at the pool after it has been routed. */
+static int has_left_pool(struct gw_routed *q)
+{
+	const struct gw_pool_request *p = gw_pool_request_at(q);
+
+	return p->is_sent && !(p->stream && gw_stream_is_sending(p->stream));
+}
+
 /* --- whether an engine has crashed --- */
 
 static void set_down(struct gw_pool_island *l, int is_down)
@@ -126,7 +134,7 @@ void gw_pool_doubt(struct gw_pool_island *l)
 	d->turn = l->target.last_used;
 	d->present = calloc(l->target.outstanding, sizeof *d->present);
 	for (struct gw_routed *q = l->target.sent.first; q && d->present; q = q->next)
-		if (gw_pool_request_at(q)->is_sent)
+		if (has_left_pool(q))
 			d->present[d->n++] = (struct gw_presence){
 				q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
 				gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
@@ -190,8 +198,8 @@ static struct gw_suspect *trial_due(struct gw_pool_island *l, uint64_t by_ns)
 {
 	if (l->doubt.present || !memcmp(&l->target.trials, &(struct gw_trials){{0}}, sizeof l->target.trials))
 		return NULL;
-	for (const struct gw_routed *q = l->target.sent.first; q; q = q->next)
-		if (q->trial && q->trial->site == &l->target.trials && q->trial->due_ns <= by_ns)
+	for (struct gw_routed *q = l->target.sent.first; q; q = q->next)
+		if (q->trial && q->trial->site == &l->target.trials && q->trial->due_ns <= by_ns && has_left_pool(q))
 			return q->trial;
 	return NULL;
 }
@@ -225,7 +233,8 @@ static void report(struct gw_island_pool *pool, const struct gw_suspect *s)
 	char name[17];
 
 	for (struct gw_front_client *c = pool->front.clients; c; c = c->next)
-		if (gw_pool_request_of(c) && gw_pool_request_of(c)->routed.fingerprint == s->last.fingerprint)
+		if (c->can_abort && gw_pool_request_of(c) &&
+		    gw_pool_request_of(c)->routed.fingerprint == s->last.fingerprint)
 			id = c->request_id;
 	(void)snprintf(name, sizeof name, "%016" PRIx64, s->last.fingerprint);
 	GW_LOG(request_quarantined, "fingerprint", name, "crashes", GW_LOG_U64(s->strikes), NULL);

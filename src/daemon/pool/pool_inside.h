@@ -46,7 +46,7 @@ struct gw_pool_doubt {
 struct gw_pool_island {
 	struct gw_tunnel_link link;
 	struct gw_target target;
-	int is_target;
+	int is_target, is_lost;
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
 	int keeps_kv_cache, reports_aborts;	 /* as in pool_state */
 	struct gw_engine_load load, polled_load; /* as its gate sends it, and as SGLang answers `load_probe` */

@@ -187,6 +187,7 @@ static void on_lost(void *ctx)
 {
 	struct gw_pool_island *l = ctx;
 
+	l->is_lost = 1;
 	gw_attempts_catch_up(l);
 	gw_pool_end_doubt(l, 1);
 	if (l->is_target)

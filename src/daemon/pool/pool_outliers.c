@@ -131,7 +131,7 @@ void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *pro
 	gw_wr_free(&probe->reply);
 	*probe = (struct gw_pool_probe){.island = island, .done = done};
 	gw_wr_init(&probe->reply, PROBE_REPLY_MAX);
-	if (gw_stream_open(island->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
+	if (island->is_lost || gw_stream_open(island->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
 		on_probe_ended(probe, GW_STREAM_UNSENT, (struct gw_bytes){0});
 	else
 		(void)gw_stream_write(probe->stream, &(struct iovec){request, (size_t)n}, 1);

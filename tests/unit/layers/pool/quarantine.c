@@ -244,6 +244,21 @@ START_TEST(a_crash_with_another_cause_is_taken_back)
 }
 END_TEST
 
+START_TEST(a_trial_begins_when_the_body_has_left)
+{
+	struct gw_routed *q = &requests[0].routed;
+
+	begin(2, 1);
+	run(SECOND_NS);
+	(void)crash(q->target);
+	run(2 * SECOND_NS);
+	gw_routing_departed(q, now_ns);
+	run(3 * SECOND_NS / 2);
+	ck_assert_int_eq(q->trial->state, GW_ON_TRIAL);
+	finish(1);
+}
+END_TEST
+
 START_TEST(a_conviction_expires)
 {
 	begin(3, 0);
@@ -288,6 +303,7 @@ static Suite *quarantine_suite(void)
 	tcase_add_loop_test(t, a_crash_with_another_cause_is_taken_back, 0, 2);
 	tcase_add_loop_test(t, nor_does_the_death_of_a_quarter_of_a_large_fleet, 0, 10);
 	tcase_add_test(t, a_culprit_ends_four_engines_of_a_large_fleet);
+	tcase_add_test(t, a_trial_begins_when_the_body_has_left);
 	tcase_add_test(t, a_conviction_expires);
 	tcase_add_test(t, a_fingerprint_ignores_ids_seeds_and_order);
 	suite_add_tcase(s, t);
