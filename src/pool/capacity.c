@@ -48,6 +48,7 @@ static void sample(struct gw_capacity *c, double running, double waiting, uint32
 		c->peak -= c->peak / 8;
 	}
 	c->peak = larger(running, c->peak);
+	c->highest_peak = larger(running, c->highest_peak);
 	if (c->queue_points >= SLOTS_POINTS || c->slots > 0)
 		c->slots = c->peak;
 }
@@ -58,11 +59,15 @@ void gw_capacity_report(struct gw_capacity *c, const struct gw_engine_load *load
 	const double running = (double)load->v[GW_LOAD_RUNNING];
 
 	c->mean_outstanding += (outstanding - c->mean_outstanding) / 4;
+	if (c->mean_outstanding < c->slots / 4) /* The work that has held its batch down is over. */
+		c->slots = c->peak = c->highest_peak;
+	c->repeats = counter && counter == c->token_counter ? c->repeats + 1 : 0;
 	if (!load->is_known)
 		return;
 	c->is_reported = 1;
-	sample(c, running, (double)load->v[GW_LOAD_WAITING], outstanding);
-	if (c->token_counter && counter >= c->token_counter) {
+	if (c->repeats < 2) /* An old report does not show that a queue lasts. */
+		sample(c, running, (double)load->v[GW_LOAD_WAITING], outstanding);
+	if (c->token_counter && counter >= c->token_counter && c->repeats < SPEED_SECONDS / 2) {
 		const double kept = 1 - running / (SPEED_SECONDS * larger(c->peak, 1));
 
 		c->tokens = c->tokens * kept + (double)(counter - c->token_counter);
@@ -120,6 +125,7 @@ static double speed_of(const struct gw_capacity *c)
 void gw_capacity_add(struct gw_fleet_capacity *fleet, const struct gw_capacity *c)
 {
 	fleet->most_slots = larger(fleet->most_slots, c->slots);
+	fleet->highest_peak = larger(fleet->highest_peak, c->peak);
 	fleet->speed_sum += speed_of(c);
 	fleet->speed_n += speed_of(c) > 0;
 }
@@ -135,7 +141,7 @@ void gw_capacity_compare(struct gw_capacity *c, const struct gw_fleet_capacity *
 	if (c->slots > 0)
 		limit = c->slots * (1 + x * x * x) + 0.5;
 	else if (fleet->most_slots > 0)
-		limit = larger(fleet->most_slots + 0.5, c->peak * MARGIN + 1);
+		limit = larger(fleet->most_slots + 0.5, (c->peak > 0 ? c->peak : fleet->highest_peak) * MARGIN + 1);
 	c->limit = (uint32_t)smaller(limit, UINT32_MAX);
 	c->weight = ratio > 1 ? larger(1, ratio / MARGIN) : smaller(1, ratio * MARGIN);
 	c->weight = larger(1 / WEIGHT_MAX, smaller(c->weight, WEIGHT_MAX));

@@ -14,14 +14,15 @@ struct gw_capacity {
 	uint32_t limit; /* Requests beyond so many are expected to wait. */
 	double weight;	/* its speed, where the fleet's usual one is 1 */
 
-	double peak;	       /* of its running requests; it falls only while others wait */
+	double peak; /* of its running requests; it falls only while others wait */
+	double highest_peak;
 	double slots;	       /* 0 until requests have had to wait */
 	unsigned queue_points; /* of the samples in a row that have had a queue */
 	unsigned calm_samples; /* at its limit and without a queue, since the last lasting one */
 	int is_reported;
 	double mean_outstanding;
-	uint64_t token_counter;
-	double tokens, request_seconds; /* recent sums */
+	uint64_t token_counter, repeats; /* of that value */
+	double tokens, request_seconds;	 /* recent sums */
 	/* Without reports: the time of a reply that has not waited, and the replies of the current period. */
 	uint64_t reply_ns, period_ends_ns, period_turn, period_sum_ns;
 	uint32_t period_replies, ignored_periods;
@@ -40,7 +41,7 @@ int gw_capacity_time(struct gw_capacity *c, const struct gw_timed_reply *reply, 
 
 /* Add each engine to a zeroed fleet, and then compare each with it, which sets its limit and its weight. */
 struct gw_fleet_capacity {
-	double most_slots, speed_sum, speed_n;
+	double most_slots, highest_peak, speed_sum, speed_n;
 };
 void gw_capacity_add(struct gw_fleet_capacity *fleet, const struct gw_capacity *c);
 void gw_capacity_compare(struct gw_capacity *c, const struct gw_fleet_capacity *fleet);

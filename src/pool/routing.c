@@ -160,6 +160,11 @@ static int has_room(const struct gw_target *t, const struct gw_routed *q)
 	return (q->is_light && !q->not_before_ns) || t->outstanding < t->room;
 }
 
+static int was_full(const struct gw_target *t, const struct gw_routed *q)
+{
+	return (q->full_targets >> t->serial % 64 & 1) != 0;
+}
+
 static int is_held(const struct gw_routing *r, const struct gw_routed *q)
 {
 	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries));
@@ -198,6 +203,8 @@ static uint64_t load_of(const struct gw_routing *r, const struct gw_target *t, c
 		return UINT64_MAX;
 	if (q->rank)
 		return load_for_trial(r, t, q);
+	if (was_full(t, q))
+		return GW_CAPACITY_LOAD_MAX + t->outstanding;
 	if (!t->test_turn || q->is_light)
 		return 1 + gw_capacity_load(&t->capacity, t->outstanding);
 	return r->turns < t->test_turn ? GW_CAPACITY_LOAD_MAX + t->outstanding : 0;
@@ -326,7 +333,10 @@ static struct gw_target *choose(const struct gw_routing *r, const struct gw_rout
 {
 	struct gw_target *own = s->own, *idlest = s->idlest;
 
-	if (!own || q->rank || own->test_turn || !load_of(r, idlest, q) || !has_room(own, q))
+	if (!own || q->rank || own->test_turn || !load_of(r, idlest, q) || was_full(own, q))
+		return idlest;
+	/* A gate that has lately been full may have room again, which is worth a try for a session's cache. */
+	if (!has_room(own, q) && (!is_session || own->outstanding >= r->cfg.target_requests))
 		return idlest;
 	if ((!is_session || gw_capacity_stays_crowded(&own->capacity, &idlest->capacity)) &&
 	    gw_capacity_is_crowded(&own->capacity, own->outstanding, &idlest->capacity, idlest->outstanding))
@@ -555,6 +565,7 @@ void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_
 	gw_routing_end(r, q);
 	t->room = (uint32_t)gw_min_u64(t->room, t->outstanding);
 	q->tries--;
+	q->full_targets |= UINT64_C(1) << t->serial % 64;
 	q->not_before_ns = now_ns + (q->not_before_ns ? FULL_GATE_NS : 0);
 	append(&r->undecided, q);
 }

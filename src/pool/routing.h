@@ -102,10 +102,11 @@ struct gw_routed {
 	uint64_t waits_since_ns, sent_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries, outstanding_when_sent;
-	uint64_t not_before_ns;				    /* 0 until a full gate has given it back */
-	struct gw_suspect *trial;			    /* its record when it was last decided about, or NULL */
-	uint64_t rank;					    /* of a suspect that waits, or else 0 */
-	uint64_t turn;					    /* of its last sending */
+	uint64_t full_targets;	  /* a bit for each target that has had no room for it, by its serial modulo 64 */
+	uint64_t not_before_ns;	  /* 0 until a full gate has given it back */
+	struct gw_suspect *trial; /* its record when it was last decided about, or NULL */
+	uint64_t rank;		  /* of a suspect that waits, or else 0 */
+	uint64_t turn;		  /* of its last sending */
 	struct gw_failure failures[GW_ROUTING_AVOIDED_MAX]; /* for pool/outlier.h */
 	uint32_t failure_n;
 };

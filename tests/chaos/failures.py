@@ -25,7 +25,8 @@ NEWS_S = 1
 RECOVERY_S = 30
 """So long after a fault an island must be back in the pool. It is back sooner if it has answered through the pool."""
 VERSION_WAIT_S, ISLAND_WAIT_S, RETRIES = 2, 60, 2  # the defaults of gate.wait, pool.wait and pool.retries
-ENDS_ENGINE = ("leave", "lose", "stop", "reboot", "kill engine", "stuck engine", "crash", "restart")
+KILLS_ENGINE = ("lose", "reboot", "kill engine", "stuck engine", "crash")
+ENDS_ENGINE = (*KILLS_ENGINE, "leave", "stop", "restart")
 ENDS_TUNNEL = ("leave", "lose", "stop", "reboot", "kill daemon", "kill trainer's daemon", "cut link", "long cut", "slow link",
                "frozen daemon", "stuck daemon")
 HANDS_OVER = (*ENDS_ENGINE, "handovers")
@@ -45,7 +46,7 @@ class Judge:
             if request.host == POOL and request.error is None:
                 at, host = self.attempts(request)[-1]
                 self.served[host].append(at)
-                self.successes.append((at, request))
+                self.successes.append((at, host, request))
         self.asked = {host: [sighting.asked for sighting in sightings] for host, sightings in evidence.sightings.items()}
         self.troubles = {host: [*self.troubles_of(host)] for host in evidence.islands}
 
@@ -113,9 +114,10 @@ class Judge:
     def cannot_run_again(self, request):
         has_begun = request.status == 200 and request.is_stream and not request.is_held
         hosts = [host for _, host in self.attempts(request)]
-        faults = sum(what in INTERRUPTS and since <= request.received and request.sent <= until
-                     for troubles in self.troubles.values() for what, since, until in troubles if what not in ("handovers", "restart"))
-        return (request.path == "/v1/responses" or (has_begun and not request.is_resumable) or min(faults, len(hosts) + 1) > RETRIES
+        faults = [(host, since) for host, troubles in self.troubles.items() for what, since, until in troubles
+                  if what in ENDS_TUNNEL and since <= request.received and request.sent <= until]
+        losses = sum(host in hosts for host, _ in faults) + len({since for host, since in faults if host not in hosts})
+        return (request.path == "/v1/responses" or (has_begun and not request.is_resumable) or losses > RETRIES
                 or (has_begun and "released" in hosts and "chat" in request.path))
 
     def has_waited_in_vain(self, request, default_s):
@@ -125,7 +127,8 @@ class Judge:
         is_plain = request.status != 200 and not request.wants_adapter and "single" not in request.accept
         was_overtaken = is_plain and any(since < other.sent and at < until and other.number != request.number
                                          and int(other.headers["policy-version"]) >= number_in(request, "min", 0)
-                                         for at, other in self.successes)
+                                         and not self.has_suffered(host, ENDS_TUNNEL, since, until)
+                                         for at, host, other in self.successes)
         return request.sent <= since + 0.05 and not was_overtaken and not self.able_hosts(request)
 
     def is_during(self, request, what):
@@ -181,7 +184,7 @@ class Judge:
 
     def quarantined(self, request):
         """An innocent request may be convicted if the test kills an engine after another death. culprits.py counts those."""
-        deaths = [act.what for act in self.evidence.acts if act.what in ENDS_ENGINE and act.began < request.received]
+        deaths = [act.what for act in self.evidence.acts if act.what in KILLS_ENGINE and act.began < request.received]
         return len(deaths) >= 2 and set(deaths) != {"crash"}
 
     def is_true(self, request):
@@ -235,7 +238,8 @@ def check(evidence):
         examples = {request.error: request for request in wrong}.values()
         raise Failed(f"{len(wrong)} of {len(failed)} requests that failed at the pool were not told a true reason:\n"
                      + "\n".join(describe(judge, request) for request in examples))
-    planted = [replace(request, error=text, accept=f"wait=1s, {request.accept}", status=503, sent=request.received - 1)
+    planted = [replace(request, error=text, accept=f"wait=1s, {request.accept}", sent=request.received - 1,
+                       status=200 if request.is_stream else 503)
                for request in served[::-1 - len(served) // 200] for text in REASONS]
     refuted = [request.error for request in planted if not judge.is_true(request)]
     if len(refuted) < 0.6 * len(planted) or REASONS.keys() - refuted - {"RequestQuarantined"}:

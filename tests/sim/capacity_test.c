@@ -279,6 +279,29 @@ static void a_newcomer_gets_only_its_share_of_a_burst(uint64_t seed)
 	AT_MOST(imbalance(), 1.3);
 }
 
+static void long_prompts_do_not_limit_the_next_step(uint64_t seed)
+{
+	begin(seed, 64, GW_AFFINITY_NONE);
+	add(64);
+	run(5);
+	w.prefill_steps = 200;
+	run(60);
+	AT_MOST(w.engines[0].target.capacity.limit, 8);
+	w.think_steps = 1000000000;
+	run(150);
+	AT_LEAST(w.engines[0].target.capacity.limit, 64);
+}
+
+static void an_engine_without_reports_is_not_taken_for_a_small_one(uint64_t seed)
+{
+	begin(seed, 200, GW_AFFINITY_NONE);
+	add(4);
+	add(256);
+	add(256)->is_silent = 1;
+	run(60);
+	AT_LEAST(w.engines[2].outstanding_sum / w.engines[1].outstanding_sum, 0.9);
+}
+
 /* The requests wait for far longer than any wait limit. */
 static void a_full_gate_fails_nothing_and_stays_busy(uint64_t seed)
 {
@@ -301,6 +324,8 @@ int main(void)
 		{"equal engines stay even and keep their sessions", equal_engines_stay_even_and_keep_their_sessions},
 		{"a distant engine is not slow", a_distant_engine_is_not_slow},
 		{"a newcomer gets only its share of a burst", a_newcomer_gets_only_its_share_of_a_burst},
+		{"long prompts do not limit the next step", long_prompts_do_not_limit_the_next_step},
+		{"an engine without reports", an_engine_without_reports_is_not_taken_for_a_small_one},
 		{"a full gate fails nothing and stays busy", a_full_gate_fails_nothing_and_stays_busy}};
 
 	return stories_main(stories, sizeof stories / sizeof stories[0], 2);

@@ -348,9 +348,10 @@ static void deliver(struct gw_pool_request *p)
  * being refused for about a minute while the gate had no other request of the pool. */
 static int is_gate_full(struct gw_pool_request *p, struct gw_bytes reply)
 {
+	static const char type[] = "\"QueueFull\""; /* gate.unmet_status may be 429 too. */
 	enum { MISFITS_MAX = 64 };
 
-	if (!reply.n || p->reply.status != 429)
+	if (!reply.n || !memmem(reply.p, reply.n, type, strlen(type)))
 		return !reply.n;
 	p->misfits += p->routed.target->outstanding == 1 && memmem(reply.p, reply.n, "buffer", strlen("buffer"));
 	return p->misfits < MISFITS_MAX;

@@ -131,13 +131,16 @@ void gw_pool_doubt(struct gw_pool_island *l)
 
 	if (d->present || l->is_leaving || !l->target.outstanding)
 		return;
-	d->turn = l->target.last_used;
 	d->present = calloc(l->target.outstanding, sizeof *d->present);
-	for (struct gw_routed *q = l->target.sent.first; q && d->present; q = q->next)
-		if (has_left_pool(q))
-			d->present[d->n++] = (struct gw_presence){
-				q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
-				gw_pool_request_at(q)->reply.parts > FIRST_PARTS, q->trial != NULL};
+	for (struct gw_routed *q = l->target.sent.first; q && d->present; q = q->next) {
+		struct gw_pool_request *p = gw_pool_request_at(q);
+
+		if (!has_left_pool(q))
+			continue;
+		p->present_turn = q->turn;
+		d->present[d->n++] = (struct gw_presence){q->fingerprint, now_at(l) - q->sent_ns, q->is_streamed,
+							  p->reply.parts > FIRST_PARTS, q->trial != NULL};
+	}
 	l->target.doubted = d->present;
 	l->target.doubted_n = d->n;
 	l->target.is_interrupted = 0;
@@ -175,7 +178,7 @@ void gw_pool_note_unseen(const struct gw_pool_request *p)
 {
 	struct gw_pool_doubt *d = &gw_pool_island_of(p->routed.target)->doubt;
 
-	for (uint32_t i = d->n; p->is_sent && p->routed.turn <= d->turn && i--;)
+	for (uint32_t i = d->n; p->present_turn == p->routed.turn && i--;)
 		if (d->present[i].fingerprint == p->routed.fingerprint) {
 			d->present[i].fingerprint = 0;
 			return;

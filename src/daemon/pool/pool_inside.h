@@ -36,7 +36,6 @@ struct gw_pool_probe {
 struct gw_pool_doubt {
 	struct gw_presence *present; /* its requests at the first sign of trouble; NULL if there is no doubt */
 	uint32_t n;
-	uint64_t turn;		 /* of the last of them */
 	uint64_t interrupted_ns; /* when the first of them failed or was handed over, or 0 */
 	int has_failed;
 	uint64_t crash; /* its number, once it is certain */
@@ -122,6 +121,7 @@ struct gw_pool_request {
 	unsigned retries, earlier_retries; /* now, and when this attempt began */
 	unsigned losses;		   /* of islands, which have cost it no retry */
 	unsigned misfits;		   /* times that its body alone was too much for a gate's budget */
+	uint64_t present_turn;		   /* of the last attempt that a doubt has listed */
 	uint64_t judged_turn;		   /* of the last attempt whose outcome pool_outliers.c has had */
 
 	/* Of continuation.c: */
