@@ -180,7 +180,9 @@ class Judge:
         return self.was_interrupted(request, HANDS_OVER) and self.cannot_run_again(request)
 
     def engine_failed(self, request):
-        return self.was_interrupted(request, ENDS_ENGINE) and self.cannot_run_again(request)
+        """A request does not return to a gate that has failed it, unless the pool has seen the engine dead."""
+        others = set(self.able_hosts(request)) - {host for _, host in self.attempts(request)}
+        return self.was_interrupted(request, ENDS_ENGINE) and (self.cannot_run_again(request) or not others)
 
     def quarantined(self, request):
         """An innocent request may be convicted if the test kills an engine after another death. culprits.py counts those."""
@@ -201,6 +203,8 @@ REASONS = {
     "is served here yet": Judge.no_version_yet,
     "has been published yet": Judge.no_version_yet,
     "will never serve a version": Judge.no_adapter,
+    "status 400": Judge.no_adapter,  # These are SGLang's and vLLM's answers behind a gate that has not heard of the adapter.
+    "status 404": Judge.no_adapter,
     "AdapterNotReady": Judge.no_adapter,
     "continuation with the status 409: adapter": Judge.no_adapter,
     "WeightVersionEnded": Judge.version_ended,
