@@ -47,14 +47,17 @@ static void set_down(struct gw_pool_island *l, int is_down)
 }
 
 /* Islands often die together, and a request may be sent to one after another before their tunnels end. The allowance
- * is limited because a request might be what ends them. It is smaller for an island that was heard to be alive. */
+ * is small unless islands have also died without the request, because it might be what ends them. */
 int gw_pool_excuse_loss(struct gw_pool_request *p, const struct gw_pool_island *l)
 {
 	const int was_alive = p->reply.status || l->heard_ns > p->routed.sent_ns;
+	const uint64_t recent = gw_pool_recent_losses(pool_at(l));
+	const uint64_t others = recent - gw_min_u64(recent, p->retries + p->losses);
 	struct gw_routing_counts counts;
 
 	gw_routing_counts(pool_at(l)->routing, &counts);
-	if (!pool_at(l)->retries_max || p->losses >= counts.targets / (was_alive ? 8 : 3))
+	if (!pool_at(l)->retries_max ||
+	    p->losses >= gw_min_u64(counts.targets / (was_alive ? 8 : 3), counts.targets / 24 + !was_alive + others))
 		return 0;
 	p->losses++;
 	return 1;

@@ -190,6 +190,7 @@ struct gw_island_pool {
 	TAILQ_HEAD(, gw_pool_request) stalled;
 	uint64_t exceeding, grown_ns; /* the replies that may exceed the budget, and when one of them last grew */
 
+	uint64_t losses, lost_ns; /* the tunnels that have ended in close succession, and when the last one did */
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
@@ -247,6 +248,11 @@ static inline struct gw_pool_island *gw_pool_island_of(struct gw_target *t)
 static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
 {
 	return (const struct gw_tunnel_link *)((const char *)t - offsetof(struct gw_pool_island, target));
+}
+
+static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
+{
+	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 600 * 1000000000ull ? pool->losses : 0;
 }
 
 /* pool_islands.c */

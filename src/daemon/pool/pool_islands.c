@@ -190,6 +190,10 @@ static void on_lost(void *ctx)
 	l->is_lost = 1;
 	gw_attempts_catch_up(l);
 	gw_pool_end_doubt(l, 1);
+	if (l->is_target && !l->is_leaving) {
+		pool_at(l)->losses = gw_pool_recent_losses(pool_at(l)) + 1;
+		pool_at(l)->lost_ns = gw_loop_now_ns(pool_at(l)->front.loop);
+	}
 	if (l->is_target)
 		gw_routing_remove(pool_at(l)->routing, &l->target);
 	pool_at(l)->islands_changed = 1;
