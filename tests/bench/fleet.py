@@ -73,9 +73,9 @@ class Bench(Fleet):
     def start_router(self, ports):
         """The policy `manual` keeps a session on its engine, and does not look at prompts."""
         self.port, router = free_port(), Process("router", self.logs / "router.log")
-        router.start([ROUTER, "-m", "sglang_router.launch_router", "--host", "127.0.0.1", "--port", str(self.port), "--policy", "manual",
-                      "--prometheus-host", "127.0.0.1", "--prometheus-port", str(free_port()), "--log-level", "error",
-                      "--worker-urls", *(f"http://127.0.0.1:{port}" for port in ports)],
+        router.start([ROUTER, "-m", "sglang_router.launch_router", "--host", "127.0.0.1", "--port", str(self.port),
+                      "--policy", "manual", "--prometheus-host", "127.0.0.1", "--prometheus-port", str(free_port()),
+                      "--log-level", "error", "--worker-urls", *(f"http://127.0.0.1:{port}" for port in ports)],
                      env={**os.environ, "HF_HUB_OFFLINE": "1", "HF_ENDPOINT": f"http://127.0.0.1:{free_port()}"})
         self.others.append(router)
         self.at_end.callback(router.kill)
@@ -121,7 +121,8 @@ class Bench(Fleet):
             prompt = shuffled(PROMPTS[turn], b"123456789", session)
             checksum = zlib.crc32(memoryview(prompt)[: 4 * CONTEXT_TOKENS])
             start = (b'{"stream":%b,"return_logprob":true,"return_routed_experts":true,"priority":%d,'
-                     b'"sampling_params":{"max_new_tokens":%d},"input_ids":[' % (b"true" if is_streamed else b"false", rows, MAX_TOKENS))
+                     b'"sampling_params":{"max_new_tokens":%d},"input_ids":['
+                     % (b"true" if is_streamed else b"false", rows, MAX_TOKENS))
             transport, reply = await asyncio.get_running_loop().create_connection(Reply, "127.0.0.1", self.port)
             transport.write(b"POST /generate HTTP/1.1\r\nHost: pool\r\nConnection: close\r\nContent-Type: application/json\r\n"
                             b"X-SMG-Routing-Key: %d\r\nContent-Length: %d\r\n\r\n%b%b]}"

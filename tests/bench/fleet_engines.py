@@ -64,7 +64,7 @@ class Connection(asyncio.Protocol):
         members = request[:start] + request[end:]
         numbers = {bytes(name): int(value) for name, value in re.findall(rb'"(\w+)": ?(\d+)', members)}
         self.id, self.earlier, self.tokens = random.getrandbits(128), MAX_TOKENS - numbers[b"max_new_tokens"], 0
-        self.rows = numbers.get(b"priority", 0)  # The router drops the members that ask for routed experts.
+        self.rows = numbers.get(b"priority", 0)  # It says how many tokens have routed experts, since every proxy passes it on.
         self.checksum = zlib.crc32(memoryview(request)[start:end][: 4 * CONTEXT_TOKENS])
         if b'"stream":true' not in members:
             self.reply(*self.last_object())
