@@ -100,13 +100,31 @@ class Story(Fleet):
         assert [read(reply.result(), False) for reply in replies] == expected * count
         assert self.metric("continued_total") and not self.metric("lost_total")
 
+    def held_streams_beyond_the_budget_can_still_start_again(self):
+        self.trainer.set("pool", body_budget="1M")
+        self.trainer.restart()
+        self.start_island(self.islands[0])
+        self.wait_ready(2)
+        case = Case(COMPLETIONS, {"prompt": "hold=800", "stream": True, "max_tokens": 4000, "presence_penalty": 0.5}, is_held=True)
+        for engine in self.scripted.values():
+            engine.tell("holds 1")
+        self.call("/pause")
+        replies = [self.clients.submit(lambda: case.send(self.port).reply()) for _ in range(10)]
+        self.until_waiting(len(replies))
+        self.call("/resume")
+        assert self.wait("health reports the shortage", 60, self.pool_trouble, every=0.3)[0] == "pool_memory"
+        self.kill_island(self.islands[0])
+        self.scripted[self.islands[1]].tell("holds 0")
+        assert all(reply.result().whole and len(reply.result().versions()) == 4000 for reply in replies)
+        assert self.metric("reruns_total")
+
     def a_burst_of_large_prompts_reaches_one_small_gate(self):
         self.trainer.set("pool", body_budget="1G")
         self.trainer.restart()
         self.wait_ready(1)
         self.call("/pause")
         body = body_of("x" * 2 * MIB)
-        replies = [self.send(body) for _ in range(64)]
+        replies = [self.send(body) for _ in range(256)]
         self.until_waiting(len(replies))
         self.call("/resume")
         assert {reply.result().status for reply in replies} == {200}
@@ -116,7 +134,8 @@ def story():
     with Story() as s:
         in_order(s.requests_that_wait_in_a_pause_are_no_shortage, s.requests_wait_for_memory_and_health_names_the_setting,
                  s.an_abort_ends_requests_whose_bodies_have_not_been_read, s.replies_that_exceed_the_budget_take_turns,
-                 s.streams_with_more_bytes_than_the_budget_are_all_continued, s.a_burst_of_large_prompts_reaches_one_small_gate)
+                 s.streams_with_more_bytes_than_the_budget_are_all_continued, s.held_streams_beyond_the_budget_can_still_start_again,
+                 s.a_burst_of_large_prompts_reaches_one_small_gate)
 
 
 if __name__ == "__main__":

@@ -39,6 +39,7 @@ static void admit(struct gw_front_client *c)
 void gw_front_room_ask(struct gw_front_client *c)
 {
 	struct gw_front *f = c->front;
+	struct gw_front_client *overtaken = has_priority(c) ? TAILQ_FIRST(&f->queue) : NULL;
 
 	if (!c->waits_for_room || ((!f->queue_n || has_priority(c)) && has_room(c))) {
 		admit(c);
@@ -46,8 +47,10 @@ void gw_front_room_ask(struct gw_front_client *c)
 	}
 	c->stage = GW_GATE_QUEUED;
 	c->deadline_ns = GW_GATE_NEVER;
-	if (has_priority(c))
-		TAILQ_INSERT_HEAD(&f->queue, c, in_queue);
+	while (overtaken && has_priority(overtaken))
+		overtaken = TAILQ_NEXT(overtaken, in_queue);
+	if (overtaken)
+		TAILQ_INSERT_BEFORE(overtaken, c, in_queue);
 	else
 		TAILQ_INSERT_TAIL(&f->queue, c, in_queue);
 	f->queue_n++;

@@ -69,10 +69,7 @@ static int is_followed(const struct gw_pool_request *p)
 
 size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
 {
-	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
-	const uint64_t held_max_bytes = gw_front_is_over_budget(&pool->front)
-						? pool->front.cfg.body_budget_bytes / pool->accepted
-						: pool->held_max_bytes;
+	const uint64_t held_max_bytes = gw_island_pool_of(p->client)->held_max_bytes;
 
 	p->news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving, held_max_bytes};
 	/* A few bytes can release a huge event that the generation has held back. */

@@ -252,7 +252,7 @@ static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
 
 static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
 {
-	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 600 * 1000000000ull ? pool->losses : 0;
+	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 60 * 1000000000ull ? pool->losses : 0;
 }
 
 /* pool_islands.c */

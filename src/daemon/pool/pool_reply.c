@@ -131,8 +131,6 @@ static void set_stalled(struct gw_pool_request *p, int is_stalled)
 	else if (p->is_stalled && !is_stalled)
 		TAILQ_REMOVE(&pool->stalled, p, among_stalled);
 	p->is_stalled = is_stalled;
-	if (p->may_exceed_budget)
-		pool->grown_ns = gw_loop_now_ns(pool->front.loop);
 	if (!is_stalled && p->stream && !gw_gate_bytes_left(&p->client->out))
 		gw_stream_consumed(p->stream);
 }
@@ -146,6 +144,11 @@ void gw_pool_reply_pace(struct gw_pool_request *p)
 		return;
 	gw_pool_recount(p);
 	is_large = p->reply.content.n >= GW_POOL_LARGE_BYTES;
+	if (is_large && p->may_exceed_budget)
+		pool->grown_ns = gw_loop_now_ns(pool->front.loop);
+	/* A held stream waits too, but it may last for minutes, so no other reply waits for its end. */
+	is_large |= p->holds_stream && p->reply.has_events && p->generation && !p->client->begun &&
+		    gw_generation_bytes(p->generation) >= GW_POOL_LARGE_BYTES;
 	pool->exceeding -= p->may_exceed_budget && !is_large;
 	p->may_exceed_budget &= is_large;
 	set_stalled(p, is_large && !p->may_exceed_budget && gw_front_is_over_budget(&pool->front) && !is_urgent(p));
@@ -163,5 +166,6 @@ void gw_pool_replies_resume(struct gw_island_pool *pool)
 			return;
 		p->may_exceed_budget = 1;
 		pool->exceeding++;
+		pool->grown_ns = gw_loop_now_ns(pool->front.loop);
 	}
 }
