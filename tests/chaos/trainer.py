@@ -361,7 +361,8 @@ class Trainer:
         with ThreadPoolExecutor(1) as executor, hung(directory):  # Its thread is in this thread's network.
             until("`health` names the hung mount", is_named)
             self.insist("a call beside the hung one", lambda _: self.call("/resume"))
-        self.publish("directories")
+            released = time.monotonic()  # From then on, the call that has hung may publish the version.
+        self.publish("directories", began=released)
 
     def adapter(self):
         directory, (run, base), number = self.new_directory(), self.record.newest, len(self.record.adapters) + 1
@@ -414,7 +415,7 @@ class Trainer:
         self.pending = self.served | served_from(weights, self.fleet.options, self.served if self.keeps_scales(way) else None)
         return save(self.new_directory(), self.pending, self.template)
 
-    def publish(self, way, rewind=False, **order):
+    def publish(self, way, rewind=False, began=None, **order):
         """Returns the refusals that came before the success, each with the number of ranks that the job then had."""
         def attempt(is_first):
             try:
@@ -424,7 +425,7 @@ class Trainer:
                 raise
 
         number, directory, refusals = len(self.history) - 1, self.prepare(way, rewind), []
-        began = time.monotonic()
+        began = began or time.monotonic()
         self.insist(f"version {number} ({way})", attempt)
         self.served = self.pending
         told_at, status = time.monotonic(), self.insist("seed status", lambda _: self.seed("status"))
