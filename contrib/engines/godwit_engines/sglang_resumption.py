@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import warnings
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any
@@ -20,7 +21,10 @@ _UNJOINABLE = ("return_flat_raw_output_top_logprobs", "return_flat_raw_sampling_
 def _find_ignored_stop(request: Any, tokens: list[int]) -> None:
     """The position counts from the beginning of `output_ids`, so it is 0 or less for tokens at the end of the prompt."""
     if request.sampling_params.ignore_eos and hasattr(request, "ignored_stop_token_len"):
-        request._check_token_based_finish(tokens)
+        try:
+            request._check_token_based_finish(tokens)
+        except (AttributeError, TypeError) as error:  # The method is private, and an exception here would end the scheduler.
+            warnings.warn(f"godwit: with this SGLang, a continued reply's ignored_stop misses earlier tokens: {error}", stacklevel=1)
 
 
 def restore_output(scheduler: Any, request: Any) -> None:

@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock, patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.resumption import Resumption
-from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort, handle_chat
+from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort, handle_chat, restore_output
 
 ERROR, DONE = 'data: {"error": {}}\n\n', "data: [DONE]\n\n"
 
@@ -120,6 +120,15 @@ def test_a_development_build_of_sglang_needs_no_newer_members() -> None:
     raw_request = SimpleNamespace(headers={"policy-resumable": "true"}, json=AsyncMock(return_value={}))
     with patch.dict(sys.modules, sglang=SimpleNamespace(__version__="0.5.24.dev1")):
         assert asyncio.run(handle_chat(original, handler, request, raw_request)) == [result]
+
+
+def test_the_scheduler_survives_a_change_of_a_private_method() -> None:
+    seen, sampling = [], SimpleNamespace(ignore_eos=True, custom_params={"godwit_output_in_prompt": 2})
+    for method, warnings in ({"_check_token_based_finish": seen.append}, 0), ({"_check_token_based_finish": lambda: 0}, 1), ({}, 1):
+        with patch("warnings.warn") as warn:
+            restore_output(None, SimpleNamespace(sampling_params=sampling, origin_input_ids=[1, 2, 3], output_ids=[], to_finish=None,
+                                                 finished=bool, ignored_stop_token_len=None, **method))
+        assert warn.call_count == warnings and seen == [[2, 3]]
 
 
 def test_an_ended_stream_does_not_abort_its_successor() -> None:
