@@ -1,4 +1,4 @@
-#include "pool/routing.h"
+#include "pool/routing_inside.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -17,32 +17,11 @@
  * proportion, so that reviews take a small share of the thread however often the targets change. */
 enum { REVIEW_FREE_REQUESTS = 256, REVIEW_NS_PER_REQUEST = 30000 };
 
-enum { PLACES = 1 << 16, WAYS = 4 };
 enum { RESTART_WAITS = 10 }; /* A large engine needs minutes to start again. */
 
 /* A shorter prompt does not fill one block of a prefix cache, so there is nothing to gain from keeping its samples
  * together. A prefix is also this much longer than the one before, or a 512th of its length if that is more. */
 enum { PREFIX_STEP_BYTES = 128, PREFIX_STEPS = 512 };
-
-/* Where the last request of a session or a group went. */
-struct place {
-	uint64_t key, serial, until_ns;
-	int has_failed;
-	unsigned followers; /* of a prefix */
-};
-
-struct gw_routing {
-	struct gw_routing_config cfg;
-	struct gw_target **targets; /* sorted by island */
-	uint32_t target_n, freed_n;
-	uint64_t serials, turns;
-	struct gw_routed_list undecided, queued, waiting, held;
-	uint32_t in_flight;
-	uint64_t review_due_ns, review_allowed_ns;
-	struct gw_routing_promises promised;
-	struct place places[PLACES], prefixes[PLACES];
-	struct gw_quarantine quarantine;
-};
 
 /* --- lists --- */
 
@@ -102,31 +81,7 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 	*l = (struct gw_routed_list){0};
 }
 
-static void request_review(struct gw_routing *r)
-{
-	r->review_due_ns = 0;
-}
-
 /* --- judging --- */
-
-static int is_same(const uint8_t a[16], const uint8_t b[16])
-{
-	return !memcmp(a, b, 16);
-}
-
-/* A target that does not serve the newest run has the weights of another job. Either it or the pool may be the first to
- * hear of that run. */
-static int serves_old_run(const struct gw_routing *r, const struct gw_target *t)
-{
-	return (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
-	       (r->promised.any_newest && !is_same(r->promised.newest_run, t->rules.run));
-}
-
-static int is_behind(const struct gw_routing *r, const struct gw_target *t)
-{
-	return serves_old_run(r, t) || (r->promised.has_floor && is_same(t->rules.run, r->promised.floor_run) &&
-					t->rules.served < r->promised.floor);
-}
 
 static int refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
 		   struct gw_admit_action *no)
@@ -165,7 +120,7 @@ static int was_full(const struct gw_target *t, const struct gw_routed *q)
 	return (q->full_targets >> t->serial % 64 & 1) != 0;
 }
 
-static int is_held(const struct gw_routing *r, const struct gw_routed *q)
+static int is_paused(const struct gw_routing *r, const struct gw_routed *q)
 {
 	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries));
 }
@@ -379,6 +334,14 @@ static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *
 	return refusal == GW_REFUSE_NOT_YET ? r->cfg.version_wait_ns : r->cfg.island_wait_ns;
 }
 
+static uint64_t wait_limit(const struct gw_routing *r, const struct gw_routed *q, enum gw_denial refusal)
+{
+	const int awaits_start = r->expected_wait_ns && q->want.wait_ns == GW_WANT_ANY &&
+				 (refusal == GW_REFUSE_DOWN || (refusal == GW_REFUSE_NOT_YET && !gw_routing_oldest(r)));
+
+	return gw_max_u64(patience_of(r, q, refusal), awaits_start ? r->expected_wait_ns : 0);
+}
+
 static int is_doubted(const struct gw_routing *r, const struct gw_routed *q)
 {
 	const int was_answered = r->quarantine.answered[q->fingerprint % GW_SUSPECTS] == q->fingerprint;
@@ -408,6 +371,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	const uint64_t since_ns = q->waits_since_ns ? q->waits_since_ns : gw_max_u64(now_ns, 1);
 	struct survey s;
 	uint64_t until_ns;
+	int awaits_own;
 
 	q->waits_since_ns = 0; /* Only an unbroken wait for a target that accepts it has a limit. */
 	d->request = q;
@@ -416,8 +380,8 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	q->trial = suspect;
 	q->rank = suspect && suspect->state != GW_PASSED ? gw_suspect_rank(suspect) : 0;
-	if (is_held(r, q) || now_ns < q->not_before_ns || is_doubted(r, q)) {
-		append(is_held(r, q) ? &r->queued : &r->held, q);
+	if (is_paused(r, q) || now_ns < q->not_before_ns || is_doubted(r, q)) {
+		append(is_paused(r, q) ? &r->queued : &r->held, q);
 		return 0;
 	}
 	d->kind = GW_DECIDE_GIVE_UP;
@@ -426,7 +390,8 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	if (gw_max_u64(now_ns, 1) - since_ns >= patience_of(r, q, GW_REFUSE_DOWN))
 		q->awaits_own_target = 0;
-	if (q->awaits_own_target && is_session && s.is_own_behind) {
+	awaits_own = q->awaits_own_target && is_session && s.is_own_behind;
+	if (awaits_own) {
 		s.idlest = NULL;
 		d->refusal.refusal = GW_REFUSE_DOWN;
 	}
@@ -445,7 +410,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	}
 	q->waits_since_ns = since_ns;
-	until_ns = since_ns + patience_of(r, q, d->refusal.refusal);
+	until_ns = since_ns + (awaits_own ? patience_of(r, q, GW_REFUSE_DOWN) : wait_limit(r, q, d->refusal.refusal));
 	d->kind = GW_DECIDE_REFUSE;
 	if (until_ns <= gw_max_u64(now_ns, 1))
 		return 1;
@@ -465,7 +430,7 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
-			if (!is_held(r, q) && !refuses(r, t, q, &no) && !is_avoided(q, t))
+			if (!is_paused(r, q) && !refuses(r, t, q, &no) && !is_avoided(q, t))
 				return q;
 		r->freed_n -= (uint32_t)t->has_freed_room;
 		t->has_freed_room = 0;
@@ -517,15 +482,6 @@ void gw_routing_ask(struct gw_routing *r, struct gw_routed *q)
 	append(&r->undecided, q);
 }
 
-/* Call it before the target gains room. If it had any before, no queued request fits there. */
-static void note_freed_room(struct gw_routing *r, struct gw_target *t)
-{
-	if (r->queued.n && t->outstanding >= t->room && !t->has_freed_room) {
-		t->has_freed_room = 1;
-		r->freed_n++;
-	}
-}
-
 void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 {
 	struct gw_target *t = q->target;
@@ -570,26 +526,6 @@ void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_
 	append(&r->undecided, q);
 }
 
-static void compare_capacities(struct gw_routing *r)
-{
-	struct gw_fleet_capacity fleet = {0};
-
-	for (uint32_t i = 0; i < r->target_n; i++)
-		gw_capacity_add(&fleet, &r->targets[i]->capacity);
-	for (uint32_t i = 0; i < r->target_n; i++)
-		gw_capacity_compare(&r->targets[i]->capacity, &fleet);
-}
-
-void gw_routing_succeeded(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
-{
-	struct gw_target *t = q->target;
-	const struct gw_timed_reply reply = {q->sent_ns, q->turn, t->sent.first->turn, q->outstanding_when_sent,
-					     t->outstanding};
-
-	if (gw_capacity_time(&t->capacity, &reply, now_ns))
-		compare_capacities(r);
-}
-
 int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, int has_failed, uint64_t now_ns)
 {
 	struct place *p = place_of(r, q, now_ns);
@@ -609,6 +545,13 @@ void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)
 	request_review(r);
 }
 
+void gw_routing_expect_islands(struct gw_routing *r, uint64_t wait_ns)
+{
+	if (r->expected_wait_ns != wait_ns)
+		request_review(r);
+	r->expected_wait_ns = wait_ns;
+}
+
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version)
 {
 	if (r->promised.has_floor && is_same(run, r->promised.floor_run) && version <= r->promised.floor)
@@ -625,151 +568,6 @@ void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 	r->promised.pause = GW_PAUSE_NONE;
 	memcpy(r->promised.newest_run, run, sizeof r->promised.newest_run);
 	request_review(r);
-}
-
-/* --- targets --- */
-
-int gw_routing_add(struct gw_routing *r, struct gw_target *t)
-{
-	struct gw_target **grown = realloc((void *)r->targets, (r->target_n + 1) * sizeof(struct gw_target *));
-	uint32_t at = r->target_n;
-
-	if (!grown)
-		return GW_ENOMEM;
-	r->targets = grown;
-	for (; at && grown[at - 1]->island > t->island; at--)
-		grown[at] = grown[at - 1];
-	grown[at] = t;
-	r->quarantine.engines = ++r->target_n;
-	*t = (struct gw_target){.island = t->island, .kind = t->kind, .serial = ++r->serials};
-	t->room = r->cfg.target_requests;
-	compare_capacities(r);
-	return 0;
-}
-
-void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_engine_load *load)
-{
-	note_freed_room(r, t);
-	t->room = (uint32_t)gw_min_u64(t->room + t->room / 2 + 1, r->cfg.target_requests);
-	if (t->rules.takes_requests)
-		gw_capacity_report(&t->capacity, load, t->outstanding);
-	compare_capacities(r);
-}
-
-void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules)
-{
-	if (gw_admit_rules_same(&t->rules, rules))
-		return;
-	t->rules = *rules;
-	t->has_caught_up = rules->takes_requests && (t->has_caught_up || !is_behind(r, t));
-	request_review(r);
-}
-
-void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
-{
-	uint32_t kept = 0;
-
-	assert(!t->outstanding);
-	for (uint32_t i = 0; i < r->target_n; i++)
-		if (r->targets[i] != t)
-			r->targets[kept++] = r->targets[i];
-	r->quarantine.engines = r->target_n = kept;
-	r->freed_n -= (uint32_t)t->has_freed_room;
-	request_review(r);
-}
-
-void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
-{
-	t->is_ejected = is_ejected;
-	request_review(r);
-}
-
-void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down)
-{
-	if (t->is_down != is_down)
-		request_review(r);
-	t->is_down = is_down;
-}
-
-struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r)
-{
-	return &r->quarantine;
-}
-
-void gw_routing_review(struct gw_routing *r)
-{
-	reopen(r, &r->held);
-}
-
-void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random)
-{
-	t->test_turn = r->turns + random % (2ull * r->target_n);
-}
-
-uint64_t gw_routing_turn(const struct gw_routing *r)
-{
-	return r->turns;
-}
-
-struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i)
-{
-	return i < r->target_n ? r->targets[i] : NULL;
-}
-
-/* --- looking --- */
-
-const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r)
-{
-	return &r->promised;
-}
-
-const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
-{
-	const struct gw_target *oldest = NULL;
-
-	for (uint32_t i = 0; i < r->target_n; i++) {
-		const struct gw_target *t = r->targets[i];
-
-		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) &&
-		    (!oldest || t->rules.served < oldest->rules.served))
-			oldest = t;
-	}
-	return oldest;
-}
-
-void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
-{
-	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n + r->held.n,
-					  .in_flight = r->in_flight,
-					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n +
-						      r->held.tried_n,
-					  .targets = r->target_n,
-					  .paused = r->promised.pause != GW_PAUSE_NONE};
-}
-
-void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
-			struct gw_routing_islands *out)
-{
-	struct gw_routing_islands one = {0};
-
-	*out = one;
-	for (uint32_t i = 0; i < r->target_n; i++) {
-		const struct gw_target *t = r->targets[i];
-
-		if (t->rules.takes_requests && !t->is_ejected && !t->is_down &&
-		    (t->has_caught_up || !is_behind(r, t))) {
-			one.in_service = 1;
-			one.ready |= !is_behind(r, t);
-			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;
-		}
-		if (i + 1 < r->target_n && r->targets[i + 1]->island == t->island)
-			continue;
-		out->all++;
-		out->in_service += one.in_service;
-		out->ready += one.ready;
-		out->serving += one.serving;
-		one = (struct gw_routing_islands){0};
-	}
 }
 
 /* --- life --- */

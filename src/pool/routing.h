@@ -74,6 +74,7 @@ struct gw_target {
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
 	int has_freed_room, is_ejected, is_down;
+	int is_held; /* It stays at one version, and gets only the requests that ask for that. */
 	struct gw_trials trials;
 	int has_caught_up; /* It has reached the floor since it began to take requests. */
 	struct gw_track_record record;
@@ -190,6 +191,10 @@ struct gw_routing_promises {
 	uint64_t floor;
 };
 const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r);
+
+/* While `wait_ns` is not 0, a request that has no wait time of its own and finds no ready target waits at least that
+ * long. This also applies to the requests that already wait. */
+void gw_routing_expect_islands(struct gw_routing *r, uint64_t wait_ns);
 
 /* Returns 1 with a decision, or 0 if there is none. */
 int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_choice *out);

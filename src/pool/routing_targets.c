@@ -1,0 +1,171 @@
+/* The routing's list of targets, and the counts that its owner reads. */
+#include <assert.h>
+#include <stdlib.h>
+
+#include "base/num.h"
+#include "pool/routing_inside.h"
+
+static void compare_capacities(struct gw_routing *r)
+{
+	struct gw_fleet_capacity fleet = {0};
+
+	for (uint32_t i = 0; i < r->target_n; i++)
+		gw_capacity_add(&fleet, &r->targets[i]->capacity);
+	for (uint32_t i = 0; i < r->target_n; i++)
+		gw_capacity_compare(&r->targets[i]->capacity, &fleet);
+}
+
+void gw_routing_succeeded(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
+{
+	struct gw_target *t = q->target;
+	const struct gw_timed_reply reply = {q->sent_ns, q->turn, t->sent.first->turn, q->outstanding_when_sent,
+					     t->outstanding};
+
+	if (gw_capacity_time(&t->capacity, &reply, now_ns))
+		compare_capacities(r);
+}
+
+/* --- targets --- */
+
+int gw_routing_add(struct gw_routing *r, struct gw_target *t)
+{
+	struct gw_target **grown = realloc((void *)r->targets, (r->target_n + 1) * sizeof(struct gw_target *));
+	uint32_t at = r->target_n;
+
+	if (!grown)
+		return GW_ENOMEM;
+	r->targets = grown;
+	for (; at && grown[at - 1]->island > t->island; at--)
+		grown[at] = grown[at - 1];
+	grown[at] = t;
+	r->quarantine.engines = ++r->target_n;
+	*t = (struct gw_target){.island = t->island, .kind = t->kind, .serial = ++r->serials};
+	t->room = r->cfg.target_requests;
+	compare_capacities(r);
+	return 0;
+}
+
+void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_engine_load *load)
+{
+	note_freed_room(r, t);
+	t->room = (uint32_t)gw_min_u64(t->room + t->room / 2 + 1, r->cfg.target_requests);
+	if (t->rules.takes_requests)
+		gw_capacity_report(&t->capacity, load, t->outstanding);
+	compare_capacities(r);
+}
+
+void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules)
+{
+	if (gw_admit_rules_same(&t->rules, rules))
+		return;
+	t->rules = *rules;
+	t->has_caught_up = rules->takes_requests && (t->has_caught_up || !is_behind(r, t));
+	request_review(r);
+}
+
+void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
+{
+	uint32_t kept = 0;
+
+	assert(!t->outstanding);
+	for (uint32_t i = 0; i < r->target_n; i++)
+		if (r->targets[i] != t)
+			r->targets[kept++] = r->targets[i];
+	r->quarantine.engines = r->target_n = kept;
+	r->freed_n -= (uint32_t)t->has_freed_room;
+	request_review(r);
+}
+
+void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
+{
+	t->is_ejected = is_ejected;
+	request_review(r);
+}
+
+void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down)
+{
+	if (t->is_down != is_down)
+		request_review(r);
+	t->is_down = is_down;
+}
+
+struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r)
+{
+	return &r->quarantine;
+}
+
+void gw_routing_review(struct gw_routing *r)
+{
+	reopen(r, &r->held);
+}
+
+void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random)
+{
+	t->test_turn = r->turns + random % (2ull * r->target_n);
+}
+
+uint64_t gw_routing_turn(const struct gw_routing *r)
+{
+	return r->turns;
+}
+
+struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i)
+{
+	return i < r->target_n ? r->targets[i] : NULL;
+}
+
+/* --- looking --- */
+
+const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r)
+{
+	return &r->promised;
+}
+
+const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
+{
+	const struct gw_target *oldest = NULL;
+
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) &&
+		    (!oldest || t->rules.served < oldest->rules.served))
+			oldest = t;
+	}
+	return oldest;
+}
+
+void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
+{
+	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n + r->held.n,
+					  .in_flight = r->in_flight,
+					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n +
+						      r->held.tried_n,
+					  .targets = r->target_n,
+					  .paused = r->promised.pause != GW_PAUSE_NONE};
+}
+
+void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
+			struct gw_routing_islands *out)
+{
+	struct gw_routing_islands one = {0};
+
+	*out = one;
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (t->rules.takes_requests && !t->is_ejected && !t->is_down &&
+		    (t->has_caught_up || !is_behind(r, t))) {
+			one.in_service = 1;
+			one.ready |= !is_behind(r, t);
+			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;
+		}
+		if (i + 1 < r->target_n && r->targets[i + 1]->island == t->island)
+			continue;
+		out->all++;
+		out->in_service += one.in_service;
+		out->ready += one.ready;
+		out->serving += one.serving;
+		one = (struct gw_routing_islands){0};
+	}
+}
