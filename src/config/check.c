@@ -4,6 +4,7 @@
 
 #include "config/allow.h"
 #include "config/keys.h"
+#include "config/precisions.h"
 #include "config/s3.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
@@ -468,6 +469,8 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 		err = check_gate(c, why);
 	if (!err)
 		err = check_pool(c, why);
+	if (!err)
+		err = gw_config_check_precisions(c, why);
 	if (err)
 		return err;
 	if (c->serve_policy[0] && !c->host_island[0])

@@ -1,0 +1,21 @@
+/* publish.precisions: the policies that carry one model in several formats (proto/PUBLISH.md, "Precisions"). */
+#ifndef GW_CONFIG_PRECISIONS_H
+#define GW_CONFIG_PRECISIONS_H
+
+#include "config/config.h"
+
+enum { GW_PRECISIONS_MAX = 8 };
+
+struct gw_precision {
+	char name[16];			    /* as it was declared, such as "fp8" */
+	const char *format;		    /* as `godwit project` calls it, such as "fp8-block128"; static */
+	char policy[GW_CONFIG_TEXT_MAX];    /* POLICY for the first precision, and POLICY.NAME for the others */
+	char reference[GW_CONFIG_TEXT_MAX]; /* the CHECKPOINT of NAME=CHECKPOINT, or empty */
+};
+
+/* Lists the precisions of a policy, and returns their number. They are declared for publish.policy, or for the pool's policy
+ * on a host that publishes nothing. Any other policy has one entry, with an empty name and format. */
+unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_config *c, const char *policy);
+int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why);
+
+#endif
