@@ -538,6 +538,11 @@ int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, in
 	return is_again;
 }
 
+void gw_routing_review(struct gw_routing *r)
+{
+	reopen(r, &r->held);
+}
+
 void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)
 {
 	r->promised.pause = pause;

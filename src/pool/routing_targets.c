@@ -94,11 +94,6 @@ struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r)
 	return &r->quarantine;
 }
 
-void gw_routing_review(struct gw_routing *r)
-{
-	reopen(r, &r->held);
-}
-
 void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random)
 {
 	t->test_turn = r->turns + random % (2ull * r->target_n);
