@@ -87,6 +87,7 @@ enum gw_event_kind {
 	GW_EV_BASE,         /* key (enum gw_base_state), and once it is read fingerprint, raw (its path): this host's own checkpoint */
 	GW_EV_DISK,         /* disk: what the daemon has measured, and what its engines need of the checkpoint directory */
 	GW_EV_SOUGHT,       /* a request waits for a version that is not known here: somebody may know it */
+	GW_EV_STOP_AT,      /* run, version (or GW_VERSION_NONE): the engines must not skip that version */
 	/* from the node, which knows members and disk */
 	GW_EV_KEEP,         /* run, key: a set of enum gw_keeping */
 	GW_EV_TRIM,         /* bytes (limits.disk), err (GW_ENOSPACE if a write has failed): spare objects may be evicted */
