@@ -225,7 +225,7 @@ static void *watch(void *arg)
 {
 	struct godwit_publisher *p = arg;
 	struct gw_put_watcher *w = &p->watcher;
-	int err = 0;
+	int err = 0, is_last;
 
 	while (!err && p->state != GW_PUT_ANSWERED) {
 		struct pollfd fds[] = {
@@ -237,7 +237,8 @@ static void *watch(void *arg)
 			break;
 		w->ping = is_exiting && owes_farewell(p) ? GW_PING_FAREWELL : 0;
 		err = gw_put_step(p, 0);
-		set_sending(w, holds_exit(p));
+		if (!err) /* The process must not exit before a failure is reported. */
+			set_sending(w, holds_exit(p));
 		if (p->version.is_received)
 			(void)eventfd_write(w->sent_fd, 1);
 	}
@@ -245,13 +246,13 @@ static void *watch(void *arg)
 		w->err = gw_diag_set(&w->why, err, "%s", gw_err_text(err));
 		gw_put_send_abort(p, w->why.text, 1); /* The other ranks must not wait for this one's next call. */
 	}
-	if (is_exiting || w->is_last)
+	is_last = atomic_exchange(&w->is_last, 1);
+	if (is_exiting || is_last)
 		report_failure(p);
 	set_sending(w, 0);
 	(void)eventfd_write(w->sent_fd, 1);
 	(void)eventfd_write(w->done_fd, 1);
-	if (atomic_exchange(&w->is_last, 1)) {
-		report_failure(p);
+	if (is_last) {
 		close_watcher(w);
 		godwit_publisher_free(p);
 	}
