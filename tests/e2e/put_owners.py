@@ -98,13 +98,17 @@ def step(w: Weights) -> Weights:
     return w
 
 
+def put_share(version: Any, rank: int, ranks: int, w: Weights, layout: Layout) -> None:
+    for name, bits in w.items():
+        if cut := layout(name):
+            axis, share = cut[0], (rank + cut[1]) % ranks
+            first, end = (bits.shape[axis] * i // ranks for i in (share, share + 1))
+            version.put(name, bits.take(range(first, end), axis), [first * (a == axis) for a in range(bits.ndim)])
+
+
 def put(p: Publisher, w: Weights, layout: Layout, number: int | None = None, **flags: bool) -> None:
     with p.version(number, wait=False, **flags) as version:
-        for name, bits in w.items():
-            if cut := layout(name):
-                axis, share = cut[0], (p.rank + cut[1]) % p.ranks
-                first, end = (bits.shape[axis] * i // p.ranks for i in (share, share + 1))
-                version.put(name, bits.take(range(first, end), axis), [first * (a == axis) for a in range(bits.ndim)])
+        put_share(version, p.rank, p.ranks, w, layout)
 
 
 def publish(ranks: list[Publisher], w: Weights, layout: Layout, number: int | None = None, **flags: bool) -> Published:
@@ -198,7 +202,8 @@ def dead_rank(host: Host, w: Weights, island: Island) -> None:
         finally:
             os._exit(1)
     os.close(ended)
-    with refused("rank 1 disconnected"), Publisher(rank=0, ranks=2).version():
+    with refused("rank 1 disconnected"), Publisher(rank=0, ranks=2).version() as version:
+        put_share(version, 0, 2, w, whole_tiles)
         os.read(ready, 1)
         os.kill(child, signal.SIGKILL)
         os.waitpid(child, 0)
