@@ -157,6 +157,8 @@ static void fill_pool(const struct gw_node *n, struct gw_r_host_status *r)
 	r->pool_in_flight = n->pool->r.pool_in_flight;
 	r->pool_islands = n->pool->r.pool_islands;
 	r->pool_ready_islands = n->pool->r.pool_ready_islands;
+	r->pool_wanted_islands = n->pool->r.pool_wanted_islands;
+	r->pool_demand_reason = n->pool->r.pool_demand_reason;
 	r->pool_paused = n->pool->r.pool_paused;
 	r->pool_rollout_bytes = n->pool->r.pool_rollout_bytes;
 	r->pool_wire_bytes = n->pool->r.pool_wire_bytes;

@@ -41,7 +41,7 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 size_t gw_record_extra(const struct gw_r_host_status *r)
 {
 	return r->name.n + r->region.n + r->island.n + r->policy.n + r->engine.n + r->last_error.n + r->release.n +
-	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n;
+	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n + r->pool_demand_reason.n;
 }
 
 static void *put(uint8_t **at, const void *p, size_t n)
@@ -54,7 +54,7 @@ static void *put(uint8_t **at, const void *p, size_t n)
 
 void gw_record_move(struct gw_r_host_status *r, void *room)
 {
-	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy,
+	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy, &r->pool_demand_reason,
 				   &r->engine, &r->last_error, &r->release, &r->notice, &r->crash_cause};
 	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger};
 	uint8_t *at = room;

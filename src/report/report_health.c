@@ -120,6 +120,12 @@ static void put_bytes(struct gw_wr *w, const struct gw_r_host_status *h, const c
 
 static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 {
+	if (h->has_pool && h->pool_demand_reason.n) {
+		gw_out(w, "demand", "{");
+		gw_out_u64(w, "islands", h->pool_wanted_islands);
+		gw_out_text(w, "reason", h->pool_demand_reason);
+		gw_out_end(w, "}");
+	}
 	gw_out(w, "pool", h->has_pool ? "{" : "null");
 	if (!h->has_pool)
 		return;

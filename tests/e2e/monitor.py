@@ -108,6 +108,7 @@ class Story(Fleet):
             f"godwit_patch_bytes{{{P}}}": last["object_bytes"],
             f"godwit_patch_changed_ratio{{{P}}}": near(65 / (512 * 1024 + 1), 1e-9),  # as harness/versions.py writes them
             **{f"godwit_pool_{k}{{{P}}}": v for k, v in dict(  # under load in pool_elastic.py
+                wanted_islands=1,
                 islands=1, ready_islands=1, waiting=0, in_flight=0, paused=0, requests_total=1, retries_total=0, reruns_total=0,
                 continued_total=0, lost_total=0, ejected_islands=0, rollout_bytes_total=0).items()},
             f"godwit_pool_wire_bytes_total{{{P}}}": (100, 1000 * (time.time() - BEGAN)),  # Both sides send their state every second.

@@ -14,6 +14,13 @@ check_PROGRAMS += tests/sim/capacity_test
 tests_sim_capacity_test_SOURCES = tests/sim/capacity_test.c tests/sim/stories.c tests/sim/stories.h
 tests_sim_capacity_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
 
+check_PROGRAMS += tests/sim/demand_test
+tests_sim_demand_test_SOURCES = tests/sim/demand_test.c tests/sim/stories.c tests/sim/stories.h
+tests_sim_demand_test_LDADD = libgw_pool.la libgw_base.la
+
+bench-demand: tests/sim/demand_test
+	@FIGURES=1 SEEDS=5 STORY=hindsight tests/sim/demand_test
+
 check_PROGRAMS += tests/sim/pool_test
 tests_sim_pool_test_SOURCES = tests/sim/pool_test.c tests/sim/stories.c tests/sim/stories.h
 tests_sim_pool_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
@@ -103,4 +110,4 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	HOSTS=$(LONG_SIM_HOSTS) HOURS=$(call short_or_long,2,24) ONLY=hours $(SIM_MALLOC) tests/sim/scale
 
 EXTRA_DIST += tests/sim/README
-.PHONY: bench-liars bench-sim check-long-sim
+.PHONY: bench-demand bench-liars bench-sim check-long-sim

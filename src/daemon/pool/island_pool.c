@@ -210,6 +210,7 @@ void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_islands, l, pool->islands);
 	gw_scrape_u64(s, GW_M_godwit_pool_ready_islands, l, pool->ready_islands);
 	gw_scrape_u64(s, GW_M_godwit_pool_ejected_islands, l, pool->ejected_islands);
+	gw_scrape_u64(s, GW_M_godwit_pool_wanted_islands, l, pool->demand.wanted);
 	gw_scrape_u64(s, GW_M_godwit_pool_paused, l, pool->paused);
 	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, pool->front.requests);
 	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, pool->retries);
@@ -303,6 +304,8 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 		err = gw_pool_islands_begin(pool, gw_config_budgets(cfg, gw_resources_read("").memory).pool_tunnels);
 	if (!err)
 		err = gw_pool_promises_open(pool, pool->publisher.env->store, why);
+	if (!err)
+		err = gw_pool_demand_begin(pool, cfg);
 	if (!err && pool->root[0])
 		err = gw_workers_new(&pool->lookups, pool->front.loop, 1, cfg->pool_requests, why);
 	if (err)

@@ -28,6 +28,9 @@ void gw_island_pool_take_tunnel(struct gw_island_pool *pool, const struct gw_tun
 /* Tells the pool the run of its policy's head. Only the daemon's thread may call this. */
 void gw_island_pool_newest_run(struct gw_island_pool *pool, const uint8_t run[16]);
 
+/* The same for the head's version, since a new one needs an island. */
+void gw_island_pool_newest_version(struct gw_island_pool *pool, const uint8_t run[16], uint64_t version);
+
 /* Refuses new requests from now on, and returns how many are still being answered. It accepts NULL. */
 uint32_t gw_island_pool_drain(struct gw_island_pool *pool);
 
@@ -41,6 +44,8 @@ struct gw_island_pool_counts {
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
 				       char text[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
+/* Returns how many islands are wanted. */
+uint32_t gw_island_pool_demand(struct gw_island_pool *pool, char reason[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s);
 /* Lets the policy's publisher see whether rollouts are running. Call it once the publishers are open. */
 void gw_island_pool_share_load(struct gw_island_pool *pool);

@@ -309,7 +309,7 @@ static int has_island(struct gw_pool_request *p)
 	if (gw_routing_oldest(gw_island_pool_of(p->client)->routing)) {
 		gw_call_stop_waiting(p);
 		gw_call_run(p);
-	} else if (now_of(p) >= p->until_ns) {
+	} else if (now_of(p) >= p->until_ns + gw_island_pool_of(p->client)->demand.expected_wait_ns) {
 		gw_call_fail(p, 503, "no island is ready");
 	} else {
 		return 0;

@@ -15,6 +15,7 @@
 #include "daemon/pool/pool_publish.h"
 #include "daemon/tunnel/tunnel_set.h"
 #include "gate/control.h"
+#include "pool/demand.h"
 #include "pool/engine_load.h"
 #include "pool/generation.h"
 #include "pool/outlier.h"
@@ -172,11 +173,29 @@ struct gw_pool_saver {
 	char error[sizeof(struct gw_diag)];
 };
 
+enum { GW_POOL_CLUSTERS_MAX = 64 };
+
+/* Of pool_demand.c. */
+struct gw_pool_demand {
+	struct gw_demand rule;
+	struct gw_demand_cluster clusters[GW_POOL_CLUSTERS_MAX];
+	struct gw_timer timer;
+	uint32_t cluster_n, ready, held;
+	double island_slots, scaler_at;
+	uint64_t expected_wait_ns; /* for an island to start; 0 without a scaler */
+	int was_asked;		   /* for a generation, since the last tick */
+	uint64_t version_mark;	   /* It belongs to the daemon's thread. */
+	atomic_int has_new_version;
+	_Atomic uint64_t wanted;
+	char reason[GW_DEMAND_REASON_BYTES]; /* under the pool's lock */
+};
+
 struct gw_island_pool {
 	struct gw_front front;
 	struct gw_tunnel_set tunnels;
 	struct gw_routing *routing;
 	struct gw_outliers outliers;
+	struct gw_pool_demand demand;
 	struct gw_engine_load counted; /* the sums of the engines' counters */
 	struct gw_pool_publisher publisher;
 	struct gw_pool_saver saver;
@@ -394,6 +413,11 @@ uint64_t gw_pool_promise(struct gw_island_pool *pool);
 void gw_call_fail_unpaused(struct gw_pool_request *p, unsigned status, const char *message);
 /* Answers with 200 once p->change is on disk, or fails. The text must last as long as the call. */
 void gw_call_answer_when_saved(struct gw_pool_request *p, const char *json);
+
+/* pool_demand.c */
+int gw_pool_demand_begin(struct gw_island_pool *pool, const struct gw_config *cfg);
+void gw_pool_answer_demand(struct gw_pool_request *p);
+void gw_pool_report_step(struct gw_pool_request *p);
 
 /* pool_call.c */
 enum { GW_CALL_ANSWER_MAX = 128 * 1024 };

@@ -35,6 +35,12 @@ static void probe(struct gw_front_client *c, const struct gw_http_head *h)
 	if (!asks_version)
 		gw_want_any(&c->want);
 	if (gw_routing_would(gw_island_pool_of(c)->routing, &c->want, &d)) {
+		/* A trainer that waits for /health would never send the request that gets an island started. */
+		if (!asks_version && !gw_route_is(h->target, "/readyz") &&
+		    gw_island_pool_of(c)->demand.expected_wait_ns) {
+			gw_front_alive(c);
+			return;
+		}
 		write_refusal(c, &d, asks_version ? gw_front_denied_with(h->target) : 503);
 		gw_front_answer(c);
 		return;
@@ -125,6 +131,7 @@ static void try_to_accept(struct gw_pool_request *p)
 	if (!p->routed.is_light) {
 		p->unread_number = ++pool->arrivals;
 		pool->unread++;
+		pool->demand.was_asked = 1;
 	}
 }
 

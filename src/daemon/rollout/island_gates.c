@@ -64,6 +64,8 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 
 	if (!i)
 		return;
+	if (i->cfg.island_pool && find_policy(i, gw_config_pool_policy(i->env->cfg), &p))
+		gw_island_pool_newest_version(i->cfg.island_pool, p.run, p.head->newest);
 	gw_rollout_follow_next_step(i);
 	gw_local_look(i->local);
 	gw_disk_driver_follow_plan(i->disk);

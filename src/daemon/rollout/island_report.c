@@ -247,7 +247,7 @@ static void report_served(struct gw_rollout *i)
 static void report_pool(struct gw_rollout *i)
 {
 	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
-	char text[GW_ISLAND_POOL_TEXT_BYTES];
+	char text[GW_ISLAND_POOL_TEXT_BYTES], reason[GW_ISLAND_POOL_TEXT_BYTES];
 	struct gw_island_pool_counts n;
 
 	gw_island_pool_counts(i->cfg.island_pool, &n);
@@ -255,6 +255,8 @@ static void report_pool(struct gw_rollout *i)
 	s.pool_in_flight = n.in_flight;
 	s.pool_islands = n.islands;
 	s.pool_ready_islands = n.ready_islands;
+	s.pool_wanted_islands = gw_island_pool_demand(i->cfg.island_pool, reason);
+	s.pool_demand_reason = gw_text_of(reason);
 	s.pool_paused = n.paused != 0;
 	s.pool_rollout_bytes = n.rollout_bytes;
 	s.pool_wire_bytes = n.wire_bytes;

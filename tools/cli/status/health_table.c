@@ -68,11 +68,14 @@ static void say_pools(struct sheet *s, const json_t *doc)
 
 	(void)human_bytes(weights, (uint64_t)doc_int(json_object_get(doc, "summary"), "border_rx_bytes"));
 	for (struct walk w = {.doc = doc}; next_host(&w);) {
-		const json_t *pool = json_object_get(w.host, "pool");
+		const json_t *pool = json_object_get(w.host, "pool"), *demand = json_object_get(w.host, "demand");
 
 		if (doc_pool(w.host, text))
 			sheet_say(s, doc_int(pool, "ready_islands") ? INK_PLAIN : INK_NOTE, 0, "pool on %s: %s",
 				  doc_text(w.host, "name"), text);
+		if (demand)
+			sheet_say(s, INK_PLAIN, 2, "islands wanted: %lld, because %s", doc_int(demand, "islands"),
+				  doc_text(demand, "reason"));
 		if (doc_int(pool, "rollout_bytes") > 0)
 			sheet_say(s, INK_PLAIN, 2, "rollouts: %s, sent as %s; weights across borders: %s",
 				  human_bytes(before, (uint64_t)doc_int(pool, "rollout_bytes")),

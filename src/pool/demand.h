@@ -1,0 +1,64 @@
+/*
+ * Decides how many islands the trainer needs, and which cluster is to supply them (proto/POOL.md, "Demand").
+ *
+ * The rule replays the recent load on fleets of every size, as processor sharing: requests that fill L islands advance
+ * at min(1, n / L) of their full speed on n islands. It then takes the smallest fleet that is fast enough. A trainer
+ * that waits for anything but free slots gains nothing in this replay, so it gets no more islands.
+ *
+ * The module reads no clock and does no I/O. Its times are seconds, which it counts in calls of gw_demand_tick().
+ */
+#ifndef GW_POOL_DEMAND_H
+#define GW_POOL_DEMAND_H
+
+#include <stdint.h>
+
+enum { GW_DEMAND_ISLANDS_MAX = 1024, GW_DEMAND_REASON_BYTES = 128 };
+
+struct gw_demand_window {
+	double elapsed_s, idle_s, load_sum;
+	double reported_s, waited_s;		    /* the sums of the trainer's reports */
+	double busy_s[GW_DEMAND_ISLANDS_MAX + 1];   /* how long the requests would have taken on so many islands */
+	double queued_s[GW_DEMAND_ISLANDS_MAX + 1]; /* for how much of that time some would have had no slot */
+};
+
+struct gw_demand {
+	uint32_t wanted; /* apart from held islands */
+	char reason[GW_DEMAND_REASON_BYTES];
+
+	double now_s, minute_s;
+	double start_s, step_s;			 /* how long an island takes to start, and the trainer for a step */
+	double active_at, version_at, report_at; /* when each was last seen, or 0 */
+	double raised_at;			 /* while a start is being timed, or 0 */
+	double settles_at;			 /* when the last rise will have shown its effect */
+	uint32_t ready, ready_when_raised;
+	double period_at; /* The number falls only to the highest need of a whole period. */
+	uint32_t period_need;
+	char period_reason[GW_DEMAND_REASON_BYTES];
+	double last_load; /* the mean of the previous window */
+	struct gw_demand_window window;
+};
+
+/* A minute of the rule's own times lasts `minute_s`. It assumes that a start takes ten, until it has timed one. */
+void gw_demand_init(struct gw_demand *d, double minute_s);
+/* Call it every second. `load` is the number of islands that the requests would fill. `is_active` says whether any
+ * request or call has needed an island since the last tick. */
+void gw_demand_tick(struct gw_demand *d, uint32_t ready, double load, int is_active);
+void gw_demand_note_version(struct gw_demand *d);
+void gw_demand_report_step(struct gw_demand *d, double step_s, double waited_s);
+/* A pool that has just started is still finding the islands that run, so nobody should act on the number yet. */
+int gw_demand_is_warming_up(const struct gw_demand *d);
+
+struct gw_demand_cluster {
+	char name[64];
+	uint32_t max, order;
+	uint32_t ready, held;
+	double asked_at;
+	/* The results, which the owner zeroes once: */
+	uint32_t part; /* including its held islands */
+	double short_at;
+};
+
+/* The clusters are in the order of preference. `other_ready` counts the ready islands that belong to none of them. */
+void gw_demand_divide(const struct gw_demand *d, struct gw_demand_cluster *clusters, uint32_t n, uint32_t other_ready);
+
+#endif
