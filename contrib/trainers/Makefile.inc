@@ -87,7 +87,7 @@ rehearsal: all venv-trainers/ready
 
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
-EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py
+EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godwit_trainers/_waits.py
 EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \
 	tests/test_latest.py tests/test_post_write.py tests/test_slime.py)
 EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,miles_protocol.py quantised.py replacing.py slime_updater.py)

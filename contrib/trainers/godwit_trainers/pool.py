@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -17,6 +19,7 @@ from godwit_client import bypass_proxies, urlopen
 
 T = TypeVar("T")
 
+_REPORT_S = 10
 _UNKNOWN_POOL_S = 15
 """A pool that has never answered is waited for only this long, because its address may be wrong."""
 
@@ -55,7 +58,7 @@ class Pool:
         self.url, self._token_file, self._timeout = url.rstrip("/"), token_file, timeout
         bypass_proxies(url)
         self._headers: dict[str, str] = {}
-        self._has_answered = False
+        self._has_answered = self._is_reporting = self._has_warned = False
         if (found := find_cluster(cluster)) and found.pool == self.url and found.token:
             self._headers["Authorization"] = f"Bearer {found.token}"
         self._read_token()
@@ -95,9 +98,31 @@ class Pool:
         else:
             self._post("/update_weight_version", {"new_version": str(version), "abort_all_requests": False}, None)
 
+    def report_step(self, step_seconds: float, waited_seconds: float) -> None:
+        """Tells the pool how long the last step took, and how much of that the trainer waited for rollouts. It returns at once
+        and never fails. A report is dropped while the one before is unanswered, and the first failure is logged."""
+        def send() -> None:
+            try:
+                body = {"step_seconds": float(step_seconds), "waited_seconds": float(waited_seconds)}
+                urlopen(self._request("/report_step", body), timeout=_REPORT_S).close()
+            except Exception as error:  # An earlier release refuses the route.
+                if not self._has_warned:
+                    logging.getLogger("godwit").warning("godwit: the pool did not take the report of a step's waits: %s", error)
+                self._has_warned = True
+            self._is_reporting = False
+
+        if not self._is_reporting:
+            self._is_reporting = True
+            try:
+                threading.Thread(target=send, name="godwit-report", daemon=True).start()
+            except RuntimeError:  # The process is exiting, or has too many threads.
+                self._is_reporting = False
+
+    def _request(self, path: str, body: dict[str, Any]) -> urllib.request.Request:
+        return urllib.request.Request(self.url + path, json.dumps(body).encode(), {"Content-Type": "application/json", **self.headers})
+
     def _post(self, path: str, body: dict[str, Any], timeout: float | None) -> None:
-        request = urllib.request.Request(self.url + path, json.dumps(body).encode(),
-                                         {"Content-Type": "application/json", **self.headers})
+        request = self._request(path, body)
         try:
             across_restarts(lambda: urlopen(request, timeout=timeout).close(),
                             self._timeout if self._has_answered else min(self._timeout, _UNKNOWN_POOL_S))

@@ -18,6 +18,7 @@ from typing import Any
 
 from godwit import Published, Publisher
 
+from ._waits import Waits
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
@@ -46,6 +47,7 @@ class WeightTransfer:
         self._ranks: Ranks | None = None
         self._update: Future[Published] | None = None
         self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool else None
+        self._waits = Waits(self._pool) if self._pool else None
         self._run, self._gates, self._partial, self._timeout, self._options = run, gates, partial, timeout, options
         self._publisher: Publisher | None = None
         self.published: Published | None = None
@@ -90,6 +92,8 @@ class WeightTransfer:
         Replacement("TRL", trainer, "train", train)
         if trainer.accelerator.is_main_process:
             trainer.weight_transfer = self
+            if self._waits and hasattr(trainer, "get_batch_samples"):  # transformers calls it once for each optimizer step.
+                Replacement("TRL", trainer, "get_batch_samples", self._waits.wait_and_end_step)
 
     def init_weight_transfer(self) -> None:
         self._open()
@@ -149,6 +153,8 @@ class WeightTransfer:
             self.send_weights(tensors)
             done = self._serve()
             generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
+            if self._waits:
+                self._waits.end_step()
 
     def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
         if generation.mode != "server":
@@ -159,6 +165,8 @@ class WeightTransfer:
         sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
         if ranks.rank:
             return original(generation)
+        if self._waits:
+            Replacement("TRL", generation, "generate", self._waits.wait)
         client = find("TRL", _GENERATION, "VLLMClient")
         # Which of these two prepares for NCCL depends on the releases of TRL and vLLM.
         without_nccl = type("Client", (client,), dict.fromkeys(("init_communicator", "_check_weight_transfer"), lambda *_, **__: None))

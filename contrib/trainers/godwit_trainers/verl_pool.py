@@ -22,6 +22,7 @@ from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutpu
 from verl.workers.rollout.utils import qwen2_5_vl_dedup_image_tokens
 
 from .pool import Pool, default_url
+from .replacing import Replacement, find
 from .start_files import check_start_files
 
 _MAX_REQUESTS = 16384
@@ -40,6 +41,21 @@ def _pool_url(config: Any) -> str:
         raise ValueError("rollout.name=godwit needs checkpoint_engine.backend=godwit, and either engine_kwargs.godwit.pool or a "
                          "GODWIT_CLUSTER with a pool in the environment of Ray's workers")
     return url
+
+
+@functools.cache
+def _report_waits(url: str, token_file: str | None, cluster: str | None) -> None:
+    """The driver logs each step's timers, of which "gen" is its wait for a batch of rollouts."""
+    def log(original: Any, tracking: Any, data: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        if "timing_s/step" in data and "timing_s/gen" in data:
+            pool.report_step(data["timing_s/step"], data["timing_s/gen"])
+        return original(tracking, data, *args, **kwargs)
+
+    try:
+        pool = Pool(url, token_file, cluster=cluster)
+        Replacement("verl", find("verl", "verl.utils.tracking", "Tracking"), "log", log)
+    except Exception as error:  # The driver's node need not have the token.
+        logging.getLogger("godwit").warning("godwit: cannot report the trainer's waits to the pool: %s", error)
 
 
 class PoolServer:
@@ -120,6 +136,8 @@ class PoolReplica(RolloutReplica):
             raise ValueError("rollout.name=godwit needs trainer.v1.trainer_mode=separate_async and "
                              "actor_rollout_ref.hybrid_engine=False")
         self._server_address = _pool_url(self.config).partition("://")[2]
-        self._check_model(self.config.checkpoint_engine.engine_kwargs.get("godwit", {}).get("checkpoint"))
+        options = self.config.checkpoint_engine.engine_kwargs.get("godwit", {})
+        self._check_model(options.get("checkpoint"))
+        _report_waits(_pool_url(self.config), options.get("token_file"), options.get("cluster"))
         self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config, self.model_config)
         self.workers = [self._server_handle]
