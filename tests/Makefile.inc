@@ -59,7 +59,7 @@ scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py test
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
-	tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
+	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
 	tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
 programs_of_publish = tests/crash/publish tests/fuzz/mirror
 scripts_of_daemon = tests/chaos/chaos.py tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
@@ -112,7 +112,7 @@ tests_of_plain = $(filter-out tests/unit/% tests/chaos/% tests/crash/harm tests/
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
-	pool_capacity pool_continue pool_crashes pool_memory pool_retries put_projected rented replays rewind rules \
+	pool_capacity pool_continue pool_crashes pool_memory pool_retries precisions put_projected rented replays rewind rules \
 	small_disks stopping watch))
 SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.

@@ -73,7 +73,7 @@ enum {
 	GW_BOARD_REFUSED_MAX = 2048,
 	GW_BOARD_ASKS_MAX = 64,
 	GW_BOARD_SLOT_MAX = 60 * 1024, /* bytes that PERSIST may carry */
-	GW_FOLLOWS_MAX = 400,	       /* characters of such a list */
+	GW_FOLLOWS_MAX = 500,	       /* characters of such a list */
 };
 
 struct gw_board;

@@ -43,6 +43,8 @@ static int parse(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_con
 		for (int i = 0; i < n; i++)
 			if (out[i].format == p->format)
 				return WRONG("the format %s is listed twice; remove one", p->format);
+		if (n && strcmp(out->format, "bf16"))
+			return WRONG("the first must be bf16, because the others are made from unquantised weights");
 		if (reference && (!n || reference[0] != '/'))
 			return WRONG("the checkpoint after %s= must be an absolute path, and the first precision takes none", name);
 		if (snprintf(p->policy, sizeof p->policy, "%s%s%s", declared_policy(c), n ? "." : "", n ? name : "") > GW_POLICY_NAME_MAX)
@@ -64,11 +66,31 @@ unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const 
 	return 1;
 }
 
+int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c)
+{
+	struct gw_precision all[GW_PRECISIONS_MAX];
+	size_t n = 0;
+
+	for (unsigned i = 0, count = gw_config_precisions(all, c, c->publish_policy); i < count && n < GW_PUBLISHED_BYTES; i++)
+		n += (size_t)snprintf(out + n, GW_PUBLISHED_BYTES - n, "%s%s", i ? "," : "", all[i].policy);
+	return n < GW_PUBLISHED_BYTES;
+}
+
+void gw_precision_mark_run(uint8_t run[16], const char *policy, size_t n)
+{
+	struct gw_digest hash;
+
+	gw_digest_of(policy, n, &hash);
+	memcpy(run + GW_RUN_SHARED_BYTES, hash.b, GW_RUN_BYTES - GW_RUN_SHARED_BYTES);
+}
+
 int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why)
 {
 	struct gw_precision all[GW_PRECISIONS_MAX];
 
 	if (c->publish_precisions[0] && (!declared_policy(c)[0] || strpbrk(declared_policy(c), ", ")))
 		return WRONG("publish.policy must name exactly one policy, or pool.policy on a host that publishes nothing");
+	if (!gw_config_published((char[GW_PUBLISHED_BYTES]){0}, c))
+		return WRONG("the names of the policies are too long together; choose a shorter publish.policy");
 	return parse(all, c, why) < 0 ? GW_ECONFIG : 0;
 }

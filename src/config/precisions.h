@@ -4,7 +4,8 @@
 
 #include "config/config.h"
 
-enum { GW_PRECISIONS_MAX = 8 };
+enum { GW_PRECISIONS_MAX = 8, GW_PUBLISHED_BYTES = 256 };
+enum { GW_RUN_SHARED_BYTES = 12 }; /* The IDs of one run begin alike in all precisions. */
 
 struct gw_precision {
 	char name[16];			    /* as it was declared, such as "fp8" */
@@ -16,6 +17,10 @@ struct gw_precision {
 /* Lists the precisions of a policy, and returns their number. They are declared for publish.policy, or for the pool's policy
  * on a host that publishes nothing. Any other policy has one entry, with an empty name and format. */
 unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_config *c, const char *policy);
+/* Lists all policies that this host publishes, with commas. Returns whether they fit, as they do in a checked configuration. */
+int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c);
+/* Ends a run's ID with a hash of the policy's name, by which any host can tell a further precision. */
+void gw_precision_mark_run(uint8_t run[16], const char *policy, size_t n);
 int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why);
 
 #endif

@@ -10,6 +10,7 @@
 #include "base/publish.h"
 #include "config/budgets.h"
 #include "config/keys.h"
+#include "config/precisions.h"
 #include "daemon/attach/engines.h"
 #include "daemon/core_inside.h"
 #include "daemon/pool/island_pool.h"
@@ -185,7 +186,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	struct gw_region_cost *cost = NULL;
 	struct boot *b = calloc(1, sizeof *b);
 	uint8_t *mesh = NULL, *board = NULL;
-	char follows[GW_FOLLOWS_MAX + 1];
+	char follows[GW_FOLLOWS_MAX + 1], publishes[GW_PUBLISHED_BYTES];
 	int err = b ? 0 : GW_ENOMEM;
 
 	randombytes_buf(&cfg.seed, sizeof cfg.seed);
@@ -212,8 +213,8 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.mesh.bootstrap_dead = b->of[1];
 		cfg.mesh.bootstrap_left = b->of[2];
 		cfg.board.freshness_floor_ns = c->env.cfg->trust_freshness_floor;
-		(void)snprintf(follows, sizeof follows, "%.64s %.160s %.160s", c->env.cfg->serve_policy, c->env.cfg->publish_policy,
-			       c->env.cfg->serve_relay);
+		(void)gw_config_published(publishes, c->env.cfg);
+		(void)snprintf(follows, sizeof follows, "%.64s %s %.160s", c->env.cfg->serve_policy, publishes, c->env.cfg->serve_relay);
 		cfg.board.follows = follows;
 		c->looks_for_base = gw_local_is_possible(c->env.cfg);
 		cfg.board.expects_held = c->looks_for_base;
@@ -221,7 +222,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.board.is_pinned = is_pinned;
 		cfg.board.ctx = c;
 		cfg.limits = gw_core_limits(c->env.cfg);
-		cfg.publishes = c->env.cfg->publish_policy;
+		cfg.publishes = publishes;
 		cfg.swarm.costs = cost;
 		cfg.swarm.mirror_cost = (uint32_t)c->env.cfg->network_mirror_cost;
 		cfg.swarm.budget_bytes = c->transit_bytes / 2;

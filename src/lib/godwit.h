@@ -322,6 +322,8 @@ enum {
 	/* The end returns at once, and threads encode the share. If the process is killed before godwit_publisher_wait has
 	 * returned 1, the version may be lost, which the other ranks, `godwit seed status` and `godwit health` report. */
 	GODWIT_BACKGROUND = 4,
+	/* The daemon makes further precisions from the bits of the first, so parts need not suit their groups and peaks. */
+	GODWIT_DERIVE_PRECISIONS = 8,
 };
 int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags);
 int godwit_publisher_end(struct godwit_publisher *p);

@@ -68,8 +68,16 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	return 0;
 }
 
+static void free_further(struct godwit_publisher **from)
+{
+	for (; *from; *from++ = NULL)
+		godwit_publisher_free(*from);
+}
+
 void godwit_publisher_free(struct godwit_publisher *p)
 {
+	if (p)
+		free_further(p->further);
 	if (!p || gw_put_leave_to_watcher(p))
 		return;
 	gw_put_disconnect(p);
@@ -104,6 +112,8 @@ void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
 		p->version.is_ignored = 1;
 	else /* The version is the parent's. */
 		gw_put_disconnect(p);
+	for (struct godwit_publisher **q = p->further; *q; q++)
+		godwit_publisher_abort(*q, reason);
 }
 
 /* What every call ends with. */
@@ -112,8 +122,62 @@ static int outcome(struct godwit_publisher *p, int err)
 	if (err) {
 		(void)gw_diag_set(&p->why, err, "%s", gw_err_text(err));
 		cancel_version(p, p->why.text, 1);
+		for (struct godwit_publisher **q = p->further; *q; q++)
+			godwit_publisher_abort(*q, p->why.text);
 	}
 	return err;
+}
+
+/* Makes the error of a further precision the publisher's own. */
+static int adopt(struct godwit_publisher *p, const struct godwit_publisher *further, int result)
+{
+	return result < 0 ? gw_diag_set(&p->why, result, "%s: %s", further->info.policy, further->why.text) : result;
+}
+
+static int begin_version(struct godwit_publisher *p, uint64_t version, unsigned flags, uint64_t first_token);
+
+static int begin_further(struct godwit_publisher *p)
+{
+	struct godwit_publisher_info info = p->info;
+	struct godwit_publisher **q = p->further;
+	char *save = NULL;
+	int err = 0;
+
+	p->must_begin_further = info.progress = 0;
+	info.size = sizeof info;
+	info.run_name = info.project = NULL;
+	info.flags = 0;
+	for (; !err && q < p->further + GW_PUT_FURTHER_MAX && (info.policy = strtok_r(save ? NULL : p->unbegun, ",", &save)); q++) {
+		if (*q && strcmp((*q)->info.policy, info.policy))
+			free_further(q);
+		if (!*q && godwit_publisher_new(q, &info))
+			return GW_ENOMEM;
+		(*q)->info.checkpoint = (*q)->served.path;
+		(*q)->made_ns = p->made_ns;
+		(*q)->welcomed = 1; /* It begins no run, and waits for a daemon that is restarting. */
+		(*q)->turn = p->turn - 1;
+		err = adopt(p, *q, begin_version(*q, p->result.version, p->flags, p->version.begin.token));
+	}
+	if (!err)
+		free_further(q);
+	return err;
+}
+
+/* Call this when the first precision has its answer. */
+static int await_further(struct godwit_publisher *p, int timeout_ms)
+{
+	int result = p->must_begin_further && p->version.stage == GW_STAGE_FILLING ? begin_further(p) : 0;
+
+	result = result ? result : 1;
+	for (struct godwit_publisher **q = p->further; result == 1 && *q; q++) {
+		const int has_ended = (*q)->version.stage == GW_STAGE_ENDED;
+		const size_t n = strlen(p->note);
+
+		result = adopt(p, *q, godwit_publisher_wait(*q, timeout_ms));
+		if (result == 1 && has_ended && (*q)->note[0])
+			(void)snprintf(p->note + n, sizeof p->note - n, "%s%.64s: %.500s", n ? "; " : "", (*q)->info.policy, (*q)->note);
+	}
+	return result < 0 ? outcome(p, result) : result;
 }
 
 static int is_waiting(const struct godwit_publisher *p)
@@ -151,7 +215,7 @@ static int await_answer(struct godwit_publisher *p, int timeout_ms)
 	note_absence(p);
 	if (waited && !is_waiting(p))
 		gw_bar_erase(&p->progress.bar);
-	return err ? outcome(p, err) : !is_waiting(p);
+	return err ? outcome(p, err) : is_waiting(p) ? 0 : await_further(p, timeout_ms);
 }
 
 int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
@@ -196,7 +260,8 @@ int godwit_publisher_connect(struct godwit_publisher *p)
 	return outcome(p, err || p->channel ? err : gw_put_connect(p));
 }
 
-int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags)
+/* `first_token` is 0 except in a further precision. */
+static int begin_version(struct godwit_publisher *p, uint64_t version, unsigned flags, uint64_t first_token)
 {
 	struct gw_m_pub_begin m = {.version = version,
 				   .partial = (flags & GODWIT_PARTIAL) != 0,
@@ -204,10 +269,12 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 				   .timeout_ms = p->info.timeout_ms,
 				   .wants_preview = 1,
 				   .owns_tiles = 1,
+				   .puts_precisions = !(flags & GODWIT_DERIVE_PRECISIONS),
+				   .is_further = first_token != 0,
 				   .maps_scales = p->info.keep_scales != 0};
 	int err = godwit_publisher_connect(p);
 
-	m.token = gw_fs_nonce(gw_fs_os()) | 1;
+	m.token = first_token ? first_token : gw_fs_nonce(gw_fs_os()) | 1;
 	m.is_background = (flags & GODWIT_BACKGROUND) != 0;
 	/* Hooks use that flag, and divide replicas among the ranks. In other programs each rank may put the whole model. */
 	p->was_background |= m.is_background;
@@ -227,6 +294,11 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 		p->pid = getpid(); /* A child of fork may go on with its parent's publisher, and then has the threads. */
 	}
 	return outcome(p, err || p->state == GW_PUT_AWAY ? err : gw_put_begin(p));
+}
+
+int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags)
+{
+	return begin_version(p, version, flags, 0);
 }
 
 static int put_checked(struct godwit_publisher *p, const struct godwit_part *part)
@@ -249,7 +321,11 @@ int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_pa
 	}
 	for (size_t i = 0; !err && i < count; i++)
 		err = put_checked(p, parts ? parts[i] : NULL);
-	return outcome(p, err ? err : gw_put_release_bits(p));
+	if (!err)
+		err = gw_put_release_bits(p);
+	for (struct godwit_publisher **q = p->further; !err && *q; q++)
+		err = adopt(p, *q, godwit_publisher_put_many(*q, parts, count));
+	return outcome(p, err);
 }
 
 int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)
@@ -265,6 +341,8 @@ static int end_version(struct godwit_publisher *p)
 		err = gw_put_drop_held(p, &p->why);
 	if (!err)
 		err = gw_put_check_format(p);
+	for (struct godwit_publisher **q = p->further; !err && *q; q++)
+		err = adopt(p, *q, end_version(*q));
 	p->version.stage = GW_STAGE_ENDED;
 	if (p->version.losses || !p->local) /* The next daemon needs the memory, or it is this rank's own. */
 		(void)gw_shm_unmap(&p->base);
@@ -292,7 +370,10 @@ static int await_receipt(struct godwit_publisher *p, int timeout_ms)
 		err = gw_put_step(p, -1);
 	if (p->watcher.err && !p->version.is_refused && !p->version.is_received)
 		err = gw_put_unwatch(p);
-	return err ? outcome(p, err) : 1;
+	for (struct godwit_publisher **q = p->further; err >= 0 && *q; q++)
+		if (!(err = adopt(p, *q, await_receipt(*q, timeout_ms))))
+			return 0;
+	return err < 0 ? outcome(p, err) : 1;
 }
 
 int godwit_publisher_end(struct godwit_publisher *p)

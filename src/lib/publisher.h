@@ -17,6 +17,8 @@
 #include "patch/disk/proof.h"
 #include "weights/quantise.h"
 
+enum { GW_PUT_FURTHER_MAX = 7 };
+
 enum gw_put_state {
 	GW_PUT_IDLE,
 	GW_PUT_OPEN,
@@ -124,6 +126,10 @@ struct godwit_publisher {
 	unsigned flags; /* of the version at hand */
 	struct gw_diag why;
 	struct gw_diag ambiguous; /* not empty if several daemons could be meant; then none is used */
+	/* Each further precision has a publisher of its own, which gets the same calls. */
+	struct godwit_publisher *further[GW_PUT_FURTHER_MAX + 1]; /* ends with NULL */
+	char unbegun[521]; /* those that pub_begun has listed, until they have begun the version too */
+	int must_begin_further;
 	/* the connection */
 	struct gw_channel *channel; /* NULL: none */
 	_Atomic enum gw_put_state state;

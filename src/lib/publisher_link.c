@@ -158,6 +158,8 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 		return 0;
 	}
 	gw_put_take_rules(p, m);
+	(void)snprintf(p->unbegun, sizeof p->unbegun, "%.*s", (int)m->precisions.n, m->precisions.n ? m->precisions.p : "");
+	p->must_begin_further = !v->begin.is_further;
 	p->was_shared = v->is_shared = p->local && !v->begin.owns_tiles && !m->is_restoring;
 	err = gw_put_take_base(p, m, fd);
 	memcpy(v->base_manifest, m->manifest, sizeof m->manifest);
@@ -216,6 +218,8 @@ void gw_put_take_answer(struct godwit_publisher *p)
 	gw_put_note_findings(p);
 	p->newest = m->version;
 	memcpy(p->manifest, m->already ? p->version.base_manifest : m->manifest, sizeof p->manifest);
+	if (m->already && m->changed) /* A further precision has kept its own bits, so the copies are only a guess. */
+		memset(p->manifest, 0, sizeof p->manifest);
 	p->state = GW_PUT_IDLE;
 	gw_put_forget_version(p);
 }

@@ -78,13 +78,29 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}, 0}, &s);
 }
 
+/* A cut must suit every precision. Groups and slices are powers of two, and only one format has fused weights. */
+static void narrow_slicing(struct godwit_slicing *s, const struct godwit_slicing *further, uint32_t keys)
+{
+	s->dtype = NULL;
+	s->rows = gw_max_u64(s->rows, further->rows);
+	s->columns = s->columns && further->columns ? gw_max_u64(s->columns, further->columns) : 0;
+	if (further->fused) {
+		s->fused = further->fused;
+		s->key = keys + further->key;
+	}
+	if (!further->slices || (further->axis == s->axis && further->slices < s->slices)) {
+		s->axis = further->axis;
+		s->slices = further->slices;
+	}
+}
+
 int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out)
 {
 	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL}};
 	char stored[GW_FORMAT_NAME_MAX];
 	const struct gw_put_tensor *own;
 	const struct gw_tensor *t;
-	struct godwit_slicing s;
+	struct godwit_slicing s, further = {.size = sizeof further};
 
 	if (!name || !out || out->size < offsetof(struct godwit_slicing, axis))
 		return GW_EINVAL;
@@ -100,6 +116,9 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
 		s.axis = 0;
 		s.slices = dims < t->rank && s.dtype;
 	}
+	for (struct godwit_publisher **q = p->further; *q; q++)
+		if (!godwit_publisher_slicing(*q, name, dims, &further) && !further.dtype)
+			narrow_slicing(&s, &further, p->count);
 	memcpy(out, &s, gw_min_u64(out->size, sizeof s));
 	return 0;
 }

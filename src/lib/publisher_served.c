@@ -63,7 +63,7 @@ const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_pu
 	if (!whole && p->version.is_shared)
 		whole = p->base.p + t->offset;
 	*is_copy = !whole;
-	p->served.is_unchecked |= !whole && !copy && rules;
+	p->served.is_unchecked |= !whole && !copy && rules && !p->version.begin.is_further;
 	return whole ? whole + offset : copy;
 }
 

@@ -22,7 +22,9 @@ static int by_identity(const void *x, const void *y)
 	const struct gw_r_host_status *a = x, *b = y;
 	int c = memcmp(a->identity, b->identity, sizeof a->identity);
 
-	return c ? c : gw_text_order(b->policy, a->policy);
+	if (!c)
+		c = gw_text_order(b->policy, a->policy);
+	return c ? c : b->for_engines - a->for_engines; /* A host may serve one precision, and relay another. */
 }
 
 static int by_place(const void *x, const void *y)

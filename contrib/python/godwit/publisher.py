@@ -31,7 +31,7 @@ IN_DOUBT = -86
 _NONE = 2**64 - 1
 _PROBE_MS = 3000
 _Path = str | os.PathLike[str] | None
-_PARTIAL, _REWIND, _BACKGROUND = 1, 2, 4
+_PARTIAL, _REWIND, _BACKGROUND, _DERIVE_PRECISIONS = 1, 2, 4, 8
 
 
 class Published(NamedTuple):
@@ -139,7 +139,7 @@ class Publisher:
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
         self._contents: _Contents | None = None
-        self._last_ended: tuple[bytes, int] | None = None
+        self._last_ended: tuple[object, int] | None = None
         daemon, secret = _route(self._lib, policy, daemon, secret, remote, cluster)
         self.is_remote = bool(secret)
         base = Checkpoint(checkpoint, may_begin_run=rank == 0)
@@ -188,7 +188,7 @@ class Publisher:
 
     @contextmanager
     def version(self, number: int | None = None, *, partial: bool = False, wait: bool = True,
-                rewind: bool = False, background: bool = False) -> Iterator[Version]:
+                rewind: bool = False, background: bool = False, derive_precisions: bool = False) -> Iterator[Version]:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
         partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
@@ -196,15 +196,18 @@ class Publisher:
         An error comes from wait(), close() or the next version(), or else goes to stderr.
         background: the block ends even sooner, and the share is encoded meanwhile. The process must live until wait() returns.
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
+        derive_precisions: the daemon makes further precisions from the first, so slices need not suit their groups and peaks.
         """
         last_ended, self._last_ended = self._last_ended if self._ended else None, None
         try:
             self._ended = False
             self._do("begin", _NONE if number is None else _number(number),
-                     _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background))
+                     _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background)
+                     | _DERIVE_PRECISIONS * bool(derive_precisions))
             self._answer()
             self._begun += 1
-            run = bytes(self._call("result").contents.run)
+            instance = hasattr(self._lib, "godwit_publisher_instance") and self._call("instance")
+            run = bytes(self._call("result").contents.run), instance, derive_precisions  # Slicings depend on the precisions.
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
             version = Version(self)

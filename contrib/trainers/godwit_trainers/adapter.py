@@ -103,7 +103,7 @@ class AdapterSender:
 
         Returns False if that says too little, because the tensors are rounded or the version has none of them."""
         has_compared = has_rounded = has_skipped = False
-        with publisher.version(publisher.newest or 0, partial=True) as version:
+        with publisher.version(publisher.newest or 0, partial=True, derive_precisions=True) as version:
             for name, tensor in tensors:
                 slicing = version.slicing(name, tensor.ndim)
                 is_plain = slicing and slicing.dtype and tensor.is_floating_point() and tensor.itemsize > 1 and "_scale" not in name

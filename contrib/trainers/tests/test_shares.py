@@ -24,7 +24,7 @@ from torch.utils._pytree import tree_map_only
 sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__).parents[1])]
 import rules  # noqa: E402
 from harness import BUILD, check, main
-from harness.publishing import from_afar, refused, trainer_host
+from harness.publishing import Island, from_afar, refused, trainer_host
 from put_owners import held_bytes
 
 import godwit  # noqa: E402
@@ -172,6 +172,28 @@ def formats(host):
 
     for to in FORMATS:
         projected(host.fleet.root, to, 0)
+    on_four_ranks(host, work)
+
+
+def precisions(host):
+    """One set of pieces suits all formats at once."""
+    def work(rank):
+        together = all_ranks(host, "bf16")
+        for number, lay_out in enumerate(layouts().values(), 1):
+            together.publish(lay_out(masters(1 + number % 2)), background=True)
+            together.wait()
+            for to in () if rank else FORMATS[1:]:
+                if to not in islands:
+                    islands[to] = Island(host, policy=f"{host.fleet.policy}.{to}")
+                expected = load_file(projected(host.fleet.root, to, 1 + number % 2) / "model.safetensors")
+                islands[to].equals(number, {name: t.reshape(-1).view(torch.uint8).numpy() for name, t in expected.items()})
+        for island in islands.values():
+            island.host.kill()
+
+    islands = {}
+    host.set("publish", precisions=",".join(FORMATS))
+    host.restart()
+    projected(host.fleet.root, "bf16", 0)
     on_four_ranks(host, work)
 
 
@@ -478,9 +500,9 @@ def test():
     torch.set_num_threads(1)
     for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
                                  "converted", "transposed_stacks", "head_node", "whole_tiles", "peaks_on_device",
-                                 "transposed_experts",
+                                 "transposed_experts", "precisions",
                                  "broken_streams"):
-        with trainer_host() as host:
+        with trainer_host(FORMATS[1:] if name == "precisions" else ()) as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
 

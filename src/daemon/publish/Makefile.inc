@@ -20,3 +20,4 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/run_rules.c src/daemon/publish/run_rules.h \
 	src/daemon/publish/sources.c src/daemon/publish/sources.h
 libgw_daemon_la_SOURCES += src/daemon/publish/takeover.c src/daemon/publish/takeover.h
+libgw_daemon_la_SOURCES += src/daemon/publish/fanout.c src/daemon/publish/precisions.c src/daemon/publish/precisions.h

@@ -1,5 +1,6 @@
 #include "daemon/publish/publish.h"
 
+#include <sodium.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +36,7 @@ struct task {
 	struct gw_mirror_folder folder;
 	void (*done)(void *ctx, const struct gw_publish_result *res);
 	void (*preview)(void *ctx, const struct gw_publish_result *res);
-	void *ctx;
+	void *ctx, *preview_ctx;
 };
 
 int gw_publisher_record(struct gw_publisher *p, const struct gw_publish_record *r, struct gw_diag *why)
@@ -151,11 +152,12 @@ static int settle(struct gw_publisher *p, struct task *t)
 	const struct gw_bridges *bridges = beside ? &t->anchor.bridges : &t->work.bridges;
 	const struct gw_first_anchor first = first_anchor_of(&t->work);
 	struct gw_run_rules rules = {t->origin.fingerprint[0], t->work.rules, ""};
+	const char *grid = p->precision.reference[0] ? p->precision.reference : t->source;
 	struct gw_publish_record r = p->rec;
 	int err;
 
 	gw_stopwatch_enter(&t->work.watch, GW_PHASE_ANNOUNCING);
-	if (t->work.new_run) {
+	if (t->work.new_run || t->begins) {
 		r = (struct gw_publish_record){.sequence_limit = r.sequence_limit};
 		memcpy(r.run, t->work.run, sizeof r.run);
 	}
@@ -167,7 +169,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 		gw_publish_record_anchor(&r, &anchor->id, r.newest);
 	err = t->work.defers_anchor ? gw_first_anchor_save(&first, p, &t->work.result.why) : 0;
 	if (!err)
-		err = t->begins ? gw_run_rules_prepare(p, &rules, t->source, t->run_name, &t->work.result.why)
+		err = t->begins ? gw_run_rules_prepare(p, &rules, grid, t->run_name, &t->work.result.why)
 				: gw_run_rules_settle(p, t->work.trial, &t->work.result.why);
 	if (!err)
 		err = gw_publisher_record(p, &r, &t->work.result.why);
@@ -182,9 +184,10 @@ static int settle(struct gw_publisher *p, struct task *t)
 		t->work.result.in_doubt = p->in_doubt;
 		return err;
 	}
-	if (t->work.new_run && !strcmp(r.run_name, p->rec.run_name))
+	if (t->work.new_run && !p->first && !strcmp(r.run_name, p->rec.run_name))
 		report_rewind(p, &r, &t->work);
-	gw_takeover_observe(p, &t->work, r.run_name);
+	if (!p->first)
+		gw_takeover_observe(p, &t->work, r.run_name);
 	if (t->work.new_run) /* The old job must be known even if the daemon dies before it has answered. */
 		gw_takeover_save(p);
 	if (t->begins) {
@@ -235,18 +238,22 @@ static int task_work(struct gw_job *job, unsigned worker)
 	int err;
 
 	(void)worker;
-	if (t->begins || t->step.key)
+	if (t->begins || t->step.key || (t->work.source && t->p->next))
 		t->step.stamp = gw_checkpoint_stamp(t->work.ws.fs, t->source);
-	if (is_origin_again(t))
+	t->work.result.already = t->work.is_further && t->work.same_only && t->work.source;
+	if (t->work.result.already || is_origin_again(t))
 		return 0;
 	gw_foreground_begin();
-	err = gw_publish_with_anchor(&t->work, &t->anchor);
+	err = t->begins && t->work.is_further ? gw_precision_project_origin(t->p, t->origin, &t->work) : 0;
+	if (!err)
+		err = gw_publish_with_anchor(&t->work, &t->anchor);
 	gw_foreground_end();
-	if (!err && t->begins) {
+	if (!err && t->begins)
+		t->work.rules = gw_rules_of(t->work.given);
+	if (!err && t->begins && !t->work.is_further) {
 		t->origin = (struct gw_source){.stamp = t->step.stamp};
 		gw_source_describe(&t->work, t->source, &t->origin);
 		(void)gw_source_files(t->work.ws.fs, t->source, &t->origin.key, NULL);
-		t->work.rules = gw_rules_of(t->work.given);
 	}
 	return err;
 }
@@ -298,6 +305,9 @@ static void task_end(struct task *t, int err)
 	t->work.result.err = err;
 	if (t->anchor.object.manifest)
 		gw_publish_answer_with_anchor(&t->work.result, &t->anchor);
+	t->work.result.stamp = t->work.is_delta ? 0 : t->step.stamp;
+	if (t->work.is_further) /* The first precision has made the remarks. */
+		t->work.result.note[t->work.warning_bytes] = 0;
 	t->done(t->ctx, &t->work.result);
 	free(t->work.object.manifest);
 	free(t->anchor.object.manifest);
@@ -377,7 +387,7 @@ static void release_done(struct gw_job *job, int err)
 void gw_publisher_rest(void *ctx)
 {
 	struct gw_publisher *p = ctx;
-	struct release *r = p->task || p->held || gw_repair_has_base(p->repair) ? NULL : malloc(sizeof *r);
+	struct release *r = p->task || p->held || p->fanout.is_active || gw_repair_has_base(p->repair) ? NULL : malloc(sizeof *r);
 
 	if (!r)
 		return;
@@ -429,7 +439,7 @@ static void task_done(struct gw_job *job, int err)
 	struct gw_publisher *p = t->p;
 
 	if (!err && !t->work.result.already && t->preview)
-		t->preview(t->ctx, &t->work.result);
+		t->preview(t->preview_ctx, &t->work.result);
 	if (!err && !t->work.result.already)
 		err = settle(p, t);
 	else if (!err)
@@ -496,7 +506,7 @@ int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version)
 
 int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 {
-	if (p->task || p->held || gw_repair_has_base(p->repair))
+	if (p->task || p->held || p->fanout.is_active || gw_repair_has_base(p->repair))
 		return GW_EAGAIN;
 	p->held = 1;
 	p->contested = 0;
@@ -540,6 +550,28 @@ static void plan_run(struct gw_publisher *p, const struct gw_publish_request *re
 	t->may_be_origin = starts_over && req->version == p->rec.newest && t->origin.key;
 }
 
+/* A first checkpoint that comes late gets a lower ID of its own, because a rewind may have given its number to other weights. */
+static void plan_further_run(struct gw_publisher *p, struct task *t)
+{
+	const struct gw_publisher *first = p->first;
+	struct gw_publish_job *j = &t->work;
+	struct gw_manifest newest;
+
+	j->is_further = 1;
+	t->begins = !gw_precision_has_origin(p);
+	t->origin = first->sources.origin;
+	memcpy(t->run_name, first->rec.run_name, sizeof t->run_name);
+	j->new_run = t->begins && p->rec.newest != NO_VERSION;
+	j->rewinds = !t->begins && !gw_precision_has_run(p);
+	memcpy(j->run, first->rec.run, sizeof j->run);
+	if (t->begins && (gw_stored_manifest(p->cfg.store, &first->rec.manifest, &newest) || newest.to != first->sources.origin_version ||
+			  memcmp(newest.after.lane, t->origin.fingerprint, sizeof t->origin.fingerprint))) {
+		memset(j->run + 4, 0, 4);
+		randombytes_buf(j->run + 8, 4);
+	}
+	gw_precision_mark_run(j->run, p->policy, strlen(p->policy));
+}
+
 static int plan(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
 {
 	struct gw_publish_job *j = &t->work;
@@ -555,11 +587,16 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);
-	plan_run(p, req, t);
+	if (p->first)
+		plan_further_run(p, t);
+	else
+		plan_run(p, req, t);
 	first = t->begins;
 	j->anchor = first || req->anchor;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
 	j->assembly = req->assembly;
+	j->masters = req->masters;
+	j->stamp = req->stamp;
 	j->number_counts = req->assembly != NULL;
 	j->has_base = !first;
 	j->folder = req->folder;
@@ -569,6 +606,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 		j->proof = *req->proof;
 	j->writer = gw_takeover_writer(req);
 	j->begins_job = req->is_trainers_checkpoint || ((j->new_run || (req->rewind && (first || j->rewinds))) && !j->writer && !(req->step && req->step[0]));
+	if (p->first) /* Its base stays in memory only if that of the first precision does. */
+		j->begins_job = !p->first->base.memory.p;
 	j->expects_ranks = j->begins_job || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
@@ -581,7 +620,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->source = req->assembly ? NULL : t->source;
 	if (req->step && req->step[0])
 		t->step.key = gw_source_key(req->step, "", j->to);
-	j->same_only = !first && j->to == p->rec.newest;
+	j->same_only = !first && j->to == p->rec.newest && !(p->first && j->rewinds);
 	if (j->same_only)
 		j->anchor = 0;
 	if (j->to == NO_VERSION || (!first && !j->rewinds && j->to < p->rec.newest))
@@ -593,10 +632,10 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	return 0;
 }
 
-int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
-			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx)
+int gw_publisher_publish_one(struct gw_publisher *p, const struct gw_publish_request *req,
+			     void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx)
 {
-	const int replaces_run = begins_anew(p, req->run_name) || rewinds(p, req);
+	const int replaces_run = p->first ? !gw_precision_has_run(p) : begins_anew(p, req->run_name) || rewinds(p, req);
 	struct task *t;
 	int err;
 
@@ -613,6 +652,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->work.watch = req->watch ? *req->watch : (struct gw_stopwatch){.since = gw_usage_now()};
 	t->done = done;
 	t->preview = req->preview;
+	t->preview_ctx = req->preview_ctx;
 	t->ctx = ctx;
 	p->task = t;
 	gw_deriver_hold(p->deriver, gw_publisher_lacks_anchor(p));
@@ -660,7 +700,7 @@ void gw_publisher_mirror_trouble(const struct gw_publisher *p, struct gw_diag *o
 
 int gw_publisher_is_busy(const struct gw_publisher *p)
 {
-	return p->task || p->held || p->adapting;
+	return p->task || p->held || p->adapting || p->fanout.is_active;
 }
 
 uint64_t gw_publisher_newest(const struct gw_publisher *p)

@@ -83,6 +83,8 @@ enum gw_publish_folder { GW_FOLDER_AS_IS, GW_FOLDER_CHECKED, GW_FOLDER_EXPORT };
 struct gw_publish_request {
 	const char *path;   /* of the checkpoint, */
 	struct gw_assembly *assembly; /* or what ranks put: checked, and made under a hold that has just ended */
+	struct gw_publish_job *masters; /* or the version in the base of another publisher's job */
+	uint64_t stamp;     /* that `path` must still have when it has been read, or 0 */
 	const char *run_name; /* with path: where the run has another, a new run begins; NULL or empty: it goes on */
 	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
 	uint64_t version;
@@ -99,6 +101,7 @@ struct gw_publish_request {
 	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
 	/* Is told the result just before the record that makes it true is written. May be NULL. */
 	void (*preview)(void *ctx, const struct gw_publish_result *res);
+	void *preview_ctx;
 };
 
 struct gw_publish_result {
@@ -113,6 +116,7 @@ struct gw_publish_result {
 	uint64_t patch_bytes, object_bytes, full_bytes, changed, elements;
 	uint32_t pieces;
 	uint64_t took_ns;
+	uint64_t stamp;     /* of the directory, if further precisions can be made from it; else 0 */
 	char note[256];     /* what who asked should know though all went well */
 };
 
@@ -132,7 +136,7 @@ void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t
 /* Another root is in force, and perhaps another key: the head is signed anew. */
 void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release);
 
-/* `done` comes on the loop's thread. GW_EAGAIN while another publication is under way: done is not called. */
+/* Covers all precisions. `done` comes on the loop's thread. GW_EAGAIN while another publication is under way: done is not called. */
 int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 

@@ -196,12 +196,35 @@ static int settle(struct gw_publisher *p, struct adapting *t)
 	return 0;
 }
 
+static void answer(void *ctx, const struct gw_publish_result *of_next)
+{
+	struct adapting *t = ctx;
+	struct gw_publish_result *res = &t->work.result;
+
+	if (of_next->err)
+		res->err = gw_diag_set(&res->why, GW_EPARTLY, "published as %s, but not in all precisions: %s", t->p->policy, of_next->why.text);
+	t->p->adapting = 0;
+	t->done(t->ctx, res);
+	gw_divergence_free(t->work.divergence);
+	free(t->work.object.manifest);
+	free(t);
+}
+
+/* The next precision gets the same number, whatever it has missed. */
+static int pass_on(struct adapting *t)
+{
+	const struct gw_m_ctl_publish same = {.adapter = {t->entry.name, strlen(t->entry.name)}, .path = {t->source, strlen(t->source)},
+					      .has_version = 1, .version = t->work.result.version, .rewind = 1, .has_bases = 1,
+					      .base_from = t->work.object.spec.from, .base_to = t->work.object.spec.to};
+
+	return gw_publisher_adapter(t->p->next, &same, answer, t);
+}
+
 static void finish(struct gw_job *job, int err)
 {
 	struct adapting *t = (struct adapting *)(void *)job;
 	struct gw_publish_result *res = &t->work.result;
 
-	t->p->adapting = 0;
 	if (!err && !res->already)
 		err = settle(t->p, t);
 	if (!err && t->step.key)
@@ -210,10 +233,10 @@ static void finish(struct gw_job *job, int err)
 	res->from = res->version;
 	memcpy(res->run, t->work.run, sizeof res->run);
 	gw_publisher_note(t->p, res, res->run, UINT64_MAX);
-	t->done(t->ctx, res);
-	gw_divergence_free(t->work.divergence);
-	free(t->work.object.manifest);
-	free(t);
+	if (err || !t->p->next)
+		answer(t, &(struct gw_publish_result){0});
+	else if ((err = pass_on(t)))
+		answer(t, &(struct gw_publish_result){.err = err});
 }
 
 static int check(const struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct gw_diag *why)
@@ -229,6 +252,8 @@ static int check(const struct gw_publisher *p, const struct gw_m_ctl_publish *q,
 	if (q->version > INT64_MAX || (q->has_bases && (q->base_from > q->base_to || q->base_to > INT64_MAX)))
 		return gw_diag_set(why, GW_EINVAL,
 				   "the range of base versions is reversed, or a version number is too large");
+	if (p->first && !gw_precision_is_current(p))
+		return gw_diag_set(why, GW_EBASE, "%s lacks the newest version of the base model; publish that again", p->policy);
 	if (p->rec.newest == NO_VERSION || (q->run_name.n && (q->run_name.n != strlen(p->rec.run_name) ||
 							      memcmp(q->run_name.p, p->rec.run_name, q->run_name.n))))
 		return gw_diag_set(why, GW_EBASE, "the run has not begun; publish its base model first");
@@ -279,7 +304,8 @@ int gw_publisher_adapter(struct gw_publisher *p, const struct gw_m_ctl_publish *
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%.*s", (int)req->adapter.n, req->adapter.p);
 	(void)snprintf(t->source, sizeof t->source, "%.*s", (int)req->path.n, req->path.p);
 	p->adapting = 1;
-	err = check(p, req, &t->work.result.why);
+	err = p->first && done != answer ? gw_diag_set(&t->work.result.why, GW_EINVAL, GW_PRECISION_REFUSAL, p->policy, p->first->policy)
+					 : check(p, req, &t->work.result.why);
 	if (!err)
 		err = plan(p, req, t);
 	if (!err)
@@ -294,8 +320,10 @@ int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw
 	struct gw_publish_record r = p->rec;
 	char text[GW_ADAPTER_NAME_MAX + 1];
 	uint32_t i;
-	int err;
+	int err = p->next ? gw_publisher_withdraw(p->next, name, NULL) : 0;
 
+	if (err && err != GW_ENOENT)
+		return err;
 	(void)snprintf(text, sizeof text, "%.*s", (int)name.n, name.p);
 	i = place_of(&r.adapters, text);
 	if (i == r.adapters.count)

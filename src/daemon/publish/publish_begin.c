@@ -329,6 +329,7 @@ void gw_publisher_free(struct gw_publisher *p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
 	gw_timer_stop(p->cfg.loop, &p->idle);
+	gw_timer_stop(p->cfg.loop, &p->fanout.timer);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
 	gw_deriver_free(p->deriver);

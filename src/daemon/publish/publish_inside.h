@@ -3,10 +3,12 @@
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
+#include "config/precisions.h"
 #include "daemon/derive/deriver.h"
 #include "daemon/publish/bridge_list.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/first_anchor.h"
+#include "daemon/publish/precisions.h"
 #include "daemon/publish/publish.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
@@ -24,7 +26,21 @@ struct gw_signed_copy {
 	size_t n;
 };
 
+/* A publication on its way through the precisions. */
+struct gw_fanout {
+	int is_active, only_origins, anchor;
+	char path[1025], mirror[1025];
+	struct gw_publisher *at;
+	struct gw_timer timer;
+	struct gw_publish_job job; /* It lends the first publisher's base, and gathers the result. */
+	void (*done)(void *ctx, const struct gw_publish_result *res);
+	void *ctx;
+};
+
 struct gw_publisher {
+	struct gw_precision precision;
+	struct gw_publisher *first, *next; /* of the policy's precisions; `first` is NULL in the first itself */
+	struct gw_fanout fanout;
 	struct gw_publisher_config cfg;
 	char *policy, *dir;
 	char slot[GW_POLICY_NAME_MAX + 16];
@@ -63,7 +79,15 @@ struct gw_publisher {
 	uint64_t anchored_ns, given_ns; /* since when the newest anchor is known; and had left as a whole copy, 0 not yet */
 };
 
+/* --- fanout.c --- */
+/* Gives the further precisions the newest version from the first one's own bits, or only their first checkpoints. */
+int gw_publisher_catch_up(struct gw_publisher *first, int only_origins,
+			  void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
+
 /* --- publish.c --- */
+/* Like gw_publisher_publish, for this precision alone. */
+int gw_publisher_publish_one(struct gw_publisher *p, const struct gw_publish_request *req,
+			     void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 int gw_publisher_record(struct gw_publisher *p, const struct gw_publish_record *r, struct gw_diag *why);
 /* A workspace with the shared pool, which nobody watches. */
 struct gw_workspace gw_publisher_workspace(const struct gw_publisher *p);

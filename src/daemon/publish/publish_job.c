@@ -115,7 +115,7 @@ static int store(struct gw_publish_job *j, const char *path, const struct gw_dif
 	int err;
 
 	j->new_run |= j->rewinds;
-	if (j->new_run)
+	if (j->new_run && !j->is_further)
 		choose_next_run(j->run);
 	o->spec = (struct gw_object_spec){.kind = j->defers_anchor ? GW_KIND_BRIDGE : j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
 					  .from = j->chain.version,
@@ -170,6 +170,7 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 {
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
 	j->result.already = !j->anchor && is_empty(report) && (!j->number_counts || j->same_only);
+	j->result.already |= j->is_further && j->same_only; /* The first precision has found it to be a repeat. */
 	if (!j->result.already && j->same_only)
 		return gw_diag_set(&j->result.why, GW_EINVAL,
 				  "version %llu is already published with different content; versions cannot be replaced, so "

@@ -18,6 +18,9 @@ struct gw_publish_job {
 	struct gw_chain newest;   /* and to the newest one when the job began, which only a delta does not start from */
 	const char *source;       /* the checkpoint to publish, */
 	struct gw_assembly *assembly; /* or what ranks put */
+	struct gw_publish_job *masters; /* as in the request, with the next */
+	uint64_t stamp;
+	int is_further;           /* It is of a further precision, so `run` and `to` are decided already. */
 	struct gw_base *resident; /* the publisher's, for publications of versions */
 	int base_in_file;         /* publish.base */
 	int expects_ranks;        /* which need no base in memory, so a checkpoint that replaces it is not loaded */
@@ -55,6 +58,7 @@ struct gw_publish_job {
 	int diverged;             /* it was refused for NaN or infinity */
 	size_t warning_bytes;     /* at the start of the result's note */
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
+	int is_delta;
 	int has_step;             /* the patch file leads from the chain's version to `to` */
 	int defers_anchor;        /* that file is stored as a bridge, in place of the anchor */
 	struct gw_publish_result result;

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
@@ -405,15 +406,35 @@ static int diff_delta(struct source *s)
 	return err ? err : assemble(s, NULL);
 }
 
+/* Converting renames the tensors of s->given, so that is a second view of the masters. */
+static int diff_masters(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	struct gw_base *masters = j->masters->resident;
+	int err = gw_base_load(masters, &j->masters->ws, &j->masters->chain, j->base_in_file, s->why);
+
+	gw_meter_end(j->masters->ws.meter);
+	j->number_counts = 1;
+	if (!err)
+		err = gw_checkpoint_of_tensors(&s->given, "the first precision", (void *)(uintptr_t)gw_image_tensor(masters->image, 0),
+					       gw_image_tensors(masters->image));
+	if (!err && !(err = gw_publish_job_load_base(j)))
+		err = diff_checked(s);
+	return err;
+}
+
 int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	struct source s = {.j = j, .why = &j->result.why, .path = path, .report = report};
-	int err = gw_delta_read(&s.delta, j->ws.fs, j->source, s.why);
+	int err = j->masters ? diff_masters(&s) : gw_delta_read(&s.delta, j->ws.fs, j->source, s.why);
 
-	if (!err)
+	j->is_delta = s.delta.encoding != 0;
+	if (!err && !j->masters)
 		err = s.delta.encoding && !j->has_proof ? diff_delta(&s) : diff_full(&s);
 	if (!err && s.given)
 		err = gw_checkpoint_check_unwritten(s.given, s.why);
+	if (!err && j->stamp && gw_checkpoint_stamp(j->ws.fs, j->source) != j->stamp)
+		err = gw_diag_set(s.why, GW_ETRUNC, "%s has changed since the first precision was made from it", j->source);
 	free(s.first);
 	free(s.another);
 	gw_project_stream_free(s.converter);

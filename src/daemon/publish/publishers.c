@@ -46,6 +46,14 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	gw_publisher_mirror_trouble(p, text);
 	if (text->text[0])
 		return GW_TROUBLE_MIRROR_BEHIND;
+	if (p->first && p->first->rec.newest != NO_VERSION && !gw_precision_is_current(p) && !gw_publisher_is_busy(p) &&
+	    !p->first->fanout.is_active) {
+		const char *cause = p->last_error.text[0] ? p->last_error.text : p->lost_version.text;
+
+		(void)gw_diag_set(text, GW_ENOTREADY, "the precision %s lacks version %llu%s%s", p->precision.name,
+				  (unsigned long long)p->first->rec.newest, cause[0] ? ": " : "", cause);
+		return GW_TROUBLE_PRECISION_BEHIND;
+	}
 	*text = p->lost_version;
 	if (text->text[0])
 		return GW_TROUBLE_VERSION_LOST;
@@ -60,8 +68,11 @@ static void report_troubles(void *ctx)
 
 	for (uint32_t i = 0; i < all->count; i++) {
 		struct gw_diag text = {""};
-		const enum gw_trouble trouble = find_trouble(all->v[i], &text);
+		enum gw_trouble trouble = find_trouble(all->v[i], &text);
 
+		for (struct gw_publisher *p = all->v[i]->next; p && !i && !gw_trouble_is_unhealthy(trouble); p = p->next)
+			if (gw_trouble_is_unhealthy(find_trouble(p, &(struct gw_diag){""})))
+				trouble = find_trouble(p, &text);
 		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]), trouble, text.text);
 	}
 }
@@ -111,6 +122,8 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, const struct gw_root *root,
 		       struct gw_diag *why)
 {
+	struct gw_precision precisions[GW_PRECISIONS_MAX];
+	const unsigned count = gw_config_precisions(precisions, env->cfg, env->cfg->publish_policy);
 	char *names, *save = NULL;
 	int err;
 
@@ -126,6 +139,11 @@ int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, cons
 	for (char *name = strtok_r(names, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
 		err = add_publisher(all, name, root, why);
 	free(names);
+	for (unsigned i = 1; !err && i < count && !(err = add_publisher(all, precisions[i].policy, root, why)); i++) {
+		all->v[i]->precision = precisions[i];
+		all->v[i]->first = all->v[0];
+		all->v[i - 1]->next = all->v[i];
+	}
 	return err;
 }
 
@@ -133,6 +151,7 @@ void gw_publishers_start(struct gw_publishers *all)
 {
 	for (uint32_t i = 0; i < all->count; i++)
 		gw_publisher_start(all->v[i]);
+	report_troubles(all);
 }
 
 void gw_publishers_stop(struct gw_publishers *all)
@@ -156,7 +175,7 @@ void gw_publishers_close(struct gw_publishers *all)
 struct gw_publisher *gw_publishers_find(const struct gw_publishers *all, const char *policy)
 {
 	if (!policy || !policy[0])
-		return all->count == 1 ? all->v[0] : NULL;
+		return all->count == 1 || (all->count && all->v[0]->next) ? all->v[0] : NULL;
 	for (uint32_t i = 0; i < all->count; i++)
 		if (!strcmp(gw_publisher_policy(all->v[i]), policy))
 			return all->v[i];

@@ -221,7 +221,8 @@ static void survey_done(struct gw_job *job, int err)
 	r->damage = r->found;
 	r->anchor = r->order.chain.anchor.manifest;
 	describe(r);
-	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !gw_publisher_end_doubt(p, NULL))
+	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !p->fanout.is_active &&
+	    !gw_publisher_end_doubt(p, NULL))
 		r->has_base = start(r, replace_work, replace_done);
 }
 

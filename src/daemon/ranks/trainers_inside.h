@@ -71,7 +71,7 @@ struct gw_rank {
 	struct gw_diag why; /* and why; or why its batch did */
 };
 
-enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
+enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_COMPLETE, GW_ROUND_SEALING, GW_ROUND_OVER };
 /* What the base must hold before a rank can begin. */
 enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS_ALL };
 
@@ -102,6 +102,7 @@ struct gw_round {
 	struct gw_publisher *publisher;
 	struct gw_rank *seeder; /* whose checkpoint is being published; NULL also where it is gone */
 	int seeding;
+	struct gw_diag catch_up_error; /* why the further precisions are not ready for the round that is about to open */
 	enum gw_round_phase phase;
 	struct gw_m_pub_begin begin; /* of rank 0 */
 	char keep[1025];	     /* the same */
@@ -193,6 +194,12 @@ static inline void gw_seat_set_waiting(struct gw_round *r, struct gw_seat *s, in
 {
 	r->ended += (uint32_t)(is_waiting - s->is_waiting);
 	s->is_waiting = is_waiting;
+}
+
+/* Whether this is a further precision, and the rank with that token has failed in the first, which has all->rounds[0]. */
+static inline int gw_round_first_has_failed(const struct gw_round *r, uint32_t rank, uint64_t token)
+{
+	return token && r != r->all->rounds && r->all->rounds->outcome.err && r->all->rounds->outcome_tokens[rank] == token;
 }
 
 /* --- trainers.c --- */

@@ -22,6 +22,8 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 {
 	const char *name = gw_publisher_run_name(r->publisher);
 
+	if (r->publisher->first)
+		return k->begin.is_further ? 0 : gw_diag_set(why, GW_EINVAL, GW_PRECISION_REFUSAL, r->publisher->policy, r->publisher->first->policy);
 	if (gw_publisher_newest(r->publisher) == UINT64_MAX)
 		return gw_diag_set(why, GW_ENOENT,
 				   "no run has begun; give the publisher the checkpoint that the engines load, or "
@@ -79,6 +81,8 @@ static void join(struct gw_round *r, struct gw_rank *k)
 	gw_rank_seat(k)->token = k->begin.token;
 	if (is_taken)
 		gw_round_fail(r, GW_EDUPLICATE, "two processes claim to be rank %u", k->rank);
+	else if (r->publisher->next && k->begin.puts_precisions != r->begin.puts_precisions)
+		gw_round_fail(r, GW_EVERSION, "only one of rank %u and rank 0 puts all precisions; give both the same flags and libgodwit", k->rank);
 	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial ||
 		 k->begin.rewind != r->begin.rewind)
 		gw_round_fail(r, GW_EINVAL,
@@ -129,6 +133,28 @@ static int is_base_wanted(const struct gw_round *r, const struct gw_rank *k)
 		gw_digest_equal(&r->outcome.manifest, &r->newest.chain.last));
 }
 
+static void on_caught_up(void *ctx, const struct gw_publish_result *result)
+{
+	struct gw_round *r = ctx;
+
+	r->seeding = 0;
+	r->catch_up_error = result->why;
+}
+
+/* Ranks need a base in each precision. A partial version keeps bits of it, so then it must be the newest version. */
+static int awaits_precisions(struct gw_round *r, const struct gw_rank *k)
+{
+	int is_ready = 1;
+
+	for (const struct gw_publisher *p = r->publisher->first ? NULL : r->publisher->next; p; p = p->next)
+		is_ready &= k->begin.partial ? gw_precision_is_current(p) : gw_precision_has_origin(p);
+	if (is_ready)
+		r->catch_up_error.text[0] = 0;
+	else if (!r->seeding && !r->catch_up_error.text[0])
+		r->seeding = !gw_publisher_catch_up(r->publisher, !k->begin.partial, on_caught_up, r);
+	return !is_ready && !r->catch_up_error.text[0];
+}
+
 static void open_round(struct gw_round *r, struct gw_rank *k)
 {
 	const enum gw_repair_state repair = gw_repair_state(r->publisher->repair);
@@ -136,7 +162,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	/* A rewind needs an intact store, and a repair needs the base that the last round has restored. */
 	if ((repair == GW_REPAIR_UNDER_WAY && (k->begin.rewind || r->is_restoring || r->is_collecting)) ||
 	    (k->begin.rewind && gw_publisher_prepare_rewind(r->publisher, k->begin.version)) ||
-	    gw_publisher_hold(r->publisher, &r->newest))
+	    awaits_precisions(r, k) || gw_publisher_hold(r->publisher, &r->newest))
 		return;
 	r->is_restoring = r->must_restore || (repair == GW_REPAIR_FAILED && k->begin.rewind);
 	r->is_collecting = repair == GW_REPAIR_FAILED && !r->is_restoring && !r->has_collected && k->begin.token &&
@@ -163,7 +189,10 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->spoilt = 0;
 	memset(r->seats, 0, sizeof r->seats);
 	join(r, k);
-	if (r->version < r->newest.chain.version && !r->begin.rewind)
+	if (r->catch_up_error.text[0])
+		gw_round_fail(r, GW_EBASE, "%s", r->catch_up_error.text);
+	r->catch_up_error.text[0] = 0;
+	if (r->version < r->newest.chain.version && !r->begin.rewind && !r->publisher->first)
 		gw_round_fail(
 			r, GW_EROLLBACK,
 			"the newest version is %llu, and version numbers cannot be reused; publish older weights as "
@@ -212,6 +241,8 @@ void gw_rank_join(struct gw_rank *k)
 		gw_rank_answer(k);
 	else if (k->begin.token && k->begin.token == gw_rank_seat(k)->token)
 		rejoin(r, k);
+	else if (gw_round_first_has_failed(r, k->rank, k->begin.token))
+		gw_rank_refuse(k, r->all->rounds->outcome.err, r->all->rounds->outcome.why.text);
 	else if (k->begin.resumes)
 		gw_rank_refuse(k, GW_EDOUBT,
 			       "the rank was disconnected for so long that the outcome of its version is not known; "
@@ -226,6 +257,7 @@ void gw_rank_let_put(struct gw_rank *k)
 	struct gw_seat *seat = gw_rank_seat(k);
 	struct gw_msg m = {.type = GW_MSG_pub_begun};
 	struct gw_m_pub_begun *b = &m.u.pub_begun;
+	char precisions[GW_PRECISIONS_MAX * (GW_POLICY_NAME_MAX + 1)];
 
 	/* The intake may still have a batch of the rank's earlier connection. */
 	if (r->phase != GW_ROUND_OPEN || r->working || need_of(k) > r->prepared || (seat->has_begun && r->taking))
@@ -255,6 +287,9 @@ void gw_rank_let_put(struct gw_rank *k)
 	seat->passes = GW_PASS_CLAIMS;
 	gw_seat_set_waiting(r, seat, 0);
 	gw_assembly_begin_pass(r->assembly, k->rank, GW_PASS_CLAIMS);
+	b->precisions.p = precisions;
+	for (const struct gw_publisher *p = r->publisher->next; p && k->begin.puts_precisions; p = p->next)
+		b->precisions.n += (size_t)sprintf(precisions + b->precisions.n, "%s,", p->policy);
 	b->rules = r->newest.rules;
 	b->checkpoint = (struct gw_text){r->publisher->rules.checkpoint, strlen(r->publisher->rules.checkpoint)};
 	memcpy(b->run, r->newest.run, sizeof b->run);

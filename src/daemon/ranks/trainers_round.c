@@ -3,6 +3,7 @@
  * the opening until the sealing, or until a round that failed is cleared away.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
@@ -64,7 +65,7 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	struct gw_diag why;
 	va_list ap;
 
-	if (!gw_round_is_open(r))
+	if (!gw_round_is_open(r) && r->phase != GW_ROUND_COMPLETE)
 		return;
 	va_start(ap, fmt);
 	(void)vsnprintf(why.text, sizeof why.text, fmt, ap);
@@ -82,14 +83,46 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	refuse_all(r, err, &why);
 }
 
+/* It stands for a version of the first precision together with the ranks' puts, which are the same in all precisions. */
+static struct gw_digest proof_of_puts(const struct gw_round *r, struct gw_digest manifest)
+{
+	for (uint32_t i = 0; i < r->ranks * 8; i++)
+		manifest.b[i % 8] ^= (uint8_t)(r->seats[i / 8].token >> i % 8 * 8);
+	return manifest;
+}
+
+/* If this fails, the further precisions refuse the version. */
+static void save_proof(const struct gw_round *r, struct gw_digest manifest)
+{
+	const struct gw_digest proof = proof_of_puts(r, manifest);
+
+	if (r->publisher->next && !r->publisher->first)
+		(void)gw_store_put(r->all->env->store, "last-round", proof.b, sizeof proof.b, NULL);
+}
+
+static int is_published_in_first(const struct gw_round *r)
+{
+	const struct gw_digest proof = proof_of_puts(r, r->publisher->first->rec.manifest);
+	uint8_t *saved = NULL;
+	size_t n;
+	const int is_same = !gw_store_get(r->all->env->store, "last-round", &saved, &n, NULL) && n == sizeof proof.b &&
+			    !memcmp(saved, proof.b, n);
+
+	free(saved);
+	return is_same;
+}
+
 static void sealed(void *ctx, const struct gw_publish_result *res)
 {
 	struct gw_round *r = ctx;
 
+	if (res->already)
+		save_proof(r, r->publisher->rec.manifest);
 	end_round(r, res);
 	if (r->is_restoring || r->is_collecting)
 		gw_repair_retry(r->publisher->repair);
-	gw_round_drive(r);
+	for (const struct gw_publisher *p = r->publisher; p; p = p->next)
+		gw_round_drive(r++);
 }
 
 /* If this daemon dies before it has answered, a rank tells by the manifest whether its version was published. */
@@ -100,6 +133,7 @@ static void preview(void *ctx, const struct gw_publish_result *res)
 
 	gw_publish_result_pack(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
 	m.u.ctl_published.is_preview = 1;
+	save_proof(r, res->manifest);
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
 		if (gw_rank_is_in(r, k) && k->begin.wants_preview)
 			gw_rank_send(k, &m, -1);
@@ -108,7 +142,7 @@ static void preview(void *ctx, const struct gw_publish_result *res)
 static void seal(struct gw_round *r)
 {
 	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark,
-					 .rewind = r->begin.rewind, .watch = &r->newest.watch, .preview = preview};
+					 .rewind = r->begin.rewind, .watch = &r->newest.watch, .preview = preview, .preview_ctx = r};
 	struct gw_diag why = {""};
 	int err;
 
@@ -120,7 +154,7 @@ static void seal(struct gw_round *r)
 	gw_publisher_let_go(r->publisher);
 	err = gw_run_rules_settle(r->publisher, r->newest.trial, &why);
 	if (!err)
-		err = gw_publisher_publish(r->publisher, &req, sealed, r);
+		err = (r->begin.puts_precisions ? gw_publisher_publish_one : gw_publisher_publish)(r->publisher, &req, sealed, r);
 	if (err)
 		refuse_all(r, err, &why);
 }
@@ -150,7 +184,7 @@ static int is_restarted(const struct gw_round *r)
 	const int is_certain = r->begin.version != UINT64_MAX || (r->seats->token && !r->seats->has_exited);
 	int is_replaced = 0, lacks_rank = 0;
 
-	if (!gw_round_is_open(r) || r->begin.turn != 1)
+	if (!gw_round_is_open(r) || r->begin.turn != 1 || r->publisher->first)
 		return 0;
 	for (const struct gw_rank *k = r->all->ranks; k && k->serial >= r->opener_serial; k = k->next) {
 		if (k->serial == r->opener_serial)
@@ -257,6 +291,7 @@ static void work_done(struct gw_job *job, int err)
 	if (job->work == clear) {
 		r->phase = GW_ROUND_NONE;
 		gw_publisher_let_go(r->publisher);
+		gw_publisher_changed(r->publisher);
 	} else if (r->is_unreadable && !r->is_restoring && gw_round_is_open(r)) {
 		start_restoring(r, err);
 	} else if (err) {
@@ -266,7 +301,9 @@ static void work_done(struct gw_job *job, int err)
 		r->prepared = r->preparing;
 	} else if (r->phase == GW_ROUND_OPEN && !r->all->stopping) {
 		gw_round_end_service(r);
-		if (r->passes == GW_PASSES)
+		if (r->passes == GW_PASSES && r->publisher->first)
+			r->phase = GW_ROUND_COMPLETE;
+		else if (r->passes == GW_PASSES)
 			seal(r);
 	}
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
@@ -299,6 +336,28 @@ static void next_work(struct gw_round *r)
 		work(r, clear);
 }
 
+/* A further precision is sealed only after the first, so a number has the same masters in both whatever fails. After a restart
+ * of the daemon, the ranks may not yet have begun the first again. */
+static void follow_first(struct gw_round *r)
+{
+	const struct gw_round *first = r->all->rounds;
+	const int is_pending = first->begin.token == r->begin.token && first->outcome_tokens[0] != r->begin.token;
+
+	if (is_pending || (!gw_round_is_open(r) && r->phase != GW_ROUND_COMPLETE))
+		return;
+	if (gw_round_first_has_failed(r, 0, r->begin.token))
+		refuse_all(r, first->outcome.err, &first->outcome.why);
+	if (r->phase != GW_ROUND_COMPLETE)
+		return;
+	if (!is_published_in_first(r)) {
+		if (first->begin.token || first->publisher->fanout.is_active ||
+		    gw_trainers_in(r->all, 0) > r->heard_ns + r->begin.timeout_ms * 1000000ull)
+			gw_round_fail(r, GW_EINTR, "the newest version of the first precision is not from these ranks");
+	} else if (gw_precision_has_run(r->publisher) || !gw_deriver_stop(r->publisher->deriver)) {
+		seal(r);
+	}
+}
+
 void gw_round_drive(struct gw_round *r)
 {
 	if (r->all->stopping)
@@ -312,6 +371,8 @@ void gw_round_drive(struct gw_round *r)
 			gw_rank_let_put(k);
 	}
 	check_absences(r);
+	if (r->publisher->first)
+		follow_first(r);
 	if (is_silent_for(r, r->begin.timeout_ms))
 		name_late(r);
 	if (!r->working && !r->taking)

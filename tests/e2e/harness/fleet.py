@@ -159,7 +159,7 @@ class Fleet:
 
     def current(self, host: Host) -> Path:
         """Waits for the checkpoint from which the host's engines start."""
-        path = host.state / "checkpoints" / self.policy / "CURRENT"
+        path = host.state / "checkpoints" / (host.serves or self.policy) / "CURRENT"
         self.wait(f"{host.name} has a checkpoint", 60, path.exists)
         return path
 

@@ -14,7 +14,7 @@ import numpy as np
 from procs import Failed
 from sanitizer import preload_runtime
 
-from .fleet import Fleet
+from .fleet import POLICY, Fleet
 from .host import Host
 from .paths import BUILD, TOP
 from .stories import check
@@ -63,9 +63,9 @@ class Weights(Dict[str, Any]):
 class Island:
     """A host that joins now, with an engine in this process that starts from what the mesh gave it."""
 
-    def __init__(self, trainer: Host, gate: bool = False) -> None:
+    def __init__(self, trainer: Host, gate: bool = False, policy: str = "") -> None:
         fleet, name = trainer.fleet, f"island-{len(trainer.fleet.hosts)}"
-        self.host = fleet.add_host(name, "eu", name, fleet.policy)
+        self.host = fleet.add_host(name, "eu", name, policy or fleet.policy)
         if gate:
             self.host.open_gate()
         self.host.join(trainer)
@@ -99,10 +99,11 @@ class Island:
 
 
 @contextmanager
-def trainer_host(**publish: str) -> Iterator[Host]:
-    """It is the daemon that publishers find by default."""
-    with Fleet(regions=["eu", "us"]) as fleet:
+def trainer_host(further: Sequence[str] = (), /, **publish: str) -> Iterator[Host]:
+    """It is the daemon that publishers find by default. Its release key may also sign the `further` precisions."""
+    with Fleet(regions=["eu", "us"], policies=[POLICY, *(f"{POLICY}.{name}" for name in further)]) as fleet:
         host = fleet.trainer
+        host.publishes = [POLICY]
         host.set("publish", listen=f"{host.address}:{PORT}", secret=str(secret(fleet.root / "secret")), **publish)
         fleet.start_trainer()
         os.environ["GODWIT_RUN"] = str(host.sockets)

@@ -17,6 +17,7 @@
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/status/follow.h"
+#include "tools/cli/status/precisions.h"
 #include "wire/activity.h"
 #include "wire/host_state.h"
 
@@ -43,6 +44,7 @@ struct waiting {
 	double fraction;
 	char policy[NAME]; /* empty while none is known */
 	uint8_t run[16];
+	struct precisions precisions;
 	uint64_t newest; /* all ones if the policy has no version */
 	/* of the last whole round */
 	size_t hosts, islands, serving, gone;
@@ -66,17 +68,18 @@ static int patience_ms(const struct waiting *w)
 static int ask_policy(struct waiting *w)
 {
 	const char *asked = arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy;
-	struct gw_msg q = {.type = GW_MSG_ctl_policies, .u.ctl_policies.policy = {asked, strlen(asked)}}, r;
-	const struct gw_m_ctl_policy_states *s = &r.u.ctl_policy_states;
+	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
+	struct gw_r_policy_state s;
 	int err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
+	const size_t found = err ? 0 : precisions_choose(&w->precisions, &r.u.ctl_policy_states, asked, &s);
 
-	if (err || !s->policies.n)
+	if (!found)
 		return err;
-	if (s->policies.n > 1)
+	if (found > 1)
 		return gw_diag_set(&w->a->why, GW_EINVAL, "the mesh has several policies: name one with --policy");
-	(void)snprintf(w->policy, sizeof w->policy, "%.*s", (int)s->policies.v->policy.n, s->policies.v->policy.p);
-	memcpy(w->run, s->policies.v->run, sizeof w->run);
-	w->newest = s->policies.v->newest;
+	(void)snprintf(w->policy, sizeof w->policy, "%.*s", (int)s.policy.n, s.policy.p);
+	memcpy(w->run, s.run, sizeof w->run);
+	w->newest = s.newest;
 	return 0;
 }
 
@@ -187,7 +190,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 
 static int ask_hosts(struct waiting *w)
 {
-	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = {w->policy, strlen(w->policy)}}, r;
+	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = precisions_question(&w->precisions)}, r;
 	struct gw_map islands;
 	int err = control_send(&w->c, &q, &w->a->why);
 
@@ -198,7 +201,8 @@ static int ask_hosts(struct waiting *w)
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++, w->hosts++)
-			err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
+			if (precisions_adopt(&w->precisions, &r.u.ctl_hosts.hosts.v[i]))
+				err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
 	}
 	if (!err)
 		count(w, &islands);

@@ -1,0 +1,193 @@
+#!/usr/bin/python3
+"""Every way of publishing covers all precisions, with the bytes of `godwit project`, also after one has fallen behind."""
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from exports import delta
+from harness import Host, check, main
+from harness.host import hosts_of
+from harness.publishing import Island, from_afar, refused, together, trainer_host
+from put_projected import arrays, put_share
+
+from godwit import Publisher
+
+import project_ref as ref
+from projecting import load, masters, project, save, stepped
+
+FORMATS = {"fp8": "fp8-block128", "nvfp4": "nvfp4"}
+ALL = "bf16,fp8,nvfp4"
+
+
+class Run:
+    def __init__(self, host: Host) -> None:
+        self.host, self.root, self.policy = host, host.fleet.root, host.fleet.policy
+        self.steps, self.masters = 0, masters("BF16")
+        self.base = self.saved()
+        self.publish(self.base)
+        self.islands = {to: Island(host, policy=f"{self.policy}.{name}") for name, to in FORMATS.items()}
+
+    def step(self, dtype: str = "F32") -> dict[str, Any]:
+        self.steps += 1
+        self.masters = stepped(masters(dtype), self.steps)
+        return arrays(self.masters)
+
+    def saved(self) -> Path:
+        return save(self.root, self.masters)
+
+    def publish(self, directory: Path, *options: object) -> Any:
+        return self.host.json("seed", "publish", directory, *options)
+
+    def declare(self, precisions: str) -> None:
+        self.host.set("publish", precisions=precisions)
+        self.host.restart()
+
+    def served(self, version: int) -> None:
+        first, saved = self.host.json("seed", "status"), self.saved()
+        for to, island in self.islands.items():
+            own = self.host.json("seed", "status", "--policy", island.host.serves)
+            check(own["version"] == first["version"] == version and own["run"][:24] == first["run"][:24], f"{own} and {first}")
+            island.equals(version, arrays(load(project(saved, to))), own["run"])
+
+    def lags(self, words: str) -> None:
+        trainer = hosts_of(self.host.json("health", ok=(4,)))["trainer"]
+        check(trainer["trouble"]["code"] == "precision_behind" and words in trainer["last_error"], f"{trainer}")
+
+    def waits_for(self, version: int) -> None:
+        said = self.host.json("wait", "--version", version, "--timeout", 60)
+        check(said["serving"] == said["islands"] == len(self.islands), f"{said}")
+
+
+def directories(run: Run) -> None:
+    run.served(0)
+    run.step()
+    run.publish(run.saved())
+    run.host.call("wait", "--version", 1, "--timeout", 0, ok=(5,))
+    run.served(1)
+    run.waits_for(1)
+    check(run.host.json("health")["summary"]["serving_head"] == 2, "health leaves islands out")
+    check(run.publish(run.saved())["already"], "a repeat was published")
+    old = arrays(ref.project(run.masters, "bf16"))
+    run.publish(delta(run.root, 2, old, run.step("BF16")))
+    run.served(2)
+    for version, *options in (3, "--anchor"), (3, "--rewind"), (1, "--rewind"), (0, "--rewind"), (7, "--run-name", "next"):
+        run.step("BF16")
+        run.publish(run.saved(), "--version", version, *options)
+        run.served(version)
+    said = run.host.command("seed", "publish", run.base, "--policy", f"{run.policy}.fp8", ok=None)
+    check(said.returncode and "covers all its precisions" in said.stderr, said.stderr)
+
+
+def ranks(run: Run) -> None:
+    with refused("covers all its precisions"):
+        Publisher(policy=f"{run.policy}.fp8").publish(run.step())
+    with Publisher("ranks", checkpoint=run.base) as p:
+        run.served(p.publish(run.step()).version)
+        check(p.publish(arrays(ref.project(run.masters, "bf16")), 1, rewind=True).already, "a resume from bf16 is no repeat")
+        run.served(1)
+        with refused(".fp8", "group that shares one scale"), p.version() as v:
+            v.put("l.q_proj.weight", run.step()["l.q_proj.weight"][:5], (0, 0))
+        with refused("different content"):
+            p.publish(run.step(), 1)
+        with p.version(derive_precisions=True) as v:
+            for name, array in run.step("BF16").items():
+                v.put_flat(name, array.reshape(-1)[:1], 0)
+                v.put_flat(name, array.reshape(-1)[1:], 1)
+        run.served(2)
+        run.served(p.publish(run.step(), 1, rewind=True).version)
+    both = [Publisher(rank=r, ranks=2, **(from_afar(run.host) if r else {})) for r in range(2)]
+
+    def step() -> None:
+        run.step()
+        run.served(together(both, lambda r, mine: put_share(mine, r, run.masters, ""))[0].version)
+
+    step()
+    rounded = ref.project(run.masters, "bf16")
+    with both[0].version(2, wait=False) as v, both[1].version(2, wait=False) as other:
+        v.put_all(arrays(rounded))
+        other.put_all(arrays(rounded))
+    check(all(p.wait().already for p in both), "a resume from bf16 is no repeat")
+    step()
+    with both[0].version(wait=False) as v:
+        v.put_all(run.step())
+    with refused("no tensor"):
+        both[1].publish({"unknown": np.zeros(1, "f4")})
+    with refused("rank 1"):
+        both[0].wait()
+    step()
+
+
+def crashes(run: Run) -> None:
+    """The daemon is killed before the first precision is recorded, or just after."""
+    record = next(run.host.state.rglob(f"slots/publish-{run.policy}"))
+    with Publisher(**from_afar(run.host)) as p, ThreadPoolExecutor(1) as thread:
+        for is_late in False, True, True:
+            before = record.read_bytes()
+            with p.version(wait=False, background=True) as v:
+                v.put_all(run.step())
+            done = thread.submit(p.wait)
+            while is_late and record.read_bytes() == before and not done.done():
+                pass
+            run.host.kill()
+            run.host.start()
+            run.served(done.result().version)
+
+
+def lagging(run: Run) -> None:
+    run.step()["l.q_proj.weight"][0, 0] = np.nan
+    said = run.host.command("seed", "publish", run.saved(), "--version", 20, ok=None)
+    check(said.returncode and "version 20 is published, but not as fp8" in said.stderr, said.stderr)
+    run.step()
+    run.served(run.publish(run.saved())["version"])
+    for heal in (lambda: run.publish(run.saved())["version"], lambda: Publisher().publish(run.step()).version,
+                 lambda: Publisher().publish({"steps": np.arange(3)}, partial=True).version):
+        run.declare("")
+        run.step("BF16")
+        run.publish(run.saved(), "--version", 21, "--rewind")
+        run.declare(ALL)
+        run.lags("fp8 lacks version 21")
+        run.host.call("wait", "--version", 21, "--timeout", 0, ok=(5,))
+        run.served(heal())
+
+
+def added_later(run: Run) -> None:
+    released = project(run.base, "int4-g32", "--leave", "down_proj")
+    with Publisher() as p:
+        p.publish(run.step())
+        run.declare(f"{ALL},int4={released}")
+        run.lags("int4 lacks")
+        moved = run.base.rename(run.root / "moved")
+        with refused("int4", "put it back"):
+            p.publish(run.step())
+        moved.rename(run.base)
+        run.served(version := p.publish(run.step()).version)
+    run.waits_for(version)
+    check(run.host.json("health")["healthy"], "a precision without islands is a fault")
+    expected = project(run.saved(), "int4-g32", "--like", released)
+    Island(run.host, policy=f"{run.policy}.int4").equals(version, arrays(load(expected)))
+
+
+def adapters(run: Run) -> None:
+    factors = {f"base_model.model.l.q_proj.lora_{name}.weight": ref.bf16(np.ones(shape, "f4"))
+               for name, shape in (("A", (4, 256)), ("B", (130, 4)))}
+    (directory := run.root / "adapter").mkdir()
+    (save(run.root, factors) / "0.safetensors").rename(directory / "adapter_model.safetensors")
+    (directory / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
+    for command, expected in (("publish", directory, "--version", 5, "--adapter", "a"), [5]), (("withdraw", "a"), []):
+        run.host.call("seed", *command)
+        for policy in run.host.fleet.policies:
+            listed = run.host.json("seed", "status", "--policy", policy)["adapters"]
+            check([adapter["version"] for adapter in listed] == expected, f"{policy} has {listed}")
+
+
+def test() -> None:
+    with trainer_host([*FORMATS, "int4"], precisions=ALL) as host:
+        run = Run(host)
+        for part in directories, ranks, crashes, lagging, added_later, adapters:
+            part(run)
+            print(f"ok: {part.__name__}", flush=True)
+
+
+if __name__ == "__main__":
+    main(test)
