@@ -51,7 +51,7 @@ class Story(Fleet):
         self.publish()
         waiting = [Asked(self.port, body_of("a"), timeout=120), Asked(self.port, path="/weight_info", method="GET", timeout=120),
                    Asked(self.port, b'{"new_version": "0"}', path="/update_weight_version", timeout=120)]
-        assert ask(self.port, body_of("a"), "wait_ms=1000").status == ask(self.port, body_of("a"), "wait_ms=1000").status == 503
+        assert ask(self.port, body_of("a"), "wait=1s").status == ask(self.port, body_of("a"), "wait=1s").status == 503
         self.island.join(self.trainer)
         self.start_scripted(self.island)
         assert [asked.reply().status for asked in waiting] == [200] * 3
