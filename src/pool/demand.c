@@ -54,7 +54,8 @@ static uint32_t replay(const struct gw_demand *d, char reason[GW_DEMAND_REASON_B
 	const double fastest_s = w->busy_s[GW_DEMAND_ISLANDS_MAX], busy_s = w->elapsed_s - w->idle_s;
 	const double waited = w->reported_s > 0 ? w->waited_s / w->reported_s : 0;
 	const int has_queued = busy_s - fastest_s > TOLERANCE * w->elapsed_s;
-	const double tolerated_s = TOLERANCE * larger(fastest_s + w->idle_s, d->start_s);
+	/* Before the first step has ended, the window may hold only a burst. */
+	const double tolerated_s = TOLERANCE * larger(fastest_s + w->idle_s, d->step_s > 0 ? 0 : d->start_s);
 	double allowed_s = 0;
 	uint32_t need = 1;
 
