@@ -10,7 +10,7 @@
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/supervise.h"
 
-enum { FIRST_GATE_PORT = 8100, ENGINE_PORTS = 10000, RESTART_MS = 30000 };
+enum { FIRST_GATE_PORT = 8100, ENGINE_PORTS = 10000 };
 
 static const struct opt opts[] = {
 	{"gate", "ADDRESS", "address of the gate (default: the last one used, or a free port from 127.0.0.1:8100)"},
@@ -61,8 +61,6 @@ static int set_listen(struct serve *s, struct host *h, unsigned engine_port)
 		return HOST_SET(h, gate_listen, "%s%s", gate[strspn(gate, "0123456789")] ? "" : "127.0.0.1:", gate);
 	if (h->cfg.gate_listen[0])
 		return 0;
-	/* Another user's command may have chosen a port, and be restarting its daemon on a busy machine. */
-	h->ports_lock = ports_lock(RESTART_MS);
 	err = ports_choose(h, FIRST_GATE_PORT, 1, 1, &port);
 	if (!err && port == engine_port)
 		err = ports_choose(h, port + 1, 1, 1, &port);

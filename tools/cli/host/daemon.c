@@ -381,6 +381,7 @@ int daemon_apply_unsupervised(struct host *h, const char *token, int *started)
 		err = gw_config_check_sockets(&h->cfg, &h->a->why);
 	if (err)
 		return err;
+	ports_reserve(h);
 	keep = was_running && !ask_settings(run, 0, &now, &ignored) && !gw_config_reload(&now, &h->cfg, &ignored);
 	if (was_running && !keep && !h->a->quiet)
 		(void)fprintf(stderr, "godwit: restarting the daemon of %s, because its configuration has changed\n",

@@ -107,7 +107,7 @@ static int open_host(struct host *h, struct args *a, const char *name, int locke
 
 	memset(h, 0, sizeof *h);
 	h->a = a;
-	h->lock = h->ports_lock = -1;
+	h->lock = -1;
 	gw_wr_init(&h->saved, GW_CONFIG_FILE_MAX);
 	gw_wr_init(&h->text, GW_CONFIG_FILE_MAX);
 	if (!gw_name_ok(name, strlen(name), GW_NAME_MAX))
@@ -149,9 +149,9 @@ void host_close(struct host *h)
 	h->claim = NULL;
 	if (h->lock >= 0)
 		(void)close(h->lock);
-	if (h->ports_lock >= 0)
-		(void)close(h->ports_lock);
-	h->lock = h->ports_lock = -1;
+	h->lock = -1;
+	while (h->reserved_count)
+		(void)close(h->reserved[--h->reserved_count]);
 	gw_wr_free(&h->saved);
 	gw_wr_free(&h->text);
 }

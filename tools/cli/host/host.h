@@ -11,6 +11,8 @@
 #include "tools/cli/status/base_status.h"
 #include "trust/token.h"
 
+enum { RESERVED_PORTS_MAX = 64 };
+
 struct host {
 	struct args *a;
 	char name[GW_HOME_NAME];
@@ -18,7 +20,9 @@ struct host {
 	struct gw_wr saved;   /* the file as it was opened; empty for a new host */
 	struct gw_wr text;    /* with the changes since */
 	struct gw_config cfg; /* what `text` says */
-	int lock, ports_lock;
+	int lock;
+	int reserved[RESERVED_PORTS_MAX]; /* the descriptors that keep other commands from choosing its ports */
+	unsigned reserved_count;
 	/* The HOST of --cluster, or empty. */
 	char cluster[GW_CONFIG_TEXT_MAX];
 	/* A daemon that is started with a token exits after it has joined. */
@@ -86,11 +90,10 @@ int is_loopback(const char *host);
 void bypass_proxies(void);
 int port_is_free(unsigned port);
 /* Finds the first of `first`, `first + step` and so on that begins `count` ports that are free, and that none of this
- * user's other hosts is configured with. */
+ * user's other hosts is configured with. They are reserved until host_close(). */
 int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, unsigned *out);
-/* Keeps other commands from choosing the same ports before the daemon has them. Returns -1 if the wait was in vain.
- * ports_choose waits briefly for it, unless h->ports_lock is set. */
-int ports_lock(int wait_ms);
+/* Reserves the configured ports too, because they are free while the daemon restarts. */
+void ports_reserve(struct host *h);
 
 /* --- the options of `godwit up` for addresses (listeners.c) --- */
 

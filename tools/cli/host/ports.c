@@ -1,7 +1,6 @@
 /* Chooses ports, so that several hosts can run on one machine. */
 #include <arpa/inet.h>
 #include <errno.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +9,7 @@
 
 #include "tools/cli/host/host.h"
 
-enum { PORTS = 65536, TRIES = 200, POLL_MS = 20, LOCK_MS = 2000 };
+enum { PORTS = 65536, TRIES = 200 };
 
 unsigned port_of(const char *address)
 {
@@ -51,20 +50,23 @@ void bypass_proxies(void)
 	free(list);
 }
 
-/* The lock is a name in the abstract namespace, which has the same scope as the ports. */
-int ports_lock(int wait_ms)
+/* A reservation is a name in the abstract namespace, which has the same scope as the ports, and so holds among users.
+ * Returns 0 if another command has it. */
+static int reserve(struct host *h, unsigned port)
 {
-	const struct sockaddr_un at = {.sun_family = AF_UNIX, .sun_path = "\0godwit-ports"};
-	int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	struct sockaddr_un at = {.sun_family = AF_UNIX};
+	const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	int code;
 
-	for (int waited = 0; fd >= 0 && bind(fd, (const struct sockaddr *)&at, sizeof at); waited += POLL_MS) {
-		if (errno != EADDRINUSE || waited > wait_ms) {
-			(void)close(fd);
-			return -1;
-		}
-		(void)poll(NULL, 0, POLL_MS);
-	}
-	return fd;
+	if (fd < 0)
+		return 1;
+	(void)snprintf(at.sun_path + 1, sizeof at.sun_path - 1, "godwit-port-%u", port);
+	code = bind(fd, (const struct sockaddr *)&at, sizeof at) ? errno : 0;
+	if (!code && h->reserved_count < RESERVED_PORTS_MAX)
+		h->reserved[h->reserved_count++] = fd;
+	else
+		(void)close(fd);
+	return code != EADDRINUSE;
 }
 
 int port_is_free(unsigned port)
@@ -112,17 +114,28 @@ static void mark_others(const struct host *h, uint8_t taken[PORTS])
 	}
 }
 
+void ports_reserve(struct host *h)
+{
+	uint8_t own[PORTS] = {0};
+
+	mark(&h->cfg, own);
+	for (unsigned port = 1; port < PORTS; port++)
+		if (own[port])
+			(void)reserve(h, port);
+}
+
 int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, unsigned *out)
 {
 	uint8_t taken[PORTS] = {0};
 
-	if (h->ports_lock < 0)
-		h->ports_lock = ports_lock(LOCK_MS);
 	mark_others(h, taken);
 	for (unsigned port = first; port < first + TRIES * step; port += step) {
 		unsigned n = 0;
 
-		while (n < count && !taken[port + n] && port_is_free(port + n))
+		/* A port in use is left for its owner to reserve, and a daemon may take one just before it is reserved.
+		 */
+		while (n < count && !taken[port + n] && port_is_free(port + n) && reserve(h, port + n) &&
+		       port_is_free(port + n))
 			n++;
 		if (n == count) {
 			*out = port;
