@@ -221,7 +221,10 @@ static int fake_device_name(char *name, int bytes, int device)
 
 static int fake_device_attribute(int *out, int attribute, int)
 {
-	*out = attribute == GW_CU_CAPABILITY_MAJOR ? 9 : 0;
+	const char *given = getenv("FAKE_CUDA_CAPABILITY");
+	const int capability = given ? (int)strtol(given, nullptr, 10) : 90;
+
+	*out = attribute == GW_CU_CAPABILITY_MAJOR ? capability / 10 : capability % 10;
 	return 0;
 }
 

@@ -42,7 +42,7 @@ def says(log: Path, text: str) -> None:
 def serving(log: Path, times: int) -> str:
     """Waits until the engine has served that many times, and returns the URL of its gate."""
     try:
-        return until(f"start {times} of the engine", lambda: re.findall(r"serving tiny at (\S+)", log.read_text())[times - 1:])[-1]
+        return until(f"start {times} of the engine", lambda: re.findall(r"serving tiny\S* at (\S+)", log.read_text())[times - 1:])[-1]
     except AssertionError:
         print(log.read_text())
         raise

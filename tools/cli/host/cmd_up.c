@@ -26,6 +26,8 @@ enum { PROBE_PAUSE_MS = 1000 };
 
 static const struct opt opts[] = {
 	{"publish", "POLICY,...", "be the trainer's host of a new mesh, and publish these policies"},
+	{"precisions", "LIST",
+	 "publish each version in these formats, such as bf16,fp8,nvfp4; the first is the checkpoint's"},
 	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
 	{"relay", NULL, "be a relay for hosts that accept no connections; a new one needs --join and --advertise"},
 	{"advertise", "HOST[:PORT]", "where other hosts reach this one; with PORT, it has only one port"},
@@ -33,6 +35,7 @@ static const struct opt opts[] = {
 	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
 	{"island", "NAME", "island of a serving host (default: the token's, or one of its own)"},
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
+	{"precision", "NAME", "precision to serve, or auto (default for a new host: the best that its GPUs run)"},
 	{"base", "MODEL",
 	 "directory or Hugging Face name of the model that the run began with (default: look in the cache)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
@@ -188,6 +191,10 @@ static int configure_trainer(struct up *u)
 	const int needs_keys = host_is_new(h) || lost_keys;
 	int err = policies ? HOST_SET(h, publish_policy, "%s", policies) : 0;
 
+	if (!err && arg_value(h->a, "precisions"))
+		err = HOST_SET(h, publish_precisions, "%s", arg_value(h->a, "precisions"));
+	if (!err)
+		err = gw_config_check_precisions(&h->cfg, &h->a->why);
 	if (!err)
 		err = configure_network(h, "127.0.0.1");
 	if (!err)
@@ -371,10 +378,17 @@ static int await_trainer(struct up *u, struct gw_diag *cause)
 static int choose_policy(struct up *u)
 {
 	struct host *h = &u->h;
-	const char *given = arg_value(h->a, "policy");
+	const char *given = arg_value(h->a, "policy"), *precision = arg_value(h->a, "precision");
+	const char *chosen = u->root.releases[0].policy;
+	struct declared_precisions precisions;
 	char names[256] = "";
 	int err = host_read_root(h, &u->root), several = 0, known = 0;
+	struct gw_root current = {0};
 
+	(void)host_current_root(h->a->fs, &h->cfg, &current);
+	record_precisions(&precisions, &current);
+	for (unsigned i = 0; given && i < precisions.n; i++)
+		known |= !strcmp(precisions.policy[i], given);
 	for (uint32_t i = 0; !err && i < u->root.release_count; i++) {
 		const char *policy = u->root.releases[i].policy;
 
@@ -389,12 +403,15 @@ static int choose_policy(struct up *u)
 			      names);
 	if (err || given)
 		return err;
-	if (several) {
+	if (precisions.n || (precision && strcmp(precision, "auto") != 0))
+		err = precisions_pick(h, &precisions, &chosen);
+	else if (several)
+		err = gw_diag_set(&h->a->why, GW_EINVAL, "the mesh has several policies (%s); choose one with --policy",
+				  names);
+	if (err && !h->cfg.serve_policy[0])
 		(void)daemon_stop(h);
-		return gw_diag_set(&h->a->why, GW_EINVAL,
-				   "the mesh has several policies (%s); choose one with --policy", names);
-	}
-	err = set_policy(h, u->root.releases[0].policy);
+	if (!err)
+		err = set_policy(h, chosen);
 	h->a->quiet = 1;
 	return err ? err : daemon_apply(h, NULL, &u->started);
 }
@@ -403,8 +420,11 @@ static int choose_policy(struct up *u)
 
 static int check_options(struct args *a)
 {
-	static const char *const names[] = {"region", "island", "policy"};
+	static const char *const names[] = {"region", "island", "policy", "precision"};
 
+	if (arg_value(a, "precision") && arg_value(a, "policy"))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "give either --precision or --policy, because a precision is a policy");
 	if (arg_value(a, "publish") &&
 	    (arg_value(a, "join") || arg_value(a, "island") || arg_value(a, "policy") || arg_value(a, "base")))
 		return gw_diag_set(
@@ -460,7 +480,7 @@ static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 			   : arg_flag(a, "relay") ? "relay"
 			   : arg_value(a, "via") || arg_value(a, "publish") || arg_value(a, "pool") ||
 					   arg_value(a, "pool-root") || arg_value(a, "pool-allow") ||
-					   arg_value(a, "cluster")
+					   arg_value(a, "cluster") || arg_value(a, "precisions")
 				   ? GW_HOME_TRAINER
 				   : NULL;
 	struct gw_home_hosts all;
@@ -503,6 +523,9 @@ static int configure(struct up *u)
 	if (trains ? arg_flag(a, "join") : arg_flag(a, "publish"))
 		return gw_diag_set(&a->why, GW_EINVAL, "%s is %s; give another --name", h->name,
 				   trains ? "a trainer's host" : "a serving host");
+	if ((!trains && arg_value(a, "precisions")) || ((trains || relays) && arg_value(a, "precision")))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--precisions is for the trainer's host, and --precision for a serving host");
 	err = host_is_new(h) ? host_begin(h) : 0;
 	if (!err)
 		err = trains ? configure_trainer(u) : relays ? configure_relay(u) : configure_island(u);
@@ -653,6 +676,14 @@ static int await_base(struct up *u)
 	return 0;
 }
 
+static void take_back_precisions(struct host *h)
+{
+	const struct gw_diag why = h->a->why;
+
+	(void)precisions_declare(h);
+	h->a->why = why;
+}
+
 static int bring_up(struct up *u, struct args *a, const char *name)
 {
 	struct host *h = &u->h;
@@ -662,13 +693,18 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
 	const int lacks_policy = !h->cfg.publish_policy[0] && !h->cfg.serve_policy[0] && h->cfg.host_island[0];
 
+	if (!err)
+		err = precisions_declare(h);
 	if (!err) {
 		h->joins_only = lacks_policy && u->token_text[0]; /* choose_policy starts the daemon. */
 		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
 		h->joins_only = 0;
+		if (err && !host_is_new(h)) /* The previous configuration is back. */
+			take_back_precisions(h);
 		crashes_show(a, h->cfg.host_state, &(uint64_t){0});
 	}
-	if (!err && (lacks_policy || (!h->cfg.publish_policy[0] && arg_value(a, "policy"))))
+	if (!err &&
+	    (lacks_policy || arg_value(a, "precision") || (!h->cfg.publish_policy[0] && arg_value(a, "policy"))))
 		err = choose_policy(u);
 	if (!err)
 		err = await_base(u);

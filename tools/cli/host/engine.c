@@ -16,6 +16,7 @@
 #include "base/stall.h"
 #include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
+#include "tools/cli/keys/records.h"
 
 #define EXTRA "--model-loader-extra-config"
 
@@ -407,7 +408,7 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	add(e, text);
 	free(text);
 	add_default(e, "--load-format", e->kind->load_format);
-	add_default(e, "--served-model-name", c->serve_policy);
+	add_default(e, "--served-model-name", served_model_name(e->a->fs, c, &(struct declared_precisions){0}));
 	if (e->is_headless) {
 		if (is_vllm(e) && !engine_option(e, "--headless"))
 			add(e, "--headless");

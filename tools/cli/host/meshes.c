@@ -2,13 +2,17 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/publish.h"
+#include "io/os/clock.h"
 #include "tools/cli/host/host.h"
-#include "tools/cli/keys/records.h"
+#include "tools/cli/keys/members.h"
 #include "trust/notices.h"
 
-static const char *root_path(const struct host *h, char out[PATH_MAX])
+extern const struct cmd cmd_mesh_spread;
+
+static const char *root_path(const struct gw_config *c, char out[PATH_MAX])
 {
-	return h->cfg.trust_root[0] ? h->cfg.trust_root : host_path(out, h->cfg.host_state, "root");
+	return c->trust_root[0] ? c->trust_root : host_path(out, c->host_state, "root");
 }
 
 int host_read_root(const struct host *h, struct gw_root *out)
@@ -16,11 +20,89 @@ int host_read_root(const struct host *h, struct gw_root *out)
 	char path[PATH_MAX];
 	uint8_t *p;
 	size_t n;
-	int err = record_read(h->a, root_path(h, path), GW_ROOT_MAX, &p, &n);
+	int err = record_read(h->a, root_path(&h->cfg, path), GW_ROOT_MAX, &p, &n);
 
 	if (err)
 		return err;
 	err = gw_root_open(p, n, NULL, out, &h->a->why);
+	free(p);
+	return err;
+}
+
+/* Like the daemon, it skips notices that are damaged. */
+static int read_notices(struct gw_fs *fs, const struct gw_config *c, struct gw_notices **out)
+{
+	struct args quiet = {.fs = fs};
+	struct gw_root root;
+	char path[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+	int err = gw_trust_init();
+
+	if (err || (err = record_read(&quiet, root_path(c, path), GW_ROOT_MAX, &p, &n)))
+		return err;
+	err = gw_root_open(p, n, NULL, &root, NULL);
+	if (!err)
+		err = gw_notices_new(out, &root, (struct gw_bytes){p, n});
+	free(p);
+	if (err || (err = record_read(&quiet, host_path(path, c->host_state, "notices"), GW_NOTICES_BYTES_MAX, &p, &n)))
+		return err == GW_ENOENT ? 0 : err;
+	(void)gw_notices_read(*out, gw_clock_wall_ns(), p, n, NULL);
+	free(p);
+	return 0;
+}
+
+int host_current_root(struct gw_fs *fs, const struct gw_config *c, struct gw_root *out)
+{
+	struct gw_notices *notices = NULL;
+	const int err = read_notices(fs, c, &notices);
+
+	if (!err)
+		*out = *gw_notices_root(notices);
+	gw_notices_free(notices);
+	return err;
+}
+
+static int store_notice(struct host *h, struct gw_bytes bytes)
+{
+	struct gw_notices *notices = NULL;
+	struct gw_notice notice;
+	char path[PATH_MAX];
+	struct gw_wr w;
+	int err = read_notices(h->a->fs, &h->cfg, &notices);
+
+	gw_wr_init(&w, GW_NOTICES_BYTES_MAX);
+	if (!err)
+		err = gw_notice_open(gw_notices_root(notices), gw_clock_wall_ns(), bytes.p, bytes.n, &notice,
+				     &h->a->why);
+	if (!err)
+		err = gw_notices_add(notices, &notice, bytes, &h->a->why);
+	if (!err)
+		err = gw_notices_write(notices, &w);
+	if (!err)
+		err = gw_publish_bytes(h->a->fs, host_path(path, h->cfg.host_state, "notices"), GW_PUBLISH_REPLACE, w.p,
+				       w.n, &h->a->why);
+	gw_wr_free(&w);
+	gw_notices_free(notices);
+	return err;
+}
+
+int host_take_root(struct host *h, const char *path)
+{
+	struct args spread = {.cmd = &cmd_mesh_spread, .fs = h->a->fs};
+	char run[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+	int err = record_read(h->a, path, GW_ROOT_MAX, &p, &n);
+
+	if (err)
+		return err;
+	if (!gw_home_linked_run(h->name, run) && daemon_pid(run) >= 0 && arg_set(&spread, "run", run)) {
+		err = members_tell(&spread, p, n);
+		h->a->why = spread.why;
+	} else {
+		err = store_notice(h, (struct gw_bytes){p, n});
+	}
 	free(p);
 	return err;
 }
@@ -44,7 +126,7 @@ int host_knows_key(const struct host *h, const uint8_t pk[32])
 {
 	char path[PATH_MAX];
 
-	return file_has_key(h, root_path(h, path), pk) ||
+	return file_has_key(h, root_path(&h->cfg, path), pk) ||
 	       file_has_key(h, host_path(path, h->cfg.host_state, "notices"), pk);
 }
 

@@ -360,9 +360,11 @@ static int make_token(struct args *a, const struct gw_key *host)
 		err = members_admission_key(a, &root, &admission);
 	if (err)
 		return err;
+	err = record_pinned_root(a, arg_value(a, "dir"), &root);
 	t.root = root.id;
 	t.root_version = root.version;
-	err = delegate(a, &admission, host, &t);
+	if (!err)
+		err = delegate(a, &admission, host, &t);
 	if (!err)
 		err = write_token(a, &t, path);
 	gw_key_wipe(&admission);

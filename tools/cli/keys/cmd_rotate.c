@@ -120,6 +120,18 @@ static int change_release(struct rotation *r, const char *policy, const char *pa
 	return 0;
 }
 
+/* One key signs all precisions of a model. */
+static int change_releases(struct rotation *r, const char *policy, const char *path)
+{
+	struct declared_precisions all;
+	int err = change_release(r, policy, path);
+
+	record_precisions(&all, &r->old);
+	for (unsigned i = 1; !err && i < all.n && !strcmp(policy, all.policy[0]); i++)
+		err = change_release(r, all.policy[i], path);
+	return err;
+}
+
 static int add_admission(struct rotation *r, const char *path, const char *unused)
 {
 	struct gw_root_admission *entry = &r->next.admissions[r->next.admission_count];
@@ -196,7 +208,7 @@ static int make_next(struct rotation *r)
 	if (!err)
 		err = each_item(r, "replace", 1, replace_root);
 	if (!err)
-		err = each_item(r, "release", 1, change_release);
+		err = each_item(r, "release", 1, change_releases);
 	if (!err)
 		err = each_item(r, "admission", 0, add_admission);
 	if (!err)
@@ -240,6 +252,27 @@ static int sign(struct rotation *r, const char *dir)
 		if (!gw_fs_stat(r->a->fs, path, &st))
 			err = sign_with(r, path, NULL);
 	}
+	return err;
+}
+
+int record_sign_root(struct args *a, const char *dir, const struct gw_root *old, struct gw_root *next, const char *path)
+{
+	static const struct cmd without_keys = {.opts = opts};
+	struct args own = {.cmd = &without_keys, .fs = a->fs};
+	struct rotation r = {.a = &own};
+	int err;
+
+	gw_wr_init(&r.record, GW_ROOT_MAX);
+	err = gw_root_write(next, &r.record, &own.why);
+	if (!err)
+		err = sign(&r, dir);
+	if (!err && gw_root_next(old, r.record.p, r.record.n, next, NULL))
+		err = gw_diag_set(&own.why, GW_EUNTRUSTED, "%u root keys must sign; put them into %s for this command",
+				  old->threshold, dir);
+	if (!err)
+		err = gw_publish_bytes(a->fs, path, 0, r.record.p, r.record.n, &own.why);
+	gw_wr_free(&r.record);
+	a->why = own.why;
 	return err;
 }
 

@@ -156,3 +156,32 @@ int record_newest_root(struct args *a, const char *dir, struct gw_root *root)
 	free(before);
 	return err;
 }
+
+int record_pinned_root(struct args *a, const char *dir, struct gw_root *root)
+{
+	enum { SKIPPED_MAX = 4 }; /* A new host gets eight records at once. */
+	struct gw_root before;
+	int err = record_newest_root(a, dir, root);
+
+	for (int i = 0; !err && i < SKIPPED_MAX && root->version > 1; i++) {
+		err = open_root(a, dir, (unsigned)root->version - 1, NULL, &before);
+		if (err || before.created_ns != root->created_ns)
+			break;
+		*root = before;
+	}
+	return err;
+}
+
+void record_precisions(struct declared_precisions *out, const struct gw_root *root)
+{
+	memset(out, 0, sizeof *out);
+	for (uint32_t i = 0; i < root->release_count && out->n < GW_PRECISIONS_MAX; i++) {
+		const char *label = root->releases[i].policy, *dot = strrchr(label, '.');
+
+		if (root->releases[i].until_ns != DECLARATION_UNTIL_NS || !dot)
+			continue;
+		(void)snprintf(out->name[out->n], sizeof out->name[0], "%s", dot + 1);
+		memcpy(out->policy[out->n], label, out->n ? strlen(label) : (size_t)(dot - label));
+		out->n++;
+	}
+}

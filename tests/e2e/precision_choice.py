@@ -1,0 +1,63 @@
+#!/usr/bin/python3
+"""`godwit up --precisions` declares them to the mesh, and each island takes the best one for its GPU."""
+
+from __future__ import annotations
+
+from harness import SERIES, WITH_GPU, User, apart, install_mock, main, until
+from harness.serving import get, serving
+
+
+def choose(user: User, capability: int, *options: str) -> str:
+    """A capability of 0 stands for a host without a GPU."""
+    user.env |= {"LD_LIBRARY_PATH": WITH_GPU["LD_LIBRARY_PATH"], "FAKE_CUDA_CAPABILITY": str(capability),
+                 "FAKE_CUDA_GPUS": "1" if capability else "0"}
+    return user.run("up", *options)
+
+
+def an_island_takes_the_best_precision() -> None:
+    with User() as trainer, User() as island:
+        token = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8-channel,nvfp4")["token"]
+        said = choose(island, 100, "--join", token)
+        assert "serves tiny.nvfp4." in said and "compute capability 10.0" in said, said
+        assert "serves tiny.nvfp4." in choose(island, 80)
+        for capability, policy in (120, "tiny.nvfp4"), (90, "tiny.fp8-channel"), (89, "tiny.fp8-channel"), (86, "tiny"), (0, "tiny"):
+            assert f"serves {policy}.\n" in choose(island, capability, "--precision", "auto"), capability
+        assert "serves tiny.fp8-channel." in choose(island, 100, "--precision", "fp8")
+        assert "has bf16, fp8-channel, nvfp4" in island.run("up", "--precision", "int4", code=2)
+        assert "already up" in island.run("up")
+        # A released `godwit up --join` reads only this record, and needs --policy if it has several.
+        assert b"tiny." not in next(island.home.rglob("state/root")).read_bytes()
+
+        install_mock(island, "vllm")
+        trainer.run("seed", "publish", SERIES / "v0")
+        island.start(island.home / "serve.log", "serve", "vllm")
+        words = get(serving(island.home / "serve.log", 1) + "/v1/models")["words"]
+        assert words[words.index("--served-model-name") + 1] == "tiny" and "tiny.fp8-channel" in words[1], words
+
+
+def precisions_change_in_a_mesh_that_runs() -> None:
+    with User() as trainer, User() as island:
+        trainer.run("up", "--publish", "tiny")
+        trainer.run("mesh", "invite", "-o", island.home / "token")
+        assert "serves tiny.\n" in choose(island, 100, "--join", "token", "--name", "first")
+        assert "fp9" in trainer.run("up", "--precisions", "bf16,fp9", code=7)
+        trainer.run("up", "--precisions", "bf16,fp8,nvfp4")
+        trainer.run("down")
+        trainer.run("up", "--precisions", "bf16,fp8")
+        assert "serves tiny.fp8." in choose(island, 100, "--join", "token", "--name", "second")
+        until("the first island has heard", lambda: "serves tiny.fp8." in choose(island, 100, "--name", "first", "--precision", "auto"))
+        for key in trainer.home.rglob("root-*.key"):
+            key.unlink()
+        assert "root keys must sign" in trainer.run("up", "--precisions", "bf16,int4", code=None)
+        assert "already up" in trainer.run("up")
+
+
+def similar_names_are_no_precisions() -> None:
+    with User() as user:
+        token = user.json("up", "--publish", "tiny,tiny.bf16,tiny.fp8")["token"]
+        assert "choose one with --policy" in user.run("up", "--join", token, code=2)
+        assert "no declared precisions" in user.run("up", "--join", token, "--precision", "fp8", code=2)
+
+
+if __name__ == "__main__":
+    main(lambda: apart(an_island_takes_the_best_precision, precisions_change_in_a_mesh_that_runs, similar_names_are_no_precisions))
