@@ -20,11 +20,17 @@ install-data-hook:
 check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/monitoring/test_prometheus.py
 
+check-slurm: all $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/slurm/test_slurm.py
+
 # By hand: they come from PyPI.
 check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 
 dist_check_SCRIPTS += contrib/gate/test_routers.py contrib/monitoring/test_prometheus.py
+dist_check_SCRIPTS += contrib/slurm/test_slurm.py
+EXTRA_DIST += contrib/slurm/island.sbatch contrib/slurm/scaler.py
+EXTRA_DIST += contrib/slurm/README
 EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/container/Containerfile \
 	contrib/container/README contrib/container/island.yaml contrib/debian contrib/gate/README \
 	contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf contrib/monitoring/README \
@@ -43,4 +49,4 @@ EXTRA_DIST += contrib/python/backend/godwit_build.py contrib/python/backend/laun
 EXTRA_DIST += contrib/python/godwit/demo/__init__.py contrib/python/godwit/demo/__main__.py \
 	contrib/python/godwit/demo/engine.py contrib/python/godwit/demo/hosts.py contrib/python/godwit/demo/keeper.py \
 	contrib/python/godwit/demo/model.py contrib/python/godwit/demo/resources.py
-.PHONY: check-monitoring check-routers
+.PHONY: check-monitoring check-routers check-slurm

@@ -1,0 +1,77 @@
+#!/bin/bash
+# One island on one node. scaler.py submits it, and its --sbatch option adds to the lines below or overrides them.
+# Usage: island.sbatch CLUSTER TOKEN_FILE LEASE_FILE [OPTION OF godwit up]... -- vllm|sglang [ARGUMENT]...
+#SBATCH --nodes=1
+#SBATCH --ntasks=1
+#SBATCH --no-requeue
+#SBATCH --signal=B:TERM@90
+set -eu
+shopt -s nullglob
+cluster=$1 token=$2 lease=$3
+shift 3
+name=$cluster-$SLURM_JOB_ID
+options=()
+while [ "$1" != -- ]; do
+	options+=("$1")
+	shift
+done
+shift
+# The islands of a cluster fetch from each other, so that each version enters it once.
+[[ " ${options[*]}" == *" --region"* ]] || options+=(--region "$cluster")
+[[ " ${options[*]}" == *" --advertise"* ]] || options+=(--advertise "$(hostname)")
+
+# The scaler moves the time in this file forward for as long as the pool answers it.
+await_end_of_lease() {
+	local until=0 text
+	while
+		read -r text <"$1" && until=$text
+		[ "$(date +%s)" -lt "$until" ]
+	do sleep 2; done
+	echo "The scaler or the pool has been gone for too long, so this island stops." >&2
+}
+
+remove_host() {
+	XDG_STATE_HOME=$1 XDG_CONFIG_HOME=$1/config godwit down --all >/dev/null || true
+	XDG_STATE_HOME=$1 XDG_CONFIG_HOME=$1/config godwit remove --yes &>/dev/null || true
+	rm -rf "$1"
+}
+
+finish() {
+	trap '' TERM INT
+	# shellcheck disable=SC2046 # They are numbers.
+	kill $(jobs -pr) 2>/dev/null || true
+	wait
+	remove_host "$state"
+}
+
+# A job locks its directory, so the next job on the node can remove what a killed one has left.
+prefix=${GODWIT_SCRATCH:-${SLURM_TMPDIR:-${TMPDIR:-/tmp}}}/godwit-island@$SLURMD_NODENAME@
+for old in "$prefix"??????; do
+	if [ ! -L "$old" ] && [ -O "$old" ] && [ -d "$old/config" ] && flock --nonblock "$old/lock" true; then
+		remove_host "$old"
+	fi
+done
+state=$(mktemp -d "${prefix}XXXXXX")
+trap finish EXIT
+trap 'exit 0' TERM INT
+exec 9>"$state/lock"
+flock 9
+mkdir "$state/config"
+# The engine keeps its own settings, such as vLLM's refusal to report usage.
+for settings in "${XDG_CONFIG_HOME:-$HOME/.config}"/*; do
+	[ "${settings##*/}" = godwit ] || ln -s "$settings" "$state/config/"
+done
+export XDG_STATE_HOME=$state XDG_CONFIG_HOME=$state/config
+unset GODWIT_RUN GODWIT_CLUSTER
+
+# Slurm announces a preemption only to a job's steps. The engine must outlive the notice, so this step takes it instead.
+{
+	srun --overlap --ntasks=1 bash -c "$(declare -f await_end_of_lease); await_end_of_lease \"\$1\"" - "$lease" || true
+	kill $$
+} 9>&- &
+
+godwit up --join "$token" --name "$name" --island "$name" --timeout 600 "${options[@]}" &
+wait $!
+# At SIGTERM it lets requests finish, hands over the rest, and leaves the mesh.
+godwit serve --name "$name" "$@" &
+wait $!
