@@ -44,6 +44,8 @@ struct gw_island_pool_counts {
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
 				       char text[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
+/* Whether a scaler has started that island. */
+int gw_island_pool_is_scaled(struct gw_island_pool *pool, const char *island);
 /* Returns how many islands are wanted. */
 uint32_t gw_island_pool_demand(struct gw_island_pool *pool, char reason[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s);

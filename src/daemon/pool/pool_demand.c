@@ -28,6 +28,11 @@ static const struct gw_target *next_island(const struct gw_island_pool *pool, ui
 	return found;
 }
 
+static int is_in_cluster(const char *island, const char *cluster)
+{
+	return !strncmp(island, cluster, strlen(cluster)) && island[strlen(cluster)] == '-';
+}
+
 /* Returns the cluster with the longest name that begins the island's, or NULL. */
 static struct gw_demand_cluster *cluster_of(struct gw_pool_demand *d, const struct gw_target *t)
 {
@@ -35,9 +40,7 @@ static struct gw_demand_cluster *cluster_of(struct gw_pool_demand *d, const stru
 	const char *island = gw_link_of(t)->island;
 
 	for (struct gw_demand_cluster *c = d->clusters; c < d->clusters + d->cluster_n; c++) {
-		const size_t n = strlen(c->name);
-
-		if (!strncmp(island, c->name, n) && island[n] == '-' && (!found || n > strlen(found->name)))
+		if (is_in_cluster(island, c->name) && (!found || strlen(c->name) > strlen(found->name)))
 			found = c;
 	}
 	return found;
@@ -127,6 +130,8 @@ static void tick(void *ctx)
 	pthread_mutex_lock(&pool->lock);
 	d->wanted = d->rule.wanted + d->held;
 	memcpy(d->reason, d->rule.reason, sizeof d->reason);
+	for (uint32_t i = 0; i < d->cluster_n; i++)
+		memcpy(d->scaled[i], d->clusters[i].name, sizeof d->scaled[i]);
 	pthread_mutex_unlock(&pool->lock);
 	if (gw_timer_set(pool->front.loop, &d->timer, gw_loop_now_ns(pool->front.loop) + SECOND_NS))
 		gw_abort("out of memory for the pool's timer");
@@ -159,6 +164,17 @@ uint32_t gw_island_pool_demand(struct gw_island_pool *pool, char reason[GW_ISLAN
 	memcpy(reason, pool->demand.reason, sizeof pool->demand.reason);
 	pthread_mutex_unlock(&pool->lock);
 	return (uint32_t)pool->demand.wanted;
+}
+
+int gw_island_pool_is_scaled(struct gw_island_pool *pool, const char *island)
+{
+	int found = 0;
+
+	pthread_mutex_lock(&pool->lock);
+	for (uint32_t i = 0; i < GW_POOL_CLUSTERS_MAX; i++)
+		found |= is_in_cluster(island, pool->demand.scaled[i]);
+	pthread_mutex_unlock(&pool->lock);
+	return found;
 }
 
 /* --- the routes --- */
@@ -231,6 +247,18 @@ static void write_names(struct gw_wr *w, struct gw_island_pool *pool, const stru
 	gw_wr_print(w, "]");
 }
 
+/* A StatefulSet numbers its pods from 0 and removes the last ones, so it must reach up to the last that is held. */
+static uint32_t count_replicas(struct gw_island_pool *pool, const struct gw_demand_cluster *c)
+{
+	const struct gw_target *t;
+	uint64_t n = c->part;
+
+	for (uint32_t i = 0; (t = next_island(pool, &i));)
+		if (t->is_held && cluster_of(&pool->demand, t) == c)
+			n = gw_max_u64(n, strtoull(strrchr(gw_link_of(t)->island, '-') + 1, NULL, 10) + 1);
+	return (uint32_t)gw_min_u64(n, c->max);
+}
+
 void gw_pool_answer_demand(struct gw_pool_request *p)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(p->client);
@@ -256,6 +284,8 @@ void gw_pool_answer_demand(struct gw_pool_request *p)
 	gw_wr_init(&body, GW_CALL_ANSWER_MAX);
 	gw_wr_print(&body, "{\"islands\": %u, \"total\": %u, \"reason\": \"%s\"",
 		    c ? c->part : d->rule.wanted + d->held, d->rule.wanted + d->held, d->rule.reason);
+	if (c)
+		gw_wr_print(&body, ", \"replicas\": %u", count_replicas(pool, c));
 	write_names(&body, pool, c, 0);
 	write_names(&body, pool, c, 1);
 	gw_wr_print(&body, "}");

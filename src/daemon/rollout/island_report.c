@@ -244,6 +244,22 @@ static void report_served(struct gw_rollout *i)
 	gw_wr_free(&adapters);
 }
 
+/* A scaler replaces an island that was killed, so nobody would bring it back or run `godwit mesh forget`. */
+static void forget_lost_islands(struct gw_rollout *i)
+{
+	enum { SHOWN_WAITS = 5 };
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(i->env->node));
+
+	for (gw_host host = 1; host < roster->n; host++) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, host);
+
+		if (e && !e->out && e->state == GW_MEMBER_DEAD &&
+		    gw_loop_now_ns(i->env->loop) > gw_roster_notes(e)->gone_ns + SHOWN_WAITS * i->env->cfg->pool_wait &&
+		    gw_island_pool_is_scaled(i->cfg.island_pool, e->record->island))
+			gw_env_post(i->env, &(struct gw_event){.kind = GW_EV_LEAVE, .host = host});
+	}
+}
+
 static void report_pool(struct gw_rollout *i)
 {
 	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
@@ -263,6 +279,7 @@ static void report_pool(struct gw_rollout *i)
 	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, i->env->cfg->limits_stall, text);
 	s.last_error = gw_text_of(text);
 	gw_node_report_pool(i->env->node, &s);
+	forget_lost_islands(i);
 }
 
 void gw_rollout_describe_wait(const struct gw_rollout *i, char *out, size_t cap)
