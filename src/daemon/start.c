@@ -47,9 +47,17 @@ static int make_folders(const struct gw_config *c, struct gw_fs *fs, struct gw_d
 
 /* --- the pool and its tunnels --- */
 
-static const char *pool_policy(const struct gw_config *cfg)
+enum { POLICIES_BYTES = GW_PRECISIONS_MAX * GW_CONFIG_TEXT_MAX + 1 };
+
+/* `out` must be empty. */
+static const char *pool_policies(char out[POLICIES_BYTES], const struct gw_config *cfg)
 {
-	return cfg->pool_listen[0] ? gw_config_pool_policy(cfg) : "";
+	struct gw_precision all[GW_PRECISIONS_MAX];
+	const unsigned n = cfg->pool_listen[0] ? gw_config_precisions(all, cfg, gw_config_pool_policy(cfg)) : 0;
+
+	for (unsigned i = 0; i < n; i++)
+		(void)snprintf(out + strlen(out), POLICIES_BYTES - strlen(out), "%s,", all[i].policy);
+	return out;
 }
 
 static const char *gate_policy(const struct gw_config *cfg)
@@ -89,7 +97,7 @@ static int make_tunnels(struct gw_core *c)
 		.peers = gw_links_peers(c->links),
 		.roster = gw_mesh_roster(gw_node_mesh(c->env.node)),
 		.self = &c->identity.member,
-		.pool_policy = pool_policy(c->env.cfg),
+		.pool_policy = pool_policies((char[POLICIES_BYTES]){""}, c->env.cfg),
 		.gate_policy = gate_policy(c->env.cfg),
 		.ctx = c,
 		.address = bulk_address,
@@ -206,7 +214,8 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		err = costs(c->env.cfg, &cost, &cfg.swarm.cost_count);
 	if (!err) {
 		cfg.mesh.self = self;
-		cfg.mesh.follows = gw_tunnels_follows(pool_policy(c->env.cfg), gate_policy(c->env.cfg));
+		cfg.mesh.follows = gw_tunnels_follows(pool_policies((char[POLICIES_BYTES]){""}, c->env.cfg),
+						      gate_policy(c->env.cfg));
 		cfg.mesh.notices = c->identity.notices;
 		cfg.mesh.bootstrap = b->v;
 		cfg.mesh.bootstrap_count = b->of[0];

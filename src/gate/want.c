@@ -237,10 +237,17 @@ int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *
 
 /* --- what it takes --- */
 
+int gw_is_same_job(const uint8_t a[16], const uint8_t b[16])
+{
+	return !memcmp(a, b, GW_WANT_JOB_BYTES);
+}
+
 int gw_want_takes_run(const struct gw_want *w, const uint8_t run[16])
 {
 	size_t whole = w->run_digits / 2u;
 
+	if (whole >= GW_WANT_JOB_BYTES)
+		return gw_is_same_job(w->run, run);
 	if (memcmp(w->run, run, whole) != 0)
 		return 0;
 	return w->run_digits % 2 == 0 || w->run[whole] >> 4 == run[whole] >> 4;

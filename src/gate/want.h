@@ -11,6 +11,8 @@
 
 #define GW_WANT_ANY UINT64_MAX /* max, lag, wait: not said */
 
+enum { GW_WANT_JOB_BYTES = 12 };
+
 struct gw_want {
 	uint8_t run[16];    /* the digits that were given, the rest zero */
 	uint8_t run_digits; /* 0: any; 4 to 32 */
@@ -26,6 +28,8 @@ int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *w
 /* The member's value, any JSON value. The same. */
 int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *why);
 
+/* The runs of a model's precisions differ only in their last bytes, and a request that names one accepts them all. */
+int gw_is_same_job(const uint8_t a[16], const uint8_t b[16]);
 int gw_want_takes_run(const struct gw_want *w, const uint8_t run[16]);
 /* Whether its bounds take that version of that run, lag aside. */
 int gw_want_takes(const struct gw_want *w, const uint8_t run[16], uint64_t version);

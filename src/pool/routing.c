@@ -89,7 +89,8 @@ static int refuses(const struct gw_routing *r, const struct gw_target *t, const 
 	const int wants_newest = !q->is_light && !q->want.run_digits;
 	struct gw_admit_rules rules = t->rules;
 
-	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
+	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision) ||
+	    (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
@@ -339,6 +340,9 @@ static uint64_t wait_limit(const struct gw_routing *r, const struct gw_routed *q
 	const int awaits_start = r->expected_wait_ns && q->want.wait_ns == GW_WANT_ANY &&
 				 (refusal == GW_REFUSE_DOWN || (refusal == GW_REFUSE_NOT_YET && !gw_routing_oldest(r)));
 
+	if (q->may_change_precision && !gw_routing_has_precision(r, q->precisions, NULL) &&
+	    gw_routing_has_precision(r, ~q->precisions, NULL))
+		return 0;
 	return gw_max_u64(patience_of(r, q, refusal), awaits_start ? r->expected_wait_ns : 0);
 }
 
@@ -463,9 +467,10 @@ uint64_t gw_routing_deadline(const struct gw_routing *r)
 	return r->waiting.n || r->queued.n ? gw_max_u64(r->review_due_ns, r->review_allowed_ns) : UINT64_MAX;
 }
 
-int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, struct gw_routing_choice *out)
+int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, unsigned precisions,
+		     struct gw_routing_choice *out)
 {
-	const struct gw_routed q = {.want = *want, .kinds = ~0u};
+	const struct gw_routed q = {.want = *want, .kinds = ~0u, .precisions = precisions};
 	struct survey s;
 
 	*out = (struct gw_routing_choice){.kind = GW_DECIDE_REFUSE};
@@ -559,7 +564,7 @@ void gw_routing_expect_islands(struct gw_routing *r, uint64_t wait_ns)
 
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version)
 {
-	if (r->promised.has_floor && is_same(run, r->promised.floor_run) && version <= r->promised.floor)
+	if (r->promised.has_floor && gw_is_same_job(run, r->promised.floor_run) && version <= r->promised.floor)
 		return;
 	r->promised.has_floor = 1;
 	memcpy(r->promised.floor_run, run, sizeof r->promised.floor_run);

@@ -61,6 +61,7 @@ struct gw_failure {
 struct gw_target {
 	uint64_t island; /* equal for the gates of one island */
 	unsigned kind;	 /* enum gw_engine_kind */
+	unsigned precision;
 	struct gw_admit_rules rules;
 	/* While the owner finds out whether it has crashed, copies of these requests are held. */
 	const struct gw_presence *doubted;
@@ -90,6 +91,8 @@ struct gw_routed {
 	/* Its session's target has its cache, so it waits once for that to reach the floor. */
 	int awaits_own_target;
 	int is_streamed;
+	unsigned precisions;	  /* a bit for each one that it accepts, or 0 for all */
+	int may_change_precision; /* It can start again, so it does not wait for a precision that has no target. */
 	enum gw_affinity affinity;
 	uint64_t key;			 /* of the session or the group */
 	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */
@@ -195,6 +198,7 @@ const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r
 /* While `wait_ns` is not 0, a request that has no wait time of its own and finds no ready target waits at least that
  * long. This also applies to the requests that already wait. */
 void gw_routing_expect_islands(struct gw_routing *r, uint64_t wait_ns);
+int gw_routing_expects_islands(const struct gw_routing *r);
 
 /* Returns 1 with a decision, or 0 if there is none. */
 int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_choice *out);
@@ -202,10 +206,14 @@ int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_cho
 uint64_t gw_routing_deadline(const struct gw_routing *r);
 
 /* Returns 0 and a target that accepts such a request, however full it is, or else 1 and the refusal. */
-int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, struct gw_routing_choice *out);
+int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, unsigned precisions,
+		     struct gw_routing_choice *out);
 
 /* Returns the target with the lowest version among those that would get a request without constraints, or NULL. */
 const struct gw_target *gw_routing_oldest(const struct gw_routing *r);
+
+/* Whether a target of those precisions is in service, apart from the island of `except`, which may be NULL. */
+int gw_routing_has_precision(const struct gw_routing *r, unsigned precisions, const struct gw_target *except);
 
 struct gw_routing_counts {
 	uint32_t waiting, in_flight;

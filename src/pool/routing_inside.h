@@ -34,22 +34,22 @@ static inline void request_review(struct gw_routing *r)
 	r->review_due_ns = 0;
 }
 
-static inline int is_same(const uint8_t a[16], const uint8_t b[16])
+static inline int accepts_precision(unsigned precisions, unsigned precision)
 {
-	return !memcmp(a, b, 16);
+	return !precisions || precisions >> precision & 1;
 }
 
 /* A target that does not serve the newest run has the weights of another job. Either it or the pool may be the first to
  * hear of that run. */
 static inline int serves_old_run(const struct gw_routing *r, const struct gw_target *t)
 {
-	return (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
-	       (r->promised.any_newest && !is_same(r->promised.newest_run, t->rules.run));
+	return (t->rules.any_newest && memcmp(t->rules.newest_run, t->rules.run, sizeof t->rules.run) != 0) ||
+	       (r->promised.any_newest && !gw_is_same_job(r->promised.newest_run, t->rules.run));
 }
 
 static inline int is_behind(const struct gw_routing *r, const struct gw_target *t)
 {
-	return serves_old_run(r, t) || (r->promised.has_floor && is_same(t->rules.run, r->promised.floor_run) &&
+	return serves_old_run(r, t) || (r->promised.has_floor && gw_is_same_job(t->rules.run, r->promised.floor_run) &&
 					t->rules.served < r->promised.floor);
 }
 

@@ -39,7 +39,7 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 		grown[at] = grown[at - 1];
 	grown[at] = t;
 	r->quarantine.engines = ++r->target_n;
-	*t = (struct gw_target){.island = t->island, .kind = t->kind, .serial = ++r->serials};
+	*t = (struct gw_target){.island = t->island, .kind = t->kind, .precision = t->precision, .serial = ++r->serials};
 	t->room = r->cfg.target_requests;
 	compare_capacities(r);
 	return 0;
@@ -130,6 +130,23 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 	return oldest;
 }
 
+int gw_routing_has_precision(const struct gw_routing *r, unsigned precisions, const struct gw_target *except)
+{
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (t->rules.takes_requests && !t->is_ejected && !t->is_down && !t->is_held &&
+		    accepts_precision(precisions, t->precision) && (!except || except->island != t->island))
+			return 1;
+	}
+	return 0;
+}
+
+int gw_routing_expects_islands(const struct gw_routing *r)
+{
+	return r->expected_wait_ns != 0;
+}
+
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
 {
 	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n + r->held.n,
@@ -153,7 +170,7 @@ void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint6
 		    (t->has_caught_up || !is_behind(r, t))) {
 			one.in_service = 1;
 			one.ready |= !is_behind(r, t);
-			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;
+			one.serving |= run && gw_is_same_job(t->rules.run, run) && t->rules.served >= version;
 		}
 		if (i + 1 < r->target_n && r->targets[i + 1]->island == t->island)
 			continue;

@@ -89,7 +89,9 @@ int gw_gate_gives_back(struct gw_front_client *c)
 
 static const char *on_message(void *ctx, const struct gw_msg *m)
 {
-	return m->type == GW_MSG_pool_hello ? gw_tunnel_link_greeted(ctx, m->u.pool_hello.policy) : NULL;
+	struct gw_gate *g = gate_at(ctx);
+
+	return m->type == GW_MSG_pool_hello ? gw_tunnel_link_greeted(ctx, g->cfg.policy, m->u.pool_hello.policy) : NULL;
 }
 
 static int on_opened(void *ctx, struct gw_tunnel_stream *s)
@@ -125,7 +127,6 @@ int gw_gate_tunnels_begin(struct gw_gate *g)
 {
 	const struct gw_tunnel_set_config cfg = {
 		.loop = g->front.loop,
-		.policy = g->cfg.policy,
 		.link_bytes = sizeof(struct gw_tunnel_link),
 		.memory_bytes = g->cfg.tunnel_memory_bytes,
 		.hooks = {.message = on_message, .opened = on_opened, .tick = on_tick, .settle = settle, .thread = g},

@@ -1,4 +1,4 @@
-libgw_daemon_la_SOURCES += src/daemon/pool/attempt.c src/daemon/pool/continuation.c \
+libgw_daemon_la_SOURCES += src/daemon/pool/attempt.c src/daemon/pool/continuation.c src/daemon/pool/pool_precisions.c \
 	src/daemon/pool/island_pool.c src/daemon/pool/pool_demand.c \
 	src/daemon/pool/island_pool.h src/daemon/pool/pool_call.c src/daemon/pool/pool_calls.def \
 	src/daemon/pool/pool_control.c src/daemon/pool/pool_errand.c src/daemon/pool/pool_inside.h \

@@ -65,6 +65,8 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 		length = r->body.done ? r->content.n : h->length;
 	gw_front_reply_head(c, h);
 	gw_wr_print(&c->front->text, "Policy-Island: %s\r\n", r->island);
+	if (r->precision[0])
+		gw_wr_print(&c->front->text, "Policy-Precision: %s\r\n", r->precision);
 	if (p->restarts)
 		gw_wr_print(&c->front->text, "Policy-Restarts: %u\r\n", p->restarts);
 	gw_front_reply_begin(c, h, length);
@@ -77,6 +79,10 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 	struct gw_front_client *c = p->client;
 	const int is_whole = r->body.done;
 
+	if (r->precision[0] && (r->has_events || (is_whole && !c->begun)) && gw_pool_stamp_precision(r, &n)) {
+		gw_front_gone(c);
+		return 0;
+	}
 	if (!c->begun)
 		write_head(p, r);
 	if (!is_followed_stream(p, r))
@@ -483,6 +489,20 @@ void gw_attempts_catch_up(struct gw_pool_island *l)
 	}
 }
 
+/* A scaler may remove the only island of a precision. No other could continue its streams, so they must be able to
+ * start again. */
+static void hold_if_irreplaceable(struct gw_pool_request *p)
+{
+	const struct gw_routing *routing = gw_island_pool_of(p->client)->routing;
+	const unsigned own = 1u << p->routed.target->precision;
+
+	if (!p->may_hold_stream || !p->generation || p->routed.precisions || !gw_routing_expects_islands(routing) ||
+	    gw_routing_has_precision(routing, own, p->routed.target) || !gw_routing_has_precision(routing, ~own, NULL))
+		return;
+	p->holds_stream = 1;
+	gw_generation_hold(p->generation);
+}
+
 void gw_attempt_begin(struct gw_pool_request *p)
 {
 	static const struct gw_stream_hooks hooks = {on_data, gw_pool_body_drained, on_ended};
@@ -490,6 +510,9 @@ void gw_attempt_begin(struct gw_pool_request *p)
 	struct gw_front_client *c = p->client;
 
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
+	p->reply.precision = gw_island_pool_of(c)->precisions[l->precision].name;
+	memcpy(p->gate_run, p->routed.target->rules.run, sizeof p->gate_run);
+	hold_if_irreplaceable(p);
 	p->earlier_retries = p->retries;
 	gw_front_under_way(c, 1);
 	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept))

@@ -126,6 +126,8 @@ const char *gw_continuation_interrupt(struct gw_pool_request *p)
 	}
 	kind = gw_generation_needs(p->generation, &p->routed.want);
 	p->routed.kinds = kind < 0 ? p->kinds : 1u << kind;
+	p->routed.precisions = kind >= 0 || p->client->begun ? 1u << p->routed.target->precision : p->asked_precisions;
+	p->routed.may_change_precision = kind >= 0 && !p->client->begun && !p->asked_precisions;
 	return NULL;
 }
 

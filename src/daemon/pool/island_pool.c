@@ -288,6 +288,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->timer = (struct gw_timer){.fire = on_timer, .ctx = pool};
 	pool->timer_ns = UINT64_MAX;
 	(void)snprintf(pool->policy, sizeof pool->policy, "%s", gw_config_pool_policy(cfg));
+	pool->precision_n = gw_config_precisions(pool->precisions, cfg, pool->policy);
 	memcpy(pool->root, cfg->pool_root, sizeof pool->root);
 	pool->island_wait_ns = cfg->pool_wait;
 	pool->update_share = cfg->pool_update_share;

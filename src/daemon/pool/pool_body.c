@@ -125,6 +125,7 @@ static void write_request(struct gw_pool_request *p)
 	else if (!w->err)
 		memcpy(w->p + c->request.n, length,
 		       (size_t)snprintf(length, sizeof length, length_format, w->n - body_at));
+	gw_pool_rename_run(p, body_at);
 	free(expanded);
 }
 

@@ -10,6 +10,7 @@
 #define GW_DAEMON_POOL_INSIDE_H
 
 #include "base/stall.h"
+#include "config/precisions.h"
 #include "daemon/front/front.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
@@ -76,6 +77,7 @@ struct gw_pool_reply {
 	int has_events;
 	uint64_t parts; /* the number of its events */
 	char island[64];
+	const char *precision; /* its name, which is empty if none are declared */
 };
 
 struct gw_call_row;
@@ -88,6 +90,7 @@ struct gw_pool_request {
 	struct gw_routed routed;
 	int has_side_effects; /* The engine keeps its reply or other state, so it must not run twice. */
 	int is_accepted;
+	unsigned asked_precisions; /* as in gw_routed */
 	/* While there is a job, it owns the generation, the reply's content and the members for its results. */
 	struct gw_pool_job *job;
 
@@ -103,6 +106,7 @@ struct gw_pool_request {
 	int has_tried_compression;
 	unsigned ticks;
 	enum gw_engine_kind kind;
+	uint8_t gate_run[16];		   /* that this attempt's gate serves */
 	int is_sent;			   /* This attempt's stream has the request. */
 	struct gw_pool_island *sending_to; /* while there is a copy of a large body */
 	uint64_t sending_bytes;		   /* that it counts for there */
@@ -135,7 +139,7 @@ struct gw_pool_request {
 	uint64_t kept_tokens;		 /* when this attempt began */
 	unsigned kinds;			 /* of engine that have its route */
 	unsigned restarts;		 /* attempts that an engine had begun, and of which nothing was kept */
-	int holds_stream;
+	int holds_stream, may_hold_stream;
 
 	/* Of a control call: */
 	const struct gw_call_row *row;
@@ -215,6 +219,8 @@ struct gw_island_pool {
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
+	struct gw_precision precisions[GW_PRECISIONS_MAX];
+	unsigned precision_n;
 	struct gw_workers *lookups; /* of directories below the root; NULL without a root */
 	uint64_t update_share, update_timeout_ns, island_wait_ns;
 	uint64_t held_max_bytes; /* A larger reply is passed on as it comes, and can then no longer be replaced. */
@@ -299,6 +305,14 @@ void gw_attempt_abandon(struct gw_pool_request *p);
 void gw_attempt_free(struct gw_pool_request *p);
 /* Deals with all that the island has sent so far, waiting for workers if need be. Call it before its state changes. */
 void gw_attempts_catch_up(struct gw_pool_island *l);
+
+/* pool_precisions.c */
+/* Returns the bit of the precision with that name, or else 0 and the reason. */
+unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why);
+/* Puts p->gate_run into p->outgoing in place of another precision's run, for an older gate. On any thread. */
+void gw_pool_rename_run(struct gw_pool_request *p, size_t body_at);
+/* Adds the precision to the stamps in the first *n bytes of the content, and raises *n accordingly. */
+int gw_pool_stamp_precision(struct gw_pool_reply *r, size_t *n);
 
 /* pool_job.c */
 struct gw_pool_task {

@@ -15,6 +15,11 @@ static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
 	return l->link.set->cfg.hooks.thread;
 }
 
+static const char *policy_of(const struct gw_pool_island *l)
+{
+	return pool_at(l)->precisions[l->link.precision].policy;
+}
+
 static void take_load(struct gw_pool_island *l, struct gw_bytes packed)
 {
 	struct gw_island_pool *pool = pool_at(l);
@@ -72,7 +77,8 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		(void)snprintf(name, sizeof name, "%.*s", (int)s->kind.n, s->kind.p);
 		(void)gw_engine_kind_of(name, &kind);
 		l->target = (struct gw_target){.island = gw_siphash13(0, 0, l->link.island, strlen(l->link.island)),
-					       .kind = kind};
+					       .kind = kind,
+					       .precision = l->link.precision};
 		if (gw_routing_add(pool->routing, &l->target))
 			return "out of memory";
 		l->is_target = pool->islands_changed = 1;
@@ -105,7 +111,7 @@ static const char *on_message(void *ctx, const struct gw_msg *m)
 
 	if (m->type != GW_MSG_pool_state)
 		return NULL;
-	wrong = gw_tunnel_link_greeted(ctx, m->u.pool_state.policy);
+	wrong = gw_tunnel_link_greeted(ctx, policy_of(ctx), m->u.pool_state.policy);
 	return wrong ? wrong : take_state(ctx, &m->u.pool_state);
 }
 
@@ -117,7 +123,7 @@ static void judge_use(struct gw_island_pool *pool, struct gw_pool_island *l)
 	const struct gw_admit_rules *r = &l->target.rules;
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), turn = gw_routing_turn(pool->routing);
 	const int lags = r->takes_requests && !l->target.is_ejected && !l->target.outstanding && promised->has_floor &&
-			 !memcmp(r->run, promised->floor_run, sizeof r->run) && r->served < promised->floor;
+			 gw_is_same_job(r->run, promised->floor_run) && r->served < promised->floor;
 	const uint64_t lag = promised->floor - r->served;
 	const uint64_t unused_ns = gw_stall_observe(&l->unused, lags && (!l->unused.has_work || lag >= l->least_lag),
 						    l->target.last_used, now_ns);
@@ -155,7 +161,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 	struct gw_admit_rules r = l->target.rules;
 
 	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
-						       .u.pool_hello.policy = {pool->policy, strlen(pool->policy)}});
+						       .u.pool_hello.policy = gw_text_of(policy_of(l))});
 	if (l->is_target && gw_pool_judge_silence(pool, l)) {
 		gw_attempts_catch_up(l);
 		gw_pool_note_crash(l); /* A request may hang every engine that it is sent to. */
@@ -209,7 +215,6 @@ int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes)
 	const unsigned workers = (unsigned)pool->publisher.env->cfg->limits_workers;
 	const struct gw_tunnel_set_config cfg = {
 		.loop = pool->front.loop,
-		.policy = pool->policy,
 		.link_bytes = sizeof(struct gw_pool_island),
 		.memory_bytes = memory_bytes,
 		.threads = workers ? workers : gw_thread_cpus(),

@@ -11,10 +11,12 @@
 
 static void write_refusal(struct gw_front_client *c, const struct gw_routing_choice *d, unsigned deny)
 {
+	const char *text = gw_pool_request_of(c) && gw_pool_request_of(c)->asked_precisions
+				   ? "no island of that precision is ready" : NULL;
 	struct gw_admit_view view;
 
 	if (!d->by) {
-		gw_front_log(c, gw_answer_write(&c->front->text, GW_ANSWER_NO_ISLAND, NULL, c->close));
+		gw_front_log(c, gw_answer_write(&c->front->text, GW_ANSWER_NO_ISLAND, text, c->close));
 		return;
 	}
 	gw_admit_rules_view(&d->by->rules, &view);
@@ -24,7 +26,7 @@ static void write_refusal(struct gw_front_client *c, const struct gw_routing_cho
 
 /* --- the pool's own routes --- */
 
-static void probe(struct gw_front_client *c, const struct gw_http_head *h)
+static void probe(struct gw_front_client *c, const struct gw_http_head *h, unsigned precisions)
 {
 	const int asks_version = c->route == GW_ROUTE_ADMIT;
 	struct gw_admit_view view;
@@ -34,7 +36,7 @@ static void probe(struct gw_front_client *c, const struct gw_http_head *h)
 	c->close |= !c->body.done;
 	if (!asks_version)
 		gw_want_any(&c->want);
-	if (gw_routing_would(gw_island_pool_of(c)->routing, &c->want, &d)) {
+	if (gw_routing_would(gw_island_pool_of(c)->routing, &c->want, precisions, &d)) {
 		/* A trainer that waits for /health would never send the request that gets an island started. */
 		if (!asks_version && !gw_route_is(h->target, "/readyz") &&
 		    gw_island_pool_of(c)->demand.expected_wait_ns) {
@@ -143,7 +145,9 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	const struct gw_call_row *row = gw_call_find(h);
 	int holds_stream = gw_island_pool_of(c)->holds_streams;
 	struct gw_pool_request *p;
-	unsigned kinds = 0;
+	const struct gw_http_field *precision = gw_http_find(h, "policy-precision");
+	unsigned kinds = 0, precisions = 0;
+	struct gw_diag why;
 
 	c->route = row ? GW_ROUTE_PASSED : find_route(h, &kinds);
 	if (c->route == GW_ROUTE_BLOCKED) {
@@ -151,8 +155,10 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	} else if (!row && c->route != GW_ROUTE_LIVEZ && gw_island_pool_of(c)->is_stopping) {
 		c->close = 1;
 		gw_front_fail(c, GW_ANSWER_NO_ISLAND, "the pool is stopping");
+	} else if (precision && !(precisions = gw_pool_find_precision(gw_island_pool_of(c), precision->value, &why))) {
+		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 	} else if (c->route == GW_ROUTE_READYZ || c->route == GW_ROUTE_ADMIT) {
-		probe(c, h);
+		probe(c, h, precisions);
 	} else if (c->route != GW_ROUTE_VERSIONED && c->route != GW_ROUTE_PASSED) {
 		gw_front_alive(c);
 	} else if (!row && gw_island_pool_of(c)->kinds && !(gw_island_pool_of(c)->kinds & kinds)) {
@@ -167,7 +173,9 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		p->has_side_effects = gw_route_is(h->target, "/v1/responses");
 		p->holds_stream = holds_stream && !p->has_side_effects;
 		p->generation_route = gw_generation_route_of(h->target);
+		p->may_hold_stream = !p->has_side_effects && !gw_http_find(h, "policy-hold-stream");
 		p->routed.kinds = kinds;
+		p->routed.precisions = p->asked_precisions = precisions;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
 		p->routed.affinity = c->session ? GW_AFFINITY_SESSION : GW_AFFINITY_NONE;
 		p->routed.key = c->session;
@@ -300,6 +308,8 @@ void gw_pool_request_decided(const struct gw_routing_choice *d)
 		gw_attempt_fail(p, "the request has lost its island",
 				d->by && d->refusal.refusal <= GW_REFUSE_NEVER
 					? "no other island serves an acceptable version"
+				: gw_island_pool_of(p->client)->precision_n > 1
+					? "no other island of its precision is ready"
 					: "no other island is ready");
 	} else {
 		write_refusal(p->client, d, 0);

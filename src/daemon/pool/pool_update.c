@@ -74,7 +74,7 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 		return;
 	if (r->err) {
 		fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
-	} else if (u->has_run && memcmp(u->run, r->run, sizeof u->run) != 0) {
+	} else if (u->has_run && !gw_is_same_job(u->run, r->run)) {
 		fail(u->call, 400,
 		     "the trainer's run is not the pool's; it has been replaced, or the trainer publishes to another "
 		     "daemon or policy");
@@ -117,7 +117,7 @@ static void describe_delay(char *out, const struct gw_update *u, const char *whe
 	unsigned named = 0;
 
 	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(pool->routing, i)); i++) {
-		const int is_of_run = !memcmp(t->rules.run, u->run, sizeof u->run);
+		const int is_of_run = gw_is_same_job(t->rules.run, u->run);
 		char state[48];
 
 		if (t->rules.takes_requests && is_of_run && t->rules.served >= u->version)

@@ -9,6 +9,7 @@ struct gw_tunnel_end {
 	int dialled; /* The other end has the opposite value. */
 	uint8_t secret[32];
 	char host[64], island[64]; /* from the other side's certificate */
+	unsigned precision;	   /* at the pool's end, the index of the gate's policy among the pool's */
 };
 
 #endif

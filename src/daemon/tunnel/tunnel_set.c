@@ -24,10 +24,8 @@ static void close_end(const struct gw_tunnel_end *end)
 	(void)close(end->fd);
 }
 
-const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, struct gw_text policy)
+const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, const char *own, struct gw_text policy)
 {
-	const char *own = l->set->cfg.policy;
-
 	if (policy.n != strlen(own) || memcmp(policy.p, own, policy.n) != 0)
 		return "the other side is for another policy";
 	l->is_greeted = 1;
@@ -69,6 +67,7 @@ static void open_link(struct gw_tunnel_set *set, const struct gw_tunnel_end *end
 		return;
 	}
 	l->set = set;
+	l->precision = end->precision;
 	memcpy(l->host, end->host, sizeof l->host);
 	(void)snprintf(l->island, sizeof l->island, "%s", end->island[0] ? end->island : end->host);
 	l->next = set->links;

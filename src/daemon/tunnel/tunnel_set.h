@@ -10,12 +10,12 @@ struct gw_tunnel_link {
 	struct gw_tunnel_link *next;
 	struct gw_tunnel *tunnel;
 	char host[64], island[64]; /* at its other end */
+	unsigned precision;	   /* as in gw_tunnel_end */
 	int is_greeted;
 };
 
 struct gw_tunnel_set_config {
 	struct gw_loop *loop;
-	const char *policy;
 	size_t link_bytes;
 	uint64_t memory_bytes; /* as in gw_tunnel_shared */
 	unsigned threads;      /* of the workers; with 0, two start when the first tunnel opens */
@@ -44,6 +44,6 @@ void gw_tunnel_set_take(struct gw_tunnel_set *set, const struct gw_tunnel_end *e
  * lacks it, or empty for this side. */
 int gw_tunnel_set_shortage(struct gw_tunnel_set *set, char host[64]);
 /* The other side has named its policy. Returns why the tunnel must end, or NULL. */
-const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, struct gw_text policy);
+const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, const char *own, struct gw_text policy);
 
 #endif

@@ -13,7 +13,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/stall.h"
-#include "config/config.h"
+#include "config/precisions.h"
 #include "io/os/clock.h"
 #include "io/os/threads/loop.h"
 #include "io/zmq/handover.h"
@@ -43,6 +43,7 @@ struct slot {
 	struct gw_watch *watch;	      /* while it is up */
 	int fd;			      /* while it is up, our duplicate of the descriptor */
 	int dialled;
+	unsigned policy; /* its index among those of this side */
 	uint64_t up_ns;
 };
 
@@ -52,7 +53,7 @@ struct partner {
 	enum side side;
 	struct gw_member_record *record;
 	uint64_t incarnation;
-	int unwanted;	   /* It has refused tunnels in this incarnation. */
+	unsigned unwanted; /* a bit for each policy for which it has refused tunnels in this incarnation */
 	unsigned wanted;   /* the number of gates; a pool assumes one until the island says more */
 	unsigned failures; /* in a row */
 	uint64_t retry_ns;
@@ -60,10 +61,17 @@ struct partner {
 	struct slot slots[SLOTS];
 };
 
+/* A gate has one policy, and a pool one for each precision. */
+struct policies {
+	char names[GW_PRECISIONS_MAX][GW_CONFIG_TEXT_MAX];
+	uint64_t sought[GW_PRECISIONS_MAX]; /* the filter that the other end announces */
+	uint64_t announced;
+	unsigned n;
+};
+
 struct gw_tunnels {
 	struct gw_tunnels_config c;
-	const char *policy[SIDES];
-	uint64_t sought[SIDES];	       /* the filter that the other end announces */
+	struct policies policies[SIDES];
 	struct gw_map partners[SIDES]; /* by CURVE key */
 	unsigned dials;
 	struct gw_timer poll;
@@ -74,17 +82,48 @@ static uint64_t filter_of(enum side side, const char *policy)
 	char name[GW_CONFIG_TEXT_MAX + sizeof "pool/"];
 
 	(void)snprintf(name, sizeof name, "%s/%s", side == POOL ? "pool" : "gate", policy);
-	return policy[0] ? gw_follows_filter(name) : 0;
-}
-
-uint64_t gw_tunnels_follows(const char *pool_policy, const char *gate_policy)
-{
-	return filter_of(POOL, pool_policy) | filter_of(GATE, gate_policy);
+	return gw_follows_filter(name);
 }
 
 static enum side opposite(enum side side)
 {
 	return side == POOL ? GATE : POOL;
+}
+
+static struct policies read_policies(enum side side, const char *list)
+{
+	struct policies p = {0};
+
+	for (size_t n; p.n < GW_PRECISIONS_MAX && (n = strcspn(list, ",")); list += n + (list[n] == ','), p.n++) {
+		(void)snprintf(p.names[p.n], sizeof p.names[p.n], "%.*s", (int)n, list);
+		p.sought[p.n] = filter_of(opposite(side), p.names[p.n]);
+		p.announced |= filter_of(side, p.names[p.n]);
+	}
+	return p;
+}
+
+uint64_t gw_tunnels_follows(const char *pool_policy, const char *gate_policy)
+{
+	return read_policies(POOL, pool_policy).announced | read_policies(GATE, gate_policy).announced;
+}
+
+static int find_policy(const struct policies *p, const char *name)
+{
+	for (unsigned i = 0; i < p->n; i++)
+		if (!strcmp(p->names[i], name))
+			return (int)i;
+	return -1;
+}
+
+/* Returns a bit for each policy for which a member with that filter may hold the other end. */
+static unsigned possible_policies(const struct policies *p, uint64_t follows)
+{
+	unsigned bits = 0;
+
+	for (unsigned i = 0; i < p->n; i++)
+		if (follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, p->sought[i]))
+			bits |= 1u << i;
+	return bits;
 }
 
 static uint64_t now_of(const struct gw_tunnels *t)
@@ -174,7 +213,7 @@ static void deliver(const struct slot *s, enum side side, int fd, int dialled, c
 {
 	const struct partner *p = s->partner;
 	const struct gw_tunnels_config *c = &p->tunnels->c;
-	struct gw_tunnel_end end = {.fd = fd, .dialled = dialled};
+	struct gw_tunnel_end end = {.fd = fd, .dialled = dialled, .precision = s->policy};
 
 	memcpy(end.secret, secret, sizeof end.secret);
 	(void)snprintf(end.host, sizeof end.host, "%s", p->record->name);
@@ -199,7 +238,8 @@ static void on_handover(void *ctx, const struct gw_handover_outcome *outcome)
 
 	forget_handover(s);
 	note_gates(p, outcome->gates);
-	p->unwanted = outcome->result == GW_HANDOVER_UNWANTED;
+	p->unwanted &= ~(1u << s->policy);
+	p->unwanted |= (unsigned)(outcome->result == GW_HANDOVER_UNWANTED) << s->policy;
 	if (outcome->result != GW_HANDOVER_ACCEPTED || watch(s, outcome->fd)) {
 		if (outcome->fd >= 0)
 			(void)close(outcome->fd);
@@ -210,13 +250,15 @@ static void on_handover(void *ctx, const struct gw_handover_outcome *outcome)
 	deliver(s, p->side, outcome->fd, s->dialled, outcome->secret);
 }
 
-static void dial(struct slot *s, const char *address)
+static void dial(struct slot *s, const char *address, unsigned policy)
 {
 	struct partner *p = s->partner;
 	struct gw_tunnels *t = p->tunnels;
 	struct gw_handover_request request = {.gates = (uint8_t)(p->side == GATE ? t->c.gates : 0)};
 
-	(void)snprintf(request.policy, sizeof request.policy, "%s", t->policy[p->side]);
+	(void)snprintf(request.policy, sizeof request.policy, "%.*s", (int)sizeof request.policy - 1,
+		       t->policies[p->side].names[policy]);
+	s->policy = policy;
 	s->dialled = 1;
 	if (gw_handover_dial(&s->handover, t->c.peers, p->record->curve, address, &request, on_handover, s))
 		back_off(p);
@@ -243,6 +285,7 @@ static void pair(struct slot *s)
 	randombytes_buf(secret, sizeof secret);
 	GW_LOG(tunnel_up, "host", s->partner->record->name, "reason", "the pool and the gate are on this host", NULL);
 	deliver(s, GATE, fds[0], 1, secret);
+	s->policy = (unsigned)find_policy(&s->partner->tunnels->policies[POOL], s->partner->tunnels->c.gate_policy);
 	deliver(s, POOL, fds[1], 0, secret);
 	explicit_bzero(secret, sizeof secret);
 }
@@ -328,10 +371,11 @@ static struct gw_handover_answer decide(void *ctx, const uint8_t key[GW_NET_KEY]
 	const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, key);
 	struct gw_handover_answer answer = {.result = GW_HANDOVER_LATER};
 	const char *reason = objection(t, e, opposite(side));
+	const int policy = find_policy(&t->policies[side], request->policy);
 	struct partner *p;
 	struct slot *s;
 
-	if (!t->policy[side][0] || strcmp(t->policy[side], request->policy) != 0)
+	if (policy < 0)
 		return (struct gw_handover_answer){.result = GW_HANDOVER_UNWANTED};
 	/* The answer is LATER, because the member's newest record may not have arrived yet. */
 	if (reason && e)
@@ -346,6 +390,7 @@ static struct gw_handover_answer decide(void *ctx, const uint8_t key[GW_NET_KEY]
 		return answer;
 	s->handover = h;
 	s->dialled = 0;
+	s->policy = (unsigned)policy;
 	return (struct gw_handover_answer){GW_HANDOVER_ACCEPTED, answer.gates, on_handover, s};
 }
 
@@ -354,9 +399,8 @@ static struct gw_handover_answer decide(void *ctx, const uint8_t key[GW_NET_KEY]
 static int is_candidate(const struct gw_tunnels *t, enum side side, const struct gw_roster_entry *e)
 {
 	if (e->host == GW_HOST_SELF)
-		return side == GATE && !strcmp(t->policy[POOL], t->policy[GATE]);
-	return gw_roster_is_in(e) &&
-	       (e->follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(e->follows, t->sought[side]));
+		return side == GATE && find_policy(&t->policies[POOL], t->c.gate_policy) >= 0;
+	return gw_roster_is_in(e) && possible_policies(&t->policies[side], e->follows);
 }
 
 static int should_wait(const struct partner *p, const struct gw_roster_entry *e, uint64_t waited_ns)
@@ -375,16 +419,17 @@ static void make_missing(struct partner *p, const struct gw_roster_entry *e)
 {
 	struct gw_tunnels *t = p->tunnels;
 	const char *address = e->host == GW_HOST_SELF ? "" : t->c.address(t->c.ctx, e->record->identity);
+	const unsigned left = e->host == GW_HOST_SELF ? 1 : possible_policies(&t->policies[p->side], e->follows) & ~p->unwanted;
 	unsigned used = count_used(p);
 	const uint64_t waited_ns = gw_stall_observe(&p->undialled, used < p->wanted, 0, now_of(t));
 
-	if (p->unwanted || should_wait(p, e, waited_ns))
+	if (!left || should_wait(p, e, waited_ns))
 		return;
 	for (; used < p->wanted && p->retry_ns <= now_of(t); used++) {
 		if (e->host == GW_HOST_SELF)
 			pair(free_slot(p));
 		else if (address[0] && t->dials < DIALS_MAX)
-			dial(free_slot(p), address);
+			dial(free_slot(p), address, (unsigned)__builtin_ctz(left));
 	}
 }
 
@@ -423,8 +468,8 @@ static int is_unreached(struct partner *p)
 {
 	const struct gw_tunnels *t = p->tunnels;
 	const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, p->record->curve);
-	const int has_gates = e && gw_roster_is_in(e) && !p->unwanted && e->follows != GW_FOLLOWS_ALL &&
-			      gw_follows_includes(e->follows, t->sought[POOL]);
+	const int has_gates = e && gw_roster_is_in(e) && e->follows != GW_FOLLOWS_UNKNOWN && e->follows != GW_FOLLOWS_ALL &&
+			      possible_policies(&t->policies[POOL], e->follows) & ~p->unwanted;
 	unsigned up = 0;
 
 	for (unsigned i = 0; i < SLOTS; i++)
@@ -458,7 +503,7 @@ static void poll_members(void *ctx)
 	struct gw_tunnels *t = ctx;
 
 	for (enum side side = POOL; side < SIDES; side++) {
-		if (!t->policy[side][0])
+		if (!t->policies[side].n)
 			continue;
 		review_partners(t, side);
 		find_partners(t, side);
@@ -481,10 +526,8 @@ int gw_tunnels_new(struct gw_tunnels **out, const struct gw_tunnels_config *cfg)
 	if (!t)
 		return GW_ENOMEM;
 	t->c = *cfg;
-	t->policy[POOL] = cfg->pool_policy;
-	t->policy[GATE] = cfg->gate_policy;
 	for (enum side side = POOL; side < SIDES; side++) {
-		t->sought[side] = filter_of(opposite(side), t->policy[side]);
+		t->policies[side] = read_policies(side, side == POOL ? cfg->pool_policy : cfg->gate_policy);
 		gw_map_init(&t->partners[side], gw_clock_mono_ns());
 	}
 	t->poll = (struct gw_timer){poll_members, t, NULL};

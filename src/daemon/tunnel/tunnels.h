@@ -22,7 +22,7 @@ struct gw_tunnels_config {
 	struct gw_peers *peers;
 	const struct gw_roster *roster;
 	const struct gw_member *self;
-	const char *pool_policy; /* empty if this host has no pool */
+	const char *pool_policy; /* those of all precisions, with commas, or empty without a pool; it is copied */
 	const char *gate_policy; /* empty if this host has no gates */
 	unsigned gates;
 	void *ctx;

@@ -153,8 +153,7 @@ static int send_zeros(struct peer *p, uint32_t stream, unsigned frames)
 
 static void setup(void)
 {
-	struct gw_tunnel_set_config cfg = {.policy = "p",
-					   .link_bytes = sizeof(struct gw_tunnel_link),
+	struct gw_tunnel_set_config cfg = {.link_bytes = sizeof(struct gw_tunnel_link),
 					   .memory_bytes = MEMORY,
 					   .hooks = {.opened = on_opened, .tick = on_tick, .settle = settle}};
 

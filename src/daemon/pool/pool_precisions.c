@@ -1,0 +1,68 @@
+/* What several precisions change in the text of requests and replies (proto/POOL.md, "Precisions"). */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/hex.h"
+#include "daemon/pool/pool_inside.h"
+#include "gate/pick.h"
+
+enum { TAIL_BYTES = 16 * 1024 }; /* Only the list of parts follows the stamp of an unstreamed reply. */
+
+unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why)
+{
+	char names[GW_PRECISIONS_MAX * (sizeof pool->precisions->name + 2)] = "";
+
+	for (unsigned i = 0; i < pool->precision_n; i++) {
+		const struct gw_precision *p = &pool->precisions[i];
+
+		if (name.n && (gw_http_is(name, p->name) || gw_http_is(name, p->format)))
+			return 1u << i;
+		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s", i ? ", " : "", p->name);
+	}
+	(void)gw_diag_set(why, GW_EINVAL, "the pool does not have that precision; publish.precisions lists %s",
+			  names[0] ? names : "none");
+	return 0;
+}
+
+/* The new run gets as many digits as the client has given, so nothing moves. A constraint in the body comes first. */
+void gw_pool_rename_run(struct gw_pool_request *p, size_t body_at)
+{
+	const size_t digits = p->routed.want.run_digits;
+	struct gw_wr *w = &p->outgoing;
+	struct gw_bytes named;
+	char run[33], *at;
+
+	if (w->err || digits <= 2 * GW_WANT_JOB_BYTES || !memcmp(p->gate_run, p->routed.want.run, sizeof p->gate_run))
+		return;
+	(void)gw_hex(run, p->gate_run, sizeof p->gate_run);
+	named = gw_pick(gw_pick((struct gw_bytes){w->p + body_at, w->n - body_at}, "weight_version"), "run");
+	if (named.n == digits + 2)
+		memcpy(w->p + (named.p - w->p) + 1, run, digits);
+	w->p[body_at - 1] = 0;
+	at = named.n ? NULL : strcasestr((char *)w->p, "\npolicy-version-accept:");
+	if (at && (at = strstr(at, "run=")) && strlen(at) >= strlen("run=") + digits)
+		memcpy(at + strlen("run="), run, digits);
+	w->p[body_at - 1] = '\n';
+}
+
+/* Generated text cannot contain the mark, because its quotes would be escaped. */
+int gw_pool_stamp_precision(struct gw_pool_reply *r, size_t *n)
+{
+	static const char mark[] = "\"weight_version_start\":";
+	struct gw_gate_bytes *b = &r->content;
+	size_t at = r->has_events || *n < TAIL_BYTES ? 0 : *n - TAIL_BYTES;
+
+	for (const uint8_t *found; at < *n && (found = memmem(b->p + at, *n - at, mark, strlen(mark)));) {
+		char member[64];
+		const size_t added = (size_t)snprintf(member, sizeof member, "\"weight_precision\":\"%s\",", r->precision);
+
+		at = (size_t)(found - b->p);
+		if (gw_gate_bytes_add(b, member, added))
+			return GW_ENOMEM;
+		memmove(b->p + at + added, b->p + at, b->n - added - at);
+		memcpy(b->p + at, member, added);
+		*n += added;
+		at += added + strlen(mark);
+	}
+	return 0;
+}
