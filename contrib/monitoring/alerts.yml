@@ -43,9 +43,10 @@ groups:
 
       - alert: GodwitVersionBehind
         expr: |
-          godwit_policy_version{state="served"}
+          (godwit_policy_version{state="served"}
           < ignoring (state) min_over_time(godwit_policy_version{state="seen"}[5m])
-          or godwit_policy_chain_length unless ignoring (state) godwit_policy_version{state="served"}
+          or godwit_policy_chain_length unless ignoring (state) godwit_policy_version{state="served"})
+          unless ignoring (policy, state) godwit_held == 1
         for: 5m
         labels: {severity: warning}
         annotations:

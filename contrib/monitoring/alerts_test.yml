@@ -46,6 +46,10 @@ tests:
       - {series: 'godwit_policy_version{state="served",region="well"}', values: 1+1x30}
       - {series: 'godwit_policy_version{state="seen",region="ill"}', values: 2+1x30}
       - {series: 'godwit_policy_version{state="seen",region="well"}', values: 2+1x30}
+      - {series: 'godwit_policy_version{state="served",policy="p",region="held"}', values: 1x30}
+      - {series: 'godwit_policy_version{state="seen",policy="p",region="held"}', values: 2+1x30}
+      - {series: 'godwit_held{region="held"}', values: 1x30}
+      - {series: 'godwit_held{region="ill"}', values: 0x30}
       - {series: 'godwit_policy_chain_length{region="well"}', values: 1x30}
       - {series: 'godwit_policy_chain_length{region="in-the-run-before"}', values: 1x30}
     promql_expr_test:

@@ -678,6 +678,10 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 	case GW_EV_DISK:
 		b->disk = *ev->disk;
 		break;
+	case GW_EV_STOP_AT:
+		b->stop = gw_run_version_of(ev->run, ev->version);
+		b->reconsider = 1;
+		break;
 	case GW_EV_SOUGHT:
 		on_sought(b);
 		break;

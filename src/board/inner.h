@@ -198,6 +198,7 @@ struct gw_board {
 	uint64_t now, wall;
 	struct gw_actions *out;
 	int err;
+	struct gw_run_version stop; /* of STOP_AT; its run is zero if there is none */
 	uint8_t reconsider; /* something changed: reach, asks, path */
 	const struct gw_event *trim; /* the event, if it is TRIM */
 };

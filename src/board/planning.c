@@ -71,6 +71,13 @@ static const struct gw_head *head_of(const struct gw_board *b, const struct entr
 	return p && !p->refuted ? p->head : NULL;
 }
 
+static int skips_stop(const struct gw_board *b, const struct gw_manifest *m)
+{
+	return m->to > b->stop.number && !memcmp(m->run, b->stop.run, GW_RUN_BYTES) &&
+	       (m->kind != GW_KIND_TRANSITION || m->from < b->stop.number) &&
+	       gw_board_position(b, m->run) < b->stop.number;
+}
+
 /* The policy is NULL for an object that no head refers to. */
 static struct gw_planner_object describe_object(struct gw_board *b, const struct policy *p, const struct entry *e)
 {
@@ -94,7 +101,7 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 
 	o.stored_bytes = e->whole ? o.bytes : e->pieces ? o.bytes * e->here / e->pieces : 0;
 	o.is_usable = !e->refuted && b->now >= e->failed_until_ns && gw_manifest_applies(&e->m) &&
-		      is_in_known_run(o.to) && (is_anchor || is_in_known_run(o.from));
+		      is_in_known_run(o.to) && (is_anchor || is_in_known_run(o.from)) && !skips_stop(b, &e->m);
 	gw_board_wake(b, e->failed_until_ns);
 	gw_board_describe_pins(b, p ? p->head : head_of(b, e), e, &o);
 	o.is_pinned |=

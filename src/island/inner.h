@@ -56,6 +56,7 @@ struct gw_island {
 	/* Staging: the steps from the version of the up-to-date engines to the one that they stage. */
 	struct gw_island_step steps[GW_ISLAND_STEPS_MAX];
 	size_t step_n;
+	struct gw_run_version stop;   /* see gw_island_stop_at() */
 	uint64_t goal;		      /* the newest version when the first step was taken */
 	struct gw_island_step anchor; /* the latest anchor, for poisoned engines; `to` is GW_VERSION_NONE if none */
 	struct {
@@ -83,6 +84,11 @@ struct gw_island {
 static inline int gw_island_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYTES])
 {
 	return !memcmp(a, b, GW_RUN_BYTES);
+}
+
+static inline int gw_island_is_beyond_stop(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	return version != GW_VERSION_NONE && version > i->stop.number && gw_island_same_run(run, i->stop.run);
 }
 
 /* --- Shorthands for the ports --- */

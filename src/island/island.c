@@ -18,7 +18,7 @@ int gw_island_new(struct gw_island **out, const struct gw_island_config *cfg, st
 	}
 	i->cfg = *cfg;
 	i->cfg.flip.stored = i->cfg.stored_engines = (struct gw_bytes){0};
-	i->served = i->held = i->staged = i->anchor.to = GW_VERSION_NONE;
+	i->served = i->held = i->staged = i->anchor.to = i->stop.number = GW_VERSION_NONE;
 	for (uint32_t k = 0; k < cfg->engines; k++) {
 		struct gw_island_engine *e = &i->e[k];
 

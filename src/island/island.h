@@ -45,6 +45,9 @@ void gw_island_wake(struct gw_island *i, uint64_t after_ns);
 /* Takes the node's actions PATH, PEER_UP, PEER_DOWN and PEER_MSG. */
 void gw_island_act(struct gw_island *i, const struct gw_action *act);
 
+/* The engines stop at exactly that version, and stay there. GW_VERSION_NONE lets them go on. */
+void gw_island_stop_at(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version);
+
 /* --- From the engines and their gates --- */
 
 /* The engine's state has changed. */
@@ -75,6 +78,7 @@ void gw_island_local_identified(struct gw_island *i);
 struct gw_island_view {
 	int serves;		 /* Engines serve a version. */
 	int waits;		 /* Engines hold a version, and wait for permission to serve it. */
+	int is_at_stop;		 /* They serve the version of gw_island_stop_at(). */
 	uint32_t engines_before; /* how many engines the previous run of the daemon had, until they are back */
 	const char *error;	 /* empty if there is none */
 };

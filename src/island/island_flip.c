@@ -243,6 +243,8 @@ void gw_island_look(struct gw_island_engine *e)
 			i->cfg.ports->engine.gate_update(i->cfg.ctx, e->index, 0);
 		return;
 	}
+	if (gw_island_is_beyond_stop(i, st.staged_run, st.staged)) /* It is about to be dropped. */
+		st.staged = GW_VERSION_NONE;
 	may_commit = gw_island_gates_look(e, &st);
 	memcpy(l->instance, st.instance, sizeof l->instance);
 	memcpy(l->run, st.run, sizeof l->run);

@@ -38,6 +38,8 @@ static uint64_t farthest_from_folder(const struct gw_island *i, const uint8_t ru
 
 	if (!gw_island_checkpoint_version(i, at.run, &at.to))
 		return GW_VERSION_NONE;
+	if (gw_island_same_run(run, i->stop.run))
+		to = gw_min_u64(to, i->stop.number);
 	for (size_t n = 0; n < GW_BOARD_STEPS_MAX && gw_island_kept_step(i, at.run, at.to, run, to, &s); n++)
 		at = s;
 	return gw_island_same_run(at.run, run) ? at.to : GW_VERSION_NONE;

@@ -103,7 +103,7 @@ static uint64_t newest(const struct gw_island *i)
 {
 	const struct gw_head *h = gw_board_head(i->cfg.board, i->cfg.policy);
 
-	return h ? h->newest : 0;
+	return !h ? 0 : gw_island_is_beyond_stop(i, h->run, h->newest) ? i->stop.number : h->newest;
 }
 
 int gw_island_is_later(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version,
@@ -208,7 +208,9 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 
 	if (!from_run || i->stopped || strcmp(m->policy, i->cfg.policy))
 		return; /* this host relays it */
-	if (m->kind == GW_KIND_ANCHOR) {
+	if (gw_island_is_beyond_stop(i, m->run, m->to)) {
+		later(i, object, version);
+	} else if (m->kind == GW_KIND_ANCHOR) {
 		take_anchor(i, m);
 	} else if (position(i, run) != m->from || !gw_island_same_run(run, from_run)) {
 		gw_island_wake(i, 0); /* PATH comes again with what the engines hold, but they may have to reload first. */
@@ -383,6 +385,16 @@ static void start_over(struct gw_island *i)
 	     i->held != GW_VERSION_NONE ? i->held : i->served);
 }
 
+void gw_island_stop_at(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	i->stop = gw_run_version_of(run, version);
+	i->goal = newest(i);
+	tell(i, GW_EV_STOP_AT, run, version);
+	for (uint32_t k = 0; k < i->cfg.engines; k++)
+		gw_island_look(&i->e[k]);
+	gw_island_wake(i, 0);
+}
+
 static int is_evicted(const struct gw_island *i, const struct gw_island_step *s)
 {
 	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, &s->object, NULL);
@@ -511,6 +523,13 @@ static void tend_engine(struct gw_island_engine *e)
 		gw_island_wake(i, GW_ISLAND_RETRY_NS);
 		return;
 	}
+	if (gw_island_is_beyond_stop(i, st.staged_run, st.staged)) {
+		(void)gw_island_order(e, GW_EC_UNSTAGE);
+		gw_island_wake(i, GW_ISLAND_RETRY_NS);
+		return;
+	}
+	if (gw_island_is_beyond_stop(i, e->load_run, e->load))
+		e->load = GW_VERSION_NONE;
 	if (e->left_ns)
 		gw_island_note_return(e, &st, gw_island_policy(i, st.run, &p) && p.fetched != GW_VERSION_NONE && p.fetched > st.holds);
 	if (e->loads_base && e->load != GW_VERSION_NONE && !gw_island_goes_back(i, &p)) {
@@ -524,7 +543,7 @@ static void tend_engine(struct gw_island_engine *e)
 			count = (s = front_step(i, &st)) ? front_step_count(i, &st, s) : 0;
 		else if (st.waits && !gw_island_goes_back(i, &p))
 			s = (count = late_steps(e, &st, late)) ? late : NULL;
-		if (!s)
+		if (!s && (st.holds == GW_VERSION_NONE || !gw_run_version_is(i->stop, st.run, st.holds)))
 			gw_island_look_for_folder(e, &st);
 	}
 	if ((s || e->load != GW_VERSION_NONE) && st.waits)
@@ -545,6 +564,8 @@ void gw_island_tend(struct gw_island *i)
 		return;
 	drop_steps(i);
 	i->again.wanted = 0; /* what the board is told may bring another */
+	if (i->step_n && gw_island_is_beyond_stop(i, i->steps[i->step_n - 1].run, i->steps[i->step_n - 1].to))
+		start_over(i);
 	if (again)
 		gw_island_path(i, &i->again.object, i->again.version);
 	tell_board(i);

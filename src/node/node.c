@@ -165,6 +165,7 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_DISK:
 	case GW_EV_TRIM:
 	case GW_EV_SOUGHT:
+	case GW_EV_STOP_AT:
 	case GW_EV_KEEP:
 	case GW_EV_REBUILT:
 	case GW_EV_COLLECT:

@@ -220,7 +220,8 @@ static void note_lag(struct gw_waits *w, uint64_t served, uint64_t lag)
 struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p)
 {
 	const struct gw_r_host_status *said = gw_status_said(n, gw_text_of(p->policy));
-	const int has_engine = said && said->ranks, serves = has_engine && p->head && p->served <= p->head->newest;
+	const int is_held = said && said->is_held;
+	const int has_engine = said && said->ranks && !is_held, serves = has_engine && p->head && p->served <= p->head->newest;
 	const int can_apply = p->fetched != GW_VERSION_NONE && (p->served == GW_VERSION_NONE || p->served < p->fetched);
 	const uint64_t lag = serves ? p->head->newest - p->served : 0;
 	struct gw_waits w = n->waits[i];
@@ -229,7 +230,7 @@ struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struc
 		w.low_lag = UINT64_MAX;
 	memcpy(w.run, p->run, sizeof w.run);
 	note_lag(&w, p->served, lag);
-	w.fetch_ns = gw_stall_observe(&w.fetching, gw_progress_fetches(p), 2 * w.pieces + !p->build_ns, n->now_ns);
+	w.fetch_ns = gw_stall_observe(&w.fetching, !is_held && gw_progress_fetches(p), 2 * w.pieces + !p->build_ns, n->now_ns);
 	w.fetch_ns -= gw_min_u64(w.fetch_ns, p->build_ns);
 	w.apply_ns = gw_stall_observe(&w.applying, has_engine && can_apply, p->served, n->now_ns);
 	w.behind_ns = gw_stall_observe(&w.catching_up, lag != 0, w.gains, n->now_ns);

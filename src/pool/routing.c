@@ -83,6 +83,23 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 
 /* --- judging --- */
 
+int gw_routing_is_evaluation(const struct gw_routing *r, const struct gw_routed *q)
+{
+	for (unsigned i = 0; q->want.min == q->want.max && i < r->promised.reserved_n; i++)
+		if (r->promised.reserved[i].version == q->want.max &&
+		    accepts_precision(q->precisions, r->promised.reserved[i].precision))
+			return !q->target || q->target->is_held;
+	return 0;
+}
+
+/* Elsewhere an evaluation would hold up the next commit, and then be ended by it. */
+static int is_kept_apart(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
+{
+	if (gw_routing_is_evaluation(r, q))
+		return !t->has_hold || t->hold_version != q->want.max;
+	return t->is_held && (!q->is_light || gw_routing_has_precision(r, q->precisions, NULL));
+}
+
 static int refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
 		   struct gw_admit_action *no)
 {
@@ -90,7 +107,7 @@ static int refuses(const struct gw_routing *r, const struct gw_target *t, const 
 	struct gw_admit_rules rules = t->rules;
 
 	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision) ||
-	    (wants_newest && serves_old_run(r, t))) {
+	    is_kept_apart(r, t, q) || (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
@@ -123,7 +140,8 @@ static int was_full(const struct gw_target *t, const struct gw_routed *q)
 
 static int is_paused(const struct gw_routing *r, const struct gw_routed *q)
 {
-	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries));
+	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries)) &&
+	       !gw_routing_is_evaluation(r, q);
 }
 
 /* A version that may still come somewhere decides, and a target that serves nothing says least. */
@@ -187,7 +205,8 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 			continue;
 		if (refuses(r, t, q, &no)) {
 			s->is_own_behind |= t->serial == serial && no.refusal == GW_REFUSE_DOWN && is_behind(r, t) &&
-					    t->rules.takes_requests && !t->is_ejected && !serves_old_run(r, t);
+					    t->rules.takes_requests && !t->is_ejected && !t->is_held &&
+					    accepts_precision(q->precisions, t->precision) && !serves_old_run(r, t);
 			if (weight_of(no.refusal) > weight_of(d->refusal.refusal)) {
 				d->refusal = no;
 				d->by = t;
@@ -429,8 +448,8 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 {
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
-		const int is_open =
-			t->has_freed_room && (!r->promised.pause || r->queued.tried_n) && t->outstanding < t->room;
+		const int is_open = t->has_freed_room && (!r->promised.pause || r->queued.tried_n || t->is_held) &&
+				    t->outstanding < t->room;
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
@@ -446,6 +465,13 @@ int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_routing_cho
 {
 	struct gw_routed *q;
 
+	for (unsigned i = r->promised.reserved_n; i--;) {
+		if (now_ns < r->promised.reserved[i].until_ns)
+			continue;
+		r->promised.reserved[i] = r->promised.reserved[--r->promised.reserved_n];
+		r->promised.reserved_changes++;
+		request_review(r);
+	}
 	if (now_ns >= gw_max_u64(r->review_due_ns, r->review_allowed_ns)) {
 		const uint64_t n = r->waiting.n + r->queued.n;
 
@@ -575,6 +601,7 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
 	r->promised.any_newest = 1;
+	r->promised.reserved_n = 0;
 	r->promised.pause = GW_PAUSE_NONE;
 	memcpy(r->promised.newest_run, run, sizeof r->promised.newest_run);
 	request_review(r);

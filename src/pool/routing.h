@@ -21,6 +21,7 @@
 enum {
 	GW_ROUTING_AVOIDED_MAX = 8, /* targets that may turn one request away for a reason of their own */
 	GW_ROUTING_TRIES_MAX = 64,
+	GW_ROUTING_RESERVED_MAX = 32,
 	GW_ROUTING_FOLLOWERS = 16,   /* sessions in a row that follow one earlier prompt to the same target */
 	GW_ROUTING_GROUP_SLACK = 32, /* how many more requests than the idlest target a group's target may have */
 };
@@ -75,7 +76,9 @@ struct gw_target {
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
 	int has_freed_room, is_ejected, is_down;
-	int is_held; /* It stays at one version, and gets only the requests that ask for that. */
+	int has_hold; /* It will not go beyond hold_version. */
+	int is_held;  /* It has reached that version, and gets only the requests that ask for it. */
+	uint64_t hold_version;
 	struct gw_trials trials;
 	int has_caught_up; /* It has reached the floor since it began to take requests. */
 	struct gw_track_record record;
@@ -186,12 +189,25 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 /* From now on, those requests go only to targets that serve this run. A pause ends, since it was another job's. */
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16]);
 
-/* What those three functions have set. */
+/* GW_WANT_ANY ends the target's hold. */
+void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint64_t version);
+/* Until that time, requests for exactly this version are evaluations: they go only to targets with a hold at it, wait
+ * for one that is away, and pass a pause. */
+struct gw_reservation {
+	uint64_t version, until_ns;
+	unsigned precision;
+};
+void gw_routing_reserve(struct gw_routing *r, struct gw_reservation reservation);
+int gw_routing_is_evaluation(const struct gw_routing *r, const struct gw_routed *q);
+
+/* What those functions have set. */
 struct gw_routing_promises {
 	enum gw_pause pause;
 	int has_floor, any_newest;
 	uint8_t floor_run[16], newest_run[16];
 	uint64_t floor;
+	struct gw_reservation reserved[GW_ROUTING_RESERVED_MAX];
+	unsigned reserved_n, reserved_changes;
 };
 const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r);
 

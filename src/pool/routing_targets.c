@@ -54,13 +54,47 @@ void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_
 	compare_capacities(r);
 }
 
+/* After a hold, a target is a newcomer, so that no update waits while it catches up. */
+static void note_position(struct gw_routing *r, struct gw_target *t)
+{
+	const int was_held = t->is_held;
+
+	t->is_held = t->has_hold && t->rules.served == t->hold_version;
+	t->has_caught_up = t->rules.takes_requests && ((t->has_caught_up && !was_held) || !is_behind(r, t));
+	request_review(r);
+}
+
+void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint64_t version)
+{
+	t->has_hold = version != GW_WANT_ANY;
+	t->hold_version = version;
+	note_position(r, t);
+}
+
+void gw_routing_reserve(struct gw_routing *r, struct gw_reservation reservation)
+{
+	struct gw_routing_promises *p = &r->promised;
+	unsigned i = 0;
+
+	while (i < p->reserved_n &&
+	       (p->reserved[i].version != reservation.version || p->reserved[i].precision != reservation.precision))
+		i++;
+	if (i == GW_ROUTING_RESERVED_MAX)
+		return;
+	p->reserved[i] = reservation;
+	if (i < p->reserved_n)
+		return;
+	p->reserved_n++;
+	p->reserved_changes++;
+	request_review(r);
+}
+
 void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules)
 {
 	if (gw_admit_rules_same(&t->rules, rules))
 		return;
 	t->rules = *rules;
-	t->has_caught_up = rules->takes_requests && (t->has_caught_up || !is_behind(r, t));
-	request_review(r);
+	note_position(r, t);
 }
 
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
@@ -123,7 +157,7 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) &&
+		if (t->rules.takes_requests && !t->is_ejected && !t->is_held && !is_behind(r, t) &&
 		    (!oldest || t->rules.served < oldest->rules.served))
 			oldest = t;
 	}
@@ -165,12 +199,13 @@ void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint6
 	*out = one;
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
+		const int serves = run && gw_is_same_job(t->rules.run, run) && t->rules.served >= version;
 
-		if (t->rules.takes_requests && !t->is_ejected && !t->is_down &&
+		if (t->rules.takes_requests && !t->is_ejected && !t->is_down && (!t->is_held || serves) &&
 		    (t->has_caught_up || !is_behind(r, t))) {
 			one.in_service = 1;
-			one.ready |= !is_behind(r, t);
-			one.serving |= run && gw_is_same_job(t->rules.run, run) && t->rules.served >= version;
+			one.ready |= !t->is_held && !is_behind(r, t);
+			one.serving |= serves != 0;
 		}
 		if (i + 1 < r->target_n && r->targets[i + 1]->island == t->island)
 			continue;

@@ -106,7 +106,7 @@ static void put_newer(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_u64(w, "tx_bytes_per_s", h->tx_bytes_per_s);
 	gw_out_text(w, "release", h->release);
 	gw_out_ms(w, "clock_ahead_ms", h->clock_ahead_ns);
-	gw_out_flag(w, "draining", h->draining);
+	gw_out_flag(w, "draining", h->draining && (!h->is_held || h->trouble == GW_TROUBLE_DRAINING));
 	put_adapters(w, h->adapters);
 }
 
@@ -157,6 +157,7 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	gw_out_text(w, "name", h->name);
 	gw_out_word(w, "state",
 		    is_stalled(h)				 ? "stalled"
+		    : h->is_held && h->state == GW_HOST_SERVING  ? "held"
 		    : h->draining && h->state == GW_HOST_SERVING ? "draining"
 								 : gw_host_state_name(h->state));
 	gw_out_count(w, "served", h->served);
@@ -213,7 +214,7 @@ static void add(struct summary *s, const struct gw_r_host_status *h, int64_t hea
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
 	s->stalled += is_stalled(h) != 0;
 	s->troubled += troubles[t].unhealthy != 0;
-	s->lag = lag > s->lag ? lag : s->lag;
+	s->lag = lag > s->lag && !h->is_held ? lag : s->lag;
 	s->pause_ns = gw_max_u64(s->pause_ns, h->last_pause_ns);
 	s->lost_ns = gw_max_u64(s->lost_ns, h->last_lost_ns);
 	s->rx_per_s += h->rx_bytes_per_s;

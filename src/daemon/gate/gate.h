@@ -13,6 +13,7 @@
 #include "gate/admit.h"
 #include "gate/route.h"
 #include "wire/handover.h"
+#include "wire/msg.h"
 
 struct gw_gate;
 struct gw_scrape;
@@ -52,6 +53,10 @@ void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
 /* Sets what the pools are told of the engine's KV cache (eng_hello); any thread. */
 void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps);
+
+/* The latest order of a pool, which `wake` announces, and the hold of which the pools are told; any thread. */
+struct gw_m_island_hold gw_gate_hold_order(struct gw_gate *g);
+void gw_gate_report_hold(struct gw_gate *g, const struct gw_m_island_hold *hold);
 
 /* SERVES, DOWN, PREPARE or NEWEST; any thread. now_ns is filled in. In force on return. */
 void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev);

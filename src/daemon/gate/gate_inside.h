@@ -98,6 +98,7 @@ struct gw_gate {
 	int posted;
 	atomic_int drained;            /* as the machine was told */
 	struct gw_adapter_table adapters; /* under the same lock */
+	struct gw_m_island_hold hold_order, hold; /* under the same lock */
 	uint64_t cache_epoch;          /* under the same lock; a change ends all kept caches */
 
 	struct gw_admit_actions doing;
@@ -122,6 +123,7 @@ struct gw_gate {
 
 	struct gw_tunnel_set tunnels;
 	struct gw_admit_rules told;    /* to the pools */
+	struct gw_m_island_hold told_hold;
 	int state_may_differ;
 
 	uint8_t from_engine[GW_HTTP_HEAD_MAX + GW_GATE_READ_MAX];

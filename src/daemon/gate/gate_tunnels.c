@@ -9,12 +9,13 @@ static struct gw_gate *gate_at(const struct gw_tunnel_link *l)
 	return l->set->cfg.hooks.thread;
 }
 
-static void look(struct gw_gate *g, struct gw_admit_rules *rules)
+static void look(struct gw_gate *g, struct gw_admit_rules *rules, struct gw_m_island_hold *hold)
 {
 	const struct gw_engine_control *control = &g->control.machine;
 
 	pthread_mutex_lock(&g->lock);
 	gw_admit_rules(g->admit, rules);
+	*hold = g->hold;
 	pthread_mutex_unlock(&g->lock);
 	/* An engine attaches before its HTTP server is up. */
 	rules->takes_requests &= control->has_answered || !control->every_ns;
@@ -38,6 +39,10 @@ static void say_state(struct gw_tunnel_link *l)
 				      .newest = r->newest,
 				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
 				      .reports_aborts = 1,
+				      .can_hold = 1,
+				      .hold_serial = gate_at(l)->told_hold.serial,
+				      .hold_version = gate_at(l)->told_hold.version,
+				      .hold_left_ns = gate_at(l)->told_hold.left_ns,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	s->is_planned = gate_at(l)->handover.phase == GW_RESTARTS;
 	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
@@ -55,13 +60,16 @@ void gw_gate_tunnels_tell(struct gw_gate *g)
 {
 	const int is_leaving = g->handover.phase != GW_STAYS;
 	struct gw_admit_rules now;
+	struct gw_m_island_hold hold;
 
 	if (!g->tunnels.links)
 		return;
-	look(g, &now);
-	if (gw_admit_rules_same(&now, &g->told) && is_leaving == g->handover.told_leaving)
+	look(g, &now, &hold);
+	if (gw_admit_rules_same(&now, &g->told) && is_leaving == g->handover.told_leaving &&
+	    hold.serial == g->told_hold.serial && hold.left_ns == g->told_hold.left_ns)
 		return;
 	g->told = now;
+	g->told_hold = hold;
 	g->handover.told_leaving = is_leaving;
 	for (struct gw_tunnel_link *l = g->tunnels.links; l; l = l->next)
 		say_state(l);
@@ -91,6 +99,13 @@ static const char *on_message(void *ctx, const struct gw_msg *m)
 {
 	struct gw_gate *g = gate_at(ctx);
 
+	if (m->type == GW_MSG_island_hold && ((struct gw_tunnel_link *)ctx)->is_greeted) {
+		pthread_mutex_lock(&g->lock);
+		if (m->u.island_hold.serial > g->hold_order.serial)
+			g->hold_order = m->u.island_hold;
+		pthread_mutex_unlock(&g->lock);
+		g->cfg.wake(g->cfg.ctx, GW_WANT_ANY);
+	}
 	return m->type == GW_MSG_pool_hello ? gw_tunnel_link_greeted(ctx, g->cfg.policy, m->u.pool_hello.policy) : NULL;
 }
 
@@ -138,6 +153,26 @@ int gw_gate_tunnels_begin(struct gw_gate *g)
 void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps)
 {
 	g->keeps_kv_cache = keeps;
+}
+
+struct gw_m_island_hold gw_gate_hold_order(struct gw_gate *g)
+{
+	struct gw_m_island_hold order;
+
+	pthread_mutex_lock(&g->lock);
+	order = g->hold_order;
+	pthread_mutex_unlock(&g->lock);
+	return order;
+}
+
+void gw_gate_report_hold(struct gw_gate *g, const struct gw_m_island_hold *hold)
+{
+	pthread_mutex_lock(&g->lock);
+	g->hold = *hold;
+	if (!g->posted)
+		gw_loop_post(g->front.loop, &g->post);
+	g->posted = 1;
+	pthread_mutex_unlock(&g->lock);
 }
 
 void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end)

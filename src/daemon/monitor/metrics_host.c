@@ -240,6 +240,7 @@ void gw_metrics_host(const struct gw_monitored *host, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_build_info, GW_LABELS(PACKAGE_VERSION), 1);
 	gw_scrape_u64(s, GW_M_godwit_host_info, GW_LABELS(self->name, self->region, self->island), 1);
 	plain(s, GW_M_godwit_ready, gw_service_ready(host->rollout, NULL) != 0);
+	plain(s, GW_M_godwit_held, gw_service_is_held(host->rollout) != 0);
 	plain(s, GW_M_godwit_draining, gw_service_is_draining(host->rollout) != 0);
 	process(host->env->fs, s);
 	disk(host, s);

@@ -3,6 +3,6 @@ libgw_daemon_la_SOURCES += src/daemon/pool/attempt.c src/daemon/pool/continuatio
 	src/daemon/pool/island_pool.h src/daemon/pool/pool_call.c src/daemon/pool/pool_calls.def \
 	src/daemon/pool/pool_control.c src/daemon/pool/pool_errand.c src/daemon/pool/pool_inside.h \
 	src/daemon/pool/pool_islands.c src/daemon/pool/pool_publish.c src/daemon/pool/pool_publish.h \
-	src/daemon/pool/pool_request.c src/daemon/pool/pool_update.c
+	src/daemon/pool/pool_holds.c src/daemon/pool/pool_request.c src/daemon/pool/pool_update.c
 libgw_daemon_la_SOURCES += src/daemon/pool/pool_crashes.c src/daemon/pool/pool_outliers.c src/daemon/pool/pool_promises.c
 libgw_daemon_la_SOURCES += src/daemon/pool/pool_body.c src/daemon/pool/pool_job.c src/daemon/pool/pool_reply.c

@@ -54,14 +54,27 @@ static int speaks_vllm(const struct gw_target *t, const struct gw_abort *a)
 	return t->kind == GW_KIND_GENERIC ? a->is_vllm : t->kind == GW_KIND_VLLM;
 }
 
+static int is_evaluation(const struct gw_front_client *c)
+{
+	const struct gw_pool_request *p = gw_pool_request_of(c);
+
+	return p && c->can_abort && gw_routing_is_evaluation(gw_island_pool_of(c)->routing, &p->routed);
+}
+
 /* The engine cannot abort a request that the call would overtake, nor by ids in the other engine's words. On some
- * routes it would not tell the client. */
+ * routes it would not tell the client. That of a held island would end the evaluation too. */
 static int only_the_pool_can(const struct gw_front_client *c, const struct gw_abort *a)
 {
 	const struct gw_tunnel_stream *stream = gw_pool_request_of(c)->stream;
+	const struct gw_target *t = gw_pool_request_of(c)->routed.target;
 
 	return (stream && gw_stream_is_sending(stream)) || gw_front_may_hide_abort(c) ||
-	       (!a->all && speaks_vllm(gw_pool_request_of(c)->routed.target, a) != a->is_vllm);
+	       (a->all ? t->is_held : speaks_vllm(t, a) != a->is_vllm);
+}
+
+static int is_meant(const struct gw_front_client *c, const struct gw_abort *a)
+{
+	return a->all ? !is_evaluation(c) : gw_abort_means(a, c->request_id);
 }
 
 /* An abort call that is kept for the requests that had arrived, but whose bodies had not been read. */
@@ -86,7 +99,14 @@ static void abort_at_pool(struct gw_pool_request *p, const struct gw_abort *a)
 					    (struct gw_bytes){memcpy(late->body, body_of(p).p, n), n});
 		pool->late_aborts = late;
 	}
-	(void)gw_front_abort(&pool->front, a, only_the_pool_can);
+	for (struct gw_front_client *c = pool->front.clients, *following; c; c = following) {
+		following = c->next;
+		if (!c->can_abort || !is_meant(c, a))
+			continue;
+		c->is_aborted = 1;
+		if (!c->under_way || only_the_pool_can(c, a))
+			gw_front_abort_one(c);
+	}
 }
 
 int gw_call_has_aborted(struct gw_pool_request *p)
@@ -98,7 +118,7 @@ int gw_call_has_aborted(struct gw_pool_request *p)
 	if (!p->unread_number)
 		return 0;
 	while ((late = *at) && late->arrivals >= p->unread_number) {
-		has_aborted |= gw_abort_means(&late->abort, p->client->request_id);
+		has_aborted |= is_meant(p->client, &late->abort);
 		if (--late->unread) {
 			at = &late->next;
 		} else {
@@ -120,7 +140,7 @@ static void abort_at_islands(struct gw_pool_request *p, const struct gw_abort *a
 		const int to_vllm = speaks_vllm(t, a);
 		const char *all = to_vllm ? "{}" : "{\"abort_all\": true}";
 
-		if (t->outstanding && (a->all || to_vllm == a->is_vllm))
+		if (t->outstanding && (a->all ? !t->is_held : to_vllm == a->is_vllm))
 			p->failed_errands +=
 				gw_errand_send(p, gw_link_of(t), "POST", to_vllm ? "/abort_requests" : "/abort_request",
 					       a->all ? (struct gw_bytes){(const uint8_t *)all, strlen(all)}
@@ -164,13 +184,23 @@ static void abort_vllm(struct gw_pool_request *p)
 	abort_requests(p, 1);
 }
 
+static uint32_t count_begun_evaluations(const struct gw_island_pool *pool)
+{
+	uint32_t n = 0;
+
+	if (gw_routing_promises(pool->routing)->reserved_n)
+		for (const struct gw_front_client *c = pool->front.clients; c; c = c->next)
+			n += is_evaluation(c) && gw_pool_request_of(c)->routed.tries;
+	return n;
+}
+
 /* An abort can overtake a request on its way into the engine, so it is repeated. */
 static int is_quiet(struct gw_pool_request *p)
 {
 	struct gw_routing_counts counts;
 
 	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
-	if (!(counts.in_flight + counts.returned) || !counts.paused) {
+	if (counts.in_flight + counts.returned <= count_begun_evaluations(gw_island_pool_of(p->client)) || !counts.paused) {
 		gw_call_answer_when_saved(p, p->row->text);
 		return 1;
 	}
@@ -193,7 +223,7 @@ static int refuse_retract(struct gw_pool_request *p)
 	char text[512];
 
 	for (uint32_t i = 0; (t = gw_routing_target(gw_island_pool_of(p->client)->routing, i)); i++) {
-		if (!t->outstanding || !gw_pool_island_of(t)->keeps_kv_cache)
+		if (!t->outstanding || t->is_held || !gw_pool_island_of(t)->keeps_kv_cache)
 			continue;
 		(void)snprintf(
 			text, sizeof text,

@@ -56,6 +56,9 @@ struct gw_pool_island {
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
+	/* Of pool_holds.c: */
+	struct gw_m_island_hold hold; /* as the gate has reported it, or as it has been ordered since */
+	int can_hold, has_unconfirmed_order;
 	/* Of pool_body.c: */
 	uint64_t sending_bytes;
 	int has_unsent;
@@ -153,6 +156,7 @@ struct gw_pool_request {
 	uint64_t again_ns, until_ns;
 	uint64_t version; /* of the island that was asked to describe itself */
 	int aborts, pauses;
+	uint64_t hold_serial, hold_islands;
 	uint64_t change;    /* of the promises, which must be saved */
 	const char *answer; /* that follows then */
 };
@@ -172,6 +176,7 @@ struct gw_pool_saver {
 	struct gw_wr wanted;		 /* the record as of the last change */
 	enum gw_pause granted;		 /* the pause that callers have been told of */
 	uint64_t changes;		 /* of the record */
+	unsigned reserved_changes;	 /* of the routing, as of the last change */
 	uint64_t writing, saved, failed; /* values of that count */
 	uint64_t again_ns;
 	char error[sizeof(struct gw_diag)];
@@ -279,6 +284,12 @@ static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
 static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
 {
 	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 60 * 1000000000ull ? pool->losses : 0;
+}
+
+/* Until when evaluations wait for a held island that says nothing more. Its next dial may take 16 s. */
+static inline uint64_t gw_pool_reserved_until_ns(const struct gw_island_pool *pool)
+{
+	return gw_loop_now_ns(pool->front.loop) + pool->island_wait_ns + 20 * 1000000000ull;
 }
 
 /* pool_islands.c */
@@ -407,6 +418,12 @@ void gw_call_run(struct gw_pool_request *p);
 void gw_call_end(struct gw_pool_request *p);
 /* The request's id is now known, or it ends. Returns 1 if a call has aborted it since it arrived. */
 int gw_call_has_aborted(struct gw_pool_request *p);
+
+/* pool_holds.c */
+void gw_holds_take_state(struct gw_island_pool *pool, struct gw_pool_island *l, const struct gw_m_pool_state *s);
+void gw_holds_begin(struct gw_pool_request *p);
+void gw_holds_list(struct gw_pool_request *p);
+void gw_holds_release(struct gw_pool_request *p);
 
 /* pool_update.c */
 void gw_update_from_disk(struct gw_pool_request *p);

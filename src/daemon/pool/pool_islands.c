@@ -101,6 +101,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		gw_pool_note_leaving(l, s->is_planned);
 	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
 	gw_routing_update(pool->routing, &l->target, &r);
+	gw_holds_take_state(pool, l, s);
 	take_load(l, s->load);
 	return NULL;
 }
@@ -123,7 +124,7 @@ static void judge_use(struct gw_island_pool *pool, struct gw_pool_island *l)
 	const struct gw_admit_rules *r = &l->target.rules;
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), turn = gw_routing_turn(pool->routing);
 	const int lags = r->takes_requests && !l->target.is_ejected && !l->target.outstanding && promised->has_floor &&
-			 gw_is_same_job(r->run, promised->floor_run) && r->served < promised->floor;
+			 !l->target.is_held && gw_is_same_job(r->run, promised->floor_run) && r->served < promised->floor;
 	const uint64_t lag = promised->floor - r->served;
 	const uint64_t unused_ns = gw_stall_observe(&l->unused, lags && (!l->unused.has_work || lag >= l->least_lag),
 						    l->target.last_used, now_ns);

@@ -49,6 +49,10 @@ static void encode(const struct gw_island_pool *pool, struct gw_wr *w)
 	gw_wr_u64(w, pool->pulled);
 	write_text(w, pool->policy);
 	write_text(w, pool->pulled_to);
+	for (unsigned i = 0; i < p->reserved_n; i++) {
+		gw_wr_u64(w, p->reserved[i].version);
+		gw_wr_u8(w, (uint8_t)p->reserved[i].precision);
+	}
 }
 
 static int decode(struct gw_island_pool *pool, struct gw_rd *r)
@@ -74,6 +78,13 @@ static int decode(struct gw_island_pool *pool, struct gw_rd *r)
 		gw_routing_pause(pool->routing, GW_PAUSE_NEW);
 	if (flags & HAS_FLOOR)
 		gw_routing_set_floor(pool->routing, floor_run, floor);
+	while (gw_rd_left(r) > sizeof(uint64_t)) {
+		struct gw_reservation held = {.version = gw_rd_u64(r), .until_ns = gw_pool_reserved_until_ns(pool)};
+
+		held.precision = gw_rd_u8(r);
+		if (held.precision < pool->precision_n)
+			gw_routing_reserve(pool->routing, held);
+	}
 	pool->pulled = pulled;
 	memcpy(pool->pulled_to, pulled_to, sizeof pulled_to);
 	return 0;
@@ -111,6 +122,8 @@ uint64_t gw_pool_promises_save(struct gw_island_pool *pool, uint64_t now_ns)
 {
 	struct gw_pool_saver *s = &pool->saver;
 
+	if (s->writer && s->reserved_changes != gw_routing_promises(pool->routing)->reserved_changes)
+		(void)gw_pool_promise(pool);
 	if (s->saved == s->changes || !s->writer || gw_workers_pending(s->writer))
 		return UINT64_MAX;
 	if (s->failed == s->changes && now_ns < s->again_ns)
@@ -131,6 +144,7 @@ uint64_t gw_pool_promise(struct gw_island_pool *pool)
 	struct gw_wr old = s->wanted;
 
 	encode(pool, &s->wanted);
+	s->reserved_changes = gw_routing_promises(pool->routing)->reserved_changes;
 	/* After a failure, a call that changes nothing still gets an attempt of its own. */
 	s->changes +=
 		s->failed > s->saved || s->wanted.err || old.n != s->wanted.n || memcmp(old.p, s->wanted.p, old.n) != 0;

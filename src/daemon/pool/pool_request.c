@@ -147,7 +147,7 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	struct gw_pool_request *p;
 	const struct gw_http_field *precision = gw_http_find(h, "policy-precision");
 	unsigned kinds = 0, precisions = 0;
-	struct gw_diag why;
+	struct gw_diag why = {""};
 
 	c->route = row ? GW_ROUTE_PASSED : find_route(h, &kinds);
 	if (c->route == GW_ROUTE_BLOCKED) {

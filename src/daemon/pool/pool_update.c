@@ -120,7 +120,7 @@ static void describe_delay(char *out, const struct gw_update *u, const char *whe
 		const int is_of_run = gw_is_same_job(t->rules.run, u->run);
 		char state[48];
 
-		if (t->rules.takes_requests && is_of_run && t->rules.served >= u->version)
+		if (t->is_held || (t->rules.takes_requests && is_of_run && t->rules.served >= u->version))
 			continue;
 		(void)snprintf(state, sizeof state, "serves version %" PRIu64, t->rules.served);
 		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s %s", named++ ? ", " : " (",

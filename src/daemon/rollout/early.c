@@ -35,6 +35,8 @@ void gw_rollout_follow_next_step(struct gw_rollout *r)
 	if (!r->folders)
 		return;
 	next = gw_board_next_step(gw_node_board(r->env->node), r->env->cfg->serve_policy);
+	if (next && r->hold.left_ns && next->to > r->hold.version)
+		next = NULL;
 	for (uint32_t k = 0; k < gw_engines_count(r->engines); k++)
 		follow_patch(&r->e[k], next);
 }

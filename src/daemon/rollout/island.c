@@ -207,12 +207,18 @@ int gw_rollout_begin(struct gw_rollout *i)
 		return err;
 	gw_local_begin(i->local);
 	gw_island_begin(i->island);
+	gw_rollout_restore_hold(i);
 	return 0;
 }
 
 void gw_rollout_act(struct gw_rollout *i, const struct gw_action *act)
 {
-	gw_island_act(i->island, act);
+	if (act->kind == GW_ACT_PEER_UP)
+		gw_rollout_spread_hold(i);
+	if (act->kind == GW_ACT_PEER_MSG && act->event.msg->type == GW_MSG_island_hold)
+		gw_rollout_take_hold(i, act->event.msg->u.island_hold);
+	else
+		gw_island_act(i->island, act);
 }
 
 void gw_rollout_stop(struct gw_rollout *i)
@@ -220,6 +226,7 @@ void gw_rollout_stop(struct gw_rollout *i)
 	if (!i)
 		return;
 	gw_island_stop(i->island);
+	gw_timer_stop(i->env->loop, &i->hold_timer);
 	gw_engines_stop(i->engines);
 }
 
@@ -233,6 +240,7 @@ void gw_rollout_free(struct gw_rollout *i)
 	if (!i)
 		return;
 	gw_timer_stop(i->env->loop, &i->timer);
+	gw_timer_stop(i->env->loop, &i->hold_timer);
 	gw_gates_free(i->gates);
 	gw_adapters_free(i->adapters);
 	gw_engines_free(i->engines);

@@ -17,6 +17,8 @@ static void wake(void *rollout, uint64_t version)
 	struct gw_event sought = {.kind = GW_EV_SOUGHT};
 	struct gw_rollout *i = rollout;
 
+	for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
+		gw_rollout_take_hold(i, gw_gate_hold_order(gw_gates_at(i->gates, k)));
 	if (!i->newest.known || version > i->newest.version)
 		gw_env_post(i->env, &sought);
 	gw_island_wake(i->island, 0);
@@ -77,6 +79,8 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 	if (i->newest.known && i->newest.version == p.head->newest && i->newest.stale == p.stale && i->newest.bytes == p.path_bytes &&
 	    !memcmp(i->newest.run, p.run, GW_RUN_BYTES))
 		return;
+	if (i->hold.left_ns) /* A new run ends the hold. */
+		(void)gw_timer_set(i->env->loop, &i->hold_timer, 0);
 	i->newest.known = 1;
 	i->newest.version = p.head->newest;
 	i->newest.stale = p.stale;

@@ -48,6 +48,9 @@ struct gw_rollout {
 		uint64_t who; /* has announced the end of the gate's engine, or 0 */
 		enum gw_leave phase;
 	} leaves[GW_CONFIG_GATES_MAX];
+	struct gw_m_island_hold hold; /* the latest one, with the time that was left at the last look */
+	uint64_t hold_until_ns;
+	struct gw_timer hold_timer;
 	int draining;             /* the gates are out of service by order: health says so */
 	uint64_t retired;         /* a bit for each gate whose engine was stopped for good; bit 0 without gates */
 	uint32_t expected;        /* engines: with fewer, one is gone */
@@ -66,6 +69,12 @@ void gw_rollout_note_proven(struct gw_rollout_engine *e, const uint8_t run[GW_RU
 void gw_rollout_note_failed(struct gw_rollout *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
 			    const char *text);
 void gw_rollout_note_scrub(struct gw_rollout_engine *e, int err, const char *text);
+
+/* version_hold.c */
+void gw_rollout_restore_hold(struct gw_rollout *r);
+/* Takes an order of a pool, or what another host of the island says. An outdated one changes nothing. */
+void gw_rollout_take_hold(struct gw_rollout *r, struct gw_m_island_hold hold);
+void gw_rollout_spread_hold(const struct gw_rollout *r);
 
 /* early.c */
 void gw_rollout_follow_next_step(struct gw_rollout *r);

@@ -231,6 +231,7 @@ static void report_served(struct gw_rollout *i)
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
 	if (all.notice || !all.s.trouble) /* Askers would take a cost for the cause of the trouble. */
 		all.s.notice = gw_text_of(notice);
+	all.s.is_held = gw_island_view(i->island).is_at_stop != 0;
 	all.s.bytes_in_place = bytes.in_place;
 	all.s.bytes_by_loader = bytes.by_loader;
 	all.s.bytes_unverified = bytes.unverified;

@@ -128,6 +128,11 @@ uint32_t gw_service_drain(struct gw_rollout *r, int on)
 	return requests;
 }
 
+int gw_service_is_held(const struct gw_rollout *r)
+{
+	return gw_island_view(r->island).is_at_stop;
+}
+
 int gw_service_is_draining(const struct gw_rollout *r)
 {
 	return r->draining;

@@ -19,6 +19,7 @@ int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons);
 /* Returns how many requests are under way at all gates. */
 uint32_t gw_service_drain(struct gw_rollout *r, int on);
 int gw_service_is_draining(const struct gw_rollout *r);
+int gw_service_is_held(const struct gw_rollout *r);
 
 #define GW_LEAVES_FOR_GOOD UINT64_MAX
 

@@ -122,6 +122,9 @@ int default_run(struct args *a)
 		return arg_set(a, "run", run) ? 0 : GW_EINVAL;
 	if (env_run() || (name && !strcmp(verb, "serve")))
 		return 0;
+	/* The pool is usually on the host that publishes. */
+	if (!strcmp(verb, "hold") && !gw_home_publisher(NULL, CHOOSE_BY_NAME, run, &(struct gw_diag){""}))
+		return arg_set(a, "run", run) ? 0 : GW_EINVAL;
 	err = find_default(a, filter_of(verb), given(a, "policy"), run);
 	if (!err && !reads_file)
 		(void)arg_set(a, "run", run);

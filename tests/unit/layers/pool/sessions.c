@@ -227,6 +227,79 @@ START_TEST(the_loads_of_sglangs_ranks_are_summed)
 }
 END_TEST
 
+/* Returns the index of the island that gets the request, WAITS or REFUSED. */
+enum { WAITS = -1, REFUSED = -2 };
+static int try_request(struct gw_routed q, const char *accept, uint64_t now_ns)
+{
+	struct gw_routing_choice d;
+	int result = WAITS;
+
+	q.kinds = ~0U;
+	ck_assert(!gw_want_header(&q.want, accept, strlen(accept), NULL));
+	gw_routing_ask(routing, &q);
+	if (gw_routing_next(routing, now_ns, &d))
+		result = q.target ? (int)(q.target - islands) : REFUSED;
+	gw_routing_end(routing, &q);
+	return result;
+}
+
+START_TEST(runs_and_floors_cover_all_precisions)
+{
+	const struct gw_routed second = {.precisions = 2};
+	struct gw_admit_rules rules = {.takes_requests = 1, .run[15] = 7};
+
+	islands[3].precision = 1;
+	gw_routing_update(routing, &islands[3], &rules);
+	gw_routing_set_newest_run(routing, islands[0].rules.run);
+	ck_assert_int_eq(try_request(second, "run=00000000000000000000000000000000", 1), 3);
+	ck_assert_int_eq(try_request(second, "run=00000000000000000000000100000007", 1), REFUSED);
+	gw_routing_set_floor(routing, islands[0].rules.run, 1);
+	ck_assert_int_eq(try_request(second, "", 1), WAITS);
+	rules.served = 1;
+	gw_routing_update(routing, &islands[3], &rules);
+	ck_assert_int_eq(try_request(second, "", 1), 3);
+	gw_routing_set_newest_run(routing, (uint8_t[16]){1}); /* The second precision has missed a rewind. */
+	ck_assert_int_eq(try_request(second, "", 1), WAITS);
+	ck_assert_int_eq(try_request((struct gw_routed){.precisions = 2, .may_change_precision = 1}, "", 1), WAITS);
+	ck_assert_int_eq(try_request((struct gw_routed){.precisions = 4, .may_change_precision = 1}, "", 1), REFUSED);
+}
+END_TEST
+
+START_TEST(a_held_island_counts_only_for_evaluations_until_it_has_caught_up)
+{
+	const struct gw_routed any = {0};
+	struct gw_routing_islands n;
+
+	gw_routing_hold(routing, &islands[2], 0);
+	gw_routing_reserve(routing, (struct gw_reservation){.until_ns = 5});
+	for (int i = 0; i < ISLANDS; i++)
+		ck_assert_int_ne(try_request(any, "max=1", 1), 2);
+	gw_routing_pause(routing, GW_PAUSE_ALL);
+	ck_assert_int_eq(try_request(any, "exact=0", 4), 2);
+	ck_assert_int_eq(try_request(any, "exact=0", 5), WAITS);
+	gw_routing_set_floor(routing, islands[0].rules.run, 1);
+	gw_routing_hold(routing, &islands[2], GW_WANT_ANY);
+	gw_routing_islands(routing, NULL, 0, &n);
+	ck_assert_uint_eq(n.in_service, ISLANDS - 1);
+}
+END_TEST
+
+START_TEST(requests_wait_while_islands_are_expected)
+{
+	struct gw_routing_choice d;
+
+	for (unsigned i = 0; i < ISLANDS; i++)
+		gw_routing_hold(routing, &islands[i], 0);
+	submit(&sessions[0], 0);
+	ck_assert(!gw_routing_next(routing, 1, &d));
+	gw_routing_expect_islands(routing, 100);
+	ck_assert(!gw_routing_next(routing, 50, &d));
+	ck_assert_int_eq(try_request((struct gw_routed){0}, "wait=0s", 50), REFUSED);
+	gw_routing_expect_islands(routing, _i ? 0 : 100);
+	ck_assert(gw_routing_next(routing, _i ? 50 : 101, &d) && d.kind == GW_DECIDE_REFUSE);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("sessions");
@@ -241,6 +314,9 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, only_an_unbroken_wait_for_an_island_counts, 0, 3);
 	tcase_add_test(t, a_long_queue_is_not_reviewed_for_every_change);
 	tcase_add_test(t, the_loads_of_sglangs_ranks_are_summed);
+	tcase_add_test(t, runs_and_floors_cover_all_precisions);
+	tcase_add_test(t, a_held_island_counts_only_for_evaluations_until_it_has_caught_up);
+	tcase_add_loop_test(t, requests_wait_while_islands_are_expected, 0, 2);
 	suite_add_tcase(s, t);
 	return s;
 }

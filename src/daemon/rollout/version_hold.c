@@ -1,0 +1,118 @@
+/* The island's side of a hold (proto/POOL.md, "Holds"). Each host keeps it on disk and ends it by its own clock. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "daemon/net/links.h"
+#include "daemon/rollout/island_inside.h"
+#include "io/os/clock.h"
+
+#define SLOT "hold"
+#define LOOK_NS 1000000000ull
+
+/* Some hosts of an island have no gate, and so hear nothing from a pool. */
+void gw_rollout_spread_hold(const struct gw_rollout *r)
+{
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(r->env->node));
+	const struct gw_msg m = {.type = GW_MSG_island_hold, .u.island_hold = r->hold};
+
+	for (gw_host host = 1; r->hold.serial && host < roster->n; host++) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, host);
+
+		if (e && e->linked && !e->region &&
+		    !strcmp(e->record->island, gw_roster_at(roster, GW_HOST_SELF)->record->island))
+			gw_links_send(r->cfg.links, host, &m, 0);
+	}
+}
+
+/* A poisoned engine needs an anchor, whatever its version is. A trainer may also leave a number out. */
+static int is_in_vain(const struct gw_rollout *r)
+{
+	const struct gw_board *board = gw_node_board(r->env->node);
+	const struct gw_head *head = gw_board_head(board, r->env->cfg->serve_policy);
+	struct gw_engine_status st;
+
+	for (uint32_t k = 0; head && k < gw_engines_count(r->engines); k++) {
+		gw_engines_status(r->engines, k, &st);
+		if (st.state == GW_ENGINE_POISONED)
+			return 1;
+		if (st.holds == GW_VERSION_NONE || st.holds == r->hold.version)
+			continue;
+		if (st.holds > r->hold.version || (head->newest > r->hold.version && !gw_board_awaits_manifests(board) &&
+						   !gw_board_version(board, r->hold.run, r->hold.version)))
+			return 1;
+	}
+	return head && memcmp(head->run, r->hold.run, sizeof r->hold.run) != 0;
+}
+
+static void announce(struct gw_rollout *r)
+{
+	for (uint32_t k = 0; gw_gates_at(r->gates, k); k++)
+		gw_gate_report_hold(gw_gates_at(r->gates, k), &r->hold);
+	gw_rollout_spread_hold(r);
+	if (r->hold.left_ns && gw_timer_set(r->env->loop, &r->hold_timer, gw_loop_now_ns(r->env->loop) + LOOK_NS))
+		gw_abort("out of memory for the timer of a hold");
+}
+
+static void apply(struct gw_rollout *r, struct gw_m_island_hold hold)
+{
+	r->hold = hold;
+	r->hold_until_ns = gw_clock_mono_ns() + hold.left_ns;
+	gw_island_stop_at(r->island, hold.run, hold.left_ns ? hold.version : GW_VERSION_NONE);
+	announce(r);
+}
+
+void gw_rollout_take_hold(struct gw_rollout *r, struct gw_m_island_hold hold)
+{
+	struct gw_wr w;
+
+	if (!r->folders || hold.serial < r->hold.serial ||
+	    (hold.serial == r->hold.serial && (hold.left_ns || !r->hold.left_ns)))
+		return;
+	gw_wr_init(&w, GW_STORE_SLOT_MAX);
+	gw_wr_u64(&w, hold.serial);
+	gw_wr_bytes(&w, hold.run, sizeof hold.run);
+	gw_wr_u64(&w, hold.version);
+	gw_wr_u64(&w, hold.left_ns ? gw_clock_wall_ns() + hold.left_ns : 0);
+	(void)gw_slots_put(r->cfg.slots, SLOT, (struct gw_bytes){w.p, w.n}); /* A failed write is tried again. */
+	gw_wr_free(&w);
+	apply(r, hold);
+	gw_rollout_report(r);
+}
+
+static void look(void *ctx)
+{
+	struct gw_rollout *r = ctx;
+	const uint64_t now_ns = gw_clock_mono_ns();
+	struct gw_m_island_hold ended = r->hold;
+
+	ended.left_ns = 0;
+	if (now_ns >= r->hold_until_ns || is_in_vain(r)) {
+		gw_rollout_take_hold(r, ended);
+	} else {
+		r->hold.left_ns = r->hold_until_ns - now_ns;
+		announce(r);
+	}
+}
+
+/* Without a readable slot, the host simply follows the newest version. */
+void gw_rollout_restore_hold(struct gw_rollout *r)
+{
+	const uint64_t wall_ns = gw_clock_wall_ns();
+	struct gw_m_island_hold hold;
+	uint8_t *record;
+	struct gw_rd rd;
+	size_t n;
+
+	r->hold_timer = (struct gw_timer){.fire = look, .ctx = r};
+	if (gw_store_get(r->env->store, SLOT, &record, &n, NULL))
+		return;
+	gw_rd_init(&rd, record, n);
+	hold.serial = gw_rd_u64(&rd);
+	gw_rd_copy(&rd, hold.run, sizeof hold.run);
+	hold.version = gw_rd_u64(&rd);
+	hold.left_ns = gw_max_u64(gw_rd_u64(&rd), wall_ns) - wall_ns;
+	free(record);
+	if (!rd.err)
+		apply(r, hold);
+}

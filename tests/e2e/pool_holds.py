@@ -1,0 +1,150 @@
+#!/usr/bin/python3
+"""Held islands stay at their version, get only its evaluation, disturb nothing, and catch up afterwards."""
+
+from __future__ import annotations
+
+import json
+import signal
+from typing import Any
+
+from harness import Asked, Fleet, Host, ask, body_of, hosts_of, in_order, main, write
+
+TOKENS = 9
+
+
+class Story(Fleet):
+    """The island gpu-2 is the first in natural order. Its second host has no gate."""
+
+    def __init__(self) -> None:
+        super().__init__(policies=["p"])
+        self.held, self.free = (self.add_gated(name, "eu", "sglang") for name in ("gpu-2", "gpu-10"))
+        self.headless = self.add_host("headless", "eu", "gpu-2", self.policy)
+        self.held.set("monitor", listen=self.held.monitor)
+        for host in self.held, self.headless:
+            host.set("limits", stall="2s")
+        self.add_pool(root=str(self.root), update_share="100")
+        self.start_pool()
+        self.join(self.headless)
+        self.start_engine(self.headless, ranks=1)
+        self.wait_served(0)
+
+    def call(self, path: str, status: int = 200, method: str = "POST", **body: object) -> Any:
+        reply = ask(self.port, json.dumps(body).encode(), path=path, method=method)
+        assert reply.status == status, (path, reply)
+        return reply.json()
+
+    def holds(self) -> list[tuple[str, int, bool]]:
+        return [(h["island"], h["version"], h["reached"]) for h in self.trainer.json("hold", "--list")["holds"]]
+
+    def update(self) -> None:
+        self.version += 1
+        self.call("/update_weights_from_disk", model_path=str(write(self.root / f"v{self.version}", self.version)))
+
+    def expect(self, accept: str, host: Host, version: int) -> None:
+        for _ in range(4):
+            reply = ask(self.port, body_of(""), accept)
+            assert (reply.headers.get("policy-island"), reply.status) == (host.island, 200), reply
+            assert set(reply.versions()) == {version}, reply
+
+    def catch_up(self) -> None:
+        self.wait_served(self.version)
+        self.wait_ready(2)
+        assert not self.holds()
+
+    def impossible_holds_are_refused(self) -> None:
+        self.update()
+        for body in {"islands": 0}, {"seconds": 10**9}, {"version": -1}, {"vresion": 1}, {"precision": "fp8"}:
+            self.call("/hold", 400, **body)
+        self.call("/hold?version=x", 400, "DELETE")
+        assert "cannot go back" in self.call("/hold", 409, version=0)["message"]
+        assert "only 2 of the 3" in self.call("/hold", 409, islands=3)["message"]
+        assert "left for training" in self.trainer.command("hold", "--islands", 2, ok=(5,)).stderr
+        assert "has no pool" in self.free.command("hold", ok=(2,)).stderr
+        assert not self.holds()
+
+    def an_evaluation_outlasts_pauses_and_updates(self) -> None:
+        engine = self.scripted[self.held]
+        engine.tell("holds 1")
+        self.free.drain()
+        self.wait_ready(1)
+        rollout = Asked(self.port, body_of("hold=3", TOKENS))
+        engine.heard("held")
+        self.free.drain("--undo")
+        self.wait_ready(2)
+        assert "gpu-2 is held at version 1" in self.trainer.call("hold")
+        self.expect("", self.free, 1)
+        self.expect("exact=1", self.held, 1)
+        evaluation = Asked(self.port, body_of("hold=3", TOKENS), "exact=1")
+        self.wait("the evaluation runs", 60, lambda: engine.lines().count("held") == 2)
+        self.call("/abort_request", abort_all=True)
+        assert b'"abort"' in rollout.reply().body
+        for mode in "abort", "wait", "retract":
+            self.call("/pause_generation", mode=mode)
+            self.update()
+            self.expect("exact=1", self.held, 1)
+            self.call("/continue_generation")
+        engine.tell("holds 0")
+        assert evaluation.reply().versions() == [1] * TOKENS
+        assert self.call("/get_weight_version", method="GET")["weight_version"] == str(self.version)
+
+    def a_held_island_is_no_fault(self) -> None:
+        self.call("/hold", version=1, seconds=600)
+        self.wait("limits.stall has passed", 60, lambda: self.call("/hold", method="GET")["holds"][0]["seconds_left"] < 597)
+        self.trainer.call("wait", "--policy", self.policy, "--version", self.version, "--timeout", 60)
+        hosts = hosts_of(self.trainer.health(self.policy))
+        for name in "gpu-2", "headless":
+            assert [hosts[name][key] for key in ("state", "served", "trouble", "draining")] == ["held", 1, None, False], hosts[name]
+        assert self.held.scrape()["godwit_held"] == 1
+
+    def a_hold_survives_restarts(self) -> None:
+        self.kill_island(self.held)
+        self.trainer.restart()
+        self.wait_ready(1)
+        waiting = Asked(self.port, body_of(""), "exact=1", timeout=90)
+        self.wait("the evaluation waits", 60, lambda: self.metric("waiting") == 1)
+        self.start_island(self.held)
+        assert waiting.reply().versions() == [1]
+        assert self.holds() == [("gpu-2", 1, True)]
+        self.trainer.call("hold", "--release", "--version", 1)
+        self.catch_up()
+
+    def an_island_stops_exactly_at_a_coming_version(self) -> None:
+        """It hears of all versions at once, and the last one is an anchor."""
+        version = self.version + 2
+        self.call("/hold", version=version)
+        assert self.holds() == [("gpu-2", version, False)] and self.metric("ready_islands") == 2
+        self.held.process.popen.send_signal(signal.SIGSTOP)
+        for _ in range(4):
+            self.publish()
+        self.version += 1
+        self.trainer.publish(self.policy, write(self.root / "anchor", self.version), anchor=True)
+        self.held.process.popen.send_signal(signal.SIGCONT)
+        self.wait("it is there", 60, lambda: self.holds() == [("gpu-2", version, True)])
+        self.update()
+        self.expect(f"exact={version}", self.held, version)
+
+    def a_hold_ends_without_the_pool(self) -> None:
+        for host in self.held, self.headless:
+            self.wait("it has the newest patch", 60, lambda host=host: host.holds(self.policy, self.version))
+        self.call("/hold", version=self.held.served(), seconds=2)
+        self.trainer.kill()
+        self.wait_served(self.version)
+        self.trainer.start()
+        self.catch_up()
+
+    def a_rewind_ends_a_hold(self) -> None:
+        self.call("/hold")
+        self.version = 0
+        self.call("/update_weights_from_disk", model_path=str(self.root / "v0"), weight_version="0", rewind=True)
+        self.catch_up()
+
+
+def test() -> None:
+    with Story() as s:
+        in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates, s.a_held_island_is_no_fault,
+                 s.a_hold_survives_restarts, s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
+                 s.a_rewind_ends_a_hold)
+
+
+if __name__ == "__main__":
+    main(test)
