@@ -6,6 +6,8 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/pick.h"
 
+_Static_assert((int)GW_WANT_JOB_BYTES == (int)GW_RUN_SHARED_BYTES, "constraints must compare what precisions share");
+
 enum { TAIL_BYTES = 16 * 1024 }; /* Only the list of parts follows the stamp of an unstreamed reply. */
 
 unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why)

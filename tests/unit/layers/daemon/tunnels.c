@@ -164,6 +164,20 @@ static void expect_tunnels(unsigned n)
 	ck_assert_uint_eq(island.at_gates.n, n);
 }
 
+/* In the last case, the island's filter does not show its policy, so the pool tries each. */
+START_TEST(a_pool_learns_the_precision_of_each_gate)
+{
+	create_both(_i == 0, _i != 0);
+	start(&pool, "qwen,qwen.fp8,qwen.nvfp4", "", 0);
+	start(&island, "", "qwen.fp8", 1);
+	island.follows |= _i == 2 ? UINT64_MAX : 0;
+	introduce(&pool, &island);
+	introduce(&island, &pool);
+	wait_for_tunnels(1);
+	ck_assert_uint_eq(pool.at_pool.v[0].precision, 1);
+}
+END_TEST
+
 /* Both can be dialled, only the pool, or only the island. */
 START_TEST(each_gate_gets_one_tunnel_and_a_broken_one_is_replaced)
 {
@@ -325,6 +339,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 30);
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_add_loop_test(t, each_gate_gets_one_tunnel_and_a_broken_one_is_replaced, 0, 3);
+	tcase_add_loop_test(t, a_pool_learns_the_precision_of_each_gate, 0, 3);
 	tcase_add_test(t, the_pool_dials_an_island_that_does_not_come);
 	tcase_add_test(t, tunnels_and_links_do_not_disturb_each_other);
 	tcase_add_loop_test(t, a_host_without_that_pool_is_asked_once_in_each_incarnation, 0, 2);

@@ -1,0 +1,140 @@
+#!/usr/bin/python3
+"""One pool serves several precisions, and no generation mixes two.
+
+With --with-older, an island and then the pool run an older build (OLD, as in upgrade.py)."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+from harness import Asked, Fleet, Reply, Tools, ask, body_of, error_of, in_order, main, write
+from upgrade import old_build
+
+TOKENS = 9
+SERVED = "bf16", "fp8"
+
+
+def precision_of(reply: Reply) -> str:
+    assert reply.status == 200 and reply.whole and not error_of(reply), reply
+    objects = [json.loads(e[6:]) for e in reply.events if e.startswith("data: {")] or [reply.json()]
+    assert objects[-1]["weight_precision"] == reply.headers["policy-precision"] == reply.headers["policy-island"], reply
+    return reply.headers["policy-precision"]
+
+
+class Story(Fleet):
+    """Each island has the name of its precision, and nvfp4 has none."""
+
+    def __init__(self) -> None:
+        super().__init__(policies=["p", "p.fp8", "p.nvfp4"])
+        self.trainer.publishes = ["p"]
+        self.trainer.set("publish", precisions="bf16,fp8,nvfp4")
+        self.bf16, self.fp8 = map(self.add_gated, SERVED)
+        self.fp8.serves = "p.fp8"
+        self.fp8.set("host", stop_wait="1s")
+        self.add_pool(root=str(self.root), update_share="100")
+        self.start_trainer()
+        self.version = self.publish(self.checkpoint(0))["version"]
+        for host in self.gates:
+            self.start_island(host)
+        self.wait_ready(2)
+
+    def checkpoint(self, version: int) -> Path:
+        """The matrix gets the name of one that is quantised."""
+        file = write(self.root / f"v{version}", version) / "model.safetensors"
+        data = file.read_bytes()
+        length = int.from_bytes(data[:8], "little") + 16
+        file.write_bytes(length.to_bytes(8, "little") + data[8:].replace(b'0.weight"', b'0.mlp.up_proj.weight"    ', 1))
+        return file.parent
+
+    def call(self, path: str, status: int = 200, **body: object) -> Any:
+        reply = ask(self.port, json.dumps(body).encode(), path=path)
+        assert reply.status == status, (path, reply)
+        return reply.json()
+
+    def generate(self, precision: str, accept: str = "", **body: Any) -> Reply:
+        return Asked(self.port, body_of("model=1", **body), accept, more_headers={"Policy-Precision": precision}).reply()
+
+    def update(self) -> str:
+        self.version += 1
+        return self.call("/update_weights_from_disk", model_path=str(self.checkpoint(self.version)))["message"]
+
+    def requests_may_ask_for_a_precision_and_name_any_run(self) -> None:
+        assert {precision_of(ask(self.port, body_of(""))) for _ in range(4)} == set(SERVED)
+        runs = {self.generate(name).headers["policy-run"] for name in SERVED}
+        assert len(runs) == 2
+        for name in SERVED:
+            for run in runs:
+                assert precision_of(self.generate(name, f"run={run}, min=0")) == name
+                assert precision_of(self.generate(name, stream=True, weight_version={"run": run})) == name
+        unknown, absent = self.generate("int4"), self.generate("nvfp4", "wait=0s")
+        assert unknown.status == 400 and b"bf16, fp8, nvfp4" in unknown.body, unknown
+        assert absent.status == 503 and b"that precision" in absent.body, absent
+
+    def updates_restarts_and_rewinds_cover_all(self) -> None:
+        assert "2 of 2" in self.update()
+        self.trainer.restart()
+        assert [self.generate(name).stamp() for name in SERVED] == [(1, 1)] * 2
+        old = self.generate("bf16").headers["policy-run"]
+        self.call("/update_weights_from_disk", model_path=str(self.root / "v0"), weight_version="1", rewind=True)
+        for name in SERVED:
+            assert self.generate(name).headers["policy-run"][:24] != old[:24]
+            assert self.generate(name, f"run={old}").status == 409
+
+    def one_precision_can_be_held(self) -> None:
+        assert [h["island"] for h in self.trainer.json("hold", "--precision", "fp8")["holds"]] == ["fp8"]
+        assert "1 of 1" in self.update()
+        assert precision_of(ask(self.port, body_of(""), "exact=1")) == "fp8"
+        self.trainer.call("wait", "--policy", "p", "--version", self.version, "--timeout", 60)
+        self.trainer.call("hold", "--release")
+        self.wait_ready(2)
+
+    def requests_start_again_when_their_precision_is_scaled_away(self) -> None:
+        def begin(prompt: str, stream: bool, **headers: str) -> Asked:
+            return Asked(self.port, body_of(prompt, TOKENS, stream), more_headers={"X-Session-Id": "s", **headers})
+
+        ask(self.port, path="/demand", method="GET")
+        assert precision_of(begin("", False, **{"Policy-Precision": "fp8"}).reply()) == "fp8"
+        engine = self.scripted[self.fp8]
+        engine.tell("holds 1")
+        movable = [begin("model=1 hold=3", stream) for stream in (False, True)]
+        bound = begin("model=1 hold=3", True, **{"Policy-Hold-Stream": "false"})
+        self.wait("all have begun", 60, lambda: engine.lines().count("held") == 3)
+        self.fp8.stop()
+        for reply in (request.reply() for request in movable):
+            assert precision_of(reply) == "bf16" and reply.headers["policy-restarts"] == "1" and b"parts" not in reply.body, reply
+        self.wait("the stream that has begun waits for its precision", 60, lambda: self.metric("waiting") == 1)
+        self.scripted.pop(self.fp8).stop()
+        self.start_island(self.fp8)
+        reply = bound.reply()
+        assert precision_of(reply) == "fp8" and b"policy-version-parts" in reply.body and b"bf16" not in reply.body, reply
+
+    def an_older_island_is_not_held_and_an_older_pool_reads_the_slot(self, older: Tools) -> None:
+        assert "older release" in self.call("/hold", 409, precision="fp8")["message"]
+        self.call("/hold")
+        self.update()
+        self.call("/pause")
+        self.trainer.set("publish", precisions="")
+        self.trainer.restart(older)
+        assert ask(self.port, path="/is_paused", method="GET").json()["is_paused"]
+
+
+def test() -> None:
+    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
+    with Story() as s:
+        if older:
+            s.fp8.restart(older)
+            s.wait_open(s.fp8)
+            s.wait_ready(2)
+        in_order(s.requests_may_ask_for_a_precision_and_name_any_run, s.updates_restarts_and_rewinds_cover_all)
+        if older:
+            s.an_older_island_is_not_held_and_an_older_pool_reads_the_slot(older)
+        else:
+            in_order(s.one_precision_can_be_held, s.requests_start_again_when_their_precision_is_scaled_away)
+
+
+if __name__ == "__main__":
+    main(test)
