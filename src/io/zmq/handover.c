@@ -9,6 +9,7 @@
 #include <unistd.h>
 #include <zmq.h>
 
+#include "io/os/clock.h"
 #include "io/zmq/peers_inside.h"
 #include "io/zmq/tcp.h"
 
@@ -305,7 +306,7 @@ static struct gw_handover *respond(struct gw_handover *h, struct inbox *b, struc
 		gw_inbound_close(&b->inbound, c);
 	gw_pump_touch(&b->frames);
 	if (!h || answer->result != GW_HANDOVER_ACCEPTED) {
-		c->done_ns = gw_loop_now_ns(b->peers->c.loop);
+		c->done_ns = gw_clock_mono_ns();
 		gw_handover_cancel(h);
 		return NULL;
 	}

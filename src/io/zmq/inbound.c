@@ -168,7 +168,7 @@ void gw_inbound_sweep(struct gw_inbound *in, uint64_t now_ns)
 		struct gw_inbound_conn *c = e->value;
 		uint64_t consumed;
 
-		if (c->done_ns && now_ns - c->done_ns >= DONE_NS)
+		if (c->done_ns && now_ns >= c->done_ns + DONE_NS)
 			gw_inbound_close(in, c);
 		else if (!c->kicked && !gw_tcp_consumed(c->is.fd, &consumed) && consumed > c->delivered &&
 			 consumed - c->delivered >

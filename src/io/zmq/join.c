@@ -92,7 +92,7 @@ static void take_request(struct gw_join *j, zmq_msg_t *id, zmq_msg_t *payload)
 		gw_inbound_kick(&j->inbound, c, "the message is not a join request");
 	} else {
 		reply(j, c, &m.u.join_request);
-		c->done_ns = gw_loop_now_ns(j->c.loop);
+		c->done_ns = gw_clock_mono_ns();
 	}
 }
 

@@ -41,7 +41,7 @@ struct desk {
 	struct gw_join *join;
 	char at[GW_NET_ENDPOINT_MAX];
 	unsigned asked;
-	int refuse;
+	int refuse, is_slow;
 	uint8_t curve[GW_NET_KEY];
 };
 
@@ -51,6 +51,8 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	struct desk *d = ctx;
 
 	d->asked++;
+	if (d->is_slow)
+		(void)usleep(1100000);
 	memcpy(d->curve, curve, GW_NET_KEY);
 	if (d->refuse)
 		return gw_diag_set(why, GW_EEXPIRED, "the token ended yesterday");
@@ -77,7 +79,7 @@ struct newcomer {
 	struct gw_arena arena;
 	uint8_t *frame;
 	struct gw_diag why;
-	int err;
+	int err, timeout_ms;
 	atomic_int done;
 	pthread_t thread;
 };
@@ -86,7 +88,7 @@ static void *ask_to_join(void *arg)
 {
 	struct newcomer *n = arg;
 
-	n->err = gw_join_request(&n->token, 0, NULL, &a.keys, &n->request, 1500, &n->arena, &n->frame, &n->reply, &n->why);
+	n->err = gw_join_request(&n->token, 0, NULL, &a.keys, &n->request, n->timeout_ms, &n->arena, &n->frame, &n->reply, &n->why);
 	atomic_store(&n->done, 1);
 	return NULL;
 }
@@ -99,6 +101,7 @@ static void newcomer_asks(struct newcomer *n, const struct desk *d, const char *
 	gw_arena_init(&n->arena, 1 << 20);
 	n->request.member = (struct gw_bytes){record, sizeof record};
 	n->request.root_version = 3;
+	n->timeout_ms = d->is_slow ? 15000 : 1500;
 	if (first) {
 		(void)strcpy(n->token.bootstraps[n->token.bootstrap_count].address, first);
 		memcpy(n->token.bootstraps[n->token.bootstrap_count++].curve, b.keys.curve_pk, GW_NET_KEY);
@@ -157,6 +160,20 @@ START_TEST(a_crowd_from_one_address_waits_its_turn)
 		ck_assert_msg(n.err == 0, "newcomer %d: %s", i, n.why.text);
 		newcomer_ends(&n);
 	}
+	gw_join_free(d.join);
+}
+END_TEST
+
+START_TEST(a_reply_that_has_waited_for_the_disk_still_leaves)
+{
+	struct desk d;
+	struct newcomer n;
+
+	desk_begin(&d);
+	d.is_slow = 1;
+	newcomer_asks(&n, &d, NULL);
+	ck_assert_msg(n.err == 0, "%s", n.why.text);
+	newcomer_ends(&n);
 	gw_join_free(d.join);
 }
 END_TEST
@@ -356,6 +373,7 @@ TCase *zmq_join_case(void)
 	tcase_set_timeout(t, 30);
 	tcase_add_test(t, a_newcomer_asks_once_and_is_answered);
 	tcase_add_test(t, a_crowd_from_one_address_waits_its_turn);
+	tcase_add_test(t, a_reply_that_has_waited_for_the_disk_still_leaves);
 	tcase_add_test(t, nobody_answers);
 	tcase_add_test(t, the_join_socket_takes_one_small_request_and_no_more);
 	tcase_add_test(t, strangers_are_few_at_a_time);
