@@ -85,7 +85,7 @@ rehearsal: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/rehearsal/run.py $(REHEARSAL_FLAGS)
 
-EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
+EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,elastic.py faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
 EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godwit_trainers/_waits.py
 EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """`make rehearsal`: a whole training run from the wheel, across borders and through faults, beside a control run without Godwit.
+A second run has an elastic fleet under Slurm (elastic.py).
 
-The logs, the record and the picture stay in the directory `rehearsal` of the build. It needs root, or user namespaces.
+The logs, the record and the picture stay in the directory `rehearsal` of the build. It needs root.
 """
 
 from __future__ import annotations
@@ -39,39 +40,51 @@ def install_with_trainers(wheel: Path, work: Path) -> Path:
     return programs
 
 
+def through_faults(programs: Path, work: Path, base: Path, steps: int) -> int:
+    python = programs / "python"
+    record = {"began": time.time(), "model": MODEL, "model_bytes": (base / "model.safetensors").stat().st_size}
+    with Fleet(programs / "godwit", RESULTS, HF_HOME) as fleet:
+        story = Story(fleet, python, work, base, steps)
+        try:
+            story.tell()
+        finally:
+            record |= {"jobs": story.jobs, "faults": story.faults, "probes": story.probes,
+                       "served": {name: list(island.history) for name, island in fleet.islands.items()},
+                       "borders": {name: crossed._asdict() for name, crossed in fleet.regions.crossed().items()}}
+            (RESULTS / "record.json").write_text(json.dumps(record))
+    stock = os.environ | ENVIRONMENT | {"VLLM_PLUGINS": "standalone_runner", "VLLM_ENABLE_V1_MULTIPROCESSING": "0"}
+    with (running([python, OBSERVE, "control", work / "control", steps], stock, RESULTS / "control.log") as control,
+          (RESULTS / "recompute.log").open("wb") as log):
+        subprocess.run([python, HERE / "recompute.py", RESULTS], env=stock, stdout=log, stderr=log, check=True)
+        control.finish()
+    (RESULTS / "record.json").write_text(json.dumps(record | {"control": control.events, "ended": time.time()}))
+    return subprocess.run([python, HERE / "report.py", RESULTS], check=False).returncode
+
+
+def on_an_elastic_fleet(programs: Path, _: Path, base: Path, steps: int) -> int:
+    """Slurm has no authentication here, so it gets a network that has only loopback."""
+    enter_own_network()
+    env = {name: value for name, value in os.environ.items() if name != "GODWIT_LIBRARY"} | ENVIRONMENT
+    return subprocess.run([programs / "python", HERE / "elastic.py", RESULTS, base, str(steps)], env=env, check=False).returncode
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--wheel", type=Path, help="use this wheel instead of building one")
     parser.add_argument("--steps", type=int, default=30)
+    parser.add_argument("--part", choices=("faults", "elastic"), help="run only this part")
     options = parser.parse_args()
     end_on_signals()
     sys.stdout.reconfigure(line_buffering=True)
-    began = time.time()
     shutil.rmtree(RESULTS, ignore_errors=True)
     RESULTS.mkdir()
     base = Path(snapshot_download(MODEL, allow_patterns=["*.json", "*.txt", "model.safetensors"], ignore_patterns=["*/*"]))
     with tempfile.TemporaryDirectory(prefix="gw-rehearsal-") as scratch:
         work = Path(scratch)
         programs = install_with_trainers(options.wheel or build_wheel(work), work)
-        python = programs / "python"
         enter_own_network()
-        record = {"began": began, "model": MODEL, "model_bytes": (base / "model.safetensors").stat().st_size}
-        with Fleet(programs / "godwit", RESULTS, HF_HOME) as fleet:
-            story = Story(fleet, python, work, base, options.steps)
-            try:
-                story.tell()
-            finally:
-                record |= {"jobs": story.jobs, "faults": story.faults, "probes": story.probes,
-                           "served": {name: list(island.history) for name, island in fleet.islands.items()},
-                           "borders": {name: crossed._asdict() for name, crossed in fleet.regions.crossed().items()}}
-                (RESULTS / "record.json").write_text(json.dumps(record))
-        stock = os.environ | ENVIRONMENT | {"VLLM_PLUGINS": "standalone_runner", "VLLM_ENABLE_V1_MULTIPROCESSING": "0"}
-        with (running([python, OBSERVE, "control", work / "control", options.steps], stock, RESULTS / "control.log") as control,
-              (RESULTS / "recompute.log").open("wb") as log):
-            subprocess.run([python, HERE / "recompute.py", RESULTS], env=stock, stdout=log, stderr=log, check=True)
-            control.finish()
-        (RESULTS / "record.json").write_text(json.dumps(record | {"control": control.events, "ended": time.time()}))
-        return subprocess.run([python, HERE / "report.py", RESULTS], check=False).returncode
+        parts = {"faults": through_faults, "elastic": on_an_elastic_fleet}
+        return int(any([run(programs, work, base, options.steps) for name, run in parts.items() if options.part in (None, name)]))
 
 
 if __name__ == "__main__":
