@@ -23,7 +23,7 @@ static const struct gw_target *next_island(const struct gw_island_pool *pool, ui
 	const struct gw_target *t, *found = NULL;
 
 	for (; (t = gw_routing_target(pool->routing, *i)) && (!found || t->island == found->island); ++*i)
-		if (t->is_held || (!found && is_serving(t)))
+		if (t->has_hold || (!found && is_serving(t)))
 			found = t;
 	return found;
 }
@@ -239,7 +239,7 @@ static void write_names(struct gw_wr *w, struct gw_island_pool *pool, const stru
 
 	gw_wr_print(w, ", \"%s\": [", held ? "held" : "ready");
 	for (uint32_t i = 0, n = 0; (t = next_island(pool, &i));) {
-		if ((t->is_held != 0) != held || (c && cluster_of(&pool->demand, t) != c))
+		if ((t->has_hold != 0) != held || (c && cluster_of(&pool->demand, t) != c))
 			continue;
 		gw_wr_print(w, "%s", n++ ? ", " : "");
 		gw_json_write_string(w, gw_link_of(t)->island, strlen(gw_link_of(t)->island));
@@ -254,7 +254,7 @@ static uint32_t count_replicas(struct gw_island_pool *pool, const struct gw_dema
 	uint64_t n = c->part;
 
 	for (uint32_t i = 0; (t = next_island(pool, &i));)
-		if (t->is_held && cluster_of(&pool->demand, t) == c)
+		if (t->has_hold && cluster_of(&pool->demand, t) == c)
 			n = gw_max_u64(n, strtoull(strrchr(gw_link_of(t)->island, '-') + 1, NULL, 10) + 1);
 	return (uint32_t)gw_min_u64(n, c->max);
 }
