@@ -415,13 +415,6 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 	return err ? err : check_allow("gate.allow", c->gate_allow, why);
 }
 
-const char *gw_config_pool_policy(const struct gw_config *c)
-{
-	if (c->pool_policy[0])
-		return c->pool_policy;
-	return !c->publish_policy[0] ? c->serve_policy : strpbrk(c->publish_policy, ", ") ? "" : c->publish_policy;
-}
-
 static int check_pool(const struct gw_config *c, struct gw_diag *why)
 {
 	int err = check_stream("pool.listen", c->pool_listen, why);

@@ -286,3 +286,10 @@ const char *gw_config_differs(const struct gw_config_key *k, const struct gw_con
 		return other_cost(a, b) ? other_cost(a, b) : other_cost(b, a);
 	return strcmp(gw_config_get(x, a, k), gw_config_get(y, b, k)) ? k->name : NULL;
 }
+
+const char *gw_config_pool_policy(const struct gw_config *c)
+{
+	if (c->pool_policy[0])
+		return c->pool_policy;
+	return !c->publish_policy[0] ? c->serve_policy : strpbrk(c->publish_policy, ", ") ? "" : c->publish_policy;
+}

@@ -10,7 +10,8 @@
 /* The part before the hyphen stands for the first format that has it. */
 static const char *find_format(const char *name)
 {
-	static const char *const formats[] = {"bf16", "fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g128", "int4-g32"};
+	static const char *const formats[] = {"bf16",  "fp8-block128", "fp8-channel", "nvfp4",
+					      "mxfp4", "int4-g128",    "int4-g32"};
 	const size_t n = strlen(name);
 
 	for (size_t i = 0; i < sizeof formats / sizeof formats[0]; i++)
@@ -39,16 +40,22 @@ static int parse(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_con
 			*reference++ = 0;
 		p->format = find_format(name);
 		if (!p->format)
-			return WRONG("'%s' is not bf16, fp8, fp8-block128, fp8-channel, nvfp4, mxfp4, int4, int4-g32 or int4-g128", name);
+			return WRONG("'%s' is not bf16, fp8, fp8-block128, fp8-channel, nvfp4, mxfp4, int4, int4-g32 "
+				     "or int4-g128",
+				     name);
 		for (int i = 0; i < n; i++)
 			if (out[i].format == p->format)
 				return WRONG("the format %s is listed twice; remove one", p->format);
 		if (n && strcmp(out->format, "bf16"))
 			return WRONG("the first must be bf16, because the others are made from unquantised weights");
 		if (reference && (!n || reference[0] != '/'))
-			return WRONG("the checkpoint after %s= must be an absolute path, and the first precision takes none", name);
-		if (snprintf(p->policy, sizeof p->policy, "%s%s%s", declared_policy(c), n ? "." : "", n ? name : "") > GW_POLICY_NAME_MAX)
-			return WRONG("the policy name %s is longer than %d bytes; choose a shorter one", p->policy, GW_POLICY_NAME_MAX);
+			return WRONG(
+				"the checkpoint after %s= must be an absolute path, and the first precision takes none",
+				name);
+		if (snprintf(p->policy, sizeof p->policy, "%s%s%s", declared_policy(c), n ? "." : "", n ? name : "") >
+		    GW_POLICY_NAME_MAX)
+			return WRONG("the policy name %s is longer than %d bytes; choose a shorter one", p->policy,
+				     GW_POLICY_NAME_MAX);
 		(void)snprintf(p->name, sizeof p->name, "%s", name);
 		(void)snprintf(p->reference, sizeof p->reference, "%s", reference ? reference : "");
 	}
@@ -71,7 +78,8 @@ int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c)
 	struct gw_precision all[GW_PRECISIONS_MAX];
 	size_t n = 0;
 
-	for (unsigned i = 0, count = gw_config_precisions(all, c, c->publish_policy); i < count && n < GW_PUBLISHED_BYTES; i++)
+	for (unsigned i = 0, count = gw_config_precisions(all, c, c->publish_policy);
+	     i < count && n < GW_PUBLISHED_BYTES; i++)
 		n += (size_t)snprintf(out + n, GW_PUBLISHED_BYTES - n, "%s%s", i ? "," : "", all[i].policy);
 	return n < GW_PUBLISHED_BYTES;
 }
@@ -89,7 +97,8 @@ int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why)
 	struct gw_precision all[GW_PRECISIONS_MAX];
 
 	if (c->publish_precisions[0] && (!declared_policy(c)[0] || strpbrk(declared_policy(c), ", ")))
-		return WRONG("publish.policy must name exactly one policy, or pool.policy on a host that publishes nothing");
+		return WRONG(
+			"publish.policy must name exactly one policy, or pool.policy on a host that publishes nothing");
 	if (!gw_config_published((char[GW_PUBLISHED_BYTES]){0}, c))
 		return WRONG("the names of the policies are too long together; choose a shorter publish.policy");
 	return parse(all, c, why) < 0 ? GW_ECONFIG : 0;

@@ -14,10 +14,12 @@ struct gw_precision {
 	char reference[GW_CONFIG_TEXT_MAX]; /* the CHECKPOINT of NAME=CHECKPOINT, or empty */
 };
 
-/* Lists the precisions of a policy, and returns their number. They are declared for publish.policy, or for the pool's policy
- * on a host that publishes nothing. Any other policy has one entry, with an empty name and format. */
-unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_config *c, const char *policy);
-/* Lists all policies that this host publishes, with commas. Returns whether they fit, as they do in a checked configuration. */
+/* Lists the precisions of a policy, and returns their number. They are declared for publish.policy, or for the pool's
+ * policy on a host that publishes nothing. Any other policy has one entry, with an empty name and format. */
+unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_config *c,
+			      const char *policy);
+/* Lists all policies that this host publishes, with commas. Returns whether they fit, as they do in a checked
+ * configuration. */
 int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c);
 /* Ends a run's ID with a hash of the policy's name, by which any host can tell a further precision. */
 void gw_precision_mark_run(uint8_t run[16], const char *policy, size_t n);

@@ -79,14 +79,14 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 }
 
 /* A cut must suit every precision. Groups and slices are powers of two, and only one format has fused weights. */
-static void narrow_slicing(struct godwit_slicing *s, const struct godwit_slicing *further, uint32_t keys)
+static void narrow_slicing(struct godwit_slicing *s, const struct godwit_slicing *further)
 {
 	s->dtype = NULL;
 	s->rows = gw_max_u64(s->rows, further->rows);
 	s->columns = s->columns && further->columns ? gw_max_u64(s->columns, further->columns) : 0;
 	if (further->fused) {
 		s->fused = further->fused;
-		s->key = keys + further->key;
+		s->key = further->key;
 	}
 	if (!further->slices || (further->axis == s->axis && further->slices < s->slices)) {
 		s->axis = further->axis;
@@ -94,31 +94,47 @@ static void narrow_slicing(struct godwit_slicing *s, const struct godwit_slicing
 	}
 }
 
-int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out)
+static int find_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *s)
 {
 	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL}};
 	char stored[GW_FORMAT_NAME_MAX];
-	const struct gw_put_tensor *own;
-	const struct gw_tensor *t;
-	struct godwit_slicing s, further = {.size = sizeof further};
+	const struct gw_tensor *t = gw_rename_find(&r, name, dims, stored);
+	const struct gw_put_tensor *own = t ? gw_put_find(p, t->name) : NULL;
+
+	if (!own)
+		return GW_ENOENT;
+	*s = (struct godwit_slicing){0,		gw_dtype_name(t->dtype),      1, 1, (uint32_t)(own - p->tensors), 0,
+				     own->axis, gw_put_slices(own, own->axis)};
+	if (gw_put_is_quantised(p, stored))
+		gw_put_describe(p, stored, s);
+	if (dims != t->rank) {
+		s->axis = 0;
+		s->slices = dims < t->rank && s->dtype;
+	}
+	return 0;
+}
+
+/* The first precision does not know a single expert if it has them stacked. */
+int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out)
+{
+	struct godwit_slicing s = {0}, further;
+	uint32_t keys = p->count;
+	int err;
 
 	if (!name || !out || out->size < offsetof(struct godwit_slicing, axis))
 		return GW_EINVAL;
-	t = gw_rename_find(&r, name, dims, stored);
-	if (!t)
-		return GW_ENOENT;
-	own = gw_put_find(p, t->name);
-	s = (struct godwit_slicing){out->size, gw_dtype_name(t->dtype),	     1, 1, (uint32_t)(own - p->tensors), 0,
-				    own->axis, gw_put_slices(own, own->axis)};
-	if (gw_put_is_quantised(p, stored))
-		gw_put_describe(p, stored, &s);
-	if (dims != t->rank) {
-		s.axis = 0;
-		s.slices = dims < t->rank && s.dtype;
+	err = find_slicing(p, name, dims, &s);
+	for (struct godwit_publisher **q = p->further; *q; keys += (*q++)->count) {
+		if (find_slicing(*q, name, dims, &further) || further.dtype)
+			continue;
+		further.key += keys;
+		if (err)
+			s = (struct godwit_slicing){.columns = 1, .key = further.key, .slices = 1};
+		narrow_slicing(&s, &further);
+		err = 0;
 	}
-	for (struct godwit_publisher **q = p->further; *q; q++)
-		if (!godwit_publisher_slicing(*q, name, dims, &further) && !further.dtype)
-			narrow_slicing(&s, &further, p->count);
-	memcpy(out, &s, gw_min_u64(out->size, sizeof s));
-	return 0;
+	s.size = out->size;
+	if (!err)
+		memcpy(out, &s, gw_min_u64(out->size, sizeof s));
+	return err;
 }

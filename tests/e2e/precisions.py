@@ -75,6 +75,11 @@ def directories(run: Run) -> None:
         run.step("BF16")
         run.publish(run.saved(), "--version", version, *options)
         run.served(version)
+    run.step()
+    (watched := run.root / "watched").mkdir()
+    (run.saved().rename(watched / "weight_v000008") / ".complete").touch()
+    run.host.call("seed", "watch", watched, "--preset", "slime", "--once")
+    run.served(8)
     said = run.host.command("seed", "publish", run.base, "--policy", f"{run.policy}.fp8", ok=None)
     check(said.returncode and "covers all its precisions" in said.stderr, said.stderr)
 

@@ -21,9 +21,10 @@ static void on_published(void *ctx, const struct gw_publish_result *result)
 		f->job.result = *result;
 		f->at = result->err && result->err != GW_EPARTLY ? NULL : first->next;
 	} else if (result->err) {
-		f->job.result.err = gw_diag_set(&f->job.result.why, GW_EPARTLY, "version %llu is published, but not as %s: %s",
-						(unsigned long long)first->rec.newest, f->at->precision.name,
-						result->why.text[0] ? result->why.text : gw_err_text(result->err));
+		f->job.result.err =
+			gw_diag_set(&f->job.result.why, GW_EPARTLY, "version %llu is published, but not as %s: %s",
+				    (unsigned long long)first->rec.newest, f->at->precision.name,
+				    result->why.text[0] ? result->why.text : gw_err_text(result->err));
 		f->at = f->at->next;
 	} else {
 		f->job.result.already &= result->already;
@@ -37,9 +38,15 @@ static void publish_next(void *ctx)
 {
 	struct gw_publisher *first = ctx;
 	struct gw_fanout *f = &first->fanout;
-	struct gw_publish_request req = {.path = f->path, .stamp = f->job.result.stamp, .run_name = first->rec.run_name,
-					 .has_version = 1, .version = first->rec.newest, .anchor = f->anchor,
-					 .mirror = f->mirror, .folder = GW_FOLDER_EXPORT, .keep = f->job.keep};
+	struct gw_publish_request req = {.path = f->path,
+					 .stamp = f->job.result.stamp,
+					 .run_name = first->rec.run_name,
+					 .has_version = 1,
+					 .version = first->rec.newest,
+					 .anchor = f->anchor,
+					 .mirror = f->mirror,
+					 .folder = GW_FOLDER_EXPORT,
+					 .keep = f->job.keep};
 	char origin[PATH_MAX];
 
 	while (f->at && f->only_origins && gw_precision_has_origin(f->at))
@@ -69,8 +76,12 @@ static int begin(struct gw_publisher *first, void (*done)(void *ctx, const struc
 {
 	if (first->task || first->held || first->fanout.is_active)
 		return GW_EAGAIN;
-	first->fanout = (struct gw_fanout){.is_active = 1, .at = first, .timer = {.fire = publish_next, .ctx = first},
-					   .job.resident = &first->base, .done = done, .ctx = ctx};
+	first->fanout = (struct gw_fanout){.is_active = 1,
+					   .at = first,
+					   .timer = {.fire = publish_next, .ctx = first},
+					   .job.resident = &first->base,
+					   .done = done,
+					   .ctx = ctx};
 	return 0;
 }
 

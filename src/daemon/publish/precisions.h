@@ -1,20 +1,22 @@
 /*
- * Keeps the further precisions of a policy in step with the first (proto/PUBLISH.md, "Precisions"). Each has a publisher
- * of its own. The first decides numbers and runs, and the others only ever publish its newest version.
+ * Keeps the further precisions of a policy in step with the first (proto/PUBLISH.md, "Precisions"). Each has a
+ * publisher of its own. The first decides numbers and runs, and the others only ever publish its newest version.
  */
 #ifndef GW_DAEMON_PUBLISH_PRECISIONS_H
 #define GW_DAEMON_PUBLISH_PRECISIONS_H
 
-#include "daemon/publish/sources.h"
+#include "daemon/publish/publish_job.h"
 
 #define GW_PRECISION_REFUSAL "%s is a precision of the policy %s; publish to that one, which covers all its precisions"
 
-/* Whether a further precision has begun with the same checkpoint as the first, is in its run, and has its newest version. */
+/* Whether a further precision has begun with the same checkpoint as the first, is in its run, and has its newest
+ * version. */
 int gw_precision_has_origin(const struct gw_publisher *p);
 int gw_precision_has_run(const struct gw_publisher *p);
 int gw_precision_is_current(const struct gw_publisher *p);
 
-/* For a job on a worker, while the first publisher waits: writes the precision's first checkpoint to j->source. */
-int gw_precision_project_origin(const struct gw_publisher *p, struct gw_source origin, struct gw_publish_job *j);
+/* For a job on a worker, while the first publisher waits: writes the precision's first checkpoint to j->source.
+ * `stamp` is that with which the run's first checkpoint was recognised, or 0 if it was not. */
+int gw_precision_project_origin(const struct gw_publisher *p, uint64_t stamp, struct gw_publish_job *j);
 
 #endif

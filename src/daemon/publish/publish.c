@@ -232,6 +232,14 @@ static int is_origin_again(struct task *t)
 	return 1;
 }
 
+static int project_origin(struct task *t)
+{
+	struct gw_recognition seen = {0};
+
+	gw_recognise_origin(&t->work.ws, t->p->first->rules.checkpoint, &t->origin, &seen);
+	return gw_precision_project_origin(t->p, seen.match == GW_SOURCE_SAME ? t->origin.stamp : 0, &t->work);
+}
+
 static int task_work(struct gw_job *job, unsigned worker)
 {
 	struct task *t = (struct task *)(void *)job;
@@ -244,7 +252,7 @@ static int task_work(struct gw_job *job, unsigned worker)
 	if (t->work.result.already || is_origin_again(t))
 		return 0;
 	gw_foreground_begin();
-	err = t->begins && t->work.is_further ? gw_precision_project_origin(t->p, t->origin, &t->work) : 0;
+	err = t->begins && t->work.is_further ? project_origin(t) : 0;
 	if (!err)
 		err = gw_publish_with_anchor(&t->work, &t->anchor);
 	gw_foreground_end();
@@ -687,7 +695,7 @@ const char *gw_publisher_policy(const struct gw_publisher *p)
 
 void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r)
 {
-	gw_meter_read(&p->meter, r);
+	gw_meter_read(p->fanout.is_active && p->fanout.at ? &p->fanout.at->meter : &p->meter, r);
 }
 
 /* The head in the mirror ages while an update is under way, so half of its lifetime counts as too long. */

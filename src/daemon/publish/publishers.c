@@ -70,7 +70,8 @@ static void report_troubles(void *ctx)
 		struct gw_diag text = {""};
 		enum gw_trouble trouble = find_trouble(all->v[i], &text);
 
-		for (struct gw_publisher *p = all->v[i]->next; p && !i && !gw_trouble_is_unhealthy(trouble); p = p->next)
+		for (struct gw_publisher *p = all->v[i]->next; p && !i && !gw_trouble_is_unhealthy(trouble);
+		     p = p->next)
 			if (gw_trouble_is_unhealthy(find_trouble(p, &(struct gw_diag){""})))
 				trouble = find_trouble(p, &text);
 		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]), trouble, text.text);

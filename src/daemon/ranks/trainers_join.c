@@ -23,7 +23,9 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 	const char *name = gw_publisher_run_name(r->publisher);
 
 	if (r->publisher->first)
-		return k->begin.is_further ? 0 : gw_diag_set(why, GW_EINVAL, GW_PRECISION_REFUSAL, r->publisher->policy, r->publisher->first->policy);
+		return k->begin.is_further ? 0
+					   : gw_diag_set(why, GW_EINVAL, GW_PRECISION_REFUSAL, r->publisher->policy,
+							 r->publisher->first->policy);
 	if (gw_publisher_newest(r->publisher) == UINT64_MAX)
 		return gw_diag_set(why, GW_ENOENT,
 				   "no run has begun; give the publisher the checkpoint that the engines load, or "
@@ -82,7 +84,10 @@ static void join(struct gw_round *r, struct gw_rank *k)
 	if (is_taken)
 		gw_round_fail(r, GW_EDUPLICATE, "two processes claim to be rank %u", k->rank);
 	else if (r->publisher->next && k->begin.puts_precisions != r->begin.puts_precisions)
-		gw_round_fail(r, GW_EVERSION, "only one of rank %u and rank 0 puts all precisions; give both the same flags and libgodwit", k->rank);
+		gw_round_fail(
+			r, GW_EVERSION,
+			"only one of rank %u and rank 0 puts all precisions; give both the same flags and libgodwit",
+			k->rank);
 	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial ||
 		 k->begin.rewind != r->begin.rewind)
 		gw_round_fail(r, GW_EINVAL,

@@ -47,10 +47,14 @@ void gw_trainers_check_stalls(void *trainers)
 	struct gw_trainers *t = trainers;
 	const uint64_t limit_ns = t->env->cfg->limits_stall;
 	struct gw_diag text = {""};
+	uint64_t shared = 0; /* The precisions of a policy wait for each other. */
 
+	for (uint32_t i = 0; i < t->publishers->count && t->rounds->publisher->next; i++)
+		shared += progress_of(&t->rounds[i]);
 	for (struct gw_round *r = t->rounds; r < t->rounds + t->publishers->count; r++) {
 		const int has_work = gw_publisher_is_busy(r->publisher) || waiting_rank(r);
-		const uint64_t ns = gw_stall_observe(&r->stall, has_work, progress_of(r), gw_trainers_in(t, 0));
+		const uint64_t ns =
+			gw_stall_observe(&r->stall, has_work, progress_of(r) + shared, gw_trainers_in(t, 0));
 
 		if (limit_ns && ns >= limit_ns)
 			describe(r, ns, &text);

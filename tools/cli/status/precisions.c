@@ -11,7 +11,8 @@ static int is_precision_of(const struct gw_r_policy_state *s, struct gw_text fir
 	memcpy(marked, s->run, sizeof marked);
 	gw_precision_mark_run(marked, s->policy.p, s->policy.n);
 	return s->policy.n > first.n && !memcmp(s->policy.p, first.p, first.n) &&
-	       memrchr(s->policy.p, '.', s->policy.n) == s->policy.p + first.n && !memcmp(marked, s->run, sizeof marked);
+	       memrchr(s->policy.p, '.', s->policy.n) == s->policy.p + first.n &&
+	       !memcmp(marked, s->run, sizeof marked);
 }
 
 size_t precisions_choose(struct precisions *out, const struct gw_m_ctl_policy_states *all, const char *name,
@@ -35,7 +36,8 @@ size_t precisions_choose(struct precisions *out, const struct gw_m_ctl_policy_st
 	memcpy(out->run, chosen->run, sizeof out->run);
 	for (size_t i = 0; i < all->policies.n && out->count < sizeof out->further / sizeof *out->further; i++)
 		if (is_precision_of(&v[i], chosen->policy))
-			(void)snprintf(out->further[out->count++], sizeof *out->further, "%.*s", (int)v[i].policy.n, v[i].policy.p);
+			(void)snprintf(out->further[out->count++], sizeof *out->further, "%.*s", (int)v[i].policy.n,
+				       v[i].policy.p);
 	return 1;
 }
 
