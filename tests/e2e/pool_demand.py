@@ -86,4 +86,5 @@ def test():
                  s.load_is_divided_among_clusters, s.an_idle_fleet_goes_to_zero, s.a_restarted_pool_first_finds_its_islands)
 
 
-main(test)
+if __name__ == "__main__":
+    main(test)

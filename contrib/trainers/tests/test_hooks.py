@@ -221,8 +221,13 @@ def trl_async_ranks(host: Host) -> None:
         vars(trainer).update(model=fully_shard(quantisable(1)), accelerator=Accelerator(cpu=True), weight_transfer=None, model_version=0,
                              rollout_worker=None, processing_class=None, _lora_sync=False, _metrics={"train": defaultdict(list)},
                              train=lambda: (trainer._sync_weight(), rank or trainer.weight_transfer.destroy()))
-        with mock.patch("godwit_trainers.trl.Pool"):
+        with mock.patch("godwit_trainers.trl.Pool") as pool:
             WeightTransfer("run", checkpoint=base, pool="unused", wait=False).attach(trainer)
+        with mock.patch("godwit_trainers._waits.time") as clock:
+            clock.monotonic.side_effect = 0, 600, 600, 607, 610, 610
+            for _ in range(2):
+                trainer.get_batch_samples(iter(()), 1, "cpu")
+        check(pool().report_step.mock_calls == [mock.call(10, 3)] * (not rank), f"{pool().report_step.mock_calls}")
         with raises(RuntimeError, "has not called _streaming_iter.*supports TRL 1.20"):
             trainer.training_step()
         trainer.train()
@@ -302,6 +307,47 @@ def miles_protocol(host: Host) -> None:
     Publisher("run", checkpoint=save(served(quantisable(0).state_dict()), host.fleet.root / "v0")).close()
     on_ranks(host, 4, work)
     Island(host).equals(1, bits(served(quantisable(3).state_dict())))
+
+
+def empty_pool(host: Host) -> None:
+    """GRPOTrainer's generation starts against a pool whose island a scaler has yet to start. TRL and verl report their waits."""
+    from accelerate import Accelerator
+    from pool_demand import Story
+    from trl.generation.vllm_generation import VLLMClient, VLLMGeneration
+    from verl.utils.tracking import Tracking
+
+    from godwit_trainers.pool import Pool
+    from godwit_trainers.trl import WeightTransfer
+    from godwit_trainers.verl import verl_pool
+
+    def train() -> None:
+        Pool(url).pause()
+        with WeightTransfer(pool=url, daemon=fleet.trainer.sockets, partial=True).replacing_nccl():
+            generation = VLLMGeneration(nn.Module(), Accelerator(cpu=True), None, mode="server", server_base_url=url)
+        for _ in range(2):
+            generation.sync_weights()
+            generation.generate()
+
+    with (Story() as fleet, ThreadPoolExecutor(1) as thread, mock.patch.object(VLLMGeneration, "generate"),
+          mock.patch.object(VLLMClient, "_get", side_effect=VLLMClient._get, autospec=True) as get):
+        url = f"http://127.0.0.1:{fleet.port}"
+        fleet.publish()
+        fleet.until(1, "?cluster=own&max=1")
+        with mock.patch.object(Pool, "report_step") as report:
+            training = thread.submit(train)
+            fleet.wait("TRL asks for the model", 60, lambda: training.done() or get.called)
+            fleet.demand("?cluster=own&max=1")
+            fleet.island.join(fleet.trainer)
+            fleet.start_scripted(fleet.island)
+            training.result()
+            verl_pool._report_waits(url, None, None)
+            Tracking("project", "run", []).log(data={"timing_s/step": 9, "timing_s/gen": 4}, step=1)
+        (step, waited), of_verl = (call.args for call in report.mock_calls)
+        check(0 < waited < step and of_verl == (9, 4), f"{report.mock_calls}")
+        for pool, is_refused in (Pool(url), False), (Pool(f"{url}/unknown"), True):
+            pool.report_step(step, waited)
+            fleet.wait("the report is answered", 60, lambda: not pool._is_reporting)
+            check(pool._has_warned == is_refused, f"{pool.url} has answered the report wrongly")
 
 
 def last_step(host: Host) -> None:
@@ -474,7 +520,7 @@ def slime(host: Host) -> None:
 def test() -> None:
     torch.set_num_threads(1)
     cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step",
-             "dtypes", "slime", "trl", "verl", "verl_settings", "packed_scales")  # who forks comes first
+             "dtypes", "slime", "trl", "verl", "verl_settings", "packed_scales", "empty_pool")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)

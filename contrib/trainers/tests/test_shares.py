@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from unittest import TestCase, mock
 
@@ -179,22 +180,33 @@ def precisions(host):
     """One set of pieces suits all formats at once."""
     def work(rank):
         together = all_ranks(host, "bf16")
-        for number, lay_out in enumerate(layouts().values(), 1):
+        for number, (way, lay_out) in enumerate(layouts().items(), 1):
             together.publish(lay_out(masters(1 + number % 2)), background=True)
             together.wait()
-            for to in () if rank else FORMATS[1:]:
-                if to not in islands:
-                    islands[to] = Island(host, policy=f"{host.fleet.policy}.{to}")
-                expected = load_file(projected(host.fleet.root, to, 1 + number % 2) / "model.safetensors")
-                islands[to].equals(number, {name: t.reshape(-1).view(torch.uint8).numpy() for name, t in expected.items()})
-        for island in islands.values():
-            island.host.kill()
+            if not rank:
+                published.send(number)
+                check(published.recv(), f"{way} give other bits")
 
-    islands = {}
+    def compare():
+        islands = {}
+        while number := compared.recv():
+            is_equal = False
+            try:
+                islands = islands or {to: Island(host, policy=f"{host.fleet.policy}.{to}") for to in FORMATS[1:]}
+                for to, island in islands.items():
+                    expected = load_file(projected(host.fleet.root, to, 1 + number % 2) / "model.safetensors")
+                    island.equals(number, {name: t.reshape(-1).view(torch.uint8).numpy() for name, t in expected.items()})
+                is_equal = True
+            finally:
+                compared.send(is_equal)
+
     host.set("publish", precisions=",".join(FORMATS))
     host.restart()
     projected(host.fleet.root, "bf16", 0)
+    published, compared = multiprocessing.Pipe()
+    threading.Thread(target=compare, daemon=True).start()
     on_four_ranks(host, work)
+    published.send(0)
 
 
 def peaks_on_device(host):
