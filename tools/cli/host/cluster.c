@@ -27,7 +27,7 @@ static int read_as_hex(struct args *a, const char *path, char out[2 * SECRET_MAX
 void cluster_recall(struct host *h)
 {
 	char address[128], path[PATH_MAX];
-	FILE *f = fopen(host_path(path, h->dir, "cluster"), "re");
+	FILE *f = fopen(host_path(path, h->secrets, "cluster"), "re");
 
 	if (f && fscanf(f, "godwit-cluster-1/%127[^/]", address) == 1)
 		(void)host_of(h->cluster, address);
@@ -44,7 +44,7 @@ int cluster_write(struct host *h, char path[PATH_MAX])
 	} text = {"", "", ""};
 	int err, n;
 
-	(void)host_path(path, h->dir, "cluster");
+	(void)host_path(path, h->secrets, "cluster");
 	if (!h->cluster[0])
 		cluster_recall(h);
 	if (!h->cluster[0] || !c->publish_listen[0]) {

@@ -72,7 +72,7 @@ static int plan_path(const struct host *h, json_t *plan, const char *path, int m
 	if (!S_ISLNK(st.st_mode) && realpath(path, target) && check_nothing_foreign(h, target))
 		return GW_EEXIST;
 	bytes = 0;
-	is_key_dir = !strncmp(path, h->keys, strlen(h->keys));
+	is_key_dir = !strncmp(path, h->keys, strlen(h->keys)) || (!strcmp(path, h->secrets) && !access(h->keys, F_OK));
 	(void)nftw(path, measure, OPEN_DIRS, WALK);
 	(void)printf("%10s  %s", S_ISLNK(st.st_mode) ? "link" : human_bytes(size, bytes), path);
 	if (S_ISLNK(st.st_mode) && strcmp(strrchr(path, '/'), "/run") != 0 && realpath(path, target))
@@ -96,6 +96,8 @@ static int plan_host(const struct host *h, json_t *plan)
 				err = plan_path(h, plan, host_path(path, h->dir, e->d_name), i < OWN_DIRS);
 	if (dir)
 		(void)closedir(dir);
+	if (!err && strcmp(h->secrets, h->dir) != 0)
+		err = plan_path(h, plan, h->secrets, 1);
 	host_short_run(h, path);
 	if (!err && !lstat(path, &st) && st.st_uid == geteuid())
 		err = plan_path(h, plan, path, 1);

@@ -80,8 +80,9 @@ static int is_regular_file(const char *path)
 
 static int is_member(const struct host *h)
 {
-	return h->cfg.trust_certificate[0] ? !access(h->cfg.trust_certificate, F_OK)
-					   : exists(h->cfg.host_state, "member");
+	char path[PATH_MAX];
+
+	return !access(host_certificate(h, path), F_OK);
 }
 
 static int read_token(struct up *u, const char *path)
@@ -172,7 +173,7 @@ static int admit_self(struct up *u)
 	arg_set(&invite, "dir", h->keys);
 	arg_set(&invite, "roles", "seed,relay,join");
 	arg_set(&invite, "member-ttl", "365d");
-	arg_set(&invite, "o", host_path(path, h->dir, "own.token"));
+	arg_set(&invite, "o", host_path(path, h->secrets, "own.token"));
 	if (!err)
 		err = cmd_call(h->a, &invite);
 	if (!err)
@@ -201,7 +202,7 @@ static int configure_trainer(struct up *u)
 		err = host_make_state(h);
 	if (!err)
 		err = relays_configure(h);
-	if (!err && needs_keys && !exists(h->dir, "keys"))
+	if (!err && needs_keys && !exists(h->secrets, "keys"))
 		err = make_keys(h);
 	if (!err && policies && exists(h->keys, "root.v1"))
 		err = check_policies(u, policies);
@@ -527,6 +528,8 @@ static int configure(struct up *u)
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "--precisions is for the trainer's host, and --precision for a serving host");
 	err = host_is_new(h) ? host_begin(h) : 0;
+	if (!err)
+		err = secrets_place(h);
 	if (!err)
 		err = trains ? configure_trainer(u) : relays ? configure_relay(u) : configure_island(u);
 	if (!err)

@@ -103,6 +103,7 @@ static int lock(struct host *h, const char *state, const char *name)
 static int open_host(struct host *h, struct args *a, const char *name, int locked)
 {
 	char state[PATH_MAX];
+	const char *moved;
 	int err;
 
 	memset(h, 0, sizeof *h);
@@ -129,8 +130,14 @@ static int open_host(struct host *h, struct args *a, const char *name, int locke
 	(void)gw_home_config(name, h->config);
 	(void)host_path(h->dir, state, name);
 	(void)host_path(h->log, h->dir, "godwitd.log");
-	(void)host_path(h->keys, h->dir, "keys");
-	return read_config(h);
+	err = read_config(h);
+	moved = strstr(h->cfg.host_identity, "/" SECRETS_PREFIX);
+	memcpy(h->secrets, h->dir, sizeof h->secrets);
+	if (moved && (moved = strchr(moved + 1, '/')))
+		(void)snprintf(h->secrets, sizeof h->secrets, "%.*s", (int)(moved - h->cfg.host_identity),
+			       h->cfg.host_identity);
+	(void)host_path(h->keys, h->secrets, "keys");
+	return err;
 }
 
 int host_open(struct host *h, struct args *a, const char *name)
@@ -187,6 +194,11 @@ void host_short_run(const struct host *h, char out[PATH_MAX])
 	for (const char *p = h->dir; *p; p++)
 		hash = hash * 31 + (unsigned char)*p;
 	(void)snprintf(out, PATH_MAX, "/tmp/godwit-%u-%08x", (unsigned)geteuid(), hash);
+}
+
+const char *host_certificate(const struct host *h, char out[PATH_MAX])
+{
+	return h->cfg.trust_certificate[0] ? h->cfg.trust_certificate : host_path(out, h->cfg.host_state, "member");
 }
 
 int host_make_state(struct host *h)

@@ -17,9 +17,10 @@ struct host {
 	struct args *a;
 	char name[GW_HOME_NAME];
 	char dir[PATH_MAX], config[PATH_MAX], log[PATH_MAX], keys[PATH_MAX];
-	struct gw_wr saved;   /* the file as it was opened; empty for a new host */
-	struct gw_wr text;    /* with the changes since */
-	struct gw_config cfg; /* what `text` says */
+	char secrets[PATH_MAX]; /* the directory of its keys and tokens, which is usually `dir` */
+	struct gw_wr saved;	/* the file as it was opened; empty for a new host */
+	struct gw_wr text;	/* with the changes since */
+	struct gw_config cfg;	/* what `text` says */
 	int lock;
 	int reserved[RESERVED_PORTS_MAX]; /* the descriptors that keep other commands from choosing its ports */
 	unsigned reserved_count;
@@ -43,6 +44,7 @@ const char *host_path(char out[PATH_MAX], const char *dir, const char *name);
 /* Changes a key in h->text and h->cfg, unless it already has that value. */
 int host_set(struct host *h, unsigned key, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 #define HOST_SET(h, key, ...) host_set(h, GW_CONFIG_KEY_##key, __VA_ARGS__)
+const char *host_certificate(const struct host *h, char out[PATH_MAX]);
 /* Sets the name and the directories of a new host. */
 int host_begin(struct host *h);
 int host_make_state(struct host *h);
@@ -60,6 +62,13 @@ int host_is_listed(unsigned filter, const char *name);
 int host_check_name(struct args *a, const char *name);
 /* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
+
+/* --- secrets (secrets.c) --- */
+
+#define SECRETS_PREFIX ".godwit-keys-"
+
+/* Moves h->secrets if a new host's files cannot be private. */
+int secrets_place(struct host *h);
 
 /* --- meshes (meshes.c) --- */
 

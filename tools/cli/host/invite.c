@@ -71,7 +71,7 @@ int invite_defaults(struct args *a, int for_token)
 		arg_set(a, "bootstrap", bootstrap);
 	}
 	if (!err && for_token && !arg_value(a, "o")) {
-		arg_set(a, "o", host_path(token, h.dir, "invite.token"));
+		arg_set(a, "o", host_path(token, h.secrets, "invite.token"));
 		a->replace = 1;
 	}
 	host_close(&h);
@@ -84,6 +84,6 @@ int invite_islands(struct host *h, char path[PATH_MAX])
 
 	arg_set(&invite, "name", h->name);
 	arg_set(&invite, "ttl", INVITE_HOURS "h");
-	arg_set(&invite, "o", host_path(path, h->dir, "join.token"));
+	arg_set(&invite, "o", host_path(path, h->secrets, "join.token"));
 	return cmd_call(h->a, &invite);
 }

@@ -252,7 +252,7 @@ static int make_secret(struct host *h, unsigned key, const char *name)
 	uint8_t bytes[TOKEN_BYTES];
 	int err = 0;
 
-	if (access(host_path(path, h->dir, name), F_OK)) {
+	if (access(host_path(path, h->secrets, name), F_OK)) {
 		randombytes_buf(bytes, sizeof bytes);
 		(void)gw_hex(text, bytes, sizeof bytes);
 		text[sizeof text - 1] = '\n';

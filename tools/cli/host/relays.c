@@ -22,7 +22,7 @@ static const char *file_of(char out[PATH_MAX], const struct host *h, const char 
 	char name[2 * GW_CONFIG_TEXT_MAX], host[GW_CONFIG_TEXT_MAX];
 
 	(void)snprintf(name, sizeof name, "relay-%s-%u.%s", host_of(host, address), port_of(address), suffix);
-	return host_path(out, h->dir, name);
+	return host_path(out, h->secrets, name);
 }
 
 /* Copies the address of the list's next entry, and returns the rest of the list, or NULL at its end. */
@@ -83,7 +83,7 @@ static int append_kit(struct host *h, const char *address, struct gw_wr *text)
 	(void)snprintf(name, sizeof name, "root.v%llu", err ? 0 : (unsigned long long)root.version);
 	(void)file_of(paths[GW_RELAY_KIT_KEY], h, address, "key");
 	(void)host_path(paths[GW_RELAY_KIT_ROOT], h->keys, name);
-	(void)host_path(paths[GW_RELAY_KIT_MEMBER], h->cfg.host_state, "member");
+	(void)snprintf(paths[GW_RELAY_KIT_MEMBER], PATH_MAX, "%s", host_certificate(h, (char[PATH_MAX]){0}));
 	for (int i = 0; !err && i < GW_RELAY_KIT_PARTS; i++) {
 		err = record_read(h->a, paths[i], UINT16_MAX, &bytes[i], &kit.parts[i].n);
 		kit.parts[i].p = bytes[i];
@@ -148,7 +148,7 @@ static int install(struct host *h, const char *name, struct gw_bytes bytes)
 {
 	char path[PATH_MAX];
 
-	return gw_publish_bytes(h->a->fs, host_path(path, h->cfg.host_state, name),
+	return gw_publish_bytes(h->a->fs, name[0] == '/' ? name : host_path(path, h->cfg.host_state, name),
 				GW_PUBLISH_PRIVATE | GW_PUBLISH_REPLACE, bytes.p, bytes.n, &h->a->why);
 }
 
@@ -163,7 +163,8 @@ int relay_install_kit(struct host *h, char *line)
 				   "the second line of the relay's token is damaged; copy the file again");
 	err = host_make_state(h);
 	if (!err)
-		err = install(h, "host.key", kit.parts[GW_RELAY_KIT_KEY]);
+		err = install(h, h->cfg.host_identity[0] ? h->cfg.host_identity : "host.key",
+			      kit.parts[GW_RELAY_KIT_KEY]);
 	if (!err)
 		err = install(h, "root", kit.parts[GW_RELAY_KIT_ROOT]);
 	/* The file of known members has the same length before each record. */
