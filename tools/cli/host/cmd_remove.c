@@ -16,10 +16,10 @@ enum { OWN_DIRS = 6, OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
 /* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list.
  * Only the first few are directories, so a directory with one of the other names is the user's. */
 static const char own_files[][16] = {
-	"state.removed", "keys.removed",  "sockets.removed", "state",	    "keys",
-	"sockets",	 "run",		  "machine",	     "policies",    "base",
-	"godwitd.log",	 "godwitd.log.1", "join.token",	     "pool.token",  "publish.secret",
-	"cluster",	 "invite.token",  "own.token",	     "relay-*.key", "relay-*.token"};
+	"state.removed", "keys.removed",  "sockets.removed", "state",	"keys",		"sockets",
+	"run",		 "machine",	  "policies",	     "base",	"godwitd.log",	"godwitd.log.1",
+	"join.token",	 "pool.token",	  "publish.secret",  "cluster", "invite.token", "own.token",
+	"relay-*.key",	 "relay-*.token", "program"};
 
 /* nftw() passes no context. */
 static uint64_t bytes;

@@ -699,6 +699,7 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	if (!err)
 		err = precisions_declare(h);
 	if (!err) {
+		h->upgrades = 1;
 		h->joins_only = lacks_policy && u->token_text[0]; /* choose_policy starts the daemon. */
 		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
 		h->joins_only = 0;

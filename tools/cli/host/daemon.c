@@ -13,13 +13,15 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/sockets/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
+#include "tools/cli/keys/records.h"
 
-enum { POLL_MS = 20, EXPLAIN_MS = 2000, STOP_MS = 120000, LOG_BYTES = 16 << 20 };
+enum { POLL_MS = 20, EXPLAIN_MS = 2000, STOP_MS = 120000, LOG_BYTES = 16 << 20, DIGEST_CHARS = 65 };
 
 pid_t daemon_pid(const char *run)
 {
@@ -189,20 +191,53 @@ int daemon_stop(struct host *h)
 }
 
 /* The daemon of the same installation comes first: beside this program, in ../sbin, or in the build directory. */
-static void exec_daemon(const struct host *h, int with_token)
+static const char *find_program(char path[PATH_MAX])
 {
 	static const char *const places[] = {"godwitd", "../sbin/godwitd", "../src/daemon/godwitd"};
-	char self[PATH_MAX] = "", path[PATH_MAX], name[] = "godwitd", config[] = "--config", join[] = "--join=-",
-	     only[] = "--join-only", file[PATH_MAX], *slash;
+	char self[PATH_MAX] = "";
+	char *slash = readlink("/proc/self/exe", self, sizeof self - 1) > 0 ? strrchr(self, '/') : NULL;
+
+	for (size_t i = 0; slash && i < sizeof places / sizeof places[0]; i++) {
+		*slash = 0;
+		if (!access(host_path(path, self, places[i]), X_OK))
+			return path;
+	}
+	return "godwitd";
+}
+
+/* Two builds may have one release number, and the daemon hides its /proc/PID/exe. So the link "program" records the
+ * digest of what was started. It is all zeros for a program that cannot be read. */
+static const char *describe_program(const struct host *h, char out[DIGEST_CHARS])
+{
+	struct args quiet = {.fs = h->a->fs};
+	struct gw_digest digest = {0};
+	char path[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+
+	if (!gw_trust_init() && find_program(path) == path && !record_read(&quiet, path, INT_MAX, &p, &n)) {
+		gw_digest_of(p, n, &digest);
+		free(p);
+	}
+	return gw_hex(out, digest.b, sizeof digest.b);
+}
+
+static int runs_another_program(const struct host *h)
+{
+	char path[PATH_MAX], started[DIGEST_CHARS] = "", installed[DIGEST_CHARS];
+
+	return readlink(host_path(path, h->dir, "program"), started, sizeof started - 1) < 0 ||
+	       strcmp(started, describe_program(h, installed)) != 0;
+}
+
+static void exec_daemon(const struct host *h, int with_token)
+{
+	char path[PATH_MAX], name[] = "godwitd", config[] = "--config", join[] = "--join=-", only[] = "--join-only",
+			     file[PATH_MAX];
 	char *argv[] = {name, config, file, with_token ? join : NULL, h->joins_only ? only : NULL, NULL};
 
 	memcpy(file, h->config, sizeof file);
-	slash = readlink("/proc/self/exe", self, sizeof self - 1) > 0 ? strrchr(self, '/') : NULL;
-	for (size_t i = 0; slash && i < sizeof places / sizeof places[0]; i++) {
-		*slash = 0;
-		(void)execv(host_path(path, self, places[i]), argv);
-	}
-	(void)execvp(name, argv);
+	(void)execvp(find_program(path), argv);
 }
 
 /* Leaves only the standard streams open. closefrom() would need glibc 2.34. */
@@ -338,6 +373,7 @@ static int await_start(struct host *h, pid_t pid, int log, off_t from)
 static int start(struct host *h, const char *token)
 {
 	int log, err = daemon_open_log(h, &log);
+	char link[PATH_MAX], program[DIGEST_CHARS];
 	off_t from;
 	pid_t pid;
 
@@ -348,6 +384,8 @@ static int start(struct host *h, const char *token)
 	pid = fork();
 	if (!pid)
 		become_daemon(h, log, token);
+	if (!h->joins_only)
+		(void)gw_publish_link(h->a->fs, describe_program(h, program), host_path(link, h->dir, "program"), NULL);
 	err = pid < 0 ? gw_diag_set(&h->a->why, GW_ENOMEM, "cannot start a process: %s", strerror(errno))
 		      : await_start(h, pid, log, from);
 	(void)close(log);
@@ -386,6 +424,13 @@ int daemon_apply_unsupervised(struct host *h, const char *token, int *started)
 	if (was_running && !keep && !h->a->quiet)
 		(void)fprintf(stderr, "godwit: restarting the daemon of %s, because its configuration has changed\n",
 			      h->name);
+	if (keep && h->upgrades && daemon_pid(run) > 0 && runs_another_program(h)) {
+		(void)fprintf(stderr,
+			      "godwit: restarting the daemon of %s, because another godwitd has been installed; "
+			      "engines and trainers keep their Godwit until you restart them\n",
+			      h->name);
+		keep = 0;
+	}
 	err = was_running && !keep ? daemon_stop(h) : 0;
 	if (err)
 		return err;

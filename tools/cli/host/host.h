@@ -28,6 +28,7 @@ struct host {
 	char cluster[GW_CONFIG_TEXT_MAX];
 	/* A daemon that is started with a token exits after it has joined. */
 	int joins_only;
+	int upgrades;		/* A daemon is restarted if another program has been installed since it started. */
 	struct gw_claim *claim; /* does the work of `lock` between machines */
 };
 
