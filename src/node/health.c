@@ -5,6 +5,7 @@
 #include "base/num.h"
 #include "node/inner.h"
 #include "report/report.h"
+#include "trust/role.h"
 
 #define MS (GW_MESH_SECOND / 1000)
 #define MOMENT (5 * MS)
@@ -129,6 +130,23 @@ static void answered(struct gw_node *n, struct gw_query *q, const struct gw_even
 		collect(n, q, &r->hosts.v[i], ev->wall_ns);
 }
 
+/* A publisher that has left is not listed, so the hosts that it has left behind would look healthy. */
+static int have_publishers_left(const struct gw_roster *roster)
+{
+	int has_any = 0;
+
+	for (gw_host h = 0; h < roster->n; h++) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, h);
+
+		if (!e || e->out || !gw_role_may(e->record->roles, GW_RIGHT_PUBLISH))
+			continue;
+		if (e->state != GW_MEMBER_LEFT || h == GW_HOST_SELF)
+			return 0;
+		has_any = 1;
+	}
+	return has_any;
+}
+
 /* Names are those of the signed member record, whatever the answer says. */
 static void list(const struct gw_node *n, const struct gw_query *q, const struct gw_roster_entry *e,
 		 struct gw_r_host_status r, struct gw_m_status_reply *reply, struct gw_actions *out)
@@ -137,6 +155,11 @@ static void list(const struct gw_node *n, const struct gw_query *q, const struct
 	char words[GW_RECORD_ERROR_MAX + 1];
 
 	gw_trouble_mark_clone(n, e->host, &r, words);
+	if (e->host == GW_HOST_SELF && r.for_engines && !gw_trouble_is_unhealthy(r.trouble) &&
+	    have_publishers_left(gw_mesh_roster(n->mesh))) {
+		r.trouble = GW_TROUBLE_CUT_OFF;
+		r.last_error = gw_text_of("");
+	}
 	gw_status_name(&r, e->record);
 	r.linked = e->linked;
 	r.rtt_ns = g ? g->rtt_ns : 0;

@@ -62,6 +62,8 @@ struct up {
 	char base[PATH_MAX];
 	struct base_status base_status;
 	int started;
+	char old_address[GW_CONFIG_TEXT_MAX]; /* at which a trainer's host was reached before this command, or empty */
+	int has_changed_machine;
 };
 
 static int exists(const char *dir, const char *name)
@@ -182,6 +184,32 @@ static int admit_self(struct up *u)
 	return err;
 }
 
+static const char *public_address(const struct gw_config *c)
+{
+	return c->network_shared_any[0] ? c->network_shared_any : c->network_control_region;
+}
+
+/* Only the islands that accept connections can be told of a new address. */
+static void warn_of_move(const struct up *u, const char *token)
+{
+	const struct host *h = &u->h;
+
+	if (!u->old_address[0] || !token[0] || relays_are_used(h))
+		return;
+	if (strcmp(u->old_address, public_address(&h->cfg)) != 0)
+		(void)fprintf(
+			stderr,
+			"Warning: earlier hosts and tokens still look for this host at %s. Copy %s to each host that "
+			"stays away, and run `godwit up --join FILE` there. A scaler needs a new token too. A DNS name "
+			"in --advertise, or a relay, avoids this.\n",
+			u->old_address, token);
+	else if (u->has_changed_machine && !arg_value(h->a, "advertise"))
+		(void)fprintf(stderr,
+			      "Warning: %s last ran on another machine. Unless %s leads to this one, run `godwit up "
+			      "--advertise HOST`.\n",
+			      h->name, u->old_address);
+}
+
 static int configure_trainer(struct up *u)
 {
 	struct host *h = &u->h;
@@ -192,6 +220,8 @@ static int configure_trainer(struct up *u)
 	const int needs_keys = host_is_new(h) || lost_keys;
 	int err = policies ? HOST_SET(h, publish_policy, "%s", policies) : 0;
 
+	memcpy(u->old_address, public_address(&h->cfg), sizeof u->old_address);
+	u->has_changed_machine = !gw_home_is_here(h->name);
 	if (!err && arg_value(h->a, "precisions"))
 		err = HOST_SET(h, publish_precisions, "%s", arg_value(h->a, "precisions"));
 	if (!err)
@@ -613,6 +643,7 @@ static int report(struct up *u, json_t *relays)
 		err = cluster_write(h, cluster);
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
+	warn_of_move(u, token);
 	if (arg_flag(h->a, "json"))
 		return print_result(
 			u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?, s:o?}",
