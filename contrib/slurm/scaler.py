@@ -172,7 +172,7 @@ class Scaler:
                 self.state.lease_until = time.time() + self.options.grace
                 replace_file(self.directory / "lease", f"{self.state.lease_until:.0f}")
                 self.scale(demand)
-            elif time.time() > self.state.lease_until:
+            elif 0 < self.state.lease_until < time.time():
                 self.scale(Demand(0, "the pool is gone", [], []))
             else:
                 self.recent = []

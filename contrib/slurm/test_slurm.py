@@ -160,7 +160,7 @@ def a_request_outlives_every_end_of_a_job() -> None:
             site.slurm.run(*command.format(job=job_of(island), node=node).split())
             site.finish_on(islands[0], request)
             until("the job ends", lambda island=island: island not in [*site.slurm.jobs("gpu"), *site.ready()])
-            assert not is_orderly or ("handing over" in site.log(island) and "has left the mesh" in site.log(island)), command
+            assert not is_orderly or re.search("after the running requests.*has left the mesh", site.log(island), re.S), command
         site.await_ready(2)
         site.script = {"islands": 0}
         site.await_nothing_left()
