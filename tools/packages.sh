@@ -6,7 +6,7 @@ RUN_PACKAGES="python3 procps ca-certificates"
 # Of nginx and HAProxy, which tests/e2e/debian.py unpacks: installed, they would start services.
 PROXY_LIBRARIES="liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libssl3"
 TEST_PACKAGES="$RUN_PACKAGES check g++ python3-cryptography python3-h11 python3-numpy python3-venv python3-zstandard clang libclang-rt-14-dev valgrind iproute2 strace \
-git man-db mandoc openssl python3-xxhash python3-yaml tinyproxy-bin rsync systemd xz-utils chromium-headless-shell fonts-dejavu-core $PROXY_LIBRARIES"
+bindfs git man-db mandoc openssl python3-xxhash python3-yaml tinyproxy-bin rsync systemd xz-utils chromium-headless-shell fonts-dejavu-core $PROXY_LIBRARIES"
 LINT_PACKAGES="clang-format clang-tidy git python3-venv shellcheck"
 # For a virtual environment with engines: make check-engines.
 ENGINE_PACKAGES="python3-venv python3-dev curl libibverbs1 iproute2"
