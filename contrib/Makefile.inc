@@ -23,12 +23,16 @@ check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 check-slurm: all $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/slurm/test_slurm.py
 
+check-kubernetes: all $(LAB_TOOLS)
+	. $(srcdir)/tools/packages.sh && install_from_conda_forge '$(abs_builddir)/kubernetes' "$$KUBERNETES_PACKAGES"
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/container/test_kubernetes.py kubernetes/env/bin
+
 # By hand: they come from PyPI.
 check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 
 dist_check_SCRIPTS += contrib/gate/test_routers.py contrib/monitoring/test_prometheus.py
-dist_check_SCRIPTS += contrib/slurm/test_slurm.py
+dist_check_SCRIPTS += contrib/container/test_kubernetes.py contrib/slurm/test_slurm.py
 EXTRA_DIST += contrib/slurm/island.sbatch contrib/slurm/scaler.py
 EXTRA_DIST += contrib/slurm/README
 EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/container/Containerfile \
@@ -49,4 +53,4 @@ EXTRA_DIST += contrib/python/backend/godwit_build.py contrib/python/backend/laun
 EXTRA_DIST += contrib/python/godwit/demo/__init__.py contrib/python/godwit/demo/__main__.py \
 	contrib/python/godwit/demo/engine.py contrib/python/godwit/demo/hosts.py contrib/python/godwit/demo/keeper.py \
 	contrib/python/godwit/demo/model.py contrib/python/godwit/demo/resources.py
-.PHONY: check-monitoring check-routers check-slurm
+.PHONY: check-kubernetes check-monitoring check-routers check-slurm

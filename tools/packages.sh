@@ -13,6 +13,8 @@ ENGINE_PACKAGES="python3-venv python3-dev curl libibverbs1 iproute2"
 # For make check-packages and check-container.
 DEBIAN_PACKAGES="build-essential debhelper dh-python lintian"
 CONTAINER_PACKAGES="buildah python3-venv python3-yaml"
+# For make check-kubernetes, from conda-forge.
+KUBERNETES_PACKAGES="kubernetes-server=1.34 kubernetes-client=1.34 etcd"
 # For make check-slurm.
 SLURM_PACKAGES="slurmctld slurmd slurm-client"
 # For make check-aarch64 and check-manylinux.

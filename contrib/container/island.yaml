@@ -17,6 +17,7 @@ data:
     [monitor]
     listen = @POD_IP@:7600
     [serve]
+    # For another precision than the first, add its name, as in my-model.fp8.
     policy = my-model
     group = yes
     [gate]
@@ -45,7 +46,8 @@ kind: StatefulSet
 metadata: {name: rollout}
 spec:
   serviceName: rollout
-  replicas: 3
+  # There is no `replicas`, so that applying this file again does not undo what an autoscaler has done.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Delete}
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: rollout}}
   template:
@@ -111,9 +113,10 @@ spec:
             - sh
             - -ec
             - |
-              current=/var/lib/godwit/checkpoints/my-model/CURRENT
+              current=/var/lib/godwit/checkpoints/`sed -n 's/^policy *= *//p' /run/godwit/godwit.conf`/CURRENT
               until [ -e $current ]; do sleep 1; done
               exec python3 -m sglang.launch_server --model-path "`realpath $current`" --host 127.0.0.1 --port 8000 \
+                --served-model-name my-model \
                 --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock", "in_process": true}'
           env: [{name: HOME, value: /cache}]
           resources: {limits: {nvidia.com/gpu: "1"}}

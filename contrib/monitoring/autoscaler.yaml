@@ -1,25 +1,37 @@
-# Lets KEDA scale the islands of contrib/container/island.yaml by the load on the pool. Fill in Prometheus's address and
-# the policy, and remove `replicas` from the StatefulSet. A pod that is scaled away drains first, in its preStop hook.
+# Lets KEDA run as many pods of contrib/container/island.yaml as the pool asks for. Fill in the pool's address, and
+# replace MAX_ISLANDS in both places. "Kubernetes" in contrib/docs/operations.md has the commands.
+apiVersion: keda.sh/v1alpha1
+kind: TriggerAuthentication
+metadata: {name: godwit-pool}
+spec:
+  secretTargetRef: [{parameter: token, name: godwit-pool, key: pool.token}]
+---
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata: {name: rollout}
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: rollout}
-  minReplicaCount: 1
-  maxReplicaCount: 32
+  minReplicaCount: 0
+  maxReplicaCount: MAX_ISLANDS
+  pollingInterval: 15
+  # All pods go when the pool has wanted none, or has not answered, for this long. A shorter restart costs no island.
+  cooldownPeriod: 600
+  # KEDA keeps the pods of a pool that does not answer, unless there is a fallback to 0. The threshold must never be
+  # reached, because a trigger that has fallen back counts as active, which would keep one pod for ever.
+  fallback: {replicas: 0, failureThreshold: 2000000000}
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        # A new island must fetch the model, so keep islands through the quiet time between two training steps.
-        scaleDown: {stabilizationWindowSeconds: 900}
+        # The pool's number already outlasts the pauses between training steps.
+        scaleDown: {stabilizationWindowSeconds: 60}
   triggers:
-    - type: prometheus
+    - type: metrics-api
       metricType: AverageValue
+      authenticationRef: {name: godwit-pool}
       metadata:
-        serverAddress: http://prometheus.monitoring.svc:9090
-        # The queue alone would not do: it is empty whenever the fleet is large enough, and the fleet would shrink.
-        query: sum(godwit_pool_in_flight{policy="my-model"} + godwit_pool_waiting{policy="my-model"})
-        # The number of requests that one island should run at a time. Keep it below pool.engine_requests.
-        threshold: "256"
-        # Missing metrics are an error, and do not count as no load.
-        ignoreNullValues: "false"
+        # The cluster is REGION-STATEFULSET, with which its islands' names begin. The pool prefers a lower order.
+        url: http://trainer.example.org:8000/demand?cluster=us-east-rollout&max=MAX_ISLANDS&order=0
+        # A StatefulSet removes its last pods first, so this is more than `islands` while one of those is held.
+        valueLocation: replicas
+        targetValue: "1"
+        authMode: bearer

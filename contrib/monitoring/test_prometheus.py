@@ -67,8 +67,7 @@ def dashboard(m: Fleet, p: Prometheus) -> None:
     for title, value in {"Newest version": 1, "Hosts on the newest version": 1, "Daemons down": 0}.items():
         m.wait(f"{title} is {value}", 60, lambda: p.values(panels[title][0]) == [value])
     print(f"{len(expressions)} expressions of the dashboard have data")
-    query, = re.findall(r"query: (.*)", (HERE / "autoscaler.yaml").read_text().replace("my-model", POLICY))
-    m.wait("the autoscaler's query gives one value", 60, lambda: p.values(query) == [0])
+    m.wait("the number of wanted islands has one value", 60, lambda: len(p.values("godwit_pool_wanted_islands")) == 1)
 
 
 def alerts(m: Fleet, p: Prometheus) -> None:
