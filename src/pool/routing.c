@@ -106,8 +106,9 @@ static int refuses(const struct gw_routing *r, const struct gw_target *t, const 
 	const int wants_newest = !q->is_light && !q->want.run_digits;
 	struct gw_admit_rules rules = t->rules;
 
-	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision) ||
-	    is_kept_apart(r, t, q) || (wants_newest && serves_old_run(r, t))) {
+	if (t->is_ejected || t->is_down || !(q->kinds >> t->kind & 1) ||
+	    !accepts_precision(q->precisions, t->precision) || is_kept_apart(r, t, q) ||
+	    (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
@@ -140,7 +141,8 @@ static int was_full(const struct gw_target *t, const struct gw_routed *q)
 
 static int is_paused(const struct gw_routing *r, const struct gw_routed *q)
 {
-	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries)) &&
+	return !q->is_light &&
+	       (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries)) &&
 	       !gw_routing_is_evaluation(r, q);
 }
 

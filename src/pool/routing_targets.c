@@ -39,7 +39,8 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 		grown[at] = grown[at - 1];
 	grown[at] = t;
 	r->quarantine.engines = ++r->target_n;
-	*t = (struct gw_target){.island = t->island, .kind = t->kind, .precision = t->precision, .serial = ++r->serials};
+	*t = (struct gw_target){
+		.island = t->island, .kind = t->kind, .precision = t->precision, .serial = ++r->serials};
 	t->room = r->cfg.target_requests;
 	compare_capacities(r);
 	return 0;

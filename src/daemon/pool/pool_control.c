@@ -200,7 +200,8 @@ static int is_quiet(struct gw_pool_request *p)
 	struct gw_routing_counts counts;
 
 	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
-	if (counts.in_flight + counts.returned <= count_begun_evaluations(gw_island_pool_of(p->client)) || !counts.paused) {
+	if (counts.in_flight + counts.returned <= count_begun_evaluations(gw_island_pool_of(p->client)) ||
+	    !counts.paused) {
 		gw_call_answer_when_saved(p, p->row->text);
 		return 1;
 	}

@@ -35,8 +35,8 @@ static uint64_t position_of(const struct gw_pool_island *l)
 
 void gw_holds_take_state(struct gw_island_pool *pool, struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
-	const int is_outdated = s->takes_requests &&
-				(s->served > s->hold_version || (s->any_newest && !gw_is_same_job(s->run, s->newest_run)));
+	const int is_outdated = s->takes_requests && (s->served > s->hold_version ||
+						      (s->any_newest && !gw_is_same_job(s->run, s->newest_run)));
 	const uint64_t version = s->hold_left_ns && !is_outdated ? s->hold_version : ANY;
 	struct gw_target *t = &l->target;
 
@@ -55,8 +55,9 @@ void gw_holds_take_state(struct gw_island_pool *pool, struct gw_pool_island *l, 
 	}
 	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++)
 		if (t->has_hold)
-			gw_routing_reserve(pool->routing, (struct gw_reservation){t->hold_version,
-										  gw_pool_reserved_until_ns(pool), t->precision});
+			gw_routing_reserve(pool->routing,
+					   (struct gw_reservation){t->hold_version, gw_pool_reserved_until_ns(pool),
+								   t->precision});
 }
 
 /* --- islands --- */
@@ -72,7 +73,7 @@ static int next_island(const struct gw_island_pool *pool, uint32_t *i, struct is
 	const struct gw_pool_island *l;
 
 	*out = (struct island){gate_at(pool, *i), 0, 1};
-	for (; (l = gate_at(pool, *i)) && l->target.island == out->gate->target.island; ++*i) {
+	for (; out->gate && (l = gate_at(pool, *i)) && l->target.island == out->gate->target.island; ++*i) {
 		const struct gw_target *t = &l->target;
 
 		out->can_hold &= l->can_hold;
@@ -132,7 +133,8 @@ static void begin_orders(struct gw_pool_request *p)
 /* Sends the order to all gates of that one's island. */
 static void order(const struct gw_pool_request *p, const struct gw_pool_island *one, uint64_t seconds)
 {
-	struct gw_m_island_hold hold = {.serial = p->hold_serial, .version = p->version, .left_ns = seconds * SECOND_NS};
+	struct gw_m_island_hold hold = {
+		.serial = p->hold_serial, .version = p->version, .left_ns = seconds * SECOND_NS};
 	struct gw_pool_island *l;
 
 	memcpy(hold.run, one->target.rules.run, sizeof hold.run);
@@ -163,7 +165,9 @@ void gw_holds_list(struct gw_pool_request *p)
 			continue;
 		gw_wr_print(&w, "%s{\"island\": ", n++ ? ", " : "");
 		gw_json_write_string(&w, l->link.island, strlen(l->link.island));
-		gw_wr_print(&w, ", \"version\": %" PRIu64 ", \"precision\": \"%s\", \"seconds_left\": %llu, \"reached\": %s}",
+		gw_wr_print(&w,
+			    ", \"version\": %" PRIu64
+			    ", \"precision\": \"%s\", \"seconds_left\": %llu, \"reached\": %s}",
 			    l->hold.version, pool->precisions[l->link.precision].name, l->hold.left_ns / SECOND_NS,
 			    l->target.is_held && is.serves ? "true" : "false");
 	}
@@ -186,7 +190,9 @@ static int is_confirmed(struct gw_pool_request *p)
 	if (is_open)
 		gw_call_fail(p, 504, "an island has not confirmed the order within a minute; see godwit health");
 	else if (take_census(p).held < p->hold_islands)
-		gw_call_fail(p, 409, "an island has just left or passed the version, and any others stay held; repeat the call");
+		gw_call_fail(
+			p, 409,
+			"an island has just left or passed the version, and any others stay held; repeat the call");
 	else
 		gw_holds_list(p);
 	return 1;
@@ -221,9 +227,11 @@ static int read_call(struct gw_pool_request *p, uint64_t *seconds, struct gw_dia
 	}
 	if (is_valid && p->hold_islands && *seconds && *seconds <= LONGEST_S)
 		return 0;
-	return gw_diag_set(why, GW_EINVAL,
-			   "the body must be a JSON object with at most a precision and the whole numbers version, islands "
-			   "(at least 1) and seconds (1 to %d)", LONGEST_S);
+	return gw_diag_set(
+		why, GW_EINVAL,
+		"the body must be a JSON object with at most a precision and the whole numbers version, islands "
+		"(at least 1) and seconds (1 to %d)",
+		LONGEST_S);
 }
 
 static int check_supply(const struct gw_pool_request *p, const struct census *c, struct gw_diag *why)
@@ -234,16 +242,20 @@ static int check_supply(const struct gw_pool_request *p, const struct census *c,
 		return 0;
 	if (!c->held && !c->able && c->newest > p->version)
 		return gw_diag_set(why, GW_EINVAL,
-				   "the islands have passed version %" PRIu64 " and cannot go back; hold version %" PRIu64
-				   " or a coming one", p->version, c->newest);
+				   "the islands have passed version %" PRIu64
+				   " and cannot go back; hold version %" PRIu64 " or a coming one",
+				   p->version, c->newest);
 	if (c->held + c->able < p->hold_islands)
 		return gw_diag_set(why, GW_EINVAL,
-				   "only %u of the %" PRIu64 " islands can be held; any others are not ready, have passed the "
+				   "only %u of the %" PRIu64
+				   " islands can be held; any others are not ready, have passed the "
 				   "version, have another hold or precision, or run an older release",
 				   c->held + c->able, p->hold_islands);
 	if (c->held + c->free == p->hold_islands && !gw_routing_expects_islands(routing))
-		return gw_diag_set(why, GW_EINVAL, "no island would be left for training; hold fewer, or start another");
-	if (gw_routing_promises(routing)->reserved_n + gw_island_pool_of(p->client)->precision_n > GW_ROUTING_RESERVED_MAX)
+		return gw_diag_set(why, GW_EINVAL,
+				   "no island would be left for training; hold fewer, or start another");
+	if (gw_routing_promises(routing)->reserved_n + gw_island_pool_of(p->client)->precision_n >
+	    GW_ROUTING_RESERVED_MAX)
 		return gw_diag_set(why, GW_ELIMIT, "too many versions are held; release one");
 	return 0;
 }
@@ -293,8 +305,9 @@ void gw_holds_release(struct gw_pool_request *p)
 	const struct gw_pool_island *l;
 
 	p->version = ANY;
-	if (p->query[0] && (strncmp(p->query, "?version=", n) != 0 ||
-			    !gw_pick_number((struct gw_bytes){(uint8_t *)p->query + n, strlen(p->query + n)}, &p->version))) {
+	if (p->query[0] &&
+	    (strncmp(p->query, "?version=", n) != 0 ||
+	     !gw_pick_number((struct gw_bytes){(uint8_t *)p->query + n, strlen(p->query + n)}, &p->version))) {
 		gw_call_fail(p, 400, "the query must be empty, which releases all islands, or version=N");
 		return;
 	}

@@ -196,7 +196,7 @@ struct gw_pool_demand {
 	uint64_t version_mark;	   /* It belongs to the daemon's thread. */
 	atomic_int has_new_version;
 	_Atomic uint64_t wanted;
-	char reason[GW_DEMAND_REASON_BYTES]; /* under the pool's lock */
+	char reason[GW_DEMAND_REASON_BYTES];   /* under the pool's lock */
 	char scaled[GW_POOL_CLUSTERS_MAX][64]; /* the same; the names of the clusters, which outlast their scalers */
 };
 

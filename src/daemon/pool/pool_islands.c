@@ -124,7 +124,8 @@ static void judge_use(struct gw_island_pool *pool, struct gw_pool_island *l)
 	const struct gw_admit_rules *r = &l->target.rules;
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), turn = gw_routing_turn(pool->routing);
 	const int lags = r->takes_requests && !l->target.is_ejected && !l->target.outstanding && promised->has_floor &&
-			 !l->target.is_held && gw_is_same_job(r->run, promised->floor_run) && r->served < promised->floor;
+			 !l->target.is_held && gw_is_same_job(r->run, promised->floor_run) &&
+			 r->served < promised->floor;
 	const uint64_t lag = promised->floor - r->served;
 	const uint64_t unused_ns = gw_stall_observe(&l->unused, lags && (!l->unused.has_work || lag >= l->least_lag),
 						    l->target.last_used, now_ns);
@@ -161,8 +162,8 @@ static void on_tick(void *ctx, unsigned silent_s)
 	struct gw_island_pool *pool = pool_at(l);
 	struct gw_admit_rules r = l->target.rules;
 
-	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
-						       .u.pool_hello.policy = gw_text_of(policy_of(l))});
+	gw_tunnel_say(l->link.tunnel,
+		      &(struct gw_msg){.type = GW_MSG_pool_hello, .u.pool_hello.policy = gw_text_of(policy_of(l))});
 	if (l->is_target && gw_pool_judge_silence(pool, l)) {
 		gw_attempts_catch_up(l);
 		gw_pool_note_crash(l); /* A request may hang every engine that it is sent to. */

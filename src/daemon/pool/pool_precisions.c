@@ -56,7 +56,8 @@ int gw_pool_stamp_precision(struct gw_pool_reply *r, size_t *n)
 
 	for (const uint8_t *found; at < *n && (found = memmem(b->p + at, *n - at, mark, strlen(mark)));) {
 		char member[64];
-		const size_t added = (size_t)snprintf(member, sizeof member, "\"weight_precision\":\"%s\",", r->precision);
+		const size_t added =
+			(size_t)snprintf(member, sizeof member, "\"weight_precision\":\"%s\",", r->precision);
 
 		at = (size_t)(found - b->p);
 		if (gw_gate_bytes_add(b, member, added))

@@ -12,7 +12,8 @@
 static void write_refusal(struct gw_front_client *c, const struct gw_routing_choice *d, unsigned deny)
 {
 	const char *text = gw_pool_request_of(c) && gw_pool_request_of(c)->asked_precisions
-				   ? "no island of that precision is ready" : NULL;
+				   ? "no island of that precision is ready"
+				   : NULL;
 	struct gw_admit_view view;
 
 	if (!d->by) {
@@ -305,12 +306,11 @@ void gw_pool_request_decided(const struct gw_routing_choice *d)
 	} else if (d->kind == GW_DECIDE_GIVE_UP) {
 		gw_attempt_give_up(p);
 	} else if (p->client->begun) {
-		gw_attempt_fail(p, "the request has lost its island",
-				d->by && d->refusal.refusal <= GW_REFUSE_NEVER
-					? "no other island serves an acceptable version"
-				: gw_island_pool_of(p->client)->precision_n > 1
-					? "no other island of its precision is ready"
-					: "no other island is ready");
+		gw_attempt_fail(
+			p, "the request has lost its island",
+			d->by && d->refusal.refusal <= GW_REFUSE_NEVER	? "no other island serves an acceptable version"
+			: gw_island_pool_of(p->client)->precision_n > 1 ? "no other island of its precision is ready"
+									: "no other island is ready");
 	} else {
 		write_refusal(p->client, d, 0);
 		gw_front_answer(p->client);

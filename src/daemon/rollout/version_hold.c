@@ -38,8 +38,9 @@ static int is_in_vain(const struct gw_rollout *r)
 			return 1;
 		if (st.holds == GW_VERSION_NONE || st.holds == r->hold.version)
 			continue;
-		if (st.holds > r->hold.version || (head->newest > r->hold.version && !gw_board_awaits_manifests(board) &&
-						   !gw_board_version(board, r->hold.run, r->hold.version)))
+		if (st.holds > r->hold.version ||
+		    (head->newest > r->hold.version && !gw_board_awaits_manifests(board) &&
+		     !gw_board_version(board, r->hold.run, r->hold.version)))
 			return 1;
 	}
 	return head && memcmp(head->run, r->hold.run, sizeof r->hold.run) != 0;

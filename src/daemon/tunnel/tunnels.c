@@ -419,7 +419,8 @@ static void make_missing(struct partner *p, const struct gw_roster_entry *e)
 {
 	struct gw_tunnels *t = p->tunnels;
 	const char *address = e->host == GW_HOST_SELF ? "" : t->c.address(t->c.ctx, e->record->identity);
-	const unsigned left = e->host == GW_HOST_SELF ? 1 : possible_policies(&t->policies[p->side], e->follows) & ~p->unwanted;
+	const unsigned left =
+		e->host == GW_HOST_SELF ? 1 : possible_policies(&t->policies[p->side], e->follows) & ~p->unwanted;
 	unsigned used = count_used(p);
 	const uint64_t waited_ns = gw_stall_observe(&p->undialled, used < p->wanted, 0, now_of(t));
 
@@ -468,7 +469,8 @@ static int is_unreached(struct partner *p)
 {
 	const struct gw_tunnels *t = p->tunnels;
 	const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, p->record->curve);
-	const int has_gates = e && gw_roster_is_in(e) && e->follows != GW_FOLLOWS_UNKNOWN && e->follows != GW_FOLLOWS_ALL &&
+	const int has_gates = e && gw_roster_is_in(e) && e->follows != GW_FOLLOWS_UNKNOWN &&
+			      e->follows != GW_FOLLOWS_ALL &&
 			      possible_policies(&t->policies[POOL], e->follows) & ~p->unwanted;
 	unsigned up = 0;
 

@@ -16,7 +16,8 @@ enum { CONNECT_MS = 5000, CONFIRM_MS = 90000, TOKEN_MAX = 4096, MESSAGE_MAX = 25
 /* Writes the request line, and sets *body, which the caller frees, if there is to be one. */
 static int read_options(struct args *a, struct gw_wr *w, char **body)
 {
-	const int lists = arg_flag(a, "list"), releases = arg_flag(a, "release"), has_version = !!arg_value(a, "version");
+	const int lists = arg_flag(a, "list"), releases = arg_flag(a, "release"),
+		  has_version = !!arg_value(a, "version");
 	const char *precision = arg_value(a, "precision");
 	uint64_t version = 0, islands = 1, for_ns = 3600 * 1000000000ull;
 	json_t *doc;
@@ -28,7 +29,8 @@ static int read_options(struct args *a, struct gw_wr *w, char **body)
 		return gw_diag_set(&a->why, GW_EINVAL, "--for must be from 1s to 7d");
 	if ((lists && (releases || has_version)) ||
 	    ((lists || releases) && (precision || arg_value(a, "islands") || arg_value(a, "for"))))
-		return gw_diag_set(&a->why, GW_EINVAL, "--list takes no options of a hold, and --release only --version");
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--list takes no options of a hold, and --release only --version");
 	gw_wr_print(w, "%s /hold", lists ? "GET" : releases ? "DELETE" : "POST");
 	if (releases && has_version)
 		gw_wr_print(w, "?version=%" PRIu64, version);
@@ -105,10 +107,13 @@ static void print_holds(json_t *doc)
 	const char *island, *precision;
 	int reached;
 
-	for (size_t i = 0; !json_unpack(json_array_get(holds, i), "{s:s, s:s, s:I, s:I, s:b}", "island", &island, "precision",
-					&precision, "version", &version, "seconds_left", &seconds, "reached", &reached); i++)
+	for (size_t i = 0;
+	     !json_unpack(json_array_get(holds, i), "{s:s, s:s, s:I, s:I, s:b}", "island", &island, "precision",
+			  &precision, "version", &version, "seconds_left", &seconds, "reached", &reached);
+	     i++)
 		(void)printf("%s %s at version %lld%s%s; the hold ends in %lld s\n", island,
-			     reached ? "is held" : "will stop", version, precision[0] ? " in " : "", precision, seconds);
+			     reached ? "is held" : "will stop", version, precision[0] ? " in " : "", precision,
+			     seconds);
 	if (!json_array_size(holds))
 		(void)puts("no island is held");
 	if (!json_unpack(doc, "{s:I}", "version", &version))
@@ -123,7 +128,8 @@ static int show(struct args *a, const char *reply)
 
 	(void)json_unpack(doc, "{s:{s:s}}", "error", "message", &message);
 	if (!json_object_get(doc, "holds"))
-		err = gw_diag_set(&a->why, strncmp(reply, "HTTP/1.1 400", 12) ? GW_ENOTREADY : GW_EINVAL, "%s", message);
+		err = gw_diag_set(&a->why, strncmp(reply, "HTTP/1.1 400", 12) ? GW_ENOTREADY : GW_EINVAL, "%s",
+				  message);
 	else if (arg_flag(a, "json"))
 		err = print_json(json_incref(doc), &a->why);
 	else
@@ -166,4 +172,5 @@ static const struct opt opts[] = {
 	{NULL, NULL, NULL},
 };
 
-const struct cmd cmd_hold = {"hold", "", "keep some islands at one version, to evaluate it during training", 0, 0, opts, run};
+const struct cmd cmd_hold = {"hold", "", "keep some islands at one version, to evaluate it during training", 0, 0,
+			     opts,   run};
