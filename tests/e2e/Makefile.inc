@@ -14,7 +14,7 @@ check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la t
 			$(srcdir)/tests/e2e/released_names.py; $(srcdir)/tests/e2e/released_tests.py '$(VENV)/bin/python'; fi; \
 		$(srcdir)/tests/e2e/upgrade.py; \
 		case $$OLD in 1af9e97* | 13b7fc0*) more=;; *) more='put_owners rules pool_promises pool_compression pool_memory staging_costs';; esac; \
-		case $$OLD in 1af9e97* | 13b7fc0* | e799bf6*) ;; *) more="$$more pool_precisions";; esac; \
+		case $$OLD in 1af9e97* | 13b7fc0* | e799bf6*) ;; *) more="$$more pool_precisions precision_choice";; esac; \
 		for test in pool_elastic $$more; do $(srcdir)/tests/e2e/$$test.py --with-older; done; \
 		[ -z "$$more" ] || '$(VENV)/bin/python' $(srcdir)/tests/e2e/pool_crashes.py --with-older --openai; \
 		[ -z "$$more" ] || $(srcdir)/tests/e2e/pool_capacity.py --with-older; \

@@ -1,10 +1,16 @@
 #!/usr/bin/python3
-"""`godwit up --precisions` declares them to the mesh, and each island takes the best one for its GPU."""
+"""`godwit up --precisions` declares them to the mesh, and each island takes the best one for its GPU.
+
+With --with-older, an island of the release OLD joins such a mesh."""
 
 from __future__ import annotations
 
-from harness import SERIES, WITH_GPU, User, apart, install_mock, main, until
+import os
+import sys
+
+from harness import SERIES, WITH_GPU, User, apart, free_port, install_mock, main, until
 from harness.serving import get, serving
+from upgrade import old_build
 
 
 def choose(user: User, capability: int, *options: str) -> str:
@@ -45,7 +51,18 @@ def precisions_change_in_a_mesh_that_runs() -> None:
         trainer.run("down")
         trainer.run("up", "--precisions", "bf16,fp8")
         assert "serves tiny.fp8." in choose(island, 100, "--join", "token", "--name", "second")
-        until("the first island has heard", lambda: "serves tiny.fp8." in choose(island, 100, "--name", "first", "--precision", "auto"))
+        until("the first island has heard",
+              lambda: "serves tiny.fp8." in choose(island, 100, "--name", "first", "--precision", "auto"))
+        keys = next(trainer.home.rglob("keys"))
+        trainer.run("keygen", "--kind", "release", "-o", "new.key")
+        trainer.run("mesh", "rotate", keys, "--release", "tiny=new.key.pub")
+        assert "mesh spread" in trainer.run("up", "--precisions", "bf16,int4", code=None)
+        (trainer.home / "new.key").replace(keys / "release-tiny.key")
+        trainer.run("mesh", "spread", keys / "root.v4")
+        trainer.run("down")
+        trainer.run("up")
+        trainer.run("seed", "publish", SERIES / "v0")
+        until("the new key signs the second precision", lambda: list(island.home.rglob("tiny.fp8/CURRENT")))
         for key in trainer.home.rglob("root-*.key"):
             key.unlink()
         assert "root keys must sign" in trainer.run("up", "--precisions", "bf16,int4", code=None)
@@ -59,5 +76,25 @@ def similar_names_are_no_precisions() -> None:
         assert "no declared precisions" in user.run("up", "--join", token, "--precision", "fp8", code=2)
 
 
-if __name__ == "__main__":
-    main(lambda: apart(an_island_takes_the_best_precision, precisions_change_in_a_mesh_that_runs, similar_names_are_no_precisions))
+def an_island_chooses_behind_a_relay() -> None:
+    with User() as trainer, User() as island:
+        relay = f"127.0.0.1:{free_port()}"
+        made = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8", "--via", relay)
+        trainer.run("up", "--relay", "--advertise", relay, "--join", made["relay_tokens"][relay])
+        assert "serves tiny.fp8." in choose(island, 90, "--join", made["token"])
+        trainer.run("up", "--name", "trainer", "--region", "elsewhere")
+
+
+def an_older_island_takes_the_first_precision() -> None:
+    with User() as trainer, User(old_build(os.environ["OLD"]) / "tools/godwit") as island:
+        token = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8")["token"]
+        trainer.run("seed", "publish", SERIES / "v0")
+        assert island.json("up", "--join", token)["policy"] == "tiny"
+        until("it has the model", lambda: list(island.home.rglob("tiny/CURRENT")))
+
+
+if __name__ == "__main__" and "--with-older" in sys.argv:
+    main(lambda: apart(an_older_island_takes_the_first_precision))
+elif __name__ == "__main__":
+    main(lambda: apart(an_island_takes_the_best_precision, precisions_change_in_a_mesh_that_runs, similar_names_are_no_precisions,
+                       an_island_chooses_behind_a_relay))

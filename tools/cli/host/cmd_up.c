@@ -181,7 +181,11 @@ static int admit_self(struct up *u)
 	if (!err)
 		err = read_token(u, path);
 	(void)unlink(path);
-	return err;
+	if (err || (err = host_read_root(h, &u->root)))
+		return err;
+	u->token.root = u->root.id; /* The daemon expects the record that it began with, and not the newest. */
+	u->token.root_version = u->root.version;
+	return gw_token_format(&u->token, u->token_text, &h->a->why);
 }
 
 static const char *public_address(const struct gw_config *c)
