@@ -36,7 +36,8 @@ class Story:
         islands = (TOP / "contrib/container/island.yaml").read_text().replace("policy = my-model", "policy = my-model.fp8-channel")
         cluster.kubectl("apply", "-f", "-", stdin=islands.replace("--timeout 85", "--timeout 1"))
         scaler = (TOP / "contrib/monitoring/autoscaler.yaml").read_text().replace("trainer.example.org:8000", f"{POOL[0]}:{POOL[1]}")
-        self.keda = Keda(cluster, *yaml.safe_load_all(scaler.replace("MAX_ISLANDS", str(MAX_ISLANDS)).replace("Seconds: 60", "Seconds: 3")))
+        scaler = scaler.replace("MAX_ISLANDS", str(MAX_ISLANDS)).replace("Seconds: 60", "Seconds: 3")
+        self.keda = Keda(cluster, *yaml.safe_load_all(scaler))
 
     def until(self, what: str, holds: Callable[[], object]) -> None:
         def step() -> object:
@@ -57,7 +58,8 @@ class Story:
         return Request((self.kubelet.pods[pod].address, 8000), path).reply().json()
 
     def await_pods(self, count: int) -> None:
-        self.until(f"{count} pods and claims", lambda: len(self.kubelet.pods) == len(self.cluster.items("persistentvolumeclaims")) == count)
+        self.until(f"{count} pods and claims",
+                   lambda: len(self.kubelet.pods) == len(self.cluster.items("persistentvolumeclaims")) == count)
 
     def an_idle_fleet_goes_to_zero(self) -> None:
         self.until("KEDA has cooled down", lambda: self.keda.inactive_s > self.keda.spec["cooldownPeriod"])
@@ -65,7 +67,7 @@ class Story:
 
     def requests_grow_it_to_the_maximum(self) -> None:
         self.requests = [self.send("/generate", {"hold": True}) for _ in range(2 * MAX_ISLANDS)]
-        self.until("all islands serve", lambda: len(self.demand()["ready"]) == MAX_ISLANDS < self.demand()["total"])
+        self.until("all islands serve", lambda: len(self.demand().get("ready", [])) == MAX_ISLANDS < self.demand()["total"])
         self.await_pods(MAX_ISLANDS)
 
     def a_pod_that_is_scaled_away_hands_over_and_leaves_no_claim(self) -> None:
@@ -99,6 +101,7 @@ class Story:
             self.user.run("drain", "--run", self.kubelet.pods[name].mounts["/run/godwit"])
         until("only the last pod serves", lambda: self.demand()["ready"] == ["us-east-rollout-2"])
         self.user.run("hold")
+        self.user.run("drain", "--undo", "--run", self.kubelet.pods["rollout-0"].mounts["/run/godwit"])
         self.until("only the held island is wanted", lambda: self.demand()["islands"] == 1)
         self.await_pods(MAX_ISLANDS)
         assert self.keda.value == MAX_ISLANDS and self.demand()["held"] == ["us-east-rollout-2"]

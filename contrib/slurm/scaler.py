@@ -197,7 +197,8 @@ def parse_options() -> argparse.Namespace:
     add("--order", type=int, default=0, metavar="K", help="the pool prefers clusters with a lower number (default: 0)")
     add("--sbatch", type=shlex.split, default=[], metavar="OPTIONS", help="for example, --sbatch='--partition=gpu --gpus=8'")
     add("--up", type=shlex.split, default=[], metavar="OPTIONS", help="for `godwit up`; for example, --up='--precision fp8'")
-    add("--script", type=existing_file, default=str(Path(__file__).with_name("island.sbatch")), metavar="FILE", help="the batch script")
+    add("--script", type=existing_file, default=str(Path(__file__).with_name("island.sbatch")), metavar="FILE",
+        help="the batch script")
     add("--directory", type=Path, metavar="DIR", help="for state and logs; the nodes must share it (default: ~/godwit-scaler/NAME)")
     add("--interval", type=float, default=15, metavar="S", help="seconds between polls (default: 15)")
     add("--grace", type=int, default=900, metavar="S", help="seconds for which islands outlive the pool or the scaler (default: 900)")
@@ -205,7 +206,8 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_args()
     for holds, rule in (
         (re.fullmatch(r"https?://[^\s/]+\S*", options.pool), "--pool must be a URL that begins with http:// or https://"),
-        (re.fullmatch(r"[A-Za-z0-9][\w.-]{0,39}", options.cluster, re.ASCII), "--cluster takes up to 40 letters, digits, '.', '_' and '-'"),
+        (re.fullmatch(r"[A-Za-z0-9][\w.-]{0,39}", options.cluster, re.ASCII),
+         "--cluster takes up to 40 letters, digits, '.', '_' and '-'"),
         (options.max >= 0 and options.order >= 0, "--max and --order must not be negative"),
         (0 < options.interval <= 30, "--interval must be above 0 and at most 30"),
         (options.grace >= SURPLUS_POLLS * options.interval, f"--grace must be at least {SURPLUS_POLLS} times --interval"),

@@ -54,7 +54,8 @@ class Site:
         last = self.polls + 8
         until("the scaler polls", lambda: self.polls >= last)
 
-    def scaler(self, partition: str, *options: object, pool: tuple[str, int] = SCRIPTED, engine: str = "sglang") -> subprocess.Popen[bytes]:
+    def scaler(self, partition: str, *options: object, pool: tuple[str, int] = SCRIPTED,
+               engine: str = "sglang") -> subprocess.Popen[bytes]:
         return self.slurm.start_scaler(partition, "--pool", f"http://{pool[0]}:{pool[1]}", "--join", self.user.home / "lasting.token",
                                        "--interval", 0.5, *options, "--", *engine.split())
 

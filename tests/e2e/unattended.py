@@ -65,7 +65,8 @@ def keys_avoid_a_volume_that_ignores_permissions() -> None:
         current = Path(island.json("up", "--join", token)["state"], "checkpoints/tiny/CURRENT")
         until("the checkpoint is on the volume", current.exists)
         assert volume in current.resolve().parents
-        assert not [path for path in volume.rglob("*") if path.suffix in (".key", ".token", ".secret", ".sock") or path.name == "cluster"]
+        assert not [path for path in volume.rglob("*")
+                    if path.suffix in (".key", ".token", ".secret", ".sock") or path.name == "cluster"]
 
         # A container comes back with only its volume.
         island.run("down")

@@ -33,8 +33,8 @@ class Kubernetes(ExitStack):
         self.env = {**env, "PATH": f"{BUILD}/src/daemon:{BUILD}/tools:/usr/bin:/bin", "no_proxy": "*", "NO_PROXY": "*",
                     "KUBECONFIG": str(directory / "kubeconfig")}
         directory.mkdir()
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-keyout", "key", "-out", "cert",
-                        "-addext", "subjectAltName=IP:127.0.0.1"], cwd=directory, check=True, capture_output=True)
+        subprocess.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-keyout", "key",
+                        "-out", "cert", "-addext", "subjectAltName=IP:127.0.0.1"], cwd=directory, check=True, capture_output=True)
         (directory / "tokens").write_text("test,admin,admin,system:masters\n")
         (directory / "kubeconfig").write_text(json.dumps({
             "clusters": [{"name": "test", "cluster": {"server": SERVER, "certificate-authority": "cert"}}],
@@ -45,7 +45,8 @@ class Kubernetes(ExitStack):
 
     def start(self, name: str, *words: object, **env: str) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("ab") as log:
-            process = self.enter_context(subprocess.Popen(list(map(str, words)), env=self.env | env, cwd=self.directory, stdout=log, stderr=log))
+            process = self.enter_context(subprocess.Popen(list(map(str, words)), env=self.env | env, cwd=self.directory, stdout=log,
+                                                          stderr=log))
         self.callback(process.kill)
         return process
 
@@ -57,7 +58,8 @@ class Kubernetes(ExitStack):
 
         self.start("etcd", self.programs / "etcd", "--unsafe-no-fsync")
         self.start("api", self.programs / "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1",
-                   "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--tls-cert-file=cert", "--tls-private-key-file=key",
+                   "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--tls-cert-file=cert",
+                   "--tls-private-key-file=key",
                    "--token-auth-file=tokens", "--service-account-key-file=key", "--service-account-signing-key-file=key",
                    f"--service-account-issuer={SERVER}", "--service-cluster-ip-range=10.0.0.0/24")
         until("the API server answers", is_ready, 300)
@@ -162,10 +164,12 @@ class Keda:
         self.value: int | None = None
         self.failures = self.inactive_s = 0
         self.serve_metric()
-        cluster.call("apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers", "POST", {"metadata": {"name": "keda"}, "spec": {
+        path = "apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers"
+        cluster.call(path, "POST", {"metadata": {"name": "keda"}, "spec": {
             "scaleTargetRef": self.spec["scaleTargetRef"], "maxReplicas": self.spec["maxReplicaCount"],
             **self.spec["advanced"]["horizontalPodAutoscalerConfig"], "metrics": [{"type": "External", "external": {
-                "metric": {"name": "demand"}, "target": {"type": trigger["metricType"], "averageValue": self.trigger["targetValue"]}}}]}})
+                "metric": {"name": "demand"},
+                "target": {"type": trigger["metricType"], "averageValue": self.trigger["targetValue"]}}}]}})
 
     def serve_metric(self) -> None:
         keda, version = self, f"{METRICS}/v1beta1"
@@ -187,7 +191,8 @@ class Keda:
         context.load_cert_chain(self.cluster.directory / "cert", self.cluster.directory / "key")
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        self.cluster.call(f"{CORE}/services", "POST", {"metadata": {"name": "keda"}, "spec": {"type": "ExternalName", "externalName": "localhost"}})
+        self.cluster.call(f"{CORE}/services", "POST",
+                          {"metadata": {"name": "keda"}, "spec": {"type": "ExternalName", "externalName": "localhost"}})
         self.cluster.call("apis/apiregistration.k8s.io/v1/apiservices", "POST", {"metadata": {"name": f"v1beta1.{METRICS}"}, "spec": {
             "group": METRICS, "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": True,
             "service": {"namespace": "default", "name": "keda", "port": METRICS_PORT}}})

@@ -63,14 +63,16 @@ class Slurm(ExitStack):
             raise Failed("install the Debian packages slurmctld, slurmd and slurm-client")
         self.scratch.mkdir(parents=True)
         self.nodes = [f"{name}{i}" for name, count in partitions.items() for i in range(count)]
-        lines = [f"NodeName={node} NodeHostname=localhost NodeAddr=127.0.0.1 Port={6820 + i} CPUs=1" for i, node in enumerate(self.nodes)]
+        lines = [f"NodeName={node} NodeHostname=localhost NodeAddr=127.0.0.1 Port={6820 + i} CPUs=1"
+                 for i, node in enumerate(self.nodes)]
         lines += [f"PartitionName={name} Nodes={name}[0-{count - 1}] GraceTime=600" for name, count in partitions.items()]
         lines += ["PartitionName=urgent Nodes=ALL PriorityTier=2", ""]
         (directory / "slurm.conf").write_text(CONFIGURATION.format(directory) + "\n".join(lines))
         (directory / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
 
     def __enter__(self) -> Slurm:
-        outer = self._start("slurm", "unshare", "--mount-proc", "--uts", "--ipc", "--pid", "--kill-child", "sh", "-ec", START, "-", *self.nodes)
+        outer = self._start("slurm", "unshare", "--mount-proc", "--uts", "--ipc", "--pid", "--kill-child", "sh", "-ec", START, "-",
+                            *self.nodes)
         try:
             until("Slurm's nodes are idle", lambda: self.run("sinfo", "-h", "-p", "urgent", "-o", "%T").split() == ["idle"])
         except BaseException:
