@@ -118,7 +118,7 @@ tests_fuzz_client_LDADD = $(tests_fuzz_engine_LDADD)
 
 check_PROGRAMS += tests/fuzz/config tests/fuzz/state
 tests_fuzz_config_SOURCES = tests/fuzz/config.c tests/fuzz/replay.c tests/fuzz/fuzz.h
-tests_fuzz_config_LDADD = libgw_config.la libgw_trust.la libgw_base.la $(INIH_LIBS)
+tests_fuzz_config_LDADD = libgw_config.la libgw_trust.la libgw_base.la $(INIH_LIBS) $(SODIUM_LIBS)
 tests_fuzz_state_SOURCES = tests/fuzz/state.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_state_LDADD = $(DAEMON_LIBS)
 
