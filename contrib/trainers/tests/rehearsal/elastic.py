@@ -91,7 +91,7 @@ class Training:
         self.pool.report_step(time.monotonic() - began, waited)
         self.steps.append(rollouts)
         print(f"elastic: step {version + 1} took {time.monotonic() - began:.0f} s, with a reward of "
-              f"{fmean(r['reward'] for r in rollouts):.2f} from {dict(Counter(r['island'] for r in rollouts))}; "
+              f"{fmean(r['reward'] for r in rollouts):.2f} from {dict(Counter(r['island'] for r in rollouts))};",
               "{islands} wanted, because {reason}".format(**demand()))
 
     def until(self, what: str, condition) -> None:
