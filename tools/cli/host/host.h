@@ -11,6 +11,8 @@
 #include "tools/cli/status/base_status.h"
 #include "trust/token.h"
 
+struct declared_precisions;
+
 enum { RESERVED_PORTS_MAX = 64 };
 
 struct host {
@@ -79,8 +81,10 @@ int secrets_place(struct host *h);
 int host_read_root(const struct host *h, struct gw_root *out);
 /* Reads the newest one that it knows. There is no message for an error. */
 int host_current_root(struct gw_fs *fs, const struct gw_config *c, struct gw_root *out);
-/* Gives the host the root record that follows, through its daemon if that runs. */
-int host_take_root(struct host *h, const char *path);
+/* Adds a notice to the state of a host whose daemon does not run. */
+int host_store_notice(struct host *h, struct gw_bytes bytes);
+/* Returns the name that all precisions of serve.policy share. It points into `c` or `all`. */
+const char *served_model_name(struct gw_fs *fs, const struct gw_config *c, struct declared_precisions *all);
 /* Whether any root record that the host has seen lists this key. */
 int host_knows_key(const struct host *h, const uint8_t pk[32]);
 /* Fails if the hosts belong to several meshes, and names one host of each. */
@@ -90,14 +94,10 @@ void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char 
 
 /* --- precisions (precisions.c) --- */
 
-struct declared_precisions;
-
 /* Makes the root record agree with publish.precisions, if this host has the mesh's keys. */
 int precisions_declare(struct host *h);
 /* Takes that of --precision, or else the best for this host's GPUs, and prints why. */
 int precisions_pick(struct host *h, const struct declared_precisions *all, const char **policy);
-/* Returns the name that all precisions of serve.policy share. It points into `c` or `all`. */
-const char *served_model_name(struct gw_fs *fs, const struct gw_config *c, struct declared_precisions *all);
 
 /* --- the trainer's host, seen from a new one (probe.c) --- */
 

@@ -5,10 +5,8 @@
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "tools/cli/host/host.h"
-#include "tools/cli/keys/members.h"
+#include "tools/cli/keys/records.h"
 #include "trust/notices.h"
-
-extern const struct cmd cmd_mesh_spread;
 
 static const char *root_path(const struct gw_config *c, char out[PATH_MAX])
 {
@@ -63,7 +61,7 @@ int host_current_root(struct gw_fs *fs, const struct gw_config *c, struct gw_roo
 	return err;
 }
 
-static int store_notice(struct host *h, struct gw_bytes bytes)
+int host_store_notice(struct host *h, struct gw_bytes bytes)
 {
 	struct gw_notices *notices = NULL;
 	struct gw_notice notice;
@@ -87,24 +85,17 @@ static int store_notice(struct host *h, struct gw_bytes bytes)
 	return err;
 }
 
-int host_take_root(struct host *h, const char *path)
+const char *served_model_name(struct gw_fs *fs, const struct gw_config *c, struct declared_precisions *all)
 {
-	struct args spread = {.cmd = &cmd_mesh_spread, .fs = h->a->fs};
-	char run[PATH_MAX];
-	uint8_t *p;
-	size_t n;
-	int err = record_read(h->a, path, GW_ROOT_MAX, &p, &n);
+	struct gw_root root;
 
-	if (err)
-		return err;
-	if (!gw_home_linked_run(h->name, run) && daemon_pid(run) >= 0 && arg_set(&spread, "run", run)) {
-		err = members_tell(&spread, p, n);
-		h->a->why = spread.why;
-	} else {
-		err = store_notice(h, (struct gw_bytes){p, n});
-	}
-	free(p);
-	return err;
+	if (host_current_root(fs, c, &root))
+		return c->serve_policy;
+	record_precisions(all, &root);
+	for (unsigned i = 0; i < all->n; i++)
+		if (!strcmp(all->policy[i], c->serve_policy))
+			return all->policy[0];
+	return c->serve_policy;
 }
 
 static int file_has_key(const struct host *h, const char *path, const uint8_t pk[32])

@@ -1,11 +1,14 @@
 /* The trainer's host declares its precisions in the root record, and an island chooses one of them (proto/TRUST.md). */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "gpu/verify/survey.h"
 #include "tools/cli/host/host.h"
-#include "tools/cli/keys/records.h"
+#include "tools/cli/keys/members.h"
+
+extern const struct cmd cmd_mesh_spread;
 
 /* --- the trainer's host --- */
 
@@ -58,6 +61,26 @@ static int declare_the_same(const struct gw_root *a, const struct gw_root *b)
 	return !memcmp(&of_a, &of_b, sizeof of_a);
 }
 
+static int take_root(struct host *h, const char *path)
+{
+	struct args spread = {.cmd = &cmd_mesh_spread, .fs = h->a->fs};
+	char run[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+	int err = record_read(h->a, path, GW_ROOT_MAX, &p, &n);
+
+	if (err)
+		return err;
+	if (!gw_home_linked_run(h->name, run) && daemon_pid(run) >= 0 && arg_set(&spread, "run", run)) {
+		err = members_tell(&spread, p, n);
+		h->a->why = spread.why;
+	} else {
+		err = host_store_notice(h, (struct gw_bytes){p, n});
+	}
+	free(p);
+	return err;
+}
+
 int precisions_declare(struct host *h)
 {
 	struct gw_root current, newest, next;
@@ -85,7 +108,7 @@ int precisions_declare(struct host *h)
 			"the newest root record in %s is not the mesh's; run `godwit mesh spread` with it first",
 			h->keys);
 	if (!err)
-		err = host_take_root(h, path);
+		err = take_root(h, path);
 	return err ? gw_diag_wrap(&h->a->why, err, "cannot declare the precisions") : 0;
 }
 
@@ -161,17 +184,4 @@ int precisions_pick(struct host *h, const struct declared_precisions *all, const
 		      reason.text[0] ? reason.text : "--precision asks for it");
 	*policy = all->policy[chosen];
 	return 0;
-}
-
-const char *served_model_name(struct gw_fs *fs, const struct gw_config *c, struct declared_precisions *all)
-{
-	struct gw_root root;
-
-	if (host_current_root(fs, c, &root))
-		return c->serve_policy;
-	record_precisions(all, &root);
-	for (unsigned i = 0; i < all->n; i++)
-		if (!strcmp(all->policy[i], c->serve_policy))
-			return all->policy[0];
-	return c->serve_policy;
 }
