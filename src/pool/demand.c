@@ -6,10 +6,11 @@
 #include "base/num.h"
 
 /* tests/sim/demand_test.c shows what these cost and gain. */
-#define TOLERANCE 0.05 /* the share of the time that may be lost in queues */
+#define TOLERANCE 0.06 /* the share of the time that may be lost in queues */
 #define HEADROOM 1.1   /* for a trainer that has had to wait */
-#define PROBE 1.1      /* A trainer that never waits shows its need only if the fleet shrinks. */
+#define PROBE 1.07     /* A trainer that never waits shows its need only if the fleet shrinks. */
 #define START_MAX_S 1800.0
+#define PAUSE_MAX_MINUTES 240 /* What comes after a longer pause is another job. */
 #define PATIENCE 6 /* No pause that is longer than so many starts is worth keeping islands for. */
 
 static double larger(double a, double b)
@@ -107,6 +108,9 @@ static void end_window(struct gw_demand *d)
 
 static void end_step(struct gw_demand *d, double step_s)
 {
+	if (d->step_need > d->wanted)
+		set_wanted(d, d->step_need, "the last step needed so many before its pause");
+	d->step_need = 0;
 	d->step_s = step_s;
 	if (d->window.elapsed_s >= d->start_s / 4)
 		end_window(d);
@@ -114,8 +118,8 @@ static void end_step(struct gw_demand *d, double step_s)
 
 void gw_demand_note_version(struct gw_demand *d)
 {
-	if (d->version_at > 0 && (d->report_at <= 0 || d->now_s - d->report_at > 3 * d->step_s))
-		end_step(d, d->now_s - d->version_at);
+	if (d->report_at <= 0 || d->now_s - d->report_at > 3 * d->step_s)
+		end_step(d, d->version_at > 0 ? d->now_s - d->version_at : 0);
 	d->active_at = d->version_at = d->now_s;
 }
 
@@ -149,24 +153,36 @@ void gw_demand_tick(struct gw_demand *d, uint32_t ready, double load, int is_act
 	d->ready = ready;
 	if (gw_demand_is_warming_up(d) && ready && ready >= d->wanted) {
 		set_wanted(d, ready, "so many were running when the pool started");
+		d->step_need = ready;
 		is_active = 1;
 	}
 	if (d->raised_at > 0 && ready > d->ready_when_raised) {
-		d->start_s = larger(d->minute_s, smaller(d->now_s - d->raised_at, START_MAX_S));
+		/* An early island may have been on its way already, or be back from a hold. */
+		const double least_s = larger(d->minute_s, d->has_timed_start ? 0.75 * d->start_s : 0);
+
+		d->start_s = larger(least_s, smaller(d->now_s - d->raised_at, START_MAX_S));
+		d->has_timed_start = 1;
 		d->raised_at = 0;
 		is_active = 1;
 	}
 	if (is_active || load > 0)
 		d->active_at = d->now_s;
 	if (d->wanted && d->now_s - d->active_at > idle_max_s) {
+		if (d->step_need && d->window.load_sum > 0)
+			d->step_need = (uint32_t)gw_max_u64(d->step_need, replay(d, d->reason));
 		set_wanted(d, 0, "nothing is running");
 		memset(&d->window, 0, sizeof d->window);
 		d->active_at = d->step_s = 0;
 	}
-	if (d->active_at <= 0)
+	if (d->active_at <= 0) {
+		if (!d->step_need || d->now_s - d->period_at > PAUSE_MAX_MINUTES * d->minute_s)
+			d->version_at = d->step_need = 0;
 		return;
+	}
 	if (!d->wanted)
 		set_wanted(d, (uint32_t)gw_max_u64(ready, 1), "a request, a call or a new version needs an island");
+	if (load > 0 && d->wanted > d->step_need)
+		d->step_need = d->wanted;
 	if (ready || d->step_s <= 0) /* What piles up during an outage does not show the need of a step. */
 		add_second(&d->window, ready, load);
 	if (d->window.elapsed_s >= d->start_s / 4 + 3 * d->step_s)

@@ -31,6 +31,8 @@ struct gw_demand {
 	double raised_at;			 /* while a start is being timed, or 0 */
 	double settles_at;			 /* when the last rise will have shown its effect */
 	uint32_t ready, ready_when_raised;
+	int has_timed_start;
+	uint32_t step_need; /* the highest number while this step had requests, which the next step gets back */
 	double period_at; /* The number falls only to the highest need of a whole period. */
 	uint32_t period_need;
 	char period_reason[GW_DEMAND_REASON_BYTES];

@@ -280,7 +280,7 @@ static void the_rule_is_close_to_the_best_schedule(uint64_t seed)
 	for (size_t i = 0; i < sizeof jobs / sizeof jobs[0]; i++) {
 		const struct outcome ratio = compare(&jobs[i], seed);
 
-		CHECK(getenv("FIGURES") || (ratio.seconds <= 1.1 && ratio.island_seconds <= 1.25));
+		CHECK(ratio.seconds <= 1.1 && ratio.island_seconds <= 1.25);
 	}
 }
 
@@ -326,6 +326,42 @@ static void the_fleet_goes_to_zero_only_when_nothing_runs(uint64_t seed)
 	CHECK(w.rule.wanted == 0);
 }
 
+/* The first pause outlasts the fleet because steps have no known length yet, and the others because they are so long. */
+static void a_step_after_a_long_pause_gets_its_fleet_back(uint64_t seed)
+{
+	(void)seed;
+	gw_demand_init(&w.rule, 60);
+	gw_demand_note_version(&w.rule);
+	for (uint32_t need = 8; need < 11; need++) {
+		pass(START_S, 0, need);
+		pass(1800, 8, need);
+		pass(need == 8 ? 1200 : 4000, 8, 0);
+		pass(60, 0, 0);
+		CHECK(w.rule.wanted == 0);
+		gw_demand_note_version(&w.rule);
+		pass(1, 0, 0);
+		CHECK(w.rule.wanted == need);
+	}
+	pass(600, 10, 10);
+	pass(86400, 0, 0); /* The next job inherits no fleet, and the day between them is not one of its steps. */
+	gw_demand_note_version(&w.rule);
+	pass(1, 0, 0);
+	CHECK(w.rule.wanted == 1);
+	pass(START_S, 0, 20);
+	CHECK(w.rule.wanted >= 4);
+}
+
+static void an_early_island_hardly_shortens_the_start(uint64_t seed)
+{
+	(void)seed;
+	gw_demand_init(&w.rule, 60);
+	pass(START_S, 0, 1);
+	while (w.rule.wanted == 1)
+		pass(1, 1, 8);
+	pass(1, 2, 8);
+	CHECK(1.5 * w.rule.start_s > START_S);
+}
+
 static void what_a_cluster_cannot_supply_goes_to_the_next(uint64_t seed)
 {
 	struct gw_demand_cluster c[2] = {{.max = 6}, {.max = 100}};
@@ -359,6 +395,8 @@ int main(void)
 	static const struct story stories[] = {{"hindsight", the_rule_is_close_to_the_best_schedule},
 					       {"a slow environment", a_slow_environment_does_not_grow_the_fleet},
 					       {"zero", the_fleet_goes_to_zero_only_when_nothing_runs},
+					       {"long pauses", a_step_after_a_long_pause_gets_its_fleet_back},
+					       {"an early island", an_early_island_hardly_shortens_the_start},
 					       {"clusters", what_a_cluster_cannot_supply_goes_to_the_next}};
 
 	return stories_main(stories, sizeof stories / sizeof stories[0], 1);
