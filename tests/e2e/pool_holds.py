@@ -126,7 +126,8 @@ class Story(Fleet):
     def a_hold_ends_without_the_pool(self) -> None:
         for host in self.held, self.headless:
             self.wait("it has the newest patch", 60, lambda host=host: host.holds(self.policy, self.version))
-        self.call("/hold", version=self.held.served(), seconds=2)
+        reply = ask(self.port, json.dumps({"version": self.held.served(), "seconds": 2}).encode(), path="/hold")
+        assert reply.status == 200 or b"has just left or passed" in reply.body, reply  # It may end before a slow pool answers.
         self.trainer.kill()
         self.wait_served(self.version)
         self.trainer.start()

@@ -75,18 +75,29 @@ static void count_islands(struct gw_island_pool *pool)
 	gw_demand_divide(&d->rule, d->clusters, d->cluster_n, others.ready);
 }
 
+/* Evaluations are left out, because no further island could serve them. */
+static uint32_t count_waiting(const struct gw_island_pool *pool)
+{
+	uint32_t n = 0;
+
+	for (const struct gw_front_client *c = pool->front.clients; c; c = c->next) {
+		const struct gw_pool_request *p = gw_pool_request_of(c);
+
+		n += p && p->routed.list && !p->routed.target && !gw_routing_is_evaluation(pool->routing, &p->routed);
+	}
+	return n;
+}
+
 /* Returns how many islands the requests would fill. Those that wait at the pool count only if they wait for room or for
  * an island, because further islands would not bring a version sooner or end a pause. A request for several samples
  * takes several slots, which only its engine knows, but no more than one island. */
 static double measure_load(struct gw_island_pool *pool)
 {
 	struct gw_pool_demand *d = &pool->demand;
-	struct gw_routing_counts counts;
 	struct gw_target *t;
 	double requests = 0, further_samples = 0, slots = 0, load;
 	int lacks_room = !d->ready;
 
-	gw_routing_counts(pool->routing, &counts);
 	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++) {
 		const struct gw_pool_island *l = gw_pool_island_of(t);
 		const struct gw_engine_load *e = l->load.is_known ? &l->load : &l->polled_load;
@@ -101,8 +112,8 @@ static double measure_load(struct gw_island_pool *pool)
 		slots += (double)gw_min_u64(t->capacity.limit, t->room);
 		lacks_room |= t->outstanding >= t->room;
 	}
-	if (lacks_room && !counts.paused)
-		requests += counts.waiting;
+	if (lacks_room && !gw_routing_promises(pool->routing)->pause)
+		requests += count_waiting(pool);
 	if (d->ready && slots > 0)
 		d->island_slots = slots / d->ready;
 	load = (requests + further_samples) / d->island_slots;

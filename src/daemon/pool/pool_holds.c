@@ -234,6 +234,14 @@ static int read_call(struct gw_pool_request *p, uint64_t *seconds, struct gw_dia
 		LONGEST_S);
 }
 
+static int can_grow(const struct gw_pool_demand *d)
+{
+	for (const struct gw_demand_cluster *c = d->clusters; c < d->clusters + d->cluster_n; c++)
+		if (c->ready + c->held < c->max)
+			return 1;
+	return 0;
+}
+
 static int check_supply(const struct gw_pool_request *p, const struct census *c, struct gw_diag *why)
 {
 	const struct gw_routing *routing = gw_island_pool_of(p->client)->routing;
@@ -251,7 +259,7 @@ static int check_supply(const struct gw_pool_request *p, const struct census *c,
 				   " islands can be held; any others are not ready, have passed the "
 				   "version, have another hold or precision, or run an older release",
 				   c->held + c->able, p->hold_islands);
-	if (c->held + c->free == p->hold_islands && !gw_routing_expects_islands(routing))
+	if (c->held + c->free == p->hold_islands && !can_grow(&gw_island_pool_of(p->client)->demand))
 		return gw_diag_set(why, GW_EINVAL,
 				   "no island would be left for training; hold fewer, or start another");
 	if (gw_routing_promises(routing)->reserved_n + gw_island_pool_of(p->client)->precision_n >

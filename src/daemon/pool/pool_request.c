@@ -134,7 +134,6 @@ static void try_to_accept(struct gw_pool_request *p)
 	if (!p->routed.is_light) {
 		p->unread_number = ++pool->arrivals;
 		pool->unread++;
-		pool->demand.was_asked = 1;
 	}
 }
 
@@ -266,6 +265,7 @@ static void route(struct gw_pool_request *p)
 		gw_front_abort_one(c);
 		return;
 	}
+	gw_island_pool_of(c)->demand.was_asked |= !p->routed.is_light && !gw_routing_is_evaluation(routing, &p->routed);
 	gw_pool_recount(p);
 	gw_routing_note_prompt(routing, &p->routed, &p->prefixes);
 	gw_routing_ask(routing, &p->routed);
