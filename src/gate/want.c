@@ -246,7 +246,7 @@ int gw_want_takes_run(const struct gw_want *w, const uint8_t run[16])
 {
 	size_t whole = w->run_digits / 2u;
 
-	if (whole >= GW_WANT_JOB_BYTES)
+	if (w->spans_precisions && whole >= GW_WANT_JOB_BYTES)
 		return gw_is_same_job(w->run, run);
 	if (memcmp(w->run, run, whole) != 0)
 		return 0;

@@ -17,6 +17,7 @@ struct gw_want {
 	uint8_t run[16];    /* the digits that were given, the rest zero */
 	uint8_t run_digits; /* 0: any; 4 to 32 */
 	uint8_t single;
+	uint8_t spans_precisions; /* The run also stands for those of the other precisions. Only a pool sets this. */
 	uint64_t min, max;  /* 0 and GW_WANT_ANY: any */
 	uint64_t lag;
 	uint64_t wait_ns;
@@ -28,7 +29,7 @@ int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *w
 /* The member's value, any JSON value. The same. */
 int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *why);
 
-/* The runs of a model's precisions differ only in their last bytes, and a request that names one accepts them all. */
+/* The runs of a model's precisions differ only in their last bytes. */
 int gw_is_same_job(const uint8_t a[16], const uint8_t b[16]);
 int gw_want_takes_run(const struct gw_want *w, const uint8_t run[16]);
 /* Whether its bounds take that version of that run, lag aside. */

@@ -320,7 +320,7 @@ void gw_attempts_catch_up(struct gw_pool_island *l);
 /* pool_precisions.c */
 /* Returns the bit of the precision with that name, or else 0 and the reason. */
 unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why);
-/* Puts p->gate_run into p->outgoing in place of another precision's run, for an older gate. On any thread. */
+/* Puts p->gate_run into p->outgoing in place of another precision's run. On any thread. */
 void gw_pool_rename_run(struct gw_pool_request *p, size_t body_at);
 /* Adds the precision to the stamps in the first *n bytes of the content, and raises *n accordingly. */
 int gw_pool_stamp_precision(struct gw_pool_reply *r, size_t *n);

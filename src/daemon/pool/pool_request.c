@@ -37,6 +37,7 @@ static void probe(struct gw_front_client *c, const struct gw_http_head *h, unsig
 	c->close |= !c->body.done;
 	if (!asks_version)
 		gw_want_any(&c->want);
+	c->want.spans_precisions = gw_island_pool_of(c)->precision_n > 1;
 	if (gw_routing_would(gw_island_pool_of(c)->routing, &c->want, precisions, &d)) {
 		/* A trainer that waits for /health would never send the request that gets an island started. */
 		if (!asks_version && !gw_route_is(h->target, "/readyz") &&
@@ -200,6 +201,7 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 		err = gw_want_json(&c->want, c->held.p + s->version.from, s->version.to - s->version.from, why);
 	if (err)
 		return err;
+	c->want.spans_precisions = gw_island_pool_of(c)->precision_n > 1;
 	q->is_streamed = s->stream;
 	q->fingerprint = gw_quarantine_fingerprint((struct gw_bytes){c->held.p, c->held.n});
 	gw_routing_hash_prompt(q, &gw_pool_request_of(c)->prefixes,

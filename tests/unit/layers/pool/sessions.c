@@ -236,6 +236,7 @@ static int try_request(struct gw_routed q, const char *accept, uint64_t now_ns)
 
 	q.kinds = ~0U;
 	ck_assert(!gw_want_header(&q.want, accept, strlen(accept), NULL));
+	q.want.spans_precisions = q.precisions != 0;
 	gw_routing_ask(routing, &q);
 	if (gw_routing_next(routing, now_ns, &d))
 		result = q.target ? (int)(q.target - islands) : REFUSED;
@@ -253,6 +254,7 @@ START_TEST(runs_and_floors_cover_all_precisions)
 	gw_routing_set_newest_run(routing, islands[0].rules.run);
 	ck_assert_int_eq(try_request(second, "run=00000000000000000000000000000000", 1), 3);
 	ck_assert_int_eq(try_request(second, "run=00000000000000000000000100000007", 1), REFUSED);
+	ck_assert_int_eq(try_request((struct gw_routed){0}, "run=00000000000000000000000000000001", 1), REFUSED);
 	gw_routing_set_floor(routing, islands[0].rules.run, 1);
 	ck_assert_int_eq(try_request(second, "", 1), WAITS);
 	rules.served = 1;
