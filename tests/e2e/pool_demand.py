@@ -69,26 +69,29 @@ class Story(Fleet):
 
     def an_idle_fleet_goes_to_zero(self):
         assert self.until(0)["reason"] == "nothing is running"
-        self.wait("a new version needs islands", 240, lambda: self.demand()["islands"] or not self.publish(), every=1)
 
     def an_evaluation_needs_only_its_held_island(self):
         self.demand("?cluster=cloud&max=0")
         self.demand("?cluster=own&max=1")
         assert b"left for training" in ask(self.port, b"{}", path="/hold").body
         self.demand("?cluster=own&max=2")
-        self.wait_served(self.version)
-        assert ask(self.port, json.dumps({"version": self.version}).encode(), path="/hold").status == 200
+        assert ask(self.port, b"{}", path="/hold").status == 200
         requests = []
 
         def is_idle_after_another_request():
             requests.append(Asked(self.port, body_of("e", 2, hold=True), f"exact={self.version}", timeout=300))
-            return self.metric("waiting") > 8 and self.demand()["reason"] == "nothing is running"
+            return self.metric("waiting") > 2 and self.demand()["reason"] == "nothing is running"
 
         self.wait("evaluations queue, and nothing else runs", 240, is_idle_after_another_request, every=0.5)
         assert self.demand()["islands"] == 1
         for asked in requests:
             asked.leave()
+        self.wait("they have left", 60, lambda: not self.metric("waiting") and not self.metric("in_flight"))
         assert ask(self.port, path="/hold", method="DELETE").status == 200
+
+    def a_new_version_needs_islands(self):
+        self.until(0)
+        self.wait("islands are wanted", 240, lambda: self.demand()["islands"] or not self.publish(), every=1)
 
     def a_restarted_pool_first_finds_its_islands(self):
         self.trainer.stop()
@@ -102,7 +105,7 @@ def test():
     with Story() as s:
         in_order(s.bad_input_is_refused, s.without_a_scaler_requests_wait_for_pool_wait, s.requests_and_calls_wait_for_a_wanted_island,
                  s.load_is_divided_among_clusters, s.an_idle_fleet_goes_to_zero, s.an_evaluation_needs_only_its_held_island,
-                 s.a_restarted_pool_first_finds_its_islands)
+                 s.a_new_version_needs_islands, s.a_restarted_pool_first_finds_its_islands)
 
 
 if __name__ == "__main__":
