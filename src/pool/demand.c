@@ -11,7 +11,7 @@
 #define PROBE 1.07     /* A trainer that never waits shows its need only if the fleet shrinks. */
 #define START_MAX_S 1800.0
 #define PAUSE_MAX_MINUTES 240 /* What comes after a longer pause is another job. */
-#define PATIENCE 6 /* No pause that is longer than so many starts is worth keeping islands for. */
+#define PATIENCE 6	      /* No pause that is longer than so many starts is worth keeping islands for. */
 
 static double larger(double a, double b)
 {

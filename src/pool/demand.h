@@ -33,7 +33,7 @@ struct gw_demand {
 	uint32_t ready, ready_when_raised;
 	int has_timed_start;
 	uint32_t step_need; /* the highest number while this step had requests, which the next step gets back */
-	double period_at; /* The number falls only to the highest need of a whole period. */
+	double period_at;   /* The number falls only to the highest need of a whole period. */
 	uint32_t period_need;
 	char period_reason[GW_DEMAND_REASON_BYTES];
 	double last_load; /* the mean of the previous window */

@@ -326,7 +326,8 @@ static void the_fleet_goes_to_zero_only_when_nothing_runs(uint64_t seed)
 	CHECK(w.rule.wanted == 0);
 }
 
-/* The first pause outlasts the fleet because steps have no known length yet, and the others because they are so long. */
+/* The first pause outlasts the fleet because steps have no known length yet, and the others because they are so long.
+ */
 static void a_step_after_a_long_pause_gets_its_fleet_back(uint64_t seed)
 {
 	(void)seed;
