@@ -37,9 +37,7 @@ SlurmdSpoolDir={0}/%n
 SlurmctldPidFile={0}/controller.pid
 SlurmdPidFile={0}/%n.pid
 """
-# getaddrinfo() finds nothing for Slurm while 127.0.0.1 is the only address.
 START = """\
-ip address replace 127.0.0.2/8 dev lo
 hostname localhost
 mount -t tmpfs tmpfs /sys/fs/cgroup
 slurmctld -D &
@@ -71,6 +69,8 @@ class Slurm(ExitStack):
         (directory / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
 
     def __enter__(self) -> Slurm:
+        # getaddrinfo() finds nothing for Slurm while 127.0.0.1 is the only address.
+        self.run("ip", "address", "replace", "127.0.0.2/8", "dev", "lo")
         outer = self._start("slurm", "unshare", "--mount-proc", "--uts", "--ipc", "--pid", "--kill-child", "sh", "-ec", START, "-",
                             *self.nodes)
         try:
