@@ -92,6 +92,13 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	return 0;
 }
 
+void gw_assembly_release_rows(struct gw_assembly *a)
+{
+	for (; a->diff.row_count; a->diff.row_count--)
+		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
+	a->diff.rows = NULL;
+}
+
 void gw_assembly_free(struct gw_assembly *a)
 {
 	if (!a)
@@ -100,9 +107,7 @@ void gw_assembly_free(struct gw_assembly *a)
 	gw_file_list_free(&a->files);
 	a->diff.files = NULL;
 	a->diff.file_count = 0;
-	for (; a->diff.row_count; a->diff.row_count--)
-		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
-	a->diff.rows = NULL;
+	gw_assembly_release_rows(a);
 	gw_diff_free(&a->diff);
 	for (uint32_t i = 0; a->ranks && i < a->rank_count; i++) {
 		gw_assembly_forget_corrections(&a->ranks[i]);

@@ -222,6 +222,10 @@ int gw_spool_flush(struct gw_assembly *a, struct gw_spooler *s);
 int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w,
 		  size_t *n);
 
+/* --- assembly.c --- */
+/* The rows belong to the image, which may then be freed before the assembly. */
+void gw_assembly_release_rows(struct gw_assembly *a);
+
 /* --- assembly_code.c --- */
 /* Makes the assembly the source of its diff. */
 void gw_assembly_join(struct gw_assembly *a);

@@ -141,6 +141,7 @@ int gw_assembly_advance(struct gw_assembly *a)
 	int err = 0;
 
 	if (im->has_lost_tensors) { /* It is read again, from the new anchor. */
+		gw_assembly_release_rows(a);
 		gw_image_empty(im, 0);
 		return 0;
 	}
@@ -157,5 +158,6 @@ int gw_assembly_advance(struct gw_assembly *a)
 	else
 		gw_image_empty(im, 0);
 	gw_diff_dismiss(&a->diff, a->diff.pool);
+	gw_assembly_release_rows(a);
 	return err;
 }

@@ -111,6 +111,8 @@ START_TEST(records_in_any_order_give_the_patch_of_a_diff)
 	ck_assert(same_tree(r.fs, "/assembled", "/direct"));
 	ck_assert_int_eq(gw_assembly_advance(r.assembly), 0);
 	ck_assert_int_eq(memcmp(r.memory, r.next.t->p, r.next.t->bytes), 0);
+	gw_image_free(r.image); /* The daemon may load the base again before it frees the assembly. */
+	r.image = NULL;
 	end(&r);
 }
 END_TEST
