@@ -47,7 +47,8 @@ static int parse(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_con
 			if (out[i].format == p->format)
 				return WRONG("the format %s is listed twice; remove one", p->format);
 		if (n && strcmp(out->format, "bf16"))
-			return WRONG("the first must be bf16, because the others are made from unquantised weights");
+			return WRONG("the first must be bf16, because the others are made from unquantised weights; "
+				     "add it in front, even if no island will serve it");
 		if (reference && (!n || reference[0] != '/'))
 			return WRONG(
 				"the checkpoint after %s= must be an absolute path, and the first precision takes none",

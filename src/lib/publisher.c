@@ -128,9 +128,12 @@ static int outcome(struct godwit_publisher *p, int err)
 	return err;
 }
 
-/* Makes the error of a further precision the publisher's own. */
+/* Makes the error of a further precision the publisher's own. After the end, the first may be published. */
 static int adopt(struct godwit_publisher *p, const struct godwit_publisher *further, int result)
 {
+	if (result < 0 && p->version.stage != GW_STAGE_FILLING)
+		return gw_diag_set(&p->why, GW_EDOUBT, "%s: %s; other precisions may have this version",
+				   further->info.policy, further->why.text);
 	return result < 0 ? gw_diag_set(&p->why, result, "%s: %s", further->info.policy, further->why.text) : result;
 }
 

@@ -1,17 +1,19 @@
 #!/usr/bin/python3
 """Every way of publishing covers all precisions, with the bytes of `godwit project`, also after one has fallen behind."""
-from concurrent.futures import ThreadPoolExecutor
+import os
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
+from unittest import TestCase
 
 import numpy as np
 from exports import delta
-from harness import Host, check, main
+from harness import BUILD, Host, check, main
 from harness.host import hosts_of
 from harness.publishing import Island, from_afar, refused, together, trainer_host
 from put_projected import arrays, put_share
 
-from godwit import Publisher
+from godwit import IN_DOUBT, GodwitError, Publisher
 
 import project_ref as ref
 from projecting import load, masters, project, save, stepped
@@ -156,6 +158,32 @@ def lagging(run: Run) -> None:
         run.served(heal())
 
 
+def disk_faults(run: Run) -> None:
+    """One precision's base takes longer than the ranks' timeout, and then its disk is full."""
+    (faults := run.root / "faults").write_bytes(bytes(32))
+    run.host.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}",
+                       f"GW_FULL_PATH=/publish/{run.policy}.fp8/"]
+    run.host.set("publish", base="file")
+    run.host.restart()
+    with faults.open("r+b") as file, ThreadPoolExecutor(1) as thread:
+        os.pwrite(file.fileno(), b"\2", 8)
+        try:
+            done = thread.submit(Publisher(timeout=6, keep_scales=True).publish, {"steps": np.arange(3)}, partial=True)
+            run.host.fleet.wait("the disk hangs", 60, lambda: faults.read_bytes()[24])
+            wait([done], 7)
+        finally:
+            os.pwrite(file.fileno(), b"\0", 8)
+        run.served(done.result().version)
+        for derives in False, True:
+            tensors = run.step("BF16")
+            with TestCase().assertRaises(GodwitError) as raised, Publisher().version(derive_precisions=derives) as v:
+                v.put_all(tensors)
+                os.pwrite(file.fileno(), b"\1", 8)
+            os.pwrite(file.fileno(), b"\0", 8)
+            check(raised.exception.code == IN_DOUBT, f"this error says that nothing is published: {raised.exception}")
+            run.served(Publisher().publish(tensors, v.number).version)
+
+
 def added_later(run: Run) -> None:
     released = project(run.base, "int4-g32", "--leave", "down_proj")
     with Publisher() as p:
@@ -189,7 +217,7 @@ def adapters(run: Run) -> None:
 def test() -> None:
     with trainer_host([*FORMATS, "int4"], precisions=ALL) as host:
         run = Run(host)
-        for part in directories, ranks, crashes, lagging, added_later, adapters:
+        for part in directories, ranks, crashes, lagging, added_later, adapters, disk_faults:
             part(run)
             print(f"ok: {part.__name__}", flush=True)
 

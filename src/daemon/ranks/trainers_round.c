@@ -22,7 +22,7 @@ void gw_rank_answer(struct gw_rank *k)
 	struct gw_msg m = {.type = GW_MSG_ctl_published};
 
 	if (res->err) {
-		gw_rank_refuse(k, res->in_doubt ? GW_EDOUBT : res->err, res->why.text);
+		gw_rank_refuse(k, res->in_doubt || res->err == GW_EPARTLY ? GW_EDOUBT : res->err, res->why.text);
 		return;
 	}
 	gw_publish_result_pack(&m.u.ctl_published, gw_publisher_policy(k->round->publisher), res);
@@ -159,10 +159,15 @@ static void seal(struct gw_round *r)
 		refuse_all(r, err, &why);
 }
 
+/* A rank that waits for one precision sends nothing to the others. */
 static int is_silent_for(const struct gw_round *r, uint64_t ms)
 {
-	return r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking && !r->working &&
-	       gw_trainers_in(r->all, 0) > r->heard_ns + ms * 1000000;
+	const struct gw_round *each = r->publisher->first ? r->all->rounds : r;
+
+	for (const struct gw_publisher *p = each->publisher; p; p = p->next, each++)
+		if (each->taking || each->working || gw_trainers_in(r->all, 0) <= each->heard_ns + ms * 1000000)
+			return 0;
+	return r->phase == GW_ROUND_OPEN && r->ended < r->ranks;
 }
 
 /* The ranks of a later trainer could join this round before their rank 0 asks for its own, so its arrival counts. */
