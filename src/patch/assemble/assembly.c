@@ -92,13 +92,6 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	return 0;
 }
 
-void gw_assembly_release_rows(struct gw_assembly *a)
-{
-	for (; a->diff.row_count; a->diff.row_count--)
-		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
-	a->diff.rows = NULL;
-}
-
 void gw_assembly_free(struct gw_assembly *a)
 {
 	if (!a)

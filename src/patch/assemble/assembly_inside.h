@@ -191,6 +191,8 @@ int gw_assembly_take_old_bits(struct gw_assembly *a, const struct gw_assembly_pa
 void gw_assembly_end_collection(struct gw_assembly *a);
 
 /* --- assembly_put.c --- */
+/* The rows belong to the image, which may then be freed before the assembly. */
+void gw_assembly_release_rows(struct gw_assembly *a);
 /* Writes the changes into the resident tiles. */
 int gw_assembly_advance_memory(struct gw_assembly *a);
 
@@ -221,10 +223,6 @@ int gw_spool_flush(struct gw_assembly *a, struct gw_spooler *s);
  * very many. */
 int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w,
 		  size_t *n);
-
-/* --- assembly.c --- */
-/* The rows belong to the image, which may then be freed before the assembly. */
-void gw_assembly_release_rows(struct gw_assembly *a);
 
 /* --- assembly_code.c --- */
 /* Makes the assembly the source of its diff. */

@@ -135,6 +135,13 @@ int gw_assembly_advance_memory(struct gw_assembly *a)
 	return each_band(&(struct banding){.a = a, .each = advance_band});
 }
 
+void gw_assembly_release_rows(struct gw_assembly *a)
+{
+	for (; a->diff.row_count; a->diff.row_count--)
+		gw_diff_cool(&a->diff.rows[a->diff.row_count - 1]);
+	a->diff.rows = NULL;
+}
+
 int gw_assembly_advance(struct gw_assembly *a)
 {
 	struct gw_image *im = a->base;
