@@ -82,6 +82,7 @@ check-latest: all
 
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
 rehearsal: all venv-trainers/ready
+	. $(srcdir)/tools/packages.sh && install_packages "$$SLURM_PACKAGES"
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/rehearsal/run.py $(REHEARSAL_FLAGS)
 

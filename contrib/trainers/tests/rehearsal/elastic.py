@@ -43,7 +43,8 @@ ENGINE = ("vllm", "--logprobs-mode", "processed_logprobs", "--max-model-len", 64
 
 class Training:
     def __init__(self, base: Path, sockets: str) -> None:
-        self.model, self.tokenizer = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32), AutoTokenizer.from_pretrained(base)
+        self.model = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
+        self.tokenizer = AutoTokenizer.from_pretrained(base)
         self.optimizer = torch.optim.AdamW(self.model.parameters(), lr=1.5e-5, weight_decay=0)
         self.publisher, self.pool = Publisher("elastic", checkpoint=base, daemon=sockets), Pool(URL)
         self.questions = list(EXAMPLE["questions"]())
@@ -55,7 +56,8 @@ class Training:
         body = {"model": "my-model", "prompt": prompt, "max_tokens": 2, "ignore_eos": True, "temperature": temperature, "logprobs": 0,
                 "return_token_ids": True}
         headers = JSON | ({"Policy-Version-Accept": accept} if accept else {})
-        with DIRECT.open(urllib.request.Request(f"{URL}/v1/completions", json.dumps(body).encode(), headers), timeout=PATIENCE_S) as reply:
+        request = urllib.request.Request(f"{URL}/v1/completions", json.dumps(body).encode(), headers)
+        with DIRECT.open(request, timeout=PATIENCE_S) as reply:
             body = json.load(reply)
         choice, = body["choices"]
         return {"tokens": prompt + choice["token_ids"], "logprobs": choice["logprobs"]["token_logprobs"],
