@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
@@ -53,9 +54,9 @@ def eight_hosts_join_at_once_over_a_long_path() -> None:
 def keys_avoid_a_volume_that_ignores_permissions() -> None:
     with ExitStack() as stack:
         volume = stack.enter_context(User()).home
-        if (LIBC.unshare(CLONE_NEWNS) or run(["mount", "--make-rprivate", "/"]).returncode or
+        if (not shutil.which("bindfs") or LIBC.unshare(CLONE_NEWNS) or run(["mount", "--make-rprivate", "/"]).returncode or
                 run(["bindfs", "--no-allow-other", "--perms=a+rwX", "--chmod-ignore", str(volume), str(volume)]).returncode):
-            print("NOT RUN: a volume without permissions needs a mount namespace and FUSE")
+            print("NOT RUN: a volume without permissions needs bindfs, a mount namespace and FUSE")
             return
         stack.callback(run, ["umount", "--lazy", str(volume)])
         trainer, island = (stack.enter_context(User(env={"XDG_STATE_HOME": str(volume / name)})) for name in "ab")
@@ -65,8 +66,8 @@ def keys_avoid_a_volume_that_ignores_permissions() -> None:
         current = Path(island.json("up", "--join", token)["state"], "checkpoints/tiny/CURRENT")
         until("the checkpoint is on the volume", current.exists)
         assert volume in current.resolve().parents
-        assert not [path for path in volume.rglob("*")
-                    if path.suffix in (".key", ".token", ".secret", ".sock") or path.name == "cluster"]
+        assert not [name for _, _, names in os.walk(volume) for name in names
+                    if name.endswith((".key", ".token", ".secret", ".sock")) or name == "cluster"]
 
         # A container comes back with only its volume.
         island.run("down")
@@ -74,6 +75,18 @@ def keys_avoid_a_volume_that_ignores_permissions() -> None:
         shutil.rmtree(*island.home.glob(".godwit-keys-*"))
         island.run("up", "--join", token)
         assert current.stat().st_mtime_ns == written
+        island.run("down")
+
+        secrets, = island.home.glob(".godwit-keys-*")
+        secrets.chmod(0o777)
+        assert "your own directory" in island.run("up", code=None)
+        secrets.chmod(0o700)
+
+        # The volume is erased, and the home directories stay.
+        trainer.run("down")
+        for name in "ab":
+            shutil.rmtree(volume / name)
+        island.run("up", "--join", trainer.json("up", "--publish", "tiny")["token"])
         island.run("down")
         island.run("remove", "--yes")
         assert not list(island.home.glob(".godwit-keys-*"))
@@ -89,7 +102,7 @@ def the_trainers_host_comes_back_at_another_address() -> None:
         trainer.run("seed", "publish", SERIES / "v0")
         # Nothing leads from that port to the island, so the trainer's host cannot call it.
         island.run("up", "--join", token, "--name", "gpu", "--advertise", "127.0.0.9:7009", "--port", 7010)
-        until("they are connected", lambda: hosts_of(trainer.json("health", code=None))["gpu"]["fetched"] == 0)
+        until("they are connected", lambda: hosts_of(trainer.json("health", code=None)).get("gpu", {}).get("fetched") == 0)
         island.health()
         assert "Warning" not in trainer.run("up", "--advertise", "127.0.0.2")
         assert "still look for this host at 127.0.0.2" in trainer.run("up", "--advertise", "127.0.0.3")

@@ -25,14 +25,19 @@ static int exposes_files(const char *dir)
 	return result;
 }
 
-static int make_private_dir(struct host *h, const char *parent, const char *name)
+static int is_private_dir(const char *path)
 {
 	struct stat st;
 
+	return !lstat(path, &st) && S_ISDIR(st.st_mode) && st.st_uid == geteuid() && !(st.st_mode & 077);
+}
+
+static int make_private_dir(struct host *h, const char *parent, const char *name)
+{
 	if (!parent || parent[0] != '/' || exposes_files(parent))
 		return 0;
 	(void)mkdir(host_path(h->secrets, parent, name), 0700);
-	return !lstat(h->secrets, &st) && S_ISDIR(st.st_mode) && st.st_uid == geteuid() && !(st.st_mode & 077);
+	return is_private_dir(h->secrets);
 }
 
 /* Whoever can reach the sockets controls the daemon, so they leave the volume too. */
@@ -57,7 +62,7 @@ static int move_secrets(struct host *h)
 		err = HOST_SET(h, trust_certificate, "%s/member", h->secrets);
 	if (!err)
 		err = HOST_SET(h, host_run, "%s", run);
-	if (!err && arg_value(h->a, "publish"))
+	if (!err && (arg_value(h->a, "publish") || h->cfg.publish_policy[0]))
 		err = gw_publish_link(h->a->fs, h->keys, host_path(link, h->dir, "keys"), &h->a->why);
 	return err;
 }
@@ -66,12 +71,17 @@ int secrets_place(struct host *h)
 {
 	char path[PATH_MAX];
 	const int has_moved = strcmp(h->secrets, h->dir) != 0;
+	const int has_secrets = has_moved && !access(h->secrets, F_OK);
+	const int has_root = h->cfg.trust_root[0] || !access(host_path(path, h->cfg.host_state, "root"), F_OK);
 	int err;
 
-	if (!host_is_new(h) && (!has_moved || !access(h->secrets, F_OK)))
+	if (has_secrets && !is_private_dir(h->secrets)) /* Anybody can take the name once /var/tmp has been cleaned. */
+		return gw_diag_set(&h->a->why, GW_EACCESS,
+				   "%s is for this host's keys, so it must be your own directory, with mode 0700",
+				   h->secrets);
+	if (!host_is_new(h) && (!has_moved || (has_secrets && has_root)))
 		return 0;
-	if (readlink(host_path(path, h->dir, "keys"), (char[1]){0}, 1) > 0 && access(path, F_OK) &&
-	    !access(host_path(path, h->cfg.host_state, "root"), F_OK))
+	if (readlink(host_path(path, h->dir, "keys"), (char[1]){0}, 1) > 0 && access(path, F_OK) && has_root)
 		return gw_diag_set(&h->a->why, GW_ENOENT,
 				   "the mesh's keys, to which %s/keys leads, are gone; restore them, or give another "
 				   "--name to make a new mesh",
@@ -82,5 +92,9 @@ int secrets_place(struct host *h)
 	if (!has_moved && exposes_files(path) <= 0)
 		return 0;
 	err = host_make_state(h);
-	return err ? err : move_secrets(h);
+	if (!err)
+		err = move_secrets(h);
+	if (!err && !has_root) /* A host whose volume has been erased must join again. */
+		(void)unlink(h->cfg.trust_certificate);
+	return err;
 }
