@@ -12,6 +12,8 @@ from harness import SERIES, WITH_GPU, User, apart, free_port, install_mock, main
 from harness.serving import get, serving
 from upgrade import old_build
 
+CHECKPOINTS = ".local/state/godwit/*/state/checkpoints"
+
 
 def choose(user: User, capability: int, *options: str) -> str:
     """A capability of 0 stands for a host without a GPU."""
@@ -47,6 +49,7 @@ def precisions_change_in_a_mesh_that_runs() -> None:
         trainer.run("mesh", "invite", "-o", island.home / "token")
         assert "serves tiny.\n" in choose(island, 100, "--join", "token", "--name", "first")
         assert "fp9" in trainer.run("up", "--precisions", "bf16,fp9", code=7)
+        assert "cannot read" in trainer.run("up", "--precisions", f"bf16,fp8={trainer.home}/missing", code=2)
         trainer.run("up", "--precisions", "bf16,fp8,nvfp4")
         trainer.run("down")
         trainer.run("up", "--precisions", "bf16,fp8")
@@ -62,8 +65,8 @@ def precisions_change_in_a_mesh_that_runs() -> None:
         trainer.run("down")
         trainer.run("up")
         trainer.run("seed", "publish", SERIES / "v0")
-        until("the new key signs the second precision", lambda: list(island.home.rglob("tiny.fp8/CURRENT")))
-        for key in trainer.home.rglob("root-*.key"):
+        until("the new key signs the second precision", lambda: list(island.home.glob(f"{CHECKPOINTS}/tiny.fp8/CURRENT")))
+        for key in keys.glob("root-*.key"):
             key.unlink()
         assert "root keys must sign" in trainer.run("up", "--precisions", "bf16,int4", code=None)
         assert "already up" in trainer.run("up")
@@ -90,7 +93,7 @@ def an_older_island_takes_the_first_precision() -> None:
         token = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8")["token"]
         trainer.run("seed", "publish", SERIES / "v0")
         assert island.json("up", "--join", token)["policy"] == "tiny"
-        until("it has the model", lambda: list(island.home.rglob("tiny/CURRENT")))
+        until("it has the model", lambda: list(island.home.glob(f"{CHECKPOINTS}/tiny/CURRENT")))
 
 
 if __name__ == "__main__" and "--with-older" in sys.argv:

@@ -214,6 +214,20 @@ static void warn_of_move(const struct up *u, const char *token)
 			      h->name, u->old_address);
 }
 
+static int check_precisions(struct host *h)
+{
+	struct gw_precision all[GW_PRECISIONS_MAX];
+	const int err = gw_config_check_precisions(&h->cfg, &h->a->why);
+
+	if (err || !arg_value(h->a, "precisions"))
+		return err;
+	for (unsigned i = gw_config_precisions(all, &h->cfg, h->cfg.publish_policy); i--;)
+		if (all[i].reference[0] && access(all[i].reference, R_OK))
+			return gw_diag_set(&h->a->why, GW_EINVAL, "--precisions: cannot read %s: %s", all[i].reference,
+					   strerror(errno));
+	return 0;
+}
+
 static int configure_trainer(struct up *u)
 {
 	struct host *h = &u->h;
@@ -229,7 +243,7 @@ static int configure_trainer(struct up *u)
 	if (!err && arg_value(h->a, "precisions"))
 		err = HOST_SET(h, publish_precisions, "%s", arg_value(h->a, "precisions"));
 	if (!err)
-		err = gw_config_check_precisions(&h->cfg, &h->a->why);
+		err = check_precisions(h);
 	if (!err)
 		err = configure_network(h, "127.0.0.1");
 	if (!err)
