@@ -24,6 +24,7 @@ from pathlib import Path
 SURPLUS_POLLS = 4  # A pool that has just restarted does not know its load or its held islands yet.
 BACKOFF_MAX_POLLS = 64
 DRAIN_MAX_S = 600
+ABSENT_MAX_S = 3600  # An engine that restarts is back sooner, but an island that is revoked or cut off never is.
 log = logging.getLogger("scaler")
 
 
@@ -45,6 +46,7 @@ class State:
 
     starting: list[str] = field(default_factory=list)
     draining_since: dict[str, float] = field(default_factory=dict)
+    absent_since: dict[str, float] = field(default_factory=dict)
     backoff_polls: int = 0
     submit_after: float = 0
     lease_until: float = 0
@@ -122,6 +124,12 @@ class Scaler:
             elif job not in jobs:
                 state.starting.remove(job)
                 self.back_off(f"job {job} ended before it served, see {self.directory / self.island(job)}.log")
+        state.absent_since = {job: state.absent_since.get(job, time.time()) for job in jobs
+                              if job not in (*state.starting, *state.draining_since)
+                              and self.island(job) not in demand.ready + demand.held}
+        for job, since in state.absent_since.items():
+            if time.time() > since + ABSENT_MAX_S:
+                self.stop(job, jobs[job])
         state.draining_since = {job: since for job, since in state.draining_since.items() if job in jobs}
         for job, since in state.draining_since.items():
             if time.time() > since + DRAIN_MAX_S:

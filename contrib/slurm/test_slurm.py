@@ -183,6 +183,27 @@ def islands_do_not_outlive_the_scaler_or_the_pool() -> None:
         site.await_nothing_left()
 
 
+def a_revoked_island_is_replaced() -> None:
+    with new_site(gpu=1) as site:
+        site.script_demand(1)
+        scaler = site.scaler("gpu", "--max", 1)
+        island, = site.await_ready(1)
+        file = next(site.slurm.directory.glob("*/state.json"))
+        until("the scaler has seen it serve", lambda: not json.loads(file.read_text())["starting"])
+        site.user.run("mesh", "revoke", island, "--keep-token")
+        absent = until("the scaler misses it", lambda: json.loads(file.read_text())["absent_since"])
+        site.await_polls()
+        scaler.kill()
+        scaler.wait()
+        state = json.loads(file.read_text())
+        assert state["absent_since"] == absent and not state["draining_since"], state
+        file.write_text(json.dumps(state | {"absent_since": {job: since - 3600 for job, since in absent.items()}}))
+        site.scaler("gpu", "--max", 1)
+        until("another island serves", lambda: set(site.ready()) - {island})
+        site.script = {"islands": 0}
+        site.await_nothing_left()
+
+
 def jobs_that_fail_are_submitted_ever_more_rarely() -> None:
     with new_site(gpu=1) as site:
         def pauses() -> list[str]:
@@ -201,4 +222,4 @@ if __name__ == "__main__":
     enter_own_network()  # Unlike apart(), this fails where there are no namespaces.
     main(lambda: apart(the_pool_takes_two_clusters_from_none_to_none, pending_jobs_go_first_and_held_islands_last,
                        a_request_outlives_every_end_of_a_job, islands_do_not_outlive_the_scaler_or_the_pool,
-                       jobs_that_fail_are_submitted_ever_more_rarely))
+                       a_revoked_island_is_replaced, jobs_that_fail_are_submitted_ever_more_rarely))
