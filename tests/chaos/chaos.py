@@ -26,6 +26,7 @@ from harness import BUILD, KEEP, Failed, main, short_temp_dir
 # isort: split
 import culprits
 import failures
+import holds
 import numpy as np
 import thin_link
 import watch
@@ -33,7 +34,8 @@ from clients import Clients, fault_of
 from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
-from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, SESSION_OPTIONS, SLOW_ENGINE, draw, pairs_of
+from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, SCALER, SESSION_OPTIONS, SLOW_ENGINE, draw, pairs_of
+from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
 
@@ -76,30 +78,45 @@ def play(events, apply, began):
         apply(event)
 
 
+def await_newest(hosts, clients, threads):
+    """The scaler may stop a host meanwhile."""
+    def is_done(host):
+        return not (host.is_present or host is clients.fleet.trainer) or clients.serves_newest(host)
+
+    threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: is_done(h), on=host)
+                  for host in hosts])
+
+
 def run_plan(plan, root, arguments):
     ip("link set lo up")
     weights = new_weights(np.random.default_rng(plan.seed), plan.options)
     fleet = PlannedFleet(plan, save(root / "base", served_from(weights, plan.options), "{{ messages }}"), arguments.released)
     trainer, threads = Trainer(plan, weights, fleet, arguments.torch_python), Threads(fleet)
-    clients = Clients(fleet, trainer.record)
+    clients, scaler = Clients(fleet, trainer.record), Scaler(fleet)
+    owned = [host for host in fleet.islands if not host.plan.is_rented]
     for host in fleet.hosts:
         (root / host.name).symlink_to(host.machine.home)
         (host.machine.home / "godwitd.log").symlink_to(host.log)
     try:
         trainer.new_run()
-        threads.wait([threads.start(host.join) for host in fleet.islands if host.name != "late"])
+        scaling = [threads.start(work, on=fleet.trainer) for work in (scaler.keep_polling, scaler.keep_following) if scaler.hosts]
+        threads.wait([threads.start(host.join) for host in owned if host.name != "late"])
         asking = [threads.start(clients.keep_looking, host, on=host) for host in (fleet.trainer, *fleet.islands)]
         if plan is thin_link.PLAN:
             threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
         asking.append(threads.start(clients.keep_hurrying, on=fleet.trainer))
         asking += [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
-                   for i, host in enumerate([fleet.trainer] * 4 + fleet.islands)]
+                   for i, host in enumerate([fleet.trainer] * 4 + owned)]
         asking += [threads.start(clients.grow_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
                    for option, size in SESSION_OPTIONS.items() if option in plan.options]
         asking += [threads.start(clients.keep_chatting, is_stream, is_held, on=fleet.trainer)
                    for is_stream, is_held in ((False, False), (True, False), (True, True))]
         if "kept caches" in plan.options:
-            asking += [threads.start(clients.keep_sessions, host, on=host) for host in (fleet.trainer, *fleet.islands)]
+            asking += [threads.start(clients.keep_sessions, host, on=host) for host in (fleet.trainer, *owned)]
+        if plan.precisions:
+            asking.append(threads.start(clients.keep_choosing, plan.seed, on=fleet.trainer))
+        if HOLDS in plan.options:
+            asking.append(threads.start(holds.keep_evaluating, fleet, clients, on=fleet.trainer))
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
@@ -111,18 +128,25 @@ def run_plan(plan, root, arguments):
         threads.wait([*crashing, threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),
                       *(threads.start(play, events, fleet.apply, began) for events in lanes.values())])
         trainer.end_job()
-        threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: clients.serves_newest(h), on=host)
-                      for host in fleet.hosts if host.is_present or host is fleet.trainer])
-        threads.wait([threads.start(until, "the run has an anchor", lambda: bool(trainer.seed("status")["anchors"]),
+        await_newest(fleet.hosts, clients, threads)
+        threads.wait([threads.start(until, "the run has an anchor", lambda: all(status["anchors"] for status in trainer.statuses()),
                                     on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
+        if HOLDS in plan.options:
+            threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
+            await_newest(fleet.hosts, clients, threads)
         if CULPRITS in plan.options:
             culprits.send_after_faults(fleet, plan, clients, threads)
-            threads.wait([threads.start(until, f"{host.name} serves again", lambda h=host: clients.serves_newest(h), on=host)
-                          for host in fleet.islands if host.is_present])
+            await_newest(fleet.islands, clients, threads)
         time.sleep(2 * failures.NEWS_S)  # In this calm, no reason for a failure is true.
         clients.is_running = False
         threads.wait(asking)
+        if SCALER in plan.options:
+            watched = len(fleet.evidence.requests)
+            threads.wait([threads.start(scaler.go_to_zero_and_back, trainer, clients, threads, on=fleet.trainer)])
+            del fleet.evidence.requests[watched:]  # All have succeeded, and no sightings could refute reasons planted on them.
+            scaler.is_running = False
+            threads.wait(scaling)
     except Exception:
         for host in fleet.hosts:
             reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]
@@ -132,12 +156,14 @@ def run_plan(plan, root, arguments):
                     sizes.append(f"{file.lstat().st_size:9} {file}")
             (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
         raise
-    for exchange in clients.exchanges:
-        if fault := fault_of(exchange, trainer.record, plan.options):
-            raise Failed(f"a reply looked successful, but {fault}: {exchange}")
     for host in fleet.islands:
         fleet.evidence.read_engine_log(host.name, host.machine.home / "engine-events")
     (root / "evidence").write_bytes(pickle.dumps(fleet.evidence))
+    for exchange in clients.exchanges:
+        if fault := fault_of(exchange, trainer.record, plan.options, fleet.evidence) or holds.fault_of(exchange, fleet.evidence):
+            raise Failed(f"a reply looked successful, but {fault}: {exchange}")
+    if HOLDS in plan.options:
+        holds.check_judge(clients.exchanges, fleet.evidence)
     judged = failures.check(fleet.evidence)
     fleet.shut_down()
     fleet.check_alive()
@@ -148,6 +174,7 @@ def run_plan(plan, root, arguments):
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
           f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "
+          f"{sum(exchange.exact is not None for exchange in clients.exchanges)} evaluations, {scaler.starts} islands rented, "
           f"{clients.turns} growing turns, {log.count('event=skip_published')} cumulative patches, "
           f"{log.count('event=anchor_published')} anchors, {[*fleet.culprits.values()]} crashes by requests")
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import digests
 from harness import Asked, Failed, Reply
-from evidence import Request, Sighting
+from evidence import Request, Sighting, shared_part
 from faults import DEFAULT_CACHE_AGE, GATE_PORT, PATIENCE_S, POLICY, POOL_PORT
 from plan import LONG_PROMPTS
 from trainer import ADAPTER
@@ -36,18 +36,24 @@ class Exchange:
     reply: Reply
     tokens: list[int]
     max_cache_age: int
+    number: int
+    precision: str | None  # the one that it has asked for
 
     @property
     def run(self):
-        return self.reply.headers["policy-run"]
+        return shared_part(self.reply.headers["policy-run"])
+
+    @property
+    def exact(self):
+        return int(found[1]) if (found := re.match(r"exact=(\d+)", self.accept)) else None
 
     @property
     def cache_age(self):
         return int(self.reply.headers.get("policy-cache-age", 0))
 
     def __str__(self):
-        return (f"{self.path} at {self.host}, {self.length} tokens, adapter={self.wants_adapter}, accept='{self.accept}'\n"
-                f"{self.reply.headers}\n{self.reply.body[-1500:].decode()}")
+        return (f"request {self.number} to {self.path} at {self.host}, {self.length} tokens, adapter={self.wants_adapter}, "
+                f"accept='{self.accept}'\n{self.reply.headers}\n{self.reply.body[-1500:].decode()}")
 
 
 def body_for(kind, path, length, wants_adapter):
@@ -98,7 +104,7 @@ class Clients:
         return POOL_PORT if host is self.fleet.trainer else GATE_PORT
 
     def send(self, host, path, body, accept="", headers=None, wants_adapter=False):
-        """Records the request as evidence. Returns the reply, and its text if it is a success."""
+        """Records the request as evidence. Returns its number, the reply, and the text if it is a success."""
         number, sent = next(self.numbers), time.monotonic()
         headers = (headers or {}) | {"X-Request-Number": str(number)}
         try:
@@ -112,8 +118,8 @@ class Clients:
         self.fleet.evidence.requests.append(Request(
             number, host.name, path, accept, wants_adapter, body["stream"], "Policy-Hold-Stream" in headers,
             body.keys().isdisjoint(("echo", "repeat_prompt")), sent, received, reply.status, reply.headers,
-            stated_reason(reply) if text is None else None))
-        return reply, text
+            stated_reason(reply) if text is None else None, headers.get("Policy-Precision")))
+        return number, reply, text
 
     def keep_looking(self, host):
         sightings = self.fleet.evidence.sightings.setdefault(host.name, [])
@@ -123,14 +129,15 @@ class Clients:
                 reply = Asked(self.port_of(host), path="/v1/admit", method="GET", timeout=2).reply()
             except (ConnectionError, TimeoutError):
                 reply = Reply(0, {}, b"", False)
-            sightings.append(Sighting(asked, time.monotonic(), reply.status, reply.headers.get("policy-run"),
+            sightings.append(Sighting(asked, time.monotonic(), reply.status, shared_part(reply.headers.get("policy-run")),
                                       int(reply.headers.get("policy-version", -1))))
             time.sleep(0.1)
 
     def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept="", max_cache_age=0, session="",
-            is_held=False, is_resumable=True, padding=""):
+            is_held=False, is_resumable=True, padding="", precision=None):
         """A `max_cache_age` of None leaves it to the setting, which only the pool's host has."""
         headers = ({"X-Session-Id": session} if session else {}) | ({"Policy-Hold-Stream": "true"} if is_held else {})
+        headers |= {"Policy-Precision": precision} if precision else {}
         if max_cache_age is None:
             max_cache_age = DEFAULT_CACHE_AGE * (host is self.fleet.trainer and "kept caches" in self.fleet.options)
         else:
@@ -139,13 +146,13 @@ class Clients:
         body |= {} if is_resumable else {"echo": True}
         if padding:  # The mock engine makes the same tokens of any text, and repeats the member `user`.
             body |= {"messages": [{"role": "user", "content": padding}], "user": padding}
-        reply, text = self.send(host, path, body, accept, headers, wants_adapter)
+        number, reply, text = self.send(host, path, body, accept, headers, wants_adapter)
         if text is None:
             return None
         if padding.encode() not in reply.body:
             raise Failed(f"a long chat or its reply has changed on its way: {reply.headers}")
         exchange = Exchange(host.name, path, length, wants_adapter, accept, sent, time.monotonic(), reply, [*map(int, text.split())],
-                            max_cache_age)
+                            max_cache_age, number, precision)
         self.exchanges.append(exchange)
         return exchange
 
@@ -174,7 +181,7 @@ class Clients:
         path = NATIVE[self.fleet.kind]
         body = {name: value for name, value in body_for(self.fleet.kind, path, 3, False).items() if value is not PROMPT}
         body |= {"text" if path == "/generate" else "prompt": prompt, "repeat_prompt": True, "stream": is_stream}
-        reply, text = self.send(self.fleet.trainer, path, body)
+        _, reply, text = self.send(self.fleet.trainer, path, body)
         if text is not None:
             self.turns += 1
             if b'"%s"' % digests.repetition(prompt).encode() not in reply.body:
@@ -212,6 +219,14 @@ class Clients:
             self.ask(self.fleet.trainer, NATIVE[self.fleet.kind], 2, accept=f"{version}wait=1s")
             time.sleep(0.2)
 
+    def keep_choosing(self, seed):
+        """These ask for a precision, which may have no island."""
+        rng = random.Random(seed)
+        while self.is_running:
+            self.ask(self.fleet.trainer, rng.choice((NATIVE[self.fleet.kind], "/v1/chat/completions")), 20, rng.random() < 0.5,
+                     accept="wait=1s", precision=rng.choice(self.fleet.precisions))
+            time.sleep(0.2)
+
     def serves_newest(self, host):
         adapter = self.newest_adapter()
         exchange = self.ask(host, NATIVE[self.fleet.kind], 1, wants_adapter=bool(adapter))
@@ -224,7 +239,18 @@ def adapter_number(exchange):
     return label and int(label.partition("@")[2].partition(".")[0])
 
 
-def fault_of(exchange, record, options):
+def has_one_precision(exchange, record, evidence):
+    """The run decides which weights the tokens must come from. All else that names a precision must agree with it."""
+    headers = exchange.reply.headers
+    own = record.precisions.get(headers["policy-run"])
+    if exchange.host != "trainer":
+        return own == evidence.precisions[evidence.islands[exchange.host]]
+    members = {name.decode() for name in re.findall(rb'"weight_precision": ?"(.*?)"', exchange.reply.body)}
+    return (own == headers.get("policy-precision") == evidence.precisions[headers["policy-island"]] == (exchange.precision or own)
+            and members == ({own} if own and b'"weight_version_start"' in exchange.reply.body else set()))
+
+
+def fault_of(exchange, record, options, evidence):
     """Says what is wrong with a successful reply, if anything is."""
     if len(exchange.tokens) != exchange.length:
         return f"it has only {len(exchange.tokens)} tokens"
@@ -249,20 +275,28 @@ def fault_of(exchange, record, options):
     if exchange.cache_age > exchange.max_cache_age:
         return "its cache is older than it allowed"
     admitted = start + exchange.cache_age
+    if exchange.exact is not None and not start == end == exchange.exact:
+        return "it is not of exactly the version that it asked for"
+    if not has_one_precision(exchange, record, evidence):
+        return "its request, its stamp, its run and its island do not have the same precision"
     adapter = record.adapters.get(adapter_number(exchange))
     if bool(adapter) != exchange.wants_adapter:
         return "its adapter is not the one that was asked for"
     if adapter and not (adapter.run == exchange.run and adapter.first_base <= start and end <= adapter.last_base):
         return "its adapter is not signed for its versions"
-    stamped = {version: model for (run, version), model in record.models.items() if run == exchange.run and start <= version <= end}
+    stamped = {version: model for (run, version), model in record.models.items()
+               if run == exchange.reply.headers["policy-run"] and start <= version <= end}
     caches = ["", *stamped.values()] if exchange.max_cache_age else [""]
     models = [model + cache for version, model in stamped.items() if version >= admitted for cache in caches]
     for position, token in enumerate(exchange.tokens, len(PROMPT)):
         if all(token != digests.token(model, adapter.digest if adapter else "", position) for model in models):
             return f"the token at position {position} is not from the weights, cache, adapter and start-up files of its stamp"
     if exchange.host == "trainer":
-        if any(at < exchange.sent and run == exchange.run and admitted < version for at, run, version in record.confirmed):
+        if exchange.exact is None and any(at < exchange.sent and run == exchange.run and admitted < version
+                                          for at, run, version in record.confirmed):
             return "it is older than a version that the pool had confirmed"
-        if any(began < exchange.sent and exchange.received < ended for began, ended in record.pauses):
+        is_evaluation = evidence.may_be_held(exchange.reply.headers["policy-island"], exchange.run, exchange.exact,
+                                             exchange.sent, exchange.received)
+        if not is_evaluation and any(began < exchange.sent and exchange.received < ended for began, ended in record.pauses):
             return "it was computed while the pool was paused"
     return None

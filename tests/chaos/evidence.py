@@ -8,6 +8,13 @@ import time
 from dataclasses import dataclass, field
 
 POOL = "trainer"  # the name of its host
+ENDS_TUNNEL = ("leave", "lose", "stop", "reboot", "kill daemon", "kill trainer's daemon", "cut link", "long cut", "slow link",
+               "frozen daemon", "stuck daemon")
+
+
+def shared_part(run: str | None) -> str | None:
+    """The runs of all precisions have these digits in common. The records know a run by them, unless they say otherwise."""
+    return run and run[:24]
 
 
 @dataclass
@@ -48,6 +55,21 @@ class Request:
     status: int
     headers: dict
     error: str | None
+    precision: str | None  # the one that it has asked for
+
+
+@dataclass
+class Hold:
+    """A call for a hold, which must last from `granted` until `promised`, and may last from `asked` until `over`."""
+
+    run: str
+    version: int
+    asked: float
+    promised: float
+    granted: float = math.inf
+    reached: float = math.inf
+    over: float = math.inf
+    islands: list | None = None  # They are unknown without an answer.
 
 
 @dataclass
@@ -58,6 +80,24 @@ class Evidence:
     requests: list = field(default_factory=list)
     attempts: dict = field(default_factory=dict)  # For each request's number: when an engine got it, and on which host.
     versions: list = field(default_factory=list)  # When the trainer began and finished publishing which run and version.
+    precisions: dict = field(default_factory=dict)  # That of each island, or None.
+    holds: list = field(default_factory=list)
+
+    def may_be_held(self, island: str, run: str, version: int, began: float, ended: float) -> bool:
+        """A host looks at its clock once a second, and then tells the pool."""
+        return any((hold.run, hold.version) == (run, version) and hold.asked <= ended and began <= hold.over + 2
+                   and (hold.islands is None or island in hold.islands) for hold in self.holds)
+
+    def is_binding(self, hold: Hold, began: float, ended: float) -> bool:
+        """A new run ends a hold early, and so may an engine that starts, because its checkpoint can be newer."""
+        ends = [at for at, _, run, _ in self.versions if run != hold.run]
+        ends += [act.began for act in self.acts if act.what == "start" and self.islands[act.host] in (hold.islands or ())]
+        return hold.granted < began and ended < min([hold.promised, *(at for at in ends if at > hold.asked)])
+
+    def absences(self, hold: Hold) -> list[Act]:
+        """What may have taken its islands from the pool, which keeps their version for them only for a while."""
+        return [act for act in self.acts if act.what in (*ENDS_TUNNEL, "scale down")
+                and (act.host not in self.islands or self.islands[act.host] in hold.islands)]
 
     @contextlib.contextmanager
     def during(self, what, host):

@@ -17,7 +17,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "e2e"))
 
-from evidence import POOL
+from evidence import ENDS_TUNNEL, POOL, shared_part
 from harness import Failed
 
 NEWS_S = 1
@@ -27,11 +27,9 @@ RECOVERY_S = 30
 VERSION_WAIT_S, ISLAND_WAIT_S, RETRIES = 2, 60, 2  # the defaults of gate.wait, pool.wait and pool.retries
 KILLS_ENGINE = ("lose", "reboot", "kill engine", "stuck engine", "crash")
 ENDS_ENGINE = (*KILLS_ENGINE, "leave", "stop", "restart")
-ENDS_TUNNEL = ("leave", "lose", "stop", "reboot", "kill daemon", "kill trainer's daemon", "cut link", "long cut", "slow link",
-               "frozen daemon", "stuck daemon")
 HANDS_OVER = (*ENDS_ENGINE, "handovers")
 INTERRUPTS = (*HANDS_OVER, *ENDS_TUNNEL)
-HIDES = (*ENDS_ENGINE, *ENDS_TUNNEL, "start", "slow engine")  # The gate may be ready, but not for the pool.
+HIDES = (*ENDS_ENGINE, *ENDS_TUNNEL, "start", "slow engine", "scale down")  # The gate may be ready, but not for the pool.
 
 
 def number_in(request, name, default):
@@ -69,7 +67,9 @@ class Judge:
                 over = act.ended + NEWS_S * (act.what != "start")
                 yield act.what, act.began, min([back, *(at for at in self.served[host] if at > over)])
                 if act.what == "start" and ready and ready[0] < act.began:  # faults.py judges why `serve` has done that.
-                    yield "restart", max(at for at in ready if at < act.began), act.ended
+                    since = max(at for at in ready if at < act.began)
+                    if not any((a.what, a.host) == ("scale down", host) and since < a.ended < act.began for a in self.evidence.acts):
+                        yield "restart", since, act.ended
 
     def has_suffered(self, host, kinds, began, ended):
         return any(what in kinds and since <= ended and began <= until for what, since, until in self.troubles[host])
@@ -85,16 +85,34 @@ class Judge:
         floors = [self.newest(min(act.ended, ended)) for act in self.evidence.acts if act.what == "update" and act.began <= ended]
         least, most = max([number_in(request, "min", 0), *(version for of_run, version in floors if of_run == run)]), math.inf
         if request.status == 200:  # A stream that has begun needs its own run, and no older version than it has had.
-            if request.headers["policy-run"] != run:
+            if shared_part(request.headers["policy-run"]) != run:
                 return []
             had = [s.version for _, host in self.attempts(request) for s in self.sightings(host, request.sent, ended) if s.run == run]
             least = max([least, *(min(version + 1, newest) for version in had)])
             most = int(request.headers["policy-version"]) if "single" in request.accept else most
         if "single" in request.accept or request.wants_adapter:  # A gate that prepares a commit does not admit these.
             least = max(least, newest)
+        if "exact" in request.accept:
+            least = most = number_in(request, "exact", 0)
         return [host for host in self.evidence.islands if not self.has_suffered(host, HIDES, began, ended)
+                and self.has_precision(host, request) and self.holds_allow(host, request, began, ended)
                 and all(s.status == 200 and s.run == run and least <= s.version <= most for s in self.sightings(host, began, ended))
                 and (not request.wants_adapter or self.has_adapter(host, began, ended))]
+
+    def has_precision(self, host, request):
+        """A stream that has begun needs its own."""
+        needed = request.headers.get("policy-precision") if request.status == 200 else request.precision
+        return needed in (None, self.evidence.precisions[self.evidence.islands[host]])
+
+    def binding_holds(self, request):
+        return [hold for hold in self.evidence.holds if hold.version == number_in(request, "exact", None)
+                and self.evidence.is_binding(hold, request.sent, request.received)]
+
+    def holds_allow(self, host, request, began, ended):
+        island = self.evidence.islands[host]
+        if "exact" in request.accept:
+            return any(island in hold.islands for hold in self.binding_holds(request))
+        return not any(self.evidence.may_be_held(island, s.run, s.version, began, ended) for s in self.sightings(host, began, ended))
 
     def has_adapter(self, host, began, ended):
         """Its gate has served the same adapter directly, both before and after that time."""
@@ -106,7 +124,7 @@ class Judge:
 
     def was_interrupted(self, request, kinds):
         """A request may also be lost on its way to an engine, whose log then lacks it."""
-        attempts, named = self.attempts(request), re.search(r"to the island (\w+)", request.error)
+        attempts, named = self.attempts(request), re.search(r"to the island ([\w-]+)", request.error)
         hosts = ([host for host, island in self.evidence.islands.items() if island == named[1]] if named
                  else [host for _, host in attempts] or self.evidence.islands)
         return any(self.has_suffered(host, kinds, request.sent, request.received) for host in hosts)
@@ -124,8 +142,9 @@ class Judge:
         """It has waited for all of its time, in which the pool has sent no other request to a version that would have done."""
         wait_s = number_in(request, "wait", default_s)
         since, until = request.received - wait_s, request.received - NEWS_S / 2
-        is_plain = request.status != 200 and not request.wants_adapter and "single" not in request.accept
+        is_plain = request.status != 200 and not request.wants_adapter and not re.search("single|exact", request.accept)
         was_overtaken = is_plain and any(since < other.sent and at < until and other.number != request.number
+                                         and "exact" not in other.accept and self.has_precision(host, request)
                                          and int(other.headers["policy-version"]) >= number_in(request, "min", 0)
                                          and not self.has_suffered(host, ENDS_TUNNEL, since, until)
                                          for at, host, other in self.successes)
@@ -144,7 +163,7 @@ class Judge:
                    for act in self.evidence.acts)
 
     def aborted(self, request):
-        return self.is_during(request, "/pause?mode=abort") or self.handed_over(request)
+        return (self.is_during(request, "/pause?mode=abort") and not self.binding_holds(request)) or self.handed_over(request)
 
     def no_island(self, request):
         return self.has_waited_in_vain(request, ISLAND_WAIT_S)
@@ -155,19 +174,23 @@ class Judge:
     def no_adapter(self, request):
         return request.wants_adapter and not self.able_hosts(request, request.sent)
 
+    def version_passed(self, request):
+        return not self.able_hosts(request, request.sent) if "exact" in request.accept else self.no_adapter(request)
+
     def version_ended(self, request):
         """Its island has gone on to another run, or to another version if the request was bound."""
         attempts = self.attempts(request)[-1:] or [(request.sent, host) for host in self.evidence.islands]
-        parts, newest = 2 if "single" in request.accept or request.wants_adapter else 1, self.newest(request.received)
+        is_bound = "single" in request.accept or ("exact" in request.accept and not self.binding_holds(request))
+        parts, newest = 2 if is_bound or request.wants_adapter else 1, self.newest(request.received)
         if "policy-run" in request.headers:
             admitted = int(request.headers["policy-version"]) + int(request.headers.get("policy-cache-age", 0))
-            return (request.headers["policy-run"], admitted)[:parts] != newest[:parts]
+            return (shared_part(request.headers["policy-run"]), admitted)[:parts] != newest[:parts]
         return any((s.run, s.version)[:parts] != newest[:parts]
                    for at, host in attempts for s in self.sightings(host, min(at, request.sent), request.received))
 
     def nowhere_to_continue(self, request):
         return (self.was_interrupted(request, INTERRUPTS) and not self.able_hosts(request)
-                and ("no other island is ready" not in request.error or self.no_island(request)))
+                and (not re.search("no other island (of its precision )?is ready", request.error) or self.no_island(request)))
 
     def other_adapter(self, request):
         labels = {r.headers.get("policy-adapter") for r in self.evidence.requests} - {None}
@@ -199,10 +222,11 @@ REASONS = {
     "cut off": Judge.pool_was_down,
     "aborted": Judge.aborted,
     "no island that could serve the request is ready": Judge.no_island,
+    "no island of that precision is ready": Judge.no_island,
     "not served here yet": Judge.no_version_yet,
     "is served here yet": Judge.no_version_yet,
     "has been published yet": Judge.no_version_yet,
-    "will never serve a version": Judge.no_adapter,
+    "will never serve a version": Judge.version_passed,
     "status 400": Judge.no_adapter,  # These are SGLang's and vLLM's answers behind a gate that has not heard of the adapter.
     "status 404": Judge.no_adapter,
     "AdapterNotReady": Judge.no_adapter,

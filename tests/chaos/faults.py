@@ -19,9 +19,9 @@ from pathlib import Path
 
 from harness import BUILD, LIBC, TOP, Failed, Fleet, Host, environment_for, hosts_of, install_mock, wait_for, write_script
 from debian import program
-from evidence import Evidence
+from evidence import Evidence, shared_part
 from machines import Internet, ip
-from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, SMALL_BUDGETS, UNEQUAL_SLOTS, HostPlan
+from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -31,6 +31,9 @@ RELAYS = {"relay": f"10.99.0.1:{PORT}", "relay2": f"10.99.0.2:{PORT}"}
 BLACK_HOLE = "10.77.0"  # Packets to these addresses vanish.
 STALL_S, SLOW_BYTES_PER_S = 10, 40000
 STEP_LIMIT_S = 20  # the engines' own limit for a step
+ENGINE_REQUESTS = 4
+# The clients then fill more than two islands, the demand follows within seconds, and requests wait as long as without a scaler.
+SCALED_POOL = {"engine_requests": ENGINE_REQUESTS, "wait": "3s", "update_timeout": "60s"}
 UNREACHABLE = 3  # an exit code of `godwit`
 PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 """Whatever has not happened after this time is taken for a stall."""
@@ -214,18 +217,19 @@ class ServingHost(FaultyHost):
         self.machine.env["GODWIT_PYTHON"] = str(python_for(self.machine.home / "site", source, build))
 
     def join(self, _seconds=0):
-        options, home = self.plan.options, self.machine.home
+        options, home, base = self.plan.options, self.machine.home, self.fleet.base_of(self.plan.precision)
         if "hub cache" in options:
-            put_in_cache(home / ".cache/huggingface/hub", self.fleet.base)
+            put_in_cache(home / ".cache/huggingface/hub", base)
         address = self.address.replace("10.88", BLACK_HOLE).rpartition(".")[0] if "unreachable address" in options else self.address
         advertises = not options.isdisjoint(("advertises", "unreachable address")) and "proxy" not in options
         if "released daemon" in options and "relay" in self.fleet.options:  # It uses no relay if it has an address.
             advertises = False
         self.up("--join", self.fleet.token, "--timeout", 5, "--region", self.plan.region, "--island", self.plan.island,
-                *(["--base", self.fleet.base] if "base directory" in options else []),
+                *(["--base", base] if "base directory" in options else []),
+                *(["--precision", self.plan.precision] if self.plan.precision and "released daemon" not in options else []),
                 *(self.fleet.advertising(address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
-        self.configure(host={"stop_wait": "200ms"}, network=mirror, limits=self.fleet.limits,
+        self.configure(host={"stop_wait": "60s" if self.plan.is_rented else "200ms"}, network=mirror, limits=self.fleet.limits,
                        gate={"drain": "500ms"} | self.fleet.small("body_max", "body_budget"),
                        serve={"scrub_every": "30ms"} if BACKGROUND in self.fleet.options else {})
         self.engine_kills += "faulty gpu" in options
@@ -356,13 +360,20 @@ class PlannedFleet(Fleet):
         self.may_lose_messages = not self.options.isdisjoint(LOSE_MESSAGES)
         self.mirror, self.net.proxied_ports = None, range(PORT - 2, PORT + 1)
         self.culprits = {}  # How many engines each refused request has crashed, by its fingerprint.
-        self.evidence = Evidence({host.name: host.island for host in plan.hosts})
+        self.evidence = Evidence({host.name: host.island for host in plan.hosts},
+                                 precisions={host.island: host.precision for host in plan.hosts})
+        self.precisions = plan.precisions
+        for to in self.precisions[1:]:
+            self.tools.call("project", str(base), "--to", to, "-o", str(self.base_of(to)))
         self.limits = {"stall": f"{STALL_S}s"} | ({"tunnel_memory": "1M"} if SMALL_BUDGETS in self.options else {})
         self._start_trainer()
         self.islands = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
 
     def host(self, name):
         return next(host for host in self.hosts if host.name == name)
+
+    def base_of(self, precision):
+        return self.base.with_name(f"base-{precision}") if precision in self.precisions[1:] else self.base
 
     def small(self, *settings):
         """With small budgets, these settings leave room for just one of the largest bodies."""
@@ -375,7 +386,7 @@ class PlannedFleet(Fleet):
         starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and not may_need_anchor
         models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
         models += BACKGROUND in self.options  # for the patches of a burst
-        return int(models * sum(file.stat().st_size for file in self.base.iterdir()))
+        return int(models * sum(file.stat().st_size for file in self.base_of(host.precision).iterdir()))
 
     def advertising(self, address):
         """Of three ports, the last is the one that can carry everything."""
@@ -385,18 +396,19 @@ class PlannedFleet(Fleet):
         has_relay = "relay" in self.options
         relays = dict([*RELAYS.items()][:has_relay * (1 + ("stuck daemon" in self.options or "frozen daemon" in self.options))])
         trainer = FaultyHost(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)),
-                             (384 if "large tensors" in self.options else 128) << 20)
+                             (384 if "large tensors" in self.options else 128) * max(1, len(self.precisions)) << 20)
         self.trainer = trainer
         self.output = trainer.machine.home / "out"
         self.output.mkdir()
         made = trainer.up("--publish", POLICY, "--region", "home", "--pool", f"127.0.0.1:{POOL_PORT}", "--pool-root", self.output,
                           "--cluster", f"{trainer.address}:{RANKS_PORT}",
+                          *(["--precisions", ",".join(self.precisions)] if self.precisions else []),
                           *(["--via", ",".join(relays.values())] if has_relay else self.advertising(trainer.address)))
         self.cluster, self.secret = made["cluster"], Path(made["cluster"]).with_name("publish.secret")
         publish = {"compact": "yes" if "compact" in self.options else "no"}
         trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}),
                           gate={"max_cache_age": DEFAULT_CACHE_AGE * ("kept caches" in self.options)} | self.small("body_max"),
-                          pool=self.small("body_budget"), limits=self.limits)
+                          pool=self.small("body_budget") | (SCALED_POOL if SCALER in self.options else {}), limits=self.limits)
         self.token = made["token"]
         for name, address in relays.items():
             relay = FaultyHost(self, name, self.net.public(address.split(":")[0]), address)
@@ -421,7 +433,7 @@ class PlannedFleet(Fleet):
         done = subprocess.run([self.trainer.machine.godwit, "health", "--json", "--policy", POLICY], env=self.trainer.machine.env,
                               capture_output=True, text=True, timeout=PATIENCE_S)
         report = {"regions": []} | json.loads(done.stdout or "{}")
-        return Report(not done.returncode, report.get("run"), hosts_of(report))
+        return Report(not done.returncode, shared_part(report.get("run")), hosts_of(report))
 
     def check_alive(self):
         """A daemon that has outlived `up` is adopted, and stays a zombie with its status. One that fails to start, for

@@ -6,7 +6,7 @@ import itertools
 import math
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 # A seed has one option of each of these groups.
 CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
@@ -38,9 +38,11 @@ JOB_OPTIONS = ("head node", *JOB_EVENTS)
 SLOW_ENGINE = "slow engine"
 REARRANGED = "rearranged weights"
 SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
+PRECISIONS, HOLDS, SCALER = ELASTIC_OPTIONS = ("precisions", "holds", "scaler")
+CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE, *ELASTIC_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -54,6 +56,11 @@ class HostPlan:
     region: str
     island: str
     options: frozenset[str]
+    precision: str | None = None
+
+    @property
+    def is_rented(self) -> bool:
+        return self.name.startswith(CLUSTER)
 
 
 @dataclass(frozen=True, order=True)
@@ -72,9 +79,11 @@ class Plan:
     options: frozenset[str]
     hosts: list[HostPlan]
     schedule: list[Event]
+    precisions: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        hosts = (f"  {h.name}, island {h.island} in {h.region}: {', '.join(sorted(h.options))}" for h in self.hosts)
+        hosts = (f"  {h.name}, island {h.island} in {h.region}{f', {h.precision}' * bool(h.precision)}: {', '.join(sorted(h.options))}"
+                 for h in self.hosts)
         events = (f"  {e.at_s:5.2f} s  {e.what} ({e.target}){f' for {e.lasts_s} s' * bool(e.lasts_s)}" for e in self.schedule)
         return "\n".join([f"seed {self.seed}: {', '.join(sorted(self.options))}", *hosts, *events])
 
@@ -159,6 +168,25 @@ def draw_model_and_ranks(rng: random.Random, options: set[str], training: list[E
             for before in [rng.choice(of_slices if what in RANK_EVENTS else training)]]
 
 
+def draw_elastic(plan: Plan, training: list[Event], without: Iterable[str]) -> Plan:
+    """Further precisions need a model in bf16, so most of those get them. The islands a and b then differ."""
+    rng, hosts, precisions = random.Random(f"{plan.seed} elastic"), plan.hosts, ()
+    shares = {PRECISIONS: 0.7 * ("quantised" not in plan.options), HOLDS: 0.5, SCALER: 0.35}
+    options = {option for option, share in shares.items() if rng.random() < share} - set(without)
+    if SCALER in options:
+        hosts = hosts + [HostPlan(name, "west", name, hosts[0].options - {"faulty gpu"}) for name in (f"{CLUSTER}-1", f"{CLUSTER}-2")]
+    gone = {event.target for event in plan.schedule if event.what in ("leave", "lose")}
+    if HOLDS in options and len({host.island for host in hosts if host.name not in gone}) == 1:  # One must be left for training.
+        hosts = [*hosts, HostPlan("spare", "home", "spare", frozenset())]
+    if PRECISIONS in options:
+        precisions = ("bf16", *rng.sample([to for to in FORMATS if to != "kimi"], rng.choice((1, 1, 2))))
+        of_island = {host.island: rng.choice(precisions) for host in hosts} | dict(zip("ab", rng.sample(precisions, 2)))
+        hosts = [replace(host, precision="bf16" if host.name == "released" else of_island[host.island]) for host in hosts]
+    # Training falls behind its schedule, so only an early hold is sure to meet faults.
+    holds = [Event(before.at_s + 0.001, "hold", before.target) for before in (training[0], rng.choice(training)) if HOLDS in options]
+    return Plan(plan.seed, plan.options | options, hosts, sorted(plan.schedule + holds), precisions)
+
+
 def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     rng = random.Random(seed)
     options = draw_options(rng, without)
@@ -181,7 +209,7 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if rng.random() < 0.5 and REARRANGED not in without:
         options.add(REARRANGED)
     options |= {option for option in POOL_OPTIONS if rng.random() < 0.5} - set(without)
-    return Plan(seed, frozenset(options), hosts, sorted(schedule))
+    return draw_elastic(Plan(seed, frozenset(options), hosts, schedule), training, without)
 
 
 def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
@@ -191,4 +219,5 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, SLOW_ENGINE, REARRANGED, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))
+                      CULPRITS, SLOW_ENGINE, REARRANGED, *ELASTIC_OPTIONS, *itertools.chain(*CHOICES)]).difference(
+    *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales")]))

@@ -16,10 +16,12 @@ from dataclasses import dataclass, field
 import digests
 import numpy as np
 from harness import BUILD, TOP, Asked, Failed
+import holds
 import project_ref
 import shards
+from evidence import shared_part
 from exports import delta, sharded, write_shard
-from faults import PATIENCE_S, POOL_PORT, RANKS_PORT, python_for, until
+from faults import PATIENCE_S, POLICY, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
 from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS
 from project_ref import Tensor
@@ -52,7 +54,8 @@ class Adapter:
 class Record:
     """Times are those of time.monotonic()."""
 
-    models: dict = field(default_factory=dict)  # The digest of each pair of a run and a version.
+    models: dict = field(default_factory=dict)  # The digest of each pair of a precision's own run and a version.
+    precisions: dict = field(default_factory=dict)  # The precision of each such run, if any are declared.
     adapters: dict = field(default_factory=dict)  # Each Adapter by its number, which no two runs share.
     confirmed: list = field(default_factory=list)  # When the pool said that it serves which run and version.
     pauses: list = field(default_factory=list)  # When the pool said that it is paused, and when it was told to resume.
@@ -63,6 +66,10 @@ def no_crash(what, status):
     if status < 0 or status == SANITIZER_STATUS:
         raise Failed(f"{what} has crashed with status {status}")
     return status
+
+
+def all_have(statuses, number):
+    return all((shared_part(status["run"]), status["version"]) == (shared_part(statuses[0]["run"]), number) for status in statuses)
 
 
 def new_weights(rng, options):
@@ -106,9 +113,10 @@ class Ranks:
         self.processes, self.have_ended, self.remote = [], False, [1] * (way == "remote ranks")
         self.boxes = {name: shards.halves(bits.shape) for name, bits in trainer.history[-1].items()}
         if layouts or count:
+            strictest = "fp8-channel" if "fp8-channel" in trainer.formats else trainer.formats[-1]
             count = count or rng.randint(2, 4)
             self.remote = rng.sample(range(count), rng.randint(1, count)) if self.remote else []
-            self.boxes = {name: shards.draw_boxes(rng, rng.choice(layouts or LAYOUTS), name, bits.shape, count, trainer.format)
+            self.boxes = {name: shards.draw_boxes(rng, rng.choice(layouts or LAYOUTS), name, bits.shape, count, strictest)
                           for name, bits in trainer.history[-1].items()}
         self.boxes[HEAD], self.count = self.boxes[EMBEDDINGS], count or 2
         print(f"{self.count}{' released' * self.is_released} ranks start, of which {self.remote} are remote")
@@ -173,7 +181,7 @@ class Trainer:
         self.history, self.template, self.run_name = [weights], "{{ messages }}", ""
         self.base_weights, self.manifests, self.density = weights, {}, 0.005
         self.format, self.served, self.pending, self.jobs = format_of(plan.options), {}, {}, 0
-        self.hook_exits = 0
+        self.hook_exits, self.formats = 0, plan.precisions or (self.format,)
         self.is_undisturbed = all(event.target != "trainer" for event in plan.schedule)
 
     def apply(self, event):
@@ -202,7 +210,7 @@ class Trainer:
     def trained(self, bits):
         """A change in the last bit would seldom show in a quantised weight."""
         changes = self.rng.random(bits.shape, np.float32) < max(self.density, 4 / bits.size)
-        return bits ^ changes * np.uint16(1 if self.format == "bf16" else 0x20)
+        return bits ^ changes * np.uint16(1 if self.formats == ("bf16",) else 0x20)
 
     def burst(self):
         """Small steps that add up to a cumulative patch, and large ones that call for an anchor. Neither is waited for."""
@@ -217,6 +225,9 @@ class Trainer:
 
     def anchor(self):
         self.step("anchor")
+
+    def hold(self):
+        holds.order_among_faults(self)
 
     def rewind(self):
         del self.history[self.random.randint(1, len(self.history)):]
@@ -337,7 +348,9 @@ class Trainer:
         """A rank's old bits are damaged between two steps. The second may fail, but it must not be signed with other bits."""
         self.step(is_whole_model=True, then="wait")
         rank = self.random.choice(self.ranks.remote or range(self.ranks.count))
-        weights = [bits.tobytes() for name, bits in arrays(self.served).items() if name.endswith((".weight", "_packed"))]
+        has_several = self.fleet.precisions and not self.ranks.is_released
+        served = self.served_as(self.random.choice(self.formats) if has_several else self.format)
+        weights = [bits.tobytes() for name, bits in arrays(served).items() if name.endswith((".weight", "_packed"))]
         flipped = shards.damage(self.ranks.processes[rank].pid, weights, self.random)
         print(f"flipped {flipped} bits in rank {rank}")
         has_whole = any(self.ranks.boxes[name][rank] == [[0, size] for size in shape] for name, shape in SHAPES.items())
@@ -375,13 +388,14 @@ class Trainer:
         self.insist("an adapter", lambda _: self.seed("publish", directory, "--adapter", ADAPTER, "--version", number,
                                                       "--bases", f"{base}-{last}"))
 
-    def pause(self):
+    def pause(self, meanwhile=lambda: None):
         mode = self.random.choice(("wait", "abort", "keep"))
         self.insist("a pause", lambda _: self.call(f"/pause?mode={mode}"))
         began = time.monotonic()
         self.step()
         self.insist("an update", lambda _: self.call("/update_weight_version", new_version=str(self.record.newest[1])))
         self.record.confirmed.append((time.monotonic(), *self.record.newest))
+        meanwhile()
         time.sleep(self.random.uniform(0, 1.5))
         self.record.pauses.append((began, time.monotonic()))
         self.insist("the end of a pause", lambda _: self.call("/resume"))
@@ -428,18 +442,35 @@ class Trainer:
         began = began or time.monotonic()
         self.insist(f"version {number} ({way})", attempt)
         self.served = self.pending
-        told_at, status = time.monotonic(), self.insist("seed status", lambda _: self.seed("status"))
-        if status["version"] != number:
-            raise Failed(f"the trainer ({way}) was told that version {number} is published, but the newest is {status['version']}")
-        self.verify(directory, status["run"], number, way)
-        self.record.newest = status["run"], number
+        told_at, statuses = time.monotonic(), self.insist("seed status", lambda _: self.statuses())
+        if not all_have(statuses, number):
+            raise Failed(f"the trainer ({way}) was told that version {number} is published, but the status is {statuses}")
+        for to, own in zip(self.formats, statuses, strict=True):
+            self.expect(to, directory, own["run"], number, way)
+        status = statuses[0]
+        self.record.newest = shared_part(status["run"]), number
         self.fleet.evidence.versions.append((began, told_at, *self.record.newest))
-        self.record.models[self.record.newest] = digests.of_weights(arrays(self.served)) + digests.of_start_up_files(directory)
         if way == "pool calls":
             self.record.confirmed.append((told_at, *self.record.newest))
         print(f"published version {number} of {status['run'][:8]} ({way}{', rewinding' * rewind}"
               f"{', before its anchor' * (not status['anchors'])})")
         return refusals
+
+    def statuses(self):
+        return [self.seed("status"), *(self.seed("status", "--policy", f"{POLICY}.{to}") for to in self.formats[1:])]
+
+    def served_as(self, to):
+        return self.served if to == self.format else project_ref.project(self.served, to)
+
+    def expect(self, to, directory, run, number, way):
+        """Records what one precision must serve. Only the config.json of a further one is Godwit's work."""
+        tensors = self.served_as(to)
+        if to != self.format:
+            directory = save(self.fleet.base.with_name("expected"), tensors, self.template)
+            shutil.copy(self.fleet.base_of(to) / "config.json", directory)
+        self.verify(directory, run, number, f"{way}, {to}")
+        self.record.models[run, number] = digests.of_weights(arrays(tensors)) + digests.of_start_up_files(directory)
+        self.record.precisions[run] = to if self.fleet.precisions else None
 
     def verify(self, directory, run, number, way):
         """Compares the trainer's weights with every manifest that is signed for their version."""
@@ -489,7 +520,7 @@ class Trainer:
         """`seed status` exits with 4 if the last publication has failed."""
         done = subprocess.run([self.machine.godwit, "seed", *map(str, words), "--json"], env=self.machine.env, capture_output=True,
                               text=True, timeout=PATIENCE_S)
-        if no_crash(f"seed {words[0]}: {done.stderr}", done.returncode) not in ((0, 4) if words == ("status",) else (0,)):
+        if no_crash(f"seed {words[0]}: {done.stderr}", done.returncode) not in ((0, 4) if words[0] == "status" else (0,)):
             raise Refused(done.stderr.strip())
         return json.loads(done.stdout)
 
@@ -512,7 +543,7 @@ class Trainer:
         save(self.watched / f"checkpoint-{number}", self.pending, self.template)
         for _ in range(50):
             time.sleep(0.1)
-            if self.seed("status")["version"] == number:
+            if all_have(self.statuses(), number):
                 return
         raise Refused("the watcher has not published it")
 
@@ -537,17 +568,17 @@ class Trainer:
         if self.format != "bf16" or not directory:
             directory = save(self.new_directory(), served_from(weights, ()), self.template)
         peaks = {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
-                 for name in names if self.format == "nvfp4" and "_proj" in name}
+                 for name in names if "nvfp4" in self.formats and "_proj" in name}
         self.ranks.order(directory=str(directory), names=[held, *[other] * (self.ranks.count - 1)], number=len(self.history) - 1,
                          partial=is_partial, rewind=rewind, then=then, peaks=peaks,
                          flags={"background": True} if is_background else {},
                          dies=self.random.randrange(self.ranks.count) if has_death else None)
         if before:  # Ranks that have gone are not told the outcome.
-            until("the daemon is done with the version", lambda: not self.seed("status")["publishing"])
-            after = self.seed("status")
-            may_be_lost = rewind and after["run"] == before["run"]
-            if after["version"] != len(self.history) - 1 or after["last_error"]:
-                raise Refused([after["last_error"] or "the version is lost"] * self.ranks.count)
+            until("the daemon is done with the version", lambda: not any(status["publishing"] for status in self.statuses()))
+            after = self.statuses()
+            may_be_lost = rewind and after[0]["run"] == before["run"]
+            if (error := "".join(status["last_error"] or "" for status in after)) or not all_have(after, len(self.history) - 1):
+                raise Refused([error or "the version is lost"] * self.ranks.count)
             if may_be_lost:
                 self.through_ranks(way, directory, rewind, False, then="wait")
 

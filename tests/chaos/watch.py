@@ -18,18 +18,21 @@ def keep_watching(fleet, record, clients):
         newest, asked_at, report = record.newest, time.monotonic(), fleet.health()
         hosts = report.hosts if report.is_content else {}
         behind = {host.name: (report.run, row["served"], row["staged"], row["rx_bytes"]) for host in fleet.islands
-                  if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest}
+                  if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest
+                  and not fleet.evidence.may_be_held(host.plan.island, report.run, row["served"], asked_at, asked_at)}
         seen = {name: seen[name] if name in seen and seen[name][0] == at else (at, time.monotonic()) for name, at in behind.items()}
         for name, (at, since) in seen.items():
             if asked_at - since > SILENCE_S:
-                raise Failed(f"{name} has stayed at {at} instead of {newest} for {SILENCE_S} s, and `health` was content")
+                raise Failed(f"{name} has stayed at {at} instead of {newest} for {SILENCE_S} s, and `health` was content: "
+                             f"{hosts[name]}")
         time.sleep(2)
 
 
 def await_content(fleet):
-    """A host that has vanished needs a person, who follows the advice. One that has left in order does not."""
-    lost = [host.name for host in fleet.islands if not host.is_present and not host.has_left]
-    unheard = [host.name for host in fleet.islands if not host.is_present and host.has_left and fleet.may_lose_messages]
+    """A host that has vanished needs a person, who follows the advice. One that has left in order, or was rented, does not."""
+    gone = [host for host in fleet.islands if not host.is_present and not host.plan.is_rented]
+    lost = [host.name for host in gone if not host.has_left]
+    unheard = [host.name for host in gone if host.has_left and fleet.may_lose_messages]
     until(f"`health` reports that {lost} are down", lambda: all(fleet.health().troubles.get(name) == "down" for name in lost))
 
     def is_content():
