@@ -5,10 +5,17 @@ from __future__ import annotations
 import time
 
 from faults import STALL_S, until
+from plan import SLOW_ENGINE
 from procs import Failed
 
 SILENCE_S = 4 * STALL_S
 """For this long a host may be behind without advancing while `health` is content."""
+
+
+def reloads_slowly(fleet, row, at):
+    """A reload may take ten minutes (proto/TIMEOUTS.md). Here only the test may delay it, and `health` must note the reload."""
+    return row["served"] is None and (row["trouble"] or {}).get("code") in ("reloads", "engine_fallback") and any(
+        (act.what, act.host) == (SLOW_ENGINE, row["name"]) and at < act.ended for act in fleet.evidence.acts)
 
 
 def keep_watching(fleet, record, clients):
@@ -19,7 +26,8 @@ def keep_watching(fleet, record, clients):
         hosts = report.hosts if report.is_content else {}
         behind = {host.name: (report.run, row["served"], row["staged"], row["rx_bytes"]) for host in fleet.islands
                   if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest
-                  and not fleet.evidence.may_be_held(host.plan.island, report.run, row["served"], asked_at, asked_at)}
+                  and not fleet.evidence.may_be_held(host.plan.island, report.run, row["served"], asked_at, asked_at)
+                  and not reloads_slowly(fleet, row, asked_at)}
         seen = {name: seen[name] if name in seen and seen[name][0] == at else (at, time.monotonic()) for name, at in behind.items()}
         for name, (at, since) in seen.items():
             if asked_at - since > SILENCE_S:
