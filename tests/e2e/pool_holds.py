@@ -22,7 +22,8 @@ class Story(Fleet):
         self.held.set("monitor", listen=self.held.monitor)
         for host in self.held, self.headless:
             host.set("limits", stall="2s")
-        self.add_pool(root=str(self.root), update_share="100")
+        self.add_pool(root=str(self.root), update_share="100", body_budget="200K")
+        self.trainer.set("gate", body_max="200K")
         self.start_pool()
         self.join(self.headless)
         self.start_engine(self.headless, ranks=1)
@@ -87,6 +88,16 @@ class Story(Fleet):
         assert evaluation.reply().versions() == [1] * TOKENS
         assert self.call("/get_weight_version", method="GET")["weight_version"] == str(self.version)
 
+    def an_evaluation_passes_paused_rollouts_that_fill_the_memory(self) -> None:
+        body = body_of("", user="x" * 60_000)
+        self.call("/pause_generation", mode="wait")
+        rollouts = [Asked(self.port, body) for _ in range(4)]
+        self.wait("the rollouts wait", 60, lambda: self.metric("waiting") == len(rollouts))
+        evaluations = [Asked(self.port, body, "exact=1") for _ in range(3)]
+        assert [asked.reply().versions() for asked in evaluations] == [[1]] * 3
+        self.call("/continue_generation")
+        assert [asked.reply().versions() for asked in rollouts] == [[self.version]] * 4
+
     def a_held_island_is_no_fault(self) -> None:
         self.call("/hold", version=1, seconds=600)
         self.wait("limits.stall has passed", 60, lambda: self.call("/hold", method="GET")["holds"][0]["seconds_left"] < 597)
@@ -142,7 +153,8 @@ class Story(Fleet):
 
 def test() -> None:
     with Story() as s:
-        in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates, s.a_held_island_is_no_fault,
+        in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates,
+                 s.an_evaluation_passes_paused_rollouts_that_fill_the_memory, s.a_held_island_is_no_fault,
                  s.a_hold_survives_restarts, s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
                  s.a_rewind_ends_a_hold)
 

@@ -42,7 +42,8 @@ int gw_front_init(struct gw_front *f, const struct gw_front_config *cfg, const s
 	f->backend = backend;
 	(void)snprintf(f->address, sizeof f->address, "%s", cfg->listen);
 	f->listen_fd = -1;
-	TAILQ_INIT(&f->queue);
+	TAILQ_INIT(&f->queues[0]);
+	TAILQ_INIT(&f->queues[1]);
 	f->sweep = (struct gw_timer){.fire = on_sweep, .ctx = f};
 	gw_wr_init(&f->text, (size_t)4 * GW_HTTP_HEAD_MAX);
 	return gw_loop_new(&f->loop, why);

@@ -70,6 +70,7 @@ struct gw_front_client {
 	struct gw_wr held;
 	uint64_t held_bytes;		      /* of the budget */
 	uint64_t charged_bytes, unread_bytes; /* see gw_front_charge() */
+	uint64_t evaluation_bytes;
 	struct gw_gate_bytes request;	      /* what the backend sends on */
 	char trace_id[GW_TRACE_ID_BYTES];
 	uint8_t under_way; /* An engine or an island has it, or its reply has yet to leave. */
@@ -79,6 +80,7 @@ struct gw_front_client {
 	uint8_t expects;   /* 100 Continue */
 	uint8_t is_control_call;
 	uint8_t waits_for_room; /* Otherwise it is refused if its body does not fit into the budget. */
+	uint8_t is_evaluation;	/* Its head asks for a version at which islands are held. */
 	uint8_t can_abort;
 	uint8_t is_aborted;    /* An abort call has meant it, so it must not run again. */
 	uint8_t reports_abort; /* gw_route_reports_abort() */
@@ -133,8 +135,8 @@ struct gw_front {
 	struct gw_watch *listen;
 	struct gw_front_client *clients, *going_on, *dead;
 	struct gw_timer sweep;
-	TAILQ_HEAD(, gw_front_client) queue; /* for memory */
-	uint64_t queue_n, charged_bytes;
+	TAILQ_HEAD(, gw_front_client) queues[2]; /* for memory, by is_evaluation */
+	uint64_t queue_n, evaluation_bytes, charged_bytes;
 	uint64_t unread_bytes; /* the part of them that clients have yet to take */
 
 	struct gw_http_head head; /* the one being read */
@@ -161,8 +163,10 @@ static inline void gw_front_under_way(struct gw_front_client *c, uint8_t is)
 /* Sets the memory of a request that the backend has accepted, which is never refused any. */
 static inline void gw_front_charge(struct gw_front_client *c, uint64_t bytes)
 {
-	const uint64_t unread = gw_min_u64(bytes, c->out.n);
+	const uint64_t unread = gw_min_u64(bytes, c->out.n), evaluation = c->is_evaluation ? bytes : 0;
 
+	c->front->evaluation_bytes += evaluation - c->evaluation_bytes;
+	c->evaluation_bytes = evaluation;
 	c->front->unread_bytes += unread - c->unread_bytes;
 	c->unread_bytes = unread;
 	c->front->charged_bytes += bytes - c->charged_bytes;
@@ -240,7 +244,7 @@ void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h);
 /* Sets the stage to HOLD, or to QUEUED. The body has at most c->held.max bytes. */
 void gw_front_room_ask(struct gw_front_client *c);
 void gw_front_room_leave(struct gw_front_client *c);
-/* Admits the first request of the queue, or returns NULL. */
+/* Admits the first request of a queue, or returns NULL. */
 struct gw_front_client *gw_front_room_next(struct gw_front *f);
 
 /* --- abort.c --- */

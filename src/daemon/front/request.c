@@ -178,7 +178,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	c->only_head = (uint8_t)gw_http_is(h->method, "HEAD");
 	c->close = !h->keep_alive || c->is_of_pool;
 	c->expects = h->expect_continue;
-	c->begun = c->is_aborted = c->is_control_call = c->waits_for_room = 0;
+	c->begun = c->is_aborted = c->is_control_call = c->waits_for_room = c->is_evaluation = 0;
 	gw_http_body_init(&c->body, h);
 	note_id(c, h);
 	gw_trace_id(c->trace_id, h);

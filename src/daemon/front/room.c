@@ -21,6 +21,12 @@ static int has_room(const struct gw_front_client *c)
 {
 	const struct gw_front *f = c->front;
 
+	/* Paused rollouts keep their memory, and the trainer may resume them only after its evaluation. */
+	if (c->is_evaluation &&
+	    (!f->evaluation_bytes || f->evaluation_bytes + needed_by(c) <= f->cfg.body_budget_bytes / 8))
+		return 1;
+	if (c->is_evaluation && !TAILQ_EMPTY(&f->queues[0]))
+		return 0;
 	return !f->charged_bytes ||
 	       f->charged_bytes + needed_by(c) <= f->cfg.body_budget_bytes / 4 * (has_priority(c) ? 4 : 3);
 }
@@ -39,9 +45,9 @@ static void admit(struct gw_front_client *c)
 void gw_front_room_ask(struct gw_front_client *c)
 {
 	struct gw_front *f = c->front;
-	struct gw_front_client *overtaken = has_priority(c) ? TAILQ_FIRST(&f->queue) : NULL;
+	struct gw_front_client *overtaken = has_priority(c) ? TAILQ_FIRST(&f->queues[0]) : NULL;
 
-	if (!c->waits_for_room || ((!f->queue_n || has_priority(c)) && has_room(c))) {
+	if (!c->waits_for_room || ((TAILQ_EMPTY(&f->queues[c->is_evaluation]) || has_priority(c)) && has_room(c))) {
 		admit(c);
 		return;
 	}
@@ -52,7 +58,7 @@ void gw_front_room_ask(struct gw_front_client *c)
 	if (overtaken)
 		TAILQ_INSERT_BEFORE(overtaken, c, in_queue);
 	else
-		TAILQ_INSERT_TAIL(&f->queue, c, in_queue);
+		TAILQ_INSERT_TAIL(&f->queues[c->is_evaluation], c, in_queue);
 	f->queue_n++;
 }
 
@@ -60,15 +66,17 @@ void gw_front_room_leave(struct gw_front_client *c)
 {
 	if (c->stage != GW_GATE_QUEUED)
 		return;
-	TAILQ_REMOVE(&c->front->queue, c, in_queue);
+	TAILQ_REMOVE(&c->front->queues[c->is_evaluation], c, in_queue);
 	c->front->queue_n--;
 	c->stage = GW_GATE_BUSY;
 }
 
 struct gw_front_client *gw_front_room_next(struct gw_front *f)
 {
-	struct gw_front_client *c = TAILQ_FIRST(&f->queue);
+	struct gw_front_client *c = TAILQ_FIRST(&f->queues[1]);
 
+	if (!c || !has_room(c))
+		c = TAILQ_FIRST(&f->queues[0]);
 	if (!c || !has_room(c))
 		return NULL;
 	gw_front_room_leave(c);

@@ -133,6 +133,8 @@ static void try_to_accept(struct gw_pool_request *p)
 	pool->accepted++;
 	c->waits_for_room = !c->body.done;
 	if (!p->routed.is_light) {
+		p->routed.want = c->want;
+		c->is_evaluation = gw_routing_is_evaluation(pool->routing, &p->routed) != 0;
 		p->unread_number = ++pool->arrivals;
 		pool->unread++;
 	}
