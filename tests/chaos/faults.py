@@ -224,9 +224,10 @@ class ServingHost(FaultyHost):
         advertises = not options.isdisjoint(("advertises", "unreachable address")) and "proxy" not in options
         if "released daemon" in options and "relay" in self.fleet.options:  # It uses no relay if it has an address.
             advertises = False
+        choice = ["--policy", POLICY] if "released daemon" in options else ["--precision", self.plan.precision]
         self.up("--join", self.fleet.token, "--timeout", 5, "--region", self.plan.region, "--island", self.plan.island,
                 *(["--base", base] if "base directory" in options else []),
-                *(["--precision", self.plan.precision] if self.plan.precision and "released daemon" not in options else []),
+                *(choice if self.plan.precision else []),
                 *(self.fleet.advertising(address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
         self.configure(host={"stop_wait": "60s" if self.plan.is_rented else "200ms"}, network=mirror, limits=self.fleet.limits,
