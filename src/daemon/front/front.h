@@ -70,7 +70,7 @@ struct gw_front_client {
 	struct gw_wr held;
 	uint64_t held_bytes;		      /* of the budget */
 	uint64_t charged_bytes, unread_bytes; /* see gw_front_charge() */
-	uint64_t evaluation_bytes;
+	uint64_t evaluation_bytes;	      /* the same charge, if it is an evaluation */
 	struct gw_gate_bytes request;	      /* what the backend sends on */
 	char trace_id[GW_TRACE_ID_BYTES];
 	uint8_t under_way; /* An engine or an island has it, or its reply has yet to leave. */
