@@ -232,6 +232,7 @@ REASONS = {
     "AdapterNotReady": Judge.no_adapter,
     "continuation with the status 409: adapter": Judge.no_adapter,
     "WeightVersionEnded": Judge.version_ended,
+    "continuation with the status 503: the weight version that the request is bound to": Judge.version_ended,
     "because no other island": Judge.nowhere_to_continue,
     "another version of the adapter": Judge.other_adapter,
     "ended while it held the request": Judge.island_lost,
