@@ -26,6 +26,8 @@ def key_of(row: list[str]) -> Key:
     if len(row) == 7:
         return Key(name, reloads, re.split(", | or ", row[4]), ["or", "410", "", row[4]])
     low, high = int(row[4]), int(row[5])
+    if name == "publish.precisions":
+        return Key(name, reloads, ["bf16"], ["other", "x" * (high + 1)])
     if kind in ("TEXT", "PATH"):
         return Key(name, reloads, ["other", "127.0.0.9:9", "http://other", "127.0.0.9"], ["x" * (high + 1)])
     if kind == "FLAG":
