@@ -222,7 +222,7 @@ class Story(Fleet):
         with ThreadPoolExecutor() as pool, contextlib.closing(runs.http):
             draining = pool.submit(self.drain)
             self.advance()
-            self.agree(self.host, lambda: {"godwit_draining": 1, "godwit_ready": 0, **self.of_gate(running=1)})
+            self.agree(self.host, lambda: {"godwit_draining": 1, "godwit_ready": 0, "godwit_held": 0, **self.of_gate(running=1)})
             assert any(h["draining"] for r in self.trainer.health(POLICY)["regions"] for i in r["islands"] for h in i["hosts"])
             assert not draining.done()
         assert draining.result() == 0
