@@ -167,8 +167,19 @@ void gw_publishers_stop(struct gw_publishers *all)
 
 void gw_publishers_close(struct gw_publishers *all)
 {
-	for (uint32_t i = 0; i < all->count; i++)
-		gw_publisher_free(all->v[i]);
+	/* Freeing one turns the loop, and the others must not go on with their work then. */
+	for (uint32_t i = 0; i < all->count; i++) {
+		struct gw_publisher *p = all->v[i];
+
+		gw_timer_stop(p->cfg.loop, &p->renew);
+		gw_timer_stop(p->cfg.loop, &p->idle);
+		gw_timer_stop(p->cfg.loop, &p->fanout.timer);
+		p->cfg.workers = NULL;
+		p->next = NULL;
+		(void)gw_deriver_stop(p->deriver);
+	}
+	while (all->count) /* Further precisions refer to the first. */
+		gw_publisher_free(all->v[--all->count]);
 	gw_release_free(all->release);
 	*all = (struct gw_publishers){0};
 }
