@@ -101,17 +101,18 @@ def job(weights: str, *arguments: str) -> None:
     time_calls(Recorder, "keep", "recording")
     report_replies()
     recorder, published = Recorder(Path(weights)), []
-    plain_wait, plain_sync = Pool.wait_served, vllm_generation.VLLMGeneration.sync_weights
+    plain_wait, plain_generate = Pool.wait_served, vllm_generation.VLLMGeneration.generate
 
     def wait_served(self, done):
         published.append(done)
         plain_wait(self, done)
 
-    def sync_weights(self):
-        plain_sync(self)
+    def generate(self, *args, **kwargs):
+        """TRL calls it once after each transfer. The hook replaces the function that makes the transfer."""
         emit("version", **published[-1]._asdict(), weights=str(recorder.keep(self.model, published[-1].version)))
+        return plain_generate(self, *args, **kwargs)
 
-    Pool.wait_served, vllm_generation.VLLMGeneration.sync_weights = wait_served, sync_weights
+    Pool.wait_served, vllm_generation.VLLMGeneration.generate = wait_served, generate
     sys.argv = [str(EXAMPLE), *arguments]
     runpy.run_path(str(EXAMPLE), run_name="__main__")
 
