@@ -42,11 +42,11 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/monitoring/autoscaler.yaml \
 	contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml contrib/python/README \
 	contrib/python/example.py contrib/python/godwit/__init__.py contrib/python/godwit/errors.py \
-	contrib/python/godwit/at_exit.py contrib/python/godwit/cluster.py contrib/python/godwit/hub.py \
+	contrib/python/godwit/at_exit.py contrib/python/godwit/_cluster.py contrib/python/godwit/hub.py \
 	contrib/python/godwit/library.py contrib/python/godwit/publisher.py contrib/python/godwit/staging.py \
-	contrib/python/godwit/recoding.py \
+	contrib/python/godwit/_recoding.py \
 	contrib/python/godwit/tensors.py \
-	contrib/python/godwit/conversion.py contrib/python/godwit/version.py \
+	contrib/python/godwit/_conversion.py contrib/python/godwit/_version.py \
 	contrib/python/godwit_client.py contrib/systemd/README
 EXTRA_DIST += contrib/python/backend/godwit_build.py contrib/python/backend/launcher.py contrib/python/godwit/py.typed \
 	contrib/python/pyproject.toml

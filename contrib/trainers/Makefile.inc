@@ -91,7 +91,7 @@ EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/te
 EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godwit_trainers/_waits.py
 EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \
 	tests/test_latest.py tests/test_post_write.py tests/test_slime.py)
-EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,miles_protocol.py quantised.py replacing.py slime_updater.py)
+EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,_miles_protocol.py _quantised.py _replacing.py _slime_updater.py)
 EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py contrib/trainers/tests/forked_ranks.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
@@ -105,8 +105,8 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_t
 	contrib/trainers/tests/test_pool.py contrib/trainers/tests/turns.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_trainers/shares.py \
 	contrib/trainers/godwit_trainers/agreement.py contrib/trainers/godwit_trainers/straddling.py \
-	contrib/trainers/godwit_trainers/rendezvous.py \
-	contrib/trainers/godwit_trainers/ownership.py contrib/trainers/tests/test_shares.py
+	contrib/trainers/godwit_trainers/_rendezvous.py \
+	contrib/trainers/godwit_trainers/_ownership.py contrib/trainers/tests/test_shares.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/tests/test_vllm_backend.py \
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py

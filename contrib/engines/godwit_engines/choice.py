@@ -17,7 +17,7 @@ from typing import Any
 import godwit
 import torch
 
-from .costs import fit, list_costs
+from ._costs import fit, list_costs
 from .derived import Derived, UseGraphs
 from .host_copies import host_memory
 from .hosts import Setup

@@ -23,7 +23,7 @@ import torch
 
 from .geometry import Copy, Window, windows
 from .lineage import Found, Root, View
-from .lock_time import unlocked
+from ._lock_time import unlocked
 from .placement import Plan
 from .reachable import digest
 

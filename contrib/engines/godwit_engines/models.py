@@ -11,7 +11,7 @@ import godwit
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .fast_path import FastPath, find_fast_paths
+from ._fast_path import FastPath, find_fast_paths
 from .groups import Group, Load, Pairs, Untrusted, batches, load_groups, loaded, remade
 from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason

@@ -22,7 +22,7 @@ from unittest import mock
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .modes import Observer, callers_state
+from ._modes import Observer, callers_state
 from .reachable import bytes_of, key_of, memory_of
 from .unfilled import ALLOCATIONS, checksum, fill, may_touch
 

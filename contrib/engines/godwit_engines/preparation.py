@@ -4,7 +4,7 @@ The loader swaps the tensors of live modules, so it runs in the engine's own thr
 time. Its results are compared with the tensors that the engine computes with, and then dropped. libgodwit keeps the differences in
 host memory, and checks, writes and undoes them with the rest of the commit.
 
-Groups with a fast path (fast_path.py) need the engine's thread only for its replay. The work that grows with their changes
+Groups with a fast path (_fast_path.py) need the engine's thread only for its replay. The work that grows with their changes
 is done in the background.
 """
 
@@ -21,11 +21,11 @@ import godwit
 import torch
 
 from .groups import Group, Pairs, batches, copy_result, is_out_of_memory
-from .lock_time import locked_seconds, unlocked
+from ._lock_time import locked_seconds, unlocked
 from .models import Model
 from .reachable import bytes_of, is_on_gpu, key_of
-from .recoding import Changes
-from .replay import Array
+from ._recoding import Changes
+from ._replay import Array
 
 __all__ = ["Preparation"]
 

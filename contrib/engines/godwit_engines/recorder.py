@@ -36,7 +36,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 
 from .geometry import Axis, Copy, Unclear, compose
 from .lineage import Found, Part, Parts, Reason, Root, Storage, View, rare_collections, roots_of
-from .modes import VIEWS, Observer, callers_state
+from ._modes import VIEWS, Observer, callers_state
 from .moves import Packings, gathered
 from .unfilled import ALLOCATIONS, fill
 

@@ -17,7 +17,7 @@ from typing import Any
 import godwit
 import torch
 
-from . import costs
+from . import _costs
 from .checkpoint import Checkpoint
 from .choice import Choice
 from .derived import UseGraphs
@@ -25,7 +25,7 @@ from .groups import Untrusted, is_out_of_memory
 from .hosts import Setup, connect_worker
 from .lineage import rare_collections
 from .loading import SOCKET
-from .lock_time import locked_seconds, unlocked
+from ._lock_time import locked_seconds, unlocked
 from .models import Model
 from .notices import Notices, wait_for_input
 from .origins import Watch
@@ -365,7 +365,7 @@ class Session:
             self._fail(f"version {self.engine.version}", error)
             return
         self.pause_bytes, self._no_memory = self.staged_bytes + prepared + loaded, ""
-        self._notices.set(godwit.Notice.COST, costs.after_update(self._usual_cost, self.models, wrote if self._ever_served else None))
+        self._notices.set(godwit.Notice.COST, _costs.after_update(self._usual_cost, self.models, wrote if self._ever_served else None))
         if self.pause_bytes:
             log.info("godwit: the pause wrote %d bytes of host copies and %d prepared bytes, and loaded %d", self.staged_bytes,
                      prepared, loaded)

@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from .modes import Observer, callers_state
+from ._modes import Observer, callers_state
 from .reachable import bytes_of, key_of
 
 __all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "pool_has_memory", "spare_pools"]

@@ -30,7 +30,7 @@ from mock_gpu import device
 from served import end_on_signals, island, torch_of
 from test_gpu_paths import forked, load_fresh, observe, run_platform
 
-from godwit_engines import fast_path, probing
+from godwit_engines import _fast_path, probing
 from godwit_engines.checkpoint import Checkpoint
 from godwit_engines.turns import Follower
 
@@ -151,7 +151,7 @@ def time_start(scratch: Path, engine, checkpoint: Path, with_godwit: bool) -> tu
         finally:
             once.append(time.process_time() - begun)
 
-    for owner, name in (probing._Trials, "find"), (fast_path.FastPath, "learn"):
+    for owner, name in (probing._Trials, "find"), (_fast_path.FastPath, "learn"):
         setattr(owner, name, partialmethod(timed, getattr(owner, name)))
     os.environ["GODWIT_CACHE"] = str(scratch)
     started, once = time.process_time(), []

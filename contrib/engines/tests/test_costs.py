@@ -152,7 +152,7 @@ def separate_draft(scratch, name):
 
 
 def long_notice(scratch, name):
-    from godwit_engines.costs import fit
+    from godwit_engines._costs import fit
 
     text = fit(["First " + "é" * 600, "Second", "Third " + "x" * 600], "The option.")
     assert 500 < len(text.encode()) <= 511

@@ -22,7 +22,7 @@ from served import PATHS, end_on_signals, godwit, island, until
 from torch import nn
 
 sys.path[:0] = map(str, PATHS)
-from godwit_engines.fast_path import FastPath
+from godwit_engines._fast_path import FastPath
 from godwit_engines.loading import Watched
 from godwit_engines.models import Model
 from godwit_engines.reachable import digests
@@ -304,7 +304,7 @@ def mxfp4(work):
         assert step() == []
         for name in "0.2.weight", "1.2.weight", "1.2.weight_scale":
             tensors[f"layers.{name}"] += 1
-        with mock.patch("godwit_engines.recoding_mxfp4._CHUNK_BYTES", 11000):
+        with mock.patch("godwit_engines._recoding_mxfp4._CHUNK_BYTES", 11000):
             assert step() == []
 
 
@@ -312,7 +312,7 @@ def many_changes(work):
     """The loader takes one version, after which the peaks of the blocks have to be found again."""
     with serving(work, DeepGemm) as (tensors, step, _):
         tensors["layers.0.0.weight"].view(torch.uint8)[:64] = 0x7E
-        with mock.patch("godwit_engines.fast_path._CHANGES_MIN", 100):
+        with mock.patch("godwit_engines._fast_path._CHANGES_MIN", 100):
             assert step() == [0]
         train(tensors)
         assert step() == []

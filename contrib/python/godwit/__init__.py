@@ -16,7 +16,7 @@ import numpy.typing as npt
 from .errors import GodwitError
 from .library import open_library
 from .publisher import IN_DOUBT, Published, Publisher, Version
-from .recoding import Recoder
+from ._recoding import Recoder
 
 __all__ = ["Axis", "Codec", "DEVICE_FAILED", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind",
            "LOAD_FIRST", "Layout", "NOT_STAGED", "Notice", "Opaque", "Published", "Publisher", "Recoder", "Segment", "UNKNOWN",

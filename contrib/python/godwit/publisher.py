@@ -13,17 +13,17 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from . import at_exit
-from .cluster import find as find_cluster
+from ._cluster import find as find_cluster
 from .errors import GodwitError
 from .hub import Checkpoint
 from .library import open_library
 from .staging import BUFFER_BYTES as BUFFER_BYTES
 from .staging import Staging
 from .tensors import Viewer
-from .version import Slicing as Slicing
-from .version import Spec as Spec
-from .version import Version as Version
-from .version import _Contents, _Part, _Slicing
+from ._version import Slicing as Slicing
+from ._version import Spec as Spec
+from ._version import Version as Version
+from ._version import _Contents, _Part, _Slicing
 
 IN_DOUBT = -86
 """Code of the one error after which the version may be published: put it again under its number."""

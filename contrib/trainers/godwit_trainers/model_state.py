@@ -10,7 +10,7 @@ import torch
 from torch import nn
 from torch.distributed.tensor import DTensor
 
-from godwit.conversion import ModelName, unwrapped
+from godwit._conversion import ModelName, unwrapped
 
 from .common import Tensors, gathered
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from godwit import Published
-from godwit.cluster import find as find_cluster
+from godwit._cluster import find as find_cluster
 from godwit_client import bypass_proxies, urlopen
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from godwit import Published, Publisher, Version
 
 from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
-from .rendezvous import Rendezvous
+from ._rendezvous import Rendezvous
 from .shares import Replicas, put_share
 from .start_files import check_start_files
 from .straddling import shard_ranks

@@ -15,11 +15,11 @@ from torch.distributed.tensor import DTensor, Shard
 
 from godwit import Version
 from godwit.tensors import Shape, local_slices
-from godwit.version import Slicing
+from godwit._version import Slicing
 
-from . import ownership
+from . import _ownership
 from .common import Tensors, acceptable
-from .rendezvous import Rendezvous
+from ._rendezvous import Rendezvous
 from .straddling import Exchange, Piece, is_layout_new, shard_groups, shard_ranks, whole_groups
 
 PIECE_ELEMENTS = 1 << 20
@@ -218,7 +218,7 @@ class _Share:
         axis, slices = self._version.tiling(name, tensor.ndim)
         # An earlier library reports no slices, and experts may have to be whole to be transposed.
         may_move = slices if tensor.ndim == 2 else tensor.ndim == 3 and not _has_whole_experts(tensor)
-        if shards and slicing and may_move and tensor.dtype in _MASTERS and tensor.numel() >= ownership.RANGE_ELEMENTS_MIN:
+        if shards and slicing and may_move and tensor.dtype in _MASTERS and tensor.numel() >= _ownership.RANGE_ELEMENTS_MIN:
             exchange, waiting = self._exchanges.setdefault(key := tuple(shards), (Exchange(shards), []))
             step = _tile_step(tuple(tensor.shape), slicing, axis, slices)
             if is_layout_new(tensor):

@@ -21,7 +21,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 from .common import Tensors
 from .model_state import checkpoint_tensors
 from .pool import default_url
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 from .vllm_backend import GodwitTrainerEngine, GodwitTrainerInitInfo
 
 _BACKEND = "skyrl.backends.skyrl_train"

@@ -29,7 +29,7 @@ from godwit import Publisher
 from godwit.hub import resolve
 
 from .pool import Pool, default_url
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 
 _log = logging.getLogger(__name__)
 _MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
@@ -147,10 +147,10 @@ def install(args: Namespace) -> None:
                          "--colocate, --offload-train or a critic; publish through the disk instead")
     actor, pool = f"{framework.lower()}.backends.megatron_utils.actor", _pool(args)
     if _MILES_UPDATER in sys.modules:
-        from . import miles_protocol
-        factory = miles_protocol.install(_MILES_UPDATER, pool)
+        from . import _miles_protocol
+        factory = _miles_protocol.install(_MILES_UPDATER, pool)
     else:
-        from .slime_updater import Updater
+        from ._slime_updater import Updater
         factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",
                               lambda _, *given, **named: Updater(framework, pool, *given, **named))
 

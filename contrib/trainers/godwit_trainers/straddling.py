@@ -18,7 +18,7 @@ from torch.distributed.tensor import DTensor
 
 from godwit.tensors import Shape, local_slices
 
-from .ownership import Box, Holdings, Owners, overlap, volume
+from ._ownership import Box, Holdings, Owners, overlap, volume
 
 Piece = tuple[torch.Tensor, Shape]
 """A slice of a tensor, and where it starts."""

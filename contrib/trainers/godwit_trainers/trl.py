@@ -23,7 +23,7 @@ from .common import Tensors, in_background, publish_gathered, result_of, wait_se
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
 from .ranks import Ranks, check_model
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 
 _GENERATION = "trl.generation.vllm_generation"
 

@@ -29,9 +29,9 @@ from . import verl_pool  # It may be half imported: a Ray worker imports it firs
 from .common import Tensors, drain, in_background, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
-from .quantised import OwnQuantiser, warn_if_changed
+from ._quantised import OwnQuantiser, warn_if_changed
 from .ranks import Ranks, together
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 

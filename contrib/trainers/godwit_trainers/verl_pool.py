@@ -22,7 +22,7 @@ from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutpu
 from verl.workers.rollout.utils import qwen2_5_vl_dedup_image_tokens
 
 from .pool import Pool, default_url
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 from .start_files import check_start_files
 
 _MAX_REQUESTS = 16384

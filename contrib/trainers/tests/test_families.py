@@ -17,7 +17,7 @@ sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__)
 from harness import check, main
 from harness.publishing import godwit, trainer_host
 
-from godwit.conversion import Conversion
+from godwit._conversion import Conversion
 from godwit_trainers import fsdp
 from godwit_trainers.model_state import checkpoint_tensors
 

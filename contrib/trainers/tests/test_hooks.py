@@ -465,7 +465,7 @@ def packed_scales(host: Host) -> None:
     """On Blackwell, the FP8 quantiser of slime and Miles returns its scales as SGLang packs them for DeepGEMM."""
     from sglang.srt.layers.quantization.fp8_utils import transform_scale_ue8m0
 
-    from godwit_trainers.quantised import as_stored
+    from godwit_trainers._quantised import as_stored
 
     deep_gemm = mock.MagicMock(align=lambda n, to: n + -n % to, get_tma_aligned_size=lambda n, size: n + -n % (16 // size))
     scales = {f"{columns}.weight_scale_inv": torch.randint(-30, 5, (3, columns)).float().exp2() for columns in (1, 4, 7)}

@@ -29,7 +29,7 @@ from harness.publishing import Island, from_afar, refused, trainer_host
 from put_owners import held_bytes
 
 import godwit  # noqa: E402
-from godwit_trainers import fsdp, ownership, ranks, shares, straddling  # noqa: E402
+from godwit_trainers import _ownership, fsdp, ranks, shares, straddling  # noqa: E402
 
 FORMATS = ("bf16", "fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32")
 LAYER = {"self_attn.q_proj.weight": (300, 384), "self_attn.q_proj.bias": (300,), "self_attn.k_proj.weight": (66, 384),
@@ -113,7 +113,7 @@ def on_four_ranks(host, work):
     def run(rank):
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
         join_group(host.fleet.root, rank, 4)
-        shares.PIECE_ELEMENTS, ownership.RANGE_ELEMENTS_MIN, straddling.ROUND_BYTES = 1 << 13, 200_000, 2 << 20
+        shares.PIECE_ELEMENTS, _ownership.RANGE_ELEMENTS_MIN, straddling.ROUND_BYTES = 1 << 13, 200_000, 2 << 20
         with mock.patch.object(ranks, "_place", lambda: rank // 2):  # Two ranks seem to be on another host.
             work(rank)
         dist.barrier()
@@ -446,8 +446,8 @@ def whole_tiles(host):
     def work(rank):
         sharded, shares.PIECE_ELEMENTS = layouts()["shards of the first dimension"], 1 << 20
         for to, is_moved in ("bf16", True), ("fp8-block128", True), ("nvfp4", True), ("mxfp4", False):
-            ownership.RANGE_ELEMENTS_MAX *= is_moved
-            ownership._ranges.cache_clear()
+            _ownership.RANGE_ELEMENTS_MAX *= is_moved
+            _ownership._ranges.cache_clear()
             together = all_ranks(host, to)
             for number in 1, 2:
                 tensors = sharded(masters(number))

@@ -29,7 +29,7 @@ from godwit import Publisher
 from procs import LIBC, PR_SET_PDEATHSIG
 
 sys.path.append(str(Path(__file__).parents[3] / "contrib/trainers/godwit_trainers"))
-import ownership  # noqa: E402
+import _ownership  # noqa: E402
 
 EXPERT = re.compile(r"\.experts\.(\d+)\.")
 TCP_BYTES = struct.Struct("120xQQ")  # These are tcpi_bytes_acked and tcpi_bytes_received in Linux's struct tcp_info.
@@ -39,7 +39,7 @@ Part = tuple[str, Any, tuple[int, ...] | None]
 def shares(folder: str, layout: str, count: int) -> list[list[Part]]:
     """With `experts`, each expert is whole on one rank. With `rows`, every tensor is cut as FSDP2 cuts it, and then
     moved as the hooks move it."""
-    owners = ownership.Owners()
+    owners = _ownership.Owners()
     parts: list[list[Part]] = [[] for _ in range(count)]
     for name, _, shape, stored in example.checkpoint(Path(folder)):
         bits = np.ndarray(shape, f"u{len(stored) // math.prod(shape)}", stored)
@@ -49,7 +49,7 @@ def shares(folder: str, layout: str, count: int) -> list[list[Part]]:
             rows = -(-len(bits) // count)
             held = [[((first, min(first + rows, len(bits))), *((0, n) for n in shape[1:]))] for first in range(0, len(bits), rows)]
             axis = int(name.endswith(("o_proj.weight", "down_proj.weight")))
-            moved = owners.assign(ownership.Holdings(bits.shape, held), axis, shape[axis] // math.gcd(shape[axis], 16), name)
+            moved = owners.assign(_ownership.Holdings(bits.shape, held), axis, shape[axis] // math.gcd(shape[axis], 16), name)
             for rank, box in moved or enumerate(boxes[0] for boxes in held):
                 parts[rank].append((name, bits[tuple(slice(*edges) for edges in box)], tuple(first for first, _ in box)))
     return parts

@@ -1,6 +1,6 @@
 """Matrices that a loader recodes piece by piece, so that the changes of its results follow from those of the host copies.
 
-Each kind of `Recoding` is a guess at what the loader does, which fast_path.py verifies. `values` are always the bytes of a group's
+Each kind of `Recoding` is a guess at what the loader does, which _fast_path.py verifies. `values` are always the bytes of a group's
 host copies. A record is a changed byte in libgodwit's form: offset << 16 | old << 8 | new.
 """
 
@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 import torch
 
-from .lock_time import unlocked
-from .replay import Array
+from ._lock_time import unlocked
+from ._replay import Array
 
 __all__ = ["Changes", "Read", "Recoding", "Stack", "records_of", "sorted_changes", "staged"]
 

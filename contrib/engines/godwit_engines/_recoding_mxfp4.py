@@ -11,10 +11,10 @@ import numpy as np
 import torch
 
 from .geometry import Unclear
-from .lock_time import unlocked
+from ._lock_time import unlocked
 from .reachable import bytes_of
-from .recoding import Changes, Read, Recoding, records_of, sorted_changes
-from .replay import Array
+from ._recoding import Changes, Read, Recoding, records_of, sorted_changes
+from ._replay import Array
 
 __all__ = ["Biases", "ExpandedFp4", "ShuffledFp4"]
 

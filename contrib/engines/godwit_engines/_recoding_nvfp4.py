@@ -12,9 +12,9 @@ import numpy as np
 import torch
 
 from .geometry import Unclear
-from .lock_time import unlocked
-from .recoding import Changes, Read, Recoding, Stack, sorted_changes, staged
-from .replay import Array
+from ._lock_time import unlocked
+from ._recoding import Changes, Read, Recoding, Stack, sorted_changes, staged
+from ._replay import Array
 
 __all__ = ["BlockScales"]
 

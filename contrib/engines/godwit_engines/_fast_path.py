@@ -1,6 +1,6 @@
 """Finds what a version changes in a group's results without running the engine's loader, whose Python code goes over each tensor.
 
-A group qualifies if it consists of small tensors (replay.py) and of matrices that are recoded in a known way (recoding.py). The loader
+A group qualifies if it consists of small tensors (_replay.py) and of matrices that are recoded in a known way (_recoding.py). The loader
 runs on one group of each form: on sample values to learn from, and then on a made-up step, whose results must be predicted bit for
 bit. Every group must also reproduce what the loader made of it at the start. Any other group stays with the loader.
 """
@@ -22,11 +22,11 @@ from .groups import Group, Load, loaded, remade
 from .host_copies import HostCopies
 from .probing import in_any_layer
 from .reachable import bytes_of, digest, key_of, name_of, tensors_of
-from .recoding import Changes, Read, Recoding, Stack, records_of
-from .recoding_fp8 import BlockFp8
-from .recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
-from .recoding_nvfp4 import BlockScales
-from .replay import Array, Replay
+from ._recoding import Changes, Read, Recoding, Stack, records_of
+from ._recoding_fp8 import BlockFp8
+from ._recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
+from ._recoding_nvfp4 import BlockScales
+from ._replay import Array, Replay
 from .unloaded import SMALL_BYTES
 
 __all__ = ["FastPath", "find_fast_paths"]

@@ -20,7 +20,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils._python_dispatch import _pop_mode, _push_mode
 
 from .geometry import Unclear
-from .modes import VIEWS, Observer, callers_state
+from ._modes import VIEWS, Observer, callers_state
 from .origins import map_nested, tensors_among, written_by
 from .reachable import bytes_of, key_of
 from .unfilled import ALLOCATIONS

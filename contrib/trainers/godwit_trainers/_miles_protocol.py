@@ -12,9 +12,9 @@ from miles.backends.training_utils.weight_update.protocol import WeightTransferP
 
 from .common import Tensors, acceptable
 from .pool import Pool
-from .quantised import as_stored, suits, warn_if_changed
+from ._quantised import as_stored, suits, warn_if_changed
 from .ranks import Ranks, together
-from .replacing import Replacement, find
+from ._replacing import Replacement, find
 
 
 class GodwitProtocol(WeightTransferProtocol):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from . import staging
-from .conversion import Conversions, Pairs, unwrapped
+from ._conversion import Conversions, Pairs, unwrapped
 from .errors import GodwitError
 from .tensors import Shape, View, boxes, is_distributed, local_slices
 

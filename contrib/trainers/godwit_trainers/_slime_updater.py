@@ -9,9 +9,9 @@ from typing import Any
 
 from .megatron_layout import Layout
 from .pool import Pool
-from .quantised import OwnQuantiser, suits, warn_if_changed
+from ._quantised import OwnQuantiser, suits, warn_if_changed
 from .ranks import Ranks
-from .replacing import find
+from ._replacing import find
 
 
 class Updater:
