@@ -124,7 +124,7 @@ class Story(Fleet):
         version = self.version + 2
         self.call("/hold", version=version)
         assert self.holds() == [("gpu-2", version, False)] and self.metric("ready_islands") == 2
-        self.held.process.popen.send_signal(signal.SIGSTOP)
+        self.held.process.send(signal.SIGSTOP)
         for _ in range(4):
             self.publish()
         self.version += 1

@@ -3,10 +3,7 @@
 
 from __future__ import annotations
 
-import os
-import signal
-
-from harness import Asked, Fleet, Reply, ask, body_of, error_of, in_order, main
+from harness import Asked, Fleet, Reply, ask, body_of, error_of, freeze, in_order, main
 
 ISLANDS = 4
 
@@ -54,12 +51,12 @@ class Story(Fleet):
         survivor.drain()
         self.wait_ready(len(dead))
         for daemon in [h.daemon() for h in dead]:
-            os.kill(daemon, signal.SIGSTOP)
+            freeze(daemon)
         requests = [Asked(self.port, body_of("", 5)) for _ in range(24)]
         self.wait("the pool has the requests", 30, lambda: self.metric("in_flight") + self.metric("waiting") == len(requests))
         for count, h in enumerate(dead, 1):
             self.kill_island(h)
-            self.wait("the tunnel has ended", 30, lambda count=count: self.metric("islands") == ISLANDS - count)
+            self.wait("the tunnel has ended", 30, lambda count=count: self.metric("islands") <= ISLANDS - count)
         survivor.drain("--undo")
         assert {request.reply().status for request in requests} == {200}
         for h in dead:

@@ -13,7 +13,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
-from harness import TOP, Host, User, apart, hosts_of, is_gone, main, until
+from harness import TOP, Host, User, apart, freeze, hosts_of, is_gone, main, until
 from harness.publishing import Weights, secret
 
 from godwit import IN_DOUBT, GodwitError, Publisher
@@ -124,7 +124,7 @@ def ranks_outlive_their_daemon():
         trainer.kill()
         put_step(trainer, ranks)
         is_published(2)
-        put_step(trainer, ranks, after=lambda: os.kill(trainer.daemon(), signal.SIGSTOP))
+        put_step(trainer, ranks, after=lambda: freeze(trainer.daemon()))
         os.kill(trainer.daemon(), signal.SIGKILL)
         old = is_published(3)
 
@@ -187,7 +187,7 @@ def a_daemon_that_hangs_is_replaced():
             until("health names the rank, and no longer a slow start", lambda: "rank 0" in trainer.own()["last_error"])
             until("health names the publication", lambda: trouble() == "not_published")
             assert "rank 0 has stopped sending" in trainer.own()["last_error"]
-            os.kill(frozen, signal.SIGSTOP)
+            freeze(frozen)
             with suppress(BlockingIOError):  # Probes and other commands fill the queue of its socket.
                 while True:
                     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from harness import BUILD, Host, hosts_of, main, until, write_script
+from harness import BUILD, Host, freeze, hosts_of, main, until, write_script
 from machines import Internet, Machine, ip
 from rented import POOL_PORT, VERSIONS, in_own_internets, publish_and_ask, start_island
 
@@ -89,10 +89,10 @@ def frozen_relays(net: Internet) -> None:
             os.kill(pid, signal.SIGCONT)
 
     net.callback(thaw)
-    os.kill(relays[busy], signal.SIGSTOP)
+    freeze(relays[busy])
     eventually("the spare relay has taken over", lambda: not publish_and_ask(trainer, pool, 1))
     eventually("the frozen relay is named", lambda: reports(trainer, busy, "relay"))
-    os.kill(relays[spare], signal.SIGSTOP)
+    freeze(relays[spare])
     eventually("the trainer's host knows why it is cut off", lambda: reports(trainer, "trainer", "relay", "no relay answers"))
     thaw()
     await_health(trainer)

@@ -11,7 +11,7 @@ import signal
 import socket
 from pathlib import Path
 
-from harness import Host, User, apart, install_mock, is_gone, main, series, wait_for
+from harness import Host, User, apart, freeze, install_mock, is_gone, main, series, wait_for
 from harness.serving import begin, get, ready_to_serve, says, serving
 
 VERSIONS = series("lr1e-6/bf16", 2)
@@ -80,7 +80,7 @@ def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
         user.env["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"] = "1"
         user.start(log, "serve", "vllm")
         hung = get(f"{serving(log, 1)}/v1/models")["pid"]
-        os.kill(hung, signal.SIGSTOP)
+        freeze(hung)
         os.kill(Host(user, "gpu0").daemon(), signal.SIGKILL)
         wait_for("the hung engine ends", 300, lambda: is_gone(hung), [])
         assert get(f"{serving(log, 2)}/v1/models")["pid"] != hung

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from harness import BUILD, TOP, Host, User, apart, environment_for, is_gone, main, series, wait_for
+from harness import BUILD, TOP, Host, User, apart, environment_for, freeze, is_gone, main, series, wait_for
 
 GODWIT, GODWITD = BUILD / "tools/godwit", BUILD / "src/daemon/godwitd"
 VERSIONS = series("lr1e-6/bf16", 2)
@@ -139,7 +139,7 @@ def a_job_moves_to_another_node():
             assert Path(first["config"]).read_bytes() == config
 
             # The first node freezes. It keeps its ports, since both nodes are really one machine.
-            os.kill(first["pid"], signal.SIGSTOP)
+            freeze(first["pid"])
             with User() as other:
                 port = int(other.json(*PUBLISH)["monitor"].rpartition(":")[2])
             Path(first["config"]).write_bytes(config.replace(first["monitor"].encode(), f"127.0.0.1:{port}".encode()))

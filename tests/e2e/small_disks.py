@@ -15,7 +15,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from harness import GODWIT, POLICY, TOP, Fleet, Host, User, apart, main, run, series, wait_for, with_mount
+from harness import GODWIT, POLICY, TOP, Fleet, Host, User, apart, freeze, main, run, series, wait_for, with_mount
 
 OPAQUE = "model.layers.0.self_attn.q_proj.weight"
 
@@ -117,7 +117,7 @@ def a_host_without_one_stays_within_two_models() -> None:
                 fleet.wait_served(number)
                 fleet.prove(number)
 
-            os.kill(fleet.engines[host.name].process.pid, signal.SIGSTOP)  # Its next reload takes long, and then it dies.
+            freeze(fleet.engines[host.name].process.pid)  # Its next reload takes long, and then it dies.
             fleet.publish(versions[5])
             fleet.wait("the reload is ordered", 60, lambda: directory_version(host) == 5 and "reloads" in health(host))
             (other, _), _ = synthesise(fleet, "other", 1, seed=2)

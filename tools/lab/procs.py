@@ -64,7 +64,10 @@ class Process:
     def send(self, signo: int) -> None:
         if self.running():
             assert self.popen
-            self.popen.send_signal(signo)
+            if signo == signal.SIGSTOP:
+                freeze(self.pid)
+            else:
+                self.popen.send_signal(signo)
 
     def kill(self) -> None:
         """At once, as by the kernel."""
@@ -136,6 +139,18 @@ def is_gone(pid: int) -> bool:
         return state == "Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
     except OSError:
         return True
+
+
+def freeze(pid: int) -> None:
+    """Sends SIGSTOP, and waits for it. One thread takes the signal, and the others work on until that one gets a processor."""
+    def has_stopped(thread: Path) -> bool:
+        try:
+            return (thread / "stat").read_text().rpartition(")")[2].split()[0] in "TtZX"
+        except OSError:
+            return True
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_for(f"process {pid} stops", 60, lambda: all(map(has_stopped, Path(f"/proc/{pid}/task").glob("*"))), every=0.001)
 
 
 def end_on_signals() -> None:

@@ -4,7 +4,7 @@
 from .paths import BUILD, DATA, GODWIT, KEEP, SERIES, TOP, WITH_GPU, series
 
 # isort: split
-from procs import LIBC, Failed, Process, end_on_signals, is_gone, run, short_temp_dir, tail, wait_for, write_script
+from procs import LIBC, Failed, Process, end_on_signals, freeze, is_gone, run, short_temp_dir, tail, wait_for, write_script
 from sanitizer import environment_for, preload_runtime
 
 from .client import Asked, Reply, Request, ask, body_of, error_of, fetch, finish_reason, pack, samples
