@@ -9,7 +9,7 @@ dist_doc_DATA = README
 # The pages keep their directory, so that the paths in the README are also valid where it is installed.
 nobase_dist_doc_DATA = contrib/docs/architecture.md contrib/docs/base-model.md contrib/docs/comparison.md contrib/docs/engines.md contrib/docs/gate.md \
 	contrib/docs/getting-started.md contrib/docs/operations.md contrib/docs/performance.md contrib/docs/pool.md \
-	contrib/docs/agents.md contrib/docs/elastic.md \
+	contrib/docs/agents.md contrib/docs/elastic.md contrib/docs/library.md \
 	contrib/docs/rehearsal.svg contrib/docs/rented.md \
 	contrib/docs/security.md \
 	contrib/docs/trainers.md contrib/docs/troubleshooting.md

@@ -15,6 +15,10 @@
 #include "io/os/clock.h"
 #include "lib/object.h"
 
+#define GW_ERR(number, name, text, whose, retry) _Static_assert(GODWIT_E##name == (number), "godwit.h must name every error");
+#include "base/err.def"
+#undef GW_ERR
+
 const char *godwit_strerror(int err)
 {
 	return gw_err_text(err);

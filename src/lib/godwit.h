@@ -42,6 +42,24 @@ extern "C" {
 
 #define GODWIT_VERSION_UNKNOWN UINT64_MAX
 
+/* contrib/docs/library.md is this library's reference, and `godwit help errors` explains each error. Later releases may add some. */
+enum {
+	GODWIT_ENOMEM = -1, GODWIT_EIO = -2, GODWIT_ENOENT = -3, GODWIT_EEXIST = -4, GODWIT_ENOSPACE = -5,
+	GODWIT_EACCESS = -6, GODWIT_EINVAL = -7, GODWIT_ELIMIT = -8, GODWIT_EAGAIN = -9, GODWIT_ETIMEOUT = -10,
+	GODWIT_ECLOSED = -11, GODWIT_EUNREACH = -12, GODWIT_EINTR = -13, GODWIT_EUNSUP = -14, GODWIT_ESTATE = -15,
+	GODWIT_ESHRUNK = -16, GODWIT_ECONFIG = -17, GODWIT_EPARTLY = -18,
+
+	GODWIT_ETRUNC = -40, GODWIT_EMALFORMED = -41, GODWIT_EVERSION = -42, GODWIT_EOVERFLOW = -43,
+	GODWIT_ETRAILING = -44, GODWIT_EDUPLICATE = -45, GODWIT_EUNKNOWN = -46,
+
+	GODWIT_EDIGEST = -60, GODWIT_EBASE = -61, GODWIT_EFINGERPRINT = -62, GODWIT_ESIGNATURE = -63,
+	GODWIT_EROLLBACK = -64, GODWIT_EEXPIRED = -65, GODWIT_EUNTRUSTED = -66, GODWIT_EWRONGRUN = -67,
+	GODWIT_EREVOKED = -68, GODWIT_EEQUIVOCATE = -69,
+
+	GODWIT_EPOISONED = -80, GODWIT_EOPAQUE = -81, GODWIT_EUNPROVEN = -82, GODWIT_ENOTREADY = -83,
+	GODWIT_ENOPATH = -84, GODWIT_EDEVICE = -85, GODWIT_EDOUBT = -86, GODWIT_EIMPORT = -87
+};
+
 struct godwit_engine;
 
 struct godwit_engine_info {
@@ -155,7 +173,7 @@ int godwit_engine_add_directory(struct godwit_engine *e, const char *path);
 /* Declares all that was added and waits until the daemon has proven it, at most timeout_ms (-1: for ever). A daemon that is
  * not there yet is waited for; and where the version is said to be unknown and the weights are of none that the daemon
  * knows, an anchor is, which makes them one. An engine whose island serves another version waits until it has that. A wrong claim
- * is refused. Nothing can be added after; after an error it may be called again. Error -81: a version is to be loaded first;
+ * is refused. Nothing can be added after; after an error it may be called again. GODWIT_EOPAQUE: a version is to be loaded first;
  * godwit_engine_next gives GODWIT_RELOAD, and after godwit_engine_reloaded this is called again. */
 int godwit_engine_attach(struct godwit_engine *e, int timeout_ms);
 
@@ -182,8 +200,8 @@ struct godwit_event {
 };
 
 /* 1 and an event, 0 when none came in timeout_ms (-1: wait), or an error. After a CUDA error that the process cannot recover from,
- * the library tells the daemon and detaches. The last event is then GODWIT_POISONED with err -85, and from then on this call and
- * godwit_engine_attach fail with -85: end the process, so that it is restarted. */
+ * the library tells the daemon and detaches. The last event is then GODWIT_POISONED with GODWIT_EDEVICE, and from then on this call
+ * and godwit_engine_attach fail with that error: end the process, so that it is restarted. */
 int godwit_engine_next(struct godwit_engine *e, struct godwit_event *event, int timeout_ms);
 /* Readable when godwit_engine_next has something to do. The same one for the object's life. */
 int godwit_engine_fd(const struct godwit_engine *e);
@@ -204,7 +222,7 @@ int godwit_engine_reloaded(struct godwit_engine *e, int error);
  * from those that it computes with. It ends with godwit_engine_prepared. The daemon waits as long as the rank reads something at
  * least every 15 s. The commit then checks, writes and undoes these changes together with those of the copies.
  *
- * A new GODWIT_PREPARE starts over. The four calls fail with error -15 once the version is no longer waiting for them. A commit may
+ * A new GODWIT_PREPARE starts over. The four calls fail with GODWIT_ESTATE once the version is no longer waiting for them. A commit may
  * come unprepared, for example from an older daemon, so the rank asks godwit_engine_take_written after each GODWIT_RESUME.
  */
 int godwit_engine_prepare_commits(struct godwit_engine *e);
@@ -260,7 +278,7 @@ const char *godwit_engine_error(const struct godwit_engine *e);
  *
  * A version is published when all ranks have ended it and every element was put; else all get the same error, which names
  * the rank or tensor. Any error of these calls gives the version up. The publisher stays usable: the next begin
- * connects again, also to a daemon that was restarted. Error -86 alone leaves open whether the version was published: put
+ * connects again, also to a daemon that was restarted. GODWIT_EDOUBT alone leaves open whether the version was published: put
  * it again under its number. If the connection is lost, or the daemon dies and comes back, the library sends the version
  * again by itself.
  */
