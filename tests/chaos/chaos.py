@@ -34,7 +34,7 @@ from clients import Clients, fault_of
 from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
-from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, SCALER, SESSION_OPTIONS, SLOW_ENGINE, draw, pairs_of
+from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, SCALER, SESSION_OPTIONS, SLOW_ENGINE, covering, draw, pairs_of
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
@@ -209,7 +209,7 @@ def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=int(os.environ.get("SEED") or 1),
                         help="the first seed (default: $SEED or 1); seed 0 is the run over a thin link")
-    parser.add_argument("--seeds", type=int, default=3, help="how many seeds to run, or 0 for as many as cover every pair")
+    parser.add_argument("--seeds", type=int, default=3, help="how many seeds to run, or 0 for a selection that covers every pair")
     parser.add_argument("--jobs", type=int, default=3, help="how many seeds run at once")
     parser.add_argument("--torch-python", help=f"a Python with PyTorch; without it these are never drawn: {', '.join(COSTLY)}")
     parser.add_argument("--released", type=old_build, help="a released commit or its build, needed with --torch-python")
@@ -233,6 +233,8 @@ def test():
     while len(plans) < arguments.seeds if arguments.seeds else pairs != ALL_PAIRS:
         plans.append(draw(seed, without) if (seed := arguments.first + len(plans)) else thin_link.PLAN)
         pairs |= pairs_of(plans[-1].options)
+    if not arguments.seeds:
+        plans = covering(plans)
     with ThreadPool(arguments.jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl-C.
         results = pool.map(lambda plan: run_seed(plan, arguments), plans, chunksize=1)
     failed = [plan.seed for plan, passed in zip(plans, results) if not passed]

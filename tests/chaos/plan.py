@@ -218,6 +218,15 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
             if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
+def covering(plans: list[Plan]) -> list[Plan]:
+    """Returns a few of the plans, which have the same pairs as all of them. Most seeds only repeat the pairs of others."""
+    chosen, fresh = [], [pairs_of(plan.options) for plan in plans]
+    while best := max(fresh, key=len):
+        chosen.append(plans[fresh.index(best)])
+        fresh = [pairs - best for pairs in fresh]
+    return chosen
+
+
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
                       CULPRITS, SLOW_ENGINE, REARRANGED, *ELASTIC_OPTIONS, *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales")]))
