@@ -126,7 +126,10 @@ class Story(Fleet):
         doc = self.c.health(POLICY)
         flows = {(f["from"], r["name"]): f["bytes"] for r in doc["regions"] for f in r["flows"]}
         for border in {*wire, *flows}:
-            same(str(border), flows.get(border, 0), Within(wire.get(border, 0) * 0.99 - 8000, wire.get(border, 0)))
+            # Hosts connect at random moments, so the handshakes of a pair of them, about 5,200 bytes each way, may come late.
+            pairs = sum((one.region, other.region) == border for one in self.hosts for other in self.hosts)
+            overhead = max(8000, 5200 * pairs - self.handshakes.get(border, 0))
+            same(str(border), flows.get(border, 0), Within(wire.get(border, 0) * 0.99 - overhead, wire.get(border, 0)))
 
     def ledger_and_logs_tell_one_story(self) -> None:
         self.godwit(self.c, "scrub")
