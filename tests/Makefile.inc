@@ -56,7 +56,7 @@ scripts_of_device = tests/check_kernels.sh tests/e2e/device.py tests/e2e/device_
 	tests/e2e/real_driver.py
 programs_of_device = tests/apply/%
 scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py tests/e2e/put_owners.py \
-	tests/e2e/put_recovery.py contrib/engines/tests/test_plain.py \
+	tests/e2e/library_reference.py tests/e2e/put_recovery.py contrib/engines/tests/test_plain.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
@@ -92,7 +92,8 @@ batch_part = $(filter $(BATCH_TESTS),$1)
 live_part = $(filter-out $(BATCH_TESTS),$1)
 whole_part = $1
 # These would be among the last to start, and the run would then end with one long test and idle cores.
-LONG_TESTS = tests/crash/fetch tests/crash/publish tests/crash/whole tests/e2e/serve.py tests/sim/field_test
+LONG_TESTS = tests/chaos/chaos.py tests/crash/fetch tests/crash/publish tests/crash/whole tests/e2e/bucket.py tests/e2e/serve.py \
+	tests/sim/field_test
 long_first = $(filter $(LONG_TESTS),$1) $(filter-out $(LONG_TESTS),$1)
 
 members = $(filter $(scripts_of_$1) $(programs_of_$1) $(tests_of_$1),$(TESTS))
@@ -102,21 +103,27 @@ all-local:
 	@$(if $(STRAY_TESTS),echo "These tests belong to no layer; add them to one in tests/Makefile.inc: $(STRAY_TESTS)" >&2; exit 1)
 
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
-tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
+HEAVY_UNIT_TESTS = tests/unit/board tests/unit/patch_file
+tests_of_quick = tests/check_sanitizers.sh $(filter-out $(HEAVY_UNIT_TESTS),$(filter tests/unit/%,$(TESTS))) \
+	tests/fuzz/% tests/crash/harm tests/crash/inplace \
 	tests/sim/flip_test tests/sim/gate_check tests/sim/mesh_test tests/sim/sim_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
 	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
 	tests/e2e/pool.py tests/sim/pool_test tests/chaos/chaos.py
-# CI runs `make check-plain` without the sanitizers. Of the libcheck programs in `make check-quick`, it repeats only those that
-# depend on the kind of build.
-tests_of_plain = $(filter-out tests/unit/% tests/chaos/% tests/crash/harm tests/crash/inplace,$(TESTS)) \
+# CI leaves `make check-slow` to tools/check-release. These are large fleets, long runs and benchmarks, of about a minute each.
+tests_of_slow = $(patsubst %,tests/sim/%_test,cap field hostile many store) tests/crash/whole tests/e2e/spreading.py \
+	tests/e2e/whole_run.py tests/bench/gpu_traffic.py tests/bench/pipeline/smoke.py
+# CI runs all other tests without the sanitizers, as `make check-plain`. Of `make check-quick`, it repeats those that depend on the
+# kind of build: they measure memory, meet the system call filter, run optimised code or have more rounds.
+tests_of_plain = $(filter-out $(tests_of_quick) $(tests_of_slow),$(TESTS)) tests/fuzz/% tests/cli_patch.sh \
+	$(patsubst %,tests/e2e/%.py,engine gate lanes mainjob mirror pool put up) \
 	tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges tests/unit/weights tests/unit/wire
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
-tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
+tests_of_further = $(HEAVY_UNIT_TESTS) tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
 	pool_capacity pool_continue pool_crashes pool_memory pool_retries precisions put_projected rented replays rewind rules \
 	small_disks stopping watch))
-SELECTIONS = $(TEST_LAYERS) further plain quick
+SELECTIONS = $(TEST_LAYERS) further plain quick slow
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:

@@ -39,6 +39,8 @@ static size_t pack(struct world *w, uint8_t *out)
 	for (size_t i = 0; i < size;) {
 		size_t run = 0;
 
+		while (i + run + 16 <= size && run + 16 <= 255 && !memcmp(p + i + run, (uint8_t[16]){0}, 16))
+			run += 16;
 		while (i + run < size && run < 255 && !p[i + run])
 			run++;
 		if (run) {
