@@ -9,7 +9,10 @@
 
 enum { KEYS_MAX = 3, PREFIX_MIN_BYTES = 64 };
 
-/* The request's constraint applies to its cache as it does to the weights. */
+/*
+ * The request's constraint applies to its cache as it does to the weights. Sessions that began together also compute
+ * their caches again together. Ending some of them early would spread that load, but also add to it.
+ */
 static uint64_t oldest_allowed(const struct gw_kept_request *r)
 {
 	const uint64_t version = r->span->start;
