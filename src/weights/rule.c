@@ -10,7 +10,13 @@ enum { IN_BF16 = GW_RULE_ROUNDED_DIVISOR | GW_RULE_ROUNDED_QUOTIENT, SAMPLED_TEN
 
 static const double TOLERANCE = 0.005; /* in relative RMS */
 
-/* Of the rules that fit a checkpoint equally well, the first is chosen. New ones go at the end. */
+/*
+ * Of the rules that fit a checkpoint equally well, the first is chosen. New ones go at the end.
+ *
+ * slime and Miles multiply by a reciprocal, for the codes of fp8 and the scales of int4. compressed-tensors and
+ * ModelOpt round fp8's divisor if they are given bf16. Megatron-Bridge and ModelOpt round mxfp4's ties to zero, and on
+ * a CPU Megatron-Bridge divides int4's peak by 7 without rounding.
+ */
 /* clang-format off */
 static const struct gw_rule table[] = {
 	{GW_SCHEME_FP8,   "peak / 448", 448, 0,                           0, FLT_EPSILON, {448, 448}, {224, 464}},
