@@ -11,7 +11,7 @@ BUILD = Path(os.environ.get("top_builddir", TOP / "build")).resolve()
 README = TOP / "README"
 PAGES = sorted((TOP / "contrib/docs").glob("*.md"))
 MAX_README_LINES = MAX_COLUMNS = 120
-HEADLINE_FIGURES = 4
+HEADLINE_FIGURES = 5
 
 
 def check_shape(page: Path) -> Iterator[str]:
@@ -66,19 +66,24 @@ def numbers(text: str) -> set[str]:
     return set(re.findall(r"(?<![\w.])\d+(?:[.,]\d+)*", text))
 
 
+def table_rows(text: str) -> list[list[str]]:
+    """Returns the cells below the header of a text's only table."""
+    return [[cell.strip() for cell in row.split("|")] for row in re.findall(r"^\|(.*)\|$", text, re.M)[2:]]
+
+
 def check_figures() -> Iterator[str]:
-    """One section of the performance page must have the command of a headline figure, and all of its numbers."""
-    section = README.read_text().split("\nFigures\n")[1].split("\n---")[0]
-    rows = re.findall(r"^\|.*\n", section, re.M)[2:]
-    methods = re.findall(r"^- .*\n(?:  .*\n)*", section, re.M)
-    figures = [row + method for row, method in zip(rows, methods, strict=True)]
+    """Each headline figure is a row of the performance page's first table, and its conditions are that row's."""
+    figures = table_rows(README.read_text().split("\nWhat it saves\n")[1].split("\n---")[0])
     if len(figures) != HEADLINE_FIGURES:
         yield f"has {len(figures)} headline figures, not {HEADLINE_FIGURES}"
-    sections = (TOP / "contrib/docs/performance.md").read_text().split("\n## ")
-    for figure in figures:
-        command = re.search(r"`(make [\w-]+)`", figure)
-        if not command or not any(command[1] in text and numbers(figure) <= numbers(text) for text in sections):
-            yield f"has a figure that performance.md lacks: {' '.join(figure.split())}"
+    opening, methods, *_ = (TOP / "contrib/docs/performance.md").read_text().split("\n## ")
+    row_names = {(row[1], row[-1]): row[0] for row in table_rows(opening)}
+    for cost, figure, conditions in figures:
+        name = row_names.get((cost, figure))
+        if not name:
+            yield f"has a figure that the table of performance.md lacks: {cost}, {figure}"
+        elif not any(name in method and numbers(conditions) <= numbers(method) for method in methods.split("\n- ")):
+            yield f"gives other conditions for the row {name} than performance.md: {conditions}"
 
 
 def main() -> int:
