@@ -16,6 +16,7 @@ check-routers: ; echo it went wrong; false
 check-gpu: ; echo there is no GPU; exit 77
 check-monitoring: ; echo SKIP: one part
 check-engines: $(VENV)/ready ; echo environment $(VENV)
+check-quantisers: ; test -e venv-trainers/ready
 check-long-sim: ; echo short=$(SHORT)
 check-handover: ; echo flags=$(HANDOVER_FLAGS)
 $(VENV)/ready: always ; echo the environment was rebuilt; false
@@ -46,6 +47,7 @@ run 1 gpu
 
 run 0 --engines-venv venv engines
 expect build-release/logs/engines.log '^environment /.*/venv$'
+run 0 --trainers-venv venv quantisers
 run 2 --engines-venv tools engines
 run 2 no-such-check
 
