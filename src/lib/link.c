@@ -11,6 +11,7 @@
 #include "base/num.h"
 #include "base/utf8.h"
 #include "io/os/clock.h"
+#include "io/os/files/claim.h"
 #include "io/os/sockets/seqpacket.h"
 #include "lib/object.h"
 #include "wire/codec.h"
@@ -156,27 +157,6 @@ static struct gw_text text_of(const char *s)
 	return (struct gw_text){.p = s, .n = strlen(s)};
 }
 
-/* Field 22 of /proc/self/stat: the name before it is in parentheses and may hold anything. */
-static uint64_t start_ticks(void)
-{
-	char buf[1024], *p;
-	unsigned long long ticks = 0;
-	FILE *f = fopen("/proc/self/stat", "re");
-	size_t n;
-
-	if (!f)
-		return 0;
-	n = fread(buf, 1, sizeof buf - 1, f);
-	fclose(f);
-	buf[n] = 0;
-	p = strrchr(buf, ')');
-	for (int i = 0; p && i < 20; i++)
-		p = strchr(p + 1, ' ');
-	if (p)
-		ticks = strtoull(p, NULL, 10);
-	return ticks;
-}
-
 static int send_hello(struct godwit_engine *e)
 {
 	struct gw_msg m = {.type = GW_MSG_eng_hello};
@@ -195,7 +175,7 @@ static int send_hello(struct godwit_engine *e)
 	h->keeps_kv_cache = e->keeps_kv_cache != 0;
 	h->batches = e->dev.ops->read != NULL;
 	h->pid = (uint32_t)getpid();
-	h->start_ticks = start_ticks();
+	h->start_ticks = gw_process_stat(0, GW_PROCESS_START_TICKS);
 	memcpy(h->instance, e->instance, sizeof h->instance);
 	h->rank = e->rank;
 	h->ranks = e->ranks;

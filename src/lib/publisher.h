@@ -47,7 +47,7 @@ struct gw_put_version {
 	struct gw_share_repair repair;
 	int is_refused;	      /* by the daemon */
 	int has_urged;	      /* on this connection */
-	int is_dismissed;     /* The daemon has answered GW_PING_FAREWELL. */
+	int is_wait_known;    /* The daemon has answered GW_PING_WAITING. */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */
 	uint64_t instance;    /* of the daemon that has last begun it */
@@ -61,6 +61,7 @@ struct gw_put_version {
  * until the answer. It changes nothing that the accessors of godwit.h read. */
 struct gw_put_watcher {
 	uint64_t ping; /* the value of its pings */
+	atomic_int has_waited, keeps_waiting; /* The caller has waited for the outcome: at all, and again or without a limit. */
 	pthread_t thread;
 	int is_running, stop_fd, done_fd;
 	int sent_fd; /* It is signalled when the daemon has the share, or the thread is done. */
@@ -249,6 +250,9 @@ int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band);
 int gw_put_finish_bands(struct godwit_publisher *p);
 /* Like gw_quantise_peak, on all threads. They also copy the masters, unless `copy` is NULL. */
 float gw_put_peak(struct godwit_publisher *p, const struct gw_matrix *m, float least, uint8_t *copy);
+
+/* --- publisher_launch.c --- */
+void gw_put_name_launch(struct gw_m_pub_hello *h);
 
 /* --- publisher_progress.c --- */
 void gw_put_progress_begin(struct godwit_publisher *p, int partial);

@@ -45,7 +45,7 @@ static void hang_up(struct godwit_publisher *p)
 		(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */
 	p->channel = NULL;
 	p->pinged_ns = 0;
-	p->is_broken = p->version.has_urged = p->version.is_received = 0;
+	p->is_broken = p->version.has_urged = p->version.is_wait_known = p->version.is_received = 0;
 }
 
 /* The connection failed, and the daemon did not say why. Returns 0 if the daemon is expected back. */
@@ -242,7 +242,7 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		p->pinged_ns = 0;
 		if ((m->u.pub_ping.value || p->version.is_received) && p->state == GW_PUT_END) {
 			p->version.is_received = 1;
-			p->version.is_dismissed |= m->u.pub_ping.value == GW_PING_FAREWELL;
+			p->version.is_wait_known |= m->u.pub_ping.value == GW_PING_WAITING;
 			p->version.has_all_ranks |= m->u.pub_ping.has_all_ranks;
 		}
 		gw_put_progress_heard(p, &m->u.pub_ping);
@@ -458,6 +458,7 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .keep = text(p->info.keep),
 				     .is_reconnecting = p->version.stage > GW_STAGE_ASKED,
 				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
+	gw_put_name_launch(h);
 	memcpy(h->checkpoint_proof, &p->proof, sizeof p->proof);
 	if (h->rewind && !h->rank && !h->checkpoint.n)
 		err = gw_diag_set(gw_put_link_why(p), GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");

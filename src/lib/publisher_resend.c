@@ -23,8 +23,8 @@ enum {
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
-/* The watchers that the process waits for at its exit, whether it is exiting, and whether with an error. */
-static atomic_int senders, is_exiting, is_failing;
+/* The watchers that the process waits for at its exit, and whether it is exiting. */
+static atomic_int senders, is_exiting;
 
 /* The checkpoint is only a guess, so one that cannot be read is no error. */
 static int claim(struct godwit_publisher *p)
@@ -58,11 +58,11 @@ static int is_pass_due(const struct godwit_publisher *p)
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
 }
 
-/* Otherwise the daemon would take the process of the next step for a restart of this one. */
-static int owes_farewell(const struct godwit_publisher *p)
+/* A program that waits for the other ranks does not run them in turn, so the daemon can take its end for the job's. */
+static int must_report_wait(const struct godwit_publisher *p)
 {
-	return !p->info.rank && p->version.begin.turn == 1 && p->version.is_received && !p->version.is_dismissed &&
-	       !is_failing;
+	return p->version.begin.turn == 1 && p->version.is_received && p->watcher.keeps_waiting &&
+	       !p->version.is_wait_known;
 }
 
 /* The last rank to leave waits for the outcome, so that a job's versions are published when it has ended. */
@@ -71,7 +71,7 @@ static int holds_exit(const struct godwit_publisher *p)
 	const struct gw_put_version *v = &p->version;
 
 	return v->stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
-	       (!v->is_received || v->has_all_ranks || p->info.ranks == 1 || owes_farewell(p));
+	       (!v->is_received || v->has_all_ranks || p->info.ranks == 1);
 }
 
 static int must_urge(const struct godwit_publisher *p)
@@ -154,7 +154,7 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 
 static void forget_senders(void)
 {
-	senders = is_exiting = is_failing = 0;
+	senders = is_exiting = 0;
 }
 
 /* After a success, only the publisher's own timeouts limit the wait. */
@@ -162,7 +162,6 @@ void godwit_before_exit(int status)
 {
 	const uint64_t deadline_ns = status ? gw_clock_mono_ns() + (uint64_t)EXIT_MS * 1000000 : UINT64_MAX;
 
-	is_failing |= status != 0;
 	is_exiting = 1;
 	while (senders && gw_clock_mono_ns() < deadline_ns)
 		(void)poll(NULL, 0, 1);
@@ -218,7 +217,9 @@ static int next_step_ms(const struct godwit_publisher *p)
 		return -1;
 	if (p->channel && is_filling)
 		return (int)gw_min_u64(IDLE_PING_MS / 2, p->info.timeout_ms / 4 + 1);
-	return !p->channel || p->watcher.is_awaited || owes_farewell(p) ? RETRY_MS : IDLE_PING_MS;
+	return !p->channel || p->watcher.is_awaited || (p->version.begin.turn == 1 && p->version.is_received)
+		       ? RETRY_MS
+		       : IDLE_PING_MS;
 }
 
 static void *watch(void *arg)
@@ -235,7 +236,7 @@ static void *watch(void *arg)
 
 		if (poll(fds, 2, next_step_ms(p)) > 0 && fds[0].revents)
 			break;
-		w->ping = is_exiting && owes_farewell(p) ? GW_PING_FAREWELL : 0;
+		w->ping = must_report_wait(p) ? GW_PING_WAITING : 0;
 		err = gw_put_step(p, 0);
 		if (!err) /* The process must not exit before a failure is reported. */
 			set_sending(w, holds_exit(p));
@@ -286,6 +287,8 @@ int gw_put_is_busy(struct godwit_publisher *p, int fd, int timeout_ms)
 
 	if (!w->is_running || p->version.stage != GW_STAGE_ENDED || p->pid != getpid())
 		return 0;
+	if (fd == w->done_fd && timeout_ms)
+		w->keeps_waiting = atomic_exchange(&w->has_waited, 1) || timeout_ms < 0;
 	w->is_awaited = 1;
 	do
 		ready = poll(&done, 1, timeout_ms);

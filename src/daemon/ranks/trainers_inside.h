@@ -40,6 +40,7 @@ struct gw_rank {
 	int pidfd; /* of its process, or -1 */
 	struct gw_watch *process_watch;
 	uint64_t serial; /* Later connections have higher ones. */
+	uint64_t launch, launched_ns; /* from its hello; 0 if unknown */
 	enum gw_rank_state state;
 	int local;
 	int is_reconnecting; /* as in its hello */
@@ -78,7 +79,8 @@ enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS
 /* What a round knows of a rank. It outlives the rank's connection. */
 struct gw_seat {
 	int is_taken, has_begun, owns_tiles;
-	int has_exited;			  /* with success, after its last receipt */
+	int awaits_outcome;		  /* Its program does, as GW_PING_WAITING says. */
+	uint64_t left_serial;		  /* of the newest connection when it left after its last receipt, or 0 */
 	int is_waiting;			  /* for the daemon or the other ranks */
 	enum gw_batch_pass passes;	  /* how many it has ended */
 	uint64_t token;			  /* of its pub_begin; 0 if the rank cannot resume */
@@ -110,7 +112,9 @@ struct gw_round {
 	uint64_t version;
 	uint64_t heard_ns;      /* when a rank last sent anything for it */
 	uint64_t worked_ns;     /* when its last job ended */
-	uint64_t opener_serial; /* of its rank 0 */
+	uint64_t opener_serial, launch; /* of its rank 0 */
+	uint64_t opened_ns;
+	int is_undecided; /* No rank may join until the successor of one that left has given its version number. */
 	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */
 	int awaits_proposals;	/* It has none from the version before, and has not chosen yet. */

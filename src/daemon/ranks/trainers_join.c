@@ -9,12 +9,14 @@
 /* A rank that lives notices a lost connection within a second, and TCP repeats a lost SYN after another. */
 enum { RECONNECT_MS = 3000 };
 
-/* A trainer of one rank needs nobody. Once all ranks have ended, new processes wait for the next round. */
+/* A trainer of one rank needs nobody. New processes wait for the next round once all ranks have ended, or if their
+ * predecessor has ended and left. */
 int gw_round_expects(const struct gw_round *r, const struct gw_rank *k)
 {
 	return k->round == r && k->ranks == r->ranks && r->ranks > 1 &&
+	       (!k->launch || !r->launch || k->launch == r->launch) &&
 	       (k->state == GW_RANK_IDLE || (k->state == GW_RANK_WAITING && k->begin.turn == r->begin.turn)) &&
-	       !gw_round_passes(r);
+	       !gw_rank_seat(k)->left_serial && !gw_round_passes(r);
 }
 
 /* A rank of another run must not disturb this one's rounds. */
@@ -111,7 +113,7 @@ static void rejoin(struct gw_round *r, struct gw_rank *k)
 	for (struct gw_rank *old = r->all->ranks; old; old = old->next)
 		if (gw_rank_is_in(r, old) && old->rank == k->rank)
 			gw_rank_expect_back(old);
-	seat->absent_until_ns = 0;
+	seat->absent_until_ns = seat->left_serial = 0;
 	take_seat(r, k);
 	if (seat->passes == GW_PASSES) {
 		k->state = GW_RANK_ENDED;
@@ -182,6 +184,8 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->phase = GW_ROUND_PREPARING;
 	r->newest.watch.since = k->begun;
 	r->begin = k->begin;
+	r->launch = k->launch;
+	r->opened_ns = gw_trainers_in(r->all, 0);
 	memcpy(r->keep, k->keep, sizeof r->keep);
 	r->version = k->begin.version == UINT64_MAX ? r->newest.chain.version + 1 : k->begin.version;
 	r->ranks = k->ranks;
@@ -207,8 +211,8 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 
 static void open_or_join(struct gw_round *r, struct gw_rank *k)
 {
-	int opens = !k->rank && r->phase == GW_ROUND_NONE, joins = gw_round_is_open(r) && gw_round_expects(r, k),
-	    err = 0;
+	int opens = !k->rank && r->phase == GW_ROUND_NONE,
+	    joins = gw_round_is_open(r) && !r->is_undecided && gw_round_expects(r, k), err = 0;
 	struct gw_diag why = {""};
 
 	if (gw_publisher_is_repairing(r->publisher))

@@ -52,6 +52,9 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	k->rank = m->rank;
 	k->ranks = m->ranks;
 	k->first_version = m->first_version;
+	k->launch = m->launch;
+	if (m->launch_age_ms && m->launch_age_ms < gw_trainers_in(k->all, 0) / 1000000)
+		k->launched_ns = gw_trainers_in(k->all, 0) - m->launch_age_ms * 1000000;
 	k->rewinds = m->rewind;
 	k->is_reconnecting = m->is_reconnecting;
 	k->state = GW_RANK_SEEDING;
@@ -190,8 +193,8 @@ static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
 		gw_publisher_progress(k->round->publisher, &now);
 	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, .total_bytes = now.total_bytes};
 	m.u.pub_ping.has_all_ranks = k->round && k->state == GW_RANK_ENDED && gw_round_passes(k->round);
-	if (k->round && k->state == GW_RANK_ENDED && ping->value == GW_PING_FAREWELL)
-		gw_rank_seat(k)->has_exited = 1;
+	if (k->round && k->state == GW_RANK_ENDED && ping->value == GW_PING_WAITING)
+		gw_rank_seat(k)->awaits_outcome = 1;
 	k->is_urgent |= ping->is_urgent;
 	gw_rank_send(k, &m, -1);
 }

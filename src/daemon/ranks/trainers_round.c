@@ -180,35 +180,90 @@ static int has_successor(const struct gw_round *r)
 	return gw_publisher_is_contested(r->publisher);
 }
 
-/* Rank 0 has gone before all ranks had begun its first version, and another rank 0 is there. The missing ranks would
- * now come from the restarted job, and the version would have weights of both. It may instead be a job with a
- * process for each step and a late rank, so rank 0 must have died, unless version numbers keep that rank out of the
- * next round. A rank without a token never says that it exits. */
-static int is_restarted(const struct gw_round *r)
-{
-	const int is_certain = r->begin.version != UINT64_MAX || (r->seats->token && !r->seats->has_exited);
-	int is_replaced = 0, lacks_rank = 0;
+/* What is known about a first version that some ranks have left before others have begun it. */
+struct departure {
+	uint64_t serial;	     /* of the newest connection when the first rank left; 0 if the round is not like that */
+	int was_waiting;	     /* One of those that left was waiting for the others. */
+	const struct gw_rank *rival; /* the oldest newcomer for a place that a rank has left */
+};
 
-	if (!gw_round_is_open(r) || r->begin.turn != 1 || r->publisher->first)
-		return 0;
-	for (const struct gw_rank *k = r->all->ranks; k && k->serial >= r->opener_serial; k = k->next) {
-		if (k->serial == r->opener_serial)
-			return 0;
-		is_replaced |= k->round == r && !k->rank && k->ranks > 1 && !k->is_reconnecting &&
-			       ((k->state == GW_RANK_IDLE && is_certain) ||
-				(k->state == GW_RANK_WAITING && (is_certain || k->begin.version != UINT64_MAX)));
-	}
-	for (uint32_t i = 0; is_replaced && i < r->ranks; i++)
-		lacks_rank |= !r->seats[i].is_taken;
-	return lacks_rank;
+enum rank_origin { ORIGIN_UNKNOWN = 1, ORIGIN_SAME_JOB = 2, ORIGIN_OTHER_JOB = 4 };
+
+static int is_newcomer(const struct gw_round *r, const struct gw_rank *k)
+{
+	return k->round == r && k->ranks > 1 && !k->is_reconnecting &&
+	       (k->state == GW_RANK_WAITING ? k->begin.turn == 1 : k->state == GW_RANK_IDLE && !k->begin.turn);
 }
 
-/* A dead trainer may leave ranks that hang, and a lost machine closes no connection. */
-static void give_way(struct gw_round *r)
+static struct departure find_departure(const struct gw_round *r)
 {
-	r->begin.turn = 0; /* No other rank is expected now, so the successor's do not hear of this failure. */
-	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %d s while a later trainer was waiting",
-		      (int)((gw_trainers_in(r->all, 0) - r->heard_ns) / 1000000000));
+	struct departure d = {0};
+	int lacks_rank = 0;
+
+	for (uint32_t i = 0; gw_round_is_open(r) && r->begin.turn == 1 && !r->publisher->first && i < r->ranks; i++) {
+		lacks_rank |= !r->seats[i].is_taken;
+		d.was_waiting |= r->seats[i].left_serial && r->seats[i].awaits_outcome;
+		if (r->seats[i].left_serial && (!d.serial || r->seats[i].left_serial < d.serial))
+			d.serial = r->seats[i].left_serial;
+	}
+	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next)
+		if (is_newcomer(r, k) && gw_rank_seat(k)->left_serial && (k->serial > r->opener_serial || k->state == GW_RANK_WAITING))
+			d.rival = k;
+	return lacks_rank ? d : (struct departure){0};
+}
+
+/* This is the table in proto/PUBLISH.md, "Restarted jobs". */
+static enum rank_origin origin_of(const struct gw_round *r, const struct departure *d, const struct gw_rank *k)
+{
+	const int has_launch = k->launch && r->launch, is_missing = !gw_rank_seat(k)->is_taken;
+
+	if (k->ranks != r->ranks || (has_launch && (k->launch != r->launch || k->launched_ns > r->opened_ns)))
+		return ORIGIN_OTHER_JOB;
+	if (is_missing && k->serial <= d->serial && (!d->rival || d->rival->serial > d->serial))
+		return ORIGIN_SAME_JOB;
+	if (d->was_waiting || (k->state == GW_RANK_WAITING && k->begin.version != UINT64_MAX &&
+			       (is_missing ? k->begin.version != r->version : k->begin.version <= r->version)))
+		return ORIGIN_OTHER_JOB;
+	return has_launch ? ORIGIN_SAME_JOB : ORIGIN_UNKNOWN;
+}
+
+/* Only newcomers with one of these origins hear of the failure. The others go on to the next round. */
+static void give_way(struct gw_round *r, const struct departure *d, unsigned origins, int err, const char *reason)
+{
+	r->begin.turn = 0;
+	gw_round_fail(r, err, "%s", reason);
+	for (struct gw_rank *k = r->all->ranks; d->serial && k; k = k->next) {
+		if (!is_newcomer(r, k) || !(origin_of(r, d, k) & origins))
+			continue;
+		k->missed_turn = 1;
+		k->missed_err = err;
+		k->why = r->outcome.why;
+		if (k->state == GW_RANK_WAITING)
+			gw_rank_refuse(k, err, k->why.text);
+	}
+}
+
+/* Keeps the ranks of a later job out of the round. A dead trainer may also leave ranks that hang, and a lost machine
+ * closes no connection. */
+static void check_succession(struct gw_round *r)
+{
+	const struct departure d = find_departure(r);
+	const int is_numbered = r->begin.version != UINT64_MAX;
+	unsigned begun = 0, missing = 0; /* the origins of newcomers that have begun, and of those for empty places */
+
+	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next) {
+		begun |= is_newcomer(r, k) && k->state == GW_RANK_WAITING ? origin_of(r, &d, k) : 0;
+		missing |= is_newcomer(r, k) && !gw_rank_seat(k)->is_taken ? origin_of(r, &d, k) : 0;
+	}
+	if (begun & ORIGIN_OTHER_JOB)
+		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
+	else if (is_silent_for(r, TAKEOVER_MS) && has_successor(r))
+		give_way(r, &d, ORIGIN_SAME_JOB, GW_ETIMEOUT, "no data arrived for 10 s while a later trainer was waiting");
+	else if (d.rival && !is_numbered && begun & ORIGIN_UNKNOWN && missing != ORIGIN_SAME_JOB)
+		give_way(r, &d, ORIGIN_SAME_JOB | ORIGIN_UNKNOWN, GW_EDUPLICATE,
+			 "a new process has replaced a rank before all ranks had begun, so the weights could come from two "
+			 "jobs or steps; start all ranks again, and give version numbers to avoid this");
+	r->is_undecided = gw_round_is_open(r) && d.rival && d.rival->state == GW_RANK_IDLE && begun & ORIGIN_UNKNOWN;
 }
 
 void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES])
@@ -367,8 +422,9 @@ void gw_round_drive(struct gw_round *r)
 {
 	if (r->all->stopping)
 		return;
-	if (is_restarted(r) || (is_silent_for(r, TAKEOVER_MS) && has_successor(r)))
-		give_way(r);
+	check_succession(r);
+	if (r->publisher->first)
+		follow_first(r);
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (k->round == r && k->state == GW_RANK_WAITING)
 			gw_rank_join(k);
@@ -376,8 +432,6 @@ void gw_round_drive(struct gw_round *r)
 			gw_rank_let_put(k);
 	}
 	check_absences(r);
-	if (r->publisher->first)
-		follow_first(r);
 	if (is_silent_for(r, r->begin.timeout_ms))
 		name_late(r);
 	if (!r->working && !r->taking)

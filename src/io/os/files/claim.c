@@ -23,7 +23,7 @@
 
 #define FREE "free"
 
-enum { RENEW_MS = 1000, POLL_MS = 50, CREATE_TRIES = 3, START_TIME_FIELD = 22, NAME_BYTES = NAME_MAX + 1 };
+enum { RENEW_MS = 1000, POLL_MS = 50, CREATE_TRIES = 3, NAME_BYTES = NAME_MAX + 1 };
 
 /* The file's name is "MACHINE,BOOT-NAMESPACE,PID,START,COUNTER". Process ids can be compared only between holders
  * whose first two fields, the scope, are equal. */
@@ -51,18 +51,17 @@ static void read_text(const char *path, char *text, size_t cap)
 		(void)close(fd);
 }
 
-/* Returns the start time in /proc/PID/stat (proc(5)), 0 if it is hidden, or UINT64_MAX for a zombie. */
-static uint64_t start_time(long pid)
+uint64_t gw_process_stat(long pid, enum gw_process_field number)
 {
 	char path[64], text[1024];
 	const char *field;
 
-	(void)snprintf(path, sizeof path, "/proc/%ld/stat", pid);
+	(void)snprintf(path, sizeof path, pid ? "/proc/%ld/stat" : "/proc/self/stat", pid);
 	read_text(path, text, sizeof text);
 	field = strrchr(text, ')');
 	if (field && !strncmp(field, ") Z", 3))
 		return UINT64_MAX;
-	for (int i = 2; field && i < START_TIME_FIELD; i++)
+	for (int i = 2; field && i < (int)number; i++)
 		field = strchr(field + 1, ' ');
 	return field ? strtoull(field, NULL, 10) : 0;
 }
@@ -75,7 +74,7 @@ static void identify(struct gw_claim *c)
 	struct stat ns;
 
 	c->counter = gw_fs_nonce(gw_fs_os());
-	c->started = start_time(getpid());
+	c->started = gw_process_stat(getpid(), GW_PROCESS_START_TICKS);
 	gw_home_machine(machine);
 	read_text("/proc/sys/kernel/random/boot_id", boot, sizeof boot);
 	if (!boot[0])
@@ -94,7 +93,7 @@ static int is_abandoned(const struct gw_claim *c, const char *name)
 	if (strncmp(name, c->scope, strlen(c->scope)) != 0)
 		return !strcmp(name, FREE);
 	pid = strtol(name + strlen(c->scope), &end, 10);
-	started = start_time(pid);
+	started = gw_process_stat(pid, GW_PROCESS_START_TICKS);
 	if (started)
 		return *end == ',' && started != strtoull(end + 1, NULL, 10);
 	errno = 0;

@@ -13,6 +13,8 @@
 #ifndef GW_IO_OS_CLAIM_H
 #define GW_IO_OS_CLAIM_H
 
+#include <stdint.h>
+
 #include "base/err.h"
 
 enum { GW_CLAIM_LEASE_S = 10 };
@@ -27,5 +29,8 @@ void gw_claim_release(struct gw_claim *c);
 /* Renews all claims of this process, and exits if one is lost. Call it before anything that only the holder may do.
  * Returns an error if the file system cannot tell. Thread-safe. */
 int gw_claim_confirm(struct gw_diag *why);
+/* Returns a field of /proc/PID/stat (proc(5)), 0 if it is hidden, or UINT64_MAX for a zombie. PID 0 is this process. */
+enum gw_process_field { GW_PROCESS_PARENT = 4, GW_PROCESS_START_TICKS = 22 };
+uint64_t gw_process_stat(long pid, enum gw_process_field number);
 
 #endif
