@@ -1,3 +1,7 @@
+bench: all tests/sim/demand_test$(EXEEXT)
+	@$(AM_TESTS_ENVIRONMENT) VENV='$(VENV)' $(PYTHON3) $(top_srcdir)/tests/bench/table.py
+CLEANFILES += bench-logs/*.log
+
 noinst_PROGRAMS += tests/bench/header
 tests_bench_header_SOURCES = tests/bench/header.c
 tests_bench_header_LDADD = libgw_weights.la libgw_base.la
@@ -17,6 +21,9 @@ tests_bench_scan_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
 bench-scan: tests/bench/scan
 	tests/bench/scan
 
+bench-fingerprint: tests/bench/scan
+	tests/bench/scan --fingerprint
+
 noinst_PROGRAMS += tests/bench/codec
 tests_bench_codec_SOURCES = tests/bench/codec.c tests/bench/bound.c tests/bench/bound.h tests/bench/ceiling.c \
 	tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h tests/bench/godwit.c tests/bench/godwit.h \
@@ -33,7 +40,8 @@ bench-codec: tests/bench/codec tools/lab/synth
 
 bench-codec-results: bench-codec
 	@$(PYTHON3) $(top_srcdir)/tools/lab/bench_table.py tests/bench/codec.lines \
-		--markdown $(top_srcdir)/tests/bench/RESULTS.md --svg $(top_srcdir)/tests/bench/codec.svg >/dev/null
+		--markdown tests/bench/RESULTS.md --svg tests/bench/codec.svg >/dev/null
+	@echo "The tables are in $(abs_top_builddir)/tests/bench/RESULTS.md."
 
 noinst_PROGRAMS += tests/bench/series
 tests_bench_series_SOURCES = tests/bench/series.c tests/bench/bound.c tests/bench/bound.h tests/bench/clock.c \
@@ -67,16 +75,6 @@ bench-gpu: tools/godwit$(EXEEXT)
 
 bench-gpu-traffic: all tests/apply/libcuda.la
 	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 4}" $(top_srcdir)/tests/bench/gpu_traffic.py
-
-noinst_PROGRAMS += tests/bench/fingerprint
-tests_bench_fingerprint_SOURCES = tests/bench/fingerprint.c tests/bench/ceiling.c tests/bench/ceiling.h \
-	tests/bench/clock.c tests/bench/clock.h
-tests_bench_fingerprint_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
-
-bench: bench-fingerprint bench-codec
-
-bench-fingerprint: tests/bench/fingerprint
-	tests/bench/fingerprint
 
 bench-gate: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate.py
@@ -112,14 +110,6 @@ bench-border-400: all
 	@$(AM_TESTS_ENVIRONMENT) PATHS=400:250:0 CONTROLS="cubic bbr" SIZES="30 200" LANES="24 64" GAP_S=5 RIVAL= CELLS=border \
 		PARALLEL=1 $(PYTHON3) $(top_srcdir)/tests/bench/border.py
 
-# From one host to another, and what that takes bare.
-noinst_PROGRAMS += tests/bench/carry
-tests_bench_carry_SOURCES = tests/bench/carry.c tests/bench/clock.c tests/bench/clock.h
-tests_bench_carry_LDADD = $(ZMQ_LIBS) $(SODIUM_LIBS)
-
-bench-carry: all
-	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/carry.py
-
 noinst_PROGRAMS += tests/bench/crowd
 tests_bench_crowd_SOURCES = tests/bench/crowd.c tests/unit/layers/io/crowd.c tests/unit/layers/io/crowd.h
 tests_bench_crowd_LDADD = libgw_os.la libgw_base.la
@@ -127,16 +117,11 @@ tests_bench_crowd_LDADD = libgw_os.la libgw_base.la
 bench-crowd: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/crowd.py
 
+bench-carry: all
+	@$(AM_TESTS_ENVIRONMENT) CONNECTIONS=0 BYTES=$${BYTES:-700M} ROUNDS=$${ROUNDS:-7} $(PYTHON3) $(top_srcdir)/tests/bench/crowd.py
+
 bench-swarm: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/swarm.py
-
-check_LTLIBRARIES += tests/bench/ceiling.la
-tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h
-tests_bench_ceiling_la_CFLAGS = $(AM_CFLAGS) -O3
-tests_bench_ceiling_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-version
-
-bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
-	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
 
 noinst_PROGRAMS += tests/bench/members
 tests_bench_members_SOURCES = tests/bench/members.c
@@ -147,12 +132,11 @@ tests_bench_members_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trust.l
 bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/daemon.py
 
-EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/border.py \
-	tests/bench/carry.py tests/bench/codec.sh \
-	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
-	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
-	tests/bench/pool.py tests/bench/staging.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
-CLEANFILES += tests/bench/codec.lines
+EXTRA_DIST += tests/bench/README tests/bench/STUDY.md tests/bench/border.py \
+	tests/bench/codec.sh tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
+	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/table.py \
+	tests/bench/pool.py tests/bench/staging.py tests/bench/study.svg tests/bench/swarm.py
+CLEANFILES += tests/bench/codec.lines tests/bench/codec.svg tests/bench/RESULTS.md
 .PHONY: bench-border-400
 .PHONY: bench bench-border bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
-	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-staging bench-swarm
+	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-scan bench-staging bench-swarm

@@ -198,7 +198,7 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
             slowest = max(times[size, "godwit"])
             best = min((seconds for name, seconds in took.items() if name.startswith("tcp")), default=float("nan"))
             print(f"RESULT {cell}.{size // 10**6}MB {ours:.2f} s minimum={least:.2f} over_minimum={ours / least:.2f}",
-                  f"over_tcp={ours / best:.2f} slowest={slowest:.2f} slowest_over_tcp={slowest / best:.2f}",
+                  f"tcp={best:.2f} over_tcp={ours / best:.2f} slowest={slowest:.2f} slowest_over_tcp={slowest / best:.2f}",
                   *(f"{name}={seconds:.2f}" for name, seconds in took.items()), flush=True)
         godwit.print_cpu(f"{cell}.receive_cpu")
 

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """How long a daemon takes to start with VERSIONS=10000 in its store, median of ROUNDS=5; and what it takes when idle among MEMBERS=10000,
-for SECONDS=60. ONLY=start or idle. README says what the figures are."""
+for SECONDS=60. ONLY=start or idle. A start lasts from exec until `godwit status` answers. works_s is the time until the next
+version is published or served, and tidy_s the time until the surplus is deleted."""
 import os
 import re
 import statistics

@@ -1,5 +1,14 @@
 #!/usr/bin/python3
-"""A whole fleet behind the pool, behind a released pool, and behind SGLang's router. tests/bench/README explains the figures."""
+"""A whole fleet behind the pool, behind the pool of release OLD, and behind SGLang's router.
+
+Each of ISLANDS mock engines has SESSIONS sessions of 45,000 random token ids. WAYS and PARTS select, and BUDGET sets
+pool.body_budget. Times are those of the routing process's busiest thread, and of all its threads. It needs 12 GB of memory.
+
+    prompts   Every session sends its prompt, 256 at a time, and then again with 200 more tokens.
+    experts   Replies carry the routed experts of up to 45,000 tokens, which are 150 MB.
+    streams   The sessions stream 32,000 tokens a second in all: first evenly, and then a few of them at 50 a second. A quarter of
+              the islands are then killed, and a stream is lost unless it ends with all of its tokens in order.
+"""
 
 import asyncio
 import os

@@ -1,5 +1,10 @@
 #!/usr/bin/python3
-"""The pool beside requests sent straight to the gates of four islands, in turns. tests/bench/README explains the figures."""
+"""The pool beside requests sent straight to the gates of four islands, in turns, with real daemons and mock engines.
+
+It measures the delay added to streams, and the replies a second from equal, uneven and differently sized engines. Each is the
+median of ROUNDS measurements of SECONDS. It then counts the tokens that are computed twice when an island goes, the requests that
+fail beside a broken island, and the faults in CYCLES of draining, killing and joining. A wrong stamp fails the run.
+"""
 
 from __future__ import annotations
 

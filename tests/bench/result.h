@@ -1,5 +1,10 @@
 /*
- * RESULT lines of the codec bench: what is measured, and how it is said. README defines the figures.
+ * RESULT lines of the codec bench: what is measured, and how it is said.
+ *
+ * Sizes are bits per change of the complete file. Speeds are GB of model per processor second on one thread, as medians.
+ * Encoding goes from two versions in memory to the patch, and Godwit's includes the fingerprints of both. Decoding is in
+ * place, and must give the new version. of_read compares a speed with plain reading of the same input. The times of
+ * external programs include their file access.
  */
 #ifndef GW_BENCH_RESULT_H
 #define GW_BENCH_RESULT_H

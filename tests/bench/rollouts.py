@@ -1,5 +1,18 @@
 #!/usr/bin/python3
-"""Rollouts through the pool, beside the same client on direct connections to the engine. tests/bench/README explains it."""
+"""Rollouts through the pool, beside the same client on direct connections to a mock engine.
+
+The trainer's host, a relay and an island each have a network namespace, so the relay doubles the distance. Connections stay open,
+every body's checksum is verified, and eight token streams run beside each load. WAYS, LOADS and an empty RIVAL select a part.
+MBIT, ROUND_TRIP_MS, CONTROL (the congestion control) and SEND_BUFFER change the path, and OLD names another build.
+
+    reply30, reply200, vllm30   A reply has so many MB of random routed experts, in SGLang's or vLLM's format.
+    request30                   A request has 30 MB of noise in base64, as for an image.
+    ids, chat                   256 sessions start at once with 45,000 tokens each, and grow by 400 a turn.
+    experts                     One such session's replies have the routed experts of its whole context.
+
+`border` divides the bytes at the island's border, in both directions, by those of the bodies. Every 10 s, BBR nearly stops a
+connection for 200 ms and a round trip, so a single time depends on whether it meets such a pause.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +47,7 @@ LOADS = os.environ.get("LOADS", "reply30 reply200 vllm30 request30 ids chat expe
 MBIT, ROUND_TRIP_MS = float(os.environ.get("MBIT", "1000")), float(os.environ.get("ROUND_TRIP_MS", "150"))
 GODWIT = Path(os.environ.get("OLD") or BUILD) / "tools/godwit"
 SESSIONS, FIRST_TOKENS, SYSTEM_TOKENS, TURN_TOKENS, STREAMS, IDLE_S = 256, 45_000, 2000, 400, 8, 3
+LATER_TURNS = 5
 TOKEN_BYTES = {"sglang": LAYERS * TOP_K * 16 // 3, "vllm": LAYERS * TOP_K * 4 // 3}
 POOL, SHORT = ("127.0.0.1", 8000), b'{"input_ids":[1,2,3],"sampling_params":{"max_new_tokens":100}%s}'
 Address = tuple[str, int]
@@ -88,9 +102,9 @@ class Prompts:
 
 
 @functools.cache
-def three_turns(*, is_chat: bool) -> list[list[bytes]]:
+def all_turns(*, is_chat: bool) -> list[list[bytes]]:
     prompts = Prompts(is_chat=is_chat)
-    return [prompts.next_turn() for _ in range(3)]
+    return [prompts.next_turn() for _ in range(LATER_TURNS + 2)]
 
 
 class Way:
@@ -185,12 +199,13 @@ class Way:
         return {"": self.beside_streams(self.requests("/generate", [b'{"text":"?","image_data":["%s"]}' % image]))}
 
     def sessions(self, path: str) -> dict[str, Figures]:
-        """The bytes of later turns are counted in a turn without token streams."""
-        turns = three_turns(is_chat="chat" in path)
-        first, later = (self.beside_streams(self.requests(path, bodies)) for bodies in turns[:2])
-        if self.address == POOL:
-            size, border = self.crossed(self.requests(path, turns[2]))
-            later["border"] = border / size
+        """The later turn is the one with the median time. Its bytes are counted in a turn without token streams."""
+        turns = all_turns(is_chat="chat" in path)
+        first, *others = (self.beside_streams(self.requests(path, bodies)) for bodies in turns[:-1])
+        others.sort(key=lambda figures: figures["s"])
+        size, border = self.crossed(self.requests(path, turns[-1]))
+        later = others[len(others) // 2] | {"fastest": others[0]["s"], "slowest": others[-1]["s"], "border": border / size,
+                                            "border_mb": border / 1e6}
         return {".first": first, ".later": later}
 
     def run(self, name: str, direct: dict[str, Figures]) -> dict[str, Figures]:

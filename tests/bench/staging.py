@@ -22,7 +22,6 @@ from harness import Failed, Fleet, Host, Json, main, standalone_host
 
 BYTES, DENSITY = os.environ.get("BYTES", "1G"), os.environ.get("DENSITY", "0.01")
 RATE, ROUNDS = os.environ.get("RATE", "2M"), int(os.environ.get("ROUNDS", "6"))
-AIM = 0.3
 
 
 def whole_staging_ms(host: Host, patch: Path, version: int) -> float:
@@ -71,7 +70,7 @@ def test() -> None:
     wire = median(r["fetched_ms"] - r["heard_ms"] for r in rows)
     if wire < median(whole):
         raise Failed(f"the transfer took {wire:.0f} ms and a whole staging {median(whole):.0f} ms; give a lower RATE")
-    print(f"RESULT engine.stage.after_last_byte {left / median(whole):.2f} ratio aim={AIM} left_ms={left:.0f} "
+    print(f"RESULT engine.stage.after_last_byte {left / median(whole):.2f} ratio left_ms={left:.0f} "
           f"whole_ms={median(whole):.0f} wire_ms={wire:.0f} pause_ms={median(r['pause_ms'] for r in rows):.0f}")
 
 

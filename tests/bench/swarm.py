@@ -12,6 +12,7 @@ SIZES="200KB 20MB 500MB", HOSTS=12 in REGIONS=3, the first of them the publisher
 BORDER_CONNECTIONS sets network.border_connections. The bytes are published as anchors, so that nothing else is made of them; these
 travel as transitions do, but without credit in advance.
 Where there is memory for it all files lie in /dev/shm, since one disk for all hosts is none of theirs. WARM=no: see warm().
+Godwit sends the last size again while a host is killed halfway, unless KILL=no. Traffic is counted at the regions' interfaces.
 """
 import mmap
 import os
@@ -197,7 +198,7 @@ def run(ways: List[str]) -> None:
                 print(f"{size} by {way}: {all_found[size][way]}", file=sys.stderr)
                 if way == "godwit":
                     bench.print_payload(size)
-            if way == "godwit" and HOSTS > 2:
+            if way == "godwit" and HOSTS > 2 and os.environ.get("KILL") != "no":
                 bench.with_a_host_killed(SIZES[-1])
             bench.clear()
     for size, found in all_found.items():

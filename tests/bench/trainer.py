@@ -1,4 +1,8 @@
-"""What a step costs each of four trainer ranks, for each hook and format. tests/bench/README describes the method.
+"""What a step costs each of four trainer ranks, for each hook and format.
+
+The model has the layers of Qwen2.5-1.5B, in host memory. `blocked` is the processor time of all threads of the busiest rank until
+the hook returns, over that of copying a quarter of the model. It includes most of the encoding, but not the daemon or waiting.
+`cpu` lasts until the version is published, and `share` counts the bytes that the rank puts. The bits must equal `godwit project`'s.
 
 The variables HOOKS, FORMATS, MASTERS (float32), LAYERS (4), ROUNDS (5) and REMOTE (0) choose the cases.
 """

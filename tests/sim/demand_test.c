@@ -256,10 +256,12 @@ static struct outcome compare(const struct job *job, uint64_t seed)
 			has_gained |= descend(job, seed, schedule, i, i + 1, &best);
 	}
 	if (getenv("FIGURES"))
-		printf("%-44s time %.3f, islands' hours %.3f (the best takes %.1f h with %u to %u islands; the rule "
-		       "has up to %u)\n",
-		       job->name, rule.seconds / best.seconds, rule.island_seconds / best.island_seconds,
-		       best.seconds / 3600, schedule[0], schedule[PHASES - 1], rule.most_islands);
+		printf("%s: the best has %u to %u islands, and the rule up to %u\n"
+		       "RESULT demand.time %.2f h best=%.2f ratio=%.3f\n"
+		       "RESULT demand.island_hours %.2f h best=%.2f ratio=%.3f\n",
+		       job->name, schedule[0], schedule[PHASES - 1], rule.most_islands, rule.seconds / 3600,
+		       best.seconds / 3600, rule.seconds / best.seconds, rule.island_seconds / 3600,
+		       best.island_seconds / 3600, rule.island_seconds / best.island_seconds);
 	return (struct outcome){rule.seconds / best.seconds, rule.island_seconds / best.island_seconds, 0};
 }
 

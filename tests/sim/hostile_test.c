@@ -140,7 +140,7 @@ static void figure(struct lies l, uint64_t first, const struct lies *clean)
 	(void)fflush(stdout);
 }
 
-/* make bench-liars */
+/* make bench-liars: the slowdown by six malicious hosts among twenty, over five seeds from SEED on. ONLY selects a kind. */
 static int figures(const char *only)
 {
 	uint64_t first = getenv("SEED") ? strtoull(getenv("SEED"), NULL, 0) : 1;

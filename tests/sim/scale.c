@@ -1,6 +1,8 @@
 /*
  * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one
- * of the parts below. Figures stand in contrib/docs/performance.md. Time is virtual, so an aim that is missed is a failure.
+ * of the parts below. Time is virtual and processor time is not simulated, so a figure beyond its limit is a regression.
+ * The hosts start as a settled mesh, with round trips of 100 ms. Delivery is compared with the time of an ideal schedule.
+ * With 10,000 hosts a part takes 3 to 90 minutes and up to 18 GB. HOSTS=1000 needs 0.6 GB.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,7 +30,7 @@ static int missed;
 static void aim(const char *what, double seen, double most)
 {
 	if (seen > most)
-		printf("MISSED %s: %.4f, the aim is %g\n", what, seen, most);
+		printf("FAILED %s: %.4f, the limit is %g\n", what, seen, most);
 	missed |= seen > most;
 }
 

@@ -16,7 +16,7 @@ study-runs/runs.json: tools/lab/train.py $(VENV)/ready
 	'$(VENV)/bin/python' $(srcdir)/tools/lab/train.py study-runs
 
 study: tools/godwit study-runs/runs.json
-	$(PYTHON3) -B $(srcdir)/tools/lab/study.py tools/godwit study-runs $(srcdir)/tests/bench
+	$(PYTHON3) -B $(srcdir)/tools/lab/study.py tools/godwit study-runs study-runs
 
 EXTRA_DIST += tools/lab/README tools/lab/bench_svg.py tools/lab/bench_table.py tools/lab/drift.py \
 	tools/lab/gated.py tools/lab/mainjob.py tools/lab/loopback.py tools/lab/noise.py \

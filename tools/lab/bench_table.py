@@ -3,8 +3,7 @@
 
 bench_table.py LINES [--markdown FILE] [--svg FILE]
 
-Prints every figure, a block a pair, and last what the codec promises beside what was measured. --markdown writes the
-same in short, as tests/bench/RESULTS.md; --svg draws size against speed.
+Prints every figure, with a block for each pair. --markdown writes the same in short, and --svg draws size against speed.
 """
 
 import argparse
@@ -191,57 +190,6 @@ def marked(table: List[List[str]]) -> List[str]:
     return [lines[0], "|" + "|".join("---" if i == 0 else "---:" for i in range(len(table[0]))) + "|"] + lines[1:]
 
 
-# --- what is promised -------------------------------------------------------------------------------------------------
-
-# Columns of the promises for bf16, by the share that changes: from, to; and what is promised in each.
-COLUMNS = [(0.0004, 0.0015), (0.0015, 0.006), (0.006, 0.015), (0.015, 0.04)]
-OF_BOUND = [1.12, 1.06, 1.05, 1.04]
-OF_BOUND_REAL = [None, 1.20, None, 1.10]
-OF_XOR = [0.40, 0.33, 0.33, 0.36]
-DECODE = [5.0, 5.0, 3.0, 1.5]
-ENCODE = [2.5, 2.5, 1.5, 0.8]
-SCAN, PRINT, THREADS, FP8 = 0.95, 0.60, 0.90, 1.08
-
-
-def promise(block: Block, what: str, value: float, target: Optional[float], most: bool) -> List[List[str]]:
-    """A row, where something is promised. most: not more than the target; else not less."""
-    if target is None or value != value:
-        return []
-    good = value <= target if most else value >= target
-    return [[f"{block.pair} {block.dtype}", what, f"{value:.3f}", f"{'≤' if most else '≥'} {target:.2f}",
-             "yes" if good else "no"]]
-
-
-def promises(run: Run) -> List[List[str]]:
-    out: List[List[str]] = []
-    for b in run.whole():
-        column = next((i for i, (low, high) in enumerate(COLUMNS) if low <= b.density < high), None)
-        godwit = b.bits("godwit")
-        if not godwit or column is None:
-            continue
-        of_bound = godwit.number("of_bound")
-        bf16 = b.dtype == "BF16" and "/bf16/" in b.pair
-        if bf16:
-            out += promise(b, "of bound", of_bound, (OF_BOUND if b.synthetic else OF_BOUND_REAL)[column], True)
-        if b.dtype.startswith("F8") and b.synthetic:
-            out += promise(b, "of bound", of_bound, FP8, True)
-        if not bf16 or not b.synthetic:
-            continue
-        out += promise(b, "of XOR, zstd -1", b.of_xor("godwit"), OF_XOR[column], True)
-        out += promise(b, "decode in place, GB/s", b.lines["decode.godwit"].value, DECODE[column], False)
-        out += promise(b, "diff and encode, GB/s", b.lines["encode.godwit"].value, ENCODE[column], False)
-        out += promise(b, "scan, of reading both", b.lines["kernel.scan"].number("of_read"), SCAN, False)
-        out += promise(b, "fingerprint, of reading", b.lines["kernel.fingerprint"].number("of_read"), PRINT, False)
-        for way in ("encode", "decode"):
-            two = b.lines.get("two_threads." + way)
-            if two:
-                out += promise(b, f"second thread: {way}, of reading", two.number("of_read"), THREADS, False)
-    return out
-
-
-PROMISE_HEAD = ["", "figure", "measured", "aim", "met"]
-
-
 def machine_text(run: Run) -> List[str]:
     m = run.machine
     out = [f"{m.get('cpu', 'unknown processor')}, {m.get('cores', '?')} cores, cache {m.get('cache', '?')}, memory "
@@ -266,10 +214,6 @@ def text(run: Run) -> Iterator[str]:
         extra = more(b)
         if extra:
             yield extra
-    found = promises(run)
-    if found:
-        yield ""
-        yield from aligned([PROMISE_HEAD] + found)
 
 
 # --- RESULTS.md -------------------------------------------------------------------------------------------------------
@@ -298,16 +242,12 @@ def wrapped(paragraph: str) -> str:
 def markdown(run: Run) -> Iterator[str]:
     yield "# Codec results"
     yield ""
-    yield wrapped("`make bench-codec-results` writes this page, and `tests/bench/README` defines each figure. "
+    yield wrapped("`make bench-codec-results` writes this page, and `tests/bench/result.h` defines each figure. "
                   'A column "of X" is a ratio to X. The machine was:')
     yield ""
     yield from map(wrapped, machine_text(run))
     yield ""
     yield "![Size against speed](codec.svg)"
-    yield ""
-    yield "## Aims"
-    yield ""
-    yield from marked([PROMISE_HEAD] + promises(run))
     yield ""
     yield "## Sizes in bits per change"
     yield ""

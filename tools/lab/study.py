@@ -1,5 +1,5 @@
-"""study.py GODWIT RUNS OUT: projects the runs of train.py to every format, studies them, and renews the tables of OUT/STUDY.md and
-its drawings. The page's prose is left as it is."""
+"""study.py GODWIT RUNS OUT: projects the runs of train.py to every format, studies them, and writes the tables and
+drawings to OUT/tables.md. tests/bench/STUDY.md has the conclusions."""
 from __future__ import annotations
 
 import json
@@ -18,6 +18,13 @@ FORMATS = ["bf16", "fp8-block128", "nvfp4", "mxfp4", "int4-g32"]
 QUANTISED = ["fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128"]
 MAIN, PARAMETERS = "rl-adamw-1e-6", 32e9
 STARTS = {"constant": MAIN, "warm-up": f"{MAIN}-warm-up", "from bf16": f"{MAIN}-from-bf16"}
+CAPTIONS = {
+    "bf16": "One step in bf16. The columns 2, 4 and 8 give one patch across so many steps, in % of the checkpoint.",
+    "formats": "The patch in % of that format's checkpoint, for versions 1 / 2 / 4 / 8 steps apart, with fresh scales.",
+    "dense": "The patch of the layers' matrices in % of their size, and in parentheses the % of tiles that are stored in full.",
+    "seconds": "Size divided by rate, in seconds at 1 / 10 Gb/s, for a step of 32 B parameters that change like these.",
+    "scales": "The bytes of a step and the relative RMS error, after 32 versions of kept scales for `rl` and 8 for the others.",
+}
 Studies = dict[tuple[str, str], Any]
 
 
@@ -126,8 +133,9 @@ def main() -> None:
     studies = {(run, to): study(run, to) for run in runs for to in FORMATS}
     study(MAIN, "bf16", "--svg", OUT / "study_run.svg")
     (OUT / "study.svg").write_text(drawing(plots(studies, runs)))
-    made, page = tables(studies, runs), OUT / "STUDY.md"
-    page.write_text(re.sub(r"(<!-- (\w+) -->\n)(\|.*\n)*", lambda m: m[1] + made[m[2]], page.read_text()))
+    sections = [f"{CAPTIONS[name]}\n\n{text}" for name, text in tables(studies, runs).items()]
+    (OUT / "tables.md").write_text("\n".join([*sections, "![All runs](study.svg)\n", f"![{MAIN}](study_run.svg)\n"]))
+    print(f"The tables are in {OUT / 'tables.md'}.")
 
 
 if __name__ == "__main__":

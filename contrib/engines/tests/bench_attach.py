@@ -2,7 +2,8 @@
 """Measures the processor time that vLLM and SGLang take to record and declare the layout of 61 layers of 384 tiny experts, and
 that the plugin takes in the pause of each step.
 
-`make bench-engines` runs it, and tests/bench/README describes the method.
+`ratio` compares loading, declaring and attaching with the same load without Godwit. The step changes every tensor in place, and
+is the median of three. `make bench-engines` runs this.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from engines import ENGINES, Engine, write_distribution
 from served import end_on_signals, island
 from test_zoo import route_of, wait_until_settled
 
-LAYERS, EXPERTS, AIM, STEPS = 61, 384, 1.5, 3
+LAYERS, EXPERTS, STEPS = 61, 384, 3
 CONFIG = zoo.QWEN3_MOE | {"hidden_size": 64, "num_attention_heads": 2, "moe_intermediate_size": 32}
 
 
@@ -70,7 +71,7 @@ def main() -> None:
         for name in [options.engine] if options.engine else ENGINES:
             stock, phases, update, pause = measure(with_timer(ENGINES[name]), checkpoints)
             total = sum(phases.values())
-            print(f"RESULT engine.attach.{name}.{options.experts} {total:.1f} s ratio={total / stock:.2f} aim={AIM} stock={stock:.1f}",
+            print(f"RESULT engine.attach.{name}.{options.experts} {total:.1f} s ratio={total / stock:.2f} stock={stock:.1f}",
                   *(f"{phase}={seconds:.1f}" for phase, seconds in phases.items()),
                   f"tensors={len(tensors)} {name}={version(name)}", flush=True)
             print(f"RESULT engine.step.{name}.{options.experts} {update * 1e3:.2f} ms of_stock={update / stock:.5f}",

@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Measures how long an update stops vLLM and SGLang with a MoE model of about 1 GB, beside each engine's own reload from disk.
 
-`make bench-engines` runs it, and tests/bench/README describes the method.
+The engine is idle, and 0.25 % of the elements change. A pause is the larger of the daemon's and the plugin's figure. Pauses and
+reloads are medians of five, and a reload reads from the page cache. Stock vLLM uses torch's linear kernel, as it does under
+Godwit. Each return to the first version must give the log probabilities of a fresh load. `make bench-engines` runs this.
 """
 
 from __future__ import annotations
@@ -28,7 +30,6 @@ CONFIG = zoo.QWEN3_MOE | {"hidden_size": 1024, "num_hidden_layers": 10, "num_att
                           "moe_intermediate_size": 512}
 OPAQUE = [f"model.layers.{layer}.self_attn.o_proj.weight" for layer in range(0, 10, 2)]
 """The mixed model stores these in fp32. The engines round them to bf16, so they cannot be patched in place."""
-AIMS = {"in_place": 0.1, "mixed": 0.2}
 
 
 def write_checkpoint(directory: Path, config: Json, tensors: zoo.Tensors) -> Path:
@@ -117,17 +118,20 @@ def measure_engine(kind: type[Engine], versions: dict[str, list[Path]]) -> None:
         pause = statistics.median(map(max, pauses))
         daemon, adapter = map(statistics.median, zip(*pauses))
         print(f"RESULT engine.moe.{kind.name}.{figure} {pause:.1f} ms reload={reload:.1f} ratio={pause / reload:.3f} "
-              f"aim={AIMS[figure]} daemon={daemon:.1f} adapter={adapter:.1f} opaque_pct={100 * by_loader / size:.2f} "
+              f"daemon={daemon:.1f} adapter={adapter:.1f} opaque_pct={100 * by_loader / size:.2f} "
               f"model_mb={size / 1e6:.0f} updates={UPDATES} {kind.name}={version(kind.name)}", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=list(ENGINES), help="measure only this engine")
+    parser.add_argument("--in-place", action="store_true", help="leave out the mixed model")
     options = parser.parse_args()
     end_on_signals()
     with tempfile.TemporaryDirectory(prefix="gw-bench-") as work:
         versions = write_versions(Path(work))
+        if options.in_place:
+            del versions["mixed"]
         for name, kind in ENGINES.items():
             if options.engine in (None, name):
                 measure_engine(kind, versions)

@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
 """Measures the pause for a MoE model of about 1 GB in nvfp4, laid out as for a GPU, beside the engine's own reload of it.
 
-The engines' load code for Hopper and Blackwell runs on the CPU, as in test_gpu_paths.py. `make bench-engines` runs this, and
-tests/bench/README describes the method.
+The engines' load code for Hopper and Blackwell runs on the CPU, as in test_gpu_paths.py. `make bench-engines` runs this.
+An update changes 0.25 % of the values and block scales, and every global scale. All tensors must then equal a fresh load's.
+The pause is the median of five. The reload is the faster of two, without the torch code that stands in for CUDA kernels.
+`preparation` is the plugin's time between the engine's steps, and `longest_turn` is the most that one step waits for it.
+`engine.start` is the processor time of a first load with its self-test, beside the stock load. Both include the stand-ins.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from godwit_engines import _fast_path, probing
 from godwit_engines.checkpoint import Checkpoint
 from godwit_engines.turns import Follower
 
-UPDATES, CHANGED_SHARE, AIM = 5, 0.0025, 0.1
+UPDATES, CHANGED_SHARE = 5, 0.0025
 LAYERS = 12
 CONFIG = zoo.QWEN3_MOE | {"hidden_size": 2048, "num_hidden_layers": LAYERS, "num_attention_heads": 8, "num_experts": 48,
                           "moe_intermediate_size": 512}
@@ -178,7 +181,7 @@ def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path, o
         print(*log.read_text().splitlines()[-40:], sep="\n")
         raise
     pause = result.pop("pause")
-    print(f"RESULT engine.packed.{name}.{gpu} {pause:.1f} ms ratio={pause / result['reload']:.3f} aim={AIM}",
+    print(f"RESULT engine.packed.{name}.{gpu} {pause:.1f} ms ratio={pause / result['reload']:.3f}",
           *(f"{key}={value:.1f}" for key, value in result.items()), f"updates={UPDATES} {name}={version(name)}", flush=True)
 
 

@@ -1,7 +1,11 @@
 #!/usr/bin/env python3
 """Measures what one of eight workers spends to prepare a step, in the engines' layouts for GPUs, and prints JSON lines.
 
-The plugin, the daemon and the engines' loaders are real, as in test_gpu_paths.py. tests/bench/README describes the method.
+The plugin, the daemon and the engines' loaders are real, as in test_gpu_paths.py.
+`prepare_s` and `pause_s` are the processor time of the engine's thread, as medians of three steps. `locked_s` is the plugin's
+estimate of how long other threads hold the interpreter lock. `background_s` and `pooled_s` are the remaining time of the
+background thread and of its helpers. `loader_s` is `prepare_s` without the fast paths, which must give the same results.
+The counts are of torch's operators, waits, transfers and memory traffic in the engine's thread.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a commit costs running requests of vLLM on a CPU: the time from the last token before it to the first one after it, beside
-the same engine's step without one, and its pause where all weights are copied into the live ones. `make bench-engines`; figures
-stand in contrib/docs/performance.md. LAYERS=N sets the model's size, COMMITS=N how many of each kind."""
+the same engine's step without one, and its pause where all weights are copied into the live ones. `make bench-engines` runs it.
+LAYERS=N sets the model's size, COMMITS=N how many of each kind."""
 
 from __future__ import annotations
 

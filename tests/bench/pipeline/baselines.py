@@ -1,4 +1,8 @@
-"""What the pipeline is compared with: b2sum, godwit diff and slime's method."""
+"""What the pipeline is compared with: b2sum, godwit diff and slime's method.
+
+That method XORs each tensor, compresses it with zstd -1, hashes it with xxh3 and writes a synced file. It then applies the delta
+to a mapped copy and verifies the hash, on all cores. Its snapshot for the next step and the syncing of the copy are not counted.
+"""
 import mmap
 import os
 import shutil
@@ -91,6 +95,11 @@ class Slime:
 def touch_memory(size: int) -> None:
     """A virtual machine may hand its free memory back to the host, and must then pay for each page that it uses again."""
     mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE).close()
+
+
+def copy(model: Model) -> Cost:
+    pairs = [(np.array(bits), bits) for bits in tensors(model.folder(0)).values()]
+    return best_of_two(lambda: [np.copyto(*pair) for pair in pairs])
 
 
 def measure(model: Model) -> Baselines:

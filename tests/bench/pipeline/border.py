@@ -4,10 +4,10 @@ from contextlib import contextmanager
 
 from model import PATIENCE, Model
 from harness import POLICY, DemoEngine, Fleet, Json, check
-from report import Size, aim, result
+from report import Size, result
 from serving import use_defaults
 
-LATE_STEPS, MOST_FOR_A_RUN = 3, 0.05
+LATE_STEPS = 3
 
 
 class Border:
@@ -58,8 +58,8 @@ def measure(model: Model, size: Size, keep: bool) -> None:
         result("border.late_host", border.models, "models", its_patches=patches, size=size)
         with border.counted():
             border.wait_for(border.publish(LATE_STEPS - 1, "--rewind"))
-        aim("border.resumed_job", border.models, MOST_FOR_A_RUN, "models", size)
+        result("border.resumed_job", border.models, "models", size=size)
         border.wait_for(border.publish(LATE_STEPS))
         with border.counted():
             border.wait_for(border.publish(0, "--run-name", "second"))
-        aim("border.next_job", border.models, MOST_FOR_A_RUN, "models", size)
+        result("border.next_job", border.models, "models", size=size)

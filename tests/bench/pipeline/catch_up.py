@@ -1,5 +1,9 @@
 #!/usr/bin/python3
-"""Times `apply --in-place`, and hosts that start some steps behind. tests/bench/README describes the method."""
+"""Times `apply --in-place`, and hosts that start some steps behind, as medians of RUNS=3 with SIZE=0.5 GB in bf16.
+
+PARTS=apply compares processor time with slime's method, which neither syncs nor verifies the base. PARTS=start times a host with
+the base from `up` to serving, beside loading and fingerprinting that base. Each step changes other weights. OLD names another build.
+"""
 import functools
 import json
 import os
@@ -20,10 +24,6 @@ from model import GB, Model, must_run
 RUNS = int(os.environ.get("RUNS") or 3)
 
 
-def print_aim(figure: str, ratio: float, most: float, unit: str, **keys: object) -> None:
-    report.result(figure, ratio, unit, aim=most, met="yes" if ratio <= most else "no", **keys)
-
-
 def time_apply(model: Model, density: float) -> None:
     """Both appliers take a copy of the checkpoint back and forth between the two versions."""
     ours, slime = shutil.copytree(model.folder(0), model.root / "ours"), Slime(model, model.root / "theirs")
@@ -38,8 +38,8 @@ def time_apply(model: Model, density: float) -> None:
         godwit.append(timed(functools.partial(must_run, model.tools.godwit, "apply", patches[step % 2], ours, "--in-place")).cpu)
         slime.frames, slime.sums = frames[step % 2]
         rival.append(timed(functools.partial(on_all_cores, slime.apply, slime.names)).cpu)
-    print_aim("apply.in_place", statistics.median(godwit) / statistics.median(rival), 1, "of_xor_zstd", density=density,
-              core_s_per_GB=statistics.median(godwit) / model.bytes * GB)
+    report.result("apply.in_place", statistics.median(godwit) / statistics.median(rival), "of_xor_zstd", density=density,
+                  core_s_per_GB=statistics.median(godwit) / model.bytes * GB)
 
 
 def time_start(model: Model) -> None:
@@ -61,8 +61,8 @@ def time_start(model: Model) -> None:
                 user.run("down", "--name", f"late{behind}-{run}")
                 ceilings.append(sum(small_host.time_load_and_fingerprint(model, user.home)))
             took[behind] = statistics.median(times)
-    print_aim("base.up_to_serving", took[4] / statistics.median(ceilings[:RUNS]), 1.5, "of_load_and_fingerprint", seconds=took[4])
-    print_aim("base.64_behind", took[64] / took[4], 2, "of_4_behind", seconds=took[64])
+    report.result("base.up_to_serving", took[4] / statistics.median(ceilings[:RUNS]), "of_load_and_fingerprint", seconds=took[4])
+    report.result("base.64_behind", took[64] / took[4], "of_4_behind", seconds=took[64])
 
 
 def bench() -> None:

@@ -1,5 +1,17 @@
 #!/usr/bin/python3
-"""The whole way from a trainer to an engine, through real daemons. tests/bench/README describes the method and the variables."""
+"""The whole way from a trainer to an engine, through two real daemons on loopback with the default configuration.
+
+The trainer goes back and forth between two bf16 versions in the page cache, which differ in 0.5 %. A step's cost includes
+everything until both hosts are idle. The ledger gives the phases, and /proc is sampled for their costs. The engine must end with
+the weights of a fresh load. At 4 GB, TMPDIR needs 35 GB on a disk, because Linux counts no written bytes on tmpfs.
+
+    SIZES="0.4 4"   The models, in GB.
+    WAYS            Some of directory, watcher, slime and publisher (ways.py).
+    STEPS=4         The steady steps of each way, of which the median is shown.
+    SHARE_FROM=1    From this size on, the ways take turns in one mesh, and recurring work is charged to the one whose turn it is.
+    PARTS=steps     Leaves out border.py and small_host.py.
+    OLD             Another build directory to measure.
+"""
 import os
 import sys
 import tempfile
@@ -28,6 +40,8 @@ def measure(tools: Tools, size: float, ways: list[str], steps: int) -> report.Si
         report.baselines(measured)
         for group in [ways] if size >= float(setting("SHARE_FROM", "1")[0]) * GB else [[way] for way in ways]:
             report.outcome(measured, course.run(model, group, steps, KEEP))
+        if setting("PARTS", "all") == ["steps"]:
+            return measured
         border.measure(model, measured, KEEP)
         if not os.environ.get("OLD"):
             small_host.measure(model, measured, steps)

@@ -22,8 +22,9 @@ def tensors(folder: Path) -> dict[str, Any]:
 
 
 class Model:
-    def __init__(self, tools: Tools, root: Path, size: float, density: float = DENSITY) -> None:
-        must_run(tools.synth, root / "series", "--bytes", int(size), "--steps", 1, "--density", density)
+    def __init__(self, tools: Tools, root: Path, size: float | str, density: float = DENSITY) -> None:
+        count = size if isinstance(size, str) else int(size)
+        must_run(tools.synth, root / "series", "--bytes", count, "--steps", 1, "--density", density)
         self.tools, self.root = tools, root
         self.bytes: int = sum(bits.nbytes for bits in tensors(self.folder(0)).values())
         self.digests = [self.digest(version) for version in (0, 1)]

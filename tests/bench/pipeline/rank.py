@@ -1,10 +1,12 @@
 """A trainer's rank, in a process of its own: rank.py SOCKETS V0 V1.
 
 For each version number on standard input, it publishes that version and prints the number. Its weights are the mapped files.
+If the word `background` follows the number, it publishes in the background, and also prints the seconds that the call took.
 """
 import math
 import os
 import sys
+import time
 from pathlib import Path
 
 import numpy as np
@@ -24,7 +26,16 @@ def main(sockets: str, *folders: str) -> None:
     print("ready", flush=True)
     for line in sys.stdin:
         publisher = publisher or Publisher(checkpoint=folders[0], daemon=sockets, timeout=1800)
-        if version := int(line):
+        version = int(line.split()[0])
+        if "background" in line:
+            began = time.perf_counter()
+            with publisher.version(version, wait=False, background=True) as step:
+                step.put_all(sides[version % 2])
+            blocked = time.perf_counter() - began
+            publisher.wait()
+            print(version, blocked, sep="\n", flush=True)
+            continue
+        if version:
             publisher.publish(sides[version % 2], version)
         print(version, flush=True)
 

@@ -1,5 +1,14 @@
 #!/usr/bin/python3
-"""What a trainer with many ranks costs its ranks and its daemon. tests/bench/README describes the method and the variables."""
+"""What a trainer with many ranks costs its ranks and its daemon. All ranks use the remote path, over loopback.
+
+A step's figures are medians of STEPS=3, beside `godwit diff` and the release OLD (or `none`). Memory and disk are sampled peaks, in
+models. Memory excludes the page cache and what the idle daemon held. An engine must end with the right weights. CASES selects:
+
+    experts   Four ranks hold whole experts of MODEL=real (experts.py).
+    fsdp      64 ranks hold slices of one layer of Qwen2.5-7B. Each has only 7 MB, so fixed costs weigh more than in a real job.
+    disk      Four ranks change 8 % of a small model in each step, until the daemon has derived three anchors.
+    head      The budget's parts `masters` and `patch` run.
+"""
 import math
 import os
 import shutil
@@ -23,7 +32,7 @@ from footprint import Footprint
 from main import setting
 from meter import Account, Meter
 from model import PATIENCE, Model, must_run, tensors
-from results import MB, aim, result
+from results import MB, result
 from upgrade import old_build
 from ways import Directory, Ranks
 
@@ -110,7 +119,7 @@ def rewind(course: Course, ranks: Ranks) -> None:
 
 def report_memory(model: Model, footprint: Footprint, when: str, case: str) -> None:
     peak, idle = footprint.take_peak().memory, footprint.idle.memory
-    aim(f"ranks.daemon.memory.{when}", (peak - idle) / model.bytes, 0.05, "models", case=case, mb=peak / MB, idle_mb=idle / MB)
+    result(f"ranks.daemon.memory.{when}", (peak - idle) / model.bytes, "models", case=case, mb=peak / MB, idle_mb=idle / MB)
 
 
 def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
@@ -126,9 +135,9 @@ def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
             report_memory(model, footprint, "start", case)
             step = median_step(course, ranks, count)
             report_memory(model, footprint, "steady", case)
-            aim("ranks.daemon.cpu", step.daemon / diff, 0.1, "of_diff", case=case, core_s=step.daemon)
-            aim("ranks.busiest.cpu", step.rank * size / diff, 1.5, "of_even_share", case=case, core_s=step.rank)
-            aim("ranks.patch", step.patch_bytes / patch.stat().st_size, 1.02, "of_diff", case=case, mb=step.patch_bytes / MB)
+            result("ranks.daemon.cpu", step.daemon / diff, "of_diff", case=case, core_s=step.daemon)
+            result("ranks.busiest.cpu", step.rank * size / diff, "of_even_share", case=case, core_s=step.rank)
+            result("ranks.patch", step.patch_bytes / patch.stat().st_size, "of_diff", case=case, mb=step.patch_bytes / MB)
             result("ranks.blocked", step.blocked, "s", case=case, core_s=step.blocked_cpu)
             if case == "experts":
                 rewind(course, ranks)
@@ -142,8 +151,8 @@ def steps(model: Model, case: str, count: int, release: Tools | None) -> None:
             take_step(course, ranks)
             old = median_step(course, ranks, count)
         model.tools = tools
-        aim("ranks.blocked.of_release", step.blocked / old.blocked, 1, "of_release", case=case, release_s=old.blocked,
-            cpu_ratio=step.blocked_cpu / old.blocked_cpu)
+        result("ranks.blocked.of_release", step.blocked / old.blocked, "of_release", case=case, release_s=old.blocked,
+               cpu_ratio=step.blocked_cpu / old.blocked_cpu)
 
 
 def drift(model: Model, version: int, dtype: str) -> None:
@@ -170,8 +179,8 @@ def disk(model: Model, name: str, layout: str, dtype: str) -> None:
             drift(model, course.version, dtype)
             course.publish(ranks)
         model.digests[course.version % 2] = model.digest(course.version)
-        aim("ranks.disk", footprint.take_peak().disk / model.bytes, 2.5, "models", format=name, steps=course.version,
-            anchors=logged("anchor_published"), cumulative_patches=logged("skip_published"))
+        result("ranks.disk", footprint.take_peak().disk / model.bytes, "models", format=name, steps=course.version,
+               anchors=logged("anchor_published"), cumulative_patches=logged("skip_published"))
 
 
 def bench() -> None:

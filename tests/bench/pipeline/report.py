@@ -1,4 +1,4 @@
-"""Prints the tables of phases, the aims, the growth between sizes and the budget."""
+"""Prints the tables of phases, the ratios, the growth between sizes and the budget."""
 import statistics
 from dataclasses import dataclass, field
 
@@ -28,10 +28,6 @@ def result(figure: str, value: float, unit: str, **keys: object) -> None:
     print(f"RESULT pipeline.{figure} {value:.4g} {unit}", *words)
 
 
-def aim(figure: str, ratio: float, most: float, unit: str, size: Size) -> None:
-    result(figure, ratio, unit, aim=most, met="yes" if ratio <= most else "no", size=size)
-
-
 def baselines(size: Size) -> None:
     b = size.baselines
     print(f"\n== A model of {size.bytes / GB:.3g} GB on {CORES} cores ==\n")
@@ -53,9 +49,9 @@ def table(size: Size, way: str, case: str, passage: Passage) -> None:
 def first_version(size: Size, way: str, first: Passage) -> None:
     table(size, way, "first", first)
     b2sum = size.baselines.b2sum.cpu
-    aim(f"{way}.anchor.size", first.object_bytes / size.bytes, 0.68, "models", size)
-    aim(f"{way}.anchor.trainer_cpu", first.trainer["total"].cpu / b2sum, 4, "of_b2sum", size)
-    aim(f"{way}.anchor.island_cpu", first.island["total"].cpu / b2sum, 3, "of_b2sum", size)
+    result(f"{way}.anchor.size", first.object_bytes / size.bytes, "models", size=size)
+    result(f"{way}.anchor.trainer_cpu", first.trainer["total"].cpu / b2sum, "of_b2sum", size=size)
+    result(f"{way}.anchor.island_cpu", first.island["total"].cpu / b2sum, "of_b2sum", size=size)
     result(f"{way}.anchor.written", first.trainer["total"].written / size.bytes, "models", anchor_bytes=first.object_bytes,
            before_head=first.before_head / size.bytes, island=first.island["total"].written / size.bytes, size=size)
 
@@ -68,8 +64,8 @@ def steps(size: Size, way: str, s: Steps) -> None:
     for host, c in s.average.items():
         result(f"{way}.average.{host}", c.cpu / size.bytes * GB, "core_s_per_GB", written_MB=c.written / MB,
                private_MiB=c.private / MIB, wall_s=statistics.mean(p.wall for p in every), steps=len(every), size=size)
-    aim(f"{way}.step.cpu", typical.trainer["total"].cpu / b.diff.cpu, 1.5, "of_diff", size)
-    aim(f"{way}.step.wall", typical.wall / b.slime.wall, 1, "of_slime", size)
+    result(f"{way}.step.cpu", typical.trainer["total"].cpu / b.diff.cpu, "of_diff", size=size)
+    result(f"{way}.step.wall", typical.wall / b.slime.wall, "of_slime", seconds=typical.wall, slime=b.slime.wall, size=size)
     before = max(p.before_head for p in s.steady)
     result(f"{way}.step.before_head", before / MB, "MB", of_patch=before / typical.object_bytes, of_model=before / size.bytes,
            after_restart_MB=s.restart.before_head / MB, size=size)
@@ -82,14 +78,14 @@ def outcome(size: Size, o: Outcome) -> None:
         steps(size, way, s)
     # A cumulative patch is made for the steps of all ways, and is charged to the one during which it falls due.
     run, cpu = "+".join(names), statistics.mean(p.trainer["total"].cpu for s in o.steps.values() for p in s.steady)
-    aim(f"{run}.average.cpu", cpu / size.baselines.diff.cpu, 1.5, "of_diff", size)
-    aim(f"{run}.average.written", statistics.mean(s.average["trainer"].written for s in o.steps.values()) / size.bytes, 0.1,
-        "models", size)
+    result(f"{run}.average.cpu", cpu / size.baselines.diff.cpu, "of_diff", size=size)
+    result(f"{run}.average.written", statistics.mean(s.average["trainer"].written for s in o.steps.values()) / size.bytes,
+           "models", size=size)
     table(size, names[-1], "newcomer", o.newcomer)
     print("" if o.wide else "\nThis build's ledger has no phases, so the serial share is not reported.")
     for way, passage in o.wide.items():
         for work, share in passage.serial.items():
-            aim(f"{way}.serial.{work}", 100 * share, 2, "percent", size)
+            result(f"{way}.serial.{work}", 100 * share, "percent", size=size)
 
 
 def growth(small: Size, large: Size) -> None:

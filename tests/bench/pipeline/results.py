@@ -5,7 +5,3 @@ MB, GB = 1e6, 1e9
 def result(figure: str, value: float, unit: str, **keys: object) -> None:
     words = (f"{key}={v:.4g}" if isinstance(v, float) else f"{key}={v}" for key, v in keys.items())
     print(f"RESULT scale.{figure} {value:.4g} {unit}", *words, flush=True)
-
-
-def aim(figure: str, value: float, most: float, unit: str, **keys: object) -> None:
-    result(figure, value, unit, aim=most, met="yes" if value <= most else "no", **keys)

@@ -107,6 +107,6 @@ def measure(model: Model, size: report.Size, steps: int) -> None:
         with peak_of(user.home / ".local/state/godwit/with/state") as peak:
             took = time_to_serving(user, token, model, "with", (steps, expected))
     print(f"Loading the base takes {load:.2f} s, and fingerprinting it {fingerprint:.2f} s.")
-    report.aim("base.up_to_serving", took / (load + fingerprint), 1.5, "of_load_and_fingerprint", size)
-    report.aim("disk.with_base", peak[0] / model.bytes, 0.3, "models", size)
-    report.aim("disk.without_base", without / model.bytes, 2, "models", size)
+    report.result("base.up_to_serving", took / (load + fingerprint), "of_load_and_fingerprint", size=size)
+    report.result("disk.with_base", peak[0] / model.bytes, "models", size=size)
+    report.result("disk.without_base", without / model.bytes, "models", size=size)

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The pipeline benchmark runs with a tiny model, and prints every case and every aim. Nothing here depends on a time."""
+"""The pipeline benchmark runs with a tiny model, and prints every case and every ratio. Nothing here depends on a time."""
 import io
 import os
 import re
@@ -23,17 +23,17 @@ def prints(patterns: list[str], script: str = "main.py", **settings: str) -> Non
 def all_ways() -> None:
     ways = ("directory", "watcher", "slime", "publisher")
     prints([*(rf"{way}, {case}: serving after" for way in ways for case in ("restart", "steady")),
-            *(rf"pipeline\.{way}\.{figure} \S+ \S+ aim=" for way in ways for figure in ("step.cpu", "step.wall")),
-            r"directory\+watcher\+slime\+publisher\.average\.written \S+ models aim=",
+            *(rf"pipeline\.{way}\.{figure} \S+ \S+ " for way in ways for figure in ("step.cpu", "step.wall")),
+            r"directory\+watcher\+slime\+publisher\.average\.written \S+ models ",
             *(rf"pipeline\.{way}\.serial\.{work} " for way in ways for work in ("publishing", "staging")), r"trainer +comparing",
-            r"border\.late_host 0\.0", *(rf"border\.{job}_job .* met=yes" for job in ("resumed", "next")),
+            r"border\.late_host 0\.0", *(rf"border\.{job}_job 0\.0[0-4]" for job in ("resumed", "next")),
             r"directory\.anchor\.size 0\.[67]", "publisher, newcomer: serving after", "Budget: computed", r"500 GB +slime +steady"],
            SIZES="0.004", WAYS=" ".join(ways), SHARE_FROM="0")
 
 
 def two_sizes() -> None:
     prints([rf"publisher\.{case}\.growth " for case in ("first", "restart", "steady", "newcomer")]
-           + [r"base\.up_to_serving \S+ \S+ aim=", r"disk\.with_base ", r"disk\.without_base "],
+           + [r"base\.up_to_serving \S+ \S+ ", r"disk\.with_base ", r"disk\.without_base "],
            SIZES="0.002 0.004", WAYS="publisher")
 
 
@@ -41,7 +41,7 @@ def sums_of_the_budget() -> None:
     """Decoding hides one second of receiving."""
     with redirect_stdout(io.StringIO()) as out:
         budget.print_table({"whole": dict.fromkeys(budget.ITEMS, 1.0) | {"receiving": 7, "pause": 2}, "part": {"ranks": 1}})
-    found = re.findall(r"budget\.(\w+) (\S+) s .* model=(\w+) largest=(\w+)", out.getvalue())
+    found = re.findall(r"budget\.(\w+) (\S+) s model=(\w+) largest=(\w+)", out.getvalue())
     check(found == [("step", "18", "whole", "receiving"), ("from_serving", "4", "whole", "pause")], out.getvalue())
 
 

@@ -115,6 +115,20 @@ class Publisher(Directory):
         self.expect(str(version))
 
 
+class Background(Publisher):
+    """The rank returns to training as soon as it has handed its weights over."""
+
+    def start(self) -> None:
+        super().start()
+        self.blocked: list[float] = []
+
+    def hand_over(self, version: int) -> None:
+        assert self.process.popen and self.process.popen.stdin and self.process.popen.stdout
+        os.write(self.process.popen.stdin.fileno(), f"{version} background\n".encode())
+        self.expect(str(version))
+        self.blocked.append(float(self.process.popen.stdout.readline()))
+
+
 class Ranks(Publisher):
     """Several ranks that use the path of other hosts. sharded_ranks.py describes the layouts and the idle ranks."""
 

@@ -8,10 +8,10 @@ import engine
 import trainer
 from blocks import Block, write_checkpoint
 from harness import GODWIT, POLICY, Host, standalone_host
-from island import TRAFFIC_AIM, mean_work, wait_for
+from island import mean_work, wait_for
 from model import PATIENCE, must_run
 from processes import Group, minus, wait_until_idle
-from results import aim
+from results import result
 
 BLOCKS = 2
 
@@ -59,7 +59,7 @@ def exact(block: Block, layout: str, name: str) -> None:
             host.fleet.wait("the island has the step", PATIENCE, partial(host.holds, POLICY, version))
         cost = attach_two_behind(host, block, 1, layout)
     if cost.on_bus:
-        aim("gpu.to_host.two_versions", cost.to_host / block.bytes, TRAFFIC_AIM, "models", model=name)
+        result("gpu.to_host.two_versions", cost.to_host / block.bytes, "models", model=name)
 
 
 def against_each_in_turn(block: Block, layout: str, name: str) -> None:
@@ -82,6 +82,6 @@ def against_each_in_turn(block: Block, layout: str, name: str) -> None:
         over_staged = cost_until(host, workers, 2)
         workers.ask("verify", block.served[2])
     for figure, cost in ("joined", joined), ("over_staged", over_staged):
-        aim(f"behind.{figure}.cpu", cost.cpu / in_turn.cpu, 1, "of_each_in_turn", model=name, core_s=cost.cpu)
+        result(f"behind.{figure}.cpu", cost.cpu / in_turn.cpu, "of_each_in_turn", model=name, core_s=cost.cpu)
         if in_turn.on_bus:
-            aim(f"behind.{figure}.bus", cost.on_bus / in_turn.on_bus, 1, "of_each_in_turn", model=name)
+            result(f"behind.{figure}.bus", cost.on_bus / in_turn.on_bus, "of_each_in_turn", model=name)

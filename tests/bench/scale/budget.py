@@ -1,12 +1,11 @@
 """What the budget assumes, and its table. tests/bench/README gives the source of each assumption."""
 from collections.abc import Mapping
 
-from results import aim, result
+from results import result
 
 CORES, RANK_THREADS, LANE_THREADS, GPU_BYTES = 64, 8, 12, 141 * 10**9
 BUS_BYTES_PER_S, DISK_BYTES_PER_S, GPU_BYTES_PER_S, GPU_ACCESSES_PER_S = 25e9, 3.5e9, 2.5e12, 1e10
 LAUNCH_S, WAIT_S, WARP_STEP_S = 4e-6, 10e-6, 1e-6
-STEP_AIM_S, SERVING_AIM_S = 4, 0.5
 
 # The items are in the order of a step. Each has the part that measures it, and its title.
 ITEMS = {
@@ -57,11 +56,11 @@ def print_table(columns: Mapping[str, Seconds]) -> None:
           f"{GPU_ACCESSES_PER_S / 1e9:g} G scattered accesses/s.\nA launch takes {LAUNCH_S * 1e6:g} us, a wait {WAIT_S * 1e6:g} us, "
           f"and a warp decodes a change or surveys 32 elements in {WARP_STEP_S * 1e6:g} us.\n")
     for name, column in columns.items():
-        for figure, items, most in ("step", tuple(ITEMS), STEP_AIM_S), ("from_serving", FROM_SERVING, SERVING_AIM_S):
+        for figure, items in ("step", tuple(ITEMS)), ("from_serving", FROM_SERVING):
             if missing := sorted({ITEMS[item][0] for item in items if item not in column}):
                 result(f"budget.{figure}.incomplete", sum(column.get(item, 0) for item in items), "s", model=name,
                        lacks=",".join(missing))
             else:
                 largest = max(items, key=column.__getitem__)
-                aim(f"budget.{figure}", sum(column[item] for item in items), most, "s", model=name, largest=largest,
-                    largest_s=column[largest])
+                result(f"budget.{figure}", sum(column[item] for item in items), "s", model=name, largest=largest,
+                       largest_s=column[largest])

@@ -1,4 +1,8 @@
-"""The part `host`, in which an island's engine has NVFP4 in host memory."""
+"""The part `host`, in which an island's engine has NVFP4 in host memory.
+
+It compares the processor time of the island's daemon and engine for a whole step with a loop that already knows the changed bytes,
+and only reads and then writes them.
+"""
 import ctypes
 import mmap
 import os
@@ -15,11 +19,10 @@ from experts import Experts
 from harness import BUILD, Fleet, Tools
 from meter import Account, Meter, processor_time
 from processes import compiled
-from results import aim
+from results import result
 from ways import Directory, Publisher, Ranks
 
 WAYS = {"directory": Directory, "publisher": Publisher, "ranks": Ranks}
-AIM = 3
 
 
 def bare_loop(model: Experts, library: Path) -> Callable[[], float]:
@@ -57,6 +60,6 @@ def measure(root: Path, name: str, ways: list[str], steps: int) -> None:
                     if course.version == 1:  # After an even number of steps, an engine that ignored them would pass the last check.
                         course.island.verify(model, 1)
             island, loop, trainer, memory = map(statistics.median, zip(*samples[1:]))
-            aim("host.island", island / loop, AIM, "of_bare_loop", model=name, way=way_name, core_s=island, loop_s=loop,
-                trainer_core_s=trainer, bytes_per_tensor=round(memory / model.tensors))
+            result("host.island", island / loop, "of_bare_loop", model=name, way=way_name, core_s=island, loop_s=loop,
+                   trainer_core_s=trainer, bytes_per_tensor=round(memory / model.tensors))
         course.island.verify(model, course.version)

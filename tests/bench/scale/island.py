@@ -10,10 +10,10 @@ from engine import Reading, Work
 from harness import Host, standalone_host
 from model import PATIENCE, must_run
 from processes import Usage, minus, wait_until_idle
-from results import GB, aim, result
+from results import GB, result
 from zero_model import ZeroModel, block_steps
 
-TRAFFIC_AIM, HOST_COPY_BYTES = 0.03, 8 << 30
+HOST_COPY_BYTES = 8 << 30
 Readings = list[dict[str, Reading]]
 
 
@@ -92,8 +92,8 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     whole = Work(*(engine.GPUS * factor * sum(values) for values in zip(staging, taking, pause, helping, freeing)))
     size = block.bytes * block.target.blocks
     if whole.launches:  # Host copies reach the GPU through the plugin instead.
-        aim("gpu.traffic", (whole.to_host + whole.to_device) / size, TRAFFIC_AIM, "models", model=name, to_host=whole.to_host / size,
-            launches=round(whole.launches), waits=round(whole.waits))
+        result("gpu.traffic", (whole.to_host + whole.to_device) / size, "models", model=name, to_host=whole.to_host / size,
+               launches=round(whole.launches), waits=round(whole.waits))
     result("gpu.cpu", factor * (daemon.cpu + paused.cpu) + whole.cpu, "core_s", model=name, workers=whole.cpu,
            pool_span=factor * daemon.span, taking_list=factor * taking.cpu, freeing_list=factor * freeing.cpu,
            measured_gb=count * block.bytes / GB)

@@ -1,5 +1,18 @@
 #!/usr/bin/python3
-"""The budget of a step at the real size. tests/bench/README describes the method and the variables."""
+"""The budget of a step at the real size. It needs root, 12 GB of memory and 10 GB of disk.
+
+It measures the processor time of the real daemons, library and plugin, and counts what they ask of a GPU. budget.py turns those
+into seconds, with the assumptions in tests/bench/README. Each part's module says what it runs.
+
+    PARTS              `scale` stands for masters, patch, gpu, plugin, exact and host. The others are `behind`, and `ranks`
+                       (../pipeline/ranks.py), which also runs if CASES or MODEL is set.
+    FORMATS, LAYOUTS   Some of nvfp4, bf16 and fp8, and some of blackwell, hopper and plain.
+    SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
+    STEPS=3            The steps whose median counts. `gpu` takes SERIAL_STEPS=1, and 0 leaves out `patch` and `gpu`.
+    MODELS, WAYS, OLD  For `host`: shapes from ../pipeline/experts.py, ways of publishing, and a revision or build as the rival.
+    MEASURE            A revision or build to measure instead. Give f08f43e9 a SHARE of 0.01, or 0.001 for Hopper.
+    PREPARED           A file with the output of bench_prepare.py, which `plugin` then does not run.
+"""
 import os
 import re
 import subprocess

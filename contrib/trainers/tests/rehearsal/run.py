@@ -2,6 +2,9 @@
 """`make rehearsal`: a whole training run from the wheel, across borders and through faults, beside a control run without Godwit.
 A second run has an elastic fleet under Slurm (elastic.py).
 
+report.py has the conditions for passing. The preemption and the kill come while an island computes the trainer's rollouts, and the
+crash while the trainer hands over a version. Both the first run and its control use one thread for training and one for the engine.
+
 The logs, the record and the picture stay in the directory `rehearsal` of the build. It needs root.
 """
 
