@@ -47,6 +47,7 @@ struct gw_put_version {
 	struct gw_share_repair repair;
 	int is_refused;	      /* by the daemon */
 	int has_urged;	      /* on this connection */
+	int is_dismissed; /* The daemon has heard that this process exits with success. */
 	int is_wait_known;    /* The daemon has answered GW_PING_WAITING. */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */

@@ -242,6 +242,7 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		p->pinged_ns = 0;
 		if ((m->u.pub_ping.value || p->version.is_received) && p->state == GW_PUT_END) {
 			p->version.is_received = 1;
+			p->version.is_dismissed |= m->u.pub_ping.value == GW_PING_FAREWELL;
 			p->version.is_wait_known |= m->u.pub_ping.value == GW_PING_WAITING;
 			p->version.has_all_ranks |= m->u.pub_ping.has_all_ranks;
 		}

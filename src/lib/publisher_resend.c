@@ -23,8 +23,8 @@ enum {
 	IDLE_PING_MS = 1000, /* while nobody waits for the answer */
 };
 
-/* The watchers that the process waits for at its exit, and whether it is exiting. */
-static atomic_int senders, is_exiting;
+/* The watchers that the process waits for at its exit, whether it is exiting, and whether with an error. */
+static atomic_int senders, is_exiting, is_failing;
 
 /* The checkpoint is only a guess, so one that cannot be read is no error. */
 static int claim(struct godwit_publisher *p)
@@ -58,6 +58,13 @@ static int is_pass_due(const struct godwit_publisher *p)
 	return p->state == GW_PUT_OPEN && p->version.stage == GW_STAGE_ENDED;
 }
 
+/* Otherwise the daemon could take the process of the next step for a restart of this one. */
+static int owes_farewell(const struct godwit_publisher *p)
+{
+	return !p->info.rank && p->version.begin.turn == 1 && p->version.is_received && !p->version.is_dismissed &&
+	       !is_failing;
+}
+
 /* A program that waits for the other ranks does not run them in turn, so the daemon can take its end for the job's. */
 static int must_report_wait(const struct godwit_publisher *p)
 {
@@ -71,7 +78,7 @@ static int holds_exit(const struct godwit_publisher *p)
 	const struct gw_put_version *v = &p->version;
 
 	return v->stage == GW_STAGE_ENDED && p->state != GW_PUT_ANSWERED &&
-	       (!v->is_received || v->has_all_ranks || p->info.ranks == 1);
+	       (!v->is_received || v->has_all_ranks || p->info.ranks == 1 || owes_farewell(p));
 }
 
 static int must_urge(const struct godwit_publisher *p)
@@ -154,7 +161,7 @@ int gw_put_expects_daemon(struct godwit_publisher *p, int err)
 
 static void forget_senders(void)
 {
-	senders = is_exiting = 0;
+	senders = is_exiting = is_failing = 0;
 }
 
 /* After a success, only the publisher's own timeouts limit the wait. */
@@ -162,6 +169,7 @@ void godwit_before_exit(int status)
 {
 	const uint64_t deadline_ns = status ? gw_clock_mono_ns() + (uint64_t)EXIT_MS * 1000000 : UINT64_MAX;
 
+	is_failing |= status != 0;
 	is_exiting = 1;
 	while (senders && gw_clock_mono_ns() < deadline_ns)
 		(void)poll(NULL, 0, 1);
@@ -236,7 +244,7 @@ static void *watch(void *arg)
 
 		if (poll(fds, 2, next_step_ms(p)) > 0 && fds[0].revents)
 			break;
-		w->ping = must_report_wait(p) ? GW_PING_WAITING : 0;
+		w->ping = must_report_wait(p) ? GW_PING_WAITING : is_exiting && owes_farewell(p) ? GW_PING_FAREWELL : 0;
 		err = gw_put_step(p, 0);
 		if (!err) /* The process must not exit before a failure is reported. */
 			set_sending(w, holds_exit(p));

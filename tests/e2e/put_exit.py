@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -135,12 +136,22 @@ def leaving_ranks(host: Host, script: Path, log: Path) -> None:
             island.equals(number, dict.fromkeys("ab", np.full(4, number, "f4")))
     leave("ab", "in_pool()", 0)
     island.equals(number + 1, dict.fromkeys("ab", np.full(4, number + 1, "f4")))
-    leave("a", "rank(0, die)", -signal.SIGKILL)  # The job is restarted before its rank 1 has begun.
-    with Publisher(ranks=2, timeout=60) as first, Publisher(rank=1, ranks=2, timeout=60) as second:
-        end_version(first, "a", number + 2)
-        with second.version(number + 2) as version:
-            version.put_flat("module.b", np.ones(4, "f4"), 0)
-    island.equals(number + 2, dict.fromkeys("ab", np.ones(4, "f4")))
+    number += 1
+    for then, status, is_numbered in ("die", -signal.SIGKILL, True), ("die", -signal.SIGKILL, False), ("lambda: exit(9)", 9, False):
+        leave("a", f"rank(0, {then})", status)  # The job is restarted before its rank 1 has begun.
+        number += 1
+        with Publisher(ranks=2, timeout=60) as first, Publisher(rank=1, ranks=2, timeout=60) as second:
+            late = threading.Timer(0.3, end_version, (first, "a", number if is_numbered else None))
+            late.start()
+            with second.version(number if is_numbered else None) as version:
+                version.put_flat("module.b", np.ones(4, "f4"), 0)
+            late.join()
+        island.equals(number, dict.fromkeys("ab", np.ones(4, "f4")))
+    for where in remote, {}:  # With a process for each step, rank 0 of the next one is there before rank 1 has begun.
+        leave("a", f"kept = step(publisher=godwit.Publisher(ranks=2, **{where}))", 0)
+        with Publisher(ranks=2), Publisher(rank=1, ranks=2, timeout=20) as second:
+            number = second.publish({"b": np.full(4, number + 1, "f4")}).version
+        island.equals(number, dict.fromkeys("ab", np.full(4, number, "f4")))
     host.fleet.wait("health forgets the loss", 60, lambda: health_note()[0] != "version_lost")
 
     with Publisher() as publisher:

@@ -166,12 +166,14 @@ class Cases:
         self.second.begin(STALE, self.number).expect("was restarted").end()
         self.publishes(FRESH, self.second.connect().begin(FRESH, self.number))
 
-    def case_no_evidence(self) -> None:
-        for then in "sys.exit(0)", "os._exit(0)":
-            self.first.connect().begin(STALE, then=then).end().connect()
-            for worker in self.second.connect(), self.first:
-                worker.begin(FRESH).expect("give version numbers").end()
-            self.publishes(FRESH, self.first.connect().begin(FRESH), self.second.connect().begin(FRESH))
+    def case_restart_after_failure(self) -> None:
+        self.first.connect().begin(STALE, then="sys.exit(1)").end().connect()
+        self.publishes(FRESH, self.second.connect().begin(FRESH), self.first.begin(FRESH))
+
+    def case_steps_overlap_after_success(self) -> None:
+        self.first.connect().begin(FRESH, then="sys.exit(0)").end().connect().begin(NEXT)
+        self.publishes(FRESH, self.second.connect().begin(FRESH))
+        self.publishes(NEXT, self.first, self.second.connect().begin(NEXT))
 
 
 def test() -> None:

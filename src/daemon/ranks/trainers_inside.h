@@ -79,6 +79,7 @@ enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS
 /* What a round knows of a rank. It outlives the rank's connection. */
 struct gw_seat {
 	int is_taken, has_begun, owns_tiles;
+	int has_exited;			  /* with success, after its last receipt */
 	int awaits_outcome;		  /* Its program does, as GW_PING_WAITING says. */
 	uint64_t left_serial;		  /* of the newest connection when it left after its last receipt, or 0 */
 	int is_waiting;			  /* for the daemon or the other ranks */

@@ -195,6 +195,8 @@ static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
 	m.u.pub_ping.has_all_ranks = k->round && k->state == GW_RANK_ENDED && gw_round_passes(k->round);
 	if (k->round && k->state == GW_RANK_ENDED && ping->value == GW_PING_WAITING)
 		gw_rank_seat(k)->awaits_outcome = 1;
+	if (k->round && k->state == GW_RANK_ENDED && ping->value == GW_PING_FAREWELL)
+		gw_rank_seat(k)->has_exited = 1;
 	k->is_urgent |= ping->is_urgent;
 	gw_rank_send(k, &m, -1);
 }

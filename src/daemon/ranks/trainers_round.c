@@ -227,13 +227,13 @@ static enum rank_origin origin_of(const struct gw_round *r, const struct departu
 	return has_launch ? ORIGIN_SAME_JOB : ORIGIN_UNKNOWN;
 }
 
-/* Only newcomers with one of these origins hear of the failure. The others go on to the next round. */
-static void give_way(struct gw_round *r, const struct departure *d, unsigned origins, int err, const char *reason)
+/* Only newcomers of the same job hear of the failure. The others go on to the next round. */
+static void give_way(struct gw_round *r, const struct departure *d, int err, const char *reason)
 {
 	r->begin.turn = 0;
 	gw_round_fail(r, err, "%s", reason);
 	for (struct gw_rank *k = r->all->ranks; d->serial && k; k = k->next) {
-		if (!is_newcomer(r, k) || !(origin_of(r, d, k) & origins))
+		if (!is_newcomer(r, k) || origin_of(r, d, k) != ORIGIN_SAME_JOB)
 			continue;
 		k->missed_turn = 1;
 		k->missed_err = err;
@@ -255,15 +255,16 @@ static void check_succession(struct gw_round *r)
 		begun |= is_newcomer(r, k) && k->state == GW_RANK_WAITING ? origin_of(r, &d, k) : 0;
 		missing |= is_newcomer(r, k) && !gw_rank_seat(k)->is_taken ? origin_of(r, &d, k) : 0;
 	}
+	/* Without other evidence, the death of rank 0 decides. A rank without a token never says that it exits. */
+	if (d.rival && !is_numbered && begun & ORIGIN_UNKNOWN && missing != ORIGIN_SAME_JOB && r->seats->left_serial &&
+	    r->seats->token && !r->seats->has_exited)
+		begun |= ORIGIN_OTHER_JOB;
 	if (begun & ORIGIN_OTHER_JOB)
-		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
+		give_way(r, &d, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
 	else if (is_silent_for(r, TAKEOVER_MS) && has_successor(r))
-		give_way(r, &d, ORIGIN_SAME_JOB, GW_ETIMEOUT, "no data arrived for 10 s while a later trainer was waiting");
-	else if (d.rival && !is_numbered && begun & ORIGIN_UNKNOWN && missing != ORIGIN_SAME_JOB)
-		give_way(r, &d, ORIGIN_SAME_JOB | ORIGIN_UNKNOWN, GW_EDUPLICATE,
-			 "a new process has replaced a rank before all ranks had begun, so the weights could come from two "
-			 "jobs or steps; start all ranks again, and give version numbers to avoid this");
-	r->is_undecided = gw_round_is_open(r) && d.rival && d.rival->state == GW_RANK_IDLE && begun & ORIGIN_UNKNOWN;
+		give_way(r, &d, GW_ETIMEOUT, "no data arrived for 10 s while a later trainer was waiting");
+	r->is_undecided = gw_round_is_open(r) && is_numbered && d.rival && d.rival->state == GW_RANK_IDLE &&
+			  begun & ORIGIN_UNKNOWN;
 }
 
 void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES])
