@@ -60,6 +60,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
 	p->made_ns = gw_clock_mono_ns();
+	gw_put_name_launch(p);
 	p->writer.p = p->batch;
 	p->writer.send = gw_put_send_batch;
 	p->writer.ctx = p;

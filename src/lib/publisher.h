@@ -137,6 +137,7 @@ struct godwit_publisher {
 	_Atomic enum gw_put_state state;
 	uint64_t pinged_ns; /* 0: no ping is out */
 	uint64_t made_ns;   /* when the publisher was made */
+	uint64_t launch, launch_age_ms; /* as in pub_hello, at that time */
 	atomic_int has_put; /* since the last ping */
 	struct gw_m_pub_read reading;
 	uint64_t instance;  /* of the daemon that has last welcomed this rank */
@@ -253,7 +254,8 @@ int gw_put_finish_bands(struct godwit_publisher *p);
 float gw_put_peak(struct godwit_publisher *p, const struct gw_matrix *m, float least, uint8_t *copy);
 
 /* --- publisher_launch.c --- */
-void gw_put_name_launch(struct gw_m_pub_hello *h);
+/* It reads the environment, which the trainer may change, so the watcher must not call it. */
+void gw_put_name_launch(struct godwit_publisher *p);
 
 /* --- publisher_progress.c --- */
 void gw_put_progress_begin(struct godwit_publisher *p, int partial);

@@ -47,23 +47,23 @@ static uint64_t worker_age_ms(void)
 	return (uint64_t)(now.tv_sec * 1000 + now.tv_nsec / 1000000) - start_ms;
 }
 
-static int has_rank(const struct gw_m_pub_hello *h, const char *rank, const char *ranks)
+static int has_rank(const struct godwit_publisher *p, const char *rank, const char *ranks)
 {
-	return strtoul(variable(rank), NULL, 10) == h->rank && strtoul(variable(ranks), NULL, 10) == h->ranks;
+	return strtoul(variable(rank), NULL, 10) == p->info.rank && strtoul(variable(ranks), NULL, 10) == p->info.ranks;
 }
 
 /* torchrun's restart count differs between the nodes of a healthy job, so the worker's age takes its place. */
-void gw_put_name_launch(struct gw_m_pub_hello *h)
+void gw_put_name_launch(struct godwit_publisher *p)
 {
 	const char *run = variable("TORCHELASTIC_RUN_ID");
 	char name[256] = "";
 	uint8_t digest[GW_DIGEST_BYTES];
 
-	if (run[0] && has_rank(h, "RANK", "WORLD_SIZE") && (h->launch_age_ms = worker_age_ms()))
+	if (run[0] && has_rank(p, "RANK", "WORLD_SIZE") && (p->launch_age_ms = worker_age_ms()))
 		(void)snprintf(name, sizeof name, "%s", run);
-	else if (!run[0] && has_rank(h, "SLURM_PROCID", "SLURM_STEP_NUM_TASKS") && !getenv("SLURM_HET_SIZE"))
+	else if (!run[0] && has_rank(p, "SLURM_PROCID", "SLURM_STEP_NUM_TASKS") && !getenv("SLURM_HET_SIZE"))
 		(void)snprintf(name, sizeof name, "%s.%s.%s", variable("SLURM_JOB_ID"), variable("SLURM_STEP_ID"),
 			       variable("SLURM_RESTART_COUNT"));
 	gw_hash_of(name, strlen(name), digest, sizeof digest);
-	h->launch = name[0] ? gw_le64(digest) : 0;
+	p->launch = name[0] ? gw_le64(digest) : 0;
 }

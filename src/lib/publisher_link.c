@@ -459,7 +459,8 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .keep = text(p->info.keep),
 				     .is_reconnecting = p->version.stage > GW_STAGE_ASKED,
 				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
-	gw_put_name_launch(h);
+	h->launch = p->launch;
+	h->launch_age_ms = p->launch_age_ms ? p->launch_age_ms + (gw_clock_mono_ns() - p->made_ns) / 1000000 : 0;
 	memcpy(h->checkpoint_proof, &p->proof, sizeof p->proof);
 	if (h->rewind && !h->rank && !h->checkpoint.n)
 		err = gw_diag_set(gw_put_link_why(p), GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");
