@@ -53,7 +53,7 @@ static void rank_lost(struct gw_rank *k, int err)
 		gw_round_fail(k->round, err, "rank %u disconnected before it had finished sending the version (%s)",
 			      k->rank, gw_err_text(err));
 	else if (k->state == GW_RANK_ENDED)
-		gw_rank_seat(k)->left_serial = k->all->serial;
+		gw_rank_note_departure(k);
 	if (k->round && k->round->seeder == k)
 		k->round->seeder = NULL;
 	rank_free(k);

@@ -82,6 +82,7 @@ struct gw_seat {
 	int has_exited;			  /* with success, after its last receipt */
 	int awaits_outcome;		  /* Its program does, as GW_PING_WAITING says. */
 	uint64_t left_serial;		  /* of the newest connection when it left after its last receipt, or 0 */
+	uint64_t may_return_until_ns;	  /* A rank on another host may only have lost its connection. */
 	int is_waiting;			  /* for the daemon or the other ranks */
 	enum gw_batch_pass passes;	  /* how many it has ended */
 	uint64_t token;			  /* of its pub_begin; 0 if the rank cannot resume */
@@ -115,7 +116,7 @@ struct gw_round {
 	uint64_t worked_ns;     /* when its last job ended */
 	uint64_t opener_serial, launch; /* of its rank 0 */
 	uint64_t opened_ns;
-	int is_undecided; /* No rank may join until the successor of one that left has given its version number. */
+	int is_undecided; /* No rank may join while one that left may return, or its successor owes a version number. */
 	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */
 	int awaits_proposals;	/* It has none from the version before, and has not chosen yet. */
@@ -236,6 +237,7 @@ void gw_rank_join(struct gw_rank *k);
 void gw_rank_let_put(struct gw_rank *k);
 /* The round still needs this rank, whose connection is lost. It gets a moment to connect again. */
 void gw_rank_expect_back(struct gw_rank *k);
+void gw_rank_note_departure(const struct gw_rank *k);
 
 /* --- trainers_round.c --- */
 /* Tells a rank how the last round has ended. */

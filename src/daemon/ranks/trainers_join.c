@@ -105,6 +105,12 @@ void gw_rank_expect_back(struct gw_rank *k)
 	(void)shutdown(gw_channel_fd(k->channel), SHUT_RDWR);
 }
 
+void gw_rank_note_departure(const struct gw_rank *k)
+{
+	gw_rank_seat(k)->left_serial = k->all->serial;
+	gw_rank_seat(k)->may_return_until_ns = k->local ? 0 : gw_trainers_in(k->all, RECONNECT_MS);
+}
+
 /* The rank sends its passes again, unless the daemon has them all. */
 static void rejoin(struct gw_round *r, struct gw_rank *k)
 {

@@ -183,7 +183,8 @@ static int has_successor(const struct gw_round *r)
 /* What is known about a first version that some ranks have left before others have begun it. */
 struct departure {
 	uint64_t serial;	     /* of the newest connection when the first rank left; 0 if the round is not like that */
-	int was_waiting;	     /* One of those that left was waiting for the others. */
+	int was_waiting;	     /* One of those that left was waiting for the others, */
+	int is_final;		     /* and it is not expected to connect again. */
 	const struct gw_rank *rival; /* the oldest newcomer for a place that a rank has left */
 };
 
@@ -202,7 +203,10 @@ static struct departure find_departure(const struct gw_round *r)
 
 	for (uint32_t i = 0; gw_round_is_open(r) && r->begin.turn == 1 && !r->publisher->first && i < r->ranks; i++) {
 		lacks_rank |= !r->seats[i].is_taken;
-		d.was_waiting |= r->seats[i].left_serial && r->seats[i].awaits_outcome;
+		if (r->seats[i].left_serial && r->seats[i].awaits_outcome) {
+			d.was_waiting = 1;
+			d.is_final |= gw_trainers_in(r->all, 0) > r->seats[i].may_return_until_ns;
+		}
 		if (r->seats[i].left_serial && (!d.serial || r->seats[i].left_serial < d.serial))
 			d.serial = r->seats[i].left_serial;
 	}
@@ -251,6 +255,9 @@ static void check_succession(struct gw_round *r)
 	const int is_numbered = r->begin.version != UINT64_MAX;
 	unsigned begun = 0, missing = 0; /* the origins of newcomers that have begun, and of those for empty places */
 
+	r->is_undecided = d.was_waiting && !d.is_final && !d.rival;
+	if (r->is_undecided)
+		return;
 	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next) {
 		begun |= is_newcomer(r, k) && k->state == GW_RANK_WAITING ? origin_of(r, &d, k) : 0;
 		missing |= is_newcomer(r, k) && !gw_rank_seat(k)->is_taken ? origin_of(r, &d, k) : 0;
