@@ -20,14 +20,21 @@ from godwit import Publisher
 WORKER = """
 import os, signal, sys, godwit, numpy
 
-def die_waiting():
-    # The library tells the daemon in a ping, and its thread signals an eventfd after each step. Five steps include that ping.
+def await_steps(count):
+    # The library's thread signals an eventfd after each step.
     def writes():
         return int(dict(line.split(": ") for line in open("/proc/self/io"))["syscw"])
-    assert publisher._call("wait", 1) == publisher._call("wait", 1) == 0
     before = writes()
-    while writes() < before + 5:
+    while writes() < before + count:
         publisher._call("wait", 20)
+
+def die_waiting():
+    # The library tells the daemon in a ping, but only once it has the answer to the one before.
+    assert publisher._call("wait", 1) == publisher._call("wait", 1) == 0
+    await_steps(1)
+    for _ in range(2):
+        godwit.Publisher().close()
+    await_steps(4)
     os.kill(os.getpid(), signal.SIGKILL)
 
 read = open(0, "rb", buffering=0).readline
@@ -38,7 +45,7 @@ for order in iter(read, b""):
         print("gone")
         continue
     os.environ.update(variables)
-    publisher = godwit.Publisher(ranks=2, timeout=20, **options)
+    publisher = godwit.Publisher(ranks=2, timeout=60, **options)
     print("connected")
     value, number, then = eval(read() or os._exit(0))
     answer = publisher._answer
@@ -91,9 +98,11 @@ def srun(rank: int, restarts: int = 0, tasks: int = 2, step: int = 0) -> dict[st
 
 class Cases:
     def __init__(self, host: Host) -> None:
-        self.host, self.island, self.number = host, Island(host), 1
+        self.host, self.number = host, 1
         self.workers = [Worker(host, 0), Worker(host, 1)]
         self.first, self.second = self.workers
+        self.old_launch = self.torchrun(0), self.torchrun(1)  # A slow daemon takes a worker for younger than it is.
+        self.island = Island(host)
 
     def torchrun(self, rank: int) -> Worker:
         """The nodes disagree about the restart count, and a restart changes no variable. Both happen with torchrun."""
@@ -126,7 +135,7 @@ class Cases:
         self.publishes(FRESH, second.connect().begin(FRESH, self.number), first.connect().begin(FRESH, self.number))
 
     def case_torchrun_child_for_each_step(self) -> None:
-        second, first = self.torchrun(1), self.torchrun(0)
+        first, second = self.old_launch
         second.connect()
         self.publishes(STALE, first.connect().begin(STALE), second.begin(STALE))
         first.connect().begin(FRESH).end().connect().begin(NEXT)
