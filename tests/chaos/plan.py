@@ -35,6 +35,7 @@ SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
+RESTARTED = "restarted job"
 SLOW_ENGINE = "slow engine"
 REARRANGED = "rearranged weights"
 SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
@@ -42,7 +43,7 @@ PRECISIONS, HOLDS, SCALER = ELASTIC_OPTIONS = ("precisions", "holds", "scaler")
 CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, SLOW_ENGINE, *ELASTIC_OPTIONS)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, SLOW_ENGINE, *ELASTIC_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -209,6 +210,10 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if rng.random() < 0.5 and REARRANGED not in without:
         options.add(REARRANGED)
     options |= {option for option in POOL_OPTIONS if rng.random() < 0.5} - set(without)
+    if rng.random() < 0.5 and RESTARTED not in without and not options.isdisjoint(SLICE_WAYS):
+        options.add(RESTARTED)
+        before = rng.choice([event for event in training if event.target in SLICE_WAYS])
+        schedule.append(Event(before.at_s + 0.003, RESTARTED, before.target))
     return draw_elastic(Plan(seed, frozenset(options), hosts, schedule), training, without)
 
 
@@ -228,5 +233,5 @@ def covering(plans: list[Plan]) -> list[Plan]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, SLOW_ENGINE, REARRANGED, *ELASTIC_OPTIONS, *itertools.chain(*CHOICES)]).difference(
+                      CULPRITS, RESTARTED, SLOW_ENGINE, REARRANGED, *ELASTIC_OPTIONS, *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales")]))

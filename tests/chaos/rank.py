@@ -82,9 +82,12 @@ for line in sys.stdin:
     order = json.loads(line)
     try:
         trainer = trainer or (Replicas if len(sys.argv) > 4 else Slices)()
+        if not order:  # It was only to connect.
+            print("{}", flush=True)
+            continue
         tensors = read(order["directory"], order["names"][RANK])
         trainer.hand_over(tensors, order, partial=order["partial"], rewind=order["rewind"], **order["flags"])
-        if order["then"] == "die":
+        if order["then"] in ("die", "die alone"):
             os.kill(os.getpid(), signal.SIGKILL)
         if order["then"] == "reset":
             cut_connections()

@@ -101,12 +101,12 @@ def save(directory, tensors, template):
 class Ranks:
     """The processes of a job that publishes from memory. Unless a layout was drawn, two ranks hold half of every tensor."""
 
-    def __init__(self, trainer, way, count=None):
+    def __init__(self, trainer, way, count=None, may_be_released=True):
         fleet, directory, rng = trainer.fleet, trainer.new_directory(), trainer.random
         directory.mkdir()
         layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
         self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
-        self.is_released &= trainer.format != "kimi"  # They refuse that layout.
+        self.is_released &= may_be_released and trainer.format != "kimi"  # They refuse that layout.
         trainer.jobs += way in SLICE_WAYS
         tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
         python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))
@@ -134,7 +134,17 @@ class Ranks:
                 command + [directory / "rendezvous"] * (way == "trainer hook"), env=fleet.trainer.machine.env, text=True,
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=(directory / f"rank-{rank}.log").open("w")))
 
+    def ask_first(self, order):
+        print(json.dumps(order), file=self.processes[0].stdin, flush=True)
+        if (line := self.processes[0].stdout.readline()) and json.loads(line):
+            raise Refused(line)
+
     def order(self, **order):
+        if order["then"] == "die alone":
+            self.ask_first(order | {"boxes": self.boxes, "flags": {}})
+            if (status := self.processes.pop(0).wait(PATIENCE_S)) != -signal.SIGKILL:
+                raise Failed(f"rank 0 was to kill itself, but has ended with status {status}")
+            return
         for process in self.processes:
             print(json.dumps(order | {"boxes": self.boxes}), file=process.stdin, flush=True)
         lines = [process.stdout.readline() for process in self.processes]
@@ -331,6 +341,23 @@ class Trainer:
 
     def leaving_ranks(self):
         self.recover(then="die")
+
+    def restarted_job(self):
+        """Only rank 0 ends a first version, with decoy weights. It is local, so that no cut link can hide its death."""
+        def abandon(_):
+            self.end_job()
+            self.ranks = Ranks(self, "local ranks", restarted.count, may_be_released=False)
+            self.ranks.boxes = restarted.boxes  # A mixture of both jobs would then be a complete version.
+            self.through_ranks("local ranks", None, False, False, then="die alone")
+
+        restarted = Ranks(self, self.way)
+        self.train(len(self.base_weights))
+        self.insist("the decoy", abandon)
+        self.history.pop()
+        self.end_job()
+        self.ranks = restarted
+        self.insist("the new rank 0's connection", lambda _: restarted.ask_first({}))
+        self.recover()
 
     def dying_rank(self):
         self.train(len(self.base_weights))
