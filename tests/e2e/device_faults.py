@@ -112,7 +112,7 @@ class Story:
                 self.serves()
             assert f"resume version {before}" in engine.log.read_text()[seen:], "the engine side did not undo the write"
         else:
-            engine.popen.send_signal(signal.SIGSTOP)  # so that it cannot attach again before the gate has been seen
+            engine.send(signal.SIGSTOP)  # so that it cannot attach again before the gate has been seen
             self.fault(self.host.process, when)
             self.closes_and_says(f"the daemon's {ERROR}")
             engine.popen.send_signal(signal.SIGCONT)
