@@ -43,6 +43,10 @@ static void end_round(struct gw_round *r, const struct gw_publish_result *res)
 
 static void refuse_all(struct gw_round *r, int err, const struct gw_diag *why)
 {
+	/* A failure without a turn is kept from the next job, also in the precisions that fail with this one. */
+	for (struct gw_round *each = r; !r->begin.turn && !r->publisher->first && each->publisher->next; each++)
+		if (each[1].begin.token == r->begin.token)
+			each[1].begin.turn = 0;
 	end_round(r, &(struct gw_publish_result){.err = err, .why = *why});
 	if (r->ranks > 1 && r->begin.turn && !gw_round_passes(r))
 		r->failures[r->begin.turn % GW_ROUND_FAILURES_MAX] =
