@@ -32,7 +32,7 @@ class Table(unittest.TestCase):
     def test_the_manual_opens_with_the_same_rows(self) -> None:
         def without_figures(line: str) -> list[str]:
             name, title, *cells = line.split(" | ")
-            return [name, title, *(re.sub(r"^(\d[\d.,]*|\?) (% of |times )?", "N ", cell) for cell in cells)]
+            return [name, title, *(re.sub(r"^\d[\d.,]* (% of |times )?", "N ", cell) for cell in cells)]
 
         opening = (table.HERE.parents[1] / "contrib/docs/performance.md").read_text().split("\n## ")[0]
         expected = table.HEAD + [table.measured_line(row, 1, 2) for each in table.BENCHMARKS for row in each.rows]
