@@ -232,7 +232,8 @@ class ServingHost(FaultyHost):
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
         self.configure(host={"stop_wait": "60s" if self.plan.is_rented else "200ms"}, network=mirror, limits=self.fleet.limits,
                        gate={"drain": "500ms"} | self.fleet.small("body_max", "body_budget"),
-                       serve={"scrub_every": "30ms"} if BACKGROUND in self.fleet.options else {})
+                       serve={"scrub_every": "2s" if "large tensors" in self.fleet.options else "30ms"}
+                       if BACKGROUND in self.fleet.options else {})
         self.engine_kills += "faulty gpu" in options
         self.start()
         if "faulty gpu" in options:  # Only a daemon that is running can tell `serve` why the first start has ended.
