@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from harness import Host, Request, User, apart, finish_reason, free_port, install_mock, is_gone, main, series, until
+from harness import Host, Request, User, apart, finish_reason, free_port, freeze, install_mock, is_gone, main, series, until
 
 FOR_EVER = "1h"
 
@@ -173,6 +173,26 @@ class Story:
             self.finishes_on(self.b, pooled)
             until("serve stops", has_stopped)
 
+    def a_reload_is_not_a_loss_of_the_worker(self) -> None:
+        """The worker detaches in both cases. The second one dies during its reload, which must still be noticed."""
+        for version, dies in zip(series("lr1e-6/bf16", 3)[1:], (False, True), strict=True):
+            self.a.start(FOR_EVER, "--opaque", "model.layers.0.self_attn.q_proj.weight")
+            worker, held, has_stopped = self.a.ask_engine()["worker"], self.a.hold(self.a.gate), self.notices()["serve"]()
+            self.a.await_drain()
+            freeze(worker)
+            try:
+                self.user.run("seed", "publish", version, "--run", self.trainer.sockets.resolve())
+                until("the worker is told to reload", lambda: not self.a.engine_status()["ranks"])
+                time.sleep(0.5)
+                assert not held.has_reply()
+            finally:
+                os.kill(worker, signal.SIGKILL if dies else signal.SIGCONT)
+            if not dies:
+                self.a.serving(1)
+                self.a.ask_engine("/release")
+            assert finish_reason(held.reply()) == ("abort" if dies else "stop")
+            until("serve stops", has_stopped)
+
     def a_restart_hands_over_too(self) -> None:
         self.a.output.write_text("")
         self.a.start(FOR_EVER)
@@ -207,8 +227,8 @@ def all_ways_of_stopping() -> None:
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
                      story.a_drain_by_hand_outlasts_the_engine, story.a_request_outlasts_a_restart_of_the_only_engine,
                      story.the_rest_is_handed_over,
-                     story.an_engine_that_cannot_abort_loses_no_request, story.a_restart_hands_over_too,
-                     story.a_pool_lets_its_requests_finish):
+                     story.an_engine_that_cannot_abort_loses_no_request, story.a_reload_is_not_a_loss_of_the_worker,
+                     story.a_restart_hands_over_too, story.a_pool_lets_its_requests_finish):
             if sys.argv[1:] and part.__name__ not in sys.argv:
                 continue
             part()

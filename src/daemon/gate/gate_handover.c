@@ -12,15 +12,6 @@ uint32_t gw_gate_leave(struct gw_gate *g, enum gw_leave phase, int is_drained)
 	return gw_gate_drain(g, is_drained || phase != GW_STAYS);
 }
 
-/* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever. */
-static int is_due(struct gw_gate *g, enum gw_leave phase)
-{
-	struct gw_admit_view view;
-
-	gw_gate_view(g, &view);
-	return phase >= GW_HANDS_OVER || view.low == GW_WANT_ANY;
-}
-
 /* Ends the requests whose replies would not say that they were aborted. Their clients may send them again. */
 static void end_before_abort(struct gw_gate *g)
 {
@@ -52,7 +43,7 @@ void gw_gate_handover_look(struct gw_gate *g)
 	}
 	/* The pools must know that the gate is leaving before they see an aborted reply. */
 	gw_gate_tunnels_tell(g);
-	if (!g->front.under_way || g->control.hands_over || now_ns < h->again_ns || !is_due(g, phase))
+	if (!g->front.under_way || g->control.hands_over || now_ns < h->again_ns || phase < GW_HANDS_OVER)
 		return;
 	if (!h->again_ns)
 		GW_LOG(handover_begun, "engine", g->cfg.engine, "requests", GW_LOG_U64(g->front.under_way), NULL);

@@ -284,6 +284,13 @@ struct gw_gate *gw_gates_at(const struct gw_gates *g, uint32_t i)
 	return g && i < g->n ? g->v[i].gate : NULL;
 }
 
+int gw_gates_has_workers(const struct gw_gates *g, uint32_t i)
+{
+	const struct one *o = &g->v[i];
+
+	return o->serves || o->down == GW_DOWN_UNPROVEN || o->down == GW_DOWN_WAITING;
+}
+
 void gw_gates_free(struct gw_gates *g)
 {
 	if (!g)

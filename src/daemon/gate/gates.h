@@ -24,6 +24,8 @@ struct gw_gates_hooks {
 /* Without gate.listen there are none: *out is NULL, which all of these take. */
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,
 		 struct gw_diag *why);
+/* Whether all workers of the engine behind that gate are attached, and none is poisoned. */
+int gw_gates_has_workers(const struct gw_gates *g, uint32_t i);
 void gw_gates_free(struct gw_gates *g);
 /* NULL beyond the last. */
 struct gw_gate *gw_gates_at(const struct gw_gates *g, uint32_t i);

@@ -68,7 +68,13 @@ int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons)
 
 static uint32_t tell_gate(struct gw_rollout *r, uint32_t i, int is_drained)
 {
-	return gw_gate_leave(gw_gates_at(r->gates, i), r->leaves[i].phase, is_drained);
+	enum gw_leave phase = r->leaves[i].phase;
+
+	/* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever.
+	 * Workers that reload a version detach as well, but they come back. */
+	if (phase == GW_LEAVES && !gw_gates_has_workers(r->gates, i) && !gw_rollout_is_reloading(r))
+		phase = GW_HANDS_OVER;
+	return gw_gate_leave(gw_gates_at(r->gates, i), phase, is_drained);
 }
 
 static int is_meant(const struct gw_gate *g, struct gw_text address)

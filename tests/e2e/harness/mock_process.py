@@ -51,8 +51,9 @@ def server_arguments() -> tuple[tuple[str, int], str, str]:
 
 
 def start_worker() -> subprocess.Popen[bytes]:
+    opaque = ["--opaque", tensor] if (tensor := option("--opaque")) else []
     return subprocess.Popen([BUILD / "tools/demo_engine", "--checkpoint", os.path.realpath(sys.argv[2]), "--socket", daemon_socket(),
-                             "--listen", f"engine-{os.getpid()}"], start_new_session="--lingering-worker" in sys.argv)
+                             "--listen", f"engine-{os.getpid()}", *opaque], start_new_session="--lingering-worker" in sys.argv)
 
 
 def send_notice(kind: str, text: str) -> None:
