@@ -160,8 +160,12 @@ distclean-local:
 LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
 	tools/lab/synth$(EXEEXT)
 
+dist-hook:
+	find '$(distdir)' -name __pycache__ -prune -exec rm -r {} +
+
+# Python keeps its bytecode, because compiling is at least half of each start of a test, a rank or an engine.
 AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)'; PYTHON3='$(PYTHON3)'; \
-	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=1; CK_DEFAULT_TIMEOUT=60; \
+	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=; CK_DEFAULT_TIMEOUT=60; \
 	export top_srcdir top_builddir PYTHON3 CC AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
 
 if SANITIZED

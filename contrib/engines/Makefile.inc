@@ -1,7 +1,6 @@
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
-# Unlike other tests, these keep their bytecode, because compiling PyTorch and an engine takes longer than the rest of a start.
-RUN_IN_VENV = PYTHONDONTWRITEBYTECODE= '$(VENV)/bin/python'
+RUN_IN_VENV = '$(VENV)/bin/python'
 
 # The short settings name some stories of the tests that start real engines, because every start takes most of a minute.
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation test_fast_paths \
@@ -90,7 +89,7 @@ check-engine-releases: all
 		python=$$venv/bin/python; \
 		for release in vllm-$$vllm sglang-$$sglang; do \
 			test -e zoo-release-$$release.json || \
-			PYTHONDONTWRITEBYTECODE= "$$python" "$$zoo" --engine $${release%%-*} \
+			"$$python" "$$zoo" --engine $${release%%-*} \
 				--results zoo-release-$$release.json qwen3 $(call short_or_long,,qwen3-moe) || status=1; \
 		done; \
 	done; \
@@ -133,8 +132,6 @@ check-quantisers: check-trainers-quantisers tools/godwit $(VENV)/ready
 
 EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines contrib/engines/godwit_engines.pth \
 	contrib/engines/pyproject.toml contrib/engines/tests contrib/engines/venv.sh
-dist-hook:
-	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
 	check-base-model check-engine-hosts check-handover check-long-step check-mock check-next-job check-rented \

@@ -69,7 +69,7 @@ check-slime: all venv-trainers/ready
 # It needs the same, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.
 # datasets can hash its tables only if pyarrow is in a directory named site-packages.
 # verl's own requirements exclude the newest transformers, so it runs before that is installed.
-RUN_LATEST = PYTHONDONTWRITEBYTECODE= '$(abs_top_builddir)/venv-latest/bin/python'
+RUN_LATEST = '$(abs_top_builddir)/venv-latest/bin/python'
 ADD_LATEST = venv-latest/bin/uv pip install --quiet --system-certs --python venv-latest/bin/python --refresh --target venv-latest/site-packages
 check-latest: all
 	rm -rf venv-latest

@@ -62,7 +62,7 @@ def start() -> None:
 
         def serves_next() -> None:
             history.step()
-            fleet.wait_served(history.newest)
+            fleet.wait_served(history.newest, every=0.02)
 
         starts(history, fleet.trainer, history.step)
         starts(history, newcomer(history), serves_next)
@@ -112,7 +112,7 @@ def idle() -> None:
               f"heads={heard.count('head')} seconds={SECONDS}")
         print(f"RESULT daemon.idle.resident {resident:.1f} MiB private={mib(h, 'RssAnon'):.1f} peak={mib(h, 'VmHWM'):.1f}")
         h.stop()
-        answers, working = timed_start(h, lambda: fleet.wait_served(3))
+        answers, working = timed_start(h, lambda: fleet.wait_served(3, every=0.02))
         print(f"RESULT daemon.start.members {answers:.2f} s works_s={working:.2f} remembered={alive(h) - 1}")
 
 

@@ -1,7 +1,6 @@
 # SEEDS=N runs that many seeds from SEED on. By default, and in the release check, it runs as many as cover every pair of options.
-# Its Python processes keep their bytecode, because compiling PyTorch takes longer than a seed.
 check-chaos: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; PYTHONDONTWRITEBYTECODE= $(srcdir)/tests/chaos/chaos.py \
+	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; $(srcdir)/tests/chaos/chaos.py \
 		--seeds $${SEEDS:-0} --torch-python '$(VENV)/bin/python' --released "$${OLD:-$${RELEASES##* }}" $(CHAOS_FLAGS)
 
 EXTRA_DIST += $(addprefix tests/chaos/,README clients.py digests.py faults.py model.py plan.py rank.py shards.py thin_link.py \

@@ -68,7 +68,7 @@ def passes(tree: Path, commit: str, test: str, packages: str) -> bool:
             print(f"- exempt in {name}: {' | '.join(exemption.statements)}; {exemption.reason}")
             for text in exemption.statements:
                 leave_out(tree / test, text)
-    env = os.environ | {"top_srcdir": str(tree), "top_builddir": str(BUILD), "PYTHONDONTWRITEBYTECODE": "",
+    env = os.environ | {"top_srcdir": str(tree), "top_builddir": str(BUILD),
                         "PUT_KILLS": "2",  # After each kill, a rank waits 15 s for a daemon that older tests start only later.
                         "PYTHONPATH": ":".join(map(str, frameworks(commit, name)))}
     log = BUILD / "older" / f"{commit[:8]}-{name}-{packages}.log"

@@ -115,12 +115,18 @@ def write_script(path: Path, command: str) -> None:
     subprocess.run(["sh", "-c", 'cat >"$0" && chmod 755 "$0"', path], input=f'#!/bin/sh\nexec {command} "$@"\n', text=True, check=True)
 
 
+def sleep_after_poll(seconds: float, polled_at: float) -> None:
+    """Sleeps for longer after a costly poll, such as one that starts `godwit`, so that polling takes about a fifth of the time."""
+    time.sleep(max(seconds, min(0.25, 4 * (time.monotonic() - polled_at))))
+
+
 def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], alive: Sequence[Process] = (),
              every: float = 0.05) -> T:
     """The condition's value as soon as it is true or the number 0, which may be a version. Failed when the time is over,
     or as soon as one of `alive` is not. A long wait asks less often, unless `every` is below its default."""
     began = time.monotonic()
     while True:
+        polled_at = time.monotonic()
         value = condition()
         if value or (value == 0 and value is not False):
             return value
@@ -129,7 +135,10 @@ def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], al
         if time.monotonic() > began + seconds:
             logs: List[str] = [f"--- {p.name}\n{tail(p.log)}" for p in alive]
             raise Failed(f"timed out after {seconds:g} s waiting for this condition: {what}\n" + "\n".join(logs))
-        time.sleep(every if every < 0.05 else max(every, min(0.25, (time.monotonic() - began) / 50)))
+        if every < 0.05:
+            time.sleep(every)
+        else:
+            sleep_after_poll(max(every, min(0.25, (time.monotonic() - began) / 50)), polled_at)
 
 
 def is_gone(pid: int) -> bool:

@@ -79,7 +79,7 @@ class MainJob(Fleet):
             for h in self.there:
                 self.start_engine(h)
         version = published["version"]
-        self.wait_served(version)
+        self.wait_served(version, every=0.02)
         seconds = time.monotonic() - start
         pause = max(h.must_status()["engine"]["last_pause_ms"] for h in self.there)
         self.take(Carried(f"v{version}", published, seconds, None if published["anchor"] else pause), before)
@@ -98,7 +98,7 @@ class MainJob(Fleet):
         self.join(self.late)
         self.start_engine(self.late)
         newest = self.carried[-1].published["version"]
-        self.wait_served(newest)
+        self.wait_served(newest, every=0.02)
         seconds = time.monotonic() - start
         crossed = sum(grown(self.forwarder.settled(), before).values())
         self.say(f"{self.late.name} joined with a token and served version {newest} after {seconds:.2f} s; {size(crossed)} "

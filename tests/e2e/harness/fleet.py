@@ -150,9 +150,9 @@ class Fleet:
             self.version += 1
         return published
 
-    def wait_served(self, version: int, seconds: float = 60) -> None:
+    def wait_served(self, version: int, seconds: float = 60, every: float = 0.05) -> None:
         for host in self.there:
-            self.wait(f"{host.name} serves version {version}", seconds, lambda host=host: host.served() == version, every=0.02)
+            self.wait(f"{host.name} serves version {version}", seconds, lambda host=host: host.served() == version, every)
 
     def advance(self) -> None:
         self.wait_served(self.publish()["version"])

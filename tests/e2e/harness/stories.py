@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Callable, Sequence
 
-from procs import Failed, end_on_signals, wait_for
+from procs import Failed, end_on_signals, wait_for, sleep_after_poll
 from wan.regions import Missing, enter_own_network
 
 WAIT_S = 120.0
@@ -19,11 +19,11 @@ WAIT_S = 120.0
 def until(what: str, check: Any, seconds: float = WAIT_S) -> Any:
     """The first true value of check(); asserts that one comes."""
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while (polled_at := time.monotonic()) < end:
         value = check()
         if value:
             return value
-        time.sleep(min(0.1, 0.005 + (time.monotonic() - end + seconds) / 20))
+        sleep_after_poll(min(0.1, 0.005 + (time.monotonic() - end + seconds) / 20), polled_at)
     raise AssertionError(f"waited {seconds} s for {what}")
 
 
