@@ -48,6 +48,11 @@ int gw_engines_reloader_has_ended(const struct gw_engines *e, uint32_t engine)
 	return poll(&(struct pollfd){.fd = e->drivers[engine].reloading_pidfd, .events = POLLIN}, 1, 0) > 0;
 }
 
+int gw_engines_reloader_pidfd(const struct gw_engines *e, uint32_t engine)
+{
+	return e->drivers[engine].reloading_pidfd;
+}
+
 void gw_engines_free(struct gw_engines *e)
 {
 	if (!e)

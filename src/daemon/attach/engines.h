@@ -25,6 +25,8 @@ int gw_engines_command(struct gw_engines *e, uint32_t engine, const struct gw_en
 void gw_engines_status(const struct gw_engines *e, uint32_t engine, struct gw_engine_status *status);
 /* Whether the process that was last told to reload is known to have ended. */
 int gw_engines_reloader_has_ended(const struct gw_engines *e, uint32_t engine);
+/* Returns a pidfd of that process, which the caller must not close, or -1. */
+int gw_engines_reloader_pidfd(const struct gw_engines *e, uint32_t engine);
 /* Clears the last error of each empty place, since its engine may have come back in another one. */
 void gw_engines_forget_departed(struct gw_engines *e);
 /* Summed over the attached engines. */

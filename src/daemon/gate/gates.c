@@ -1,9 +1,12 @@
 #include "daemon/gate/gates.h"
 
+#include <fcntl.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/log.h"
 #include "config/budgets.h"
@@ -22,6 +25,7 @@ struct one {
 	uint64_t version;
 	int down;          /* else: what it was told, or -1 */
 	int prepared;      /* gw_gates_let began a change */
+	int is_reloading, reloader_pidfd; /* from gw_gates_note_reload until the engine serves again */
 
 	/* From the gate's thread: both post at most once at a time. */
 	struct gw_post ready, wake;
@@ -127,11 +131,19 @@ static void tell_down(struct one *o, enum gw_admit_down down, int halted)
 	gw_gate_tell(o->gate, &ev);
 }
 
+static void forget_reload(struct one *o)
+{
+	if (o->is_reloading && o->reloader_pidfd >= 0)
+		(void)close(o->reloader_pidfd);
+	o->is_reloading = 0;
+}
+
 static void tell_serves(struct one *o, const struct gw_engine_status *st)
 {
 	struct gw_admit_event ev = {.kind = GW_AE_SERVES, .version = st->served};
 
 	memcpy(ev.run, st->run, sizeof ev.run);
+	forget_reload(o);
 	o->serves = 1;
 	o->prepared = 0;
 	o->version = st->served;
@@ -284,10 +296,30 @@ struct gw_gate *gw_gates_at(const struct gw_gates *g, uint32_t i)
 	return g && i < g->n ? g->v[i].gate : NULL;
 }
 
+uint32_t gw_gates_of_engine(const struct gw_gates *g, uint32_t engine)
+{
+	uint32_t i = 0;
+
+	while (g && i < g->n && g->v[i].engine != engine)
+		i++;
+	return i;
+}
+
+void gw_gates_note_reload(struct gw_gates *g, uint32_t i, int pidfd)
+{
+	if (!gw_gates_at(g, i))
+		return;
+	forget_reload(&g->v[i]);
+	g->v[i].is_reloading = 1;
+	g->v[i].reloader_pidfd = fcntl(pidfd, F_DUPFD_CLOEXEC, 0);
+}
+
 int gw_gates_has_workers(const struct gw_gates *g, uint32_t i)
 {
 	const struct one *o = &g->v[i];
 
+	if (o->is_reloading && o->down == GW_DOWN_ENGINE)
+		return poll(&(struct pollfd){.fd = o->reloader_pidfd, .events = POLLIN}, 1, 0) <= 0;
 	return o->serves || o->down == GW_DOWN_UNPROVEN || o->down == GW_DOWN_WAITING;
 }
 
@@ -297,6 +329,7 @@ void gw_gates_free(struct gw_gates *g)
 		return;
 	for (uint32_t i = 0; i < g->n; i++) {
 		gw_gate_free(g->v[i].gate); /* NULL where it did not open */
+		forget_reload(&g->v[i]);
 		pthread_mutex_destroy(&g->v[i].lock);
 	}
 	gw_token_file_close(&g->token);

@@ -24,7 +24,11 @@ struct gw_gates_hooks {
 /* Without gate.listen there are none: *out is NULL, which all of these take. */
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,
 		 struct gw_diag *why);
-/* Whether all workers of the engine behind that gate are attached, and none is poisoned. */
+/* Returns the number of the gate in front of that engine, or one beyond the last. */
+uint32_t gw_gates_of_engine(const struct gw_gates *g, uint32_t engine);
+/* The workers behind that gate have detached to reload a version. `pidfd` is that of one of them, or -1, and is copied. */
+void gw_gates_note_reload(struct gw_gates *g, uint32_t i, int pidfd);
+/* Whether the workers behind that gate are all attached and not poisoned, or are reloading. */
 int gw_gates_has_workers(const struct gw_gates *g, uint32_t i);
 void gw_gates_free(struct gw_gates *g);
 /* NULL beyond the last. */

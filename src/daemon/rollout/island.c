@@ -93,7 +93,7 @@ static void directory_job_ended(void *ctx, const struct gw_held *last, int err, 
 }
 
 /* An engine that has died, has come back poisoned, or has to reload again, has finished reading. */
-int gw_rollout_is_reloading(void *ctx)
+static int is_engine_reloading(void *ctx)
 {
 	const struct gw_rollout *i = ctx;
 
@@ -182,7 +182,7 @@ int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg,
 		err = gw_local_new(&i->local, env, i->versions, cfg->slots, local_changed, i);
 	if (!err)
 		err = gw_disk_driver_new(&i->disk, &(struct gw_disk_driver_config){env, cfg->objects, i->versions, i->folders, i->local,
-										   i, gw_rollout_is_reloading, directory_job_ended});
+										   i, is_engine_reloading, directory_job_ended});
 	if (!err)
 		err = engines_new(i, why);
 	if (!err)

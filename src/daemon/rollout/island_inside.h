@@ -61,9 +61,6 @@ struct gw_rollout {
 /* Reads the island's slots and creates it. The engines and gates must exist. */
 int gw_rollout_open_island(struct gw_rollout *r, struct gw_diag *why);
 
-/* island.c: whether an engine of the rollout `ctx` is loading a version from disk */
-int gw_rollout_is_reloading(void *ctx);
-
 /* island_report.c: for the ledger */
 void gw_rollout_note_state(struct gw_rollout_engine *e, enum gw_engine_state state);
 void gw_rollout_note_left(struct gw_rollout_engine *e, uint64_t back_by_ns);

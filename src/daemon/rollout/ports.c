@@ -123,6 +123,7 @@ static int stage_patch(struct gw_rollout_engine *e, struct gw_engine_command *c)
 static int reload_engine(struct gw_rollout_engine *e, struct gw_engine_command *c)
 {
 	const enum gw_directory_job job = gw_disk_driver_running_job(e->rollout->disk);
+	const uint32_t gate = gw_gates_of_engine(e->rollout->gates, e->index);
 	char *path = gw_folders_path(e->rollout->folders, c->run, c->version);
 	int err = !path ? GW_ENOMEM : job == GW_DIRECTORY_FINISH || job > GW_DIRECTORY_REMOVE_OLD ? GW_EAGAIN : 0;
 
@@ -130,9 +131,11 @@ static int reload_engine(struct gw_rollout_engine *e, struct gw_engine_command *
 	if (!err)
 		err = gw_engines_command(e->rollout->engines, e->index, c, NULL);
 	free(path);
-	if (!err)
-		gw_rollout_note_left(e, c->back_by_ns);
-	return err;
+	if (err)
+		return err;
+	gw_rollout_note_left(e, c->back_by_ns);
+	gw_gates_note_reload(e->rollout->gates, gate, gw_engines_reloader_pidfd(e->rollout->engines, e->index));
+	return 0;
 }
 
 /* The island names patches and versions, and the engine needs their bytes and directories. */

@@ -70,9 +70,8 @@ static uint32_t tell_gate(struct gw_rollout *r, uint32_t i, int is_drained)
 {
 	enum gw_leave phase = r->leaves[i].phase;
 
-	/* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever.
-	 * Workers that reload a version detach as well, but they come back. */
-	if (phase == GW_LEAVES && !gw_gates_has_workers(r->gates, i) && !gw_rollout_is_reloading(r))
+	/* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever. */
+	if (phase == GW_LEAVES && !gw_gates_has_workers(r->gates, i))
 		phase = GW_HANDS_OVER;
 	return gw_gate_leave(gw_gates_at(r->gates, i), phase, is_drained);
 }
