@@ -9,6 +9,8 @@ if [ "$(git -C "$top" rev-parse --show-toplevel 2>/dev/null)" != "$top" ]; then
 fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# These directories are copied whole, which fails if another test renames a new file of bytecode meanwhile.
+"${PYTHON3:-python3}" -m compileall -q "$top"/contrib/engines/{godwit_engines,tests}
 MAKEFLAGS='' make -s -C "${top_builddir:-.}" distdir distdir="$work/dist"
 missing=$(comm -23 <(git -C "$top" -c core.quotePath=off ls-files -- ':!.gitignore' | sort) \
 	<(find "$work/dist" ! -type d -printf '%P\n' | sort))

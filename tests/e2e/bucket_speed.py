@@ -102,7 +102,7 @@ def measure(mib):
             by_piece = curl(fleet, url, piece, range(0, 128 * piece, piece))
             delay.requests.clear()
             h.start()
-            fleet.wait("the reader has the anchor", 300, lambda h=h: h.holds(POLICY, 0), every=0.05)
+            fleet.wait("the reader has the anchor", 300, lambda h=h: h.holds(POLICY, 0), every=0.04)
             rows.append((size / (time.monotonic() - delay.requests[0]) / 1e6, ceiling, by_piece, len(delay.requests)))
             h.stop()
         ours, ceiling, by_piece, requests = (statistics.median(column) for column in zip(*rows))

@@ -75,7 +75,7 @@ class Kills(Fleet):
         self.prove(0)
         start = time.monotonic()
         self.publish_next()
-        self.wait_served(1)
+        self.wait_served(1, every=0.02)
         self.usual = time.monotonic() - start
 
     def next_folder(self) -> Path:

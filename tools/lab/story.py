@@ -116,7 +116,7 @@ class MainJob(Fleet):
         if published["pieces"] < 128:
             raise Failed(f"the large anchor has {published['object_bytes']} bytes in only {published['pieces']} pieces")
         for h in self.there:
-            self.wait(f"{h.name} holds the large anchor", 120, lambda: h.holds(BIG, 0))
+            self.wait(f"{h.name} holds the large anchor", 120, lambda: h.holds(BIG, 0), every=0.04)
         self.take(Carried("big v0", published, time.monotonic() - start, None), before)
         self.check_borders(self.carried[-1])
 

@@ -42,7 +42,7 @@ def digest_of(listen: Path) -> str:
 
 def await_version(user: User, host: dict, version: int) -> None:
     wait_for(f"{host['name']} serves version {version}", PATIENCE,
-             lambda: user.json("status", "--run", host["run"])["engine"]["served"] == version, [], 0.05)
+             lambda: user.json("status", "--run", host["run"])["engine"]["served"] == version, [], 0.04)
 
 
 def follow_without_base(user: User, token: str, model: Model, steps: int) -> int:

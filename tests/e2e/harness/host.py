@@ -100,7 +100,7 @@ class Host:
         def answers() -> object:
             return self.command("engine", "status", ok=(0, 3)).returncode == 0 if self.base else self.status()
 
-        wait_for(f"{self.name} answers", 60, answers, [self.process])
+        wait_for(f"{self.name} answers", 60, answers, [self.process], every=0.04)  # Benchmarks time this.
 
     def join(self, through: Host, tools: Tools | None = None) -> None:
         self.fleet.invite(self, through)

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Callable, Sequence
 
-from procs import Failed, end_on_signals, wait_for, sleep_after_poll
+from procs import Failed, end_on_signals, sleep_after_poll, wait_for
 from wan.regions import Missing, enter_own_network
 
 WAIT_S = 120.0
