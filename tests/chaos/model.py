@@ -47,7 +47,7 @@ class Model:
     def __init__(self, directory):
         engine = godwit.Engine(daemon_socket(), name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True)
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
-        self.rearranged = set()
+        self.rearranged, self.known_digests = set(), {}
         engine.directory(directory)
         tensors = list_tensors(directory)
         segment, offset = engine.segment(sum(tensor.size for tensor in tensors)), 0
@@ -79,7 +79,11 @@ class Model:
                 time.sleep(0.2)
 
     def digest(self):
-        return digests.of_weights(self.memory | {name: interleaved(self.memory[name]) for name in self.rearranged}) + self.files
+        """It hashes all of the memory each time, but restores the order of the bytes only if they have changed."""
+        if (raw := digests.of_weights(self.memory)) not in self.known_digests:
+            restored = {name: interleaved(self.memory[name]) for name in self.rearranged}
+            self.known_digests[raw] = digests.of_weights(self.memory | restored)
+        return self.known_digests[raw] + self.files
 
 
 class Digests(FaultyEngine):
