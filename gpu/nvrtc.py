@@ -2,6 +2,7 @@
 of CUDA 13, although engines that are built for CUDA 12 run on them.
 
     nvrtc.py --release      prints the release of CUDA
+    nvrtc.py --check        only looks for errors in the source, which is much faster
     nvrtc.py OUTPUT         writes the fatbin
 """
 
@@ -48,10 +49,10 @@ def result_of(getter: str, handle: ctypes.c_void_p, sizer: str = "") -> bytes:
     return buffer.raw
 
 
-def compile_for(architecture: str) -> ctypes.c_void_p:
+def compile_for(architecture: str, *more_options: str) -> ctypes.c_void_p:
     program = ctypes.c_void_p()
     # The headers of the host's code declare functions that have no execution space.
-    options = [f"-arch=sm_{architecture}", "-std=c++17", "-default-device", f"-I{TOP}", f"-I{TOP / 'src'}"]
+    options = [f"-arch=sm_{architecture}", "-std=c++17", "-default-device", f"-I{TOP}", f"-I{TOP / 'src'}", *more_options]
     call("nvrtcCreateProgram", ctypes.byref(program), (TOP / "gpu/kernels.cu").read_bytes(), b"kernels.cu", len(HEADERS),
          strings(*HEADERS.values()), strings(*HEADERS))
     if NVRTC.nvrtcCompileProgram(program, len(options), strings(*options)):
@@ -76,6 +77,8 @@ if sys.argv[1:] == ["--release"]:
     major, minor = ctypes.c_int(), ctypes.c_int()
     call("nvrtcVersion", ctypes.byref(major), ctypes.byref(minor))
     print(f"{major.value}.{minor.value}")
+elif sys.argv[1:] == ["--check"]:
+    compile_for(ARCHITECTURES[0], "--fdevice-syntax-only")
 elif len(sys.argv) == 2 and not sys.argv[1].startswith("-"):
     Path(sys.argv[1]).write_bytes(build_fatbin())
 else:

@@ -95,6 +95,14 @@ parts_are_independent() {
 	step wheel-is-intact "$work/wheel/bin/python" "$top/tests/install/wheel_contents.py" "$top"
 }
 
+# NVRTC refuses some code that nvcc takes, such as GCC's built-in functions in headers.
+nvrtc_accepts_the_kernels() {
+	new_venv nvrtc
+	grep -o 'nvidia-[^"]*==[^"]*' "$top/gpu/nvrtc.py" >"$work/nvrtc.txt"
+	step install-nvrtc pip_in nvrtc install --no-compile -r "$work/nvrtc.txt"
+	step nvrtc "$work/nvrtc/bin/python" "$top/gpu/nvrtc.py" --check
+}
+
 # The ways that contrib/python/README gives for an environment that has the released distributions.
 upgrades_the_released_parts() {
 	mkdir "$work/released"
@@ -149,6 +157,7 @@ step tools tools/bin/pip install --no-compile build 'pip>=22.3'
 names_all_missing_packages
 names_all_outdated_packages
 prefers_cuda_12
+nvrtc_accepts_the_kernels
 [ "${1:-}" = --all ] || exit 0
 
 builds_through_the_sdist

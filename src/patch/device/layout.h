@@ -66,6 +66,9 @@ struct gw_layout {
 	} low[2];
 };
 
+/* The kernels need only the types, and NVRTC lacks GCC's built-in functions. */
+#ifndef __CUDACC__
+
 /* Copies what spec says, tables too; `back`, table_back and table_back_n of the spec are not read, nor `values` without
  * that codec. xor_bits is 0 without its codec. GW_EINVAL with the reason, GW_ENOMEM. */
 int gw_layout_new(struct gw_layout **out, const struct gw_layout *spec, struct gw_diag *why);
@@ -139,4 +142,5 @@ static inline uint64_t gw_layout_cut(const struct gw_layout *l, uint64_t element
 	return bits == 64 ? element : element >> p * bits & (((uint64_t)1 << bits) - 1);
 }
 
+#endif /* __CUDACC__ */
 #endif
