@@ -1,8 +1,9 @@
 #!/bin/bash
 # Usage: wheel.sh [--all]
 #
-# Checks that a build of contrib/python names what the machine lacks. With --all, it also builds the wheel through its sdist,
-# leaves it in dist/, and tests every way to install. That needs root and a git clone. BARE and KEEP are described in the README.
+# Checks that a build of contrib/python names what the machine lacks, and that NVRTC accepts the kernels. With --all, it also
+# builds the wheel through its sdist, leaves it in dist/, and tests every way to install. That needs root and a git clone.
+# BARE and KEEP are described in the README.
 set -euo pipefail
 # shellcheck source=tests/install/root.sh
 . "$(dirname "$0")/root.sh"
