@@ -491,7 +491,8 @@ def verl_settings(host: Host) -> None:
                 "actor_rollout_ref.rollout.name=godwit", "actor_rollout_ref.rollout.checkpoint_engine.backend=godwit",
                 f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit={{pool:unused,checkpoint:'{base}'}}"])
         replica = RolloutReplicaRegistry.get("godwit")(0, config.actor_rollout_ref.rollout, config.actor_rollout_ref.model)
-        with mock.patch("ray.remote"), outcome:
+        # The hook on verl's logger would stay in this process, and report the steps of later cases to this pool too.
+        with mock.patch("ray.remote"), mock.patch("godwit_trainers.verl_pool._report_waits"), outcome:
             asyncio.run(replica.init_standalone())
 
 
