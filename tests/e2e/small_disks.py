@@ -408,7 +408,7 @@ def test() -> None:
         print("NOT RUN: disks that really fill, because no mount namespace can be made here")
     else:
         stories += [later_patches_give_way_to_the_next_on_a_full_disk, what_a_killed_update_has_left_gives_way_to_an_anchor]
-    apart(*stories)
+    apart(*stories, at_once=4)  # These mostly compute. All at once, they starve each other and the tests beside them.
 
 
 if __name__ == "__main__":

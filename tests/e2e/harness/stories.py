@@ -58,10 +58,10 @@ def keep_files_in_memory() -> None:
         os.environ["TMPDIR"] = "/dev/shm"
 
 
-def together(*stories: Callable[[], None]) -> None:
+def together(*stories: Callable[[], None], at_once: int | None = None) -> None:
     """Runs stories that mostly wait at the same time. Names given on the command line select some of them."""
     chosen = [s for s in stories if s.__name__ in sys.argv[1:]] or stories
-    with ThreadPoolExecutor(len(chosen)) as pool:
+    with ThreadPoolExecutor(at_once or len(chosen)) as pool:
         runs = [pool.submit(s) for s in chosen]
     for story, done in zip(chosen, runs):
         print(f"- {story.__name__.replace('_', ' ')}{': FAILED' if done.exception() else ''}")
@@ -74,7 +74,7 @@ def with_mount(script: str) -> list[str]:
     return ["unshare", "--map-root-user", "--mount", "sh", "-ec", f'{script}; exec "$@"', "-"]
 
 
-def apart(*stories: Callable[[], None]) -> None:
+def apart(*stories: Callable[[], None], at_once: int | None = None) -> None:
     """Like together(), for stories that let Godwit choose ports. Such a port is free while its daemon restarts, and any other
     story could take it, so each gets a network namespace. Where there are none, all such stories on the machine take turns."""
     try:
@@ -101,7 +101,7 @@ def apart(*stories: Callable[[], None]) -> None:
 
         return isolated
 
-    together(*map(isolate, stories))
+    together(*map(isolate, stories), at_once=at_once)
 
 
 def main(test: Callable[[], None]) -> None:
