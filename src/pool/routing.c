@@ -526,6 +526,7 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 		gw_suspect_set(q->trial, GW_UNTRIED);
 	q->target = NULL;
 	note_freed_room(r, t);
+	t->is_refusing = 0;
 	t->outstanding--;
 	r->in_flight--;
 }
@@ -553,6 +554,7 @@ void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_
 
 	gw_routing_end(r, q);
 	t->room = (uint32_t)gw_min_u64(t->room, t->outstanding);
+	t->is_refusing = 1;
 	q->tries--;
 	q->full_targets |= UINT64_C(1) << t->serial % 64;
 	q->not_before_ns = now_ns + (q->not_before_ns ? FULL_GATE_NS : 0);

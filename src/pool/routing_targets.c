@@ -48,8 +48,12 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 
 void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_engine_load *load)
 {
-	note_freed_room(r, t);
-	t->room = (uint32_t)gw_min_u64(t->room + t->room / 2 + 1, r->cfg.target_requests);
+	/* Over a slow link, the room would grow faster than refusals shrink it. The bodies that arrive together would
+	 * then keep crowding each other out of the gate's buffer. */
+	if (!t->is_refusing || !t->sending_bytes) {
+		note_freed_room(r, t);
+		t->room = (uint32_t)gw_min_u64(t->room + t->room / 2 + 1, r->cfg.target_requests);
+	}
 	if (t->rules.takes_requests)
 		gw_capacity_report(&t->capacity, load, t->outstanding);
 	compare_capacities(r);

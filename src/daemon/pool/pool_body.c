@@ -168,7 +168,7 @@ static void release_copy(struct gw_pool_request *p)
 
 	if (!p->sending_to)
 		return;
-	p->sending_to->sending_bytes -= p->sending_bytes;
+	p->sending_to->target.sending_bytes -= p->sending_bytes;
 	p->sending_to = NULL;
 	pool->may_send = 1;
 }
@@ -201,13 +201,13 @@ static int send_to_island(struct gw_island_pool *pool, struct gw_pool_island *l)
 		struct gw_pool_request *p = gw_pool_request_at(q);
 
 		next = q->next;
-		if (l->sending_bytes > (gw_front_is_over_budget(&pool->front) ? 0 : share))
+		if (l->target.sending_bytes > (gw_front_is_over_budget(&pool->front) ? 0 : share))
 			return 0;
 		if (p->is_sent || p->sending_to)
 			continue;
 		p->sending_to = l;
 		p->sending_bytes = gw_min_u64(p->body_bytes, share / SENDING_MIN_BODIES + 1);
-		l->sending_bytes += p->sending_bytes;
+		l->target.sending_bytes += p->sending_bytes;
 		start_sending(p);
 	}
 	return 1;

@@ -60,7 +60,6 @@ struct gw_pool_island {
 	struct gw_m_island_hold hold; /* as the gate has reported it, or as it has been ordered since */
 	int can_hold, has_unconfirmed_order;
 	/* Of pool_body.c: */
-	uint64_t sending_bytes;
 	int has_unsent;
 	/* Of pool_crashes.c: */
 	struct gw_pool_doubt doubt;

@@ -189,6 +189,34 @@ START_TEST(only_an_unbroken_wait_for_an_island_counts)
 }
 END_TEST
 
+/* A gate refuses one body in a second. It is healthy if it also answers one, or if no other is on its way. */
+START_TEST(slow_refusals_shrink_the_room_of_a_gate_that_takes_nothing)
+{
+	enum { STUCK, ANSWERING, IDLE_LINK, BURST = 100, SECONDS = 20 };
+	static struct gw_routed burst[BURST];
+	struct gw_target *gate = &islands[0];
+	struct gw_routing_choice d;
+
+	for (unsigned i = 1; i < ISLANDS; i++)
+		gw_routing_set_down(routing, &islands[i], 1);
+	for (struct gw_routed *q = burst; q < burst + BURST; q++) {
+		*q = (struct gw_routed){.kinds = ~0U};
+		gw_want_any(&q->want);
+		gw_routing_ask(routing, q);
+		ck_assert(gw_routing_next(routing, 1, &d));
+	}
+	gate->sending_bytes = _i == IDLE_LINK ? 0 : 1 << 20;
+	for (uint64_t second = 1; second <= SECONDS; second++) {
+		gw_routing_no_room(routing, gate->sent.first, second * 1000000000);
+		if (_i == ANSWERING)
+			gw_routing_end(routing, gate->sent.first);
+		gw_routing_tick(routing, gate, &(struct gw_engine_load){0});
+		ck_assert_int_eq(gw_routing_next(routing, second * 1000000000, &d), _i != STUCK);
+	}
+	ck_assert_uint_eq(gate->outstanding, _i == IDLE_LINK ? BURST : BURST - SECONDS);
+}
+END_TEST
+
 START_TEST(a_long_queue_is_not_reviewed_for_every_change)
 {
 	static struct gw_routed many[ISLANDS * 1000 + 500];
@@ -314,6 +342,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_session_stays_at_the_island_to_which_it_had_to_move);
 	tcase_add_loop_test(t, a_later_turn_that_keeps_its_cache_waits_for_its_island, 0, 2);
 	tcase_add_loop_test(t, only_an_unbroken_wait_for_an_island_counts, 0, 3);
+	tcase_add_loop_test(t, slow_refusals_shrink_the_room_of_a_gate_that_takes_nothing, 0, 3);
 	tcase_add_test(t, a_long_queue_is_not_reviewed_for_every_change);
 	tcase_add_test(t, the_loads_of_sglangs_ranks_are_summed);
 	tcase_add_test(t, runs_and_floors_cover_all_precisions);
