@@ -526,7 +526,7 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 		gw_suspect_set(q->trial, GW_UNTRIED);
 	q->target = NULL;
 	note_freed_room(r, t);
-	t->is_refusing = 0;
+	t->is_refusing = t->is_refusing && q->is_light;
 	t->outstanding--;
 	r->in_flight--;
 }

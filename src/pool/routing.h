@@ -69,11 +69,11 @@ struct gw_target {
 	uint32_t doubted_n;
 	int is_interrupted; /* Otherwise it may only be slow, and a request is held if two targets are silent with it.
 			     */
-	uint64_t sending_bytes; /* of the large bodies that are on their way to it */
+	uint64_t sending_bytes; /* of the large bodies that are still being sent to it */
 	/* The machine's: */
 	uint64_t serial, last_used;
 	uint32_t outstanding, room; /* It is full when they are equal. */
-	int is_refusing;	    /* The last request that left it had found no room. */
+	int is_refusing;	    /* Only light requests have left it since one found no room. */
 	struct gw_capacity capacity;
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */

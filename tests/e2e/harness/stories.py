@@ -59,7 +59,7 @@ def keep_files_in_memory() -> None:
 
 
 def together(*stories: Callable[[], None], at_once: int | None = None) -> None:
-    """Runs stories that mostly wait at the same time. Names given on the command line select some of them."""
+    """Runs all stories, or `at_once` of them, at the same time. Names given on the command line select some of them."""
     chosen = [s for s in stories if s.__name__ in sys.argv[1:]] or stories
     with ThreadPoolExecutor(at_once or len(chosen)) as pool:
         runs = [pool.submit(s) for s in chosen]

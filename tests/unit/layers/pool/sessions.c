@@ -207,13 +207,23 @@ START_TEST(slow_refusals_shrink_the_room_of_a_gate_that_takes_nothing)
 	}
 	gate->sending_bytes = _i == IDLE_LINK ? 0 : 1 << 20;
 	for (uint64_t second = 1; second <= SECONDS; second++) {
+		struct gw_routed light = {.kinds = ~0U, .is_light = 1, .want = burst[0].want};
+
 		gw_routing_no_room(routing, gate->sent.first, second * 1000000000);
+		gw_routing_ask(routing, &light);
+		ck_assert(gw_routing_next(routing, second * 1000000000, &d) && d.request == &light);
+		gw_routing_end(routing, &light);
 		if (_i == ANSWERING)
 			gw_routing_end(routing, gate->sent.first);
 		gw_routing_tick(routing, gate, &(struct gw_engine_load){0});
 		ck_assert_int_eq(gw_routing_next(routing, second * 1000000000, &d), _i != STUCK);
 	}
 	ck_assert_uint_eq(gate->outstanding, _i == IDLE_LINK ? BURST : BURST - SECONDS);
+	gate->sending_bytes = 0;
+	gw_routing_tick(routing, gate, &(struct gw_engine_load){0});
+	while (gw_routing_next(routing, SECONDS * UINT64_C(1000000000), &d))
+		ck_assert_int_eq(d.kind, GW_DECIDE_SEND);
+	ck_assert_uint_eq(gate->outstanding, _i == ANSWERING ? BURST - SECONDS : BURST);
 }
 END_TEST
 
