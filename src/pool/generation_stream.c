@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/err.h"
 #include "base/hex.h"
 #include "base/num.h"
 #include "gate/pick.h"
@@ -183,6 +184,8 @@ static void note_event(struct gw_generation *g, const struct gw_fields *f, struc
 		gw_generation_give_up(g, "the engine did not return token ids");
 	if (gw_generation_can_continue(g))
 		gw_unescape(&g->kept[GW_KEPT_TEXT], text);
+	if (g->kept[GW_KEPT_TEXT].err == GW_EMALFORMED)
+		gw_generation_give_up(g, "the reply's text is not valid JSON");
 	held->text_end = g->kept[GW_KEPT_TEXT].n;
 	held->tokens = finish.n && !gw_bytes_are(finish, "null") ? 0 : tokens;
 }
