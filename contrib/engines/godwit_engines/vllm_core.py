@@ -12,6 +12,7 @@ import os
 import signal
 import socket
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -35,6 +36,8 @@ _HARMLESS = ("get_", "is_", "list_", "checkpoint_state", "reset_mm_cache", "godw
 """How the names of the calls begin that are answered during Godwit's stop. vLLM's server needs some of them to start.
 
 Any other call waits until the stop is over, since it may let the scheduler run, compute with the weights or read them."""
+_TEARDOWN_S = 20
+"""The time that a failed vLLM gets to end by itself, beyond what it allows its workers."""
 
 
 def _gather(group: Any, value: Any) -> list[Any]:
@@ -60,6 +63,17 @@ def _other_cores(core: Any) -> tuple[Callable[[Any], list[Any]], Any]:
                                          data_expiration_seconds=600, store_timeout=3600)
     lifeline.connect(group.all_gather_obj, p.data_parallel_index, range(count), p.data_parallel_master_ip)
     return group.all_gather_obj, group.store
+
+
+def _exit_after_failure(executor: Any) -> None:
+    """vLLM shuts its executor down when a worker dies, but that does not interrupt a wait for a worker on a lost host."""
+    from vllm import envs
+
+    while not getattr(executor, "is_failed", False):
+        time.sleep(1)
+    time.sleep(getattr(envs, "VLLM_WORKER_SHUTDOWN_TIMEOUT_SECONDS", 0) + _TEARDOWN_S)
+    log.error("godwit: vLLM has lost a worker and has not shut down, so it is ended")
+    os._exit(1)
 
 
 class _Core:
@@ -268,6 +282,9 @@ def install() -> None:
     def _initialize_kv_caches(self: Any, vllm_config: Any, *args: Any, **kwargs: Any) -> Any:
         if vllm_config.load_config.load_format != "godwit":
             return warm_up(self, vllm_config, *args, **kwargs)
+        # A fault-tolerant core stays to report its failure, and a plain EngineCore runs in the user's own process.
+        if isinstance(self, EngineCoreProc) and not getattr(vllm_config.parallel_config, "enable_fault_tolerance", False):
+            threading.Thread(target=_exit_after_failure, args=(self.model_executor,), name="godwit-watchdog", daemon=True).start()
         self.collective_rpc(vllm_adapter.before_warm_up)
         self.collective_rpc(vllm_adapter.share_caches)
         result = warm_up(self, vllm_config, *args, **kwargs)
