@@ -9,9 +9,11 @@ import json
 import os
 import shutil
 import signal
+import socket
 from pathlib import Path
 
 from harness import POLICY, DemoEngine, Fleet, User, apart, main, series, wait_for
+from harness.demo import digest
 from harness.serving import begin, get, says, serving
 
 VERSIONS = series("lr1e-6/bf16", 4)
@@ -109,10 +111,14 @@ def a_base_is_named_or_refused_with_a_reason() -> None:
         wrong = shutil.copytree(VERSIONS[3], user.home / ("long-" * 40))
         host = user.json(*join, wrong)
         assert host["base"]["state"] == "checking", host
-        user.start(log, "serve", "vllm")
-        says(log, "starting vllm")
-        user.run("seed", "publish", VERSIONS[0])
-        says(log, "has other weights than the published versions")
+        os.mkfifo(loading := user.home / "loading")  # An engine that has finished loading may be repaired instead.
+        user.start(log, "serve", "vllm", "--", "--loads-until", loading)
+        with loading.open("w"):
+            (user.home / "loaded").touch()
+            (user.home / "loaded").replace(loading)
+            user.run("seed", "publish", VERSIONS[0])
+            says(log, "has other weights than the published versions")
+            says(log, "starting vllm again")
         assert "CURRENT" in get(f"{serving(log, 1)}/v1/models")["words"][1]
         assert "no base is used, because" in user.run("status", "--run", host["run"])
 
@@ -123,6 +129,27 @@ def a_base_is_named_or_refused_with_a_reason() -> None:
                                       ("gpu2", (), "has the size of the published model, but its configuration")):
             found = verdict(user, user.json("up", "--join", token, "--region", "us", "--name", name, *options))
             assert found["state"] == "none" and reason in found["rejection"] and str(sibling) in found["rejection"], found
+
+
+def an_engine_that_an_anchor_has_repaired_is_not_restarted_for_its_base() -> None:
+    with new_user() as user:
+        token, log = begin(user), user.home / "serve.log"
+        user.run("up", "--join", token, "--region", "us", "--name", "gpu0", "--base", VERSIONS[3])
+        os.mkfifo(loading := user.home / "loading")
+        serve = user.start(log, "serve", "vllm", "--", "--loads-until", loading)
+        with loading.open("w"):
+            serve.send_signal(signal.SIGSTOP)
+        try:
+            user.run("seed", "publish", VERSIONS[0])
+            user.run("wait", "--version", 0, "--timeout", 60)
+        finally:
+            serve.send_signal(signal.SIGCONT)
+        engine = get(f"{serving(log, 1)}/v1/models")
+        assert Path(engine["words"][1]).resolve() == VERSIONS[3].resolve(), engine
+        with socket.socket(socket.AF_UNIX) as worker:
+            worker.connect(str(user.home / f"engine-{engine['pid']}"))
+            worker.sendall(b"gen 0\n")
+            assert json.loads(worker.makefile("rb").readline())["digest"] == digest(VERSIONS[0])
 
 
 def an_engine_reloads_from_a_base_that_is_read_only() -> None:
@@ -155,4 +182,5 @@ def an_engine_reloads_from_a_base_that_is_read_only() -> None:
 
 if __name__ == "__main__":
     main(lambda: apart(the_cache_is_searched_without_an_option, a_base_is_named_or_refused_with_a_reason,
+                       an_engine_that_an_anchor_has_repaired_is_not_restarted_for_its_base,
                        an_engine_reloads_from_a_base_that_is_read_only))
