@@ -5,8 +5,44 @@
  * Invariants: a piece has at most one flight, so all of its bytes come from one peer and a bad piece has one author. A
  * piece is set in o->busy if it is here or has a flight. The `outstanding` of the swarm, a peer and a holder is the sum
  * of the bytes that their flights still lack.
+ *
+ * A pushed piece is parked if it is complete before its piece table is here. Only another flight can bring that table,
+ * so parked flights never exhaust a limit on flights.
  */
 #include "swarm/inner.h"
+
+enum { RESERVED_SHARE = 8 };
+
+uint64_t gw_swarm_parked_max(const struct gw_swarm *s)
+{
+	return s->cfg.budget_bytes - s->cfg.budget_bytes / RESERVED_SHARE;
+}
+
+/* Pieces that had already begun can take the parked bytes over their limit. The excess must not use up the reserve. */
+int gw_swarm_budget_allows(const struct gw_swarm *s, uint64_t bytes)
+{
+	const uint64_t moving = s->outstanding + s->checking, parked = gw_min_u64(s->parked, gw_swarm_parked_max(s));
+
+	return !moving || moving + parked + bytes <= s->cfg.budget_bytes;
+}
+
+void gw_swarm_flight_park(struct gw_swarm *s, struct flight *f)
+{
+	f->is_parked = 1;
+	s->parked += f->size;
+	s->checking -= f->size;
+	s->flight_count--;
+	f->peer->flight_count--;
+}
+
+void gw_swarm_flight_unpark(struct gw_swarm *s, struct flight *f)
+{
+	f->is_parked = 0;
+	s->parked -= f->size;
+	s->checking += f->size;
+	s->flight_count++;
+	f->peer->flight_count++;
+}
 
 struct flight *gw_swarm_flight_find(const struct object *o, uint32_t piece)
 {
@@ -22,7 +58,7 @@ struct flight *gw_swarm_flight_add(struct gw_swarm *s, struct object *o, struct 
 	struct flight *f;
 
 	assert(!bit_get(o->busy, piece));
-	if (s->flight_count == GW_SWARM_FLIGHTS_MAX)
+	if (s->flight_count >= GW_SWARM_FLIGHTS_MAX)
 		return NULL;
 	f = malloc(sizeof *f);
 	if (!f) {
@@ -66,6 +102,8 @@ void gw_swarm_flight_end(struct gw_swarm *s, struct object *o, struct flight *f,
 	*at = f->next;
 	if (!f->next)
 		o->flights_end = at;
+	if (f->is_parked)
+		gw_swarm_flight_unpark(s, f);
 	s->flight_count--;
 	f->peer->flight_count--;
 	gw_swarm_turn_return(o, f);

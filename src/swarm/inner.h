@@ -159,6 +159,7 @@ struct flight {
 	uint32_t piece, size, got; /* bytes */
 	uint32_t blocks;	   /* which have come */
 	uint8_t checking, pushed, took_turn;
+	uint8_t is_parked; /* All of it is here, but the piece table that verifies it is not. */
 	uint64_t began_ns;
 };
 
@@ -255,6 +256,7 @@ struct gw_swarm {
 	uint64_t outstanding;
 	uint64_t block_ns, answered_ns; /* when the last block came, and the time of the newest request that has had one */
 	uint64_t checking; /* bytes of pieces that are all here and not verified yet: the workers hold them in memory */
+	uint64_t parked;   /* Bytes of parked flights, which count neither in `checking` nor in any flight_count. */
 	uint32_t flight_count, kept_links;
 	struct peer *serving; /* the last served of the ring */
 	uint32_t queued;
@@ -501,6 +503,12 @@ void gw_swarm_turn_return(struct object *o, const struct flight *f);
 
 /* --- flights.c: pieces on their way here --- */
 struct flight *gw_swarm_flight_find(const struct object *o, uint32_t piece);
+/* The part of the budget that parked flights may take. */
+uint64_t gw_swarm_parked_max(const struct gw_swarm *s);
+/* Whether the budget allows another piece of this size. It always does when all flights are parked. */
+int gw_swarm_budget_allows(const struct gw_swarm *s, uint64_t bytes);
+void gw_swarm_flight_park(struct gw_swarm *s, struct flight *f);
+void gw_swarm_flight_unpark(struct gw_swarm *s, struct flight *f);
 /* Returns NULL if there are too many. */
 struct flight *gw_swarm_flight_add(struct gw_swarm *s, struct object *o, struct holder *h, uint32_t piece);
 void gw_swarm_flight_received(struct gw_swarm *s, struct object *o, struct flight *f, uint32_t bytes);

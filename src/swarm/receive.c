@@ -28,6 +28,11 @@ static void check_piece(struct gw_swarm *s, const struct object *o, const struct
 	a->piece = f->piece;
 }
 
+static int lacks_digest(const struct object *o, uint32_t piece)
+{
+	return o->leaves_left && piece >= o->leaves;
+}
+
 static void complete_piece(struct gw_swarm *s, struct object *o, struct flight *f)
 {
 	struct peer *p = f->peer;
@@ -41,7 +46,9 @@ static void complete_piece(struct gw_swarm *s, struct object *o, struct flight *
 	p->recent_bytes += f->size - p->recent_bytes / RATE_DECAY;
 	p->recent_ns += s->now - gw_max_u64(f->began_ns, p->piece_ns) - p->recent_ns / RATE_DECAY;
 	p->piece_ns = s->now;
-	if (!o->leaves_left || f->piece < o->leaves)
+	if (lacks_digest(o, f->piece))
+		gw_swarm_flight_park(s, f);
+	else
 		check_piece(s, o, f);
 }
 
@@ -65,6 +72,14 @@ static void store_block(struct gw_swarm *s, struct object *o, struct flight *f, 
 		complete_piece(s, o, f);
 }
 
+static int has_room_for_push(const struct gw_swarm *s, const struct object *o, uint32_t piece)
+{
+	if (lacks_digest(o, piece) && s->parked + o->m.piece_bytes > gw_swarm_parked_max(s))
+		return 0;
+	return piece < o->leaves || gw_swarm_budget_allows(s, o->m.piece_bytes) ||
+	       s->checking + s->parked < s->cfg.budget_bytes / 2;
+}
+
 /* Finds the flight of a block's piece, or begins it if the piece is pushed. */
 static struct flight *flight_of(struct gw_swarm *s, struct object *o, const struct peer *p, uint32_t piece)
 {
@@ -81,12 +96,11 @@ static struct flight *flight_of(struct gw_swarm *s, struct object *o, const stru
 		gw_swarm_unsubscribe(s, o, h, stripe);
 		return NULL;
 	}
-	if (s->checking + s->outstanding + o->m.piece_bytes <= s->cfg.budget_bytes ||
-	    s->checking < s->cfg.budget_bytes / 2)
+	if (has_room_for_push(s, o, piece))
 		f = gw_swarm_flight_add(s, o, h, piece);
 	if (f)
 		f->pushed = 1;
-	else /* The disk cannot keep up, so the rest is requested as the budget allows. */
+	else /* The disk or the piece table is behind, so the rest is requested as the budget allows. */
 		gw_swarm_unsubscribe(s, o, h, ~0ull);
 	return f;
 }
@@ -205,8 +219,10 @@ void gw_swarm_piece_ok(struct gw_swarm *s, const struct gw_event *ev)
 	if (f)
 		gw_swarm_flight_end(s, o, f, 1);
 	for (f = lacked_leaves && !o->leaves_left ? o->flights : NULL; f; f = f->next)
-		if (f->checking)
+		if (f->is_parked) {
+			gw_swarm_flight_unpark(s, f);
 			check_piece(s, o, f);
+		}
 }
 
 void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev)

@@ -1,8 +1,8 @@
 /*
  * Requests for the pieces that are not pushed: inside a region, for repair, and from mirrors and released daemons.
  *
- * Invariant: a request is made only while the bytes that are outstanding or unverified stay within the budget. The one
- * exception is a single piece that is larger than the whole budget.
+ * Invariant: a request is made only while the bytes that are outstanding or unverified stay within the budget. The
+ * exceptions are a single piece that is larger than the whole budget, and the reserve that flights.c keeps.
  */
 #include "base/log.h"
 #include "swarm/inner.h"
@@ -29,11 +29,11 @@ static uint64_t window_bytes(const struct gw_swarm *s, const struct object *o, c
 /* Less urgent objects may take long to drain from a window, so the most urgent one has the whole of it besides. */
 static int has_room(const struct gw_swarm *s, const struct object *o, const struct holder *h)
 {
-	const uint64_t taken = s->outstanding + s->checking,
-		       waiting = gw_swarm_is_most_urgent(s, o) ? h->outstanding : h->peer->outstanding;
+	const uint64_t waiting = gw_swarm_is_most_urgent(s, o) ? h->outstanding : h->peer->outstanding;
 
 	return gw_swarm_peer_usable(s, h->peer) && waiting < window_bytes(s, o, h) &&
-	       h->peer->flight_count < PEER_REQUESTS_MAX && (!taken || taken + o->m.piece_bytes <= s->cfg.budget_bytes);
+	       h->peer->flight_count < PEER_REQUESTS_MAX &&
+	       gw_swarm_budget_allows(s, o->leaves_left ? GW_TABLE_LEAF_BYTES : o->m.piece_bytes);
 }
 
 static int request(struct gw_swarm *s, struct object *o, struct holder *h, uint32_t piece)

@@ -139,7 +139,7 @@ static struct gather *create(struct gw_gathers *t, const struct gw_gather_key *k
 	struct gather *g;
 	int fits;
 
-	make_room(t, size, is_on_loop);
+	make_room(t, size, is_on_loop && key->piece >= gw_object_manifest(object)->table_pieces);
 	fits = t->bytes + size <= (is_on_loop ? 2 : 1) * t->max_bytes;
 	if (gw_map_count(&t->gathers) >= GATHERS_MAX || (!fits && (is_on_loop || t->files == GW_GATHER_FILES_MAX)))
 		return NULL;

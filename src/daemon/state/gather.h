@@ -12,7 +12,8 @@
  * - Pieces in memory take max_bytes. While one lane repairs a loss the others run ahead, so a long border can have
  *   more incomplete pieces than that. A lane's thread gathers up to GW_GATHER_FILES_MAX of those in temporary files.
  * - A lane's thread never evicts a live gather. The loop evicts the one that has waited longest for a block.
- * - Complete pieces that are queued for a worker are not evicted. With them, memory may reach twice max_bytes.
+ * - Complete pieces that are queued for a worker are not evicted, and a leaf of a piece table does not evict the pieces
+ *   that may be waiting for it. With both, memory may reach twice max_bytes.
  *
  * All functions are thread-safe. Only gw_gathers_take and gw_gathers_check hash or read. gw_gathers_accept writes only
  * if a lane began the piece in a file and did not add this block, as when the block came before its object was open.

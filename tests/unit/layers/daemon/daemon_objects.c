@@ -727,11 +727,14 @@ static void give_object_a_piece_table(void)
 	ck_assert_int_eq(gw_manifest_sign(&m, w.release.sk, &signed_bytes, &signed_n), 0);
 }
 
-/* Piece 1 is right and piece 2 is wrong. In the second round, piece 2 waits in a file. */
+/* Piece 1 is right and piece 2 is wrong. In the second round, piece 2 waits in a file. In the third, the two
+ * leave no room for the table. */
 START_TEST(a_piece_may_be_complete_before_the_piece_table)
 {
+	const uint64_t memory[] = {3 * PIECE, PIECE + BLOCK, 2 * PIECE};
+
 	gw_objects_free(objects);
-	start(_i ? PIECE + BLOCK : 3 * PIECE);
+	start(memory[_i]);
 	give_object_a_piece_table();
 	ck_assert_int_eq(opened()->kind, GW_EV_OBJECT_OPEN);
 	for (uint32_t piece = 1; piece <= 2; piece++) {
@@ -842,7 +845,7 @@ TCase *daemon_objects_tests(void)
 	tcase_add_loop_test(t, a_lane_verifies_and_writes_its_pieces, 0, 2);
 	tcase_add_test(t, blocks_that_the_swarm_declines_are_forgotten);
 	tcase_add_loop_test(t, a_piece_may_begin_before_its_object_is_open, 0, 2);
-	tcase_add_loop_test(t, a_piece_may_be_complete_before_the_piece_table, 0, 2);
+	tcase_add_loop_test(t, a_piece_may_be_complete_before_the_piece_table, 0, 3);
 	tcase_add_test(t, a_full_disk_blames_no_sender);
 	tcase_add_test(t, a_lane_reads_the_blocks_that_it_sends);
 	tcase_add_test(t, what_makes_no_sense_does_nothing);

@@ -1,6 +1,7 @@
 /* Stories of subscriptions: what a parent pushes across a border, and what happens when it cannot or does not. */
 #include <string.h>
 
+#include "swarm/inner.h"
 #include "swarm_net.h"
 #include "trust/member.h"
 
@@ -300,6 +301,71 @@ START_TEST(a_bad_pushed_piece_bans_its_sender)
 }
 END_TEST
 
+/* Pushed pieces that wait for their table exceed the requests that one peer may have, the budget, or all flights. */
+static const struct {
+	uint64_t budget_bytes;
+	uint32_t pieces, piece_bytes;
+} floods[] = {
+	{128 * MIB, 1400, 64 * KIB},
+	{8 * MIB, 1400, 64 * KIB},
+	{8 * MIB, 64, 4 * MIB},
+	{128 * MIB, 200, 4 * MIB},
+	{256 * MIB, GW_SWARM_FLIGHTS_MAX + 1, 64 * KIB},
+};
+
+static void make_flood(int flood)
+{
+	net_object(&net, ANCHOR, floods[flood].pieces, 1, floods[flood].piece_bytes);
+	net_give(&net, PARENT, ANCHOR, floods[flood].pieces + 1);
+	net.hosts[PARENT].uplink_bytes_per_s = 1024 * MIB;
+}
+
+/* The table's stripe goes through a region that does not want the object. Half of the stripes are pushed directly. */
+START_TEST(a_late_piece_table_is_requested_however_many_pieces_wait_for_it)
+{
+	int child;
+
+	add_two_regions(floods[_i].budget_bytes);
+	child = net_add(&net, 2);
+	net_meet(&net);
+	make_flood(_i);
+	net_want(&net, PARENT, ANCHOR, 1);
+	net_want(&net, child, ANCHOR, 1);
+	run_for(450 * NET_MS);
+	ck_assert_uint_ge(net_count(&net, child, ANCHOR).rx_bytes, 8 * MIB);
+	ck_assert_uint_eq(net_count(&net, child, ANCHOR).have, 0);
+	run_for(20 * NET_S);
+	ck_assert(net_whole(&net, child, ANCHOR));
+	if (net_payload(&net, ANCHOR) < floods[_i].budget_bytes)
+		ck_assert_uint_eq(net_into(&net, ANCHOR, 2), net_payload(&net, ANCHOR));
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(pieces_whose_table_never_comes_do_not_stop_a_step)
+{
+	add_two_regions(floods[_i].budget_bytes);
+	share_first_version(100, 1);
+	make_flood(_i);
+	net.hosts[PARENT].store[ANCHOR].have[0] &= 0xfe;
+	net_want_all(&net, ANCHOR);
+	run_for(2 * NET_S);
+	ck_assert_uint_ge(net_count(&net, CHILD, ANCHOR).rx_bytes, 8 * MIB);
+	ck_assert_uint_eq(net_count(&net, CHILD, ANCHOR).have, 0);
+	net_want(&net, PARENT, STEP, 2);
+	net_want(&net, CHILD, STEP, 2);
+	ck_assert(net_run(&net, STEP, net.now + 2 * NET_S));
+
+	/* Giving the object up frees all that its pieces have taken. */
+	ck_assert_uint_gt(net.hosts[CHILD].swarm->parked, 0);
+	net_event(&net, CHILD, &(struct gw_event){.kind = GW_EV_UNWANT, .object = net.objects[ANCHOR].m.id});
+	ck_assert_uint_eq(net.hosts[CHILD].swarm->parked, 0);
+	ck_assert_uint_eq(net.hosts[CHILD].swarm->checking, 0);
+	ck_assert_uint_eq(net.hosts[CHILD].swarm->flight_count, 0);
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_subscriptions_case(void)
 {
 	TCase *t = tcase_create("subscriptions");
@@ -315,6 +381,9 @@ TCase *swarm_subscriptions_case(void)
 	tcase_add_loop_test(t, pushes_stay_under_the_upload_and_border_caps, 0, 2);
 	tcase_add_test(t, a_stalled_pusher_is_replaced);
 	tcase_add_test(t, a_bad_pushed_piece_bans_its_sender);
+	tcase_add_loop_test(t, a_late_piece_table_is_requested_however_many_pieces_wait_for_it, 0,
+			    sizeof floods / sizeof *floods);
+	tcase_add_loop_test(t, pieces_whose_table_never_comes_do_not_stop_a_step, 0, sizeof floods / sizeof *floods);
 	tcase_set_timeout(t, 60);
 	return t;
 }
