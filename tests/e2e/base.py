@@ -11,6 +11,7 @@ import shutil
 import signal
 import socket
 from pathlib import Path
+from typing import BinaryIO
 
 from harness import POLICY, DemoEngine, Fleet, User, apart, main, series, wait_for
 from harness.demo import digest
@@ -63,6 +64,17 @@ def anchor_bytes_sent(user: User) -> int:
     return sum(o["tx_bytes"] for o in objects if o["kind"] == "anchor")
 
 
+def engine_loading(pipe: Path) -> BinaryIO:
+    """Waits until the mock reads the pipe of its --loads-until. It goes on when the result is closed."""
+    def connect() -> BinaryIO | None:
+        try:
+            return open(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK), "wb")
+        except OSError:
+            return None
+
+    return wait_for("the engine loads", 60, connect, [])
+
+
 def the_cache_is_searched_without_an_option() -> None:
     with new_user() as user:
         token, log, cache = begin(user), user.home / "serve.log", user.home / ".cache/huggingface/hub"
@@ -113,7 +125,7 @@ def a_base_is_named_or_refused_with_a_reason() -> None:
         assert host["base"]["state"] == "checking", host
         os.mkfifo(loading := user.home / "loading")  # An engine that has finished loading may be repaired instead.
         user.start(log, "serve", "vllm", "--", "--loads-until", loading)
-        with loading.open("w"):
+        with engine_loading(loading):
             (user.home / "loaded").touch()
             (user.home / "loaded").replace(loading)
             user.run("seed", "publish", VERSIONS[0])
@@ -137,7 +149,7 @@ def an_engine_that_an_anchor_has_repaired_is_not_restarted_for_its_base() -> Non
         user.run("up", "--join", token, "--region", "us", "--name", "gpu0", "--base", VERSIONS[3])
         os.mkfifo(loading := user.home / "loading")
         serve = user.start(log, "serve", "vllm", "--", "--loads-until", loading)
-        with loading.open("w"):
+        with engine_loading(loading):
             serve.send_signal(signal.SIGSTOP)
         try:
             user.run("seed", "publish", VERSIONS[0])
