@@ -657,7 +657,8 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_OBJECT_WHOLE:
 		e = gw_board_entry(b, &ev->object);
-		if (e && !e->whole) {
+		/* News of an evicted object is stale until the store has opened it again. */
+		if (e && !e->whole && (!e->evicted_pieces || e->pieces)) {
 			e->whole = 1;
 			if (e->m.kind == GW_KIND_ANCHOR)
 				gw_board_anchor_is_whole(b, e);

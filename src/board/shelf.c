@@ -402,7 +402,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 
 void gw_board_collect(struct gw_board *b, struct entry *e)
 {
-	if (!e->mine && !e->told)
+	if (!e->mine && !e->told && !e->whole)
 		return;
 	if (e->told)
 		tell(b, e, GW_EV_FORGET);

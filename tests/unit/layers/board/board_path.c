@@ -738,6 +738,40 @@ START_TEST(tables_stay_bounded)
 }
 END_TEST
 
+/* One event can make the board evict an object and the swarm complete it. The board then hears of that too late. */
+START_TEST(an_evicted_object_is_not_whole_on_late_news)
+{
+	struct gw_board_disk disk = {.state = {.only_serves = 1, .allowance_bytes = 50 * MIB}};
+	const int second_step = 3;
+
+	bn_init(&net);
+	bn_add(&net);
+	net.cfg.serves = "policy-16";
+	bn_link(&net, 0, bn_add(&net));
+	bn_run(&net, BN_S);
+	bn_served(&net, 1, RUN, 0);
+	chain(2);
+	bn_run(&net, BN_S);
+	ck_assert(bn_wanted(&net, 1, second_step));
+	disk.state.other_bytes = disk.state.allowance_bytes;
+	bn_event(&net, 1, &(struct gw_event){.kind = GW_EV_DISK, .disk = &disk});
+	ck_assert_int_eq(bn_told(&net, 1, second_step)->kind, GW_EV_FORGET);
+	bn_whole(&net, 1, second_step);
+
+	/* The same holds if it is wanted again by then. */
+	disk.state.other_bytes = 0;
+	bn_event(&net, 1, &(struct gw_event){.kind = GW_EV_DISK, .disk = &disk});
+	ck_assert(bn_wanted(&net, 1, second_step));
+	bn_whole(&net, 1, second_step);
+	bn_whole(&net, 1, 1);
+	ck_assert_uint_eq(bn_policy(&net, 1).fetched, 1);
+	bn_event(&net, 1, &(struct gw_event){.kind = GW_EV_OBJECT_OPEN, .object = bn_id(&net, second_step), .piece_count = 16});
+	bn_whole(&net, 1, second_step);
+	ck_assert_uint_eq(bn_policy(&net, 1).fetched, 2);
+	bn_free(&net);
+}
+END_TEST
+
 TCase *board_path_case(void)
 {
 	TCase *t = tcase_create("path");
@@ -759,6 +793,7 @@ TCase *board_path_case(void)
 	tcase_add_test(t, who_has_half_of_an_anchor_does_not_begin_another);
 	tcase_add_test(t, an_anchor_stays_while_somebody_fetches_it);
 	tcase_add_test(t, what_is_collected_stays_known_and_can_come_again);
+	tcase_add_test(t, an_evicted_object_is_not_whole_on_late_news);
 	tcase_add_test(t, what_nobody_sends_is_the_last_choice);
 	tcase_add_test(t, who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor);
 	tcase_add_test(t, an_outage_is_no_dead_end);
