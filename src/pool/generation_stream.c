@@ -332,6 +332,9 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 		}
 		if (take_end(g, is_stamp ? event : (struct gw_bytes){0}, out))
 			return GW_GENERATION_AGAIN;
+	} else if (is_error && !g->kept[GW_KEPT_ERROR].n &&
+		   !(is_failure(gw_pick(after(line, "data: "), "error")) && gw_generation_can_restart(g))) {
+		gw_append(&g->kept[GW_KEPT_ERROR], after(line, "data: ")); /* The client needs no second error. */
 	}
 	if (is_stamp ? g->kept[GW_KEPT_ERROR].n && !g->seam.is_bound : !is_versions)
 		gw_append(out, event);

@@ -474,6 +474,28 @@ START_TEST(a_held_stream_starts_again_until_it_is_too_large)
 }
 END_TEST
 
+/* The pool would otherwise add a second error, which blames the engine. */
+START_TEST(an_error_after_the_last_event_counts_as_told)
+{
+	ask(GW_GENERATION_OTHER, "{}");
+	events(DELTA("a", "x") "data: [DONE]|");
+	ck_assert_uint_eq(gw_generation_error(g).n, 0);
+	ck_assert_int_eq(events("|data: {'error': {'type': 'WeightVersionEnded', 'code': 503}}|"), PASS);
+	ck_assert_ptr_nonnull(strstr(written(), "WeightVersionEnded"));
+	ck_assert_uint_gt(gw_generation_error(g).n, 0);
+}
+END_TEST
+
+START_TEST(a_held_stream_starts_again_if_its_engine_fails_after_the_last_event)
+{
+	ask(GW_GENERATION_OTHER, "{}");
+	gw_generation_hold(g);
+	events(DELTA("a", "x") "data: [DONE]|data: {'error': {'code': 502}}|");
+	assert_written("");
+	ck_assert_ptr_null(gw_generation_interrupt(g));
+}
+END_TEST
+
 START_TEST(a_held_stream_that_its_gate_has_ended_does_not_start_again)
 {
 	ask(GW_GENERATION_OTHER, "{}");
@@ -780,6 +802,8 @@ static Suite *generation_suite(void)
 	tcase_add_test(t, a_whole_chat_joins_log_probabilities_and_experts);
 	tcase_add_test(t, a_chat_that_its_client_has_aborted_does_not_show_its_step);
 	tcase_add_test(t, a_held_stream_starts_again_until_it_is_too_large);
+	tcase_add_test(t, an_error_after_the_last_event_counts_as_told);
+	tcase_add_test(t, a_held_stream_starts_again_if_its_engine_fails_after_the_last_event);
 	tcase_add_test(t, a_held_stream_that_its_gate_has_ended_does_not_start_again);
 	tcase_add_loop_test(t, experts_are_joined_at_every_bit_of_a_digit, 0, 4);
 	tcase_add_loop_test(t, every_token_has_its_version_after_an_update, 0, 3);
