@@ -13,7 +13,7 @@ from harness import BUILD, POLICY, TOP, Failed, Fleet, Host, Json, Tools, main, 
 
 FOLDERS = series("lr1e-6/bf16", 4)
 MAKE = """git -C "$1" archive "$2" | tar -x; autoreconf -fi; mkdir build; cd build
-../configure -q --with-cuda=no --disable-dependency-tracking ${SHORT:+CFLAGS=-O0}
+../configure -q --with-cuda=no --disable-dependency-tracking
 MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engine tools/lab/forward tools/lab/synth; touch ../ready"""
 
 
