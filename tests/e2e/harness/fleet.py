@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from subprocess import TimeoutExpired
 from typing import Any, TypeVar
 
 from loopback import Forwarder, hold_block
@@ -68,7 +69,10 @@ class Fleet:
     def __enter__(self: AnyFleet) -> AnyFleet:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object = None, error: BaseException | None = None, *_: object) -> None:
+        """A command that has hung prints nothing, so only the logs can explain it."""
+        if isinstance(error, Failed) and isinstance(error.__cause__, TimeoutExpired):
+            error.args = ("\n".join([str(error), *(f"--- {p.name}\n{tail(p.log)}" for p in self.processes())]),)
         self.at_end.close()
 
     def _remove(self, keep: bool) -> None:
