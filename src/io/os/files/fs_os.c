@@ -21,22 +21,13 @@
 #include "io/os/clock.h"
 #include "io/os/files/fs_waits.h"
 #include "io/os/files/guard.h"
+#include "io/os/files/write_lock.h"
 
 struct gw_file {
 	int fd, is_eager;
 	pthread_mutex_t *turn; /* for writing, or NULL */
 	char path[];
 };
-
-/* The kernel lets one thread at a time write to a file, and the others spin meanwhile. Here they sleep. */
-static pthread_mutex_t *turn_of(int fd)
-{
-	enum { TURNS = 61 };
-	__extension__ static pthread_mutex_t turns[TURNS] = {[0 ... TURNS - 1] = PTHREAD_MUTEX_INITIALIZER};
-	struct stat st;
-
-	return fstat(fd, &st) ? NULL : &turns[st.st_ino % TURNS];
-}
 
 static int last_error(void)
 {
@@ -68,7 +59,7 @@ static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw
 	f->fd = fd;
 	f->is_eager = (flags & GW_OPEN_EAGER) != 0;
 	memcpy(f->path, path, strlen(path) + 1);
-	f->turn = flags & GW_OPEN_CROWDED ? turn_of(fd) : NULL;
+	f->turn = flags & GW_OPEN_CROWDED ? gw_write_lock_get(fd) : NULL;
 	*out = f;
 	return 0;
 }
@@ -78,6 +69,7 @@ static void os_close(struct gw_fs *fs, struct gw_file *f)
 	const char *outer = gw_fs_wait_begin(f->path);
 
 	(void)fs;
+	gw_write_lock_release(f->turn);
 	/* Not retried on EINTR: on Linux the descriptor is gone. Whoever cares for errors has synced. */
 	(void)close(f->fd);
 	gw_fs_wait_end(&outer);

@@ -17,6 +17,7 @@
 #include "io/os/clock.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/guard.h"
+#include "io/os/files/write_lock.h"
 #include "io/os/process/notify.h"
 #include "io/os/process/pidfd.h"
 #include "io/os/process/resources.h"
@@ -58,6 +59,35 @@ static int collect(void *ctx, const char *name)
 	strcat(ctx, " ");
 	return !strcmp(name, "stop");
 }
+
+START_TEST(a_write_holds_up_only_its_own_file)
+{
+	enum { FILES = 300 }; /* There are more of them than buckets in the table. */
+	pthread_mutex_t *locks[FILES];
+	char name[16];
+
+	for (int pass = 0; pass < 2; pass++)
+		for (int i = 0; i < FILES; i++) {
+			pthread_mutex_t *lock;
+			int fd;
+
+			(void)snprintf(name, sizeof name, "%d", i);
+			fd = open(in_dir(name), O_WRONLY | O_CREAT, 0600);
+			lock = gw_write_lock_get(fd);
+			ck_assert_ptr_nonnull(lock);
+			if (pass) {
+				ck_assert_ptr_eq(lock, locks[i]);
+				pthread_mutex_unlock(lock);
+				gw_write_lock_release(lock);
+				gw_write_lock_release(locks[i]);
+			} else {
+				ck_assert_int_eq(pthread_mutex_trylock(lock), 0);
+				locks[i] = lock;
+			}
+			close(fd);
+		}
+}
+END_TEST
 
 START_TEST(files_are_written_read_and_listed)
 {
@@ -720,6 +750,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_fault_elsewhere_goes_to_the_handler_before);
 	tcase_add_test(t, a_fault_that_nobody_expects_still_kills);
 	tcase_add_test(t, files_are_written_read_and_listed);
+	tcase_add_test(t, a_write_holds_up_only_its_own_file);
 	tcase_add_test(t, a_fifo_in_place_of_a_file_does_not_hang);
 	tcase_add_test(t, a_mapped_file_that_shrinks_is_an_error);
 	tcase_add_test(t, guards_are_bounded);
