@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import tempfile
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -70,7 +71,8 @@ def follows(work, move, shares, *said, kinds=KINDS, ranks=1):
         notice = updates.trouble(host, "engine_fallback") if said else ""
         assert all(text in notice for text in said), notice
         assert said or not host.must_status()["health"][0]["trouble"]
-        assert "_refused" not in host.process.log.read_text(), "the daemon, which has no driver, was asked to open the GPU"
+        log = host.process.log.read_text()  # A host that is joining may also refuse a peer that it does not know yet.
+        assert not re.search("event=(engine|rank)_refused", log), f"the daemon, which has no driver, was asked to open the GPU:\n{log}"
 
 
 def in_place(work):
