@@ -162,6 +162,12 @@ class Judge:
         return any(act.what == "kill trainer's daemon" and act.began <= request.received and request.sent <= back(act)
                    for act in self.evidence.acts)
 
+    def cut_off(self, request):
+        """A reply that is too large to hold has begun before it is whole, so the pool can neither replace it nor give a reason."""
+        is_passed_on = int(request.headers.get("content-length", 0)) > self.evidence.held_max_bytes
+        return self.pool_was_down(request) or (is_passed_on and (
+            self.version_ended(request) or self.aborted(request) or self.was_interrupted(request, INTERRUPTS)))
+
     def aborted(self, request):
         return (self.is_during(request, "/pause?mode=abort") and not self.binding_holds(request)) or self.handed_over(request)
 
@@ -219,7 +225,7 @@ class Judge:
 
 # The first of these texts that an error contains decides. No other reason is ever true, such as a lack of room.
 REASONS = {
-    "cut off": Judge.pool_was_down,
+    "cut off": Judge.cut_off,
     "aborted": Judge.aborted,
     "no island that could serve the request is ready": Judge.no_island,
     "no island of that precision is ready": Judge.no_island,

@@ -364,6 +364,8 @@ class PlannedFleet(Fleet):
         self.culprits = {}  # How many engines each refused request has crashed, by its fingerprint.
         self.evidence = Evidence({host.name: host.island for host in plan.hosts},
                                  precisions={host.island: host.precision for host in plan.hosts})
+        if SMALL_BUDGETS in self.options:
+            self.evidence.held_max_bytes = (1100 if "large bodies" in self.options else 200) << 10
         self.precisions = plan.precisions
         for to in self.precisions[1:]:
             self.tools.call("project", str(base), "--to", to, "-o", str(self.base_of(to)))
@@ -379,7 +381,7 @@ class PlannedFleet(Fleet):
 
     def small(self, *settings):
         """With small budgets, these settings leave room for just one of the largest bodies."""
-        return dict.fromkeys(settings * (SMALL_BUDGETS in self.options), "1100K" if "large bodies" in self.options else "200K")
+        return dict.fromkeys(settings * (SMALL_BUDGETS in self.options), f"{self.evidence.held_max_bytes >> 10}K")
 
     def _disk_bytes(self, host, schedule):
         """A small disk is little more than what the manual asks for. A trainer's full disk can end the path from the base."""
