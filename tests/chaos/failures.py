@@ -165,8 +165,10 @@ class Judge:
     def cut_off(self, request):
         """A reply that is too large to hold has begun before it is whole, so the pool can neither replace it nor give a reason."""
         is_passed_on = int(request.headers.get("content-length", 0)) > self.evidence.held_max_bytes
+        hosts = [host for host, island in self.evidence.islands.items() if island == request.headers.get("policy-island")]
         return self.pool_was_down(request) or (is_passed_on and (
-            self.version_ended(request) or self.aborted(request) or self.was_interrupted(request, INTERRUPTS)))
+            self.version_ended(request) or self.is_during(request, "/pause?mode=abort")
+            or any(self.has_suffered(host, (*ENDS_ENGINE, *ENDS_TUNNEL), request.sent, request.received) for host in hosts)))
 
     def aborted(self, request):
         return (self.is_during(request, "/pause?mode=abort") and not self.binding_holds(request)) or self.handed_over(request)
