@@ -82,7 +82,7 @@ class Evidence:
     versions: list = field(default_factory=list)  # When the trainer began and finished publishing which run and version.
     precisions: dict = field(default_factory=dict)  # That of each island, or None.
     holds: list = field(default_factory=list)
-    held_max_bytes: int = 64 << 20  # The pool holds replies of at least this size until they are whole.
+    held_max_bytes: int = 64 << 20  # The pool holds a reply of up to this size until it is whole.
 
     def may_be_held(self, island: str, run: str, version: int, began: float, ended: float) -> bool:
         """A host looks at its clock once a second, and then tells the pool."""
