@@ -6,9 +6,11 @@ Arguments name the cases to run.
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
+import time
 
 import numpy as np
 from harness import TOP, Host, check, main
@@ -19,6 +21,11 @@ from godwit import Publisher
 # A worker forks a child for each order. The child connects, and begins when it has read another line.
 WORKER = """
 import os, signal, sys, godwit, numpy
+
+class ReportingPublisher(godwit.Publisher):
+    def _answer(self, *arguments):
+        print("asked")
+        super()._answer(*arguments)
 
 def await_steps(count):
     # The library's thread signals an eventfd after each step.
@@ -45,11 +52,9 @@ for order in iter(read, b""):
         print("gone")
         continue
     os.environ.update(variables)
-    publisher = godwit.Publisher(ranks=2, timeout=60, **options)
+    publisher = ReportingPublisher(ranks=2, timeout=60, **options)
     print("connected")
     value, number, then = eval(read() or os._exit(0))
-    answer = publisher._answer
-    publisher._answer = lambda: (print("asked"), answer())
     try:
         with publisher.version(number, wait=False) as version:
             version.put("ab"[publisher.rank], numpy.full(4, value, "f4"))
@@ -59,6 +64,7 @@ for order in iter(read, b""):
     os._exit(0)
 """
 STALE, FRESH, NEXT = 1, 2, 3
+TAKEOVER_S = 10  # as TAKEOVER_MS in the daemon
 
 
 class Worker:
@@ -76,9 +82,12 @@ class Worker:
         check(words in line, f"rank {self.options['rank']} says {line!r} instead of {words!r}")
         return self
 
+    def send_hello(self, variables: dict[str, str], **options: object) -> Worker:
+        print((self.options | options, variables), file=self.process.stdin, flush=True)
+        return self.expect("asked")
+
     def connect(self, **variables: str) -> Worker:
-        print((self.options, variables), file=self.process.stdin, flush=True)
-        return self.expect("connected")
+        return self.send_hello(variables).expect("connected")
 
     def begin(self, value: int, number: int | None = None, then: str = "") -> Worker:
         print((value, number, then), file=self.process.stdin, flush=True)
@@ -159,6 +168,7 @@ class Cases:
     def case_numbered_steps_overlap(self) -> None:
         self.first.connect().begin(FRESH, self.number).end().connect()
         self.second.connect().begin(FRESH, self.number)
+        time.sleep(TAKEOVER_S + 1)  # The next step trains.
         self.first.begin(NEXT, self.number + 1)
         self.publishes(FRESH, self.second)
         self.publishes(NEXT, self.first, self.second.connect().begin(NEXT, self.number))
@@ -179,10 +189,38 @@ class Cases:
         self.first.connect().begin(STALE, then="sys.exit(1)").end().connect()
         self.publishes(FRESH, self.second.connect().begin(FRESH), self.first.begin(FRESH))
 
-    def case_steps_overlap_after_success(self) -> None:
-        self.first.connect().begin(FRESH, then="sys.exit(0)").end().connect().begin(NEXT)
-        self.publishes(FRESH, self.second.connect().begin(FRESH))
-        self.publishes(NEXT, self.first, self.second.connect().begin(NEXT))
+    def case_unnumbered_successor_begins_first(self) -> None:
+        """It could be a restart or the next step, and a wrong guess would mix weights."""
+        self.first.connect().begin(STALE, then="sys.exit(0)").end().connect()
+        self.second.connect()
+        self.first.begin(NEXT).expect("two processes claim").end()
+        self.second.begin(NEXT).expect("two processes claim").end()
+        self.publishes(FRESH, self.first.connect().begin(FRESH), self.second.connect().begin(FRESH))
+
+    def case_next_step_needs_the_late_version(self) -> None:
+        self.first.connect().begin(FRESH, self.number, "sys.exit(0)").end().connect()
+        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number))
+        self.publishes(NEXT, self.first.begin(NEXT, self.number), self.second.connect().begin(NEXT, self.number))
+
+    def case_numbered_restart_after_success(self) -> None:
+        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end().connect()
+        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number), self.first.begin(FRESH, self.number))
+
+    def case_late_restart_after_success(self) -> None:
+        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end()
+        self.second.connect()
+        time.sleep(TAKEOVER_S + 1)
+        self.first.connect()
+        self.publishes(FRESH, self.second.begin(FRESH, self.number), self.first.begin(FRESH, self.number))
+
+    def case_restart_with_a_checkpoint(self) -> None:
+        """The new rank 0 is not welcomed while the old version is open, because its checkpoint rewinds the run."""
+        for is_numbered, then in itertools.product((False, True), ("", "sys.exit(0)")):
+            number = self.number if is_numbered else None
+            self.first.connect().begin(STALE, number, then).end()
+            self.first.send_hello({}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True, first_version=self.number - 1)
+            self.second.connect().begin(FRESH, number)
+            self.publishes(FRESH, self.first.expect("connected").begin(FRESH, number), self.second)
 
 
 def test() -> None:

@@ -190,6 +190,8 @@ struct departure {
 	int was_waiting;	     /* One of those that left was waiting for the others, */
 	int is_final;		     /* and it is not expected to connect again. */
 	const struct gw_rank *rival; /* the oldest newcomer for a place that a rank has left */
+	int is_rewound;		     /* One such newcomer goes back to before this version, */
+	int blocks_checkpoint;	     /* or has a checkpoint that cannot be checked until the round ends. */
 };
 
 enum rank_origin { ORIGIN_UNKNOWN = 1, ORIGIN_SAME_JOB = 2, ORIGIN_OTHER_JOB = 4 };
@@ -197,7 +199,8 @@ enum rank_origin { ORIGIN_UNKNOWN = 1, ORIGIN_SAME_JOB = 2, ORIGIN_OTHER_JOB = 4
 static int is_newcomer(const struct gw_round *r, const struct gw_rank *k)
 {
 	return k->round == r && k->ranks > 1 && !k->is_reconnecting &&
-	       (k->state == GW_RANK_WAITING ? k->begin.turn == 1 : k->state == GW_RANK_IDLE && !k->begin.turn);
+	       (k->state == GW_RANK_SEEDING || (k->state == GW_RANK_IDLE && !k->begin.turn) ||
+		(k->state == GW_RANK_WAITING && k->begin.turn == 1));
 }
 
 static struct departure find_departure(const struct gw_round *r)
@@ -214,9 +217,13 @@ static struct departure find_departure(const struct gw_round *r)
 		if (r->seats[i].left_serial && (!d.serial || r->seats[i].left_serial < d.serial))
 			d.serial = r->seats[i].left_serial;
 	}
-	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next)
-		if (is_newcomer(r, k) && gw_rank_seat(k)->left_serial && (k->serial > r->opener_serial || k->state == GW_RANK_WAITING))
+	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next) {
+		if (is_newcomer(r, k) && gw_rank_seat(k)->left_serial && (k->serial > r->opener_serial || k->state == GW_RANK_WAITING)) {
 			d.rival = k;
+			d.is_rewound |= k->rewinds && k->first_version < r->version;
+			d.blocks_checkpoint |= k->state == GW_RANK_SEEDING && (k->is_not_origin || k->rewinds);
+		}
+	}
 	return lacks_rank ? d : (struct departure){0};
 }
 
@@ -232,16 +239,16 @@ static enum rank_origin origin_of(const struct gw_round *r, const struct departu
 	if (d->was_waiting || (k->state == GW_RANK_WAITING && k->begin.version != UINT64_MAX &&
 			       (is_missing ? k->begin.version != r->version : k->begin.version <= r->version)))
 		return ORIGIN_OTHER_JOB;
-	return has_launch ? ORIGIN_SAME_JOB : ORIGIN_UNKNOWN;
+	return has_launch ? ORIGIN_SAME_JOB : d->is_rewound ? ORIGIN_OTHER_JOB : ORIGIN_UNKNOWN;
 }
 
-/* Only newcomers of the same job hear of the failure. The others go on to the next round. */
-static void give_way(struct gw_round *r, const struct departure *d, int err, const char *reason)
+/* Only newcomers with one of these origins hear of the failure. The others go on to the next round. */
+static void give_way(struct gw_round *r, const struct departure *d, unsigned origins, int err, const char *reason)
 {
 	r->begin.turn = 0;
 	gw_round_fail(r, err, "%s", reason);
 	for (struct gw_rank *k = r->all->ranks; d->serial && k; k = k->next) {
-		if (!is_newcomer(r, k) || origin_of(r, d, k) != ORIGIN_SAME_JOB)
+		if (!is_newcomer(r, k) || k->state == GW_RANK_SEEDING || !(origin_of(r, d, k) & origins))
 			continue;
 		k->missed_turn = 1;
 		k->missed_err = err;
@@ -251,31 +258,59 @@ static void give_way(struct gw_round *r, const struct departure *d, int err, con
 	}
 }
 
+static void give_way_to_successor(struct gw_round *r, const struct departure *d)
+{
+	give_way(r, d, ORIGIN_SAME_JOB, GW_ETIMEOUT, "no data arrived for 10 s while a later trainer was waiting");
+}
+
+/* Holds late ranks back until a successor's version number shows whether they belong to its job. */
+static void await_number(struct gw_round *r, const struct departure *d, int has_succeeded)
+{
+	const int is_silent = is_silent_for(r, TAKEOVER_MS), has_expired = is_silent_for(r, r->begin.timeout_ms);
+
+	if (has_succeeded) /* The next step may need this version before it can begin. */
+		r->is_undecided = !is_silent && !has_expired;
+	else if (has_expired)
+		give_way(r, d, ORIGIN_SAME_JOB, GW_ETIMEOUT, "a process replaced a rank, but began no version within the timeout");
+	else if (is_silent && (d->blocks_checkpoint || gw_publisher_is_contested(r->publisher)))
+		give_way_to_successor(r, d);
+	else
+		r->is_undecided = 1;
+}
+
 /* Keeps the ranks of a later job out of the round. A dead trainer may also leave ranks that hang, and a lost machine
  * closes no connection. */
 static void check_succession(struct gw_round *r)
 {
 	const struct departure d = find_departure(r);
-	const int is_numbered = r->begin.version != UINT64_MAX;
-	unsigned begun = 0, missing = 0; /* the origins of newcomers that have begun, and of those for empty places */
+	const int is_numbered = r->begin.version != UINT64_MAX, was_undecided = r->is_undecided;
+	/* This is about rank 0. One without a token never says that it exits. */
+	const int has_died = r->seats->left_serial && r->seats->token && !r->seats->has_exited;
+	/* The origins of the newcomers that have begun, of the successors among them, and of those for empty places: */
+	unsigned begun = 0, successors = 0, missing = 0;
+	int lacks_evidence;
 
 	r->is_undecided = d.was_waiting && !d.is_final && !d.rival;
 	if (r->is_undecided)
 		return;
 	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next) {
-		begun |= is_newcomer(r, k) && k->state == GW_RANK_WAITING ? origin_of(r, &d, k) : 0;
-		missing |= is_newcomer(r, k) && !gw_rank_seat(k)->is_taken ? origin_of(r, &d, k) : 0;
+		const unsigned origin = is_newcomer(r, k) ? origin_of(r, &d, k) : 0;
+
+		begun |= k->state == GW_RANK_WAITING ? origin : 0;
+		successors |= origin && k->state == GW_RANK_WAITING && gw_rank_seat(k)->left_serial ? origin : 0;
+		missing |= origin && !gw_rank_seat(k)->is_taken ? origin : 0;
 	}
-	/* Without other evidence, the death of rank 0 decides. A rank without a token never says that it exits. */
-	if (d.rival && !is_numbered && begun & ORIGIN_UNKNOWN && missing != ORIGIN_SAME_JOB && r->seats->left_serial &&
-	    r->seats->token && !r->seats->has_exited)
-		begun |= ORIGIN_OTHER_JOB;
-	if (begun & ORIGIN_OTHER_JOB)
-		give_way(r, &d, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
-	else if (is_silent_for(r, TAKEOVER_MS) && has_successor(r))
-		give_way(r, &d, GW_ETIMEOUT, "no data arrived for 10 s while a later trainer was waiting");
-	r->is_undecided = gw_round_is_open(r) && is_numbered && d.rival && d.rival->state == GW_RANK_IDLE &&
-			  begun & ORIGIN_UNKNOWN;
+	lacks_evidence = d.rival && begun & ORIGIN_UNKNOWN && !is_numbered && missing != ORIGIN_SAME_JOB;
+	if (begun & ORIGIN_OTHER_JOB || (lacks_evidence && has_died))
+		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
+	else if (!(was_undecided && d.rival) && is_silent_for(r, TAKEOVER_MS) && has_successor(r))
+		give_way_to_successor(r, &d);
+	else if (d.rival && begun & ORIGIN_UNKNOWN && is_numbered && d.rival->state != GW_RANK_WAITING)
+		await_number(r, &d, r->seats->left_serial && !has_died);
+	else if (lacks_evidence && successors & ORIGIN_UNKNOWN)
+		give_way(r, &d, ORIGIN_SAME_JOB | ORIGIN_UNKNOWN, GW_EDUPLICATE,
+			 "two processes claim to be one rank before all ranks have begun, so the weights could come from two "
+			 "jobs or steps; start all ranks again, and give version numbers to avoid this");
 }
 
 void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES])
