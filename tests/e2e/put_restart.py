@@ -93,6 +93,10 @@ class Worker:
         print((value, number, then), file=self.process.stdin, flush=True)
         return self.expect("asked")
 
+    def crash(self) -> Worker:
+        print("os._exit(1)", file=self.process.stdin, flush=True)
+        return self.end()
+
     def end(self) -> Worker:
         self.expect("gone")
         for _ in range(2):  # The daemon reads the last ping and the end of the connection during these round trips.
@@ -212,6 +216,33 @@ class Cases:
         time.sleep(TAKEOVER_S + 1)
         self.first.connect()
         self.publishes(FRESH, self.second.begin(FRESH, self.number), self.first.begin(FRESH, self.number))
+
+    def case_restart_just_before_the_takeover(self) -> None:
+        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end().connect()
+        self.second.connect()
+        time.sleep(TAKEOVER_S - 2)
+        self.second.begin(FRESH, self.number)
+        time.sleep(3)
+        self.publishes(FRESH, self.first.begin(FRESH, self.number), self.second)
+
+    def case_successor_crashes_too(self) -> None:
+        self.first.connect().begin(STALE, self.number).end().connect()
+        self.second.connect().begin(FRESH, self.number)
+        time.sleep(TAKEOVER_S + 1)
+        self.publishes(FRESH, self.first.crash().connect().begin(FRESH, self.number), self.second)
+
+    def case_early_successor_crashes_too(self) -> None:
+        """The new ranks connect before the old rank 0 has died."""
+        self.first.connect().begin(STALE, self.number, "print('ended'); read()").expect("ended")
+        self.workers.append(successor := Worker(self.host, 0))
+        successor.connect()
+        self.second.connect()
+        self.first.crash()
+        self.second.begin(FRESH, self.number)
+        time.sleep(TAKEOVER_S + 1)
+        successor.crash()
+        self.second.expect("left before it began").end()
+        self.publishes(FRESH, self.first.connect().begin(FRESH, self.number), self.second.connect().begin(FRESH, self.number))
 
     def case_restart_with_a_checkpoint(self) -> None:
         """The new rank 0 is not welcomed while the old version is open, because its checkpoint rewinds the run."""

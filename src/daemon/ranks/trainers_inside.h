@@ -117,6 +117,7 @@ struct gw_round {
 	uint64_t opener_serial, launch; /* of its rank 0 */
 	uint64_t opened_ns;
 	int is_undecided; /* No rank may join while one that left may return, or its successor owes a version number. */
+	int awaits_number; /* The latter is the reason. */
 	uint32_t ranks, ended;	/* The second counts the seats that are waiting. */
 	int has_owners;		/* Some rank owns tiles. */
 	int awaits_proposals;	/* It has none from the version before, and has not chosen yet. */

@@ -264,10 +264,14 @@ static void give_way_to_successor(struct gw_round *r, const struct departure *d)
 }
 
 /* Holds late ranks back until a successor's version number shows whether they belong to its job. */
-static void await_number(struct gw_round *r, const struct departure *d, int has_succeeded)
+static void await_number(struct gw_round *r, const struct departure *d, int has_succeeded, int was_holding)
 {
-	const int is_silent = is_silent_for(r, TAKEOVER_MS), has_expired = is_silent_for(r, r->begin.timeout_ms);
+	int is_silent, has_expired;
 
+	if (!was_holding) /* The successor gets the whole time, however late the first rank is. */
+		r->heard_ns = gw_trainers_in(r->all, 0);
+	is_silent = is_silent_for(r, TAKEOVER_MS);
+	has_expired = is_silent_for(r, r->begin.timeout_ms);
 	if (has_succeeded) /* The next step may need this version before it can begin. */
 		r->is_undecided = !is_silent && !has_expired;
 	else if (has_expired)
@@ -276,6 +280,7 @@ static void await_number(struct gw_round *r, const struct departure *d, int has_
 		give_way_to_successor(r, d);
 	else
 		r->is_undecided = 1;
+	r->awaits_number = r->is_undecided;
 }
 
 /* Keeps the ranks of a later job out of the round. A dead trainer may also leave ranks that hang, and a lost machine
@@ -283,13 +288,15 @@ static void await_number(struct gw_round *r, const struct departure *d, int has_
 static void check_succession(struct gw_round *r)
 {
 	const struct departure d = find_departure(r);
-	const int is_numbered = r->begin.version != UINT64_MAX, was_undecided = r->is_undecided;
+	const int is_numbered = r->begin.version != UINT64_MAX, was_undecided = r->is_undecided, was_holding = r->awaits_number;
 	/* This is about rank 0. One without a token never says that it exits. */
 	const int has_died = r->seats->left_serial && r->seats->token && !r->seats->has_exited;
+	const int has_succeeded = r->seats->left_serial && !has_died;
 	/* The origins of the newcomers that have begun, of the successors among them, and of those for empty places: */
 	unsigned begun = 0, successors = 0, missing = 0;
 	int lacks_evidence;
 
+	r->awaits_number = 0;
 	r->is_undecided = d.was_waiting && !d.is_final && !d.rival;
 	if (r->is_undecided)
 		return;
@@ -303,10 +310,12 @@ static void check_succession(struct gw_round *r)
 	lacks_evidence = d.rival && begun & ORIGIN_UNKNOWN && !is_numbered && missing != ORIGIN_SAME_JOB;
 	if (begun & ORIGIN_OTHER_JOB || (lacks_evidence && has_died))
 		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
+	else if (was_holding && !d.rival && !has_succeeded && begun)
+		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "a process replaced a rank, but left before it began a version");
 	else if (!(was_undecided && d.rival) && is_silent_for(r, TAKEOVER_MS) && has_successor(r))
 		give_way_to_successor(r, &d);
 	else if (d.rival && begun & ORIGIN_UNKNOWN && is_numbered && d.rival->state != GW_RANK_WAITING)
-		await_number(r, &d, r->seats->left_serial && !has_died);
+		await_number(r, &d, has_succeeded, was_holding);
 	else if (lacks_evidence && successors & ORIGIN_UNKNOWN)
 		give_way(r, &d, ORIGIN_SAME_JOB | ORIGIN_UNKNOWN, GW_EDUPLICATE,
 			 "two processes claim to be one rank before all ranks have begun, so the weights could come from two "
