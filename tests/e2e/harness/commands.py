@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from procs import Failed, run, wait_for
+from procs import Failed, run, tail, wait_for
 
 from .paths import GODWIT
 
@@ -74,7 +74,10 @@ class User:
     def __enter__(self: AnyUser) -> AnyUser:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object = None, error: BaseException | None = None, *_: object) -> None:
+        if isinstance(error, Exception):  # The logs are about to be deleted, and may be all that explains the failure.
+            for log in *self.home.glob("*.log"), *self.home.glob(".local/state/godwit/*/godwitd.log"):
+                print(f"--- {log}\n{tail(log, 60)}")
         for process in self._started:
             process.terminate()
             process.wait()
