@@ -147,6 +147,20 @@ def no_port(net: Internet) -> None:
     assert "login" not in trainer.run("up", "--join", made["token"], "--name", "second", "--timeout", 0, code=None)
 
 
+def relay_address_answered_by_another(net: Internet) -> None:
+    """The trainer's host knows the first relay only by its key, which it must not forget."""
+    trainer, _ = net.private()
+    first, second = (net.public(relay.split(":")[0]) for relay in RELAYS)
+    tokens = trainer.json("up", "--publish", "tiny", "--via", ",".join(RELAYS))["relay_tokens"]
+    log = trainer.home / ".local/state/godwit/trainer/godwitd.log"
+    for relay, address in (second, RELAYS[1]), (first, RELAYS[0]):
+        # The relays share a network namespace, so each one answers at both addresses.
+        relay.run("up", "--relay", "--advertise", address, "--join", tokens[address], "--port", 443)
+        line = f"address={RELAYS[0]} host=relay-{address.replace(':', '-')} event=rejoined"
+        until(f"the trainer logs {line}", lambda line=line: line in log.read_text())
+        relay.run("down")
+
+
 def in_own_internets(*stories: Callable[[Internet], None]) -> None:
     """Runs the stories at the same time, because they mostly wait."""
     def with_internet(story: Callable[[Internet], None]) -> Callable[[], None]:
@@ -166,4 +180,4 @@ def in_own_internets(*stories: Callable[[Internet], None]) -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: in_own_internets(one_mapped_port, no_port))
+    main(lambda: in_own_internets(one_mapped_port, no_port, relay_address_answered_by_another))

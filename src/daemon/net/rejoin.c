@@ -24,6 +24,7 @@ enum { KEYS_A_TRY = 8, ADDRESSES_MAX = 8, NUMERIC_HOST_MAX = 64, TIMEOUT_MS = 30
 
 struct target {
 	struct gw_bootstrap at; /* with the key that answered last */
+	uint8_t given_key[GW_NET_KEY];
 	uint64_t next_ns;
 	unsigned attempts;
 	unsigned found; /* by the last of these attempts */
@@ -128,8 +129,11 @@ static void answered(struct gw_job *job, int err)
 	const uint64_t pause = gw_mesh_rejoin_pause(gw_node_mesh(r->env->node), t->attempts++);
 
 	t->next_ns = gw_loop_now_ns(r->env->loop) + pause - pause / 4096 * randombytes_uniform(1024);
-	if (!err || err == GW_EAGAIN) /* a busy socket refuses only after the key has proved right */
+	if (!err || err == GW_EAGAIN) { /* a busy socket refuses only after the key has proved right */
+		if (memcmp(t->at.curve, q->at.curve, GW_NET_KEY) != 0)
+			t->found = 0;
 		t->at = q->at;
+	}
 	if (!err) {
 		learn_members(r);
 	} else if (err != GW_EINTR && !(t->attempts & (t->attempts - 1))) { /* ever more seldom */
@@ -146,19 +150,28 @@ static void answered(struct gw_job *job, int err)
 	q->target = NULL;
 }
 
-/* The address may lead to another member by now, and a handshake needs its key. So after the last key that worked,
- * those of the members that may have a join socket are tried in turn. */
+static void add_key(struct request *q, const uint8_t *key)
+{
+	for (size_t i = 0; i < q->key_count; i++)
+		if (!memcmp(q->keys[i], key, GW_NET_KEY))
+			return;
+	if (!sodium_is_zero(key, GW_NET_KEY))
+		memcpy(q->keys[q->key_count++], key, GW_NET_KEY);
+}
+
+/* The address may lead to another member by now, and a handshake needs its key. So the last key that worked is tried
+ * first. The given key follows, since its host may be back and yet unknown, and then those of the members that may have
+ * a join socket, in turn. */
 static void choose_keys(const struct gw_roster *roster, struct target *t, struct request *q)
 {
 	q->key_count = 0;
-	if (!sodium_is_zero(t->at.curve, GW_NET_KEY))
-		memcpy(q->keys[q->key_count++], t->at.curve, GW_NET_KEY);
+	add_key(q, t->at.curve);
+	add_key(q, t->given_key);
 	for (gw_host left = roster->n; left && q->key_count < KEYS_A_TRY; left--) {
 		const struct gw_roster_entry *e = gw_roster_at(roster, t->next_guess++ % roster->n);
 
-		if (e && !e->out && gw_role_may(e->record->roles, GW_RIGHT_ANSWER) &&
-		    memcmp(e->record->curve, t->at.curve, GW_NET_KEY) != 0)
-			memcpy(q->keys[q->key_count++], e->record->curve, GW_NET_KEY);
+		if (e && !e->out && gw_role_may(e->record->roles, GW_RIGHT_ANSWER))
+			add_key(q, e->record->curve);
 	}
 }
 
@@ -230,8 +243,10 @@ int gw_rejoin_new(struct gw_rejoin **out, const struct gw_env *env, struct gw_id
 	r->timer = (struct gw_timer){.fire = look, .ctx = r};
 	gw_arena_init(&r->request.arena, REPLY_ARENA);
 	gw_bootstraps_load(&known, env->fs, env->cfg);
-	for (r->count = 0; r->count < known.count; r->count++)
+	for (r->count = 0; r->count < known.count; r->count++) {
 		r->targets[r->count].at = known.v[r->count];
+		memcpy(r->targets[r->count].given_key, known.v[r->count].curve, GW_NET_KEY);
+	}
 	*out = r;
 	return gw_timer_set(env->loop, &r->timer, gw_loop_now_ns(env->loop) + LOOK_EVERY);
 }
