@@ -6,7 +6,6 @@ Arguments name the cases to run.
 
 from __future__ import annotations
 
-import itertools
 import os
 import subprocess
 import sys
@@ -246,12 +245,23 @@ class Cases:
 
     def case_restart_with_a_checkpoint(self) -> None:
         """The new rank 0 is not welcomed while the old version is open, because its checkpoint rewinds the run."""
-        for is_numbered, then in itertools.product((False, True), ("", "sys.exit(0)")):
+        for is_numbered in False, True:
             number = self.number if is_numbered else None
-            self.first.connect().begin(STALE, number, then).end()
+            self.first.connect().begin(STALE, number).end()
             self.first.send_hello({}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True, first_version=self.number - 1)
             self.second.connect().begin(FRESH, number)
             self.publishes(FRESH, self.first.expect("connected").begin(FRESH, number), self.second)
+
+    def case_each_step_rewinds(self) -> None:
+        """After a successful exit, a rewind does not show a restart, and the late rank completes its own step."""
+        for is_numbered in False, True:
+            number = self.number if is_numbered else None
+            self.first.connect().begin(FRESH, number, "sys.exit(0)").end()
+            self.first.send_hello({}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True, first_version=self.number - 1)
+            self.second.connect().begin(FRESH, number).end()
+            self.number += 1  # The island may still commit the old run's version.
+            self.first.expect("connected").begin(NEXT, self.number)
+            self.publishes(NEXT, self.second.connect().begin(NEXT, self.number), self.first)
 
 
 def test() -> None:

@@ -190,7 +190,7 @@ struct departure {
 	int was_waiting;	     /* One of those that left was waiting for the others, */
 	int is_final;		     /* and it is not expected to connect again. */
 	const struct gw_rank *rival; /* the oldest newcomer for a place that a rank has left */
-	int is_rewound;		     /* One such newcomer goes back to before this version, */
+	int is_rewound;		     /* One such newcomer replaces a dead rank 0 and goes back to before this version, */
 	int blocks_checkpoint;	     /* or has a checkpoint that cannot be checked until the round ends. */
 };
 
@@ -201,6 +201,12 @@ static int is_newcomer(const struct gw_round *r, const struct gw_rank *k)
 	return k->round == r && k->ranks > 1 && !k->is_reconnecting &&
 	       (k->state == GW_RANK_SEEDING || (k->state == GW_RANK_IDLE && !k->begin.turn) ||
 		(k->state == GW_RANK_WAITING && k->begin.turn == 1));
+}
+
+/* This is about rank 0. One without a token never says that it exits. */
+static int has_died(const struct gw_round *r)
+{
+	return r->seats->left_serial && r->seats->token && !r->seats->has_exited;
 }
 
 static struct departure find_departure(const struct gw_round *r)
@@ -220,7 +226,7 @@ static struct departure find_departure(const struct gw_round *r)
 	for (const struct gw_rank *k = r->all->ranks; d.serial && k; k = k->next) {
 		if (is_newcomer(r, k) && gw_rank_seat(k)->left_serial && (k->serial > r->opener_serial || k->state == GW_RANK_WAITING)) {
 			d.rival = k;
-			d.is_rewound |= k->rewinds && k->first_version < r->version;
+			d.is_rewound |= has_died(r) && k->rewinds && k->first_version < r->version;
 			d.blocks_checkpoint |= k->state == GW_RANK_SEEDING && (k->is_not_origin || k->rewinds);
 		}
 	}
@@ -273,7 +279,7 @@ static void await_number(struct gw_round *r, const struct departure *d, int has_
 	is_silent = is_silent_for(r, TAKEOVER_MS);
 	has_expired = is_silent_for(r, r->begin.timeout_ms);
 	if (has_succeeded) /* The next step may need this version before it can begin. */
-		r->is_undecided = !is_silent && !has_expired;
+		r->is_undecided = !is_silent && !has_expired && !d->blocks_checkpoint;
 	else if (has_expired)
 		give_way(r, d, ORIGIN_SAME_JOB, GW_ETIMEOUT, "a process replaced a rank, but began no version within the timeout");
 	else if (is_silent && (d->blocks_checkpoint || gw_publisher_is_contested(r->publisher)))
@@ -289,9 +295,7 @@ static void check_succession(struct gw_round *r)
 {
 	const struct departure d = find_departure(r);
 	const int is_numbered = r->begin.version != UINT64_MAX, was_undecided = r->is_undecided, was_holding = r->awaits_number;
-	/* This is about rank 0. One without a token never says that it exits. */
-	const int has_died = r->seats->left_serial && r->seats->token && !r->seats->has_exited;
-	const int has_succeeded = r->seats->left_serial && !has_died;
+	const int has_succeeded = r->seats->left_serial && !has_died(r);
 	/* The origins of the newcomers that have begun, of the successors among them, and of those for empty places: */
 	unsigned begun = 0, successors = 0, missing = 0;
 	int lacks_evidence;
@@ -308,7 +312,7 @@ static void check_succession(struct gw_round *r)
 		missing |= origin && !gw_rank_seat(k)->is_taken ? origin : 0;
 	}
 	lacks_evidence = d.rival && begun & ORIGIN_UNKNOWN && !is_numbered && missing != ORIGIN_SAME_JOB;
-	if (begun & ORIGIN_OTHER_JOB || (lacks_evidence && has_died))
+	if (begun & ORIGIN_OTHER_JOB || (lacks_evidence && has_died(r)))
 		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "the job was restarted before all of its ranks had begun");
 	else if (was_holding && !d.rival && !has_succeeded && begun)
 		give_way(r, &d, ORIGIN_SAME_JOB, GW_ECLOSED, "a process replaced a rank, but left before it began a version");
