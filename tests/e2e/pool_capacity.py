@@ -33,14 +33,14 @@ class Reporting(FaultyEngine):
 class Story(Fleet):
     """The scripted engines only hold the weights."""
 
-    def __init__(self):
+    def __init__(self, health="500ms"):
         super().__init__(policies=["p"])
         self.add_pool(wait="1s", retries="0")
         self.servers = [Reporting(kind=kind, model="fake") for kind in SLOTS]
         self.start_trainer()
         self.publish()
         for server in self.servers:
-            h = self.add_gated(server.kind, kind=server.kind, requests=str(GATE_REQUESTS), body_budget="1M", health="500ms")
+            h = self.add_gated(server.kind, kind=server.kind, requests=str(GATE_REQUESTS), body_budget="1M", health=health)
             h.set("gate", engine=f"127.0.0.1:{server.server_port}")
             h.join(self.trainer, Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None)
             self.start_scripted(h)
@@ -92,7 +92,6 @@ class Story(Fleet):
             assert {reply.status for reply in replies} == {200}
 
     def a_request_waits_for_file_descriptors(self):
-        """More requests come than the gates can have idle connections for."""
         before, limits = self.metric("retries_total"), resource.prlimit(self.islands[0].daemon(), resource.RLIMIT_NOFILE)
         daemon = self.islands[0].daemon()
         self.islands[1].drain()
@@ -106,8 +105,11 @@ class Story(Fleet):
 
 def test():
     with Story() as s:
-        in_order(s.the_pool_learns_the_slots, s.requests_wait_for_full_gates_without_spinning, s.bodies_wait_for_the_gates_budgets,
-                 *[s.a_request_waits_for_file_descriptors] * ("--with-older" not in sys.argv))
+        in_order(s.the_pool_learns_the_slots, s.requests_wait_for_full_gates_without_spinning, s.bodies_wait_for_the_gates_budgets)
+    if "--with-older" not in sys.argv:
+        # A health check would also lack a file descriptor, and could take the island out of service before a request arrives.
+        with Story(health="0") as s:
+            in_order(s.a_request_waits_for_file_descriptors)
 
 
 main(test)
