@@ -76,6 +76,8 @@ check-latest: all
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(abs_top_builddir)/venv-latest' newest newest
 	sed -E 's/^(areal|trl|verl|TransferQueue)==.*/\1/' $(srcdir)/contrib/trainers/packages.txt | $(ADD_LATEST) --no-deps -r -
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_verl.py --short
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_hooks.py \
+		verl_export verl verl_settings
 	$(ADD_LATEST) transformers "$$(venv-latest/bin/pip freeze | grep '^numpy==')"
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-latest/site-packages $(RUN_LATEST) $(srcdir)/contrib/trainers/tests/test_latest.py $(LATEST_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_LATEST) $(srcdir)/contrib/engines/tests/test_three_commands.py --engine sglang $(LATEST_FLAGS)

@@ -19,6 +19,7 @@ from .ranks import Ranks
 
 _TORCH_DTYPES = {stored: name for name, stored in DTYPES.items()}
 _SCALES = ("_scale", "_scale_inv")
+_NARROWER = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
 def suits(quantization_config: Mapping[str, Any] | None, options: Mapping[str, Any]) -> bool:
@@ -68,6 +69,16 @@ class OwnQuantiser:
         if (made := Spec(DTYPES[str(tensor.dtype).removeprefix("torch.")], tuple(tensor.shape))) != spec:
             raise ValueError(f"it makes {name} as {made}, where the checkpoint has {spec}")
         return name, tensor
+
+    def checked(self, tensors: Tensors) -> Tensors:
+        """Passes on what the trainer has already quantised. A scale that had to be rounded would no longer fit its codes."""
+        for name, tensor in tensors:
+            if name.endswith(("weight_scale", "weight_scale_inv")) and tensor.dtype == torch.float32:
+                spec = self._specs.get(name)
+                if spec and spec.dtype in _NARROWER and not tensor.to(_NARROWER[spec.dtype]).float().equal(tensor):
+                    raise ValueError(f"the trainer's quantiser makes {name} in F32, and the checkpoint's {spec.dtype} cannot hold its "
+                                     "values; start the run from a checkpoint whose scales are F32")
+            yield name, tensor
 
     def apply(self, masters: list[tuple[str, torch.Tensor]], quantise: Callable[..., Tensors]) -> Tensors:
         """Returns quantise(masters) if that is the checkpoint's format, and otherwise the masters, for Godwit to convert.

@@ -68,7 +68,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
         self._update: Future[Published] | None = None
         self._engine: Any = None
         self._export: object = None
-        self._is_megatron = self._wants_fp8 = False
+        self._is_megatron = self._wants_fp8 = self._is_updating = False
         self._exporters = {
             kind: Replacement("verl", find("verl", module, name), "get_per_tensor_param", functools.partial(self._note_engine, kind))
             for kind, name in _ENGINES.items() if (module := sys.modules.get(f"verl.workers.engine.{kind}.transformer_impl"))}
@@ -76,9 +76,20 @@ class GodwitCheckpointEngine(CheckpointEngine):
             Publisher(**self._options).close()
 
     def _note_engine(self, kind: str, export: Any, engine: Any, *args: Any, **kwargs: Any) -> Any:
-        """send_weights gets only a generator that gathers."""
-        result = export(engine, *args, **kwargs)
-        self._engine, self._export, self._is_megatron = engine, result[0], kind == "megatron"
+        """send_weights gets only a generator that gathers.
+
+        verl 0.10 quantises it for any quantised rollout. Godwit takes the masters, unless QAT has trained them for verl's grid.
+        """
+        self._engine, self._is_megatron = engine, kind == "megatron"
+        bypassed = self._is_updating and not self._verl_quantises and getattr(engine, "_rollout_weight_quantizer", None)
+        if bypassed:
+            engine.set_rollout_weight_quantizer(None)
+        try:
+            result = export(engine, *args, **kwargs)
+        finally:
+            if bypassed:  # verl's own engines still need it.
+                engine.set_rollout_weight_quantizer(bypassed)
+        self._export = result[0]
         return result
 
     @property
@@ -122,8 +133,8 @@ class GodwitCheckpointEngine(CheckpointEngine):
             model = self._engine.module  # verl takes stacked experts apart, after which transformers could not name them.
             is_plain = weights is self._export and has_plain_shards(model) and not self._verl_quantises
             weights = checkpoint_tensors(model, model.state_dict().items() if is_plain else weights)
-        if not self._wants_fp8:
-            return weights
+        if not self._wants_fp8:  # An engine that the hook does not know may have quantised too.
+            return self._quantiser.checked(weights) if self._verl_quantises or not self._engine else weights
         return (made for pair in weights for made in (self._quantiser.apply([pair], _to_fp8) if pair[1].itemsize > 1 else [pair]))
 
     def prepare(self) -> dict[str, Any]:
@@ -140,9 +151,11 @@ class GodwitCheckpointEngine(CheckpointEngine):
     def init_process_group(self, wants_fp8: bool = False, **kwargs: Any) -> None:
         """Actor and rollout workers never talk to each other."""
         self._wants_fp8 = wants_fp8 and not self._options.get("keep_scales")
+        self._is_updating = True
 
     def finalize(self) -> None:
         """verl calls it after every step; the publisher stays."""
+        self._is_updating = False
 
     async def send_weights(self, weights: Tensors, global_steps: int | None = None) -> dict[str, float]:
         """The version is the step; a job's first step rewinds the run if that has gone further. Returns metrics.

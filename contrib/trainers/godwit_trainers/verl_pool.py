@@ -15,11 +15,11 @@ from typing import Any
 import aiohttp
 import numpy as np
 import ray
+import verl
 from verl.utils import normalize_token_ids
 from verl.utils.config import omega_conf_to_dataclass
 from verl.workers.config import HFModelConfig
 from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutput
-from verl.workers.rollout.utils import qwen2_5_vl_dedup_image_tokens
 
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
@@ -27,6 +27,8 @@ from .start_files import check_start_files
 
 _MAX_REQUESTS = 16384
 """The default of pool.requests."""
+_STOP_REASONS = {"abort": "aborted", "length": "completed" if verl.__version__.startswith("0.9.") else "length"}
+"""What verl's own server makes of vLLM's finish reasons."""
 
 
 def _image_part(image: Any) -> dict[str, str]:
@@ -79,7 +81,8 @@ class PoolServer:
 
     async def generate(self, prompt_ids: list[int], sampling_params: dict[str, Any], request_id: str,
                        image_data: list[Any] | None = None, mm_processor_kwargs: dict[str, Any] | None = None,
-                       **more: Any) -> TokenOutput:
+                       session_id: str | None = None, **more: Any) -> TokenOutput:
+        """The session's name is not needed, because the pool recognises the next turn by its prompt."""
         if unsupported := [name for name, value in more.items() if value is not None]:
             raise NotImplementedError(f"the rollout backend godwit takes only token ids and images, but got {', '.join(unsupported)}")
         prompt, config = normalize_token_ids(prompt_ids), self._config
@@ -88,8 +91,9 @@ class PoolServer:
         sampling.setdefault("max_tokens", sampling.pop("max_new_tokens", max(1, room)))
         sampling["logprobs"] = 0 if sampling.get("logprobs") else None
         if image_data:  # vLLM expands each image's placeholder itself.
+            collapse = find("verl", "verl.workers.rollout.utils", "dedup_image_tokens qwen2_5_vl_dedup_image_tokens")
             reply = await self._post("/inference/v1/generate", {
-                "token_ids": qwen2_5_vl_dedup_image_tokens(prompt, self._processor), "sampling_params": sampling,
+                "token_ids": collapse(prompt, self._processor), "sampling_params": sampling,
                 "content_parts": await asyncio.to_thread(lambda: [*map(_image_part, image_data)]),
                 "mm_processor_kwargs": mm_processor_kwargs}, request_id)
         else:
@@ -105,12 +109,15 @@ class PoolServer:
             experts = np.load(io.BytesIO(base64.b64decode(choice["routed_experts"])))
         log_probs = scores.get("token_logprobs") or [row["logprob"] for row in scores.get("content") or ()]
         return TokenOutput(token_ids=tokens, log_probs=None if sampling["logprobs"] is None else log_probs, routed_experts=experts,
-                           stop_reason="aborted" if choice["finish_reason"] == "abort" else "completed",
+                           stop_reason=_STOP_REASONS.get(choice["finish_reason"], "completed"),
                            extra_fields={"global_steps": first, "min_global_steps": first, "max_global_steps": last})
 
     async def execute_checkpoint_engine(self, method: str) -> dict[str, bool]:
         """verl prepares every rollout worker for a transfer, but the weights do not pass through this one."""
         return {"external_rollouts": True, "wants_fp8": self._config.quantization == "fp8"}
+
+    async def fetch_rollout_layout(self) -> None:
+        """The hook does not need to know how the engines divide the weights."""
 
     async def update_weights(self, global_steps: int | None = None) -> None:
         """The actor's rank 0 publishes the step and waits for the pool. Replies are labelled by the islands' own stamps."""

@@ -265,6 +265,72 @@ def verl_ranks(host: Host) -> None:
     check(Publisher().publish(masters(1)).changed, "the test cannot tell verl's quantiser from Godwit's")
 
 
+def verl_export(host: Host) -> None:
+    """From verl 0.10 on, the actor's engine quantises what it exports. That decides the bits only with QAT."""
+    from torch.distributed.fsdp import fully_shard
+    from verl.utils.qat import dispatch_rollout_weight_quantizer
+    from verl.workers.engine.fsdp import transformer_impl
+
+    from godwit_trainers.verl import GodwitCheckpointEngine
+
+    root, fp8 = host.fleet.root, {"quant_method": "fp8", "activation_scheme": "dynamic", "weight_block_size": [128, 128]}
+    model = Namespace(hf_config=Namespace(quantization_config=fp8, model_type="tiny"), local_path=None, lora={})
+    quantise = dispatch_rollout_weight_quantizer(model_config=model, rollout_config=Namespace())
+
+    def quantiser(weights: Any) -> Any:
+        """It negates the weights, because verl's arithmetic is otherwise the same as Godwit's."""
+        return quantise((name, -t) for name, t in weights)
+
+    def quantised(seed: int) -> Tensors:
+        return {name: t.contiguous() for name, t in quantiser(served(quantisable(seed).state_dict()).items())}
+
+    def projected(seed: int) -> Path:
+        subprocess.run([BUILD / "tools/godwit", "project", save(served(quantisable(seed).state_dict()), root / f"masters{seed}"),
+                        "-o", root / f"projected{seed}", "--to", "fp8-block128"], check=True, stdout=subprocess.DEVNULL)
+        return root / f"projected{seed}"
+
+    async def train(rank: int, run: str, checkpoint: Any) -> None:
+        hook, engine = GodwitCheckpointEngine(0, not rank, run=run, checkpoint=checkpoint), object.__new__(transformer_impl.FSDPEngine)
+        vars(engine).update(model_config=model, _uses_fsdp2_cpu_offload_policy=False, _is_offload_param=False)
+        engine._qat_enabled = run == "qat"
+        engine.set_rollout_weight_quantizer(quantiser)
+        for number in 0, 1:
+            engine.module = quantisable(number).bfloat16()
+            if run != "unsharded":  # As with LoRA, the hook then publishes what verl exports.
+                fully_shard(engine.module)
+            hook.init_process_group()
+            await hook.send_weights(engine.get_per_tensor_param()[0], number)
+            hook.finalize()
+            check("0.weight_scale_inv" in dict(engine.get_per_tensor_param()[0]), "verl's own engines would get unquantised weights")
+
+    base, own = projected(0), load_file(projected(1) / "model.safetensors")
+    with mock.patch.multiple(transformer_impl, get_device_id=lambda: "cpu", load_fsdp_model_to_gpu=mock.DEFAULT,
+                             log_gpu_memory_usage=mock.DEFAULT):
+        for run, checkpoint, expected in (("qat", save(quantised(0), root / "v0"), quantised(1)), ("sharded", base, own),
+                                          ("unsharded", base, own)):
+            (root / "group").unlink(missing_ok=True)
+            on_ranks(host, 2, lambda rank: asyncio.run(train(rank, run, checkpoint)))  # noqa: B023
+            Island(host).equals(1, bits(expected), host.must_status()["policies"][0]["run"])
+
+
+def verl_scales(host: Host) -> None:
+    """The trainer's F32 scales are refused only if the checkpoint's bf16 would round them. Other tensors may be rounded."""
+    from godwit_trainers.verl import GodwitCheckpointEngine
+
+    def weights(scale: float) -> Tensors:
+        return {"0.weight": torch.ones(128, 128).to(torch.float8_e4m3fn), "0.weight_scale_inv": torch.full((1, 1), scale),
+                "0.layer_scale": torch.full((128,), 0.1)}
+
+    def stored(scale: float) -> Tensors:
+        return {name: t.bfloat16() if "scale" in name else t for name, t in weights(scale).items()}
+
+    hook = GodwitCheckpointEngine(0, True, run="run", checkpoint=save(stored(1), host.fleet.root / "v0"))
+    asyncio.run(hook.send_weights(iter(weights(0.5).items()), 1))
+    with raises(ValueError, "0.weight_scale_inv in F32.*BF16 cannot hold"):
+        asyncio.run(hook.send_weights(iter(weights(0.1).items()), 2))
+    Island(host).equals(1, bits(stored(0.5)))
+
+
 def miles_protocol(host: Host) -> None:
     """Two pipeline stages of two ranks get the calls of Miles's WeightUpdater, in its first and its later form. Miles is a mock."""
     from godwit_trainers import slime as hook
@@ -520,8 +586,8 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step",
-             "dtypes", "slime", "trl", "verl", "verl_settings", "packed_scales", "empty_pool")  # who forks comes first
+    cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step", "dtypes",
+             "slime", "trl", "verl", "verl_settings", "verl_scales", "packed_scales", "empty_pool")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)

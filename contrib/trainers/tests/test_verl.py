@@ -41,7 +41,7 @@ TINY_JOB = f"""trainer.nnodes=2 trainer.n_gpus_per_node=1 trainer.device=cpu tra
     reward.num_workers=1 reward.custom_reward_function.path=pkg://verl_cpu
     transfer_queue.backend.SimpleStorage.num_data_storage_units=1 actor_rollout_ref.model.use_remove_padding=False
     +actor_rollout_ref.model.override_config.attn_implementation=eager {ROLLOUT}.agent.num_workers=1 {ROLLOUT}.n=2
-    {ACTOR}.ppo_mini_batch_size=4 {ACTOR}.use_torch_compile=False
+    {ACTOR}.ppo_mini_batch_size=4 {ACTOR}.use_torch_compile=False actor_rollout_ref.model.use_fused_kernels=False
     {ACTOR}.checkpoint.save_contents=[model,optimizer,extra,hf_model]"""
 
 
