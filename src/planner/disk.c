@@ -284,10 +284,13 @@ static void plan_later_objects(struct budget *b)
 	/* The next part of a reload would evict them again. */
 	may_fetch &= served->update != GW_PLANNER_UPDATE_AWAITED || !gw_planner_is_small(b->disk);
 	for (size_t i = 0; i < served->backlog.length; i++)
-		(void)admit(b, served->backlog.objects[i], may_fetch);
+		if (!b->uses[served->backlog.objects[i]].bypasses_window)
+			(void)admit(b, served->backlog.objects[i], may_fetch);
 	for (size_t i = 0; i < served->chain.length; i++) {
 		const size_t index = served->chain.objects[i];
 
+		if (b->uses[index].bypasses_window) /* It gets its room in plan_for_other_hosts. */
+			continue;
 		/* An engine that starts again from an older anchor takes nothing until all of the chain is here. */
 		if (may_fetch && served->start == GW_PLANNER_FROM_OLDER_ANCHOR && index == served->front)
 			(void)require(b, unreserved_bytes(b, index), GW_DISK_LACKS_ROOM_TO_FETCH);

@@ -60,14 +60,25 @@ static int is_spare_anchor(const struct planner *p, const struct gw_planner_obje
 	       (facts->building != GW_PLANNER_UNDECIDED && !gw_planner_may_rebuild(facts));
 }
 
+static int is_needed_source(const struct planner *p, size_t index)
+{
+	return p->plan->uses[index].is_source && (p->plan->awaits_anchor || index == p->facts->from_base);
+}
+
 /* Invariant 3. */
 static int must_wait(const struct planner *p, size_t index)
 {
-	const int is_needed_source =
-		p->plan->uses[index].is_source && (p->plan->awaits_anchor || index == p->facts->from_base);
-
 	return p->is_far_behind && !object_at(p, p->plan->front)->is_unavailable && !is_complete(p, index) &&
-	       !is_needed_source;
+	       !is_needed_source(p, index);
+}
+
+/* The exception to invariant 2. The chain may begin with patches of an earlier run, which will never come. */
+static int bypasses_window(const struct planner *p, size_t index)
+{
+	const struct gw_planner_use *use = &p->plan->uses[index];
+
+	return p->is_far_behind && use->is_own && use->is_kept && !use->urgency && is_needed_source(p, index) &&
+	       (index == p->facts->from_base || object_at(p, p->plan->front)->is_unavailable);
 }
 
 void gw_planner_choose_kept(struct planner *p)
@@ -82,7 +93,8 @@ void gw_planner_choose_kept(struct planner *p)
 
 		use->is_kept |= facts->keeps_for_newcomers && o->kind == GW_PLANNER_ADAPTER && o->is_listed;
 		use->is_kept &= !use->will_be_built;
-		if (use->is_kept && !use->is_own && !must_wait(p, i))
+		use->bypasses_window = bypasses_window(p, i) != 0;
+		if (use->bypasses_window || (use->is_kept && !use->is_own && !must_wait(p, i)))
 			use->urgency = gw_max_u64(o->created_ns / SECOND_NS, 1);
 		use->is_deleted =
 			!use->is_own && !use->is_kept && !use->is_source && !use->is_backlog && is_spare_anchor(p, o);

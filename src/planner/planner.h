@@ -10,7 +10,9 @@
  * 1. The chain is connected and has only usable objects. It begins at the engines' position, at an anchor, or at the
  *    fallback. It is the cheapest to the newest version that can be reached, unless invariant 4 forbids that.
  * 2. A patch is more urgent than every later patch of the chain. The front is fetched, and at most GW_PLANNER_WINDOW
- *    objects of the chain are fetched at once, so a peer that ignores urgency cannot starve it either.
+ *    objects of the chain are fetched at once, so a peer that ignores urgency cannot starve it either. Only the
+ *    sources of an anchor that a host is waiting for are exempt: the bridge from the base always, and any other one if
+ *    the front is unavailable.
  * 3. Whatever is fetched for other hosts is less urgent than the chain. It waits while the chain exceeds the window and
  *    can advance, unless it is the source of an anchor that a host is waiting for.
  * 4. A front that has begun to arrive is abandoned for a larger one at most once before a front is complete. So a host
@@ -111,6 +113,7 @@ struct gw_planner_use {
 	unsigned is_backlog : 1;    /* The checkpoint directory needs it. */
 	unsigned has_room : 1;	    /* The disk's plan has counted it, so it is not spare. */
 	unsigned is_deleted : 1;
+	unsigned bypasses_window : 1; /* It is in the chain, but is fetched early as a source. */
 };
 
 struct gw_planner_chain {

@@ -183,8 +183,11 @@ static void check_order(const struct gw_planner_plan *plan)
 
 	for (size_t k = 0; k < plan->chain.length; k++) {
 		const size_t i = plan->chain.objects[k];
-		const uint64_t urgency = plan->uses[i].urgency;
+		const uint64_t urgency = plan->uses[i].bypasses_window ? 0 : plan->uses[i].urgency;
 
+		if (plan->uses[i].bypasses_window)
+			REQUIRE(plan->uses[i].is_source && plan->uses[i].urgency < least_urgency &&
+				(i == facts.from_base || objects[plan->front].is_unavailable));
 		if (objects[i].copy == GW_PLANNER_COMPLETE)
 			continue;
 		REQUIRE(fetched ? !urgency || !held_back : urgency && i == plan->front);
@@ -224,7 +227,7 @@ static void check_builds(const struct gw_planner_plan *plan)
 
 		REQUIRE(!use->is_deleted || !(use->is_own || use->is_kept || use->is_source || use->urgency));
 		REQUIRE(!use->will_be_built || !use->urgency);
-		REQUIRE(i != facts.from_base || !use->is_source || !use->is_kept || use->is_own || use->urgency);
+		REQUIRE(i != facts.from_base || !use->is_source || !use->is_kept || use->urgency);
 	}
 	if (plan->build == NONE)
 		return;
@@ -366,6 +369,34 @@ START_TEST(random_disks_keep_the_invariants)
 		gw_planner_free_plan(&plan);
 	}
 	ck_assert(__builtin_popcount(jobs) == 7 && __builtin_popcount(waits) == 6);
+}
+END_TEST
+
+/* The engines hold version 0 of an old run, whose patches nobody has any more. They lead to version 0 of a later run
+ * with the same base, and so to the bridge from which this host must build the anchor. */
+START_TEST(the_bridge_for_an_anchor_is_fetched_behind_patches_that_never_come)
+{
+	struct gw_planner_version at = {1, 0};
+	struct gw_planner_plan plan;
+	struct gw_disk_plan d;
+
+	gw_rng_init(&rng, unit_seed());
+	begin();
+	add_anchor(facts.position = at, 700 * MIB);
+	draw_disk(1000 * MIB, 400, 1);
+	for (; at.number < 2 + (uint64_t)_i; at.number++)
+		objects[add(GW_PLANNER_PATCH, at, (struct gw_planner_version){1, at.number + 1}, 10 * MIB)]
+			.is_unavailable = 1;
+	disk.directory = disk.base = (struct gw_planner_version){2, 0};
+	objects[add(GW_PLANNER_BRIDGE, at, disk.base, 10 * MIB)].is_unavailable = 1;
+	facts.from_base = add(GW_PLANNER_BRIDGE, disk.base, current(facts.newest = 29), 100 * MIB);
+	facts.anchor = add_anchor(current(facts.newest), 700 * MIB);
+	objects[0].is_retired = objects[facts.anchor].is_promised = objects[facts.anchor].is_requested = 1;
+	facts.building = GW_PLANNER_BUILDS;
+	facts.is_supplier = 1;
+	plan_disk(&plan, &d);
+	ck_assert(plan.awaits_anchor && plan.uses[facts.from_base].is_own && is_coming(&plan, facts.from_base));
+	gw_planner_free_plan(&plan);
 }
 END_TEST
 
@@ -517,6 +548,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 0);
 	tcase_add_test(t, random_facts_keep_the_invariants);
 	tcase_add_test(t, random_disks_keep_the_invariants);
+	tcase_add_loop_test(t, the_bridge_for_an_anchor_is_fetched_behind_patches_that_never_come, 0, 10);
 	tcase_add_loop_test(t, a_host_with_the_least_room_reaches_the_newest_version, 0, 16);
 	tcase_add_loop_test(t, a_host_advances_on_any_link, 0, 16);
 	suite_add_tcase(s, t);
