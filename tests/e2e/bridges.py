@@ -171,6 +171,43 @@ def a_late_host_starts_from_the_base() -> None:
             fleet.arrive(later, based, other)
 
 
+def an_engine_starts_from_the_base_of_several_runs() -> None:
+    """It is taken for version 0 of the first run, whose patches nobody has any more. They lead to the bridge from the base."""
+    def stop_and_evict(h: Host, run: str | None = None) -> None:
+        evicted = [o["manifest"] for o in h.objects(POLICY) if run in (None, o["run"])]
+        h.stop()
+        for name in evicted:
+            for file in "data", "have", "fresh":
+                (h.state / "objects" / name / file).unlink(missing_ok=True)
+
+    with Jobs({"us": 1}) as fleet:
+        (host,) = fleet.islands
+        fleet.make_series(9, 0.05)
+        fleet.start_trainer()
+        first = fleet.put(0, 0, "--run-name", "first")["run"]
+        fleet.give_base(host)
+        for name in "first", "second":
+            for step in range(name == "first", 10):
+                fleet.put(step, step, "--run-name", name)
+            fleet.arrive(host)
+        fleet.put(8, 8, "--rewind")
+        fleet.arrive(host)
+        await_anchor(fleet.trainer)
+        fleet.engines[host.name].kill()
+        stop_and_evict(host)
+        shutil.rmtree(host.state / "checkpoints")
+        for table in (host.state / "versions").iterdir():
+            if not table.name.startswith(first):
+                table.unlink()
+        stop_and_evict(fleet.trainer, first)
+        host.start()
+        fleet.start_engine(host, checkpoint=fleet.root / f"base-{host.name}", ranks=1)
+        fleet.wait("the engine's version is known", 60, lambda: host.must_status()["engine"]["served"] == 0)
+        check(host.must_status()["engine"]["run"] == first, "the engine was not taken for a version of the first run")
+        fleet.trainer.start()
+        fleet.arrive(host)
+
+
 def nobody_waits_for_the_anchor() -> None:
     """The trainer's disk first hangs, and then is full, for files as large as an anchor."""
     def set_disk(state: int) -> None:
@@ -256,7 +293,8 @@ def released_hosts_take_anchors() -> None:
 
 
 def test() -> None:
-    stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base, nobody_waits_for_the_anchor]
+    stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base,
+               an_engine_starts_from_the_base_of_several_runs, nobody_waits_for_the_anchor]
     together(*stories, *([released_hosts_take_anchors] if os.environ.get("OLD") else []))
 
 
