@@ -53,7 +53,8 @@ def train(run: Run, env: dict[str, str], last: int, *more: str) -> Path:
     subprocess.run([HERE.parent / "train_with_verl.sh", run.model, chats, chats, out, *TINY_JOB.split(), *more,
                     f"trainer.total_training_steps={last}"], env=env, cwd=run.directory, check=True)
     saved = Path(shutil.copytree(run.model, run.directory / f"saved-{last}"))
-    tensors = load_file(out / f"global_step_{last}/actor/huggingface/model.safetensors")
+    (weights,) = (out / f"global_step_{last}/actor/huggingface").glob("model*.safetensors")
+    tensors = load_file(weights)
     save_file({name: tensor.bfloat16() for name, tensor in tensors.items()}, saved / "model.safetensors", {"format": "pt"})
     return saved
 
