@@ -218,11 +218,15 @@ class Story:
         return [row[str(token)]["logprob"] for row, token in zip(rows, generation.tokens, strict=True)]
 
     def compare(self, continued: list[Generation], last: Island) -> None:
+        def difference(a: float, b: float) -> float:
+            """On some processors only a few scores differ, each in its last bit, and two such counts cannot be compared."""
+            return abs(a - b) if abs(a - b) > abs(a) * 2**-23 else 0
+
         plain = self.batch(True) + self.batch(False)
         list(self.threads.map(lambda generation: generation.run(self.pool), plain))
         plain.append(self.batch(False)[0])  # A batch of one may take other kernels.
         plain[-1].run(self.pool)
-        own = [abs(a - b) for one in plain for a, b in zip(one.scores, self.prefill(one), strict=True)]
+        own = [difference(a, b) for one in plain for a, b in zip(one.scores, self.prefill(one), strict=True)]
         recomputed = []
         for checkpoint in self.checkpoints:
             self.publish(checkpoint, last)
@@ -233,7 +237,7 @@ class Story:
             first, second = generation.parts
             for part, rest, places in (first, second, range(first["tokens"])), (second, first, range(first["tokens"], TOKENS)):
                 for errors, version in (stamped, part["start"]), (other, rest["start"]):
-                    errors.append([abs(generation.scores[at] - recomputed[version][i][at]) for at in places])
+                    errors.append([difference(generation.scores[at], recomputed[version][i][at]) for at in places])
         errors = [error for part in stamped for error in part]
         print(f"  mean and largest difference from a prefill: {fmean(errors):.4f} and {max(errors):.4f} under the stamped "
               f"versions, {fmean(own):.4f} and {max(own):.4f} without an interruption; "
