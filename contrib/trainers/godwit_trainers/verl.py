@@ -81,7 +81,8 @@ class GodwitCheckpointEngine(CheckpointEngine):
         verl 0.10 quantises it for any quantised rollout. Godwit takes the masters, unless QAT has trained them for verl's grid.
         """
         self._engine, self._is_megatron = engine, kind == "megatron"
-        bypassed = self._is_updating and not self._verl_quantises and getattr(engine, "_rollout_weight_quantizer", None)
+        wants_masters = self._is_updating and not self._verl_quantises and hasattr(engine, "set_rollout_weight_quantizer")
+        bypassed = wants_masters and find("verl", engine, "_rollout_weight_quantizer")
         if bypassed:
             engine.set_rollout_weight_quantizer(None)
         try:

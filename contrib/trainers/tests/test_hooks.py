@@ -302,6 +302,11 @@ def verl_export(host: Host) -> None:
             await hook.send_weights(engine.get_per_tensor_param()[0], number)
             hook.finalize()
             check("0.weight_scale_inv" in dict(engine.get_per_tensor_param()[0]), "verl's own engines would get unquantised weights")
+        if run != "qat":
+            del engine._rollout_weight_quantizer
+            hook.init_process_group()
+            with raises(RuntimeError, "has no _rollout_weight_quantizer.*supports verl"):
+                engine.get_per_tensor_param()
 
     base, own = projected(0), load_file(projected(1) / "model.safetensors")
     with mock.patch.multiple(transformer_impl, get_device_id=lambda: "cpu", load_fsdp_model_to_gpu=mock.DEFAULT,
