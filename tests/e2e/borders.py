@@ -4,7 +4,7 @@ and it enters the region once. Skipped, saying why, where the kernel lets nobody
 """
 import sys
 
-from harness import POLICY, Failed, keep_files_in_memory, main
+from harness import POLICY, Failed, Host, keep_files_in_memory, main
 from noise import checkpoint
 from wan.lab import WanFleet
 from wan.regions import Missing, enter_own_network
@@ -13,11 +13,17 @@ SIZE = 4 << 20
 MOST = 1.05 * SIZE + (256 << 10)  # headers, and what hosts say to each other meanwhile
 
 
+def has_neighbour(host: Host) -> bool:
+    return any(region["name"] == host.region and region["links"] for region in host.json("health", ok=(0, 4, 8))["regions"])
+
+
 def play(fleet: WanFleet) -> None:
     trainer = fleet.trainer
     islands = [fleet.add_host(f"{region}-{i}", region, f"island-{region}-{i}", POLICY) for region in ("us", "ap") for i in (1, 2)]
     fleet.start_first(trainer)
     fleet.join(*islands)
+    # A daemon answers before its neighbour has heard of it, and until then each of them would fetch everything for itself.
+    fleet.wait("the hosts of each region are connected", 60, lambda: all(map(has_neighbour, islands)))
     before, folder = fleet.far.crossed(), checkpoint(fleet.root / "v0", SIZE).parent
     trainer.publish(POLICY, folder)
     for h in islands:
