@@ -9,6 +9,7 @@ Every reply must be whole, and its log probabilities must be those that a prefil
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import signal
@@ -220,6 +221,7 @@ class Story:
     def compare(self, continued: list[Generation], last: Island) -> None:
         def difference(a: float, b: float) -> float:
             """On some processors only a few scores differ, each in its last bit, and two such counts cannot be compared."""
+            assert math.isfinite(a) and math.isfinite(b), (a, b)
             return abs(a - b) if abs(a - b) > abs(a) * 2**-23 else 0
 
         plain = self.batch(True) + self.batch(False)
