@@ -36,7 +36,9 @@ from report import FIRST, LAST, RISE
 
 EXAMPLE = runpy.run_path(str(HERE.parents[1] / "train_with_trl.py"))
 URL, PROMPTS, GROUP, PATIENCE_S = f"http://{POOL[0]}:{POOL[1]}", 4, 8, 1800
-CLUSTERS = {"own": ("bf16", 1), "rented": ("int4-g32", 2)}
+# vLLM builds its CPU kernel for int4 only for AVX-512. It leaves FP8 to torch, which runs on any processor.
+QUANTISED = "int4-g32" if "avx512f" in Path("/proc/cpuinfo").read_text() else "fp8-channel"
+CLUSTERS = {"own": ("bf16", 1), "rented": (QUANTISED, 2)}
 ENGINE = ("vllm", "--logprobs-mode", "processed_logprobs", "--max-model-len", 64, "--max-num-seqs", 4,
           "--kv-cache-memory-bytes", 256 << 20)
 
