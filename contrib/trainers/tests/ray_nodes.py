@@ -4,7 +4,7 @@ import os
 import secrets
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from served import until
 from machines import ip  # isort: skip
 
 HEAD, HERE = "10.88.1.1", Path(__file__).resolve().parent
+STARTED = "runtime started"
 PATHS = [HERE, HERE.parent, HERE.parents[1] / "python", Path(find_spec("ray").origin).absolute().parents[1]]
 
 
@@ -36,6 +37,7 @@ def start_ray(stack: ExitStack, home: Path, second: list[str], address: str, mor
         node = stack.enter_context(subprocess.Popen(command, env=env | {"GLOO_SOCKET_IFNAME": interface, "PYTHONUNBUFFERED": "1"},
                                                     stdout=stack.enter_context(log.open("w")), stderr=subprocess.STDOUT))
         stack.callback(node.terminate)
-        until("Ray", lambda log=log, node=node: "runtime started" in log.read_text() or node.poll() is not None, 600)
-        assert node.poll() is None, log.read_text()
+        with suppress(AssertionError):  # The assertion below also shows Ray's log.
+            until("Ray", lambda log=log, node=node: STARTED in log.read_text() or node.poll() is not None, 600)
+        assert node.poll() is None and STARTED in log.read_text(), f"Ray did not start on {interface}:\n{log.read_text()}"
     return env
