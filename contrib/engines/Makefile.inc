@@ -108,7 +108,7 @@ gpu-libraries/ready: $(VENV)/ready
 	touch $@
 
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
-check-gpu-paths: all gpu-libraries/ready
+check-gpu-paths: all check-second-device gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_start.py \
 		$(if $(filter --real,$(GPU_PATHS_FLAGS)),qwen3/bf16,$(GPU_PATHS_FLAGS))

@@ -51,3 +51,12 @@ EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2
 	tests/e2e/plateau.py tests/e2e/soak.py tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py
 CLEANFILES += screenshots/*.png
 .PHONY: bench-bucket bench-run check-long-e2e check-upgrade
+
+# By hand. It tests the second device with the torch of each engine.
+check-second-device: tests/apply/libcuda.la $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) for path in '' '$(VENV)/sglang-torch'; do \
+		PYTHONPATH=$$path GLOO_SOCKET_IFNAME=lo $(RUN_IN_VENV) $(srcdir)/tests/e2e/second_device/check.py || exit 1; \
+	done
+EXTRA_DIST += $(addprefix tests/e2e/second_device/,__init__.py check.py device.cc)
+CLEANFILES += second-device/*
+.PHONY: check-second-device
