@@ -58,7 +58,8 @@ def copies_end_when_the_host_waits():
         assert later.isnan().all()
 
     for wait in (second_device.synchronize, torch.accelerator.synchronize, lambda: torch.accelerator.current_stream().synchronize(),
-                 lambda: there.cpu(), lambda: there[0].item(), lambda: torch.ones(1).to(DEVICE), wait_for_event):
+                 torch.ones(1, device=DEVICE).cpu, torch.ones(1, device=DEVICE).item, lambda: torch.ones(1).to(DEVICE),
+                 wait_for_event):
         there = torch.arange(4.0, device=DEVICE)
         host = there.to("cpu", non_blocking=True)
         there.add_(1)
