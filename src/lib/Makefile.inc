@@ -7,7 +7,7 @@ libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/files.c src/lib
 	src/lib/list_intake.c \
 	src/lib/prepare.c src/lib/reader.c src/lib/publisher.c src/lib/publisher.h src/lib/publisher_link.c src/lib/publisher_project.c \
 	src/lib/publisher_progress.c src/lib/publisher_put.c src/lib/publisher_rename.c src/lib/publisher_resend.c \
-	src/lib/publisher_launch.c src/lib/publisher_served.c src/lib/publisher_work.c
+	src/lib/publisher_identity.c src/lib/publisher_identity.h src/lib/publisher_served.c src/lib/publisher_work.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la \
 	libgw_weights.la libgw_base.la $(SODIUM_LIBS)
 libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_' -Wl,-z,nodelete \

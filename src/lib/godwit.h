@@ -303,6 +303,8 @@ struct godwit_publisher_info {
 	const char *keep;       /* shell patterns, separated by commas: matching tensors that no rank puts keep their bits */
 	int progress;           /* rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second */
 	uint64_t flags;         /* GODWIT_REWIND: a run that has begun goes back to `checkpoint`, as `first_version` */
+	const char *job;        /* any text that all ranks share, and that differs at each start of the job.
+				 * NULL: $GODWIT_JOB, or else what the launcher shows */
 };
 
 /* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. Master weights in F32, BF16 or

@@ -19,7 +19,7 @@ static int keep_texts(struct godwit_publisher *p)
 {
 	const char **texts[] = {&p->info.daemon,   &p->info.secret,	&p->info.policy,
 				&p->info.run_name, &p->info.checkpoint, &p->info.project,
-				&p->info.keep};
+				&p->info.keep,     &p->info.job};
 	const char *run = getenv("GODWIT_RUN");
 	char own[PATH_MAX];
 
@@ -60,7 +60,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
 	p->made_ns = gw_clock_mono_ns();
-	gw_put_name_launch(p);
+	gw_put_identity_init(&p->identity, &p->info);
 	p->writer.p = p->batch;
 	p->writer.send = gw_put_send_batch;
 	p->writer.ctx = p;
@@ -158,6 +158,7 @@ static int begin_further(struct godwit_publisher *p)
 			return GW_ENOMEM;
 		(*q)->info.checkpoint = (*q)->served.path;
 		(*q)->made_ns = p->made_ns;
+		(*q)->identity = p->identity;
 		(*q)->welcomed = 1; /* It begins no run, and waits for a daemon that is restarting. */
 		(*q)->turn = p->turn - 1;
 		err = adopt(p, *q, begin_version(*q, p->result.version, p->flags, p->version.begin.token));

@@ -13,6 +13,7 @@
 #include "io/os/sockets/channel.h"
 #include "io/os/sockets/memfd.h"
 #include "lib/godwit.h"
+#include "lib/publisher_identity.h"
 #include "patch/assemble/share.h"
 #include "patch/disk/proof.h"
 #include "weights/quantise.h"
@@ -47,7 +48,7 @@ struct gw_put_version {
 	struct gw_share_repair repair;
 	int is_refused;	      /* by the daemon */
 	int has_urged;	      /* on this connection */
-	int is_dismissed; /* The daemon has heard that this process exits with success. */
+	int is_dismissed; /* The daemon has heard how this process exits. */
 	int is_wait_known;    /* The daemon has answered GW_PING_WAITING. */
 	int is_received;      /* This daemon has confirmed that it has the whole share, */
 	int has_all_ranks;    /* and that the others had ended the version too. */
@@ -137,7 +138,7 @@ struct godwit_publisher {
 	_Atomic enum gw_put_state state;
 	uint64_t pinged_ns; /* 0: no ping is out */
 	uint64_t made_ns;   /* when the publisher was made */
-	uint64_t launch, launch_age_ms; /* as in pub_hello, at that time */
+	struct gw_put_identity identity;
 	atomic_int has_put; /* since the last ping */
 	struct gw_m_pub_read reading;
 	uint64_t instance;  /* of the daemon that has last welcomed this rank */
@@ -252,10 +253,6 @@ int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band);
 int gw_put_finish_bands(struct godwit_publisher *p);
 /* Like gw_quantise_peak, on all threads. They also copy the masters, unless `copy` is NULL. */
 float gw_put_peak(struct godwit_publisher *p, const struct gw_matrix *m, float least, uint8_t *copy);
-
-/* --- publisher_launch.c --- */
-/* It reads the environment, which the trainer may change, so the watcher must not call it. */
-void gw_put_name_launch(struct godwit_publisher *p);
 
 /* --- publisher_progress.c --- */
 void gw_put_progress_begin(struct godwit_publisher *p, int partial);

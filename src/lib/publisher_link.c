@@ -87,6 +87,7 @@ int gw_put_begin(struct godwit_publisher *p)
 	/* An older daemon would keep an owner of tiles until all ranks have ended. */
 	if (!p->daemon_knows_tokens && p->info.ranks > 1 && !m->is_background)
 		m->owns_tiles = 0;
+	m->job = p->identity.job;
 	m->resumes = p->version.instance == p->instance;
 	m->age_ms = (gw_clock_mono_ns() - p->made_ns) / 1000000;
 	p->state = GW_PUT_BEGIN;
@@ -146,6 +147,8 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 	p->sent = p->taken = p->writer.n = 0;
 	v->pass = GW_PASS_CLAIMS;
 	v->instance = p->instance;
+	if (m->job) /* From now on the rank joins no other job's versions. */
+		p->identity.job = m->job;
 	v->is_restoring = m->is_restoring;
 	v->repair = (struct gw_share_repair){m->is_collecting, m->lost_first, m->lost_end};
 	v->begin.owns_tiles &= m->layout && !m->is_shared && !m->is_restoring;
@@ -282,8 +285,8 @@ static int mind_silence(struct godwit_publisher *p)
 		return now - p->pinged_ns > gw_max_u64(p->info.timeout_ms, PATIENCE_MS) * 1000000 ? lost(p, GW_ETIMEOUT)
 												  : 0;
 	is_idle = p->version.stage == GW_STAGE_FILLING && !atomic_exchange(&p->has_put, 0);
-	if (is_idle && p->state == GW_PUT_OPEN && (p->local || !p->daemon_knows_tokens))
-		return 0; /* Only TCP needs traffic to show a reset, and an older daemon would take it for progress. */
+	if (is_idle && p->state == GW_PUT_OPEN && !p->daemon_knows_tokens)
+		return 0; /* Pings show that the rank is not frozen, but an older daemon would take them for progress. */
 	p->pinged_ns = now;
 	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping = {p->watcher.ping, .is_idle = is_idle != 0}});
 }
@@ -459,8 +462,7 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .keep = text(p->info.keep),
 				     .is_reconnecting = p->version.stage > GW_STAGE_ASKED,
 				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
-	h->launch = p->launch;
-	h->launch_age_ms = p->launch_age_ms ? p->launch_age_ms + (gw_clock_mono_ns() - p->made_ns) / 1000000 : 0;
+	gw_put_identity_describe(&p->identity, h);
 	memcpy(h->checkpoint_proof, &p->proof, sizeof p->proof);
 	if (h->rewind && !h->rank && !h->checkpoint.n)
 		err = gw_diag_set(gw_put_link_why(p), GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");

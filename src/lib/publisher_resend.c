@@ -61,8 +61,16 @@ static int is_pass_due(const struct godwit_publisher *p)
 /* Otherwise the daemon could take the process of the next step for a restart of this one. */
 static int owes_farewell(const struct godwit_publisher *p)
 {
-	return !p->info.rank && p->version.begin.turn == 1 && p->version.is_received && !p->version.is_dismissed &&
-	       !is_failing;
+	return !p->info.rank && p->version.begin.turn == 1 && p->version.is_received && !p->version.is_dismissed;
+}
+
+/* It shows that a new process for this rank is a restart. A process that has failed does not wait for the answer. */
+static int report_failing(struct godwit_publisher *p)
+{
+	if (!is_failing || p->version.begin.turn != 1 || p->state != GW_PUT_END || p->version.is_dismissed)
+		return 0;
+	p->version.is_dismissed = 1;
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.value = GW_PING_FAILING});
 }
 
 /* A program that waits for the other ranks does not run them in turn, so the daemon can take its end for the job's. */
@@ -244,8 +252,10 @@ static void *watch(void *arg)
 
 		if (poll(fds, 2, next_step_ms(p)) > 0 && fds[0].revents)
 			break;
-		w->ping = must_report_wait(p) ? GW_PING_WAITING : is_exiting && owes_farewell(p) ? GW_PING_FAREWELL : 0;
+		w->ping = must_report_wait(p) ? GW_PING_WAITING : is_exiting && !is_failing && owes_farewell(p) ? GW_PING_FAREWELL : 0;
 		err = gw_put_step(p, 0);
+		if (!err)
+			err = report_failing(p);
 		if (!err) /* The process must not exit before a failure is reported. */
 			set_sending(w, holds_exit(p));
 		if (p->version.is_received)

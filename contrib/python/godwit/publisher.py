@@ -49,7 +49,8 @@ class _Info(c.Structure):
     _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
                 ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
                 ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32), ("project", c.c_char_p),
-                ("keep_scales", c.c_int), ("keep", c.c_char_p), ("progress", c.c_int), ("flags", c.c_uint64)]
+                ("keep_scales", c.c_int), ("keep", c.c_char_p), ("progress", c.c_int), ("flags", c.c_uint64),
+                ("job", c.c_char_p)]
 
 
 class _Result(c.Structure):
@@ -126,6 +127,7 @@ class Publisher:
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
     keep_scales its scales stay while they fit, for smaller patches
     keep        shell patterns for tensors that the trainer never loads; they keep the checkpoint's bits
+    job         a text that all ranks share, and that differs at each start of the job; the default is $GODWIT_JOB
     progress    rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second
     """
 
@@ -133,7 +135,7 @@ class Publisher:
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
                  keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False,
-                 cluster: _Path = None, remote: str | None = None) -> None:
+                 cluster: _Path = None, remote: str | None = None, job: str | None = None) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
@@ -146,7 +148,8 @@ class Publisher:
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales,
-                     (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress, _REWIND * bool(rewind))
+                     (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress, _REWIND * bool(rewind),
+                     os.fsencode(job) if job else None)
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)

@@ -37,8 +37,9 @@ enum gw_batch_record {
 /* Such a rank sends a version in three passes, and waits for the daemon's answer after each. */
 enum gw_batch_pass { GW_PASS_CLAIMS, GW_PASS_PROPOSALS, GW_PASS_BODIES, GW_PASSES };
 
-/* With these values of a pub_ping, a rank says that it waits for the other ranks, or exits with success. */
-enum { GW_PING_WAITING = 2, GW_PING_FAREWELL = 3 };
+/* With these values of a pub_ping, a rank says that it waits for the other ranks, exits with success, or exits with
+ * an error. */
+enum { GW_PING_WAITING = 2, GW_PING_FAREWELL = 3, GW_PING_FAILING = 4 };
 
 /* Whether a rank would compare with the daemon's base, and keep no copy of its own. */
 enum gw_sharing { GW_SHARING_NEVER, GW_SHARING_POSSIBLE, GW_SHARING_WANTED };

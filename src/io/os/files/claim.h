@@ -30,7 +30,7 @@ void gw_claim_release(struct gw_claim *c);
  * Returns an error if the file system cannot tell. Thread-safe. */
 int gw_claim_confirm(struct gw_diag *why);
 /* Returns a field of /proc/PID/stat (proc(5)), 0 if it is hidden, or UINT64_MAX for a zombie. PID 0 is this process. */
-enum gw_process_field { GW_PROCESS_PARENT = 4, GW_PROCESS_START_TICKS = 22 };
+enum gw_process_field { GW_PROCESS_PARENT = 4, GW_PROCESS_FLAGS = 9, GW_PROCESS_START_TICKS = 22 };
 uint64_t gw_process_stat(long pid, enum gw_process_field number);
 
 #endif
