@@ -13,8 +13,13 @@ check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la t
 		if [ -d "$$OLD" ]; then echo "- a directory has no commit, so its names and its own tests are not checked"; else \
 			$(srcdir)/tests/e2e/released_names.py; $(srcdir)/tests/e2e/released_tests.py '$(VENV)/bin/python'; fi; \
 		$(srcdir)/tests/e2e/upgrade.py; \
-		case $$OLD in 1af9e97* | 13b7fc0*) more=;; *) more='put_owners rules pool_promises pool_compression pool_memory staging_costs';; esac; \
-		case $$OLD in 1af9e97* | 13b7fc0* | e799bf6*) ;; *) more="$$more pool_precisions precision_choice";; esac; \
+		more='put_owners pool_promises pool_compression pool_memory staging_costs'; \
+		case $$OLD in \
+		1af9e97* | 13b7fc0*) more=;; \
+		e799bf6*) more="$$more rules";; \
+		f08f43e*) more="$$more rules pool_precisions precision_choice";; \
+		*) more="$$more precision_choice"; $(srcdir)/tests/e2e/upgrade_jobs.py;; \
+		esac; \
 		for test in pool_elastic $$more; do $(srcdir)/tests/e2e/$$test.py --with-older; done; \
 		[ -z "$$more" ] || '$(VENV)/bin/python' $(srcdir)/tests/e2e/pool_crashes.py --with-older --openai; \
 		[ -z "$$more" ] || $(srcdir)/tests/e2e/pool_capacity.py --with-older; \
@@ -45,7 +50,7 @@ tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 EXTRA_DIST += $(addprefix tests/e2e/harness/,README __init__.py client.py commands.py demo.py fleet.py host.py mock_engine.py \
 	kubernetes.py mock_faults.py mock_process.py paths.py publishing.py scripted.py serving.py slurm.py stories.py versions.py)
-dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/released_names.py tests/e2e/released_tests.py
+dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/upgrade_jobs.py tests/e2e/released_names.py tests/e2e/released_tests.py
 EXTRA_DIST += tests/e2e/released_exemptions.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/plateau.py tests/e2e/soak.py tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py

@@ -22,10 +22,11 @@ from released_names import PACKAGES, git
 
 # A release that lacks one of these files is older than that test.
 OF_LIBRARY = [f"tests/e2e/{name}.py" for name in ("put", "put_bad", "put_projected", "put_exit", "put_owners", "rewind", "draft")]
+OF_LIBRARY += [f"tests/e2e/{name}.py" for name in ("put_restart", "put_recovery", "two_jobs", "precisions", "head_node", "rules")]
 OF_LIBRARY += ["contrib/python/test_godwit.py", "contrib/engines/tests/test_plain.py"]
 WITHOUT_TORCH = [*OF_LIBRARY, "tests/e2e/engine.py", "tests/e2e/following.py",
                  "contrib/python/test_client.py", "contrib/python/test_openai.py"]
-WITHOUT_TORCH += [f"tests/e2e/{name}.py" for name in ("restarts", "damage", "non_finite", "fitting")]
+WITHOUT_TORCH += [f"tests/e2e/{name}.py" for name in ("restarts", "damage", "non_finite", "fitting", "pool_holds", "pool_precisions")]
 WITH_TORCH = [f"contrib/trainers/tests/test_{name}.py"
               for name in ("hooks", "shares", "callback", "hub", "models", "vllm_backend", "megatron")]
 WITH_TORCH += [f"contrib/engines/tests/test_{name}.py"
