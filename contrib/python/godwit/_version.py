@@ -15,6 +15,7 @@ import numpy as np
 
 from . import staging
 from ._conversion import Conversions, Pairs, unwrapped
+from ._offloading import finish_copies, readable
 from .errors import GodwitError
 from .tensors import Shape, View, boxes, is_distributed, local_slices
 
@@ -85,6 +86,7 @@ class Version:
         self.tensors, self._ties, self._slicings = contents.tensors, contents.conversions.ties, contents.slicings
         self._parts, self._conversions = contents.parts, contents.conversions
         self._tie_samples: dict[object, bytes] = {}
+        finish_copies()  # A framework's iterator may compute with offloaded weights before this class sees any.
 
     def spec(self, name: str) -> Spec | None:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
@@ -125,7 +127,7 @@ class Version:
         Masters are converted, and experts may be stacked or apart (proto/FOLDERS.md); uint16 is bf16 there.
         Slices for nvfp4 need `peak`, the largest magnitude in the whole weight and those fused with it (proto/PROJECT.md).
         """
-        if is_distributed(tensor):
+        if is_distributed(readable(tensor)):
             for local, at in local_slices(tensor):
                 self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)], peak)
         else:
@@ -138,7 +140,7 @@ class Version:
 
     def converted(self, tensors: Pairs) -> Pairs:
         """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
-        current = self._without_left_overs(tensors)
+        current = self._without_left_overs((name, readable(tensor)) for name, tensor in tensors)
         return self._conversions.convert(list(current) if isinstance(tensors, Collection) else current, self._is_known)
 
     def _without_left_overs(self, tensors: Pairs) -> Pairs:
@@ -166,7 +168,7 @@ class Version:
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
         name = name if name in self.tensors else unwrapped(name)
-        if self._takes_masters(name, self._publisher._viewer.view(elements[:0]).dtype):
+        if self._takes_masters(name, self._publisher._viewer.view(readable(elements)[:0]).dtype):
             raise ValueError(f"{name} is quantised in groups, which a flat range would split; pass it as slices instead")
         spec, at = self.tensors[name], 0
         shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
