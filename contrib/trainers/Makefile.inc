@@ -23,6 +23,7 @@ check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/re
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_post_write.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shares.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_second_device.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-megatron:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_megatron.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
@@ -44,7 +45,8 @@ check-trainers-quantisers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready 
 check-families: $(LAB_TOOLS) venv-transformers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_families.py
 
-EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py
+EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py \
+	contrib/trainers/tests/test_second_device.py
 .PHONY: check-families check-trainers-quantisers
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready

@@ -11,6 +11,7 @@ import torch
 import torch.distributed as dist
 
 from godwit import Published
+from godwit._offloading import readable
 from godwit.publisher import Spec
 from godwit.tensors import DTYPES
 
@@ -39,6 +40,7 @@ def as_stored(name: str, tensor: torch.Tensor, spec: Spec | None) -> torch.Tenso
     """Quantisers write for an engine's loader, which takes shapes and scales in more forms than the checkpoint's. No value changes."""
     if not spec or not name.endswith((*_SCALES, "_scale_2", "_shape")):
         return tensor
+    readable(tensor)
     if name.endswith("_scale_inv") and tensor.dtype == torch.int32:  # DeepGEMM packs four exponents, and repeats them for each row.
         exponents = tensor[::128].flatten().clone(memory_format=torch.contiguous_format).view(torch.uint8).view(spec.shape[0], -1)
         tensor = (exponents[:, :spec.shape[1]].int() << 23).view(torch.float32)
@@ -75,7 +77,7 @@ class OwnQuantiser:
         for name, tensor in tensors:
             if name.endswith(("weight_scale", "weight_scale_inv")) and tensor.dtype == torch.float32:
                 spec = self._specs.get(name)
-                if spec and spec.dtype in _NARROWER and not tensor.to(_NARROWER[spec.dtype]).float().equal(tensor):
+                if spec and spec.dtype in _NARROWER and not readable(tensor).to(_NARROWER[spec.dtype]).float().equal(tensor):
                     raise ValueError(f"the trainer's quantiser makes {name} in F32, and the checkpoint's {spec.dtype} cannot hold its "
                                      "values; start the run from a checkpoint whose scales are F32")
             yield name, tensor
@@ -87,7 +89,7 @@ class OwnQuantiser:
         if key is None or not self._applies.get(key, True):
             return masters
         try:
-            made = [self._fitted(name, tensor) for name, tensor in quantise(masters)]
+            made = [self._fitted(name, tensor) for name, tensor in quantise([(name, readable(master)) for name, master in masters])]
         except Exception as error:  # The quantisers assume their own formats, and fail in many ways on others.
             if key in self._applies or isinstance(error, torch.OutOfMemoryError):
                 raise

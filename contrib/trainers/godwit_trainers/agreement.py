@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed.tensor import DTensor
 
-from .common import Tensors, drain
+from .common import Tensors, collective_device, drain
 
 _MODULUS = 1 << 48
 """The contributions of 32,768 ranks add up within 63 bits."""
@@ -59,8 +59,7 @@ class _Listing:
             yield name, tensor
 
     def _counters(self, checksum: int, failures: int) -> torch.Tensor:
-        backends = dist.get_backend_config(self._group)  # such as "cpu:gloo,cuda:nccl"
-        return torch.tensor([checksum % _MODULUS, failures], device="cpu" if "cpu:" in backends else backends.partition(":")[0])
+        return torch.tensor([checksum % _MODULUS, failures], device=collective_device(self._group))
 
     def give_up(self) -> None:
         """It does not wait, because the other ranks may be stuck in a collective call of the source that has failed here."""

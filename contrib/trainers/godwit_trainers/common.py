@@ -11,9 +11,11 @@ from concurrent.futures import Future
 from typing import TypeVar
 
 import torch
+import torch.distributed as dist
 from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher, Version, at_exit
+from godwit._offloading import readable
 from godwit_client import urlopen
 
 T = TypeVar("T")
@@ -26,7 +28,7 @@ def acceptable(version: Version, name: str, tensor: torch.Tensor) -> torch.Tenso
     """Casts a tensor that has less precision than the checkpoint, which Version.put would refuse."""
     spec = version.spec(name)
     if spec and (spec.dtype, tensor.dtype) in _WIDENED:
-        return tensor.detach().to(_WIDENED[spec.dtype, tensor.dtype])
+        return readable(tensor).detach().to(_WIDENED[spec.dtype, tensor.dtype])
     return tensor
 
 
@@ -38,7 +40,14 @@ def put_served(version: Version, tensors: Tensors) -> None:
 
 def gathered(tensor: torch.Tensor) -> torch.Tensor:
     """For a DTensor this is a collective. Shards that are offloaded to the host first go back to their mesh's device."""
+    readable(tensor)
     return tensor.to(tensor.device_mesh.device_type).full_tensor() if isinstance(tensor, DTensor) else tensor
+
+
+def collective_device(group: dist.ProcessGroup | None) -> str:
+    """Where a few numbers must be for a collective call of the group. NCCL takes none from the host."""
+    backends = dist.get_backend_config(group)  # such as "cpu:gloo,cuda:nccl"
+    return "cpu" if "cpu:" in backends else backends.partition(":")[0]
 
 
 def drain(tensors: Tensors) -> None:

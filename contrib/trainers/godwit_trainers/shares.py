@@ -18,7 +18,7 @@ from godwit.tensors import Shape, local_slices
 from godwit._version import Slicing
 
 from . import _ownership
-from .common import Tensors, acceptable
+from .common import Tensors, acceptable, collective_device
 from ._rendezvous import Rendezvous
 from .straddling import Exchange, Piece, is_layout_new, shard_groups, shard_ranks, whole_groups
 
@@ -90,7 +90,7 @@ def _peaks(tensor: torch.Tensor, pieces: Sequence[Piece]) -> torch.Tensor:
             own, extremes = peaks, torch.stack(piece.aminmax())
         else:
             own, extremes = peaks[start[0]:start[0] + len(piece)], torch.stack([piece.amin((1, 2)), piece.amax((1, 2))])
-        own.copy_(torch.maximum(own, extremes.abs().amax(0)))
+        own.copy_(torch.maximum(own, extremes.abs().amax(0).to(own.device)))  # Offloaded shards are exchanged on the GPU.
     return peaks.nan_to_num(nan=torch.finfo(torch.float32).max)
 
 
@@ -157,7 +157,7 @@ class _Share:
         del self._waiting[slicing.key]
         peaks = torch.stack([peak.to(tensor.device) for peak in scale.peaks]).amax(0)
         for group in scale.groups:
-            peaks = peaks.to("cuda" if "nccl" in dist.get_backend_config(group) else peaks.device)
+            peaks = peaks.to(collective_device(group))
             dist.all_reduce(peaks, dist.ReduceOp.MAX, group)
         values = peaks.tolist()
         for weight, pieces in scale.pieces.items():

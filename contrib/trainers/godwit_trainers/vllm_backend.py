@@ -23,7 +23,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 
 from godwit import Published
 
-from .common import Tensors, in_background, result_of
+from .common import Tensors, collective_device, in_background, result_of
 from .model_state import checkpoint_tensors
 from .pool import across_restarts
 from .ranks import Ranks, check_model
@@ -60,7 +60,7 @@ class _Pieces:
         if len(owners) < dist.get_world_size() and not self._all_publish:
             raise ValueError("some tensors are on only some ranks, so all ranks must publish; set GODWIT_CLUSTER for all of them")
         if (owners, shape) not in self._meshes:
-            device = "cuda" if "nccl" in dist.get_backend_config() and torch.cuda.is_available() else "cpu"
+            device = "cuda" if "nccl" in dist.get_backend_config() and torch.cuda.is_available() else collective_device(None)
             self._meshes[owners, shape] = DeviceMesh(device, torch.tensor(owners).view(shape))
         return self._meshes[owners, shape]
 
