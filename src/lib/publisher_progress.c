@@ -56,8 +56,7 @@ void gw_put_progress_heard(struct godwit_publisher *p, const struct gw_m_pub_pin
 {
 	char label[GW_BAR_LABEL];
 
-	if (!m->activity || p->version.stage == GW_STAGE_FILLING || p->state <= GW_PUT_OPEN ||
-	    (p->watcher.is_running && !p->watcher.is_awaited))
+	if (!m->activity)
 		return;
 	(void)snprintf(label, sizeof label, "godwit: %s", gw_activity_label(m->activity));
 	show(&p->progress, label, m->done_bytes, m->total_bytes);

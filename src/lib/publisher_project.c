@@ -165,6 +165,14 @@ static void slice_of(const struct weight *w, enum gw_stored which, uint64_t star
 	memcpy(shape, (uint64_t[]){1, w->m.size[0], w->m.size[1] / cols, cols / 2}, 4 * sizeof *shape);
 }
 
+static int read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, const uint64_t *start, const uint64_t *shape)
+{
+	uint64_t offset, bytes;
+	const int err = gw_put_find_old(p, t, start, shape, &offset, &bytes);
+
+	return err || !bytes ? err : gw_watcher_fetch(p, offset, bytes);
+}
+
 static int find_old_scales(struct godwit_publisher *p, struct weight *w)
 {
 	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
@@ -174,7 +182,7 @@ static int find_old_scales(struct godwit_publisher *p, struct weight *w)
 	w->m.old_pitch = gw_format_bytes(w->m.format, GW_STORED_SCALES, (uint64_t[]){1, w->whole[1]});
 	w->m.old = p->base.p + t->offset + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
 	slice_of(w, GW_STORED_SCALES, at, shape);
-	return gw_put_read_old(p, w->stored[GW_STORED_SCALES], at, shape);
+	return read_old(p, w->stored[GW_STORED_SCALES], at, shape);
 }
 
 /* --- putting them --- */
@@ -287,7 +295,7 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 					   "%s: a different peak was already given for the shared scale %s",
 					   own->is.name,
 					   f->globals[i]->is.name);
-	if (p->info.keep_scales && (err = gw_put_read_old(p, f->globals[0], NULL, NULL)))
+	if (p->info.keep_scales && (err = read_old(p, f->globals[0], NULL, NULL)))
 		return err;
 	own->peak = peak;
 	err = own->turn == p->turn

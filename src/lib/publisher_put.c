@@ -54,7 +54,7 @@ int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m,
 		(void)gw_shm_unmap(&p->base);
 	p->base_id = m->base;
 	if (!err && needs_base && !p->base.p && m->base_bytes)
-		err = p->local ? gw_shm_map(fd, m->base_bytes, 0, &p->base) : reserve_base(p, m->base_bytes);
+		err = p->address.is_local ? gw_shm_map(fd, m->base_bytes, 0, &p->base) : reserve_base(p, m->base_bytes);
 	if (!err)
 		gw_share_use_base(p->share, p->version.is_shared ? p->base.p : NULL, p->base.n);
 	return err;
@@ -210,7 +210,8 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
 }
 
-int gw_put_read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, const uint64_t *start, const uint64_t *shape)
+int gw_put_find_old(struct godwit_publisher *p, const struct gw_put_tensor *t, const uint64_t *start, const uint64_t *shape,
+		    uint64_t *offset, uint64_t *bytes)
 {
 	const struct godwit_part slice = {.dims = t->is.rank, .shape = start ? shape : t->is.shape, .start = start};
 	const unsigned width = gw_dtype_width((enum gw_dtype)t->is.dtype);
@@ -218,12 +219,15 @@ int gw_put_read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, c
 	uint64_t first, run;
 	const int err = box_of(&box, &t->is, &slice);
 
-	if (err || p->local || !box.elements ||
+	*offset = *bytes = 0;
+	if (err || p->address.is_local || !box.elements ||
 	    (gw_put_follows_own_version(p) &&
 	     gw_share_read_published(p->share, (uint32_t)(t - p->tensors), &box, p->base.p + t->is.offset)))
 		return err;
 	first = gw_box_element(&box, 0, &run);
-	return gw_put_fetch(p, t->is.offset + first * width, (gw_box_element(&box, box.elements - 1, &run) + 1 - first) * width);
+	*offset = t->is.offset + first * width;
+	*bytes = (gw_box_element(&box, box.elements - 1, &run) + 1 - first) * width;
+	return 0;
 }
 
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)

@@ -21,6 +21,7 @@ struct gw_put_work {
 	pthread_mutex_t
 		lock; /* It guards the publisher's progress, findings and error text while bands are worked on. */
 	int failure;
+	int (*after_bands)(struct godwit_publisher *p);
 	struct worker workers[THREADS_MAX];
 	size_t queued;
 	struct gw_put_band queue[QUEUE_MAX];
@@ -37,11 +38,12 @@ static int run(struct gw_pool *lazy, size_t n, int (*task)(void *arg, size_t i, 
 	return n > 1 && work->pool.run ? work->pool.run(&work->pool, n, task, arg) : serial.run(&serial, n, task, arg);
 }
 
-int gw_put_work_new(struct godwit_publisher *p)
+int gw_put_work_new(struct godwit_publisher *p, int (*after_bands)(struct godwit_publisher *p))
 {
 	p->work = calloc(1, sizeof *p->work);
 	if (!p->work)
 		return GW_ENOMEM;
+	p->work->after_bands = after_bands;
 	p->work->lazy = (struct gw_pool){p->work, (unsigned)gw_min_u64(gw_thread_cpus(), THREADS_MAX), run};
 	(void)pthread_mutex_init(&p->work->lock, NULL);
 	for (size_t i = 0; i < THREADS_MAX; i++)
@@ -58,7 +60,9 @@ void gw_put_work_stop(struct godwit_publisher *p, int is_child)
 {
 	if (!p->work)
 		return;
-	if (!is_child)
+	if (is_child) /* A thread of the parent may have held the lock. */
+		(void)pthread_mutex_init(&p->work->lock, NULL);
+	else
 		gw_pool_threads_free(&p->work->pool);
 	p->work->pool = (struct gw_pool){0};
 	p->work->queued = 0;
@@ -132,7 +136,7 @@ int gw_put_finish_bands(struct godwit_publisher *p)
 	(void)run(gw_put_pool(p), p->work->queued, work_on_band, p);
 	p->work->queued = 0;
 	err = p->work->failure ? p->work->failure : gw_shm_check(&p->base);
-	return err ? err : gw_put_keep_alive(p);
+	return err ? err : p->work->after_bands(p);
 }
 
 int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band)

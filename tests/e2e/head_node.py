@@ -7,13 +7,17 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from base import files_of, new_user, put_in_cache
-from harness import BUILD, TOP, User, apart, environment_for, main, series
+from harness import BUILD, TOP, User, apart, environment_for, main, series, with_mount
 from names import HUB_LIBRARY
 
 VERSIONS = series("lr1e-6/bf16", 3)
+# NumPy finds its libraries through /etc.
+WITH_SERVICE = """mkdir -p /run/etc/godwit; : >/run/etc/godwit/godwit.conf
+cp -R /etc/alternatives /etc/ld.so.cache /run/etc; mount --bind /run/etc /etc"""
 PRELUDE = """
 import pathlib, example, numpy, godwit_trainers.pool as pool
 from godwit import Publisher
@@ -22,10 +26,10 @@ def tensors(path):
 """
 
 
-def train(node: User, script: str, code: int = 0) -> str:
+def train(node: User, script: str, code: int = 0, before: Sequence[str] = ()) -> str:
     env = node.env | environment_for(BUILD / ".libs/libgodwit.so.0") | {"PYTHONPATH": f"{TOP}/contrib/python:{TOP}/contrib/trainers"}
-    done = subprocess.run([sys.executable, "-c", PRELUDE + script], env=env, cwd=node.home, text=True, capture_output=True,
-                          check=False)
+    done = subprocess.run([*before, sys.executable, "-c", PRELUDE + script], env=env, cwd=node.home, text=True,
+                          capture_output=True, check=False)
     assert done.returncode == code, done.stderr
     return done.stdout + done.stderr
 
@@ -102,5 +106,35 @@ def the_nodes_share_no_file_system() -> None:
         assert holds(head, 0, VERSIONS[2])
 
 
+def remedies_fit_the_mesh() -> None:
+    """None of them may lead a worker to make a second mesh."""
+    def advice(node: User, options: str = "", setup: str = ":") -> str:
+        machine = with_mount(f"mount -t tmpfs none /run; {setup}")  # It has no daemon of the system.
+        said = train(node, f"Publisher({options})", 1, machine).splitlines()[-1]
+        assert "cannot communicate" in said and "--publish" not in said, said
+        return said
+
+    with new_user() as head, new_user() as node:
+        host = head.json("up", "--publish", "tiny", "--cluster", "127.0.0.2")
+        assert "GODWIT_CLUSTER is not set in this process" in (said := advice(node)) and "runtime_env" in said, said
+        assert "systemctl start godwitd" in advice(node, setup=WITH_SERVICE)
+        assert "socket directory" in (said := advice(node, f"daemon='{node.home}'")) and "GODWIT_CLUSTER" in said, said
+        node.env["GODWIT_CLUSTER"] = host["cluster"]
+        assert "GODWIT_CLUSTER is set, but" in advice(node, "cluster=''")
+        del node.env["GODWIT_CLUSTER"]
+
+        island = node.json("up", "--join", host["token"])["name"]
+        assert "GODWIT_CLUSTER is not set" in (said := advice(node)) and "--name" not in said and "no mesh yet" not in said, said
+        assert "publishes nothing" in (said := advice(node, f"daemon='{island}'")) and "GODWIT_CLUSTER" in said, said
+
+        head.run("down")
+        for options in "", "daemon='trainer'":
+            assert "`godwit up --name trainer` starts" in advice(head, options)
+        machine = Path(host["log"]).with_name("machine")  # A worker may share its home directory with the head node.
+        machine.unlink()
+        machine.symlink_to("elsewhere")
+        assert "GODWIT_CLUSTER is not set" in (said := advice(head)) and "--name" not in said and "no mesh yet" not in said, said
+
+
 if __name__ == "__main__":
-    main(lambda: apart(one_value_finds_the_daemon_and_the_pool, the_nodes_share_no_file_system))
+    main(lambda: apart(one_value_finds_the_daemon_and_the_pool, the_nodes_share_no_file_system, remedies_fit_the_mesh))

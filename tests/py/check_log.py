@@ -97,7 +97,7 @@ def the_sources_keep_to_the_table() -> None:
         # main answers a mistaken command line before there is a log. Only tools and trainers draw progress bars.
         # A trainer that exits with a version unsent has no later call in which the library could report that.
         if name.startswith("src/") and not name.startswith(("src/base/log", "src/io/os/process/log_queue.c", "src/daemon/godwitd.c",
-                                                            "src/io/os/process/bar.c", "src/lib/publisher_resend.c")):
+                                                            "src/io/os/process/bar.c", "src/lib/publisher_exit.c")):
             assert not re.search(r"\b(stderr|STDERR_FILENO|perror|syslog)\b|struct gw_log_event(\)| \w)", text), name
     assert used == set(EVENTS), f"never logged: {set(EVENTS) - used}"
 

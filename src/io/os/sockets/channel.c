@@ -142,11 +142,16 @@ int gw_channel_new(struct gw_channel **out, int fd, const struct gw_channel_secr
 	return 0;
 }
 
+void gw_channel_close_socket(struct gw_channel *c)
+{
+	gw_seq_close_fds(&c->fd, 1);
+}
+
 void gw_channel_free(struct gw_channel *c)
 {
 	if (!c)
 		return;
-	close(c->fd);
+	gw_channel_close_socket(c);
 	gw_wr_free(&c->out);
 	gw_arena_reset(&c->arena);
 	free(c->in);

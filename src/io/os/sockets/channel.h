@@ -29,6 +29,8 @@ int gw_channel_secret(struct gw_channel_secret *s, struct gw_fs *fs, const char 
 /* Takes the descriptor, also on error. secret: NULL for a Unix socket; copied. */
 int gw_channel_new(struct gw_channel **out, int fd, const struct gw_channel_secret *secret, int is_daemon);
 void gw_channel_free(struct gw_channel *c);
+/* For a child of fork: closes the descriptor, and touches nothing else. The channel can then only be freed. */
+void gw_channel_close_socket(struct gw_channel *c);
 int gw_channel_fd(const struct gw_channel *c);
 
 /* 0 when the other side's greeting is in, and messages can be sent; else GW_EAGAIN. Receiving sees to it as well. */
