@@ -172,7 +172,7 @@ groups:
           summary: "Requests wait at the pool on {{ $labels.instance }}, which a trainer has paused."
           remedy: >-
             If an update is under way, godwit health shows the islands that it waits for. If the trainer has stopped,
-            send POST /resume to the pool.
+            start the next job, which ends the pause.
 
       - alert: GodwitDiskFilling
         expr: godwit_disk_available_bytes / godwit_disk_size_bytes < 0.1

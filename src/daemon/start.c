@@ -437,6 +437,7 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = gw_surveys_new(&c->surveys, &c->env);
 	if (!err)
 		err = gw_island_pool_open(&c->island_pool, &c->env, &c->publishers, why);
+	c->env.job_events = gw_island_pool_job_events(c->island_pool);
 	if (!err)
 		err = make_rollout(c, why);
 	if (!err)

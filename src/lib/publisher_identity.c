@@ -193,5 +193,6 @@ void gw_put_identity_describe(const struct gw_put_identity *identity, struct gw_
 	hello->process_age_ms = age_ms(&identity->process);
 	hello->launcher = identity->launcher.id;
 	hello->launcher_age_ms = age_ms(&identity->launcher);
+	hello->job = identity->job;
 	hello->is_forked = identity->is_forked != 0;
 }

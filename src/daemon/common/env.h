@@ -11,6 +11,7 @@
 #include "base/file.h"
 #include "base/pool.h"
 #include "config/config.h"
+#include "daemon/common/job_events.h"
 #include "daemon/common/sink.h"
 #include "io/os/store/store.h"
 #include "io/os/threads/loop.h"
@@ -26,6 +27,7 @@ struct gw_env {
 	struct gw_store *store;
 	struct gw_node *node; /* NULL until the links have been created */
 	struct gw_sink sink;
+	struct gw_job_events job_events;
 	int stopping; /* The daemon is shutting down, and events are dropped. */
 };
 

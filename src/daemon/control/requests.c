@@ -34,6 +34,7 @@ struct ask {
 	struct gw_requests *r;
 	uint64_t who;
 	char policy[GW_POLICY_NAME_MAX + 1];
+	int starts_job;
 };
 
 static struct ask *ask_new(struct gw_requests *r, uint64_t who, struct gw_text policy)
@@ -78,6 +79,8 @@ static void published(void *ctx, const struct gw_publish_result *res)
 	struct gw_msg m = {.type = GW_MSG_ctl_published};
 
 	gw_publish_result_pack(&m.u.ctl_published, a->policy, res);
+	if (!res->err && a->starts_job)
+		gw_job_events_put(&a->r->to.env->job_events, a->policy, GW_JOB_REWOUND, 0);
 	if (res->err)
 		gw_control_reply(a->r->control, a->who, res->err, res->why.text[0] ? res->why.text : gw_err_text(res->err));
 	else
@@ -117,6 +120,8 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		return;
 	}
 	a = ask_new(r, who, text(gw_publisher_policy(p)));
+	if (a) /* A watcher may offer to rewind with any step. */
+		a->starts_job = m->rewind && !step[0];
 	err = !a ? GW_ENOMEM : m->adapter.n ? gw_publisher_adapter(p, m, published, a) : gw_publisher_publish(p, &req, published, a);
 	if (!err)
 		return;

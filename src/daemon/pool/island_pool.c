@@ -105,6 +105,7 @@ static void act(struct gw_front *f)
 	struct gw_routing_choice d;
 	uint64_t at_ns = gw_pool_poll_crashes(pool, now_ns);
 
+	at_ns = gw_min_u64(at_ns, gw_pool_pause_review(pool, now_ns));
 	do {
 		while (gw_routing_next(pool->routing, now_ns, &d))
 			gw_pool_request_decided(&d);

@@ -6,6 +6,7 @@
 #define GW_DAEMON_ISLAND_POOL_H
 
 #include "config/config.h"
+#include "daemon/common/job_events.h"
 #include "daemon/tunnel/tunnel_end.h"
 #include "report/record.h"
 
@@ -30,6 +31,9 @@ void gw_island_pool_newest_run(struct gw_island_pool *pool, const uint8_t run[16
 
 /* The same for the head's version, since a new one needs an island. */
 void gw_island_pool_newest_version(struct gw_island_pool *pool, const uint8_t run[16], uint64_t version);
+
+/* Returns where the daemon's thread tells the pool of trainers. It accepts NULL. */
+struct gw_job_events gw_island_pool_job_events(struct gw_island_pool *pool);
 
 /* Refuses new requests from now on, and returns how many are still being answered. It accepts NULL. */
 uint32_t gw_island_pool_drain(struct gw_island_pool *pool);

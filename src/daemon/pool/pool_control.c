@@ -252,7 +252,8 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 	if (retracts && refuse_retract(p))
 		return;
 	/* A request that loses its island must not move to an engine that would keep its KV cache. */
-	gw_routing_pause(gw_island_pool_of(p->client)->routing, retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW);
+	gw_pool_pause_begin(gw_island_pool_of(p->client), retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW,
+			    strstr(p->query, "ends_with_job=true") != NULL);
 	p->pauses = 1;
 	p->change = gw_pool_promise(gw_island_pool_of(p->client));
 	if (p->aborts)
@@ -299,10 +300,12 @@ static void init_transfer(struct gw_pool_request *p)
 	char backend[16];
 
 	(void)gw_pick_text(gw_pick(gw_pick(body_of(p), "init_info"), "backend"), backend, sizeof backend);
-	if (strcmp(backend, "godwit") != 0)
+	if (strcmp(backend, "godwit") != 0) {
 		gw_call_fail(p, 403, "the pool takes weights only from the weight transfer backend godwit");
-	else
-		succeed(p);
+		return;
+	}
+	gw_pool_note_job_start(gw_island_pool_of(p->client), "a job has set up its weight transfer");
+	succeed(p);
 }
 
 /* --- looking --- */

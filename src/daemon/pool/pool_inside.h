@@ -2,9 +2,9 @@
  * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
- * attempt.c, then pool_update.c, pool_reply.c, pool_body.c and continuation.c, then pool_promises.c, and last
- * pool_job.c, pool_call.c, pool_errand.c, pool_outliers.c and pool_publish.c. pool_crashes.c is used by attempt.c and
- * those above it.
+ * attempt.c, then pool_update.c, pool_reply.c, pool_body.c and continuation.c, then pool_pause.c, then
+ * pool_promises.c, and last pool_job.c, pool_call.c, pool_errand.c, pool_outliers.c and pool_publish.c. pool_crashes.c
+ * is used by attempt.c and those above it.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -20,6 +20,7 @@
 #include "pool/engine_load.h"
 #include "pool/generation.h"
 #include "pool/outlier.h"
+#include "pool/pause_owner.h"
 
 enum { GW_POOL_LARGE_BYTES = 32 * 1024 }; /* Fewer bytes are not worth a job for a worker. */
 #define GW_POOL_REWRITTEN_MAX_BYTES ((size_t)1 << 31)
@@ -247,6 +248,10 @@ struct gw_island_pool {
 	uint64_t unused_ns, unused_until_ns;
 	char convicted_text[GW_ISLAND_POOL_TEXT_BYTES]; /* And these, about the last request that was convicted. */
 	uint64_t convicted_until_ns;
+	/* Of pool_pause.c. Both threads use these, under the lock. */
+	struct gw_pause_owner pause_owner;
+	struct gw_post job_post;
+	int has_job_post;
 
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
@@ -430,6 +435,13 @@ void gw_update_by_pull(struct gw_pool_request *p);
 void gw_update_by_transfer(struct gw_pool_request *p);
 void gw_update_to_version(struct gw_pool_request *p);
 void gw_update_free(struct gw_update *u);
+
+/* pool_pause.c */
+void gw_pool_pause_begin(struct gw_island_pool *pool, enum gw_pause pause, int ends_with_job);
+/* A call has come that a job makes only when it starts, so any pause is an earlier job's. */
+void gw_pool_note_job_start(struct gw_island_pool *pool, const char *reason);
+/* Ends a pause whose job is over. Returns when it must be called again at the latest, or UINT64_MAX. */
+uint64_t gw_pool_pause_review(struct gw_island_pool *pool, uint64_t now_ns);
 
 /* pool_promises.c */
 /* Restores the promises of the daemon's last run. Call it before the front starts. */

@@ -53,6 +53,9 @@ static void encode(const struct gw_island_pool *pool, struct gw_wr *w)
 		gw_wr_u64(w, p->reserved[i].version);
 		gw_wr_u8(w, (uint8_t)p->reserved[i].precision);
 	}
+	/* Earlier releases ignore it, because it is shorter than a hold. Only this thread changes it. */
+	if (p->pause && pool->pause_owner.owner)
+		gw_wr_u64(w, pool->pause_owner.owner);
 }
 
 static int decode(struct gw_island_pool *pool, struct gw_rd *r)
@@ -85,6 +88,8 @@ static int decode(struct gw_island_pool *pool, struct gw_rd *r)
 		if (held.precision < pool->precision_n)
 			gw_routing_reserve(pool->routing, held);
 	}
+	if (gw_rd_left(r) == sizeof(uint64_t))
+		pool->pause_owner.owner = gw_rd_u64(r);
 	pool->pulled = pulled;
 	memcpy(pool->pulled_to, pulled_to, sizeof pulled_to);
 	return 0;

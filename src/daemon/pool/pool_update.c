@@ -35,7 +35,7 @@ struct gw_update {
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char note[256];			 /* the daemon's remark on the version */
 	char answer[1024];
-	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands;
+	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands, starts_job;
 	uint64_t version;
 	uint8_t run[16];
 	struct gw_pool_question *question; /* that is on its way, or NULL */
@@ -220,6 +220,8 @@ static int is_served(struct gw_pool_request *p)
 		memcpy(pool->pulled_to, u->pulled_to, sizeof pool->pulled_to);
 		pool->pulled = u->version;
 	}
+	if (u->starts_job)
+		gw_pool_note_job_start(pool, "a job has pulled version 0");
 	succeed(u, &n);
 	return 1;
 }
@@ -406,6 +408,7 @@ void gw_update_by_pull(struct gw_pool_request *p)
 	(void)snprintf(named, sizeof named, "%s/weight_v%06" PRIu64, source, u->version);
 	/* Version 0 is the base, which has no directory there. */
 	u->must_be_newest = 1;
+	u->starts_job = !u->version;
 	if (!u->version || !find_directory(u, named))
 		gw_call_wait(p, is_served);
 }

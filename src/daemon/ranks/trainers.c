@@ -33,6 +33,9 @@ static void rank_free(struct gw_rank *k)
 	while (*at != k)
 		at = &(*at)->next;
 	*at = k->next;
+	if (k->has_arrived)
+		gw_job_events_put(&k->all->env->job_events, gw_publisher_policy(k->round->publisher), GW_JOB_LEFT,
+				  k->job);
 	gw_loop_unwatch(k->watch);
 	gw_loop_unwatch(k->process_watch);
 	gw_seq_close_fds(&k->pidfd, 1);

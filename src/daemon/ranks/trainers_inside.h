@@ -49,6 +49,8 @@ struct gw_rank {
 	int is_served;       /* by the round's job */
 	int is_held;         /* Its messages are not read until that job is done. */
 	int is_queued;       /* The intake reads them. */
+	uint64_t job;      /* as in pub_hello */
+	int has_arrived;   /* The pool has been told of it. */
 	int rewinds;       /* the run is to go back to its checkpoint */
 	int is_not_origin; /* its checkpoint is not the run's first, as `why` says, but may be the newest version */
 	uint32_t rank, ranks;

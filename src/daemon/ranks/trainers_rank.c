@@ -55,6 +55,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	k->launch = m->launch;
 	if (m->launch_age_ms && m->launch_age_ms < gw_trainers_in(k->all, 0) / 1000000)
 		k->launched_ns = gw_trainers_in(k->all, 0) - m->launch_age_ms * 1000000;
+	k->job = m->job;
 	k->rewinds = m->rewind;
 	k->is_reconnecting = m->is_reconnecting;
 	k->state = GW_RANK_SEEDING;

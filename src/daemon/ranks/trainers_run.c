@@ -40,6 +40,16 @@ static int has_other_trainer(void *round, int is_run_replaced)
 	return found;
 }
 
+static void tell_pool(struct gw_rank *k)
+{
+	const char *policy = gw_publisher_policy(k->round->publisher);
+
+	k->has_arrived = 1;
+	gw_job_events_put(&k->all->env->job_events, policy, GW_JOB_ARRIVED, k->job);
+	if (k->rewinds)
+		gw_job_events_put(&k->all->env->job_events, policy, GW_JOB_REWOUND, k->job);
+}
+
 static void welcome(struct gw_rank *k, const char *note)
 {
 	struct gw_msg m = {.type = GW_MSG_pub_welcome};
@@ -56,6 +66,8 @@ static void welcome(struct gw_rank *k, const char *note)
 	k->state = GW_RANK_IDLE;
 	k->round->publisher->takeover.has_other_trainer = has_other_trainer;
 	k->round->publisher->takeover.ctx = k->round;
+	if (!k->rank)
+		tell_pool(k);
 	gw_rank_send(k, &m, -1);
 }
 
