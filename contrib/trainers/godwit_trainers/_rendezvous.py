@@ -16,13 +16,17 @@ import torch.distributed as dist
 _POLL_MAX_S = 0.005
 
 
+def job_store() -> dist.Store:
+    """Only newer releases of PyTorch have the public method."""
+    store: dist.Store = (getattr(dist.group.WORLD, "get_group_store", None) or dist.distributed_c10d._get_default_store)()
+    return store
+
+
 class Rendezvous:
     """The meetings of one version. All ranks give the same `key`, which no other version has."""
 
     def __init__(self, key: str) -> None:
-        # Only newer releases of PyTorch have the public method.
-        store = getattr(dist.group.WORLD, "get_group_store", None) or dist.distributed_c10d._get_default_store
-        self._store = dist.PrefixStore(f"godwit/{key}", store())
+        self._store = dist.PrefixStore(f"godwit/{key}", job_store())
         self._counts: Counter[tuple[int, ...]] = Counter()
         self._keys = ["left"]
 

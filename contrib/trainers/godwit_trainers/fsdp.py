@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Any
 from weakref import WeakSet
@@ -24,10 +25,18 @@ from .agreement import agreed
 from .common import put_served
 from .model_state import checkpoint_tensors
 from .ranks import Ranks
+from ._rendezvous import job_store
 from .shares import Replicas, put_share
 from .start_files import check_start_files
 
 _checked: WeakSet[Publisher] = WeakSet()
+
+
+def _job_name() -> str | None:
+    """All ranks take the name that the first proposes. A collective call would keep them from connecting in turn."""
+    if "TORCHELASTIC_RUN_ID" in os.environ:  # Its store may outlast a restart, and the library knows its jobs apart anyway.
+        return None
+    return bytes(job_store().compare_set("godwit/job", "", os.urandom(16).hex())).decode()
 
 
 def publisher(run: str | None = None, **options: Any) -> Publisher:
@@ -38,7 +47,7 @@ def publisher(run: str | None = None, **options: Any) -> Publisher:
         assert ranks.publisher
         return ranks.publisher
     if dist.is_initialized():
-        options.update(rank=dist.get_rank(), ranks=dist.get_world_size())
+        options.update(rank=dist.get_rank(), ranks=dist.get_world_size(), job=options.get("job") or _job_name())
     return Publisher(run, **options)
 
 

@@ -83,7 +83,8 @@ class Ranks:
         self.publisher: Publisher | None = None
         self.rank: int = dist.get_rank(group) if dist.is_initialized() else 0
         self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
-        places = _exchange(_place(), group)
+        places, names = zip(*_exchange((_place(), os.urandom(16).hex()), group), strict=True)
+        options["job"] = names[0]  # Unlike a name that the user gives, it differs at each start of the job.
         if remote:
             options["remote" if places[self.rank] == places[0] else "daemon"] = remote
         has_cluster = options.get("cluster")

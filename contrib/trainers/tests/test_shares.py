@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+from collections import Counter
 from pathlib import Path
 from unittest import TestCase, mock
 
@@ -148,6 +149,27 @@ def head_node(host):
 
     projected(host.fleet.root, FORMATS[0], 0)
     on_four_ranks(host, work)
+
+
+def job_names(host):
+    """The ranks of a job have one name, and those of the next job have another. fsdp's ranks may still connect in turn."""
+    def work(rank):
+        with mock.patch.object(godwit.Publisher, "__init__", side_effect=godwit.Publisher.__init__, autospec=True) as made:
+            all_ranks(host, "bf16").close()
+            for turn in range(4):
+                if turn == rank:
+                    fsdp.publisher().close()
+                dist.barrier()
+        for call in made.call_args_list:
+            names.put(call.kwargs["job"])
+
+    names = multiprocessing.SimpleQueue()
+    projected(host.fleet.root, "bf16", 0)
+    for _ in range(2):
+        (host.fleet.root / "group").unlink(missing_ok=True)
+        on_four_ranks(host, work)
+    counts = Counter(names.get() for _ in range(16))
+    check(all(counts) and [*counts.values()] == [4] * 4, f"the ranks have the names {counts}")
 
 
 def formats(host):
@@ -513,7 +535,7 @@ def test():
     for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
                                  "converted", "transposed_stacks", "head_node", "whole_tiles", "peaks_on_device",
                                  "transposed_experts", "precisions",
-                                 "broken_streams"):
+                                 "broken_streams", "job_names"):
         with trainer_host(FORMATS[1:] if name == "precisions" else ()) as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
