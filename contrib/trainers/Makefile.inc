@@ -27,6 +27,7 @@ check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/re
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-megatron:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_megatron.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_last_step.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
@@ -46,7 +47,7 @@ check-families: $(LAB_TOOLS) venv-transformers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_families.py
 
 EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py \
-	contrib/trainers/tests/test_second_device.py
+	contrib/trainers/tests/test_second_device.py contrib/trainers/tests/test_last_step.py
 .PHONY: check-families check-trainers-quantisers
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready
@@ -92,7 +93,8 @@ rehearsal: all venv-trainers/ready
 
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,elastic.py faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
-EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godwit_trainers/_waits.py
+EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godwit_trainers/_waits.py \
+	contrib/trainers/godwit_trainers/_last_step.py
 EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \
 	tests/test_latest.py tests/test_post_write.py tests/test_slime.py)
 EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,_miles_protocol.py _quantised.py _replacing.py _slime_updater.py)

@@ -29,6 +29,10 @@ class GodwitProtocol(WeightTransferProtocol):
         self._last: int | None = None
         self._error: Exception | None = None
 
+    @property
+    def next_version(self) -> int:
+        return (self._last or 0) + 1
+
     def connect(self, rollout_engines: Any, *args: Any, **kwargs: Any) -> None:
         """Releases pass different arguments before the two that matter here."""
         state, placement = (next(x for x in (*args, *kwargs.values()) if hasattr(x, field)) for field in ("pp", "gather_pp"))
@@ -71,7 +75,7 @@ class GodwitProtocol(WeightTransferProtocol):
         if not self._ranks.rank and self._version.published:
             if last is None and self._miles_quantises:
                 warn_if_changed(self._version.published)
-            self._pool.wait_served(self._version.published)
+            self._pool.wait_served(self._version.published, begins_job=last is None)
 
 
 def install(module: str, pool: Pool) -> Replacement:

@@ -65,10 +65,13 @@ class Replacement:
 
         Replacement(self._framework, self._owner, name, checked)
 
+    def restore(self) -> None:
+        setattr(self._owner, self._name, self._original)
+
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, error: object, *_: object) -> None:
-        setattr(self._owner, self._name, self._original)
+        self.restore()
         if not error:
             self.check()

@@ -63,4 +63,4 @@ class Updater:
         if done and not self._ranks.rank:
             if was_first and self._quantise:
                 warn_if_changed(done)
-            self._pool.wait_served(done)
+            self._pool.wait_served(done, begins_job=was_first)

@@ -11,6 +11,7 @@ from typing import Any
 from transformers import TrainerCallback
 
 from .adapter import AdapterSender
+from ._last_step import has_loaded_best_model
 from .model_state import checkpoint_tensors, merged_state
 from .ranks import Ranks, check_model
 
@@ -53,7 +54,12 @@ class PublishCallback(TrainerCallback):
         assert self._sender
         self._sender.publish(model, state.global_step, False)
 
-    def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+    def on_train_end(self, args: Any, state: Any, control: Any, *, model: Any = None, **_: Any) -> None:
         sender, self._sender = self._sender, None
-        if sender:
+        if not sender:
+            return
+        try:
+            if has_loaded_best_model(args, state):
+                sender.publish(model, state.global_step + 1, False)
+        finally:
             sender.close()

@@ -78,17 +78,21 @@ class Pool:
     def headers(self, headers: dict[str, str]) -> None:
         self._token_file, self._headers = None, headers
 
-    def pause(self) -> None:
-        """New requests wait from now on, and those that have begun continue."""
-        self._post("/pause?mode=keep&clear_cache=false", {}, self._timeout)
+    def pause(self, *, ends_with_job: bool = False) -> None:
+        """New requests wait from now on, and those that have begun continue.
+        With `ends_with_job`, that ends when the trainer that is connected to the daemon has gone."""
+        self._post("/pause?mode=keep&clear_cache=false" + "&ends_with_job=true" * ends_with_job, {}, self._timeout)
 
     def resume(self) -> None:
         self._post("/resume", {}, self._timeout)
 
-    def wait_served(self, done: Published) -> None:
+    def wait_served(self, done: Published, *, begins_job: bool = False) -> None:
         """Returns when pool.update_share of the islands serve the version. The others get no requests until they do.
-        Only pool.update_timeout limits the wait, because the pool's answer then names the islands that are behind."""
+        Only pool.update_timeout limits the wait, because the pool's answer then names the islands that are behind.
+        `begins_job` then ends a pause, which an earlier job must have left."""
         self.update(done.version)
+        if begins_job:
+            self.resume()
 
     def update(self, version: int, directory: Path | None = None, *, rewind: bool = False) -> None:
         """Waits in the same way. The pool first publishes `directory` as that version, which must be below pool.root."""

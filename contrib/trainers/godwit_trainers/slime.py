@@ -11,6 +11,7 @@ GODWIT, the command.
 
 from __future__ import annotations
 
+import inspect
 import json
 import logging
 import os
@@ -136,6 +137,29 @@ def _pool(args: Namespace) -> Pool:
     return Pool(f"http://{addresses[0].removeprefix('http://')}", cluster=getattr(args, "godwit", {}).get("cluster"))
 
 
+def _update(updater: Any) -> None:
+    """In later releases of Miles, the caller counts the versions."""
+    if "weight_version" in inspect.signature(updater.update_weights).parameters:
+        updater.update_weights(weight_version=updater.protocol.next_version)
+    else:
+        updater.update_weights()
+
+
+def _send_last_rollout(framework: str, args: Namespace, actor: object) -> None:
+    """train_async.py updates only after every so many rollouts, so it would never send those that remain at the end."""
+    def train(original: Any, rollout_id: int, *given: Any, **named: Any) -> Any:
+        result = original(rollout_id, *given, **named)
+        if rollout_id + 1 == args.num_rollout:
+            try:
+                _update(find(framework, actor, "weight_updater"))
+            except Exception:  # The framework has yet to save this step.
+                _log.exception("godwit: the job's last step was not published or is not served")
+        return result
+
+    if (getattr(args, "num_rollout", None) or 0) % getattr(args, "update_weights_interval", 1):
+        Replacement(framework, actor, "train_actor", train)
+
+
 def install(args: Namespace) -> None:
     """For --custom-megatron-init-path. The key `godwit` in the file of --custom-config-path may have options of Ranks."""
     framework = "Miles" if "miles.backends.megatron_utils.actor" in sys.modules else "slime"
@@ -157,6 +181,8 @@ def install(args: Namespace) -> None:
     def assign(self: object, name: str, value: Any) -> None:  # The actor's init is already running, so it cannot be wrapped.
         if name == "weight_updater" and value is not None:
             factory.check()
+            if getattr(self, name, None) is None:
+                _send_last_rollout(framework, args, self)
         object.__setattr__(self, name, value)
 
     find(framework, actor, "MegatronTrainRayActor").__setattr__ = assign

@@ -2,8 +2,8 @@
 
     WeightTransfer("my-run", checkpoint=folder, pool="http://127.0.0.1:8000", wait=False).attach(trainer)
 
-If it is only assigned to trainer.weight_transfer, the main process publishes everything, and the model's configuration is
-not checked.
+If it is only assigned to trainer.weight_transfer, the main process publishes everything, the model's configuration is
+not checked, and the last step is sent only if weight_sync_steps divides it.
 For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 """
 
@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 from godwit import Published, Publisher
 
@@ -24,6 +25,9 @@ from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
 from .ranks import Ranks, check_model
 from ._replacing import Replacement, find
+
+if TYPE_CHECKING:
+    from ._last_step import LastStep
 
 _GENERATION = "trl.generation.vllm_generation"
 
@@ -50,6 +54,9 @@ class WeightTransfer:
         self._waits = Waits(self._pool) if self._pool else None
         self._run, self._gates, self._partial, self._timeout, self._options = run, gates, partial, timeout, options
         self._publisher: Publisher | None = None
+        self._generations: WeakSet[Any] = WeakSet()
+        self._last_steps: WeakSet[LastStep] = WeakSet()
+        self._is_sending_best = False
         self.published: Published | None = None
 
     def _open(self) -> Publisher:
@@ -65,6 +72,24 @@ class WeightTransfer:
             self._publisher = self._ranks.publisher
         return self._ranks
 
+    def _send_last_step_of(self, trainer: Any, sync: Callable[[], None]) -> None:
+        """`sync` is the trainer's way to send its weights, which all ranks take."""
+        from ._last_step import LastStep  # It imports transformers.
+
+        def send(is_best: bool) -> None:
+            self._is_sending_best = is_best
+            try:
+                sync()
+            finally:
+                self._is_sending_best = False
+
+        self._last_steps.add(callback := LastStep(send))
+        callback.add_to(trainer)
+
+    def _note_sending(self) -> None:
+        for callback in self._last_steps:
+            callback.has_unsent_step = False
+
     def attach(self, trainer: Any) -> None:
         """Call it on every rank of an AsyncGRPOTrainer. Each rank then publishes its share."""
         model = trainer.accelerator.unwrap_model(trainer.model)
@@ -74,6 +99,7 @@ class WeightTransfer:
 
         def tensors(merged: Callable[[], Tensors]) -> Tensors:
             """This is the one function of a transfer that TRL calls on every rank."""
+            self._note_sending()
             stream = merged() if hasattr(model, "peft_config") else checkpoint_tensors(model, held(model))
             if not ranks.rank:
                 return stream
@@ -90,6 +116,8 @@ class WeightTransfer:
 
         Replacement("TRL", trainer, "_streaming_iter", tensors).check_before("training_step")
         Replacement("TRL", trainer, "train", train)
+        if hasattr(trainer, "callback_handler"):
+            self._send_last_step_of(trainer, find("TRL", trainer, "_sync_weight"))
         if trainer.accelerator.is_main_process:
             trainer.weight_transfer = self
             if self._waits and hasattr(trainer, "get_batch_samples"):  # transformers calls it once for each optimizer step.
@@ -98,18 +126,18 @@ class WeightTransfer:
     def init_weight_transfer(self) -> None:
         self._open()
         if self._pool:
-            self._pool.resume()  # An earlier job may have failed during a transfer.
+            self._pool.resume()  # An earlier job may have left it paused.
 
     def pause(self) -> None:
         """Each island pauses by itself, for the milliseconds of its commit. TRL labels new requests with the next version
         from now on, so the pool holds them back until it is served."""
         self._finish_update()
         if self._pool:
-            self._pool.pause()
+            self._pool.pause(ends_with_job=True)
 
     def send_weights(self, iterator: Tensors) -> None:
         self._finish_update()
-        number = self._step() if self._step else None
+        number = self._step() + self._is_sending_best if self._step else None  # The best model follows the last step.
         resumes = number is not None and (not self.published or number < self.published.version)
         if self._ranks:
             self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
@@ -144,6 +172,7 @@ class WeightTransfer:
             self._update = in_background(self._serve_or_release)
 
     def _sync_weights(self, generation: Any, ranks: Ranks, _original: object) -> None:
+        self._note_sending()
         model, gathered = generation.model, find("TRL", generation, "_iter_model_params _iter_named_params")
         tensors = checkpoint_tensors(model, model.state_dict().items() if has_plain_shards(model) else gathered())
         if ranks.rank:
@@ -161,6 +190,7 @@ class WeightTransfer:
             logging.getLogger("godwit").warning('godwit: nothing will be published, because the trainer lacks vllm_mode="server"')
             return original(generation)
         ranks = self._join_ranks(generation.model, generation.processing_class)
+        self._generations.add(generation)
         sync = Replacement("TRL", generation, "sync_weights", partial(self._sync_weights, generation, ranks))
         sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
         if ranks.rank:
@@ -178,8 +208,20 @@ class WeightTransfer:
     def replacing_nccl(self) -> Iterator[None]:
         """A GRPOTrainer with vllm_mode="server" that is made inside this block sends its weights through this transfer.
         TRL names vLLM's NCCL engine directly, so vLLM's registry of weight transfers cannot be used."""
-        with Replacement("TRL", find("TRL", _GENERATION, "VLLMGeneration"), "_init_vllm", self._connect):
-            yield
+        def init(original: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
+            def sync() -> None:  # TRL makes the generation after this constructor has run, and the block may make other trainers too.
+                if getattr(trainer, "vllm_generation", None) in self._generations:
+                    trainer.vllm_generation.sync_weights()
+
+            original(trainer, *args, **kwargs)
+            self._send_last_step_of(trainer, sync)
+
+        constructor = Replacement("TRL", find("TRL", "transformers", "Trainer"), "__init__", init)
+        try:
+            with Replacement("TRL", find("TRL", _GENERATION, "VLLMGeneration"), "_init_vllm", self._connect):
+                yield
+        finally:
+            constructor.restore()
 
     def destroy(self) -> None:
         try:

@@ -189,13 +189,12 @@ class GodwitCheckpointEngine(CheckpointEngine):
                 "godwit/changed": done.changed / max(1, done.elements)} if done else {}
 
     def _serve(self, publisher: Publisher) -> Published:
-        done = publisher.wait()
-        if self._verl_quantises and not self._has_sent:
+        done, is_first, self._has_sent = publisher.wait(), not self._has_sent, True
+        if self._verl_quantises and is_first:
             warn_if_changed(done)
-        self._has_sent = True
         wait_served(self._gates, done, self._timeout)
         if self._pool:
-            self._pool.wait_served(done)
+            self._pool.wait_served(done, begins_job=is_first)
         return done
 
     async def receive_weights(self, global_steps: int | None = None) -> AsyncIterator[tuple[str, torch.Tensor]]:

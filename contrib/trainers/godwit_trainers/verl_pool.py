@@ -60,6 +60,21 @@ def _report_waits(url: str, token_file: str | None, cluster: str | None) -> None
         logging.getLogger("godwit").warning("godwit: cannot report the trainer's waits to the pool: %s", error)
 
 
+@functools.cache
+def _validate_served_steps(url: str, token_file: str | None, cluster: str | None) -> None:
+    """With wait=False, the pool may still serve the previous step when the driver validates. The last validation is a job's result."""
+    def begin(original: Any, trainer: Any, *args: Any, **kwargs: Any) -> Any:
+        pool.update(trainer.global_steps)
+        return original(trainer, *args, **kwargs)
+
+    try:
+        pool = Pool(url, token_file, cluster=cluster)
+        Replacement("verl", find("verl", "verl.trainer.ppo.v1.trainer_separate_async", "PPOTrainerSeparateAsync"),
+                    "on_validate_begin", begin)
+    except Exception as error:  # The driver's node need not have the token.
+        logging.getLogger("godwit").warning("godwit: validation may see the previous step, because: %s", error)
+
+
 class PoolServer:
     """The Ray actor that verl takes for an engine and for the worker beside it."""
 
@@ -146,5 +161,7 @@ class PoolReplica(RolloutReplica):
         options = self.config.checkpoint_engine.engine_kwargs.get("godwit", {})
         self._check_model(options.get("checkpoint"))
         _report_waits(_pool_url(self.config), options.get("token_file"), options.get("cluster"))
+        if not options.get("wait", True):
+            _validate_served_steps(_pool_url(self.config), options.get("token_file"), options.get("cluster"))
         self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config, self.model_config)
         self.workers = [self._server_handle]

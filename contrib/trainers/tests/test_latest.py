@@ -62,7 +62,6 @@ def run_examples(port):
     short = turns.TRAINING | {"max_steps": 1, "per_device_train_batch_size": 4, "max_completion_length": 4}
     given = {"reward": turns.high_tokens, "dataset": turns.CHATS, "POOL": run.url}
     trainer = example("replacing_nccl", **given, GRPOTrainer=trl.GRPOTrainer, GRPOConfig=partial(trl.GRPOConfig, **short))["trainer"]
-    trainer.vllm_generation.sync_weights()  # TRL sends a step only before the next rollout.
     confirm("GRPOTrainer", trainer.model)
     turns.replace_flash_attention()
     config = partial(trl.AsyncGRPOConfig, **short | {"max_steps": 2}, max_concurrent_rollouts=4, max_staleness=1, token_budget=128)

@@ -203,7 +203,6 @@ def trl_sync(run: Run) -> Any:
     replies, first = [], run.newest() + 1
     trainer.vllm_generation.vllm_client.session.hooks["response"].append(lambda reply, **_: replies.append(reply.json()))
     trainer.train()
-    trainer.vllm_generation.sync_weights()  # TRL sends a step only before the next rollout.
     stamps = [(reply["weight_version_start"], reply["weight_version_end"]) for reply in replies]
     assert stamps == [(version, version) for version in range(first, first + STEPS)], stamps
     return trainer.model
