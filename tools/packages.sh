@@ -15,7 +15,7 @@ DEBIAN_PACKAGES="build-essential debhelper dh-python lintian"
 CONTAINER_PACKAGES="buildah python3-venv python3-yaml"
 # For make check-kubernetes, from conda-forge.
 KUBERNETES_PACKAGES="kubernetes-server=1.34 kubernetes-client=1.34 etcd"
-# For make check-slurm.
+# For make check-slurm and check-launchers.
 SLURM_PACKAGES="slurmctld slurmd slurm-client"
 # For make check-aarch64 and check-manylinux.
 EMULATOR_PACKAGES="qemu-user-static"

@@ -65,6 +65,13 @@ check-verl: all venv-trainers/ready
 check-verl-rollouts: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl_rollouts.py
 
+# It needs root. LAUNCHERS_FLAGS='srun ray' leaves out the other launchers.
+check-launchers: all $(LAB_TOOLS) venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_launchers.py \
+		$(if $(SHORT),--short) $(LAUNCHERS_FLAGS)
+EXTRA_DIST += contrib/trainers/tests/launched_job.py contrib/trainers/tests/test_launchers.py
+.PHONY: check-launchers
+
 # It needs root too. slime is not on PyPI, so SLIME and MEGATRON name the sources that tests/test_slime.py describes.
 check-slime: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_slime.py $(SLIME) $(MEGATRON)
