@@ -3,7 +3,7 @@ VERBS += tools/cli/host/cmd_down.c tools/cli/host/cmd_serve.c tools/cli/host/cmd
 	tools/cli/host/foreground.c tools/cli/host/host.h tools/cli/host/invite.c tools/cli/host/listeners.c \
 	tools/cli/host/ports.c
 VERBS += tools/cli/host/base.c tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c \
-	tools/cli/host/relays.c tools/cli/host/secrets.c
+	tools/cli/host/permissions.c tools/cli/host/relays.c tools/cli/host/secrets.c
 VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h
 VERBS += tools/cli/host/ending.c tools/cli/host/ending.h
 VERBS += tools/cli/host/cmd_remove.c tools/cli/host/cmd_supervise.c tools/cli/host/crashes.c

@@ -137,6 +137,8 @@ static int open_host(struct host *h, struct args *a, const char *name, int locke
 		(void)snprintf(h->secrets, sizeof h->secrets, "%.*s", (int)(moved - h->cfg.host_identity),
 			       h->cfg.host_identity);
 	(void)host_path(h->keys, h->secrets, "keys");
+	if (!err && locked)
+		host_tighten(h);
 	return err;
 }
 

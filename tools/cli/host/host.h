@@ -38,7 +38,7 @@ struct host {
 
 /* Reads the configuration if there is one. host_close() is needed after an error too. */
 int host_open(struct host *h, struct args *a, const char *name);
-/* The same, for changing it: waits until no other command changes this host. */
+/* The same, for changing it: waits until no other command changes this host, and calls host_tighten(). */
 int host_open_locked(struct host *h, struct args *a, const char *name);
 void host_close(struct host *h);
 int host_is_new(const struct host *h);
@@ -72,6 +72,9 @@ int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char
 
 /* Moves h->secrets if a new host's files cannot be private. */
 int secrets_place(struct host *h);
+
+/* Takes back the access to the host's secrets that a mount has given to the group (permissions.c). */
+void host_tighten(const struct host *h);
 
 /* --- meshes (meshes.c) --- */
 
