@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
@@ -11,7 +12,7 @@ import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from harness import BUILD, GODWIT, LIBC, SERIES, User, apart, hosts_of, main, run, until
+from harness import BUILD, GODWIT, LIBC, SERIES, User, apart, ask, hosts_of, main, run, until
 
 from wan.regions import Missing, enter_own_network  # isort: skip
 
@@ -96,6 +97,75 @@ def keys_avoid_a_volume_that_ignores_permissions() -> None:
         trainer.run("remove", "--yes")
 
 
+def mount_with_fs_group(volume: Path) -> None:
+    """The kubelet gives the group reading and writing on everything but links."""
+    for path in volume, *volume.rglob("*"):
+        if not path.is_symlink():
+            path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
+
+
+def up_tightens_its_own_files_after_a_mount() -> None:
+    def modes(*paths: Path) -> list[int]:
+        return [path.stat().st_mode & 0o777 for path in paths]
+
+    with User() as trainer, User() as island:
+        options = "--publish", "tiny", "--cluster", "127.0.0.1", "--pool", "0.0.0.0:8000"
+        host = trainer.json("up", *options)
+        island.run("up", "--join", host["token"])
+        directory = Path(host["log"]).parent
+        private = [path for path in directory.rglob("*") if path.suffix in (".key", ".token", ".secret") or path.name == "cluster"]
+        assert len(private) == 10, private
+        # These are the user's files, although the group has put names for two of them among the host's.
+        foreign = [trainer.home / name for name in ("own.key", "linked", "named-twice")]
+        for path in foreign:
+            path.touch(0o600)
+        (directory / "keys/planted.key").symlink_to(foreign[1])
+        (directory / "planted.key").hardlink_to(foreign[2])
+
+        for has_configuration in True, False:
+            for user in trainer, island:
+                user.run("down")
+                mount_with_fs_group(user.home)
+            if not has_configuration:
+                Path(host["config"]).unlink()
+            assert "10 secret files of trainer" in trainer.run("up", *options)
+            assert "1 secret file of" in island.run("up")
+            assert set(modes(*private)) == {0o600} and set(modes(*foreign)) == {0o660}
+            assert not any(mode & 0o020 for mode in modes(directory, directory / "keys", directory / "state", Path(host["config"])))
+            assert "secret file" not in trainer.run("up")
+            trainer.run("seed", "publish", SERIES / ("v0" if has_configuration else "v1"))
+
+        # No mount does this, and the key may have been read.
+        trainer.run("down")
+        (key := directory / "keys/release-tiny.key").chmod(0o664)
+        assert "chmod 600" in trainer.run("up", code=None) and modes(key) == [0o664]
+
+
+def the_pools_root_is_a_link() -> None:
+    with User() as user:
+        def update(status: int, path: str = "/update_weights_from_disk", **body: object) -> str:
+            reply = ask(8000, json.dumps(body).encode(), path=path)
+            assert reply.status == status, reply
+            return str(reply.json()["message"])
+
+        for step in 0, 1:
+            shutil.copytree(SERIES / f"v{step}", user.home / f"disk/job/step_{step}")
+        (user.home / "outputs").symlink_to("disk/job")
+        said = user.run("up", "--publish", "tiny", "--pool", 8000, "--pool-root", "outputs")
+        assert f"root is {user.home.resolve()}/disk/job" in said, said
+        configuration = Path(user.json("up")["config"])
+        configuration.write_text(configuration.read_text().replace("[pool]", "[pool]\nupdate_timeout = 3s"))
+        user.run("up")
+        for path in "outputs/step_0", "./outputs/step_0/", "../outputs/step_0", "~/outputs/step_0":
+            assert "an absolute path" in update(403, model_path=path)
+        assert "an absolute path" in update(403, "/pull_weights", source_dir="outputs", target_version=1)
+        assert "once links are resolved" in update(403, model_path=f"{user.home}/outputs/..")
+        # There is no island, so an update that is published still times out.
+        for step, path in enumerate((f"{user.home}/outputs/step_0", "step_1")):
+            update(504, model_path=path)
+            until(f"{path} is published", lambda step=step: user.json("seed", "status")["version"] == step)
+
+
 def the_trainers_host_comes_back_at_another_address() -> None:
     with User() as trainer, User() as island:
         token = trainer.json("up", "--publish", "tiny", "--advertise", "127.0.0.2")["token"]
@@ -143,7 +213,8 @@ def the_token_of_the_recipes_can_be_revoked() -> None:
 def test() -> None:
     apart(up_starts_a_program_that_has_been_replaced)  # A program cannot start while another thread's child has it open for writing.
     apart(eight_hosts_join_at_once_over_a_long_path, keys_avoid_a_volume_that_ignores_permissions,
-          the_trainers_host_comes_back_at_another_address, the_token_of_the_recipes_can_be_revoked)
+          the_trainers_host_comes_back_at_another_address, the_token_of_the_recipes_can_be_revoked,
+          up_tightens_its_own_files_after_a_mount, the_pools_root_is_a_link)
 
 
 if __name__ == "__main__":

@@ -279,8 +279,17 @@ static void looked_up(struct gw_job *job, int err)
 		struct gw_front *front = u->call->client->front;
 
 		u->lookup = NULL;
-		if (err == GW_ENOENT)
-			fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)",
+		/* The trainer means its own working directory, and a guess at that could find another job's weights. */
+		if (err == GW_ENOENT && p->named[0] != '/')
+			fail(u->call, 403,
+			     "%s is a relative path, which begins at pool.root (%s) and leads to no directory below "
+			     "it; "
+			     "give the trainer an absolute output directory, so that its updates name an absolute path",
+			     p->named, p->given_root);
+		else if (err == GW_ENOENT)
+			fail(u->call, 403,
+			     "%s does not exist on the pool's host, or is not below pool.root (%s) once links are "
+			     "resolved; that host must see it under the same name as the trainer",
 			     p->named, p->given_root);
 		else if (err == GW_EACCESS)
 			fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p->outside, p->named,

@@ -312,5 +312,10 @@ int configure_pool(struct host *h)
 		err = HOST_SET(h, pool_allow, "%s", allow);
 	if (!err && root && !realpath(root, real))
 		err = gw_diag_set(&h->a->why, GW_ENOENT, "--pool-root %s: %s", root, strerror(errno));
+	if (!err && root && root[0] != '/' && !arg_flag(h->a, "json"))
+		(void)fprintf(stderr,
+			      "godwit: the pool's root is %s; update calls must name an absolute path, or one that "
+			      "begins there\n",
+			      real);
 	return err || !root ? err : HOST_SET(h, pool_root, "%s", real);
 }
