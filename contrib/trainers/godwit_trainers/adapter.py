@@ -125,7 +125,7 @@ class AdapterSender:
         is_quantised_here = checkpoint in ("", source)  # Another checkpoint may have been quantised by another program.
         with Publisher(self._run, **self._options) as publisher:  # This begins the run if there is none.
             if publisher.is_remote:
-                raise ValueError("adapter= needs rank 0 on the daemon's host; run `godwit up` on rank 0's node, or leave out adapter=")
+                raise ValueError("adapter= needs rank 0 on the daemon's host; start rank 0 on that node, or leave out adapter=")
             newest = publisher.newest or 0
             try:
                 if self._compare(publisher, frozen, is_quantised_here):
