@@ -678,6 +678,12 @@ TORCH_LIBRARY_IMPL(aten, PrivateUse1, m)
 	m.impl("convolution_backward", on_host_kernel());
 }
 
+/* For CUDA, dispatch modes do not see this question. */
+TORCH_LIBRARY_IMPL(aten, AutogradPrivateUse1, m)
+{
+	m.impl("_has_compatible_shallow_copy_type", may_take_data);
+}
+
 /* Gloo knows nothing of the device, so the collectives get host tensors too. */
 TORCH_LIBRARY_IMPL(c10d, PrivateUse1, m)
 {
