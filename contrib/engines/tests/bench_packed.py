@@ -166,7 +166,7 @@ def time_start(scratch: Path, engine, checkpoint: Path, with_godwit: bool) -> tu
 
 def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path, only_start: bool) -> None:
     end_on_signals()
-    run_platform(name, gpu, [], work)
+    run_platform(name, gpu, [], work, on_host=True)
     engine, log = importlib.import_module(f"mock_gpu.for_{name}"), work / f"{name}-{gpu}.log"
     try:
         forked(log, time_start, engine, zoo_formats.versions("qwen3-moe", "nvfp4", work)[0], True)  # for the imports

@@ -181,7 +181,8 @@ def main() -> None:
     end_on_signals()
     if options.work:
         os.environ.setdefault("TORCHDYNAMO_DISABLE", "1")
-        engine, log, out = become_platform(options.engine, options.gpu), options.work / "log", options.work / "results"
+        engine = become_platform(options.engine, options.gpu, on_host=True)
+        log, out = options.work / "log", options.work / "results"
         for model in models:
             try:
                 result = forked(log, measure, engine, [options.work / model / name for name in ("v0", "v1")])

@@ -117,6 +117,9 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         ignored = [name for name, root in ours.watched.recorder.roots.items() if not root.storages and not MAY_BE_IGNORED.search(name)]
         assert not ignored, f"the engine ignores {ignored[0]}"
         session.finish(lambda: None)
+        assert session.state != "stopped", session.status()["text"]
+        assert not ours.watched.refusal and not ours.in_pause, f"the GPU is not patched: {ours.watched.refusal or ours.in_pause}"
+        assert {parameter.device for parameter in model.parameters() if parameter.numel() > SMALL_BYTES} == {device.DEVICE}
         assert not any(group.captured for group in ours.groups), "on a GPU, these groups would need a reload"
         assert not ours.by_disk(), f"{min(ours.by_disk().items())} needs a reload"
         if checkpoints[0].parent.name.startswith(("nvfp4", "fp8", "mxfp4")):
@@ -198,7 +201,7 @@ def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
     return result
 
 
-def become_platform(name: str, gpu: str) -> Any:
+def become_platform(name: str, gpu: str, on_host: bool = False) -> Any:
     """Turns this process into one that has that engine and that GPU. It may start the program again."""
     restart_with_torch_of(name)
     engine = importlib.import_module(f"mock_gpu.for_{name}")
@@ -207,15 +210,15 @@ def become_platform(name: str, gpu: str) -> Any:
                       FLASHINFER_NO_DOWNLOAD="1", TRITON_INTERPRET="1")
     sys.dont_write_bytecode = False  # Compiling the engines takes longer than all the rest of a start.
     torch.set_num_threads(1)
-    device.install(device.GPUS[gpu])
+    device.install(device.GPUS[gpu], on_host)
     libraries.install(BUILD / "gpu-libraries")
     engine.install(BUILD / "gpu-libraries")
     return engine
 
 
-def run_platform(name: str, gpu: str, cases: list[str], work: Path) -> None:
+def run_platform(name: str, gpu: str, cases: list[str], work: Path, on_host: bool = False) -> None:
     os.environ.setdefault("TORCHDYNAMO_DISABLE", "1")  # With 0, inductor compiles vLLM's requantisation in every load of fp8.
-    engine = become_platform(name, gpu)
+    engine = become_platform(name, gpu, on_host)
     forked(work / f"{name}-{gpu}.log", engine.check_stand_ins)
     (work / f"{name}-{gpu}.json").write_text(json.dumps([run_case(name, gpu, case, engine, work) for case in cases]))
 
@@ -245,6 +248,7 @@ def main() -> int:
     parser.add_argument("--engine", choices=list(ENGINES), help="run only this engine")
     parser.add_argument("--gpu", choices=list(device.GPUS), help="mock only this GPU")
     parser.add_argument("--real", action="store_true", help="use the models of real shapes")
+    parser.add_argument("--on-host", action="store_true", help="keep the weights in host memory, which is faster")
     parser.add_argument("--work", type=Path, help="keep the checkpoints, logs and results in this directory")
     parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -254,7 +258,7 @@ def main() -> int:
     cases = [case for case in known if not options.cases or {case, *case.split("/")} & set(options.cases)]
     end_on_signals()
     if options.child:
-        run_platform(options.engine, options.gpu, cases, options.work)
+        run_platform(options.engine, options.gpu, cases, options.work, options.on_host)
         return 0
     with tempfile.TemporaryDirectory(prefix="gw-gpu-") as temporary:
         work = options.work or Path(temporary)
@@ -264,7 +268,7 @@ def main() -> int:
         platforms = [(name, gpu) for name in ENGINES for gpu in device.GPUS
                      if options.engine in (None, name) and options.gpu in (None, gpu)]
         children = [subprocess.Popen([sys.executable, __file__, "--child", "--engine", name, "--gpu", gpu, "--work", work,
-                                      *(["--real"] if options.real else []), *cases])
+                                      *(["--real"] if options.real else []), *(["--on-host"] if options.on_host else []), *cases])
                     for name, gpu in platforms]
         try:
             assert not any([child.wait() for child in children]), "a platform could not be set up"  # noqa: C419 (It waits for all.)

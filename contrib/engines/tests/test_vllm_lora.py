@@ -14,8 +14,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 import test_gpu_paths
-import torch
-from mock_gpu import for_vllm
+from mock_gpu import device, for_vllm
 from served import end_on_signals
 
 CASES = ("qwen3/nvfp4", "qwen3-moe/bf16", "qwen3-moe/fp8", "qwen3-moe/nvfp4", "deepseek-v3/int4")
@@ -50,7 +49,7 @@ def load_with_lora(load, *arguments):
         model, session = load(*arguments)
     config = get_model.call_args.kwargs["vllm_config"]
     with set_current_vllm_config(config):
-        LoRAModelRunnerMixin.load_lora_model(SimpleNamespace(), model, config, torch.device("cpu"))
+        LoRAModelRunnerMixin.load_lora_model(SimpleNamespace(), model, config, device.DEVICE)
     wrappers = {type(module).__name__ for module in model.modules() if isinstance(module, BaseLayerWithLoRA)}
     assert wrappers and any("MoE" in name for name in wrappers) == config.model_config.is_moe, wrappers
     if not session:

@@ -11,7 +11,7 @@ from typing import Any
 
 import torch
 
-from . import libraries, operators
+from . import device, libraries, operators
 
 ENVIRONMENT = {"SGLANG_NCCL_SO_PATH": "none"}
 
@@ -28,7 +28,7 @@ def install(directory: Path) -> None:
     spec.loader.exec_module(sys.modules[spec.name])
     register = torch.library.Library.impl
     torch.library.Library.impl = lambda library, name, function, dispatch_key="", **more: register(
-        library, name, function, "CPU" if (library.ns, dispatch_key) == ("sglang", "CUDA") else dispatch_key, **more)
+        library, name, function, device.dispatch_key() if (library.ns, dispatch_key) == ("sglang", "CUDA") else dispatch_key, **more)
     from sglang.kernels.jit import utils
 
     utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(name, gptq_marlin_repack=gptq_marlin_repack)
@@ -79,9 +79,9 @@ def make_runner(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, 
     return ModelRunner(model_config=config, mem_fraction_static=0.8, gpu_id=0, nccl_port=0, server_args=arguments)
 
 
-def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tuple[torch.nn.Module, Any]:
+def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **options: Any) -> tuple[torch.nn.Module, Any]:
     """Returns the model, and Godwit's session if `godwit` has the loader's options."""
-    model = make_runner(checkpoint, godwit, scratch).model
+    model = make_runner(checkpoint, godwit, scratch, **options).model
     if not godwit:
         return model, None
     from godwit_engines import sglang_adapter, sglang_internals

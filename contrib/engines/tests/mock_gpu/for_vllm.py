@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from . import libraries, operators
+from . import device, libraries, operators
 
 ENVIRONMENT = {"VLLM_LOGGING_LEVEL": "INFO", "VLLM_HAS_FLASHINFER_CUBIN": "1", "VLLM_DISABLED_KERNELS": "MacheteLinearKernel"}
 OPERATORS = torch.library.Library("_C", "FRAGMENT")
@@ -24,7 +24,7 @@ def install(directory: Path) -> None:
     sys.path.insert(0, str(directory / "vllm-bundled"))  # It needs another release of triton_kernels than SGLang does.
     for name, schema in SCHEMAS.items():
         OPERATORS.define(name + schema)
-        OPERATORS.impl(name, getattr(operators, name), "CPU")
+        OPERATORS.impl(name, getattr(operators, name), device.dispatch_key())
     for name, first in {"cutlass_scaled_mm_supports_fp8": 89, "cutlass_scaled_mm_supports_block_fp8": 90,
                         "cutlass_group_gemm_supported": 90, "cutlass_scaled_mm_supports_fp4": 100,
                         "mxfp4_experts_quant_supported": 100}.items():
@@ -36,7 +36,7 @@ def install(directory: Path) -> None:
                                                       compiler=SimpleNamespace(supports_target=lambda target: False))
     vllm.platforms.resolve_current_platform_cls_qualname = lambda: "vllm.platforms.cuda.NonNvmlCudaPlatform"
     assert vllm.platforms.current_platform.is_cuda()
-    vllm.platforms.current_platform.dispatch_key = "CPU"  # for the operators that vLLM writes in Python
+    vllm.platforms.current_platform.dispatch_key = device.dispatch_key()  # for the operators that vLLM writes in Python
     for name in ("vllm._custom_ops", "vllm._cpu_ops"):  # They register more for each operator that they find.
         if importlib.util.find_spec(name):
             importlib.import_module(name)
@@ -65,7 +65,7 @@ def check_stand_ins(scratch: Path) -> None:
     assert torch.equal(operators.gptq_marlin_repack(quant_utils.pack_rows(values, 4, 64, 192), 64, 192, 4), wanted)
     scales, out = torch.randint(120, (2, 200, 6), dtype=torch.uint8), torch.empty(2 * 256 * 8, dtype=torch.uint8)
     operators.block_scale_interleave(scales, out)
-    assert torch.equal(out, nvfp4_utils.swizzle_blockscale(scales.view(torch.float8_e4m3fn)).view(torch.uint8).flatten())
+    assert torch.equal(out, nvfp4_utils.swizzle_blockscale(scales.view(torch.float8_e4m3fn)).view(torch.uint8).flatten().cpu())
     x = torch.randn(6, 256)
     values, words = torch.empty_like(x, dtype=torch.float8_e4m3fn), torch.empty(6, 1, dtype=torch.int32)
     product = torch.empty(6, 6)
@@ -74,7 +74,7 @@ def check_stand_ins(scratch: Path) -> None:
     assert (product - x @ x.T).norm() < 0.05 * product.norm()
 
 
-def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tuple[torch.nn.Module, Any]:
+def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **options: Any) -> tuple[torch.nn.Module, Any]:
     """Returns the model, and Godwit's session if `godwit` has the loader's options."""
     from vllm import distributed
     from vllm.config import set_current_vllm_config
@@ -83,18 +83,17 @@ def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tupl
     from vllm.model_executor.model_loader.reload.inplace import reload_weights
     from vllm.v1.worker.workspace import init_workspace_manager
 
-    options: dict[str, Any] = {}
     if godwit:
         from godwit_engines import vllm_adapter
 
-        options = {"load_format": "godwit", "model_loader_extra_config": godwit}
+        options |= {"load_format": "godwit", "model_loader_extra_config": godwit}
     config = EngineArgs(str(checkpoint), skip_tokenizer_init=True, max_model_len=256, max_num_seqs=4,
                         **options).create_engine_config()
-    config.load_config.device = "cpu"
+    config.load_config.device = str(device.DEVICE)
     with set_current_vllm_config(config):
         distributed.init_distributed_environment(1, 0, f"file://{scratch}/group", 0, "gloo")
         distributed.initialize_model_parallel()
-        init_workspace_manager(torch.device("cpu"))
+        init_workspace_manager(device.DEVICE)
         model = get_model(vllm_config=config)
     if not godwit:
         return model, None

@@ -89,7 +89,7 @@ def replace_wrappers():
                 setattr(module, name, libraries.Missing(value.__name__))
 
 
-def also_inside_operators(mode, func, types, args=(), kwargs=None, outside=device.OnHost.__torch_function__):
+def also_inside_operators(mode, func, types, args=(), kwargs=None, outside=device.Redirection.__torch_function__):
     """torch would leave the mode for as long as a custom operator runs."""
     if torch.compiler.is_compiling():
         return func(*args, **(kwargs or {}))
@@ -102,7 +102,7 @@ def also_inside_operators(mode, func, types, args=(), kwargs=None, outside=devic
 
 
 def install():
-    device.OnHost.__torch_function__ = also_inside_operators
+    device.Redirection.__torch_function__ = also_inside_operators
     torch.cuda.get_device_properties().max_threads_per_block = 1024
     torch.Event = torch.cpu.device = device.Idle
     ATEN.impl("mm.dtype", lambda a, b, dtype: a.to(dtype) @ b.to(dtype), "CPU")

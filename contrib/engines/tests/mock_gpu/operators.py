@@ -53,7 +53,7 @@ def pack_ue8m0(scales: torch.Tensor) -> torch.Tensor:
     assert scales.dtype == torch.float32
     *groups, rows, columns = scales.shape
     exponents = torch.nn.functional.pad(scales.contiguous().view(torch.int32) >> 23, (0, -columns % 4)).to(torch.uint8)
-    out = torch.zeros(*groups, round_up(columns, 4) // 4, round_up(rows, 4), dtype=torch.int32).mT[..., :rows, :]
+    out = scales.new_zeros(*groups, round_up(columns, 4) // 4, round_up(rows, 4), dtype=torch.int32).mT[..., :rows, :]
     return out.copy_(exponents.view(torch.int32))
 
 
@@ -65,7 +65,7 @@ def transform_sf_into_required_layout(sf: torch.Tensor, mn: int, k: int, recipe:
     if torch.cuda.get_device_capability()[0] == 9 or disable_ue8m0_cast:
         assert recipe[-2:] == (128, 128)
         return sf
-    return pack_ue8m0(sf if rows == 1 else sf.index_select(-2, torch.arange(mn) // rows))
+    return pack_ue8m0(sf if rows == 1 else sf.index_select(-2, torch.arange(mn, device=sf.device) // rows))
 
 
 @kernel
@@ -89,6 +89,7 @@ def interleave_moe_weights_for_sm90_mixed_gemm(weight: torch.Tensor, out: torch.
     # The rows split into (tile, half, row), and the bytes of a row into (pair of groups, group, half, lane).
     tiles = weight.reshape(-1, 2, 8, weight.shape[-1] // 16, 2, 2, 4).permute(0, 4, 2, 3, 6, 5, 1).contiguous()
     table = sum((torch.arange(256)[None] >> bit & 1) << torch.tensor(_SM90_BITS[bit::8])[:, None] for bit in range(8)).int()
+    table = table.to(weight.device)
     words = sum(table[byte][tiles.view(-1, 4)[:, byte].int()] for byte in range(4))
     out.view(-1).view(torch.int32).copy_(words)
 

@@ -6,9 +6,11 @@ from types import SimpleNamespace
 
 import torch
 
+from . import device
+
 
 def zeros(*shape, dtype=torch.bfloat16):
-    return torch.zeros(shape, dtype=dtype)
+    return torch.zeros(shape, dtype=dtype, device=device.DEVICE)
 
 
 def experts(*args, **named):

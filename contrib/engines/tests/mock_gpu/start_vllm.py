@@ -43,12 +43,12 @@ def start(checkpoint, godwit, scratch):
     graphs = {"cudagraph_mode": "FULL_DECODE_ONLY", "cudagraph_capture_sizes": [4]}
     config = EngineArgs(str(checkpoint), skip_tokenizer_init=True, max_model_len=256, max_num_seqs=4, max_num_batched_tokens=16,
                         language_model_only=True, compilation_config=graphs, **options).create_engine_config()
-    config.load_config.device = "cpu"
+    config.load_config.device = str(device.DEVICE)
     with set_current_vllm_config(config):
         distributed.init_distributed_environment(1, 0, f"file://{scratch}/group", 0, "gloo")
         distributed.initialize_model_parallel()
-        init_workspace_manager(torch.device("cpu"))
-        runner = GPUModelRunner(config, torch.device("cpu"))
+        init_workspace_manager(device.DEVICE)
+        runner = GPUModelRunner(config, device.DEVICE)
         runner.load_model()
         current_platform.update_block_size_for_backend(config)
         for module in runner.get_model().modules():
