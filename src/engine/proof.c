@@ -232,6 +232,8 @@ struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_t
 		} else if (pt->opaque == GW_OPAQUE_NONE) {
 			*(pt->by_loader ? &sum.by_loader : &sum.in_place) += bytes;
 			sum.verified_tensors++;
+		} else {
+			sum.unused += bytes;
 		}
 	}
 	return sum;

@@ -33,11 +33,12 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, uint32_t
  * advances *next past them. */
 int gw_proof_slice(const struct gw_plan *p, const struct gw_rank_mem *ranks, const struct gw_table *t, uint32_t *next);
 
-/* The bytes of a version by how far a proof covers them. Tensors that the engine does not use are left out. */
+/* The bytes of a version by how far a proof covers them. */
 struct gw_weight_bytes {
 	uint64_t in_place;   /* verified in the memory that the engine computes with */
 	uint64_t by_loader;  /* verified in host copies, which the engine's own loader reads */
 	uint64_t unverified; /* opaque or unmapped */
+	uint64_t unused;     /* The engine says that it does not read them. */
 	uint32_t verified_tensors, unverified_tensors;
 };
 struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_table *t);

@@ -31,7 +31,7 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 	if (h->trouble != GW_TROUBLE_CLONED && h->trouble != GW_TROUBLE_CRASHED)
 		h->last_error.n = h->trouble = 0;
 	h->policy.n = h->island.n = h->engine.n = h->adapters.n = h->notice.n = 0;
-	h->bytes_in_place = h->bytes_by_loader = h->bytes_unverified = 0;
+	h->bytes_in_place = h->bytes_by_loader = h->bytes_unverified = h->bytes_unused = 0;
 	h->done_bytes = h->total_bytes = h->done_bytes_per_s = h->activity = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
 	h->last_apply_ns = h->last_pause_ns = h->last_lost_ns = h->ranks = h->for_engines = h->has_pool = 0;

@@ -178,6 +178,8 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	put_bytes(w, h, "bytes_in_place", h->bytes_in_place);
 	put_bytes(w, h, "bytes_by_loader", h->bytes_by_loader);
 	put_bytes(w, h, "bytes_unverified", h->bytes_unverified);
+	if (h->bytes_unused) /* An older daemon says 0 whatever its engines use. */
+		gw_out_u64(w, "bytes_unused", h->bytes_unused);
 	if (h->notice.n)
 		gw_out_text(w, "notice", h->notice);
 	else

@@ -186,17 +186,18 @@ class Story:
     def wait_code(self, h: Host, code: str | None) -> None:
         self.fleet.wait(f"the trouble of {h.name} is {code}", WAIT_S, lambda: self.code(h) == code, every=0.2)
 
-    def shares(self, in_place: int, by_loader: int, unverified: int, verdict: str, *words: str) -> None:
+    def shares(self, in_place: int, by_loader: int, unverified: int, verdict: str, *words: str, unused: int = 0) -> None:
         h, samples = self.host, self.host.scrape()
         wanted = {"in_place": in_place, "by_loader": by_loader, "unverified": unverified}
         for doc in (self.record(h), h.must_status()["engine"], json.loads(self.says(h, "engine", "status", "--json"))):
             assert {k: doc[f"bytes_{k}"] for k in wanted} == wanted, doc
+            assert doc.get("bytes_unused") == (unused or None), doc
             assert doc["ranks"] == doc.get("ranks_wanted", 1) == 1, doc
         assert {k: samples[f'godwit_engine_weight_bytes{{handling="{k}"}}'] for k in wanted} == wanted
         assert self.says(h, "scrub").splitlines()[0] == verdict
         for verb in (["scrub"], ["status"], ["engine", "status"], ["health"]):
             text = self.says(h, *verb)
-            assert all(w in text for w in words), text
+            assert all(w in " ".join(text.split()) for w in words) and ("not used" in text) == bool(unused), text
 
     # --- what happens ---
 
@@ -211,7 +212,8 @@ class Story:
         h, total, front = self.host, sum(SIZES.values()), MockEngine((self.host.address, HTTP))
         worker = Worker(h, VERSIONS[0], unused=[KEY])  # Its loader rank has no segment.
         self.served(h, worker)
-        self.shares(total - SIZES[KEY], 0, 0, "proven", "100 % of the bytes are verified in place")
+        self.shares(total - SIZES[KEY], 0, 0, "proven", "100 % of the bytes are verified in place; another ",
+                    "of the checkpoint are not used", unused=SIZES[KEY])
         self.leave(h, worker)
         worker = Worker(h, VERSIONS[0], on_both=[QUERY])  # An engine on several hosts keeps other hosts' parts on that rank.
         self.served(h, worker)

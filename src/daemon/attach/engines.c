@@ -109,6 +109,7 @@ struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e)
 		sum.in_place += st.bytes.in_place;
 		sum.by_loader += st.bytes.by_loader;
 		sum.unverified += st.bytes.unverified;
+		sum.unused += st.bytes.unused;
 	}
 	return sum;
 }

@@ -84,6 +84,7 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->bytes_in_place = s.bytes.in_place;
 	e->bytes_by_loader = s.bytes.by_loader;
 	e->bytes_unverified = s.bytes.unverified;
+	e->bytes_unused = s.bytes.unused;
 	e->notice_kind = (uint8_t)gw_engines_notice(r->engines, &notice);
 	e->notice = text_of(notice);
 	e->address = text_of(s.address);

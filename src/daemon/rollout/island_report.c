@@ -235,6 +235,7 @@ static void report_served(struct gw_rollout *i)
 	all.s.bytes_in_place = bytes.in_place;
 	all.s.bytes_by_loader = bytes.by_loader;
 	all.s.bytes_unverified = bytes.unverified;
+	all.s.bytes_unused = bytes.unused;
 	all.s.adapters = (struct gw_bytes){adapters.p, adapters.n};
 	all.s.policy = gw_text_of(i->env->cfg->serve_policy);
 	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};

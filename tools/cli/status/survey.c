@@ -168,7 +168,8 @@ int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
 		{(double)doc_int(o, "bytes_unverified"), "not verified"},
 	};
 	double all = parts[0].bytes + parts[1].bytes + parts[2].bytes;
-	char percent[24];
+	const long long unused = doc_int(o, "bytes_unused");
+	char percent[24], size[32];
 	size_t n = 0;
 
 	if (parts[0].bytes < 0 || parts[1].bytes < 0 || parts[2].bytes < 0)
@@ -178,6 +179,9 @@ int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
 			n += (size_t)snprintf(text + n, DOC_SHARES_MAX - n, "%s%s%s are %s", n ? "; " : "",
 					      share(percent, parts[i].bytes, all - parts[i].bytes),
 					      n ? "" : " of the bytes", parts[i].handling);
+	if (unused > 0)
+		n += (size_t)snprintf(text + n, DOC_SHARES_MAX - n, "%s%s of the checkpoint are not used here",
+				      n ? "; another " : "", human_bytes(size, (uint64_t)unused));
 	return n > 0;
 }
 
@@ -199,6 +203,8 @@ void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e)
 	json_object_set_new(o, "bytes_in_place", e->counts_bytes ? json_u64(e->bytes_in_place) : json_null());
 	json_object_set_new(o, "bytes_by_loader", e->counts_bytes ? json_u64(e->bytes_by_loader) : json_null());
 	json_object_set_new(o, "bytes_unverified", e->counts_bytes ? json_u64(e->bytes_unverified) : json_null());
+	if (e->bytes_unused)
+		json_object_set_new(o, "bytes_unused", json_u64(e->bytes_unused));
 	json_object_set_new(o, "last_lost_ms", e->last_lost_ns ? json_real((double)e->last_lost_ns / 1e6) : json_null());
 	json_object_set_new(o, "notice_code", code ? json_string(code) : json_null());
 	json_object_set_new(o, "notice", notice[0] ? json_string(notice) : json_null());

@@ -30,7 +30,7 @@ static inline int doc_flag(const json_t *o, const char *key)
 
 /* What share of the checkpoint's bytes a host or engine object says is verified, as a sentence without a full stop. Returns 0,
  * and writes nothing, if the object counts no bytes. */
-enum { DOC_SHARES_MAX = 200 };
+enum { DOC_SHARES_MAX = 280 };
 int doc_shares(const json_t *o, char text[DOC_SHARES_MAX]);
 /* Describes a host's pool. Returns 0, and writes nothing, if it has none. */
 enum { DOC_POOL_MAX = 160 };
