@@ -18,10 +18,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness import BUILD, LIBC, TOP, Failed, Fleet, Host, environment_for, hosts_of, install_mock, wait_for, write_script
+from harness.mock_process import IGNORED
 from debian import program
 from evidence import Evidence, shared_part
 from machines import Internet, ip
-from plan import BACKGROUND, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS, UNEQUAL_SLOTS, HostPlan
+from plan import BACKGROUND, IGNORING, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -274,7 +275,21 @@ class ServingHost(FaultyHost):
     def stop(self, seconds):
         self.leave()
         time.sleep(seconds)
+        if IGNORING in self.fleet.options and self.name == "a":
+            self.start_ignoring_weights()
         self.start()
+
+    def start_ignoring_weights(self):
+        """`health` must name them, and `serve` must give up instead of trying an unwatched start, which would serve."""
+        self.up()
+        log = self.machine.home / "ignoring.log"
+        with self._disk_lock:
+            serve = self.machine.start(log, "serve", "--name", self.name, "--gate", GATE_PORT, self.fleet.kind, "--ignores-weights")
+            until(f"`serve` on {self.name} gives up", lambda: serve.poll() is not None)
+        if serve.returncode != 1 or "godwit: serving" in log.read_text() or IGNORED not in log.read_text():
+            raise Failed(f"`serve` on {self.name} has not refused an engine that ignores weights:\n{log.read_text()}")
+        until("`health` names the ignored weights",
+              lambda: IGNORED in str(self.fleet.health().hosts.get(self.name)) or time.sleep(0.5))
 
     def reboot(self, seconds):
         self.lose()

@@ -11,7 +11,8 @@ import signal
 import socket
 from pathlib import Path
 
-from harness import Host, User, apart, freeze, install_mock, is_gone, main, series, wait_for
+from harness import Host, User, apart, freeze, hosts_of, install_mock, is_gone, main, series, wait_for
+from harness.mock_process import IGNORED
 from harness.serving import begin, get, ready_to_serve, says, serving
 
 VERSIONS = series("lr1e-6/bf16", 2)
@@ -181,6 +182,20 @@ def a_start_that_dies_is_repeated_unwatched_and_then_reported() -> None:
             os.kill(engine["pid"], signal.SIGKILL)
 
 
+def an_engine_that_ignores_weights_is_not_started_again() -> None:
+    with ready_to_serve() as user:
+        log, trainer = user.home / "serve.log", ("--run", user.home / ".local/state/godwit/trainer/run")
+        serve = user.start(log, "serve", "vllm", "--ignores-weights")
+        wait_for("health names them", 60, lambda: IGNORED in user.run("health", *trainer, code=None), [])
+        assert serve.wait(120) == 1
+        said = log.read_text()
+        assert IGNORED in said.splitlines()[-1] and "again" not in said and "godwit: serving" not in said, said
+        host = hosts_of(json.loads(user.run("health", "--json", *trainer, code=4)))["gpu0"]
+        assert host["served"] is None and IGNORED in host["last_error"], host
+        user.start(log, "serve", "vllm")  # The notice of the last engine must not stop this one.
+        serving(log, 1)
+
+
 def only_real_work_keeps_a_stalled_engine() -> None:
     with User() as user:
         token, logs, engines = begin(user), {how: user.home / f"{how}.log" for how in ("loads", "compiles", "spins")}, {}
@@ -292,4 +307,4 @@ if __name__ == "__main__":
                        a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died,
                        a_start_that_dies_is_repeated_unwatched_and_then_reported, options_in_a_file_count,
                        only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble,
-                       a_checkpoint_stays_until_its_engine_has_loaded_it))
+                       a_checkpoint_stays_until_its_engine_has_loaded_it, an_engine_that_ignores_weights_is_not_started_again))

@@ -180,13 +180,18 @@ class Storage:
     """An operation has computed or copied something from those values."""
     written: bool = False
     """An operation has written into it, if only a constant."""
+    loaded_bytes: int = 0
+    """The bytes that checkpoint tensors have brought into it. Work on what it holds already, such as requantising, adds none."""
 
     def put(self, part: Part) -> None:
         self.parts.put(part)
+        roots = (part.root,) if part.root else part.of
+        if roots and not (self.read and self.roots.issuperset(roots)):
+            self.loaded_bytes += part.copy.elements * part.copy.width
         self.written, key = True, self.ref.cdata
         if part.root and self.name and not part.root.place[0]:
             part.root.place = self.name, part.copy.target
-        for root in (part.root,) if part.root else part.of:
+        for root in roots:
             self.roots.add(root)
             root.storages.add(key)
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 import godwit
 import torch
@@ -65,6 +65,17 @@ def connect(options: Mapping[str, object], name: str, version: str, quantisation
         loader_copies=loader_copies, keeps_kv_cache=not options.get("recompute"))
 
 
+class _FirstParameter(NamedTuple):
+    """A parameter or a persistent buffer as it was before loading."""
+
+    name: str
+    module: str
+    key: int
+    shape: tuple[int, ...]
+    width: int
+    is_meta: bool
+
+
 class Watched:
     """One model while it is loaded."""
 
@@ -88,8 +99,10 @@ class Watched:
             for module, _ in self._layers.modules.values() for t in tensors_of(module).values() if key_of(t)}
         for tensor in (t for module, _ in self._layers.modules.values() for t in tensors_of(module).values()):
             self.recorder.account_for(tensor)
+        self.first_parameters: list[_FirstParameter] = []
         for name, tensor in named_weights(model):
-            self.recorder.target(name, tensor)
+            self.first_parameters.append(_FirstParameter(name, name.rpartition(".")[0], self.recorder.target(name, tensor),
+                                                         tuple(tensor.size()), tensor.itemsize, tensor.is_meta))
             self._layers.first_owners.setdefault(key_of(tensor), set()).add(name.rpartition(".")[0])
 
     def sources(self, weights: Iterable[tuple[str, torch.Tensor]]) -> Iterator[tuple[str, torch.Tensor]]:
@@ -97,6 +110,7 @@ class Watched:
         while True:
             with torch._C._DisableTorchDispatch():  # how the engine reads its files is not part of the record
                 if (item := next(remaining, None)) is None:
+                    self.recorder.end_sources()
                     return
                 item = item[0], self.recorder.source(*item)
             yield item
@@ -137,6 +151,10 @@ class Watched:
     def modules(self) -> dict[str, nn.Module]:
         """Until `plan`, those that were loaded."""
         return {name: module for name, (module, _) in self._layers.modules.items()}
+
+    def unexplained_modules(self) -> set[str]:
+        """Until `plan`, those in which a tensor has appeared by a way that torch does not show."""
+        return {name for name, _ in self._layers.unexplained}
 
     def overrule(self, is_trusted: Callable[[str], bool]) -> None:
         """The user knows that tensors of these names were not made of weights."""

@@ -163,7 +163,7 @@ class Recorder(Observer):
     def __init__(self, execute: bool = True) -> None:
         super().__init__()
         self._execute = execute
-        self._watching = False
+        self._watching = self._sources_ended = False
         self._turn = threading.RLock()
         self.storages: dict[int, Storage] = {}
         """By key, the address of torch's storage object."""
@@ -322,8 +322,12 @@ class Recorder(Observer):
     def written_from_elsewhere(self, name: str) -> None:
         """Bytes of unknown origin appeared there. They may come from a checkpoint tensor by a way that torch does not show."""
         self.foreign.append(name)
-        if self.roots:
+        if self.roots and not self._sources_ended:
             next(reversed(self.roots.values())).seen = True
+
+    def end_sources(self) -> None:
+        """The loader has asked for a tensor after the last, so what it writes from now on is no sign that it has used that one."""
+        self._sources_ended = True
 
     def _root(self, name: str, tensor: torch.Tensor) -> None:
         if name in self.roots:

@@ -18,6 +18,7 @@ import godwit
 import torch
 
 from . import _costs
+from ._completeness import IGNORES, why_incomplete
 from .checkpoint import Checkpoint
 from .choice import Choice
 from .derived import UseGraphs
@@ -97,7 +98,9 @@ class Session:
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
         self.declared, self.watch, self._trust = Declared(), Watch(), Trust(setup.options.get("trust", []))
-        self.unwatched: str = next(filter(None, setup.gather(os.environ.get("GODWIT_UNWATCHED"))), "")
+        errors = list(filter(None, setup.gather(os.environ.get("GODWIT_UNWATCHED"))))
+        # An older `godwit serve` also asks for it after a stop for ignored weights, which an unwatched engine would serve.
+        self.unwatched: str = errors[0] if errors and not any(IGNORES in error for error in errors) else ""
         """The error that has ended an earlier start on any host. The adapter then adds no models, and nothing is tested."""
         if self.unwatched:
             setup.unsupported, setup.on_gpu = "GODWIT_UNWATCHED", False
@@ -170,6 +173,9 @@ class Session:
         self.watch.stop()
         self._note_loaded()
         with self._lock, rare_collections():
+            if why := why_incomplete(self.setup, self.models, self._trust):
+                self._stop(why)
+                return
             if any(self.setup.gather(any(root.exchanged for m in self.models for root in m.watched.recorder.roots.values()))):
                 self._exchanges_last = len(set(self.setup.hosts)) > 1
                 self._together = not self._exchanges_last

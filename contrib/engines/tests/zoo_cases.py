@@ -61,6 +61,12 @@ CASES = {
         "vllm": setup("--data-parallel-size 2", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
     "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {
         "vllm": setup("--pipeline-parallel-size 2", 2), "sglang": setup("--pp-size 2", 2)}),
+    # Besides what the other rank holds, each rank ignores the layer for speculative decoding.
+    # vLLM refuses this model's first stage, which has no experts.
+    "glm4-moe-pp": Case("GLM-4.5, pipeline parallel", "glm4-moe", {"sglang": setup("--pp-size 2", 2)}),
+    "glm4-moe-ep": Case("GLM-4.5, expert parallel", "glm4-moe", {
+        "vllm": setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "local_experts"),
+        "sglang": setup("--tp-size 2 --ep-size 2", 2, "local_experts")}),
     "qwen3-lora": Case("Qwen3, LoRA", "qwen3", {"vllm": setup(f"--enable-lora --lora-modules adapter={ADAPTER}")}),
     # Rounding to fp16 sends the weights through the loader, which then meets the adapters' layers.
     "qwen3-lora-fp16": Case("Qwen3 rounded to fp16, LoRA", "qwen3", {

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 from sanitizer import environment_for
@@ -20,6 +21,7 @@ ENTRY_POINTS = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins")
                 "sglang": ("sglang/launch_server.py", "sglang.srt.plugins")}
 NOTICES = {"/stop": ("STOPPED", "a self-test changed the engine"), "/cost": ("COST", "A draft model stays."),
            "/slow": ("FALLBACK", "layers.0.scale is in doubt")}
+IGNORED = "model.layers.*.mlp.experts.*.down_proj.weight_packed"
 STALLS = {"/spins": "while True: time.sleep(time.monotonic() % 1 > 0.5 and 0.5)",
           "/loads": "while True: open(sys.executable, 'rb').read(); time.sleep(0.2)",
           "/compiles": "while not subprocess.call([sys.executable, '-c', 'import time\\nwhile time.process_time() < 1.1: pass'], "
@@ -74,6 +76,9 @@ def fail_at_start() -> None:
         sys.exit(2)
     if "--dies-when-watched" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:
         raise RuntimeError("cannot compile during capture")
+    while "--ignores-weights" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:  # Like the plugin, it neither attaches nor ends.
+        send_notice("STOPPED", f"The engine ignores weights that it needs, 24 tensors with 393,216 bytes: {IGNORED}.")
+        time.sleep(1)
     if "--faulty-gpu" in sys.argv and not (remembered := Path.home() / "self-test").exists():
         remembered.touch()
         send_notice("FALLBACK", "the GPU has failed its self-test")

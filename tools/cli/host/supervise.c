@@ -35,6 +35,8 @@
 #define CANNOT_LOAD "The engine cannot load version"
 /* And when it has too little memory to prepare one. */
 #define KEEPS_VERSION "The engine keeps its version"
+/* And when it has not loaded all that it computes with. */
+#define IGNORES_WEIGHTS "The engine ignores weights"
 
 extern const struct cmd cmd_down;
 
@@ -456,6 +458,12 @@ static void drain_and_stop(struct supervisor *v, int is_restart, int is_planned)
 	v->has_left = !is_restart;
 }
 
+/* Another start would ignore them too, and an unwatched one would not notice. */
+static int ignores_weights(const struct attempt *t)
+{
+	return !strncmp(t->reason, IGNORES_WEIGHTS, strlen(IGNORES_WEIGHTS));
+}
+
 static void note_failure(struct serve *s, const struct attempt *t, int status)
 {
 	const char *error = s->engine.output.error;
@@ -508,7 +516,9 @@ static int run_once(struct supervisor *v, struct attempt *t)
 				       "its checkpoint gave way to a newer one while it was loading (status %d)",
 				       status);
 	}
-	if (t->reason[0])
+	if (ignores_weights(t))
+		(void)fprintf(stderr, "godwit: stopping %s\n", s->a->pos[0]);
+	else if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
 	else if (!err && !ending_signal())
 		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
@@ -560,6 +570,8 @@ static int keep_engine(struct supervisor *v)
 			err = run_once(v, &t);
 		if (err || ending_signal())
 			return err;
+		if (ignores_weights(&t))
+			return gw_diag_set(&s->a->why, GW_ESTATE, "%s", t.reason);
 		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
 		 * may only have met what was left of the last start on another one. */
 		if (!stops_watching(v, &t, failed_starts) && t.has_died && !t.is_planned && !t.has_attached &&

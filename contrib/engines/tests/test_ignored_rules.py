@@ -1,0 +1,97 @@
+#!/usr/bin/python3
+"""The rules that tell ignored weights from harmless ones, on real sizes and with several workers. It needs no torch.
+
+test_ignored.py has the real engines, with one worker and tiny models.
+"""
+
+import sys
+from math import prod
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from godwit_engines._ignored import Evidence, Gap, Stored, family_of, find_needs
+
+WIDTH, INNER, EXPERTS, TOKENS, WORKERS = 4096, 1536, 128, 151_936, 8
+LAYER, ATTENTION, MOE = "model.layers.3", "model.layers.3.self_attn", "model.layers.3.mlp.experts"
+HOMES = {"model.embed_tokens": "model.embed_tokens", f"{LAYER}.input_layernorm": f"{LAYER}.input_layernorm",
+         f"{ATTENTION}.q_proj": f"{ATTENTION}.qkv_proj", f"{ATTENTION}.v_proj": f"{ATTENTION}.qkv_proj"}
+
+
+def whole(name, *shape):
+    return Gap(name, shape, prod(shape))
+
+
+def beside(name):
+    return frozenset([family_of(name, "BF16")])
+
+
+def stored(name, *shape, dtype="BF16"):
+    return Stored(name, shape, dtype)
+
+
+def needed(gaps, ignored, homes=None, same=()):
+    """The tensors in `same` have equal bits, and all others differ."""
+    homes = HOMES | (homes or {})
+    evidence = Evidence(gaps, {module: {home} for module, home in homes.items()}, set(homes.values()))
+    used = {f"{module}.weight" for module in homes} | set(same[1:])
+    needs = find_needs(evidence, {tensor.name: tensor for tensor in ignored}, used,
+                       lambda name: memoryview(b"same" if name in same else name.encode()), WORKERS)
+    return {name for need in needs for name in need.tensors}
+
+
+def names(tensors):
+    return {tensor.name for tensor in tensors}
+
+
+DEFAULT_SCALES = [whole(f"{ATTENTION}.attn.{kind}_scale") for kind in "qkv"]
+LEFTOVERS = [stored(f"{ATTENTION}.rotary_emb.inv_freq", 64), stored(f"{ATTENTION}.q_proj.input_scale"),
+             stored(f"{ATTENTION}.v_proj.v_scale")]
+DRAFT = [stored("mtp.layers.0.input_layernorm.weight", WIDTH), stored("mtp.layers.0.mlp.down_proj.weight", WIDTH, INNER),
+         stored("mtp.norm.weight", WIDTH), stored("mtp.fc.weight", WIDTH, 2 * WIDTH)]
+
+
+def experts():
+    packed = [stored(f"{MOE}.{n}.down_proj.weight_packed", WIDTH, INNER // 8, dtype="I32") for n in range(EXPERTS)]
+    for shape in (EXPERTS, WIDTH, INNER // WORKERS), (EXPERTS // WORKERS, WIDTH, INNER):
+        assert needed([whole(f"{MOE}.w2_weight", *shape), *DEFAULT_SCALES], [*packed, *LEFTOVERS, *DRAFT]) == names(packed)
+
+
+def a_part_of_a_parameter_or_its_padding():
+    key = [stored(f"{ATTENTION}.key.weight", 512, WIDTH)]
+    gap = Gap(f"{ATTENTION}.qkv_proj.weight", (1280, WIDTH), 128 * WIDTH, beside(f"{ATTENTION}.q_proj.weight"))
+    assert needed([gap], key + LEFTOVERS) == names(key)
+    padding = [Gap(f"{MOE}.w2_weight", (EXPERTS, WIDTH, 256), EXPERTS * WIDTH * 16, beside(f"{MOE}.0.down_proj.weight")),
+               Gap("model.embed_tokens.weight", (19_008, WIDTH), 128 * WIDTH, beside("model.embed_tokens.weight"))]
+    unused_indexer = [stored(f"{ATTENTION}.indexer.wq_b.weight", WIDTH, 2048), stored(f"{ATTENTION}.indexer.k_norm.weight", 128)]
+    assert not needed(padding + DEFAULT_SCALES, unused_indexer + LEFTOVERS + DRAFT, {f"{MOE}.0.down_proj": MOE})
+
+
+def heads():
+    gap, head = [whole("lm_head.weight", 19_008, WIDTH)], [stored("output.weight", TOKENS, WIDTH)]
+    assert needed(gap, head + DRAFT) == names(head)
+    assert not needed(gap, DRAFT), "a pipeline stage may have a head that it does not load"
+    assert not needed(gap, head, same=("output.weight", "model.embed_tokens.weight")), "a tied head repeats the embedding"
+
+
+def towers():
+    tower = [*(whole(f"visual.blocks.{n}.norm1.weight", WIDTH) for n in range(27)), whole("projector.bias", WIDTH),
+             whole("projector.weight", WIDTH, 4608)]
+    misnamed = [stored(f"vision.encoder.{n}.ln.weight", WIDTH) for n in range(27)]
+    assert names(misnamed) <= needed(tower, misnamed + DRAFT)
+    assert not needed(tower, DRAFT), "the checkpoint has no tower"
+    assert not needed(DEFAULT_SCALES, misnamed), "the engine has no tower"
+
+
+def scales():
+    misnamed = [stored(f"{ATTENTION}.{kind}_proj.act_scale") for kind in "qv"]
+    assert needed([whole(f"{ATTENTION}.qkv_proj.input_scale", 2)], misnamed) == names(misnamed)
+    scale = [stored(f"{ATTENTION}.v_proj.weight_scale_2", dtype="F32")]
+    assert needed([], scale) == names(scale)
+    assert not needed([], scale, same=(scale[0].name, f"{ATTENTION}.q_proj.weight_scale_2"))
+    assert not needed([], [stored(f"{ATTENTION}.v_proj.weight_shape", 2, dtype="I64")])
+
+
+if __name__ == "__main__":
+    for story in experts, a_part_of_a_parameter_or_its_padding, heads, towers, scales:
+        story()
+        print(f"  ok: {story.__name__}")
