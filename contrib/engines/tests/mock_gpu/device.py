@@ -113,7 +113,7 @@ def install(gpu: Gpu, on_host: bool) -> None:
         for name, answer in answers.items():
             if hasattr(module, name):
                 setattr(module, name, lambda *args, answer=answer, **kwargs: answer)
-        module.synchronize = synchronize
+        module.synchronize = lambda device=None: synchronize()  # Dynamo wants a different function in each module.
     torch.cuda.Stream = torch.cuda.Event = torch.cuda.device = torch.cuda.stream = Idle
     target = GPUTarget("cuda", 10 * gpu.capability[0] + gpu.capability[1], 32)
     triton.runtime.driver.set_active(SimpleNamespace(get_current_target=lambda: target))
