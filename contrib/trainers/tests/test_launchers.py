@@ -74,7 +74,7 @@ def cases(uses_ranks, is_short):
             if is_short and min(stages) != start and max(stages) - min(stages) != 1:
                 continue
             # Ranks makes the new job's ranks meet before they connect, so their order matters little.
-            orders = [sum(stages) % RANKS] if uses_ranks and is_short else range(RANKS)
+            orders = [stages[0] % RANKS] if uses_ranks and is_short else range(RANKS)
             yield from (Case(is_first_version, stages, rank) for rank in orders)
 
     return [case for pair in itertools.zip_longest(of(True), of(False)) for case in pair if case]
