@@ -79,11 +79,10 @@ def run_examples(port):
     example("fsdp.publisher", model=model, optimizer=torch.optim.SGD(model.parameters()))["publisher"].close()
     confirm("the fsdp hook", model)
 
-    for steps in 2, 3:  # The second job resumes, and so publishes the first one's checkpoint.
-        saved = steps == 3 and AutoModelForCausalLM.from_pretrained("out/checkpoint-2")
+    for steps in 2, 3:  # The second job resumes from the first one's checkpoint.
         sys.argv[1:] = "out", "--pool", run.url, "--steps", str(steps)
         runpy.run_path(str(SCRIPT), run_name="__main__")
-    confirm(SCRIPT.name, saved)
+        confirm(SCRIPT.name, AutoModelForCausalLM.from_pretrained(f"out/checkpoint-{steps}"))
 
 
 def main(wheel):
