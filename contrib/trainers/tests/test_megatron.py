@@ -170,6 +170,25 @@ def singly(host):
                           ("deepseek-mtp", "fp8-block128", {"tp": 2, "ep": 4, "grouped": False})])
 
 
+def on_device(host):
+    """The parameters are on a device that refuses to mix with the host. It stays in this process, so the case comes last."""
+    import second_device
+
+    def work(rank, model, to, layout):
+        bridge, chunks = megatron_cpu.build(checkpoint(host, model, 0), **layout)
+        train(host, bridge, chunks, model, 1)
+        weights = LocalWeights(bridge, [chunk.to(device) for chunk in chunks])
+        together = ranks.Ranks(**options(host, to, model, to))
+        for number, tensors in enumerate((weights.stream, weights.tensors), 1):
+            together.publish(tensors())
+            together.wait()
+            confirm(host, model, 1, number, to)
+
+    device = second_device.install()
+    for case in ("deepseek-mtp", "nvfp4", {"tp": 2, "pp": 2, "ep": 2}), ("qwen3-moe", "fp8-block128", {"tp": 4, "etp": 2}):
+        on_ranks(host, 4, lambda rank, case=case: work(rank, *case), *case[:2])
+
+
 def combined(host):
     run_layouts(host, 8, [("deepseek-mtp", "nvfp4", {"tp": 2, "pp": 2, "vpp": 2, "ep": 2, "etp": 2}),
                           ("qwen3-moe", "bf16", {"tp": 2, "pp": 2, "ep": 2})])
@@ -408,7 +427,7 @@ def miles(host):
 
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("singly", "combined", "failures", "quantising_bridge", "verl", "verl_variants"):
+    for name in sys.argv[1:] or ("singly", "combined", "failures", "quantising_bridge", "verl", "verl_variants", "on_device"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the versions have the bits of the bridge's export", flush=True)
