@@ -138,7 +138,7 @@ static int open_host(struct host *h, struct args *a, const char *name, int locke
 			       h->cfg.host_identity);
 	(void)host_path(h->keys, h->secrets, "keys");
 	if (!err && locked)
-		host_tighten(h);
+		host_tighten(h, host_is_new(h) ? NULL : h->cfg.host_state);
 	return err;
 }
 

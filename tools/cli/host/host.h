@@ -73,8 +73,9 @@ int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char
 /* Moves h->secrets if a new host's files cannot be private. */
 int secrets_place(struct host *h);
 
-/* Takes back the access to the host's secrets that a mount has given to the group (permissions.c). */
-void host_tighten(const struct host *h);
+/* Takes back the access to the host's secrets that a mount has given to the group (permissions.c). `state` is the
+ * configured state directory, or NULL for a new host. */
+void host_tighten(const struct host *h, const char *state);
 
 /* --- meshes (meshes.c) --- */
 

@@ -77,7 +77,7 @@ static unsigned tighten_directory(const char *path)
 	return count;
 }
 
-void host_tighten(const struct host *h)
+void host_tighten(const struct host *h, const char *state)
 {
 	char path[PATH_MAX];
 	unsigned count = tighten_directory(h->dir);
@@ -88,10 +88,11 @@ void host_tighten(const struct host *h)
 		count += tighten_directory(h->secrets);
 	}
 	count += tighten_directory(h->keys);
-	count += tighten_directory(host_path(path, h->dir, "state"));
+	if (snprintf(path, sizeof path, "%s/state", h->dir) < PATH_MAX)
+		count += tighten_directory(path);
 	/* A state directory elsewhere is the user's, but the key in it is the host's. */
-	if (!host_is_new(h))
-		count += (unsigned)revoke_bits(AT_FDCWD, host_path(path, h->cfg.host_state, "host.key"), S_IRWXG);
+	if (state && snprintf(path, sizeof path, "%s/host.key", state) < PATH_MAX)
+		count += (unsigned)revoke_bits(AT_FDCWD, path, S_IRWXG);
 	if (count)
 		(void)fprintf(
 			stderr,
