@@ -52,6 +52,7 @@ include src/node/Makefile.inc
 include src/patch/Makefile.inc
 include src/planner/Makefile.inc
 include src/pool/Makefile.inc
+include src/publish/Makefile.inc
 include src/patch/assemble/Makefile.inc
 include src/patch/codec/Makefile.inc
 include src/patch/device/Makefile.inc

@@ -63,7 +63,7 @@ scripts_of_publish = tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
 	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
 	tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
-programs_of_publish = tests/crash/publish tests/fuzz/mirror
+programs_of_publish = tests/sim/publish_test tests/crash/publish tests/fuzz/mirror
 scripts_of_daemon = tests/chaos/chaos.py tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
 	tests/e2e/defaults.py tests/e2e/file_systems.py tests/e2e/monitor.py tests/e2e/page.py tests/e2e/state.py
 programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/hang tests/unit/privileges tests/unit/web tests/crash/clocks \

@@ -16,7 +16,7 @@ bad() {
 
 # Each subdirectory of src/daemon counts as a layer, in an order in which each uses only earlier ones.
 subsystems="common state attach net derive publish ranks tunnel front gate pool rollout control monitor"
-below_daemon="base config weights export patch trust wire report planner mesh swarm board engine island gate pool node io/os io/zmq io/http gpu lib"
+below_daemon="base config weights export patch trust wire report planner mesh swarm board engine island gate pool publish node io/os io/zmq io/http gpu lib"
 
 # layer: what it may use, itself aside
 allowed() {
@@ -27,7 +27,7 @@ allowed() {
 	patch | export) echo "base weights" ;;
 	report) echo "base trust wire" ;;
 	planner) echo "base" ;;
-	mesh | swarm | engine | gate) echo "base weights patch trust wire" ;;
+	mesh | swarm | engine | gate | publish) echo "base weights patch trust wire" ;;
 	board) echo "base weights patch trust wire planner" ;;
 	pool) echo "base weights patch trust wire gate" ;;
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
@@ -55,7 +55,7 @@ allowed() {
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights export patch trust wire report planner mesh swarm board engine island gate pool node"
+pure="weights export patch trust wire report planner mesh swarm board engine island gate pool publish node"
 
 # Sets $layer to the layer of a path as #include lines spell it.
 layer_of() {
@@ -89,7 +89,7 @@ while read -r f inc; do
 done <"$work/includes"
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config planner mesh swarm board engine island gate pool node io/os io/http io/zmq gpu"
+layers="base weights export patch trust wire report config planner mesh swarm board engine island gate pool publish node io/os io/http io/zmq gpu"
 layers="$layers $(printf 'daemon/%s ' $subsystems)daemon"
 mkdir "$work/io" "$work/daemon"
 for layer in $layers; do

@@ -25,6 +25,11 @@ check_PROGRAMS += tests/sim/pool_test
 tests_sim_pool_test_SOURCES = tests/sim/pool_test.c tests/sim/stories.c tests/sim/stories.h
 tests_sim_pool_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
 
+check_PROGRAMS += tests/sim/publish_test
+tests_sim_publish_test_SOURCES = tests/sim/publish_daemon.c tests/sim/publish_ranks.c tests/sim/publish_test.c \
+	tests/sim/publish_world.h tests/sim/stories.c tests/sim/stories.h
+tests_sim_publish_test_LDADD = libgw_publish.la libgw_base.la
+
 check_PROGRAMS += tests/sim/many_test
 tests_sim_many_test_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/many_test.c
 tests_sim_many_test_LDADD = $(tests_sim_mesh_test_LDADD)
@@ -86,12 +91,13 @@ tests_sim_island_test_LDADD = libgw_island.la libgw_engine.la libgw_base.la
 
 LONG_SIM_HOSTS = $(call short_or_long,300,1000)
 
-check-long-sim: tests/sim/cap_test tests/sim/many_test
+check-long-sim: tests/sim/cap_test tests/sim/many_test tests/sim/publish_test
 
 check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
 	HOSTS=2 FAULTS=2 LIMIT=$(call short_or_long,300000,3000000) tests/sim/island_test
 	HOSTS=2 FAULTS=3 LIMIT=$(call short_or_long,200000,2000000) LINGER=1 tests/sim/island_test
 	HOSTS=3 FAULTS=2 LIMIT=$(call short_or_long,300000,3000000) tests/sim/island_test
+	SEEDS=$(call short_or_long,20000,100000) tests/sim/publish_test >/dev/null
 	SEEDS=$(call short_or_long,15,500) tests/sim/mesh_test
 	SEEDS=$(call short_or_long,2,20) tests/sim/many_test
 	SEEDS=$(call short_or_long,10,200) tests/sim/sim_test

@@ -1,0 +1,284 @@
+/*
+ * The objects of the publishing machine. Only src/publish changes them. The daemon reads them to fill in its messages.
+ *
+ * A *job* is the set of ranks that publish versions together. Its rank 0 opens each *version*, which has one *place*
+ * for each rank. A *ticket* is a publication in the queue, whatever its source.
+ *
+ * These invariants hold between two steps:
+ * - A precision has at most one version, and at most one ticket that is running.
+ * - A ticket runs beside a version only if it is that version's seal.
+ * - A rank is in a version (JOINED to ENDED) exactly if the version's place for it points to it.
+ * - All ranks in a version have its job, its turn and its number of ranks.
+ * - No work runs while batches are being taken, because both use the assembly.
+ */
+#ifndef GW_PUBLISH_STATE_H
+#define GW_PUBLISH_STATE_H
+
+#include "patch/assemble/batch.h"
+#include "publish/request.h"
+#include "wire/msg.h"
+
+enum {
+	GW_PUBLISH_PRECISIONS_MAX = 8,
+	GW_JOBS_KEPT = 8,
+	GW_JOB_FAILURES_KEPT = 16,
+	GW_LOST_RANKS_KEPT = 16,
+	GW_LATE_RANKS_BYTES = 320,
+};
+
+/* --- ranks --- */
+
+/* What a rank's hello says about where it comes from. The times are the daemon's. 0 always means unknown. */
+struct gw_rank_origin {
+	uint64_t name, loose_name;
+	int is_name_reused; /* A restart keeps the name, but has a new launcher. */
+	uint64_t process, born_ns;
+	uint64_t launcher, launched_ns;
+	int is_forked;
+	uint64_t connected_ns; /* when it said hello */
+};
+
+enum gw_rank_phase {
+	GW_RANK_UNKNOWN,  /* It has not said hello. */
+	GW_RANK_CHECKING, /* The daemon is looking at its checkpoint. */
+	GW_RANK_IDLE,
+	GW_RANK_WAITING, /* It has begun a version, and has no place yet. */
+	GW_RANK_JOINED,	 /* It has a place, but the base is not ready for it. */
+	GW_RANK_PUTTING,
+	GW_RANK_PAUSED,	  /* It has ended a pass, and more are to come. */
+	GW_RANK_FETCHING, /* It is receiving its old bits. */
+	GW_RANK_ENDED,	  /* The daemon has its whole share. */
+	GW_RANK_REFUSED,  /* It has to connect again. */
+};
+
+/* One connection of a rank. The caller owns the memory, zeroes it, and keeps it until it has reported the loss. */
+struct gw_rank {
+	struct gw_rank *next;
+	unsigned precision;
+	uint32_t index, count;
+	int is_local, is_reconnecting;
+	struct gw_rank_origin origin;
+	char run_name[GW_RUN_NAME_MAX + 1];
+	int has_checkpoint, rewinds;
+	uint64_t first_version;
+
+	enum gw_rank_phase phase;
+	uint64_t serial;   /* Later connections have higher ones. */
+	uint64_t heard_ns; /* when it last sent anything */
+	uint64_t job;	   /* the ID of its job; 0 until that is known */
+	int is_orphan;	   /* A rank 0 has gone while this rank was connected, and had no job yet. */
+	int is_replaced;   /* Its run has been replaced while it was connected. */
+
+	struct gw_m_pub_begin begin; /* its latest */
+	uint64_t begun_ns, deadline_ns;
+	int is_shared; /* as in pub_begun */
+	int is_urgent; /* as in pub_ping */
+	int is_served; /* by the work that is running */
+
+	int err; /* why it is REFUSED */
+	struct gw_diag why;
+};
+
+/* --- jobs --- */
+
+enum gw_job_rank_state { GW_JOB_RANK_UNSEEN, GW_JOB_RANK_CONNECTED, GW_JOB_RANK_DISCONNECTED, GW_JOB_RANK_ENDED };
+
+/* It is kept for the ranks that had not joined the version. */
+struct gw_job_failure {
+	uint64_t turn; /* 0 in an unused entry */
+	uint64_t at_ns;
+	int is_superseded; /* Another job has ended the version. */
+	int err;
+	struct gw_diag why;
+};
+
+struct gw_trainer_job {
+	uint64_t id;	 /* 0 in an unused entry */
+	int is_own_id;	 /* Rank 0 has chosen the ID, and the ranks repeat it. Otherwise only their connections know it.
+			  */
+	uint64_t serial; /* of the first connection of its rank 0 */
+	uint64_t name;
+	uint32_t ranks;
+	uint64_t turn, opened_ns;	   /* of its latest version */
+	int was_complete;		   /* All its ranks have been told its ID. */
+	int is_known_from_start;	   /* This daemon has seen its first version. */
+	const char *guess;		   /* why one of its ranks may belong to another job, or NULL */
+	uint8_t members[GW_PUT_RANKS_MAX]; /* enum gw_job_rank_state */
+	struct gw_job_failure failures[GW_JOB_FAILURES_KEPT]; /* indexed by the turn, modulo their number */
+};
+
+/* A rank 0 that has gone. Other ranks of its job may still turn up. */
+struct gw_lost_leader {
+	uint64_t at_ns; /* when it was last known to live; 0 in an unused entry */
+	uint64_t job;	/* 0 if it never began a version */
+	struct gw_rank_origin origin;
+	int is_early; /* Some ranks of its job may never have joined it, and so do not know the job's ID. */
+};
+
+/* Another rank that has gone before it was in any version, which is how a crash at a job's start looks. */
+struct gw_lost_rank {
+	uint64_t at_ns, serial;
+	struct gw_rank_origin origin;
+	int was_refused;
+	uint32_t index, count; /* The count is 0 in an unused entry. */
+};
+
+/* What the past of a precision says about ranks that connect now. */
+struct gw_job_history {
+	struct gw_trainer_job jobs[GW_JOBS_KEPT];
+	struct gw_lost_leader lost_leaders[GW_JOBS_KEPT];
+	struct gw_lost_rank lost_ranks[GW_LOST_RANKS_KEPT];
+	unsigned next_lost_rank;
+	/* A job with new processes for each step may be out of step since then, because a rank has missed a version. */
+	uint64_t shifted_ns, shifted_name;
+	uint64_t in_step_ns; /* A job has counted its steps since then, so earlier events shift nothing. */
+};
+
+/* --- versions --- */
+
+enum gw_rank_exit { GW_EXIT_UNKNOWN, GW_EXIT_SUCCESS, GW_EXIT_FAILURE };
+
+/* What a version knows of one rank. It outlives the rank's connection. */
+struct gw_rank_place {
+	int is_taken;
+	struct gw_rank *rank; /* NULL while it has no connection */
+	uint64_t serial;      /* of its latest connection */
+	struct gw_rank_origin origin;
+	uint64_t token; /* of its pub_begin; 0 if the rank cannot resume */
+	uint64_t heard_ns;
+
+	int is_admitted, owns_tiles;
+	int has_spoken;		   /* since it was admitted */
+	enum gw_batch_pass passes; /* how many it has ended */
+	int is_waiting;		   /* for the daemon or the other ranks */
+	uint64_t absent_until_ns;  /* It has lost its connection, and is needed back by then. Otherwise this is 0. */
+
+	uint64_t left_serial; /* of the newest connection when it left with its share complete, or 0 */
+	uint64_t may_return_until_ns;
+	enum gw_rank_exit exit;
+	int awaits_outcome; /* Its program does, as GW_PING_WAITING says. */
+};
+
+enum gw_version_phase {
+	GW_VERSION_IDLE,
+	GW_VERSION_PREPARING, /* The base is being opened. */
+	GW_VERSION_OPEN,
+	GW_VERSION_COMPLETE, /* It has all shares, and waits for the first precision. */
+	GW_VERSION_SEALING,
+	GW_VERSION_OVER, /* Its ranks have been told, and its assembly is being freed. */
+};
+
+enum gw_base_need { GW_NEEDS_NOTHING, GW_NEEDS_LAYOUT, GW_NEEDS_SCALES, GW_NEEDS_ALL };
+
+enum gw_work_kind { GW_WORK_NONE, GW_WORK_PREPARE, GW_WORK_SERVE, GW_WORK_CLEAR };
+
+/* An order for the daemon's worker. */
+struct gw_version_work {
+	enum gw_work_kind kind;
+	enum gw_base_need need; /* PREPARE: what the base must hold, */
+	int opens_base;		/* and whether it begins anew. */
+	int checks_parts;	/* SERVE: all ranks have just ended their claims. */
+	int makes_corrections;	/* for the ranks that are served */
+	int chooses_models;	/* for the same */
+	int has_all_proposals;	/* All ranks have just ended their proposals, and some own tiles. */
+};
+
+struct gw_rank_version {
+	enum gw_version_phase phase;
+	struct gw_trainer_job *job;  /* NULL for a trainer of one rank */
+	struct gw_m_pub_begin begin; /* of rank 0 */
+	uint64_t number;
+	uint32_t ranks, taken, waiting; /* The last two count places. */
+	uint64_t opened_ns;
+	uint64_t progress_ns;  /* when a rank or the daemon last did something for it */
+	const char *guess;     /* why its ranks may be of different jobs or steps, or NULL */
+	int has_unproven_rank; /* One has joined without knowing the job's ID. */
+	int is_contested;      /* A publication that would end the run has been turned away. */
+	int is_holding;	       /* A rank waits for evidence, */
+	int awaits_successor;  /* namely for the version number of a process that has replaced another rank. */
+	int has_held;	       /* One such wait has run out, so further ranks need not wait for the same. */
+
+	struct gw_version_work work; /* that is running */
+	uint64_t worked_ns;	     /* when the last work ended */
+	unsigned intakes;	     /* ranks whose batches are being taken */
+	enum gw_base_need needed, prepared;
+	enum gw_batch_pass passes_at_work,
+		passes_done;			/* that all ranks had ended before that work, and before the last */
+	int has_owners, has_remote, had_remote; /* The last is of the version before. */
+	int wants_shared_base;
+	int awaits_proposals, has_models;
+
+	int is_restoring, is_collecting; /* as in pub_begun */
+	int has_collected;		 /* for the damage that the store has now */
+	int must_restore;		 /* The store has failed to give what ranks needed. */
+
+	struct gw_rank_place places[GW_PUT_RANKS_MAX];
+};
+
+/* How the last version ended, for its ranks that have lost their connections. */
+struct gw_version_outcome {
+	int err;
+	struct gw_diag why;
+	uint64_t tokens[GW_PUT_RANKS_MAX];
+};
+
+/* --- the queue --- */
+
+enum gw_ticket_source {
+	GW_TICKET_DIRECTORY,  /* of a command or an update call */
+	GW_TICKET_CHECKPOINT, /* of a trainer that is connecting */
+	GW_TICKET_RANKS,      /* the seal of a version */
+	GW_TICKET_ADAPTER,
+	GW_TICKET_ORIGINS,  /* The further precisions get the run's first checkpoint, */
+	GW_TICKET_CATCH_UP, /* or also its newest version. */
+};
+
+enum gw_ticket_phase {
+	GW_TICKET_WAITING,
+	GW_TICKET_RUNNING,
+	GW_TICKET_MIRRORING, /* It has only a mirror left to write in this precision. */
+};
+
+/* The caller owns the memory, fills in the first group, and keeps it until the action FINISH or TURN_AWAY. */
+struct gw_ticket {
+	enum gw_ticket_source source;
+	struct gw_publish_intent intent;
+	unsigned precision;	  /* in which it runs next */
+	int is_for_one_precision; /* The ranks publish the others themselves. */
+
+	struct gw_ticket *next;
+	enum gw_ticket_phase phase;
+	int has_started;
+};
+
+/* --- the machine --- */
+
+struct gw_publish_lane {
+	struct gw_rank *ranks; /* oldest first */
+	struct gw_rank_version version;
+	struct gw_version_outcome outcome;
+	struct gw_job_history history;
+};
+
+enum gw_precisions_catch_up { GW_CATCH_UP_NONE, GW_CATCH_UP_RUNNING, GW_CATCH_UP_FAILED };
+
+struct gw_publish_machine {
+	unsigned precisions;
+
+	/* These are valid during a step. */
+	uint64_t now_ns;
+	const struct gw_policy_facts *facts;
+	int (*has_unread_input)(const struct gw_rank *rank);
+	struct gw_publish_actions *out;
+
+	uint64_t serial;	   /* of the newest connection */
+	uint64_t timer_ns;	   /* for which the timer is set, or 0 */
+	uint8_t run[GW_RUN_BYTES]; /* of the first precision, as at the last step, with its name */
+	char run_name[GW_RUN_NAME_MAX + 1];
+	struct gw_ticket *tickets;	      /* oldest first */
+	enum gw_precisions_catch_up catch_up; /* of the further precisions, before a version opens */
+	struct gw_diag catch_up_error;
+	struct gw_publish_lane lanes[]; /* one for each precision */
+};
+
+#endif

@@ -1,0 +1,278 @@
+/* Ends a version, and tells its ranks. Also says whether a version is still alive. */
+#include <stdio.h>
+#include <string.h>
+
+#include "publish/rules.h"
+
+enum { NAMED_RANKS_MAX = GW_LATE_RANKS_BYTES / 40 };
+
+enum gw_batch_pass gw_version_passes(const struct gw_rank_version *v)
+{
+	enum gw_batch_pass least = GW_PASSES;
+
+	for (const struct gw_rank_place *place = v->places; least && place < v->places + v->ranks; place++)
+		least = place->passes < least ? place->passes : least;
+	return least;
+}
+
+uint64_t gw_version_tokens(const struct gw_rank_version *v)
+{
+	uint64_t tokens = 0;
+
+	for (uint32_t i = 0; i < v->ranks; i++)
+		tokens ^= v->places[i].token;
+	return tokens;
+}
+
+void gw_version_list_late(const struct gw_rank_version *v, char names[GW_LATE_RANKS_BYTES])
+{
+	unsigned named = 0;
+
+	names[0] = 0;
+	for (uint32_t i = 0; i < v->ranks && named < NAMED_RANKS_MAX; i++)
+		if (!v->places[i].is_waiting)
+			(void)sprintf(names + strlen(names), "%s rank %u has %s", named++ ? "," : "", i,
+				      v->places[i].is_taken ? "stopped sending" : "not begun");
+}
+
+void gw_version_set_phase_of(struct gw_publish_machine *m, struct gw_rank *rank, enum gw_rank_phase phase)
+{
+	struct gw_rank_version *v = &m->lanes[rank->precision].version;
+	struct gw_rank_place *place = &v->places[rank->index];
+	const int is_waiting = phase == GW_RANK_PAUSED || phase == GW_RANK_ENDED;
+
+	assert(place->rank == rank && phase >= GW_RANK_PUTTING && phase <= GW_RANK_ENDED);
+	rank->phase = phase;
+	v->progress_ns = m->now_ns;
+	v->waiting += (uint32_t)(is_waiting - place->is_waiting);
+	place->is_waiting = is_waiting;
+	assert(v->waiting <= v->taken);
+}
+
+void gw_version_note_guess(struct gw_rank_version *v, const char *guess)
+{
+	if (!v->job->guess)
+		v->job->guess = guess;
+	if (v->job->guess)
+		v->guess = v->job->guess;
+}
+
+/* --- outcomes --- */
+
+void gw_version_answer(struct gw_publish_machine *m, struct gw_rank *rank)
+{
+	const struct gw_version_outcome *outcome = &m->lanes[rank->precision].outcome;
+
+	if (outcome->err) {
+		gw_rank_refuse(m, rank, outcome->err, "%s", outcome->why.text);
+		return;
+	}
+	rank->phase = GW_RANK_IDLE;
+	gw_act_on_rank(m, GW_DO_ANSWER, rank);
+}
+
+static void set_outcome(struct gw_publish_lane *lane, int err, const char *text)
+{
+	const struct gw_rank_version *v = &lane->version;
+
+	lane->outcome.err = err;
+	(void)snprintf(lane->outcome.why.text, sizeof lane->outcome.why.text, "%s", text);
+	for (uint32_t i = 0; i < GW_PUT_RANKS_MAX; i++)
+		lane->outcome.tokens[i] = i < v->ranks ? v->places[i].token : 0;
+}
+
+/* If a first version's guess was wrong, the ranks that really belong to its rank 0 are still about, and the processes
+ * of the next steps meet the wrong partners. */
+static void remember_guess(struct gw_publish_machine *m, unsigned precision)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	const struct gw_rank_version *v = &lane->version;
+
+	if (v->begin.turn != 1 || !v->guess)
+		return;
+	gw_jobs_note_shift(m, precision, v->job->name);
+	if (v->job->guess)
+		gw_jobs_note_lost_leader(&lane->history,
+					 &(struct gw_lost_leader){m->now_ns, v->job->id, v->places[0].origin, 1});
+}
+
+static void answer_all(struct gw_publish_machine *m, unsigned precision)
+{
+	struct gw_rank_version *v = &m->lanes[precision].version;
+
+	remember_guess(m, precision);
+	v->phase = GW_VERSION_OVER;
+	for (struct gw_rank_place *place = v->places; place < v->places + v->ranks; place++) {
+		struct gw_rank *rank = place->rank;
+
+		place->rank = NULL;
+		if (rank)
+			gw_version_answer(m, rank);
+	}
+}
+
+void gw_version_end(struct gw_publish_machine *m, unsigned precision, int err, const char *text)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	struct gw_rank_version *v = &lane->version;
+
+	assert(v->phase == GW_VERSION_SEALING && v->taken == v->ranks);
+	if (v->job)
+		v->job->was_complete = 1;
+	/* This job keeps its processes, and their turns count its steps. */
+	if (v->begin.turn > 1 && v->job)
+		lane->history.in_step_ns = v->opened_ns;
+	set_outcome(lane, err, text);
+	answer_all(m, precision);
+}
+
+/* Whether a newcomer is to hear of a first version's failure. One of the next job must not. */
+static int shares_failure(const struct gw_first_version *f, const struct gw_rank *rank, enum gw_failure_cause cause)
+{
+	struct gw_membership_verdict verdict;
+
+	if (!gw_rank_is_newcomer(rank) || rank->count != f->v->ranks || f->v->places[rank->index].is_taken)
+		return 0;
+	verdict = gw_newcomer_judge(f, rank);
+	if (verdict.membership == GW_LATER_JOB || verdict.membership == GW_EARLIER_JOB)
+		return 0;
+	if (verdict.membership == GW_SAME_JOB || verdict.was_present)
+		return 1;
+	if (cause == GW_FAILED_BY_TAKEOVER)
+		return 0;
+	/* A rank that was there before the version cannot come from a restart since. */
+	return verdict.membership != GW_UNDECIDED || rank->origin.connected_ns <= f->v->opened_ns;
+}
+
+/* Gives the job to the connected ranks that belong to it, so that they hear of the failure when they begin. */
+static void claim_newcomers(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	struct gw_first_version f;
+
+	if (!gw_first_version_survey(m, precision, &f))
+		return;
+	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
+		if (shares_failure(&f, rank, cause))
+			rank->job = lane->version.job->id;
+}
+
+static int has_unseen_member(const struct gw_trainer_job *job)
+{
+	return memchr(job->members, GW_JOB_RANK_UNSEEN, job->ranks) != NULL;
+}
+
+static void remember_failure(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	struct gw_rank_version *v = &lane->version;
+	const struct gw_rank_place *leader = &v->places[0];
+	const struct gw_job_failure failure = {v->begin.turn, m->now_ns, cause == GW_FAILED_BY_TAKEOVER,
+					       lane->outcome.err, lane->outcome.why};
+
+	if (v->taken == v->ranks)
+		return;
+	claim_newcomers(m, precision, cause);
+	gw_jobs_note_failure(m, v, &failure);
+	if (v->begin.turn == 1)
+		gw_jobs_note_shift(m, precision, v->job->name);
+	if (has_unseen_member(v->job))
+		gw_jobs_note_lost_leader(&lane->history,
+					 &(struct gw_lost_leader){leader->heard_ns, v->job->id, leader->origin, 1});
+}
+
+void gw_version_fail(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause, int err,
+		     const char *format, ...)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	struct gw_rank_version *v = &lane->version;
+	struct gw_diag why;
+	va_list arguments;
+
+	assert(err);
+	if (!gw_version_can_fail(v))
+		return;
+	va_start(arguments, format);
+	(void)vsnprintf(why.text, sizeof why.text, format, arguments);
+	va_end(arguments);
+	if (cause != GW_FAILED_WITH_FIRST) {
+		(void)gw_diag_wrap(&why, err, "version %llu was aborted", (unsigned long long)v->number);
+		gw_act(m, GW_DO_REPORT_FAILURE, precision)->is_withdrawn = cause == GW_FAILED_BY_CHOICE;
+	}
+	/* The repair has lost nothing, so the next version may try again. */
+	if (cause == GW_FAILED_BY_CHOICE && v->is_collecting)
+		v->has_collected = 0;
+	set_outcome(lane, err, why.text);
+	remember_failure(m, precision, cause);
+	answer_all(m, precision);
+}
+
+/* --- lost connections --- */
+
+void gw_version_expect_back(struct gw_publish_machine *m, struct gw_rank *rank, uint64_t ms)
+{
+	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
+
+	assert(place->rank == rank && place->token);
+	place->rank = NULL;
+	place->absent_until_ns = gw_publish_after(m->now_ns, ms);
+	rank->phase = GW_RANK_REFUSED;
+}
+
+/* A rank on another host may only have lost its connection. */
+static int may_return(const struct gw_rank *rank, int err)
+{
+	return !rank->is_local && rank->begin.token && (err == GW_ECLOSED || err == GW_ETRUNC);
+}
+
+void gw_version_lose(struct gw_publish_machine *m, struct gw_rank *rank, int err)
+{
+	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
+
+	assert(gw_rank_is_in_version(rank) && place->rank == rank);
+	place->heard_ns = m->now_ns;
+	if (rank->phase == GW_RANK_ENDED) {
+		place->rank = NULL;
+		place->left_serial = m->serial;
+		place->may_return_until_ns = rank->is_local ? 0 : gw_publish_after(m->now_ns, GW_RECONNECT_MS);
+	} else if (may_return(rank, err)) {
+		gw_version_expect_back(m, rank, GW_RECONNECT_MS);
+	} else {
+		gw_version_fail(m, rank->precision, GW_FAILED_BY_FAULT, err,
+				"rank %u disconnected before it had finished sending the version (%s)", rank->index,
+				gw_err_text(err));
+	}
+	assert(!place->rank);
+}
+
+/* --- signs of life --- */
+
+int gw_version_is_silent_for(const struct gw_publish_machine *m, unsigned precision, uint64_t ms)
+{
+	const struct gw_rank_version *v = &m->lanes[precision].version;
+
+	/* A rank that waits for one precision sends nothing to the others. */
+	for (const struct gw_publish_lane *lane = m->lanes; lane < m->lanes + m->precisions; lane++) {
+		if (lane->version.intakes || lane->version.work.kind)
+			return 0;
+		if (!gw_publish_has_passed(m, lane->version.progress_ns, ms))
+			return 0;
+	}
+	return v->phase == GW_VERSION_OPEN && v->waiting < v->ranks;
+}
+
+int gw_version_is_deserted(const struct gw_publish_machine *m, unsigned precision)
+{
+	const struct gw_rank_version *v = &m->lanes[precision].version;
+
+	assert(gw_version_is_open(v));
+	for (uint32_t i = 0; i < v->ranks; i++) {
+		const struct gw_rank_place *place = &v->places[i];
+
+		if (!place->is_taken && v->job->members[i] > GW_JOB_RANK_CONNECTED)
+			return 1;
+		if (place->is_taken && (!place->rank || gw_rank_is_frozen(m, place->rank)))
+			return 1;
+	}
+	return 0;
+}
