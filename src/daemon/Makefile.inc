@@ -1,5 +1,5 @@
 noinst_LTLIBRARIES += libgw_daemon.la
-libgw_daemon_la_LIBADD = libgw_config.la
+libgw_daemon_la_LIBADD = libgw_config.la libgw_publish.la
 libgw_daemon_la_SOURCES = src/daemon/alone.c src/daemon/alone.h src/daemon/confine.c src/daemon/confine.h \
 	src/daemon/core.c src/daemon/core.h src/daemon/core_inside.h src/daemon/start.c src/daemon/stopping.c \
 	src/daemon/stopping.h src/daemon/syscalls.def

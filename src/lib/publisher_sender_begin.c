@@ -122,6 +122,7 @@ static int send_begin(struct godwit_publisher *p)
 	if (may_run_in_turn && !daemon->knows_tokens)
 		m->owns_tiles = 0;
 	m->job = p->identity.job;
+	m->is_job_guessed = p->identity.is_job_guessed != 0;
 	m->resumes = p->version.instance == daemon->instance;
 	m->age_ms = (gw_clock_mono_ns() - p->made_ns) / 1000000;
 	return gw_sender_send_message(p, &(struct gw_msg){.type = GW_MSG_pub_begin, .u.pub_begin = *m});
@@ -232,6 +233,7 @@ int gw_sender_on_begun(struct godwit_publisher *p, const struct gw_m_pub_begun *
 	/* From now on the rank joins no other job's versions. */
 	if (m->job)
 		p->identity.job = m->job;
+	p->identity.is_job_guessed = m->is_job_guessed;
 	v->is_restoring = m->is_restoring;
 	v->repair = (struct gw_share_repair){m->is_collecting, m->lost_first, m->lost_end};
 	if (!m->layout || needs_plain_pass)

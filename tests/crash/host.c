@@ -12,7 +12,7 @@
 #include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
-#include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/net/links.h"
 #include "io/os/clock.h"
@@ -390,9 +390,8 @@ static void check_published(struct host *h, const struct host_told *told)
 		return;
 	ck_assert_uint_le(newest, published);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)newest);
-	ck_assert_int_eq(gw_publisher_hold(h->core->publishers.v[0], &j), 0);
+	gw_publisher_equip(h->core->publishers.v[0], &j);
 	ck_assert(world_chain_equals(&j.chain, &j.ws, source));
-	gw_publisher_let_go(h->core->publishers.v[0]);
 	ck_assert(host_announces(h));
 	ck_assert_uint_gt(head_of(h)->sequence, atomic_load(&told->sequence));
 	ck_assert_uint_eq(head_of(h)->newest, newest);

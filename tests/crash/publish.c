@@ -168,15 +168,14 @@ static struct gw_publish_result put(struct life *l, int model)
 {
 	struct gw_publish_request req = {.has_version = 1, .version = (uint64_t)model};
 	struct gw_publish_result res;
-	struct gw_publish_job j;
+	struct gw_publish_job j = {.resident = &l->pub->base};
 
-	ck_assert_int_eq(gw_publisher_hold(l->pub, &j), 0);
+	gw_publisher_equip(l->pub, &j);
 	res.err = gw_publish_job_load_base(&j);
 	if (!res.err)
 		res.err = gw_base_assemble(j.resident, &j, 1, NULL, &req.assembly);
 	if (!res.err)
 		res.err = put_tensors(req.assembly, j.resident->image, &models[model]);
-	gw_publisher_let_go(l->pub);
 	if (!res.err)
 		res = ask(l, &req);
 	gw_assembly_free(req.assembly);

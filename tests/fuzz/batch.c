@@ -252,7 +252,7 @@ static void take_from_owners(struct gw_assembly *a, const struct gw_image *im, s
 	int err = 0;
 
 	for (uint32_t rank = 0; rank < RANKS; rank++)
-		gw_assembly_expect_claims(a, rank);
+		gw_assembly_expect_claims(a, rank, 1);
 	while (!err && (gw_rd_left(r) || pass < GW_PASS_BODIES)) {
 		const unsigned head = gw_rd_left(r) ? gw_rd_u8(r) : 0;
 

@@ -11,7 +11,6 @@
 #include "daemon/state/members.h"
 #include "daemon/rollout/island.h"
 #include "daemon/net/links.h"
-#include "daemon/publish/publish_adapter.h"
 #include "daemon/control/seed_requests.h"
 #include "daemon/rollout/service.h"
 #include "daemon/net/surveys.h"
@@ -90,10 +89,11 @@ static void published(void *ctx, const struct gw_publish_result *res)
 
 static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
 {
-	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65], keep[1025], step[256];
+	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65], keep[1025], step[256], adapter[256];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
 					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name, .keep = keep,
-					 .rewind = m->rewind, .step = step};
+					 .rewind = m->rewind, .step = step, .adapter = adapter,
+					 .has_bases = m->has_bases, .base_from = m->base_from, .base_to = m->base_to};
 	struct gw_publisher *p;
 	struct ask *a;
 	int err;
@@ -104,6 +104,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
 	(void)snprintf(keep, sizeof keep, "%.*s", (int)m->keep.n, m->keep.p);
 	(void)snprintf(step, sizeof step, "%.*s", (int)m->step.n, m->step.n ? m->step.p : "");
+	(void)snprintf(adapter, sizeof adapter, "%.*s", (int)m->adapter.n, m->adapter.n ? m->adapter.p : "");
 	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
 	/* this process has another working directory than who asks */
 	if (path[0] != '/' || (mirror[0] && mirror[0] != '/' && !gw_s3_is_url(mirror))) {
@@ -122,13 +123,12 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	a = ask_new(r, who, text(gw_publisher_policy(p)));
 	if (a) /* A watcher may offer to rewind with any step. */
 		a->starts_job = m->rewind && !step[0];
-	err = !a ? GW_ENOMEM : m->adapter.n ? gw_publisher_adapter(p, m, published, a) : gw_publisher_publish(p, &req, published, a);
+	err = !a ? GW_ENOMEM : gw_publisher_publish(p, &req, published, a);
 	if (!err)
 		return;
 	if (a)
 		ask_end(a);
-	gw_control_reply(r->control, who, err, err == GW_EAGAIN ?
-			 "another version of this policy is being published; try again" : gw_err_text(err));
+	gw_control_reply(r->control, who, err, gw_err_text(err));
 }
 
 /* --- the whole mesh --- */

@@ -6,7 +6,6 @@
 #include "board/board.h"
 #include "daemon/control/control.h"
 #include "base/utf8.h"
-#include "daemon/publish/publish_adapter.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
 #include "io/os/clock.h"

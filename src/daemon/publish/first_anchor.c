@@ -18,11 +18,6 @@ static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_B
 	return name;
 }
 
-int gw_publisher_lacks_anchor(const struct gw_publisher *p)
-{
-	return p->rec.newest != NO_VERSION && !p->rec.anchor_count;
-}
-
 int gw_publisher_may_defer_anchor(const struct gw_publisher *p)
 {
 	if (gw_repair_trouble(p->repair)[0])

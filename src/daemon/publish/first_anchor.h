@@ -16,8 +16,6 @@ struct gw_first_anchor {
 	int is_base;		     /* The run began with a checkpoint of its own, and was not rewound. */
 };
 
-/* Whether the run has a version, but no anchor yet. */
-int gw_publisher_lacks_anchor(const struct gw_publisher *p);
 /* Whether the next run may begin with a bridge. */
 int gw_publisher_may_defer_anchor(const struct gw_publisher *p);
 

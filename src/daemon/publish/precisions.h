@@ -7,8 +7,6 @@
 
 #include "daemon/publish/publish_job.h"
 
-#define GW_PRECISION_REFUSAL "%s is a precision of the policy %s; publish to that one, which covers all its precisions"
-
 /* Whether a further precision has begun with the same checkpoint as the first, is in its run, and has its newest
  * version. */
 int gw_precision_has_origin(const struct gw_publisher *p);

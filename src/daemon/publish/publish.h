@@ -1,7 +1,8 @@
 /*
  * The trainer's side: turns a checkpoint folder into a signed version of a policy, and keeps its head fresh.
  *
- * One publication at a time and policy, on a worker: diff against the base, tensor table, pieces, manifest, all into
+ * Every publication waits in the queue of src/publish, and then goes through the stages of task.h in each precision.
+ * One version is published at a time, on a worker: diff against the base, tensor table, pieces, manifest, all into
  * the store; then the record of what is published (slot "publish-POLICY"); only then the node hears of it, and the base
  * moves on. Killed before that, the version was never published: what is left of it is swept at the next
  * start, and publishing it again is safe. A record that the disk refuses leaves the version before as the newest; where
@@ -38,17 +39,22 @@
 #include "io/os/store/store.h"
 #include "io/os/threads/worker.h"
 #include "patch/disk/proof.h"
+#include "publish/request.h"
 #include "trust/key.h"
 #include "trust/root.h"
 
 struct gw_assembly;
 struct gw_config;
+struct gw_precision;
 struct gw_publish_job;
 struct gw_publish_result;
 struct gw_publisher;
 
 struct gw_publisher_config {
 	const char *policy;           /* copied */
+	unsigned precisions;          /* of the policy; 0 means 1 */
+	struct gw_publisher *first;   /* for a further precision, with the next; they are made in their order */
+	const struct gw_precision *precision; /* copied */
 	struct gw_fs *fs;
 	const char *state;            /* STATE */
 	struct gw_loop *loop;
@@ -82,7 +88,7 @@ enum gw_publish_folder { GW_FOLDER_AS_IS, GW_FOLDER_CHECKED, GW_FOLDER_EXPORT };
 
 struct gw_publish_request {
 	const char *path;   /* of the checkpoint, */
-	struct gw_assembly *assembly; /* or what ranks put: checked, and made under a hold that has just ended */
+	struct gw_assembly *assembly; /* or what ranks put, which has been checked, */
 	struct gw_publish_job *masters; /* or the version in the base of another publisher's job */
 	uint64_t stamp;     /* that `path` must still have when it has been read, or 0 */
 	const char *run_name; /* with path: where the run has another, a new run begins; NULL or empty: it goes on */
@@ -98,6 +104,12 @@ struct gw_publish_request {
 	enum gw_publish_folder folder;
 	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
 	const char *note;   /* a remark with which the result's note begins, or NULL */
+	int is_for_one_precision; /* The ranks publish the others themselves. */
+	const char *guess;  /* why the ranks may be of different jobs or steps, or NULL */
+	uint32_t trial;     /* of the ranks, as in gw_findings */
+	const char *adapter; /* If this is not empty, `path` is an adapter of that name (proto/ADAPTERS.md), */
+	int has_bases;      /* for this range of versions, or else for the newest. */
+	uint64_t base_from, base_to;
 	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
 	/* Is told the result just before the record that makes it true is written. May be NULL. */
 	void (*preview)(void *ctx, const struct gw_publish_result *res);
@@ -117,6 +129,7 @@ struct gw_publish_result {
 	uint32_t pieces;
 	uint64_t took_ns;
 	uint64_t stamp;     /* of the directory, if further precisions can be made from it; else 0 */
+	uint64_t base_from, base_to; /* of an adapter */
 	char note[256];     /* what who asked should know though all went well */
 };
 
@@ -136,25 +149,21 @@ void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t
 /* Another root is in force, and perhaps another key: the head is signed anew. */
 void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release);
 
-/* Covers all precisions. `done` comes on the loop's thread. GW_EAGAIN while another publication is under way: done is not called. */
-int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
-			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
+typedef void gw_publish_done(void *ctx, const struct gw_publish_result *res);
 
-/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, and has the base.
- * GW_EAGAIN while a publication is under way. */
-int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
-/* Call this before a hold whose version rewinds the run. GW_EAGAIN until the work for the old run has stopped. */
-int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version);
-/* Whether a publication that would replace the run has been turned away during this hold. */
-int gw_publisher_is_contested(const struct gw_publisher *p);
-void gw_publisher_let_go(struct gw_publisher *p);
+/* Covers all precisions. The texts of the request are copied. Unless this fails, `done` comes once, on the loop's thread, and
+ * perhaps before this returns. Its error is GW_EAGAIN if the policy is busy; only ranks and their checkpoints wait for that. */
+int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req, gw_publish_done *done, void *ctx);
+/* Turns away the publication that has that `ctx`, unless it has started. */
+void gw_publisher_cancel(struct gw_publisher *p, const void *ctx);
+/* Heads no longer list that adapter. */
+int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw_diag *why);
+
 /* The disk is full: the reverse bridge gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);
 
 /* Whether a version or an adapter is being published. */
 int gw_publisher_is_busy(const struct gw_publisher *p);
-/* Whether publications have to wait until a damaged object is replaced. */
-int gw_publisher_is_repairing(const struct gw_publisher *p);
 const char *gw_publisher_policy(const struct gw_publisher *p);
 /* Fills in the record's progress fields if a version is being published. */
 void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r);

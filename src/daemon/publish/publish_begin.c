@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/map.h"
 #include "base/publish.h"
+#include "daemon/publish/publication.h"
 #include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "patch/assemble/assembly.h"
@@ -19,7 +20,7 @@ static int record_load(struct gw_publisher *p, struct gw_diag *why)
 		p->rec.newest = NO_VERSION;
 		p->rec.sequence_limit = p->sequence = gw_clock_wall_ns() / 1000;
 		randombytes_buf(p->rec.run, sizeof p->rec.run);
-		return gw_publisher_record(p, &p->rec, why);
+		return gw_publish_record_put(&p->rec, p->cfg.store, p->slot, why);
 	}
 	if (err)
 		return gw_diag_set(why, err,
@@ -190,25 +191,6 @@ static int sweep_workspace(void *ctx, const char *name)
 	return 0;
 }
 
-int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
-			     struct gw_workers **workers, struct gw_diag *why)
-{
-	enum { UPLOADS_MAX = 64 };
-	const struct gw_publisher_config *c = &p->cfg;
-	int err;
-
-	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where,
-				       .stop = &p->uploads_stopped, .spared = &p->mirror_spared};
-	*workers = c->workers;
-	if (!gw_s3_is_url(where))
-		return 0;
-	if (atomic_load(&p->uploads_stopped))
-		return GW_EINTR;
-	err = p->uploads ? 0 : gw_workers_new(&p->uploads, c->loop, 1, UPLOADS_MAX, why);
-	*workers = p->uploads;
-	return err ? err : gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
-}
-
 void gw_publisher_stop_uploads(struct gw_publisher *p)
 {
 	struct gw_workers *uploads = p->uploads;
@@ -220,14 +202,6 @@ void gw_publisher_stop_uploads(struct gw_publisher *p)
 		(void)gw_deriver_stop(p->deriver);
 	gw_workers_free(p->ahead_thread);
 	p->ahead_thread = NULL;
-}
-
-void gw_publisher_changed(void *ctx)
-{
-	const struct gw_publisher *p = ctx;
-
-	if (p->cfg.changed)
-		p->cfg.changed(p->cfg.mesh_ctx);
 }
 
 static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
@@ -271,6 +245,9 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!p)
 		return GW_ENOMEM;
 	p->cfg = *cfg;
+	p->first = cfg->first;
+	if (cfg->first)
+		p->precision = *cfg->precision;
 	(void)gw_meter_pool(&p->meter, cfg->pool);
 	p->renew.fire = gw_publisher_renew;
 	p->renew.ctx = p;
@@ -309,12 +286,15 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		measure(p);
 		load_sources(p);
 		gw_takeover_load(p);
+		gw_publisher_load_ranks(p);
 		err = gw_run_rules_load(p, why);
 	}
 	if (!err)
 		err = make_mirror(p, why);
 	if (!err)
 		err = gw_repair_new(&p->repair, p);
+	if (!err)
+		err = gw_publications_open(p);
 	if (err) {
 		gw_publisher_free(p);
 		return err;
@@ -329,7 +309,8 @@ void gw_publisher_free(struct gw_publisher *p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
 	gw_timer_stop(p->cfg.loop, &p->idle);
-	gw_timer_stop(p->cfg.loop, &p->fanout.timer);
+	if (!p->first)
+		gw_publications_close(p);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
 	gw_deriver_free(p->deriver);

@@ -1,17 +1,14 @@
-/* Signs the publisher's heads, and renews them before they expire. */
+/* Signs the publisher's heads, and tells the node of them and of new manifests. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/common/bounded.h"
 #include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
 enum { SEQUENCE_STRIDE = 1024 };
-
-#define RENEW_RETRY_NS 1000000000ull
 
 static int next_sequence(struct gw_publisher *p, struct gw_diag *why)
 {
@@ -23,10 +20,9 @@ static int next_sequence(struct gw_publisher *p, struct gw_diag *why)
 		return 0;
 	}
 	r.sequence_limit = p->sequence + SEQUENCE_STRIDE;
-	err = gw_publisher_record(p, &r, why);
+	err = gw_publisher_commit(p, &r, NULL, why);
 	if (err)
 		return err;
-	p->rec = r;
 	p->sequence++;
 	return 0;
 }
@@ -80,41 +76,19 @@ void gw_publisher_announce(struct gw_publisher *p)
 	}
 }
 
-void gw_publisher_renew(void *ctx)
+void gw_publisher_tell_manifest(struct gw_publisher *p, const struct gw_new_object *o)
 {
-	struct gw_publisher *p = ctx;
-	struct gw_diag trouble;
+	struct gw_manifest m;
+	const struct gw_event ev = {
+		.kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m, .raw = {o->manifest, o->manifest_bytes}};
 
-	/* Signing and recording would wait for as long as the state directory hangs. */
-	if (gw_bounded_confirm(NULL) == GW_EAGAIN) {
-		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);
-		return;
-	}
-	gw_publisher_mirror_trouble(p, &trouble);
-	if (trouble.text[0]) /* A hung mirror must not keep other hosts from getting anchors. */
-		gw_deriver_release(p->deriver);
-	if (gw_publisher_lacks_anchor(p) && !p->task && !p->held) /* An attempt may have failed, or been stopped. */
-		gw_publisher_shorten(p);
-	gw_publisher_retire(p);
+	/* This cannot fail, because a publisher refuses a release key that the root does not allow. */
+	if (!gw_root_open_manifest(p->cfg.root, o->manifest, o->manifest_bytes, &m, NULL))
+		p->cfg.sink.put(p->cfg.sink.ctx, &ev);
+}
+
+void gw_publisher_tell(struct gw_publisher *p, const struct gw_new_object *o)
+{
+	gw_publisher_tell_manifest(p, o);
 	gw_publisher_announce(p);
-	gw_publisher_changed(p);
-	(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + p->cfg.head_renew_ns);
-}
-
-void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t head_renew_ns)
-{
-	if (p->cfg.head_expiry_ns == head_expiry_ns && p->cfg.head_renew_ns == head_renew_ns)
-		return;
-	p->cfg.head_expiry_ns = head_expiry_ns;
-	p->cfg.head_renew_ns = head_renew_ns;
-	if (p->renew.node) /* the next version's head may expire before the old timer fires */
-		gw_publisher_renew(p);
-}
-
-void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release)
-{
-	p->cfg.root = root;
-	p->cfg.release = *release;
-	if (p->renew.node) /* it has started: heads of the old epoch are worth nothing now */
-		gw_publisher_announce(p);
 }

@@ -1,17 +1,12 @@
 #include "daemon/publish/publish_job.h"
 
 #include <sodium.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "base/publish.h"
-#include "base/utf8.h"
-#include "trust/anchor_lifetime.h"
 #include "trust/tensor_table.h"
-#include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_source.h"
@@ -25,18 +20,6 @@ static int is_empty(const struct gw_diff_report *report)
 	return !report->tensors_changed && !report->tensors_whole && !report->tensors_removed && !report->changes_files;
 }
 
-/* Nobody could apply what is made of a base that has changed since it was published. */
-static int check_base(struct gw_publish_job *j, const struct gw_diff_report *report, struct gw_diag *why)
-{
-	struct gw_manifest m;
-
-	/* If the manifest is gone, whoever applies the patch still checks the base. */
-	if (gw_stored_manifest(j->ws.store, &j->chain.last, &m) || !memcmp(m.after.lane, report->from_print, sizeof m.after.lane))
-		return 0;
-	j->resident->manifest = (struct gw_digest){0};
-	return gw_diag_set(why, GW_EBASE, GW_IMAGE_DAMAGED);
-}
-
 /* Where the engines of an island hold different runs, the greater ID prevails (island/flip_wait.c). So each run of a policy
  * begins a random step above the one before, which leaves room for thousands of runs. */
 static void choose_next_run(uint8_t run[GW_RUN_BYTES])
@@ -47,54 +30,6 @@ static void choose_next_run(uint8_t run[GW_RUN_BYTES])
 	randombytes_buf(run, GW_RUN_BYTES);
 	for (int i = 0; i < 4; i++)
 		run[i] = (uint8_t)(rank >> (24 - 8 * i));
-}
-
-/* Whether engines that run the newest version can take this checkpoint without a restart. */
-static int has_same_startup_files(const struct gw_publish_job *j, const struct gw_checkpoint *c)
-{
-	struct gw_startup files = {0};
-	struct gw_manifest anchor;
-	const int is_same = !gw_stored_manifest(j->ws.store, &j->newest.anchor.manifest, &anchor) &&
-			    !gw_startup_of(&files, c) &&
-			    gw_anchor_files_tag(&anchor) == (files.count ? gw_startup_tag_ns(&files) : 0);
-
-	gw_startup_free(&files);
-	return is_same;
-}
-
-/* The report is that of the patch from j->chain. A bridge must be smaller than the anchor that it stands in for. */
-static int may_be_bridge(const struct gw_publish_job *j, const struct gw_diff_report *report)
-{
-	struct gw_manifest anchor;
-
-	return j->may_defer_anchor && gw_digest_equal(&j->chain.last, &j->newest.last) &&
-	       !gw_stored_manifest(j->ws.store, &j->newest.anchor.manifest, &anchor) &&
-	       report->patch_bytes < anchor.object_bytes - anchor.tensor_table_bytes;
-}
-
-void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint *given, const char *path,
-			   struct gw_diff_report *report)
-{
-	struct gw_diff_options opt = {.replace = 1, .all_files = 1};
-	struct gw_diag why = {""};
-	int err;
-
-	if (!has_same_startup_files(j, given))
-		return;
-	err = gw_base_diff_unloaded(j, given, opt, path, report, &why);
-	if (err == GW_EUNSUP && !(err = gw_base_load(j->resident, &j->ws, &j->newest, j->base_in_file, &why))) {
-		opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
-		gw_divergence_observe(j->divergence, 0, &opt);
-		err = gw_diff(gw_image_checkpoint(j->resident->image), given, j->ws.fs, j->ws.pool, &opt, path, report, &why);
-	}
-	if (!err)
-		err = check_base(j, report, &why);
-	if (err)
-		GW_LOG(bridge_failed, GW_LOG_VERSION(j->ws.policy, j->run, j->to), "error",
-		       why.text[0] ? why.text : gw_err_text(err), NULL);
-	j->has_step = !err;
-	/* A patch does not show which NaN and infinities the new run is to tolerate. */
-	j->defers_anchor = !err && may_be_bridge(j, report) && gw_divergence_is_absent(j->divergence);
 }
 
 static void make_bridges(struct gw_publish_job *j, const char *path)
@@ -143,29 +78,6 @@ void gw_publish_result_describe(struct gw_publish_result *r, const struct gw_new
 	r->pieces = o->pieces;
 }
 
-void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...)
-{
-	char *note = j->result.note, text[sizeof j->result.note], joined[2 * sizeof text + 2];
-	va_list args;
-
-	va_start(args, format);
-	(void)vsnprintf(text, sizeof text, format, args);
-	va_end(args);
-	(void)snprintf(joined, sizeof joined, "%s%s%s", note, note[0] && text[0] ? "; " : "", text);
-	(void)gw_utf8_clean(note, sizeof text, joined);
-}
-
-void gw_publish_job_warn(struct gw_publish_job *j, const char *text)
-{
-	char *rest = j->result.note + j->warning_bytes, remarks[sizeof j->result.note];
-
-	(void)snprintf(remarks, sizeof remarks, "%s", rest + strspn(rest, "; "));
-	*rest = 0;
-	gw_publish_job_note(j, "%s", text);
-	j->warning_bytes = strlen(j->result.note);
-	gw_publish_job_note(j, "%s", remarks);
-}
-
 static int with_patch(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
@@ -211,15 +123,8 @@ static void decide_rewind(struct gw_publish_job *j, const struct gw_diff_report 
 {
 	j->same_only = j->same_only && is_empty(report);
 	j->anchor = !j->same_only;
-	j->defers_anchor = j->anchor && may_be_bridge(j, report) &&
-			   (!j->has_own_files || has_same_startup_files(j, j->given));
-}
-
-/* The bodies of an ordinary step go straight to the store. They pass through the file only if more is derived from it. */
-int gw_publish_job_encode(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
-{
-	j->object.bodies = j->anchor || j->rewinds || !gw_digest_equal(&j->chain.last, &j->newest.last) ? NULL : j->assembly;
-	return gw_assembly_write(j->assembly, path, !j->object.bodies, report, &j->result.why);
+	j->defers_anchor = j->anchor && gw_publish_job_may_be_bridge(j, report) &&
+			   (!j->has_own_files || gw_publish_job_has_same_startup_files(j, j->given));
 }
 
 /* Without the old bits of a damaged tensor no patch can be made, so the ranks' version becomes an anchor. */
@@ -260,7 +165,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (err || j->object.draft || j->defers_anchor)
 		return err;
 	j->has_step = 1;
-	err = check_base(j, report, &j->result.why);
+	err = gw_publish_job_check_base(j, report, &j->result.why);
 	if (!err && j->rewinds)
 		decide_rewind(j, report);
 	return !err && j->anchor && !j->defers_anchor ? fold_into_anchor(j, path, report) : err;

@@ -64,10 +64,6 @@ struct gw_publish_job {
 	struct gw_publish_result result;
 };
 
-#define GW_REWIND_HINT \
-	"If the trainer has resumed from an earlier step, rewind the run: pass rewind=True to the Publisher's version, " \
-	"\"rewind\": true to the pool's update, or --rewind to `godwit seed publish`"
-
 /* The patch, while it is made: in the workspace. */
 #define GW_PUBLISH_PATCH_NAME "patch"
 
@@ -80,6 +76,9 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published);
  * the same. Sets has_step and defers_anchor. */
 void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint *given, const char *path,
 			   struct gw_diff_report *report);
+int gw_publish_job_check_base(struct gw_publish_job *j, const struct gw_diff_report *report, struct gw_diag *why);
+int gw_publish_job_has_same_startup_files(const struct gw_publish_job *j, const struct gw_checkpoint *c);
+int gw_publish_job_may_be_bridge(const struct gw_publish_job *j, const struct gw_diff_report *report);
 /* Writes the patch of j->assembly. */
 int gw_publish_job_encode(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
 /* Fills in the ID and the size of the stored object. */

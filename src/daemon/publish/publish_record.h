@@ -5,8 +5,7 @@
 #define GW_DAEMON_PUBLISH_RECORD_H
 
 #include "io/os/store/store.h"
-
-enum { GW_RUN_NAME_MAX = 64 };
+#include "publish/request.h"
 
 struct gw_publish_record {
 	uint8_t run[GW_RUN_BYTES];

@@ -9,59 +9,12 @@
 
 #define SPREAD_NS 600000000000ull
 
-/* --- the reverse bridge --- */
-
-/* Unlinking many gigabytes takes too long for the loop. */
-struct removal {
-	struct gw_job job;
-	struct gw_fs *fs;
-	char *path;
-};
-
-static int removal_work(struct gw_job *job, unsigned worker)
-{
-	const struct removal *r = (struct removal *)(void *)job;
-
-	(void)worker;
-	return r->path ? gw_publish_remove(r->fs, r->path) : GW_ENOMEM;
-}
-
-static void removal_done(struct gw_job *job, int err)
-{
-	(void)err; /* the next start sweeps it */
-	free(((struct removal *)(void *)job)->path);
-	free(job);
-}
-
-void gw_publisher_remove_reverse_bridge(struct gw_publisher *p)
-{
-	const struct gw_bridge *b = &p->bridges.from_base;
-	struct removal *r = gw_digest_is_zero(&b->anchor) ? NULL : malloc(sizeof *r);
-
-	if (!r)
-		return;
-	*r = (struct removal){{.work = removal_work, .done = removal_done}, p->cfg.fs, gw_reverse_bridge_path(p->dir, &b->anchor)};
-	if (gw_workers_submit(p->cfg.workers, &r->job))
-		removal_done(&r->job, GW_EAGAIN);
-}
-
-void gw_publisher_make_room(struct gw_publisher *p)
-{
-	gw_sink_written(p->cfg.sink, GW_ENOSPACE);
-	gw_publisher_remove_reverse_bridge(p);
-}
-
-/* --- skips and anchors --- */
-
 int gw_publisher_unlist_previous_anchor(struct gw_publisher *p)
 {
 	struct gw_publish_record r = p->rec;
 
 	gw_publish_record_retire(&r);
-	if (p->rec.anchor_count < 2 || p->in_doubt || gw_publisher_record(p, &r, NULL))
-		return 0;
-	p->rec = r;
-	return 1;
+	return p->rec.anchor_count > 1 && !p->in_doubt && !gw_publisher_commit(p, &r, NULL, NULL);
 }
 
 void gw_publisher_retire(struct gw_publisher *p)
@@ -138,7 +91,7 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	/* The new anchor would displace it anyway, and the disk need not hold three. */
 	d.has_unlisted = next == GW_SHORTCUT_ANCHOR && gw_publisher_unlist_previous_anchor(p);
 	if (d.has_unlisted)
-		gw_publisher_renew(p);
+		gw_publisher_announce(p);
 	d.stored = p->mirror_ahead && !p->uploads_stopped ? copy_to_mirror : NULL;
 	(void)gw_deriver_start(p->deriver, &d);
 }
@@ -149,6 +102,7 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 	const struct gw_chain now = gw_publisher_chain(p);
 	struct gw_bridges bridges = d->bridges;
 	struct gw_publish_record r = p->rec;
+	const int is_first_anchor = gw_publisher_lacks_anchor(p) && made->spec.to == p->first_anchor.chain.version;
 	struct gw_diag why = {""};
 	int err;
 
@@ -163,15 +117,13 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_derivation *d
 		gw_publish_record_anchor(&r, &made->id, made->spec.to);
 	else
 		gw_publish_record_skip(&r, &made->id, made->spec.from, made->spec.to);
-	err = gw_publisher_record(p, &r, &why);
+	err = gw_publisher_commit(p, &r, &(struct gw_unrecorded){{made->id}}, &why);
 	if (err) {
 		gw_bridges_discard(&d->bridges, &d->ws, &made->id);
-		gw_publisher_take_back(p, &made->id);
 		return err;
 	}
-	if (gw_publisher_lacks_anchor(p) && made->spec.to == p->first_anchor.chain.version)
+	if (is_first_anchor)
 		bridges.from_run = (struct gw_bridge){p->first_anchor.chain.last, made->id, p->first_anchor.source};
-	p->rec = r;
 	if (made->spec.kind == GW_KIND_ANCHOR) {
 		gw_publisher_adopt_bridges(p, bridges, &made->id);
 		gw_shortcut_anchored(&p->way, &d->way, made->bytes);

@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/publish/publication.h"
+#include "daemon/publish/publish_driver.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/state/history.h"
 #include "io/os/clock.h"
@@ -43,11 +45,17 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	}
 	if (weights)
 		return weights;
+	*text = p->diverged_adapter;
+	if (text->text[0])
+		return GW_TROUBLE_NON_FINITE_REFUSED;
+	*text = p->guess;
+	if (text->text[0] && !p->lost_version.text[0])
+		return GW_TROUBLE_JOB_GUESSED;
 	gw_publisher_mirror_trouble(p, text);
 	if (text->text[0])
 		return GW_TROUBLE_MIRROR_BEHIND;
 	if (p->first && p->first->rec.newest != NO_VERSION && !gw_precision_is_current(p) && !gw_publisher_is_busy(p) &&
-	    !p->first->fanout.is_active) {
+	    !gw_publish_travelling(p->machine)) {
 		const char *cause = p->last_error.text[0] ? p->last_error.text : p->lost_version.text;
 
 		(void)gw_diag_set(text, GW_ENOTREADY, "the precision %s lacks version %llu%s%s", p->precision.name,
@@ -78,11 +86,16 @@ static void report_troubles(void *ctx)
 	}
 }
 
-static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_root *root, struct gw_diag *why)
+/* `precision` is NULL unless this is a further precision of the first policy, of which there are `precisions`. */
+static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_precision *precision,
+			 unsigned precisions, const struct gw_root *root, struct gw_diag *why)
 {
 	const struct gw_env *env = all->env;
 	const struct gw_publisher_config cfg = {
 		.policy = policy,
+		.first = precision ? all->v[0] : NULL,
+		.precision = precision,
+		.precisions = precisions,
 		.fs = env->fs,
 		.state = env->cfg->host_state,
 		.loop = env->loop,
@@ -138,13 +151,10 @@ int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, cons
 	if (!names)
 		return GW_ENOMEM;
 	for (char *name = strtok_r(names, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
-		err = add_publisher(all, name, root, why);
+		err = add_publisher(all, name, NULL, all->count ? 1 : count, root, why);
 	free(names);
-	for (unsigned i = 1; !err && i < count && !(err = add_publisher(all, precisions[i].policy, root, why)); i++) {
-		all->v[i]->precision = precisions[i];
-		all->v[i]->first = all->v[0];
-		all->v[i - 1]->next = all->v[i];
-	}
+	for (unsigned i = 1; !err && i < count; i++)
+		err = add_publisher(all, precisions[i].policy, &precisions[i], count, root, why);
 	return err;
 }
 
@@ -159,8 +169,10 @@ void gw_publishers_stop(struct gw_publishers *all)
 {
 	for (uint32_t i = 0; i < all->count; i++)
 		atomic_store(&all->v[i]->uploads_stopped, 1); /* They end side by side. */
-	for (uint32_t i = 0; i < all->count; i++)
+	for (uint32_t i = 0; i < all->count; i++) {
+		gw_publications_withdraw_all(all->v[i]);
 		gw_publisher_stop_uploads(all->v[i]);
+	}
 	gw_workers_free(all->key_reader);
 	all->key_reader = NULL;
 }
@@ -173,7 +185,7 @@ void gw_publishers_close(struct gw_publishers *all)
 
 		gw_timer_stop(p->cfg.loop, &p->renew);
 		gw_timer_stop(p->cfg.loop, &p->idle);
-		gw_timer_stop(p->cfg.loop, &p->fanout.timer);
+		gw_publish_driver_stop(p->driver);
 		p->cfg.workers = NULL;
 		p->next = NULL;
 		(void)gw_deriver_stop(p->deriver);

@@ -23,7 +23,7 @@ int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, cons
 		       struct gw_diag *why);
 /* Call this after the node has started. */
 void gw_publishers_start(struct gw_publishers *all);
-/* Ends the uploads to buckets. Call this while requests can still be answered. */
+/* Turns the waiting requests away, and ends the uploads to buckets. Call this while requests can still be answered. */
 void gw_publishers_stop(struct gw_publishers *all);
 /* Call this after the workers have ended. */
 void gw_publishers_close(struct gw_publishers *all);

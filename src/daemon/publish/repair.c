@@ -8,9 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
-#include "daemon/common/tally.h"
-#include "daemon/derive/damage.h"
-#include "daemon/publish/publish_inside.h"
+#include "daemon/publish/repair_status.h"
 
 #define SECOND 1000000000ULL
 #define PATIENCE_NS (5 * SECOND) /* for peers to send the next missing piece */
@@ -18,48 +16,9 @@
 
 enum { RETRY_FACTOR = 20 }; /* Attempts that fail hold up the trainer for at most this fraction of the time. */
 
-struct gw_repair {
-	struct gw_job job;
-	struct gw_publisher *p;
-	struct gw_timer timer;
-	struct gw_derivation order;	/* of the job */
-	struct gw_mirror_folder mirror; /* that the job may read, if its dir is set */
-	struct gw_damage found;		/* by the job */
-	uint64_t began_ns;		/* of the job */
-	int is_working, has_base;
-	struct gw_job *waiting;
-	struct gw_publish_job *waiting_work;
-	uint64_t surveyed;	 /* gw_store_damage when the last survey began */
-	struct gw_chain refuted; /* the last chain that was intact but wrong, or zero */
-	/* While there is damage: */
-	struct gw_damage damage;
-	struct gw_digest anchor; /* at which the damaged chain begins */
-	uint64_t replace_ns, mirror_ns;
-	struct gw_diag failure, text;
-};
-
 static uint64_t now_ns(const struct gw_repair *r)
 {
 	return gw_loop_now_ns(r->p->cfg.loop);
-}
-
-static void describe(struct gw_repair *r)
-{
-	const struct gw_damage *d = &r->damage;
-	const char *outlook = r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint in the "
-						   "served format with `godwit seed publish DIR --anchor`: "
-						 : ", and is being repaired";
-
-	r->text.text[0] = 0;
-	if (gw_repair_is_refuted(r))
-		(void)gw_diag_set(&r->text, GW_ENOPATH,
-				  "the chain to version %llu does not have its signed fingerprint%s%s",
-				  (unsigned long long)r->refuted.version, outlook, r->failure.text);
-	else if (d->pieces)
-		(void)gw_diag_set(&r->text, GW_EDIGEST, "the %s version %llu is damaged%s%s",
-				  gw_digest_equal(&d->id, &r->anchor) ? "anchor of" : "patch to",
-				  (unsigned long long)d->to, outlook, r->failure.text);
-	gw_publisher_changed(r->p);
 }
 
 static int start(struct gw_repair *r, int (*work)(struct gw_job *, unsigned), void (*done)(struct gw_job *, int))
@@ -91,7 +50,7 @@ static int retire_damaged_chain(struct gw_repair *r)
 	if (!r->damage.pieces || gw_digest_equal(&r->anchor, &now.anchor.manifest))
 		return 0;
 	if (gw_publisher_unlist_previous_anchor(p))
-		gw_publisher_renew(p);
+		gw_publisher_announce(p);
 	return 1;
 }
 
@@ -118,10 +77,8 @@ static void replace_done(struct gw_job *job, int err)
 {
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
 	struct gw_derivation *d = &r->order;
-	struct gw_job *waiting = r->waiting;
 
 	r->is_working = r->has_base = 0;
-	r->waiting = NULL;
 	if (!err && d->object.manifest)
 		gw_publisher_derived(r->p, d, 0);
 	free(d->object.manifest);
@@ -131,14 +88,8 @@ static void replace_done(struct gw_job *job, int err)
 		(void)gw_diag_set(&r->failure, err, "%s", d->why.text[0] ? d->why.text : gw_err_text(err));
 		GW_LOG(repair_failed, "policy", r->p->policy, "error", r->failure.text, NULL);
 		gw_sink_written(r->p->cfg.sink, err);
-		describe(r);
+		gw_repair_describe(r);
 	}
-	if (!waiting)
-		return;
-	r->waiting_work->chain = r->waiting_work->newest = gw_publisher_chain(r->p);
-	err = gw_workers_submit(r->p->cfg.workers, waiting);
-	if (err)
-		waiting->done(waiting, err);
 }
 
 /* --- from the mirror --- */
@@ -220,8 +171,8 @@ static void survey_done(struct gw_job *job, int err)
 		r->replace_ns = gw_max_u64(r->replace_ns, now_ns(r) + PATIENCE_NS);
 	r->damage = r->found;
 	r->anchor = r->order.chain.anchor.manifest;
-	describe(r);
-	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !p->fanout.is_active &&
+	gw_repair_describe(r);
+	if (r->damage.pieces && now_ns(r) >= r->replace_ns && gw_publisher_is_base_free(p) &&
 	    !gw_publisher_end_doubt(p, NULL))
 		r->has_base = start(r, replace_work, replace_done);
 }
@@ -248,58 +199,6 @@ static void tick(void *ctx)
 }
 
 /* --- the interface --- */
-
-int gw_repair_has_base(const struct gw_repair *r)
-{
-	return r && r->has_base;
-}
-
-int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work)
-{
-	if (!gw_repair_has_base(r))
-		return gw_workers_submit(workers, job);
-	r->waiting = job;
-	r->waiting_work = work;
-	return 0;
-}
-
-enum gw_repair_state gw_repair_state(const struct gw_repair *r)
-{
-	return !r || !r->damage.pieces ? GW_REPAIR_NONE : r->failure.text[0] ? GW_REPAIR_FAILED : GW_REPAIR_UNDER_WAY;
-}
-
-void gw_repair_retry(struct gw_repair *r)
-{
-	r->failure.text[0] = 0;
-	r->replace_ns = 0;
-}
-
-void gw_repair_survey_again(struct gw_repair *r)
-{
-	r->surveyed = UINT64_MAX;
-}
-
-void gw_repair_refute(struct gw_repair *r, const struct gw_chain *chain, const char *reason)
-{
-	GW_LOG(chain_wrong, GW_LOG_VERSION(r->p->policy, r->p->rec.run, chain->version), "error", reason, NULL);
-	gw_tally_failure(GW_FAILED_CHAIN);
-	r->refuted = *chain;
-	gw_repair_survey_again(r);
-	describe(r);
-}
-
-int gw_repair_is_refuted(const struct gw_repair *r)
-{
-	const struct gw_chain now = gw_publisher_chain(r->p);
-
-	return !gw_digest_is_zero(&r->refuted.last) &&
-	       gw_digest_equal(&r->refuted.anchor.manifest, &now.anchor.manifest);
-}
-
-const char *gw_repair_trouble(const struct gw_repair *r)
-{
-	return r ? r->text.text : "";
-}
 
 int gw_repair_new(struct gw_repair **out, struct gw_publisher *p)
 {

@@ -21,11 +21,8 @@ void gw_repair_free(struct gw_repair *r);
 
 /* Whether the base is being written as an anchor, so that nothing else may use it. r may be NULL. */
 int gw_repair_has_base(const struct gw_repair *r);
-/* Submits the job of a publication as soon as the base is free. If it has to wait, `work` gets the new anchor. */
-int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work);
 /* Whether there is damage, and whether the last attempt to repair it has failed. */
-enum gw_repair_state { GW_REPAIR_NONE, GW_REPAIR_UNDER_WAY, GW_REPAIR_FAILED };
-enum gw_repair_state gw_repair_state(const struct gw_repair *r);
+enum gw_store_health gw_repair_store_health(const struct gw_repair *r);
 /* The base now has all weights, so the next attempt need not wait. */
 void gw_repair_retry(struct gw_repair *r);
 /* Something has failed to read the chain. */

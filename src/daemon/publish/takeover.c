@@ -100,14 +100,15 @@ int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *r
 		p->rec.run_name, (unsigned long long)t->saved.replaced.version);
 }
 
-static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name)
+static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, const struct gw_publish_record *before)
 {
+	const char *run_name = p->rec.run_name;
 	struct gw_takeover *t = &p->takeover;
 	const uint64_t writer = t->saved.current.writer;
-	const int is_renamed = strcmp(run_name, p->rec.run_name) != 0, is_own = j->writer && j->writer == writer;
+	const int is_renamed = strcmp(run_name, before->run_name) != 0, is_own = j->writer && j->writer == writer;
 	const char *evidence = NULL;
 
-	if (t->has_other_trainer && t->has_other_trainer(t->ctx, 1))
+	if (gw_publish_has_other_trainer(p->machine, 1))
 		evidence = "a run was replaced while its trainer was still connected";
 	else if (!is_own && (is_renamed || writer > RANKS) && t->pool_requests && *t->pool_requests)
 		evidence = "a run was replaced while the pool was generating rollouts for it";
@@ -117,7 +118,7 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 		report(p, evidence, 1);
 	else if (is_renamed && t->pool_requests && writer != RANKS)
 		gw_publish_job_note(j, "this ends the run '%s', whose job must no longer use the pool",
-				    p->rec.run_name);
+				    before->run_name);
 	if (writer) {
 		t->saved.replaced = is_own ? (struct gw_job_trace){0} : t->saved.current;
 		t->saved.was_renamed = t->saved.was_in_use = t->saved.refused = 0;
@@ -125,19 +126,19 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 	t->saved.was_renamed |= (uint64_t)is_renamed;
 	t->saved.was_in_use |= evidence != NULL;
 	t->saved.current.writer = t->earlier_writer = 0;
-	memcpy(t->replaced_name, p->rec.run_name, sizeof t->replaced_name);
-	t->replaced_newest = p->rec.newest;
+	memcpy(t->replaced_name, before->run_name, sizeof t->replaced_name);
+	t->replaced_newest = before->newest;
 }
 
-void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name)
+void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const struct gw_publish_record *before)
 {
 	struct gw_takeover *t = &p->takeover;
 	struct gw_job_trace *now = &t->saved.current;
 
 	t->must_save |= j->new_run || j->writer > RANKS || (j->writer && j->writer != now->writer);
 	if (j->new_run)
-		observe_new_run(p, j, run_name);
-	else if (j->writer == RANKS && t->has_other_trainer && t->has_other_trainer(t->ctx, 0))
+		observe_new_run(p, j, before);
+	else if (j->writer == RANKS && gw_publish_has_other_trainer(p->machine, 0))
 		report(p, "two trainers publish to one run in turns", 2);
 	else if (j->writer > RANKS && j->writer == t->earlier_writer && now->writer > RANKS)
 		gw_publish_job_warn(j, "updates come from two directories in turns, so two jobs may be using the pool");

@@ -27,9 +27,6 @@ struct gw_takeover {
 	unsigned untold; /* how many more publications get the text as a warning */
 
 	const _Atomic uint64_t *pool_requests; /* NULL without a pool */
-	/* Whether a trainer is connected beside the one that is publishing. NULL until a rank has connected. */
-	int (*has_other_trainer)(void *ctx, int is_run_replaced);
-	void *ctx;
 };
 
 void gw_takeover_load(struct gw_publisher *p);
@@ -39,7 +36,7 @@ void gw_takeover_save(struct gw_publisher *p);
 uint64_t gw_takeover_writer(const struct gw_publish_request *req);
 /* Refuses the next update of a job whose run has been replaced, or reports it if it may be a resume. */
 int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why);
-/* The job's version is published under `run_name`, but p->rec is still the record from before it. */
-void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const char *run_name);
+/* The job's version has just been recorded, in the place of `before`. */
+void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const struct gw_publish_record *before);
 
 #endif

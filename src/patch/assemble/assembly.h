@@ -45,8 +45,8 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 		    struct gw_diag *why);
 void gw_assembly_free(struct gw_assembly *a);
 
-/* The rank sends claims and coded tiles. Any other rank, and `put`, need an image that is whole. */
-void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank);
+/* Before its first batch: whether the rank sends claims and coded tiles. Any other rank, and `put`, need an image that is whole. */
+void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank, int owns_tiles);
 /* A rank that has lost its connection begins again with the claims. Batches of the first two passes must not be taken twice. */
 void gw_assembly_begin_pass(struct gw_assembly *a, uint32_t rank, enum gw_batch_pass pass);
 /* A rank's next batch: hostile bytes, which are copied first. Messages name ranks and tensor. GW_EDUPLICATE: put twice,

@@ -103,9 +103,9 @@ static int take_claim(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 	return r->err ? GW_EMALFORMED : k->claims.err;
 }
 
-void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank)
+void gw_assembly_expect_claims(struct gw_assembly *a, uint32_t rank, int owns_tiles)
 {
-	a->ranks[rank].owns_tiles = 1;
+	a->ranks[rank].owns_tiles = owns_tiles;
 	gw_wr_init(&a->ranks[rank].claims, SIZE_MAX / 2);
 }
 

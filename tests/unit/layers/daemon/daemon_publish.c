@@ -296,15 +296,16 @@ END_TEST
 START_TEST(one_at_a_time)
 {
 	struct gw_publish_request req = {.path = world_path(&w, "v0")};
-	int done = 0, never = 0;
+	int done = 0, turned_away = 0;
 
 	model_write(&model, w.fs, world_path(&w, "v0"));
 	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &done), 0);
-	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &never), GW_EAGAIN);
+	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &turned_away), 0);
+	ck_assert(turned_away && !done);
+	ck_assert_int_eq(res.err, GW_EAGAIN);
 	while (!done)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_int_eq(res.err, 0);
-	ck_assert(!never);
 }
 END_TEST
 
@@ -617,9 +618,8 @@ START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
 
 	publish_until_an_anchor_is_begun();
 	req.path = world_path(&w, "v0");
-	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &done), GW_EAGAIN);
-	while (gw_publisher_publish(pub, &req, keep, &done) == GW_EAGAIN)
-		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &done), 0);
+	ck_assert(!done && gw_deriver_current(pub->deriver) && !gw_publish_travelling(pub->machine));
 	while (!done)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_int_eq(res.err, 0);
@@ -827,7 +827,7 @@ static void plant_wrong_patch(void)
 	ck_assert_int_eq(gw_new_object_finish(&d.object, &d.ws, world_path(&w, "planted"), NULL), 0);
 	free(d.object.manifest);
 	pub->base.manifest = pub->rec.manifest = d.object.id;
-	ck_assert_int_eq(gw_publisher_record(pub, &pub->rec, NULL), 0);
+	ck_assert_int_eq(gw_publish_record_put(&pub->rec, w.store, pub->slot, NULL), 0);
 }
 
 static void derive_in_vain(enum gw_manifest_kind kind)
