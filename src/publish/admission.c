@@ -201,6 +201,12 @@ static int is_stale_holder(const struct gw_publish_machine *m, const struct gw_r
 	       gw_rank_is_frozen(m, holder);
 }
 
+static int could_replace(const struct gw_rank_version *v, const struct gw_rank *rank)
+{
+	return rank->index && !gw_names_differ(rank->origin.name, v->job->name) &&
+	       rank->origin.launched_ns <= v->opened_ns;
+}
+
 static void replace_holder(struct gw_publish_machine *m, struct gw_rank *holder, struct gw_rank *rank)
 {
 	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
@@ -231,6 +237,10 @@ static void claim_taken_place(struct gw_publish_machine *m, struct gw_rank *rank
 	const struct gw_rank_place *place = &v->places[rank->index];
 	struct gw_rank *holder = place->rank;
 
+	if (holder && is_stale_holder(m, holder) && could_replace(v, rank)) {
+		replace_holder(m, holder, rank);
+		return;
+	}
 	/* A new process for a rank whose share is complete is for the next version, and so is one of another job. */
 	if (place->passes == GW_PASSES || gw_newcomer_is_of_other_launch(v, rank))
 		return;
@@ -241,10 +251,6 @@ static void claim_taken_place(struct gw_publish_machine *m, struct gw_rank *rank
 	}
 	if (rank->index && rank->is_orphan && rank->serial < holder->serial) {
 		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
-		return;
-	}
-	if (rank->index && is_stale_holder(m, holder)) {
-		replace_holder(m, holder, rank);
 		return;
 	}
 	/* Only a holder that is alive makes it a mistake of the user. Libraries before 0.5.0 do not show that. */
@@ -287,6 +293,19 @@ static int may_be_of_lost_job(const struct gw_publish_lane *lane, const struct g
 	return 0;
 }
 
+/* Whether another job has lost the connection of this very rank, which may since have made a new one. */
+static int is_missed_by_other_job(const struct gw_publish_lane *lane, const struct gw_rank *rank)
+{
+	for (const struct gw_trainer_job *job = lane->history.jobs; job < lane->history.jobs + GW_JOBS_KEPT; job++) {
+		if (job == lane->version.job || job->ranks != rank->count ||
+		    gw_names_differ(job->name, rank->origin.name))
+			continue;
+		if (job->members[rank->index] == GW_JOB_RANK_DISCONNECTED && was_alive_at(rank, job->opened_ns))
+			return 1;
+	}
+	return 0;
+}
+
 static struct gw_rank *find_member(const struct gw_publish_lane *lane, uint32_t index)
 {
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
@@ -314,8 +333,9 @@ static const char *doubt_about_return(const struct gw_publish_lane *lane, const 
 		return NULL;
 	if (would_know_id(job, rank) && !job->is_known_from_start)
 		return "a rank does not know its job, which began before the daemon was restarted";
-	return may_be_of_lost_job(lane, rank) ? "a rank that does not know its job is older than the end of another job"
-					      : NULL;
+	if (may_be_of_lost_job(lane, rank) || is_missed_by_other_job(lane, rank))
+		return "a rank that has connected again may be of an earlier job";
+	return NULL;
 }
 
 /* A rank that does not know its job's ID has connected again after an error. It gets its place only if that is vacant.

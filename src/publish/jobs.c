@@ -21,7 +21,8 @@ struct gw_trainer_job *gw_jobs_find(struct gw_job_history *history, uint64_t id)
 	return NULL;
 }
 
-/* The job that a rank without an ID most likely comes back to: the latest that fits it, and has its place vacant. */
+/* The job that a rank without an ID most likely comes back to: the latest that fits it, if that has its place vacant.
+ */
 static struct gw_trainer_job *presumed_job(struct gw_job_history *history, const struct gw_rank *rank)
 {
 	struct gw_trainer_job *latest = NULL;
@@ -29,14 +30,25 @@ static struct gw_trainer_job *presumed_job(struct gw_job_history *history, const
 	for (struct gw_trainer_job *job = history->jobs; job < history->jobs + GW_JOBS_KEPT; job++) {
 		if (!job->id || job->ranks != rank->count || gw_names_differ(job->name, rank->origin.name))
 			continue;
-		if (job->members[rank->index] == GW_JOB_RANK_CONNECTED)
-			continue;
-		if (!rank->index && job->is_own_id) /* That job's rank 0 would have sent the ID. */
-			continue;
 		if (!latest || job->opened_ns > latest->opened_ns)
 			latest = job;
 	}
-	return latest;
+	return latest && latest->members[rank->index] != GW_JOB_RANK_CONNECTED ? latest : NULL;
+}
+
+/* For a rank 0 of an older library that has connected again after an error. The job's other ranks may not have. */
+static struct gw_trainer_job *resumed_job(struct gw_job_history *history, const struct gw_rank *leader)
+{
+	struct gw_trainer_job *job = presumed_job(history, leader);
+
+	if (!job || job->is_own_id || leader->begin.turn < job->turn)
+		return NULL;
+	/* It could just as well be another rank 0 that has been here since. */
+	for (const struct gw_lost_leader *lost = history->lost_leaders; lost < history->lost_leaders + GW_JOBS_KEPT;
+	     lost++)
+		if (lost->job != job->id && lost->at_ns >= job->opened_ns)
+			return NULL;
+	return job;
 }
 
 static struct gw_trainer_job *make_job(struct gw_job_history *history, const struct gw_rank *leader)
@@ -64,7 +76,7 @@ struct gw_trainer_job *gw_jobs_open_version(struct gw_publish_machine *m, struct
 
 	assert(!leader->index && leader->count > 1);
 	if (!leader->job && turn > 1)
-		job = presumed_job(history, leader);
+		job = resumed_job(history, leader);
 	if (!job)
 		job = make_job(history, leader);
 	/* Each child of fork that goes on with its parent's publisher repeats a turn, and is a new set of processes. */

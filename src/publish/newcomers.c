@@ -134,14 +134,14 @@ static int has_died(const struct gw_rank_version *v, uint32_t index)
 	return place->exit == GW_EXIT_FAILURE || (!index && place->token);
 }
 
-int gw_first_version_has_dead_leader(const struct gw_first_version *f)
-{
-	return has_died(f->v, 0);
-}
-
 static int has_frozen_leader(const struct gw_first_version *f)
 {
 	return leader_of(f)->rank && gw_rank_is_frozen(f->m, leader_of(f)->rank);
+}
+
+int gw_first_version_has_stopped_leader(const struct gw_first_version *f)
+{
+	return has_died(f->v, 0) || has_frozen_leader(f);
 }
 
 int gw_first_version_is_disturbed(const struct gw_first_version *f)
@@ -287,19 +287,28 @@ static int is_of_other_size_or_name(const struct candidate *c)
 	return has_other_size_or_name(c->f->v, c->rank);
 }
 
-/* torchrun replaces all workers at once, so two are of different launches if another rank 0 ran between their starts.
- */
+static int ran_between(const struct gw_rank_origin *other, const struct gw_rank_origin *first,
+		       const struct gw_rank_origin *second)
+{
+	return have_same_name(other, first) && first->launched_ns < other->connected_ns &&
+	       other->connected_ns < second->launched_ns;
+}
+
+/* torchrun replaces all workers at once, so two are of different launches if a rank that has gone ran between their
+ * starts. */
 static int has_launch_between(const struct candidate *c, const struct gw_rank_origin *first,
 			      const struct gw_rank_origin *second)
 {
+	const struct gw_lost_rank *lost_ranks = c->f->lane->history.lost_ranks;
+
 	if (!have_same_reused_name(first, second))
 		return 0;
-	for (const struct gw_lost_leader *lost = NULL; (lost = gw_jobs_next_lost_leader(c->f->lane, lost));) {
-		const uint64_t ran_ns = lost->origin.connected_ns;
-
-		if (have_same_name(&lost->origin, first) && first->launched_ns < ran_ns && ran_ns < second->launched_ns)
+	for (const struct gw_lost_leader *lost = NULL; (lost = gw_jobs_next_lost_leader(c->f->lane, lost));)
+		if (ran_between(&lost->origin, first, second))
 			return 1;
-	}
+	for (size_t i = 0; i < GW_LOST_RANKS_KEPT; i++)
+		if (ran_between(&lost_ranks[i].origin, first, second))
+			return 1;
 	return 0;
 }
 
@@ -313,16 +322,15 @@ static int is_leader_of_earlier_launch(const struct candidate *c)
 	return has_launch_between(c, c->leader, c->origin);
 }
 
+/* torchrun starts all workers within a moment, which is less than a rank 0 usually takes to connect. */
 static int is_of_later_launch(const struct candidate *c)
 {
-	return is_from_later_launch(c->f->v, c->rank);
+	return have_same_reused_name(c->origin, c->leader) && c->origin->launched_ns > c->leader->connected_ns;
 }
 
 static int is_of_later_launch_after_trouble(const struct candidate *c)
 {
-	if (!have_same_reused_name(c->origin, c->leader) || c->origin->launched_ns <= c->leader->connected_ns)
-		return 0;
-	return gw_first_version_is_disturbed(c->f) || c->successor;
+	return is_of_later_launch(c) && (gw_first_version_is_disturbed(c->f) || c->successor);
 }
 
 /* Whether a newer connection claims the same place, and may be of the same job as rank 0. */
@@ -363,6 +371,12 @@ static int is_left_over(const struct candidate *c)
 	if (!has_outlived_a_leader(c) && !predates_leader(c) && !gw_rank_is_frozen(c->f->m, c->rank))
 		return 0;
 	return has_rival(c);
+}
+
+/* It joins if it wakes up before a newer process claims its place. */
+static int is_frozen_and_doubtful(const struct candidate *c)
+{
+	return gw_rank_is_frozen(c->f->m, c->rank) && (has_outlived_a_leader(c) || predates_leader(c));
 }
 
 static int is_launched_with_successor(const struct candidate *c)
@@ -449,14 +463,9 @@ static int lacks_successors_number(const struct candidate *c)
 	return is_numbered(c->f) && c->successor && !has_begun(c->successor);
 }
 
-static int has_leader_stopped(const struct candidate *c)
-{
-	return has_died(c->f->v, 0) || has_frozen_leader(c->f);
-}
-
 static int lacks_number_after_death(const struct candidate *c)
 {
-	return lacks_successors_number(c) && (has_leader_stopped(c) || shows_crash(c->f, c->rank));
+	return lacks_successors_number(c) && (gw_first_version_has_stopped_leader(c->f) || shows_crash(c->f, c->rank));
 }
 
 /* The successor cannot begin before its checkpoint is published, which waits for this version. */
@@ -481,7 +490,7 @@ static int is_late_for_its_step(const struct candidate *c)
 
 static int has_successor_after_death(const struct candidate *c)
 {
-	return c->successor && has_leader_stopped(c);
+	return c->successor && gw_first_version_has_stopped_leader(c->f);
 }
 
 static int has_successor_beside_live_rank(const struct candidate *c)
@@ -549,10 +558,11 @@ static const struct rule {
 	{is_of_earlier_launch, GW_EARLIER_JOB, AT_ONCE, NULL},
 	{is_leader_of_earlier_launch, GW_LATER_JOB, AT_ONCE, NULL},
 	{is_of_later_launch_after_trouble, GW_LATER_JOB, AT_ONCE, NULL},
-	{is_of_later_launch, GW_SAME_JOB_BY_GUESS, BRIEFLY, LAUNCHED_LATE},
+	{is_of_later_launch, GW_SAME_JOB_BY_GUESS, BRIEFLY, "a rank was launched after rank 0 had connected"},
 	{is_launched_with_successor, GW_LATER_JOB, AT_ONCE, NULL},
 	/* Ranks that may be left over from an earlier job */
 	{is_left_over, GW_EARLIER_JOB, AT_ONCE, NULL},
+	{is_frozen_and_doubtful, GW_UNDECIDED, AT_ONCE, NULL},
 	{has_outlived_a_leader, GW_SAME_JOB_BY_GUESS, BRIEFLY, "a rank has outlived an earlier rank 0"},
 	/* The ordinary start of a job */
 	{came_before_any_trouble, GW_SAME_JOB, AT_ONCE, NULL},
@@ -573,13 +583,13 @@ static const struct rule {
 	{has_successor_after_crash, GW_LATER_JOB, AT_ONCE, NULL},
 	{is_late_for_its_step, GW_SAME_JOB_BY_GUESS, AT_ONCE, REPLACED},
 	{has_successor_after_death, GW_LATER_JOB, AT_ONCE, NULL},
+	{is_leader_unheard, GW_SAME_JOB_BY_GUESS, PATIENTLY, "rank 0 had stopped answering before a rank started"},
 	{has_second_leader, GW_LATER_JOB, AT_ONCE, NULL},
 	{has_successor_beside_live_rank, GW_SAME_JOB_BY_GUESS, BRIEFLY, "two processes claimed to be one rank"},
 	{has_successor_begun, GW_UNDECIDED, AT_ONCE, NULL}, /* succession.c refuses them all. */
 	{has_successor, GW_SAME_JOB_BY_GUESS, AT_ONCE, REPLACED},
 	/* No successor yet */
 	{follows_crash, GW_SAME_JOB_BY_GUESS, PATIENTLY, "a rank had crashed before another one connected"},
-	{is_leader_unheard, GW_SAME_JOB_BY_GUESS, PATIENTLY, "rank 0 had stopped answering before a rank started"},
 	{is_launched_after_death, GW_SAME_JOB_BY_GUESS, PATIENTLY, LAUNCHED_LATE},
 	{is_launched_late, GW_SAME_JOB_BY_GUESS, BRIEFLY, LAUNCHED_LATE},
 	{is_new_program_of_same_parent, GW_SAME_JOB_BY_GUESS, BRIEFLY, LEFT},
@@ -621,24 +631,41 @@ struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f,
 
 /* --- doubts about a newcomer that joins --- */
 
-/* Whether the rank may be of the same job as one that has gone at that time. */
+static int was_running_at(const struct gw_rank_origin *origin, uint64_t at_ns)
+{
+	/* An older library does not give its age, and is taken for no older than a job's start may take. */
+	if (!origin->process)
+		return origin->connected_ns <= gw_publish_after(at_ns, LONGEST_START_MS);
+	/* A Ray worker is its own launcher, and counts from when it was given its work. */
+	return gw_max_u64(origin->born_ns, origin->launched_ns) <= at_ns;
+}
+
+/* Whether only one of the rank and its rank 0 may be of the same job as a process that has gone at that time. */
 static int has_overlapped(const struct gw_rank *rank, const struct gw_rank_origin *leader, uint64_t gone_ns,
 			  const struct gw_rank_origin *gone)
 {
 	const struct gw_rank_origin *origin = &rank->origin;
-	/* A Ray worker is its own launcher, and counts from when it was given its work. */
-	const uint64_t born_ns = gw_max_u64(origin->born_ns, origin->launched_ns);
 
-	if (!gone_ns || gw_names_differ(origin->name, gone->name))
+	if (gw_names_differ(origin->name, gone->name))
 		return 0;
-	/* An older library does not give its age, and is taken for no older than a job's start may take. */
-	if (origin->process ? born_ns > gone_ns : origin->connected_ns > gw_publish_after(gone_ns, LONGEST_START_MS))
+	/* The launcher of one may have started it late, after the restart that has launched the other. */
+	if (origin->launcher && leader->launcher &&
+	    (origin->launched_ns <= gone_ns) != (leader->launched_ns <= gone_ns))
+		return 1;
+	if (!was_running_at(origin, gone_ns) && !was_running_at(leader, gone_ns))
 		return 0;
+	/* It was of the same launch as both. */
 	if (have_same_reused_name(origin, leader) &&
-	    leader->launched_ns < gone->connected_ns) /* It was of this launch. */
+	    gw_max_u64(origin->launched_ns, leader->launched_ns) < gone->connected_ns)
 		return 0;
 	/* Another launcher has started both this rank and rank 0. */
 	return !are_siblings(origin, leader) || !gone->launcher || are_siblings(origin, gone);
+}
+
+static int are_launched_together(const struct gw_rank_origin *a, const struct gw_rank_origin *b)
+{
+	return gw_max_u64(a->launched_ns, b->launched_ns) <=
+	       gw_publish_after(gw_min_u64(a->launched_ns, b->launched_ns), BRIEFLY);
 }
 
 const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank)
@@ -649,6 +676,8 @@ const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const stru
 
 	if (have_same_unique_name(&rank->origin, leader))
 		return NULL;
+	if (have_same_reused_name(&rank->origin, leader) && !are_launched_together(&rank->origin, leader))
+		return "torchrun has started two ranks seconds apart";
 	for (const struct gw_lost_leader *lost = NULL; (lost = gw_jobs_next_lost_leader(lane, lost));)
 		if (lost->is_early)
 			is_doubtful |= has_overlapped(rank, leader, lost->at_ns, &lost->origin);

@@ -56,12 +56,6 @@ static int has_waiting_ticket(const struct gw_publish_machine *m, unsigned preci
 	return 0;
 }
 
-int gw_queue_awaits_version(const struct gw_publish_machine *m, unsigned precision)
-{
-	assert(gw_version_is_open(&m->lanes[precision].version));
-	return has_waiting_ticket(m, precision);
-}
-
 const struct gw_ticket *gw_publish_travelling(const struct gw_publish_machine *m)
 {
 	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
@@ -175,6 +169,15 @@ static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw
 	if (is_adapter(ticket) || v->phase == GW_VERSION_IDLE || v->phase == GW_VERSION_OVER)
 		return 0;
 	return !gw_version_is_open(v) || !gw_version_is_deserted(m, 0);
+}
+
+int gw_queue_awaits_version(const struct gw_publish_machine *m, unsigned precision)
+{
+	assert(gw_version_is_open(&m->lanes[precision].version));
+	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
+		if (is_waiting_in(ticket, precision) && !(is_impatient(ticket) && finds_policy_busy(m, ticket)))
+			return 1;
+	return 0;
 }
 
 static int is_lane_ready(const struct gw_publish_machine *m, const struct gw_ticket *ticket)

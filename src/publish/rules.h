@@ -114,7 +114,8 @@ int gw_rank_is_newcomer(const struct gw_rank *rank);
 int gw_rank_is_frozen(const struct gw_publish_machine *m, const struct gw_rank *rank);
 /* Whether one of the version's ranks has left, or its rank 0 has frozen. */
 int gw_first_version_is_disturbed(const struct gw_first_version *f);
-int gw_first_version_has_dead_leader(const struct gw_first_version *f);
+/* Whether its rank 0 has frozen, or has left without saying that it exits with success. */
+int gw_first_version_has_stopped_leader(const struct gw_first_version *f);
 /* Decides about a newcomer for an empty place. */
 struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f, const struct gw_rank *rank);
 /* Whether a newcomer's name or launcher shows that it is not of the version's job. */

@@ -65,7 +65,7 @@ static int is_restart_likely(const struct gw_first_version *f, const struct newc
 {
 	if (!has_unnumbered_successor(f, all) || gw_successor_may_be_next_step(f, f->successor))
 		return 0;
-	return gw_first_version_has_dead_leader(f) || f->has_failed_rank || f->lost;
+	return gw_first_version_has_stopped_leader(f) || f->has_failed_rank || f->lost;
 }
 
 /* Rank 0 has exited with success, and its successor could be the next step or a restart. Either guess might mix
@@ -74,7 +74,7 @@ static int is_ambiguous(const struct gw_first_version *f, const struct newcomers
 {
 	const struct gw_rank *successor = f->successor;
 
-	if (!has_unnumbered_successor(f, all) || gw_first_version_has_dead_leader(f))
+	if (!has_unnumbered_successor(f, all) || gw_first_version_has_stopped_leader(f))
 		return 0;
 	/* A rank that its launcher has started with it would settle the matter. */
 	if (!gw_successor_may_be_next_step(f, successor))

@@ -157,11 +157,6 @@ static void claim_newcomers(struct gw_publish_machine *m, unsigned precision, en
 			rank->job = lane->version.job->id;
 }
 
-static int has_unseen_member(const struct gw_trainer_job *job)
-{
-	return memchr(job->members, GW_JOB_RANK_UNSEEN, job->ranks) != NULL;
-}
-
 static void remember_failure(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause)
 {
 	struct gw_publish_lane *lane = &m->lanes[precision];
@@ -170,15 +165,17 @@ static void remember_failure(struct gw_publish_machine *m, unsigned precision, e
 	const struct gw_job_failure failure = {v->begin.turn, m->now_ns, cause == GW_FAILED_BY_TAKEOVER,
 					       lane->outcome.err, lane->outcome.why};
 
+	if (!v->job)
+		return;
+	if (!v->job->was_complete)
+		gw_jobs_note_lost_leader(&lane->history,
+					 &(struct gw_lost_leader){leader->heard_ns, v->job->id, leader->origin, 1});
 	if (v->taken == v->ranks)
 		return;
 	claim_newcomers(m, precision, cause);
 	gw_jobs_note_failure(m, v, &failure);
 	if (v->begin.turn == 1)
 		gw_jobs_note_shift(m, precision, v->job->name);
-	if (has_unseen_member(v->job))
-		gw_jobs_note_lost_leader(&lane->history,
-					 &(struct gw_lost_leader){leader->heard_ns, v->job->id, leader->origin, 1});
 }
 
 void gw_version_fail(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause, int err,

@@ -200,6 +200,25 @@ static void healthy(uint64_t seed)
 		world_fail(w, "a healthy job whose ranks stay connected is warned");
 }
 
+/* A job that is alive keeps its version however slow it is, so a directory is turned away or comes between two
+ * versions. */
+static void slow(uint64_t seed)
+{
+	struct world *w = open_world(seed);
+	struct program *p = &w->program;
+
+	p->style = STYLE_LASTING;
+	p->step_ms = 4 * GW_TAKEOVER_MS;
+	p->is_numbered = 0;
+	begin_world(w);
+	for (unsigned i = 0; i < 5; i++) {
+		run_for(w, world_draw(w, p->step_ms));
+		daemon_request(w, GW_TICKET_DIRECTORY);
+	}
+	close_world(w);
+	expect_all_steps(w, w->starts);
+}
+
 /* After a crash, the next start publishes all its steps, whatever has become of the ranks before. */
 static void restarted(uint64_t seed)
 {
@@ -212,7 +231,7 @@ static void restarted(uint64_t seed)
 		p->launch = LAUNCH_NAMED;
 	begin_world(w);
 	run_for(w, draw_span_ms(w));
-	restart(w, p->launch == LAUNCH_NAMED ? FATE_STUCK : FATE_FAILS);
+	restart(w, p->launch == LAUNCH_NAMED ? FATE_STUCK : FATE_FROZEN);
 	close_world(w);
 	if (w->mixed)
 		world_fail(w, "a restarted job's weights are mixed");
@@ -261,8 +280,11 @@ static void anything(uint64_t seed)
 
 int main(void)
 {
-	static const struct story stories[] = {
-		{"healthy", healthy}, {"restarted", restarted}, {"deserted", deserted}, {"anything", anything}};
+	static const struct story stories[] = {{"healthy", healthy},
+					       {"slow", slow},
+					       {"restarted", restarted},
+					       {"deserted", deserted},
+					       {"anything", anything}};
 	const int status = stories_main(stories, sizeof stories / sizeof *stories, 3000);
 
 	if (getenv("FIGURES"))
