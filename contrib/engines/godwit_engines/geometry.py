@@ -221,6 +221,8 @@ def _digits_of(axes: Sequence[Axis], width: int) -> Digits:
 
 def _by_layout(copy: Copy, shape: Sequence[int], width: int) -> Window | None:
     """One window for a box of any number of axes, if they nest in the source and in the target."""
+    if any(a.source == 0 for a in copy.axes):  # A layout has one place for each element, and a broadcast gives it several.
+        return None
     below = width
     for a in sorted(copy.axes, key=lambda a: a.target):
         if a.target < below or a.target % width:

@@ -158,6 +158,17 @@ def turns() -> None:
     print("  turns")
 
 
+def broadcasts() -> None:
+    """SGLang gives one scale to all experts, for example."""
+    for shape, sizes, strides in ((), [4], [0]), ((3,), [4, 3], [0, 4]), ((2, 3), [2, 4, 3], [12, 0, 4]), ((3,), [3, 4], [4, 0]):
+        copy = Copy.of(4, sizes, 0, strides, 0, [4 * prod(sizes[i + 1:]) for i in range(len(sizes))])
+        places = {w.base + r * w.row_pitch + c * w.col_pitch: (w.row0 + r) * w.tensor_cols + w.col0 + c
+                  for w in windows(copy, shape, 4) for r in range(w.rows) for c in range(w.cols)}
+        wanted = as_strided(np.arange(prod(shape), dtype=np.int32), sizes, strides).ravel().tolist()
+        assert places == {4 * at: element for at, element in enumerate(wanted)}, (shape, places)
+    print("  broadcasts")
+
+
 def refused() -> None:
     for engine, known, good, bad in (("vllm", VLLM, "0.36.0+cpu", "0.33.0"), ("sglang", SGLANG, "1.0.1", "0.5.24"),
                                      ("vllm", VLLM, "0.32.0", "0.32.0rc1"), ("sglang", SGLANG, "0.5.23.post1", "main")):
@@ -174,5 +185,6 @@ def refused() -> None:
 
 if __name__ == "__main__":
     boxes()
+    broadcasts()
     turns()
     refused()
