@@ -82,7 +82,6 @@ static void join(struct gw_publish_machine *m, struct gw_rank *rank, const char 
 	struct gw_rank_version *v = &m->lanes[rank->precision].version;
 
 	assert(gw_version_is_open(v) && v->job && rank->begin.turn == v->begin.turn);
-	assert(!rank->job || rank->job == v->job->id);
 	if (refuse_other_run(m, rank))
 		return;
 	v->has_unproven_rank |= !rank->job;
@@ -293,14 +292,17 @@ static int may_be_of_lost_job(const struct gw_publish_lane *lane, const struct g
 	return 0;
 }
 
-/* Whether another job has lost the connection of this very rank, which may since have made a new one. */
+/* Whether another job lacks the connection of this very rank. */
 static int is_missed_by_other_job(const struct gw_publish_lane *lane, const struct gw_rank *rank)
 {
 	for (const struct gw_trainer_job *job = lane->history.jobs; job < lane->history.jobs + GW_JOBS_KEPT; job++) {
 		if (job == lane->version.job || job->ranks != rank->count ||
 		    gw_names_differ(job->name, rank->origin.name))
 			continue;
-		if (job->members[rank->index] == GW_JOB_RANK_DISCONNECTED && was_alive_at(rank, job->opened_ns))
+		if (job->members[rank->index] == GW_JOB_RANK_CONNECTED ||
+		    job->members[rank->index] == GW_JOB_RANK_ENDED)
+			continue;
+		if (was_alive_at(rank, job->opened_ns))
 			return 1;
 	}
 	return 0;
@@ -361,6 +363,11 @@ static int is_at_open_version(const struct gw_rank_version *v, const struct gw_r
 	return gw_version_is_open(v) && v->job && rank->count == v->ranks && rank->begin.turn == v->begin.turn;
 }
 
+static int is_member(const struct gw_rank_version *v, const struct gw_rank *rank)
+{
+	return rank->job == v->job->id;
+}
+
 static void try_to_join(struct gw_publish_machine *m, const struct gw_first_version *f, struct gw_rank *rank)
 {
 	const struct gw_rank_version *v = &m->lanes[rank->precision].version;
@@ -369,11 +376,11 @@ static void try_to_join(struct gw_publish_machine *m, const struct gw_first_vers
 
 	if (!is_at_open_version(v, rank))
 		return;
-	if (is_taken && (is_newcomer || rank->job == v->job->id))
+	if (is_taken && (is_newcomer || is_member(v, rank)))
 		claim_taken_place(m, rank);
 	else if (is_taken)
 		return;
-	else if (rank->job == v->job->id)
+	else if (is_member(v, rank))
 		join(m, rank,
 		     rank->begin.is_job_guessed ? "a rank joined the job by a guess before the daemon restarted"
 						: NULL);

@@ -41,12 +41,16 @@ static struct gw_trainer_job *resumed_job(struct gw_job_history *history, const 
 {
 	struct gw_trainer_job *job = presumed_job(history, leader);
 
-	if (!job || job->is_own_id || leader->begin.turn < job->turn)
+	if (!job || job->is_own_id)
 		return NULL;
-	/* It could just as well be another rank 0 that has been here since. */
+	if (job->members[0] == GW_JOB_RANK_ENDED || leader->begin.turn < job->turn)
+		return NULL;
+	/* It is not that job's if it connected while that one was there, and may not be if another has been here since.
+	 */
 	for (const struct gw_lost_leader *lost = history->lost_leaders; lost < history->lost_leaders + GW_JOBS_KEPT;
 	     lost++)
-		if (lost->job != job->id && lost->at_ns >= job->opened_ns)
+		if (lost->job == job->id ? lost->noticed_ns > leader->origin.connected_ns
+					 : lost->noticed_ns >= job->opened_ns)
 			return NULL;
 	return job;
 }
@@ -142,6 +146,7 @@ void gw_jobs_note_lost_leader(struct gw_job_history *history, const struct gw_lo
 	for (struct gw_lost_leader *other = entry; other < history->lost_leaders + GW_JOBS_KEPT; other++) {
 		if (other->at_ns && is_same_leader(other, lost)) {
 			other->at_ns = lost->at_ns;
+			other->noticed_ns = lost->noticed_ns;
 			other->is_early |= lost->is_early;
 			return;
 		}
@@ -201,7 +206,7 @@ static int is_trace_of_job(const struct gw_publish_lane *lane, const struct gw_r
 	return 1;
 }
 
-static void note_lost_member(struct gw_publish_lane *lane, const struct gw_rank *rank)
+static void note_lost_member(struct gw_publish_machine *m, struct gw_publish_lane *lane, const struct gw_rank *rank)
 {
 	struct gw_trainer_job *job = gw_jobs_find(&lane->history, rank->job);
 
@@ -211,15 +216,15 @@ static void note_lost_member(struct gw_publish_lane *lane, const struct gw_rank 
 	if (job && job->members[rank->index] == GW_JOB_RANK_CONNECTED)
 		job->members[rank->index] = GW_JOB_RANK_DISCONNECTED;
 	if (!rank->index)
-		gw_jobs_note_lost_leader(&lane->history,
-					 &(struct gw_lost_leader){rank->heard_ns, rank->job, rank->origin, 0});
+		gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){rank->heard_ns, rank->job,
+										  rank->origin, 0, m->now_ns});
 }
 
 /* The ranks that were waiting for this rank 0 will meet that of the next job. */
 static void note_lost_idle_leader(struct gw_publish_machine *m, struct gw_publish_lane *lane,
 				  const struct gw_rank *rank)
 {
-	gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){m->now_ns, 0, rank->origin, 1});
+	gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){m->now_ns, 0, rank->origin, 1, m->now_ns});
 	if (rank->begin.turn)
 		gw_jobs_note_shift(m, rank->precision, rank->origin.name);
 	for (struct gw_rank *other = lane->ranks; other; other = other->next)
@@ -235,7 +240,7 @@ void gw_jobs_note_lost(struct gw_publish_machine *m, const struct gw_rank *rank)
 	if (rank->count == 1)
 		return;
 	if (gw_jobs_find(history, rank->job)) {
-		note_lost_member(lane, rank);
+		note_lost_member(m, lane, rank);
 		return;
 	}
 	if (rank->is_reconnecting || rank->begin.turn > 1) /* It has a job, which this connection has not shown. */

@@ -155,20 +155,33 @@ static int ends_run(const struct gw_publish_machine *m, const struct gw_ticket *
 	return gw_run_change_ends_run(gw_run_change_of(&m->facts[ticket->precision], &ticket->intent));
 }
 
+static int has_live_version(const struct gw_publish_machine *m, unsigned precision)
+{
+	const struct gw_rank_version *v = &m->lanes[precision].version;
+
+	if (v->phase == GW_VERSION_IDLE || v->phase == GW_VERSION_OVER)
+		return 0;
+	return !gw_version_is_open(v) || !gw_version_is_deserted(m, precision);
+}
+
 /* Whether an impatient ticket would have to wait for a publication that is alive. */
 static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
 {
-	const struct gw_rank_version *v = &m->lanes[0].version;
-
 	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next) {
 		if (is_adapter(other) != is_adapter(ticket))
 			continue;
 		if (is_impatient(other) || is_adapter(other) || occupies(m, other, 0))
 			return 1;
 	}
-	if (is_adapter(ticket) || v->phase == GW_VERSION_IDLE || v->phase == GW_VERSION_OVER)
+	if (is_adapter(ticket))
 		return 0;
-	return !gw_version_is_open(v) || !gw_version_is_deserted(m, 0);
+	if (gw_version_is_open(&m->lanes[0].version))
+		return has_live_version(m, 0);
+	/* The ranks may have only a further precision left, which must follow the same version of the first. */
+	for (unsigned precision = 0; precision < m->precisions; precision++)
+		if (has_live_version(m, precision))
+			return 1;
+	return 0;
 }
 
 int gw_queue_awaits_version(const struct gw_publish_machine *m, unsigned precision)

@@ -11,6 +11,8 @@ enum {
 	GW_RECONNECT_MS = 3000,
 	/* A rank that waits or puts pings at least once a second. */
 	GW_FROZEN_MS = 3000,
+	/* Ranks that were started together connect within about this time of each other. */
+	GW_TOGETHER_MS = 3000,
 };
 
 static inline uint64_t gw_publish_after(uint64_t ns, uint64_t ms)
@@ -74,7 +76,7 @@ void gw_jobs_note_lost_leader(struct gw_job_history *history, const struct gw_lo
 const struct gw_lost_leader *gw_jobs_next_lost_leader(const struct gw_publish_lane *lane,
 						      const struct gw_lost_leader *after);
 
-/* --- newcomers.c --- */
+/* --- evidence.c --- */
 
 /* What is known about a first version that still lacks ranks. */
 struct gw_first_version {
@@ -90,22 +92,6 @@ struct gw_first_version {
 	int is_awaited;			 /* Another publication waits for this one to end. */
 };
 
-enum gw_membership {
-	GW_SAME_JOB,
-	GW_SAME_JOB_BY_GUESS,
-	GW_UNDECIDED, /* The rank waits for more evidence. */
-	GW_LATER_JOB, /* The rank waits for a version of its own job. */
-	GW_EARLIER_JOB,
-};
-
-struct gw_membership_verdict {
-	enum gw_membership membership;
-	const char *reason; /* for the user, unless the job is the same */
-	int awaits_successor;
-	int has_waited;
-	int was_present; /* It connected before anything went wrong with the version. */
-};
-
 /* Returns 0 if the lane has no such version. */
 int gw_first_version_survey(const struct gw_publish_machine *m, unsigned precision, struct gw_first_version *out);
 /* Whether the rank may belong to any job, since it has been in no version. */
@@ -116,13 +102,36 @@ int gw_rank_is_frozen(const struct gw_publish_machine *m, const struct gw_rank *
 int gw_first_version_is_disturbed(const struct gw_first_version *f);
 /* Whether its rank 0 has frozen, or has left without saying that it exits with success. */
 int gw_first_version_has_stopped_leader(const struct gw_first_version *f);
-/* Decides about a newcomer for an empty place. */
-struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f, const struct gw_rank *rank);
 /* Whether a newcomer's name or launcher shows that it is not of the version's job. */
 int gw_newcomer_is_of_other_launch(const struct gw_rank_version *v, const struct gw_rank *rank);
 /* These two are about a newcomer for a place that is taken. */
 int gw_successor_may_be_next_step(const struct gw_first_version *f, const struct gw_rank *rank);
 int gw_successor_shows_restart(const struct gw_first_version *f, const struct gw_rank *rank);
+
+/* --- newcomers.c --- */
+
+enum gw_membership {
+	GW_SAME_JOB,
+	GW_SAME_JOB_BY_GUESS,
+	GW_UNDECIDED, /* The rank waits for more evidence. */
+	GW_LATER_JOB, /* The rank waits for a version of its own job. */
+	GW_EARLIER_JOB,
+};
+
+struct gw_membership_verdict {
+	enum gw_membership membership;
+	const char *reason;   /* for the user, unless the job is the same */
+	int awaits_successor; /* It is undecided until the successor begins. */
+	int is_timed;	      /* It is undecided for a few seconds more, and then joins by a guess, */
+	int has_waited;	      /* or that time is over. */
+	int was_present;      /* It connected before anything went wrong with the version. */
+};
+
+/* Decides about a newcomer for an empty place. */
+struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f, const struct gw_rank *rank);
+
+/* --- doubts.c --- */
+
 /* For a newcomer that joins: why it may be left over from an earlier job, or be at another step. Both may return NULL.
  */
 const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank);

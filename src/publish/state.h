@@ -112,7 +112,8 @@ struct gw_lost_leader {
 	uint64_t at_ns; /* when it was last known to live; 0 in an unused entry */
 	uint64_t job;	/* 0 if it never began a version */
 	struct gw_rank_origin origin;
-	int is_early; /* Some ranks of its job may never have joined it, and so do not know the job's ID. */
+	int is_early;	     /* Some ranks of its job may never have joined it, and so do not know the job's ID. */
+	uint64_t noticed_ns; /* when the daemon noted it */
 };
 
 /* Another rank that has gone before it was in any version, which is how a crash at a job's start looks. */

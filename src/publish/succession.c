@@ -1,8 +1,6 @@
 /* Ends a version whose job has died, has frozen or has been replaced (proto/PUBLISH.md, "A job that has ended"). */
 #include "publish/rules.h"
 
-enum { SIBLINGS_MS = 3000 }; /* Ranks that were started together connect within about this time of each other. */
-
 #define RESTARTED "the job was restarted before all of its ranks had begun"
 #define AMBIGUOUS                                                                                                      \
 	"two processes claim to be one rank before all ranks have begun, so the weights could come from two jobs or "  \
@@ -32,7 +30,7 @@ static void add_missing_rank(struct newcomers *all, const struct gw_first_versio
 	all->has_begun = 1;
 	/* A rank that wakes up from an earlier job says nothing about this one. */
 	all->shows_restart |= verdict.membership == GW_LATER_JOB && rank->serial > f->v->places[0].serial;
-	all->is_any_held |= verdict.membership == GW_UNDECIDED;
+	all->is_any_held |= verdict.is_timed || verdict.awaits_successor;
 	all->awaits_successor |= verdict.awaits_successor;
 }
 
@@ -78,7 +76,7 @@ static int is_ambiguous(const struct gw_first_version *f, const struct newcomers
 		return 0;
 	/* A rank that its launcher has started with it would settle the matter. */
 	if (!gw_successor_may_be_next_step(f, successor))
-		return !successor->origin.launcher || gw_publish_has_passed(f->m, successor->begun_ns, SIBLINGS_MS);
+		return !successor->origin.launcher || gw_publish_has_passed(f->m, successor->begun_ns, GW_TOGETHER_MS);
 	if (successor->origin.name || successor->origin.loose_name)
 		return 0;
 	/* A process that is late for its step begins as soon as it has connected. */

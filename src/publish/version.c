@@ -92,8 +92,8 @@ static void remember_guess(struct gw_publish_machine *m, unsigned precision)
 		return;
 	gw_jobs_note_shift(m, precision, v->job->name);
 	if (v->job->guess)
-		gw_jobs_note_lost_leader(&lane->history,
-					 &(struct gw_lost_leader){m->now_ns, v->job->id, v->places[0].origin, 1});
+		gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){m->now_ns, v->job->id,
+										  v->places[0].origin, 1, m->now_ns});
 }
 
 static void answer_all(struct gw_publish_machine *m, unsigned precision)
@@ -168,8 +168,8 @@ static void remember_failure(struct gw_publish_machine *m, unsigned precision, e
 	if (!v->job)
 		return;
 	if (!v->job->was_complete)
-		gw_jobs_note_lost_leader(&lane->history,
-					 &(struct gw_lost_leader){leader->heard_ns, v->job->id, leader->origin, 1});
+		gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){leader->heard_ns, v->job->id,
+										  leader->origin, 1, m->now_ns});
 	if (v->taken == v->ranks)
 		return;
 	claim_newcomers(m, precision, cause);

@@ -70,6 +70,13 @@ void ranks_start(struct world *w)
 
 static void disconnect(struct world *w, struct link *link)
 {
+	struct process *p = link->process;
+
+	/* An older library does not say which process it is in, so this looks like Python's search for its daemon. */
+	if (w->program.library != LIBRARY_CURRENT && p->index && p->is_counted && !p->turn) {
+		p->start->hellos--;
+		p->is_counted = 0;
+	}
 	if (link->is_taking)
 		report(w, link, (struct gw_publish_event){.kind = GW_PUBLISH_INTAKE_ENDED});
 	if (link->is_connected)
@@ -79,9 +86,6 @@ static void disconnect(struct world *w, struct link *link)
 
 static void end_process(struct world *w, struct process *p)
 {
-	/* An older library does not say which process it is in, so this looks like Python's search for its daemon. */
-	if (w->program.library != LIBRARY_CURRENT && p->index && p->is_counted && !p->turn)
-		p->start->hellos--;
 	for (struct link *link = p->links; link < p->links + PRECISIONS_MAX; link++) {
 		const int was_connected = link->is_connected;
 
@@ -170,8 +174,7 @@ static void connect_link(struct world *w, struct link *link, int is_reconnecting
 		p->made_ms = w->now_ms;
 		p->job = !p->index && program->library == LIBRARY_CURRENT ? 2 * p->id + 1 : 0;
 	}
-	if (!precision_of(link) && !p->is_counted)
-		p->start->hellos++;
+	p->start->hellos += !p->is_counted;
 	p->is_counted = 1;
 	memset(&link->rank, 0, sizeof link->rank);
 	link->is_connected = 1;
