@@ -334,7 +334,7 @@ void godwit_publisher_free(struct godwit_publisher *p);
 
 /* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does.
  * The end returns when the daemon has all of this rank's share, for which it needs no other rank. The process may then exit
- * or be killed, and the version stands unless the job counts as restarted (proto/PUBLISH.md, "Restarted jobs"). */
+ * or be killed, and the version stands unless another job takes the policy first (proto/PUBLISH.md, "Jobs"). */
 int godwit_publisher_connect(struct godwit_publisher *p);
 enum {
 	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */
