@@ -14,10 +14,12 @@ int gw_rank_is_frozen(const struct gw_publish_machine *m, const struct gw_rank *
 {
 	const struct gw_rank_version *v = &m->lanes[rank->precision].version;
 
-	/* The daemon does not read the messages of a rank that is putting while it works. */
-	if (rank->phase == GW_RANK_PUTTING && (v->work.kind || v->intakes))
+	if (!pings(rank) || !gw_publish_has_passed(m, rank->heard_ns, GW_FROZEN_MS))
 		return 0;
-	return pings(rank) && gw_publish_has_passed(m, rank->heard_ns, GW_FROZEN_MS);
+	/* It may be the daemon that has been too busy to listen. */
+	if (rank->phase == GW_RANK_PUTTING && v->intakes)
+		return 0;
+	return !m->has_unread_input(rank);
 }
 
 int gw_newcomer_is_of_other_launch(const struct gw_rank_version *v, const struct gw_rank *rank)

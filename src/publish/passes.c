@@ -324,9 +324,6 @@ void gw_passes_work_done(struct gw_publish_machine *m, const struct gw_publish_e
 	assert(work.kind && !v->intakes);
 	v->work = (struct gw_version_work){0};
 	v->progress_ns = v->worked_ns = m->now_ns;
-	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (rank->phase == GW_RANK_PUTTING && m->has_unread_input(rank))
-			rank->heard_ns = m->now_ns;
 	if (work.kind == GW_WORK_CLEAR) {
 		v->phase = GW_VERSION_IDLE;
 		gw_act(m, GW_DO_RELEASE, event->precision);
