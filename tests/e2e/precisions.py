@@ -1,6 +1,8 @@
 #!/usr/bin/python3
 """Every way of publishing covers all precisions, with the bytes of `godwit project`, also after one has fallen behind."""
+import json
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
@@ -8,9 +10,10 @@ from unittest import TestCase
 
 import numpy as np
 from exports import delta
-from harness import BUILD, Host, check, main
+from harness import BUILD, Fleet, Host, ask, check, main
 from harness.host import hosts_of
-from harness.publishing import Island, from_afar, refused, together, trainer_host
+from harness.publishing import Island, flip, from_afar, refused, together, trainer_host
+from harness.versions import write
 from put_projected import arrays, put_share
 
 from godwit import IN_DOUBT, GodwitError, Publisher
@@ -23,12 +26,12 @@ ALL = "bf16,fp8,nvfp4"
 
 
 class Run:
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, formats: dict[str, str] = FORMATS) -> None:
         self.host, self.root, self.policy = host, host.fleet.root, host.fleet.policy
         self.steps, self.masters = 0, masters("BF16")
         self.base = self.saved()
         self.publish(self.base)
-        self.islands = {to: Island(host, policy=f"{self.policy}.{name}") for name, to in FORMATS.items()}
+        self.islands = {to: Island(host, policy=f"{self.policy}.{name}") for name, to in formats.items()}
 
     def step(self, dtype: str = "F32") -> dict[str, Any]:
         self.steps += 1
@@ -169,7 +172,7 @@ def disk_faults(run: Run) -> None:
         os.pwrite(file.fileno(), b"\2", 8)
         try:
             done = thread.submit(Publisher(timeout=6, keep_scales=True).publish, {"steps": np.arange(3)}, partial=True)
-            run.host.fleet.wait("the disk hangs", 60, lambda: faults.read_bytes()[24])
+            run.host.fleet.wait("the disk hangs", 60, lambda: faults.read_bytes()[24] != 0)
             wait([done], 7)
         finally:
             os.pwrite(file.fileno(), b"\0", 8)
@@ -201,6 +204,72 @@ def added_later(run: Run) -> None:
     Island(run.host, policy=f"{run.policy}.int4").equals(version, arrays(load(expected)))
 
 
+def without_first_checkpoint(run: Run) -> None:
+    """Each precision is added when the checkpoint is unusable in another way, and begins by another way of publishing."""
+    released, declared = project(run.base, "int4-g32", "--leave", "down_proj"), ["bf16"]
+    other_release = project(run.base, "fp8-channel", "--leave", "down_proj")
+
+    def add(precision: str) -> None:
+        declared.append(precision)
+        run.declare(",".join(declared))
+
+    def serves(name: str, version: int, *how: Any) -> None:
+        policy, expected = f"{run.policy}.{name}", arrays(load(project(run.saved(), *how)))
+        own = run.host.json("seed", "status", "--policy", policy)
+        check(own["run"][:24] == run.host.json("seed", "status")["run"][:24], f"{name} is in another run: {own}")
+        Island(run.host, policy=policy).equals(version, expected, own["run"])
+        check(not list(run.host.state.rglob(f"publish/{run.policy}/*/config.json")), "a scratch directory is left")
+
+    run.step("BF16")
+    run.publish(run.saved())
+    add("fp8")
+    (run.base / "config.json").write_text('{"changed": true}')
+    run.step()
+    serves("fp8", run.publish(run.saved())["version"], "fp8-block128")
+    (run.base / "config.json").write_text("{}")
+    flip(run.base / "0.safetensors", -2)
+    os.utime(run.base / "0.safetensors")
+    add("nvfp4")
+    serves("nvfp4", Publisher().publish(run.step()).version, "nvfp4")
+    run.step("BF16")
+    run.publish(run.saved(), "--version", 2, "--rewind")
+    shutil.rmtree(run.base)
+    add("mxfp4")
+    serves("mxfp4", Publisher().publish({"steps": run.masters["steps"].array}, partial=True).version, "mxfp4")
+    add(f"fp8-channel={other_release}")
+    run.step()
+    serves("fp8-channel", run.publish(run.saved())["version"], "fp8-channel", "--like", other_release)
+    add(f"int4={released}")
+    with Publisher() as p:
+        with refused("int4", "put it back", "publish again"):
+            p.publish(run.step())
+        serves("int4", version := p.publish(run.step()).version, "int4-g32", "--like", released)
+    run.host.restart()
+    run.step()
+    run.publish(run.saved())
+    for name, to in FORMATS.items():
+        serves(name, version + 1, to)
+
+
+def update_calls_without_first_checkpoint() -> None:
+    """The checkpoint disappears only after the daemon has started with the new precision."""
+    with Fleet(policies=["p", "p.fp8"]) as fleet:
+        fleet.trainer.publishes = ["p"]
+        island = fleet.add_gated("island", kind="sglang")
+        fleet.add_pool(root=str(fleet.root))
+        fleet.start_trainer()
+        fleet.publish()
+        fleet.start_island(island)
+        fleet.trainer.set("publish", precisions="bf16,fp8")
+        fleet.trainer.restart()
+        shutil.rmtree(fleet.root / "v0")
+        for version in 1, 2:
+            directory = write(fleet.root / f"step_{version}", version)
+            reply = ask(fleet.port, json.dumps({"model_path": str(directory)}).encode(), path="/update_weights_from_disk")
+            check(reply.status == 200, f"{reply}")
+            Island(fleet.trainer, policy="p.fp8").equals(version, arrays(load(project(directory, "fp8-block128"))))
+
+
 def adapters(run: Run) -> None:
     factors = {f"base_model.model.l.q_proj.lora_{name}.weight": ref.bf16(np.ones(shape, "f4"))
                for name, shape in (("A", (4, 256)), ("B", (130, 4)))}
@@ -220,6 +289,9 @@ def test() -> None:
         for part in directories, ranks, crashes, lagging, added_later, adapters, disk_faults:
             part(run)
             print(f"ok: {part.__name__}", flush=True)
+    with trainer_host([*FORMATS, "mxfp4", "fp8-channel", "int4"]) as host:
+        without_first_checkpoint(Run(host, {}))
+    update_calls_without_first_checkpoint()
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/publish/stored_checkpoint.h"
 #include "export/restate.h"
 
 int gw_precision_has_run(const struct gw_publisher *p)
@@ -47,22 +48,63 @@ static int project(const struct gw_precision *to, struct gw_checkpoint *masters,
 	return err;
 }
 
-int gw_precision_project_origin(const struct gw_publisher *p, uint64_t stamp, struct gw_publish_job *j)
+/* Returns whether the run's first checkpoint was usable from beginning to end. Only then is `err` set. */
+static int project_first_checkpoint(const struct gw_publisher *p, uint64_t stamp, const struct gw_checkpoint *like,
+				    struct gw_publish_job *j, int *err)
 {
 	const char *path = p->first->rules.checkpoint;
-	struct gw_checkpoint *masters = NULL, *like = NULL;
-	int err = stamp ? gw_checkpoint_open_model(&masters, j->ws.fs, path, &j->result.why) : 0;
+	struct gw_checkpoint *masters;
+	int result;
 
-	if (!err && p->precision.reference[0])
-		err = gw_checkpoint_open_model(&like, j->ws.fs, p->precision.reference, &j->result.why);
-	if (!err && masters)
-		err = project(&p->precision, masters, like, j);
-	if (!err && (!masters || gw_checkpoint_stamp(j->ws.fs, path) != stamp))
-		err = gw_diag_set(&j->result.why, GW_EBASE,
-				  "the run's first checkpoint '%.200s' is missing or has changed; put it back, or "
-				  "begin a new run",
-				  path);
+	if (!stamp || gw_checkpoint_open_model(&masters, j->ws.fs, path, NULL))
+		return 0;
+	result = project(&p->precision, masters, like, j);
 	gw_checkpoint_close(masters);
+	if (gw_checkpoint_stamp(j->ws.fs, path) != stamp) {
+		j->result.why.text[0] = 0;
+		return 0;
+	}
+	*err = result;
+	return 1;
+}
+
+/* These are the weights of the newest version, so they get its number. */
+static int project_newest(const struct gw_publisher *p, struct gw_publish_job *newest, const struct gw_checkpoint *like,
+			  struct gw_publish_job *j)
+{
+	struct gw_stored_checkpoint stored;
+	int err = gw_stored_checkpoint_open(&stored, newest, &j->result.why);
+
+	if (!err)
+		err = project(&p->precision, stored.checkpoint, like, j);
+	gw_stored_checkpoint_close(&stored);
+	j->to = newest->chain.version;
+	return err;
+}
+
+int gw_precision_project_origin(const struct gw_publisher *p, uint64_t stamp, struct gw_publish_job *newest,
+				struct gw_publish_job *j)
+{
+	struct gw_diag *why = &j->result.why;
+	struct gw_checkpoint *like = NULL;
+	int err =
+		p->precision.reference[0] ? gw_checkpoint_open_model(&like, j->ws.fs, p->precision.reference, why) : 0;
+
+	if (err)
+		return gw_diag_wrap(why, err,
+				    "cannot read the checkpoint of %s; restore it, or correct publish.precisions",
+				    p->precision.name);
+	if (project_first_checkpoint(p, stamp, like, j, &err))
+		goto done;
+	if (newest)
+		err = project_newest(p, newest, like, j);
+	else
+		err = gw_diag_set(
+			why, GW_EBASE,
+			"the run's first checkpoint '%.200s' is missing or has changed; put it back, or publish "
+			"again to begin %s from the newest version",
+			p->first->rules.checkpoint, p->precision.name);
+done:
 	gw_checkpoint_close(like);
 	return err;
 }

@@ -14,7 +14,10 @@ int gw_precision_has_run(const struct gw_publisher *p);
 int gw_precision_is_current(const struct gw_publisher *p);
 
 /* For a job on a worker, while the first publisher waits: writes the precision's first checkpoint to j->source.
- * `stamp` is that with which the run's first checkpoint was recognised, or 0 if it was not. */
-int gw_precision_project_origin(const struct gw_publisher *p, uint64_t stamp, struct gw_publish_job *j);
+ * `stamp` is that with which the run's first checkpoint was recognised, or 0 if it was not. If that checkpoint is
+ * unusable, the version of the first publisher's job `newest` takes its place and sets j->to, unless `newest` is NULL.
+ */
+int gw_precision_project_origin(const struct gw_publisher *p, uint64_t stamp, struct gw_publish_job *newest,
+				struct gw_publish_job *j);
 
 #endif

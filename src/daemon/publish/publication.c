@@ -58,6 +58,27 @@ static struct gw_publish_request further_adapter(const struct gw_publication *pu
 	return request;
 }
 
+static struct gw_publish_job *lend_first_base(struct gw_publication *publication)
+{
+	publication->first.resident = &publication->entry->base;
+	gw_publisher_equip(publication->entry, &publication->first);
+	return &publication->first;
+}
+
+/* Whether the newest version may take the place of a first checkpoint that is unusable. Only the first masters can
+ * settle which rule has made a reference, so ranks are asked once for the checkpoint, as in release 0.4.0, before they
+ * have sent anything. */
+static int may_begin_with_newest(const struct gw_publication *publication)
+{
+	const enum gw_ticket_source source = publication->ticket.source;
+	const int precedes_ranks = source == GW_TICKET_ORIGINS || source == GW_TICKET_CATCH_UP;
+	const int has_failed_before = publication->at->last_error.text[0] != 0;
+
+	if (!precedes_ranks || !publication->at->precision.reference[0])
+		return 1;
+	return has_failed_before;
+}
+
 static struct gw_publish_request further_version(struct gw_publication *publication)
 {
 	struct gw_publisher *first = publication->entry;
@@ -81,11 +102,9 @@ static struct gw_publish_request further_version(struct gw_publication *publicat
 		request.path = publication->origin_path;
 		request.stamp = 0;
 		request.version = first->sources.origin_version;
-	} else if (!request.stamp) { /* There is no directory to make it from, so it is made from the first one's bits.
-				      */
-		publication->first.resident = &first->base;
-		gw_publisher_equip(first, &publication->first);
-		request.masters = &publication->first;
+		request.masters = may_begin_with_newest(publication) ? lend_first_base(publication) : NULL;
+	} else if (!request.stamp) { /* Without a directory, it is made from the first precision's bits. */
+		request.masters = lend_first_base(publication);
 	}
 	return request;
 }

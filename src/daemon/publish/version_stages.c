@@ -105,7 +105,7 @@ static void plan_job(struct version_task *t)
 	j->source = request->assembly ? NULL : request->path;
 	j->assembly = request->assembly;
 	j->number_counts = request->assembly != NULL;
-	j->masters = request->masters;
+	j->masters = sets_origin(t) ? NULL : request->masters; /* An origin is written as a directory first. */
 	j->stamp = request->stamp;
 	j->folder = request->folder;
 	j->is_trainers_checkpoint = request->is_trainers_checkpoint;
@@ -189,7 +189,8 @@ static int project_origin(struct version_task *t)
 	struct gw_recognition seen = {0};
 
 	gw_recognise_origin(&t->task.work.ws, p->first->rules.checkpoint, &t->origin, &seen);
-	return gw_precision_project_origin(p, seen.match == GW_SOURCE_SAME ? t->origin.stamp : 0, &t->task.work);
+	return gw_precision_project_origin(p, seen.match == GW_SOURCE_SAME ? t->origin.stamp : 0,
+					   t->task.request.masters, &t->task.work);
 }
 
 static void describe_origin(struct version_task *t)
