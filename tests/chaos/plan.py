@@ -35,7 +35,7 @@ SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
-RESTARTED = "restarted job"
+RESTARTED, STALE_RANK = "restarted job", "stale rank"
 SLOW_ENGINE = "slow engine"
 REARRANGED = "rearranged weights"
 IGNORING = "ignored weights"
@@ -44,7 +44,8 @@ PRECISIONS, HOLDS, SCALER = ELASTIC_OPTIONS = ("precisions", "holds", "scaler")
 CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, SLOW_ENGINE, IGNORING, *ELASTIC_OPTIONS)
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
+          *ELASTIC_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
@@ -215,6 +216,11 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(RESTARTED)
         before = rng.choice([event for event in training if event.target in SLICE_WAYS])
         schedule.append(Event(before.at_s + 0.003, RESTARTED, before.target))
+    own = random.Random(f"{seed} {STALE_RANK}")
+    if own.random() < 0.5 and STALE_RANK not in without and not options.isdisjoint(SLICE_WAYS):
+        options.add(STALE_RANK)
+        before = own.choice([event for event in training if event.target in SLICE_WAYS])
+        schedule.append(Event(before.at_s + 0.004, STALE_RANK, before.target))
     if (own := random.Random(f"{seed} {IGNORING}")).random() < 0.35 and IGNORING not in without:
         options.add(IGNORING)
         schedule.append(Event(own.choice(training).at_s, "stop", "a"))
@@ -237,6 +243,6 @@ def covering(plans: list[Plan]) -> list[Plan]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, RESTARTED, SLOW_ENGINE, REARRANGED, IGNORING, *ELASTIC_OPTIONS,
+                      CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, REARRANGED, IGNORING, *ELASTIC_OPTIONS,
                       *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales")]))

@@ -87,7 +87,7 @@ for line in sys.stdin:
             continue
         tensors = read(order["directory"], order["names"][RANK])
         trainer.hand_over(tensors, order, partial=order["partial"], rewind=order["rewind"], **order["flags"])
-        if order["then"] in ("die", "die alone"):
+        if order["then"] == "die":
             os.kill(os.getpid(), signal.SIGKILL)
         if order["then"] == "reset":
             cut_connections()

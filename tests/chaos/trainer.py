@@ -18,6 +18,7 @@ import numpy as np
 from harness import BUILD, TOP, Asked, Failed
 import holds
 import project_ref
+import restarts
 import shards
 from evidence import shared_part
 from exports import delta, sharded, write_shard
@@ -101,16 +102,17 @@ def save(directory, tensors, template):
 class Ranks:
     """The processes of a job that publishes from memory. Unless a layout was drawn, two ranks hold half of every tensor."""
 
-    def __init__(self, trainer, way, count=None, may_be_released=True):
+    def __init__(self, trainer, way, count=None):
         fleet, directory, rng = trainer.fleet, trainer.new_directory(), trainer.random
         directory.mkdir()
         layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
         self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
-        self.is_released &= may_be_released and trainer.format != "kimi"  # They refuse that layout.
+        self.is_released &= trainer.may_run_released and trainer.format != "kimi"  # They refuse that layout.
         trainer.jobs += way in SLICE_WAYS
         tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
         python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))
         self.processes, self.have_ended, self.remote = [], False, [1] * (way == "remote ranks")
+        self.deliver_next = None  # If set, it gives the next order to the ranks, in place of giving it to all at once.
         self.boxes = {name: shards.halves(bits.shape) for name, bits in trainer.history[-1].items()}
         if layouts or count:
             strictest = "fp8-channel" if "fp8-channel" in trainer.formats else trainer.formats[-1]
@@ -126,6 +128,8 @@ class Ranks:
                 {"daemon": f"{fleet.trainer.address}:{RANKS_PORT}", "secret": str(fleet.secret)} if is_remote else {})
             if "head node" in fleet.options and not self.is_released:  # A remote rank must not find the daemon's socket.
                 options |= {"cluster": fleet.cluster, "secret": None, "daemon": "/nowhere" if is_remote else None}
+            if trainer.names_jobs:
+                options |= {"job": str(directory)}
             if trainer.keeps_scales(way):
                 options |= {"project": trainer.format.replace("kimi", "int4-g32"), "keep_scales": True}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
@@ -134,24 +138,36 @@ class Ranks:
                 command + [directory / "rendezvous"] * (way == "trainer hook"), env=fleet.trainer.machine.env, text=True,
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=(directory / f"rank-{rank}.log").open("w")))
 
-    def ask_first(self, order):
-        print(json.dumps(order), file=self.processes[0].stdin, flush=True)
-        if (line := self.processes[0].stdout.readline()) and json.loads(line):
-            raise Refused(line)
+    def tell(self, rank, order):
+        print(json.dumps(order and order | {"boxes": self.boxes}), file=self.processes[rank].stdin, flush=True)
+
+    def ask(self, rank, order):
+        """An empty order only makes the rank connect."""
+        self.tell(rank, order)
+        if (line := self.processes[rank].stdout.readline()) and json.loads(line):
+            raise Refused([json.loads(line)["error"]])
+
+    def expect_death(self, rank):
+        if (status := self.processes[rank].wait(PATIENCE_S)) != -signal.SIGKILL:
+            raise Failed(f"rank {rank} was to kill itself, but has ended with status {status}")
+
+    def kill(self, but=None):
+        for rank, process in enumerate(self.processes):
+            if rank != but:
+                process.kill()
+                self.expect_death(rank)
 
     def order(self, **order):
-        if order["then"] == "die alone":
-            self.ask_first(order | {"boxes": self.boxes, "flags": {}})
-            if (status := self.processes.pop(0).wait(PATIENCE_S)) != -signal.SIGKILL:
-                raise Failed(f"rank 0 was to kill itself, but has ended with status {status}")
-            return
-        for process in self.processes:
-            print(json.dumps(order | {"boxes": self.boxes}), file=process.stdin, flush=True)
+        deliver, self.deliver_next = self.deliver_next, None
+        if deliver:
+            deliver(self, order)
+        else:
+            for rank in range(len(self.processes)):
+                self.tell(rank, order)
         lines = [process.stdout.readline() for process in self.processes]
         if order["dies"] is not None and not lines[order["dies"]]:
-            if (status := self.processes.pop(order["dies"]).wait(PATIENCE_S)) != -signal.SIGKILL:
-                raise Failed(f"the rank that was to kill itself has ended with status {status}")
-            del lines[order["dies"]]
+            self.expect_death(order["dies"])
+            del self.processes[order["dies"]], lines[order["dies"]]
             self.end()
             if not all(line and json.loads(line) for line in lines):
                 raise Failed(f"a rank has died in the middle of a version, and the others answered {lines}")
@@ -192,6 +208,7 @@ class Trainer:
         self.base_weights, self.manifests, self.density = weights, {}, 0.005
         self.format, self.served, self.pending, self.jobs = format_of(plan.options), {}, {}, 0
         self.hook_exits, self.formats = 0, plan.precisions or (self.format,)
+        self.names_jobs, self.may_run_released, self.restart_random = False, True, random.Random(f"{plan.seed} restarts")
         self.is_undisturbed = all(event.target != "trainer" for event in plan.schedule)
 
     def apply(self, event):
@@ -343,21 +360,23 @@ class Trainer:
         self.recover(then="die")
 
     def restarted_job(self):
-        """Only rank 0 ends a first version, with decoy weights. It is local, so that no cut link can hide its death."""
-        def abandon(_):
-            self.end_job()
-            self.ranks = Ranks(self, "local ranks", restarted.count, may_be_released=False)
-            self.ranks.boxes = restarted.boxes  # A mixture of both jobs would then be a complete version.
-            self.through_ranks("local ranks", None, False, False, then="die alone")
+        for _ in range(2):
+            restarts.restart_job(self)
 
-        restarted = Ranks(self, self.way)
-        self.train(len(self.base_weights))
-        self.insist("the decoy", abandon)
-        self.history.pop()
-        self.end_job()
-        self.ranks = restarted
-        self.insist("the new rank 0's connection", lambda _: restarted.ask_first({}))
-        self.recover()
+    def stale_rank(self):
+        restarts.leave_stale_rank(self)
+
+    def start_job(self, way, count=None):
+        self.ranks = Ranks(self, way, count)
+        return self.ranks
+
+    def decoy_order(self, ranks):
+        """Returns an order for the next version, with weights that the trainer never has."""
+        weights = {name: self.trained(bits) for name, bits in self.history[-1].items()}
+        held = [(name, name) for name in weights] + [(HEAD, EMBEDDINGS)]
+        return {"directory": str(save(self.new_directory(), served_from(weights, ()), self.template)),
+                "names": [held] * ranks.count, "number": len(self.history), "partial": False, "rewind": False, "then": "wait",
+                "peaks": self.peaks(weights, weights), "flags": {}, "dies": None}
 
     def dying_rank(self):
         self.train(len(self.base_weights))
@@ -574,6 +593,10 @@ class Trainer:
                 return
         raise Refused("the watcher has not published it")
 
+    def peaks(self, weights, names):
+        return {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
+                for name in names if "nvfp4" in self.formats and "_proj" in name}
+
     def through_ranks(self, way, directory, rewind, is_first, then=None, has_death=False):
         """The first attempt may name the tensors in ways that Godwit may also refuse: each rank in its own order, and the
         embeddings only as the head that is tied to them."""
@@ -594,10 +617,8 @@ class Trainer:
         print(f"rank 0 holds {[name for name, _ in held]}, rank 1 in {'the same' if other == held else 'another'} order; then {then}")
         if self.format != "bf16" or not directory:
             directory = save(self.new_directory(), served_from(weights, ()), self.template)
-        peaks = {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
-                 for name in names if "nvfp4" in self.formats and "_proj" in name}
         self.ranks.order(directory=str(directory), names=[held, *[other] * (self.ranks.count - 1)], number=len(self.history) - 1,
-                         partial=is_partial, rewind=rewind, then=then, peaks=peaks,
+                         partial=is_partial, rewind=rewind, then=then, peaks=self.peaks(weights, names),
                          flags={"background": True} if is_background else {},
                          dies=self.random.randrange(self.ranks.count) if has_death else None)
         if before:  # Ranks that have gone are not told the outcome.
