@@ -31,6 +31,7 @@ static void claim_for_this_process(struct godwit_publisher *p)
 	p->fork_generation = gw_put_fork_generation();
 	if (gw_sender_phase(p) == GW_PHASE_ENDED && !has_outcome)
 		p->is_outcome_with_parent = 1;
+	gw_put_identity_find_process(&p->identity);
 	gw_watcher_forget_in_child(p);
 	(void)gw_put_drop_held(p, NULL);
 	gw_sender_disconnect_in_child(p);

@@ -149,26 +149,32 @@ static void name_by_srun(struct gw_put_identity *identity, const struct godwit_p
 static void name_by_variable(struct gw_put_identity *identity, const char *text)
 {
 	identity->is_name_reused &= identity->name != 0;
-	identity->name ^= hash_text(text);
-	identity->loose_name = 0;
+	identity->loose_name = identity->name;
+	identity->name = hash_text(text);
+	identity->is_name_given = 1;
+}
+
+void gw_put_identity_find_process(struct gw_put_identity *identity)
+{
+	identity->process = identify_process(getpid());
+	identity->is_forked = (gw_process_stat(0, GW_PROCESS_FLAGS) & FORKED_WITHOUT_EXEC) != 0;
+	identity->launcher = find_launcher(identity, torchrun_worker());
+	if (!identity->process.id) /* The daemon takes a rank without one for that of an older release. */
+		identity->process = (struct gw_put_process){gw_fs_nonce(gw_fs_os()) | 1, loaded_ms};
 }
 
 void gw_put_identity_init(struct gw_put_identity *identity, const struct godwit_publisher_info *info)
 {
-	const long worker = torchrun_worker();
-
-	*identity = (struct gw_put_identity){.process = identify_process(getpid())};
-	identity->is_forked = (gw_process_stat(0, GW_PROCESS_FLAGS) & FORKED_WITHOUT_EXEC) != 0;
-	identity->launcher = find_launcher(identity, worker);
-	if (!identity->process.id) /* The daemon takes a rank without one for that of an older release. */
-		identity->process = (struct gw_put_process){gw_fs_nonce(gw_fs_os()) | 1, loaded_ms};
+	*identity = (struct gw_put_identity){0};
+	gw_put_identity_find_process(identity);
 	if (!info->rank)
 		identity->job = gw_fs_nonce(gw_fs_os()) | 1;
 	if (info->job && info->job[0]) {
 		identity->name = hash_text(info->job);
+		identity->is_name_given = 1;
 		return;
 	}
-	if (worker)
+	if (torchrun_worker())
 		name_by_torchrun(identity, info);
 	else if (!variable("TORCHELASTIC_RUN_ID")[0])
 		name_by_srun(identity, info);
@@ -193,6 +199,7 @@ void gw_put_identity_describe(const struct gw_put_identity *identity, struct gw_
 	hello->process_age_ms = age_ms(&identity->process);
 	hello->launcher = identity->launcher.id;
 	hello->launcher_age_ms = age_ms(&identity->launcher);
+	hello->is_name_given = identity->is_name_given != 0;
 	hello->job = identity->job;
 	hello->is_forked = identity->is_forked != 0;
 }

@@ -1,6 +1,6 @@
 /*
  * What a rank tells the daemon about the job that it belongs to (proto/PUBLISH.md, "Jobs"): the job's name if it has
- * one, this process, and the process that launched it. The daemon draws the conclusions, in src/publish/jobs.c.
+ * one, this process, and the process that launched it. The daemon draws the conclusions, in src/publish/newcomers.c.
  */
 #ifndef GW_LIB_PUBLISHER_IDENTITY_H
 #define GW_LIB_PUBLISHER_IDENTITY_H
@@ -15,6 +15,7 @@ struct gw_put_process {
 
 struct gw_put_identity {
 	uint64_t name, loose_name; /* `launch` and `loose_launch` of pub_hello */
+	int is_name_given;	   /* by the user or a hook */
 	int is_name_reused;	   /* A restart keeps the name, so the launcher's age tells the starts apart. */
 	struct gw_put_process process, launcher;
 	int is_forked;
@@ -24,6 +25,8 @@ struct gw_put_identity {
 
 /* It reads the environment, which the trainer may change, so only the caller's thread may call it. */
 void gw_put_identity_init(struct gw_put_identity *identity, const struct godwit_publisher_info *info);
+/* For a child of fork that goes on with its parent's publisher. The job and its name stay. */
+void gw_put_identity_find_process(struct gw_put_identity *identity);
 void gw_put_identity_describe(const struct gw_put_identity *identity, struct gw_m_pub_hello *hello);
 
 #endif

@@ -64,6 +64,14 @@ void gw_pause_owner_leave(struct gw_pause_owner *o, uint64_t trainer, uint64_t n
 		o->due_ns = now_ns + GW_PAUSE_RETURN_NS;
 }
 
+void gw_pause_owner_published(struct gw_pause_owner *o, uint64_t trainer)
+{
+	assert(trainer);
+	/* One that was there before the pause may have made the call itself. */
+	if (o->owner && trainer == o->successor)
+		o->reason = "another trainer has connected and published";
+}
+
 void gw_pause_owner_job_starts(struct gw_pause_owner *o, const char *reason)
 {
 	assert(reason);

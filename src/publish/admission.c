@@ -225,7 +225,9 @@ static void fail_as_duplicate(struct gw_publish_machine *m, struct gw_rank *rank
 
 	/* Both may go on to the job's next version, and the wrong one may come first. */
 	gw_version_note_guess(&m->lanes[rank->precision].version, "two processes claimed to be one rank");
-	gw_version_fail(m, rank->precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE, "two processes claim to be rank %u",
+	gw_version_fail(m, rank->precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE,
+			"two processes claim to be rank %u; if one is left over from an earlier job, end it, or give "
+			"each start its own GODWIT_JOB",
 			rank->index);
 	gw_rank_refuse(m, rank, outcome->err, "%s", outcome->why.text);
 }
@@ -263,7 +265,7 @@ static void join_as_newcomer(struct gw_publish_machine *m, const struct gw_first
 {
 	struct gw_publish_lane *lane = &m->lanes[rank->precision];
 	const struct gw_membership_verdict verdict = gw_newcomer_judge(f, rank);
-	const char *step_doubt = gw_newcomer_step_doubt(lane, rank);
+	const char *step_doubt = gw_newcomer_step_doubt(f, rank);
 
 	if (verdict.membership == GW_EARLIER_JOB)
 		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
@@ -425,17 +427,40 @@ static int is_daemon_preparing(const struct gw_publish_machine *m, unsigned prec
 	return 0;
 }
 
+/* Children of fork repeat a turn, and the end of one is not the end of their job. */
+static int has_leader_ended(struct gw_publish_lane *lane, const struct gw_rank *rank)
+{
+	const struct gw_trainer_job *own = gw_jobs_find(&lane->history, rank->job);
+
+	return rank->index && own && own->members[0] == GW_JOB_RANK_ENDED && rank->begin.turn > own->turn;
+}
+
+static void refuse_if_failed(struct gw_publish_machine *m, struct gw_rank *rank)
+{
+	const struct gw_version_outcome *first = &m->lanes[0].outcome;
+	const struct gw_job_failure *failure;
+
+	if (gw_queue_first_has_failed(m, rank)) {
+		gw_rank_refuse(m, rank, first->err, "%s", first->why.text);
+		return;
+	}
+	failure = gw_jobs_take_missed_failure(m, rank);
+	if (failure)
+		gw_rank_refuse(m, rank, failure->err, "%s", failure->why.text);
+}
+
 static void refuse_if_hopeless(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	struct gw_publish_lane *lane = &m->lanes[rank->precision];
-	const struct gw_job_failure *failure = gw_jobs_missed_failure(m, rank);
 
-	if (failure)
-		gw_rank_refuse(m, rank, failure->err, "%s", failure->why.text);
-	else if (knows_run(rank) && refuse_other_run(m, rank)) /* Otherwise its rank 0 may be about to begin its run. */
+	/* The rank 0 of one that knows no run may be about to begin it. */
+	if (knows_run(rank) && refuse_other_run(m, rank))
 		return;
-	else if (is_job_replaced(lane, rank))
+	if (is_job_replaced(lane, rank))
 		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
+	else if (has_leader_ended(lane, rank))
+		gw_rank_refuse(m, rank, GW_ECLOSED,
+			       "rank 0 disconnected, and its process has ended without beginning the version");
 	else if (is_left_behind(&lane->version, rank))
 		gw_rank_refuse(m, rank, GW_EINTR, "rank 0 has given this version up, and has begun a later one");
 	else if (m->now_ns > rank->deadline_ns && rank->index)
@@ -449,8 +474,7 @@ static void refuse_if_hopeless(struct gw_publish_machine *m, struct gw_rank *ran
 			       rank->begin.timeout_ms);
 }
 
-/* A rank that has lost its connection begins again with the same token. */
-static void resume(struct gw_publish_machine *m, struct gw_rank *rank)
+void gw_admission_resume(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	const struct gw_publish_lane *lane = &m->lanes[rank->precision];
 	const struct gw_rank_version *v = &lane->version;
@@ -460,9 +484,7 @@ static void resume(struct gw_publish_machine *m, struct gw_rank *rank)
 		gw_version_answer(m, rank);
 	else if (token && token == v->places[rank->index].token && rank->count == v->ranks)
 		rejoin(m, rank);
-	else if (gw_queue_first_has_failed(m, rank))
-		gw_rank_refuse(m, rank, m->lanes[0].outcome.err, "%s", m->lanes[0].outcome.why.text);
-	else if (rank->begin.resumes)
+	else if (rank->begin.resumes && !gw_queue_first_has_failed(m, rank))
 		gw_rank_refuse(
 			m, rank, GW_EDOUBT,
 			"the rank was disconnected for so long that the outcome of its version is not known; publish "
@@ -477,23 +499,19 @@ static int has_waiting_rank(const struct gw_publish_lane *lane)
 	return 0;
 }
 
-void gw_admission_resume(struct gw_publish_machine *m, unsigned precision)
-{
-	for (struct gw_rank *rank = m->lanes[precision].ranks; rank; rank = rank->next)
-		if (rank->phase == GW_RANK_WAITING)
-			resume(m, rank);
-}
-
 static void place_waiting_ranks(struct gw_publish_machine *m, unsigned precision)
 {
 	struct gw_publish_lane *lane = &m->lanes[precision];
 	const int is_preparing = is_daemon_preparing(m, precision);
 	struct gw_first_version f = {0};
 
+	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
+		if (rank->phase == GW_RANK_WAITING)
+			refuse_if_failed(m, rank);
 	open_next_version(m, lane);
 	(void)gw_first_version_survey(m, precision, &f);
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (rank->phase == GW_RANK_WAITING && !gw_jobs_missed_failure(m, rank))
+		if (rank->phase == GW_RANK_WAITING)
 			try_to_join(m, &f, rank);
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next) {
 		if (rank->phase != GW_RANK_WAITING)

@@ -56,14 +56,27 @@ static int may_be_of_same_launch(const struct gw_rank_origin *gone, const struct
 	       gw_max_u64(origin->launched_ns, leader->launched_ns) < gone->connected_ns;
 }
 
+/* A loop inside one task of srun, or one worker of torchrun, may have started the job again under the same name. */
+static int may_be_retry_within_launch(const struct gw_rank_version *v, const struct gw_rank_origin *origin)
+{
+	if (origin->is_name_given || origin->is_forked || !has_died(v, 0))
+		return 0;
+	return origin->born_ns > v->opened_ns;
+}
+
 const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank)
 {
 	const struct gw_job_history *history = &lane->history;
 	const struct gw_rank_origin *leader = &lane->version.places[0].origin;
 	int is_doubtful = 0;
 
+	if (may_be_retry_within_launch(&lane->version, &rank->origin))
+		return "a rank started as a new program after rank 0 had died";
 	if (have_same_unique_name(&rank->origin, leader))
 		return NULL;
+	/* A real job's ranks meet before they train, so none has a step to publish before another has started. */
+	if (!leader->is_forked && rank->begun_ns < gw_max_u64(leader->born_ns, leader->launched_ns))
+		return "a rank was waiting before rank 0 started";
 	if (have_same_reused_name(&rank->origin, leader) && !are_launched_together(&rank->origin, leader))
 		return "torchrun has started two ranks seconds apart";
 	for (const struct gw_lost_leader *lost = NULL; (lost = gw_jobs_next_lost_leader(lane, lost));)
@@ -90,8 +103,9 @@ static int may_be_shifted_since(const struct gw_publish_lane *lane, const struct
 	       !(are_siblings(origin, leader) || have_same_reused_name(origin, leader));
 }
 
-const char *gw_newcomer_step_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank)
+const char *gw_newcomer_step_doubt(const struct gw_first_version *f, const struct gw_rank *rank)
 {
+	const struct gw_publish_lane *lane = f->lane;
 	const struct gw_job_history *history = &lane->history;
 	const struct gw_rank_origin *origin = &rank->origin;
 	int is_doubtful = may_be_shifted_since(lane, origin, history->shifted_ns, history->shifted_name);
@@ -100,9 +114,12 @@ const char *gw_newcomer_step_doubt(const struct gw_publish_lane *lane, const str
 	     lost++)
 		if (lost->count == rank->count && lost->index == rank->index)
 			is_doubtful |= may_be_shifted_since(lane, origin, lost->at_ns, lost->origin.name);
+	/* Another rank is at its next step already, so this one's process for the present step may never have run. */
+	if (f->successor)
+		is_doubtful = 1;
 	if (!is_doubtful || rank->begin.version != GW_NO_VERSION)
 		return NULL;
-	return "a rank may have missed an earlier version, and the versions have no numbers";
+	return "a rank may have missed a step";
 }
 
 /* --- doubts about the ranks that have joined --- */

@@ -60,7 +60,12 @@ static inline int is_from_later_launch(const struct gw_rank_version *v, const st
 
 static inline int has_other_size_or_name(const struct gw_rank_version *v, const struct gw_rank *rank)
 {
-	return rank->count != v->ranks || gw_names_differ(rank->origin.name, v->places[0].origin.name);
+	const struct gw_rank_origin *origin = &rank->origin, *leader = &v->places[0].origin;
+
+	/* A launcher gives the same variable to each start, but its own name for the start differs. */
+	if (origin->is_name_given && leader->is_name_given && gw_names_differ(origin->loose_name, leader->loose_name))
+		return 1;
+	return rank->count != v->ranks || gw_names_differ(origin->name, leader->name);
 }
 
 static inline const struct gw_rank_place *leader_of(const struct gw_first_version *f)

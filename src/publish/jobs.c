@@ -86,7 +86,8 @@ struct gw_trainer_job *gw_jobs_open_version(struct gw_publish_machine *m, struct
 	/* Each child of fork that goes on with its parent's publisher repeats a turn, and is a new set of processes. */
 	if (turn <= job->turn)
 		memset(job->members, GW_JOB_RANK_UNSEEN, sizeof job->members);
-	job->failures[turn % GW_JOB_FAILURES_KEPT].turn = 0;
+	if (turn != job->turn)
+		memset(job->unheard, 0, sizeof job->unheard);
 	job->ranks = leader->count;
 	job->turn = turn;
 	job->opened_ns = m->now_ns;
@@ -100,6 +101,9 @@ void gw_jobs_note_failure(struct gw_publish_machine *m, struct gw_rank_version *
 {
 	assert(v->job && failure->err && failure->at_ns == m->now_ns);
 	v->job->failures[failure->turn % GW_JOB_FAILURES_KEPT] = *failure;
+	for (uint32_t i = 0; i < v->ranks; i++)
+		if (!v->places[i].is_taken && v->job->unheard[i] < UINT8_MAX)
+			v->job->unheard[i]++;
 }
 
 /* In the first turn, a publisher that is younger than the failure belongs to a restarted job. One that was connected at
@@ -112,15 +116,23 @@ static int has_missed_first_failure(const struct gw_publish_machine *m, const st
 	return rank->begin.age_ms > (m->now_ns - failure->at_ns) / 1000000;
 }
 
-const struct gw_job_failure *gw_jobs_missed_failure(struct gw_publish_machine *m, struct gw_rank *rank)
+const struct gw_job_failure *gw_jobs_take_missed_failure(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	struct gw_job_history *history = history_of(m, rank);
-	const struct gw_trainer_job *job = rank->job ? gw_jobs_find(history, rank->job) : presumed_job(history, rank);
+	struct gw_trainer_job *job = rank->job ? gw_jobs_find(history, rank->job) : presumed_job(history, rank);
 	const struct gw_job_failure *failure = job ? &job->failures[rank->begin.turn % GW_JOB_FAILURES_KEPT] : NULL;
 
 	if (!rank->index || !failure || !failure->turn || failure->turn != rank->begin.turn)
 		return NULL;
-	return rank->job || failure->turn > 1 || has_missed_first_failure(m, rank, failure) ? failure : NULL;
+	if (!rank->job && failure->turn == 1 && !has_missed_first_failure(m, rank, failure))
+		return NULL;
+	if (failure->turn != job->turn)
+		return failure;
+	/* Children of fork repeat the latest turn for each step, so each failure is for one of them only. */
+	if (!job->unheard[rank->index])
+		return NULL;
+	job->unheard[rank->index]--;
+	return failure;
 }
 
 void gw_jobs_note_shift(struct gw_publish_machine *m, unsigned precision, uint64_t name)

@@ -35,13 +35,19 @@ static int uses_run(const struct gw_rank *rank)
 	return rank->begin.turn || rank->has_checkpoint;
 }
 
+/* One that waits for its first version may be the same job's next step. */
+static int has_published(const struct gw_rank *rank)
+{
+	return rank->begin.turn > (rank->phase == GW_RANK_WAITING);
+}
+
 int gw_publish_has_other_trainer(const struct gw_publish_machine *m, int is_run_replaced)
 {
 	for (const struct gw_rank *rank = m->lanes->ranks; rank; rank = rank->next) {
 		if (!is_other_leader(rank))
 			continue;
 		if (is_run_replaced ? uses_run(rank)
-				    : rank->begin.turn && rank->serial > m->lanes->version.places[0].serial)
+				    : has_published(rank) && rank->serial > m->lanes->version.places[0].serial)
 			return 1;
 	}
 	return 0;
@@ -80,6 +86,7 @@ static struct gw_rank_origin origin_of(const struct gw_publish_machine *m, const
 	return (struct gw_rank_origin){
 		.name = hello->launch,
 		.loose_name = hello->loose_launch,
+		.is_name_given = hello->is_name_given,
 		.is_name_reused = hello->launch_age_ms != 0,
 		.process = hello->process,
 		.born_ns = time_before(m, hello->process_age_ms),
@@ -152,6 +159,7 @@ static void on_begin(struct gw_publish_machine *m, struct gw_rank *rank, const s
 	job = gw_jobs_find(&m->lanes[rank->precision].history, rank->job);
 	if (job && job->members[rank->index] != GW_JOB_RANK_UNSEEN)
 		job->members[rank->index] = GW_JOB_RANK_CONNECTED;
+	gw_admission_resume(m, rank);
 }
 
 static void on_ping(struct gw_publish_machine *m, struct gw_rank *rank, const struct gw_m_pub_ping *ping)
@@ -313,6 +321,7 @@ static int may_enable_something(const struct gw_publish_machine *m, const struct
 	case GW_PUBLISH_PROGRESS:
 	case GW_PUBLISH_INTAKE_BEGAN:
 		return 0;
+	case GW_PUBLISH_PASS_ENDED: /* No work can start before the end of the intake. */
 	case GW_PUBLISH_INTAKE_ENDED:
 		return event->err || !m->lanes[event->rank->precision].version.intakes;
 	case GW_PUBLISH_CORRECTED:
@@ -325,7 +334,6 @@ static int may_enable_something(const struct gw_publish_machine *m, const struct
 static void advance(struct gw_publish_machine *m)
 {
 	for (unsigned precision = 0; precision < m->precisions; precision++) {
-		gw_admission_resume(m, precision);
 		gw_succession_check(m, precision);
 		gw_queue_seal_in_order(m, precision);
 	}
@@ -388,9 +396,10 @@ void gw_publish_step(struct gw_publish_machine *m, const struct gw_publish_event
 	if (may_enable_something(m, event)) {
 		advance(m);
 		set_timer(m);
-		for (unsigned precision = 0; precision < m->precisions; precision++)
-			check_invariants(&m->lanes[precision]);
 	}
+	/* This visits all ranks too, so it is left out for the events that each rank brings. */
+	for (unsigned precision = 0; !event->rank && precision < m->precisions; precision++)
+		check_invariants(&m->lanes[precision]);
 	m->facts = NULL;
 	m->out = NULL;
 }

@@ -64,8 +64,8 @@ struct gw_trainer_job *gw_jobs_find(struct gw_job_history *history, uint64_t id)
 struct gw_trainer_job *gw_jobs_open_version(struct gw_publish_machine *m, struct gw_rank *leader);
 void gw_jobs_note_failure(struct gw_publish_machine *m, struct gw_rank_version *v,
 			  const struct gw_job_failure *failure);
-/* The failure of the version that the rank is beginning, or NULL. */
-const struct gw_job_failure *gw_jobs_missed_failure(struct gw_publish_machine *m, struct gw_rank *rank);
+/* Returns the failure of the version that the rank is beginning, or NULL. The caller must tell the rank. */
+const struct gw_job_failure *gw_jobs_take_missed_failure(struct gw_publish_machine *m, struct gw_rank *rank);
 void gw_jobs_note_hello(struct gw_publish_machine *m, const struct gw_rank *rank);
 /* The rank is no longer in the lane's list. */
 void gw_jobs_note_lost(struct gw_publish_machine *m, const struct gw_rank *rank);
@@ -135,7 +135,7 @@ struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f,
 /* For a newcomer that joins: why it may be left over from an earlier job, or be at another step. Both may return NULL.
  */
 const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank);
-const char *gw_newcomer_step_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank);
+const char *gw_newcomer_step_doubt(const struct gw_first_version *f, const struct gw_rank *rank);
 /* Why a rank that has joined without knowing its job may be the wrong process, or NULL. */
 const char *gw_version_bystander_doubt(const struct gw_publish_lane *lane);
 
@@ -199,8 +199,8 @@ void gw_passes_advance(struct gw_publish_machine *m, unsigned precision);
 
 /* --- admission.c --- */
 
-/* Gives the ranks that have lost their connections their places back, or their outcome. */
-void gw_admission_resume(struct gw_publish_machine *m, unsigned precision);
+/* A rank that has lost its connection begins again with the same token. It gets its place back, or its outcome. */
+void gw_admission_resume(struct gw_publish_machine *m, struct gw_rank *rank);
 /* Lets the other ranks that are WAITING open or join a version, or refuses them. */
 void gw_admission_advance(struct gw_publish_machine *m, unsigned precision);
 

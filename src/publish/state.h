@@ -31,6 +31,7 @@ enum {
 /* What a rank's hello says about where it comes from. The times are the daemon's. 0 always means unknown. */
 struct gw_rank_origin {
 	uint64_t name, loose_name;
+	int is_name_given;  /* by the user, who promises that it differs at each start */
 	int is_name_reused; /* A restart keeps the name, but has a new launcher. */
 	uint64_t process, born_ns;
 	uint64_t launcher, launched_ns;
@@ -104,6 +105,7 @@ struct gw_trainer_job {
 	int is_known_from_start;	   /* This daemon has seen its first version. */
 	const char *guess;		   /* why one of its ranks may belong to another job, or NULL */
 	uint8_t members[GW_PUT_RANKS_MAX]; /* enum gw_job_rank_state */
+	uint8_t unheard[GW_PUT_RANKS_MAX]; /* how many failures of the latest turn each rank has yet to hear of */
 	struct gw_job_failure failures[GW_JOB_FAILURES_KEPT]; /* indexed by the turn, modulo their number */
 };
 

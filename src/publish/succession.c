@@ -219,9 +219,23 @@ static void check_missing_ranks(struct gw_publish_machine *m, unsigned precision
 	}
 }
 
+static int has_rank_of_other_name(const struct gw_publish_lane *lane)
+{
+	const struct gw_rank_version *v = &lane->version;
+
+	for (const struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
+		if (rank->count == v->ranks && !v->places[rank->index].is_taken)
+			if (gw_names_differ(rank->origin.name, v->places[0].origin.name))
+				return 1;
+	return 0;
+}
+
 static void check_timeout(struct gw_publish_machine *m, unsigned precision)
 {
 	const struct gw_rank_version *v = &m->lanes[precision].version;
+	const char *advice =
+		"check whether those processes are frozen, stuck in a collective or cut off, and raise the "
+		"publisher's timeout if they are only slow";
 	char names[GW_LATE_RANKS_BYTES];
 
 	if (!gw_version_is_silent_for(m, precision, v->begin.timeout_ms))
@@ -232,11 +246,11 @@ static void check_timeout(struct gw_publish_machine *m, unsigned precision)
 		return;
 	}
 	gw_version_list_late(v, names);
-	gw_version_fail(
-		m, precision, GW_FAILED_BY_FAULT, GW_ETIMEOUT,
-		"no data arrived for %u ms from %u of %u ranks:%s; check whether those processes are frozen, stuck "
-		"in a collective or cut off, and raise the publisher's timeout if they are only slow",
-		v->begin.timeout_ms, v->ranks - v->waiting, v->ranks, names);
+	if (has_rank_of_other_name(&m->lanes[precision]))
+		advice = "such a rank is connected under another job name, so check GODWIT_JOB on all ranks";
+	gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_ETIMEOUT,
+			"no data arrived for %u ms from %u of %u ranks:%s; %s", v->begin.timeout_ms,
+			v->ranks - v->waiting, v->ranks, names, advice);
 }
 
 void gw_succession_check(struct gw_publish_machine *m, unsigned precision)

@@ -100,6 +100,15 @@ class Story(Fleet):
                 self.put_next(publisher)
         self.trainer.await_log("has ended a pause", "another has connected")
 
+    def the_successor_of_a_frozen_trainer_ends_it(self) -> None:
+        job = self.start_job()
+        held = self.pause()
+        with godwit.Publisher() as publisher:
+            assert self.is_paused()
+            self.put_next(publisher)
+            self.has_ended(held)
+        self.end(job)
+
     def a_pause_of_a_hook_needs_no_next_job(self) -> None:
         job = self.start_job()
         held = self.pause("&ends_with_job=true")
@@ -141,6 +150,7 @@ class Story(Fleet):
 def test() -> None:
     with Story() as s:
         in_order(s.the_commands_before_a_job_end_it, s.the_first_calls_of_a_job_end_it, s.the_next_trainer_ends_it,
+                 s.the_successor_of_a_frozen_trainer_ends_it,
                  s.a_pause_of_a_hook_needs_no_next_job, s.a_healthy_job_keeps_it, s.a_job_with_a_publisher_for_each_step_keeps_it,
                  s.the_owner_is_known_after_a_restart_of_the_daemon)
 

@@ -71,7 +71,8 @@ def put(value, before_end):
         version.put("ab"[publisher.rank], numpy.full(4, value, "f4"))
         if before_end:
             say("has put")
-            link.readline()
+            if link.readline().strip() == "abort":
+                raise InterruptedError
 
 def wait():
     publisher.is_reporting = True
@@ -86,6 +87,8 @@ while order := link.readline():
         say(eval(order))
     except godwit.GodwitError as error:
         say(f"refused: {error}")
+    except InterruptedError:
+        say("aborted")
 os._exit(0)
 """
 TAKEOVER_S = 10  # as GW_TAKEOVER_MS in the daemon
@@ -304,6 +307,46 @@ class Cases:
                 script.fork().connect(rank).put(value).end(end)
             self.serves(value)
 
+    def case_forked_steps_use_the_publishers_of_their_parents(self) -> None:
+        """Every child begins the same turn of the same job, and rank 0 is one step ahead."""
+        _, first, second = self.job()
+        values = next(self.values), next(self.values)
+        first.fork().put(values[0]).end("os._exit(0)")
+        ahead = first.fork().begin(values[1])
+        second.fork().put(values[0]).end("os._exit(0)")
+        self.serves(values[0])
+        ahead.delivered().end("os._exit(0)")
+        second.fork().put(values[1]).end("os._exit(0)")
+        self.serves(values[1])
+
+    def case_forked_step_learns_of_its_failure(self) -> None:
+        """Rank 0 aborts a step and begins the next, which has the same turn."""
+        _, first, second = self.job()
+        self.step(first, second)
+        failed, value = next(self.values), next(self.values)
+        aborting = first.fork().begin(failed, before_end=True).expect("has put")
+        aborting.send("abort").expect("aborted").end("os._exit(0)")
+        first.fork().put(value).end("os._exit(0)")
+        second.fork().begin(failed).refused()
+        second.fork().put(value).end("os._exit(0)")
+        self.serves(value)
+
+    def case_variable_names_ranks_whose_launchers_disagree(self) -> None:
+        """One rank is a worker of torchrun, and the other was started by hand."""
+        agent = self.shell.fork()
+        first = agent.spawn(GODWIT_JOB="mixed", TORCHELASTIC_RUN_ID="none", RANK="0", WORLD_SIZE="2")
+        second = agent.spawn(GODWIT_JOB="mixed")
+        self.check_guess(self.step(first.connect(0), second.connect(1)), is_expected=False)
+
+    def case_retry_within_one_srun_step_is_a_guess(self) -> None:
+        script = self.shell.fork()
+        step = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0", "SLURM_STEP_NUM_TASKS": "2"}
+        value = next(self.values)
+        script.spawn(SLURM_PROCID="0", **step).connect(0).put(value).kill()
+        time.sleep(1)  # Processes' ages are only known to a tick of the kernel's clock.
+        second = script.spawn(SLURM_PROCID="1", **step).connect(1)
+        self.check_guess(self.finish(value, second.begin(value)), is_expected=True)
+
     def case_stuck_rank_wakes_in_second_version(self) -> None:
         for has_published in True, False:
             script, first, stuck = self.job(is_remote=True)
@@ -390,6 +433,12 @@ class Cases:
             check("refused" in answer and "rank 1" in answer, f"rank 0 says {answer!r}")
             crash(first, script)
         self.step(*self.job()[1:])
+
+    def case_rank_0_has_ended(self) -> None:
+        _, first, second = self.job()
+        self.step(first, second)
+        first.kill()
+        second.begin(next(self.values)).refused("rank 0")
 
     def check_guess(self, warnings: str, is_expected: bool) -> None:
         """The log is checked last, because another thread writes it."""

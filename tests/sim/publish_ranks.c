@@ -163,8 +163,10 @@ static void connect_link(struct world *w, struct link *link, int is_reconnecting
 
 	if (program->library == LIBRARY_CURRENT)
 		describe_launcher(w, p, &hello);
-	if (program->library != LIBRARY_0_3 && program->launch == LAUNCH_NAMED)
+	if (program->library != LIBRARY_0_3 && program->launch == LAUNCH_NAMED) {
 		hello.launch = 77 + p->start->number;
+		hello.is_name_given = program->library == LIBRARY_CURRENT;
+	}
 	if (program->library != LIBRARY_0_3 && program->launch == LAUNCH_TORCHRUN) {
 		hello.launch = 7;
 		hello.launch_age_ms = age_ms(w, p->start->launched_ms[p->index]);

@@ -177,6 +177,16 @@ static void expect_all_steps(const struct world *w, const struct start *start)
 
 /* --- stories --- */
 
+/* A job with new processes for each step needs numbers as well as a name, because a step may be lost. */
+static int needs_no_guess(const struct program *p)
+{
+	if (p->library != LIBRARY_CURRENT)
+		return 0;
+	if (p->style == STYLE_LASTING)
+		return p->launch == LAUNCH_NAMED || p->launch == LAUNCH_TORCHRUN;
+	return p->launch == LAUNCH_NAMED && p->is_numbered;
+}
+
 /* Every kind of program publishes all its steps, also through lost connections. One with a name is never warned. */
 static void healthy(uint64_t seed)
 {
@@ -194,7 +204,7 @@ static void healthy(uint64_t seed)
 	}
 	close_world(w);
 	expect_all_steps(w, w->starts);
-	if (w->guessed && p->library == LIBRARY_CURRENT && p->launch <= LAUNCH_TORCHRUN)
+	if (w->guessed && needs_no_guess(p))
 		world_fail(w, "a healthy job with a name is warned");
 	if (w->guessed && p->style == STYLE_LASTING && !p->has_remote_ranks)
 		world_fail(w, "a healthy job whose ranks stay connected is warned");

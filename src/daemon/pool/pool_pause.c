@@ -77,6 +77,9 @@ static void put_job_event(void *ctx, const char *policy, enum gw_job_event event
 	case GW_JOB_LEFT:
 		gw_pause_owner_leave(&pool->pause_owner, trainer, gw_clock_mono_ns());
 		break;
+	case GW_JOB_PUBLISHED:
+		gw_pause_owner_published(&pool->pause_owner, trainer);
+		break;
 	case GW_JOB_REWOUND:
 		gw_pause_owner_job_starts(&pool->pause_owner, "a job has rewound the run");
 		break;

@@ -12,16 +12,6 @@ static void set_text(struct gw_diag *out, const char *text)
 	(void)gw_utf8_clean(out->text, sizeof out->text, text);
 }
 
-void gw_publish_describe_guess(const char *reason, struct gw_diag *out)
-{
-	out->text[0] = 0;
-	(void)gw_diag_set(
-		out, GW_EINVAL,
-		"this version rests on a guess about its ranks, since %s; name the job with a GODWIT_JOB that "
-		"differs at each start, and number its versions",
-		reason);
-}
-
 static void report_failure(struct gw_publisher *p, const struct gw_publish_outcome *outcome)
 {
 	const struct gw_publish_result *result = outcome->result;
@@ -52,7 +42,7 @@ static void report_guess(struct gw_publisher *p, const struct gw_publish_outcome
 	p->guess.text[0] = 0;
 	if (!outcome->guess)
 		return;
-	gw_publish_describe_guess(outcome->guess, &p->guess);
+	set_text(&p->guess, outcome->guess);
 	GW_LOG(job_guessed, GW_LOG_VERSION(p->policy, p->rec.run, outcome->result->version), "reason", outcome->guess,
 	       NULL);
 }
@@ -77,7 +67,6 @@ static void report_adapter(struct gw_publisher *p, const struct gw_publish_outco
 {
 	const struct gw_publish_result *result = outcome->result;
 
-	set_text(&p->diverged_adapter, "");
 	if (!result->already)
 		GW_LOG(adapter_published, "policy", p->policy, "run", GW_LOG_RUN(p->rec.run), "adapter",
 		       outcome->adapter, "adapter_version", GW_LOG_U64(result->version), "bytes",
@@ -88,6 +77,7 @@ static void report_success(struct gw_publisher *p, const struct gw_publish_outco
 {
 	assert(outcome->subject == GW_OUTCOME_OF_VERSION || outcome->subject == GW_OUTCOME_OF_ADAPTER);
 	set_text(&p->last_error, "");
+	set_text(&p->diverged_adapter, "");
 	gw_sink_written(p->cfg.sink, 0);
 	if (outcome->subject == GW_OUTCOME_OF_VERSION)
 		report_version(p, outcome);

@@ -22,8 +22,5 @@ struct gw_publish_outcome {
 };
 
 void gw_publisher_report(struct gw_publisher *p, const struct gw_publish_outcome *outcome);
-/* Writes the warning for a version that rests on a guess. It is the same for each version, so that trainers log it
- * once. */
-void gw_publish_describe_guess(const char *reason, struct gw_diag *out);
 
 #endif

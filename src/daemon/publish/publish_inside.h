@@ -55,7 +55,7 @@ struct gw_publisher {
 	struct gw_meter meter;    /* of their work */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_diag lost_version; /* why ranks did not complete a version; empty once a later one is published */
-	struct gw_diag diverged_adapter; /* why the last adapter was refused, if that was for NaN or infinity */
+	struct gw_diag diverged_adapter; /* why an adapter with NaN was refused, until anything is published */
 	struct gw_diag guess;     /* not empty if the newest version rests on a guess about its ranks */
 	struct gw_digest from_ranks; /* the last manifest that came from ranks, unless they have failed since */
 	struct gw_digest ranks_proof; /* the slot "last-round" */

@@ -45,12 +45,6 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	}
 	if (weights)
 		return weights;
-	*text = p->diverged_adapter;
-	if (text->text[0])
-		return GW_TROUBLE_NON_FINITE_REFUSED;
-	*text = p->guess;
-	if (text->text[0] && !p->lost_version.text[0])
-		return GW_TROUBLE_JOB_GUESSED;
 	gw_publisher_mirror_trouble(p, text);
 	if (text->text[0])
 		return GW_TROUBLE_MIRROR_BEHIND;
@@ -65,6 +59,12 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	*text = p->lost_version;
 	if (text->text[0])
 		return GW_TROUBLE_VERSION_LOST;
+	*text = p->diverged_adapter;
+	if (text->text[0])
+		return GW_TROUBLE_NON_FINITE_REFUSED;
+	*text = p->guess;
+	if (text->text[0])
+		return GW_TROUBLE_JOB_GUESSED;
 	if (gw_loop_now_ns(p->cfg.loop) < p->takeover.until_ns)
 		*text = p->takeover.text;
 	return text->text[0] ? GW_TROUBLE_TAKEN_OVER : GW_TROUBLE_NONE;

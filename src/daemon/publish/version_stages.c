@@ -402,14 +402,6 @@ static void announce(struct version_task *t)
 	tell_phases(&t->task);
 }
 
-static void warn_of_guess(struct gw_publish_task *task)
-{
-	struct gw_diag warning;
-
-	gw_publish_describe_guess(task->request.guess, &warning);
-	gw_publish_job_warn(&task->work, warning.text);
-}
-
 static int record(struct gw_publish_task *task)
 {
 	struct version_task *t = version_of(task);
@@ -422,7 +414,7 @@ static int record(struct gw_publish_task *task)
 	if (j->result.already)
 		return gw_run_rules_settle(p, j->trial, &j->result.why);
 	if (task->request.guess)
-		warn_of_guess(task);
+		gw_publish_job_warn(j, task->request.guess);
 	if (task->request.preview)
 		task->request.preview(task->request.preview_ctx, &j->result);
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ANNOUNCING);

@@ -71,6 +71,7 @@ struct gw_version_driver {
 	struct gw_publish_job newest; /* It has the base, and the work's error text. */
 	struct gw_assembly *assembly;
 	char keep[1025];	       /* of rank 0 */
+	char guess[256];	       /* the warning, if the version rests on a guess */
 	char remark[256];	       /* about the tensors that nobody put */
 	uint32_t lost_first, lost_end; /* as in pub_begun */
 	struct gw_wr models;	       /* for pub_proceed */

@@ -203,12 +203,15 @@ static void on_sealed(void *ctx, const struct gw_publish_result *result)
 {
 	struct gw_version_driver *driver = ctx;
 	struct gw_publisher *p = driver->publisher;
+	const struct gw_m_pub_begin *begin = &driver->version->begin;
 	const int is_in_doubt = result->in_doubt || result->err == GW_EPARTLY;
 
 	if (result->already)
 		gw_publisher_save_ranks(p, &p->rec.manifest, gw_version_tokens(driver->version));
 	if (driver->version->is_restoring || driver->version->is_collecting)
 		gw_repair_retry(p->repair);
+	if (!result->err && !p->first && begin->turn == 1)
+		gw_job_events_put(&driver->server->env->job_events, p->policy, GW_JOB_PUBLISHED, begin->job);
 	driver->result = *result;
 	report(driver, (struct gw_publish_event){.kind = GW_PUBLISH_SEALED,
 						 .err = is_in_doubt ? GW_EDOUBT : result->err,
@@ -227,6 +230,22 @@ static int has_rank_without_rules(const struct gw_version_driver *driver)
 	return 0;
 }
 
+/* The text is the same for each version, so that trainers log it once. Returns NULL if nothing was guessed. */
+static const char *describe_guess(struct gw_version_driver *driver)
+{
+	const struct gw_rank_version *v = driver->version;
+	const int lacks_name = !v->places[0].origin.is_name_given, lacks_number = v->begin.version == GW_NO_VERSION;
+	const char *naming = "name the job with a GODWIT_JOB that differs at each start";
+
+	if (!v->guess || driver->publisher->first)
+		return NULL;
+	(void)snprintf(driver->guess, sizeof driver->guess,
+		       "this version rests on a guess about its ranks, since %s; %s%s%s", v->guess,
+		       lacks_name || !lacks_number ? naming : "", lacks_name && lacks_number ? ", and " : "",
+		       lacks_number ? "give its versions numbers" : "");
+	return driver->guess;
+}
+
 static void seal(struct gw_version_driver *driver)
 {
 	const struct gw_rank_version *v = driver->version;
@@ -237,7 +256,7 @@ static void seal(struct gw_version_driver *driver)
 					     .note = driver->remark,
 					     .is_for_one_precision =
 						     v->begin.puts_precisions || driver->publisher->first,
-					     .guess = driver->publisher->first ? NULL : v->guess,
+					     .guess = describe_guess(driver),
 					     .trial = driver->trial | driver->newest.trial,
 					     .watch = &driver->newest.watch,
 					     .preview = preview,
