@@ -24,7 +24,7 @@ EVENTS = {name: Event(name, LEVELS[level], rate == "LIMITED", keys.split(), text
 OWN = ["time_ns", "level", "process", "event", "message"]
 VERSION = ["policy", "run", "version"]
 # Functions that log an event for other files, and where each is defined.
-LOGGERS = {"gw_publisher_log": "src/daemon/publish/publish.c", "gw_objects_log_failure": "src/daemon/state/objects.c"}
+LOGGERS = {"gw_publisher_log": "src/daemon/publish/publisher.c", "gw_objects_log_failure": "src/daemon/state/objects.c"}
 
 
 def read_text(line: str) -> dict[str, Any]:
