@@ -34,7 +34,7 @@ void gw_pause_owner_begin(struct gw_pause_owner *o, int ends_with_owner);
 /* `trainer` is not 0. Each connection arrives once and leaves once. */
 void gw_pause_owner_arrive(struct gw_pause_owner *o, uint64_t trainer);
 void gw_pause_owner_leave(struct gw_pause_owner *o, uint64_t trainer, uint64_t now_ns);
-/* Its first version has been published. A frozen owner stays connected, so this is the only sign that it is replaced. */
+/* Its first version has been published. Nothing else shows that a frozen owner has been replaced. */
 void gw_pause_owner_published(struct gw_pause_owner *o, uint64_t trainer);
 
 /* Something has happened that only the start of a job does. `reason` is a constant text for the log. */

@@ -238,10 +238,16 @@ static void note_heard(struct gw_publish_machine *m, struct gw_rank *rank)
 
 /* --- steps --- */
 
+static int is_about_rank(enum gw_publish_event_kind kind)
+{
+	return kind <= GW_PUBLISH_LOST;
+}
+
 static void take(struct gw_publish_machine *m, const struct gw_publish_event *event)
 {
 	struct gw_rank *rank = event->rank;
 
+	assert(rank || !is_about_rank(event->kind));
 	if (rank && event->kind != GW_PUBLISH_HELLO && event->kind != GW_PUBLISH_LOST)
 		note_heard(m, rank);
 	switch (event->kind) {

@@ -222,11 +222,15 @@ static void advance_ticket(struct gw_publish_machine *m, struct gw_ticket *ticke
 		if (!is_adapter(ticket) && ends_run(m, ticket))
 			m->lanes[0].version.is_contested = 1;
 		remove_ticket(m, ticket, GW_DO_TURN_AWAY);
-	} else if (is_adapter(ticket)) {
-		run(m, ticket);
-	} else if (!is_lane_ready(m, ticket)) {
 		return;
-	} else if (!ticket->precision && only_catches_up(ticket)) {
+	}
+	if (is_adapter(ticket)) {
+		run(m, ticket);
+		return;
+	}
+	if (!is_lane_ready(m, ticket))
+		return;
+	if (!ticket->precision && only_catches_up(ticket)) {
 		ticket->has_started = 1;
 		go_to_next_precision(m, ticket);
 	} else if (ends_run(m, ticket) && m->facts[ticket->precision].is_deriving) {

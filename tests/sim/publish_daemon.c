@@ -89,7 +89,7 @@ static void judge_seal(struct world *w)
 	if (!has_two_jobs && !has_two_steps) {
 		shares->start->published++;
 		if (w->program.style != STYLE_LASTING) /* These processes have done all that they were for. */
-			shares->start->hellos -= gw_min_u64(shares->start->hellos, v->ranks);
+			shares->start->hellos -= (unsigned)gw_min_u64(shares->start->hellos, v->ranks);
 		return;
 	}
 	w->mixed++;

@@ -5,10 +5,10 @@
 #include <stdint.h>
 
 enum gw_job_event {
-	GW_JOB_ARRIVED, /* A rank 0 has been welcomed. */
-	GW_JOB_LEFT,	/* That connection has ended. */
+	GW_JOB_ARRIVED,	  /* A rank 0 has been welcomed. */
+	GW_JOB_LEFT,	  /* That connection has ended. */
 	GW_JOB_PUBLISHED, /* The first version of that rank 0 has been published. */
-	GW_JOB_REWOUND, /* A command or a rank's checkpoint has rewound the run, even if nothing had to change. */
+	GW_JOB_REWOUND,	  /* A command or a rank's checkpoint has rewound the run, even if nothing had to change. */
 };
 
 /* A zeroed structure tells nobody. `trainer` is the field `job` of pub_hello, or 0 if there is none. */
