@@ -210,6 +210,18 @@ static int sync_parent(struct gw_publish *p)
 	return err;
 }
 
+/* Empties p. After an error, it also removes the temporary. */
+static int finish(struct gw_publish *p, int err, struct gw_diag *why)
+{
+	if (err) {
+		(void)gw_diag_set(why, err, "cannot write %s: %s", p->path, gw_err_text(err));
+		gw_publish_abort(p);
+		return err;
+	}
+	clear(p);
+	return 0;
+}
+
 int gw_publish_commit(struct gw_publish *p, struct gw_diag *why)
 {
 	int err;
@@ -225,30 +237,15 @@ int gw_publish_commit(struct gw_publish *p, struct gw_diag *why)
 		err = gw_fs_rename(p->fs, p->temp, p->path);
 	if (!err)
 		err = sync_parent(p);
-	if (err) {
-		(void)gw_diag_set(why, err, "cannot write %s: %s", p->path, gw_err_text(err));
-		gw_publish_abort(p);
-		return err;
-	}
-	clear(p);
-	return 0;
+	return finish(p, err, why);
 }
 
 int gw_publish_reveal(struct gw_publish *p, struct gw_diag *why)
 {
-	int err;
-
 	if (p->file)
 		gw_fs_close(p->fs, p->file);
 	p->file = NULL;
-	err = gw_fs_rename(p->fs, p->temp, p->path);
-	if (err) {
-		(void)gw_diag_set(why, err, "cannot write %s: %s", p->path, gw_err_text(err));
-		gw_publish_abort(p);
-		return err;
-	}
-	clear(p);
-	return 0;
+	return finish(p, gw_fs_rename(p->fs, p->temp, p->path), why);
 }
 
 int gw_publish_seal(struct gw_publish *p, char **temp, struct gw_diag *why)
@@ -259,15 +256,11 @@ int gw_publish_seal(struct gw_publish *p, char **temp, struct gw_diag *why)
 	p->file = NULL;
 	if (!err)
 		err = sync_parent(p);
-	if (err) {
-		(void)gw_diag_set(why, err, "cannot write %s: %s", p->path, gw_err_text(err));
-		gw_publish_abort(p);
-		return err;
+	if (!err) {
+		*temp = p->temp;
+		p->temp = NULL;
 	}
-	*temp = p->temp;
-	p->temp = NULL;
-	clear(p);
-	return 0;
+	return finish(p, err, why);
 }
 
 int gw_publish_move(struct gw_fs *fs, const char *from, const char *to, struct gw_diag *why)

@@ -1,5 +1,5 @@
 /*
- * What store.c, object.c, audit.c, have.c and draft.c share; nobody else includes it.
+ * What the files of the store share; nobody else includes it.
  *
  * Locks, taken in this order: shape (opening, dropping and last close, which touch folders), disk (one group sync
  * or drop of an object at a time), lock (memory; the store's, then an object's). Only `lock` is never held over a
@@ -128,6 +128,10 @@ int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, s
 uint64_t gw_object_piece_at(const struct gw_object *o, uint32_t piece);
 /* Reads a piece, and forgets it if it does not match its digest: GW_EDIGEST. */
 int gw_object_prove(struct gw_object *o, uint32_t piece);
+/* With o->lock. The piece no longer counts as verified. */
+void gw_object_unmark(struct gw_object *o, uint32_t piece);
+/* With o->lock. Writes `fresh` and its counts again, from the bitmaps. */
+void gw_object_renew_fresh(struct gw_object *o);
 /* With o->lock. The piece is damaged. */
 void gw_object_lose_piece(struct gw_object *o, uint32_t piece);
 /* With o->lock. No piece is sent before it is verified again, and the next audits verify them all. */
