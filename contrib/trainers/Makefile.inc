@@ -27,6 +27,7 @@ check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/re
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shares.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_second_device.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_device_quantising.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-megatron:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_megatron.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
@@ -50,7 +51,7 @@ check-families: $(LAB_TOOLS) venv-transformers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_families.py
 
 EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py \
-	contrib/trainers/tests/test_second_device.py contrib/trainers/tests/test_last_step.py
+	contrib/trainers/tests/test_device_quantising.py contrib/trainers/tests/test_second_device.py contrib/trainers/tests/test_last_step.py
 .PHONY: check-families check-trainers-quantisers
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready

@@ -376,6 +376,27 @@ struct godwit_slicing {
 /* Describes the tensor that is put under `name` with `dims` dimensions, in an open version. Stacked experts are described
  * by their first matrix. A name that it does not know is an error, but leaves the version open. */
 int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out);
+
+/*
+ * A caller whose fp32 masters are on a GPU may quantise them to nvfp4 there. It asks for the scaling of a slice, and puts a
+ * part of the dtype GODWIT_QUANTISED with the same name, shape, start and peak. Its bits are the masters of row shape[0] / 2,
+ * then all values, and then all scales. It must put the masters instead if one is above the peak or not finite, or if a group
+ * may be that of the run's first checkpoint, dequantised. "On a trainer's GPU" in proto/PROJECT.md has a test for that.
+ */
+#define GODWIT_QUANTISED "NVFP4"
+
+struct godwit_scaling {
+	size_t size;         /* sizeof (struct godwit_scaling), set by the caller */
+	float global;        /* It is 0 if the masters have to be put. */
+	const uint8_t *kept; /* With keep_scales, the slice's old scales, which last until the next call. Otherwise NULL. */
+	uint64_t kept_pitch; /* The bytes from one row of those to the next. */
+};
+
+/* The part needs no bits. It is an error, as of put(), if the slice or its peak would be refused. */
+int godwit_publisher_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out);
+/* The reference for such a caller. It writes count / 2 bytes of values and then count / 16 scales, for one row. */
+int godwit_quantise_nvfp4(const float *masters, uint64_t count, const struct godwit_scaling *scaling, uint8_t *out);
+
 /* Gives up the version; the other ranks are told the reason. A version that this rank has ended is still published, and
  * only its outcome is ignored: godwit_publisher_wait returns 1 at once, but the next connect or begin waits for it. */
 void godwit_publisher_abort(struct godwit_publisher *p, const char *reason);

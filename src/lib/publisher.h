@@ -34,8 +34,8 @@ struct gw_put_target {
 
 /* What one thread does at a time. */
 struct gw_put_band {
-	struct gw_put_target values, scales;
-	struct gw_matrix masters; /* If `p` is NULL, nothing is quantised and there are no scales. */
+	struct gw_put_target values, scales; /* The second is all zeros unless the band is of a quantised weight. */
+	struct gw_matrix masters;	     /* If `p` is NULL, the targets have their bits already. */
 };
 
 /* What the quantising of one version goes by, and what it shows. */
@@ -142,6 +142,9 @@ int gw_put_choose_format(struct godwit_publisher *p);
 int gw_put_check_format(struct godwit_publisher *p);
 /* Masters, or a part as it is stored. */
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
+/* These two do the work of godwit_publisher_scaling, and put a part whose dtype is GODWIT_QUANTISED. */
+int gw_put_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out);
+int gw_put_quantised_by_caller(struct godwit_publisher *p, const struct godwit_part *part);
 /* Whether masters of that name would be quantised. */
 int gw_put_is_quantised(struct godwit_publisher *p, const char *name);
 /* Fills in how the masters of a quantised weight may be sliced. p->format must be its format. */

@@ -456,7 +456,7 @@ static int put_part(struct godwit_publisher *p, const struct godwit_part *part)
 {
 	if (!is_complete(part))
 		return gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
-	return gw_put_renamed(p, part);
+	return strcmp(part->dtype, GODWIT_QUANTISED) ? gw_put_renamed(p, part) : gw_put_quantised_by_caller(p, part);
 }
 
 static int prepare_to_put(struct godwit_publisher *p)
@@ -492,6 +492,16 @@ int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_pa
 int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)
 {
 	return godwit_publisher_put_many(p, &part, 1);
+}
+
+int godwit_publisher_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out)
+{
+	int err = prepare_to_put(p);
+
+	if (!err && (!is_complete(part) || !out || out->size < sizeof *out))
+		err = gw_diag_set(&p->why, GW_EINVAL,
+				  "a part must have its size, name, dtype and shape set, and a scaling its size");
+	return give_up_on_error(p, err ? err : gw_put_scaling(p, part, out));
 }
 
 /* --- Ending --- */

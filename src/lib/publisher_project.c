@@ -12,6 +12,10 @@ struct weight {
 	struct gw_put_tensor *stored[GW_STORED_COUNT];
 	uint64_t start[2], whole[2], experts; /* as in gw_weight */
 	struct gw_matrix m;
+	/* If the caller has quantised it, m.p is NULL, and these are the result and the masters of one row. */
+	struct gw_quantised made;
+	const uint8_t *sample;
+	uint64_t sample_row; /* in the whole weight */
 };
 
 struct gw_put_held {
@@ -212,13 +216,44 @@ static int locate(struct godwit_publisher *p, const struct weight *w, enum gw_st
 	return err;
 }
 
-static int put_band(struct godwit_publisher *p, const struct weight *w)
+/* Quantises the sample as any other masters, so that the findings cover the weight too. */
+static int check_sample(struct godwit_publisher *p, const struct weight *w, const struct gw_put_band *band)
+{
+	const uint64_t row = w->sample_row - w->start[0], *pitch = w->made.pitch;
+	struct gw_matrix sample = gw_quantise_band(&band->masters, row, 1);
+	uint8_t *own = malloc(pitch[0] + pitch[1]);
+	int err;
+
+	if (!own)
+		return GW_ENOMEM;
+	sample.p = w->sample;
+	err = gw_requantise(&sample, own, own + pitch[0], &p->served.findings);
+	if (!err && (memcmp(own, band->values.bits + row * pitch[0], pitch[0]) != 0 ||
+		     memcmp(own + pitch[0], band->scales.bits + row * pitch[1], pitch[1]) != 0))
+		err = GW_EINVAL;
+	free(own);
+	if (err && err != GW_ENOMEM)
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "%s was quantised by the caller, but row %llu is not what its masters give; put the "
+				   "masters instead",
+				   w->stored[GW_STORED_VALUES]->is.name, (unsigned long long)w->sample_row);
+	return err;
+}
+
+/* `first_row` is where the band begins in the part that was put. */
+static int put_band(struct godwit_publisher *p, const struct weight *w, uint64_t first_row)
 {
 	struct gw_put_band band = {.masters = w->m};
 	int err = locate(p, w, GW_STORED_VALUES, &band);
 
 	if (!err)
 		err = locate(p, w, GW_STORED_SCALES, &band);
+	if (!err && w->sample) {
+		band.values.bits = w->made.p[0] + first_row * w->made.pitch[0];
+		band.scales.bits = w->made.p[1] + first_row * w->made.pitch[1];
+		if (w->sample_row >= w->start[0] && w->sample_row < w->start[0] + w->m.size[0])
+			err = check_sample(p, w, &band);
+	}
 	return err ? err : gw_put_queue(p, &band);
 }
 
@@ -240,7 +275,7 @@ static int put_weight(struct godwit_publisher *p, const struct weight *w)
 
 	for (uint64_t row = 0; !err && row < w->m.size[0]; row += rows, band.start[0] += rows) {
 		band.m = gw_quantise_band(&w->m, row, rows);
-		err = put_band(p, &band);
+		err = put_band(p, &band, row);
 	}
 	if (err || !w->stored[GW_STORED_SHAPE] || w->stored[GW_STORED_SHAPE]->turn == p->turn)
 		return err;
@@ -284,7 +319,8 @@ static int put_global(struct godwit_publisher *p, struct gw_put_tensor *t, const
 	return err ? err : gw_share_compare(p->share, target.copy, (const uint8_t *)&t->global, NULL, 0);
 }
 
-static int put_under(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
+/* Puts the weight's global scale, unless that has been done in this version. */
+static int settle_global(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
 {
 	struct gw_put_tensor *own = w->stored[GW_STORED_GLOBAL];
 	int err;
@@ -303,6 +339,13 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 		      : put_global(p, own, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
 	w->m.global = own->global;
 	w->m.served.global = (const uint8_t *)&own->served;
+	return err;
+}
+
+static int put_under(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
+{
+	const int err = settle_global(p, w, f, peak);
+
 	return err ? err : put_weight(p, w);
 }
 
@@ -413,6 +456,104 @@ void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit
 	out->fused = f.n;
 	if (f.n)
 		out->key = (uint32_t)(f.globals[0] - p->tensors);
+}
+
+/* --- nvfp4 that the caller quantises --- */
+
+/* Describes the masters from which the part is made. It has no bytes if it is not a matrix. */
+static struct godwit_part masters_of(const struct godwit_part *part)
+{
+	struct godwit_part masters = {sizeof masters, part->name, "F32", part->dims, part->shape, part->start, NULL, 0, NULL};
+
+	if (part->size >= offsetof(struct godwit_part, peak) + sizeof part->peak)
+		masters.peak = part->peak;
+	if (part->dims != 2 || gw_tensor_bytes(GW_DT_F32, 2, part->shape, &masters.bytes))
+		masters.bytes = 0;
+	return masters;
+}
+
+/* Whether a caller that follows godwit.h gets the bits that the library would make. */
+static int caller_may_quantise(struct godwit_publisher *p, const struct godwit_part *masters, struct weight *w)
+{
+	if (p->further[0]) /* The other precisions need the masters. */
+		return 0;
+	/* The first masters are tried with every rule, and a foreign checkpoint keeps groups that are off its grid. */
+	if (p->served.rules & (GW_RULES_UNSETTLED | GW_RULES_FOREIGN))
+		return 0;
+	if (!masters->bytes || !masters->peak || !isnormal(*masters->peak) || *masters->peak < 0)
+		return 0;
+	if (!is_stored(p, masters->name, w) || w->m.format->scheme != GW_SCHEME_NVFP4)
+		return 0;
+	/* Putting the masters reports that they come twice or do not fit. */
+	return !w->stored[GW_STORED_GLOBAL]->held && lies_in(masters, 2, w->whole);
+}
+
+static int find_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
+{
+	const struct fused f = fused_with(p, part->name);
+	int err = check_stored(p, part->name);
+
+	w->m.width = sizeof(float);
+	w->m.above = gw_f32_bits(*part->peak) + 1;
+	if (!err)
+		err = place(p, part, w);
+	if (!err && p->info.keep_scales)
+		err = find_old_scales(p, w);
+	return err ? err : settle_global(p, w, &f, *part->peak);
+}
+
+int gw_put_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out)
+{
+	const struct godwit_part masters = masters_of(part);
+	struct weight w;
+	int err;
+
+	*out = (struct godwit_scaling){.size = out->size};
+	if (!caller_may_quantise(p, &masters, &w))
+		return 0;
+	err = find_scaling(p, &masters, &w);
+	/* Within these bounds, no product of a code and the two scales overflows or is subnormal. */
+	if (!err && w.m.global >= 0x1p-50f && w.m.global <= 0x1p50f)
+		*out = (struct godwit_scaling){out->size, w.m.global, w.m.old, w.m.old_pitch};
+	return err;
+}
+
+int gw_put_quantised_by_caller(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	const struct godwit_part masters = masters_of(part);
+	uint64_t sample_bytes, value_bytes;
+	const uint8_t *values;
+	struct weight w;
+	int err;
+
+	if (!caller_may_quantise(p, &masters, &w))
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "%s cannot be put as " GODWIT_QUANTISED " in this version; put its masters", part->name);
+	err = find_scaling(p, &masters, &w);
+	if (err)
+		return err;
+	sample_bytes = w.m.size[1] * w.m.width;
+	value_bytes = gw_format_bytes(w.m.format, GW_STORED_VALUES, w.m.size);
+	if (part->bytes != sample_bytes + value_bytes + gw_format_bytes(w.m.format, GW_STORED_SCALES, w.m.size))
+		return misfit(p, part, 2, w.whole);
+	w.sample = part->bits;
+	w.sample_row = w.start[0] + w.m.size[0] / 2;
+	values = w.sample + sample_bytes;
+	w.made = gw_quantised_at(&w.m, values, values + value_bytes);
+	return put_weight(p, &w);
+}
+
+int godwit_quantise_nvfp4(const float *masters, uint64_t count, const struct godwit_scaling *scaling, uint8_t *out)
+{
+	struct gw_matrix m = {.p = (const uint8_t *)masters, .width = sizeof *masters, .size = {1, count}};
+
+	if (!masters || !scaling || scaling->size < sizeof *scaling || !out || !isnormal(scaling->global) || scaling->global < 0)
+		return GW_EINVAL;
+	if (gw_format_find(&m.format, "nvfp4", NULL) || !count || count % m.format->group_cols)
+		return GW_EINVAL;
+	m.global = scaling->global;
+	m.old = scaling->kept;
+	return gw_quantise(gw_rounding_best(), &m, out, out + count / 2);
 }
 
 /* --- which way a part goes --- */

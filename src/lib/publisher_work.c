@@ -118,7 +118,7 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 
 	if (!err)
 		err = gw_share_compare(p->share, b->values.copy, b->values.bits, b->values.round, worker);
-	if (!err && b->masters.p)
+	if (!err && b->scales.copy)
 		err = gw_share_compare(p->share, b->scales.copy, b->scales.bits, NULL, worker);
 	(void)pthread_mutex_lock(&work->lock);
 	if (err && !work->failure)

@@ -340,7 +340,8 @@ struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uin
 {
 	struct gw_matrix band = *m;
 
-	band.p += first * m->size[1] * m->width;
+	if (m->p)
+		band.p += first * m->size[1] * m->width;
 	band.size[0] = gw_min_u64(rows, m->size[0] - first);
 	if (m->old)
 		band.old += first / m->format->group_rows * m->old_pitch;

@@ -16,6 +16,7 @@ import numpy as np
 from . import staging
 from ._conversion import Conversions, Pairs, unwrapped
 from ._offloading import finish_copies, readable
+from ._quantising import QUANTISED, Scaling
 from .errors import GodwitError
 from .tensors import Shape, View, boxes, is_distributed, local_slices
 
@@ -228,7 +229,7 @@ class Version:
             raise
 
     def _stage(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None) -> None:
-        """Rounds on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
+        """Rounds or quantises on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
         torch, slicing, view = sys.modules["torch"], self.slicing(name, tensor.ndim), self._publisher._viewer.view
         rounds = slicing and slicing.dtype == "BF16" and tensor.dtype in (torch.float32, torch.float16) and not tensor.is_cpu
         pieces = [(tensor, start)]
@@ -238,8 +239,30 @@ class Version:
             rows = step * max(1, staging.BUFFER_BYTES // 4 // (step * tensor.shape[1:].numel()))
             pieces = [(tensor[row:row + rows], (first + row, *rest)) for row in range(0, len(tensor), rows)]
         for piece, at in pieces:
+            if slicing and slicing.fused and peak is not None and self._quantise_on_device(name, piece, at, peak):
+                continue
             self._publisher._staging.add(piece.to(torch.bfloat16) if rounds else piece,
                                          lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
+
+    def _quantise_on_device(self, name: str, masters: Any, start: Sequence[int] | None, peak: float) -> bool:
+        """Returns False if the masters have to go to the host instead."""
+        publisher = self._publisher
+        if not publisher._quantiser.suits(name, masters, self._turn):
+            return False
+        part, scaling = self._scaling(name, tuple(masters.shape), start, peak)
+        copy = publisher._quantiser.fetch(name, masters, scaling, part.peak[0], self._turn)
+        if copy is not None:
+            part.bits, part.bytes = copy.data_ptr(), copy.nbytes
+            publisher._staging.note(part)
+        return copy is not None
+
+    def _scaling(self, name: str, shape: Shape, start: Sequence[int] | None, peak: float) -> tuple[_Part, Scaling]:
+        """Returns a quantised part that has no bits yet, and how the library would scale its masters."""
+        part, scaling = self._describe(name, start, View(QUANTISED, shape, 0, 0, None)), Scaling(c.sizeof(Scaling))
+        part.peak = c.pointer(c.c_float(peak))
+        self._publisher._staging.wait()
+        self._publisher._do("scaling", c.byref(part), c.byref(scaling))
+        return part, scaling
 
     def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
         form = view.dtype, view.shape, None if start is None else tuple(map(operator.index, start))

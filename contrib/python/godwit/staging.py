@@ -18,7 +18,7 @@ def needs_staging(tensor: Any) -> bool:
 
 
 class Staging:
-    """`take` is called on another thread with the items of each full buffer, one call at a time."""
+    """`take` is called with the items of each buffer, one call at a time. Unless `exchange` calls it, that is on another thread."""
 
     def __init__(self, take: Callable[[list[Any]], None]) -> None:
         self._take = take
@@ -28,19 +28,37 @@ class Staging:
         self._taking: Future[None] | None = None
 
     def add(self, tensor: Any, describe: Callable[[Any], Any]) -> None:
-        """Copies the tensor, and notes the item that `describe` makes of the copy. A buffer grows if a tensor needs it."""
-        torch = sys.modules["torch"]
+        """Copies the tensor, and notes the item that `describe` makes of the copy."""
         if self._used + tensor.nbytes > BUFFER_BYTES:
             self._hand_over()
-        buffer, end = self._buffers[0], self._used + tensor.nbytes
+        self.note(describe(self._copy(tensor, non_blocking=False)))
+
+    def exchange(self, tensor: Any) -> Any:
+        """Begins to copy the tensor, and meanwhile calls `take` on this thread with the items so far. The caller waits for the
+        device before it reads the copy that is returned, and may then note an item for it."""
+        self.wait()
+        items, self._items, self._used = self._items, [], 0
+        self._buffers.reverse()
+        copy = self._copy(tensor, non_blocking=True)
+        if items:
+            self._take(items)
+        return copy
+
+    def note(self, item: Any) -> None:
+        self._items.append(item)
+
+    def _copy(self, tensor: Any, non_blocking: bool) -> Any:
+        """A buffer grows if a tensor needs it."""
+        torch = sys.modules["torch"]
+        buffer, start, end = self._buffers[0], self._used, self._used + tensor.nbytes
         with torch.inference_mode():
-            if buffer is None or buffer.nbytes < end or (tensor.is_cuda and not self._used and not buffer.is_pinned()):
+            if buffer is None or buffer.nbytes < end or (tensor.is_cuda and not start and not buffer.is_pinned()):
                 buffer = self._buffers[0] = None
                 buffer = self._buffers[0] = torch.empty(max(end, BUFFER_BYTES), dtype=torch.uint8, device="cpu",
                                                         pin_memory=tensor.is_cuda)
-            copy = buffer[self._used:end].view(tensor.dtype).view(tensor.shape).copy_(tensor)
-        self._items.append(describe(copy))
+            copy = buffer[start:end].view(tensor.dtype).view(tensor.shape).copy_(tensor, non_blocking=non_blocking)
         self._used = end + -end % _ALIGNMENT
+        return copy
 
     def _hand_over(self) -> None:
         self.wait()
@@ -49,7 +67,7 @@ class Staging:
             self._taking = thread.submit(self._take, self._items)
             thread.shutdown(wait=False)
             self._buffers.reverse()
-            self._items, self._used = [], 0
+        self._items, self._used = [], 0
 
     def pause(self) -> None:
         """Returns when the thread is idle. Its error is kept for `wait`."""

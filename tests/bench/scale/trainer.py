@@ -1,4 +1,5 @@
 """The parts `masters` and `patch`, which measure a remote rank, the trainer's daemon and the daemon that receives from it."""
+import json
 import logging
 import os
 import time
@@ -7,21 +8,23 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 
 import budget
 import godwit
+import numpy as np
 import phases
 from blocks import Block, Tensors, write_checkpoint
-from harness import POLICY, Fleet
+from harness import POLICY, Fleet, check
 from harness.publishing import PORT, from_afar, secret
-from model import PATIENCE
+from model import PATIENCE, must_run
 from processes import Group, forked, minus, own_usage_reader, thread_times, thread_times_since, wait_until_idle
 from results import GB, result
 from scripted_ranks import ScriptedRanks
 from serving import use_defaults
 from zero_model import ZeroModel, block_steps
 
-RANK_SHARE = 0.25
+RANK_SHARE, WHOLE_RANK_BYTES = 0.25, 128 << 20  # Multiplying a part of a small share would overstate what a step pays once.
 logging.getLogger("godwit").setLevel(logging.ERROR)  # Ranks would warn of the tensors that do not change.
 
 
@@ -41,31 +44,70 @@ def begun(tensors: Tensors) -> Iterator[Fleet]:
         yield fleet
 
 
+def put_masters(version: godwit.Version, tensors: Tensors, peaks: dict[str, float]) -> None:
+    publisher = version._publisher
+    parts = [version._part(name, None, peaks.get(name.split(".", 6)[-1]), publisher._viewer.view(tensor.bits))
+             for name, tensor in tensors.items()]
+    in_buffer = godwit.publisher.BUFFER_BYTES // parts[0].bytes  # Tensors from a GPU reach the library in these groups.
+    for first in range(0, len(parts), in_buffer):
+        godwit.publisher._put_many(publisher._lib, publisher._handle, parts[first:first + in_buffer])
+
+
+def put_quantised(version: godwit.Version, tensors: Tensors, peaks: dict[str, float], packed: dict[str, Any]) -> float:
+    """Makes the calls that a publisher makes for a GPU's results, and returns the seconds during which the GPU is idle."""
+    publisher, idle = version._publisher, 0.0
+    for name, tensor in tensors.items():
+        start, matrix = time.thread_time(), name.split(".", 6)[-1]
+        part, scaling = version._scaling(name, tensor.bits.shape, None, peaks[matrix])
+        idle += time.thread_time() - start
+        check(scaling.global_scale, f"the library does not let the GPU quantise {name}")
+        part.bits, part.bytes = packed[matrix].ctypes.data, packed[matrix].nbytes
+        godwit.publisher._put_many(publisher._lib, publisher._handle, [part])
+    return idle
+
+
 def rank(fleet: Fleet, block: Block, count: int) -> AbstractContextManager[Group]:
-    """It is asked for a version's number and its masters, and answers what it used for putting them and for the rest."""
+    """It is asked for a version's number and its masters. It answers what it used for putting them and for the rest, and how
+    much of the first cannot overlap the GPU's work."""
     def serve(_: int, pipe: Connection) -> None:
         publisher = godwit.Publisher(keep=block.target.keep, timeout=PATIENCE, progress=False, **from_afar(fleet.trainer))
         usage = own_usage_reader()
         pipe.send(None)
         while True:
             number, side = pipe.recv()
-            peaks = peaks_from_gpu(block, side)
-            tensors, start = block.target.repeated(copied_from_gpu(block, side), count), usage()
+            # The first masters of a run go to the host, because they settle its rule.
+            peaks, packed = peaks_from_gpu(block, side), quantised_on_gpu(block, side) if number > 1 else {}
+            tensors, idle, start = block.target.repeated(copied_from_gpu(block, side), count), 0.0, usage()
             with publisher.version(number) as version:
-                parts = [version._part(name, None, peaks.get(name.split(".", 6)[-1]), publisher._viewer.view(tensor.bits))
-                         for name, tensor in tensors.items()]
-                in_buffer = godwit.publisher.BUFFER_BYTES // parts[0].bytes  # Tensors from a GPU reach the library in these groups.
-                for first in range(0, len(parts), in_buffer):
-                    godwit.publisher._put_many(publisher._lib, publisher._handle, parts[first:first + in_buffer])
+                if packed:
+                    idle = put_quantised(version, tensors, peaks, packed)
+                else:
+                    put_masters(version, tensors, peaks)
                 put = usage()
-            pipe.send((minus(put, start), minus(usage(), put)))
+            pipe.send((minus(put, start), minus(usage(), put), idle))
 
     return forked(1, serve)
 
 
 def copied_from_gpu(block: Block, version: int) -> Tensors:
-    """A publisher rounds to bf16 on the GPU, but quantises on the host."""
+    """A publisher rounds to bf16 on the GPU. Whatever it does not quantise there goes to the host as masters."""
     return (block.served if block.target.format == "bf16" else block.masters)[version]
+
+
+def quantised_on_gpu(block: Block, version: int) -> dict[str, Any]:
+    """Returns the bits of each quantised part. Only NVFP4 has those, and not in an older build."""
+    if block.target.format != "nvfp4" or not hasattr(godwit.Version, "_scaling"):
+        return {}
+    served = block.served[version]
+    return {name: np.concatenate([array.view("u1").ravel() for array in (bits[len(bits) // 2], served[name].bits,
+                                                                         served[f"{name}_scale"].bits)])
+            for name, (_, bits) in block.masters[version].items()}
+
+
+def device_work(block: Block) -> dict[str, float]:
+    """What device_work.py counts for one block."""
+    shapes = (f"{rows}x{columns}" for rows, columns in block.target.shapes().values())
+    return dict(json.loads(must_run(f"{os.environ['VENV']}/bin/python", Path(__file__).with_name("device_work.py"), *shapes)))
 
 
 def peaks_from_gpu(block: Block, version: int) -> dict[str, float]:
@@ -76,15 +118,24 @@ def peaks_from_gpu(block: Block, version: int) -> dict[str, float]:
 
 def masters(block: Block, name: str, steps: int) -> budget.Seconds:
     share = block.target.blocks / block.target.ranks
-    count = max(1, round(RANK_SHARE * share))
+    count = max(1, round(share if share * block.bytes <= WHOLE_RANK_BYTES else RANK_SHARE * share))
     with begun(block.target.repeated(block.served[0], count)) as fleet, rank(fleet, block, count) as one:
-        usages = sorted([one.ask(version, version % 2)[0] for version in range(1, steps + 2)][1:])[(steps - 1) // 2]
+        *usages, idle = sorted([one.ask(version, version % 2)[0] for version in range(1, steps + 2)][1:])[(steps - 1) // 2]
     putting, encoding = (share / count * (usage.serial + usage.parallel(budget.RANK_THREADS)) for usage in usages)
-    size = share * sum(tensor.bits.nbytes for tensor in copied_from_gpu(block, 0).values())
+    size, idle = share * sum(tensor.bits.nbytes for tensor in copied_from_gpu(block, 0).values()), share / count * idle
     copying = size / budget.BUS_BYTES_PER_S + size / budget.GPU_BYTES_PER_S
+    if quantised_on_gpu(block, 0):
+        work = {key: share * value for key, value in device_work(block).items()}
+        result("masters.gpu", work["device_bytes"] / size, "times_the_masters", model=name, launches=round(work["launches"]),
+               to_host=work["bus_bytes"] / size, dispatching_s=work["dispatching_s"], checking_s=work["checking_s"])
+        copying = budget.gpu_seconds(work["launches"], work["waits"], work["bus_bytes"])
+        copying += work["device_bytes"] / budget.GPU_BYTES_PER_S
+        putting += work["dispatching_s"] + work["launches"] * budget.LAUNCH_S - idle
+        idle += work["checking_s"]
     result("masters.cpu", share / count * sum(usage.cpu for usage in usages), "core_s_of_a_rank", model=name,
-           serial=share / count * sum(usage.serial for usage in usages), copying_s=copying, putting_s=putting, encoding_s=encoding)
-    return {"ranks": max(copying, putting) + encoding}  # One buffer is copied while the other is put.
+           serial=share / count * sum(usage.serial for usage in usages), copying_s=copying, putting_s=putting, between_s=idle,
+           encoding_s=encoding)
+    return {"ranks": max(copying, putting) + idle + encoding}  # One buffer is filled while the other is put.
 
 
 def idle_rank(fleet: Fleet, number: int) -> AbstractContextManager[Group]:
