@@ -32,6 +32,7 @@ static void close_inside(struct gw_cuda *c)
 	gw_cuda_blocks_free(c, NULL);
 	gw_cuda_lists_free(c);
 	gw_cuda_work_free(c);
+	gw_cuda_host_room_free(c);
 	if (c->results)
 		(void)c->driver.release(c->results);
 	if (c->keys)

@@ -122,9 +122,10 @@ int gw_cuda_work(struct gw_cuda *c, uint64_t least, uint64_t wanted);
 void gw_cuda_work_done(struct gw_cuda *c);
 /* Gives c->host at least that size. */
 int gw_cuda_host_room(struct gw_cuda *c, uint64_t bytes);
+void gw_cuda_host_room_free(struct gw_cuda *c);
 /* Frees what was kept for more batches. It is called without the context. */
 int gw_cuda_end_staging(struct gw_cuda *c);
-/* Frees both. */
+/* Frees c->work, and c->host unless it is worth keeping for the next step. */
 void gw_cuda_work_free(struct gw_cuda *c);
 
 /* --- windows.c. Windows are checked and not empty. `layout` is what gw_cuda_put_layout has returned. --- */

@@ -12,6 +12,10 @@
  * during staging. */
 enum { KEPT_BYTES = 4 << 20, PAGE = 4096 };
 
+/* Allocating and pinning host memory would be the first thing that every step waits for, so this much outlasts staging.
+ */
+enum { KEPT_PINNED_BYTES = 3 * GW_DEV_BATCH_BYTES / 2 };
+
 /* A step's changes take about half of this part of the weights' memory, and the pause is short only if they are on the
  * GPU. The rest is for decoding them. */
 enum { DEFAULT_SHARE = 32 };
@@ -115,7 +119,7 @@ int gw_cuda_work(struct gw_cuda *c, uint64_t least, uint64_t wanted)
 	return gw_cuda_room(c, &c->work, least, wanted);
 }
 
-static void free_host_room(struct gw_cuda *c)
+void gw_cuda_host_room_free(struct gw_cuda *c)
 {
 	if (c->is_host_pinned)
 		(void)c->driver.host_unregister(c->host);
@@ -129,7 +133,7 @@ int gw_cuda_host_room(struct gw_cuda *c, uint64_t bytes)
 {
 	if (bytes <= c->host_bytes)
 		return 0;
-	free_host_room(c);
+	gw_cuda_host_room_free(c);
 	bytes = gw_div_up(bytes + bytes / 2, PAGE) * PAGE;
 	c->host = aligned_alloc(PAGE, bytes);
 	if (!c->host)
@@ -143,7 +147,8 @@ int gw_cuda_host_room(struct gw_cuda *c, uint64_t bytes)
 void gw_cuda_work_free(struct gw_cuda *c)
 {
 	gw_cuda_room_free(c, &c->work);
-	free_host_room(c);
+	if (!c->is_host_pinned || c->host_bytes > KEPT_PINNED_BYTES)
+		gw_cuda_host_room_free(c);
 	c->is_staging = 0;
 }
 

@@ -17,7 +17,6 @@ struct staging {
 	struct gw_list_build **builds; /* one a rank */
 	struct gw_overlay *over;       /* one a rank, or NULL */
 	struct gw_ahead *ahead;        /* what devices decode themselves */
-	const struct gw_plan_window *only; /* the window that is staged by itself, or NULL: all that hold a change */
 	struct gw_stage_batch *batch;
 	struct gw_patch_info info;
 	const struct gw_patch_tensor **named; /* for each tensor of the plan; NULL if the patch leaves it alone */
@@ -116,10 +115,10 @@ static int find_companion(struct staging *g, const struct gw_patch_tensor *p, co
 			 c->name);
 }
 
-static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p,
-		      struct gw_refusal *no)
+static int run_tensor(struct staging *g, const struct gw_stage_tile *tile, struct gw_refusal *no)
 {
-	struct gw_stage_tile tile = {.stage = g->s, .over = g->over, .tensor = t, .only = g->only, .patch = p};
+	const struct gw_plan_tensor *t = tile->tensor;
+	const struct gw_patch_tensor *p = tile->patch;
 	int whole = p && p->kind == GW_TENSOR_WHOLE;
 	const struct gw_plan_tensor *companion;
 	struct gw_tiling tiling = {.count = whole ? p->blob.chunks : 0};
@@ -133,8 +132,7 @@ static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const s
 		err = gw_tiling_init(&tiling, t->dtype, t->dims, t->shape, 0);
 	if (err)
 		return gw_refuse(no, err, t->name, "tensor %s: %s", t->name, gw_err_text(err));
-	err = gw_ahead_enter(g->ahead, &tile);
-	return err ? err : gw_stage_batch_add(g->batch, &tile, companion, &tiling);
+	return gw_stage_batch_add(g->batch, tile, companion, &tiling);
 }
 
 static int staged_places(const struct staging *g, const struct gw_plan_tensor *t)
@@ -151,19 +149,27 @@ static int staged_places(const struct staging *g, const struct gw_plan_tensor *t
 }
 
 /* Where nobody knows what memory holds, copies may differ from their owners: each window is compared by itself. */
-static int run_windows(struct staging *g, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p,
-		       struct gw_refusal *no)
+static int run_windows(void *arg, const struct gw_plan_tensor *t, const struct gw_hot *hot, const struct gw_ready_tile *ready)
 {
+	struct staging *g = arg;
+	struct gw_stage_tile tile = {.stage = g->s, .over = g->over, .tensor = t, .hot = hot, .ready = ready};
 	int err = 0;
 
+	if (g->s->arriving && g->s->arriving->cancelled)
+		return GW_EINTR;
+	tile.patch = g->named[t - gw_plan_tensor(g->s->plan, 0)];
 	if (!g->s->unknown)
-		return run_tensor(g, t, p, no);
+		return run_tensor(g, &tile, g->no);
 	for (size_t i = 0; !err && i < t->window_n; i++) {
-		g->only = &t->windows[i];
-		err = run_tensor(g, t, p, no);
+		tile.only = &t->windows[i];
+		err = run_tensor(g, &tile, g->no);
 	}
-	g->only = NULL;
 	return err;
+}
+
+static int flush_batch(void *arg)
+{
+	return gw_stage_batch_flush(((struct staging *)arg)->batch);
 }
 
 /* Whether the bytes of that tensor, which may be NULL, and of its companion are verified. */
@@ -177,12 +183,11 @@ static int has_arrived(const struct gw_arriving *a, const struct gw_patch_tensor
 }
 
 /* Stages those of the *count pending tensors that have arrived and are at least so wide, and leaves the others pending. */
-static int run_round(struct staging *g, size_t *count, unsigned width, struct gw_refusal *no)
+static int run_round(struct staging *g, size_t *count, unsigned width)
 {
 	const struct gw_arriving *arriving = g->s->arriving;
 	const struct gw_plan_tensor *first = *count ? gw_plan_tensor(g->s->plan, 0) : NULL;
 	size_t ready = 0, left = 0;
-	int err = 0;
 
 	for (size_t i = 0; i < *count; i++) {
 		const struct gw_plan_tensor *t = g->pending[i];
@@ -193,13 +198,7 @@ static int run_round(struct staging *g, size_t *count, unsigned width, struct gw
 			g->pending[left++] = t;
 	}
 	*count = left;
-	gw_ahead_begin(g->ahead, g->round, ready);
-	for (size_t i = 0; !err && i < ready; i++) {
-		if (arriving && arriving->cancelled)
-			return GW_EINTR;
-		err = run_windows(g, g->round[i], g->named[g->round[i] - first], no);
-	}
-	return err ? err : gw_stage_batch_flush(g->batch);
+	return gw_ahead_run(g->ahead, g->round, ready);
 }
 
 /* Finds some of the plan's tensors in the patch and the new table. Nothing looks them up by name after this. */
@@ -235,9 +234,9 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 	do {
 		/* A launch lasts as long as its slowest tile. Those of unquantised tensors have fifty times the changes of the others,
 		 * and would hold up every launch if they were spread over all lots. */
-		err = gw_ahead_keeps(g->ahead) ? run_round(g, &count, 2, no) : 0;
+		err = gw_ahead_keeps(g->ahead) ? run_round(g, &count, 2) : 0;
 		if (!err)
-			err = run_round(g, &count, 1, no);
+			err = run_round(g, &count, 1);
 		if (!err && count)
 			err = s->arriving->wait(s->arriving->ctx);
 	} while (!err && count);
@@ -276,7 +275,7 @@ static int init(struct staging *g)
 		err = s->pool->run(s->pool, g->ranks, init_overlay, g);
 	if (!err)
 		err = gw_stage_batch_new(&g->batch, s, g->builds, g->no);
-	return err ? err : gw_ahead_new(&g->ahead, s, g->batch, g->over, g->named, g->held);
+	return err ? err : gw_ahead_new(&g->ahead, s, (struct gw_ahead_user){g, run_windows, flush_batch}, g->over, g->named, g->held);
 }
 
 static void fini(struct staging *g, int has_failed)

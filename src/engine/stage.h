@@ -32,6 +32,7 @@ struct gw_stage {
 	const struct gw_plan *plan;
 	const struct gw_rank_mem *ranks;
 	struct gw_pool *pool;
+	struct gw_pool *waiters;              /* One task uses `pool`, while one for each rank waits for its device. It may be NULL. */
 	const struct gw_table *base;          /* what the patch is from: what memory holds, or what is staged over it */
 	int unknown;                          /* nobody knows what memory holds (only for an anchor) */
 	const struct gw_list_header *const *over; /* lists staged over the memory, one a rank; or NULL */
@@ -41,6 +42,7 @@ struct gw_stage {
 	uint64_t from;                        /* what memory holds, for the lists' headers */
 	uint64_t to;
 	uint64_t list_max_bytes;              /* of one rank */
+	uint64_t lot_bytes;                   /* about what a device gets at a time; 0 for the default, which tests may lower */
 	const struct gw_list_mem *mem;        /* one a rank: where its list grows */
 	int discards_kept;                    /* No list names what the devices have kept so far. */
 	int may_keep;                         /* They may then keep changes of this patch. */

@@ -54,7 +54,7 @@ struct gw_stage_batch {
 	struct range *ranges;
 	size_t range_count, range_max;
 	uint64_t expected_records;
-	int is_reserved, err; /* The tasks have run, and their fragments have places. */
+	int err;
 };
 
 /* --- on the workers --- */
@@ -150,8 +150,9 @@ static int stage_tile(struct worker *w, struct task *task, struct range *range, 
 	return err ? err : ready->kept.disagree || memcmp(range->lane, lane, sizeof lane) != 0 ? GW_EFINGERPRINT : 0;
 }
 
-static int run_task(struct gw_stage_batch *b, size_t i, unsigned worker)
+static int run_task(void *arg, size_t i, unsigned worker)
 {
+	struct gw_stage_batch *b = arg;
 	struct task *task = &b->tasks[i];
 	struct worker *w;
 
@@ -172,34 +173,18 @@ static int run_task(struct gw_stage_batch *b, size_t i, unsigned worker)
 	return task->err;
 }
 
-static int fill_lists(const struct gw_stage_batch *b, size_t i)
+static int fill_lists(void *arg, size_t i, unsigned worker)
 {
+	const struct gw_stage_batch *b = arg;
 	struct gw_list_fragment **fragments = &b->fragments[i * b->ranks];
 
+	(void)worker;
 	for (uint32_t rank = 0; rank < b->ranks; rank++) {
 		if (fragments[rank])
 			gw_list_fill(b->lists[rank], fragments[rank]);
 		free(fragments[rank]);
 		fragments[rank] = NULL;
 	}
-	return 0;
-}
-
-struct round {
-	struct gw_stage_batch *batch;
-	size_t waits;
-	void (*wait)(void *arg, size_t i);
-	void *arg;
-};
-
-static int run_in_round(void *arg, size_t i, unsigned worker)
-{
-	const struct round *r = arg;
-
-	if (i >= r->waits)
-		return r->batch->is_reserved ? fill_lists(r->batch, i - r->waits)
-					     : run_task(r->batch, i - r->waits, worker);
-	r->wait(r->arg, i);
 	return 0;
 }
 
@@ -278,25 +263,21 @@ static int take_task(struct gw_stage_batch *b, size_t i)
 	return err ? refuse_tensor(b, last->first.tensor->name, err) : 0;
 }
 
-void gw_stage_batch_run_beside(struct gw_stage_batch *b, size_t n, void (*wait)(void *arg, size_t i), void *arg)
-{
-	struct gw_pool *pool = b->stage->pool;
-	const int err =
-		pool->run(pool, n + (b->err ? 0 : b->task_count), run_in_round, &(struct round){b, n, wait, arg});
-
-	/* Every task before the first that failed has run, so take_task meets that one first. */
-	for (size_t i = 0; !b->err && !b->is_reserved && i < b->task_count; i++)
-		b->err = take_task(b, i);
-	b->err = b->err ? b->err : err;
-	if (b->is_reserved && !b->err)
-		b->expected_records = b->task_count = b->range_count = 0;
-	b->is_reserved = b->task_count != 0;
-}
-
 int gw_stage_batch_flush(struct gw_stage_batch *b)
 {
-	while (!b->err && b->task_count)
-		gw_stage_batch_run_beside(b, 0, NULL, NULL);
+	struct gw_pool *pool = b->stage->pool;
+	int err;
+
+	if (b->err || !b->task_count)
+		return b->err;
+	err = pool->run(pool, b->task_count, run_task, b);
+	/* Every task before the first that failed has run, so take_task meets that one first. */
+	for (size_t i = 0; !b->err && i < b->task_count; i++)
+		b->err = take_task(b, i);
+	if (!b->err)
+		b->err = err ? err : pool->run(pool, b->task_count, fill_lists, b);
+	if (!b->err)
+		b->expected_records = b->task_count = b->range_count = 0;
 	return b->err;
 }
 

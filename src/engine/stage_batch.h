@@ -24,9 +24,6 @@ void gw_stage_batch_free(struct gw_stage_batch *b);
 int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *common,
 		       const struct gw_plan_tensor *companion, const struct gw_tiling *tiling);
 
-/* Runs n tasks that wait for devices and cannot fail, while the other workers do the batch's next round. The batch must
- * be flushed before more is added, which also reports that round's error. */
-void gw_stage_batch_run_beside(struct gw_stage_batch *b, size_t n, void (*wait)(void *arg, size_t i), void *arg);
 /* Runs all that was added, and checks the tensors' fingerprints. */
 int gw_stage_batch_flush(struct gw_stage_batch *b);
 

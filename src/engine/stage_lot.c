@@ -1,11 +1,11 @@
 #include "engine/stage_lot.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/arena.h"
 #include "base/num.h"
-#include "engine/tile_request.h"
 #include "patch/codec/body.h"
 #include "patch/codec/join.h"
 
@@ -27,21 +27,20 @@ struct ticket {
 /* All threads share one lock of malloc, so each has its own memory. */
 struct lot_worker {
 	struct gw_stage_worker tile;
-	struct gw_arena arena, previous;
+	struct gw_arena arena;
 };
 
 struct gw_lot {
 	const struct gw_stage *s;
-	struct gw_stage_batch *batch;
-	uint32_t devices[GW_PLAN_RANKS_MAX], device_count; /* the ranks that can decode */
+	uint32_t ranks, device_count; /* all, and those that can decode */
 	struct gw_lot_tensor *const *tensors;
 	struct gw_buffer ticket_memory;
 	struct ticket *tickets;
 	size_t n;
 	size_t from, to; /* the jobs whose bits are being read */
 	_Atomic int has_more, needs_host;
-	int has_failed;
-	struct gw_tile_request *requests;
+	int is_asking, has_summed;
+	struct gw_tile_request *requests; /* one for each rank */
 	struct lot_worker workers[];
 };
 
@@ -153,7 +152,7 @@ static int try_to_keep(const struct gw_lot *l, struct ticket *owner, struct gw_a
 	const struct gw_lot_tensor *t = owner->job->tensor;
 	struct tile_copy *copies;
 
-	if (!t->may_be_kept || !l->requests[owner->rank].can_keep ||
+	if (!t->may_be_kept || !l->requests[owner->rank].device->can_keep ||
 	    !gw_tile_job_find_copies(owner->job, arena, t->copies_max, &copies, &owner->copy_count))
 		return 0;
 	send_to_device(owner, t->is_companion ? GW_TILE_KEEP_AND_FETCH : GW_TILE_KEEP);
@@ -200,13 +199,18 @@ static int prepare(void *arg, size_t i, unsigned worker)
 }
 
 /* Collects jobs of the rank that have the dtype and the way of the first one. */
-static void collect(struct gw_lot *l, size_t rank, struct gw_tile_request *r)
+static int collect(void *arg, size_t rank, unsigned worker)
 {
+	struct gw_lot *l = arg;
+	struct gw_tile_request *r = &l->requests[rank];
 	uint64_t bytes = 0;
 	enum gw_dtype dtype = 0;
 	int has_more = 0;
 
+	(void)worker;
 	r->n = 0;
+	if (!r->device->rank->dev.ops->decode)
+		return 0;
 	for (struct ticket *t = l->tickets; t < l->tickets + l->n; t++) {
 		if (t->rank != rank || t->place != ON_DEVICE)
 			continue;
@@ -223,15 +227,14 @@ static void collect(struct gw_lot *l, size_t rank, struct gw_tile_request *r)
 								   : NOWHERE;
 	}
 	l->has_more |= has_more;
+	return 0;
 }
 
-static void ask_device(void *arg, size_t device)
+static int receive(void *arg, size_t rank, unsigned worker)
 {
-	struct gw_lot *l = arg;
-	struct gw_tile_request *r = &l->requests[l->devices[device]];
-
-	collect(l, l->devices[device], r);
-	gw_tile_request_send(r);
+	(void)worker;
+	gw_tile_request_receive(&((struct gw_lot *)arg)->requests[rank]);
+	return 0;
 }
 
 static int is_sound(const struct tile_job *j, const struct tile_step *s)
@@ -307,15 +310,6 @@ static int sum_kept(void *arg, size_t i, unsigned worker)
 		l->has_more = 1;
 	}
 	return 0;
-}
-
-static void ask_devices(struct gw_lot *l)
-{
-	do {
-		l->has_more = 0;
-		gw_stage_batch_run_beside(l->batch, l->device_count, ask_device, l);
-		(void)l->s->pool->run(l->s->pool, l->n, check_decoded, l);
-	} while (l->has_more);
 }
 
 /* --- on the host --- */
@@ -401,7 +395,7 @@ static void decode_on_host(struct gw_lot *l)
 			j->bits = bits + bytes;
 			bytes += elements_of(j) * j->dev.w.width + j->dev.part_count * sizeof *j->parts;
 		}
-		if (bytes && !pool->run(pool, gw_plan_ranks(l->s->plan), read_bits, l))
+		if (bytes && !pool->run(pool, l->ranks, read_bits, l))
 			(void)pool->run(pool, l->to - l->from, decode_bits, l);
 	}
 	free(bits);
@@ -417,13 +411,52 @@ static uint32_t most_copies(const struct gw_lot *l, const struct gw_plan_tensor 
 	return (uint32_t)gw_min_u64(count, l->device_count - 1);
 }
 
-void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_t count)
+/* Returns whether any device has something to do. */
+static int collect_requests(struct gw_lot *l)
+{
+	l->has_more = 0;
+	if (!l->device_count)
+		return 0;
+	(void)l->s->pool->run(l->s->pool, l->ranks, collect, l);
+	for (uint32_t rank = 0; rank < l->ranks; rank++)
+		l->is_asking |= l->requests[rank].n != 0;
+	return l->is_asking;
+}
+
+int gw_lot_resume(struct gw_lot *l)
 {
 	struct gw_pool *pool = l->s->pool;
 
+	if (l->is_asking)
+		(void)pool->run(pool, l->ranks, receive, l);
+	l->is_asking = 0;
+	do {
+		(void)pool->run(pool, l->n, check_decoded, l);
+		/* The sums of a tile are complete only when no rank has any of it left to do. */
+		if (!l->has_more && !l->has_summed) {
+			(void)pool->run(pool, l->n, sum_kept, l);
+			l->has_summed = 1;
+		}
+	} while (l->has_more && !collect_requests(l));
+	if (!l->is_asking && l->needs_host)
+		decode_on_host(l);
+	return l->is_asking;
+}
+
+void gw_lot_ask(struct gw_lot *l, uint32_t rank)
+{
+	assert(l->is_asking && rank < l->ranks);
+	gw_tile_request_send(&l->requests[rank]);
+}
+
+int gw_lot_begin(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_t count)
+{
+	struct gw_pool *pool = l->s->pool;
+
+	assert(!l->is_asking);
 	l->tensors = tensors;
 	l->n = 0;
-	l->needs_host = 0;
+	l->needs_host = l->has_summed = 0;
 	for (size_t i = 0; i < count; i++) {
 		tensors[i]->first_job = l->n;
 		tensors[i]->copies_max = tensors[i]->may_be_kept ? most_copies(l, tensors[i]->common.tensor) : 0;
@@ -431,52 +464,18 @@ void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_
 	}
 	l->tickets = gw_buffer_grow(&l->ticket_memory, l->n * sizeof *l->tickets);
 	if (!l->n || !l->tickets || pool->run(pool, count, make_jobs, l))
-		return;
+		return 0;
 	(void)pool->run(pool, l->n, prepare, l);
-	ask_devices(l);
-	(void)pool->run(pool, l->n, sum_kept, l);
-	if (l->has_more)
-		ask_devices(l);
-	if (l->needs_host)
-		decode_on_host(l);
+	return collect_requests(l) || gw_lot_resume(l);
 }
 
 void gw_lot_forget(struct gw_lot *l)
 {
-	for (unsigned i = 0; i < l->s->pool->width; i++) {
-		const struct gw_arena older = l->workers[i].previous;
-
-		l->workers[i].previous = l->workers[i].arena;
-		l->workers[i].arena = older;
+	for (unsigned i = 0; i < l->s->pool->width; i++)
 		gw_arena_recycle(&l->workers[i].arena);
-	}
 }
 
-static int begin_keeping(void *arg, size_t device, unsigned worker)
-{
-	struct gw_lot *l = arg;
-
-	(void)worker;
-	gw_tile_request_begin_keeping(&l->requests[l->devices[device]], l->s->kept_seed);
-	l->requests[l->devices[device]].can_keep &= l->s->may_keep != 0;
-	return 0;
-}
-
-int gw_lot_keeps(const struct gw_lot *l)
-{
-	uint32_t able = 0;
-
-	for (uint32_t i = 0; i < l->device_count; i++)
-		able += l->requests[l->devices[i]].can_keep != 0;
-	return able && able == l->device_count && gw_patch_part_count(l->s->patch) == 1;
-}
-
-uint32_t gw_lot_kept_name(const struct gw_lot *l, uint32_t rank)
-{
-	return l->requests[rank].kept_name;
-}
-
-int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_stage_batch *batch)
+int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_tile_device *devices)
 {
 	struct gw_lot *l = calloc(1, sizeof *l + s->pool->width * sizeof *l->workers);
 
@@ -485,42 +484,37 @@ int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_stage_ba
 		return GW_ENOMEM;
 	}
 	l->s = s;
-	l->batch = batch;
-	for (uint32_t i = 0; i < gw_plan_ranks(s->plan); i++) {
-		l->requests[i].rank = &s->ranks[i];
-		if (s->ranks[i].dev.ops->decode)
-			l->devices[l->device_count++] = i;
+	l->ranks = gw_plan_ranks(s->plan);
+	for (uint32_t i = 0; i < l->ranks; i++) {
+		l->requests[i].device = &devices[i];
+		l->device_count += s->ranks[i].dev.ops->decode != NULL;
 	}
-	if (s->discards_kept)
-		(void)s->pool->run(s->pool, l->device_count, begin_keeping, l);
-	for (unsigned i = 0; i < s->pool->width; i++) {
+	for (unsigned i = 0; i < s->pool->width; i++)
 		gw_arena_init(&l->workers[i].arena, SIZE_MAX);
-		gw_arena_init(&l->workers[i].previous, SIZE_MAX);
-	}
 	*out = l;
 	return 0;
 }
 
-static int end_request(void *arg, size_t rank, unsigned worker)
+/* Unmapping this much memory takes a while, so each task frees one worker's or one rank's. */
+static int free_memory(void *arg, size_t i, unsigned worker)
 {
-	const struct gw_lot *l = arg;
+	struct gw_lot *l = arg;
 
 	(void)worker;
-	gw_tile_request_end(&l->requests[rank], l->has_failed);
+	if (i < l->ranks) {
+		gw_tile_request_free(&l->requests[i]);
+		return 0;
+	}
+	gw_stage_worker_free(&l->workers[i - l->ranks].tile);
+	gw_arena_reset(&l->workers[i - l->ranks].arena);
 	return 0;
 }
 
-void gw_lot_free(struct gw_lot *l, int has_failed)
+void gw_lot_free(struct gw_lot *l)
 {
 	if (!l)
 		return;
-	l->has_failed = has_failed;
-	(void)l->s->pool->run(l->s->pool, gw_plan_ranks(l->s->plan), end_request, l);
-	for (unsigned i = 0; i < l->s->pool->width; i++) {
-		gw_stage_worker_free(&l->workers[i].tile);
-		gw_arena_reset(&l->workers[i].arena);
-		gw_arena_reset(&l->workers[i].previous);
-	}
+	(void)l->s->pool->run(l->s->pool, l->ranks + l->s->pool->width, free_memory, l);
 	free(l->ticket_memory.p);
 	free(l->requests);
 	free(l);

@@ -9,13 +9,13 @@
 #ifndef GW_ENGINE_STAGE_LOT_H
 #define GW_ENGINE_STAGE_LOT_H
 
-#include "engine/stage_batch.h"
+#include "engine/tile_request.h"
 
 struct gw_lot_tensor {
 	struct gw_stage_tile common;
 	int is_companion;
 	int may_be_kept; /* The batch will check its sums, and no other tensor shares its memory. */
-	/* The rest are results, which last until the second call of gw_lot_forget. */
+	/* The rest are results, which last until gw_lot_forget. */
 	struct gw_hot *hot;	       /* what changes, if it is a companion */
 	struct gw_ready_tile *changes; /* for each tile; or NULL */
 	_Atomic uint32_t decoded_count;
@@ -27,14 +27,18 @@ struct gw_lot_tensor {
  * millions. */
 struct gw_lot;
 
-/* The batch runs while the devices decode. */
-int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_stage_batch *batch);
-void gw_lot_free(struct gw_lot *l, int has_failed);
-/* Whether all devices still keep changes, as far as that is known. */
-int gw_lot_keeps(const struct gw_lot *l);
-/* Returns the name of what that rank's device has kept, or 0. */
-uint32_t gw_lot_kept_name(const struct gw_lot *l, uint32_t rank);
-void gw_lot_decode(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_t count);
+/* `devices` has one entry for each rank, and may be shared with another lot. */
+int gw_lot_new(struct gw_lot **out, const struct gw_stage *s, struct gw_tile_device *devices);
+void gw_lot_free(struct gw_lot *l);
+
+/*
+ * Decoding takes turns. The first two functions do the host's work until it needs the devices, and return whether it
+ * does. In that case the caller calls gw_lot_ask for every rank, on any threads, and then gw_lot_resume. The array of
+ * tensors must last until the end. gw_lot_ask does not use the stage's pool, so another lot can use it meanwhile.
+ */
+int gw_lot_begin(struct gw_lot *l, struct gw_lot_tensor *const *tensors, size_t count);
+int gw_lot_resume(struct gw_lot *l);
+void gw_lot_ask(struct gw_lot *l, uint32_t rank);
 void gw_lot_forget(struct gw_lot *l);
 
 #endif

@@ -22,10 +22,20 @@ static int discard_kept(const struct gw_rank_mem *m)
 				(struct gw_list_mem){NULL, NULL}, NULL);
 }
 
-void gw_tile_request_begin_keeping(struct gw_tile_request *r, uint32_t seed)
+void gw_tile_device_begin_keeping(struct gw_tile_device *d, uint32_t seed)
 {
-	r->can_keep = r->rank->dev.ops->keep && !discard_kept(r->rank);
-	r->last_name = seed;
+	d->can_keep = d->rank->dev.ops->keep && !discard_kept(d->rank);
+	d->last_name = seed;
+}
+
+void gw_tile_device_end(struct gw_tile_device *d, int has_failed)
+{
+	const struct gw_rank_mem *m = d->rank;
+
+	if (has_failed && d->kept_name)
+		(void)discard_kept(m);
+	if (d->was_asked)
+		(void)m->dev.ops->read(m->dev.dev, NULL, 0, m->mem, m->segments);
 }
 
 int gw_tile_request_add(struct gw_tile_request *r, const struct tile_job *j, const struct gw_dev_window *copy)
@@ -53,18 +63,20 @@ int gw_tile_request_add(struct gw_tile_request *r, const struct tile_job *j, con
 /* A device that refuses is most likely full, so it is not asked again. */
 static int keep(struct gw_tile_request *r, struct gw_list_mem out)
 {
-	const struct gw_rank_mem *m = r->rank;
-	struct gw_dev_keeping keeping = {.after = r->kept_name, .tiles = r->kept.p};
+	struct gw_tile_device *d = r->device;
+	const struct gw_rank_mem *m = d->rank;
+	struct gw_dev_keeping keeping = {.after = d->kept_name, .tiles = r->kept.p};
 
-	r->last_name += r->last_name == UINT32_MAX ? 2 : 1;
-	keeping.name = r->last_name;
+	if (d->has_refused)
+		return 0;
+	d->last_name += d->last_name == UINT32_MAX ? 2 : 1;
+	keeping.name = d->last_name;
 	if (r->way == GW_TILE_KEEP)
 		out.grow = NULL;
-	r->can_keep = r->can_keep &&
-		      !m->dev.ops->keep(m->dev.dev, &keeping, r->tiles.p, r->n, m->mem, m->segments, out, &r->answer);
-	if (r->can_keep)
-		r->kept_name = keeping.name;
-	return r->can_keep;
+	d->has_refused = m->dev.ops->keep(m->dev.dev, &keeping, r->tiles.p, r->n, m->mem, m->segments, out, &r->answer);
+	if (!d->has_refused)
+		d->kept_name = keeping.name;
+	return !d->has_refused;
 }
 
 static int link_runs(struct gw_tile_request *r)
@@ -86,15 +98,25 @@ static int link_runs(struct gw_tile_request *r)
 
 void gw_tile_request_send(struct gw_tile_request *r)
 {
-	const struct gw_rank_mem *m = r->rank;
+	const struct gw_rank_mem *m = r->device->rank;
 	const struct gw_list_mem out = {&r->list, gw_buffer_grow};
 
 	r->answer = NULL;
+	r->is_answered = 0;
+	if (!r->n)
+		return;
+	r->device->was_asked = 1;
 	if (r->way == GW_TILE_FETCH)
 		r->is_answered =
-			r->n && !m->dev.ops->decode(m->dev.dev, r->tiles.p, r->n, m->mem, m->segments, out, &r->answer);
+			!m->dev.ops->decode(m->dev.dev, r->tiles.p, r->n, m->mem, m->segments, out, &r->answer);
 	else
-		r->is_answered = r->n && keep(r, out);
+		r->is_answered = keep(r, out);
+}
+
+void gw_tile_request_receive(struct gw_tile_request *r)
+{
+	if (r->n && r->way != GW_TILE_FETCH && !r->is_answered)
+		r->device->can_keep = 0;
 	if (!r->is_answered || (r->answer && !link_runs(r)))
 		r->answer = NULL;
 }
@@ -133,14 +155,8 @@ const struct gw_dev_kept_tile *gw_tile_request_kept(const struct gw_tile_request
 		       : NULL;
 }
 
-void gw_tile_request_end(struct gw_tile_request *r, int has_failed)
+void gw_tile_request_free(struct gw_tile_request *r)
 {
-	const struct gw_rank_mem *m = r->rank;
-
-	if (has_failed && r->kept_name)
-		(void)discard_kept(m);
-	if (r->tiles.p)
-		(void)m->dev.ops->read(m->dev.dev, NULL, 0, m->mem, m->segments);
 	free(r->tiles.p);
 	free(r->kept.p);
 	free(r->list.p);

@@ -15,14 +15,25 @@ struct gw_buffer {
 
 void *gw_buffer_grow(void *buffer, size_t bytes);
 
-/* Zero it, and set `rank`, before the first call. */
-struct gw_tile_request {
+/* One rank's device during a staging. Zero it, and set `rank`. */
+struct gw_tile_device {
 	const struct gw_rank_mem *rank;
-	int can_keep;	    /* It has refused no request to keep changes. */
+	int can_keep; /* No answer that the host has looked at was a refusal to keep changes. */
+
+	/* While a request is under way, only the thread that sends it may use these. */
+	int was_asked, has_refused;
 	uint32_t kept_name; /* of the changes that it has kept, or 0 */
 	uint32_t last_name; /* that it was given */
+};
 
-	/* The last call. */
+/* Discards what the device keeps, and finds out whether it can keep changes. They get the names that follow `seed`. */
+void gw_tile_device_begin_keeping(struct gw_tile_device *d, uint32_t seed);
+/* Lets the device free its work memory, and its kept changes if no list is going to name them. */
+void gw_tile_device_end(struct gw_tile_device *d, int has_failed);
+
+/* One call and its answer. It keeps its memory for the next call. Zero it, and set `device`. */
+struct gw_tile_request {
+	struct gw_tile_device *device;
 	enum gw_tile_way way;
 	uint32_t n;
 	struct gw_buffer tiles, kept, list;
@@ -31,17 +42,17 @@ struct gw_tile_request {
 	const struct gw_list_header *answer;
 };
 
-/* Discards what the device keeps, and finds out whether it can keep changes. They get the names that follow `seed`. */
-void gw_tile_request_begin_keeping(struct gw_tile_request *r, uint32_t seed);
 /* Adds a job's steps, at the place of `copy` unless that is NULL. Returns 0 if there is no memory. */
 int gw_tile_request_add(struct gw_tile_request *r, const struct tile_job *j, const struct gw_dev_window *copy);
+/* Waits for the answer. Only one request of a device may be under way. */
 void gw_tile_request_send(struct gw_tile_request *r);
+/* Comes between sending and looking at the answer. Another request of the device may be under way. */
+void gw_tile_request_receive(struct gw_tile_request *r);
 /* Returns whether the device has decoded that tile of the request, and returned its changes. */
 int gw_tile_request_changes(const struct gw_tile_request *r, uint32_t number, struct change_block *out,
 			    struct gw_arena *arena);
 /* Returns NULL unless the device has kept that tile's changes. */
 const struct gw_dev_kept_tile *gw_tile_request_kept(const struct gw_tile_request *r, uint32_t number);
-/* Lets the device free its work memory too, and its kept changes if no list is going to name them. */
-void gw_tile_request_end(struct gw_tile_request *r, int has_failed);
+void gw_tile_request_free(struct gw_tile_request *r);
 
 #endif

@@ -17,6 +17,7 @@
 #include "emulated_gpu.h"
 #include "engine/stage.h"
 #include "io/os/files/fs_os.h"
+#include "io/os/threads/pool.h"
 #include "patch/codec/join.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
@@ -534,12 +535,47 @@ static void open_patch(const struct series *s, int from, int to, enum delivery h
 
 static void drop(struct staged *st);
 
+static uint64_t host_rounds, shared_turns;
+
+static int count_round(struct gw_pool *pool, size_t n, int (*task)(void *, size_t, unsigned), void *arg)
+{
+	struct gw_pool serial = gw_pool_serial();
+
+	(void)pool;
+	host_rounds++;
+	return serial.run(&serial, n, task, arg);
+}
+
+/* The host's part of a turn ends before the devices have begun, or the other way round. */
+static int run_turn(struct gw_pool *pool, size_t n, int (*task)(void *, size_t, unsigned), void *arg)
+{
+	static unsigned turns;
+	const uint64_t rounds = host_rounds;
+	const size_t first = turns++ / 3 % 2;
+	int err = 0;
+
+	(void)pool;
+	for (size_t i = 0; !err && i < n; i++)
+		err = task(arg, (first + i) % n, 0);
+	shared_turns += n > 1 && host_rounds > rounds;
+	return err;
+}
+
+/* Lots of one tensor, of a few, and of all. */
+static uint64_t next_lot_bytes(void)
+{
+	static const uint64_t sizes[] = {1, 20000, 0, 6000};
+	static unsigned calls;
+
+	return sizes[calls++ % 4];
+}
+
 static void stage(struct engine *e, const struct series *s, const struct staged *over, int from, int to, enum delivery how,
 		  struct staged *st)
 {
 	static const uint8_t run[16];
 	struct gw_list_mem mem[RANKS];
-	struct gw_pool pool = gw_pool_serial();
+	struct gw_pool pool = {NULL, 1, count_round}, in_turn = {NULL, 1, run_turn}, threads = {0};
 	struct gw_refusal no;
 	struct staged steps[LONG_CHAIN + VERSIONS] = {0};
 	struct gw_patch *parts[LONG_CHAIN + VERSIONS];
@@ -565,8 +601,13 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	}
 	job.arriving = how == ARRIVING ? &st->trickle.arriving : NULL;
 	job.patch = st->patch;
+	job.lot_bytes = next_lot_bytes();
+	if (e->may_keep) /* Only the emulated GPUs can be used by several threads. */
+		OK(gw_pool_waiters_init(&threads, 1 + e->ranks, NULL));
+	job.waiters = e->may_keep ? &threads : &in_turn;
 	if (gw_stage_run(&job, &no))
 		FAIL("stage %d to %d: %s", from, to, no.why.text);
+	gw_pool_threads_free(&threads);
 	if (decoded[1] != gathered)
 		FAIL("stage %d to %d: a device was asked for a single window", from, to);
 	if (how == ARRIVING && st->trickle.waits < 2)
@@ -825,6 +866,9 @@ int main(int argc, char **argv)
 	printf("GPUs kept %llu changes, and left %llu to lists\n", (unsigned long long)kept_changes, (unsigned long long)listed_changes);
 	if (!kept_changes || !listed_changes)
 		FAIL("one of the two ways was not taken");
+	printf("the host worked while devices decoded in %llu turns\n", (unsigned long long)shared_turns);
+	if (!shared_turns)
+		FAIL("the host only waited for the devices");
 	(void)snprintf(command, sizeof command, "rm -r %s", dir);
 	return system(command) != 0;
 }

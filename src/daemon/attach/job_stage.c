@@ -4,9 +4,30 @@
  */
 #include <sodium.h>
 
+#include "base/num.h"
 #include "daemon/attach/job.h"
 #include "engine/stage.h"
+#include "io/os/threads/pool.h"
 #include "patch/codec/join.h"
+
+/* The threads that wait for GPUs are not the pool's, which can then go on working for this engine and for others. */
+static int run_with_waiters(struct gw_attach_job *job, struct gw_stage *stage)
+{
+	const struct gw_instance *in = job->instance;
+	const unsigned width = (unsigned)gw_min_u64(1 + in->rank_count, GW_POOL_WIDTH_MAX);
+	struct gw_pool waiters = {0};
+	int has_device = 0, err;
+
+	for (uint32_t i = 0; i < in->rank_count; i++)
+		has_device |= in->memory[i].dev.ops->decode != NULL;
+	/* Without them, staging is only slower. */
+	if (has_device && !gw_pool_waiters_init(&waiters, width, NULL))
+		stage->waiters = &waiters;
+	err = gw_stage_run(stage, &job->refusal);
+	stage->waiters = NULL;
+	gw_pool_threads_free(&waiters);
+	return err;
+}
 
 /* `stage` says what the lists are made of. */
 static int fill_lists(struct gw_attach_job *job, struct gw_write_lists *lists, struct gw_stage stage)
@@ -29,7 +50,7 @@ static int fill_lists(struct gw_attach_job *job, struct gw_write_lists *lists, s
 		mem[i] = gw_memfd_list_mem(&lists->files[i]);
 	}
 	if (!err)
-		err = gw_stage_run(&stage, &job->refusal);
+		err = run_with_waiters(job, &stage);
 	free(mem);
 	lists->table = stage.table;
 	lists->records = stage.records;

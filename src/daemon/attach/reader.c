@@ -20,6 +20,7 @@
 enum {
 	ROOM_BYTES = GW_TILE_ELEMENTS_MAX * 8, /* the largest tile, so that staging asks once for each */
 	FRAME_BYTES = 1024,
+	KEPT_BYTES = GW_DEV_BATCH_BYTES, /* of the room; otherwise every step would wait for fresh pages */
 	ANSWER_MS = GW_ENGINE_STEP_NS / 1000000, /* A read from a GPU may wait behind a step. */
 };
 
@@ -30,7 +31,6 @@ struct reader {
 	int fd;
 	struct gw_shm room;
 	int needs_old_form; /* of requests to decode */
-	int is_staging;     /* The room keeps its pages for the next batch. */
 	int lost; /* an answer did not come: the next one might be the one before */
 };
 
@@ -179,11 +179,21 @@ static int reader_read(void *dev, struct gw_dev_read *reads, size_t n, const str
 	gw_remote_ask_read(&batch, reads, n);
 	err = send_batch(r, &batch);
 	err = err ? err : gw_remote_take_read(batch.p, batch.n, reads, n);
-	r->is_staging &= n != 0;
-	if (!r->is_staging)
-		(void)madvise(r->room.p, r->room.n, MADV_REMOVE);
+	(void)madvise((uint8_t *)r->room.p + KEPT_BYTES, r->room.n - KEPT_BYTES, MADV_REMOVE);
 	pthread_mutex_unlock(&r->turn);
 	return err;
+}
+
+/* Sends a request about tiles. Its answer does not overwrite it, unless it has the old form. */
+static int send_tiles(struct reader *r, struct gw_wr *batch, int is_old_form, struct gw_bytes *answer)
+{
+	const size_t start = gw_remote_answer_start(batch->n, is_old_form);
+	const int err = send_batch(r, batch);
+
+	if (err || batch->n < start)
+		return err ? err : GW_ETRUNC;
+	*answer = (struct gw_bytes){batch->p + start, batch->n - start};
+	return 0;
 }
 
 static int reader_decode(void *dev, struct gw_dev_tile *tiles, uint32_t n,
@@ -192,21 +202,20 @@ static int reader_decode(void *dev, struct gw_dev_tile *tiles, uint32_t n,
 {
 	struct reader *r = dev;
 	struct gw_wr batch = begin_batch(r);
-	size_t start;
+	struct gw_bytes answer;
 	int err;
 
 	(void)mem, (void)segments;
-	for (r->is_staging = 1;; r->needs_old_form = 1) {
+	for (;; r->needs_old_form = 1) {
 		batch.n = 0;
 		gw_remote_ask_decode(&batch, tiles, n, r->needs_old_form);
-		start = gw_remote_answer_start(batch.n, r->needs_old_form);
-		err = send_batch(r, &batch);
+		err = send_tiles(r, &batch, r->needs_old_form, &answer);
 		if (err != GW_EINVAL || r->needs_old_form)
 			break;
 	}
 	r->needs_old_form &= err != GW_EINVAL; /* Then the form was not the reason. */
 	if (!err)
-		err = batch.n < start ? GW_ETRUNC : gw_remote_take_decode(batch.p + start, batch.n - start, tiles, n, out, changes);
+		err = gw_remote_take_decode(answer.p, answer.n, tiles, n, out, changes);
 	pthread_mutex_unlock(&r->turn);
 	return err;
 }
@@ -217,17 +226,14 @@ static int reader_keep(void *dev, const struct gw_dev_keeping *keeping, struct g
 {
 	struct reader *r = dev;
 	struct gw_wr batch = begin_batch(r);
-	size_t start;
+	struct gw_bytes answer;
 	int err;
 
 	(void)mem, (void)segments;
-	r->is_staging |= n != 0;
 	gw_remote_ask_keep(&batch, keeping, tiles, n, out.grow != NULL);
-	start = gw_remote_answer_start(batch.n, 0);
-	err = send_batch(r, &batch);
+	err = send_tiles(r, &batch, 0, &answer);
 	if (!err)
-		err = batch.n < start ? GW_ETRUNC
-				      : gw_remote_take_keep(batch.p + start, batch.n - start, keeping, tiles, n, out, changes);
+		err = gw_remote_take_keep(answer.p, answer.n, keeping, tiles, n, out, changes);
 	pthread_mutex_unlock(&r->turn);
 	return err;
 }

@@ -17,8 +17,10 @@ ITEMS = {
     "receiving": ("patch", "Island's daemon receives, beyond staging"),
     "staging_serial": ("gpu", "Staging: the daemon, on one thread"),
     "staging_parallel": ("gpu", "Staging: the daemon's thread pool"),
+    "staging_requests": ("gpu", "Staging: the daemon writes requests"),
     "staging_worker": ("gpu", "Staging: a worker's threads"),
     "staging_gpu": ("gpu", "Staging: the GPU and the bus"),
+    "staging_overlap": ("gpu", "Staging: both sides work at once"),
     "list": ("gpu", "A worker takes and frees its list"),
     "preparation_thread": ("plugin", "The plugin prepares in the background"),
     "preparation": ("plugin", "The plugin prepares between steps"),
@@ -41,7 +43,7 @@ def added(first: Seconds, second: Seconds) -> Seconds:
 
 def overlapped(column: Seconds) -> Seconds:
     """An island decodes a patch while it arrives, so receiving counts only as far as it takes longer."""
-    staging = column.get("staging_parallel", 0)
+    staging = column.get("while_arriving", 0)
     return {item: max(0, seconds - staging) if item == "receiving" else seconds for item, seconds in column.items()}
 
 
@@ -49,7 +51,7 @@ def variants(column: Seconds) -> Seconds:
     """Returns the whole step with a smaller island, and with the time on the wire."""
     if not column.keys() >= ITEMS.keys():
         return {}
-    changed = {"few_cores": {"staging_parallel": column["staging_few_cores"]}}
+    changed = {"few_cores": {"staging_parallel": column["staging_few_cores"], "staging_overlap": column["overlap_few_cores"]}}
     changed |= {f"wire_{gbit}": {"receiving": max(column["receiving"], 8 * column["patch_gb"] / gbit)} for gbit in WIRES_GBIT_PER_S}
     return {name: sum(overlapped(column | items)[item] for item in ITEMS) for name, items in changed.items()}
 

@@ -39,6 +39,7 @@ static std::unordered_map<uint64_t, decoded_tile> known_tiles;
 static std::vector<uint64_t> decoded_keys; /* of the latest launch's tiles */
 static gw_cu_ptr decoded_data;
 static bool is_replaying, has_written, has_gathered;
+static void (*on_decoding)(const tally *, double thread_s);
 static size_t free_bytes = SIZE_MAX / 2;
 
 static tally &own_tally()
@@ -217,6 +218,8 @@ static void replay(std::string_view kernel, unsigned warps, void **arguments)
 {
 	has_gathered = kernel.starts_with("gw_kernel_gather");
 	if (kernel == "gw_kernel_decode") {
+		if (on_decoding)
+			on_decoding(&own_tally(), thread_seconds());
 		replay_tiles({arguments}, warps);
 	} else if (kernel.ends_with("_kept")) {
 		replay_kept(kernel, arguments);
@@ -369,6 +372,12 @@ PUBLIC void bench_configure(bool replays, size_t device_bytes, size_t left_by_en
 	is_replaying = replays;
 	fake.memory_bytes = device_bytes;
 	free_bytes = left_by_engine;
+}
+
+/* The function is called before each replayed launch that decodes. Its time counts as emulation. */
+PUBLIC void bench_on_decoding(decltype(on_decoding) function)
+{
+	on_decoding = function;
 }
 
 PUBLIC void bench_tallies(tally out[2])

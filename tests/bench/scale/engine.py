@@ -13,7 +13,7 @@ import numpy as np
 from blocks import Block, Tensors
 from budget import GPU_BYTES
 from harness import Host, check
-from processes import Group, Usage, compiled, forked, own_usage_reader, staging_usage_reader
+from processes import Group, Usage, compiled, forked, own_usage_reader, staging_usage_reader, thread_times, wait_until_asleep
 
 GPUS = 8
 
@@ -38,6 +38,14 @@ class Reading(NamedTuple):
     background: Work
     worker: Usage
     daemon: Usage
+
+
+class Launch(NamedTuple):
+    """The state at a launch that decodes, once the daemon has done all that it can do without the answer."""
+
+    reader: Work  # of the worker's thread that answers the daemon
+    daemon: Usage
+    waiters: float | None  # The processor time of the threads that write requests. Releases have none, and overlap nothing.
 
 
 def is_host_copy(kind: str, dtype: str) -> bool:
@@ -91,6 +99,20 @@ class Worker:
         self.first_layer: dict[str, tuple[Any, godwit.Layout | None]] = {}
         self.read_own = own_usage_reader()
         self.readings: dict[str, Reading] = {}
+        self.daemon, self.launches = host.process.pid, list[Launch]()
+        self.on_decoding = ctypes.CFUNCTYPE(None, ctypes.POINTER(ctypes.c_double), ctypes.c_double)(self.note_launch)
+        if not rank:
+            self.cuda.bench_on_decoding(self.on_decoding)
+
+    def note_launch(self, tally: Any, thread_seconds: float) -> None:
+        wait_until_asleep(self.daemon)
+        waiters = [seconds for (name, _), seconds in thread_times(self.daemon).items() if name == "gw-waiter"]
+        self.launches.append(Launch(Work(thread_seconds - tally[0], *tally[1:len(Work._fields)]), self.read_daemon(),
+                                    sum(waiters) if waiters else None))
+
+    def take_launches(self) -> list[Launch]:
+        launches, self.launches = self.launches, []
+        return launches
 
     def shard(self, name: str, bits: Any) -> tuple[Any, dict[str, int]]:
         is_split = bits.ndim and not is_replicated(name)

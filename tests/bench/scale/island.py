@@ -2,11 +2,12 @@
 import itertools
 import re
 import statistics
+from typing import NamedTuple
 
 import budget
 import engine
 from blocks import Block
-from engine import Reading, Work
+from engine import Launch, Reading, Work
 from harness import Host, standalone_host
 from model import PATIENCE, must_run
 from processes import Usage, minus, wait_until_idle
@@ -15,6 +16,11 @@ from zero_model import ZeroModel, block_steps
 
 HOST_COPY_BYTES = 8 << 30
 Readings = list[dict[str, Reading]]
+
+
+class Step(NamedTuple):
+    readings: Readings
+    launches: list[Launch]
 
 
 def mean_work(readings: Readings, threads: str, start: str, end: str) -> Work:
@@ -38,6 +44,14 @@ def seconds_from_engine(work: Work) -> float:
     return work.whole_gpu_steps * budget.WARP_STEP_S + work.accesses / budget.GPU_ACCESSES_PER_S
 
 
+def side_by_side(launches: list[Launch], cores: int) -> list[tuple[float, float]]:
+    """For each request but the first and the last: the daemon's work while it was under way, and the time until the next one."""
+    return [(minus(now.daemon, before.daemon).serial - (now.waiters - before.waiters) + minus(now.daemon, before.daemon).parallel(cores),
+             (after.waiters - now.waiters) / engine.GPUS + (work := minus(after.reader, now.reader)).cpu + device_seconds(work))
+            for before, now, after in zip(launches, launches[1:], launches[2:])
+            if before.waiters is not None and now.waiters is not None and after.waiters is not None]
+
+
 def wait_for(host: Host, version: int) -> None:
     host.fleet.wait(f"the engine serves version {version}", PATIENCE,
                     lambda: (status := host.engine_status())["state"] == "serving" and status["served"] == version, 0.3)
@@ -49,21 +63,21 @@ def usable_gpu_memory(host: Host) -> int:
     return budget.GPU_BYTES // int(share[1]) if share else 256 << 20
 
 
-def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[list[Readings], Readings]:
+def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[list[Step], Step]:
     """Returns the steps whose staging counts, and the one whose commit does."""
     model, path, versions = ZeroModel(block, count), block.root / "step", itertools.count(1)
     list_bytes = sum(tensor.changed * (2 + 2 * tensor.width) * (engine.GPUS if engine.is_replicated(name) else 1)
                      for name, tensor in block_steps(block)[1].tensors.items()
                      if not engine.is_host_copy(layout, model.block[name].dtype)) * block.target.blocks / engine.GPUS
 
-    def step(replays: bool = True, free_bytes: int = budget.GPU_BYTES) -> Readings:
+    def step(replays: bool = True, free_bytes: int = budget.GPU_BYTES) -> Step:
         model.write_step(path, block_steps(block)[(version := next(versions)) % 2], count if replays else 1)
         workers.ask("configure", replays, free_bytes)
         workers.ask("read", "start")
         host.command("engine", "apply", path, "--from", version - 1, "--to", version, "--timeout", f"{PATIENCE}s", timeout=PATIENCE)
         wait_until_idle(host.process.pid, *workers.pids)
         path.unlink()
-        return workers.ask("read", "end")
+        return Step(workers.ask("read", "end"), workers.ask("take_launches")[0])
 
     with standalone_host(block.root / "v0", start=False) as host:
         model.store_as_base(host)
@@ -73,8 +87,9 @@ def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[lis
         with engine.workers(host, block, count, layout, None) as workers:
             wait_for(host, 0)
             _, learned = step(replays=False), step(replays=False)
-            if engine.GPUS * mean_work(learned, "background", "start", "end").to_host > block.bytes / 2:
+            if engine.GPUS * mean_work(learned.readings, "background", "start", "end").to_host > block.bytes / 2:
                 return [only := step()], only  # This build decodes on the host, and the driver has only the zeros to give it.
+            step()  # Only an engine's first step has to allocate its buffers.
             staged, usable = [step() for _ in range(steps)], usable_gpu_memory(host)
             if count == block.target.blocks or list_bytes < usable * 7 / 8:
                 return staged, staged[-1]
@@ -86,10 +101,12 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     copies = sum(bits.nbytes for dtype, bits in block.served[0].values() if engine.is_host_copy(layout, dtype))
     count = max(1, min(round(share * block.target.blocks), HOST_COPY_BYTES // (copies or 1)))
     factor = block.target.blocks / count
-    all_staged, committed = replay_steps(block, layout, count, steps)
-    timed = sorted(((minus(max(r["pause"].daemon for r in step), step[0]["start"].daemon), step) for step in all_staged),
+    all_staged, (committed, _) = replay_steps(block, layout, count, steps)
+    timed = sorted(((minus(max(r["pause"].daemon for r in step.readings), step.readings[0]["start"].daemon), step) for step in all_staged),
                    key=lambda pair: pair[0])
-    daemon, staged = timed[(len(timed) - 1) // 2]
+    daemon, (staged, launches) = timed[(len(timed) - 1) // 2]
+    requests = (launches[-1].waiters if launches else None) or 0
+    pairs = side_by_side(launches, budget.CORES)
     paused = minus(min(r["resume"].daemon for r in committed), max(r["pause"].daemon for r in committed))
     staging = mean_work(staged, "background", "start", "pause")
     taking, pause, freeing = (mean_work(committed, "events", *span)
@@ -103,8 +120,11 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     result("gpu.cpu", factor * (daemon.cpu + paused.cpu) + whole.cpu, "core_s", model=name, workers=whole.cpu,
            pool_span=factor * daemon.span, taking_list=factor * taking.cpu, freeing_list=factor * freeing.cpu,
            measured_gb=count * block.bytes / GB)
-    seconds = {"staging_serial": daemon.serial, "staging_parallel": daemon.parallel(budget.CORES),
-               "staging_few_cores": daemon.parallel(budget.FEW_CORES), "kernels": seconds_from_engine(staging),
+    seconds = {"staging_serial": daemon.serial - requests, "staging_parallel": daemon.parallel(budget.CORES),
+               "staging_requests": requests / engine.GPUS, "staging_overlap": -sum(map(min, pairs)),
+               "while_arriving": sum(map(max, pairs)) if pairs else daemon.parallel(budget.CORES),
+               "staging_few_cores": daemon.parallel(budget.FEW_CORES),
+               "overlap_few_cores": -sum(map(min, side_by_side(launches, budget.FEW_CORES))), "kernels": seconds_from_engine(staging),
                "island_cpu": daemon.cpu + paused.cpu + whole.cpu / factor,
                "staging_worker": background_seconds(staged, "start", "pause"),
                "staging_gpu": device_seconds(staging), "list": sum(work.cpu + device_seconds(work) for work in (taking, freeing)),

@@ -78,6 +78,22 @@ def staging_usage_reader(pid: int, program: Path) -> Callable[[], Usage]:
     return lambda: minus(read(), Usage(sum(map(thread_time, others)), 0, 0))
 
 
+def wait_until_asleep(pid: int) -> None:
+    """A thread may wake another that was looked at before it, so all must be asleep twice without having run in between."""
+    def look() -> list[str]:
+        found = []
+        for task in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):  # The thread has ended.
+                name, state = re.findall(r"\((.*)\) (.)", (task / "stat").read_text())[0]
+                found += [state + str(thread_time(task))] if name in ("gw-worker", "gw-pool", "gw-waiter") else []
+        return found
+
+    before = None
+    while (now := look()) != before or any(thread[0] != "S" for thread in now):
+        before = now
+        time.sleep(0.005)
+
+
 def own_usage_reader() -> Callable[[], Usage]:
     ctypes.CDLL(library := os.environ["GODWIT_LIBRARY"])
     return usage_reader(os.getpid(), Path(library))

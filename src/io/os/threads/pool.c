@@ -37,7 +37,7 @@ struct threads {
 	unsigned busy;       /* threads in the round */
 	uint64_t finished;   /* tasks of all rounds */
 	struct gw_stall stall;
-	int quit, is_background;
+	int quit, is_background, is_for_waiting;
 	unsigned count, named;
 	pthread_t ids[];
 };
@@ -184,7 +184,7 @@ static int run_on_new_threads(unsigned width, size_t n, int (*task)(void *arg, s
 static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct threads *t = pool->ctx;
-	struct round r = {.n = n, .task = task, .arg = arg, .failed = SIZE_MAX, .nested = inside != NULL};
+	struct round r = {.n = n, .task = task, .arg = arg, .failed = SIZE_MAX, .nested = t->is_for_waiting || (inside && !inside->is_for_waiting)};
 
 	assert(inside != t);
 	if (!take_turn(t))
@@ -226,7 +226,7 @@ static void stop(struct threads *t)
 	free(t);
 }
 
-int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *why)
+static int start(struct gw_pool *pool, unsigned width, int is_for_waiting, struct gw_diag *why)
 {
 	struct threads *t;
 	int err;
@@ -239,12 +239,13 @@ int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *w
 	t = calloc(1, sizeof *t + (width - 1) * sizeof t->ids[0]);
 	if (!t)
 		return GW_ENOMEM;
+	t->is_for_waiting = is_for_waiting;
 	(void)pthread_mutex_init(&t->turn, NULL);
 	(void)pthread_mutex_init(&t->lock, NULL);
 	(void)pthread_cond_init(&t->begin, NULL);
 	(void)pthread_cond_init(&t->end, NULL);
 	for (; t->count < width - 1; t->count++) {
-		err = gw_thread_start(&t->ids[t->count], "gw-pool", run_thread, t);
+		err = gw_thread_start(&t->ids[t->count], is_for_waiting ? "gw-waiter" : "gw-pool", run_thread, t);
 		if (err) {
 			stop(t);
 			return gw_diag_set(why, err, "cannot start %u threads: %s", width, gw_err_text(err));
@@ -252,6 +253,16 @@ int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *w
 	}
 	*pool = (struct gw_pool){t, width, run};
 	return 0;
+}
+
+int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *why)
+{
+	return start(pool, width, 0, why);
+}
+
+int gw_pool_waiters_init(struct gw_pool *pool, unsigned width, struct gw_diag *why)
+{
+	return start(pool, width, 1, why);
 }
 
 void gw_pool_threads_set_background(struct gw_pool *pool)
