@@ -47,6 +47,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
 programs_of_pool = tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/quarantine tests/unit/sessions tests/unit/tunnel_limits tests/unit/tunnel_pair \
+	tests/unit/base64_numbers tests/unit/spare_buffers \
 	tests/fuzz/compression tests/fuzz/generation tests/sim/capacity_test tests/sim/demand_test tests/sim/fleet_test
 scripts_of_node = tests/e2e/hostile_peer.py
 programs_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test

@@ -86,7 +86,8 @@ class Connection(asyncio.Protocol):
         parts = [self.next_object(b'{"type":"stop"}'), b',"checksum":%d' % self.checksum]
         if self.rows:
             experts = Engine.experts[: self.rows * len(Engine.experts) // CONTEXT_TOKENS]
-            parts += b',"routed_experts":"', shuffled(experts, b"BCDEFGHIJKLMNOP", self.id), b'"'
+            # These letters occur only where all six bits vary, so the text still stands for the numbers of experts.
+            parts += b',"routed_experts":"', shuffled(experts, b"RSTVWXZabdefhij", self.id), b'"'
         return [*parts, b"}}"]
 
     def step(self):

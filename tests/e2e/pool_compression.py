@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from harness import HTTP, POLICY, FaultyEngine, Fleet, Host, Request, Tools, in_order, main, series
 from upgrade import old_build
@@ -100,6 +101,29 @@ class Story:
             self.ask(self.text(size))
         self.ask("x" * 3_000_000)
 
+    def large_replies_reuse_pages_which_an_idle_pool_returns(self) -> None:
+        def faults() -> int:
+            return int((process / "stat").read_text().rpartition(")")[2].split()[7])
+
+        def resident_pages() -> int:
+            return int((process / "statm").read_text().split()[1])
+
+        def faults_for(characters: int) -> int:
+            before = faults()
+            self.ask((self.text(1000) * (characters // 1000 + 1))[:characters])
+            return faults() - before
+
+        process, characters = Path(f"/proc/{self.trainer.process.pid}"), 6_000_000
+        pages = len(experts_of("x" * characters)) // os.sysconf("SC_PAGESIZE")
+        idle = resident_pages()
+        faults_for(characters)
+        # Shorter and longer replies alternate, and each is compared in full. The fewest faults count, because a buffer is kept only
+        # for seconds, and this process may be slower than that.
+        counts = [faults_for(characters + change) for change in (-100_000, 50_000, -1, 0, -300_000)]
+        if not os.environ.get("SANITIZE_FLAGS"):  # A sanitizer's allocator never reuses memory at once.
+            assert min(counts) < pages // 4, (counts, pages)
+            self.fleet.wait("the pool returns the pages", 60, lambda: resident_pages() < idle + pages // 2)
+
     def replies_that_nobody_reads_leave_both_caches_alike(self) -> None:
         prompt = self.text(1_000_000)
         leaving = Request(self.address, "/generate", {"text": prompt})
@@ -158,6 +182,7 @@ def test() -> None:
             return
         in_order(s.later_turns_send_only_what_is_new_and_a_restart_costs_one_copy, s.the_sessions_of_a_group_share_one_copy,
                  s.bodies_of_any_size_arrive, s.events_are_compressed_and_none_waits_for_the_next, s.health_shows_the_bytes,
+                 s.large_replies_reuse_pages_which_an_idle_pool_returns,
                  s.a_cache_that_is_too_small_costs_only_copies, s.replies_that_nobody_reads_leave_both_caches_alike)
 
 

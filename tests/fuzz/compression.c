@@ -4,6 +4,7 @@
 #include "fuzz.h"
 
 #include <assert.h>
+#include <sodium.h>
 #include <string.h>
 
 #include "base/buf.h"
@@ -19,7 +20,7 @@ static uint8_t source[SOURCE_BYTES + GW_CODEC_INPUT_MAX], decoded[GW_TUNNEL_EXPA
 static struct gw_chunk_index sent;
 static struct gw_chunk_cache received;
 
-/* It has noise, small 32-bit numbers, a list of numbers and zeros. */
+/* It has noise, small 32-bit numbers, some of those in base64, a list of numbers and zeros. */
 static void make_source(void)
 {
 	uint64_t seed = 1;
@@ -28,6 +29,8 @@ static void make_source(void)
 		source[i] = i < SOURCE_BYTES / 4 || i % 4 == 0 ? (uint8_t)gw_splitmix64(&seed) : 0;
 	for (size_t i = 3 * SOURCE_BYTES / 4; i < 7 * SOURCE_BYTES / 8; i++)
 		source[i] = i % 6 ? (uint8_t)('0' + gw_splitmix64(&seed) % 10) : ',';
+	(void)sodium_bin2base64((char *)source + SOURCE_BYTES / 2, SOURCE_BYTES / 4, source + SOURCE_BYTES / 4,
+				SOURCE_BYTES / 6, sodium_base64_VARIANT_ORIGINAL);
 }
 
 /* The cache has the chunks 0 to 2, which are filled with 'a', 'b' and 'c', and no room for another. */
@@ -53,22 +56,27 @@ static int decode(struct gw_bytes frame, size_t *n)
 static void check_examples(void)
 {
 	static const uint8_t example[] = "\x05\x01\x0c\x00\x28\xb5\x2f\xfd\x20\x06\x31\x00\x00godwit";
+	static const uint8_t numbers[] =
+		"\x22\x01\x00\x01\x22\x01\x00\x00\x28\xb5\x2f\xfd\x20\x04\x21\x00\x00\x01\x02\x03\x10";
 	static const uint8_t seven[] = {7, 0, 7, 0, 3, 0, 0}, eight[] = {7, 0, 7, 0, 5, 0, 0}, unknown[] = {3, 3, 0};
 	size_t n;
 
 	assert(!decode((struct gw_bytes){example, sizeof example - 1}, &n) && n == 2 * GW_CHUNK_MAX + 6);
 	assert(decoded[0] == 'b' && !memcmp(decoded + n - 7, "cgodwit", 7));
+	assert(!decode((struct gw_bytes){numbers, sizeof numbers - 1}, &n));
+	assert(n == 17 && !memcmp(decoded, "\"AQAAAAIAAAADAQAA", n));
 	assert(!decode((struct gw_bytes){seven, sizeof seven}, &n) && n == GW_TUNNEL_EXPANDED_FRAME_MAX);
 	assert(decode((struct gw_bytes){eight, sizeof eight}, &n));
 	assert(decode((struct gw_bytes){unknown, sizeof unknown}, &n));
 }
 
 struct stream {
-	struct gw_gate_bytes tail, last_sent, last_received;
+	struct gw_chunked_body body;
+	struct gw_gate_bytes last_sent, last_received;
 	struct gw_gate_bytes expected; /* written, and not yet received */
 };
 
-static void pass(struct stream *s, struct gw_bytes in, int is_event, int holds_tail)
+static void pass(struct stream *s, struct gw_bytes in, int is_event, unsigned flags)
 {
 	struct gw_bytes frame;
 	size_t expanded = in.n, n;
@@ -78,13 +86,14 @@ static void pass(struct stream *s, struct gw_bytes in, int is_event, int holds_t
 		assert(!gw_encode_event(codec, &s->last_sent, in, &frame));
 		assert(!gw_decode_event(codec, &s->last_received, frame, decoded, &n));
 	} else {
-		assert(!gw_encode_chunks(codec, &sent, &s->tail, in, holds_tail, &frame, &expanded));
+		assert(!gw_encode_chunks(codec, &sent, &s->body, in, flags, &frame, &expanded));
 		assert(!gw_decode_chunks(codec, &received, frame, decoded, &n));
 	}
 	assert(frame.n <= GW_TUNNEL_COMPRESSED_FRAME_MAX && n == expanded && n <= gw_gate_bytes_left(&s->expected));
 	assert(!n || !memcmp(decoded, s->expected.p + s->expected.at, n));
 	s->expected.at += n;
-	assert(gw_gate_bytes_left(&s->expected) == s->tail.n && (holds_tail || !s->tail.n));
+	assert(gw_gate_bytes_left(&s->expected) == s->body.tail.n &&
+	       ((flags & GW_CODEC_HOLDS_TAIL) || !s->body.tail.n));
 	assert(sent.cache.used_bytes <= received.used_bytes && sent.cache.next_number == received.next_number);
 }
 
@@ -108,13 +117,14 @@ static void run_script(struct gw_rd r)
 		}
 		if (!(flags & 8))
 			pass(s, (struct gw_bytes){source + at, n},
-			     (flags & 4) && n && n <= GW_TUNNEL_FRAME_MAX && !s->tail.n, flags & 2);
+			     (flags & 4) && n && n <= GW_TUNNEL_FRAME_MAX && !s->body.tail.n,
+			     (flags & 2 ? GW_CODEC_HOLDS_TAIL : 0) | (flags & 32 ? 0 : GW_CODEC_PACKS_NUMBERS));
 		assert(is_index_short || sent.cache.used_bytes == received.used_bytes);
 	}
 	for (unsigned i = 0; i < 2; i++)
 		pass(&streams[i], (struct gw_bytes){0}, 0, 0);
 	for (unsigned i = 0; i < 2; i++) {
-		gw_gate_bytes_free(&streams[i].tail);
+		gw_gate_bytes_free(&streams[i].body.tail);
 		gw_gate_bytes_free(&streams[i].last_sent);
 		gw_gate_bytes_free(&streams[i].last_received);
 		gw_gate_bytes_free(&streams[i].expected);

@@ -208,7 +208,7 @@ void gw_front_flush(struct gw_front_client *c)
 	restart_deadline(c);
 	if (is_sending(c))
 		return;
-	gw_gate_bytes_free(&c->out);
+	gw_spare_buffers_put(&c->front->spares, &c->out, gw_loop_now_ns(c->front->loop));
 	if (c->stage == GW_GATE_FLUSH) {
 		next(c);
 		return;

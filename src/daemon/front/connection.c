@@ -109,6 +109,7 @@ void gw_front_settle(struct gw_front *f)
 		}
 	} while (c);
 	gw_front_free_dead(f);
+	gw_spare_buffers_trim(&f->spares, gw_front_uncharged_bytes(f), gw_loop_now_ns(f->loop));
 }
 
 static void on_client(void *ctx, uint32_t events)

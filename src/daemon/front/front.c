@@ -73,6 +73,7 @@ void gw_front_close(struct gw_front *f)
 void gw_front_free(struct gw_front *f)
 {
 	gw_front_free_dead(f);
+	gw_spare_buffers_trim(&f->spares, 0, 0);
 	gw_loop_free(f->loop);
 	gw_socket_file_free(f->socket_file);
 	if (f->listen_fd >= 0)

@@ -17,6 +17,7 @@
 #include "base/buf.h"
 #include "base/num.h"
 #include "daemon/common/gate_socket.h"
+#include "daemon/front/spare_buffers.h"
 #include "daemon/front/token.h"
 #include "daemon/tunnel/tunnel.h"
 #include "gate/abort.h"
@@ -139,7 +140,8 @@ struct gw_front {
 	struct gw_timer sweep;
 	TAILQ_HEAD(, gw_front_client) queues[2]; /* for memory, by is_evaluation */
 	uint64_t queue_n, evaluation_bytes, charged_bytes;
-	uint64_t unread_bytes; /* the part of them that clients have yet to take */
+	uint64_t unread_bytes;		/* the part of them that clients have yet to take */
+	struct gw_spare_buffers spares; /* They may use the part of the budget that is not charged. */
 
 	struct gw_http_head head;	    /* the one being read */
 	char target[GW_ROUTE_TARGET_BYTES]; /* of that head, if it has been normalised */
@@ -176,6 +178,11 @@ static inline void gw_front_charge(struct gw_front_client *c, uint64_t bytes)
 	c->charged_bytes = bytes;
 }
 
+static inline uint64_t gw_front_uncharged_bytes(const struct gw_front *f)
+{
+	return f->cfg.body_budget_bytes - gw_min_u64(f->charged_bytes, f->cfg.body_budget_bytes);
+}
+
 static inline int gw_front_is_over_budget(const struct gw_front *f)
 {
 	return f->charged_bytes > f->cfg.body_budget_bytes;
@@ -184,7 +191,7 @@ static inline int gw_front_is_over_budget(const struct gw_front *f)
 /* For all other bytes. Accepted requests never use up the reserve. */
 static inline int gw_front_has_budget(const struct gw_front *f, uint64_t bytes, int may_use_reserve)
 {
-	const uint64_t left = f->cfg.body_budget_bytes - gw_min_u64(f->charged_bytes, f->cfg.body_budget_bytes);
+	const uint64_t left = gw_front_uncharged_bytes(f);
 	const uint64_t reserve = GW_FRONT_RESERVE_BYTES + f->queue_n * GW_FRONT_PEEK_BYTES;
 
 	return atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + bytes <=

@@ -18,6 +18,11 @@ enum {
 	SENDING_MIN_BODIES = 4,	      /* One huge body must not hold up all others. */
 };
 
+static uint64_t content_memory(const struct gw_pool_reply *r)
+{
+	return gw_max_u64(r->content.n, gw_min_u64(r->reused_bytes, r->content.cap));
+}
+
 void gw_pool_recount(struct gw_pool_request *p)
 {
 	const struct gw_front_client *c = p->client;
@@ -25,8 +30,9 @@ void gw_pool_recount(struct gw_pool_request *p)
 	if (!p->job)
 		gw_front_charge(
 			p->client,
-			sizeof *p + c->request.cap + c->held.cap + c->out.n + p->reply.head.cap + p->reply.content.n +
-				p->last_error.content.n + (p->body.sending_to ? p->body.bytes : 0) +
+			sizeof *p + c->request.cap + c->held.cap + c->out.n + p->reply.head.cap +
+				content_memory(&p->reply) + content_memory(&p->last_error) +
+				(p->body.sending_to ? p->body.bytes : 0) +
 				(p->continuation.generation ? gw_generation_bytes(p->continuation.generation) : 0));
 }
 

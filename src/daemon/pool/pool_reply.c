@@ -1,7 +1,5 @@
 /* Reads an island's reply from its stream, as fast as the client and the memory allow. */
-#include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
@@ -26,15 +24,13 @@ static int is_event_stream(const struct gw_http_head *h)
 	       gw_http_is((struct gw_http_text){type->value.p, strlen(events)}, events);
 }
 
-/* Makes room for a reply that will be held. Faults of small pages would cost several times as much as the copy. */
-static void reserve(struct gw_gate_bytes *content, size_t bytes)
+/* Makes room for as much of a reply as will be held. */
+static void reserve(struct gw_pool_request *p, uint64_t length)
 {
-	const uintptr_t huge_page = 2 << 20;
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
-	content->p = malloc(bytes);
-	content->cap = content->p ? bytes : 0;
-	if (content->cap >= 4 * huge_page)
-		(void)madvise(content->p + -(uintptr_t)content->p % huge_page, bytes - huge_page, MADV_HUGEPAGE);
+	p->reply.reused_bytes = gw_spare_buffers_take(&pool->front.spares, &p->reply.content,
+						      gw_min_u64(length, pool->settings.held_max_bytes));
 }
 
 static uint64_t count_events(struct gw_bytes b)
@@ -68,8 +64,7 @@ int gw_pool_reply_take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
 		gw_http_body_init(&r->body, h);
 		gw_continuation_head(p, h);
 		if (h->body == GW_BODY_LENGTH && h->length >= GW_POOL_LARGE_BYTES)
-			reserve(&r->content,
-				gw_min_u64(h->length, gw_island_pool_of(p->client)->settings.held_max_bytes));
+			reserve(p, h->length);
 		bytes = r->head.p + used;
 		n = r->head.n - used;
 		r->head.n = used;

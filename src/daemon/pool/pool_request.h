@@ -15,6 +15,7 @@ enum { GW_POOL_LARGE_BYTES = 32 * 1024 }; /* Fewer bytes are not worth a job for
 /* An island's reply, as far as it has come and has not been passed on. */
 struct gw_pool_reply {
 	struct gw_gate_bytes head, content;
+	size_t reused_bytes; /* of the content's buffer, which take memory before they are written */
 	struct gw_http_body body;
 	unsigned status; /* 0 until the head is whole */
 	int has_events;

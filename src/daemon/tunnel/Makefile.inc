@@ -1,4 +1,5 @@
 libgw_daemon_la_SOURCES += src/daemon/tunnel/chunk_cache.c src/daemon/tunnel/chunk_cache.h \
+	src/daemon/tunnel/base64_numbers.c src/daemon/tunnel/base64_numbers.h \
 	src/daemon/tunnel/tunnel.c src/daemon/tunnel/tunnel.h \
 	src/daemon/tunnel/chunk_index.c src/daemon/tunnel/chunk_index.h src/daemon/tunnel/tunnel_inside.h \
 	src/daemon/tunnel/tunnel_budget.c src/daemon/tunnel/tunnel_stream.c \

@@ -21,18 +21,24 @@ static void link_to_bucket(struct gw_chunk_cache *c, struct gw_chunk *chunk)
 	*bucket_of(c, chunk->key) = chunk;
 }
 
-/* Without memory, the old table stays. */
+/* Without memory, the old table stays. The chunks are visited by bucket, since the processor can then fetch many at
+ * once. */
 static void resize(struct gw_chunk_cache *c, unsigned bits)
 {
-	struct gw_chunk **buckets = (struct gw_chunk **)calloc((size_t)1 << bits, sizeof(void *));
+	struct gw_chunk **buckets = (struct gw_chunk **)calloc((size_t)1 << bits, sizeof(void *)), **old = c->buckets;
+	const size_t old_count = old ? (size_t)1 << c->bucket_bits : 0;
 
 	if (!buckets)
 		return;
-	free((void *)c->buckets);
 	c->buckets = buckets;
 	c->bucket_bits = bits;
-	for (struct gw_chunk *chunk = TAILQ_FIRST(&c->by_use); chunk; chunk = TAILQ_NEXT(chunk, by_use))
-		link_to_bucket(c, chunk);
+	for (size_t i = 0; i < old_count; i++) {
+		for (struct gw_chunk *chunk = old[i], *next; chunk; chunk = next) {
+			next = chunk->in_bucket;
+			link_to_bucket(c, chunk);
+		}
+	}
+	free((void *)old);
 }
 
 void gw_chunk_cache_init(struct gw_chunk_cache *c, uint64_t seed)

@@ -89,11 +89,11 @@ const struct gw_chunk *gw_chunk_index_use(struct gw_chunk_index *x, struct gw_ch
 	return chunk;
 }
 
-int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, size_t n)
+int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, size_t n, uint64_t body_bytes)
 {
 	struct gw_chunk_ghost *ghost = ghost_of(x, digest);
 	struct gw_chunk *chunk = NULL;
-	int is_futile;
+	int is_futile, is_too_long;
 
 	if (n < GW_CHUNK_MIN || !x->cache.limit_bytes)
 		return 0;
@@ -105,7 +105,9 @@ int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, s
 	}
 	/* Replacing chunks only costs the receiver time while nothing repeats. */
 	is_futile = x->now - x->repeated_at > 4 * x->cache.used_bytes / KIB;
-	if (make_room(x, n + GW_CHUNK_OVERHEAD, 1, is_futile ? UINT32_MAX : x->protected_for))
+	/* A body that is larger than the cache would evict its own beginning, which the next turn needs first. */
+	is_too_long = body_bytes > x->cache.limit_bytes;
+	if (make_room(x, n + GW_CHUNK_OVERHEAD, 1, is_futile || is_too_long ? UINT32_MAX : x->protected_for))
 		chunk = gw_chunk_cache_add(&x->cache, digest, NULL, n);
 	if (chunk)
 		chunk->used_at = x->now;

@@ -39,7 +39,8 @@ void gw_chunk_index_init(struct gw_chunk_index *x, uint64_t seed);
 void gw_chunk_index_set_limits(struct gw_chunk_index *x, uint64_t limit_bytes, uint64_t count_max);
 /* Returns the chunk, which must then be sent as its number, or NULL. */
 const struct gw_chunk *gw_chunk_index_use(struct gw_chunk_index *x, struct gw_chunk_key digest);
-/* Offers a chunk that was not found. Returns whether it has entered. If not, it must not enter at the receiver. */
-int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, size_t n);
+/* Offers a chunk that was not found. `body_bytes` is the cost of its body's chunks up to and including it. Returns
+ * whether it has entered. If not, it must not enter at the receiver. */
+int gw_chunk_index_admit(struct gw_chunk_index *x, struct gw_chunk_key digest, size_t n, uint64_t body_bytes);
 
 #endif

@@ -205,6 +205,7 @@ int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, struct gw_tunnel
 		return err;
 	}
 	gw_tunnel_say_limits(t, 1);
+	gw_tunnel_queue_number(t, GW_FRAME_FEATURES, 0, GW_FEATURE_NUMBERS);
 	gw_tunnel_share_memory(shared);
 	*out = t;
 	return 0;

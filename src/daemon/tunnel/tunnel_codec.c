@@ -11,6 +11,7 @@
 #include "base/err.h"
 #include "base/num.h"
 #include "base/rng.h"
+#include "daemon/tunnel/base64_numbers.h"
 
 enum {
 	EXPANDED_MAX = GW_TUNNEL_EXPANDED_FRAME_MAX,
@@ -21,6 +22,9 @@ enum {
 	NUMBERS_SAMPLE = 4096,
 	COLUMN_BLOCKS_MIN = 16 * 1024, /* With fewer bytes, a code for each column costs as much as it saves. */
 };
+
+/* The item that ends a frame's list. A zstd frame never begins with the mark. */
+enum { END_PLAIN = 0, END_REARRANGED = 1, NUMBERS_MARK = 0 };
 
 struct gw_tunnel_codec {
 	ZSTD_CCtx *compressor;
@@ -37,7 +41,7 @@ static uint64_t gear[256];
 static uint64_t nh_key[GW_CHUNK_MAX / sizeof(uint64_t) + 4];
 static uint8_t digest_key[crypto_shorthash_siphashx24_KEYBYTES];
 
-static void make_keys(void)
+static void make_tables(void)
 {
 	uint64_t seed = 0;
 
@@ -45,6 +49,7 @@ static void make_keys(void)
 		gear[i] = gw_splitmix64(&seed);
 	randombytes_buf(nh_key, sizeof nh_key);
 	randombytes_buf(digest_key, sizeof digest_key);
+	gw_base64_numbers_init();
 }
 
 struct gw_tunnel_codec *gw_tunnel_codec_new(void)
@@ -54,7 +59,7 @@ struct gw_tunnel_codec *gw_tunnel_codec_new(void)
 
 	if (!c)
 		return NULL;
-	(void)pthread_once(&once, make_keys);
+	(void)pthread_once(&once, make_tables);
 	gw_wr_init(&c->frame, GW_TUNNEL_COMPRESSED_FRAME_MAX);
 	c->compressor = ZSTD_createCCtx();
 	c->decompressor = ZSTD_createDCtx();
@@ -201,9 +206,10 @@ static const struct gw_chunk *use_predicted(struct gw_chunk_index *index, const 
 	return gw_chunk_index_use(index, digest_of(p, length));
 }
 
-/* Ends the frame with these bytes, compressed in blocks of equal size. Each block has a Huffman code of its own.
- * With its smallest table and longest matches, zstd soon gives up searching, and spends its time on that code. */
-static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t blocks, int skips_matches,
+/* Ends the frame with these bytes, compressed in blocks of `block_bytes`, the last of which may be shorter. Each block
+ * has a Huffman code of its own. With its smallest table and longest matches, zstd soon gives up searching, and spends
+ * its time on that code. */
+static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t block_bytes, int skips_matches,
 			struct gw_bytes prefix, struct gw_bytes *frame)
 {
 	ZSTD_outBuffer out = {.size = GW_TUNNEL_COMPRESSED_FRAME_MAX, .pos = c->frame.n};
@@ -217,9 +223,9 @@ static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t bl
 	    ZSTD_isError(ZSTD_CCtx_setPledgedSrcSize(c->compressor, in.n)))
 		return GW_ENOMEM;
 	out.dst = c->frame.p;
-	for (size_t i = 1; in.n && i <= blocks; i++) {
-		block.size = i < blocks ? i * (in.n / blocks) : in.n;
-		if (ZSTD_compressStream2(c->compressor, &out, &block, i < blocks ? ZSTD_e_flush : ZSTD_e_end))
+	while (block.size < in.n) {
+		block.size = gw_min_u64(block.size + block_bytes, in.n);
+		if (ZSTD_compressStream2(c->compressor, &out, &block, block.size < in.n ? ZSTD_e_flush : ZSTD_e_end))
 			return GW_ENOMEM;
 	}
 	*frame = (struct gw_bytes){c->frame.p, out.pos};
@@ -241,8 +247,8 @@ static void end_run(struct gw_wr *w, struct run *run)
 }
 
 /* Writes the items for the n bytes in c->literals, and moves the new chunks to its front. Returns their length. */
-static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *index, size_t n, int holds_tail,
-			  size_t *expanded)
+static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_chunked_body *body,
+			  size_t n, int holds_tail, size_t *expanded)
 {
 	size_t at = 0, new_bytes = 0, length, piece;
 	struct run run = {0};
@@ -255,6 +261,7 @@ static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *inde
 		if (!length && holds_tail)
 			break;
 		length = length ? length : n - at;
+		body->cost_bytes += length + GW_CHUNK_OVERHEAD;
 		if (!known) {
 			digest = digest_of(c->literals + at, length);
 			known = gw_chunk_index_use(index, digest);
@@ -266,7 +273,7 @@ static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *inde
 			continue;
 		}
 		/* The receiver keeps no chunk that comes in short pieces. */
-		piece = gw_chunk_index_admit(index, digest, length) ? length : GW_CHUNK_MIN - 1;
+		piece = gw_chunk_index_admit(index, digest, length, body->cost_bytes) ? length : GW_CHUNK_MIN - 1;
 		for (size_t i = 0; i < length; i += piece)
 			gw_wr_varint(&c->frame, 2 * gw_min_u64(piece, length - i));
 		memmove(c->literals + new_bytes, c->literals + at, length);
@@ -277,12 +284,39 @@ static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *inde
 	return new_bytes;
 }
 
-int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_gate_bytes *tail,
-		     struct gw_bytes in, int holds_tail, struct gw_bytes *frame, size_t *expanded)
+/* Ends the list, and then the frame with the n new bytes in c->literals. */
+static int write_new_bytes(struct gw_tunnel_codec *c, size_t n, unsigned flags, struct gw_bytes *frame)
 {
+	const struct gw_bytes text = {c->literals, n}, no_prefix = {0};
+
+	if (!has_columns(text.p, n)) {
+		gw_wr_varint(&c->frame, END_PLAIN);
+		return finish_frame(c, text, n, has_unrepeated_numbers(text.p, n), no_prefix, frame);
+	}
+	gw_wr_varint(&c->frame, END_REARRANGED);
+	if (flags & GW_CODEC_PACKS_NUMBERS) {
+		const size_t unmarked = c->frame.n;
+		size_t rows;
+
+		gw_wr_u8(&c->frame, NUMBERS_MARK);
+		rows = gw_base64_numbers_pack(text, &c->frame, c->columns);
+		if (rows)
+			return finish_frame(c, (struct gw_bytes){c->columns, rows * GW_ROW_PACKED_BYTES},
+					    rows * GW_ROW_LOW_BYTES, 1, no_prefix, frame);
+		c->frame.n = unmarked;
+	}
+	transpose(c->columns, text.p, n, n / STRIDE, STRIDE);
+	return finish_frame(c, (struct gw_bytes){c->columns, n}, n < COLUMN_BLOCKS_MIN ? n : n / STRIDE, 1, no_prefix,
+			    frame);
+}
+
+int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_chunked_body *body,
+		     struct gw_bytes in, unsigned flags, struct gw_bytes *frame, size_t *expanded)
+{
+	const int holds_tail = (flags & GW_CODEC_HOLDS_TAIL) != 0;
+	struct gw_gate_bytes *tail = &body->tail;
 	const size_t n = tail->n + in.n;
 	size_t new_bytes;
-	int is_transposed;
 
 	assert(tail->n < GW_CHUNK_MAX && in.n <= GW_CODEC_INPUT_MAX);
 	if (tail->n)
@@ -291,17 +325,12 @@ int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, st
 		memcpy(c->literals + tail->n, in.p, in.n);
 	c->frame.n = tail->n = 0;
 	c->frame.err = 0;
-	new_bytes = write_items(c, index, n, holds_tail, expanded);
+	new_bytes = write_items(c, index, body, n, holds_tail, expanded);
+	if (!holds_tail)
+		body->cost_bytes = 0;
 	if (gw_gate_bytes_add(tail, c->literals + *expanded, n - *expanded))
 		return GW_ENOMEM;
-	is_transposed = has_columns(c->literals, new_bytes);
-	gw_wr_varint(&c->frame, (uint64_t)is_transposed);
-	if (is_transposed)
-		transpose(c->columns, c->literals, new_bytes, new_bytes / STRIDE, STRIDE);
-	return finish_frame(c, (struct gw_bytes){is_transposed ? c->columns : c->literals, new_bytes},
-			    is_transposed && new_bytes >= COLUMN_BLOCKS_MIN ? STRIDE : 1,
-			    is_transposed || has_unrepeated_numbers(c->literals, new_bytes), (struct gw_bytes){0},
-			    frame);
+	return write_new_bytes(c, new_bytes, flags, frame);
 }
 
 int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes in,
@@ -310,7 +339,7 @@ int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, s
 	assert(in.n && in.n <= GW_TUNNEL_FRAME_MAX);
 	c->frame.n = 0;
 	c->frame.err = 0;
-	if (finish_frame(c, in, 1, 0, (struct gw_bytes){previous->p, previous->n}, frame))
+	if (finish_frame(c, in, in.n, 0, (struct gw_bytes){previous->p, previous->n}, frame))
 		return GW_ENOMEM;
 	previous->n = 0;
 	return gw_gate_bytes_add(previous, in.p, in.n);
@@ -321,7 +350,7 @@ int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, s
 /* Each chunk takes effect in the cache before the next is read, as it did at the sender. */
 static int read_items(struct gw_chunk_cache *cache, struct gw_rd *items, struct gw_rd *literals, uint8_t *to, size_t *n)
 {
-	for (uint64_t item; (item = gw_rd_varint(items)) > 1;) {
+	for (uint64_t item; (item = gw_rd_varint(items)) > END_REARRANGED;) {
 		const int is_known = item % 2;
 		const uint64_t first = is_known ? gw_rd_varint(items) : cache->next_number;
 
@@ -333,7 +362,8 @@ static int read_items(struct gw_chunk_cache *cache, struct gw_rd *items, struct 
 
 			if (!p || length > GW_CHUNK_MAX || length > EXPANDED_MAX - *n)
 				return GW_EMALFORMED;
-			memcpy(to + *n, p, length);
+			if (p != to + *n)
+				memcpy(to + *n, p, length);
 			*n += length;
 			if (known)
 				gw_chunk_cache_use(cache, known);
@@ -345,27 +375,56 @@ static int read_items(struct gw_chunk_cache *cache, struct gw_rd *items, struct 
 	return gw_rd_end(literals) ? GW_EMALFORMED : 0;
 }
 
+static int decompress(struct gw_tunnel_codec *c, const struct gw_rd *rest, uint8_t to[EXPANDED_MAX], size_t *n)
+{
+	if (rest->err)
+		return GW_EMALFORMED;
+	*n = ZSTD_decompressDCtx(c->decompressor, to, EXPANDED_MAX, rest->p + rest->at, gw_rd_left(rest));
+	return ZSTD_isError(*n) ? GW_EMALFORMED : 0;
+}
+
+/* Reads what follows the item that has ended the list. */
+static int read_new_bytes(struct gw_tunnel_codec *c, uint64_t end, struct gw_rd rest, uint8_t to[EXPANDED_MAX],
+			  size_t *n)
+{
+	struct gw_rd layout;
+	size_t packed_bytes;
+
+	if (end == END_PLAIN)
+		return decompress(c, &rest, to, n);
+	if (!gw_rd_left(&rest) || rest.p[rest.at] != NUMBERS_MARK) {
+		if (decompress(c, &rest, c->columns, n))
+			return GW_EMALFORMED;
+		transpose(to, c->columns, *n, STRIDE, *n / STRIDE);
+		return 0;
+	}
+	(void)gw_rd_u8(&rest);
+	layout = rest;
+	gw_base64_numbers_skip_layout(&rest);
+	if (decompress(c, &rest, c->columns, &packed_bytes))
+		return GW_EMALFORMED;
+	return gw_base64_numbers_unpack(&layout, (struct gw_bytes){c->columns, packed_bytes}, to, EXPANDED_MAX, n);
+}
+
 int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame,
 		     uint8_t to[GW_TUNNEL_EXPANDED_FRAME_MAX], size_t *n)
 {
+	uint8_t *new_bytes = to; /* They are already in place unless known chunks lie between them. */
 	struct gw_rd items, literals;
-	size_t new_bytes;
 	uint64_t item;
+	size_t new_n;
 
 	gw_rd_init(&items, frame.p, frame.n);
-	while ((item = gw_rd_varint(&items)) > 1)
-		if (item % 2)
+	while ((item = gw_rd_varint(&items)) > END_REARRANGED) {
+		if (item % 2) {
 			(void)gw_rd_varint(&items);
-	if (items.err)
+			new_bytes = c->literals;
+		}
+	}
+	if (read_new_bytes(c, item, items, new_bytes, &new_n))
 		return GW_EMALFORMED;
-	new_bytes = ZSTD_decompressDCtx(c->decompressor, item ? c->columns : c->literals, EXPANDED_MAX,
-					frame.p + items.at, gw_rd_left(&items));
-	if (ZSTD_isError(new_bytes))
-		return GW_EMALFORMED;
-	if (item)
-		transpose(c->literals, c->columns, new_bytes, STRIDE, new_bytes / STRIDE);
 	gw_rd_init(&items, frame.p, frame.n);
-	gw_rd_init(&literals, c->literals, new_bytes);
+	gw_rd_init(&literals, new_bytes, new_n);
 	*n = 0;
 	return read_items(cache, &items, &literals, to, n);
 }

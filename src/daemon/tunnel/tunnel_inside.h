@@ -30,7 +30,8 @@ struct gw_tunnel_stream {
 	uint64_t credit, turn_bytes, written_bytes, writes, written_ns;
 	uint64_t window, unconsumed, window_since_ns; /* of what it receives */
 	struct {
-		struct gw_gate_bytes tail, last_event;
+		struct gw_chunked_body body;
+		struct gw_gate_bytes last_event;
 		uint64_t bytes, position; /* how many it has taken, and where they end in the connection */
 		int is_past_head;
 	} writer;
@@ -68,7 +69,7 @@ struct gw_tunnel_writer {
 	struct gw_gate_bytes items;
 	struct gw_tunnel_turn turns[GW_TUNNEL_TURNS_MAX];
 	size_t turn_n, room; /* The turns end when `out` has that many bytes. */
-	int compresses;
+	int compresses, packs_numbers;
 	uint64_t chunks_max;
 	struct gw_record_key key;
 	struct gw_chunk_index index;
@@ -124,7 +125,7 @@ struct gw_tunnel {
 	uint32_t gather_ms, told_gather_ms, joined_writes;
 	int is_congested; /* Events must then take turns with other bytes, and are not gathered. */
 
-	int compresses;
+	int compresses, packs_numbers; /* as far as the other side has said that it can decode them */
 	struct gw_tunnel_share shares[GW_SHARES];
 	uint64_t offer, confirmed_offer;  /* of memory for received chunks */
 	_Atomic uint64_t cache_bytes;	  /* the larger of the two, to which the reader holds the other side */

@@ -36,7 +36,10 @@ enum gw_tunnel_frame_kind {
 	GW_FRAME_GATHER,   /* four bytes: for how many milliseconds a gate may hold small writes */
 	GW_FRAME_JOINED,   /* four bytes: how many frames that has saved */
 	GW_FRAME_SHORTAGE, /* four bytes: a gw_tunnel_shortage */
+	GW_FRAME_FEATURES, /* four bytes: the gw_tunnel_features that this side can decode */
 };
+
+enum gw_tunnel_features { GW_FEATURE_NUMBERS = 1 };
 
 /* Which side lacks the memory for the chunks of one direction. */
 enum gw_tunnel_shortage { GW_SHORT_NOWHERE, GW_SHORT_AT_SENDER, GW_SHORT_AT_RECEIVER };

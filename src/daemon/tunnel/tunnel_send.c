@@ -50,7 +50,7 @@ void gw_tunnel_streams_free(struct gw_tunnel_streams *closed)
 {
 	for (struct gw_tunnel_stream *s = TAILQ_FIRST(closed), *next; s; s = next) {
 		next = TAILQ_NEXT(s, in_closed);
-		gw_gate_bytes_free(&s->writer.tail);
+		gw_gate_bytes_free(&s->writer.body.tail);
 		gw_gate_bytes_free(&s->writer.last_event);
 		gw_gate_bytes_free(&s->reader.last_event);
 		free(s);
@@ -155,6 +155,7 @@ void gw_tunnel_send(struct gw_tunnel *t)
 	w->items = t->items;
 	t->items = (struct gw_gate_bytes){0};
 	w->compresses = t->compresses;
+	w->packs_numbers = t->packs_numbers;
 	w->chunks_max = t->shares[GW_SHARE_INDEX].granted / GW_CHUNK_INDEX_BYTES;
 	TAILQ_CONCAT(&t->retiring, &t->closed, in_closed);
 	t->is_writing = 1;

@@ -41,12 +41,13 @@ static void put_frame(struct gw_tunnel_writer *w, enum gw_tunnel_frame_kind kind
 static void put_compressed(struct gw_tunnel_writer *w, struct gw_tunnel_stream *s, enum gw_tunnel_frame_kind kind,
 			   struct gw_bytes in, int holds_tail)
 {
+	const unsigned flags = (holds_tail ? GW_CODEC_HOLDS_TAIL : 0) | (w->packs_numbers ? GW_CODEC_PACKS_NUMBERS : 0);
 	struct gw_bytes frame;
 	size_t expanded = in.n;
 
 	if (!w->codec || (kind == GW_FRAME_EVENT ? gw_encode_event(w->codec, &s->writer.last_event, in, &frame)
-						 : gw_encode_chunks(w->codec, &w->index, &s->writer.tail, in,
-								    holds_tail, &frame, &expanded)))
+						 : gw_encode_chunks(w->codec, &w->index, &s->writer.body, in, flags,
+								    &frame, &expanded)))
 		w->broken = "out of memory";
 	if (w->broken || !expanded)
 		return;
@@ -67,7 +68,7 @@ static void put_data(struct gw_tunnel_writer *w, struct gw_tunnel_stream *s, str
 		     int is_corked)
 {
 	const uint8_t *head_end = s->writer.is_past_head ? NULL : memmem(in.p, in.n, "\r\n\r\n", 4);
-	const int is_known = s->writer.bytes || w->t->hooks.opened, is_whole = is_last && !s->writer.tail.n;
+	const int is_known = s->writer.bytes || w->t->hooks.opened, is_whole = is_last && !s->writer.body.tail.n;
 	const int is_event = is_compressing(w, s) && is_whole && !is_corked && in.n <= GW_TUNNEL_FRAME_MAX;
 	size_t plain = is_compressing(w, s) ? 0 : in.n;
 
@@ -96,7 +97,7 @@ static void put_item(struct gw_tunnel_writer *w, const struct gw_tunnel_item *it
 	}
 	if (item->kind == GW_FRAME_LIMITS)
 		gw_chunk_index_set_limits(&w->index, gw_le64(p + GW_TUNNEL_LIMIT_AT), w->chunks_max);
-	if (item->is_corked && item->stream->writer.tail.n)
+	if (item->is_corked && item->stream->writer.body.tail.n)
 		put_compressed(w, item->stream, GW_FRAME_CHUNKS, (struct gw_bytes){0}, 0);
 	put_frame(w, item->kind, item->id, p, item->n);
 }

@@ -36,6 +36,16 @@ tests_unit_proxy_SOURCES = tests/unit/layers/daemon/proxy.c tests/unit/layers/da
 tests_unit_proxy_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_proxy_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/base64_numbers
+tests_unit_base64_numbers_SOURCES = tests/unit/layers/daemon/base64_numbers.c
+tests_unit_base64_numbers_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_base64_numbers_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
+check_PROGRAMS += tests/unit/spare_buffers
+tests_unit_spare_buffers_SOURCES = tests/unit/layers/daemon/spare_buffers.c
+tests_unit_spare_buffers_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_spare_buffers_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/tunnel_limits
 tests_unit_tunnel_limits_SOURCES = tests/unit/layers/daemon/tunnel_limits.c
 tests_unit_tunnel_limits_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)

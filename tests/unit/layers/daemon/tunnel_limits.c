@@ -137,14 +137,14 @@ static int send_limits(struct peer *p, uint64_t confirmed, uint64_t limit)
 static int send_zeros(struct peer *p, uint32_t stream, unsigned frames)
 {
 	static const uint8_t zeros[GW_CODEC_INPUT_MAX];
-	struct gw_gate_bytes tail = {0};
+	struct gw_chunked_body body = {0};
 	struct gw_tunnel_codec *codec = gw_tunnel_codec_new();
 	struct gw_chunk_index none;
 	struct gw_bytes frame;
 	size_t n;
 
 	gw_chunk_index_init(&none, 0);
-	ck_assert(!gw_encode_chunks(codec, &none, &tail, (struct gw_bytes){zeros, sizeof zeros}, 0, &frame, &n));
+	ck_assert(!gw_encode_chunks(codec, &none, &body, (struct gw_bytes){zeros, sizeof zeros}, 0, &frame, &n));
 	while (frames--)
 		add_frame(p, GW_FRAME_CHUNKS, stream, frame.p, frame.n);
 	gw_tunnel_codec_free(codec);

@@ -184,6 +184,7 @@ START_TEST(bodies_arrive_whole_while_others_are_given_up)
 			expect(e, e);
 	(void)ask(0, PROMPT);
 	ck_assert(!gw_loop_turn(loop, 0));
+	ck_assert(newest(POOL)->packs_numbers && newest(GATE)->packs_numbers);
 }
 END_TEST
 
@@ -238,6 +239,17 @@ START_TEST(caching_stops_while_nothing_repeats)
 	(void)round_of(100, 4);
 	(void)round_of(100, 4);
 	ck_assert_double_lt(round_of(100, 4), 0.05);
+}
+END_TEST
+
+/* The gate's cache has room for about three quarters of the prompt. */
+START_TEST(a_body_that_is_larger_than_the_cache_keeps_its_beginning_there)
+{
+	start(PLENTY, 512 << 10, 1);
+	(void)round_of(0, 1);
+	ck_assert_double_lt(round_of(0, 1), 0.3);
+	gw_tunnel_set_stop_workers(&sets[POOL]);
+	ck_assert_uint_eq(newest(POOL)->writer.index.cache.next_number, newest(POOL)->writer.index.cache.count);
 }
 END_TEST
 
@@ -307,7 +319,7 @@ START_TEST(a_change_of_any_byte_or_of_the_length_makes_a_new_chunk)
 {
 	static struct gw_chunk_index index;
 	static uint8_t chunk[GW_CHUNK_MAX - 3];
-	struct gw_gate_bytes tail = {0};
+	struct gw_chunked_body body = {0};
 	struct gw_bytes frame;
 	size_t n;
 
@@ -319,7 +331,7 @@ START_TEST(a_change_of_any_byte_or_of_the_length_makes_a_new_chunk)
 
 		chunk[i % sizeof chunk] = i < sizeof chunk;
 		ck_assert(
-			!gw_encode_chunks(gw_tunnel_codec_of(&sets[POOL].shared, 0), &index, &tail, in, 0, &frame, &n));
+			!gw_encode_chunks(gw_tunnel_codec_of(&sets[POOL].shared, 0), &index, &body, in, 0, &frame, &n));
 		ck_assert_msg(frame.p[0] % 2 == 0, "the chunk %zu was taken for an earlier one", i);
 		chunk[i % sizeof chunk] = 0;
 	}
@@ -338,6 +350,7 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, a_request_is_unsent_only_if_it_has_not_arrived, POOL, GATE + 1);
 	tcase_add_loop_test(t, the_saving_falls_gradually_and_the_side_that_is_short_is_named, POOL, GATE + 1);
 	tcase_add_test(t, caching_stops_while_nothing_repeats);
+	tcase_add_test(t, a_body_that_is_larger_than_the_cache_keeps_its_beginning_there);
 	tcase_add_test(t, a_busy_tunnel_gets_memory_from_idle_ones);
 	tcase_add_test(t, events_are_gathered_only_under_load_and_never_pass_a_state);
 	tcase_add_test(t, a_change_of_any_byte_or_of_the_length_makes_a_new_chunk);
