@@ -14,12 +14,12 @@ import table
 
 
 def benchmark(name: str, script: str) -> table.Benchmark:
-    row = table.Row(name, "A pause", "ms", "a reload", lambda results: results.worst("pause.*", "value", "reload"))
+    row = table.Row(name, "A pause", "ms", table.rival("a reload"), lambda results: results.worst("pause.*", "value", "reload"))
     return table.Benchmark(name, ["sh", "-c", script], "RELOAD=300", [row])
 
 
 GOOD = benchmark("good", "echo A remark; echo RESULT pause.a ${PAUSE:-36} ms reload=$RELOAD")
-GOOD_LINE = "| `good` | A pause | 36 ms | 300 ms | 12 % of a reload |"
+GOOD_LINE = "| `good` | A pause | 36 ms | 300 ms | rival | 12 % of a reload |"
 
 
 def printed(benchmarks: list[table.Benchmark], *names: str) -> tuple[int, list[str]]:
@@ -40,7 +40,7 @@ class Table(unittest.TestCase):
 
     def test_the_worst_case_counts(self) -> None:
         cases = benchmark("two", "echo RESULT pause.a 9000 ms reload=9000; echo RESULT pause.b 1234 ms reload=617")
-        self.assertEqual(printed([cases]), (0, ["| `two` | A pause | 1,230 ms | 617 ms | 2.00 times a reload |"]))
+        self.assertEqual(printed([cases]), (0, ["| `two` | A pause | 1,230 ms | 617 ms | rival | 2.00 times a reload |"]))
 
     def test_the_callers_variables_do_not_change_a_row(self) -> None:
         with mock.patch.dict(os.environ, PAUSE="1", RELOAD="1"):
@@ -54,12 +54,13 @@ class Table(unittest.TestCase):
             (benchmark("bad", "echo RESULT pause.a nan ms reload=2"), "`pause.*` has no positive `value`"),
             (benchmark("bad", "true")._replace(programs=["no-such-rival"]), "no-such-rival is not installed"),
         ):
-            self.assertEqual(printed([bad, GOOD]), (1, [f"| `bad` | A pause | | | Not measured: {reason} |", GOOD_LINE]))
+            self.assertEqual(printed([bad, GOOD]),
+                             (1, [f"| `bad` | A pause | | | rival | Not measured: {reason} |", GOOD_LINE]))
 
     def test_a_benchmark_that_hangs_is_ended(self) -> None:
         with mock.patch.object(table, "TIME_LIMIT_S", 0):
             self.assertEqual(printed([benchmark("bad", "sleep 1000")]),
-                             (1, ["| `bad` | A pause | | | Not measured: it did not end within 0 s (see LOGS/bad.log) |"]))
+                             (1, ["| `bad` | A pause | | | rival | Not measured: it did not end within 0 s (see LOGS/bad.log) |"]))
 
     def test_rows_can_be_selected(self) -> None:
         self.assertEqual(printed([benchmark("bad", "false"), GOOD], "good"), (0, [GOOD_LINE]))

@@ -1,7 +1,9 @@
 #!/usr/bin/python3
 """`make bench`: measures the table that opens contrib/docs/performance.md, and prints it on standard output.
 
-A row takes two numbers from the RESULT lines of one run of a benchmark: Godwit's cost, and that of its rival or ceiling.
+A row takes two numbers from the RESULT lines of one run of a benchmark: Godwit's cost, and that of a rival or a floor. Where
+users can take several paths, the one in which Godwit compares worst counts.
+
 ROWS="size pause" selects rows. Each benchmark's output stays in bench-logs/. A row that cannot be measured says why, and
 makes the exit status 1.
 """
@@ -13,7 +15,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -25,7 +27,7 @@ ENGINE_TESTS = HERE.parents[1] / "contrib/engines/tests"
 TIME_LIMIT_S = 1200
 # Any other variable might be a benchmark's setting, and a row would then not measure what it says.
 INHERITED = ("PATH", "HOME", "TMPDIR", "LANG", "LD_LIBRARY_PATH", "CC", "PYTHON3", "top_srcdir", "top_builddir")
-HEAD = ["| Row | Cost | Godwit | Rival or ceiling | Godwit takes |", "| --- | --- | ---: | ---: | --- |"]
+HEAD = ["| Row | Cost | Godwit | Other | Kind | Godwit takes |", "| --- | --- | ---: | ---: | --- | --- |"]
 
 
 class NotMeasured(Exception):
@@ -53,16 +55,37 @@ class Results:
             raise NotMeasured(f"`{figure}` was printed more than once")
         return first
 
-    def worst(self, figure: str, ours: str, rival: str) -> tuple[float, float]:
+    def worst(self, figure: str, ours: str, other: str) -> tuple[float, float]:
         """Returns those two keys of the matching line in which Godwit compares worst."""
-        return max(zip(self.numbers(figure, ours), self.numbers(figure, rival), strict=True), key=lambda pair: pair[0] / pair[1])
+        return worst_of(zip(self.numbers(figure, ours), self.numbers(figure, other), strict=True))
+
+
+def worst_of(pairs: Iterable[tuple[float, float]]) -> tuple[float, float]:
+    return max(pairs, key=lambda pair: pair[0] / pair[1])
+
+
+class Other(NamedTuple):
+    """What a row compares Godwit with."""
+
+    kind: str
+    name: str
+
+
+def rival(name: str) -> Other:
+    """Users could do the same job with it, so Godwit should take less."""
+    return Other("rival", name)
+
+
+def floor(name: str) -> Other:
+    """It does only a part of the job, or knows the future. The row shows how much is left to gain at most."""
+    return Other("floor", name)
 
 
 class Row(NamedTuple):
     name: str
     title: str
     unit: str
-    rival: str
+    other: Other
     read: Callable[[Results], tuple[float, float]]
 
 
@@ -85,44 +108,48 @@ def in_vllm(name: str, *options: str) -> list[str | Path]:
 
 BENCHMARKS = [
     Benchmark("codec", [HERE / "codec.sh"], "SERIES=/dev/null BENCH_PARAMS=200M BENCH_DENSITIES=0.0035 BENCH_FP8_DENSITY=", [
-        Row("size", "Patch size per changed weight", "bits", "XOR with zstd",
+        Row("size", "Patch size per changed weight", "bits", rival("XOR with zstd"),
             lambda r: (r.one("codec.bits.godwit", part="whole"), r.one("codec.bits.xor_zstd1", part="whole")))]),
     Benchmark("encode", script("encode.py"), "DTYPES=bf16", [
-        Row("encode", "Encoding 1 GB of model", "core-s", "indices and values",
-            lambda r: r.worst("encode.bf16.directory", "value", "floor"))]),
+        Row("encode", "Encoding 1 GB of model", "core-s", floor("indices and values"),
+            lambda r: worst_of(r.worst(f"encode.bf16.{way}", "value", "floor") for way in ("directory", "rank")))]),
     Benchmark("swarm", script("swarm.py"), "WAYS='godwit aria2' SIZES=500MB KILL=no", [
-        Row("copies", "Traffic into a region", "copies", "BitTorrent", lambda r: r.worst("swarm.border.*", "value", "aria2")),
-        Row("delivery", "500 MB to the last host", "s", "BitTorrent", lambda r: r.worst("swarm.last.*", "value", "aria2"))],
+        Row("copies", "Traffic into a region", "copies", rival("BitTorrent"),
+            lambda r: r.worst("swarm.border.*", "value", "aria2")),
+        Row("delivery", "500 MB to the last host", "s", rival("BitTorrent"),
+            lambda r: r.worst("swarm.last.*", "value", "aria2"))],
         programs=["aria2c"]),
     Benchmark("border", script("border.py"), "CELLS=border PATHS=1000:150:0 CONTROLS=cubic SIZES=500 ROUNDS=3 GAP_S=10 RIVAL=", [
-        Row("border", "500 MB across a long border", "s", "plain TCP", lambda r: r.worst("border.*MB", "value", "tcp"))]),
+        Row("border", "500 MB across a long border", "s", floor("plain TCP"),
+            lambda r: r.worst("border.*MB", "value", "tcp"))]),
     Benchmark("pipeline", script("pipeline/main.py"), "PARTS=steps SIZES=0.4 SHARE_FROM=0 STEPS=5", [
-        Row("step", "A step, from trainer to engine", "s", "slime's disk deltas",
+        Row("step", "A step, from trainer to engine", "s", rival("slime's disk deltas"),
             lambda r: r.worst("pipeline.*.step.wall", "seconds", "slime"))]),
     Benchmark("scale", script("scale/scale.py"), "PARTS=host", [
-        Row("staging", "Staging and committing a step", "core-s", "a bare loop",
+        Row("staging", "Staging and committing a step", "core-s", floor("a bare loop"),
             lambda r: r.worst("scale.host.island", "core_s", "loop_s"))]),
     Benchmark("moe", in_vllm("bench_moe.py", "--in-place"), "", [
-        Row("pause", "vLLM's pause for an update", "ms", "a reload", lambda r: r.worst("engine.moe.*.in_place", "value", "reload"))],
+        Row("pause", "vLLM's pause for an update", "ms", rival("a reload"),
+            lambda r: r.worst("engine.moe.*.in_place", "value", "reload"))],
         downloads=[f"{VENV}/ready"]),
     Benchmark("start", script("start/start.py"), f"DERIVED=no VENV={shlex.quote(VENV)}", [
-        Row("start", "A new host's first rollout", "s", "a stock engine",
+        Row("start", "A new host's first rollout", "s", rival("a stock engine"),
             lambda r: r.worst("start.computed.empty.*", "value", "stock"))],
         downloads=[f"{VENV}/ready", "gpu-libraries/ready"]),
     # The load `ids` opens and warms the direct client's connections.
     Benchmark("rollouts", script("rollouts.py"), "WAYS=pool LOADS='ids chat'", [
-        Row("turn-bytes", "Traffic of agents' later turns", "MB", "direct requests",
+        Row("turn-bytes", "Traffic of agents' later turns", "MB", rival("direct requests"),
             lambda r: (r.one("rollouts.pool.chat.later", "border_mb"), r.one("rollouts.direct.chat.later", "border_mb"))),
-        Row("turn-time", "Time of those turns", "s", "direct requests",
+        Row("turn-time", "Time of those turns", "s", rival("direct requests"),
             lambda r: (r.one("rollouts.pool.chat.later"), r.one("rollouts.direct.chat.later")))]),
     Benchmark("fleet", script("fleet.py"), "WAYS='router pool' PARTS='prompts experts' SESSIONS=32", [
-        Row("prompts", "Routing 1 GB of new prompts", "core-s", "SGLang's router",
+        Row("prompts", "Routing 1 GB of new prompts", "core-s", rival("SGLang's router"),
             lambda r: (r.one("fleet.pool.first_turns.all_threads"), r.one("fleet.router.first_turns.all_threads"))),
-        Row("experts", "Returning 1 GB of routed experts", "core-s", "SGLang's router",
+        Row("experts", "Returning 1 GB of routed experts", "core-s", rival("SGLang's router"),
             lambda r: (r.one("fleet.pool.experts.all_threads"), r.one("fleet.router.experts.all_threads")))],
         downloads=["venv-bench/ready"]),
     Benchmark("demand", ["tests/sim/demand/bench"], "SEEDS=5 DRAWS=0", [
-        Row("elastic", "An elastic fleet, simulated", "island-hours", "the best schedule",
+        Row("elastic", "An elastic fleet, simulated", "island-hours", floor("the best schedule"),
             lambda r: r.worst("demand.island_hours", "value", "best"))]),
 ]
 
@@ -164,14 +191,15 @@ def rounded(number: float, digits: int = 3) -> str:
     return f"{float(f'{number:.{digits}g}'):,g}"
 
 
-def measured_line(row: Row, ours: float, rival: float) -> str:
-    ratio = ours / rival
+def measured_line(row: Row, ours: float, other: float) -> str:
+    ratio = ours / other
     share = f"{rounded(100 * ratio, 2)} % of" if ratio < 1 else f"{ratio:.2f} times"
-    return f"| `{row.name}` | {row.title} | {rounded(ours)} {row.unit} | {rounded(rival)} {row.unit} | {share} {row.rival} |"
+    costs = f"{rounded(ours)} {row.unit} | {rounded(other)} {row.unit}"
+    return f"| `{row.name}` | {row.title} | {costs} | {row.other.kind} | {share} {row.other.name} |"
 
 
 def failed_line(row: Row, reason: Exception) -> str:
-    return f"| `{row.name}` | {row.title} | | | Not measured: {str(reason).replace('|', '/')} |"
+    return f"| `{row.name}` | {row.title} | | | {row.other.kind} | Not measured: {str(reason).replace('|', '/')} |"
 
 
 def print_table(benchmarks: list[Benchmark], names: list[str], logs: Path) -> int:
