@@ -285,15 +285,21 @@ static int look_at_list(const struct gw_client *c, const struct gw_client_event 
 	if (gw_list_state(h) != GW_LIST_STAGED || h->from != m->from || h->to != m->to || h->records != m->records ||
 	    memcmp(h->run, m->run, sizeof h->run) != 0)
 		return GW_EMALFORMED;
-	if (h->kept && c->cfg.dev.ops->check(c->cfg.dev.dev, h, c->cfg.mem, c->cfg.segments, NULL) == GW_ESTATE)
-		return GW_ESTATE; /* Otherwise only the pause would find that the device lacks those changes. */
 	return gw_commit_check(ev->page, ev->page_n, m->run, m->from, m->to, c->cfg.ranks);
+}
+
+/* Otherwise only the pause would find that the device lacks the changes that a list names. */
+static uint32_t find_missing_kept(const struct gw_client *c, const struct gw_list_header *h)
+{
+	return h->kept && c->cfg.dev.ops->check(c->cfg.dev.dev, h, c->cfg.mem, c->cfg.segments, NULL) == GW_ESTATE ? h->kept : 0;
 }
 
 static void on_stage(struct gw_client *c, const struct gw_client_event *ev)
 {
 	const struct gw_m_eng_stage *m = &ev->msg->u.eng_stage;
-	int err = look_at_list(c, ev, m);
+	const int unsound = look_at_list(c, ev, m);
+	const uint32_t missing_kept = unsound ? 0 : find_missing_kept(c, ev->list);
+	const int err = missing_kept ? GW_ESTATE : unsound;
 	struct gw_msg *answer;
 
 	if (err) {
@@ -308,6 +314,7 @@ static void on_stage(struct gw_client *c, const struct gw_client_event *ev)
 	answer = send(c, GW_MSG_eng_staged);
 	answer->u.eng_staged.to = m->to;
 	answer->u.eng_staged.err = err;
+	answer->u.eng_staged.missing_kept = missing_kept;
 }
 
 static void say_paused(struct gw_client *c)

@@ -91,6 +91,20 @@ def codes_stay_on_the_gpu(work, daemon, on_gpu):
         worker.close()
 
 
+def a_late_rank_does_not_fail_the_next_attempt(work):
+    """The daemon waits 30 s for the first list to be taken."""
+    old, new = series("lr1e-5/nvfp4", 2)
+    command("diff", old, new, "-o", patch := work / "late")
+    with standalone_host(old) as host:
+        worker = Worker(host, old, lambda dtype: dtype != "F32")
+        assert host.apply_in_background(patch, 0, 1).wait()
+        applying = host.apply_in_background(patch, 0, 1)
+        until("the second list", lambda: host.engine_status()["state"] == "handing")
+        worker.run_until("the commit", lambda: applying.poll() is not None)
+        assert applying.returncode == 0
+        worker.close()
+
+
 def a_large_list_is_checked_in_the_background(work):
     def is_mapped():
         return "godwit-list" in Path("/proc/self/maps").read_text()
@@ -139,6 +153,7 @@ def test():
         codes_stay_on_the_gpu(work, BUILD, ["U8"])
         if not sys.argv[1:]:
             a_large_list_is_checked_in_the_background(work)
+            a_late_rank_does_not_fail_the_next_attempt(work)
 
 
 main(test)

@@ -222,6 +222,13 @@ static void take_notice(struct gw_engines *e, struct gw_attach_driver *d, const 
 		gw_driver_explain_disconnect(d, raw);
 }
 
+/* A rank that was too late for one list finds its kept changes replaced by those of the next attempt, which is sound.
+ */
+static int refuses_earlier_list(const struct gw_write_lists *lists, uint32_t rank, const struct gw_m_eng_staged *m)
+{
+	return m->missing_kept && lists && lists->headers[rank]->kept != m->missing_kept;
+}
+
 static int take_answer(struct gw_attach_driver *d, uint32_t rank, const struct gw_msg *m)
 {
 	const struct gw_m_eng_staged *staged = &m->u.eng_staged;
@@ -229,6 +236,8 @@ static int take_answer(struct gw_attach_driver *d, uint32_t rank, const struct g
 	struct gw_engine_event ev = {.rank = rank};
 
 	if (m->type == GW_MSG_eng_staged) {
+		if (refuses_earlier_list(d->instance->lists, rank, staged))
+			return 0;
 		ev.kind = staged->preparing ? GW_EE_PREPARING : GW_EE_TAKEN;
 		ev.version = staged->to;
 		ev.err = staged->err <= 0 && staged->err > -1000 ? (int)staged->err : GW_EINVAL;

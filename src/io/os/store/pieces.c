@@ -229,8 +229,8 @@ int gw_object_check(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 	return err;
 }
 
-/* What `have` vouches for was right when it was synced; the disk, or somebody, may have changed it since. Before others get it,
- * it is compared with its digest. */
+/* What `have` vouches for was right when it was synced; the disk, or somebody, may have changed it since. Before others
+ * get it, it is compared with its digest. */
 int gw_object_prove(struct gw_object *o, uint32_t piece)
 {
 	uint8_t *p = malloc((size_t)gw_manifest_piece_size(&o->m, piece));
