@@ -155,6 +155,11 @@ static int ends_run(const struct gw_publish_machine *m, const struct gw_ticket *
 	return gw_run_change_ends_run(gw_run_change_of(&m->facts[ticket->precision], &ticket->intent));
 }
 
+static int may_end_run(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
+{
+	return ends_run(m, ticket) || m->facts[ticket->precision].has_lost_version;
+}
+
 static int has_live_version(const struct gw_publish_machine *m, unsigned precision)
 {
 	const struct gw_rank_version *v = &m->lanes[precision].version;
@@ -233,7 +238,7 @@ static void advance_ticket(struct gw_publish_machine *m, struct gw_ticket *ticke
 	if (!ticket->precision && only_catches_up(ticket)) {
 		ticket->has_started = 1;
 		go_to_next_precision(m, ticket);
-	} else if (ends_run(m, ticket) && m->facts[ticket->precision].is_deriving) {
+	} else if (may_end_run(m, ticket) && m->facts[ticket->precision].is_deriving) {
 		gw_act(m, GW_DO_STOP_DERIVING, ticket->precision);
 	} else {
 		run(m, ticket);

@@ -31,12 +31,13 @@ struct gw_policy_facts {
 	int has_run;	/* is in the same run, */
 	int is_current; /* and has the same newest version. */
 
-	int is_from_ranks;   /* The newest version came from ranks, in this life of the daemon. */
-	int has_tokens;	     /* The first precision remembers which ranks sent its newest version: */
-	uint64_t tokens;     /* this is the XOR of their tokens. */
-	int is_base_whole;   /* All its bits are in the daemon's memory. */
-	int is_deriving;     /* An anchor or a cumulative patch is being made in the background. */
-	int repair_has_base; /* A repair is writing an anchor from the base, so nothing else may use that. */
+	int is_from_ranks;    /* The newest version came from ranks, in this life of the daemon. */
+	int has_tokens;	      /* The first precision remembers which ranks sent its newest version: */
+	uint64_t tokens;      /* this is the XOR of their tokens. */
+	int is_base_whole;    /* All its bits are in the daemon's memory. */
+	int is_deriving;      /* An anchor or a cumulative patch is being made in the background. */
+	int has_lost_version; /* A later version was announced and then lost, so any publication may end the run. */
+	int repair_has_base;  /* A repair is writing an anchor from the base, so nothing else may use that. */
 	enum gw_store_health store;
 };
 

@@ -394,7 +394,8 @@ static void check_published(struct host *h, const struct host_told *told)
 	ck_assert(world_chain_equals(&j.chain, &j.ws, source));
 	ck_assert(host_announces(h));
 	ck_assert_uint_gt(head_of(h)->sequence, atomic_load(&told->sequence));
-	ck_assert_uint_eq(head_of(h)->newest, newest);
+	/* A version that was announced and then lost is never one that the trainer was told of. */
+	ck_assert_uint_eq(head_of(h)->newest, newest + (uint64_t)h->core->publishers.v[0]->unsynced.is_lost);
 }
 
 /* An engine may start from it at any moment, and is then held against the table of its version. */
@@ -426,9 +427,10 @@ uint64_t host_mirrored(struct host *h)
 
 void host_check(struct host *h, const struct host_told *told)
 {
+	const struct gw_publisher *p = h->core->publishers.v[0];
 	uint64_t mirrored = host_mirrored(h);
 
-	ck_assert(mirrored == UINT64_MAX || mirrored <= gw_publisher_newest(h->core->publishers.v[0]));
+	ck_assert(mirrored == UINT64_MAX || mirrored <= gw_unsynced_record(p, &p->rec).newest);
 	check_known(h, told);
 	check_published(h, told);
 	ck_assert_int_eq(gw_store_list(h->core->env.store, check_object, &(struct look){h, 0}), 0);

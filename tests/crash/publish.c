@@ -4,7 +4,9 @@
  * announced twice with different content, heads only rise, the store holds what was announced and nothing else, the mirror
  * folder has all that its head reaches at every moment, and publishing goes on. The same where a rank puts the versions, where
  * the publication begins a new run with a bridge, whose anchor follows, and where it makes an anchor beside the patch.
+ * A power failure may lose a patch that was announced but not acknowledged, which is then restored or left with its run.
  */
+#include <sched.h>
 #include <string.h>
 
 #include "tests/unit/layers/daemon/daemon_world.h"
@@ -31,12 +33,13 @@ struct mesh {
 	struct gw_digest manifest[2][VERSIONS]; /* patches and anchors, by version; zero: never announced */
 	uint64_t sequence, newest;
 	int any;
+	int has_two_runs; /* whose numbers may be the same */
 };
 
 static void hear_version(struct mesh *m, int anchor, uint64_t version, const struct gw_digest *id)
 {
 	ck_assert_uint_lt(version, VERSIONS);
-	if (gw_digest_is_zero(&m->manifest[anchor][version]))
+	if (gw_digest_is_zero(&m->manifest[anchor][version]) || m->has_two_runs)
 		m->manifest[anchor][version] = *id;
 	ck_assert_msg(gw_digest_equal(&m->manifest[anchor][version], id), "version %llu was announced with other content",
 		      (unsigned long long)version);
@@ -324,7 +327,10 @@ static int story(enum harm harm, int last, uint64_t op, uint64_t seed)
 	crash_fs_reboot(disk, harm == POWER_CUT || lives_on(harm));
 	(void)mirror_check(disk, &root);
 	ck_assert_int_eq(born(&l, disk, &m), 0);
-	check(&l, &m);
+	if (l.pub->unsynced.is_lost)
+		ck_assert(harm == POWER_CUT && res.err && m.newest == (uint64_t)last);
+	else
+		check(&l, &m);
 	/* Whether it came through or not, asking again settles it. */
 	ck_assert_int_eq(publish(&l, &m, last).err, 0);
 	ck_assert_uint_eq(m.newest, (uint64_t)last);
@@ -409,6 +415,168 @@ START_TEST(full_for_a_while)
 }
 END_TEST
 
+/* --- a version that was announced and then lost --- */
+
+enum sequel { REPEATED, SENT_BY_PEER, IN_MIRROR, OTHER_WEIGHTS, NEXT_NUMBER, REWOUND, WITH_ANCHOR, SEQUELS };
+
+enum { PATCH_BYTES_MAX = 1 << 16 };
+
+struct loss {
+	struct life l;
+	struct mesh m;
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_digest id;
+	uint8_t patch[PATCH_BYTES_MAX]; /* as a peer would have fetched it */
+};
+
+static struct gw_object *open_unsynced(const struct life *l)
+{
+	const struct gw_unsynced *u = &l->pub->unsynced;
+	struct gw_object *o;
+
+	ck_assert_int_eq(gw_object_open(&o, l->w.store, &u->manifest, u->signed_manifest, u->signed_bytes, NULL), 0);
+	ck_assert(gw_object_pieces(o) == 1 && u->manifest.object_bytes <= PATCH_BYTES_MAX);
+	return o;
+}
+
+static int hold_worker(struct gw_job *job, unsigned worker)
+{
+	(void)worker;
+	while (!atomic_load((atomic_int *)(void *)(job + 1)))
+		sched_yield();
+	return 0;
+}
+
+static void ignore(struct gw_job *job, int err)
+{
+	(void)job, (void)err;
+}
+
+/* Publishes version 2 until its head has left. The only worker is held meanwhile, so the sync cannot have begun. */
+static void announce_and_fail(struct loss *s, int in_mirror)
+{
+	struct {
+		struct gw_job job;
+		atomic_int is_released;
+	} hold = {{.work = hold_worker, .done = ignore}, 0};
+	struct gw_publish_result res = {.err = 1};
+	struct life *l = &s->l;
+	struct gw_object *o;
+
+	ck_assert_int_eq(gw_publisher_publish(l->pub, &(struct gw_publish_request){.path = "/v2"}, keep, &res), 0);
+	ck_assert_int_eq(gw_workers_submit(l->w.workers, &hold.job), 0);
+	while (s->m.newest < 2) {
+		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
+		hear(&s->m, &l->w, &l->heard);
+	}
+	ck_assert(res.err > 0 && gw_publisher_newest(l->pub) == 1);
+	s->id = l->pub->unsynced.manifest.id;
+	o = open_unsynced(l);
+	ck_assert_int_eq(gw_object_read(o, 0, 0, s->patch, gw_object_manifest(o)->object_bytes), 0);
+	gw_object_close(o);
+	if (in_mirror) {
+		struct gw_mirror_folder mirror;
+		struct gw_workers *unused;
+
+		ck_assert_int_eq(gw_publisher_open_mirror(l->pub, "/mirror", &mirror, &unused, NULL), 0);
+		ck_assert_int_eq(gw_mirror_folder_write(&mirror, l->pub->head, l->pub->head_n, NULL), 0);
+	}
+	crash_fs_die_at(l->disk, 1);
+	hold.is_released = 1;
+	while (res.err > 0)
+		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
+	ck_assert(res.err && res.in_doubt);
+}
+
+/* Chance decides what a power failure leaves, so this returns 0 if the patch has survived. */
+static int lose_version(struct loss *s, struct crash_fs *disk, int in_mirror)
+{
+	s->m = (struct mesh){.sequence = 0};
+	ck_assert_int_eq(born(&s->l, disk, &s->m), 0);
+	for (int v = 0; v < 2; v++)
+		ck_assert_int_eq(publish(&s->l, &s->m, v).err, 0);
+	memcpy(s->run, gw_publisher_run(s->l.pub), sizeof s->run);
+	announce_and_fail(s, in_mirror);
+	end(&s->l, &s->m);
+	crash_fs_reboot(disk, 1);
+	ck_assert_int_eq(born(&s->l, disk, &s->m), 0);
+	ck_assert_uint_eq(s->m.newest, 2);
+	ck_assert_uint_eq(gw_publisher_newest(s->l.pub), s->l.pub->unsynced.is_lost ? 1 : 2);
+	return s->l.pub->unsynced.is_lost;
+}
+
+static void restore_version(struct loss *s, enum sequel sequel)
+{
+	struct life *l = &s->l;
+
+	if (sequel == REPEATED)
+		ck_assert_int_eq(put(l, 2).err, 0);
+	if (sequel == SENT_BY_PEER) {
+		struct gw_object *o = open_unsynced(l);
+
+		ck_assert_int_eq(gw_object_put(o, 0, s->patch, gw_object_manifest(o)->object_bytes, 1), 0);
+		gw_object_close(o);
+	}
+	while (l->pub->unsynced.is_lost)
+		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
+	ck_assert(gw_digest_equal(&l->pub->rec.manifest, &s->id) && !l->pub->lost_version.text[0]);
+	ck_assert_int_eq(publish(l, &s->m, 3).err, 0);
+	ck_assert_mem_eq(gw_publisher_run(l->pub), s->run, sizeof s->run);
+	check(l, &s->m);
+}
+
+/* Hosts may have the lost version, so nothing else may follow version 1 in its run. */
+static void replace_version(struct loss *s, enum sequel sequel)
+{
+	const struct gw_publish_request request = {.path = sequel == REWOUND ? "/v1" : "/v3",
+						   .has_version = 1,
+						   .version = sequel == REWOUND ? 1 : sequel == NEXT_NUMBER ? 3 : 2,
+						   .rewind = sequel == REWOUND,
+						   .anchor = sequel == WITH_ANCHOR};
+	struct life *l = &s->l;
+	const struct gw_publish_result res = ask(l, &request);
+
+	ck_assert(!res.err && !res.already && res.version == request.version);
+	ck_assert(memcmp(res.run, s->run, sizeof s->run) > 0);
+	for (; l->heard < l->w.seen_n; l->heard++) {
+		const struct seen *seen = &l->w.seen[l->heard];
+
+		ck_assert_mem_eq(seen->kind == GW_EV_HEAD ? seen->head.run : seen->manifest.run, res.run, sizeof res.run);
+	}
+	for (int restarts = 0; restarts < 2; restarts++) {
+		const struct gw_workspace ws = gw_publisher_workspace(l->pub);
+		const struct gw_chain chain = gw_publisher_chain(l->pub);
+		struct crash_fs *disk = l->disk;
+
+		ck_assert(!l->pub->unsynced.is_lost && chain.version == request.version);
+		ck_assert(world_chain_equals(&chain, &ws, request.path));
+		s->m = (struct mesh){.has_two_runs = 1};
+		end(l, &s->m);
+		crash_fs_reboot(disk, 1);
+		ck_assert_int_eq(born(l, disk, &s->m), 0);
+	}
+}
+
+START_TEST(a_lost_version_is_restored_or_ends_its_run)
+{
+	static struct loss s;
+	const enum sequel sequel = (enum sequel)_i;
+	int losses = 0;
+
+	door = FOLDER;
+	for (uint64_t seed = unit_seed(); losses < 3; seed++) {
+		struct crash_fs *disk = make_disk(seed);
+
+		if (lose_version(&s, disk, sequel == IN_MIRROR)) {
+			losses++;
+			(sequel < OTHER_WEIGHTS ? restore_version : replace_version)(&s, sequel);
+		}
+		end(&s.l, &s.m);
+		crash_fs_free(disk);
+	}
+}
+END_TEST
+
 /* --- */
 
 static void setup(void)
@@ -447,6 +615,7 @@ static Suite *suite(void)
 	tcase_add_test(t, the_disk_full_at_every_operation);
 	tcase_add_test(t, refused_and_full_at_every_operation);
 	tcase_add_test(t, full_for_a_while);
+	tcase_add_loop_test(t, a_lost_version_is_restored_or_ends_its_run, 0, SEQUELS);
 	suite_add_tcase(s, t);
 	return s;
 }

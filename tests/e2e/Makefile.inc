@@ -51,7 +51,7 @@ EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 EXTRA_DIST += $(addprefix tests/e2e/harness/,README __init__.py client.py commands.py demo.py fleet.py host.py mock_engine.py \
 	marked_engine.py processes.py training.py \
 	kubernetes.py mock_faults.py mock_process.py paths.py publishing.py scripted.py serving.py slurm.py stories.py streams.py \
-	versions.py)
+	unsynced.py versions.py)
 dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/upgrade_jobs.py tests/e2e/released_names.py tests/e2e/released_tests.py
 EXTRA_DIST += tests/e2e/released_exemptions.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2e/exports.py \

@@ -6,8 +6,7 @@ from harness import Fleet, Host, check, main
 
 POLICY = "tiny"
 # Each file is listed under the name that it will have.
-MAKING = ["objects/draft/data", "objects/draft/manifest", "objects/draft/have", "objects/draft", "objects"]
-RECORDING = [f"slots/publish-{POLICY}", "slots"]
+RECORDING = [f"publish/{POLICY}/unsynced", f"slots/publish-{POLICY}", "slots"]
 HEARING = ["slots/board", "slots"]
 FIRST_GROUP_SYNC = ["objects/ID/data", "objects/ID/manifest", "objects", "objects/ID/have", "objects/ID"]
 LATER_GROUP_SYNC = "objects/ID/data objects/ID/have objects/ID "
@@ -56,7 +55,7 @@ def test() -> None:
         step(f, island)
         made, received = step(f, island)
     print(f"A step takes {len(made)} syncs on the trainer's host and {len(received)} on the island's, besides the ledgers.")
-    check(made == MAKING + RECORDING + HEARING, f"the trainer's host synced {made}")
+    check(made == RECORDING + HEARING + FIRST_GROUP_SYNC, f"the trainer's host synced {made}")
     check(for_objects(received) == FIRST_GROUP_SYNC, f"the island synced {received} for the patch")
     check(len(under("versions", received)) <= TABLE_SYNCS_MAX, f"the island synced {received} for the table")
     check([name for name in received if not name.startswith(("objects", "versions"))] == HEARING, f"the island synced {received}")

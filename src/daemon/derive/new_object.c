@@ -230,6 +230,7 @@ static int sign_and_store(struct object *o)
 	struct gw_new_object *made = o->made;
 	const int signs = made->action.kind == GW_OBJECT_SIGN;
 	uint8_t leaf_digests[32 * GW_INLINE_DIGESTS];
+	struct gw_bytes manifest, table = {0};
 	struct gw_manifest m;
 	int err;
 
@@ -239,9 +240,14 @@ static int sign_and_store(struct object *o)
 		    : adopt(o, &m);
 	if (err)
 		return gw_diag_set(o->why, err, "cannot sign the manifest: %s", gw_err_text(err));
-	err = gw_draft_commit(made->draft, &m, signs ? made->manifest : made->action.manifest.p,
-			      signs ? made->manifest_bytes : made->action.manifest.n,
-			      m.table_pieces ? o->digests : NULL, m.table_pieces ? 32 * (size_t)o->pieces : 0, o->why);
+	manifest = signs ? (struct gw_bytes){made->manifest, made->manifest_bytes} : made->action.manifest;
+	if (m.table_pieces)
+		table = (struct gw_bytes){o->digests, 32 * (size_t)o->pieces};
+	if (made->defers_sync)
+		err = gw_draft_reveal(made->draft, &m, manifest.p, manifest.n, table.p, table.n, &made->unsynced,
+				      o->why);
+	else
+		err = gw_draft_commit(made->draft, &m, manifest.p, manifest.n, table.p, table.n, o->why);
 	made->draft = NULL;
 	made->id = m.id;
 	made->bytes = o->bytes;
@@ -263,12 +269,17 @@ static int read_built(void *ctx, uint32_t piece, uint8_t *p, size_t n)
 
 static int repair(struct object *o)
 {
-	const struct gw_manifest *m = gw_object_manifest(o->made->action.damaged);
-	int err = m->object_bytes == o->bytes && m->object_pieces == o->pieces
-			  ? gw_object_fill(o->made->action.damaged, read_built, o)
-			  : GW_EDIGEST;
+	enum { ROUNDS_MAX = 1000 };
+	uint8_t leaf_digests[32 * GW_INLINE_DIGESTS];
+	struct gw_manifest built = {.object_bytes = o->bytes, .piece_bytes = o->piece_bytes};
+	int err = GW_EAGAIN;
 
-	return err == GW_EDIGEST ? gw_diag_set(o->why, err, "another release has encoded it differently") : err;
+	hash_leaves(o, &built, leaf_digests);
+	if (!has_same_bytes(gw_object_manifest(o->made->action.damaged), &built))
+		return gw_diag_set(o->why, GW_EDIGEST, "another release has encoded it differently");
+	for (int round = 0; err == GW_EAGAIN && round < ROUNDS_MAX; round++) /* Peers may be sending the same pieces. */
+		err = gw_object_fill(o->made->action.damaged, read_built, o);
+	return err;
 }
 
 static int map_file(struct gw_fs *fs, const char *path, struct gw_mapping *out, struct gw_diag *why)
@@ -291,13 +302,15 @@ int gw_new_object_finish(struct gw_new_object *made, const struct gw_workspace *
 	const uint64_t offset = made->draft_offset;
 	struct object o = {made, ws, why, .table.max = GW_TENSOR_TABLE_MAX,
 			   .table_bytes = offset ? offset : made->table_bytes};
+	/* The small syncs that precede a head would have to wait for whatever the disk has been given. */
+	const unsigned hints = GW_OPEN_CROWDED | (made->defers_sync ? 0 : GW_OPEN_EAGER);
 	struct gw_mapping file;
 	int err =
 		made->draft ? gw_fs_map(ws->fs, gw_draft_file(made->draft), &file) : map_file(ws->fs, path, &file, why);
 
 	if (!err) {
 		o.patch = file.n > offset ? (struct gw_bytes){file.p + offset, file.n - offset} : o.patch;
-		err = made->draft ? 0 : gw_draft_new(&made->draft, ws->store, GW_OPEN_CROWDED | GW_OPEN_EAGER, why);
+		err = made->draft ? 0 : gw_draft_new(&made->draft, ws->store, hints, why);
 		if (!err)
 			err = write_object(&o, &file);
 		(void)gw_fs_unmap(ws->fs, &file);

@@ -297,7 +297,7 @@ static void release(struct gw_publish_task *task, int has_concluded)
 }
 
 const struct gw_publish_stages gw_adapter_stages = {
-	sizeof(struct adapter_task), plan, encode, record, describe, NULL, release,
+	sizeof(struct adapter_task), plan, encode, record, NULL, describe, NULL, release,
 };
 
 /* --- withdrawing one --- */

@@ -10,7 +10,9 @@
 
 static int write_record(struct gw_publisher *p, const struct gw_publish_record *record, struct gw_diag *why)
 {
-	return gw_publish_record_put(record, p->cfg.store, p->slot, why);
+	const struct gw_publish_record announced = gw_unsynced_record(p, record);
+
+	return gw_publish_record_put(&announced, p->cfg.store, p->slot, why);
 }
 
 void gw_publisher_discard(struct gw_publisher *p, const struct gw_unrecorded *made)

@@ -5,6 +5,7 @@
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
+#include "daemon/publish/unsynced.h"
 #include "patch/diff/diff.h"
 #include "trust/anchor_lifetime.h"
 
@@ -74,7 +75,37 @@ void gw_publish_job_bridge(struct gw_publish_job *j, const struct gw_checkpoint 
  */
 int gw_publish_job_encode(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
+	const int may_end_run = j->rewinds || j->lost;
+
 	j->object.bodies =
-		j->anchor || j->rewinds || !gw_digest_equal(&j->chain.last, &j->newest.last) ? NULL : j->assembly;
+		j->anchor || may_end_run || !gw_digest_equal(&j->chain.last, &j->newest.last) ? NULL : j->assembly;
 	return gw_assembly_write(j->assembly, path, !j->object.bodies, report, &j->result.why);
+}
+
+int gw_publish_job_restore(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
+{
+	const struct gw_manifest *m = &j->lost->manifest;
+	struct gw_new_object copy = {.action.kind = GW_OBJECT_REPAIR};
+	int err;
+
+	if (j->anchor || j->to != m->to || memcmp(report->to_print, m->after.lane, sizeof m->after.lane) != 0)
+		return 0;
+	err = gw_object_open(&copy.action.damaged, j->ws.store, m, j->lost->signed_manifest, j->lost->signed_bytes,
+			     &j->result.why);
+	/* Ranks may code the same weights in other bytes, which does not matter if peers have sent the patch by now. */
+	if (!err && (j->has_own_files || !gw_object_complete(copy.action.damaged)))
+		err = gw_new_object_finish(&copy, &j->ws, path, &j->result.why);
+	if (err) {
+		gw_object_close(copy.action.damaged);
+		if (err == GW_EDIGEST)
+			j->result.why.text[0] = 0;
+		return err == GW_EDIGEST ? 0 : err;
+	}
+	j->is_restored = 1;
+	j->object.spec.kind = GW_KIND_TRANSITION;
+	j->object.unsynced = copy.action.damaged;
+	j->object.id = m->id;
+	j->object.bytes = m->object_bytes;
+	j->object.pieces = m->object_pieces;
+	return 0;
 }

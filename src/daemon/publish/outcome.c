@@ -52,7 +52,8 @@ static void report_version(struct gw_publisher *p, const struct gw_publish_outco
 	const struct gw_publish_result *result = outcome->result;
 	const int is_anchor = result->anchor && !outcome->is_bridge;
 
-	set_text(&p->lost_version, "");
+	if (!p->unsynced.is_lost)
+		set_text(&p->lost_version, "");
 	if (result->already)
 		return;
 	gw_publisher_log(p, is_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published), result->version,

@@ -7,6 +7,7 @@
  * moves on. Killed before that, the version was never published: what is left of it is swept at the next
  * start, and publishing it again is safe. A record that the disk refuses leaves the version before as the newest; where
  * even that one cannot be written again the disk may hold either, and nothing is published or removed until it can.
+ * An ordinary patch is synced only after it is announced (daemon/publish/unsynced.h).
  *
  * The base is this host's own copy of the newest version (daemon/publish/publish_base.h), since the trainer's folders may
  * go away at any time. It is held against the signed fingerprint before anything that is made of it is published. No

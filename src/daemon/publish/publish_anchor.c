@@ -55,7 +55,7 @@ int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_derivation *ancho
 	const struct gw_publish_job asked = *j;
 
 	/* A checkpoint that is published as it is need not resemble the version before. */
-	if (!j->anchor || !j->has_base || j->rewinds || !j->source || j->folder == GW_FOLDER_AS_IS)
+	if (!j->anchor || !j->has_base || j->rewinds || j->lost || !j->source || j->folder == GW_FOLDER_AS_IS)
 		return gw_publish_job_run(j);
 	if (!run_as_patch(j)) {
 		if (j->result.already || !fold_anchor(j, anchor))

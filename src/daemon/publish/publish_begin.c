@@ -82,6 +82,8 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &s->p->bridges.from_base.manifest);
 	if (!err)
 		err = note_published(s, &s->p->first_anchor.chain.anchor.manifest);
+	if (!err)
+		err = note_published(s, &s->p->unsynced.manifest.id);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
 		err = note_published(s, &at);
@@ -268,6 +270,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err)
 		err = record_load(p, why);
 	if (!err)
+		err = gw_lost_version_load(p, why);
+	if (!err)
 		err = gw_divergence_new(&p->divergence, cfg->fs, p->dir, &p->rec.manifest);
 	if (!err) {
 		gw_first_anchor_load(p);
@@ -311,6 +315,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_timer_stop(p->cfg.loop, &p->idle);
 	if (!p->first)
 		gw_publications_close(p);
+	gw_unsynced_forget(p);
 	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
 	gw_deriver_free(p->deriver);

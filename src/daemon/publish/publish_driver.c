@@ -33,6 +33,7 @@ void gw_publisher_describe(const struct gw_publisher *p, struct gw_policy_facts 
 		.is_from_ranks = gw_digest_equal(&p->from_ranks, &p->rec.manifest),
 		.is_base_whole = p->is_base_whole,
 		.is_deriving = gw_deriver_current(p->deriver) != NULL,
+		.has_lost_version = p->unsynced.is_lost,
 		.repair_has_base = gw_repair_has_base(p->repair),
 		.store = gw_repair_store_health(p->repair),
 	};

@@ -29,13 +29,15 @@ static int next_sequence(struct gw_publisher *p, struct gw_diag *why)
 
 static int sign_head(struct gw_publisher *p, struct gw_head *h, uint8_t **bytes, size_t *n, struct gw_diag *why)
 {
+	const struct gw_publish_record announced = gw_unsynced_record(p, &p->rec);
+
 	memset(h, 0, sizeof *h);
 	(void)snprintf(h->policy, sizeof h->policy, "%s", p->cfg.policy);
 	memcpy(h->run, p->rec.run, sizeof h->run);
 	h->root_epoch = p->cfg.root->epoch;
 	h->sequence = p->sequence;
-	h->newest = p->rec.newest;
-	h->manifest = p->rec.manifest;
+	h->newest = announced.newest;
+	h->manifest = announced.manifest;
 	h->created_ns = gw_clock_wall_ns();
 	h->expires_ns = h->created_ns + p->cfg.head_expiry_ns;
 	gw_publisher_list_anchors(p, h);

@@ -16,6 +16,7 @@
 #include "daemon/publish/run_rules.h"
 #include "daemon/publish/sources.h"
 #include "daemon/publish/takeover.h"
+#include "daemon/publish/unsynced.h"
 #include "publish/machine.h"
 
 #define NO_VERSION GW_NO_VERSION
@@ -41,6 +42,8 @@ struct gw_publisher {
 	char *policy, *dir;
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
+	struct gw_unsynced unsynced;
+	int has_saved_manifest;   /* The name of the file that unsynced.c writes is durable. */
 	struct gw_sources sources;
 	struct gw_takeover takeover;
 	struct gw_run_rules rules;
@@ -54,7 +57,7 @@ struct gw_publisher {
 	struct gw_divergence *divergence;
 	struct gw_meter meter;    /* of their work */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
-	struct gw_diag lost_version; /* why ranks did not complete a version; empty once a later one is published */
+	struct gw_diag lost_version; /* why ranks or the disk lost a version; empty once a later one is published */
 	struct gw_diag diverged_adapter; /* why an adapter with NaN was refused, until anything is published */
 	struct gw_diag guess;     /* not empty if the newest version rests on a guess about its ranks */
 	struct gw_digest from_ranks; /* the last manifest that came from ranks, unless they have failed since */

@@ -49,7 +49,7 @@ static int store(struct gw_publish_job *j, const char *path, const struct gw_dif
 	struct gw_new_object *o = &j->object;
 	int err;
 
-	j->new_run |= j->rewinds;
+	j->new_run |= j->rewinds || j->lost;
 	if (j->new_run && !j->is_further)
 		choose_next_run(j->run);
 	o->spec = (struct gw_object_spec){.kind = j->defers_anchor ? GW_KIND_BRIDGE : j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
@@ -61,6 +61,7 @@ static int store(struct gw_publish_job *j, const char *path, const struct gw_dif
 	if (o->bodies && !j->compact)
 		o->table_bytes = GW_TENSOR_TABLE_HEADER + report->tensors_changed * gw_tensor_row_bytes("", 0) +
 				 report->name_bytes + report->dimensions * sizeof(uint64_t);
+	o->defers_sync = j->may_defer_sync && !j->anchor && !j->new_run && gw_digest_equal(&j->chain.last, &j->newest.last);
 	err = gw_new_object_finish(o, &j->ws, path, &j->result.why);
 	gw_publish_result_describe(&j->result, o);
 	if (!err && j->defers_anchor)
@@ -80,6 +81,10 @@ void gw_publish_result_describe(struct gw_publish_result *r, const struct gw_new
 
 static int with_patch(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report)
 {
+	if (j->is_restored) {
+		gw_publish_result_describe(&j->result, &j->object);
+		return 0;
+	}
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
 	j->result.already = !j->anchor && is_empty(report) && (!j->number_counts || j->same_only);
 	j->result.already |= j->is_further && j->same_only; /* The first precision has found it to be a repeat. */
@@ -121,7 +126,7 @@ static int rebase_on_newest(struct gw_publish_job *j, const char *path, struct g
 /* The patch leads from the newest version to the trainer's weights. A new run begins with it, or with an anchor. */
 static void decide_rewind(struct gw_publish_job *j, const struct gw_diff_report *report)
 {
-	j->same_only = j->same_only && is_empty(report);
+	j->same_only = j->same_only && is_empty(report) && !j->lost; /* Hosts may be at the lost version. */
 	j->anchor = !j->same_only;
 	j->defers_anchor = j->anchor && gw_publish_job_may_be_bridge(j, report) &&
 			   (!j->has_own_files || gw_publish_job_has_same_startup_files(j, j->given));
@@ -166,6 +171,10 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 		return err;
 	j->has_step = 1;
 	err = gw_publish_job_check_base(j, report, &j->result.why);
+	if (!err && j->lost && !j->rewinds && !j->same_only) {
+		err = gw_publish_job_restore(j, path, report);
+		j->rewinds = !err && !j->is_restored;
+	}
 	if (!err && j->rewinds)
 		decide_rewind(j, report);
 	return !err && j->anchor && !j->defers_anchor ? fold_into_anchor(j, path, report) : err;
@@ -245,7 +254,8 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 	if (published)
 		b->manifest = j->result.manifest;
 	forget_source(j);
-	if (err || !b->image || gw_digest_is_zero(&b->manifest))
+	/* A restored version may have other files than this job has assumed. */
+	if (err || j->is_restored || !b->image || gw_digest_is_zero(&b->manifest))
 		gw_base_drop(b);
 	else if (j->begins_job || !gw_image_resident_bytes(b->image))
 		gw_base_empty(b);

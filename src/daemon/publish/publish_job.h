@@ -10,6 +10,7 @@
 
 struct gw_base;
 struct gw_divergence;
+struct gw_unsynced;
 
 struct gw_publish_job {
 	/* given */
@@ -32,6 +33,8 @@ struct gw_publish_job {
 	int may_defer_anchor;     /* a new run may begin with a bridge */
 	enum gw_publish_folder folder;
 	char keep[1025];          /* as in the request */
+	int may_defer_sync;       /* an ordinary patch may be announced before it is durable */
+	const struct gw_unsynced *lost; /* The job restores this version, or else begins a new run. It may be NULL. */
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* it begins a run after another */
 	int rewinds;              /* `to` is not above the newest; unless it is that very version, a new run begins with it */
@@ -60,6 +63,7 @@ struct gw_publish_job {
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
 	int is_delta;
 	int has_step;             /* the patch file leads from the chain's version to `to` */
+	int is_restored;          /* it is the lost version, whose object is complete again */
 	int defers_anchor;        /* that file is stored as a bridge, in place of the anchor */
 	struct gw_publish_result result;
 };
@@ -67,7 +71,7 @@ struct gw_publish_job {
 /* The patch, while it is made: in the workspace. */
 #define GW_PUBLISH_PATCH_NAME "patch"
 
-/* Fills `made`. On 0, and result.already 0, the object is durable. On error nothing of it is left. */
+/* Fills `made`. On 0, and result.already 0, the object is durable, unless object.unsynced is set. On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);
 /* Must follow it, once it is known whether the version is published. If it is, the base moves on to it. */
 void gw_publish_job_finish(struct gw_publish_job *j, int published);
@@ -81,6 +85,8 @@ int gw_publish_job_has_same_startup_files(const struct gw_publish_job *j, const 
 int gw_publish_job_may_be_bridge(const struct gw_publish_job *j, const struct gw_diff_report *report);
 /* Writes the patch of j->assembly. */
 int gw_publish_job_encode(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
+/* Sets is_restored if that patch repeats the lost version. It is no error if it does not. */
+int gw_publish_job_restore(struct gw_publish_job *j, const char *path, const struct gw_diff_report *report);
 /* Fills in the ID and the size of the stored object. */
 void gw_publish_result_describe(struct gw_publish_result *r, const struct gw_new_object *o);
 

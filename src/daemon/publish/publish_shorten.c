@@ -79,6 +79,8 @@ void gw_publisher_shorten(struct gw_publisher *p)
 	/* The end of the work under way comes here again. A chain that is known to be bad would only fail again. */
 	if (gw_deriver_current(p->deriver) || gw_repair_trouble(p->repair)[0])
 		return;
+	if (p->unsynced.is_lost) /* The next publication may end the run. */
+		return;
 	if (gw_publisher_lacks_anchor(p)) {
 		derive_first_anchor(p);
 		return;

@@ -114,9 +114,9 @@ static int read_mirrored(void *ctx, uint32_t piece, uint8_t *p, size_t n)
 		       : gw_bucket_get_range(o->mirror->bucket->client, o->key, at, p, n);
 }
 
-static void fill_from_mirror(void *ctx, struct gw_object *object)
+void gw_repair_fill_from_mirror(void *folder, struct gw_object *object)
 {
-	const struct gw_mirror_folder *mirror = ctx;
+	const struct gw_mirror_folder *mirror = folder;
 	struct mirrored o = {.mirror = mirror, .m = gw_object_manifest(object)};
 	char name[65], *path;
 
@@ -138,7 +138,7 @@ static int survey_work(struct gw_job *job, unsigned worker)
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
 
 	(void)worker;
-	return gw_chain_survey(&r->order.chain, r->order.ws.store, fill_from_mirror, &r->mirror, &r->found);
+	return gw_chain_survey(&r->order.chain, r->order.ws.store, gw_repair_fill_from_mirror, &r->mirror, &r->found);
 }
 
 static void survey_done(struct gw_job *job, int err)

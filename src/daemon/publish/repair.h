@@ -19,6 +19,9 @@ int gw_repair_new(struct gw_repair **out, struct gw_publisher *p);
 /* The workers must have ended. */
 void gw_repair_free(struct gw_repair *r);
 
+/* On a worker: reads the object's missing pieces from a struct gw_mirror_folder, if its dir is set. */
+void gw_repair_fill_from_mirror(void *folder, struct gw_object *object);
+
 /* Whether the base is being written as an anchor, so that nothing else may use it. r may be NULL. */
 int gw_repair_has_base(const struct gw_repair *r);
 /* Whether there is damage, and whether the last attempt to repair it has failed. */

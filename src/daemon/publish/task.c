@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "daemon/publish/publish_driver.h"
+#include "io/os/clock.h"
 
 static struct gw_publish_task *task_of(struct gw_job *job)
 {
@@ -107,6 +108,41 @@ static void on_concluded(struct gw_job *job, int err)
 		answer(task);
 }
 
+static void report(struct gw_publish_task *task, int err)
+{
+	struct gw_publish_outcome outcome = {.result = &task->work.result};
+
+	gw_object_close(task->work.object.unsynced);
+	task->work.object.unsynced = NULL;
+	task->work.result.err = err;
+	task->stages->describe(task, &outcome);
+	gw_publisher_report(task->publisher, &outcome);
+	if (task->stages->conclude)
+		run_job(task, task->publisher->cfg.workers, conclude, on_concluded);
+	else
+		on_concluded(&task->job, 0);
+}
+
+static int sync_object(struct gw_job *job, unsigned worker)
+{
+	struct gw_publish_job *j = &task_of(job)->work;
+	const uint64_t began_ns = gw_clock_mono_ns();
+
+	(void)worker;
+	j->result.err = gw_object_secure(j->object.unsynced, &j->result.why);
+	j->result.took_ns += gw_clock_mono_ns() - began_ns;
+	return 0;
+}
+
+static void on_synced(struct gw_job *job, int err)
+{
+	struct gw_publish_task *task = task_of(job);
+
+	if (err) /* The workers are busy or stopping, which is no reason to lose a version that was announced. */
+		(void)sync_object(job, 0);
+	report(task, task->stages->confirm(task, task->work.result.err));
+}
+
 static int encode(struct gw_job *job, unsigned worker)
 {
 	struct gw_publish_task *task = task_of(job);
@@ -118,15 +154,13 @@ static int encode(struct gw_job *job, unsigned worker)
 static void on_encoded(struct gw_job *job, int err)
 {
 	struct gw_publish_task *task = task_of(job);
-	struct gw_publish_outcome outcome = {.result = &task->work.result};
 
-	task->work.result.err = err ? err : task->stages->record(task);
-	task->stages->describe(task, &outcome);
-	gw_publisher_report(task->publisher, &outcome);
-	if (task->stages->conclude)
-		run_job(task, task->publisher->cfg.workers, conclude, on_concluded);
+	if (!err)
+		err = task->stages->record(task);
+	if (!err && task->work.object.unsynced)
+		run_job(task, task->publisher->cfg.workers, sync_object, on_synced);
 	else
-		on_concluded(job, 0);
+		report(task, err);
 }
 
 void gw_publish_task_start(const struct gw_publish_stages *stages, struct gw_publisher *p,

@@ -4,6 +4,8 @@
  *     plan     on the loop   checks the request, and decides its run and its number
  *     encode   on a worker   stores the signed object
  *     record   on the loop   commits the record, which publishes the object, and announces it
+ *     (sync)   on a worker   makes the object durable, if it was announced before that (unsynced.h)
+ *     confirm  on the loop   follows only that sync
  *     (report) on the loop   outcome.h
  *     conclude on a worker   lets the base move on
  *     release  on the loop   starts the background work that follows, and frees what the stages have allocated
@@ -24,6 +26,7 @@ struct gw_publish_stages {
 	int (*plan)(struct gw_publish_task *task);
 	int (*encode)(struct gw_publish_task *task);
 	int (*record)(struct gw_publish_task *task);
+	int (*confirm)(struct gw_publish_task *task, int sync_err); /* NULL if no sync is ever deferred */
 	void (*describe)(struct gw_publish_task *task, struct gw_publish_outcome *outcome);
 	void (*conclude)(struct gw_publish_task *task); /* may be NULL */
 	void (*release)(struct gw_publish_task *task, int has_concluded);

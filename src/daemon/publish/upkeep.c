@@ -49,7 +49,12 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 
 void gw_publisher_start(struct gw_publisher *p)
 {
+	const struct gw_new_object lost = {.manifest = p->unsynced.signed_manifest,
+					   .manifest_bytes = p->unsynced.signed_bytes};
+
 	gw_tally_publisher(p->cfg.policy);
+	if (lost.manifest) /* The store may have lost that too. */
+		gw_publisher_tell_manifest(p, &lost);
 	gw_publisher_renew(p);
 	gw_publisher_tell_sources(p);
 	gw_publisher_shorten(p);

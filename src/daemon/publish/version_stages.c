@@ -63,6 +63,7 @@ static void plan_first_run(struct version_task *t)
 		       request->run_name[0] ? request->run_name : p->rec.run_name);
 	t->origin = p->sources.origin;
 	t->may_repeat_origin = t->change == GW_RUN_STARTS_OVER && request->version == p->rec.newest && t->origin.key;
+	t->may_repeat_origin &= !p->unsynced.is_lost; /* Hosts may be at the lost version. */
 }
 
 /* Whether a job is about to start, whose ranks may need no base in memory. */
@@ -80,6 +81,15 @@ static int precedes_job(const struct version_task *t)
 	return gw_run_change_ends_run(t->change) || (request->rewind && t->change == GW_RUN_BEGINS);
 }
 
+/* Losing the patch may end the run. A further precision cannot do that alone, the run's adapters would end with it, and
+ * the bridge to the next run needs an anchor behind it. */
+static int may_defer_sync(const struct version_task *t)
+{
+	const struct gw_publisher *p = t->task.publisher;
+
+	return !p->first && !p->rec.adapters.count && p->rec.anchor_count && !t->task.request.anchor;
+}
+
 static void plan_job(struct version_task *t)
 {
 	const struct gw_publish_request *request = &t->task.request;
@@ -92,6 +102,8 @@ static void plan_job(struct version_task *t)
 	j->same_only = gw_run_change_may_repeat(t->change);
 	j->anchor = sets_origin(t) || (request->anchor && !j->same_only);
 	j->may_defer_anchor = !request->anchor && !request->mirror[0] && gw_publisher_may_defer_anchor(p);
+	j->may_defer_sync = may_defer_sync(t);
+	j->lost = p->unsynced.is_lost ? &p->unsynced : NULL;
 	j->has_version = request->has_version;
 
 	j->source = request->assembly ? NULL : request->path;
@@ -197,6 +209,17 @@ static void describe_origin(struct version_task *t)
 	(void)gw_source_files(j->ws.fs, j->source, &t->origin.key, NULL);
 }
 
+static int save_manifest(struct gw_publish_task *task)
+{
+	struct gw_publish_job *j = &task->work;
+	const int err =
+		gw_unsynced_save_manifest(&j->ws, &j->object, !task->publisher->has_saved_manifest, &j->result.why);
+
+	if (err)
+		(void)gw_store_drop(j->ws.store, &j->object.id, NULL);
+	return err;
+}
+
 static int encode(struct gw_publish_task *task)
 {
 	struct version_task *t = version_of(task);
@@ -216,6 +239,8 @@ static int encode(struct gw_publish_task *task)
 		err = project_origin(t);
 	if (!err)
 		err = gw_publish_with_anchor(j, &t->anchor);
+	if (!err && j->object.unsynced && !j->is_restored)
+		err = save_manifest(task);
 	gw_foreground_end();
 	if (!err && sets_origin(t))
 		describe_origin(t);
@@ -339,13 +364,28 @@ static void warn_of_rewind(const struct gw_publisher *p, const struct gw_publish
 	gw_publish_job_warn(j, text);
 }
 
+static void warn_of_loss(const struct gw_publisher *p, struct gw_publish_job *j)
+{
+	const uint64_t lost = j->lost->manifest.to;
+	char text[sizeof j->result.note];
+
+	GW_LOG(run_rewound, GW_LOG_VERSION(p->policy, p->rec.run, p->rec.newest), "name", p->rec.run_name, "abandoned",
+	       GW_LOG_U64(lost), NULL);
+	(void)snprintf(text, sizeof text,
+		       "the run now has the ID %.8s, because the disk lost the unconfirmed version %llu",
+		       GW_LOG_RUN(p->rec.run), (unsigned long long)lost);
+	gw_publish_job_warn(j, text);
+}
+
 /* The first precision speaks for all. */
 static void observe_jobs(struct version_task *t, const struct gw_publish_record *before)
 {
 	struct gw_publisher *p = t->task.publisher;
 	struct gw_publish_job *j = &t->task.work;
 
-	if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
+	if (j->lost && j->new_run && !gw_run_change_ends_run(t->change))
+		warn_of_loss(p, j);
+	else if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
 		warn_of_rewind(p, before, j);
 	gw_takeover_observe(p, j, before);
 	if (j->new_run) /* The old job must be known even if the daemon dies before it has answered. */
@@ -394,6 +434,18 @@ static void announce(struct version_task *t)
 	tell_phases(&t->task);
 }
 
+/* The record names the version, so the head can leave. All else waits for `confirm`. */
+static void announce_unsynced(struct version_task *t)
+{
+	struct gw_publisher *p = t->task.publisher;
+	struct gw_new_object *made = &t->task.work.object;
+
+	p->has_saved_manifest = 1;
+	gw_unsynced_begin(p, made->manifest, made->manifest_bytes);
+	announce(t);
+	made->manifest = NULL;
+}
+
 static int record(struct gw_publish_task *task)
 {
 	struct version_task *t = version_of(task);
@@ -410,12 +462,19 @@ static int record(struct gw_publish_task *task)
 	if (task->request.preview)
 		task->request.preview(task->request.preview_ctx, &j->result);
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ANNOUNCING);
+	if (j->is_restored) /* The record and the heads name it already. */
+		return gw_run_rules_settle(p, j->trial, &j->result.why);
 	err = commit(t, &rules);
 	if (err)
 		return err;
 	assert(p->rec.newest == j->to && gw_digest_equal(&p->rec.manifest, &j->object.id));
+	if (j->object.unsynced) {
+		announce_unsynced(t);
+		return 0;
+	}
 	if (!p->first)
 		observe_jobs(t, &before);
+	gw_unsynced_forget(p);
 	if (sets_origin(t)) {
 		remember_origin(t);
 		p->rules = rules;
@@ -424,6 +483,30 @@ static int record(struct gw_publish_task *task)
 		p->from_ranks = j->object.id;
 	extend_chain(t);
 	announce(t);
+	return 0;
+}
+
+static int confirm(struct gw_publish_task *task, int sync_err)
+{
+	struct version_task *t = version_of(task);
+	struct gw_publisher *p = task->publisher;
+	struct gw_publish_job *j = &task->work;
+	const struct gw_publish_record before = p->rec;
+
+	if (sync_err) {
+		gw_lost_version_declare(p, j->result.why.text[0] ? j->result.why.text : gw_err_text(sync_err));
+		j->result.in_doubt = 1;
+		return gw_diag_wrap(&j->result.why, sync_err,
+				    "version %llu was announced, but cannot be saved; publish it again",
+				    (unsigned long long)j->to);
+	}
+	gw_unsynced_confirm(p);
+	observe_jobs(t, &before);
+	if (task->request.assembly)
+		p->from_ranks = j->object.id;
+	extend_chain(t);
+	if (j->is_restored) /* The mirror has been waiting for the patch. */
+		gw_publisher_announce(p);
 	return 0;
 }
 
@@ -488,5 +571,5 @@ static void release(struct gw_publish_task *task, int has_concluded)
 }
 
 const struct gw_publish_stages gw_version_stages = {
-	sizeof(struct version_task), plan, encode, record, describe, conclude, release,
+	sizeof(struct version_task), plan, encode, record, confirm, describe, conclude, release,
 };

@@ -114,7 +114,7 @@ static int sync_files(struct gw_draft *d, struct gw_diag *why)
 }
 
 /* Lets the folder appear under its id, which nobody knew when the draft began. With the store's shape. */
-static int appear(struct gw_draft *d, const struct gw_manifest *m, struct gw_diag *why)
+static int appear(struct gw_draft *d, const struct gw_manifest *m, int is_synced, struct gw_diag *why)
 {
 	struct gw_store *s = d->store;
 	char *path = gw_store_object_path(s, &m->id);
@@ -136,7 +136,7 @@ static int appear(struct gw_draft *d, const struct gw_manifest *m, struct gw_dia
 	if (!err)
 		err = gw_store_fits(s, total, why);
 	if (!err)
-		err = gw_publish_commit(&d->dir, why);
+		err = is_synced ? gw_publish_commit(&d->dir, why) : gw_publish_reveal(&d->dir, why);
 	if (!err)
 		err = gw_store_note(s, &m->id, total, &k);
 	if (!err)
@@ -147,26 +147,67 @@ static int appear(struct gw_draft *d, const struct gw_manifest *m, struct gw_dia
 	return err;
 }
 
-int gw_draft_commit(struct gw_draft *d, const struct gw_manifest *m, const void *signed_bytes, size_t n,
-		    const uint8_t *piece_table, size_t piece_table_bytes, struct gw_diag *why)
+static int commit(struct gw_draft *d, const struct gw_manifest *m, struct gw_bytes manifest, struct gw_bytes table,
+		  int syncs, struct gw_diag *why)
 {
-	int err = gw_store_check_manifest(m, signed_bytes, n, why);
+	int err = gw_store_check_manifest(m, manifest.p, manifest.n, why);
 
 	if (!err)
-		err = finish_data(d, m, piece_table, piece_table_bytes, why);
+		err = finish_data(d, m, table.p, table.n, why);
 	if (!err)
-		err = gw_publish_in_place(d->store->fs, d->dir.temp, "manifest", signed_bytes, n, &d->files[MANIFEST], why);
-	if (!err)
+		err = gw_publish_in_place(d->store->fs, d->dir.temp, "manifest", manifest.p, manifest.n,
+					  &d->files[MANIFEST], why);
+	if (!err && syncs)
 		err = write_have(d, m, why);
-	if (!err)
+	if (!err && syncs)
 		err = sync_files(d, why);
 	if (!err) {
 		pthread_mutex_lock(&d->store->shape);
-		err = appear(d, m, why);
+		err = appear(d, m, syncs, why);
 		pthread_mutex_unlock(&d->store->shape);
 	}
-	if (err)
-		(void)gw_diag_set(why, err, "cannot save the object in the store: %s", gw_err_text(err));
+	return err ? gw_diag_set(why, err, "cannot save the object in the store: %s", gw_err_text(err)) : 0;
+}
+
+int gw_draft_commit(struct gw_draft *d, const struct gw_manifest *m, const void *signed_bytes, size_t n,
+		    const uint8_t *piece_table, size_t piece_table_bytes, struct gw_diag *why)
+{
+	const int err = commit(d, m, (struct gw_bytes){signed_bytes, n},
+			       (struct gw_bytes){piece_table, piece_table_bytes}, 1, why);
+
+	gw_draft_abort(d);
+	return err;
+}
+
+/* The caller has just hashed every piece. */
+static void mark_all_verified(struct gw_object *o, struct gw_bytes table)
+{
+	pthread_mutex_lock(&o->lock);
+	if (table.n)
+		memcpy(o->table, table.p, table.n);
+	for (uint32_t i = 0; i < o->pieces; i++) {
+		gw_bit_set(o->have, i);
+		gw_bit_set(o->proven, i);
+	}
+	o->have_count = o->pieces;
+	gw_object_restamp(o, 1);
+	pthread_mutex_unlock(&o->lock);
+}
+
+/* The draft's file stays open until the object has opened it too, so that the object hears of any failed writeback. */
+int gw_draft_reveal(struct gw_draft *d, const struct gw_manifest *m, const void *signed_bytes, size_t n,
+		    const uint8_t *piece_table, size_t piece_table_bytes, struct gw_object **out, struct gw_diag *why)
+{
+	const struct gw_bytes table = {piece_table, piece_table_bytes};
+	int err = commit(d, m, (struct gw_bytes){signed_bytes, n}, table, 0, why);
+
+	if (!err) {
+		err = gw_object_find(out, d->store, m, signed_bytes, n, why);
+		if (err)
+			(void)gw_store_drop(d->store, &m->id, NULL);
+		else
+			mark_all_verified(*out, table);
+	}
 	gw_draft_abort(d);
 	return err;
 }

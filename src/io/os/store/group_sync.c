@@ -94,3 +94,44 @@ int gw_object_sync(struct gw_object *o, struct gw_diag *why)
 	pthread_mutex_unlock(&o->disk);
 	return err;
 }
+
+/* --- whole objects --- */
+
+static int is_durable(struct gw_object *o)
+{
+	int has_all;
+
+	pthread_mutex_lock(&o->lock);
+	has_all = o->have_count == o->pieces && !memcmp(o->have, o->durable, gw_bitmap_bytes(o->pieces));
+	pthread_mutex_unlock(&o->lock);
+	return has_all;
+}
+
+/* The page cache may show what a failed sync has kept from the disk, so each piece that is found is written again. */
+static void salvage(struct gw_object *o)
+{
+	for (uint32_t i = 0; i < o->pieces; i++) {
+		int is_missing;
+
+		pthread_mutex_lock(&o->lock);
+		is_missing = !gw_bit(o->have, i) && !(o->state[i] & GW_PIECE_CHECKING);
+		if (is_missing)
+			o->state[i] |= GW_PIECE_SUSPECT;
+		pthread_mutex_unlock(&o->lock);
+		if (is_missing)
+			(void)gw_object_check(o, i, 0);
+	}
+}
+
+int gw_object_secure(struct gw_object *o, struct gw_diag *why)
+{
+	int err;
+
+	if (is_durable(o)) /* An earlier process may have been killed before it had synced the name of `have`. */
+		return gw_publish_sync_dir(o->store->fs, o->path, why);
+	if (gw_object_complete(o) && !gw_object_sync(o, NULL) && is_durable(o))
+		return 0;
+	salvage(o);
+	err = gw_object_sync(o, why);
+	return err || is_durable(o) ? err : gw_diag_set(why, GW_EIO, "some pieces are missing");
+}

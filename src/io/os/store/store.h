@@ -99,6 +99,9 @@ int gw_store_sync_due(struct gw_store *s, uint64_t now_ns);
 int gw_store_sync(struct gw_store *s, struct gw_digest *failed, struct gw_diag *why);
 /* One object. When it returns 0 every piece verified before the call is durable. */
 int gw_object_sync(struct gw_object *o, struct gw_diag *why);
+/* Returns 0 only if the whole object is durable. Pieces that a crash or a failed sync has made the store forget are
+ * first looked for in the object's own file. */
+int gw_object_secure(struct gw_object *o, struct gw_diag *why);
 
 /* The bytes of a complete object, mapped, until unmap (GW_ESTATE while incomplete). Check after use, as with any
  * mapping: base/file.h. */
@@ -140,6 +143,9 @@ int gw_draft_new(struct gw_draft **out, struct gw_store *s, unsigned open_hints,
 struct gw_file *gw_draft_file(struct gw_draft *d);
 int gw_draft_commit(struct gw_draft *d, const struct gw_manifest *m, const void *signed_bytes, size_t n,
 		    const uint8_t *piece_table, size_t piece_table_bytes, struct gw_diag *why);
+/* The same without any sync, so that a crash may lose all of it. The object is complete for as long as it stays open. */
+int gw_draft_reveal(struct gw_draft *d, const struct gw_manifest *m, const void *signed_bytes, size_t n,
+		    const uint8_t *piece_table, size_t piece_table_bytes, struct gw_object **out, struct gw_diag *why);
 void gw_draft_abort(struct gw_draft *d);
 
 /* --- slots --- */

@@ -154,7 +154,7 @@ static int newest_equals(const char *path)
 
 static int count_entry(void *count, const char *name)
 {
-	*(int *)count += strcmp(name, "non-finite") != 0;
+	*(int *)count += strcmp(name, "non-finite") != 0 && strcmp(name, "unsynced") != 0;
 	return 0;
 }
 
