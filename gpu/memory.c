@@ -14,7 +14,7 @@ enum { KEPT_BYTES = 4 << 20, PAGE = 4096 };
 
 /* Allocating and pinning host memory would be the first thing that every step waits for, so this much outlasts staging.
  */
-enum { KEPT_PINNED_BYTES = 3 * GW_DEV_BATCH_BYTES / 2 };
+enum { KEPT_PINNED_BYTES = 2 * GW_DEV_BATCH_BYTES };
 
 /* A step's changes take about half of this part of the weights' memory, and the pause is short only if they are on the
  * GPU. The rest is for decoding them. */

@@ -17,6 +17,10 @@ _Static_assert((int)GW_KERNEL_SLOTS == (int)GW_TABLE_SIZE && (int)GW_KERNEL_ESCA
 /* While changes are kept, the work memory takes at most this part of the limit, and leaves the rest to them. */
 enum { WORK_SHARE = 4 };
 
+/* Warps take tiles in turn, and a launch lasts as long as the slowest warp. While each has at most so many, the tiles are
+ * sorted, so that none gets only large ones. */
+enum { SORTED_PER_WARP = 8 };
+
 /* The areas of the work memory, in order. Those up to INPUT are filled from the host in one piece, and the models
  * only for the first batch. */
 enum area { MODELS, TILES, CHAINS, GATHERS, MADE, ODD, DECODED, WORDS, INPUT, RUNS, EARLIER, OUT, COPIES, SCRATCH, AREAS };
@@ -436,6 +440,13 @@ static uint32_t find_chains(struct decoding *d, uint32_t n, uint32_t segments, s
 	return count;
 }
 
+static int by_falling_payload(const void *a, const void *b)
+{
+	const struct gw_dev_tile *x = ((const struct tile_chain *)a)->first, *y = ((const struct tile_chain *)b)->first;
+
+	return x->bytes != y->bytes ? (x->bytes < y->bytes) - (x->bytes > y->bytes) : (x > y) - (x < y);
+}
+
 /* The context is current. */
 static int decode(struct decoding *d, uint32_t n, uint32_t segments, const struct gw_list_header **changes)
 {
@@ -448,6 +459,8 @@ static int decode(struct decoding *d, uint32_t n, uint32_t segments, const struc
 	d->bytes = sizeof(struct gw_list_header);
 	err = chains && d->numbers ? 0 : GW_ENOMEM;
 	count = err ? 0 : find_chains(d, n, segments, chains);
+	if (count && count <= SORTED_PER_WARP * d->c->decoders)
+		qsort(chains, count, sizeof *chains, by_falling_payload);
 	if (count)
 		err = decode_chains(d, chains, count);
 	if (!err && d->out.grow)

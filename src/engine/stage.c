@@ -296,7 +296,18 @@ static void fini(struct staging *g, int has_failed)
 	free(g->over);
 }
 
-int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
+int gw_stage_make_table(struct gw_stage *s, struct gw_refusal *no)
+{
+	struct gw_diag why = {""};
+	int err;
+
+	memset(no, 0, sizeof *no);
+	s->table = NULL;
+	err = gw_table_patched(s->pool, s->base, s->patch, s->run, s->to, &s->table, &why);
+	return err ? gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err)) : 0;
+}
+
+int gw_stage_make_lists(struct gw_stage *s, struct gw_refusal *no)
 {
 	struct staging g = {.s = s, .no = no};
 	struct gw_diag why = {""};
@@ -304,12 +315,7 @@ int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
 
 	for (uint32_t i = 0; s->over && i < gw_plan_ranks(s->plan); i++)
 		assert(!s->discards_kept && !s->over[i]->kept);
-	memset(no, 0, sizeof *no);
 	s->records = 0;
-	s->table = NULL;
-	err = gw_table_patched(s->pool, s->base, s->patch, s->run, s->to, &s->table, &why);
-	if (err)
-		return gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
 	err = init(&g);
 	if (!err)
 		err = run_tensors(&g, no);
@@ -318,8 +324,18 @@ int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
 	if (!err)
 		err = gw_lists_finish(g.builds, g.ranks, s->pool, s->lists, &why);
 	fini(&g, err != 0);
-	if (err) {
+	if (err)
 		gw_refuse(no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
+	return err;
+}
+
+int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)
+{
+	int err = gw_stage_make_table(s, no);
+
+	if (!err)
+		err = gw_stage_make_lists(s, no);
+	if (err) {
 		gw_table_free(s->table);
 		s->table = NULL;
 	}

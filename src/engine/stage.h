@@ -57,5 +57,8 @@ struct gw_stage {
  * tensor that changes cannot be patched in place; GW_EBASE: wrong base; GW_EFINGERPRINT: what the tiles say is not
  * what the patch promises. */
 int gw_stage_run(struct gw_stage *s, struct gw_refusal *no);
+/* The same in two steps, of which the second only reads s->table. The caller frees that even if the second fails. */
+int gw_stage_make_table(struct gw_stage *s, struct gw_refusal *no);
+int gw_stage_make_lists(struct gw_stage *s, struct gw_refusal *no);
 
 #endif

@@ -10,6 +10,8 @@
 enum {
 	TILE_OVERHEAD = 1024, /* about the bytes that describe a tile while it is decoded */
 	LOT_BYTES = GW_DEV_BATCH_BYTES / 2,
+	/* Many warps idle at the end of each launch. Kept changes take no memory here, so there can be fewer launches. */
+	KEPT_LOT_BYTES = GW_DEV_BATCH_BYTES / 4 * 3,
 };
 
 struct tensor {
@@ -197,8 +199,9 @@ static void allow_keeping(const struct gw_ahead *a, struct lot *l, struct tensor
 
 static void fill(struct gw_ahead *a, struct lot *l)
 {
-	const uint64_t most = (a->s->lot_bytes ? a->s->lot_bytes : LOT_BYTES) * gw_max_u64(a->device_count, 1);
 	const int keeps = gw_ahead_keeps(a);
+	const uint64_t usual = keeps ? KEPT_LOT_BYTES : LOT_BYTES;
+	const uint64_t most = (a->s->lot_bytes ? a->s->lot_bytes : usual) * gw_max_u64(a->device_count, 1);
 
 	assert(l->state == EMPTY && !l->count);
 	l->first = a->next;

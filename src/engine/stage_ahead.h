@@ -1,6 +1,6 @@
 /*
  * Tiles that are decoded thousands at a time, before staging comes to them: a device is slow with one and fast with many.
- * Part of stage.c. A lot has whole tensors, with about half of GW_DEV_BATCH_BYTES of changes for each device.
+ * Part of stage.c. A lot has whole tensors, and fills most of GW_DEV_BATCH_BYTES for each device.
  *
  * Two lots take turns: while the devices decode one, the host checks the other's answers, stages it, and prepares the next in
  * its place. A step then costs the longer of the two sides, and not their sum.

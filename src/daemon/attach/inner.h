@@ -54,6 +54,7 @@ struct gw_write_lists {
 	uint64_t from, to, records;
 	int superseded;
 	struct gw_table *table;
+	struct gw_publish table_draft; /* until staging has ended */
 	struct gw_attach_patch *patch; /* If a list names kept changes, they were made of this patch and this table. */
 	struct gw_table *base;
 	int page_fd;

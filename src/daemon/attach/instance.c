@@ -30,6 +30,7 @@ void gw_write_lists_release(struct gw_write_lists *lists)
 		(void)close(lists->page_fd);
 	if (lists->patch)
 		lists->patch->release(lists->patch);
+	gw_publish_abort(&lists->table_draft);
 	gw_table_free(lists->base);
 	gw_table_free(lists->table);
 	free(lists->headers);

@@ -11,7 +11,7 @@
 #include "patch/codec/join.h"
 
 /* The threads that wait for GPUs are not the pool's, which can then go on working for this engine and for others. */
-static int run_with_waiters(struct gw_attach_job *job, struct gw_stage *stage)
+static int make_lists(struct gw_attach_job *job, struct gw_stage *stage)
 {
 	const struct gw_instance *in = job->instance;
 	const unsigned width = (unsigned)gw_min_u64(1 + in->rank_count, GW_POOL_WIDTH_MAX);
@@ -23,9 +23,40 @@ static int run_with_waiters(struct gw_attach_job *job, struct gw_stage *stage)
 	/* Without them, staging is only slower. */
 	if (has_device && !gw_pool_waiters_init(&waiters, width, NULL))
 		stage->waiters = &waiters;
-	err = gw_stage_run(stage, &job->refusal);
+	err = gw_stage_make_lists(stage, &job->refusal);
 	stage->waiters = NULL;
 	gw_pool_threads_free(&waiters);
+	return err;
+}
+
+struct beside {
+	struct gw_attach_job *job;
+	struct gw_stage *stage;
+};
+
+/* If the draft fails, keeping the table tries again and reports why. */
+static int make_lists_or_draft(void *arg, size_t is_draft, unsigned worker)
+{
+	const struct beside *b = arg;
+
+	(void)worker;
+	if (!is_draft)
+		return make_lists(b->job, b->stage);
+	(void)gw_versions_draft(b->job->instance->cfg->versions, b->stage->table, NULL,
+				&b->job->stage.built->table_draft, NULL);
+	return 0;
+}
+
+/* A large model's table has tens of megabytes, which the commit should not have to wait for. */
+static int make_lists_and_draft(struct gw_attach_job *job, struct gw_stage *stage)
+{
+	struct gw_pool both;
+	int err;
+
+	if (gw_pool_waiters_init(&both, 2, NULL))
+		return make_lists(job, stage);
+	err = both.run(&both, 2, make_lists_or_draft, &(struct beside){job, stage});
+	gw_pool_threads_free(&both);
 	return err;
 }
 
@@ -50,7 +81,9 @@ static int fill_lists(struct gw_attach_job *job, struct gw_write_lists *lists, s
 		mem[i] = gw_memfd_list_mem(&lists->files[i]);
 	}
 	if (!err)
-		err = run_with_waiters(job, &stage);
+		err = gw_stage_make_table(&stage, &job->refusal);
+	if (!err)
+		err = lists == job->stage.built ? make_lists_and_draft(job, &stage) : make_lists(job, &stage);
 	free(mem);
 	lists->table = stage.table;
 	lists->records = stage.records;
@@ -212,6 +245,13 @@ static int place_list(void *arg, size_t rank, unsigned worker)
 	return err ? err : m->dev.ops->check(m->dev.dev, list, m->mem, m->segments, NULL);
 }
 
+/* A restarted daemon must know every version that a commit may have led to. */
+static int keep_table(const struct gw_attach_config *cfg, struct gw_write_lists *lists, struct gw_diag *why)
+{
+	return lists->table_draft.file ? gw_versions_keep_draft(cfg->versions, lists->table, &lists->table_draft, why)
+				       : gw_versions_keep(cfg->versions, lists->table, cfg->pool, why);
+}
+
 static int stage(struct gw_attach_job *job)
 {
 	const struct gw_instance *in = job->instance;
@@ -224,8 +264,9 @@ static int stage(struct gw_attach_job *job)
 		err = in->cfg->pool->run(in->cfg->pool, in->rank_count, place_list, job);
 	if (!err)
 		err = create_commit_page(job->stage.built);
-	if (!err) /* A restarted daemon must know every version that a commit may have led to. */
-		err = gw_versions_keep(in->cfg->versions, job->stage.built->table, in->cfg->pool, &why);
+	if (!err)
+		err = keep_table(in->cfg, job->stage.built, &why);
+	gw_publish_abort(&job->stage.built->table_draft);
 	return err ? gw_refuse(&job->refusal, err, NULL, "%s", gw_attach_explain(&why, err)) : 0;
 }
 

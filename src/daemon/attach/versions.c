@@ -292,22 +292,37 @@ static int write_piece(void *ctx, uint64_t at, const void *p, size_t n)
 	return gw_fs_pwrite(out->fs, out->file, p, n, at);
 }
 
-int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_pool *pool, struct gw_diag *why)
+int gw_versions_draft(const struct gw_versions *v, const struct gw_table *t, struct gw_pool *pool, struct gw_publish *draft,
+		      struct gw_diag *why)
 {
 	char *path = file_of(v, t);
-	struct gw_publish out = {0};
-	int err;
+	int err = path ? gw_publish_begin(draft, v->fs, path, GW_PUBLISH_REPLACE, why) : GW_ENOMEM;
 
-	if (!path)
-		return GW_ENOMEM;
-	err = gw_table_files_write(t, v->fs, path, why);
 	if (!err)
-		err = gw_publish_begin(&out, v->fs, path, GW_PUBLISH_REPLACE, why);
-	if (!err)
-		err = gw_table_write(t, pool, write_piece, &out);
-	err = err ? gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err)) : gw_publish_commit(&out, why);
-	gw_publish_abort(&out);
+		err = gw_table_write(t, pool, write_piece, draft);
+	if (err && path)
+		(void)gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err));
+	if (err)
+		gw_publish_abort(draft);
 	free(path);
+	return err;
+}
+
+int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_pool *pool, struct gw_diag *why)
+{
+	struct gw_publish draft = {0};
+	const int err = gw_versions_draft(v, t, pool, &draft, why);
+
+	return err ? err : gw_versions_keep_draft(v, t, &draft, why);
+}
+
+int gw_versions_keep_draft(struct gw_versions *v, struct gw_table *t, struct gw_publish *draft, struct gw_diag *why)
+{
+	int err = gw_table_files_write(t, v->fs, draft->path, why);
+
+	if (!err)
+		err = gw_publish_commit(draft, why);
+	gw_publish_abort(draft);
 	if (err)
 		return err;
 	pthread_mutex_lock(&v->lock);

@@ -17,6 +17,7 @@
 
 #include "base/file.h"
 #include "base/pool.h"
+#include "base/publish.h"
 #include "engine/table.h"
 
 enum { GW_VERSIONS_KEPT = 8, GW_VERSIONS_MAX = 256, GW_VERSIONS_PINS_MAX = 16 };
@@ -30,6 +31,11 @@ void gw_versions_free(struct gw_versions *v);
 /* Durable when it returns 0. An equal (run, version) counts as kept anew; removes the oldest that are too many. The pool
  * may be NULL. */
 int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_pool *pool, struct gw_diag *why);
+/* The same in two steps. The first does most of the work, but nothing has been kept yet, and the table may still get its
+ * start-up files. gw_publish_abort drops a draft, which is empty after the second step or an error. */
+int gw_versions_draft(const struct gw_versions *v, const struct gw_table *t, struct gw_pool *pool, struct gw_publish *draft,
+		      struct gw_diag *why);
+int gw_versions_keep_draft(struct gw_versions *v, struct gw_table *t, struct gw_publish *draft, struct gw_diag *why);
 /* Pin it before it is kept, and unpin it when its folder is gone. Of more than GW_VERSIONS_PINS_MAX the first is
  * forgotten. */
 void gw_versions_pin(struct gw_versions *v, const uint8_t run[16], uint64_t version);

@@ -18,7 +18,7 @@ enum { GW_POOL_WIDTH_MAX = 1024 };
 
 /* width 0: one per processor this process may use. */
 int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *why);
-/* Makes a pool whose tasks wait for devices, or run rounds on other pools. The caller of `run` takes task 0. Its threads are
+/* Makes a pool whose tasks wait for devices or disks, or run rounds on other pools. The caller of `run` takes task 0. Its threads are
  * called gw-waiter, and its own rounds are not part of the usage below. */
 int gw_pool_waiters_init(struct gw_pool *pool, unsigned width, struct gw_diag *why);
 /* From now on, its runs do not count as work for a step. */
