@@ -19,10 +19,12 @@ static inline __attribute__((always_inline)) void gw_ask_ahead(const uint8_t *p,
 	__builtin_prefetch((const void *)((uintptr_t)p + line * LINE + NEAR), 0, 3);
 }
 
+enum { GW_FAR_AHEAD_BYTES = 8192 };
+
 /* For a loop that reads two streams. They keep a core's queue of misses full, so a second prefetch would only take places in it. */
-static inline __attribute__((always_inline)) void gw_ask_far_ahead(const uint8_t *p)
+static inline __attribute__((always_inline)) void gw_ask_far_ahead(const uint8_t *p, ptrdiff_t distance)
 {
-	__builtin_prefetch((const void *)((uintptr_t)p + 8192), 0, 2);
+	__builtin_prefetch((const void *)((uintptr_t)p + (uintptr_t)distance), 0, 2);
 }
 
 /*

@@ -58,7 +58,8 @@ int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why);
 
 /* New bytes `at` to `at + n` of the image's tensor, on a worker of the pool. No byte may be put twice. */
 int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n, unsigned worker);
-/* Puts each tensor of the image whose entry is not NULL. */
+/* Puts each tensor of the image whose entry is not NULL. Most are compared only while `write` encodes them, so their bits must
+ * last until that has succeeded. */
 int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits);
 
 /* Whether any element of the image's tensor i was put. */

@@ -10,7 +10,18 @@ enum { BLOCK_BYTES = 1 << 20 }; /* of the bodies that go to a file together */
 
 static int changes_of_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w, size_t *n)
 {
-	return gw_spool_read(ctx, r, tile, w, n);
+	const struct gw_assembly *a = ctx;
+	const uint8_t *new_bits = a->tensors[r->item].new_bits;
+	const unsigned width = gw_tensor_width(r->old);
+	struct gw_tile_rect rect;
+
+	if (!new_bits || a->has_learned)
+		return gw_spool_read(a, r, tile, w, n);
+	/* The models are learned from a sample before any band of this tensor is compared. */
+	gw_tiling_rect(&r->tiling, tile, &rect);
+	*n = gw_scan_run(&w->changes, 0, gw_tile_gather(r->old->p, width, &rect, w->room.old),
+			 gw_tile_gather(new_bits, width, &rect, w->room.new_bits), rect.rows * rect.cols, width, 0);
+	return 0;
 }
 
 static const uint8_t *place_of_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, uint64_t *pitch)
@@ -54,7 +65,7 @@ static int old_bits_of_tile(void *ctx, const struct gw_diff_row *r, uint32_t til
 struct spooling {
 	struct gw_assembly *a;
 	struct gw_assembly_tile *tiles; /* of the tensor */
-	unsigned worker;
+	unsigned width, worker;
 };
 
 static int spool_body(void *ctx, uint32_t tile, const struct gw_diff_coded *coded, const uint8_t *body)
@@ -65,21 +76,56 @@ static int spool_body(void *ctx, uint32_t tile, const struct gw_diff_coded *code
 	return gw_spool_add_body(s->a, &s->a->spoolers[s->worker], &s->tiles[tile], body);
 }
 
+static int spool_changes(void *ctx, uint32_t tile, const struct gw_tile_changes *c)
+{
+	const struct spooling *s = ctx;
+
+	return gw_spool_add_tile(s->a, &s->a->spoolers[s->worker], &s->tiles[tile], c, s->width);
+}
+
+static void forget_band(struct gw_assembly_tile *tiles, const struct gw_tile_band *band)
+{
+	for (uint32_t i = 0; i < band->tiles; i++)
+		memset(&tiles[band->tile + i * band->tile_step], 0, sizeof *tiles);
+}
+
+/* Returns 1 if the band is encoded too, an error, or 0 if only its changes are in the spool. Its bits are then in a cache. */
+static int compare_band(struct spooling *s, const struct gw_diff_row *r, const struct gw_tile_band *band)
+{
+	struct gw_assembly *a = s->a;
+	const uint8_t *new_bits = a->tensors[r->item].new_bits;
+	const uint64_t at = band->first * s->width;
+	int result;
+
+	forget_band(s->tiles, band); /* An attempt to write may have failed. */
+	result = gw_diff_compare_band(&a->diff, r, band, new_bits, s->worker,
+				      &(struct gw_diff_sink){spool_body, s, spool_changes});
+	if (result)
+		return result;
+	forget_band(s->tiles, band);
+	result = gw_assembly_put(a, r->item, at, new_bits + at, band->elements * s->width, s->worker);
+	return result ? result : gw_spool_flush(a, &a->spoolers[s->worker]);
+}
+
 static int code_band(void *ctx, const struct gw_diff_row *r, uint32_t number, unsigned worker)
 {
 	struct gw_assembly *a = ctx;
 	const struct gw_assembly_tensor *tensor = &a->tensors[r->item];
 	/* If the new bits were compared with the image, damage to it may have hidden a change. */
 	const int was_compared = !tensor->is_claimed || tensor->has_plain_parts;
-	struct spooling spooling = {a, tensor->tiles, worker};
+	struct spooling spooling = {a, tensor->tiles, gw_tensor_width(r->old), worker};
 	struct gw_diff_tiles wanted = {0};
 	struct gw_tile_band band;
+	int result;
 
 	gw_tiling_band(&r->tiling, number, &band);
+	result = tensor->new_bits ? compare_band(&spooling, r, &band) : 0;
+	if (result)
+		return result < 0 ? result : 0;
 	for (uint32_t i = 0, tile = band.tile; i < band.tiles; i++, tile += band.tile_step)
 		if (!tensor->tiles[tile].has_body && (tensor->tiles[tile].changes || was_compared))
 			wanted.tiles[wanted.count++] = tile;
-	return gw_diff_code_band(&a->diff, r, &wanted, worker, &(struct gw_diff_sink){spool_body, &spooling});
+	return gw_diff_code_band(&a->diff, r, &wanted, worker, &(struct gw_diff_sink){.take = spool_body, .ctx = &spooling});
 }
 
 static const struct gw_diff_coded *coded_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile)

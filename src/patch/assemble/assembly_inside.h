@@ -107,6 +107,7 @@ struct gw_assembly_queue {
 struct gw_assembly_tensor {
 	struct gw_assembly_tile *tiles;
 	struct gw_assembly_part *parts;
+	const uint8_t *new_bits; /* of put_all, if they are compared while they are encoded; otherwise NULL */
 	atomic_int locked; /* while a rank adds a part */
 	uint64_t covered; /* elements of parts that have ended, copies aside */
 	int is_required;  /* even in a partial version */
@@ -217,6 +218,8 @@ void gw_image_keep_files(struct gw_image *im, const struct gw_image_source *from
 /* --- assembly_spool.c --- */
 /* n changes of a tensor, at s->elements, which rise. */
 int gw_spool_add(struct gw_assembly *a, struct gw_spooler *s, uint32_t tensor, const uint8_t *bits, size_t n);
+int gw_spool_add_tile(struct gw_assembly *a, struct gw_spooler *s, struct gw_assembly_tile *t, const struct gw_tile_changes *c,
+		      unsigned width);
 int gw_spool_add_body(struct gw_assembly *a, struct gw_spooler *s, struct gw_assembly_tile *t, const uint8_t *body);
 int gw_spool_flush(struct gw_assembly *a, struct gw_spooler *s);
 /* Places and new bits of a tile's changes, into w->changes; uses w->body. Places rise, unless fragments interleave or are

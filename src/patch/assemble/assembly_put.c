@@ -69,12 +69,19 @@ static int put_band(const struct banding *b, uint32_t tensor, const struct gw_ti
 	unsigned width = gw_tensor_width(&b->a->base->tensors[tensor]);
 	uint64_t at = band->first * width;
 
-	return b->bits[tensor] ? gw_assembly_put(b->a, tensor, at, b->bits[tensor] + at, band->elements * width, worker)
-			       : 0;
+	if (!b->bits[tensor] || b->a->tensors[tensor].new_bits)
+		return 0;
+	return gw_assembly_put(b->a, tensor, at, b->bits[tensor] + at, band->elements * width, worker);
 }
 
 int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits)
 {
+	for (uint32_t i = 0; i < a->base->count; i++)
+		a->tensors[i].new_bits = bits[i];
+	/* Scales are compared now, because the encoding of their values depends on which of them change. */
+	for (const struct gw_diff_row *r = a->diff.rows; r < a->diff.rows + a->diff.row_count; r++)
+		if (r->companion)
+			a->tensors[r->companion->item].new_bits = NULL;
 	return each_band(&(struct banding){.a = a, .each = put_band, .bits = bits});
 }
 

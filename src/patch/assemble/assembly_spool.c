@@ -157,6 +157,22 @@ int gw_spool_add(struct gw_assembly *a, struct gw_spooler *s, uint32_t tensor, c
 	return err;
 }
 
+int gw_spool_add_tile(struct gw_assembly *a, struct gw_spooler *s, struct gw_assembly_tile *t, const struct gw_tile_changes *c,
+		      unsigned width)
+{
+	int err = 0;
+
+	for (size_t first = 0, n; !err && first < c->n; first += n) {
+		n = gw_min_u64(GW_BATCH_STRETCH / width, c->n - first);
+		for (uint32_t i = 0; i < n; i++) {
+			s->places[i] = c->at[first + i];
+			s->order[i] = i;
+		}
+		err = add_fragment(a, s, t, s->order, (uint32_t)n, c->new_bits + first * width, width);
+	}
+	return err;
+}
+
 /* Reads the fragment before *f in its place. What a disk gives back leads nowhere out of bounds. */
 static int read_before(const struct gw_assembly *a, struct fragment *f, size_t most, unsigned width, uint8_t *room)
 {

@@ -415,7 +415,7 @@ static int code_band(void *arg, size_t i, unsigned worker)
 	job->bodies = &c->share->workers[worker].bodies;
 	job->at = job->bodies->n;
 	err = gw_diff_code_band(&c->share->diff, job->row, &owned, worker,
-				&(struct gw_diff_sink){keep_body, job->bodies});
+				&(struct gw_diff_sink){.take = keep_body, .ctx = job->bodies});
 	job->end = job->bodies->n;
 	return err;
 }

@@ -150,10 +150,10 @@ int gw_body_may_be_sparse(size_t changes, size_t n)
 
 size_t gw_body_pack_encoded(struct gw_encoder *e, size_t n, unsigned width, uint8_t *out)
 {
-	const struct gw_tile_changes *c = &e->notes.changes;
+	const struct gw_tile_changes c = gw_notes_changes(&e->notes);
 	const size_t coded = gw_encoder_end(e, out + 1, n - 1);
 
-	return is_sparse(coded, c, n, width) ? finish(out, GW_MODE_CODED, coded, gw_body_base(c, width)) : 0;
+	return is_sparse(coded, &c, n, width) ? finish(out, GW_MODE_CODED, coded, gw_body_base(&c, width)) : 0;
 }
 
 size_t gw_body_pack_sparse(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,

@@ -135,7 +135,7 @@ size_t gw_encoder_end(struct gw_encoder *e, uint8_t *out, size_t cap)
 {
 	size_t head, body;
 
-	assert(!e->notes.elements_left && !e->notes.changes_left);
+	assert(!e->notes.elements_left && e->notes.changes_left == e->notes.first_change);
 	(void)BY_SHAPE(push_all_timed, &e->model->plan, e);
 	head = put_count(out, cap, e->notes.timed);
 	if (!head)

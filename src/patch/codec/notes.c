@@ -13,7 +13,6 @@ void gw_notes_begin(struct gw_notes *notes, struct gw_coder *k, const struct gw_
 	const size_t end = changes_before + c->n;
 
 	assert(elements <= GW_TILE_ELEMENTS_MAX && end <= GW_TILE_ELEMENTS_MAX);
-	assert(!c->n || c->at[c->n - 1] < elements);
 	*notes = (struct gw_notes){.coder = k,
 				   .plan = p,
 				   .changes = *c,
@@ -21,6 +20,14 @@ void gw_notes_begin(struct gw_notes *notes, struct gw_coder *k, const struct gw_
 				   .changes_left = (uint32_t)c->n,
 				   .timed_change = k->timed_change + end,
 				   .begin = k->begin + end};
+}
+
+struct gw_tile_changes gw_notes_changes(const struct gw_notes *notes)
+{
+	const struct gw_tile_changes *c = &notes->changes;
+	const size_t first = notes->first_change, bytes = first * notes->plan->shape.width;
+
+	return (struct gw_tile_changes){c->n - first, c->at + first, c->old_bits + bytes, c->new_bits + bytes};
 }
 
 struct gw_piece gw_notes_next_piece(const struct gw_notes *notes, const uint8_t *tile)
@@ -58,10 +65,11 @@ static INLINE uint32_t sort_changes(struct gw_notes *notes, uint32_t first, stru
 	const uint64_t *listed = k->survey.listed;
 	uint32_t *timed_at = k->timed_at + c.n, *timed_change = notes->timed_change, *far = k->far_change;
 	uint8_t *symbols = k->symbols;
+	const size_t least = notes->first_change;
 	size_t i = notes->changes_left, timed = 0;
 	struct gw_prefetch ahead = *prefetch;
 
-	for (; i && c.at[i - 1] >= first; i--) {
+	for (; i > least && c.at[i - 1] >= first; i--) {
 		const uint32_t at = c.at[i - 1] - first, is_listed = (uint32_t)bit_of(listed, at);
 		const struct gw_step y =
 			gw_step_of(&sh, kind, load(&sh, c.old_bits, i - 1), load(&sh, c.new_bits, i - 1));
@@ -109,6 +117,8 @@ uint32_t gw_notes_add(struct gw_notes *notes, const uint8_t *old, uint32_t n, co
 
 	assert(n && n <= notes->elements_left);
 	assert(p->shape.is_float ? !hot : n == notes->elements_left);
+	assert(notes->changes_left == notes->first_change ||
+	       notes->changes.at[notes->changes_left - 1] < notes->elements_left);
 	notes->elements_left -= n;
 	k->survey.ahead = *ahead;
 	if (p->shape.is_float)

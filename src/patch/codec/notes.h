@@ -17,6 +17,7 @@ struct gw_notes {
 	const struct gw_plan *plan;
 	struct gw_tile_changes changes;
 	uint32_t elements_left, changes_left; /* before the pieces that were added */
+	uint32_t first_change;		      /* Entries of `changes` before this one are only room. */
 	/* The tile ends at time 0, and times count modulo 2^32. The pieces that were added begin at `origin`. */
 	uint32_t origin;
 	/* The timed changes of those pieces, in rising order. Both arrays grow downwards. */
@@ -28,6 +29,14 @@ struct gw_notes {
  * added. */
 void gw_notes_begin(struct gw_notes *notes, struct gw_coder *k, const struct gw_plan *p, uint32_t elements,
 		    const struct gw_tile_changes *c, uint32_t changes_before);
+/* For a caller that finds the changes piece by piece. It begins with room for them as *c, fills that from its end, and
+ * says before each piece where they begin. */
+static inline void gw_notes_know_from(struct gw_notes *notes, uint32_t first_change)
+{
+	notes->first_change = first_change;
+}
+/* The changes without that room. */
+struct gw_tile_changes gw_notes_changes(const struct gw_notes *notes);
 /* Adds the last n of the elements that are left, and returns how many are listed. Their symbols are in the coder's
  * listed_codes until the next call. It advances *ahead while it works. */
 uint32_t gw_notes_add(struct gw_notes *notes, const uint8_t *old, uint32_t n, const uint64_t *hot,

@@ -13,9 +13,6 @@
 #include "patch/diff/diff_inside.h"
 #include "patch/element.h"
 
-/* Pieces begin at a multiple of this many rows or elements, so that their checksums add up to that of the tile. */
-enum { PIECE_UNIT = 8 };
-
 struct lane {
 	uint32_t tile;
 	struct gw_diff_tile t; /* `old` is its first element in the source's memory. */
@@ -154,7 +151,7 @@ static void touch(const volatile uint8_t *p, size_t bytes)
 static void read_side_by_side(struct group *g)
 {
 	const size_t rows = g->lanes->t.rect.rows, cols = g->lanes->t.rect.cols, pitch = g->pitch;
-	const size_t step = gw_max_u64(GW_PIECE_BYTES / (cols * g->width) / PIECE_UNIT, 1) * PIECE_UNIT;
+	const size_t step = gw_max_u64(GW_PIECE_BYTES / (cols * g->width) / GW_PIECE_UNIT, 1) * GW_PIECE_UNIT;
 
 	assert(g->count);
 	for (size_t end = rows, row; end; end = row) {
@@ -188,7 +185,7 @@ static void read_stretch(struct group *g)
 	for (size_t end = elements, first; end; end = first) {
 		struct gw_prefetch ahead;
 
-		first = end > step ? gw_div_up(end - step, PIECE_UNIT) * PIECE_UNIT : 0;
+		first = end > step ? gw_div_up(end - step, GW_PIECE_UNIT) * GW_PIECE_UNIT : 0;
 		if (first)
 			ahead = gw_prefetch_of(l->t.old + (first - gw_min_u64(first, step)) * width,
 					       gw_min_u64(first, step) * width);

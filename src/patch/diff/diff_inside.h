@@ -11,6 +11,9 @@
 #include "patch/codec/inside.h"
 #include "patch/diff/scan.h"
 
+/* Pieces begin at a multiple of this many rows or elements, so that their checksums add up to that of the tile. */
+enum { GW_PIECE_UNIT = 8 };
+
 struct gw_diff;
 struct gw_diff_worker;
 
@@ -176,9 +179,15 @@ struct gw_diff_tiles {
 struct gw_diff_sink {
 	int (*take)(void *ctx, uint32_t tile, const struct gw_diff_coded *coded, const uint8_t *body);
 	void *ctx;
+	int (*take_changes)(void *ctx, uint32_t tile, const struct gw_tile_changes *c); /* only for gw_diff_compare_band */
 };
 int gw_diff_code_band(struct gw_diff *d, const struct gw_diff_row *r, const struct gw_diff_tiles *band, unsigned worker,
 		      const struct gw_diff_sink *sink);
+/* Finds the changes of a band while it encodes and verifies it. Its old bits are in r->old->p, and `new_bits` is the whole new
+ * tensor. Returns 1, an error, or 0 if the band does not consist of floats with few changes. The caller then forgets what the sink
+ * has got, and compares the band itself. */
+int gw_diff_compare_band(struct gw_diff *d, const struct gw_diff_row *r, const struct gw_tile_band *band, const uint8_t *new_bits,
+			 unsigned worker, const struct gw_diff_sink *sink);
 /* What gw_diff_code_band does for a tile that it cannot read in place, or whose changes are many or out of order. It encodes a
  * copy of the tile into the worker's body. */
 int gw_diff_code_known(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,

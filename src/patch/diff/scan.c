@@ -50,9 +50,9 @@ static INLINE size_t append_block(const struct gw_changes_buf *b, size_t count, 
 }
 
 static size_t run_scalar(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
-			 unsigned width, uint32_t base, uint64_t *sum)
+			 unsigned width, uint32_t base, uint64_t *sum, ptrdiff_t new_ahead)
 {
-	return by_width(block_differs, append_block, b, count, old, new_bits, n, width, base, sum);
+	return by_width(block_differs, append_block, b, count, old, new_bits, n, width, base, sum, new_ahead);
 }
 
 static uint64_t sum_scalar(const uint8_t *p, size_t bytes)
@@ -95,7 +95,14 @@ size_t gw_scan_run_summing(struct gw_changes_buf *b, size_t count, const uint8_t
 			   unsigned width, uint32_t base, uint64_t *sum)
 {
 	assert(count <= GW_TILE_ELEMENTS_MAX && n <= GW_TILE_ELEMENTS_MAX - count);
-	return ops->run(b, count, old, new_bits, n, width, base, sum);
+	return ops->run(b, count, old, new_bits, n, width, base, sum, GW_FAR_AHEAD_BYTES);
+}
+
+size_t gw_scan_piece(struct gw_changes_buf *b, const uint8_t *old, const uint8_t *new_bits, uint64_t n, unsigned width,
+		     ptrdiff_t to_next, uint64_t *sum)
+{
+	assert(n <= GW_TILE_ELEMENTS_MAX);
+	return ops->run(b, 0, old, new_bits, n, width, 0, sum, to_next);
 }
 
 uint64_t gw_scan_sum(const uint8_t *p, size_t bytes)

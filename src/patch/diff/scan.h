@@ -26,6 +26,10 @@ size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, c
 /* The same, and adds gw_scan_sum of the old bits to *sum, which costs nothing while both wait for memory. */
 size_t gw_scan_run_summing(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, uint64_t n,
 			   unsigned width, uint32_t base, uint64_t *sum);
+/* The same for a caller that goes through memory backwards, piece by piece. It prefetches the new bits of the next piece, which
+ * begins `to_next` bytes from this one. */
+size_t gw_scan_piece(struct gw_changes_buf *b, const uint8_t *old, const uint8_t *new_bits, uint64_t n, unsigned width,
+		     ptrdiff_t to_next, uint64_t *sum);
 /* The sum of the little-endian words of 8 bytes, as in patch/assemble/checksum.h. The last one is filled with zeros. */
 uint64_t gw_scan_sum(const uint8_t *p, size_t bytes);
 

@@ -56,9 +56,9 @@ static uint64_t sum_neon(const uint8_t *p, size_t bytes)
 }
 
 static size_t run_neon(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
-		       unsigned width, uint32_t base, uint64_t *sum)
+		       unsigned width, uint32_t base, uint64_t *sum, ptrdiff_t new_ahead)
 {
-	return by_width(differs_neon, append_neon, b, count, old, new_bits, n, width, base, sum);
+	return by_width(differs_neon, append_neon, b, count, old, new_bits, n, width, base, sum, new_ahead);
 }
 
 const struct gw_scan_ops *gw_scan_neon(void)

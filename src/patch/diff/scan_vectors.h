@@ -88,7 +88,7 @@ static INLINE size_t append_elements(const struct gw_changes_buf *b, size_t coun
 
 static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
 			  const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base,
-			  uint64_t *sum)
+			  uint64_t *sum, ptrdiff_t new_ahead)
 {
 	const size_t bytes = n * width / VECTOR * VECTOR;
 	const struct gw_changes_buf to = *b; /* a copy, which no store can change */
@@ -101,8 +101,8 @@ static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_chan
 
 #pragma GCC unroll 2
 		for (; at < end; at += VECTOR) {
-			gw_ask_far_ahead(old + at);
-			gw_ask_far_ahead(new_bits + at);
+			gw_ask_far_ahead(old + at, GW_FAR_AHEAD_BYTES);
+			gw_ask_far_ahead(new_bits + at, new_ahead);
 			add_vector(&sums, old + at);
 			found[vectors] = (uint32_t)at;
 			vectors += differs(old + at, new_bits + at) != 0;
@@ -118,17 +118,17 @@ static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_chan
 /* One copy for each width, so that the compiler sees it as a constant. */
 static INLINE size_t by_width(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
 			      const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base,
-			      uint64_t *sum)
+			      uint64_t *sum, ptrdiff_t new_ahead)
 {
 	switch (width) {
 	case 1:
-		return scan(differs, append, b, count, old, new_bits, n, 1, base, sum);
+		return scan(differs, append, b, count, old, new_bits, n, 1, base, sum, new_ahead);
 	case 2:
-		return scan(differs, append, b, count, old, new_bits, n, 2, base, sum);
+		return scan(differs, append, b, count, old, new_bits, n, 2, base, sum, new_ahead);
 	case 4:
-		return scan(differs, append, b, count, old, new_bits, n, 4, base, sum);
+		return scan(differs, append, b, count, old, new_bits, n, 4, base, sum, new_ahead);
 	default:
-		return scan(differs, append, b, count, old, new_bits, n, 8, base, sum);
+		return scan(differs, append, b, count, old, new_bits, n, 8, base, sum, new_ahead);
 	}
 }
 

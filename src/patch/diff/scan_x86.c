@@ -42,9 +42,9 @@ static AVX2 INLINE size_t append256(const struct gw_changes_buf *b, size_t count
 }
 
 static AVX2 size_t run256(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
-			  unsigned width, uint32_t base, uint64_t *sum)
+			  unsigned width, uint32_t base, uint64_t *sum, ptrdiff_t new_ahead)
 {
-	return by_width(differs256, append256, b, count, old, new_bits, n, width, base, sum);
+	return by_width(differs256, append256, b, count, old, new_bits, n, width, base, sum, new_ahead);
 }
 
 static AVX2 uint64_t sum256(const uint8_t *p, size_t bytes)
@@ -109,9 +109,9 @@ static AVX512 INLINE size_t append512(const struct gw_changes_buf *b, size_t cou
 }
 
 static AVX512 size_t run512(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
-			    size_t n, unsigned width, uint32_t base, uint64_t *sum)
+			    size_t n, unsigned width, uint32_t base, uint64_t *sum, ptrdiff_t new_ahead)
 {
-	return by_width(differs512, append512, b, count, old, new_bits, n, width, base, sum);
+	return by_width(differs512, append512, b, count, old, new_bits, n, width, base, sum, new_ahead);
 }
 
 static AVX512 uint64_t sum512(const uint8_t *p, size_t bytes)

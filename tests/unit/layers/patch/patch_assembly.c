@@ -146,7 +146,8 @@ static void add_bands(struct model *m, struct gw_rng *rng)
 				(const uint64_t[]){tensors[i].rows, tensors[i].cols});
 }
 
-static void begin_bands(struct round *r, uint64_t every)
+/* In each tensor, the first `dense_bytes` all change too. */
+static void begin_bands(struct round *r, uint64_t every, uint64_t dense_bytes, uint64_t memory_bytes)
 {
 	const uint8_t *bits[MODEL_TENSORS];
 	struct gw_rng rng;
@@ -158,24 +159,50 @@ static void begin_bands(struct round *r, uint64_t every)
 	model_write(&r->next, r->fs, "/old");
 	for (unsigned i = 0; i < r->next.n; i++) {
 		model_change(&r->next.t[i], &rng, every, 1);
+		for (uint64_t at = 0; at < gw_min_u64(dense_bytes, r->next.t[i].bytes); at++)
+			r->next.t[i].p[at] ^= 1;
 		bits[i] = r->next.t[i].p;
 	}
 	model_write(&r->next, r->fs, "/new");
-	assemble_from_files(r, UINT64_MAX);
+	assemble_from_files(r, memory_bytes);
 	ck_assert_int_eq(gw_assembly_put_all(r->assembly, bits), 0);
 }
 
-/* Some tiles have no change; all are sparse; a band has more changes than a tile has elements; no tile is sparse. */
+static void expect_patch_and_advance(struct round *r)
+{
+	struct gw_diff_report report;
+
+	ck_assert_int_eq(gw_assembly_write(r->assembly, "/assembled", 1, &report, NULL), 0);
+	ck_assert_int_eq(gw_diff(r->old, r->new_, r->fs, &r->pool, NULL, "/direct", NULL, NULL), 0);
+	ck_assert(same_tree(r->fs, "/assembled", "/direct"));
+	ck_assert_int_eq(gw_assembly_advance(r->assembly), 0);
+	for (uint32_t i = 0; i < r->next.n; i++)
+		ck_assert_int_eq(memcmp(gw_image_tensor(r->image, i)->p, r->next.t[i].p, r->next.t[i].bytes), 0);
+}
+
+/* Some tiles have no change; all are sparse; a band has more changes than a tile has elements; no tile is sparse. Dense bytes
+ * come last in the pass over a band, which then has to give up. */
 START_TEST(bands_give_the_patch_of_a_diff)
 {
-	static const uint64_t every[] = {40000, 300, 9, 2};
+	static const uint64_t every[] = {40000, 300, 9, 2}, dense_bytes[] = {0, 20000, 600000};
+	struct round r;
+
+	begin_bands(&r, every[_i % 4], dense_bytes[_i / 4], UINT64_MAX);
+	expect_patch_and_advance(&r);
+	end(&r);
+}
+END_TEST
+
+/* The changes wait on the disk, so the first attempt ends among the bands. */
+START_TEST(bands_can_be_written_again_after_an_error)
+{
 	struct gw_diff_report report;
 	struct round r;
 
-	begin_bands(&r, every[_i]);
-	ck_assert_int_eq(gw_assembly_write(r.assembly, "/assembled", 1, &report, NULL), 0);
-	ck_assert_int_eq(gw_diff(r.old, r.new_, r.fs, &r.pool, NULL, "/direct", NULL, NULL), 0);
-	ck_assert(same_tree(r.fs, "/assembled", "/direct"));
+	begin_bands(&r, 30, 20000, 0);
+	crash_fs_fail_at(r.disk, crash_fs_ops(r.disk) + 1 + 5 * (uint64_t)_i, GW_ENOSPACE);
+	ck_assert_int_eq(gw_assembly_write(r.assembly, "/assembled", 1, &report, NULL), GW_ENOSPACE);
+	expect_patch_and_advance(&r);
 	end(&r);
 }
 END_TEST
@@ -187,7 +214,7 @@ START_TEST(a_flipped_bit_of_the_base_is_found_in_any_band)
 	struct gw_rng rng;
 	struct round r;
 
-	begin_bands(&r, _i % 2 ? 300 : 400000);
+	begin_bands(&r, _i % 2 ? 300 : 400000, 0, UINT64_MAX);
 	gw_rng_init(&rng, test_seed() + (uint64_t)_i);
 	t = gw_image_tensor(r.image, (uint32_t)_i / 2);
 	r.memory[t->offset + gw_rng_below(&rng, t->bytes)] ^= 4;
@@ -281,7 +308,8 @@ TCase *patch_assembly_case(void)
 
 	tcase_set_timeout(t, 240);
 	tcase_add_loop_test(t, records_in_any_order_give_the_patch_of_a_diff, 0, 4);
-	tcase_add_loop_test(t, bands_give_the_patch_of_a_diff, 0, 4);
+	tcase_add_loop_test(t, bands_give_the_patch_of_a_diff, 0, 4 * 3);
+	tcase_add_loop_test(t, bands_can_be_written_again_after_an_error, 0, 4);
 	tcase_add_loop_test(t, a_flipped_bit_of_the_base_is_found_in_any_band, 0, 2 * 9);
 	tcase_add_loop_test(t, any_range_of_a_patch_with_a_hole_can_be_read, 0, 2);
 	tcase_add_test(t, copies_that_differ_are_refused_at_the_latest_by_the_check);
