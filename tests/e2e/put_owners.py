@@ -337,6 +337,17 @@ def with_older(host: Host, w: Weights) -> None:
     orders(host, min(sizes))
 
 
+def dense_bands(host: Host) -> None:
+    """A band with so many changes is divided among a rank's threads, whether its tiles lie side by side or in a row."""
+    w = Weights({f"l.{name}_proj.weight": ("BF16", (2048, 2048)) for name in ("down", "up")})
+    for bits in w.values():
+        bits[:] = bits & 0x81ff | 0x3c00
+    with Publisher("dense", checkpoint=w.save(host.fleet.root / "dense"), **from_afar(host)) as publisher:
+        published = [publisher.publish(w.step(share)) for share in (0.05, 0.12, 0.5)][-1]
+    (island := Island(host)).equals(published.version, w, published.run)
+    island.host.stop()
+
+
 def test() -> None:
     with trainer_host() as host:
         w = step(Weights(SPECS))
@@ -357,6 +368,7 @@ def test() -> None:
         orders(host)
         many_tensors(host)
         packed_ties(host)
+        dense_bands(host)
         shared_base(host)
         print("replicas and short-lived processes on the daemon's host share its base")
 

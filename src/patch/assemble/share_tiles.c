@@ -8,7 +8,8 @@
 enum {
 	JOBS_MAX = 4096,
 	JOBS_BYTES_PER_WORKER = 32 << 20
-}; /* of the tiles that are coded before their bodies are sent */
+};				   /* of the tiles that are coded before their bodies are sent */
+enum { JOB_CHANGES = 128 * 1024 }; /* about as many as one job encodes at most */
 
 static struct gw_share_row *held_of(const struct gw_share *s, const struct gw_diff_row *r)
 {
@@ -92,6 +93,24 @@ static inline void take_changes(const struct gw_copy *c, size_t i, size_t count,
 	memcpy(out->new_bits + n * c->width, c->new_bits + i * c->width, count * c->width);
 }
 
+/* Appends those of the changes from i to `end` that lie in the slice. In a dense step, many of them follow each other.
+ */
+static inline __attribute__((always_inline)) size_t take_slice(const struct gw_copy *c, size_t i, size_t end, int slice,
+							       struct gw_changes_buf out, size_t n, unsigned width)
+{
+	const struct gw_tile_changes from = {c->changes, c->at, c->old_bits, c->new_bits};
+	const uint8_t *slices = c->slices;
+
+	for (const uint8_t *next; (next = memchr(slices + i, slice, end - i));) {
+		for (i = (size_t)(next - slices); i < end && slices[i] == slice; i++, n++) {
+			out.at[n] = from.at[i];
+			memcpy(out.old_bits + n * width, from.old_bits + i * width, width);
+			memcpy(out.new_bits + n * width, from.new_bits + i * width, width);
+		}
+	}
+	return n;
+}
+
 /* Appends the part's changes in the tile to the n that `out` has, and returns how many there are then. */
 static size_t add_changes(const struct gw_share *s, const struct gw_copy *c, const struct gw_tile_rect *rect,
 			  struct gw_changes_buf *out, size_t n)
@@ -110,13 +129,15 @@ static size_t add_changes(const struct gw_share *s, const struct gw_copy *c, con
 	gw_copy_box(s, c, &box);
 	i = changes_before(c, gw_box_before(&box, origin));
 	end = changes_before(c, gw_box_before(&box, end_of(rect)));
-	for (const uint8_t *next; has_neighbours && (next = memchr(c->slices + i, slice, end - i));) {
-		i = (size_t)(next - c->slices);
-		take_changes(c, i++, 1, out, n++);
-	}
 	if (!has_neighbours) {
 		take_changes(c, i, end - i, out, n);
 		n += end - i;
+	} else if (c->width == 1) {
+		n = take_slice(c, i, end, slice, *out, n, 1);
+	} else if (c->width == 2) {
+		n = take_slice(c, i, end, slice, *out, n, 2);
+	} else {
+		n = take_slice(c, i, end, slice, *out, n, c->width);
 	}
 	for (size_t count; first < n; first += count) {
 		count = gw_min_u64(STEP, n - first);
@@ -360,11 +381,11 @@ int gw_share_take_models(struct gw_share *s, const uint8_t *models, size_t n)
 
 /* --- bodies --- */
 
-/* The tiles of one band. Each that changes gets a `struct coded_tile` and then its body, among the bodies of one
+/* Some tiles of one band. Each that changes gets a `struct coded_tile` and then its body, among the bodies of one
  * worker. */
 struct job {
 	struct gw_diff_row *row;
-	uint32_t band;
+	struct gw_diff_tiles tiles;
 	struct gw_wr *bodies;
 	size_t at, end;
 };
@@ -408,13 +429,11 @@ static int code_band(void *arg, size_t i, unsigned worker)
 {
 	struct coding *c = arg;
 	struct job *job = &c->jobs[i];
-	struct gw_diff_tiles owned;
 	int err;
 
-	find_owned_tiles(c->share, job->row, job->band, &owned);
 	job->bodies = &c->share->workers[worker].bodies;
 	job->at = job->bodies->n;
-	err = gw_diff_code_band(&c->share->diff, job->row, &owned, worker,
+	err = gw_diff_code_band(&c->share->diff, job->row, &job->tiles, worker,
 				&(struct gw_diff_sink){.take = keep_body, .ctx = job->bodies});
 	job->end = job->bodies->n;
 	return err;
@@ -475,6 +494,28 @@ static int run_jobs(struct coding *c, const struct gw_diff_row *unfinished)
 	return err;
 }
 
+/* A band of a dense step is divided, because the threads would otherwise all wait for the last of a few long jobs. */
+static int add_jobs(struct coding *c, struct gw_diff_row *r, const struct gw_diff_tiles *owned)
+{
+	struct gw_share *s = c->share;
+	const struct gw_share_row *held = held_of(s, r);
+	const uint64_t tile_changes = held->changes / gw_div_up(held->covered, r->elements / r->tiling.count);
+	const unsigned most = (unsigned)gw_max_u64(JOB_CHANGES / (tile_changes + 1), 1);
+	int err = 0;
+
+	for (unsigned first = 0; !err && first < owned->count; first += most) {
+		struct job job = {.row = r, .tiles.count = (unsigned)gw_min_u64(most, owned->count - first)};
+
+		if (c->count == JOBS_MAX || c->bytes >= (uint64_t)JOBS_BYTES_PER_WORKER * s->pool->width)
+			err = run_jobs(c, r);
+		gw_diff_heat(&s->diff, r);
+		memcpy(job.tiles.tiles, owned->tiles + first, job.tiles.count * sizeof *owned->tiles);
+		c->jobs[c->count++] = job;
+		c->bytes += r->new_->bytes / r->tiling.count * job.tiles.count;
+	}
+	return err;
+}
+
 int gw_share_code(struct gw_share *s, struct gw_batch_writer *w)
 {
 	struct coding *c = calloc(1, sizeof *c);
@@ -491,13 +532,7 @@ int gw_share_code(struct gw_share *s, struct gw_batch_writer *w)
 			struct gw_diff_tiles owned;
 
 			find_owned_tiles(s, r, band, &owned);
-			if (!owned.count)
-				continue;
-			if (c->count == JOBS_MAX || c->bytes >= (uint64_t)JOBS_BYTES_PER_WORKER * s->pool->width)
-				err = run_jobs(c, r);
-			gw_diff_heat(&s->diff, r);
-			c->jobs[c->count++] = (struct job){.row = r, .band = band};
-			c->bytes += r->new_->bytes / r->tiling.count * owned.count;
+			err = add_jobs(c, r, &owned);
 		}
 	}
 	if (!err)

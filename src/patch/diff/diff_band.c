@@ -197,10 +197,14 @@ static void read_stretch(struct group *g)
 	}
 }
 
-/* Prefetching whole rows pays only if the lanes have at least half of each. */
+/* Prefetching whole rows pays if the lanes have at least half of each, or if there is a change to encode for every
+ * second line. */
 static int is_worth_a_pass(const struct group *g)
 {
-	return !has_holes(g) || 2 * g->count * g->lanes->t.rect.cols * g->width >= g->pitch;
+	const struct gw_tile_rect *rect = &g->lanes->t.rect;
+
+	return !has_holes(g) || 2 * g->count * rect->cols * g->width >= g->pitch ||
+	       2 * g->changes >= rect->rows * g->pitch / 64;
 }
 
 static void begin_lanes(struct group *g)

@@ -180,8 +180,8 @@ static void expect_patch_and_advance(struct round *r)
 		ck_assert_int_eq(memcmp(gw_image_tensor(r->image, i)->p, r->next.t[i].p, r->next.t[i].bytes), 0);
 }
 
-/* Some tiles have no change; all are sparse; a band has more changes than a tile has elements; no tile is sparse. Dense bytes
- * come last in the pass over a band, which then has to give up. */
+/* Some tiles have no change; all are sparse; a band has more changes than a tile has elements; no tile is sparse. Dense
+ * bytes come last in the pass over a band, which then has to give up. */
 START_TEST(bands_give_the_patch_of_a_diff)
 {
 	static const uint64_t every[] = {40000, 300, 9, 2}, dense_bytes[] = {0, 20000, 600000};
