@@ -303,7 +303,7 @@ int gw_new_object_finish(struct gw_new_object *made, const struct gw_workspace *
 	struct object o = {made, ws, why, .table.max = GW_TENSOR_TABLE_MAX,
 			   .table_bytes = offset ? offset : made->table_bytes};
 	/* The small syncs that precede a head would have to wait for whatever the disk has been given. */
-	const unsigned hints = GW_OPEN_CROWDED | (made->defers_sync ? 0 : GW_OPEN_EAGER);
+	const unsigned hints = GW_OPEN_CROWDED | (made->defers_sync ? GW_OPEN_FILLED : GW_OPEN_EAGER);
 	struct gw_mapping file;
 	int err =
 		made->draft ? gw_fs_map(ws->fs, gw_draft_file(made->draft), &file) : map_file(ws->fs, path, &file, why);

@@ -3,7 +3,8 @@ libgw_os_la_SOURCES = src/io/os/clock.c src/io/os/clock.h src/io/os/linux_abi.h
 libgw_os_la_SOURCES += src/io/os/files/claim.c src/io/os/files/claim.h src/io/os/files/fs_os.c \
 	src/io/os/files/fs_os.h src/io/os/files/fs_waits.c src/io/os/files/fs_waits.h src/io/os/files/guard.c \
 	src/io/os/files/guard.h src/io/os/files/home.c src/io/os/files/home.h src/io/os/files/lock.c \
-	src/io/os/files/lock.h src/io/os/files/write_lock.c src/io/os/files/write_lock.h
+	src/io/os/files/lock.h src/io/os/files/mapped_writer.c src/io/os/files/mapped_writer.h \
+	src/io/os/files/write_lock.c src/io/os/files/write_lock.h
 libgw_os_la_SOURCES += src/io/os/store/audit.c src/io/os/store/draft.c src/io/os/store/group_sync.c \
 	src/io/os/store/have.c src/io/os/store/object.c src/io/os/store/pieces.c src/io/os/store/store.c \
 	src/io/os/store/store.h src/io/os/store/store_impl.h src/io/os/store/view.c

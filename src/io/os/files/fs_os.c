@@ -21,10 +21,12 @@
 #include "io/os/clock.h"
 #include "io/os/files/fs_waits.h"
 #include "io/os/files/guard.h"
+#include "io/os/files/mapped_writer.h"
 #include "io/os/files/write_lock.h"
 
 struct gw_file {
-	int fd, is_eager;
+	int fd, is_eager, is_filled;
+	struct gw_mapped_writer *mapped; /* or NULL */
 	pthread_mutex_t *turn; /* for writing, or NULL */
 	char path[];
 };
@@ -58,6 +60,8 @@ static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw
 	}
 	f->fd = fd;
 	f->is_eager = (flags & GW_OPEN_EAGER) != 0;
+	f->is_filled = (flags & GW_OPEN_FILLED) != 0;
+	f->mapped = NULL;
 	memcpy(f->path, path, strlen(path) + 1);
 	f->turn = flags & GW_OPEN_CROWDED ? gw_write_lock_get(fd) : NULL;
 	*out = f;
@@ -69,6 +73,7 @@ static void os_close(struct gw_fs *fs, struct gw_file *f)
 	const char *outer = gw_fs_wait_begin(f->path);
 
 	(void)fs;
+	gw_mapped_writer_free(f->mapped);
 	gw_write_lock_release(f->turn);
 	/* Not retried on EINTR: on Linux the descriptor is gone. Whoever cares for errors has synced. */
 	(void)close(f->fd);
@@ -132,6 +137,8 @@ static int os_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t 
 	int err;
 
 	(void)fs;
+	if (gw_mapped_writer_put(f->mapped, p, n, at))
+		return 0;
 	if (f->turn)
 		pthread_mutex_lock(f->turn);
 	err = write_all(f, p, n, at);
@@ -159,7 +166,13 @@ static int os_resize(struct gw_fs *fs, struct gw_file *f, uint64_t size)
 	do
 		r = ftruncate(f->fd, (off_t)size);
 	while (r && errno == EINTR);
-	return r ? last_error() : 0;
+	if (r)
+		return last_error();
+	if (f->is_filled) {
+		gw_mapped_writer_free(f->mapped);
+		f->mapped = gw_mapped_writer_new(f->fd, size);
+	}
+	return 0;
 }
 
 static int os_sync(struct gw_fs *fs, struct gw_file *f)

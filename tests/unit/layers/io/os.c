@@ -17,6 +17,7 @@
 #include "io/os/clock.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/guard.h"
+#include "io/os/files/mapped_writer.h"
 #include "io/os/files/write_lock.h"
 #include "io/os/process/notify.h"
 #include "io/os/process/pidfd.h"
@@ -86,6 +87,34 @@ START_TEST(a_write_holds_up_only_its_own_file)
 			}
 			close(fd);
 		}
+}
+END_TEST
+
+/* Where the file system is unsuitable, this tests the ordinary writes that take the mapping's place. */
+START_TEST(a_filled_file_has_every_byte_even_if_it_is_cut)
+{
+	enum { SIZE = GW_MAPPED_WRITER_MIN_BYTES + 5, BLOCK = 100003 };
+	struct gw_fs *fs = gw_fs_os();
+	uint8_t *written = malloc(SIZE + BLOCK), *found = malloc(SIZE + BLOCK);
+	struct gw_file *f;
+	size_t at = 0;
+
+	for (size_t i = 0; i < SIZE + BLOCK; i++)
+		written[i] = (uint8_t)(i % 251);
+	ck_assert_int_eq(gw_fs_open(fs, in_dir("a"), GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_FILLED, &f), 0);
+	ck_assert_int_eq(gw_fs_resize(fs, f, SIZE), 0);
+	for (; at < SIZE; at += BLOCK) { /* The last block reaches beyond the end. */
+		if (_i && at == 50 * BLOCK)
+			ck_assert_int_eq(truncate(in_dir("a"), (off_t)at), 0);
+		ck_assert_int_eq(gw_fs_pwrite(fs, f, written + at, BLOCK, at), 0);
+	}
+	gw_fs_close(fs, f);
+	ck_assert_int_eq(gw_fs_open(fs, in_dir("a"), GW_OPEN_READ, &f), 0);
+	ck_assert_int_eq(gw_fs_pread(fs, f, found, at, 0), 0);
+	ck_assert(!memcmp(found, written, at));
+	gw_fs_close(fs, f);
+	free(written);
+	free(found);
 }
 END_TEST
 
@@ -749,6 +778,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 30);
 	tcase_add_test(t, a_fault_elsewhere_goes_to_the_handler_before);
 	tcase_add_test(t, a_fault_that_nobody_expects_still_kills);
+	tcase_add_loop_test(t, a_filled_file_has_every_byte_even_if_it_is_cut, 0, 2);
 	tcase_add_test(t, files_are_written_read_and_listed);
 	tcase_add_test(t, a_write_holds_up_only_its_own_file);
 	tcase_add_test(t, a_fifo_in_place_of_a_file_does_not_hang);
