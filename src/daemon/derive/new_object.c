@@ -16,6 +16,7 @@ struct object {
 	struct gw_new_object *made;
 	const struct gw_workspace *ws;
 	struct gw_diag *why;
+	struct gw_patch *opened;
 	struct gw_patch_info info;
 	struct gw_wr table;
 	uint64_t table_bytes;
@@ -63,15 +64,13 @@ static int make_table(const struct gw_patch *pt, struct gw_patch_info info, stru
 	return w->err;
 }
 
-/* Checks the patch's tables, and takes from them what the object and its manifest need. */
+/* Takes from the patch's tables what the object and its manifest need. */
 static int describe(struct object *o)
 {
 	struct gw_startup files = {0};
-	struct gw_patch *pt;
-	int err = gw_patch_open(&pt, o->patch.p, o->patch.n, o->why);
+	const struct gw_patch *pt = o->opened;
+	int err;
 
-	if (err)
-		return err;
 	gw_patch_info(pt, &o->info);
 	gw_patch_remark(pt, o->made->remark, sizeof o->made->remark);
 	err = make_table(pt, o->info, &o->table, o->why);
@@ -81,7 +80,6 @@ static int describe(struct object *o)
 		err = gw_startup_apply_patch(&files, pt, o->why);
 	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
 	gw_startup_free(&files);
-	gw_patch_close(pt);
 	return !err && o->table_bytes && o->table_bytes != o->table.n ? GW_ESTATE : err;
 }
 
@@ -126,8 +124,10 @@ static int describe_or_store(void *arg, size_t i, unsigned worker)
 static int write_object(struct object *o, const struct gw_mapping *patch)
 {
 	struct gw_pool *pool = o->ws->pool;
-	int err = o->table_bytes ? 0 : describe(o);
+	int err = gw_patch_open_on(&o->opened, o->patch.p, o->patch.n, pool, o->why);
 
+	if (!err && !o->table_bytes)
+		err = describe(o);
 	if (err)
 		return err;
 	o->table_bytes = gw_max_u64(o->table_bytes, o->table.n);
@@ -313,6 +313,7 @@ int gw_new_object_finish(struct gw_new_object *made, const struct gw_workspace *
 		err = made->draft ? 0 : gw_draft_new(&made->draft, ws->store, hints, why);
 		if (!err)
 			err = write_object(&o, &file);
+		gw_patch_close(o.opened);
 		(void)gw_fs_unmap(ws->fs, &file);
 	}
 	if (!err)

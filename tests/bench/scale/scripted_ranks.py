@@ -7,6 +7,7 @@ import socket
 import struct
 from collections.abc import Iterable, Iterator
 from functools import cache
+from pathlib import Path
 from typing import Any
 
 from harness import Host, check
@@ -14,6 +15,7 @@ from harness.publishing import PORT
 from messages_ref import unpack
 from model import PATIENCE
 from patch_ref import digest
+from processes import Usage, minus, usage_reader
 from zero_model import SODIUM, BlockPatch, ZeroModel
 
 HELLO, WELCOME, BEGIN, BEGUN, BATCH, TAKEN, RECEIPT, PROCEED, PUBLISHED = 224, 225, 226, 227, 230, 231, 232, 236, 166
@@ -76,6 +78,7 @@ class ScriptedRanks:
     def __init__(self, host: Host, model: ZeroModel, count: int) -> None:
         SODIUM.sodium_init()
         self.host, self.model, self.channels = host, model, []
+        self.program = Path(f"/proc/{host.process.pid}/exe").resolve()
         self.shares = [range(rank * model.count // count, (rank + 1) * model.count // count) for rank in range(count)]
         self.bands = [(name, band) for name in model.block if "input_scale" not in name for band in self.bands_of(name)]
         for rank in range(count):
@@ -107,7 +110,7 @@ class ScriptedRanks:
                                   (tensor.changed + i) // len(bodies), *(0, 0) if i else tensor.new, BODY,
                                   body.size) + patch.data[body.at:body.at + body.size]
 
-    def send_pass(self, batches: list[list[bytes]], answer: int) -> None:
+    def send_batches(self, batches: list[list[bytes]]) -> None:
         """The daemon is stopped while each rank sends one batch. These then wait together, as if ranks had their own cores."""
         for turn in itertools.zip_longest(*batches):
             sending = [(channel, batch) for channel, batch in zip(self.channels, turn) if batch]
@@ -118,13 +121,16 @@ class ScriptedRanks:
             self.host.process.send(signal.SIGCONT)
             for channel, _ in sending:
                 channel.expect(TAKEN)
+
+    def end_pass(self, answer: int) -> None:
         for channel in self.channels:
             channel.send(RECEIPT, channel.batches, 0, True)
         for channel in self.channels:
             channel.expect(answer)
 
-    def publish(self, version: int, patch: BlockPatch | None) -> None:
-        """The weights must still be zero. Without a patch, they stay so."""
+    def publish(self, version: int, patch: BlockPatch | None) -> Usage:
+        """The weights must still be zero. Without a patch, they stay so. Returns what the daemon has used for the bodies before
+        any rank had ended its pass."""
         records = (self.claims(share, patch.tensors if patch else {}) for share in self.shares)
         claims = [batched(itertools.islice(own, FIRST_CLAIMS)) + batched(own) for own in records]
         proposals = batched(struct.pack("<BIQ", PROPOSAL, 8 + len(row), 1) + row for row in (patch.model_rows if patch else ()))
@@ -133,6 +139,12 @@ class ScriptedRanks:
             channel.batches = 0
             channel.send(BEGIN, version, bytes(16), version, False, 1000 * PATIENCE, False, False, True, False, 0, False, 0, 0, True)
             channel.expect(BEGUN)
-        self.send_pass(claims, PROCEED)
-        self.send_pass([proposals] * len(self.shares), PROCEED)
-        self.send_pass([tiles(len(share)) for share in self.shares], PUBLISHED)
+        for batches in claims, [proposals] * len(self.shares):
+            self.send_batches(batches)
+            self.end_pass(PROCEED)
+        bodies, usage = [tiles(len(share)) for share in self.shares], usage_reader(self.host.process.pid, self.program)
+        before = usage()
+        self.send_batches(bodies)
+        intake = minus(usage(), before)
+        self.end_pass(PUBLISHED)
+        return intake

@@ -25,6 +25,7 @@ from serving import use_defaults
 from zero_model import ZeroModel, block_steps
 
 RANK_SHARE, WHOLE_RANK_BYTES = 0.25, 128 << 20  # Multiplying a part of a small share would overstate what a step pays once.
+MAPPED_WRITERS = 8  # We assume that no more threads than these gain from copying into one file's mapping.
 logging.getLogger("godwit").setLevel(logging.ERROR)  # Ranks would warn of the tensors that do not change.
 
 
@@ -152,8 +153,13 @@ def idle_rank(fleet: Fleet, number: int) -> AbstractContextManager[Group]:
     return forked(1, serve)
 
 
-def writing_seconds(path: Path, size: int, reads_first: bool) -> float:
-    """Linux lets one thread at a time copy into a file. The disk works meanwhile, so the slower of the two counts."""
+def bytes_written(pid: int) -> int:
+    """It counts calls of write, but not what is copied through a mapping."""
+    return int(dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())["wchar"])
+
+
+def copying_seconds(path: Path, size: int, reads_first: bool) -> float:
+    """Linux lets one thread at a time write to a file."""
     piece, copying = os.urandom(1 << 20), 0.0
     with open(path, "w+b", 0) as file:
         file.truncate(size)
@@ -163,7 +169,7 @@ def writing_seconds(path: Path, size: int, reads_first: bool) -> float:
             start = time.thread_time()
             file.write(piece)
             copying += time.thread_time() - start
-    return max(copying, size / budget.DISK_BYTES_PER_S)
+    return copying
 
 
 def patch(block: Block, name: str, share: float) -> budget.Seconds:
@@ -185,7 +191,9 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
                 wait_until_idle(fleet.trainer.process.pid, host.process.pid)
                 before, trainer_before = thread_times(host.process.pid), thread_times(fleet.trainer.process.pid)
                 idle.pipes[0].send((version,))
-                ranks.publish(version, step)
+                written_before = bytes_written(fleet.trainer.process.pid)
+                intake = ranks.publish(version, step)
+                written = bytes_written(fleet.trainer.process.pid) - written_before
                 observing = dict(thread_times_since(fleet.trainer.process.pid, trainer_before)).get("gw-fs-observer", 0)
                 (every_rank,) = idle.answers()
                 fleet.wait("the island has the step", PATIENCE, partial(host.holds, POLICY, version), 0.5)
@@ -193,21 +201,29 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
         entry = fleet.trainer.json("ledger", "--version", 2, ok=(0, 4, 8))["versions"][0]
         for daemon in fleet.hosts:  # The trainer's would go on to derive an anchor.
             daemon.kill()
-        writing, storing = (writing_seconds(fleet.root / "written", entry["patch_bytes"], reads_first)
-                            for reads_first in (True, False))
+        copying, receiving_copy = (copying_seconds(fleet.root / "written", entry["patch_bytes"], reads_first)
+                                   for reads_first in (True, False))
+    disk, in_turn = entry["patch_bytes"] / budget.DISK_BYTES_PER_S, min(1, written / entry["patch_bytes"])
+    storing = max(receiving_copy, disk)  # The island's disk works meanwhile.
     own = [phase for phase in phases.recorded(entry, phases.TRAINER) if phase["name"] != "advancing"]
     cpu, serial = (sum(phase[key] for phase in own) / 1e3 - observing for key in ("cpu_ms", "serial_ms"))
     lanes = sum(seconds for thread, seconds in threads if thread.startswith("gw-lane"))
     others = [seconds for thread, seconds in threads if not thread.startswith("gw-lane")]
     result("patch.publishing", cpu, "core_s", model=name, gb=entry["patch_bytes"] / GB, tensors=count * len(model.block),
-           idle_rank=every_rank, **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
+           idle_rank=every_rank, intake_s=intake.serial + intake.span, copying_s=copying, written_in_turn=in_turn,
+           **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
     result("patch.receiving", lanes + sum(others), "core_s", model=name, lanes=lanes, busiest_other_thread=max(others),
            writing_s=storing)
     # The pool hashes in the round in which it writes. This build also makes the tensor table in that round, and others before it.
     stored = next(phase for phase in own if phase["name"] == "storing")
-    table_ms = 0 if "OWN_BUILD" in os.environ else stored["serial_ms"]
+    is_released = "OWN_BUILD" in os.environ  # Such a build also syncs the patch before it announces it.
+    table_ms = 0 if is_released else stored["serial_ms"]
     beside_writing = (table_ms + (stored["cpu_ms"] - stored["serial_ms"]) / budget.CORES) / 1e3
-    seconds = {"publishing": every_rank + serial + (cpu - serial) / budget.CORES - beside_writing,
-               "writing": max(writing, beside_writing),
+    writing = max(beside_writing, copying * (in_turn + (1 - in_turn) / MAPPED_WRITERS), disk * is_released)
+    # The daemon takes each batch of bodies while the next ones travel, and the budget counts their whole way as `collecting`.
+    beside_collecting = min(intake.serial + intake.span - observing, count * block.patch_bytes / budget.TRAINER_BYTES_PER_S)
+    publishing = every_rank + serial + (cpu - serial) / budget.CORES - beside_writing - beside_collecting
+    seconds = {"publishing": publishing, "writing": writing,
+               "durable": 0 if is_released else disk,  # The trainer's answer follows the head by this time.
                "receiving": max(lanes / budget.LANE_THREADS, *others, storing)}
     return {item: value * block.target.blocks / count for item, value in seconds.items()}
