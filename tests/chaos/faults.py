@@ -20,11 +20,12 @@ from pathlib import Path
 
 from harness import BUILD, LIBC, TOP, Failed, Fleet, Host, environment_for, hosts_of, install_mock, wait_for, write_script
 from harness.mock_process import IGNORED
+from harness.unsynced import SlowSyncs
 from debian import program
 from evidence import Evidence, shared_part
 from machines import Internet, ip
 from plan import BACKGROUND, BF16_BASE, DIRECTORY_STARTS, IGNORING, KILLED_STARTS, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS
-from plan import ON_GPU, UNEQUAL_SLOTS, HostPlan
+from plan import ON_GPU, POWER_FAILURE, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -431,7 +432,7 @@ class PlannedFleet(Fleet):
         for to in self.precisions[1:]:
             self.tools.call("project", str(base), "--to", to, "-o", str(self.base_of(to)))
         self.limits = {"stall": f"{STALL_S}s"} | ({"tunnel_memory": "1M"} if SMALL_BUDGETS in self.options else {})
-        self._start_trainer()
+        self._start_trainer(any(event.what == POWER_FAILURE for event in plan.schedule))
         self.islands = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
 
     def host(self, name):
@@ -446,8 +447,8 @@ class PlannedFleet(Fleet):
 
     def _disk_bytes(self, host, schedule):
         """A small disk is little more than what the manual asks for. A trainer's full disk can end the path from the base."""
-        may_need_anchor = any(event.what in ("new model", "held anchor") or (event.what, event.target) == ("full disk", "trainer")
-                              for event in schedule)
+        may_need_anchor = any(event.what in ("new model", "held anchor", POWER_FAILURE)
+                              or (event.what, event.target) == ("full disk", "trainer") for event in schedule)
         starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and not may_need_anchor
         models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
         models += BACKGROUND in self.options  # for the patches of a burst
@@ -458,7 +459,7 @@ class PlannedFleet(Fleet):
         """Of three ports, the last is the one that can carry everything."""
         return ["--advertise", f"{address}:{PORT}"] if "one port" in self.options else ["--advertise", address, "--port", PORT - 2]
 
-    def _start_trainer(self):
+    def _start_trainer(self, loses_power):
         has_relay = "relay" in self.options
         relays = dict([*RELAYS.items()][:has_relay * (1 + ("stuck daemon" in self.options or "frozen daemon" in self.options))])
         trainer = FaultyHost(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)),
@@ -466,6 +467,8 @@ class PlannedFleet(Fleet):
         self.trainer = trainer
         self.output = trainer.machine.home / "out"
         self.output.mkdir()
+        self.syncs = SlowSyncs(trainer.machine.home / "faults", trainer.state)
+        trainer.machine.env |= self.syncs.environment(BUILD) if loses_power else {}
         made = trainer.up("--publish", POLICY, "--region", "home", "--pool", f"127.0.0.1:{POOL_PORT}", "--pool-root", self.output,
                           "--cluster", f"{trainer.address}:{RANKS_PORT}",
                           *(["--precisions", ",".join(self.precisions)] if self.precisions else []),
@@ -488,6 +491,17 @@ class PlannedFleet(Fleet):
             f"http {{ access_log access.log; {temporary} server {{ listen {MIRROR_PORT}; root files; }} }}")
         self.mirror = subprocess.Popen([program("nginx", BUILD), "-e", "error.log", "-p", directory, "-c", "conf"], cwd=directory)
         return {"mirror": directory / "files"}
+
+    def lose_power(self, delay_s, is_over):
+        """The trainer's disk loses a patch that was announced. The delay decides how many hosts have fetched it."""
+        until("a patch waits for its sync", lambda: self.syncs.was_met() or is_over())
+        if self.syncs.was_met():
+            time.sleep(delay_s)
+            with self.evidence.during("kill trainer's daemon", "trainer"), self.trainer.frozen("godwitd"):
+                print(f"the power fails, and takes {self.syncs.forget_unsynced()} objects")
+                self.syncs.set(0)
+                self.trainer.kill("godwitd")
+        self.syncs.set(0)
 
     def apply(self, event):
         host = self.host(event.target)

@@ -39,6 +39,7 @@ JOB_EVENTS = ("second job", "kept deltas")
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 RESTARTED, STALE_RANK = "restarted job", "stale rank"
 SLOW_ENGINE = "slow engine"
+POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes only in plans that do that anyway.
 # Each of these empties a host's disk, starts the host, and kills something while its engine loads.
 KILLED_STARTS = ("start loses host", "start loses daemon", "start loses engine", "start loses source")
 REARRANGED = "rearranged weights"
@@ -53,7 +54,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
-          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS)
+          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -263,6 +264,9 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if (own := random.Random(f"{seed} {IGNORING}")).random() < 0.35 and IGNORING not in without:
         options.add(IGNORING)
         schedule.append(Event(own.choice(training).at_s, "stop", "a"))
+    if "kill trainer's daemon" in options and POWER_FAILURE not in without:
+        schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
+                     for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
     return draw_starts(draw_elastic(Plan(seed, frozenset(options), hosts, schedule), training, without), training, without)
 
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 import digests
 import numpy as np
 from harness import BUILD, TOP, Asked, Failed
+from harness.unsynced import HANGS
 import holds
 import project_ref
 import restarts
@@ -326,6 +327,22 @@ class Trainer:
             self.step()
             is_over.set()
             held.result()
+
+    def power_failure(self):
+        """If the step ends the run, engines may have served it in the old run too."""
+        run, began, is_over = self.insist("seed status", lambda _: self.statuses())[0]["run"], time.monotonic(), threading.Event()
+        self.fleet.syncs.set(HANGS)
+        with ThreadPoolExecutor(1) as executor:
+            lost = executor.submit(self.fleet.lose_power, self.random.choice((0, 0.5)), is_over.is_set)
+            try:
+                self.step()
+            finally:
+                is_over.set()
+            lost.result()
+        new_run, number = self.insist("seed status", lambda _: self.statuses())[0]["run"], self.record.newest[1]
+        if new_run != run:
+            self.record.models[run, number] = self.record.models[new_run, number]
+            self.fleet.evidence.versions.insert(-1, (began, time.monotonic(), shared_part(run), number))
 
     def other_ranks(self):
         """The job restarts with another number of ranks. They may begin by publishing the newest version again."""
