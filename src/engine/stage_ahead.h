@@ -1,9 +1,9 @@
 /*
  * Tiles that are decoded thousands at a time, before staging comes to them: a device is slow with one and fast with many.
- * Part of stage.c. A lot has whole tensors, and fills most of GW_DEV_BATCH_BYTES for each device.
+ * Part of stage.c. A lot has whole tensors, and fills half or three quarters of GW_DEV_BATCH_BYTES for each device.
  *
  * Two lots take turns: while the devices decode one, the host checks the other's answers, stages it, and prepares the next in
- * its place. A step then costs the longer of the two sides, and not their sum.
+ * its place. A round then costs about the longer of the two sides, and not their sum.
  *
  * Left out are all tiles if nobody knows what memory holds, and otherwise whole tensors, tiles that fail, and tiles in host memory unless others depend on them. While a list is staged,
  * so are tensors whose windows cut elements into different parts. All those are decoded from gathered bits, one at a time.

@@ -160,6 +160,8 @@ def a_rewind_supersedes_the_patch(s):
     s.limit("0")
     for h in s.islands:
         s.wait(f"{h.name} serves the new run", 60, lambda h=h: h.log_has("event=engine_serves", new_run))
+        tables = h.state / "versions"
+        s.wait(f"{h.name} has no draft of a table left", 60, lambda t=tables: any(t.glob("*.table")) and not any(t.glob(".*")))
     s.prove(s.version)
 
 

@@ -64,7 +64,7 @@ static void discard_early(struct gw_attach_driver *d)
 	if (d->early && d->early->instance) /* It is freed when it ends. */
 		gw_incoming_cancel(d->early->stage.incoming);
 	else
-		gw_job_free(d->early);
+		gw_job_discard(d->early, d->is_stopped ? NULL : d->stager);
 	d->early = NULL;
 }
 
@@ -459,7 +459,7 @@ static void finish_job(struct gw_job *base, int err)
 	if (is_wanted)
 		result = take_result(in, job);
 	if (job != d->early)
-		gw_job_free(job);
+		gw_job_discard(job, d->is_stopped ? NULL : d->stager);
 	else if (err)
 		discard_early(d);
 	gw_instance_release(in);

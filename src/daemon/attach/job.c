@@ -56,6 +56,39 @@ void gw_job_free(struct gw_attach_job *job)
 	free(job);
 }
 
+struct dropping {
+	struct gw_job job;
+	struct gw_publish draft;
+};
+
+static int drop_draft(struct gw_job *job, unsigned worker)
+{
+	(void)worker;
+	gw_publish_abort(&((struct dropping *)job)->draft);
+	return 0;
+}
+
+static void end_dropping(struct gw_job *job, int err)
+{
+	if (err) /* It has not run. */
+		(void)drop_draft(job, 0);
+	free(job);
+}
+
+void gw_job_discard(struct gw_attach_job *job, struct gw_workers *workers)
+{
+	struct gw_publish *draft = job && job->stage.built ? &job->stage.built->table_draft : NULL;
+	struct dropping *d = draft && draft->file ? malloc(sizeof *d) : NULL;
+
+	if (d) {
+		*d = (struct dropping){{.work = drop_draft, .done = end_dropping}, *draft};
+		*draft = (struct gw_publish){0};
+		if (gw_workers_submit(workers, &d->job))
+			end_dropping(&d->job, GW_EAGAIN);
+	}
+	gw_job_free(job);
+}
+
 int gw_job_apply_list(struct gw_attach_job *job)
 {
 	const struct gw_instance *in = job->instance;

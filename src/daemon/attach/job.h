@@ -49,6 +49,9 @@ struct gw_attach_job {
 
 struct gw_attach_job *gw_job_new(const struct gw_instance *in, int (*work)(struct gw_attach_job *job));
 void gw_job_free(struct gw_attach_job *job);
+/* Frees it too, but leaves the removal of its table's draft to the workers, because the loop must not wait for a disk.
+ */
+void gw_job_discard(struct gw_attach_job *job, struct gw_workers *workers);
 void gw_host_checkpoint_release(struct gw_host_checkpoint *host);
 /* Checks, writes or undoes a list, according to result.rank and result.op. */
 int gw_job_apply_list(struct gw_attach_job *job);

@@ -55,6 +55,7 @@ static int make_lists_and_draft(struct gw_attach_job *job, struct gw_stage *stag
 
 	if (gw_pool_waiters_init(&both, 2, NULL))
 		return make_lists(job, stage);
+	gw_pool_threads_set_background(&both); /* Waiting for a patch's pieces is no work for a step. */
 	err = both.run(&both, 2, make_lists_or_draft, &(struct beside){job, stage});
 	gw_pool_threads_free(&both);
 	return err;
