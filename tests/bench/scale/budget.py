@@ -70,6 +70,7 @@ def print_table(columns: Mapping[str, Seconds]) -> None:
     row(f"The same on an island of {FEW_CORES} cores", "few_cores")
     for gbit in WIRES_GBIT_PER_S:
         row(f"The same with a wire of {gbit} Gb/s", f"wire_{gbit}")
+    row("The trainer's answer follows the head by", "durable")
     row("Kernels keep the GPU from the engine *", "kernels")
     row("Taken from serving (*)", *FROM_SERVING)
     row("The island's core-seconds", "island_cpu")

@@ -46,10 +46,14 @@ def seconds_from_engine(work: Work) -> float:
 
 def side_by_side(launches: list[Launch], cores: int) -> list[tuple[float, float]]:
     """For each request but the first and the last: the daemon's work while it was under way, and the time until the next one."""
-    return [(minus(now.daemon, before.daemon).serial - (now.waiters - before.waiters) + minus(now.daemon, before.daemon).parallel(cores),
-             (after.waiters - now.waiters) / engine.GPUS + (work := minus(after.reader, now.reader)).cpu + device_seconds(work))
-            for before, now, after in zip(launches, launches[1:], launches[2:])
-            if before.waiters is not None and now.waiters is not None and after.waiters is not None]
+    pairs = []
+    for before, now, after in zip(launches, launches[1:], launches[2:]):
+        if before.waiters is None or now.waiters is None or after.waiters is None:
+            continue
+        daemon, reader = minus(now.daemon, before.daemon), minus(after.reader, now.reader)
+        pairs.append((daemon.serial - (now.waiters - before.waiters) + daemon.parallel(cores),
+                      (after.waiters - now.waiters) / engine.GPUS + reader.cpu + device_seconds(reader)))
+    return pairs
 
 
 def wait_for(host: Host, version: int) -> None:
@@ -102,8 +106,8 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     count = max(1, min(round(share * block.target.blocks), HOST_COPY_BYTES // (copies or 1)))
     factor = block.target.blocks / count
     all_staged, (committed, _) = replay_steps(block, layout, count, steps)
-    timed = sorted(((minus(max(r["pause"].daemon for r in step.readings), step.readings[0]["start"].daemon), step) for step in all_staged),
-                   key=lambda pair: pair[0])
+    timed = sorted(((minus(max(r["pause"].daemon for r in step.readings), step.readings[0]["start"].daemon), step)
+                    for step in all_staged), key=lambda pair: pair[0])
     daemon, (staged, launches) = timed[(len(timed) - 1) // 2]
     requests = (launches[-1].waiters if launches else None) or 0
     pairs = side_by_side(launches, budget.CORES)
