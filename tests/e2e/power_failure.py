@@ -133,6 +133,24 @@ def unreachable_peer_has_it(s: Story) -> None:
     replace(s, True)
 
 
+def trainer_resumes_before_it(s: Story) -> None:
+    """Its first rollouts need the version that it repeats to be the newest."""
+    before = copy.deepcopy(s.weights)
+    s.island.host.stop()
+    s.lose_power(s.announce())
+    adapter = Weights({f"base_model.model.a.lora_{side}.weight": ("F32", (4, 4)) for side in "AB"}).save(s.fleet.root / "adapter")
+    (adapter / "model.safetensors").rename(adapter / "adapter_model.safetensors")
+    (adapter / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4, "lora_alpha": 4, "target_modules": ["a"]}')
+    done = s.host.command("seed", "publish", adapter, "--adapter", "math", ok=None)
+    check(done.returncode and "publish that again first" in done.stdout + done.stderr, f"the adapter ended with {done}")
+    s.weights = before
+    answer = s.publish(1)
+    check(answer["run"] != s.run and not answer["already"], f"heads still name the lost version: {answer}")
+    s.island = Island(s.host)
+    s.island.equals(1, s.weights, answer["run"])
+    s.goes_on(2, False)
+
+
 def sync_fails(s: Story) -> None:
     s.weights.step()
     s.syncs.set(FAILS)
@@ -146,7 +164,8 @@ def sync_fails(s: Story) -> None:
 
 
 def test() -> None:
-    for case in peer_has_it, trainer_repeats_it, ranks_send_it_again, nobody_has_it, unreachable_peer_has_it, sync_fails:
+    for case in (peer_has_it, trainer_repeats_it, ranks_send_it_again, nobody_has_it, unreachable_peer_has_it,
+                 trainer_resumes_before_it, sync_fails):
         if case.__name__ in (sys.argv[1:] or [case.__name__]):
             print(case.__name__, flush=True)
             with trainer_host() as host:

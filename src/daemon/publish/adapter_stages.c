@@ -62,6 +62,10 @@ static int check_request(const struct gw_publisher *p, const struct gw_publish_r
 				   p->policy);
 	if (p->rec.newest == NO_VERSION || names_other_run)
 		return gw_diag_set(why, GW_EBASE, "the run has not begun; publish its base model first");
+	if (p->unsynced.is_lost) /* The run may be about to end, and its adapters with it. */
+		return gw_diag_set(why, GW_EBASE,
+				   "version %llu of the base model did not reach the disk; publish that again first",
+				   (unsigned long long)p->unsynced.manifest.to);
 	return gw_root_allows_release(p->cfg.root, p->policy, p->cfg.release.pk, gw_clock_wall_ns(), why);
 }
 

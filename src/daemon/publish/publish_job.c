@@ -171,7 +171,8 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 		return err;
 	j->has_step = 1;
 	err = gw_publish_job_check_base(j, report, &j->result.why);
-	if (!err && j->lost && !j->rewinds && !j->same_only) {
+	/* A trainer that repeats the version before a lost one may wait for rollouts, which gates give only for the newest. */
+	if (!err && j->lost && !j->rewinds && (!j->same_only || is_empty(report))) {
 		err = gw_publish_job_restore(j, path, report);
 		j->rewinds = !err && !j->is_restored;
 	}

@@ -364,7 +364,7 @@ static void warn_of_rewind(const struct gw_publisher *p, const struct gw_publish
 	gw_publish_job_warn(j, text);
 }
 
-static void warn_of_loss(const struct gw_publisher *p, struct gw_publish_job *j)
+static void warn_of_loss(const struct gw_publisher *p, const struct gw_publish_record *before, struct gw_publish_job *j)
 {
 	const uint64_t lost = j->lost->manifest.to;
 	char text[sizeof j->result.note];
@@ -372,8 +372,9 @@ static void warn_of_loss(const struct gw_publisher *p, struct gw_publish_job *j)
 	GW_LOG(run_rewound, GW_LOG_VERSION(p->policy, p->rec.run, p->rec.newest), "name", p->rec.run_name, "abandoned",
 	       GW_LOG_U64(lost), NULL);
 	(void)snprintf(text, sizeof text,
-		       "the run now has the ID %.8s, because the disk lost the unconfirmed version %llu",
-		       GW_LOG_RUN(p->rec.run), (unsigned long long)lost);
+		       "the run now has the ID %.8s, because the disk lost the unconfirmed version %llu%s",
+		       GW_LOG_RUN(p->rec.run), (unsigned long long)lost,
+		       before->adapters.count ? "; publish its adapters again" : "");
 	gw_publish_job_warn(j, text);
 }
 
@@ -384,7 +385,7 @@ static void observe_jobs(struct version_task *t, const struct gw_publish_record 
 	struct gw_publish_job *j = &t->task.work;
 
 	if (j->lost && j->new_run && !gw_run_change_ends_run(t->change))
-		warn_of_loss(p, j);
+		warn_of_loss(p, before, j);
 	else if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
 		warn_of_rewind(p, before, j);
 	gw_takeover_observe(p, j, before);
