@@ -8,49 +8,6 @@
 #define SLICE_BYTES (256ULL << 20)
 #define PROOF_NS 60000000000ULL
 
-/* --- suspicion --- */
-
-static struct gw_stamp stamp_of(const struct gw_stat *st)
-{
-	return (struct gw_stamp){st->inode, st->size, st->mtime_ns, st->ctime_ns};
-}
-
-void gw_object_suspect(struct gw_object *o)
-{
-	memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
-	o->unaudited = o->pieces;
-}
-
-void gw_object_doubt(struct gw_object *o)
-{
-	pthread_mutex_lock(&o->lock);
-	gw_object_suspect(o);
-	pthread_mutex_unlock(&o->lock);
-}
-
-int gw_object_is_doubted(struct gw_object *o)
-{
-	int is_doubted;
-
-	pthread_mutex_lock(&o->lock);
-	is_doubted = o->unaudited != 0;
-	pthread_mutex_unlock(&o->lock);
-	return is_doubted;
-}
-
-void gw_object_restamp(struct gw_object *o, int may_differ)
-{
-	struct gw_stamp now;
-	struct gw_stat st;
-
-	if (o->have_count < o->pieces || gw_fs_fstat(o->store->fs, o->data, &st))
-		return;
-	now = stamp_of(&st);
-	if (!may_differ && memcmp(&now, &o->stamp, sizeof now) != 0)
-		gw_object_suspect(o);
-	o->stamp = now;
-}
-
 /* --- files that are gone --- */
 
 static int stat_file(const struct gw_object *o, const char *name, struct gw_stat *st)
@@ -71,7 +28,7 @@ static int restore_manifest(struct gw_object *o, struct gw_diag *why)
 	int err = stat_file(o, "manifest", &st);
 
 	if (!err)
-		now = stamp_of(&st);
+		now = gw_stamp_of(&st);
 	if (!err && !memcmp(&now, &o->manifest_stamp, sizeof now))
 		return 0;
 	err = gw_store_manifest(o->store, &o->m.id, &bytes, &n);

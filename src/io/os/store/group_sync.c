@@ -135,3 +135,74 @@ int gw_object_secure(struct gw_object *o, struct gw_diag *why)
 	err = gw_object_sync(o, why);
 	return err || is_durable(o) ? err : gw_diag_set(why, GW_EIO, "some pieces are missing");
 }
+
+/* --- all open objects --- */
+
+/* Each open object with a reference, in `held`; the caller closes them. */
+static int hold_all(struct gw_store *s, struct gw_object ***held, size_t *n)
+{
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	*n = 0;
+	pthread_mutex_lock(&s->lock);
+	*held = reallocarray(NULL, gw_map_count(&s->known) + 1, sizeof **held);
+	while (*held && (e = gw_map_next(&s->known, &at))) {
+		struct gw_object *o = ((struct gw_known *)e->value)->open;
+
+		if (o) {
+			o->refs++;
+			(*held)[(*n)++] = o;
+		}
+	}
+	pthread_mutex_unlock(&s->lock);
+	return *held ? 0 : GW_ENOMEM;
+}
+
+static int object_due(struct gw_object *o, uint64_t now_ns)
+{
+	int due;
+
+	pthread_mutex_lock(&o->lock);
+	due = o->fresh_count && (o->fresh_count >= GW_STORE_GROUP_PIECES || o->fresh_bytes >= GW_STORE_GROUP_BYTES ||
+				 now_ns < o->fresh_since_ns || now_ns - o->fresh_since_ns >= GW_STORE_GROUP_NS);
+	pthread_mutex_unlock(&o->lock);
+	return due;
+}
+
+int gw_store_sync_due(struct gw_store *s, uint64_t now_ns)
+{
+	const struct gw_map_entry *e;
+	size_t at = 0;
+	int due = 0;
+
+	pthread_mutex_lock(&s->lock);
+	while (!due && (e = gw_map_next(&s->known, &at))) {
+		struct gw_object *o = ((struct gw_known *)e->value)->open;
+
+		due = o && object_due(o, now_ns);
+	}
+	pthread_mutex_unlock(&s->lock);
+	return due;
+}
+
+int gw_store_sync(struct gw_store *s, struct gw_digest *failed, struct gw_diag *why)
+{
+	struct gw_object **held;
+	size_t n;
+	int err = hold_all(s, &held, &n);
+
+	for (size_t i = 0; i < n; i++) {
+		struct gw_digest id = held[i]->m.id;
+		int e = gw_object_sync(held[i], why);
+
+		gw_object_close(held[i]);
+		if (!e || e == GW_ECLOSED || err)
+			continue;
+		err = e;
+		if (failed)
+			*failed = id;
+	}
+	free(held);
+	return err;
+}

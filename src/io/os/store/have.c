@@ -70,13 +70,3 @@ int gw_have_load(struct gw_fs *fs, const char *folder, const struct gw_digest *i
 	free(path);
 	return err;
 }
-
-int gw_object_has(struct gw_object *o, uint32_t piece)
-{
-	int has;
-
-	pthread_mutex_lock(&o->lock);
-	has = piece < o->pieces && gw_bit(o->have, piece);
-	pthread_mutex_unlock(&o->lock);
-	return has;
-}

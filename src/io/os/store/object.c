@@ -402,25 +402,3 @@ uint32_t gw_object_pieces(const struct gw_object *o)
 {
 	return o->pieces;
 }
-
-uint32_t gw_object_have_count(struct gw_object *o)
-{
-	uint32_t n;
-
-	pthread_mutex_lock(&o->lock);
-	n = o->have_count;
-	pthread_mutex_unlock(&o->lock);
-	return n;
-}
-
-int gw_object_complete(struct gw_object *o)
-{
-	return gw_object_have_count(o) == o->pieces;
-}
-
-void gw_object_have(struct gw_object *o, uint8_t *bitmap)
-{
-	pthread_mutex_lock(&o->lock);
-	memcpy(bitmap, o->have, gw_bitmap_bytes(o->pieces));
-	pthread_mutex_unlock(&o->lock);
-}

@@ -47,7 +47,77 @@ static void keep_leaf(struct gw_object *o, uint32_t piece, const uint8_t *p)
 		memcpy(o->table + (size_t)piece * GW_TABLE_LEAF_BYTES, p, (size_t)gw_manifest_piece_size(&o->m, piece));
 }
 
+/* --- suspicion --- */
+
+void gw_object_suspect(struct gw_object *o)
+{
+	memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
+	o->unaudited = o->pieces;
+}
+
+void gw_object_doubt(struct gw_object *o)
+{
+	pthread_mutex_lock(&o->lock);
+	gw_object_suspect(o);
+	pthread_mutex_unlock(&o->lock);
+}
+
+int gw_object_is_doubted(struct gw_object *o)
+{
+	int is_doubted;
+
+	pthread_mutex_lock(&o->lock);
+	is_doubted = o->unaudited != 0;
+	pthread_mutex_unlock(&o->lock);
+	return is_doubted;
+}
+
+void gw_object_restamp(struct gw_object *o, int may_differ)
+{
+	struct gw_stamp now;
+	struct gw_stat st;
+
+	if (o->have_count < o->pieces || gw_fs_fstat(o->store->fs, o->data, &st))
+		return;
+	now = gw_stamp_of(&st);
+	if (!may_differ && memcmp(&now, &o->stamp, sizeof now) != 0)
+		gw_object_suspect(o);
+	o->stamp = now;
+}
+
 /* --- what is verified --- */
+
+uint32_t gw_object_have_count(struct gw_object *o)
+{
+	uint32_t n;
+
+	pthread_mutex_lock(&o->lock);
+	n = o->have_count;
+	pthread_mutex_unlock(&o->lock);
+	return n;
+}
+
+int gw_object_complete(struct gw_object *o)
+{
+	return gw_object_have_count(o) == o->pieces;
+}
+
+void gw_object_have(struct gw_object *o, uint8_t *bitmap)
+{
+	pthread_mutex_lock(&o->lock);
+	memcpy(bitmap, o->have, gw_bitmap_bytes(o->pieces));
+	pthread_mutex_unlock(&o->lock);
+}
+
+int gw_object_has(struct gw_object *o, uint32_t piece)
+{
+	int has;
+
+	pthread_mutex_lock(&o->lock);
+	has = piece < o->pieces && gw_bit(o->have, piece);
+	pthread_mutex_unlock(&o->lock);
+	return has;
+}
 
 /* With o->lock. A failure to note it costs a piece after a kill and nothing else, so it is no error. */
 static void append_fresh(struct gw_object *o, uint32_t piece)

@@ -80,6 +80,11 @@ struct gw_object {
 	atomic_int was_damaged;
 };
 
+static inline struct gw_stamp gw_stamp_of(const struct gw_stat *st)
+{
+	return (struct gw_stamp){st->inode, st->size, st->mtime_ns, st->ctime_ns};
+}
+
 static inline int gw_bit(const uint8_t *map, uint32_t i)
 {
 	return map[i / 8] >> (i % 8) & 1;
