@@ -105,10 +105,16 @@ def quantised_on_gpu(block: Block, version: int) -> dict[str, Any]:
             for name, (_, bits) in block.masters[version].items()}
 
 
-def device_work(block: Block) -> dict[str, float]:
-    """What device_work.py counts for one block."""
-    shapes = (f"{rows}x{columns}" for rows, columns in block.target.shapes().values())
-    return dict(json.loads(must_run(f"{os.environ['VENV']}/bin/python", Path(__file__).with_name("device_work.py"), *shapes)))
+def device_work(block: Block, count: float) -> list[dict[str, float]]:
+    """What device_work.py counts in so many blocks, for finding the peaks and for quantising."""
+    gate, up, down = (f"{rows}x{columns}" for rows, columns in block.target.shapes().values())
+    script = Path(__file__).with_name("device_work.py")
+    sums = json.loads(must_run(f"{os.environ['VENV']}/bin/python", script, f"{gate},{up}", down))
+    return [{key: count * value for key, value in sums[part].items()} for part in ("peaks", "quantising")]
+
+
+def device_seconds(work: dict[str, float]) -> float:
+    return budget.gpu_seconds(work["launches"], work["waits"], work["bus_bytes"]) + work["device_bytes"] / budget.GPU_BYTES_PER_S
 
 
 def peaks_from_gpu(block: Block, version: int) -> dict[str, float]:
@@ -126,13 +132,15 @@ def masters(block: Block, name: str, steps: int) -> budget.Seconds:
     size, idle = share * sum(tensor.bits.nbytes for tensor in copied_from_gpu(block, 0).values()), share / count * idle
     copying = size / budget.BUS_BYTES_PER_S + size / budget.GPU_BYTES_PER_S
     if quantised_on_gpu(block, 0):
-        work = {key: share * value for key, value in device_work(block).items()}
+        peaks, work = device_work(block, share)
+        finding_peaks = device_seconds(peaks) + peaks["dispatching_s"]  # The hooks put nothing meanwhile.
+        result("masters.peaks", finding_peaks, "s", model=name, launches=round(peaks["launches"]), waits=round(peaks["waits"]),
+               times_the_masters=peaks["device_bytes"] / size, dispatching_s=peaks["dispatching_s"])
         result("masters.gpu", work["device_bytes"] / size, "times_the_masters", model=name, launches=round(work["launches"]),
                to_host=work["bus_bytes"] / size, dispatching_s=work["dispatching_s"], checking_s=work["checking_s"])
-        copying = budget.gpu_seconds(work["launches"], work["waits"], work["bus_bytes"])
-        copying += work["device_bytes"] / budget.GPU_BYTES_PER_S
+        copying = device_seconds(work)
         putting += work["dispatching_s"] + work["launches"] * budget.LAUNCH_S - idle
-        idle += work["checking_s"]
+        idle += work["checking_s"] + finding_peaks
     result("masters.cpu", share / count * sum(usage.cpu for usage in usages), "core_s_of_a_rank", model=name,
            serial=share / count * sum(usage.serial for usage in usages), copying_s=copying, putting_s=putting, between_s=idle,
            encoding_s=encoding)
