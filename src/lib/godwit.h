@@ -371,6 +371,7 @@ struct godwit_slicing {
 	/* A rank encodes the tiles that it puts whole, and leaves the others to the daemon. So many equal slices along that
 	 * dimension cut no tile. 0 slices means that whole experts cut none. */
 	uint32_t axis, slices;
+	uint64_t matrix_rows; /* If the checkpoint has stacked experts apart, each matrix has so many rows. Otherwise it is 0. */
 };
 
 /* Describes the tensor that is put under `name` with `dims` dimensions, in an open version. Stacked experts are described
@@ -382,6 +383,7 @@ int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsig
  * part of the dtype GODWIT_QUANTISED with the same name, shape, start and peak. Its bits are the masters of row shape[0] / 2,
  * then all values, and then all scales. It must put the masters instead if one is above the peak or not finite, or if a group
  * may be that of the run's first checkpoint, dequantised. "On a trainer's GPU" in proto/PROJECT.md has a test for that.
+ * A slice of stacked experts must lie within one matrix (see matrix_rows), and its rows are then counted by shape[1].
  */
 #define GODWIT_QUANTISED "NVFP4"
 

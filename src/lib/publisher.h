@@ -47,6 +47,13 @@ struct gw_put_served {
 	struct gw_findings findings;
 };
 
+/* A slice of one matrix under the checkpoint's name. `part` points to the other members. */
+struct gw_put_matrix {
+	struct godwit_part part;
+	char name[GW_FORMAT_NAME_MAX];
+	uint64_t shape[2], start[2];
+};
+
 struct gw_put_progress {
 	int enabled, partial;
 	uint64_t began_ns;                  /* of the connection or the version */
@@ -167,5 +174,8 @@ void gw_put_note_findings(struct godwit_publisher *p);
 /* --- publisher_rename.c --- */
 /* A part as the trainer holds it. */
 int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part);
+/* Returns the part as `room` describes it, if its masters would become a single slice of a matrix, and otherwise unchanged.
+ * It does not read the bits. */
+const struct godwit_part *gw_put_as_matrix(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_matrix *room);
 
 #endif

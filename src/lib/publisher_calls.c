@@ -454,9 +454,13 @@ static int is_complete(const struct godwit_part *part)
 
 static int put_part(struct godwit_publisher *p, const struct godwit_part *part)
 {
+	struct gw_put_matrix room;
+
 	if (!is_complete(part))
 		return gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
-	return strcmp(part->dtype, GODWIT_QUANTISED) ? gw_put_renamed(p, part) : gw_put_quantised_by_caller(p, part);
+	if (strcmp(part->dtype, GODWIT_QUANTISED) != 0)
+		return gw_put_renamed(p, part);
+	return gw_put_quantised_by_caller(p, gw_put_as_matrix(p, part, &room));
 }
 
 static int prepare_to_put(struct godwit_publisher *p)
@@ -496,12 +500,13 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 
 int godwit_publisher_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out)
 {
+	struct gw_put_matrix room;
 	int err = prepare_to_put(p);
 
 	if (!err && (!is_complete(part) || !out || out->size < sizeof *out))
 		err = gw_diag_set(&p->why, GW_EINVAL,
 				  "a part must have its size, name, dtype and shape set, and a scaling its size");
-	return give_up_on_error(p, err ? err : gw_put_scaling(p, part, out));
+	return give_up_on_error(p, err ? err : gw_put_scaling(p, gw_put_as_matrix(p, part, &room), out));
 }
 
 /* --- Ending --- */

@@ -8,6 +8,7 @@
 struct putting {
 	struct godwit_publisher *p;
 	const struct godwit_part *part;
+	struct gw_put_matrix *matrix; /* Only note_matrix uses it. */
 };
 
 static const struct gw_tensor *find(void *ctx, const char *name)
@@ -75,7 +76,49 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (s.rank > GW_RANK_MAX || s.dtype == GW_DT_F4 || !is_consistent(&s))
 		return gw_put_stored(p, part); /* It reports what is wrong. */
-	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}, 0}, &s);
+	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part, NULL}, 0}, &s);
+}
+
+enum { IS_ONE_MATRIX = 1, IS_NOT_ONE_MATRIX };
+
+/* Both results end the renaming at its first piece, which has to be all of the part. */
+static int note_matrix(void *ctx, const struct gw_slice *piece)
+{
+	const struct putting *put = ctx;
+	const struct godwit_part *part = put->part;
+	struct gw_put_matrix *m = put->matrix;
+
+	if (piece->rank != 2 || strlen(piece->name) >= sizeof m->name)
+		return IS_NOT_ONE_MATRIX;
+	if (part->dims == 3 && (part->shape[0] != 1 || part->shape[1] != piece->shape[0]))
+		return IS_NOT_ONE_MATRIX;
+	m->part = (struct godwit_part){.size = sizeof m->part,
+				       .name = m->name,
+				       .dtype = part->dtype,
+				       .dims = 2,
+				       .shape = m->shape,
+				       .bits = part->bits,
+				       .bytes = part->bytes};
+	memcpy(m->name, piece->name, strlen(piece->name) + 1);
+	memcpy(m->shape, piece->shape, sizeof m->shape);
+	if (piece->start)
+		m->part.start = memcpy(m->start, piece->start, sizeof m->start);
+	if (part->size >= offsetof(struct godwit_part, peak) + sizeof part->peak)
+		m->part.peak = part->peak;
+	return IS_ONE_MATRIX;
+}
+
+const struct godwit_part *gw_put_as_matrix(struct godwit_publisher *p, const struct godwit_part *part,
+					   struct gw_put_matrix *room)
+{
+	static const uint8_t unread[1];
+	const struct gw_renaming r = {find, note_matrix, &(struct putting){p, part, room}, .take_transposes = 1};
+	struct gw_slice masters = {part->name, GW_DT_F32, part->dims, part->shape, part->start, unread, 0};
+
+	if (masters.rank > 3 || gw_tensor_bytes(masters.dtype, masters.rank, masters.shape, &masters.bytes) ||
+	    !is_consistent(&masters))
+		return part;
+	return gw_rename(&r, &masters) == IS_ONE_MATRIX ? &room->part : part;
 }
 
 /* A cut must suit every precision. Groups and slices are powers of two, and only one format has fused weights. */
@@ -96,15 +139,20 @@ static void narrow_slicing(struct godwit_slicing *s, const struct godwit_slicing
 
 static int find_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *s)
 {
-	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL}};
+	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL, NULL}};
 	char stored[GW_FORMAT_NAME_MAX];
 	const struct gw_tensor *t = gw_rename_find(&r, name, dims, stored);
 	const struct gw_put_tensor *own = t ? gw_put_find(p, t->name) : NULL;
 
 	if (!own)
 		return GW_ENOENT;
-	*s = (struct godwit_slicing){0,		gw_dtype_name(t->dtype),      1, 1, (uint32_t)(own - p->tensors), 0,
-				     own->axis, gw_put_slices(own, own->axis)};
+	*s = (struct godwit_slicing){.dtype = gw_dtype_name(t->dtype),
+				     .rows = 1,
+				     .columns = 1,
+				     .key = (uint32_t)(own - p->tensors),
+				     .axis = own->axis,
+				     .slices = gw_put_slices(own, own->axis),
+				     .matrix_rows = gw_is_stacked(name, dims) && t->rank == 2 ? t->shape[0] : 0};
 	if (gw_put_is_quantised(p, stored))
 		gw_put_describe(p, stored, s);
 	if (dims != t->rank) {

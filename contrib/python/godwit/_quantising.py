@@ -23,6 +23,9 @@ ELEMENTS_MIN = 1 << 22  # Copying a smaller matrix takes no longer than launchin
 _RETRY_VERSIONS = 8  # Weights that training has not moved would otherwise be copied in both forms at every step.
 _TESTED_SCALES = 2.0**-14, 3.1e-5, 7.3
 
+Place = tuple[str, tuple[int, ...]]
+"""A tensor's name, and where a slice of it starts. One doubtful expert must not send its whole stack to the host."""
+
 
 class Scaling(c.Structure):
     _fields_ = [("size", c.c_size_t), ("global_scale", c.c_float), ("kept", c.c_void_p), ("kept_pitch", c.c_uint64)]
@@ -62,13 +65,15 @@ class DeviceQuantiser:
     def __init__(self, lib: c.CDLL, staging: Staging) -> None:
         self._lib, self._staging = lib, staging
         self._arithmetic: dict[Any, Arithmetic | None] = {}  # It is None for a device that has failed.
-        self._retry_in: dict[str, int] = {}
+        self._retry_in: dict[Place, int] = {}
+        self._declined: set[Place] = set()  # The library asked for the masters of these when they were last tried.
 
-    def suits(self, name: str, masters: Any, turn: int) -> bool:
+    def suits(self, masters: Any) -> bool:
+        """Whether they are a large matrix, or one expert of a stack, on a device that has passed its test."""
         torch = sys.modules["torch"]
         if type(masters) is not torch.Tensor or masters.is_cpu or masters.dtype != torch.float32:
             return False
-        if masters.ndim != 2 or masters.numel() < ELEMENTS_MIN or turn < self._retry_in.get(name, 0):
+        if masters.ndim < 2 or masters.shape[:-2] not in ((), (1,)) or masters.numel() < ELEMENTS_MIN:
             return False
         if not hasattr(self._lib, "godwit_publisher_scaling"):  # Earlier libraries lack it.
             return False
@@ -76,12 +81,20 @@ class DeviceQuantiser:
             self._test(masters.device)
         return self._arithmetic[masters.device] is not None
 
-    def fetch(self, name: str, masters: Any, scaling: Scaling, peak: float, turn: int) -> Any:
+    def is_due(self, place: Place, turn: int) -> bool:
+        return turn >= self._retry_in.get(place, 0)
+
+    def fetch(self, place: Place, masters: Any, scaling: Scaling, peak: float, turn: int) -> Any:
         """Returns the bits of the quantised part in the staging buffer, or None. Earlier parts are put while the device works."""
         torch, arithmetic = sys.modules["torch"], self._arithmetic[masters.device]
         assert arithmetic
         if not scaling.global_scale:
+            # Asking waits for the staging thread. The library declines the first masters of every run, so once is no reason to stop.
+            if place in self._declined:
+                self._retry_in[place] = turn + _RETRY_VERSIONS
+            self._declined.add(place)
             return None
+        self._declined.discard(place)
         kept = _kept_scales(scaling, *masters.shape)
         try:
             with torch.inference_mode():
@@ -95,10 +108,10 @@ class DeviceQuantiser:
         finally:  # The buffer must not be used again while the device writes to it.
             is_final = result.is_final(peak)
         if not is_final:
-            self._retry_in[name] = turn + _RETRY_VERSIONS
+            self._retry_in[place] = turn + _RETRY_VERSIONS
             return None
         if not has_right_sample(self._lib, copy.numpy(), masters.shape, scaling.global_scale, kept):
-            self._give_up(masters.device, f"a row of {name} differs from the library's result")
+            self._give_up(masters.device, f"a row of {place[0]} differs from the library's result")
             return None
         return copy
 

@@ -54,7 +54,8 @@ class _Part(c.Structure):
 
 class _Slicing(c.Structure):
     _fields_ = [("size", c.c_size_t), ("dtype", c.c_char_p), ("rows", c.c_uint64), ("columns", c.c_uint64),
-                ("key", c.c_uint32), ("fused", c.c_uint32), ("axis", c.c_uint32), ("slices", c.c_uint32)]
+                ("key", c.c_uint32), ("fused", c.c_uint32), ("axis", c.c_uint32), ("slices", c.c_uint32),
+                ("matrix_rows", c.c_uint64)]
 
 
 class _Contents:
@@ -72,7 +73,7 @@ class _Contents:
         self.conversions = Conversions(self.tensors, os.fsdecode(checkpoint))
         if embeddings and not has_head:
             self.conversions.ties[_TIED] = min(embeddings, key=len)
-        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
+        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int], int]] = {}
         self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
 
 
@@ -93,12 +94,12 @@ class Version:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
         return self.tensors.get(self._ties.get(name, name))
 
-    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int]]:
+    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int], int]:
         if (name, dims) not in self._slicings:
             s, stored = _Slicing(c.sizeof(_Slicing)), self._ties.get(name, name)
             failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
             slicing = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
-            self._slicings[name, dims] = slicing, (s.axis, s.slices)
+            self._slicings[name, dims] = slicing, (s.axis, s.slices), s.matrix_rows
         return self._slicings[name, dims]
 
     def slicing(self, name: str, dims: int) -> Slicing | None:
@@ -238,19 +239,30 @@ class Version:
             step, (first, *rest) = slicing.rows if tensor.ndim == 2 else 1, start or (0,) * tensor.ndim
             rows = step * max(1, staging.BUFFER_BYTES // 4 // (step * tensor.shape[1:].numel()))
             pieces = [(tensor[row:row + rows], (first + row, *rest)) for row in range(0, len(tensor), rows)]
+        if slicing and slicing.fused and peak is not None:
+            pieces = [matrix for piece, at in pieces for matrix in self._matrices(name, piece, at)]
         for piece, at in pieces:
             if slicing and slicing.fused and peak is not None and self._quantise_on_device(name, piece, at, peak):
                 continue
             self._publisher._staging.add(piece.to(torch.bfloat16) if rounds else piece,
                                          lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
 
+    def _matrices(self, name: str, masters: Any, start: Sequence[int] | None) -> list[tuple[Any, Sequence[int] | None]]:
+        """Cuts a stacked expert between its gate and up projections, because the device quantises one matrix at a time."""
+        if masters.ndim == 3 and start is not None and len(start) == 3 and self._publisher._quantiser.suits(masters):
+            expert, row, column = start
+            gate_rows = self._cuts(name, 3)[2] - row
+            if 0 < gate_rows < masters.shape[1]:
+                return [(masters[:, :gate_rows], start), (masters[:, gate_rows:], (expert, row + gate_rows, column))]
+        return [(masters, start)]
+
     def _quantise_on_device(self, name: str, masters: Any, start: Sequence[int] | None, peak: float) -> bool:
         """Returns False if the masters have to go to the host instead."""
-        publisher = self._publisher
-        if not publisher._quantiser.suits(name, masters, self._turn):
+        publisher, place = self._publisher, (name, () if start is None else tuple(map(operator.index, start)))
+        if not publisher._quantiser.suits(masters) or not publisher._quantiser.is_due(place, self._turn):
             return False
         part, scaling = self._scaling(name, tuple(masters.shape), start, peak)
-        copy = publisher._quantiser.fetch(name, masters, scaling, part.peak[0], self._turn)
+        copy = publisher._quantiser.fetch(place, masters.flatten(0, -2), scaling, part.peak[0], self._turn)
         if copy is not None:
             part.bits, part.bytes = copy.data_ptr(), copy.nbytes
             publisher._staging.note(part)

@@ -1,5 +1,6 @@
 """Masters that are quantised on their device get the bits that the library gives them on the host. The arguments name cases."""
 
+import itertools
 import logging
 import sys
 from contextlib import contextmanager
@@ -20,11 +21,15 @@ from harness.publishing import Island, from_afar, refused, trainer_host  # isort
 import godwit
 from godwit import _nvfp4, _quantising
 from godwit.library import open_library
+from godwit_trainers.shares import Replicas, put_share
 
 # The library cuts the last matrix into two bands.
 SHAPES = {f"model.layers.0.mlp.{name}_proj.weight": shape
           for name, shape in {"gate": (96, 256), "up": (96, 256), "down": (2101, 1024)}.items()}
 GATE, UP, DOWN = SHAPES
+STACKS = {"model.layers.0.mlp.experts.gate_up_proj": (3, 192, 256), "model.layers.0.mlp.experts.down_proj": (3, 256, 96)}
+GATE_UP = next(iter(STACKS))
+MIXTRAL = {"mlp": "block_sparse_moe", "gate_proj": "w1", "down_proj": "w2", "up_proj": "w3"}
 E2M1 = torch.tensor([0, 0.5, 1, 1.5, 2, 3, 4, 6, -0.0, -0.5, -1, -1.5, -2, -3, -4, -6])
 LOGGER = logging.getLogger("godwit")
 
@@ -158,6 +163,25 @@ def doubtful(host):
             check("NVFP4" not in dtypes, "masters in bf16, or under a tiny global scale, were quantised on the device")
 
 
+def declined(host):
+    """Asking the library waits for the staging thread, so a matrix that it has declined twice is left alone for some versions."""
+    tiny = {name: t * 1e-14 for name, t in masters(1).items()}
+    with (settled(host) as (publisher, dtypes),
+          mock.patch.object(godwit.Version, "_scaling", side_effect=godwit.Version._scaling, autospec=True) as scaling):
+        def questions(tensors):
+            scaling.reset_mock()
+            dtypes.clear()
+            publish(publisher, tensors)
+            return scaling.call_count
+
+        asked = [questions(tensors) for tensors in (tiny, masters(1), tiny, tiny)]
+        check(asked == [3] * 4, f"matrices that were never declined twice in a row were tried {asked} times")
+        asked = [questions(tiny) for _ in range(_quantising._RETRY_VERSIONS - 1)]
+        check(not any(asked), f"matrices that were declined twice were tried {asked} times")
+        questions(masters(1))
+        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
+
+
 def refusals(host):
     """The errors are those of the host."""
     with settled(host) as (publisher, dtypes), mock.patch.object(_quantising, "_RETRY_VERSIONS", 0):
@@ -173,6 +197,77 @@ def refusals(host):
         dtypes.clear()
         same_on_host(publisher, masters(1))
         expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
+
+
+def renamed(host):
+    with settled(host) as (publisher, dtypes):
+        tensors, peaks = ({f"module._orig_mod.{name}": value for name, value in values.items()}
+                          for values in (masters(1), peaks_of(masters(1))))
+        same_on_host(publisher, tensors, peaks=peaks)
+        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
+        Island(host).equals(publisher.newest, bits(load_file(projected(host, 1) / "model.safetensors")))
+
+
+def stacks(step):
+    """The experts differ in magnitude, so that each needs its own global scale."""
+    generator, sizes = torch.Generator().manual_seed(0), torch.tensor([1, 0.03, 7])[:, None, None]
+    return {name: sizes * (torch.randn(shape, generator=generator) + 0.02 * step * torch.randn(shape, generator=generator))
+            for name, shape in STACKS.items()}
+
+
+def projected_stacks(host, step, spelling, *options):
+    def respelled(name):
+        for old, new in spelling.items():
+            name = name.replace(old, new)
+        return name
+
+    source, out = (host.fleet.root / f"{kind}-{step}" for kind in ("masters", "served"))
+    tensors = {respelled(name): tensor.clone() for name, tensor in test_shares.apart(stacks(step))}
+    host.fleet.tools.call("project", save(tensors, source), "-o", out, "--to", "nvfp4", *options)
+    return out
+
+
+def publish_stacks(publisher, tensors, number=None, place=on_device, edges=()):
+    """Without `edges`, at which it cuts the rows of each expert, it goes through the hooks."""
+    with publisher.version(number) as version:
+        if not edges:
+            put_share(version, [(name, place(stack)) for name, stack in tensors.items()], Replicas(0, 1))
+        for name, stack in tensors.items():
+            for i, (first, end) in itertools.product(range(len(stack)), itertools.pairwise(edges)):
+                version.put(name, place(stack)[i:i + 1, first:end, :], (i, first, 0), peak=stack[i].abs().max().item())
+    return version.published
+
+
+def stacked(host, spelling, keep_scales, edges, parts):
+    """Stacked experts become so many parts. The device and the host take turns, and an island gets the bits of `godwit project`."""
+    served, island = projected_stacks(host, 0, spelling), None
+    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=served, keep_scales=keep_scales, **from_afar(host)) as publisher:
+        turns = (on_device, ["F32"]), (on_device, ["NVFP4"]), (torch.clone, []), (on_device, ["NVFP4"])
+        for step, (place, dtype) in enumerate(turns, 1):
+            served = projected_stacks(host, step, spelling, *["--keep-scales", served] * keep_scales)
+            publish_stacks(publisher, stacks(step), step, place, edges)
+            expect(dtypes, *dtype * parts)
+            (island := island or Island(host)).equals(step, bits(load_file(served / "model.safetensors")))
+
+
+def doubtful_stacks(host):
+    """Only the doubtful matrix of a stack goes to the host, and the errors are those of the host."""
+    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=projected_stacks(host, 0, {})) as publisher:
+        publish_stacks(publisher, stacks(0), place=torch.clone)
+        (tensors := stacks(1))[GATE_UP][1, 100, 32:48] = 0
+        number = publish_stacks(publisher, tensors).version
+        expect(dtypes, *["NVFP4"] * 3, "F32", *["NVFP4"] * 5)
+        check(publish_stacks(publisher, tensors, number, torch.clone).already, "the host gives other bits")
+        stack = on_device(stacks(1)[GATE_UP])
+        for words, piece, start in (("several experts", stack[:2], (0, 0, 0)), ("no tensor", stack[:1], (3, 0, 0)),
+                                    ("does not match", stack[:1], (0, 1, 0)), ("splits a 1 by 16", stack[:1, :, :24], (0, 0, 0))):
+            with refused(words), publisher.version() as version:
+                version.put(GATE_UP, piece, start, peak=99)
+        for shape in (1, 192, 256), (2, 96, 256), (1, 1, 96, 256), (1, 0, 256):
+            with refused("cannot be put as NVFP4"), publisher.version() as version:
+                part, scaling = version._scaling(GATE_UP, shape, (0,) * len(shape), 99)
+                check(not scaling.global_scale, f"the library gives one scaling for the shape {shape}")
+                publisher._staging.note(part)
 
 
 def faulty_device(host):
@@ -239,7 +334,11 @@ CASES = {"arithmetic": arithmetic,
          "kept_scales": lambda host: steps(host, keep_scales=True, is_remote=False),
          "slices": lambda host: steps(host, keep_scales=True, is_remote=True, cut=quarters),
          "dequantised": dequantised, "doubtful": doubtful, "refusals": refusals, "faulty_device": faulty_device,
-         "faulty_caller": faulty_caller, "overlap": overlap,
+         "faulty_caller": faulty_caller, "overlap": overlap, "declined": declined, "renamed": renamed,
+         "stacks": lambda host: stacked(host, {}, keep_scales=False, edges=(), parts=9),
+         "renamed_stacks": lambda host: stacked(host, MIXTRAL, keep_scales=True, edges=(), parts=9),
+         "sliced_stacks": lambda host: stacked(host, {}, keep_scales=True, edges=(0, 33, 130, None), parts=21),
+         "doubtful_stacks": doubtful_stacks,
          "shares": lambda host: test_second_device.shares(host, on_device, test_shares.formats)}
 
 
