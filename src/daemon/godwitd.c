@@ -45,6 +45,7 @@
 #include "io/os/process/private.h"
 #include "io/os/sockets/socket_file.h"
 #include "io/os/threads/background.h"
+#include "io/os/threads/thread.h"
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
 enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
@@ -624,7 +625,7 @@ int main(int argc, char **argv)
 	setup_log(&h.cfg);
 	umask(h.cfg.serve_group ? 0027 : 0077);
 	tzset(); /* Otherwise the first date that is formatted would read files. */
-	gw_trim_setup();
+	gw_trim_setup(h.cfg.limits_workers ? (unsigned)h.cfg.limits_workers : gw_thread_cpus());
 	raise_descriptors();
 	check_locking();
 	(void)signal(SIGPIPE, SIG_IGN);

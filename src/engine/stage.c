@@ -182,8 +182,14 @@ static int has_arrived(const struct gw_arriving *a, const struct gw_patch_tensor
 	return 1;
 }
 
-/* Stages those of the *count pending tensors that have arrived and are at least so wide, and leaves the others pending. */
-static int run_round(struct staging *g, size_t *count, unsigned width)
+/* Global scales are wide too, but the host can stage them while the devices decode the rest. */
+static int is_unquantised(const struct gw_plan_tensor *t)
+{
+	return t->width > 1 && t->elements > 1;
+}
+
+/* Stages those of the *count pending tensors that have arrived, and leaves the others pending. */
+static int run_round(struct staging *g, size_t *count, int only_unquantised)
 {
 	const struct gw_arriving *arriving = g->s->arriving;
 	const struct gw_plan_tensor *first = *count ? gw_plan_tensor(g->s->plan, 0) : NULL;
@@ -192,7 +198,7 @@ static int run_round(struct staging *g, size_t *count, unsigned width)
 	for (size_t i = 0; i < *count; i++) {
 		const struct gw_plan_tensor *t = g->pending[i];
 
-		if (t && t->width >= width && has_arrived(arriving, g->named[t - first]))
+		if (t && (!only_unquantised || is_unquantised(t)) && has_arrived(arriving, g->named[t - first]))
 			g->round[ready++] = t;
 		else if (t)
 			g->pending[left++] = t;
@@ -234,9 +240,9 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 	do {
 		/* A launch lasts as long as its slowest tile. Those of unquantised tensors have fifty times the changes of the others,
 		 * and would hold up every launch if they were spread over all lots. */
-		err = gw_ahead_keeps(g->ahead) ? run_round(g, &count, 2) : 0;
+		err = gw_ahead_keeps(g->ahead) ? run_round(g, &count, 1) : 0;
 		if (!err)
-			err = run_round(g, &count, 1);
+			err = run_round(g, &count, 0);
 		if (!err && count)
 			err = s->arriving->wait(s->arriving->ctx);
 	} while (!err && count);

@@ -3,16 +3,23 @@
 #include <malloc.h>
 #include <stdlib.h>
 
+#include "base/num.h"
+
 #define EVERY_NS 30000000000ull
 
 /* Blocks and pieces come and go a thousand times a second. By itself the C library gives each back as soon as it is freed, and the kernel
  * must clear the next one's pages. */
 enum { MAPPED_BYTES = 8 << 20, KEPT_BYTES = 32 << 20 };
 
-void gw_trim_setup(void)
+/* What staging frees grows with the number of threads. One of them would give it all back while the commit waits. */
+enum { KEPT_BYTES_PER_THREAD = 16 << 20, KEPT_THREADS_MAX = 64 };
+
+void gw_trim_setup(unsigned threads)
 {
+	const uint64_t for_threads = gw_min_u64(threads, KEPT_THREADS_MAX) * KEPT_BYTES_PER_THREAD;
+
 	(void)mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES);
-	(void)mallopt(M_TRIM_THRESHOLD, KEPT_BYTES);
+	(void)mallopt(M_TRIM_THRESHOLD, (int)gw_max_u64(KEPT_BYTES, for_threads));
 	/* malloc_trim leaves the free end of every arena but the first: each thread would keep the most that it ever had. */
 	if (!getenv("MALLOC_ARENA_MAX"))
 		(void)mallopt(M_ARENA_MAX, 1);

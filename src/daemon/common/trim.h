@@ -16,8 +16,8 @@ struct gw_trim {
 	int busy;
 };
 
-/* Before there is a second thread. */
-void gw_trim_setup(void);
+/* Before there is a second thread. The pool is going to have so many. */
+void gw_trim_setup(unsigned threads);
 void gw_trim_begin(struct gw_trim *t, struct gw_loop *loop, struct gw_workers *workers);
 /* Before the workers end. */
 void gw_trim_end(struct gw_trim *t);
