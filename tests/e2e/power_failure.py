@@ -151,6 +151,15 @@ def trainer_resumes_before_it(s: Story) -> None:
     s.goes_on(2, False)
 
 
+def trainer_rewinds_past_it(s: Story) -> None:
+    before = copy.deepcopy(s.weights)
+    s.island.host.stop()
+    s.lose_power(s.announce())
+    s.weights = before
+    done = s.host.command("seed", "publish", before.save(s.fleet.root / "rewound"), "--version", 1, "--rewind")
+    check("went back from version 2 to 1" in done.stdout + done.stderr, f"the trainer was told {done}")
+
+
 def sync_fails(s: Story) -> None:
     s.weights.step()
     s.syncs.set(FAILS)
@@ -165,7 +174,7 @@ def sync_fails(s: Story) -> None:
 
 def test() -> None:
     for case in (peer_has_it, trainer_repeats_it, ranks_send_it_again, nobody_has_it, unreachable_peer_has_it,
-                 trainer_resumes_before_it, sync_fails):
+                 trainer_resumes_before_it, trainer_rewinds_past_it, sync_fails):
         if case.__name__ in (sys.argv[1:] or [case.__name__]):
             print(case.__name__, flush=True)
             with trainer_host() as host:

@@ -352,14 +352,16 @@ static void warn_of_rewind(const struct gw_publisher *p, const struct gw_publish
 			   struct gw_publish_job *j)
 {
 	const struct gw_publish_record *now = &p->rec;
+	const uint64_t abandoned =
+		j->lost ? j->lost->manifest.to : before->newest; /* Hosts may have served a lost one. */
 	char name[sizeof now->run_name + 3] = "", text[sizeof j->result.note];
 
 	GW_LOG(run_rewound, GW_LOG_VERSION(p->policy, now->run, now->newest), "name", now->run_name, "abandoned",
-	       GW_LOG_U64(before->newest), NULL);
+	       GW_LOG_U64(abandoned), NULL);
 	if (now->run_name[0])
 		(void)snprintf(name, sizeof name, " '%s'", now->run_name);
 	(void)snprintf(text, sizeof text, "the run%s went back from version %llu to %llu, and now has the ID %.8s%s",
-		       name, (unsigned long long)before->newest, (unsigned long long)now->newest, GW_LOG_RUN(now->run),
+		       name, (unsigned long long)abandoned, (unsigned long long)now->newest, GW_LOG_RUN(now->run),
 		       before->adapters.count ? ", without its adapters" : "");
 	gw_publish_job_warn(j, text);
 }
