@@ -146,7 +146,7 @@ static int hold_all(struct gw_store *s, struct gw_object ***held, size_t *n)
 
 	*n = 0;
 	pthread_mutex_lock(&s->lock);
-	*held = reallocarray(NULL, gw_map_count(&s->known) + 1, sizeof **held);
+	*held = reallocarray(NULL, gw_map_count(&s->known) + 1, sizeof(struct gw_object *));
 	while (*held && (e = gw_map_next(&s->known, &at))) {
 		struct gw_object *o = ((struct gw_known *)e->value)->open;
 
