@@ -70,7 +70,7 @@ scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/p
 programs_of_publish = tests/sim/publish_test tests/crash/publish tests/fuzz/mirror
 scripts_of_daemon = tests/chaos/chaos.py tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
 	tests/e2e/defaults.py tests/e2e/file_systems.py tests/e2e/monitor.py tests/e2e/page.py tests/e2e/state.py
-programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/hang tests/unit/privileges tests/unit/web tests/crash/clocks \
+programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/hang tests/unit/object_table tests/unit/privileges tests/unit/web tests/crash/clocks \
 	tests/crash/fetch tests/crash/harm tests/crash/whole tests/fuzz/state
 scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/bugreport.py \
 	tests/e2e/demo_command.py tests/e2e/doctor.py tests/e2e/progress.py tests/e2e/readme.py tests/e2e/refusals.py \

@@ -6,6 +6,7 @@
 
 #include "base/num.h"
 #include "daemon/common/startup_files.h"
+#include "daemon/derive/object_table.h"
 #include "io/os/clock.h"
 #include "trust/anchor_lifetime.h"
 #include "trust/tensor_table.h"
@@ -30,40 +31,6 @@ struct object {
 	uint64_t tag_ns; /* of an anchor's start-up files, or 0 */
 };
 
-static int make_table(const struct gw_patch *pt, struct gw_patch_info info, struct gw_wr *w, struct gw_diag *why)
-{
-	uint32_t rows = 0;
-
-	if (info.compact) { /* The patch has all that the rows would say. */
-		gw_tensor_table_begin(w, 0);
-		return w->err;
-	}
-	for (uint32_t i = 0; i < info.tensors; i++)
-		rows += gw_patch_tensor(pt, i)->kind != GW_TENSOR_REMOVED;
-	gw_tensor_table_begin(w, rows);
-	for (uint32_t i = 0; i < info.tensors; i++) {
-		const struct gw_patch_tensor *t = gw_patch_tensor(pt, i);
-		struct gw_tensor_row row = {.name = t->name,
-					    .name_bytes = strlen(t->name),
-					    .dtype = (uint16_t)t->dtype,
-					    .rank = (uint8_t)t->rank,
-					    .axis = (uint8_t)t->axis,
-					    .print = {t->print_new[0], t->print_new[1]}};
-		int err;
-
-		if (t->kind == GW_TENSOR_REMOVED)
-			continue;
-		if (t->rank > GW_TENSOR_RANK_MAX)
-			return gw_diag_set(why, GW_ELIMIT, "tensor %s has %u dimensions, but at most %d are supported",
-					   t->name, t->rank, GW_TENSOR_RANK_MAX);
-		memcpy(row.shape, t->shape, t->rank * sizeof row.shape[0]);
-		err = gw_tensor_table_add(w, &row);
-		if (err)
-			return gw_diag_set(why, err, "tensor %s: %s", t->name, gw_err_text(err));
-	}
-	return w->err;
-}
-
 /* Takes from the patch's tables what the object and its manifest need. */
 static int describe(struct object *o)
 {
@@ -73,9 +40,7 @@ static int describe(struct object *o)
 
 	gw_patch_info(pt, &o->info);
 	gw_patch_remark(pt, o->made->remark, sizeof o->made->remark);
-	err = make_table(pt, o->info, &o->table, o->why);
-	if (!err)
-		gw_digest_of(o->table.p, o->table.n, &o->table_digest);
+	err = gw_object_table_make(pt, o->ws->pool, &o->table, o->why);
 	if (!err && o->made->spec.kind == GW_KIND_ANCHOR)
 		err = gw_startup_apply_patch(&files, pt, o->why);
 	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
@@ -111,14 +76,15 @@ static int store_block(void *arg, size_t i, unsigned worker)
 	return err || !unwritten ? err : gw_fs_pwrite(o->ws->fs, f, block, unwritten, at);
 }
 
-/* One worker makes the table, while the others store the blocks behind it. */
-static int describe_or_store(void *arg, size_t i, unsigned worker)
+/* One worker hashes the table, while the others store the blocks. */
+static int hash_table_or_store(void *arg, size_t i, unsigned worker)
 {
 	struct object *o = arg;
 
-	if (!i)
-		return o->table.n ? 0 : describe(o);
-	return i * o->block_bytes < o->table_bytes ? 0 : store_block(o, i, worker);
+	if (i)
+		return store_block(o, i - 1, worker);
+	gw_digest_of(o->table.p, o->table.n, &o->table_digest);
+	return 0;
 }
 
 static int write_object(struct object *o, const struct gw_mapping *patch)
@@ -126,11 +92,11 @@ static int write_object(struct object *o, const struct gw_mapping *patch)
 	struct gw_pool *pool = o->ws->pool;
 	int err = gw_patch_open_on(&o->opened, o->patch.p, o->patch.n, pool, o->why);
 
-	if (!err && !o->table_bytes)
+	if (!err)
 		err = describe(o);
 	if (err)
 		return err;
-	o->table_bytes = gw_max_u64(o->table_bytes, o->table.n);
+	o->table_bytes = o->table.n;
 	o->bytes = o->table_bytes + o->patch.n;
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
 	if (o->bytes > GW_OBJECT_MAX_BYTES)
@@ -145,9 +111,7 @@ static int write_object(struct object *o, const struct gw_mapping *patch)
 	gw_meter_begin_run(o->ws->meter, GW_ACTIVITY_STORING, o->bytes);
 	err = gw_fs_resize(o->ws->fs, gw_draft_file(o->made->draft), o->bytes);
 	if (!err)
-		err = pool->run(pool, gw_div_up(o->bytes, o->block_bytes), describe_or_store, o);
-	if (!err)
-		err = pool->run(pool, gw_div_up(o->table_bytes, o->block_bytes), store_block, o);
+		err = pool->run(pool, gw_div_up(o->bytes, o->block_bytes) + 1, hash_table_or_store, o);
 	if (!err)
 		err = gw_fs_mapping_check(o->ws->fs, patch);
 	return err ? gw_diag_set(o->why, err, "cannot write the patch or anchor to the store: %s", gw_err_text(err))

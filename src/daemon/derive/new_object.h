@@ -45,8 +45,8 @@ struct gw_new_object {
 	struct gw_draft *draft; /* An anchor is encoded in place, at draft_offset, behind the room for its table. */
 	uint64_t draft_offset;
 	const struct gw_assembly *bodies; /* has what the patch's file lacks, or is NULL */
-	uint64_t table_bytes; /* of the tensor table, or 0. If it is known, writing need not wait for that table. */
-	int defers_sync;      /* The object is stored without a sync, and is left open in `unsynced`. */
+	uint64_t table_bytes;		  /* of the tensor table, or 0. A table of another size is refused. */
+	int defers_sync;		  /* The object is stored without a sync, and is left open in `unsynced`. */
 	/* Once it is stored: */
 	struct gw_object *unsynced; /* The caller syncs and closes it. */
 	char remark[256];	    /* as from gw_patch_remark */

@@ -41,6 +41,12 @@ tests_unit_base64_numbers_SOURCES = tests/unit/layers/daemon/base64_numbers.c
 tests_unit_base64_numbers_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_base64_numbers_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/object_table
+tests_unit_object_table_SOURCES = tests/unit/layers/daemon/object_table.c tests/unit/support/model.c \
+	tests/unit/support/model.h $(CRASH_FS) tests/unit/support/unit.h
+tests_unit_object_table_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_object_table_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/spare_buffers
 tests_unit_spare_buffers_SOURCES = tests/unit/layers/daemon/spare_buffers.c
 tests_unit_spare_buffers_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
