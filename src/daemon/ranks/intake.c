@@ -13,7 +13,10 @@ static void take_batch(struct gw_rank_connection *c)
 {
 	struct gw_version_driver *driver = c->driver;
 
-	if (!driver->spoilt)
+	if (!driver->spoilt && c->intake.way == GW_INTAKE_PROPOSALS)
+		c->intake.take_err = gw_assembly_take_proposals(driver->assembly, c->rank.index, c->batch.p, c->batch.n,
+								&c->intake.why);
+	else if (!driver->spoilt)
 		c->intake.take_err =
 			gw_assembly_take(driver->assembly, c->rank.index, c->batch.p, c->batch.n, &c->intake.why);
 	if (c->intake.take_err)
@@ -42,13 +45,15 @@ static int receive_batch(struct gw_rank_connection *c)
 	return c->batch.n != 0;
 }
 
-/* The thread pool receives, decrypts and answers the claims and bodies of many ranks at once. */
+/* The thread pool receives, decrypts and answers the batches of many ranks at once. */
 static int take_in_parallel(void *queue, size_t i, unsigned worker)
 {
 	struct gw_rank_connection *c = ((struct gw_rank_connection **)queue)[i];
 
 	(void)worker;
-	while (c->intake.is_parallel && (c->batch.n || receive_batch(c)))
+	if (c->intake.way == GW_INTAKE_PROPOSALS)
+		take_batch(c);
+	while (c->intake.way == GW_INTAKE_STREAM && (c->batch.n || receive_batch(c)))
 		take_batch(c);
 	return 0;
 }
@@ -61,7 +66,7 @@ static int work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	for (size_t i = 0; i < server->in_intake; i++) {
-		if (server->queue[i]->intake.is_parallel)
+		if (server->queue[i]->intake.way != GW_INTAKE_IN_TURN)
 			has_parallel = 1;
 		else
 			take_batch(server->queue[i]);
@@ -79,7 +84,7 @@ static void end_intake(struct gw_rank_connection *c, int err)
 
 	if (pass < GW_PASS_BODIES)
 		c->driver->taken_batches[c->rank.index][pass] = c->pass_batches += c->intake.taken;
-	if (!err && c->intake.is_parallel)
+	if (!err && c->intake.way == GW_INTAKE_STREAM)
 		err = c->intake.read_err ? c->intake.read_err : gw_connection_take_message(c, &c->intake.message, -1);
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_INTAKE_ENDED,
 							  .has_batches = c->intake.taken != 0,
@@ -117,13 +122,23 @@ static void start(struct gw_trainers *server)
 	(void)gw_workers_submit(server->intake, &server->intake_job);
 }
 
-void gw_intake_queue(struct gw_rank_connection *c)
+static enum gw_intake_way choose_way(const struct gw_rank_connection *c)
 {
 	const struct gw_rank_place *place = gw_connection_place(c);
+
+	if (!place->owns_tiles)
+		return GW_INTAKE_IN_TURN;
+	if (place->passes != GW_PASS_PROPOSALS)
+		return GW_INTAKE_STREAM;
+	return gw_batch_has_only_proposals(c->batch.p, c->batch.n) ? GW_INTAKE_PROPOSALS : GW_INTAKE_IN_TURN;
+}
+
+void gw_intake_queue(struct gw_rank_connection *c)
+{
 	struct gw_trainers *server = c->server;
 
 	assert(!c->is_queued && server->queued < GW_RANK_CONNECTIONS_MAX);
-	c->intake.is_parallel = place->owns_tiles && place->passes != GW_PASS_PROPOSALS;
+	c->intake.way = choose_way(c);
 	c->intake.take_err = c->intake.read_err = 0;
 	c->intake.taken = 0;
 	c->intake.why.text[0] = 0;

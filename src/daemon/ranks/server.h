@@ -13,6 +13,13 @@
 
 struct gw_checkpoint_check;
 
+/* How the intake takes a rank's batch. */
+enum gw_intake_way {
+	GW_INTAKE_IN_TURN,   /* Changes go through the assembly's one queue. */
+	GW_INTAKE_PROPOSALS, /* The thread pool takes this batch. The next one may have changes. */
+	GW_INTAKE_STREAM,    /* The thread pool takes claims or bodies, and reads on. */
+};
+
 /* Only an event of its own closes a connection that has said hello, so it outlives every action that names it. */
 struct gw_rank_connection {
 	struct gw_rank rank; /* the machine's */
@@ -45,7 +52,7 @@ struct gw_rank_connection {
 	struct gw_bytes batch;		/* that is to be taken next */
 	uint64_t batches, pass_batches; /* in this version, and in this pass */
 	struct {
-		int is_parallel; /* The thread pool takes its batches, and reads on. */
+		enum gw_intake_way way;
 		unsigned taken;
 		int take_err, read_err;
 		struct gw_diag why;    /* of take_err */

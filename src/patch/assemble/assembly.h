@@ -53,6 +53,9 @@ void gw_assembly_begin_pass(struct gw_assembly *a, uint32_t rank, enum gw_batch_
  * or parts overlap. The pool sorts the changes of several batches at once, so errors of the disk may come with a later call.
  * Batches of claims and bodies are not copied, and those of different ranks may be taken at the same time. */
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
+/* The same for a batch that has only proposals, and GW_EMALFORMED for any other. Those of different ranks may be taken at
+ * the same time. */
+int gw_assembly_take_proposals(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
 /* Finishes the batches that were taken. `check` includes it. */
 int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why);
 

@@ -1,4 +1,5 @@
 /* Ranks that own tiles: the fingerprints that they claim, the coding tables, and their bodies. */
+#include <assert.h>
 #include <math.h>
 
 #include "patch/assemble/assembly_inside.h"
@@ -36,6 +37,19 @@ int gw_assembly_sum_prints(void *assembly, size_t from, size_t to)
 
 /* --- coding tables --- */
 
+static struct gw_assembly_proposal *proposals_of(struct gw_assembly *a, uint8_t dtype)
+{
+	struct gw_image *im = a->base;
+	struct gw_assembly_proposal *all;
+
+	gw_assembly_lock(&a->proposals_locked);
+	if (!im->proposals[dtype])
+		im->proposals[dtype] = gw_arena_array(&im->arena, GW_PUT_RANKS_MAX, sizeof *all);
+	all = im->proposals[dtype];
+	atomic_store_explicit(&a->proposals_locked, 0, memory_order_release);
+	return all;
+}
+
 int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t bytes, struct gw_rd *r)
 {
 	struct gw_image *im = a->base;
@@ -54,9 +68,10 @@ int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t byt
 	gw_model_free(model);
 	if (err || (err = gw_rd_end(&row)))
 		return err;
-	if (!im->proposals[dtype] && !(im->proposals[dtype] = gw_arena_array(&im->arena, GW_PUT_RANKS_MAX, sizeof *p)))
+	p = proposals_of(a, dtype);
+	if (!p)
 		return GW_ENOMEM;
-	p = &im->proposals[dtype][rank];
+	p += rank;
 	p->previous_weight = p->assembly + 1 == im->assemblies ? p->weight : 0;
 	p->weight = weight;
 	p->assembly = im->assemblies;
@@ -64,6 +79,27 @@ int gw_assembly_take_proposal(struct gw_assembly *a, uint32_t rank, uint32_t byt
 	gw_wr_init(&p->model, GW_BATCH_MAX);
 	gw_wr_bytes(&p->model, proposal.p + proposal.at, gw_rd_left(&proposal));
 	return p->model.err;
+}
+
+/* Each record's kind is checked here, because a local rank can change its batch after the caller has looked at it. */
+int gw_assembly_take_proposals(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n,
+			       struct gw_diag *why)
+{
+	struct gw_rd r;
+	int err;
+
+	assert(rank < a->rank_count);
+	err = a->ranks[rank].owns_tiles && a->ranks[rank].pass == GW_PASS_PROPOSALS ? 0 : GW_EMALFORMED;
+	for (gw_rd_init(&r, batch, n); !err && gw_rd_left(&r);) {
+		const unsigned kind = gw_rd_u8(&r);
+		const uint32_t bytes = gw_rd_u32(&r);
+
+		err = r.err || kind != GW_BATCH_PROPOSAL ? GW_EMALFORMED
+							 : gw_assembly_take_proposal(a, rank, bytes, &r);
+	}
+	return err ? gw_diag_set(why, err, "cannot read a batch from rank %u, before byte %zu: %s", rank, r.at,
+				 gw_err_text(err))
+		   : 0;
 }
 
 int gw_assembly_want_tiles(struct gw_assembly *a, struct gw_diag *why)

@@ -160,6 +160,7 @@ struct gw_assembly {
 	uint32_t rank_count;
 	struct gw_assembly_queue queue;
 	atomic_int has_ties;
+	atomic_int proposals_locked; /* while room is made for those of a dtype */
 	_Atomic uint64_t parts_bytes; /* of all ranks */
 	int has_learned;		    /* the models, by an earlier attempt to write */
 	/* of ranks that own tiles */

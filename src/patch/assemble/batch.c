@@ -1,5 +1,6 @@
 #include "patch/assemble/batch.h"
 
+#include "base/buf.h"
 #include "base/num.h"
 
 int gw_batch_flush(struct gw_batch_writer *w)
@@ -21,6 +22,16 @@ int gw_batch_record(struct gw_batch_writer *w, enum gw_batch_record kind, uint32
 	gw_put_le32(w->p + w->n + 1, number);
 	w->n += 5 + bytes;
 	return 0;
+}
+
+int gw_batch_has_only_proposals(const uint8_t *batch, size_t n)
+{
+	struct gw_rd r;
+
+	for (gw_rd_init(&r, batch, n); !r.err && gw_rd_left(&r); (void)gw_rd_bytes(&r, gw_rd_u32(&r)))
+		if (gw_rd_u8(&r) != GW_BATCH_PROPOSAL)
+			return 0;
+	return !r.err;
 }
 
 int gw_batch_part(struct gw_batch_writer *w, uint32_t tensor, const struct gw_box *box, const uint64_t prints[4])

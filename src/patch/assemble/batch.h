@@ -82,4 +82,6 @@ int gw_batch_changes(struct gw_batch_writer *w, uint64_t elements, unsigned widt
 void gw_batch_pack_changes(uint8_t *out, const uint32_t *at, const uint8_t *bits, size_t count, unsigned width, uint32_t first);
 int gw_batch_flush(struct gw_batch_writer *w);
 
+int gw_batch_has_only_proposals(const uint8_t *batch, size_t n);
+
 #endif

@@ -302,6 +302,23 @@ START_TEST(the_next_assembly_takes_over_the_plan)
 }
 END_TEST
 
+START_TEST(only_proposals_are_taken_past_the_queue)
+{
+	uint8_t batch[] = {GW_BATCH_PROPOSAL, 1, 0, 0, 0, 0, GW_BATCH_TILE_CHANGES, 0, 0, 0, 0};
+	struct round r;
+
+	ck_assert(gw_batch_has_only_proposals(batch, 6));
+	ck_assert(!gw_batch_has_only_proposals(batch, 5));
+	ck_assert(!gw_batch_has_only_proposals(batch, sizeof batch));
+	begin(&r, UINT64_MAX);
+	gw_assembly_expect_claims(r.assembly, 0, 1);
+	gw_assembly_begin_pass(r.assembly, 0, GW_PASS_PROPOSALS);
+	ck_assert_int_eq(gw_assembly_take_proposals(r.assembly, 0, batch + 6, 5, NULL), GW_EMALFORMED);
+	ck_assert_int_eq(gw_assembly_take_proposals(r.assembly, 0, batch, 6, NULL), GW_EMALFORMED);
+	end(&r);
+}
+END_TEST
+
 TCase *patch_assembly_case(void)
 {
 	TCase *t = tcase_create("assembly");
@@ -314,5 +331,6 @@ TCase *patch_assembly_case(void)
 	tcase_add_loop_test(t, any_range_of_a_patch_with_a_hole_can_be_read, 0, 2);
 	tcase_add_test(t, copies_that_differ_are_refused_at_the_latest_by_the_check);
 	tcase_add_test(t, the_next_assembly_takes_over_the_plan);
+	tcase_add_test(t, only_proposals_are_taken_past_the_queue);
 	return t;
 }
