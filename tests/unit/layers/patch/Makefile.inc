@@ -1,7 +1,7 @@
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/patch_file
 tests_unit_patch_file_SOURCES = tests/unit/layers/patch/patch_file.c tests/unit/layers/patch/patch_file.h \
-	tests/unit/layers/patch/patch_assembly.c \
+	tests/unit/layers/patch/patch_assembly.c tests/unit/layers/patch/patch_share.c \
 	tests/unit/layers/patch/patch_damage.c tests/unit/layers/patch/patch_disk.c \
 	tests/unit/layers/patch/patch_world.c tests/unit/layers/patch/patch_world.h \
 	tests/unit/layers/patch/patch_coder.c tests/unit/layers/patch/patch_fold.c \

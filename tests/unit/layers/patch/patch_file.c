@@ -25,6 +25,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, patch_damage_case());
 	suite_add_tcase(s, patch_fold_case());
 	suite_add_tcase(s, patch_assembly_case());
+	suite_add_tcase(s, patch_share_case());
 	suite_add_tcase(s, patch_vectors_case());
 	return s;
 }

@@ -13,6 +13,7 @@ TCase *patch_disk_case(void);
 TCase *patch_damage_case(void);
 TCase *patch_fold_case(void);
 TCase *patch_assembly_case(void);
+TCase *patch_share_case(void);
 TCase *patch_vectors_case(void);
 
 /* Printed once; SEED=N in the environment replays it. */
