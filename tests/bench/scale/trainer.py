@@ -1,6 +1,7 @@
 """The parts `masters` and `patch`, which measure a remote rank, the trainer's daemon and the daemon that receives from it."""
 import json
 import logging
+import mmap
 import os
 import time
 from collections.abc import Iterator
@@ -26,6 +27,7 @@ from zero_model import ZeroModel, block_steps
 
 RANK_SHARE, WHOLE_RANK_BYTES = 0.25, 128 << 20  # Multiplying a part of a small share would overstate what a step pays once.
 MAPPED_WRITERS = 8  # We assume that no more threads than these gain from copying into one file's mapping.
+MADV_POPULATE_WRITE = 23
 logging.getLogger("godwit").setLevel(logging.ERROR)  # Ranks would warn of the tensors that do not change.
 
 
@@ -180,6 +182,22 @@ def copying_seconds(path: Path, size: int, reads_first: bool) -> float:
     return copying
 
 
+def mapped_copying_seconds(path: Path, size: int) -> float:
+    """It makes the calls of src/io/os/files/mapped_writer.c, for pages that a read has allocated."""
+    piece, copying = os.urandom(1 << 20), 0.0
+    with open(path, "w+b", 0) as file:
+        os.posix_fallocate(file.fileno(), 0, size + len(piece))
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            for at in range(0, size, len(piece)):
+                os.pread(file.fileno(), len(piece), at)
+                start = time.thread_time()
+                mapping.madvise(MADV_POPULATE_WRITE, at, len(piece))
+                mapping[at:at + len(piece)] = piece
+                mapping.madvise(mmap.MADV_DONTNEED, at, len(piece))
+                copying += time.thread_time() - start
+    return copying
+
+
 def patch(block: Block, name: str, share: float) -> budget.Seconds:
     """A first step changes nothing, and makes the daemon load its tables. The host that receives has no engine."""
     count = max(1, round(share * block.target.blocks))
@@ -209,25 +227,27 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
         entry = fleet.trainer.json("ledger", "--version", 2, ok=(0, 4, 8))["versions"][0]
         for daemon in fleet.hosts:  # The trainer's would go on to derive an anchor.
             daemon.kill()
-        copying, receiving_copy = (copying_seconds(fleet.root / "written", entry["patch_bytes"], reads_first)
-                                   for reads_first in (True, False))
-    disk, in_turn = entry["patch_bytes"] / budget.DISK_BYTES_PER_S, min(1, written / entry["patch_bytes"])
+        scratch, written = fleet.root / "written", min(written, entry["patch_bytes"])
+        copying = copying_seconds(scratch, written, reads_first=True)
+        mapped = mapped_copying_seconds(scratch, entry["patch_bytes"] - written)
+        receiving_copy = copying_seconds(scratch, entry["patch_bytes"], reads_first=False)
+    disk = entry["patch_bytes"] / budget.DISK_BYTES_PER_S
     storing = max(receiving_copy, disk)  # The island's disk works meanwhile.
     own = [phase for phase in phases.recorded(entry, phases.TRAINER) if phase["name"] != "advancing"]
     cpu, serial = (sum(phase[key] for phase in own) / 1e3 - observing for key in ("cpu_ms", "serial_ms"))
     lanes = sum(seconds for thread, seconds in threads if thread.startswith("gw-lane"))
     others = [seconds for thread, seconds in threads if not thread.startswith("gw-lane")]
     result("patch.publishing", cpu, "core_s", model=name, gb=entry["patch_bytes"] / GB, tensors=count * len(model.block),
-           idle_rank=every_rank, intake_s=intake.serial + intake.span, copying_s=copying, written_in_turn=in_turn,
+           idle_rank=every_rank, intake_s=intake.serial + intake.span, copying_s=copying, mapped_s=mapped,
            **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
     result("patch.receiving", lanes + sum(others), "core_s", model=name, lanes=lanes, busiest_other_thread=max(others),
            writing_s=storing)
-    # The pool hashes in the round in which it writes. This build also makes the tensor table in that round, and others before it.
+    # The pool hashes in the round in which it writes. This build also hashes the tensor table in that round, and others before it.
     stored = next(phase for phase in own if phase["name"] == "storing")
     is_released = "OWN_BUILD" in os.environ  # Such a build also syncs the patch before it announces it.
     table_ms = 0 if is_released else stored["serial_ms"]
     beside_writing = (table_ms + (stored["cpu_ms"] - stored["serial_ms"]) / budget.CORES) / 1e3
-    writing = max(beside_writing, copying * (in_turn + (1 - in_turn) / MAPPED_WRITERS), disk * is_released)
+    writing = max(beside_writing, copying + mapped / MAPPED_WRITERS, disk * is_released)
     # The daemon takes each batch of bodies while the next ones travel, and the budget counts their whole way as `collecting`.
     beside_collecting = min(intake.serial + intake.span - observing, count * block.patch_bytes / budget.TRAINER_BYTES_PER_S)
     publishing = every_rank + serial + (cpu - serial) / budget.CORES - beside_writing - beside_collecting
