@@ -5,8 +5,8 @@
  *
  * Flooding: what comes in is known by the digest of its signed bytes. Known ones are dropped unread; new ones go to a worker
  * (VERIFY_HEAD, VERIFY_MANIFEST) before anything in them is believed or passed on. A head whose counters trust/freshness.h
- * accepts is persisted (slot "board"), then sent to every link but those that sent it here. A head with lower counters than
- * seen is refused, counted and logged, and its sender gets the newer one.
+ * accepts is persisted (slot "board"), then sent to every link but those that sent it here. This host's own head is sent first.
+ * A head with lower counters than seen is refused, counted and logged, and its sender gets the newer one.
  *
  * Hundreds of hosts have a thousand links over their border, and a head on each would be more than a small patch. So each host
  * says how many others its region has, its company, or 0 while it has a link to none of them; again when that has halved or doubled.

@@ -339,15 +339,19 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 	if (!gw_board_is_zero(&old))
 		gw_board_refuse(b, &old, GW_EROLLBACK); /* its replay need not be verified again */
 	b->counts.heads_accepted++;
-	if (fresh != GW_HEAD_KNOWN) {
+	if (fresh != GW_HEAD_KNOWN)
 		gw_counters_advance(&p->counters, p->head);
+	if (fresh != GW_HEAD_KNOWN && ev->host != GW_HOST_SELF)
 		gw_board_persist(b);
-	}
 	/* Its neighbours would ask for the manifest, which is a round trip: the head goes on with it. */
 	p->held = !gw_board_entry(b, &p->head->manifest) &&
 		  !gw_map_get(&b->refused, &p->head->manifest, sizeof p->head->manifest);
 	if (!p->held)
 		flood(b, p);
+	/* A host's own head leaves first. Its publisher's record keeps that sequence from being signed again, and after a
+	 * crash here the board is only in the state of one that has not heard of the head yet. */
+	if (fresh != GW_HEAD_KNOWN && ev->host == GW_HOST_SELF)
+		gw_board_persist(b);
 	if (gw_board_is_zero(&old) && b->follows[0])
 		tell_followed(b); /* or asks */
 	b->reconsider = 1;

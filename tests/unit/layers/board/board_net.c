@@ -208,15 +208,21 @@ static void act(struct board_net *n, int host, const struct gw_action *a)
 	}
 }
 
-/* Counters are durable before a head leaves. */
-static void check_order(const struct gw_actions *out, enum gw_event_kind kind)
+/* Counters are durable before a head leaves, unless it is the host's own. */
+static void check_order(const struct gw_actions *out, const struct gw_event *ev)
 {
 	size_t i;
-	int sent = 0;
+	int sent = 0, persisted = 0;
 
-	for (i = 0; kind == GW_EV_HEAD && i < out->n; i++) {
-		sent |= out->v[i].kind == GW_ACT_SEND || out->v[i].kind == GW_ACT_TELL;
-		ck_assert(!(sent && out->v[i].kind == GW_ACT_PERSIST));
+	for (i = 0; ev->kind == GW_EV_HEAD && i < out->n; i++) {
+		const struct gw_action *a = &out->v[i];
+
+		if (ev->host != GW_HOST_SELF)
+			sent |= a->kind == GW_ACT_SEND || a->kind == GW_ACT_TELL;
+		else if (a->kind == GW_ACT_SEND && a->msg->type == GW_MSG_head)
+			ck_assert_msg(!persisted, "a host's own head waits for the disk");
+		ck_assert(!(sent && a->kind == GW_ACT_PERSIST));
+		persisted |= a->kind == GW_ACT_PERSIST;
 	}
 }
 
@@ -231,7 +237,7 @@ void bn_event(struct board_net *n, int host, struct gw_event *ev)
 	ev->wall_ns = BN_WALL + n->now + n->wall_offset;
 	gw_actions_reset(&n->out);
 	ck_assert_int_eq(gw_board_step(h->board, ev, &n->out), 0);
-	check_order(&n->out, ev->kind);
+	check_order(&n->out, ev);
 	for (i = 0; i < n->out.n; i++)
 		act(n, host, &n->out.v[i]);
 }
