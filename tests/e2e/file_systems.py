@@ -19,7 +19,7 @@ from hung_mount import NoMounts, enter_own_mounts, hung, hung_reads
 POLICY = "tiny"
 # Every other thread counts as one that serves.
 MAY_WAIT = {"gw-worker", "gw-pool", "gw-token", "gw-credentials", "gw-socket", "gw-log", "gw-fs-observer", "gw-probe", "gw-state",
-            "claim"}
+            "gw-waiter", "claim"}
 # What serving threads still touch once the daemon is ready, all in its own state directory. Only remove entries.
 STILL_TOUCHED = {
     "godwitd": r"objects/[^/]+/data",  # mapping a file that is already open
@@ -191,8 +191,10 @@ def a_host_starts_while_its_cache_or_its_base_hangs() -> None:
 
 def touched_files(h: Host) -> set[tuple[str, str]]:
     """The thread and the path of each call since the daemon became ready."""
-    calls = re.findall(r"^(\d+) +\w+\((.*)", (h.dir / "trace").read_text().partition("event=ready")[2], re.MULTILINE)
-    names = {task.name: (task / "comm").read_text().strip() for task in Path(f"/proc/{h.process.pid}/task").iterdir()}
+    trace = (h.dir / "trace").read_text()
+    calls = re.findall(r"^(\d+) +\w+\((.*)", trace.partition("event=ready")[2], re.MULTILINE)
+    names = dict(re.findall(r'write\(\d+</proc/\d+/task/(\d+)/comm>, "([^"]*)"', trace))  # Some threads last only for a step.
+    names |= {task.name: (task / "comm").read_text().strip() for task in Path(f"/proc/{h.process.pid}/task").iterdir()}
     return {(names.get(thread, "one that has ended"), path) for thread, arguments in calls
             for path in re.findall(r"^\d+<(/[^>]*)>" if arguments[:1].isdigit() else r'"(/[^"]*)"', arguments)
             if not re.match("/(proc|sys|dev|memfd)", path)}
