@@ -22,6 +22,7 @@ HELLO, WELCOME, BEGIN, BEGUN, BATCH, TAKEN, RECEIPT, PROCEED, PUBLISHED = 224, 2
 CLAIM, PROPOSAL, TILE, BODY = 4, 6, 7, 8
 BATCH_BYTES, BAND_ELEMENTS, TAG_BYTES = 245760, 1 << 21, 16
 FIRST_CLAIMS = 256  # A rank sends its first batch when it has fingerprinted 128 MB.
+BATCHES_AT_ONCE = 4  # A rank has up to 32 under way, but a socket's buffers hold fewer.
 
 
 def pack(value: int | str | bytes) -> bytes:
@@ -45,12 +46,15 @@ class Channel:
         self.nonces_in, self.nonces_out = ((n.to_bytes(12, "little") for n in itertools.count()) for _ in range(2))
         self.batches = 0
 
-    def send(self, *fields: int | str | bytes) -> None:
+    def seal(self, *fields: int | str | bytes) -> bytes:
         plain = struct.pack(">BH", 0xdc, len(fields)) + b"".join(map(pack, fields))
         sealed = ctypes.create_string_buffer(len(plain) + TAG_BYTES)
         SODIUM.crypto_aead_chacha20poly1305_ietf_encrypt(sealed, None, plain, ctypes.c_uint64(len(plain)), None, ctypes.c_uint64(0),
                                                          None, next(self.nonces_out), self.key_out)
-        self.socket.sendall(struct.pack("<I", len(plain)) + sealed.raw)
+        return struct.pack("<I", len(plain)) + sealed.raw
+
+    def send(self, *fields: int | str | bytes) -> None:
+        self.socket.sendall(self.seal(*fields))
 
     def expect(self, number: int) -> None:
         plain = ctypes.create_string_buffer(int.from_bytes(self.file.read(4), "little"))
@@ -111,16 +115,21 @@ class ScriptedRanks:
                                   body.size) + patch.data[body.at:body.at + body.size]
 
     def send_batches(self, batches: list[list[bytes]]) -> None:
-        """The daemon is stopped while each rank sends one batch. These then wait together, as if ranks had their own cores."""
-        for turn in itertools.zip_longest(*batches):
-            sending = [(channel, batch) for channel, batch in zip(self.channels, turn) if batch]
+        """The daemon is stopped while each rank sends some batches. These then wait together, as they do whenever the daemon is
+        slower than the wire. Only then does its speed matter."""
+        for first in range(0, max(map(len, batches)), BATCHES_AT_ONCE):
+            turns, unsent = [own[first:first + BATCHES_AT_ONCE] for own in batches], []
             self.host.process.send(signal.SIGSTOP)
-            for channel, batch in sending:
-                channel.send(BATCH, 0, 0, batch)
-                channel.batches += 1
+            for channel, turn in zip(self.channels, turns):
+                frames = b"".join(channel.seal(BATCH, 0, 0, batch) for batch in turn)
+                unsent.append(frames[channel.socket.send(frames):])
+                channel.batches += len(turn)
             self.host.process.send(signal.SIGCONT)
-            for channel, _ in sending:
-                channel.expect(TAKEN)
+            for channel, rest in zip(self.channels, unsent):
+                channel.socket.sendall(rest)
+            for channel, turn in zip(self.channels, turns):
+                for _ in turn:
+                    channel.expect(TAKEN)
 
     def end_pass(self, answer: int) -> None:
         for channel in self.channels:
