@@ -160,6 +160,20 @@ def trainer_rewinds_past_it(s: Story) -> None:
     check("went back from version 2 to 1" in done.stdout + done.stderr, f"the trainer was told {done}")
 
 
+def job_restarts_at_its_first_checkpoint(s: Story) -> None:
+    """It publishes nothing before its first rollouts."""
+    s.island.host.stop()
+    first = copy.deepcopy(s.weights.step())
+    directory = first.save(s.fleet.root / "first")
+    run = s.host.json("seed", "publish", directory, "--version", 1, "--run-name", "next")["run"]
+    s.fleet.wait("the run has its anchor", 60, lambda: s.host.json("seed", "status")["anchors"])
+    s.lose_power(s.announce())
+    with Publisher("next", checkpoint=directory, first_version=1, timeout=60, **from_afar(s.host)):
+        status = s.host.json("seed", "status")
+    check(status["run"] != run, f"heads still name the lost version: {status}")
+    Island(s.host).equals(1, first, status["run"])
+
+
 def sync_fails(s: Story) -> None:
     s.weights.step()
     s.syncs.set(FAILS)
@@ -174,7 +188,7 @@ def sync_fails(s: Story) -> None:
 
 def test() -> None:
     for case in (peer_has_it, trainer_repeats_it, ranks_send_it_again, nobody_has_it, unreachable_peer_has_it,
-                 trainer_resumes_before_it, trainer_rewinds_past_it, sync_fails):
+                 trainer_resumes_before_it, trainer_rewinds_past_it, job_restarts_at_its_first_checkpoint, sync_fails):
         if case.__name__ in (sys.argv[1:] or [case.__name__]):
             print(case.__name__, flush=True)
             with trainer_host() as host:

@@ -26,9 +26,7 @@ struct gw_checkpoint_check {
 
 	int is_not_origin; /* It is not the run's first checkpoint, as `why` says, but may be the newest version. */
 	struct gw_diag why;
-	/* It is the run's first checkpoint, which a further precision lacks. The job's first rollouts may need that
-	 * precision, so this cannot wait for the job's first version. */
-	int completes_beginning;
+	int repeats_origin;	 /* It is the run's first checkpoint, and must_repeat_origin holds. */
 	struct gw_digest newest; /* when the checkpoint was queued */
 };
 
@@ -90,17 +88,27 @@ static int continues_run(const struct gw_checkpoint_check *check)
 	return gw_rank_continues_run(&check->connection->rank, &facts) && !check->connection->rank.rewinds;
 }
 
+/* The job's first rollouts come before its first version. They may need a precision that lacks the first checkpoint, or
+ * that checkpoint to be the newest version, where heads name a lost one. */
+static int must_repeat_origin(const struct gw_publisher *p)
+{
+	return gw_precisions_lack_beginning(p) || (p->unsynced.is_lost && gw_publisher_is_at_origin(p));
+}
+
 static void continue_run(struct gw_checkpoint_check *check, const char *caveat)
 {
 	const struct gw_publish_record *record = &check->publisher->rec;
+	const char *loss = check->publisher->unsynced.is_lost
+				   ? "; the disk has lost the next one, so publish before you ask for rollouts"
+				   : "";
 	char note[512];
 
 	GW_LOG(run_continued, GW_LOG_VERSION(check->publisher->policy, record->run, record->newest), "name",
 	       record->run_name, NULL);
 	(void)snprintf(note, sizeof note,
-		       "continuing the run '%s' (ID %.8s) at version %llu%s; to resume from an earlier step, pass "
+		       "continuing the run '%s' (ID %.8s) at version %llu%s%s; to resume from an earlier step, pass "
 		       "rewind=True, as Godwit's hooks do",
-		       record->run_name, GW_LOG_RUN(record->run), (unsigned long long)record->newest, caveat);
+		       record->run_name, GW_LOG_RUN(record->run), (unsigned long long)record->newest, caveat, loss);
 	answer(check, 0, note);
 }
 
@@ -146,11 +154,12 @@ static void on_published(void *ctx, const struct gw_publish_result *result)
 		answer(check, 0, result->note);
 }
 
-/* A trainer may also name its own save of the newest version. Publishing that again changes nothing if it is one. */
+/* A trainer may also name its own save of the newest version. Publishing that again changes nothing if it is one,
+ * unless the version after it is lost. */
 static int publish(struct gw_checkpoint_check *check)
 {
 	const struct gw_rank *rank = &check->connection->rank;
-	const int repeats_newest = check->is_not_origin || check->completes_beginning;
+	const int repeats_newest = check->is_not_origin || check->repeats_origin;
 	const struct gw_publish_request request = {
 		.path = check->path,
 		.folder = GW_FOLDER_EXPORT,
@@ -181,8 +190,8 @@ static void on_recognised(void *ctx, const struct gw_recognition *result)
 		check->is_not_origin = 1;
 		check->why = result->why;
 		gw_checkpoint_check_start(check);
-	} else if (result->match == GW_SOURCE_SAME && gw_precisions_lack_beginning(check->publisher)) {
-		check->completes_beginning = 1;
+	} else if (result->match == GW_SOURCE_SAME && must_repeat_origin(check->publisher)) {
+		check->repeats_origin = 1;
 		gw_checkpoint_check_start(check);
 	} else if (result->match == GW_SOURCE_SAME) {
 		continue_run(check, "");
@@ -241,9 +250,9 @@ static int submit(struct gw_checkpoint_check *check)
 		return gw_workers_submit(check->publisher->cfg.workers, &check->job);
 	}
 	check->is_not_origin = check->is_not_origin && continues_run(check);
-	if (!continues_run(check) || !gw_precisions_lack_beginning(check->publisher))
-		check->completes_beginning = 0;
-	if (!continues_run(check) || check->is_not_origin || check->completes_beginning)
+	if (!continues_run(check) || !must_repeat_origin(check->publisher))
+		check->repeats_origin = 0;
+	if (!continues_run(check) || check->is_not_origin || check->repeats_origin)
 		return publish(check);
 	return gw_publisher_recognise(check->publisher, &(struct gw_recognise_request){check->path, "", "", 0},
 				      on_recognised, check);
