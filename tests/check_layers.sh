@@ -153,9 +153,10 @@ for layer in $pure; do
 done
 # What changes a disk goes through the table of base/file.h, so that tests can cut it anywhere (tests/crash). Besides there are the
 # lock or claim that ends with its process, memory without a name, sockets, the log, and the kernel's files of limits.
+# mapped_writer.c is part of that table's implementation in fs_os.c.
 by_path='open(at)?(64)?|__open(at)?(64)?_2|creat(64)?|f(re)?open(64)?|mk(dir|nod|fifo)(at)?|rmdir|unlink(at)?|remove'
 by_path="$by_path|(sym)?link(at)?|f?truncate(64)?|mk[sd]temp(64)?|f?chmod(at)?|pwritev?(64)?|(posix_)?fallocate(64)?|copy_file_range"
-aside='libgw_os\.a:(claim|fs_os|lock|log_queue|memfd|resources|seqpacket)\.o|libgw_daemon\.a:server\.o'
+aside='libgw_os\.a:(claim|fs_os|lock|log_queue|mapped_writer|memfd|resources|seqpacket)\.o|libgw_daemon\.a:server\.o'
 for layer in $layers; do
 	[ -f "$work/$layer.nm" ] || continue
 	grep -E " U ($by_path)(@.*)?$" "$work/$layer.nm" | grep -vE "$aside" >"$work/found" || true
