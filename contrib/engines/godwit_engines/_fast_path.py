@@ -49,7 +49,7 @@ def _recodings(values: Array, stacks: dict[str, Stack], live: dict[str, torch.Te
             yield BlockScales(values, stack, live[name], name.endswith("w13_weight_scale"))
         elif stack.dtype == torch.float8_e4m3fn and scales in live:
             yield BlockFp8(stack, stacks[scales], [live[name], live[scales], *(t for t in latent if t is not None)])
-        elif stack.dtype == torch.uint8 and live[name].dim() == 3:
+        elif stack.dtype == torch.uint8 and live[name].dim() == 3 and "_scale" not in name:
             yield ExpandedFp4([stack, stacks[scales]], [live[name]]) if scales else ShuffledFp4([stack], [live[name]])
         elif stack.dtype == torch.bfloat16 and name.endswith("bias"):
             yield Biases([stack], [live[name]])

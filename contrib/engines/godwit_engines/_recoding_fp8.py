@@ -30,13 +30,31 @@ _BLOCK_BITS, _BLOCK = 7, 128
 _NEAR = 32
 """Up to so many ulps above 448 times a power of two, the rounding of the GPU's logarithm decides on a block's power."""
 _TRIED_ULPS = range(-2, _NEAR + 1)
-_FIRST_SCALES = (1.0635 / 4096, 1 / 4096, 1e-9, 0)
-"""In a sample, the first tells fp32 from bf16. The others are a power of two, one below the least, and a zero."""
+_FIRST_SCALES = (135 / 128 / 4096, 1 / 4096, 1e-9, 0)
+"""In a sample, the first tells fp32 from bf16, and is exact in both. The others are a power of two, one below the least, and a zero."""
 
 
 def _to_bf16(numbers: Array) -> Array:
     bits = numbers.view(np.uint32)
     return np.asarray(bits + 0x7FFF + (bits >> 16 & 1) & 0xFFFF0000).view(np.float32)
+
+
+def _read_scales(data: Array, dtype: torch.dtype) -> Array:
+    """Takes the bytes of a checkpoint's scales, and returns them in fp32. A scale of one byte is an exponent.
+
+    The least exponent becomes a negative zero, which no step accepts: loaders take it either for zero or for 2^-127."""
+    if dtype.itemsize == 1:
+        return np.where(data, data.astype(np.uint32) << 23, np.uint32(1 << 31)).view(np.float32)
+    if dtype == torch.bfloat16:
+        return (data.view(np.uint16).astype(np.uint32) << 16).view(np.float32)
+    return data.view(np.float16 if dtype == torch.float16 else np.float32).astype(np.float32)
+
+
+def _stored_scales(scales: Array, dtype: torch.dtype) -> Array:
+    """Returns the bytes that a checkpoint would have for scales near these."""
+    if dtype.itemsize == 1:
+        return np.asarray(scales.view(np.uint32) >> 23).clip(1).astype(np.uint8)
+    return torch.from_numpy(scales).to(dtype).view(torch.uint8).numpy()
 
 
 @functools.cache
@@ -101,9 +119,9 @@ class BlockFp8(Recoding):
     def _survey(self, values: Array, strictly: bool = True) -> _Blocks:
         codes = self._weights.of(values)
         peaks = [(codes[row:row + _BLOCK] & 127).max(0).reshape(-1, _BLOCK).max(1) for row in range(0, len(codes), _BLOCK)]
-        return self._blocks(np.concatenate(peaks), values[self._scales.span].view(np.float32).copy(), strictly)
+        return self._blocks(np.concatenate(peaks), _read_scales(values[self._scales.span], self._scales.dtype), strictly)
 
-    def _stored_scales(self, blocks: Array, powers: Array) -> tuple[Array, Array]:
+    def _stored_powers(self, blocks: Array, powers: Array) -> tuple[Array, Array]:
         """Their indices and values. Hopper has a float for each block, and Blackwell an exponent for each row, four to a word."""
         result, bits = self.results[1], powers[blocks].view(np.int32)
         if result.dtype == torch.float32:
@@ -124,10 +142,16 @@ class BlockFp8(Recoding):
     # --- at the start ---
 
     def sample(self, values: Array) -> None:
-        """As many blocks as fit try the peaks on which a logarithm decides, beginning with those nearest to the real ones."""
-        codes, scales, first = self._weights.of(values), values[self._scales.span].view(np.float32), len(_FIRST_SCALES)
+        """As many blocks as fit try the peaks on which a logarithm decides, beginning with those nearest to the real ones.
+
+        With a scale that is narrower than fp32, a peak has too few bits to be near 448 times a power of two without being equal."""
+        codes, first = self._weights.of(values), len(_FIRST_SCALES)
+        scales = _read_scales(values[self._scales.span], self._scales.dtype)
         usual = int(np.median(np.frexp(scales)[1]))
         exponents = sorted(range(-22, 0), key=lambda exponent: abs(exponent - usual + 0.6))
+        if self._scales.dtype != torch.float32:
+            scales[first:first + len(exponents)] = np.exp2(exponents[:len(scales[first:])])
+            exponents.clear()
         del exponents[max(0, len(scales) - first) // len(_TRIED_ULPS):]
         codes[:] = np.random.default_rng(0).integers(256, size=codes.shape, dtype=np.uint8)
         codes -= (codes & 127) > _CODE_OF_448
@@ -138,13 +162,15 @@ class BlockFp8(Recoding):
             codes[row:row + _BLOCK, column:column + _BLOCK] &= 0xF7
             codes[row, column] = _CODE_OF_256
             scales.view(np.int32)[block] = _BITS_OF_448 + (exponent - 8 << 23) + ulps
+        values[self._scales.span] = _stored_scales(scales, self._scales.dtype)
 
     def _has_scales(self, stored: Array, blocks: Array, powers: Array) -> bool:
-        at, bits = self._stored_scales(blocks, powers)
+        at, bits = self._stored_powers(blocks, powers)
         return np.array_equal(stored.view(bits.dtype)[at], bits)
 
     def guesses(self, values: Array, results: Sequence[torch.Tensor]) -> Iterator[_Rule]:
-        largest, stored = values[self._scales.span].view(np.int32) + (8 << 23), bytes_of(results[1].untyped_storage()).cpu().numpy()
+        largest = _read_scales(values[self._scales.span], self._scales.dtype).view(np.int32) + (8 << 23)
+        stored = bytes_of(results[1].untyped_storage()).cpu().numpy()
         lower, near = ((largest >> 23) - 8 << 23).view(np.float32), {}
         for number, block in enumerate(self._sampled, 1):  # The farthest of each series must be rounded up.
             is_lower = number % len(_TRIED_ULPS) and self._has_scales(stored, np.array([block]), lower)
@@ -172,7 +198,8 @@ class BlockFp8(Recoding):
     def alter(self, values: Array) -> None:
         values[self._weights.span][::251] &= 0x76
         self._weights.of(values)[:_BLOCK, :_BLOCK] &= 0xBF
-        values[self._scales.span].view(np.float32)[-16:] *= 0.7
+        last = values[self._scales.span][-16 * self._scales.dtype.itemsize:]
+        last[:] = _stored_scales(_read_scales(last, self._scales.dtype) * np.float32(0.7), self._scales.dtype)
 
     # --- in a step ---
 
@@ -205,7 +232,7 @@ class BlockFp8(Recoding):
             return new, records, changed
 
         old, tables = self.state or self._survey(values), self.rule.recoder.tables
-        scales = staged(values, read, self._scales.span).view(np.float32)
+        scales = _read_scales(staged(values, read, self._scales.span), self._scales.dtype)
         new, records, changed = recode(old.peaks)  # The peaks seldom move, since a quantiser takes each of them to 448.
         peaks = np.maximum(old.peaks, changed[:, 1])
         for block, _, codes in self._whole(values, read, (changed[:, 0] == peaks) & (changed[:, 1] < peaks)):
@@ -217,7 +244,7 @@ class BlockFp8(Recoding):
                                        lambda block: (tables[old.table_of[block]], tables[new.table_of[block]])))
         yield sorted_changes(self.results[0], unlocked(np.concatenate, [records, *more]) if more else records)
         if len(rescaled := (old.powers != new.powers).nonzero()[0]):
-            (at, before), (_, after) = (self._stored_scales(rescaled, each.powers) for each in (old, new))
+            (at, before), (_, after) = (self._stored_powers(rescaled, each.powers) for each in (old, new))
             yield sorted_changes(self.results[1], records_of(at, before, after))
         if self.results[2:]:
             yield from self._latent_changes(values, read, self._expansions(old), self._expansions(new))

@@ -84,7 +84,7 @@ class Root:
     captured: bool = False
     """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
     place: tuple[str, int] = ("", 0)
-    """The first parameter that it was copied into, and its offset there."""
+    """The first parameter that it was copied or converted into, and its offset there. Tensors that arrive together keep their order."""
 
 
 @dataclass(slots=True)
@@ -189,9 +189,9 @@ class Storage:
         if roots and not (self.read and self.roots.issuperset(roots)):
             self.loaded_bytes += part.copy.elements * part.copy.width
         self.written, key = True, self.ref.cdata
-        if part.root and self.name and not part.root.place[0]:
-            part.root.place = self.name, part.copy.target
-        for root in roots:
+        for number, root in enumerate(roots):
+            if self.name and not root.place[0]:
+                root.place = self.name, part.copy.target + number
             self.roots.add(root)
             root.storages.add(key)
 

@@ -28,7 +28,7 @@ from godwit_engines.models import Model
 from godwit_engines.reachable import digests
 from godwit_engines.session import Session, Setup
 
-FP8, EXPERTS = torch.float8_e4m3fn, 3
+FP8, E8M0, EXPERTS = torch.float8_e4m3fn, torch.float8_e8m0fnu, 3
 
 
 def codes(low, high, *shape):
@@ -132,6 +132,25 @@ class Wide(DeepGemm):
 class ExactLogarithm(Wide):
     def round_up(self, scales):
         return super().round_up(scales.double()).float()
+
+
+def with_scales_in(dtype, kind):
+    """The checkpoint has scales of that dtype, which the loader widens to fp32."""
+    class Narrow(kind):
+        def __init__(self):
+            super().__init__()
+            self.weight_scale_inv.data = self.weight_scale_inv.float()
+
+        @classmethod
+        def expert(cls):
+            scales = super().expert()["weight_scale_inv"].to(E8M0 if dtype == torch.uint8 else dtype)
+            return super().expert() | {"weight_scale_inv": scales.view(dtype)}
+
+        def process(self):
+            if dtype == torch.uint8:
+                self.weight_scale_inv.data = (self.weight_scale_inv - 127).exp2()
+            super().process()
+    return Narrow
 
 
 class Latent(DeepGemm):
@@ -291,6 +310,20 @@ def scales_near_a_power_of_two(work):
             assert step() == []
 
 
+def narrow_scales(work):
+    dtypes = torch.bfloat16, torch.float16, E8M0, torch.uint8
+    kinds = [with_scales_in(dtype, kind) for dtype in dtypes for kind in (DeepGemm, ThroughBf16)]
+    with serving(work, *kinds) as (tensors, step, _):
+        scales = [tensors[f"layers.{layer}.1.weight_scale_inv"].view(-1).view(torch.uint8) for layer in range(len(kinds))]
+        for peak, change in (0xEF, 1), (0x7E, 3), (0x76, 7), (0x7E, -20):
+            for layer, each in enumerate(scales):
+                tensors[f"layers.{layer}.1.weight"].view(torch.uint8)[9, ::128] = peak
+                each[0] = (int(each[0]) + change) % 256
+            assert step() == [], (peak, change)
+        scales[4][0], scales[7][1] = 0, 255
+        assert step() == [4, 7]
+
+
 def latent_attention(work):
     with serving(work, Latent, LatentByProduct, Latent) as (tensors, step, _):
         for drift in 1, 1.0003, 0.3:
@@ -357,7 +390,7 @@ def main():
     end_on_signals()
     torch.set_num_threads(1)
     for story in (other_branch, slices, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks, scales_near_a_power_of_two,
-                  latent_attention, mxfp4, many_changes, another_worker, time_lost):
+                  narrow_scales, latent_attention, mxfp4, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             torch.manual_seed(0)

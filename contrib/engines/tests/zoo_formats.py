@@ -102,7 +102,13 @@ def as_moonshot_releases(config: dict, tensors: zoo.Tensors, version: int) -> No
     tensors |= {name: tensor.int() for name, tensor in tensors.items() if name.endswith("weight_shape")}
 
 
+def as_qwen_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """The block scales are bf16, as the headers of Qwen3-1.7B-FP8 show (github.com/modular/modular/issues/7142)."""
+    tensors |= {name: tensor.bfloat16() for name, tensor in tensors.items() if name.endswith("_scale_inv")}
+
+
 FINISH = {"nvfp4": add_activation_scales, "fp8-ue8m0": as_deepseek_releases, "kimi-k2.5/int4": as_moonshot_releases,
+          "qwen3/fp8": as_qwen_releases, "qwen3.5/fp8": as_qwen_releases,
           **{f"{family}/nvfp4": as_nvidia_releases for family in ("deepseek-v3.2", "glm5", "kimi-k2.5", "qwen3.5")}}
 """By case, or else by format. Each changes the configuration and the tensors that it is given."""
 
