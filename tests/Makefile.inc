@@ -161,7 +161,7 @@ check-memory: tools/godwit tools/lab/synth
 
 distclean-local:
 	rm -rf aarch64 older proxies roots study-runs toolchain venv-latest venv-megatron venv-openai venv-routers venv-trainers \
-		venv-bench venv-transformers venv-trl venv-verifiers
+		venv-bench venv-quantisers venv-transformers venv-trl venv-verifiers
 
 LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
 	tools/lab/synth$(EXEEXT)

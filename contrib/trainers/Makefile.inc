@@ -43,7 +43,14 @@ venv-transformers/ready: $(VENV)/ready
 		transformers==5.27.1 timm==1.0.32
 	touch $@
 
-check-trainers-quantisers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-transformers/ready
+# Only single files of these are run, so they are not on any path.
+venv-quantisers/ready: $(VENV)/ready
+	rm -rf venv-quantisers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-quantisers \
+		--only-binary :all: transformer_engine==2.22.0 verl==0.10.0
+	touch $@
+
+check-trainers-quantisers: $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-transformers/ready venv-quantisers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-transformers:venv-trainers:venv-megatron $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/test_quantisers.py
 

@@ -40,7 +40,7 @@ void gw_keep_remark(const struct gw_keep *k, char *out, size_t size)
 	static const char *const names[GW_PART_COUNT] = {
 		[GW_PART_MTP] = "multi-token prediction", [GW_PART_VISION] = "vision tower",
 		[GW_PART_PROJECTOR] = "projector",	  [GW_PART_AUDIO] = "audio tower",
-		[GW_PART_BUFFERS] = "constant buffers",
+		[GW_PART_BUFFERS] = "constant buffers",	  [GW_PART_CALIBRATION] = "scales of activations",
 	};
 	char parts[128] = "", more[32] = "";
 

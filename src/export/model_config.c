@@ -185,6 +185,15 @@ static int is_constant_buffer(const char *tensor)
 	return dot && is_one_of(dot, endings);
 }
 
+/* A quantised checkpoint may have scales for activations and the KV cache, which do not follow from master weights. */
+static int is_calibrated_scale(const char *tensor)
+{
+	static const char *const endings[] = {".input_scale", ".input_global_scale", ".k_scale", ".v_scale", NULL};
+	const char *last = strrchr(tensor, '.');
+
+	return last && is_one_of(last, endings);
+}
+
 enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const char *tensor)
 {
 	static const char *const vision[] = {"visual.", "vision_tower.", "vision_model.", "vision_encoder.", NULL};
@@ -200,5 +209,7 @@ enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const c
 		return GW_PART_PROJECTOR;
 	if (c->audio && is_below(tensor, audio))
 		return GW_PART_AUDIO;
+	if (is_calibrated_scale(tensor))
+		return GW_PART_CALIBRATION;
 	return is_constant_buffer(tensor) ? GW_PART_BUFFERS : GW_PART_MAIN;
 }

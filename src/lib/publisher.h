@@ -19,7 +19,8 @@ struct gw_put_tensor {
 	/* of the global scale or the shape of a projected weight */
 	uint64_t turn;		  /* in which it was put */
 	float peak;		  /* that it was made from then */
-	float global, served;	  /* what it became then, and what it was before, or 0 */
+	float global;		  /* what it became then */
+	uint8_t served[4];	  /* what it was before, as stored, or zeros */
 	struct gw_put_held *held; /* masters that wait for those fused with them */
 };
 
@@ -40,7 +41,7 @@ struct gw_put_band {
 
 /* What the quantising of one version goes by, and what it shows. */
 struct gw_put_served {
-	uint32_t rules;
+	uint64_t rules;
 	char path[1025]; /* of the run's checkpoint, on the daemon's host */
 	struct gw_checkpoint *checkpoint; /* It is opened when it is first needed. */
 	int is_unreadable, is_unchecked;

@@ -179,9 +179,12 @@ static int read_old(struct godwit_publisher *p, const struct gw_put_tensor *t, c
 
 static int find_old_scales(struct godwit_publisher *p, struct weight *w)
 {
-	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
+	const struct gw_tensor *t;
 	uint64_t at[4], shape[4];
 
+	if (!w->stored[GW_STORED_SCALES])
+		return 0;
+	t = &w->stored[GW_STORED_SCALES]->is;
 	(void)gw_format_shape(w->m.format, GW_STORED_SCALES, w->start, at);
 	w->m.old_pitch = gw_format_bytes(w->m.format, GW_STORED_SCALES, (uint64_t[]){1, w->whole[1]});
 	w->m.old = p->base.p + t->offset + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
@@ -246,7 +249,7 @@ static int put_band(struct godwit_publisher *p, const struct weight *w, uint64_t
 	struct gw_put_band band = {.masters = w->m};
 	int err = locate(p, w, GW_STORED_VALUES, &band);
 
-	if (!err)
+	if (!err && w->stored[GW_STORED_SCALES])
 		err = locate(p, w, GW_STORED_SCALES, &band);
 	if (!err && w->sample) {
 		band.values.bits = w->made.p[0] + first_row * w->made.pitch[0];
@@ -284,7 +287,7 @@ static int put_weight(struct godwit_publisher *p, const struct weight *w)
 	return err ? err : gw_share_compare(p->share, target.copy, shape, NULL, 0);
 }
 
-/* --- nvfp4: one global scale for the weights that engines fuse --- */
+/* --- one global scale for the weights that engines fuse --- */
 
 struct fused {
 	struct gw_put_tensor *globals[GW_FUSED_MAX];
@@ -299,7 +302,8 @@ static struct fused fused_with(const struct godwit_publisher *p, const char *wei
 	for (unsigned i = 0; gw_format_fused(weight, i, name); i++) {
 		struct gw_put_tensor *t = stored_of(p, name, GW_STORED_GLOBAL);
 
-		if (t && t->is.bytes == 4 && (gw_rules_fuse(p->served.rules, weight) || !strcmp(name, weight))) {
+		if (t && t->is.bytes == gw_dtype_width(p->format->stored[GW_STORED_GLOBAL].dtype) &&
+		    (gw_rules_fuse(p->served.rules, p->format, weight) || !strcmp(name, weight))) {
 			f.globals[f.n++] = t;
 			f.held += t->held != NULL;
 		}
@@ -307,16 +311,18 @@ static struct fused fused_with(const struct godwit_publisher *p, const char *wei
 	return f;
 }
 
-static int put_global(struct godwit_publisher *p, struct gw_put_tensor *t, const uint8_t *kept)
+static int put_global(struct godwit_publisher *p, const struct gw_format *f, struct gw_put_tensor *t, const uint8_t *kept)
 {
 	struct gw_put_target target;
 	const int err = locate_whole(p, t, &target);
 	const uint8_t *served = err ? NULL : gw_put_served_bits(p, &target, 0, 0, &(int){0});
 	const uint8_t *origin = err ? NULL : gw_put_served_bits(p, &target, 0, 1, &(int){0});
+	uint8_t bits[4];
 
-	t->served = served ? gw_master_at(served, 4, 0) : 0;
-	t->global = gw_requantise_global(t->peak, kept, origin, p->served.rules, &p->served.findings);
-	return err ? err : gw_share_compare(p->share, target.copy, (const uint8_t *)&t->global, NULL, 0);
+	gw_quantise_write_global(f, served ? gw_quantise_read_global(f, served) : 0, t->served);
+	t->global = gw_requantise_global(f, p->served.rules, t->peak, kept, origin, &p->served.findings);
+	gw_quantise_write_global(f, t->global, bits);
+	return err ? err : gw_share_compare(p->share, target.copy, bits, NULL, 0);
 }
 
 /* Puts the weight's global scale, unless that has been done in this version. */
@@ -336,9 +342,10 @@ static int settle_global(struct godwit_publisher *p, struct weight *w, const str
 	own->peak = peak;
 	err = own->turn == p->turn
 		      ? 0
-		      : put_global(p, own, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
+		      : put_global(p, w->m.format, own, p->info.keep_scales ? p->base.p + f->globals[0]->is.offset : NULL);
 	w->m.global = own->global;
-	w->m.served.global = (const uint8_t *)&own->served;
+	w->m.peak = peak;
+	w->m.served.global = own->served;
 	return err;
 }
 
@@ -447,12 +454,14 @@ int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
 
 void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit_slicing *out)
 {
+	const struct gw_put_tensor *scales = stored_of(p, name, GW_STORED_SCALES);
 	struct fused f = fused_with(p, name);
 
 	out->dtype = NULL;
 	out->rows = gw_format_module(name) ? p->format->group_rows : p->format->group_cols; /* A stack is transposed. */
 	out->columns = gw_format_module(name) ? p->format->group_cols : 1;
-	out->slices = (uint32_t)gw_min_u64(out->slices, gw_put_slices(stored_of(p, name, GW_STORED_SCALES), out->axis));
+	if (scales)
+		out->slices = (uint32_t)gw_min_u64(out->slices, gw_put_slices(scales, out->axis));
 	out->fused = f.n;
 	if (f.n)
 		out->key = (uint32_t)(f.globals[0] - p->tensors);
@@ -483,6 +492,9 @@ static int caller_may_quantise(struct godwit_publisher *p, const struct godwit_p
 	if (!masters->bytes || !masters->peak || !isnormal(*masters->peak) || *masters->peak < 0)
 		return 0;
 	if (!is_stored(p, masters->name, w) || w->m.format->scheme != GW_SCHEME_NVFP4)
+		return 0;
+	/* godwit.h describes only the first rule. */
+	if (gw_rule_for(p->served.rules, w->m.format) != gw_rule_for(0, w->m.format))
 		return 0;
 	/* Putting the masters reports that they come twice or do not fit. */
 	return !w->stored[GW_STORED_GLOBAL]->held && lies_in(masters, 2, w->whole);

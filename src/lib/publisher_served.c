@@ -17,7 +17,7 @@ void gw_put_take_rules(struct godwit_publisher *p, const struct gw_m_pub_begun *
 {
 	struct gw_checkpoint *c = p->served.checkpoint;
 
-	p->served = (struct gw_put_served){.rules = m->rules, .checkpoint = c};
+	p->served = (struct gw_put_served){.rules = m->all_rules ? m->all_rules : m->rules, .checkpoint = c};
 	(void)snprintf(p->served.path, sizeof p->served.path, "%.*s", (int)m->checkpoint.n,
 		       m->checkpoint.n ? m->checkpoint.p : "");
 	if (c &&
@@ -53,7 +53,7 @@ const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_pu
 {
 	const struct gw_tensor *t = &p->tensors[part->tensor].is;
 	const uint8_t *copy = gw_share_old_bits(part->copy), *whole = NULL;
-	const uint32_t rules = p->served.rules;
+	const uint64_t rules = p->served.rules;
 	const int lacks_previous = (!copy && !p->version.is_shared) || p->flags & GODWIT_REWIND;
 
 	if (lacks_previous && !wants_origin && rules && !(rules & GW_RULES_UNSETTLED))

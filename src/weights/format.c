@@ -6,10 +6,10 @@
 
 #include "base/num.h"
 
-enum { OWN_FORMATS = 7 };
-
 /* clang-format off */
 #define FP8(name, rows, cols, suffix, scales) {name, GW_SCHEME_FP8, rows, cols, 1, {{"", GW_DT_F8_E4M3}, {suffix, GW_DT_##scales}}}
+#define MXFP8(suffix, scales) {"mxfp8", GW_SCHEME_MXFP8, 1, 32, 1, {{"", GW_DT_F8_E4M3}, {suffix, GW_DT_##scales}}}
+#define FP8_TENSOR(suffix, scale) {"fp8-tensor", GW_SCHEME_FP8_TENSOR, 1, 1, 1, {{"", GW_DT_F8_E4M3}, {0}, {suffix, GW_DT_##scale}}}
 #define INT4(cols, scales, shape) \
 	{"int4-g" #cols, GW_SCHEME_INT4, 1, cols, 8, {{"_packed", GW_DT_I32}, {"_scale", GW_DT_##scales}, {0}, {"_shape", GW_DT_##shape}}}
 static const struct gw_format formats[] = {
@@ -19,6 +19,7 @@ static const struct gw_format formats[] = {
 	{"nvfp4",        GW_SCHEME_NVFP4,   1,  16, 2, {{"", GW_DT_U8}, {"_scale", GW_DT_F8_E4M3}, {"_scale_2", GW_DT_F32}}},
 	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"_packed", GW_DT_U8}, {"_scale", GW_DT_U8}}},
 	INT4(32, BF16, I64), INT4(128, BF16, I64),
+	{"mixed",        GW_SCHEME_FP8,     1,   0, 1, {{"", GW_DT_NONE}}},
 	/* The layouts of other programs: */
 	INT4(32, BF16, I32), INT4(32, F16, I32), INT4(32, F16, I64), INT4(32, F32, I32), INT4(32, F32, I64),
 	INT4(128, BF16, I32), INT4(128, F16, I32), INT4(128, F16, I64), INT4(128, F32, I32), INT4(128, F32, I64),
@@ -28,8 +29,17 @@ static const struct gw_format formats[] = {
 	FP8("fp8-block128", 128, 128, ".scale", F32),      FP8("fp8-block128", 128, 128, ".scale", F8_E8M0),
 	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"", GW_DT_I8}, {".scale", GW_DT_F8_E8M0}}},
 	{"mxfp4",        GW_SCHEME_MXFP4,   1,  32, 2, {{"_blocks", GW_DT_U8}, {"_scales", GW_DT_U8}}},
+	{"nvfp4",        GW_SCHEME_NVFP4_INVERSE, 1, 16, 2, {{"_packed", GW_DT_U8}, {"_scale", GW_DT_F8_E4M3}, {"_global_scale", GW_DT_F32}}},
+	FP8("fp8-block32", 32, 32, ".scale", F32),         FP8("fp8-block32", 32, 32, ".scale", F8_E8M0),
+	MXFP8(".scale", F8_E8M0), MXFP8("_scale_inv", F8_E8M0), MXFP8("_scale_inv", U8),
+	FP8("fp8-block32", 32, 32, "_scale_inv", BF16),    FP8("fp8-block32", 32, 32, "_scale_inv", F8_E8M0),
+	FP8_TENSOR("_scale_inv", F32), FP8_TENSOR("_scale_inv", BF16), FP8_TENSOR("_scale", BF16),
+	/* Our own again. A small matrix fits several layouts, and must stay in the one that earlier releases saw. */
+	FP8("fp8-block32", 32, 32, "_scale_inv", F32), FP8_TENSOR("_scale", F32), MXFP8("_scale", U8),
 };
 /* clang-format on */
+
+enum { FORMATS = sizeof formats / sizeof *formats, FIRST_OWN = 7, LAST_OWN = 3, OWN = FIRST_OWN + LAST_OWN };
 
 static const char left[] = "embed,wte.,wpe.,head.weight,gate.weight,router,norm,vision,visual,projector,lora_,"
 			   "eh_proj,mtp.fc.,indexer.weights_proj,.in_proj_a.,.in_proj_b.,.in_proj_ba.";
@@ -48,12 +58,24 @@ static const struct {
 
 const struct gw_format *gw_format_at(unsigned i)
 {
-	return i < OWN_FORMATS ? &formats[i] : NULL;
+	if (i >= OWN)
+		return NULL;
+	return &formats[i < FIRST_OWN ? i : FORMATS - OWN + i];
+}
+
+const struct gw_format *gw_format_mixed(void)
+{
+	return &formats[FIRST_OWN];
 }
 
 int gw_format_is_own(const struct gw_format *f)
 {
-	return f < formats + OWN_FORMATS;
+	return f < formats + FIRST_OWN || f >= formats + FORMATS - LAST_OWN;
+}
+
+int gw_format_has_whole_groups(const struct gw_format *f)
+{
+	return f->packed > 1 || f->scheme == GW_SCHEME_MXFP8;
 }
 
 int gw_format_find(const struct gw_format **out, const char *name, struct gw_diag *why)
@@ -231,7 +253,7 @@ static int take_stored(struct gw_weight *w, enum gw_stored which, const struct g
 		w->experts = is_stack ? t->shape[0] : 0;
 		w->size[0] = t->shape[0] * (is_stack ? t->shape[1] : 1);
 		w->size[1] = is_stack ? t->shape[2] * f->group_cols : t->shape[1] * f->packed;
-		return f->packed == 1 || w->size[1] % f->group_cols == 0;
+		return !gw_format_has_whole_groups(f) || w->size[1] % f->group_cols == 0;
 	}
 	if (is_stack)
 		return t->rank == 3 && !memcmp(t->shape, w->stored[GW_STORED_VALUES]->shape, 3 * sizeof *shape);
@@ -253,7 +275,7 @@ int gw_format_weight(const struct gw_tensor *(*find)(const void *ctx, const char
 		return 0;
 	for (const struct gw_format *f = formats + 1; !fits && f < formats + sizeof formats / sizeof *formats; f++) {
 		*out = (struct gw_weight){.format = f};
-		fits = is_stack == !strcmp(f->stored[GW_STORED_VALUES].suffix, "_blocks");
+		fits = f != gw_format_mixed() && is_stack == !strcmp(f->stored[GW_STORED_VALUES].suffix, "_blocks");
 		for (enum gw_stored which = 0; fits && which < GW_STORED_COUNT; which++) {
 			if (!f->stored[which].suffix)
 				continue;

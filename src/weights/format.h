@@ -8,10 +8,28 @@
 
 #include "weights/checkpoint.h"
 
-enum gw_scheme { GW_SCHEME_BF16, GW_SCHEME_FP8, GW_SCHEME_NVFP4, GW_SCHEME_MXFP4, GW_SCHEME_INT4 };
+/* The formats of one scheme share their rules (weights/rule.h). */
+enum gw_scheme {
+	GW_SCHEME_BF16,
+	GW_SCHEME_FP8,
+	GW_SCHEME_NVFP4,
+	GW_SCHEME_MXFP4,
+	GW_SCHEME_INT4,
+	GW_SCHEME_MXFP8,
+	GW_SCHEME_FP8_TENSOR,	 /* It has a global scale and no others, so each element is a group. */
+	GW_SCHEME_NVFP4_INVERSE, /* The global scale divides the values instead of multiplying them. */
+	GW_SCHEME_COUNT,
+};
 
 /* The tensors of a quantised weight. */
-enum gw_stored { GW_STORED_VALUES, GW_STORED_SCALES, GW_STORED_GLOBAL, GW_STORED_SHAPE, GW_STORED_COUNT };
+enum gw_stored {
+	GW_STORED_VALUES,
+	GW_STORED_SCALES,
+	GW_STORED_GLOBAL,
+	GW_STORED_SHAPE,
+	GW_STORED_INPUT_SCALE, /* No format makes this one, but a projection may copy it from its reference. */
+	GW_STORED_COUNT,
+};
 
 enum { GW_FORMAT_NAME_MAX = GW_SAFETENSORS_NAME_MAX + 32, GW_FUSED_MAX = 3 };
 
@@ -44,9 +62,13 @@ int gw_format_weight_in(const struct gw_checkpoint *c, const char *name, struct 
 const char *gw_format_weight_name(const char *values, char out[GW_FORMAT_NAME_MAX]);
 /* Writes the contents of GW_STORED_SHAPE. */
 void gw_format_put_shape(const struct gw_format *f, const uint64_t size[2], uint8_t out[16]);
+/* Whether a weight's columns must be a multiple of its groups'. */
+int gw_format_has_whole_groups(const struct gw_format *f);
 /* Whether gw_format_at has it. Other programs' layouts are written only like a checkpoint that has them. */
 int gw_format_is_own(const struct gw_format *f);
 
+/* Stands for the formats of a reference that has several. It is not our own, and no weight has it. */
+const struct gw_format *gw_format_mixed(void);
 /* NULL behind the last. */
 const struct gw_format *gw_format_at(unsigned i);
 /* GW_EINVAL lists those that there are. */

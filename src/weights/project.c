@@ -111,7 +111,7 @@ static int write_all(struct gw_projection *p, const char *path)
 }
 
 /* Quantisation-aware training leaves masters on the grid of peak / 7, which the default rule would move. */
-static uint32_t lossless_rules(const struct gw_projection *p)
+static uint64_t lossless_rules(const struct gw_projection *p)
 {
 	int64_t votes = 0;
 	uint8_t wide[4 * 128];

@@ -22,7 +22,7 @@ struct gw_project_options {
 	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
 	const char *skip;		 /* shell patterns, separated by commas, for further weights to leave unquantised */
 	const struct gw_checkpoint *like; /* if not NULL, each tensor is stored as this checkpoint stores it */
-	uint32_t rules;			 /* of `like` */
+	uint64_t rules;			 /* of `like` */
 	int weights_only;		 /* for a stream, which also passes on tensors that are quantised already */
 	void (*left)(void *ctx, const char *weight); /* if not NULL, called for each matrix that stays unquantised */
 	void *left_ctx;
@@ -57,7 +57,7 @@ int gw_project_outline(const struct gw_checkpoint *masters, const struct gw_proj
  * freed after an error too. Errors of all these calls go to `why`. */
 struct gw_project_stream;
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint32_t rules,
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint64_t rules,
 			  struct gw_pool *pool, struct gw_diag *why);
 /* The tensors that it makes. Those that are copied have the masters' `p`, and for the others it is NULL. */
 const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_stream *s);
@@ -68,7 +68,8 @@ void gw_project_stream_free(struct gw_project_stream *s);
 
 /* Whether the reference stores the master weight in a narrower dtype, or quantised. */
 int gw_project_would_convert(const struct gw_checkpoint *reference, const struct gw_tensor *master);
-/* The one format in which the reference holds the masters. It is bf16 if none of them is quantised. */
+/* The format in which the reference holds the masters. It is bf16 if none of them is quantised, and is not our own if
+ * there are several. */
 int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoint *reference,
 			 const struct gw_checkpoint *masters, struct gw_diag *why);
 

@@ -93,6 +93,7 @@ static struct gw_matrix matrix_of(const struct gw_project_item *item, const stru
 			      .width = gw_dtype_width(t->dtype),
 			      .size = {item->like.experts ? item->like.size[0] : t->shape[0], t->shape[1]},
 			      .global = item->global,
+			      .peak = item->fused_peak,
 			      .old = item->out[GW_STORED_SCALES].old};
 
 	m.old_pitch = gw_quantised_at(&m, NULL, NULL).pitch[GW_STORED_SCALES];
@@ -111,13 +112,15 @@ static uint64_t band_rows(const struct gw_project_item *item, const struct gw_ma
 
 static int store_global_and_shape(const struct converting *c, const struct gw_project_item *item, unsigned worker)
 {
-	const struct gw_project_output *out = item->out;
+	const struct gw_project_output *out = item->out, *input = &out[GW_STORED_INPUT_SCALE];
 	uint8_t global[4], shape[16];
 	int err;
 
-	gw_put_le32(global, gw_f32_bits(item->global));
+	gw_quantise_write_global(item->format, item->global, global);
 	gw_format_put_shape(item->format, item->master->shape, shape);
 	err = store(c, &out[GW_STORED_GLOBAL], 0, global, out[GW_STORED_GLOBAL].bytes, worker);
+	if (!err)
+		err = store(c, input, 0, input->old, input->bytes, worker);
 	return err ? err : store(c, &out[GW_STORED_SHAPE], 0, shape, out[GW_STORED_SHAPE].bytes, worker);
 }
 
@@ -161,7 +164,7 @@ static int convert_band(void *arg, size_t i, unsigned worker)
 	return b->err = b->item->treatment == GW_QUANTISED ? quantise_band(c, b, worker) : cast_band(c, b, worker);
 }
 
-/* --- the scale that fused weights share in nvfp4 --- */
+/* --- the scale that fused weights share --- */
 
 static int measure_peak(void *arg, size_t i, unsigned worker)
 {
@@ -186,6 +189,8 @@ static void ask_for_peaks(struct converting *c, const struct gw_project_item *it
 	struct gw_project_item *all[GW_FUSED_MAX];
 
 	for (unsigned i = 0, n = gw_project_fused(c->p, item, all); i < n; i++) {
+		if (all[i]->format != item->format) /* A reference may have them in different formats. */
+			continue;
 		all[i]->measured = 1;
 		c->unmeasured[c->unmeasured_count++] = all[i];
 	}
@@ -195,13 +200,15 @@ static void set_global(struct gw_projection *p, struct gw_project_item *item)
 {
 	struct gw_project_item *all[GW_FUSED_MAX] = {item};
 	const uint8_t *origin = matrix_of(item, p->origin).origin.global;
-	unsigned n = gw_rules_fuse(p->opt->rules, item->master->name) ? gw_project_fused(p, item, all) : 1;
+	unsigned n =
+		gw_rules_fuse(p->opt->rules, item->format, item->master->name) ? gw_project_fused(p, item, all) : 1;
 	float peak = 0;
 
 	for (unsigned i = 0; i < n; i++)
 		peak = gw_quantise_peak((const uint8_t *)&all[i]->peak, sizeof peak, 1, peak);
-	item->global = gw_requantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old, origin, p->opt->rules,
-					    &p->report.findings);
+	item->fused_peak = peak;
+	item->global = gw_requantise_global(item->format, p->opt->rules, peak, all[0]->out[GW_STORED_GLOBAL].old,
+					    origin, &p->report.findings);
 }
 
 /* --- batches of bands --- */

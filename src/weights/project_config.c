@@ -115,11 +115,15 @@ static void quantization_config(struct gw_wr *w, const struct gw_projection *p)
 			    f->group_rows, f->group_cols,
 			    gw_rule_for(p->opt->rules, f)->flags & GW_RULE_POWER_OF_TWO ? ", \"scale_fmt\": \"ue8m0\""
 											: "");
+	else if (f->scheme == GW_SCHEME_FP8_TENSOR)
+		gw_wr_print(w, "\"fp8\", \"fmt\": \"e4m3\", \"activation_scheme\": \"dynamic\"");
+	else if (f->scheme == GW_SCHEME_MXFP8)
+		gw_wr_print(w, "\"modelopt\", \"quant_algo\": \"MXFP8\"");
 	else if (f->scheme == GW_SCHEME_NVFP4)
 		gw_wr_print(w, "\"modelopt\", \"quant_algo\": \"W4A16_NVFP4\", \"group_size\": %u", f->group_cols);
 	else
 		compressed_tensors(w, f);
-	unquantised(w, p, f->group_rows > 1 ? "modules_to_not_convert" : "ignore");
+	unquantised(w, p, f->group_rows > 1 || f->scheme == GW_SCHEME_FP8_TENSOR ? "modules_to_not_convert" : "ignore");
 	gw_wr_print(w, "\n  }");
 }
 

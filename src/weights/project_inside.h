@@ -14,7 +14,7 @@ struct gw_project_output {
 	struct gw_safetensors_spec spec; /* without a name: there is none */
 	uint64_t shape[2];
 	uint64_t at, bytes; /* in its shard's data */
-	const uint8_t *old; /* of scales that may stay */
+	const uint8_t *old; /* of scales that may stay, or of an input scale, which does */
 };
 
 /* A tensor of the masters, and what it becomes. */
@@ -24,7 +24,7 @@ struct gw_project_item {
 	const struct gw_format *format; /* if it is quantised */
 	struct gw_weight like;		/* in the reference, if that has this format, or else zeros */
 	int measured;			/* `peak` and `global` are known, or about to be */
-	float peak, global;
+	float peak, fused_peak, global;
 	struct gw_project_output out[GW_STORED_COUNT];
 };
 

@@ -47,7 +47,7 @@ const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *refe
 	if (!gw_project_is_master(t) || t->rank != 2 || !t->bytes || !gw_format_module(t->name))
 		return NULL;
 	for (unsigned i = 0; (f = gw_format_at(i)); i++)
-		if (f->scheme != GW_SCHEME_BF16 && has_part(reference, f, GW_STORED_VALUES, t) &&
+		if (f->stored[GW_STORED_SCALES].suffix && has_part(reference, f, GW_STORED_VALUES, t) &&
 		    has_part(reference, f, GW_STORED_SCALES, t))
 			return find_calibration(reference, t->name) ? NULL : f;
 	return NULL;
@@ -109,6 +109,15 @@ int gw_project_would_convert(const struct gw_checkpoint *reference, const struct
 	       gw_project_foreign(reference, t);
 }
 
+/* Only the reference's own configuration can tell engines about several formats. */
+static int describes_formats(const struct gw_checkpoint *reference)
+{
+	static const char key[] = "\"quantization_config\"";
+	const struct gw_other_file *config = gw_checkpoint_find_other(reference, "config.json");
+
+	return config && memmem(config->p, config->bytes, key, sizeof key - 1);
+}
+
 int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoint *reference,
 			 const struct gw_checkpoint *masters, struct gw_diag *why)
 {
@@ -121,6 +130,8 @@ int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoin
 		const struct gw_format *f = gw_project_quantised_as(reference, t);
 
 		shared |= f || gw_checkpoint_find(reference, t->name);
+		if (f && first && f != *out && gw_format_is_own(*out) && describes_formats(reference))
+			*out = gw_format_mixed();
 		if (f && first && f != *out && gw_format_is_own(*out))
 			return gw_diag_set(why, GW_EUNSUP,
 					   "%s has %s in %s but %s in %s; choose one format for all weights with --to",

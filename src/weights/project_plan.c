@@ -1,4 +1,5 @@
 /* What each tensor of the masters becomes; all that can be refused without reading weights is refused here. */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "weights/project_inside.h"
@@ -54,7 +55,7 @@ static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t
 				   t->name);
 	if (gw_format_is_own(f) && (t->rank != 2 || !gw_format_module(t->name)))
 		return 0;
-	if (f->packed > 1 && t->shape[1] % f->group_cols)
+	if (gw_format_has_whole_groups(f) && t->shape[1] % f->group_cols)
 		return gw_diag_set(
 			p->why, GW_EUNSUP,
 			"%s has %llu columns, but %s needs a multiple of %u; choose another format, or exclude the "
@@ -97,6 +98,26 @@ static int plan_output(struct gw_projection *p, struct gw_project_item *item, en
 	return p->opt->old && (which == GW_STORED_SCALES || which == GW_STORED_GLOBAL) ? find_old(p, o) : 0;
 }
 
+/* A projection in another program's layout gets the reference's configuration, which may call for these scales. */
+static void plan_input_scale(const struct gw_projection *p, struct gw_project_item *item)
+{
+	static const char *const endings[] = {".input_scale", ".input_global_scale"};
+	const char *weight = item->master->name;
+	char name[GW_FORMAT_NAME_MAX];
+
+	if (item->treatment != GW_QUANTISED || !p->opt->format || gw_format_is_own(p->opt->format))
+		return;
+	for (size_t i = 0; i < sizeof endings / sizeof *endings; i++) {
+		const struct gw_tensor *t;
+
+		(void)snprintf(name, sizeof name, "%.*s%s", (int)gw_format_module(weight), weight, endings[i]);
+		t = gw_checkpoint_find(p->opt->like, name);
+		if (t && !gw_checkpoint_find(p->masters, name))
+			item->out[GW_STORED_INPUT_SCALE] = (struct gw_project_output){
+				.spec = {t->name, t->shape, t->rank, t->dtype}, .bytes = t->bytes, .old = t->p};
+	}
+}
+
 static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct gw_project_item *item)
 {
 	const struct gw_format *f = p->opt->format && gw_format_is_own(p->opt->format)
@@ -110,6 +131,7 @@ static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct 
 		item->like = (struct gw_weight){0};
 	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? unquantised_dtype(p, t) : t->dtype};
 	item->out->bytes = cast ? t->bytes / gw_dtype_width(t->dtype) * 2 : t->bytes;
+	plan_input_scale(p, item);
 	for (enum gw_stored which = 0; !err && which < GW_STORED_COUNT; which++) {
 		if (item->treatment == GW_QUANTISED && f && f->stored[which].suffix)
 			err = plan_output(p, item, which);

@@ -43,7 +43,7 @@ static int is_at_hand(const struct gw_checkpoint *like, const struct gw_tensor *
 }
 
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint32_t rules,
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, uint64_t rules,
 			  struct gw_pool *pool, struct gw_diag *why)
 {
 	struct gw_project_stream *s;

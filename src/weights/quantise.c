@@ -1,14 +1,16 @@
 #include "weights/quantise.h"
 
+#include <assert.h>
 #include <float.h>
 #include <stdlib.h>
 
 static const enum gw_code codes[] = {[GW_SCHEME_FP8] = GW_CODE_E4M3,
 				     [GW_SCHEME_NVFP4] = GW_CODE_E2M1,
 				     [GW_SCHEME_MXFP4] = GW_CODE_E2M1,
-				     [GW_SCHEME_INT4] = GW_CODE_INT4};
-
-enum { NVFP4_LARGEST = 6 * 448 };
+				     [GW_SCHEME_INT4] = GW_CODE_INT4,
+				     [GW_SCHEME_MXFP8] = GW_CODE_E4M3,
+				     [GW_SCHEME_FP8_TENSOR] = GW_CODE_E4M3,
+				     [GW_SCHEME_NVFP4_INVERSE] = GW_CODE_E2M1};
 
 /* --- scales --- */
 
@@ -18,13 +20,51 @@ static int fits(float peak, float divisor, float least, float most)
 	return divisor > 0 && peak / divisor >= least && peak / divisor <= most;
 }
 
-float gw_quantise_global(float peak, const uint8_t *old)
+float gw_quantise_read_global(const struct gw_format *f, const uint8_t *stored)
 {
-	float global = old ? gw_master_at(old, 4, 0) : 0;
+	return gw_master_at(stored, gw_dtype_width(f->stored[GW_STORED_GLOBAL].dtype), 0);
+}
 
-	if (!fits(peak, global, 3 * 448, 6.5f * 448))
-		global = peak / NVFP4_LARGEST;
-	return global >= FLT_MIN ? global : 1;
+void gw_quantise_write_global(const struct gw_format *f, float global, uint8_t out[4])
+{
+	gw_put_le32(out, gw_f32_bits(global) >> (f->stored[GW_STORED_GLOBAL].dtype == GW_DT_BF16 ? 16 : 0));
+}
+
+/* PyTorch divides a number by a tensor through the tensor's reciprocal. */
+static float fresh_inverse_global(const struct gw_rule *r, float peak)
+{
+	const float top = gw_rule_global_top(r);
+
+	if (r->flags & GW_RULE_AS_VERL && peak < 1e-8f)
+		peak = 1e-8f;
+	return r->flags & GW_RULE_ROUNDED_DIVISOR ? gw_bf16_value(gw_bf16_value(1 / peak) * top) : 1 / peak * top;
+}
+
+static float fresh_global(const struct gw_format *f, const struct gw_rule *r, float peak)
+{
+	const float top = gw_rule_global_top(r);
+	float global = r->flags & GW_RULE_SCALE_BY_RECIPROCAL ? peak * (1 / top) : peak / top;
+
+	if (f->scheme == GW_SCHEME_NVFP4_INVERSE)
+		return fresh_inverse_global(r, peak);
+	if (f->scheme == GW_SCHEME_NVFP4)
+		return r->flags & GW_RULE_AS_TRANSFORMER_ENGINE ? 1 / (top / peak) : global;
+	global = global < r->least_scale ? r->least_scale : global;
+	if (r->flags & GW_RULE_ROUNDED_DIVISOR || f->stored[GW_STORED_GLOBAL].dtype == GW_DT_BF16)
+		return gw_bf16_value(global);
+	return global;
+}
+
+/* An old scale is kept from half the top, up to where a group's own scale would be kept. */
+float gw_quantise_global(const struct gw_format *f, uint64_t rules, float peak, const uint8_t *old)
+{
+	const struct gw_rule *r = gw_rule_for(rules, f);
+	const float top = gw_rule_global_top(r);
+	float global = old ? gw_quantise_read_global(f, old) : 0;
+
+	if (!fits(peak, f->scheme == GW_SCHEME_NVFP4_INVERSE ? 1 / global : global, top / 2, top / r->top * r->kept[1]))
+		global = fresh_global(f, r, peak);
+	return global >= FLT_MIN && global <= FLT_MAX ? global : 1;
 }
 
 static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
@@ -33,6 +73,8 @@ static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
 
 	switch (m->format->stored[GW_STORED_SCALES].dtype) {
 	case GW_DT_F8_E4M3:
+		if (m->format->scheme == GW_SCHEME_NVFP4_INVERSE)
+			return gw_code_value(GW_CODE_E4M3, *scale) / m->global;
 		return gw_code_value(GW_CODE_E4M3, *scale) * m->global;
 	case GW_DT_BF16:
 		return gw_master_at(scale, 2, 0);
@@ -100,9 +142,10 @@ struct pass {
 
 static struct pass pass_over(const struct gw_matrix *m)
 {
-	uint64_t row[2] = {1, m->size[1]}, scales[2];
+	uint64_t row[2] = {1, m->size[1]}, scales[2] = {1, 1};
 
-	(void)gw_format_shape(m->format, GW_STORED_SCALES, row, scales);
+	if (m->format->scheme != GW_SCHEME_FP8_TENSOR)
+		(void)gw_format_shape(m->format, GW_STORED_SCALES, row, scales);
 	return (struct pass){.m = m,
 			     .rule = gw_rule_for(m->rules, m->format),
 			     .code = codes[m->format->scheme],
@@ -114,7 +157,7 @@ static struct pass pass_over(const struct gw_matrix *m)
 static struct gw_row row_of(const struct gw_matrix *m, uint64_t i)
 {
 	uint64_t pitch = m->size[1] * m->width, next = i + m->format->group_rows;
-	unsigned cols = m->format->group_cols;
+	unsigned cols = m->format->scheme == GW_SCHEME_FP8_TENSOR ? 0 : m->format->group_cols;
 
 	return (struct gw_row){m->p + i * pitch, m->size[1], m->width,
 			       cols ? (unsigned)__builtin_ctz(cols) : GW_ROW_ONE_GROUP,
@@ -162,6 +205,19 @@ static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
 #pragma GCC unroll 8
 	for (uint64_t g = 0; g < s->groups; g++)
 		s->divisors[g] = s->nvfp4_divisors[scales[g]];
+	return 0;
+}
+
+/* With one scale for the tensor, a row's peak only has to be checked. */
+static int take_global_scale(const struct pass *s)
+{
+	const int is_narrowed = s->rule->flags & GW_RULE_DIVISOR_IN_BF16 && s->m->width == 2;
+
+	if (s->peaks[0] >= GW_F32_INFINITY)
+		return GW_EMALFORMED;
+	if (s->m->above && s->peaks[0] >= s->m->above)
+		return GW_ELIMIT;
+	s->divisors[0] = is_narrowed ? gw_bf16_value(s->m->global) : s->m->global;
 	return 0;
 }
 
@@ -215,10 +271,14 @@ static int quantise_groups(const struct pass *s, uint64_t k, uint8_t *values, ui
 	const struct gw_matrix *m = s->m;
 	uint64_t rows = m->format->group_rows, end = gw_min_u64((k + 1) * rows, m->size[0]);
 	uint8_t *chosen = scales + k * s->groups * s->scale_width;
-	int err = m->format->scheme == GW_SCHEME_NVFP4 && !m->old
-			  ? choose_nvfp4_scales(s, chosen)
-			  : choose_scales(s, m->old ? m->old + k * m->old_pitch : NULL, chosen);
+	int err;
 
+	if (m->format->scheme == GW_SCHEME_FP8_TENSOR)
+		err = take_global_scale(s);
+	else if (m->format->scheme == GW_SCHEME_NVFP4 && !m->old)
+		err = choose_nvfp4_scales(s, chosen);
+	else
+		err = choose_scales(s, m->old ? m->old + k * m->old_pitch : NULL, chosen);
 	memset(s->peaks, 0, s->groups * sizeof *s->peaks);
 	for (uint64_t i = k * rows; !err && i < end; i++) {
 		struct gw_row row = row_of(m, i);
@@ -242,6 +302,7 @@ int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8
 			       (rounds && s.code == GW_CODE_E4M3);
 	int err;
 
+	assert(!(s.rule->flags & GW_RULE_NVFP4_ARITHMETIC));
 	s.with = with;
 	if (s.code == GW_CODE_INT4 && !(rounds && m->format->stored[GW_STORED_SCALES].dtype == GW_DT_BF16))
 		s.code = GW_CODE_INT4_DIRECT;
@@ -280,7 +341,8 @@ struct gw_quantised gw_quantised_at(const struct gw_matrix *m, const uint8_t *va
 struct gw_quantised gw_quantised_of(const struct gw_weight *w)
 {
 	struct gw_quantised q = gw_quantised_at(&(struct gw_matrix){.format = w->format, .size = {1, w->size[1]}},
-						w->stored[GW_STORED_VALUES]->p, w->stored[GW_STORED_SCALES]->p);
+						w->stored[GW_STORED_VALUES]->p,
+						w->stored[GW_STORED_SCALES] ? w->stored[GW_STORED_SCALES]->p : NULL);
 
 	q.global = w->stored[GW_STORED_GLOBAL] ? w->stored[GW_STORED_GLOBAL]->p : NULL;
 	return q;
@@ -297,6 +359,8 @@ float gw_quantise_code(const struct gw_matrix *m, const struct gw_quantised *q, 
 
 float gw_quantise_scale(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t group)
 {
+	if (m->format->scheme == GW_SCHEME_FP8_TENSOR)
+		return m->global;
 	return divisor_of(m, q->p[1] + (row >> __builtin_ctz(m->format->group_rows)) * q->pitch[1] +
 				     group * gw_dtype_width(m->format->stored[GW_STORED_SCALES].dtype));
 }
@@ -345,9 +409,9 @@ struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uin
 	band.size[0] = gw_min_u64(rows, m->size[0] - first);
 	if (m->old)
 		band.old += first / m->format->group_rows * m->old_pitch;
-	for (unsigned k = 0; m->served.p[0] && k < 2; k++)
+	for (unsigned k = 0; m->served.p[0] && k < 2 && m->served.pitch[k]; k++)
 		band.served.p[k] += first / (k ? m->format->group_rows : 1) * m->served.pitch[k];
-	for (unsigned k = 0; m->origin.p[0] && k < 2; k++)
+	for (unsigned k = 0; m->origin.p[0] && k < 2 && m->origin.pitch[k]; k++)
 		band.origin.p[k] += first / (k ? m->format->group_rows : 1) * m->origin.pitch[k];
 	return band;
 }

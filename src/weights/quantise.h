@@ -22,11 +22,11 @@ struct gw_matrix {
 	const uint8_t *p;		/* masters, row by row without gaps */
 	unsigned width;			/* 4: fp32, 2: bf16 */
 	uint64_t size[2];
-	float global;	    /* nvfp4: of gw_quantise_global */
+	float global, peak; /* If the format has a global scale: that scale as it is stored, and the peak given for it. */
 	uint32_t above;	    /* If not 0, the bits of every magnitude in fp32 must be less, or GW_ELIMIT results. */
 	const uint8_t *old; /* scales that stay where they fit, or NULL */
 	uint64_t old_pitch; /* bytes from one row of them to the next */
-	uint32_t rules;
+	uint64_t rules;
 	struct gw_quantised served; /* its previous version, with which the result is compared, or zeros */
 	struct gw_quantised origin; /* its first version, whose bits unchanged groups keep, or zeros */
 };
@@ -36,9 +36,10 @@ struct gw_distortion {
 	double signal, noise;
 };
 
-/* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. */
+/* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. The later rules of
+ * nvfp4 are in weights/nvfp4.h instead. */
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales);
-/* The same, but groups whose masters are the values of `origin` keep their bits. It adds to `found`. */
+/* The same by any rule, and groups whose masters are the values of `origin` keep their bits. It adds to `found`. */
 int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *scales, struct gw_findings *found);
 /* Whether n masters are multiples of their peak / top, and not only 0 and the peak. */
 int gw_is_on_grid(const uint8_t *p, unsigned width, unsigned n, float top);
@@ -60,11 +61,13 @@ struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uin
 
 /* The largest magnitude of n masters and `peak`; infinite or NaN where one of them is. */
 float gw_quantise_peak(const uint8_t *p, unsigned width, uint64_t n, float peak);
-/* nvfp4's scale of all weights that are fused, from their peak. old: the one that stays if it fits, as stored, or NULL.
- */
-float gw_quantise_global(float peak, const uint8_t *old);
+/* The global scale of all weights that are fused, from their peak. `old` stays if it fits. It is as stored, or NULL. */
+float gw_quantise_global(const struct gw_format *f, uint64_t rules, float peak, const uint8_t *old);
 /* The same, but the served one, which may be NULL, stays if the peak is what it dequantises to. */
-float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served, uint32_t rules,
-			   struct gw_findings *found);
+float gw_requantise_global(const struct gw_format *f, uint64_t rules, float peak, const uint8_t *old,
+			   const uint8_t *served, struct gw_findings *found);
+/* These read and write a global scale in the dtype that the format stores. */
+float gw_quantise_read_global(const struct gw_format *f, const uint8_t *stored);
+void gw_quantise_write_global(const struct gw_format *f, float global, uint8_t out[4]);
 
 #endif

@@ -3,9 +3,16 @@
 #include <math.h>
 #include <stdlib.h>
 
-#include "weights/quantise.h"
+#include "weights/nvfp4.h"
 
 enum { TRIAL_ELEMENTS = 1 << 14, SAMPLE_ELEMENTS = 128 };
+
+static int quantise(const struct gw_matrix *m, uint8_t *values, uint8_t *scales)
+{
+	if (gw_rule_for(m->rules, m->format)->flags & GW_RULE_NVFP4_ARITHMETIC)
+		return gw_nvfp4_quantise(gw_rounding_best(), m, values, scales);
+	return gw_quantise(gw_rounding_best(), m, values, scales);
+}
 
 /* Whether a loader may have made x of that code and scale, in fp32, bf16 or F16. */
 static int is_dequantised(float x, float code, float scale)
@@ -18,16 +25,36 @@ static int is_dequantised(float x, float code, float scale)
 	       x == gw_half_value(exact);
 }
 
-float gw_requantise_global(float peak, const uint8_t *old, const uint8_t *served, uint32_t rules,
-			   struct gw_findings *found)
+/* The global scale is put before the rules are tried, so a rule cannot give way to one with another range for it. */
+static int may_replace(const struct gw_rule *r, const struct gw_format *f, uint64_t rules)
 {
-	const float fresh = gw_quantise_global(peak, old), global = served ? gw_master_at(served, 4, 0) : fresh;
+	return gw_rule_suits(r, f) && !((r->flags ^ gw_rule_for(rules, f)->flags) & GW_RULE_UP_TO_256);
+}
 
-	if (!(rules & (GW_RULES_UNSETTLED | GW_RULES_KEEP_GLOBAL)) || global == fresh || !isnormal(global) ||
-	    !is_dequantised(peak, 1, 6 * (448 * global))) /* Rounding twice would also match a trained peak. */
+static float largest_value(const struct gw_rule *r, float global)
+{
+	const float largest_scale = gw_rule_global_top(r) / r->top;
+
+	return r->top * (r->scheme == GW_SCHEME_NVFP4_INVERSE ? largest_scale / global : largest_scale * global);
+}
+
+float gw_requantise_global(const struct gw_format *f, uint64_t rules, float peak, const uint8_t *old,
+			   const uint8_t *served, struct gw_findings *found)
+{
+	const float fresh = gw_quantise_global(f, rules, peak, old);
+	const float global = served ? gw_quantise_read_global(f, served) : fresh;
+
+	if (!(rules & (GW_RULES_UNSETTLED | GW_RULES_KEEP_GLOBAL)) || global == fresh || !isnormal(global))
 		return fresh;
-	found->trial |= GW_RULES_KEEP_GLOBAL;
-	return global;
+	/* Rounding twice would also match a trained peak, so the code is given as 1. */
+	if (is_dequantised(peak, 1, largest_value(gw_rule_for(rules, f), global))) {
+		found->trial |= GW_RULES_KEEP_GLOBAL;
+		return global;
+	}
+	for (unsigned i = 0; rules & GW_RULES_UNSETTLED && gw_rule_at(i); i++)
+		if (may_replace(gw_rule_at(i), f, rules) && gw_quantise_global(f, gw_rule_bit(i), peak, old) == global)
+			return global;
+	return fresh;
 }
 
 /* Whether the group's masters are the origin's values, or within `slack` steps of them. */
@@ -70,21 +97,29 @@ static inline uint64_t next_change(const uint8_t *a, const uint8_t *b, uint8_t m
 	return at;
 }
 
-/* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1. */
+/* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1, and for the
+ * arbitrary codes that Transformer Engine puts under a scale of 0. */
 static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
 {
 	const struct gw_format *f = m->format;
 	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->origin;
 	const uint64_t cols = f->group_cols ? f->group_cols : m->size[1], bytes = f->packed > 1 ? cols / 2 : cols;
 	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype);
+	const unsigned flags = gw_rule_for(m->rules, f)->flags;
 	float code_values[256];
 
+	if (f->scheme == GW_SCHEME_FP8_TENSOR) /* gw_requantise_global has kept its only scale. */
+		return;
+	if (flags & GW_RULE_INEXACT)
+		gw_nvfp4_keep_ties(m, values, scales);
 	for (unsigned i = 0; i < 256; i++)
 		code_values[i] = gw_quantise_code(m, &(struct gw_quantised){.p = {&(uint8_t){(uint8_t)i}}}, 0, 0);
 	for (uint64_t row = 0; row < m->size[0]; row += f->group_rows, scales += made.pitch[1]) {
 		const uint8_t *old_values = old.p[0] + row * old.pitch[0],
 			      *old_scales = old.p[1] + row / f->group_rows * old.pitch[1];
 		uint8_t *out = values + row * made.pitch[0];
+		const uint8_t mask =
+			flags & GW_RULE_AS_TRANSFORMER_ENGINE && memchr(scales, 0, made.pitch[1]) ? 0xff : 0x88;
 
 		for (uint64_t at = 0, n = made.pitch[1]; (at = next_change(scales, old_scales, 0xff, at, n)) < n;) {
 			const uint64_t g = at / width, first = g * bytes;
@@ -98,7 +133,7 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 				       gw_min_u64(bytes, made.pitch[0] - first));
 		}
 		for (uint64_t at = 0, n = made.pitch[0];
-		     f->packed == 2 && (at = next_change(out, old_values, 0x88, at, n) / 8 * 8) < n; at += 8)
+		     f->packed == 2 && (at = next_change(out, old_values, mask, at, n) / 8 * 8) < n; at += 8)
 			if (is_unchanged(m, code_values, row, at / bytes, cols, slack))
 				memcpy(out + at, old_values + at, 8);
 	}
@@ -113,10 +148,10 @@ static int reproduces(const struct gw_matrix *m, float slack, uint8_t *values, u
 	for (uint64_t first = 0; first < m->size[0]; first += rows) {
 		const struct gw_matrix band = gw_quantise_band(m, first, rows);
 
-		if (gw_quantise(gw_rounding_best(), &band, values, scales))
+		if (quantise(&band, values, scales))
 			return 0;
 		keep_unchanged(&band, slack, values, scales);
-		for (unsigned k = 0; k < 2; k++)
+		for (unsigned k = 0; k < 2 && made.pitch[k]; k++)
 			for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < band.size[0]; i++)
 				if (memcmp(made.p[k] + i * made.pitch[k], band.origin.p[k] + i * band.origin.pitch[k],
 					   made.pitch[k]) != 0)
@@ -125,16 +160,17 @@ static int reproduces(const struct gw_matrix *m, float slack, uint8_t *values, u
 	return 1;
 }
 
-static uint32_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
+static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
 {
-	uint32_t trial = GW_RULES_UNSETTLED;
+	const uint64_t rules = m.rules;
+	uint64_t trial = GW_RULES_UNSETTLED;
 
 	if (reproduces(&m, slack, values, scales)) /* The other rules then matter only if another band needs them. */
 		m = gw_quantise_band(&m, 0, gw_quantise_band_rows(&m, TRIAL_ELEMENTS));
 	for (unsigned i = 0; gw_rule_at(i); i++) {
-		m.rules = 1u << i;
+		m.rules = gw_rule_bit(i);
 		if (gw_rule_at(i)->scheme == m.format->scheme &&
-		    !(gw_rule_suits(gw_rule_at(i), m.format) && reproduces(&m, slack, values, scales)))
+		    !(may_replace(gw_rule_at(i), m.format, rules) && reproduces(&m, slack, values, scales)))
 			trial |= m.rules;
 	}
 	return trial;
@@ -146,7 +182,7 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 	const uint64_t row = m->size[0] / 2;
 	struct gw_matrix before = *m;
 
-	before.global = m->served.global ? gw_master_at(m->served.global, 4, 0) : m->global;
+	before.global = m->served.global ? gw_quantise_read_global(m->format, m->served.global) : m->global;
 	for (uint64_t i = 0; m->served.p[0] && i < gw_min_u64(m->size[1], SAMPLE_ELEMENTS); i++) {
 		const uint64_t group = m->format->group_cols ? i / m->format->group_cols : 0;
 		const double x = gw_master_at(m->p, m->width, row * m->size[1] + i);
@@ -198,12 +234,12 @@ int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *sca
 		  is_foreign = (m.rules & GW_RULES_FOREIGN) != 0;
 	/* These rules would move dequantised weights to another grid after the smallest step. */
 	const float slack = is_foreign || gw_rule_for(m.rules, m.format)->top == 7.5f ? 0.125f : 0;
-	const uint32_t trial = is_first ? try_rules(m, slack, values, scales) : 0;
+	const uint64_t trial = is_first ? try_rules(m, slack, values, scales) : 0;
 	int err;
 
 	found->trial |= trial;
 	m.rules = gw_rules_settle(m.rules, trial);
-	err = gw_quantise(gw_rounding_best(), &m, values, scales);
+	err = quantise(&m, values, scales);
 	if (err)
 		return err;
 	found->rule = gw_rule_for(m.rules, m.format);

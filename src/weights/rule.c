@@ -7,6 +7,7 @@
 #include "weights/quantise.h"
 
 enum { IN_BF16 = GW_RULE_ROUNDED_DIVISOR | GW_RULE_ROUNDED_QUOTIENT, SAMPLED_TENSORS = 512, SAMPLED_VALUES = 8192 };
+enum { SCANNED_WEIGHTS = 8, E4M3_256 = 0x78, E4M3_384 = 0x7c, E4M3_448 = 0x7e };
 
 static const double TOLERANCE = 0.005; /* in relative RMS */
 
@@ -16,8 +17,15 @@ static const double TOLERANCE = 0.005; /* in relative RMS */
  * slime and Miles multiply by a reciprocal, for the codes of fp8 and the scales of int4. compressed-tensors and
  * ModelOpt round fp8's divisor if they are given bf16. Megatron-Bridge and ModelOpt round mxfp4's ties to zero, and on
  * a CPU Megatron-Bridge divides int4's peak by 7 without rounding.
+ *
+ * Miles quantises nvfp4 and mxfp8 with Transformer Engine, whose four over six has three switches. The recipes of Miles
+ * and Stitch set them as in the first row for 448 and the first for 256. verl's mxfp8 has DeepSeek's least scale. With
+ * one scale for a tensor, slime and Miles store it in fp32 but divide in bf16.
  */
 /* clang-format off */
+#define FOUR_OVER_SIX(name, flags, least) \
+	{GW_SCHEME_NVFP4, "four over six, " name, 6, GW_RULE_FOUR_OVER_SIX | (flags), least, 0, {4, 6}, {5.5f, 6.5f}}
+#define ENGINE(name, flags) FOUR_OVER_SIX(name, GW_RULE_AS_TRANSFORMER_ENGINE | (flags), 0)
 static const struct gw_rule table[] = {
 	{GW_SCHEME_FP8,   "peak / 448", 448, 0,                           0, FLT_EPSILON, {448, 448}, {224, 464}},
 	{GW_SCHEME_FP8,   "peak / 448", 448, GW_RULE_SCALE_BY_RECIPROCAL, 0, 1,           {448, 448}, {224, 464}},
@@ -34,11 +42,54 @@ static const struct gw_rule table[] = {
 	{GW_SCHEME_INT4,  "peak / 7",   7,   GW_RULE_SCALE_BY_RECIPROCAL, 1e-5f, 0,       {7, 7}, {6.5f, 7.25f}},
 	{GW_SCHEME_INT4,  "peak / 7",   7,   0,                           1e-10f, 0x1p-7f, {7, 7}, {6.5f, 7.25f}},
 	{GW_SCHEME_INT4,  "peak / 7",   7,   GW_RULE_ROUNDED_DIVISOR,     1e-5f, 0,       {7, 7}, {6.5f, 7.25f}},
+	/* Release 0.4 ends here. */
+	{GW_SCHEME_MXFP8, "peak <= 448", 448, GW_RULE_POWER_OF_TWO,       0x1p-127f, 0,   {224, 448}, {208, 464}},
+	{GW_SCHEME_MXFP8, "peak <= 448", 448, GW_RULE_POWER_OF_TWO,       0x1p-22f, 0,    {224, 448}, {208, 464}},
+	{GW_SCHEME_MXFP8, "peak < 448", 0x1.bffffep8f, GW_RULE_POWER_OF_TWO, 0x1p-127f, 0, {224, 448}, {208, 464}},
+	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, 0,                        0, 0,            {0, 448}, {224, 464}},
+	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, IN_BF16,                  0, 0,            {0, 448}, {224, 464}},
+	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, GW_RULE_ROUNDED_QUOTIENT | GW_RULE_SCALE_BY_RECIPROCAL | GW_RULE_DIVISOR_IN_BF16,
+	 1e-12f / 448, 0, {0, 448}, {224, 464}},
+	{GW_SCHEME_NVFP4_INVERSE, "peak / 6", 6, GW_RULE_AS_COMPRESSED_TENSORS,                           0, 0, {6, 6}, {5.5f, 6.5f}},
+	{GW_SCHEME_NVFP4_INVERSE, "peak / 6", 6, GW_RULE_AS_COMPRESSED_TENSORS | GW_RULE_ROUNDED_DIVISOR, 0, 0, {6, 6}, {5.5f, 6.5f}},
+	{GW_SCHEME_NVFP4_INVERSE, "peak / 6", 6, GW_RULE_AS_VERL | GW_RULE_INEXACT,                       0, 0, {6, 6}, {5.5f, 6.5f}},
+	{GW_SCHEME_NVFP4,         "peak / 6", 6, GW_RULE_AS_TRANSFORMER_ENGINE,                           0, 0, {6, 6}, {5.5f, 6.5f}},
+	ENGINE("MSE, 448", GW_RULE_SCALED_ERROR),
+	ENGINE("MSE, 448", 0),
+	ENGINE("MAE, 448", GW_RULE_ABSOLUTE_ERROR),
+	ENGINE("MAE, 448", GW_RULE_ABSOLUTE_ERROR | GW_RULE_SCALED_ERROR),
+	ENGINE("MSE, 256", GW_RULE_UP_TO_256),
+	ENGINE("MSE, 256", GW_RULE_UP_TO_256 | GW_RULE_SCALED_ERROR),
+	ENGINE("MAE, 256", GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR),
+	ENGINE("MAE, 256", GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR | GW_RULE_SCALED_ERROR),
+	FOUR_OVER_SIX("MSE, 256", GW_RULE_UP_TO_256 | GW_RULE_AS_STATIC_MODELOPT | GW_RULE_INEXACT, 0x1p-9f),
 };
 /* clang-format on */
 
-enum { RULES = sizeof table / sizeof *table };
-_Static_assert(1 << RULES <= GW_RULES_UNSETTLED, "the rules' bits lie below the flags");
+/* The rules' bits lie below the flags of the lower half of the word, and then below those of the upper half. */
+enum { RULES = sizeof table / sizeof *table, RULES_OF_0_4 = 15, PLAIN_NVFP4 = 6, LOWER_RULES = 20, UPPER_RULES = 24 };
+_Static_assert(1 << LOWER_RULES == GW_RULES_UNSETTLED && RULES <= LOWER_RULES + UPPER_RULES, "each rule has a bit");
+
+uint64_t gw_rule_bit(unsigned i)
+{
+	return UINT64_C(1) << (i < LOWER_RULES ? i : i - LOWER_RULES + 32);
+}
+
+static uint64_t bits_from(unsigned first)
+{
+	uint64_t bits = 0;
+
+	for (unsigned i = first; i < RULES; i++)
+		bits |= gw_rule_bit(i);
+	return bits;
+}
+
+float gw_rule_global_top(const struct gw_rule *r)
+{
+	if (r->scheme == GW_SCHEME_FP8_TENSOR)
+		return r->top;
+	return r->top * (r->flags & GW_RULE_UP_TO_256 ? 256.0f : 448.0f);
+}
 
 const struct gw_rule *gw_rule_at(unsigned i)
 {
@@ -53,18 +104,20 @@ int gw_rule_suits(const struct gw_rule *r, const struct gw_format *f)
 	       (r->flags & GW_RULE_POWER_OF_TWO || (scales != GW_DT_U8 && scales != GW_DT_F8_E8M0));
 }
 
-/* The quantisers that write weight_shape in I32 divide by 7. */
+/* The quantisers that write weight_shape in I32 divide by 7, and blocks of 32 x 32 come with powers of two. */
 static int is_usual(const struct gw_rule *r, const struct gw_format *f)
 {
+	if (f->group_rows == 32)
+		return (r->flags & GW_RULE_POWER_OF_TWO) != 0;
 	return r->top == 7 || f->stored[GW_STORED_SHAPE].dtype != GW_DT_I32;
 }
 
-const struct gw_rule *gw_rule_for(uint32_t rules, const struct gw_format *f)
+const struct gw_rule *gw_rule_for(uint64_t rules, const struct gw_format *f)
 {
 	const struct gw_rule *usual = table;
 
 	for (unsigned i = RULES; i-- > 0;) {
-		if (gw_rule_suits(&table[i], f) && rules >> i & 1)
+		if (gw_rule_suits(&table[i], f) && rules & gw_rule_bit(i))
 			return &table[i];
 		if (gw_rule_suits(&table[i], f) && is_usual(&table[i], f))
 			usual = &table[i];
@@ -72,9 +125,40 @@ const struct gw_rule *gw_rule_for(uint32_t rules, const struct gw_format *f)
 	return usual;
 }
 
-int gw_rules_fuse(uint32_t rules, const char *weight)
+static uint64_t unfused_bit(const struct gw_format *f, const char *weight)
 {
-	return !(rules >> gw_format_fused_set(weight) & GW_RULES_UNFUSED);
+	return (f->scheme == GW_SCHEME_FP8_TENSOR ? GW_RULES_TENSOR_UNFUSED : GW_RULES_UNFUSED)
+	       << gw_format_fused_set(weight);
+}
+
+int gw_rules_fuse(uint64_t rules, const struct gw_format *f, const char *weight)
+{
+	return !(rules & unfused_bit(f, weight));
+}
+
+/* --- release 0.4 --- */
+
+/* Of the later rules, only those of nvfp4 are for a format that it knows. It takes four over six for a foreign grid. */
+uint32_t gw_rules_for_release_0_4(uint64_t rules)
+{
+	uint32_t known = (uint32_t)(rules & ~bits_from(RULES_OF_0_4));
+
+	for (unsigned i = RULES_OF_0_4; i < RULES; i++)
+		if (rules & gw_rule_bit(i) && table[i].scheme == GW_SCHEME_NVFP4)
+			known |= 1u << PLAIN_NVFP4 | (table[i].flags & GW_RULE_FOUR_OVER_SIX ? GW_RULES_FOREIGN : 0);
+	return known;
+}
+
+int gw_rules_are_after_0_4(uint64_t rules)
+{
+	return (gw_rules_for_release_0_4(rules) & ~rules) != 0;
+}
+
+uint64_t gw_rules_trial_of_release_0_4(uint32_t trial)
+{
+	const uint64_t later = bits_from(RULES_OF_0_4);
+
+	return trial & GW_RULES_UNSETTLED ? trial | later : trial;
 }
 
 /* --- choosing by a checkpoint --- */
@@ -82,7 +166,9 @@ int gw_rules_fuse(uint32_t rules, const char *weight)
 struct survey {
 	uint64_t groups[RULES], misfits[RULES];
 	uint64_t down_to_minus_7, down_to_minus_8; /* groups of int4, by their peak */
-	const struct gw_format *formats[GW_SCHEME_INT4 + 1];
+	uint8_t largest_scale;			   /* of nvfp4 */
+	unsigned scanned;			   /* the weights in which that was looked for */
+	const struct gw_format *formats[GW_SCHEME_COUNT];
 };
 
 static void survey_group(struct survey *s, const struct gw_matrix *m, uint64_t first_row, uint64_t group)
@@ -100,7 +186,8 @@ static void survey_group(struct survey *s, const struct gw_matrix *m, uint64_t f
 			high = code > high ? code : high;
 		}
 	peak = high > -low ? high : -low;
-	if (peak == 0 || (f->scheme == GW_SCHEME_NVFP4 && scale < 0x1p-6f)) /* Subnormal scales are too coarse. */
+	/* nvfp4's subnormal scales are too coarse. */
+	if (peak == 0 || (f->stored[GW_STORED_SCALES].dtype == GW_DT_F8_E4M3 && scale < 0x1p-6f))
 		return;
 	s->down_to_minus_7 += f->scheme == GW_SCHEME_INT4 && low == -7 && high < 7;
 	s->down_to_minus_8 += f->scheme == GW_SCHEME_INT4 && low == -8;
@@ -126,19 +213,56 @@ static void survey_weight(struct survey *s, const struct gw_weight *w)
 	(void)gw_format_shape(m.format, GW_STORED_SCALES, m.size, grid);
 	count = gw_min_u64(grid[0] * grid[1], 2 + SAMPLED_VALUES / (m.size[0] / grid[0] * (m.size[1] / grid[1])));
 	s->formats[m.format->scheme] = m.format;
-	for (uint64_t i = 0; i < count; i++)
+	for (uint64_t i = 0; w->stored[GW_STORED_SCALES] && i < count; i++)
 		survey_group(s, &m, i * grid[0] / count * m.format->group_rows, i % grid[1]);
 }
 
-static uint32_t survey_global(const struct gw_checkpoint *c, const char *name, const struct gw_weight *w)
+static uint64_t survey_global(const struct gw_checkpoint *c, const char *name, const struct gw_weight *w)
 {
 	char first[GW_FORMAT_NAME_MAX], global[GW_FORMAT_NAME_MAX];
 	const struct gw_tensor *t = gw_checkpoint_find(
 		c, gw_format_name(w->format, GW_STORED_GLOBAL, gw_format_fused(name, 0, first), global));
+	const struct gw_tensor *own = w->stored[GW_STORED_GLOBAL];
 
-	return t && t->bytes == 4 && gw_le32(t->p) != gw_le32(w->stored[GW_STORED_GLOBAL]->p)
-		       ? (uint32_t)GW_RULES_UNFUSED << gw_format_fused_set(name)
-		       : 0;
+	return t && t->bytes == own->bytes && memcmp(t->p, own->p, own->bytes) != 0 ? unfused_bit(w->format, name) : 0;
+}
+
+/* Only the group with the peak of all fused weights is sure to have the largest scale, so a sample would not do. */
+static void scan_scales(struct survey *s, const struct gw_checkpoint *c, const char *name)
+{
+	const uint64_t magnitudes = UINT64_MAX / 15 * 7;
+	char fused[GW_FORMAT_NAME_MAX];
+	struct gw_weight w;
+
+	s->scanned++;
+	for (unsigned i = 0; gw_format_fused(name, i, fused); i++) {
+		if (!gw_format_weight_in(c, fused, &w) || w.format->scheme != GW_SCHEME_NVFP4)
+			continue;
+		for (uint64_t k = 0; k < w.stored[GW_STORED_SCALES]->bytes && s->largest_scale < E4M3_448; k++) {
+			const uint8_t scale = w.stored[GW_STORED_SCALES]->p[k];
+
+			/* ModelOpt gives a group of zeros the largest scale of all. */
+			if (scale > s->largest_scale && gw_le64(w.stored[GW_STORED_VALUES]->p + 8 * k) & magnitudes)
+				s->largest_scale = scale;
+		}
+	}
+}
+
+static int is_foreign(const struct survey *s, unsigned rule)
+{
+	return s->misfits[rule] > s->groups[rule] / 50;
+}
+
+/* Four over six fits whatever the plain rule fits. The peak's scale is 448, or else 256 for a 6 and 384 for a 4. */
+static int is_possible(const struct survey *s, const struct gw_rule *r)
+{
+	if (!(r->flags & GW_RULE_FOUR_OVER_SIX))
+		return 1;
+	if (!is_foreign(s, PLAIN_NVFP4))
+		return 0;
+	if (r->flags & GW_RULE_UP_TO_256)
+		return s->largest_scale >= E4M3_256 && s->largest_scale <= E4M3_384;
+	return s->largest_scale == E4M3_448;
 }
 
 /* Breaks ties. peak / 7.5 takes about every second negative peak to -8, which peak / 7 never uses. */
@@ -149,27 +273,28 @@ static int is_likely(const struct survey *s, const struct gw_rule *r, const stru
 	return s->down_to_minus_7 >= 24 && !s->down_to_minus_8 ? r->top == 7 : is_usual(r, s->formats[r->scheme]);
 }
 
-static uint32_t choose(const struct survey *s, const struct gw_format *f, const struct gw_other_file *config)
+static uint64_t choose(const struct survey *s, const struct gw_format *f, const struct gw_other_file *config)
 {
 	uint64_t least = UINT64_MAX;
 	unsigned best = 0;
 
 	for (unsigned i = 0; i < RULES; i++) {
-		const uint64_t cost =
-			gw_rule_suits(&table[i], f) ? 2 * s->misfits[i] + !is_likely(s, &table[i], config) : UINT64_MAX;
+		const uint64_t cost = gw_rule_suits(&table[i], f) && is_possible(s, &table[i])
+					      ? 2 * s->misfits[i] + !is_likely(s, &table[i], config)
+					      : UINT64_MAX;
 
 		if (cost < least) {
 			least = cost;
 			best = i;
 		}
 	}
-	return 1u << best | GW_RULES_UNSETTLED | (s->misfits[best] > s->groups[best] / 50 ? GW_RULES_FOREIGN : 0);
+	return gw_rule_bit(best) | GW_RULES_UNSETTLED | (is_foreign(s, best) ? GW_RULES_FOREIGN : 0);
 }
 
-uint32_t gw_rules_of(const struct gw_checkpoint *c)
+uint64_t gw_rules_of(const struct gw_checkpoint *c)
 {
 	const uint32_t count = gw_checkpoint_tensors(c);
-	uint32_t rules = 0, due[GW_SCHEME_INT4 + 1] = {0};
+	uint64_t rules = 0, due[GW_SCHEME_COUNT] = {0};
 	char name[GW_FORMAT_NAME_MAX];
 	struct survey s = {0};
 	struct gw_weight w;
@@ -179,12 +304,14 @@ uint32_t gw_rules_of(const struct gw_checkpoint *c)
 			continue;
 		if (w.stored[GW_STORED_GLOBAL] && (!strstr(name, ".experts.") || strstr(name, ".experts.0.")))
 			rules |= survey_global(c, name, &w);
+		if (w.format->scheme == GW_SCHEME_NVFP4 && s.scanned < SCANNED_WEIGHTS)
+			scan_scales(&s, c, name);
 		if (i >= due[w.format->scheme]) {
 			survey_weight(&s, &w);
 			due[w.format->scheme] = i + count / SAMPLED_TENSORS;
 		}
 	}
-	for (enum gw_scheme scheme = 0; scheme <= GW_SCHEME_INT4; scheme++)
+	for (enum gw_scheme scheme = 0; scheme < GW_SCHEME_COUNT; scheme++)
 		if (s.formats[scheme])
 			rules |= choose(&s, s.formats[scheme], gw_checkpoint_find_other(c, "config.json"));
 	return rules;
@@ -193,14 +320,14 @@ uint32_t gw_rules_of(const struct gw_checkpoint *c)
 /* --- what masters show --- */
 
 /* If no rule gives the checkpoint, the masters have been trained, and say nothing. */
-uint32_t gw_rules_settle(uint32_t rules, uint32_t trial)
+uint64_t gw_rules_settle(uint64_t rules, uint64_t trial)
 {
 	if (!(rules & trial & GW_RULES_UNSETTLED))
 		return rules;
 	for (unsigned chosen = 0; chosen < RULES; chosen++)
-		for (unsigned i = 0; (rules & trial) >> chosen & 1 && i < RULES; i++)
-			if (table[i].scheme == table[chosen].scheme && !(trial >> i & 1))
-				rules ^= 1u << chosen | 1u << i;
+		for (unsigned i = 0; rules & trial & gw_rule_bit(chosen) && i < RULES; i++)
+			if (table[i].scheme == table[chosen].scheme && !(trial & gw_rule_bit(i)))
+				rules ^= gw_rule_bit(chosen) | gw_rule_bit(i);
 	rules ^= GW_RULES_UNSETTLED;
 	return rules & trial ? rules : rules | (trial & GW_RULES_KEEP_GLOBAL);
 }
@@ -214,7 +341,7 @@ void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f)
 				    sum->masters + f->masters,	   sum->off_grid + f->off_grid};
 }
 
-static const char *remedy(const struct gw_findings *f, uint32_t rules)
+static const char *remedy(const struct gw_findings *f, uint64_t rules)
 {
 	if (!f->codes || (rules && f->off_grid > f->masters * TOLERANCE * TOLERANCE && !(rules & GW_RULES_FOREIGN)))
 		return "use that output to begin a new run or for `godwit project --like`";
@@ -228,9 +355,9 @@ static const char *remedy(const struct gw_findings *f, uint32_t rules)
 }
 
 /* Training moves the result about as far as the masters. Another grid moves it although they have stayed. */
-const char *gw_findings_warning(const struct gw_findings *f, uint32_t rules, char out[GW_FINDINGS_TEXT])
+const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, char out[GW_FINDINGS_TEXT])
 {
-	const int has_failed = (gw_rules_settle(rules, f->trial) & f->trial & (GW_RULES_UNSETTLED - 1)) != 0;
+	const int has_failed = (gw_rules_settle(rules, f->trial) & f->trial & bits_from(0)) != 0;
 	const int is_regridded = (rules & GW_RULES_FOREIGN && rules & GW_RULES_UNSETTLED) ||
 				 f->to_result > 4 * f->to_masters ||
 				 (f->changed > (has_failed ? 3 : f->codes / 16) && f->changed > 8 * f->moved);

@@ -3,7 +3,8 @@
  * run has one rule for each scheme. It is chosen from the run's checkpoint, and settled by the first masters.
  *
  * `rules` is a word with a bit for each chosen rule, and the flags below. It is stored and sent, so no bit may change
- * its meaning. 0 stands for the first rule of each scheme, without regard to what is served.
+ * its meaning. Release 0.4 knows only what gw_rules_for_release_0_4 leaves of it. 0 stands for the first rule of each
+ * scheme, without regard to what is served.
  */
 #ifndef GW_WEIGHTS_RULE_H
 #define GW_WEIGHTS_RULE_H
@@ -17,6 +18,18 @@ enum {
 	GW_RULE_ROUNDED_QUOTIENT = 8,	 /* The quotients of bf16 masters are rounded to bf16. */
 	GW_RULE_POWER_OF_TWO = 16,	 /* The scale is the least power of two with which the peak is at most top. */
 	GW_RULE_TIES_TO_ZERO = 32,
+	GW_RULE_DIVISOR_IN_BF16 = 1 << 6, /* The scale is stored in full, but bf16 masters are divided by it in bf16. */
+	/* Whose order of operations nvfp4 follows (weights/nvfp4.h). Without any, it is that of the first rule. */
+	GW_RULE_AS_TRANSFORMER_ENGINE = 1 << 7,
+	GW_RULE_AS_STATIC_MODELOPT = 1 << 8,
+	GW_RULE_AS_COMPRESSED_TENSORS = 1 << 9,
+	GW_RULE_AS_VERL = 1 << 10,
+	GW_RULE_NVFP4_ARITHMETIC = 15 << 7,
+	GW_RULE_FOUR_OVER_SIX = 1 << 11,  /* A group's peak becomes 4 instead of 6 if that makes the error smaller. */
+	GW_RULE_ABSOLUTE_ERROR = 1 << 12, /* That error is a sum of magnitudes instead of squares. */
+	GW_RULE_SCALED_ERROR = 1 << 13,	  /* It is computed before the global scale is applied. */
+	GW_RULE_UP_TO_256 = 1 << 14,	  /* The global scale takes the largest group's to 256 instead of 448. */
+	GW_RULE_INEXACT = 1 << 15,	  /* The quantiser's GPU breaks ties in a way that a CPU cannot follow. */
 };
 
 struct gw_rule {
@@ -38,11 +51,14 @@ enum {
 	GW_RULES_UNFUSED = 1 << 23,	/* Shifted by gw_format_fused_set: those weights share no global scale. */
 };
 
+/* The same as GW_RULES_UNFUSED for fp8-tensor, which a checkpoint may have beside nvfp4. */
+#define GW_RULES_TENSOR_UNFUSED (UINT64_C(1) << 56)
+
 /* What quantising has shown. Those of bands, threads and ranks add up. */
 struct gw_findings {
 	/* GW_RULES_UNSETTLED if rules were tried, a bit for each that did not give the served bits, and
 	 * GW_RULES_KEEP_GLOBAL if that was needed. */
-	uint32_t trial;
+	uint64_t trial;
 	const struct gw_rule *rule;
 	/* Of a sample: the sums of squares of the served values, and of their distances to the masters and the result.
 	 */
@@ -53,19 +69,30 @@ struct gw_findings {
 
 /* NULL after the last. */
 const struct gw_rule *gw_rule_at(unsigned i);
+/* That rule's bit in `rules` and in a trial. */
+uint64_t gw_rule_bit(unsigned i);
+/* What the peak of all weights that share a global scale becomes when it is divided by that scale. */
+float gw_rule_global_top(const struct gw_rule *r);
 /* Whether the format can store the rule's scales. */
 int gw_rule_suits(const struct gw_rule *r, const struct gw_format *f);
-const struct gw_rule *gw_rule_for(uint32_t rules, const struct gw_format *f);
+const struct gw_rule *gw_rule_for(uint64_t rules, const struct gw_format *f);
 /* Whether the weight has the global scale of those that engines fuse with it. */
-int gw_rules_fuse(uint32_t rules, const char *weight);
+int gw_rules_fuse(uint64_t rules, const struct gw_format *f, const char *weight);
 
 /* Reads a sample of the checkpoint. Returns 0 if it has no weight in any of the formats. */
-uint32_t gw_rules_of(const struct gw_checkpoint *c);
-uint32_t gw_rules_settle(uint32_t rules, uint32_t trial);
+uint64_t gw_rules_of(const struct gw_checkpoint *c);
+uint64_t gw_rules_settle(uint64_t rules, uint64_t trial);
+
+/* The rules as release 0.4 would have chosen them, for its libraries and for the records that its daemons read. */
+uint32_t gw_rules_for_release_0_4(uint64_t rules);
+/* Whether a library of that release would quantise a format that it knows by another rule. */
+int gw_rules_are_after_0_4(uint64_t rules);
+/* Completes the trial of such a library. It has not tried the later rules, so none of them may be chosen. */
+uint64_t gw_rules_trial_of_release_0_4(uint32_t trial);
 
 void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f);
 /* Writes a warning if the result is on another grid than what was served, and otherwise an empty text. Returns out. */
 enum { GW_FINDINGS_TEXT = 256 };
-const char *gw_findings_warning(const struct gw_findings *f, uint32_t rules, char out[GW_FINDINGS_TEXT]);
+const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, char out[GW_FINDINGS_TEXT]);
 
 #endif

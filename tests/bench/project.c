@@ -30,8 +30,8 @@ static void task(void *ctx, unsigned which, size_t piece)
 	} else if (b->format->scheme == GW_SCHEME_BF16) {
 		gw_rounding_best()->cast(m.p, n, out);
 	} else {
-		if (b->format->scheme == GW_SCHEME_NVFP4)
-			m.global = gw_quantise_global(gw_quantise_peak(m.p, m.width, n, 0), NULL);
+		if (b->format->stored[GW_STORED_GLOBAL].suffix)
+			m.global = gw_quantise_global(m.format, 0, gw_quantise_peak(m.p, m.width, n, 0), NULL);
 		if (gw_quantise(gw_rounding_best(), &m, out, out + n))
 			abort();
 	}

@@ -43,17 +43,17 @@ def refusals(host: Host, w: ref.Tensors, to: str) -> None:
         with refused("no weights in the format nvfp4"):
             Publisher(project="nvfp4").publish(arrays(w))
         return
-    with refused(name, "group that shares one scale"), p.version() as v:
+    with refused(name, "pass as peak" if to == "fp8-tensor" else "group that shares one scale"), p.version() as v:
         v.put(name, q[:, 8:], (0, 8))
     with refused(name, "NaN"):
         p.publish(arrays(w) | {name: q * np.float32("nan")})
     with refused(name):
         Publisher(project="int4-g128" if to == "int4-g32" else "int4-g32").publish({name: q})
-    if to == "nvfp4":
-        peaks(p, name, q)
+    if to in ("nvfp4", "fp8-tensor"):
+        peaks(p, name, q, to)
 
 
-def peaks(p: Publisher, name: str, q: Any) -> None:
+def peaks(p: Publisher, name: str, q: Any, to: str) -> None:
     with refused(name, "twice"):
         p.publish([(name, q)] * 2)
     with refused(name, "did not put"):
@@ -64,10 +64,10 @@ def peaks(p: Publisher, name: str, q: Any) -> None:
             v.put(name, q[1:], (1, 0), peak=peak)
 
     def disagree(rank: int, mine: Publisher) -> None:
-        with refused(f"{name}_scale_2"), mine.version(partial=True) as v:
+        with refused(f"{name}_scale"), mine.version(partial=True) as v:
             v.put(name, q[65 * rank:][:65], (65 * rank, 0), peak=8 + rank)
 
-    together([Publisher(project="nvfp4", rank=r, ranks=2) for r in range(2)], disagree)
+    together([Publisher(project=to, rank=r, ranks=2) for r in range(2)], disagree)
 
 
 def run(host: Host, to: str) -> None:

@@ -55,10 +55,10 @@ def int4(name, x, scale=lambda peak: peak * F(1 / 7), quotient=F, shape="I32", i
             f"{name}_shape": Tensor(shape, np.array(x.shape, f"int{shape[1:]}"))}, codes * spread(F(floats(stored)), x)
 
 
-def fp8(name, x, scale=lambda peak: peak / F(448), dtype="F32", suffix="weight_scale_inv"):
-    s = scale(peaks(x, 128, 128))
+def fp8(name, x, scale=lambda peak: peak / F(448), dtype="F32", suffix="weight_scale_inv", block=(128, 128)):
+    s = scale(peaks(x, *block))
     codes = nearest(x / spread(s, x), E4M3)
-    stored = {"F32": Tensor(dtype, s), "BF16": bf16(s), "F8_E8M0": Tensor(dtype, (s.view("u4") >> 23).astype("u1"))}[dtype]
+    stored = {"F32": Tensor(dtype, s), "BF16": bf16(s)}.get(dtype) or Tensor(dtype, (s.view("u4") >> 23).astype("u1"))
     return ({name: Tensor("F8_E4M3", codes | np.signbit(x).astype("u1") << 7), name.replace("weight", suffix): stored},
             np.copysign(E4M3[codes], x) * spread(rounded(s) if dtype == "BF16" else s, x))
 
@@ -85,12 +85,65 @@ def nvfp4(name, x):
     return {name: Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s), f"{name}_scale_2": Tensor("F32", F([g]))}, values
 
 
+def signed_e2m1(x, factor):
+    """A GPU multiplies by the reciprocal, and keeps the sign of a zero."""
+    codes = nearest(x * spread(factor, x), E2M1)
+    return codes + 8 * np.signbit(x), np.copysign(E2M1[codes], x)
+
+
+def transformer_engine(name, x, largest=448, error=None):
+    """With an `error`, this is four over six."""
+    top, peak = F(6 * largest), abs(x).max()
+    g, p = F(1) / (encode := top / peak), peaks(x, 1, 16)
+    tries = []
+    for exact in (p / F(6) * encode, p / F(6) * encode * F(1.5)) if error else (p * (encode * F(1 / 6)),):
+        s = nearest(exact, E4M3)
+        codes, values = signed_e2m1(x, 1 / (E4M3[s] * g))
+        off = (error or abs)(values * spread(E4M3[s], x) * peak / top - x)
+        tries.append((s, codes, values * spread(E4M3[s] * g, x), sum(off[:, i::16] for i in range(16))))
+    is_four = tries[-1][3] < tries[0][3]
+    s, codes, values = (np.where(spread(is_four, six), four, six) for six, four in zip(tries[0][:3], tries[-1]))
+    return {name: Tensor("U8", nibbles(codes)), f"{name}_scale": Tensor("F8_E4M3", s), f"{name}_scale_2": Tensor("F32", g)}, values
+
+
+def inverse_nvfp4(name, x, ulps=None):
+    """With `ulps` it is verl's kernel, on a GPU whose reciprocals are so far off."""
+    g = F(1) / abs(x).max() * F(2688)
+    if ulps is None:
+        codes, values = e2m1(x, E4M3[s := nearest(g * (peaks(x, 1, 16) / F(6)), E4M3)] / g)
+    else:
+        s = nearest(g * (peaks(x, 1, 16) * F(1 / 6)), E4M3)
+        codes, values = signed_e2m1(x, ((1 / (E4M3[s] * (F(1) / g))).view("i4") + np.int32(ulps)).view(F))
+        codes, values = nibbles(codes), values * spread(E4M3[s] / g, x)
+    return {f"{name}_packed": Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s),
+            f"{name}_global_scale": Tensor("F32", F([g]))}, values
+
+
+def fp8_tensor(name, x, scale=lambda peak: peak / F(448), divide=np.divide, dtype="F32"):
+    s = scale(F([abs(x).max()]))
+    codes = nearest(divide(x, s), E4M3)
+    return ({name: Tensor("F8_E4M3", codes | np.signbit(x).astype("u1") << 7),
+             f"{name}_scale": bf16(s) if dtype == "BF16" else Tensor(dtype, s)}, np.copysign(E4M3[codes], x) * s)
+
+
+def in_bf16(x, s):
+    return rounded(x / rounded(s))
+
+
 ue8m0 = partial(fp8, scale=lambda peak: power_of_two(peak / 448))
 by_division = partial(int4, scale=lambda peak: peak / F(7), shape="I64")
 by_seven_and_a_half = partial(int4, scale=lambda peak: rounded(peak / F(7.5)), quotient=rounded, shape="I64")
 QUANTISERS = {"Kimi": int4, "int4 by division": by_division, "int4 with F16 scales": partial(int4, is_half=True),
               "peak / 7.5": by_seven_and_a_half, "DeepSeek-V3": fp8, "ue8m0": ue8m0, "Qwen": partial(fp8, dtype="BF16"),
               "DeepSeek-V4": partial(ue8m0, dtype="F8_E8M0", suffix="scale"), "gpt-oss": gpt_oss, "unfused nvfp4": nvfp4}
+mxfp8 = partial(ue8m0, dtype="U8", block=(1, 32))
+four_over_six = partial(transformer_engine, largest=256, error=np.square)
+QUANTISERS |= {"DeepSeek-V4.1": partial(ue8m0, dtype="F8_E8M0", suffix="scale", block=(32, 32)), "mxfp8": mxfp8,
+               "four over six": four_over_six, "nvfp4 of compressed-tensors": inverse_nvfp4,
+               "fp8-tensor in bf16": partial(fp8_tensor, scale=lambda peak: rounded(peak / F(448)), divide=in_bf16, dtype="BF16")}
+VARIANTS = [partial(mxfp8, suffix="weight_scale", scale=lambda peak: power_of_two(peak / 447.9)), transformer_engine,
+            partial(transformer_engine, error=abs), partial(transformer_engine, error=np.square), fp8_tensor,
+            partial(fp8_tensor, scale=lambda peak: peak * F(1 / 448), divide=in_bf16)]
 
 
 def masters(shapes=MATRICES):
@@ -166,15 +219,50 @@ class Rules(Fitting):
             self.is_newest(self.quantised(quantiser, w)[0])
         check("reproduce" not in (said := self.said()), said)
 
+    def variants_are_found(self):
+        for quantiser in VARIANTS:
+            base, values = self.quantised(quantiser, w := each(rounded, masters()))
+            for given in w, values:
+                same(load(self.project(self.saved(given), "--like", base)), load(base), quantiser)
+
     def the_rule_lasts(self):
-        """Only the masters can show this rule, which differs from Kimi's in how it breaks ties."""
-        base, _ = self.start(by_division, w := each(rounded, masters()))
-        self.publish(self.saved(w))
-        self.host.restart()
-        for resume in lambda: None, lambda: self.publish(base, "--version", 0, "--rewind"):
-            resume()
-            self.in_halves(w := trained(w))
-            self.is_newest(self.quantised(by_division, w)[0])
+        """Only the masters can show these rules. The first differs from Kimi's in how it breaks ties."""
+        for quantiser in by_division, partial(four_over_six, error=abs):
+            base, _ = self.start(quantiser, w := each(rounded, masters()))
+            self.publish(self.saved(w))
+            self.host.restart()
+            for resume in lambda: None, partial(self.publish, base, "--version", 0, "--rewind"):
+                resume()
+                self.in_halves(w := trained(w))
+                self.is_newest(self.quantised(quantiser, w)[0])
+
+    def the_checkpoint_breaks_ties(self):
+        """A peak of 21 / 128 makes the global scale a power of two, under which many masters lie between two codes."""
+        w = each(lambda x: rounded(np.where(x == x.max(), F(21 / 128), x)), masters({"l.q_proj.weight": (256, 256)}))
+        results = []
+        for ulps in -1, 1:
+            base, _ = self.start(partial(inverse_nvfp4, ulps=ulps), w)
+            results.append(load(base)["l.q_proj.weight_packed"].array)
+            check(not self.in_halves(w) and not self.in_halves(w), "the original masters give a patch")
+            self.in_halves(later := trained(w, 2e-3))
+            done = Publisher().publish({name: t.array for name, t in load(self.quantised(partial(inverse_nvfp4, ulps=0), later)[0]).items()})
+            check(done.changed < done.elements / 1000, f"more than ties have kept their first bits: {done}")
+        check((results[0] != results[1]).any(), "the two GPUs agree")
+
+    def a_checkpoint_has_several_formats(self):
+        """As in Nemotron 3, fp8 and nvfp4 are mixed. Here only the second shares its scale, and activations have scales too."""
+        w = each(rounded, masters({f"{block}.{name}_proj.weight": (128, 256) for block in "ab" for name in ("gate", "up")}))
+        w["a.up_proj.weight"].flat[0] = w["a.gate_proj.weight"].flat[0]
+        inputs = {name.replace("weight", "input_scale"): Tensor("F32", F(0.25)) for name in w}
+        tensors = {name: t for weight, x in w.items() for name, t in (nvfp4 if weight[0] == "a" else fp8_tensor)(weight, x)[0].items()}
+        base = save(self.host.fleet.root, tensors | inputs, config='{"quantization_config": {"quant_algo": "MIXED_PRECISION"}}')
+        same(load(self.project(self.saved(w), "--like", base)), load(base), "mixed")
+        with Publisher(base.name, checkpoint=base) as p:
+            check(not p.publish(arrays(w)).changed, "the original masters give a patch")
+            w["a.up_proj.weight"].flat[0] = 0
+            check(p.publish(arrays(w)).changed < 16, "a fused weight has got a global scale of its own")
+            with refused("input_scale"):  # A trainer that has one of these scales has lost the others.
+                p.publish(arrays(w) | {"a.up_proj.input_scale": np.array(0.5, F)})
 
     def dequantised_weights_are_trained(self):
         _, values = self.start(int4, masters())
@@ -241,12 +329,23 @@ class Rules(Fitting):
             self.is_newest(base)
 
     def scales_are_kept(self):
-        for quantiser, shapes, name in (int4, MATRICES, "int4-g32"), (gpt_oss, STACK, "mxfp4"):
+        for quantiser, shapes, name in (int4, MATRICES, "int4-g32"), (gpt_oss, STACK, "mxfp4"), (mxfp8, MATRICES, "mxfp8"):
             base, _ = self.start(quantiser, w := each(rounded, masters(shapes)))
             with Publisher(project=name, keep_scales=True) as p:
                 check(not p.publish(arrays(w)).changed, "kept scales give a patch")
                 p.publish(arrays(w := trained(w)))
                 check(not p.publish(arrays(w)).changed, "kept scales give a patch after a step")
+        for quantiser, name, scale in ((four_over_six, "nvfp4", "_scale_2"), (inverse_nvfp4, "nvfp4", "_global_scale"),
+                                       (fp8_tensor, "fp8-tensor", "_scale")):
+            base, _ = self.start(quantiser, w := each(rounded, masters()))
+            with Publisher(project=name, keep_scales=True) as p:
+                check(not p.publish(arrays(w)).changed, "kept scales give a patch")
+                p.publish(arrays(w := trained(each(lambda x: x * F(1.01), w))))
+            self.is_newest(kept := self.project(self.saved(w), "--like", base, "--keep-scales", base))
+            old, new, fresh = (load(folder) for folder in (base, kept, self.quantised(quantiser, w)[0]))
+            check(old[key := f"l.q_proj.weight{scale}"].array == new[key].array != fresh[key].array, f"{key} was not kept")
+            moved = [(old[key := "l.q_proj.weight_scale"].array != t[key].array).mean() for t in (new, fresh)]
+            check(moved[0] < moved[1] / 2, f"{name}: these shares of the kept and the fresh scales have changed: {moved}")
         for keeps in False, True:  # The smallest step takes a dequantised peak of 6 to the next power of two.
             _, values = self.start(gpt_oss, masters(STACK))
             done = Publisher(project="mxfp4", keep_scales=keeps).publish(each(lambda x: x * F(1.0001), values))
@@ -298,10 +397,11 @@ class Rules(Fitting):
         library = old_build(os.environ.get("OLD", "")) / ".libs/libgodwit.so"
         program = f"import godwit, numpy; godwit.Publisher().publish({{k: numpy.ones(s, 'f4') for k, s in {MATRICES}.items()}})"
         env = os.environ | {"GODWIT_LIBRARY": str(library), "PYTHONPATH": str(TOP / "contrib/python")}
-        for quantiser in by_division, ue8m0, by_seven_and_a_half, fp8:
+        unknown = [four_over_six] if b"peak / 7.5" in library.read_bytes() else [by_division, ue8m0, four_over_six]
+        for quantiser in by_division, ue8m0, by_seven_and_a_half, fp8, four_over_six:
             self.start(quantiser, masters())
             done = subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True, check=False)
-            check(not done.returncode and ("too old" in done.stderr) == (quantiser in (by_division, ue8m0)), done.stderr)
+            check(not done.returncode and ("too old" in done.stderr) == (quantiser in unknown), done.stderr)
 
     def the_checkpoint_is_elsewhere(self):
         for is_given in False, True:
@@ -339,7 +439,8 @@ def test():
         in_order(story.the_rule_lasts, story.dequantised_weights_are_trained, story.scales_are_kept, story.an_unknown_grid_is_reported,
                  story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere, story.names_and_shapes,
                  story.history_does_not_matter, story.a_near_grid_is_reported, story.a_projection_keeps_the_grid,
-                 story.a_stream_has_old_scales, story.the_checkpoint_stays_mapped)
+                 story.a_stream_has_old_scales, story.the_checkpoint_breaks_ties, story.a_checkpoint_has_several_formats,
+                 story.variants_are_found, story.the_checkpoint_stays_mapped)
 
 
 if __name__ == "__main__":

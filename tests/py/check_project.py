@@ -82,6 +82,7 @@ def refusals(work: Path) -> None:
         *((1, "m.weight: the tensor contains NaN", [save(work, {"m.weight": diverged}), "--to", to]) for to in ref.GROUPS),
         (2, "int4-g128", [good, "--to", "int3"]),
         (1, "40 columns", [save(work, {"m.weight": normal(2, 40)}), "--to", "nvfp4"]),
+        (1, "40 columns", [save(work, {"m.weight": normal(2, 40)}), "--to", "mxfp8"]),
         (1, "stacked", [save(work, {"experts.down_proj": normal(2, 2, 32)}), "--to", "mxfp4"]),
         (1, "no matrix", [save(work, {"w": normal(2, 32)}), "--to", "mxfp4"]),
         (1, "master weights must be F32, BF16 or F16", [project(good, "int4-g32"), "--to", "bf16"]),
@@ -101,7 +102,7 @@ def main(work: Path) -> None:
     extremes = {"zero.weight": normal(2, 128, size=0), "tiny.weight": normal(2, 128, size=1e-41), "empty.weight": normal(0, 128),
                 "huge.weight": normal(2, 128, size=5e37), "bits": Tensor("F32", np.frombuffer(RNG.bytes(40004), F))}
     for to in ref.FORMATS:
-        ragged = {"ragged.weight": normal(129, 183)} if "fp8" in to else {}
+        ragged = {"ragged.weight": normal(129, 183)} if to.startswith("fp8") else {}
         follows_the_page(work, masters("F32") | extremes | ragged, to)
         follows_the_page(work, masters("BF16") | ref.project(extremes | ragged, "bf16"), to)
         hostile_scales(work, to)

@@ -16,14 +16,15 @@ import torch  # noqa: E402
 from compressed_tensors.compressors import BaseCompressor  # noqa: E402
 from compressed_tensors.quantization import preset_name_to_scheme  # noqa: E402
 from compressed_tensors.quantization.utils import calculate_qparams  # noqa: E402
-from modelopt.torch.quantization.qtensor import FP8QTensor, NVFP4QTensor  # noqa: E402
+from modelopt.torch.quantization.qtensor import FP8QTensor, MXFP8QTensor, NVFP4QTensor  # noqa: E402
+from modelopt.torch.quantization.utils import reduce_block_amax, reduce_block_padding  # noqa: E402
 from projecting import TOP, load, masters, project, save, stepped  # noqa: E402
 from safetensors.torch import load_file  # noqa: E402
 
 Tensors = dict[str, torch.Tensor]
 PRESETS = {"fp8-block128": ("FP8_BLOCK", "float-quantized"), "fp8-channel": ("FP8_DYNAMIC", "float-quantized"),
            "mxfp4": ("MXFP4A16", "mxfp4-pack-quantized"), "int4-g32": ("W4A16", "pack-quantized"),
-           "int4-g128": ("W4A16", "pack-quantized")}
+           "int4-g128": ("W4A16", "pack-quantized"), "mxfp8": ("MXFP8", "mxfp8-quantized")}
 
 
 def compressed_tensors(w: torch.Tensor, to: str) -> Tensors:
@@ -43,7 +44,18 @@ def modelopt_nvfp4(w: torch.Tensor, fused: list[torch.Tensor]) -> Tensors:
 
 
 def references(w: torch.Tensor, fused: list[torch.Tensor], to: str) -> Iterator[Tensors]:
-    if "fp8" in to:
+    if to == "mxfp8":
+        values, scale = MXFP8QTensor.quantize(w)
+        yield {"weight": values._quantized_data, "weight_scale": scale}
+    elif to == "fp8-tensor":
+        scale = FP8QTensor.quantize(torch.cat(fused).float())[1]
+        yield {"weight": FP8QTensor.quantize(w.float(), scale)[0]._quantized_data, "weight_scale": scale}
+    elif to == "fp8-block32":  # ModelOpt rounds such scales up only for MXFP8, and DeepSeek's peaks are at least 1e-4.
+        blocks = {-1: 32, -2: 32}
+        peaks = reduce_block_amax(reduce_block_padding(w, blocks), blocks).float().clamp(min=1e-4)
+        scale = MXFP8QTensor._compute_e8m0_exponent(peaks).exp2()
+        yield {"weight": FP8QTensor.quantize(w.float(), scale, block_sizes=blocks)[0]._quantized_data, "weight_scale": scale}
+    elif "fp8" in to:
         yield compressed_tensors(w.float(), to)
         how = {"block_sizes": {-1: 128, -2: 128}} if "block" in to else {"axis": 0}
         values, scale = FP8QTensor.quantize(w.float(), **how)

@@ -20,10 +20,11 @@ F = np.float32
 E2M1 = F([0, 0.5, 1, 1.5, 2, 3, 4, 6])
 E4M3 = F([m / 512 if e == 0 else (8 + m) * 2.0 ** (e - 10) for e in range(16) for m in range(8)][:127])
 GROUPS = {"fp8-block128": (128, 128), "fp8-channel": (1, 0), "nvfp4": (1, 16), "mxfp4": (1, 32), "int4-g32": (1, 32),
-          "int4-g128": (1, 128)}
+          "int4-g128": (1, 128), "fp8-block32": (32, 32), "fp8-tensor": (0, 0), "mxfp8": (1, 32)}
 FORMATS = ["bf16", *GROUPS]
 # "kimi" is int4-g32 in the layout and by the rule of slime, which only a checkpoint can ask for.
-FITS = {"kimi": (6.5, 7.25), "fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75)}
+FITS = {"kimi": (6.5, 7.25), "fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75),
+        "ue8m0": (208, 464), "mxfp8": (208, 464)}
 LEFT = (r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
         r"eh_proj|mtp\.fc\.|indexer\.weights_proj|\.in_proj_(a|b|ba)\.")
 LEFT_F32 = "e_score_correction_bias|expert_bias|A_log|inv_freq"
@@ -59,6 +60,11 @@ def fresh_scales(kind: str, peak: Any, g: Any) -> Tensor:
     if kind == "mxfp4":
         fraction, exponent = np.frexp(peak)
         return Tensor("U8", (np.maximum(exponent + 124 + (fraction >= 0.875), 0) * (peak > 0)).astype("u1"))
+    if kind in ("ue8m0", "mxfp8"):
+        exponent = np.ceil(np.log2(peak.astype("f8") / 448))
+        if kind == "mxfp8":
+            return Tensor("U8", np.maximum(exponent + 127, 0).astype("u1"))
+        return Tensor("F32", F(2 ** np.maximum(exponent, -22)))
     if kind == "kimi":
         return bf16(seventh(peak))
     s = floats(bf16(peak / F(7.5)))
@@ -80,15 +86,16 @@ def fused(name: str, masters: Tensors) -> list[str]:
     return [n for words in FUSED if last in words for word in words if (n := f"{stem}.{word}.weight") in masters] or [name]
 
 
-def global_scale(names: list[str], masters: Tensors, old: Tensors | None) -> Any:
+def global_scale(names: list[str], masters: Tensors, old: Tensors | None, suffix: str = "_scale_2", top: int = 2688,
+                 most: int = 2912) -> Any:
     peak = max(abs(floats(masters[n])).max() for n in names)
-    g = F(old[names[0] + "_scale_2"].array if old else 0)
-    g = g if fits(peak, g, 1344, 2912) else peak / F(2688)
+    g = F(old[names[0] + suffix].array if old else 0)
+    g = g if fits(peak, g, top / 2, most) else peak / F(top)
     return g if g >= 2**-126 else F(1)
 
 
 def values(kind: str, q: Any, master: str, g: Any) -> Tensors:
-    if kind == "fp8":
+    if kind in ("fp8", "ue8m0", "mxfp8"):
         return {"": Tensor("F8_E4M3", nearest(q, E4M3) | np.signbit(q).astype("u1") << 7)}
     if kind == "kimi":
         return values("int4", q, "F32", g) | {"_shape": Tensor("I32", np.array(q.shape, "i4"))}
@@ -103,7 +110,11 @@ def values(kind: str, q: Any, master: str, g: Any) -> Tensors:
 
 
 def quantise(name: str, masters: Tensors, to: str, old: Tensors | None) -> Tensors:
-    x, kind, suffix = floats(masters[name]), to.split("-")[0], "_scale_inv" if to == "fp8-block128" else "_scale"
+    x, suffix = floats(masters[name]), "_scale_inv" if "block" in to else "_scale"
+    kind = "ue8m0" if to == "fp8-block32" else to.split("-")[0]
+    if to == "fp8-tensor":
+        g = global_scale(fused(name, masters), masters, old, suffix, 448, 464)
+        return {name: values(kind, x / g, masters[name].dtype, g)[""], name + suffix: Tensor("F32", g)}
     rows, cols = (1, 32) if to == "kimi" else (GROUPS[to][0], GROUPS[to][1] or x.shape[1])
     peak = np.maximum.reduceat(np.maximum.reduceat(abs(x), range(0, x.shape[1], cols), 1), range(0, len(x), rows), 0)
     g = global_scale(fused(name, masters), masters, old) if kind == "nvfp4" else None

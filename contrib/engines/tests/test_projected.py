@@ -26,6 +26,7 @@ from project_ref import FORMATS  # noqa: E402
 from projecting import project  # noqa: E402
 
 FUSED = {"qkv_proj": ("q_proj", "k_proj", "v_proj"), "gate_up_proj": ("gate_proj", "up_proj")}
+ON_A_GPU_ONLY = ("fp8-block32", "fp8-tensor", "mxfp8")
 PADDED = ("embed_tokens", "lm_head")
 NOT_OF_WEIGHTS = ("input_scale", "q_scale", "k_scale", "v_scale", "prob_scale", "_zero_point")
 SCHEMES = "compressed_tensors.schemes.compressed_tensors_"
@@ -91,6 +92,9 @@ def main(engine: str, work: Path) -> None:
     masters = small.dense(work / "masters", kv_heads=4)
     torch.set_default_dtype(torch.bfloat16)
     for to in FORMATS:
+        if to in ON_A_GPU_ONLY:
+            print(f"SKIP: {to} is loaded by test_gpu_paths.py")
+            continue
         folder = project(masters, to, "--leave", "layers.1.self_attn")
         with {"vllm": vllm_model, "sglang": sglang_model}[engine](folder) as model:
             check(model, folder)

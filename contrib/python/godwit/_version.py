@@ -151,7 +151,7 @@ class Version:
         held: dict[str, list[tuple[str, Any]]] = {}
         for name, tensor in tensors:
             module, _, leaf = name.rpartition(".")
-            if leaf not in ("weight_scale", "weight_shape"):
+            if leaf not in ("weight_scale", "weight_shape", "weight_global_scale"):
                 if leaf in ("weight", "weight_packed"):
                     is_float = str(getattr(tensor, "dtype", "")).endswith(("float16", "float32", "uint16"))
                     has_master[module] = is_float and (slicing := self.slicing(name, 2)) is not None and not slicing.dtype

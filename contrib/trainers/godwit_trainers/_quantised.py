@@ -24,8 +24,18 @@ _NARROWER = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
 def suits(quantization_config: Mapping[str, Any] | None, options: Mapping[str, Any]) -> bool:
-    """The quantisers of slime and Miles cannot keep scales, and go by the trainer's GPU instead of the checkpoint's scale_fmt."""
-    return bool(quantization_config and not options.get("keep_scales") and quantization_config.get("scale_fmt") != "ue8m0")
+    """Whether the quantisers of slime and Miles can give the checkpoint's format. They cannot keep scales."""
+    if not quantization_config or options.get("keep_scales"):
+        return False
+    method = quantization_config.get("quant_method")
+    if method == "mxfp8":  # Its scales are always ue8m0.
+        return True
+    if method == "modelopt":
+        return bool(quantization_config.get("quant_algo") == "NVFP4")
+    if method == "compressed-tensors":  # They would write int4 for all of its formats.
+        return bool(quantization_config.get("format", "pack-quantized") == "pack-quantized")
+    # For fp8 they go by the trainer's GPU instead of scale_fmt, and have no scales for activations.
+    return quantization_config.get("scale_fmt") != "ue8m0" and quantization_config.get("activation_scheme") != "static"
 
 
 def warn_if_changed(first: Published) -> None:

@@ -359,6 +359,12 @@ def miles_protocol(host: Host) -> None:
             hook.install(args)
         with raises(RuntimeError, "has not called"):
             actor().weight_updater = "one that uses NCCL"
+        for config, is_used in (({"quant_method": "mxfp8", "scale_fmt": "ue8m0"}, True),
+                                ({"quant_method": "modelopt", "quant_algo": "NVFP4"}, True),
+                                ({"quant_method": "modelopt", "quant_algo": "MXFP8"}, False),
+                                ({"quant_method": "fp8", "activation_scheme": "static"}, False),
+                                ({"quant_method": "compressed-tensors", "format": "nvfp4-pack-quantized"}, False)):
+            check((WeightUpdater(args, [], quantization_config=config).config is config) == is_used, f"Miles's quantiser and {config}")
         actor().weight_updater = made = WeightUpdater(args, [], quantization_config={"scale_fmt": "ue8m0"})
         check(made.config is None, "Miles would choose the scales by the trainer's GPU")
         protocol = made.protocol

@@ -21,6 +21,7 @@ from harness.publishing import godwit, trainer_host
 from check_quantisers import compressed_tensors, modelopt_nvfp4
 from fitting import Fitting
 from modelopt.torch.quantization.qtensor import FP8QTensor, MXFP4QTensor
+from recipe_quantisers import RECIPES, Quantiser
 from safetensors.torch import load_file, save_file
 
 from godwit_trainers import fsdp
@@ -64,8 +65,9 @@ def trainers_quantisers(trainer, fp8_kernel):
             f"{trainer} fp8": fp8, f"{trainer} fp8 converter": lambda w: dict(zip(BLOCKS, tool["block_fp8"](w, (128, 128))))}
 
 
-def bridge_fp8(w, dtype, names=BLOCKS):
-    return dict(zip(names, BRIDGE.quantize_fp8_e4m3fn_like_scale(w, torch.empty([n // 128 for n in w.shape], dtype=dtype))))
+def bridge_fp8(w, dtype, names=BLOCKS, block=128):
+    like = torch.empty([n // block for n in w.shape], dtype=dtype)
+    return dict(zip(names, BRIDGE.quantize_fp8_e4m3fn_like_scale(w, like, block_size=block)))
 
 
 def bridge_mxfp4(w):
@@ -90,6 +92,7 @@ QUANTISERS = {
     "Megatron-Bridge fp8": partial(bridge_fp8, dtype=torch.float32),
     "Megatron-Bridge fp8 with bf16 scales": partial(bridge_fp8, dtype=torch.bfloat16),
     "Megatron-Bridge fp8 with E8M0 scales": partial(bridge_fp8, dtype=torch.float8_e8m0fnu, names=SCALED),
+    "Megatron-Bridge fp8-block32": partial(bridge_fp8, dtype=torch.float8_e8m0fnu, names=SCALED, block=32),
     "Megatron-Bridge mxfp4": bridge_mxfp4,
     "ModelOpt fp8": partial(modelopt, cls=FP8QTensor, names=BLOCKS, block_sizes={-1: 128, -2: 128}),
     "ModelOpt mxfp4": partial(modelopt, cls=MXFP4QTensor, names=PACKED, block_size=32),
@@ -126,6 +129,31 @@ class Quantisers(Fitting):
             publisher.publish(w := {name: (x + 1e-3 * torch.randn(x.shape)).bfloat16() for name, x in w.items()})
             check(publisher.publish(quantised(w, quantiser), publisher.newest).already, "a step gives other bits")
 
+    def by_recipe(self, w, quantiser):
+        fused = {name: [x for other, x in w.items() if ("down" in other) == ("down" in name)] for name in w}
+        (folder := self.place()).mkdir()
+        save_file({name.removesuffix("weight") + key: t.contiguous().clone() for name, x in w.items()
+                   for key, t in quantiser.quantise(x, fused[name]).items()}, folder / "model.safetensors", {"format": "pt"})
+        return folder
+
+    def recipe(self, quantiser: Quantiser):
+        """The weights have outliers, and rows that have died out."""
+        for dtype in (torch.bfloat16, torch.float32)[:1 + quantiser.takes_fp32]:
+            sizes = torch.cat([torch.zeros(1), 2.0 ** -torch.arange(31), torch.ones(224)])[:, None]
+            draw = partial(torch.distributions.StudentT(6).sample, (len(sizes), quantiser.columns))
+            w = {f"l.experts.0.{name}_proj.weight": (0.01 * sizes * draw() + 0).to(dtype)  # Adding 0 removes negative zeros.
+                 for name in ("gate", "up", "down")}
+            base = self.by_recipe(w, quantiser)
+            with godwit.Publisher(base.name, checkpoint=base) as publisher:
+                for _ in range(2):  # The second version is made by the rule that the first has settled.
+                    check(not (changed := publisher.publish(w).changed), f"unchanged weights in {dtype} change {changed} elements")
+                publisher.publish(w := {name: (x + 1e-3 * sizes * torch.randn(x.shape)).to(dtype) for name, x in w.items()})
+                done = publisher.publish(load_file(self.by_recipe(w, quantiser) / "model.safetensors"))
+                check(done.changed <= (0 if quantiser.is_exact else done.elements // 500),
+                      f"a step in {dtype} gives other bits in {done.changed} of {done.elements} elements")
+                if done.changed:
+                    print(f"after a step in {dtype}, {done.changed} of {done.elements} elements differ")
+
     def released(self, model, quantiser, settings):
         model.save_pretrained(folder := self.place())
         config = json.loads((folder / "config.json").read_text())
@@ -157,6 +185,7 @@ class Quantisers(Fitting):
 
 def cases(story):
     yield from ((name, partial(story.original_masters, quantiser)) for name, quantiser in QUANTISERS.items())
+    yield from ((name, partial(story.recipe, quantiser)) for name, quantiser in RECIPES.items())
     fp8 = {"quant_method": "fp8", "activation_scheme": "dynamic", "weight_block_size": [128, 128]}
     dequantised = partial(story.loaded, quantization_config=transformers.FineGrainedFP8Config(dequantize=True))
     yield "DeepSeek", partial(dequantised, "deepseek_v3", GROUPED, ue8m0, fp8 | {"scale_fmt": "ue8m0"})
@@ -192,7 +221,8 @@ def test():
                 torch.manual_seed(1)
                 try:
                     case()
-                    print(f"{name}: an empty patch before training, and the quantiser's bits after a step")
+                    ties = "" if name not in RECIPES or RECIPES[name].is_exact else ", except for ties"
+                    print(f"{name}: an empty patch before training, and the quantiser's bits after a step{ties}")
                     if name.startswith(("slime int4", "miles int4", "dense int4", "Kimi")):
                         print(f"SKIP: {name} is compared with this test's stand-in, and not with the trainers' CUDA kernel")
                 except Exception as error:

@@ -55,6 +55,12 @@ static int project(const struct gw_precision *to, struct gw_checkpoint *masters,
 	if (!err && strncmp(opt.format->name, to->name, strlen(to->name)))
 		err = gw_diag_set(why, GW_ECONFIG, "%s has the format %s; correct publish.precisions", to->reference,
 				  opt.format->name);
+	/* A rank passes one peak for a weight, and nvfp4 may need another than this format. */
+	if (!err && opt.format->scheme == GW_SCHEME_FP8_TENSOR)
+		err = gw_diag_set(why, GW_ECONFIG,
+				  "%s has the format %s, which cannot be one of several precisions; publish it as a "
+				  "run of its own",
+				  to->reference, opt.format->name);
 	opt.reader = restated.reader;
 	opt.watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
 	(void)gw_publish_remove(j->ws.fs, j->source);

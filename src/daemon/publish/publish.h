@@ -107,7 +107,7 @@ struct gw_publish_request {
 	const char *note;   /* a remark with which the result's note begins, or NULL */
 	int is_for_one_precision; /* The ranks publish the others themselves. */
 	const char *guess;  /* a warning that the ranks may be of different jobs or steps, or NULL */
-	uint32_t trial;     /* of the ranks, as in gw_findings */
+	uint64_t trial;     /* of the ranks, as in gw_findings */
 	const char *adapter; /* If this is not empty, `path` is an adapter of that name (proto/ADAPTERS.md), */
 	int has_bases;      /* for this range of versions, or else for the newest. */
 	uint64_t base_from, base_to;

@@ -47,10 +47,10 @@ struct gw_publish_job {
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t to;
 	struct gw_bridges bridges; /* those that are listed; a job that makes an anchor puts its own in their place */
-	uint32_t rules;           /* by which masters are quantised */
+	uint64_t rules;           /* by which masters are quantised */
 	const char *origin;       /* the path of the run's first checkpoint */
 	/* made */
-	uint32_t trial;           /* of those rules, as in gw_findings */
+	uint64_t trial;           /* of those rules, as in gw_findings */
 	struct gw_stopwatch watch;
 	struct gw_checkpoint *given; /* what `source` names; it stays open until the head is announced */
 	int owns_assembly;        /* it was made from `source` */

@@ -7,7 +7,9 @@
 #include "base/utf8.h"
 #include "daemon/publish/publish_inside.h"
 
-enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16 };
+/* The slot has two runs with their rules as release 0.4 knows them. Their full rules follow, unless it wrote the slot.
+ */
+enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16, RUNS = 2 };
 
 static const char magic[8] = "GWRULE1";
 
@@ -20,10 +22,10 @@ static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_B
 int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why)
 {
 	char name[SLOT_NAME_BYTES], found[sizeof magic];
-	struct gw_run_rules run = {0};
+	struct gw_run_rules runs[RUNS] = {0};
 	uint8_t *bytes;
 	struct gw_rd r;
-	size_t n;
+	size_t n, count = 0;
 	const int err = gw_store_get(p->cfg.store, slot_name(p, name), &bytes, &n, NULL);
 
 	p->rules.origin = p->sources.origin.fingerprint[0];
@@ -36,12 +38,19 @@ int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why)
 				   p->cfg.state, name, gw_err_text(err));
 	gw_rd_init(&r, bytes, n);
 	gw_rd_copy(&r, found, sizeof found);
-	while (!r.err && !memcmp(found, magic, sizeof magic)) {
-		run.origin = gw_rd_u64(&r);
-		run.rules = gw_rd_u32(&r);
-		gw_rd_copy(&r, run.checkpoint, sizeof run.checkpoint - 1);
-		if (!r.err && (!p->sources.has_origin || run.origin == p->sources.origin.fingerprint[0]))
-			p->rules = run;
+	for (; count < RUNS && !memcmp(found, magic, sizeof magic); count++) {
+		runs[count].origin = gw_rd_u64(&r);
+		runs[count].rules = gw_rd_u32(&r);
+		gw_rd_copy(&r, runs[count].checkpoint, sizeof runs->checkpoint - 1);
+		if (r.err)
+			break;
+	}
+	for (size_t i = 0; i < count; i++) {
+		const uint64_t all_rules = gw_rd_u64(&r);
+
+		runs[i].rules = r.err ? runs[i].rules : all_rules;
+		if (!p->sources.has_origin || runs[i].origin == p->sources.origin.fingerprint[0])
+			p->rules = runs[i];
 	}
 	free(bytes);
 	return 0;
@@ -56,11 +65,13 @@ static int save(const struct gw_publisher *p, const struct gw_run_rules *next, s
 
 	gw_wr_init(&w, GW_STORE_SLOT_MAX);
 	gw_wr_bytes(&w, magic, sizeof magic);
-	for (size_t i = 0; i < 2; i++) {
+	for (size_t i = 0; i < RUNS; i++) {
 		gw_wr_u64(&w, runs[i]->origin);
-		gw_wr_u32(&w, runs[i]->rules);
+		gw_wr_u32(&w, gw_rules_for_release_0_4(runs[i]->rules));
 		gw_wr_bytes(&w, runs[i]->checkpoint, sizeof next->checkpoint - 1);
 	}
+	for (size_t i = 0; i < RUNS; i++)
+		gw_wr_u64(&w, runs[i]->rules);
 	err = w.err ? w.err : gw_store_put(p->cfg.store, slot_name(p, name), w.p, w.n, why);
 	gw_wr_free(&w);
 	return err;
@@ -75,7 +86,7 @@ int gw_run_rules_prepare(const struct gw_publisher *p, struct gw_run_rules *next
 	return save(p, next, why);
 }
 
-int gw_run_rules_settle(struct gw_publisher *p, uint32_t trial, struct gw_diag *why)
+int gw_run_rules_settle(struct gw_publisher *p, uint64_t trial, struct gw_diag *why)
 {
 	struct gw_run_rules settled = p->rules;
 	int err;

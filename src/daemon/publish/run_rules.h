@@ -11,7 +11,7 @@ struct gw_publisher;
 
 struct gw_run_rules {
 	uint64_t origin; /* half of the fingerprint of the run's first checkpoint */
-	uint32_t rules;
+	uint64_t rules;
 	char checkpoint[1025];
 };
 
@@ -21,6 +21,6 @@ int gw_run_rules_load(struct gw_publisher *p, struct gw_diag *why);
 int gw_run_rules_prepare(const struct gw_publisher *p, struct gw_run_rules *next, const char *checkpoint,
 			 const char *run_name, struct gw_diag *why);
 /* Takes the `trial` of a version's findings, before that version is recorded. */
-int gw_run_rules_settle(struct gw_publisher *p, uint32_t trial, struct gw_diag *why);
+int gw_run_rules_settle(struct gw_publisher *p, uint64_t trial, struct gw_diag *why);
 
 #endif

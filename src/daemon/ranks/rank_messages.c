@@ -157,7 +157,8 @@ static int take_receipt(struct gw_rank_connection *c, const struct gw_m_pub_rece
 {
 	if (m->batches != c->batches)
 		return GW_ETRUNC;
-	c->driver->trial |= m->trial;
+	c->driver->trial |= m->knows_all_rules ? m->all_trial : gw_rules_trial_of_release_0_4(m->trial);
+	c->driver->has_rank_of_0_4 |= !m->knows_all_rules;
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_PASS_ENDED, .is_current = m->is_current});
 	return 0;
 }

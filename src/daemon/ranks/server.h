@@ -84,7 +84,8 @@ struct gw_version_driver {
 	struct gw_wr models;	       /* for pub_proceed */
 	int is_store_damaged;
 
-	uint32_t trial;						  /* of all receipts */
+	uint64_t trial;						  /* of all receipts */
+	int has_rank_of_0_4;					  /* One came from a library of that release. */
 	atomic_int spoilt;					  /* The intake has refused a batch. */
 	uint64_t taken_batches[GW_PUT_RANKS_MAX][GW_PASS_BODIES]; /* by rank, of the first two passes */
 	struct gw_publish_result result;			  /* of the last seal */

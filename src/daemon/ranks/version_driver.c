@@ -51,6 +51,7 @@ static void open_version(struct gw_version_driver *driver, const struct gw_rank_
 	memcpy(driver->keep, leader->keep, sizeof driver->keep);
 	driver->remark[0] = 0;
 	driver->trial = 0;
+	driver->has_rank_of_0_4 = 0;
 	driver->spoilt = 0;
 }
 
@@ -66,7 +67,8 @@ static void describe_base(const struct gw_version_driver *driver, const struct g
 	out->tensors = gw_image_tensors(base->image);
 	if (rank->begin.owns_tiles || rank->begin.token)
 		out->layout = gw_image_layout(base->image);
-	out->rules = newest->rules;
+	out->rules = gw_rules_for_release_0_4(newest->rules);
+	out->all_rules = newest->rules;
 	out->checkpoint = gw_text_of(driver->publisher->rules.checkpoint);
 	memcpy(out->run, newest->run, sizeof out->run);
 	memcpy(out->manifest, base->manifest.b, sizeof out->manifest);
@@ -222,7 +224,11 @@ static int has_rank_without_rules(const struct gw_version_driver *driver)
 {
 	const struct gw_rank_version *v = driver->version;
 
-	if (v->begin.turn != 1 || !(driver->newest.rules & ~(uint32_t)(GW_RULES_DEFAULT | GW_RULES_UNSETTLED)))
+	if (v->begin.turn != 1)
+		return 0;
+	if (driver->has_rank_of_0_4 && gw_rules_are_after_0_4(driver->newest.rules))
+		return 1;
+	if (!(gw_rules_for_release_0_4(driver->newest.rules) & ~(uint32_t)(GW_RULES_DEFAULT | GW_RULES_UNSETTLED)))
 		return 0;
 	for (uint32_t i = 0; i < v->ranks; i++)
 		if (!v->places[i].token)

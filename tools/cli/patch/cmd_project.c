@@ -115,7 +115,7 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 		err = gw_format_find(&opt->format, opt->format->name, &a->why);
 	if (!err && keep)
 		err = gw_checkpoint_open_model(&old, a->fs, keep, &a->why);
-	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&
+	if (!err && opt->format->scheme != GW_SCHEME_BF16 && !gw_checkpoint_is_file(masters) &&
 	    !gw_checkpoint_find_other(masters, "config.json"))
 		(void)fprintf(stderr,
 			      "godwit project: %s has no config.json, so engines cannot detect the format of the "
@@ -157,7 +157,8 @@ static int run(struct args *a)
 
 static const struct opt opts[] = {
 	{"o", "NEW", "checkpoint to write"},
-	{"to", "FORMAT", "bf16, fp8-block128, fp8-channel, nvfp4, mxfp4, int4-g32 or int4-g128 (the format to convert to)"},
+	{"to", "FORMAT",
+	 "bf16, fp8-block128, fp8-block32, fp8-channel, fp8-tensor, mxfp8, nvfp4, mxfp4, int4-g32 or int4-g128"},
 	{"keep-scales", "OLD",
 	 "reuse the quantisation scales of OLD, the previous output, where possible; this makes patches smaller"},
 	{"leave", "WORD,WORD",

@@ -3,7 +3,7 @@
 #include "base/rng.h"
 #include "tests/unit/support/unit.h"
 #include "tests/unit/layers/weights/weights.h"
-#include "weights/quantise.h"
+#include "weights/nvfp4.h"
 
 enum { ROW = 1 << 16 };
 
@@ -78,6 +78,13 @@ START_TEST(ramps_give_what_dividing_does)
 }
 END_TEST
 
+static int quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales)
+{
+	if (gw_rule_for(m->rules, m->format)->flags & GW_RULE_NVFP4_ARITHMETIC)
+		return gw_nvfp4_quantise(with, m, values, scales);
+	return gw_quantise(with, m, values, scales);
+}
+
 /* Buffers end where their contents do, for the sanitizers. */
 static void compare(struct gw_matrix m, struct gw_rng *rng)
 {
@@ -89,14 +96,15 @@ static void compare(struct gw_matrix m, struct gw_rng *rng)
 	for (uint64_t i = 1; i <= n * m.width; i++)
 		in[i] = (uint8_t)(i % m.width ? gw_rng_u64(rng) : (gw_rng_u64(rng) & 0x83) + exponent);
 	m.p = in + 1;
-	m.rules = (uint32_t)gw_rng_u64(rng) & (uint32_t)gw_rng_u64(rng);
-	m.global = gw_quantise_global(gw_quantise_peak(m.p, m.width, n, 0), NULL);
-	ck_assert_int_eq(gw_quantise(&gw_rounding_scalar, &m, want, want + values), 0);
-	ck_assert_int_eq(gw_quantise(gw_rounding_best(), &m, got, got + values), 0);
+	m.rules = gw_rng_u64(rng) & gw_rng_u64(rng) & gw_rng_u64(rng);
+	m.peak = gw_quantise_peak(m.p, m.width, n, 0);
+	m.global = gw_quantise_global(m.format, m.rules, m.peak, NULL);
+	ck_assert_int_eq(quantise(&gw_rounding_scalar, &m, want, want + values), 0);
+	ck_assert_int_eq(quantise(gw_rounding_best(), &m, got, got + values), 0);
 	ck_assert_mem_eq(got, want, all);
 	gw_put_le16(in + (gw_rng_below(rng, n) + 1) * m.width - 1, 0xff80);
-	ck_assert_int_eq(gw_quantise(&gw_rounding_scalar, &m, got, got + values), GW_EMALFORMED);
-	ck_assert_int_eq(gw_quantise(gw_rounding_best(), &m, got, got + values), GW_EMALFORMED);
+	ck_assert_int_eq(quantise(&gw_rounding_scalar, &m, got, got + values), GW_EMALFORMED);
+	ck_assert_int_eq(quantise(gw_rounding_best(), &m, got, got + values), GW_EMALFORMED);
 	free(in);
 	free(want);
 	free(got);
@@ -118,6 +126,28 @@ START_TEST(any_shape_and_magnitude)
 }
 END_TEST
 
+/* Stored records have these bits, and release 0.4 reads the lower half of the word. */
+START_TEST(rules_keep_their_bits)
+{
+	const uint64_t mxfp8 = 1 << 15, transformer_engine = UINT64_C(1) << 36, up_to_256 = UINT64_C(1) << 41;
+	const uint32_t plain = 1 << 6, earlier = plain | GW_RULES_BY_SEVEN | GW_RULES_KEEP_GLOBAL | GW_RULES_UNFUSED << 5;
+	const struct gw_format *nvfp4;
+
+	ck_assert_int_eq(gw_format_find(&nvfp4, "nvfp4", NULL), 0);
+	ck_assert_uint_eq(gw_rule_for(transformer_engine, nvfp4)->flags, GW_RULE_AS_TRANSFORMER_ENGINE);
+	ck_assert_str_eq(gw_rule_for(up_to_256, nvfp4)->name, "four over six, MSE, 256");
+	ck_assert_uint_eq(gw_rules_for_release_0_4(earlier | mxfp8 | GW_RULES_TENSOR_UNFUSED), earlier);
+	ck_assert_uint_eq(gw_rules_for_release_0_4(transformer_engine), plain);
+	ck_assert_uint_eq(gw_rules_for_release_0_4(up_to_256), plain | GW_RULES_FOREIGN);
+	ck_assert(gw_rules_are_after_0_4(transformer_engine) && !gw_rules_are_after_0_4(earlier | mxfp8));
+	/* A rule that an earlier library has never tried must not replace one that has failed. */
+	ck_assert_uint_eq(gw_rules_settle(plain | GW_RULES_UNSETTLED, plain | GW_RULES_UNSETTLED), transformer_engine);
+	ck_assert_uint_eq(
+		gw_rules_settle(plain | GW_RULES_UNSETTLED, gw_rules_trial_of_release_0_4(plain | GW_RULES_UNSETTLED)),
+		plain);
+}
+END_TEST
+
 TCase *rounding_case(void)
 {
 	TCase *t = tcase_create("rounding");
@@ -125,6 +155,7 @@ TCase *rounding_case(void)
 	(void)fprintf(stderr, "rounding: %s against scalar\n", gw_rounding_best()->name);
 	tcase_add_loop_test(t, at_and_beside_every_tie, 0, 6);
 	tcase_add_test(t, any_shape_and_magnitude);
+	tcase_add_test(t, rules_keep_their_bits);
 	if (gw_rounding_best()->ramp)
 		tcase_add_loop_test(t, ramps_give_what_dividing_does, 0, 2);
 	return t;
