@@ -87,6 +87,7 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(device_count, "cuDeviceGetCount", (int *n))                                                                  \
 	X(device_get, "cuDeviceGet", (int *device, int ordinal))                                                       \
 	X(device_name, "cuDeviceGetName", (char *name, int bytes, int device))                                         \
+	X(device_memory, "cuDeviceTotalMem_v2", (size_t * bytes, int device))                                          \
 	X(device_attribute, "cuDeviceGetAttribute", (int *out, int attribute, int device))                             \
 	X(context_retain, "cuDevicePrimaryCtxRetain", (gw_cu_context * context, int device))                           \
 	X(context_release, "cuDevicePrimaryCtxRelease_v2", (int device))                                               \

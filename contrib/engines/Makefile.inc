@@ -128,6 +128,7 @@ check-gpu-paths: all check-second-device gpu-libraries/ready
 	for e in vllm sglang; do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_cache_keys.py $$e || exit 1; \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_costs.py $$e || exit 1; \
+		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_conversion.py $$e || exit 1; \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_ignored.py $$e || exit 1; \
 	done
 

@@ -21,6 +21,8 @@ from typing import Any, TypeVar
 __all__ = ["Accept", "Stamp", "StampReader", "again", "again_async", "bypass_proxies", "pause", "urlopen", "watch"]
 
 T = TypeVar("T")
+_RUN_SHARED_DIGITS = 24
+"""The gates of release 0.4.0 end a run's ID differently in each precision."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +61,7 @@ class Accept:
         low = stamp.version if stamp.start is None else stamp.start
         high = low if stamp.end is None else stamp.end
         least, most = (self.min, self.max) if self.exact is None else (self.exact, self.exact)
-        return (stamp.run.startswith((self.run or "").lower()) and (least is None or low >= least)
+        return (stamp.run.startswith((self.run or "").lower()[:_RUN_SHARED_DIGITS]) and (least is None or low >= least)
                 and (most is None or high <= most) and (not self.single or low == high)
                 and (self.max_lag is None or stamp.latest is None or stamp.latest - stamp.version <= self.max_lag))
 

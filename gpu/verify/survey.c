@@ -9,6 +9,8 @@ static int describe(const struct gw_cu_driver *d, int ordinal, struct gw_survey_
 	if (!result)
 		result = d->device_name(gpu->name, sizeof gpu->name - 1, device);
 	if (!result)
+		result = d->device_memory(&gpu->memory_bytes, device);
+	if (!result)
 		result = d->device_attribute(&gpu->major, GW_CU_CAPABILITY_MAJOR, device);
 	return result ? result : d->device_attribute(&gpu->minor, GW_CU_CAPABILITY_MINOR, device);
 }

@@ -2,6 +2,8 @@
 #ifndef GW_GPU_SURVEY_H
 #define GW_GPU_SURVEY_H
 
+#include <stddef.h>
+
 #include "base/err.h"
 
 enum { GW_SURVEY_GPUS = 64 };
@@ -9,6 +11,7 @@ enum { GW_SURVEY_GPUS = 64 };
 struct gw_survey_gpu {
 	char name[128];
 	int major, minor; /* of its compute capability */
+	size_t memory_bytes;
 };
 
 struct gw_gpu_survey {

@@ -169,6 +169,8 @@ struct gw_board_policy {
 };
 
 const struct gw_board_disk_plan *gw_board_disk_plan(const struct gw_board *b);
+/* The size of the tensors of that policy's model, or 0 while it is unknown. */
+uint64_t gw_board_model_bytes(const struct gw_board *b, const char *policy);
 size_t gw_board_policy_count(const struct gw_board *b);
 /* The i-th in order of first mention. Pointers hold until the next step. */
 void gw_board_policy(const struct gw_board *b, size_t i, uint64_t wall_ns, struct gw_board_policy *out);

@@ -165,19 +165,28 @@ static enum gw_planner_building building_of(const struct gw_board *b, const stru
 }
 
 /* A run may begin without an anchor, and its model is then the previous run's. */
+uint64_t gw_board_model_bytes(const struct gw_board *b, const char *policy)
+{
+	const struct gw_head *head = gw_board_head(b, policy);
+	const struct entry *anchor = head ? gw_board_newest_anchor(b, head) : NULL;
+	const struct gw_map_entry *me;
+
+	for (size_t at = 0; !anchor && (me = gw_map_next(&b->entries, &at));) {
+		const struct entry *e = me->value;
+
+		if (e->reachable && e->m.kind == GW_KIND_ANCHOR && !strcmp(e->m.policy, policy))
+			anchor = e;
+	}
+	return anchor && anchor->m.kind == GW_KIND_ANCHOR ? gw_min_u64(gw_anchor_model_bytes(&anchor->m), 1ull << 56)
+							  : 0;
+}
+
 static struct gw_planner_disk describe_disk(struct gw_board *b, const struct policy *served)
 {
 	const struct entry *anchor = served && served->head ? gw_board_newest_anchor(b, served->head) : NULL;
-	const struct gw_map_entry *me;
 
-	for (size_t at = 0; served && !anchor && !b->disk_plan.model_bytes && (me = gw_map_next(&b->entries, &at));) {
-		const struct entry *e = me->value;
-
-		if (e->reachable && e->m.kind == GW_KIND_ANCHOR && !strcmp(e->m.policy, served->name))
-			anchor = e;
-	}
-	if (anchor && anchor->m.kind == GW_KIND_ANCHOR)
-		b->disk_plan.model_bytes = gw_min_u64(gw_anchor_model_bytes(&anchor->m), 1ull << 56);
+	if (served && (!b->disk_plan.model_bytes || (anchor && anchor->m.kind == GW_KIND_ANCHOR)))
+		b->disk_plan.model_bytes = gw_board_model_bytes(b, served->name);
 	return (struct gw_planner_disk){b->disk.state,
 					b->disk_plan.model_bytes,
 					version_of(served, b->disk.directory.run, b->disk.directory.number),

@@ -59,9 +59,10 @@ struct gw_engine_status {
 	int went_on;	 /* It served without a daemon before it attached. */
 	int may_compute; /* The same, and its weights are not verified yet. */
 	int keeps_kv_cache;
-	int has_earlier_jobs;		  /* Work from before it attached again may still read its weights. */
-	char engine[128], address[64];	  /* its name and version, and its HTTP server */
-	uint32_t workers, workers_wanted; /* the ranks that users see, without those that hold loader copies */
+	char converts_to[GW_CONVERSION_BYTES]; /* as in eng_hello */
+	int has_earlier_jobs;		       /* Work from before it attached again may still read its weights. */
+	char engine[128], address[64];	       /* its name and version, and its HTTP server */
+	uint32_t workers, workers_wanted;      /* the ranks that users see, without those that hold loader copies */
 	struct gw_weight_bytes bytes;
 	uint64_t let_go_ns; /* when live ranks were last disconnected, or 0 */
 	uint64_t commits, last_apply_ns, last_pause_ns, last_lost_ns, last_records;

@@ -91,6 +91,7 @@ int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_d
 	take_text(i->engine, sizeof i->engine, m->engine);
 	take_text(i->engine_version, sizeof i->engine_version, m->engine_version);
 	take_text(i->quantisation, sizeof i->quantisation, m->quantisation);
+	take_text(i->converts_to, sizeof i->converts_to, m->converts_to);
 	take_text(i->device, sizeof i->device, m->device);
 	take_text(i->address, sizeof i->address, m->address);
 	i->pid = m->pid;

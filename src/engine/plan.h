@@ -82,6 +82,7 @@ struct gw_decl_info {
 	uint8_t instance[16], run[16];
 	int in_process;      /* the engine side writes */
 	int keeps_kv_cache;  /* as in eng_hello */
+	char converts_to[GW_CONVERSION_BYTES];
 	int loader_copies;   /* not a worker: it holds host copies for the engine's own loader */
 	int batches;         /* it answers eng_batch */
 	uint64_t version;    /* claimed, or GW_VERSION_NONE */

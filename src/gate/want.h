@@ -17,7 +17,7 @@ struct gw_want {
 	uint8_t run[16];    /* the digits that were given, the rest zero */
 	uint8_t run_digits; /* 0: any; 4 to 32 */
 	uint8_t single;
-	uint8_t spans_precisions; /* The run also stands for those of the other precisions. Only a pool sets this. */
+	uint8_t spans_precisions; /* The run also stands for those of the other precisions. */
 	uint64_t min, max;  /* 0 and GW_WANT_ANY: any */
 	uint64_t lag;
 	uint64_t wait_ns;

@@ -54,6 +54,7 @@ static int take_info(struct godwit_engine *e, const struct godwit_engine_info *g
 	copy_text(e->engine, info->engine);
 	copy_text(e->engine_version, info->engine_version);
 	copy_text(e->quantisation, info->quantisation);
+	(void)snprintf(e->converts_to, sizeof e->converts_to, "%s", info->converts_to ? info->converts_to : "");
 	copy_text(e->device, info->device ? info->device : "cpu");
 	e->rank = info->rank;
 	e->ranks = info->ranks ? info->ranks : 1;

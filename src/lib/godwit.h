@@ -78,6 +78,8 @@ struct godwit_engine_info {
 				     * daemon patches and proves them; the engine hands them to its own loader between GODWIT_RESUME
 				     * and godwit_engine_resumed */
 	uint64_t keeps_kv_cache;    /* 1: a request that runs across a commit keeps the keys and values of the old version */
+	const char *converts_to;    /* the format to which the engine quantises or rounds the weights while it loads them, such as
+				     * "fp8", for a pool's stamps; at most 23 bytes are used; NULL or empty: none */
 };
 
 int godwit_engine_new(struct godwit_engine **out, const char *socket_path, const struct godwit_engine_info *info);

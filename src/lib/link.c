@@ -170,6 +170,7 @@ static int send_hello(struct godwit_engine *e)
 	h->engine = text_of(e->engine);
 	h->engine_version = text_of(e->engine_version);
 	h->quantisation = text_of(e->quantisation);
+	h->converts_to = text_of(e->converts_to);
 	h->device = text_of(e->device);
 	h->address = text_of(e->address);
 	h->loader_copies = e->loader_copies != 0;

@@ -64,7 +64,7 @@ struct gw_lib_intake {
 struct godwit_engine {
 	unsigned magic;
 	char *path;
-	char engine[64], engine_version[64], quantisation[64], device[64], address[64];
+	char engine[64], engine_version[64], quantisation[64], device[64], address[64], converts_to[GW_CONVERSION_BYTES];
 	uint32_t rank, ranks;
 	int in_process, loader_copies, keeps_kv_cache;
 	uint8_t instance[16], run[16];

@@ -16,6 +16,7 @@
 
 /* Of the limits in the table, as link_hello says it: one more in every release that raises one (proto/MESSAGES.md, "Growing"). */
 enum { GW_WIRE_LEVEL = 1 };
+enum { GW_CONVERSION_BYTES = 24 }; /* converts_to of eng_hello, with a final zero */
 
 struct gw_bytes {
 	const uint8_t *p;

@@ -219,6 +219,12 @@ static int fake_device_name(char *name, int bytes, int device)
 	return snprintf(name, (size_t)bytes, "Emulated GPU %d", device - 10) >= bytes;
 }
 
+static int fake_device_memory(size_t *bytes, int)
+{
+	*bytes = fake.memory_bytes;
+	return 0;
+}
+
 static int fake_device_attribute(int *out, int attribute, int)
 {
 	const char *given = getenv("FAKE_CUDA_CAPABILITY");

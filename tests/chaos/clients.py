@@ -243,15 +243,23 @@ def adapter_number(exchange):
     return label and int(label.partition("@")[2].partition(".")[0])
 
 
-def has_one_precision(exchange, record, evidence):
-    """The run decides which weights the tokens must come from. All else that names a precision must agree with it."""
+def own_run(exchange, record, evidence):
+    """A run has one name, and another ID in each precision. The ID of the island's precision decides which weights the tokens
+    must come from."""
     headers = exchange.reply.headers
-    own = record.precisions.get(headers["policy-run"])
-    if exchange.host != "trainer":
-        return own == evidence.precisions[evidence.islands[exchange.host]]
+    precision = evidence.precisions[headers["policy-island"] if exchange.host == "trainer" else evidence.islands[exchange.host]]
+    return next((run for run, its in list(record.precisions.items()) if its == precision and shared_part(run) == exchange.run), None)
+
+
+def has_one_precision(exchange, record, evidence):
+    headers = exchange.reply.headers
+    if not (run := own_run(exchange, record, evidence)):
+        return False
+    own = record.precisions[run]
     members = {name.decode() for name in re.findall(rb'"weight_precision": ?"(.*?)"', exchange.reply.body)}
-    return (own == headers.get("policy-precision") == evidence.precisions[headers["policy-island"]] == (exchange.precision or own)
-            and members == ({own} if own and b'"weight_version_start"' in exchange.reply.body else set()))
+    return exchange.host != "trainer" or (
+        own == headers.get("policy-precision") == (exchange.precision or own)
+        and members == ({own} if own and b'"weight_version_start"' in exchange.reply.body else set()))
 
 
 def fault_of(exchange, record, options, evidence):
@@ -288,8 +296,8 @@ def fault_of(exchange, record, options, evidence):
         return "its adapter is not the one that was asked for"
     if adapter and not (adapter.run == exchange.run and adapter.first_base <= start and end <= adapter.last_base):
         return "its adapter is not signed for its versions"
-    stamped = {version: model for (run, version), model in record.models.items()
-               if run == exchange.reply.headers["policy-run"] and start <= version <= end}
+    own = own_run(exchange, record, evidence)
+    stamped = {version: model for (run, version), model in record.models.items() if run == own and start <= version <= end}
     caches = ["", *stamped.values()] if exchange.max_cache_age else [""]
     models = [model + cache for version, model in stamped.items() if version >= admitted for cache in caches]
     for position, token in enumerate(exchange.tokens, len(PROMPT)):

@@ -12,7 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from harness import Asked, Fleet, Reply, Tools, ask, body_of, error_of, in_order, main, write
+from harness.paths import TOP
 from upgrade import old_build
+
+sys.path.insert(0, str(TOP / "contrib/python"))
+from godwit_client import Accept, Stamp  # noqa: E402
 
 TOKENS = 9
 SERVED = "bf16", "fp8"
@@ -65,14 +69,46 @@ class Story(Fleet):
     def requests_may_ask_for_a_precision_and_name_any_run(self) -> None:
         assert {precision_of(ask(self.port, body_of(""))) for _ in range(4)} == set(SERVED)
         runs = {self.generate(name).headers["policy-run"] for name in SERVED}
-        assert len(runs) == 2
+        assert len(runs) == (2 if "--with-older" in sys.argv else 1)
         for name in SERVED:
             for run in runs:
+                assert Accept(run).takes(Stamp.of(self.generate(name).headers))
                 assert precision_of(self.generate(name, f"run={run}, min=0")) == name
                 assert precision_of(self.generate(name, stream=True, weight_version={"run": run})) == name
         unknown, absent = self.generate("int4"), self.generate("nvfp4", "wait=0s")
         assert unknown.status == 400 and b"bf16, fp8, nvfp4" in unknown.body, unknown
         assert absent.status == 503 and b"that precision" in absent.body, absent
+
+    def a_run_has_one_name(self) -> None:
+        run = self.trainer.json("health")["run"]
+        for port in self.port, self.gates[self.fp8]:
+            def from_fp8(accept: str, body: bytes = body_of("model=1"), port: int = port, **more: str) -> Reply:
+                return Asked(port, body, accept, more_headers={"Policy-Precision": "fp8"}, **more).reply()
+
+            replies = [from_fp8(f"run={run}"), from_fp8(f"run={run}", body_of("model=1", stream=True)),
+                       from_fp8(f"run={run}", b"", path="/v1/admit", method="GET"), from_fp8("min=1000, wait=0s")]
+            assert [(r.status, r.headers["policy-run"]) for r in replies] == [(200, run)] * 3 + [(409, run)], replies
+            assert f"run={run} ".encode() in replies[1].body, replies[1]
+            assert from_fp8(f"run={run[:23]}{'0' if run[23] != '0' else '1'}{run[24:]}").status == 409
+
+    def an_engine_that_quantises_has_its_own_precision(self) -> None:
+        def restart(*options: str) -> None:
+            self.scripted.pop(self.bf16).stop()
+            self.wait_ready(1)
+            self.start_scripted(self.bf16, *options)
+            self.wait_ready(2)
+
+        restart("--converts-to", "fp8")
+        replies = [ask(self.port, body_of("")) for _ in range(4)] + [self.generate("fp8-from-bf16")]
+        assert {(r.headers["policy-island"], r.headers["policy-precision"], r.json()["weight_precision"]) for r in replies} == {
+            ("bf16", "fp8-from-bf16", "fp8-from-bf16"), ("fp8", "fp8", "fp8")}, replies
+        assert {precision_of(self.generate("fp8")) for _ in range(4)} == {"fp8"}
+        assert self.generate("bf16", "wait=0s").status == 503
+        assert "2 of 2" in self.update()
+        restart("--converts-to", 'x"\r\ny')
+        assert self.generate("other-from-bf16").status == 200
+        restart()
+        assert precision_of(self.generate("bf16")) == "bf16"
 
     def updates_restarts_and_rewinds_cover_all(self) -> None:
         assert "2 of 2" in self.update()
@@ -133,7 +169,8 @@ def test() -> None:
         if older:
             s.an_older_island_is_not_held_and_an_older_pool_reads_the_slot(older)
         else:
-            in_order(s.one_precision_can_be_held, s.requests_start_again_when_their_precision_is_scaled_away)
+            in_order(s.one_precision_can_be_held, s.a_run_has_one_name, s.an_engine_that_quantises_has_its_own_precision,
+                     s.requests_start_again_when_their_precision_is_scaled_away)
 
 
 if __name__ == "__main__":

@@ -35,6 +35,8 @@ EXEMPTIONS = [
               "running out of memory in the middle of a reload is now remembered, so that it cannot end every start"),
     Exemption("13b7fc0", "test_updates", ["set(toy.LOADED) == wanted", "(len(IN_PLACE), len(BY_LOADER), 0)", "len(BY_LOADER) *"],
               "two more kinds of layer are now patched in place"),
+    Exemption("758a397b", "pool_precisions", ["assert len(runs) == 2"],
+              "it demands a wrong result: replies gave one run another name in each precision"),
     Exemption("1af9e97", "test_hooks", ["engine.init_process_group(", "rollout.receive_weights("],
               "it lets verl start an engine of its own, which never got any weights and is now refused"),
 ]

@@ -196,9 +196,10 @@ int main(int argc, char **argv)
 					      {"slots", 1, NULL, 'n'},	{"version", 1, NULL, 'v'},
 					      {"socket", 1, NULL, 's'}, {"checkpoint", 1, NULL, 'c'},
 					      {"address", 1, NULL, 'a'}, {"opaque", 1, NULL, 'o'},
-					      {"keeps-kv-cache", 0, NULL, 'K'}, {NULL, 0, NULL, 0}};
+					      {"keeps-kv-cache", 0, NULL, 'K'}, {"converts-to", 1, NULL, 'C'},
+					      {NULL, 0, NULL, 0}};
 	static struct engine e = {.slots = CONNS_MAX, .slower = 1, .label = "default"};
-	char *at = NULL, *socket = NULL, *checkpoint = NULL, *address = NULL, *opaque = NULL;
+	char *at = NULL, *socket = NULL, *checkpoint = NULL, *address = NULL, *opaque = NULL, *converts_to = NULL;
 	int c, go_on = 1, keeps_kv_cache = 0;
 
 	while ((c = getopt_long(argc, argv, "", longs, NULL)) != -1)
@@ -227,6 +228,9 @@ int main(int argc, char **argv)
 		case 'o':
 			opaque = optarg;
 			break;
+		case 'C':
+			converts_to = optarg;
+			break;
 		case 'K':
 			keeps_kv_cache = 1;
 			break;
@@ -238,7 +242,7 @@ int main(int argc, char **argv)
 	gw_heap_init(&e.due);
 	e.epoll = epoll_create1(EPOLL_CLOEXEC);
 	if (socket) {
-		e.weights = weights_attach(socket, checkpoint, address, opaque, keeps_kv_cache);
+		e.weights = weights_attach(socket, checkpoint, address, opaque, keeps_kv_cache, converts_to);
 		if (!e.weights)
 			return 1;
 		watch(&e, weights_fd(e.weights), WEIGHTS);

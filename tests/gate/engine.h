@@ -141,7 +141,7 @@ int lora_refuses(struct engine *e, struct conn *c, const char *body);
 /* engine_weights.c */
 /* address and opaque, a tensor that cannot be patched in place: may be NULL. */
 struct weights *weights_attach(const char *socket, const char *checkpoint, const char *address, const char *opaque,
-			       int keeps_kv_cache);
+			       int keeps_kv_cache, const char *converts_to);
 int weights_fd(const struct weights *w);
 /* Does the next thing that the daemon wants; 0: nothing more. */
 int weights_turn(struct weights *w);

@@ -10,13 +10,15 @@
 struct weights {
 	struct demo_rank rank;
 	const uint8_t *version;
+	const char *converts_to;
 	int stopped, keeps_kv_cache;
 };
 
 static int prepare(struct weights *w, const char *socket, const char *checkpoint, const char *address, struct gw_diag *why)
 {
 	struct godwit_engine_info info = {.size = sizeof info, .engine = "fake", .ranks = 1, .version = GODWIT_VERSION_UNKNOWN,
-					  .address = address, .keeps_kv_cache = w->keeps_kv_cache != 0};
+					  .address = address, .keeps_kv_cache = w->keeps_kv_cache != 0,
+					  .converts_to = w->converts_to};
 	int err = demo_rank_plan(&w->rank, checkpoint, 0, 1, why);
 
 	if (!err)
@@ -39,7 +41,7 @@ static int prepare(struct weights *w, const char *socket, const char *checkpoint
 }
 
 struct weights *weights_attach(const char *socket, const char *checkpoint, const char *address, const char *opaque,
-			       int keeps_kv_cache)
+			       int keeps_kv_cache, const char *converts_to)
 {
 	struct weights *w = calloc(1, sizeof *w);
 	struct gw_diag why = {""};
@@ -48,6 +50,7 @@ struct weights *weights_attach(const char *socket, const char *checkpoint, const
 	if (!err) {
 		w->rank.opaque = opaque;
 		w->keeps_kv_cache = keeps_kv_cache;
+		w->converts_to = converts_to;
 		err = prepare(w, socket, checkpoint, address, &why);
 	}
 

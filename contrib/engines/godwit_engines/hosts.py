@@ -48,6 +48,8 @@ class Setup:
     """Whether the engine may compute before any daemon has verified it. Hosts that have loaded different directories must not."""
     other_models: list[str] = field(default_factory=list)
     """The paths of draft models that the worker has loaded from other checkpoints."""
+    converts_to: str = ""
+    """The format to which the engine quantises or rounds the weights while it loads them, if any."""
 
 
 def _names_of_daemon(path: str) -> set[tuple[object, ...]]:
@@ -90,7 +92,8 @@ def connect_worker(s: Setup, given: str) -> tuple[godwit.Engine, godwit.Engine, 
         options["base_version"], run = named[1], bytes.fromhex(named[2])
     worker, workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
     instance = bytes.fromhex(instances[here[0]])
-    weights, copies = (connect(each, s.name, s.version, s.quantisation, 2 * worker + n, 2 * workers, instance, bool(n), run)
+    weights, copies = (connect(each, s.name, s.version, s.quantisation, 2 * worker + n, 2 * workers, instance, bool(n), run,
+                               s.converts_to)
                        for n, each in enumerate(({"in_process": s.on_gpu} | options, options)))
     for directory in [] if worker else start_files.directories(given, start_files.engine_start_ns()):
         weights.directory(directory)

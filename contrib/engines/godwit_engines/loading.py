@@ -66,12 +66,12 @@ class Worker(Generic[Session]):
 
 
 def connect(options: Mapping[str, object], name: str, version: str, quantisation: str, rank: int, ranks: int,
-            instance: bytes, loader_copies: bool = False, run: bytes = bytes(16)) -> godwit.Engine:
+            instance: bytes, loader_copies: bool = False, run: bytes = bytes(16), converts_to: str = "") -> godwit.Engine:
     return godwit.Engine(
         str(options.get("socket", SOCKET)), name=name, name_version=version, quantisation=quantisation,
         rank=rank, ranks=ranks, instance=instance, in_process=bool(options.get("in_process", False)), run=run,
         version=int(str(options.get("base_version", godwit.UNKNOWN))), address=str(options.get("address", "")),
-        loader_copies=loader_copies, keeps_kv_cache=not options.get("recompute"))
+        loader_copies=loader_copies, keeps_kv_cache=not options.get("recompute"), converts_to=converts_to)
 
 
 class _FirstParameter(NamedTuple):

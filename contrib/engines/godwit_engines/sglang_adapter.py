@@ -28,7 +28,7 @@ from sglang.srt.model_loader.utils import set_default_torch_dtype
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 from torch import nn
 
-from . import cache_keys
+from . import cache_keys, conversion
 from . import sglang_internals as internals
 from ._shards import read_shards_from
 from ._stream import is_streamed
@@ -102,7 +102,7 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
     session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
                             f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
-                            STATE.refused, on_gpu=args["device"] == "cuda",
+                            STATE.refused, on_gpu=args["device"] == "cuda", converts_to=conversion.of_sglang(model_config),
                             address=str(args.get("dist_init_addr") or "").rpartition(":")[0].strip("[]")))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
     if device and session.checkpoint and not session.unwatched:

@@ -31,6 +31,7 @@ from vllm.model_executor.model_loader.utils import process_weights_after_loading
 from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
+from . import conversion
 from ._shards import read_shards_from
 from ._stream import is_streamed
 from .cache_keys import code_in, for_vllm
@@ -281,7 +282,8 @@ class GodwitLoader(DefaultModelLoader):
             "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
             address=get_ip() if get_world_group().world_size > 1 and p.distributed_executor_backend != "external_launcher" else "",
-            replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
+            replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1),
+            converts_to=conversion.of_vllm(model_config)))
         if current_platform.is_cpu() and self.godwit.get("plain_gemm", True) and not session.unwatched:
             _plain_gemm()
         if frozen and not config.model_config.enforce_eager:

@@ -140,6 +140,7 @@ class _Info(c.Structure):
         ("device", c.c_char_p), ("rank", c.c_uint32), ("ranks", c.c_uint32), ("in_process", c.c_int),
         ("instance", c.c_uint8 * 16), ("run", c.c_uint8 * 16), ("version", c.c_uint64),
         ("address", c.c_char_p), ("loader_copies", c.c_int), ("keeps_kv_cache", c.c_uint64),
+        ("converts_to", c.c_char_p),
     ]
 
 
@@ -255,12 +256,13 @@ class Engine:
     def __init__(self, socket_path: str, *, name: str = "python", name_version: str = "", quantisation: str = "",
                  rank: int = 0, ranks: int = 1, instance: bytes = bytes(16), in_process: bool = False,
                  run: bytes = bytes(16), version: int = UNKNOWN, address: str = "", loader_copies: bool = False,
-                 keeps_kv_cache: bool = False) -> None:
+                 keeps_kv_cache: bool = False, converts_to: str = "") -> None:
         self._lib = _load()
         self._handle = c.c_void_p()
         info = _Info(size=c.sizeof(_Info), engine=name.encode(), engine_version=name_version.encode(),
                      quantisation=quantisation.encode(), rank=rank, ranks=ranks, in_process=in_process, version=version,
-                     address=address.encode(), loader_copies=loader_copies, keeps_kv_cache=keeps_kv_cache)
+                     address=address.encode(), loader_copies=loader_copies, keeps_kv_cache=keeps_kv_cache,
+                     converts_to=converts_to.encode())
         info.instance[:] = instance
         info.run[:] = run
         err = self._lib.godwit_engine_new(c.byref(self._handle), os.fsencode(socket_path), c.byref(info))

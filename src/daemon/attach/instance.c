@@ -81,6 +81,8 @@ void gw_instance_status(const struct gw_instance *in, struct gw_engine_status *s
 		status->keeps_kv_cache |= info->keeps_kv_cache;
 		status->went_on |= info->computes;
 		(void)snprintf(status->engine, sizeof status->engine, "%s %s", info->engine, info->engine_version);
+		if (info->converts_to[0])
+			memcpy(status->converts_to, info->converts_to, sizeof status->converts_to);
 		if (info->address[0])
 			memcpy(status->address, info->address, sizeof status->address);
 	}

@@ -210,6 +210,7 @@ static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, 
 			struct gw_r_policy_state *s)
 {
 	gw_surveys_policy_state(b, s);
+	s->model_bytes = gw_board_model_bytes(gw_node_board(r->to.env->node), b->policy);
 	s->publishes = gw_publishers_find(r->to.publishers, b->policy) != NULL;
 	s->island = text(strcmp(b->policy, r->to.env->cfg->serve_policy) ? "" : island);
 	if (gw_node_policy_words(b, words, WORDS_MAX))

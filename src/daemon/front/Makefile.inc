@@ -3,3 +3,4 @@ libgw_daemon_la_SOURCES += src/daemon/front/abort.c src/daemon/front/client.c sr
 	src/daemon/front/request.c src/daemon/front/token.c src/daemon/front/token.h
 libgw_daemon_la_SOURCES += src/daemon/front/room.c src/daemon/front/spare_buffers.c \
 	src/daemon/front/spare_buffers.h
+libgw_daemon_la_SOURCES += src/daemon/front/run_names.c src/daemon/front/run_names.h

@@ -45,6 +45,7 @@ int gw_front_init(struct gw_front *f, const struct gw_front_config *cfg, const s
 	TAILQ_INIT(&f->queues[0]);
 	TAILQ_INIT(&f->queues[1]);
 	f->sweep = (struct gw_timer){.fire = on_sweep, .ctx = f};
+	gw_run_names_init(&f->run_names);
 	gw_wr_init(&f->text, (size_t)4 * GW_HTTP_HEAD_MAX);
 	return gw_loop_new(&f->loop, why);
 }
@@ -79,4 +80,5 @@ void gw_front_free(struct gw_front *f)
 	if (f->listen_fd >= 0)
 		(void)close(f->listen_fd);
 	gw_wr_free(&f->text);
+	gw_run_names_free(&f->run_names);
 }

@@ -17,6 +17,7 @@
 #include "base/buf.h"
 #include "base/num.h"
 #include "daemon/common/gate_socket.h"
+#include "daemon/front/run_names.h"
 #include "daemon/front/spare_buffers.h"
 #include "daemon/front/token.h"
 #include "daemon/tunnel/tunnel.h"
@@ -147,6 +148,8 @@ struct gw_front {
 	char target[GW_ROUTE_TARGET_BYTES]; /* of that head, if it has been normalised */
 	struct gw_wr text;		    /* a reply's head, or a whole reply of our own; empty between uses */
 	uint8_t from_client[2 * GW_GATE_READ_MAX];
+
+	struct gw_run_names run_names; /* Any thread may use them. */
 
 	/* The front's thread writes these, and any may read them. */
 	_Atomic uint64_t requests, rx_bytes, tx_bytes, held_bytes, client_n, under_way;

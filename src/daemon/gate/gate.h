@@ -53,6 +53,10 @@ void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
 /* Sets what the pools are told of the engine's KV cache (eng_hello); any thread. */
 void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps);
+/* As in eng_hello. Its pools hear of it with the next state. */
+void gw_gate_converts_to(struct gw_gate *g, const char *format);
+/* The gate serves a further precision, and this is a run of the first (front/run_names.h). */
+void gw_gate_name_run(struct gw_gate *g, const uint8_t run[16]);
 
 /* The latest order of a pool, which `wake` announces, and the hold of which the pools are told; any thread. */
 struct gw_m_island_hold gw_gate_hold_order(struct gw_gate *g);

@@ -109,6 +109,7 @@ struct gw_gate_handover {
 struct gw_gate {
 	struct gw_front front;
 	atomic_int keeps_kv_cache; /* written by the daemon's thread */
+	char converts_to[GW_CONVERSION_BYTES]; /* the same, under the lock */
 	struct gw_gate_config cfg;
 
 	pthread_mutex_t lock;          /* over the machine and what it said that is not carried out yet */
@@ -216,6 +217,8 @@ int gw_gate_rules_ask(struct gw_front_client *c);
 void gw_gate_rules_end(struct gw_front_client *c);
 /* The request's bounds so far, including the versions that its cache may hold. */
 void gw_gate_rules_span(struct gw_front_client *c, struct gw_admit_span *span);
+/* Like gw_gate_view, but the run has the name that clients know. */
+void gw_gate_view_for(struct gw_front_client *c, struct gw_admit_view *view);
 int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw_admit_action *refusal);
 
 /* gate_versioned.c: requests that the rules are asked about */

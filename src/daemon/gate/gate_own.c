@@ -15,7 +15,7 @@ static void ready(struct gw_front_client *c)
 		gw_front_ok(c, "text/plain", "ready\n", 6);
 		return;
 	}
-	gw_gate_view(gate_of(c), &view);
+	gw_gate_view_for(c, &view);
 	gw_refusal_write(&c->front->text, &no, &view, 503, 0, c->close);
 	gw_front_answer(c);
 }
@@ -27,14 +27,15 @@ static void admit(struct gw_front_client *c, const struct gw_http_head *h)
 	struct gw_admit_span span;
 	struct gw_admit_view view;
 
+	c->want.spans_precisions = (uint8_t)gw_run_names_are_known(&c->front->run_names);
 	if (gw_gate_rules_would(gate_of(c), &c->want, &no)) {
-		gw_gate_view(gate_of(c), &view);
+		gw_gate_view_for(c, &view);
 		gw_front_log(c, gw_denial_text(no.refusal, view.down));
 		gw_refusal_write(&c->front->text, &no, &view, gate_of(c)->cfg.unmet_status, deny, c->close);
 		gw_front_answer(c);
 		return;
 	}
-	gw_gate_view(gate_of(c), &view);
+	gw_gate_view_for(c, &view);
 	memcpy(span.run, view.run, sizeof span.run);
 	span.start = view.low;
 	span.end = view.high;

@@ -132,6 +132,18 @@ void gw_gate_rules_span(struct gw_front_client *c, struct gw_admit_span *span)
 	gw_admit_span(gate_of(c)->admit, gated(c)->slot, span);
 	pthread_mutex_unlock(&gate_of(c)->lock);
 	span->start = gw_min_u64(span->start, gated(c)->cache_since);
+	gw_run_names_apply(&c->front->run_names, span->run);
+}
+
+void gw_gate_view_for(struct gw_front_client *c, struct gw_admit_view *view)
+{
+	gw_gate_view(gate_of(c), view);
+	gw_run_names_apply(&c->front->run_names, view->run);
+}
+
+void gw_gate_name_run(struct gw_gate *g, const uint8_t run[16])
+{
+	gw_run_names_note(&g->front.run_names, run);
 }
 
 /* --- what it says --- */

@@ -27,8 +27,12 @@ static void say_state(struct gw_tunnel_link *l)
 	const char *kind = gw_engine_kind_name(gate_at(l)->cfg.kind);
 	struct gw_msg m = {.type = GW_MSG_pool_state};
 	struct gw_m_pool_state *s = &m.u.pool_state;
+	char converts_to[GW_CONVERSION_BYTES];
 	struct gw_wr load;
 
+	pthread_mutex_lock(&gate_at(l)->lock);
+	memcpy(converts_to, gate_at(l)->converts_to, sizeof converts_to);
+	pthread_mutex_unlock(&gate_at(l)->lock);
 	*s = (struct gw_m_pool_state){.policy = {gate_at(l)->cfg.policy, strlen(gate_at(l)->cfg.policy)},
 				      .kind = {kind, strlen(kind)},
 				      .takes_requests = r->takes_requests,
@@ -38,6 +42,7 @@ static void say_state(struct gw_tunnel_link *l)
 				      .any_newest = r->any_newest,
 				      .newest = r->newest,
 				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
+				      .converts_to = {converts_to, strlen(converts_to)},
 				      .reports_aborts = 1,
 				      .can_hold = 1,
 				      .hold_serial = gate_at(l)->told_hold.serial,
@@ -154,6 +159,13 @@ int gw_gate_tunnels_begin(struct gw_gate *g)
 void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps)
 {
 	g->keeps_kv_cache = keeps;
+}
+
+void gw_gate_converts_to(struct gw_gate *g, const char *format)
+{
+	pthread_mutex_lock(&g->lock);
+	(void)snprintf(g->converts_to, sizeof g->converts_to, "%s", format);
+	pthread_mutex_unlock(&g->lock);
 }
 
 struct gw_m_island_hold gw_gate_hold_order(struct gw_gate *g)

@@ -9,7 +9,7 @@ void gw_gate_versioned_refused(struct gw_front_client *c, const struct gw_admit_
 {
 	struct gw_admit_view view;
 
-	gw_gate_view(gate_of(c), &view);
+	gw_gate_view_for(c, &view);
 	gated(c)->is_refused = no->refusal != GW_REFUSE_FULL;
 	c->close |= gate_of(c)->drained != 0; /* a balancer of connections sends the next one elsewhere */
 	gw_front_log(c, gw_denial_text(no->refusal, view.down));
@@ -32,6 +32,7 @@ void gw_gate_versioned_ask(struct gw_front_client *c)
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 		return;
 	}
+	c->want.spans_precisions = (uint8_t)gw_run_names_are_known(&c->front->run_names);
 	if (c->has_held_run && !c->want.run_digits) {
 		memcpy(c->want.run, c->held_run, sizeof c->want.run);
 		c->want.run_digits = 2 * sizeof c->want.run;

@@ -149,6 +149,7 @@ static void tell_serves(struct one *o, const struct gw_engine_status *st)
 	o->version = st->served;
 	memcpy(o->run, st->run, sizeof o->run);
 	gw_gate_keeps_kv_cache(o->gate, st->keeps_kv_cache);
+	gw_gate_converts_to(o->gate, st->converts_to);
 	gw_gate_tell(o->gate, &ev);
 }
 
@@ -210,6 +211,12 @@ void gw_gates_newest(struct gw_gates *g, const uint8_t run[16], uint64_t version
 	memcpy(ev.run, run, sizeof ev.run);
 	for (uint32_t i = 0; g && i < g->n; i++)
 		gw_gate_tell(g->v[i].gate, &ev);
+}
+
+void gw_gates_name_run(struct gw_gates *g, const uint8_t run[16])
+{
+	for (uint32_t i = 0; g && i < g->n; i++)
+		gw_gate_name_run(g->v[i].gate, run);
 }
 
 /* --- life --- */

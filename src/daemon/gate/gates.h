@@ -42,5 +42,7 @@ void gw_gates_engine(struct gw_gates *g, uint32_t engine, const struct gw_engine
 int gw_gates_let(struct gw_gates *g, uint32_t engine, const uint8_t run[16], uint64_t version);
 /* eta_ns: until it may be served; 0 not known. */
 void gw_gates_newest(struct gw_gates *g, const uint8_t run[16], uint64_t version, int stale, uint64_t eta_ns);
+/* As gw_gate_name_run. */
+void gw_gates_name_run(struct gw_gates *g, const uint8_t run[16]);
 
 #endif

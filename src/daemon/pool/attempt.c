@@ -535,7 +535,7 @@ void gw_attempt_begin(struct gw_pool_request *p)
 	struct gw_front_client *c = p->client;
 
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
-	p->reply.precision = gw_island_pool_of(c)->settings.precisions[l->precision].name;
+	p->reply.precision = gw_pool_precision_name(gw_island_pool_of(c), p->routed.target->precision);
 	p->attempt.kind = (enum gw_engine_kind)p->routed.target->kind;
 	memcpy(p->attempt.gate_run, p->routed.target->rules.run, sizeof p->attempt.gate_run);
 	p->attempt.is_at_held_island = p->routed.target->is_held;

@@ -46,6 +46,7 @@ static void on_newest(struct gw_post *post)
 		gw_routing_set_floor(pool->routing, run, floor);
 		(void)gw_pool_promise(pool);
 	}
+	gw_run_names_note(&pool->front.run_names, run);
 	gw_fleet_note_newest(&pool->fleet, run, version);
 	pool->islands_changed = 1;
 	gw_front_settle(&pool->front);

@@ -163,6 +163,11 @@ struct gw_pool_counters {
 	_Atomic uint64_t unfinished; /* requests that are unread, in flight or between two attempts */
 };
 
+enum {
+	GW_POOL_CONVERSIONS_MAX = GW_FLEET_PRECISIONS_MAX - GW_PRECISIONS_MAX,
+	GW_POOL_PRECISION_NAME_BYTES = 2 * GW_CONVERSION_BYTES
+};
+
 struct gw_island_pool {
 	struct gw_front front;
 	struct gw_pool_settings settings;
@@ -175,6 +180,7 @@ struct gw_island_pool {
 	struct gw_outliers outliers;
 	struct gw_fleet fleet;
 	struct gw_pool_table_saver table_saver;
+	char conversions[GW_POOL_CONVERSIONS_MAX][GW_POOL_PRECISION_NAME_BYTES]; /* such as "fp8-from-bf16", or empty */
 	char models[4096];	       /* the last answer of an engine to GET /v1/models, or empty */
 	struct gw_engine_load counted; /* the sums of the engines' counters */
 	uint64_t losses, lost_ns;      /* the tunnels that have ended in close succession, and when the last one did */
@@ -225,15 +231,14 @@ static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
 	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 60 * 1000000000ull ? pool->losses : 0;
 }
 
-static inline const char *gw_pool_precision_name(const struct gw_island_pool *pool, unsigned precision)
-{
-	return precision < pool->settings.precision_n ? pool->settings.precisions[precision].name : "";
-}
-
 /* pool_islands.c */
 int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes);
 
 /* pool_precisions.c */
+/* The pool numbers the declared precisions first, and then those into which engines convert them while they load. An
+ * island's number decides what its replies are stamped with, and where its generations may be continued. */
+int gw_pool_precision_of(struct gw_island_pool *pool, unsigned declared, struct gw_text converts_to, unsigned *out);
+const char *gw_pool_precision_name(const struct gw_island_pool *pool, unsigned precision);
 /* Returns the bit of the precision with that name, or else 0 and the reason. */
 unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why);
 

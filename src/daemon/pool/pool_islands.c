@@ -90,14 +90,19 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 				   .any_newest = s->any_newest,
 				   .newest = s->newest};
 	enum gw_engine_kind kind = GW_KIND_GENERIC;
+	unsigned precision;
 	char name[32];
 
+	if (gw_pool_precision_of(pool, l->link.precision, s->converts_to, &precision))
+		return "its engine converts the weights, and the pool knows too many such precisions already";
+	if (l->is_target && precision != l->target.precision) /* The gate connects again, and is then a new target. */
+		return "its engine now computes in another precision";
 	if (!l->is_target) {
 		(void)snprintf(name, sizeof name, "%.*s", (int)s->kind.n, s->kind.p);
 		(void)gw_engine_kind_of(name, &kind);
 		l->target = (struct gw_target){.island = gw_siphash13(0, 0, l->link.island, strlen(l->link.island)),
 					       .kind = kind,
-					       .precision = l->link.precision};
+					       .precision = precision};
 		if (gw_routing_add(pool->routing, &l->target))
 			return "out of memory";
 		l->member.target = &l->target;

@@ -12,6 +12,13 @@
 
 /* --- refusing --- */
 
+/* The run gets the name that clients know. */
+static void view_for(struct gw_front_client *c, const struct gw_target *t, struct gw_admit_view *view)
+{
+	gw_admit_rules_view(&t->rules, view);
+	gw_run_names_apply(&c->front->run_names, view->run);
+}
+
 static void write_refusal(struct gw_front_client *c, const struct gw_routing_choice *d, unsigned deny)
 {
 	const char *text = gw_pool_request_of(c) && gw_pool_request_of(c)->asked_precisions
@@ -23,7 +30,7 @@ static void write_refusal(struct gw_front_client *c, const struct gw_routing_cho
 		gw_front_log(c, gw_answer_write(&c->front->text, GW_ANSWER_NO_ISLAND, text, c->close));
 		return;
 	}
-	gw_admit_rules_view(&d->by->rules, &view);
+	view_for(c, d->by, &view);
 	gw_front_log(c, gw_denial_text(d->refusal.refusal, view.down));
 	gw_refusal_write(&c->front->text, &d->refusal, &view, gw_island_pool_of(c)->settings.unmet_status, deny,
 			 c->close);
@@ -52,7 +59,7 @@ static void probe(struct gw_front_client *c, const struct gw_http_head *h, unsig
 		gw_front_answer(c);
 		return;
 	}
-	gw_admit_rules_view(&d.by->rules, &view);
+	view_for(c, d.by, &view);
 	span = (struct gw_admit_span){.start = view.low, .end = view.high};
 	memcpy(span.run, view.run, sizeof span.run);
 	gw_wr_print(&c->front->text, "HTTP/1.1 200 OK\r\n");

@@ -1,8 +1,10 @@
 /* What the gates tell the island, and what they are told about the newest version. */
+#include <stdio.h>
 #include <string.h>
 
 #include "board/board.h"
 #include "config/keys.h"
+#include "config/precisions.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
@@ -60,6 +62,21 @@ static uint64_t eta_of(const struct gw_rollout *i, uint64_t bytes)
 	return bytes && t.rx_bytes_per_s ? (uint64_t)((double)bytes / (double)t.rx_bytes_per_s * 1e9) + 1 : 0;
 }
 
+/* The policy of a further precision is FIRST.NAME. Clients know its runs by their IDs in FIRST. */
+static void name_run_at_gates(const struct gw_rollout *i)
+{
+	const char *served = i->env->cfg->serve_policy;
+	char first[GW_POLICY_NAME_MAX + 1];
+	const struct gw_head *head;
+
+	if (!i->gates || !gw_precision_format_of(served))
+		return;
+	(void)snprintf(first, sizeof first, "%.*s", (int)(strrchr(served, '.') - served), served);
+	head = gw_board_head(gw_node_board(i->env->node), first);
+	if (head)
+		gw_gates_name_run(i->gates, head->run);
+}
+
 void gw_rollout_node_stepped(struct gw_rollout *i)
 {
 	struct gw_board_policy p;
@@ -68,6 +85,7 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 		return;
 	if (i->cfg.island_pool && find_policy(i, gw_config_pool_policy(i->env->cfg), &p))
 		gw_island_pool_newest(i->cfg.island_pool, p.run, p.head->newest);
+	name_run_at_gates(i);
 	gw_rollout_follow_next_step(i);
 	gw_local_look(i->local);
 	gw_disk_driver_follow_plan(i->disk);

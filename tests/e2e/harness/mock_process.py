@@ -82,6 +82,9 @@ def fail_at_start() -> None:
     while "--ignores-weights" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:  # Like the plugin, it neither attaches nor ends.
         send_notice("STOPPED", f"The engine ignores weights that it needs, 24 tensors with 393,216 bytes: {IGNORED}.")
         time.sleep(1)
+    function, _, marked = option("--fails-in").partition("=")
+    if function and (marked == "*" or marked in Path(sys.argv[2], "config.json").read_text()):
+        sys.exit(f'  File "loader.py", line 1, in {function}\nKeyError: w2_weight_packed')
     if "--faulty-gpu" in sys.argv and not (remembered := Path.home() / "self-test").exists():
         remembered.touch()
         send_notice("FALLBACK", "the GPU has failed its self-test")

@@ -10,3 +10,5 @@ VERBS += tools/cli/host/cmd_remove.c tools/cli/host/cmd_supervise.c tools/cli/ho
 VERBS += tools/cli/host/cluster.c tools/cli/host/cmd_try.c tools/cli/host/precisions.c tools/cli/host/python.c
 VERBS += tools/cli/host/engine_output.c tools/cli/host/engine_output.h tools/cli/host/hang.c tools/cli/host/hang.h
 VERBS += tools/cli/host/first_load.c tools/cli/host/first_load.h
+VERBS += tools/cli/host/precision_choice.c tools/cli/host/precision_choice.h
+VERBS += tools/cli/host/serve_precision.c

@@ -15,11 +15,11 @@ enum { OWN_DIRS = 6, OPEN_DIRS = 16, WALK = FTW_PHYS | FTW_MOUNT | FTW_DEPTH };
 
 /* What Godwit puts into a host's directory. `godwit up` can start a host that has lost any first part of this list.
  * Only the first few are directories, so a directory with one of the other names is the user's. */
-static const char own_files[][16] = {
-	"state.removed", "keys.removed",  "sockets.removed", "state",	"keys",		"sockets",
-	"run",		 "machine",	  "policies",	     "base",	"godwitd.log",	"godwitd.log.1",
-	"join.token",	 "pool.token",	  "publish.secret",  "cluster", "invite.token", "own.token",
-	"relay-*.key",	 "relay-*.token", "program"};
+static const char own_files[][16] = {"state.removed",  "keys.removed",	"sockets.removed", "state",	 "keys",
+				     "sockets",	       "run",		"machine",	   "policies",	 "base",
+				     "godwitd.log",    "godwitd.log.1", "precision-open",  "join.token", "pool.token",
+				     "publish.secret", "cluster",	"invite.token",	   "own.token",	 "relay-*.key",
+				     "relay-*.token",  "program"};
 
 /* nftw() passes no context. */
 static uint64_t bytes;
@@ -132,7 +132,7 @@ static int delete_entry(const char *path, const struct stat *st, int type, struc
 }
 
 /* A directory is renamed first, so that no daemon ever starts on a part of it. */
-static int delete_path(struct args *a, const char *path)
+int host_delete_path(struct args *a, const char *path)
 {
 	char aside[PATH_MAX];
 	struct stat st;
@@ -200,7 +200,7 @@ static int run(struct args *a)
 	for (unsigned i = 0; !err && i < hosts.n; i++) /* Somebody may have started godwitd by hand meanwhile. */
 		err = check_stopped(&all[i]);
 	for (size_t i = 0; !err && i < json_array_size(plan); i++)
-		err = delete_path(a, json_string_value(json_array_get(plan, i)));
+		err = host_delete_path(a, json_string_value(json_array_get(plan, i)));
 	for (unsigned i = 0; i < opened; i++) {
 		const struct host *h = &all[i];
 

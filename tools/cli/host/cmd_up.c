@@ -10,7 +10,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
-#include "tools/cli/host/host.h"
+#include "tools/cli/host/precision_choice.h"
 #include "tools/cli/keys/records.h"
 #include "trust/name.h"
 #include "trust/relay_kit.h"
@@ -35,7 +35,7 @@ static const struct opt opts[] = {
 	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
 	{"island", "NAME", "island of a serving host (default: the token's, or one of its own)"},
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
-	{"precision", "NAME", "precision to serve, or auto (default for a new host: the best that its GPUs run)"},
+	{"precision", "NAME", "precision to serve, or auto (default for a new host: the fastest that fits its GPUs)"},
 	{"base", "MODEL",
 	 "directory or Hugging Face name of the model that the run began with (default: look in the cache)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
@@ -64,6 +64,7 @@ struct up {
 	int started;
 	char old_address[GW_CONFIG_TEXT_MAX]; /* at which a trainer's host was reached before this command, or empty */
 	int has_changed_machine;
+	int has_chosen; /* its policy, in this command */
 };
 
 static int exists(const char *dir, const char *name)
@@ -450,10 +451,12 @@ static int choose_policy(struct up *u)
 	if (!err && given && !known)
 		(void)fprintf(stderr, "Warning: when this host joined, the mesh had no policy %s, only %s.\n", given,
 			      names);
+	if (!err && given)
+		precision_settle(h);
 	if (err || given)
 		return err;
 	if (precisions.n || (precision && strcmp(precision, "auto") != 0))
-		err = precisions_pick(h, &precisions, &chosen);
+		err = precision_pick(h, &precisions, &chosen);
 	else if (several)
 		err = gw_diag_set(&h->a->why, GW_EINVAL, "the mesh has several policies (%s); choose one with --policy",
 				  names);
@@ -461,6 +464,7 @@ static int choose_policy(struct up *u)
 		(void)daemon_stop(h);
 	if (!err)
 		err = set_policy(h, chosen);
+	u->has_chosen = 1;
 	h->a->quiet = 1;
 	return err ? err : daemon_apply(h, NULL, &u->started);
 }
@@ -720,8 +724,16 @@ static int prepare(struct up *u, struct args *a, const char *name)
 /* In the foreground, the host waits for more room like for anything else, and logs why. */
 static int await_base(struct up *u)
 {
-	const int err = base_await(&u->h, &u->base_status);
+	int err = base_await(&u->h, &u->base_status);
 
+	/* A host that has just joined has only now learnt the sizes of the precisions. */
+	if (u->has_chosen && precision_is_outdone(&u->h, (struct engine_needs){0})) {
+		u->h.a->why.text[0] = 0;
+		err = precision_review(&u->h, (struct engine_needs){0});
+		if (err)
+			return err;
+		err = base_await(&u->h, &u->base_status);
+	}
 	if (!err || !arg_flag(u->h.a, "foreground"))
 		return err;
 	u->h.a->why.text[0] = 0;

@@ -389,6 +389,34 @@ static void find_place(struct engine *e)
 			 (replicas_here > 0 && replicas_here < replicas);
 }
 
+static uint64_t parallel_size(const struct engine *e, const char *const names[3])
+{
+	for (int i = 0; i < 3; i++) {
+		const char *value = names[i] ? engine_option(e, names[i]) : NULL;
+
+		if (value && strtol(value, NULL, 10) > 0)
+			return gw_min_u64(strtoul(value, NULL, 10), 1 << 12);
+	}
+	return 1;
+}
+
+/* vLLM's data parallel ranks share their experts, which are nearly all of such a model. Only the option for expert
+ * parallelism shows that there are any. In SGLang, such ranks are among those of tensor parallelism. */
+struct engine_needs engine_needs(const struct engine *e)
+{
+	static const char *const tensor[2][3] = {{"--tensor-parallel-size", "--tp-size", "--tp"},
+						 {"--tensor-parallel-size", "-tp"}},
+				 *const pipeline[2][3] = {{"--pipeline-parallel-size", "--pp-size"},
+							  {"--pipeline-parallel-size", "-pp"}},
+				 *const data[3] = {"--data-parallel-size", "-dp"};
+	const int shares_experts =
+		is_vllm(e) && (engine_option(e, "--enable-expert-parallel") || engine_option(e, "-ep"));
+
+	return (struct engine_needs){e->kind->name, parallel_size(e, tensor[is_vllm(e)]) *
+							    parallel_size(e, pipeline[is_vllm(e)]) *
+							    (shares_experts ? parallel_size(e, data) : 1)};
+}
+
 /* NIXL compares the servers' paths, SGLang without mmap reads its files itself, and any option may name CURRENT. */
 static int needs_directory(const struct engine *e)
 {

@@ -7,6 +7,7 @@
 #include "config/config.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/host/engine_output.h"
+#include "tools/cli/host/precision_choice.h"
 
 struct engine_kind;
 
@@ -30,6 +31,7 @@ void engine_close(struct engine *e);
 const char *engine_option(const struct engine *e, const char *name);
 /* Returns the load format that the user has chosen, or NULL if that is the engine's usual way to read a checkpoint. */
 const char *engine_own_loader(const struct engine *e);
+struct engine_needs engine_needs(const struct engine *e);
 /* `address` is where the gate expects the engine, or "" if it is headless. */
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
 /* Fails if another program listens there. */

@@ -20,6 +20,8 @@
 /* Parent processes only repeat that a child has failed, and a harmless traceback is logged at a lower level. */
 #define NO_CAUSE_PATTERN                                                                                               \
 	"root cause|EngineDeadError|EOFError|CancelledError|(WARNING|INFO|DEBUG) |Ignore import|except "
+/* In both engines, this method of a model loader allocates, reads and prepares the weights. */
+#define LOADER_FRAME ", in load_model"
 
 enum { POLL_MS = 100, READ_BYTES = 1 << 16 };
 
@@ -33,6 +35,8 @@ static void end_line(struct engine_output *o, struct output_stream *s, const str
 
 	s->line[s->length] = 0;
 	s->length = 0;
+	if (strstr(s->line, LOADER_FRAME) && regexec(&patterns->no_cause, s->line, 0, NULL, 0))
+		o->has_failed_in_loader = 1;
 	if (regexec(&patterns->error, s->line, 1, &match, 0) || !regexec(&patterns->no_cause, s->line, 0, NULL, 0))
 		return;
 	if (o->error[0] && strstr(s->line, "died during initialization")) /* SGLang then only guesses the cause. */

@@ -18,6 +18,7 @@ struct engine_output {
 	pthread_t thread;
 	int is_open;
 	_Atomic int is_closing;
+	int has_failed_in_loader; /* A traceback went through the loading of the model. It may be read after closing. */
 	uint64_t error_ns;
 	char error[OUTPUT_LINE_BYTES]; /* It may be read after closing, and is empty if there was no recent error. */
 };

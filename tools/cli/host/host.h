@@ -66,6 +66,9 @@ int host_check_name(struct args *a, const char *name);
 /* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
 
+/* Deletes a file or a whole directory, and follows no link (cmd_remove.c). */
+int host_delete_path(struct args *a, const char *path);
+
 /* --- secrets (secrets.c) --- */
 
 #define SECRETS_PREFIX ".godwit-keys-"
@@ -100,8 +103,6 @@ void hosts_keep_mesh_of(struct args *a, struct gw_home_hosts *hosts, const char 
 
 /* Makes the root record agree with publish.precisions, if this host has the mesh's keys. */
 int precisions_declare(struct host *h);
-/* Takes that of --precision, or else the best for this host's GPUs, and prints why. */
-int precisions_pick(struct host *h, const struct declared_precisions *all, const char **policy);
 
 /* --- the trainer's host, seen from a new one (probe.c) --- */
 

@@ -1,16 +1,13 @@
-/* The trainer's host declares its precisions in the root record, and an island chooses one of them (proto/TRUST.md). */
+/* The trainer's host declares its precisions in the root record (proto/TRUST.md). */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "gpu/verify/survey.h"
 #include "tools/cli/host/host.h"
 #include "tools/cli/keys/members.h"
 
 extern const struct cmd cmd_mesh_spread;
-
-/* --- the trainer's host --- */
 
 static int add_entry(struct gw_root *root, struct gw_root_release entry, const char *model, const char *name)
 {
@@ -23,6 +20,50 @@ static int add_entry(struct gw_root *root, struct gw_root_release entry, const c
 		return GW_ELIMIT;
 	root->releases[root->release_count++] = entry;
 	return 0;
+}
+
+/* ModelOpt names its algorithm, and compressed-tensors describes the activations of each group of layers. */
+static int config_quantises_activations(const json_t *config)
+{
+	const char *algorithm = json_string_value(json_object_get(config, "quant_algo"));
+	json_t *groups = json_object_get(config, "config_groups");
+
+	if (algorithm)
+		return !strcmp(algorithm, "NVFP4");
+	for (void *at = json_object_iter(groups); at; at = json_object_iter_next(groups, at))
+		if (json_is_object(json_object_get(json_object_iter_value(at), "input_activations")))
+			return 1;
+	return 0;
+}
+
+/* Godwit does not calibrate activations, so only a precision of four bits with such a checkpoint quantises them. */
+static int quantises_activations(const struct gw_precision *p)
+{
+	char path[PATH_MAX];
+	json_t *model, *modelopt;
+	int does;
+
+	if (!p->reference[0] || !strstr(p->format, "fp4"))
+		return 0;
+	model = json_load_file(host_path(path, p->reference, "config.json"), 0, NULL);
+	modelopt = json_load_file(host_path(path, p->reference, "hf_quant_config.json"), 0, NULL);
+	does = config_quantises_activations(json_object_get(model, "quantization_config")) ||
+	       config_quantises_activations(
+		       json_object_get(json_object_get(model, "text_config"), "quantization_config")) ||
+	       config_quantises_activations(json_object_get(modelopt, "quantization"));
+	json_decref(model);
+	json_decref(modelopt);
+	return does;
+}
+
+/* This only guides the islands' choice, so a name that leaves no room for it is no error. */
+static void declare_activations(struct gw_root *root, const char *model, const struct gw_precision *p)
+{
+	char name[sizeof p->name + sizeof ACTIVATIONS_SUFFIX];
+
+	(void)snprintf(name, sizeof name, "%s" ACTIVATIONS_SUFFIX, p->name);
+	if (quantises_activations(p))
+		(void)add_entry(root, (struct gw_root_release){.until_ns = ACTIVATIONS_UNTIL_NS}, model, name);
 }
 
 /* The keys of a precision that is dropped stay, because its signed versions may still be stored. */
@@ -39,7 +80,7 @@ static int draft_root(struct host *h, const struct gw_root *old, struct gw_root 
 	next->epoch++;
 	next->release_count = 0;
 	for (const struct gw_root_release *r = old->releases; r < old->releases + old->release_count; r++) {
-		if (r->until_ns != DECLARATION_UNTIL_NS)
+		if (r->until_ns != DECLARATION_UNTIL_NS && r->until_ns != ACTIVATIONS_UNTIL_NS)
 			next->releases[next->release_count++] = *r;
 		if (!strcmp(r->policy, model) && r->until_ns > key.until_ns)
 			key = *r;
@@ -49,15 +90,21 @@ static int draft_root(struct host *h, const struct gw_root *old, struct gw_root 
 		if (!err && i)
 			err = add_entry(next, key, model, all[i].name);
 	}
+	for (unsigned i = 0; !err && i < n; i++)
+		declare_activations(next, model, &all[i]);
 	return err ? gw_diag_set(&h->a->why, err, "the policy's name is too long, or the root record is full") : 0;
 }
 
-static int declare_the_same(const struct gw_root *a, const struct gw_root *b)
+/* A plain `godwit up` must not need the root keys because a checkpoint has been moved or Godwit has been upgraded, so
+ * what is said of activations changes only with --precisions. */
+static int declare_the_same(const struct host *h, const struct gw_root *a, const struct gw_root *b)
 {
 	struct declared_precisions of_a, of_b;
 
 	record_precisions(&of_a, a);
 	record_precisions(&of_b, b);
+	if (!arg_value(h->a, "precisions"))
+		memcpy(of_a.quantises_activations, of_b.quantises_activations, sizeof of_a.quantises_activations);
 	return !memcmp(&of_a, &of_b, sizeof of_a);
 }
 
@@ -93,7 +140,7 @@ int precisions_declare(struct host *h)
 	err = gw_config_check(&h->cfg, &h->a->why);
 	if (!err)
 		err = draft_root(h, &current, &next);
-	if (err || declare_the_same(&current, &next))
+	if (err || declare_the_same(h, &current, &next))
 		return err;
 	(void)snprintf(name, sizeof name, "root.v%llu", (unsigned long long)next.version);
 	(void)host_path(path, h->keys, name);
@@ -102,7 +149,7 @@ int precisions_declare(struct host *h)
 		err = record_newest_root(h->a, h->keys, &newest);
 	if (!err && newest.version == current.version)
 		err = record_sign_root(h->a, h->keys, &current, &next, path);
-	else if (!err && (newest.version != next.version || !declare_the_same(&newest, &next)))
+	else if (!err && (newest.version != next.version || !declare_the_same(h, &newest, &next)))
 		err = gw_diag_set(
 			&h->a->why, GW_ESTATE,
 			"the newest root record in %s is not the mesh's; run `godwit mesh spread` with it first",
@@ -110,78 +157,4 @@ int precisions_declare(struct host *h)
 	if (!err)
 		err = take_root(h, path);
 	return err ? gw_diag_wrap(&h->a->why, err, "cannot declare the precisions") : 0;
-}
-
-/* --- an island --- */
-
-/* The first row that a GPU satisfies is best. These are the capabilities from which both vLLM 0.32 and SGLang 1.0 use a
- * format's own kernels (get_min_capability() of their quantisation schemes). Older GPUs only emulate fp8 and fp4. */
-static const struct {
-	const char *family;
-	int capability;
-} preferences[] = {{"nvfp4", 100}, {"mxfp4", 100}, {"fp8", 89}, {"int4", 80}, {"bf16", 80}};
-
-/* "fp8" also finds "fp8-channel". Returns the index, or -1. */
-static int find(const struct declared_precisions *all, const char *name)
-{
-	int found = -1;
-
-	for (int i = (int)all->n - 1; i >= 0; i--) {
-		if (!strcmp(all->name[i], name))
-			return i;
-		if (!strncmp(all->name[i], name, strlen(name)) && all->name[i][strlen(name)] == '-')
-			found = i;
-	}
-	return found;
-}
-
-static int capability_of(const struct gw_survey_gpu *gpu)
-{
-	return 10 * gpu->major + gpu->minor;
-}
-
-static int find_best(const struct declared_precisions *all, struct gw_diag *reason)
-{
-	struct gw_diag missing = {""};
-	struct gw_gpu_survey s;
-	const struct gw_survey_gpu *oldest = s.gpus;
-	int found;
-
-	(void)gw_cuda_survey(&s, &missing);
-	for (int i = 1; i < s.n; i++)
-		oldest = capability_of(&s.gpus[i]) < capability_of(oldest) ? &s.gpus[i] : oldest;
-	for (size_t i = 0; i < sizeof preferences / sizeof preferences[0]; i++) {
-		found = find(all, preferences[i].family);
-		if (found < 0 || capability_of(oldest) < preferences[i].capability)
-			continue;
-		(void)gw_diag_set(reason, GW_EUNSUP, "the best that %s runs natively, with compute capability %d.%d",
-				  oldest->name, oldest->major, oldest->minor);
-		return found;
-	}
-	(void)gw_diag_set(reason, GW_EUNSUP, "the widest, because %s",
-			  s.n	   ? "this GPU runs none of them natively"
-			  : s.cuda ? missing.text
-				   : "this host has no NVIDIA GPU");
-	return 0; /* The others are made from the first. */
-}
-
-int precisions_pick(struct host *h, const struct declared_precisions *all, const char **policy)
-{
-	const char *given = arg_value(h->a, "precision");
-	struct gw_diag reason = {""};
-	char names[GW_PRECISIONS_MAX * (sizeof all->name[0] + 2)] = "";
-	const int chosen = given && strcmp(given, "auto") != 0 ? find(all, given) : find_best(all, &reason);
-
-	for (unsigned i = 0; i < all->n; i++)
-		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s", i ? ", " : "",
-			       all->name[i]);
-	if (chosen < 0)
-		return gw_diag_set(&h->a->why, GW_EINVAL,
-				   "--precision %s: the mesh has %s; `godwit up --precisions LIST` on the trainer's "
-				   "host changes that",
-				   given, all->n ? names : "no declared precisions");
-	(void)fprintf(stderr, "godwit: of the precisions %s, this host takes %s: %s\n", names, all->name[chosen],
-		      reason.text[0] ? reason.text : "--precision asks for it");
-	*policy = all->policy[chosen];
-	return 0;
 }

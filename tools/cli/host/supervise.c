@@ -51,10 +51,11 @@ struct supervisor {
 	char shown[sizeof(struct observation){0}.cause];	 /* the last cause that was printed */
 	char current[PATH_MAX];					 /* the link to the newest checkpoint */
 	char rejection[sizeof(struct base_status){0}.rejection]; /* the last one that was printed */
-	int is_starting;    /* The engine has attached, perhaps, but its HTTP server is not up yet. */
-	int has_seen_death; /* of the daemon, which has not answered since */
-	int has_left;	    /* The daemon has been told that the engine will not come back. */
-	int lock;	    /* on the checkpoint directories while the engine loads one, or -1 */
+	int is_starting;       /* The engine has attached, perhaps, but its HTTP server is not up yet. */
+	int has_seen_death;    /* of the daemon, which has not answered since */
+	int has_left;	       /* The daemon has been told that the engine will not come back. */
+	int lock;	       /* on the checkpoint directories while the engine loads one, or -1 */
+	int changes_precision; /* The host is to serve another one, with a new supervisor. */
 	struct first_load load;
 	uint64_t crash_shown_ns;
 	/* After a watched start has died, so many starts are not watched. It may have been chance, so the first time it
@@ -280,7 +281,13 @@ static int find_checkpoint(struct supervisor *v)
 
 static void await_checkpoint(struct supervisor *v)
 {
-	for (int ms = 0; !ending_signal() && !find_checkpoint(v); ms = v->load.is_asking ? 0 : POLL_MS) {
+	for (int ms = 0; !ending_signal(); ms = v->load.is_asking ? 0 : POLL_MS) {
+		const int has_checkpoint = find_checkpoint(v);
+
+		/* The size of the model is known at the latest when it can be loaded. */
+		v->changes_precision = serve_wants_other_precision(v->s);
+		if (has_checkpoint || v->changes_precision)
+			break;
 		pause_and_observe(v, ms);
 		if (v->now.has_answered && !v->now.cause[0] && !v->now.base.is_checking && !v->now.base.path[0])
 			show(v, v->load.is_asking ? "fetching the newest version"
@@ -494,6 +501,7 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 	t->announced = t->was_ready = t->has_served = t->has_attached = 1;
 	t->announced_by = v->now.daemon;
 	s->failure[0] = 0;
+	serve_settle_precision(s);
 	if (s->engine.spans_hosts && is_alone_in_island(s))
 		(void)fprintf(
 			stderr,
@@ -681,6 +689,8 @@ static void prepare_start(struct supervisor *v, int is_first)
 	if (!is_first && s->engine.can_stream)
 		await_detachment(v);
 	await_checkpoint(v);
+	if (v->changes_precision)
+		return;
 	if (v->load.is_loading && engine_own_loader(&s->engine))
 		(void)fprintf(stderr,
 			      "godwit: %s is not used in this start, because the host has no files to read yet\n",
@@ -688,6 +698,21 @@ static void prepare_start(struct supervisor *v, int is_first)
 	if (is_first && !ending_signal())
 		(void)fprintf(stderr, "godwit: starting %s %s%s\n", s->a->pos[0],
 			      s->engine.is_headless ? "without a gate" : "behind the gate at ", s->gate);
+}
+
+/* Another start with these weights would fail too. Returns 0 if those of another precision may not. */
+static int give_up_start(struct supervisor *v, const struct attempt *t)
+{
+	struct serve *s = v->s;
+	const char *error = s->engine.output.error[0] ? s->engine.output.error : "its own output says why";
+
+	if (ignores_weights(t) || s->engine.output.has_failed_in_loader)
+		v->changes_precision = serve_rule_out_precision(s, ignores_weights(t) ? t->reason : error);
+	if (v->changes_precision)
+		return 0;
+	if (ignores_weights(t))
+		return gw_diag_set(&s->a->why, GW_ESTATE, "%s", t->reason);
+	return gw_diag_set(&s->a->why, GW_ESTATE, "the engine ended before it served; %s", error);
 }
 
 static int keep_engine(struct supervisor *v)
@@ -702,7 +727,7 @@ static int keep_engine(struct supervisor *v)
 		int err;
 
 		prepare_start(v, is_first);
-		if (ending_signal())
+		if (ending_signal() || v->changes_precision)
 			break;
 		t.began_ns = t.looked_ns = gw_clock_mono_ns();
 		err = has_served ? 0 : engine_check_port(&s->engine, s->address);
@@ -711,14 +736,12 @@ static int keep_engine(struct supervisor *v)
 		if (err || ending_signal())
 			return err;
 		if (ignores_weights(&t))
-			return gw_diag_set(&s->a->why, GW_ESTATE, "%s", t.reason);
+			return give_up_start(v, &t);
 		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
 		 * may only have met what was left of the last start on another one. */
 		if (!stops_streaming(v, &t, failed_starts) && !stops_watching(v, &t, failed_starts) && t.has_died &&
 		    !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts)
-			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine ended before it served; %s",
-					   s->engine.output.error[0] ? s->engine.output.error
-								     : "its own output says why");
+			return give_up_start(v, &t);
 		has_served |= t.has_attached || t.is_planned;
 		if (t.is_planned || (t.has_attached && gw_clock_mono_ns() - t.began_ns > STABLE_NS))
 			failures = 0;
@@ -737,21 +760,37 @@ static int keep_engine(struct supervisor *v)
 	return 0;
 }
 
+static int supervise_precision(struct supervisor *v)
+{
+	const struct gw_config *cfg = &v->s->cfg;
+	int err;
+
+	(void)snprintf(v->current, sizeof v->current, "%s/checkpoints/%s/CURRENT", cfg->host_state, cfg->serve_policy);
+	err = keep_engine(v);
+	unlock_checkpoints(v);
+	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
+		await_detachment(v);
+	if (ending_signal() && !v->has_left)
+		drain_and_stop(v, 0, 0);
+	first_load_close(&v->load);
+	return err;
+}
+
 int supervise(struct serve *s)
 {
-	struct supervisor v = {.s = s, .lock = -1, .load.run = s->cfg.host_run};
-	int err;
+	int err = 0;
 
 	ending_catch();
 	(void)prctl(PR_SET_CHILD_SUBREAPER, 1);
-	(void)snprintf(v.current, sizeof v.current, "%s/checkpoints/%s/CURRENT", s->cfg.host_state,
-		       s->cfg.serve_policy);
-	err = keep_engine(&v);
-	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
-		await_detachment(&v);
-	if (ending_signal() && !v.has_left)
-		drain_and_stop(&v, 0, 0);
-	first_load_close(&v.load);
+	for (int goes_on = 1; goes_on;) {
+		struct supervisor v = {.s = s, .lock = -1, .load.run = s->cfg.host_run};
+
+		if (!err)
+			err = supervise_precision(&v);
+		goes_on = !err && !ending_signal() && v.changes_precision;
+		if (goes_on)
+			err = serve_change_precision(s);
+	}
 	if (ending_signal())
 		s->a->exit_code = ending_signal() == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
 	else if (err)

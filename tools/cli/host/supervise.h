@@ -23,6 +23,15 @@ int supervise(struct serve *s);
 /* How long to wait before a start after that many failures in a row: 0, 1, 2, 4 and so on seconds, up to 30. */
 uint64_t backoff_ns(unsigned failures);
 
+/* --- the host's precision, while that choice is open (serve_precision.c) --- */
+
+int serve_wants_other_precision(const struct serve *s);
+/* Returns whether another precision is left to try. */
+int serve_rule_out_precision(const struct serve *s, const char *cause);
+/* Restarts the daemon with the best precision, and updates s->cfg. */
+int serve_change_precision(struct serve *s);
+void serve_settle_precision(const struct serve *s);
+
 /* --- what the daemon knows (observe.c) --- */
 
 struct observation {

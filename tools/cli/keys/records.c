@@ -193,6 +193,17 @@ int record_pinned_root(struct args *a, const char *dir, struct gw_root *root)
 	return err;
 }
 
+static int declares_activations(const struct gw_root *root, const char *label)
+{
+	const size_t n = strlen(label);
+
+	for (const struct gw_root_release *r = root->releases; r < root->releases + root->release_count; r++)
+		if (r->until_ns == ACTIVATIONS_UNTIL_NS && !strncmp(r->policy, label, n) &&
+		    !strcmp(r->policy + n, ACTIVATIONS_SUFFIX))
+			return 1;
+	return 0;
+}
+
 void record_precisions(struct declared_precisions *out, const struct gw_root *root)
 {
 	memset(out, 0, sizeof *out);
@@ -203,6 +214,6 @@ void record_precisions(struct declared_precisions *out, const struct gw_root *ro
 			continue;
 		(void)snprintf(out->name[out->n], sizeof out->name[0], "%s", dot + 1);
 		memcpy(out->policy[out->n], label, out->n ? strlen(label) : (size_t)(dot - label));
-		out->n++;
+		out->quantises_activations[out->n++] = (uint8_t)declares_activations(root, label);
 	}
 }

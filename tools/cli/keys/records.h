@@ -30,11 +30,14 @@ int record_pinned_root(struct args *a, const char *dir, struct gw_root *root);
 /* Signs `next` with the root keys in that directory, and writes it to `path` (cmd_rotate.c). */
 int record_sign_root(struct args *a, const char *dir, const struct gw_root *old, struct gw_root *next, const char *path);
 
-enum { DECLARATION_UNTIL_NS = 1 }; /* marks the entries of a root record that declare precisions */
+/* These mark the entries of a root record that declare a precision, and that say that one quantises its activations. */
+enum { DECLARATION_UNTIL_NS = 1, ACTIVATIONS_UNTIL_NS = 2 };
+#define ACTIVATIONS_SUFFIX ".a"
 
 struct declared_precisions {
 	unsigned n;
 	char name[GW_PRECISIONS_MAX][16], policy[GW_PRECISIONS_MAX][GW_POLICY_NAME_MAX + 1];
+	uint8_t quantises_activations[GW_PRECISIONS_MAX];
 };
 
 void record_precisions(struct declared_precisions *out, const struct gw_root *root);
