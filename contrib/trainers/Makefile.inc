@@ -139,5 +139,5 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
 EXTRA_DIST += $(addprefix contrib/trainers/,godwit_trainers/megatron.py godwit_trainers/megatron_layout.py \
 	packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
-EXTRA_DIST += tests/bench/trainer.py
+EXTRA_DIST += contrib/trainers/godwit_trainers/areal.py tests/bench/trainer.py
 .PHONY: bench-trainer check-latest check-slime check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The calls and files of slime, Miles, prime-rl and AReaL, in their order, against a pool and two islands with mock engines.
+"""The calls and files of slime, Miles, prime-rl, AReaL and vime, in order, against a pool and two islands with mock engines.
 
 Those of the first three were recorded from their own training loops, at the commits that contrib/trainers/README names.
 Each job begins a new run. After every update, replies must be computed from the new weights and carry the trainer's number.
@@ -219,6 +219,20 @@ def prime_rl(fleet: Replayed) -> None:
         fleet.serves(number, new, "/inference/v1/generate", "X-Session-ID")
 
 
+def vime(fleet: Replayed) -> None:
+    """Its calls around Godwit's hook, as read from its source. It ends a rollout by aborting, or later by pausing."""
+    base = fleet.begin("vime")
+    fleet.poll("/health")
+    fleet.call("POST", "/workers", {"url": f"http://127.0.0.1:{fleet.port}", "worker_type": "regular"})
+    for end, resume in ("/abort_requests", None), ("/pause?mode=abort&clear_cache=false", "/resume"):
+        fleet.serves(0, base, "/inference/v1/generate", "x-session-id")
+        assert [worker["url"] for worker in fleet.call("GET", "/workers")["workers"]] == [f"http://127.0.0.1:{fleet.port}"]
+        fleet.ends_running_request("/inference/v1/generate", lambda end=end: fleet.call("POST", end, {}))
+        if resume:
+            fleet.call("POST", resume, {})
+    fleet.serves(0, base, "/inference/v1/generate", "x-session-id")
+
+
 def restarted_job(fleet: Replayed) -> None:
     """A job that counts from 1 again, in a run that is further on, must not train on in the belief that it is served."""
     directory = sharded(fleet.out / "restarted/weight_v000001", weights())
@@ -239,7 +253,7 @@ def sglang() -> None:
 
 
 def vllm() -> None:
-    replay("vllm", prime_rl, areal)
+    replay("vllm", prime_rl, areal, vime)
 
 
 if __name__ == "__main__":

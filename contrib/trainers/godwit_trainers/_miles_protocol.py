@@ -22,10 +22,10 @@ class GodwitProtocol(WeightTransferProtocol):
 
     use_weight_update_session = False  # Each island pauses by itself.
 
-    def __init__(self, pool: Pool, args: Namespace, miles_quantises: bool) -> None:
+    def __init__(self, pool: Pool, options: dict[str, Any], args: Namespace, miles_quantises: bool) -> None:
         super().__init__(args)
         self._miles_quantises = miles_quantises
-        self._pool, self._ranks, self._open_version = pool, Ranks(**getattr(args, "godwit", {})), ExitStack()
+        self._pool, self._ranks, self._open_version = pool, Ranks(**options), ExitStack()
         self._last: int | None = None
         self._error: Exception | None = None
 
@@ -78,10 +78,10 @@ class GodwitProtocol(WeightTransferProtocol):
             self._pool.wait_served(self._version.published, begins_job=last is None)
 
 
-def install(module: str, pool: Pool) -> Replacement:
+def install(module: str, pool: Pool, options: dict[str, Any]) -> Replacement:
     def init(original: Any, updater: Any, args: Namespace, *given: Any, quantization_config: Any, **named: Any) -> None:
-        quantises = suits(quantization_config, getattr(args, "godwit", {}))
-        with Replacement("Miles", module, "get_weight_transfer_protocol", lambda *_: GodwitProtocol(pool, args, quantises)):
+        quantises = suits(quantization_config, options)
+        with Replacement("Miles", module, "get_weight_transfer_protocol", lambda *_: GodwitProtocol(pool, options, args, quantises)):
             original(updater, args, *given, quantization_config=quantization_config if quantises else None, **named)
 
     find("Miles", module, "get_weight_transfer_protocol")

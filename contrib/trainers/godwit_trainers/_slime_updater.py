@@ -1,4 +1,4 @@
-"""The weight updater that slime.install gives to slime, and to a Miles without weight transfer protocols."""
+"""The weight updater that slime.install gives to slime and vime, and to a Miles without weight transfer protocols."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Updater:
             self.conn_status = find(framework, "miles.backends.training_utils.conn_status", "ConnStatusManager")()
         self._layout, self._ranks, self._pool = Layout(model), Ranks(**options), pool
         self._quantiser = OwnQuantiser(self._ranks)
-        self._saved_actor = weights_getter if framework == "slime" else dict
+        self._saved_actor = dict if framework == "Miles" else weights_getter
         self.weight_version, self._is_first = getattr(args, "update_weight_start_version", 0), True
 
     def connect_rollout_engines(self, *_: Any, **__: Any) -> None:

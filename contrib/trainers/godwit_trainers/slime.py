@@ -1,4 +1,4 @@
-"""slime and Miles. `install` makes their ranks publish from memory. Where they write versions to disk, whole or as deltas:
+"""slime, and its variants Miles and vime. `install` makes their ranks publish from memory. Where they write versions to disk, whole or as deltas:
 
     --custom-update-weight-post-write-path godwit_trainers.slime.post_write
 
@@ -20,7 +20,7 @@ import subprocess
 import sys
 import uuid
 import zlib
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from pathlib import Path
 from typing import Any
 
@@ -131,10 +131,12 @@ def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> No
         _run.start(args, directory if version is None else directory.parent, version)
 
 
-def _pool(args: Namespace) -> Pool:
-    if len(addresses := getattr(args, "rollout_external_engine_addrs", None) or ()) != 1:
+def _pool(args: Namespace, options: dict[str, Any]) -> Pool:
+    """Modal's fork of Miles can also send its rollouts to one URL, for which it has had two flags."""
+    url = getattr(args, "rollout_external_url", None) or getattr(args, "rollout_endpoint_url", None)
+    if not url and len(addresses := getattr(args, "rollout_external_engine_addrs", None) or ()) != 1:
         raise ValueError("Godwit's hook needs the pool's address, and no other, in --rollout-external-engine-addrs")
-    return Pool(f"http://{addresses[0].removeprefix('http://')}", cluster=getattr(args, "godwit", {}).get("cluster"))
+    return Pool(url or f"http://{addresses[0].removeprefix('http://')}", cluster=options.get("cluster"))
 
 
 def _update(updater: Any) -> None:
@@ -160,19 +162,24 @@ def _send_last_rollout(framework: str, args: Namespace, actor: object) -> None:
         Replacement(framework, actor, "train_actor", train)
 
 
+def _actor_module(framework: str) -> str:
+    return f"{framework.lower()}.backends.megatron_utils.actor"
+
+
 def install(args: Namespace) -> None:
     """For --custom-megatron-init-path. The key `godwit` in the file of --custom-config-path may have options of Ranks."""
-    framework = "Miles" if "miles.backends.megatron_utils.actor" in sys.modules else "slime"
+    framework = next((name for name in ("Miles", "vime") if _actor_module(name) in sys.modules), "slime")
+    options = getattr(args, "godwit", None) or {}  # Under typed settings, only this call's arguments have them.
     mode = find(framework, args, "update_weight_transfer_mode" if framework == "Miles" else "update_weight_transport")
     if mode not in ("broadcast", "broadcast_packed", "nccl"):
         raise ValueError(f"Godwit's hook replaces the default way of updating weights; remove the flags that select {mode}")
     if args.colocate or args.offload_train:
         raise ValueError("Godwit's hook needs the weights and process groups to stay in place, so it cannot be combined with "
                          "--colocate, --offload-train or a critic; publish through the disk instead")
-    actor, pool = f"{framework.lower()}.backends.megatron_utils.actor", _pool(args)
+    actor, pool = _actor_module(framework), _pool(args, options)
     if _MILES_UPDATER in sys.modules:
         from . import _miles_protocol
-        factory = _miles_protocol.install(_MILES_UPDATER, pool)
+        factory = _miles_protocol.install(_MILES_UPDATER, pool, options)
     else:
         from ._slime_updater import Updater
         factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",
@@ -186,3 +193,11 @@ def install(args: Namespace) -> None:
         object.__setattr__(self, name, value)
 
     find(framework, actor, "MegatronTrainRayActor").__setattr__ = assign
+
+
+def _declare_options(parser: ArgumentParser) -> None:
+    """Miles's typed settings keep only what a hook declares in this way. The key of the file then counts as the flag's value."""
+    parser.add_argument("--godwit", type=json.loads, metavar="JSON", help="Options of godwit_trainers.ranks.Ranks.")
+
+
+install.add_arguments = _declare_options  # type: ignore[attr-defined]

@@ -5,7 +5,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -355,8 +355,12 @@ def miles_protocol(host: Host) -> None:
         with raises(RuntimeError, "has no get_weight_transfer_protocol.*supports Miles"):
             hook.install(args)
         updater.get_weight_transfer_protocol = None
+        # Typed settings give the hook's own option to the hook alone. Modal's fork has a URL instead of the address.
+        hook.install.add_arguments(parser := ArgumentParser())
+        own = vars(parser.parse_args(["--godwit", '{"run": "run"}'])) | {"rollout_external_url": "http://127.0.0.1:2"}
         with mock.patch.object(hook, "Pool") as pool:
-            hook.install(args)
+            hook.install(Namespace(**vars(args) | own))
+        check(pool.call_args.args == ("http://127.0.0.1:2",), pool.call_args)
         with raises(RuntimeError, "has not called"):
             actor().weight_updater = "one that uses NCCL"
         for config, is_used in (({"quant_method": "mxfp8", "scale_fmt": "ue8m0"}, True),
@@ -365,7 +369,9 @@ def miles_protocol(host: Host) -> None:
                                 ({"quant_method": "fp8", "activation_scheme": "static"}, False),
                                 ({"quant_method": "compressed-tensors", "format": "nvfp4-pack-quantized"}, False)):
             check((WeightUpdater(args, [], quantization_config=config).config is config) == is_used, f"Miles's quantiser and {config}")
-        actor().weight_updater = made = WeightUpdater(args, [], quantization_config={"scale_fmt": "ue8m0"})
+        with mock.patch("godwit_trainers._miles_protocol.Ranks", wraps=sys.modules["godwit_trainers.ranks"].Ranks) as ranks:
+            actor().weight_updater = made = WeightUpdater(args, [], quantization_config={"scale_fmt": "ue8m0"})
+        check(ranks.call_args.kwargs == {"run": "run"}, "the hook's options were dropped")
         check(made.config is None, "Miles would choose the scales by the trainer's GPU")
         protocol = made.protocol
         state, placement = Namespace(pp=Namespace(rank=rank // 2)), Namespace(gather_pp=False)

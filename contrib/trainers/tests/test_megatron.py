@@ -1,6 +1,6 @@
 """Ranks of megatron-core publish tiny models on gloo, and each version must have the bits of Megatron-Bridge's own export.
 
-The arguments name cases. `slime` and `miles` run only if they are named, and need that framework's source on PYTHONPATH.
+The arguments name cases. `slime`, `vime` and `miles` run only if they are named, and need that framework's source on PYTHONPATH.
 """
 import asyncio
 import gc
@@ -402,7 +402,7 @@ def slime(host, framework="slime"):
             updater = make(args, wrapped, weights_getter=lambda: saved, model_name="qwen3moeconfig", quantization_config=config)
             for number, seed in enumerate(seeds, 1):
                 train(host, bridge, chunks, model, seed)
-                if framework == "slime" and number == 1:  # Its actor saves its weights, and then loads the reference.
+                if framework != "miles" and number == 1:  # Its actor saves its weights, and then loads the reference.
                     saved.update((name, tensor.detach().clone()) for name, tensor in actor.named_params_and_buffers(args, wrapped))
                     train(host, bridge, chunks, model, 0)
                 with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served, few_copies(chunks):
@@ -419,6 +419,10 @@ def slime(host, framework="slime"):
     for seed in range(3):
         checkpoint(host, model, seed, "int4-g32")
     on_ranks(host, 4, work, model, "fp8-channel")
+
+
+def vime(host):
+    slime(host, "vime")
 
 
 def miles(host):

@@ -20,7 +20,7 @@ import torch
 import zoo
 from engines import Setup, Vllm, differences
 from served import end_on_signals, free_port, until
-from turns import Run, areal, trl_async, trl_sync, verl, vllm_transfer
+from turns import Run, areal, areal_controller, trl_async, trl_sync, verl, vllm_transfer
 from harness import User
 
 import godwit
@@ -70,7 +70,7 @@ def test(family: str) -> None:
     with User() as user, ExitStack() as stack:
         run, islands = start(user, stack, zoo.versions(family, user.home)[0])
         earlier = islands[0].observe()
-        for turn in (areal, verl, trl_sync, trl_async, vllm_transfer):
+        for turn in (areal, areal_controller, verl, trl_sync, trl_async, vllm_transfer):
             before = [island.count('"POST /v1/completions') for island in islands]
             saved = run.save(turn(run), user.home / f"saved-{turn.__name__}")
             answered = [island.count('"POST /v1/completions') - count for island, count in zip(islands, before, strict=True)]

@@ -9,10 +9,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import pkgutil
 import shutil
+import sys
 import threading
 import time
+from concurrent.futures import Future
 from dataclasses import dataclass, field
+from importlib.machinery import ModuleSpec
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -111,6 +115,77 @@ def areal(run: Run, steps: int = STEPS) -> Any:
         asyncio.run(train())
     finally:
         engine.destroy()
+    return model
+
+
+class LocalWorkers:
+    """Stands in for AReaL's scheduler, whose workers find their addresses by a route to the internet. They are threads here."""
+
+    def __init__(self) -> None:
+        self.engines: dict[str, Any] = {}
+
+    def create_workers(self, job: Any) -> None:
+        assert not any(task.gpu for task in job.tasks), "the workers would take GPUs"
+        self.workers = [SimpleNamespace(id=f"{job.role}/{rank}") for rank in range(job.replicas)]
+
+    def get_workers(self, role: str) -> list[Any]:
+        return self.workers
+
+    def delete_workers(self, role: str) -> None:
+        pass
+
+    async def create_engine(self, worker_id: str, engine: str, engine_name: str, config: Any) -> None:
+        self.engines[engine_name] = pkgutil.resolve_name(engine)(config)
+
+    async def async_call_engine(self, worker_id: str, method: str, engine_name: str, http_timeout: float = 0, **named: Any) -> Any:
+        result = await asyncio.to_thread(getattr(self.engines[engine_name], method), **named)
+        return await (asyncio.wrap_future(result) if isinstance(result, Future) else result) if is_pending(result) else result
+
+
+def is_pending(result: object) -> bool:
+    return isinstance(result, Future) or inspect.isawaitable(result)
+
+
+def areal_controller(run: Run) -> Any:
+    """Its single controller has two workers, which both tell the pool of each update. Its versions follow the last turn's."""
+    for name in "swanlab", "trackio", "wandb", "tensorboardX":  # Its trainer imports them for its logs.
+        sys.modules.setdefault(name, mock.MagicMock(__spec__=ModuleSpec(name, None)))
+    from areal.api.cli_args import GenerationHyperparameters, InferenceEngineConfig, SchedulingSpec
+    from areal.api.io_struct import ModelRequest, WeightUpdateMeta
+    from areal.engine.vllm_remote import RemotevLLMEngine
+    from areal.trainer.rl_trainer import RolloutControllerV2
+    from areal.utils import name_resolve, names
+
+    from godwit_trainers import areal as hook
+
+    with TestCase().assertRaisesRegex(ValueError, "http://HOST:PORT"):
+        hook.install(run.address)
+    hook.install(run.url)
+    with TestCase().assertRaisesRegex(ValueError, "v2"):
+        RolloutControllerV2.initialize(None, role="rollout")
+    config = InferenceEngineConfig(experiment_name="e", trial_name="c", consumer_batch_size=1, backend="vllm:d2",
+                                   scheduling_spec=(SchedulingSpec(gpu=1),))
+    model, controller, first = run.load(), RemotevLLMEngine.as_controller(config, LocalWorkers()), run.newest()
+    with mock.patch("areal.infra.controller.rollout_controller.gethostip", lambda: "127.0.0.1"):
+        controller.initialize(role="rollout", server_args={"model": "it must not be started"})
+
+    async def train() -> None:
+        for version in range(first + 1, first + 3):
+            sampling = GenerationHyperparameters(max_new_tokens=TOKENS, ignore_eos=True)
+            step(model, (await controller.agenerate(ModelRequest(input_ids=PROMPT, gconfig=sampling))).output_tokens)
+            meta = WeightUpdateMeta.from_disk("e", "c", str(run.directory)).with_version(version)
+            await controller.pause_generation()
+            run.save(model, Path(meta.path))
+            name_resolve.add(names.update_weights_from_disk("e", "c", controller.get_version()), str(time.time()))
+            await controller.update_weights_from_disk(meta)
+            await controller.continue_generation()
+            controller.set_version(version)
+            assert run.newest() == version
+
+    try:
+        asyncio.run(train())
+    finally:
+        controller.destroy()
     return model
 
 
