@@ -167,8 +167,8 @@ static enum gw_planner_building building_of(const struct gw_board *b, const stru
 /* A run may begin without an anchor, and its model is then the previous run's. */
 uint64_t gw_board_model_bytes(const struct gw_board *b, const char *policy)
 {
-	const struct gw_head *head = gw_board_head(b, policy);
-	const struct entry *anchor = head ? gw_board_newest_anchor(b, head) : NULL;
+	const struct policy *p = gw_board_policy_by_name(b, policy);
+	const struct entry *anchor = p && p->head ? gw_board_newest_anchor(b, p->head) : NULL;
 	const struct gw_map_entry *me;
 
 	for (size_t at = 0; !anchor && (me = gw_map_next(&b->entries, &at));) {

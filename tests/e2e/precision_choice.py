@@ -58,7 +58,8 @@ def nvfp4_is_first_only_with_quantised_activations() -> None:
         until("the island has heard", lambda: "serves tiny.nvfp4." in choose(island, 100, "--precision", "auto"))
         assert "serves tiny.fp8." in choose(island, 90, "--precision", "auto")
         trainer.run("up", "--precisions", "bf16,nvfp4")
-        until("it computes in bf16, but is smaller", lambda: "bf16, nvfp4, this host takes nvfp4" in choose(island, 100, "--precision", "auto"))
+        until("it computes in bf16, but is smaller",
+              lambda: "bf16, nvfp4, this host takes nvfp4" in choose(island, 100, "--precision", "auto"))
 
 
 def served_by(island: User, engine: str, *options: str, log: str = "serve.log") -> str:

@@ -16,7 +16,7 @@
 #include "io/os/clock.h"
 #include "io/os/sockets/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
-#include "tools/cli/host/supervise.h"
+#include "tools/cli/host/host.h"
 
 #define SECOND_NS 1000000000ull
 #define HUNG_LEAST_NS (30 * SECOND_NS)

@@ -43,7 +43,7 @@
 
 extern const struct cmd cmd_down;
 
-enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
+enum { POLL_MS = 200, RESTARTS_MAX = 5, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
 
 struct supervisor {
 	struct serve *s;
@@ -90,11 +90,6 @@ struct attempt {
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };
-
-uint64_t backoff_ns(unsigned failures)
-{
-	return gw_min_u64((1ull << gw_min_u64(failures, 32)) / 2, BACKOFF_MAX_S) * SECOND_NS;
-}
 
 /* Prints a cause once, for as long as it stays the same. */
 static void show(struct supervisor *v, const char *cause)

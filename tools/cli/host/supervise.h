@@ -20,8 +20,6 @@ struct serve {
 
 /* Waits for the checkpoint, and runs the engine until a signal ends it or it fails too often (supervise.c). */
 int supervise(struct serve *s);
-/* How long to wait before a start after that many failures in a row: 0, 1, 2, 4 and so on seconds, up to 30. */
-uint64_t backoff_ns(unsigned failures);
 
 /* --- the host's precision, while that choice is open (serve_precision.c) --- */
 
