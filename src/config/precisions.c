@@ -11,7 +11,8 @@
 static const char *find_format(const char *name)
 {
 	static const char *const formats[] = {"bf16",  "fp8-block128", "fp8-channel", "nvfp4",
-					      "mxfp4", "int4-g128",    "int4-g32"};
+					      "mxfp4", "int4-g128",    "int4-g32",    "mxfp8"};
+	_Static_assert(sizeof formats / sizeof formats[0] <= GW_PRECISIONS_MAX, "a mesh may declare all formats");
 	const size_t n = strlen(name);
 
 	for (size_t i = 0; i < sizeof formats / sizeof formats[0]; i++)
@@ -47,8 +48,8 @@ static int parse(struct gw_precision out[GW_PRECISIONS_MAX], const struct gw_con
 			*reference++ = 0;
 		p->format = find_format(name);
 		if (!p->format)
-			return WRONG("'%s' is not bf16, fp8, fp8-block128, fp8-channel, nvfp4, mxfp4, int4, int4-g32 "
-				     "or int4-g128",
+			return WRONG("'%s' is not bf16, fp8, fp8-block128, fp8-channel, mxfp8, nvfp4, mxfp4, int4, "
+				     "int4-g32 or int4-g128",
 				     name);
 		for (int i = 0; i < n; i++)
 			if (out[i].format == p->format)

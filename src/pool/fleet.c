@@ -34,6 +34,13 @@ void gw_fleet_free(struct gw_fleet *f)
 
 /* --- gates --- */
 
+unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *island)
+{
+	const struct gw_fleet_row *row = gw_fleet_find_row(f, island);
+
+	return row ? row->precision : 0;
+}
+
 int gw_fleet_connect(struct gw_fleet *f, struct gw_fleet_gate *g, const char *island, uint64_t now_ns)
 {
 	const int is_new = !gw_fleet_find_row(f, island);

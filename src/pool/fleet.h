@@ -195,6 +195,8 @@ int gw_fleet_connect(struct gw_fleet *f, struct gw_fleet_gate *g, const char *is
 void gw_fleet_disconnect(struct gw_fleet *f, struct gw_fleet_gate *g, uint64_t now_ns);
 /* The policy's head has changed. */
 void gw_fleet_note_newest(struct gw_fleet *f, const uint8_t run[16], uint64_t version);
+/* Returns the precision with which the island was last connected, or 0. */
+unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *island);
 /* A rollout has asked for those precisions, which have a bit each. */
 void gw_fleet_note_precisions(struct gw_fleet *f, unsigned precisions);
 /* Brings all rows up to date with their gates, places holds, and tells the routing. */

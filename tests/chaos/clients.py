@@ -243,22 +243,25 @@ def adapter_number(exchange):
     return label and int(label.partition("@")[2].partition(".")[0])
 
 
-def own_run(exchange, record, evidence):
-    """A run has one name, and another ID in each precision. The ID of the island's precision decides which weights the tokens
-    must come from."""
+def precision_of(exchange, evidence):
     headers = exchange.reply.headers
-    precision = evidence.precisions[headers["policy-island"] if exchange.host == "trainer" else evidence.islands[exchange.host]]
-    return next((run for run, its in list(record.precisions.items()) if its == precision and shared_part(run) == exchange.run), None)
+    return evidence.precisions[headers["policy-island"] if exchange.host == "trainer" else evidence.islands[exchange.host]]
+
+
+def own_run(exchange, record, evidence):
+    """A run has one name, and another ID in each precision. The ID of the precision that the island loads decides which
+    weights the tokens must come from."""
+    loaded = (precision := precision_of(exchange, evidence)) and precision.rpartition("-from-")[2]
+    return next((run for run, its in list(record.precisions.items()) if its == loaded and shared_part(run) == exchange.run), None)
 
 
 def has_one_precision(exchange, record, evidence):
-    headers = exchange.reply.headers
-    if not (run := own_run(exchange, record, evidence)):
+    if not own_run(exchange, record, evidence):
         return False
-    own = record.precisions[run]
+    own = precision_of(exchange, evidence)
     members = {name.decode() for name in re.findall(rb'"weight_precision": ?"(.*?)"', exchange.reply.body)}
     return exchange.host != "trainer" or (
-        own == headers.get("policy-precision") == (exchange.precision or own)
+        own == exchange.reply.headers.get("policy-precision") == (exchange.precision or own)
         and members == ({own} if own and b'"weight_version_start"' in exchange.reply.body else set()))
 
 

@@ -251,7 +251,8 @@ class ServingHost(FaultyHost):
         log = self.machine.home / f"serve-{len(self.logs)}.log"
         log.touch()  # Another thread reads it as soon as it is listed.
         self.logs.append(log)
-        flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
+        flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu", "converting engine")
+                 if name in self.plan.options]
         flags += ["--rearranged"] * (REARRANGED in self.fleet.options)
         flags += ["--driver", BUILD / "tests/apply/.libs/libcuda.so.1"] * (ON_GPU in self.fleet.options and "--in-process" in flags)
         flags += ["--few-slots"] * (UNEQUAL_SLOTS in self.fleet.options and self.name == "b")
@@ -425,7 +426,7 @@ class PlannedFleet(Fleet):
         self.mirror, self.net.proxied_ports = None, range(PORT - 2, PORT + 1)
         self.culprits = {}  # How many engines each refused request has crashed, by its fingerprint.
         self.evidence = Evidence({host.name: host.island for host in plan.hosts},
-                                 precisions={host.island: host.precision for host in plan.hosts})
+                                 precisions={host.island: host.stamped_precision for host in plan.hosts})
         if SMALL_BUDGETS in self.options:
             self.evidence.held_max_bytes = (1100 if "large bodies" in self.options else 200) << 10
         self.precisions = plan.precisions

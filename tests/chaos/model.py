@@ -59,7 +59,8 @@ def interleaved(memory):
 
 class Model:
     def __init__(self, directory):
-        engine = godwit.Engine(daemon_socket(), name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True)
+        engine = godwit.Engine(daemon_socket(), name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True,
+                               **{"converts_to": "fp16"} if "--converting-engine" in sys.argv else {})
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
         self.rearranged, self.known_digests = set(), {}
         engine.directory(directory)

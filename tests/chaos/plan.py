@@ -45,6 +45,7 @@ KILLED_STARTS = ("start loses host", "start loses daemon", "start loses engine",
 REARRANGED = "rearranged weights"
 ON_GPU = "weights on a gpu"  # Engines that write their own weights hold them on the emulated GPU, which is too slow for large ones.
 IGNORING = "ignored weights"
+CONVERTING = "converting engine"  # With precisions, the engine of the island b says that it rounds its weights to fp16.
 SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
 PRECISIONS, HOLDS, SCALER = ELASTIC_OPTIONS = ("precisions", "holds", "scaler")
 # With the first of these, the scaler lists its jobs, and the pool says which to start and stop. The others need that.
@@ -70,6 +71,10 @@ class HostPlan:
     island: str
     options: frozenset[str]
     precision: str | None = None
+
+    @property
+    def stamped_precision(self) -> str | None:
+        return f"fp16-from-{self.precision}" if CONVERTING in self.options else self.precision
 
     @property
     def is_rented(self) -> bool:
@@ -209,6 +214,8 @@ def draw_elastic(plan: Plan, training: list[Event], without: Iterable[str]) -> P
         hosts = [replace(host, options=host.options | ({BF16_BASE} - set(without)))
                  if host.precision != "bf16" and host.options & {"base directory", "hub cache"} and bases.random() < 0.7 else host
                  for host in hosts]
+        if random.Random(f"{plan.seed} {CONVERTING}").random() < 0.5 and CONVERTING not in without:
+            hosts = [replace(host, options=host.options | {CONVERTING}) if host.name == "b" else host for host in hosts]
     # Training falls behind its schedule, so only an early hold is sure to meet faults.
     holds = [Event(before.at_s + 0.001, "hold", before.target) for before in (training[0], rng.choice(training)) if HOLDS in options]
     scaling = draw_scaling(random.Random(f"{plan.seed} scaling"), options, training) if SCALER in options else []

@@ -105,6 +105,11 @@ class Story(Fleet):
         assert {precision_of(self.generate("fp8")) for _ in range(4)} == {"fp8"}
         assert self.generate("bf16", "wait=0s").status == 503
         assert "2 of 2" in self.update()
+        assert [h["island"] for h in self.trainer.json("hold", "--precision", "fp8-from-bf16")["holds"]] == ["bf16"]
+        self.bf16.restart()
+        self.wait("the hold outlasts the daemon", 60, lambda: self.generate("fp8-from-bf16", f"exact={self.version}").status == 200)
+        assert "1 of 1" in self.update()
+        self.trainer.call("hold", "--release")
         restart("--converts-to", 'x"\r\ny')
         assert self.generate("other-from-bf16").status == 200
         restart()

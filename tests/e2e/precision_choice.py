@@ -57,6 +57,9 @@ def nvfp4_is_first_only_with_quantised_activations() -> None:
         trainer.run("up", "--precisions", f"bf16,fp8,nvfp4={released}")
         until("the island has heard", lambda: "serves tiny.nvfp4." in choose(island, 100, "--precision", "auto"))
         assert "serves tiny.fp8." in choose(island, 90, "--precision", "auto")
+        trainer.run("up", "--precisions", "bf16,fp8,mxfp8")
+        until("Blackwell scales its blocks itself", lambda: "serves tiny.mxfp8." in choose(island, 100, "--precision", "auto"))
+        assert "serves tiny.fp8." in choose(island, 90, "--precision", "auto")
         trainer.run("up", "--precisions", "bf16,nvfp4")
         until("it computes in bf16, but is smaller",
               lambda: "bf16, nvfp4, this host takes nvfp4" in choose(island, 100, "--precision", "auto"))

@@ -79,6 +79,19 @@ static void take_membership(struct gw_pool_island *l, const struct gw_m_pool_sta
 	g->hold = hold;
 }
 
+/* Only a gate that takes requests knows whether its engine converts. Until then the island is taken to do as before, so
+ * that a restart of its daemon does not end its hold. */
+static int find_precision(struct gw_pool_island *l, const struct gw_m_pool_state *s, unsigned *out)
+{
+	const unsigned last =
+		l->is_target ? l->target.precision : gw_fleet_last_precision(&pool_at(l)->fleet, l->link.island);
+
+	*out = last;
+	if (!s->takes_requests && last >= GW_PRECISIONS_MAX)
+		return 0;
+	return gw_pool_precision_of(pool_at(l), l->link.precision, s->converts_to, out);
+}
+
 /* Returns why the tunnel must end, or NULL. */
 static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
@@ -93,7 +106,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	unsigned precision;
 	char name[32];
 
-	if (gw_pool_precision_of(pool, l->link.precision, s->converts_to, &precision))
+	if (find_precision(l, s, &precision))
 		return "its engine converts the weights, and the pool knows too many such precisions already";
 	if (l->is_target && precision != l->target.precision) /* The gate connects again, and is then a new target. */
 		return "its engine now computes in another precision";

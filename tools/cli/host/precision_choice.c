@@ -28,9 +28,18 @@ static const struct preference {
 	int needs_activations;	  /* The row counts only for a precision that quantises its activations. */
 	const char *unfit_engine; /* SGLang loads the experts of few models from mxfp4. */
 } preferences[] = {
-	{"nvfp4", 100, 1, NULL},     {"mxfp4", 100, 1, NULL}, {"fp8", 89, 0, NULL},  {"nvfp4", 100, 0, NULL},
-	{"mxfp4", 100, 0, "sglang"}, {"int4", 80, 0, NULL},   {"bf16", 80, 0, NULL}, {"fp8", 80, 0, NULL},
-	{"nvfp4", 80, 0, NULL},	     {"mxfp4", 80, 0, NULL},
+	{.family = "nvfp4", .capability = 100, .needs_activations = 1},
+	{.family = "mxfp4", .capability = 100, .needs_activations = 1},
+	{.family = "mxfp8", .capability = 100},
+	{.family = "fp8", .capability = 89},
+	{.family = "nvfp4", .capability = 100},
+	{.family = "mxfp4", .capability = 100, .unfit_engine = "sglang"},
+	{.family = "int4", .capability = 80},
+	{.family = "bf16", .capability = 80},
+	{.family = "fp8", .capability = 80},
+	{.family = "mxfp8", .capability = 80},
+	{.family = "nvfp4", .capability = 80},
+	{.family = "mxfp4", .capability = 80},
 };
 
 /* All that the choice depends on. */
