@@ -34,7 +34,7 @@ programs_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/client tests
 scripts_of_island = tests/e2e/arrival.py tests/e2e/base.py tests/e2e/converted_base.py tests/e2e/early_staging.py \
 	tests/e2e/island.py tests/e2e/local.py tests/e2e/reload.py tests/e2e/scrub.py tests/e2e/small_disks.py
 programs_of_island = tests/unit/island tests/unit/island_reload tests/crash/folders tests/sim/flip_test tests/sim/island_test
-scripts_of_gate = tests/e2e/adapters.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
+scripts_of_gate = tests/e2e/adapters.py tests/e2e/adapter_calls.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
 	tests/e2e/gates.py tests/py/check_http.py tests/py/check_splice.py contrib/gate/test_proxies.py
 programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \
 	tests/fuzz/gate tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/sim/gate_check
@@ -45,7 +45,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_pauses.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_demand.py tests/e2e/pool_islands.py tests/e2e/pool_slowing.py \
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
-programs_of_pool = tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
+programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/quarantine tests/unit/sessions tests/unit/tunnel_limits tests/unit/tunnel_pair \
 	tests/unit/base64_numbers tests/unit/spare_buffers \
 	tests/fuzz/compression tests/fuzz/generation tests/sim/capacity_test tests/sim/demand_test tests/sim/fleet_test
@@ -161,7 +161,7 @@ check-memory: tools/godwit tools/lab/synth
 
 distclean-local:
 	rm -rf aarch64 older proxies roots study-runs toolchain venv-latest venv-megatron venv-openai venv-routers venv-trainers \
-		venv-bench venv-quantisers venv-transformers venv-trl venv-verifiers
+		venv-bench venv-quantisers venv-transformers venv-trl venv-trl-lora venv-verifiers
 
 LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
 	tools/lab/synth$(EXEEXT)

@@ -70,6 +70,17 @@ check-trainers-pool: all venv-trainers/ready
 		$(TRAINERS_POOL_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_trl_islands.py
 
+# TRL_LORA_FLAGS='--wheel FILE' saves the build of the wheel.
+venv-trl-lora/ready: $(VENV)/ready
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-trl-lora trl==1.21.1
+	touch $@
+
+check-trl-lora: all venv-trainers/ready venv-trl-lora/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl-lora:venv-trainers $(RUN_IN_VENV) \
+		$(srcdir)/contrib/trainers/tests/test_trl_lora.py $(TRL_LORA_FLAGS)
+EXTRA_DIST += contrib/trainers/tests/test_trl_lora.py contrib/trainers/godwit_trainers/_trl_adapters.py
+.PHONY: check-trl-lora
+
 # It needs root, or user namespaces.
 check-verl: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl.py

@@ -3,12 +3,14 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/num.h"
+#include "gate/adapter_name.h"
 #include "weights/json.h"
 
 #define LIST_EVERY_NS 1000000000ull
-#define RETRY_NS 2000000000ull
+#define FIRST_RETRY_NS 1000000000ull
 
-enum { PATH_BYTES = 1024 };
+enum { PATH_BYTES = 1024, RETRY_DOUBLINGS = 8 };
 
 struct gw_adapter_row *gw_adapter_table_find(struct gw_adapter_table *t, const char *label)
 {
@@ -65,25 +67,34 @@ static void tidy(struct gw_adapter_table *t)
 	}
 }
 
-void gw_adapter_table_offer(struct gw_adapter_table *t, const struct gw_adapter *listed, size_t n)
+int gw_adapter_table_offer(struct gw_adapter_table *t, const struct gw_adapter *listed, size_t n)
 {
-	for (uint32_t i = 0; i < t->n; i++)
+	size_t listed_before = 0;
+	int has_changed = 0;
+
+	for (uint32_t i = 0; i < t->n; i++) {
+		listed_before += t->rows[i].listed;
 		t->rows[i].listed = 0;
+	}
 	for (size_t i = 0; i < n; i++) {
 		struct gw_adapter_row *r = row_for(t, listed[i].label);
 
 		if (r) {
+			has_changed |= r->retired || r->is.ready != listed[i].ready;
 			r->is = listed[i];
 			r->listed = 1;
 		}
 	}
 	tidy(t);
+	return has_changed || listed_before != n;
 }
 
 void gw_adapter_table_engine_is_back(struct gw_adapter_table *t)
 {
 	t->engine++;
 	t->list_ns = 0;
+	for (uint32_t i = 0; i < t->n; i++) /* It may have been started with other options. */
+		t->rows[i].retry_ns = t->rows[i].failures = 0;
 }
 
 /* --- asking --- */
@@ -116,6 +127,7 @@ static int ask_about(const struct gw_adapter_table *t, struct gw_adapter_row *r,
 
 	*ask = (struct gw_adapter_ask){
 		.verb = verb, .method = "POST", .path = t->kind == GW_KIND_SGLANG ? path + strlen("/v1") : path};
+	ask->engine = t->engine;
 	memcpy(ask->label, r->is.label, sizeof ask->label);
 	if (verb == GW_ADAPTER_LOAD)
 		write_load(t, ask);
@@ -179,14 +191,35 @@ static void read_root(struct gw_adapter_table *t, struct gw_json *j, uint8_t *lo
 		loaded[r - t->rows] = 1;
 }
 
+static void read_id(struct gw_adapter_table *t, struct gw_json *j, size_t *lookalikes)
+{
+	char id[GW_ADAPTER_LABEL_BYTES] = "";
+	const size_t n = gw_json_string(j, id, sizeof id - 1);
+	struct gw_adapter_name is;
+
+	if (n < sizeof id && gw_adapter_name_parse(&is, id, n) && is.has_version && !is.has_id &&
+	    *lookalikes < GW_ADAPTER_LOOKALIKES)
+		memcpy(t->lookalikes[(*lookalikes)++], id, sizeof id);
+}
+
 static void read_cards(struct gw_adapter_table *t, struct gw_json *j, uint8_t *loaded)
 {
-	for (gw_json_open(j, '['); gw_json_more(j, ']');)
-		for (gw_json_open(j, '{'); gw_json_more(j, '}');)
-			if (key_is(j, "root") && gw_json_peek(j) == '"')
+	size_t lookalikes = 0;
+
+	memset(t->lookalikes, 0, sizeof t->lookalikes);
+	for (gw_json_open(j, '['); gw_json_more(j, ']');) {
+		for (gw_json_open(j, '{'); gw_json_more(j, '}');) {
+			char key[8] = "";
+			const int is_text = gw_json_key(j, key, sizeof key - 1) < sizeof key && gw_json_peek(j) == '"';
+
+			if (is_text && !strcmp(key, "root"))
 				read_root(t, j, loaded);
+			else if (is_text && !strcmp(key, "id"))
+				read_id(t, j, &lookalikes);
 			else
 				gw_json_skip(j);
+		}
+	}
 }
 
 static int read_models(struct gw_adapter_table *t, struct gw_bytes body)
@@ -205,30 +238,30 @@ static int read_models(struct gw_adapter_table *t, struct gw_bytes body)
 	return j.err;
 }
 
-static int says(struct gw_bytes body, const char *text)
+/* Returns 0 if the refusal is the same as the last one. One that may pass is tried again less and less often. */
+static int note_refusal(const struct gw_adapter_table *t, struct gw_adapter_row *r, uint64_t now_ns, unsigned status,
+			struct gw_bytes body)
 {
-	return body.n && memmem(body.p, body.n, text, strlen(text));
+	const struct gw_adapter_refusal last = r->refusal;
+
+	gw_adapter_refusal_read(&r->refusal, t->kind, status, body);
+	r->retry_ns = r->refusal.is_final ? UINT64_MAX : now_ns + (FIRST_RETRY_NS << gw_min_u64(r->failures, RETRY_DOUBLINGS));
+	return !r->failures++ || strcmp(last.reason, r->refusal.reason) != 0;
 }
 
-/* Both engines use the same words. Without the variable, vLLM does not have the route at all. */
-static const char *advice_for(const struct gw_adapter_table *t, unsigned status, struct gw_bytes body)
-{
-	if (t->kind != GW_KIND_SGLANG && status == 404 && says(body, "\"Not Found\""))
-		return "start the engine with --enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1";
-	return says(body, "LoRA is not enabled") ? "start the engine with --enable-lora" : NULL;
-}
-
-void gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const struct gw_adapter_ask *ask,
-			    unsigned status, struct gw_bytes body)
+int gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const struct gw_adapter_ask *ask,
+			   unsigned status, struct gw_bytes body)
 {
 	struct gw_adapter_row *r = ask->verb == GW_ADAPTER_LIST ? NULL : gw_adapter_table_find(t, ask->label);
+	int is_news = 1;
 
 	if (r) {
 		r->users--;
 		r->loaded = ask->verb == GW_ADAPTER_LOAD && status == 200; /* the next list has the last word */
-		r->retry_ns = status == 200 ? 0 : now_ns + RETRY_NS;
-		if (ask->verb == GW_ADAPTER_LOAD)
-			t->advice = advice_for(t, status, body);
+		if (status == 200)
+			r->retry_ns = r->failures = 0;
+		else if (ask->verb == GW_ADAPTER_LOAD && ask->engine == t->engine)
+			is_news = note_refusal(t, r, now_ns, status, body);
 		if (r->loaded)
 			retire_others(t, r);
 	} else {
@@ -237,4 +270,5 @@ void gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const s
 		t->list_ns = ask->engine == t->engine ? now_ns + LIST_EVERY_NS : 0;
 	}
 	tidy(t);
+	return is_news;
 }

@@ -1,9 +1,50 @@
 /* Which adapter a request means. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/num.h"
+#include "gate/adapter_name.h"
 #include "gate/adapters.h"
+
+enum { FAILURES_TO_DECLINE = 3 };
+
+enum gw_adapter_standing gw_adapter_standing_of(const struct gw_adapter_table *t, const struct gw_adapter_row *r)
+{
+	if (!r->is.ready || r->retired || t->listed_engine != t->engine)
+		return GW_ADAPTER_AWAITED;
+	if (!memcmp(r->is.run, t->run, sizeof t->run) && t->base > r->is.to)
+		return GW_ADAPTER_LEFT_BEHIND;
+	if (r->loaded)
+		return GW_ADAPTER_SERVED;
+	if (r->failures >= FAILURES_TO_DECLINE || (r->failures && r->refusal.is_final))
+		return GW_ADAPTER_DECLINED;
+	return GW_ADAPTER_AWAITED;
+}
+
+static void describe_range(const struct gw_adapter *a, char *out, size_t cap)
+{
+	char end[32] = "on";
+
+	if (a->to != INT64_MAX)
+		(void)snprintf(end, sizeof end, "to %llu", (unsigned long long)a->to);
+	(void)snprintf(out, cap, "adapter %s is for base versions %s%llu %s of run %02x%02x%02x%02x", a->label,
+		       a->to == INT64_MAX ? "from " : "", (unsigned long long)a->from, end, a->run[0], a->run[1], a->run[2],
+		       a->run[3]);
+}
+
+void gw_adapter_explain(const struct gw_adapter_table *t, const struct gw_adapter_row *r, char *out, size_t cap)
+{
+	const enum gw_adapter_standing standing = gw_adapter_standing_of(t, r);
+
+	out[0] = 0;
+	if (standing == GW_ADAPTER_DECLINED)
+		gw_adapter_refusal_describe(&r->refusal, r->is.label, out, cap);
+	if (standing != GW_ADAPTER_LEFT_BEHIND)
+		return;
+	describe_range(&r->is, out, cap);
+	(void)snprintf(out + strlen(out), cap - strlen(out), ", which the base model has left");
+}
 
 /* NAME, NAME@VERSION or a whole label, as it stands in a body. */
 struct word {
@@ -47,9 +88,20 @@ static int names(const struct gw_adapter_table *t, const uint8_t *body, struct g
 
 static int unbound(const struct gw_adapter *a, int err, struct gw_diag *why)
 {
-	return gw_diag_set(why, err, "adapter %s is for base versions %llu to %llu of run %02x%02x%02x%02x", a->label,
-			   (unsigned long long)a->from, (unsigned long long)a->to, a->run[0], a->run[1], a->run[2],
-			   a->run[3]);
+	char text[GW_ADAPTER_REASON_BYTES];
+
+	describe_range(a, text, sizeof text);
+	return gw_diag_set(why, err, "%s", text);
+}
+
+static int refuse_unloaded(const struct gw_adapter_table *t, const struct gw_adapter_row *r, struct gw_diag *why)
+{
+	char text[sizeof why->text];
+
+	if (!r->failures)
+		return gw_diag_set(why, GW_ENOTREADY, "adapter %s is not loaded yet", r->is.label);
+	gw_adapter_refusal_describe(&r->refusal, r->is.label, text, sizeof text);
+	return gw_diag_set(why, gw_adapter_standing_of(t, r) == GW_ADAPTER_DECLINED ? GW_EUNSUP : GW_ENOTREADY, "%s", text);
 }
 
 static int refuse(const struct gw_adapter_table *t, const struct word *w, struct gw_diag *why)
@@ -66,10 +118,7 @@ static int refuse(const struct gw_adapter_table *t, const struct word *w, struct
 			return unbound(&r->is, GW_ENOTREADY, why);
 		if (r->is.ready && t->base > r->is.to)
 			return unbound(&r->is, GW_EBASE, why);
-		if (r->retry_ns && t->advice)
-			return gw_diag_set(why, GW_ENOTREADY, "adapter %s was refused by the engine; %s", r->is.label, t->advice);
-		return gw_diag_set(why, GW_ENOTREADY, "adapter %s %s", r->is.label,
-				   r->retry_ns ? "was refused by the engine" : "is not loaded yet");
+		return refuse_unloaded(t, r, why);
 	}
 	return gw_diag_set(why, GW_EBASE, "adapter %.*s has been withdrawn", (int)w->name_n, w->text);
 }
@@ -89,16 +138,33 @@ static int narrow(struct gw_want *want, const struct gw_adapter *a, struct gw_di
 static int take(struct gw_adapter_table *t, const struct word *w, struct gw_want *want, struct gw_adapter_row **row,
 		struct gw_diag *why)
 {
-	for (struct gw_adapter_row *r = t->rows; r < t->rows + t->n; r++) {
-		if (!r->loaded || t->listed_engine != t->engine || !r->is.ready || r->retired || !is_meant(r, w))
-			continue;
-		if (narrow(want, &r->is, why))
-			return GW_EBASE;
-		r->users++;
-		*row = r;
+	struct gw_adapter_row *newest = NULL;
+
+	for (struct gw_adapter_row *r = t->rows; r < t->rows + t->n; r++)
+		if (gw_adapter_standing_of(t, r) == GW_ADAPTER_SERVED && is_meant(r, w) &&
+		    (!newest || r->is.version > newest->is.version))
+			newest = r;
+	if (!newest)
+		return refuse(t, w, why);
+	if (narrow(want, &newest->is, why))
+		return GW_EBASE;
+	newest->users++;
+	*row = newest;
+	return 0;
+}
+
+/* The head that lists an adapter for the first time may come later than a request for it. */
+static int may_be_listed_soon(const struct gw_adapter_table *t, const struct gw_splice *s, const uint8_t *body)
+{
+	struct gw_adapter_name wanted, own;
+
+	gw_adapter_name_of_request(&wanted, s, body);
+	if (!t->dir || !wanted.has_version)
 		return 0;
-	}
-	return refuse(t, w, why);
+	for (size_t i = 0; i < GW_ADAPTER_LOOKALIKES; i++)
+		if (gw_adapter_name_parse(&own, t->lookalikes[i], strlen(t->lookalikes[i])) && !strcmp(own.name, wanted.name))
+			return 0;
+	return 1;
 }
 
 int gw_adapter_table_take(struct gw_adapter_table *t, const struct gw_splice *s, const uint8_t *body,
@@ -118,5 +184,5 @@ int gw_adapter_table_take(struct gw_adapter_table *t, const struct gw_splice *s,
 		return gw_diag_set(why, GW_EINVAL, "this engine expects an adapter to be selected with %s",
 				   sglang ? "\"model\": \"BASE:NAME\" or \"lora_path\": \"NAME\""
 					  : "\"model\": \"NAME\"");
-	return 0;
+	return may_be_listed_soon(t, s, body) ? GW_ENOENT : 0;
 }

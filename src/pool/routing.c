@@ -129,8 +129,13 @@ static uint64_t wait_until(const struct gw_routing *r, struct gw_routed *q, enum
 }
 
 /* Returns the time until which a request waits that no target accepts. */
-static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, enum gw_denial refusal, uint64_t now_ns)
+static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, const struct gw_routing_choice *d,
+			       uint64_t now_ns)
 {
+	const enum gw_denial refusal = d->refusal.refusal;
+	/* A request for a published adapter has not asked too early. It waits as it would for an engine that is
+	 * starting. */
+	const int awaits_load = d->by && gw_target_judge_adapter(d->by, q, NULL) == GW_VERDICT_LOADING;
 	const int is_precision_gone =
 		!gw_routing_has_precision(r, q->precisions) && gw_routing_has_precision(r, ~q->precisions);
 	enum gw_wait_reason reason = GW_WAIT_FOR_ISLAND;
@@ -143,7 +148,7 @@ static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, 
 	/* A pause waits for a stream that has begun, and would idle all other islands meanwhile. */
 	if (is_precision_gone)
 		gw_wait_forget_restart(&q->wait, now_ns);
-	if (refusal == GW_REFUSE_NOT_YET && (gw_routing_oldest(r) || !r->expected_wait_ns))
+	if (refusal == GW_REFUSE_NOT_YET && !awaits_load && (gw_routing_oldest(r) || !r->expected_wait_ns))
 		reason = GW_WAIT_FOR_VERSION;
 	else if (!is_precision_gone && (q->has_seen_crash || is_any_catching_up(r, q)))
 		reason = GW_WAIT_FOR_RESTART;
@@ -225,7 +230,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	}
 	d->kind = GW_DECIDE_REFUSE;
-	until_ns = refusal_due_ns(r, q, d->refusal.refusal, now_ns);
+	until_ns = refusal_due_ns(r, q, d, now_ns);
 	return until_ns <= now_ns || keep_until(r, q, until_ns);
 }
 
@@ -343,6 +348,11 @@ void gw_routing_no_room(struct gw_routing *r, struct gw_routed *q, uint64_t now_
 void gw_routing_review(struct gw_routing *r)
 {
 	reopen(r, &r->held);
+}
+
+void gw_routing_note_adapters(struct gw_routing *r)
+{
+	request_review(r);
 }
 
 void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)

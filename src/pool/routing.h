@@ -15,6 +15,7 @@
 
 #include "base/buf.h"
 #include "gate/admit.h"
+#include "pool/adapter_list.h"
 #include "pool/capacity.h"
 #include "pool/quarantine.h"
 #include "pool/slowing.h"
@@ -81,7 +82,9 @@ struct gw_target {
 	uint32_t doubted_n;
 	int is_interrupted; /* Otherwise it may only be slow, and a request is held if two targets are silent with it.
 			     */
-	uint64_t sending_bytes; /* of the large bodies that are still being sent to it */
+	uint64_t sending_bytes;			       /* of the large bodies that are still being sent to it */
+	const struct gw_adapter_list *listed_adapters; /* of its precision; NULL if it loads none */
+	struct gw_adapter_report adapters;
 	/* The machine's: */
 	uint64_t serial, last_used;
 	uint32_t outstanding, room; /* Its gate is full when they are equal. */
@@ -116,8 +119,10 @@ enum gw_mobility {
 /* A request. The owner fills in the first part and zeroes the rest. */
 struct gw_routed {
 	struct gw_want want;
-	unsigned kinds; /* a bit for each kind of engine that has its route */
-	int is_light;	/* it computes nothing, so that neither a pause nor a full target holds it up */
+	struct gw_adapter_name adapter; /* Its name may be empty, or one that is not listed. */
+	uint64_t arrival;		/* rises from each request to the next */
+	unsigned kinds;			/* a bit for each kind of engine that has its route */
+	int is_light;			/* it computes nothing, so that neither a pause nor a full target holds it up */
 	/* Its session's target has its cache, so it waits once for that to reach the floor. */
 	int awaits_own_target;
 	int is_streamed;
@@ -184,6 +189,8 @@ void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
 /* So does one whose engine has failed the owner's health check. */
 void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down);
 struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r);
+/* The owner has changed a list of adapters, or a target's report of them. */
+void gw_routing_note_adapters(struct gw_routing *r);
 /* Decides again about the requests that are held. */
 void gw_routing_review(struct gw_routing *r);
 /* A target that fails at once is always the idlest. This makes it the last choice, even for its sessions, for a number
@@ -299,6 +306,11 @@ int gw_routing_serves_old_run(const struct gw_routing *r, const struct gw_target
 int gw_routing_is_behind(const struct gw_routing *r, const struct gw_target *t);
 /* Whether any request can go on only in that precision. */
 int gw_routing_needs_precision(const struct gw_routing *r, unsigned precision);
+/* Whether a request for that adapter, which has come no later than `arrival`, has yet to be sent. */
+int gw_routing_needs_adapter(const struct gw_routing *r, const char *name, uint64_t arrival);
+/* Judges only the request's adapter. `why` may be NULL. */
+enum gw_adapter_verdict gw_target_judge_adapter(const struct gw_target *t, const struct gw_routed *q,
+						struct gw_diag *why);
 /* Returns the oldest of its requests that would be lost if it ended now, or NULL. */
 const struct gw_routed *gw_target_first_stranded(const struct gw_target *t);
 

@@ -55,6 +55,13 @@ static uint64_t load_of(const struct gw_routing *r, const struct gw_target *t, c
 	return r->turns < t->test_turn ? GW_CAPACITY_LOAD_MAX + t->outstanding : 0;
 }
 
+static int is_judged_alike(const struct gw_target *t, const struct gw_target *other)
+{
+	const int has_adapters = other->adapters.n || (other->listed_adapters && other->listed_adapters->n);
+
+	return !has_adapters && gw_admit_rules_same(&t->rules, &other->rules);
+}
+
 /* Equally busy targets take turns. */
 void gw_routing_survey(const struct gw_routing *r, const struct gw_routed *q, uint64_t serial, struct gw_eligible *s,
 		       struct gw_routing_choice *d)
@@ -72,7 +79,7 @@ void gw_routing_survey(const struct gw_routing *r, const struct gw_routed *q, ui
 		struct gw_admit_action no;
 
 		/* Most targets have the same rules, and those that have refused the request need no second look. */
-		if (t->serial != serial && (!is_idler || (d->by && gw_admit_rules_same(&t->rules, &d->by->rules))))
+		if (t->serial != serial && (!is_idler || (d->by && is_judged_alike(t, d->by))))
 			continue;
 		if (gw_routing_refuses(r, t, q, &no)) {
 			s->is_own_behind |= t->serial == serial && no.refusal == GW_REFUSE_DOWN &&

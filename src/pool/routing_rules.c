@@ -109,6 +109,39 @@ int gw_routing_needs_precision(const struct gw_routing *r, unsigned precision)
 	return is_needed;
 }
 
+/* --- adapters --- */
+
+enum gw_adapter_verdict gw_target_judge_adapter(const struct gw_target *t, const struct gw_routed *q,
+						struct gw_diag *why)
+{
+	if (!t->listed_adapters)
+		return GW_VERDICT_UNLISTED;
+	return gw_adapter_list_judge(t->listed_adapters, &t->adapters, &q->adapter, 0, why);
+}
+
+int gw_routing_needs_adapter(const struct gw_routing *r, const char *name, uint64_t arrival)
+{
+	const struct gw_routed_list *lists[] = {&r->undecided, &r->queued, &r->waiting, &r->held};
+
+	for (size_t i = 0; i < sizeof lists / sizeof lists[0]; i++)
+		for (const struct gw_routed *q = lists[i]->first; q; q = q->next)
+			if (q->arrival <= arrival && !strcmp(q->adapter.name, name))
+				return 1;
+	return 0;
+}
+
+static int refuses_adapter(const struct gw_target *t, const struct gw_routed *q, struct gw_admit_action *no)
+{
+	const enum gw_adapter_verdict verdict = gw_target_judge_adapter(t, q, NULL);
+	const int may_come = verdict == GW_VERDICT_LOADING || verdict == GW_VERDICT_UNPUBLISHED;
+
+	if (verdict == GW_VERDICT_UNLISTED || verdict == GW_VERDICT_SERVED)
+		return 0;
+	*no = (struct gw_admit_action){
+		.kind = GW_AA_REFUSE, .refusal = may_come ? GW_REFUSE_NOT_YET : GW_REFUSE_NEVER, .target = GW_WANT_ANY};
+	return 1;
+}
+
 /* --- holds --- */
 
 const struct gw_routing_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q)
@@ -157,8 +190,8 @@ static int refuses_light(const struct gw_routing *r, const struct gw_target *t, 
 	return t->is_held && gw_routing_has_precision(r, q->precisions) && refuse_as_down(no);
 }
 
-int gw_routing_refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
-		       struct gw_admit_action *no)
+static int refuses_base(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
+			struct gw_admit_action *no)
 {
 	const struct gw_routing_hold *hold = gw_routing_hold_of(r, q);
 	const int names_run = q->want.run_digits != 0, is_of_old_run = gw_routing_serves_old_run(r, t);
@@ -182,6 +215,12 @@ int gw_routing_refuses(const struct gw_routing *r, const struct gw_target *t, co
 	if (q->want.max != GW_WANT_ANY || is_of_old_run)
 		return 0;
 	return (t->standing.is_catching_up || (!names_run && gw_routing_is_behind(r, t))) && refuse_as_down(no);
+}
+
+int gw_routing_refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
+		       struct gw_admit_action *no)
+{
+	return refuses_base(r, t, q, no) || refuses_adapter(t, q, no);
 }
 
 int gw_routing_avoids(const struct gw_routed *q, const struct gw_target *t)

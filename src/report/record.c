@@ -35,6 +35,7 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 	h->done_bytes = h->total_bytes = h->done_bytes_per_s = h->activity = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
 	h->last_apply_ns = h->last_pause_ns = h->last_lost_ns = h->ranks = h->for_engines = h->has_pool = 0;
+	h->loads_adapters = 0;
 	h->state = GW_HOST_IDLE;
 }
 

@@ -40,7 +40,8 @@ static inline int gw_trouble_is_engine_down(enum gw_trouble t)
 	       t == GW_TROUBLE_CLONED;
 }
 
-enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED };
+enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED, GW_ADAPTER_OUTDATED };
+#define GW_ADAPTER_OUTDATED_TEXT "the base model has left the adapter's range of versions; publish it again with wider --bases"
 
 static inline struct gw_text gw_text_of(const char *s)
 {

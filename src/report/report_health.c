@@ -71,7 +71,7 @@ static void put_trouble(struct gw_wr *w, enum gw_trouble t)
 
 static void put_adapters(struct gw_wr *w, struct gw_bytes packed)
 {
-	static const char *const states[] = {"fetching", "refused", "verified", "loaded"};
+	static const char *const states[] = {"fetching", "refused", "verified", "loaded", "outdated"};
 	struct gw_rd r;
 
 	gw_rd_init(&r, packed.p, packed.n);
@@ -85,7 +85,7 @@ static void put_adapters(struct gw_wr *w, struct gw_bytes packed)
 		gw_out(w, NULL, "{");
 		gw_out_text(w, "name", name);
 		gw_out_u64(w, "version", version);
-		gw_out_word(w, "state", state <= GW_ADAPTER_LOADED ? states[state] : "unknown");
+		gw_out_word(w, "state", state <= GW_ADAPTER_OUTDATED ? states[state] : "unknown");
 		gw_out_end(w, "}");
 	}
 	gw_out_end(w, "]");

@@ -310,6 +310,8 @@ def fault_of(exchange, record, options, evidence):
         if exchange.exact is None and any(at < exchange.sent and run == exchange.run and admitted < version
                                           for at, run, version in record.confirmed):
             return "it is older than a version that the pool had confirmed"
+        if adapter and any(at < exchange.sent and adapter_number(exchange) < number for at, number in record.confirmed_adapters):
+            return "its adapter is older than one that the pool had confirmed"
         is_evaluation = evidence.may_be_held(exchange.reply.headers["policy-island"], exchange.run, exchange.exact,
                                              exchange.sent, exchange.received)
         if not is_evaluation and any(began < exchange.sent and exchange.received < ended for began, ended in record.pauses):

@@ -115,10 +115,14 @@ class Judge:
         return not any(self.evidence.may_be_held(island, s.run, s.version, began, ended) for s in self.sightings(host, began, ended))
 
     def has_adapter(self, host, began, ended):
-        """Its gate has served the same adapter directly, both before and after that time."""
+        """Its gate has served the newest adapter directly, both before and after that time."""
+        newest = max((int(act.what.split()[1]) for act in self.evidence.acts if act.what.startswith("adapter ") and act.began <= ended),
+                     default=0)
+
         def labels(is_meant):
             return {r.headers["policy-adapter"] for r in self.evidence.requests
-                    if r.host == host and r.wants_adapter and r.error is None and is_meant(r)}
+                    if r.host == host and r.wants_adapter and r.error is None and is_meant(r)
+                    and r.headers["policy-adapter"].startswith(f"math@{newest}.")}
 
         return bool(labels(lambda r: began - 3 < r.received < began) & labels(lambda r: ended < r.sent < ended + 3))
 

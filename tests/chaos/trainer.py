@@ -60,6 +60,7 @@ class Record:
     precisions: dict = field(default_factory=dict)  # The precision of each such run, if any are declared.
     adapters: dict = field(default_factory=dict)  # Each Adapter by its number, which no two runs share.
     confirmed: list = field(default_factory=list)  # When the pool said that it serves which run and version.
+    confirmed_adapters: list = field(default_factory=list)  # The same for the number of an adapter.
     pauses: list = field(default_factory=list)  # When the pool said that it is paused, and when it was told to resume.
     newest: tuple = ()
 
@@ -450,10 +451,20 @@ class Trainer:
             f"base_model.model.model.layers.0.mlp.up_proj.lora_{factor}.weight": self.rng.integers(0, 0x4000, shape, "u2")
             for factor, shape in (("A", (4, 256)), ("B", (1280, 4)))})
         (directory / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
-        last = self.random.choice(("", base + 1))
-        self.record.adapters[number] = Adapter(run, base, last or float("inf"), digests.of_adapter(directory))
-        self.insist("an adapter", lambda _: self.seed("publish", directory, "--adapter", ADAPTER, "--version", number,
-                                                      "--bases", f"{base}-{last}"))
+        last, waits = self.random.choice((("", False), ("", True), (base + 1, False), (base + 1, True), (base, True)))
+        self.record.adapters[number] = Adapter(run, base, float("inf") if last == "" else last, digests.of_adapter(directory))
+
+        def attempt(_):
+            """The pool's own call publishes for the newest base only."""
+            if last != base:
+                self.seed("publish", directory, "--adapter", ADAPTER, "--version", number, "--bases", f"{base}-{last}")
+            if waits:
+                self.call("/v1/load_lora_adapter", lora_name=ADAPTER, adapter_version=number,
+                          lora_path=str(directory) if last == base else None)
+                self.record.confirmed_adapters.append((time.monotonic(), number))
+
+        with self.fleet.evidence.during(f"adapter {number}", ""):
+            self.insist("an adapter", attempt)
 
     def pause(self, meanwhile=lambda: None):
         mode = self.random.choice(("wait", "abort", "keep"))
@@ -594,7 +605,7 @@ class Trainer:
 
     def call(self, path, **body):
         try:
-            with self.fleet.evidence.during("update" if body else path, ""):
+            with self.fleet.evidence.during("update" if body and "lora" not in path else path, ""):
                 reply = Asked(POOL_PORT, json.dumps(body).encode(), path=path, timeout=PATIENCE_S).reply()
         except ConnectionError as error:
             raise Refused(error) from None

@@ -25,7 +25,7 @@ def adapter(folder: Path, factors: str = "AB") -> Path:
 
 class Island:
     def __init__(self, trainer: Host, kind: str) -> None:
-        self.fleet, self.kind, self.host = trainer.fleet, kind, trainer.fleet.add_gated(kind, kind=kind, drain="60s")
+        self.fleet, self.kind, self.host = trainer.fleet, kind, trainer.fleet.add_gated(kind, kind=kind, drain="60s", wait="0")
         self.port = self.fleet.gates[self.host]
         self.host.join(trainer)
         self.folders = self.host.state / "adapters"
@@ -138,10 +138,6 @@ class Story:
         i.refuses("math@5", True, "refused by the engine")
         i.shows("math", 5, "refused", self.trainer)
         check(i.ask("math").headers["policy-adapter"] == old, "the old version does not stand in")
-        i.engine.tell("route /v1/load_lora_adapter 404")  # as vLLM does without its variable
-        i.refuses("math@5", True, "--enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1")
-        self.fleet.wait("health names the flag", 60,
-                        lambda: "--enable-lora" in hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"])
         i.engine.tell("route /v1/load_lora_adapter 200")
         for island in self.islands:
             island.serves("math", 5, self.math)
@@ -150,6 +146,18 @@ class Story:
         check(old in i.loaded() and (i.folders / old).exists(), "unloaded under a request")
         request.leave()
         i.drops(old)
+
+    def engine_without_adapters(self) -> None:
+        """Only another process can cure that."""
+        i, flags = self.vllm, "--enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1"
+        i.engine.tell("route /v1/load_lora_adapter 404")  # as vLLM does without its variable
+        self.publish(self.code, "--adapter", "more")
+        i.refuses("more", True, flags)
+        check(flags in hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"], "health does not name the flags")
+        i.engine.stop()
+        i.start_engine()
+        i.serves("more", 0, self.code)
+        ends(self.trainer, 0, [], "seed", "withdraw", "more")
 
     def rewound(self) -> None:
         """An abandoned version does not stand in, whether the new one has the same number or a lower one."""
@@ -228,7 +236,8 @@ def test() -> None:
         (trainer.fleet.root / "mirror").mkdir()
         trainer.set("publish", mirror=str(trainer.fleet.root / "mirror"))  # from its next start on
         s = Story(trainer)
-        in_order(s.refusals, s.fresh_islands, s.signed, s.next_version, s.rewound, s.base_moves, s.restarts, s.many)
+        in_order(s.refusals, s.fresh_islands, s.signed, s.next_version, s.engine_without_adapters, s.rewound, s.base_moves,
+                 s.restarts, s.many)
 
 
 main(test)

@@ -251,6 +251,23 @@ def options_in_a_file_count() -> None:
         assert "is not used, because the model comes from the mesh" in log.read_text()
 
 
+def an_engine_with_lora_can_load_adapters() -> None:
+    with ready_to_serve() as user:
+        install_mock(user, "sglang")
+        for number, (words, is_allowed, added, said) in enumerate((
+                (["vllm"], False, "", ""),
+                (["vllm", "--enable-lora"], True, "--max-loras 2", ""),
+                (["vllm", "--enable-lora", "-asc", "2"], False, "", "VLLM_ALLOW_RUNTIME_LORA_UPDATING"),
+                (["sglang", "--enable-lora"], False, "--lora-target-modules all", "gate.engine_key_file"))):
+            serve = user.start(log := user.home / f"serve{number}.log", "serve", *words)
+            engine = get(f"{serving(log, 1)}/v1/models")
+            assert (b"VLLM_ALLOW_RUNTIME_LORA_UPDATING=1" in Path(f"/proc/{engine['pid']}/environ").read_bytes()) == is_allowed, words
+            assert added in " ".join(engine["words"]) and ("--max-loras" in engine["words"]) == is_allowed, engine["words"]
+            assert said in log.read_text()
+            serve.terminate()
+            serve.wait(60)
+
+
 def a_watcher_finds_a_daemon_that_starts_after_it() -> None:
     with User() as user:
         log, watched = user.home / "watch.log", user.home / "watched"
@@ -322,6 +339,6 @@ if __name__ == "__main__":
     main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate, a_self_test_costs_one_restart_and_is_shown,
                        a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died,
                        a_start_that_dies_is_repeated_unwatched_and_then_reported, options_in_a_file_count,
-                       only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble,
+                       only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble, an_engine_with_lora_can_load_adapters,
                        a_checkpoint_stays_until_its_engine_has_loaded_it, an_engine_that_ignores_weights_is_not_started_again,
                        a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none))

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/buf.h"
-#include "gate/adapters.h"
+#include "gate/adapter_report.h"
 
 const char fuzz_name[] = "adapters";
 
@@ -67,6 +67,22 @@ static void request(struct gw_bytes body)
 	memcpy(held_label, held->is.label, sizeof held_label);
 }
 
+/* Any bytes may be a report, and the table's own always fits. */
+static void report(struct gw_bytes b)
+{
+	struct gw_adapter_report read = {0};
+	struct gw_wr w;
+
+	gw_adapter_report_unpack(&read, b);
+	gw_adapter_report_from_models(&read, b);
+	gw_wr_init(&w, GW_ADAPTER_REPORT_MAX);
+	gw_adapter_report_pack(&table, &w);
+	gw_adapter_report_unpack(&read, (struct gw_bytes){w.p, w.n});
+	assert(!w.err && read.n <= table.n);
+	gw_wr_free(&w);
+	gw_adapter_report_free(&read);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 {
 	struct gw_rd r;
@@ -86,6 +102,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 			request(b);
 		else
 			engine(now_ns, what < 128 ? what / 4 % 4 : GW_WANT_ANY, what % 4 == 2 ? 200 : 500, b);
+		report(b);
 		assert(!held || gw_adapter_table_find(&table, held_label) == held);
 	}
 }

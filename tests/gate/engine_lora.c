@@ -1,6 +1,7 @@
 /* Adapters as vLLM and SGLang have them: a name is loaded once, from a folder that is read then; unknown names are
  * refused. */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "engine.h"
@@ -42,13 +43,51 @@ static unsigned sum_of(const char *folder)
 	return b << 16 | a;
 }
 
+static int rank_of(const char *folder)
+{
+	char path[2 * TEXT], text[1024] = "";
+	const char *at;
+	FILE *f;
+
+	(void)snprintf(path, sizeof path, "%s/adapter_config.json", folder);
+	if (!(f = fopen(path, "r")))
+		return 0;
+	text[fread(text, 1, sizeof text - 1, f)] = 0;
+	(void)fclose(f);
+	at = strstr(text, "\"r\":");
+	return at ? (int)strtol(at + strlen("\"r\":"), NULL, 10) : 0;
+}
+
+/* The limit is vLLM's default, unless the variable MAX_LORA_RANK gives another. */
+static int refuses_rank(struct engine *e, struct conn *c, const struct lora *l)
+{
+	const int most = getenv("MAX_LORA_RANK") ? (int)strtol(getenv("MAX_LORA_RANK"), NULL, 10) : 16, rank = rank_of(l->path);
+	char text[1024];
+
+	if (rank <= most)
+		return 0;
+	printf("refused %s\n", l->name);
+	if (e->kind == VLLM)
+		(void)snprintf(text, sizeof text,
+			       "{\"error\":{\"message\":\"Call to add_lora method failed: LoRA rank %d is greater than "
+			       "max_lora_rank %d.\",\"type\":\"InternalServerError\",\"param\":null,\"code\":500}}", rank, most);
+	else
+		(void)snprintf(text, sizeof text,
+			       "{\"success\":false,\"error_message\":\"LoRA adapter %s with rank %d and target modules ['q_proj'] is "
+			       "incompatible with the current LoRA memory pool configuration (`--max-lora-rank` %d, "
+			       "`--lora-target-modules` ['qkv_proj']).\",\"loaded_adapters\":{}}", l->name, rank, most);
+	answer(c, e->kind == VLLM ? 500 : 400, "application/json", text);
+	return 1;
+}
+
 void lora_load(struct engine *e, struct conn *c, const char *body)
 {
 	struct lora l;
 	int good = member(body, "\"lora_name\"", l.name) && member(body, "\"lora_path\"", l.path) && !find(l.name) &&
 		   find("") && sum_of(l.path);
 
-	(void)e;
+	if (good && refuses_rank(e, c, &l))
+		return;
 	if (good) {
 		*find("") = l;
 		printf("loaded %s\n", l.name);

@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -27,8 +28,9 @@ from .ranks import is_first_rank, together
 
 _log = logging.getLogger("godwit")
 
-_OTHER_CONTENT = "already published with different content"
+OTHER_CONTENT = "already published with different content"
 _NUMBER = re.compile(r"(?<=\.)\d+(?=\.)")  # of a layer or an expert
+_UNHEALTHY = 4  # the exit status of a report that names a trouble
 _SAMPLES = 16  # of each kind of tensor
 
 
@@ -59,6 +61,31 @@ def _is_rounded(version: Version, name: str, tensor: torch.Tensor) -> bool:
     return tensor.dtype != torch.float32 and served not in (None, DTYPES.get(str(tensor.dtype).removeprefix("torch.")))
 
 
+def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str) -> Any:
+    """Runs `godwit seed`. The wheel puts the command beside Python, whose environment need not be activated."""
+    command = [os.environ.get("GODWIT") or shutil.which("godwit") or str(Path(sys.executable).with_name("godwit")), "seed", verb]
+    if daemon := os.fspath(options.get("daemon") or ""):  # As for a Publisher, it is a directory or else the name of a host.
+        command.append(f"--run={daemon}" if "/" in daemon or os.path.exists(daemon) else f"--name={daemon}")
+    if options.get("policy"):
+        command.append(f"--policy={options['policy']}")
+    done = subprocess.run([*command, *arguments, "--json"], capture_output=True, text=True)
+    if done.returncode and (verb, done.returncode) != ("status", _UNHEALTHY):
+        raise RuntimeError(f"cannot publish the adapter {name}: {done.stderr.strip() or done.stdout.strip()}")
+    return json.loads(done.stdout)
+
+
+def check_run(name: str, options: Mapping[str, Any], run: str, base: int) -> None:
+    """In a later run, which has a greater ID, the base's number stands for other weights."""
+    if (_seed(name, options, "status")["run"] or "") > run:
+        raise RuntimeError(f"cannot publish the adapter {name}: the run of its base, version {base}, has been "
+                           "rewound or replaced; start the trainer again on the weights that are served now")
+
+
+def publish_directory(name: str, options: Mapping[str, Any], directory: Path, base: int, *arguments: str) -> Any:
+    """Returns what `godwit seed publish` answers. `options` are those of a Publisher."""
+    return _seed(name, options, "publish", str(directory), "--adapter", name, f"--bases={base}", *arguments)
+
+
 class AdapterSender:
     """Every rank makes one. Rank 0 saves the adapter, and `godwit seed publish` reads it while training goes on."""
 
@@ -86,17 +113,6 @@ class AdapterSender:
                 drain(stream)
 
         self._base = together(find_base)
-
-    def _godwit(self, *arguments: str) -> Any:
-        daemon = [f"--run={self._options['daemon']}"] if self._options.get("daemon") else []
-        done = subprocess.run([os.environ.get("GODWIT", "godwit"), *arguments, *daemon, "--json"], capture_output=True, text=True)
-        if done.returncode:
-            raise RuntimeError(f"cannot publish the adapter {self._name}: {done.stderr.strip() or done.stdout.strip()}")
-        return json.loads(done.stdout)
-
-    def _seed(self, *arguments: str) -> Any:
-        policy = [f"--policy={self._options['policy']}"] if self._options.get("policy") else []
-        return self._godwit("seed", "publish", *arguments, *policy)
 
     def _compare(self, publisher: Publisher, tensors: Tensors, is_quantised_here: bool, are_stored: bool = False) -> bool:
         """Publishes the newest version again under its number, which changes nothing and succeeds only with the same bits.
@@ -135,7 +151,7 @@ class AdapterSender:
                                  "place", newest, source)
                     return newest
             except GodwitError as error:
-                if _OTHER_CONTENT not in str(error):
+                if OTHER_CONTENT not in str(error):
                     raise
         raise ValueError(f"the adapter {self._name} would be served on version {newest}, the run's newest, but is trained on other "
                          "weights. Load that version as the base. To serve the trainer's base instead, pass it as `checkpoint` with "
@@ -151,19 +167,11 @@ class AdapterSender:
         saved = self._directory if active == "default" else self._directory / active
         self._pending = in_background(lambda: self._send(saved, step, rewind))
 
-    def _check_run(self, published: dict[str, Any]) -> None:
-        """In a later run, which has a greater ID, the base's number stands for other weights."""
-        for policy in self._godwit("status")["policies"]:
-            if policy["policy"] == published["policy"] and (policy["run"] or "") > published["run"]:
-                raise RuntimeError(f"cannot publish the adapter {self._name}: the run of its base, version {self._base}, has been "
-                                   "rewound or replaced; start the trainer again on the weights that are served now")
-
     def _send(self, saved: Path, step: int, rewind: bool) -> None:
         try:
             if self._published:
-                self._check_run(self._published)
-            done = self._seed(str(saved), "--adapter", self._name, f"--bases={self._base}", f"--version={step}",
-                              *["--rewind"] * rewind)
+                check_run(self._name, self._options, self._published["run"], self._base)
+            done = publish_directory(self._name, self._options, saved, self._base, f"--version={step}", *["--rewind"] * rewind)
             self._published = self._published or done
         finally:
             shutil.rmtree(self._directory)

@@ -103,6 +103,11 @@ def base_state(model: Any) -> dict[str, torch.Tensor]:
     return state
 
 
+def base_stream(model: Any) -> Iterator[tuple[str, torch.Tensor]]:
+    """The same for publishing, on every rank."""
+    return _stream(base_state(model), {})
+
+
 def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, torch.Tensor]]:
     """On every rank. DTensors stay sharded, but an adapted layer is gathered, and so is a parameter of ZeRO-3."""
     is_peft = hasattr(model, "get_base_model")

@@ -102,6 +102,15 @@ class Pool:
         else:
             self._post("/update_weight_version", {"new_version": str(version), "abort_all_requests": False}, None)
 
+    def load_adapter(self, name: str, directory: Path) -> None:
+        """Publishes a PEFT directory below pool.root as that adapter, for the newest base version, and waits for it."""
+        self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(directory.absolute())}, None)
+
+    def wait_adapter(self, name: str, version: int) -> None:
+        """Returns when pool.update_share of the islands serve that version of a published adapter, or a later one. Its name
+        selects no earlier version from then on. If the engines refuse it, the error has their reason."""
+        self._post("/v1/load_lora_adapter", {"lora_name": name, "adapter_version": version}, None)
+
     def report_step(self, step_seconds: float, waited_seconds: float) -> None:
         """Tells the pool how long the last step took, and how much of that the trainer waited for rollouts. It returns at once
         and never fails. A report is dropped while the one before is unanswered, and the first failure is logged."""

@@ -5,6 +5,7 @@
 If it is only assigned to trainer.weight_transfer, the main process publishes everything, the model's configuration is
 not checked, and the last step is sent only if weight_sync_steps divides it.
 For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
+With PEFT, a pool, and engines that have LoRA enabled, each step sends only the adapter, and training always waits for it.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from weakref import WeakSet
 
 from godwit import Published, Publisher
 
+from ._trl_adapters import AdapterSync
 from ._trl_spreading import spread_batches
 from ._waits import Waits
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
@@ -95,8 +97,32 @@ class WeightTransfer:
         """Call it on every rank of an AsyncGRPOTrainer. Each rank then publishes its share."""
         model = trainer.accelerator.unwrap_model(trainer.model)
         find("TRL", trainer, "weight_transfer")
-        held = find("TRL", "trl.trainer.async_grpo_trainer", "_iter_vllm_named_params")
         ranks = self._join_ranks(model, trainer.processing_class)
+        if getattr(trainer, "_lora_sync", False):
+            self._attach_for_adapters(trainer, model, ranks)
+        else:
+            self._attach_for_weights(trainer, model, ranks)
+        if hasattr(trainer, "callback_handler"):
+            self._send_last_step_of(trainer, find("TRL", trainer, "_sync_weight"))
+        if trainer.accelerator.is_main_process:
+            trainer.weight_transfer = self
+            if self._waits and hasattr(trainer, "get_batch_samples"):  # transformers calls it once for each optimizer step.
+                Replacement("TRL", trainer, "get_batch_samples", self._waits.wait_and_end_step)
+
+    def _attach_for_adapters(self, trainer: Any, model: Any, ranks: Ranks) -> None:
+        if not self._pool:
+            raise ValueError("TRL sends only the adapter, because the engines have LoRA enabled, and that needs pool")
+        adapters = AdapterSync(ranks, model, None if ranks.rank else find("TRL", trainer, "vllm_client"), self._pool, self._options)
+        Replacement("TRL", trainer, "_sync_weight_lora", partial(self._sync_adapter, adapters)).check_before("training_step")
+
+    def _sync_adapter(self, adapters: AdapterSync, original: Callable[..., Any], *args: Any) -> Any:
+        self._note_sending()
+        adapters.prepare()
+        self.published = adapters.base
+        return original(*args)
+
+    def _attach_for_weights(self, trainer: Any, model: Any, ranks: Ranks) -> None:
+        held = find("TRL", "trl.trainer.async_grpo_trainer", "_iter_vllm_named_params")
 
         def tensors(merged: Callable[[], Tensors]) -> Tensors:
             """This is the one function of a transfer that TRL calls on every rank."""
@@ -117,12 +143,6 @@ class WeightTransfer:
 
         Replacement("TRL", trainer, "_streaming_iter", tensors).check_before("training_step")
         Replacement("TRL", trainer, "train", train)
-        if hasattr(trainer, "callback_handler"):
-            self._send_last_step_of(trainer, find("TRL", trainer, "_sync_weight"))
-        if trainer.accelerator.is_main_process:
-            trainer.weight_transfer = self
-            if self._waits and hasattr(trainer, "get_batch_samples"):  # transformers calls it once for each optimizer step.
-                Replacement("TRL", trainer, "get_batch_samples", self._waits.wait_and_end_step)
 
     def init_weight_transfer(self) -> None:
         self._open()
@@ -186,16 +206,29 @@ class WeightTransfer:
             if self._waits:
                 self._waits.end_step()
 
+    def _sync_step_adapter(self, adapters: AdapterSync, original: Callable[[], None]) -> None:
+        self._sync_adapter(adapters, original)
+        if self._waits and self._ranks and not self._ranks.rank:
+            self._waits.end_step()
+
     def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
         if generation.mode != "server":
             logging.getLogger("godwit").warning('godwit: nothing will be published, because the trainer lacks vllm_mode="server"')
             return original(generation)
         ranks = self._join_ranks(generation.model, generation.processing_class)
         self._generations.add(generation)
-        sync = Replacement("TRL", generation, "sync_weights", partial(self._sync_weights, generation, ranks))
-        sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
         if ranks.rank:
-            return original(generation)
+            original(generation)
+        else:
+            self._connect_client(original, generation)
+        send: Callable[..., None] = partial(self._sync_weights, generation, ranks)
+        if self._pool and getattr(generation, "lora_sync", False):  # TRL has just chosen that, on all ranks.
+            adapters = AdapterSync(ranks, generation.model, None if ranks.rank else generation.vllm_client, self._pool, self._options)
+            send = partial(self._sync_step_adapter, adapters)
+        sync = Replacement("TRL", generation, "sync_weights", send)
+        sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
+
+    def _connect_client(self, original: Callable[[Any], None], generation: Any) -> None:
         if self._waits:
             Replacement("TRL", generation, "generate", self._waits.wait)
         client = find("TRL", _GENERATION, "VLLMClient")

@@ -29,9 +29,11 @@ from trl import SFTConfig, SFTTrainer
 
 from godwit import Publisher
 from godwit_trainers import fsdp
+from godwit_trainers._trl_adapters import AdapterSync
 from godwit_trainers.adapter import _sample
 from godwit_trainers.callback import PublishCallback
 from godwit_trainers.model_state import merged_state
+from godwit_trainers.ranks import Ranks
 from godwit_trainers.start_files import _Checkpoint, check_start_files
 from godwit_trainers.trl import WeightTransfer
 from harness import POLICY
@@ -323,13 +325,45 @@ def ranks(host: Host) -> None:
         check(child.exitcode == 0, f"a rank ended with {child.exitcode}")
 
 
+def adapter_sync_main(host: Host, rank: int) -> None:
+    join_group(host.fleet.root, rank, 2)
+    for is_changed, version in (False, 0), (True, 1), (True, 1):
+        model, pool = load(host), mock.Mock()
+        model.model.norm.weight.data += is_changed
+        if not rank:
+            saved_bits(model, host.fleet.root / f"v{version}")
+        model = get_peft_model(model, lora(init_lora_weights=False))
+        model.save_pretrained(directory := host.fleet.root / f"adapter{rank}")
+        fully_shard(model)
+        client, all_ranks = mock.Mock(), Ranks("job", checkpoint=host.fleet.root / "base")
+        AdapterSync(all_ranks, model, None if rank else client, pool, {}).prepare()
+        if not rank:
+            client.load_lora_adapter("trl-policy-v1", str(directory))
+            listed, = host.json("seed", "status")["adapters"]
+            check((listed["from"], listed["to"]) == (version, version), f"the adapter is not for version {version}: {listed}")
+            check(pool.mock_calls == [mock.call.update(version), mock.call.wait_adapter("trl-policy-v1", listed["version"])],
+                  f"the hook has not waited: {pool.mock_calls}")
+        all_ranks.close()
+        dist.barrier()
+
+
+def adapter_sync(host: Host) -> None:
+    """TRL's hook leaves the newest version alone if that is the adapter's base, and otherwise publishes the base."""
+    children = [multiprocessing.get_context("fork").Process(target=adapter_sync_main, args=(host, rank), daemon=True) for rank in (0, 1)]
+    for child in children:
+        child.start()
+    host.fleet.wait("the ranks end", 600, lambda: any(c.exitcode for c in children) or not any(c.is_alive() for c in children))
+    check(not any(child.exitcode for child in children), "a rank has failed")
+    serves(host, 1, bits(load_file(host.fleet.root / "v1/model.safetensors")))
+
+
 def test() -> None:
     torch.set_num_threads(1)
     config = Qwen3MoeConfig(vocab_size=64, hidden_size=32, moe_intermediate_size=16, num_hidden_layers=1, num_attention_heads=2,
                             num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
-    # The case that forks comes first.
-    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter", "adapter_base", "adapter_precision",
-                                 "start_files"):
+    # The cases that fork come first.
+    for name in sys.argv[1:] or ("adapter_sync", "ranks", "resumes", "quantised", "merges", "adapter", "adapter_base",
+                                 "adapter_precision", "start_files"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.fleet.root / "base")
             globals()[name](host)

@@ -231,6 +231,7 @@ static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_
 	if (r->to.island_pool) {
 		gw_island_pool_await_island(r->to.island_pool, m->awaited);
 		gw_island_pool_raise_floor(r->to.island_pool, m->floor_run, m->floor);
+		gw_island_pool_confirm_adapter(r->to.island_pool, m->floor_run, m->floor_adapter, m->adapter_floor);
 		gw_island_pool_out_of_service(r->to.island_pool, &names);
 	}
 	out.u.ctl_policy_states.out_of_service = (struct gw_bytes){names.p, names.n};

@@ -51,6 +51,13 @@ static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes b
 		       "adapter", e->ask.label, "engine", e->g->cfg.engine, NULL);
 	if (status == 200)
 		return;
+	if (e->ask.verb == GW_ADAPTER_LOAD) {
+		struct gw_adapter_refusal r;
+
+		gw_adapter_refusal_read(&r, e->g->cfg.kind, status, body);
+		GW_LOG(adapter_declined, "adapter", e->ask.label, "engine", e->g->cfg.engine, "error", r.reason, "advice", r.cure, NULL);
+		return;
+	}
 	(void)snprintf(raw, sizeof raw, "%u %.*s", status, (int)gw_min_u64(body.n, 256),
 		       body.n ? (const char *)body.p : "");
 	(void)gw_utf8_clean(text, sizeof text, status ? raw : "none");
@@ -58,15 +65,27 @@ static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes b
 	       "answer", text, NULL);
 }
 
+/* Under the gate's lock. Its thread then looks at the waiting requests, and tells the pools. */
+static void wake_gate(struct gw_gate *g)
+{
+	if (!g->posted)
+		gw_loop_post(g->front.loop, &g->post);
+	g->posted = 1;
+}
+
 static void answered(struct gw_adapter_engine *e, unsigned status, struct gw_bytes body)
 {
+	int is_news;
+
 	hang_up(e);
 	if (!status)
 		gw_upstream_failed(e->g->engine);
 	pthread_mutex_lock(&e->g->lock);
-	gw_adapter_table_reply(&e->g->adapters, gw_loop_now_ns(e->loop), &e->ask, status, body);
+	is_news = gw_adapter_table_reply(&e->g->adapters, gw_loop_now_ns(e->loop), &e->ask, status, body);
+	wake_gate(e->g);
 	pthread_mutex_unlock(&e->g->lock);
-	tell(e, status, body);
+	if (is_news)
+		tell(e, status, body);
 	go_on(e);
 }
 
@@ -126,7 +145,8 @@ static void go_on(struct gw_adapter_engine *e)
 void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapter *listed, size_t n)
 {
 	pthread_mutex_lock(&e->g->lock);
-	gw_adapter_table_offer(&e->g->adapters, listed, n);
+	if (gw_adapter_table_offer(&e->g->adapters, listed, n))
+		wake_gate(e->g);
 	pthread_mutex_unlock(&e->g->lock);
 	if (!e->deadline_ns)
 		go_on(e);
@@ -144,24 +164,34 @@ int gw_adapter_engine_uses(struct gw_adapter_engine *e, const char *label)
 	return uses;
 }
 
-enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label)
+enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label,
+					      char refusal[GW_RECORD_ERROR_MAX])
 {
+	static const enum gw_adapter_state states[] = {[GW_ADAPTER_AWAITED] = GW_ADAPTER_VERIFIED,
+						       [GW_ADAPTER_SERVED] = GW_ADAPTER_LOADED,
+						       [GW_ADAPTER_DECLINED] = GW_ADAPTER_REFUSED,
+						       [GW_ADAPTER_LEFT_BEHIND] = GW_ADAPTER_OUTDATED};
 	enum gw_adapter_state state = GW_ADAPTER_VERIFIED;
 	const struct gw_adapter_row *row;
 
 	pthread_mutex_lock(&e->g->lock);
 	row = gw_adapter_table_find(&e->g->adapters, label);
-	if (row && e->g->adapters.answers && e->g->adapters.listed_engine == e->g->adapters.engine &&
-	    (row->loaded || row->retry_ns))
-		state = row->loaded ? GW_ADAPTER_LOADED : GW_ADAPTER_REFUSED;
+	if (row && e->g->adapters.answers)
+		state = states[gw_adapter_standing_of(&e->g->adapters, row)];
+	if (state == GW_ADAPTER_REFUSED)
+		gw_adapter_explain(&e->g->adapters, row, refusal, GW_RECORD_ERROR_MAX);
 	pthread_mutex_unlock(&e->g->lock);
 	return state;
 }
 
-/* Only this thread changes it. */
-const char *gw_adapter_engine_advice(const struct gw_adapter_engine *e)
+int gw_adapter_engine_is_awaited(struct gw_adapter_engine *e)
 {
-	return e->g->adapters.advice;
+	int is_awaited;
+
+	pthread_mutex_lock(&e->g->lock);
+	is_awaited = e->g->adapters.is_awaited;
+	pthread_mutex_unlock(&e->g->lock);
+	return is_awaited;
 }
 
 int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, struct gw_gate *gate, const char *dir)

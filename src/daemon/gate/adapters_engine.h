@@ -19,9 +19,10 @@ void gw_adapter_engine_free(struct gw_adapter_engine *e);
 /* Several times a second: it is the clock as well. */
 void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapter *listed, size_t n);
 int gw_adapter_engine_uses(struct gw_adapter_engine *e, const char *label);
-/* Of one that is verified. */
-enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label);
-/* How to start an engine that cannot load any adapter, or NULL. */
-const char *gw_adapter_engine_advice(const struct gw_adapter_engine *e);
+/* Of one that is verified. `refusal` is written if the engine has refused it. */
+enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label,
+					      char refusal[GW_RECORD_ERROR_MAX]);
+/* Whether the table needs the engine's list although no head has listed an adapter. */
+int gw_adapter_engine_is_awaited(struct gw_adapter_engine *e);
 
 #endif

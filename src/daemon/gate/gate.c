@@ -45,6 +45,7 @@ static void release(struct gw_gate *g)
 	gw_upstream_free(g->engine);
 	gw_gate_rules_free(g);
 	gw_gate_abandoned_free(g);
+	gw_wr_free(&g->told_adapters);
 	(void)pthread_mutex_destroy(&g->lock);
 	free(g);
 }
@@ -82,6 +83,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 	g->post.fn = gw_gate_rules_told;
 	g->on_engine = gw_gate_reply_ready;
 	gw_gate_control_init(g);
+	gw_gate_adapters_init(g);
 	(void)pthread_mutex_init(&g->lock, NULL);
 	err = gw_front_init(&g->front, &front, &gw_gate_backend, why);
 	if (!err)

@@ -13,6 +13,7 @@ void gw_gate_rules_told(struct gw_post *post)
 	g->asked = g->state_may_differ = 1;
 	gw_gate_control_look(g);
 	gw_gate_handover_look(g);
+	gw_gate_adapters_look(g);
 	gw_front_settle(&g->front);
 }
 

@@ -6,6 +6,8 @@
 #ifndef GW_DAEMON_GATE_INSIDE_H
 #define GW_DAEMON_GATE_INSIDE_H
 
+#include <sys/queue.h>
+
 #include "daemon/common/metrics.h"
 #include "daemon/front/front.h"
 #include "daemon/gate/gate.h"
@@ -44,6 +46,9 @@ struct gw_gate_client {
 	struct gw_front_client front;
 	struct gw_adapter_row *adapter; /* that it uses, or NULL */
 	char adapter_label[GW_ADAPTER_LABEL_BYTES];
+	TAILQ_ENTRY(gw_gate_client) among_adapter_waiters;
+	uint8_t awaits_adapter;
+	void (*submit)(struct gw_front_client *c); /* when it has its adapter, or names none */
 	struct gw_gate_engine *engine;
 	uint64_t asked_ns;
 	uint32_t slot;                 /* of the machine; it is asked, or has admitted the request */
@@ -106,6 +111,14 @@ struct gw_gate_handover {
 	int told_leaving;            /* to the pools */
 };
 
+/* The requests that wait for an adapter. */
+struct gw_gate_adapter_waiters {
+	TAILQ_HEAD(, gw_gate_client) list;
+	uint32_t n;
+	struct gw_timer timer;
+	uint64_t due_ns; /* when it fires, or UINT64_MAX */
+};
+
 struct gw_gate {
 	struct gw_front front;
 	atomic_int keeps_kv_cache; /* written by the daemon's thread */
@@ -130,6 +143,7 @@ struct gw_gate {
 	uint32_t slot_n, resting_n;
 
 	struct gw_kept_caches kept_caches;
+	struct gw_gate_adapter_waiters adapter_waiters;
 
 	struct gw_upstream *engine;
 	void (*on_engine)(void *engine, uint32_t events); /* reads from a connection to it */
@@ -146,6 +160,7 @@ struct gw_gate {
 	struct gw_tunnel_set tunnels;
 	struct gw_admit_rules told;    /* to the pools */
 	struct gw_m_island_hold told_hold;
+	struct gw_wr told_adapters;
 	int state_may_differ;
 
 	uint8_t from_engine[GW_HTTP_HEAD_MAX + GW_GATE_READ_MAX];
@@ -230,8 +245,11 @@ void gw_gate_versioned_refused(struct gw_front_client *c, const struct gw_admit_
 void gw_gate_versioned_ended(struct gw_front_client *c);
 
 /* gate_adapter.c */
-/* Of a body that is scanned; after an error the request is answered. */
-int gw_gate_adapter_take(struct gw_front_client *c);
+void gw_gate_adapters_init(struct gw_gate *g);
+/* Submits a scanned request, at once or when its adapter is loaded, or else answers it. */
+void gw_gate_adapter_take(struct gw_front_client *c, void (*submit)(struct gw_front_client *c));
+/* The table or the time may have changed. */
+void gw_gate_adapters_look(struct gw_gate *g);
 void gw_gate_adapter_end(struct gw_front_client *c);
 
 /* gate_own.c: the gate's own routes; `head` is the request's */

@@ -3,6 +3,7 @@
 
 #include "base/num.h"
 #include "daemon/gate/gate_inside.h"
+#include "gate/adapter_report.h"
 
 static struct gw_gate *gate_at(const struct gw_tunnel_link *l)
 {
@@ -19,6 +20,21 @@ static void look(struct gw_gate *g, struct gw_admit_rules *rules, struct gw_m_is
 	pthread_mutex_unlock(&g->lock);
 	/* An engine attaches before its HTTP server is up. */
 	rules->takes_requests &= control->has_answered || !control->every_ns;
+}
+
+/* Returns whether they differ from what the pools were told. */
+static int look_at_adapters(struct gw_gate *g)
+{
+	struct gw_wr told = g->told_adapters, *now = &g->told_adapters;
+	int differs;
+
+	gw_wr_init(now, GW_ADAPTER_REPORT_MAX);
+	pthread_mutex_lock(&g->lock);
+	gw_adapter_report_pack(&g->adapters, now);
+	pthread_mutex_unlock(&g->lock);
+	differs = told.n != now->n || (told.n && memcmp(told.p, now->p, told.n) != 0);
+	gw_wr_free(&told);
+	return differs;
 }
 
 static void say_state(struct gw_tunnel_link *l)
@@ -49,6 +65,8 @@ static void say_state(struct gw_tunnel_link *l)
 				      .hold_version = gate_at(l)->told_hold.version,
 				      .hold_left_ns = gate_at(l)->told_hold.left_ns,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
+	s->reports_adapters = 1;
+	s->adapters = (struct gw_bytes){gate_at(l)->told_adapters.p, gate_at(l)->told_adapters.n};
 	s->is_planned = gate_at(l)->handover.phase == GW_RESTARTS;
 	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
 	memcpy(s->hold_run, gate_at(l)->told_hold.run, sizeof s->hold_run);
@@ -71,7 +89,7 @@ void gw_gate_tunnels_tell(struct gw_gate *g)
 	if (!g->tunnels.links)
 		return;
 	look(g, &now, &hold);
-	if (gw_admit_rules_same(&now, &g->told) && is_leaving == g->handover.told_leaving &&
+	if (!look_at_adapters(g) && gw_admit_rules_same(&now, &g->told) && is_leaving == g->handover.told_leaving &&
 	    hold.serial == g->told_hold.serial && hold.left_ns == g->told_hold.left_ns)
 		return;
 	g->told = now;

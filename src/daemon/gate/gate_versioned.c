@@ -17,10 +17,22 @@ void gw_gate_versioned_refused(struct gw_front_client *c, const struct gw_admit_
 	gw_front_answer(c);
 }
 
-void gw_gate_versioned_ask(struct gw_front_client *c)
+static void submit(struct gw_front_client *c)
 {
 	static const struct gw_admit_action full = {
 		.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_FULL, .target = GW_WANT_ANY, .retry_ns = 1000000000};
+
+	gw_gate_abandoned_read_request(c);
+	if (c->is_of_pool)
+		c->want.wait_ns = 0; /* It waits at the pool, where any island may take it. */
+	if (gw_gate_rules_ask(c)) {
+		gw_gate_count(&gate_of(c)->refused[GW_REFUSE_FULL], 1);
+		gw_gate_versioned_refused(c, &full);
+	}
+}
+
+void gw_gate_versioned_ask(struct gw_front_client *c)
+{
 	const char *salt = gw_engine_kind_salt(gate_of(c)->cfg.kind);
 	struct gw_diag why = {""};
 	int err = gw_splice_scan(&c->splice, c->held.p, c->held.n, salt, &why);
@@ -37,18 +49,10 @@ void gw_gate_versioned_ask(struct gw_front_client *c)
 		memcpy(c->want.run, c->held_run, sizeof c->want.run);
 		c->want.run_digits = 2 * sizeof c->want.run;
 	}
-	if (gw_gate_adapter_take(c))
-		return;
 	gw_front_abort_note(c);
-	gw_gate_abandoned_read_request(c);
-	if (c->is_of_pool)
-		c->want.wait_ns = 0; /* It waits at the pool, where any island may take it. */
 	c->stage = GW_GATE_BUSY;
 	c->deadline_ns = GW_GATE_NEVER; /* the machine's */
-	if (gw_gate_rules_ask(c)) {
-		gw_gate_count(&gate_of(c)->refused[GW_REFUSE_FULL], 1);
-		gw_gate_versioned_refused(c, &full);
-	}
+	gw_gate_adapter_take(c, submit);
 }
 
 /* Returns 0 if the request keeps no cache. An engine that computes its KV cache again at each commit keeps none. */

@@ -426,6 +426,10 @@ void gw_attempt_abandon(struct gw_pool_request *p)
  * gate would refuse again. The first refusals are allowed for, since the state may have changed in between. */
 static int is_refusal_unexplained(const struct gw_routed *q)
 {
+	const enum gw_adapter_verdict adapter = gw_target_judge_adapter(q->target, q, NULL);
+
+	if (adapter != GW_VERDICT_UNLISTED && adapter != GW_VERDICT_SERVED)
+		return 0;
 	return q->tries > 2 && !gw_admit_rules_judge(&q->target->rules, &q->want, &(struct gw_admit_action){0});
 }
 

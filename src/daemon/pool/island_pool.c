@@ -47,6 +47,7 @@ static void on_newest(struct gw_post *post)
 		(void)gw_pool_promise(pool);
 	}
 	gw_run_names_note(&pool->front.run_names, run);
+	gw_pool_take_adapter_news(pool);
 	gw_fleet_note_newest(&pool->fleet, run, version);
 	pool->islands_changed = 1;
 	gw_front_settle(&pool->front);

@@ -12,6 +12,7 @@
 
 enum { GW_ISLAND_POOL_TEXT_BYTES = GW_RECORD_ERROR_MAX + 1, GW_ISLAND_POOL_NAMES_BYTES = 16384 };
 
+struct gw_board;
 struct gw_env;
 struct gw_island_pool;
 struct gw_publishers;
@@ -28,6 +29,9 @@ void gw_island_pool_take_tunnel(struct gw_island_pool *pool, const struct gw_tun
 
 /* Tells the pool its policy's head. Only the daemon's thread may call this. */
 void gw_island_pool_newest(struct gw_island_pool *pool, const uint8_t run[16], uint64_t version);
+
+/* The same for the adapters that the heads of its precisions list. */
+void gw_island_pool_follow_adapters(struct gw_island_pool *pool, const struct gw_board *board);
 
 /* Returns where the daemon's thread tells the pool of trainers. It accepts NULL. */
 struct gw_job_events gw_island_pool_job_events(struct gw_island_pool *pool);
@@ -52,6 +56,9 @@ void gw_island_pool_out_of_service(struct gw_island_pool *pool, struct gw_wr *na
 /* Requests are to get that version or a later one from now on, as after an update call. Only the daemon's thread may
  * call this. A run that is not the newest is ignored. */
 void gw_island_pool_raise_floor(struct gw_island_pool *pool, const uint8_t run[16], uint64_t version);
+/* The same for the plain name of an adapter. An empty name is ignored. */
+void gw_island_pool_confirm_adapter(struct gw_island_pool *pool, const uint8_t run[16], struct gw_text name,
+				    uint64_t version);
 /* Somebody waits for an island that serves the policy, which may be another than the pool's. */
 void gw_island_pool_await_island(struct gw_island_pool *pool, struct gw_text policy);
 /* Returns how many islands are wanted. */

@@ -82,6 +82,10 @@ void gw_update_by_transfer(struct gw_pool_call *call);
 void gw_update_to_version(struct gw_pool_call *call);
 void gw_update_free(struct gw_update *u);
 
+/* pool_adapter_calls.c */
+void gw_adapter_call_load(struct gw_pool_call *call);
+void gw_adapter_call_unload(struct gw_pool_call *call);
+
 /* pool_promises.c */
 /* Fails a call, and takes back its pause unless another call wants one too. */
 void gw_call_fail_unpaused(struct gw_pool_call *call, unsigned status, const char *message);

@@ -37,6 +37,15 @@ struct gw_pool_doubt {
 	uint64_t crash; /* its number, once it is certain */
 };
 
+/* Of pool_adapters.c: how the pool learns a gate's adapters. */
+struct gw_pool_gate_adapters {
+	int are_reported;
+	uint64_t digest; /* of its last report */
+	struct gw_pool_probe probe;
+	struct gw_adapter_report polled;
+	int is_polled;
+};
+
 /* One gate of an island. */
 struct gw_pool_island {
 	struct gw_tunnel_link link;
@@ -51,6 +60,7 @@ struct gw_pool_island {
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
+	struct gw_pool_gate_adapters adapters;
 	/* Of pool_body.c: */
 	int has_unsent;
 	/* Of pool_crashes.c: */
@@ -131,12 +141,22 @@ struct gw_pool_replies {
 	uint64_t exceeding, grown_ns; /* the replies that may exceed the budget, and when one of them last grew */
 };
 
+/* What the head of one precision lists. */
+struct gw_pool_adapter_news {
+	uint8_t run[16];
+	struct gw_head_adapters listed;
+};
+
 /* What the daemon's thread tells the front's, under the pool's lock. */
 struct gw_pool_news {
 	struct gw_post post;
 	uint8_t newest_run[16];
 	uint64_t newest, floor; /* The floor is 0 unless `godwit wait` has raised it in that run. */
 	int any_newest, posted;
+	/* Of pool_adapters.c: */
+	struct gw_pool_adapter_news adapters[GW_PRECISIONS_MAX];
+	struct gw_head_adapters confirmed; /* by `godwit wait`; they have no manifests */
+	int has_adapter_news;
 	/* Of pool_pause.c. Both threads change these. */
 	struct gw_pause_owner pause_owner;
 	struct gw_post job_post;
@@ -184,6 +204,7 @@ struct gw_island_pool {
 	char models[4096];	       /* the last answer of an engine to GET /v1/models, or empty */
 	struct gw_engine_load counted; /* the sums of the engines' counters */
 	uint64_t losses, lost_ns;      /* the tunnels that have ended in close succession, and when the last one did */
+	struct gw_adapter_list adapters[GW_PRECISIONS_MAX];
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
@@ -233,6 +254,15 @@ static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
 
 /* pool_islands.c */
 int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes);
+
+/* pool_adapters.c */
+void gw_pool_take_adapter_news(struct gw_island_pool *pool);
+/* From now on, the adapter's plain name selects no earlier version. */
+void gw_pool_confirm_adapter(struct gw_island_pool *pool, const char *name, uint64_t version);
+void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s);
+/* To be called once a second. */
+void gw_pool_poll_adapters(struct gw_pool_island *l);
+void gw_pool_forget_adapters(struct gw_pool_island *l);
 
 /* pool_precisions.c */
 /* The pool numbers the declared precisions first, and then those into which engines convert them while they load. An

@@ -144,6 +144,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
 	gw_routing_update(pool->routing, &l->target, &r);
 	take_membership(l, s);
+	gw_pool_take_adapter_report(l, s);
 	gw_pool_note_weights(l);
 	take_load(l, s->load);
 	if (pool->islands_changed) /* No request may see its new rules with its old standing. */
@@ -222,6 +223,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
+	gw_pool_poll_adapters(l);
 	if (l->is_target)
 		measure(l);
 	for (struct gw_routed *q = l->target.sent.first; q; q = q->next) {
@@ -252,6 +254,7 @@ static void on_lost(void *ctx)
 		gw_fleet_disconnect(&pool_at(l)->fleet, &l->member, gw_loop_now_ns(pool_at(l)->front.loop));
 		gw_routing_remove(pool_at(l)->routing, &l->target);
 	}
+	gw_pool_forget_adapters(l);
 	pool_at(l)->islands_changed = 1;
 }
 

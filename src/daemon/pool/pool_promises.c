@@ -3,6 +3,17 @@
  *
  * A promise is in force at once, but its call is answered only when it is on disk. A thread of the pool's own writes
  * it, since the daemon's workers may all be busy with publishing.
+ *
+ * The slot's numbers are little-endian. Its bytes are:
+ *
+ *     1                the format, 1
+ *     1                flags: 1 the newest run is known, 2 the pool is paused, 4 there is a lowest version
+ *     16               the newest run
+ *     16, 8            the run and the number of the lowest acceptable version
+ *     8                the version of the last /pull_weights
+ *     2 + n, 2 + n     the policy, and that call's local_checkpoint_dir, each after its length
+ *     8 + 1, repeated  a held version and the index of its precision, so that evaluations wait for their islands to
+ * connect 8 or none        the `job` in pub_hello of the trainer whose pause it is
  */
 #include <stdio.h>
 #include <stdlib.h>

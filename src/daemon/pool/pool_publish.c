@@ -3,6 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "report/record.h"
+
 static struct gw_pool_question *question_of(struct gw_post *post)
 {
 	return (struct gw_pool_question *)((char *)post - offsetof(struct gw_pool_question, post));
@@ -41,6 +43,7 @@ static void on_question(struct gw_post *post)
 						   .version = q->version,
 						   .rewind = q->rewinds,
 						   .is_pool_update = 1,
+						   .adapter = q->adapter,
 						   .mirror = "",
 						   .run_name = "",
 						   .keep = "",
@@ -49,11 +52,15 @@ static void on_question(struct gw_post *post)
 	struct gw_publisher *publisher = own->env->stopping ? NULL : gw_publishers_find(own->all, own->policy);
 	struct gw_publish_result result = {0};
 
+	if (publisher && q->adapter[0] && !q->withdraws)
+		gw_publisher_make_room_for_adapter(publisher, q->adapter);
 	if (!publisher) {
 		result.err = gw_diag_set(&result.why, GW_EINVAL, "%s",
 					 own->env->stopping
 						 ? "the daemon is stopping"
 						 : "this host does not publish the pool's policy; see publish.policy");
+	} else if (q->withdraws) {
+		result.err = gw_publisher_withdraw(publisher, gw_text_of(q->adapter), &result.why);
 	} else if (!q->path[0]) {
 		result.version = gw_publisher_newest(publisher);
 		memcpy(result.run, gw_publisher_run(publisher), sizeof result.run);

@@ -9,6 +9,7 @@
 
 #include "daemon/front/front.h"
 #include "daemon/publish/publishers.h"
+#include "trust/manifest.h"
 
 enum { GW_POOL_DIRECTORY_BYTES = 1024 };
 
@@ -22,7 +23,9 @@ struct gw_pool_publisher {
 
 struct gw_pool_question {
 	char path[GW_POOL_DIRECTORY_BYTES]; /* to publish; if it is empty, the question is for the newest version */
-	int has_version, rewinds;
+	char adapter[GW_ADAPTER_NAME_MAX +
+		     1]; /* Unless it is empty, `path` is this adapter, or else it is to be withdrawn. */
+	int has_version, rewinds, withdraws;
 	uint64_t version;
 	/* Comes on the pool's thread, and the question is freed afterwards. */
 	void (*answered)(void *ctx, const struct gw_pool_question *q);

@@ -36,6 +36,24 @@ static void write_refusal(struct gw_front_client *c, const struct gw_routing_cho
 			 c->close);
 }
 
+/* Returns 0 if the adapter is not what keeps the request from that target. */
+static int write_adapter_refusal(const struct gw_pool_request *p, const struct gw_target *t)
+{
+	struct gw_front_client *c = p->client;
+	enum gw_adapter_verdict verdict;
+	struct gw_diag why = {""};
+
+	if (!t || gw_admit_rules_judge(&t->rules, &p->routed.want, &(struct gw_admit_action){0}))
+		return 0;
+	verdict = gw_target_judge_adapter(t, &p->routed, &why);
+	if (verdict == GW_VERDICT_UNLISTED || verdict == GW_VERDICT_SERVED)
+		return 0;
+	gw_front_log(c, why.text);
+	gw_adapter_refusal_write(&c->front->text, why.text, verdict == GW_VERDICT_NEVER,
+				 gw_island_pool_of(c)->settings.unmet_status, c->close);
+	return 1;
+}
+
 /* --- the pool's own routes --- */
 
 static void probe(struct gw_front_client *c, const struct gw_http_head *h, unsigned precisions)
@@ -122,7 +140,7 @@ static void try_to_accept(struct gw_pool_request *p)
 	if (!p->routed.is_light) {
 		p->routed.want = c->want;
 		c->is_evaluation = gw_routing_is_evaluation(pool->routing, &p->routed) != 0;
-		p->scan.unread_number = ++pool->intake.arrivals;
+		p->routed.arrival = p->scan.unread_number = ++pool->intake.arrivals;
 		pool->intake.unread++;
 	}
 }
@@ -193,6 +211,7 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 		return err;
 	c->want.spans_precisions = gw_island_pool_of(c)->settings.precision_n > 1;
 	q->is_streamed = s->stream;
+	gw_adapter_name_of_request(&q->adapter, s, c->held.p);
 	q->fingerprint = gw_quarantine_fingerprint((struct gw_bytes){c->held.p, c->held.n});
 	gw_routing_hash_prompt(q, &gw_pool_request_of(c)->scan.prefixes,
 			       (struct gw_bytes){c->held.p + s->prompt.from, s->prompt.to - s->prompt.from});
@@ -329,7 +348,8 @@ void gw_pool_request_decided(const struct gw_routing_choice *d)
 	} else if (gw_island_pool_of(p->client)->kinds && !(gw_island_pool_of(p->client)->kinds & p->routed.kinds)) {
 		gw_front_fail(p->client, GW_ANSWER_BLOCKED, OTHER_KIND);
 	} else {
-		write_refusal(p->client, d, 0);
+		if (!write_adapter_refusal(p, d->by))
+			write_refusal(p->client, d, 0);
 		gw_front_answer(p->client);
 	}
 }

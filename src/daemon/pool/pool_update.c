@@ -10,7 +10,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/utf8.h"
-#include "daemon/pool/pool_call.h"
+#include "daemon/pool/pool_update.h"
 #include "gate/pick.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/fs_waits.h"
@@ -21,7 +21,7 @@
 enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6, DELAY_BYTES = 1024 };
 
 /* Finds the directory that a call names, on another thread. */
-struct lookup {
+struct gw_update_lookup {
 	struct gw_job job;
 	struct gw_update *update; /* NULL once the call has ended */
 	const char *given_root;
@@ -29,23 +29,7 @@ struct lookup {
 	char outside[NAME_MAX + 1]; /* an entry of the directory that leads out of the root */
 };
 
-struct gw_update {
-	struct gw_pool_call *call;
-	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
-	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
-	char note[256];			 /* the daemon's remark on the version */
-	char answer[1024];
-	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands, starts_job;
-	uint64_t version;
-	uint8_t run[16];
-	struct gw_pool_question *question; /* that is on its way, or NULL */
-	struct lookup *lookup;		   /* the same */
-};
-
-static void fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
-	__attribute__((format(printf, 3, 4)));
-
-static void fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
+void gw_update_fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
 {
 	char text[2048], clean[sizeof text];
 	va_list ap;
@@ -73,18 +57,21 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 	if (r->err == GW_EAGAIN || (!r->err && !q->path[0] && !has_come && q->is_publishing))
 		return;
 	if (r->err) {
-		fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
+		gw_update_fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
+	} else if (u->withdraws) {
+		u->is_published = 1;
 	} else if (u->has_run && !gw_is_same_job(u->run, r->run)) {
-		fail(u->call, 400,
-		     "the trainer's run is not the pool's; it has been replaced, or the trainer publishes to another "
-		     "daemon or policy");
+		gw_update_fail(u->call, 400,
+			       "the trainer's run is not the pool's; it has been replaced, or the trainer publishes to "
+			       "another "
+			       "daemon or policy");
 	} else if (!q->path[0] && !has_come) {
-		fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
+		gw_update_fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
 	} else if (!q->path[0] && u->must_be_newest && r->version != u->version) {
-		fail(u->call, 400,
-		     "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
-		     "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
-		     u->version, r->version, u->version);
+		gw_update_fail(u->call, 400,
+			       "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
+			       "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
+			       u->version, r->version, u->version);
 	} else {
 		memcpy(u->run, r->run, sizeof u->run);
 		(void)snprintf(u->note, sizeof u->note, "%s", r->note);
@@ -97,11 +84,13 @@ static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 {
 	struct gw_pool_question q = {.has_version = u->has_version,
 				     .rewinds = u->rewinds,
+				     .withdraws = u->withdraws,
 				     .version = u->version,
 				     .answered = on_answer,
 				     .ctx = u};
 
 	memcpy(q.path, u->path, sizeof q.path);
+	memcpy(q.adapter, u->adapter, sizeof q.adapter);
 	u->question = gw_pool_question_ask(&pool->publisher, &q);
 	return u->question ? 0 : GW_ENOMEM;
 }
@@ -152,18 +141,20 @@ void gw_update_free(struct gw_update *u)
 	free(u);
 }
 
-/* Returns 1 if the call has failed. */
-static int await_publisher(struct gw_pool_call *call, struct gw_island_pool *pool, uint64_t now_ns)
+int gw_update_await_publisher(struct gw_pool_call *call)
 {
+	struct gw_island_pool *pool = gw_island_pool_of(call->client);
+	const uint64_t now_ns = gw_call_now_ns(call);
 	struct gw_update *u = call->update;
 	int err = !u->question && !u->lookup && now_ns >= call->again_ns ? ask_publisher(u, pool) : 0;
 
 	if (err)
-		fail(call, 500, "cannot ask the publisher: %s", gw_err_text(err));
+		gw_update_fail(call, 500, "cannot ask the publisher: %s", gw_err_text(err));
 	else if (now_ns >= call->until_ns && u->lookup)
-		fail(call, 504, "the file system of %s did not answer within pool.update_timeout", u->lookup->named);
+		gw_update_fail(call, 504, "the file system of %s did not answer within pool.update_timeout",
+			       u->lookup->named);
 	else if (now_ns >= call->until_ns)
-		fail(call, 504, "the version was not published within pool.update_timeout");
+		gw_update_fail(call, 504, "the version was not published within pool.update_timeout");
 	else
 		return 0;
 	return 1;
@@ -189,6 +180,21 @@ static void succeed(struct gw_update *u, const struct gw_fleet_counts *n)
 	gw_call_answer_when_saved(u->call, u->answer);
 }
 
+int gw_update_is_due(struct gw_pool_call *call)
+{
+	const uint64_t now_ns = gw_call_now_ns(call);
+
+	if (!gw_island_pool_of(call->client)->islands_changed && now_ns < call->again_ns && now_ns < call->until_ns)
+		return 0;
+	call->again_ns = now_ns + AGAIN_NS;
+	return 1;
+}
+
+int gw_update_has_share(const struct gw_island_pool *pool, uint32_t islands, uint32_t in_service)
+{
+	return islands && 100ull * islands >= pool->settings.update_share * in_service;
+}
+
 static int is_served(struct gw_pool_call *call)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(call->client);
@@ -198,12 +204,11 @@ static int is_served(struct gw_pool_call *call)
 	int is_behind;
 
 	if (!u->is_published)
-		return await_publisher(call, pool, now_ns);
-	if (!pool->islands_changed && now_ns < call->again_ns && now_ns < call->until_ns)
+		return gw_update_await_publisher(call);
+	if (!gw_update_is_due(call))
 		return 0;
-	call->again_ns = now_ns + AGAIN_NS;
 	n = gw_fleet_count(&pool->fleet, u->run, u->version);
-	is_behind = !n.serving || 100ull * n.serving < pool->settings.update_share * n.in_service;
+	is_behind = !gw_update_has_share(pool, n.serving, n.in_service);
 	u->awaits_islands = is_behind && now_ns < call->until_ns;
 	if (u->awaits_islands)
 		return 0;
@@ -211,7 +216,7 @@ static int is_served(struct gw_pool_call *call)
 		char text[DELAY_BYTES];
 
 		describe_delay(text, u, "within pool.update_timeout");
-		fail(call, 504, "%s", text);
+		gw_update_fail(call, 504, "%s", text);
 		return 1;
 	}
 	gw_routing_set_floor(pool->routing, u->run, u->version);
@@ -244,7 +249,7 @@ static int resolve(const char *path, char real[PATH_MAX])
 
 static int check_entry(void *ctx, const char *name)
 {
-	struct lookup *p = ctx;
+	struct gw_update_lookup *p = ctx;
 	char path[2 * PATH_MAX], real[PATH_MAX];
 
 	(void)snprintf(path, sizeof path, "%s/%s", p->directory, name);
@@ -257,7 +262,7 @@ static int check_entry(void *ctx, const char *name)
 /* Links are resolved first, so that none leads out of the root. A relative path begins at the root. */
 static int look_up(struct gw_job *job, unsigned worker)
 {
-	struct lookup *p = (struct lookup *)(void *)job;
+	struct gw_update_lookup *p = (struct gw_update_lookup *)(void *)job;
 	const int is_absolute = p->named[0] == '/';
 	char joined[2 * PATH_MAX] = "";
 
@@ -272,7 +277,7 @@ static int look_up(struct gw_job *job, unsigned worker)
 
 static void looked_up(struct gw_job *job, int err)
 {
-	struct lookup *p = (struct lookup *)(void *)job;
+	struct gw_update_lookup *p = (struct gw_update_lookup *)(void *)job;
 	struct gw_update *u = p->update;
 
 	if (u) {
@@ -281,21 +286,24 @@ static void looked_up(struct gw_job *job, int err)
 		u->lookup = NULL;
 		/* The trainer means its own working directory, and a guess at that could find another job's weights. */
 		if (err == GW_ENOENT && p->named[0] != '/')
-			fail(u->call, 403,
-			     "%s is a relative path, which begins at pool.root (%s) and leads to no directory below "
-			     "it; "
-			     "give the trainer an absolute output directory, so that its updates name an absolute path",
-			     p->named, p->given_root);
+			gw_update_fail(
+				u->call, 403,
+				"%s is a relative path, which begins at pool.root (%s) and leads to no directory below "
+				"it; "
+				"give the trainer an absolute output directory, so that its updates name an absolute "
+				"path",
+				p->named, p->given_root);
 		else if (err == GW_ENOENT)
-			fail(u->call, 403,
-			     "%s does not exist on the pool's host, or is not below pool.root (%s) once links are "
-			     "resolved; that host must see it under the same name as the trainer",
-			     p->named, p->given_root);
+			gw_update_fail(
+				u->call, 403,
+				"%s does not exist on the pool's host, or is not below pool.root (%s) once links are "
+				"resolved; that host must see it under the same name as the trainer",
+				p->named, p->given_root);
 		else if (err == GW_EACCESS)
-			fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p->outside, p->named,
-			     p->given_root);
+			gw_update_fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p->outside,
+				       p->named, p->given_root);
 		else if (err)
-			fail(u->call, 503, "cannot look for %s: %s", p->named, gw_err_text(err));
+			gw_update_fail(u->call, 503, "cannot look for %s: %s", p->named, gw_err_text(err));
 		else
 			memcpy(u->path, p->directory, strlen(p->directory) + 1);
 		gw_front_settle(front);
@@ -303,27 +311,26 @@ static void looked_up(struct gw_job *job, int err)
 	free(p);
 }
 
-/* Returns an error if the call has ended. */
-static int find_directory(struct gw_update *u, const char *named)
+int gw_update_find_directory(struct gw_update *u, const char *named)
 {
 	const struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
-	struct lookup *p;
+	struct gw_update_lookup *p;
 	int err = GW_ENOMEM;
 
 	if (!pool->lookups) {
-		fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
+		gw_update_fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
 		return GW_EACCESS;
 	}
 	p = malloc(sizeof *p);
 	if (p) {
-		*p = (struct lookup){
+		*p = (struct gw_update_lookup){
 			.job = {.work = look_up, .done = looked_up}, .update = u, .given_root = pool->settings.root};
 		(void)snprintf(p->named, sizeof p->named, "%s", named);
 		err = gw_workers_submit(pool->lookups, &p->job);
 	}
 	if (err) {
 		free(p);
-		fail(u->call, 503, "cannot look for %s: %s", named, gw_err_text(err));
+		gw_update_fail(u->call, 503, "cannot look for %s: %s", named, gw_err_text(err));
 		return err;
 	}
 	u->lookup = p;
@@ -331,7 +338,7 @@ static int find_directory(struct gw_update *u, const char *named)
 }
 
 /* prime-rl and AReaL give the number only in the directory's name. */
-static int number_in_name(const char *path, uint64_t *out)
+int gw_update_number_in_name(const char *path, uint64_t *out)
 {
 	static const char *const prefixes[] = {"step_", "weight_update_v", "weight_v"};
 	size_t end = strlen(path), from;
@@ -355,8 +362,7 @@ static struct gw_bytes member(const struct gw_pool_call *call, const char *name)
 	return gw_pick((struct gw_bytes){call->client->held.p, call->client->held.n}, name);
 }
 
-/* Returns NULL if the call has ended. */
-static struct gw_update *begin(struct gw_pool_call *call, const char *version_name, int needs_version)
+struct gw_update *gw_update_begin(struct gw_pool_call *call, const char *version_name, int needs_version)
 {
 	const struct gw_bytes info = member(call, "update_info");
 	const struct gw_bytes given = info.n ? gw_pick(info, version_name) : member(call, version_name);
@@ -370,7 +376,7 @@ static struct gw_update *begin(struct gw_pool_call *call, const char *version_na
 	u->has_version = gw_pick_count(given, &u->version);
 	u->rewinds = gw_pick_is_true(member(call, "rewind"));
 	if (!u->has_version && (given.n || needs_version)) {
-		fail(call, 400, "the body must be a JSON object whose %s is a whole number", version_name);
+		gw_update_fail(call, 400, "the body must be a JSON object whose %s is a whole number", version_name);
 		return NULL;
 	}
 	call->until_ns =
@@ -381,7 +387,7 @@ static struct gw_update *begin(struct gw_pool_call *call, const char *version_na
 void gw_update_from_disk(struct gw_pool_call *call)
 {
 	const struct gw_island_pool *pool = gw_island_pool_of(call->client);
-	struct gw_update *u = begin(call, "weight_version", 0);
+	struct gw_update *u = gw_update_begin(call, "weight_version", 0);
 	char named[DIRECTORY_BYTES];
 
 	if (!u)
@@ -389,28 +395,29 @@ void gw_update_from_disk(struct gw_pool_call *call)
 	if (!gw_pick_text(member(call, member(call, "weight_dir").n ? "weight_dir" : "model_path"), named,
 			  sizeof named) ||
 	    !named[0]) {
-		fail(call, 400,
-		     "the body must name a directory as model_path or weight_dir; the pool takes no weights over NCCL");
+		gw_update_fail(call, 400,
+			       "the body must name a directory as model_path or weight_dir; the pool takes no weights "
+			       "over NCCL");
 		return;
 	}
 	if (u->has_version && u->version == pool->pulled && !strcmp(named, pool->pulled_to))
 		u->must_be_newest = 1;
-	else if (find_directory(u, named))
+	else if (gw_update_find_directory(u, named))
 		return;
 	if (!u->has_version)
-		u->has_version = number_in_name(named, &u->version);
+		u->has_version = gw_update_number_in_name(named, &u->version);
 	gw_call_wait(call, is_served);
 }
 
 void gw_update_by_pull(struct gw_pool_call *call)
 {
-	struct gw_update *u = begin(call, "target_version", 1);
+	struct gw_update *u = gw_update_begin(call, "target_version", 1);
 	char source[DIRECTORY_BYTES], named[DIRECTORY_BYTES + 32];
 
 	if (!u)
 		return;
 	if (!gw_pick_text(member(call, "source_dir"), source, sizeof source) || !source[0]) {
-		fail(call, 400, "the body must name a directory as source_dir");
+		gw_update_fail(call, 400, "the body must name a directory as source_dir");
 		return;
 	}
 	(void)gw_pick_text(member(call, "local_checkpoint_dir"), u->pulled_to, sizeof u->pulled_to);
@@ -418,13 +425,13 @@ void gw_update_by_pull(struct gw_pool_call *call)
 	/* Version 0 is the base, which has no directory there. */
 	u->must_be_newest = 1;
 	u->starts_job = !u->version;
-	if (!u->version || !find_directory(u, named))
+	if (!u->version || !gw_update_find_directory(u, named))
 		gw_call_wait(call, is_served);
 }
 
 void gw_update_to_version(struct gw_pool_call *call)
 {
-	if (begin(call, "new_version", 1))
+	if (gw_update_begin(call, "new_version", 1))
 		gw_call_wait(call, is_served);
 }
 
@@ -439,11 +446,11 @@ void gw_update_by_transfer(struct gw_pool_call *call)
 		gw_update_from_disk(call);
 		return;
 	}
-	if (!(u = begin(call, "version", 1)))
+	if (!(u = gw_update_begin(call, "version", 1)))
 		return;
 	u->has_run = 1;
 	if (gw_unhex(u->run, sizeof u->run, run))
-		fail(call, 400, "the run in update_info must have 32 hexadecimal digits");
+		gw_update_fail(call, 400, "the run in update_info must have 32 hexadecimal digits");
 	else
 		gw_call_wait(call, is_served);
 }

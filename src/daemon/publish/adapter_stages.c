@@ -314,7 +314,8 @@ static int unlist(struct gw_publisher *p, const char *name, struct gw_diag *why)
 
 	if (i == next.adapters.count)
 		return gw_diag_set(why, GW_ENOENT, "policy %s has no adapter %s", p->policy, name);
-	next.adapters.v[i] = next.adapters.v[--next.adapters.count];
+	next.adapters.count--; /* The list stays in the order in which the names came. */
+	memmove(next.adapters.v + i, next.adapters.v + i + 1, (next.adapters.count - i) * sizeof next.adapters.v[0]);
 	err = gw_publisher_commit(p, &next, NULL, why);
 	if (!err)
 		gw_publisher_renew(p);
@@ -334,4 +335,38 @@ int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw
 			return err;
 	}
 	return unlist(p, text, why);
+}
+
+/* Returns the length of STEM-v in a name STEM-vN, or 0 for any other name. */
+static size_t stem_bytes(const char *name)
+{
+	const char *dash = strrchr(name, '-');
+
+	if (!dash || dash[1] != 'v' || !dash[2] || dash[2 + strspn(dash + 2, "0123456789")])
+		return 0;
+	return (size_t)(dash + 2 - name);
+}
+
+static int is_superseded(const struct gw_head_adapters *list, uint32_t i)
+{
+	const size_t n = stem_bytes(list->v[i].name);
+
+	for (uint32_t later = i + 1; n && later < list->count; later++)
+		if (stem_bytes(list->v[later].name) == n && !memcmp(list->v[later].name, list->v[i].name, n))
+			return 1;
+	return 0;
+}
+
+/* AReaL gives each step a name and never unloads it from vLLM. If no room can be made, the publication says so. */
+void gw_publisher_make_room_for_adapter(struct gw_publisher *p, const char *name)
+{
+	const struct gw_head_adapters *list = &p->rec.adapters;
+	uint32_t i = 0;
+
+	if (find_adapter(list, name) < GW_HEAD_ADAPTERS_MAX)
+		return;
+	while (i < list->count && !is_superseded(list, i))
+		i++;
+	if (i < list->count)
+		(void)gw_publisher_withdraw(p, (struct gw_text){list->v[i].name, strlen(list->v[i].name)}, NULL);
 }

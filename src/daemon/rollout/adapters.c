@@ -8,6 +8,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
+#include "base/utf8.h"
 #include "board/board.h"
 #include "daemon/common/bounded.h"
 #include "daemon/gate/adapters_engine.h"
@@ -42,6 +43,8 @@ struct gw_adapters {
 	unsigned turn;
 	struct gw_timer timer;
 	struct listed listed;
+	uint64_t sequence; /* of the head that gw_adapters_look() last saw */
+	char refusal[GW_RECORD_ERROR_MAX]; /* of the last adapter that could not be written */
 	struct gw_adapter_engine *engines[GW_CONFIG_GATES_MAX];
 	uint32_t engine_count;
 };
@@ -99,7 +102,11 @@ static int work(struct gw_job *job, unsigned worker)
 
 static void refuse(struct gw_adapters *a, uint32_t i, const char *why)
 {
+	char text[2 * sizeof a->refusal];
+
 	GW_LOG(adapter_refused, "adapter", a->listed.is[i].label, "error", why, NULL);
+	(void)snprintf(text, sizeof text, "adapter %s: %s", a->listed.is[i].label, why);
+	(void)gw_utf8_clean(a->refusal, sizeof a->refusal, text);
 	a->listed.retry_ns[i] = gw_loop_now_ns(a->env->loop) + RETRY_NS;
 }
 
@@ -243,43 +250,70 @@ static void tick(void *ctx)
 		gw_adapter_engine_offer(a->engines[i], a->listed.is, a->listed.n);
 	if (!a->busy && a->turn++ % SWEEP_TICKS == 0)
 		sweep(a);
-	for (uint32_t i = 0; !a->busy && i < a->listed.n; i++)
+	/* A trainer that names each step anew needs the last one first. */
+	for (uint32_t i = a->listed.n; !a->busy && i--;)
 		if (!a->listed.is[i].ready && now >= a->listed.retry_ns[i])
 			unpack(a, h, i);
 }
 
+static int is_any_awaited(const struct gw_adapters *a)
+{
+	for (uint32_t i = 0; i < a->engine_count; i++)
+		if (gw_adapter_engine_is_awaited(a->engines[i]))
+			return 1;
+	return 0;
+}
+
 void gw_adapters_look(struct gw_adapters *a)
 {
-	const struct gw_head *h = a && !a->ticks ? head_of(a->env) : NULL;
+	const struct gw_head *h = a ? head_of(a->env) : NULL;
 
-	if (h && (a->had_some || h->adapters.count))
+	if (!h || (a->ticks && h->sequence == a->sequence))
+		return;
+	a->sequence = h->sequence;
+	if (a->ticks || a->had_some || h->adapters.count || is_any_awaited(a))
 		a->ticks = !gw_timer_set(a->env->loop, &a->timer, gw_loop_now_ns(a->env->loop));
 }
 
 /* --- for health --- */
 
-/* The least that an engine has made of it. */
-static enum gw_adapter_state state_of(const struct gw_adapters *a, uint32_t i)
+/* The least that an engine has made of it. Each engine that has left its base will be followed by the others. */
+static enum gw_adapter_state state_of(const struct gw_adapters *a, const struct listed *l, uint32_t i,
+				      char refusal[GW_RECORD_ERROR_MAX])
 {
 	enum gw_adapter_state least = a->engine_count ? GW_ADAPTER_LOADED : GW_ADAPTER_VERIFIED;
 
-	if (!a->listed.is[i].ready)
-		return a->listed.retry_ns[i] ? GW_ADAPTER_REFUSED : GW_ADAPTER_FETCHING;
+	if (!l->is[i].ready && !l->retry_ns[i])
+		return GW_ADAPTER_FETCHING;
+	if (!l->is[i].ready) {
+		memcpy(refusal, a->refusal, sizeof a->refusal);
+		return GW_ADAPTER_REFUSED;
+	}
 	for (uint32_t k = 0; k < a->engine_count; k++) {
-		enum gw_adapter_state s = gw_adapter_engine_state(a->engines[k], a->listed.is[i].label);
+		enum gw_adapter_state s = gw_adapter_engine_state(a->engines[k], l->is[i].label, refusal);
 
+		if (s == GW_ADAPTER_OUTDATED)
+			return s;
 		least = s < least ? s : least;
 	}
 	return least;
 }
 
-int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w)
+/* It goes by the newest head, so that `godwit wait` never takes an abandoned version for the one that has its number. */
+int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w, char refusal[GW_RECORD_ERROR_MAX])
 {
+	const struct gw_head *h = a ? head_of(a->env) : NULL;
+	struct listed now;
 	int refused = 0;
 
-	for (uint32_t i = 0; a && i < a->listed.n; i++) {
-		const struct gw_adapter *it = &a->listed.is[i];
-		enum gw_adapter_state state = state_of(a, i);
+	refusal[0] = 0;
+	if (!h)
+		return 0;
+	now = a->listed;
+	list_anew(&now, &h->adapters);
+	for (uint32_t i = 0; i < now.n; i++) {
+		const struct gw_adapter *it = &now.is[i];
+		enum gw_adapter_state state = state_of(a, &now, i, refusal);
 
 		gw_text_pack(w, (struct gw_text){it->label, strcspn(it->label, "@")});
 		gw_wr_varint(w, it->version);
@@ -289,12 +323,9 @@ int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w)
 	return refused;
 }
 
-const char *gw_adapters_advice(const struct gw_adapters *a)
+int gw_adapters_have_engines(const struct gw_adapters *a)
 {
-	for (uint32_t k = 0; a && k < a->engine_count; k++)
-		if (gw_adapter_engine_advice(a->engines[k]))
-			return gw_adapter_engine_advice(a->engines[k]);
-	return "";
+	return a && a->engine_count;
 }
 
 /* --- life --- */

@@ -10,6 +10,7 @@
 #include "daemon/gate/gates.h"
 #include "daemon/state/objects.h"
 #include "daemon/state/slots.h"
+#include "report/record.h"
 
 struct gw_adapters;
 
@@ -20,9 +21,9 @@ int gw_adapters_new(struct gw_adapters **out, const struct gw_env *env, struct g
 void gw_adapters_free(struct gw_adapters *a);
 /* After each step of the node. Until a head lists an adapter no timer runs, and no engine is asked anything. */
 void gw_adapters_look(struct gw_adapters *a);
-/* How far each is, as health says it (proto/HEALTH.md); returns whether one is refused. */
-int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w);
-/* How to start an engine that cannot load any adapter, or an empty text. */
-const char *gw_adapters_advice(const struct gw_adapters *a);
+/* How far each is, as health says it (proto/HEALTH.md). Returns whether one is refused, and then says why. */
+int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w, char refusal[GW_RECORD_ERROR_MAX]);
+/* Whether this host loads adapters, and does not only write them. */
+int gw_adapters_have_engines(const struct gw_adapters *a);
 
 #endif

@@ -208,6 +208,7 @@ static void report_served(struct gw_rollout *i)
 	struct engines all = {.s = {.staged = -1, .draining = (uint8_t)is_draining(i)}};
 	char engine[65]; /* the message's limit */
 	struct gw_weight_bytes bytes = gw_engines_bytes(i->engines);
+	char refusal[GW_RECORD_ERROR_MAX];
 	struct gw_wr adapters;
 	const char *notice;
 
@@ -224,9 +225,10 @@ static void report_served(struct gw_rollout *i)
 	if (!all.error[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_island_view(i->island).error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
-	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
+	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters, refusal));
+	all.s.loads_adapters = gw_adapters_have_engines(i->adapters) != 0;
 	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
-		(void)gw_utf8_clean(all.error, sizeof all.error, gw_adapters_advice(i->adapters));
+		(void)gw_utf8_clean(all.error, sizeof all.error, refusal);
 	if (!all.error[0] && all.notice) /* for askers that do not know the field `notice` */
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
 	if (all.notice || !all.s.trouble) /* Askers would take a cost for the cause of the trouble. */

@@ -1,4 +1,6 @@
 /* How the tunnels of a gate or pool share its memory and its serving thread (proto/POOL.md, "Memory and flow control").
+ * Half of limits.tunnel_memory is for received chunks, a quarter for the digests of sent chunks, and a quarter for
+ * larger windows.
  */
 #include <endian.h>
 #include <stdio.h>

@@ -21,6 +21,7 @@
 
 #define EXTRA "--model-loader-extra-config"
 #define LOAD_FORMAT "--load-format"
+#define RUNTIME_LORA "VLLM_ALLOW_RUNTIME_LORA_UPDATING"
 
 enum { POLL_MS = 50, STOP_MS = 30000, NO_ENGINE = 3, NO_PLUGIN = 4, NO_STREAMS = 5, NOT_RUN = 127 };
 
@@ -468,6 +469,31 @@ void engine_close(struct engine *e)
 	json_decref(e->words);
 }
 
+/* vLLM refuses to start with the variable if it has several API servers, as data parallelism has by default. The gate
+ * keeps an adapter's last version beside the next, and TRL checks that there is room for both. */
+static void allow_vllm_adapters(struct engine *e)
+{
+	if (number_option(e, "--api-server-count", "-asc") > 1 || number_option(e, "--data-parallel-size", "-dp") > 1) {
+		if (!getenv(RUNTIME_LORA) && !e->is_headless)
+			(void)fprintf(stderr, "godwit: published adapters need " RUNTIME_LORA
+					      "=1, which is not set with data parallelism or several API servers\n");
+		return;
+	}
+	(void)setenv(RUNTIME_LORA, "1", 0);
+	if (!engine_option(e, "--max-cpu-loras"))
+		add_default(e, "--max-loras", "2");
+}
+
+/* SGLang itself asks for --max-lora-rank, for which no default can be right. */
+static void allow_sglang_adapters(struct engine *e, const struct gw_config *c)
+{
+	if (!engine_option(e, "--lora-paths"))
+		add_default(e, "--lora-target-modules", "all");
+	if (!e->is_headless && (!engine_option(e, "--admin-api-key") || !c->gate_engine_key_file[0]))
+		(void)fprintf(stderr, "godwit: from release 1.0 on, SGLang loads published adapters only if it has an "
+				      "--admin-api-key, and gate.engine_key_file holds that key\n");
+}
+
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address)
 {
 	char socket[PATH_MAX], host[GW_CONFIG_TEXT_MAX], *text;
@@ -494,6 +520,10 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 		add(e, e->kind->load_format);
 	}
 	add_default(e, "--served-model-name", served_model_name(e->a->fs, c, &(struct declared_precisions){0}));
+	if (engine_option(e, "--enable-lora") && is_vllm(e))
+		allow_vllm_adapters(e);
+	else if (engine_option(e, "--enable-lora"))
+		allow_sglang_adapters(e, c);
 	if (e->is_headless) {
 		if (is_vllm(e) && !engine_option(e, "--headless"))
 			add(e, "--headless");

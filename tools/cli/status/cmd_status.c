@@ -6,6 +6,7 @@
 #include "base/num.h"
 #include "io/os/process/bar.h"
 #include "report/report.h"
+#include "report/record.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/keys/manifest_report.h"
@@ -217,8 +218,8 @@ static void show_health(const json_t *h)
 	if (doc_pool(h, pool))
 		(void)printf("pool (policy %s): %s\n", doc_text(h, "policy"), pool);
 	json_array_foreach(json_object_get(h, "adapters"), i, v)
-		(void)printf("adapter %s version %lld: %s\n", doc_text(v, "name"), doc_int(v, "version"),
-			     doc_text(v, "state"));
+		(void)printf("adapter %s version %lld: %s%s\n", doc_text(v, "name"), doc_int(v, "version"),
+			     doc_text(v, "state"), strcmp(doc_text(v, "state"), "outdated") ? "" : "; " GW_ADAPTER_OUTDATED_TEXT);
 	if (!json_is_object(trouble))
 		return;
 	(void)printf("%s (policy %s): %s\n", doc_text(trouble, "code"), doc_text(h, "policy"), doc_text(trouble, "what"));
@@ -246,6 +247,21 @@ static void show_progress(const json_t *p)
 	(void)putchar('\n');
 }
 
+static int is_adapter(const json_t *object)
+{
+	return !strcmp(doc_text(object, "kind"), manifest_kind_name(GW_KIND_ADAPTER));
+}
+
+static void show_range(const json_t *object, long long low, long long high)
+{
+	if (is_adapter(object))
+		(void)printf("for the base ");
+	if (high == INT64_MAX)
+		(void)printf("from version %lld on", low);
+	else
+		(void)printf(low == high ? "version %lld" : "versions %lld to %lld", low, high);
+}
+
 static int is_same_kind(const json_t *a, const json_t *b)
 {
 	return !strcmp(doc_text(a, "run"), doc_text(b, "run")) && !strcmp(doc_text(a, "kind"), doc_text(b, "kind")) &&
@@ -263,7 +279,8 @@ static void show_objects(const json_t *objects)
 		if (doc_int(json_array_get(objects, i), "have"))
 			(void)json_array_append(left, json_array_get(objects, i));
 	while ((first = json_array_get(left, 0))) {
-		long long count = 0, low = doc_int(first, "to"), high = low, size = 0, have = 0, pieces = 0;
+		const char *start = is_adapter(first) ? "from" : "to";
+		long long count = 0, low = doc_int(first, start), high = doc_int(first, "to"), size = 0, have = 0, pieces = 0;
 
 		for (size_t i = json_array_size(left); i--;) {
 			const json_t *o = json_array_get(left, i);
@@ -271,7 +288,7 @@ static void show_objects(const json_t *objects)
 			if (!is_same_kind(o, first))
 				continue;
 			count++;
-			low = doc_int(o, "to") < low ? doc_int(o, "to") : low;
+			low = doc_int(o, start) < low ? doc_int(o, start) : low;
 			high = doc_int(o, "to") > high ? doc_int(o, "to") : high;
 			size += doc_int(o, "bytes");
 			have += doc_int(o, "have");
@@ -280,7 +297,7 @@ static void show_objects(const json_t *objects)
 		}
 		(void)printf("  %s, run %.8s: %lld %s%s, ", doc_text(first, "policy"), doc_text(first, "run"), count,
 			     doc_text(first, "kind"), plural((size_t)count));
-		(void)printf(low == high ? "version %lld" : "versions %lld to %lld", low, high);
+		show_range(first, low, high);
 		(void)printf(", %s, %lld of %lld pieces here\n", human_bytes(bytes, (uint64_t)size), have, pieces);
 	}
 	json_decref(left);

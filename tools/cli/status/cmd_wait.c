@@ -3,6 +3,8 @@
  * all its hosts say so. One that does not answer counts against, since nobody knows what it serves; no island is no
  * share. Drained hosts take no requests, and are left out. So are hosts that the mesh has declared dead, and on a pool's
  * host the islands that are behind and for which its update calls would not wait either.
+ *
+ * With --adapter, the version is that adapter's, and the wait fails as soon as too many islands cannot use it.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -19,6 +21,8 @@
 #include "tools/cli/control.h"
 #include "tools/cli/status/follow.h"
 #include "tools/cli/status/precisions.h"
+#include "trust/manifest.h"
+#include "trust/name.h"
 #include "wire/activity.h"
 #include "wire/host_state.h"
 
@@ -28,6 +32,7 @@ enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, QUIET_MS = 2
 struct island {
 	char name[2 * NAME];
 	int behind, is_out_of_service;
+	int has_loaded_adapter, refuses_adapter;
 };
 
 /* The busy host that the progress bar shows. */
@@ -41,6 +46,8 @@ struct slowest {
 struct waiting {
 	struct args *a;
 	struct control c;
+	const char *adapter; /* or NULL */
+	char subject[96];    /* the version in words */
 	uint64_t version, timeout_ns, began_ns;
 	double fraction;
 	char policy[NAME]; /* empty while none is known */
@@ -48,7 +55,8 @@ struct waiting {
 	struct precisions precisions;
 	uint64_t newest; /* all ones if the policy has no version */
 	/* of the last whole round */
-	size_t hosts, islands, serving, gone, not_ready;
+	size_t hosts, islands, serving, gone, not_ready, refusing;
+	char refusal[GW_RECORD_ERROR_MAX + 2 * NAME]; /* of a host that cannot use the adapter */
 	struct gw_wr out_of_service; /* as in ctl_policy_states */
 	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
 	char behind[256], left_out[128];
@@ -67,6 +75,12 @@ static int patience_ms(const struct waiting *w)
 	return (int)(w->timeout_ns ? gw_min_u64(left_ms(w), ANSWER_MS) : ANSWER_MS);
 }
 
+/* An adapter may have any base. */
+static int64_t base_version(const struct waiting *w)
+{
+	return w->adapter ? 0 : (int64_t)w->version;
+}
+
 static int ask_policy(struct waiting *w)
 {
 	const char *asked = arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy;
@@ -76,7 +90,7 @@ static int ask_policy(struct waiting *w)
 	int err;
 
 	/* The pool starts an island for whoever goes on waiting. A version that is not published needs no island yet. */
-	if (w->policy[0] && (int64_t)w->newest >= (int64_t)w->version)
+	if (w->policy[0] && (int64_t)w->newest >= base_version(w))
 		q.u.ctl_policies.awaited = gw_text_of(w->policy);
 	err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
 	if (!err) {
@@ -96,7 +110,7 @@ static int ask_policy(struct waiting *w)
 
 static int serves(const struct waiting *w, const struct gw_r_host_status *h)
 {
-	return h->ranks && h->served >= (int64_t)w->version && !memcmp(h->run, w->run, sizeof w->run) &&
+	return h->ranks && h->served >= base_version(w) && !memcmp(h->run, w->run, sizeof w->run) &&
 	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING && !gw_trouble_is_engine_down((enum gw_trouble)h->trouble);
 }
 
@@ -156,6 +170,40 @@ static int is_out_of_service(const struct waiting *w, struct gw_text island)
 	return 0;
 }
 
+/* A host that lists only an earlier version has yet to fetch the awaited one. */
+static uint64_t adapter_state(const struct waiting *w, const struct gw_r_host_status *h)
+{
+	struct gw_rd r;
+
+	for (gw_rd_init(&r, h->adapters.p, h->adapters.n); !r.err && gw_rd_left(&r);) {
+		const struct gw_text name = gw_text_unpack(&r);
+		const uint64_t version = gw_rd_varint(&r), state = gw_rd_varint(&r);
+
+		if (!r.err && !gw_text_order(name, gw_text_of(w->adapter)) && version >= w->version)
+			return state;
+	}
+	return GW_ADAPTER_FETCHING;
+}
+
+/* Of an engine that spans hosts, only the one with the gate loads the adapter, but all must have its files. */
+static void judge_adapter(struct waiting *w, struct island *it, const struct gw_r_host_status *h)
+{
+	const uint64_t state = serves(w, h) ? adapter_state(w, h) : GW_ADAPTER_FETCHING;
+	struct gw_text why = h->last_error;
+
+	it->has_loaded_adapter |= state == GW_ADAPTER_LOADED;
+	it->behind |= state != GW_ADAPTER_LOADED && (state != GW_ADAPTER_VERIFIED || h->loads_adapters);
+	if (state != GW_ADAPTER_REFUSED && state != GW_ADAPTER_OUTDATED)
+		return;
+	it->refuses_adapter = 1;
+	if (state == GW_ADAPTER_OUTDATED)
+		why = gw_text_of(GW_ADAPTER_OUTDATED_TEXT);
+	else if (h->trouble != GW_TROUBLE_ADAPTER || !why.n)
+		why = gw_text_of("it was refused; see that daemon's log");
+	(void)snprintf(w->refusal, sizeof w->refusal, "%.*s: %.*s", (int)h->name.n, h->name.p, (int)why.n, why.p);
+	gw_report_clean(w->refusal);
+}
+
 static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
 {
 	const struct gw_text *name = h->island.n ? &h->island : &h->name;
@@ -183,6 +231,8 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	}
 	show_error(w, h);
 	it->behind |= !serves(w, h);
+	if (w->adapter)
+		judge_adapter(w, it, h);
 	it->is_out_of_service = is_out_of_service(w, *name);
 	if (!serves(w, h))
 		compare_progress(w, h);
@@ -194,11 +244,12 @@ static void count(struct waiting *w, const struct gw_map *islands)
 	const struct gw_map_entry *e;
 
 	w->islands = gw_map_count(islands);
-	w->serving = w->not_ready = 0;
+	w->serving = w->not_ready = w->refusing = 0;
 	w->behind[0] = 0;
 	for (size_t at = 0; (e = gw_map_next(islands, &at));) {
-		const struct island *it = e->value;
+		struct island *it = e->value;
 
+		it->behind |= w->adapter && !it->has_loaded_adapter;
 		w->not_ready += it->behind && it->is_out_of_service;
 	}
 	if (w->not_ready == w->islands) /* Then they are all that there is to wait for. */
@@ -211,6 +262,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 		if (w->not_ready && it->behind && it->is_out_of_service)
 			continue;
 		w->serving += !behind;
+		w->refusing += it->refuses_adapter && !w->is_outdated;
 		if (behind && n < sizeof w->behind)
 			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; still waiting for: ",
 					      it->name);
@@ -250,10 +302,14 @@ static int ask_hosts(struct waiting *w)
 /* The islands that were left out must get no request before they have the version too. */
 static int raise_floor(struct waiting *w)
 {
-	struct gw_msg q = {.type = GW_MSG_ctl_policies, .u.ctl_policies.floor = w->version}, r;
+	struct gw_msg q = {.type = GW_MSG_ctl_policies, .u.ctl_policies.floor = (uint64_t)base_version(w)}, r;
 
 	memcpy(q.u.ctl_policies.floor_run, w->run, sizeof w->run);
-	return w->not_ready ? control_ask(&w->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &w->a->why) : 0;
+	if (w->adapter) {
+		q.u.ctl_policies.floor_adapter = gw_text_of(w->adapter);
+		q.u.ctl_policies.adapter_floor = w->version;
+	}
+	return w->not_ready || w->adapter ? control_ask(&w->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &w->a->why) : 0;
 }
 
 static int until_met(struct waiting *w)
@@ -268,12 +324,14 @@ static int until_met(struct waiting *w)
 		w->a->why.text[0] = 0;
 		if (w->serving && (double)w->serving / (double)w->islands >= w->fraction)
 			return raise_floor(w);
-		if (!left_ms(w) && w->policy[0] && !w->is_outdated && (int64_t)w->newest < (int64_t)w->version)
+		if (w->refusing && (double)(w->islands - w->refusing) / (double)w->islands < w->fraction)
+			return gw_diag_set(&w->a->why, GW_EUNSUP, "%zu of %zu islands cannot serve %s; %s", w->refusing,
+					   w->islands, w->subject, w->refusal);
+		if (!left_ms(w) && w->policy[0] && !w->is_outdated && (int64_t)w->newest < base_version(w))
 			(void)snprintf(w->behind, sizeof w->behind, "; as far as this host knows, it has not been published");
 		if (!left_ms(w))
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
-					   "timed out: %zu of %zu islands serve version %llu%s%s", w->serving, w->islands,
-					   (unsigned long long)w->version, w->left_out,
+					   "timed out: %zu of %zu islands serve %s%s%s", w->serving, w->islands, w->subject, w->left_out,
 					   w->policy[0] ? w->behind : "; this host knows no published version of the policy");
 		draw_progress(w);
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
@@ -290,6 +348,11 @@ static int options(struct waiting *w, struct args *a)
 	w->fraction = strtod(fraction, &end);
 	if (!arg_flag(a, "version"))
 		return gw_diag_set(&a->why, GW_EINVAL, "give --version N, the version to wait for");
+	w->adapter = arg_flag(a, "adapter") ? arg_value(a, "adapter") : NULL;
+	if (w->adapter && !gw_name_ok(w->adapter, strlen(w->adapter), GW_ADAPTER_NAME_MAX))
+		return gw_diag_set(&a->why, GW_EINVAL, "--adapter %s: expected an adapter's name, without its version", w->adapter);
+	(void)snprintf(w->subject, sizeof w->subject, "version %llu%s%s", (unsigned long long)w->version,
+		       w->adapter ? " of the adapter " : "", w->adapter ? w->adapter : "");
 	if (*end || !(w->fraction > 0 && w->fraction <= 1))
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "--fraction %s: expected a number greater than 0 and at most 1", fraction);
@@ -306,8 +369,8 @@ static int show(const struct waiting *w, int met)
 					    (double)(gw_clock_mono_ns() - w->began_ns) / 1e9),
 				  &w->a->why);
 	if (met)
-		(void)printf("%zu of %zu islands serve version %llu or a later one%s%s\n", w->serving, w->islands,
-			     (unsigned long long)w->version, w->left_out, w->behind);
+		(void)printf("%zu of %zu islands serve %s or a later one%s%s\n", w->serving, w->islands,
+			     w->subject, w->left_out, w->behind);
 	return 0;
 }
 
@@ -331,13 +394,14 @@ static int run(struct args *a)
 	}
 	gw_map_free(&w.errors, free);
 	gw_wr_free(&w.out_of_service);
-	if (err == GW_ENOTREADY)
+	if (err == GW_ENOTREADY || err == GW_EUNSUP)
 		(void)show(&w, 0);
 	return err ? err : show(&w, 1);
 }
 
 static const struct opt opts[] = {
 	{"version", "N", "wait for this version or a later one (required)"},
+	{"adapter", "NAME", "the version is that of this LoRA adapter"},
 	{"fraction", "F", "share of the islands that must serve it, such as 0.75 (default: 1)"},
 	{"timeout", "S", "give up after S seconds with exit code 5; 0 checks once (default: no limit)"},
 	{"policy", "NAME", "policy to wait for, if the mesh has several"},

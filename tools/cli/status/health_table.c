@@ -1,3 +1,4 @@
+#include "report/record.h"
 #include "tools/cli/status/health_table.h"
 
 #include <stdio.h>
@@ -166,8 +167,8 @@ static void say_adapters(struct sheet *s, const json_t *doc, int all)
 		}
 	json_object_foreach(groups, key, v)
 		if (all || shown++ < ADAPTERS_SHOWN)
-			sheet_say(s, INK_PLAIN, 0, "adapter %s on %zu host%s", key, json_array_size(v),
-				  plural(json_array_size(v)));
+			sheet_say(s, INK_PLAIN, 0, "adapter %s on %zu host%s%s", key, json_array_size(v),
+				  plural(json_array_size(v)), strstr(key, ": outdated") ? "; " GW_ADAPTER_OUTDATED_TEXT : "");
 	if (shown > ADAPTERS_SHOWN)
 		sheet_say(s, INK_PLAIN, 0, "--all lists %zu more adapters", shown - ADAPTERS_SHOWN);
 	json_decref(groups);

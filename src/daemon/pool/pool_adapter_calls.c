@@ -1,0 +1,192 @@
+/* The engines' calls to load and unload an adapter, which publish and withdraw it (proto/ADAPTERS.md, "At the pool").
+ */
+#include <inttypes.h>
+#include <string.h>
+
+#include "daemon/pool/pool_update.h"
+#include "gate/pick.h"
+
+/* --- loading --- */
+
+struct progress {
+	uint32_t in_service, serving, refusing;
+	const struct gw_target *late; /* one that refuses the adapter, or else one that lacks it, or NULL */
+	struct gw_diag why;	      /* of that one */
+};
+
+static enum gw_adapter_verdict judge(const struct gw_update *u, const struct gw_target *t, struct gw_diag *why)
+{
+	struct gw_adapter_name plain = {0};
+	enum gw_adapter_verdict verdict;
+
+	if (!gw_target_serves(t) || gw_routing_is_behind(gw_island_pool_of(u->call->client)->routing, t)) {
+		(void)gw_diag_set(why, GW_ENOTREADY, "it is not ready");
+		return GW_VERDICT_LOADING;
+	}
+	if (!t->listed_adapters) {
+		(void)gw_diag_set(why, GW_EUNSUP, "its gate loads no adapters; set gate.kind to vllm or sglang");
+		return GW_VERDICT_REFUSED;
+	}
+	memcpy(plain.name, u->adapter, sizeof plain.name);
+	verdict = gw_adapter_list_judge(t->listed_adapters, &t->adapters, &plain, u->version, why);
+	if (verdict == GW_VERDICT_UNLISTED)
+		(void)gw_diag_set(why, GW_ENOENT, "the adapter is not published in its precision");
+	return verdict;
+}
+
+/* As for a version, an island serves the adapter if one of its gates does. */
+static void count_island(const struct gw_update *u, const struct gw_fleet_row *row, struct progress *p)
+{
+	const int may_be_named = row->is_in_service && !p->refusing;
+	int serves = 0, refuses = 0;
+
+	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
+		struct gw_diag why = {""};
+		const enum gw_adapter_verdict verdict = judge(u, g->target, &why);
+
+		if (verdict != GW_VERDICT_SERVED && may_be_named && !refuses) {
+			p->late = g->target;
+			p->why = why;
+		}
+		serves |= verdict == GW_VERDICT_SERVED;
+		refuses |= verdict == GW_VERDICT_REFUSED || verdict == GW_VERDICT_NEVER;
+	}
+	p->in_service += row->is_in_service || serves;
+	p->serving += serves != 0;
+	p->refusing += row->is_in_service && refuses && !serves;
+}
+
+static struct progress count_islands(const struct gw_update *u)
+{
+	const struct gw_fleet *f = &gw_island_pool_of(u->call->client)->fleet;
+	struct progress p = {0};
+
+	for (uint32_t i = 0; i < f->row_n; i++)
+		count_island(u, f->rows[i], &p);
+	return p;
+}
+
+static void fail_with_progress(struct gw_update *u, unsigned status, const char *when, const struct progress *p)
+{
+	gw_update_fail(u->call, status,
+		       "version %" PRIu64
+		       " of the adapter %s is published, but %sonly %u of %u ready islands serve it%s%s%s%s",
+		       u->version, u->adapter, when, p->serving, p->in_service, p->late ? "; on " : "",
+		       p->late ? gw_link_of(p->late)->host : "", p->late ? ", " : "", p->late ? p->why.text : "");
+}
+
+/* The publisher announces a head before it answers, so the pool's list is never older than that answer. */
+static int is_loaded(struct gw_pool_call *call)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(call->client);
+	struct gw_update *u = call->update;
+	const struct gw_adapter_history *h;
+	struct progress p;
+
+	if (!u->is_published)
+		return gw_update_await_publisher(call);
+	if (!gw_update_is_due(call))
+		return 0;
+	h = gw_adapter_list_find(&pool->adapters[0], u->adapter);
+	if (!h || h->v[h->n - 1].version < u->version) {
+		gw_update_fail(call, 400,
+			       "version %" PRIu64 " of the adapter %s has not been published, or has been withdrawn",
+			       u->version, u->adapter);
+		return 1;
+	}
+	p = count_islands(u);
+	if (gw_update_has_share(pool, p.serving, p.in_service)) {
+		gw_pool_confirm_adapter(pool, u->adapter, u->version);
+		gw_call_answer(call, 200,
+			       "{\"success\": true, \"message\": \"%u of %u islands serve version %" PRIu64
+			       " of the adapter %s\", \"adapter_version\": %" PRIu64 "}",
+			       p.serving, p.in_service, u->version, u->adapter, u->version);
+	} else if (p.refusing && !gw_update_has_share(pool, p.in_service - p.refusing, p.in_service)) {
+		fail_with_progress(u, 400, "", &p);
+	} else if (gw_call_now_ns(call) >= call->until_ns) {
+		fail_with_progress(u, 504, "after pool.update_timeout ", &p);
+	} else {
+		return 0;
+	}
+	return 1;
+}
+
+/* Returns NULL if the call has ended. */
+static struct gw_update *begin(struct gw_pool_call *call)
+{
+	struct gw_update *u = gw_update_begin(call, "adapter_version", 0);
+	char text[GW_ADAPTER_LABEL_BYTES];
+	struct gw_adapter_name given;
+
+	if (!u)
+		return NULL;
+	(void)gw_pick_text(gw_pick(gw_call_body(call), "lora_name"), text, sizeof text);
+	if (!gw_adapter_name_parse(&given, text, strlen(text)) || given.has_version) {
+		gw_update_fail(call, 400,
+			       "the body must have a lora_name of at most %d letters, digits, '.', '_' and '-'",
+			       GW_ADAPTER_NAME_MAX);
+		return NULL;
+	}
+	memcpy(u->adapter, given.name, sizeof u->adapter);
+	return u;
+}
+
+/* What is loaded replaces whatever had that name, so a job that resumes or starts again may go back to any number. */
+void gw_adapter_call_load(struct gw_pool_call *call)
+{
+	const struct gw_bytes path = gw_pick(gw_call_body(call), "lora_path");
+	struct gw_update *u = begin(call);
+	char named[GW_POOL_DIRECTORY_BYTES];
+
+	if (!u)
+		return;
+	if (!path.n && u->has_version) {
+		u->is_published = 1;
+		gw_call_wait(call, is_loaded);
+		return;
+	}
+	if (!gw_pick_text(path, named, sizeof named) || !named[0]) {
+		gw_update_fail(call, 400, "the body must name a directory as lora_path");
+		return;
+	}
+	u->rewinds = 1;
+	if (!u->has_version)
+		u->has_version = gw_update_number_in_name(named, &u->version);
+	if (!gw_update_find_directory(u, named))
+		gw_call_wait(call, is_loaded);
+}
+
+/* --- unloading --- */
+
+/* An engine would have begun the requests that came before the call, so those must first leave the pool. During a pause
+ * they cannot, and the trainer would wait for itself. */
+static int is_unloaded(struct gw_pool_call *call)
+{
+	const struct gw_routing *routing = gw_island_pool_of(call->client)->routing;
+	const struct gw_update *u = call->update;
+
+	if (u->is_published) {
+		gw_call_succeed(call);
+		return 1;
+	}
+	if (!u->question && !gw_routing_promises(routing)->pause && gw_call_now_ns(call) < call->until_ns &&
+	    gw_routing_needs_adapter(routing, u->adapter, u->arrivals))
+		return 0;
+	return gw_update_await_publisher(call);
+}
+
+void gw_adapter_call_unload(struct gw_pool_call *call)
+{
+	const struct gw_island_pool *pool = gw_island_pool_of(call->client);
+	struct gw_update *u = begin(call);
+
+	if (!u)
+		return;
+	if (!gw_adapter_list_find(&pool->adapters[0], u->adapter)) { /* TRL unloads every name before it loads it. */
+		gw_call_fail(call, 404, "no adapter of that name is published");
+		return;
+	}
+	u->withdraws = 1;
+	u->arrivals = pool->intake.arrivals;
+	gw_call_wait(call, is_unloaded);
+}
