@@ -59,6 +59,7 @@ check-families: $(LAB_TOOLS) venv-transformers/ready
 
 EXTRA_DIST += contrib/trainers/tests/test_families.py contrib/trainers/tests/test_quantisers.py \
 	contrib/trainers/tests/test_device_quantising.py contrib/trainers/tests/test_second_device.py contrib/trainers/tests/test_last_step.py
+EXTRA_DIST += contrib/trainers/tests/recipe_quantisers.py
 .PHONY: check-families check-trainers-quantisers
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready

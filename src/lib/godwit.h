@@ -323,7 +323,7 @@ struct godwit_part {
 	const uint64_t *start; /* of the slice in each dimension; NULL: it is the whole tensor */
 	const void *bits;      /* in C order without gaps, in host memory, at any alignment */
 	uint64_t bytes;
-	const float *peak; /* for masters of nvfp4: the largest magnitude in the whole weight and those fused with it; or NULL */
+	const float *peak; /* for nvfp4 and fp8-tensor: the largest magnitude in the whole weight and those fused with it; or NULL */
 };
 
 struct godwit_published {

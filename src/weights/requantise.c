@@ -25,9 +25,12 @@ static int is_dequantised(float x, float code, float scale)
 	       x == gw_half_value(exact);
 }
 
-/* The global scale is put before the rules are tried, so a rule cannot give way to one with another range for it. */
-static int may_replace(const struct gw_rule *r, const struct gw_format *f, uint64_t rules)
+/* The global scale is put before the rules are tried, so a rule must not be chosen if it could never give that scale.
+ */
+static int may_replace(const struct gw_rule *r, const struct gw_format *f, uint64_t rules, float global)
 {
+	if (f->stored[GW_STORED_GLOBAL].suffix && r->flags & GW_RULE_ROUNDED_DIVISOR && gw_bf16_value(global) != global)
+		return 0;
 	return gw_rule_suits(r, f) && !((r->flags ^ gw_rule_for(rules, f)->flags) & GW_RULE_UP_TO_256);
 }
 
@@ -52,7 +55,8 @@ float gw_requantise_global(const struct gw_format *f, uint64_t rules, float peak
 		return global;
 	}
 	for (unsigned i = 0; rules & GW_RULES_UNSETTLED && gw_rule_at(i); i++)
-		if (may_replace(gw_rule_at(i), f, rules) && gw_quantise_global(f, gw_rule_bit(i), peak, old) == global)
+		if (may_replace(gw_rule_at(i), f, rules, global) &&
+		    gw_quantise_global(f, gw_rule_bit(i), peak, old) == global)
 			return global;
 	return fresh;
 }
@@ -170,7 +174,7 @@ static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 	for (unsigned i = 0; gw_rule_at(i); i++) {
 		m.rules = gw_rule_bit(i);
 		if (gw_rule_at(i)->scheme == m.format->scheme &&
-		    !(may_replace(gw_rule_at(i), m.format, rules) && reproduces(&m, slack, values, scales)))
+		    !(may_replace(gw_rule_at(i), m.format, rules, m.global) && reproduces(&m, slack, values, scales)))
 			trial |= m.rules;
 	}
 	return trial;
@@ -181,8 +185,12 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 {
 	const uint64_t row = m->size[0] / 2;
 	struct gw_matrix before = *m;
+	int may_choose_anew;
 
 	before.global = m->served.global ? gw_quantise_read_global(m->format, m->served.global) : m->global;
+	/* A new global scale rounds both candidates of four over six anew, so its choice changes without the masters.
+	 */
+	may_choose_anew = gw_rule_for(m->rules, m->format)->flags & GW_RULE_FOUR_OVER_SIX && before.global != m->global;
 	for (uint64_t i = 0; m->served.p[0] && i < gw_min_u64(m->size[1], SAMPLE_ELEMENTS); i++) {
 		const uint64_t group = m->format->group_cols ? i / m->format->group_cols : 0;
 		const double x = gw_master_at(m->p, m->width, row * m->size[1] + i);
@@ -190,10 +198,11 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 		const double old = gw_quantise_code(m, &m->served, row, i), code = gw_quantise_code(m, &made, row, i);
 		const double served = old * scale, result = code * gw_quantise_scale(m, &made, row, group);
 
-		gw_findings_add(found, &(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
-							     (result - served) * (result - served), 1,
-							     fabs(x - code * scale) < fabs(x - served),
-							     code != old && result != served, 0, 0});
+		gw_findings_add(found,
+				&(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
+						      (result - served) * (result - served), 1,
+						      fabs(x - code * scale) < fabs(x - served),
+						      code != old && result != served && !may_choose_anew, 0, 0});
 	}
 }
 

@@ -20,7 +20,7 @@ static const double TOLERANCE = 0.005; /* in relative RMS */
  *
  * Miles quantises nvfp4 and mxfp8 with Transformer Engine, whose four over six has three switches. The recipes of Miles
  * and Stitch set them as in the first row for 448 and the first for 256. verl's mxfp8 has DeepSeek's least scale. With
- * one scale for a tensor, slime and Miles store it in fp32 but divide in bf16.
+ * one scale for a tensor, slime and Miles divide in bf16, for which PyTorch rounds the scale only on a GPU.
  */
 /* clang-format off */
 #define FOUR_OVER_SIX(name, flags, least) \
@@ -63,6 +63,7 @@ static const struct gw_rule table[] = {
 	ENGINE("MAE, 256", GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR),
 	ENGINE("MAE, 256", GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR | GW_RULE_SCALED_ERROR),
 	FOUR_OVER_SIX("MSE, 256", GW_RULE_UP_TO_256 | GW_RULE_AS_STATIC_MODELOPT | GW_RULE_INEXACT, 0x1p-9f),
+	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, GW_RULE_ROUNDED_QUOTIENT, 1e-12f / 448, 0, {0, 448}, {224, 464}},
 };
 /* clang-format on */
 
@@ -354,13 +355,21 @@ static const char *remedy(const struct gw_findings *f, uint64_t rules)
 	return "begin a new run with that of `godwit project --to FORMAT`";
 }
 
+/* How many changed codes a sample may have by chance. In four over six, one master can change a group's 16. */
+static uint64_t changes_by_chance(const struct gw_findings *f, int has_failed)
+{
+	if (f->rule && f->rule->flags & GW_RULE_FOUR_OVER_SIX)
+		return 32 + f->codes / (has_failed ? 32 : 16);
+	return has_failed ? 3 : f->codes / 16;
+}
+
 /* Training moves the result about as far as the masters. Another grid moves it although they have stayed. */
 const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, char out[GW_FINDINGS_TEXT])
 {
 	const int has_failed = (gw_rules_settle(rules, f->trial) & f->trial & bits_from(0)) != 0;
 	const int is_regridded = (rules & GW_RULES_FOREIGN && rules & GW_RULES_UNSETTLED) ||
 				 f->to_result > 4 * f->to_masters ||
-				 (f->changed > (has_failed ? 3 : f->codes / 16) && f->changed > 8 * f->moved);
+				 (f->changed > changes_by_chance(f, has_failed) && f->changed > 8 * f->moved);
 	const double square =
 		is_regridded && f->served > 0 ? f->to_result / f->served : f->off_grid / (f->masters + DBL_MIN);
 	double error = 1;

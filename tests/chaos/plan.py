@@ -30,7 +30,9 @@ BACKGROUND = "background work"
 CULPRITS = "crashing requests"
 # These are about a larger or quantised model, and about the ranks of the SLICE_WAYS. A quantised model has one of the FORMATS.
 SLICE_WAYS = ("local ranks", "remote ranks")
-FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128", "kimi")
+PRECISION_FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128")
+UNKNOWN_TO_RELEASES = ("kimi", "four-over-six", "fp8-tensor", "mxfp8")
+FORMATS = (*PRECISION_FORMATS, *UNKNOWN_TO_RELEASES)
 LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
 RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks", "reset rank", "leaving ranks")
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
@@ -207,7 +209,7 @@ def draw_elastic(plan: Plan, training: list[Event], without: Iterable[str]) -> P
     if HOLDS in options and len({host.island for host in hosts if host.name not in gone}) == 1:  # One must be left for training.
         hosts = [*hosts, HostPlan("spare", "home", "spare", frozenset())]
     if PRECISIONS in options:
-        precisions = ("bf16", *rng.sample([to for to in FORMATS if to != "kimi"], rng.choice((1, 1, 2))))
+        precisions = ("bf16", *rng.sample(PRECISION_FORMATS, rng.choice((1, 1, 2))))
         of_island = {host.island: rng.choice(precisions) for host in hosts} | dict(zip("ab", rng.sample(precisions, 2)))
         hosts = [replace(host, precision="bf16" if host.name == "released" else of_island[host.island]) for host in hosts]
         bases = random.Random(f"{plan.seed} bases")

@@ -25,7 +25,7 @@ from evidence import shared_part
 from exports import delta, sharded, write_shard
 from faults import PATIENCE_S, POLICY, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
-from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS
+from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS, UNKNOWN_TO_RELEASES
 from project_ref import Tensor
 from trust_ref import read_manifest
 
@@ -34,6 +34,8 @@ SHAPES = {EMBEDDINGS: (512, 256), NORM: (256,)} | {f"model.layers.{i}.mlp.up_pro
 # In bf16 these have 16 tiles each, which are ranges of rows in the first and of columns in the second.
 LARGE_SHAPES = {"model.layers.0.self_attn.q_proj.weight": (1024, 512), "model.layers.0.mlp.down_proj.weight": (1024, 2304)}
 ADAPTER, ADAPTER_KIND = "math", 3
+FORMAT_OF_RULE = {"kimi": "int4-g32", "four-over-six": "nvfp4"}
+WITH_GLOBAL_SCALE = {"nvfp4", "four-over-six", "fp8-tensor"}
 NAN = 0x7FC0
 SANITIZER_STATUS = 86
 HELD_ANCHOR_MAX_S = 15
@@ -113,7 +115,7 @@ class Ranks:
         directory.mkdir()
         layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
         self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
-        self.is_released &= trainer.may_run_released and trainer.format != "kimi"  # They refuse that layout.
+        self.is_released &= trainer.may_run_released and trainer.format not in UNKNOWN_TO_RELEASES
         trainer.jobs += way in SLICE_WAYS
         tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
         python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))
@@ -137,7 +139,7 @@ class Ranks:
             if trainer.names_jobs:
                 options |= {"job": str(directory)}
             if trainer.keeps_scales(way):
-                options |= {"project": trainer.format.replace("kimi", "int4-g32"), "keep_scales": True}
+                options |= {"project": FORMAT_OF_RULE.get(trainer.format, trainer.format), "keep_scales": True}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
             command = [*command, python, "-m", "rank", str(rank), str(self.count), json.dumps(options)]
             self.processes.append(subprocess.Popen(
@@ -628,7 +630,7 @@ class Trainer:
 
     def peaks(self, weights, names):
         return {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
-                for name in names if "nvfp4" in self.formats and "_proj" in name}
+                for name in names if WITH_GLOBAL_SCALE.intersection(self.formats) and "_proj" in name}
 
     def through_ranks(self, way, directory, rewind, is_first, then=None, has_death=False):
         """The first attempt may name the tensors in ways that Godwit may also refuse: each rank in its own order, and the

@@ -140,10 +140,11 @@ mxfp8 = partial(ue8m0, dtype="U8", block=(1, 32))
 four_over_six = partial(transformer_engine, largest=256, error=np.square)
 QUANTISERS |= {"DeepSeek-V4.1": partial(ue8m0, dtype="F8_E8M0", suffix="scale", block=(32, 32)), "mxfp8": mxfp8,
                "four over six": four_over_six, "nvfp4 of compressed-tensors": inverse_nvfp4,
-               "fp8-tensor in bf16": partial(fp8_tensor, scale=lambda peak: rounded(peak / F(448)), divide=in_bf16, dtype="BF16")}
+               "fp8-tensor of Miles": partial(fp8_tensor, divide=lambda x, s: rounded(x / s))}
 VARIANTS = [partial(mxfp8, suffix="weight_scale", scale=lambda peak: power_of_two(peak / 447.9)), transformer_engine,
             partial(transformer_engine, error=abs), partial(transformer_engine, error=np.square), fp8_tensor,
-            partial(fp8_tensor, scale=lambda peak: peak * F(1 / 448), divide=in_bf16)]
+            partial(fp8_tensor, scale=lambda peak: peak * F(1 / 448), divide=in_bf16),
+            partial(fp8_tensor, scale=lambda peak: rounded(peak / F(448)), divide=in_bf16, dtype="BF16")]
 
 
 def masters(shapes=MATRICES):
@@ -245,7 +246,8 @@ class Rules(Fitting):
             results.append(load(base)["l.q_proj.weight_packed"].array)
             check(not self.in_halves(w) and not self.in_halves(w), "the original masters give a patch")
             self.in_halves(later := trained(w, 2e-3))
-            done = Publisher().publish({name: t.array for name, t in load(self.quantised(partial(inverse_nvfp4, ulps=0), later)[0]).items()})
+            own = load(self.quantised(partial(inverse_nvfp4, ulps=0), later)[0])
+            done = Publisher().publish({name: t.array for name, t in own.items()})
             check(done.changed < done.elements / 1000, f"more than ties have kept their first bits: {done}")
         check((results[0] != results[1]).any(), "the two GPUs agree")
 
@@ -308,6 +310,17 @@ class Rules(Fitting):
                 self.start(quantiser, w)
                 Publisher().publish(arrays(trained(w, size)))
                 check(WARNING not in (said := self.said()), f"trained by {size}: {said}")
+
+    def four_over_six_is_judged(self):
+        """A step changes many choices of four over six. Only another criterion, here the largest error, is to be reported."""
+        w = each(rounded, masters({f"{layer}.down_proj.weight": (16, 256) for layer in range(64)}))
+        base, _ = self.quantised(four_over_six, w)
+        for size in 1e-5, 1e-4, 1e-3:
+            said = subprocess.run([self.host.fleet.tools.godwit, "project", self.saved(trained(w, size)), "--like", base,
+                                   "-o", self.place()], capture_output=True, text=True, check=True).stderr
+            check(WARNING not in said, f"trained by {size}: {said}")
+        base, _ = self.quantised(partial(four_over_six, error=lambda off: (off * 100) ** 8), w)
+        self.project(self.saved(w), "--like", base, says=[WARNING, "four over six"])
 
     def a_projection_keeps_the_grid(self):
         values = each(rounded, self.quantised(int4, masters())[1])
@@ -440,7 +453,8 @@ def test():
                  story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere, story.names_and_shapes,
                  story.history_does_not_matter, story.a_near_grid_is_reported, story.a_projection_keeps_the_grid,
                  story.a_stream_has_old_scales, story.the_checkpoint_breaks_ties, story.a_checkpoint_has_several_formats,
-                 story.variants_are_found, story.the_checkpoint_stays_mapped)
+                 story.variants_are_found, story.four_over_six_is_judged,
+                 story.the_checkpoint_stays_mapped)
 
 
 if __name__ == "__main__":

@@ -29,6 +29,15 @@ def follows_the_page(work: Path, first: Tensors, to: str) -> None:
     same(load(project(source, to, "--keep-scales", kept)), load(kept), (to, "once more"))
 
 
+def four_over_six(work: Path) -> None:
+    for dtype in "F32", "BF16":
+        first = {name: t for name, t in masters(dtype).items() if "_proj" in name}
+        like, second = save(work, ref.project(first, "four-over-six")), stepped(first, 1)
+        for old in None, load(like):
+            got = project(save(work, second), "nvfp4", "--like", like, *(("--keep-scales", like) if old else ()))
+            same(load(got), ref.project(second, "four-over-six", old), (dtype, bool(old)))
+
+
 def hostile_scales(work: Path, to: str) -> None:
     w = masters("F32")
     old = {name: Tensor(dtype, np.frombuffer(RNG.bytes(a.nbytes), a.dtype).reshape(a.shape))
@@ -108,7 +117,7 @@ def main(work: Path) -> None:
         hostile_scales(work, to)
     for to in "bf16", "fp8-block128", "int4-g32":
         follows_the_page(work, {"two.bands.weight": normal(2100, 1024)}, to)
-    for test in other_files, error, refusals, worked_bytes:
+    for test in four_over_six, other_files, error, refusals, worked_bytes:
         test(work)
     print(f"{len(ref.FORMATS)} formats from fp32 and bf16 are as the page says")
 

@@ -22,7 +22,7 @@ E4M3 = F([m / 512 if e == 0 else (8 + m) * 2.0 ** (e - 10) for e in range(16) fo
 GROUPS = {"fp8-block128": (128, 128), "fp8-channel": (1, 0), "nvfp4": (1, 16), "mxfp4": (1, 32), "int4-g32": (1, 32),
           "int4-g128": (1, 128), "fp8-block32": (32, 32), "fp8-tensor": (0, 0), "mxfp8": (1, 32)}
 FORMATS = ["bf16", *GROUPS]
-# "kimi" is int4-g32 in the layout and by the rule of slime, which only a checkpoint can ask for.
+# "kimi" is int4-g32 in the layout and by the rule of slime, which only a checkpoint can ask for. So is "four-over-six" for nvfp4.
 FITS = {"kimi": (6.5, 7.25), "fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75),
         "ue8m0": (208, 464), "mxfp8": (208, 464)}
 LEFT = (r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
@@ -109,9 +109,39 @@ def values(kind: str, q: Any, master: str, g: Any) -> Tensors:
     return {"_packed": Tensor("U8", packed)} if kind == "mxfp4" else {"": Tensor("U8", packed), "_scale_2": Tensor("F32", g)}
 
 
+def four_over_six(name: str, masters: Tensors, old: Tensors | None) -> Tensors:
+    """Transformer Engine's rule with the precise squared error, and 256 as the largest scale."""
+    x, top = floats(masters[name]), F(1536)
+    whole = max(abs(floats(masters[n])).max() for n in fused(name, masters))
+    encode, peak = top / whole, abs(x).reshape(len(x), -1, 16).max(2)
+    g = F(old[fused(name, masters)[0] + "_scale_2"].array if old else 0)
+    if not fits(whole, g, 768, 1664) or g == F(1) / encode:
+        g = F(1) / encode
+    else:
+        encode, whole = F(1) / g, top * g
+
+    def codes_under(scales: Any) -> Any:
+        return nearest(np.minimum(abs(x) * np.minimum(1 / (E4M3[scales] * g), np.finfo(F).max).repeat(16, 1), 6), E2M1)
+
+    def error(scales: Any) -> Any:
+        off = E2M1[codes_under(scales)] * E4M3[scales].repeat(16, 1) * whole / top - abs(x)
+        return sum(np.square(off[:, i::16]) for i in range(16))
+
+    six, four = (nearest(peak / F(6) * encode * F(stretch), E4M3) for stretch in (1, 1.5))
+    scales = np.where(error(four) < error(six), four, six)
+    if old:
+        largest = peak / divisors(kept := old[name + "_scale"], g)
+        scales = np.where(fits(largest, 1, 5.5, 6.5) | fits(largest * F(1.5), 1, 5.5, 6.5), kept.array, scales)
+    codes = codes_under(scales) + 8 * np.signbit(x)
+    return {name: Tensor("U8", (codes[:, ::2] + 16 * codes[:, 1::2]).astype("u1")), name + "_scale": Tensor("F8_E4M3", scales),
+            name + "_scale_2": Tensor("F32", g)}
+
+
 def quantise(name: str, masters: Tensors, to: str, old: Tensors | None) -> Tensors:
     x, suffix = floats(masters[name]), "_scale_inv" if "block" in to else "_scale"
     kind = "ue8m0" if to == "fp8-block32" else to.split("-")[0]
+    if to == "four-over-six":
+        return four_over_six(name, masters, old)
     if to == "fp8-tensor":
         g = global_scale(fused(name, masters), masters, old, suffix, 448, 464)
         return {name: values(kind, x / g, masters[name].dtype, g)[""], name + suffix: Tensor("F32", g)}

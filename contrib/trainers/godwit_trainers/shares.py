@@ -28,6 +28,7 @@ PIECE_ELEMENTS = 1 << 20
 _SLICES_MAX = 16
 _MASTERS = (torch.float32, torch.bfloat16, torch.float16)
 _EXPERT = re.compile(r"\.experts\.\d+\.")
+_TWO_MATRICES = re.compile(r"\.(gate_up_proj|input_linear)\b")
 _Put = tuple[str, torch.Tensor, Shape | None, float | None]
 
 
@@ -92,6 +93,13 @@ def _peaks(tensor: torch.Tensor, pieces: Sequence[Piece]) -> torch.Tensor:
             own, extremes = peaks[start[0]:start[0] + len(piece)], torch.stack([piece.amin((1, 2)), piece.amax((1, 2))])
         own.copy_(torch.maximum(own, extremes.abs().amax(0).to(own.device)))  # Offloaded shards are exchanged on the GPU.
     return peaks.nan_to_num(nan=torch.finfo(torch.float32).max)
+
+
+def _rows_between(pieces: Sequence[Piece], first: int, end: int) -> list[Piece]:
+    """The parts of slices of stacked experts that lie in these rows of each expert."""
+    parts = ((piece[:, max(0, first - row):max(0, end - row)], (expert, max(first, row), column))
+             for piece, (expert, row, column) in pieces)
+    return [(part, start) for part, start in parts if part.numel()]
 
 
 def _has_whole_experts(tensor: DTensor) -> bool:
@@ -197,7 +205,11 @@ class _Share:
             self._meet(tensor, [name])
         held = self._held(tensor, groups, shards) if moved is None else moved
         mine = [part for piece in held for part in self._divide(piece, replicas, axis, step, slicing.key if slicing else name)]
-        if groups and groups.fused and not finds_peak:
+        if groups and groups.fused == 1 and not finds_peak and tensor.ndim == 3 and _TWO_MATRICES.search(name):
+            half = tensor.shape[1] // 2  # The checkpoint gives each of an expert's two matrices its own scale.
+            for rows in (0, half), (half, 2 * half):
+                yield from self._under_one_scale(name, groups, tensor, _rows_between(held, *rows), _rows_between(mine, *rows), shards)
+        elif groups and groups.fused and not finds_peak:
             yield from self._under_one_scale(name, groups, tensor, held, mine, shards)
         elif groups and mine and self._peaks_on_device.setdefault(groups.key, _has_peak_on_device(name, tensor, groups)):
             yield from self._under_one_scale(name, groups, tensor, mine, mine, ())

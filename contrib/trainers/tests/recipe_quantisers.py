@@ -98,7 +98,8 @@ def modelopt_four_over_six(w: torch.Tensor, fused: Weights) -> Tensors:
         quantiser = mtq.quantize(torch.nn.Sequential(layer), mtq.NVFP4_FOUR_OVER_SIX_CFG, lambda _: None)[0].weight_quantizer
     scales, global_scale = NVFP4QTensor.get_weights_scaling_factor_from_quantizer(quantiser, rows)
     scales = scales.split([len(x) for x in fused])[[x is w for x in fused].index(True)]
-    return {"weight": to_quantized_weight(w, scales, "nvfp4", global_scale, 16), "weight_scale": scales, "weight_scale_2": global_scale}
+    values = to_quantized_weight(w, scales, "nvfp4", global_scale, 16)
+    return {"weight": values, "weight_scale": scales, "weight_scale_2": global_scale}
 
 
 def modelopt_mxfp8(w: torch.Tensor, fused: Weights, name: str = "weight_scale") -> Tensors:
@@ -172,6 +173,5 @@ RECIPES = {
     "verl nvfp4 on a CPU": Quantiser(partial(verl_on_a_cpu, preset="NVFP4A16")),
     "verl mxfp8 on a CPU": Quantiser(partial(verl_on_a_cpu, preset="MXFP8")),
     "verl nvfp4 by its kernel": Quantiser(verl_nvfp4, is_exact=False, takes_fp32=False),
-    # On a GPU, which Godwit follows, the scale is a product with the reciprocal of 448 and may differ in its last bit.
-    **({"miles fp8-tensor": Quantiser(miles_fp8_tensor, is_exact=False)} if os.environ.get("MILES") else {}),
+    **({"miles fp8-tensor": Quantiser(miles_fp8_tensor)} if os.environ.get("MILES") else {}),
 }

@@ -15,6 +15,8 @@ from test_hooks import bits, save
 from test_second_device import DEVICE, on_device
 
 import second_device  # isort: skip  The modules above have put the harness on the path.
+import project_ref  # isort: skip
+import projecting  # isort: skip
 from harness import check, main  # isort: skip
 from harness.publishing import Island, from_afar, refused, trainer_host  # isort: skip
 
@@ -182,6 +184,28 @@ def declined(host):
         expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
 
 
+def other_rules(host):
+    """The device has only the first rule of nvfp4, so under any other the masters must go to the host."""
+    def four_over_six(step):
+        given = {name: project_ref.Tensor("F32", t.numpy()) for name, t in masters(step).items()}
+        return projecting.save(host.fleet.root, project_ref.project(given, "four-over-six")) / "0.safetensors"
+
+    def inverted(step):
+        tensors = load_file(projected(host, step) / "model.safetensors")
+        for name in SHAPES:
+            tensors |= {f"{name}_packed": tensors.pop(name), f"{name}_global_scale": 1 / tensors.pop(f"{name}_scale_2")}
+        return save(tensors, host.fleet.root / "inverted")
+
+    for run, checkpoint in ("inverted", inverted(0)), ("four over six", four_over_six(0)):
+        with counting_dtypes() as dtypes, godwit.Publisher(run, checkpoint=checkpoint) as publisher:
+            for step in range(2):
+                dtypes.clear()
+                done = publish(publisher, masters(step))
+                check(set(dtypes) == {"F32"}, f"{run}: the library has got {dtypes}")
+    with godwit.Publisher() as publisher:
+        check(publisher.publish(load_file(four_over_six(1)), done.version).already, "four over six gives other bits")
+
+
 def refusals(host):
     """The errors are those of the host."""
     with settled(host) as (publisher, dtypes), mock.patch.object(_quantising, "_RETRY_VERSIONS", 0):
@@ -334,7 +358,7 @@ CASES = {"arithmetic": arithmetic,
          "kept_scales": lambda host: steps(host, keep_scales=True, is_remote=False),
          "slices": lambda host: steps(host, keep_scales=True, is_remote=True, cut=quarters),
          "dequantised": dequantised, "doubtful": doubtful, "refusals": refusals, "faulty_device": faulty_device,
-         "faulty_caller": faulty_caller, "overlap": overlap, "declined": declined, "renamed": renamed,
+         "faulty_caller": faulty_caller, "overlap": overlap, "declined": declined, "other_rules": other_rules, "renamed": renamed,
          "stacks": lambda host: stacked(host, {}, keep_scales=False, edges=(), parts=9),
          "renamed_stacks": lambda host: stacked(host, MIXTRAL, keep_scales=True, edges=(), parts=9),
          "sliced_stacks": lambda host: stacked(host, {}, keep_scales=True, edges=(0, 33, 130, None), parts=21),

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
-os.environ |= {"TRITON_INTERPRET": "1", "USE_HUB_KERNELS": "0"}
+os.environ |= {"TQDM_DISABLE": "1", "TRITON_INTERPRET": "1", "USE_HUB_KERNELS": "0"}
 TOP = Path(__file__).parents[3]
 sys.path[:0] = [str(TOP / "tests/e2e"), str(TOP / "tests/py"), str(TOP / "contrib/trainers")]
 import torch

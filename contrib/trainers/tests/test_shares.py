@@ -33,6 +33,9 @@ import godwit  # noqa: E402
 from godwit_trainers import _ownership, fsdp, ranks, shares, straddling  # noqa: E402
 
 FORMATS = ("bf16", "fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32")
+UNFUSED = "fp8-tensor-unfused"
+"""Each weight has its own scale, as in the checkpoints of slime and Miles."""
+FURTHER_FORMATS = ("mxfp8", "fp8-block32", "fp8-tensor", UNFUSED)
 LAYER = {"self_attn.q_proj.weight": (300, 384), "self_attn.q_proj.bias": (300,), "self_attn.k_proj.weight": (66, 384),
          "self_attn.v_proj.weight": (2, 384), "self_attn.o_proj.weight": (384, 640), "mlp.gate.weight": (6, 384),
          "mlp.experts.gate_up_proj": (6, 512, 384), "mlp.experts.down_proj": (6, 384, 256)}
@@ -54,8 +57,14 @@ def projected(root, to, seed):
         source.mkdir()
         save_file(masters(seed), source / "model.safetensors")
         (source / "config.json").write_text('{"model_type": "qwen3_moe"}')
+    if to == UNFUSED and not (reference := root / "unfused").exists():
+        reference.mkdir()
+        fused = load_file(projected(root, "fp8-tensor", 0) / "model.safetensors")
+        save_file({name: t * len(name) if "_scale" in name else t for name, t in fused.items()},
+                  reference / "model.safetensors")
     if not out.exists():
-        subprocess.run([BUILD / "tools/godwit", "project", source, "-o", out, "--to", to], check=True, stdout=subprocess.DEVNULL,
+        options = ("--like", reference) if to == UNFUSED else ("--to", to)
+        subprocess.run([BUILD / "tools/godwit", "project", source, "-o", out, *options], check=True, stdout=subprocess.DEVNULL,
                        stderr=subprocess.DEVNULL)
     return out
 
@@ -176,7 +185,7 @@ def formats(host):
     """No element is put twice or gathered, and the shares of whole tensors are even."""
     def work(rank):
         ways, put = layouts(), godwit.Version.put
-        for to in FORMATS:
+        for to in *FORMATS, *FURTHER_FORMATS:
             together = all_ranks(host, to)
             for number, (way, lay_out) in enumerate(ways.items(), 1):
                 with (mock.patch.object(godwit.Version, "put", side_effect=put, autospec=True) as puts,
@@ -193,7 +202,7 @@ def formats(host):
             if not rank:
                 print(f"- {to}: {len(ways)} layouts", flush=True)
 
-    for to in FORMATS:
+    for to in *FORMATS, *FURTHER_FORMATS:
         projected(host.fleet.root, to, 0)
     on_four_ranks(host, work)
 
