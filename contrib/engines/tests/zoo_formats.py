@@ -14,7 +14,8 @@ from safetensors.torch import load_file, save_file
 from served import BUILD
 
 FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32",
-           "fp8-ue8m0": "fp8-block128"}
+           "fp8-ue8m0": "fp8-block128", "fp8-block32": "fp8-block32", "fp8-tensor": "fp8-tensor", "mxfp8": "mxfp8",
+           "mxfp8-miles": "mxfp8", "nvfp4-verl": "nvfp4"}
 """The argument of `godwit project --to` for each format. The functions of FINISH turn its output into some of them."""
 LEFT = {
     # SGLang 0.5 has mxfp4 for routed experts only.
@@ -107,7 +108,29 @@ def as_qwen_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:
     tensors |= {name: tensor.bfloat16() for name, tensor in tensors.items() if name.endswith("_scale_inv")}
 
 
-FINISH = {"nvfp4": add_activation_scales, "fp8-ue8m0": as_deepseek_releases, "kimi-k2.5/int4": as_moonshot_releases,
+def as_miles_writes_mxfp8(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """These are the names and settings of Miles's tools/convert_hf_to_mxfp8.py."""
+    config["quantization_config"] = {"quant_method": "mxfp8", "activation_scheme": "dynamic", "fmt": "e4m3", "scale_fmt": "ue8m0",
+                                     "weight_block_size": [1, 32], "modules_to_not_convert": config["quantization_config"]["ignore"]}
+    for name in [name for name in tensors if name.endswith("weight_scale")]:
+        tensors[f"{name}_inv"] = tensors.pop(name)
+
+
+def as_verl_writes_nvfp4(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """verl 0.10 exports the layout of compressed-tensors, whose global scales are inverted, with input scales of 1."""
+    numbers = {"num_bits": 4, "type": "float", "symmetric": True, "strategy": "tensor_group", "group_size": 16}
+    group = {"targets": ["Linear"], "weights": numbers | {"dynamic": False}, "input_activations": numbers | {"dynamic": "local"}}
+    config["quantization_config"] = {"quant_method": "compressed-tensors", "format": "nvfp4-pack-quantized",
+                                     "quantization_status": "compressed", "config_groups": {"group_0": group},
+                                     "ignore": config["quantization_config"]["ignore"]}
+    for module in [name.removesuffix(".weight_scale_2") for name in tensors if name.endswith(".weight_scale_2")]:
+        tensors[f"{module}.weight_packed"] = tensors.pop(f"{module}.weight")
+        tensors[f"{module}.weight_global_scale"] = 1 / tensors.pop(f"{module}.weight_scale_2").reshape(1)
+        tensors[f"{module}.input_global_scale"] = torch.ones(1)
+
+
+FINISH = {"mxfp8-miles": as_miles_writes_mxfp8, "nvfp4-verl": as_verl_writes_nvfp4,
+          "nvfp4": add_activation_scales, "fp8-ue8m0": as_deepseek_releases, "kimi-k2.5/int4": as_moonshot_releases,
           "qwen3/fp8": as_qwen_releases, "qwen3.5/fp8": as_qwen_releases,
           **{f"{family}/nvfp4": as_nvidia_releases for family in ("deepseek-v3.2", "glm5", "kimi-k2.5", "qwen3.5")}}
 """By case, or else by format. Each changes the configuration and the tensors that it is given."""

@@ -16,6 +16,7 @@ ENVIRONMENT = {"VLLM_LOGGING_LEVEL": "INFO", "VLLM_HAS_FLASHINFER_CUBIN": "1", "
 OPERATORS = torch.library.Library("_C", "FRAGMENT")
 QUANTISE = "(Tensor x, Tensor(a!) out, Tensor(b!) scales, int group, float least, float low, float high"
 SCHEMAS = {"gptq_marlin_repack": "(Tensor words, SymInt size_k, SymInt size_n, int bits, bool activations_8bit=False) -> Tensor",
+           "static_scaled_fp8_quant": "(Tensor(a!) out, Tensor x, Tensor scale, int[]? group_shape=None) -> ()",
            "per_token_group_fp8_quant": QUANTISE + ", bool ue8m0, bool by_columns, bool aligned) -> ()",
            "per_token_group_fp8_quant_packed": QUANTISE + ") -> ()"}
 

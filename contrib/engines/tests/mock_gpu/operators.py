@@ -94,6 +94,13 @@ def interleave_moe_weights_for_sm90_mixed_gemm(weight: torch.Tensor, out: torch.
     out.view(-1).view(torch.int32).copy_(words)
 
 
+@kernel
+def static_scaled_fp8_quant(out: torch.Tensor, x: torch.Tensor, scale: torch.Tensor, group_shape: Any = None) -> None:
+    """Follows SGLang's per_tensor_quant_fp8.cuh for a given scale. Both engines requantise fused fp8 weights in this way."""
+    assert scale.numel() == 1
+    out.copy_((x.float() * (1 / scale.reshape(()))).clamp(-448, 448))
+
+
 # vLLM gets the weights of latent attention out of a quantised layer by running the layer on an identity matrix.
 
 def _quantise_groups(x: torch.Tensor, out: torch.Tensor, group: int, least: float, limit: float, ue8m0: bool) -> torch.Tensor:
