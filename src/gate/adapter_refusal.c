@@ -52,6 +52,18 @@ static void read_message(char out[MESSAGE_BYTES], unsigned status, struct gw_byt
 			       (int)gw_min_u64(body.n, MESSAGE_BYTES / 2), body.n ? (const char *)body.p : "");
 }
 
+/* vLLM wraps a worker's error in so many words that it would be cut off. */
+static void unwrap(char *message)
+{
+	static const char before[] = "Worker failed with error '";
+	char *start = strstr(message, before), *end = start ? strstr(start, "', please check the stack trace") : NULL;
+
+	if (!end || end < start + strlen(before))
+		return;
+	*end = 0;
+	memmove(message, start + strlen(before), (size_t)(end - start) - strlen(before) + 1);
+}
+
 /* Returns the least value that vLLM's --max-lora-rank takes and that is enough, or 0 if the rank is not the problem. */
 static unsigned long long needed_rank(const char *message)
 {
@@ -68,16 +80,22 @@ static unsigned long long needed_rank(const char *message)
 	return rank;
 }
 
-static const char *find_cure(enum gw_engine_kind kind, unsigned status, const char *message)
+static const char *find_final_cure(const char *message)
 {
-	/* Without the variable, vLLM does not have the route at all. */
-	if (kind != GW_KIND_SGLANG && status == 404 && !strcmp(message, "Not Found"))
-		return "start the engine with --enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1, and with one API "
-		       "server";
 	for (size_t i = 0; i < sizeof final_refusals / sizeof final_refusals[0]; i++)
 		if (strstr(message, final_refusals[i].words))
 			return final_refusals[i].cure;
 	return "";
+}
+
+/* These answers come from the web server, or from a proxy before it, and may change while the engine runs. Without the
+ * variable, vLLM does not have the route at all. */
+static const char *find_likely_cure(enum gw_engine_kind kind, unsigned status, const char *message)
+{
+	if (kind != GW_KIND_SGLANG && status == 404 && !strcmp(message, "Not Found"))
+		return "start the engine with --enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1, and with one API "
+		       "server";
+	return status == 401 ? "put the engine's key in gate.engine_key_file" : "";
 }
 
 void gw_adapter_refusal_read(struct gw_adapter_refusal *out, enum gw_engine_kind kind, unsigned status,
@@ -87,14 +105,15 @@ void gw_adapter_refusal_read(struct gw_adapter_refusal *out, enum gw_engine_kind
 
 	*out = (struct gw_adapter_refusal){0};
 	read_message(message, status, body);
+	unwrap(message);
 	(void)gw_utf8_clean(out->reason, sizeof out->reason, message);
-	(void)snprintf(out->cure, sizeof out->cure, "%s", find_cure(kind, status, message));
+	(void)snprintf(out->cure, sizeof out->cure, "%s", find_final_cure(message));
 	if (!out->cure[0] && needed_rank(message))
 		(void)snprintf(out->cure, sizeof out->cure, "start the engine with --max-lora-rank %llu",
 			       needed_rank(message));
 	out->is_final = out->cure[0] != 0;
-	if (!out->is_final && status == 401)
-		(void)snprintf(out->cure, sizeof out->cure, "put the engine's key in gate.engine_key_file");
+	if (!out->is_final)
+		(void)snprintf(out->cure, sizeof out->cure, "%s", find_likely_cure(kind, status, message));
 }
 
 void gw_adapter_refusal_describe(const struct gw_adapter_refusal *r, const char *label, char *out, size_t cap)

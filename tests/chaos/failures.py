@@ -116,8 +116,8 @@ class Judge:
 
     def has_adapter(self, host, began, ended):
         """Its gate has served the newest adapter directly, both before and after that time."""
-        newest = max((int(act.what.split()[1]) for act in self.evidence.acts if act.what.startswith("adapter ") and act.began <= ended),
-                     default=0)
+        newest = max((int(act.what.split()[1]) for act in self.evidence.acts
+                      if act.what.startswith("adapter ") and act.began <= ended), default=0)
 
         def labels(is_meant):
             return {r.headers["policy-adapter"] for r in self.evidence.requests

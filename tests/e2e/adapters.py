@@ -148,12 +148,12 @@ class Story:
         i.drops(old)
 
     def engine_without_adapters(self) -> None:
-        """Only another process can cure that."""
         i, flags = self.vllm, "--enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1"
         i.engine.tell("route /v1/load_lora_adapter 404")  # as vLLM does without its variable
         self.publish(self.code, "--adapter", "more")
         i.refuses("more", True, flags)
-        check(flags in hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"], "health does not name the flags")
+        self.fleet.wait("health names the flags", 60,
+                        lambda: flags in (hosts_of(self.trainer.health(POLICY))[i.host.name]["last_error"] or ""))
         i.engine.stop()
         i.start_engine()
         i.serves("more", 0, self.code)

@@ -69,8 +69,9 @@ static int refuses_rank(struct engine *e, struct conn *c, const struct lora *l)
 	printf("refused %s\n", l->name);
 	if (e->kind == VLLM)
 		(void)snprintf(text, sizeof text,
-			       "{\"error\":{\"message\":\"Call to add_lora method failed: LoRA rank %d is greater than "
-			       "max_lora_rank %d.\",\"type\":\"InternalServerError\",\"param\":null,\"code\":500}}", rank, most);
+			       "{\"error\":{\"message\":\"Call to add_lora method failed: Worker failed with error 'LoRA rank "
+			       "%d is greater than max_lora_rank %d.', please check the stack trace above for the root cause\","
+			       "\"type\":\"InternalServerError\",\"param\":null,\"code\":500}}", rank, most);
 	else
 		(void)snprintf(text, sizeof text,
 			       "{\"success\":false,\"error_message\":\"LoRA adapter %s with rank %d and target modules ['q_proj'] is "

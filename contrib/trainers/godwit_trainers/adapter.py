@@ -106,9 +106,9 @@ class AdapterSender:
         frozen = {key: len(getattr(tensor, "ds_shape", tensor.shape)) for key, tensor in state.items() if not tensor.requires_grad}
         stream = ((key, whole(state[key])) for key in _sample({} if getattr(model, "is_quantized", False) else frozen))
 
-        def find_base() -> int | None:
+        def find_base() -> int:
             try:
-                return self._find_base(model, stream) if is_first_rank() else None
+                return self._find_base(model, stream) if is_first_rank() else 0
             finally:
                 drain(stream)
 

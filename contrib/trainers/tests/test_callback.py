@@ -349,7 +349,9 @@ def adapter_sync_main(host: Host, rank: int) -> None:
 
 def adapter_sync(host: Host) -> None:
     """TRL's hook leaves the newest version alone if that is the adapter's base, and otherwise publishes the base."""
-    children = [multiprocessing.get_context("fork").Process(target=adapter_sync_main, args=(host, rank), daemon=True) for rank in (0, 1)]
+    os.environ["GODWIT"] = host.fleet.tools.godwit
+    context = multiprocessing.get_context("fork")
+    children = [context.Process(target=adapter_sync_main, args=(host, rank), daemon=True) for rank in (0, 1)]
     for child in children:
         child.start()
     host.fleet.wait("the ranks end", 600, lambda: any(c.exitcode for c in children) or not any(c.is_alive() for c in children))

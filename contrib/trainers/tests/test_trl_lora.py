@@ -167,8 +167,8 @@ def main(wheel):
         programs, pool = install(wheel or build_wheel(Path(work)), Path(work, "venv")), f"127.0.0.1:{free_port()}"
         with User(programs / "godwit", env) as user:
             user.env.pop("GODWIT_LIBRARY", None)
-            (user.home / "root").mkdir()
-            said = user.run("up", "--publish", "my-model", "--advertise", "127.0.0.1", "--pool", pool, "--pool-root", user.home / "root")
+            (root := user.home / "root").mkdir()
+            said = user.run("up", "--publish", "my-model", "--advertise", "127.0.0.1", "--pool", pool, "--pool-root", root)
             subprocess.run([programs / "python", "-c", f"import godwit; godwit.Publisher('job', checkpoint='{MODEL}').close()"],
                            env=user.env, check=True)
             engines = {}

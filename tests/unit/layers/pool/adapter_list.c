@@ -63,8 +63,8 @@ END_TEST
 
 START_TEST(a_long_history_forgets_its_beginning)
 {
-	for (uint8_t version = 0; version <= GW_ADAPTER_HISTORY_MAX; version++)
-		publish(version, version);
+	for (unsigned version = 0; version <= GW_ADAPTER_HISTORY_MAX; version++)
+		publish(version, (uint8_t)version);
 	ck_assert_int_eq(judge("math", "math@0.00000000"), GW_VERDICT_LOADING);
 	ck_assert_int_eq(judge("math", "math@1.00000001"), GW_VERDICT_SERVED);
 }
