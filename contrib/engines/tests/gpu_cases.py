@@ -48,3 +48,9 @@ for gpu in "sm90", "sm100":
 for form in "mxfp8", "mxfp8-miles":
     NOT_RUN["sglang", "sm90", f"qwen3-moe/{form}"] = NotRun("Minimum capability: 100", "stock SGLang needs Blackwell for mxfp8")
 NOT_RUN["vllm", "sm90", "qwen3-moe/mxfp8"] = NotRun("AssertionError: ", "the mock GPU has no stand-in for Marlin's layout of 8 bits")
+NO_FORWARD_PASS = "the stock engine's forward pass needs a kernel that the mock GPU lacks"
+NOT_STARTED = NOT_RUN | {
+    ("sglang", "sm100", "qwen3/fp8-tensor"): NotRun("must be on the same CUDA device", NO_FORWARD_PASS),
+    **{("sglang", "sm100", f"qwen3-moe/{form}"): NotRun("must be a CUDA tensor", NO_FORWARD_PASS)
+       for form in ("mxfp8", "mxfp8-miles")}}
+"""The same for test_gpu_start.py, which also warms the engine up."""

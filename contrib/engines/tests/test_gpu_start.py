@@ -21,7 +21,7 @@ from pathlib import Path
 import torch
 import zoo_formats
 from engines import ENGINES
-from gpu_cases import CASES, NOT_RUN
+from gpu_cases import CASES, NOT_STARTED
 from mock_gpu import device
 from served import end_on_signals, restart_with_torch_of
 from test_gpu_paths import become_platform, forked
@@ -55,7 +55,7 @@ def compare(name, gpu, case, work):
             lines = list(difflib.unified_diff(stock[what], ours[what], "stock", "Godwit", n=1, lineterm=""))
             assert not lines, "\n".join([f"something else is {what}:", *lines[:30]])
     except AssertionError as error:
-        if not stock and (known := NOT_RUN.get((name, gpu, case))) and known.error in str(error):
+        if not stock and (known := NOT_STARTED.get((name, gpu, case))) and known.error in str(error):
             print(f"not run: {name} {gpu} {case}: {known.reason}", flush=True)
             return True
         print(*log.read_text().splitlines()[-16:], f"FAILED: {name} {gpu} {case}: {error}", sep="\n", flush=True)

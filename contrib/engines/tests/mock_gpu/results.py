@@ -85,6 +85,7 @@ RESULTS = WRAPPERS | {
     "fwd_kvcache_mla_fp8": latent_attention,
     "flash_mla_with_kvcache": latent_attention,
     "grouped_topk": lambda scores, groups, top_groups, top, *args: (scores[:, :top].float().contiguous(), scores[:, :top].int()),
+    "fp8_scaled_mm": product,
     "marlin_gemm": lambda *args: zeros(*args[9:11]),
     "moe_wna16_marlin_gemm": lambda x, out, *args: out,
     "get_max_active_clusters": lambda *args: 16,
