@@ -22,14 +22,14 @@ CONTRIB = Path(__file__).resolve().parents[2]
 MODEL, RANK, ISLANDS = "HuggingFaceTB/SmolLM2-135M-Instruct", 32, ("east", "west")
 FIRST_STEPS, STEPS = 4, 6
 ROUNDING = 0.1  # The islands compute in bf16, which moves a log probability by less than this on average.
-TRAINING = {"learning_rate": 2e-3, "lr_scheduler_type": "constant", "num_generations": 4, "per_device_train_batch_size": 16,
+TRAINING = {"learning_rate": 1e-3, "lr_scheduler_type": "constant", "num_generations": 4, "per_device_train_batch_size": 16,
             "max_completion_length": 4, "use_cpu": True, "bf16": False, "gradient_checkpointing": False, "report_to": [],
             "disable_tqdm": True, "logging_strategy": "no"}
 
 
-def brevity(completions, **_):
-    """All completions have about four tokens, so the model must learn to choose short ones."""
-    return [-float(len(text if isinstance(text, str) else text[0]["content"])) for text in completions]
+def begins_with_the(completions):
+    """The base model does so after three in ten of the prompts."""
+    return [float(text.startswith(" the")) for text in completions]
 
 
 def godwit_says(*words):
@@ -47,7 +47,7 @@ def check_only_adapters(model):
 class Witness:
     """A reward function, which TRL calls between a step's rollouts and its update."""
 
-    __name__ = "brevity"
+    __name__ = "begins_with_the"
 
     def __init__(self):
         self.trainer = self.earlier = None
@@ -92,7 +92,7 @@ class Witness:
         self.distances += [(near, far)] * bool(self.earlier)
         self.earlier = adapter
         self.islands |= islands
-        self.rewards.append(mean(rewards := brevity(completions)))
+        self.rewards.append(mean(rewards := begins_with_the(completions)))
         print(f"step {self.trainer.state.global_step}: {label} of {sent} bytes on {sorted(islands)}, reward {mean(rewards):.2f}, log "
               f"probabilities off by {near:.3f} (with the previous adapter {far:.3f})", flush=True)
         return rewards
@@ -115,7 +115,7 @@ def train(url):
     assert Path(hook.__file__).is_relative_to(sys.prefix), f"{hook.__file__} is not the wheel's"
     print(f"TRL {trl.__version__}", flush=True)
     torch.set_num_threads(1)
-    prompts = ["The best thing about", "Yesterday we", "In science,", "People often"] * 16
+    prompts = ["Yesterday we went to", "She was thinking about", "People often ask about", "He looked at"] * 16
     data, witness = turns.Dataset(pyarrow.table({"prompt": prompts}), fingerprint="prompts"), Witness()
     for has_hook, steps in (True, FIRST_STEPS), (False, STEPS):
         # Only the job without the hook needs its adapters below pool.root.
@@ -125,11 +125,11 @@ def train(url):
             trainer = trl.GRPOTrainer(MODEL, witness, config, data, peft_config=lora())
         witness.watch(trainer)
         trainer.train(None if has_hook else f"first/checkpoint-{FIRST_STEPS}")
-    before, after = mean(witness.rewards[:2]), mean(witness.rewards[-2:])
+    before, after = witness.rewards[0], mean(witness.rewards[-2:])
     assert len(witness.rewards) == STEPS and witness.islands == set(ISLANDS), (witness.rewards, witness.islands)
     near, far = map(mean, zip(*witness.distances, strict=True))
     assert far > 2 * near, f"the log probabilities do not tell the steps apart: {witness.distances}"
-    assert after > before + 2, f"the reward has not risen: {witness.rewards}"
+    assert after > before + 0.25, f"the reward has not risen: {witness.rewards}"
     print(f"ok: GRPOTrainer has sent only adapters, and its reward has risen from {before:.2f} to {after:.2f}", flush=True)
 
     del trainer, witness
