@@ -49,7 +49,7 @@ def _made_into_numbers(model: Model) -> Iterator[str]:
                         if model.plans[name].reason is Reason.VALUES and prod(model.plans[name].found.shape) == 1)
 
 
-def list_costs(setup: Setup, models: Sequence[Model]) -> list[str]:
+def list_costs(setup: Setup, models: Sequence[Model], restarts_for_tables: bool = False) -> list[str]:
     """All workers call it together and get the same sentences, since a daemon keeps one notice for all of them."""
     sizes, largest, total = Counter[str](), dict[str, tuple[int, str]](), 0
     for model in models:
@@ -64,6 +64,8 @@ def list_costs(setup: Setup, models: Sequence[Model]) -> list[str]:
     if numbers := [name for model in models for name in _made_into_numbers(model)]:
         costs["numbers"] = (f"The engine needs a restart for a version that changes {min(numbers)}"
                             + f" or any of {len(numbers) - 1} more scalars" * (len(numbers) > 1))
+    if restarts_for_tables and (tables := [name for model in models for name in model.by_disk()]):
+        costs["tables"] = f"The engine needs a restart for a version that changes a table in its host memory, such as {min(tables)}"
     if setup.options.get("recompute"):
         costs["recompute"] = 'With "recompute", running requests wait for a new KV cache after each update'
     for when, size in sizes.items():

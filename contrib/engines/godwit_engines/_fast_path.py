@@ -24,6 +24,7 @@ from .host_copies import HostCopies, Slice
 from .probing import in_any_layer
 from .reachable import bytes_of, digest, key_of, name_of, tensors_of
 from ._recoding import Changes, Read, Recoding, Stack, records_of
+from ._recoding_dequantised import DequantisedFp8
 from ._recoding_fp8 import BlockFp8
 from ._recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
 from ._recoding_nvfp4 import BlockScales
@@ -45,11 +46,16 @@ def _recodings(values: Array, stacks: dict[str, Stack], live: dict[str, torch.Te
     latent = [next((t for name, t in live.items() if name.endswith(ends)), None) for ends in (("W_UK_T", "w_kc"), ("W_UV", "w_vc"))]
     for name, stack in ((name, stack) for name, stack in stacks.items() if name in live):
         scales = next((each for each in (f"{name}_scale_inv", f"{name}_scale") if each in stacks), "")
+        expanded = next((live[each] for each in (name, f"{name.removesuffix('weight')}_block_fp8_bf16_weight")
+                         if each in live and live[each].dtype == torch.bfloat16), None)
         if stack.dtype == torch.float8_e4m3fn and name.endswith("weight_scale"):
             yield BlockScales(values, stack, live[name], name.endswith("w13_weight_scale"))
+        elif stack.dtype == torch.float8_e4m3fn and scales and expanded is not None:
+            yield DequantisedFp8(stack, stacks[scales], [expanded, *(live[each] for each in (name, scales)
+                                                                     if each in live and live[each] is not expanded)])
         elif stack.dtype == torch.float8_e4m3fn and scales in live:
             yield BlockFp8(stack, stacks[scales], [live[name], live[scales], *(t for t in latent if t is not None)])
-        elif stack.dtype == torch.uint8 and live[name].dim() == 3 and "_scale" not in name:
+        elif stack.dtype in (torch.uint8, torch.int8) and live[name].dim() == 3 and "_scale" not in name:
             yield ExpandedFp4([stack, stacks[scales]], [live[name]]) if scales else ShuffledFp4([stack], [live[name]])
         elif stack.dtype == torch.bfloat16 and name.endswith("bias"):
             yield Biases([stack], [live[name]])
@@ -60,17 +66,30 @@ class _Contents:
 
     def __init__(self, pieces: list[Slice]) -> None:
         has_fp8, origin = any(piece.root.dtype == torch.float8_e4m3fn for piece in pieces), pieces[0].offset
-        small = list(itertools.takewhile(lambda piece: piece.root.size <= SMALL_BYTES and piece.root.dtype.is_floating_point and (
-            len(piece.root.found.shape) < 2 or (piece.root.dtype == torch.float32 and not has_fp8)), pieces))
+
+        def is_small(piece: Slice) -> bool:
+            shape, dtype, parameter = piece.root.found.shape, piece.root.dtype, piece.root.place[0]
+            if piece.root.size > SMALL_BYTES or not dtype.is_floating_point:
+                return False
+            # Other matrices in bf16 are biases or the scales of int4, which are large in a real model.
+            is_few = parameter.endswith("scale_inv") or (shape[:-1] == (1,) and "bias" not in parameter)
+            return len(shape) < 2 or (not has_fp8 and (dtype == torch.float32 or (dtype == torch.bfloat16 and is_few)))
+
+        small = list(itertools.takewhile(is_small, pieces))
         self.small_count, self.size = len(small), pieces[-1].offset + pieces[-1].nbytes - origin
         self.small_span = slice(0, max((piece.offset + piece.nbytes - origin for piece in small), default=0))
-        self.stacks = {}
-        for name, (first, *rest) in itertools.groupby(pieces[len(small):], lambda piece: piece.root.place[0]):
+        self.stacks: dict[str, Stack] = {}
+        weights = {piece.root.place[0] for piece in pieces if piece.root.dtype == torch.float8_e4m3fn}
+        for (name, dtype), (first, *rest) in itertools.groupby(pieces[len(small):], lambda p: (p.root.place[0], p.root.dtype)):
             start, shape = first.offset - origin, first.data.shape
+            # Scales that are applied on the way arrive in the parameter of their weights.
+            name = in_any_layer(name) + "_scale" * (name in weights and dtype != torch.float8_e4m3fn)
+            if name in self.stacks:
+                raise Unclear(f"{name} is made of several kinds of tensors")
             if len(shape) < 2:
                 raise Unclear(f"{first.root.found.name} is neither small nor a part of a matrix")
-            self.stacks[in_any_layer(name)] = Stack(slice(start, start + sum(piece.nbytes for piece in (first, *rest))),
-                                                    first.root.dtype, prod(shape[2:] or shape[1:]))
+            self.stacks[name] = Stack(slice(start, start + sum(piece.nbytes for piece in (first, *rest))), dtype,
+                                      prod(shape[2:] or shape[1:]))
         self.form = hashlib.sha256(repr([(in_any_layer(p.root.found.name), p.offset - origin, p.root.dtype, p.root.found.shape, p.axis,
                                           p.length) for p in pieces]).encode()).hexdigest()
 

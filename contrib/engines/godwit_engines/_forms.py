@@ -25,7 +25,9 @@ from torch import nn
 from .reachable import Path, Tensors, digest, key_of
 from .unloaded import SMALL_BYTES
 
-__all__ = ["Layer", "Places", "describe", "layers_by_form", "look_of", "split"]
+__all__ = ["HOOK", "Layer", "Places", "describe", "layers_by_form", "look_of", "modules_with_hooks_over_layers", "split"]
+
+HOOK = "process_weights_after_loading"
 
 Places = dict[tuple[str, Path], torch.Tensor]
 """A layer's tensors, by the module's name in any layer and the path from there."""
@@ -95,6 +97,12 @@ def _shared_modules(model: nn.Module) -> set[int]:
     return {module for module, some in numbers.items() if len(some - {""}) > 1}
 
 
+def modules_with_hooks_over_layers(model: nn.Module) -> list[nn.Module]:
+    """Returns the inner ones first, as vLLM runs their hooks."""
+    return [module for name, module in model.named_modules() if not split(name)[0] and hasattr(type(module), HOOK)
+            and any(isinstance(inner, nn.ModuleList) for inner in module.modules())][::-1]
+
+
 def layers_by_form(model: nn.Module, modules: Mapping[str, nn.Module], tensors: Tensors,
                    checkpoint: Mapping[str, torch.Tensor]) -> list[Layer]:
     """Returns the layers that have checkpoint tensors, in the order of their numbers, in which engines also process them."""
@@ -116,7 +124,9 @@ def layers_by_form(model: nn.Module, modules: Mapping[str, nn.Module], tensors: 
             values[what].append(value)
     naming = {what for what, some in values.items() if len(set(some)) == len(some)}
     originals: dict[Hashable, list[tuple[Layer, dict[str, object]]]] = defaultdict(list)
-    for layer, some in zip(layers, traits, strict=True):
+    # A hook of the whole model may treat the first layer in its own way, as DeepSeek-V4's does in vLLM.
+    first = int(bool(modules_with_hooks_over_layers(model)))
+    for layer, some in zip(layers[first:], traits[first:], strict=True):
         stored: dict[str, object] = {relative: describe(checkpoint, name) for relative, name in layer.names.items()}
         alike = originals[frozenset((what, None if what in naming else value) for what, value, _ in some)]
         layer.original = next((original for original, theirs in alike if theirs == stored), None)

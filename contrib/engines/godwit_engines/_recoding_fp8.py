@@ -22,24 +22,24 @@ from .reachable import bytes_of
 from ._recoding import Changes, Read, Recoding, Stack, records_of, sorted_changes, staged
 from ._replay import Array
 
-__all__ = ["BlockFp8"]
+__all__ = ["NUMBERS", "BlockFp8", "read_scales", "stored_scales", "to_bf16"]
 
-_NUMBERS = torch.arange(256, dtype=torch.uint8, device="cpu").view(torch.float8_e4m3fn).float().numpy()
+NUMBERS = torch.arange(256, dtype=torch.uint8, device="cpu").view(torch.float8_e4m3fn).float().numpy()
 _CODE_OF_256, _CODE_OF_448, _BITS_OF_448 = 0x78, 0x7E, 0x43E00000
 _BLOCK_BITS, _BLOCK = 7, 128
 _NEAR = 32
 """Up to so many ulps above 448 times a power of two, the rounding of the GPU's logarithm decides on a block's power."""
 _TRIED_ULPS = range(-2, _NEAR + 1)
 _FIRST_SCALES = (135 / 128 / 4096, 1 / 4096, 1e-9, 0)
-"""In a sample, the first tells fp32 from bf16, and is exact in both. The others are a power of two, one below the least, and a zero."""
+"""In a sample, the first tells fp32 from bf16, and is exact in both. The others are a power of two, one below the least, and 0."""
 
 
-def _to_bf16(numbers: Array) -> Array:
+def to_bf16(numbers: Array) -> Array:
     bits = numbers.view(np.uint32)
     return np.asarray(bits + 0x7FFF + (bits >> 16 & 1) & 0xFFFF0000).view(np.float32)
 
 
-def _read_scales(data: Array, dtype: torch.dtype) -> Array:
+def read_scales(data: Array, dtype: torch.dtype) -> Array:
     """Takes the bytes of a checkpoint's scales, and returns them in fp32. A scale of one byte is an exponent.
 
     The least exponent becomes a negative zero, which no step accepts: loaders take it either for zero or for 2^-127."""
@@ -50,7 +50,7 @@ def _read_scales(data: Array, dtype: torch.dtype) -> Array:
     return data.view(np.float16 if dtype == torch.float16 else np.float32).astype(np.float32)
 
 
-def _stored_scales(scales: Array, dtype: torch.dtype) -> Array:
+def stored_scales(scales: Array, dtype: torch.dtype) -> Array:
     """Returns the bytes that a checkpoint would have for scales near these."""
     if dtype.itemsize == 1:
         return np.asarray(scales.view(np.uint32) >> 23).clip(1).astype(np.uint8)
@@ -62,15 +62,15 @@ def _tables(through_bf16: bool) -> tuple[Array, Array]:
     """Returns the ratios at which any code is rounded differently, and the tables around them. A last table drops all changes."""
     def recode(numbers: Array, ratio_bits: Array) -> Array:
         products = numbers * ratio_bits.view(np.float32)
-        products = (_to_bf16(products) if through_bf16 else products).clip(-448, 448)
+        products = (to_bf16(products) if through_bf16 else products).clip(-448, 448)
         return torch.from_numpy(products).to(torch.float8_e4m3fn).view(torch.uint8).numpy()
 
     codes = np.arange(1, _CODE_OF_448 + 1)
     below = np.zeros((len(codes), len(codes)), np.int32)  # For each pair of codes, the largest ratio that keeps one under the other.
     for bit in reversed(range(31)):
-        below[recode(_NUMBERS[codes, None], below | 1 << bit) < codes] |= 1 << bit
+        below[recode(NUMBERS[codes, None], below | 1 << bit) < codes] |= 1 << bit
     ratios = np.insert(np.unique(below) + 1, 0, 0)
-    return ratios[1:].view(np.float32), np.pad(recode(_NUMBERS, ratios[:, None]), ((0, 1), (0, 0)))
+    return ratios[1:].view(np.float32), np.pad(recode(NUMBERS, ratios[:, None]), ((0, 1), (0, 0)))
 
 
 class _Rule(NamedTuple):
@@ -102,12 +102,12 @@ class BlockFp8(Recoding):
         self._sampled = np.arange(0)
 
     def _blocks(self, peaks: Array, scales: Array, strictly: bool = True) -> _Blocks:
-        rule, largest = self.rule, _NUMBERS.take(peaks) * scales
+        rule, largest = self.rule, NUMBERS.take(peaks) * scales
         if strictly and not (largest.max() < 448 and scales.view(np.int32).min() >= 0):
             raise Unclear("a block's scale is out of range, or a weight is not a number")
         if rule.through is None:
             return _Blocks(peaks, scales, scales, np.full(len(peaks), rule.ratios.searchsorted(1, "right")))
-        largest = np.maximum(_to_bf16(largest) if rule.through is torch.bfloat16 else largest, np.float32(1e-4))
+        largest = np.maximum(to_bf16(largest) if rule.through is torch.bfloat16 else largest, np.float32(1e-4))
         above = largest.view(np.int32) - (_BITS_OF_448 + 1)
         powers = ((above >> 23) + 128 << 23).view(np.float32)
         for block in (above & 0x7FFFFF < _NEAR).nonzero()[0]:
@@ -119,7 +119,7 @@ class BlockFp8(Recoding):
     def _survey(self, values: Array, strictly: bool = True) -> _Blocks:
         codes = self._weights.of(values)
         peaks = [(codes[row:row + _BLOCK] & 127).max(0).reshape(-1, _BLOCK).max(1) for row in range(0, len(codes), _BLOCK)]
-        return self._blocks(np.concatenate(peaks), _read_scales(values[self._scales.span], self._scales.dtype), strictly)
+        return self._blocks(np.concatenate(peaks), read_scales(values[self._scales.span], self._scales.dtype), strictly)
 
     def _stored_powers(self, blocks: Array, powers: Array) -> tuple[Array, Array]:
         """Their indices and values. Hopper has a float for each block, and Blackwell an exponent for each row, four to a word."""
@@ -135,9 +135,9 @@ class BlockFp8(Recoding):
     def _expansions(self, blocks: _Blocks) -> Array:
         """Returns each block's table from the checkpoint's codes to bf16."""
         rule = self.rule
-        numbers = (_NUMBERS.take(rule.recoder.tables[blocks.table_of]) * blocks.powers[:, None] if rule.expands_results
-                   else _NUMBERS * blocks.scales[:, None])
-        return (_to_bf16(numbers + rule.zero).view(np.uint32) >> 16).astype(np.int16)
+        numbers = (NUMBERS.take(rule.recoder.tables[blocks.table_of]) * blocks.powers[:, None] if rule.expands_results
+                   else NUMBERS * blocks.scales[:, None])
+        return (to_bf16(numbers + rule.zero).view(np.uint32) >> 16).astype(np.int16)
 
     # --- at the start ---
 
@@ -146,7 +146,7 @@ class BlockFp8(Recoding):
 
         With a scale that is narrower than fp32, a peak has too few bits to be near 448 times a power of two without being equal."""
         codes, first = self._weights.of(values), len(_FIRST_SCALES)
-        scales = _read_scales(values[self._scales.span], self._scales.dtype)
+        scales = read_scales(values[self._scales.span], self._scales.dtype)
         usual = int(np.median(np.frexp(scales)[1]))
         exponents = sorted(range(-22, 0), key=lambda exponent: abs(exponent - usual + 0.6))
         if self._scales.dtype != torch.float32:
@@ -162,14 +162,14 @@ class BlockFp8(Recoding):
             codes[row:row + _BLOCK, column:column + _BLOCK] &= 0xF7
             codes[row, column] = _CODE_OF_256
             scales.view(np.int32)[block] = _BITS_OF_448 + (exponent - 8 << 23) + ulps
-        values[self._scales.span] = _stored_scales(scales, self._scales.dtype)
+        values[self._scales.span] = stored_scales(scales, self._scales.dtype)
 
     def _has_scales(self, stored: Array, blocks: Array, powers: Array) -> bool:
         at, bits = self._stored_powers(blocks, powers)
         return np.array_equal(stored.view(bits.dtype)[at], bits)
 
     def guesses(self, values: Array, results: Sequence[torch.Tensor]) -> Iterator[_Rule]:
-        largest = _read_scales(values[self._scales.span], self._scales.dtype).view(np.int32) + (8 << 23)
+        largest = read_scales(values[self._scales.span], self._scales.dtype).view(np.int32) + (8 << 23)
         stored = bytes_of(results[1].untyped_storage()).cpu().numpy()
         lower, near = ((largest >> 23) - 8 << 23).view(np.float32), {}
         for number, block in enumerate(self._sampled, 1):  # The farthest of each series must be rounded up.
@@ -199,7 +199,7 @@ class BlockFp8(Recoding):
         values[self._weights.span][::251] &= 0x76
         self._weights.of(values)[:_BLOCK, :_BLOCK] &= 0xBF
         last = values[self._scales.span][-16 * self._scales.dtype.itemsize:]
-        last[:] = _stored_scales(_read_scales(last, self._scales.dtype) * np.float32(0.7), self._scales.dtype)
+        last[:] = stored_scales(read_scales(last, self._scales.dtype) * np.float32(0.7), self._scales.dtype)
 
     # --- in a step ---
 
@@ -232,7 +232,7 @@ class BlockFp8(Recoding):
             return new, records, changed
 
         old, tables = self.state or self._survey(values), self.rule.recoder.tables
-        scales = _read_scales(staged(values, read, self._scales.span), self._scales.dtype)
+        scales = read_scales(staged(values, read, self._scales.span), self._scales.dtype)
         new, records, changed = recode(old.peaks)  # The peaks seldom move, since a quantiser takes each of them to 448.
         peaks = np.maximum(old.peaks, changed[:, 1])
         for block, _, codes in self._whole(values, read, (changed[:, 0] == peaks) & (changed[:, 1] < peaks)):

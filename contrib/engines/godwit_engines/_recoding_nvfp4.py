@@ -13,6 +13,7 @@ import torch
 
 from .geometry import Unclear
 from ._lock_time import unlocked
+from .reachable import bytes_of
 from ._recoding import Changes, Read, Recoding, Stack, sorted_changes, staged
 from ._replay import Array
 
@@ -28,8 +29,13 @@ class BlockScales(Recoding):
 
     def __init__(self, values: Array, stack: Stack, result: torch.Tensor, is_gated: bool) -> None:
         super().__init__([stack], [result])
-        self._stack, self._is_gated, self._size = stack, is_gated, result.shape[-2:].numel()
+        self._stack, self._is_gated, self._size = stack, is_gated, self._as_matrices(result, stack).shape[-2:].numel()
         self.form = self.state = self.staged_state = self._ceiling(values)
+
+    @staticmethod
+    def _as_matrices(result: torch.Tensor, stack: Stack) -> torch.Tensor:
+        """For CuTe DSL, vLLM keeps Blackwell's tiles of one matrix in a view that has an axis for each digit of their offsets."""
+        return bytes_of(result.untyped_storage()).view(-1, stack.columns + -stack.columns % 4) if result.dim() > 3 else result
 
     def _ceiling(self, values: Array) -> int:
         peak = int(unlocked(values[self._stack.span].max))
@@ -38,15 +44,18 @@ class BlockScales(Recoding):
         return peak + (_LARGEST - peak) % 8
 
     def _layouts(self, values: Array) -> Iterator[tuple[Array, Array]]:
-        stack, width = self._stack, self.results[0].shape[-1]
+        stack, width = self._stack, self._as_matrices(self.results[0], self._stack).shape[-1]
         row, column = np.arange(len(stack.of(values)) * self._size // self.results[0].numel()), np.arange(stack.columns)
         yield row // 128 * 128 * width + row % 32 * 16 + row % 128 // 32 * 4, column // 4 * 512 + column % 4  # Blackwell's tiles
-        row[len(row) // 2:] += (width - len(row)) // 2 * self._is_gated  # Marlin pads each of the two projections, and transposes.
-        yield np.arange(width).reshape(-1, 8, 2, 2, 2).transpose(0, 2, 4, 3, 1).ravel()[row], column * width
+        # Marlin transposes, and pads each of two projections. Nemotron's experts have one in the same parameter.
+        order = np.arange(width).reshape(-1, 8, 2, 2, 2).transpose(0, 2, 4, 3, 1).ravel()
+        for gap in dict.fromkeys(((width - len(row)) // 2 * self._is_gated, 0)):
+            yield order[row + gap * (row >= len(row) // 2)], column * width
 
     def _unpermuted(self, result: torch.Tensor, *offsets: Array) -> torch.Tensor:
         rows, columns = (torch.from_numpy(each).to(result.device) for each in offsets)
-        return result.view(torch.uint8).view(-1, self._size).index_select(1, (rows[:, None] + columns).flatten()).flatten()
+        matrices = self._as_matrices(result, self._stack).view(torch.uint8).view(-1, self._size)
+        return matrices.index_select(1, (rows[:, None] + columns).flatten()).flatten()
 
     def sample(self, values: Array) -> None:
         """Only the first matrix gets large scales, which would expose a factor for each expert."""

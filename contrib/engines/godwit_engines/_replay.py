@@ -171,10 +171,12 @@ class Replay(Observer):
 
     def _note_copy(self, func: Any, args: tuple[Any, ...], to: torch.Tensor) -> bool:
         source = args[_COPIES[func]] if func in _COPIES else None
-        if not isinstance(source, torch.Tensor) or source.dtype != to.dtype or key_of(source) not in self._indices \
-                or key_of(to) in self._slots:
+        if not isinstance(source, torch.Tensor) or key_of(source) not in self._indices or key_of(to) in self._slots:
+            return False
+        if source.dtype != to.dtype and (source.dtype, to.dtype) != (torch.bfloat16, torch.float32):
             return False
         if key_of(to) not in self._indices:
             self._indices[self._key(to)] = self._constant(to)
-        self._index(to)[...] = self._index(source)
+        zeros = to.itemsize - source.itemsize  # Widening bf16 puts so many bytes of zeros below each element.
+        self._index(to)[..., :zeros], self._index(to)[..., zeros:] = 0, self._index(source)
         return True

@@ -28,7 +28,7 @@ from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils._python_dispatch import _pop_mode, _push_mode
 
-from ._forms import Layer
+from ._forms import HOOK, Layer
 from ._modes import VIEWS, callers_state
 from .lineage import Root
 from .reachable import Tensors, key_of, tensors_of
@@ -45,7 +45,6 @@ _KEPT_BYTES = 64
 """Tensors up to this size are kept as they pass. They lie all over the checkpoint, which would have to be read again for them."""
 _KEPT_VECTOR_BYTES, _KEPT_TOTAL_BYTES = 1 << 16, 1 << 30
 """So are a twin's scales and its tensors of up to the first size, unless they are an expert's, until they reach the second."""
-_HOOK = "process_weights_after_loading"
 
 _BYTES = [ctypes.c_char * size for size in range(_KEPT_BYTES + 1)]
 _PLAINLY = torch._C.DisableTorchFunction
@@ -132,8 +131,8 @@ class SelectiveRecorder(Recorder):
         submit = self._passing_on(ThreadPoolExecutor.submit)
         self._ledger_patches.enter_context(mock.patch.object(ThreadPoolExecutor, "submit", submit))
         for kind in {type(getattr(module, "quant_method", None)) for module in self._modules.values()}:
-            if inspect.isfunction(hook := inspect.getattr_static(kind, _HOOK, None)):
-                self._patches.enter_context(mock.patch.object(kind, _HOOK, self._processing(hook)))
+            if inspect.isfunction(hook := inspect.getattr_static(kind, HOOK, None)):
+                self._patches.enter_context(mock.patch.object(kind, HOOK, self._processing(hook)))
         return self
 
     def __exit__(self, *why: Any) -> None:

@@ -27,6 +27,7 @@ from .origins import Watch
 from .passes import Passes
 from .remainders import Remainders
 from .selftest import SelfTest
+from .sorting import TABLE
 from .verdicts import GPU, PASSED, LostWorker, Memory, Trust, Verdict
 
 __all__ = ["Choice", "first_unlike", "memory_for"]
@@ -98,11 +99,14 @@ class Choice:
             for model in self._models:
                 model.leave_to_disk(model.by_loader(), no_loader.why)
         self._keep_remainders()
-        self.no_reload = next(filter(None, setup.gather(self.no_reload)), PASSED) or test.reload()
+        # Training leaves such tables alone, so they are not worth the test of a reload.
+        reasons = {why for some in setup.gather({why for model in self._models for why in model.by_disk().values()}) for why in some}
+        only_tables = Verdict("it was not tested for the tables in host memory") if reasons == {TABLE} and not test.damage else PASSED
+        self.no_reload = next(filter(None, setup.gather(self.no_reload)), PASSED) or only_tables or test.reload()
         if test.damage:
             self.must_restart = _notice("Restart the engine once" if test.is_remembered else
                                         "Set GODWIT_CACHE to a writable directory and restart the engine", test.damage)
-        by_disk = {name: why for model in self._models for name, why in model.by_disk().items()}
+        by_disk = {name: why for model in self._models for name, why in model.by_disk().items() if not only_tables}
         for name in [] if unsupported else sorted(by_disk)[:20]:
             log.info("godwit: needs a reload from disk: %s: %s", name, by_disk[name])
         costs = ["the engine runs without its CUDA graphs"] if derived.without_graphs else []
@@ -115,7 +119,7 @@ class Choice:
                      doubt or no_loader or Verdict(f"it cannot be updated from memory ({why})"))
         elif no_gpu:
             costs.append("each version goes through the engine's loader, from host memory")
-        usual = list_costs(setup, self._models)
+        usual = list_costs(setup, self._models, bool(only_tables))
         if cost := ", and ".join(costs):
             self.cost = _notice(cost[0].upper() + cost[1:], derived.without_graphs, no_gpu,
                                 *((cause, self.no_reload) if by_disk else ()), more=usual)

@@ -102,6 +102,31 @@ def batches(groups: Iterable[Group], limit: int = _BATCH_BYTES) -> Iterator[list
         yield batch
 
 
+def _fp8_in_place(group: Group) -> set[int]:
+    """The loader gets decoys for the weights in fp8 that it has so far left as they were, and which are patched in place.
+
+    Both engines requantise fused weights as soon as their scales differ, which must not happen to the weights that they serve."""
+    keys = {key for _, unloaded in group.modules.values() for key in unloaded.fp8_matrices()}
+    return set() if group.captured else keys - group.fresh
+
+
+def _as_decoy(memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    """Returns the memory as rows, and what each of them holds in a decoy: all positive numbers of fp8."""
+    rows = memory[:len(memory) // 127 * 127].view(-1, 127)
+    return rows, torch.arange(127, dtype=torch.uint8, device=memory.device)
+
+
+def _check_decoy(decoy: torch.Tensor, made: Tensors, groups: Sequence[Group]) -> None:
+    """It also takes the decoy out of `made`, since it is no result."""
+    places = [(name, path) for name, tensors in made.items() for path, t in tensors.items() if key_of(t) == key_of(decoy)]
+    rows, codes = _as_decoy(decoy)
+    if not places or not (torch.equal(rows.amin(0), codes) and torch.equal(rows.amax(0), codes)):
+        where = name_of(*places[0]) if places else f"a weight beside {min(name for group in groups for name in group.modules)}"
+        raise Untrusted(f"with these scales the loader requantises {where}, which it did not do at the start")
+    for name, path in places:
+        del made[name][path]
+
+
 @contextmanager
 def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> Iterator[Tensors]:
     """Runs the loader on groups of one model, into new memory, and yields the tensors that their modules have then.
@@ -112,11 +137,15 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
     undo: dict[Group, list[tuple[torch.Tensor, torch.Tensor]]] = {group: [] for group in groups}
     storages: dict[int, torch.Tensor] = {}
+    beside = {group: _fp8_in_place(group) for group in groups}
     device = next((p.device for module in modules.values() for p in module.parameters(recurse=False) if not p.is_meta), "cpu")
     try:
         for group in groups:
             for _, unloaded in group.modules.values():
-                unloaded.restore(group.fresh, storages, undo[group])
+                unloaded.restore(group.fresh | beside[group], storages, undo[group])
+        decoys = [storages[key] for keys in beside.values() for key in keys]
+        for rows, codes in map(_as_decoy, decoys):
+            rows.copy_(codes)
         storages.clear()
         with torch.no_grad():
             unused = {name: kind for group in groups for name, kind in group.unused.items()}
@@ -124,7 +153,10 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
                      for shape, dtype in set(unused.values())}
             load([*((name, tensor(name)) for group in groups for name in group.names),
                   *((name, zeros[kind].detach()) for name, kind in unused.items())], Only(modules))
-        yield {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
+        made = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
+        for decoy in decoys:
+            _check_decoy(decoy, made, groups)
+        yield made
         undo = {group: parameters for group, parameters in undo.items() if not group.captured}
     finally:
         for group, parameters in undo.items():

@@ -84,7 +84,7 @@ class Root:
     captured: bool = False
     """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
     place: tuple[str, int] = ("", 0)
-    """The first parameter that it was copied or converted into, and its offset there. Tensors that arrive together keep their order."""
+    """The first parameter that it was copied or converted into, and its offset there. Those that arrive together keep their order."""
 
 
 @dataclass(slots=True)
@@ -180,6 +180,7 @@ class Storage:
     """An operation has computed or copied something from those values."""
     written: bool = False
     """An operation has written into it, if only a constant."""
+    writes: int = 0
     loaded_bytes: int = 0
     """The bytes that checkpoint tensors have brought into it. Work on what it holds already, such as requantising, adds none."""
 
@@ -188,7 +189,7 @@ class Storage:
         roots = (part.root,) if part.root else part.of
         if roots and not (self.read and self.roots.issuperset(roots)):
             self.loaded_bytes += part.copy.elements * part.copy.width
-        self.written, key = True, self.ref.cdata
+        self.written, self.writes, key = True, self.writes + 1, self.ref.cdata
         for number, root in enumerate(roots):
             if self.name and not root.place[0]:
                 root.place = self.name, part.copy.target + number

@@ -25,6 +25,7 @@ import torch
 from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
+from ._finishing import Finishing
 from ._forms import layers_by_form
 from ._likeness import Unlike, check_freed
 from ._selective import SelectiveRecorder
@@ -143,6 +144,10 @@ class Watched:
                 return
             item = item[0], take(*item)
             yield item
+
+    def finishing(self, owner: nn.Module, method: str) -> Finishing:
+        """To be called before loading."""
+        return Finishing(owner, method, self._layers.modules, self.recorder.storages)
 
     def loaded(self) -> None:
         """Needs no call: what `load_weights` derives is treated like what is derived after it."""

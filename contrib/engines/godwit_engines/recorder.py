@@ -23,7 +23,8 @@ from __future__ import annotations
 import functools
 import re
 import threading
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from types import MethodType
@@ -83,6 +84,11 @@ def _key(t: torch.Tensor) -> int | None:
         return None
 
 
+def _block_of(name: str) -> str:
+    """The name up to its first number, or ""."""
+    return found[0] if (found := re.match(r".*?\.\d+\.", name)) else ""
+
+
 def _flip(c: Copy) -> Copy:
     return Copy(c.width, c.target, c.source, tuple([Axis(a.n, a.target, a.source) for a in c.axes]))
 
@@ -110,6 +116,11 @@ def _box_of(w: int, shape: Sequence[int], target: int, go: Sequence[int], source
 @functools.lru_cache(_FORMS_MAX)
 def _carried(written: Copy, read: Copy) -> Copy:
     """Where the bytes of one of a storage's parts go when that is copied."""
+    if all(c.axes == (Axis(c.elements, written.width, written.width),) and c.width == written.width for c in (written, read)):
+        w, start = written.width, max(written.target, read.source)  # Of two runs, one may end inside the other.
+        count = (min(written.target_end(), _flip(read).target_end()) - start) // w
+        if (written.target - read.source) % w == 0:
+            return Copy.of(w, [count], written.source + start - written.target, [w], read.target + start - read.source, [w])
     if (c := compose(_flip(read), _flip(written))) is None:
         raise Unclear("the loader reads it back in a pattern that Godwit cannot trace")
     return _flip(c)
@@ -320,12 +331,29 @@ class Recorder(Observer):
         for key, part in targets:
             if part.root and (f := out[part.root.found.name]).reason is None:
                 (f.widened if part.widened else f.copies).append((key, part.copy))
+        dropped = self._dropped_blocks(out.values()) if self.foreign else set()
         for name, f in out.items():
             if f.reason is None and not f.copies and not f.widened and f.width and 0 not in f.shape:
-                hidden = self.foreign and self.roots[name].seen
+                hidden = self.foreign and self.roots[name].seen and _block_of(name) not in dropped
                 f.reason = Reason.OPERATION if hidden else Reason.UNUSED
                 f.text = f"{self.foreign[0]} is written by an operation that Godwit cannot trace" if hidden else ""
         return list(out.values())
+
+    def note_result(self, result: torch.Tensor, how: str, inputs: Iterable[torch.Tensor]) -> None:
+        """The caller knows that a kernel, which torch may not show, has computed the result from these tensors alone."""
+        with self._turn:
+            self._computed(how, [t for t in inputs if self._known(t)], result)
+
+    def _dropped_blocks(self, found: Iterable[Found]) -> set[str]:
+        """The numbered blocks of which the loader has placed nothing, and has not even looked at most tensors.
+
+        It may convert a tensor before it finds that it has no use for it, as SGLang does in DeepSeek-V4's draft layer."""
+        balance, used = Counter[str](), {""}
+        for f in found:
+            balance[block := _block_of(f.name)] += -1 if self.roots[f.name].seen else 1
+            if f.reason or f.copies or f.widened:
+                used.add(block)
+        return {block for block, more_unseen in balance.items() if more_unseen > 0} - used
 
     def written_from_elsewhere(self, name: str) -> None:
         """Bytes of unknown origin appeared there. They may come from a checkpoint tensor by a way that torch does not show."""

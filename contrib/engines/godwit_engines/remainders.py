@@ -3,6 +3,9 @@
 A daemon verifies whole tensors, and decodes a patch against the old bits of whole tiles. Where a tensor is split between hosts,
 each daemon therefore needs the rest of it too, and patches that like any other memory. The engine never reads it. A tensor that
 lies on one host, such as a layer of a pipeline stage or a separately stored expert, has no remainder.
+
+The unused end of a short vector is a remainder too, as in Kimi K3, whose A_log has more elements than the model has heads. The daemon
+refuses any larger tensor that an engine on one host does not map wholly.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ __all__ = ["Remainders"]
 log = logging.getLogger("godwit")
 
 _ALIGN = 64
+_SHORT_VECTOR = range(2, 1025)
 
 
 class _Rectangle(NamedTuple):
@@ -70,8 +74,9 @@ class Remainders:
         self.plans: list[Plan] = []
         self._own: list[tuple[Plan, _Rectangle]] = []
         self._memory: list[tuple[str, _Rectangle, torch.Tensor]] = []
-        if len(set(setup.hosts)) < 2:
-            return
+        self._has_other_hosts = len(set(setup.hosts)) > 1
+        if not self._has_other_hosts:
+            mapped = (plan for plan in mapped if len(plan.found.shape) == 1 and plan.found.shape[0] in _SHORT_VECTOR)
         plans: dict[str, Plan] = {}
         own: dict[str, tuple[int, int, list[_Rectangle]]] = {}
         for plan in (plan for plan in mapped if plan.windows or plan.widened):
@@ -79,7 +84,8 @@ class Remainders:
             own.setdefault(plan.found.name, (prod(plan.found.shape), plan.found.width, []))[2].extend(
                 _Rectangle(w.rows, w.cols, w.row0, w.col0, w.tensor_cols, widened or bool(w.layout))
                 for widened in (False, True) for _, w in (plan.windows, plan.widened)[widened])
-        here = {rank: theirs for rank, theirs in enumerate(setup.gather(own)) if setup.hosts[rank] == setup.hosts[setup.rank]}
+        here = {rank: theirs for rank, theirs in enumerate(setup.gather(own))
+                if not self._has_other_hosts or setup.hosts[rank] == setup.hosts[setup.rank]}
         holders: dict[str, list[int]] = defaultdict(list)
         for rank, theirs in here.items():
             for name in theirs:
@@ -99,7 +105,8 @@ class Remainders:
         starts = list(itertools.accumulate((-(-size // _ALIGN) * _ALIGN for size in sizes), initial=0))
         if not sizes:
             return
-        log.info("godwit: this host keeps %.1f MB of the tensors that it shares with other hosts in its memory", self.size / 1e6)
+        if self._has_other_hosts:
+            log.info("godwit: this host keeps %.1f MB of the tensors that it shares with other hosts in its memory", self.size / 1e6)
         segment = engine.segment(starts[-1])
         memory = torch.from_numpy(segment.bytes)
         for (plan, gap), start, size in zip(self._own, starts, sizes, strict=False):

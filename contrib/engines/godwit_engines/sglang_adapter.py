@@ -14,6 +14,7 @@ import os
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 from unittest import mock
@@ -30,6 +31,8 @@ from torch import nn
 
 from . import cache_keys, conversion
 from . import sglang_internals as internals
+from ._finishing import Finishing
+from ._sglang_finishing import find_finishing, finishing_only
 from ._shards import read_shards_from
 from ._stream import is_streamed
 from .loading import OWN_KEYS, SOCKET, Worker
@@ -153,9 +156,10 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
 
 
 def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: list[tuple[str, torch.Tensor]],
-               only: nn.Module) -> None:
+               only: nn.Module, finishing: Finishing | None = None) -> None:
     only.load_weights, only.quant_config = model.load_weights, getattr(model, "quant_config", None)  # type: ignore[assignment]
-    with internals.weight_scope(model), set_default_torch_dtype(dtype), internals.without_memory_statistics():
+    with internals.weight_scope(model), set_default_torch_dtype(dtype), internals.without_memory_statistics(), \
+            finishing_only(finishing, only) if finishing else nullcontext():
         DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
 
 
@@ -195,12 +199,13 @@ class _Watching:
     def _load_watched(self, session: Session, model: nn.Module, weights: Any, target_device: Any) -> None:
         session.watch.stop()
         watched = session.watch_load(model)
-        with pool_has_memory(), watched.recorder:
+        finishing = find_finishing(watched)
+        with pool_has_memory(), watched.recorder, finishing.observed() if finishing else nullcontext():
             self._load(model, watched.sources(weights), target_device)
         watched.processed()
         context = (model, self._config.dtype, target_device)
         session.models.append(Model(watched, session.checkpoint or dict(self._get_all_weights(self._config, model)),
-                                    partial(_load_some, *context), partial(_reload, *context)))
+                                    partial(_load_some, *context, finishing=finishing), partial(_reload, *context)))
         session.watch_warm_up()
 
 

@@ -9,6 +9,7 @@ import inspect
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -183,6 +184,15 @@ def drop_image_embeddings() -> None:
             cache.clear()
 
 
+def _shows_its_cache(module: nn.Module) -> bool:
+    """SGLang cannot refresh these caches, but Godwit follows them like any other tensor of a module.
+
+    They are DeepSeek-V4.1's weights in bf16 on Hopper and the parts of its hyper-connections, and Kimi K3's copy of some rows."""
+    if (why := getattr(module, "_derived_weight_cache_error", None)) is not None:
+        return "SGLANG_OPT_HOPPER_BLOCK_FP8_BF16" in why or "SGLANG_K3_SHARDED_MOE" in why
+    return "_hc_attn_bf16_parts" in vars(module)
+
+
 def why_no_updates(model: nn.Module) -> str:
     """SGLang knows of some caches of its own, outside the model, that no update refreshes."""
     for _, name, wrapper in _lora_wrappers(model):
@@ -192,4 +202,5 @@ def why_no_updates(model: nn.Module) -> str:
     guard = _find("model_executor.model_runner_components.weight_updater", "_unsupported_derived_weight_cache_error")
     if guard is None:
         return ""
-    return str((guard(model) if inspect.signature(guard).parameters else guard()) or "")
+    others = SimpleNamespace(modules=lambda: (module for module in model.modules() if not _shows_its_cache(module)))
+    return str((guard(others) if inspect.signature(guard).parameters else guard()) or "")

@@ -20,8 +20,10 @@ from .reachable import Path, bytes_of, is_on_gpu, key_of, name_of, tensors_of
 from .recorder import Recorder
 from .unloaded import Unloaded
 
-__all__ = ["Layers", "Sorting"]
+__all__ = ["TABLE", "Layers", "Sorting"]
 
+TABLE = "the engine keeps it in host memory, and it is too large for a second copy"
+_TABLE_BYTES = 1 << 30
 _REGISTERS = ("_parameters", "_buffers")
 _WINDOWS_MAX = 4096
 """The daemon takes so many windows of one tensor over all workers."""
@@ -77,13 +79,18 @@ class Sorting:
             self._unused[root.found.name.rpartition(".")[0]].append(root)
         for module, path in layers.unexplained:
             self._suspect(module, path)
-        self.groups = [group for group in self._grow_groups() if self._can_be_loaded(group, checkpoint)]
+        self.groups = [group for group in self._grow_groups()
+                       if self._can_be_loaded(group, checkpoint) and not self._leave_table(group)]
         for group in self.groups:
             if prober and in_place and not group.captured and not group.exchanged:
                 self._keep_rearranged(group, prober, checkpoint)
         self.groups = [group for group in self.groups if group.names]
         self.found = list(self._found.values())
         self.patched = {key for f in self.found if f.reason is None for key, _ in (*f.copies, *f.widened, *f.rearranged)}
+        for group in self.groups:
+            group.kept = {(name, path) for name in group.modules for path, t in self._tensors[name].items()
+                          if key_of(t) in self.patched}
+            group.results -= group.kept
 
     def take_tensors(self) -> list[torch.Tensor]:
         """All views of the storages that are patched in place. This object holds no tensor afterwards."""
@@ -242,8 +249,15 @@ class Sorting:
             if found.name not in prober.left_out:
                 group.unused[found.name] = (found.shape, root.dtype)
         group.names = [root.found.name for root in roots if root not in kept]
-        group.kept = {(name, path) for name in group.modules for path, t in self._tensors[name].items() if key_of(t) in keys}
-        group.results -= group.kept
+
+    def _leave_table(self, group: Group) -> bool:
+        """A model on a GPU may keep a huge table in host memory, as DeepSeek-V4.1 does in vLLM. A host copy would double that."""
+        roots = [self._recorder.roots[name] for name in group.names]
+        is_table = any(root.size >= _TABLE_BYTES and self._has_host_copy(root) and self.live & root.storages <= self._on_host
+                       for root in roots)
+        for found in (self._found[root] for root in roots if is_table):
+            found.reason, found.text = Reason.OPERATION, TABLE
+        return is_table
 
     def _can_be_loaded(self, group: Group, checkpoint: Mapping[str, torch.Tensor]) -> bool:
         """The loader's results can only be put where a module shows them."""

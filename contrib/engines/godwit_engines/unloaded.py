@@ -7,6 +7,7 @@ what it went through at the start.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -83,6 +84,13 @@ class Unloaded:
         """The storages that the module had before loading and no longer has, such as a scale that is not in the checkpoint."""
         before = {v.key for _, state in self._before for v in state.values() if isinstance(v, _Blank)}
         return before - {key_of(t) for t in tensors_of(module).values()}
+
+    def fp8_matrices(self) -> set[int]:
+        """The storages of its parameters in fp8 that may have one scale for each matrix, which has fewer dimensions than they do."""
+        parameters = [(v, len(v.view[1])) for _, state in self._before for v in state.values()
+                      if isinstance(v, _Blank) and issubclass(v.kind, nn.Parameter)]
+        fewest = min((count for v, count in parameters if v.dtype == torch.float32), default=math.inf)
+        return {v.key for v, count in parameters if v.dtype == torch.float8_e4m3fn and count > fewest and v.size >= 127}
 
     def views(self) -> set[int]:
         """The storages that the module held before loading in tensors other than parameters."""

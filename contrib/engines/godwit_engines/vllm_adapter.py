@@ -32,13 +32,15 @@ from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
 from . import conversion
+from ._finishing import Finishing
+from ._forms import HOOK, modules_with_hooks_over_layers
 from ._shards import read_shards_from
 from ._stream import is_streamed
 from .cache_keys import code_in, for_vllm
 from .derived import UseGraphs
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
-from .reachable import tensors_in
+from .reachable import tensors_in, tensors_of
 from .session import ASLEEP, Session, Setup
 from .versions import VLLM, Refused, how_known
 from .vllm_lora import Wrappers
@@ -123,7 +125,7 @@ def _as_when_loading(config: VllmConfig, model_config: ModelConfig) -> Iterator[
 
 
 def _load_some(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: list[tuple[str, torch.Tensor]],
-               only: nn.Module) -> None:
+               only: nn.Module, hooks: Iterable[Finishing] = ()) -> None:
     """What BaseModelLoader.load_model does with a new model, for some of its tensors and modules."""
     online = any(getattr(getattr(module, "quant_method", None), "uses_meta_device", False) for module in only.modules())
     with _as_when_loading(config, model_config):
@@ -134,6 +136,9 @@ def _load_some(config: VllmConfig, model_config: ModelConfig, model: nn.Module, 
         if online:
             layerwise.finalize_layerwise_processing(only, model_config)
         process_weights_after_loading(only, model_config, torch.device(config.load_config.device or config.device_config.device))
+        for hook in hooks:  # vLLM runs them after its own reloads too, so they leave other layers as they are.
+            if hook.layers_that_need_it(only) and hook.owner not in only.modules():
+                getattr(hook.owner, hook.method)()
 
 
 def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
@@ -144,6 +149,24 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
             layerwise.initialize_layerwise_reload(model)
             model.load_weights(weights)  # type: ignore[operator]
             layerwise.finalize_layerwise_reload(model, model_config)
+
+
+@contextmanager
+def _watching_products(watched: Watched) -> Iterator[None]:
+    """vLLM gets latent attention's matrices by running kv_b_proj on an identity matrix, on Hopper without an operator of torch.
+
+    If that went unseen, they might come from any weight of the attention layer, all of which would then form one group."""
+    def watching(apply: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
+        def product(method: Any, layer: nn.Module, x: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
+            result = apply(method, layer, x, *args, **kwargs)
+            watched.recorder.note_result(result, "a matrix product", [x, *tensors_of(layer).values()])
+            return result
+        return product
+
+    with ExitStack() as patches:
+        for kind in {type(module.quant_method) for name, module in watched.modules().items() if name.endswith(".kv_b_proj")}:
+            patches.enter_context(mock.patch.object(kind, "apply", watching(kind.apply)))
+        yield
 
 
 @contextmanager
@@ -229,6 +252,7 @@ class GodwitLoader(DefaultModelLoader):
         self.watch = False
         self.watched: Watched | None = None
         self.watching = ExitStack()
+        self._hooks: list[Finishing] = []
 
     def load_model(self, vllm_config: VllmConfig, model_config: ModelConfig, prefix: str = "") -> nn.Module:
         if STATE.rank is None:
@@ -253,7 +277,7 @@ class GodwitLoader(DefaultModelLoader):
         watched.processed()
         context = (vllm_config, model_config, model)
         session.models.append(Model(watched, session.checkpoint or dict(self.get_all_weights(model_config, model)),
-                                    partial(_load_some, *context), partial(_reload, *context)))
+                                    partial(_load_some, *context, hooks=self._hooks), partial(_reload, *context)))
         if DRIVER.plugin:
             session.watch_warm_up()
         else:
@@ -297,6 +321,10 @@ class GodwitLoader(DefaultModelLoader):
         if self.watch and STATE.rank is not None:
             self.watched = STATE.rank.watch_load(model)
             self.watching.enter_context(self.watched.recorder)
+            self.watching.enter_context(_watching_products(self.watched))
+            self._hooks = [self.watched.finishing(module, HOOK) for module in modules_with_hooks_over_layers(model)]
+            for hook in self._hooks:
+                self.watching.enter_context(hook.observed())
         super().load_weights(model, model_config)
 
     def get_all_weights(self, model_config: ModelConfig, model: nn.Module) -> Generator[tuple[str, torch.Tensor], None, None]:

@@ -66,6 +66,21 @@ class Sharded(Scalars):
         self.scales.data = self.scales.flip(1).clamp_(min=0.1)
 
 
+class Widened(Scalars):
+    """It widens block scales in bf16, whose weights it leaves alone."""
+
+    def __init__(self):
+        super().__init__()
+        self.weight_scale_inv.data = self.weight_scale_inv.float()
+
+    @staticmethod
+    def expert():
+        return {"weight_scale_inv": torch.rand(3, 8).bfloat16()}
+
+    def process(self):
+        self.weight_scale_inv.data.clamp_(min=0.1)
+
+
 class Number(Scalars):
     def process(self):
         self.alphas = self.gate * self.up.max().item()
@@ -168,6 +183,40 @@ class LatentByProduct(DeepGemm):
         self.W_UK_T, self.W_UV = heads.view(256, 2, 192)[..., :72].permute(1, 2, 0), heads.view(256, 2, 192)[..., 72:].transpose(0, 1)
 
 
+class Dequantised(DeepGemm):
+    def expand(self):
+        return (self.weight.float() * self.weight_scale_inv.repeat_interleave(128, -1)).bfloat16().flatten(0, 1)
+
+    def process(self):
+        self.weight.data = self.expand()
+        del self.weight_scale_inv
+
+
+class DequantisedBesideFp8(Dequantised):
+    def process(self):
+        self._block_fp8_bf16_weight = self.expand()
+        self.weight.data, self.weight_scale_inv.data = self.weight.flatten(0, 1), self.weight_scale_inv.flatten(0, 1)
+
+
+class RoundedTwice(Dequantised):
+    def expand(self):
+        self.weight_scale_inv.data = self.weight_scale_inv.bfloat16().float()
+        return super().expand()
+
+
+class RequantisedIfScalesDiffer(Scalars):
+    """Fused weights with one scale each."""
+
+    @classmethod
+    def expert(cls):
+        return super().expert() | {"weight": codes(0, 0x7F, 64, 64)}
+
+    def process(self):
+        if not torch.equal(self.gate, self.up):
+            self.weight.data.copy_(self.weight.float() * (self.gate / self.up)[:, None, None].clamp(max=1))
+        self.alphas, self.weight.data = torch.maximum(self.gate, self.up), self.weight.mT
+
+
 class Shuffled(Scalars):
     """It pads and swaps two projections, and rotates the bits of each word."""
 
@@ -209,6 +258,10 @@ class Net(nn.Module):
                 module.process()
 
 
+class Stopped(Exception):
+    pass
+
+
 @contextmanager
 def serving(work, *kinds):
     """Yields the tensors, a function that serves them and returns the layers that went through the loader, and the host."""
@@ -222,10 +275,16 @@ def serving(work, *kinds):
         loaded.update(int(name.split(".")[1]) for name, _ in weights)
         net.load(weights, only)
 
+    def serves(number):
+        status = session.turn(session.wants_stop, 0.01)
+        if status["state"] == "stopped":
+            raise Stopped(status["text"])
+        return (status["state"], session.engine.version) == ("serving", number)
+
     def step():
         loaded.clear()
         fleet.publish(write(number := session.engine.version + 1))
-        until("the version", lambda: (session.turn(session.wants_stop, 0.01)["state"], session.engine.version) == ("serving", number))
+        until("the version", lambda: serves(number))
         (fresh := Net(kinds)).load(tensors.items())
         assert digests([net]) == digests([fresh]), f"version {number} is not what a fresh load makes"
         return sorted(loaded)
@@ -269,6 +328,13 @@ def slices(work):
     """Half of an engine cannot attach, but it has predicted the loader's results for a made-up step."""
     with mock.patch.object(Session, "attach", autospec=True) as attach, serving(work, Sharded, Sharded):
         assert [path.was_learnt for path in attach.call_args.args[0].models[0].fast_paths.values()] == [True, False]
+
+
+def widened_scales(work):
+    """The copies of all experts become one gather, which leaves a single operation to repeat."""
+    with mock.patch("godwit_engines._replay._STEPS_MAX", 1), serving(work, Widened, Widened) as (tensors, step, _):
+        train(tensors, 0.7)
+        assert step() == []
 
 
 def wrong_guesses(work):
@@ -331,6 +397,29 @@ def latent_attention(work):
             assert step() == [], drift
 
 
+def dequantised(work):
+    with serving(work, Dequantised, DequantisedBesideFp8, with_scales_in(E8M0, Dequantised), RoundedTwice) as (tensors, step, _):
+        for drift in 1, 1.0003, 0.3:
+            train(tensors, drift)
+            assert step() == [3], drift
+        tensors["layers.0.1.weight_scale_inv"][0, 1] = 0
+        assert step() == [0]
+
+
+def scales_of_fused_weights_part(work):
+    """The loader would requantise the served weights, so the engine has to stop without having written them."""
+    with serving(work, RequantisedIfScalesDiffer) as (tensors, step, host):
+        train(tensors)
+        assert step() == [] and host.must_status()["engine"]["bytes_in_place"] == EXPERTS * 64 * 64
+        tensors["layers.0.1.up"] *= 2
+        try:
+            step()
+        except Stopped as stop:
+            assert "requantises layers.0.weight" in str(stop), stop
+        else:
+            raise AssertionError("the engine has taken the version")
+
+
 def mxfp4(work):
     with serving(work, Shuffled, Expanded, Shuffled, Expanded) as (tensors, step, _):
         train(tensors, 1.1)
@@ -389,8 +478,9 @@ def time_lost(work):
 def main():
     end_on_signals()
     torch.set_num_threads(1)
-    for story in (other_branch, slices, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks, scales_near_a_power_of_two,
-                  narrow_scales, latent_attention, mxfp4, many_changes, another_worker, time_lost):
+    for story in (other_branch, slices, widened_scales, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks,
+                  scales_near_a_power_of_two, narrow_scales, latent_attention, dequantised, scales_of_fused_weights_part, mxfp4,
+                  many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             torch.manual_seed(0)
