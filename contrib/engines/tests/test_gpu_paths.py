@@ -4,6 +4,7 @@
 The engines choose their backends and rearrange the weights themselves; mock_gpu supplies the device and a few kernels. Each case
 attaches to a real daemon and follows two versions. At each version, every reachable tensor must equal that of a stock engine that
 has just loaded it, none may have moved, and the process may hold no more weights than the stock engine and Godwit's host copies.
+What a step costs must be what the table in contrib/docs/engines.md says.
 No forward pass is run. `make check-gpu-paths` runs it. With --real, the models have real shapes (real_shapes.py), and the table
 is scaled to the whole of each.
 """
@@ -28,12 +29,13 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+import gpu_cases
 import real_shapes
+import releases
+import step_costs
 import torch
 import zoo
-import zoo_formats
 from engines import ENGINES, Json, differences
-from gpu_cases import CASES, NOT_RUN, REAL_CASES
 from mock_gpu import device, libraries, operators
 from probe import walk
 from safetensors.torch import load_file
@@ -41,9 +43,14 @@ from served import BUILD, OFFLINE, PATHS, end_on_signals, island, restart_with_t
 from torch._subclasses.fake_tensor import is_fake
 
 sys.path[:0] = map(str, PATHS)
-MAY_BE_IGNORED = re.compile(rf"^model\.layers\.{zoo.LAYERS}\.|kv_a_proj_with_mqa\.(input_scale|weight_scale_2)$")
-"""GLM's layer for speculative decoding, and scales that SGLang takes from the other half of a fused layer."""
+CASES, REAL_CASES = gpu_cases.CASES | releases.CASES, gpu_cases.REAL_CASES | releases.REAL_CASES
+PROMISED = step_costs.promised()
+MAY_BE_IGNORED = re.compile(rf"^model\.(language_model\.)?layers\.{zoo.LAYERS}\.|^mtp\.|"
+                            r"kv_a_proj_with_mqa\.(input_scale|weight_scale_2)$")
+"""The layers for speculative decoding, and scales that SGLang takes from the other half of a fused layer."""
 MUST_BE_FAST = re.compile(r"\.(gate|up|down|o|kv_b)_proj(\.weight_scale|\.weight_packed|_blocks|_bias)")
+TABLE = re.compile(r"\.engram\.embed")
+"""DeepSeek-V4.1's frozen tables, which vLLM keeps in host memory."""
 SMALL_BYTES = 1 << 16
 """Godwit keeps the first contents of storages up to this size, so they are not counted as weights."""
 
@@ -108,6 +115,9 @@ def load_fresh(scratch: Path, engine: Any, checkpoint: Path) -> Json:
 
 
 def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: list[Json]) -> Json:
+    from godwit_engines import sorting
+
+    sorting._TABLE_BYTES = SMALL_BYTES
     os.environ["GODWIT_CACHE"] = str(scratch)
     logging.getLogger("godwit").addHandler(logging.StreamHandler())
     logging.getLogger("godwit").setLevel(logging.DEBUG)
@@ -125,10 +135,15 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         session.finish(lambda: None)
         assert session.state != "stopped", session.status()["text"]
         assert not ours.watched.refusal and not ours.in_pause, f"the GPU is not patched: {ours.watched.refusal or ours.in_pause}"
-        assert {parameter.device for parameter in model.parameters() if parameter.numel() > SMALL_BYTES} == {device.DEVICE}
+        large = [p for name, p in model.named_parameters() if p.numel() > SMALL_BYTES and not TABLE.search(name)]
+        assert {parameter.device for parameter in large} == {device.DEVICE}
         assert not any(group.captured for group in ours.groups), "on a GPU, these groups would need a reload"
-        assert not ours.by_disk(), f"{min(ours.by_disk().items())} needs a reload"
-        if checkpoints[0].parent.name.startswith(("nvfp4", "fp8", "mxfp4")):
+        by_disk = [item for item in ours.by_disk().items() if not (TABLE.search(item[0]) and item[1] == sorting.TABLE)]
+        assert not by_disk, f"{min(by_disk)} needs a reload"
+        assert not any(map(TABLE.search, ours.by_loader())) or device.DEVICE.type == "cpu", "a frozen table has a host copy"
+        cost = step_costs.cost_of(ours)
+        if checkpoints[0].parent.name.startswith(("nvfp4", "fp8", "mxfp4")) and f"{family}/{checkpoints[0].parent.name}" in (
+                gpu_cases.CASES | gpu_cases.REAL_CASES):
             slow = [name for group in ours.groups if group not in ours.fast_paths for name in group.names if MUST_BE_FAST.search(name)]
             is_requantised = checkpoints[0].parent.name == "fp8-tensor"  # The engines do that to fused weights with one scale each.
             assert not slow or is_requantised, f"{slow[0]} has no fast path"
@@ -157,8 +172,11 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
                      if addresses.get(name) != tensor.data_ptr()]
             assert not moved, f"version {number} has moved {moved[0]}, which a CUDA graph would not follow"
         status = fleet.islands[0].must_status()["engine"]
+        notice = status["notice"] or ""
+        assert ("needs a restart" in notice) == bool(ours.by_disk()), notice
+        assert "between steps" in notice or not ("loader" in cost or "†" in cost), notice
         session.close()
-    return {"twins": twins, "bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader")},
+    return {"cost": cost, "twins": twins, "bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader")},
             "no_fast_path": [group.names[0] for group in ours.groups if group not in ours.fast_paths],
             "by_loader": sorted(ours.by_loader()), "host_bytes": ours.copies.size, "loader_bytes": loader_bytes[1:]}
 
@@ -179,12 +197,16 @@ def scaled(real: real_shapes.Real, checkpoints: list[Path], result: Json) -> Jso
     return sums
 
 
+def platform_title(name: str, gpu: str) -> str:
+    return f"{ENGINES[name].title}, {device.GPUS[gpu].title}"
+
+
 def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
     result: Json = {"engine": name, "release": version(name).partition("+")[0], "gpu": gpu, "case": case}
     log, started = work / f"{name}-{gpu}-{case.replace('/', '-')}.log", time.monotonic()
     log.write_text("")
     try:
-        checkpoints = zoo_formats.versions(*case.split("/"), work)
+        checkpoints = releases.versions(*case.split("/"), work)
         result["outcome"] = "not run"
         fresh = [forked(log, load_fresh, engine, checkpoint) for checkpoint in checkpoints]
         result |= {"outcome": "failed", "backends": fresh[0]["backends"], "stand_ins": fresh[0]["stand_ins"]}
@@ -192,10 +214,12 @@ def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
         result |= forked(log, follow_versions, engine, checkpoints, fresh)
         if real := real_shapes.MODELS.get(case.partition("/")[0]):
             result["scaled"] = scaled(real, checkpoints, result)
+        promised = PROMISED.get((CASES.get(case), platform_title(name, gpu)), result["cost"])
+        assert result["cost"] == promised, f"a step costs {result['cost']!r}, but the manual says {promised!r}"
         result["outcome"] = "ok"
     except AssertionError as error:
         result["error"] = str(error)
-    known = NOT_RUN.get((name, gpu, case))
+    known = gpu_cases.NOT_RUN.get((name, gpu, case))
     if known and known.error in result.get("error", ""):
         result |= {"outcome": "not run", "reason": known.reason}
         del result["error"]
@@ -234,16 +258,15 @@ def run_platform(name: str, gpu: str, cases: list[str], work: Path, on_host: boo
 def cell(result: Json) -> str:
     if "error" in result or result["outcome"] != "ok":
         return "FAILED" if "error" in result else "not run"
-    in_place, by_loader = result["bytes"].values()
     if whole := result.get("scaled"):
         return (f"{100 * whole['in_place'] / whole['all']:.1f} %, {whole['host'] / whole['all']:.3f}, "
                 f"{whole['written'] / 1e6:,.0f} MB ({whole['written'] / whole['changed']:.1f})")
-    return f"mixed, {max(1, round(100 * by_loader / (in_place + by_loader)))} %" if by_loader else "in place"
+    return str(result["cost"])
 
 
 def table(results: list[Json]) -> str:
     titles = CASES | REAL_CASES
-    cells = {(titles[r["case"]], f"{ENGINES[r['engine']].title}, {device.GPUS[r['gpu']].title}"): cell(r) for r in results}
+    cells = {(titles[r["case"]], platform_title(r["engine"], r["gpu"])): cell(r) for r in results}
     rows, columns = (list(dict.fromkeys(keys)) for keys in zip(*cells))
     lines = [["Model and format", *columns], ["---"] * (len(columns) + 1),
              *([row, *(cells[row, column] for column in columns)] for row in rows)]
@@ -272,7 +295,7 @@ def main() -> int:
         work = options.work or Path(temporary)
         work.mkdir(exist_ok=True)
         for case in cases:
-            zoo_formats.versions(*case.split("/"), work)
+            releases.versions(*case.split("/"), work)
         platforms = [(name, gpu) for name in ENGINES for gpu in device.GPUS
                      if options.engine in (None, name) and options.gpu in (None, gpu)]
         children = [subprocess.Popen([sys.executable, __file__, "--child", "--engine", name, "--gpu", gpu, "--work", work,
@@ -287,6 +310,8 @@ def main() -> int:
     bad = [f"{result['engine']} {result['gpu']} {result['case']}" for result in results if "error" in result]
     passed = sum(result["outcome"] == "ok" and "error" not in result for result in results)
     print(table(results))
+    if unlisted := [case for case in cases if case in CASES and CASES[case] not in {title for title, _ in PROMISED}]:
+        print("The manual's table has no row for", ", ".join(unlisted))
     print(f"{passed} cases passed, {len(results) - passed - len(bad)} cannot be run, {len(bad)} failed", *bad, sep="\n  ")
     return 1 if bad else 0
 

@@ -3,6 +3,7 @@
 
 For each case of test_gpu_paths.py, the engine's own runner loads the model, warms it up and captures a decoding step, with
 dynamo on and kernels that do nothing (mock_gpu/idle.py). The self-test's forward passes follow, and must compile nothing.
+vLLM does not compile the model as a whole here, and neither engine tunes kernels, runs a vision tower or captures a prefill.
 `make check-gpu-paths` runs this.
 """
 

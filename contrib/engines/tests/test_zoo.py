@@ -4,6 +4,16 @@
 Each case starts a real server beside a real daemon and publishes the zoo's checkpoints v1, v2 and v0 again. After each update it
 compares every reachable tensor and the log probabilities, bit for bit, with those of a stock server.
 `make check-engines` runs it.
+
+In SGLang, only the tensors are compared for Qwen3-Next and for GLM-4.5 with MTP. vLLM 0.36.0 has no build for CPUs. It runs on the
+compiled kernels of 0.32.0, with Python stand-ins for the operators that keep its batches and sample. In SGLang, torch code stands
+in for a kernel that it lacks on a CPU with DeepSeek-V3, gpt-oss, block fp8, expert parallelism and data parallel attention. There,
+GLM-5 and DeepSeek-V3.2 attend to all tokens without running their indexers, and Qwen3.5's linear attention does not mix tokens.
+vLLM has no sparse attention for CPUs, and the test checks that it says so. Qwen3.5 in both engines, and Kimi-K2.5 in vLLM, also get
+the same two images at each version.
+
+Tensor, expert, pipeline and data parallelism are tested with Qwen3-MoE, the first two also in block fp8, and the middle two with
+GLM-4.5. LoRA on experts and on 4-bit formats is checked only by its tensors, in vLLM with Hopper's layouts.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Tiny random checkpoints of real model families: `zoo.py DIR [FAMILY...]` writes three versions of each into DIR.
 
-The tensors' names and shapes come from transformers' configuration and model classes. They are stored as the released
-checkpoints store them, with the same dtypes, and config.json uses the same keys. All sizes divide for tensor parallel size 2.
+The tensors' names and shapes come from transformers' configuration and model classes, and the engines' loaders must accept them.
+No released checkpoint was read. The dtypes of Qwen3.5 and gpt-oss agree with published listings of their headers. Elsewhere, a tensor
+is bf16 unless `first_version` or zoo_formats.py says how it is released. All sizes divide for tensor parallel size 2.
 """
 
 from __future__ import annotations

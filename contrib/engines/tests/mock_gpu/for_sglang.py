@@ -31,7 +31,9 @@ def install(directory: Path) -> None:
         library, name, function, device.dispatch_key() if (library.ns, dispatch_key) == ("sglang", "CUDA") else dispatch_key, **more)
     from sglang.kernels.jit import utils
 
-    utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(name, gptq_marlin_repack=gptq_marlin_repack)
+    utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(
+        name, gptq_marlin_repack=gptq_marlin_repack, per_token_group_quant=operators.per_token_group_quant,
+        per_tensor_quant_fp8=operators.per_tensor_quant_fp8)
     importlib.import_module("sglang.kernels.jit.utils.occupancy").load_jit = utils.load_jit
     from sglang.srt.distributed import bootstrap
     from sglang.srt.layers.quantization import mxfp4
@@ -48,6 +50,16 @@ def check_stand_ins(scratch: Path) -> None:
     got = transform_scale_ue8m0(scales, 250)
     wanted = transform_scale_ue8m0(scales, 250, use_torch_impl=True)
     assert torch.equal(got, wanted) and got.stride() == wanted.stride()
+
+
+def prepare_family(model_type: str) -> None:
+    if model_type == "deepseek_v4":  # The server resolves this setting before it imports the model, which a test may have done.
+        model = importlib.import_module("sglang.srt.models.deepseek_v4")
+        model._FP8_WO_A_GEMM = model.envs.SGLANG_OPT_FP8_WO_A_GEMM.get()
+    if model_type == "nemotron_h":  # After loading, it would run Mamba's kernels on dummy tokens to have them compiled.
+        importlib.import_module("sglang.srt.models.nemotron_h").precompile_mamba2_prefill_kernels = lambda *args, **kwargs: 0
+    if model_type == "kimi_k3":  # It is deployed on several GPUs, each of which keeps a copy of some rows of every MoE layer.
+        importlib.import_module("sglang.srt.models.kimi_k3").KimiK3MoE._front_shard = property(lambda moe: (moe._front_sizes[0], 132))
 
 
 def make_runner(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **options: Any) -> Any:
@@ -72,6 +84,7 @@ def make_runner(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, 
     publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0, gpu_id=0))
     _init_process_global_configs()
     config = ModelConfig.from_server_args(arguments)
+    prepare_family(config.hf_config.model_type)
     bootstrap.init_parallel_runtime(server_args=arguments, device="cuda", dist_port=0)
     bootstrap.init_layer_runtime(model_config=config)
     if options:  # A forward pass needs what the scheduler resolves.

@@ -30,6 +30,8 @@ def install(directory: Path) -> None:
                         "cutlass_group_gemm_supported": 90, "cutlass_scaled_mm_supports_fp4": 100,
                         "mxfp4_experts_quant_supported": 100}.items():
         setattr(torch.ops._C, name, lambda capability, first=first: capability >= first)
+    torch.ops._flashkda_C.get_workspace_size = lambda *sizes: 0  # Only a forward pass uses these two.
+    torch.ops.deep_select.get_alignment_requirement = lambda: (16, 16)
     import triton.backends
     import vllm.platforms
 
@@ -61,9 +63,10 @@ def check_stand_ins(scratch: Path) -> None:
     """Compares the stand-ins with the torch code that vLLM has for the same layouts."""
     from vllm.model_executor.layers.quantization.utils import marlin_utils_test, nvfp4_utils, quant_utils
 
-    values = torch.randint(16, (64, 192), dtype=torch.int32)
-    wanted = marlin_utils_test.marlin_weights(values, 64, 192, 4, marlin_utils_test.get_weight_perm(4))
-    assert torch.equal(operators.gptq_marlin_repack(quant_utils.pack_rows(values, 4, 64, 192), 64, 192, 4), wanted)
+    for bits in 4, 8:
+        values = torch.randint(1 << bits, (64, 192), dtype=torch.int32)
+        wanted = marlin_utils_test.marlin_weights(values, 64, 192, bits, marlin_utils_test.get_weight_perm(bits))
+        assert torch.equal(operators.gptq_marlin_repack(quant_utils.pack_rows(values, bits, 64, 192), 64, 192, bits), wanted)
     scales, out = torch.randint(120, (2, 200, 6), dtype=torch.uint8), torch.empty(2 * 256 * 8, dtype=torch.uint8)
     operators.block_scale_interleave(scales, out)
     assert torch.equal(out, nvfp4_utils.swizzle_blockscale(scales.view(torch.float8_e4m3fn)).view(torch.uint8).flatten().cpu())
@@ -90,6 +93,8 @@ def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **optio
         options |= {"load_format": "godwit", "model_loader_extra_config": godwit}
     config = EngineArgs(str(checkpoint), skip_tokenizer_init=True, max_model_len=256, max_num_seqs=4,
                         **options).create_engine_config()
+    if config.model_config.hf_config.model_type == "deepseek_v41":  # On Hopper, it would compile kernels while the model is built.
+        importlib.import_module("vllm.models.deepseek_v41.nvidia.model").prepare_ampere_mhc = lambda hidden_size: None
     config.load_config.device = str(device.DEVICE)
     with set_current_vllm_config(config):
         distributed.init_distributed_environment(1, 0, f"file://{scratch}/group", 0, "gloo")

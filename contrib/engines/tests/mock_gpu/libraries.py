@@ -17,7 +17,8 @@ from . import operators
 
 COMPILED = ("sgl_kernel", "deep_gemm", "vllm._C_stable_libtorch", "vllm._moe_C_stable_libtorch", "vllm._flashmla_C",
             "vllm._flashmla_extension_C", "vllm.third_party.flashmla.flash_mla_interface",
-            "vllm.vllm_flash_attn._vllm_fa2_C", "vllm.vllm_flash_attn._vllm_fa3_C")
+            "vllm.vllm_flash_attn._vllm_fa2_C", "vllm.vllm_flash_attn._vllm_fa3_C",
+            "vllm._flashkda_C", "vllm._deepselect_C", "tilelang")
 
 
 class Missing:
@@ -72,7 +73,13 @@ def install(directory: Path) -> None:
             get_mn_major_tma_aligned_packed_ue8m0_tensor=operators.pack_ue8m0, align=operators.round_up,
             get_tma_aligned_size=lambda count, width: operators.round_up(count, 16 // width),
             fp8_gemm_nt=operators.fp8_gemm_nt, get_num_sms=lambda: torch.cuda.get_device_properties().multi_processor_count,
-            get_mk_alignment_for_contiguous_layout=lambda: 128, set_pdl=lambda enable: None)
+            get_mk_alignment_for_contiguous_layout=lambda: 128, set_pdl=lambda enable: None,
+            tf32_hc_prenorm_gemm=operators.warm_up)
+
+    # The engines run kernels of TileLang while they load only to have them compiled.
+    vars(importlib.import_module("tilelang")).update(
+        jit=lambda kernel=None, **options: operators.warm_up if kernel else lambda kernel: operators.warm_up,
+        set_log_level=lambda level: None)
 
     # triton_kernels is written for a newer Triton than torch brings.
     vars(importlib.import_module("triton.language.target_info")).setdefault("is_hip_gfx1250", lambda: False)

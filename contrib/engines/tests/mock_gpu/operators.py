@@ -32,11 +32,14 @@ def round_up(count: int, multiple: int) -> int:
 
 @kernel
 def gptq_marlin_repack(words: torch.Tensor, size_k: int, size_n: int, bits: int, activations_8bit: bool = False) -> torch.Tensor:
-    """Follows gptq_marlin_repack.cuh, for 4 bits and without activation order.
+    """Follows gptq_marlin_repack.cuh, without activation order.
 
     A tile has 16 rows and 64 columns. Each of its words belongs to one thread of one warp, and the threads vary slowest.
     """
-    assert bits == 4 and not activations_8bit and words.shape == (size_k // 8, size_n) and words.is_contiguous()
+    assert bits in (4, 8) and not activations_8bit and words.shape == (size_k * bits // 32, size_n) and words.is_contiguous()
+    if bits == 8:  # A word holds two pairs of rows before, and one pair of both halves afterwards.
+        tiles = words.view(torch.uint8).view(size_k // 16, 2, 2, size_n // 64, 4, 2, 8, 2, 2).permute(0, 3, 6, 2, 7, 4, 5, 8, 1)
+        return tiles.reshape(size_k // 16, size_n * 16).view(torch.int32)
     # The rows split into (tile, half, pair, row of the pair), and the columns into (tile, warp, half, column). A byte holds a pair
     # before, and the same row of both halves afterwards.
     low, high = words.view(torch.uint8).view(size_k // 16, 2, size_n // 64, 4, 2, 8, 4).unbind(1)
@@ -125,6 +128,19 @@ def per_token_group_fp8_quant_packed(x: torch.Tensor, out: torch.Tensor, scales:
 
 
 @kernel
+def per_token_group_quant(x: torch.Tensor, out: torch.Tensor, scales: torch.Tensor, rows: torch.Tensor, expected_rows: int) -> None:
+    """Follows SGLang's per_token_group_quant.cuh, for whole matrices in groups of 32 with packed exponents."""
+    assert (rows == x.shape[-2]).all() and scales.dtype == torch.int32 and scales.shape[-1] * 4 * 32 == x.shape[-1]
+    scales.copy_(pack_ue8m0(_quantise_groups(x, out, 32, 1e-10, 448, True)))
+
+
+@kernel
+def per_tensor_quant_fp8(x: torch.Tensor, out: torch.Tensor, scale: torch.Tensor) -> None:
+    """Follows SGLang's per_tensor_quant_fp8.cuh, for a given scale."""
+    out.copy_((x.float() * scale.reciprocal()).clamp(-448, 448))
+
+
+@kernel
 def fp8_gemm_nt(a: tuple[torch.Tensor, torch.Tensor], b: tuple[torch.Tensor, torch.Tensor], out: torch.Tensor, **_: Any) -> None:
     """DeepGEMM's product of a and the transpose of b, each given as values and scales. It sums in another order."""
     def dequantise(values: torch.Tensor, scales: torch.Tensor) -> torch.Tensor:
@@ -134,3 +150,8 @@ def fp8_gemm_nt(a: tuple[torch.Tensor, torch.Tensor], b: tuple[torch.Tensor, tor
         return values.float() * scales[torch.arange(rows) // (1 if len(scales) == rows else 128)][:, torch.arange(columns) // 128]
 
     out.copy_(dequantise(*a) @ dequantise(*b).T)
+
+
+@kernel
+def warm_up(*args: Any, **kwargs: Any) -> None:
+    """A kernel that an engine runs on zeros while it loads, and whose results it drops."""
