@@ -42,11 +42,14 @@ def _when_loaded(setup: Setup, model: Model, group: Group) -> str:
 
 
 def _made_into_numbers(model: Model) -> Iterator[str]:
-    """The scalars that the loader has read, in groups whose modules keep a Python number that it has set."""
+    """The scalars that the loader has read, and whose own modules keep a Python number that it has set."""
     for group in model.groups:
-        if not group.captured and any(unloaded.has_new_number() for _, unloaded in group.modules.values()):
-            yield from (name for name in group.names
-                        if model.plans[name].reason is Reason.VALUES and prod(model.plans[name].found.shape) == 1)
+        keeping = {name for name, (_, unloaded) in group.modules.items() if unloaded.has_new_number()}
+        for name in group.names if keeping and not group.captured else ():
+            plan, parameter = model.plans[name], model.watched.roots[name].place[0]
+            is_kept = not parameter or parameter.rpartition(".")[0] in keeping
+            if is_kept and plan.reason is Reason.VALUES and prod(plan.found.shape) == 1:
+                yield name
 
 
 def list_costs(setup: Setup, models: Sequence[Model], restarts_for_tables: bool = False) -> list[str]:
