@@ -47,7 +47,6 @@ for gpu in "sm90", "sm100":
     NOT_RUN["vllm", gpu, "qwen3-moe/mxfp8-miles"] = NotRun("w2_weight_scale_inv", "stock vLLM knows these scales only as weight_scale")
 for form in "mxfp8", "mxfp8-miles":
     NOT_RUN["sglang", "sm90", f"qwen3-moe/{form}"] = NotRun("Minimum capability: 100", "stock SGLang needs Blackwell for mxfp8")
-NOT_RUN["vllm", "sm90", "qwen3-moe/mxfp8"] = NotRun("AssertionError: ", "the mock GPU has no stand-in for Marlin's layout of 8 bits")
 NO_FORWARD_PASS = "the stock engine's forward pass needs a kernel that the mock GPU lacks"
 NOT_STARTED = NOT_RUN | {
     ("sglang", "sm100", "qwen3/fp8-tensor"): NotRun("must be on the same CUDA device", NO_FORWARD_PASS),

@@ -44,10 +44,10 @@ def cost_of(model: Any) -> str:
             runs_loader.append(sizes)
     if copied["scales"] < (total["experts"] + total["dense"]) / 100:
         del copied["scales"]
-    routes = {kind: "fast" if slow[kind] < copied[kind] / 10 else "loader" for kind in ("experts", "dense", "scales") if copied[kind]}
-    parts = ["some " * (kind != "scales" and copied[kind] < 0.6 * total[kind]) + f"{kind}: {route}" for kind, route in routes.items()]
-    has_more = any(all(routes.get(kind) != "loader" for kind in +sizes) for sizes in runs_loader)
-    return (", ".join(parts) or "in place") + " †" * has_more
+    kinds = [kind for kind in ("experts", "dense", "scales") if copied[kind]]
+    slow_kinds = {kind for kind in kinds if slow[kind] >= copied[kind] / 10}
+    parts = ["some " * (kind != "scales" and copied[kind] < 0.6 * total[kind]) + kind + "‡" * (kind in slow_kinds) for kind in kinds]
+    return (", ".join(parts) or "none") + "†" * any(slow_kinds.isdisjoint(+sizes) for sizes in runs_loader)
 
 
 def promised() -> dict[tuple[str, str], str]:

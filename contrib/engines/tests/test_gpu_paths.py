@@ -174,7 +174,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         status = fleet.islands[0].must_status()["engine"]
         notice = status["notice"] or ""
         assert ("needs a restart" in notice) == bool(ours.by_disk()), notice
-        assert "between steps" in notice or not ("loader" in cost or "†" in cost), notice
+        assert "between steps" in notice or not ("‡" in cost or "†" in cost), notice
         session.close()
     return {"cost": cost, "twins": twins, "bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader")},
             "no_fast_path": [group.names[0] for group in ours.groups if group not in ours.fast_paths],
@@ -214,7 +214,7 @@ def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
         result |= forked(log, follow_versions, engine, checkpoints, fresh)
         if real := real_shapes.MODELS.get(case.partition("/")[0]):
             result["scaled"] = scaled(real, checkpoints, result)
-        promised = PROMISED.get((CASES.get(case), platform_title(name, gpu)), result["cost"])
+        promised = PROMISED.get((CASES.get(case), platform_title(name, gpu)), "none" if case.endswith("/bf16") else result["cost"])
         assert result["cost"] == promised, f"a step costs {result['cost']!r}, but the manual says {promised!r}"
         result["outcome"] = "ok"
     except AssertionError as error:
@@ -310,7 +310,8 @@ def main() -> int:
     bad = [f"{result['engine']} {result['gpu']} {result['case']}" for result in results if "error" in result]
     passed = sum(result["outcome"] == "ok" and "error" not in result for result in results)
     print(table(results))
-    if unlisted := [case for case in cases if case in CASES and CASES[case] not in {title for title, _ in PROMISED}]:
+    listed = {title for title, _ in PROMISED}
+    if unlisted := [case for case in cases if case in CASES and CASES[case] not in listed and not case.endswith("/bf16")]:
         print("The manual's table has no row for", ", ".join(unlisted))
     print(f"{passed} cases passed, {len(results) - passed - len(bad)} cannot be run, {len(bad)} failed", *bad, sep="\n  ")
     return 1 if bad else 0

@@ -1,4 +1,22 @@
-"""Decides whether an updated engine equals a fresh start. contrib/engines/README explains the rules."""
+"""Decides whether an updated engine equals a fresh start.
+
+Each engine is examined after one request and again after others. A tensor that differs between the two is scratch memory, and is
+ignored, as are 64-bit indices and addresses. The walk also covers the variables of Python modules, which the plugin cannot see. If
+any other tensor differs from the fresh start's, a second fresh start decides:
+
+    The tensor is                                     The fresh starts agree   They do not
+    a parameter                                       wrong                    undecided
+    made by loading, and changed by the update        wrong                    undecided
+    made by loading, and not changed by the update    undecided                ignored
+    made in warm-up, and changed by the update        undecided                ignored
+    made in warm-up, and not changed by the update    listed, but passes       ignored
+
+If the log probabilities differ, every tensor on which the fresh starts agree counts as wrong. On a GPU, where each start tunes its
+own kernels, a difference of less than a quarter of the change's effect is only undecided. A stale value passes only if it has no
+effect on the requests beyond the kernels' spread, and is in the last row, is also written by requests, is a Python number, or is
+held by compiled code alone. The KV cache's scales are left as they are. A parameter whose padding the loader does not fill may be
+called wrong.
+"""
 
 from __future__ import annotations
 

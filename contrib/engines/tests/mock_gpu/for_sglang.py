@@ -33,7 +33,7 @@ def install(directory: Path) -> None:
 
     utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(
         name, gptq_marlin_repack=gptq_marlin_repack, per_token_group_quant=operators.per_token_group_quant,
-        per_tensor_quant_fp8=operators.per_tensor_quant_fp8)
+        per_tensor_quant_fp8=lambda x, out, scale: operators.static_scaled_fp8_quant(out, x, scale))
     importlib.import_module("sglang.kernels.jit.utils.occupancy").load_jit = utils.load_jit
     from sglang.srt.distributed import bootstrap
     from sglang.srt.layers.quantization import mxfp4

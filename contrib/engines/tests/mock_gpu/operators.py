@@ -135,12 +135,6 @@ def per_token_group_quant(x: torch.Tensor, out: torch.Tensor, scales: torch.Tens
 
 
 @kernel
-def per_tensor_quant_fp8(x: torch.Tensor, out: torch.Tensor, scale: torch.Tensor) -> None:
-    """Follows SGLang's per_tensor_quant_fp8.cuh, for a given scale."""
-    out.copy_((x.float() * scale.reciprocal()).clamp(-448, 448))
-
-
-@kernel
 def fp8_gemm_nt(a: tuple[torch.Tensor, torch.Tensor], b: tuple[torch.Tensor, torch.Tensor], out: torch.Tensor, **_: Any) -> None:
     """DeepGEMM's product of a and the transpose of b, each given as values and scales. It sums in another order."""
     def dequantise(values: torch.Tensor, scales: torch.Tensor) -> torch.Tensor:
