@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import urllib.parse
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from .pool import Pool, default_url
@@ -15,9 +16,9 @@ _ROLE = "rollout"
 
 def _load_first_adapter(pool: Pool, server_args: dict[str, Any]) -> None:
     """AReaL gives its servers the untrained adapter at their start, as NAME=DIRECTORY, and its first rollouts ask for that."""
-    for route, option in ("/v1/load_lora_adapter", "lora_modules"), ("/load_lora_adapter", "lora_paths"):
-        for name, _, path in (entry.partition("=") for entry in server_args.get(option) or ()):
-            pool._post(route, {"lora_name": name, "lora_path": path}, None)
+    for entry in server_args.get("lora_modules") or server_args.get("lora_paths") or ():
+        name, _, directory = entry.partition("=")
+        pool.load_adapter(name, Path(directory))
 
 
 def _refuse_second_version(*_: Any, **__: Any) -> None:
