@@ -105,7 +105,8 @@ def batches(groups: Iterable[Group], limit: int = _BATCH_BYTES) -> Iterator[list
 def _fp8_in_place(group: Group) -> set[int]:
     """The loader gets decoys for the weights in fp8 that it has so far left as they were, and which are patched in place.
 
-    Both engines requantise fused weights as soon as their scales differ, which must not happen to the weights that they serve."""
+    Both engines requantise fused weights as soon as their scales differ, which must not happen to the weights that they serve.
+    The loader also needs a weight in the shape that it had before loading."""
     keys = {key for _, unloaded in group.modules.values() for key in unloaded.fp8_matrices()}
     return set() if group.captured else keys - group.fresh
 

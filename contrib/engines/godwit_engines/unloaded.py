@@ -86,11 +86,14 @@ class Unloaded:
         return before - {key_of(t) for t in tensors_of(module).values()}
 
     def fp8_matrices(self) -> set[int]:
-        """The storages of its parameters in fp8 that may have one scale for each matrix, which has fewer dimensions than they do."""
-        parameters = [(v, len(v.view[1])) for _, state in self._before for v in state.values()
+        """The storages of its parameters in fp8 that loading has reshaped, or that may have one scale for each matrix.
+
+        Such a scale has fewer dimensions than its weight."""
+        parameters = [(v, contents(holder).get(name)) for holder, state in self._before for name, v in state.items()
                       if isinstance(v, _Blank) and issubclass(v.kind, nn.Parameter)]
-        fewest = min((count for v, count in parameters if v.dtype == torch.float32), default=math.inf)
-        return {v.key for v, count in parameters if v.dtype == torch.float8_e4m3fn and count > fewest and v.size >= 127}
+        fewest = min((len(v.view[1]) for v, _ in parameters if v.dtype == torch.float32), default=math.inf)
+        return {v.key for v, now in parameters if v.dtype == torch.float8_e4m3fn and v.size >= 127 and (
+            len(v.view[1]) > fewest or (isinstance(now, torch.Tensor) and (now.shape, now.stride()) != v.view[1:]))}
 
     def views(self) -> set[int]:
         """The storages that the module held before loading in tensors other than parameters."""
