@@ -93,22 +93,23 @@ def batches(groups: Iterable[Group], limit: int = _BATCH_BYTES) -> Iterator[list
     batch: list[Group] = []
     total = 0
     for group in groups:
-        if batch and total + group.size > limit:
+        size = group.size + sum(_fp8_in_place(group).values())  # A few bytes of scales may need the decoy of a whole weight.
+        if batch and total + size > limit:
             yield batch
             batch, total = [], 0
         batch.append(group)
-        total += group.size
+        total += size
     if batch:
         yield batch
 
 
-def _fp8_in_place(group: Group) -> set[int]:
+def _fp8_in_place(group: Group) -> dict[int, int]:
     """The loader gets decoys for the weights in fp8 that it has so far left as they were, and which are patched in place.
 
     Both engines requantise fused weights as soon as their scales differ, which must not happen to the weights that they serve.
-    The loader also needs a weight in the shape that it had before loading."""
-    keys = {key for _, unloaded in group.modules.values() for key in unloaded.fp8_matrices()}
-    return set() if group.captured else keys - group.fresh
+    The loader also needs a weight in the shape that it had before loading. Returns their sizes, by storage."""
+    return {key: size for _, unloaded in group.modules.values() for key, size in unloaded.fp8_matrices().items()
+            if not group.captured and key not in group.fresh}
 
 
 def _as_decoy(memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -138,7 +139,7 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
     undo: dict[Group, list[tuple[torch.Tensor, torch.Tensor]]] = {group: [] for group in groups}
     storages: dict[int, torch.Tensor] = {}
-    beside = {group: _fp8_in_place(group) for group in groups}
+    beside = {group: set(_fp8_in_place(group)) for group in groups}
     device = next((p.device for module in modules.values() for p in module.parameters(recurse=False) if not p.is_meta), "cpu")
     try:
         for group in groups:

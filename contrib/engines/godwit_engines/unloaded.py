@@ -85,14 +85,14 @@ class Unloaded:
         before = {v.key for _, state in self._before for v in state.values() if isinstance(v, _Blank)}
         return before - {key_of(t) for t in tensors_of(module).values()}
 
-    def fp8_matrices(self) -> set[int]:
-        """The storages of its parameters in fp8 that loading has reshaped, or that may have one scale for each matrix.
+    def fp8_matrices(self) -> dict[int, int]:
+        """The sizes, by storage, of its parameters in fp8 that loading has reshaped, or that may have one scale for each matrix.
 
         Such a scale has fewer dimensions than its weight."""
         parameters = [(v, contents(holder).get(name)) for holder, state in self._before for name, v in state.items()
                       if isinstance(v, _Blank) and issubclass(v.kind, nn.Parameter)]
         fewest = min((len(v.view[1]) for v, _ in parameters if v.dtype == torch.float32), default=math.inf)
-        return {v.key for v, now in parameters if v.dtype == torch.float8_e4m3fn and v.size >= 127 and (
+        return {v.key: v.size for v, now in parameters if v.dtype == torch.float8_e4m3fn and v.size >= 127 and (
             len(v.view[1]) > fewest or (isinstance(now, torch.Tensor) and (now.shape, now.stride()) != v.view[1:]))}
 
     def views(self) -> set[int]:

@@ -23,6 +23,7 @@ from torch import nn
 
 sys.path[:0] = map(str, PATHS)
 from godwit_engines._fast_path import FastPath
+from godwit_engines.groups import batches
 from godwit_engines.loading import Watched
 from godwit_engines.models import Model
 from godwit_engines.reachable import digests
@@ -263,7 +264,7 @@ class Stopped(Exception):
 
 
 @contextmanager
-def serving(work, *kinds):
+def serving(work, *kinds, look_at=lambda _: None):
     """Yields the tensors, a function that serves them and returns the layers that went through the loader, and the host."""
     def write(number):
         (directory := work / f"v{number}").mkdir()
@@ -301,6 +302,7 @@ def serving(work, *kinds):
         session.models.append(Model(watched, session.checkpoint, load, net.load))
         session.finish(lambda: None)
         session.attach(60)
+        look_at(session.models[0])
         yield tensors, step, fleet.islands[0]
         session.close()
 
@@ -420,6 +422,17 @@ def scales_of_fused_weights_part(work):
             raise AssertionError("the engine has taken the version")
 
 
+def decoys_count_in_a_batch(work):
+    """The scales of all layers together are smaller than the decoy of one."""
+    def check(model):
+        decoy = EXPERTS * 64 * 64
+        assert sum(group.size for group in model.groups) < decoy
+        assert [len(list(batches(model.groups, limit))) for limit in (decoy, 4 * decoy)] == [3, 1]
+
+    with serving(work, *[RequantisedIfScalesDiffer] * 3, look_at=check):
+        pass
+
+
 def mxfp4(work):
     with serving(work, Shuffled, Expanded, Shuffled, Expanded) as (tensors, step, _):
         train(tensors, 1.1)
@@ -480,7 +493,7 @@ def main():
     torch.set_num_threads(1)
     for story in (other_branch, slices, widened_scales, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks,
                   scales_near_a_power_of_two, narrow_scales, latent_attention, dequantised, scales_of_fused_weights_part, mxfp4,
-                  many_changes, another_worker, time_lost):
+                  decoys_count_in_a_batch, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             torch.manual_seed(0)
