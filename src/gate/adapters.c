@@ -61,6 +61,10 @@ static int stands_in(const struct gw_adapter_table *t, const struct gw_adapter_r
 static void tidy(struct gw_adapter_table *t)
 {
 	for (struct gw_adapter_row *r = t->rows; r < t->rows + t->n; r++) {
+		if (gw_adapter_is_misread(&r->is.misreading, t->kind)) {
+			r->refusal = gw_adapter_refuse_misread(&r->is.misreading, t->kind);
+			r->failures = 1;
+		}
 		r->retired = !r->listed && (r->retired || !stands_in(t, r));
 		if (!r->listed && !r->loaded && !r->users)
 			*r = (struct gw_adapter_row){.retired = 1};
@@ -101,7 +105,8 @@ void gw_adapter_table_engine_is_back(struct gw_adapter_table *t)
 
 static int fits(const struct gw_adapter_table *t, const struct gw_adapter *a)
 {
-	return a->ready && !memcmp(a->run, t->run, sizeof t->run) && a->from <= t->base && t->base <= a->to;
+	return a->ready && !memcmp(a->run, t->run, sizeof t->run) && a->from <= t->base && t->base <= a->to &&
+	       !gw_adapter_is_misread(&a->misreading, t->kind);
 }
 
 static void write_load(const struct gw_adapter_table *t, struct gw_adapter_ask *ask)

@@ -10,7 +10,7 @@
 #ifndef GW_GATE_ADAPTERS_H
 #define GW_GATE_ADAPTERS_H
 
-#include "gate/adapter_refusal.h"
+#include "gate/adapter_misreading.h"
 #include "gate/route.h"
 #include "gate/splice.h"
 #include "trust/manifest.h"
@@ -25,6 +25,7 @@ struct gw_adapter {
 	int ready; /* the folder is verified, and this is known of its base: */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t from, to;
+	struct gw_adapter_misreading misreading;
 };
 
 struct gw_adapter_row {

@@ -16,9 +16,9 @@ WEIGHTS, MODULE, MOST = "adapter_model.safetensors", "base_model.model.model.lay
 RNG = np.random.default_rng(1)
 
 
-def adapter(folder: Path, factors: str = "AB") -> Path:
+def adapter(folder: Path, factors: str = "AB", module: str = MODULE) -> Path:
     shapes = {"A": (4, 1024), "B": (512, 4)}
-    write_shard(folder / WEIGHTS, {f"{MODULE}.lora_{f}.weight": RNG.integers(0, 65536, shapes[f], "u2") for f in factors})
+    write_shard(folder / WEIGHTS, {f"{module}.lora_{f}.weight": RNG.integers(0, 65536, shapes[f], "u2") for f in factors})
     (folder / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
     return folder
 
@@ -159,6 +159,26 @@ class Story:
         i.serves("more", 0, self.code)
         ends(self.trainer, 0, [], "seed", "withdraw", "more")
 
+    def misread_by_an_engine(self) -> None:
+        """PEFT writes every setting, also for a plain adapter."""
+        plain = {"peft_type": "LORA", "r": 4, "bias": "none", "use_rslora": False, "alpha_pattern": {}, "rank_pattern": {},
+                 "modules_to_save": None, "layer_replication": []}
+        changes = [{"use_rslora": True}, {"alpha_pattern": {"down_proj": 64}}, {"modules_to_save": ["norm"]}, {"bias": "all"}, {}]
+        for version, change in enumerate(changes):
+            folder = adapter(self.top / "scaled")
+            (folder / "adapter_config.json").write_text(json.dumps(plain | change, indent=2))
+            self.publish(folder)
+            self.vllm.serves("scaled", version, folder)
+            for setting in change:
+                self.sglang.refuses("scaled", True, f"SGLang does not read {setting}")
+                self.sglang.shows("scaled", version, "refused", self.trainer)
+                check(not any(label.startswith("scaled") for label in self.sglang.loaded()), f"loaded with {setting}")
+        self.sglang.serves("scaled", version, folder)
+        self.publish(adapter(folder, module=f"_orig_mod.{MODULE}"))  # as saved from a compiled model
+        self.sglang.serves("scaled", version + 1, folder)
+        self.vllm.refuses(f"scaled@{version + 1}", True, "names contain _orig_mod.")
+        ends(self.trainer, 0, [], "seed", "withdraw", "scaled")
+
     def rewound(self) -> None:
         """An abandoned version does not stand in, whether the new one has the same number or a lower one."""
         i = self.vllm
@@ -236,8 +256,8 @@ def test() -> None:
         (trainer.fleet.root / "mirror").mkdir()
         trainer.set("publish", mirror=str(trainer.fleet.root / "mirror"))  # from its next start on
         s = Story(trainer)
-        in_order(s.refusals, s.fresh_islands, s.signed, s.next_version, s.engine_without_adapters, s.rewound, s.base_moves,
-                 s.restarts, s.many)
+        in_order(s.refusals, s.fresh_islands, s.signed, s.next_version, s.engine_without_adapters,
+                 s.misread_by_an_engine, s.rewound, s.base_moves, s.restarts, s.many)
 
 
 main(test)

@@ -32,6 +32,7 @@ struct gw_adapters {
 	char label[256];
 	struct gw_held *held; /* NULL: removes */
 	struct gw_model_print print;
+	struct gw_adapter_misreading misreading;
 	struct gw_diag why;
 	int busy;
 
@@ -79,6 +80,18 @@ static int write_folder(struct gw_adapters *a, const struct gw_patch *pt, const 
 	return err ? err : gw_disk_apply(pt, NULL, env->fs, env->pool, NULL, path, NULL, &a->why);
 }
 
+static int inspect_folder(struct gw_adapters *a, const char *path)
+{
+	struct gw_checkpoint *c;
+	const int err = gw_checkpoint_open(&c, a->env->fs, path, &a->why);
+
+	if (err)
+		return err;
+	a->misreading = gw_adapter_find_misreading(c);
+	gw_checkpoint_close(c);
+	return 0;
+}
+
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_adapters *a = (struct gw_adapters *)(void *)job;
@@ -95,7 +108,7 @@ static int work(struct gw_job *job, unsigned worker)
 		return err;
 	err = write_folder(a, pt, path);
 	gw_patch_close(pt);
-	return err;
+	return err ? err : inspect_folder(a, path);
 }
 
 /* --- folders --- */
@@ -120,6 +133,7 @@ static void done(struct gw_job *job, int err)
 		gw_objects_doubt(a->objects, &a->held->id);
 	} else if (i < a->listed.n) {
 		a->listed.is[i].ready = 1;
+		a->listed.is[i].misreading = a->misreading;
 	}
 	gw_held_free(a->held);
 	a->held = NULL;

@@ -1,0 +1,84 @@
+#include "gate/adapter_misreading.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "gate/pick.h"
+#include "weights/json.h"
+
+/* PEFT writes every setting, and those that are not in use as null, false, "none" or an empty collection. */
+static int is_in_use(struct gw_bytes value)
+{
+	char text[8];
+	struct gw_json j;
+	int first;
+
+	gw_json_init(&j, value.p, value.n);
+	first = gw_json_peek(&j);
+	if (first == '{' || first == '[') {
+		gw_json_open(&j, (char)first);
+		return gw_json_more(&j, first == '{' ? '}' : ']');
+	}
+	return value.n && gw_pick_boolean(value) != 0 &&
+	       !(gw_pick_text(value, text, sizeof text) && !strcmp(text, "none"));
+}
+
+/* SGLang 1.0 reads r, lora_alpha, target_modules and use_dora (srt/lora/lora_config.py). */
+static const char *find_unread_setting(struct gw_bytes config)
+{
+	static const char *const settings[] = {"use_rslora",
+					       "rank_pattern",
+					       "alpha_pattern",
+					       "modules_to_save",
+					       "bias",
+					       "lora_bias",
+					       "layer_replication",
+					       "use_bdlora",
+					       "use_qalora",
+					       "alora_invocation_tokens",
+					       "trainable_token_indices"};
+
+	for (size_t i = 0; i < sizeof settings / sizeof settings[0]; i++)
+		if (is_in_use(gw_pick(config, settings[i])))
+			return settings[i];
+	return NULL;
+}
+
+/* vLLM 0.36 checks only the last part of a module's name, and leaves out a module that the model does not have. */
+static const char *find_wrapper(const struct gw_checkpoint *c)
+{
+	static const char *const wrappers[] = {"_orig_mod.", "_fsdp_wrapped_module.", "_checkpoint_wrapped_module."};
+
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
+		for (size_t k = 0; k < sizeof wrappers / sizeof wrappers[0]; k++)
+			if (strstr(gw_checkpoint_tensor(c, i)->name, wrappers[k]))
+				return wrappers[k];
+	return NULL;
+}
+
+struct gw_adapter_misreading gw_adapter_find_misreading(const struct gw_checkpoint *c)
+{
+	const struct gw_other_file *config = gw_checkpoint_find_other(c, "adapter_config.json");
+
+	return (struct gw_adapter_misreading){
+		.unread_setting = config ? find_unread_setting((struct gw_bytes){config->p, config->bytes}) : NULL,
+		.wrapper = find_wrapper(c)};
+}
+
+int gw_adapter_is_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)
+{
+	return (kind == GW_KIND_SGLANG ? m->unread_setting : m->wrapper) != NULL;
+}
+
+struct gw_adapter_refusal gw_adapter_refuse_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)
+{
+	const int is_sglang = kind == GW_KIND_SGLANG;
+	struct gw_adapter_refusal r = {.is_final = 1};
+
+	(void)snprintf(r.reason, sizeof r.reason, "%s %s, and would serve other weights",
+		       is_sglang ? "SGLang does not read" : "vLLM ignores tensors whose names contain",
+		       is_sglang ? m->unread_setting : m->wrapper);
+	(void)snprintf(r.cure, sizeof r.cure, "%s",
+		       is_sglang ? "publish merged weights instead" : "save the adapter from the unwrapped model");
+	return r;
+}
