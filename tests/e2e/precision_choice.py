@@ -10,7 +10,7 @@ import re
 import signal
 import sys
 
-from harness import SERIES, WITH_GPU, User, apart, free_port, install_mock, main, until
+from harness import SERIES, WITH_GPU, Host, User, apart, free_port, install_mock, main, until
 from harness.serving import get, says, serving
 from upgrade import old_build
 
@@ -112,16 +112,34 @@ def the_engine_loads_the_precision() -> None:
         assert served_by(island, "sglang", "--fails-in", "load_model=compressed-tensors") == "tiny"
 
 
+def a_running_engine_follows_its_host() -> None:
+    with User() as trainer, User() as island:
+        token = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8")["token"]
+        trainer.run("seed", "publish", SERIES / "v0")
+        install_mock(island, "vllm")
+        assert "serves tiny.fp8." in choose(island, 90, "--join", token, "--name", "first")
+        log = island.home / "serve.log"
+        island.start(log, "serve", "vllm")
+        serving(log, 1)
+        os.kill(Host(island, "first").daemon(), signal.SIGKILL)  # A new daemon with the same policy is no reason for a restart.
+        serving(log, 2)
+        assert "has to be restarted" not in log.read_text()
+        choose(island, 90, "--precision", "bf16")
+        words = get(serving(log, 3) + "/v1/models")["words"]
+        assert "other weights to serve" in log.read_text() and "/tiny/" in words[1], words
+
+
 def precisions_change_in_a_mesh_that_runs() -> None:
     with User() as trainer, User() as island:
         trainer.run("up", "--publish", "tiny")
         trainer.run("mesh", "invite", "-o", island.home / "token")
         assert "serves tiny.\n" in choose(island, 100, "--join", "token", "--name", "first")
+        assert "give --precisions bf16,fp8" in trainer.run("up", "--precisions", "fp8")
         assert "fp9" in trainer.run("up", "--precisions", "bf16,fp9", code=7)
         assert "cannot read" in trainer.run("up", "--precisions", f"bf16,fp8={trainer.home}/missing", code=2)
-        trainer.run("up", "--precisions", "bf16,fp8,nvfp4")
+        assert "no further versions" not in trainer.run("up", "--precisions", "bf16,fp8,nvfp4")
         trainer.run("down")
-        trainer.run("up", "--precisions", "bf16,fp8")
+        assert re.findall(r"(\S+) gets no further versions", trainer.run("up", "--precisions", "bf16,fp8")) == ["tiny.nvfp4"]
         assert "serves tiny.fp8." in choose(island, 100, "--join", "token", "--name", "second")
         until("the first island has heard",
               lambda: "serves tiny.fp8." in choose(island, 100, "--name", "first", "--precision", "auto"))
@@ -130,7 +148,7 @@ def precisions_change_in_a_mesh_that_runs() -> None:
         trainer.run("mesh", "rotate", keys, "--release", "tiny=new.key.pub")
         assert "mesh spread" in trainer.run("up", "--precisions", "bf16,int4", code=None)
         (trainer.home / "new.key").replace(keys / "release-tiny.key")
-        trainer.run("mesh", "spread", keys / "root.v4")
+        trainer.run("mesh", "spread", keys / "root.v5")
         trainer.run("down")
         trainer.run("up")
         trainer.run("seed", "publish", SERIES / "v0")
@@ -170,4 +188,5 @@ if __name__ == "__main__" and "--with-older" in sys.argv:
 elif __name__ == "__main__":
     main(lambda: apart(an_island_takes_the_best_precision, precisions_change_in_a_mesh_that_runs, similar_names_are_no_precisions,
                        an_island_chooses_behind_a_relay, nvfp4_is_first_only_with_quantised_activations,
-                       the_precision_fits_the_gpus_that_the_engine_uses, the_engine_loads_the_precision))
+                       the_precision_fits_the_gpus_that_the_engine_uses, the_engine_loads_the_precision,
+                       a_running_engine_follows_its_host))

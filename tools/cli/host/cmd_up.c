@@ -222,6 +222,12 @@ static int check_precisions(struct host *h)
 
 	if (err || !arg_value(h->a, "precisions"))
 		return err;
+	if (gw_config_precisions(all, &h->cfg, h->cfg.publish_policy) == 1 && all->format[0] &&
+	    strcmp(all->format, "bf16") != 0)
+		(void)fprintf(stderr,
+			      "Warning: nothing is converted to %s, which only names what you publish. To make it from "
+			      "bf16, give --precisions bf16,%s.\n",
+			      all->name, all->name);
 	for (unsigned i = gw_config_precisions(all, &h->cfg, h->cfg.publish_policy); i--;)
 		if (all[i].reference[0] && access(all[i].reference, R_OK))
 			return gw_diag_set(&h->a->why, GW_EINVAL, "--precisions: cannot read %s: %s", all[i].reference,

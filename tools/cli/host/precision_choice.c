@@ -26,7 +26,7 @@ static const struct preference {
 	const char *family;
 	int capability;
 	int needs_activations;	  /* The row counts only for a precision that quantises its activations. */
-	const char *unfit_engine; /* SGLang loads the experts of few models from mxfp4. */
+	const char *unfit_engine; /* SGLang loads the experts of few models from mxfp4, and mxfp8 only on Blackwell. */
 } preferences[] = {
 	{.family = "nvfp4", .capability = 100, .needs_activations = 1},
 	{.family = "mxfp4", .capability = 100, .needs_activations = 1},
@@ -37,7 +37,7 @@ static const struct preference {
 	{.family = "int4", .capability = 80},
 	{.family = "bf16", .capability = 80},
 	{.family = "fp8", .capability = 80},
-	{.family = "mxfp8", .capability = 80},
+	{.family = "mxfp8", .capability = 80, .unfit_engine = "sglang"},
 	{.family = "nvfp4", .capability = 80},
 	{.family = "mxfp4", .capability = 80},
 };

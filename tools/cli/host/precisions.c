@@ -108,6 +108,26 @@ static int declare_the_same(const struct host *h, const struct gw_root *a, const
 	return !memcmp(&of_a, &of_b, sizeof of_a);
 }
 
+static void warn_of_dropped(const struct gw_root *before, const struct gw_root *after)
+{
+	struct declared_precisions old, kept;
+
+	record_precisions(&old, before);
+	record_precisions(&kept, after);
+	for (unsigned i = 1; i < old.n; i++) { /* The first one is the model's own policy, which stays. */
+		int is_kept = 0;
+
+		for (unsigned k = 0; k < kept.n; k++)
+			is_kept |= !strcmp(old.policy[i], kept.policy[k]);
+		if (!is_kept)
+			(void)fprintf(
+				stderr,
+				"Warning: %s gets no further versions. On each island that serves it, run `godwit up "
+				"--precision auto`.\n",
+				old.policy[i]);
+	}
+}
+
 static int take_root(struct host *h, const char *path)
 {
 	struct args spread = {.cmd = &cmd_mesh_spread, .fs = h->a->fs};
@@ -156,5 +176,7 @@ int precisions_declare(struct host *h)
 			h->keys);
 	if (!err)
 		err = take_root(h, path);
+	if (!err)
+		warn_of_dropped(&current, &next);
 	return err ? gw_diag_wrap(&h->a->why, err, "cannot declare the precisions") : 0;
 }

@@ -1,13 +1,26 @@
 /* What `godwit serve` adds to its host's choice of a precision (precision_choice.h). */
 #include <stdio.h>
+#include <string.h>
 
 #include "tools/cli/host/supervise.h"
 
-/* Returns whether `godwit up` keeps the host. It must be closed in either case. */
+/* Returns whether this command may choose for the host, which must be closed in either case. The engines behind several
+ * gates have one policy, and might each want another. */
 static int open_own_host(const struct serve *s, struct args *quiet, struct host *h)
 {
 	*quiet = (struct args){.fs = s->a->fs};
-	return !host_open(h, quiet, s->host) && s->host[0];
+	return !host_open(h, quiet, s->host) && s->host[0] && !strchr(s->cfg.gate_listen, ',');
+}
+
+int serve_has_other_policy(const struct serve *s)
+{
+	struct args quiet = {.fs = s->a->fs};
+	struct host h;
+	const int has = !host_open(&h, &quiet, s->host) && s->host[0] && h.cfg.serve_policy[0] &&
+			strcmp(h.cfg.serve_policy, s->cfg.serve_policy) != 0;
+
+	host_close(&h);
+	return has;
 }
 
 int serve_wants_other_precision(const struct serve *s)
@@ -17,7 +30,7 @@ int serve_wants_other_precision(const struct serve *s)
 	const int wants = open_own_host(s, &quiet, &h) && precision_is_outdone(&h, engine_needs(&s->engine));
 
 	host_close(&h);
-	return wants;
+	return wants || serve_has_other_policy(s);
 }
 
 /* The hosts of one engine must agree, and only one of them may have seen its loader fail. */
@@ -53,7 +66,8 @@ void serve_settle_precision(const struct serve *s)
 	struct args quiet;
 	struct host h;
 
-	if (open_own_host(s, &quiet, &h))
+	(void)open_own_host(s, &quiet, &h);
+	if (s->host[0])
 		precision_settle(&h);
 	host_close(&h);
 }

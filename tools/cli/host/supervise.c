@@ -461,6 +461,11 @@ static void judge(const struct supervisor *v, struct attempt *t)
 		engine_kill(&v->s->engine); /* Its workers wait for the stream, and have no requests to finish. */
 		return;
 	}
+	if (now->has_answered && now->daemon != t->announced_by && serve_has_other_policy(v->s)) {
+		(void)snprintf(t->reason, sizeof t->reason, "`godwit up` has given its host other weights to serve");
+		t->is_planned = 1;
+		return;
+	}
 	compare_files(v, t);
 	/* The daemon closes the gate when the requests that need the old version have ended. */
 	t->is_planned = t->changed[0] && (!t->announced || (now->has_answered && !now->gate_is_ready));

@@ -23,6 +23,8 @@ int supervise(struct serve *s);
 
 /* --- the host's precision, while that choice is open (serve_precision.c) --- */
 
+/* Returns whether `godwit up` has changed the host's policy since s->cfg was read. */
+int serve_has_other_policy(const struct serve *s);
 int serve_wants_other_precision(const struct serve *s);
 /* Returns whether another precision is left to try. */
 int serve_rule_out_precision(const struct serve *s, const char *cause);
