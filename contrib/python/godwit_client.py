@@ -78,6 +78,8 @@ class Stamp:
     start: int | None = None
     end: int | None = None
     """None until the end of the reply is read, and where it cannot say."""
+    precision: str | None = field(default=None, compare=False)
+    """Only a pool with declared precisions names it."""
 
     @staticmethod
     def of(headers: Mapping[str, str], body: Any = None) -> Stamp | None:
@@ -88,7 +90,7 @@ class Stamp:
         extra = body if isinstance(body, Mapping) else getattr(body, "model_extra", None) or {}
         latest = low.get("policy-version-latest")
         return Stamp(low["policy-run"], int(low["policy-version"]), None if latest is None else int(latest),
-                     extra.get("weight_version_start"), extra.get("weight_version_end"))
+                     extra.get("weight_version_start"), extra.get("weight_version_end"), low.get("policy-precision"))
 
 
 @dataclass

@@ -1,11 +1,15 @@
 #include "gate/adapter_name.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/hex.h"
+#include "base/map.h"
 #include "gate/pick.h"
 
-enum { ID_DIGITS = 8 };
+#define ALPHANUMERIC "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+
+enum { ID_DIGITS = 8, HASH_DIGITS = 8 };
 
 uint32_t gw_adapter_id(const struct gw_digest *manifest)
 {
@@ -38,13 +42,39 @@ int gw_adapter_name_parse(struct gw_adapter_name *out, const char *text, size_t 
 	if (!name_n || name_n > GW_ADAPTER_NAME_MAX)
 		return 0;
 	memcpy(found.name, text, name_n);
-	if (strspn(found.name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") != name_n)
+	if (strspn(found.name, ALPHANUMERIC "._-") != name_n)
 		return 0;
 	if (at && !gw_pick_digits(at + 1, (size_t)((dot ? dot : end) - at - 1), INT64_MAX, &found.version))
 		return 0;
 	if (dot && !parse_id(dot + 1, (size_t)(end - dot - 1), &found.id))
 		return 0;
 	*out = found;
+	return 1;
+}
+
+int gw_adapter_name_shorten(struct gw_adapter_name *out, const char *text, size_t n)
+{
+	enum { KEPT_MAX = GW_ADAPTER_NAME_MAX - HASH_DIGITS - 1 };
+	char whole[GW_ADAPTER_LONG_NAME_BYTES];
+	const char *kept;
+	size_t length = 0;
+
+	*out = (struct gw_adapter_name){0};
+	for (size_t i = 0; i < n && length < sizeof whole; i++)
+		if (text[i] != '\\' || i + 1 == n || text[i + 1] != '/') /* JSON may escape a slash. */
+			whole[length++] = text[i];
+	if (length == sizeof whole)
+		return 0;
+	whole[length] = 0;
+	kept = strrchr(whole, '/');
+	if (strspn(whole, ALPHANUMERIC "._-/") != length || (!kept && length <= GW_ADAPTER_NAME_MAX))
+		return 0;
+	kept = kept ? kept + 1 : whole;
+	kept += strlen(kept) > KEPT_MAX ? strlen(kept) - KEPT_MAX : 0;
+	kept += strcspn(kept, ALPHANUMERIC); /* A name begins with one of these. */
+	(void)snprintf(out->name, sizeof out->name, "%.*s%s%08x", (int)KEPT_MAX, kept, kept[0] ? "-" : "",
+		       (unsigned)(uint32_t)gw_siphash13(0, 0, whole, length));
+	out->is_shortened = 1;
 	return 1;
 }
 
@@ -60,10 +90,13 @@ void gw_adapter_name_of_request(struct gw_adapter_name *out, const struct gw_spl
 		is_string(body, s->model) ? memrchr(body + s->model.from, ':', s->model.to - s->model.from) : NULL;
 	const struct gw_splice_range value = !colon && is_string(body, s->lora) ? s->lora : s->model;
 	const uint8_t *text;
+	size_t n;
 
 	*out = (struct gw_adapter_name){0};
 	if (!is_string(body, value))
 		return;
 	text = (colon ? colon : body + value.from) + 1;
-	(void)gw_adapter_name_parse(out, (const char *)text, (size_t)(body + value.to - 1 - text));
+	n = (size_t)(body + value.to - 1 - text);
+	if (!gw_adapter_name_parse(out, (const char *)text, n))
+		(void)gw_adapter_name_shorten(out, (const char *)text, n);
 }

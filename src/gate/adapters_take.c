@@ -72,13 +72,17 @@ static int names(const struct gw_adapter_table *t, const uint8_t *body, struct g
 	const uint8_t *p = value.to && body[value.from] == '"'
 				   ? memrchr(body + value.from, after, value.to - 1 - value.from)
 				   : NULL;
+	struct gw_adapter_name shortened;
 
 	if (!p)
 		return 0;
 	*w = (struct word){.at = {(size_t)(p + 1 - body), value.to - 1}};
-	if (w->at.to - w->at.from >= sizeof w->text)
+	if (gw_adapter_name_shorten(&shortened, (const char *)p + 1, w->at.to - w->at.from))
+		memcpy(w->text, shortened.name, sizeof shortened.name);
+	else if (w->at.to - w->at.from < sizeof w->text)
+		memcpy(w->text, p + 1, w->at.to - w->at.from);
+	else
 		return 0;
-	memcpy(w->text, p + 1, w->at.to - w->at.from);
 	w->name_n = strcspn(w->text, "@");
 	for (uint32_t i = 0; i < t->n; i++)
 		if (has_name(&t->rows[i], w))

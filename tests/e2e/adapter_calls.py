@@ -158,6 +158,13 @@ class Story:
             self.serves("r4-a32.0", directory)
         self.load("r4-a32.0", directory := self.adapter("elsewhere"), load_inplace=True)
         self.serves("r4-a32.0", directory)
+        for name in "Qwen/Qwen3-0.6B", "/models/" + "n" * 40:  # Since its pull request 3358, the adapter has the model's name.
+            self.load(name, directory := self.adapter("shadow"), path="/load_lora_adapter")
+            assert self.serves(name, directory, 8) == {self.east} or not self.has_old
+            escaped = body_of("lora=1", model=name).replace(b"/", b"\\/")
+            self.computed_with(Asked(self.fleet.port, escaped).reply(), directory)
+            assert "policy-adapter" not in self.send("Other/Qwen3-0.6B").reply().headers
+            self.call("/v1/unload_lora_adapter", lora_name=name)
 
     def areal_never_unloads(self) -> None:
         for step in range(MOST - 2):  # This is quicker than the call, which waits for the islands.
@@ -175,8 +182,9 @@ class Story:
         (self.root / "link").symlink_to(outside)
         for directory in outside, self.root / "link", self.root / "missing":
             assert "pool.root" in self.load("x", directory, 403)
-        for name in "", "a/b", "x@1", "n" * 33, ".x":
+        for name in "", "a b", "x@1", "n" * 600, ".x":
             assert "name" in self.load(name, self.root / "good", 400)
+        assert "no island knows an adapter of that name" in self.wait("mtah", 0, "--timeout", "300ms", code=5)
         assert "lora_path" in self.call("/v1/load_lora_adapter", 400, lora_name="x")
         assert "not a LoRA adapter" in self.load("x", shutil.copytree(self.fleet.folders[0], self.root / "model"), 400)
         assert not self.listed()
@@ -213,6 +221,11 @@ class Story:
         assert words in self.wait("narrow", 0, code=1) and words in self.east.call("status")
         self.fleet.wait("the pool says why", 60, lambda: b"which the base model has left" in self.send("narrow").reply().body)
         self.serves("open", self.root / "open")
+        status, directory = self.trainer.json("seed", "status", ok=(0, 4)), self.adapter("bound")
+        assert "rewound or replaced" in self.load("bound", directory, 400, base_run="0" * 32)
+        assert "base_version must" in self.load("bound", directory, 400, base_version="x")
+        assert "has left" in self.load("bound", directory, 400, base_version=status["version"] - 1, base_run=status["run"])
+        self.load("bound", self.adapter("bound-next"), base_version=status["version"], base_run=status["run"])
         assert "from version 0 on" in (said := self.east.call("status")) and str(2**63 - 1) not in said, said
 
 

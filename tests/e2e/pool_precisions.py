@@ -72,7 +72,7 @@ class Story(Fleet):
         assert len(runs) == (2 if "--with-older" in sys.argv else 1)
         for name in SERVED:
             for run in runs:
-                assert Accept(run).takes(Stamp.of(self.generate(name).headers))
+                assert Accept(run).takes(stamp := Stamp.of(self.generate(name).headers)) and stamp.precision == name
                 assert precision_of(self.generate(name, f"run={run}, min=0")) == name
                 assert precision_of(self.generate(name, stream=True, weight_version={"run": run})) == name
         unknown, absent = self.generate("int4"), self.generate("nvfp4", "wait=0s")

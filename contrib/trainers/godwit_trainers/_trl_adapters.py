@@ -70,7 +70,7 @@ class AdapterSync:
         """On the daemon's host, the directory need not be below pool.root."""
         assert self._ranks.publisher and self._is_prepared
         if self._ranks.publisher.is_remote:
-            self._pool.load_adapter(lora_name, Path(lora_path))
+            self._pool.load_adapter(lora_name, Path(lora_path), base_version=self._base_number, base_run=self._run)
             return
         if self._run:
             check_run(lora_name, self._options, self._run, self._base_number)

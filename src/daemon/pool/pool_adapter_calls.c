@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "base/hex.h"
 #include "daemon/pool/pool_update.h"
 #include "gate/pick.h"
 
@@ -115,20 +116,30 @@ static int is_loaded(struct gw_pool_call *call)
 static struct gw_update *begin(struct gw_pool_call *call)
 {
 	struct gw_update *u = gw_update_begin(call, "adapter_version", 0);
-	char text[GW_ADAPTER_LABEL_BYTES];
+	char text[GW_ADAPTER_LONG_NAME_BYTES];
 	struct gw_adapter_name given;
 
 	if (!u)
 		return NULL;
 	(void)gw_pick_text(gw_pick(gw_call_body(call), "lora_name"), text, sizeof text);
-	if (!gw_adapter_name_parse(&given, text, strlen(text)) || given.has_version) {
-		gw_update_fail(call, 400,
-			       "the body must have a lora_name of at most %d letters, digits, '.', '_' and '-'",
-			       GW_ADAPTER_NAME_MAX);
+	if (!gw_adapter_name_shorten(&given, text, strlen(text)) &&
+	    (!gw_adapter_name_parse(&given, text, strlen(text)) || given.has_version)) {
+		gw_update_fail(call, 400, "the body must have a lora_name of letters, digits, '/', '.', '_' and '-'");
 		return NULL;
 	}
 	memcpy(u->adapter, given.name, sizeof u->adapter);
 	return u;
+}
+
+/* Returns 0 if the body names a base, but not in the right form. */
+static int read_base(struct gw_bytes body, struct gw_adapter_base *base)
+{
+	const struct gw_bytes version = gw_pick(body, "base_version"), run = gw_pick(body, "base_run");
+	char digits[2 * sizeof base->run + 1];
+
+	base->has_version = gw_pick_count(version, &base->version);
+	base->has_run = gw_pick_text(run, digits, sizeof digits) && !gw_unhex(base->run, sizeof base->run, digits);
+	return (base->has_version || !version.n) && (base->has_run || !run.n);
 }
 
 /* What is loaded replaces whatever had that name, so a job that resumes or starts again may go back to any number. */
@@ -147,6 +158,10 @@ void gw_adapter_call_load(struct gw_pool_call *call)
 	}
 	if (!gw_pick_text(path, named, sizeof named) || !named[0]) {
 		gw_update_fail(call, 400, "the body must name a directory as lora_path");
+		return;
+	}
+	if (!read_base(gw_call_body(call), &u->base)) {
+		gw_update_fail(call, 400, "base_version must be a whole number, and base_run 32 hexadecimal digits");
 		return;
 	}
 	u->rewinds = 1;

@@ -28,6 +28,8 @@ static int is_known(const struct gw_pool_adapter_news *known, const struct gw_he
 
 void gw_island_pool_follow_adapters(struct gw_island_pool *pool, const struct gw_board *board)
 {
+	if (!pool->news.any_newest) /* News would then name no run. A further precision's head may come first. */
+		return;
 	for (unsigned i = 0; i < pool->settings.precision_n; i++) {
 		const struct gw_head *h = gw_board_head(board, pool->settings.precisions[i].policy);
 		struct gw_pool_adapter_news *news = &pool->news.adapters[i];
@@ -103,7 +105,8 @@ void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_poo
 
 	if (l->target.kind != GW_KIND_GENERIC) /* Such a gate loads none, so its user may have. */
 		l->target.listed_adapters = &pool_at(l)->adapters[l->link.precision];
-	l->adapters.are_reported = s->reports_adapters;
+	l->target.first_adapters = &pool_at(l)->adapters[0];
+	l->adapters.are_reported = l->target.shortens_adapter_names = s->reports_adapters;
 	if (!s->reports_adapters || digest == l->adapters.digest)
 		return;
 	l->adapters.digest = digest;

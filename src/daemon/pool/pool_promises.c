@@ -96,7 +96,8 @@ static int decode(struct gw_island_pool *pool, struct gw_rd *r)
 		const uint64_t version = gw_rd_u64(r);
 		const unsigned precision = gw_rd_u8(r);
 
-		if (precision < pool->settings.precision_n)
+		if (precision < pool->settings.precision_n ||
+		    (precision >= GW_PRECISIONS_MAX && precision < GW_FLEET_PRECISIONS_MAX)) /* a conversion */
 			gw_fleet_expect_hold(&pool->fleet, run, version, precision);
 	}
 	if (gw_rd_left(r) == sizeof(uint64_t))

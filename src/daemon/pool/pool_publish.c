@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "gate/want.h"
 #include "report/record.h"
 
 static struct gw_pool_question *question_of(struct gw_post *post)
@@ -44,6 +45,9 @@ static void on_question(struct gw_post *post)
 						   .rewind = q->rewinds,
 						   .is_pool_update = 1,
 						   .adapter = q->adapter,
+						   .has_bases = q->base.has_version,
+						   .base_from = q->base.version,
+						   .base_to = q->base.version,
 						   .mirror = "",
 						   .run_name = "",
 						   .keep = "",
@@ -59,6 +63,11 @@ static void on_question(struct gw_post *post)
 					 own->env->stopping
 						 ? "the daemon is stopping"
 						 : "this host does not publish the pool's policy; see publish.policy");
+	} else if (q->base.has_run && !gw_is_same_job(q->base.run, gw_publisher_run(publisher))) {
+		result.err =
+			gw_diag_set(&result.why, GW_EINVAL,
+				    "the run of the adapter's base has been rewound or replaced; start the trainer "
+				    "again on the weights that are served now");
 	} else if (q->withdraws) {
 		result.err = gw_publisher_withdraw(publisher, gw_text_of(q->adapter), &result.why);
 	} else if (!q->path[0]) {

@@ -21,12 +21,20 @@ struct gw_pool_publisher {
 	struct gw_pool_question *questions; /* that are on their way */
 };
 
+/* The weights that an adapter was trained on. Without a version, it is published for the newest. */
+struct gw_adapter_base {
+	int has_version, has_run;
+	uint64_t version;
+	uint8_t run[GW_RUN_BYTES];
+};
+
 struct gw_pool_question {
 	char path[GW_POOL_DIRECTORY_BYTES]; /* to publish; if it is empty, the question is for the newest version */
 	char adapter[GW_ADAPTER_NAME_MAX +
 		     1]; /* Unless it is empty, `path` is this adapter, or else it is to be withdrawn. */
 	int has_version, rewinds, withdraws;
 	uint64_t version;
+	struct gw_adapter_base base;
 	/* Comes on the pool's thread, and the question is freed afterwards. */
 	void (*answered)(void *ctx, const struct gw_pool_question *q);
 	void *ctx;

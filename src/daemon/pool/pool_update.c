@@ -86,6 +86,7 @@ static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 				     .rewinds = u->rewinds,
 				     .withdraws = u->withdraws,
 				     .version = u->version,
+				     .base = u->base,
 				     .answered = on_answer,
 				     .ctx = u};
 

@@ -47,6 +47,7 @@ struct waiting {
 	struct args *a;
 	struct control c;
 	const char *adapter; /* or NULL */
+	int has_seen_adapter;
 	char subject[96];    /* the version in words */
 	uint64_t version, timeout_ns, began_ns;
 	double fraction;
@@ -171,7 +172,7 @@ static int is_out_of_service(const struct waiting *w, struct gw_text island)
 }
 
 /* A host that lists only an earlier version has yet to fetch the awaited one. */
-static uint64_t adapter_state(const struct waiting *w, const struct gw_r_host_status *h)
+static uint64_t adapter_state(struct waiting *w, const struct gw_r_host_status *h)
 {
 	struct gw_rd r;
 
@@ -179,7 +180,10 @@ static uint64_t adapter_state(const struct waiting *w, const struct gw_r_host_st
 		const struct gw_text name = gw_text_unpack(&r);
 		const uint64_t version = gw_rd_varint(&r), state = gw_rd_varint(&r);
 
-		if (!r.err && !gw_text_order(name, gw_text_of(w->adapter)) && version >= w->version)
+		if (r.err || gw_text_order(name, gw_text_of(w->adapter)))
+			continue;
+		w->has_seen_adapter = 1;
+		if (version >= w->version)
 			return state;
 	}
 	return GW_ADAPTER_FETCHING;
@@ -329,6 +333,8 @@ static int until_met(struct waiting *w)
 					   w->islands, w->subject, w->refusal);
 		if (!left_ms(w) && w->policy[0] && !w->is_outdated && (int64_t)w->newest < base_version(w))
 			(void)snprintf(w->behind, sizeof w->behind, "; as far as this host knows, it has not been published");
+		if (!left_ms(w) && w->adapter && w->islands && !w->has_seen_adapter)
+			(void)snprintf(w->behind, sizeof w->behind, "; no island knows an adapter of that name");
 		if (!left_ms(w))
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
 					   "timed out: %zu of %zu islands serve %s%s%s", w->serving, w->islands, w->subject, w->left_out,
