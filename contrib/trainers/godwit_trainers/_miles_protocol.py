@@ -17,15 +17,20 @@ from .ranks import Ranks, together
 from ._replacing import Replacement, find
 
 
+def _options_of(args: Namespace, given: dict[str, Any] | None) -> dict[str, Any]:
+    """Releases of Miles without typed settings carry the hook's options in their arguments."""
+    return getattr(args, "godwit", {}) if given is None else given
+
+
 class GodwitProtocol(WeightTransferProtocol):
     """All ranks of a pipeline stage get the same buckets, and each puts some of their tensors."""
 
     use_weight_update_session = False  # Each island pauses by itself.
 
-    def __init__(self, pool: Pool, options: dict[str, Any], args: Namespace, miles_quantises: bool) -> None:
+    def __init__(self, pool: Pool, args: Namespace, miles_quantises: bool, options: dict[str, Any] | None = None) -> None:
         super().__init__(args)
         self._miles_quantises = miles_quantises
-        self._pool, self._ranks, self._open_version = pool, Ranks(**options), ExitStack()
+        self._pool, self._ranks, self._open_version = pool, Ranks(**_options_of(args, options)), ExitStack()
         self._last: int | None = None
         self._error: Exception | None = None
 
@@ -78,10 +83,10 @@ class GodwitProtocol(WeightTransferProtocol):
             self._pool.wait_served(self._version.published, begins_job=last is None)
 
 
-def install(module: str, pool: Pool, options: dict[str, Any]) -> Replacement:
+def install(module: str, pool: Pool, options: dict[str, Any] | None = None) -> Replacement:
     def init(original: Any, updater: Any, args: Namespace, *given: Any, quantization_config: Any, **named: Any) -> None:
-        quantises = suits(quantization_config, options)
-        with Replacement("Miles", module, "get_weight_transfer_protocol", lambda *_: GodwitProtocol(pool, options, args, quantises)):
+        quantises = suits(quantization_config, _options_of(args, options))
+        with Replacement("Miles", module, "get_weight_transfer_protocol", lambda *_: GodwitProtocol(pool, args, quantises, options)):
             original(updater, args, *given, quantization_config=quantization_config if quantises else None, **named)
 
     find("Miles", module, "get_weight_transfer_protocol")
