@@ -1,5 +1,6 @@
 #include "gate/adapter_name.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -52,12 +53,20 @@ int gw_adapter_name_parse(struct gw_adapter_name *out, const char *text, size_t 
 	return 1;
 }
 
+size_t gw_adapter_stem_bytes(const char *name)
+{
+	const char *dash = strrchr(name, '-');
+
+	if (!dash || dash[1] != 'v' || !dash[2] || dash[2 + strspn(dash + 2, "0123456789")])
+		return 0;
+	return (size_t)(dash - name);
+}
+
 int gw_adapter_name_shorten(struct gw_adapter_name *out, const char *text, size_t n)
 {
-	enum { KEPT_MAX = GW_ADAPTER_NAME_MAX - HASH_DIGITS - 1 };
-	char whole[GW_ADAPTER_LONG_NAME_BYTES];
+	char whole[GW_ADAPTER_LONG_NAME_BYTES], step[sizeof "-v123456789"] = "";
 	const char *kept;
-	size_t length = 0;
+	size_t length = 0, stem, room;
 
 	*out = (struct gw_adapter_name){0};
 	for (size_t i = 0; i < n && length < sizeof whole; i++)
@@ -69,11 +78,18 @@ int gw_adapter_name_shorten(struct gw_adapter_name *out, const char *text, size_
 	kept = strrchr(whole, '/');
 	if (strspn(whole, ALPHANUMERIC "._-/") != length || (!kept && length <= GW_ADAPTER_NAME_MAX))
 		return 0;
+	stem = gw_adapter_stem_bytes(whole);
+	if (stem && length - stem < sizeof step) { /* It stays last, so that the steps still have one stem. */
+		memcpy(step, whole + stem, length - stem);
+		whole[length = stem] = 0;
+	}
+	room = GW_ADAPTER_NAME_MAX - HASH_DIGITS - 1 - (step[0] ? sizeof step - 1 : 0);
 	kept = kept ? kept + 1 : whole;
-	kept += strlen(kept) > KEPT_MAX ? strlen(kept) - KEPT_MAX : 0;
+	kept += strlen(kept) > room ? strlen(kept) - room : 0;
 	kept += strcspn(kept, ALPHANUMERIC); /* A name begins with one of these. */
-	(void)snprintf(out->name, sizeof out->name, "%.*s%s%08x", (int)KEPT_MAX, kept, kept[0] ? "-" : "",
-		       (unsigned)(uint32_t)gw_siphash13(0, 0, whole, length));
+	length = (size_t)snprintf(out->name, sizeof out->name, "%s%s%08x%s", kept, kept[0] ? "-" : "",
+				  (unsigned)(uint32_t)gw_siphash13(0, 0, whole, length), step);
+	assert(length <= GW_ADAPTER_NAME_MAX);
 	out->is_shortened = 1;
 	return 1;
 }

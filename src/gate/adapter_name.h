@@ -18,6 +18,8 @@ struct gw_adapter_name {
 
 /* Returns 0, and zeroes *out, if the text has none of the three forms. */
 int gw_adapter_name_parse(struct gw_adapter_name *out, const char *text, size_t n);
+/* AReaL names each step STEM-vN. Returns the length of STEM, or 0 for any other name. */
+size_t gw_adapter_stem_bytes(const char *name);
 /* A trainer may name its adapter like a model, as prime-rl does, but a head has room for neither a slash nor a long
  * name. Such a text stands for its last characters and a hash of all of them. Returns 0, and zeroes *out, for any
  * other. */

@@ -174,6 +174,9 @@ class Story:
             shutil.rmtree(self.root / f"weight_update_v{step - 1}", ignore_errors=True)
         self.serves(f"lora-v{MOST + 1}", directory)
         assert self.listed() == ["r4-a32.0", *(f"lora-v{step}" for step in range(3, MOST + 2))]
+        for step in 9, 10:  # Shortened names of steps must have one stem too.
+            self.load(f"team/{'n' * 40}-v{step}", self.adapter("long"))
+        assert self.listed()[-2].replace("-v9", "-v10") == self.listed()[-1], self.listed()
         self.trainer.call("seed", "publish", self.fleet.folders[0], "--run-name", "next")
         self.trainer.call("wait", "--version", 0, "--timeout", 60)
 

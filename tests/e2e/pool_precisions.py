@@ -98,6 +98,7 @@ class Story(Fleet):
             self.start_scripted(self.bf16, *options)
             self.wait_ready(2)
 
+        assert [self.generate(name).status for name in ("fp8-from-bf16", "fp8-from-int4")] == [503, 400]
         restart("--converts-to", "fp8")
         replies = [ask(self.port, body_of("")) for _ in range(4)] + [self.generate("fp8-from-bf16")]
         assert {(r.headers["policy-island"], r.headers["policy-precision"], r.json()["weight_precision"]) for r in replies} == {

@@ -271,6 +271,8 @@ int gw_pool_precision_of(struct gw_island_pool *pool, unsigned declared, struct 
 const char *gw_pool_precision_name(const struct gw_island_pool *pool, unsigned precision);
 /* Returns the bit of the precision with that name, or else 0 and the reason. */
 unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_http_text name, struct gw_diag *why);
+/* The pool learns such a name from an island, so one that it does not know yet may be known after that has started. */
+int gw_pool_is_conversion_name(const struct gw_island_pool *pool, struct gw_http_text name);
 
 /* pool_pause.c */
 void gw_pool_pause_begin(struct gw_island_pool *pool, enum gw_pause pause, int ends_with_job);

@@ -64,6 +64,18 @@ unsigned gw_pool_find_precision(const struct gw_island_pool *pool, struct gw_htt
 	return 0;
 }
 
+int gw_pool_is_conversion_name(const struct gw_island_pool *pool, struct gw_http_text name)
+{
+	for (unsigned i = 0; i < pool->settings.precision_n; i++) {
+		char end[sizeof "-from-" + sizeof pool->settings.precisions->name];
+		const size_t n = (size_t)snprintf(end, sizeof end, "-from-%s", pool->settings.precisions[i].name);
+
+		if (name.n > n && !memcmp(name.p + name.n - n, end, n))
+			return 1;
+	}
+	return 0;
+}
+
 /* The new run gets as many digits as the client has given, so nothing moves. A constraint in the body comes first. */
 void gw_pool_rename_run(struct gw_pool_request *p, size_t body_at)
 {

@@ -164,7 +164,10 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		c->close = 1;
 		gw_front_fail(c, GW_ANSWER_NO_ISLAND, "the pool is stopping");
 	} else if (precision && !(precisions = gw_pool_find_precision(gw_island_pool_of(c), precision->value, &why))) {
-		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
+		if (gw_pool_is_conversion_name(gw_island_pool_of(c), precision->value))
+			gw_front_fail(c, GW_ANSWER_NO_ISLAND, "no island converts its weights to that precision yet");
+		else
+			gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 	} else if (c->route == GW_ROUTE_READYZ || c->route == GW_ROUTE_ADMIT) {
 		probe(c, h, precisions);
 	} else if (c->route != GW_ROUTE_VERSIONED && c->route != GW_ROUTE_PASSED) {

@@ -7,6 +7,7 @@
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/task.h"
 #include "export/lora.h"
+#include "gate/adapter_name.h"
 #include "io/os/clock.h"
 #include "trust/name.h"
 
@@ -337,22 +338,12 @@ int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw
 	return unlist(p, text, why);
 }
 
-/* Returns the length of STEM-v in a name STEM-vN, or 0 for any other name. */
-static size_t stem_bytes(const char *name)
-{
-	const char *dash = strrchr(name, '-');
-
-	if (!dash || dash[1] != 'v' || !dash[2] || dash[2 + strspn(dash + 2, "0123456789")])
-		return 0;
-	return (size_t)(dash + 2 - name);
-}
-
 static int is_superseded(const struct gw_head_adapters *list, uint32_t i)
 {
-	const size_t n = stem_bytes(list->v[i].name);
+	const size_t n = gw_adapter_stem_bytes(list->v[i].name);
 
 	for (uint32_t later = i + 1; n && later < list->count; later++)
-		if (stem_bytes(list->v[later].name) == n && !memcmp(list->v[later].name, list->v[i].name, n))
+		if (gw_adapter_stem_bytes(list->v[later].name) == n && !memcmp(list->v[later].name, list->v[i].name, n))
 			return 1;
 	return 0;
 }

@@ -4,12 +4,17 @@
 
 #include "tools/cli/host/supervise.h"
 
-/* Returns whether this command may choose for the host, which must be closed in either case. The engines behind several
- * gates have one policy, and might each want another. */
+/* The engines behind several gates have one policy, and might each want another. */
+static int has_several_gates(const struct serve *s)
+{
+	return strchr(s->cfg.gate_listen, ',') != NULL;
+}
+
+/* Returns whether this command may choose for the host, which must be closed in either case. */
 static int open_own_host(const struct serve *s, struct args *quiet, struct host *h)
 {
 	*quiet = (struct args){.fs = s->a->fs};
-	return !host_open(h, quiet, s->host) && s->host[0] && !strchr(s->cfg.gate_listen, ',');
+	return !host_open(h, quiet, s->host) && s->host[0] && !has_several_gates(s);
 }
 
 int serve_has_other_policy(const struct serve *s)
@@ -52,7 +57,7 @@ int serve_change_precision(struct serve *s)
 	struct host h;
 	int err = host_open_locked(&h, s->a, s->host);
 
-	if (!err)
+	if (!err && !has_several_gates(s))
 		err = precision_review(&h, engine_needs(&s->engine));
 	if (!err)
 		s->cfg = h.cfg;
