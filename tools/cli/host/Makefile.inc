@@ -5,6 +5,7 @@ VERBS += tools/cli/host/cmd_down.c tools/cli/host/cmd_serve.c tools/cli/host/cmd
 VERBS += tools/cli/host/base.c tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c \
 	tools/cli/host/permissions.c tools/cli/host/relays.c tools/cli/host/secrets.c
 VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h
+VERBS += tools/cli/host/attempt.c tools/cli/host/attempt.h
 VERBS += tools/cli/host/ending.c tools/cli/host/ending.h
 VERBS += tools/cli/host/cmd_remove.c tools/cli/host/cmd_supervise.c tools/cli/host/crashes.c
 VERBS += tools/cli/host/cluster.c tools/cli/host/cmd_try.c tools/cli/host/precisions.c tools/cli/host/python.c
