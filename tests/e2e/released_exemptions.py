@@ -37,6 +37,8 @@ EXEMPTIONS = [
               "two more kinds of layer are now patched in place"),
     Exemption("758a397b", "pool_precisions", ["assert len(runs) == 2"],
               "it demands a wrong result: replies gave one run another name in each precision"),
+    Exemption("758a397b", "pool_holds", ["def a_rewind_ends_a_hold"],
+              "it demands a wrong result: a resume ended a hold in silence, and the evaluation went on with other weights"),
     Exemption("1af9e97", "test_hooks", ["engine.init_process_group(", "rollout.receive_weights("],
               "it lets verl start an engine of its own, which never got any weights and is now refused"),
 ]
