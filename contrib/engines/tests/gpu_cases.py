@@ -12,7 +12,7 @@ FAMILIES = {"qwen3": "Qwen3", "qwen3-moe": "Qwen3-MoE", "glm4-moe": "GLM-4.5", "
 FORMATS = {"bf16": "bf16", "fp8": "block fp8", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4 weights only", "mxfp4": "mxfp4",
            "int4": "int4", "fp8-ue8m0": "block fp8 with ue8m0 scales", "fp8-block32": "fp8 in blocks of 32",
            "fp8-tensor": "fp8 with one scale", "mxfp8": "mxfp8 of ModelOpt", "mxfp8-miles": "mxfp8 of Miles",
-           "nvfp4-verl": "nvfp4 of compressed-tensors"}
+           "nvfp4-verl": "nvfp4 of compressed-tensors", "fp8-channel": "fp8-channel"}
 PROJECTED = ("bf16", "fp8", "nvfp4", "nvfp4-a16", "mxfp4", "int4")
 RELEASED = {"gpt-oss": ("bf16", "mxfp4"), "deepseek-v3.2": ("fp8-ue8m0", "nvfp4"), "glm5": ("bf16", "fp8", "nvfp4"),
             "kimi-k2.5": ("int4", "nvfp4"), "qwen3.5": ("bf16", "fp8", "nvfp4")}
@@ -21,7 +21,7 @@ CASES = {f"{family}/{form}": f"{FAMILIES[family]}, {FORMATS[form]}" for family i
 """The title of each case."""
 CASES |= {f"{family}/{form}": f"{FAMILIES[family]}, {FORMATS[form]}" for family, form in (
     ("qwen3-moe", "fp8-block32"), ("qwen3", "fp8-tensor"), ("qwen3-moe", "mxfp8"), ("qwen3-moe", "mxfp8-miles"),
-    ("qwen3", "nvfp4-verl"))}
+    ("qwen3", "nvfp4-verl"), ("qwen3-moe", "fp8-channel"))}
 REAL_CASES = {f"{name}/{form}": f"{real.title}, {FORMATS[form]}" for name, real in MODELS.items() for form in real.formats}
 
 

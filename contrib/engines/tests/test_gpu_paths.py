@@ -314,7 +314,7 @@ def main() -> int:
     if unlisted := [case for case in cases if case in CASES and CASES[case] not in listed and not case.endswith("/bf16")]:
         print("The manual's table has no row for", ", ".join(unlisted))
     print(f"{passed} cases passed, {len(results) - passed - len(bad)} cannot be run, {len(bad)} failed", *bad, sep="\n  ")
-    return 1 if bad else 0
+    return 1 if bad or unlisted else 0
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from served import BUILD
 
 FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32",
            "fp8-ue8m0": "fp8-block128", "fp8-block32": "fp8-block32", "fp8-tensor": "fp8-tensor", "mxfp8": "mxfp8",
-           "mxfp8-miles": "mxfp8", "nvfp4-verl": "nvfp4"}
+           "mxfp8-miles": "mxfp8", "nvfp4-verl": "nvfp4", "fp8-channel": "fp8-channel"}
 """The argument of `godwit project --to` for each format. The functions of FINISH turn its output into some of them."""
 LEFT = {
     # SGLang 0.5 has mxfp4 for routed experts only.
