@@ -98,7 +98,7 @@ class WeightTransfer:
         model = trainer.accelerator.unwrap_model(trainer.model)
         find("TRL", trainer, "weight_transfer")
         ranks = self._join_ranks(model, trainer.processing_class)
-        if getattr(trainer, "_lora_sync", False):
+        if getattr(trainer, "_lora_sync", False) is True:
             self._attach_for_adapters(trainer, model, ranks)
         else:
             self._attach_for_weights(trainer, model, ranks)
