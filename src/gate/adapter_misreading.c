@@ -2,6 +2,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <strings.h>
 
 #include "gate/pick.h"
 #include "weights/json.h"
@@ -23,6 +24,20 @@ static int is_in_use(struct gw_bytes value)
 	       !(gw_pick_text(value, text, sizeof text) && !strcmp(text, "none"));
 }
 
+/* With other named initialisations, such as PiSSA, PEFT also changes the base's weights when it loads the adapter. */
+static int changes_base(struct gw_bytes initialisation)
+{
+	static const char *const harmless[] = {"gaussian", "eva", "orthogonal", "mica", "lora_ga"};
+	char name[64];
+
+	if (!gw_pick_text(initialisation, name, sizeof name))
+		return 0;
+	for (size_t i = 0; i < sizeof harmless / sizeof harmless[0]; i++)
+		if (!strcasecmp(name, harmless[i]))
+			return 0;
+	return 1;
+}
+
 /* SGLang 1.0 reads r, lora_alpha, target_modules and use_dora (srt/lora/lora_config.py). */
 static const char *find_unread_setting(struct gw_bytes config)
 {
@@ -41,7 +56,7 @@ static const char *find_unread_setting(struct gw_bytes config)
 	for (size_t i = 0; i < sizeof settings / sizeof settings[0]; i++)
 		if (is_in_use(gw_pick(config, settings[i])))
 			return settings[i];
-	return NULL;
+	return changes_base(gw_pick(config, "init_lora_weights")) ? "init_lora_weights" : NULL;
 }
 
 /* vLLM 0.36 checks only the last part of a module's name, and leaves out a module that the model does not have. */
@@ -49,10 +64,16 @@ static const char *find_wrapper(const struct gw_checkpoint *c)
 {
 	static const char *const wrappers[] = {"_orig_mod.", "_fsdp_wrapped_module.", "_checkpoint_wrapped_module."};
 
-	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++) {
+		const char *name = gw_checkpoint_tensor(c, i)->name;
+
 		for (size_t k = 0; k < sizeof wrappers / sizeof wrappers[0]; k++)
-			if (strstr(gw_checkpoint_tensor(c, i)->name, wrappers[k]))
+			if (strstr(name, wrappers[k]))
 				return wrappers[k];
+		/* DistributedDataParallel adds this, and a model's own modules may have names that end in it. */
+		if (!strncmp(name, "module.", strlen("module.")) || strstr(name, "base_model.model.module."))
+			return "module.";
+	}
 	return NULL;
 }
 

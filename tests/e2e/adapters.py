@@ -162,8 +162,9 @@ class Story:
     def misread_by_an_engine(self) -> None:
         """PEFT writes every setting, also for a plain adapter."""
         plain = {"peft_type": "LORA", "r": 4, "bias": "none", "use_rslora": False, "alpha_pattern": {}, "rank_pattern": {},
-                 "modules_to_save": None, "layer_replication": []}
-        changes = [{"use_rslora": True}, {"alpha_pattern": {"down_proj": 64}}, {"modules_to_save": ["norm"]}, {"bias": "all"}, {}]
+                 "modules_to_save": None, "layer_replication": [], "init_lora_weights": "gaussian"}
+        changes = [{"use_rslora": True}, {"alpha_pattern": {"down_proj": 64}}, {"modules_to_save": ["norm"]}, {"bias": "all"},
+                   {"init_lora_weights": "pissa"}, {}]
         for version, change in enumerate(changes):
             folder = adapter(self.top / "scaled")
             (folder / "adapter_config.json").write_text(json.dumps(plain | change, indent=2))
@@ -174,9 +175,12 @@ class Story:
                 self.sglang.shows("scaled", version, "refused", self.trainer)
                 check(not any(label.startswith("scaled") for label in self.sglang.loaded()), f"loaded with {setting}")
         self.sglang.serves("scaled", version, folder)
-        self.publish(adapter(folder, module=f"_orig_mod.{MODULE}"))  # as saved from a compiled model
-        self.sglang.serves("scaled", version + 1, folder)
-        self.vllm.refuses(f"scaled@{version + 1}", True, "names contain _orig_mod.")
+        for number, wrapper in enumerate(("_orig_mod.", "module."), version + 1):  # of torch.compile, and of DDP
+            self.publish(adapter(folder, module=wrapper + MODULE))
+            self.sglang.serves("scaled", number, folder)
+            self.vllm.refuses(f"scaled@{number}", True, f"names contain {wrapper}")
+        self.publish(adapter(folder, module=f"{MODULE}.vision_module.proj"))
+        self.vllm.serves("scaled", number + 1, folder)
         ends(self.trainer, 0, [], "seed", "withdraw", "scaled")
 
     def rewound(self) -> None:
