@@ -213,7 +213,8 @@ class Story:
         assert not denied
         self.writes.fault = lambda r: "partNumber=" in r.target and refusal(503, "SlowDown", **{"Retry-After": "500"})
         self.publish(self.big)
-        self.fleet.wait("a part is throttled", 30, lambda: self.writes.requests[-1].status == 503)
+        # The other policy's head is renewed every second, so that part need not be the last request.
+        self.fleet.wait("a part is throttled", 30, lambda: any(r.status == 503 for r in self.writes.seen("PUT", "partNumber=")))
         self.trainer.stop()
         assert not self.weed.uploads(), "a daemon that stops must abort its upload"
         self.writes.fault = lambda r: None

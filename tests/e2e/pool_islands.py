@@ -128,9 +128,9 @@ class Story(Fleet):
     def a_stream_waits_for_the_successor_of_the_last_island(self):
         engine = self.scripted[self.first]
         engine.tell("holds 1")
-        before = engine.lines().count("held")
         stream = Asked(self.port, body_of("model=1 hold=3", TOKENS, True), timeout=90)
-        self.wait("it has begun", 60, lambda: engine.lines().count("held") > before)
+        # The engine's word is not enough: a stream whose tokens have not reached the pool would start again.
+        self.wait("it has begun", 60, stream.has_reply)
         self.kill_island(self.first)
         for _ in range(2):  # Each takes longer than pool.wait.
             assert ask(self.port, body_of(""), "wait=1s").status == 503

@@ -144,7 +144,7 @@ class Story(Fleet):
         engine.tell("holds 1")
         movable = [begin("model=1 hold=3", stream) for stream in (False, True)]
         bound = begin("model=1 hold=3", True, **{"Policy-Hold-Stream": "false"})
-        self.wait("all have begun", 60, lambda: engine.lines().count("held") == 3)
+        self.wait("all have begun", 60, lambda: engine.lines().count("held") == 3 and bound.has_reply())
         self.fp8.stop()
         for reply in (request.reply() for request in movable):
             assert precision_of(reply) == "bf16" and reply.headers["policy-restarts"] == "1" and b"parts" not in reply.body, reply

@@ -73,6 +73,9 @@ class Asked:
         events = [e for e in body.decode().split("\n") if e] if "event-stream" in headers.get("content-type", "") else []
         return Reply(r.status, headers, body, whole, events)
 
+    def has_reply(self) -> bool:
+        return bool(select.select([self.http.sock], [], [], 0)[0])
+
     def leave(self) -> None:
         self.http.close()
 
@@ -89,9 +92,6 @@ class Request(Asked):
         encoded = body if body is None or isinstance(body, bytes) else json.dumps(body)
         self.http.request("GET" if body is None else "POST", path, encoded,
                           {name.replace("_", "-"): value for name, value in headers.items()})
-
-    def has_reply(self) -> bool:
-        return bool(select.select([self.http.sock], [], [], 0)[0])
 
 
 def finish_reason(reply: Reply) -> str:
