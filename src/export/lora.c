@@ -54,3 +54,43 @@ int gw_lora_check(const struct gw_checkpoint *c, struct gw_diag *why)
 			err = check_factor(c, gw_checkpoint_tensor(c, i), marks[k], "BA"[k % 2], why);
 	return err ? err : gw_cover_placeholders(c, why);
 }
+
+static int check_product(const struct gw_checkpoint *c, const struct gw_tensor *a, gw_lora_find_matrix *find,
+			 const void *ctx, struct gw_diag *why)
+{
+	static const char prefix[] = "base_model.model.";
+	const char *mark = strstr(a->name, ".lora_A");
+	char name[GW_SAFETENSORS_NAME_MAX + 1];
+	const struct gw_tensor *b;
+	const char *matrix = name;
+	uint64_t shape[2];
+
+	if (!mark || a->rank != 2)
+		return 0;
+	(void)snprintf(name, sizeof name, "%.*s.lora_B%s", (int)(mark - a->name), a->name, mark + strlen(".lora_A"));
+	b = gw_checkpoint_find(c, name);
+	(void)snprintf(name, sizeof name, "%.*s.weight", (int)(mark - a->name), a->name);
+	if (!strncmp(name, prefix, strlen(prefix)))
+		matrix += strlen(prefix);
+	if (!b || b->rank != 2 || !find(ctx, matrix, shape))
+		return 0;
+	if (strstr(matrix, "lm_head")) /* An adapter may add tokens to the vocabulary. */
+		return 0;
+	if (shape[0] == b->shape[0] && shape[1] == a->shape[1])
+		return 0;
+	if (shape[1] == b->shape[0] && shape[0] == a->shape[1]) /* GPT-2 stores its matrices transposed. */
+		return 0;
+	return gw_diag_set(why, GW_EBASE,
+			   "it was made for another model: it adapts %.150s as %llu x %llu, but the base has %llu x %llu",
+			   matrix, (unsigned long long)b->shape[0], (unsigned long long)a->shape[1],
+			   (unsigned long long)shape[0], (unsigned long long)shape[1]);
+}
+
+int gw_lora_check_shapes(const struct gw_checkpoint *c, gw_lora_find_matrix *find, const void *ctx, struct gw_diag *why)
+{
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < gw_checkpoint_tensors(c); i++)
+		err = check_product(c, gw_checkpoint_tensor(c, i), find, ctx, why);
+	return err;
+}

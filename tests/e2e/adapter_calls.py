@@ -35,7 +35,7 @@ class Story:
         fleet.wait_ready(2)
 
     def adapter(self, name: str, rank: int = 4) -> Path:
-        shapes = {"A": (rank, 64), "B": (32, rank)}
+        shapes = {"A": (rank, 1024), "B": (512, rank)}
         write_shard((directory := self.root / name) / WEIGHTS,
                     {f"base_model.model.model.layers.0.lora_{f}.weight": RNG.integers(0, 0x4000, shapes[f], "u2") for f in "AB"})
         (directory / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": rank}))

@@ -16,8 +16,8 @@ WEIGHTS, MODULE, MOST = "adapter_model.safetensors", "base_model.model.model.lay
 RNG = np.random.default_rng(1)
 
 
-def adapter(folder: Path, factors: str = "AB", module: str = MODULE) -> Path:
-    shapes = {"A": (4, 1024), "B": (512, 4)}
+def adapter(folder: Path, factors: str = "AB", module: str = MODULE, rows: int = 512, columns: int = 1024) -> Path:
+    shapes = {"A": (4, columns), "B": (rows, 4)}
     write_shard(folder / WEIGHTS, {f"{module}.lora_{f}.weight": RNG.integers(0, 65536, shapes[f], "u2") for f in factors})
     (folder / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
     return folder
@@ -92,6 +92,9 @@ class Story:
         self.publish(adapter(self.top / "half", "A"), status=1, says=f"{MODULE}.lora_B.weight is missing")
         (adapter(self.top / "torn") / "adapter_config.json").write_text('{"r"')
         self.publish(self.top / "torn", status=1, says="adapter_config.json")
+        self.publish(adapter(self.top / "other", rows=256), status=6, says="256 x 1024, but the base has 512 x 1024")
+        self.publish(adapter(self.top / "transposed", rows=1024, columns=512))
+        self.trainer.call("seed", "withdraw", "transposed")
         self.publish(self.math, "--adapter", "../x", status=2, says="name")
         self.publish(self.math, "--bases", "3", status=6, says="base version 3")
         ends(self.trainer, 2, ["--adapter"], "seed", "publish", self.math)
