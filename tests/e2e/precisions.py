@@ -295,6 +295,16 @@ def adapters(run: Run) -> None:
             check([adapter["version"] for adapter in listed] == expected, f"{policy} has {listed}")
 
 
+def misnamed_checkpoint(host: Host) -> None:
+    plain = save(host.fleet.root, masters("BF16"))
+    for number, (name, directory, is_right) in enumerate((("bf16", plain, True), ("bf16", project(plain, "nvfp4"), False),
+                                                          ("fp8", project(plain, "fp8-block128"), True), ("fp8", plain, False))):
+        host.set("publish", precisions=name)
+        host.restart()
+        said = host.command("seed", "publish", directory, "--run-name", f"misnamed-{number}")
+        check((f"will be labelled {name}" in said.stdout + said.stderr) != is_right, f"{said}")
+
+
 def test() -> None:
     with trainer_host([*FORMATS, "int4"], precisions=ALL) as host:
         run = Run(host)
@@ -305,6 +315,7 @@ def test() -> None:
         interrupted_beginning(Run(host))
     with trainer_host([*FORMATS, "mxfp4", "fp8-channel", "int4"]) as host:
         without_first_checkpoint(Run(host, {}))
+        misnamed_checkpoint(host)
     update_calls_without_first_checkpoint()
 
 

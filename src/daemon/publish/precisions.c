@@ -1,5 +1,7 @@
 #include "daemon/publish/precisions.h"
 
+#include <stdio.h>
+
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_inside.h"
@@ -39,6 +41,33 @@ int gw_precisions_lack_beginning(const struct gw_publisher *first)
 		if (!gw_precision_is_current(further))
 			return gw_publisher_is_at_origin(first);
 	return 0;
+}
+
+static int is_quantised(const struct gw_checkpoint *c)
+{
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(c, i);
+		const int is_narrow =
+			gw_dtype_bits(t->dtype) <= 8 || t->dtype == GW_DT_I32; /* int4 is packed in I32. */
+
+		if (is_narrow && t->rank >= 2 && (strstr(t->name, "weight") || strstr(t->name, "_blocks")))
+			return 1;
+	}
+	return 0;
+}
+
+void gw_precision_check_name(const struct gw_publisher *first, struct gw_publish_job *j)
+{
+	const int should_be_quantised = strcmp(first->precision.name, "bf16") != 0;
+	char text[200];
+
+	if (!first->precision.name[0] || is_quantised(j->given) == should_be_quantised)
+		return;
+	(void)snprintf(
+		text, sizeof text,
+		"this checkpoint is %squantised, but its replies will be labelled %s; correct publish.precisions",
+		should_be_quantised ? "not " : "", first->precision.name);
+	gw_publish_job_warn(j, text);
 }
 
 static int project(const struct gw_precision *to, struct gw_checkpoint *masters, const struct gw_checkpoint *like,

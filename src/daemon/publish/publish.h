@@ -54,8 +54,8 @@ struct gw_publisher;
 struct gw_publisher_config {
 	const char *policy;           /* copied */
 	unsigned precisions;          /* of the policy; 0 means 1 */
-	struct gw_publisher *first;   /* for a further precision, with the next; they are made in their order */
-	const struct gw_precision *precision; /* copied */
+	struct gw_publisher *first;   /* for a further precision; they are made in their order */
+	const struct gw_precision *precision; /* copied; it may be NULL without `first` */
 	struct gw_fs *fs;
 	const char *state;            /* STATE */
 	struct gw_loop *loop;

@@ -248,7 +248,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		return GW_ENOMEM;
 	p->cfg = *cfg;
 	p->first = cfg->first;
-	if (cfg->first)
+	if (cfg->precision)
 		p->precision = *cfg->precision;
 	(void)gw_meter_pool(&p->meter, cfg->pool);
 	p->renew.fire = gw_publisher_renew;

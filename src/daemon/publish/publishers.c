@@ -86,14 +86,14 @@ static void report_troubles(void *ctx)
 	}
 }
 
-/* `precision` is NULL unless this is a further precision of the first policy, of which there are `precisions`. */
+/* `precision` is one of the `precisions` of the first policy, or NULL for another policy. */
 static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_precision *precision,
 			 unsigned precisions, const struct gw_root *root, struct gw_diag *why)
 {
 	const struct gw_env *env = all->env;
 	const struct gw_publisher_config cfg = {
 		.policy = policy,
-		.first = precision ? all->v[0] : NULL,
+		.first = precision && all->count ? all->v[0] : NULL,
 		.precision = precision,
 		.precisions = precisions,
 		.fs = env->fs,
@@ -151,7 +151,7 @@ int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, cons
 	if (!names)
 		return GW_ENOMEM;
 	for (char *name = strtok_r(names, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
-		err = add_publisher(all, name, NULL, all->count ? 1 : count, root, why);
+		err = add_publisher(all, name, all->count ? NULL : precisions, all->count ? 1 : count, root, why);
 	free(names);
 	for (unsigned i = 1; !err && i < count; i++)
 		err = add_publisher(all, precisions[i].policy, &precisions[i], count, root, why);

@@ -204,6 +204,7 @@ static void describe_origin(struct version_task *t)
 	j->rules = gw_rules_of(j->given);
 	if (j->is_further)
 		return;
+	gw_precision_check_name(t->task.publisher, j);
 	t->origin = (struct gw_source){.stamp = t->step.stamp};
 	gw_source_describe(j, j->source, &t->origin);
 	(void)gw_source_files(j->ws.fs, j->source, &t->origin.key, NULL);
