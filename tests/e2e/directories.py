@@ -269,6 +269,7 @@ class Story:
             self.publish(self.save(halves), "--export")
             check(tensors_in(self.newest()) == tensors_in(self.project(widened, *options)), f"{name} from F16 differs")
         self.tool("project", old, "--to", "nvfp4", "--skip", "typo", "-o", self.place(), status=2, says=["typo"])
+        self.tool("project", old, "--to", "nvfp4", "--leave", "down,typo", "-o", self.place(), says=["no tensor has 'typo'"])
 
     def left_unquantised(self):
         names = ["mtp.fc.weight", *(f"model.layers.0.{module}.weight" for module in (

@@ -84,6 +84,23 @@ static int check_skip(struct args *a, const struct gw_checkpoint *masters, const
 	return 0;
 }
 
+/* The same goes for a word, but one list of words may serve several models, so this is no error. */
+static void warn_of_unused_words(const struct gw_checkpoint *masters, const char *words)
+{
+	char word[GW_FORMAT_NAME_MAX];
+
+	for (size_t n; words && *words; words += n + (words[n] == ',')) {
+		uint32_t i = 0;
+
+		n = strcspn(words, ",");
+		(void)snprintf(word, sizeof word, "%.*s", (int)n, words);
+		while (i < gw_checkpoint_tensors(masters) && !gw_format_holds_any(gw_checkpoint_tensor(masters, i)->name, word))
+			i++;
+		if (n && i == gw_checkpoint_tensors(masters))
+			(void)fprintf(stderr, "godwit project: --leave: no tensor has '%s' in its name\n", word);
+	}
+}
+
 /* Experts are quantised one by one, so stacked ones are taken apart, unless a reference has them stacked. */
 static int restate(struct args *a, struct gw_restated *r, struct gw_checkpoint *masters, const struct gw_project_options *opt)
 {
@@ -109,6 +126,8 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 		err = restate(a, &restated, masters, opt);
 	if (!err)
 		err = check_skip(a, masters, opt->skip);
+	if (!err)
+		warn_of_unused_words(masters, opt->leave);
 	if (!err && !opt->format)
 		err = gw_project_format_of(&opt->format, like, masters, &a->why);
 	if (!err && (opt->skip || opt->leave)) /* The reference's quantization_config would be wrong. */
