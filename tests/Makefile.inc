@@ -90,12 +90,17 @@ SCRIPT_TESTS = $(scripts_of_base) $(scripts_of_weights) $(scripts_of_export) $(s
 	$(scripts_of_daemon) $(scripts_of_cli) $(scripts_of_deploy) $(scripts_of_tree)
 
 # These tests only compute. They wait for nothing and have no time limit, so they may run at any priority, and tools/check runs them
-# while the others wait. TEST_PART=batch limits a selection to these tests, and TEST_PART=live to all the others.
+# while the others wait. TEST_PART=batch limits a selection to these tests.
 BATCH_TESTS = tests/sim/% tests/fuzz/% tests/apply/broken_kernels tests/apply/emulated tests/apply/hardships \
 	tests/bench/check_codec.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh tests/series.sh \
 	$(patsubst %,tests/py/check_%.py,checkpoints http patch project safetensors splice)
 batch_part = $(filter $(BATCH_TESTS),$1)
-live_part = $(filter-out $(BATCH_TESTS),$1)
+# These wait for the product's timers, and use about a tenth of a core or less, so tools/check runs them beside the others without
+# taking a core from those. TEST_PART=idle selects them, and TEST_PART=live the tests that are in neither list.
+IDLE_TESTS = $(patsubst %,tests/e2e/%.py,pool_broken pool_capacity pool_crashes pool_demand pool_islands put_exit put_fork put_jobs \
+	put_restart routes stopping trust)
+idle_part = $(filter $(filter-out $(tests_of_quick),$(IDLE_TESTS)),$1)
+live_part = $(filter-out $(BATCH_TESTS) $(call idle_part,$1),$1)
 whole_part = $1
 # These would be among the last to start, and the run would then end with one long test and idle cores.
 LONG_TESTS = tests/chaos/chaos.py tests/crash/fetch tests/crash/publish tests/crash/whole tests/e2e/bucket.py tests/e2e/serve.py \
@@ -133,13 +138,13 @@ SELECTIONS = $(TEST_LAYERS) further plain quick slow
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:
-	@$(if $(call selected,$*),,echo "No test of $* is in the part $(TEST_PART). The parts are batch and live." >&2; exit 1)
+	@$(if $(call selected,$*),,echo "No test of $* is in the part $(TEST_PART). The parts are batch, idle and live." >&2; exit 1)
 	@$(if $(filter %.py %.sh,$(call selected,$*)),$(MAKE) $(AM_MAKEFLAGS) all)
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(call selected,$*)),$(check_LTLIBRARIES)) $(call selected,$*)
 $(SELECTIONS:%=check-%): check-%: build-%
 	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(call selected,$*)' check_PROGRAMS= check_LTLIBRARIES= \
 		$(TEST_PART:%=TEST_SUITE_LOG=test-suite-%.log)
-CLEANFILES += test-suite-batch.log test-suite-live.log
+CLEANFILES += test-suite-batch.log test-suite-idle.log test-suite-live.log
 .PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
 
 # `make SHORT=yes` gives the long checks the seeds and sizes of tools/check-release. Usage: $(call short_or_long,SHORT,LONG)
