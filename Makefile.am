@@ -122,3 +122,8 @@ include tests/unit/layers/wire/Makefile.inc
 include contrib/Makefile.inc
 include contrib/engines/Makefile.inc
 include contrib/trainers/Makefile.inc
+
+help:
+	@cat '$(top_srcdir)/tools/make-help.txt'
+	@echo '    $(TEST_LAYERS)' | fmt -w 100
+.PHONY: help

@@ -118,6 +118,7 @@ def main() -> int:
     for page in [README, *PAGES]:
         for check in check_shape, check_links, check_paths, check_targets:
             faults += [f"{page.relative_to(TOP)} {fault}" for fault in check(page)]
+    faults += [f"make help {fault}" for check in (check_paths, check_targets) for fault in check(TOP / "tools/make-help.txt")]
     faults += check_words()
     print(*faults, f"{len(faults)} faults in the README and {len(PAGES)} pages", sep="\n")
     return 1 if faults else 0
