@@ -76,7 +76,7 @@ def check_targets(page: Path) -> Iterator[str]:
     """A target with an upper-case part, such as check-LAYER, is a placeholder."""
     makefile = (BUILD / "Makefile").read_text().replace("\\\n", " ")
     known = {target for rule in re.findall(r"^([^\s#:=][^:=\n]*):(?!=)", makefile, re.M) for target in rule.split()}
-    known |= {f"check-{layer}" for layer in re.findall(r"^TEST_LAYERS = (.*)", makefile, re.M)[0].split()}
+    known |= {f"check-{name}" for name in " ".join(re.findall(r"^(?:TEST_LAYERS|SELECTIONS) = (.*)", makefile, re.M)).split()}
     for target in re.findall(r"(?:`|^    |&& |sudo )make (?:-\S+ )*([a-z][\w-]*)", page.read_text(), re.M):
         if target not in known and target.islower():
             yield f"names `make {target}`, which is not a target"
