@@ -93,14 +93,6 @@ int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c)
 	return n < GW_PUBLISHED_BYTES;
 }
 
-void gw_precision_mark_run(uint8_t run[16], const char *policy, size_t n)
-{
-	struct gw_digest hash;
-
-	gw_digest_of(policy, n, &hash);
-	memcpy(run + GW_RUN_SHARED_BYTES, hash.b, GW_RUN_BYTES - GW_RUN_SHARED_BYTES);
-}
-
 int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why)
 {
 	struct gw_precision all[GW_PRECISIONS_MAX];

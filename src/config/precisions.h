@@ -3,9 +3,9 @@
 #define GW_CONFIG_PRECISIONS_H
 
 #include "config/config.h"
+#include "trust/precision_run.h"
 
 enum { GW_PRECISIONS_MAX = 8, GW_PUBLISHED_BYTES = 256 };
-enum { GW_RUN_SHARED_BYTES = 12 }; /* The IDs of one run begin alike in all precisions. */
 
 struct gw_precision {
 	char name[16];			    /* as it was declared, such as "fp8" */
@@ -23,8 +23,6 @@ unsigned gw_config_precisions(struct gw_precision out[GW_PRECISIONS_MAX], const 
 int gw_config_published(char out[GW_PUBLISHED_BYTES], const struct gw_config *c);
 /* The format of the further precision that a policy of that name would be, or NULL. */
 const char *gw_precision_format_of(const char *policy);
-/* Ends a run's ID with a hash of the policy's name, by which any host can tell a further precision. */
-void gw_precision_mark_run(uint8_t run[16], const char *policy, size_t n);
 int gw_config_check_precisions(const struct gw_config *c, struct gw_diag *why);
 
 #endif

@@ -148,20 +148,16 @@ static int has_pool_for(const struct gw_node *n, struct gw_text policy)
 	return n->pool && !gw_text_order(n->pool->r.policy, policy);
 }
 
-static void fill_pool(const struct gw_node *n, struct gw_r_host_status *r)
+static void fill_roles(const struct gw_node *n, struct gw_r_host_status *r)
 {
-	if (!has_pool_for(n, r->policy))
-		return;
-	r->has_pool = 1;
-	r->pool_waiting = n->pool->r.pool_waiting;
-	r->pool_in_flight = n->pool->r.pool_in_flight;
-	r->pool_islands = n->pool->r.pool_islands;
-	r->pool_ready_islands = n->pool->r.pool_ready_islands;
-	r->pool_wanted_islands = n->pool->r.pool_wanted_islands;
-	r->pool_demand_reason = n->pool->r.pool_demand_reason;
-	r->pool_paused = n->pool->r.pool_paused;
-	r->pool_rollout_bytes = n->pool->r.pool_rollout_bytes;
-	r->pool_wire_bytes = n->pool->r.pool_wire_bytes;
+	if (has_pool_for(n, r->policy))
+		gw_record_copy_pool(r, &n->pool->r);
+	for (size_t i = 0; i < n->publisher_count; i++) {
+		if (gw_text_order(gw_text_of(n->publishers[i].policy), r->policy))
+			continue;
+		r->publishes = 1;
+		r->run_name = gw_text_of(n->publishers[i].run_name);
+	}
 }
 
 /* GW_VERSION_NONE is -1. */
@@ -211,9 +207,9 @@ static int with_lists(const struct gw_node *n, const struct gw_m_status_gather *
 	pack_flow(&flows, "(mirror)", n->mirror_rx_bytes);
 	for (uint32_t i = 1; i < roster->region_count; i++)
 		pack_flow(&flows, gw_roster_region_name(roster, i), n->traffic[i].rx_bytes);
-	if (q->last) { /* in place of the other two */
+	if (q->last) { /* in place of the other lists */
 		gw_ledger_pack(&n->ledger, q, r->run, &ledger);
-		r->adapters.n = 0;
+		r->adapters.n = r->pool_table.n = 0;
 	}
 	r->flows = (struct gw_bytes){flows.p, flows.n};
 	r->ledger = (struct gw_bytes){ledger.p, ledger.n};
@@ -255,7 +251,7 @@ size_t gw_status_answer(const struct gw_node *n, const struct gw_m_status_gather
 
 		r.wall_ns = wall_ns;
 		fill_host(n, &r);
-		fill_pool(n, &r);
+		fill_roles(n, &r);
 		fill_policy(n, &r, words);
 		made += !with_lists(n, q, &r, a, &out[made]);
 	}

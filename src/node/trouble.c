@@ -139,7 +139,8 @@ void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_ho
 		r->for_engines = gw_role_may(gw_roster_at(gw_mesh_roster(n->mesh), host)->record->roles, GW_RIGHT_SERVE) != 0;
 }
 
-void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_trouble trouble, const char *text)
+void gw_node_report_publisher(struct gw_node *n, const char *policy, const char *run_name, enum gw_trouble trouble,
+			      const char *text)
 {
 	struct gw_publisher_trouble *own = publisher_of(n, policy);
 
@@ -151,6 +152,7 @@ void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_tro
 		own += n->publisher_count++;
 		(void)snprintf(own->policy, sizeof own->policy, "%s", policy);
 	}
+	(void)gw_utf8_clean(own->run_name, sizeof own->run_name, run_name);
 	own->trouble = trouble;
 	(void)gw_utf8_clean(own->text, sizeof own->text, text);
 }

@@ -177,6 +177,7 @@ void gw_fleet_tick(struct gw_fleet *f, int is_active, uint64_t now_ns)
 			gw_fleet_remove_row(f, i);
 	measure_drain(f);
 	measure_use(f);
+	gw_fleet_count_tokens(f);
 	gw_fleet_review_scalers(f);
 	gw_demand_observe(&f->demand, f->routing, gw_fleet_count(f, NULL, 0).in_service, is_active);
 	f->changes += f->demand.wanted != wanted;

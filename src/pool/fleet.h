@@ -39,6 +39,17 @@ enum gw_fleet_job_state {
 	GW_FLEET_JOB_FAILED
 };
 
+enum { GW_FLEET_TOKEN_SAMPLES = 11 }; /* They are a second apart. */
+
+/* The tokens that an engine has generated since its gate connected. */
+struct gw_fleet_tokens {
+	uint64_t counter; /* as the engine last reported it */
+	uint64_t total, ticks;
+	struct {
+		uint64_t total, at_ns;
+	} samples[GW_FLEET_TOKEN_SAMPLES];
+};
+
 /* One gate of an island. The owner keeps its memory, and the first part up to date. */
 struct gw_fleet_gate {
 	struct gw_target *target;
@@ -54,6 +65,7 @@ struct gw_fleet_gate {
 	uint64_t served;      /* of that run, when it was last judged */
 	uint64_t goal, lag;   /* While it catches up: the version that it is heading for, and how far away that was. */
 	uint64_t sent_serial; /* of the last order */
+	struct gw_fleet_tokens tokens;
 };
 
 /* What a scaler says of an island. */
@@ -251,6 +263,18 @@ int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id);
 int gw_fleet_take_order(struct gw_fleet *f, struct gw_fleet_gate *g, struct gw_m_island_hold *order);
 /* Lets evaluations wait for the islands of a hold of which nothing else is known. */
 void gw_fleet_expect_hold(struct gw_fleet *f, const uint8_t run[16], uint64_t version, unsigned precision);
+
+/* --- fleet_work.c: what an island is doing --- */
+
+struct gw_fleet_work {
+	uint64_t version; /* GW_WANT_ANY if none of its engines takes requests */
+	int is_of_other_run;
+	/* These are -1 if they are not known: */
+	int64_t tokens_per_s; /* generated in the last ten seconds */
+	int64_t requests;     /* that the pool has sent there */
+	int64_t queue;	      /* those that its engines have not begun */
+};
+struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_row *row);
 
 /* --- fleet_text.c: for people --- */
 

@@ -59,6 +59,9 @@ void gw_fleet_apply_row(struct gw_fleet *f, struct gw_fleet_row *row);
 /* How long the row may go without progress. */
 uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_row *row);
 
+/* fleet_work.c */
+void gw_fleet_count_tokens(struct gw_fleet *f);
+
 /* fleet_scalers.c */
 void gw_fleet_review_scalers(struct gw_fleet *f);
 

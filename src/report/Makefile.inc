@@ -4,5 +4,7 @@ libgw_report_la_SOURCES = src/report/claims.c src/report/claims.h src/report/ins
 	src/report/phases.h src/report/record.c src/report/record.h src/report/report.c src/report/report.h \
 	src/report/report_health.c src/report/report_ledger.c src/report/trouble.def \
 	src/report/exits.c src/report/exits.h
+libgw_report_la_SOURCES += src/report/fleet_view.c src/report/fleet_view.h src/report/island_rows.c \
+	src/report/island_rows.h src/report/precisions.c src/report/precisions.h src/report/report_fleet.c
 
 EXTRA_DIST += src/report/README

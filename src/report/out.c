@@ -60,6 +60,14 @@ void gw_out_text(struct gw_wr *w, const char *key, struct gw_text t)
 	gw_wr_u8(w, '"');
 }
 
+void gw_out_text_or_null(struct gw_wr *w, const char *key, struct gw_text t)
+{
+	if (t.n)
+		gw_out_text(w, key, t);
+	else
+		gw_out(w, key, "null");
+}
+
 void gw_out_word(struct gw_wr *w, const char *key, const char *word)
 {
 	gw_out_text(w, key, gw_text_of(word));

@@ -11,6 +11,7 @@ void gw_out(struct gw_wr *w, const char *key, const char *json);
 void gw_out_end(struct gw_wr *w, const char *brackets);
 /* Of any bytes: what is no UTF-8, or would steer a terminal, becomes '?'. */
 void gw_out_text(struct gw_wr *w, const char *key, struct gw_text t);
+void gw_out_text_or_null(struct gw_wr *w, const char *key, struct gw_text t);
 void gw_out_word(struct gw_wr *w, const char *key, const char *word);
 void gw_out_run(struct gw_wr *w, const uint8_t run[16]);
 void gw_out_flag(struct gw_wr *w, const char *key, int flag);

@@ -1,5 +1,7 @@
 #include "report/record.h"
 
+enum { CLOCK_SLACK_NS = 1000000000 };
+
 int gw_text_order(struct gw_text a, struct gw_text b)
 {
 	int c = a.n && b.n ? memcmp(a.p, b.p, a.n < b.n ? a.n : b.n) : 0;
@@ -26,6 +28,69 @@ int gw_record_answered(const struct gw_r_host_status *r)
 	return r->state != GW_HOST_UNREACHABLE && r->state != GW_HOST_SUSPECT;
 }
 
+int gw_record_publishes(const struct gw_r_host_status *h)
+{
+	return h->publishes || h->state == GW_HOST_SEEDING;
+}
+
+/* An older daemon names none, and a later one may know more. */
+enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h)
+{
+	/* An older asker takes a code that it does not know for unhealthy, so this note travels as one that it knows. */
+	if (h->trouble == GW_TROUBLE_RELOADS && h->notice.n)
+		return GW_TROUBLE_ENGINE_FALLBACK;
+	if (h->trouble)
+		return h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
+	if (!gw_record_answered(h))
+		return GW_TROUBLE_DOWN;
+	if (h->state == GW_HOST_POISONED || h->state == GW_HOST_STALE)
+		return h->state == GW_HOST_STALE ? GW_TROUBLE_STALE : GW_TROUBLE_POISONED;
+	if (h->last_error.n)
+		return GW_TROUBLE_OTHER;
+	if (h->clock_ahead_ns > CLOCK_SLACK_NS || h->clock_ahead_ns < -CLOCK_SLACK_NS)
+		return GW_TROUBLE_CLOCK;
+	return GW_TROUBLE_NONE;
+}
+
+/* No state on the wire: an older asker would take the host for unreachable. */
+int gw_record_is_stalled(const struct gw_r_host_status *h)
+{
+	return h->trouble == GW_TROUBLE_NOT_APPLIED || h->trouble == GW_TROUBLE_NOT_FETCHED ||
+	       h->trouble == GW_TROUBLE_NO_PATH;
+}
+
+/* A version may be published while the question is on its way. */
+int64_t gw_record_lag(const struct gw_r_host_status *h, int64_t head)
+{
+	return h->served < 0 || head < 0 ? -1 : h->served > head ? 0 : head - h->served;
+}
+
+int gw_record_is_engine_down(const struct gw_r_host_status *h)
+{
+	return gw_trouble_is_engine_down(gw_record_trouble(h));
+}
+
+/* A held host sets `draining` too, for the sake of `wait`. */
+int gw_record_is_drained(const struct gw_r_host_status *h)
+{
+	return h->draining && (!h->is_held || h->trouble == GW_TROUBLE_DRAINING);
+}
+
+void gw_record_copy_pool(struct gw_r_host_status *to, const struct gw_r_host_status *from)
+{
+	to->has_pool = 1;
+	to->pool_waiting = from->pool_waiting;
+	to->pool_in_flight = from->pool_in_flight;
+	to->pool_islands = from->pool_islands;
+	to->pool_ready_islands = from->pool_ready_islands;
+	to->pool_wanted_islands = from->pool_wanted_islands;
+	to->pool_demand_reason = from->pool_demand_reason;
+	to->pool_paused = from->pool_paused;
+	to->pool_rollout_bytes = from->pool_rollout_bytes;
+	to->pool_wire_bytes = from->pool_wire_bytes;
+	to->pool_table = from->pool_table;
+}
+
 void gw_record_drop_policy(struct gw_r_host_status *h)
 {
 	if (h->trouble != GW_TROUBLE_CLONED && h->trouble != GW_TROUBLE_CRASHED)
@@ -35,14 +100,16 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 	h->done_bytes = h->total_bytes = h->done_bytes_per_s = h->activity = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
 	h->last_apply_ns = h->last_pause_ns = h->last_lost_ns = h->ranks = h->for_engines = h->has_pool = 0;
-	h->loads_adapters = 0;
+	h->loads_adapters = h->publishes = 0;
+	h->run_name.n = h->converts_to.n = h->pool_table.n = 0;
 	h->state = GW_HOST_IDLE;
 }
 
 size_t gw_record_extra(const struct gw_r_host_status *r)
 {
 	return r->name.n + r->region.n + r->island.n + r->policy.n + r->engine.n + r->last_error.n + r->release.n +
-	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n + r->pool_demand_reason.n;
+	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n + r->pool_demand_reason.n +
+	       r->run_name.n + r->converts_to.n + r->pool_table.n;
 }
 
 static void *put(uint8_t **at, const void *p, size_t n)
@@ -56,8 +123,9 @@ static void *put(uint8_t **at, const void *p, size_t n)
 void gw_record_move(struct gw_r_host_status *r, void *room)
 {
 	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy, &r->pool_demand_reason,
-				   &r->engine, &r->last_error, &r->release, &r->notice, &r->crash_cause};
-	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger};
+				   &r->engine, &r->last_error, &r->release, &r->notice, &r->crash_cause,
+				   &r->run_name, &r->converts_to};
+	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger, &r->pool_table};
 	uint8_t *at = room;
 
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)

@@ -12,9 +12,11 @@ enum {
 	/* of proto/messages.def */
 	GW_RECORD_ERROR_MAX = 256,
 	GW_RECORD_NOTICE_MAX = 511,
+	GW_RECORD_RUN_NAME_MAX = 64,
 	GW_RECORD_FLOWS_MAX = 1024,
 	GW_RECORD_ADAPTERS_MAX = 2304,
 	GW_RECORD_LEDGER_MAX = 16384,
+	GW_RECORD_TABLE_MAX = 32768,
 	GW_RECORD_BATCH = 32,
 	GW_RECORD_BATCH_BYTES = 64 * 1024, /* a batch that has reached this is full too */
 };
@@ -29,6 +31,8 @@ enum gw_trouble {
 
 /* Else it is only worth a note. */
 int gw_trouble_is_unhealthy(enum gw_trouble t);
+/* Its name in documents, or "" for none. */
+const char *gw_trouble_code(enum gw_trouble t);
 
 /* The last error of a host whose trouble is engine_silent for this reason. `godwit serve` goes by it. */
 #define GW_ENGINE_STALLED_TEXT "the engine answers /health, but generates nothing for the requests that it has"
@@ -56,6 +60,17 @@ struct gw_text gw_text_unpack(struct gw_rd *r);
 
 /* Not so for one that the asker made up for a host that was silent. */
 int gw_record_answered(const struct gw_r_host_status *r);
+int gw_record_publishes(const struct gw_r_host_status *h);
+/* The trouble that documents show for it. */
+enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h);
+int gw_record_is_stalled(const struct gw_r_host_status *h);
+int gw_record_is_engine_down(const struct gw_r_host_status *h);
+/* Whether it is drained or is stopping. */
+int gw_record_is_drained(const struct gw_r_host_status *h);
+/* Returns -1 if the host or the head has no version. */
+int64_t gw_record_lag(const struct gw_r_host_status *h, int64_t head);
+/* Copies all that `from` says about its pool. */
+void gw_record_copy_pool(struct gw_r_host_status *to, const struct gw_r_host_status *from);
 /* Leaves what is true of the host whatever the policy. */
 void gw_record_drop_policy(struct gw_r_host_status *h);
 /* Bytes that it points to; and moving them to where there is room for so many. */

@@ -39,6 +39,27 @@ static int by_place(const void *x, const void *y)
 	return c ? c : by_identity(a, b);
 }
 
+static int is_about_policy(const struct gw_report *r, const struct gw_r_host_status *h)
+{
+	return !gw_text_order(h->policy, r->policy.policy) ||
+	       (h->for_engines && gw_precisions_is_further(&r->precisions, h->policy));
+}
+
+/* A host that serves a further precision may also publish the first, or run its pool. */
+static void add_other_roles(struct gw_r_host_status *h, const struct gw_r_host_status *other)
+{
+	const int is_worse = gw_trouble_is_unhealthy(other->trouble) > gw_trouble_is_unhealthy(h->trouble);
+
+	if (other->has_pool)
+		gw_record_copy_pool(h, other);
+	if (other->run_name.n)
+		h->run_name = other->run_name;
+	if ((other->has_pool || gw_record_publishes(other)) && (is_worse || (!h->trouble && !h->last_error.n))) {
+		h->trouble = other->trouble;
+		h->last_error = other->last_error;
+	}
+}
+
 struct gw_r_host_status *gw_report_hosts(const struct gw_report *r, size_t *n)
 {
 	struct gw_r_host_status *v = calloc(r->count + 1, sizeof *v);
@@ -48,13 +69,16 @@ struct gw_r_host_status *gw_report_hosts(const struct gw_report *r, size_t *n)
 		return NULL;
 	for (size_t i = 0; i < r->count; i++) {
 		v[i] = r->records[i];
-		if (r->policy.policy.n && gw_record_answered(&v[i]) && gw_text_order(v[i].policy, r->policy.policy))
+		(void)gw_precisions_adopt(&r->precisions, &v[i]);
+		if (r->policy.policy.n && gw_record_answered(&v[i]) && !is_about_policy(r, &v[i]))
 			gw_record_drop_policy(&v[i]);
 	}
 	qsort(v, r->count, sizeof *v, by_identity);
 	for (size_t i = 0; i < r->count; i++)
 		if (!*n || memcmp(v[*n - 1].identity, v[i].identity, sizeof v->identity))
 			v[(*n)++] = v[i];
+		else if (r->precisions.count)
+			add_other_roles(&v[*n - 1], &v[i]);
 	qsort(v, *n, sizeof *v, by_place);
 	return v;
 }

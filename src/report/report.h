@@ -6,6 +6,7 @@
 #define GW_REPORT_REPORT_H
 
 #include "base/buf.h"
+#include "report/precisions.h"
 #include "wire/msg.h"
 
 enum {
@@ -17,12 +18,19 @@ enum {
 
 struct gw_report {
 	struct gw_r_policy_state policy; /* as the asker knows it; without a name where nothing is published */
+	struct gw_report_precisions precisions; /* of that policy, if the records cover them */
 	uint64_t wall_ns;
 	const struct gw_r_host_status *records; /* the asker's first; of a host's the one about the policy counts */
 	size_t count;
 	unsigned last; /* ledger: versions, as asked for */
 	int all;       /* ledger: a row for every host */
 };
+
+/* Returns the newest version, or -1 if there is none. */
+static inline int64_t gw_report_head(const struct gw_report *r)
+{
+	return r->policy.policy.n ? (int64_t)r->policy.newest : -1;
+}
 
 /* Append the document to w. GW_ENOMEM, or w's error. */
 int gw_report_health(const struct gw_report *r, struct gw_wr *w);

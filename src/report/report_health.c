@@ -3,10 +3,11 @@
 
 #include "base/err.h"
 #include "base/num.h"
+#include "report/fleet_view.h"
 #include "report/inside.h"
 #include "trust/manifest.h"
 
-enum { CLOCK_SLACK_NS = 1000000000, SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
+enum { SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
 
 static const struct {
 	const char *code;
@@ -23,39 +24,12 @@ int gw_trouble_is_unhealthy(enum gw_trouble t)
 	return t >= GW_TROUBLES || troubles[t].unhealthy;
 }
 
+const char *gw_trouble_code(enum gw_trouble t)
+{
+	return t && t < GW_TROUBLES ? troubles[t].code : "";
+}
+
 /* --- a host --- */
-
-/* An older daemon names none, and a later one may know more. */
-static enum gw_trouble trouble_of(const struct gw_r_host_status *h)
-{
-	/* An older asker takes a code that it does not know for unhealthy, so this note travels as one that it knows. */
-	if (h->trouble == GW_TROUBLE_RELOADS && h->notice.n)
-		return GW_TROUBLE_ENGINE_FALLBACK;
-	if (h->trouble)
-		return h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
-	if (!gw_record_answered(h))
-		return GW_TROUBLE_DOWN;
-	if (h->state == GW_HOST_POISONED || h->state == GW_HOST_STALE)
-		return h->state == GW_HOST_STALE ? GW_TROUBLE_STALE : GW_TROUBLE_POISONED;
-	if (h->last_error.n)
-		return GW_TROUBLE_OTHER;
-	if (h->clock_ahead_ns > CLOCK_SLACK_NS || h->clock_ahead_ns < -CLOCK_SLACK_NS)
-		return GW_TROUBLE_CLOCK;
-	return GW_TROUBLE_NONE;
-}
-
-/* No state on the wire: an older asker would take the host for unreachable. */
-static int is_stalled(const struct gw_r_host_status *h)
-{
-	return h->trouble == GW_TROUBLE_NOT_APPLIED || h->trouble == GW_TROUBLE_NOT_FETCHED ||
-	       h->trouble == GW_TROUBLE_NO_PATH;
-}
-
-/* A version may be published while the question is on its way. */
-static int64_t lag_of(const struct gw_r_host_status *h, int64_t head)
-{
-	return h->served < 0 || head < 0 ? -1 : h->served > head ? 0 : head - h->served;
-}
 
 static void put_trouble(struct gw_wr *w, enum gw_trouble t)
 {
@@ -106,7 +80,7 @@ static void put_newer(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_u64(w, "tx_bytes_per_s", h->tx_bytes_per_s);
 	gw_out_text(w, "release", h->release);
 	gw_out_ms(w, "clock_ahead_ms", h->clock_ahead_ns);
-	gw_out_flag(w, "draining", h->draining && (!h->is_held || h->trouble == GW_TROUBLE_DRAINING));
+	gw_out_flag(w, "draining", gw_record_is_drained(h));
 	put_adapters(w, h->adapters);
 }
 
@@ -120,6 +94,8 @@ static void put_bytes(struct gw_wr *w, const struct gw_r_host_status *h, const c
 
 static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 {
+	const int has_counted = h->pool_wire_bytes || (h->pool_table.n && h->pool_islands);
+
 	if (h->has_pool && h->pool_demand_reason.n) {
 		gw_out(w, "demand", "{");
 		gw_out_u64(w, "islands", h->pool_wanted_islands);
@@ -134,8 +110,8 @@ static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_u64(w, "islands", h->pool_islands);
 	gw_out_u64(w, "ready_islands", h->pool_ready_islands);
 	gw_out_flag(w, "paused", h->pool_paused);
-	gw_out_count(w, "rollout_bytes", h->pool_wire_bytes ? (int64_t)h->pool_rollout_bytes : -1);
-	gw_out_count(w, "wire_bytes", h->pool_wire_bytes ? (int64_t)h->pool_wire_bytes : -1);
+	gw_out_count(w, "rollout_bytes", has_counted ? (int64_t)h->pool_rollout_bytes : -1);
+	gw_out_count(w, "wire_bytes", has_counted ? (int64_t)h->pool_wire_bytes : -1);
 	gw_out_end(w, "}");
 }
 
@@ -156,15 +132,16 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	gw_out(w, NULL, "{");
 	gw_out_text(w, "name", h->name);
 	gw_out_word(w, "state",
-		    is_stalled(h)				 ? "stalled"
+		    gw_record_is_stalled(h)			 ? "stalled"
 		    : h->is_held && h->state == GW_HOST_SERVING  ? "held"
 		    : h->draining && h->state == GW_HOST_SERVING ? "draining"
 								 : gw_host_state_name(h->state));
 	gw_out_count(w, "served", h->served);
 	gw_out_count(w, "staged", h->staged);
 	gw_out_count(w, "fetched", h->fetched);
-	gw_out_count(w, "lag", lag_of(h, head));
+	gw_out_count(w, "lag", gw_record_lag(h, head));
 	gw_out_text(w, "engine", h->engine);
+	gw_out_flag(w, "engine_down", gw_record_is_engine_down(h));
 	gw_out_u64(w, "ranks", h->ranks);
 	gw_out_u64(w, "rx_bytes", h->rx_bytes);
 	gw_out_u64(w, "tx_bytes", h->tx_bytes);
@@ -180,13 +157,10 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	put_bytes(w, h, "bytes_unverified", h->bytes_unverified);
 	if (h->bytes_unused) /* An older daemon says 0 whatever its engines use. */
 		gw_out_u64(w, "bytes_unused", h->bytes_unused);
-	if (h->notice.n)
-		gw_out_text(w, "notice", h->notice);
-	else
-		gw_out(w, "notice", "null");
+	gw_out_text_or_null(w, "notice", h->notice);
 	put_pool(w, h);
 	put_crashes(w, h);
-	put_trouble(w, trouble_of(h));
+	put_trouble(w, gw_record_trouble(h));
 	gw_out_end(w, "}");
 }
 
@@ -206,15 +180,15 @@ struct summary {
 
 static void add(struct summary *s, const struct gw_r_host_status *h, int64_t head)
 {
-	enum gw_trouble t = trouble_of(h);
-	int64_t lag = lag_of(h, head);
+	enum gw_trouble t = gw_record_trouble(h);
+	int64_t lag = gw_record_lag(h, head);
 
 	s->answered += gw_record_answered(h) != 0;
 	s->engines += h->for_engines;
 	s->serving_head += lag == 0 && !gw_trouble_is_engine_down(t);
 	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
-	s->stalled += is_stalled(h) != 0;
+	s->stalled += gw_record_is_stalled(h) != 0;
 	s->troubled += troubles[t].unhealthy != 0;
 	s->lag = lag > s->lag && !h->is_held ? lag : s->lag;
 	s->pause_ns = gw_max_u64(s->pause_ns, h->last_pause_ns);
@@ -355,32 +329,77 @@ static void keep_to_run(struct gw_r_host_status *h, const struct gw_report *r)
 	if (!memcmp(h->run, r->policy.run, sizeof h->run))
 		return;
 	h->served = h->staged = h->fetched = -1;
-	if (r->policy.policy.n && h->head >= 0 && !troubles[trouble_of(h)].unhealthy)
+	if (r->policy.policy.n && h->head >= 0 && !troubles[gw_record_trouble(h)].unhealthy)
 		h->trouble = GW_TROUBLE_OTHER_RUN;
+}
+
+/* Such a host serves the newest version that it knows of, and that head expires in the end. Neither is the cause. */
+static void mark_dropped_precisions(struct gw_r_host_status *v, size_t n, const struct gw_report *r)
+{
+	for (size_t k = 0; k < r->precisions.count; k++) {
+		const struct gw_text policy = gw_text_of(r->precisions.further[k]);
+
+		if (!gw_precisions_is_dropped(&r->precisions, r->records, r->count, policy))
+			continue;
+		for (struct gw_r_host_status *h = v; h < v + n; h++) {
+			const enum gw_trouble t = gw_record_trouble(h);
+
+			if (!gw_text_order(h->policy, policy) && (!troubles[t].unhealthy || t == GW_TROUBLE_STALE))
+				h->trouble = GW_TROUBLE_PRECISION_DROPPED;
+		}
+	}
+}
+
+static void put_run_name(struct gw_wr *w, const struct gw_r_host_status *v, size_t n, const struct gw_report *r)
+{
+	struct gw_text name = gw_text_of("");
+
+	for (size_t i = 0; i < n; i++)
+		if (v[i].run_name.n && !memcmp(v[i].run, r->policy.run, sizeof v[i].run))
+			name = v[i].run_name;
+	gw_out_text_or_null(w, "run_name", name);
+}
+
+static void put_further_policies(struct gw_wr *w, const struct gw_report_precisions *p)
+{
+	gw_out(w, "further_policies", "[");
+	for (size_t i = 0; i < p->count; i++)
+		gw_out_word(w, NULL, p->further[i]);
+	gw_out_end(w, "]");
 }
 
 int gw_report_health(const struct gw_report *r, struct gw_wr *w)
 {
-	int64_t head = r->policy.policy.n ? (int64_t)r->policy.newest : -1;
+	const int64_t head = gw_report_head(r);
+	struct gw_fleet_view fleet;
 	size_t n;
 	struct gw_r_host_status *v = gw_report_hosts(r, &n);
 	struct summary s;
 
 	if (!v)
 		return GW_ENOMEM;
+	mark_dropped_precisions(v, n, r);
 	for (size_t i = 0; i < n; i++)
 		keep_to_run(&v[i], r);
+	if (gw_fleet_view_make(&fleet, r, v, n)) {
+		free(v);
+		return GW_ENOMEM;
+	}
 	gw_report_begin(r, w);
+	put_run_name(w, v, n, r);
+	put_further_policies(w, &r->precisions);
 	put_head(w, r, head);
 	s = put_summary(w, v, n, head);
 	gw_out_flag(w, "healthy", s.answered == n && !s.troubled && !r->policy.stale);
 	gw_out_flag(w, "partial", s.answered < n);
+	gw_report_fleet(w, &fleet);
 	gw_out(w, "regions", "[");
 	for (size_t i = 0, k; i < n; i += k) {
 		k = gw_report_region(v + i, n - i);
 		put_region(w, v + i, k, head);
 	}
 	gw_out_end(w, "]}");
+	free(fleet.islands);
 	free(v);
 	return w->err;
 }

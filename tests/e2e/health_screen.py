@@ -24,7 +24,8 @@ from messages_ref import read_table, unpack
 
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
 RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
-SEEDING, SUSPECT, DOWN = 7, 8, 3
+SEEDING, SUSPECT, DOWN, CRASHED = 7, 8, 3, 31
+QUEUED, SERVES, HELD, STUCK = 0, 3, 4, 5
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l", "\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 COLOUR = re.compile("\x1b\\[\\d*m")
@@ -135,7 +136,7 @@ def verdicts(d: Daemon) -> None:
     d.has([host(0), host(1, state=0, trouble=SILENT, served=-1, ledger=b"")])
     assert "PARTIAL: 1 of 2" in d.says(8, "health") and "PARTIAL: 1 of 2" in d.says(8, "ledger")
     d.has([host(0), host(1, run=b"o" * 16)])
-    assert "1 serve the head" in d.says(4, "health"), "version 7 of another run is not the head"
+    assert "1 serving the newest" in d.says(4, "health"), "version 7 of another run is not the head"
     d.has([host(0), host(1, state=99, trouble=99)])
     assert "other (host-1)" in d.says(4, "health"), "a later release's trouble is one"
     look = ("wait", "--version", "7", "--timeout", "0", "--json")
@@ -157,14 +158,77 @@ def verdicts(d: Daemon) -> None:
     assert "漢字" in d.says(0, "wait", "--version", "7", "--fraction", "0.5")
 
 
+def row(name: str, state: int, precision: str = "bf16", version: int = 7, tokens: int = 1000, reason: str = "", flags: int = 0) -> bytes:
+    """An island in the pool's table. Unless it lacks a version, it has 8 requests, of which 2 are in its queue."""
+    load = (tokens + 1, 9, 3) if version >= 0 else (0, 0, 0)
+    return packed(name.encode(), state, precision.encode(), reason.encode(), flags, version + 1, *load, 77)
+
+
+def with_pool(hosts: List[Json], rows: List[bytes], is_cut: int = 0) -> List[Json]:
+    return [host(99, name="trainer", island="", state=SEEDING, for_engines=False, served=-1, publishes=True, run_name="grpo 漢",
+                 has_pool=True, pool_table=packed(is_cut, *rows)), *hosts]
+
+
+def lines_of(text: str) -> List[str]:
+    assert max(map(len, text.split("\n"))) <= 100, text
+    return [" ".join(line.split()) for line in text.split("\n")]
+
+
+def sixty_four_islands(d: Daemon) -> None:
+    names = [f"europe-west4-godwit-rollout-{i}" for i in range(64)]
+    rows = [row(names[0], HELD, version=9, flags=1), row(names[1], STUCK, "", -1, reason="its host has not connected"),
+            row(names[2], SERVES, version=5), *(row(name, QUEUED, "", -1) for name in names[3:8]),
+            *(row(name, SERVES, "fp8-from-bf16") for name in names[8:10]), *(row(name, SERVES) for name in names[10:])]
+    hosts = [host(i, island=names[i], last_pause_ns=10**7) for i in (0, 2, *range(8, 64))]
+    hosts[-1] |= {"trouble": CRASHED}
+    d.has(with_pool(hosts, rows))
+    lines = lines_of(text := d.says(4, "health"))
+    print(text)
+    assert lines[:3] == ["run grpo 漢 (72727272) of policy p: the newest version is 7",
+                         "64 islands: 56 serving the newest version, 1 an older one, 1 held, 5 queued, 1 stuck",
+                         "they generate 58000 tokens a second, and 116 requests are in their queues"], text
+    table = lines[next(i for i, line in enumerate(lines) if line.startswith("ISLAND")):]
+    assert table[:-1] == ["ISLAND STATE PRECISION VERSION LAG TOKENS/S QUEUE TROUBLE", f"{names[63]} serving bf16 7 0 1000 2 crashed",
+                          f"{names[1]} stuck - - - - - -", "(5 islands) queued - - - - - -", f"{names[0]} held bf16 9* - 1000 2 -",
+                          f"{names[2]} serving bf16 5 2 1000 2 -", "(53 islands) serving bf16 7 0 53000 106 -",
+                          *(f"{name} serving fp8-from-bf16 7 0 1000 2 -" for name in names[8:10]),
+                          "* a version of an earlier run, or from before a rewind", f"{names[1]}: its host has not connected",
+                          "alike islands share a row; --all lists every island and host"], text
+    everything = lines_of(d.says(4, "health", "--all"))
+    assert {line.split()[0] for line in everything if line} >= {*names, *(h["name"] for h in hosts), "trainer"}
+    assert any("BORDER-TX" in line for line in everything)
+
+
+def tables_that_are_missing_cut_or_from_a_later_release(d: Daemon) -> None:
+    def states(status: int) -> List[Any]:
+        return [(i["name"], i["state"], i["in_pool"], i["reason"]) for i in json.loads(d.says(status, "health", "--json"))["fleet"]["islands"]]
+
+    hosts = [host(0), host(1)]
+    d.has(with_pool(hosts, [row("island-0", 99)]))
+    assert states(0) == [("island-0", "unknown", True, None), ("island-1", "serving", False, "the pool has no connection to it")]
+    d.has(with_pool(hosts, [row("island-0", SERVES, "")], is_cut=1))
+    assert states(0) == [("island-0", "serving", True, None), ("island-1", "serving", False, None)] and "too large" in d.says(0, "health")
+    d.has([host(0, has_pool=True), host(1, island="island-0")])
+    assert states(0) == 2 * [("island-0", "serving", False, None)] and "older than 0.5.0" in d.says(0, "health")
+    d.has(with_pool([], [row(HOSTILE, SERVES, HOSTILE, reason=HOSTILE), b"\xff"]))
+    assert "1 island: 1 serving" in d.says(0, "health")
+
+
+def an_engine_that_is_down_serves_no_version(d: Daemon) -> None:
+    d.has([host(0, trouble=ENGINE_SILENT)])
+    lines = lines_of(d.says(4, "health", "--all"))
+    assert {"1 island: 0 serving the newest version, 1 stuck", "island-0 region-0 stuck engine_silent",
+            "host-0 island-0 not serving 7 engine_silent"} <= set(lines) and not any("LAG" in line or "SERVED" in line for line in lines), lines
+
+
 def watching(d: Daemon) -> None:
     t = Terminal(d, every="1h")  # so only a change of size brings a frame
     wide = t.frame()
-    assert "BORDER-TX" in wide and "\x1b[31mpoisoned" in wide and termios.tcgetattr(t.slave) != t.modes, wide
+    assert "REGION" in wide and "\x1b[31mpoisoned" in wide and termios.tcgetattr(t.slave) != t.modes, wide
     for columns in (80, 40, 12):
         t.resize(120, columns)
         narrow = t.frame()
-        assert "BORDER-TX" not in narrow and "host-0" in narrow and (columns < 40 or "LAG" in narrow), narrow
+        assert (columns > 40 or "REGION" not in narrow) and "island-0" in narrow and (columns < 40 or "VERSION" in narrow), narrow
     t.resize(5, 80)
     assert "more lines" in t.frame()
     os.write(t.master, b"\x1a")
@@ -179,9 +243,9 @@ def watching(d: Daemon) -> None:
         t = Terminal(d, NO_COLOR="1")
         assert not COLOUR.search(t.frame())
         d.has([])
-        assert "host-0" not in t.shows("daemon"), "what a daemon said before it went is still shown"
+        assert "island-0" not in t.shows("daemon"), "what a daemon said before it went is still shown"
         d.has([host(0)])
-        t.shows("1 serve the head")
+        t.shows("1 serving the newest")
         t.tool.send_signal(signo)
         t.is_restored()
         assert t.tool.wait(30) == 128 + signo
@@ -195,8 +259,8 @@ def ten_thousand(d: Daemon) -> None:
     before = sum(os.times()[2:4])
     table = d.says(4, "health")
     print(f"{table}the tool took {sum(os.times()[2:4]) - before:.2f} s of processor time")
-    assert table.count("\n") < 65 and all(words in table for words in ("9900 serve the head", "and 96 more", "region-29", "host-9900"))
-    assert d.says(4, "health", "--all").count("island-") == 10000
+    assert table.count("\n") < 20 and all(words in table for words in ("9900 serving the newest", "and 96 more", "(100 islands)", "host-9900"))
+    assert d.says(4, "health", "--all").count("\nisland-") == 10000
     text = d.says(0, "ledger", "--json")
     [v] = json.loads(text)["versions"]
     assert len(text) < 56000 and [r["outcome"] for r in v["hosts"]] == 16 * ["failed"] and v["hosts_omitted"] == 9984
@@ -214,7 +278,8 @@ def ten_thousand(d: Daemon) -> None:
 def test() -> None:
     with tempfile.TemporaryDirectory(dir=short_temp_dir()) as run:
         daemon = Daemon(run)
-        in_order(verdicts, watching, ten_thousand, given=daemon)
+        in_order(sixty_four_islands, tables_that_are_missing_cut_or_from_a_later_release, an_engine_that_is_down_serves_no_version,
+                 verdicts, watching, ten_thousand, given=daemon)
 
 
 main(test)

@@ -87,7 +87,7 @@ class Truth:
                 **{k: life.count(k) for k in COUNTERS}, "rx_bytes_per_s": life.rate("rx_bytes"), "tx_bytes_per_s": life.rate("tx_bytes"),
                 "last_apply_ms": life.apply_ms if engine else 0, "last_pause_ms": life.pause_ms if engine else 0, "last_error": "",
                 "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "notice": None, "trouble": "",
-                "last_lost_ms": life.pause_ms if engine else 0, "pool": None, "crashes": life.crashes}
+                "last_lost_ms": life.pause_ms if engine else 0, "pool": None, "crashes": life.crashes, "engine_down": False}
 
     def tensor_bytes(self) -> int:
         """Of a version: its files without their headers."""
@@ -106,7 +106,7 @@ class Truth:
         """Whether the mesh has noticed yet is a matter of time."""
         code = "silent" if got["trouble"] == trouble("silent") else "down"
         return {**dict.fromkeys(got), **dict.fromkeys((*COUNTERS, "ranks", "last_apply_ms", "last_pause_ms", "last_lost_ms"), 0),
-                "name": got["name"],
+                "name": got["name"], "engine_down": False,
                 "state": Like("unreachable|suspect"), "engine": "", "last_error": "", "trouble": trouble(code)}
 
     def summary(self, hosts: List[Json]) -> Json:
@@ -131,12 +131,33 @@ class Truth:
                 "flows": flows if sum(f["bytes"] for f in flows) == summary["border_rx_bytes"] else "all border bytes",
                 "islands": [{"name": i, "hosts": [true[h.name] for h in hosts if h.island == i]} for i in sorted({h.island for h in hosts})]}
 
+    def island(self, name: str, got: Dict[str, Json]) -> Json:
+        """Of rows that are compared themselves. There is no pool, and no host is more than one version behind."""
+        members = [h for h in self.fleet.islands if h.island == name]
+        hosts = [got[h.name] for h in members]
+        codes = [h["trouble"]["code"] for h in hosts if h["trouble"]]
+        worst = min(codes, key=lambda code: code in NOTES, default=None)
+        version = None if any(h["served"] is None for h in hosts) else min(h["served"] for h in hosts)
+        state = ("stuck" if {"down", "poisoned", "not_applied", "engine_gone"} & set(codes) else "unknown" if "silent" in codes else
+                 "leaving" if "draining" in codes else "starting" if version is None else "serving")
+        return {"name": name, "region": members[0].region, "hosts": len(hosts), "in_pool": False, "state": state, "reason": None,
+                "trouble": worst, "unhealthy": bool(codes) and worst not in NOTES, "precision": None, "version": version,
+                "other_run": False, "lag": None if version is None else self.head - version, "tokens_per_s": None, "requests": None,
+                "queue": None, "lost_ms": max(h["last_lost_ms"] for h in hosts) or None}
+
+    def fleet_of(self, doc: Json) -> Json:
+        """fleet_view.py checks the order, the sums and the groups."""
+        order = [island["name"] for island in doc["fleet"]["islands"]]
+        names = sorted({h.island for h in self.fleet.islands}, key=order.index)
+        return {**doc["fleet"], "pool": None, "partial": False, "islands": [self.island(name, hosts_of(doc)) for name in names]}
+
     def document(self, doc: Json, asker: Host, gone: Sequence[Host], but: Dict[str, Json], asked_ns: int) -> Json:
         got = hosts_of(doc)
         true = {h.name: self.absent(got[h.name]) if h in gone else self.present(h, but.get(h.name, {})) for h in self.fleet.hosts}
         summary, stale = self.summary(list(got.values())), true[asker.name]["state"] == "stale"
         left = self.expiry_s - doc["head"]["age_s"]
         return {"policy": POLICY, "run": self.run, "asked_ns": Within(asked_ns, time.time_ns()), "summary": summary,
+                "run_name": None, "further_policies": [], "fleet": self.fleet_of(doc),
                 "head": {"version": self.head, "age_s": Within(self.expiry_s, 300) if stale else Within(0, self.expiry_s),
                          "expires_in_s": Within(left - 0.003, left + 0.003), "stale": stale},
                 "healthy": not gone and not summary["troubled"], "partial": bool(gone), "exit": 4 if summary["troubled"] else 8 if gone else 0,

@@ -197,7 +197,7 @@ int main(int argc, char **argv)
 					      {"socket", 1, NULL, 's'}, {"checkpoint", 1, NULL, 'c'},
 					      {"address", 1, NULL, 'a'}, {"opaque", 1, NULL, 'o'},
 					      {"keeps-kv-cache", 0, NULL, 'K'}, {"converts-to", 1, NULL, 'C'},
-					      {NULL, 0, NULL, 0}};
+					      {"metrics", 0, NULL, 'm'}, {NULL, 0, NULL, 0}};
 	static struct engine e = {.slots = CONNS_MAX, .slower = 1, .label = "default"};
 	char *at = NULL, *socket = NULL, *checkpoint = NULL, *address = NULL, *opaque = NULL, *converts_to = NULL;
 	int c, go_on = 1, keeps_kv_cache = 0;
@@ -230,6 +230,9 @@ int main(int argc, char **argv)
 			break;
 		case 'C':
 			converts_to = optarg;
+			break;
+		case 'm':
+			e.has_metrics = 1;
 			break;
 		case 'K':
 			keeps_kv_cache = 1;

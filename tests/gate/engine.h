@@ -8,6 +8,8 @@
  * It says "listening PORT" and ends with its standard input. With --slots, further requests queue. With --socket the weights
  * of a checkpoint are attached to a daemon, and the version is what their tensor "version" holds whenever a token is computed.
  *
+ * With --metrics it counts its requests and tokens at /metrics, as vLLM does.
+ *
  * A request is any POST that is no control route. "max_tokens" and "stream" count; words anywhere in the body say the rest:
  *
  *     id=N      its coming and going is told on standard output
@@ -78,9 +80,9 @@ struct conn {
 struct engine {
 	int epoll, listener;
 	enum kind kind;
-	uint64_t slots, running, seq, version, slower;
+	uint64_t slots, running, seq, version, slower, tokens;
 	char label[64]; /* what the engine says its version is */
-	int paused, is_incremental, holds;
+	int paused, is_incremental, holds, has_metrics;
 	uint64_t paused_ns;
 	struct gw_heap due; /* key: generation and index of a connection */
 	struct conn *conns[CONNS_MAX];

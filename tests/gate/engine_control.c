@@ -30,6 +30,21 @@ static uint64_t busy(const struct engine *e)
 	return n;
 }
 
+static void metrics(struct engine *e, struct conn *c, const char *body)
+{
+	char text[256];
+
+	(void)body;
+	(void)snprintf(text, sizeof text,
+		       "vllm:num_requests_running %llu\nvllm:num_requests_waiting %llu\nvllm:generation_tokens_total %llu\n",
+		       (unsigned long long)e->running, (unsigned long long)(busy(e) - e->running),
+		       (unsigned long long)e->tokens);
+	if (e->has_metrics)
+		answer(c, 200, "text/plain", text);
+	else
+		json(c, 404, "{\"detail\":\"Not Found\"}");
+}
+
 static void abort_all(struct engine *e, const struct conn *but)
 {
 	for (uint32_t i = 0; i < e->conn_n; i++)
@@ -143,6 +158,7 @@ static const struct {
 	void (*answer)(struct engine *e, struct conn *c, const char *body);
 } routes[] = {
 	{7, "GET", "/health", health},
+	{1 << VLLM, "GET", "/metrics", metrics},
 	{7, "GET", "/v1/models", lora_models},
 	{1 << VLLM, "POST", "/v1/load_lora_adapter", lora_load},
 	{1 << VLLM, "POST", "/v1/unload_lora_adapter", lora_unload},

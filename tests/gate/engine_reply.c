@@ -56,6 +56,7 @@ static void compute(struct engine *e, struct conn *c)
 		gw_wr_bytes(&c->job.versions, text,
 			    (size_t)snprintf(text, sizeof text, "%s%" PRIu64, c->job.done ? "," : "", version));
 	c->job.done++;
+	e->tokens++;
 }
 
 /* --- a reply's begin and end --- */

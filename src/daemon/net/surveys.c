@@ -15,6 +15,7 @@ struct ask {
 	struct ask *next;
 	struct gw_m_ctl_mesh q;
 	char policy[GW_POLICY_NAME_MAX + 1], host[GW_MEMBER_TEXT_MAX + 1];
+	char subject[GW_POLICY_NAME_MAX + 1]; /* the policy of a document, whose question may cover several */
 	uint64_t key; /* of the query that answers it; 0 while it waits for one */
 	gw_surveys_records *records;
 	gw_surveys_json *json;
@@ -106,7 +107,6 @@ int gw_surveys_ask(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surve
 
 /* --- documents --- */
 
-/* Without a name: the first. 0 where there is none. */
 void gw_surveys_policy_state(const struct gw_board_policy *b, struct gw_r_policy_state *s)
 {
 	memset(s, 0, sizeof *s);
@@ -124,31 +124,49 @@ void gw_surveys_policy_state(const struct gw_board_policy *b, struct gw_r_policy
 	s->no_path = (uint8_t)(b->no_path != 0);
 }
 
-static int find_policy(const struct gw_surveys *s, struct gw_text name, struct gw_r_policy_state *out)
+static const struct gw_r_policy_state *find_policy(const struct gw_r_policy_state *known, size_t n, struct gw_text name)
+{
+	for (size_t i = 0; i < n; i++)
+		if (!gw_text_order(name, known[i].policy))
+			return &known[i];
+	return NULL;
+}
+
+/* Sets the report's policy and its precisions. Without a name it takes the policy that this host serves, or else the
+ * first that it knows, and in either case all precisions. Returns 0 if there is none. */
+static int choose_policy(const struct gw_surveys *s, struct gw_text name, struct gw_report *r)
 {
 	const struct gw_board *board = gw_node_board(s->env->node);
+	const size_t n = gw_min_u64(gw_board_policy_count(board), GW_BOARD_POLICIES_MAX);
+	struct gw_r_policy_state known[GW_BOARD_POLICIES_MAX];
 	struct gw_board_policy p;
 
-	for (size_t i = 0; i < gw_board_policy_count(board); i++) {
+	for (size_t i = 0; i < n; i++) {
 		gw_board_policy(board, i, gw_clock_wall_ns(), &p);
-		if (!name.n || !gw_text_order(name, gw_text_of(p.policy))) {
-			gw_surveys_policy_state(&p, out);
-			return 1;
-		}
+		gw_surveys_policy_state(&p, &known[i]);
 	}
-	return 0;
+	if (!name.n && n) {
+		const struct gw_r_policy_state *served = find_policy(known, n, gw_text_of(s->env->cfg->serve_policy));
+
+		name = gw_precisions_first(known, n, served ? served : known)->policy;
+	}
+	if (!gw_precisions_choose(&r->precisions, known, n, name, &r->policy))
+		return 0;
+	r->policy.policy = gw_text_of(r->precisions.first);
+	if (r->last) /* Each precision has its own patches, and so its own ledger. */
+		r->precisions.count = 0;
+	return 1;
 }
 
 int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_json *answer, void *ctx)
 {
 	struct ask a = {.q = *q, .json = answer, .ctx = ctx};
-	struct gw_r_policy_state p;
+	struct gw_report r = {.last = q->last};
 
-	if ((!q->policy.n && find_policy(s, gw_text_of(s->env->cfg->serve_policy), &p)) ||
-	    find_policy(s, q->policy, &p))
-		a.q.policy = p.policy;
-	else if (q->policy.n)
+	if (!choose_policy(s, q->policy, &r) && q->policy.n)
 		return GW_ENOENT;
+	memcpy(a.subject, r.precisions.first, sizeof a.subject);
+	a.q.policy = gw_precisions_question(&r.precisions);
 	return add(s, &a);
 }
 
@@ -157,7 +175,6 @@ struct writing {
 	struct gw_job job;
 	struct gw_surveys *surveys;
 	uint64_t key; /* of its ask, which may be cancelled meanwhile */
-	char policy[GW_POLICY_NAME_MAX + 1];
 	struct gw_report report;
 	struct gw_wr json;
 	struct gw_r_host_status records[]; /* and after them what they point to */
@@ -214,8 +231,10 @@ static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m
 	w->surveys = s;
 	w->key = a->key = ++s->last_key;
 	w->report.last = a->q.last;
-	if (a->q.policy.n && find_policy(s, a->q.policy, &w->report.policy))
-		own(&w->report.policy.policy, w->policy, sizeof w->policy);
+	if (a->subject[0])
+		(void)choose_policy(s, gw_text_of(a->subject), &w->report);
+	if (a->q.policy.n) /* A precision may have appeared since the question was put. */
+		w->report.precisions.count = 0;
 	if ((err = gw_workers_submit(s->env->workers, &w->job)))
 		free(w);
 	return err;

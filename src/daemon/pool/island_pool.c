@@ -170,10 +170,13 @@ uint32_t gw_island_pool_drain(struct gw_island_pool *pool)
 
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out)
 {
-	*out = (struct gw_island_pool_counts){(uint32_t)pool->counters.waiting, (uint32_t)pool->counters.in_flight,
-					      (uint32_t)pool->counters.islands, (uint32_t)pool->counters.ready_islands,
-					      pool->counters.paused != 0,	pool->tunnels.shared.stream_bytes,
-					      pool->tunnels.shared.wire_bytes};
+	*out = (struct gw_island_pool_counts){(uint32_t)pool->counters.waiting,
+					      (uint32_t)pool->counters.in_flight,
+					      (uint32_t)pool->counters.islands,
+					      (uint32_t)pool->counters.ready_islands,
+					      pool->counters.paused != 0,
+					      pool->tunnels.shared.stream_bytes,
+					      pool->tunnels.shared.stream_wire_bytes};
 }
 
 static enum gw_trouble memory_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES])
@@ -343,6 +346,7 @@ static void release(struct gw_island_pool *pool)
 	gw_pool_questions_free(&pool->publisher);
 	gw_fleet_free(&pool->fleet);
 	gw_wr_free(&pool->shown.out_of_service);
+	gw_wr_free(&pool->shown.table);
 	gw_routing_free(pool->routing);
 	(void)pthread_mutex_destroy(&pool->lock);
 	free(pool);

@@ -53,6 +53,8 @@ void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_co
 int gw_island_pool_is_scaled(struct gw_island_pool *pool, const char *island);
 /* Appends the names of the islands that no update waits for, each with a final zero. */
 void gw_island_pool_out_of_service(struct gw_island_pool *pool, struct gw_wr *names);
+/* Appends the table of islands, as in report/island_rows.h. */
+void gw_island_pool_table(struct gw_island_pool *pool, struct gw_wr *table);
 /* Requests are to get that version or a later one from now on, as after an update call. Only the daemon's thread may
  * call this. A run that is not the newest is ignored. */
 void gw_island_pool_raise_floor(struct gw_island_pool *pool, const uint8_t run[16], uint64_t version);

@@ -52,15 +52,6 @@ static void write_number(struct gw_wr *w, const char *key, int is_known, uint64_
 		gw_wr_print(w, ", \"%s\": null", key);
 }
 
-/* Returns GW_WANT_ANY if none of its engines takes requests. */
-static uint64_t version_of(const struct gw_fleet_row *row)
-{
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (g->target->rules.takes_requests)
-			return row->is_in_service ? row->version : g->target->rules.served;
-	return GW_WANT_ANY;
-}
-
 static void write_fleet(struct gw_wr *w, const struct gw_island_pool *pool, const struct gw_fleet_cluster *c)
 {
 	const struct gw_fleet *f = &pool->fleet;
@@ -68,6 +59,7 @@ static void write_fleet(struct gw_wr *w, const struct gw_island_pool *pool, cons
 	gw_wr_print(w, ", \"fleet\": [");
 	for (uint32_t i = 0, n = 0; i < f->row_n; i++) {
 		const struct gw_fleet_row *row = f->rows[i];
+		const uint64_t version = gw_fleet_work_of(f, row).version;
 		const char *const texts[][2] = {
 			{"island", row->name},
 			{"state", gw_fleet_state_name(row->state)},
@@ -83,7 +75,7 @@ static void write_fleet(struct gw_wr *w, const struct gw_island_pool *pool, cons
 			gw_wr_print(w, "%s", k ? ", " : "{");
 			write_text(w, texts[k][0], texts[k][1]);
 		}
-		write_number(w, "version", version_of(row) != GW_WANT_ANY, version_of(row));
+		write_number(w, "version", version != GW_WANT_ANY, version);
 		write_number(w, "seconds_left", row->deadline_ns != 0,
 			     (row->deadline_ns - gw_min_u64(row->deadline_ns, f->now_ns)) / 1000000000);
 		gw_wr_print(w, "}");

@@ -9,6 +9,7 @@
 #include "daemon/pool/pool_call.h"
 #include "daemon/pool/pool_request.h"
 #include "io/os/clock.h"
+#include "report/island_rows.h"
 
 #define SLOT "fleet"
 #define SECOND_NS UINT64_C(1000000000)
@@ -136,10 +137,47 @@ static void log_states(struct gw_fleet *f)
 	}
 }
 
+_Static_assert((int)GW_ROW_SERVING == (int)GW_FLEET_SERVING && (int)GW_ROW_LEAVING == (int)GW_FLEET_LEAVING,
+	       "a health record carries the table's own states");
+
+static void pack_row(const struct gw_island_pool *pool, const struct gw_fleet_row *row, struct gw_wr *table)
+{
+	const struct gw_fleet_work work = gw_fleet_work_of(&pool->fleet, row);
+	const char *reason = gw_fleet_reason(row);
+	const struct gw_island_row packed = {
+		.name = gw_text_of(row->name),
+		.precision = gw_text_of(row->has_precision ? gw_pool_precision_name(pool, row->precision) : ""),
+		.reason = gw_text_of(reason ? reason : ""),
+		.state = (enum gw_row_state)row->state,
+		.is_of_other_run = work.is_of_other_run,
+		.version = work.version == GW_WANT_ANY ? -1 : (int64_t)work.version,
+		.tokens_per_s = work.tokens_per_s,
+		.requests = work.requests,
+		.queue = work.queue};
+
+	gw_island_rows_add(table, &packed);
+}
+
+/* If not all rows fit, serving islands are left out, because their own hosts can say as much. */
+static struct gw_wr pack_table(const struct gw_island_pool *pool)
+{
+	const struct gw_fleet *f = &pool->fleet;
+	struct gw_wr table;
+
+	gw_wr_init(&table, GW_RECORD_TABLE_MAX);
+	gw_island_rows_begin(&table);
+	for (int is_serving = 0; is_serving < 2; is_serving++)
+		for (uint32_t i = 0; i < f->row_n; i++)
+			if ((f->rows[i]->state == GW_FLEET_SERVING) == is_serving)
+				pack_row(pool, f->rows[i], &table);
+	return table;
+}
+
 static void show_islands(struct gw_island_pool *pool)
 {
 	const struct gw_fleet *f = &pool->fleet;
 	const struct gw_fleet_counts n = gw_fleet_count(f, NULL, 0);
+	const struct gw_wr table = pack_table(pool);
 	struct gw_wr names;
 
 	pool->counters.islands = n.connected;
@@ -151,6 +189,8 @@ static void show_islands(struct gw_island_pool *pool)
 	pthread_mutex_lock(&pool->lock);
 	gw_wr_free(&pool->shown.out_of_service);
 	pool->shown.out_of_service = names;
+	gw_wr_free(&pool->shown.table);
+	pool->shown.table = table;
 	pthread_mutex_unlock(&pool->lock);
 }
 
@@ -280,6 +320,14 @@ void gw_island_pool_out_of_service(struct gw_island_pool *pool, struct gw_wr *na
 	pthread_mutex_lock(&pool->lock);
 	if (pool->shown.out_of_service.n)
 		gw_wr_bytes(names, pool->shown.out_of_service.p, pool->shown.out_of_service.n);
+	pthread_mutex_unlock(&pool->lock);
+}
+
+void gw_island_pool_table(struct gw_island_pool *pool, struct gw_wr *table)
+{
+	pthread_mutex_lock(&pool->lock);
+	if (pool->shown.table.n && !pool->shown.table.err)
+		gw_wr_bytes(table, pool->shown.table.p, pool->shown.table.n);
 	pthread_mutex_unlock(&pool->lock);
 }
 

@@ -116,6 +116,7 @@ struct gw_pool_shown {
 	char reason[GW_DEMAND_REASON_BYTES];
 	char clusters[GW_FLEET_CLUSTERS_MAX][GW_FLEET_NAME_BYTES];
 	struct gw_wr out_of_service; /* as in ctl_policy_states */
+	struct gw_wr table;	     /* as in report/island_rows.h */
 };
 
 /* From the configuration. It never changes, so any thread may read it. */

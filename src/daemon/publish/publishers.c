@@ -82,7 +82,8 @@ static void report_troubles(void *ctx)
 		     p = p->next)
 			if (gw_trouble_is_unhealthy(find_trouble(p, &(struct gw_diag){""})))
 				trouble = find_trouble(p, &text);
-		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]), trouble, text.text);
+		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]),
+					 gw_publisher_run_name(all->v[i]), trouble, text.text);
 	}
 }
 
@@ -130,6 +131,7 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 	if (err)
 		return err;
 	all->count++;
+	gw_node_report_publisher(env->node, policy, gw_publisher_run_name(all->v[all->count - 1]), GW_TROUBLE_NONE, "");
 	return gw_node_report(env->node, &status);
 }
 

@@ -20,7 +20,7 @@
 /* All engines together: the slowest counts, and the error of one that is poisoned or refused, else the first. */
 struct engines {
 	struct gw_r_host_status s;
-	char names[256], error[GW_RECORD_ERROR_MAX + 1];
+	char names[256], error[GW_RECORD_ERROR_MAX + 1], converts_to[GW_CONVERSION_BYTES];
 	uint32_t present; /* attached, or away to load a version */
 	uint32_t away;
 	enum gw_engine_notice notice;
@@ -74,6 +74,8 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	if (!st.ranks)
 		return;
 	add_name(all->names, sizeof all->names, &st);
+	if (st.converts_to[0])
+		(void)gw_utf8_clean(all->converts_to, sizeof all->converts_to, st.converts_to);
 	all->s.ranks += st.workers;
 	if (gw_island_engine_view(e->rollout->island, e->index).is_up_to_date && st.staged != GW_VERSION_NONE)
 		all->s.staged = (int64_t)st.staged;
@@ -242,6 +244,7 @@ static void report_served(struct gw_rollout *i)
 	all.s.policy = gw_text_of(i->env->cfg->serve_policy);
 	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};
 	all.s.last_error = gw_text_of(all.error);
+	all.s.converts_to = gw_text_of(all.converts_to);
 	all.s.state = (uint8_t)state_of(i, &all);
 	if (i->local)
 		gw_meter_read(gw_local_meter(i->local), &all.s);
@@ -271,7 +274,11 @@ static void report_pool(struct gw_rollout *i)
 	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
 	char text[GW_ISLAND_POOL_TEXT_BYTES], reason[GW_ISLAND_POOL_TEXT_BYTES];
 	struct gw_island_pool_counts n;
+	struct gw_wr table;
 
+	gw_wr_init(&table, GW_RECORD_TABLE_MAX);
+	gw_island_pool_table(i->cfg.island_pool, &table);
+	s.pool_table = (struct gw_bytes){table.p, table.n};
 	gw_island_pool_counts(i->cfg.island_pool, &n);
 	s.pool_waiting = n.waiting;
 	s.pool_in_flight = n.in_flight;
@@ -285,6 +292,7 @@ static void report_pool(struct gw_rollout *i)
 	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, i->env->cfg->limits_stall, text);
 	s.last_error = gw_text_of(text);
 	gw_node_report_pool(i->env->node, &s);
+	gw_wr_free(&table);
 	forget_lost_islands(i);
 }
 

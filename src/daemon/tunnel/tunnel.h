@@ -38,6 +38,7 @@ struct gw_tunnel_shared {
 	uint64_t reviewed_ns, events, events_per_s;
 	/* Any thread may read these: the bytes of requests and replies in both directions, and those of the records. */
 	_Atomic uint64_t stream_bytes, wire_bytes;
+	_Atomic uint64_t stream_wire_bytes; /* the part of the latter that carries requests and replies */
 };
 
 enum gw_stream_end {

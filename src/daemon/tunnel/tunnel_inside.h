@@ -76,6 +76,7 @@ struct gw_tunnel_writer {
 	struct gw_gate_bytes out; /* sealed records, and then the open one */
 	size_t open_at;		  /* where that begins; SIZE_MAX if there is none */
 	size_t open_expanded;	  /* bytes that its compressed frames stand for */
+	int is_counted;		  /* as for gw_tunnel_count_frame() */
 	uint64_t sent;		  /* bytes that the kernel has taken */
 };
 
@@ -88,9 +89,21 @@ struct gw_tunnel_reader {
 	uint64_t round;			     /* A stream's data are joined only within one. */
 	uint64_t events;		     /* small frames of data in this job */
 	int has_more;
+	int is_counted; /* as for gw_tunnel_count_frame() */
 	struct gw_record_key key;
 	struct gw_chunk_cache cache;
 };
+
+/* Frames of the tunnel itself, such as its keepalives, have no stream. A record's head counts with its first other one.
+ */
+static inline void gw_tunnel_count_frame(struct gw_tunnel_shared *shared, uint32_t stream, size_t n,
+					 int *is_record_counted)
+{
+	if (!stream)
+		return;
+	shared->stream_wire_bytes += (*is_record_counted ? 0 : GW_RECORD_HEAD) + GW_TUNNEL_FRAME_HEAD + n;
+	*is_record_counted = 1;
+}
 
 /* A tunnel's part of a budget, in bytes. */
 struct gw_tunnel_share {

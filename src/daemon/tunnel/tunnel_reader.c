@@ -77,6 +77,7 @@ static const char *read_frame(struct gw_tunnel_reader *r, struct gw_tunnel_codec
 		return "a frame is malformed";
 	r->in.at += GW_TUNNEL_FRAME_HEAD + f.n;
 	r->record_left -= GW_TUNNEL_FRAME_HEAD + f.n;
+	gw_tunnel_count_frame(r->t->shared, f.stream, f.n, &r->is_counted);
 	is_compressed = f.kind == GW_FRAME_CHUNKS || f.kind == GW_FRAME_EVENT;
 	*item = (struct gw_tunnel_item){.kind = f.kind, .id = f.stream, .n = is_compressed ? 0 : (uint32_t)f.n};
 	memcpy(item + 1, f.p, item->n);
@@ -106,6 +107,7 @@ static int open_record(struct gw_tunnel_reader *r)
 		r->in.at += GW_RECORD_HEAD;
 		r->record_left = n;
 		r->record_expanded = 0;
+		r->is_counted = 0;
 	}
 	return err != GW_EAGAIN;
 }

@@ -31,8 +31,10 @@ static void put_frame(struct gw_tunnel_writer *w, enum gw_tunnel_frame_kind kind
 		seal(w);
 	if (w->open_at == SIZE_MAX) {
 		w->open_at = w->out.n;
+		w->is_counted = 0;
 		add(w, head, GW_RECORD_HEAD);
 	}
+	gw_tunnel_count_frame(w->t->shared, id, n, &w->is_counted);
 	gw_tunnel_frame_head(head, kind, id, n);
 	add(w, head, GW_TUNNEL_FRAME_HEAD);
 	add(w, p, n);

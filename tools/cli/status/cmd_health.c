@@ -140,7 +140,7 @@ static int run(struct args *a)
 
 static const struct opt opts[] = {
 	{"policy", "NAME", "policy to show, if the mesh has several"},
-	{"all", NULL, "list every host; by default, a mesh of over 40 hosts shows only regions and hosts in trouble"},
+	{"all", NULL, "list every island, and every host with its traffic; by default, alike islands of a large fleet share a row"},
 	{"watch", NULL, "refresh the report continuously; on a terminal, press q to quit"},
 	{"every", "S", "refresh interval of --watch (default: 1s, or longer in a large mesh)"},
 	{"json", NULL, "print the result as JSON; with --watch, one document per line"},
@@ -150,5 +150,5 @@ static const struct opt opts[] = {
 
 const struct cmd cmd_health = {
 	"health", "",
-	"show the regions, islands and hosts of the mesh, and the version that each serves", 0, 0, opts, run,
+	"show the run, what each island serves and how fast, and any host that is in trouble", 0, 0, opts, run,
 };

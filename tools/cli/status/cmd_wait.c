@@ -20,7 +20,6 @@
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/status/follow.h"
-#include "tools/cli/status/precisions.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
 #include "wire/activity.h"
@@ -53,7 +52,7 @@ struct waiting {
 	double fraction;
 	char policy[NAME]; /* empty while none is known */
 	uint8_t run[16];
-	struct precisions precisions;
+	struct gw_report_precisions precisions;
 	uint64_t newest; /* all ones if the policy has no version */
 	/* of the last whole round */
 	size_t hosts, islands, serving, gone, not_ready, refusing;
@@ -95,7 +94,8 @@ static int ask_policy(struct waiting *w)
 		q.u.ctl_policies.awaited = gw_text_of(w->policy);
 	err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
 	if (!err) {
-		found = precisions_choose(&w->precisions, &r.u.ctl_policy_states, asked, &s);
+		found = gw_precisions_choose(&w->precisions, r.u.ctl_policy_states.policies.v,
+					     r.u.ctl_policy_states.policies.n, gw_text_of(asked), &s);
 		w->out_of_service.n = 0;
 		gw_wr_bytes(&w->out_of_service, r.u.ctl_policy_states.out_of_service.p, r.u.ctl_policy_states.out_of_service.n);
 	}
@@ -283,7 +283,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 
 static int ask_hosts(struct waiting *w)
 {
-	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = precisions_question(&w->precisions)}, r;
+	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = gw_precisions_question(&w->precisions)}, r;
 	struct gw_map islands;
 	int err = control_send(&w->c, &q, &w->a->why);
 
@@ -294,7 +294,7 @@ static int ask_hosts(struct waiting *w)
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++, w->hosts++)
-			if (precisions_adopt(&w->precisions, &r.u.ctl_hosts.hosts.v[i]))
+			if (gw_precisions_adopt(&w->precisions, &r.u.ctl_hosts.hosts.v[i]))
 				err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
 	}
 	if (!err)

@@ -5,9 +5,10 @@
 #include <string.h>
 
 #include "tools/cli/cmd.h"
+#include "tools/cli/status/fleet_table.h"
 #include "tools/cli/status/survey.h"
 
-enum { HOSTS_SHOWN = 40, TROUBLED_SHOWN = 20, NAMED = 4, ADAPTERS_SHOWN = 48 };
+enum { WIDTH = 100, TROUBLED_SHOWN = 20, NAMED = 4, ADAPTERS_SHOWN = 48 };
 
 /* Walks the hosts of a document; zeroed but for `doc` at first. */
 struct walk {
@@ -34,33 +35,37 @@ static enum ink ink_of(const json_t *trouble)
 
 /* --- words --- */
 
-static void say_head(struct sheet *s, const json_t *doc)
+static void say_run(struct sheet *s, const json_t *doc)
 {
 	const json_t *head = json_object_get(doc, "head");
+	const char *name = doc_text(doc, "run_name");
 
 	if (!doc_text(doc, "policy")[0])
 		sheet_say(s, INK_PLAIN, 0, "this host knows of no published version yet");
 	else if (json_is_null(head))
-		sheet_say(s, INK_BAD, 0, "policy %s: no head is known yet", doc_text(doc, "policy"));
+		sheet_say(s, INK_BAD, 0, "policy %s: no version is known yet", doc_text(doc, "policy"));
 	else
-		sheet_say(s, doc_flag(head, "stale") ? INK_BAD : INK_PLAIN, 0,
-			  "policy %s  run %.8s  head %lld, %.0f s old, %s", doc_text(doc, "policy"),
-			  doc_text(doc, "run"), doc_int(head, "version"),
-			  json_real_value(json_object_get(head, "age_s")),
-			  doc_flag(head, "stale") ? "EXPIRED" : "fresh");
+		sheet_say(s, INK_BOLD, 0, "run %s%s%.8s%s of policy %s: the newest version is %lld", name,
+			  name[0] ? " (" : "", doc_text(doc, "run"), name[0] ? ")" : "", doc_text(doc, "policy"),
+			  doc_int(head, "version"));
+	if (doc_flag(head, "stale"))
+		sheet_say(s, INK_BAD, 0, "EXPIRED: the trainer's host has not confirmed that version for %.0f s",
+			  json_real_value(json_object_get(head, "age_s")));
 }
 
-static void say_summary(struct sheet *s, const json_t *doc)
+static void say_hosts(struct sheet *s, const json_t *doc)
 {
 	const json_t *sum = json_object_get(doc, "summary");
+	const size_t hosts = (size_t)doc_int(sum, "hosts"), regions = json_array_size(json_object_get(doc, "regions"));
+	char verdict[48] = "none in trouble";
 
-	sheet_say(s, doc_flag(doc, "healthy") ? INK_GOOD : INK_BAD, 0,
-		  "%lld hosts: %lld serve the head, %lld stale, %lld poisoned, %lld unreachable, %lld stalled",
-		  doc_int(sum, "hosts"), doc_int(sum, "serving_head"), doc_int(sum, "stale"), doc_int(sum, "poisoned"),
-		  doc_int(sum, "unreachable"), doc_int(sum, "stalled"));
+	if (doc_int(sum, "troubled"))
+		(void)snprintf(verdict, sizeof verdict, "%lld in trouble", doc_int(sum, "troubled"));
+	sheet_say(s, doc_flag(doc, "healthy") ? INK_GOOD : INK_BAD, 0, "%zu host%s in %zu region%s: %s", hosts,
+		  plural(hosts), regions, plural(regions), verdict);
 	if (doc_flag(doc, "partial"))
-		sheet_say(s, INK_BAD, 0, "PARTIAL: %lld of %lld hosts answered; the figures cover only those hosts",
-			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
+		sheet_say(s, INK_BAD, 0, "PARTIAL: %lld of %zu hosts answered; the figures cover only those hosts",
+			  doc_int(sum, "answered"), hosts);
 }
 
 static void say_pools(struct sheet *s, const json_t *doc)
@@ -74,6 +79,9 @@ static void say_pools(struct sheet *s, const json_t *doc)
 		if (doc_pool(w.host, text))
 			sheet_say(s, doc_int(pool, "ready_islands") ? INK_PLAIN : INK_NOTE, 0, "pool on %s: %s",
 				  doc_text(w.host, "name"), text);
+		if (json_is_object(pool) && !doc_text(json_object_get(doc, "fleet"), "pool")[0])
+			sheet_say(s, INK_NOTE, 2,
+				  "its table of islands cannot pass a daemon older than 0.5.0, so hosts speak for themselves");
 		if (demand)
 			sheet_say(s, INK_PLAIN, 2, "islands wanted: %lld, because %s", doc_int(demand, "islands"),
 				  doc_text(demand, "reason"));
@@ -106,9 +114,9 @@ static void say_trouble(struct sheet *s, const json_t *hosts, int all)
 	sheet_say(s, ink_of(trouble), 0, "%s (%s): %s", doc_text(trouble, "code"), names, doc_text(trouble, "what"));
 	for (size_t i = 0; (all || i < NAMED) && (h = json_array_get(hosts, i)); i++) {
 		if (doc_error(h)[0])
-			sheet_say(s, INK_PLAIN, 2, "%s: %s", doc_text(h, "name"), doc_error(h));
+			sheet_quote(s, doc_text(h, "name"), "", doc_error(h));
 		if (doc_text(h, "notice")[0])
-			sheet_say(s, INK_PLAIN, 2, "%s: notice: %s", doc_text(h, "name"), doc_text(h, "notice"));
+			sheet_quote(s, doc_text(h, "name"), "notice: ", doc_text(h, "notice"));
 	}
 	sheet_say(s, INK_PLAIN, 2, "to do: %s", doc_text(trouble, "remedy"));
 }
@@ -206,6 +214,40 @@ static void say_shares(struct sheet *s, const json_t *doc, int all)
 
 /* --- tables --- */
 
+/* Returns NULL if the host did not answer. */
+static const json_t *answer_of(const json_t *host)
+{
+	const char *state = doc_text(host, "state");
+
+	return strcmp(state, "unreachable") && strcmp(state, "suspect") ? host : NULL;
+}
+
+static void host_table(struct sheet *s, const json_t *doc)
+{
+	static const struct column columns[] = {
+		{"HOST", 0, 0},	    {"ISLAND", 0, 2},	{"STATE", 0, 0},   {"SERVED", 1, 0},  {"FETCHED", 1, 4},
+		{"APPLY-MS", 1, 5}, {"PAUSE-MS", 1, 3}, {"LOST-MS", 1, 3}, {"TROUBLE", 0, 1}, {NULL, 0, 0},
+	};
+
+	for (struct walk w = {.doc = doc}; next_host(&w);) {
+		const json_t *said = answer_of(w.host);
+		const json_t *commit = json_real_value(json_object_get(said, "last_apply_ms")) > 0 ? said : NULL;
+		const int is_down = doc_flag(said, "engine_down");
+
+		sheet_text(s, w.host, "name");
+		sheet_text(s, w.island, "name");
+		sheet_cell(s, ink_of(w.trouble), "%s", is_down ? "not serving" : doc_text(w.host, "state"));
+		sheet_number(s, is_down ? NULL : said, "served");
+		sheet_number(s, said, "fetched");
+		sheet_number(s, commit, "last_apply_ms");
+		sheet_number(s, commit, "last_pause_ms");
+		sheet_number(s, commit, "last_lost_ms");
+		sheet_text(s, w.trouble, "code");
+	}
+	sheet_gap(s);
+	sheet_table_of_known(s, columns);
+}
+
 static void traffic_cells(struct sheet *s, const json_t *o)
 {
 	sheet_bytes(s, o, "rx_bytes_per_s");
@@ -214,97 +256,46 @@ static void traffic_cells(struct sheet *s, const json_t *o)
 	sheet_bytes(s, o, "border_tx_bytes");
 }
 
-static const struct column host_columns[] = {
-	{"REGION", 0, 2},    {"ISLAND", 0, 6},	  {"HOST", 0, 0},     {"STATE", 0, 0},	 {"SERVED", 1, 0},
-	{"FETCHED", 1, 7},   {"LAG", 1, 0},	  {"RX/S", 1, 4},     {"TX/S", 1, 8},	 {"BORDER-RX", 1, 5},
-	{"BORDER-TX", 1, 9}, {"APPLY-MS", 1, 10}, {"PAUSE-MS", 1, 3}, {"LOST-MS", 1, 3}, {"TROUBLE", 0, 1},
-	{NULL, 0, 0},
-};
-
-static void host_row(struct sheet *s, const struct walk *w)
+static void traffic_table(struct sheet *s, const json_t *doc)
 {
-	const char *state = doc_text(w->host, "state");
-	const json_t *said = strcmp(state, "unreachable") && strcmp(state, "suspect") ? w->host : NULL;
-	const json_t *commit = json_real_value(json_object_get(said, "last_apply_ms")) > 0 ? said : NULL;
+	static const struct column columns[] = {
+		{"REGION", 0, 0},    {"HOST", 0, 0},	  {"RX/S", 1, 1}, {"TX/S", 1, 3},
+		{"BORDER-RX", 1, 2}, {"BORDER-TX", 1, 4}, {NULL, 0, 0},
+	};
+	const json_t *region = NULL;
 
-	sheet_text(s, w->region, "name");
-	sheet_text(s, w->island, "name");
-	sheet_text(s, w->host, "name");
-	sheet_cell(s, ink_of(w->trouble), "%s", state);
-	sheet_number(s, said, "served");
-	sheet_number(s, said, "fetched");
-	sheet_number(s, said, "lag");
-	traffic_cells(s, said);
-	sheet_number(s, commit, "last_apply_ms");
-	sheet_number(s, commit, "last_pause_ms");
-	sheet_number(s, commit, "last_lost_ms");
-	sheet_text(s, w->trouble, "code");
-}
+	for (struct walk w = {.doc = doc}; next_host(&w); region = w.region) {
+		const json_t *sum = json_object_get(w.region, "summary");
 
-static const struct column region_columns[] = {
-	{"REGION", 0, 0},    {"HOSTS", 1, 0},	     {"ANSWERED", 1, 2}, {"ENGINES", 1, 3}, {"AT-HEAD", 1, 0},
-	{"TROUBLED", 1, 0},  {"MAX-LAG", 1, 1},	     {"RX/S", 1, 4},	 {"TX/S", 1, 7},    {"BORDER-RX", 1, 5},
-	{"BORDER-TX", 1, 8}, {"MAX-PAUSE-MS", 1, 6}, {"MAX-LOST-MS", 1, 6}, {NULL, 0, 0},
-};
-
-static void region_row(struct sheet *s, const json_t *region)
-{
-	const json_t *sum = json_object_get(region, "summary"), *said = doc_int(sum, "answered") ? sum : NULL;
-
-	sheet_text(s, region, "name");
-	sheet_number(s, sum, "hosts");
-	sheet_cell(s, doc_int(sum, "unreachable") ? INK_BAD : INK_PLAIN, "%lld", doc_int(sum, "answered"));
-	sheet_number(s, said, "engines");
-	sheet_number(s, said, "serving_head");
-	sheet_cell(s, doc_int(sum, "troubled") ? INK_BAD : INK_PLAIN, "%lld", doc_int(sum, "troubled"));
-	sheet_number(s, said, "max_lag");
-	traffic_cells(s, said);
-	sheet_number(s, said, "max_pause_ms");
-	sheet_number(s, said, "max_lost_ms");
-}
-
-static size_t troubled_rows(struct sheet *s, const json_t *doc, enum ink ink, size_t shown)
-{
-	for (struct walk w = {.doc = doc}; shown < TROUBLED_SHOWN && next_host(&w);)
-		if (ink_of(w.trouble) == ink) {
-			host_row(s, &w);
-			shown++;
+		if (w.region != region && doc_int(sum, "hosts") > 1) {
+			sheet_text(s, w.region, "name");
+			sheet_cell(s, INK_PLAIN, "(%lld hosts)", doc_int(sum, "hosts"));
+			traffic_cells(s, doc_int(sum, "answered") ? sum : NULL);
 		}
-	return shown;
-}
-
-static void by_region(struct sheet *s, const json_t *doc, size_t hosts)
-{
-	const json_t *region;
-	size_t i, shown;
-
-	json_array_foreach(json_object_get(doc, "regions"), i, region)
-		region_row(s, region);
-	sheet_table(s, region_columns);
+		sheet_text(s, w.region, "name");
+		sheet_text(s, w.host, "name");
+		traffic_cells(s, answer_of(w.host));
+	}
 	sheet_gap(s);
-	shown = troubled_rows(s, doc, INK_NOTE, troubled_rows(s, doc, INK_BAD, 0));
-	sheet_table(s, host_columns);
-	sheet_say(s, INK_PLAIN, 0, "%zu hosts are not listed; --all lists them", hosts - shown);
+	sheet_table(s, columns);
 }
 
 void health_table(struct sheet *s, const json_t *doc, int all)
 {
-	size_t hosts = (size_t)doc_int(json_object_get(doc, "summary"), "hosts");
-
-	say_head(s, doc);
-	say_summary(s, doc);
+	sheet_limit(s, WIDTH);
+	say_run(s, doc);
+	fleet_summary(s, doc);
+	say_hosts(s, doc);
 	say_pools(s, doc);
 	say_crashes(s, doc, all);
 	say_troubles(s, doc, INK_BAD, all);
 	say_troubles(s, doc, INK_NOTE, all);
 	sheet_gap(s);
-	if (all || hosts <= HOSTS_SHOWN) {
-		for (struct walk w = {.doc = doc}; next_host(&w);)
-			host_row(s, &w);
-		sheet_table(s, host_columns);
-	} else {
-		by_region(s, doc, hosts);
-	}
+	fleet_table(s, doc, all);
 	say_shares(s, doc, all);
 	say_adapters(s, doc, all);
+	if (!all)
+		return;
+	host_table(s, doc);
+	traffic_table(s, doc);
 }

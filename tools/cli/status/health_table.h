@@ -5,7 +5,7 @@
 
 #include "tools/cli/status/sheet.h"
 
-/* A mesh of more than 40 hosts is shown by region, with its troubled hosts, unless `all`. */
+/* With `all` it summarises nothing, and adds tables of the hosts and their traffic. */
 void health_table(struct sheet *s, const json_t *doc, int all);
 
 #endif

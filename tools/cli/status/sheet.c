@@ -29,10 +29,17 @@ void sheet_begin(struct sheet *s)
 	(void)setlocale(LC_CTYPE, "C.UTF-8"); /* for the widths of characters */
 	(void)ioctl(STDOUT_FILENO, TIOCGWINSZ, &size);
 	s->width = size.ws_col ? gw_max_u64(size.ws_col, WIDTH_MIN) : SIZE_MAX;
+	s->is_piped = !size.ws_col;
 	s->height = size.ws_row ? size.ws_row : SIZE_MAX;
 	s->colour = sheet_on_terminal() && !(no_colour && no_colour[0]);
 	gw_wr_init(&s->text, SHEET_MAX);
 	gw_wr_init(&s->cells, SHEET_MAX);
+}
+
+void sheet_limit(struct sheet *s, size_t width)
+{
+	if (s->is_piped)
+		s->width = width;
 }
 
 void sheet_free(struct sheet *s)
@@ -93,6 +100,20 @@ void sheet_gap(struct sheet *s)
 	gw_wr_u8(&s->text, '\n');
 }
 
+/* Finds the last blank of the first n bytes, if possible outside backquotes, so that a command can be copied. */
+static const char *last_blank(const char *text, size_t n)
+{
+	const char *outside = NULL;
+	int is_quoted = 0;
+
+	for (size_t i = 0; i < n; i++) {
+		is_quoted ^= text[i] == '`';
+		if (text[i] == ' ' && !is_quoted)
+			outside = text + i;
+	}
+	return outside ? outside : memrchr(text, ' ', n);
+}
+
 void sheet_say(struct sheet *s, enum ink ink, size_t indent, const char *format, ...)
 {
 	char text[TEXT_MAX];
@@ -103,13 +124,23 @@ void sheet_say(struct sheet *s, enum ink ink, size_t indent, const char *format,
 	va_end(ap);
 	for (const char *p = text; *p; p += strspn(p, " ")) {
 		size_t taken, n = fit(p, s->width - indent, &taken);
-		const char *blank = p[n] ? memrchr(p, ' ', n + 1) : NULL;
+		const char *blank = p[n] ? last_blank(p, n + 1) : NULL;
 
 		n = blank ? (size_t)(blank - p) : n;
 		put(s, indent, ink, p, n);
 		sheet_gap(s);
 		p += n;
 	}
+}
+
+void sheet_quote(struct sheet *s, const char *host, const char *label, const char *text)
+{
+	const size_t width = s->width;
+
+	if (s->is_piped)
+		s->width = SIZE_MAX;
+	sheet_say(s, INK_PLAIN, 2, "%s: %s%s", host, label, text);
+	s->width = width;
 }
 
 /* --- tables: a cell is its ink, its text and a NUL --- */
@@ -198,7 +229,7 @@ static void put_cell(struct sheet *s, const struct table *t, size_t i, enum ink 
 	}
 }
 
-void sheet_table(struct sheet *s, const struct column *columns)
+static void draw_table(struct sheet *s, const struct column *columns, int shows_empty)
 {
 	const char *cells = (const char *)s->cells.p;
 	struct table t = {.columns = columns};
@@ -207,9 +238,10 @@ void sheet_table(struct sheet *s, const struct column *columns)
 	if (s->cells.err || !s->cells.n)
 		return;
 	for (; columns[t.n].title; t.n++)
-		t.width[t.n] = strlen(columns[t.n].title);
+		t.width[t.n] = shows_empty ? strlen(columns[t.n].title) : 0;
 	for (size_t at = 0, i = 0; at < s->cells.n; at += 2 + strlen(cells + at + 1), i = (i + 1) % t.n)
-		t.width[i] = gw_max_u64(t.width[i], width_of(cells + at + 1));
+		if (strcmp(cells + at + 1, "-"))
+			t.width[i] = gw_max_u64(gw_max_u64(t.width[i], strlen(columns[i].title)), width_of(cells + at + 1));
 	while (narrow(&t, s->width))
 		;
 	for (size_t i = 0; i < t.n; i++)
@@ -217,4 +249,14 @@ void sheet_table(struct sheet *s, const struct column *columns)
 	for (size_t at = 0, i = 0; at < s->cells.n; at += 2 + strlen(cells + at + 1), i = (i + 1) % t.n)
 		put_cell(s, &t, i, (enum ink)cells[at], cells + at + 1, &blanks);
 	s->cells.n = 0;
+}
+
+void sheet_table(struct sheet *s, const struct column *columns)
+{
+	draw_table(s, columns, 1);
+}
+
+void sheet_table_of_known(struct sheet *s, const struct column *columns)
+{
+	draw_table(s, columns, 0);
 }

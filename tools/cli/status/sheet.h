@@ -21,19 +21,23 @@ struct column {
 struct sheet {
 	struct gw_wr text, cells;
 	size_t width, height; /* SIZE_MAX: no limit */
-	int colour;
+	int colour, is_piped;
 };
 
 /* Whether standard output understands escape sequences. */
 int sheet_on_terminal(void);
 /* For standard output as it is now. */
 void sheet_begin(struct sheet *s);
+/* Output that goes to no terminal is fitted to so many columns too. */
+void sheet_limit(struct sheet *s, size_t width);
 /* Prints and frees it. */
 int sheet_print(struct sheet *s);
 void sheet_free(struct sheet *s);
 
 void sheet_say(struct sheet *s, enum ink ink, size_t indent, const char *format, ...)
 	__attribute__((format(printf, 4, 5)));
+/* Shows what a host has said. Only a terminal wraps it, so that a search of a log finds the whole message. */
+void sheet_quote(struct sheet *s, const char *host, const char *label, const char *text);
 void sheet_gap(struct sheet *s);
 
 /* Cells, row by row; an empty one is "-". The next three show a member of a document, which may be null. */
@@ -43,5 +47,7 @@ void sheet_number(struct sheet *s, const json_t *o, const char *key);
 void sheet_bytes(struct sheet *s, const json_t *o, const char *key);
 /* Makes a table of the cells so far. At most 24 columns, and one without a title behind them. */
 void sheet_table(struct sheet *s, const struct column *columns);
+/* The same, without the columns in which every cell is empty. */
+void sheet_table_of_known(struct sheet *s, const struct column *columns);
 
 #endif

@@ -8,7 +8,6 @@
 #include "report/record.h"
 #include "report/report.h"
 #include "tools/cli/control.h"
-#include "tools/cli/status/precisions.h"
 
 enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
 
@@ -18,7 +17,6 @@ struct asking {
 	struct gw_report report;
 	struct gw_arena texts;
 	struct gw_wr records;
-	struct precisions precisions;
 };
 
 /* "a, b": as many as fit. */
@@ -35,9 +33,10 @@ static const char *names_of(char *buf, size_t cap, const struct gw_m_ctl_policy_
 
 /* The one that was asked for, or the only one; none before anything was published. */
 static int choose_policy(const struct gw_m_ctl_policy_states *p, const char *asked, struct gw_r_policy_state *out,
-			 struct precisions *precisions, struct gw_diag *why)
+			 struct gw_report_precisions *precisions, struct gw_diag *why)
 {
-	const size_t found = precisions_choose(precisions, p, asked ? asked : "", out);
+	const size_t found =
+		gw_precisions_choose(precisions, p->policies.v, p->policies.n, gw_text_of(asked ? asked : ""), out);
 	char names[300];
 
 	if (asked && !out->policy.n)
@@ -57,9 +56,9 @@ static int ask_policy(struct asking *s, const char *name)
 	int err = control_ask(&s->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &s->a->why);
 
 	if (!err)
-		err = choose_policy(&r.u.ctl_policy_states, name, &s->report.policy, &s->precisions, &s->a->why);
+		err = choose_policy(&r.u.ctl_policy_states, name, &s->report.policy, &s->report.precisions, &s->a->why);
 	if (s->report.last) /* Each precision has its own patches, and so its own ledger. */
-		s->precisions.count = 0;
+		s->report.precisions.count = 0;
 	if (!err && !(policy->p = gw_arena_copy(&s->texts, policy->p, policy->n)))
 		err = GW_ENOMEM;
 	return err;
@@ -83,13 +82,12 @@ static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *question)
 	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh = *question}, r;
 	int err;
 
-	q.u.ctl_mesh.policy = precisions_question(&s->precisions);
+	q.u.ctl_mesh.policy = gw_precisions_question(&s->report.precisions);
 	err = control_send(&s->c, &q, &s->a->why);
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&s->c, GW_MSG_ctl_hosts, TURN_MS, &r, &s->a->why);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
-			if (precisions_adopt(&s->precisions, &r.u.ctl_hosts.hosts.v[i]))
-				err = keep(s, r.u.ctl_hosts.hosts.v[i]);
+			err = keep(s, r.u.ctl_hosts.hosts.v[i]);
 	}
 	return err;
 }

@@ -240,9 +240,9 @@ static void noise(struct gw_rng *rng, struct gw_r_host_status *h, struct gw_wr *
 		((uint8_t *)h)[i] = (uint8_t)gw_rng_u64(rng);
 	memset(h->run, (int)gw_rng_below(rng, 2), sizeof h->run);
 	h->name = h->island = h->engine = h->last_error = h->release = h->notice = (struct gw_text){(char *)h->identity, 32};
-	h->crash_cause = h->pool_demand_reason = h->name;
+	h->crash_cause = h->pool_demand_reason = h->run_name = h->converts_to = h->name;
 	h->region = h->policy = gw_text_of("a");
-	h->flows = h->adapters = h->ledger = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
+	h->flows = h->adapters = h->ledger = h->pool_table = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
 }
 
 static json_t *host_document(const struct gw_r_host_status *h)

@@ -1,0 +1,41 @@
+/*
+ * The fleet as the health document shows it (proto/HEALTH.md, "The fleet"). The pool's table decides the state of every
+ * island that it has. Any other island is judged by what its hosts say, in the same words.
+ */
+#ifndef GW_REPORT_FLEET_VIEW_H
+#define GW_REPORT_FLEET_VIEW_H
+
+#include "report/island_rows.h"
+#include "report/record.h"
+#include "report/report.h"
+
+enum { GW_VIEW_PRECISION_BYTES = 96 };
+
+struct gw_view_island {
+	struct gw_island_row row; /* Its precision is replaced by the next member. */
+	char precision[GW_VIEW_PRECISION_BYTES];
+	struct gw_text region;
+	size_t hosts;
+	int is_in_table;
+	int64_t lag;		 /* -1 unless it has a version of this run */
+	enum gw_trouble trouble; /* the worst of its hosts */
+	uint64_t lost_ns;	 /* by its last update */
+};
+
+struct gw_fleet_view {
+	const struct gw_r_host_status *pool; /* whose table it shows, or NULL */
+	int is_table_complete;
+	struct gw_view_island *islands; /* Those that need attention come first, and alike ones are neighbours. */
+	size_t n;
+};
+
+/* `hosts` has one record for each host, and must outlive the view. The caller frees view->islands. */
+int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_report *r, const struct gw_r_host_status *hosts,
+		       size_t n);
+/* Whether one line can stand for both. */
+int gw_fleet_view_are_alike(const struct gw_view_island *a, const struct gw_view_island *b);
+
+/* report_fleet.c: appends the member "fleet" to a health document. */
+void gw_report_fleet(struct gw_wr *w, const struct gw_fleet_view *view);
+
+#endif

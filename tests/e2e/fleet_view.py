@@ -1,0 +1,177 @@
+#!/usr/bin/python3
+"""`godwit health`, the status page and the pool show the same fleet, from every host: with three precisions, load, a hold, a
+rewind, without the pool, and with a precision that the trainer has dropped.
+
+With --with-older, an island and then the trainer's host run an older build (OLD, as in upgrade.py)."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+from harness import Asked, Fleet, Host, Json, Tools, ask, body_of, hosts_of, in_order, main, write
+from upgrade import old_build
+
+RUN_NAME = "grpo <b>7"
+PRECISIONS = {"plain": "bf16", "small": "fp8", "rounding": "fp8-from-bf16"}
+Rows = dict[str, tuple[str, "str | None", "int | None"]]
+
+
+def rows_of(fleet: list[Json]) -> Rows:
+    return {row.get("name") or row["island"]: (row["state"], row["precision"], row["version"]) for row in fleet}
+
+
+class Story(Fleet):
+    def __init__(self) -> None:
+        super().__init__(policies=["p", "p.fp8"])
+        self.trainer.publishes = ["p"]
+        self.trainer.set("publish", precisions="bf16,fp8")
+        self.plain, self.small, self.rounding = map(self.add_gated, PRECISIONS)
+        self.small.serves = "p.fp8"
+        self.add_pool(root=str(self.root), update_share="100")
+        for host in self.hosts:
+            host.set("monitor", listen=host.monitor)
+        self.start_trainer()
+        self.version = 0
+        self.trainer.call("seed", "publish", self.checkpoint(0), "--policy", "p", "--run-name", RUN_NAME)
+        self.join(*self.islands)
+        for host in self.islands:
+            self.start_scripted(host, "--metrics", "--slots", "2", *["--converts-to", "fp8"] * (host is self.rounding))
+        self.wait_ready(3)
+
+    def checkpoint(self, version: int) -> Path:
+        """The matrix gets the name of one that is quantised."""
+        if (self.root / f"v{version}").exists():
+            return self.root / f"v{version}"
+        file = write(self.root / f"v{version}", version) / "model.safetensors"
+        data = file.read_bytes()
+        length = int.from_bytes(data[:8], "little") + 16
+        file.write_bytes(length.to_bytes(8, "little") + data[8:].replace(b'0.weight"', b'0.mlp.up_proj.weight"    ', 1))
+        return file.parent
+
+    def call(self, path: str, method: str = "POST", **body: object) -> Any:
+        reply = ask(self.port, json.dumps(body).encode(), path=path, method=method)
+        assert reply.status == 200, (path, reply)
+        return reply.json()
+
+    def update(self, **more: object) -> None:
+        self.version += 1
+        self.call("/update_weights_from_disk", model_path=str(self.checkpoint(self.version)), **more)
+
+    def health(self, host: Host) -> Json:
+        return host.json("health", ok=(0, 4, 8))
+
+    def all_show(self, askers: list[Host] | None = None, **but: tuple[str, str | None, int | None]) -> Json:
+        """Islands that are not named serve the newest version. Returns the document of the first host's page."""
+        expected = {name: ("serving", precision, self.version) for name, precision in PRECISIONS.items()} | but
+        seen: list[Json] = []
+
+        def agree() -> bool:
+            seen[:] = [doc for host in askers or self.hosts for doc in (host.get("/health.json").json(), self.health(host))]
+            return all(rows_of(doc["fleet"]["islands"]) == expected and doc["policy"] == "p" for doc in seen)
+
+        try:
+            self.wait(f"all show {expected}", 60, agree, every=0.2)
+        except Exception:
+            print(*(rows_of(doc["fleet"]["islands"]) for doc in seen), sep="\n")
+            raise
+        return seen[0]
+
+    def says(self, host: Host, status: int = 0) -> list[str]:
+        text = host.call("health", ok=(status,))
+        print(text)
+        assert max(map(len, text.splitlines())) <= 100
+        return [" ".join(line.split()) for line in text.splitlines()]
+
+    # The steps, in order.
+
+    def every_host_shows_every_precision(self) -> None:
+        self.update()
+        doc = self.all_show()
+        assert (doc["run_name"], doc["fleet"]["pool"], doc["summary"]["serving_head"]) == (RUN_NAME, "trainer", 3), doc
+        assert self.says(self.small)[:2] == [f"run {RUN_NAME} ({doc['run'][:8]}) of policy p: the newest version is 1",
+                                             "3 islands: 3 serving the newest version"]
+        assert [row["name"] for row in self.small.health("p.fp8")["fleet"]["islands"]] == ["small"]
+
+    def keepalives_are_not_rollouts(self) -> None:
+        self.wait("the tunnels have carried keepalives", 60, lambda: self.metric("wire_bytes_total") > 2000)
+        assert ask(self.port, body_of("")).status == 200
+
+        def counted() -> Json | None:
+            pool: Json = hosts_of(self.health(self.trainer))["trainer"]["pool"]
+            return pool if pool["rollout_bytes"] else None
+
+        pool = self.wait("the request is counted", 60, counted)
+        assert 0 < pool["wire_bytes"] < pool["rollout_bytes"] + 500, pool
+
+    def load_shows_at_its_island(self) -> None:
+        """Two of the three requests have a slot, and each of these gets 100 tokens a second."""
+        requests = [Asked(self.port, body_of("rate=100", 10**6, stream=False), more_headers={"Policy-Precision": "fp8"}) for _ in range(3)]
+
+        def shows_load() -> bool:
+            fleet = self.health(self.plain)["fleet"]
+            load = {row["name"]: (row["requests"], row["queue"], row["tokens_per_s"]) for row in fleet["islands"]}
+            return bool(load["plain"] == load["rounding"] == (0, 0, 0) and load["small"][:2] == (3, 1)
+                        and 20 < load["small"][2] == fleet["summary"]["tokens_per_s"] < 250)
+
+        self.wait("the island's load is shown", 60, shows_load, every=0.2)
+        for request in requests:
+            request.leave()
+
+    def a_hold_outlasts_a_rewind(self) -> None:
+        self.trainer.call("hold", "--precision", "fp8")
+        self.update()
+        self.all_show(small=("held", "fp8", 1))
+        self.version = -1
+        self.update(weight_version="0", rewind=True)
+        self.update()
+        doc = self.all_show(small=("held", "fp8", 1))
+        held = doc["fleet"]["islands"][0]
+        assert (held["name"], held["other_run"], held["lag"], doc["healthy"], doc["run_name"]) == ("small", True, None, True, RUN_NAME), doc
+        assert any(line.startswith("small eu held fp8 1* -") for line in self.says(self.plain))
+        self.call("/hold", method="DELETE")
+
+    def hosts_speak_for_themselves_without_a_pool(self) -> None:
+        self.trainer.set("pool", listen="", policy="", root="")
+        self.trainer.restart()
+        doc = self.all_show()
+        assert (doc["fleet"]["pool"], doc["fleet"]["summary"]["tokens_per_s"], doc["run_name"], doc["healthy"]) == (None, None, RUN_NAME, True)
+
+    def a_dropped_precision_is_a_trouble(self, tools: Tools | None = None) -> None:
+        self.trainer.set("publish", precisions="")
+        self.trainer.restart(tools)
+        self.all_show([self.plain, self.small] if tools else None, small=("stuck", "fp8", self.version))
+        assert any(line.startswith("precision_dropped (small)") for line in self.says(self.plain, 4))
+        self.trainer.set("publish", precisions="bf16,fp8")
+        self.trainer.restart(tools)
+        assert self.all_show([self.plain])["healthy"]
+
+    def older_daemons_take_part(self, older: Tools) -> None:
+        """A record that passes through an older daemon loses the table, so the hosts must then give the same rows."""
+        self.plain.restart(older)
+        self.wait_ready(3)
+        self.update()
+        self.all_show([self.trainer, self.small])
+        assert self.health(self.plain)["summary"]["serving_head"] == 3
+        self.plain.restart()
+        self.trainer.restart(older)
+        self.wait_ready(3)
+        assert self.all_show([self.plain, self.small])["fleet"]["pool"] is None
+        self.a_dropped_precision_is_a_trouble(older)
+
+
+def test() -> None:
+    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
+    with Story() as s:
+        if older:
+            s.older_daemons_take_part(older)
+        else:
+            in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
+                     s.a_hold_outlasts_a_rewind, s.hosts_speak_for_themselves_without_a_pool, s.a_dropped_precision_is_a_trouble)
+
+
+if __name__ == "__main__":
+    main(test)
