@@ -71,10 +71,10 @@ static void name_precision(char out[GW_VIEW_PRECISION_BYTES], struct gw_text dec
 		(void)snprintf(out, GW_VIEW_PRECISION_BYTES, "%.*s", (int)declared.n, declared.p);
 }
 
-static struct gw_view_island island_of_host(const struct gw_report *r, const struct gw_r_host_status *h, int64_t head)
+static struct gw_view_island island_of_host(const struct gw_view_policy *policy, const struct gw_r_host_status *h)
 {
 	struct gw_view_island it = {.row = {.name = h->island.n ? h->island : h->name,
-					    .state = state_of(h, head),
+					    .state = state_of(h, policy->head),
 					    .version = gw_record_is_engine_down(h) ? -1 : h->served,
 					    .tokens_per_s = -1,
 					    .requests = -1,
@@ -84,7 +84,7 @@ static struct gw_view_island island_of_host(const struct gw_report *r, const str
 				    .trouble = gw_record_trouble(h),
 				    .lost_ns = gw_max_u64(h->last_lost_ns, h->last_pause_ns)};
 
-	name_precision(it.precision, gw_precisions_name(&r->precisions, h->policy), h->converts_to);
+	name_precision(it.precision, gw_precisions_name(policy->precisions, h->policy), h->converts_to);
 	return it;
 }
 
@@ -133,9 +133,9 @@ static const struct gw_r_host_status *choose_pool(const struct gw_r_host_status 
 	return best;
 }
 
-static void add_table(struct gw_fleet_view *view, const struct gw_report *r)
+static void add_table(struct gw_fleet_view *view, const struct gw_view_policy *policy)
 {
-	const int has_other_run = memcmp(view->pool->run, r->policy.run, sizeof r->policy.run) != 0;
+	const int has_other_run = memcmp(view->pool->run, policy->run, sizeof view->pool->run) != 0;
 	struct gw_island_row row;
 	struct gw_rd rows;
 
@@ -238,10 +238,9 @@ static int by_urgency(const void *x, const void *y)
 	return order ? order : gw_text_order(a->region, b->region);
 }
 
-int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_report *r, const struct gw_r_host_status *hosts,
-		       size_t n)
+int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_view_policy *policy,
+		       const struct gw_r_host_status *hosts, size_t n)
 {
-	const int64_t head = gw_report_head(r);
 	size_t most;
 
 	*view = (struct gw_fleet_view){.pool = choose_pool(hosts, n)};
@@ -250,14 +249,14 @@ int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_report *r, co
 	if (!view->islands)
 		return GW_ENOMEM;
 	if (view->pool)
-		add_table(view, r);
+		add_table(view, policy);
 	for (size_t i = 0; i < n; i++)
 		if (is_island_host(&hosts[i]))
-			view->islands[view->n++] = island_of_host(r, &hosts[i], head);
+			view->islands[view->n++] = island_of_host(policy, &hosts[i]);
 	assert(view->n <= most);
 	join_hosts(view);
 	for (size_t i = 0; i < view->n; i++)
-		finish(&view->islands[i], view, head);
+		finish(&view->islands[i], view, policy->head);
 	qsort(view->islands, view->n, sizeof *view->islands, by_urgency);
 	return 0;
 }

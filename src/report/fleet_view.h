@@ -6,10 +6,17 @@
 #define GW_REPORT_FLEET_VIEW_H
 
 #include "report/island_rows.h"
+#include "report/precisions.h"
 #include "report/record.h"
-#include "report/report.h"
 
 enum { GW_VIEW_PRECISION_BYTES = 96 };
+
+/* What the asker knows of the policy. */
+struct gw_view_policy {
+	const struct gw_report_precisions *precisions;
+	const uint8_t *run;
+	int64_t head; /* -1 if nothing is published */
+};
 
 struct gw_view_island {
 	struct gw_island_row row; /* Its precision is replaced by the next member. */
@@ -30,12 +37,9 @@ struct gw_fleet_view {
 };
 
 /* `hosts` has one record for each host, and must outlive the view. The caller frees view->islands. */
-int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_report *r, const struct gw_r_host_status *hosts,
-		       size_t n);
+int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_view_policy *policy,
+		       const struct gw_r_host_status *hosts, size_t n);
 /* Whether one line can stand for both. */
 int gw_fleet_view_are_alike(const struct gw_view_island *a, const struct gw_view_island *b);
-
-/* report_fleet.c: appends the member "fleet" to a health document. */
-void gw_report_fleet(struct gw_wr *w, const struct gw_fleet_view *view);
 
 #endif

@@ -13,5 +13,8 @@ struct gw_r_host_status *gw_report_hosts(const struct gw_report *r, size_t *n);
 size_t gw_report_region(const struct gw_r_host_status *v, size_t n);
 /* Opens the document: policy, run and time. */
 void gw_report_begin(const struct gw_report *r, struct gw_wr *w);
+struct gw_fleet_view;
+/* Appends the member "fleet" of the health document. */
+void gw_report_fleet(struct gw_wr *w, const struct gw_fleet_view *view);
 
 #endif

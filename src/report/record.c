@@ -1,6 +1,40 @@
 #include "report/record.h"
 
+#include <assert.h>
+
 enum { CLOCK_SLACK_NS = 1000000000 };
+
+static const struct {
+	const char *code;
+	int unhealthy;
+	const char *what, *remedy;
+} troubles[GW_TROUBLES] = {
+#define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {code, unhealthy, what, remedy},
+#include "report/trouble.def"
+#undef GW_TROUBLE
+};
+
+int gw_trouble_is_unhealthy(enum gw_trouble t)
+{
+	return t >= GW_TROUBLES || troubles[t].unhealthy;
+}
+
+const char *gw_trouble_code(enum gw_trouble t)
+{
+	return t && t < GW_TROUBLES ? troubles[t].code : "";
+}
+
+const char *gw_trouble_what(enum gw_trouble t)
+{
+	assert(t && t < GW_TROUBLES);
+	return troubles[t].what;
+}
+
+const char *gw_trouble_remedy(enum gw_trouble t)
+{
+	assert(t && t < GW_TROUBLES);
+	return troubles[t].remedy;
+}
 
 int gw_text_order(struct gw_text a, struct gw_text b)
 {

@@ -33,6 +33,8 @@ enum gw_trouble {
 int gw_trouble_is_unhealthy(enum gw_trouble t);
 /* Its name in documents, or "" for none. */
 const char *gw_trouble_code(enum gw_trouble t);
+const char *gw_trouble_what(enum gw_trouble t);
+const char *gw_trouble_remedy(enum gw_trouble t);
 
 /* The last error of a host whose trouble is engine_silent for this reason. `godwit serve` goes by it. */
 #define GW_ENGINE_STALLED_TEXT "the engine answers /health, but generates nothing for the requests that it has"

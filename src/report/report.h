@@ -26,12 +26,6 @@ struct gw_report {
 	int all;       /* ledger: a row for every host */
 };
 
-/* Returns the newest version, or -1 if there is none. */
-static inline int64_t gw_report_head(const struct gw_report *r)
-{
-	return r->policy.policy.n ? (int64_t)r->policy.newest : -1;
-}
-
 /* Append the document to w. GW_ENOMEM, or w's error. */
 int gw_report_health(const struct gw_report *r, struct gw_wr *w);
 int gw_report_ledger(const struct gw_report *r, struct gw_wr *w);

@@ -1,7 +1,7 @@
 /* The member "fleet" of the health document. It has all sums and groups, so that no reader needs a rule of its own. */
 #include "base/num.h"
 #include "report/fleet_view.h"
-#include "report/out.h"
+#include "report/inside.h"
 
 struct totals {
 	int64_t min_version, max_version, max_lag, tokens_per_s, requests, queue; /* -1 if no island has one */

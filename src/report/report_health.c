@@ -9,26 +9,6 @@
 
 enum { SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
 
-static const struct {
-	const char *code;
-	int unhealthy;
-	const char *what, *remedy;
-} troubles[GW_TROUBLES] = {
-#define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {code, unhealthy, what, remedy},
-#include "report/trouble.def"
-#undef GW_TROUBLE
-};
-
-int gw_trouble_is_unhealthy(enum gw_trouble t)
-{
-	return t >= GW_TROUBLES || troubles[t].unhealthy;
-}
-
-const char *gw_trouble_code(enum gw_trouble t)
-{
-	return t && t < GW_TROUBLES ? troubles[t].code : "";
-}
-
 /* --- a host --- */
 
 static void put_trouble(struct gw_wr *w, enum gw_trouble t)
@@ -36,10 +16,10 @@ static void put_trouble(struct gw_wr *w, enum gw_trouble t)
 	gw_out(w, "trouble", t ? "{" : "null");
 	if (!t)
 		return;
-	gw_out_word(w, "code", troubles[t].code);
-	gw_out_flag(w, "unhealthy", troubles[t].unhealthy);
-	gw_out_word(w, "what", troubles[t].what);
-	gw_out_word(w, "remedy", troubles[t].remedy);
+	gw_out_word(w, "code", gw_trouble_code(t));
+	gw_out_flag(w, "unhealthy", gw_trouble_is_unhealthy(t));
+	gw_out_word(w, "what", gw_trouble_what(t));
+	gw_out_word(w, "remedy", gw_trouble_remedy(t));
 	gw_out_end(w, "}");
 }
 
@@ -189,7 +169,7 @@ static void add(struct summary *s, const struct gw_r_host_status *h, int64_t hea
 	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
 	s->stalled += gw_record_is_stalled(h) != 0;
-	s->troubled += troubles[t].unhealthy != 0;
+	s->troubled += gw_trouble_is_unhealthy(t) != 0;
 	s->lag = lag > s->lag && !h->is_held ? lag : s->lag;
 	s->pause_ns = gw_max_u64(s->pause_ns, h->last_pause_ns);
 	s->lost_ns = gw_max_u64(s->lost_ns, h->last_lost_ns);
@@ -329,7 +309,7 @@ static void keep_to_run(struct gw_r_host_status *h, const struct gw_report *r)
 	if (!memcmp(h->run, r->policy.run, sizeof h->run))
 		return;
 	h->served = h->staged = h->fetched = -1;
-	if (r->policy.policy.n && h->head >= 0 && !troubles[gw_record_trouble(h)].unhealthy)
+	if (r->policy.policy.n && h->head >= 0 && !gw_trouble_is_unhealthy(gw_record_trouble(h)))
 		h->trouble = GW_TROUBLE_OTHER_RUN;
 }
 
@@ -344,7 +324,7 @@ static void mark_dropped_precisions(struct gw_r_host_status *v, size_t n, const 
 		for (struct gw_r_host_status *h = v; h < v + n; h++) {
 			const enum gw_trouble t = gw_record_trouble(h);
 
-			if (!gw_text_order(h->policy, policy) && (!troubles[t].unhealthy || t == GW_TROUBLE_STALE))
+			if (!gw_text_order(h->policy, policy) && (!gw_trouble_is_unhealthy(t) || t == GW_TROUBLE_STALE))
 				h->trouble = GW_TROUBLE_PRECISION_DROPPED;
 		}
 	}
@@ -370,7 +350,8 @@ static void put_further_policies(struct gw_wr *w, const struct gw_report_precisi
 
 int gw_report_health(const struct gw_report *r, struct gw_wr *w)
 {
-	const int64_t head = gw_report_head(r);
+	int64_t head = r->policy.policy.n ? (int64_t)r->policy.newest : -1;
+	const struct gw_view_policy policy = {&r->precisions, r->policy.run, head};
 	struct gw_fleet_view fleet;
 	size_t n;
 	struct gw_r_host_status *v = gw_report_hosts(r, &n);
@@ -381,7 +362,7 @@ int gw_report_health(const struct gw_report *r, struct gw_wr *w)
 	mark_dropped_precisions(v, n, r);
 	for (size_t i = 0; i < n; i++)
 		keep_to_run(&v[i], r);
-	if (gw_fleet_view_make(&fleet, r, v, n)) {
+	if (gw_fleet_view_make(&fleet, &policy, v, n)) {
 		free(v);
 		return GW_ENOMEM;
 	}

@@ -1,6 +1,6 @@
 /*
- * The packed lists in a host's status record (flows, adapters and ledger entries), and the ledger file, which holds the
- * same entries (report/; proto/HEALTH.md, "Packed lists").
+ * The packed lists in a host's status record (flows, adapters, a pool's islands and ledger entries), and the ledger
+ * file, which holds the same entries (report/; proto/HEALTH.md, "Packed lists").
  *
  * Properties: whatever bytes the lists hold, the health and ledger documents are strict JSON without control
  * characters; every host is listed, with a bounded number of adapters; the flows of a region add up to the bytes that
@@ -8,7 +8,7 @@
  * its entries survive being written and read again, both as a file and as a packed list.
  *
  * If the first input byte is odd, the rest is the body of a ledger file. Otherwise it selects the query, and each host
- * follows as a byte of flags and its three lists, each with a LEB128 length.
+ * follows as a byte of flags and its three lists, each with a LEB128 length. Its flows are also its pool's table.
  */
 #include "fuzz.h"
 
@@ -61,6 +61,8 @@ static void read_host(struct gw_rd *input, uint8_t number, struct gw_r_host_stat
 		.border_rx_bytes = BORDER_BYTES,
 	};
 	h->flows = read_list(input, GW_RECORD_FLOWS_MAX);
+	h->has_pool = 1;
+	h->pool_table = h->flows;
 	h->adapters = read_list(input, GW_RECORD_ADAPTERS_MAX);
 	h->ledger = read_list(input, GW_RECORD_LEDGER_MAX);
 }
@@ -107,6 +109,17 @@ static size_t check_region(const json_t *region)
 	return json_array_size(hosts);
 }
 
+/* Readers walk the islands by the sizes of the groups. */
+static void check_fleet(const json_t *fleet)
+{
+	const json_t *groups = json_object_get(fleet, "groups");
+	json_int_t islands = 0;
+
+	for (size_t i = 0; i < json_array_size(groups); i++)
+		islands += json_integer_value(json_object_get(json_array_get(groups, i), "islands"));
+	assert(islands == (json_int_t)json_array_size(json_object_get(fleet, "islands")));
+}
+
 static void check_documents(const struct gw_report *report)
 {
 	json_t *health = parse_document(report, gw_report_health), *ledger = parse_document(report, gw_report_ledger);
@@ -116,6 +129,7 @@ static void check_documents(const struct gw_report *report)
 	for (size_t i = 0; i < json_array_size(regions); i++)
 		hosts += check_region(json_array_get(regions, i));
 	assert(hosts == report->count);
+	check_fleet(json_object_get(health, "fleet"));
 	assert(json_is_array(versions) && json_array_size(versions) <= report->last);
 	json_decref(health);
 	json_decref(ledger);
