@@ -100,17 +100,21 @@ void sheet_gap(struct sheet *s)
 	gw_wr_u8(&s->text, '\n');
 }
 
-/* Finds the last blank of the first n bytes, if possible outside backquotes, so that a command can be copied. */
+/* Finds the blank at which the first n bytes are wrapped. A clause and a command in backquotes stay whole if they can. */
 static const char *last_blank(const char *text, size_t n)
 {
-	const char *outside = NULL;
+	const char *outside = NULL, *clause = NULL;
 	int is_quoted = 0;
 
 	for (size_t i = 0; i < n; i++) {
 		is_quoted ^= text[i] == '`';
 		if (text[i] == ' ' && !is_quoted)
 			outside = text + i;
+		if (text[i] == ' ' && i > n / 3 && text[i - 1] == ';')
+			clause = text + i;
 	}
+	if (clause)
+		return clause;
 	return outside ? outside : memrchr(text, ' ', n);
 }
 
