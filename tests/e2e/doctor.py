@@ -186,6 +186,24 @@ class Test:
             self.finds(codes, says)
         self.with_keys("engine_unreachable", ":18001", "gate", engine=f"{self.a.address}:18001")
 
+    def starting_engines(self) -> None:
+        """An engine that is loading has no port yet."""
+        self.start_engine(f"{self.vllm} --port 18001")
+        self.with_keys("engine_starting", ":18001", "gate", engine=f"{self.a.address}:18001")
+        self.with_keys("engine_unreachable", ":18002", "gate", engine=f"{self.a.address}:18002")
+        self.start_engine(self.vllm)
+
+    def engines_of_other_hosts(self) -> None:
+        path, other = self.a.dir / "other.sock", self.system / "proc/0078/cmdline"
+        other.parent.mkdir()
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as daemon:
+            daemon.bind(str(path))
+            for named, port, codes in (path, 18001, ""), (path, 18000, "engine_socket"), (f"{path}-typo", 18001, "engine_socket"):
+                line = f'vllm serve m --load-format godwit --port {port} --model-loader-extra-config {{"socket":"{named}"}} '
+                other.write_text(line.replace(" ", "\0"))
+                self.finds(codes)
+        shutil.rmtree(other.parent)
+
     def odd_daemons(self) -> None:
         """One that hangs up, and one that knows neither ctl_config nor any other host."""
         def serve(replies: list[bytes]) -> None:
@@ -266,7 +284,8 @@ class Test:
 def test() -> None:
     with Fleet(regions=["eu", "us"], policies=["p"], has_trainer=False) as fleet:
         t = Test(fleet)
-        in_order(t.machine, t.keys, t.signer, t.ports, t.engines, t.odd_daemons, t.running, t.without_a_mesh, t.regions, t.notices)
+        in_order(t.machine, t.keys, t.signer, t.ports, t.engines, t.starting_engines, t.engines_of_other_hosts, t.odd_daemons,
+                 t.running, t.without_a_mesh, t.regions, t.notices)
     t.seen.add("large_packets_lost")  # It needs a network of its own, which routes.py has.
     assert t.seen == set(FINDINGS), f"never provoked: {set(FINDINGS) - t.seen}"
     print(f"{len(FINDINGS)} findings")

@@ -77,7 +77,8 @@ static int read_log(struct args *a, json_t **log)
 	if (from && from != stdin)
 		(void)fclose(from);
 	if (!json_array_size(json_object_get(*log, "events")))
-		(void)fprintf(stderr, "godwit bugreport: found no godwitd log; use --log to name the log file\n");
+		(void)fprintf(stderr, "godwit bugreport: found no godwitd log; use --log to name the log file, or run "
+				      "`godwit logs | godwit bugreport --log -`\n");
 	return 0;
 }
 

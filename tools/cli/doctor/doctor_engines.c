@@ -1,8 +1,11 @@
 /* How vLLM and SGLang were started, by their command lines; contrib/engines/README says why each flag matters. */
+#include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "base/publish.h"
 #include "tools/cli/doctor/doctor.h"
+#include "tools/cli/host/host.h"
 
 static const char reloads[] = "it reloads each version from disk by itself";
 static const char needs_disk[] = "it follows versions only if python3 -m godwit_engines.disk runs beside it";
@@ -39,6 +42,8 @@ struct engine {
 	struct doctor *d;
 	const char *kind, *pid;
 	struct words argv, env;
+	struct gw_config_gates gates;
+	uint8_t has_process[GW_CONFIG_GATES_MAX]; /* An engine was started with the port of that gate's engine. */
 };
 
 /* Of "NAME=VALUE" or "NAME VALUE", the last; NULL where NAME is not there. Flags may be spelled with '_'. */
@@ -81,22 +86,69 @@ static void check_load_format(const struct engine *e)
 			     "vllm (process %s) was started without --load-format=godwit", e->pid);
 }
 
-static void check_socket(const struct engine *e)
+/* Writes the socket that the engine attaches to, and returns whether its command line names one. */
+static int find_socket(const struct engine *e, char path[PATH_MAX])
 {
 	const char *text = value_of(&e->argv, "--model-loader-extra-config");
 	json_t *extra = text ? json_loads(text, 0, NULL) : NULL;
 	const char *named = json_string_value(json_object_get(extra, "socket"));
-	char ours[PATH_MAX];
+	const int is_named = named != NULL;
 
-	(void)snprintf(ours, sizeof ours, "%s/godwitd.sock", e->d->cfg.host_run);
-	if (!named && !strcmp(e->kind, "sglang"))
+	(void)snprintf(path, PATH_MAX, "%s", named ? named : CONTROL_RUN_DEFAULT "/godwitd.sock");
+	json_decref(extra);
+	return is_named;
+}
+
+static int is_our_socket(const struct engine *e, const char *path)
+{
+	char ours[PATH_MAX];
+	struct stat a, b;
+
+	if (!strcmp(path, host_path(ours, e->d->cfg.host_run, "godwitd.sock")))
+		return 1;
+	return !stat(path, &a) && !stat(ours, &b) && a.st_dev == b.st_dev && a.st_ino == b.st_ino;
+}
+
+/* Returns the gate whose engine has the port of this one's command line, or -1. */
+static int find_gate(const struct engine *e)
+{
+	const char *port = value_of(&e->argv, "--port");
+
+	for (uint32_t i = 0; port && i < e->gates.n; i++)
+		if (port_of(e->gates.engine[i]) == strtoul(port, NULL, 10))
+			return (int)i;
+	return -1;
+}
+
+/* A machine may have several islands, each with a daemon. An engine behind one of our gates is ours, even if it has
+ * been given the socket of another. A daemon without a mesh is no island, and takes every engine for its own. */
+static int is_of_another_host(const struct engine *e)
+{
+	char path[PATH_MAX], *slash;
+	struct stat st;
+
+	(void)find_socket(e, path);
+	if (e->d->alone || is_our_socket(e, path) || find_gate(e) >= 0)
+		return 0;
+	if (!stat(path, &st) && S_ISSOCK(st.st_mode))
+		return 1;
+	slash = strrchr(path, '/');
+	if (slash)
+		*slash = 0;
+	return slash && serve_runs(path, 0); /* Its daemon is down at the moment. */
+}
+
+static void check_socket(const struct engine *e)
+{
+	char path[PATH_MAX];
+
+	if (!find_socket(e, path) && !strcmp(e->kind, "sglang"))
 		doctor_found(e->d, FINDING_engine_flag_missing,
 			     "sglang (process %s) has no \"socket\" in --model-loader-extra-config", e->pid);
-	else if (strcmp(named ? named : CONTROL_RUN_DEFAULT "/godwitd.sock", ours))
+	else if (!is_our_socket(e, path))
 		doctor_found(e->d, FINDING_engine_socket,
 			     "%s (process %s) is configured with a socket that is not this daemon's",
 			     e->kind, e->pid);
-	json_decref(extra);
 }
 
 static int is_usual(const struct setting *s, const char *value)
@@ -133,13 +185,17 @@ static int look_at(void *ctx, const char *pid)
 {
 	struct engine *e = ctx;
 	size_t before = json_array_size(e->d->checks);
+	int gate;
 
 	if (pid[strspn(pid, "0123456789")])
 		return 0;
 	e->pid = pid;
 	e->argv.n = doctor_system_file(e->d, e->argv.p, sizeof e->argv.p, "proc/%s/cmdline", pid);
-	if (!(e->kind = kind_of(&e->argv)))
+	if (!(e->kind = kind_of(&e->argv)) || is_of_another_host(e))
 		return 0;
+	gate = find_gate(e);
+	if (gate >= 0)
+		e->has_process[gate] = 1;
 	e->env.n = doctor_system_file(e->d, e->env.p, sizeof e->env.p, "proc/%s/environ", pid);
 	check_flags(e);
 	check_socket(e);
@@ -150,18 +206,29 @@ static int look_at(void *ctx, const char *pid)
 	return 0;
 }
 
-static void check_servers(struct doctor *d)
+/* An engine listens only when it has loaded its model, and `godwit serve` starts it only when there is a version. */
+static void report_closed_port(const struct engine *e, uint32_t gate)
+{
+	const char *address = e->gates.engine[gate];
+
+	if (serve_runs(e->d->cfg.host_run, gate))
+		doctor_found(e->d, FINDING_engine_starting, "`godwit serve` is starting the engine at %s", address);
+	else if (e->has_process[gate])
+		doctor_found(e->d, FINDING_engine_starting, "the engine runs, but is not listening at %s yet", address);
+	else
+		doctor_found(e->d, FINDING_engine_unreachable, "nothing is listening at %s", address);
+}
+
+static void check_servers(const struct engine *e)
 {
 	struct knock knocks[GW_CONFIG_GATES_MAX] = {0};
-	struct gw_config_gates gates;
 
-	(void)gw_config_gates(&gates, &d->cfg, NULL);
-	for (uint32_t i = 0; i < gates.n; i++)
-		memcpy(knocks[i].address, gates.engine[i], sizeof gates.engine[i]);
-	doctor_knock(knocks, gates.n, "");
-	for (uint32_t i = 0; i < gates.n; i++)
+	for (uint32_t i = 0; i < e->gates.n; i++)
+		memcpy(knocks[i].address, e->gates.engine[i], sizeof e->gates.engine[i]);
+	doctor_knock(knocks, e->gates.n, "");
+	for (uint32_t i = 0; i < e->gates.n; i++)
 		if (!knocks[i].open)
-			doctor_found(d, FINDING_engine_unreachable, "nothing is listening at %s", gates.engine[i]);
+			report_closed_port(e, i);
 }
 
 void doctor_engines(struct doctor *d)
@@ -175,9 +242,12 @@ void doctor_engines(struct doctor *d)
 		return;
 	}
 	(void)snprintf(proc, sizeof proc, "%s/proc", arg_flag(d->a, "system") ? arg_value(d->a, "system") : "");
+	(void)gw_config_gates(&e.gates, &d->cfg, NULL);
 	(void)gw_fs_list(d->a->fs, proc, look_at, &e);
-	if (json_array_size(d->checks) == before)
+	if (json_array_size(d->checks) == before && serve_runs(d->cfg.host_run, 0))
+		doctor_fine(d, "`godwit serve` runs, and sets the engine's flags");
+	else if (json_array_size(d->checks) == before)
 		doctor_found(d, FINDING_engine_unseen,
-			     "found no vLLM or SGLang process, so no engine flags were checked");
-	check_servers(d);
+			     "found no vLLM or SGLang process of this host, so no engine flags were checked");
+	check_servers(&e);
 }

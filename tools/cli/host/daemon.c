@@ -169,8 +169,8 @@ int daemon_await_end(struct host *h, pid_t pid)
 			(void)kill(pid, SIGTERM);
 		if (waited > limit_ms)
 			return gw_diag_set(&h->a->why, GW_ETIMEOUT,
-					   "the daemon of %s (process %d) does not stop; see %s", h->name, (int)pid,
-					   h->log);
+					   "the daemon of %s (process %d) does not stop; see `godwit logs --name %s`",
+					   h->name, (int)pid, h->name);
 		(void)poll(NULL, 0, POLL_MS);
 	}
 	if (pid > 0)
@@ -327,12 +327,12 @@ static int report_failure(struct host *h, int log, off_t from, int status)
 		cause_in(text, cause, sizeof cause);
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
 	return gw_diag_set(
-		&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
+		&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (see `godwit logs --name %s`)", cause,
 		h->a->exit_code == gw_err_exit_code(GW_EUNREACH)
 			? "; check that the trainer's host or its relay is up, and that the token is of the mesh that "
 			  "runs there now"
 			: "",
-		h->log);
+		h->name);
 }
 
 static volatile sig_atomic_t interrupted;

@@ -113,6 +113,8 @@ int default_run(struct args *a)
 
 	if (!reads_file && option_index(a, "run") < 0)
 		return 0;
+	if (name && !strcmp(verb, "logs")) /* It needs no daemon, nor one that has ever run. */
+		return 0;
 	/* `serve` starts a host that is down, and `mesh revoke` can use its keys with another daemon. */
 	if (name && strcmp(verb, "serve") != 0 && strcmp(verb, "mesh revoke") != 0)
 		return use_named_host(a, name, reads_file);

@@ -179,6 +179,9 @@ int process_state(pid_t pid);
 int daemon_open_log(struct host *h, int *fd);
 /* Whether a daemon runs on that state directory. This is also right while its sockets have been removed. */
 int holds_state(const char *state);
+/* Whether `godwit serve` runs for that gate. It takes no lock, and so cannot disturb one that is starting
+ * (serve_lock.c). */
+int serve_runs(const char *run, unsigned gate);
 /* Prints what runs for the host, with the command that stops each, and returns whether anything does. */
 int host_report_running(const char *name);
 /* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */

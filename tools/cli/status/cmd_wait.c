@@ -203,7 +203,7 @@ static void judge_adapter(struct waiting *w, struct island *it, const struct gw_
 	if (state == GW_ADAPTER_OUTDATED)
 		why = gw_text_of(GW_ADAPTER_OUTDATED_TEXT);
 	else if (h->trouble != GW_TROUBLE_ADAPTER || !why.n)
-		why = gw_text_of("it was refused; see that daemon's log");
+		why = gw_text_of("it was refused; see `godwit logs` on that host");
 	(void)snprintf(w->refusal, sizeof w->refusal, "%.*s: %.*s", (int)h->name.n, h->name.p, (int)why.n, why.p);
 	gw_report_clean(w->refusal);
 }
