@@ -51,7 +51,7 @@ _LAYERS = "layers"
 _IDLE_TURN_S = 0.001
 """A turn that takes longer has done some of the staging, or has waited for the thread that does."""
 _UNDRIVEN_S = 20
-"""A worker that is not asked for a turn for this long reports that its engine does not follow."""
+"""A worker that no scheduler has taken over, and that is not asked for a turn for this long, reports that nothing drives it."""
 
 
 class _Stopped(BaseException):
@@ -509,10 +509,11 @@ class Session:
         self.ring()
 
     def expect_turns(self, complaint: str) -> None:
-        """From now on `godwit health` shows the complaint whenever `turn` has not been called for a while."""
+        """From now on `godwit health` shows the complaint whenever `turn` has not been called for a while. "" ends that."""
         self._undriven, self._last_turn = complaint, time.monotonic()
 
     def _check_driven(self) -> None:
         idle = not self._lock.locked() and time.monotonic() - self._last_turn > _UNDRIVEN_S
+        complaint = self._undriven if idle else ""
         if not self._left:
-            self._notices.set(godwit.Notice.NOT_FOLLOWING, "" if self._stopped else self._undriven if idle else self._no_memory)
+            self._notices.set(godwit.Notice.NOT_FOLLOWING, "" if self._stopped else complaint or self._no_memory)

@@ -418,8 +418,7 @@ def take_over(worker: Any, bell: bytes) -> None:
         with suppress(OSError):  # from another host the scheduler's regular look has to do
             sender.sendto(b"!", bell)
     _session().ring = ring
-    _session().expect_turns("vLLM's scheduler has not checked for a new version for 20 s. Read vLLM's log, and "
-                            "restart vLLM if it hangs.")
+    _session().expect_turns("")  # A scheduler takes no turn during a step, and only the daemon knows whether that is a stall.
     DRIVER.settled = _session().status() | {"stopped_ms": 0.0}
 
 

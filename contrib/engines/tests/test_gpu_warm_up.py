@@ -20,7 +20,7 @@ import torch
 import toy
 import zoo
 from engines import CompiledVllm, Setup, Sglang, Vllm, differences, interpret_triton, write_distribution
-from served import end_on_signals, island, until
+from served import end_on_signals, island
 from test_zoo import route_of, wait_until_settled
 
 
@@ -39,8 +39,6 @@ def log_of(server):
 
 
 def settled(host, server, version, route):
-    # A slow first request keeps the scheduler from looking for versions, and the notice of that outlasts the request.
-    until("the engine follows", lambda: wait_until_settled(host, server, version)["engine"]["notice_code"] != "engine_not_following")
     status = wait_until_settled(host, server, version)
     assert route_of(status) == route and not status["engine"]["notice_code"], status["engine"]
     assert "compares tensors only" not in log_of(server), "the self-test ran no forward pass"
