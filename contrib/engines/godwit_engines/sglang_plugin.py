@@ -13,16 +13,19 @@ RUNNERS: list[Any] = []
 def register() -> None:
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+    from ._polls import hide_health_batches, hide_polls
     from .sglang_label import take_label
     from .sglang_resumption import abort_only_own, handle_chat
     from .start_files import note_engine_start
 
     note_engine_start()
+    hide_polls()
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager.create_abort_task", abort_only_own, HookType.AROUND)
     HookRegistry.register("sglang.srt.entrypoints.openai.serving_chat.OpenAIServingChat.handle_request", handle_chat, HookType.AROUND)
     if "sglang.srt.managers.scheduler" not in sys.modules:
         return  # a process that has no model: the adapter is not imported for it
+    hide_health_batches()
     if "GODWIT_TRY" in os.environ:
         from .trial.probe import watch_sglang
 

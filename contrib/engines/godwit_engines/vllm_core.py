@@ -22,6 +22,7 @@ from typing import Any
 import torch.distributed
 
 from . import lifeline, vllm_adapter
+from ._polls import hide_polls
 from .notices import wait_for_input
 from .turns import Follower, Turn
 from .versions import Refused, require
@@ -274,6 +275,7 @@ def install() -> None:
             config.load_config.model_loader_extra_config = {
                 **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
                 "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
+            hide_polls()
             _add_abort_route()
             _add_resumption(is_server=True)
         return config

@@ -1,17 +1,22 @@
 #!/usr/bin/env python3
 """A real engine survives a step of four minutes during an update, with default limits: `test_long_step.py [vllm|sglang]...`.
 
-Before that, it is started on a model that it cannot load, and `health` must show its own error."""
+Before that, it is started on a model that it cannot load, and `health` must show its own error. `health` must have no
+complaint about a slow first request, nor `doctor` about an engine that loads. The console must show no poll that succeeds."""
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import sys
 import tempfile
 import time
 import tomllib
+import urllib.error
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import zoo
@@ -21,6 +26,41 @@ from test_pool import Pool
 from harness import User
 
 STEP_S = 240
+COMPILATION_S = 30
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def advice(user):
+    return {check["code"] for check in user.json("doctor", code=None)["checks"] if check["area"] == "engines" and check["code"]}
+
+
+def slow_first_request(user, pool, hold, trainer):
+    hold.touch()
+    request = pool.complete(40)
+    until("the step has begun", hold.with_suffix(".reached").exists, 600)
+    end = time.monotonic() + COMPILATION_S
+    while time.monotonic() < end:
+        assert "restart" not in (said := user.health(*trainer)), said
+        time.sleep(1)
+    hold.unlink()
+    assert request.reply().status == 200
+    hold.with_suffix(".reached").unlink()
+
+
+def quiet_console(kind, pool, log):
+    """The user's request is for a path that the gate polls too."""
+    time.sleep(2)  # The last request's lines arrive.
+    start = len(log.read_bytes())
+    time.sleep(10)
+    assert pool.ask("/v1/models").json()["data"][0]["id"] == "tiny"
+    until("the user's request is logged", lambda: b"GET /v1/models" in log.read_bytes()[start:], 60)
+    lines = [line for line in log.read_bytes()[start:].splitlines() if b" HTTP/1.1" in line or b"Prefill batch" in line]
+    assert len(lines) == 1 and b'"POST /v1/completions' in log.read_bytes(), lines
+    assert kind.name != "sglang" or b"Prefill batch" in log.read_bytes()
+    engine = re.findall(r"(?:Uvicorn running|Starting vLLM .*server.*) on (http://\S+)", log.read_text(errors="replace"))[-1]
+    with suppress(urllib.error.HTTPError):
+        DIRECT.open(urllib.request.Request(f"{engine}/failing", headers={"User-Agent": "godwit-poll"}), timeout=60)
+    until("a poll that fails is logged", lambda: b'"GET /failing HTTP/1.1" 404' in log.read_bytes(), 60)
 
 
 def check(kind, work, versions):
@@ -45,9 +85,16 @@ def check(kind, work, versions):
             user.run("seed", "publish", versions[0], "--run-name", "sound")
             log = user.home / "sound.log"
             serve = user.start(log, *command)
-            until("the pool is ready", lambda: serve.poll() is not None or pool.send("/health").reply().status == 200, 1800)
+            until("the engine has begun to load", lambda: "engine_starting" in advice(user), 600)
+
+            def is_ready():
+                assert (codes := advice(user)) <= {"engine_starting"}, codes
+                return serve.poll() is not None or pool.send("/health").reply().status == 200
+
+            until("the pool is ready", is_ready, 1800)
+            slow_first_request(user, pool, hold, trainer)
+            quiet_console(kind, pool, log)
             first, started = pool.scores(0), len(log.read_bytes())
-            assert pool.ask("/v1/models").json()["data"][0]["id"] == "tiny"
             hold.touch()
             request = pool.complete(40)
             until("the step has begun", hold.with_suffix(".reached").exists, 600)

@@ -12,6 +12,7 @@
 #include "base/num.h"
 #include "daemon/gate/gate_inside.h"
 #include "io/os/clock.h"
+#include "wire/poll_header.h"
 
 enum { ANSWER_MAX = 4 << 20 }; /* for the metrics of an engine with many data-parallel ranks */
 
@@ -147,7 +148,7 @@ int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const c
 	char head[512 + GW_TOKEN_FILE_MAX];
 	int n = snprintf(head, sizeof head,
 			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: application/json\r\n"
-			 "Content-Length: %zu\r\n%s%s%s\r\n",
+			 GW_POLL_HEADER "Content-Length: %zu\r\n%s%s%s\r\n",
 			 method, path, strlen(body), key ? "Authorization: Bearer " : "", key ? key : "", key ? "\r\n" : "");
 	int err = gw_gate_bytes_add(out, head, (size_t)n);
 

@@ -9,6 +9,7 @@
 #include "gate/control.h"
 #include "gate/pick.h"
 #include "pool/json_text.h"
+#include "wire/poll_header.h"
 
 enum { PROBE_REPLY_MAX = 1 << 20 };
 
@@ -123,7 +124,7 @@ void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *pro
 	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
 	char request[256];
 	const int n = snprintf(request, sizeof request,
-			       "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
+			       "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n" GW_POLL_HEADER
 			       "Content-Length: %zu\r\n\r\n%s",
 			       ask->method, ask->path, strlen(ask->body), ask->body);
 

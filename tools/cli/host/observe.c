@@ -18,14 +18,15 @@ static const struct {
 } troubles[GW_TROUBLES] = {
 #define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {what, remedy},
 #include "report/trouble.def"
+#include "wire/poll_header.h"
 #undef GW_TROUBLE
 };
 
 int gate_answers(const struct serve *s, const char *path)
 {
 	char request[128];
-	const int n =
-		snprintf(request, sizeof request, "GET %s HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n", path);
+	const int n = snprintf(request, sizeof request,
+			       "GET %s HTTP/1.1\r\nHost: gate\r\n" GW_POLL_HEADER "Connection: close\r\n\r\n", path);
 	struct gw_stream_address at;
 	struct pollfd p = {.events = POLLOUT};
 	char reply[16] = "";
