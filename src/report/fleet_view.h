@@ -1,5 +1,5 @@
 /*
- * The fleet as the health document shows it (proto/HEALTH.md, "The fleet"). The pool's table decides the state of every
+ * The fleet as the health document shows it (proto/HEALTH.md). The pool's table decides the state of every
  * island that it has. Any other island is judged by what its hosts say, in the same words.
  */
 #ifndef GW_REPORT_FLEET_VIEW_H

@@ -136,6 +136,7 @@ def run_plan(plan, root, arguments):
         threads.wait([threads.start(until, "the run has an anchor", lambda: all(status["anchors"] for status in trainer.statuses()),
                                     on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
+        threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
         if HOLDS in plan.options:
             threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
             await_newest(fleet.hosts, clients, threads)

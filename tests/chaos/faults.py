@@ -75,6 +75,7 @@ class Report:
     is_content: bool
     run: str | None
     hosts: dict
+    fleet: dict
 
     @property
     def troubles(self):
@@ -510,11 +511,12 @@ class PlannedFleet(Fleet):
         with self.evidence.during("reboot" if event.what in KILLED_STARTS else event.what, host.name):
             getattr(host, method)(event.lasts_s)
 
-    def health(self):
-        done = subprocess.run([self.trainer.machine.godwit, "health", "--json", "--policy", POLICY], env=self.trainer.machine.env,
+    def health(self, asker=None):
+        machine = (asker or self.trainer).machine
+        done = subprocess.run([machine.godwit, "health", "--json", "--policy", POLICY], env=machine.env,
                               capture_output=True, text=True, timeout=PATIENCE_S)
         report = {"regions": []} | json.loads(done.stdout or "{}")
-        return Report(not done.returncode, shared_part(report.get("run")), hosts_of(report))
+        return Report(not done.returncode, shared_part(report.get("run")), hosts_of(report), report.get("fleet", {}))
 
     def check_alive(self):
         """A daemon that has outlived `up` is adopted, and stays a zombie with its status. One that fails to start, for

@@ -19,6 +19,7 @@ from clients import NATIVE, Clients
 from faults import ENGINE_REQUESTS, POOL_PORT, PlannedFleet, ServingHost, until
 from plan import BROKEN_NODE, CLUSTER, HANGING_NODE, LISTED_JOBS, PREEMPTION, TIME_LIMITS
 from trainer import Trainer
+from watch import await_same_fleet
 
 if TYPE_CHECKING:
     from chaos import Threads
@@ -167,6 +168,7 @@ class Scaler:
         load = ENGINE_REQUESTS * (len(self.hosts) + 1)
         asking = [self.threads.start(keep_asking, i, lambda i=i: i < load, on=self.fleet.trainer) for i in range(load)]
         until("the busy fleet has all islands", lambda: self.has(len(self.hosts)) or self.report_step(1))
+        await_same_fleet(self.fleet, self)
         if PREEMPTION in self.fleet.options:
             self.preempt(0)
             until("the preempted islands are replaced", lambda: self.has(len(self.hosts)) or self.report_step(1))

@@ -1,13 +1,15 @@
-"""Judges `godwit health`: it names work that does not advance, and is content when nothing needs a person."""
+"""Judges `godwit health`: it names work that does not advance, is content when nothing needs a person, and shows
+the fleet as the pool has it."""
 
 from __future__ import annotations
 
 import time
 
 from faults import STALL_S, until
-from plan import SLOW_ENGINE
+from plan import CLUSTER, SLOW_ENGINE
 from procs import Failed
 
+COMPARED = "state", "precision", "version", "reason"
 SILENCE_S = 4 * STALL_S
 """For this long a host may be behind without advancing while `health` is content."""
 
@@ -52,3 +54,31 @@ def await_content(fleet):
         return report.is_content or time.sleep(0.5)
 
     until("`health` is content", is_content)
+
+
+def await_same_fleet(fleet, scaler):
+    """Every host shows the islands that run as serving or held, and those of a scaler exactly as /demand lists them."""
+    def differences(asker):
+        view = fleet.health(asker).fleet
+        rows = {row["name"]: row for row in view.get("islands", ()) if row["in_pool"]}
+        shown = {name: [row[key] for key in COMPARED] for name, row in rows.items() if name.startswith(f"{CLUSTER}-")}
+        listed = {row["island"]: [row[key] for key in COMPARED] for row in scaler.demand.get("fleet", ())}
+        if shown != listed:
+            yield f"{asker.name} shows {shown}, and the pool has {listed}"
+        for host in (host for host in fleet.islands if host.is_present and not host.plan.is_rented):
+            row = rows.get(host.plan.island, {})
+            precisions = {other.plan.stamped_precision for other in fleet.islands if other.plan.island == host.plan.island}
+            serves = row.get("state") == "held" or (row.get("state"), row.get("lag")) == ("serving", 0)
+            if not serves or row["precision"] not in precisions:
+                yield f"{asker.name} shows {host.name} as {row}"
+
+    def agree():
+        wrong[:] = [text for asker in askers if asker.is_present for text in differences(asker)]
+        return not wrong or time.sleep(0.5)
+
+    # The table does not pass a released daemon.
+    askers, wrong = [fleet.trainer] if "released daemon" in fleet.options else fleet.hosts, []
+    try:
+        until("`health` shows the pool's fleet", agree)
+    except Failed as error:
+        raise Failed("\n".join([str(error), *wrong])) from None

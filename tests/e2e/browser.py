@@ -3,16 +3,21 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import select
 import subprocess
 from pathlib import Path
 from typing import Any
 
-from harness import Failed, tail, wait_for
+from harness import BUILD, Failed, tail, wait_for
 
 # Its sandbox does not run as root, and it is shown only our own page.
 COMMAND = ('exec chromium-headless-shell --no-sandbox --disable-gpu --disable-dev-shm-usage --no-proxy-server '
            '--remote-debugging-pipe --user-data-dir="$0" 3<&0 4>&1 </dev/null >&2')
+VIEWS = [(1280, "light"), (375, "dark"), (375, "light"), (1280, "dark")]
+# What stands out of the window, or out of its section.
+OUTSIDE = """[...document.querySelectorAll("body *")].filter(e => e.checkVisibility() && e.getBoundingClientRect().right >
+    (e.closest("section")?.getBoundingClientRect().right ?? innerWidth) + 1).map(e => e.outerHTML.slice(0, 80))"""
 
 
 class Browser:
@@ -24,6 +29,7 @@ class Browser:
         self.calls, self.unread = 0, b""
         self.tab: dict[str, str] = {}
         self.requests: list[str] = []
+        self.origins: list[str] = []
         self.errors: list[Any] = []  # exceptions, and what the page's policy forbade
         self.tab = self.call("Target.attachToTarget", flatten=True, **self.call("Target.createTarget", url="about:blank"))
         for domain in ("Network", "Runtime", "Log"):
@@ -83,3 +89,23 @@ class Browser:
         shot = self.call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True, optimizeForSpeed=True)
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(base64.b64decode(shot["data"]))
+
+    def open(self, address: str, query: str = "") -> None:
+        self.origins.append(f"http://{address}/")
+        self.call("Page.navigate", url=self.origins[-1] + query)
+
+    def look(self, name: str, views: int = 2) -> None:
+        """Keeps screenshots, and checks the layout, the text and the requests of the status page."""
+        for width, scheme in VIEWS[:views]:
+            self.view(width, scheme)
+            self.screenshot(BUILD / "screenshots" / f"{name}-{width}-{scheme}.png")
+            assert self.js("document.documentElement.scrollWidth") <= width and not self.js(OUTSIDE), (name, width, self.js(OUTSIDE))
+            red = int(re.findall(r"\d+", self.js("getComputedStyle(document.body).backgroundColor"))[0])
+            assert (red < 128) == (scheme == "dark")
+        assert not (wrong := re.findall(r".{30}(?:NaN|undefined|null|Infinity|false|\[object)", self.js("document.querySelector('main').innerHTML"))), wrong
+        assert not self.errors, self.errors
+        assert self.requests and all(url.startswith(("data:", *self.origins)) for url in self.requests), self.requests
+        self.view(*VIEWS[0])
+
+    def rows(self, table: str) -> list[list[str]]:
+        return list(self.js(f"[...document.querySelectorAll('{table} tbody tr')].map(row => [...row.cells].map(cell => cell.textContent))"))

@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from browser import Browser
 from harness import Asked, Fleet, Host, Json, Tools, ask, body_of, hosts_of, in_order, main, write
 from upgrade import old_build
 
@@ -34,6 +35,8 @@ class Story(Fleet):
         self.add_pool(root=str(self.root), update_share="100")
         for host in self.hosts:
             host.set("monitor", listen=host.monitor)
+        self.browser = Browser(self.root)
+        self.at_end.callback(self.browser.close)
         self.start_trainer()
         self.version = 0
         self.trainer.call("seed", "publish", self.checkpoint(0), "--policy", "p", "--run-name", RUN_NAME)
@@ -86,6 +89,13 @@ class Story(Fleet):
         assert max(map(len, text.splitlines())) <= 100
         return [" ".join(line.split()) for line in text.splitlines()]
 
+    def page_says(self, verdict: str, name: str, views: int = 1) -> list[list[str]]:
+        """Returns the rows of islands on the page of the host that serves the further precision."""
+        self.browser.open(self.small.monitor)
+        self.browser.wait("h1", verdict)
+        self.browser.look(name, views)
+        return [row[:5] for row in self.browser.rows("#islands")]
+
     # The steps, in order.
 
     def every_host_shows_every_precision(self) -> None:
@@ -94,6 +104,9 @@ class Story(Fleet):
         assert (doc["run_name"], doc["fleet"]["pool"], doc["summary"]["serving_head"]) == (RUN_NAME, "trainer", 3), doc
         assert self.says(self.small)[:2] == [f"run {RUN_NAME} ({doc['run'][:8]}) of policy p: the newest version is 1",
                                              "3 islands: 3 serving the newest version"]
+        assert self.page_says("Version 1 is served everywhere", "precisions") == [
+            [name, "eu", "serving", precision, "v1"] for name, precision in PRECISIONS.items()]
+        assert self.browser.texts("#run b") == [RUN_NAME] and self.browser.texts("#policies a") == ["p"]
         assert [row["name"] for row in self.small.health("p.fp8")["fleet"]["islands"]] == ["small"]
 
     def keepalives_are_not_rollouts(self) -> None:
@@ -124,7 +137,7 @@ class Story(Fleet):
     def a_hold_outlasts_a_rewind(self) -> None:
         self.trainer.call("hold", "--precision", "fp8")
         self.update()
-        self.all_show(small=("held", "fp8", 1))
+        earlier = self.all_show(small=("held", "fp8", 1))["run"]
         self.version = -1
         self.update(weight_version="0", rewind=True)
         self.update()
@@ -132,7 +145,19 @@ class Story(Fleet):
         held = doc["fleet"]["islands"][0]
         assert (held["name"], held["other_run"], held["lag"], doc["healthy"], doc["run_name"]) == ("small", True, None, True, RUN_NAME), doc
         assert any(line.startswith("small eu held fp8 1* -") for line in self.says(self.plain))
+        assert self.page_says("served by 2 of 3 islands; 1 is held", "hold", 4)[0] == ["small", "eu", "held", "fp8", "v1 (earlier run)"]
+        assert self.browser.texts("#map .island.held text") == ["small", "v1 of an earlier run, held"] and not self.browser.texts("#map .busy")
+        assert self.browser.texts("#pauses .row > :first-child, #pauses .run") == ["v1", "v0", f"Earlier run {earlier[:8]}", "v2", "v1", "v0"]
         self.call("/hold", method="DELETE")
+
+    def jobs_that_only_the_pool_knows_are_islands_too(self) -> None:
+        """The pool takes the list even while it is too young to answer a scaler."""
+        jobs = {f"rented-{i}": "queued" if i < 60 else "running" for i in range(61)}
+        body = json.dumps({"jobs": [{"island": name, "state": state} for name, state in jobs.items()]}).encode()
+        assert ask(self.port, body, path="/demand?cluster=rented&max=64").status in (200, 503)
+        self.all_show(**{name: ("queued" if state == "queued" else "starting", None, None) for name, state in jobs.items()})
+        lines = self.says(self.plain)
+        assert lines[1] == "64 islands: 3 serving the newest version, 1 starting, 60 queued" and len(lines) < 20
 
     def hosts_speak_for_themselves_without_a_pool(self) -> None:
         self.trainer.set("pool", listen="", policy="", root="")
@@ -170,7 +195,8 @@ def test() -> None:
             s.older_daemons_take_part(older)
         else:
             in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
-                     s.a_hold_outlasts_a_rewind, s.hosts_speak_for_themselves_without_a_pool, s.a_dropped_precision_is_a_trouble)
+                     s.a_hold_outlasts_a_rewind, s.jobs_that_only_the_pool_knows_are_islands_too,
+                     s.hosts_speak_for_themselves_without_a_pool, s.a_dropped_precision_is_a_trouble)
 
 
 if __name__ == "__main__":

@@ -166,7 +166,7 @@ def row(name: str, state: int, precision: str = "bf16", version: int = 7, tokens
 
 def with_pool(hosts: List[Json], rows: List[bytes], is_cut: int = 0) -> List[Json]:
     return [host(99, name="trainer", island="", state=SEEDING, for_engines=False, served=-1, publishes=True, run_name="grpo 漢",
-                 has_pool=True, pool_table=packed(is_cut, *rows)), *hosts]
+                 has_pool=True, pool_islands=len(hosts), pool_wanted_islands=len(rows), pool_table=packed(is_cut, *rows)), *hosts]
 
 
 def lines_of(text: str) -> List[str]:
@@ -174,14 +174,20 @@ def lines_of(text: str) -> List[str]:
     return [" ".join(line.split()) for line in text.split("\n")]
 
 
-def sixty_four_islands(d: Daemon) -> None:
+def mixed_fleet() -> tuple[List[str], List[Json]]:
+    """Returns the names of 64 islands, and the records of their mesh."""
     names = [f"europe-west4-godwit-rollout-{i}" for i in range(64)]
     rows = [row(names[0], HELD, version=9, flags=1), row(names[1], STUCK, "", -1, reason="its host has not connected"),
             row(names[2], SERVES, version=5), *(row(name, QUEUED, "", -1) for name in names[3:8]),
             *(row(name, SERVES, "fp8-from-bf16") for name in names[8:10]), *(row(name, SERVES) for name in names[10:])]
-    hosts = [host(i, island=names[i], last_pause_ns=10**7) for i in (0, 2, *range(8, 64))]
+    hosts = [host(i, island=names[i], region=f"region-{i % 3}", last_pause_ns=10**7) for i in (0, 2, *range(8, 64))]
     hosts[-1] |= {"trouble": CRASHED}
-    d.has(with_pool(hosts, rows))
+    return names, with_pool(hosts, rows)
+
+
+def sixty_four_islands(d: Daemon) -> None:
+    names, hosts = mixed_fleet()
+    d.has(hosts)
     lines = lines_of(text := d.says(4, "health"))
     print(text)
     assert lines[:3] == ["run grpo 漢 (72727272) of policy p: the newest version is 7",
@@ -195,7 +201,7 @@ def sixty_four_islands(d: Daemon) -> None:
                           "* a version of an earlier run, or from before a rewind", f"{names[1]}: its host has not connected",
                           "alike islands share a row; --all lists every island and host"], text
     everything = lines_of(d.says(4, "health", "--all"))
-    assert {line.split()[0] for line in everything if line} >= {*names, *(h["name"] for h in hosts), "trainer"}
+    assert {line.split()[0] for line in everything if line} >= {*names, *(h["name"] for h in hosts)}
     assert any("BORDER-TX" in line for line in everything)
 
 
@@ -282,4 +288,5 @@ def test() -> None:
                  verdicts, watching, ten_thousand, given=daemon)
 
 
-main(test)
+if __name__ == "__main__":
+    main(test)

@@ -4,20 +4,17 @@ hosts, and filled with hostile text. Screenshots stay in the build folder, under
 from __future__ import annotations
 
 import json
-import re
+import math
 import signal
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from browser import Browser
-from harness import BUILD, Fleet, Json, damage_weights, in_order, main
+from harness import Fleet, Json, damage_weights, in_order, main
+from health_screen import Daemon, mixed_fleet
 
-VIEWS = [(1280, "light"), (375, "dark"), (375, "light"), (1280, "dark")]
 HOSTILE = "\"'></script><img src=x onerror=alert(1)>" + "W" * 200
-# What stands out of the window, or out of its section.
-OUTSIDE = """[...document.querySelectorAll("body *")].filter(e => e.checkVisibility() && e.getBoundingClientRect().right >
-    (e.closest("section")?.getBoundingClientRect().right ?? innerWidth) + 1).map(e => e.outerHTML.slice(0, 80))"""
 
 
 def hosts_of(health: Json) -> list[Json]:
@@ -33,9 +30,26 @@ def enlarged(health: Json, ill: Json) -> Json:
     regions = [{**health["regions"][0], "name": f"region-{r}",
                 "flows": [{"from": f"region-{(r - 1) // 2}", "bytes": 5 * 10**9}] if r else [],
                 "islands": [{"name": f"island-{i}", "hosts": [h]} for i, h in enumerate(hosts[r::30])]} for r in range(30)]
-    return {**health, "healthy": False, "regions": regions,
+    rows = [{**health["fleet"]["islands"][0], "name": island["name"], "region": region["name"], "lag": h["lag"], "unhealthy": h["name"] == "gpu-7777"}
+            for region in regions for island in region["islands"] for h in island["hosts"] if h["state"] != "seeding"]
+    fleet = {**health["fleet"], "islands": rows, "groups": [{**health["fleet"]["groups"][0], "islands": len(rows)}]}
+    return {**health, "healthy": False, "regions": regions, "fleet": fleet,
             "summary": {**health["summary"], "hosts": 10000, "answered": 10000, "engines": 9999, "troubled": 1, "max_lag": 1,
                         "serving_head": sum(h["state"] == "serving" for h in hosts)}}
+
+
+def long_run(now_ns: int) -> Json:
+    """The records of 608 steps, of which the older ones are merged. The fleet grows, and for a while the pool is away."""
+    def record(version: int, steps: int) -> Json:
+        islands, wave = min(16 + version // 80 * 12, 58), math.sin(version / 7)
+        pool = {"rollout_wait_s": 1500 / islands + 3 * wave, "rollouts": 512, "staleness_mean": round(1.5 + 0.3 * wave, 2),
+                "staleness_max": 3 + (wave > 0.8), "tokens_per_s": islands * (1000 + 40 * wave), "islands": islands,
+                "wanted_islands": min(28 + version // 80 * 12, 64)}
+        return {"version": version, "steps": steps, "complete": True, "published_ns": now_ns - (609 - version) * 9 * 10**10,
+                "patch_bytes": 21 * 10**7, "encode_s": 1.9, "deliver_s": 2.4, "stage_s": 0.7, "pause_s": 0.2, "served_s": 5.5,
+                "update_wait_s": 5.5, "step_s": 60 + pool["rollout_wait_s"], **(dict.fromkeys(pool) if 200 < version < 230 else pool)}
+
+    return {"steps": [record(version, 4) for version in range(4, 513, 4)] + [record(version, 1) for version in range(513, 609)]}
 
 
 def hostile(doc: Any) -> Any:
@@ -51,11 +65,6 @@ class Story(Fleet):
         self.browser = Browser(self.root)
         self.at_end.callback(self.browser.close)
         self.page = self.trainer.get("/")
-        self.origins: list[str] = []
-
-    def open(self, address: str, query: str = "") -> None:
-        self.origins.append(f"http://{address}/")
-        self.browser.call("Page.navigate", url=self.origins[-1] + query)
 
     def documents(self, answered: int) -> Json:
         docs: Json = {}
@@ -82,28 +91,16 @@ class Story(Fleet):
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        self.open(f"127.0.0.1:{server.server_port}")
-
-    def look(self, name: str, views: int = 2) -> None:
-        b = self.browser
-        for width, scheme in VIEWS[:views]:
-            b.view(width, scheme)
-            b.screenshot(BUILD / "screenshots" / f"{name}-{width}-{scheme}.png")
-            assert b.js("document.documentElement.scrollWidth") <= width and not b.js(OUTSIDE), (name, width, b.js(OUTSIDE))
-            red = int(re.findall(r"\d+", b.js("getComputedStyle(document.body).backgroundColor"))[0])
-            assert (red < 128) == (scheme == "dark")
-        assert not re.findall(r".{30}(?:NaN|undefined|null|Infinity|\[object)", b.js("document.querySelector('main').innerHTML"))
-        assert not b.errors, b.errors
-        assert b.requests and all(url.startswith(("data:", *self.origins)) for url in b.requests), b.requests
+        self.browser.open(f"127.0.0.1:{server.server_port}")
 
     # What happens.
 
     def empty(self) -> None:
-        self.open(self.trainer.monitor, "?policy=nothing")
+        self.browser.open(self.trainer.monitor, "?policy=nothing")
         self.browser.wait("#old", "does not know the requested policy")
-        self.open(self.trainer.monitor)
+        self.browser.open(self.trainer.monitor)
         self.browser.wait("h1", "Nothing is published")
-        self.look("empty", 1)
+        self.browser.look("empty", 1)
 
     def well(self) -> None:
         """The page is not loaded again: it follows by itself."""
@@ -113,8 +110,8 @@ class Story(Fleet):
             self.advance()
         b.wait("h1", "Version 6 is served everywhere")
         b.wait("#timelines details:first-child summary", "v6" "4 of 4")
-        b.wait("#pools tbody", "trainer" "4 of 4" "0" "0")
-        self.look("well", 4)
+        b.wait("#pools", "The pool on trainer has 4 of 4 islands ready, 0 requests in flight and 0 waiting.")
+        self.browser.look("well", 4)
         self.when_well = self.documents(answered=5)
         v, size = self.when_well["ledger"]["versions"][0], self.published[6]["object_bytes"]
         b.wait("#borders .row:first-child", f"{v['border_bytes'] / 2 / size:.2f}× {size} B")
@@ -139,12 +136,12 @@ class Story(Fleet):
         b.wait("h1", "attention")
         assert len(b.texts("details table")) == 2
         self.when_harmed = self.documents(answered=4)
-        self.look("harmed")
+        self.browser.look("harmed")
 
     def gone(self) -> None:
         self.trainer.kill()
         self.browser.wait("#old", "The daemon does not answer. This page shows the state at")
-        self.look("gone", 1)
+        self.browser.look("gone", 1)
         self.open_with(self.when_well, age_s=600)
         self.browser.wait("#age", "10 min old")
         assert self.browser.texts("#old")
@@ -155,7 +152,7 @@ class Story(Fleet):
         versions = [{**v, "regions": v["regions"] * 10, "border_bytes": v["border_bytes"] * 10} for v in ledger["versions"]]
         self.open_with({**self.when_well, "health": enlarged(self.when_well["health"], ill), "ledger": {**ledger, "versions": versions}})
         b.wait("#head", "10,000 hosts in 30 regions")
-        self.look("large")
+        self.browser.look("large")
         elements = b.js("document.querySelectorAll('*').length")
         took_ms = b.js("{ const t = performance.now(); draw(); document.body.offsetHeight; performance.now() - t }")
         print(f"  10,000 hosts: {elements} elements, drawn in {took_ms:.0f} ms; the page is {len(self.page.body)} bytes")
@@ -166,19 +163,40 @@ class Story(Fleet):
         b.js("document.querySelector('.region').dispatchEvent(new Event('click'))")
         assert b.texts("#more") == ["Show more of 334"]
 
+    def sixty_four_islands_and_a_long_run(self) -> None:
+        b, daemon = self.browser, Daemon(str(self.root))
+        names, hosts = mixed_fleet()
+        daemon.has(hosts)
+        health = json.loads(daemon.says(4, "health", "--json"))
+        self.open_with({**self.when_well, "health": health, "steps": long_run(health["asked_ns"])})
+        b.wait("#run", "Run grpo 漢 (72727272) of policy p")
+        b.look("sixty-four", 4)
+        assert [row[0] for row in b.rows("#islands")] == [names[63], "crashed", names[1], "its host has not connected", "5 islands", names[0],
+                                                          names[2], "53 islands", names[8], names[9]]
+        assert b.rows("#islands")[7] == ["53 islands", "3 regions", "serving", "bf16", "v7", "53,000", "424", "106"]
+        assert b.texts(".reading") == ["v608: 1.23 mean, 3 largest", "v608: 55,925 tokens/s", "v608: 58 serving, 64 wanted"], b.texts(".reading")
+        assert b.js("document.querySelector('#throughput .series').getAttribute('d')").count("M") == 2, "a gap is drawn over"
+        assert b.texts("#times .row")[0] == "v608" "waited 34 % of 83 s", b.texts("#times .row")
+        b.js("document.getElementById('size').scrollIntoView()")
+        box = b.js("document.querySelector('#size svg').getBoundingClientRect().toJSON()")
+        b.call("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + 1, y=box["y"] + 50)
+        b.wait("#staleness .reading", "v4: 1.66 mean")
+        b.js("document.getElementById('all-islands').click()")
+        assert {row[0] for row in b.rows("#islands")} >= set(names)
+
     def lied_to(self) -> None:
         b = self.browser
         self.open_with(hostile(self.when_harmed))
         b.wait("#hosts", HOSTILE)
         b.js("document.querySelector('summary').click()")
-        self.look("hostile")
+        self.browser.look("hostile")
         assert b.js("document.images.length") == 0
         assert b.js("try { document.body.innerHTML = '<b>' } catch (e) { e.name }") == "TypeError", "the policy allows markup"
 
 
 def test() -> None:
     with Story() as s:
-        in_order(s.empty, s.well, s.harmed, s.gone, s.large, s.lied_to)
+        in_order(s.empty, s.well, s.harmed, s.gone, s.large, s.sixty_four_islands_and_a_long_run, s.lied_to)
 
 
 main(test)

@@ -5,7 +5,7 @@ libgw_daemon_la_SOURCES += src/daemon/monitor/metrics_host.c src/daemon/monitor/
 
 PAGE = src/daemon/monitor/page/embed.sh src/daemon/monitor/page/map.js src/daemon/monitor/page/page.css \
 	src/daemon/monitor/page/page.html src/daemon/monitor/page/page.js src/daemon/monitor/page/parts.js \
-	src/daemon/monitor/page/versions.js
+	src/daemon/monitor/page/versions.js src/daemon/monitor/page/fleet.js src/daemon/monitor/page/steps.js
 nodist_libgw_daemon_la_SOURCES = src/daemon/monitor/page_text.c
 
 src/daemon/monitor/page_text.c: $(PAGE)

@@ -23,17 +23,24 @@ function downstream(regions) {
   return [...order];
 }
 
-// A host outside any island stands for itself.
+// A host outside any island stands for itself. An island is drawn as the table of the fleet has it.
 function islandsOf(region) {
-  return region.islands.flatMap(i => i.name ? [i] : i.hosts.map(h => ({name: h.name, hosts: [h]})))
-    .map(i => ({...i, tone: worst(i.hosts)})).sort(byTone);
+  return region.islands.flatMap(i => i.name ? [i] : i.hosts.map(h => ({name: h.name, hosts: [h]}))).map(i => {
+    const row = state.islands.get(`${region.name}/${i.name}`);
+    return {...i, row, tone: row ? toneOfIsland(row) : worst(i.hosts)};
+  }).sort(byTone);
+}
+
+function wordsFor({row, hosts, tone}) {
+  if (!row) return spoken(hosts.find(h => h.tone === tone).trouble?.code) ?? hosts[0].state;
+  const condition = row.unhealthy ? row.trouble : row.state === "serving" ? row.trouble : row.state;
+  return [row.version != null && version(row.version), row.other_run && "of an earlier run,", spoken(condition)].filter(s => s).join(" ");
 }
 
 function pills(islands, width) {
   let x = 0, y = 0;
-  const shapes = islands.map(({name, hosts, tone}) => {
-    const trouble = hosts.find(h => h.tone === tone).trouble?.code.replace("_", " ");
-    const says = fitted([servedBy(hosts), trouble].filter(s => s).join(" ") || hosts[0].state, width / 2);
+  const shapes = islands.map(island => {
+    const {name, hosts, tone} = island, says = fitted(wordsFor(island), width / 2);
     const label = fitted(name, Math.min(180, width - widthOf(says) - 28)), w = widthOf(label) + widthOf(says) + 28;
     if (x && x + w > width) [x, y] = [0, y + PILL + GAP];
     const pill = svg("g", {class: `island ${tone}`, transform: `translate(${x} ${y})`},

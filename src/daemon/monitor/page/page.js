@@ -1,24 +1,27 @@
 // Asks for the documents of proto/HEALTH.md while the page is looked at, and draws them.
 
 const EVERY_MS = 3000, PATIENCE_MS = 20000, OLD_MS = 75000, ROWS = 20;
-const state = {self: null, health: null, ledger: null, hosts: [], origin: null, error: "", ledgerError: "", rows: ROWS, drawnAt: null};
+const state = {self: null, health: null, ledger: null, steps: [], hosts: [], islands: new Map(), origin: null,
+  error: "", ledgerError: "", stepsError: "", rows: ROWS, drawnAt: null};
 
-function verdictOf({head, summary: s, partial, healthy}) {
+function verdictOf({head, summary: s, fleet, partial, healthy}) {
+  const {islands, serving_newest: newest, states: {held, stuck}} = fleet.summary;
   if (s.troubled) return ["bad", `${plural(s.troubled, "host")} ${s.troubled === 1 ? "needs" : "need"} attention`];
+  if (stuck) return ["bad", `${plural(stuck, "island")} ${stuck === 1 ? "is" : "are"} stuck`];
   if (partial) return ["warn", `${plural(s.hosts - s.answered, "host")} did not answer`];
   if (!head) return ["rest", "Nothing is published yet"];
   if (!healthy) return ["bad", "The head has expired: the publisher is not renewing it"];
   if (!state.hosts.some(h => h.ranks)) return ["rest", `Version ${head.version} is published; no engine is attached`];
-  if (s.serving_head < s.engines)
-    return ["busy", `Version ${head.version} is served by ${count(s.serving_head)} of ${plural(s.engines, "host")}`];
-  return ["good", `Version ${head.version} is served everywhere`];
+  if (newest && newest === islands) return ["good", `Version ${head.version} is served everywhere`];
+  return [newest + held === islands ? "good" : "busy", `Version ${head.version} is served by ${count(newest)} of ${plural(islands, "island")}` +
+    (held ? `; ${count(held)} ${held === 1 ? "is" : "are"} held` : "")];
 }
 
 function drawVerdict(health) {
-  const [tone, words] = verdictOf(health), {head, summary} = health, left = head?.expires_in_s * 1000;
+  const [tone, words] = verdictOf(health), {head, summary, run_name: name} = health, left = head?.expires_in_s * 1000;
   show("verdict", html("span", {class: `dot ${tone}`}, words));
+  show("run", head && ["Run ", name && html("b", {}, name), name ? ` (${health.run.slice(0, 8)})` : health.run.slice(0, 8), ` of policy ${health.policy}`]);
   show("head", `${plural(summary.hosts, "host")} in ${plural(health.regions.length, "region")}`,
-    head && html("span", {class: "wide"}, ` · run ${health.run.slice(0, 8)}`),
     head && ` · head ${left > 0 ? `valid for ${duration(left)}` : "expired"}`);
   const partial = [health, state.ledger].find(doc => doc?.partial)?.summary;
   $("partial").hidden = !partial;
@@ -26,14 +29,26 @@ function drawVerdict(health) {
     "The figures cover only those hosts.");
 }
 
-function drawFigures({head, summary: s}, versions) {
-  const figure = (title, value, note) => html("div", {}, html("dt", {}, title), html("dd", {}, value), html("dd", {class: "soft"}, note));
+const figure = (title, value, note) => html("div", {}, html("dt", {}, title), html("dd", {}, value), html("dd", {class: "soft"}, note));
+
+function drawFigures({head, asked_ns: now, fleet: {summary: s}}) {
+  const newest = state.steps.at(-1), stale = lastWith(state.steps, "staleness_mean"), step = timedSteps().at(-1);
+  const waited = timedSteps().findLast(x => x.rollout_wait_s != null);
+  show("figures",
+    figure("Newest version", version(head?.version), newest && `last step ${duration(Math.max(1000, (now - newest.published_ns) / 1e6))} ago`),
+    figure("Islands serving", count(s.states.serving), `of ${count(s.islands)}${s.wanted == null ? "" : `; ${count(s.wanted)} wanted`}`),
+    figure("Staleness", decimal(stale?.staleness_mean), stale && `versions; largest ${decimal(stale.staleness_max)}`),
+    figure("Tokens a second", amount(s.tokens_per_s), s.queue != null && `${plural(s.queue, "request")} queued`),
+    figure("Step", seconds(step?.step_s), step && `${seconds(step.update)} for the update`),
+    figure("Wait for rollouts", waited ? percent(waited.rollouts, waited.step_s) : NONE, waited && `of the step to ${nameOfStep(waited)}`));
+}
+
+function drawDelivery({run, summary: s}, all) {
   // The last host of a version that is still spreading is not known yet.
+  const versions = all.filter(v => isSameRun(v.run, run));
   const whole = versions.slice(0, 3).find(v => v.serving_ms?.hosts >= v.engines), last = whole ?? versions.find(v => v.serving_ms);
   const of = words => last && `${words}, ${version(last.version)}`;
-  show("figures",
-    figure("Newest version", version(head?.version), s.max_lag != null && `largest lag ${count(s.max_lag)}`),
-    figure("Serving the newest", count(s.serving_head), `of ${plural(s.engines, "engine host")}`),
+  show("delivery",
     figure("Time to serve", duration(last?.serving_ms.max), of(whole ? "slowest host" : "so far")),
     figure("Pause", duration(last?.pause_ms?.max), of("longest")),
     figure("Border bytes", last ? borderRatio(last) : NONE, of("the patch size")),
@@ -54,27 +69,14 @@ function drawTroubles() {
   }));
 }
 
-const POOL_COLUMNS = [
-  ["Host", "", h => h.name + (h.pool.paused ? " (paused)" : "")],
-  ["Ready islands", "number", h => `${count(h.pool.ready_islands)} of ${count(h.pool.islands)}`],
-  ["In flight", "number", h => count(h.pool.in_flight)],
-  ["Waiting", "number", h => count(h.pool.waiting)],
-];
-
-function drawPools() {
-  const hosts = state.hosts.filter(h => h.pool).slice(0, ROWS);
-  $("pool").hidden = !hosts.length;
-  show("pools", table(POOL_COLUMNS, hosts));
-}
-
-const stateOf = host => host.state + (host.draining ? ", drained" : "");
+const stateOf = host => (host.engine_down ? "not serving" : host.state) + (host.draining ? ", drained" : "");
 const ifHeard = of => host => isSilent(host) ? NONE : of(host);
 const HOST_COLUMNS = [
   ["Host", "", h => h.name],
-  ["Region / island", "wide", h => h.place.replace(/\/$/, "")],
+  ["Region / island", "wide first", h => h.place.replace(/\/$/, "")],
   ["State", "", h => html("span", {class: `dot ${h.tone}`}, stateOf(h))],
   ["Engine", "wide", h => h.engine || NONE],
-  ["Serves", "number", h => version(h.served)],
+  ["Serves", "number", h => version(h.engine_down ? null : h.served)],
   ["Last pause", "number wide", h => duration(h.last_pause_ms || null)],
   ["Received", "number wide", ifHeard(h => bytes(h.rx_bytes))],
 ];
@@ -95,7 +97,7 @@ function chooseRegion(name) {
 
 function drawSelf({name, release, policies}) {
   show("self", `As seen from ${name} · godwitd ${release}`);
-  show("policies", policies.map(p =>
+  show("policies", policies.filter(p => !state.health?.further_policies.includes(p)).map(p =>
     html("a", {id: `policy-${p}`, href: `?policy=${encodeURIComponent(p)}`, "aria-current": p === state.health?.policy}, p)));
 }
 
@@ -115,10 +117,13 @@ function draw() {
   if (!state.health) return;
   document.querySelector("main").hidden = false;
   drawVerdict(state.health);
-  drawFigures(state.health, versions);
+  drawFigures(state.health);
   drawTroubles();
-  drawPools();
-  drawVersions(versions, state.ledgerError || (state.ledger ? "No version yet." : "Loading…"));
+  drawFleet();
+  drawPlots();
+  drawStepTimes();
+  drawDelivery(state.health, versions);
+  drawVersions(versions, state.health.run, state.ledgerError || (state.ledger ? "No version yet." : "Loading…"));
   drawHosts();
   drawMap(state.health.regions, chooseRegion);
   if (focus) $(focus)?.focus({preventScroll: true});
@@ -139,6 +144,7 @@ async function askHealth() {
   for (const region of state.health.regions)
     region.hosts = region.islands.flatMap(island =>
       island.hosts.map(h => Object.assign(h, {tone: toneOf(h), place: `${region.name}/${island.name}`})));
+  state.islands = new Map(state.health.fleet.islands.map(i => [`${i.region}/${i.name}`, i]));
   state.origin = state.health.regions.find(r => publishes(r.hosts))?.name;
   state.hosts = state.health.regions.flatMap(r => r.hosts).sort(byTone);
 }
@@ -147,9 +153,13 @@ async function askLedger() {
   [state.ledger, state.ledgerError] = await ask("ledger").then(doc => [doc, ""], e => [null, e.message]);
 }
 
+async function askSteps() {
+  [state.steps, state.stepsError] = await ask("steps").then(doc => [doc.steps, ""], e => [[], e.message]);
+}
+
 async function refresh() {
   try {
-    await Promise.all([askHealth(), askLedger()]);
+    await Promise.all([askHealth(), askLedger(), askSteps()]);
     state.error = "";
   } catch (e) {
     state.error = e.message;
@@ -168,6 +178,10 @@ async function keepFresh() {
 }
 
 $("filter").addEventListener("input", () => { state.rows = ROWS; drawHosts(); });
-addEventListener("resize", () => state.drawnAt && drawMap(state.health.regions, chooseRegion));
+addEventListener("resize", () => {
+  if (!state.drawnAt) return;
+  drawPlots();
+  drawMap(state.health.regions, chooseRegion);
+});
 setInterval(drawAge, 1000);
 keepFresh();

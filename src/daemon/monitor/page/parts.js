@@ -2,7 +2,7 @@
 "use strict";
 
 const NONE = "–";
-const TONES = ["bad", "warn", "busy", "good", "rest"]; // the worst first
+const TONES = ["bad", "warn", "busy", "held", "good", "rest"]; // the worst first
 
 const $ = id => document.getElementById(id);
 const sum = (list, of) => list.reduce((n, x) => n + of(x), 0);
@@ -78,6 +78,7 @@ const isSilent = host => host.state === "unreachable" || host.state === "suspect
 
 function toneOf(host) {
   if (host.trouble?.unhealthy) return "bad";
+  if (host.state === "held" && !host.draining) return "held";
   if ((host.trouble && host.trouble.code !== "no_engine") || host.draining || isSilent(host)) return "warn";
   if (host.state === "idle" || host.state === "seeding") return "rest";
   return host.state === "serving" && host.lag === 0 ? "good" : "busy";
@@ -85,6 +86,6 @@ function toneOf(host) {
 
 // "v7", or "v5–7" where the hosts differ.
 function servedBy(hosts) {
-  const served = hosts.map(h => h.served).filter(v => v != null).sort((a, b) => a - b);
+  const served = hosts.filter(h => !h.engine_down).map(h => h.served).filter(v => v != null).sort((a, b) => a - b);
   return !served.length ? "" : version(served[0]) + (served[0] === served.at(-1) ? "" : `–${served.at(-1)}`);
 }

@@ -74,12 +74,22 @@ function checks(v, full) {
     failed ? html("span", {class: "toned bad"}, `${count(failed)} failed`) : passed ? `${count(passed)} passed` : NONE);
 }
 
-function drawVersions(versions, otherwise) {
+const isSameRun = (a, b) => a.slice(0, 24) === b.slice(0, 24); // Its precisions share so many digits.
+
+// After a rewind or in a new run, the same number is another version.
+function withRuns(versions, run, draw) {
+  return versions.flatMap((v, i) => [
+    !isSameRun(v.run, versions[i - 1]?.run ?? run) &&
+      html("p", {class: "soft run"}, `${isSameRun(v.run, run) ? "This" : "Earlier"} run ${v.run.slice(0, 8)}`),
+    draw(v)]);
+}
+
+function drawVersions(versions, run, otherwise) {
   const draw = (id, one, size, foot) => {
     const full = scaleOf(versions.map(size));
-    show(id, versions.length ? versions.map(v => one(v, full)) : soft(otherwise), full && foot?.(full));
+    show(id, versions.length ? withRuns(versions, run, v => one(v, full)) : soft(otherwise), full && foot?.(full));
   };
-  document.body.style.setProperty("--label", `${most(versions, v => version(v.version).length) + 0.5}ch`);
+  document.body.style.setProperty("--label", `${most([...versions, ...state.steps], v => version(v.version).length) + 0.5}ch`);
   draw("timelines", timeline, v => (v.serving_ms ?? v.fetched_ms)?.max, axis);
   draw("borders", border, v => Math.max(borderBytes(v), v.patch_bytes));
   draw("pauses", pause, v => v.pause_ms?.max);

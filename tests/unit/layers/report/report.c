@@ -4,6 +4,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/rng.h"
+#include "report/island_rows.h"
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
@@ -293,6 +294,81 @@ START_TEST(a_pool_is_shown_only_for_its_policy)
 }
 END_TEST
 
+static const struct gw_report_precisions with_fp8 = {.first = "a", .further = {"a.fp8"}, .count = 1};
+
+/* What the trainer's host says of its first precision and of the further one. */
+static const struct {
+	struct gw_r_host_status first, further;
+	int is_dropped;
+} trainers[] = {
+	{{.publishes = 1}, {.publishes = 1}, 0},
+	{{.publishes = 1}, {.state = GW_HOST_IDLE}, 1},
+	{{.publishes = 1}, {.state = GW_HOST_SERVING, .for_engines = 1}, 1},
+	{{.publishes = 1}, {.identity = {1}}, 0}, /* Its second record has not arrived. */
+	{{.state = GW_HOST_UNREACHABLE}, {.identity = {1}}, 0},
+	/* These are older daemons. */
+	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_SEEDING}, 0},
+	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_IDLE}, 1},
+	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_SERVING, .for_engines = 1}, 0},
+};
+
+START_TEST(a_precision_is_dropped_only_on_proof)
+{
+	struct gw_r_host_status v[] = {trainers[_i].first, trainers[_i].further};
+
+	v[0].policy = gw_text_of("a");
+	v[1].policy = gw_text_of("a.fp8");
+	ck_assert_int_eq(gw_precisions_is_dropped(&with_fp8, v, 2, v[1].policy), trainers[_i].is_dropped);
+}
+END_TEST
+
+START_TEST(a_host_that_serves_a_further_precision_keeps_its_pool_and_its_run)
+{
+	const struct gw_r_host_status v[] = {
+		{.policy = {"a", 1}, .name = {"one", 3}, .state = GW_HOST_SEEDING, .publishes = 1, .run_name = {"grpo", 4},
+		 .has_pool = 1, .pool_table = {(const uint8_t *)"", 1}, .trouble = GW_TROUBLE_POOL_PAUSED},
+		{.policy = {"a.fp8", 5}, .name = {"one", 3}, .state = GW_HOST_SERVING, .publishes = 1, .for_engines = 1}};
+	const struct gw_report r = {.records = v, .count = 2, .policy.policy = {"a", 1}, .precisions = with_fp8};
+	const char *run_name, *pool, *precision, *trouble;
+	struct gw_wr w;
+	json_t *doc;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(gw_report_health(&r, &w), 0);
+	doc = json_loadb((char *)w.p, w.n, 0, NULL);
+	ck_assert_int_eq(json_unpack(doc, "{s:s, s:{s:s, s:[{s:s, s:s}!]}}", "run_name", &run_name, "fleet", "pool", &pool,
+				     "islands", "precision", &precision, "trouble", &trouble), 0);
+	ck_assert_str_eq(run_name, "grpo");
+	ck_assert_str_eq(pool, "one");
+	ck_assert_str_eq(precision, "fp8");
+	ck_assert_str_eq(trouble, "pool_paused");
+	json_decref(doc);
+	gw_wr_free(&w);
+}
+END_TEST
+
+START_TEST(a_table_that_does_not_fit_says_so)
+{
+	const int rows = _i ? 4096 : 512;
+	struct gw_island_row row = {.name = gw_text_of("europe-west4-godwit-rollout-123"), .precision = gw_text_of("fp8"),
+				    .version = 1000, .tokens_per_s = 20000, .requests = 256, .queue = -1};
+	struct gw_wr w;
+	struct gw_rd r;
+	int n = 0;
+
+	gw_wr_init(&w, GW_RECORD_TABLE_MAX);
+	gw_island_rows_begin(&w);
+	for (int i = 0; i < rows; i++)
+		gw_island_rows_add(&w, &row);
+	ck_assert_int_eq(w.err, 0);
+	ck_assert_int_eq(gw_island_rows_open(&r, (struct gw_bytes){w.p, w.n}), !_i);
+	for (; gw_island_rows_next(&r, &row); n++)
+		ck_assert(row.version == 1000 && row.tokens_per_s == 20000 && row.requests == 256 && row.queue == -1);
+	ck_assert_int_ge(n, 512);
+	gw_wr_free(&w);
+}
+END_TEST
+
 START_TEST(any_records_make_a_document)
 {
 	struct gw_r_host_status v[4];
@@ -323,6 +399,9 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, a_liar_neither_hides_nor_moves_versions, 0, sizeof lies / sizeof *lies);
 	tcase_add_test(t, what_an_older_daemon_does_not_count_is_null);
 	tcase_add_test(t, a_pool_is_shown_only_for_its_policy);
+	tcase_add_loop_test(t, a_precision_is_dropped_only_on_proof, 0, sizeof trainers / sizeof *trainers);
+	tcase_add_test(t, a_host_that_serves_a_further_precision_keeps_its_pool_and_its_run);
+	tcase_add_loop_test(t, a_table_that_does_not_fit_says_so, 0, 2);
 	tcase_add_test(t, any_records_make_a_document);
 	suite_add_tcase(s, t);
 	return s;
