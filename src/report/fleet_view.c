@@ -117,19 +117,21 @@ static size_t count_rows(const struct gw_r_host_status *h)
 	return n;
 }
 
-/* Of several pools, a scaler talks to one, which therefore knows more islands. Every asker makes the same choice. */
+/* Of several pools, the one that a scaler talks to knows more islands, and the trainer's has the requests. */
+static int is_better_pool(const struct gw_r_host_status *h, const struct gw_r_host_status *other)
+{
+	const size_t rows = count_rows(h), other_rows = count_rows(other);
+
+	return rows != other_rows ? rows > other_rows : h->pool_in_flight > other->pool_in_flight;
+}
+
 static const struct gw_r_host_status *choose_pool(const struct gw_r_host_status *hosts, size_t n)
 {
 	const struct gw_r_host_status *best = NULL;
 
-	for (const struct gw_r_host_status *h = hosts; h < hosts + n; h++) {
-		if (!h->has_pool || !h->pool_table.n)
-			continue;
-		if (!best || count_rows(h) > count_rows(best))
+	for (const struct gw_r_host_status *h = hosts; h < hosts + n; h++)
+		if (h->has_pool && h->pool_table.n && (!best || is_better_pool(h, best)))
 			best = h;
-		else if (count_rows(h) == count_rows(best) && h->pool_in_flight > best->pool_in_flight)
-			best = h;
-	}
 	return best;
 }
 

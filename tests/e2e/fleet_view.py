@@ -122,7 +122,7 @@ class Story(Fleet):
 
     def load_shows_at_its_island(self) -> None:
         """Two of the three requests have a slot, and each of these gets 100 tokens a second."""
-        requests = [Asked(self.port, body_of("rate=100", 10**6, stream=False), more_headers={"Policy-Precision": "fp8"}) for _ in range(3)]
+        requests = [Asked(self.port, body_of("rate=100", 10**6), more_headers={"Policy-Precision": "fp8"}) for _ in range(3)]
 
         def shows_load() -> bool:
             fleet = self.health(self.plain)["fleet"]
@@ -143,11 +143,15 @@ class Story(Fleet):
         self.update()
         doc = self.all_show(small=("held", "fp8", 1))
         held = doc["fleet"]["islands"][0]
-        assert (held["name"], held["other_run"], held["lag"], doc["healthy"], doc["run_name"]) == ("small", True, None, True, RUN_NAME), doc
+        assert (held["name"], held["other_run"], held["lag"]) == ("small", True, None), held
+        assert doc["healthy"] and doc["run_name"] == RUN_NAME, doc
         assert any(line.startswith("small eu held fp8 1* -") for line in self.says(self.plain))
-        assert self.page_says("served by 2 of 3 islands; 1 is held", "hold", 4)[0] == ["small", "eu", "held", "fp8", "v1 (earlier run)"]
-        assert self.browser.texts("#map .island.held text") == ["small", "v1 of an earlier run, held"] and not self.browser.texts("#map .busy")
-        assert self.browser.texts("#pauses .row > :first-child, #pauses .run") == ["v1", "v0", f"Earlier run {earlier[:8]}", "v2", "v1", "v0"]
+        rows = self.page_says("served by 2 of 3 islands; 1 is held", "hold", 4)
+        assert rows[0] == ["small", "eu", "held", "fp8", "v1 (earlier run)"]
+        assert self.browser.texts("#map .island.held text") == ["small", "v1 of an earlier run, held"]
+        assert not self.browser.texts("#map .busy")
+        versions = self.browser.texts("#pauses .row > :first-child, #pauses .run")
+        assert versions == ["v1", "v0", f"Earlier run {earlier[:8]}", "v2", "v1", "v0"]
         self.call("/hold", method="DELETE")
 
     def jobs_that_only_the_pool_knows_are_islands_too(self) -> None:
@@ -163,7 +167,8 @@ class Story(Fleet):
         self.trainer.set("pool", listen="", policy="", root="")
         self.trainer.restart()
         doc = self.all_show()
-        assert (doc["fleet"]["pool"], doc["fleet"]["summary"]["tokens_per_s"], doc["run_name"], doc["healthy"]) == (None, None, RUN_NAME, True)
+        assert (doc["fleet"]["pool"], doc["fleet"]["summary"]["tokens_per_s"]) == (None, None)
+        assert doc["healthy"] and doc["run_name"] == RUN_NAME, doc
 
     def a_dropped_precision_is_a_trouble(self, tools: Tools | None = None) -> None:
         self.trainer.set("publish", precisions="")

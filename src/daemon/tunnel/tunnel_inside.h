@@ -101,7 +101,7 @@ static inline void gw_tunnel_count_frame(struct gw_tunnel_shared *shared, uint32
 {
 	if (!stream)
 		return;
-	shared->stream_wire_bytes += (*is_record_counted ? 0 : GW_RECORD_HEAD) + GW_TUNNEL_FRAME_HEAD + n;
+	shared->stream_wire_bytes += n + GW_TUNNEL_FRAME_HEAD + (*is_record_counted ? 0U : GW_RECORD_HEAD);
 	*is_record_counted = 1;
 }
 
