@@ -39,6 +39,7 @@ include src/daemon/publish/Makefile.inc
 include src/daemon/ranks/Makefile.inc
 include src/daemon/rollout/Makefile.inc
 include src/daemon/state/Makefile.inc
+include src/daemon/steps/Makefile.inc
 include src/daemon/stream/Makefile.inc
 include src/engine/Makefile.inc
 include src/export/Makefile.inc

@@ -18,7 +18,7 @@ programs_of_trust = tests/unit/trust tests/fuzz/fresh tests/fuzz/member tests/fu
 scripts_of_wire = tests/check_messages.sh
 programs_of_wire = tests/unit/wire tests/fuzz/message
 scripts_of_report = tests/e2e/crashes.py tests/e2e/fleet_view.py tests/e2e/health.py tests/e2e/health_screen.py
-programs_of_report = tests/unit/report tests/fuzz/health
+programs_of_report = tests/unit/report tests/unit/steps tests/fuzz/health
 scripts_of_config = tests/e2e/config.py
 programs_of_config = tests/unit/config tests/fuzz/config tests/fuzz/s3
 scripts_of_mesh = tests/e2e/addresses.py tests/e2e/behind.py tests/e2e/churn.py tests/e2e/clones.py
@@ -41,11 +41,11 @@ programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/p
 scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_cluster.py tests/e2e/pool_continue.py \
 	tests/e2e/pool_memory.py \
 	tests/e2e/repeated_ids.py \
-	tests/e2e/pool_holds.py tests/e2e/pool_precisions.py \
+	tests/e2e/pool_holds.py tests/e2e/pool_precisions.py tests/e2e/step_records.py \
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_pauses.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_demand.py tests/e2e/pool_islands.py tests/e2e/pool_slowing.py \
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
-programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
+programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/step_meter tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/quarantine tests/unit/sessions tests/unit/tunnel_limits tests/unit/tunnel_pair \
 	tests/unit/base64_numbers tests/unit/spare_buffers \
 	tests/fuzz/compression tests/fuzz/generation tests/sim/capacity_test tests/sim/demand_test tests/sim/fleet_test

@@ -15,7 +15,7 @@ bad() {
 }
 
 # Each subdirectory of src/daemon counts as a layer, in an order in which each uses only earlier ones.
-subsystems="common state attach stream net derive publish ranks tunnel front gate pool rollout control monitor"
+subsystems="common state attach stream net derive publish ranks tunnel front gate pool rollout steps control monitor"
 below_daemon="base config weights export patch trust wire report planner mesh swarm board engine island gate pool publish node io/os io/zmq io/http gpu lib"
 
 # layer: what it may use, itself aside
@@ -49,6 +49,7 @@ allowed() {
 	daemon/gate) echo "$below_daemon daemon/common daemon/attach daemon/tunnel daemon/front" ;;
 	daemon/pool) echo "$below_daemon daemon/common daemon/publish daemon/tunnel daemon/front" ;;
 	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/stream daemon/front daemon/gate daemon/pool" ;;
+	daemon/steps) echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/pool" ;;
 	daemon/control | daemon/monitor)
 		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool daemon/rollout"
 		;;

@@ -196,6 +196,7 @@ void gw_core_put(struct gw_core *c, const struct gw_event *ev)
 	c->busy = 0;
 	gw_history_look(c->history);
 	gw_members_look(&c->members);
+	gw_recorders_look(c->recorders); /* The pool must watch a version before it hears of it. */
 	gw_rollout_node_stepped(c->rollout);
 }
 

@@ -24,6 +24,7 @@
 #include "daemon/state/members.h"
 #include "daemon/state/objects.h"
 #include "daemon/state/slots.h"
+#include "daemon/steps/recorder.h"
 #include "daemon/tunnel/tunnels.h"
 
 struct gw_core_pending;
@@ -59,6 +60,7 @@ struct gw_core {
 	/* publish and rollout */
 	struct gw_publishers publishers;
 	struct gw_trainers *trainers; /* NULL if this host publishes nothing */
+	struct gw_recorders *recorders;
 	struct gw_rebuilder *rebuilder;
 	struct gw_rollout *rollout;
 	int looks_for_base;

@@ -446,6 +446,9 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = gw_publishers_open(&c->publishers, &c->env, gw_notices_root(c->identity.notices), why);
 	if (!err)
 		gw_island_pool_share_load(c->island_pool);
+	if (!err)
+		err = gw_recorders_new(&c->recorders, &(struct gw_recorder_sources){&c->env, &c->publishers, c->history, c->surveys,
+										    c->island_pool});
 	if (!err && c->publishers.count)
 		err = gw_trainers_new(&c->trainers, &c->env, &c->publishers, why);
 	if (!err)
@@ -543,6 +546,8 @@ void gw_core_stop(struct gw_core *c)
 	if (!c)
 		return;
 	c->env.stopping = 1;
+	gw_recorders_free(c->recorders);
+	c->recorders = NULL;
 	gw_tunnels_free(c->tunnels);
 	c->tunnels = NULL;
 	gw_rejoin_free(c->rejoin);

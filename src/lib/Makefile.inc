@@ -11,7 +11,7 @@ libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/files.c src/lib
 	src/lib/publisher_identity.h src/lib/publisher_progress.c src/lib/publisher_project.c src/lib/publisher_put.c \
 	src/lib/publisher_rename.c src/lib/publisher_sender.c src/lib/publisher_sender.h src/lib/publisher_sender_begin.c \
 	src/lib/publisher_sender_inside.h src/lib/publisher_sender_pings.c src/lib/publisher_sender_state.c src/lib/publisher_served.c \
-	src/lib/publisher_watcher.c src/lib/publisher_watcher.h src/lib/publisher_work.c
+	src/lib/publisher_steps.c src/lib/publisher_steps.h src/lib/publisher_watcher.c src/lib/publisher_watcher.h src/lib/publisher_work.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la \
 	libgw_weights.la libgw_base.la $(SODIUM_LIBS)
 libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_' -Wl,-z,nodelete \

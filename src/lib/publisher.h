@@ -7,6 +7,7 @@
 #include "lib/godwit.h"
 #include "lib/publisher_identity.h"
 #include "lib/publisher_sender.h"
+#include "lib/publisher_steps.h"
 #include "lib/publisher_watcher.h"
 #include "weights/quantise.h"
 
@@ -96,6 +97,7 @@ struct godwit_publisher {
 	struct gw_put_held *held;	/* all that wait, in a list */
 	struct gw_wr spare_copy;	/* of one that has gone, since new pages would cost more than the copying */
 	struct gw_put_work *work;
+	struct gw_put_steps steps;
 };
 
 /* Whether the base is the version that this rank has published last. */
@@ -103,6 +105,12 @@ static inline int gw_put_follows_own_version(const struct godwit_publisher *p)
 {
 	return !memcmp(p->version.base_manifest, p->manifest, sizeof p->manifest);
 }
+
+/* --- publisher_calls.c --- */
+/* Returns the oldest complete step record that it has not returned before, as a JSON object (proto/HEALTH.md), or NULL. The
+ * text lasts until the next call. It never blocks or fails. Only rank 0 gets records, of the versions that are published
+ * after it has connected, and none from a daemon before 0.5.0. The newest 256 are kept. Since 0.5.0. */
+const char *godwit_publisher_step_record(struct godwit_publisher *p);
 
 /* --- publisher_put.c --- */
 int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd);

@@ -33,6 +33,7 @@ static void claim_for_this_process(struct godwit_publisher *p)
 		p->is_outcome_with_parent = 1;
 	gw_put_identity_find_process(&p->identity);
 	gw_watcher_forget_in_child(p);
+	gw_put_steps_init(&p->steps);
 	(void)gw_put_drop_held(p, NULL);
 	gw_sender_disconnect_in_child(p);
 }
@@ -172,6 +173,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->fork_generation = gw_put_fork_generation();
 	p->made_ns = gw_clock_mono_ns();
 	gw_put_identity_init(&p->identity, &p->info);
+	gw_put_steps_init(&p->steps);
 	gw_sender_init(p);
 	if (p->info.progress && p->info.rank == 0)
 		p->progress.enabled = gw_bar_has_terminal();
@@ -591,6 +593,18 @@ int godwit_publisher_end_within(struct godwit_publisher *p, int timeout_ms)
 	if (gw_sender_phase(p) != GW_PHASE_ENDED)
 		err = end_version(p);
 	return err ? err : await_delivery(p, timeout_ms);
+}
+
+/* --- Step records --- */
+
+const char *godwit_publisher_step_record(struct godwit_publisher *p)
+{
+	/* The records are the parent's, and so is the connection. */
+	if (p->fork_generation != gw_put_fork_generation())
+		return NULL;
+	if (!gw_watcher_is_running(p) || gw_watcher_is_done(p))
+		gw_sender_receive_steps(p);
+	return gw_put_steps_take(&p->steps);
 }
 
 /* --- Accessors --- */

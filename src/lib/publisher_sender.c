@@ -52,6 +52,14 @@ static int on_proceed(struct godwit_publisher *p, const struct gw_m_pub_proceed 
 	return gw_share_take_models(p->share, m->models.p, m->models.n);
 }
 
+/* The confirmation is not worth a wait. If the daemon has gone, that shows when the sender next receives. */
+static void on_step_record(struct godwit_publisher *p, const struct gw_m_pub_step *m)
+{
+	gw_put_steps_add(&p->steps, m);
+	gw_connection_try_send(&p->sender.connection,
+			       &(struct gw_msg){.type = GW_MSG_pub_step, .u.pub_step.serial = m->serial});
+}
+
 /* The states in which the daemon may send that message once it has welcomed the rank. */
 static unsigned states_expecting(const struct gw_msg *m)
 {
@@ -109,6 +117,9 @@ static int dispatch(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 	case GW_MSG_ctl_published:
 		gw_sender_on_published(p, &m->u.ctl_published);
 		return 0;
+	case GW_MSG_pub_step:
+		on_step_record(p, &m->u.pub_step);
+		return 0;
 	default:
 		return GW_EUNKNOWN;
 	}
@@ -128,6 +139,29 @@ static int receive(struct godwit_publisher *p, int timeout_ms)
 	err = is_expected(p, &m) ? dispatch(p, &m, fd) : GW_ESTATE;
 	gw_seq_close_fds(&fd, 1);
 	return err;
+}
+
+/* Between versions the daemon sends only step records and pings, unless it turns the rank away or ends. */
+void gw_sender_receive_steps(struct godwit_publisher *p)
+{
+	struct gw_sender *s = &p->sender;
+
+	if (!is_in(p, STATE(IDLE) | STATE(PUBLISHED)) || s->connection.state != GW_CONNECTION_READY)
+		return;
+	for (unsigned i = 0; i < GW_PUT_STEPS_MAX && !s->has_stale_connection; i++) {
+		struct gw_msg m;
+		int fd = -1;
+		const int err = gw_connection_receive(&s->connection, 0, &m, &fd);
+
+		gw_seq_close_fds(&fd, 1);
+		/* A connection that has ended says so again when the next version begins. */
+		if (err)
+			return;
+		if (m.type == GW_MSG_pub_step)
+			on_step_record(p, &m.u.pub_step);
+		else if (m.type != GW_MSG_pub_ping)
+			s->has_stale_connection = 1;
+	}
 }
 
 /* --- Sending a pass --- */
@@ -315,6 +349,9 @@ int gw_sender_connect(struct godwit_publisher *p)
 	const struct gw_connection *c = &p->sender.connection;
 
 	assert(is_in(p, STATE(IDLE)));
+	gw_sender_receive_steps(p);
+	if (p->sender.has_stale_connection)
+		gw_sender_disconnect(p);
 	/* The daemon may have been restarted since the last version. Answers to pings may stand before that news. */
 	for (unsigned i = 0; i < STALE_MESSAGES_MAX && c->state == GW_CONNECTION_READY; i++)
 		if (receive(p, 0))
@@ -339,6 +376,7 @@ static void forget_daemon(struct godwit_publisher *p)
 {
 	(void)gw_shm_unmap(&p->base);
 	p->sender.exchange = (struct gw_sender_exchange){0};
+	p->sender.has_stale_connection = 0;
 	p->sender.why.text[0] = 0;
 }
 

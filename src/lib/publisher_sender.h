@@ -103,9 +103,10 @@ struct gw_sender {
 	uint8_t batch[GW_BATCH_MAX];
 
 	/* From earlier versions: */
-	int was_shared;	      /* the last one */
-	int was_background;   /* any one */
-	int may_have_rewound; /* One that rewinds has had no answer, so the run's ID is not known. */
+	int has_stale_connection; /* Since the last one, something other than a step record has come on it. */
+	int was_shared;		  /* the last one */
+	int was_background;	  /* any one */
+	int may_have_rewound;	  /* One that rewinds has had no answer, so the run's ID is not known. */
 };
 
 void gw_sender_init(struct godwit_publisher *p);
@@ -132,6 +133,8 @@ void gw_sender_disconnect_in_child(struct godwit_publisher *p);
 /* Sends a pass or an urgent ping if one is due. Otherwise it dials again, or handles one message, or pings after
  * timeout_ms (-1: a second) of silence. */
 int gw_sender_step(struct godwit_publisher *p, int timeout_ms);
+/* Receives the step records that have come, unless a version is under way. It never blocks. */
+void gw_sender_receive_steps(struct godwit_publisher *p);
 /* Steps until those bytes of the daemon's base are in p->base. The version must be open. */
 int gw_sender_fetch(struct godwit_publisher *p, uint64_t offset, uint64_t bytes);
 /* How long the watcher may wait for a message before the next step. -1 means without a limit. */

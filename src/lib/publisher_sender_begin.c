@@ -60,6 +60,8 @@ static int send_hello(struct godwit_publisher *p, const struct gw_checkpoint_pro
 				   .first_version = p->info.first_version,
 				   .keep = text_of(p->info.keep),
 				   .is_reconnecting = is_in(p, STATE(RESUMING_OPEN) | STATE(RESUMING_ENDED)) != 0,
+				   .wants_steps = p->info.rank == 0,
+				   .steps_after = p->steps.after,
 				   .rewind = is_first && (p->info.flags & GODWIT_REWIND)};
 	int err;
 
@@ -293,6 +295,8 @@ int gw_sender_on_welcome(struct godwit_publisher *p, const struct gw_m_pub_welco
 	if (asked_to_rewind && !m->knows_rewind)
 		return refuse_rewind(p);
 	gw_connection_welcomed(c, m);
+	if (m->steps_after)
+		p->steps.after = m->steps_after;
 	if (!is_in(p, STATE(IDLE)))
 		return resume_version(p, m, is_same_daemon);
 	p->newest = m->newest;

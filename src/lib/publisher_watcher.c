@@ -14,6 +14,11 @@ int gw_watcher_is_running(const struct godwit_publisher *p)
 	return p->sender.caller.is_elsewhere;
 }
 
+int gw_watcher_is_done(const struct godwit_publisher *p)
+{
+	return p->watcher.is_released;
+}
+
 int gw_watcher_has_failed(const struct godwit_publisher *p)
 {
 	return p->watcher.err != 0;

@@ -32,6 +32,8 @@ struct gw_watcher {
 void gw_watcher_start(struct godwit_publisher *p);
 /* It also counts as running when it is done, until it is stopped. */
 int gw_watcher_is_running(const struct godwit_publisher *p);
+/* Whether a thread that counts as running has taken its last step. */
+int gw_watcher_is_done(const struct godwit_publisher *p);
 /* Ends the thread if it runs, and returns the error that it has met. A pass that is being sent is broken off. */
 int gw_watcher_stop(struct godwit_publisher *p);
 /* Forgets the thread in a child of fork, which does not have it. */

@@ -20,9 +20,17 @@ static void count_tokens(struct gw_fleet_tokens *t, const struct gw_engine_load 
 
 void gw_fleet_count_tokens(struct gw_fleet *f)
 {
-	for (uint32_t i = 0; i < f->row_n; i++)
-		for (struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next)
+	f->new_tokens = 0;
+	f->has_new_tokens = 0;
+	for (uint32_t i = 0; i < f->row_n; i++) {
+		for (struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next) {
+			const uint64_t before = g->tokens.total;
+
 			count_tokens(&g->tokens, &g->target->load, f->now_ns);
+			f->new_tokens += g->target->is_held ? 0 : g->tokens.total - before;
+			f->has_new_tokens |= g->tokens.ticks != 0;
+		}
+	}
 }
 
 /* Returns -1 until there are two samples. */

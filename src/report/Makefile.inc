@@ -6,5 +6,7 @@ libgw_report_la_SOURCES = src/report/claims.c src/report/claims.h src/report/ins
 	src/report/exits.c src/report/exits.h
 libgw_report_la_SOURCES += src/report/fleet_view.c src/report/fleet_view.h src/report/island_rows.c \
 	src/report/island_rows.h src/report/precisions.c src/report/precisions.h src/report/report_fleet.c
+libgw_report_la_SOURCES += src/report/delivery.c src/report/delivery.h src/report/document.c src/report/steps.c \
+	src/report/steps.h src/report/steps_json.c src/report/steps_pack.c
 
 EXTRA_DIST += src/report/README

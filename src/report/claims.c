@@ -19,7 +19,7 @@ static int order(uint64_t a, uint64_t b)
 static int by_version(const void *x, const void *y)
 {
 	const struct gw_claim *a = x, *b = y;
-	int c = memcmp(a->run, b->run, sizeof a->run);
+	int c = memcmp(a->run, b->run, GW_RUN_SHARED_BYTES);
 
 	return c ? c : order(a->version, b->version);
 }
@@ -97,9 +97,9 @@ static void list_versions(struct gw_claims *c, const struct jury *j, size_t coun
 	uint64_t floor_ns = 0;
 
 	for (const struct gw_claim *v = c->all, *end = v + count; v < end; v += it.n) {
-		int of_head = !memcmp(v->run, j->head->run, sizeof v->run);
+		int of_head = gw_ledger_is_same_run(v->run, j->head->run);
 
-		if (v > c->all && memcmp(v->run, v[-1].run, sizeof v->run))
+		if (v > c->all && !gw_ledger_is_same_run(v->run, v[-1].run))
 			floor_ns = 0;
 		it = weigh(j, v, (size_t)(end - v));
 		it.sure |= of_head && v->version == j->head->newest;
@@ -132,6 +132,14 @@ int gw_claims_weigh(struct gw_claims *c, const struct gw_report *r, const struct
 	c->n = gw_min_u64(c->n, last);
 	qsort(c->versions, c->n, sizeof *c->versions, newest_first);
 	return 0;
+}
+
+const struct gw_claimed *gw_claims_find(const struct gw_claims *c, const struct gw_claim *version)
+{
+	for (size_t i = 0; i < c->n; i++)
+		if (!by_version(c->versions[i].claims, version))
+			return &c->versions[i];
+	return NULL;
 }
 
 void gw_claims_free(struct gw_claims *c)

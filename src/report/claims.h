@@ -28,6 +28,8 @@ struct gw_claims {
 
 /* GW_ENOMEM; to be freed in any case. */
 int gw_claims_weigh(struct gw_claims *c, const struct gw_report *r, const struct gw_r_host_status *hosts, size_t n);
+/* Returns the same version, in whichever precision, or NULL. */
+const struct gw_claimed *gw_claims_find(const struct gw_claims *c, const struct gw_claim *version);
 void gw_claims_free(struct gw_claims *c);
 
 #endif

@@ -7,6 +7,7 @@
 
 void gw_ledger_free(struct gw_ledger *l)
 {
+	gw_step_logs_free(&l->steps);
 	free(l->v);
 	memset(l, 0, sizeof *l);
 }

@@ -7,7 +7,9 @@
 
 #include "base/buf.h"
 #include "report/phases.h"
+#include "report/steps.h"
 #include "trust/manifest.h"
+#include "trust/precision_run.h"
 #include "wire/msg.h"
 
 enum { GW_LEDGER_POLICY_MAX = 256, GW_LEDGER_MAX = 1024, GW_LEDGER_ERROR_MAX = 200, GW_LEDGER_FILE_MAX = 1 << 20 };
@@ -40,7 +42,14 @@ struct gw_ledger {
 	struct gw_ledger_entry *v; /* in order of publication */
 	size_t n, cap;
 	int changed; /* for the owner to clear */
+	struct gw_step_logs steps; /* which have a file of their own */
 };
+
+/* A version is the same in all precisions, although their runs' IDs end differently. */
+static inline int gw_ledger_is_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYTES])
+{
+	return !memcmp(a, b, GW_RUN_SHARED_BYTES);
+}
 
 void gw_ledger_free(struct gw_ledger *l);
 /* NULL where there is none. */
@@ -56,7 +65,7 @@ void gw_ledger_reach(struct gw_ledger *l, struct gw_ledger_entry *e, enum gw_led
 int gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
 
 /* The entries that q asks for, as many as w has room for; run: of the record that carries them. They have
- * their phases only if q asks for one version. */
+ * their phases only if q asks for one version. For GW_STEPS_QUERY it writes the policy's step records, if it has any. */
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w);
 /* The next of them, after the first byte: 1, or 0 at the end. The error is any bytes. */

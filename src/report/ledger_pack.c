@@ -1,4 +1,7 @@
-/* A ledger's bytes: proto/HEALTH.md. */
+/*
+ * A ledger's bytes. proto/HEALTH.md has the format of an entry. The file begins with "GWLEDG1\n". Each entry follows its
+ * policy's name, which is a text. The file ends with the 8-byte SipHash-1-3 of all preceding bytes, with key 0.
+ */
 #include "base/map.h"
 #include "base/num.h"
 #include "report/ledger.h"
@@ -79,8 +82,13 @@ static void pack(const struct gw_ledger_entry *e, const uint8_t run[GW_RUN_BYTES
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w)
 {
+	const struct gw_step_log *steps = gw_step_logs_find(&l->steps, q->policy);
 	size_t mark = w->n, left = q->last;
 
+	if (steps && gw_steps_are_asked(q->has_version, q->version)) {
+		gw_step_log_pack(steps, w);
+		return;
+	}
 	gw_wr_u8(w, 0);
 	for (size_t i = l->n; i-- > 0 && left && !w->err;) {
 		const struct gw_ledger_entry *e = &l->v[i];

@@ -7,19 +7,19 @@
 /* These numbers are stored and sent, so a new phase goes at the end. */
 enum gw_phase {
 	/* On the trainer's host. */
-	GW_PHASE_WAITING,
-	GW_PHASE_LOADING,
-	GW_PHASE_COMPARING,
-	GW_PHASE_ENCODING,
-	GW_PHASE_STORING,
-	GW_PHASE_ANNOUNCING,
-	GW_PHASE_ADVANCING,
+	GW_PHASE_WAITING,    /* It waits for a worker, or for the ranks' turn. */
+	GW_PHASE_LOADING,    /* It opens the checkpoint, and loads the previous version. */
+	GW_PHASE_COMPARING,  /* It compares scales and converted tensors, or the ranks put theirs. */
+	GW_PHASE_ENCODING,   /* It compares the rest and writes the object, or ranks encode tiles. */
+	GW_PHASE_STORING,    /* It hashes the pieces and signs the manifest. published_ns falls in this phase. */
+	GW_PHASE_ANNOUNCING, /* It syncs its record of the publication, and signs and sends the head. */
+	GW_PHASE_ADVANCING,  /* It syncs the patch, and updates the bits that it keeps. */
 	/* On the hosts that follow it. */
-	GW_PHASE_FETCHING,
-	GW_PHASE_STAGING,
-	GW_PHASE_COMMITTING,
-	GW_PHASE_ATTACHING,
-	GW_PHASE_UNPACKING,
+	GW_PHASE_FETCHING,   /* It fetches the version. */
+	GW_PHASE_STAGING,    /* It finishes the changes for an engine. */
+	GW_PHASE_COMMITTING, /* It waits for the island and for requests, and the engine applies the changes. */
+	GW_PHASE_ATTACHING,  /* It waits until an engine has loaded the checkpoint. */
+	GW_PHASE_UNPACKING,  /* It finishes the checkpoint of an anchor, after fetching it. */
 	GW_PHASES
 };
 

@@ -30,6 +30,10 @@ struct merge {
 	struct gw_wr *w;
 	struct gw_r_host_status *hosts;
 	struct gw_claims claims;
+	const struct gw_report_precisions *precisions;
+	/* With further precisions: what the hosts tell of the first. */
+	struct gw_r_host_status *first_hosts;
+	struct gw_claims first_claims;
 	struct row *rows, **worst;
 	int64_t *sorted;
 	size_t n, named;
@@ -40,7 +44,7 @@ static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts
 {
 	const struct gw_r_host_status *h = r->host;
 	const uint64_t *at = r->is.at_ns;
-	int64_t now_at = memcmp(h->run, v->run, sizeof h->run) ? -1 : h->for_engines ? h->served : h->fetched;
+	int64_t now_at = !gw_ledger_is_same_run(h->run, v->run) ? -1 : h->for_engines ? h->served : h->fetched;
 
 	if (at[GW_LEDGER_SERVING] || (h->for_engines && now_at >= 0 && (uint64_t)now_at == v->version))
 		return SERVED;
@@ -55,6 +59,31 @@ static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts
 	return at[GW_LEDGER_STAGED] ? STAGED : at[GW_LEDGER_FETCHED] || r->is.published_here ? FETCHED : HEARD;
 }
 
+static struct gw_ledger_facts facts_of(const struct gw_claim *c, const struct gw_r_host_status *hosts)
+{
+	struct gw_rd entry = c->entry;
+	struct gw_ledger_facts f;
+	struct gw_text error;
+
+	(void)gw_ledger_unpack(&entry, hosts[c->host].run, &f, &error);
+	return f;
+}
+
+/* Each precision has its own patch and time of publication. Those of the first describe the version. */
+static void describe_version(struct merge *m, const struct gw_claimed *v)
+{
+	const struct gw_claimed *first = gw_claims_find(&m->first_claims, v->claims), *told = first ? first : v;
+	const struct gw_r_host_status *hosts = first ? m->first_hosts : m->hosts;
+
+	m->version = facts_of(told->believed, hosts);
+	for (const struct gw_claim *c = told->claims; !m->version.handed_ns && c < told->claims + told->n; c++) {
+		const struct gw_ledger_facts f = facts_of(c, hosts);
+
+		if (f.published_here && f.published_ns == m->version.published_ns)
+			m->version.handed_ns = f.handed_ns;
+	}
+}
+
 static void take_version(struct merge *m, const struct gw_claimed *v)
 {
 	for (struct row *r = m->rows; r < m->rows + m->n; r++)
@@ -65,10 +94,8 @@ static void take_version(struct merge *m, const struct gw_claimed *v)
 
 		r->has = gw_ledger_unpack(&entry, r->host->run, &r->is, &r->error);
 	}
-	m->version = m->rows[v->believed->host].is;
+	describe_version(m, v);
 	for (struct row *r = m->rows; r < m->rows + m->n; r++) {
-		if (!m->version.handed_ns && r->is.published_here && r->is.published_ns == m->version.published_ns)
-			m->version.handed_ns = r->is.handed_ns;
 		r->outcome = outcome_of(r, &m->version);
 		r->went_on |= r->outcome == SERVED;
 	}
@@ -170,6 +197,8 @@ static void put_row(struct merge *m, const struct row *r)
 	gw_out_text(m->w, "name", r->host->name);
 	gw_out_text(m->w, "region", r->host->region);
 	gw_out_text(m->w, "island", r->host->island);
+	if (m->precisions->count && r->host->for_engines)
+		gw_out_text(m->w, "precision", gw_precisions_name(m->precisions, r->host->policy));
 	gw_out_word(m->w, "outcome", outcomes[r->outcome]);
 	for (int which = 0; which < ROW_TIMES; which++)
 		if (time_of(m, r, which, &ns))
@@ -271,7 +300,7 @@ static uint64_t patch_bytes(struct merge *m)
 	size_t n = 0;
 
 	for (const struct row *r = m->rows; m->version.anchor && r < m->rows + m->n; r++)
-		if (r->is.at_ns[GW_LEDGER_FETCHED])
+		if (r->is.at_ns[GW_LEDGER_FETCHED] && !gw_precisions_is_further(m->precisions, r->host->policy))
 			m->sorted[n++] = (int64_t)gw_min_u64(r->is.patch_bytes, m->version.patch_bytes);
 	qsort(m->sorted, n, sizeof *m->sorted, by_size);
 	return n ? (uint64_t)m->sorted[n / 2] : m->version.patch_bytes;
@@ -318,6 +347,7 @@ static int put_document(struct merge *m, const struct gw_report *r)
 	size_t answered = open_rows(m);
 
 	gw_report_begin(r, m->w);
+	gw_out_count(m->w, "newest", r->policy.policy.n ? (int64_t)r->policy.newest : -1);
 	gw_out_flag(m->w, "partial", answered < m->n);
 	gw_out(m->w, "summary", "{");
 	gw_out_u64(m->w, "hosts", m->n);
@@ -332,9 +362,19 @@ static int put_document(struct merge *m, const struct gw_report *r)
 	return m->w->err;
 }
 
+static int weigh_first_precision(struct merge *m, const struct gw_report *r)
+{
+	struct gw_report first = *r;
+	size_t n;
+
+	first.precisions.count = 0;
+	m->first_hosts = gw_report_hosts(&first, &n);
+	return m->first_hosts ? gw_claims_weigh(&m->first_claims, &first, m->first_hosts, n) : GW_ENOMEM;
+}
+
 int gw_report_ledger(const struct gw_report *r, struct gw_wr *w)
 {
-	struct merge m = {.w = w};
+	struct merge m = {.w = w, .precisions = &r->precisions};
 	int err;
 
 	m.hosts = gw_report_hosts(r, &m.n);
@@ -343,8 +383,12 @@ int gw_report_ledger(const struct gw_report *r, struct gw_wr *w)
 	m.worst = calloc(m.n + 1, sizeof *m.worst);
 	m.sorted = calloc(m.n + 1, sizeof *m.sorted);
 	err = m.hosts && m.rows && m.worst && m.sorted ? gw_claims_weigh(&m.claims, r, m.hosts, m.n) : GW_ENOMEM;
+	if (!err && r->precisions.count)
+		err = weigh_first_precision(&m, r);
 	if (!err)
 		err = put_document(&m, r);
+	gw_claims_free(&m.first_claims);
+	free(m.first_hosts);
 	gw_claims_free(&m.claims);
 	free(m.sorted);
 	free(m.worst);

@@ -29,6 +29,7 @@ import culprits
 import failures
 import holds
 import numpy as np
+import records
 import thin_link
 import watch
 from clients import Clients, fault_of
@@ -95,6 +96,7 @@ def run_plan(plan, root, arguments):
     fleet = PlannedFleet(plan, save(root / "base", served_from(weights, plan.options), "{{ messages }}"), arguments.released)
     trainer, threads = Trainer(plan, weights, fleet, arguments.torch_python), Threads(fleet)
     clients, scaler = Clients(fleet, trainer.record), Scaler(fleet, threads)
+    seen = records.Seen()
     owned = [host for host in fleet.islands if not host.plan.is_rented]
     for host in fleet.hosts:
         (root / host.name).symlink_to(host.machine.home)
@@ -120,6 +122,7 @@ def run_plan(plan, root, arguments):
         if HOLDS in plan.options:
             asking.append(threads.start(holds.keep_evaluating, fleet, clients, on=fleet.trainer))
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
+        asking.append(threads.start(records.keep_looking, seen, clients, on=fleet.trainer))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
         for event in plan.schedule:
@@ -137,6 +140,7 @@ def run_plan(plan, root, arguments):
                                     on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
         threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
+        threads.wait([threads.start(records.await_complete, seen, trainer.record, on=fleet.trainer)])
         if HOLDS in plan.options:
             threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
             await_newest(fleet.hosts, clients, threads)
@@ -171,12 +175,13 @@ def run_plan(plan, root, arguments):
         holds.check_judge(clients.exchanges, fleet.evidence)
     catching_up.check(clients.exchanges, fleet.evidence)
     judged = failures.check(fleet.evidence)
+    recorded = records.check(seen, fleet, trainer.record, clients.exchanges)
     fleet.shut_down()
     fleet.check_alive()
     log = fleet.trainer.log.read_text(errors="replace")
     culprits.check_convictions(fleet, plan, log)
     continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
-    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {judged}, "
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {judged}, {recorded}, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
           f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import ctypes as c
 import functools
+import json
 import logging
 import math
 import os
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from . import at_exit
@@ -72,6 +73,8 @@ def _load() -> c.CDLL:
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
         function.restype, function.argtypes = result, [c.c_void_p, *arguments]
+    if hasattr(lib, "godwit_publisher_step_record"):
+        lib.godwit_publisher_step_record.restype, lib.godwit_publisher_step_record.argtypes = c.c_char_p, [c.c_void_p]
     return lib
 
 
@@ -143,6 +146,7 @@ class Publisher:
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
         self._quantiser = DeviceQuantiser(self._lib, self._staging)
         self._contents: _Contents | None = None
+        self._records_at_close: list[dict[str, Any]] = []
         self._last_ended: tuple[object, int] | None = None
         daemon, secret = _route(self._lib, policy, daemon, secret, remote, cluster)
         self.is_remote = bool(secret)
@@ -247,6 +251,18 @@ class Publisher:
         r = self._call("result").contents
         return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))
 
+    def step_records(self) -> list[dict[str, Any]]:
+        """The complete step records that it has not returned before, oldest first. It never blocks or raises.
+
+        A version's record is complete a moment after the fleet serves it. Only rank 0 gets any. proto/HEALTH.md has the members.
+        """
+        records, self._records_at_close = self._records_at_close, []
+        take = getattr(self._lib, "godwit_publisher_step_record", None)
+        while take and self._free.alive and (text := take(self._handle)):
+            with suppress(ValueError):
+                records.append(json.loads(text))
+        return records
+
     def close(self) -> None:
         try:
             if self._ended and self._free.alive:
@@ -254,6 +270,7 @@ class Publisher:
         finally:
             self._staging.discard()
             at_exit.note_answered(self)
+            self._records_at_close = self.step_records()
             self._free()
 
     def __enter__(self) -> Publisher:

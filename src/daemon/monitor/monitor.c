@@ -15,17 +15,21 @@
 #include "daemon/monitor/web.h"
 #include "io/os/clock.h"
 #include "report/report.h"
+#include "report/steps.h"
 
 #define TIMEOUT_NS 30000000000ull
 #define KEEP_MIN_NS 2000000000ull
 
-enum { DOCUMENTS_MAX = 8 };
+enum { DOCUMENTS_MAX = 12 };
+
+enum kind { HEALTH, LEDGER, STEPS, KINDS };
 
 /* What the mesh is being asked, or has answered a moment ago; else free. */
 struct document {
 	struct gw_monitor *monitor;
 	char policy[GW_POLICY_NAME_MAX + 1];
-	int is_ledger, asked;
+	enum kind kind;
+	int asked;
 	struct gw_web_reply *reply;
 	struct gw_timer expiry;
 };
@@ -59,8 +63,8 @@ static void answered(void *document, int err, struct gw_bytes json)
 	struct document *d = document;
 	const struct gw_env *env = d->monitor->host->env;
 	uint64_t now_ns = gw_loop_now_ns(env->loop);
-	/* A page's two documents take half of the queries that the mesh can bear; the rest is for tools. */
-	uint64_t keep_ns = 4 * gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(env->node))));
+	/* A page's three documents take half of the queries that the mesh can bear; the rest is for tools. */
+	uint64_t keep_ns = 2 * KINDS * gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(env->node))));
 
 	d->asked = 0;
 	d->reply = err ? failure(err) : gw_web_reply_new(200, "application/json");
@@ -75,9 +79,12 @@ static void answered(void *document, int err, struct gw_bytes json)
 
 static void ask(struct document *d)
 {
-	struct gw_m_ctl_mesh q = {.policy = {d->policy, strlen(d->policy)}, .last = d->is_ledger ? GW_REPORT_LAST : 0};
-	int err = gw_surveys_document(d->monitor->host->surveys, &q, answered, d);
+	struct gw_m_ctl_mesh q = {.policy = {d->policy, strlen(d->policy)}, .last = d->kind == LEDGER ? GW_REPORT_LAST : 0};
+	int err;
 
+	if (d->kind == STEPS)
+		q = gw_steps_question(q.policy);
+	err = gw_surveys_document(d->monitor->host->surveys, &q, answered, d);
 	d->asked = 1;
 	if (err)
 		answered(d, err, (struct gw_bytes){0});
@@ -86,19 +93,19 @@ static void ask(struct document *d)
 }
 
 /* That document, or a free one made into it; NULL where all are in use. */
-static struct document *find(struct gw_monitor *m, const char *policy, int is_ledger)
+static struct document *find(struct gw_monitor *m, const char *policy, enum kind kind)
 {
 	struct document *spare = NULL;
 
 	for (struct document *d = m->documents; d < m->documents + DOCUMENTS_MAX; d++) {
 		if (!d->asked && !d->reply)
 			spare = d;
-		else if (d->is_ledger == is_ledger && !strcmp(d->policy, policy))
+		else if (d->kind == kind && !strcmp(d->policy, policy))
 			return d;
 	}
 	if (spare) {
 		*spare = (struct document){
-			.monitor = m, .is_ledger = is_ledger, .expiry = {.fire = forget, .ctx = spare}};
+			.monitor = m, .kind = kind, .expiry = {.fire = forget, .ctx = spare}};
 		memcpy(spare->policy, policy, sizeof spare->policy);
 	}
 	return spare;
@@ -116,13 +123,13 @@ static void policy_in(const char *query, char out[GW_POLICY_NAME_MAX + 1])
 	}
 }
 
-static void document(struct gw_monitor *m, struct gw_web_client *c, const char *query, int is_ledger)
+static void document(struct gw_monitor *m, struct gw_web_client *c, const char *query, enum kind kind)
 {
 	char policy[GW_POLICY_NAME_MAX + 1] = "";
 	struct document *d;
 
 	policy_in(query, policy);
-	d = find(m, policy, is_ledger);
+	d = find(m, policy, kind);
 	if (!d || d->reply) {
 		gw_web_answer(c, d ? gw_web_reply_hold(d->reply) : failure(GW_EAGAIN));
 		return;
@@ -205,15 +212,18 @@ static struct gw_web_reply *local(struct gw_monitor *m, const char *path)
 	}
 	return gw_web_reply_text(404,
 				 "not found; this port serves /, /metrics, /livez, /readyz, /health.json, "
-				 "/ledger.json and /host.json");
+				 "/ledger.json, /steps.json and /host.json");
 }
 
 static void request(void *monitor, struct gw_web_client *c, const char *path, const char *query)
 {
-	int is_ledger = !strcmp(path, "/ledger.json");
+	static const char *const paths[KINDS] = {[HEALTH] = "/health.json", [LEDGER] = "/ledger.json", [STEPS] = "/steps.json"};
+	enum kind kind = HEALTH;
 
-	if (is_ledger || !strcmp(path, "/health.json"))
-		document(monitor, c, query, is_ledger);
+	while (kind < KINDS && strcmp(path, paths[kind]))
+		kind++;
+	if (kind < KINDS)
+		document(monitor, c, query, kind);
 	else
 		gw_web_answer(c, local(monitor, path));
 }

@@ -8,8 +8,9 @@
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
+#include "report/steps.h"
 
-enum { ASKS_MAX = 96 };
+enum { ASKS_MAX = 96, KEPT_MAX = 64 << 20 };
 
 struct ask {
 	struct ask *next;
@@ -20,7 +21,20 @@ struct ask {
 	gw_surveys_records *records;
 	gw_surveys_json *json;
 	void *ctx;
+
+	/* Of a ledger that takes a query for each precision: */
+	struct gw_report_precisions precisions;
+	size_t further_asked;
+	struct gw_wr kept; /* the records of the queries so far */
+	struct gw_arena texts;
 };
+
+static void ask_free(struct ask *a)
+{
+	gw_wr_free(&a->kept);
+	gw_arena_reset(&a->texts);
+	free(a);
+}
 
 struct gw_surveys {
 	const struct gw_env *env;
@@ -94,6 +108,8 @@ static int add(struct gw_surveys *s, const struct ask *given)
 	if (wake(s) || !(a = malloc(sizeof *a)))
 		return GW_ENOMEM;
 	*a = *given;
+	gw_wr_init(&a->kept, KEPT_MAX);
+	gw_arena_init(&a->texts, KEPT_MAX);
 	own(&a->q.policy, a->policy, sizeof a->policy);
 	own(&a->q.host, a->host, sizeof a->host);
 	*at = a;
@@ -153,9 +169,15 @@ static int choose_policy(const struct gw_surveys *s, struct gw_text name, struct
 	if (!gw_precisions_choose(&r->precisions, known, n, name, &r->policy))
 		return 0;
 	r->policy.policy = gw_text_of(r->precisions.first);
-	if (r->last) /* Each precision has its own patches, and so its own ledger. */
-		r->precisions.count = 0;
 	return 1;
+}
+
+int gw_surveys_ask_all_precisions(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_records *answer, void *ctx)
+{
+	struct gw_report r = {0};
+
+	(void)choose_policy(s, q->policy, &r);
+	return add(s, &(struct ask){.q = *q, .records = answer, .ctx = ctx, .precisions = r.precisions});
 }
 
 int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_json *answer, void *ctx)
@@ -166,7 +188,9 @@ int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_
 	if (!choose_policy(s, q->policy, &r) && q->policy.n)
 		return GW_ENOENT;
 	memcpy(a.subject, r.precisions.first, sizeof a.subject);
-	a.q.policy = gw_precisions_question(&r.precisions);
+	a.q.policy = q->last ? gw_text_of(r.precisions.first) : gw_precisions_question(&r.precisions);
+	if (q->last && !gw_steps_are_asked(q->has_version, q->version))
+		a.precisions = r.precisions;
 	return add(s, &a);
 }
 
@@ -185,7 +209,7 @@ static int write_document(struct gw_job *job, unsigned worker)
 	struct writing *w = (struct writing *)(void *)job;
 
 	(void)worker;
-	return w->report.last ? gw_report_ledger(&w->report, &w->json) : gw_report_health(&w->report, &w->json);
+	return gw_report_document(&w->report, &w->json);
 }
 
 static void written(struct gw_job *job, int err)
@@ -196,7 +220,7 @@ static void written(struct gw_job *job, int err)
 	if (a) {
 		*at = a->next;
 		a->json(a->ctx, err, (struct gw_bytes){w->json.p, err ? 0 : w->json.n});
-		free(a);
+		ask_free(a);
 	}
 	gw_wr_free(&w->json);
 	free(w);
@@ -231,23 +255,63 @@ static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m
 	w->surveys = s;
 	w->key = a->key = ++s->last_key;
 	w->report.last = a->q.last;
+	w->report.of_steps = gw_steps_are_asked(a->q.has_version, a->q.version);
 	if (a->subject[0])
 		(void)choose_policy(s, gw_text_of(a->subject), &w->report);
-	if (a->q.policy.n) /* A precision may have appeared since the question was put. */
+	if (a->q.policy.n && !a->q.last) /* A precision may have appeared since the question was put. */
 		w->report.precisions.count = 0;
 	if ((err = gw_workers_submit(s->env->workers, &w->job)))
 		free(w);
 	return err;
 }
 
+static int keep(struct ask *a, const struct gw_m_status_reply *reply)
+{
+	for (size_t i = 0; i < reply->hosts.n; i++) {
+		struct gw_r_host_status r = reply->hosts.v[i];
+		void *room;
+
+		if (a->further_asked && !r.for_engines)
+			continue;
+		if (!(room = gw_arena_alloc(&a->texts, gw_record_extra(&r))))
+			return GW_ENOMEM;
+		gw_record_move(&r, room);
+		gw_wr_bytes(&a->kept, &r, sizeof r);
+	}
+	return a->kept.err;
+}
+
+/* Returns 1 if the ask waits for another query. Otherwise it makes *reply all that the ask has got. */
+static int ask_next_precision(struct ask *a, const struct gw_m_status_reply **reply, struct gw_m_status_reply *room)
+{
+	if (!a->precisions.count || !*reply)
+		return 0;
+	if (keep(a, *reply)) {
+		*reply = NULL;
+		return 0;
+	}
+	if (a->further_asked == a->precisions.count) {
+		*room = (struct gw_m_status_reply){.hosts = {(void *)a->kept.p, a->kept.n / sizeof *room->hosts.v}};
+		*reply = room;
+		return 0;
+	}
+	a->q.policy = gw_text_of(a->precisions.further[a->further_asked++]);
+	own(&a->q.policy, a->policy, sizeof a->policy);
+	a->key = 0;
+	return 1;
+}
+
 /* Who is answered may ask or cancel, so the list is searched anew each time. */
 void gw_surveys_answered(struct gw_surveys *s, const struct gw_action *act)
 {
-	const struct gw_m_status_reply *reply = act->msg ? &act->msg->u.status_reply : NULL;
-
 	for (struct ask **at, *a; (a = *(at = with_key(s, act->key)));) {
-		int err = a->json ? begin_document(s, a, reply) : 0;
+		const struct gw_m_status_reply *reply = act->msg ? &act->msg->u.status_reply : NULL;
+		struct gw_m_status_reply all;
+		int err;
 
+		if (ask_next_precision(a, &reply, &all))
+			continue;
+		err = a->json ? begin_document(s, a, reply) : 0;
 		if (a->json && !err)
 			continue;
 		*at = a->next;
@@ -255,7 +319,7 @@ void gw_surveys_answered(struct gw_surveys *s, const struct gw_action *act)
 			a->json(a->ctx, err, (struct gw_bytes){0});
 		else
 			a->records(a->ctx, reply);
-		free(a);
+		ask_free(a);
 	}
 	s->running--;
 	(void)wake(s);
@@ -271,7 +335,7 @@ void gw_surveys_cancel(struct gw_surveys *s, const void *ctx)
 			continue;
 		}
 		*at = a->next;
-		free(a);
+		ask_free(a);
 	}
 }
 

@@ -65,6 +65,7 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 		p, r->status == 200 && p->continuation.first_head.n ? &p->continuation.first_head : &r->head, &used);
 	if (h->body == GW_BODY_LENGTH && !(r->has_events && p->continuation.generation))
 		length = r->body.done ? r->content.n : h->length;
+	gw_pool_rollout_reply(p, h);
 	gw_front_reply_head(c, h);
 	gw_wr_print(&c->front->text, "Policy-Island: %s\r\n", r->island);
 	if (r->precision[0])

@@ -130,8 +130,10 @@ static void act(struct gw_front *f)
 	uint64_t at_ns = gw_pool_poll_crashes(pool, now_ns);
 
 	at_ns = gw_min_u64(at_ns, gw_pool_pause_review(pool, now_ns));
-	if (pool->islands_changed || pool->outliers.has_changed)
+	if (pool->islands_changed || pool->outliers.has_changed) {
 		gw_pool_refresh_fleet(pool);
+		gw_pool_watch_steps(pool);
+	}
 	do {
 		while (gw_routing_next(pool->routing, now_ns, &d))
 			gw_pool_request_decided(&d);

@@ -1,6 +1,7 @@
 /* The engines' calls to load and unload an adapter, which publish and withdraw it (proto/ADAPTERS.md, "At the pool").
  */
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/hex.h"
@@ -10,17 +11,20 @@
 /* --- loading --- */
 
 struct progress {
+	const struct gw_island_pool *pool;
+	const char *adapter;
+	uint64_t version;
 	uint32_t in_service, serving, refusing;
 	const struct gw_target *late; /* one that refuses the adapter, or else one that lacks it, or NULL */
 	struct gw_diag why;	      /* of that one */
 };
 
-static enum gw_adapter_verdict judge(const struct gw_update *u, const struct gw_target *t, struct gw_diag *why)
+static enum gw_adapter_verdict judge(const struct progress *p, const struct gw_target *t, struct gw_diag *why)
 {
 	struct gw_adapter_name plain = {0};
 	enum gw_adapter_verdict verdict;
 
-	if (!gw_target_serves(t) || gw_routing_is_behind(gw_island_pool_of(u->call->client)->routing, t)) {
+	if (!gw_target_serves(t) || gw_routing_is_behind(p->pool->routing, t)) {
 		(void)gw_diag_set(why, GW_ENOTREADY, "it is not ready");
 		return GW_VERDICT_LOADING;
 	}
@@ -28,22 +32,22 @@ static enum gw_adapter_verdict judge(const struct gw_update *u, const struct gw_
 		(void)gw_diag_set(why, GW_EUNSUP, "its gate loads no adapters; set gate.kind to vllm or sglang");
 		return GW_VERDICT_REFUSED;
 	}
-	memcpy(plain.name, u->adapter, sizeof plain.name);
-	verdict = gw_adapter_list_judge(t->listed_adapters, &t->adapters, &plain, u->version, why);
+	(void)snprintf(plain.name, sizeof plain.name, "%s", p->adapter);
+	verdict = gw_adapter_list_judge(t->listed_adapters, &t->adapters, &plain, p->version, why);
 	if (verdict == GW_VERDICT_UNLISTED)
 		(void)gw_diag_set(why, GW_ENOENT, "the adapter is not published in its precision");
 	return verdict;
 }
 
 /* As for a version, an island serves the adapter if one of its gates does. */
-static void count_island(const struct gw_update *u, const struct gw_fleet_row *row, struct progress *p)
+static void count_island(const struct gw_fleet_row *row, struct progress *p)
 {
 	const int may_be_named = row->is_in_service && !p->refusing;
 	int serves = 0, refuses = 0;
 
 	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
 		struct gw_diag why = {""};
-		const enum gw_adapter_verdict verdict = judge(u, g->target, &why);
+		const enum gw_adapter_verdict verdict = judge(p, g->target, &why);
 
 		if (verdict != GW_VERDICT_SERVED && may_be_named && !refuses) {
 			p->late = g->target;
@@ -57,14 +61,29 @@ static void count_island(const struct gw_update *u, const struct gw_fleet_row *r
 	p->refusing += row->is_in_service && refuses && !serves;
 }
 
-static struct progress count_islands(const struct gw_update *u)
+static struct progress count_islands(const struct gw_island_pool *pool, const char *adapter, uint64_t version)
 {
-	const struct gw_fleet *f = &gw_island_pool_of(u->call->client)->fleet;
-	struct progress p = {0};
+	struct progress p = {.pool = pool, .adapter = adapter, .version = version};
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		count_island(u, f->rows[i], &p);
+	for (uint32_t i = 0; i < pool->fleet.row_n; i++)
+		count_island(pool->fleet.rows[i], &p);
 	return p;
+}
+
+static enum gw_pool_verdict verdict_of(const struct progress *p)
+{
+	if (gw_update_has_share(p->pool, p->serving, p->in_service))
+		return GW_POOL_SERVES;
+	if (p->refusing && !gw_update_has_share(p->pool, p->in_service - p->refusing, p->in_service))
+		return GW_POOL_NEVER_SERVES;
+	return GW_POOL_WAITS;
+}
+
+enum gw_pool_verdict gw_pool_judge_adapter(const struct gw_island_pool *pool, const char *adapter, uint64_t version)
+{
+	const struct progress p = count_islands(pool, adapter, version);
+
+	return verdict_of(&p);
 }
 
 static void fail_with_progress(struct gw_update *u, unsigned status, const char *when, const struct progress *p)
@@ -95,14 +114,15 @@ static int is_loaded(struct gw_pool_call *call)
 			       u->version, u->adapter);
 		return 1;
 	}
-	p = count_islands(u);
-	if (gw_update_has_share(pool, p.serving, p.in_service)) {
+	gw_pool_note_update_wait(u);
+	p = count_islands(pool, u->adapter, u->version);
+	if (verdict_of(&p) == GW_POOL_SERVES) {
 		gw_pool_confirm_adapter(pool, u->adapter, u->version);
 		gw_call_answer(call, 200,
 			       "{\"success\": true, \"message\": \"%u of %u islands serve version %" PRIu64
 			       " of the adapter %s\", \"adapter_version\": %" PRIu64 "}",
 			       p.serving, p.in_service, u->version, u->adapter, u->version);
-	} else if (p.refusing && !gw_update_has_share(pool, p.in_service - p.refusing, p.in_service)) {
+	} else if (verdict_of(&p) == GW_POOL_NEVER_SERVES) {
 		fail_with_progress(u, 400, "", &p);
 	} else if (gw_call_now_ns(call) >= call->until_ns) {
 		fail_with_progress(u, 504, "after pool.update_timeout ", &p);

@@ -85,6 +85,8 @@ void gw_update_free(struct gw_update *u);
 /* pool_adapter_calls.c */
 void gw_adapter_call_load(struct gw_pool_call *call);
 void gw_adapter_call_unload(struct gw_pool_call *call);
+/* Judges that version by the rule for which a load call waits. */
+enum gw_pool_verdict gw_pool_judge_adapter(const struct gw_island_pool *pool, const char *adapter, uint64_t version);
 
 /* pool_promises.c */
 /* Fails a call, and takes back its pause unless another call wants one too. */
@@ -96,6 +98,9 @@ void gw_call_answer_when_saved(struct gw_pool_call *call, const char *json);
 void gw_pool_answer_demand(struct gw_pool_call *call);
 void gw_pool_take_jobs(struct gw_pool_call *call);
 void gw_pool_report_step(struct gw_pool_call *call);
+
+/* pool_steps.c */
+void gw_pool_answer_steps(struct gw_pool_call *call);
 
 /* pool_call.c */
 enum { GW_CALL_ANSWER_MAX = 128 * 1024 };

@@ -30,6 +30,7 @@ void gw_pool_report_step(struct gw_pool_call *call)
 		return;
 	}
 	gw_demand_report_step(&gw_island_pool_of(call->client)->fleet.demand, step_s, waited_s);
+	gw_pool_note_reported_wait(gw_island_pool_of(call->client), waited_s);
 	gw_call_answer(call, 200, "{\"success\": true}");
 }
 

@@ -250,6 +250,7 @@ static void tick(void *ctx)
 
 	pool->fleet.wall_offset_ns = gw_clock_wall_ns() - now_ns;
 	gw_fleet_tick(&pool->fleet, is_active, now_ns);
+	gw_pool_count_tokens(pool);
 	log_states(&pool->fleet);
 	show_demand(pool);
 	save(pool);

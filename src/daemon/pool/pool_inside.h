@@ -10,6 +10,7 @@
 #include "daemon/front/front.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
+#include "daemon/pool/pool_steps.h"
 #include "daemon/tunnel/tunnel_set.h"
 #include "gate/control.h"
 #include "pool/engine_load.h"
@@ -229,6 +230,7 @@ struct gw_island_pool {
 	struct gw_pool_troubles troubles;
 	struct gw_pool_counters counters;
 	struct gw_pool_shown shown;
+	struct gw_pool_steps steps;
 	atomic_int is_needed;	/* Somebody has needed an island since the last tick. */
 	atomic_int is_stopping; /* The daemon's thread sets it. */
 };
@@ -264,6 +266,15 @@ void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_poo
 /* To be called once a second. */
 void gw_pool_poll_adapters(struct gw_pool_island *l);
 void gw_pool_forget_adapters(struct gw_pool_island *l);
+
+/* pool_step_watch.c */
+/* The islands or the newest version have changed. */
+void gw_pool_watch_steps(struct gw_island_pool *pool);
+
+/* pool_steps.c */
+/* To be called after each tick of the table. */
+void gw_pool_count_tokens(struct gw_island_pool *pool);
+void gw_pool_note_reported_wait(struct gw_island_pool *pool, double waited_s);
 
 /* pool_precisions.c */
 /* The pool numbers the declared precisions first, and then those into which engines convert them while they load. An

@@ -290,6 +290,7 @@ static void route(struct gw_pool_request *p)
 		gw_island_pool_of(c)->is_needed = 1;
 		gw_fleet_note_precisions(&gw_island_pool_of(c)->fleet, p->asked_precisions);
 	}
+	gw_pool_rollout_begin(p);
 	gw_continuation_note_mobility(p);
 	gw_pool_recount(p);
 	gw_routing_note_prompt(routing, &p->routed, &p->scan.prefixes);
@@ -365,6 +366,7 @@ void gw_pool_request_end(struct gw_front_client *c)
 		return;
 	gw_pool_job_cancel(p->job);
 	(void)gw_pool_was_aborted(p);
+	gw_pool_rollout_end(p);
 	gw_wr_free(&p->scan.prefixes);
 	gw_island_pool_of(c)->intake.accepted -= (uint64_t)p->is_accepted;
 	((struct gw_pool_client *)c)->request = NULL;

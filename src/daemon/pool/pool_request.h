@@ -76,6 +76,12 @@ struct gw_pool_continuation {
 	int holds_stream, may_hold_stream;
 };
 
+/* Of pool_steps.c. */
+struct gw_pool_rollout {
+	int is_running, has_origin;
+	struct gw_rollout_origin origin;
+};
+
 /* It lasts from the request's head until its end. */
 struct gw_pool_request {
 	struct gw_front_client *client;
@@ -94,6 +100,7 @@ struct gw_pool_request {
 	struct gw_pool_reply last_error; /* which stands if no other island takes the request */
 	struct gw_pool_pace pace;
 	struct gw_pool_continuation continuation;
+	struct gw_pool_rollout rollout;
 };
 
 /* Returns NULL if the client has a control call or nothing. */
@@ -245,6 +252,12 @@ void gw_pool_judge_failure(struct gw_pool_request *p, const char *text);
 int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island);
 /* The islands have changed. */
 void gw_pool_report_ejections(struct gw_island_pool *pool);
+
+/* pool_steps.c: a request counts as a rollout unless it is light or an evaluation */
+void gw_pool_rollout_begin(struct gw_pool_request *p);
+/* The client gets that head. */
+void gw_pool_rollout_reply(struct gw_pool_request *p, const struct gw_http_head *h);
+void gw_pool_rollout_end(struct gw_pool_request *p);
 
 /* pool_abort.c */
 /* The request's id is now known, or it ends. Returns 1 if a call has aborted it since it arrived. */

@@ -12,6 +12,7 @@
 #include "base/utf8.h"
 #include "daemon/pool/pool_update.h"
 #include "gate/pick.h"
+#include "io/os/clock.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/fs_waits.h"
 #include "weights/json.h"
@@ -208,6 +209,7 @@ static int is_served(struct gw_pool_call *call)
 		return gw_update_await_publisher(call);
 	if (!gw_update_is_due(call))
 		return 0;
+	gw_pool_note_update_wait(u);
 	n = gw_fleet_count(&pool->fleet, u->run, u->version);
 	is_behind = !gw_update_has_share(pool, n.serving, n.in_service);
 	u->awaits_islands = is_behind && now_ns < call->until_ns;
@@ -374,6 +376,7 @@ struct gw_update *gw_update_begin(struct gw_pool_call *call, const char *version
 		return NULL;
 	}
 	u->call = call;
+	u->began_ns = gw_clock_wall_ns();
 	u->has_version = gw_pick_count(given, &u->version);
 	u->rewinds = gw_pick_is_true(member(call, "rewind"));
 	if (!u->has_version && (given.n || needs_version)) {

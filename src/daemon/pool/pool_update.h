@@ -14,6 +14,7 @@ struct gw_update {
 	char answer[1024];
 	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands, starts_job;
 	uint64_t version;
+	uint64_t began_ns; /* since the epoch */
 	uint8_t run[16];
 	struct gw_pool_question *question; /* that is on its way, or NULL */
 	struct gw_update_lookup *lookup;   /* the same */
@@ -36,6 +37,8 @@ int gw_update_await_publisher(struct gw_pool_call *call);
 /* Whether the call should count the islands now. */
 int gw_update_is_due(struct gw_pool_call *call);
 int gw_update_has_share(const struct gw_island_pool *pool, uint32_t islands, uint32_t in_service);
+/* The call's version is published, and the trainer waits for the islands. pool_steps.c has this function. */
+void gw_pool_note_update_wait(const struct gw_update *u);
 void gw_update_fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
 	__attribute__((format(printf, 3, 4)));
 

@@ -105,6 +105,7 @@ static int plan(struct gw_publish_task *task)
 	int err = check_request(p, request, &j->result.why);
 
 	j->ws = gw_publisher_workspace(p); /* The meter belongs to the versions. */
+	j->watch.since.wall_ns = gw_clock_wall_ns();
 	j->divergence = NULL;
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%s", request->adapter);
 	if (!err)
@@ -296,6 +297,7 @@ static int record(struct gw_publish_task *task)
 				   "another run began while the adapter was being published");
 	}
 	t->entry.manifest = j->result.manifest;
+	p->handover.handed_ns = j->watch.since.wall_ns;
 	next.adapters.v[i] = t->entry;
 	next.adapters.count += i == next.adapters.count;
 	err = gw_publisher_commit(p, &next, &made, &j->result.why);

@@ -32,6 +32,12 @@ struct gw_unrecorded {
 	struct gw_digest objects[2];
 };
 
+/* Of the last version or adapter, for its step record. Instants are since the epoch. */
+struct gw_publisher_handover {
+	uint64_t handed_ns;
+	uint64_t released_ns; /* when a rank 0 that publishes in the background last went on training */
+};
+
 struct gw_publisher {
 	struct gw_precision precision;
 	struct gw_publisher *first, *next; /* of the policy's precisions; `first` is NULL in the first itself */
@@ -46,6 +52,7 @@ struct gw_publisher {
 	int has_saved_manifest;   /* The name of the file that unsynced.c writes is durable. */
 	struct gw_sources sources;
 	struct gw_takeover takeover;
+	struct gw_publisher_handover handover;
 	struct gw_run_rules rules;
 	struct gw_first_anchor first_anchor; /* while the run lacks it */
 	struct gw_bridges bridges;

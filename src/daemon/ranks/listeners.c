@@ -144,6 +144,7 @@ static void tick(void *ctx)
 		next = c->next;
 		if (c->check)
 			gw_checkpoint_check_retry(c->check);
+		gw_connection_send_steps(c);
 		check_deadline(c);
 	}
 	(void)gw_loop_watch_events(server->local.watch, EPOLLIN);

@@ -4,6 +4,7 @@
 
 #include "base/num.h"
 #include "daemon/ranks/server.h"
+#include "io/os/clock.h"
 
 enum { ROWS_MAX = 512, PAGE_BYTES = 64 * 1024 }; /* of pub_tensors */
 
@@ -66,6 +67,7 @@ static void take_hello(struct gw_rank_connection *c, const struct gw_m_pub_hello
 	}
 	c->driver = find_driver(c->server, m->policy);
 	c->job = m->job;
+	gw_connection_begin_steps(c, m);
 	copy_text(c->keep, sizeof c->keep, m->keep);
 	gw_connection_report(c,
 			     (struct gw_publish_event){.kind = GW_PUBLISH_HELLO, .hello = m, .is_local = c->is_local});
@@ -76,6 +78,7 @@ static void take_hello(struct gw_rank_connection *c, const struct gw_m_pub_hello
 static int take_begin(struct gw_rank_connection *c, const struct gw_m_pub_begin *m)
 {
 	c->begun = gw_usage_now();
+	c->awaits_release = m->is_background && !c->rank.index;
 	c->batches = c->pass_batches = 0;
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_BEGIN, .begin = m});
 	return 0;
@@ -137,12 +140,21 @@ static int is_repeating(const struct gw_rank_connection *c)
 	return pass < GW_PASS_BODIES && c->pass_batches < c->driver->taken_batches[c->rank.index][pass];
 }
 
+/* A rank sends its first pass when the trainer has ended the version. */
+static void note_release(struct gw_rank_connection *c)
+{
+	if (c->awaits_release)
+		c->driver->publisher->handover.released_ns = gw_clock_wall_ns();
+	c->awaits_release = 0;
+}
+
 static int take_batch(struct gw_rank_connection *c, const struct gw_m_pub_batch *m)
 {
 	const struct gw_bytes batch = gw_connection_batch(c, m);
 
 	if (!batch.n)
 		return GW_EMALFORMED;
+	note_release(c);
 	if (!is_repeating(c)) {
 		c->batch = batch;
 		return 0;
@@ -157,6 +169,7 @@ static int take_receipt(struct gw_rank_connection *c, const struct gw_m_pub_rece
 {
 	if (m->batches != c->batches)
 		return GW_ETRUNC;
+	note_release(c);
 	c->driver->trial |= m->knows_all_rules ? m->all_trial : gw_rules_trial_of_release_0_4(m->trial);
 	c->driver->has_rank_of_0_4 |= !m->knows_all_rules;
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_PASS_ENDED, .is_current = m->is_current});
@@ -211,6 +224,8 @@ static int take_from_rank(struct gw_rank_connection *c, const struct gw_msg *m)
 		return take_abort(c, &m->u.pub_abort);
 	case GW_MSG_pub_ping:
 		return answer_ping(c, &m->u.pub_ping);
+	case GW_MSG_pub_step:
+		return gw_connection_confirm_step(c);
 	default:
 		return GW_EUNKNOWN;
 	}

@@ -47,6 +47,12 @@ struct gw_rank_connection {
 	struct gw_checkpoint_check *check; /* while it is CHECKING */
 	char note[256];			   /* for its welcome */
 	struct gw_usage begun;		   /* when its pub_begin arrived */
+	int awaits_release;		   /* This rank 0 publishes in the background, and is still putting. */
+	struct {
+		int is_wanted;
+		uint64_t after; /* the serial of the last step record that it has been sent */
+		unsigned unconfirmed;
+	} steps;
 
 	struct gw_shm ring;
 	struct gw_bytes batch;		/* that is to be taken next */
@@ -147,6 +153,12 @@ void gw_connection_resume(struct gw_rank_connection *c);
 void gw_connection_tell_pool(const struct gw_rank_connection *c, enum gw_job_event event);
 /* Steps the machine with an event about this rank. */
 void gw_connection_report(struct gw_rank_connection *c, struct gw_publish_event event);
+
+/* --- step_records.c --- */
+void gw_connection_begin_steps(struct gw_rank_connection *c, const struct gw_m_pub_hello *hello);
+/* Sends the records that have become complete, if the rank wants them. */
+void gw_connection_send_steps(struct gw_rank_connection *c);
+int gw_connection_confirm_step(struct gw_rank_connection *c);
 
 /* --- version_work.c --- */
 /* Does what the driver's `order` says. */

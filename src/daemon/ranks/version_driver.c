@@ -37,6 +37,7 @@ static void welcome(struct gw_rank_connection *c)
 	w->note = gw_text_of(c->note);
 	w->knows_rewind = w->knows_tokens = 1;
 	w->instance = c->server->instance;
+	w->steps_after = c->steps.after;
 	memcpy(w->manifest, p->rec.manifest.b, sizeof w->manifest);
 	gw_connection_send(c, &m, -1);
 }

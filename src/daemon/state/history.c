@@ -15,34 +15,46 @@
 #define SOON_NS 1000000000ull
 #define RETRY_NS 5000000000ull
 
-struct gw_history {
+struct format {
+	const char *name;
+	size_t max_bytes;
+	void (*write)(const struct gw_ledger *l, struct gw_wr *w);
+	int (*read)(struct gw_ledger *l, const uint8_t *p, size_t n);
+};
+
+struct file {
 	struct gw_job job; /* writes: */
 	struct gw_wr bytes;
 	const struct gw_env *env;
 	struct gw_ledger *ledger;
+	const struct format *format;
 	char *path;
 	struct gw_timer timer;
 	int dirty, busy; /* busy: the timer is set, or the job under way */
 };
 
-/* --- the file --- */
+struct gw_history {
+	struct file entries, steps;
+};
 
-static void plan(struct gw_history *h, uint64_t after_ns)
+/* --- the files --- */
+
+static void plan(struct file *h, uint64_t after_ns)
 {
 	if (h->dirty && !h->busy && !h->env->stopping)
 		h->busy = !gw_timer_set(h->env->loop, &h->timer, gw_loop_now_ns(h->env->loop) + after_ns);
 }
 
-static void snapshot(struct gw_history *h)
+static void snapshot(struct file *h)
 {
-	gw_wr_init(&h->bytes, GW_LEDGER_FILE_MAX);
-	gw_ledger_write(h->ledger, &h->bytes);
+	gw_wr_init(&h->bytes, h->format->max_bytes);
+	h->format->write(h->ledger, &h->bytes);
 	h->dirty = 0;
 }
 
 static int work(struct gw_job *job, unsigned worker)
 {
-	struct gw_history *h = (struct gw_history *)(void *)job;
+	struct file *h = (struct file *)(void *)job;
 
 	(void)worker;
 	if (h->bytes.err)
@@ -52,7 +64,7 @@ static int work(struct gw_job *job, unsigned worker)
 
 static void done(struct gw_job *job, int err)
 {
-	struct gw_history *h = (struct gw_history *)(void *)job;
+	struct file *h = (struct file *)(void *)job;
 
 	gw_wr_free(&h->bytes);
 	if (err && err != GW_EINTR && err != GW_EAGAIN)
@@ -62,9 +74,9 @@ static void done(struct gw_job *job, int err)
 	plan(h, err ? RETRY_NS : SOON_NS);
 }
 
-static void fire(void *history)
+static void fire(void *file)
 {
-	struct gw_history *h = history;
+	struct file *h = file;
 	int err;
 
 	snapshot(h);
@@ -73,14 +85,14 @@ static void fire(void *history)
 		done(&h->job, err);
 }
 
-static void load(struct gw_history *h)
+static void load(struct file *h)
 {
 	uint8_t *p;
 	size_t n;
-	int err = gw_identity_read_file(h->env->fs, h->path, GW_LEDGER_FILE_MAX, &p, &n, NULL);
+	int err = gw_identity_read_file(h->env->fs, h->path, h->format->max_bytes, &p, &n, NULL);
 
 	if (!err) {
-		err = gw_ledger_read(h->ledger, p, n);
+		err = h->format->read(h->ledger, p, n);
 		free(p);
 	}
 	if (err && err != GW_ENOENT)
@@ -165,46 +177,84 @@ static void tell(struct gw_ledger_entry *e)
 	e->news = 0;
 }
 
-void gw_history_look(struct gw_history *h)
+static void note_change(struct file *h, int *has_changed)
 {
-	if (!h || !h->ledger->changed)
+	if (!*has_changed)
 		return;
-	for (size_t i = 0; i < h->ledger->n; i++) {
-		end_phases(&h->ledger->v[i]);
-		tell(&h->ledger->v[i]);
-	}
-	h->ledger->changed = 0;
+	*has_changed = 0;
 	h->dirty = 1;
 	plan(h, SOON_NS);
 }
 
+void gw_history_look(struct gw_history *h)
+{
+	struct gw_ledger *l = h ? h->entries.ledger : NULL;
+
+	if (!l)
+		return;
+	for (size_t i = 0; l->changed && i < l->n; i++) {
+		end_phases(&l->v[i]);
+		tell(&l->v[i]);
+	}
+	note_change(&h->entries, &l->changed);
+	note_change(&h->steps, &l->steps.has_changed);
+}
+
 /* --- life --- */
 
+static void write_steps(const struct gw_ledger *l, struct gw_wr *w)
+{
+	gw_step_logs_write(&l->steps, w);
+}
+
+static int read_steps(struct gw_ledger *l, const uint8_t *p, size_t n)
+{
+	return gw_step_logs_read(&l->steps, p, n);
+}
+
+static int open_file(struct file *h, const struct gw_env *env, const struct format *format)
+{
+	*h = (struct file){.env = env, .ledger = gw_node_ledger(env->node), .format = format, .timer = {.fire = fire, .ctx = h}};
+	h->path = gw_path_join(env->cfg->host_state, format->name);
+	if (!h->path)
+		return GW_ENOMEM;
+	load(h);
+	return 0;
+}
+
+/* A damaged ledger empties the whole structure, so it is read first. */
 int gw_history_new(struct gw_history **out, const struct gw_env *env)
 {
+	static const struct format entries = {"ledger", GW_LEDGER_FILE_MAX, gw_ledger_write, gw_ledger_read};
+	static const struct format steps = {"steps", GW_STEPS_FILE_MAX, write_steps, read_steps};
 	struct gw_history *h = calloc(1, sizeof *h);
 
-	if (!h || !(h->path = gw_path_join(env->cfg->host_state, "ledger"))) {
+	if (!h)
+		return GW_ENOMEM;
+	if (open_file(&h->entries, env, &entries) || open_file(&h->steps, env, &steps)) {
+		free(h->entries.path);
 		free(h);
 		return GW_ENOMEM;
 	}
-	h->env = env;
-	h->ledger = gw_node_ledger(env->node);
-	h->timer = (struct gw_timer){.fire = fire, .ctx = h};
-	load(h);
 	*out = h;
 	return 0;
+}
+
+static void close_file(struct file *h, int has_changed)
+{
+	gw_timer_stop(h->env->loop, &h->timer);
+	if (h->dirty || has_changed) {
+		snapshot(h);
+		done(&h->job, work(&h->job, 0));
+	}
+	free(h->path);
 }
 
 void gw_history_free(struct gw_history *h)
 {
 	if (!h)
 		return;
-	gw_timer_stop(h->env->loop, &h->timer);
-	if (h->dirty || h->ledger->changed) {
-		snapshot(h);
-		done(&h->job, work(&h->job, 0));
-	}
-	free(h->path);
+	close_file(&h->entries, h->entries.ledger->changed);
+	close_file(&h->steps, h->steps.ledger->steps.has_changed);
 	free(h);
 }

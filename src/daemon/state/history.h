@@ -1,6 +1,6 @@
 /*
- * The node's ledger (report/ledger.h) in the log and in STATE/ledger. The file is written by a worker, a moment after a
- * change: no commit waits for it, and nothing that is served depends on it. On the loop's thread.
+ * The node's ledger (report/ledger.h) in the log and in STATE/ledger, and its step records in STATE/steps. A worker writes
+ * each file a moment after a change: no commit waits for it, and nothing that is served depends on it. On the loop's thread.
  */
 #ifndef GW_DAEMON_HISTORY_H
 #define GW_DAEMON_HISTORY_H

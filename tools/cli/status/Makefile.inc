@@ -6,3 +6,4 @@ VERBS += tools/cli/status/base_status.c tools/cli/status/base_status.h \
 	tools/cli/status/screen.h tools/cli/status/sheet.c tools/cli/status/sheet.h tools/cli/status/survey.c \
 	tools/cli/status/survey.h \
 	tools/cli/status/fleet_table.c tools/cli/status/fleet_table.h
+VERBS += tools/cli/status/step_table.c tools/cli/status/step_table.h

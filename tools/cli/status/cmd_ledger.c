@@ -4,8 +4,10 @@
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
+#include "report/steps.h"
 #include "tools/cli/control.h"
 #include "tools/cli/status/sheet.h"
+#include "tools/cli/status/step_table.h"
 #include "tools/cli/status/survey.h"
 
 enum { HOST_NAME_BYTES = 64, REASONS_SHOWN = 3 };
@@ -192,7 +194,28 @@ static int question(struct args *a, struct gw_m_ctl_mesh *q)
 	return err ? err : arg_u64(a, "version", 0, INT64_MAX, &q->version);
 }
 
-static int judge(struct args *a, const json_t *doc)
+/* A number within reach of the newest cannot have been dropped for its age. */
+static int explain_absence(struct args *a, const json_t *doc, uint64_t version)
+{
+	const unsigned long long asked = version, newest = (unsigned long long)doc_int(doc, "newest");
+
+	if (!json_is_integer(json_object_get(doc, "newest")))
+		return gw_diag_set(&a->why, GW_ENOTREADY, "no ledger has version %llu; this host has not heard of any version yet", asked);
+	if (asked > newest)
+		return gw_diag_set(&a->why, GW_ENOTREADY, "no ledger has version %llu, which has not been published yet; the newest is %llu",
+				   asked, newest);
+	if (newest - asked >= GW_LEDGER_POLICY_MAX)
+		return gw_diag_set(&a->why, GW_ENOTREADY, "no ledger has version %llu; the newest is %llu, and hosts keep only the last %d versions",
+				   asked, newest, GW_LEDGER_POLICY_MAX);
+	if (arg_flag(a, "host"))
+		return gw_diag_set(&a->why, GW_ENOTREADY, "%s has no entry for version %llu; leave out --host to ask all hosts",
+				   arg_value(a, "host"), asked);
+	return gw_diag_set(&a->why, GW_ENOTREADY,
+			   "no ledger has version %llu, although the newest is %llu; the run began later or skipped that number, or the "
+			   "hosts that had it are gone", asked, newest);
+}
+
+static int judge(struct args *a, const struct gw_m_ctl_mesh *q, const json_t *doc)
 {
 	if (arg_flag(a, "host") && !doc_int(json_object_get(doc, "summary"), "hosts"))
 		return gw_diag_set(&a->why, GW_ENOENT, "no member is named %s; godwit mesh members lists them",
@@ -200,10 +223,30 @@ static int judge(struct args *a, const json_t *doc)
 	if (doc_flag(doc, "partial"))
 		a->exit_code = EXIT_PARTIAL;
 	else if (arg_flag(a, "version") && !json_array_size(json_object_get(doc, "versions")))
-		return gw_diag_set(&a->why, GW_ENOTREADY,
-				   "no ledger has version %s; hosts keep only the last %d versions",
-				   arg_value(a, "version"), GW_LEDGER_POLICY_MAX);
+		return explain_absence(a, doc, q->version);
 	return 0;
+}
+
+/* JSON has the whole run, unless --last is given. */
+static int run_steps(struct args *a, size_t last)
+{
+	struct sheet s;
+	json_t *doc, *steps;
+	int err;
+
+	if (arg_flag(a, "version") || arg_flag(a, "host") || arg_flag(a, "all"))
+		return gw_diag_set(&a->why, GW_EINVAL, "--steps covers the whole fleet, so it takes none of --version, --host and --all");
+	if ((err = survey(a, gw_steps_question(gw_text_of("")), 0, &doc)))
+		return err;
+	steps = json_object_get(doc, "steps");
+	while (json_array_size(steps) > last && (arg_flag(a, "last") || !arg_flag(a, "json")))
+		(void)json_array_remove(steps, 0);
+	if (arg_flag(a, "json"))
+		return print_json(doc, &a->why);
+	sheet_begin(&s);
+	step_table(&s, doc);
+	json_decref(doc);
+	return sheet_print(&s);
 }
 
 static int run(struct args *a)
@@ -213,9 +256,11 @@ static int run(struct args *a)
 	json_t *doc;
 	int err = question(a, &q);
 
+	if (!err && arg_flag(a, "steps"))
+		return run_steps(a, q.last);
 	if (err || (err = survey(a, q, arg_flag(a, "all"), &doc)))
 		return err;
-	err = judge(a, doc);
+	err = judge(a, &q, doc);
 	if (!err && arg_flag(a, "json"))
 		return print_json(doc, &a->why);
 	if (!err) {
@@ -228,6 +273,7 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
+	{"steps", NULL, "show each step's record: the staleness of its rollouts, and where its time went"},
 	{"version", "N", "show only this version, by region, host and phase"},
 	{"host", "NAME", "show only this host"},
 	{"last", "N", "show the last N versions (default: 10; limited to 100,000 entries over all hosts)"},

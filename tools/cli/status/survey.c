@@ -7,6 +7,7 @@
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
+#include "report/steps.h"
 #include "tools/cli/control.h"
 
 enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
@@ -57,8 +58,6 @@ static int ask_policy(struct asking *s, const char *name)
 
 	if (!err)
 		err = choose_policy(&r.u.ctl_policy_states, name, &s->report.policy, &s->report.precisions, &s->a->why);
-	if (s->report.last) /* Each precision has its own patches, and so its own ledger. */
-		s->report.precisions.count = 0;
 	if (!err && !(policy->p = gw_arena_copy(&s->texts, policy->p, policy->n)))
 		err = GW_ENOMEM;
 	return err;
@@ -77,18 +76,30 @@ static int keep(struct asking *s, struct gw_r_host_status r)
 	return s->records.err;
 }
 
-static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *question)
+static int ask_about(struct asking *s, const struct gw_m_ctl_mesh *question, struct gw_text policy, int only_engines)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh = *question}, r;
 	int err;
 
-	q.u.ctl_mesh.policy = gw_precisions_question(&s->report.precisions);
+	q.u.ctl_mesh.policy = policy;
 	err = control_send(&s->c, &q, &s->a->why);
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&s->c, GW_MSG_ctl_hosts, TURN_MS, &r, &s->a->why);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
-			err = keep(s, r.u.ctl_hosts.hosts.v[i]);
+			if (!only_engines || r.u.ctl_hosts.hosts.v[i].for_engines)
+				err = keep(s, r.u.ctl_hosts.hosts.v[i]);
 	}
+	return err;
+}
+
+/* A host sends its ledger of one policy at a time. Step records cover all precisions already. */
+static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *q)
+{
+	const struct gw_report_precisions *p = &s->report.precisions;
+	int err = ask_about(s, q, q->last ? gw_text_of(p->first) : gw_precisions_question(p), 0);
+
+	for (size_t i = 0; !err && q->last && !s->report.of_steps && i < p->count; i++)
+		err = ask_about(s, q, gw_text_of(p->further[i]), 1);
 	return err;
 }
 
@@ -98,7 +109,7 @@ static int document(const struct gw_report *r, json_t **doc)
 	int err;
 
 	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
-	err = r->last ? gw_report_ledger(r, &w) : gw_report_health(r, &w);
+	err = gw_report_document(r, &w);
 	if (!err && !(*doc = json_loadb((const char *)w.p, w.n, 0, NULL)))
 		err = GW_ENOMEM;
 	gw_wr_free(&w);
@@ -107,7 +118,7 @@ static int document(const struct gw_report *r, json_t **doc)
 
 int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc)
 {
-	struct asking s = {.a = a, .report = {.last = q.last, .all = all}};
+	struct asking s = {.a = a, .report = {.last = q.last, .all = all, .of_steps = gw_steps_are_asked(q.has_version, q.version)}};
 	int err = control_open(&s.c, arg_value(a, "run"), &a->why);
 
 	*doc = NULL;

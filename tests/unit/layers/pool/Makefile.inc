@@ -9,6 +9,11 @@ tests_unit_adapter_list_SOURCES = tests/unit/layers/pool/adapter_list.c tests/un
 tests_unit_adapter_list_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_adapter_list_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/step_meter
+tests_unit_step_meter_SOURCES = tests/unit/layers/pool/step_meter.c tests/unit/support/unit.h
+tests_unit_step_meter_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_step_meter_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/pause_owner
 tests_unit_pause_owner_SOURCES = tests/unit/layers/pool/pause_owner.c tests/unit/support/unit.h
 tests_unit_pause_owner_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)

@@ -1,0 +1,35 @@
+/* Notes when the islands come to serve each version whose step record is open, by the rules of the update calls. */
+#include "daemon/pool/pool_update.h"
+#include "io/os/clock.h"
+
+static enum gw_pool_verdict judge_model(const struct gw_island_pool *pool, uint64_t version)
+{
+	const struct gw_fleet_counts n = gw_fleet_count(&pool->fleet, pool->steps.meter.run, version);
+
+	return gw_update_has_share(pool, n.serving, n.in_service) ? GW_POOL_SERVES : GW_POOL_WAITS;
+}
+
+void gw_pool_watch_steps(struct gw_island_pool *pool)
+{
+	const struct gw_fleet_counts n = gw_fleet_count(&pool->fleet, NULL, 0);
+	struct gw_pool_steps *s = &pool->steps;
+	enum gw_pool_verdict of_model = GW_POOL_SERVES;
+
+	pthread_mutex_lock(&pool->lock);
+	s->islands = n.in_service;
+	for (struct gw_pool_watched *w = s->watched; w < s->watched + s->watched_n; w++) {
+		if (w->verdict == GW_POOL_SERVES)
+			continue;
+		if (!n.connected && !pool->fleet.scaler_ns)
+			w->verdict = GW_POOL_ABSTAINS;
+		else if (w->adapter[0])
+			w->verdict = gw_pool_judge_adapter(pool, w->adapter, w->version);
+		else if (of_model == GW_POOL_SERVES)
+			w->verdict = of_model = judge_model(pool, w->version);
+		else /* No version is served before an earlier one counts as served. */
+			w->verdict = GW_POOL_WAITS;
+		if (w->verdict == GW_POOL_SERVES)
+			w->served_ns = gw_clock_wall_ns();
+	}
+	pthread_mutex_unlock(&pool->lock);
+}

@@ -1,0 +1,329 @@
+/*
+ * Completes step records. Once the pool serves a version, one ledger query finds how it has reached the engines.
+ * Without a pool, the query is repeated until their hosts serve it. A publisher whose pool is on another host also asks
+ * that host for its records.
+ */
+#include <math.h>
+#include <stdlib.h>
+
+#include "base/num.h"
+#include "daemon/net/surveys.h"
+#include "daemon/state/history.h"
+#include "daemon/steps/recorder_inside.h"
+#include "io/os/clock.h"
+#include "report/delivery.h"
+#include "report/record.h"
+
+#define MS 1000000ull
+/* Queries are so far apart for each member, which is a twentieth of what the mesh can bear. One covers many steps. */
+#define PACE_MEMBER_NS (10 * MS)
+#define PACE_MIN_NS (200 * MS)
+#define BACKOFF_MAX_NS (30000 * MS)
+#define POLL_MIN_NS (20 * MS) /* These two bound how often the pool is asked, which costs only a lock. */
+#define POLL_MAX_NS (1000 * MS)
+
+static uint64_t now_of(const struct gw_recorder *r)
+{
+	return gw_loop_now_ns(r->sources->env->loop);
+}
+
+void gw_completion_show(struct gw_recorder *r)
+{
+	if (r->pool)
+		gw_island_pool_show_steps(r->pool, r->log);
+	gw_node_ledger(r->sources->env->node)->steps.has_changed = 1;
+	gw_history_look(r->sources->history);
+}
+
+/* --- figures --- */
+
+static double seconds_between(uint64_t from_ns, uint64_t to_ns)
+{
+	return (double)(to_ns - gw_min_u64(from_ns, to_ns)) / 1e9;
+}
+
+static void set_duration(struct gw_step_record *record, enum gw_step_figure figure, int64_t ns)
+{
+	if (ns >= 0)
+		record->figures[figure] = (double)ns / 1e9;
+}
+
+/* The trainer is held up until it is released, and again while an update call waits for the islands. */
+static void set_trainer_figures(struct gw_step_record *record, const struct gw_open_step *step)
+{
+	const uint64_t released_ns = step->released_ns ? step->released_ns : record->published_ns;
+	double *figures = record->figures;
+
+	if (!step->handed_ns)
+		return;
+	figures[GW_STEP_ENCODE_S] = seconds_between(step->handed_ns, record->published_ns);
+	if (step->served_ns)
+		figures[GW_STEP_SERVED_S] =
+			seconds_between(step->handed_ns, gw_max_u64(step->served_ns, record->published_ns));
+	if (!step->released_ns)
+		return;
+	figures[GW_STEP_UPDATE_WAIT_S] = seconds_between(step->handed_ns, released_ns);
+	if (step->pool.awaited_ns)
+		figures[GW_STEP_UPDATE_WAIT_S] +=
+			seconds_between(gw_max_u64(step->pool.awaited_ns, released_ns),
+					step->served_ns ? step->served_ns : gw_clock_wall_ns());
+}
+
+static void take_delivery(struct gw_recorder *r, struct gw_open_step *step, const struct gw_delivery *d)
+{
+	struct gw_step_record *record = gw_step_log_at(r->log, step->pool.serial);
+
+	if (!record)
+		return;
+	set_duration(record, GW_STEP_DELIVER_S, d->deliver_ns);
+	set_duration(record, GW_STEP_STAGE_S, d->stage_ns);
+	set_duration(record, GW_STEP_PAUSE_S, d->pause_ns);
+	if (!step->handed_ns)
+		step->handed_ns = d->handed_ns;
+	if (step->pool.verdict != GW_POOL_ABSTAINS)
+		return;
+	step->is_settled = !d->late_hosts;
+	step->served_ns = step->is_settled ? d->served_ns : 0;
+}
+
+/* --- completing --- */
+
+static int is_listed(const struct gw_recorder *r, const char *adapter)
+{
+	const struct gw_head *head = gw_board_head(gw_node_board(r->sources->env->node), r->log->policy);
+
+	for (uint32_t i = 0; head && i < head->adapters.count; i++)
+		if (!strcmp(head->adapters.v[i].name, adapter))
+			return 1;
+	return 0;
+}
+
+/* No update call would wait any longer, and nobody serves an adapter that has been withdrawn. */
+static int is_given_up(const struct gw_recorder *r, const struct gw_open_step *step)
+{
+	if (step->pool.adapter[0] && !is_listed(r, step->pool.adapter))
+		return 1;
+	return now_of(r) >= step->opened_ns + r->sources->env->cfg->pool_update_timeout;
+}
+
+static void complete(struct gw_recorder *r, const struct gw_open_step *step)
+{
+	struct gw_step_record *record = gw_step_log_at(r->log, step->pool.serial);
+
+	if (!record)
+		return;
+	set_trainer_figures(record, step);
+	record->is_complete = 1;
+	if (step->served_ns)
+		r->serving_ns = step->served_ns - gw_min_u64(record->published_ns, step->served_ns);
+}
+
+static void complete_settled(struct gw_recorder *r)
+{
+	size_t kept = 0;
+
+	for (const struct gw_open_step *step = r->open; step < r->open + r->open_n; step++) {
+		if (step->is_asked && (step->is_settled || is_given_up(r, step)))
+			complete(r, step);
+		else
+			r->open[kept++] = *step;
+	}
+	if (kept == r->open_n)
+		return;
+	r->open_n = kept;
+	gw_completion_show(r);
+}
+
+/* --- queries --- */
+
+static void wake(struct gw_recorder *r, uint64_t at_ns)
+{
+	(void)gw_timer_set(r->sources->env->loop, &r->timer, at_ns); /* Without memory, the next version tries again. */
+}
+
+static void end_query(struct gw_recorder *r)
+{
+	r->is_asking = 0;
+	complete_settled(r);
+	wake(r, now_of(r));
+}
+
+/* The pool decides when the version is served, in place of the engines' hosts. */
+static void adopt_pool_record(struct gw_recorder *r, struct gw_open_step *step, const struct gw_step_log *theirs)
+{
+	struct gw_step_record *own = gw_step_log_at(r->log, step->pool.serial);
+	const struct gw_step_record *other = own ? gw_step_log_find(theirs, own->adapter, own->version) : NULL;
+
+	if (!other)
+		return;
+	for (enum gw_step_figure figure = 0; figure < GW_STEP_FIGURES; figure++)
+		if (isnan(own->figures[figure]))
+			own->figures[figure] = other->figures[figure];
+	step->is_settled = other->is_complete;
+	step->served_ns = 0;
+	if (step->handed_ns && other->figures[GW_STEP_SERVED_S] >= 0)
+		step->served_ns = step->handed_ns + (uint64_t)(other->figures[GW_STEP_SERVED_S] * 1e9);
+}
+
+static void on_pool_records(void *recorder, const struct gw_m_status_reply *reply)
+{
+	struct gw_recorder *r = recorder;
+	struct gw_step_log *theirs = reply ? malloc(sizeof *theirs) : NULL;
+
+	for (size_t i = 0; theirs && i < reply->hosts.n; i++) {
+		if (!reply->hosts.v[i].has_pool || !gw_step_log_unpack(theirs, reply->hosts.v[i].ledger) ||
+		    memcmp(theirs->run, r->log->run, sizeof theirs->run) != 0)
+			continue;
+		for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++)
+			adopt_pool_record(r, step, theirs);
+		break;
+	}
+	free(theirs);
+	end_query(r);
+}
+
+/* Returns whether a query has begun. */
+static int ask_other_pool(struct gw_recorder *r, const struct gw_delivery_survey *survey)
+{
+	struct gw_m_ctl_mesh q = gw_steps_question(survey->policy);
+
+	for (const struct gw_r_host_status *h = survey->records; !r->pool && h < survey->records + survey->count; h++) {
+		if (!h->has_pool || gw_text_order(h->policy, survey->policy))
+			continue;
+		q.host = h->name;
+		return !gw_surveys_ask(r->sources->surveys, &q, on_pool_records, r);
+	}
+	return 0;
+}
+
+static void take_ledgers(struct gw_recorder *r, const struct gw_delivery_survey *survey)
+{
+	const uint64_t publisher_ahead_ns = (uint64_t)gw_delivery_publisher_ahead_ns(survey);
+	struct gw_delivery deliveries[GW_POOL_WATCHED_MAX];
+	struct gw_open_step *steps[GW_POOL_WATCHED_MAX];
+	size_t n = 0;
+
+	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++) {
+		if (!step->is_asked)
+			continue;
+		if (step->pool.verdict == GW_POOL_SERVES)
+			step->served_ns = step->pool.served_ns + publisher_ahead_ns;
+		/* Ledgers have no entries for adapters. */
+		step->is_settled = step->pool.verdict != GW_POOL_WAITS;
+		if (step->pool.adapter[0])
+			continue;
+		deliveries[n] = (struct gw_delivery){.version = step->pool.version, .published_ns = step->published_ns};
+		steps[n++] = step;
+	}
+	gw_deliveries_find(survey, deliveries, n);
+	for (size_t i = 0; i < n; i++)
+		take_delivery(r, steps[i], &deliveries[i]);
+}
+
+static void on_ledgers(void *recorder, const struct gw_m_status_reply *reply)
+{
+	struct gw_recorder *r = recorder;
+	struct gw_delivery_survey survey = {.policy = gw_text_of(r->log->policy), .run = r->log->run};
+
+	if (reply) {
+		survey.records = reply->hosts.v;
+		survey.count = reply->hosts.n;
+		take_ledgers(r, &survey);
+	}
+	if (!reply || !ask_other_pool(r, &survey))
+		end_query(r);
+}
+
+/* The query asks for two further entries, since versions may be published while it is under way. */
+static void ask_ledgers(struct gw_recorder *r)
+{
+	struct gw_m_ctl_mesh q = {.policy = gw_text_of(r->log->policy), .last = 2};
+
+	for (size_t i = 0; i < r->log->n; i++)
+		if (!r->log->v[i].adapter[0] && r->log->v[i].serial >= r->open[0].pool.serial)
+			q.last++;
+	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++)
+		step->is_asked = step->pool.verdict != GW_POOL_WAITS || is_given_up(r, step);
+	r->asked_ns = now_of(r);
+	r->is_asking = !gw_surveys_ask_all_precisions(r->sources->surveys, &q, on_ledgers, r);
+}
+
+/* --- when to ask --- */
+
+/* Without a verdict of the pool, the first query comes when the version should have arrived, and others ever later. */
+static uint64_t query_due_ns(const struct gw_recorder *r, const struct gw_open_step *step)
+{
+	const uint64_t expected_ns = step->opened_ns + gw_min_u64(r->serving_ns + r->serving_ns / 4, BACKOFF_MAX_NS);
+
+	if (step->pool.verdict == GW_POOL_WAITS)
+		return is_given_up(r, step) ? 0 : UINT64_MAX;
+	if (step->pool.verdict != GW_POOL_ABSTAINS)
+		return 0;
+	if (r->asked_ns < expected_ns)
+		return gw_max_u64(expected_ns, step->opened_ns + POLL_MIN_NS);
+	return r->asked_ns + gw_min_u64((r->asked_ns - step->opened_ns) / 2, BACKOFF_MAX_NS);
+}
+
+static uint64_t pace_ns(const struct gw_recorder *r)
+{
+	const size_t members = gw_roster_count(gw_mesh_roster(gw_node_mesh(r->sources->env->node)));
+
+	return gw_max_u64(members * PACE_MEMBER_NS, PACE_MIN_NS);
+}
+
+static void on_timer(void *recorder)
+{
+	struct gw_recorder *r = recorder;
+	const uint64_t now_ns = now_of(r);
+	uint64_t due_ns = UINT64_MAX, poll_ns;
+
+	if (!r->open_n || r->is_asking)
+		return;
+	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++) {
+		if (r->pool)
+			gw_island_pool_judge_step(r->pool, &step->pool);
+		due_ns = gw_min_u64(due_ns, query_due_ns(r, step));
+	}
+	if (now_ns >= gw_max_u64(due_ns, r->asked_ns + pace_ns(r)))
+		ask_ledgers(r);
+	poll_ns = (now_ns - r->open[r->open_n - 1].opened_ns) / 8;
+	wake(r, now_ns + gw_min_u64(gw_max_u64(poll_ns, POLL_MIN_NS), POLL_MAX_NS));
+}
+
+/* --- opening and stopping --- */
+
+void gw_completion_init(struct gw_recorder *r)
+{
+	r->timer = (struct gw_timer){.fire = on_timer, .ctx = r};
+}
+
+/* A record must be complete before it is merged, also if those after it were completed at once. */
+static int is_overtaken(const struct gw_recorder *r, const struct gw_open_step *step)
+{
+	const struct gw_step_log *log = r->log;
+
+	return log->n > GW_POOL_WATCHED_MAX && step->pool.serial < log->v[log->n - GW_POOL_WATCHED_MAX].serial;
+}
+
+void gw_completion_add(struct gw_recorder *r, const struct gw_open_step *step)
+{
+	_Static_assert((int)GW_POOL_WATCHED_MAX < (int)GW_STEPS_RECENT, "an open record must not be merged");
+
+	while (r->open_n && (r->open_n == GW_POOL_WATCHED_MAX || is_overtaken(r, r->open))) {
+		complete(r, r->open);
+		memmove(r->open, r->open + 1, --r->open_n * sizeof *r->open);
+	}
+	r->open[r->open_n] = *step;
+	r->open[r->open_n++].opened_ns = now_of(r);
+	set_trainer_figures(gw_step_log_at(r->log, step->pool.serial), step);
+	wake(r, now_of(r));
+}
+
+void gw_completion_stop(struct gw_recorder *r)
+{
+	gw_surveys_cancel(r->sources->surveys, r);
+	gw_timer_stop(r->sources->env->loop, &r->timer);
+	r->open_n = 0;
+	r->is_asking = 0;
+	r->serving_ns = 0;
+}

@@ -1,0 +1,105 @@
+/* Step records as JSON (proto/HEALTH.md, "Step records"). */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "report/inside.h"
+#include "report/steps.h"
+
+static const char *const names[GW_STEP_FIGURES] = {
+	[GW_STEP_PATCH_BYTES] = "patch_bytes",
+	[GW_STEP_ENCODE_S] = "encode_s",
+	[GW_STEP_DELIVER_S] = "deliver_s",
+	[GW_STEP_STAGE_S] = "stage_s",
+	[GW_STEP_PAUSE_S] = "pause_s",
+	[GW_STEP_SERVED_S] = "served_s",
+	[GW_STEP_UPDATE_WAIT_S] = "update_wait_s",
+	[GW_STEP_ROLLOUT_WAIT_S] = "rollout_wait_s",
+	[GW_STEP_STEP_S] = "step_s",
+	[GW_STEP_ROLLOUTS] = "rollouts",
+	[GW_STEP_STALENESS_MEAN] = "staleness_mean",
+	[GW_STEP_STALENESS_MAX] = "staleness_max",
+	[GW_STEP_TOKENS_PER_S] = "tokens_per_s",
+	[GW_STEP_ISLANDS] = "islands",
+	[GW_STEP_WANTED_ISLANDS] = "wanted_islands",
+};
+
+/* Writes at most six decimals, and a whole number without a point. */
+static void put_figure(struct gw_wr *w, const char *name, double value)
+{
+	char text[32] = "null";
+
+	if (value < 1e18) {
+		size_t n = (size_t)snprintf(text, sizeof text, "%.6f", value);
+
+		while (text[n - 1] == '0')
+			n--;
+		text[text[n - 1] == '.' ? n - 1 : n] = 0;
+	}
+	gw_out(w, name, text);
+}
+
+static void put_name(struct gw_wr *w, const char *key, const char *name)
+{
+	if (name[0])
+		gw_out_word(w, key, name);
+	else
+		gw_out(w, key, "null");
+}
+
+void gw_step_record_json(const struct gw_step_log *log, const struct gw_step_record *record, struct gw_wr *w)
+{
+	gw_out(w, NULL, "{");
+	gw_out_run(w, log->run);
+	gw_out_u64(w, "version", record->version);
+	put_name(w, "adapter", record->adapter);
+	gw_out_u64(w, "steps", record->steps);
+	gw_out_flag(w, "complete", record->is_complete);
+	gw_out_u64(w, "published_ns", record->published_ns);
+	for (size_t i = 0; i < GW_STEP_FIGURES; i++)
+		put_figure(w, names[i], record->figures[i]);
+	gw_out_end(w, "}");
+}
+
+void gw_step_log_json(const struct gw_step_log *log, uint64_t from, struct gw_wr *w)
+{
+	static const uint8_t no_run[GW_RUN_BYTES];
+
+	gw_out(w, NULL, "{");
+	gw_out_word(w, "policy", log->policy);
+	if (memcmp(log->run, no_run, sizeof no_run) != 0)
+		gw_out_run(w, log->run);
+	else
+		gw_out_word(w, "run", "");
+	put_name(w, "run_name", log->run_name);
+	gw_out(w, "steps", "[");
+	for (size_t i = 0; i < log->n; i++)
+		if (log->v[i].version >= from)
+			gw_step_record_json(log, &log->v[i], w);
+	gw_out_end(w, "]}");
+}
+
+/* Only a log of the head's run counts. The publisher's is preferred, since it has the figures of a pool too. */
+int gw_report_steps(const struct gw_report *r, struct gw_wr *w)
+{
+	struct gw_step_log *logs = calloc(2, sizeof *logs), *best = logs, *other;
+
+	if (!logs)
+		return GW_ENOMEM;
+	other = logs + 1;
+	memcpy(best->run, r->policy.run, sizeof best->run);
+	for (const struct gw_r_host_status *h = r->records; h < r->records + r->count; h++) {
+		struct gw_step_log *const replaced = best;
+
+		if (!gw_step_log_unpack(other, h->ledger) || memcmp(other->run, r->policy.run, sizeof other->run) != 0)
+			continue;
+		if (best->n && (h->has_pool || !other->n))
+			continue;
+		best = other;
+		other = replaced;
+	}
+	(void)snprintf(best->policy, sizeof best->policy, "%.*s", (int)r->policy.policy.n,
+		       r->policy.policy.n ? r->policy.policy.p : "");
+	gw_step_log_json(best, 0, w);
+	free(logs);
+	return w->err;
+}

@@ -1,0 +1,178 @@
+/*
+ * The bytes of a log of step records, in an answer to a query and in their file. Numbers and texts are packed as in
+ * proto/HEALTH.md.
+ *
+ *     log      the byte 2, run (16 bytes), text run_name, last_serial, the number of figures; then records, newest
+ * first record   flags (1 complete, 2 its adapter differs from the later record's), [text adapter], version, steps, the
+ * later record's serial (for the newest, last_serial + 1) less its own, its serial less published_ns, figures figure 0
+ * if it is not known, or else 1 plus its value in the units of scale_of() file     "GWSTEP1\n"; the policy and the log
+ * as two texts for each; the 8-byte SipHash-1-3 of all that, with key 0
+ */
+#include <math.h>
+
+#include "base/map.h"
+#include "base/num.h"
+#include "report/record.h"
+#include "report/steps.h"
+
+enum { LOG_MARK = 2 }; /* A packed ledger begins with 0 or 1. */
+enum { IS_COMPLETE = 1, HAS_NAME = 2, SUM_BYTES = 8 };
+enum { RECORD_MAX = 3 + GW_ADAPTER_NAME_MAX + 10 * (5 + GW_STEP_FIGURES) };
+#define CODE_MAX (UINT64_C(1) << 53)
+
+static const char magic[] = "GWSTEP1\n";
+
+/* How many of the packed units make one of the figure's own. */
+static double scale_of(enum gw_step_figure figure)
+{
+	if (figure == GW_STEP_PATCH_BYTES || figure == GW_STEP_STALENESS_MAX)
+		return 1;
+	return figure <= GW_STEP_STEP_S ? 1e6 : 1e3;
+}
+
+static void pack_record(const struct gw_step_record *r, const struct gw_step_record *later, struct gw_wr *w)
+{
+	const int has_name = strcmp(r->adapter, later->adapter) != 0;
+
+	gw_wr_u8(w, (uint8_t)(r->is_complete * IS_COMPLETE | has_name * HAS_NAME));
+	if (has_name)
+		gw_text_pack(w, gw_text_of(r->adapter));
+	gw_wr_varint(w, r->version);
+	gw_wr_varint(w, r->steps);
+	gw_wr_varint(w, later->serial - r->serial);
+	gw_wr_varint(w, r->serial - r->published_ns);
+	for (enum gw_step_figure figure = 0; figure < GW_STEP_FIGURES; figure++) {
+		const double units = r->figures[figure] * scale_of(figure);
+
+		gw_wr_varint(w, isnan(units) ? 0 : 1 + (uint64_t)gw_min_double(units + 0.5, (double)CODE_MAX));
+	}
+}
+
+void gw_step_log_pack(const struct gw_step_log *log, struct gw_wr *w)
+{
+	const struct gw_step_record end = {.serial = log->last_serial + 1}, *later = &end;
+
+	gw_wr_u8(w, LOG_MARK);
+	gw_wr_bytes(w, log->run, sizeof log->run);
+	gw_text_pack(w, gw_text_of(log->run_name));
+	gw_wr_varint(w, log->last_serial);
+	gw_wr_varint(w, GW_STEP_FIGURES);
+	for (size_t i = log->n; i-- > 0 && w->max - w->n >= RECORD_MAX; later = &log->v[i])
+		pack_record(&log->v[i], later, w);
+}
+
+static void unpack_name(struct gw_rd *r, char *out, size_t size)
+{
+	const struct gw_text name = gw_text_unpack(r);
+
+	memset(out, 0, size);
+	if (name.n < size)
+		memcpy(out, name.p, name.n);
+	else
+		gw_rd_fail(r, GW_EMALFORMED);
+}
+
+/* `record` begins as a copy of the later one. Another release may have more or fewer figures. */
+static void unpack_record(struct gw_rd *r, uint64_t figures, struct gw_step_record *record)
+{
+	const uint8_t flags = gw_rd_u8(r);
+	uint64_t gap;
+
+	record->is_complete = (flags & IS_COMPLETE) != 0;
+	if (flags & HAS_NAME)
+		unpack_name(r, record->adapter, sizeof record->adapter);
+	record->version = gw_rd_varint(r);
+	record->steps = gw_rd_varint(r);
+	gap = gw_rd_varint(r);
+	if (!gap || gap > record->serial || !record->steps || record->steps > CODE_MAX)
+		gw_rd_fail(r, GW_EMALFORMED);
+	record->serial -= gap;
+	record->published_ns = record->serial - gw_min_u64(gw_rd_varint(r), record->serial);
+	for (size_t i = 0; i < GW_STEP_FIGURES; i++)
+		record->figures[i] = NAN;
+	for (uint64_t i = 0; i < figures && !r->err; i++) {
+		const uint64_t code = gw_rd_varint(r);
+
+		if (code && i < GW_STEP_FIGURES)
+			record->figures[i] = (double)gw_min_u64(code - 1, CODE_MAX) / scale_of((enum gw_step_figure)i);
+	}
+}
+
+int gw_step_log_unpack(struct gw_step_log *log, struct gw_bytes packed)
+{
+	struct gw_step_record record = {0};
+	size_t first = GW_STEPS_MAX;
+	uint64_t figures;
+	struct gw_rd r;
+
+	log->n = 0;
+	gw_rd_init(&r, packed.p, packed.n);
+	if (gw_rd_u8(&r) != LOG_MARK)
+		return 0;
+	gw_rd_copy(&r, log->run, sizeof log->run);
+	unpack_name(&r, log->run_name, sizeof log->run_name);
+	log->last_serial = gw_rd_varint(&r);
+	figures = gw_rd_varint(&r);
+	record.serial = log->last_serial + 1;
+	while (!r.err && gw_rd_left(&r) && first) {
+		unpack_record(&r, figures, &record);
+		log->v[--first] = record;
+	}
+	if (r.err || log->last_serial > INT64_MAX)
+		return 0;
+	log->n = GW_STEPS_MAX - first;
+	memmove(log->v, log->v + first, log->n * sizeof *log->v);
+	return 1;
+}
+
+/* --- the file --- */
+
+void gw_step_logs_write(const struct gw_step_logs *logs, struct gw_wr *w)
+{
+	gw_wr_bytes(w, magic, strlen(magic));
+	for (size_t i = 0; i < logs->n; i++) {
+		struct gw_wr one;
+
+		gw_wr_init(&one, GW_STEPS_FILE_MAX);
+		gw_step_log_pack(logs->v[i], &one);
+		if (one.err)
+			w->err = one.err;
+		gw_text_pack(w, gw_text_of(logs->v[i]->policy));
+		gw_text_pack(w, (struct gw_text){(const char *)one.p, one.n});
+		gw_wr_free(&one);
+	}
+	if (!w->err)
+		gw_wr_u64(w, gw_siphash13(0, 0, w->p, w->n));
+}
+
+static int read_log(struct gw_step_logs *logs, struct gw_rd *r)
+{
+	char policy[GW_POLICY_NAME_MAX + 1];
+	struct gw_step_log *log;
+	struct gw_text packed;
+
+	unpack_name(r, policy, sizeof policy);
+	packed = gw_text_unpack(r);
+	if (r->err)
+		return GW_EMALFORMED;
+	log = gw_step_logs_open(logs, policy);
+	if (!log)
+		return GW_ENOMEM;
+	return gw_step_log_unpack(log, (struct gw_bytes){(const uint8_t *)packed.p, packed.n}) ? 0 : GW_EMALFORMED;
+}
+
+int gw_step_logs_read(struct gw_step_logs *logs, const uint8_t *p, size_t n)
+{
+	struct gw_rd r;
+	int err = 0;
+
+	if (n < strlen(magic) + SUM_BYTES || memcmp(p, magic, strlen(magic)) != 0 ||
+	    gw_le64(p + n - SUM_BYTES) != gw_siphash13(0, 0, p, n - SUM_BYTES))
+		return GW_EMALFORMED;
+	gw_rd_init(&r, p + strlen(magic), n - strlen(magic) - SUM_BYTES);
+	while (!err && gw_rd_left(&r))
+		err = read_log(logs, &r);
+	if (err)
+		gw_step_logs_free(logs);
+	return err;
+}

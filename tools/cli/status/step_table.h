@@ -1,0 +1,9 @@
+/* Shows the document of step records (proto/HEALTH.md) to a person, newest first and within 100 columns. */
+#ifndef GW_TOOLS_STEP_TABLE_H
+#define GW_TOOLS_STEP_TABLE_H
+
+#include "tools/cli/status/sheet.h"
+
+void step_table(struct sheet *s, const json_t *doc);
+
+#endif
