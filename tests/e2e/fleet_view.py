@@ -154,6 +154,27 @@ class Story(Fleet):
         assert versions == ["v1", "v0", f"Earlier run {earlier[:8]}", "v2", "v1", "v0"]
         self.call("/hold", method="DELETE")
 
+    def the_page_plots_the_records_of_real_steps(self) -> None:
+        """One of the last step's two rollouts has begun a version earlier."""
+        engine, b = self.scripted[self.plain], self.browser
+        self.wait_ready(3)
+        engine.tell("holds 1")
+        slow = Asked(self.port, body_of("hold=1", 2), more_headers={"Policy-Precision": "bf16"})
+        engine.heard("held")
+        self.update()
+        engine.tell("holds 0")
+        assert slow.reply().status == ask(self.port, body_of("")).status == 200
+        self.call("/report_step", step_seconds=1, waited_seconds=0.01)
+        self.update()
+        self.wait("the record is complete", 60, lambda: any(
+            (step["version"], step["complete"]) == (3, True) for step in self.small.get("/steps.json").json()["steps"]))
+        b.open(self.small.monitor)
+        b.wait("#staleness .reading", "v3: 0.5 mean, 1 largest")
+        b.wait("#size .reading", "v3: 3 serving")
+        b.wait("#times", "The update to v3 had")
+        b.look("steps", 1)
+        assert b.texts("#times .row > :first-child")[:3] == ["v3", "v2", "v1"] and b.texts("#throughput .series")
+
     def jobs_that_only_the_pool_knows_are_islands_too(self) -> None:
         """The pool takes the list even while it is too young to answer a scaler."""
         jobs = {f"rented-{i}": "queued" if i < 60 else "running" for i in range(61)}
@@ -200,8 +221,9 @@ def test() -> None:
             s.older_daemons_take_part(older)
         else:
             in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
-                     s.a_hold_outlasts_a_rewind, s.jobs_that_only_the_pool_knows_are_islands_too,
-                     s.hosts_speak_for_themselves_without_a_pool, s.a_dropped_precision_is_a_trouble)
+                     s.a_hold_outlasts_a_rewind, s.the_page_plots_the_records_of_real_steps,
+                     s.jobs_that_only_the_pool_knows_are_islands_too, s.hosts_speak_for_themselves_without_a_pool,
+                     s.a_dropped_precision_is_a_trouble)
 
 
 if __name__ == "__main__":

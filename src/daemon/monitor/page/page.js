@@ -39,7 +39,7 @@ function drawFigures({head, asked_ns: now, fleet: {summary: s}}) {
     figure("Islands serving", count(s.states.serving), `of ${count(s.islands)}${s.wanted == null ? "" : `; ${count(s.wanted)} wanted`}`),
     figure("Staleness", decimal(stale?.staleness_mean), stale && `versions; largest ${decimal(stale.staleness_max)}`),
     figure("Tokens a second", amount(s.tokens_per_s), s.queue != null && `${plural(s.queue, "request")} queued`),
-    figure("Step", seconds(step?.step_s), step && `${seconds(step.update)} for the update`),
+    figure("Step", seconds(step?.step_s), step && `${seconds(step.update_wait_s)} for the update`),
     figure("Wait for rollouts", waited ? percent(waited.rollouts, waited.step_s) : NONE, waited && `of the step to ${nameOfStep(waited)}`));
 }
 

@@ -39,7 +39,7 @@ function lineThrough(steps, member, x, y) {
 
 function drawPlot({id, series, isWhole}, steps, otherwise) {
   const last = steps.findLast(step => series.some(([member]) => step[member] != null));
-  if (!last) return show(id, soft(steps.length ? "The pool has not measured this." : otherwise));
+  if (!last) return show(id, soft(steps.length ? "This needs a pool that has had rollouts." : otherwise));
   const width = $(id).clientWidth, ticks = ticksUpTo(most(series, ([member]) => most(steps, step => step[member])), isWhole);
   const left = most(ticks, tick => widthOf(compact(tick))) + 10, foot = PLOT_HEIGHT - PLOT_FOOT;
   const x = step => (left + step.place * (width - left - 4)).toFixed(1);
@@ -82,18 +82,21 @@ function timesOf(step) {
 const timedSteps = () => state.steps.filter(step => step.complete && step.step_s > 0).map(timesOf);
 const percent = (part, whole) => `${Math.round(100 * part / whole)} %`;
 
+// If the wait for rollouts is not known, it is part of the rest. A step that is too long for the scale keeps its proportions.
 function stepRow(step, full) {
-  const bars = [["training", step.step_s], ["staged", step.update + step.rollouts], ["updating", step.update]];
-  return html("div", {class: "row", title: `update ${seconds(step.update)}, rollouts ${seconds(step.rollout_wait_s)}`},
-    html("span", {}, version(step.version)), chart(full, bars, step.step_s > full ? step.step_s : 0),
-    html("span", {}, html("span", {class: "soft wide"}, `waited ${percent(step.update + step.rollouts, step.step_s)} of `), seconds(step.step_s)));
+  const waited = step.update + step.rollouts, bars = [["training", step.step_s], ["staged", waited], ["updating", step.update]];
+  const share = `${step.rollout_wait_s == null ? "update" : "waited"} ${percent(waited, step.step_s)} of `;
+  const title = `${nameOfStep(step)}: update ${seconds(step.update_wait_s)}, rollouts ${seconds(step.rollout_wait_s)}`;
+  return html("div", {class: "row", title}, html("span", {}, version(step.version)),
+    chart(Math.max(full, step.step_s), bars, step.step_s > full ? Infinity : 0),
+    html("span", {}, html("span", {class: "soft wide"}, share), seconds(step.step_s)));
 }
 
 function describeUpdate(step) {
   const part = (words, s) => s != null && `${words} ${seconds(s)}`;
   const parts = [part("encoding", step.encode_s), part("delivery", step.deliver_s), part("staging", step.stage_s), part("the pause", step.pause_s)];
-  return soft(`The update to ${nameOfStep(step)} had ${bytes(step.patch_bytes)}, and was served after ${seconds(step.served_s)}: ` +
-    `${parts.filter(words => words).join(", ")}.`);
+  return soft([`The update to ${nameOfStep(step)} had ${bytes(step.patch_bytes)}, and was served after ${seconds(step.served_s)}`,
+    parts.filter(words => words).join(", ")].filter(words => words).join(": ") + ".");
 }
 
 function drawStepTimes() {
