@@ -50,6 +50,7 @@ class Pooled(Fleet):
         self.fp8.serves = "p.fp8"
         self.fp8.set("monitor", listen=self.fp8.monitor)
         self.add_pool(root=str(self.root), update_share="100")
+        self.engine_options = ["--metrics"]
         self.start_trainer()
         assert self.steps() == {"policy": "p", "run": "", "run_name": None, "steps": []}
         assert "has not heard of any version" in self.trainer.command("ledger", "--version", 3, ok=None).stderr
@@ -86,7 +87,8 @@ class Pooled(Fleet):
         return record
 
     def send(self, prompt: str = "", precision: str = "fp8", accept: str = "", stream: bool = False, **more: Any) -> Asked:
-        return Asked(self.port, body_of(prompt, TOKENS, stream, **more), accept, timeout=120, more_headers={"Policy-Precision": precision})
+        body = body_of(prompt, TOKENS, stream, **more)
+        return Asked(self.port, body, accept, timeout=120, more_headers={"Policy-Precision": precision})
 
     def begin_slow_rollout(self, prompt: str = "", precision: str = "fp8", **more: Any) -> Asked:
         engine = self.scripted[self.fp8 if precision == "fp8" else self.bf16]
@@ -126,6 +128,18 @@ class Pooled(Fleet):
         self.call("/report_step", step_seconds=9, waited_seconds=2.5)
         record = self.update()
         assert staleness(record) == (4, 1, 2) and record["rollout_wait_s"] == 2.5, record
+
+    def tokens_are_those_of_all_islands(self) -> None:
+        """Counts reach the pool a moment later, so they may fall into the next step. The pool's clock differs a little."""
+        def generated() -> float:
+            return float(sum((step["tokens_per_s"] or 0) * step["step_s"] for step in self.steps(f"?after={first}")["steps"]))
+
+        self.wait("both engines have told their counts", 60, every=0.2, condition=lambda: all(
+            row["tokens_per_s"] is not None for row in self.trainer.health("p")["fleet"]["islands"]))
+        first = self.version
+        self.finish(*(Asked(self.port, body_of("", 1000), more_headers={"Policy-Precision": name}) for name in ("bf16", "fp8")))
+        self.wait("the records have the tokens", 60, lambda: self.update() and generated() > 1500, every=1)
+        assert generated() < 2700, self.steps()
 
     def the_ledger_has_both_precisions(self) -> None:
         documents = self.trainer.json("ledger"), self.fp8.json("ledger"), self.fp8.get("/ledger.json").json()
@@ -216,8 +230,9 @@ class Pooled(Fleet):
 def with_a_pool() -> None:
     with Pooled() as s:
         in_order(s.a_step_has_all_its_times, s.a_rollout_across_two_versions_has_a_staleness_of_two, s.the_ledger_has_both_precisions,
-                 s.every_host_shows_the_same_records, s.an_evaluation_is_no_stale_rollout, s.records_outlast_the_daemon,
-                 s.a_rewind_begins_a_new_log, s.adapters_have_records_too, s.a_dead_island_holds_no_record_up)
+                 s.every_host_shows_the_same_records, s.tokens_are_those_of_all_islands, s.an_evaluation_is_no_stale_rollout,
+                 s.records_outlast_the_daemon, s.a_rewind_begins_a_new_log, s.adapters_have_records_too,
+                 s.a_dead_island_holds_no_record_up)
 
 
 def without_a_pool_a_remote_trainer_gets_each_record_once() -> None:
@@ -271,6 +286,14 @@ def the_pool_may_be_on_another_host() -> None:
         assert staleness(record) == (2, 0, 0) and record["islands"] == 1 and record["served_s"] > record["encode_s"], record
         theirs = ask(port, path="/steps?after=0", method="GET").json()["steps"][0]
         assert staleness(theirs) == (2, 0, 0) and abs(theirs["served_s"] - record["served_s"]) < 1e-5, (theirs, record)
+        front.set("pool", update_timeout="1s")
+        front.restart()
+        fleet.wait_ready(1, port)
+        fleet.scripted.pop(island).stop()
+        with godwit.Publisher(daemon=fleet.trainer.sockets) as publisher:
+            publisher.publish({"version": np.array([2], "i8")}, partial=True)
+            unserved, = await_records(fleet, publisher, 1)
+        assert (unserved["version"], unserved["served_s"], unserved["rollouts"]) == (2, None, 0), unserved
 
 
 def an_older_daemon_has_no_records() -> None:

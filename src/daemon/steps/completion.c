@@ -152,9 +152,14 @@ static void end_query(struct gw_recorder *r)
 static void adopt_pool_record(struct gw_recorder *r, struct gw_open_step *step, const struct gw_step_log *theirs)
 {
 	struct gw_step_record *own = gw_step_log_at(r->log, step->pool.serial);
-	const struct gw_step_record *other = own ? gw_step_log_find(theirs, own->adapter, own->version) : NULL;
+	const int is_same_run = !memcmp(theirs->run, r->log->run, sizeof theirs->run);
+	const struct gw_step_record *other =
+		own && is_same_run ? gw_step_log_find(theirs, own->adapter, own->version) : NULL;
 
-	if (!other)
+	/* The pool's host may not have heard of the version yet. */
+	if (theirs->last_serial < step->published_ns)
+		step->is_settled = 0;
+	if (!other || other->published_ns != step->published_ns)
 		return;
 	for (enum gw_step_figure figure = 0; figure < GW_STEP_FIGURES; figure++)
 		if (isnan(own->figures[figure]))
@@ -171,8 +176,7 @@ static void on_pool_records(void *recorder, const struct gw_m_status_reply *repl
 	struct gw_step_log *theirs = reply ? malloc(sizeof *theirs) : NULL;
 
 	for (size_t i = 0; theirs && i < reply->hosts.n; i++) {
-		if (!reply->hosts.v[i].has_pool || !gw_step_log_unpack(theirs, reply->hosts.v[i].ledger) ||
-		    memcmp(theirs->run, r->log->run, sizeof theirs->run) != 0)
+		if (!reply->hosts.v[i].has_pool || !gw_step_log_unpack(theirs, reply->hosts.v[i].ledger))
 			continue;
 		for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++)
 			adopt_pool_record(r, step, theirs);
