@@ -106,12 +106,6 @@ static inline int gw_put_follows_own_version(const struct godwit_publisher *p)
 	return !memcmp(p->version.base_manifest, p->manifest, sizeof p->manifest);
 }
 
-/* --- publisher_calls.c --- */
-/* Returns the oldest complete step record that it has not returned before, as a JSON object (proto/HEALTH.md), or NULL. The
- * text lasts until the next call. It never blocks or fails. Only rank 0 gets records, of the versions that are published
- * after it has connected, and none from a daemon before 0.5.0. The newest 256 are kept. Since 0.5.0. */
-const char *godwit_publisher_step_record(struct godwit_publisher *p);
-
 /* --- publisher_put.c --- */
 int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd);
 int gw_put_take_tensors(struct godwit_publisher *p, const struct gw_m_pub_tensors *m);
