@@ -12,7 +12,7 @@ nobase_dist_doc_DATA = contrib/docs/architecture.md contrib/docs/base-model.md c
 	contrib/docs/agents.md contrib/docs/elastic.md contrib/docs/library.md \
 	contrib/docs/rehearsal.svg contrib/docs/rented.md \
 	contrib/docs/security.md \
-	contrib/docs/trainers.md contrib/docs/troubleshooting.md
+	contrib/docs/trainers.md contrib/docs/troubleshooting.md contrib/docs/watching.md
 
 install-data-hook:
 	cd '$(DESTDIR)$(systemdunitdir)' && sed -i 's|=/usr/sbin/|=$(sbindir)/|; s|=/usr/bin/|=$(bindir)/|' godwitd.service godwit-sign.service

@@ -11,8 +11,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -25,8 +23,8 @@ from pathlib import Path
 from engines import HERE, Setup, Vllm
 from huggingface_hub import snapshot_download
 from served import OFFLINE, end_on_signals
-from test_three_commands import QUESTIONS, README, SETUP, build_wheel, gate_after, install
-from harness import Asked, User
+from test_three_commands import QUESTIONS, SETUP, build_wheel, gate_after, install, start_hosts
+from harness import Asked, User, free_port
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 REQUESTS = {"/v1/completions": QUESTIONS[0],
@@ -96,9 +94,7 @@ class Story:
     def __init__(self, user: User, programs: Path, work: Path) -> None:
         self.user, self.programs, self.work, self.log = user, programs, work, user.home / "serve.log"
         self.seen: dict[str, tuple[Path, str, list[dict]]] = {}
-        up_trainer, up_island, serve = (shlex.split(line, comments=True) for line in re.findall(r"\w+\$ +godwit (.*)", README))
-        said = user.run(*(word.replace("HOST", "127.0.0.1") for word in up_trainer))
-        user.run(*(word.replace("TOKEN-FILE", re.search(r"--join (\S+)", said)[1]) for word in up_island))
+        _, serve = start_hosts(user, free_port())
         for_cpu = Vllm.command(Path("MODEL"), SETUP, None)
         self.serve = user.start(self.log, *serve, *for_cpu[for_cpu.index("MODEL") + 1:])
         (work / "train.py").write_text(SCRIPT)

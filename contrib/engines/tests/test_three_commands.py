@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The opening of the README, from an installed wheel: three commands and the training snippet bring real steps into real engines.
 
-The commands and the snippet are read from the README, and get no other arguments.
+The commands and the snippet are read from the README, and get no other arguments. Only the pool's port differs.
 Each version must give other log probabilities than the one before, and
 the last must give, bit for bit, those of a stock engine that has loaded the trainer's own save. On the way the engine is killed
 once. In the end another host joins with an empty disk, and its first replies must be the same. `make check-three-commands` runs it.
@@ -25,7 +25,7 @@ from pathlib import Path
 from engines import ENGINES, CompiledVllm, Engine, Setup
 from served import OFFLINE, TOP, end_on_signals, until
 from test_real_model import REQUESTS, scores
-from harness import Asked, User
+from harness import Asked, User, free_port
 from harness.serving import set_rate
 
 README = (TOP / "README").read_text()
@@ -91,8 +91,17 @@ def gate_after(starts: int, serve: subprocess.Popen, log: Path) -> int:
     return int(ports()[-1])
 
 
-def first_request(user: User, gate: int) -> None:
-    commands = re.search(r"^    godwit wait .*?\n(?=\n)", README, re.S | re.M)[0].replace(":8100/", f":{gate}/")
+def start_hosts(user: User, pool: int) -> tuple[str, list[str]]:
+    """Runs the README's two commands `up`, with that port for the pool. Returns the token, and the command that serves."""
+    lines = re.findall(r"\w+\$ +godwit (.*)", README.replace("--pool 8000", f"--pool {pool}"))
+    up_trainer, up_island, serve = (shlex.split(line, comments=True) for line in lines)
+    token = re.search(r"--join (\S+)", user.run(*(word.replace("HOST", "127.0.0.1") for word in up_trainer)))[1]
+    user.run(*(word.replace("TOKEN-FILE", token) for word in up_island))
+    return token, serve
+
+
+def first_request(user: User, pool: int) -> None:
+    commands = re.search(r"^    godwit wait .*?\n(?=\n)", README, re.S | re.M)[0].replace(":8000/", f":{pool}/")
     env = user.env | {"PATH": f"{user.godwit.parent}:{user.env['PATH']}", "no_proxy": "127.0.0.1"}
     output = subprocess.check_output(["sh", "-ec", commands], env=env, text=True)
     reply = json.loads(output[output.index("{"):])
@@ -115,14 +124,12 @@ def join_late(user: User, token: str, kind: type[Engine], version: int) -> list[
 
 def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
     """Returns the answers of the last version."""
-    up_trainer, up_island, serve_words = (shlex.split(line, comments=True) for line in re.findall(r"\w+\$ +godwit (.*)", README))
     snippet = textwrap.dedent(re.search(r"^    import godwit.*?\n(?=\n\S)", README, re.S | re.M)[0])
     (site := saved.with_name("site")).mkdir(exist_ok=True)
     (site / "sitecustomize.py").write_text(SMALL_HOST)
     with User(programs / "godwit", OFFLINE | kind.base_environment() | {"PYTHONPATH": kind.python_path(site)}) as user:
         del user.env["GODWIT_LIBRARY"]
-        token = re.search(r"--join (\S+)", user.run(*(word.replace("HOST", "127.0.0.1") for word in up_trainer)))[1]
-        user.run(*(word.replace("TOKEN-FILE", token) for word in up_island))
+        token, serve_words = start_hosts(user, pool := free_port())
         log = user.home / "serve.log"
         serve = user.start(log, *(word.replace("vllm", kind.name) for word in serve_words))
 
@@ -144,7 +151,7 @@ def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
                 if version < 3:
                     print(file=trainer.stdin, flush=True)
         assert trainer.returncode == 0
-        first_request(user, gate_after(2, serve, log))
+        first_request(user, pool)
         print(user.run("health"), end="")
         serve.terminate()
         serve.wait()
