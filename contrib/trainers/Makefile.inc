@@ -17,7 +17,20 @@ venv-trl/ready: $(VENV)/ready
 	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-trl trl==1.20.0
 	touch $@
 
-check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/ready venv-trl/ready
+# These have a directory of their own too, since the frameworks use a logger wherever they find it. Only SkyRL's tracker is run.
+venv-loggers/ready: $(VENV)/ready
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-loggers \
+		--ignore-requires-python absl-py platformdirs skyrl==0.5.0 tensorboard==2.22.0 tensorboardX wandb==0.32.0
+	touch $@
+
+RUN_STEP_METRICS = $(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-loggers:venv-trainers $(RUN_IN_VENV) \
+	$(srcdir)/contrib/trainers/tests/test_step_metrics.py
+EXTRA_DIST += contrib/trainers/tests/logged.py contrib/trainers/tests/test_step_metrics.py \
+	$(addprefix contrib/trainers/godwit_trainers/,_skyrl_metrics.py _slime_metrics.py _step_axis.py _step_records.py \
+	_trainer_metrics.py _verl_metrics.py)
+
+# test_step_metrics.py needs root, or user namespaces.
+check-trainers: check-families $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready venv-megatron/ready venv-trl/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py \
 		trl_ranks trl_async_ranks trl
 	for path in venv-trl:venv-trainers venv-trainers; do \
@@ -32,6 +45,7 @@ check-trainers: check-families $(LAB_TOOLS) venv-trainers/ready venv-megatron/re
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_last_step.py
+	$(RUN_STEP_METRICS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
@@ -97,7 +111,8 @@ EXTRA_DIST += contrib/trainers/tests/launched_job.py contrib/trainers/tests/test
 .PHONY: check-launchers
 
 # It needs root too. slime is not on PyPI, so SLIME and MEGATRON name the sources that tests/test_slime.py describes.
-check-slime: all venv-trainers/ready
+check-slime: all $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready
+	$(RUN_STEP_METRICS) slime=$(SLIME)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_slime.py $(SLIME) $(MEGATRON)
 
 # It needs the same, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.

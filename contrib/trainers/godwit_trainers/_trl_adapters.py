@@ -23,9 +23,12 @@ _log = logging.getLogger("godwit")
 
 
 class AdapterSync:
-    """Every rank has one. `client` is TRL's client of the pool on rank 0, and None elsewhere."""
+    """Every rank has one. `client` is TRL's client of the pool on rank 0, and None elsewhere.
+    `on_publishing` gets each adapter's name."""
 
-    def __init__(self, ranks: Ranks, model: Any, client: Any, pool: Pool, options: Mapping[str, Any]) -> None:
+    def __init__(self, ranks: Ranks, model: Any, client: Any, pool: Pool, options: Mapping[str, Any],
+                 on_publishing: Callable[[str], None] = lambda _: None) -> None:
+        self._on_publishing = on_publishing
         self._ranks, self._model, self._pool, self._options = ranks, model, pool, options
         self._is_prepared = False
         self._run = ""
@@ -69,6 +72,7 @@ class AdapterSync:
     def _load(self, _original: Callable[..., None], lora_name: str, lora_path: str) -> None:
         """On the daemon's host, the directory need not be below pool.root."""
         assert self._ranks.publisher and self._is_prepared
+        self._on_publishing(lora_name)
         if self._ranks.publisher.is_remote:
             self._pool.load_adapter(lora_name, Path(lora_path), base_version=self._base_number, base_run=self._run)
             return

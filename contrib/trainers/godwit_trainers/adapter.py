@@ -25,6 +25,7 @@ from godwit.tensors import DTYPES
 from .common import Tensors, acceptable, drain, in_background, result_of
 from .model_state import base_state, whole
 from .ranks import is_first_rank, together
+from ._step_records import PolledRecords, Record, Records
 
 _log = logging.getLogger("godwit")
 
@@ -32,6 +33,8 @@ OTHER_CONTENT = "already published with different content"
 _NUMBER = re.compile(r"(?<=\.)\d+(?=\.)")  # of a layer or an expert
 _UNHEALTHY = 4  # the exit status of a report that names a trouble
 _SAMPLES = 16  # of each kind of tensor
+_ANSWER_S = 10
+_STEPS_EVERY_S = 10  # Each answer takes a query of the mesh.
 
 
 def _sample(dims: Mapping[str, int]) -> list[str]:
@@ -61,14 +64,18 @@ def _is_rounded(version: Version, name: str, tensor: torch.Tensor) -> bool:
     return tensor.dtype != torch.float32 and served not in (None, DTYPES.get(str(tensor.dtype).removeprefix("torch.")))
 
 
-def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str) -> Any:
-    """Runs `godwit seed`. The wheel puts the command beside Python, whose environment need not be activated."""
-    command = [os.environ.get("GODWIT") or shutil.which("godwit") or str(Path(sys.executable).with_name("godwit")), "seed", verb]
+def _command(options: Mapping[str, Any], *verb: str) -> list[str]:
+    """The wheel puts the command beside Python, whose environment need not be activated."""
+    command = [os.environ.get("GODWIT") or shutil.which("godwit") or str(Path(sys.executable).with_name("godwit")), *verb]
     if daemon := os.fspath(options.get("daemon") or ""):  # As for a Publisher, it is a directory or else the name of a host.
         command.append(f"--run={daemon}" if "/" in daemon or os.path.exists(daemon) else f"--name={daemon}")
     if options.get("policy"):
         command.append(f"--policy={options['policy']}")
-    done = subprocess.run([*command, *arguments, "--json"], capture_output=True, text=True)
+    return command
+
+
+def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str) -> Any:
+    done = subprocess.run([*_command(options, "seed", verb), *arguments, "--json"], capture_output=True, text=True)
     if done.returncode and (verb, done.returncode) != ("status", _UNHEALTHY):
         raise RuntimeError(f"cannot publish the adapter {name}: {done.stderr.strip() or done.stdout.strip()}")
     return json.loads(done.stdout)
@@ -84,6 +91,15 @@ def check_run(name: str, options: Mapping[str, Any], run: str, base: int) -> Non
 def publish_directory(name: str, options: Mapping[str, Any], directory: Path, base: int, *arguments: str) -> Any:
     """Returns what `godwit seed publish` answers. `options` are those of a Publisher."""
     return _seed(name, options, "publish", str(directory), "--adapter", name, f"--bases={base}", *arguments)
+
+
+def _fetch_steps(options: Mapping[str, Any]) -> list[Record]:
+    """A publisher that stayed connected for the records would stand in the way of other jobs that train adapters."""
+    command = [*_command(options, "ledger"), "--steps", "--json"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=_ANSWER_S)
+    if not done.stdout:
+        raise RuntimeError(done.stderr.strip())
+    return list(json.loads(done.stdout)["steps"])
 
 
 class AdapterSender:
@@ -161,7 +177,7 @@ class AdapterSender:
         state = {name: whole(parameter) for name, parameter in model.named_parameters() if parameter.requires_grad}
         if not is_first_rank():
             return
-        self.close()
+        self.wait()
         active = model.active_adapter
         model.save_pretrained(str(self._directory), selected_adapters=[active], state_dict=state, save_embedding_layers=False)
         saved = self._directory if active == "default" else self._directory / active
@@ -176,7 +192,13 @@ class AdapterSender:
         finally:
             shutil.rmtree(self._directory)
 
-    def close(self) -> None:
+    def records(self) -> Records:
+        return PolledRecords(lambda: _fetch_steps(self._options), _STEPS_EVERY_S)
+
+    def wait(self) -> None:
         pending, self._pending = self._pending, None
         if pending:
             result_of(pending)
+
+    def close(self) -> None:
+        self.wait()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import urllib.parse
 from collections.abc import Callable
 from pathlib import Path
@@ -9,6 +10,8 @@ from typing import Any
 
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
+from ._step_axis import StepAxis, Write
+from ._step_records import PolledRecords, never_failing
 
 _ROLE = "rollout"
 """A teacher has another model, and evaluation takes the servers of this role by itself."""
@@ -23,6 +26,37 @@ def _load_first_adapter(pool: Pool, server_args: dict[str, Any]) -> None:
 
 def _refuse_second_version(*_: Any, **__: Any) -> None:
     raise ValueError("Godwit's hook works with version 1 of AReaL's rollout controller; remove rollout._version=v2")
+
+
+@never_failing()
+def _log_step_records(url: str) -> None:
+    """The controller's StatsLogger gives each commit a step after the last, so it is set back to reach a step that is still open.
+    AReaL counts steps from 0, and its step 0 publishes version 1."""
+    stats_logger = find("AReaL", "areal.utils.stats_logger", "StatsLogger")
+    plain_commit, axis = stats_logger.commit, StepAxis(PolledRecords(Pool(url).steps), offset=-1)
+
+    def writer(logger: Any) -> Write:
+        def write(metrics: dict[str, float], step: int) -> None:
+            state = logger.state_dict()
+            logger.load_state_dict(state | {"last_commit_step": step - 1})
+            try:
+                plain_commit(logger, *divmod(step, logger.ft_spec.steps_per_epoch), step, metrics)
+            finally:
+                logger.load_state_dict(state)
+
+        return write
+
+    def commit(original: Callable[..., Any], logger: Any, epoch: int, step: int, global_step: int, *given: Any, **named: Any) -> Any:
+        with never_failing():
+            axis.before_row(max(global_step, logger.state_dict()["last_commit_step"] + 1), writer(logger))
+        return original(logger, epoch, step, global_step, *given, **named)
+
+    def close(original: Callable[..., Any], logger: Any) -> Any:
+        axis.finish(writer(logger), has_failed=sys.exc_info()[0] is not None)
+        return original(logger)
+
+    Replacement("AReaL", stats_logger, "commit", commit)
+    Replacement("AReaL", stats_logger, "close", close)
 
 
 def install(pool: str | None = None) -> None:
@@ -44,3 +78,4 @@ def install(pool: str | None = None) -> None:
 
     Replacement("AReaL", find("AReaL", "areal.infra", "RolloutController"), "initialize", initialize)
     Replacement("AReaL", find("AReaL", "areal.trainer.rl_trainer", "RolloutControllerV2"), "initialize", _refuse_second_version)
+    _log_step_records(url)

@@ -9,11 +9,16 @@ from pathlib import Path
 from typing import Any
 
 from transformers import TrainerCallback
+from transformers.trainer_callback import CallbackHandler
+
+from godwit import Published
 
 from .adapter import AdapterSender
 from ._last_step import has_loaded_best_model
 from .model_state import checkpoint_tensors, merged_state
-from .ranks import Ranks, check_model
+from .ranks import Ranks, check_model, is_first_rank
+from ._step_records import PublisherRecords, Records, find_caller, never_failing
+from ._trainer_metrics import StepMetrics
 
 
 class _Weights:
@@ -22,6 +27,12 @@ class _Weights:
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:
         self._ranks.publish(checkpoint_tensors(model, merged_state(model)), step, rewind=rewind, background=True)
+
+    def records(self) -> Records:
+        return PublisherRecords(lambda: self._ranks.publisher)
+
+    def wait(self) -> Published | None:
+        return self._ranks.wait()
 
     def close(self) -> None:
         self._ranks.close()
@@ -40,6 +51,8 @@ class PublishCallback(TrainerCallback):
     def __init__(self, run: str | None = None, *, adapter: str | None = None, **options: Any) -> None:
         self._run, self._adapter, self._options = run, adapter, options
         self._sender: _Weights | AdapterSender | None = None
+        self._metrics: StepMetrics | None = None
+        self._error: Exception | None = None
 
     def on_train_begin(self, args: Any, state: Any, control: Any, *, model: Any, processing_class: Any = None, **_: Any) -> None:
         options = {"checkpoint": getattr(model, "name_or_path", None) or None} | self._options
@@ -48,14 +61,45 @@ class PublishCallback(TrainerCallback):
             self._sender = AdapterSender(self._adapter, model, Path(args.output_dir, "godwit-adapter").resolve(), self._run, options)
         else:
             self._sender = _Weights(self._run, options)
-        self._sender.publish(model, state.global_step, True)
+        self._stop_logging()  # An earlier call of train() may have failed.
+        with never_failing():
+            self._begin_logging(args, state, control)
+        self._publish(model, state.global_step, True)
+
+    def _begin_logging(self, args: Any, state: Any, control: Any) -> None:
+        assert self._sender
+        handler = find_caller(lambda caller: isinstance(caller, CallbackHandler))
+        if handler and is_first_rank(self._options.get("group")):
+            self._metrics = StepMetrics(handler, self._sender.records(), self._wait_for_last_step)
+            self._metrics.add_to_handler()
+            self._metrics.on_train_begin(args, state, control)
+
+    def _stop_logging(self) -> None:
+        if self._metrics:
+            self._metrics.close()
+        self._metrics = self._error = None
+
+    def _wait_for_last_step(self) -> Published | None:
+        """It runs before the loggers close. Its error is raised afterwards, by on_train_end."""
+        assert self._sender
+        try:
+            return self._sender.wait()
+        except Exception as error:
+            self._error = error
+            raise
+
+    def _publish(self, model: Any, step: int, rewind: bool) -> None:
+        assert self._sender
+        self._sender.publish(model, step, rewind)
+        if self._metrics:
+            self._metrics.expect(step, self._adapter)
 
     def on_step_end(self, args: Any, state: Any, control: Any, *, model: Any, **_: Any) -> None:
-        assert self._sender
-        self._sender.publish(model, state.global_step, False)
+        self._publish(model, state.global_step, False)
 
     def on_train_end(self, args: Any, state: Any, control: Any, *, model: Any = None, **_: Any) -> None:
-        sender, self._sender = self._sender, None
+        sender, self._sender, error = self._sender, None, self._error
+        self._stop_logging()
         if not sender:
             return
         try:
@@ -63,3 +107,5 @@ class PublishCallback(TrainerCallback):
                 sender.publish(model, state.global_step + 1, False)
         finally:
             sender.close()
+        if error:
+            raise error

@@ -133,6 +133,11 @@ class Pool:
             except RuntimeError:  # The process is exiting, or has too many threads.
                 self._is_reporting = False
 
+    def steps(self) -> list[dict[str, Any]]:
+        """Returns the step records of the newest run, oldest first. The newest may not be complete. It does not retry."""
+        with urlopen(urllib.request.Request(f"{self.url}/steps", headers=self.headers), timeout=_REPORT_S) as reply:
+            return list(json.load(reply)["steps"])
+
     def _request(self, path: str, body: dict[str, Any]) -> urllib.request.Request:
         return urllib.request.Request(self.url + path, json.dumps(body).encode(), {"Content-Type": "application/json", **self.headers})
 

@@ -22,6 +22,8 @@ from .common import Tensors
 from .model_state import checkpoint_tensors
 from .pool import default_url
 from ._replacing import Replacement, find
+from ._skyrl_metrics import log_step_records
+from ._step_records import never_failing
 from .vllm_backend import GodwitTrainerEngine, GodwitTrainerInitInfo
 
 _BACKEND = "skyrl.backends.skyrl_train"
@@ -62,6 +64,8 @@ def install(**settings: Any) -> None:
     def connect(original: Any, dispatch: Any, *args: Any, **kwargs: Any) -> Any:
         calls = [actor.handle.__ray_call__ for actor in find("SkyRL", dispatch, "_actor_groups")["policy"].actor_infos]
         ray.get([call.remote(partial(_install_in_worker, settings)) for call in calls])
+        with never_failing():
+            log_step_records(dispatch.cfg.generator.inference_engine.external_proxy_url, settings.get("options", {}).get("cluster"))
         result = original(dispatch, *args, **kwargs)
         ray.get([call.remote(lambda worker: worker.godwit_sender.check()) for call in calls])
         return result

@@ -31,6 +31,8 @@ from godwit.hub import resolve
 
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
+from ._slime_metrics import log_step_records
+from ._step_records import find_caller
 
 _log = logging.getLogger(__name__)
 _MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
@@ -117,9 +119,17 @@ class _Run:
 _run = _Run()
 
 
+def _log_steps_once(args: Namespace) -> None:
+    actor = find_caller(lambda caller: hasattr(caller, "weight_updater") and hasattr(caller, "train_actor"))
+    if actor and not hasattr(actor, "godwit_logs_steps"):
+        actor.godwit_logs_steps = True
+        log_step_records(actor, actor.weight_updater, args, lambda: _pool(args, {}))
+
+
 def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> None:
     """Called on every rank when all have written a version. With deltas it is also called with the directory of all versions:
     before the first one, and in Miles's endpoint mode after each."""
+    _log_steps_once(args)
     if dist.is_initialized() and dist.get_rank():
         return
     directory = Path(version_dir)
@@ -190,6 +200,7 @@ def install(args: Namespace) -> None:
             factory.check()
             if getattr(self, name, None) is None:
                 _send_last_rollout(framework, args, self)
+                log_step_records(self, value, args, lambda: pool)
         object.__setattr__(self, name, value)
 
     find(framework, actor, "MegatronTrainRayActor").__setattr__ = assign

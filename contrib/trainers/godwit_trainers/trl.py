@@ -3,7 +3,7 @@
     WeightTransfer("my-run", checkpoint=folder, pool="http://127.0.0.1:8000", wait=False).attach(trainer)
 
 If it is only assigned to trainer.weight_transfer, the main process publishes everything, the model's configuration is
-not checked, and the last step is sent only if weight_sync_steps divides it.
+not checked, no step records are logged, and the last step is sent only if weight_sync_steps divides it.
 For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 With PEFT, a pool, and engines that have LoRA enabled, each step sends only the adapter, and training always waits for it.
 """
@@ -11,7 +11,9 @@ With PEFT, a pool, and engines that have LoRA enabled, each step sends only the 
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
@@ -20,17 +22,19 @@ from weakref import WeakSet
 
 from godwit import Published, Publisher
 
+from ._step_records import PublisherRecords, never_failing
 from ._trl_adapters import AdapterSync
 from ._trl_spreading import spread_batches
 from ._waits import Waits
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
-from .ranks import Ranks, check_model
+from .ranks import Ranks, check_model, is_first_rank
 from ._replacing import Replacement, find
 
 if TYPE_CHECKING:
     from ._last_step import LastStep
+    from ._trainer_metrics import StepMetrics
 
 _GENERATION = "trl.generation.vllm_generation"
 
@@ -59,7 +63,10 @@ class WeightTransfer:
         self._publisher: Publisher | None = None
         self._generations: WeakSet[Any] = WeakSet()
         self._last_steps: WeakSet[LastStep] = WeakSet()
-        self._is_sending_best = False
+        self._records = PublisherRecords(lambda: self._publisher)
+        self._metrics: WeakSet[StepMetrics] = WeakSet()
+        self._sent: tuple[int, float] | None = None  # the last version, and when its transfer began
+        self._is_sending_best = self._sends_adapters = False
         self.published: Published | None = None
 
     def _open(self) -> Publisher:
@@ -86,8 +93,27 @@ class WeightTransfer:
             finally:
                 self._is_sending_best = False
 
+        self._log_steps_of(trainer)
         self._last_steps.add(callback := LastStep(send))
         callback.add_to(trainer)
+
+    def _log_steps_of(self, trainer: Any) -> None:
+        with never_failing():
+            from ._trainer_metrics import StepMetrics  # It imports transformers.
+
+            if is_first_rank(self._options.get("group")):
+                self._metrics.add(metrics := StepMetrics(trainer.callback_handler, self._records, self._last_published))
+                metrics.add_to_handler()
+
+    def _expect_record(self, version: int, adapter: str | None = None) -> None:
+        self._sends_adapters = adapter is not None
+        for metrics in self._metrics:
+            metrics.expect(version, adapter, self._is_sending_best)
+
+    def _last_published(self) -> Published | None:
+        """An error of the last update is left for destroy() to raise."""
+        futures.wait([self._update] if self._update else [])
+        return None if self._sends_adapters else self.published
 
     def _note_sending(self) -> None:
         for callback in self._last_steps:
@@ -112,7 +138,8 @@ class WeightTransfer:
     def _attach_for_adapters(self, trainer: Any, model: Any, ranks: Ranks) -> None:
         if not self._pool:
             raise ValueError("TRL sends only the adapter, because the engines have LoRA enabled, and that needs pool")
-        adapters = AdapterSync(ranks, model, None if ranks.rank else find("TRL", trainer, "vllm_client"), self._pool, self._options)
+        adapters = AdapterSync(ranks, model, None if ranks.rank else find("TRL", trainer, "vllm_client"), self._pool, self._options,
+                               partial(self._expect_record, 0))
         Replacement("TRL", trainer, "_sync_weight_lora", partial(self._sync_adapter, adapters)).check_before("training_step")
 
     def _sync_adapter(self, adapters: AdapterSync, original: Callable[..., Any], *args: Any) -> Any:
@@ -157,13 +184,22 @@ class WeightTransfer:
             self._pool.pause(ends_with_job=True)
 
     def send_weights(self, iterator: Tensors) -> None:
+        began = time.monotonic()
         self._finish_update()
         number = self._step() + self._is_sending_best if self._step else None  # The best model follows the last step.
         resumes = number is not None and (not self.published or number < self.published.version)
         if self._ranks:
-            self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
+            version = self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
+            self._sent = version, began
+            self._expect_record(version)
         else:
             publish_gathered(self._open(), iterator, number, self._partial, resumes)
+
+    def _note_release(self) -> None:
+        """The trainer goes on."""
+        sent, self._sent = self._sent, None
+        if sent:
+            self._records.note_wait(sent[0], time.monotonic() - sent[1])
 
     def _serve(self) -> Published:
         self.published = self._open().wait()
@@ -191,6 +227,7 @@ class WeightTransfer:
             self._serve()
         else:
             self._update = in_background(self._serve_or_release)
+        self._note_release()
 
     def _sync_weights(self, generation: Any, ranks: Ranks, _original: object) -> None:
         self._note_sending()
@@ -202,6 +239,7 @@ class WeightTransfer:
         else:
             self.send_weights(tensors)
             done = self._serve()
+            self._note_release()
             generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
             if self._waits:
                 self._waits.end_step()
@@ -223,7 +261,8 @@ class WeightTransfer:
             self._connect_client(original, generation)
         send: Callable[..., None] = partial(self._sync_weights, generation, ranks)
         if self._pool and getattr(generation, "lora_sync", False):  # TRL has just chosen that, on all ranks.
-            adapters = AdapterSync(ranks, generation.model, None if ranks.rank else generation.vllm_client, self._pool, self._options)
+            adapters = AdapterSync(ranks, generation.model, None if ranks.rank else generation.vllm_client, self._pool, self._options,
+                                   partial(self._expect_record, 0))
             send = partial(self._sync_step_adapter, adapters)
         sync = Replacement("TRL", generation, "sync_weights", send)
         sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.

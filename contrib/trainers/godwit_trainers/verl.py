@@ -32,6 +32,7 @@ from .pool import Pool, default_url
 from ._quantised import OwnQuantiser, warn_if_changed
 from .ranks import Ranks, together
 from ._replacing import Replacement, find
+from ._verl_metrics import log_step_records
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
@@ -61,6 +62,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
                  wait: bool = True, **options: Any) -> None:
         pool = pool or (None if gates else default_url(options))
         self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool and is_master else None
+        self._pool_options = (pool, token_file, options.get("cluster")) if self._pool else None
         self._external_rollouts, self._has_sent = external_rollouts, False
         self._gates, self._partial, self._timeout = gates, partial, timeout
         self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
@@ -139,14 +141,17 @@ class GodwitCheckpointEngine(CheckpointEngine):
         return (made for pair in weights for made in (self._quantiser.apply([pair], _to_fp8) if pair[1].itemsize > 1 else [pair]))
 
     def prepare(self) -> dict[str, Any]:
-        return {"external_rollouts": self._external_rollouts}
+        return {"external_rollouts": self._external_rollouts, "pool": self._pool_options}
 
     @classmethod
     def build_topology(cls, actor_wg_world_size: int, rollout_world_size: int,
                        metadata: list[dict[str, Any]]) -> tuple[dict[str, list[Any]], dict[str, list[Any]]]:
-        """An engine that shares the actor's workers never calls receive_weights, so the check is made here too."""
+        """An engine that shares the actor's workers never calls receive_weights, so the check is made here too.
+        This is the one function that verl calls in its driver, where its loggers are."""
         if not all(worker["external_rollouts"] for worker in metadata[actor_wg_world_size:]):
             raise RuntimeError(_NO_WEIGHTS)
+        for options in filter(None, (worker.get("pool") for worker in metadata)):
+            log_step_records(*options)
         return {"wants_fp8": [True] * actor_wg_world_size} if any(worker.get("wants_fp8") for worker in metadata) else {}, {}
 
     def init_process_group(self, wants_fp8: bool = False, **kwargs: Any) -> None:

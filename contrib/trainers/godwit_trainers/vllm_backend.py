@@ -9,6 +9,9 @@ The weights go to the daemon. The client carries only their run and version, to 
 
 from __future__ import annotations
 
+import sys
+import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -27,6 +30,9 @@ from .common import Tensors, collective_device, in_background, result_of
 from .model_state import checkpoint_tensors
 from .pool import across_restarts
 from .ranks import Ranks, check_model
+from ._step_records import PublisherRecords, metrics_of, never_failing
+
+_KEPT_RECORDS = 1024
 
 
 @dataclass
@@ -45,6 +51,10 @@ class GodwitTrainerInitInfo(TrainerInitInfo):
     step: Callable[[], int] | None = None
     wait: bool = True
     options: dict[str, Any] = field(default_factory=dict, repr=False)  # `cluster` may be a secret.
+
+
+def _wandb_run() -> Any:
+    return getattr(sys.modules.get("wandb"), "run", None)
 
 
 class _Pieces:
@@ -96,7 +106,10 @@ class _Pieces:
 
 
 class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
-    """As with vLLM's own backends, tensors that the source leaves out keep their values."""
+    """As with vLLM's own backends, tensors that the source leaves out keep their values.
+
+    vLLM's interface has no metrics. If rank 0 has a run of Weights & Biases, each transfer adds one step record to the row that
+    the trainer logs next. Otherwise the records wait in `step_metrics`, oldest first, for the trainer to take and log them."""
 
     init_info_cls = GodwitTrainerInitInfo
 
@@ -109,6 +122,8 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         self._ranks = Ranks(init_info.run, **options)
         self._pieces = _Pieces(source, self._ranks)
         self._update: Future[Published | None] | None = None
+        self._records = PublisherRecords(lambda: None if self._ranks.rank else self._ranks.publisher)
+        self.step_metrics: deque[dict[str, float]] = deque(maxlen=_KEPT_RECORDS)
         self.published: Published | None = None
 
     @classmethod
@@ -127,13 +142,30 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         return tensors if self._model is None else checkpoint_tensors(self._model, tensors)
 
     def send_weights(self) -> None:
+        began = time.monotonic()
         self.wait()
         number = self._info.step() if self._info.step else None
         resumes = number is not None and (not self.published or number < self.published.version)
-        self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes, background=self._info.wait)
+        version = self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes, background=self._info.wait)
         self._update = in_background(self._have_served)
         if self._info.wait:
             self.wait()
+        self._records.note_wait(version, time.monotonic() - began)
+        self._log_steps()
+
+    @never_failing()
+    def _log_steps(self) -> None:
+        self.step_metrics += map(metrics_of, self._records.take())
+        if self.step_metrics and (run := _wandb_run()):
+            run.log(self.step_metrics.popleft(), commit=False)  # A commit would advance the trainer's step.
+
+    @never_failing()
+    def _log_last_steps(self) -> None:
+        if (done := self.published) and not done.already and not self._ranks.rank:
+            self.step_metrics += map(metrics_of, self._records.take_rest(lambda record: record["version"] >= done.version))
+        while self.step_metrics and (run := _wandb_run()):
+            run.log({}, commit=True)  # The open row may have a record already.
+            run.log(self.step_metrics.popleft(), commit=False)
 
     def _have_served(self) -> Published | None:
         published = self._ranks.wait()
@@ -155,6 +187,7 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     def shutdown(self) -> None:
         try:
             self.wait()
+            self._log_last_steps()
         finally:
             self._ranks.close()
 

@@ -36,7 +36,7 @@ from turns import Run
 STEPS = 3
 ROLLOUT, ACTOR = "actor_rollout_ref.rollout", "actor_rollout_ref.actor"
 TINY_JOB = f"""trainer.nnodes=2 trainer.n_gpus_per_node=1 trainer.device=cpu trainer.save_freq=1
-    trainer.val_before_train=False
+    trainer.val_before_train=False trainer.logger=[console,file]
     data.train_batch_size=4 data.max_prompt_length=16 data.max_response_length=8 data.dataloader_num_workers=0
     reward.num_workers=1 reward.custom_reward_function.path=pkg://verl_cpu
     transfer_queue.backend.SimpleStorage.num_data_storage_units=1 actor_rollout_ref.model.use_remove_padding=False
@@ -52,6 +52,9 @@ def train(run: Run, env: dict[str, str], last: int, *more: str) -> Path:
                                          "reward_model": {"ground_truth": ""}}) + "\n" for n in range(10, 74)))
     subprocess.run([HERE.parent / "train_with_verl.sh", run.model, chats, chats, out, *TINY_JOB.split(), *more,
                     f"trainer.total_training_steps={last}"], env=env, cwd=run.directory, check=True)
+    rows = map(json.loads, (run.directory / "metrics.jsonl").read_text().splitlines())
+    records = [(row["step"], row["data"]["godwit/version"]) for row in rows if "godwit/served_s" in row["data"]]
+    assert records[-1] == (last, last) and all(step == version for step, version in records), f"verl has logged {records}"
     saved = Path(shutil.copytree(run.model, run.directory / f"saved-{last}"))
     (weights,) = (out / f"global_step_{last}/actor/huggingface").glob("model*.safetensors")
     tensors = load_file(weights)
@@ -64,7 +67,8 @@ def test(count: int) -> None:
         second, address = net.private()
         user = net.public(HEAD)
         run, islands = start(user, stack, zoo.versions("qwen3", user.home)[0], HEAD, "--cluster", HEAD, hosts=("east", "west")[:count])
-        env, earlier = start_ray(stack, user.home, second.inside, address, {}), [islands[0].observe()]
+        env = start_ray(stack, user.home, second.inside, address, {"VERL_FILE_LOGGER_PATH": str(run.directory / "metrics.jsonl")})
+        earlier = [islands[0].observe()]
         env |= {"GODWIT_CLUSTER": run.sockets.with_name("cluster").read_text().strip(), "VERL_USE_EXTERNAL_MODULES": "verl_cpu"}
         resume = ("trainer.resume_mode=resume_path", f"trainer.resume_from_path={run.directory}/run/global_step_1")
         for last, settings in ((STEPS, ()), (STEPS - 1, resume))[:count]:

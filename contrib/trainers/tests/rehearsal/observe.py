@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import runpy
 import sys
@@ -78,6 +79,18 @@ def report_replies() -> None:
     requests.Session.send = send
 
 
+def report_step_records() -> None:
+    """The hook gives Python's logger each record as it hands that to the trainer's loggers."""
+    class Handler(logging.Handler):
+        def emit(self, entry: logging.LogRecord) -> None:
+            if entry.levelno == logging.INFO:
+                emit("record", record=entry.args)
+            print(entry.getMessage(), file=sys.stderr, flush=True)
+
+    logging.getLogger("godwit.steps").addHandler(Handler())
+    logging.getLogger("godwit.steps").setLevel(logging.INFO)
+
+
 class Recorder:
     """Keeps what the trainer holds at each transfer, rounded to bf16 by PyTorch. Each file is the XOR with the one before it."""
 
@@ -103,6 +116,7 @@ def job(weights: str, *arguments: str) -> None:
     time_calls(Pool, "wait_served", "delivery")
     time_calls(Recorder, "keep", "recording")
     report_replies()
+    report_step_records()
     recorder, published = Recorder(Path(weights)), []
     plain_wait, plain_generate = Pool.wait_served, vllm_generation.VLLMGeneration.generate
 

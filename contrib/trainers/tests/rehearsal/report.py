@@ -23,6 +23,11 @@ RISE, GAP = 0.3, 0.15
 """Both runs must gain at least RISE, and end at most GAP apart."""
 TOLERANCE = 0.03
 """The most by which log probabilities may differ on average, within a version. On some CPUs, vLLM's sums depend on the batch."""
+RECORD_COLUMNS = ("version", "patch_bytes", "encode_s", "deliver_s", "stage_s", "pause_s", "served_s", "update_wait_s",
+                  "rollout_wait_s", "step_s", "rollouts", "staleness_mean", "staleness_max", "islands")
+LOST_IN_A_CRASH = 2
+HEADER_BYTES = 1 << 20
+"""A record counts the whole object, which is larger than the coded changes by less than this."""
 
 
 def of_kind(kind: str, *jobs: list[dict]) -> list[dict]:
@@ -68,6 +73,39 @@ def print_tables(record: dict) -> None:
     print(f"The rehearsal took {(record['ended'] - record['began']) / 60:.0f} minutes.\n")
 
 
+def step_records(*jobs: list[dict]) -> list[dict]:
+    return [event["record"] for event in of_kind("record", *jobs)]
+
+
+def print_step_records(*jobs: list[dict]) -> None:
+    print("| " + " | ".join(RECORD_COLUMNS) + " |\n|" + " ---: |" * len(RECORD_COLUMNS))
+    for record in step_records(*jobs):
+        print("| " + " | ".join("-" if record.get(name) is None else f"{round(record[name], 3):,}" for name in RECORD_COLUMNS) + " |")
+    print()
+
+
+def is_plausible(record: dict, published: dict) -> bool:
+    """The trainer waits for each version, so only a probe's rollout can be stale."""
+    if record.get("complete") is not True or None in (record[name] for name in ("encode_s", "served_s", "update_wait_s", "rollouts")):
+        return False
+    return (0 <= record["patch_bytes"] - published["patch_bytes"] < HEADER_BYTES and 0 < record["encode_s"] <= record["served_s"]
+            and record["update_wait_s"] > 0 and record["rollouts"] > 0 and 0 <= record["staleness_mean"] < 1
+            and record["staleness_mean"] <= record["staleness_max"] and (record["rollout_wait_s"] or 0) <= record["step_s"])
+
+
+def judge_step_records(*jobs: list[dict]) -> tuple[bool, str]:
+    """A job that crashes loses the records of its last versions. A job's first version has no rollouts before it."""
+    wrong, count = [], 0
+    for events in jobs:
+        records = {record["version"]: record for record in step_records(events)}
+        versions = of_kind("version", events)[1:None if events is jobs[-1] else -LOST_IN_A_CRASH]
+        wrong += [v["version"] for v in versions if not is_plausible(records.get(v["version"], {}), v)]
+        count += len(versions)
+    last = of_kind("step", jobs[-1])[-1]["step"]
+    wrong += [last] * (last not in records)
+    return count > 0 and not wrong, f"{len(wrong)} of {count + 1} steps lack a plausible record {wrong or ''}".strip()
+
+
 def rewards(*jobs: list[dict]) -> list[float]:
     """A step that was repeated after the crash counts once."""
     return list({event["step"]: event["reward"] for event in of_kind("step", *jobs)}.values())
@@ -88,6 +126,8 @@ def verdicts(record: dict, errors: list[dict]) -> Iterator[tuple[bool, str]]:
         elif event["event"] == "reply" and stamps(event) != expected:
             behind.append(stamps(event))
     yield not behind, f"{len(behind)} replies came from another version than the trainer's"
+
+    yield judge_step_records(*record["jobs"])
 
     worst = max(fmean(version["stamped"]) for version in errors)
     yield worst <= TOLERANCE, (f"in {len(errors)} versions, log probabilities differ from a recomputation by at most {worst:.3g} on "
@@ -135,6 +175,7 @@ def draw(record: dict, file: Path) -> None:
 def main(directory: Path) -> int:
     record, errors = (json.loads((directory / name).read_text()) for name in ("record.json", "errors.json"))
     print_tables(record)
+    print_step_records(*record["jobs"])
     draw(record, directory / "rehearsal.svg")
     results = list(verdicts(record, errors))
     for passed, text in results:
