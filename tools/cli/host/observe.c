@@ -10,17 +10,9 @@
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/supervise.h"
 #include "trust/member.h"
+#include "wire/poll_header.h"
 
 enum { ANSWER_MS = 2000 };
-
-static const struct {
-	const char *what, *remedy;
-} troubles[GW_TROUBLES] = {
-#define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {what, remedy},
-#include "report/trouble.def"
-#include "wire/poll_header.h"
-#undef GW_TROUBLE
-};
 
 int gate_answers(const struct serve *s, const char *path)
 {
@@ -120,7 +112,6 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 	const int is_fallback = out->trouble == GW_TROUBLE_RELOADS && h->notice.n;
 	const struct gw_text detail =
 		h->notice.n && (is_fallback || gw_trouble_is_engine_down(out->trouble)) ? h->notice : h->last_error;
-	const char *what = troubles[is_fallback ? GW_TROUBLE_ENGINE_FALLBACK : out->trouble].what;
 	/* These need nothing of the user: the supervisor is their remedy, or they pass. */
 	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
 				    out->trouble == GW_TROUBLE_RELOADS;
@@ -132,9 +123,10 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_ENGINE_FAILED ||
 	    out->trouble == GW_TROUBLE_CRASHED)
 		return;
-	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", what, detail.n ? ": " : "", (int)detail.n,
-		       detail.n ? detail.p : "", is_about_engine ? "" : "; ",
-		       is_about_engine ? "" : troubles[out->trouble].remedy);
+	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s",
+		       gw_trouble_what(is_fallback ? GW_TROUBLE_ENGINE_FALLBACK : out->trouble), detail.n ? ": " : "",
+		       (int)detail.n, detail.n ? detail.p : "", is_about_engine ? "" : "; ",
+		       is_about_engine ? "" : gw_trouble_remedy(out->trouble));
 }
 
 static int ask_host(const struct serve *s, struct control *c, struct observation *out)
