@@ -52,9 +52,9 @@ enum gw_step_figure {
 
 struct gw_step_record {
 	uint64_t version, published_ns;
-	uint64_t serial; /* It is published_ns unless the clock has been set back, so a record that is made again has
-			    the same. */
-	uint64_t steps;	 /* that it stands for; the other members name the last of them */
+	/* It is published_ns unless the clock has been set back, so a record that is made again has the same. */
+	uint64_t serial;
+	uint64_t steps;			       /* that it stands for; the other members name the last of them */
 	char adapter[GW_ADAPTER_NAME_MAX + 1]; /* empty if the version is one of the model */
 	int is_complete;
 	double figures[GW_STEP_FIGURES]; /* NAN if not known */

@@ -2,11 +2,18 @@
  * The bytes of a log of step records, in an answer to a query and in their file. Numbers and texts are packed as in
  * proto/HEALTH.md.
  *
- *     log      the byte 2, run (16 bytes), text run_name, last_serial, the number of figures; then records, newest
- * first record   flags (1 complete, 2 its adapter differs from the later record's), [text adapter], version, steps, the
- * later record's serial (for the newest, last_serial + 1) less its own, its serial less published_ns, figures figure 0
- * if it is not known, or else 1 plus its value in the units of scale_of() file     "GWSTEP1\n"; the policy and the log
- * as two texts for each; the 8-byte SipHash-1-3 of all that, with key 0
+ * A log is the byte 2, the run (16 bytes), the text run_name, last_serial and the number of figures. Its records
+ * follow, newest first. Each has:
+ *
+ * - a byte of flags: 1 if it is complete, and 2 if its adapter differs from that of the later record;
+ * - the text adapter, if that differs;
+ * - version and steps;
+ * - the later record's serial (for the newest, last_serial + 1) less its own;
+ * - its serial less published_ns;
+ * - each figure: 0 if it is not known, or else 1 plus its value in the units of scale_of().
+ *
+ * The file is "GWSTEP1\n", then the policy and the log as two texts for each log, and then the 8-byte SipHash-1-3 of
+ * all that, with key 0.
  */
 #include <math.h>
 

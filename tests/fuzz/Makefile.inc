@@ -149,6 +149,11 @@ check_PROGRAMS += tests/fuzz/health
 tests_fuzz_health_SOURCES = tests/fuzz/health.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_health_LDADD = libgw_report.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS) $(JANSSON_LIBS)
 
+check_PROGRAMS += tests/fuzz/steps
+tests_fuzz_steps_SOURCES = tests/fuzz/steps.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_steps_LDADD = $(tests_fuzz_health_LDADD)
+EXTRA_DIST += tests/fuzz/steps.hex
+
 check_PROGRAMS += tests/fuzz/node
 tests_fuzz_node_SOURCES = $(SIM_SOURCES) tests/sim/whole.c tests/sim/whole.h tests/fuzz/node.c tests/fuzz/replay.c \
 	tests/fuzz/fuzz.h

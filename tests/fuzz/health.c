@@ -4,8 +4,8 @@
  *
  * Properties: whatever bytes the lists hold, the health and ledger documents are strict JSON without control
  * characters; every host is listed, with a bounded number of adapters; the flows of a region add up to the bytes that
- * crossed its border; and the ledger shows no more versions than were asked for. A ledger file is either refused, or
- * its entries survive being written and read again, both as a file and as a packed list.
+ * crossed its border; the ledger shows no more versions than were asked for; and no time of a delivery is negative. A
+ * ledger file is either refused, or its entries survive being written and read again, as a file and as a packed list.
  *
  * If the first input byte is odd, the rest is the body of a ledger file. Otherwise it selects the query, and each host
  * follows as a byte of flags and its three lists, each with a LEB128 length. Its flows are also its pool's table.
@@ -19,6 +19,7 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "report/delivery.h"
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
@@ -135,6 +136,18 @@ static void check_documents(const struct gw_report *report)
 	json_decref(ledger);
 }
 
+static void check_deliveries(const struct gw_report *report)
+{
+	struct gw_delivery d[] = {{.version = 1}, {.version = 4}, {.version = 5}};
+	const struct gw_delivery_survey survey = {report->policy.policy, report->policy.run, report->records,
+						  report->count};
+
+	gw_deliveries_find(&survey, d, sizeof d / sizeof *d);
+	for (size_t i = 0; i < sizeof d / sizeof *d; i++)
+		assert(d[i].deliver_ns >= -1 && d[i].stage_ns >= -1 && d[i].pause_ns >= -1 &&
+		       d[i].late_hosts <= report->count);
+}
+
 static void fuzz_records(uint8_t flags, struct gw_rd *input)
 {
 	struct gw_r_host_status hosts[HOSTS_MAX];
@@ -149,6 +162,7 @@ static void fuzz_records(uint8_t flags, struct gw_rd *input)
 		read_host(input, (uint8_t)report.count, &hosts[report.count]);
 	} while (++report.count < HOSTS_MAX && gw_rd_left(input));
 	check_documents(&report);
+	check_deliveries(&report);
 	for (size_t i = 0; i < report.count; i++) {
 		free((void *)hosts[i].flows.p);
 		free((void *)hosts[i].adapters.p);
