@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "report/inside.h"
+#include "report/record.h"
 #include "report/steps.h"
 
 static const char *const names[GW_STEP_FIGURES] = {
@@ -78,10 +79,20 @@ void gw_step_log_json(const struct gw_step_log *log, uint64_t from, struct gw_wr
 	gw_out_end(w, "]}");
 }
 
-/* Only a log of the head's run counts. The publisher's is preferred, since it has the figures of a pool too. */
+/* The publisher's log is preferred, since it has the figures of a pool too. A record that has passed an older daemon
+ * does not say who publishes, but a host without a pool has no other reason to keep a log. */
+static int rank_of(const struct gw_r_host_status *h, const struct gw_step_log *log)
+{
+	if (!log->n)
+		return 0;
+	return gw_record_publishes(h) || !h->has_pool ? 2 : 1;
+}
+
+/* Only a log of the head's run counts. */
 int gw_report_steps(const struct gw_report *r, struct gw_wr *w)
 {
 	struct gw_step_log *logs = calloc(2, sizeof *logs), *best = logs, *other;
+	int best_rank = -1;
 
 	if (!logs)
 		return GW_ENOMEM;
@@ -92,8 +103,9 @@ int gw_report_steps(const struct gw_report *r, struct gw_wr *w)
 
 		if (!gw_step_log_unpack(other, h->ledger) || memcmp(other->run, r->policy.run, sizeof other->run) != 0)
 			continue;
-		if (best->n && (h->has_pool || !other->n))
+		if (rank_of(h, other) <= best_rank)
 			continue;
+		best_rank = rank_of(h, other);
 		best = other;
 		other = replaced;
 	}

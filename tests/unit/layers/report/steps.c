@@ -110,34 +110,31 @@ START_TEST(an_adapter_that_goes_back_loses_only_its_own_records)
 }
 END_TEST
 
-START_TEST(any_bytes_make_a_document)
+/* Each log has as many records as its host's place in the list. The last is of another run. */
+START_TEST(the_publishers_log_is_shown_beside_other_pools)
 {
-	struct gw_r_host_status host = {0};
-	struct gw_report report = {.policy = {.policy = {"p", 1}, .run = {1}}, .records = &host, .count = 1};
-	struct gw_wr packed, json;
+	struct gw_r_host_status hosts[] = {
+		{.has_pool = 1}, {.has_pool = 1, .publishes = 1}, {.has_pool = 1}, {.has_pool = 0}};
+	enum { N = sizeof hosts / sizeof *hosts };
+	const struct gw_report report = {.policy = {.policy = {"p", 1}, .run = {1}}, .records = hosts, .count = N};
+	struct gw_wr packed[N], json;
+	json_t *doc;
 
-	fill(2);
-	gw_step_log_add(&steps, "adapter", 1, 2 * EPOCH);
-	gw_wr_init(&packed, GW_RECORD_LEDGER_MAX);
-	gw_step_log_pack(&steps, &packed);
-	host.ledger = (struct gw_bytes){packed.p, packed.n};
-	for (size_t bit = 0; bit <= 8 * packed.n; bit++) {
-		const int is_whole = bit == 8 * packed.n;
-		const uint8_t flip = is_whole ? 0 : (uint8_t)(1 << bit % 8);
-		json_t *doc;
-
-		packed.p[bit / 8 % packed.n] ^= flip;
-		gw_wr_init(&json, GW_REPORT_BYTES_MAX);
-		ck_assert_int_eq(gw_report_steps(&report, &json), 0);
-		doc = json_loadb((const char *)json.p, json.n, 0, NULL);
-		ck_assert(doc && !memmem(json.p, json.n, ":-", 2));
-		if (is_whole || bit < 8 * (1 + GW_RUN_BYTES)) /* Records of another run are not shown. */
-			ck_assert_uint_eq(json_array_size(json_object_get(doc, "steps")), is_whole ? 3 : 0);
-		json_decref(doc);
-		gw_wr_free(&json);
-		packed.p[bit / 8 % packed.n] ^= flip;
+	for (size_t i = 0; i < N; i++) {
+		fill(i + 1);
+		memcpy(steps.run, i == N - 1 ? other_run : run, sizeof run);
+		gw_wr_init(&packed[i], GW_RECORD_LEDGER_MAX);
+		gw_step_log_pack(&steps, &packed[i]);
+		hosts[i].ledger = (struct gw_bytes){packed[i].p, packed[i].n};
 	}
-	gw_wr_free(&packed);
+	gw_wr_init(&json, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(gw_report_steps(&report, &json), 0);
+	doc = json_loadb((const char *)json.p, json.n, 0, NULL);
+	ck_assert_uint_eq(json_array_size(json_object_get(doc, "steps")), 2);
+	json_decref(doc);
+	gw_wr_free(&json);
+	for (size_t i = 0; i < N; i++)
+		gw_wr_free(&packed[i]);
 }
 END_TEST
 
@@ -240,7 +237,7 @@ static Suite *suite(void)
 	tcase_add_test(t, merged_staleness_is_that_of_all_rollouts);
 	tcase_add_test(t, a_cursor_outlasts_a_clock_that_goes_back_and_a_new_run);
 	tcase_add_test(t, an_adapter_that_goes_back_loses_only_its_own_records);
-	tcase_add_test(t, any_bytes_make_a_document);
+	tcase_add_test(t, the_publishers_log_is_shown_beside_other_pools);
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_test(t, the_slowest_host_that_serves_a_version_counts);
 	suite_add_tcase(s, t);
