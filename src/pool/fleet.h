@@ -195,10 +195,9 @@ struct gw_fleet {
 	uint64_t short_ns;  /* since when the supply has been short without rising, or 0 */
 	uint32_t supply;
 	uint64_t named_ns[GW_FLEET_PRECISIONS_MAX]; /* when a rollout last asked for each precision, or 0 */
-	uint64_t new_tokens; /* that the islands which are not held generated before the last tick, since the one before
-			      */
-	int has_new_tokens;  /* An engine has told its count. */
-	uint64_t changes;    /* of what must be saved soon */
+	uint64_t new_tokens;			    /* generated between the last two ticks, except by held islands */
+	int has_new_tokens;			    /* An engine has told its count. */
+	uint64_t changes;			    /* of what must be saved soon */
 };
 
 /* --- fleet.c: the rows --- */

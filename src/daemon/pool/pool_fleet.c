@@ -137,6 +137,10 @@ static void log_states(struct gw_fleet *f)
 	}
 }
 
+/* Every island changes several times in an update, so packing all rows at each change takes quadratic time. A table
+ * with more rows than this is therefore packed only once a second. */
+enum { PROMPT_ROWS_MAX = 32 };
+
 _Static_assert((int)GW_ROW_SERVING == (int)GW_FLEET_SERVING && (int)GW_ROW_LEAVING == (int)GW_FLEET_LEAVING,
 	       "a health record carries the table's own states");
 
@@ -159,7 +163,7 @@ static void pack_row(const struct gw_island_pool *pool, const struct gw_fleet_ro
 }
 
 /* If not all rows fit, serving islands are left out, because their own hosts can say as much. */
-static struct gw_wr pack_table(const struct gw_island_pool *pool)
+static void show_table(struct gw_island_pool *pool)
 {
 	const struct gw_fleet *f = &pool->fleet;
 	struct gw_wr table;
@@ -170,14 +174,16 @@ static struct gw_wr pack_table(const struct gw_island_pool *pool)
 		for (uint32_t i = 0; i < f->row_n; i++)
 			if ((f->rows[i]->state == GW_FLEET_SERVING) == is_serving)
 				pack_row(pool, f->rows[i], &table);
-	return table;
+	pthread_mutex_lock(&pool->lock);
+	gw_wr_free(&pool->shown.table);
+	pool->shown.table = table;
+	pthread_mutex_unlock(&pool->lock);
 }
 
 static void show_islands(struct gw_island_pool *pool)
 {
 	const struct gw_fleet *f = &pool->fleet;
 	const struct gw_fleet_counts n = gw_fleet_count(f, NULL, 0);
-	const struct gw_wr table = pack_table(pool);
 	struct gw_wr names;
 
 	pool->counters.islands = n.connected;
@@ -189,9 +195,9 @@ static void show_islands(struct gw_island_pool *pool)
 	pthread_mutex_lock(&pool->lock);
 	gw_wr_free(&pool->shown.out_of_service);
 	pool->shown.out_of_service = names;
-	gw_wr_free(&pool->shown.table);
-	pool->shown.table = table;
 	pthread_mutex_unlock(&pool->lock);
+	if (f->row_n <= PROMPT_ROWS_MAX)
+		show_table(pool);
 }
 
 static void show_demand(struct gw_island_pool *pool)
@@ -253,6 +259,8 @@ static void tick(void *ctx)
 	gw_pool_count_tokens(pool);
 	log_states(&pool->fleet);
 	show_demand(pool);
+	if (pool->fleet.row_n > PROMPT_ROWS_MAX)
+		show_table(pool);
 	save(pool);
 	pool->islands_changed = 1;
 	if (gw_timer_set(pool->front.loop, &pool->tick, now_ns + SECOND_NS))
