@@ -72,9 +72,13 @@ static double find_rollout_wait(const struct gw_step_meter *m)
 	return (double)m->step.busy_ns / 1e9;
 }
 
-struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct gw_step_name *name, uint64_t now_ns)
+struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct gw_step_name *name, double step_s,
+					   uint64_t now_ns)
 {
 	const struct gw_step_counts *step = &m->step;
+	/* The meter hears of each version a varying time after its publication, and the record must agree with itself.
+	 */
+	const double counted_s = step->is_whole && step_s > 0 ? step_s : (double)(now_ns - step->began_ns) / 1e9;
 	struct gw_step_load load = {(double)step->rollouts, NAN, NAN, NAN, find_rollout_wait(m)};
 
 	assert(m->has_begun);
@@ -82,10 +86,11 @@ struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct
 		load.staleness_mean = step->staleness_sum / (double)step->rollouts;
 		load.staleness_max = (double)step->staleness_max;
 	}
-	if (m->counts_tokens && now_ns > step->began_ns)
-		load.tokens_per_s = (double)step->tokens * 1e9 / (double)(now_ns - step->began_ns);
+	if (m->counts_tokens && counted_s > 0)
+		load.tokens_per_s = (double)step->tokens / counted_s;
 	gw_step_meter_note_newest(m, name);
 	begin_step(m, now_ns);
+	m->step.is_whole = 1;
 	return load;
 }
 

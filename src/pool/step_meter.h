@@ -39,6 +39,7 @@ struct gw_step_meter {
 	struct gw_step_counts {
 		uint64_t began_ns, busy_ns, tokens, rollouts, staleness_max, reports;
 		double staleness_sum, waited_s;
+		int is_whole; /* The meter has run since the last version. */
 	} step;
 };
 
@@ -48,8 +49,10 @@ struct gw_step_name gw_step_name_of_adapter(const char *name, uint64_t version);
 /* Begins a run, or goes on with one after a restart. Its adapters are then given by the next function. */
 void gw_step_meter_begin(struct gw_step_meter *m, const uint8_t run[GW_RUN_BYTES], uint64_t newest, uint64_t now_ns);
 void gw_step_meter_note_newest(struct gw_step_meter *m, const struct gw_step_name *name);
-/* A version has been published. Returns the figures of the step that it ends. */
-struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct gw_step_name *name, uint64_t now_ns);
+/* A version has been published, `step_s` (or NAN) after the one before. Returns the figures of the step that it ends.
+ */
+struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct gw_step_name *name, double step_s,
+					   uint64_t now_ns);
 
 /* A rollout of another run does not count. */
 void gw_step_meter_add_rollout(struct gw_step_meter *m, const struct gw_rollout_origin *origin);

@@ -103,6 +103,11 @@ class Pooled(Fleet):
             engine.tell("holds 0")
         assert all(rollout.reply().status == 200 for rollout in rollouts)
 
+    def the_trainer_waits_for_all_precisions(self, record: Json) -> None:
+        further = self.trainer.json("ledger", "--policy", "p.fp8", "--host", "trainer", "--version", record["version"])["versions"][0]
+        later_s = (further["published_ns"] - record["published_ns"]) / 1e9
+        assert record["served_s"] + 1e-5 > record["update_wait_s"] > record["encode_s"] + later_s > record["encode_s"], (record, further)
+
     def a_step_has_all_its_times(self) -> None:
         self.finish(self.send(), self.send(precision="bf16"), self.send(stream=True))
         assert ask(self.port, path="/v1/models", method="GET").status == ask(self.port, path="/health", method="GET").status == 200
@@ -130,7 +135,7 @@ class Pooled(Fleet):
         assert staleness(record) == (4, 1, 2) and record["rollout_wait_s"] == 2.5, record
 
     def tokens_are_those_of_all_islands(self) -> None:
-        """Counts reach the pool a moment later, so they may fall into the next step. The pool's clock differs a little."""
+        """Counts reach the pool a moment later, so they may fall into the next step."""
         def generated() -> float:
             return float(sum((step["tokens_per_s"] or 0) * step["step_s"] for step in self.steps(f"?after={first}")["steps"]))
 
@@ -138,8 +143,8 @@ class Pooled(Fleet):
             row["tokens_per_s"] is not None for row in self.trainer.health("p")["fleet"]["islands"]))
         first = self.version
         self.finish(*(Asked(self.port, body_of("", 1000), more_headers={"Policy-Precision": name}) for name in ("bf16", "fp8")))
-        self.wait("the records have the tokens", 60, lambda: self.update() and generated() > 1500, every=1)
-        assert generated() < 2700, self.steps()
+        self.wait("the records have the tokens", 60, lambda: self.update() and generated() > 1990, every=1)
+        assert generated() < 2100, self.steps()
 
     def the_ledger_has_both_precisions(self) -> None:
         documents = self.trainer.json("ledger"), self.fp8.json("ledger"), self.fp8.get("/ledger.json").json()
@@ -205,6 +210,13 @@ class Pooled(Fleet):
         self.kill_island(self.fp8)
         assert self.update()["served_s"] is not None
 
+    def a_precision_without_islands_holds_the_trainer_up(self) -> None:
+        self.version += 1
+        self.trainer.call("seed", "publish", self.checkpoint(self.version))
+        self.the_trainer_waits_for_all_precisions(self.newest_record())
+        self.the_trainer_waits_for_all_precisions(record := self.update())
+        assert abs(record["update_wait_s"] - record["served_s"]) < 1e-5, record
+
     def load_adapter(self, name: str, step: int) -> Json:
         directory, rng = self.root / f"{name}-{step}", np.random.default_rng(step)
         write_shard(directory / "adapter_model.safetensors", {
@@ -232,7 +244,7 @@ def with_a_pool() -> None:
         in_order(s.a_step_has_all_its_times, s.a_rollout_across_two_versions_has_a_staleness_of_two, s.the_ledger_has_both_precisions,
                  s.every_host_shows_the_same_records, s.tokens_are_those_of_all_islands, s.an_evaluation_is_no_stale_rollout,
                  s.records_outlast_the_daemon, s.a_rewind_begins_a_new_log, s.adapters_have_records_too,
-                 s.a_dead_island_holds_no_record_up)
+                 s.a_dead_island_holds_no_record_up, s.a_precision_without_islands_holds_the_trainer_up)
 
 
 def without_a_pool_a_remote_trainer_gets_each_record_once() -> None:

@@ -114,7 +114,6 @@ static int is_loaded(struct gw_pool_call *call)
 			       u->version, u->adapter);
 		return 1;
 	}
-	gw_pool_note_update_wait(u);
 	p = count_islands(pool, u->adapter, u->version);
 	if (verdict_of(&p) == GW_POOL_SERVES) {
 		gw_pool_confirm_adapter(pool, u->adapter, u->version);

@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "base/hex.h"
+#include "daemon/pool/pool_call.h"
 #include "daemon/pool/pool_request.h"
-#include "daemon/pool/pool_update.h"
 #include "gate/pick.h"
 #include "io/os/clock.h"
 
@@ -40,7 +40,7 @@ void gw_island_pool_end_step(struct gw_island_pool *pool, struct gw_step_record 
 	struct gw_step_load load;
 
 	pthread_mutex_lock(&pool->lock);
-	load = gw_step_meter_end_step(&s->meter, &name, gw_clock_mono_ns());
+	load = gw_step_meter_end_step(&s->meter, &name, record->figures[GW_STEP_STEP_S], gw_clock_mono_ns());
 	record->figures[GW_STEP_ISLANDS] = s->islands;
 	if (s->watched_n == GW_POOL_WATCHED_MAX)
 		memmove(s->watched, s->watched + 1, --s->watched_n * sizeof *s->watched);
@@ -156,18 +156,6 @@ void gw_pool_note_reported_wait(struct gw_island_pool *pool, double waited_s)
 {
 	pthread_mutex_lock(&pool->lock);
 	gw_step_meter_add_report(&pool->steps.meter, waited_s);
-	pthread_mutex_unlock(&pool->lock);
-}
-
-void gw_pool_note_update_wait(const struct gw_update *u)
-{
-	struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
-	struct gw_pool_steps *s = &pool->steps;
-
-	pthread_mutex_lock(&pool->lock);
-	for (struct gw_pool_watched *w = s->watched; w < s->watched + s->watched_n; w++)
-		if (!w->awaited_ns && w->version == u->version && !strcmp(w->adapter, u->adapter))
-			w->awaited_ns = u->began_ns;
 	pthread_mutex_unlock(&pool->lock);
 }
 

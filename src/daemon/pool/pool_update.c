@@ -209,7 +209,6 @@ static int is_served(struct gw_pool_call *call)
 		return gw_update_await_publisher(call);
 	if (!gw_update_is_due(call))
 		return 0;
-	gw_pool_note_update_wait(u);
 	n = gw_fleet_count(&pool->fleet, u->run, u->version);
 	is_behind = !gw_update_has_share(pool, n.serving, n.in_service);
 	u->awaits_islands = is_behind && now_ns < call->until_ns;

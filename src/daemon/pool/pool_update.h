@@ -37,8 +37,6 @@ int gw_update_await_publisher(struct gw_pool_call *call);
 /* Whether the call should count the islands now. */
 int gw_update_is_due(struct gw_pool_call *call);
 int gw_update_has_share(const struct gw_island_pool *pool, uint32_t islands, uint32_t in_service);
-/* The call's version is published, and the trainer waits for the islands. pool_steps.c has this function. */
-void gw_pool_note_update_wait(const struct gw_update *u);
 void gw_update_fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
 	__attribute__((format(printf, 3, 4)));
 

@@ -35,6 +35,7 @@ struct gw_unrecorded {
 /* Of the last version or adapter, for its step record. Instants are since the epoch. */
 struct gw_publisher_handover {
 	uint64_t handed_ns;
+	uint64_t announced_ns; /* of the last version of the model */
 	uint64_t released_ns; /* when a rank 0 that publishes in the background last went on training */
 };
 

@@ -431,6 +431,7 @@ static void announce(struct version_task *t)
 	const struct gw_new_object *made = &t->task.work.object, *beside = anchor_beside(t);
 
 	p->handover.handed_ns = t->task.work.watch.costs[GW_PHASE_WAITING].began_ns;
+	p->handover.announced_ns = gw_clock_wall_ns();
 	if (beside) {
 		gw_publisher_tell_manifest(p, made);
 		gw_publisher_log(p, GW_LOGGED(anchor_published), p->rec.newest, beside->bytes);

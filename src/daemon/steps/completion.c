@@ -8,6 +8,8 @@
 
 #include "base/num.h"
 #include "daemon/net/surveys.h"
+#include "daemon/publish/precisions.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon/state/history.h"
 #include "daemon/steps/recorder_inside.h"
 #include "io/os/clock.h"
@@ -52,14 +54,14 @@ static void set_duration(struct gw_step_record *record, enum gw_step_figure figu
 static void set_trainer_figures(struct gw_step_record *record, const struct gw_open_step *step)
 {
 	const uint64_t released_ns = step->released_ns ? step->released_ns : record->published_ns;
+	const uint64_t finished_ns = gw_max_u64(step->finished_ns, record->published_ns);
 	double *figures = record->figures;
 
 	if (!step->handed_ns)
 		return;
 	figures[GW_STEP_ENCODE_S] = seconds_between(step->handed_ns, record->published_ns);
 	if (step->served_ns)
-		figures[GW_STEP_SERVED_S] =
-			seconds_between(step->handed_ns, gw_max_u64(step->served_ns, record->published_ns));
+		figures[GW_STEP_SERVED_S] = seconds_between(step->handed_ns, gw_max_u64(step->served_ns, finished_ns));
 	if (!step->released_ns)
 		return;
 	figures[GW_STEP_UPDATE_WAIT_S] = seconds_between(step->handed_ns, released_ns);
@@ -86,6 +88,25 @@ static void take_delivery(struct gw_recorder *r, struct gw_open_step *step, cons
 	step->served_ns = step->is_settled ? d->served_ns : 0;
 }
 
+/* The trainer gets its answer when all precisions have the version, by which time the islands of the first may have
+ * served it for long. A precision that has failed leaves the publishers idle. */
+static void follow_precisions(const struct gw_recorder *r, struct gw_open_step *step)
+{
+	int is_lacking = 0, is_busy = gw_publisher_is_busy(r->publisher);
+
+	for (const struct gw_publisher *p = r->publisher->next; p; p = p->next) {
+		is_busy |= gw_publisher_is_busy(p);
+		if (!gw_precision_has_run(p) || p->rec.newest < step->pool.version)
+			is_lacking = 1;
+		else if (p->rec.newest == step->pool.version)
+			step->finished_ns = gw_max_u64(step->finished_ns, p->handover.announced_ns);
+	}
+	step->awaits_precisions = is_lacking && is_busy;
+	/* A trainer that publishes in the background has gone on earlier. */
+	if (step->released_ns >= step->published_ns)
+		step->released_ns = gw_max_u64(step->released_ns, step->finished_ns);
+}
+
 /* --- completing --- */
 
 static int is_listed(const struct gw_recorder *r, const char *adapter)
@@ -104,6 +125,11 @@ static int is_given_up(const struct gw_recorder *r, const struct gw_open_step *s
 	if (step->pool.adapter[0] && !is_listed(r, step->pool.adapter))
 		return 1;
 	return now_of(r) >= step->opened_ns + r->sources->env->cfg->pool_update_timeout;
+}
+
+static int is_under_way(const struct gw_open_step *step)
+{
+	return step->awaits_precisions || step->pool.verdict == GW_POOL_WAITS;
 }
 
 static void complete(struct gw_recorder *r, const struct gw_open_step *step)
@@ -247,7 +273,7 @@ static void ask_ledgers(struct gw_recorder *r)
 		if (!r->log->v[i].adapter[0] && r->log->v[i].serial >= r->open[0].pool.serial)
 			q.last++;
 	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++)
-		step->is_asked = step->pool.verdict != GW_POOL_WAITS || is_given_up(r, step);
+		step->is_asked = !is_under_way(step) || is_given_up(r, step);
 	r->asked_ns = now_of(r);
 	r->is_asking = !gw_surveys_ask_all_precisions(r->sources->surveys, &q, on_ledgers, r);
 }
@@ -259,7 +285,7 @@ static uint64_t query_due_ns(const struct gw_recorder *r, const struct gw_open_s
 {
 	const uint64_t expected_ns = step->opened_ns + gw_min_u64(r->serving_ns + r->serving_ns / 4, BACKOFF_MAX_NS);
 
-	if (step->pool.verdict == GW_POOL_WAITS)
+	if (is_under_way(step))
 		return is_given_up(r, step) ? 0 : UINT64_MAX;
 	if (step->pool.verdict != GW_POOL_ABSTAINS)
 		return 0;
@@ -286,6 +312,8 @@ static void on_timer(void *recorder)
 	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++) {
 		if (r->pool)
 			gw_island_pool_judge_step(r->pool, &step->pool);
+		if (step->awaits_precisions)
+			follow_precisions(r, step);
 		due_ns = gw_min_u64(due_ns, query_due_ns(r, step));
 	}
 	if (now_ns >= gw_max_u64(due_ns, r->asked_ns + pace_ns(r)))

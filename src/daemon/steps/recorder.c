@@ -112,6 +112,7 @@ static void open_record(struct gw_recorder *r, const struct gw_head *head, struc
 		r->adapters[r->adapter_n++] = news.adapter->manifest;
 	} else {
 		r->newest = m->to;
+		step.awaits_precisions = r->publisher && r->publisher->next;
 	}
 	record = gw_step_log_add(r->log, name.adapter, name.version, m->created_ns);
 	record->figures[GW_STEP_PATCH_BYTES] = (double)m->object_bytes;

@@ -12,7 +12,9 @@ struct gw_open_step {
 	uint64_t opened_ns; /* by the loop's clock */
 	uint64_t handed_ns, published_ns;
 	uint64_t released_ns; /* when the trainer could go on, unless it waited for the fleet */
+	uint64_t finished_ns; /* when the last further precision was published */
 	uint64_t served_ns;
+	int awaits_precisions;
 	int is_asked;	/* The query that is under way covers it, and began after the pool's verdict. */
 	int is_settled; /* Nothing more is expected of the engines' hosts. */
 };

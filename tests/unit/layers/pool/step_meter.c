@@ -21,7 +21,7 @@ static struct gw_step_load publish(struct gw_step_meter *m, const char *adapter,
 {
 	const struct gw_step_name name = gw_step_name_of_adapter(adapter, version);
 
-	return gw_step_meter_end_step(m, &name, at_s * SECOND);
+	return gw_step_meter_end_step(m, &name, NAN, at_s * SECOND);
 }
 
 START_TEST(staleness_is_never_negative_and_ignores_other_runs)
@@ -83,6 +83,20 @@ START_TEST(a_wait_is_estimated_only_for_a_trainer_that_takes_turns)
 }
 END_TEST
 
+START_TEST(tokens_are_divided_by_the_step_unless_the_meter_began_within_it)
+{
+	struct gw_step_meter m = {0};
+
+	gw_step_meter_begin(&m, run, 0, SECOND);
+	gw_step_meter_add_tokens(&m, 600);
+	ck_assert_double_eq(
+		gw_step_meter_end_step(&m, &(struct gw_step_name){.version = 1}, 60, 3 * SECOND).tokens_per_s, 300);
+	gw_step_meter_add_tokens(&m, 600);
+	ck_assert_double_eq(
+		gw_step_meter_end_step(&m, &(struct gw_step_name){.version = 2}, 3, 5 * SECOND).tokens_per_s, 200);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("step_meter");
@@ -91,6 +105,7 @@ static Suite *suite(void)
 	tcase_add_test(t, staleness_is_never_negative_and_ignores_other_runs);
 	tcase_add_test(t, an_adapter_is_compared_with_its_own_newest_version);
 	tcase_add_test(t, a_wait_is_estimated_only_for_a_trainer_that_takes_turns);
+	tcase_add_test(t, tokens_are_divided_by_the_step_unless_the_meter_began_within_it);
 	suite_add_tcase(s, t);
 	return s;
 }
