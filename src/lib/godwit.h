@@ -418,7 +418,8 @@ uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
 uint64_t godwit_publisher_instance(const struct godwit_publisher *p);
 /* Returns the oldest complete step record that it has not returned before, as a JSON object (proto/HEALTH.md), or NULL. The
  * text lasts until the next call. It never blocks or fails. Only rank 0 gets records, of the versions that are published
- * after it has connected, and none from a daemon before 0.5.0. The newest 256 are kept. Since 0.5.0. */
+ * after it has connected, and none from a daemon before 0.5.0. The newest 256 are kept. Another thread may be in
+ * godwit_publisher_wait meanwhile. Since 0.5.0. */
 const char *godwit_publisher_step_record(struct godwit_publisher *p);
 /* Of the version at hand: run and version once begin is answered, the rest once end is. */
 const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p);

@@ -364,9 +364,11 @@ int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
 	claim_for_this_process(p);
 	if (p->is_outcome_with_parent)
 		return give_up_on_error(p, refuse_parents_outcome(p));
+	pthread_mutex_lock(&p->steps.sender_lock);
 	if (!p->version.is_outcome_ignored)
 		result = await_answers(p, timeout_ms);
 	gw_watcher_start(p);
+	pthread_mutex_unlock(&p->steps.sender_lock);
 	return result;
 }
 
@@ -602,8 +604,11 @@ const char *godwit_publisher_step_record(struct godwit_publisher *p)
 	/* The records are the parent's, and so is the connection. */
 	if (p->fork_generation != gw_put_fork_generation())
 		return NULL;
-	if (!gw_watcher_is_running(p) || gw_watcher_is_done(p))
-		gw_sender_receive_steps(p);
+	if (!pthread_mutex_trylock(&p->steps.sender_lock)) {
+		if (!gw_watcher_is_running(p) || gw_watcher_is_done(p))
+			gw_sender_receive_steps(p);
+		pthread_mutex_unlock(&p->steps.sender_lock);
+	}
 	return gw_put_steps_take(&p->steps);
 }
 

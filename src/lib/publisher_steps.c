@@ -5,6 +5,7 @@
 
 void gw_put_steps_init(struct gw_put_steps *s)
 {
+	s->sender_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
 	s->lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
 	s->added = s->removed = 0;
 }

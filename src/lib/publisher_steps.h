@@ -12,7 +12,10 @@
 enum { GW_PUT_STEPS_MAX = 256, GW_PUT_STEP_BYTES = 1024 + 1 };
 
 struct gw_put_steps {
-	pthread_mutex_t lock;
+	/* A hook may wait for a version on one thread, and ask for records on another. Whichever of the two has this
+	 * may use the sender, and the second does not wait for it. */
+	pthread_mutex_t sender_lock;
+	pthread_mutex_t lock; /* of the ring */
 	uint64_t added, removed;
 	char ring[GW_PUT_STEPS_MAX][GW_PUT_STEP_BYTES];
 	char taken[GW_PUT_STEP_BYTES];

@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -275,8 +276,10 @@ def without_a_pool_a_remote_trainer_gets_each_record_once() -> None:
         with godwit.Publisher("run", daemon=host.sockets) as later:
             with later.version(wait=False, background=True) as version:
                 version.put_all(weights.step())
-            record, = await_records(fleet, later, 1)
-            assert record["version"] == later.wait().version == 43 and record["update_wait_s"] < record["encode_s"], record
+            with ThreadPoolExecutor() as threads:  # Hooks wait like this while training goes on.
+                outcome = threads.submit(later.wait)
+                record, = await_records(fleet, later, 1)
+            assert record["version"] == outcome.result().version == 43 and record["update_wait_s"] < record["encode_s"], record
 
 
 def the_pool_may_be_on_another_host() -> None:

@@ -255,6 +255,7 @@ class Publisher:
         """The complete step records that it has not returned before, oldest first. It never blocks or raises.
 
         A version's record is complete a moment after the fleet serves it. Only rank 0 gets any. proto/HEALTH.md has the members.
+        Another thread may be in wait() meanwhile.
         """
         records, self._records_at_close = self._records_at_close, []
         take = getattr(self._lib, "godwit_publisher_step_record", None)
