@@ -107,7 +107,7 @@ class Pooled(Fleet):
     def the_trainer_waits_for_all_precisions(self, record: Json) -> None:
         further = self.trainer.json("ledger", "--policy", "p.fp8", "--host", "trainer", "--version", record["version"])["versions"][0]
         later_s = (further["published_ns"] - record["published_ns"]) / 1e9
-        assert record["served_s"] + 1e-5 > record["update_wait_s"] > record["encode_s"] + later_s > record["encode_s"], (record, further)
+        assert record["served_s"] + 1e-5 > record["update_wait_s"] > record["encode_s"] + later_s and later_s > 0, (record, further)
 
     def a_step_has_all_its_times(self) -> None:
         self.finish(self.send(), self.send(precision="bf16"), self.send(stream=True))
