@@ -30,6 +30,7 @@ from contextlib import contextmanager
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from unittest import TestCase, mock
+from urllib.error import HTTPError
 
 import torch
 import wandb
@@ -403,6 +404,11 @@ def late_and_odd_records(_fleet):
         with mock.patch.object(_step_records, "_FIRST_RECORD_S", 0.2):
             axis.finish(write)
         check(not rows, f"{rows}")
+
+    older_pool = mock.Mock(side_effect=HTTPError("", 403, "Forbidden", {}, None))
+    polled = PolledRecords(older_pool, 0.01)
+    wait_for("the polls end", 60, lambda: not polled._thread.is_alive())
+    check(older_pool.call_count == 1 and polled.take_rest(bool) == [], "a pool without the route was asked again")
 
 
 def run_case(word):
