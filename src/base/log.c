@@ -16,6 +16,7 @@ enum { PAIRS_MAX = 16, LINE_BYTES = 4096, VALUES_BYTES = 3200 };
 static _Atomic enum gw_log_level limit = GW_LOG_INFO;
 static _Atomic enum gw_log_form form = GW_LOG_TEXT;
 static const char *_Atomic process;
+static _Atomic int shows_times;
 static void (*_Atomic diverted)(const char *line, size_t n);
 
 /* Cut rather than allocated for: logging must work when memory is gone. */
@@ -75,18 +76,43 @@ static void put_pair(struct line *l, const char *key, const char *value)
 	put(l, quote);
 }
 
+/* In UTC. gmtime_r() takes a lock and may read files, which the handler of a crash must not do. */
+static void put_time(struct line *l, const struct timespec *now)
+{
+	static const int month_days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+	const int second = (int)(now->tv_sec % 86400);
+	int day = (int)(now->tv_sec / 86400), year = 1970, month = 0;
+	char text[80];
+
+	for (;;) {
+		const int is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+		const int days = month_days[month] + (month == 1 && is_leap);
+
+		if (day < days)
+			break;
+		day -= days;
+		month = (month + 1) % 12;
+		year += month == 0;
+	}
+	(void)snprintf(text, sizeof text, "%d-%02d-%02dT%02d:%02d:%02d.%03dZ ", year, month + 1, day + 1, second / 3600,
+		       second / 60 % 60, second % 60, (int)(now->tv_nsec / 1000000));
+	put(l, text);
+}
+
 static void start(struct line *l, const struct gw_log_event *e)
 {
 	const char *who = process;
 	struct timespec now = {0};
 
+	(void)timespec_get(&now, TIME_UTC);
 	if (!l->json) {
 		l->n = (size_t)snprintf(l->text, sizeof l->text, "<%d>%.32s%s", (int)e->level, who ? who : "",
 					who ? ": " : "");
+		if (shows_times)
+			put_time(l, &now);
 		put(l, e->text);
 		return;
 	}
-	(void)timespec_get(&now, TIME_UTC);
 	l->n = (size_t)snprintf(l->text, sizeof l->text, "{\"time_ns\":%lld,\"level\":%d",
 				now.tv_sec * 1000000000ll + now.tv_nsec, (int)e->level);
 	if (who)
@@ -120,6 +146,11 @@ void gw_log_setup(enum gw_log_level max, enum gw_log_form f, const char *who)
 	limit = max;
 	form = f;
 	process = who;
+}
+
+void gw_log_show_times(void)
+{
+	shows_times = 1;
 }
 
 void gw_log_output(void (*output)(const char *line, size_t n))

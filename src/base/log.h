@@ -42,6 +42,8 @@ struct gw_log_event {
 /* INFO and TEXT until it is called. `who` names the process in each line ("godwitd"), may be NULL, and is not copied.
  */
 void gw_log_setup(enum gw_log_level max, enum gw_log_form form, const char *who);
+/* Begins each message of the text form with the time, for a file to which no journal adds it. */
+void gw_log_show_times(void);
 /* Whole lines go to this function instead of standard error, until it is NULL again. */
 void gw_log_output(void (*output)(const char *line, size_t n));
 int gw_log_enabled(enum gw_log_level level);

@@ -600,6 +600,8 @@ int main(int argc, char **argv)
 
 	gw_private_process(); /* it will hold keys */
 	gw_log_setup(GW_LOG_INFO, GW_LOG_TEXT, "godwitd");
+	if (getenv("GODWIT_LOG_FILE"))
+		gw_log_show_times();
 	gw_crash_catch();
 	h.fs = gw_fs_os();
 	if (err) {

@@ -4,8 +4,11 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
+import time
+from datetime import datetime
 from pathlib import Path
 
 from harness import BUILD, Host, User, apart, main, standalone_host, wait_for
@@ -14,6 +17,7 @@ from harness.serving import begin, says, serving
 
 PUBLISH = ("up", "--publish", "tiny", "--advertise", "127.0.0.1")
 ROTATED_AT_BYTES = 16 << 20
+BEGAN = time.time()
 
 
 def whole(log: Path) -> str:
@@ -37,6 +41,8 @@ def it_follows_across_rotation_and_restarts() -> None:
         wait_for("every line is printed once", 60, lambda: seen.read_text() == whole(log))
         assert follower.poll() is None and whole(log).count("event=ready") == 3
         assert user.run("logs") == whole(log)
+        times = [datetime.fromisoformat(text).timestamp() for text in re.findall(r"^<5>godwitd: (\S+) ready", whole(log), re.M)]
+        assert len(times) == 3 and BEGAN < times[0] < times[1] < times[2] < time.time(), times
         lines, current = whole(log).splitlines(keepends=True), log.read_text().count("\n")
         for count in 0, 1, current, current + 1, current + 200, len(lines) + 1:
             assert user.run("logs", "-n", count) == "".join(lines[max(0, len(lines) - count):]), count

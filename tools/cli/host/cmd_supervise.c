@@ -60,6 +60,7 @@ static void reopen_log(struct supervisor *s)
 	if (!host_open(&h, s->a, s->name) && !daemon_open_log(&h, &fd))
 		take_over(fd, STDERR_FILENO);
 	gw_log_setup(GW_LOG_WARN, strcmp(h.cfg.log_form, "json") ? GW_LOG_TEXT : GW_LOG_JSON, "godwit");
+	gw_log_show_times();
 	host_close(&h);
 }
 
