@@ -8,13 +8,21 @@
 #include "base/num.h"
 #include "report/record.h"
 
-void gw_step_log_follow_run(struct gw_step_log *log, const uint8_t run[GW_RUN_BYTES])
+void gw_step_log_follow_run(struct gw_step_log *log, const uint8_t run[GW_RUN_BYTES], const char *name)
 {
 	if (!memcmp(log->run, run, sizeof log->run))
 		return;
+	if (!name || strcmp(name, log->run_name) != 0)
+		log->n = 0;
 	memcpy(log->run, run, sizeof log->run);
-	log->run_name[0] = 0;
-	log->n = 0;
+	(void)snprintf(log->run_name, sizeof log->run_name, "%s", name ? name : "");
+	for (size_t i = 0; i < log->n; i++)
+		log->v[i].is_complete = 1;
+}
+
+int gw_step_is_inherited(const struct gw_step_log *log, const struct gw_step_record *record)
+{
+	return memcmp(record->run, log->run, sizeof log->run) != 0;
 }
 
 /* --- merging --- */
@@ -60,20 +68,27 @@ static void merge_smallest_pair(struct gw_step_log *log)
 
 /* --- adding --- */
 
+/* A version of the model takes the records of the adapters that followed it along. */
 static void drop_abandoned(struct gw_step_log *log, const char *adapter, uint64_t version)
 {
 	size_t kept = 0;
 
-	for (size_t i = 0; i < log->n; i++)
-		if (log->v[i].version < version || strcmp(log->v[i].adapter, adapter) != 0)
+	for (size_t i = 0; i < log->n; i++) {
+		const int is_abandoned = log->v[i].version >= version && !strcmp(log->v[i].adapter, adapter);
+
+		if (is_abandoned && !adapter[0])
+			break;
+		if (!is_abandoned)
 			log->v[kept++] = log->v[i];
+	}
 	log->n = kept;
 }
 
 struct gw_step_record *gw_step_log_add(struct gw_step_log *log, const char *adapter, uint64_t version,
 				       uint64_t published_ns)
 {
-	const uint64_t previous_ns = log->n ? log->v[log->n - 1].published_ns : 0;
+	const struct gw_step_record *last = log->n ? &log->v[log->n - 1] : NULL;
+	const uint64_t previous_ns = last && !gw_step_is_inherited(log, last) ? last->published_ns : 0;
 	struct gw_step_record *r;
 
 	drop_abandoned(log, adapter, version);
@@ -83,6 +98,7 @@ struct gw_step_record *gw_step_log_add(struct gw_step_log *log, const char *adap
 	r = &log->v[log->n++];
 	*r = (struct gw_step_record){
 		.version = version, .published_ns = published_ns, .serial = log->last_serial, .steps = 1};
+	memcpy(r->run, log->run, sizeof r->run);
 	(void)snprintf(r->adapter, sizeof r->adapter, "%s", adapter);
 	for (size_t i = 0; i < GW_STEP_FIGURES; i++)
 		r->figures[i] = NAN;
@@ -112,7 +128,7 @@ const struct gw_step_record *gw_step_log_find(const struct gw_step_log *log, con
 const struct gw_step_record *gw_step_log_newest_of_model(const struct gw_step_log *log)
 {
 	for (size_t i = log->n; i-- > 0;)
-		if (!log->v[i].adapter[0])
+		if (!log->v[i].adapter[0] && !gw_step_is_inherited(log, &log->v[i]))
 			return &log->v[i];
 	return NULL;
 }

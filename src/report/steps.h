@@ -1,5 +1,6 @@
 /*
  * The step records of one run (proto/HEALTH.md, "Step records"): one for each version that the trainer has published.
+ * A rewind gives the run a new ID, and the records of the versions that led to it stay under their own.
  *
  * A log has a fixed size. When it is full, two neighbours among its older records are merged, so that it always covers
  * the whole run. A zeroed log is empty.
@@ -51,6 +52,7 @@ enum gw_step_figure {
 };
 
 struct gw_step_record {
+	uint8_t run[GW_RUN_BYTES];
 	uint64_t version, published_ns;
 	/* It is published_ns unless the clock has been set back, so a record that is made again has the same. */
 	uint64_t serial;
@@ -77,13 +79,14 @@ struct gw_step_logs {
 
 /* --- steps.c --- */
 
-/* Empties the log unless it is of that run. */
-void gw_step_log_follow_run(struct gw_step_log *log, const uint8_t run[GW_RUN_BYTES]);
-/* Appends an incomplete record, and returns it. Other records may move. If an adapter's number has gone back, the
- * records of its abandoned versions are dropped. */
+/* A new ID empties the log, unless the run has the same name as before. `name` is NULL if it is not known. */
+void gw_step_log_follow_run(struct gw_step_log *log, const uint8_t run[GW_RUN_BYTES], const char *name);
+int gw_step_is_inherited(const struct gw_step_log *log, const struct gw_step_record *record);
+/* Appends an incomplete record, and returns it. Other records may move. If the number has gone back, the records of
+ * the abandoned versions are dropped. */
 struct gw_step_record *gw_step_log_add(struct gw_step_log *log, const char *adapter, uint64_t version,
 				       uint64_t published_ns);
-/* These return NULL if there is none. The first two find no merged record. */
+/* These return NULL if there is none. The first two find no merged record, and the third no inherited one. */
 struct gw_step_record *gw_step_log_at(struct gw_step_log *log, uint64_t serial);
 const struct gw_step_record *gw_step_log_find(const struct gw_step_log *log, const char *adapter, uint64_t version);
 const struct gw_step_record *gw_step_log_newest_of_model(const struct gw_step_log *log);
@@ -109,7 +112,7 @@ int gw_step_logs_read(struct gw_step_logs *logs, const uint8_t *p, size_t n);
 /* --- steps_json.c --- */
 
 /* One record takes less than GW_STEP_JSON_MAX bytes. */
-void gw_step_record_json(const struct gw_step_log *log, const struct gw_step_record *record, struct gw_wr *w);
+void gw_step_record_json(const struct gw_step_record *record, struct gw_wr *w);
 /* Writes the document with the records whose version is at least `from`. */
 void gw_step_log_json(const struct gw_step_log *log, uint64_t from, struct gw_wr *w);
 

@@ -47,10 +47,10 @@ static void put_name(struct gw_wr *w, const char *key, const char *name)
 		gw_out(w, key, "null");
 }
 
-void gw_step_record_json(const struct gw_step_log *log, const struct gw_step_record *record, struct gw_wr *w)
+void gw_step_record_json(const struct gw_step_record *record, struct gw_wr *w)
 {
 	gw_out(w, NULL, "{");
-	gw_out_run(w, log->run);
+	gw_out_run(w, record->run);
 	gw_out_u64(w, "version", record->version);
 	put_name(w, "adapter", record->adapter);
 	gw_out_u64(w, "steps", record->steps);
@@ -75,7 +75,7 @@ void gw_step_log_json(const struct gw_step_log *log, uint64_t from, struct gw_wr
 	gw_out(w, "steps", "[");
 	for (size_t i = 0; i < log->n; i++)
 		if (log->v[i].version >= from)
-			gw_step_record_json(log, &log->v[i], w);
+			gw_step_record_json(&log->v[i], w);
 	gw_out_end(w, "]}");
 }
 

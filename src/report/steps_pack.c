@@ -5,8 +5,9 @@
  * A log is the byte 2, the run (16 bytes), the text run_name, last_serial and the number of figures. Its records
  * follow, newest first. Each has:
  *
- * - a byte of flags: 1 if it is complete, and 2 if its adapter differs from that of the later record;
- * - the text adapter, if that differs;
+ * - a byte of flags: 1 if it is complete, 2 if its adapter differs from that of the later record, and 4 if its run
+ * does;
+ * - the text adapter and the run, if they differ;
  * - version and steps;
  * - the later record's serial (for the newest, last_serial + 1) less its own;
  * - its serial less published_ns;
@@ -23,8 +24,8 @@
 #include "report/steps.h"
 
 enum { LOG_MARK = 2 }; /* A packed ledger begins with 0 or 1. */
-enum { IS_COMPLETE = 1, HAS_NAME = 2, SUM_BYTES = 8 };
-enum { RECORD_MAX = 3 + GW_ADAPTER_NAME_MAX + 10 * (5 + GW_STEP_FIGURES) };
+enum { IS_COMPLETE = 1, HAS_NAME = 2, HAS_RUN = 4, SUM_BYTES = 8 };
+enum { RECORD_MAX = 3 + GW_ADAPTER_NAME_MAX + GW_RUN_BYTES + 10 * (5 + GW_STEP_FIGURES) };
 #define CODE_MAX (UINT64_C(1) << 53)
 
 static const char magic[] = "GWSTEP1\n";
@@ -40,10 +41,13 @@ static double scale_of(enum gw_step_figure figure)
 static void pack_record(const struct gw_step_record *r, const struct gw_step_record *later, struct gw_wr *w)
 {
 	const int has_name = strcmp(r->adapter, later->adapter) != 0;
+	const int has_run = memcmp(r->run, later->run, sizeof r->run) != 0;
 
-	gw_wr_u8(w, (uint8_t)(r->is_complete * IS_COMPLETE | has_name * HAS_NAME));
+	gw_wr_u8(w, (uint8_t)(r->is_complete * IS_COMPLETE | has_name * HAS_NAME | has_run * HAS_RUN));
 	if (has_name)
 		gw_text_pack(w, gw_text_of(r->adapter));
+	if (has_run)
+		gw_wr_bytes(w, r->run, sizeof r->run);
 	gw_wr_varint(w, r->version);
 	gw_wr_varint(w, r->steps);
 	gw_wr_varint(w, later->serial - r->serial);
@@ -57,8 +61,10 @@ static void pack_record(const struct gw_step_record *r, const struct gw_step_rec
 
 void gw_step_log_pack(const struct gw_step_log *log, struct gw_wr *w)
 {
-	const struct gw_step_record end = {.serial = log->last_serial + 1}, *later = &end;
+	struct gw_step_record end = {.serial = log->last_serial + 1};
+	const struct gw_step_record *later = &end;
 
+	memcpy(end.run, log->run, sizeof end.run);
 	gw_wr_u8(w, LOG_MARK);
 	gw_wr_bytes(w, log->run, sizeof log->run);
 	gw_text_pack(w, gw_text_of(log->run_name));
@@ -88,6 +94,8 @@ static void unpack_record(struct gw_rd *r, uint64_t figures, struct gw_step_reco
 	record->is_complete = (flags & IS_COMPLETE) != 0;
 	if (flags & HAS_NAME)
 		unpack_name(r, record->adapter, sizeof record->adapter);
+	if (flags & HAS_RUN)
+		gw_rd_copy(r, record->run, sizeof record->run);
 	record->version = gw_rd_varint(r);
 	record->steps = gw_rd_varint(r);
 	gap = gw_rd_varint(r);
@@ -121,6 +129,7 @@ int gw_step_log_unpack(struct gw_step_log *log, struct gw_bytes packed)
 	log->last_serial = gw_rd_varint(&r);
 	figures = gw_rd_varint(&r);
 	record.serial = log->last_serial + 1;
+	memcpy(record.run, log->run, sizeof record.run);
 	while (!r.err && gw_rd_left(&r) && first) {
 		unpack_record(&r, figures, &record);
 		log->v[--first] = record;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -39,7 +40,8 @@ def read() -> list[Json] | None:
 
 def fault_of(document: Json) -> str | None:
     steps = document["steps"]
-    if any(step["run"] != document["run"] for step in steps):
+    runs = [run for run, _ in itertools.groupby(step["run"] for step in steps)]
+    if len(runs) != len(set(runs)) or document["run"] in runs[:-1]:
         return "mix runs"
     for adapter in {step["adapter"] for step in steps}:
         if (versions := [step["version"] for step in steps if step["adapter"] == adapter]) != sorted(set(versions)):
@@ -84,6 +86,8 @@ def check_step(before: Json, step: Json, newest: int, exchanges: list[Exchange])
     """Returns how many rollouts have certainly ended in that step. Others may have, without a reply that the test has kept."""
     offset_s = time.time() - time.monotonic()
     began, ended = (record["published_ns"] / 1e9 - offset_s for record in (before, step))
+    # A rewind may have dropped a record in between before the test saw it. So much at least lies between two publications.
+    began = max(began, ended - (step["step_s"] - step["served_s"] - (before["encode_s"] or 0)))
     rollouts = [exchange for exchange in exchanges if exchange.host == POOL and exchange.exact is None
                 and exchange.run == shared_part(step["run"])]
     certain = [exchange for exchange in rollouts if began + OPENING_S < exchange.sent and exchange.received < ended]
@@ -105,14 +109,9 @@ def check(seen: Seen, fleet: PlannedFleet, record: Record, exchanges: list[Excha
             raise Failed(f"the test has published no such version: {step}")
         if (step["staleness_max"] or 0) > most_behind:
             raise Failed(f"no weights were that old: {step}")
-        if before and before["run"] == step["run"] and not was_disturbed and is_next(before, step):
+        if before and before["run"] == step["run"] and not was_disturbed and None not in (step["step_s"], step["served_s"]):
             certain += check_step(before, step, newest, exchanges)
         before, newest = step, newest if step["adapter"] else step["version"]
     if seen.changed and not was_disturbed:
         raise Failed(f"a complete step record has changed: {seen.changed[0]}")
     return f"{len(seen.records)} step records that cover {certain} rollouts"
-
-
-def is_next(before: Json, step: Json) -> bool:
-    """A record may have been dropped by a rewind before the test saw it."""
-    return step["step_s"] is not None and abs((step["published_ns"] - before["published_ns"]) / 1e9 - step["step_s"]) < 1e-3

@@ -118,7 +118,7 @@ class Pooled(Fleet):
         assert all(record[name] is not None for name in TIMES) and began < record["published_ns"] / 1e9 < time.time(), record
         assert 0 < record["encode_s"] <= record["served_s"] <= time.time() - began, record
         assert record["encode_s"] <= record["update_wait_s"] and abs(record["update_wait_s"] - record["served_s"]) < 1e-5, record
-        assert 0 < record["rollout_wait_s"] < record["step_s"], record
+        assert 0 < record["rollout_wait_s"] and record["rollout_wait_s"] + record["update_wait_s"] < record["step_s"], record
         entry, = self.trainer.json("ledger", "--version", 1)["versions"]
         assert (record["published_ns"], record["patch_bytes"]) == (entry["published_ns"], entry["patch_bytes"]), (record, entry)
         assert abs(1000 * record["pause_s"] - entry["pause_ms"]["max"]) < 0.002, (record, entry)
@@ -147,6 +147,28 @@ class Pooled(Fleet):
         self.wait("the records have the tokens", 60, lambda: self.update() and generated() > 1990, every=1)
         assert generated() < 2100, self.steps()
 
+    def a_slow_update_is_part_of_its_own_step(self) -> None:
+        """The commit waits for a request that needs one version."""
+        slow = self.begin_slow_rollout(accept="span=single", stream=True)
+        with ThreadPoolExecutor() as threads:
+            update = threads.submit(self.update)
+            self.wait("the version is published", 60, lambda: self.steps()["steps"][-1]["version"] == self.version and
+                      not self.steps()["steps"][-1]["complete"])
+            time.sleep(1)
+            self.finish(slow)
+        record, following = update.result(), self.update()
+        assert 1 < record["update_wait_s"] <= record["step_s"], record
+        since_s = (following["published_ns"] - record["published_ns"]) / 1e9
+        assert following["step_s"] - following["update_wait_s"] < since_s - 1, (record, following)
+
+    def a_request_that_is_given_up_is_no_rollout(self) -> None:
+        left = self.begin_slow_rollout(stream=True)
+        self.wait("its reply has begun", 60, left.has_reply)
+        left.leave()
+        self.wait("the pool has noticed", 60, lambda: not self.metric("in_flight"))
+        self.finish(self.send())
+        assert staleness(self.update()) == (1, 0, 0)
+
     def the_ledger_has_both_precisions(self) -> None:
         documents = self.trainer.json("ledger"), self.fp8.json("ledger"), self.fp8.get("/ledger.json").json()
         for document in documents:
@@ -168,6 +190,7 @@ class Pooled(Fleet):
             for a, b in zip(own["steps"], other["steps"]):
                 assert all(a[name] == b[name] or abs(a[name] - b[name]) < 1e-3 for name in a), (a, b)
         lines = self.fp8.call("ledger", "--steps").splitlines()
+        assert "all precisions" in self.trainer.command("ledger", "--steps", "--policy", "p.fp8", ok=(2,)).stderr
         assert max(map(len, lines)) <= 100 and lines[3].split()[:4] == [str(self.version), "4", "1.00", "2"], lines
 
     def an_evaluation_is_no_stale_rollout(self) -> None:
@@ -194,18 +217,19 @@ class Pooled(Fleet):
         assert [record["version"] for record in self.steps()["steps"]] == list(range(self.version + 1))
         self.wait_ready(2)
 
-    def a_rewind_begins_a_new_log(self) -> None:
+    def a_rewind_keeps_only_the_records_that_led_to_it(self) -> None:
         old_run, slow = self.steps()["run"], self.begin_slow_rollout()
-        self.version = 0
-        self.trainer.call("seed", "publish", self.checkpoint(0), "--version", 0, "--rewind")
+        self.version = 2
+        self.trainer.call("seed", "publish", self.checkpoint(2), "--version", 2, "--rewind")
         self.scripted[self.fp8].tell("holds 0")
         slow.reply()
         self.newest_record()
         self.finish(self.send())
         assert staleness(self.update()) == (1, 0, 0)
         document = self.steps()
-        assert document["run"] != old_run and {record["run"] for record in document["steps"]} == {document["run"]}, document
-        assert [(record["version"], record["step_s"] is None) for record in document["steps"]] == [(0, True), (1, False)]
+        assert document["run"] != old_run, document
+        assert [(record["version"], record["run"], record["step_s"] is None) for record in document["steps"]] == [
+            (0, old_run, True), (1, old_run, False), (2, document["run"], True), (3, document["run"], False)], document
 
     def a_dead_island_holds_no_record_up(self) -> None:
         self.kill_island(self.fp8)
@@ -244,7 +268,8 @@ def with_a_pool() -> None:
     with Pooled() as s:
         in_order(s.a_step_has_all_its_times, s.a_rollout_across_two_versions_has_a_staleness_of_two, s.the_ledger_has_both_precisions,
                  s.every_host_shows_the_same_records, s.tokens_are_those_of_all_islands, s.an_evaluation_is_no_stale_rollout,
-                 s.records_outlast_the_daemon, s.a_rewind_begins_a_new_log, s.adapters_have_records_too,
+                 s.a_slow_update_is_part_of_its_own_step, s.a_request_that_is_given_up_is_no_rollout,
+                 s.records_outlast_the_daemon, s.a_rewind_keeps_only_the_records_that_led_to_it, s.adapters_have_records_too,
                  s.a_dead_island_holds_no_record_up, s.a_precision_without_islands_holds_the_trainer_up)
 
 

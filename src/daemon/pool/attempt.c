@@ -87,6 +87,7 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 		return 0;
 	}
 	p->routed.may_recall = 0;
+	p->rollout.is_whole = is_whole;
 	if (p->lists_models && !c->begun)
 		gw_pool_note_models(gw_island_pool_of(c), r);
 	if (!c->begun)

@@ -79,6 +79,7 @@ struct gw_pool_continuation {
 /* Of pool_steps.c. */
 struct gw_pool_rollout {
 	int is_running, has_origin;
+	int is_whole; /* All of its reply has come. */
 	struct gw_rollout_origin origin;
 };
 

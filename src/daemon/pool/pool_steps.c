@@ -25,7 +25,7 @@ void gw_island_pool_begin_steps(struct gw_island_pool *pool, const struct gw_ste
 	for (size_t i = 0; i < log->n; i++) {
 		const struct gw_step_name name = name_of(&log->v[i]);
 
-		if (name.adapter[0])
+		if (name.adapter[0] && !gw_step_is_inherited(log, &log->v[i]))
 			gw_step_meter_note_newest(&pool->steps.meter, &name);
 	}
 	pool->steps.watched_n = 0;
@@ -136,7 +136,8 @@ void gw_pool_rollout_end(struct gw_pool_request *p)
 		return;
 	p->rollout.is_running = 0;
 	count_running(pool, -1);
-	if (!p->rollout.has_origin)
+	/* An aborted one counts, because trainers keep its tokens and continue from them. */
+	if (!p->rollout.has_origin || !p->rollout.is_whole)
 		return;
 	pthread_mutex_lock(&pool->lock);
 	gw_step_meter_add_rollout(&pool->steps.meter, &p->rollout.origin);

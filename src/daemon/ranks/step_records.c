@@ -35,7 +35,7 @@ void gw_connection_send_steps(struct gw_rank_connection *c)
 		struct gw_wr json;
 
 		gw_wr_init(&json, GW_STEP_JSON_MAX);
-		gw_step_record_json(log_of(c), record, &json);
+		gw_step_record_json(record, &json);
 		m.u.pub_step.json = (struct gw_text){(const char *)json.p, json.n};
 		if (!json.err) {
 			gw_connection_send(c, &m, -1);

@@ -50,6 +50,13 @@ static void set_duration(struct gw_step_record *record, enum gw_step_figure figu
 		record->figures[figure] = (double)ns / 1e9;
 }
 
+static uint64_t find_end_of_wait(const struct gw_open_step *step)
+{
+	if (!step->pool.awaited_ns)
+		return step->released_ns;
+	return gw_max_u64(step->released_ns, step->served_ns ? step->served_ns : gw_clock_wall_ns());
+}
+
 /* The trainer is held up until it is released, and again while an update call waits for the islands. */
 static void set_trainer_figures(struct gw_step_record *record, const struct gw_open_step *step)
 {
@@ -67,8 +74,7 @@ static void set_trainer_figures(struct gw_step_record *record, const struct gw_o
 	figures[GW_STEP_UPDATE_WAIT_S] = seconds_between(step->handed_ns, released_ns);
 	if (step->pool.awaited_ns)
 		figures[GW_STEP_UPDATE_WAIT_S] +=
-			seconds_between(gw_max_u64(step->pool.awaited_ns, released_ns),
-					step->served_ns ? step->served_ns : gw_clock_wall_ns());
+			seconds_between(gw_max_u64(step->pool.awaited_ns, released_ns), find_end_of_wait(step));
 }
 
 static void take_delivery(struct gw_recorder *r, struct gw_open_step *step, const struct gw_delivery *d)
@@ -132,6 +138,25 @@ static int is_under_way(const struct gw_open_step *step)
 	return step->awaits_precisions || step->pool.verdict == GW_POOL_WAITS;
 }
 
+/* A step ends when the trainer can go on, so that its waits are parts of it. Until now it has been taken to last from
+ * one publication to the next. */
+static void end_with_trainer(struct gw_recorder *r, struct gw_step_record *record, const struct gw_open_step *step)
+{
+	const int follows_last = record > r->log->v && record[-1].serial == r->ended_serial;
+	const double began_s = follows_last ? r->ended_s : 0;
+	double *figures = record->figures, length_s;
+
+	r->ended_serial = record->serial;
+	r->ended_s = 0;
+	if (step->released_ns)
+		r->ended_s = (double)(int64_t)(find_end_of_wait(step) - record->published_ns) / 1e9;
+	length_s = figures[GW_STEP_STEP_S] + r->ended_s - began_s;
+	if (length_s > 0) { /* It may not be if the trainer has not awaited its own update call. */
+		figures[GW_STEP_TOKENS_PER_S] *= figures[GW_STEP_STEP_S] / length_s;
+		figures[GW_STEP_STEP_S] = length_s;
+	}
+}
+
 static void complete(struct gw_recorder *r, const struct gw_open_step *step)
 {
 	struct gw_step_record *record = gw_step_log_at(r->log, step->pool.serial);
@@ -139,6 +164,7 @@ static void complete(struct gw_recorder *r, const struct gw_open_step *step)
 	if (!record)
 		return;
 	set_trainer_figures(record, step);
+	end_with_trainer(r, record, step);
 	record->is_complete = 1;
 	if (step->served_ns)
 		r->serving_ns = step->served_ns - gw_min_u64(record->published_ns, step->served_ns);

@@ -140,7 +140,7 @@ static void begin_run(struct gw_recorder *r, const struct gw_head *head)
 	const struct gw_step_record *model;
 
 	gw_completion_stop(r);
-	gw_step_log_follow_run(r->log, head->run);
+	gw_step_log_follow_run(r->log, head->run, r->publisher ? gw_publisher_run_name(r->publisher) : NULL);
 	model = gw_step_log_newest_of_model(r->log);
 	if (model && model->version > head->newest) /* The state directory has been put back from a backup. */
 		r->log->n = 0;

@@ -38,8 +38,10 @@ struct gw_recorder {
 	size_t open_n;
 	struct gw_timer timer;
 	int is_asking;
-	uint64_t asked_ns;   /* when the last query began, by the loop's clock */
-	uint64_t serving_ns; /* how long the last version took from its publication until it was served */
+	uint64_t asked_ns;     /* when the last query began, by the loop's clock */
+	uint64_t serving_ns;   /* how long the last version took from its publication until it was served */
+	uint64_t ended_serial; /* of the record that was completed last, */
+	double ended_s;	       /* and how long after its publication the trainer went on, which may be negative */
 };
 
 /* --- completion.c --- */

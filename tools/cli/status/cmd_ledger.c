@@ -1,6 +1,7 @@
 /* `godwit ledger`: who served which version when, in how many ms, or why not (proto/HEALTH.md). */
 #include <time.h>
 
+#include "config/precisions.h"
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
@@ -235,10 +236,16 @@ static int run_steps(struct args *a, size_t last)
 	int err;
 
 	if (arg_flag(a, "version") || arg_flag(a, "host") || arg_flag(a, "all"))
-		return gw_diag_set(&a->why, GW_EINVAL, "--steps covers the whole fleet, so it takes none of --version, --host and --all");
+		return gw_diag_set(&a->why, GW_EINVAL, "--steps takes none of --version, --host and --all; --last N shows more records");
 	if ((err = survey(a, gw_steps_question(gw_text_of("")), 0, &doc)))
 		return err;
 	steps = json_object_get(doc, "steps");
+	if (!json_array_size(steps) && gw_precision_format_of(doc_text(doc, "policy"))) {
+		json_decref(doc);
+		return gw_diag_set(&a->why, GW_EINVAL, "step records cover all precisions, so name the policy without one");
+	}
+	if (!json_array_size(steps) && doc_text(doc, "run")[0])
+		a->exit_code = EXIT_PARTIAL;
 	while (json_array_size(steps) > last && (arg_flag(a, "last") || !arg_flag(a, "json")))
 		(void)json_array_remove(steps, 0);
 	if (arg_flag(a, "json"))

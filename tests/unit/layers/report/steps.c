@@ -22,7 +22,7 @@ static void fill(uint64_t versions)
 						      260,  8192, 1,   1, 2e6, 1000, 1000};
 
 	steps = (struct gw_step_log){.policy = "p"};
-	gw_step_log_follow_run(&steps, run);
+	gw_step_log_follow_run(&steps, run, "job");
 	for (uint64_t version = 1; version <= versions; version++) {
 		struct gw_step_record *r = gw_step_log_add(&steps, "", version, EPOCH + version * 260 * SECOND);
 
@@ -91,11 +91,30 @@ START_TEST(a_cursor_outlasts_a_clock_that_goes_back_and_a_new_run)
 	r->is_complete = 1;
 	ck_assert_ptr_eq(gw_step_log_next(&steps, cursor), r);
 	cursor = r->serial;
-	gw_step_log_follow_run(&steps, other_run);
+	gw_step_log_follow_run(&steps, other_run, "another job");
 	r = gw_step_log_add(&steps, "", 0, EPOCH);
 	r->is_complete = 1;
 	ck_assert(steps.n == 1 && gw_step_log_next(&steps, cursor) == r);
 	ck_assert_double_eq(gw_step_log_add(&steps, "", 1, EPOCH + SECOND)->figures[GW_STEP_STEP_S], 1);
+}
+END_TEST
+
+START_TEST(a_rewind_keeps_the_records_that_led_to_it)
+{
+	static struct gw_step_log read;
+	struct gw_wr w;
+
+	fill(5);
+	(void)gw_step_log_add(&steps, "a", 0, EPOCH + 2000 * SECOND);
+	gw_step_log_follow_run(&steps, other_run, "job");
+	ck_assert(!gw_step_log_newest_of_model(&steps));
+	ck_assert(isnan(gw_step_log_add(&steps, "", 3, EPOCH + 3000 * SECOND)->figures[GW_STEP_STEP_S]));
+	gw_wr_init(&w, 1 << 16);
+	gw_step_log_pack(&steps, &w);
+	ck_assert(gw_step_log_unpack(&read, (struct gw_bytes){w.p, w.n}) && read.n == 3);
+	for (size_t i = 0; i < read.n; i++)
+		ck_assert(read.v[i].version == i + 1 && !memcmp(read.v[i].run, i < 2 ? run : other_run, GW_RUN_BYTES));
+	gw_wr_free(&w);
 }
 END_TEST
 
@@ -236,6 +255,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_long_run_is_covered_evenly_and_fits_an_answer);
 	tcase_add_test(t, merged_staleness_is_that_of_all_rollouts);
 	tcase_add_test(t, a_cursor_outlasts_a_clock_that_goes_back_and_a_new_run);
+	tcase_add_test(t, a_rewind_keeps_the_records_that_led_to_it);
 	tcase_add_test(t, an_adapter_that_goes_back_loses_only_its_own_records);
 	tcase_add_test(t, the_publishers_log_is_shown_beside_other_pools);
 	tcase_add_test(t, a_file_is_whole_or_refused);
