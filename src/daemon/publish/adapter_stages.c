@@ -176,6 +176,8 @@ static int find_matrix(const void *ctx, const char *name, uint64_t shape[2])
 		t = gw_patch_find(base->patches[i].pt, name);
 	if (!t || t->kind == GW_TENSOR_REMOVED || t->rank != 2 || !gw_dtype_is_float(t->dtype))
 		return 0;
+	if (t->shape[1] == 1) /* bitsandbytes packs a matrix into one column, which may have a float dtype. */
+		return 0;
 	memcpy(shape, t->shape, 2 * sizeof *shape);
 	return 1;
 }
