@@ -1,5 +1,6 @@
 #include "pool/demand.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -16,8 +17,14 @@
 #define WINDOW_MAX 2.0	/* beyond three steps, if none ends */
 #define BACKLOG_WATCH 0.1
 
-static void set_wanted(struct gw_demand *d, uint32_t wanted, const char *reason)
+/* The reason stays until the number is next decided, so it must remain true for that long. */
+static void set_wanted(struct gw_demand *d, uint32_t wanted, const char *reason, ...)
+	__attribute__((format(printf, 3, 4)));
+
+static void set_wanted(struct gw_demand *d, uint32_t wanted, const char *reason, ...)
 {
+	va_list ap;
+
 	if (wanted <= d->ready) {
 		d->raised_at = 0;
 	} else if (d->wanted <= d->ready) {
@@ -25,7 +32,9 @@ static void set_wanted(struct gw_demand *d, uint32_t wanted, const char *reason)
 		d->ready_when_raised = d->ready;
 	}
 	d->wanted = wanted;
-	(void)snprintf(d->reason, sizeof d->reason, "%s", reason);
+	va_start(ap, reason);
+	(void)vsnprintf(d->reason, sizeof d->reason, reason, ap);
+	va_end(ap);
 	d->period_at = d->now_s;
 	d->period_need = 0;
 }
@@ -35,7 +44,7 @@ void gw_demand_init(struct gw_demand *d, double minute_s)
 	*d = (struct gw_demand){
 		.now_s = 1, .minute_s = minute_s, .start_s = 10 * minute_s, .trainer_islands = TRAINER_ISLANDS};
 	gw_sizing_init(&d->sizing);
-	set_wanted(d, 0, "nothing has run yet");
+	set_wanted(d, 0, "the pool has just started, and is looking for its islands");
 }
 
 void gw_demand_restore(struct gw_demand *d, uint32_t wanted, double start_s)
@@ -45,15 +54,20 @@ void gw_demand_restore(struct gw_demand *d, uint32_t wanted, double start_s)
 		d->start_s = gw_max_double(d->minute_s, start_s);
 	if (!wanted)
 		return;
-	set_wanted(d, wanted, "so many were wanted or running when the pool started");
+	set_wanted(d, wanted, "the pool wanted %u before it restarted", wanted);
 	d->raised_at = 0; /* These islands have been starting for an unknown time. */
 	d->step_need = wanted;
 	d->active_at = d->now_s;
 }
 
+static double warm_up_s(const struct gw_demand *d)
+{
+	return gw_max_double(d->minute_s / 2, 5);
+}
+
 int gw_demand_is_warming_up(const struct gw_demand *d)
 {
-	return d->now_s <= gw_max_double(d->minute_s / 2, 5);
+	return d->now_s <= warm_up_s(d);
 }
 
 static double window_s(const struct gw_demand *d)
@@ -73,13 +87,13 @@ static void end_window(struct gw_demand *d)
 		memcpy(d->period_reason, reason, sizeof reason);
 	}
 	if (need >= d->wanted || d->now_s - d->period_at >= d->start_s)
-		set_wanted(d, d->period_need, d->period_reason);
+		set_wanted(d, d->period_need, "%s", d->period_reason);
 }
 
 static void end_step(struct gw_demand *d, double step_s)
 {
 	if (d->step_need > d->wanted)
-		set_wanted(d, d->step_need, "the last step needed so many before its pause");
+		set_wanted(d, d->step_need, "the last step needed %u before its pause", d->step_need);
 	d->step_need = 0;
 	d->step_s = step_s;
 	gw_sizing_end_step(&d->sizing);
@@ -119,8 +133,10 @@ static void watch_backlog(struct gw_demand *d, const struct gw_load *load)
 	lasting.samples = gw_min_double(load->samples, d->watched_samples / d->watched_s);
 	d->watched_s = d->watched_samples = 0;
 	need = gw_sizing_for_backlog(&d->sizing, &lasting, d->minute_s);
-	if (need > d->wanted)
-		set_wanted(d, need, "requests pile up, and no step has ended to show what the trainer needs");
+	if (need > d->wanted && is_step_overdue && d->step_s > 0)
+		set_wanted(d, need, "requests piled up in a step that took far longer than the one before");
+	else if (need > d->wanted)
+		set_wanted(d, need, "requests piled up before a step had shown what the trainer needs");
 }
 
 /* Returns 1 if an island that was asked for has just become ready. */
@@ -153,10 +169,14 @@ static int has_been_idle_too_long(const struct gw_demand *d)
 
 void gw_demand_tick(struct gw_demand *d, const struct gw_load *load, int is_active)
 {
+	const int was_warming_up = gw_demand_is_warming_up(d);
+
 	d->now_s++;
 	d->ready = (uint32_t)load->islands;
+	if (was_warming_up && !gw_demand_is_warming_up(d) && !d->wanted)
+		set_wanted(d, 0, "nothing has needed an island since the pool started");
 	if (gw_demand_is_warming_up(d) && d->ready && d->ready >= d->wanted) {
-		set_wanted(d, d->ready, "so many were running when the pool started");
+		set_wanted(d, d->ready, "%u served in the pool's first %.0f s", d->ready, warm_up_s(d));
 		d->step_need = d->ready;
 		is_active = 1;
 	}
@@ -175,8 +195,10 @@ void gw_demand_tick(struct gw_demand *d, const struct gw_load *load, int is_acti
 			d->version_at = d->step_need = 0;
 		return;
 	}
-	if (!d->wanted)
-		set_wanted(d, (uint32_t)gw_max_u64(d->ready, 1), "a request, a call or a new version needs an island");
+	if (!d->wanted && d->ready > 1)
+		set_wanted(d, d->ready, "%u were serving when a request, a call or a new version came", d->ready);
+	else if (!d->wanted)
+		set_wanted(d, 1, "a request, a call or a new version has needed an island");
 	if (load->requests > 0 && d->wanted > d->step_need)
 		d->step_need = d->wanted;
 	gw_sizing_add_second(&d->sizing, load);

@@ -164,6 +164,14 @@ struct gw_fleet_hold {
 	struct gw_fleet_cluster *cluster; /* where it was last placed, or NULL */
 };
 
+/* A time in which rollouts find no island ready. */
+struct gw_fleet_outage {
+	uint64_t began_ns, needed_ns; /* when the first and the last one waited or was refused; 0 without an outage */
+	uint64_t refusals, new_refusals; /* until the last tick, and since then */
+	uint32_t waiting;
+	int has_had_island; /* in this run, since the pool last wanted none */
+};
+
 struct gw_fleet_config {
 	uint64_t minute_ns;	 /* A minute of the table's own times lasts so long. */
 	uint64_t island_wait_ns; /* pool.wait */
@@ -194,6 +202,7 @@ struct gw_fleet {
 	uint64_t drain_ns;  /* how long the requests that cannot move have lately taken */
 	uint64_t short_ns;  /* since when the supply has been short without rising, or 0 */
 	uint32_t supply;
+	struct gw_fleet_outage outage;
 	uint64_t named_ns[GW_FLEET_PRECISIONS_MAX]; /* when a rollout last asked for each precision, or 0 */
 	uint64_t new_tokens;			    /* generated between the last two ticks, except by held islands */
 	int has_new_tokens;			    /* An engine has told its count. */
@@ -278,11 +287,22 @@ struct gw_fleet_work {
 };
 struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_row *row);
 
+/* --- fleet_outage.c: when no island is ready --- */
+
+/* The pool has given up finding an island for a rollout. */
+void gw_fleet_note_refusal(struct gw_fleet *f);
+/* Returns 1 with a sentence if the outage is a trouble. */
+int gw_fleet_describe_outage(const struct gw_fleet *f, char text[GW_FLEET_TEXT_BYTES]);
+
 /* --- fleet_text.c: for people --- */
 
 const char *gw_fleet_state_name(enum gw_fleet_state state);
+/* Whether the pool has taken one of its engines out of service. */
+int gw_fleet_engine_fails(const struct gw_fleet_row *row);
 /* Says why the island is stuck or leaving. Returns NULL in other states. */
 const char *gw_fleet_reason(const struct gw_fleet_row *row);
+/* Says why f->wanted islands are wanted. */
+void gw_fleet_explain_demand(const struct gw_fleet *f, char reason[GW_DEMAND_REASON_BYTES]);
 /* These return 1 with a sentence if there is something to say. */
 int gw_fleet_describe_shortage(const struct gw_fleet *f, char text[GW_FLEET_TEXT_BYTES]);
 int gw_fleet_describe_mismatch(const struct gw_fleet *f, const struct gw_fleet_cluster *c,

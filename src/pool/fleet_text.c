@@ -13,16 +13,23 @@ const char *gw_fleet_state_name(enum gw_fleet_state state)
 	return names[state];
 }
 
+int gw_fleet_engine_fails(const struct gw_fleet_row *row)
+{
+	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
+		if (g->target->is_ejected || g->target->is_down)
+			return 1;
+	return 0;
+}
+
 static const char *why_stuck(const struct gw_fleet_row *row)
 {
 	if (!row->gates)
 		return row->has_served ? "its host no longer answers" : "its host has not connected";
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		if (g->target->is_ejected || g->target->is_down)
-			return "its engine fails";
+	if (gw_fleet_engine_fails(row))
+		return "its engine fails";
+	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
 		if (g->target->rules.takes_requests)
 			return "it does not reach the newest version";
-	}
 	return row->has_served ? "its engine has not come back" : "its engine has not started";
 }
 
@@ -39,6 +46,18 @@ const char *gw_fleet_reason(const struct gw_fleet_row *row)
 	if (row->phase == GW_FLEET_LEAVING)
 		return "it is ending";
 	return row->is_dismissed && !row->is_expiring ? "it is not needed" : "its time limit is near";
+}
+
+void gw_fleet_explain_demand(const struct gw_fleet *f, char reason[GW_DEMAND_REASON_BYTES])
+{
+	const uint32_t held = f->wanted > f->demand.wanted ? f->wanted - f->demand.wanted : 0;
+
+	if (!held)
+		memcpy(reason, f->demand.reason, GW_DEMAND_REASON_BYTES);
+	else if (!f->demand.wanted)
+		(void)snprintf(reason, GW_DEMAND_REASON_BYTES, "holds need %u, and nothing else is running", held);
+	else
+		(void)snprintf(reason, GW_DEMAND_REASON_BYTES, "%.95s, and holds need %u more", f->demand.reason, held);
 }
 
 static void append(char text[GW_FLEET_TEXT_BYTES], const char *format, ...) __attribute__((format(printf, 2, 3)));

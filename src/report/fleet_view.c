@@ -17,16 +17,21 @@ static int is_island_host(const struct gw_r_host_status *h)
 	return h->for_engines || (!gw_record_answered(h) && h->island.n);
 }
 
+/* A host may have lost only one of its engines. */
+static int is_down(const struct gw_r_host_status *h)
+{
+	const enum gw_trouble t = gw_record_trouble(h);
+
+	return t == GW_TROUBLE_DOWN || (t == GW_TROUBLE_ENGINE_GONE && h->served < 0);
+}
+
 static int cannot_follow(const struct gw_r_host_status *h)
 {
 	switch (gw_record_trouble(h)) {
-	case GW_TROUBLE_DOWN:
 	case GW_TROUBLE_POISONED:
 	case GW_TROUBLE_ENGINE_FAILED:
 	case GW_TROUBLE_PRECISION_DROPPED:
 		return 1;
-	case GW_TROUBLE_ENGINE_GONE:
-		return h->served < 0;
 	default:
 		return gw_record_is_engine_down(h) || gw_record_is_stalled(h);
 	}
@@ -34,12 +39,14 @@ static int cannot_follow(const struct gw_r_host_status *h)
 
 static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head)
 {
+	if (is_down(h))
+		return GW_ROW_DOWN;
 	if (cannot_follow(h))
 		return GW_ROW_STUCK;
 	if (!gw_record_answered(h))
 		return GW_ROW_UNKNOWN;
 	if (gw_record_is_drained(h))
-		return GW_ROW_LEAVING;
+		return GW_ROW_DRAINED;
 	if (h->is_held)
 		return GW_ROW_HELD;
 	if (h->served < 0)
@@ -50,8 +57,9 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 static int urgency_of_state(enum gw_row_state state)
 {
 	static const int urgencies[GW_ROW_STATES] = {
-		[GW_ROW_STUCK] = 7,    [GW_ROW_UNKNOWN] = 6,	 [GW_ROW_LEAVING] = 5, [GW_ROW_QUEUED] = 4,
-		[GW_ROW_STARTING] = 3, [GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,    [GW_ROW_SERVING] = 0};
+		[GW_ROW_DOWN] = 11,    [GW_ROW_STUCK] = 10,	 [GW_ROW_UNKNOWN] = 9,	  [GW_ROW_DISCONNECTED] = 8,
+		[GW_ROW_DRAINED] = 7,  [GW_ROW_LEAVING] = 6,	 [GW_ROW_RESTARTING] = 5, [GW_ROW_QUEUED] = 4,
+		[GW_ROW_STARTING] = 3, [GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,	  [GW_ROW_SERVING] = 0};
 
 	return urgencies[state];
 }
@@ -74,13 +82,13 @@ static void name_precision(char out[GW_VIEW_PRECISION_BYTES], struct gw_text dec
 static struct gw_view_island island_of_host(const struct gw_view_policy *policy, const struct gw_r_host_status *h)
 {
 	struct gw_view_island it = {.row = {.name = h->island.n ? h->island : h->name,
-					    .state = state_of(h, policy->head),
 					    .version = gw_record_is_engine_down(h) ? -1 : h->served,
 					    .tokens_per_s = -1,
 					    .requests = -1,
 					    .queue = -1},
 				    .region = h->region,
 				    .hosts = 1,
+				    .hosts_state = state_of(h, policy->head),
 				    .trouble = gw_record_trouble(h),
 				    .lost_ns = gw_max_u64(h->last_lost_ns, h->last_pause_ns)};
 
@@ -91,8 +99,8 @@ static struct gw_view_island island_of_host(const struct gw_view_policy *policy,
 /* An island is as far as its slowest host, and as ill as its worst. */
 static void add_host(struct gw_view_island *it, const struct gw_view_island *host)
 {
-	if (!it->is_in_table && urgency_of_state(host->row.state) > urgency_of_state(it->row.state))
-		it->row.state = host->row.state;
+	if (!it->hosts || urgency_of_state(host->hosts_state) > urgency_of_state(it->hosts_state))
+		it->hosts_state = host->hosts_state;
 	if (!it->is_in_table && host->row.version < it->row.version)
 		it->row.version = host->row.version;
 	if (!it->precision[0])
@@ -145,7 +153,7 @@ static void add_table(struct gw_fleet_view *view, const struct gw_view_policy *p
 	while (gw_island_rows_next(&rows, &row)) {
 		struct gw_view_island *it = &view->islands[view->n++];
 
-		*it = (struct gw_view_island){.row = row, .is_in_table = 1};
+		*it = (struct gw_view_island){.row = row, .is_in_table = 1, .hosts_state = GW_ROW_UNKNOWN};
 		it->row.is_of_other_run = row.version >= 0 && (row.is_of_other_run || has_other_run);
 		name_precision(it->precision, row.precision, gw_text_of(""));
 	}
@@ -185,10 +193,45 @@ static void join_hosts(struct gw_fleet_view *view)
 	view->n = n;
 }
 
+/* The table calls the island `starting`, although it has served before. */
+static enum gw_row_state state_of_lost_island(const struct gw_view_island *it)
+{
+	if (it->row.fails || it->trouble == GW_TROUBLE_ENGINE_GONE)
+		return GW_ROW_DOWN;
+	switch (it->hosts_state) {
+	case GW_ROW_STUCK:
+		return GW_ROW_DOWN;
+	case GW_ROW_UNKNOWN:
+		return it->row.is_connected ? GW_ROW_UNKNOWN : GW_ROW_DOWN;
+	case GW_ROW_STARTING:
+		return GW_ROW_RESTARTING;
+	default:
+		return it->row.is_connected ? GW_ROW_RESTARTING : GW_ROW_DISCONNECTED;
+	}
+}
+
+static void settle_state(struct gw_view_island *it)
+{
+	const enum gw_row_state listed = it->row.state;
+
+	if (!it->is_in_table) {
+		it->row.state = it->hosts_state;
+	} else if (it->hosts_state == GW_ROW_DRAINED && (listed == GW_ROW_STARTING || listed == GW_ROW_STUCK)) {
+		/* The pool knows nothing of a drain, and takes a long one for an engine that does not come back. */
+		it->row.state = GW_ROW_DRAINED;
+		it->row.reason.n = 0;
+	} else if (listed == GW_ROW_STARTING && it->hosts_state == GW_ROW_DOWN) {
+		it->row.state = GW_ROW_DOWN;
+	} else if (listed == GW_ROW_STARTING && it->row.has_served) {
+		it->row.state = state_of_lost_island(it);
+	}
+}
+
 static void finish(struct gw_view_island *it, const struct gw_fleet_view *view, int64_t head)
 {
 	const int has_version = it->row.version >= 0 && !it->row.is_of_other_run && head >= 0;
 
+	settle_state(it);
 	/* A version may be published while the question is on its way. */
 	it->lag = !has_version ? -1 : it->row.version > head ? 0 : head - it->row.version;
 	if (!it->is_in_table && view->is_table_complete && it->row.state == GW_ROW_SERVING)

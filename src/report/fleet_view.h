@@ -1,6 +1,7 @@
 /*
  * The fleet as the health document shows it (proto/HEALTH.md). The pool's table decides the state of every
- * island that it has. Any other island is judged by what its hosts say, in the same words.
+ * island that it has, but to the pool an island that has been lost is simply starting again, so its hosts say more. Any
+ * other island is judged by what its hosts say, in the same words.
  */
 #ifndef GW_REPORT_FLEET_VIEW_H
 #define GW_REPORT_FLEET_VIEW_H
@@ -24,9 +25,10 @@ struct gw_view_island {
 	struct gw_text region;
 	size_t hosts;
 	int is_in_table;
-	int64_t lag;		 /* -1 unless it has a version of this run */
-	enum gw_trouble trouble; /* the worst of its hosts */
-	uint64_t lost_ns;	 /* by its last update */
+	enum gw_row_state hosts_state; /* as they alone would have it; GW_ROW_UNKNOWN without any */
+	int64_t lag;		       /* -1 unless it has a version of this run */
+	enum gw_trouble trouble;       /* the worst of its hosts */
+	uint64_t lost_ns;	       /* by its last update */
 };
 
 struct gw_fleet_view {

@@ -5,7 +5,7 @@
 #include "base/num.h"
 #include "report/record.h"
 
-enum { ROW_MAX = 1024, LENGTH_MAX = 2, OTHER_RUN = 1 };
+enum { ROW_MAX = 1024, LENGTH_MAX = 2, OTHER_RUN = 1, HAS_SERVED = 2, CONNECTED = 4, FAILS = 8 };
 
 /* Sums over all rows of a list must not overflow. */
 #define AMOUNT_MAX (INT64_C(1) << 40)
@@ -13,7 +13,8 @@ enum { ROW_MAX = 1024, LENGTH_MAX = 2, OTHER_RUN = 1 };
 const char *gw_row_state_name(enum gw_row_state state)
 {
 	static const char *const names[GW_ROW_STATES] = {"queued", "starting", "catching_up", "serving",
-							 "held",   "stuck",    "leaving",     "unknown"};
+							 "held",   "stuck",    "leaving",     "unknown",
+							 "down",   "drained",  "restarting",  "disconnected"};
 
 	assert(state < GW_ROW_STATES);
 	return names[state];
@@ -37,7 +38,8 @@ void gw_island_rows_add(struct gw_wr *w, const struct gw_island_row *row)
 	gw_wr_varint(&packed, row->state);
 	gw_text_pack(&packed, row->precision);
 	gw_text_pack(&packed, row->reason);
-	gw_wr_varint(&packed, row->is_of_other_run ? OTHER_RUN : 0);
+	gw_wr_varint(&packed, (row->is_of_other_run ? OTHER_RUN : 0) | (row->has_served ? HAS_SERVED : 0) |
+				      (row->is_connected ? CONNECTED : 0) | (row->fails ? FAILS : 0));
 	for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++)
 		gw_wr_varint(&packed, (uint64_t)numbers[i] + 1);
 	if (packed.err || w->n + LENGTH_MAX + packed.n > w->max)
@@ -64,13 +66,18 @@ int gw_island_rows_next(struct gw_rd *r, struct gw_island_row *row)
 {
 	const struct gw_text packed = gw_text_unpack(r);
 	struct gw_rd fields;
+	uint64_t flags;
 
 	gw_rd_init(&fields, packed.p, packed.n);
 	row->name = gw_text_unpack(&fields);
 	row->state = (enum gw_row_state)gw_min_u64(gw_rd_varint(&fields), GW_ROW_UNKNOWN);
 	row->precision = gw_text_unpack(&fields);
 	row->reason = gw_text_unpack(&fields);
-	row->is_of_other_run = (gw_rd_varint(&fields) & OTHER_RUN) != 0;
+	flags = gw_rd_varint(&fields);
+	row->is_of_other_run = (flags & OTHER_RUN) != 0;
+	row->has_served = (flags & HAS_SERVED) != 0;
+	row->is_connected = (flags & CONNECTED) != 0;
+	row->fails = (flags & FAILS) != 0;
 	row->version = read_number(&fields, INT64_MAX);
 	row->tokens_per_s = read_number(&fields, AMOUNT_MAX);
 	row->requests = read_number(&fields, AMOUNT_MAX);

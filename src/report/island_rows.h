@@ -15,13 +15,19 @@ enum gw_row_state {
 	GW_ROW_STUCK,
 	GW_ROW_LEAVING,
 	GW_ROW_UNKNOWN, /* Its hosts have not answered, or a later release has named a new state. */
+	/* The table calls these `starting`, so only report/fleet_view.h has them, and they do not travel: */
+	GW_ROW_DOWN,
+	GW_ROW_DRAINED,
+	GW_ROW_RESTARTING,
+	GW_ROW_DISCONNECTED, /* Its hosts say that it serves, but the pool has lost it. */
 	GW_ROW_STATES
 };
 
 struct gw_island_row {
 	struct gw_text name, precision, reason;
 	enum gw_row_state state;
-	int is_of_other_run;
+	int is_of_other_run, has_served, is_connected;
+	int fails;					/* The pool has taken an engine out of service. */
 	int64_t version, tokens_per_s, requests, queue; /* -1 if it is not known */
 };
 

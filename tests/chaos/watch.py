@@ -63,6 +63,8 @@ def await_same_fleet(fleet, scaler):
         rows = {row["name"]: row for row in view.get("islands", ()) if row["in_pool"]}
         shown = {name: [row[key] for key in COMPARED] for name, row in rows.items() if name.startswith(f"{CLUSTER}-")}
         listed = {row["island"]: [row[key] for key in COMPARED] for row in scaler.demand.get("fleet", ())}
+        for row in shown.values():  # The view tells apart what /demand calls starting.
+            row[0] = "starting" if row[0] in ("down", "drained", "restarting", "disconnected") else row[0]
         if shown != listed:
             yield f"{asker.name} shows {shown}, and the pool has {listed}"
         for host in (host for host in fleet.islands if host.is_present and not host.plan.is_rented):

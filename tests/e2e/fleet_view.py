@@ -138,6 +138,9 @@ class Story(Fleet):
         self.trainer.call("hold", "--precision", "fp8")
         self.update()
         earlier = self.all_show(small=("held", "fp8", 1))["run"]
+        self.browser.open(self.trainer.monitor)
+        self.browser.wait("#delivery", "slowest host, v2")
+        self.browser.wait("#pools", ", and holds need 1 more.")
         self.version = -1
         self.update(weight_version="0", rewind=True)
         self.update()
@@ -170,13 +173,33 @@ class Story(Fleet):
             (step["version"], step["complete"]) == (3, True) for step in self.small.get("/steps.json").json()["steps"]))
         b.open(self.small.monitor)
         b.wait("#staleness .reading", "v3: 0.5 mean, 1 largest")
-        b.wait("#size .reading", "v3: 3 serving")
+        b.wait("#size .reading", "now: 3 serving")
         b.wait("#times", "The update to v3 had")
         b.look("steps", 1)
         assert b.texts("#times .row > :first-child")[:3] == ["v3", "v2", "v1"] and b.texts("#throughput .series")
 
+    def an_outage_is_a_trouble_and_lost_islands_are_not_starting(self) -> None:
+        """Nothing is wrong with drained islands, nor with a monitor's probe, until a rollout is refused."""
+        for host in self.islands:
+            host.call("drain")
+        drained: Rows = {name: ("drained", precision, None) for name, precision in PRECISIONS.items()}
+        assert ask(self.port, path="/health", method="GET").status == 503
+        assert self.all_show([self.trainer], **drained)["healthy"]
+        assert ask(self.port, body_of(""), "wait=0s").status == 503
+        code, text = self.wait("the outage is shown", 60, self.pool_trouble)
+        assert code == "no_island" and text.endswith("waiting: 0, refused: 1"), (code, text)
+        assert "3 islands: 0 serving the newest version, 3 drained" in self.says(self.trainer, 4)
+        self.page_says("1 host needs attention", "outage")
+        for host in self.islands:
+            host.call("drain", "--undo")
+        assert self.wait("the trouble ends", 60, lambda: not self.pool_trouble()) and self.all_show([self.trainer])["healthy"]
+        self.scripted.pop(self.plain).stop()
+        self.all_show([self.trainer], plain=("down", "bf16", None))
+        self.start_scripted(self.plain)
+
     def jobs_that_only_the_pool_knows_are_islands_too(self) -> None:
-        """The pool takes the list even while it is too young to answer a scaler."""
+        """The pool takes the list even while it is too young to answer a scaler, or to send unneeded jobs away."""
+        self.trainer.restart()
         jobs = {f"rented-{i}": "queued" if i < 60 else "running" for i in range(61)}
         body = json.dumps({"jobs": [{"island": name, "state": state} for name, state in jobs.items()]}).encode()
         assert ask(self.port, body, path="/demand?cluster=rented&max=64").status in (200, 503)
@@ -222,6 +245,7 @@ def test() -> None:
         else:
             in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
                      s.a_hold_outlasts_a_rewind, s.the_page_plots_the_records_of_real_steps,
+                     s.an_outage_is_a_trouble_and_lost_islands_are_not_starting,
                      s.jobs_that_only_the_pool_knows_are_islands_too, s.hosts_speak_for_themselves_without_a_pool,
                      s.a_dropped_precision_is_a_trouble)
 

@@ -25,7 +25,9 @@ from messages_ref import read_table, unpack
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
 RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
 SEEDING, SUSPECT, DOWN, CRASHED = 7, 8, 3, 31
-QUEUED, SERVES, HELD, STUCK = 0, 3, 4, 5
+ENGINE_GONE, DRAINING, NO_ENGINE = 12, 16, 17
+QUEUED, STARTING, SERVES, HELD, STUCK = 0, 1, 3, 4, 5
+HAS_SERVED, CONNECTED, FAILS = 2, 4, 8
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l", "\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 COLOUR = re.compile("\x1b\\[\\d*m")
@@ -198,6 +200,7 @@ def sixty_four_islands(d: Daemon) -> None:
                           f"{names[1]} stuck - - - - - -", "(5 islands) queued - - - - - -", f"{names[0]} held bf16 9* - 1000 2 -",
                           f"{names[2]} serving bf16 5 2 1000 2 -", "(53 islands) serving bf16 7 0 53000 106 -",
                           *(f"{name} serving fp8-from-bf16 7 0 1000 2 -" for name in names[8:10]),
+                          "no room for REGION, REQUESTS, LOST-MS; use a wider terminal or --json",
                           "* a version of an earlier run, or from before a rewind", f"{names[1]}: its host has not connected",
                           "alike islands share a row; --all lists every island and host"], text
     everything = lines_of(d.says(4, "health", "--all"))
@@ -220,6 +223,27 @@ def tables_that_are_missing_cut_or_from_a_later_release(d: Daemon) -> None:
     assert "1 island: 1 serving" in d.says(0, "health")
 
 
+def only_a_new_island_is_starting(d: Daemon) -> None:
+    """Each case has the table's state and flags, the record of the island's host, and the state that is shown."""
+    lost, there = HAS_SERVED, HAS_SERVED | CONNECTED
+    no_engine = {"trouble": NO_ENGINE, "served": -1, "ranks": 0}
+    silent, drained = {"state": 0, "trouble": SILENT, "served": -1}, {"trouble": DRAINING, "draining": True}
+    cases: List[Any] = [
+        (STARTING, 0, None, "starting"), (STARTING, CONNECTED, no_engine, "starting"), (STARTING, 0, silent, "starting"),
+        (STARTING, there, no_engine, "restarting"), (STARTING, lost, no_engine, "restarting"), (STARTING, there, {"served": -1}, "restarting"),
+        (STARTING, lost, None, "down"), (STARTING, lost, silent, "down"), (STARTING, 0, silent | {"trouble": DOWN}, "down"),
+        (STARTING, there, {"trouble": ENGINE_GONE}, "down"), (STARTING, there, {"trouble": ENGINE_SILENT}, "down"),
+        (STARTING, there | FAILS, {}, "down"), (STARTING, there, silent, "unknown"), (STARTING, lost, {}, "disconnected"),
+        (STARTING, there, drained, "drained"), (STUCK, there, drained, "drained"), (STUCK, there, no_engine, "stuck"),
+        (SERVES, there, {"trouble": ENGINE_GONE}, "serving"), (SERVES, there, silent, "serving")]
+    d.has(with_pool([host(i, **case[2]) for i, case in enumerate(cases) if case[2] is not None],
+                    [row(f"island-{i}", case[0], version=7 if case[0] == SERVES else -1, flags=case[1]) for i, case in enumerate(cases)]))
+    shown = {i["name"]: i["state"] for i in json.loads(d.says(4, "health", "--json"))["fleet"]["islands"]}
+    assert shown == {f"island-{i}": case[3] for i, case in enumerate(cases)}, shown
+    assert ("19 islands: 2 serving the newest version, 3 starting, 3 restarting, 2 drained, 1 disconnected, 6 down, 1 stuck, 1 not heard from"
+            in " ".join(lines_of(d.says(4, "health"))))
+
+
 def an_engine_that_is_down_serves_no_version(d: Daemon) -> None:
     d.has([host(0, trouble=ENGINE_SILENT)])
     lines = lines_of(d.says(4, "health", "--all"))
@@ -230,11 +254,11 @@ def an_engine_that_is_down_serves_no_version(d: Daemon) -> None:
 def watching(d: Daemon) -> None:
     t = Terminal(d, every="1h")  # so only a change of size brings a frame
     wide = t.frame()
-    assert "REGION" in wide and "\x1b[31mpoisoned" in wide and termios.tcgetattr(t.slave) != t.modes, wide
+    assert "REGION" in wide and "no room" not in wide and "\x1b[31mpoisoned" in wide and termios.tcgetattr(t.slave) != t.modes, wide
     for columns in (80, 40, 12):
         t.resize(120, columns)
         narrow = t.frame()
-        assert (columns > 40 or "REGION" not in narrow) and "island-0" in narrow and (columns < 40 or "VERSION" in narrow), narrow
+        assert (columns > 40 or re.search(r"no\s+room\s+for\s+REGION", narrow)) and "island-0" in narrow and (columns < 40 or "VERSION" in narrow), narrow
     t.resize(5, 80)
     assert "more lines" in t.frame()
     os.write(t.master, b"\x1a")
@@ -285,7 +309,7 @@ def test() -> None:
     with tempfile.TemporaryDirectory(dir=short_temp_dir()) as run:
         daemon = Daemon(run)
         in_order(sixty_four_islands, tables_that_are_missing_cut_or_from_a_later_release, an_engine_that_is_down_serves_no_version,
-                 verdicts, watching, ten_thousand, given=daemon)
+                 only_a_new_island_is_starting, verdicts, watching, ten_thousand, given=daemon)
 
 
 if __name__ == "__main__":

@@ -75,7 +75,7 @@ def it_chooses_the_host_as_other_commands_do() -> None:
         user.run("down", "--all")
         assert "--name" in user.run("logs", code=2)
         assert "nobody" in user.run("logs", "--name", "nobody", code=1)
-        assert "-n" in user.run("logs", "--name", "gpu0", "-n", "few", code=2)
+        assert " -n few: expected an integer" in user.run("logs", "--name", "gpu0", "-n", "few", code=2)
 
 
 def the_hint_after_a_failed_start_works() -> None:

@@ -45,7 +45,7 @@ def long_run(now_ns: int) -> Json:
         pool = {"rollout_wait_s": 1500 / islands + 3 * wave, "rollouts": 512, "staleness_mean": round(1.5 + 0.3 * wave, 2),
                 "staleness_max": 3 + (wave > 0.8), "tokens_per_s": islands * (1000 + 40 * wave), "islands": islands,
                 "wanted_islands": min(28 + version // 80 * 12, 64)}
-        return {"version": version, "steps": steps, "complete": True, "published_ns": now_ns - (609 - version) * 9 * 10**10,
+        return {"run": "72" * 16, "version": version, "steps": steps, "complete": True, "published_ns": now_ns - (609 - version) * 9 * 10**10,
                 "patch_bytes": 21 * 10**7, "encode_s": 1.9, "deliver_s": 2.4, "stage_s": 0.7, "pause_s": 0.2, "served_s": 5.5,
                 "update_wait_s": 5.5, "step_s": 60 + pool["rollout_wait_s"], **(dict.fromkeys(pool) if 200 < version < 230 else pool)}
 
@@ -174,7 +174,7 @@ class Story(Fleet):
         assert [row[0] for row in b.rows("#islands")] == [names[63], "crashed", names[1], "its host has not connected", "5 islands", names[0],
                                                           names[2], "53 islands", names[8], names[9]]
         assert b.rows("#islands")[7] == ["53 islands", "3 regions", "serving", "bf16", "v7", "53,000", "424", "106"]
-        assert b.texts(".reading") == ["v608: 1.23 mean, 3 largest", "v608: 55,925 tokens/s", "v608: 58 serving, 64 wanted"], b.texts(".reading")
+        assert b.texts(".reading") == ["v608: 1.23 mean, 3 largest", "v608: 55,925 tokens/s", "now: 57 serving, 64 wanted"], b.texts(".reading")
         assert b.js("document.querySelector('#throughput .series').getAttribute('d')").count("M") == 2, "a gap is drawn over"
         assert b.texts("#times .row")[0] == "v608" "waited 34 % of 83 s", b.texts("#times .row")
         b.js("document.getElementById('size').scrollIntoView()")
@@ -183,6 +183,24 @@ class Story(Fleet):
         b.wait("#staleness .reading", "v4: 1.66 mean")
         b.js("document.getElementById('all-islands').click()")
         assert {row[0] for row in b.rows("#islands")} >= set(names)
+
+    def few_figures_and_a_rewind(self) -> None:
+        """Only every other step has had rollouts. Version 513 is then published again, and the next one has rollouts."""
+        b, health = self.browser, self.when_well["health"]
+        none = dict.fromkeys(("staleness_mean", "staleness_max", "tokens_per_s", "rollout_wait_s"))
+        steps = [step | none if i % 2 else step for i, step in enumerate(long_run(health["asked_ns"])["steps"][128:133])]
+        rewound = [step | {"run": "73" * 16} for step in (steps[0], steps[1] | {"staleness_mean": 0.5, "staleness_max": 2}, steps[3])]
+        self.open_with({**self.when_well, "steps": {"steps": steps + rewound}})
+        b.wait("#staleness .reading", "v514: 0.5 mean, 2 largest")
+        b.look("sparse")
+        assert (len(b.texts("#staleness .point.limit")), len(b.texts("#staleness .point")), len(b.texts("#size .point"))) == (3, 6, 0)
+        assert {"versions, in the step to v514; largest 2", "to v516; 5.5 s for the update"} <= set(b.texts("#figures .soft"))
+        assert b.texts("#times .row > :first-child")[:-1] == ["v516", "v514", "v513"] and "v513 before a rewind" in b.texts("#size text")
+        # The README's walk-through publishes before its island starts, and sends a rollout only after that.
+        self.open_with({**self.when_well, "steps": {"steps": [step | none | {"islands": 0} for step in steps]}})
+        b.wait("#staleness", "appear here when the next version is published")
+        b.look("first-steps", 1)
+        assert b.texts("#size .reading")[0].startswith("now: 4 serving") and "these times include a start" in b.texts("#times")[0]
 
     def lied_to(self) -> None:
         b = self.browser
@@ -196,7 +214,8 @@ class Story(Fleet):
 
 def test() -> None:
     with Story() as s:
-        in_order(s.empty, s.well, s.harmed, s.gone, s.large, s.sixty_four_islands_and_a_long_run, s.lied_to)
+        in_order(s.empty, s.well, s.harmed, s.gone, s.large, s.sixty_four_islands_and_a_long_run,
+                 s.few_figures_and_a_rewind, s.lied_to)
 
 
 main(test)

@@ -84,6 +84,8 @@ class Story(Fleet):
 
         self.wait("evaluations queue, and nothing else runs", 240, is_idle_after_another_request, every=0.5)
         assert self.demand()["islands"] == 1
+        shown = {"islands": 1, "reason": "holds need 1, and nothing else is running"}
+        self.wait("health names the hold", 60, lambda: self.shown() == shown)
         for asked in requests:
             asked.leave()
         self.wait("they have left", 60, lambda: not self.metric("waiting") and not self.metric("in_flight"))
@@ -105,7 +107,7 @@ class Story(Fleet):
         self.trainer.stop()
         (self.trainer.state / "slots/fleet").unlink()
         self.trainer.start()
-        self.wait("it wants the island that runs", 60, lambda: "running when the pool started" in self.shown().get("reason", ""))
+        self.wait("it wants the island that runs", 60, lambda: "1 served in the pool's first 30 s" == self.shown().get("reason"))
 
 
 def test():

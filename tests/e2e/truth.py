@@ -138,8 +138,8 @@ class Truth:
         codes = [h["trouble"]["code"] for h in hosts if h["trouble"]]
         worst = min(codes, key=lambda code: code in NOTES, default=None)
         version = None if any(h["served"] is None for h in hosts) else min(h["served"] for h in hosts)
-        state = ("stuck" if {"down", "poisoned", "not_applied", "engine_gone"} & set(codes) else "unknown" if "silent" in codes else
-                 "leaving" if "draining" in codes else "starting" if version is None else "serving")
+        state = ("down" if {"down", "engine_gone"} & set(codes) else "stuck" if {"poisoned", "not_applied"} & set(codes) else
+                 "unknown" if "silent" in codes else "drained" if "draining" in codes else "starting" if version is None else "serving")
         return {"name": name, "region": members[0].region, "hosts": len(hosts), "in_pool": False, "state": state, "reason": None,
                 "trouble": worst, "unhealthy": bool(codes) and worst not in NOTES, "precision": None, "version": version,
                 "other_run": False, "lag": None if version is None else self.head - version, "tokens_per_s": None, "requests": None,

@@ -5,6 +5,7 @@
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "demand/hindsight.h"
 #include "pool/clusters.h"
@@ -235,6 +236,25 @@ static void a_step_after_a_long_pause_gets_its_fleet_back(uint64_t seed)
 	CHECK(rule.wanted >= 4);
 }
 
+static void the_reason_says_what_has_happened(uint64_t seed)
+{
+	(void)seed;
+	gw_demand_init(&rule, 60);
+	CHECK(strstr(rule.reason, "has just started") != NULL);
+	pass(31, 0, 0);
+	pass(10, 3, 0);
+	CHECK(!rule.wanted && !strcmp(rule.reason, "nothing has needed an island since the pool started"));
+	pass(1, 3, 1);
+	CHECK(rule.wanted == 3 && strstr(rule.reason, "3 were serving when a request"));
+
+	gw_demand_init(&rule, 60);
+	gw_demand_restore(&rule, 5, 0);
+	pass(20, 0, 0);
+	CHECK(!strcmp(rule.reason, "the pool wanted 5 before it restarted"));
+	pass(20, 14, 0);
+	CHECK(rule.wanted == 14 && !strcmp(rule.reason, "14 served in the pool's first 30 s"));
+}
+
 static void an_early_island_hardly_shortens_the_start(uint64_t seed)
 {
 	(void)seed;
@@ -287,6 +307,7 @@ int main(void)
 		{"agents", agents_that_are_mostly_in_their_environment_do_not_grow_the_fleet},
 		{"zero", the_fleet_goes_to_zero_only_when_nothing_runs},
 		{"long pauses", a_step_after_a_long_pause_gets_its_fleet_back},
+		{"reasons", the_reason_says_what_has_happened},
 		{"an early island", an_early_island_hardly_shortens_the_start},
 		{"clusters", what_a_cluster_cannot_supply_goes_to_the_next}};
 

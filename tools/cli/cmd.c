@@ -53,7 +53,7 @@ int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64
 	if (!text)
 		return 0;
 	if (gw_config_number(GW_TYPE_BYTES, text, &v) || v < min || v > max)
-		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: expected an integer from %llu to %llu", name, text,
+		return gw_diag_set(&a->why, GW_EINVAL, "%s%s %s: expected an integer from %llu to %llu", name[1] ? "--" : "-", name, text,
 				   (unsigned long long)min, (unsigned long long)max);
 	*out = v;
 	return 0;

@@ -231,6 +231,10 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 		found = GW_TROUBLE_DEMAND_UNMET;
 		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->troubles.shortage_text);
 	}
+	if (!found && pool->troubles.outage_text[0]) {
+		found = GW_TROUBLE_NO_ISLAND;
+		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->troubles.outage_text);
+	}
 	if (!found && pool->troubles.mismatch_text[0]) {
 		found = GW_TROUBLE_CLUSTER_MISMATCH;
 		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->troubles.mismatch_text);

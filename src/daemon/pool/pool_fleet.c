@@ -154,6 +154,9 @@ static void pack_row(const struct gw_island_pool *pool, const struct gw_fleet_ro
 		.reason = gw_text_of(reason ? reason : ""),
 		.state = (enum gw_row_state)row->state,
 		.is_of_other_run = work.is_of_other_run,
+		.has_served = row->has_served,
+		.is_connected = row->gates != NULL,
+		.fails = gw_fleet_engine_fails(row),
 		.version = work.version == GW_WANT_ANY ? -1 : (int64_t)work.version,
 		.tokens_per_s = work.tokens_per_s,
 		.requests = work.requests,
@@ -207,7 +210,8 @@ static void show_demand(struct gw_island_pool *pool)
 
 	pthread_mutex_lock(&pool->lock);
 	shown->wanted = f->wanted;
-	memcpy(shown->reason, f->demand.reason, sizeof shown->reason);
+	gw_fleet_explain_demand(f, shown->reason);
+	(void)gw_fleet_describe_outage(f, pool->troubles.outage_text);
 	(void)gw_fleet_describe_shortage(f, pool->troubles.shortage_text);
 	(void)gw_fleet_describe_mismatch(f, NULL, pool->troubles.mismatch_text);
 	for (uint32_t i = 0; i < f->cluster_n; i++)

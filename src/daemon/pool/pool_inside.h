@@ -173,7 +173,7 @@ struct gw_pool_troubles {
 	uint64_t unused_ns, unused_until_ns;
 	char convicted_text[GW_ISLAND_POOL_TEXT_BYTES]; /* about the last request that was convicted */
 	uint64_t convicted_until_ns;
-	char shortage_text[GW_FLEET_TEXT_BYTES], mismatch_text[GW_FLEET_TEXT_BYTES];
+	char shortage_text[GW_FLEET_TEXT_BYTES], outage_text[GW_FLEET_TEXT_BYTES], mismatch_text[GW_FLEET_TEXT_BYTES];
 };
 
 /* What the front's thread writes for metrics. */

@@ -265,6 +265,11 @@ static void scan(struct gw_pool_request *p)
 		read_members(p, gw_written(&c->held));
 }
 
+static int is_rollout(const struct gw_pool_request *p)
+{
+	return !p->routed.is_probe && !gw_routing_is_evaluation(gw_island_pool_of(p->client)->routing, &p->routed);
+}
+
 static void route(struct gw_pool_request *p)
 {
 	struct gw_front_client *c = p->client;
@@ -286,7 +291,7 @@ static void route(struct gw_pool_request *p)
 		gw_front_abort_one(c);
 		return;
 	}
-	if (!p->routed.is_probe && !gw_routing_is_evaluation(routing, &p->routed)) {
+	if (is_rollout(p)) {
 		gw_island_pool_of(c)->is_needed = 1;
 		gw_fleet_note_precisions(&gw_island_pool_of(c)->fleet, p->asked_precisions);
 	}
@@ -332,6 +337,8 @@ void gw_pool_request_decided(const struct gw_routing_choice *d)
 {
 	struct gw_pool_request *p = gw_pool_request_at(d->request);
 
+	if (d->kind == GW_DECIDE_REFUSE && is_rollout(p))
+		gw_fleet_note_refusal(&gw_island_pool_of(p->client)->fleet);
 	if (d->kind == GW_DECIDE_SEND) {
 		gw_attempt_begin(p);
 	} else if (d->kind == GW_DECIDE_REFUSE && gw_continuation_restart(p)) {

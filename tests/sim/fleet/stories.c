@@ -58,6 +58,90 @@ static void an_engine_that_can_never_reach_the_newest_version_serves(uint64_t se
 	world_end();
 }
 
+/* --- outages --- */
+
+static int has_outage(void)
+{
+	char text[GW_FLEET_TEXT_BYTES];
+
+	return gw_fleet_describe_outage(&w.fleet, text);
+}
+
+/* A client asks once a second, and does not wait. */
+static void refuse_for(unsigned seconds)
+{
+	while (seconds--) {
+		gw_fleet_note_refusal(&w.fleet);
+		world_run(1);
+	}
+}
+
+static void serve_without_scaler(uint64_t seed)
+{
+	world_begin(seed, NO_SCALER, 0);
+	w.client_n = 1;
+	w.boot_s = 10;
+	(void)world_add_island(0);
+	world_run(120);
+	MUST(w.replies && !has_outage());
+}
+
+static void rollouts_that_have_lost_all_islands_are_a_trouble(uint64_t seed)
+{
+	serve_without_scaler(seed);
+	world_restart_engine(&w.islands[0]);
+	for (int i = 0; i < 60; i++) {
+		world_run(1);
+		MUST(!has_outage());
+	}
+	world_kill(&w.islands[0]);
+	world_run(3);
+	MUST(!has_outage());
+	world_run(10);
+	MUST(has_outage());
+	(void)world_add_island(1);
+	world_run(30);
+	MUST(in_service() && !has_outage());
+	world_end();
+}
+
+static void an_outage_needs_rollouts_and_ends_with_its_job(uint64_t seed)
+{
+	serve_without_scaler(seed);
+	w.client_n = 0;
+	world_run(120);
+	world_kill(&w.islands[0]);
+	world_run(300);
+	MUST(!has_outage());
+	refuse_for(1);
+	world_run(590);
+	MUST(has_outage());
+	world_run(20);
+	MUST(!has_outage());
+	refuse_for(10);
+	MUST(has_outage());
+	world_rewind(0); /* The next job starts before its islands do. */
+	refuse_for(60);
+	MUST(!has_outage());
+	refuse_for(1200);
+	MUST(has_outage());
+	world_end();
+}
+
+static void a_fleet_that_a_scaler_starts_has_no_outage(uint64_t seed)
+{
+	begin_serving(seed, LISTS_JOBS, 1);
+	world_kill(world_find(GW_FLEET_SERVING));
+	world_run(1);
+	MUST(!in_service());
+	for (int i = 0; i < HOUR_S && !in_service(); i++) {
+		refuse_for(1);
+		MUST(!has_outage());
+	}
+	MUST(in_service());
+	world_end();
+}
+
 /* --- broken nodes --- */
 
 static void a_broken_node_is_avoided(uint64_t seed)
@@ -537,6 +621,9 @@ int main(void)
 	static const struct story stories[] = {
 		{"a newcomer", updates_wait_for_a_slow_island_but_not_for_a_newcomer},
 		{"a fast trainer", an_engine_that_can_never_reach_the_newest_version_serves},
+		{"an outage", rollouts_that_have_lost_all_islands_are_a_trouble},
+		{"an outage ends", an_outage_needs_rollouts_and_ends_with_its_job},
+		{"a scaler's start", a_fleet_that_a_scaler_starts_has_no_outage},
 		{"a broken node", a_broken_node_is_avoided},
 		{"a stuck island", a_stuck_island_is_replaced_through_every_scaler},
 		{"a node that hangs", a_node_that_hangs_is_replaced_at_the_maximum},

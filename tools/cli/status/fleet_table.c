@@ -6,7 +6,7 @@
 #include "tools/cli/status/survey.h"
 
 /* A fleet of up to ISLANDS_SHOWN fits on one screen. In a larger one, only a few alike islands get a row each. */
-enum { ISLANDS_SHOWN = 16, ALIKE_SHOWN = 3, TEXT_BYTES = 320 };
+enum { ISLANDS_SHOWN = 16, ALIKE_SHOWN = 3, TEXT_BYTES = 512 };
 
 static const struct column columns[] = {
 	{"ISLAND", 0, 0},   {"REGION", 0, 3},	{"STATE", 0, 0}, {"PRECISION", 0, 0}, {"VERSION", 1, 0}, {"LAG", 1, 1},
@@ -26,8 +26,12 @@ void fleet_summary(struct sheet *s, const json_t *doc)
 	static const char *const others[][2] = {{"held", "held"},
 						{"catching_up", "catching up"},
 						{"starting", "starting"},
+						{"restarting", "restarting"},
 						{"queued", "queued"},
+						{"drained", "drained"},
 						{"leaving", "leaving"},
+						{"disconnected", "disconnected"},
+						{"down", "down"},
 						{"stuck", "stuck"},
 						{"unknown", "not heard from"}};
 	const json_t *sum = json_object_get(json_object_get(doc, "fleet"), "summary");
@@ -48,8 +52,8 @@ void fleet_summary(struct sheet *s, const json_t *doc)
 		if (doc_int(states, others[i][0]))
 			n += (size_t)snprintf(text + n, sizeof text - n, ", %lld %s", doc_int(states, others[i][0]),
 					      others[i][1]);
-	sheet_say(s, doc_int(states, "stuck") ? INK_BAD : INK_PLAIN, 0, "%lld island%s: %s", islands,
-		  plural((size_t)islands), text);
+	sheet_say(s, doc_int(states, "stuck") || doc_int(states, "down") ? INK_BAD : INK_PLAIN, 0, "%lld island%s: %s",
+		  islands, plural((size_t)islands), text);
 	say_speed(s, sum);
 }
 
@@ -57,7 +61,7 @@ static enum ink ink_of(const json_t *island)
 {
 	const char *state = doc_text(island, "state");
 
-	if (doc_flag(island, "unhealthy") || !strcmp(state, "stuck"))
+	if (doc_flag(island, "unhealthy") || !strcmp(state, "stuck") || !strcmp(state, "down"))
 		return INK_BAD;
 	return strcmp(state, "serving") ? INK_NOTE : INK_GOOD;
 }

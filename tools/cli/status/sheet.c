@@ -233,10 +233,22 @@ static void put_cell(struct sheet *s, const struct table *t, size_t i, enum ink 
 	}
 }
 
+static void name_lost_columns(struct sheet *s, const struct table *whole, const struct table *shown)
+{
+	char titles[TEXT_MAX];
+	size_t n = 0;
+
+	for (size_t i = 0; i < whole->n && n < sizeof titles; i++)
+		if (whole->width[i] && !shown->width[i])
+			n += (size_t)snprintf(titles + n, sizeof titles - n, "%s%s", n ? ", " : "", whole->columns[i].title);
+	if (n)
+		sheet_say(s, INK_PLAIN, 0, "no room for %s; use a wider terminal or --json", titles);
+}
+
 static void draw_table(struct sheet *s, const struct column *columns, int shows_empty)
 {
 	const char *cells = (const char *)s->cells.p;
-	struct table t = {.columns = columns};
+	struct table t = {.columns = columns}, whole;
 	size_t blanks = 0;
 
 	if (s->cells.err || !s->cells.n)
@@ -246,12 +258,14 @@ static void draw_table(struct sheet *s, const struct column *columns, int shows_
 	for (size_t at = 0, i = 0; at < s->cells.n; at += 2 + strlen(cells + at + 1), i = (i + 1) % t.n)
 		if (strcmp(cells + at + 1, "-"))
 			t.width[i] = gw_max_u64(gw_max_u64(t.width[i], strlen(columns[i].title)), width_of(cells + at + 1));
+	whole = t;
 	while (narrow(&t, s->width))
 		;
 	for (size_t i = 0; i < t.n; i++)
 		put_cell(s, &t, i, INK_BOLD, columns[i].title, &blanks);
 	for (size_t at = 0, i = 0; at < s->cells.n; at += 2 + strlen(cells + at + 1), i = (i + 1) % t.n)
 		put_cell(s, &t, i, (enum ink)cells[at], cells + at + 1, &blanks);
+	name_lost_columns(s, &whole, &t);
 	s->cells.n = 0;
 }
 

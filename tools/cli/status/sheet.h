@@ -1,6 +1,7 @@
 /*
  * Text for people, fitted to where it goes. On a terminal paragraphs are wrapped, tables give up their least important
- * columns, and there is colour unless NO_COLOR is set; elsewhere nothing is left out. Texts hold no control characters.
+ * columns and name them, and there is colour unless NO_COLOR is set. Elsewhere nothing is left out, unless there is a
+ * limit. Texts hold no control characters.
  */
 #ifndef GW_TOOLS_SHEET_H
 #define GW_TOOLS_SHEET_H

@@ -4,8 +4,8 @@ const ISLANDS_SHOWN = 16, ALIKE_SHOWN = 3, ISLANDS_MAX = 500;
 let showsAllIslands = false;
 
 function toneOfIsland({state, unhealthy, trouble, lag, reason}) {
-  if (unhealthy || state === "stuck") return "bad";
-  if (state === "unknown" || state === "leaving") return "warn";
+  if (unhealthy || state === "stuck" || state === "down") return "bad";
+  if (["unknown", "leaving", "drained", "restarting", "disconnected"].includes(state)) return "warn";
   if (state === "held") return "held";
   if (state === "queued" || state === "starting") return "rest";
   if (trouble || reason) return "warn";

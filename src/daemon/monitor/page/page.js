@@ -32,21 +32,25 @@ function drawVerdict(health) {
 const figure = (title, value, note) => html("div", {}, html("dt", {}, title), html("dd", {}, value), html("dd", {class: "soft"}, note));
 
 function drawFigures({head, asked_ns: now, fleet: {summary: s}}) {
-  const newest = state.steps.at(-1), stale = lastWith(state.steps, "staleness_mean"), step = timedSteps().at(-1);
+  const newest = state.steps.at(-1), stale = lastWith(stepsOfRun(), "staleness_mean"), step = timedSteps().at(-1);
   const waited = timedSteps().findLast(x => x.rollout_wait_s != null);
   show("figures",
     figure("Newest version", version(head?.version), newest && `last step ${duration(Math.max(1000, (now - newest.published_ns) / 1e6))} ago`),
     figure("Islands serving", count(s.states.serving), `of ${count(s.islands)}${s.wanted == null ? "" : `; ${count(s.wanted)} wanted`}`),
-    figure("Staleness", decimal(stale?.staleness_mean), stale && `versions; largest ${decimal(stale.staleness_max)}`),
+    figure("Staleness", decimal(stale?.staleness_mean), stale && `versions, in the step to ${nameOfStep(stale)}; largest ${decimal(stale.staleness_max)}`),
     figure("Tokens a second", amount(s.tokens_per_s), s.queue != null && `${plural(s.queue, "request")} queued`),
-    figure("Step", seconds(step?.step_s), step && `${seconds(step.update_wait_s)} for the update`),
+    figure("Step", seconds(step?.step_s), step && `to ${nameOfStep(step)}; ${seconds(step.update_wait_s)} for the update`),
     figure("Wait for rollouts", waited ? percent(waited.rollouts, waited.step_s) : NONE, waited && `of the step to ${nameOfStep(waited)}`));
 }
 
+// A version is not waiting for any other host.
+const follows = h => h.served != null && !isSilent(h) && !h.engine_down && !h.draining && h.state !== "held" && !h.trouble?.unhealthy;
+
 function drawDelivery({run, summary: s}, all) {
   // The last host of a version that is still spreading is not known yet.
-  const versions = all.filter(v => isSameRun(v.run, run));
-  const whole = versions.slice(0, 3).find(v => v.serving_ms?.hosts >= v.engines), last = whole ?? versions.find(v => v.serving_ms);
+  const versions = all.filter(v => isSameRun(v.run, run)), followers = state.hosts.filter(follows).length;
+  const whole = versions.slice(0, 3).find(v => v.serving_ms?.hosts >= Math.min(v.engines, followers));
+  const last = whole ?? versions.find(v => v.serving_ms);
   const of = words => last && `${words}, ${version(last.version)}`;
   show("delivery",
     figure("Time to serve", duration(last?.serving_ms.max), of(whole ? "slowest host" : "so far")),

@@ -6,14 +6,26 @@ let pointedAt = null; // The place along the plots, from 0 to 1, at which the po
 const seconds = s => duration(s == null ? null : s * 1000);
 const decimal = n => n == null ? NONE : count(Number(n.toFixed(n < 100 ? 2 : 0)));
 const compact = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3}).format;
-const nameOfStep = step => (step.adapter ? `${step.adapter} ` : "") + version(step.version);
+const isEarlier = step => step.run !== state.steps.at(-1).run; // It precedes a rewind, so its number may occur again.
+const nameOfStep = step => step.isNow ? "now"
+  : (step.adapter ? `${step.adapter} ` : "") + version(step.version) + (isEarlier(step) ? " before a rewind" : "");
+const stepsOfRun = () => state.steps.filter(step => !isEarlier(step));
 const lastWith = (steps, member) => steps.findLast(step => step[member] != null);
 
-// Each series is [member, class, word]. The first is the main one.
+// A record counts the islands at its publication, which may be before the first has started, so the present follows it.
+function withPresent(steps) {
+  const {states, wanted} = state.health.fleet.summary;
+  return steps.length && wanted != null ? [...steps, {isNow: true, run: steps.at(-1).run, islands: states.serving, wanted_islands: wanted}] : steps;
+}
+
+// Each series is [member, class, word]. The first is the main one. `lack` is said if there is a pool, but no figure.
 const PLOTS = [
-  {id: "staleness", isWhole: true, series: [["staleness_mean", "series", "mean"], ["staleness_max", "series limit", "largest"]]},
-  {id: "throughput", series: [["tokens_per_s", "series", "tokens/s"]]},
-  {id: "size", isWhole: true, series: [["islands", "series", "serving"], ["wanted_islands", "series limit", "wanted"]]},
+  {id: "staleness", isWhole: true, series: [["staleness_mean", "series", "mean"], ["staleness_max", "series limit", "largest"]],
+    lack: "A step's rollouts appear here when the next version is published."},
+  {id: "throughput", series: [["tokens_per_s", "series", "tokens/s"]],
+    lack: "A step's tokens appear here when the next version is published, if the engines report them."},
+  {id: "size", isWhole: true, series: [["islands", "series", "serving"], ["wanted_islands", "series limit", "wanted"]],
+    lack: "The islands appear here when the next version is published.", extend: withPresent},
 ];
 
 // An older record may stand for several steps, so each gets the place, from 0 to 1, of the last of them.
@@ -31,32 +43,40 @@ function ticksUpTo(largest, isWhole) {
   return Array.from({length: Math.max(1, Math.ceil(largest / gap)) + 1}, (_, i) => i * gap);
 }
 
-// A figure that is not known leaves a gap. Each piece begins with a stroke of no length, so a lone point shows as a dot.
-function lineThrough(steps, member, x, y) {
-  return steps.map((step, i) => step[member] == null ? ""
-    : `${steps[i - 1]?.[member] == null ? `M${x(step)} ${y(step[member])}h0` : `L${x(step)} ${y(step[member])}`}`).join("");
+// A rewind or a figure that is not known leaves a gap in the line. A point between two gaps is drawn by itself.
+function drawSeries(steps, [member, kind], x, y) {
+  const isJoined = (a, b) => a?.[member] != null && b?.[member] != null && a.run === b.run;
+  const line = steps.map((step, i) => step[member] == null ? "" : `${isJoined(steps[i - 1], step) ? "L" : "M"}${x(step)} ${y(step[member])}`);
+  const lone = steps.filter((step, i) => step[member] != null && !isJoined(steps[i - 1], step) && !isJoined(step, steps[i + 1]));
+  return [svg("path", {class: kind, d: line.join("")}), ...lone.map(step =>
+    svg("circle", {class: kind.replace("series", "point"), cx: x(step), cy: y(step[member]), r: kind === "series" ? 2.5 : 4}))];
 }
 
-function drawPlot({id, series, isWhole}, steps, otherwise) {
-  const last = steps.findLast(step => series.some(([member]) => step[member] != null));
-  if (!last) return show(id, soft(steps.length ? "This needs a pool that has had rollouts." : otherwise));
+function whyEmpty(lack) {
+  if (state.stepsError) return state.stepsError;
+  return state.hosts.some(h => h.pool) ? lack : "This is counted by a pool, and no host that answers runs one.";
+}
+
+function drawPlot({id, series, isWhole, lack, extend = steps => steps}) {
+  const steps = placed(extend(state.steps)), last = steps.findLast(step => series.some(([member]) => step[member] != null));
+  if (!last) return show(id, soft(whyEmpty(lack)));
   const width = $(id).clientWidth, ticks = ticksUpTo(most(series, ([member]) => most(steps, step => step[member])), isWhole);
   const left = most(ticks, tick => widthOf(compact(tick))) + 10, foot = PLOT_HEIGHT - PLOT_FOOT;
-  const x = step => (left + step.place * (width - left - 4)).toFixed(1);
+  const x = step => (left + step.place * (width - left - 6)).toFixed(1);
   const y = value => (foot - value / ticks.at(-1) * (foot - PLOT_TOP)).toFixed(1);
   const shown = pointedAt == null ? lastWith(steps, series[0][0]) ?? last : nearest(steps, pointedAt);
   const label = (step, anchor) => svg("text", {class: "soft", x: x(step), y: PLOT_HEIGHT - 3, "text-anchor": anchor},
-    fitted(nameOfStep(step), width / 3));
-  $(id).onpointermove = e => pointAt((e.clientX - $(id).getBoundingClientRect().left - left) / (width - left - 4));
+    fitted(nameOfStep(step), width * 0.42));
+  $(id).onpointermove = e => pointAt((e.clientX - $(id).getBoundingClientRect().left - left) / (width - left - 6));
   $(id).onpointerleave = () => pointAt(null);
   show(id,
     html("p", {class: "reading"}, html("span", {class: "soft"}, `${nameOfStep(shown)}: `),
       series.flatMap(([member, , word], i) => [i ? ", " : "", html("b", {}, decimal(shown[member])), ` ${word}`])),
-    svg("svg", {height: PLOT_HEIGHT, role: "img", "aria-label": `Plot over ${plural(steps.length, "step record")}`},
+    svg("svg", {height: PLOT_HEIGHT, role: "img", "aria-label": `Plot over ${plural(state.steps.length, "step record")}`},
       ticks.flatMap(tick => [svg("line", {class: "rule", x1: left, x2: width, y1: y(tick), y2: y(tick)}),
         svg("text", {class: "soft", x: left - 8, y: y(tick), dy: 4, "text-anchor": "end"}, compact(tick))]),
       pointedAt != null && svg("line", {class: "mark", x1: x(shown), x2: x(shown), y1: PLOT_TOP, y2: foot}),
-      series.toReversed().map(([member, kind]) => svg("path", {class: kind, d: lineThrough(steps, member, x, y)})),
+      series.toReversed().flatMap(one => drawSeries(steps, one, x, y)),
       shown[series[0][0]] != null && svg("circle", {class: "solid serving", cx: x(shown), cy: y(shown[series[0][0]]), r: 3.5}),
       steps.length > 1 && label(steps[0], "start"), label(steps.at(-1), steps.length > 1 ? "end" : "middle")));
 }
@@ -69,17 +89,16 @@ function pointAt(place) {
 const whyNoSteps = () => state.stepsError || "No step has been recorded yet.";
 
 function drawPlots() {
-  const steps = placed(state.steps);
-  for (const plot of PLOTS) drawPlot(plot, steps, whyNoSteps());
+  for (const plot of PLOTS) drawPlot(plot);
 }
 
-// The wait for an update begins before its version is published and ends after that, so it may exceed its step.
+// A trainer may report a wait that began before the step, and the two waits may overlap.
 function timesOf(step) {
   const update = Math.min(step.update_wait_s ?? 0, step.step_s);
   return {...step, update, rollouts: Math.min(step.rollout_wait_s ?? 0, step.step_s - update)};
 }
 
-const timedSteps = () => state.steps.filter(step => step.complete && step.step_s > 0).map(timesOf);
+const timedSteps = () => stepsOfRun().filter(step => step.complete && step.step_s > 0).map(timesOf);
 const percent = (part, whole) => `${Math.round(100 * part / whole)} %`;
 
 // If the wait for rollouts is not known, it is part of the rest. A step that is too long for the scale keeps its proportions.
@@ -96,11 +115,12 @@ function describeUpdate(step) {
   const part = (words, s) => s != null && `${words} ${seconds(s)}`;
   const parts = [part("encoding", step.encode_s), part("delivery", step.deliver_s), part("staging", step.stage_s), part("the pause", step.pause_s)];
   return soft([`The update to ${nameOfStep(step)} had ${bytes(step.patch_bytes)}, and was served after ${seconds(step.served_s)}`,
-    parts.filter(words => words).join(", ")].filter(words => words).join(": ") + ".");
+    parts.filter(words => words).join(", ")].filter(words => words).join(": ") + "." +
+    (step.islands === 0 ? " No island was serving when it was published, so these times include a start." : ""));
 }
 
 function drawStepTimes() {
   const steps = timedSteps().slice(-STEPS_SHOWN).reverse(), full = scaleOf(steps.map(step => step.step_s));
-  const served = lastWith(state.steps, "served_s");
+  const served = lastWith(stepsOfRun(), "served_s");
   show("times", steps.length ? [...steps.map(step => stepRow(step, full)), axis(full * 1000)] : soft(whyNoSteps()), served && describeUpdate(served));
 }
