@@ -28,7 +28,7 @@ static void check_record(const struct gw_step_log *log, const struct gw_step_rec
 	for (size_t i = 0; i < GW_STEP_FIGURES; i++)
 		assert(isnan(record->figures[i]) || record->figures[i] >= 0);
 	gw_wr_init(&text, GW_STEP_JSON_MAX);
-	gw_step_record_json(log, record, &text);
+	gw_step_record_json(record, &text);
 	doc = text.err ? NULL : json_loadb((const char *)text.p, text.n, JSON_REJECT_DUPLICATES, NULL);
 	assert(json_is_object(doc));
 	json_decref(doc);
@@ -48,6 +48,7 @@ static void check_round_trip(const struct gw_step_log *log)
 		const struct gw_step_record *a = &log->v[i], *b = &again.v[i];
 
 		assert(a->version == b->version && a->serial == b->serial && a->published_ns == b->published_ns);
+		assert(!memcmp(a->run, b->run, sizeof a->run));
 		assert(a->steps == b->steps && a->is_complete == b->is_complete && !strcmp(a->adapter, b->adapter));
 	}
 	gw_wr_free(&packed);

@@ -47,7 +47,8 @@ void gw_island_pool_end_step(struct gw_island_pool *pool, struct gw_step_record 
 	s->watched[s->watched_n] = *version;
 	s->watched[s->watched_n++].verdict = GW_POOL_WAITS;
 	pthread_mutex_unlock(&pool->lock);
-	record->figures[GW_STEP_WANTED_ISLANDS] = pool->shown.wanted;
+	if (pool->shown.wanted) /* A new version raises a demand of zero, but only at the next tick. */
+		record->figures[GW_STEP_WANTED_ISLANDS] = pool->shown.wanted;
 	record->figures[GW_STEP_ROLLOUTS] = load.rollouts;
 	record->figures[GW_STEP_STALENESS_MEAN] = load.staleness_mean;
 	record->figures[GW_STEP_STALENESS_MAX] = load.staleness_max;
