@@ -153,8 +153,9 @@ class Story(Fleet):
         self.wait("training has moved on", 60, lambda: self.first.served() == self.version)
         self.kill_island(self.second)
         del self.jobs["c-2"]
-        self.until("an island is asked for", lambda answer: answer["start"])
-        assert "lacks 1 island" in self.trainer.call("hold", "--list")
+        # The trainer's own demand may be for two, so the pool may ask for an island before it has missed this one.
+        self.until("an island is asked for in its place",
+                   lambda answer: answer["start"] and "lacks 1 island" in self.trainer.call("hold", "--list"))
         evaluation = Asked(self.port, body_of(""), f"exact={held}", timeout=90)
         self.jobs["c-4"] = {}
         self.demand()
