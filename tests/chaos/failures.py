@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import bisect
 import collections
+import itertools
 import math
 import pickle
 import re
@@ -29,7 +30,8 @@ KILLS_ENGINE = ("lose", "reboot", "kill engine", "stuck engine", "crash")
 ENDS_ENGINE = (*KILLS_ENGINE, "leave", "stop", "restart")
 HANDS_OVER = (*ENDS_ENGINE, "handovers")
 INTERRUPTS = (*HANDS_OVER, *ENDS_TUNNEL)
-HIDES = (*ENDS_ENGINE, *ENDS_TUNNEL, "start", "slow engine", "scale down")  # The gate may be ready, but not for the pool.
+HIDES = (*ENDS_ENGINE, *ENDS_TUNNEL, "start", "late entry", "slow engine", "scale down")
+"""The gate may be ready, but not for the pool."""
 
 
 def number_in(request, name, default):
@@ -46,7 +48,7 @@ class Judge:
                 self.served[host].append(at)
                 self.successes.append((at, host, request))
         self.asked = {host: [sighting.asked for sighting in sightings] for host, sightings in evidence.sightings.items()}
-        self.troubles = {host: [*self.troubles_of(host)] for host in evidence.islands}
+        self.troubles = {host: [*self.troubles_of(host), *self.late_entries(host)] for host in evidence.islands}
 
     # --- what was so ---
 
@@ -70,6 +72,18 @@ class Judge:
                     since = max(at for at in ready if at < act.began)
                     if not any((a.what, a.host) == ("scale down", host) and since < a.ended < act.began for a in self.evidence.acts):
                         yield "restart", since, act.ended
+
+    def late_entries(self, host):
+        """An engine that enters a run behind its newest version gets no rollouts until it has caught up (proto/POOL.md)."""
+        def is_behind(sighting):
+            run, newest = self.newest(sighting.answered)
+            return sighting.run == run and sighting.version < newest
+
+        ready = [sighting for sighting in self.evidence.sightings[host] if sighting.status == 200]
+        for before, entry in itertools.pairwise(ready):
+            if entry.run != before.run and is_behind(entry):
+                caught_up = next((s.answered for s in ready if s.asked > entry.asked and not is_behind(s)), math.inf)
+                yield "late entry", entry.asked, min([caught_up, *(at for at in self.served[host] if at > entry.answered)])
 
     def has_suffered(self, host, kinds, began, ended):
         return any(what in kinds and since <= ended and began <= until for what, since, until in self.troubles[host])
