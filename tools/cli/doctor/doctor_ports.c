@@ -126,42 +126,83 @@ void doctor_knock(struct knock *v, size_t n, const char *source)
 
 /* --- this host's --- */
 
-/* A listening socket, or -1. */
-static int try_port(struct doctor *d, enum finding f, const char *key, const char *address)
-{
-	struct gw_stream_address a;
-	struct gw_diag why = {""};
-	int fd = -1;
+struct tried_ports {
+	struct gw_stream_address v[5 + GW_CONFIG_GATES_MAX];
+	size_t n;
+};
 
-	if (!address[0] || !strncmp(address, "unix:", 5))
-		return -1;
-	if (resolve(&a, address))
-		doctor_found(d, f, "%s: cannot resolve the address", key);
-	else if (gw_stream_listen(&fd, &a, &why))
-		doctor_found(d, f, "%s = %s: %s", key, address, why.text);
-	return fd;
+static int is_any_address(const struct gw_stream_address *a)
+{
+	if (a->at.ss_family == AF_INET6)
+		return IN6_IS_ADDR_UNSPECIFIED(&((const struct sockaddr_in6 *)&a->at)->sin6_addr);
+	return ((const struct sockaddr_in *)&a->at)->sin_addr.s_addr == htonl(INADDR_ANY);
 }
 
-/* All are held until the last is tried, since two keys may name one port. Only the default monitor may be missing. */
+static in_port_t port_in(const struct gw_stream_address *a)
+{
+	return a->at.ss_family == AF_INET6 ? ((const struct sockaddr_in6 *)&a->at)->sin6_port
+					   : ((const struct sockaddr_in *)&a->at)->sin_port;
+}
+
+static int overlap(const struct gw_stream_address *a, const struct gw_stream_address *b)
+{
+	if (!port_in(a) || port_in(a) != port_in(b) || a->at.ss_family != b->at.ss_family)
+		return 0;
+	return is_any_address(a) || is_any_address(b) || !memcmp(&a->at, &b->at, a->n);
+}
+
+/* Returns 0 or an errno. It does not listen, because that would keep a daemon that is just starting off its port. */
+static int try_binding(const struct gw_stream_address *a)
+{
+	const int fd = socket(a->at.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0), yes = 1;
+	int code;
+
+	if (fd < 0)
+		return errno;
+	(void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
+	code = bind(fd, (const struct sockaddr *)&a->at, a->n) ? errno : 0;
+	(void)close(fd);
+	return code;
+}
+
+static void try_port(struct doctor *d, struct tried_ports *tried, enum finding f, const char *key, const char *address)
+{
+	struct gw_stream_address *a = &tried->v[tried->n];
+	int code;
+
+	if (!address[0] || !strncmp(address, "unix:", 5))
+		return;
+	if (resolve(a, address)) {
+		doctor_found(d, f, "%s: cannot resolve the address", key);
+		return;
+	}
+	code = try_binding(a);
+	for (size_t i = 0; !code && i < tried->n; i++) /* Two keys may name one port. */
+		code = overlap(a, &tried->v[i]) ? EADDRINUSE : 0;
+	if (code)
+		doctor_found(d, f, "%s = %s: %s", key, address, strerror(code));
+	else
+		tried->n++;
+}
+
+/* Only the default monitor may be missing. */
 static void try_ports(struct doctor *d)
 {
 	const struct gw_config *c = &d->cfg;
-	int usual = !strcmp(c->monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
-	int fds[5 + GW_CONFIG_GATES_MAX], n = 0;
+	const int usual = !strcmp(c->monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
+	const int has_one_port = gw_config_has_one_port(c);
+	struct tried_ports tried = {0};
 	struct gw_config_gates gates;
 
-	fds[n++] = try_port(d, FINDING_port_unusable, "network.control", c->network_control);
-	fds[n++] = try_port(d, FINDING_port_unusable, "network.bulk", gw_config_has_one_port(c) ? "" : c->network_bulk);
-	fds[n++] = try_port(d, FINDING_port_unusable, "network.join", gw_config_has_one_port(c) && gw_config_is_shared(c, c->network_join) ? "" : c->network_join);
-	fds[n++] = try_port(d, FINDING_port_unusable, "publish.listen", c->publish_listen);
-	fds[n++] =
-		try_port(d, usual ? FINDING_monitor_taken : FINDING_port_unusable, "monitor.listen", c->monitor_listen);
+	try_port(d, &tried, FINDING_port_unusable, "network.control", c->network_control);
+	try_port(d, &tried, FINDING_port_unusable, "network.bulk", has_one_port ? "" : c->network_bulk);
+	try_port(d, &tried, FINDING_port_unusable, "network.join",
+		 has_one_port && gw_config_is_shared(c, c->network_join) ? "" : c->network_join);
+	try_port(d, &tried, FINDING_port_unusable, "publish.listen", c->publish_listen);
+	try_port(d, &tried, usual ? FINDING_monitor_taken : FINDING_port_unusable, "monitor.listen", c->monitor_listen);
 	(void)gw_config_gates(&gates, c, NULL);
 	for (uint32_t i = 0; i < gates.n; i++)
-		fds[n++] = try_port(d, FINDING_port_unusable, "gate.listen", gates.listen[i]);
-	while (n--)
-		if (fds[n] >= 0)
-			(void)close(fds[n]);
+		try_port(d, &tried, FINDING_port_unusable, "gate.listen", gates.listen[i]);
 }
 
 /* Whether the metrics there are this host's. */
