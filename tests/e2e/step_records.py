@@ -187,7 +187,7 @@ class Pooled(Fleet):
         assert own["run_name"] == "first" and [record["version"] for record in own["steps"]] == list(range(self.version + 1))
         for other in self.fp8.get("/steps.json").json(), self.bf16.json("ledger", "--steps"):
             assert other["run"] == own["run"] and other["run_name"] == "first" and len(other["steps"]) == len(own["steps"]), other
-            for a, b in zip(own["steps"], other["steps"]):
+            for a, b in zip(own["steps"], other["steps"], strict=True):
                 assert all(a[name] == b[name] or abs(a[name] - b[name]) < 1e-3 for name in a), (a, b)
         lines = self.fp8.call("ledger", "--steps").splitlines()
         assert "all precisions" in self.trainer.command("ledger", "--steps", "--policy", "p.fp8", ok=(2,)).stderr
@@ -343,7 +343,8 @@ def an_older_daemon_has_no_records() -> None:
             await_records(host.fleet, publisher, 1)
             host.restart(OLDER)
             publisher.publish(weights.step())
-            assert publisher.step_records() == records_of(host) == [] and len(host.json("ledger")["versions"]) == 2
+            assert publisher.step_records() == host.json("ledger", "--steps", ok=(8,))["steps"] == []
+            assert len(host.json("ledger")["versions"]) == 2
             host.restart()
             publisher.publish(weights.step())
             assert [record["version"] for record in await_records(host.fleet, publisher, 2)] == [1, 2]
