@@ -39,10 +39,11 @@ def two_sizes() -> None:
 
 def sums_of_the_budget() -> None:
     """Decoding hides one second of receiving."""
+    whole = dict.fromkeys([*budget.ITEMS, "kernels", "while_arriving", "staging_few_cores", "overlap_few_cores", "patch_gb"], 1.0)
     with redirect_stdout(io.StringIO()) as out:
-        budget.print_table({"whole": dict.fromkeys(budget.ITEMS, 1.0) | {"receiving": 7, "pause": 2}, "part": {"ranks": 1}})
+        budget.print_table({"whole": whole | {"receiving": 7, "pause": 2}, "part": {"ranks": 1}})
     found = re.findall(r"budget\.(\w+) (\S+) s model=(\w+) largest=(\w+)", out.getvalue())
-    check(found == [("step", "18", "whole", "receiving"), ("from_serving", "4", "whole", "pause")], out.getvalue())
+    check(found == [("step", "21", "whole", "receiving"), ("from_serving", "5", "whole", "pause")], out.getvalue())
 
 
 def scripted_ranks() -> None:
