@@ -154,6 +154,7 @@ class Test:
         with socket.create_server((self.a.address, 18100)):
             self.finds("port_unusable", "gate.listen")
         self.with_keys("port_unusable", "gate.listen", "gate", listen=f"{self.a.address}:{CONTROL}")
+        self.with_keys("port_unusable", "gate.listen", "gate", listen=f"[::]:{CONTROL}")
         self.with_keys("port_unusable", "network.source", "network", source="192.0.2.99")
         self.with_keys("not_dialable", "", "network", control="*:*", bulk="*:*")
         # The daemon of another test may hold the default port and let it go at any time: so another key asks for it first.

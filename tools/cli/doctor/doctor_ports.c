@@ -146,8 +146,10 @@ static in_port_t port_in(const struct gw_stream_address *a)
 
 static int overlap(const struct gw_stream_address *a, const struct gw_stream_address *b)
 {
-	if (!port_in(a) || port_in(a) != port_in(b) || a->at.ss_family != b->at.ss_family)
+	if (!port_in(a) || port_in(a) != port_in(b))
 		return 0;
+	if (a->at.ss_family != b->at.ss_family) /* A listener at [::] takes the port of IPv4 too. */
+		return is_any_address(a->at.ss_family == AF_INET6 ? a : b);
 	return is_any_address(a) || is_any_address(b) || !memcmp(&a->at, &b->at, a->n);
 }
 
