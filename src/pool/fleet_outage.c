@@ -4,10 +4,10 @@
 
 #include "pool/fleet_inside.h"
 
-#define GRACE_NS                                                                                                       \
-	(5 * SECOND_NS) /* A tunnel that was reset, or an island that hands over to another, is back by then. */
-#define SHOWN_NS                                                                                                       \
-	(600 * SECOND_NS) /* after the last rollout, since a trainer whose rollouts have failed sends no more */
+/* A tunnel that was reset, or an island that hands over to another, is back by then. */
+#define GRACE_NS (5 * SECOND_NS)
+/* An outage is shown for so long after the last rollout, since a trainer whose rollouts have failed sends no more. */
+#define SHOWN_NS (600 * SECOND_NS)
 
 void gw_fleet_note_refusal(struct gw_fleet *f)
 {

@@ -27,6 +27,11 @@ uint32_t gw_manifest_pieces(const struct gw_manifest *m)
 	return m->table_pieces + m->object_pieces;
 }
 
+uint64_t gw_manifest_payload_bytes(const struct gw_manifest *m)
+{
+	return m->object_bytes - m->tensor_table_bytes;
+}
+
 uint64_t gw_manifest_piece_size(const struct gw_manifest *m, uint32_t i)
 {
 	uint64_t at;

@@ -70,6 +70,8 @@ struct gw_manifest {
 
 /* Which piece size a payload gets: clamp(power of two of bytes / 1024, 64 KiB, 4 MiB). */
 uint32_t gw_piece_bytes_for(uint64_t object_bytes);
+/* The size of the patch file, which is the object without its tensor table. */
+uint64_t gw_manifest_payload_bytes(const struct gw_manifest *m);
 /* Pieces in all, table leaves included. */
 uint32_t gw_manifest_pieces(const struct gw_manifest *m);
 /* Size in bytes of piece i. */

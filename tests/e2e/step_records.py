@@ -10,6 +10,7 @@ import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -120,7 +121,7 @@ class Pooled(Fleet):
         assert record["encode_s"] <= record["update_wait_s"] and abs(record["update_wait_s"] - record["served_s"]) < 1e-5, record
         assert 0 < record["rollout_wait_s"] and record["rollout_wait_s"] + record["update_wait_s"] < record["step_s"], record
         entry, = self.trainer.json("ledger", "--version", 1)["versions"]
-        assert (record["published_ns"], record["patch_bytes"]) == (entry["published_ns"], entry["patch_bytes"]), (record, entry)
+        assert record["published_ns"] == entry["published_ns"] and 0 < record["patch_bytes"] < entry["patch_bytes"], (record, entry)
         assert abs(1000 * record["pause_s"] - entry["pause_ms"]["max"]) < 0.002, (record, entry)
         assert self.steps("?after=0")["steps"] == [record] and not self.steps("?after=1")["steps"]
         self.call("/steps?after=x", 400, "GET")
@@ -161,6 +162,27 @@ class Pooled(Fleet):
         since_s = (following["published_ns"] - record["published_ns"]) / 1e9
         assert following["step_s"] - following["update_wait_s"] < since_s - 1, (record, following)
 
+    def tokens_during_an_update_keep_their_rate(self) -> None:
+        """A rollout runs through three publications, of which the second is served late. Each rate covers the time between two."""
+        def generated() -> float:
+            return float(sum((b["tokens_per_s"] or 0) * (b["published_ns"] - a["published_ns"]) / 1e9 for a, b in pairwise(records)))
+
+        running = self.begin_slow_rollout()
+        records = [self.update()]
+        slow = self.begin_slow_rollout(precision="bf16", accept="span=single", stream=True)
+        with ThreadPoolExecutor() as threads:
+            update = threads.submit(self.update)
+            self.wait("the version is published", 60, lambda: self.steps()["steps"][-1]["version"] == self.version and
+                      not self.steps()["steps"][-1]["complete"])
+            assert Asked(self.port, body_of("", 1000), more_headers={"Policy-Precision": "fp8"}).reply().status == 200
+            time.sleep(1)
+            self.scripted[self.bf16].tell("holds 0")
+        records.append(update.result())
+        self.wait("the records have the tokens", 60, lambda: records.append(self.update()) or generated() > 990, every=1)
+        assert generated() < 1100, records
+        self.finish(running, slow)
+        self.update()
+
     def a_request_that_is_given_up_is_no_rollout(self) -> None:
         left = self.begin_slow_rollout(stream=True)
         self.wait("its reply has begun", 60, left.has_reply)
@@ -169,13 +191,23 @@ class Pooled(Fleet):
         self.finish(self.send())
         assert staleness(self.update()) == (1, 0, 0)
 
+    def a_client_may_leave_after_the_last_event(self) -> None:
+        """OpenAI's client does."""
+        for more in {}, {"n": 2}:  # The pool follows only the first of these streams.
+            reply = (stream := self.send("unclosed=1", stream=True, **more)).http.getresponse()
+            assert any(line == b"data: [DONE]\n" for line in reply)
+            reply.close()
+            stream.leave()
+        self.wait("the pool has noticed", 60, lambda: not self.metric("in_flight"))
+        assert staleness(self.update()) == (2, 0, 0)
+
     def the_ledger_has_both_precisions(self) -> None:
         documents = self.trainer.json("ledger"), self.fp8.json("ledger"), self.fp8.get("/ledger.json").json()
         for document in documents:
             entry = document["versions"][0]
             assert (document["policy"], entry["version"], entry["run"]) == ("p", self.version, document["run"]), document
             assert (entry["engines"], entry["serving_ms"]["hosts"], entry["total_ms"]["hosts"]) == (2, 2, 2), entry
-            assert entry["patch_bytes"] == self.newest_record()["patch_bytes"], entry
+            assert entry["patch_bytes"] == documents[0]["versions"][0]["patch_bytes"] > self.newest_record()["patch_bytes"], entry
             assert {(row["name"], row.get("precision"), row["outcome"]) for row in entry["hosts"]} == {
                 ("bf16", "bf16", "served"), ("fp8", "fp8", "served"), ("trainer", None, "published")}, entry
         assert self.trainer.json("ledger", "--policy", "p.fp8")["versions"][0]["engines"] == 1
@@ -269,6 +301,7 @@ def with_a_pool() -> None:
         in_order(s.a_step_has_all_its_times, s.a_rollout_across_two_versions_has_a_staleness_of_two, s.the_ledger_has_both_precisions,
                  s.every_host_shows_the_same_records, s.tokens_are_those_of_all_islands, s.an_evaluation_is_no_stale_rollout,
                  s.a_slow_update_is_part_of_its_own_step, s.a_request_that_is_given_up_is_no_rollout,
+                 s.a_client_may_leave_after_the_last_event, s.tokens_during_an_update_keep_their_rate,
                  s.records_outlast_the_daemon, s.a_rewind_keeps_only_the_records_that_led_to_it, s.adapters_have_records_too,
                  s.a_dead_island_holds_no_record_up, s.a_precision_without_islands_holds_the_trainer_up)
 
@@ -280,12 +313,13 @@ def without_a_pool_a_remote_trainer_gets_each_record_once() -> None:
             first, = await_records(fleet, publisher, 1)
             assert (first["version"], first["served_s"]) == (0, None), first
             island = Island(host)
-            publisher.publish(weights.step())
+            published = publisher.publish(weights.step())
             fleet.wait("the record is open", 60, lambda: [r["complete"] for r in records_of(host)] == [True, False])
             late_ns = time.time_ns()
             assert publisher.step_records() == []
             island.equals(1, weights)
             record, = await_records(fleet, publisher, 1)
+            assert record["patch_bytes"] == published.patch_bytes, (record, published)
             assert all(record[name] is not None for name in TIMES) and all(record[name] is None for name in OF_POOL), record
             assert record["served_s"] > record["encode_s"] + (late_ns - record["published_ns"]) / 1e9 > record["update_wait_s"], record
             host.restart()

@@ -18,6 +18,7 @@
  *     stall=I   token I takes a second longer
  *     hold=I    after the line "holds 1", the request says "held" and waits before token I until "holds 0"
  *     die=I     the connection ends before token I
+ *     unclosed=1  a stream lacks the closing chunk after its last event
  *     bytes=N   of a reply that is no stream, beside the tokens
  *     lora=1    its model is looked up among the adapters, and which one it uses is told
  *     lie=WORD  engine_reply.c
@@ -58,6 +59,7 @@ struct job {
 	uint64_t seq; /* of its coming */
 	uint64_t id;  /* 0: none */
 	uint64_t tokens, done, rate, late_ms, stall, hold, die, fill;
+	int is_unclosed;
 	uint64_t due_ns;
 	char lie[16];
 	const struct ending *ending; /* of a route without finish reasons, or NULL */

@@ -133,7 +133,7 @@ static void end(struct engine *e, struct conn *c, const char *finish)
 	else if (c->job.stream && (ending || is_aborted))
 		put(c, "%zx\r\n%s\r\n", strlen(last), last);
 	if (c->job.stream)
-		put(c, "e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n");
+		put(c, "e\r\ndata: [DONE]\n\n\r\n%s", c->job.is_unclosed ? "" : "0\r\n\r\n");
 	else if (!c->job.model)
 		whole_reply(e, c, member);
 	job_over(e, c);
@@ -260,6 +260,7 @@ void job_begin(struct engine *e, struct conn *c, const char *path, const char *h
 			  .late_ms = number(body, "late=", 0),
 			  .stall = number(body, "stall=", UINT64_MAX),
 			  .hold = number(body, "hold=", UINT64_MAX),
+			  .is_unclosed = number(body, "unclosed=", 0) != 0,
 			  .die = number(body, "die=", UINT64_MAX),
 			  .fill = number(body, "bytes=", 0),
 			  .ending = ending_of(path),

@@ -79,7 +79,7 @@ struct gw_pool_continuation {
 /* Of pool_steps.c. */
 struct gw_pool_rollout {
 	int is_running, has_origin;
-	int is_whole; /* All of its reply has come. */
+	int is_whole; /* All of its reply, or the last event of its stream, has come. */
 	struct gw_rollout_origin origin;
 };
 

@@ -45,6 +45,7 @@ void gw_island_pool_end_step(struct gw_island_pool *pool, struct gw_step_record 
 	if (s->watched_n == GW_POOL_WATCHED_MAX)
 		memmove(s->watched, s->watched + 1, --s->watched_n * sizeof *s->watched);
 	s->watched[s->watched_n] = *version;
+	s->watched[s->watched_n].was_idle = !s->meter.busy_since_ns;
 	s->watched[s->watched_n++].verdict = GW_POOL_WAITS;
 	pthread_mutex_unlock(&pool->lock);
 	if (pool->shown.wanted) /* A new version raises a demand of zero, but only at the next tick. */
@@ -137,7 +138,7 @@ void gw_pool_rollout_end(struct gw_pool_request *p)
 		return;
 	p->rollout.is_running = 0;
 	count_running(pool, -1);
-	/* An aborted one counts, because trainers keep its tokens and continue from them. */
+	/* A reply that an abort has ended early is whole too, and trainers continue from its tokens. */
 	if (!p->rollout.has_origin || !p->rollout.is_whole)
 		return;
 	pthread_mutex_lock(&pool->lock);

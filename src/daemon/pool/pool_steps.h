@@ -26,6 +26,7 @@ struct gw_pool_watched {
 	char adapter[GW_ADAPTER_NAME_MAX + 1]; /* as the head lists it, or empty */
 	uint64_t version;
 
+	int was_idle; /* No rollout was running when it was published. */
 	enum gw_pool_verdict verdict;
 	uint64_t served_ns;
 	uint64_t awaited_ns; /* when the first update call that waited for it came, or 0 */

@@ -138,23 +138,40 @@ static int is_under_way(const struct gw_open_step *step)
 	return step->awaits_precisions || step->pool.verdict == GW_POOL_WAITS;
 }
 
+static struct gw_step_end find_end(const struct gw_step_record *record, const struct gw_open_step *step)
+{
+	struct gw_step_end end = {.serial = record->serial};
+
+	if (step->released_ns)
+		end.after_s = (double)(int64_t)(find_end_of_wait(step) - record->published_ns) / 1e9;
+	end.idle_s = step->pool.was_idle ? end.after_s : 0;
+	return end;
+}
+
+/* A trainer that has handed a version over before the last update call ended was not waiting for that call. */
+static int begins_with_last_end(const struct gw_recorder *r, const struct gw_step_record *record)
+{
+	const double encode_s = isnan(record->figures[GW_STEP_ENCODE_S]) ? 0 : record->figures[GW_STEP_ENCODE_S];
+
+	return record > r->log->v && record[-1].serial == r->last_end.serial &&
+	       r->last_end.after_s < record->figures[GW_STEP_STEP_S] - encode_s;
+}
+
 /* A step ends when the trainer can go on, so that its waits are parts of it. Until now it has been taken to last from
- * one publication to the next. */
+ * one publication to the next. That is also when its tokens were counted, so their rate changes only by idle waits. */
 static void end_with_trainer(struct gw_recorder *r, struct gw_step_record *record, const struct gw_open_step *step)
 {
-	const int follows_last = record > r->log->v && record[-1].serial == r->ended_serial;
-	const double began_s = follows_last ? r->ended_s : 0;
-	double *figures = record->figures, length_s;
+	const struct gw_step_end begin = begins_with_last_end(r, record) ? r->last_end : (struct gw_step_end){0};
+	const struct gw_step_end end = find_end(record, step);
+	const double counted_s = record->figures[GW_STEP_STEP_S];
+	const double length_s = counted_s + end.after_s - begin.after_s;
+	const double generating_s = counted_s + end.idle_s - begin.idle_s;
 
-	r->ended_serial = record->serial;
-	r->ended_s = 0;
-	if (step->released_ns)
-		r->ended_s = (double)(int64_t)(find_end_of_wait(step) - record->published_ns) / 1e9;
-	length_s = figures[GW_STEP_STEP_S] + r->ended_s - began_s;
-	if (length_s > 0) { /* It may not be if the trainer has not awaited its own update call. */
-		figures[GW_STEP_TOKENS_PER_S] *= figures[GW_STEP_STEP_S] / length_s;
-		figures[GW_STEP_STEP_S] = length_s;
-	}
+	r->last_end = end;
+	if (length_s > 0)
+		record->figures[GW_STEP_STEP_S] = length_s;
+	if (generating_s > 0)
+		record->figures[GW_STEP_TOKENS_PER_S] *= counted_s / generating_s;
 }
 
 static void complete(struct gw_recorder *r, const struct gw_open_step *step)

@@ -115,7 +115,7 @@ static void open_record(struct gw_recorder *r, const struct gw_head *head, struc
 		step.awaits_precisions = r->publisher && r->publisher->next;
 	}
 	record = gw_step_log_add(r->log, name.adapter, name.version, m->created_ns);
-	record->figures[GW_STEP_PATCH_BYTES] = (double)m->object_bytes;
+	record->figures[GW_STEP_PATCH_BYTES] = (double)gw_manifest_payload_bytes(m);
 	step.pool.serial = record->serial;
 	take_handover(r, m->created_ns, &step);
 	/* The pool knows nothing of the time before its start. */

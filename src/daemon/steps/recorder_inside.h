@@ -19,6 +19,13 @@ struct gw_open_step {
 	int is_settled; /* Nothing more is expected of the engines' hosts. */
 };
 
+/* How long after a version's publication its step has ended. Both times may be negative. */
+struct gw_step_end {
+	uint64_t serial; /* of the version's record */
+	double after_s;	 /* until the trainer went on */
+	double idle_s;	 /* the same if no rollout was running meanwhile, or else 0 */
+};
+
 struct gw_recorder {
 	const struct gw_recorder_sources *sources;
 	struct gw_publisher *publisher; /* or NULL */
@@ -38,10 +45,9 @@ struct gw_recorder {
 	size_t open_n;
 	struct gw_timer timer;
 	int is_asking;
-	uint64_t asked_ns;     /* when the last query began, by the loop's clock */
-	uint64_t serving_ns;   /* how long the last version took from its publication until it was served */
-	uint64_t ended_serial; /* of the record that was completed last, */
-	double ended_s;	       /* and how long after its publication the trainer went on, which may be negative */
+	uint64_t asked_ns;	     /* when the last query began, by the loop's clock */
+	uint64_t serving_ns;	     /* how long the last version took from its publication until it was served */
+	struct gw_step_end last_end; /* of the record that was completed last */
 };
 
 /* --- completion.c --- */

@@ -18,14 +18,9 @@ static const char *encoding_name(uint16_t encoding)
 	return encoding == GW_ENCODING_PLAIN ? "plain" : encoding == GW_ENCODING_SEALED ? "sealed" : "unknown";
 }
 
-static uint64_t payload_bytes(const struct gw_manifest *m)
-{
-	return m->object_bytes - m->tensor_table_bytes;
-}
-
 static double bits_per_change(const struct gw_manifest *m)
 {
-	return m->changed ? 8.0 * (double)payload_bytes(m) / (double)m->changed : 0.0;
+	return m->changed ? 8.0 * (double)gw_manifest_payload_bytes(m) / (double)m->changed : 0.0;
 }
 
 static json_t *digest_json(const struct gw_digest *d)
@@ -54,7 +49,7 @@ json_t *manifest_json(const struct gw_manifest *m)
 			 "to", json_u64(m->to), "created_ns", json_u64(m->created_ns), "expires_ns",
 			 json_u64(m->expires_ns), "before", anchor ? json_null() : print_of(&m->before), "after",
 			 print_of(&m->after), "elements", json_u64(m->elements), "changed", json_u64(m->changed),
-			 "patch_bytes", json_u64(payload_bytes(m)), "bits_per_change",
+			 "patch_bytes", json_u64(gw_manifest_payload_bytes(m)), "bits_per_change",
 			 m->changed && !anchor ? json_real(bits_per_change(m)) : json_null(), "object_bytes",
 			 json_u64(m->object_bytes), "tensor_table_bytes", json_u64(m->tensor_table_bytes), "piece_bytes",
 			 json_u64(m->piece_bytes), "pieces", json_u64(gw_manifest_pieces(m)), "previous",
@@ -111,6 +106,6 @@ void manifest_show(const struct gw_manifest *m)
 			     m->changed,
 			     m->elements, bits_per_change(m));
 	(void)printf("%s patch of %s; with its tensor table it takes %" PRIu64 " bytes in %u pieces of %s\n",
-		     encoding_name(m->encoding), human_bytes(payload, payload_bytes(m)), m->object_bytes,
+		     encoding_name(m->encoding), human_bytes(payload, gw_manifest_payload_bytes(m)), m->object_bytes,
 		     gw_manifest_pieces(m), human_bytes(piece, m->piece_bytes));
 }

@@ -26,8 +26,6 @@ TOLERANCE = 0.03
 RECORD_COLUMNS = ("version", "patch_bytes", "encode_s", "deliver_s", "stage_s", "pause_s", "served_s", "update_wait_s",
                   "rollout_wait_s", "step_s", "rollouts", "staleness_mean", "staleness_max", "islands")
 LOST_IN_A_CRASH = 2
-HEADER_BYTES = 1 << 20
-"""A record counts the whole object, which is larger than the coded changes by less than this."""
 
 
 def of_kind(kind: str, *jobs: list[dict]) -> list[dict]:
@@ -88,7 +86,7 @@ def is_plausible(record: dict, published: dict) -> bool:
     """The trainer waits for each version, so only a probe's rollout can be stale."""
     if record.get("complete") is not True or None in (record[name] for name in ("encode_s", "served_s", "update_wait_s", "rollouts")):
         return False
-    return (0 <= record["patch_bytes"] - published["patch_bytes"] < HEADER_BYTES and 0 < record["encode_s"] <= record["served_s"]
+    return (record["patch_bytes"] == published["patch_bytes"] and 0 < record["encode_s"] <= record["served_s"]
             and record["update_wait_s"] > 0 and record["rollouts"] > 0 and 0 <= record["staleness_mean"] < 1
             and record["staleness_mean"] <= record["staleness_max"] and (record["rollout_wait_s"] or 0) <= record["step_s"])
 

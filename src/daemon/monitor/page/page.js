@@ -43,7 +43,7 @@ function drawFigures({head, asked_ns: now, fleet: {summary: s}}) {
     figure("Wait for rollouts", waited ? percent(waited.rollouts, waited.step_s) : NONE, waited && `of the step to ${nameOfStep(waited)}`));
 }
 
-// A version is not waiting for any other host.
+// Only these hosts are expected to serve each new version.
 const follows = h => h.served != null && !isSilent(h) && !h.engine_down && !h.draining && h.state !== "held" && !h.trouble?.unhealthy;
 
 function drawDelivery({run, summary: s}, all) {
