@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ._step_records import PolledRecords, Record, metrics_of, never_failing
+from ._step_records import Record, Records, metrics_of, never_failing
 
 Write = Callable[[dict[str, float], int], object]
 
@@ -18,7 +18,7 @@ class StepAxis:
     """`offset` is added to a version to get the step that publishes it. `closes_steps` says that the framework's own row ends
     its step, as `wandb.log(commit=True)` does."""
 
-    def __init__(self, records: PolledRecords, offset: int = 0, closes_steps: bool = False) -> None:
+    def __init__(self, records: Records, offset: int = 0, closes_steps: bool = False) -> None:
         self.records, self._offset, self._closes_steps = records, offset, closes_steps
         self._waiting: deque[Record] = deque()
         self._free: int | None = None  # the lowest step that can still take a record

@@ -66,16 +66,17 @@ class Records:
 
     def __init__(self) -> None:
         self._newest: Record | None = None
-        self._waits: deque[tuple[int, float]] = deque(maxlen=_UNREAD_MAX)
+        self._waits: deque[tuple[int, str, float]] = deque(maxlen=_UNREAD_MAX)
 
-    def note_wait(self, version: int, seconds: float) -> None:
-        """Replaces `update_wait_s` of that version of the model. The daemon cannot see whether a trainer waits while its ranks
+    def note_wait(self, version: int, seconds: float, figure: str = "update_wait_s") -> None:
+        """Replaces that figure of that version of the model. The daemon cannot see whether a trainer waits while its ranks
         encode in the background, nor whether the thread that calls the pool is the trainer's."""
-        self._waits.append((version, seconds))
+        self._waits.append((version, figure, seconds))
 
-    def _with_wait(self, record: Record) -> Record:
-        seconds = None if record.get("adapter") else dict(self._waits).get(record["version"])
-        return record if seconds is None else record | {"update_wait_s": seconds}
+    def _with_waits(self, record: Record) -> Record:
+        if record.get("adapter"):
+            return record
+        return record | {figure: seconds for version, figure, seconds in self._waits if version == record["version"]}
 
     def _read(self) -> list[Record]:
         raise NotImplementedError
@@ -83,7 +84,7 @@ class Records:
     def take(self) -> list[Record]:
         records = []
         with never_failing("read the step records"):
-            records = [*map(self._with_wait, self._read())]
+            records = [*map(self._with_waits, self._read())]
         self._newest = records[-1] if records else self._newest
         return records
 
@@ -110,6 +111,21 @@ class PublisherRecords(Records):
 
     def _read(self) -> list[Record]:
         return publisher.step_records() if (publisher := self._publisher()) else []
+
+
+class HandedRecords(Records):
+    """For a hook whose publisher sends records to the process that logs, with each step. The job's last one never comes."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.unread: list[Record] = []
+
+    def _read(self) -> list[Record]:
+        records, self.unread = self.unread, []
+        return records
+
+    def take_rest(self, is_last: Callable[[Record], bool]) -> list[Record]:
+        return self.take()
 
 
 class PolledRecords(Records):

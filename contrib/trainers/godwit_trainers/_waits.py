@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from .pool import Pool
@@ -27,6 +28,16 @@ class Waits:
         if self._began is not None and self._waited:
             self._pool.report_step(now - self._began, self._waited)
         self._began, self._waited = now, 0.0
+
+    @contextmanager
+    def publishing(self) -> Iterator[None]:
+        """Ends the step first, so that its wait goes into the record of the version that it publishes. A job's first update is no
+        part of a step, because it may wait for islands to start."""
+        is_first = self._began is None
+        self.end_step()
+        yield
+        if is_first:
+            self._began = time.monotonic()
 
     def wait_and_end_step(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         result = self.wait(call, *args, **kwargs)

@@ -241,13 +241,6 @@ class WeightTransfer:
             done = self._serve()
             self._note_release()
             generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
-            if self._waits:
-                self._waits.end_step()
-
-    def _sync_step_adapter(self, adapters: AdapterSync, original: Callable[[], None]) -> None:
-        self._sync_adapter(adapters, original)
-        if self._waits and self._ranks and not self._ranks.rank:
-            self._waits.end_step()
 
     def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
         if generation.mode != "server":
@@ -263,7 +256,9 @@ class WeightTransfer:
         if self._pool and getattr(generation, "lora_sync", False):  # TRL has just chosen that, on all ranks.
             adapters = AdapterSync(ranks, generation.model, None if ranks.rank else generation.vllm_client, self._pool, self._options,
                                    partial(self._expect_record, 0))
-            send = partial(self._sync_step_adapter, adapters)
+            send = partial(self._sync_adapter, adapters)
+        if self._waits and not ranks.rank:
+            send = self._waits.publishing()(send)
         sync = Replacement("TRL", generation, "sync_weights", send)
         sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
 

@@ -32,7 +32,7 @@ from .pool import Pool, default_url
 from ._quantised import OwnQuantiser, warn_if_changed
 from .ranks import Ranks, together
 from ._replacing import Replacement, find
-from ._verl_metrics import log_step_records
+from ._verl_metrics import log_handed_records, log_records_of_pool
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
@@ -141,7 +141,9 @@ class GodwitCheckpointEngine(CheckpointEngine):
         return (made for pair in weights for made in (self._quantiser.apply([pair], _to_fp8) if pair[1].itemsize > 1 else [pair]))
 
     def prepare(self) -> dict[str, Any]:
-        return {"external_rollouts": self._external_rollouts, "pool": self._pool_options}
+        publisher = self._ranks.publisher if self._ranks and self._is_master and not self._pool else None
+        return {"external_rollouts": self._external_rollouts, "pool": self._pool_options,
+                "step_records": publisher.step_records() if publisher else None}
 
     @classmethod
     def build_topology(cls, actor_wg_world_size: int, rollout_world_size: int,
@@ -150,8 +152,11 @@ class GodwitCheckpointEngine(CheckpointEngine):
         This is the one function that verl calls in its driver, where its loggers are."""
         if not all(worker["external_rollouts"] for worker in metadata[actor_wg_world_size:]):
             raise RuntimeError(_NO_WEIGHTS)
-        for options in filter(None, (worker.get("pool") for worker in metadata)):
-            log_step_records(*options)
+        for worker in metadata:
+            if worker.get("pool"):
+                log_records_of_pool(*worker["pool"])
+            elif worker.get("step_records") is not None:
+                log_handed_records(worker["step_records"])
         return {"wants_fp8": [True] * actor_wg_world_size} if any(worker.get("wants_fp8") for worker in metadata) else {}, {}
 
     def init_process_group(self, wants_fp8: bool = False, **kwargs: Any) -> None:

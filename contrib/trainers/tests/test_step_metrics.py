@@ -21,6 +21,7 @@ os.environ.update(WANDB_MODE="offline", WANDB_ERROR_REPORTING="false", WANDB_SIL
 import asyncio
 import importlib
 import importlib.util
+import itertools
 import multiprocessing
 import threading
 import time
@@ -55,6 +56,7 @@ from harness.mock_process import install_mock
 from harness.serving import serving
 
 STEPS = 4
+SLOW_STEP, SLOW_S = 3, 2
 BOTH = {"report_to": ["tensorboard", "wandb"], "max_steps": STEPS, "save_strategy": "no"}
 
 
@@ -164,11 +166,13 @@ def grpo_trainer(fleet, **more):
 
     def generate(generation, prompts, **_):
         roll_out(fleet)
+        time.sleep(SLOW_S * (next(steps) == SLOW_STEP))
         return prompts, [[1 + i, 2] for i in range(len(prompts))], [[[-1.0]] * 2 for _ in prompts], None, None
 
     def reward(completion_ids, **_):
         return [float(ids[0]) for ids in completion_ids]
 
+    steps = itertools.count(1)
     tokenizer = PreTrainedTokenizerFast(tokenizer_object=Tokenizer(models.WordLevel({"end": 63}, "end")), eos_token="end")
     config = arguments(fleet.trainer, GRPOConfig, num_generations=2, use_vllm=True, vllm_mode="server", vllm_server_base_url=fleet.url,
                        vllm_importance_sampling_correction=False, logging_strategy="steps", logging_steps=STEPS, **BOTH)
@@ -188,6 +192,7 @@ def grpo(fleet):
         check(points[f"train/godwit/{name}"][-STEPS:] == [(step, value) for step in range(1, STEPS + 1)], f"{name}: {points}")
     waits = points["train/godwit/rollout_wait_s"][-STEPS:]
     check([step for step, seconds in waits if seconds > 0] == list(range(1, STEPS + 1)), f"the waits are {waits}")
+    check(dict(waits)[SLOW_STEP] >= SLOW_S, f"the long wait is not in the record of its step: {waits}")
     held, encoded = (dict(points[f"train/godwit/{name}"]) for name in ("update_wait_s", "encode_s"))
     check(all(held[step] > encoded[step] for step in held), f"the trainer has waited {held}, and encoding has taken {encoded}")
     check(len(points["train/reward"]) == 1, "TRL has flushed its own metrics early")
@@ -247,11 +252,35 @@ def verl(fleet):
         await_poll()
         engine.build_topology(1, 0, [engine.prepare()])
         metrics = asyncio.run(engine.send_weights(iter(model.state_dict().items()), step))
-        tracking.log(data=metrics | {"reward": 1.0, "timing_s/step": 1.0, "timing_s/update_weights": step / 8}, step=step)
+        tracking.log(data=metrics | {"reward": 1.0, "timing_s/step": 1.0, "timing_s/update_weights": step / 8,
+                                     "timing_s/gen": step / 4}, step=step)
     tracking.finish(exit_code=0)
     keeps_its_rows(fleet, range(1, STEPS + 1), range(1, STEPS + 1))
-    waits = from_tensorboard(fleet.root)["godwit/update_wait_s"]
-    check(waits == [(step, step / 8) for step in range(1, STEPS + 1)], f"the waits are {waits}")
+    for name, share in ("update_wait_s", 1 / 8), ("rollout_wait_s", 1 / 4):
+        waits = from_tensorboard(fleet.root)[f"godwit/{name}"]
+        check(waits == [(step, step * share) for step in range(1, STEPS + 1)], f"{name} is {waits}")
+
+
+def verl_without_pool(fleet):
+    """The metrics that the checkpoint engine reports itself agree with the records, and also cover the last step."""
+    from verl.utils.tracking import Tracking
+
+    from godwit_trainers.verl import GodwitCheckpointEngine
+
+    model, engine = load(fleet.trainer), GodwitCheckpointEngine(0, True, external_rollouts=True)
+    tracking, reported = Tracking("project", "experiment", ["tensorboard", "wandb"], {"trainer": {}}), []
+    for step in range(1, STEPS + 1):
+        train_step(fleet, model)
+        await_poll()
+        engine.build_topology(1, 0, [engine.prepare()])
+        reported.append(asyncio.run(engine.send_weights(iter(model.state_dict().items()), step)))
+        tracking.log(data=reported[-1] | {"reward": 1.0}, step=step)
+    tracking.finish(exit_code=0)
+    sizes = {record["version"]: record["patch_bytes"] for record in Pool(fleet.url).steps()[1:]}
+    check(list(sizes.values()) == [metrics["godwit/patch_bytes"] for metrics in reported], f"{sizes} differ from {reported}")
+    for points in from_tensorboard(fleet.root), from_wandb(fleet.root):
+        check(dict(points["godwit/patch_bytes"]) == sizes, f"the sizes are {points['godwit/patch_bytes']}")
+        check([step for step, _ in points["godwit/served_s"]] == list(range(1, STEPS)), f"{points['godwit/served_s']}")
 
 
 def areal(fleet):
@@ -424,7 +453,8 @@ def test():
     torch.set_num_threads(1)
     failed = []
     for word in sys.argv[1:] or ("late_and_odd_records", "callback", "callback_with_adapter", "broken_logger_and_older_daemon",
-                                 "grpo", "grpo_with_adapter", "async_grpo", "verl", "areal", "skyrl", "vllm_backend"):
+                                 "grpo", "grpo_with_adapter", "async_grpo", "verl", "verl_without_pool", "areal", "skyrl",
+                                 "vllm_backend"):
         (case := multiprocessing.get_context("fork").Process(target=run_case, args=[word])).start()
         case.join()
         failed += [word] * bool(case.exitcode)
