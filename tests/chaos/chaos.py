@@ -37,7 +37,7 @@ from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREEMPTION, SCALER, SESSION_OPTIONS, SLOW_ENGINE
-from plan import covering, draw, pairs_of
+from plan import covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from upgrade import old_build
@@ -240,12 +240,10 @@ def test():
         print(f"SKIP: this machine does not allow new namespaces: {probe.stderr}")
         sys.exit(77)
     program("nginx", BUILD)  # It may have to be downloaded, which a seed could not do.
-    plans, pairs = [], set()
-    while len(plans) < arguments.seeds if arguments.seeds else pairs != ALL_PAIRS:
-        plans.append(draw(seed, without) if (seed := arguments.first + len(plans)) else thin_link.PLAN)
-        pairs |= pairs_of(plans[-1].options)
-    if not arguments.seeds:
-        plans = covering(plans)
+    candidates = plans_with_all_pairs(max(arguments.first, 1))  # Short runs do this too, so that CI notices an unlisted option.
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    plans = [draw(seed, without) if seed else thin_link.PLAN for seed in seeds] or covering(candidates)
+    pairs = set().union(*(pairs_of(plan.options) for plan in plans))
     with ThreadPool(arguments.jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl-C.
         results = pool.map(lambda plan: run_seed(plan, arguments), plans, chunksize=1)
     failed = [plan.seed for plan, passed in zip(plans, results) if not passed]

@@ -285,6 +285,25 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
             if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
+                      CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, REARRANGED, ON_GPU, IGNORING, *ELASTIC_OPTIONS,
+                      *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, *itertools.chain(*CHOICES)]).difference(
+    *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
+MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.
+
+
+def plans_with_all_pairs(first: int) -> list[Plan]:
+    """Draws from that seed on until every pair has occurred. It fails if ALL_PAIRS and draw() disagree."""
+    plans, missing = [], set(ALL_PAIRS)
+    for seed in range(first, first + MOST_SEEDS):
+        plans.append(draw(seed))
+        pairs = pairs_of(plans[-1].options)
+        assert pairs <= ALL_PAIRS, f"seed {seed} has pairs that ALL_PAIRS lacks: {sorted(pairs - ALL_PAIRS)}"
+        if not (missing := missing - pairs):
+            return plans
+    raise AssertionError(f"no seed has these pairs of ALL_PAIRS: {sorted(missing)}")
+
+
 def covering(plans: list[Plan]) -> list[Plan]:
     """Returns a few of the plans, which have the same pairs as all of them. Most seeds only repeat the pairs of others."""
     chosen, fresh = [], [pairs_of(plan.options) for plan in plans]
@@ -292,9 +311,3 @@ def covering(plans: list[Plan]) -> list[Plan]:
         chosen.append(plans[fresh.index(best)])
         fresh = [pairs - best for pairs in fresh]
     return chosen
-
-
-ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, REARRANGED, IGNORING, *ELASTIC_OPTIONS,
-                      *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, *itertools.chain(*CHOICES)]).difference(
-    *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales")]))
