@@ -100,6 +100,12 @@ static int on_proved(struct gw_engine *e, const struct gw_engine_event *ev)
 {
 	if (!e->proving || ev->key != e->key)
 		return GW_ESTATE;
+	/* A scrub may notice that a rank has died before its connection says so. That is no evidence against the weights,
+	 * and poisoning would end requests in a way that the pool does not repeat. A rank that lives is verified anew. */
+	if (e->purpose == FOR_SCRUB && ev->err == GW_ECLOSED) {
+		gw_engine_detach(e);
+		return 0;
+	}
 	e->proving = 0;
 	e->must_load = ev->must_load;
 	e->forgotten = ev->is_forgotten ? ev->version : GW_VERSION_NONE;

@@ -7,8 +7,10 @@ from __future__ import annotations
 import ctypes
 import os
 import random
+import signal
 import socket
 import sys
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -118,6 +120,20 @@ def damage_is_found(kind: str) -> None:
         assert engine.ask("gen 1", may_fail=True) == {"error": "poisoned"}
 
 
+def death_is_no_damage() -> None:
+    """The engine reads its own memory for the scrub, and dies while the daemon waits for its answer."""
+    with standalone_host(gpu=True) as host:
+        engine = host.start_engine(SERIES / "v0", 2, memory="private").ready()
+        for _ in range(KILLS):
+            engine.process.send(signal.SIGSTOP)
+            threading.Timer(0.2, engine.process.send, [signal.SIGKILL]).start()
+            host.call("scrub", ok=range(1, 9))
+            until("detach", lambda: host.engine_status()["state"] == "detached")
+            engine.process.kill()
+            engine = host.start_engine(SERIES / "v0", 2, memory="private").ready()
+        assert not host.log_has("event=engine_poisoned") and not host.log_has("event=scrub_failed"), host.process.text()
+
+
 def refusal(host: Host, apply: int, segments: list[tuple[list[object], list[int]]]) -> str:
     """Why an engine is refused that says it has a tensor in these segments."""
     hello = [192, 1, "liar", "", "", "", 1, 1, WORK.name.encode().ljust(16)[:16], 0, 1, apply, bytes(16), 0]
@@ -180,7 +196,8 @@ def main() -> None:
                     (f"{kind}: daemon kills", lambda kind=kind: kills(kind, rng)),
                     (f"{kind}: the engine ends", lambda kind=kind: engine_ends(kind)),
                     (f"{kind}: damage is found", lambda kind=kind: damage_is_found(kind))]
-    stories += [("a daemon without a GPU", without_a_gpu), ("lies are refused", lies_are_refused)]
+    stories += [("a daemon without a GPU", without_a_gpu), ("lies are refused", lies_are_refused),
+                ("an engine's death is no damage", death_is_no_damage)]
     tell(stories)
 
 

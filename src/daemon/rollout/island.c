@@ -63,7 +63,7 @@ static void take_report(void *ctx, uint32_t engine, const struct gw_engine_repor
 		break;
 	case GW_ER_SCRUBBED:
 		i->cfg.scrubbed(i->cfg.ctx, engine, r->err, r->text);
-		if (r->err)
+		if (r->err && r->err != GW_ECLOSED) /* An engine that ends during a scrub is not damaged. */
 			GW_LOG(scrub_failed, GW_LOG_VERSION(policy, e->proven.run, e->proven.version), "error", r->text, NULL);
 		gw_rollout_note_scrub(e, r->err, r->text);
 		gw_island_engine_scrubbed(i->island, engine, r->err);

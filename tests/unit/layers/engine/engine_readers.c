@@ -40,6 +40,9 @@ static const struct story_step *const stories[][16] = {
 	{ATTACH, EVENT(SLICE_DUE, REFUSED, .should_yield = 1), SLICE, EVENT(SLICED, 0, .is_suspect = 1),
 	 EVENT(SLICE_DUE, A(PROVE), .should_yield = 1),
 	 EVENT(PROVED, A(POISON) | A(PROVE) | A(SCRUBBED), .err = GW_EFINGERPRINT)},
+	/* A scrub that finds a rank gone poisons nothing, but one that cannot read for another reason does. */
+	{ATTACH, ORDER(SCRUB, A(PROVE)), EVENT(PROVED, A(LET_GO) | A(SCRUBBED), .err = GW_ECLOSED), ATTACH,
+	 ORDER(SCRUB, A(PROVE)), EVENT(PROVED, A(POISON) | A(PROVE) | A(SCRUBBED), .err = GW_EDEVICE)},
 	/* A full scrub has one result, keeps staging and slices out, and leaves early staging alone. */
 	{ATTACH, EARLY, SLICE, ORDER(SCRUB, A(PROVE)), ORDER(SCRUB, 0), EVENT(SLICED, 0, .is_last = 1),
 	 PLAIN(SLICE_DUE, REFUSED), ORDER(STAGE, REFUSED), PLAIN(PROVED, A(SCRUBBED))},
