@@ -30,10 +30,19 @@ extern const struct cmd cmd_down;
 
 enum { POLL_MS = 200, RESTARTS_MAX = 5, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
 
+/* The figures of a growing lag change every second, and are no news. */
+static int is_same_cause(const char *a, const char *b)
+{
+	const char *lagging = gw_trouble_what(GW_TROUBLE_FALLING_BEHIND);
+	const size_t n = strlen(lagging);
+
+	return !strcmp(a, b) || (!strncmp(a, lagging, n) && !strncmp(b, lagging, n));
+}
+
 /* Prints a cause once, for as long as it stays the same. */
 static void show(struct supervisor *v, const char *cause)
 {
-	if (cause[0] && strcmp(cause, v->shown) != 0) {
+	if (cause[0] && !is_same_cause(cause, v->shown)) {
 		progress_end();
 		(void)fprintf(stderr, "godwit: %s\n", cause);
 	}
