@@ -142,7 +142,8 @@ def run_plan(plan, root, arguments):
         threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
         threads.wait([threads.start(records.await_complete, seen, trainer.record, on=fleet.trainer)])
         if HOLDS in plan.options:
-            threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
+            with scaler.without_time_limits():  # They would take this hold from its island.
+                threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
             await_newest(fleet.hosts, clients, threads)
         if CULPRITS in plan.options:
             culprits.send_after_faults(fleet, plan, clients, threads)

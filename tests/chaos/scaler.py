@@ -10,7 +10,7 @@ import json
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -58,6 +58,7 @@ class Scaler:
         self.fleet, self.threads, self.hosts = fleet, threads, [host for host in fleet.islands if host.plan.is_rented]
         self.is_running, self.starts, self.numbers = True, 0, itertools.count(100)
         self.jobs: list[Job] = []
+        self.has_time_limits = TIME_LIMITS in fleet.options
         self.demand: dict[str, Any] = {"islands": 0, "ready": [], "held": []}
         # Like Slurm, it takes the first node that is free and not excluded.
         self.nodes = [*(node for node in (BROKEN_NODE, HANGING_NODE) if node in fleet.options), *SOUND_NODES]
@@ -66,6 +67,9 @@ class Scaler:
         path, lists_jobs = f"/demand?cluster={CLUSTER}&max={len(self.hosts)}", LISTED_JOBS in self.fleet.options
         while self.is_running:
             time.sleep(POLL_S)
+            for job in self.jobs:
+                if job.state == "running" and not self.has_time_limits:
+                    job.deadline = math.inf
             ended = [job for job in self.jobs if not job.thread.is_alive()]
             listed = [job.describe() for job in self.jobs if job not in ended or job.state == "failed"]
             with contextlib.suppress(ConnectionError, TimeoutError):
@@ -105,7 +109,7 @@ class Scaler:
         free = [node for node in self.nodes if all(job.node != node for job in self.jobs)]
         node = next((node for node in free if node not in avoid), free[-1])
         host = next(host for host in self.hosts if all(job.host is not host for job in self.jobs)) if node in SOUND_NODES else None
-        deadline = time.monotonic() + LIFE_S if TIME_LIMITS in self.fleet.options else math.inf
+        deadline = time.monotonic() + LIFE_S if self.has_time_limits else math.inf
         job = Job(host.name if host else f"{CLUSTER}-{next(self.numbers)}", node, host, deadline)
         print(f"the scaler starts {job.island} on the {node}: {self.demand}")
         job.thread = self.threads.start(self.run, job)
@@ -118,7 +122,9 @@ class Scaler:
         if job.host:
             (job.host.start if job.host.logs else job.host.join)()
             self.starts += 1
-        is_told = job.must_end.wait(None if job.deadline == math.inf else job.deadline - time.monotonic())
+        while not job.must_end.is_set() and (left_s := job.deadline - time.monotonic()) > 0:
+            job.must_end.wait(min(left_s, LIFE_S))  # The limit may be lifted meanwhile.
+        is_told = job.must_end.is_set()
         job.stop()
         print(f"{job.island} {'is killed' if job.outage_s else 'is stopped' if is_told else 'has reached its time limit'}")
         if job.host and job.outage_s:
@@ -128,6 +134,13 @@ class Scaler:
         elif job.host:
             with self.fleet.evidence.during("scale down", job.island):
                 job.host.leave()
+
+    @contextlib.contextmanager
+    def without_time_limits(self) -> Iterator[None]:
+        """Running jobs lose their limits with the next poll, and those that start meanwhile get none."""
+        usual, self.has_time_limits = self.has_time_limits, False
+        yield
+        self.has_time_limits = usual
 
     def preempt(self, outage_s: float) -> None:
         """It waits a while for an island to serve, which other faults may prevent."""
