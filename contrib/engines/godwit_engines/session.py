@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import textwrap
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -225,7 +226,9 @@ class Session:
             try:
                 choice.make(self.watch, forward, use_graphs)
             except Exception as error:
-                self._stop(f"The self-test has ended the engine with {type(error).__name__}. Restart the engine.")
+                # `godwit serve` may see this before the engine ends, and then knows no other cause.
+                cause = textwrap.shorten(f"{type(error).__name__}: {error}", 200)
+                self._stop(f"The self-test has ended the engine ({cause}). Restart the engine.")
                 raise
             if choice.unlike:
                 self._record_all_next_time(choice.unlike)
