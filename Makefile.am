@@ -2,9 +2,9 @@
 # library. tests/check_layers.sh checks the dependencies between the layers.
 
 AM_CPPFLAGS = -I$(top_srcdir)/src -I$(top_srcdir) -I$(top_builddir) -D_GNU_SOURCE
-AM_CFLAGS = -std=gnu11 $(WARN_CFLAGS) $(SANITIZE_FLAGS) \
+AM_CFLAGS = -std=gnu23 $(UNION_CFLAGS) $(WARN_CFLAGS) $(SANITIZE_FLAGS) \
 	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS) $(CHECKSUMS_CFLAGS)
-AM_CXXFLAGS = -std=gnu++17 $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
+AM_CXXFLAGS = -std=gnu++23 $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
 AM_LDFLAGS = $(SANITIZE_FLAGS)
 
 noinst_LTLIBRARIES =

@@ -14,6 +14,22 @@ AM_PROG_AR
 LT_INIT([disable-static])
 PKG_PROG_PKG_CONFIG
 
+dnl The source is C23. A cross compiler may be one release older, as the one for the aarch64 wheel is, and clang builds the fuzzers.
+gw_oldest_gcc=16
+AS_IF([test "$cross_compiling" = yes], [gw_oldest_gcc=15])
+AC_MSG_CHECKING([whether $CC is GCC $gw_oldest_gcc or clang 22, or later])
+AC_COMPILE_IFELSE([AC_LANG_SOURCE([[#if __GNUC__ < $gw_oldest_gcc && __clang_major__ < 22
+#error The compiler is too old.
+#endif]])],
+	[AC_MSG_RESULT([yes])],
+	[AC_MSG_RESULT([no])
+	 AC_MSG_ERROR([Godwit needs GCC $gw_oldest_gcc or later, but $CC is older. Set CC and CXX, or run this in the
+source tree to install GCC from conda-forge: . tools/packages.sh && use_gcc])])
+dnl Since release 15, GCC's initialisers leave the rest of a union undefined, and such bytes must never reach a peer or a disk.
+AC_COMPILE_IFELSE([AC_LANG_SOURCE([[#ifdef __clang__
+#error clang clears the whole union.
+#endif]])], [AC_SUBST([UNION_CFLAGS], [-fzero-init-padding-bits=unions])])
+
 dnl Before glibc 2.34, these are not in libc itself.
 AC_SEARCH_LIBS([pthread_create], [pthread])
 AC_SEARCH_LIBS([dlopen], [dl])
@@ -56,6 +72,7 @@ dnl CUDA: nvcc makes a fatbin that is embedded; nothing is linked, the driver is
 AC_ARG_WITH([cuda], [AS_HELP_STRING([--with-cuda=auto|yes|no], [build the CUDA device (default: auto; yes: for sm_80, sm_90 and sm_100, or fail)])],
   [], [with_cuda=auto])
 AC_ARG_VAR([NVCC], [the CUDA compiler])
+AC_ARG_VAR([NVCC_CCBIN], [the C++ compiler for nvcc, which may have to be older than CXX])
 AC_ARG_VAR([NVRTC_PYTHON], [a Python with the packages that gpu/nvrtc.py names, which then compiles the kernels in place of nvcc])
 AS_IF([test "$with_cuda" = no || test -n "$NVRTC_PYTHON"], [NVCC=], [AC_PATH_PROG([NVCC], [nvcc], [], [$PATH:/usr/local/cuda/bin])])
 AS_IF([test "$with_cuda" = yes && test -z "$NVCC$NVRTC_PYTHON"], [AC_MSG_ERROR([--with-cuda=yes, but nvcc was not found])])
@@ -76,6 +93,19 @@ AS_IF([test -n "$NVCC"],
      [AC_MSG_ERROR([--with-cuda=yes, but $NVCC knows only$gw_archs of sm_80, sm_90 and sm_100])])
    AS_IF([test -z "$NVCC_TARGETS"], [AC_MSG_ERROR([$NVCC knows none of sm_80, sm_90, sm_100; --with-cuda=no builds without])])
    NVCC_TARGETS="$NVCC_TARGETS -gencode arch=compute_$gw_last,code=compute_$gw_last"
+   dnl nvcc refuses a host compiler that is newer than itself. That compiler only preprocesses the kernels.
+   AC_MSG_CHECKING([for a C++ compiler that nvcc accepts])
+   echo '#include <stdint.h>' >conftest.cu
+   NVCC_HOST=
+   for gw_host in "$NVCC_CCBIN" g++ g++-15 g++-14 g++-13 g++-12 /usr/bin/g++; do
+     AS_IF([test -n "$gw_host" && "$NVCC" -ccbin "$gw_host" -std=c++20 -E conftest.cu >/dev/null 2>&AS_MESSAGE_LOG_FD],
+       [NVCC_HOST=$gw_host; break])
+   done
+   rm -f conftest.cu
+   AC_MSG_RESULT([${NVCC_HOST:-none}])
+   AS_IF([test -z "$NVCC_HOST"],
+     [AC_MSG_ERROR([$NVCC must be of CUDA 12 or later, and needs a g++ that it supports. Set NVCC_CCBIN to one,
+or use --with-cuda=no])])
    gw_release=`"$NVCC" --version | sed -n 's/.*release \([[0-9]]*\.[[0-9]]*\),.*/\1/p'`
    AS_IF([test -z "$gw_release"], [AC_MSG_ERROR([$NVCC --version does not name a release of CUDA])])],
   [test "$with_cuda" != no && test -n "$NVRTC_PYTHON"],
@@ -83,6 +113,7 @@ AS_IF([test -n "$NVCC"],
 AS_IF([test -n "$gw_release"],
   [gw_major=${gw_release%.*}
    NVCC_VERSION=$((gw_major * 1000 + ${gw_release@%:@*.} * 10))])
+AC_SUBST([NVCC_HOST])
 AC_SUBST([NVCC_TARGETS])
 AC_SUBST([NVCC_VERSION])
 AM_CONDITIONAL([HAVE_KERNELS], [test -n "$gw_release"])

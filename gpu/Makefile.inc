@@ -13,15 +13,18 @@ AM_CCASFLAGS = -DGW_NVCC_VERSION=$(NVCC_VERSION)
 KERNEL_INPUTS = config.status $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
 
 if HAVE_NVCC
+# C++20 is the newest standard of CUDA 12.
+NVCC_LANGUAGE = -ccbin '$(NVCC_HOST)' -std=c++20
+
 gpu/image.lo: gpu/kernels.fatbin gpu/driver_check.stamp
 
 gpu/driver_check.stamp: gpu/driver_check.cc gpu/driver.h config.status
-	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -c -Wno-deprecated-gpu-targets -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
+	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -c -Wno-deprecated-gpu-targets $(NVCC_LANGUAGE) -I$(top_srcdir)/src -I$(top_srcdir) \
 		-o $@ $(top_srcdir)/gpu/driver_check.cc
 
 # Uncompressed, because drivers before 550 cannot read all of the formats that nvcc compresses to.
 gpu/kernels.fatbin: $(KERNEL_INPUTS)
-	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin --no-compress -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
+	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin --no-compress $(NVCC_LANGUAGE) -I$(top_srcdir)/src -I$(top_srcdir) \
 		$(NVCC_TARGETS) -o $@ $(top_srcdir)/gpu/kernels.cu
 else
 gpu/image.lo: gpu/kernels.fatbin

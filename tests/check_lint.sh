@@ -65,7 +65,7 @@ rm clean.*
 plant clang-format format.c "$UNFORMATTED"
 plant clang-format tests/format.h "$UNFORMATTED"
 plant -Werror tests/warning.c 'char narrow(int n);\n\nchar narrow(int n)\n{\n\treturn n;\n}\n'
-plant -Werror warning.h 'int no_prototype();\n'
+plant -Werror warning.h 'static inline char narrow(int wide)\n{\n\treturn wide;\n}\n'
 plant clang-tidy tests/leak.c '#include <stdlib.h>\n\nint leak(void);\n\nint leak(void)\n{\n\treturn !malloc(1);\n}\n'
 plant clang-tidy macro.h '#define TWICE(x) x * 2\n'
 plant ruff tests/unused.py 'import os\n'

@@ -5,7 +5,7 @@
 # shellcheck disable=SC2016 # apt-get and dpkg-deb expand their own formats.
 
 GLIBC_RELEASE=2.28
-CONDA_GCC=14
+CONDA_GCC=">=15,<17" # The cross compiler for aarch64 may be a release behind.
 HARDENED_CFLAGS="-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2"
 CONDA_LIBRARIES="libsodium openssl=3 zlib zstd"
 # conda-forge's builds of these two need a newer libstdc++ than manylinux_2_28 allows, so they are compiled from Debian's sources.
@@ -116,7 +116,7 @@ use_manylinux_toolchain() {
 		"$1/tools/bin/pip" install --quiet --disable-pip-version-check build 'auditwheel>=6.8' 'pip>=22.3' 'wheel>=0.43'
 		touch "$1/tools/ready"
 	fi
-	install_from_conda_forge "$dir/compiler" "gxx_impl_$platform=$CONDA_GCC sysroot_$platform=$GLIBC_RELEASE"
+	install_from_conda_forge "$dir/compiler" "gxx_impl_$platform$CONDA_GCC sysroot_$platform=$GLIBC_RELEASE"
 	programs=$dir/compiler/env/bin/$arch-conda-linux-gnu
 	export CC=$programs-gcc AR=$programs-ar NM=$programs-nm RANLIB=$programs-ranlib STRIP=$programs-strip
 	! command -v ccache >/dev/null || CC="ccache $CC"

@@ -5,9 +5,9 @@ libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev libxxhash-dev zli
 RUN_PACKAGES="python3 procps ca-certificates"
 # Of nginx and HAProxy, which tests/e2e/debian.py unpacks: installed, they would start services.
 PROXY_LIBRARIES="liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libssl3"
-TEST_PACKAGES="$RUN_PACKAGES check g++ python3-cryptography python3-h11 python3-numpy python3-venv python3-zstandard clang libclang-rt-14-dev valgrind iproute2 strace \
+TEST_PACKAGES="$RUN_PACKAGES check g++ python3-cryptography python3-h11 python3-numpy python3-venv python3-zstandard clang-22 libclang-rt-22-dev valgrind iproute2 strace \
 bindfs git man-db mandoc openssl python3-xxhash python3-yaml tinyproxy-bin rsync systemd xz-utils chromium-headless-shell fonts-dejavu-core $PROXY_LIBRARIES"
-LINT_PACKAGES="clang-format clang-tidy git python3-venv shellcheck"
+LINT_PACKAGES="clang-format clang-tidy-22 git python3-venv shellcheck"
 # For a virtual environment with engines: make check-engines.
 ENGINE_PACKAGES="python3-venv python3-dev curl libibverbs1 iproute2"
 # For make check-packages and check-container.
@@ -88,6 +88,35 @@ install_from_conda_forge() {
 	rm -rf "$1/cache" && echo "$2" >"$1/ready"
 }
 
+GCC_RELEASE=16
+
+# use_gcc [DIR]: unless CC is set or the machine's GCC is new enough, installs GCC $GCC_RELEASE in DIR (default: ./build-gcc, about
+# 500 MB), and exports CC and CXX. It builds against the machine's own headers and libraries, and what it builds runs without DIR,
+# except under a sanitizer.
+use_gcc() {
+	local dir=${1:-$PWD/build-gcc} arch programs name
+	[ -z "${CC:-}" ] || return 0
+	[ "$(gcc -dumpversion 2>/dev/null | cut -d . -f 1)" -ge $GCC_RELEASE ] 2>/dev/null && return
+	arch=$(uname -m)
+	programs=$dir/env/bin/$arch-conda-linux-gnu
+	if ! "$dir/g++" -dumpversion 2>/dev/null | grep -q "^$GCC_RELEASE"; then
+		install_from_conda_forge "$dir" "gxx_impl_linux-${arch#x86_}=$GCC_RELEASE" >&2 || return
+		# These would take the place of the machine's libraries.
+		rm -rf "$dir/env/$arch-conda-linux-gnu/sysroot" "$dir"/env/lib/libz.* "$dir"/env/lib/libzstd.*
+		# The machine's libstdc++ is too old, so programs get a private copy. Only a sanitizer's runtime is loaded from DIR.
+		find "$dir/env/lib" -name libstdc++.so -delete
+		sed -i 's/-rpath [^ }]*/--exclude-libs libstdc++.a %{fsanitize=*:&}/' "$dir"/env/lib/gcc/*/*/specs
+		for name in gcc g++; do
+			cat >"$dir/$name" <<-END
+				#!/bin/sh
+				exec '$programs-$name' --sysroot=/ -B/usr/lib/$arch-linux-gnu -idirafter /usr/include/$arch-linux-gnu "\$@"
+			END
+			chmod +x "$dir/$name"
+		done
+	fi
+	export CC="$dir/gcc" CXX="$dir/g++"
+}
+
 # find_nvcc DIR: prints the path of nvcc $NVCC_RELEASE. If the machine's is another one, it is installed in DIR (about 500 MB).
 find_nvcc() {
 	local nvcc
@@ -115,6 +144,7 @@ QUICK_LIBTOOL='/bin/sh $(top_builddir)/libtool'
 configure_build() {
 	local source=$PWD dir=$1
 	shift
+	use_gcc || return
 	[ -x configure ] && [ configure -nt configure.ac ] || autoreconf -fi || return
 	# The .gitignore keeps tools/lint out of a build directory of any name.
 	[ -d "$dir" ] || { mkdir -p "$dir" && echo '*' >"$dir/.gitignore"; }

@@ -3,7 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
-static const char alphabet[64] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+[[gnu::nonstring]] static const char alphabet[64] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 static unsigned digit_at(struct gw_bytes base64, size_t at)
 {

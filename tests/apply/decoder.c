@@ -114,6 +114,7 @@ static int print(void *dev, const struct gw_dev_window *w, const struct gw_dev_m
 
 static int gather(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments, void *out)
 {
+	assert(dev);
 	__atomic_fetch_add((uint64_t *)dev + 1, 1, __ATOMIC_RELAXED);
 	return gw_device_cpu().ops->gather(NULL, w, mem, segments, out);
 }

@@ -9,6 +9,7 @@
  */
 #include <arpa/inet.h>
 #include <err.h>
+#include <errno.h>
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
@@ -54,7 +55,8 @@ static void connect_lanes(const struct sockaddr_in *at)
 		lanes[i] = (struct pollfd){socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), POLLOUT, 0};
 		set_option(lanes[i].fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, BLOCK_BYTES);
 		set_option(lanes[i].fd, IPPROTO_TCP, TCP_NODELAY, 1);
-		(void)connect(lanes[i].fd, (const struct sockaddr *)at, sizeof *at);
+		if (connect(lanes[i].fd, (const struct sockaddr *)at, sizeof *at) && errno != EINPROGRESS)
+			err(1, "cannot connect");
 	}
 	for (nfds_t i = 0; i < lane_count; i++)
 		(void)poll(&lanes[i], 1, -1);

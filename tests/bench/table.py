@@ -26,7 +26,7 @@ VENV = os.environ.get("VENV", "venv-engines")
 ENGINE_TESTS = HERE.parents[1] / "contrib/engines/tests"
 TIME_LIMIT_S = 1200
 # Any other variable might be a benchmark's setting, and a row would then not measure what it says.
-INHERITED = ("PATH", "HOME", "TMPDIR", "LANG", "LD_LIBRARY_PATH", "CC", "PYTHON3", "top_srcdir", "top_builddir")
+INHERITED = ("PATH", "HOME", "TMPDIR", "LANG", "LD_LIBRARY_PATH", "CC", "CXX", "PYTHON3", "top_srcdir", "top_builddir")
 HEAD = ["| Row | Cost | Godwit | Other | Kind | Godwit takes |", "| --- | --- | ---: | ---: | --- | --- |"]
 
 

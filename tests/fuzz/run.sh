@@ -24,7 +24,7 @@ build() {
 		source=$(cd "$dir" && pwd)/source
 		make -s -C "$top" distdir distdir="$source"
 	fi
-	set -- --quiet --with-cuda=no --disable-shared --enable-static CC="${FUZZ_CC:-clang}" "$@"
+	set -- --quiet --with-cuda=no --disable-shared --enable-static CC="${FUZZ_CC:-clang-22}" "$@"
 	if [ "$(cat "$into/arguments" 2>/dev/null)" != "$*" ]; then
 		rm -rf "$into"
 		mkdir "$into"
@@ -53,7 +53,7 @@ executions() {
 
 # How many lines of a target's readers were reached; FUZZ_MISSED=1: of which functions not all.
 report() {
-	llvm-cov-14 export -format=lcov "$dir/coverage/tests/fuzz/$1" -instr-profile="$dir/$1.profdata" 2>/dev/null |
+	llvm-cov-22 export -format=lcov "$dir/coverage/tests/fuzz/$1" -instr-profile="$dir/$1.profdata" 2>/dev/null |
 		awk -v target="$1" -v readers="$(sed -n "s/^$1	//p" "$top/tests/fuzz/targets")" -F '[:,]' '
 			BEGIN {
 				n = split(readers, r, " ")
@@ -131,7 +131,7 @@ coverage)
 			LLVM_PROFILE_FILE="$dir/$t.found.profraw" "$dir/coverage/tests/fuzz/$t" "$dir/$t.found" >/dev/null
 			set -- "$@" "$dir/$t.found.profraw"
 		fi
-		llvm-profdata-14 merge -sparse "$@" -o "$dir/$t.profdata"
+		llvm-profdata-22 merge -sparse "$@" -o "$dir/$t.profdata"
 		report "$t"
 	done
 	;;

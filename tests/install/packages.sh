@@ -6,6 +6,7 @@ set -euo pipefail
 
 begin packages
 install_packages "$BUILD_PACKAGES $DEBIAN_PACKAGES"
+use_gcc "$top/build-gcc"
 tar -xf "$1" -C "$work"
 cd "$work"/godwit-*/
 cp -r contrib/debian debian

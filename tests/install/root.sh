@@ -36,6 +36,9 @@ make_bare() {
 	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Codename: bookworm' | sed -n 1p)
 	eval "$(apt-config shell proxy Acquire::http::Proxy)"
 	step debootstrap env ${proxy:+"http_proxy=$proxy"} unshare --mount debootstrap --variant=minbase bookworm "$bare" $mirror
+	# Every installation has this source, and clang-22 is only there.
+	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Codename: bookworm-security' | sed -n 1p)
+	echo "deb ${mirror:-http://deb.debian.org/debian-security} bookworm-security main" >>"$bare/etc/apt/sources.list"
 	rm -f "$bare"/var/cache/apt/archives/*.deb "$bare"/var/lib/apt/lists/*_*
 	touch "$bare/etc/godwit-bare"
 }

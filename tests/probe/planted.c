@@ -41,7 +41,7 @@ int main(int argc, char **argv)
 	else if (!strcmp(fault, "leak"))
 		leak_buffers();
 	else if (!strcmp(fault, "overflow"))
-		largest += argc;
+		largest = largest + argc;
 	else if (!strcmp(fault, "misaligned"))
 		gw_rd_init((void *)((char *)readers + 1), "", 0);
 	else if (strcmp(fault, "none"))

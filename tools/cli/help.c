@@ -149,7 +149,7 @@ static int show_pages(const char *asked, const struct man_page *page)
 	for (struct man_page p = {0}; markdown && man_next_page(&p);)
 		if (page ? p.body == page->body : p.cmd && is_in_family(p.cmd->verb, asked))
 			man_write_page(markdown, &p);
-	/* NOLINTNEXTLINE(cert-env33-c): by convention, PAGER is a command for the shell. */
+	/* NOLINTNEXTLINE(cert-env33-c,bugprone-command-processor): by convention, PAGER is a command for the shell. */
 	if (!markdown || fclose(markdown) || !(to = isatty(STDOUT_FILENO) ? popen(pager, "w") : stdout))
 		err(1, "cannot show the page");
 	(void)signal(SIGINT, to == stdout ? SIG_DFL : SIG_IGN);

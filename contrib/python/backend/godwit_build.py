@@ -124,7 +124,7 @@ def pkg_config(*arguments: str) -> str | None:
 
 
 def outdated_packages() -> list[str]:
-    """Describes each library and each of the autotools that is installed, but older than configure.ac allows."""
+    """Describes each library and tool that is installed, but older than configure.ac allows."""
     script, outdated = (TOP / "configure.ac").read_text(), []
     for module, oldest in re.findall(r"([\w-]+) >= ([\d.]+)", script):
         found = pkg_config("--modversion", module) if module in " ".join(MODULES).split() else None
@@ -135,6 +135,10 @@ def outdated_packages() -> list[str]:
         version = re.search(r"\d+(\.\d+)+", output_of(program, "--version") or "")
         if version and [*map(int, version[0].split("."))] < [*map(int, oldest.split("."))]:
             outdated.append(f"{program} is {version[0]}, but {oldest} or later is needed")
+    (oldest,) = re.findall(r"^gw_oldest_gcc=(\d+)", script, re.MULTILINE)
+    version = re.match(r"\d+", output_of(*shlex.split(os.environ.get("CC") or "gcc"), "-dumpversion") or "")
+    if version and int(version[0]) < int(oldest) and target_machine() == platform.machine():
+        outdated.append(f"GCC is {version[0]}, but {oldest} or later is needed (in the source tree: . tools/packages.sh && use_gcc)")
     return outdated
 
 

@@ -52,7 +52,8 @@ static inline int read_row(const uint8_t *row, uint8_t *to_low, uint8_t *to_high
 	const uint8_t low[NUMBERS] = {(uint8_t)(sextets[row[0]] << 2 | sextets[row[1]] >> 4),
 				      (uint8_t)(sextets[row[5]] << 4 | sextets[row[6]] >> 2),
 				      (uint8_t)(sextets[row[10]] << 6 | sextets[row[11]])};
-	const unsigned high = (sextets[row[2]] >> 2 & HIGH_MASK) | (sextets[row[7]] & HIGH_MASK) << HIGH_BITS |
+	const unsigned high = ((unsigned)sextets[row[2]] >> 2 & HIGH_MASK) |
+			      ((unsigned)sextets[row[7]] & HIGH_MASK) << HIGH_BITS |
 			      (unsigned)(sextets[row[13]] >> 4) << 2 * HIGH_BITS;
 	uint8_t written[GW_ROW_CHARACTERS];
 

@@ -34,7 +34,7 @@ int gw_adopt_open(void *socket, int *inlet)
 
 int gw_adopt(int inlet, int fd)
 {
-	union descriptor_message control = {0};
+	union descriptor_message control = {};
 	struct iovec byte = {(char[]){0}, 1};
 	struct msghdr m = {.msg_iov = &byte, .msg_iovlen = 1};
 	int err;
@@ -55,7 +55,7 @@ int gw_adopt(int inlet, int fd)
 
 static int receive(int outlet)
 {
-	union descriptor_message control = {0};
+	union descriptor_message control = {};
 	struct iovec byte = {(char[]){0}, 1};
 	struct msghdr m = {
 		.msg_iov = &byte, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};

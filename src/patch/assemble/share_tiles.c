@@ -1,4 +1,5 @@
 /* A rank's parts, seen as tiles: which of them it owns, and their bodies. */
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,6 +14,7 @@ enum { JOB_CHANGES = 128 * 1024 }; /* about as many as one job encodes at most *
 
 static struct gw_share_row *held_of(const struct gw_share *s, const struct gw_diff_row *r)
 {
+	assert(r);
 	return &s->rows[r - s->diff.rows];
 }
 

@@ -30,7 +30,7 @@ def make_variable(name: str) -> str:
 def compiled(name: str, directory: Path, soname: str) -> Path:
     """Makes a shared library of a file beside this one, with the headers of the build."""
     source, library = make_variable("abs_top_srcdir"), directory / soname
-    compiler = shlex.split(make_variable("CXX") + " -std=c++20" if name.endswith(".cc") else make_variable("CC"))
+    compiler = shlex.split(make_variable("CXX") + " -std=c++23" if name.endswith(".cc") else make_variable("CC"))
     must_run(*compiler, "-O2", "-fPIC", "-DGW_EMU", f"-I{source}", f"-I{source}/src", f"-I{BUILD}", "-c",
              Path(__file__).with_name(name), "-o", f"{library}.o")
     must_run(*compiler, "-shared", f"-Wl,-soname,{soname},-Bsymbolic", f"{library}.o", "-o", library)

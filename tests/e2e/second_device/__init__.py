@@ -43,7 +43,7 @@ def build() -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not library.exists():
             unfinished = library.with_suffix(".tmp")
-            subprocess.run([*os.environ.get("CXX", "g++").split(), "-std=c++20", "-Wall", "-shared", "-fPIC", SOURCE, "-o", unfinished,
+            subprocess.run([*os.environ.get("CXX", "g++").split(), "-std=c++23", "-Wall", "-shared", "-fPIC", SOURCE, "-o", unfinished,
                             "-isystem", home / "include", f"-L{home}/lib", "-lc10", "-ltorch_cpu", "-ldl"], check=True)
             unfinished.rename(library)
     return library

@@ -93,6 +93,7 @@ static int read_token(struct up *u, const char *path)
 	struct args *a = u->h.a;
 	const char *kit;
 	size_t n = 0;
+	const bool is_piped = !strcmp(path, "-");
 	FILE *f;
 	int err;
 
@@ -100,7 +101,7 @@ static int read_token(struct up *u, const char *path)
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "--join takes a file and not the token itself, which is a secret; save it in a "
 				   "file, or pipe it to --join -");
-	f = strcmp(path, "-") ? fopen(path, "re") : stdin;
+	f = is_piped ? stdin : fopen(path, "re");
 	if (!f)
 		return gw_diag_set(&a->why, GW_ENOENT, "cannot read the token %s: %s", path, strerror(errno));
 	(void)setvbuf(f, NULL, _IONBF, 0);
@@ -113,7 +114,7 @@ static int read_token(struct up *u, const char *path)
 	memmove(u->relay_kit, kit ? kit : "", kit ? strlen(kit) + 1 : 1);
 	err = ferror(f) ? gw_diag_set(&a->why, GW_EIO, "cannot read the token: %s", strerror(errno))
 			: gw_token_parse(&u->token, u->token_text, n, &a->why);
-	if (f != stdin)
+	if (!is_piped)
 		(void)fclose(f);
 	return err ? gw_diag_wrap(&a->why, err, "%s", path) : 0;
 }

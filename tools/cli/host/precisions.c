@@ -61,7 +61,7 @@ static void declare_activations(struct gw_root *root, const char *model, const s
 {
 	char name[sizeof p->name + sizeof ACTIVATIONS_SUFFIX];
 
-	(void)snprintf(name, sizeof name, "%s" ACTIVATIONS_SUFFIX, p->name);
+	(void)snprintf(name, sizeof name, "%.*s" ACTIVATIONS_SUFFIX, (int)sizeof p->name, p->name);
 	if (quantises_activations(p))
 		(void)add_entry(root, (struct gw_root_release){.until_ns = ACTIVATIONS_UNTIL_NS}, model, name);
 }

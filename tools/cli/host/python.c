@@ -30,10 +30,18 @@ static const char start_module[] =
 	"             'Python that has it' % (verb, sys.executable, error))\n"
 	"sys.exit(main())\n";
 
+/* The result is valid only until the environment changes. */
+static const char *lookup_python(void)
+{
+	const char *chosen = getenv("GODWIT_PYTHON");
+
+	return chosen && chosen[0] ? chosen : "python3";
+}
+
 int python_take_over(struct args *a, const char *package, const char *option)
 {
 	char self[PATH_MAX] = "";
-	const char *chosen = getenv("GODWIT_PYTHON"), *python = chosen && chosen[0] ? chosen : "python3";
+	const char *python = lookup_python();
 	const char *first[] = {python, "-B", "-c", start_module, a->cmd->verb, package, self, option}, **argv;
 	const size_t n = sizeof first / sizeof first[0];
 	int err;
@@ -74,7 +82,6 @@ static const char resolve_name[] =
 
 static int ask_python(struct args *a, const char *given, int is_offline, char out[PATH_MAX])
 {
-	const char *chosen = getenv("GODWIT_PYTHON"), *python = chosen && chosen[0] ? chosen : "python3";
 	int ends[2], status = 0;
 	size_t n = 0;
 	ssize_t got;
@@ -86,7 +93,7 @@ static int ask_python(struct args *a, const char *given, int is_offline, char ou
 	pid = fork();
 	if (!pid) {
 		if (dup2(ends[1], STDOUT_FILENO) >= 0 && (!is_offline || !setenv("HF_HUB_OFFLINE", "1", 1)))
-			(void)execlp(python, python, "-B", "-c", resolve_name, given, (char *)NULL);
+			(void)execlp(lookup_python(), lookup_python(), "-B", "-c", resolve_name, given, (char *)NULL);
 		_exit(NOT_RUN);
 	}
 	(void)close(ends[1]);
@@ -100,7 +107,7 @@ static int ask_python(struct args *a, const char *given, int is_offline, char ou
 		return gw_diag_set(&a->why, GW_ENOENT, "%s", out);
 	return gw_diag_set(&a->why, GW_ENOENT,
 			   "%s is not a checkpoint directory, and %s, which looks for Hugging Face models, %s", given,
-			   python,
+			   lookup_python(),
 			   WIFEXITED(status) && WEXITSTATUS(status) == NOT_RUN ? "cannot be run; set GODWIT_PYTHON"
 									       : "has failed");
 }

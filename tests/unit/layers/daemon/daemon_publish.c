@@ -752,7 +752,7 @@ START_TEST(the_origin_of_a_released_daemon_serves_for_the_next_bridge)
 
 	grow_and_restart();
 	ck_assert_int_eq(publish("v0"), 0);
-	model.t[0].p[0] ^= _i;
+	model.t[0].p[0] ^= (uint8_t)_i;
 	model_write(&model, w.fs, world_path(&w, "publish/demo/origin"));
 	publish_anchor("v1");
 	ck_assert_int_eq(gw_reverse_bridge_remove(&ws, &res.manifest), 0);

@@ -189,9 +189,10 @@ static void mark(uint8_t out[MARK], uint8_t first)
 static void die(const void *closed)
 {
 	const struct rlimit none = {RLIM_INFINITY, RLIM_INFINITY};
-	uint8_t *secret, *other = malloc(MARK);
+	static uint8_t *volatile other; /* The compiler would otherwise drop a mark that nothing reads. */
+	uint8_t *secret;
 
-	if (gw_trust_init() || !(secret = gw_secret_new(MARK)) || !other || chdir(dir))
+	if (gw_trust_init() || !(secret = gw_secret_new(MARK)) || !(other = malloc(MARK)) || chdir(dir))
 		_exit(1);
 	mark(secret, 'S');
 	mark(other, 'O');

@@ -82,7 +82,7 @@ static void setup(void)
 	memcpy(memory, base.bits, sizeof memory);
 	next = base;
 	for (int i = 0; i < TENSORS; i++)
-		next.bits[i][i % SCALE_BYTES] ^= i % 3 ? 1 : 0;
+		next.bits[i][i % SCALE_BYTES] ^= (uint8_t)(i % 3 != 0);
 }
 
 static void teardown(void)
@@ -337,7 +337,7 @@ START_TEST(a_pool_reads_or_refuses_tables_as_one_thread_does)
 		int err;
 
 		memcpy(file, map.p, map.n);
-		tables[round * STRIDE % n] ^= round ? 1 << round % 8 : 0;
+		tables[round * STRIDE % n] ^= (uint8_t)(round ? 1 << round % 8 : 0);
 		gw_hash_begin(&h);
 		gw_hash_add(&h, file, GW_PATCH_DIGESTED);
 		gw_hash_add(&h, tables, n);

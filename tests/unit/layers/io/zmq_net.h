@@ -38,7 +38,7 @@ static inline int tcp_to(const char *address)
 	int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
 	ck_assert_ptr_nonnull(colon);
-	in.sin_port = htons((uint16_t)atoi(colon + 1));
+	in.sin_port = htons((uint16_t)strtol(colon + 1, nullptr, 10));
 	in.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
 	ck_assert_int_eq(connect(fd, (struct sockaddr *)&in, sizeof in), 0);
 	return fd;

@@ -164,7 +164,7 @@ START_TEST(a_host_says_what_was_reported)
 				out[GW_NODE_POLICIES_MAX];
 	struct gw_arena a;
 	struct bench b;
-	char name[8];
+	char name[16];
 
 	begin(&b, 2);
 	gw_arena_init(&a, 1 << 20);
