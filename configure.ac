@@ -8,6 +8,8 @@ AM_SILENT_RULES([yes])
 
 AC_PROG_CC
 AC_PROG_CXX
+dnl Autoconf 2.71 takes a compiler of C++20 for one without C++11. Other programs read CXX too, and expect only a name.
+CXX=${CXX% -std=gnu++11}
 AC_USE_SYSTEM_EXTENSIONS
 AM_PROG_AS
 AM_PROG_AR
@@ -16,15 +18,15 @@ PKG_PROG_PKG_CONFIG
 
 dnl The source is C23. A cross compiler may be one release older, as the one for the aarch64 wheel is, and clang builds the fuzzers.
 gw_oldest_gcc=16
-AS_IF([test "$cross_compiling" = yes], [gw_oldest_gcc=15])
+AS_IF([test "$host" != "$build"], [gw_oldest_gcc=15])
 AC_MSG_CHECKING([whether $CC is GCC $gw_oldest_gcc or clang 22, or later])
 AC_COMPILE_IFELSE([AC_LANG_SOURCE([[#if __GNUC__ < $gw_oldest_gcc && __clang_major__ < 22
 #error The compiler is too old.
 #endif]])],
 	[AC_MSG_RESULT([yes])],
 	[AC_MSG_RESULT([no])
-	 AC_MSG_ERROR([Godwit needs GCC $gw_oldest_gcc or later, but $CC is older. Set CC and CXX, or run this in the
-source tree to install GCC from conda-forge: . tools/packages.sh && use_gcc])])
+	 AC_MSG_ERROR([Godwit needs GCC $gw_oldest_gcc or later, but $CC is older. Set CC and CXX to a newer one, or unset them
+and run this in the source tree to install GCC from conda-forge: . tools/packages.sh && use_gcc])])
 dnl Since release 15, GCC's initialisers leave the rest of a union undefined, and such bytes must never reach a peer or a disk.
 AC_COMPILE_IFELSE([AC_LANG_SOURCE([[#ifdef __clang__
 #error clang clears the whole union.

@@ -177,7 +177,7 @@ dist-hook:
 # Python keeps its bytecode, because compiling is at least half of each start of a test, a rank or an engine.
 AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)'; PYTHON3='$(PYTHON3)'; \
 	CC='$(CC)'; CXX='$(CXX)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=; CK_DEFAULT_TIMEOUT=60; \
-	export top_srcdir top_builddir PYTHON3 CC CXX AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
+	UNION_CFLAGS='$(UNION_CFLAGS)'; export top_srcdir top_builddir PYTHON3 CC CXX UNION_CFLAGS AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
 
 if SANITIZED
 # exitcode: by default a sanitizer exits with 1, which a test could take for an expected error.

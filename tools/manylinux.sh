@@ -108,7 +108,8 @@ add_compiled_libraries() {
 # use_manylinux_toolchain DIR ARCH: installs the toolchain in DIR unless it is there (about 1 GB), and exports the variables that
 # make configure and the build backend use it. DIR/tools is a virtual environment with build and auditwheel. It needs `set -e`.
 use_manylinux_toolchain() {
-	local dir=$1/$2 arch=$2 platform programs prefix=$1/$2/prefix wanted="$CONDA_LIBRARIES $DEBIAN_LIBRARIES $DEBIAN_SOURCES"
+	local dir=$1/$2 arch=$2 platform programs prefix=$1/$2/prefix wanted
+	wanted="$CONDA_GCC $CONDA_LIBRARIES $DEBIAN_LIBRARIES $DEBIAN_SOURCES"
 	platform=$(conda_platform "$arch")
 	install_packages "autoconf automake dpkg-dev libtool make pkg-config python3-venv"
 	if ! [ -e "$1/tools/ready" ]; then

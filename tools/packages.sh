@@ -61,13 +61,13 @@ CONDA_CLIENT="py-rattler==0.28.0"
 install_from_conda_forge() {
 	local platform=${3:-} info
 	[ "$(cat "$1/ready" 2>/dev/null)" != "$2" ] || return 0
+	rm -rf "$1/env" "$1/licenses" "$1/ready"
 	if command -v micromamba >/dev/null; then
-		rm -rf "$1/env" "$1/licenses"
 		CONDA_PKGS_DIRS=$1/cache micromamba create --yes --quiet --root-prefix "$1/cache" --prefix "$1/env" \
 			--override-channels -c conda-forge ${platform:+--platform "$platform" --relocate-prefix /nonexistent --no-pyc} $2
 	else
 		install_packages "ca-certificates python3-venv" &&
-			/usr/bin/python3 -m venv --clear "$1" &&
+			/usr/bin/python3 -m venv "$1" &&
 			"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
 			"$1/bin/python" - "$1" "$platform" $2 <<-'END'
 				import asyncio, os, pathlib, sys

@@ -12,8 +12,9 @@ from typing import Optional
 from harness import BUILD, POLICY, TOP, Failed, Fleet, Host, Json, Tools, main, run, series
 
 FOLDERS = series("lr1e-6/bf16", 4)
+# Debian's own compiler, with which these commits were released.
 MAKE = """git -C "$1" archive "$2" | tar -x; autoreconf -fi; mkdir build; cd build
-../configure -q --with-cuda=no --disable-dependency-tracking
+../configure -q --with-cuda=no --disable-dependency-tracking CC=/usr/bin/gcc CXX=/usr/bin/g++
 MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engine tools/lab/forward tools/lab/synth; touch ../ready"""
 
 

@@ -36,16 +36,17 @@ make_bare() {
 	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Codename: bookworm' | sed -n 1p)
 	eval "$(apt-config shell proxy Acquire::http::Proxy)"
 	step debootstrap env ${proxy:+"http_proxy=$proxy"} unshare --mount debootstrap --variant=minbase bookworm "$bare" $mirror
-	# Every installation has this source, and clang-22 is only there.
-	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Codename: bookworm-security' | sed -n 1p)
-	echo "deb ${mirror:-http://deb.debian.org/debian-security} bookworm-security main" >>"$bare/etc/apt/sources.list"
 	rm -f "$bare"/var/cache/apt/archives/*.deb "$bare"/var/lib/apt/lists/*_*
 	touch "$bare/etc/godwit-bare"
 }
 
 # new_root DIR: a copy of the bare one that reaches the network as this machine does
 new_root() {
+	local security
 	cp -a "$bare" "$1"
+	# Every installation has this source, and clang-22 is only there.
+	security=$(apt-get indextargets --format '$(REPO_URI)' 'Codename: bookworm-security' | sed -n 1p)
+	echo "deb ${security:-http://deb.debian.org/debian-security} bookworm-security main" >"$1/etc/apt/sources.list.d/security.list"
 	cp -L --remove-destination /etc/hosts /etc/resolv.conf "$1/etc/"
 	apt-config dump | sed -n '/^Acquire::https\?::Proxy/Ip' >"$1/etc/apt/apt.conf.d/proxy"
 	[ ! -d /usr/local/share/ca-certificates ] || cp -rL /usr/local/share/ca-certificates "$1/usr/local/share/"

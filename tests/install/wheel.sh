@@ -129,8 +129,8 @@ upgrades_the_released_parts() {
 # The machine's nvcc is hidden, so the build has to take NVRTC from PyPI.
 installs_from_git() {
 	new_venv git
-	step git env -u NVCC PATH=/usr/bin CUDA_HOME=/nonexistent "$work/tools/bin/pip" --python "$work/git/bin/python" install \
-		"git+file://$top#subdirectory=contrib/python"
+	step git env -u NVCC CC="$(command -v "${CC:-gcc}")" PATH=/usr/bin CUDA_HOME=/nonexistent \
+		"$work/tools/bin/pip" --python "$work/git/bin/python" install "git+file://$top#subdirectory=contrib/python"
 	uses git
 }
 

@@ -9,7 +9,7 @@ failed=0
 
 # shellcheck disable=SC2086 # The variables hold several words.
 compile() {
-	${CC:-cc} ${SANITIZE_FLAGS:-} -std=gnu23 -w -D_GNU_SOURCE -I"$top/src" -I"$top" -I"$build" "$@"
+	${CC:-cc} ${SANITIZE_FLAGS:-} -std=gnu23 ${UNION_CFLAGS:-} -w -D_GNU_SOURCE -I"$top/src" -I"$top" -I"$build" "$@"
 }
 
 # plant FAULT FILE FUNCTION RESULT STORY WORDS: the function returns that result at once, and the story must fail with the words.

@@ -163,13 +163,18 @@ def check_system_packages() -> None:
                                          "Linux with glibc 2.28 or later."]))
 
 
+def accepts_host_compiler(nvcc: str) -> bool:
+    """nvcc refuses a g++ that is newer than itself. NVRTC needs none."""
+    return output_of(nvcc, "-x", "cu", "-E", os.devnull) is not None
+
+
 def machine_nvcc(newest: int = 12) -> str | None:
     """Returns $NVCC, or else an installed nvcc from release 12 to `newest`. Later releases need later drivers than vLLM does."""
     if os.environ.get("NVCC"):
         return os.environ["NVCC"]
     for nvcc in (shutil.which("nvcc"), os.path.join(os.environ.get("CUDA_HOME", "/usr/local/cuda"), "bin/nvcc")):
         release = re.search(r"release (\d+)\.", nvcc and output_of(nvcc, "--version") or "")
-        if release and 12 <= int(release[1]) <= newest:
+        if nvcc and release and 12 <= int(release[1]) <= newest and (newest > 12 or accepts_host_compiler(nvcc)):
             return nvcc
     return None
 
