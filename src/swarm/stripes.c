@@ -52,11 +52,22 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	st->second_score = score[1];
 }
 
+/* A follower that is up to date does not fetch what is only for the replicas, so it counts once it has said otherwise. */
+static int is_unlikely_to_fetch(const struct object *o, const struct peer *p)
+{
+	const struct holder *h;
+
+	if (o->custodians.of_follower == UINT64_MAX || gw_swarm_is_custodian(o, p))
+		return 0;
+	h = gw_swarm_holder_get(o, p);
+	return !h || !h->answered || h->unknown;
+}
+
 /* It is gone, out of reach, or in the middle of something else: nothing is left to it. */
 static int is_absent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	return p->suspect || p->banned || p->unreachable || gw_swarm_peer_hollow(s, p) ||
-	       gw_swarm_is_bystander(o, p) ||
+	       gw_swarm_is_bystander(o, p) || is_unlikely_to_fetch(o, p) ||
 	       (p->connecting && s->now > gw_max_u64(p->connect_began_ns, s->awake_ns) + 2 * s->cfg.ask_timeout_ns);
 }
 
