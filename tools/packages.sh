@@ -68,7 +68,7 @@ install_from_conda_forge() {
 	else
 		install_packages "ca-certificates python3-venv" &&
 			/usr/bin/python3 -m venv "$1" &&
-			"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
+			"$1/bin/python" -m pip install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
 			"$1/bin/python" - "$1" "$platform" $2 <<-'END'
 				import asyncio, os, pathlib, sys
 				import rattler
@@ -100,6 +100,7 @@ use_gcc() {
 	arch=$(uname -m)
 	programs=$dir/env/bin/$arch-conda-linux-gnu
 	if ! "$dir/g++" -dumpversion 2>/dev/null | grep -q "^$GCC_RELEASE"; then
+		rm -f "$dir/ready" # An installation that was interrupted or moved starts again, since it contains its own path.
 		install_from_conda_forge "$dir" "gxx_impl_linux-${arch#x86_}=$GCC_RELEASE" >&2 || return
 		# These would take the place of the machine's libraries.
 		rm -rf "$dir/env/$arch-conda-linux-gnu/sysroot" "$dir"/env/lib/libz.* "$dir"/env/lib/libzstd.*

@@ -52,7 +52,7 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	st->second_score = score[1];
 }
 
-/* A follower that is up to date does not fetch what is only for the replicas, so it counts once it has said otherwise. */
+/* Up-to-date followers skip an object that only the replicas keep. They rank only after saying that they fetch it. */
 static int is_unlikely_to_fetch(const struct object *o, const struct peer *p)
 {
 	const struct holder *h;

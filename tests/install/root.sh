@@ -44,9 +44,10 @@ make_bare() {
 new_root() {
 	local security
 	cp -a "$bare" "$1"
-	# Every installation has this source, and clang-22 is only there.
+	# An ordinary installation has the security updates, which debootstrap leaves out. clang-22 is only there.
 	security=$(apt-get indextargets --format '$(REPO_URI)' 'Codename: bookworm-security' | sed -n 1p)
-	echo "deb ${security:-http://deb.debian.org/debian-security} bookworm-security main" >"$1/etc/apt/sources.list.d/security.list"
+	[ -n "$security" ] || fail "apt has no index of bookworm-security on this machine; add that source, and run apt-get update"
+	echo "deb $security bookworm-security main" >"$1/etc/apt/sources.list.d/security.list"
 	cp -L --remove-destination /etc/hosts /etc/resolv.conf "$1/etc/"
 	apt-config dump | sed -n '/^Acquire::https\?::Proxy/Ip' >"$1/etc/apt/apt.conf.d/proxy"
 	[ ! -d /usr/local/share/ca-certificates ] || cp -rL /usr/local/share/ca-certificates "$1/usr/local/share/"
