@@ -173,6 +173,7 @@ struct object {
 	uint64_t policy_filter;	  /* of m.policy */
 	uint64_t supplier; /* as in WANT; it counts as a custodian */
 	uint32_t later_count; /* as in WANT */
+	uint8_t is_only_kept; /* as in WANT */
 	struct replica_scores custodians; /* of this region, if they count for this object */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */

@@ -52,12 +52,13 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	st->second_score = score[1];
 }
 
-/* Up-to-date followers skip an object that only the replicas keep. They rank only after saying that they fetch it. */
+/* Up-to-date followers skip an object that only the replicas keep, so a replica ranks them only after they say that they fetch it.
+ * A host that needs the object itself may be one of dozens that start together. Few of those are linked, so it ranks them all. */
 static int is_unlikely_to_fetch(const struct object *o, const struct peer *p)
 {
 	const struct holder *h;
 
-	if (o->custodians.of_follower == UINT64_MAX || gw_swarm_is_custodian(o, p))
+	if (!o->is_only_kept || o->custodians.of_follower == UINT64_MAX || gw_swarm_is_custodian(o, p))
 		return 0;
 	h = gw_swarm_holder_get(o, p);
 	return !h || !h->answered || h->unknown;

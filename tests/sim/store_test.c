@@ -114,6 +114,38 @@ static void newcomers_to_a_rare_policy_start(uint64_t seed)
 	sim_free(s);
 }
 
+/* Dozens of islands are rented in the middle of a run. All need the same later anchor, and most of them have no link to each
+ * other. The hosts that were there before are up to date, and fetch it only if they are replicas. */
+static void many_newcomers_share_an_anchor(uint64_t seed, const char *story, int earlier)
+{
+	const struct sim_config c = {.hosts = 49, .regions = 2, .alone = 1, .late = 48 - earlier};
+	struct sim *s = world(seed, story, c);
+	const struct sim_object *second;
+
+	publish(s, 0, ANCHOR);
+	served_within(s, 40 * SECOND);
+	publish_steps(s, 6);
+	second = publish_anchor(s);
+	for (int i = c.hosts - c.late; i < c.hosts; i++) {
+		sim_join(s, i, TRAINER);
+		sim_run(s, 5 * MS);
+	}
+	served_within(s, 20 * SECOND);
+	SIM_CHECK(s, NULL, holders(s, 1, second) >= c.late, "only %d hosts have taken the later anchor", holders(s, 1, second));
+	crossed_once(s, second);
+	sim_free(s);
+}
+
+static void a_region_starts_at_once(uint64_t seed)
+{
+	many_newcomers_share_an_anchor(seed, "new region", 0);
+}
+
+static void a_region_grows_at_once(uint64_t seed)
+{
+	many_newcomers_share_an_anchor(seed, "growing region", 3);
+}
+
 /* The trainer's region is lost with half of a new anchor given away. It is listed and cheaper, and nobody else will have
  * all of it. */
 static void an_anchor_that_never_spreads_keeps_nobody_out(uint64_t seed)
@@ -266,6 +298,8 @@ int main(void)
 	static const struct story stories[] = {
 		{"newcomers", newcomers_start_from_their_region},
 		{"rare newcomer", newcomers_to_a_rare_policy_start},
+		{"new region", a_region_starts_at_once},
+		{"growing region", a_region_grows_at_once},
 		{"half an anchor", an_anchor_that_never_spreads_keeps_nobody_out},
 		{"slow newcomer", a_slow_newcomer_comes_in},
 		{"skip half way", a_skip_ends_what_it_replaces},
