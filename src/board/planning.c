@@ -338,7 +338,6 @@ static void tell_swarm(struct gw_board *b, struct entry *e)
 				     .key = e->use.urgency,
 				     .piece_count = e->evicted_pieces,
 				     .later_count = e->use.is_own ? e->later_count : 0,
-				     .is_only_kept = !e->use.is_own,
 				     .supplier = e->supplied_ns ? e->supplier : 0};
 	e->told = 1;
 	e->key = e->use.urgency;

@@ -36,6 +36,7 @@ enum {
 
 #define MS 1000000ull
 #define SECOND 1000000000ull
+#define OWN_URGENCY (1ull << 56) /* Every release asks with less only for what it keeps for other hosts. */
 #define TICK_NS (100 * MS)
 #define LINK_IDLE_NS (60 * SECOND)
 #define FAR_IDLE_NS (660 * SECOND) /* the next version comes the same way */
@@ -173,7 +174,6 @@ struct object {
 	uint64_t policy_filter;	  /* of m.policy */
 	uint64_t supplier; /* as in WANT; it counts as a custodian */
 	uint32_t later_count; /* as in WANT */
-	uint8_t is_only_kept; /* as in WANT */
 	struct replica_scores custodians; /* of this region, if they count for this object */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */

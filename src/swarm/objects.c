@@ -209,7 +209,6 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 	o->key = ev->key;
 	o->supplier = ev->supplier;
 	o->later_count = ev->later_count;
-	o->is_only_kept = ev->is_only_kept;
 	order_put(s, o);
 	o->change++;
 	o->reconsider = 1;

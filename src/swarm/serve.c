@@ -6,7 +6,6 @@
 
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
-#define OWN_URGENCY (1ull << 56) /* Every release asks with less only for what it keeps for other hosts. */
 enum { ANCHOR_WAIT_SILENCES = 4 }; /* A receiver believes a publisher's keepalives for ten (distrust.c). */
 
 /* --- asked for twice --- */

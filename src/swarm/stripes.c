@@ -52,23 +52,25 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	st->second_score = score[1];
 }
 
-/* Up-to-date followers skip an object that only the replicas keep, so a replica ranks them only after they say that they fetch it.
- * A host that needs the object itself may be one of dozens that start together. Few of those are linked, so it ranks them all. */
-static int is_unlikely_to_fetch(const struct object *o, const struct peer *p)
+/* Up-to-date followers do not fetch later anchors or cumulative patches, so the replicas that keep one must not wait for them.
+ * Every other host ranks all followers, because dozens may need the object at once, with few links between them. */
+static bool is_left_to_replicas(const struct gw_swarm *s, const struct object *o)
 {
-	const struct holder *h;
+	return o->key < OWN_URGENCY && gw_swarm_is_among_replicas(s, &o->custodians, o->m.run, o->policy_filter, nullptr);
+}
 
-	if (!o->is_only_kept || o->custodians.of_follower == UINT64_MAX || gw_swarm_is_custodian(o, p))
-		return 0;
-	h = gw_swarm_holder_get(o, p);
-	return !h || !h->answered || h->unknown;
+static bool is_known_to_fetch(const struct object *o, const struct peer *p)
+{
+	const struct holder *h = gw_swarm_holder_get(o, p);
+
+	return gw_swarm_is_custodian(o, p) || (h && h->answered && !h->unknown);
 }
 
 /* It is gone, out of reach, or in the middle of something else: nothing is left to it. */
 static int is_absent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	return p->suspect || p->banned || p->unreachable || gw_swarm_peer_hollow(s, p) ||
-	       gw_swarm_is_bystander(o, p) || is_unlikely_to_fetch(o, p) ||
+	       gw_swarm_is_bystander(o, p) ||
 	       (p->connecting && s->now > gw_max_u64(p->connect_began_ns, s->awake_ns) + 2 * s->cfg.ask_timeout_ns);
 }
 
@@ -105,10 +107,11 @@ static void heed_loneliness(struct gw_swarm *s)
 static void mark_absent(const struct gw_swarm *s, const struct object *o)
 {
 	const struct region *r = &s->regions[0];
+	const bool is_for_replicas = is_left_to_replicas(s, o);
 	size_t i;
 
 	for (i = 0; i < r->n; i++)
-		r->members[i]->absent = (uint8_t)is_absent(s, o, r->members[i]);
+		r->members[i]->absent = is_absent(s, o, r->members[i]) || (is_for_replicas && !is_known_to_fetch(o, r->members[i]));
 	for (i = 0; i < o->holder_count; i++)
 		if (o->holders[i]->peer->region == 0 && is_aside(s, o, o->holders[i]))
 			o->holders[i]->peer->absent = 1;
@@ -143,7 +146,6 @@ static uint64_t absent_changed(struct gw_swarm *s, struct object *o)
 	uint32_t i;
 
 	if (anew) {
-		gw_swarm_find_custodians(s, o);
 		absent = realloc(o->absent, (r->n / 64 + 1) * sizeof *absent);
 		if (!absent) {
 			s->err = GW_ENOMEM;
@@ -170,6 +172,8 @@ void gw_swarm_stripes_rank(struct gw_swarm *s, struct object *o)
 		return;
 	o->ranks_tick = s->ticks;
 	heed_loneliness(s);
+	if (o->ranks_view != s->view)
+		gw_swarm_find_custodians(s, o);
 	mark_absent(s, o);
 	for (mask = absent_changed(s, o); mask; mask &= mask - 1)
 		rank_one(s, o, (uint32_t)__builtin_ctzll(mask));

@@ -41,8 +41,8 @@
  * remembered for four runs. Where more than an eighth of a host's neighbours take no part, it asks the hosts that rank before
  * it for a stripe at once. Across a border, if the first in rank takes no part, any host that is known to take part stands in,
  * and after 3 s the publisher too. Among such daemons, the first versions of a policy that few follow take seconds longer.
- * A replica that fetches a later anchor or a cumulative patch only for others ranks the replicas and the hosts that say they
- * fetch it.
+ * A replica that fetches a later anchor or a cumulative patch for others ranks only the replicas and the hosts that say they
+ * are fetching it.
  *
  * Distrust. A peer that owes a block has one deadline. It is the time of `silence`, half as long if the peer has never
  * delivered, and ten times as long while it sends keepalives. Across a border and at the publisher, the time for two pieces of

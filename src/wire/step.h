@@ -138,7 +138,6 @@ struct gw_event {
 	uint64_t fingerprint[2];
 	uint64_t supplier;     /* of WANT: the first 8 bytes of the identity of a host of this region that stores it, or 0 */
 	uint32_t later_count;  /* of WANT: how many objects this host's engines need after it */
-	uint8_t is_only_kept;  /* of WANT: this host's engines do not need it, and it is fetched for other hosts */
 	const struct gw_board_disk *disk;
 	const struct gw_head *head;
 	const struct gw_manifest *manifest;

@@ -144,6 +144,7 @@ static void a_region_starts_at_once(uint64_t seed)
 static void a_region_grows_at_once(uint64_t seed)
 {
 	many_newcomers_share_an_anchor(seed, "growing region", 3);
+	many_newcomers_share_an_anchor(seed, "growing region", 24);
 }
 
 /* The trainer's region is lost with half of a new anchor given away. It is listed and cheaper, and nobody else will have
