@@ -104,12 +104,16 @@ use_gcc() {
 		install_from_conda_forge "$dir" "gxx_impl_linux-${arch#x86_}=$GCC_RELEASE" >&2 || return
 		# These would take the place of the machine's libraries.
 		rm -rf "$dir/env/$arch-conda-linux-gnu/sysroot" "$dir"/env/lib/libz.* "$dir"/env/lib/libzstd.*
-		# The machine's libstdc++ is too old, so programs get a private copy. Only a sanitizer's runtime is loaded from DIR.
+		# The machine's libstdc++ is too old, so programs get a private copy. Only sanitized ones load libraries from DIR.
+		# They share their runtime's libstdc++, because it would report memory that passes between two copies as misused.
 		find "$dir/env/lib" -name libstdc++.so -delete
+		mkdir -p "$dir/sanitized"
+		ln -sf ../env/lib/libstdc++.so.6 "$dir/sanitized/libstdc++.so"
 		sed -i 's/-rpath [^ }]*/--exclude-libs libstdc++.a %{fsanitize=*:&}/' "$dir"/env/lib/gcc/*/*/specs
 		for name in gcc g++; do
 			cat >"$dir/$name" <<-END
 				#!/bin/sh
+				case " \$*" in *" -fsanitize="*) set -- -L'$dir/sanitized' "\$@" ;; esac
 				exec '$programs-$name' --sysroot=/ -B/usr/lib/$arch-linux-gnu -idirafter /usr/include/$arch-linux-gnu "\$@"
 			END
 			chmod +x "$dir/$name"
