@@ -1,5 +1,6 @@
 # One non-recursive build. Each directory lists its own files in its Makefile.inc, and each layer is a convenience
 # library. tests/check_layers.sh checks the dependencies between the layers.
+# Targets that need the programs depend on all-am. `all` starts a second make, which under -j races for the same files.
 
 AM_CPPFLAGS = -I$(top_srcdir)/src -I$(top_srcdir) -I$(top_builddir) -D_GNU_SOURCE
 AM_CFLAGS = -std=gnu23 $(UNION_CFLAGS) $(WARN_CFLAGS) $(SANITIZE_FLAGS) \

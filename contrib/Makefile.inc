@@ -20,10 +20,10 @@ install-data-hook:
 check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/monitoring/test_prometheus.py
 
-check-slurm: all $(LAB_TOOLS)
+check-slurm: all-am $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; OLD="$${OLD:-$${RELEASES##* }}" $(srcdir)/contrib/slurm/test_slurm.py
 
-check-kubernetes: all $(LAB_TOOLS)
+check-kubernetes: all-am $(LAB_TOOLS)
 	. $(srcdir)/tools/packages.sh && install_from_conda_forge '$(abs_builddir)/kubernetes' "$$KUBERNETES_PACKAGES"
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; OLD="$${OLD:-$${RELEASES##* }}" \
 		$(srcdir)/contrib/container/test_kubernetes.py kubernetes/env/bin

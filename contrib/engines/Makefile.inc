@@ -15,7 +15,7 @@ ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded tes
 $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 
-check-engines: all tests/apply/libcuda.la $(VENV)/ready
+check-engines: all-am tests/apply/libcuda.la $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) for t in $(ENGINE_TESTS); do \
 		set -- $$t; script=$(srcdir)/contrib/engines/tests/$$1.py; shift; \
 		case $$script in */test_zoo.py) layers=4;; *) layers=2;; esac; \
@@ -23,33 +23,33 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	done
 
 # This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager leaves Inductor out of vLLM's five compilations.
-check-real-model: all $(VENV)/ready
+check-real-model: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
 
 # THREE_COMMANDS_FLAGS='--wheel FILE --engine vllm' saves the build of the wheel, and one engine.
-check-three-commands: all $(VENV)/ready
+check-three-commands: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
 # TRY_FLAGS='--wheel FILE --engine vllm stale' runs one case, and --source needs no wheel.
-check-try: all $(VENV)/ready
+check-try: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_try.py $(TRY_FLAGS)
 
 # MOCK_FLAGS=vllm runs one engine.
-check-mock: all $(VENV)/ready
+check-mock: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_mock.py $(MOCK_FLAGS)
 
-check-base-model: all $(VENV)/ready
+check-base-model: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_base.py
 
 # HOSTS_FLAGS='--engine vllm tp' runs one case.
-check-engine-hosts: all $(VENV)/ready
+check-engine-hosts: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
 
 # HANDOVER_FLAGS=vllm runs one engine.
-check-long-step: all $(VENV)/ready
+check-long-step: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_long_step.py $(LONG_STEP_FLAGS)
 
-check-handover: all $(VENV)/ready
+check-handover: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
 venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
@@ -59,7 +59,7 @@ venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
 	touch $@
 
 # AGENTS_FLAGS=vllm runs one engine.
-check-agents: all venv-verifiers/ready
+check-agents: all-am venv-verifiers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-verifiers $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_agents.py $(AGENTS_FLAGS)
 
 fast-loaders/ready: $(VENV)/ready
@@ -69,19 +69,19 @@ fast-loaders/ready: $(VENV)/ready
 	touch $@
 
 # LOADERS_FLAGS=vllm runs one engine.
-check-loaders: all fast-loaders/ready
+check-loaders: all-am fast-loaders/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_loaders.py $(LOADERS_FLAGS)
 
 # ROLLOUTS_FLAGS=vllm runs one engine.
-check-rollouts: all $(VENV)/ready
+check-rollouts: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts images $(ROLLOUTS_FLAGS)
 
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
-check-rented: all $(VENV)/ready
+check-rented: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
 
 # NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
-check-next-job: all venv-trainers/ready
+check-next-job: all-am venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' $(RUN_IN_VENV) \
 		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
 
@@ -90,7 +90,7 @@ ENGINE_RELEASES = 0.24.0:0.5.15.post1 $(call short_or_long,,0.26.0:0.5.15.post1 
 
 RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
 
-check-engine-releases: all
+check-engine-releases: all-am
 	$(AM_TESTS_ENVIRONMENT) rm -f zoo-release-*.json; status=0; zoo='$(srcdir)/contrib/engines/tests/test_zoo.py'; \
 	for pair in $(ENGINE_RELEASES); do \
 		vllm=$${pair%:*}; sglang=$${pair#*:}; venv='$(RELEASE_VENVS)'/vllm-$$vllm-sglang-$$sglang; \
@@ -119,7 +119,7 @@ gpu-libraries/ready: $(VENV)/ready
 	touch $@
 
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
-check-gpu-paths: all check-second-device gpu-libraries/ready
+check-gpu-paths: all-am check-second-device gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) ZOO_LAYERS=4 $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_start.py \
 		$(if $(filter --real,$(GPU_PATHS_FLAGS)),qwen3/bf16,$(GPU_PATHS_FLAGS))
@@ -132,7 +132,7 @@ check-gpu-paths: all check-second-device gpu-libraries/ready
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_ignored.py $$e || exit 1; \
 	done
 
-bench-engines: all gpu-libraries/ready
+bench-engines: all-am gpu-libraries/ready
 	for b in bench_moe bench_packed bench_prepare bench_attach bench_load bench_vllm; do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
 	done

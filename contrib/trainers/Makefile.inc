@@ -80,7 +80,7 @@ bench-trainer: $(LAB_TOOLS) venv-trainers/ready
 	@$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/tests/bench/trainer.py
 
 # TRAINERS_POOL_FLAGS=qwen3 leaves out the mixture of experts.
-check-trainers-pool: all venv-trainers/ready
+check-trainers-pool: all-am venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_pool.py \
 		$(TRAINERS_POOL_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_trl_islands.py
@@ -90,28 +90,28 @@ venv-trl-lora/ready: $(VENV)/ready
 	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-trl-lora trl==1.21.1
 	touch $@
 
-check-trl-lora: all venv-trainers/ready venv-trl-lora/ready
+check-trl-lora: all-am venv-trainers/ready venv-trl-lora/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl-lora:venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/test_trl_lora.py $(TRL_LORA_FLAGS)
 EXTRA_DIST += contrib/trainers/tests/test_trl_lora.py contrib/trainers/godwit_trainers/_trl_adapters.py
 .PHONY: check-trl-lora
 
 # It needs root, or user namespaces.
-check-verl: all venv-trainers/ready
+check-verl: all-am venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl.py
 
-check-verl-rollouts: all venv-trainers/ready
+check-verl-rollouts: all-am venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl_rollouts.py
 
 # It needs root. LAUNCHERS_FLAGS='srun ray' leaves out the other launchers.
-check-launchers: all $(LAB_TOOLS) venv-trainers/ready
+check-launchers: all-am $(LAB_TOOLS) venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_launchers.py \
 		$(if $(SHORT),--short) $(LAUNCHERS_FLAGS)
 EXTRA_DIST += contrib/trainers/tests/launched_job.py contrib/trainers/tests/test_launchers.py
 .PHONY: check-launchers
 
 # It needs root too. slime is not on PyPI, so SLIME and MEGATRON name the sources that tests/test_slime.py describes.
-check-slime: all $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready
+check-slime: all-am $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready
 	$(RUN_STEP_METRICS) slime=$(SLIME)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_slime.py $(SLIME) $(MEGATRON)
 
@@ -120,7 +120,7 @@ check-slime: all $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready
 # verl's own requirements exclude the newest transformers, so it runs before that is installed.
 RUN_LATEST = '$(abs_top_builddir)/venv-latest/bin/python'
 ADD_LATEST = venv-latest/bin/uv pip install --quiet --system-certs --python venv-latest/bin/python --refresh --target venv-latest/site-packages
-check-latest: all
+check-latest: all-am
 	rm -rf venv-latest
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(abs_top_builddir)/venv-latest' newest newest
 	sed -E 's/^(areal|trl|verl|TransferQueue)==.*/\1/' $(srcdir)/contrib/trainers/packages.txt | $(ADD_LATEST) --no-deps -r -
@@ -132,7 +132,7 @@ check-latest: all
 	$(AM_TESTS_ENVIRONMENT) $(RUN_LATEST) $(srcdir)/contrib/engines/tests/test_three_commands.py --engine sglang $(LATEST_FLAGS)
 
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
-rehearsal: all venv-trainers/ready
+rehearsal: all-am venv-trainers/ready
 	. $(srcdir)/tools/packages.sh && install_packages "$$SLURM_PACKAGES"
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/rehearsal/run.py $(REHEARSAL_FLAGS)

@@ -1,4 +1,4 @@
-bench: all
+bench: all-am
 	@$(AM_TESTS_ENVIRONMENT) VENV='$(VENV)' $(PYTHON3) $(top_srcdir)/tests/bench/table.py
 CLEANFILES += bench-logs/*.log
 
@@ -85,19 +85,19 @@ CLEANFILES += godwit-gpu-report.json
 bench-gpu: tools/godwit$(EXEEXT)
 	tools/godwit$(EXEEXT) doctor --gpu
 
-bench-gpu-traffic: all tests/apply/libcuda.la
+bench-gpu-traffic: all-am tests/apply/libcuda.la
 	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 4}" $(top_srcdir)/tests/bench/gpu_traffic.py
 
-bench-gate: all
+bench-gate: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate.py
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate_commit.py
 
-bench-relay: all tools/lab/wan/delay
+bench-relay: all-am tools/lab/wan/delay
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/relay.py
 EXTRA_DIST += tests/bench/relay.py
 .PHONY: bench-relay
 
-bench-rollouts: all tools/lab/wan/delay
+bench-rollouts: all-am tools/lab/wan/delay
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/rollouts.py
 EXTRA_DIST += tests/bench/rollouts.py tests/bench/rollouts_payloads.py
 .PHONY: bench-rollouts
@@ -107,12 +107,12 @@ venv-bench/ready:
 	venv-bench/bin/pip --quiet --disable-pip-version-check install sglang-router==0.3.2
 	touch $@
 
-bench-queue: all
+bench-queue: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/queue_at_pool.py
 EXTRA_DIST += tests/bench/queue_at_pool.py
 .PHONY: bench-queue
 
-bench-pool: all venv-bench/ready
+bench-pool: all-am venv-bench/ready
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/fleet.py
 EXTRA_DIST += tests/bench/fleet.py tests/bench/fleet_engines.py
@@ -120,10 +120,10 @@ EXTRA_DIST += tests/bench/fleet.py tests/bench/fleet_engines.py
 noinst_PROGRAMS += tests/bench/plain_tcp
 tests_bench_plain_tcp_SOURCES = tests/bench/plain_tcp.c
 
-bench-border: all
+bench-border: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/border.py
 
-bench-border-400: all
+bench-border-400: all-am
 	@$(AM_TESTS_ENVIRONMENT) PATHS=400:250:0 CONTROLS="cubic bbr" SIZES="30 200" LANES="24 64" GAP_S=5 RIVAL= CELLS=border \
 		PARALLEL=1 $(PYTHON3) $(top_srcdir)/tests/bench/border.py
 
@@ -131,13 +131,13 @@ noinst_PROGRAMS += tests/bench/crowd
 tests_bench_crowd_SOURCES = tests/bench/crowd.c tests/unit/layers/io/crowd.c tests/unit/layers/io/crowd.h
 tests_bench_crowd_LDADD = libgw_os.la libgw_base.la
 
-bench-crowd: all
+bench-crowd: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/crowd.py
 
-bench-carry: all
+bench-carry: all-am
 	@$(AM_TESTS_ENVIRONMENT) CONNECTIONS=0 BYTES=$${BYTES:-700M} ROUNDS=$${ROUNDS:-7} $(PYTHON3) $(top_srcdir)/tests/bench/crowd.py
 
-bench-swarm: all
+bench-swarm: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/swarm.py
 
 noinst_PROGRAMS += tests/bench/members

@@ -1,5 +1,5 @@
 # SEEDS=N runs that many seeds from SEED on. By default, and in the release check, it runs as many as cover every pair of options.
-check-chaos: all tests/apply/libcuda.la tests/e2e/faults.la $(VENV)/ready
+check-chaos: all-am tests/apply/libcuda.la tests/e2e/faults.la $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/chaos/late_table.py
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; $(srcdir)/tests/chaos/chaos.py \
 		--seeds $${SEEDS:-0} --torch-python '$(VENV)/bin/python' --released "$${OLD:-$${RELEASES##* }}" $(CHAOS_FLAGS)

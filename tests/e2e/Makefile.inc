@@ -6,7 +6,7 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trus
 	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la tests/apply/libcuda.la \
+check-upgrade: all-am $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la tests/apply/libcuda.la \
 		venv-trainers/ready venv-megatron/ready
 	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; set -e; olds='$(OLD)'; for OLD in $${olds:-$$RELEASES}; do \
 		echo "From $$OLD:"; export OLD; \
@@ -25,13 +25,13 @@ check-upgrade: all $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la t
 		[ -z "$$more" ] || $(srcdir)/tests/e2e/pool_capacity.py --with-older; \
 	done
 
-bench-run: all
+bench-run: all-am
 	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py
 
-bench-bucket: all
+bench-bucket: all-am
 	@$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/bucket_speed.py
 
-check-long-e2e: all tests/e2e/faults.la
+check-long-e2e: all-am tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=$(call short_or_long,40,200) $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=$(call short_or_long,15,200) $(srcdir)/tests/e2e/island.py
 	$(AM_TESTS_ENVIRONMENT) PUT_KILLS=$(call short_or_long,40,200) $(srcdir)/tests/e2e/put_bad.py
