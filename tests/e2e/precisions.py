@@ -10,7 +10,7 @@ from unittest import TestCase
 
 import numpy as np
 from exports import delta
-from harness import BUILD, Fleet, Host, ask, check, main
+from harness import BUILD, Fleet, Host, Process, ask, check, main
 from harness.host import hosts_of
 from harness.publishing import Island, flip, from_afar, refused, together, trainer_host
 from harness.versions import write
@@ -199,6 +199,29 @@ def disk_faults(run: Run) -> None:
             run.served(Publisher().publish(tensors, v.number).version)
 
 
+def watcher_completes_a_version(run: Run) -> None:
+    """One precision's disk is full, as in disk_faults. The trainer then saves the same step again, and writes no other."""
+    fleet, version = run.host.fleet, run.host.json("seed", "status")["version"] + 1
+    (watched := run.root / "completed").mkdir()
+    run.step("BF16")
+    step = run.saved().rename(watched / f"checkpoint-{version}")
+    watcher = Process("watcher", fleet.logs / "watcher.log")
+    fleet.at_end.callback(watcher.kill)
+    with (run.root / "faults").open("r+b") as faults:
+        os.pwrite(faults.fileno(), b"\1", 8)
+        watcher.start([fleet.tools.godwit, "seed", "watch", str(watched), "--preset", "hf", "--run", str(run.host.sockets)])
+        fleet.wait("fp8 fails", 60, lambda: f"version {version} is published, but not as fp8" in watcher.log.read_text())
+        os.pwrite(faults.fileno(), b"\0", 8)
+    first = run.host.json("seed", "status", ok=(0, 4))
+    for name in "0.safetensors", "model.safetensors.index.json":
+        (step / name).write_bytes((step / name).read_bytes())
+    fleet.wait("fp8 has caught up", 60, lambda: run.host.json("seed", "status", "--policy", f"{run.policy}.fp8",
+                                                              ok=(0, 4))["version"] == version)
+    run.served(version)
+    check(run.host.json("seed", "status")["run"] == first["run"], "the watcher has rewound the run")
+    watcher.kill()
+
+
 def added_later(run: Run) -> None:
     released = project(run.base, "int4-g32", "--leave", "down_proj")
     with Publisher() as p:
@@ -308,7 +331,7 @@ def misnamed_checkpoint(host: Host) -> None:
 def test() -> None:
     with trainer_host([*FORMATS, "int4"], precisions=ALL) as host:
         run = Run(host)
-        for part in directories, ranks, crashes, lagging, added_later, adapters, disk_faults:
+        for part in directories, ranks, crashes, lagging, added_later, adapters, disk_faults, watcher_completes_a_version:
             part(run)
             print(f"ok: {part.__name__}", flush=True)
     with trainer_host([*FORMATS], precisions=ALL) as host:

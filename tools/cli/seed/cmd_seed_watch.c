@@ -39,6 +39,7 @@ struct known {
 	int abandoned;			  /* that was said */
 	int incomplete;			  /* that was said */
 	int was_compared;		  /* with the newest version, since the daemon did not remember it */
+	bool is_partly_published;	  /* A precision or the mirror lacks it. */
 	int watched;			  /* its inotify watch, if positive */
 };
 
@@ -54,6 +55,7 @@ struct watch {
 	uint64_t replays_below;		 /* Steps below this are published again on top of --base. */
 	uint64_t kept_steps;		 /* of count_kept_step */
 	uint64_t publications;
+	bool was_partial;		 /* the last publication */
 	int has_answered;		 /* the daemon, once */
 	int has_caught_up;		 /* once */
 	int has_run, was_listed;	 /* was_listed: the adapter */
@@ -251,6 +253,12 @@ static int needs_comparing(const struct watch *w, const struct known *k)
 	       !(arg_flag(w->a, "base") && k->version == w->base_version);
 }
 
+/* A trainer that waits for a precision's islands writes no further step, so only the watcher can bring that one up to date. */
+static bool needs_completing(const struct watch *w, const struct known *k)
+{
+	return k->is_partly_published && k->match == GW_SOURCE_SAME && k->version == w->newest;
+}
+
 /* Looks at a step that the run has passed. If it has other weights now, the trainer has resumed from an earlier one. */
 static int review(struct watch *w, struct known *k)
 {
@@ -269,7 +277,7 @@ static int review(struct watch *w, struct known *k)
 		say_not_remembered(k, "has changed");
 	/* One that was refused must not take the run back after later steps have been published. */
 	if (!err && (needs_comparing(w, k) ||
-		     (k->match == GW_SOURCE_OTHER_WEIGHTS &&
+		     ((k->match == GW_SOURCE_OTHER_WEIGHTS || needs_completing(w, k)) &&
 		      (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))))) {
 		w->next = k;
 		w->folder = f;
@@ -381,6 +389,7 @@ static int find_next(struct watch *w)
 
 /* --- publishing --- */
 
+/* Sets w->was_partial, and counts a partial publication as a success. */
 static int publish(struct watch *w, const char *path, uint64_t version, struct gw_m_ctl_publish how)
 {
 	int err;
@@ -389,7 +398,8 @@ static int publish(struct watch *w, const char *path, uint64_t version, struct g
 	how.version = version;
 	err = seed_publish(w->a, path, &how);
 	(void)fflush(stdout);
-	if (err == GW_EPARTLY) { /* the mesh has it */
+	w->was_partial = err == GW_EPARTLY;
+	if (w->was_partial) { /* the mesh has it */
 		w->refused = err;
 		say(w);
 		err = 0;
@@ -423,6 +433,15 @@ static int can_replay(struct watch *w)
 	       w->next->version == w->base_version + w->kept_steps + 1;
 }
 
+/* The directory is tried again when it changes, or after RETRY_NS. */
+static void retry_later(const struct watch *w, struct known *k)
+{
+	k->stamp = w->folder.stamp;
+	k->newest = w->newest;
+	k->publications = w->publications;
+	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
+}
+
 /* A folder that is refused does not hold up the later ones. */
 static int publish_next(struct watch *w)
 {
@@ -431,7 +450,7 @@ static int publish_next(struct watch *w)
 	const int compares = needs_comparing(w, k); /* Without a rewind, only the same content is accepted. */
 	int err;
 
-	how.rewind = w->newest != NONE && k->version <= w->newest && !compares;
+	how.rewind = w->newest != NONE && k->version <= w->newest && !compares && !needs_completing(w, k);
 	err = publish(w, w->folder.path, k->version, how);
 	if (compares && err && err != GW_EAGAIN && err != GW_EUNREACH) {
 		say_not_remembered(k, "differs from the newest version");
@@ -450,14 +469,14 @@ static int publish_next(struct watch *w)
 		k->match_stamp = w->folder.stamp;
 		k->match_newest = NONE;
 		k->incomplete = 0;
+		k->is_partly_published = w->was_partial;
+		if (w->was_partial)
+			retry_later(w, k);
 	}
 	w->fits |= !err;
 	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
 		return err;
-	k->stamp = w->folder.stamp;
-	k->newest = w->newest;
-	k->publications = w->publications;
-	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
+	retry_later(w, k);
 	w->refused = gw_diag_wrap(&w->a->why, err, "cannot publish %s", k->name);
 	say(w);
 	return 0;
