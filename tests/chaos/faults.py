@@ -380,7 +380,8 @@ class ServingHost(FaultyHost):
         order.unlink(missing_ok=True)
 
     def stuck_engine(self, _seconds):
-        self.await_line("godwit: serving")
+        """The present engine must have served, because one that is starting may take as long as its own limit for a start."""
+        self.await_line(r"(?s)godwit: serving(?!.*godwit: starting)")
         self.was_stuck = True  # `serve` may restart it.
         with self.frozen(PYTHON) as is_there:
             self.await_complaint(is_there)
