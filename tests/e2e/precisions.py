@@ -200,25 +200,25 @@ def disk_faults(run: Run) -> None:
 
 
 def watcher_completes_a_version(run: Run) -> None:
-    """One precision's disk is full, as in disk_faults. The trainer then saves the same step again, and writes no other."""
+    """One precision's disk is full, as in disk_faults, and the trainer writes no further step."""
     fleet, version = run.host.fleet, run.host.json("seed", "status")["version"] + 1
     (watched := run.root / "completed").mkdir()
     run.step("BF16")
-    step = run.saved().rename(watched / f"checkpoint-{version}")
+    run.saved().rename(watched / f"checkpoint-{version}")
     watcher = Process("watcher", fleet.logs / "watcher.log")
     fleet.at_end.callback(watcher.kill)
+
+    def fp8_has_it() -> bool:
+        return run.host.json("seed", "status", "--policy", f"{run.policy}.fp8", ok=(0, 4))["version"] == version
+
     with (run.root / "faults").open("r+b") as faults:
         os.pwrite(faults.fileno(), b"\1", 8)
         watcher.start([fleet.tools.godwit, "seed", "watch", str(watched), "--preset", "hf", "--run", str(run.host.sockets)])
-        fleet.wait("fp8 fails", 60, lambda: f"version {version} is published, but not as fp8" in watcher.log.read_text())
+        fleet.wait("a repeat fails too", 60, lambda: watcher.log.read_text().count("is published, but not as fp8") > 1)
+        check(not fp8_has_it(), "the full disk has had no effect")
         os.pwrite(faults.fileno(), b"\0", 8)
-    first = run.host.json("seed", "status", ok=(0, 4))
-    for name in "0.safetensors", "model.safetensors.index.json":
-        (step / name).write_bytes((step / name).read_bytes())
-    fleet.wait("fp8 has caught up", 60, lambda: run.host.json("seed", "status", "--policy", f"{run.policy}.fp8",
-                                                              ok=(0, 4))["version"] == version)
+    fleet.wait("fp8 has caught up", 60, fp8_has_it)
     run.served(version)
-    check(run.host.json("seed", "status")["run"] == first["run"], "the watcher has rewound the run")
     watcher.kill()
 
 

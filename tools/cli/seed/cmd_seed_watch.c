@@ -24,6 +24,8 @@
 #define NONE UINT64_MAX
 #define SECOND 1000000000ull
 #define RETRY_NS (60 * SECOND) /* of a refused folder that has not changed: the fault may have been the daemon's */
+#define REPEAT_FIRST_NS (2 * SECOND) /* The pause doubles, because each repeat reads the whole model. */
+#define REPEAT_MAX_NS (600 * SECOND)
 
 enum { REVIEW_SHARE = 20 }; /* Looking at published steps takes one part in so many of the time. */
 
@@ -39,8 +41,14 @@ struct known {
 	int abandoned;			  /* that was said */
 	int incomplete;			  /* that was said */
 	int was_compared;		  /* with the newest version, since the daemon did not remember it */
-	bool is_partly_published;	  /* A precision or the mirror lacks it. */
 	int watched;			  /* its inotify watch, if positive */
+};
+
+/* The last publication, if a precision or the mirror has missed it. */
+struct partial {
+	char path[PATH_MAX]; /* empty if there is none */
+	struct gw_m_ctl_publish how;
+	uint64_t pause_ns, failed_ns;
 };
 
 struct watch {
@@ -55,7 +63,6 @@ struct watch {
 	uint64_t replays_below;		 /* Steps below this are published again on top of --base. */
 	uint64_t kept_steps;		 /* of count_kept_step */
 	uint64_t publications;
-	bool was_partial;		 /* the last publication */
 	int has_answered;		 /* the daemon, once */
 	int has_caught_up;		 /* once */
 	int has_run, was_listed;	 /* was_listed: the adapter */
@@ -65,6 +72,7 @@ struct watch {
 	uint64_t review_ns;		 /* when those that are published are looked at again */
 	int reviews, refused;		 /* refused: the last such error */
 	int fits, said_unfit;		 /* fits: one of the folders was published, now or earlier */
+	struct partial partial;
 	struct gw_diag said;
 	int inotify; /* negative if there is none */
 };
@@ -253,12 +261,6 @@ static int needs_comparing(const struct watch *w, const struct known *k)
 	       !(arg_flag(w->a, "base") && k->version == w->base_version);
 }
 
-/* A trainer that waits for a precision's islands writes no further step, so only the watcher can bring that one up to date. */
-static bool needs_completing(const struct watch *w, const struct known *k)
-{
-	return k->is_partly_published && k->match == GW_SOURCE_SAME && k->version == w->newest;
-}
-
 /* Looks at a step that the run has passed. If it has other weights now, the trainer has resumed from an earlier one. */
 static int review(struct watch *w, struct known *k)
 {
@@ -277,7 +279,7 @@ static int review(struct watch *w, struct known *k)
 		say_not_remembered(k, "has changed");
 	/* One that was refused must not take the run back after later steps have been published. */
 	if (!err && (needs_comparing(w, k) ||
-		     ((k->match == GW_SOURCE_OTHER_WEIGHTS || needs_completing(w, k)) &&
+		     (k->match == GW_SOURCE_OTHER_WEIGHTS &&
 		      (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))))) {
 		w->next = k;
 		w->folder = f;
@@ -389,7 +391,32 @@ static int find_next(struct watch *w)
 
 /* --- publishing --- */
 
-/* Sets w->was_partial, and counts a partial publication as a success. */
+/* A repeat must never rewind. That of an adapter would be refused once its base has advanced. */
+static void remember_partial(struct watch *w, const char *path, struct gw_m_ctl_publish how)
+{
+	if (how.adapter.n || arg_flag(w->a, "once"))
+		return;
+	how.rewind = 0;
+	w->partial = (struct partial){.how = how, .pause_ns = REPEAT_FIRST_NS, .failed_ns = gw_clock_mono_ns()};
+	(void)snprintf(w->partial.path, sizeof w->partial.path, "%s", path);
+}
+
+/* A trainer that waits for a precision's islands writes no further step, so only a repeat can bring that one up to date. */
+static void repeat_partial(struct watch *w)
+{
+	struct partial *p = &w->partial;
+
+	if (!p->path[0] || p->how.version != w->newest || gw_clock_mono_ns() < p->failed_ns + p->pause_ns)
+		return;
+	if (seed_publish(w->a, p->path, &p->how))
+		say(w);
+	else
+		p->path[0] = 0;
+	(void)fflush(stdout);
+	p->pause_ns = gw_min_u64(2 * p->pause_ns, REPEAT_MAX_NS);
+	p->failed_ns = gw_clock_mono_ns();
+}
+
 static int publish(struct watch *w, const char *path, uint64_t version, struct gw_m_ctl_publish how)
 {
 	int err;
@@ -398,8 +425,10 @@ static int publish(struct watch *w, const char *path, uint64_t version, struct g
 	how.version = version;
 	err = seed_publish(w->a, path, &how);
 	(void)fflush(stdout);
-	w->was_partial = err == GW_EPARTLY;
-	if (w->was_partial) { /* the mesh has it */
+	if (!err)
+		w->partial.path[0] = 0;
+	if (err == GW_EPARTLY) { /* the mesh has it */
+		remember_partial(w, path, how);
 		w->refused = err;
 		say(w);
 		err = 0;
@@ -433,15 +462,6 @@ static int can_replay(struct watch *w)
 	       w->next->version == w->base_version + w->kept_steps + 1;
 }
 
-/* The directory is tried again when it changes, or after RETRY_NS. */
-static void retry_later(const struct watch *w, struct known *k)
-{
-	k->stamp = w->folder.stamp;
-	k->newest = w->newest;
-	k->publications = w->publications;
-	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
-}
-
 /* A folder that is refused does not hold up the later ones. */
 static int publish_next(struct watch *w)
 {
@@ -450,7 +470,7 @@ static int publish_next(struct watch *w)
 	const int compares = needs_comparing(w, k); /* Without a rewind, only the same content is accepted. */
 	int err;
 
-	how.rewind = w->newest != NONE && k->version <= w->newest && !compares && !needs_completing(w, k);
+	how.rewind = w->newest != NONE && k->version <= w->newest && !compares;
 	err = publish(w, w->folder.path, k->version, how);
 	if (compares && err && err != GW_EAGAIN && err != GW_EUNREACH) {
 		say_not_remembered(k, "differs from the newest version");
@@ -469,14 +489,14 @@ static int publish_next(struct watch *w)
 		k->match_stamp = w->folder.stamp;
 		k->match_newest = NONE;
 		k->incomplete = 0;
-		k->is_partly_published = w->was_partial;
-		if (w->was_partial)
-			retry_later(w, k);
 	}
 	w->fits |= !err;
 	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
 		return err;
-	retry_later(w, k);
+	k->stamp = w->folder.stamp;
+	k->newest = w->newest;
+	k->publications = w->publications;
+	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
 	w->refused = gw_diag_wrap(&w->a->why, err, "cannot publish %s", k->name);
 	say(w);
 	return 0;
@@ -546,8 +566,10 @@ static int follow(struct watch *w)
 		if (arg_flag(w->a, "once") &&
 		    control_await_restart(arg_value(w->a, "run"), err, &deaths, SEED_RESTART_MS, &w->a->why))
 			continue;
-		if (!err)
+		if (!err) {
 			say_if_nothing_fits(w);
+			repeat_partial(w);
+		}
 		if (arg_flag(w->a, "once") ? err != GW_EAGAIN : err && !gw_err_retryable(err))
 			return err;
 		if (err)
