@@ -164,6 +164,25 @@ def wakes_without_polling(host: Host) -> None:
     watcher.kill()
 
 
+def mirror_recovers(host: Host) -> None:
+    """The base misses the mirror, and the trainer has written no step yet."""
+    fleet = host.fleet
+    (top := fleet.root / "no-steps").mkdir()
+    (obstacle := fleet.root / "repaired").touch()
+    watcher = Process("watcher", fleet.logs / "repaired.log")
+    fleet.at_end.callback(watcher.kill)
+    watcher.start([fleet.tools.godwit, "seed", "watch", str(top), "--preset", "hf", "--base", str(DATA / "lr1e-6/bf16/v0"),
+                   "--run-name", "repaired", "--mirror", str(obstacle / "mirror"), "--run", str(host.sockets)])
+    fleet.wait("the mirror fails", 30, lambda: "version 0 is published, but the mirror" in watcher.log.read_text())
+    run = host.json("seed", "status", ok=(0, 4))["run"]
+    obstacle.unlink()
+    (obstacle / "mirror").mkdir(parents=True)
+    fleet.wait("the base is published again", 60, lambda: "already" in watcher.log.read_text())
+    check(any(path.is_file() for path in obstacle.rglob("*")), "the mirror is empty")
+    check(seed(host, "status")["run"] == run, "the repeat has begun another run")
+    watcher.kill()
+
+
 def mirror_fails(host: Host) -> None:
     """What the mesh has is not refused, and the next version follows."""
     said = host.fleet.tools.refused(8, "version 0 is published, but the mirror", "seed", "watch", str(DATA / "lr1e-6/bf16"),
@@ -175,6 +194,7 @@ def mirror_fails(host: Host) -> None:
 def test() -> None:
     with trainer_host() as host:
         mirror_fails(host)
+        mirror_recovers(host)
     with trainer_host() as host:
         in_order(presets, goes_past_and_back, nothing_fits, resumes, wakes_without_polling, given=host)
 

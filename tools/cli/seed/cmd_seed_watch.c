@@ -391,7 +391,7 @@ static int find_next(struct watch *w)
 
 /* --- publishing --- */
 
-/* A repeat must never rewind. That of an adapter would be refused once its base has advanced. */
+/* A repeat never rewinds the run. Adapters are not repeated, because the daemon refuses that once their base has advanced. */
 static void remember_partial(struct watch *w, const char *path, struct gw_m_ctl_publish how)
 {
 	if (how.adapter.n || arg_flag(w->a, "once"))
