@@ -1,5 +1,5 @@
 AC_PREREQ([2.71])
-AC_INIT([godwit], [0.5.0])
+AC_INIT([godwit], [0.6.0])
 AC_CONFIG_SRCDIR([src/base/err.def])
 AC_CONFIG_AUX_DIR([build-aux])
 AC_CONFIG_HEADERS([config.h])

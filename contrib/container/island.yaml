@@ -71,7 +71,7 @@ spec:
       securityContext: {fsGroup: 7600, fsGroupChangePolicy: OnRootMismatch}
       initContainers:
         - name: godwitd
-          image: godwit:0.5.0
+          image: godwit:0.6.0
           restartPolicy: Always
           command:
             - sh

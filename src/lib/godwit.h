@@ -429,7 +429,7 @@ const char *godwit_publisher_error(const struct godwit_publisher *p);
 const char *godwit_publisher_note(const struct godwit_publisher *p);
 
 const char *godwit_strerror(int err);
-/* Such as "0.5.0". */
+/* Such as "0.6.0". */
 const char *godwit_library_version(void);
 
 #ifdef __cplusplus

@@ -18,7 +18,9 @@ check-upgrade: all-am $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.l
 		1af9e97* | 13b7fc0*) more=;; \
 		e799bf6*) more="$$more rules";; \
 		f08f43e*) more="$$more rules pool_precisions precision_choice";; \
-		*) more="$$more precision_choice converted_base adapter_calls fleet_view step_records"; $(srcdir)/tests/e2e/upgrade_jobs.py;; \
+		758a397*) more="$$more precision_choice converted_base adapter_calls fleet_view step_records"; \
+			$(srcdir)/tests/e2e/upgrade_jobs.py;; \
+		*) more="$$more precision_choice converted_base adapter_calls"; $(srcdir)/tests/e2e/upgrade_jobs.py;; \
 		esac; \
 		for test in pool_elastic $$more; do $(srcdir)/tests/e2e/$$test.py --with-older; done; \
 		[ -z "$$more" ] || '$(VENV)/bin/python' $(srcdir)/tests/e2e/pool_crashes.py --with-older --openai; \
