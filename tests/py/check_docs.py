@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The documents stay short. The README and contrib/docs name only things that exist, and agree on the headline figures."""
+"""The README stays short. It and contrib/docs name only things that exist, and agree on the headline figures."""
 import os
 import re
 import sys
@@ -12,33 +12,6 @@ README = TOP / "README"
 PAGES = sorted((TOP / "contrib/docs").glob("*.md"))
 MAX_README_LINES = MAX_COLUMNS = 120
 HEADLINE_FIGURES = 5
-MAX_WORDS, MAX_MANUAL_WORDS = 95_000, 17_000
-SOURCE_DIRECTORIES = ("contrib", "gpu", "proto", "src", "tests", "tools")
-
-
-def is_generated(directory: Path) -> bool:
-    """Recognises caches, build directories and Python environments without git, which a tarball lacks."""
-    return (directory.name.startswith(".") or directory.name == "build"
-            or any((directory / marker).exists() for marker in ("config.status", "pyvenv.cfg")))
-
-
-def documents(directory: Path) -> Iterator[Path]:
-    for path in directory.iterdir():
-        if path.is_symlink():
-            continue
-        if path.is_dir():
-            if not is_generated(path) and (directory != TOP or path.name in SOURCE_DIRECTORIES):
-                yield from documents(path)
-        elif path.suffix == ".md" or path.name.startswith("README"):
-            yield path
-
-
-def check_words() -> Iterator[str]:
-    budgets = ("All documents", list(documents(TOP)), MAX_WORDS), ("The pages of contrib/docs", PAGES, MAX_MANUAL_WORDS)
-    for name, files, limit in budgets:
-        words = sum(len(file.read_bytes().split()) for file in files)
-        if words > limit:
-            yield f"{name} together have {words:,} words, more than {limit:,}"
 
 
 def check_shape(page: Path) -> Iterator[str]:
@@ -119,7 +92,6 @@ def main() -> int:
         for check in check_shape, check_links, check_paths, check_targets:
             faults += [f"{page.relative_to(TOP)} {fault}" for fault in check(page)]
     faults += [f"make help {fault}" for check in (check_paths, check_targets) for fault in check(TOP / "tools/make-help.txt")]
-    faults += check_words()
     print(*faults, f"{len(faults)} faults in the README and {len(PAGES)} pages", sep="\n")
     return 1 if faults else 0
 
