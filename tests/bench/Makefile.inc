@@ -29,7 +29,8 @@ tests_bench_codec_SOURCES = tests/bench/codec.c tests/bench/bound.c tests/bench/
 	tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h tests/bench/godwit.c tests/bench/godwit.h \
 	tests/bench/kernels.c tests/bench/kernels.h tests/bench/memfs.c tests/bench/memfs.h tests/bench/pair.c \
 	tests/bench/pair.h tests/bench/result.c tests/bench/result.h tests/bench/rivals.c tests/bench/rivals.h \
-	tests/bench/rivals_xor.c tests/bench/tiles.c tests/bench/tiles.h tests/bench/tools.c tests/bench/tools.h
+	tests/bench/rivals_gap.c tests/bench/rivals_xor.c tests/bench/tiles.c tests/bench/tiles.h tests/bench/tools.c \
+	tests/bench/tools.h
 tests_bench_codec_CFLAGS = $(AM_CFLAGS) -O3
 tests_bench_codec_LDADD = libgw_os.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS) -lm
 
@@ -46,7 +47,7 @@ bench-codec-results: bench-codec
 noinst_PROGRAMS += tests/bench/encode
 tests_bench_encode_SOURCES = tests/bench/encode.c tests/bench/clock.c tests/bench/clock.h tests/bench/memfs.c \
 	tests/bench/memfs.h tests/bench/pair.c tests/bench/pair.h tests/bench/rivals.c tests/bench/rivals.h \
-	tests/bench/rivals_xor.c
+	tests/bench/rivals_gap.c tests/bench/rivals_xor.c
 tests_bench_encode_CFLAGS = $(tests_bench_codec_CFLAGS)
 tests_bench_encode_LDADD = $(tests_bench_codec_LDADD)
 EXTRA_DIST += tests/bench/encode.py

@@ -64,7 +64,7 @@ machine() {
 check() {
 	echo "codec: $3"
 	codec "$1" "$2" --label "$3" --runs 1 --small 1 >"$work/lines"
-	for line in bound bits.godwit decode.godwit bits.xor_zstd1 bits.gaps_steps_zstd1; do
+	for line in bound bits.godwit decode.godwit bits.xor_zstd1 bits.gap_zstd1 bits.gaps_steps_zstd1; do
 		grep -q "^RESULT codec.$line " "$work/lines" || { echo "no line of codec.$line"; exit 1; }
 	done
 	cat "$work/lines" >>"$work/all"

@@ -22,7 +22,7 @@ from upgrade import old_build
 
 MODELS = {"bf16": "--params 200M --density 0.0035",
           "nvfp4": "--layers 1 --experts 12 --hidden 7168 --ffn 2048 --shards 1 --density 0.002"}
-SOURCES = "encode clock memfs pair rivals rivals_xor"
+SOURCES = "encode clock memfs pair rivals rivals_gap rivals_xor"
 STEPS = 5
 
 

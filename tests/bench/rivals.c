@@ -26,12 +26,14 @@ int rival_work_init(struct rival_work *w, const struct bench_pair *p, uint64_t c
 {
 	/* A place takes at most 5 bytes, a value 8. XOR puts the whole model into the coded bytes of stream 0. */
 	size_t cap = (size_t)changed * 8 + 8 * (size_t)p->count + 64;
+	const size_t needed[RIVAL_STREAMS] = {[COUNTS] = (size_t)p->bytes + 64,
+					      [RIVAL_GAP_PLANES] = rival_gap_capacity(p, changed)};
 	int err = 0;
 
 	memset(w, 0, sizeof *w);
 	w->changed = changed;
 	for (int i = 0; i < RIVAL_STREAMS && !err; i++)
-		err = stream_init(&w->streams[i], i == COUNTS && cap < p->bytes + 64 ? (size_t)p->bytes + 64 : cap);
+		err = stream_init(&w->streams[i], cap < needed[i] ? needed[i] : cap);
 	w->cctx = ZSTD_createCCtx();
 	w->dctx = ZSTD_createDCtx();
 	w->block = malloc(RIVAL_BLOCK);
@@ -308,6 +310,7 @@ const struct rival bench_rivals[] = {
 	{"xor_zstd3", "XOR, zstd -3", 3, rival_xor_encode, rival_xor_decode, RIVAL_XOR_BYTES},
 	{"xor_planes_zstd1", "XOR in byte planes, zstd -1", 1, rival_xor_encode, rival_xor_decode, RIVAL_XOR_PLANES},
 	{"xor_planes_zstd3", "XOR in byte planes, zstd -3", 3, rival_xor_encode, rival_xor_decode, RIVAL_XOR_PLANES},
+	{"gap_zstd1", "Miles's gap-zstd", 1, rival_gap_encode, rival_gap_decode, 0},
 	{"gaps_value_zstd1", "gaps + value, zstd -1", 1, sparse_encode, sparse_decode, VARIANT_GAPS},
 	{"gaps_steps_zstd1", "gaps + steps, zstd -1", 1, sparse_encode, sparse_decode, VARIANT_STEPS},
 	{NULL, NULL, 0, NULL, NULL, 0},

@@ -47,4 +47,11 @@ int rival_xor_encode(const struct rival *r, struct rival_work *w, const struct b
 int rival_xor_decode(const struct rival *r, struct rival_work *w, const struct bench_pair *p, uint8_t *model);
 enum { RIVAL_XOR_BYTES, RIVAL_XOR_PLANES, RIVAL_BLOCK = 256 * 1024 };
 
+/* rivals_gap.c, which compresses each tensor by itself, as Miles does. */
+int rival_gap_encode(const struct rival *r, struct rival_work *w, const struct bench_pair *p);
+int rival_gap_decode(const struct rival *r, struct rival_work *w, const struct bench_pair *p, uint8_t *model);
+enum { RIVAL_GAP_COUNTS, RIVAL_GAP_PLANES }; /* its streams */
+/* The bytes that RIVAL_GAP_PLANES needs for a pair in which so many elements have changed. */
+size_t rival_gap_capacity(const struct bench_pair *p, uint64_t changed);
+
 #endif

@@ -108,8 +108,8 @@ def in_vllm(name: str, *options: str) -> list[str | Path]:
 
 BENCHMARKS = [
     Benchmark("codec", [HERE / "codec.sh"], "SERIES=/dev/null BENCH_PARAMS=200M BENCH_DENSITIES=0.0035 BENCH_FP8_DENSITY=", [
-        Row("size", "Patch size per changed weight", "bits", rival("XOR with zstd"),
-            lambda r: (r.one("codec.bits.godwit", part="whole"), r.one("codec.bits.xor_zstd1", part="whole")))]),
+        Row("size", "Patch size per changed weight", "bits", rival("Miles's gap-zstd"),
+            lambda r: (r.one("codec.bits.godwit", part="whole"), r.one("codec.bits.gap_zstd1", part="whole")))]),
     Benchmark("encode", script("encode.py"), "DTYPES=bf16", [
         Row("encode", "Encoding 1 GB of model", "core-s", floor("indices and values"),
             lambda r: worst_of(r.worst(f"encode.bf16.{way}", "value", "floor") for way in ("directory", "rank")))]),

@@ -24,6 +24,7 @@ NAMES = {
     "xor_zstd3": "XOR, zstd -3",
     "xor_planes_zstd1": "XOR planes, zstd -1",
     "xor_planes_zstd3": "XOR planes, zstd -3",
+    "gap_zstd1": "Miles's gap-zstd",
     "gaps_value_zstd1": "gaps + value, zstd -1",
     "gaps_steps_zstd1": "gaps + steps, zstd -1",
     "zstd3_patch_from": "zstd -3 --patch-from",
