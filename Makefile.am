@@ -97,6 +97,7 @@ include tests/crash/Makefile.inc
 include tests/e2e/Makefile.inc
 include tests/fuzz/Makefile.inc
 include tests/gate/Makefile.inc
+include tests/gpu/Makefile.inc
 include tests/install/Makefile.inc
 include tests/probe/Makefile.inc
 include tests/py/Makefile.inc

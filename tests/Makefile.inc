@@ -55,7 +55,7 @@ scripts_of_io = tests/e2e/lanes.py tests/e2e/rented.py tests/e2e/routes.py tests
 programs_of_io = tests/unit/io_http tests/unit/os tests/unit/zmq% tests/crash/store tests/fuzz/channel \
 	tests/fuzz/lane tests/fuzz/ports
 scripts_of_device = tests/check_kernels.sh tests/e2e/device.py tests/e2e/device_faults.py tests/e2e/gpu_selftest.py \
-	tests/e2e/real_driver.py
+	tests/e2e/real_driver.py tests/gpu/test_run.py
 programs_of_device = tests/apply/%
 scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py tests/e2e/put_restart.py tests/e2e/put_owners.py \
 	tests/e2e/put_jobs.py \
@@ -192,7 +192,6 @@ KEEP_SHADOW = $(if $(filter-out tests/unit/zmq%,$(filter tests/crash/% tests/fuz
 scripts_of_tree += tests/check_sanitizers.sh
 endif
 
-dist_check_SCRIPTS += tests/check_gpu.sh
 EXTRA_DIST += tests/known_tangles.txt tests/py/check_structure.py
 EXTRA_DIST += tests/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6 tests/data/state-1.tar.xz \
 	tests/huge.py tests/memory.sh

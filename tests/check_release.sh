@@ -13,7 +13,7 @@ echo 'install_packages() { :; }; configure_build() { :; }' >>tools/packages.sh
 touch venv/ready
 cat >build-release/Makefile <<'END'
 check-routers: ; echo it went wrong; false
-check-gpu: ; echo there is no GPU; exit 77
+check-slow: ; echo there is no room; exit 77
 check-monitoring: ; echo SKIP: one part
 check-engines: $(VENV)/ready ; echo environment $(VENV)
 check-quantisers: ; test -e venv-trainers/ready
@@ -36,14 +36,14 @@ run() {
 	[ $status = "$1" ] || { echo "FAILED: ${*:2}: the exit status is $status, not $1:"; cat output; exit 1; }
 }
 
-GIT_DIR=none run 1 routers gpu upgrade monitoring
+GIT_DIR=none run 1 routers slow upgrade monitoring
 expect output '^routers +FAILED +[0-9]+m[0-9]+s +build-release/logs/routers.log$'
 expect build-release/logs/routers.log 'it went wrong'
-expect output '^gpu +not run: there is no GPU '
+expect output '^slow +not run: there is no room '
 expect output '^upgrade +not run: it needs a git clone'
 expect output '^monitoring +passed \(1 skipped\) '
 expect output '^1 of 4 checks passed in [0-9]+ minutes$'
-run 1 gpu
+run 1 slow
 
 run 0 --engines-venv venv engines
 expect build-release/logs/engines.log '^environment /.*/venv$'

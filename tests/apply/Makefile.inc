@@ -29,9 +29,6 @@ tests_apply_broken_kernels_SOURCES = tests/apply/broken.cc tests/apply/lists.c t
 tests_apply_broken_kernels_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_broken_kernels_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
 
-check-gpu: tools/godwit$(EXEEXT)
-	$(top_srcdir)/tests/check_gpu.sh tools/godwit$(EXEEXT)
-
 noinst_PROGRAMS += tests/apply/dump
 tests_apply_dump_SOURCES = tests/apply/dump.c tests/apply/lists.c tests/apply/lists.h
 tests_apply_dump_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
@@ -40,4 +37,3 @@ EXTRA_DIST += tests/apply/README tests/apply/broken/block_race.cu tests/apply/br
 	tests/apply/broken/divergent_shuffle.cu tests/apply/broken/misaligned_access.cu \
 	tests/apply/broken/missing_syncwarp.cu tests/apply/broken/nibble_race.cu tests/apply/broken/outside.cu \
 	tests/apply/broken/overrun.cu tests/apply/broken/write_race.cu
-.PHONY: check-gpu

@@ -81,11 +81,6 @@ bench-engine: tests/bench/commit$(EXEEXT) tests/bench/stage$(EXEEXT) $(LAB_TOOLS
 bench-staging: $(LAB_TOOLS)
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/staging.py
 
-# On a device, by hand: make check-gpu, make bench-gpu.
-CLEANFILES += godwit-gpu-report.json
-bench-gpu: tools/godwit$(EXEEXT)
-	tools/godwit$(EXEEXT) doctor --gpu
-
 bench-gpu-traffic: all-am tests/apply/libcuda.la
 	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 4}" $(top_srcdir)/tests/bench/gpu_traffic.py
 
@@ -157,4 +152,4 @@ EXTRA_DIST += tests/bench/README tests/bench/STUDY.md tests/bench/border.py \
 CLEANFILES += tests/bench/codec.lines tests/bench/codec.svg tests/bench/RESULTS.md
 .PHONY: bench-border-400
 .PHONY: bench bench-border bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
-	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-scan bench-staging bench-swarm
+	bench-gate bench-gpu-traffic bench-pool bench-project bench-scan bench-staging bench-swarm

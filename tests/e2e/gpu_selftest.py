@@ -15,7 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 sys.dont_write_bytecode = True
-from harness import GODWIT, SERIES, TOP, WAIT_S, WITH_GPU, Tools, digest, godwit, standalone_host, tell
+from harness import GODWIT, SERIES, WAIT_S, WITH_GPU, Tools, digest, godwit, standalone_host, tell
 
 WIDTHS = (1, 2, 4, 8)
 CAUSES = {
@@ -131,9 +131,6 @@ def the_doctor_reports_failures():
             assert not gpu["passed"] and gpu["steps"][-1]["name"] == step and cause in gpu["steps"][-1]["error"], gpu
     done = doctor(1, "--json", gpus=0)
     assert "no GPU was tested: CUDA: the driver finds no GPU" in done.stderr and json.loads(done.stdout)["gpus"] == [], done
-    for settings, code in (({"gpus": 0}, 77), ({"wrong": "check"}, 1)):
-        with driver(**settings):
-            assert subprocess.run([TOP / "tests/check_gpu.sh", GODWIT], env=WITH_GPU, capture_output=True).returncode == code
     assert "at least 1M" in doctor(2, "--bench-memory", "1K").stderr
     assert "cannot be combined" in doctor(2, "--json", "-o", "report").stderr
     assert "need --gpu" in godwit("doctor", "--run", "/nowhere", "--rounds", "1", ok=(2,)).stderr

@@ -163,11 +163,11 @@ def next_version(tensors: Tensors, version: int) -> Tensors:
     return changed
 
 
-def write_tokenizer(directory: Path, vision: zoo_vision.Vision | None = None) -> None:
+def write_tokenizer(directory: Path, vision: zoo_vision.Vision | None = None, vocabulary: int = VOCAB) -> None:
     """Writes a word-level tokenizer in which the word `t17` is token 17, and the image processor of a model that has one."""
     from tokenizers import Tokenizer, models, pre_tokenizers
 
-    words = ["<unk>", "<s>", "</s>", *(f"t{i}" for i in range(3, VOCAB))]
+    words = ["<unk>", "<s>", "</s>", *(f"t{i}" for i in range(3, vocabulary))]
     content, image_tokens = "{{ message.content }}", list(vision.tokens if vision else ())
     words[zoo_vision.FIRST_TOKEN:zoo_vision.FIRST_TOKEN + len(image_tokens)] = image_tokens
     if vision:
