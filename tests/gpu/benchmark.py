@@ -63,7 +63,7 @@ class Benchmark:
         self._model_bytes = sum(file.stat().st_size for file in self._checkpoint.glob("*.safetensors"))
         self.title = (f"{MODELS[form]} in {form} with {self._trainer.config['num_hidden_layers']} layers: "
                       f"{self._model_bytes / 1e9:.1f} GB on {len(self._trainer.shares)} ranks")
-        stage.report.say(f"wrote {self.title}", model=self.title)
+        stage.report.say(f"wrote {self.title}", model=self.title, format=form)
 
     def _measure(self, method: str, step: Callable[[int], dict[str, float]], numbers: range, **more: float) -> None:
         steps = self._steps[method] = []

@@ -60,7 +60,7 @@ class Vllm:
         if stage.options.rehearse:
             import rehearsal
 
-            more, for_cpu = rehearsal.engine_on_cpu(stage, "vllm")
+            more, for_cpu = rehearsal.engine_on_cpu(stage, "vllm", stage.report.get("format", "bf16"))
             environment, arguments = environment | more | {"TRITON_INTERPRET": "1"}, [*arguments, *for_cpu, "--enforce-eager"]
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), str(Path(__file__).parent))))
         self.port, self.log, self._began = free_port(), stage.report.directory / f"{name}.log", time.monotonic()

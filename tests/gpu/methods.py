@@ -86,6 +86,7 @@ class WithGodwit:
             began = time.monotonic()
             block.__exit__(None, None, None)
             ending_s = time.monotonic() - began
+            publisher.wait()
             self._mesh.wait_until_served(number)
 
         figures = served.measure(hand_over)

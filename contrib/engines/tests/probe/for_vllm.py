@@ -76,6 +76,19 @@ def triton_fp8() -> None:
         torch_kernels.block_fp8_experts(layer, x, topk_weights, topk_ids))
 
 
+def plain_nvfp4() -> None:
+    """Leaves weights in nvfp4 as they were loaded, where a GPU would repack them for Marlin. torch computes with them."""
+    from vllm.model_executor.kernels.linear import MarlinNvFp4LinearKernel as Kernel
+    from vllm.model_executor.layers.fused_moe.oracle.nvfp4 import NvFp4MoeBackend, backend_to_kernel_cls
+    from vllm.model_executor.layers.quantization import modelopt
+
+    Kernel.is_supported = classmethod(lambda cls, compute_capability=None: (True, None))
+    Kernel.process_weights_after_loading = modelopt.ModelOptNvFp4FusedMoE.process_weights_after_loading = lambda self, layer: None
+    Kernel.apply_weights, modelopt.ModelOptNvFp4FusedMoE.apply = torch_kernels.nvfp4_linear, torch_kernels.nvfp4_experts
+    modelopt.ModelOptNvFp4FusedMoE.get_fused_moe_quant_config = lambda self, layer: None
+    modelopt.select_nvfp4_moe_backend = lambda **_: (NvFp4MoeBackend.MARLIN, backend_to_kernel_cls(NvFp4MoeBackend.MARLIN)[0])
+
+
 def routed_experts() -> None:
     """Connects the standalone runner to vLLM's capture of routed experts, which only the runner that needs Triton calls."""
     import numpy as np
@@ -139,8 +152,8 @@ def long_stops() -> None:
     _Core._turn, _Core._handle_request = turn_slowly, handle_and_note
 
 
-OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, gloo_collectives, triton_fp8, long_stops,
-                                                  routed_experts, report.weights_as_on_a_gpu)}
+OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, gloo_collectives, triton_fp8, plain_nvfp4,
+                                                  long_stops, routed_experts, report.weights_as_on_a_gpu)}
 
 
 def models(runner: Any) -> dict[str, Any]:

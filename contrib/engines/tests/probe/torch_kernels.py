@@ -21,6 +21,27 @@ def block_fp8_linear(method: Any, layer: Any, x: Tensor, bias: Tensor | None = N
 
 def block_fp8_experts(layer: Any, x: Tensor, topk_weights: Tensor, topk_ids: Tensor) -> Tensor:
     w13, w2 = dequantise(layer.w13_weight, layer.w13_weight_scale_inv), dequantise(layer.w2_weight, layer.w2_weight_scale_inv)
+    return _experts(w13, w2, x, topk_weights, topk_ids)
+
+
+def dequantise_nvfp4(packed: Tensor, scale: Tensor, global_scale: Tensor) -> Tensor:
+    """There is one global scale, or a row of equal ones for each expert."""
+    values = torch.tensor([0, 0.5, 1, 1.5, 2, 3, 4, 6])
+    codes = torch.stack([packed & 15, packed >> 4], -1).flatten(-2).long()
+    factor = global_scale.reshape(*packed.shape[:-2], -1)[..., :1, None]
+    return (torch.cat([values, -values])[codes] * scale.float().repeat_interleave(16, -1) * factor).bfloat16()
+
+
+def nvfp4_linear(kernel: Any, layer: Any, x: Tensor, bias: Tensor | None = None) -> Tensor:
+    return linear(x, dequantise_nvfp4(layer.weight, layer.weight_scale, layer.weight_global_scale), bias)
+
+
+def nvfp4_experts(method: Any, layer: Any, x: Tensor, topk_weights: Tensor, topk_ids: Tensor, *_: Any, **__: Any) -> Tensor:
+    return _experts(dequantise_nvfp4(layer.w13_weight, layer.w13_weight_scale, layer.w13_weight_scale_2),
+                    dequantise_nvfp4(layer.w2_weight, layer.w2_weight_scale, layer.w2_weight_scale_2), x, topk_weights, topk_ids)
+
+
+def _experts(w13: Tensor, w2: Tensor, x: Tensor, topk_weights: Tensor, topk_ids: Tensor) -> Tensor:
     output = torch.zeros(x.shape)
     for expert in range(len(w13)):
         gate, up = linear(x, w13[expert]).chunk(2, -1)
