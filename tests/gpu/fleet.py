@@ -19,7 +19,7 @@ from typing import Any
 import psutil
 from stage import Stage
 
-MODEL = "policy"
+MODEL, JSON = "policy", {"Content-Type": "application/json"}
 CACHES = "GODWIT_CACHE", "VLLM_CACHE_ROOT", "TRITON_CACHE_DIR"
 """Each engine starts with empty ones, so that the second does not profit from the first."""
 
@@ -33,7 +33,7 @@ def free_port() -> int:
 
 
 def post(port: int, route: str, **body: Any) -> Any:
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{route}", json.dumps(body).encode(), {"Content-Type": "application/json"})
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{route}", json.dumps(body).encode(), JSON)
     try:
         with urllib.request.urlopen(request) as reply:
             return json.load(reply)
@@ -66,7 +66,7 @@ class Vllm:
         self.port, self.log, self._began = free_port(), stage.report.directory / f"{name}.log", time.monotonic()
         self._process = subprocess.Popen(
             [*command, "--host", "127.0.0.1", "--port", str(self.port), "--served-model-name", MODEL, *arguments,
-             *stage.options.vllm_arguments], env=environment, stdin=subprocess.DEVNULL, stdout=stage.log(name), stderr=subprocess.STDOUT)
+             *stage.options.vllm_arguments], env=environment, stdout=stage.log(name), stderr=subprocess.STDOUT)
 
     @classmethod
     def stock(cls, stage: Stage, checkpoint: Path, arguments: list[str]) -> Vllm:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import NamedTuple
 
-from fleet import MODEL
+from fleet import JSON, MODEL
 from stage import Stage
 
 
@@ -38,7 +38,7 @@ class Generating:
         connection = http.client.HTTPConnection("127.0.0.1", self._port)
         connection.request("POST", "/v1/completions", json.dumps({
             "model": MODEL, "prompt": [5, 6, 7, 8 + number], "max_tokens": self._max_tokens, "ignore_eos": True,
-            "stream": not number, "return_token_ids": True}), {"Content-Type": "application/json"})
+            "stream": not number, "return_token_ids": True}), JSON)
         self._connections.append(connection.sock.dup())
         if self._is_stopping:
             return connection.close()

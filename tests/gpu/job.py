@@ -88,8 +88,8 @@ def run(stage: Stage) -> None:
         published = version.published
         steps.append({"share_changed": published.changed / published.elements, "patch_bytes": published.patch_bytes,
                       "served_s": served_s, "pause_ms": mesh.engine_status()["last_pause_ms"], "wrong": wrong})
-        stage.report.say(f"version {step}: {100 * steps[-1]['share_changed']:.2f} % changed, served after {served_s:.2f} s with a pause "
-                         f"of {steps[-1]['pause_ms']:.1f} ms; {len(wrong)} tensors differ from the trainer's", steps=steps)
+        stage.report.say(f"version {step}: {100 * steps[-1]['share_changed']:.2f} % changed, served after {served_s:.2f} s, "
+                         f"paused for {steps[-1]['pause_ms']:.1f} ms; {len(wrong)} tensors differ from the trainer's", steps=steps)
         assert not wrong, f"the engine has other bits than the trainer in {wrong[0]}"
     load.stop()
     rollouts(mesh.pool_port, STEPS)

@@ -44,8 +44,8 @@ ENGINES = {
                    _DATA + "_vllm_fa2_C|vllm/vllm-rs$|vllm_flash_attn/cute/",
                    {"VLLM_USE_FLASHINFER_SAMPLER": "0", "VLLM_DEEP_GEMM_WARMUP": "skip"}, "--gdn-prefill-backend triton"),
     "sglang": Engine(["transformers", "tokenizers"],
-                     _LARGE + "nvidia-(?!cutlass-dsl$|cutlass-dsl-libs-(base|core|cu13))|helion|modelscope|nccl4py|py-spy|torch-memory|"
-                     "pycryptodomex|airportsdata|flash-attn-4",
+                     _LARGE + "nvidia-(?!cutlass-dsl$|cutlass-dsl-libs-(base|core|cu13))|helion|modelscope|nccl4py|py-spy|"
+                     "torch-memory|pycryptodomex|airportsdata|flash-attn-4",
                      _DATA + "flash_ops|infllm_ops|sgl_kernel/sm100|multimodal_gen/|jedi/third_party|_mlir.*cu12",
                      {}, "--attention-backend triton --sampling-backend pytorch"),
 }
@@ -59,7 +59,7 @@ def host_packages(file: Path) -> dict[str, str]:
     """Returns the releases by name. A line may lack its release, and a shell's redirection may have saved the file as UTF-16."""
     data = file.read_bytes()
     text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", errors="replace")
-    packages = {normalised(name): release for name, release in re.findall(r"^[ \t]*(\w[\w.-]*)(?:==|[ \t]+)?([\d][\w.]*)?", text, re.M)}
+    packages = {normalised(name): release for name, release in re.findall(r"^[ \t]*(\w[\w.-]*)(?:==|[ \t]+)?(\d[\w.]*)?", text, re.M)}
     if not packages.get("torch"):
         raise ValueError(f"{file} does not give the release of torch; write it with `python3 -m pip list --format freeze` on the host")
     return packages

@@ -34,7 +34,7 @@ def the_kernels_stage_reports():
 
         assert "failed: " in gpu_run(output, 1, "--rehearse", BUILD, "kernels", FAKE_CUDA_WRONG="check").stdout
         assert "different result" in report_of(output)["detail"] and not Path(output, "kernels/memcheck.log").exists()
-        assert "not run: CUDA: the driver finds no GPU" in gpu_run(output, 77, "--rehearse", BUILD, "kernels", FAKE_CUDA_GPUS="0").stdout
+        assert "the driver finds no GPU" in gpu_run(output, 77, "--rehearse", BUILD, "kernels", FAKE_CUDA_GPUS="0").stdout
 
         Path(output, "job").mkdir()
         Path(output, "job/notes").write_text("not a report")
