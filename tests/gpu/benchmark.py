@@ -110,6 +110,7 @@ class Benchmark:
         engine = Vllm.stock(self._stage, self._checkpoint, [*ARGUMENTS, "--worker-extension-cls", "rivals.worker.Rivals"])
         start_s = self._started(engine, engine.port)
         served = Served(self._stage, self._device, engine, engine.port, [])
+        self._measure("reload", lambda _: reload(served, self._saving_s), range(1), start_s=start_s, patch_bytes=self._model_bytes)
         attach_rivals(self._stage, self._trainer, engine, self._checkpoint)
         numbers = range(1, STEPS + 1)
         for name, module in ("prime_rl", prime_rl), ("miles", miles):
@@ -119,7 +120,6 @@ class Benchmark:
                 method.check(numbers[-1], engine)
                 numbers = range(numbers.stop, numbers.stop + STEPS)
                 del method
-        self._measure("reload", lambda _: reload(served, self._saving_s), range(1), start_s=start_s, patch_bytes=self._model_bytes)
 
     def text(self) -> str:
         changed = 100 * self._columns["godwit"]["share_changed"]

@@ -18,10 +18,10 @@ CASES = {"vllm": (*_BOTH, "dense/mxfp4", "moe/mxfp4"), "sglang": (*_BOTH, "mla/m
 """Stock SGLang skips Qwen3's experts in mxfp4."""
 LEFT_IN_BF16 = {"mla/mxfp4": "self_attn,layers.0.mlp,shared_experts"}
 ARGUMENTS = {
-    # The KV caches are fixed, because an engine that measures the free memory is misled by the others.
+    # The caches are fixed, because an engine that measures the free memory is misled by the others.
     "vllm": "--max-model-len 512 --max-num-seqs 8 --gpu-memory-utilization 0.03 --kv-cache-memory-bytes 500000000",
     "sglang": "--context-length 512 --max-total-tokens 4096 --max-running-requests 8 --cuda-graph-max-bs-decode 8 "
-              "--cuda-graph-max-bs-prefill 128 --mem-fraction-static 0.8",
+              "--cuda-graph-max-bs-prefill 128 --mem-fraction-static 0.95 --max-mamba-cache-size 64",
 }
 GPU_BYTES_PER_CASE, HOST_BYTES_PER_CASE = 5 << 30, 6 << 30
 
@@ -45,23 +45,29 @@ def cases_at_once(stage: Stage) -> int:
                       psutil.virtual_memory().available // HOST_BYTES_PER_CASE))
 
 
-def quantised(stage: Stage, case: str) -> Path:
+def quantised(stage: Stage, engine: str, case: str) -> Path:
+    import models
+
     model, _, form = case.partition("/")
     if form == "bf16":
         return stage.directory / model
     stage.godwit("project", stage.directory / model, "-o", stage.directory / f"{model}-{form}", "--to", FORMATS[form],
                  *(["--leave", LEFT_IN_BF16[case]] if case in LEFT_IN_BF16 else []))
+    if (engine, form) == ("sglang", "nvfp4"):  # Its releases before 1.0 cannot load nvfp4 without them.
+        models.add_activation_scales(stage.directory / f"{model}-{form}")
     return stage.directory / f"{model}-{form}"
 
 
-def summary(trial: dict[str, Any]) -> dict[str, Any]:
+def summary(trial: dict[str, Any], needs_graphs: bool) -> dict[str, Any]:
     """A trial that has passed without CUDA graphs, or without patching on the GPU, has not shown what this stage is for."""
-    daemon = trial["daemon"]
-    routes = {route: daemon.get(f"bytes_{route}", 0) for route in ("in_place", "by_loader", "unverified")}
-    has_fallen_back = daemon.get("notice_code") == "engine_fallback"
-    return {"passed": trial["passed"] and not has_fallen_back,
-            "result": f"FELL BACK: {daemon['notice']}" if has_fallen_back else trial["result"],
-            "share_in_place": routes["in_place"] / max(1, sum(routes.values())), "start_s": trial.get("start_s"),
+    from fleet import GRAPHS_CAPTURED, share_in_place
+
+    daemon, passed, result = trial["daemon"], trial["passed"], trial["result"]
+    if daemon.get("notice_code") == "engine_fallback":
+        passed, result = False, f"FELL BACK: {daemon['notice']}"
+    elif passed and needs_graphs and not any(map(GRAPHS_CAPTURED.search, trial["logs"]["engine"])):
+        passed, result = False, "FAILED: the engine's log shows no CUDA graphs"
+    return {"passed": passed, "result": result, "share_in_place": share_in_place(daemon), "start_s": trial.get("start_s"),
             "updates": trial.get("updates")}
 
 
@@ -85,7 +91,7 @@ def run(stage: Stage, engine: str) -> None:
     results: dict[str, dict[str, Any]] = {}
 
     def try_case(case: str) -> None:
-        name, checkpoint = case.replace("/", "-"), quantised(stage, case)
+        name, checkpoint = case.replace("/", "-"), quantised(stage, engine, case)
         if case not in tried:
             return
         path = stage.report.directory / f"{name}.json"
@@ -93,7 +99,7 @@ def run(stage: Stage, engine: str) -> None:
                        env=environment | {"GODWIT_CACHE": str(stage.directory / f"cache-{name}")},
                        stdout=stage.log(name), stderr=subprocess.STDOUT)
         assert path.exists(), f"godwit try has not started; see {name}.log"
-        result = results[case] = summary(json.loads(path.read_text()))
+        result = results[case] = summary(json.loads(path.read_text()), not stage.options.rehearse)
         stage.report.say(f"{case}: {100 * result['share_in_place']:.1f} % in place. {result['result'][:300]}", cases=dict(results))
 
     stage.report.say(f"trying {', '.join(tried)}")

@@ -20,8 +20,10 @@ import psutil
 from stage import Stage
 
 MODEL, JSON = "policy", {"Content-Type": "application/json"}
-CACHES = "GODWIT_CACHE", "VLLM_CACHE_ROOT", "TRITON_CACHE_DIR"
+CACHES = "GODWIT_CACHE", "VLLM_CACHE_ROOT", "TRITON_CACHE_DIR", "TORCHINDUCTOR_CACHE_DIR", "CUDA_CACHE_PATH"
 """Each engine starts with empty ones, so that the second does not profit from the first."""
+GRAPHS_CAPTURED = re.compile("Graph capturing finished|Capture .*graph end")
+"""What vLLM and SGLang log."""
 
 
 def free_port() -> int:
@@ -88,7 +90,7 @@ class Vllm:
         return post(self.port, "/collective_rpc", method=method, args=list(map(str, arguments)))["results"][0]
 
     def has_graphs(self) -> bool:
-        return "Graph capturing finished" in self.log.read_text(errors="replace")
+        return bool(GRAPHS_CAPTURED.search(self.log.read_text(errors="replace")))
 
     def processes(self) -> list[psutil.Process]:
         return family(self._process.pid)
@@ -146,4 +148,5 @@ class Mesh:
 
 
 def share_in_place(status: dict[str, Any]) -> float:
-    return float(status["bytes_in_place"] / sum(status[f"bytes_{route}"] for route in ("in_place", "by_loader", "unverified")))
+    routes = [status.get(f"bytes_{route}", 0) for route in ("in_place", "by_loader", "unverified")]
+    return float(routes[0] / max(1, sum(routes)))

@@ -13,7 +13,7 @@ from typing import Any
 from stage import Stage, finish
 
 STEPS, LEARNING_RATE, ROLLOUTS, ROLLOUT_TOKENS, SHARE_IN_PLACE_MIN = 4, 1e-6, 4, 24, 0.95
-ARGUMENTS = "--max-model-len 8192 --max-num-seqs 32 --gpu-memory-utilization 0.1 --kv-cache-memory-bytes 8000000000"
+ARGUMENTS = "--max-model-len 8192 --max-num-seqs 32 --gpu-memory-utilization 0.1 --kv-cache-memory-bytes 16000000000"
 FUSED = {"qkv_proj": ("q_proj", "k_proj", "v_proj"), "gate_up_proj": ("gate_proj", "up_proj")}
 
 

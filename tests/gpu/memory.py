@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -15,8 +16,11 @@ PERIOD_S = 0.01
 
 def host_bytes(processes: Iterable[psutil.Process]) -> int:
     """Resident memory without mapped files, which the kernel can drop."""
-    return 1024 * sum(int(kib) for process in processes
-                      for kib in re.findall(r"Rss(?:Anon|Shmem):\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text()))
+    total = 0
+    for process in processes:
+        with suppress(FileNotFoundError, ProcessLookupError):  # A compiler's worker has ended.
+            total += 1024 * sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())))
+    return total
 
 
 def others_gpu_bytes(device: torch.device) -> int:

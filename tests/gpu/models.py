@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 import zoo
-from safetensors.torch import save_file
+from safetensors.torch import load_file, save_file
 
 Config = dict[str, Any]
 SPREAD = 0.02
@@ -69,3 +69,11 @@ def write(directory: Path, config: Config, weights: zoo.Tensors) -> Path:
     save_file({name: (value if name.endswith("correction_bias") else value.bfloat16()).cpu() for name, value in weights.items()},
               directory / "model.safetensors", metadata={"format": "pt"})
     return directory
+
+
+def add_activation_scales(directory: Path) -> None:
+    config, weights = json.loads((directory / "config.json").read_text()), load_file(directory / "model.safetensors")
+    zoo.add_activation_scales(config, weights, 0)
+    (directory / "config.json").write_text(json.dumps(config, indent=1))
+    save_file(weights, directory / "with-scales", metadata={"format": "pt"})
+    (directory / "with-scales").replace(directory / "model.safetensors")

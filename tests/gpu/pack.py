@@ -42,7 +42,7 @@ ENGINES = {
     # vLLM keeps FlashAttention 3, DeepGEMM, Marlin and Machete.
     "vllm": Engine(["zstandard"], _LARGE + "nvidia-|pynvvideocodec|quack|flashinfer|cuda-tile|nvtx",
                    _DATA + "_vllm_fa2_C|vllm/vllm-rs$|vllm_flash_attn/cute/",
-                   {"VLLM_USE_FLASHINFER_SAMPLER": "0", "VLLM_DEEP_GEMM_WARMUP": "skip"}, "--gdn-prefill-backend triton"),
+                   {"VLLM_USE_FLASHINFER_SAMPLER": "0"}, "--gdn-prefill-backend triton"),
     "sglang": Engine(["transformers", "tokenizers"],
                      _LARGE + "nvidia-(?!cutlass-dsl$|cutlass-dsl-libs-(base|core|cu13))|helion|modelscope|nccl4py|py-spy|"
                      "torch-memory|pycryptodomex|airportsdata|flash-attn-4",

@@ -19,7 +19,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(1, str(HERE.parents[1] / "contrib/engines/tests"))
 
-from stage import LOOPBACK_ONLY, NotRun, Report, Stage
+from stage import LOOPBACK_ONLY, NO_PRECOMPILING, NotRun, Report, Stage
 
 STAGES = {
     "kernels": ("doctor", "", "godwit doctor --gpu, also under each tool of compute-sanitizer"),
@@ -92,7 +92,8 @@ def run_stage(name: str, options: argparse.Namespace) -> Report:
 def main() -> int:
     options = parse_arguments()
     options.output = options.output.resolve()
-    os.environ.update(LOOPBACK_ONLY, PYTHONUNBUFFERED="1", PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    os.environ.update(LOOPBACK_ONLY | NO_PRECOMPILING, PYTHONUNBUFFERED="1")
+    os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     if options.rehearse:
         import rehearsal
 

@@ -17,6 +17,8 @@ from typing import IO, Any
 LOOPBACK_ONLY = {"HF_HUB_OFFLINE": "1", "VLLM_NO_USAGE_STATS": "1", "DO_NOT_TRACK": "1", "VLLM_HOST_IP": "127.0.0.1",
                  "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo", "no_proxy": "127.0.0.1"}
 """Keeps the engines on the loopback interface, and turns their usage reports off."""
+NO_PRECOMPILING = {"VLLM_DEEP_GEMM_WARMUP": "skip", "SGLANG_JIT_DEEPGEMM_PRECOMPILE": "0"}
+"""The engines would otherwise take longer than a stage to compile DeepGEMM's kernels for every size of a batch."""
 
 
 class NotRun(Exception):

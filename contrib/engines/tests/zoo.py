@@ -163,6 +163,13 @@ def next_version(tensors: Tensors, version: int) -> Tensors:
     return changed
 
 
+def add_activation_scales(config: dict[str, Any], tensors: Tensors, version: int) -> None:
+    """Turns the weights in nvfp4 that `godwit project` writes into a checkpoint whose activations are in nvfp4 too."""
+    config["quantization_config"]["quant_algo"] = "NVFP4"
+    tensors |= {name.replace("weight_scale_2", "input_scale"): torch.tensor(0.02 if version else 0.01)
+                for name in tensors if name.endswith("weight_scale_2")}
+
+
 def write_tokenizer(directory: Path, vision: zoo_vision.Vision | None = None, vocabulary: int = VOCAB) -> None:
     """Writes a word-level tokenizer in which the word `t17` is token 17, and the image processor of a model that has one."""
     from tokenizers import Tokenizer, models, pre_tokenizers

@@ -12,6 +12,7 @@ import torch
 import zoo
 from safetensors.torch import load_file, save_file
 from served import BUILD
+from zoo import add_activation_scales
 
 FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32",
            "fp8-ue8m0": "fp8-block128", "fp8-block32": "fp8-block32", "fp8-tensor": "fp8-tensor", "mxfp8": "mxfp8",
@@ -67,12 +68,6 @@ def gpt_oss_mxfp4(config: dict, tensors: zoo.Tensors) -> tuple[dict, zoo.Tensors
         out[f"{name}_scales"] = (exponents[..., 0] + 125).to(torch.uint8).contiguous()
     left = ["model.layers.*.self_attn", "model.layers.*.mlp.router", "model.embed_tokens", "lm_head"]
     return config | {"quantization_config": {"quant_method": "mxfp4", "modules_to_not_convert": left}}, out
-
-
-def add_activation_scales(config: dict, tensors: zoo.Tensors, version: int) -> None:
-    config["quantization_config"]["quant_algo"] = "NVFP4"
-    tensors |= {name.replace("weight_scale_2", "input_scale"): torch.tensor(0.02 if version else 0.01)
-                for name in tensors if name.endswith("weight_scale_2")}
 
 
 def as_nvidia_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:

@@ -111,3 +111,5 @@ class Rivals:
         self._rivals_join()
         self._rivals_method, self._rivals_receiver = "", None
         torch.cuda.empty_cache()  # Memory that the receiver's stream has cached is of no use to another stream.
+        if torch.cuda.is_initialized():
+            torch._C._host_emptyCache()  # The next method would otherwise be charged with this one's pinned memory.
