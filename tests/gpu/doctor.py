@@ -15,6 +15,7 @@ SANITIZER_TOOLS = "memcheck", "initcheck", "racecheck", "synccheck"
 def examine(stage: Stage, command: list[str], environment: dict[str, str]) -> None:
     path = stage.report.directory / "doctor.json"
     code = subprocess.call([*command, "-o", path], env=environment)
+    assert path.exists(), f"godwit doctor has ended with the status {code}, and without a report"
     doctor = json.loads(path.read_text())
     if not doctor["gpus"]:
         raise NotRun(doctor["error"])

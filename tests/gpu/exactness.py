@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from stage import NotRun, Stage
+from stage import Stage
 
+MODELS = "dense", "moe", "mla", "hybrid"
 FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32"}
 _BOTH = ("dense/bf16", "dense/fp8", "dense/nvfp4", "dense/int4", "moe/bf16", "moe/fp8", "moe/nvfp4", "moe/int4", "mla/bf16", "mla/fp8",
          "hybrid/bf16", "hybrid/fp8")
@@ -28,9 +29,7 @@ GPU_BYTES_PER_CASE, HOST_BYTES_PER_CASE = 5 << 30, 6 << 30
 
 def godwit_of(stage: Stage, engine: str) -> str:
     if engine == "sglang" and stage.options.sglang:
-        if not (command := stage.options.sglang.absolute() / "bin/godwit").exists():
-            raise NotRun(f"{command} does not exist")
-        return str(command)
+        return str(stage.options.sglang.absolute() / "bin/godwit")
     stage.need(engine)
     return "godwit"
 
@@ -76,8 +75,6 @@ def run(stage: Stage, engine: str) -> None:
     import models
 
     cases = stage.options.case or CASES[engine]
-    if unknown := [case for case in cases if case.partition("/")[0] not in models.WIDTHS or case.partition("/")[2] not in FORMATS]:
-        raise ValueError(f"there is no case {unknown[0]}; the usual ones are {', '.join(CASES[engine])}")
     for model in {case.partition("/")[0] for case in cases}:
         config = models.config_of(model, tiny=bool(stage.options.rehearse))
         models.write(stage.directory / model, config, models.masters(config, device))

@@ -14,7 +14,9 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 import venv
+import zipfile
 from importlib.metadata import distributions
 from pathlib import Path
 from typing import NamedTuple
@@ -92,23 +94,28 @@ def engine_files(name: str, site: Path, have: dict[str, str], hopper: bool) -> d
 
 
 def own_files(wheel: Path) -> dict[str, Path]:
+    if not zipfile.is_zipfile(wheel):
+        raise ValueError(f"{wheel} is not a complete wheel")
     sources = [*TOP.glob("tests/gpu/**/*.py"), *(TOP / "contrib/engines/tests" / name for name in ("zoo.py", "zoo_vision.py"))]
     return {wheel.name: wheel} | {str(path.relative_to(TOP)): path for path in sources}
 
 
 def write_pieces(name: str, files: dict[str, Path], options: argparse.Namespace) -> dict[str, str]:
-    """Writes one archive as NAME.000, NAME.001 and so on. Returns their digests."""
-    for piece in options.output.glob(f"{name}.[0-9][0-9][0-9]"):
-        piece.unlink()
-    with subprocess.Popen(["bash", "-o", "pipefail", "-c", 'xz -2 -T0 | split -d -a 3 -b "$0" - "$1."', f"{options.piece_mb}MB", name],
-                          cwd=options.output, stdin=subprocess.PIPE) as writer:
-        with tarfile.open(fileobj=writer.stdin, mode="w|", dereference=True) as archive:
-            for member, path in sorted(files.items()):
-                archive.add(path, member)
-    if writer.returncode:
-        raise OSError(f"cannot write the pieces of {name} into {options.output}")
-    return {piece.name: hashlib.sha256(piece.read_bytes()).hexdigest()
-            for piece in sorted(options.output.glob(f"{name}.[0-9][0-9][0-9]"))}
+    """Writes one archive as NAME.000, NAME.001 and so on, and only then replaces the earlier pieces. Returns their digests."""
+    with tempfile.TemporaryDirectory(dir=options.output) as new:
+        with subprocess.Popen(["bash", "-c", f"set -o pipefail; xz -2 -T0 | split -d -a 3 -b {options.piece_mb}MB - {name}."],
+                              cwd=new, stdin=subprocess.PIPE) as writer:
+            with tarfile.open(fileobj=writer.stdin, mode="w|", dereference=True) as archive:
+                for member, path in sorted(files.items()):
+                    archive.add(path, member)
+        if writer.returncode:
+            raise OSError(f"cannot write the pieces of {name} into {options.output}")
+        digests = {piece.name: hashlib.sha256(piece.read_bytes()).hexdigest() for piece in sorted(Path(new).iterdir())}
+        for piece in options.output.glob(f"{name}.[0-9][0-9][0-9]"):
+            piece.unlink()
+        for piece in Path(new).iterdir():
+            piece.rename(options.output / piece.name)
+    return digests
 
 
 def build_wheel(work: Path) -> Path:
@@ -133,7 +140,7 @@ def pack(options: argparse.Namespace) -> None:
         index.write_text(json.dumps(groups, indent=1) + "\n")
     shutil.copy(TOP / "tests/gpu/unpack.py", options.output / "run")
     pieces = [options.output / piece for group in groups.values() for piece in group["pieces"]]
-    print(f"{options.output} has {len(pieces)} pieces of {sum(piece.stat().st_size for piece in pieces) / 1e6:.0f} MB in all.")
+    print(f"{options.output} is ready, and has {sum(piece.stat().st_size for piece in pieces) / 1e6:.0f} MB.")
 
 
 def main() -> None:
@@ -149,8 +156,13 @@ def main() -> None:
     options = parser.parse_args()
     if options.piece_mb < 1:
         parser.error("--piece-mb must be at least 1")
+    if not (release := re.match(r"3\.\d+", options.python)):
+        parser.error("--python needs a release such as 3.12")
+    options.python = release[0]
     try:
         pack(options)
+    except KeyboardInterrupt:
+        sys.exit(130)
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
         sys.exit(f"tools/gpu-pack: {error}")
 

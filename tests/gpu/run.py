@@ -1,4 +1,5 @@
 """Tests and measures Godwit on this machine's first GPU. The Python environment needs Godwit and vLLM.
+The variable PYTHON names another interpreter than python3.
 
 Each stage keeps DIR/STAGE/report.json up to date, beside its logs, so a stage that is cut off leaves what it has found.
 The exit status is 0 if every stage has passed, 77 if none could run here, and 1 otherwise.
@@ -13,12 +14,14 @@ import shlex
 import shutil
 import signal
 import sys
+import time
 import traceback
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(1, str(HERE.parents[1] / "contrib/engines/tests"))
 
+from exactness import FORMATS, MODELS
 from stage import LOOPBACK_ONLY, NO_PRECOMPILING, NotRun, Report, Stage
 
 STAGES = {
@@ -54,6 +57,10 @@ def parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if unknown := [name for name in options.stages if name not in STAGES]:
         parser.error(f"there is no stage named {unknown[0]}; the stages are {', '.join(STAGES)}")
+    if unknown := [case for case in options.case or () if case not in {f"{model}/{form}" for model in MODELS for form in FORMATS}]:
+        parser.error(f"there is no case {unknown[0]}; the models are {', '.join(MODELS)}, and the formats {', '.join(FORMATS)}")
+    if options.sglang and not (options.sglang / "bin/godwit").exists():
+        parser.error(f"{options.sglang} is not a virtual environment with Godwit")
     if options.limit < 1:
         parser.error("--limit must be at least one second")
     return options
@@ -80,13 +87,15 @@ def run_stage(name: str, options: argparse.Namespace) -> Report:
     from godwit.demo.keeper import run_and_clean_up
 
     print(f"=== {name}: {STAGES[name][2]}", flush=True)
-    report = Report.begin(options.output / name)
+    report, began = Report.begin(options.output / name), time.monotonic()
     signal.signal(signal.SIGALRM, lambda *_: signal.raise_signal(signal.SIGTERM))
     signal.alarm(options.limit)
     code = run_and_clean_up(lambda directory, short: work(name, options, report, directory, short), "gpu")
-    if signal.alarm(0) and code == 130:
+    was_interrupted = signal.alarm(0) and code == 130
+    (report := Report.read(report.directory, began)).note()
+    if was_interrupted:
         sys.exit(code)
-    return Report.read(report.directory)
+    return report
 
 
 def main() -> int:

@@ -37,14 +37,18 @@ class Report(dict[str, Any]):
         """Replaces an earlier report, but deletes no directory that has none."""
         if (directory / "report.json").exists():
             shutil.rmtree(directory)
+        elif directory.exists():
+            raise FileExistsError(f"{directory} exists, and has no earlier report")
         directory.mkdir(parents=True)
         report = cls(directory, result="cut off")
-        report.note(detail="at its start")
+        report.note(detail="before its first result")
         return report
 
     @classmethod
-    def read(cls, directory: Path) -> Report:
-        return cls(directory, **json.loads((directory / "report.json").read_text()))
+    def read(cls, directory: Path, began: float) -> Report:
+        report = cls(directory, **json.loads((directory / "report.json").read_text()))
+        report._began = began
+        return report
 
     def note(self, **members: Any) -> None:
         with self._lock:

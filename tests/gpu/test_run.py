@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import venv
 import zipfile
@@ -41,6 +42,7 @@ def the_kernels_stage_reports():
         assert "choose another directory" in gpu_run(output, 1, "--rehearse", BUILD, "job").stderr
         assert Path(output, "job/notes").exists()
         assert "there is no stage named kernel;" in gpu_run(output, 2, "kernel").stderr
+        assert "there is no case moe/fp4;" in gpu_run(output, 2, "--case", "moe/fp4").stderr
 
 
 def a_stage_that_hangs_is_cut_off():
@@ -49,7 +51,7 @@ def a_stage_that_hangs_is_cut_off():
         write_script(Path(output, "godwit"), f"sh -c 'setsid sleep 600 & echo $! >>{output}/detached; exec sleep 600'")
         (python := Path(output, "python")).symlink_to(os.path.realpath(sys.executable))
         done = gpu_run(output, 1, "--limit", "3", "kernels", "kernels", PYTHON=str(python), PYTHONPATH=str(TOP / "contrib/python"))
-        assert report_of(output)["result"] == "cut off" and done.stdout.count("cut off: at its start") == 2, done
+        assert report_of(output)["result"] == "cut off" and done.stdout.count("cut off: before its first result") == 2, done
         assert all(is_gone(int(pid)) for pid in Path(output, "detached").read_text().split())
 
 
@@ -66,7 +68,8 @@ def write_wheel(directory):
 def a_pack_unpacks_on_its_host():
     def pack(status):
         done = subprocess.run([TOP / "tools/gpu-pack", packages, "-o", work / "pack", "--only", "godwit", "--piece-mb", "1",
-                               "--wheel", write_wheel(work)], text=True, capture_output=True)
+                               "--python", sysconfig.get_python_version(), "--wheel", write_wheel(work)],
+                              text=True, capture_output=True)
         assert done.returncode == status, done
         return done.stderr
 
@@ -84,13 +87,15 @@ def a_pack_unpacks_on_its_host():
         packages.write_text("numpy==2.5.2\r\ntorch==2.11.0+cu130\r\n", "utf-16")
         pack(0)
         assert sorted(piece.name for piece in work.glob("pack/godwit.*")) == ["godwit.000", "godwit.001"]
+        assert "has no PyTorch" in run().stderr
+        next(work.glob("host/lib/*/site-packages")).joinpath("torch.py").touch()
         assert "bench-bf16" in (done := run()).stdout, done
         first = installed()
 
         pack(0)
         whole = (piece := work / "pack/godwit.001").read_bytes()
         piece.write_bytes(whole[:-1])
-        assert "godwit.001 is incomplete" in run().stderr
+        assert "godwit.001 is missing or incomplete" in run().stderr
         piece.write_bytes(whole)
         assert not run().returncode and installed() != first
 
