@@ -7,7 +7,7 @@
 GLIBC_RELEASE=2.28
 CONDA_GCC=">=15,<17" # The cross compiler for aarch64 may be a release behind.
 HARDENED_CFLAGS="-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2"
-CONDA_LIBRARIES="libsodium openssl=3 zlib zstd"
+CONDA_LIBRARIES="expat libsodium openssl=3 zlib zstd"
 # conda-forge's builds of these two need a newer libstdc++ than manylinux_2_28 allows, so they are compiled from Debian's sources.
 DEBIAN_SOURCES="curl zeromq3"
 # conda-forge has no inih. Debian's builds of these small libraries use nothing that is newer than glibc 2.17, which auditwheel
@@ -46,7 +46,7 @@ record_origin() {
 add_conda_libraries() {
 	local conda=$1 prefix=$2 record package library
 	cp -a "$conda/env/include" "$prefix/"
-	cp -a "$conda"/env/lib/lib{crypto,sodium,ssl,z,zstd}.so* "$conda/env/lib/pkgconfig" "$prefix/lib/"
+	cp -a "$conda"/env/lib/lib{crypto,expat,sodium,ssl,z,zstd}.so* "$conda/env/lib/pkgconfig" "$prefix/lib/"
 	sed -i "s|/nonexistent|$prefix|g" "$prefix"/lib/pkgconfig/*.pc
 	for record in "$conda"/env/conda-meta/*.json; do
 		package=$(basename "$record" .json)

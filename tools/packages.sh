@@ -1,7 +1,7 @@
 # Packages that the build and the tests need, and how they are installed. Sourced by tools/check, tools/quickstart and .ci/run;
 # not run. The Containerfile and contrib/engines/venv.sh source it with /bin/sh, so it must not need bash.
 BUILD_PACKAGES="gcc libc6-dev make autoconf automake libtool pkg-config libzmq3-dev libsodium-dev libzstd-dev \
-libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev libxxhash-dev zlib1g-dev pandoc"
+libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev libexpat1-dev libxxhash-dev zlib1g-dev pandoc"
 RUN_PACKAGES="python3 procps ca-certificates"
 # Of nginx and HAProxy, which tests/e2e/debian.py unpacks: installed, they would start services.
 PROXY_LIBRARIES="liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libssl3"

@@ -1,10 +1,11 @@
-/* Accepted credentials cannot break a header, an XML element is always consumed, and percent-encoding is reversible. */
+/* Accepted credentials cannot break a header, XML is read or refused, and percent-encoding is reversible. */
 #include "fuzz.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/err.h"
 #include "config/s3.h"
 #include "io/http/s3_text.h"
 
@@ -28,16 +29,21 @@ static void check_credentials(const char *p, size_t n)
 	assert_visible(c.token);
 }
 
+static int keep_last(void *last, const char *text)
+{
+	assert(strlen(text) < GW_S3_TEXT_MAX);
+	memcpy(last, text, strlen(text) + 1);
+	return 0;
+}
+
 static void check_elements(const char *text)
 {
-	const char *at = text, *before = text;
-	char value[16];
-	int err;
+	static const char path[] = "/ListBucketResult/Contents/Key";
+	char last[GW_S3_TEXT_MAX] = "", value[GW_S3_TEXT_MAX];
+	const int err = gw_s3_each(text, path, keep_last, last);
 
-	while ((err = gw_s3_element(&at, "Key", value, sizeof value)) != GW_ENOENT) {
-		assert(at > before && *at == '<' && strlen(value) < sizeof value && (!err || !value[0]));
-		before = at;
-	}
+	assert(!err || err == GW_EMALFORMED || err == GW_ELIMIT);
+	assert(gw_s3_text(text, path, value) == err && !strcmp(value, last));
 }
 
 static void check_encoding(const char *text)

@@ -46,7 +46,7 @@ PROGRAMS = {"make": "make", "autoreconf": "autoconf", "automake": "automake", "l
 MODULES = {
     "libsodium": "libsodium-dev", "libzstd": "libzstd-dev", "libxxhash": "libxxhash-dev", "zlib": "zlib1g-dev",
     "libzmq": "libzmq3-dev", "msgpack msgpack-c": "libmsgpack-dev", "inih": "libinih-dev", "jansson": "libjansson-dev",
-    "libcurl": "libcurl4-openssl-dev",
+    "libcurl": "libcurl4-openssl-dev", "expat": "libexpat1-dev",
 }
 NVRTC_REQUIREMENTS = re.findall(r'"(nvidia-\S+==\S+)"', (TOP / "gpu/nvrtc.py").read_text())
 # The hardening of the Debian packages. The environment overrides these.

@@ -18,8 +18,6 @@ enum {
 	PART_XML_MAX = GW_HTTP_TAG_MAX + 64,
 	REPLY_MAX = 16384,
 	LISTING_MAX = 4 << 20, /* A page has at most 1000 keys of 1024 bytes. */
-	KEY_MAX = 1025,
-	ID_MAX = 1025,
 };
 #define SECOND 1000000000ULL
 #define WAIT_MAX_NS (30 * SECOND)  /* A call fails at once if the server asks for a longer pause. */
@@ -93,10 +91,14 @@ static void set_body(struct call *c, struct gw_http_source body)
 /* S3 sends its status before it completes an upload, so a failure can arrive with status 200. */
 static int check_completion(struct call *c)
 {
-	if (!c->get.method || strcmp(c->get.method, "POST") != 0 || strstr(c->reply, "MultipartUploadResult"))
+	char text[GW_S3_TEXT_MAX];
+
+	if (!c->get.slow_reply || (!gw_s3_text(c->reply, "/CompleteMultipartUploadResult/ETag", text) && text[0]))
 		return 0;
+	(void)gw_s3_text(c->reply, "/Error/Code", text);
 	(void)snprintf(c->get.words, sizeof c->get.words, "the server reported an error after status 200");
-	c->get.transient = !strstr(c->reply, "<Code>NoSuchUpload<") && !strstr(c->reply, "<Code>InvalidPart");
+	c->get.transient =
+		strcmp(text, "NoSuchUpload") && strcmp(text, "InvalidPart") && strcmp(text, "InvalidPartOrder");
 	return GW_EUNREACH;
 }
 
@@ -216,9 +218,9 @@ int gw_bucket_delete(struct gw_bucket *b, const char *key, struct gw_diag *why)
 }
 
 /* Replaces `token` with that of the next page, which is empty after the last page. */
-static int read_page(struct gw_bucket *b, const char *directory, char token[ID_MAX], char *page, struct gw_diag *why)
+static int read_page(struct gw_bucket *b, const char *directory, char *token, char *page, struct gw_diag *why)
 {
-	const char *at = page;
+	char is_truncated[GW_S3_TEXT_MAX];
 	struct call c;
 	int err;
 
@@ -235,30 +237,43 @@ static int read_page(struct gw_bucket *b, const char *directory, char token[ID_M
 		return err;
 	page[c.get.n] = 0;
 	token[0] = 0;
-	if (!strstr(page, "<ListBucketResult") ||
-	    (strstr(page, "<IsTruncated>true<") &&
-	     (gw_s3_element(&at, "NextContinuationToken", token, ID_MAX) || !token[0])))
+	err = gw_s3_text(page, "/ListBucketResult/IsTruncated", is_truncated);
+	if (!err && !strcmp(is_truncated, "true"))
+		err = gw_s3_text(page, "/ListBucketResult/NextContinuationToken", token);
+	if (err || (!token[0] && strcmp(is_truncated, "false") != 0))
 		return gw_diag_set(why, GW_EMALFORMED,
 				   "cannot list %s: the reply is not an S3 listing; check s3.endpoint", directory);
 	return 0;
 }
 
+struct listing {
+	char prefix[GW_S3_TEXT_MAX];
+	int (*each)(void *ctx, const char *name);
+	void *ctx;
+};
+
+static int take_key(void *ctx, const char *key)
+{
+	const struct listing *l = ctx;
+	const size_t n = strlen(l->prefix);
+
+	return !strncmp(key, l->prefix, n) && key[n] ? l->each(l->ctx, key + n) : 0;
+}
+
 int gw_bucket_list(struct gw_bucket *b, const char *directory, int (*each)(void *ctx, const char *name), void *ctx,
 		   struct gw_diag *why)
 {
-	char token[ID_MAX] = "", key[KEY_MAX], start[KEY_MAX], *page = malloc(LISTING_MAX);
-	size_t n = (size_t)snprintf(start, sizeof start, "%s%s", b->cfg.prefix, directory);
+	char token[GW_S3_TEXT_MAX] = "", *page = malloc(LISTING_MAX);
+	struct listing l = {.each = each, .ctx = ctx};
 	int err;
 
 	if (!page)
 		return GW_ENOMEM;
+	(void)snprintf(l.prefix, sizeof l.prefix, "%s%s", b->cfg.prefix, directory);
 	do {
-		const char *at = page;
-
 		err = read_page(b, directory, token, page, why);
-		while (!err && gw_s3_element(&at, "Key", key, sizeof key) != GW_ENOENT)
-			if (!strncmp(key, start, n) && key[n])
-				err = each(ctx, key + n);
+		if (!err)
+			err = gw_s3_each(page, "/ListBucketResult/Contents/Key", take_key, &l);
 	} while (!err && token[0]);
 	free(page);
 	return err;
@@ -270,41 +285,40 @@ struct upload {
 	struct gw_bucket *bucket;
 	const char *key;
 	const struct gw_http_source *body;
-	char id[ID_MAX];
+	char id[GW_S3_TEXT_MAX];
 	uint64_t part_bytes;
 	uint32_t parts;
 	char (*tags)[GW_HTTP_TAG_MAX];
 };
 
-static void abort_upload(struct gw_bucket *b, const char *key, const char *id)
+static int abort_upload(void *ctx, const char *id)
 {
+	const struct upload *u = ctx;
 	struct call c;
 
-	prepare(b, &c, "DELETE", key);
+	if (!id[0]) /* Without an ID, the request could delete the object. */
+		return 0;
+	prepare(u->bucket, &c, "DELETE", u->key);
 	add_parameter(&c, "uploadId", id);
-	(void)perform(&c, "abort the upload of", key, NULL);
+	return perform(&c, "abort the upload of", u->key, NULL) == GW_EINTR ? GW_EINTR : 0;
 }
 
 /* A process that was killed could not abort its upload. The credentials need not allow this search. */
-static void abort_earlier_uploads(struct gw_bucket *b, const char *key)
+static void abort_earlier_uploads(struct upload *u)
 {
-	char id[ID_MAX];
 	struct call c;
-	const char *at = c.reply;
 
-	prepare(b, &c, "GET", NULL);
+	prepare(u->bucket, &c, "GET", NULL);
 	add_parameter(&c, "max-uploads", "8");
-	add_prefix(&c, key);
+	add_prefix(&c, u->key);
 	add_parameter(&c, "uploads", "");
-	if (!perform(&c, "list the uploads of", key, NULL))
-		while (!gw_s3_element(&at, "UploadId", id, sizeof id) && id[0])
-			abort_upload(b, key, id);
+	if (!perform(&c, "list the uploads of", u->key, NULL))
+		(void)gw_s3_each(c.reply, "/ListMultipartUploadsResult/Upload/UploadId", abort_upload, u);
 }
 
 static int create_upload(struct upload *u, int uncached, struct gw_diag *why)
 {
 	struct call c;
-	const char *at = c.reply;
 	int err;
 
 	prepare(u->bucket, &c, "POST", u->key);
@@ -312,7 +326,7 @@ static int create_upload(struct upload *u, int uncached, struct gw_diag *why)
 	set_body(&c, gw_http_source_of("", 0));
 	c.get.uncached = uncached;
 	err = perform(&c, "begin the upload of", u->key, why);
-	if (!err && (gw_s3_element(&at, "UploadId", u->id, sizeof u->id) || !u->id[0]))
+	if (!err && (gw_s3_text(c.reply, "/InitiateMultipartUploadResult/UploadId", u->id) || !u->id[0]))
 		err = gw_diag_set(why, GW_EMALFORMED, "cannot upload %s: the server sent no upload ID", u->key);
 	return err;
 }
@@ -449,7 +463,7 @@ static int put_in_parts(struct gw_bucket *b, const char *key, const struct gw_ht
 	u.tags = calloc(u.parts, sizeof *u.tags);
 	if (!u.tags)
 		return GW_ENOMEM;
-	abort_earlier_uploads(b, key);
+	abort_earlier_uploads(&u);
 	err = create_upload(&u, uncached, why);
 	if (!err)
 		err = send_parts(&u, why);
@@ -457,9 +471,9 @@ static int put_in_parts(struct gw_bucket *b, const char *key, const struct gw_ht
 		err = complete_upload(&u, why);
 	if (err == GW_EINTR)
 		b->backoff = (struct gw_http_backoff){0}; /* The abort cannot wait. */
-	if (err && u.id[0]) {
+	if (err) {
 		b->grace_until_ns = gw_clock_mono_ns() + ABORT_NS;
-		abort_upload(b, key, u.id);
+		(void)abort_upload(&u, u.id);
 		b->grace_until_ns = 0;
 	}
 	free((void *)u.tags);

@@ -189,13 +189,12 @@ static const char *advice_for(long status, const char *code)
 /* Only the error's code is quoted. The rest of the document can repeat the request, with its session token. */
 static int refusal_of(struct gw_http_get *g, long status)
 {
-	const char *at = g->refusal;
-	char code[48];
+	char code[GW_S3_TEXT_MAX];
 
-	(void)gw_s3_element(&at, "Code", code, sizeof code);
+	(void)gw_s3_text(g->refusal, "/Error/Code", code); /* Only the start of the document is kept. */
 	if (code[strspn(code, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")])
 		code[0] = 0;
-	(void)snprintf(g->words, sizeof g->words, "status %ld%s%s%s", status, code[0] ? " " : "", code,
+	(void)snprintf(g->words, sizeof g->words, "status %ld%s%.47s%s", status, code[0] ? " " : "", code,
 		       advice_for(status, code));
 	g->hidden &= !code[0] || !strcmp(code, "AccessDenied");
 	g->transient |= !strcmp(code, "RequestTimeout");

@@ -1,5 +1,6 @@
 #include "io/http/s3_text.h"
 
+#include <expat.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -22,35 +23,92 @@ int gw_s3_encode(char *out, size_t size, const char *text, int is_path)
 	return 0;
 }
 
-/* Returns the next character, and moves *p past it or past the entity that stands for it. */
-static char unescape(const char **p)
-{
-	static const char *const entities[] = {"&amp;", "&lt;", "&gt;", "&quot;", "&#34;", "&apos;", "&#39;"};
-	static const char meanings[] = "&<>\"\"''";
+struct reading {
+	XML_Parser parser;
+	const char *wanted;
+	gw_s3_take *take;
+	void *ctx;
+	int err;
+	char path[256], text[GW_S3_TEXT_MAX];
+	size_t text_bytes;
+};
 
-	for (size_t i = 0; **p == '&' && i < sizeof entities / sizeof *entities; i++)
-		if (!strncmp(*p, entities[i], strlen(entities[i]))) {
-			*p += strlen(entities[i]);
-			return meanings[i];
-		}
-	return *(*p)++;
+static void stop(struct reading *r, int err)
+{
+	r->err = err;
+	(void)XML_StopParser(r->parser, XML_FALSE);
 }
 
-int gw_s3_element(const char **at, const char *name, char *out, size_t size)
+/* S3 sends no document type, and only that could define entities which grow without bounds. */
+static void on_doctype(void *ctx, const char *, const char *, const char *, int)
 {
-	char tag[64];
-	const char *p, *end;
-	size_t n = 0;
+	stop(ctx, GW_EMALFORMED);
+}
 
-	(void)snprintf(tag, sizeof tag, "<%s>", name);
+static void on_start(void *ctx, const char *name, const char **)
+{
+	struct reading *r = ctx;
+	const char *colon = strrchr(name, ':'); /* It ends a namespace's prefix. */
+	const size_t n = strlen(r->path), room = sizeof r->path - n;
+
+	r->text_bytes = 0;
+	if ((size_t)snprintf(r->path + n, room, "/%s", colon ? colon + 1 : name) >= room)
+		stop(r, GW_EMALFORMED);
+}
+
+static void on_text(void *ctx, const char *p, int n)
+{
+	struct reading *r = ctx;
+
+	if (r->err || strcmp(r->path, r->wanted) != 0)
+		return;
+	if ((size_t)n >= sizeof r->text - r->text_bytes) {
+		stop(r, GW_ELIMIT);
+		return;
+	}
+	memcpy(r->text + r->text_bytes, p, (size_t)n);
+	r->text_bytes += (size_t)n;
+}
+
+static void on_end(void *ctx, const char *)
+{
+	struct reading *r = ctx;
+	int err;
+
+	if (r->err) /* Expat still ends an empty element after it was stopped. */
+		return;
+	r->text[r->text_bytes] = 0;
+	err = strcmp(r->path, r->wanted) ? 0 : r->take(r->ctx, r->text);
+	*strrchr(r->path, '/') = 0;
+	if (err)
+		stop(r, err);
+}
+
+int gw_s3_each(const char *xml, const char *path, gw_s3_take *take, void *ctx)
+{
+	struct reading r = {.parser = XML_ParserCreate(NULL), .wanted = path, .take = take, .ctx = ctx};
+
+	if (!r.parser)
+		return GW_ENOMEM;
+	XML_SetUserData(r.parser, &r);
+	XML_SetStartDoctypeDeclHandler(r.parser, on_doctype);
+	XML_SetElementHandler(r.parser, on_start, on_end);
+	XML_SetCharacterDataHandler(r.parser, on_text);
+	xml += strspn(xml, " \t\r\n"); /* A server may send white space as a keepalive before the declaration. */
+	if (XML_Parse(r.parser, xml, (int)strlen(xml), XML_TRUE) != XML_STATUS_OK && !r.err)
+		r.err = GW_EMALFORMED;
+	XML_ParserFree(r.parser);
+	return r.err;
+}
+
+static int copy_text(void *out, const char *text)
+{
+	memcpy(out, text, strlen(text) + 1);
+	return 0;
+}
+
+int gw_s3_text(const char *xml, const char *path, char out[GW_S3_TEXT_MAX])
+{
 	out[0] = 0;
-	p = strstr(*at, tag);
-	end = p ? strchr(p + 1, '<') : NULL;
-	if (!end)
-		return GW_ENOENT;
-	*at = end;
-	for (p += strlen(tag); p < end && n + 1 < size;)
-		out[n++] = unescape(&p);
-	out[p < end ? 0 : n] = 0;
-	return p < end ? GW_ELIMIT : 0;
+	return gw_s3_each(xml, path, copy_text, out);
 }

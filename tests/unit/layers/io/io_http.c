@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "io/http/http.h"
+#include "io/http/s3_text.h"
 #include "io/http/sigv4.h"
 #include "tests/unit/support/unit.h"
 
@@ -322,6 +323,40 @@ START_TEST(signatures_are_those_of_the_reference)
 }
 END_TEST
 
+static const struct {
+	const char *xml, *text;
+	int err;
+} documents[] = {
+	{" \n<?xml version='1.0'?>\n<E xmlns='urn:s3'><Code>a&amp;&#x42;&#67;</Code></E>", "a&BC", 0},
+	{"<s:E xmlns:s='urn:s3'><s:Code k='v'><![CDATA[<a>]]></s:Code></s:E>", "<a>", 0},
+	{"<E><!-- <Code>a</Code> --><Inner><Code>b</Code></Inner></E>", "", 0},
+	{"<Other><Code>a</Code></Other>", "", 0},
+	{"<E><Code>a</Code><Message>cut", "a", GW_EMALFORMED},
+	{"<E><Code>cut", "", GW_EMALFORMED},
+	{"<!DOCTYPE E [<!ENTITY e 'a'>]><E><Code>&e;</Code></E>", "", GW_EMALFORMED},
+	{"", "", GW_EMALFORMED},
+};
+
+START_TEST(xml_is_read_by_its_structure)
+{
+	char text[GW_S3_TEXT_MAX];
+
+	ck_assert_int_eq(gw_s3_text(documents[_i].xml, "/E/Code", text), documents[_i].err);
+	ck_assert_str_eq(text, documents[_i].text);
+}
+END_TEST
+
+START_TEST(a_long_text_is_refused)
+{
+	char xml[2 * GW_S3_TEXT_MAX], text[GW_S3_TEXT_MAX];
+
+	(void)snprintf(xml, sizeof xml, "<E>%*s</E>", GW_S3_TEXT_MAX - 1, "");
+	ck_assert_int_eq(gw_s3_text(xml, "/E", text), 0);
+	(void)snprintf(xml, sizeof xml, "<E>%*s</E>", GW_S3_TEXT_MAX, "");
+	ck_assert_int_eq(gw_s3_text(xml, "/E", text), GW_ELIMIT);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("io_http");
@@ -338,6 +373,8 @@ static Suite *suite(void)
 	tcase_add_test(t, redirects_come_to_an_end);
 	tcase_add_test(t, a_callback_may_cancel_and_begin);
 	tcase_add_loop_test(t, signatures_are_those_of_the_reference, 0, sizeof examples / sizeof examples[0]);
+	tcase_add_loop_test(t, xml_is_read_by_its_structure, 0, sizeof documents / sizeof documents[0]);
+	tcase_add_test(t, a_long_text_is_refused);
 	suite_add_tcase(s, t);
 	return s;
 }
