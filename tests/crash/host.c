@@ -133,6 +133,7 @@ static void configure(struct host *h, struct crash_fs *disk, unsigned place)
 	(void)strcpy(c->publish_policy, "demo");
 	(void)strcpy(c->publish_release_key, "/release.key");
 	(void)strcpy(c->publish_mirror, "/mirror");
+	(void)strcpy(c->publish_non_finite, "warn"); /* The weights are random bits. */
 }
 
 int host_join(struct host *h, struct crash_fs *disk, unsigned place)

@@ -115,7 +115,7 @@ def a_rewind_and_a_tensor_fit_into_one_note(host):
 
 def every_way_of_publishing_is_refused(host):
     host.stop()
-    host.set("publish", non_finite="refuse")
+    host.set("publish", non_finite="")  # the daemon's default
     host.start()
     host.fleet.wait("the daemon is up", 30, host.status)
     root, good = host.fleet.root, masked()
@@ -127,7 +127,8 @@ def every_way_of_publishing_is_refused(host):
         publish(host, 2, words, sharded(root / "bad", bad), *options)
     publish(host, 2, words, sharded(root / "other", {**bad, "extra": bad[NORM] * 0}), "--as-is")
     publish(host, 2, words, delta(root, 1, good, bad))
-    write_shard(root / "lora" / "adapter_model.safetensors", {"x.lora_A.weight": bad[UP], "x.lora_B.weight": good[UP].T})
+    write_shard(root / "lora" / "adapter_model.safetensors", {UP.replace("weight", "lora_A.weight"): bad[UP],
+                                                              UP.replace("weight", "lora_B.weight"): np.zeros((300, 300), "u2")})
     (root / "lora" / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": 300}))
     publish(host, 2, ["was refused", "lora_A"], root / "lora", "--adapter", "lora")
     ranks = [godwit.Publisher(rank=0, ranks=2), godwit.Publisher(rank=1, ranks=2, **from_afar(host))]

@@ -79,7 +79,8 @@ class Host:
         if self.serves:
             conf["serve"] = {"policy": self.serves, "relay": ", ".join(p for p in self.fleet.policies if p != self.serves)}
         if self.publishes:
-            conf["publish"] = {"policy": ", ".join(self.publishes), "release_key": str(self.fleet.release_key)}
+            # Most tests' weights are random bits, with NaN among them.
+            conf["publish"] = {"policy": ", ".join(self.publishes), "release_key": str(self.fleet.release_key), "non_finite": "warn"}
         for section, keys in self.settings.items():
             conf.setdefault(section, {}).update(keys)
         self.conf.write_text("".join(

@@ -266,7 +266,7 @@ static int configure_trainer(struct up *u)
 		err = HOST_SET(h, publish_release_key, "%s/release-%s.key", h->keys, u->root.releases[0].policy);
 	if (!err && host_is_new(h))
 		err = HOST_SET(h, trust_admission_key, "%s/admission.key", h->keys);
-	if (!err && host_is_new(h))
+	if (!err && host_is_new(h)) /* It is the default, but not after a downgrade to 0.5.0. */
 		err = HOST_SET(h, publish_non_finite, "refuse");
 	return err;
 }

@@ -214,6 +214,7 @@ void world_token(const struct daemon_world *w, const char *region, char text[GW_
 void world_config(const struct daemon_world *w, struct gw_config *c, const char *state, const char *region)
 {
 	gw_config_defaults(c);
+	(void)strcpy(c->publish_non_finite, "warn"); /* The weights are random bits. */
 	(void)snprintf(c->host_name, sizeof c->host_name, "a");
 	(void)snprintf(c->host_region, sizeof c->host_region, "%s", region);
 	(void)snprintf(c->host_state, sizeof c->host_state, "%s", world_path(w, state));
