@@ -5,6 +5,7 @@
 
 #include "base/num.h"
 #include "export/startup_inside.h"
+#include "export/startup_roles.h"
 
 static int compare_settings(const void *a, const void *b)
 {
@@ -92,6 +93,11 @@ static int has(const struct gw_startup *s, const char *setting)
 
 	gw_startup_hash_name(name, setting);
 	return is_named(s, find(s, name), name);
+}
+
+int gw_startup_has_chat_template(const struct gw_startup *s)
+{
+	return has(s, "tokens/chat_template/");
 }
 
 static int has_model_code(const struct gw_startup *s)

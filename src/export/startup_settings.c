@@ -6,6 +6,7 @@
 #include "base/num.h"
 #include "base/utf8.h"
 #include "export/startup_inside.h"
+#include "export/startup_roles.h"
 #include "weights/selection.h"
 
 enum format {
@@ -102,6 +103,43 @@ static const struct file_rule *rule_of_file(const char *file)
 int gw_startup_may_read(const char *file)
 {
 	return !gw_selection_is_litter(file) && rule_of_file(file)->format != UNREAD;
+}
+
+int gw_startup_is_read(const char *file)
+{
+	return gw_startup_may_read(file) && rule_of_file(file)->scope != GW_STARTUP_IF_MODEL_CODE;
+}
+
+int gw_startup_is_vocabulary(const char *file)
+{
+	return is_listed("tokenizer.json vocab.json vocab.txt *.model tokenizer.model.* *.tiktoken *.spm tekken*.json",
+			 file);
+}
+
+int gw_startup_is_json_object(const char *file)
+{
+	const enum format format = rule_of_file(file)->format;
+
+	return format & (MODEL | GENERATION | TOKENIZER | TOKENS | ADDED_TOKENS) ||
+	       is_listed("params.json vocab.json *processor_config.json *quant_config.json", file);
+}
+
+int gw_startup_replaces(const struct gw_other_file *file, const char *other)
+{
+	struct gw_json object, member;
+
+	if (gw_startup_is_vocabulary(file->name))
+		return gw_startup_is_vocabulary(other) || !strcmp(other, "merges.txt");
+	if (!strcmp(file->name, "processor_config.json")) /* transformers 5 saves the parts of a processor in it. */
+		return is_listed("*preprocessor_config.json", other);
+	if (is_listed("chat_template.*", file->name))
+		return is_listed("chat_template.*", other);
+	if (strcmp(file->name, "tokenizer_config.json") != 0)
+		return 0;
+	gw_json_init(&object, file->p, file->bytes);
+	object.python = 1;
+	return is_listed("chat_template.*", other) ? gw_json_member(&object, "chat_template", &member)
+						   : is_listed("special_tokens_map.json added_tokens.json", other);
 }
 
 void gw_startup_hash_name(uint8_t out[8], const char *text)

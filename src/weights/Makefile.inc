@@ -1,6 +1,7 @@
 noinst_LTLIBRARIES += libgw_weights.la
 libgw_weights_la_SOURCES = src/weights/checkpoint.c src/weights/checkpoint.h src/weights/checkpoint_files.c \
-	src/weights/checkpoint_inside.h src/weights/dtype.c src/weights/dtype.def src/weights/dtype.h \
+	src/weights/checkpoint_inside.h \
+	src/weights/checkpoint_addition.h src/weights/dtype.c src/weights/dtype.def src/weights/dtype.h \
 	src/weights/format.c src/weights/format.h src/weights/half.c src/weights/half.h src/weights/index.c \
 	src/weights/index.h src/weights/json.c src/weights/json.h src/weights/listing.c src/weights/listing.h \
 	src/weights/non_finite.c src/weights/non_finite.h src/weights/nvfp4.c src/weights/nvfp4.h \

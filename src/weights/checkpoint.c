@@ -1,9 +1,11 @@
 #include "weights/checkpoint.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
+#include "weights/checkpoint_addition.h"
 #include "weights/checkpoint_inside.h"
 #include "weights/listing.h"
 
@@ -168,6 +170,7 @@ static int open_as(struct gw_checkpoint **out, struct gw_checkpoint how, const c
 	if (!c)
 		return err;
 	*c = how;
+	gw_arena_init(&c->added, SIZE_MAX);
 	c->path = strdup(path);
 	if (c->path)
 		err = open_all(c, why);
@@ -273,6 +276,7 @@ void gw_checkpoint_close(struct gw_checkpoint *c)
 	for (uint32_t i = 0; i < c->file_count; i++)
 		gw_checkpoint_free_file(c, &c->files[i]);
 	gw_index_free(&c->index);
+	gw_arena_reset(&c->added);
 	free(c->second_copy);
 	free(c->files);
 	free(c->shards);
@@ -401,4 +405,25 @@ const struct gw_other_file *gw_checkpoint_find_other(const struct gw_checkpoint 
 		if (!strcmp(c->others[i].name, name))
 			return &c->others[i];
 	return NULL;
+}
+
+int gw_checkpoint_add_other(struct gw_checkpoint *c, struct gw_other_file file)
+{
+	const size_t name_bytes = strlen(file.name) + 1;
+	char *copy = gw_arena_take(&c->added, name_bytes + file.bytes);
+	struct gw_other_file *others = copy ? reallocarray(c->others, c->other_count + 1, sizeof *others) : NULL;
+	uint32_t at = c->other_count;
+
+	if (!others)
+		return GW_ENOMEM;
+	c->others = others;
+	assert(!c->is_file && !gw_checkpoint_find_other(c, file.name));
+	memcpy(copy, file.name, name_bytes);
+	if (file.bytes)
+		memcpy(copy + name_bytes, file.p, file.bytes);
+	for (; at && strcmp(others[at - 1].name, copy) > 0; at--)
+		others[at] = others[at - 1];
+	others[at] = (struct gw_other_file){copy, (const uint8_t *)copy + name_bytes, file.bytes};
+	c->other_count++;
+	return 0;
 }

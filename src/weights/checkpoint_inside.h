@@ -3,6 +3,7 @@
 #ifndef GW_WEIGHTS_CHECKPOINT_INSIDE_H
 #define GW_WEIGHTS_CHECKPOINT_INSIDE_H
 
+#include "base/arena.h"
 #include "weights/checkpoint.h"
 #include "weights/index.h"
 #include "weights/selection.h"
@@ -31,7 +32,8 @@ struct gw_checkpoint {
 	struct gw_checkpoint *previous; /* while opening, or NULL */
 	struct gw_index index;
 	int is_file;
-	struct file *files; /* bytewise order of names; shards and others mixed */
+	struct gw_arena added; /* the files of gw_checkpoint_add_other() */
+	struct file *files;    /* bytewise order of names; shards and others mixed */
 	uint32_t file_count, file_cap;
 	struct gw_shard *shards;
 	struct gw_other_file *others;

@@ -178,7 +178,7 @@ class Story:
             self.tool("fingerprint", folder, status=1, says=[name, "symbolic link"])
         cut = self.save(bf16(masters(0)))
         (cut / "config.json").write_text('{"hidden_size": 2')
-        self.publish(cut, "--run-name", "cut", says=["config.json is not valid JSON"])
+        self.publish(cut, "--run-name", "cut", status=1, says=["config.json is not valid JSON"])
         empty = np.zeros(0, "u2")
         self.publish(self.save({**bf16(masters(0)), UP: empty}), "--run-name", "empty", status=1, says=[UP, "is empty"])
         self.begin(self.save(bf16(masters(0))))
@@ -187,6 +187,46 @@ class Story:
         write(adapter / "adapter_model.safetensors", {"q.lora_A.weight": empty, "q.lora_B.weight": empty})
         (adapter / "adapter_config.json").write_text("{}")
         self.publish(adapter, "--adapter", "a", status=1, says=["q.lora_A.weight is empty"])
+
+    def missing_files(self):
+        """A step keeps the start-up files that it lacks, but not those that its own files replace."""
+        run = {"tokenizer.json": b'{"model": 1}', "vocab.json": b"{}", "tokenizer_config.json": b"{}", "chat_template.jinja": b"A",
+               "generation_config.json": b'{"top_k": 2}', "preprocessor_config.json": b"{}", "modeling_x.py": b"x = 1"}
+
+        def step(number, files):
+            folder = self.save(bf16(masters(number)))
+            (folder / "config.json").unlink()
+            for name, content in files.items():
+                (folder / name).write_bytes(content)
+            return folder
+
+        def serves(number, files):
+            newest = self.newest()
+            found = {name: content for name, content in files_in(newest).items() if name != SINGLE}
+            check(found == files and tensors_in(newest) == stored(bf16(masters(number))), f"step {number} has {found}")
+
+        self.begin(step(0, run | {"config.json": b"{}", "README.md": b"It is not kept."}))
+        run["config.json"] = b'{"rope_theta": 5}'
+        self.publish(step(1, {"config.json": run["config.json"]}), says=["kept the run's files"])
+        serves(1, run)
+        for number, options in enumerate((["--anchor"], ["--export"], ["--rewind", "--version", 2]), 2):
+            self.publish(step(number, {}), *options)
+            serves(number, run)
+        self.publish(step(5, {}) / SINGLE)
+        serves(5, run)
+
+        for name in "tokenizer.json", "generation_config.json":
+            self.publish(step(6, {name: b'{"cut'}), status=1, says=[f"{name} is not valid JSON"])
+        for options in ["--run-name", "bare"], ["--rewind", "--version", 0], ["--rewind", "--version", 0, "--export"]:
+            self.publish(step(6, {"config.json": b"{}"}), *options, status=6, says=["would begin a run without tokenizer.json"])
+        self.publish(step(6, {"tokenizer.json": b"{}"}), "--run-name", "bare", status=6, says=["without config.json"])
+
+        own = {"tokenizer.json": b'{"model": 2}', "tokenizer_config.json": b'{"chat_template": "B"}', "processor_config.json": b"{}"}
+        self.publish(step(6, own))
+        serves(6, own | {name: run[name] for name in ("config.json", "generation_config.json", "modeling_x.py")})
+        self.publish(step(7, {"tokenizer_config.json": b"{}"}), status=6, says=["without the run's chat template"])
+        self.publish(step(7, {}), "--as-is")
+        serves(7, {})
 
     def private_link(self):
         if os.geteuid():
@@ -199,6 +239,7 @@ class Story:
         self.publish(folder, "--run-name", "link", status=2, says=["vocab.txt", "private file"])
         secret.chmod(0o644)
         self.begin(folder)
+        self.publish(self.save(bf16(masters(0))), "--as-is")  # Later runs need no vocabulary.
 
     def file_for_file(self):
         """Patches of commit 1af9e97 list litter, as those made with --as-is do."""
@@ -306,8 +347,8 @@ class Story:
 def test():
     with trainer_host() as host:
         s = Story(host)
-        in_order(s.reading, s.file_for_file, s.shared_files, s.second_copy, s.refusals, s.private_link, s.publisher, s.rounding,
-                 s.quantising, s.left_unquantised, s.prediction_layers, s.tied_setting)
+        in_order(s.reading, s.file_for_file, s.shared_files, s.second_copy, s.refusals, s.missing_files, s.private_link, s.publisher,
+                 s.rounding, s.quantising, s.left_unquantised, s.prediction_layers, s.tied_setting)
 
 
 if __name__ == "__main__":

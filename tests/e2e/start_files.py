@@ -129,9 +129,9 @@ def later_versions_and_runs() -> None:
         # Engines that were stopped take the next version that fits them.
         published = jobs.publish(jobs.checkpoint(2, SIBLING | {"modeling_tiny.py": "x = 1"}))
         all_stop("modeling_tiny.py")
-        published = jobs.publish(jobs.checkpoint(1, SIBLING))
+        published = jobs.trainer.json("seed", "publish", str(jobs.checkpoint(1, SIBLING)), "--as-is")
         all_serve()
-        published = jobs.publish(jobs.checkpoint(1, {n: c for n, c in SIBLING.items() if n != "generation_config.json"}))
+        published = jobs.begin_run(jobs.checkpoint(1, {n: c for n, c in SIBLING.items() if n != "generation_config.json"}))
         all_stop("generation_config.json")
         jobs.islands[0].kill()  # The files of a version are not lost with a daemon, but an older one has not stored them.
         for file in (jobs.islands[0].state / "versions").glob("*.files"):

@@ -75,22 +75,29 @@ static int make_memory(struct gw_base *b, const struct loading *l)
 		   : 0;
 }
 
+int gw_base_read_file(const struct gw_base *b, const struct gw_image_source *from, struct gw_other_file *f,
+		      uint8_t **own, struct gw_diag *why)
+{
+	const int err = gw_fold_file(from->base, from->patches, from->count, f->name, own, &f->p, &f->bytes, why);
+
+	if (err || gw_image_has_file(b->image, f->name, f->p, f->bytes))
+		return err;
+	return gw_diag_set(why, GW_EDIGEST, "%s is not as it was published", f->name);
+}
+
 static int read_config(struct gw_base *b, const struct gw_image_source *from, const char *name, struct gw_diag *why)
 {
+	struct gw_other_file f = {.name = name};
 	uint8_t *own = NULL;
-	const uint8_t *p;
-	uint64_t bytes;
 	int err;
 
 	if (!gw_image_has_file(b->image, name, NULL, 0))
 		return 0;
-	err = gw_fold_file(from->base, from->patches, from->count, name, &own, &p, &bytes, why);
-	if (!err && !gw_image_has_file(b->image, name, p, bytes))
-		err = gw_diag_set(why, GW_EDIGEST, "%s is not as it was published", name);
+	err = gw_base_read_file(b, from, &f, &own, why);
 	if (!err && !strcmp(name, "config.json"))
-		b->config = gw_model_config_read(p, bytes);
+		b->config = gw_model_config_read(f.p, f.bytes);
 	if (!err)
-		err = gw_startup_put(&b->settings, name, p, bytes);
+		err = gw_startup_put(&b->settings, name, f.p, f.bytes);
 	free(own);
 	return err;
 }
@@ -186,9 +193,14 @@ int gw_base_load(struct gw_base *b, const struct gw_workspace *ws, const struct 
 	return b->memory.p ? fill_base(l, chain) : read_chain(l, chain, fill_image);
 }
 
+int gw_base_open(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, struct gw_diag *why)
+{
+	return open_base((struct loading){.base = b, .ws = ws, .why = why}, chain);
+}
+
 int gw_publish_job_open_base(struct gw_publish_job *j)
 {
-	return open_base((struct loading){j->resident, &j->ws, j->base_in_file, &j->result.why}, &j->chain);
+	return gw_base_open(j->resident, &j->ws, &j->chain, &j->result.why);
 }
 
 int gw_publish_job_fill_base(struct gw_publish_job *j)
@@ -207,7 +219,7 @@ int gw_base_diff_unloaded(struct gw_publish_job *j, const struct gw_checkpoint *
 	const struct gw_base *b = j->resident;
 	const struct gw_image_source *from;
 	struct gw_chain_reader *r;
-	int err = open_base((struct loading){j->resident, &j->ws, j->base_in_file, why}, &j->chain);
+	int err = gw_base_open(j->resident, &j->ws, &j->chain, why);
 
 	if (!err &&
 	    (gw_image_is_whole(b->image) || !gw_checkpoint_same_tensors(c, gw_image_checkpoint(b->image), j->ws.pool)))
@@ -232,7 +244,7 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 		gw_base_drop(b);
 }
 
-static struct gw_startup settings_of(const struct gw_checkpoint *c)
+struct gw_startup gw_base_settings_of(const struct gw_checkpoint *c)
 {
 	struct gw_startup s = {0};
 
@@ -250,7 +262,7 @@ void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
 {
 	b->config = gw_model_config_of(c);
 	gw_startup_free(&b->settings);
-	b->settings = settings_of(c);
+	b->settings = gw_base_settings_of(c);
 }
 
 /* A trainer's save has the dtype of the master weights, and its library rewrites the tokenizer's settings. */
@@ -264,7 +276,7 @@ static const char *compared_name(const struct gw_startup_setting *s)
 /* A save also adds defaults and lacks the quantisation, so only the settings that both have count. */
 int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
-	struct gw_startup saved = settings_of(c);
+	struct gw_startup saved = gw_base_settings_of(c);
 	const char *name = NULL;
 	int err = 0;
 

@@ -26,7 +26,9 @@ struct gw_base {
 	struct gw_digest manifest;    /* that ends in the version it holds; zero while that is not published */
 };
 
-/* Makes the base describe the job's version `chain`, unless it does already. No tensor is read. */
+/* Makes the base describe the chain's version, unless it does already. No tensor is read. */
+int gw_base_open(struct gw_base *b, const struct gw_workspace *ws, const struct gw_chain *chain, struct gw_diag *why);
+/* The same for the job's base and chain. */
 int gw_publish_job_open_base(struct gw_publish_job *j);
 /* Loads what its image wants. After an error it holds no tensor. */
 int gw_publish_job_fill_base(struct gw_publish_job *j);
@@ -43,6 +45,11 @@ int gw_base_diff_unloaded(struct gw_publish_job *j, const struct gw_checkpoint *
 			  const char *path, struct gw_diff_report *report, struct gw_diag *why);
 /* Makes it hold a checkpoint that was just published. It is left empty if that fails, and loaded when it is needed. */
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
+/* Reads and verifies the version's file f->name. Its bytes last as long as `from` and *own, which the caller frees. */
+int gw_base_read_file(const struct gw_base *b, const struct gw_image_source *from, struct gw_other_file *f,
+		      uint8_t **own, struct gw_diag *why);
+/* Returns those of a checkpoint's settings that a base keeps. The caller frees them. */
+struct gw_startup gw_base_settings_of(const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */
 void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c);
 /* Remarks on an export that contradicts the configuration or chat template that it will be served with. Returns

@@ -8,6 +8,7 @@
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
+#include "daemon/publish/source_files.h"
 #include "export/cover.h"
 #include "export/delta.h"
 #include "export/restate.h"
@@ -155,15 +156,6 @@ static int diff_from_store(struct source *s)
 	return err;
 }
 
-/* Engines read this file before any weights. */
-static void remark_on_config(struct source *s)
-{
-	const struct gw_other_file *f = gw_checkpoint_find_other(s->given, "config.json");
-
-	if (f && !gw_model_config_is_json(f->p, f->bytes))
-		gw_publish_job_note(s->j, "config.json is not valid JSON, so engines cannot load this version");
-}
-
 static int replace_base(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
@@ -277,6 +269,8 @@ static int diff_full(struct source *s)
 	/* Otherwise the version gets the form of the base, which has passed this check. */
 	if (!err && !(j->has_base && checked))
 		err = gw_model_limits_check(s->given, s->why);
+	if (!err)
+		err = gw_source_complete_files(j, s->given);
 	if (err)
 		return err;
 	j->number_counts = j->has_version;
@@ -293,8 +287,6 @@ static int diff_full(struct source *s)
 		s->is_like_base = gw_checkpoint_same_tensors(s->given, gw_image_checkpoint(j->resident->image), j->ws.pool);
 	if (!err)
 		err = !compared ? replace_base(s) : checked ? diff_checked(s) : diff_as_is(s);
-	if (!err && (!compared || j->folder != GW_FOLDER_EXPORT) && !s->converter)
-		remark_on_config(s);
 	if (!err)
 		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(s->given));
 	return err;

@@ -216,6 +216,13 @@ int gw_image_has_lost(const struct gw_image *im, uint32_t tensor)
 	return im->has_lost_tensors && im->is_lost[tensor];
 }
 
+const char *gw_image_next_file(const struct gw_image *im, uint32_t *at)
+{
+	while (*at < im->files.count && im->files.files[*at].kind != GW_PATCH_OTHER)
+		++*at;
+	return *at < im->files.count ? im->files.files[(*at)++].is.name : NULL;
+}
+
 int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes)
 {
 	const struct gw_diff_file *f = gw_file_list_find(&im->files, name);

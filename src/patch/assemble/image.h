@@ -62,5 +62,7 @@ const uint64_t *gw_image_prints(const struct gw_image *im);
 uint64_t gw_image_layout(const struct gw_image *im);
 /* Whether the version has a file of that name; and if `p` is not NULL, whether the file has those bytes. */
 int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes);
+/* Lists the files that are not shards. Begin with *at = 0. Returns NULL after the last one. */
+const char *gw_image_next_file(const struct gw_image *im, uint32_t *at);
 
 #endif
