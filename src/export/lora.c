@@ -3,8 +3,10 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "export/cover.h"
 #include "weights/json.h"
+#include "weights/renaming.h"
 
 #define CONFIG "adapter_config.json"
 #define WEIGHTS "adapter_model.safetensors"
@@ -55,42 +57,136 @@ int gw_lora_check(const struct gw_checkpoint *c, struct gw_diag *why)
 	return err ? err : gw_cover_placeholders(c, why);
 }
 
-static int check_product(const struct gw_checkpoint *c, const struct gw_tensor *a, gw_lora_find_matrix *find,
-			 const void *ctx, struct gw_diag *why)
-{
-	static const char prefix[] = "base_model.model.";
-	const char *mark = strstr(a->name, ".lora_A");
-	char name[GW_SAFETENSORS_NAME_MAX + 1];
-	const struct gw_tensor *b;
-	const char *matrix = name;
-	uint64_t shape[2];
+/* --- whether it fits the base --- */
 
-	if (!mark || a->rank != 2)
-		return 0;
-	(void)snprintf(name, sizeof name, "%.*s.lora_B%s", (int)(mark - a->name), a->name, mark + strlen(".lora_A"));
-	b = gw_checkpoint_find(c, name);
-	(void)snprintf(name, sizeof name, "%.*s.weight", (int)(mark - a->name), a->name);
-	if (!strncmp(name, prefix, strlen(prefix)))
-		matrix += strlen(prefix);
-	if (!b || b->rank != 2 || !find(ctx, matrix, shape))
-		return 0;
-	if (strstr(matrix, "lm_head")) /* An adapter may add tokens to the vocabulary. */
-		return 0;
-	if (shape[0] == b->shape[0] && shape[1] == a->shape[1])
-		return 0;
-	if (shape[1] == b->shape[0] && shape[0] == a->shape[1]) /* GPT-2 stores its matrices transposed. */
-		return 0;
-	return gw_diag_set(why, GW_EBASE,
-			   "it was made for another model: it adapts %.150s as %llu x %llu, but the base has %llu x %llu",
-			   matrix, (unsigned long long)b->shape[0], (unsigned long long)a->shape[1],
-			   (unsigned long long)shape[0], (unsigned long long)shape[1]);
+struct fit {
+	const struct gw_checkpoint *adapter, *base;
+	int is_multimodal;
+	struct gw_diag *why;
+};
+
+/* Returns the base's first tensor whose name begins with that text. Formats differ in what they call a module's tensors. */
+static const struct gw_tensor *find_prefix(void *ctx, const char *prefix)
+{
+	const struct gw_checkpoint *base = ((const struct fit *)ctx)->base;
+	const struct gw_tensor *t;
+	uint32_t low = 0, high = gw_checkpoint_tensors(base);
+
+	while (low < high) {
+		const uint32_t middle = low + (high - low) / 2;
+
+		if (strcmp(gw_checkpoint_tensor(base, middle)->name, prefix) < 0)
+			low = middle + 1;
+		else
+			high = middle;
+	}
+	t = gw_checkpoint_tensor(base, low);
+	return t && !strncmp(t->name, prefix, strlen(prefix)) ? t : NULL;
 }
 
-int gw_lora_check_shapes(const struct gw_checkpoint *c, gw_lora_find_matrix *find, const void *ctx, struct gw_diag *why)
+/* Engines follow transformers' other names for a module, but only a multimodal model has a language model inside it. */
+static int find_module(struct fit *f, const char *module, char found[GW_FORMAT_NAME_MAX])
 {
+	const struct gw_renaming renaming = {.find = find_prefix, .ctx = f};
+
+	return gw_rename_find(&renaming, module, 0, found) &&
+	       (f->is_multimodal || !strstr(module, "language_model.") == !strstr(found, "language_model."));
+}
+
+/* Checkpoints, trainers and engines stack and fuse these in different ways, so only the parent must exist. Returns the
+ * length of the parent's name, or 0 for any other module. */
+static size_t fused_parent_bytes(const char *module)
+{
+	static const char *const fused[] = {".experts.", ".qkv_proj.", ".gate_up_proj.", ".in_proj_"};
+
+	for (size_t i = 0; i < sizeof fused / sizeof *fused; i++)
+		if (strstr(module, fused[i]))
+			return (size_t)(strstr(module, fused[i]) - module) + 1;
+	return 0;
+}
+
+/* The base's counterpart of a module is likely to end in the same way. */
+static const char *most_similar_name(const struct gw_checkpoint *base, const char *module)
+{
+	const char *best = "no tensors";
+	size_t longest = 0;
+
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(base); i++) {
+		const char *name = gw_checkpoint_tensor(base, i)->name, *dot = strrchr(name, '.');
+		size_t n = 0, own = strlen(module), other = dot ? (size_t)(dot - name) + 1 : 0;
+
+		while (n < own && n < other && module[own - n - 1] == name[other - n - 1])
+			n++;
+		if (!i || n > longest) {
+			best = name;
+			longest = n;
+		}
+	}
+	return best;
+}
+
+/* `module` has the base's spelling. Packed values do not show the shape of their matrix. */
+static int check_product(const struct fit *f, const char *module, uint64_t rows, uint64_t columns)
+{
+	char name[GW_FORMAT_NAME_MAX + sizeof "weight"];
+	const struct gw_tensor *t;
+
+	(void)snprintf(name, sizeof name, "%sweight", module);
+	t = gw_checkpoint_find(f->base, name);
+	if (!t || t->rank != 2 || !gw_dtype_is_float(t->dtype))
+		return 0;
+	if (t->shape[1] == 1) /* bitsandbytes packs a matrix into one column, which may have a float dtype. */
+		return 0;
+	if (t->shape[0] == rows && t->shape[1] == columns)
+		return 0;
+	if (t->shape[1] == rows && t->shape[0] == columns) /* as in GPT-2, and in the factors of an embedding */
+		return 0;
+	return gw_diag_set(f->why, GW_EBASE,
+			   "it was made for another model: it adapts %.150s as %llu x %llu, but the base has %llu x %llu",
+			   name, (unsigned long long)rows, (unsigned long long)columns, (unsigned long long)t->shape[0],
+			   (unsigned long long)t->shape[1]);
+}
+
+/* `mark` is where the name of the module ends in that of its first factor. */
+static int check_module(struct fit *f, const struct gw_tensor *a, const char *mark)
+{
+	static const char prefix[] = "base_model.model.";
+	const char *start = strstr(a->name, prefix);
+	char module[GW_FORMAT_NAME_MAX], sought[GW_FORMAT_NAME_MAX], found[GW_FORMAT_NAME_MAX];
+	const struct gw_tensor *b;
+	size_t parent_bytes;
+
+	start = start && start < mark ? start + strlen(prefix) : a->name;
+	(void)snprintf(module, sizeof module, "%.*s", (int)(mark + 1 - start), start);
+	if (strstr(module, "lm_head.") || strstr(module, "unembed_tokens.")) /* A tied head is not in the checkpoint. */
+		return 0;
+	parent_bytes = fused_parent_bytes(module);
+	(void)snprintf(sought, sizeof sought, "%.*s", (int)(parent_bytes ? parent_bytes : strlen(module)), module);
+	if (!find_module(f, sought, found))
+		return gw_diag_set(f->why, GW_EBASE,
+				   "it was made for another model or model class: it adapts %.*s, but the base has names "
+				   "such as %.120s; train it on the class that the base was saved from",
+				   (int)gw_min_u64(strlen(module) - 1, 120), module, most_similar_name(f->base, module));
+	(void)snprintf(sought, sizeof sought, "%s", a->name);
+	*strchr(sought + (mark - a->name), 'A') = 'B';
+	b = gw_checkpoint_find(f->adapter, sought);
+	if (!b || a->rank != 2 || b->rank != 2)
+		return 0;
+	return check_product(f, parent_bytes ? module : found, b->shape[0], a->shape[1]);
+}
+
+int gw_lora_check_fit(const struct gw_checkpoint *c, const struct gw_checkpoint *base, const struct gw_model_config *config,
+		      struct gw_diag *why)
+{
+	struct fit f = {c, base, config->vision || config->audio, why};
 	int err = 0;
 
-	for (uint32_t i = 0; !err && i < gw_checkpoint_tensors(c); i++)
-		err = check_product(c, gw_checkpoint_tensor(c, i), find, ctx, why);
+	for (uint32_t i = 0; !err && i < gw_checkpoint_tensors(c); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(c, i);
+		const char *mark = strstr(t->name, ".lora_A");
+
+		if (mark || (mark = strstr(t->name, ".lora_embedding_A")))
+			err = check_module(&f, t, mark);
+	}
 	return err;
 }

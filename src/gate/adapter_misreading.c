@@ -51,12 +51,39 @@ static const char *find_unread_setting(struct gw_bytes config)
 					       "use_bdlora",
 					       "use_qalora",
 					       "alora_invocation_tokens",
-					       "trainable_token_indices"};
+					       "trainable_token_indices",
+					       "target_parameters",
+					       "arrow_config",
+					       "kasa_config"};
 
 	for (size_t i = 0; i < sizeof settings / sizeof settings[0]; i++)
 		if (is_in_use(gw_pick(config, settings[i])))
 			return settings[i];
 	return changes_base(gw_pick(config, "init_lora_weights")) ? "init_lora_weights" : NULL;
+}
+
+/* SGLang assigns a tensor to a layer of the language model by the number in its name alone (srt/lora/lora.py). */
+static const char *describe_unread_tensor(const char *name)
+{
+	if (strstr(name, "vision") || strstr(name, "visual") || strstr(name, "audio"))
+		return "the tensors of vision and audio towers";
+	if (strstr(name, "embed_tokens") || strstr(name, "lm_head")) {
+		if (strstr(name, ".base_layer.")) /* PEFT saves the frozen matrix along with its factors. */
+			return NULL;
+	} else if (!strstr(name, "layers.")) {
+		return "tensors outside the numbered layers";
+	}
+	return strstr(name, ".lora_") ? NULL : "tensors that are not LoRA factors";
+}
+
+static const char *find_unread(const struct gw_checkpoint *c)
+{
+	const struct gw_other_file *config = gw_checkpoint_find_other(c, "adapter_config.json");
+	const char *unread = config ? find_unread_setting((struct gw_bytes){config->p, config->bytes}) : NULL;
+
+	for (uint32_t i = 0; !unread && i < gw_checkpoint_tensors(c); i++)
+		unread = describe_unread_tensor(gw_checkpoint_tensor(c, i)->name);
+	return unread;
 }
 
 /* vLLM 0.36 checks only the last part of a module's name, and leaves out a module that the model does not have. */
@@ -79,11 +106,7 @@ static const char *find_wrapper(const struct gw_checkpoint *c)
 
 struct gw_adapter_misreading gw_adapter_find_misreading(const struct gw_checkpoint *c)
 {
-	const struct gw_other_file *config = gw_checkpoint_find_other(c, "adapter_config.json");
-
-	return (struct gw_adapter_misreading){
-		.unread_setting = config ? find_unread_setting((struct gw_bytes){config->p, config->bytes}) : NULL,
-		.wrapper = find_wrapper(c)};
+	return (struct gw_adapter_misreading){.unread_setting = find_unread(c), .wrapper = find_wrapper(c)};
 }
 
 int gw_adapter_is_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)

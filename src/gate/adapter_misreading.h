@@ -1,5 +1,5 @@
 /* Adapters that an engine loads without complaint, and with which it then computes something other than PEFT does. The
- * gate refuses them in the engine's place. */
+ * gate refuses them in the engine's place. Godwit's plugin refuses those that depend on the engine's modules. */
 #ifndef GW_GATE_ADAPTER_MISREADING_H
 #define GW_GATE_ADAPTER_MISREADING_H
 
@@ -8,7 +8,7 @@
 
 /* Each is a constant text, or NULL. */
 struct gw_adapter_misreading {
-	const char *unread_setting; /* of adapter_config.json, for SGLang; vLLM follows or refuses each of them */
+	const char *unread_setting; /* of adapter_config.json, or a kind of tensor, for SGLang */
 	const char *wrapper;	    /* of PyTorch, in a tensor's name, for vLLM; SGLang matches only parts of names */
 };
 

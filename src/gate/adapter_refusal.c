@@ -23,6 +23,8 @@ static const struct final_refusal {
 	 "start the engine with the adapter's rank as --max-lora-rank, and --lora-target-modules all"},
 	{"Restart with --admin-api-key",
 	 "start the engine with --enable-lora and --admin-api-key, and put that key in gate.engine_key_file"},
+	{"would ignore the adapter's embeddings", "start the engine with --enable-lora-embedding-modules"},
+	{"would ignore the adapter's", MERGE},
 	{"DoRA", MERGE},
 	{"vLLM does not support", MERGE},
 	{"vLLM only supports modules_to_save", MERGE},

@@ -84,10 +84,35 @@ class Story:
     def publish(self, folder: Path, *options: object, status: int = 0, says: str = "") -> None:
         ends(self.trainer, status, [says], "seed", "publish", folder, "--adapter", folder.name, *options)
 
-    def refusals(self) -> None:
+    def other_classes(self) -> None:
+        """An adapter must name modules of the base, under any of the names that engines follow."""
+        def begin(config: dict, *names: str) -> None:
+            folder = self.top / f"class-{len(list(self.top.glob('class-*')))}"
+            write_shard(folder / "model.safetensors", {name: np.zeros((8, 4), "u2") for name in names})
+            (folder / "config.json").write_text(json.dumps(config))
+            seed(self.trainer, "publish", folder, "--run-name", folder.name)
+
+        def publish(*modules: str, lacks: str = "", has: str = "") -> None:
+            write_shard(adapter(self.top / "classes") / WEIGHTS, {
+                f"base_model.model.{m}.lora_{f}.weight": np.zeros(shape, "u2")
+                for m in modules for f, shape in (("A", (2, 4)), ("B", (8, 2)))})
+            self.publish(self.top / "classes", status=6 if lacks else 0,
+                         says=lacks and f"adapts {lacks}, but the base has names such as {has}")
+
         self.publish(self.math, status=6, says="base model first")
+        q, mlp = "layers.0.self_attn.q_proj", "model.layers.0.mlp"
+        begin({}, f"model.{q}.weight", f"{mlp}.down_proj.weight_packed", f"{mlp}.experts.0.up_proj.weight")
+        publish(f"model.{q}", f"{mlp}.down_proj", f"{mlp}.experts", f"{mlp}.experts.base_layer", "lm_head")
+        for other in q, f"model.language_model.{q}", "model.layers.1.self_attn.q_proj":
+            publish(other, lacks=other, has=f"model.{q}.weight")
+        publish(f"model.{q}", f"{mlp}.fc1", lacks=f"{mlp}.fc1")
+        begin({"vision_config": {}}, f"language_model.model.{q}.weight")
+        publish(f"model.language_model.{q}")
+        publish(f"model.{q}")
+
+    def refusals(self) -> None:
         base = write(self.top / "v0", 0)
-        seed(self.trainer, "publish", base)
+        seed(self.trainer, "publish", base, "--run-name", "first")
         self.publish(base, status=1, says="not a LoRA adapter")
         self.publish(adapter(self.top / "half", "A"), status=1, says=f"{MODULE}.lora_B.weight is missing")
         (adapter(self.top / "torn") / "adapter_config.json").write_text('{"r"')
@@ -167,7 +192,7 @@ class Story:
         plain = {"peft_type": "LORA", "r": 4, "bias": "none", "use_rslora": False, "alpha_pattern": {}, "rank_pattern": {},
                  "modules_to_save": None, "layer_replication": [], "init_lora_weights": "gaussian"}
         changes = [{"use_rslora": True}, {"alpha_pattern": {"down_proj": 64}}, {"modules_to_save": ["norm"]}, {"bias": "all"},
-                   {"init_lora_weights": "pissa"}, {}]
+                   {"init_lora_weights": "pissa"}, {"target_parameters": ["mlp.experts.down_proj"]}, {}]
         for version, change in enumerate(changes):
             folder = adapter(self.top / "scaled")
             (folder / "adapter_config.json").write_text(json.dumps(plain | change, indent=2))
@@ -182,8 +207,12 @@ class Story:
             self.publish(adapter(folder, module=wrapper + MODULE))
             self.sglang.serves("scaled", number, folder)
             self.vllm.refuses(f"scaled@{number}", True, f"names contain {wrapper}")
-        self.publish(adapter(folder, module=f"{MODULE}.vision_module.proj"))
-        self.vllm.serves("scaled", number + 1, folder)
+        for name, kind in ((f"{MODULE}.vision_module.weight", "vision and audio towers"), (f"{MODULE}.bias", "not LoRA factors"),
+                           ("base_model.model.score.weight", "outside the numbered layers")):
+            write_shard(folder / WEIGHTS, {name: np.zeros(4, "u2")})
+            self.publish(folder)
+            self.vllm.serves("scaled", number := number + 1, folder)
+            self.sglang.refuses(f"scaled@{number}", True, kind)
         ends(self.trainer, 0, [], "seed", "withdraw", "scaled")
 
     def rewound(self) -> None:
@@ -263,7 +292,7 @@ def test() -> None:
         (trainer.fleet.root / "mirror").mkdir()
         trainer.set("publish", mirror=str(trainer.fleet.root / "mirror"))  # from its next start on
         s = Story(trainer)
-        in_order(s.refusals, s.fresh_islands, s.signed, s.next_version, s.engine_without_adapters,
+        in_order(s.other_classes, s.refusals, s.fresh_islands, s.signed, s.next_version, s.engine_without_adapters,
                  s.misread_by_an_engine, s.rewound, s.base_moves, s.restarts, s.many)
 
 

@@ -468,7 +468,7 @@ class Cases:
             self.check_guess(self.step(*ranks), is_expected=False)
 
     def case_diverged_adapter_is_reported(self) -> None:
-        factors = Weights({"x.lora_A.weight": ("F32", (2, 4)), "x.lora_B.weight": ("F32", (4, 2))})
+        factors = Weights({"lm_head.lora_A.weight": ("F32", (2, 4)), "lm_head.lora_B.weight": ("F32", (4, 2))})
         directory = self.host.fleet.root / "adapter"
 
         def publish(value: float, ok: tuple[int, ...] | None) -> subprocess.CompletedProcess[str]:

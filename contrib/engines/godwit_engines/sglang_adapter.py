@@ -44,6 +44,7 @@ from .sglang_resumption import finish_before_abort, restore_output
 from .turns import KEPT_CACHE, Follower
 from .unfilled import pool_has_memory
 from .versions import SGLANG, Refused, how_known, require
+from .whole_adapters import load_in_sglang
 
 __all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
 
@@ -423,4 +424,5 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
     for method, hook in hooks.items():
         HookRegistry.register(f"sglang.srt.managers.scheduler.Scheduler.{method}", hook, HookType.AROUND)
     HookRegistry.register("sglang.srt.managers.schedule_batch.Req.update_finish_state", finish_before_abort, HookType.AROUND)
+    HookRegistry.register("sglang.srt.lora.lora_manager.LoRAManager.load_lora_weights", load_in_sglang, HookType.AROUND)
     HookRegistry.apply_hooks()

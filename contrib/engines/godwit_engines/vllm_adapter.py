@@ -45,6 +45,7 @@ from .session import ASLEEP, Session, Setup
 from .versions import VLLM, Refused, how_known
 from .vllm_lora import Wrappers
 from .vllm_prefixes import install
+from .whole_adapters import guard_vllm
 
 __all__ = ["GodwitLoader", "GodwitWorker", "register"]
 
@@ -397,6 +398,7 @@ def finish(worker: Any) -> None:
     if not session.finished:
         if worker.vllm_config.lora_config:
             DRIVER.lora = Wrappers(model.module for model in session.models)
+            guard_vllm()
         runner = getattr(worker, "model_runner", None)
         if session.models and hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
             session.after_update = torch.inference_mode()(runner.on_target_weights_replaced)

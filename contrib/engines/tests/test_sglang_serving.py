@@ -144,6 +144,21 @@ def lora_by_loader(work: Path) -> None:
     lora(work, "--dtype float16", "bytes_by_loader")
 
 
+def partial_lora(work: Path) -> None:
+    """SGLang packs q_proj, k_proj and v_proj only if the adapter has the first, and otherwise skips the others."""
+    zoo.adapter("qwen3", work / "whole")
+    zoo.adapter("qwen3", work / "values", ("v_proj.weight", "o_proj.weight"))
+    how = setup("--enable-lora --lora-backend torch_native --max-lora-rank 8 --lora-target-modules all", stand_in="unpinned_memory")
+    with island(zoo.versions("qwen3", work)[0], [how]) as here:
+        here.settle()
+        for name in "values", "whole":
+            here.fleet.trainer.call("seed", "publish", str(work / name), "--adapter", name)
+        refused = here.fleet.trainer.command("wait", "--adapter", "values", "--version", 0, "--timeout", 120, ok=None)
+        said = refused.stdout + refused.stderr
+        assert refused.returncode and "SGLang would ignore the adapter's tensors" in said and "v_proj" in said, said
+        here.fleet.trainer.call("wait", "--adapter", "whole", "--version", "0", "--timeout", "120")
+
+
 def long_stop(work: Path) -> None:
     """A stop outlasts SGLang's watchdog while a request runs. The token that was in flight counts for the version that made it."""
     checkpoints, hold = zoo.versions("qwen3", work), work / "hold"
@@ -260,7 +275,7 @@ def direct_calls(work: Path) -> None:
         assert server.complete(PROMPTS[0], True, None) == fresh[0]["generated"][0]
 
 
-STORIES = {story.__name__: story for story in (lora, lora_by_loader, long_stop, pipeline, prefill_and_decode, direct_calls)}
+STORIES = {story.__name__: story for story in (lora, lora_by_loader, partial_lora, long_stop, pipeline, prefill_and_decode, direct_calls)}
 
 
 def main() -> int:

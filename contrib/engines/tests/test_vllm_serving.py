@@ -8,6 +8,7 @@ import json
 import logging
 import sys
 import tempfile
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -18,6 +19,7 @@ from unittest import mock
 import torch
 import zoo
 from engines import PROMPTS, Setup, Vllm, differences
+from safetensors.torch import load_file, save_file
 from served import PATHS, end_on_signals, free_port, island, until
 from test_zoo import route_of, wait_until_settled
 
@@ -167,9 +169,34 @@ def disaggregated(work):
     return "both servers are patched in place, and a KV cache of an older version serves only its own request"
 
 
+def partial_lora(work):
+    """The adapters go straight to the engine, so that the daemon's own check of their names does not come first."""
+    zoo.adapter("qwen3", work / "whole")
+    zoo.adapter("qwen3", work / "head", ("o_proj.weight", "lm_head.weight"))
+    zoo.adapter("qwen3", work / "deeper")
+    weights = work / "deeper/adapter_model.safetensors"
+    save_file({name.replace("layers.1.", "layers.99."): tensor.clone() for name, tensor in load_file(weights).items()}, weights)
+    with island(zoo.versions("qwen3", work)[0]) as (_, current, socket), \
+            Vllm(current, Setup(("--enable-lora", "--enforce-eager")), {"socket": str(socket)},
+                 env={"VLLM_ALLOW_RUNTIME_LORA_UPDATING": "1"}) as server:
+        def load(name):
+            body = json.dumps({"lora_name": name, "lora_path": str(work / name)}).encode()
+            request = urllib.request.Request(f"{server.url}/v1/load_lora_adapter", body, {"Content-Type": "application/json"})
+            try:
+                with urllib.request.urlopen(request, timeout=120):
+                    return ""
+            except urllib.error.HTTPError as error:
+                return error.read().decode()
+
+        assert "would ignore the adapter's modules model.layers.99." in (said := load("deeper")), said
+        assert "would ignore the adapter's embeddings lm_head" in (said := load("head")), said
+        assert not (said := load("whole")), said
+    return "vLLM refuses the adapters that it would apply in part"
+
+
 def main():
     end_on_signals()
-    tests = {test.__name__: test for test in (pause, disaggregated, room)}
+    tests = {test.__name__: test for test in (pause, disaggregated, room, partial_lora)}
     for name in sys.argv[1:] or tests:
         with tempfile.TemporaryDirectory(prefix="gw-vllm-") as work:
             print(f"ok: {name}: {tests[name](Path(work))}", flush=True)

@@ -207,11 +207,11 @@ def versions(family: str, directory: Path) -> list[Path]:
     return paths
 
 
-def adapter(family: str, directory: Path) -> None:
+def adapter(family: str, directory: Path, ending: str | tuple[str, ...] = "_proj.weight") -> None:
     """Writes a random LoRA adapter for the projections outside the experts, in the files and with the names that PEFT saves."""
     rank, tensors = 8, {}
     for name, shape in checkpoint_shapes(FAMILIES[family]).items():
-        if name.endswith("_proj.weight") and "experts." not in name:
+        if name.endswith(ending) and "experts." not in name:
             for part, size in (("lora_A", (rank, shape[1])), ("lora_B", (shape[0], rank))):
                 key = f"base_model.model.{name.removesuffix('.weight')}.{part}.weight"
                 tensors[key] = torch.randn(size, generator=generator(key, 0)) * 0.06

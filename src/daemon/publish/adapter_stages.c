@@ -5,6 +5,7 @@
 
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
+#include "daemon/publish/publish_base.h"
 #include "daemon/publish/task.h"
 #include "export/lora.h"
 #include "gate/adapter_name.h"
@@ -166,33 +167,16 @@ static int find_base(struct adapter_task *t)
 	return 0;
 }
 
-/* The newest patch that has a tensor says what it is now. Packed values do not show the shape of their matrix. */
-static int find_matrix(const void *ctx, const char *name, uint64_t shape[2])
+/* Only the newest version is at hand, but a run keeps its tensors. If the store cannot supply it, the engines decide.
+ */
+static int check_fit(struct gw_publish_job *j, const struct gw_checkpoint *adapter)
 {
-	const struct gw_image_source *base = ctx;
-	const struct gw_patch_tensor *t = NULL;
+	struct gw_base base = {0};
+	int err = 0;
 
-	for (uint32_t i = base->count; !t && i-- > 0;)
-		t = gw_patch_find(base->patches[i].pt, name);
-	if (!t || t->kind == GW_TENSOR_REMOVED || t->rank != 2 || !gw_dtype_is_float(t->dtype))
-		return 0;
-	if (t->shape[1] == 1) /* bitsandbytes packs a matrix into one column, which may have a float dtype. */
-		return 0;
-	memcpy(shape, t->shape, 2 * sizeof *shape);
-	return 1;
-}
-
-/* Only the newest version is at hand. If the store cannot supply it, that is no reason to refuse the adapter. */
-static int check_shapes(struct gw_publish_job *j, const struct gw_checkpoint *adapter)
-{
-	struct gw_chain_reader *base;
-	struct gw_diag unused = {""};
-	int err;
-
-	if (j->object.spec.to < j->newest.version || gw_chain_open(&base, &j->newest, &j->ws, &unused))
-		return 0;
-	err = gw_lora_check_shapes(adapter, find_matrix, gw_chain_source(base), &j->result.why);
-	(void)gw_chain_close(base, 0);
+	if (!gw_base_open(&base, &j->ws, &j->newest, &(struct gw_diag){""}))
+		err = gw_lora_check_fit(adapter, gw_image_checkpoint(base.image), &base.config, &j->result.why);
+	gw_base_drop(&base);
 	return err;
 }
 
@@ -207,7 +191,7 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 	if (!err)
 		err = gw_lora_check(checkpoint, &j->result.why);
 	if (!err)
-		err = check_shapes(j, checkpoint);
+		err = check_fit(j, checkpoint);
 	if (!err)
 		err = gw_diff(NULL, checkpoint, j->ws.fs, j->ws.pool, &options, patch, &report, &j->result.why);
 	if (!err)
