@@ -223,6 +223,14 @@ def write_metadata(directory: Path) -> Path:
     return directory / info.name
 
 
+def bundle_expat(tree: Path, env: dict[str, str]) -> None:
+    """auditwheel expects every system to have libexpat.so.1, but slim containers lack it. Under its full name, it is bundled."""
+    directory = (output_of("pkg-config", "--variable=libdir", "expat") or "").strip()
+    full_name = Path(directory, "libexpat.so").resolve(strict=True).name
+    for program in (tree / "godwit/bin").iterdir():
+        run("patchelf", "--replace-needed", "libexpat.so.1", full_name, program, env=env)
+
+
 def pack(tree: Path, directory: Path) -> Path:
     directory.mkdir()
     run(sys.executable, "-m", "wheel", "pack", "--dest-dir", directory, tree)
@@ -298,6 +306,7 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
         env = os.environ | {"PATH": os.environ.get("PATH", os.defpath) + os.pathsep + sysconfig.get_path("scripts")}
         if prefix := library_prefix():
             env["AUDITWHEEL_LD_LIBRARY_PATH"] = str(prefix / "lib")
+        bundle_expat(tree, env)
         run(sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", work / "repaired", pack(tree, work / "plain"), env=env)
         run(sys.executable, "-m", "wheel", "unpack", "--dest", work / "unpacked", next((work / "repaired").iterdir()))
         tree = next((work / "unpacked").iterdir())
