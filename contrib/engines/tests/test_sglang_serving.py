@@ -275,7 +275,8 @@ def direct_calls(work: Path) -> None:
         assert server.complete(PROMPTS[0], True, None) == fresh[0]["generated"][0]
 
 
-STORIES = {story.__name__: story for story in (lora, lora_by_loader, partial_lora, long_stop, pipeline, prefill_and_decode, direct_calls)}
+STORIES = {story.__name__: story for story in (lora, lora_by_loader, partial_lora, long_stop, pipeline, prefill_and_decode,
+                                               direct_calls)}
 
 
 def main() -> int:
