@@ -100,8 +100,12 @@ void gw_generation_begin(struct gw_generation *g, const struct gw_generation_ori
 	} else if (adapter->n != origin->adapter.n ||
 		   (adapter->n && memcmp(adapter->p, origin->adapter.p, adapter->n) != 0)) {
 		gw_generation_give_up(g, "the next island has another version of the adapter");
-		g->part.has_other_adapter = 1;
+		g->part.is_unlike = 1;
 	}
+	g->part.reports_defaults = origin->defaults.n != 0;
+	if (!g->part.is_lookup)
+		gw_generation_read_defaults(g, origin->defaults);
+	g->part.is_unlike |= g->tokens && !gw_generation_can_continue(g);
 }
 
 int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f)
@@ -419,7 +423,7 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 			gw_fields_join(&f, &g->seam, out);
 		return GW_GENERATION_PASS;
 	}
-	if (g->part.has_other_adapter || !gw_generation_can_join(g, gw_fields_read(&f, reply) ? &f : NULL))
+	if (g->part.is_unlike || !gw_generation_can_join(g, gw_fields_read(&f, reply) ? &f : NULL))
 		return GW_GENERATION_AGAIN;
 	if (g->part.is_lookup) {
 		keep_prompt(g, &f);

@@ -24,6 +24,7 @@ struct gw_generation_origin {
 	uint64_t version, cache_age;
 	const char *island;
 	struct gw_http_text adapter; /* Policy-Adapter, or empty */
+	struct gw_bytes defaults;    /* Policy-Defaults, or empty */
 };
 
 /* What is known of the island when bytes arrive from it. */

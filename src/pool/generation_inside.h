@@ -23,6 +23,7 @@ enum gw_generation_buffer {
 	GW_KEPT_OWED_TEXT,
 	GW_KEPT_PARTS, /* the stamp's objects for the parts that are over, with commas between them */
 	GW_KEPT_ADAPTER,
+	GW_KEPT_DEFAULTS, /* the sampling parameters that the first engine has supplied, if it has said so */
 	GW_KEPT_ERROR,
 	GW_KEPT_EVENTS, /* those that are held back, and then the beginning of the next one */
 	GW_KEPT_OUTPUT, /* what the client is to get of a stream that is held */
@@ -45,7 +46,8 @@ struct gw_chat_step {
 /* The state of one attempt. */
 struct gw_generation_part {
 	int is_lookup; /* It only asks SGLang for the token ids of a prompt that is text. */
-	int has_events, has_text, has_ended, holds_malformed, reports_steps, has_other_adapter;
+	int has_events, has_text, has_ended, holds_malformed, reports_steps, reports_defaults;
+	int is_unlike;	   /* Its head shows that its engine would not go on as the earlier ones did. */
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */
@@ -73,6 +75,7 @@ struct gw_generation {
 	uint64_t max_tokens, min_tokens; /* The maximum is UINT64_MAX if the request sets none. */
 	uint64_t text_lag;		 /* the characters by which vLLM's text follows its tokens */
 	int wants_token_ids;
+	const char *needs_report;	/* why only an engine that reports its defaults may be continued, or NULL */
 	size_t prompt_at, prompt_bytes; /* of its token ids, without brackets */
 
 	uint64_t tokens;      /* that the client has, or that are kept for it */
@@ -98,6 +101,8 @@ static inline int gw_generation_can_restart(const struct gw_generation *g)
 
 /* generation_request.c */
 void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
+/* Takes Policy-Defaults. Gives up if the rest of the generation would not be sampled like its start. */
+void gw_generation_read_defaults(struct gw_generation *g, struct gw_bytes report);
 
 /* generation.c */
 /* Memory is freed only here, so that nothing vanishes in the middle of a call. */

@@ -51,6 +51,7 @@ enum role {
 	KEEPS_STOP,
 	OUTPUT_MODE,
 	RETURN_IDS,
+	SEED,
 	/* A continuation has these in another form, or not at all. */
 	PROMPT,
 	EXPERTS_START,
@@ -120,7 +121,8 @@ static const struct {
 	{VLLM_SAMPLING, MIN_TOKENS, " min_tokens "},
 	{VLLM_SAMPLING, KEEPS_STOP, " include_stop_str_in_output "},
 	/* Both engines mix a token's position into the seed, so the same seed gives the uninterrupted sample. */
-	{VLLM_SAMPLING, SAME, " seed routed_experts_prompt_start "},
+	{VLLM_SAMPLING, SEED, " seed "},
+	{VLLM_SAMPLING, SAME, " routed_experts_prompt_start "},
 	{VLLM_SAMPLING, FIRST_ONLY, " prompt_logprobs "},
 	{SGLANG_SAMPLING, MAX_TOKENS, " max_new_tokens "},
 	{SGLANG_SAMPLING, MIN_TOKENS, " min_new_tokens "},
@@ -243,6 +245,11 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 		read_members(g, values[SAMPLING], routes[g->route].sampling, values);
 		read_prompt(g, body, values[PROMPT]);
 	}
+	/* The completion route's limit is fixed by its protocol. Only from 0.36 on does vLLM's plugin report. */
+	if (routes[g->route].sampling && !values[MAX_TOKENS].n)
+		g->needs_report = "the request sets no token limit, and the engine does not report its own";
+	else if (values[SEED].n)
+		g->needs_report = "the request has a seed, and an older vLLM would repeat its first random numbers";
 	g->min_tokens = gw_number_of(values[MIN_TOKENS]);
 	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || gw_pick_is_true(values[RETURN_IDS]);
 	is_held_back = g->route != GW_GENERATION_SGLANG && !gw_pick_is_true(values[KEEPS_STOP]);
@@ -250,6 +257,44 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 		read_stop(g, values[STOP], is_held_back);
 	while (gw_next_element(values[STOP], &stop))
 		read_stop(g, stop, is_held_back);
+}
+
+/* A default counts like a member of the request, except that the pool cannot adjust it or follow its stop strings. */
+static void take_first_defaults(struct gw_generation *g, struct gw_bytes sampling)
+{
+	struct gw_skim r = {.p = sampling.p, .n = sampling.n};
+	struct gw_bytes name = {0}, value;
+
+	g->kept[GW_KEPT_DEFAULTS].n = 0;
+	gw_append(&g->kept[GW_KEPT_DEFAULTS], sampling);
+	while (g->route != GW_GENERATION_CHAT && gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
+		const enum role role =
+			role_of(name, g->route == GW_GENERATION_SGLANG ? SGLANG_SAMPLING : VLLM_SAMPLING);
+		const int is_harmless = role == SAME || ((role == ZERO || role == ONE) && is_allowed(role, value));
+
+		if (!is_harmless && !is_off(value))
+			gw_generation_give_up(g, "the engine's defaults set %.*s", (int)gw_min_u64(name.n, 48), name.p);
+	}
+}
+
+void gw_generation_read_defaults(struct gw_generation *g, struct gw_bytes report)
+{
+	const struct gw_bytes sampling = gw_pick(report, "sampling"), limit = gw_pick(report, "limit");
+	const struct gw_wr *first = &g->kept[GW_KEPT_DEFAULTS];
+	uint64_t tokens = UINT64_MAX;
+
+	if (!report.n && g->needs_report)
+		gw_generation_give_up(g, "%s", g->needs_report);
+	if (limit.n && !gw_pick_count(limit, &tokens))
+		tokens = UINT64_MAX;
+	if (!g->tokens && limit.n)
+		g->max_tokens = tokens;
+	if (!g->tokens || !first->n)
+		take_first_defaults(g, sampling);
+	if (tokens < g->max_tokens - g->tokens)
+		gw_generation_give_up(g, "the next island's engine has a lower token limit");
+	if (sampling.n && (first->n != sampling.n || memcmp(first->p, sampling.p, first->n) != 0))
+		gw_generation_give_up(g, "the next island's engine has other sampling defaults");
 }
 
 /* --- writing --- */

@@ -52,6 +52,17 @@ static size_t text_of_tokens(const struct gw_generation *g, unsigned event)
 	return at;
 }
 
+/* Without Godwit's plugin, SGLang sends the text of a token that ends within a character up to its last space, or all
+ * of it after a Chinese character. Those begin at U+3400, whose first byte is 0xe3. */
+static int may_hide_begun_character(const struct gw_generation *g, const uint8_t *text, size_t end)
+{
+	if (g->route != GW_GENERATION_SGLANG || g->part.reports_defaults)
+		return 0;
+	while (--end && (text[end] & 0xc0) == 0x80)
+		;
+	return text[end] == ' ' || text[end] >= 0xe3;
+}
+
 static int is_seam(const struct gw_generation *g, unsigned event)
 {
 	const struct gw_held_event *held = g->part.held;
@@ -66,8 +77,7 @@ static int is_seam(const struct gw_generation *g, unsigned event)
 	at = text_of_tokens(g, event);
 	if (at == NOT_KNOWN || gw_generation_may_stop(g, (struct gw_bytes){text, at}))
 		return 0;
-	/* SGLang does send such a token's text up to its last space. */
-	if (held[event].tokens == 1 && (g->route != GW_GENERATION_SGLANG || text[at - 1] != ' '))
+	if (held[event].tokens == 1 && !may_hide_begun_character(g, text, at))
 		return 1;
 	/* The last of several tokens may have begun a character, which would then be in the next text. */
 	while (++event < g->part.held_n && (next = text_of_tokens(g, event)) != NOT_KNOWN)
@@ -169,6 +179,12 @@ static void note_event(struct gw_generation *g, const struct gw_fields *f, struc
 	uint64_t tokens = f->tokens;
 
 	note_mode(g, f, tokens);
+	/* A stream has them only at its end, so the rows of the earlier tokens would come from this engine's prefill.
+	 */
+	if (g->seam.tokens && gw_inside(f->value[GW_FIELD_routed_experts]).n) {
+		gw_generation_give_up(g, "the routed experts of its earlier tokens are lost");
+		g->part.is_unjoinable = 1;
+	}
 	if (gw_generation_can_continue(g))
 		note_label(g, f->value[GW_FIELD_weight_version]);
 	if (g->mode == GW_MODE_CUMULATIVE && text.n) {
@@ -435,7 +451,7 @@ enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct 
 {
 	struct gw_generation_part *part = &g->part;
 	struct gw_wr *events = &g->kept[GW_KEPT_EVENTS], *to = g->is_held ? &g->kept[GW_KEPT_OUTPUT] : out;
-	enum gw_generation_verdict verdict = part->has_other_adapter ? GW_GENERATION_AGAIN : GW_GENERATION_PASS;
+	enum gw_generation_verdict verdict = part->is_unlike ? GW_GENERATION_AGAIN : GW_GENERATION_PASS;
 	const uint64_t tokens = g->tokens;
 	const size_t from = to->n;
 	struct gw_fields fields;

@@ -107,7 +107,8 @@ class Story(Fleet):
         asked = [case.send(self.port) for case in held]
         self.wait("all requests are held", 60, lambda: self.scripted[first].lines().count("held") == len(held))
         for case, request in zip(held, asked):
-            assert not case.body["stream"] or case.is_held or not hold_of(case) or select.select([request.http.sock], [], [], 60)[0]
+            is_held = case.is_held or "return_routed_experts" in case.body
+            assert not case.body["stream"] or is_held or not hold_of(case) or select.select([request.http.sock], [], [], 60)[0]
         second.drain("--undo")
         self.publish()
         assert ask(self.gates[second], b"{}", f"min={self.version}, wait=60s").status == 200
@@ -157,6 +158,7 @@ class Story(Fleet):
         held = [Case(COMPLETIONS, {**body, "stream": stream, "frequency_penalty": 0.5}) for stream in (True, False)]
         held.append(Case(COMPLETIONS, {**body, "stream": True, "weight_version": {"single": True}}))
         held += [Case(COMPLETIONS, held[i].body, is_held=True) for i in (0, 2)]
+        held.append(Case(COMPLETIONS, {**body, "stream": True, "return_routed_experts": True}))  # The pool holds it by itself.
         held.append(Case(COMPLETIONS, {**body, "stream": True, "prompt": "model=1 hold=0"}))
         held.append(Case(COMPLETIONS, {**body, "stream": True}, is_held=True))
         first = self.pairs["vllm"][0]

@@ -56,7 +56,8 @@ static void run(uint8_t flags, struct gw_bytes body, struct gw_bytes rest, size_
 
 		request.n = 0;
 		gw_generation_attempt(g, route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM, body, &request);
-		gw_generation_begin(g, &(struct gw_generation_origin){.version = 3, .island = "a"});
+		gw_generation_begin(g, &(struct gw_generation_origin){
+					       .version = 3, .island = "a", .defaults = {(const uint8_t *)"{}", 2}});
 		if (reply.n && reply.p[0] == '{') {
 			if (!gw_generation_whole(g, reply, &news, out))
 				break;

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import sys
 from typing import Any
 
 RUNNERS: list[Any] = []
 """The model runners of this process, in the order in which they begin to load: the target's, then draft models'."""
+
+
+def _report_to_pools() -> None:
+    """A pool takes a report of the defaults as a promise that no text comes within a character, so both hooks go together."""
+    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+
+    from . import defaults
+    from .sglang_resumption import no_text_within_character, report_defaults
+
+    managers = "sglang.srt.managers"
+    if not importlib.util.find_spec(f"{managers}.incremental_detokenize"):  # an older release
+        return
+    HookRegistry.register(f"{managers}.incremental_detokenize.find_printable_text", no_text_within_character, HookType.REPLACE)
+    HookRegistry.register(f"{managers}.tokenizer_manager.TokenizerManager.generate_request", report_defaults, HookType.BEFORE)
+    defaults.install()
 
 
 def register() -> None:
@@ -20,6 +36,7 @@ def register() -> None:
 
     note_engine_start()
     hide_polls()
+    _report_to_pools()
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager.create_abort_task", abort_only_own, HookType.AROUND)
     HookRegistry.register("sglang.srt.entrypoints.openai.serving_chat.OpenAIServingChat.handle_request", handle_chat, HookType.AROUND)

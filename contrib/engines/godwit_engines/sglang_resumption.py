@@ -1,4 +1,4 @@
-"""Resumes chat completions in SGLang; see resumption.py."""
+"""Resumes chat completions in SGLang (see resumption.py), and lets a pool continue requests to /generate."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any
 
+from . import defaults
 from .prompt_clock import PromptClock, install_in_transformers
 from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import parse
 
-__all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "restore_output"]
+__all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "no_text_within_character", "report_defaults", "restore_output"]
 
+_SPECIAL_TOKENS_MAX = 64
+"""More than a tokenizer adds to a text, and than speculative decoding reserves."""
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
 _UNJOINABLE = ("return_flat_raw_output_top_logprobs", "return_flat_raw_sampling_mask")  # A development build may lack them.
 
@@ -66,6 +69,37 @@ def finish_before_abort(original: Callable[..., Any], request: Any, new_accepted
     original(request, new_accepted_len)
 
 
+def no_text_within_character(_text: str) -> str:
+    """Replaces find_printable_text. SGLang would send the whole characters of a token that also begins another one. A pool could not
+    tell that from a token after which the next engine may begin, and that engine would leave the begun character out."""
+    return ""
+
+
+def _prompt_tokens(manager: Any, request: Any, limit: int) -> int:
+    """A text is tokenized only if it may come within `limit` tokens of the end of the context."""
+    if not isinstance(request.text, str):
+        return len(request.input_ids or ())
+    is_short = len(request.text.encode(errors="replace")) + _SPECIAL_TOKENS_MAX + limit < manager.max_req_len
+    return 0 if is_short or not manager.tokenizer else len(manager.tokenizer.encode(request.text))
+
+
+def report_defaults(manager: Any, request: Any, *_: Any, **__: Any) -> None:
+    """Before TokenizerManager.generate_request, which for a stream is called only after the reply's head has been sent."""
+    if defaults.route_to_report() != "/generate" or not isinstance(own := request.sampling_params or {}, dict):
+        return
+    from sglang.srt.environ import envs
+
+    supplied = {name: value for name, value in (manager.preferred_sampling_params or {}).items() if name not in own}
+    default = supplied.pop("max_new_tokens", manager.sampling_params_class().max_new_tokens)
+    asked, cap = own.get("max_new_tokens", default), envs.SGLANG_MAX_NEW_TOKENS_LIMIT.get()
+    limit = min((int(n) for n in (asked, cap if cap and cap > 0 else None) if isinstance(n, int | float)), default=None)
+    # SGLang shortens its own limit to fit the context, but would refuse a continuation that asks for the rest of it.
+    if limit is not None and own.get("max_new_tokens") is None:
+        room = manager.max_req_len - manager.num_reserved_tokens - _prompt_tokens(manager, request, limit)
+        limit = limit if limit <= room else None
+    defaults.report(supplied, limit)
+
+
 def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
     """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it."""
     def abort_request(rid: str) -> None:
@@ -73,6 +107,7 @@ def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> 
         if not state or not request.is_single or state.obj is request:
             manager.abort_request(rid)
 
+    report_defaults(manager, request)  # Of a stream's calls, only this one comes before the head of its reply.
     return original(Intercepted(manager, abort_request=abort_request), request)
 
 
@@ -165,6 +200,9 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
     except ValueError as error:
         return handler.create_error_response(str(error))
     chat.chat_request = request
+    if defaults.route_to_report():
+        preferred = handler.tokenizer_manager.preferred_sampling_params or {}
+        defaults.report(defaults.left_to_engine(preferred | (handler.default_sampling_params or {}), request))
     own.tokenizer_manager = Intercepted(handler.tokenizer_manager,
                                         generate_request=functools.partial(chat.generate, handler, __version__))
     own._convert_to_internal_request = functools.partial(_convert_by_clock, chat.clock, own)

@@ -1,4 +1,4 @@
-"""Resumes chat completions in vLLM (see resumption.py), and tells a pool the versions of the tokens of a stream."""
+"""Resumes chat completions in vLLM (see resumption.py), and tells a pool the defaults of a request and the versions of its tokens."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import vllm
 
+from . import defaults
 from .prompt_clock import PromptDatetime, install_in_transformers, pass_to_threads
 from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import Refused, parse, require
@@ -120,10 +121,28 @@ async def _relay_with_versions(events: AsyncGenerator[str, None]) -> AsyncGenera
             yield event
 
 
-def _with_versions(create: Callable[..., Any]) -> Callable[..., Any]:
+def _report_for_chat(handler: Any, request: Any) -> None:
+    defaults.report(defaults.left_to_engine(handler.default_sampling_params, request))
+
+
+def _report_for_completion(handler: Any, request: Any) -> None:
+    defaults.report(defaults.left_to_engine(handler.default_sampling_params, request), request.max_tokens, handler.override_max_tokens)
+
+
+def _report_for_tokens(handler: Any, request: Any) -> None:
+    """On this route vLLM supplies only a missing limit. It is the only one whose streams have routed experts."""
+    own = request.sampling_params.max_tokens if request.is_sampling_param_provided("max_tokens") else None
+    limits = (handler.default_sampling_params.get("max_tokens"), handler.override_max_tokens) if own is None else (own,)
+    has_experts = request.stream and handler.engine_client.vllm_config.aux_output_config.enable_return_routed_experts
+    defaults.report({"return_routed_experts": True} if has_experts else {}, *limits)
+
+
+def _for_pool(create: Callable[..., Any], report_defaults: Callable[[Any, Any], None]) -> Callable[..., Any]:
     """vLLM lists the versions only in a stream's last event, which never comes from an island that is lost."""
     @wraps(create)
     async def handle(handler: Any, request: Any, raw_request: Any = None, *more: Any, **named: Any) -> Any:
+        if defaults.route_to_report():
+            report_defaults(handler, request)
         reply = await create(handler, request, raw_request, *more, **named)
         if (isinstance(reply, AsyncGenerator) and raw_request is not None and "policy-token-versions" in raw_request.headers
                 and getattr(request, "return_weight_versions", True)):
@@ -189,8 +208,9 @@ def install_in_server() -> None:
         return reply
 
     _install_prompt_clock()
+    defaults.install()
     create_chat_completion.godwit = True  # type: ignore[attr-defined]
     RequestState.from_new_request = staticmethod(from_new_request)
-    OpenAIServingChat.create_chat_completion = _with_versions(create_chat_completion)
-    OpenAIServingCompletion.create_completion = _with_versions(OpenAIServingCompletion.create_completion)
-    ServingTokens.serve_tokens = _with_versions(ServingTokens.serve_tokens)
+    OpenAIServingChat.create_chat_completion = _for_pool(create_chat_completion, _report_for_chat)
+    OpenAIServingCompletion.create_completion = _for_pool(OpenAIServingCompletion.create_completion, _report_for_completion)
+    ServingTokens.serve_tokens = _for_pool(ServingTokens.serve_tokens, _report_for_tokens)

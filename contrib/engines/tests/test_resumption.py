@@ -16,7 +16,14 @@ from unittest.mock import AsyncMock, patch
 sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.prompt_clock import PromptDatetime
 from godwit_engines.resumption import Resumption
-from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort, handle_chat, restore_output
+from godwit_engines.sglang_resumption import (
+    _Chat,
+    abort_only_own,
+    finish_before_abort,
+    handle_chat,
+    no_text_within_character,
+    restore_output,
+)
 
 ERROR, DONE = 'data: {"error": {}}\n\n', "data: [DONE]\n\n"
 
@@ -163,6 +170,19 @@ def test_an_abort_does_not_hide_the_end_of_a_generation() -> None:
         request.to_finish = FINISH_ABORT(error)
         finish_before_abort(Req.update_finish_state, request, len(tokens))
         assert request.finished_reason.to_json()["type"] == wanted and not request.to_finish
+
+
+def test_sglang_sends_no_text_for_a_token_that_ends_within_a_character() -> None:
+    from sglang.srt.managers import incremental_detokenize as sglang
+
+    def texts() -> list[str]:
+        state = sglang.DetokenizeState(decode_ids=[], surr_offset=0, read_offset=0, header=None)
+        return [state.step(read_text=text, surr_text="", finished_reason=None, trim_matched_stop=None)
+                for text in ("中\ufffd", "中文")]
+
+    assert texts() == ["中", "文"]
+    with patch.object(sglang, "find_printable_text", no_text_within_character):
+        assert texts() == ["", "中文"]
 
 
 if __name__ == "__main__":

@@ -5,9 +5,21 @@
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
 
+/* Engines send the routed experts only at the end of a stream, so those of a lost part are gone. The stream is held, so
+ * that it can start again. */
+static void keep_experts_whole(struct gw_pool_request *p)
+{
+	gw_generation_give_up(p->continuation.generation, "the routed experts of its earlier tokens would be lost");
+	if (!p->continuation.may_hold_stream || p->client->begun)
+		return;
+	p->continuation.holds_stream = 1;
+	gw_generation_hold(p->continuation.generation);
+}
+
 int gw_continuation_begin(struct gw_pool_request *p)
 {
 	static const char resumable[] = "Policy-Resumable: true\r\n", versions[] = "Policy-Token-Versions: true\r\n";
+	static const char defaults[] = "Policy-Report-Defaults: true\r\n";
 	struct gw_front_client *c = p->client;
 	struct gw_island_pool *pool = gw_island_pool_of(c);
 
@@ -16,13 +28,15 @@ int gw_continuation_begin(struct gw_pool_request *p)
 	p->continuation.kinds = p->routed.kinds;
 	p->continuation.generation =
 		gw_generation_new(p->continuation.route, (struct gw_bytes){c->held.p, c->held.n}, &c->want);
-	if (!p->continuation.generation ||
+	if (!p->continuation.generation || gw_gate_bytes_add(&c->request, defaults, strlen(defaults)) ||
 	    (p->routed.is_streamed && gw_gate_bytes_add(&c->request, versions, strlen(versions))) ||
 	    (p->continuation.route == GW_GENERATION_CHAT &&
 	     gw_gate_bytes_add(&c->request, resumable, strlen(resumable))))
 		return GW_ENOMEM;
 	if (p->continuation.holds_stream)
 		gw_generation_hold(p->continuation.generation);
+	if (p->routed.is_streamed && p->continuation.asks_for_experts && !p->attempts.has_side_effects)
+		keep_experts_whole(p);
 	return 0;
 }
 
@@ -60,6 +74,7 @@ void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *
 	const struct gw_http_field *run = gw_http_find(h, "policy-run"), *version = gw_http_find(h, "policy-version");
 	const struct gw_http_field *adapter = gw_http_find(h, "policy-adapter"),
 				   *age = gw_http_find(h, "policy-cache-age");
+	const struct gw_http_field *defaults = gw_http_find(h, "policy-defaults");
 	struct gw_generation_origin origin = {.island = p->reply.island};
 	char digits[33] = "";
 
@@ -75,7 +90,12 @@ void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *
 		(void)gw_pick_digits(age->value.p, age->value.n, INT64_MAX, &origin.cache_age);
 	if (adapter)
 		origin.adapter = adapter->value;
+	if (defaults)
+		origin.defaults = (struct gw_bytes){(const uint8_t *)defaults->value.p, defaults->value.n};
+	if (gw_pick_is_true(gw_pick(gw_pick(origin.defaults, "sampling"), "return_routed_experts")))
+		keep_experts_whole(p);
 	gw_generation_begin(p->continuation.generation, &origin);
+	gw_continuation_note_mobility(p);
 }
 
 /* A gate tells its pools of a commit before it passes on any token of the new version. */

@@ -248,6 +248,8 @@ static void read_members(struct gw_pool_request *p, struct gw_bytes body)
 		if (gw_bytes_are(name, "session_params") || gw_bytes_are(name, "kv_transfer_params") ||
 		    gw_bytes_are(name, "bootstrap_room"))
 			p->attempts.has_side_effects |= !gw_bytes_are(value, "null");
+		else if (gw_bytes_are(name, "return_routed_experts"))
+			p->continuation.asks_for_experts = gw_pick_is_true(value);
 		else if (gw_bytes_are(name, "n"))
 			(void)gw_pick_count(value, &samples);
 		else if (gw_bytes_are(name, "sampling_params"))
@@ -260,9 +262,10 @@ static void scan(struct gw_pool_request *p)
 {
 	struct gw_front_client *c = p->client;
 
-	p->err = (!p->routed.is_light && read_body(c, &p->scan.why)) || add_gate_headers(c) || gw_continuation_begin(p);
+	p->err = (!p->routed.is_light && read_body(c, &p->scan.why)) || add_gate_headers(c);
 	if (!p->err && c->held.n)
 		read_members(p, gw_written(&c->held));
+	p->err = p->err || gw_continuation_begin(p);
 }
 
 static int is_rollout(const struct gw_pool_request *p)

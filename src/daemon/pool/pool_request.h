@@ -73,7 +73,7 @@ struct gw_pool_continuation {
 	uint64_t kept_tokens;		 /* when this attempt began */
 	unsigned kinds;			 /* of engine that have its route */
 	unsigned restarts;		 /* attempts that an engine had begun, and of which nothing was kept */
-	int holds_stream, may_hold_stream;
+	int holds_stream, may_hold_stream, asks_for_experts;
 };
 
 /* Of pool_steps.c. */

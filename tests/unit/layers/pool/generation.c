@@ -32,6 +32,7 @@ static struct gw_generation *g;
 static enum gw_engine_kind kind;
 static struct gw_want want;
 static struct gw_wr out;
+static const char *defaults; /* what the next engine reports, or "" if it has no plugin */
 
 static struct gw_bytes json(const char *text)
 {
@@ -50,6 +51,7 @@ static struct gw_bytes json(const char *text)
 static void setup(void)
 {
 	g = NULL;
+	defaults = "{}";
 	gw_want_any(&want);
 	gw_wr_init(&out, 1 << 20);
 }
@@ -73,7 +75,9 @@ static const char *written(void)
 static void attempt(uint64_t version, const char *island)
 {
 	gw_generation_attempt(g, kind, json(original), &out);
-	gw_generation_begin(g, &(struct gw_generation_origin){.run = {0x1f}, .version = version, .island = island});
+	gw_generation_begin(g,
+			    &(struct gw_generation_origin){
+				    .run = {0x1f}, .version = version, .island = island, .defaults = json(defaults)});
 	news = (struct gw_generation_news){.highest_version = version, .held_max_bytes = 1000};
 }
 
@@ -354,10 +358,101 @@ START_TEST(sglang_reports_about_the_prompt_of_the_client)
 	go_on(4);
 	ck_assert_ptr_nonnull(strstr(written(), "\"routed_experts_start_len\":2,"));
 	events("data: "
-	       "{'output_ids':[9],'meta_info':{'prompt_tokens':5,'routed_experts':'AQID','prefill_weight_versions':"
+	       "{'output_ids':[9],'meta_info':{'prompt_tokens':5,'prefill_weight_versions':"
 	       "[{'version':'3','start':0,'end':4},{'version':'4','start':4,'end':5}]}}|");
-	assert_written("data: {'output_ids':[9],'meta_info':{'prompt_tokens':3,'routed_experts':'AQID',"
+	assert_written("data: {'output_ids':[9],'meta_info':{'prompt_tokens':3,"
 		       "'prefill_weight_versions':[{'version':'3','start':0,'end':3}]}}|");
+}
+END_TEST
+
+#define TOKEN(id) "data: {'choices':[{'token_ids':[" #id "]}]}|"
+
+START_TEST(the_engines_limit_counts_the_whole)
+{
+	static const struct {
+		enum gw_generation_route route;
+		const char *body, *defaults, *event, *rest;
+	} cases[] = {
+		{GW_GENERATION_TOKENS, "{'token_ids':[1]}", "{'limit':50}", TOKEN(7), "{'max_tokens':49}"},
+		{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':99}", "{'limit':50}", FIRST("a", "7"),
+		 "'max_tokens':49}"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "{'limit':500}", SGLANG("a", "7", 1),
+		 "'max_new_tokens':499}"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "{'limit':'none'}", SGLANG("a", "7", 1),
+		 "'max_new_tokens':null}"},
+	};
+
+	defaults = cases[_i].defaults;
+	ask(cases[_i].route, cases[_i].body);
+	events(cases[_i].event);
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), (const char *)json(cases[_i].rest).p));
+	ck_assert(gw_generation_can_continue(g));
+}
+END_TEST
+
+START_TEST(defaults_that_depend_on_the_start_are_not_continued)
+{
+	static const struct {
+		enum gw_generation_route route;
+		const char *body, *defaults, *reason;
+	} cases[] = {
+		{GW_GENERATION_COMPLETIONS, "{'prompt':[1]}", "{'sampling':{'presence_penalty':1.5}}", "presence"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "{'sampling':{'repetition_penalty':1.1}}", "repetition"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "{'sampling':{'min_new_tokens':5}}", "min_new_tokens"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "{'sampling':{'stop':'5e1f'}}", "stop"},
+		{GW_GENERATION_SGLANG, "{'input_ids':[1]}", "", "no token limit"},
+		{GW_GENERATION_TOKENS, "{'token_ids':[1],'sampling_params':{'max_tokens':null}}", "", "no token limit"},
+		{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'seed':7}", "", "seed"},
+	};
+
+	defaults = cases[_i].defaults;
+	ask(cases[_i].route, cases[_i].body);
+	events(FIRST("a", "7"));
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), cases[_i].reason));
+}
+END_TEST
+
+START_TEST(an_engine_with_other_defaults_is_not_joined)
+{
+	static const char *const next[][2] = {
+		{"{'limit':15,'sampling':{'frequency_penalty':0.0,'top_k':20}}", NULL},
+		{"{'limit':14,'sampling':{'frequency_penalty':0.0,'top_k':20}}", "lower token limit"},
+		{"{'limit':15,'sampling':{'frequency_penalty':0.0,'top_k':21}}", "other sampling defaults"},
+	};
+
+	defaults = "{'limit':16,'sampling':{'frequency_penalty':0.0,'top_k':20}}";
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1]}");
+	events(FIRST("a", "7"));
+	defaults = next[_i][0];
+	go_on(3);
+	ck_assert_int_eq(events(FIRST("b", "8")), next[_i][1] ? AGAIN : PASS);
+	if (next[_i][1])
+		ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), next[_i][1]));
+}
+END_TEST
+
+/* The second token is U+4E2D and, for all that the pool can tell, the first byte of another character. */
+START_TEST(only_the_plugin_makes_a_chinese_character_of_sglang_a_seam)
+{
+	defaults = _i ? "{}" : "";
+	ask(GW_GENERATION_SGLANG, "{'input_ids':[1],'sampling_params':{'max_new_tokens':9}}");
+	events(SGLANG("a", "7", 1) SGLANG("\\u4e2d", "8", 2));
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), _i ? 2 : 1);
+	events(SGLANG("\\u6587", "9", 3) SGLANG(".", "5", 4));
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), 4);
+}
+END_TEST
+
+START_TEST(a_continued_stream_never_has_the_experts_of_a_prefill)
+{
+	ask(GW_GENERATION_TOKENS, "{'token_ids':[1]}");
+	events(TOKEN(7));
+	go_on(4);
+	written();
+	ck_assert_int_eq(events("data: {'choices':[{'token_ids':[8],'routed_experts':'AQID'}]}|"), AGAIN);
+	assert_written("");
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "routed experts"));
 }
 END_TEST
 
@@ -795,6 +890,11 @@ static Suite *generation_suite(void)
 	tcase_add_loop_test(t, only_the_failure_of_an_engine_is_hidden, 0, 2);
 	tcase_add_loop_test(t, a_stream_that_was_aborted_in_the_queue_is_handed_over, 0, 2);
 	tcase_add_test(t, another_adapter_is_not_joined);
+	tcase_add_loop_test(t, the_engines_limit_counts_the_whole, 0, 4);
+	tcase_add_loop_test(t, defaults_that_depend_on_the_start_are_not_continued, 0, 7);
+	tcase_add_loop_test(t, an_engine_with_other_defaults_is_not_joined, 0, 3);
+	tcase_add_loop_test(t, only_the_plugin_makes_a_chinese_character_of_sglang_a_seam, 0, 2);
+	tcase_add_test(t, a_continued_stream_never_has_the_experts_of_a_prefill);
 	tcase_add_test(t, a_null_limit_is_the_default_only_for_completions);
 	tcase_add_test(t, sglang_reports_about_the_prompt_of_the_client);
 	tcase_add_test(t, a_chat_stream_goes_on_after_its_last_whole_step);
