@@ -75,7 +75,7 @@ programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/hang tests/un
 scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/bugreport.py \
 	tests/e2e/demo_command.py tests/e2e/doctor.py tests/e2e/progress.py tests/e2e/readme.py tests/e2e/refusals.py \
 	tests/e2e/departures.py tests/e2e/head_node.py tests/e2e/names.py tests/e2e/precision_choice.py \
-	tests/e2e/logs.py tests/e2e/unattended.py \
+	tests/e2e/isolation.py tests/e2e/logs.py tests/e2e/unattended.py \
 	tests/e2e/restarts.py tests/e2e/serve.py tests/e2e/sharing.py tests/e2e/streams.py tests/e2e/try_command.py tests/e2e/up.py
 scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py \
 	contrib/systemd/test_boot.sh contrib/systemd/test_figures.py

@@ -52,6 +52,10 @@ check-long-step: all-am $(VENV)/ready
 check-handover: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
+# SERVE_FLAGS=vllm runs one engine. It needs root.
+check-serve: all-am $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_serve.py $(SERVE_FLAGS)
+
 venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
 	rm -rf venv-verifiers
 	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-verifiers \
@@ -147,5 +151,5 @@ EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines contrib/engi
 	contrib/engines/pyproject.toml contrib/engines/tests contrib/engines/venv.sh
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-long-step check-mock check-next-job check-rented \
+	check-base-model check-engine-hosts check-handover check-long-step check-mock check-next-job check-rented check-serve \
 	check-three-commands check-try check-loaders check-agents check-rollouts

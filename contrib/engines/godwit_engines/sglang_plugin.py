@@ -30,11 +30,13 @@ def register() -> None:
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
     from ._polls import hide_health_batches, hide_polls
+    from .port_guard import guard_port
     from .sglang_label import take_label
     from .sglang_resumption import abort_only_own, handle_chat
     from .start_files import note_engine_start
 
     note_engine_start()
+    guard_port()
     hide_polls()
     _report_to_pools()
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)

@@ -19,10 +19,12 @@ def _register_transfer_backend() -> None:
 
 
 def register() -> None:
+    from .port_guard import guard_port
     from .start_files import note_engine_start
     from .versions import Refused
 
     note_engine_start()
+    guard_port()
     _register_transfer_backend()
     log = logging.getLogger("godwit.vllm")
     try:

@@ -14,3 +14,4 @@ VERBS += tools/cli/host/first_load.c tools/cli/host/first_load.h
 VERBS += tools/cli/host/precision_choice.c tools/cli/host/precision_choice.h
 VERBS += tools/cli/host/serve_precision.c
 VERBS += tools/cli/host/cmd_logs.c tools/cli/host/log_reader.c tools/cli/host/log_reader.h tools/cli/host/serve_lock.c
+VERBS += tools/cli/host/hiding.c tools/cli/host/hiding.h

@@ -7,6 +7,7 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+#include "io/os/sockets/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/supervise.h"
 
@@ -21,11 +22,13 @@ static const struct opt opts[] = {
 
 static int ask_settings(struct serve *s, const char *run, char file[PATH_MAX])
 {
+	struct gw_seq_peer daemon;
 	struct control c;
 	int err = control_open(&c, run, &s->a->why);
 
 	if (err)
 		return err;
+	s->engine.daemon_user = gw_seq_peer(c.fd, &daemon) ? geteuid() : daemon.uid;
 	err = settings_ask(&c, 0, &s->cfg, file, &s->a->why);
 	control_close(&c);
 	return err;

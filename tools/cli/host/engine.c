@@ -136,7 +136,14 @@ static int spawn(struct engine *e, int out, int errors, const char *earlier_erro
 		if (earlier_error)
 			(void)setenv("GODWIT_UNWATCHED", earlier_error, 1);
 		if (in < 0 || dup2(in, STDIN_FILENO) < 0 || dup2(out, STDOUT_FILENO) < 0 ||
-		    dup2(errors, STDERR_FILENO) < 0 || prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
+		    dup2(errors, STDERR_FILENO) < 0)
+			_exit(NOT_RUN);
+		if (hiding_apply(&e->hiding)) {
+			(void)dprintf(STDERR_FILENO, "Error: cannot hide the host's keys from the engine: %s\n",
+				      strerror(errno));
+			_exit(NOT_RUN);
+		}
+		if (prctl(PR_SET_PDEATHSIG, SIGTERM) || getppid() != parent)
 			_exit(NOT_RUN);
 		exec_words(e);
 	}
@@ -465,6 +472,7 @@ void engine_close(struct engine *e)
 {
 	engine_stop(e);
 	engine_output_close(&e->output);
+	hiding_close(&e->hiding);
 	json_decref(e->file_options);
 	json_decref(e->words);
 }
@@ -494,6 +502,50 @@ static void allow_sglang_adapters(struct engine *e, const struct gw_config *c)
 				      "--admin-api-key, and gate.engine_key_file holds that key\n");
 }
 
+/* CUDA's first user runs the setuid program nvidia-modprobe, which cannot gain its rights in a confined process. */
+static void make_cuda_devices(struct engine *e)
+{
+	int status;
+
+	if (access("/proc/driver/nvidia", F_OK) || !access("/dev/nvidia-uvm", F_OK))
+		return;
+	begin(e, "-c",
+	      "import contextlib, ctypes\n"
+	      "with contextlib.suppress(OSError): ctypes.CDLL('libcuda.so.1').cuInit(0)");
+	(void)run_words(e, STDOUT_FILENO, &status);
+}
+
+static int is_switched_on(const char *variable)
+{
+	const char *value = getenv(variable);
+
+	return value && value[0] && strcmp(value, "0") != 0 && strcasecmp(value, "false") != 0;
+}
+
+/* The plugin keeps other users from the port (port_guard.py), and the kernel keeps the engine from the keys. */
+static void isolate(struct engine *e, const struct gw_config *c)
+{
+	const int is_first = !e->hiding.cfg;
+	const int shares_memory = engine_option(e, "--kv-transfer-config") || engine_option(e, "--disaggregation-mode");
+	const char *rust_server = is_vllm(e) ? "VLLM_USE_RUST_FRONTEND" : "SGLANG_RUST_SERVER", *exposure;
+	char users[48];
+
+	(void)snprintf(users, sizeof users, "0,%u,%u", geteuid(), e->daemon_user);
+	(void)setenv("GODWIT_ENGINE_USERS", users, 1);
+	if (is_first && is_switched_on(rust_server))
+		(void)fprintf(stderr, "godwit: with %s, every user of this machine can call the engine's port\n",
+			      rust_server);
+	hiding_close(&e->hiding);
+	make_cuda_devices(e);
+	exposure = hiding_plan(&e->hiding, e->a, c, e->daemon_user, shares_memory);
+	if (exposure && exposure != e->exposure)
+		(void)fprintf(stderr,
+			      "godwit: the engine can read this user's keys, because %s; to prevent that, run the "
+			      "daemon as a service, and the engine as another user\n",
+			      exposure);
+	e->exposure = exposure;
+}
+
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address)
 {
 	char socket[PATH_MAX], host[GW_CONFIG_TEXT_MAX], *text;
@@ -509,6 +561,7 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	json_decref(extra);
 	if (!text)
 		return GW_ENOMEM;
+	isolate(e, c);
 	begin(e, "-m", e->kind->module);
 	add(e, e->kind->before_model);
 	add(e, checkpoint);

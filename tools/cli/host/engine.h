@@ -7,6 +7,7 @@
 #include "config/config.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/host/engine_output.h"
+#include "tools/cli/host/hiding.h"
 #include "tools/cli/host/precision_choice.h"
 
 struct engine_kind;
@@ -17,9 +18,12 @@ struct engine {
 	json_t *words;	      /* the command line */
 	json_t *file_options; /* the text of each option in the file of --config */
 	struct engine_output output;
-	pid_t pid;	 /* 0 if it does not run */
-	int can_stream;	 /* The plugin and the options allow a start from a stream (proto/STREAM.md). */
-	int is_streamed; /* The owner sets this before engine_start. */
+	struct hiding hiding;
+	const char *exposure; /* why the engine can read the host's keys, as last printed, or NULL */
+	uid_t daemon_user;    /* The owner sets this before engine_prepare. */
+	pid_t pid;	      /* 0 if it does not run */
+	int can_stream;	      /* The plugin and the options allow a start from a stream (proto/STREAM.md). */
+	int is_streamed;      /* The owner sets this before engine_start. */
 	int spans_hosts;
 	int is_headless; /* It spans hosts, and another one has its HTTP server. */
 };
@@ -32,7 +36,7 @@ const char *engine_option(const struct engine *e, const char *name);
 /* Returns the load format that the user has chosen, or NULL if that is the engine's usual way to read a checkpoint. */
 const char *engine_own_loader(const struct engine *e);
 struct engine_needs engine_needs(const struct engine *e);
-/* `address` is where the gate expects the engine, or "" if it is headless. */
+/* `address` is where the gate expects the engine, or "" if it is headless. `c` must last until engine_start. */
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
 /* Fails if another program listens there. */
 int engine_check_port(struct engine *e, const char *address);
