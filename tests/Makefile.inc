@@ -193,6 +193,6 @@ scripts_of_tree += tests/check_sanitizers.sh
 endif
 
 EXTRA_DIST += tests/known_tangles.txt tests/py/check_structure.py
-EXTRA_DIST += tests/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6 tests/data/state-1.tar.xz \
+EXTRA_DIST += tests/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6 tests/data/state-1.tar.xz tests/data/states \
 	tests/huge.py tests/memory.sh
 .PHONY: check-huge check-long check-memory check-series

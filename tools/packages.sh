@@ -24,8 +24,8 @@ BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
 
 # The first released commit. tools/lint exempts its files.
 RELEASED=1af9e97
-# All released commits. make check-upgrade moves a mesh from each of them.
-RELEASES="$RELEASED 13b7fc0 e799bf64 f08f43e9 758a397b 7a1f253b"
+# make check-upgrade moves a mesh from this commit. tests/data/states has what each release has stored.
+LAST_RELEASE=7a1f253b
 
 # install_packages "a b c": only what is missing, so that a second run needs no network.
 install_packages() {
