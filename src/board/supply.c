@@ -4,7 +4,7 @@
  * A host that has the run's base offers to build anchors. Only the best offer of a region spreads, so one host builds.
  * While an offer stands, no host of the region fetches an anchor. A host that needs one requests it, and fetches it
  * when a host of the region says that it stores it. All three messages are flooded inside the region, in the field
- * `news` of board_digest, which released daemons ignore.
+ * `news` of board_digest.
  */
 #include "board/inner.h"
 #include "trust/name.h"

@@ -9,16 +9,11 @@
 #include "patch/codec/tile.h"
 #include "weights/dtype.h"
 
-enum { READ = 1, OLD_DECODE = 2, DECODE = 3, KEEP = 4, WINDOW_FIELDS = 13, LANE_BYTES = 16, SUMS_BYTES = 24 };
+enum { READ = 1, DECODE = 3, KEEP = 4, WINDOW_FIELDS = 13, LANE_BYTES = 16, SUMS_BYTES = 24 };
 
 static uint64_t answer_bytes(const struct gw_dev_window *w, int bits)
 {
 	return bits ? w->rows * w->cols * w->width : LANE_BYTES;
-}
-
-static uint64_t hot_bytes(const struct gw_dev_window *w)
-{
-	return gw_div_up(w->rows * w->cols, 64) * sizeof(uint64_t);
 }
 
 static size_t flags_bytes(uint32_t tiles)
@@ -72,10 +67,8 @@ int gw_remote_take_read(const uint8_t *answer, size_t bytes, struct gw_dev_read 
 	return gw_rd_end(&r);
 }
 
-static void put_tile(struct gw_wr *w, const struct gw_dev_tile *t, int is_old_form)
+static void put_tile(struct gw_wr *w, const struct gw_dev_tile *t)
 {
-	uint64_t bitmap[GW_TILE_ELEMENTS_MAX / 64];
-
 	put_window(w, &t->w);
 	gw_wr_varint(w, t->part_count);
 	for (uint32_t i = 0; i < t->part_count; i++) {
@@ -86,27 +79,20 @@ static void put_tile(struct gw_wr *w, const struct gw_dev_tile *t, int is_old_fo
 	gw_wr_varint(w, t->flip_count);
 	gw_wr_bytes(w, t->flip_at, t->flip_count * sizeof *t->flip_at);
 	gw_wr_bytes(w, t->flips, (size_t)t->flip_count * t->w.width);
-	if (is_old_form) {
-		gw_wr_u8(w, t->hot_count != 0);
-		gw_wr_bytes(w, gw_dev_tile_hot(t, bitmap), t->hot_count ? hot_bytes(&t->w) : 0);
-	} else {
-		gw_wr_varint(w, t->hot_count);
-		gw_wr_bytes(w, t->hot_at, t->hot_count * sizeof *t->hot_at);
-		gw_wr_bytes(w, t->hot, t->hot_count);
-	}
+	gw_wr_varint(w, t->hot_count);
+	gw_wr_bytes(w, t->hot_at, t->hot_count * sizeof *t->hot_at);
+	gw_wr_bytes(w, t->hot, t->hot_count);
 	gw_wr_varint(w, t->bytes);
 	gw_wr_bytes(w, t->payload, t->bytes);
 }
 
-static void put_tiles(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n, int is_old_form)
+static void put_tiles(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n)
 {
-	static const struct gw_dev_tile empty;
 	struct gw_dev_models models = {.count = 0};
 
-	for (uint32_t i = 0; i < (is_old_form ? 1 : n); i++)
+	for (uint32_t i = 0; i < n; i++)
 		(void)gw_dev_models_find(&models, tiles[i].model);
-	if (!is_old_form)
-		gw_wr_varint(w, models.count);
+	gw_wr_varint(w, models.count);
 	for (uint32_t i = 0; i < models.count; i++)
 		gw_model_write(models.v[i], w);
 	gw_wr_varint(w, n);
@@ -117,25 +103,23 @@ static void put_tiles(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t
 			for (size_t at = 0; at < gw_min_u64(t[2].bytes, 1024); at += 64)
 				__builtin_prefetch(t[2].payload + at);
 		}
-		if (!is_old_form) {
-			gw_wr_varint(w, (uint32_t)gw_dev_models_find(&models, t->model));
-			gw_wr_u8(w, t->follows != 0);
-		}
-		put_tile(w, is_old_form && (t->follows || t->model != tiles->model) ? &empty : t, is_old_form);
+		gw_wr_varint(w, (uint32_t)gw_dev_models_find(&models, t->model));
+		gw_wr_u8(w, t->follows != 0);
+		put_tile(w, t);
 	}
 }
 
-void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n, int is_old_form)
+void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n)
 {
-	gw_wr_u8(w, is_old_form ? OLD_DECODE : DECODE);
-	put_tiles(w, tiles, n, is_old_form);
+	gw_wr_u8(w, DECODE);
+	put_tiles(w, tiles, n);
 }
 
 void gw_remote_ask_keep(struct gw_wr *w, const struct gw_dev_keeping *keeping, const struct gw_dev_tile *tiles,
 			uint32_t n, int wants_changes)
 {
 	gw_wr_u8(w, KEEP);
-	put_tiles(w, tiles, n, 0);
+	put_tiles(w, tiles, n);
 	gw_wr_u32(w, keeping->after);
 	gw_wr_u32(w, keeping->name);
 	gw_wr_u8(w, wants_changes != 0);
@@ -194,7 +178,7 @@ struct answering {
 	uint64_t bytes; /* of the answer */
 	struct gw_model **models;
 	uint32_t model_count;
-	int is_old_form, keeps;
+	int keeps;
 };
 
 static void *allocate(struct answering *a, uint64_t count, size_t size)
@@ -275,40 +259,16 @@ static int answer_read(struct answering *a)
 	return err;
 }
 
-static void take_hot(struct answering *a, struct gw_dev_tile *t)
-{
-	const uint8_t *bitmap;
-	uint16_t *at;
-	uint8_t *hot;
-
-	if (!a->is_old_form) {
-		t->hot_count = take_count(a, sizeof *t->hot_at);
-		t->hot_at = take_bytes(a, t->hot_count * sizeof *t->hot_at);
-		t->hot = gw_rd_bytes(&a->r, t->hot_count);
-		return;
-	}
-	if (!gw_rd_u8(&a->r))
-		return;
-	bitmap = gw_rd_bytes(&a->r, hot_bytes(&t->w));
-	t->hot_at = at = allocate(a, hot_bytes(&t->w), sizeof *at);
-	t->hot = hot = allocate(a, hot_bytes(&t->w), 1);
-	for (uint64_t i = 0; bitmap && at && hot && i < hot_bytes(&t->w); i++) {
-		at[t->hot_count] = (uint16_t)i;
-		hot[t->hot_count] = bitmap[i];
-		t->hot_count += bitmap[i] != 0;
-	}
-}
-
 static void take_tile(struct answering *a, struct gw_dev_tile *t)
 {
-	const uint64_t model = a->is_old_form ? 0 : gw_rd_varint(&a->r);
+	const uint64_t model = gw_rd_varint(&a->r);
 	struct gw_dev_part *parts;
 
 	if (model >= a->model_count) {
 		gw_rd_fail(&a->r, GW_EMALFORMED);
 		return;
 	}
-	*t = (struct gw_dev_tile){.model = a->models[model], .follows = !a->is_old_form && gw_rd_u8(&a->r)};
+	*t = (struct gw_dev_tile){.model = a->models[model], .follows = gw_rd_u8(&a->r) != 0};
 	t->w = take_window(a);
 	t->part_count = take_count(a, WINDOW_FIELDS);
 	t->parts = parts = allocate(a, t->part_count, sizeof *parts);
@@ -320,9 +280,11 @@ static void take_tile(struct answering *a, struct gw_dev_tile *t)
 	t->flip_count = take_count(a, sizeof *t->flip_at);
 	t->flip_at = take_bytes(a, t->flip_count * sizeof *t->flip_at);
 	t->flips = take_bytes(a, (uint64_t)t->flip_count * t->w.width);
-	take_hot(a, t);
+	t->hot_count = take_count(a, sizeof *t->hot_at);
+	t->hot_at = take_bytes(a, t->hot_count * sizeof *t->hot_at);
+	t->hot = gw_rd_bytes(&a->r, t->hot_count);
 	t->bytes = take_count(a, 1);
-	t->payload = a->is_old_form ? take_bytes(a, t->bytes) : gw_rd_bytes(&a->r, t->bytes);
+	t->payload = gw_rd_bytes(&a->r, t->bytes);
 }
 
 static void *grow_in_room(void *ctx, size_t n)
@@ -364,7 +326,7 @@ static int decode_tiles(struct answering *a)
 	const struct gw_remote_device *d = a->d;
 	uint32_t n = take_count(a, WINDOW_FIELDS);
 	struct gw_dev_tile *tiles = allocate(a, n, sizeof *tiles);
-	const size_t start = gw_remote_answer_start(a->r.n, a->is_old_form);
+	const size_t start = gw_remote_answer_start(a->r.n);
 	const size_t flags_at = start + (a->keeps ? (size_t)n * SUMS_BYTES : 0);
 	struct gw_list_mem out = {a, grow_in_room};
 	const struct gw_list_header *changes = NULL;
@@ -396,7 +358,7 @@ static int decode_tiles(struct answering *a)
 
 static int answer_decode(struct answering *a)
 {
-	const uint32_t count = a->is_old_form ? 1 : take_count(a, 1);
+	const uint32_t count = take_count(a, 1);
 	int err;
 
 	a->models = allocate(a, count, sizeof(struct gw_model *));
@@ -424,11 +386,8 @@ int gw_remote_answer(const struct gw_remote_device *d, uint8_t *room, size_t roo
 	gw_rd_init(&a.r, room, *bytes);
 	gw_arena_init(&a.arena, 32 * *bytes + 4096);
 	kind = gw_rd_u8(&a.r);
-	a.is_old_form = kind == OLD_DECODE;
 	a.keeps = kind == KEEP && d->dev.ops->keep;
-	err = kind == READ				   ? answer_read(&a)
-	      : kind == DECODE || a.is_old_form || a.keeps ? answer_decode(&a)
-							   : GW_EINVAL;
+	err = kind == READ ? answer_read(&a) : kind == DECODE || a.keeps ? answer_decode(&a) : GW_EINVAL;
 	gw_arena_reset(&a.arena);
 	*bytes = err ? 0 : a.bytes;
 	return err;

@@ -15,18 +15,16 @@ enum { GW_REMOTE_ROOM_BYTES = 4 * GW_DEV_BATCH_BYTES };
 void gw_remote_ask_read(struct gw_wr *w, const struct gw_dev_read *reads, size_t n);
 int gw_remote_take_read(const uint8_t *answer, size_t bytes, struct gw_dev_read *reads, size_t n);
 
-/* Libraries up to 0.3.0 answer GW_EINVAL unless `is_old_form` is set. In that form, a tile fails if it follows another,
- * or if its model is not that of the first one. */
-void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n, int is_old_form);
+void gw_remote_ask_decode(struct gw_wr *w, const struct gw_dev_tile *tiles, uint32_t n);
 /* The answer follows a request to decode, so that its payloads need no copy. */
-static inline size_t gw_remote_answer_start(size_t request_bytes, int is_old_form)
+static inline size_t gw_remote_answer_start(size_t request_bytes)
 {
-	return is_old_form ? 0 : (request_bytes + 7) / 8 * 8;
+	return (request_bytes + 7) / 8 * 8;
 }
 int gw_remote_take_decode(const uint8_t *answer, size_t bytes, struct gw_dev_tile *tiles, uint32_t n,
 			  struct gw_list_mem out, const struct gw_list_header **changes);
 
-/* An older library answers GW_EINVAL. The answer starts where that of a request to decode does. */
+/* A device that cannot keep changes answers GW_EINVAL. The answer starts where that of a request to decode does. */
 void gw_remote_ask_keep(struct gw_wr *w, const struct gw_dev_keeping *keeping, const struct gw_dev_tile *tiles,
 			uint32_t n, int wants_changes);
 int gw_remote_take_keep(const uint8_t *answer, size_t bytes, const struct gw_dev_keeping *keeping,

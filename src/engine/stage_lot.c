@@ -131,8 +131,6 @@ static uint32_t traffic_of(const struct tile_job *j, enum gw_tile_way way)
 	const uint64_t record = 4 + 2 * p->width;
 	uint64_t bytes = way == GW_TILE_KEEP ? 0 : (gw_div(p->changed, p->tiles) + j->dev.flip_count) * record;
 
-	/* An older library gets a whole bitmap for the first step, in a room of four times the size of a batch. */
-	bytes += way == GW_TILE_FETCH && j->steps->dev.hot_count ? elements_of(j) / 8 / 3 : 0;
 	bytes += j->dev.part_count * sizeof *j->parts;
 	for (uint32_t k = 0; k < j->step_count; k++)
 		bytes += j->steps[k].dev.bytes + 3ull * j->steps[k].dev.hot_count;

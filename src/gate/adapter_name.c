@@ -90,7 +90,6 @@ int gw_adapter_name_shorten(struct gw_adapter_name *out, const char *text, size_
 	length = (size_t)snprintf(out->name, sizeof out->name, "%s%s%08x%s", kept, kept[0] ? "-" : "",
 				  (unsigned)(uint32_t)gw_siphash13(0, 0, whole, length), step);
 	assert(length <= GW_ADAPTER_NAME_MAX);
-	out->is_shortened = 1;
 	return 1;
 }
 

@@ -11,8 +11,7 @@ enum { GW_ADAPTER_LONG_NAME_BYTES = 512 };
 struct gw_adapter_name {
 	char name[GW_ADAPTER_NAME_MAX + 1];
 	uint8_t has_version, has_id;
-	uint8_t is_shortened; /* by gw_adapter_name_shorten */
-	uint32_t id;	      /* the first four bytes of the manifest's ID */
+	uint32_t id; /* the first four bytes of the manifest's ID */
 	uint64_t version;
 };
 

@@ -4,8 +4,6 @@
 #include <string.h>
 
 #include "base/utf8.h"
-#include "gate/pick.h"
-#include "weights/json.h"
 
 /* Later entries go without their reasons, so that all entries fit. */
 enum { REASONS_MAX_BYTES = 2048, ENTRY_MAX_BYTES = 1 + 2 + GW_ADAPTER_LABEL_BYTES + 2 };
@@ -86,32 +84,5 @@ void gw_adapter_report_unpack(struct gw_adapter_report *report, struct gw_bytes 
 		read_text(&r, reason);
 		if (!r.err && gw_adapter_name_parse(&entry.is, label, strlen(label)) && entry.is.has_id)
 			add(report, entry, reason);
-	}
-}
-
-void gw_adapter_report_from_models(struct gw_adapter_report *report, struct gw_bytes json)
-{
-	const struct gw_bytes cards = gw_pick(json, "data");
-	struct gw_json j;
-
-	gw_adapter_report_free(report);
-	if (!cards.n)
-		return;
-	gw_json_init(&j, cards.p, cards.n);
-	for (gw_json_open(&j, '['); gw_json_more(&j, ']');) {
-		for (gw_json_open(&j, '{'); gw_json_more(&j, '}');) {
-			struct gw_adapter_entry entry = {.standing = GW_ADAPTER_SERVED};
-			char key[4] = "", id[GW_ADAPTER_LABEL_BYTES];
-			size_t n;
-
-			if (gw_json_key(&j, key, sizeof key) != 2 || memcmp(key, "id", 2) != 0 ||
-			    gw_json_peek(&j) != '"') {
-				gw_json_skip(&j);
-				continue;
-			}
-			n = gw_json_string(&j, id, sizeof id);
-			if (n < sizeof id && gw_adapter_name_parse(&entry.is, id, n) && entry.is.has_id)
-				add(report, entry, "");
-		}
 	}
 }

@@ -26,10 +26,8 @@ struct gw_adapter_report {
 };
 
 void gw_adapter_report_pack(const struct gw_adapter_table *t, struct gw_wr *w);
-/* These replace the report, and read as much as is well-formed. The second takes an engine's answer to GET /v1/models.
- */
+/* Replaces the report, and reads as much as is well-formed. */
 void gw_adapter_report_unpack(struct gw_adapter_report *report, struct gw_bytes packed);
-void gw_adapter_report_from_models(struct gw_adapter_report *report, struct gw_bytes json);
 void gw_adapter_report_free(struct gw_adapter_report *report);
 
 #endif

@@ -48,7 +48,7 @@ static int take_info(struct godwit_engine *e, const struct godwit_engine_info *g
 {
 	struct godwit_engine_info copy = {0}, *info = &copy;
 
-	if (given->size < offsetof(struct godwit_engine_info, address)) /* as it was at commit 1af9e97 */
+	if (given->size < offsetof(struct godwit_engine_info, address)) /* The later fields are optional. */
 		return GW_EVERSION;
 	memcpy(info, given, given->size < sizeof *info ? given->size : sizeof *info);
 	copy_text(e->address, info->address);

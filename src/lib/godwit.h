@@ -229,7 +229,7 @@ int godwit_engine_reloaded(struct godwit_engine *e, int error);
  * least every 15 s. The commit then checks, writes and undoes these changes together with those of the copies.
  *
  * A new GODWIT_PREPARE starts over. The four calls fail with GODWIT_ESTATE once the version is no longer waiting for them. A commit may
- * come unprepared, for example from an older daemon, so the rank asks godwit_engine_take_written after each GODWIT_RESUME.
+ * come unprepared, so the rank asks godwit_engine_take_written after each GODWIT_RESUME.
  */
 int godwit_engine_prepare_commits(struct godwit_engine *e);
 /* Copies bytes of a segment to `out`, unless that is NULL, as they will be after the commit. *changed: how many of them it writes. */
@@ -414,11 +414,11 @@ const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher 
 const char *godwit_publisher_checkpoint(const struct godwit_publisher *p);
 /* The run's newest version as last heard, or GODWIT_VERSION_UNKNOWN. */
 uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
-/* A number that identifies the running daemon that answered last. It is 0 for one of 0.2.0 or earlier. */
+/* A number that identifies the running daemon that answered last. */
 uint64_t godwit_publisher_instance(const struct godwit_publisher *p);
 /* Returns the oldest complete step record that it has not returned before, as a JSON object (proto/HEALTH.md), or NULL. The
  * text lasts until the next call. It never blocks or fails. Only rank 0 gets records, of the versions that are published
- * after it has connected, and none from a daemon before 0.5.0. The newest 256 are kept. Another thread may be in
+ * after it has connected. The newest 256 are kept. Another thread may be in
  * godwit_publisher_wait meanwhile. Since 0.5.0. */
 const char *godwit_publisher_step_record(struct godwit_publisher *p);
 /* Of the version at hand: run and version once begin is answered, the rest once end is. */

@@ -83,7 +83,7 @@ static int answer(struct godwit_engine *e, const struct gw_msg *m)
 	return err;
 }
 
-/* A daemon that has died, or an older one, does not say that its staging has ended. */
+/* A daemon that has died does not say that its staging has ended. */
 static void free_work_memory(const struct godwit_engine *e)
 {
 	if (e->dev.ops->read)

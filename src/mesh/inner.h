@@ -84,7 +84,7 @@ struct gw_mesh_pending {
 	uint8_t identity[GW_IDENTITY_BYTES];
 	uint32_t generation;
 	uint8_t used;
-	uint8_t answer, more; /* it has come of a comparison; another may bring more */
+	uint8_t answer; /* it has come of a comparison; another may bring more */
 	enum gw_member_state state;
 	uint64_t incarnation, follows, deadline_ns;
 	gw_host from;

@@ -43,7 +43,6 @@ void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_m_member_ne
 	memcpy(p->identity, n->identity, GW_IDENTITY_BYTES);
 	p->used = 1;
 	p->answer = in->answer;
-	p->more = in->answer || in->members.n + GW_WITNESSES > NEWS_BATCH; /* older daemons do not say what is an answer */
 	p->generation++;
 	p->state = n->state < GW_MEMBER_STATES ? (enum gw_member_state)n->state : GW_MEMBER_ALIVE;
 	p->incarnation = n->incarnation;
@@ -99,7 +98,7 @@ static int make_room(struct gw_mesh *m, const struct gw_member_record *record, e
 /* `p`: NULL where the record has come by no link. */
 static void pass_on(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_mesh_pending *p, uint64_t now)
 {
-	if (p && p->more)
+	if (p && p->answer)
 		gw_mesh_sync_gained(m, e, p->from);
 	if (p && p->answer && gw_mesh_is_catching_up(m, now))
 		e->unsaid = 1;

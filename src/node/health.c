@@ -11,7 +11,7 @@
 #define MOMENT (5 * MS)
 #define QUIET (100 * MS) /* while answers flow, asking again would only add to the queues */
 
-enum { BY_REGION, EVERYWHERE, ANY_RELEASE, ROUNDS };
+enum { BY_REGION, EVERYWHERE, ONCE_MORE, ROUNDS };
 static const uint64_t round_at[ROUNDS] = {0, 600 * MS, 1100 * MS};
 
 enum { KEPT_MAX = 32 << 20, WANTED_MIN = 64, WANTED_MAX = 512, UNANSWERED_MAX = 64 };
@@ -178,7 +178,7 @@ static struct gw_r_host_status absent(const struct gw_roster_entry *e)
 	return r;
 }
 
-/* To status_request a host answers about all that it knows, which may not include the policy. */
+/* A host's answer may not include the policy. */
 static struct gw_r_host_status about_policy(const struct gw_query *q, const struct gw_kept_status *k)
 {
 	struct gw_r_host_status r = k->r;
@@ -263,8 +263,7 @@ static void ask_again(const struct gw_node *n, struct gw_query *q, struct gw_act
 	q->question.everywhere = 1;
 	q->heard_ns = n->now_ns;
 	want_missing(n, q);
-	gw_wave_spread(n, q->round == ANY_RELEASE ? GW_MSG_status_request : GW_MSG_status_gather, &q->question,
-		       GW_HOST_NONE, out);
+	gw_wave_spread(n, GW_MSG_status_gather, &q->question, GW_HOST_NONE, out);
 }
 
 static void set_question(const struct gw_node *n, struct gw_query *q, const struct gw_m_ctl_mesh *m)

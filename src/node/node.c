@@ -52,7 +52,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	swarm.publishes = config->publishes && config->publishes[0];
 	swarm.follows = announced_follows;
 	swarm.follows_ctx = n;
-	mesh.follows |= gw_follows_filter(board.follows) | gw_follows_filter(GW_FOLLOWS_REPLICA_MARK);
+	mesh.follows |= gw_follows_filter(board.follows) | gw_follows_filter(GW_FOLLOWS_MARK);
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)
 		err = gw_board_new(&n->board, &board, why);

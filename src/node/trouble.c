@@ -131,7 +131,7 @@ void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_ho
 		       clone->address[1]);
 	r->trouble = GW_TROUBLE_CLONED;
 	r->last_error = gw_text_of(room);
-	/* An older `wait` does not know the trouble, but does not count a host in this state. */
+	/* `wait` does not count a host in this state. */
 	if (r->ranks && r->state != GW_HOST_POISONED)
 		r->state = GW_HOST_WAITING;
 	/* Clones take each other's connections, so an answer may get lost. `wait` must not overlook the host then. */

@@ -54,7 +54,6 @@ struct gw_fleet_tokens {
 struct gw_fleet_gate {
 	struct gw_target *target;
 	int is_ending;		      /* It has announced that its engine will end, and not only restart. */
-	int can_hold;		      /* as in pool_state */
 	struct gw_m_island_hold hold; /* as it has last reported it */
 
 	struct gw_fleet_row *row;

@@ -113,7 +113,7 @@ int gw_fleet_take_order(struct gw_fleet *f, struct gw_fleet_gate *g, struct gw_m
 	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, g->row->hold_id);
 	const uint8_t *run = h ? own_run(g, h) : g->hold.run;
 
-	if (!run || !g->can_hold || gw_max_u64(g->hold.serial, g->sent_serial) >= g->row->order_serial)
+	if (!run || gw_max_u64(g->hold.serial, g->sent_serial) >= g->row->order_serial)
 		return 0;
 	*order = (struct gw_m_island_hold){.serial = g->row->order_serial, .version = g->hold.version};
 	memcpy(order->run, run, sizeof order->run);
@@ -147,8 +147,7 @@ int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 		const struct gw_fleet_row *row = f->rows[i];
 
 		for (const struct gw_fleet_gate *g = row->hold_id == id ? row->gates : NULL; g; g = g->next)
-			if (g->can_hold &&
-			    (g->hold.serial < row->order_serial || (h && gw_fleet_has_passed(g, h->run, h->version))))
+			if (g->hold.serial < row->order_serial || (h && gw_fleet_has_passed(g, h->run, h->version)))
 				return 1;
 	}
 	return 0;

@@ -25,7 +25,7 @@ static int can_take(const struct gw_fleet_row *row, const struct gw_fleet_hold *
 	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
 		const struct gw_admit_rules *r = &g->target->rules;
 
-		if (!g->can_hold || !r->any_newest || !gw_is_same_job(r->newest_run, h->run) ||
+		if (!r->any_newest || !gw_is_same_job(r->newest_run, h->run) ||
 		    gw_fleet_has_passed(g, h->run, h->version))
 			return 0;
 	}
@@ -271,7 +271,7 @@ static int check_supply(const struct gw_fleet *f, const struct gw_fleet_hold *h,
 		return gw_diag_set(why, GW_EINVAL,
 				   "only %u of the %" PRIu64
 				   " islands can be held in one precision; any others are not ready, have passed the "
-				   "version, have another hold or precision, or run an older release",
+				   "version, or have another hold or precision",
 				   c.held + c.able, islands);
 	if (c.held + count_free(f) == islands && !can_grow(f))
 		return gw_diag_set(why, GW_EINVAL,

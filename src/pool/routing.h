@@ -85,7 +85,6 @@ struct gw_target {
 	uint64_t sending_bytes;			       /* of the large bodies that are still being sent to it */
 	const struct gw_adapter_list *listed_adapters; /* of its precision; NULL if it loads none */
 	const struct gw_adapter_list *first_adapters;  /* the same of the first precision */
-	int shortens_adapter_names; /* A gate of release 0.4 would pass such a name on, to the base model. */
 	struct gw_adapter_report adapters;
 	/* The machine's: */
 	uint64_t serial, last_used;

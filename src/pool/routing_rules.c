@@ -116,12 +116,6 @@ enum gw_adapter_verdict gw_target_judge_adapter(const struct gw_target *t, const
 {
 	if (!t->listed_adapters)
 		return GW_VERDICT_UNLISTED;
-	if (q->adapter.is_shortened && !t->shortens_adapter_names &&
-	    gw_adapter_list_find(t->listed_adapters, q->adapter.name)) {
-		(void)gw_diag_set(why, GW_EUNSUP, "the island's daemon knows this adapter only as %s; upgrade it",
-				  q->adapter.name);
-		return GW_VERDICT_REFUSED;
-	}
 	/* A further precision gets an adapter after the first, and lacks those from before it was added. */
 	if (t->first_adapters && gw_adapter_list_find(t->first_adapters, q->adapter.name) &&
 	    !gw_adapter_list_find(t->listed_adapters, q->adapter.name)) {

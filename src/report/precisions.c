@@ -86,8 +86,7 @@ struct gw_text gw_precisions_name(const struct gw_report_precisions *p, struct g
 	return gw_text_of(p->count && is_first(p, policy) ? "bf16" : "");
 }
 
-/* A record may be lost on its way, so only one that is there counts as proof. An older daemon shows that it publishes
- * by its state alone, which an engine's state replaces. */
+/* A record may be lost on its way, so only one that is there counts as proof. */
 int gw_precisions_is_dropped(const struct gw_report_precisions *p, const struct gw_r_host_status *records, size_t n,
 			     struct gw_text policy)
 {
@@ -95,15 +94,14 @@ int gw_precisions_is_dropped(const struct gw_report_precisions *p, const struct 
 	int is_dropped = 0;
 
 	for (const struct gw_r_host_status *h = records; h < records + n; h++)
-		if (gw_record_publishes(h) && is_first(p, h->policy))
+		if (h->publishes && is_first(p, h->policy))
 			trainer = h;
 	for (const struct gw_r_host_status *h = records; trainer && h < records + n; h++) {
 		if (gw_text_order(h->policy, policy))
 			continue;
-		if (gw_record_publishes(h))
+		if (h->publishes)
 			return 0;
-		if (!memcmp(h->identity, trainer->identity, sizeof h->identity))
-			is_dropped = trainer->publishes || !h->for_engines;
+		is_dropped |= !memcmp(h->identity, trainer->identity, sizeof h->identity);
 	}
 	return is_dropped;
 }

@@ -62,15 +62,10 @@ int gw_record_answered(const struct gw_r_host_status *r)
 	return r->state != GW_HOST_UNREACHABLE && r->state != GW_HOST_SUSPECT;
 }
 
-int gw_record_publishes(const struct gw_r_host_status *h)
-{
-	return h->publishes || h->state == GW_HOST_SEEDING;
-}
-
-/* An older daemon names none, and a later one may know more. */
+/* A later release may name a trouble that this one does not know. */
 enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h)
 {
-	/* An older asker takes a code that it does not know for unhealthy, so this note travels as one that it knows. */
+	/* This note has no code of its own in a record. */
 	if (h->trouble == GW_TROUBLE_RELOADS && h->notice.n)
 		return GW_TROUBLE_ENGINE_FALLBACK;
 	if (h->trouble)
@@ -86,7 +81,7 @@ enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h)
 	return GW_TROUBLE_NONE;
 }
 
-/* No state on the wire: an older asker would take the host for unreachable. */
+/* Records have no state for this. */
 int gw_record_is_stalled(const struct gw_r_host_status *h)
 {
 	return h->trouble == GW_TROUBLE_NOT_APPLIED || h->trouble == GW_TROUBLE_NOT_FETCHED ||

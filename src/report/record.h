@@ -62,7 +62,6 @@ struct gw_text gw_text_unpack(struct gw_rd *r);
 
 /* Not so for one that the asker made up for a host that was silent. */
 int gw_record_answered(const struct gw_r_host_status *r);
-int gw_record_publishes(const struct gw_r_host_status *h);
 /* The trouble that documents show for it. */
 enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h);
 int gw_record_is_stalled(const struct gw_r_host_status *h);

@@ -54,7 +54,7 @@ static void add_other_roles(struct gw_r_host_status *h, const struct gw_r_host_s
 		gw_record_copy_pool(h, other);
 	if (other->run_name.n)
 		h->run_name = other->run_name;
-	if ((other->has_pool || gw_record_publishes(other)) && (is_worse || (!h->trouble && !h->last_error.n))) {
+	if ((other->has_pool || other->publishes) && (is_worse || (!h->trouble && !h->last_error.n))) {
 		h->trouble = other->trouble;
 		h->last_error = other->last_error;
 	}

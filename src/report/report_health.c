@@ -45,8 +45,8 @@ static void put_adapters(struct gw_wr *w, struct gw_bytes packed)
 	gw_out_end(w, "]");
 }
 
-/* What an older daemon does not say. */
-static void put_newer(struct gw_wr *w, const struct gw_r_host_status *h)
+/* These are unknown for a host that has not answered. */
+static void put_self_reported(struct gw_wr *w, const struct gw_r_host_status *h)
 {
 	static const char *const keys[] = {"rx_bytes_per_s", "tx_bytes_per_s", "release",
 					   "clock_ahead_ms", "draining",       "adapters"};
@@ -131,11 +131,11 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	gw_out_ms(w, "last_pause_ms", (int64_t)h->last_pause_ns);
 	gw_out_ms(w, "last_lost_ms", (int64_t)gw_max_u64(h->last_lost_ns, h->last_pause_ns));
 	gw_out_text(w, "last_error", h->last_error);
-	put_newer(w, h);
+	put_self_reported(w, h);
 	put_bytes(w, h, "bytes_in_place", h->bytes_in_place);
 	put_bytes(w, h, "bytes_by_loader", h->bytes_by_loader);
 	put_bytes(w, h, "bytes_unverified", h->bytes_unverified);
-	if (h->bytes_unused) /* An older daemon says 0 whatever its engines use. */
+	if (h->bytes_unused)
 		gw_out_u64(w, "bytes_unused", h->bytes_unused);
 	gw_out_text_or_null(w, "notice", h->notice);
 	put_pool(w, h);

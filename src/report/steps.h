@@ -18,7 +18,7 @@
 enum { GW_STEPS_MAX = 224, GW_STEPS_RECENT = 96, GW_STEP_JSON_MAX = 1024, GW_STEP_RUN_NAME_MAX = 64 };
 enum { GW_STEP_LOGS_MAX = 16, GW_STEPS_FILE_MAX = 1 << 20 };
 
-/* A ledger query for this number, which no version has, asks for step records. Released daemons pass it on. */
+/* A ledger query for this number, which no version has, asks for step records. */
 #define GW_STEPS_QUERY (UINT64_C(1) << 63)
 
 static inline int gw_steps_are_asked(int has_version, uint64_t version)

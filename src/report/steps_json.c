@@ -79,13 +79,12 @@ void gw_step_log_json(const struct gw_step_log *log, uint64_t from, struct gw_wr
 	gw_out_end(w, "]}");
 }
 
-/* The publisher's log is preferred, since it has the figures of a pool too. A record that has passed an older daemon
- * does not say who publishes, but a host without a pool has no other reason to keep a log. */
+/* The publisher's log is preferred, since it has the figures of a pool too. */
 static int rank_of(const struct gw_r_host_status *h, const struct gw_step_log *log)
 {
 	if (!log->n)
 		return 0;
-	return gw_record_publishes(h) || !h->has_pool ? 2 : 1;
+	return h->publishes ? 2 : 1;
 }
 
 /* Only a log of the head's run counts. */

@@ -47,15 +47,15 @@ static int is_for_custodians(const struct gw_manifest *m)
 
 void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
 {
-	o->custodians = is_for_custodians(&o->m) ? gw_swarm_find_replicas(s, o->m.run, o->policy_filter)
-						 : (struct replica_scores){UINT64_MAX, UINT64_MAX};
+	o->custodian_score =
+		is_for_custodians(&o->m) ? gw_swarm_least_replica_score(s, o->m.run, o->policy_filter) : UINT64_MAX;
 }
 
 int gw_swarm_is_custodian(const struct object *o, const struct peer *p)
 {
 	return p->region == 0 &&
 	       ((o->supplier && o->supplier == gw_le64(p->identity)) ||
-		gw_swarm_is_among_replicas(o->swarm, &o->custodians, o->m.run, o->policy_filter, p));
+		gw_swarm_is_among_replicas(o->swarm, o->custodian_score, o->m.run, o->policy_filter, p));
 }
 
 /* The region's custodians may fetch policies that they do not follow. And since announcements are not signed, a host that has

@@ -181,9 +181,6 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 		h->origin = (uint8_t)m->whole;
 	if (!h->answered)
 		p->rtt_ns = s->now - h->asked_ns;
-	p->cannot_push = !m->can_push;
-	if (p->cannot_push)
-		gw_swarm_unsubscribe(s, o, h, h->pushes);
 	h->answered = 1;
 	h->unknown = m->pieces == 0;
 	if (h->unknown && (h->bits || h->whole)) {

@@ -87,7 +87,6 @@ struct peer {
 	uint32_t runs[RUNS_NOTED]; /* whether it had a part in their last objects: aside.c */
 	uint64_t stalled_until_ns;	      /* It is not asked for pieces before then. */
 	uint64_t backoff_ns, hollow_until_ns; /* The length and the end of its last backoff: distrust.c */
-	uint8_t cannot_push;		      /* It has answered as a released daemon does. */
 	uint8_t far; /* linked, and of another region */
 	uint8_t identity[32];
 	uint64_t connect_after_ns, connect_began_ns, used_ns; /* no new attempt before; last attempt; last need */
@@ -164,17 +163,12 @@ struct flight {
 	uint64_t began_ns;
 };
 
-/* The least rendezvous scores with which a member is a designated replica. UINT64_MAX admits nobody. */
-struct replica_scores {
-	uint64_t of_follower, of_any_member;
-};
-
 struct object {
 	const struct gw_swarm *swarm;
 	uint64_t policy_filter;	  /* of m.policy */
 	uint64_t supplier; /* as in WANT; it counts as a custodian */
 	uint32_t later_count; /* as in WANT */
-	struct replica_scores custodians; /* of this region, if they count for this object */
+	uint64_t custodian_score; /* the least of this region's, or UINT64_MAX if they do not count for this object */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */
 	struct gw_bytes raw;  /* ours */
@@ -430,14 +424,15 @@ uint32_t gw_swarm_first_of_tables(const struct object *o, gw_swarm_candidates *c
 uint32_t gw_swarm_first_in_order(const struct object *o, gw_swarm_candidates *candidates, const void *ctx);
 
 /* --- replicas.c --- */
-struct replica_scores gw_swarm_find_replicas(const struct gw_swarm *s, const uint8_t run[GW_RUN_BYTES],
-					     uint64_t policy_filter);
+/* The least rendezvous score with which a follower of the policy is a designated replica. */
+uint64_t gw_swarm_least_replica_score(const struct gw_swarm *s, const uint8_t run[GW_RUN_BYTES],
+				      uint64_t policy_filter);
 /* p is a member of this region, or NULL for this host. */
-int gw_swarm_is_among_replicas(const struct gw_swarm *s, const struct replica_scores *least,
+int gw_swarm_is_among_replicas(const struct gw_swarm *s, uint64_t least_score,
 			       const uint8_t run[GW_RUN_BYTES], uint64_t policy_filter, const struct peer *p);
 
 /* --- aside.c: who has no part --- */
-/* Sets o->custodians. Call this when the region's members have changed. */
+/* Sets o->custodian_score. Call this when the region's members have changed. */
 void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o);
 /* The host has announced that it does not follow the object's policy, and nothing has shown otherwise. p may be NULL. */
 int gw_swarm_is_non_subscriber(const struct object *o, gw_host host, const struct peer *p);

@@ -79,7 +79,7 @@ void gw_swarm_on_subscribe(struct gw_swarm *s, struct peer *p, const struct gw_m
 {
 	struct standing st = {.peer = p, .from = m->from, .stripes = m->stripes};
 
-	if (!p->far || m->first_blocks)
+	if (!p->far)
 		return;
 	memcpy(st.run, m->run, sizeof st.run);
 	gw_swarm_standing_set(s, &st);

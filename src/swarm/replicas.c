@@ -31,52 +31,28 @@ static int may_follow(const struct gw_swarm *s, gw_host host, uint64_t policy_fi
 	return follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, policy_filter);
 }
 
-/* A linked member has said what it follows, unless its daemon announces nothing at all. */
-static int chooses_among_all(const struct gw_swarm *s, const struct peer *p, uint64_t mark)
+uint64_t gw_swarm_least_replica_score(const struct gw_swarm *s, const uint8_t run[GW_RUN_BYTES], uint64_t policy_filter)
 {
-	const uint64_t follows = gw_swarm_announced(s, p->host);
+	struct best_scores best = {0};
 
-	return follows == GW_FOLLOWS_UNKNOWN ? p->linked : !gw_follows_includes(follows, mark);
-}
-
-struct replica_scores gw_swarm_find_replicas(const struct gw_swarm *s, const uint8_t run[GW_RUN_BYTES],
-					     uint64_t policy_filter)
-{
-	const uint64_t mark = gw_follows_filter(GW_FOLLOWS_REPLICA_MARK);
-	struct best_scores followers = {0}, all = {0};
-	int has_older_follower = 0;
-
-	add_score(&all, score_of(s, run, NULL));
 	if (may_follow(s, GW_HOST_SELF, policy_filter))
-		followers = all;
-	for (size_t i = 0; i < s->regions[0].n; i++) {
-		const struct peer *p = s->regions[0].members[i];
-		const uint64_t score = score_of(s, run, p);
-
-		add_score(&all, score);
-		if (!may_follow(s, p->host, policy_filter))
-			continue;
-		add_score(&followers, score);
-		has_older_follower |= chooses_among_all(s, p, mark);
-	}
-	/* An older follower keeps nothing unless it is among the first of all members, and relies on those. */
-	return (struct replica_scores){followers.v[GW_SWARM_CUSTODIANS - 1],
-				       has_older_follower ? all.v[GW_SWARM_CUSTODIANS - 1] : UINT64_MAX};
+		add_score(&best, score_of(s, run, NULL));
+	for (size_t i = 0; i < s->regions[0].n; i++)
+		if (may_follow(s, s->regions[0].members[i]->host, policy_filter))
+			add_score(&best, score_of(s, run, s->regions[0].members[i]));
+	return best.v[GW_SWARM_CUSTODIANS - 1];
 }
 
-int gw_swarm_is_among_replicas(const struct gw_swarm *s, const struct replica_scores *least,
-			       const uint8_t run[GW_RUN_BYTES], uint64_t policy_filter, const struct peer *p)
+int gw_swarm_is_among_replicas(const struct gw_swarm *s, uint64_t least_score, const uint8_t run[GW_RUN_BYTES],
+			       uint64_t policy_filter, const struct peer *p)
 {
-	const uint64_t score = score_of(s, run, p);
-
-	return score >= least->of_any_member ||
-	       (score >= least->of_follower && may_follow(s, p ? p->host : GW_HOST_SELF, policy_filter));
+	return score_of(s, run, p) >= least_score && may_follow(s, p ? p->host : GW_HOST_SELF, policy_filter);
 }
 
 int gw_swarm_is_replica(const struct gw_swarm *s, const uint8_t run[16], const char *policy)
 {
 	const uint64_t policy_filter = gw_follows_filter(policy);
-	const struct replica_scores least = gw_swarm_find_replicas(s, run, policy_filter);
+	const uint64_t least = gw_swarm_least_replica_score(s, run, policy_filter);
 
-	return gw_swarm_is_among_replicas(s, &least, run, policy_filter, NULL);
+	return gw_swarm_is_among_replicas(s, least, run, policy_filter, NULL);
 }

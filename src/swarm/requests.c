@@ -11,7 +11,7 @@ enum {
 	WINDOW_NEAR = 1 << 20,
 	WINDOW_NEAR_PIECES_MIN = 2,
 	WINDOW_NEAR_PIECES_MAX = 24, /* twice the threads that verify pieces */
-	PEER_REQUESTS_MAX = 256,     /* Released daemons queue no more than these. */
+	PEER_REQUESTS_MAX = 256,     /* A peer queues no more than these. */
 	LATE_SHARE = 50,
 	LATE_TIMES = 4,
 	DENIAL_STRIKES = 5,

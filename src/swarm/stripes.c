@@ -56,7 +56,7 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
  * Every other host ranks all followers, because dozens may need the object at once, with few links between them. */
 static bool is_left_to_replicas(const struct gw_swarm *s, const struct object *o)
 {
-	return o->key < OWN_URGENCY && gw_swarm_is_among_replicas(s, &o->custodians, o->m.run, o->policy_filter, nullptr);
+	return o->key < OWN_URGENCY && gw_swarm_is_among_replicas(s, o->custodian_score, o->m.run, o->policy_filter, nullptr);
 }
 
 static bool is_known_to_fetch(const struct object *o, const struct peer *p)
@@ -468,7 +468,7 @@ static int looking_around(const struct gw_swarm *s, const struct object *o)
 	size_t i, linked = 0, answered = 0;
 
 	/* A host that has just joined may not know yet of the custodians, who alone keep a later anchor. */
-	if (o->m.kind == GW_KIND_ANCHOR && o->custodians.of_follower != UINT64_MAX &&
+	if (o->m.kind == GW_KIND_ANCHOR && o->custodian_score != UINT64_MAX &&
 	    s->now < gw_min_u64(s->view_ns, o->opened_ns) + s->cfg.settle_ns)
 		return 1;
 	for (i = 0; i < o->holder_count; i++) {

@@ -81,7 +81,7 @@ void gw_swarm_subscriptions_cancel(struct gw_swarm *s, const struct peer *p)
  * kept by pacing requests. */
 static int may_subscribe_at(const struct gw_swarm *s, const struct peer *p)
 {
-	return s->roots == 1 && !s->cfg.region_bytes_per_s && !p->cannot_push && !p->banned && !p->suspect &&
+	return s->roots == 1 && !s->cfg.region_bytes_per_s && !p->banned && !p->suspect &&
 	       !gw_swarm_peer_hollow(s, p) && s->now >= p->stalled_until_ns;
 }
 
@@ -174,8 +174,6 @@ void gw_swarm_unsubscribe(struct gw_swarm *s, struct object *o, struct holder *h
 		if (f->pushed && !f->checking && stripes >> f->piece % GW_SWARM_STRIPES & 1)
 			gw_swarm_flight_end(s, o, f, 1);
 	}
-	if (h->peer->cannot_push)
-		return;
 	if (!h->answered || h->unknown) { /* It may not know the object, and still hold the standing subscription. */
 		struct standing st = {.peer = h->peer, .from = o->m.from};
 

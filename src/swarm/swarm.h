@@ -37,10 +37,10 @@
  * crosses twice. Who has yielded claims again only after `silence` without a sign of the stripe.
  *
  * Bystanders. Members announce the policies that they follow (wire/follows.h), and the others are left out of the ranks and are
- * not dialled. Daemons of commit 1af9e97 announce nothing and pass no announcement on, so they are asked, and their answers are
+ * not dialled. Members whose announcement has not arrived are asked, and their answers are
  * remembered for four runs. Where more than an eighth of a host's neighbours take no part, it asks the hosts that rank before
  * it for a stripe at once. Across a border, if the first in rank takes no part, any host that is known to take part stands in,
- * and after 3 s the publisher too. Among such daemons, the first versions of a policy that few follow take seconds longer.
+ * and after 3 s the publisher too.
  * A replica that fetches a later anchor or a cumulative patch for others ranks only the replicas and the hosts that say they
  * are fetching it.
  *

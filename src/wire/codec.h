@@ -13,6 +13,9 @@
 #include "wire/frame.h"
 #include "wire/msg.h"
 
+/* Peers of earlier releases are refused (proto/UPGRADE.md). */
+#define GW_OLDEST_RELEASE "0.5.0"
+
 /* Appends m's frame. GW_ELIMIT where a field or the frame is over its limit, GW_EUNKNOWN for a type that is not in
  * the table, GW_EINVAL for text that is not UTF-8 or holds a NUL and for a flag above 1; then w is as it was, but
  * for its sticky errors GW_ENOMEM and GW_ELIMIT. */

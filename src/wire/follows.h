@@ -9,11 +9,11 @@
 
 #include <stdint.h>
 
-/* The member has not announced anything, or its announcement came through a daemon that does not pass it on. */
+/* The member's announcement has not arrived yet. */
 #define GW_FOLLOWS_UNKNOWN UINT64_C(0)
 #define GW_FOLLOWS_ALL UINT64_MAX
-/* A daemon that chooses a policy's designated replicas among its followers announces this name too. */
-#define GW_FOLLOWS_REPLICA_MARK "replicas/followers"
+/* Every supported release announces this name too. */
+#define GW_FOLLOWS_MARK "replicas/followers"
 
 /* The filter for policy names separated by commas or spaces. An empty or NULL list stands for all policies. */
 uint64_t gw_follows_filter(const char *policies);

@@ -22,6 +22,7 @@
 #include "trust/key.h"
 #include "trust/member.h"
 #include "wire/codec.h"
+#include "wire/follows.h"
 
 enum { REGIONS = 30, CALLERS = GW_MESH_NEAR + GW_MESH_FAR, PORT = 17601, SOCKETS_MAX = 1000, NEWS = 64, PACE_MS = 30 };
 enum { FRAME_BYTES = 256 << 10 };
@@ -152,8 +153,9 @@ static void *dial(const struct member *who, enum gw_net_use use, const char *cur
 
 static void call(const struct member *who, const char *curve, const char *control, const char *bulk)
 {
-	const struct gw_msg hello = {.type = GW_MSG_link_hello,
-				     .u.link_hello = {.standing = 1, .incarnation = 1, .level = GW_WIRE_LEVEL}};
+	const struct gw_msg hello = {
+		.type = GW_MSG_link_hello,
+		.u.link_hello = {.standing = 1, .incarnation = 1, .level = GW_WIRE_LEVEL, .follows = GW_FOLLOWS_ALL}};
 	void *s = dial(who, GW_NET_CONTROL_OUT, curve, control);
 
 	(void)dial(who, GW_NET_BULK_OUT, curve, bulk);

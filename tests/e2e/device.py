@@ -136,7 +136,8 @@ def death_is_no_damage() -> None:
 
 def refusal(host: Host, apply: int, segments: list[tuple[list[object], list[int]]]) -> str:
     """Why an engine is refused that says it has a tensor in these segments."""
-    hello = [192, 1, "liar", "", "", "", 1, 1, WORK.name.encode().ljust(16)[:16], 0, 1, apply, bytes(16), 0]
+    hello = [192, 1, "liar", "", "", "", 1, 1, WORK.name.encode().ljust(16)[:16], 0, 1, apply, bytes(16), 0,
+             False, 0, bytes(32), 0, False, "", False, False, False, ""]
     rest: list[list[object]] = [[194, [["t", 12, (8).to_bytes(8, "little")]]], [195, [[0, 0, 0, 16, 2, 1, 8, 0, 0, 8]]],
                                 [197, len({s[0][0] for s in segments}), 1, 1, 0]]
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s:

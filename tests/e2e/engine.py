@@ -213,7 +213,8 @@ def memfd(size: int, seals: int) -> int:
 
 def hostile_peers(rng: random.Random) -> None:
     """Whatever local processes send, the daemon refuses or drops it, and goes on."""
-    hello = [192, 1, "evil", "", "", "cpu", 1, 1, bytes(16), 0, 1, 1, bytes(16), 0]
+    hello = [192, 1, "evil", "", "", "cpu", 1, 1, bytes(16), 0, 1, 1, bytes(16), 0,
+             False, 0, bytes(32), 0, False, "", False, False, False, ""]
     sealed, loose = memfd(4096, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW), memfd(4096, 0)
     with open(os.devnull) as null:
         cases: list[list[tuple[object, list[int]]]] = [
@@ -248,6 +249,10 @@ def hostile_peers(rng: random.Random) -> None:
                     except (BrokenPipeError, ConnectionResetError, TimeoutError):
                         pass
 
+            with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as outdated:
+                outdated.connect(str(host.sockets / "godwitd.sock"))
+                outdated.send(pack(hello[:-1]))
+                assert b"older than 0.5.0; upgrade" in outdated.recv(1 << 17)
             for case in cases:
                 talk("godwitd.sock", [(pack(frame), fds) for frame, fds in case])
             for _ in range(300):

@@ -58,7 +58,8 @@ class Liar:
         fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW)
         with mmap.mmap(fd, 0) as memory:
             memory[:len(data)] = data
-            self.send(192, 1, "liar", "", "", "cpu", os.getpid(), 0, self.rng.randbytes(16), 0, 1, 1 + self.in_process, bytes(16), 0)
+            self.send(192, 1, "liar", "", "", "cpu", os.getpid(), 0, self.rng.randbytes(16), 0, 1, 1 + self.in_process, bytes(16), 0,
+                      False, 0, bytes(32), 0, False, "", False, False, False, "")
             self.send(193, 0, 1, len(memory), fds=(fd,))
         os.close(fd)
         tensors, maps = [], []
@@ -184,7 +185,8 @@ def memory_sent_twice(host: Host) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s:
         s.settimeout(10)
         s.connect(str(host.sockets / "godwitd.sock"))
-        socket.send_fds(s, [pack([192, 1, "twice", "", "", "cpu", 1, 0, bytes(range(16)), 0, 1, 1, bytes(16), 0])], [])
+        socket.send_fds(s, [pack([192, 1, "twice", "", "", "cpu", 1, 0, bytes(range(16)), 0, 1, 1, bytes(16), 0,
+                                  False, 0, bytes(32), 0, False, "", False, False, False, ""])], [])
         for segment in (0, 1):
             socket.send_fds(s, [pack([193, segment, 1, 4096])], [fd])
         answer = s.recv(1 << 17)

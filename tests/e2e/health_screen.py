@@ -19,7 +19,7 @@ import unicodedata
 from contextlib import suppress
 from typing import Any, List
 
-from harness import BUILD, TOP, Json, Tools, in_order, main, short_temp_dir, wait_for
+from harness import BUILD, TOP, Json, Tools, godwit, in_order, main, short_temp_dir, wait_for
 from messages_ref import read_table, unpack
 
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
@@ -65,6 +65,8 @@ class Daemon:
     def __init__(self, run: str) -> None:
         self.run, self.queries, self.tools = run, 0, Tools(BUILD)
         self.frames: List[bytes] = []
+        policy = record("policy_state", {"policy": "p", "run": RUN, "newest": 7, "created_ns": time.time_ns()})
+        self.policies = [170, [policy], "", "", "", 0, 0, 0, "", b"", ""]
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.socket.bind(f"{run}/control.sock")
         self.socket.listen()
@@ -74,13 +76,12 @@ class Daemon:
         self.frames = [pack([168, [record("host_status", h) for h in hosts[i:i + 32]], i + 32 < len(hosts)]) for i in range(0, len(hosts), 32)]
 
     def serve(self) -> None:
-        policy = pack([170, [record("policy_state", {"policy": "p", "run": RUN, "newest": 7, "created_ns": time.time_ns()})]])
         while True:
             with self.socket.accept()[0] as tool, suppress(ConnectionError):
                 while (request := tool.recv(4096)) and self.frames:
                     query = unpack(request, 0)[0][0] == 167
                     self.queries += query
-                    for frame in self.frames if query else [policy]:
+                    for frame in self.frames if query else [pack(self.policies)]:
                         tool.send(frame)
 
     def says(self, status: int, *args: str) -> str:
@@ -218,7 +219,7 @@ def tables_that_are_missing_cut_or_from_a_later_release(d: Daemon) -> None:
     d.has(with_pool(hosts, [row("island-0", SERVES, "")], is_cut=1))
     assert states(0) == [("island-0", "serving", True, None), ("island-1", "serving", False, None)] and "too large" in d.says(0, "health")
     d.has([host(0, has_pool=True), host(1, island="island-0")])
-    assert states(0) == 2 * [("island-0", "serving", False, None)] and "older than 0.5.0" in d.says(0, "health")
+    assert states(0) == 2 * [("island-0", "serving", False, None)]
     d.has(with_pool([], [row(HOSTILE, SERVES, HOSTILE, reason=HOSTILE), b"\xff"]))
     assert "1 island: 1 serving" in d.says(0, "health")
 
@@ -305,11 +306,17 @@ def ten_thousand(d: Daemon) -> None:
     t.tool.kill()
 
 
+def an_outdated_daemon_is_refused(daemon: Daemon) -> None:
+    del daemon.policies[-2:]
+    done = godwit("health", "--run", daemon.run, ok=None)
+    assert done.returncode and "older than 0.5.0; upgrade" in done.stderr, done
+
+
 def test() -> None:
     with tempfile.TemporaryDirectory(dir=short_temp_dir()) as run:
         daemon = Daemon(run)
         in_order(sixty_four_islands, tables_that_are_missing_cut_or_from_a_later_release, an_engine_that_is_down_serves_no_version,
-                 only_a_new_island_is_starting, verdicts, watching, ten_thousand, given=daemon)
+                 only_a_new_island_is_starting, verdicts, watching, ten_thousand, an_outdated_daemon_is_refused, given=daemon)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,8 @@
  *                  [--release FILE] --identity HEX… --victim CURVE,CONTROL,BULK…
  *
  * Modes, several with commas between them: noise (any message with any fields), mangle (the
- * same in broken frames), newer (what only a later release may say), garbage (has all, sends
+ * same in broken frames), newer (what only a later release may say), outdated (greets as a release before 0.5.0),
+ * garbage (has all, sends
  * wrong bytes), silent (has all, sends nothing), refuse (has all, is always busy), flood (asks for everything all the time), forge (heads, manifests and
  * member records that it has no right to), replay (the head and the manifest in FILE, again and again), twin (another content for
  * the version whose manifest is in FILE, signed by the release key that it has stolen).
@@ -25,6 +26,7 @@
 #include "trust/manifest.h"
 #include "trust/signed.h"
 #include "wire/codec.h"
+#include "wire/follows.h"
 #include "tests/unit/support/sign.h"
 
 enum { VICTIMS_MAX = 4, POOL_MAX = 16, FILE_MAX = 64 * 1024, FRAME_BYTES = 512 * 1024 };
@@ -81,6 +83,7 @@ static void hello(struct victim *v)
 	struct gw_msg m = {.type = GW_MSG_link_hello};
 
 	m.u.link_hello.standing = 1;
+	m.u.link_hello.follows = is("outdated") ? gw_follows_filter("tiny-rl") : GW_FOLLOWS_ALL;
 	m.u.link_hello.incarnation = gw_clock_wall_ns() / 1000000000;
 	say(v, 0, &m);
 }

@@ -18,6 +18,7 @@ GROWTH_MAX = 96 << 20  # bytes of memory that a victim may take on: its budget f
 # What they do, and what their victims must say of them. Each is another member: who was named once is muted, or not asked again.
 ROUNDS: List[Tuple[str, List[str]]] = [
     ("newer", ["exceeds the limits of this release", "unknown to this release"]),
+    ("outdated", ["upgrade Godwit on that host"]),
     ("refuse", ["does not send the"]),
     ("flood", ["repeated or invalid messages"]),
     ("silent,replay,forge", ["does not send the", "failed verification"]),

@@ -74,7 +74,6 @@ static void report(struct gw_bytes b)
 	struct gw_wr w;
 
 	gw_adapter_report_unpack(&read, b);
-	gw_adapter_report_from_models(&read, b);
 	gw_wr_init(&w, GW_ADAPTER_REPORT_MAX);
 	gw_adapter_report_pack(&table, &w);
 	gw_adapter_report_unpack(&read, (struct gw_bytes){w.p, w.n});

@@ -9,23 +9,6 @@
 static struct asking now;
 static uint64_t began_ns;
 
-static int is_older(const void *machine)
-{
-	const struct gw_roster_entry *self = gw_roster_at(gw_mesh_roster(gw_node_mesh(machine)), GW_HOST_SELF);
-
-	return now.older && sim_identity_index(self->record->identity) % now.older == 0;
-}
-
-static void speak_older(struct gw_msg *m)
-{
-	const size_t known = offsetof(struct gw_r_host_status, release);
-
-	if (m->type == GW_MSG_status_request)
-		m->u.status_request.wanted.n = 0;
-	for (size_t i = 0; m->type == GW_MSG_status_reply && i < m->u.status_reply.hosts.n; i++)
-		memset((char *)&m->u.status_reply.hosts.v[i] + known, 0, sizeof(struct gw_r_host_status) - known);
-}
-
 static int is_health(const struct gw_action *a)
 {
 	return a->kind == GW_ACT_SEND && a->msg->type >= GW_MSG_status_request && a->msg->type <= GW_MSG_status_gather;
@@ -33,18 +16,11 @@ static int is_health(const struct gw_action *a)
 
 static int step(void *machine, const struct gw_event *ev, struct gw_actions *out)
 {
-	int err;
+	const int err = gw_node_step(machine, ev, out);
 
-	if (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_status_gather && is_older(machine))
-		return 0;
-	err = gw_node_step(machine, ev, out);
-	for (size_t i = 0; i < out->n; i++) {
-		if (!is_health(&out->v[i]))
-			continue;
-		out->v[i].bulk = 1;
-		if (is_older(machine))
-			speak_older(out->v[i].msg);
-	}
+	for (size_t i = 0; i < out->n; i++)
+		if (is_health(&out->v[i]))
+			out->v[i].bulk = 1;
 	return err;
 }
 

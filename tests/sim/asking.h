@@ -10,7 +10,6 @@
 struct asking {
 	int host;
 	struct gw_m_ctl_mesh question;
-	int older;	   /* one of so many hosts knows status_request alone, and no field after for_engines */
 	int gatherers_die; /* so many fail in silence, every second one after its first answer */
 	/* what came of it */
 	uint64_t took_ns;

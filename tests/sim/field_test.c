@@ -593,24 +593,6 @@ static void the_first_version_of_a_rare_policy_is_quick(uint64_t seed)
 	sim_free(s);
 }
 
-/* The same where all, or every third, are released daemons. An object has places for fewer hosts than have to be asked. */
-static void released_daemons_are_asked(uint64_t seed)
-{
-	struct sim *s = world(seed, "few of many released",
-			      (struct sim_config){.hosts = 300, .regions = 2, .followers = 10, .unannounced = seed % 2 ? 1 : 3});
-
-	for (uint64_t v = 0; v <= 5; v++) {
-		struct sim_object *o = publish(s, v, PIECES);
-
-		served_within(s, v < 4 ? 15 * SECOND : 4 * SECOND);
-		if (getenv("FIGURES"))
-			printf("version %llu: %.2f s\n", (unsigned long long)v, (double)(o->last_served_ns - o->published_ns) / 1e9);
-		crossed_at_most(s, o, 115);
-		sim_run(s, 5 * SECOND);
-	}
-	sim_free(s);
-}
-
 /* All regions hear of a version after one border, from the publisher; few more copies of a large manifest follow. */
 static void a_large_manifest_enters_a_region_a_few_times(uint64_t seed)
 {
@@ -663,7 +645,6 @@ int main(void)
 		{"few manifests", a_large_manifest_enters_a_region_a_few_times},
 		{"few follow", policies_that_few_follow_are_quick},
 		{"few of many", the_first_version_of_a_rare_policy_is_quick},
-		{"few of many released", released_daemons_are_asked},
 	};
 
 	return stories_main(stories, sizeof stories / sizeof *stories, 1);

@@ -119,15 +119,6 @@ static void each_side_of_a_cut_sees_its_own(uint64_t seed)
 	sim_free(s);
 }
 
-static void older_daemons_answer(uint64_t seed)
-{
-	struct sim *s = world(seed, "older", (struct sim_config){0});
-
-	for (int older = 2; older <= REGIONS; older++) /* the last: a whole region */
-		MUST(sim_ask(s, (struct asking){.host = 1, .older = older}).serving == HOSTS);
-	sim_free(s);
-}
-
 static void a_block_overtakes_its_manifest(struct sim *s, struct sim_host *h, uint64_t version)
 {
 	static const uint8_t data[100];
@@ -222,7 +213,6 @@ int main(void)
 		{"dead", the_dead_hide_nobody},
 		{"flood", a_flood_stops_no_query},
 		{"cut", each_side_of_a_cut_sees_its_own},
-		{"older", older_daemons_answer},
 		{"border bytes", ledgers_count_what_crossed},
 		{"links", links_are_given_back},
 		{"stalled", slow_is_not_stalled},

@@ -105,38 +105,11 @@ static void a_newcomer_takes_the_table_nearby(uint64_t seed)
 	sim_free(s);
 }
 
-static int is_older(const struct gw_roster *r, gw_host host)
-{
-	return sim_identity_index(gw_roster_at(r, host)->record->identity) % 3 == 0;
-}
-
-/* Every third host neither says nor reads the flags for sparing and answers. */
-static int step_as_older(void *machine, const struct gw_event *ev, struct gw_actions *out)
-{
-	const struct gw_roster *r = gw_mesh_roster(machine);
-	struct gw_event told = *ev;
-	struct gw_msg m;
-
-	if (ev->kind == GW_EV_MSG && (is_older(r, GW_HOST_SELF) || is_older(r, ev->host))) {
-		m = *ev->msg;
-		told.msg = &m;
-		if (m.type == GW_MSG_member_news)
-			m.u.member_news.answer = 0;
-		if (m.type == GW_MSG_neighbours)
-			m.u.neighbours.spare = 0;
-	}
-	return gw_mesh_step(machine, &told, out);
-}
-
-/* An autoscaler adds half as many again; in odd seeds among older daemons. */
+/* An autoscaler adds half as many again. */
 static void hundreds_join_at_once(uint64_t seed)
 {
-	struct sim_ops ops = sim_mesh_ops;
-	struct sim *s;
+	struct sim *s = large(seed, "hundreds join", (struct sim_config){.regions = 4, .late = LARGE / 2, .ops = &sim_mesh_ops});
 
-	if (seed % 2)
-		ops.step = step_as_older;
-	s = large(seed, "hundreds join", (struct sim_config){.regions = 4, .late = LARGE / 2, .ops = &ops});
 	for (int i = 0; i < LARGE / 2; i++) {
 		sim_join(s, LARGE + i, i % 3);
 		sim_run(s, 5 * MS);

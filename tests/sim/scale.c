@@ -464,7 +464,6 @@ static void health(void)
 	ask(s, "health.again", (struct asking){.host = 1});
 	ask(s, "health.undialable", (struct asking){.host = s->config.hosts - 1});
 	ask(s, "ledger", (struct asking){.host = 2, .question.last = GW_REPORT_LAST});
-	ask(s, "health.older", (struct asking){.host = 1, .older = 7});
 	ask(s, "health.dead_gatherers", (struct asking){.host = 3, .gatherers_die = 2});
 	for (int i = 50; i < s->config.hosts; i += 101)
 		if (s->hosts[i].running)

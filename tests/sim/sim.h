@@ -62,7 +62,6 @@ struct sim_config {
 	int followers;		     /* one of so many hosts of a region follows the policy; 0: all do */
 	int islanders;		     /* the first so many of region 1 are one island */
 	int newer;		     /* every second host speaks as a later release would */
-	int unannounced;	     /* every so many-th host, as the released daemon, drops what members say they follow */
 	int late;		     /* the last so many (before those) are started by the test, with sim_join */
 	double loss;		     /* share of messages that TCP has to send again */
 	double drop;		     /* share that vanishes at a full queue */

@@ -335,28 +335,6 @@ static void speak_newer(struct sim *s, const struct sim_host *h, struct sim_fram
 		send_newer(s, h, f->to);
 }
 
-static int is_released(const struct sim *s, int host)
-{
-	return s->config.unannounced && host / s->config.regions % s->config.unannounced == 0;
-}
-
-/* Removes the fields that the first release neither writes nor reads. */
-static void drop_new_fields(struct gw_msg *m)
-{
-	if (m->type == GW_MSG_have)
-		m->u.have.can_push = 0;
-	if (m->type == GW_MSG_have_ask)
-		m->u.have_ask.stripes = 0;
-	if (m->type == GW_MSG_subscribe)
-		m->u.subscribe.stripes = 0;
-	if (m->type == GW_MSG_link_hello)
-		m->u.link_hello.follows = 0;
-	for (size_t i = 0; m->type == GW_MSG_member_news && i < m->u.member_news.members.n; i++)
-		m->u.member_news.members.v[i].follows = 0;
-	for (size_t i = 0; m->type == GW_MSG_table_lines && i < m->u.table_lines.lines.n; i++)
-		m->u.table_lines.lines.v[i].follows = 0;
-}
-
 static void send_message(struct sim *s, struct sim_host *h, const struct gw_action *a)
 {
 	int to = sim_index(h, s, a->host), err;
@@ -371,8 +349,6 @@ static void send_message(struct sim *s, struct sim_host *h, const struct gw_acti
 	gw_wr_init(&w, 256 * 1024);
 	if (h->liar)
 		sim_liar_speaks(h, &m);
-	if (is_released(s, h->index) || is_released(s, to))
-		drop_new_fields(&m);
 	err = gw_msg_encode(&m, &w);
 	SIM_CHECK(s, h, !err, "a message of type %s does not encode: %s", gw_msg_name(a->msg->type), gw_err_text(err));
 	gw_wr_take(&w, &bytes, &n);

@@ -146,6 +146,11 @@ int control_next(struct control *c, enum gw_msg_type want, int timeout_ms, struc
 		return gw_diag_set(why, err, "cannot read the daemon's answer: %s", gw_err_text(err));
 	if (answer->type == GW_MSG_ctl_reply)
 		err = take_reply(&answer->u.ctl_reply, why);
+	/* Every supported daemon sends this field, even if it is empty. */
+	if (answer->type == GW_MSG_ctl_policy_states && !answer->u.ctl_policy_states.base_converting.p)
+		err = gw_diag_set(why, GW_EVERSION,
+				  "the daemon is older than " GW_OLDEST_RELEASE "; upgrade it with `godwit up`, or "
+				  "install the new package and restart its service");
 	if (!err && answer->type != want)
 		err = gw_diag_set(why, GW_EMALFORMED, "the daemon sent an unexpected type of answer");
 	return err;

@@ -43,7 +43,7 @@ struct client {
 
 struct demo {
 	const char *checkpoint, *socket, *listen, *opaque;
-	int silent; /* --no-files: like an older plugin, it does not send its start-up files */
+	int silent; /* --no-files: it does not send its start-up files */
 	uint32_t ranks, rank, held; /* of the engine; ours, or held = ranks for all */
 	int one_rank, in_process, keeps_kv_cache, digest_only;
 	enum demo_memory memory;

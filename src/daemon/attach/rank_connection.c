@@ -7,6 +7,7 @@
 #include "daemon/attach/inner.h"
 #include "daemon/attach/reader.h"
 #include "io/os/process/pidfd.h"
+#include "wire/codec.h"
 
 #define DECLARE_NS GW_ENGINE_STEP_NS
 #define NOTICE_NS 10000000000ull
@@ -163,6 +164,10 @@ static int take_hello(struct rank_connection *c, const struct gw_m_eng_hello *m,
 	}
 	if (err)
 		return err;
+	if (!m->converts_to.p) /* Every supported library sends this field, even if it is empty. */
+		return gw_diag_set(why, GW_EVERSION,
+				   "the engine's libgodwit is older than " GW_OLDEST_RELEASE
+				   "; upgrade Godwit in the engine's environment, and restart the engine");
 	/* The process is not watched earlier, because a notice must be read even if its sender has ended since. */
 	if (c->pidfd >= 0 && gw_loop_watch(c->engines->cfg.loop, c->pidfd, EPOLLIN, on_process_ended, c, &c->process))
 		c->process = NULL;

@@ -30,7 +30,6 @@ struct reader {
 	pthread_mutex_t turn;
 	int fd;
 	struct gw_shm room;
-	int needs_old_form; /* of requests to decode */
 	int lost; /* an answer did not come: the next one might be the one before */
 };
 
@@ -184,10 +183,10 @@ static int reader_read(void *dev, struct gw_dev_read *reads, size_t n, const str
 	return err;
 }
 
-/* Sends a request about tiles. Its answer does not overwrite it, unless it has the old form. */
-static int send_tiles(struct reader *r, struct gw_wr *batch, int is_old_form, struct gw_bytes *answer)
+/* Sends a request about tiles. Its answer does not overwrite it. */
+static int send_tiles(struct reader *r, struct gw_wr *batch, struct gw_bytes *answer)
 {
-	const size_t start = gw_remote_answer_start(batch->n, is_old_form);
+	const size_t start = gw_remote_answer_start(batch->n);
 	const int err = send_batch(r, batch);
 
 	if (err || batch->n < start)
@@ -206,14 +205,8 @@ static int reader_decode(void *dev, struct gw_dev_tile *tiles, uint32_t n,
 	int err;
 
 	(void)mem, (void)segments;
-	for (;; r->needs_old_form = 1) {
-		batch.n = 0;
-		gw_remote_ask_decode(&batch, tiles, n, r->needs_old_form);
-		err = send_tiles(r, &batch, r->needs_old_form, &answer);
-		if (err != GW_EINVAL || r->needs_old_form)
-			break;
-	}
-	r->needs_old_form &= err != GW_EINVAL; /* Then the form was not the reason. */
+	gw_remote_ask_decode(&batch, tiles, n);
+	err = send_tiles(r, &batch, &answer);
 	if (!err)
 		err = gw_remote_take_decode(answer.p, answer.n, tiles, n, out, changes);
 	pthread_mutex_unlock(&r->turn);
@@ -231,7 +224,7 @@ static int reader_keep(void *dev, const struct gw_dev_keeping *keeping, struct g
 
 	(void)mem, (void)segments;
 	gw_remote_ask_keep(&batch, keeping, tiles, n, out.grow != NULL);
-	err = send_tiles(r, &batch, 0, &answer);
+	err = send_tiles(r, &batch, &answer);
 	if (!err)
 		err = gw_remote_take_keep(answer.p, answer.n, keeping, tiles, n, out, changes);
 	pthread_mutex_unlock(&r->turn);

@@ -22,7 +22,6 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	c->route = route_of(c, h);
 	gated(c)->has_left = gated(c)->must_abort = 0;
 	gated(c)->cache_since = GW_WANT_ANY;
-	/* An older pool would pass on the bounds of a continued stream's last part as those of the whole. */
 	gated(c)->stamps_events = !c->is_of_pool || gw_http_find(h, "policy-stamp-events");
 	is_held = c->route == GW_ROUTE_VERSIONED || is_abort(c);
 	if (c->route == GW_ROUTE_INFO)

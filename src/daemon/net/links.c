@@ -20,6 +20,7 @@
 #include "trust/join.h"
 #include "trust/role.h"
 #include "wire/codec.h"
+#include "wire/follows.h"
 
 enum { FRAME_ARENA = 1 << 20, REPLY_MEMBERS = 32, ROOTS = 8, MALFORMED_MAX = 3, BACK_A_TURN = 512 };
 enum { DIRECT_THREADS_MAX = 32 }; /* A reader takes in about 0.4 GB/s, so these keep up with 100 Gb/s. */
@@ -36,6 +37,8 @@ struct peer {
 	int is_relay;
 	unsigned malformed;	/* messages, since it was last muted */
 	uint64_t muted_until_ns;
+	bool is_outdated;
+	uint32_t instance; /* as in its last link_hello */
 };
 
 struct gw_links {
@@ -153,6 +156,20 @@ static void malformed(struct gw_links *l, const uint8_t key[GW_NET_KEY], struct 
 	warn(l, key, GW_LOGGED(message_flood), gw_err_text(err));
 }
 
+/* A daemon whose hello lacks the mark of supported releases is ignored until another daemon runs on its host. */
+static void note_release(struct gw_links *l, const uint8_t key[GW_NET_KEY], struct peer *p, const struct gw_msg *m)
+{
+	if (m->type == GW_MSG_link_hello) {
+		p->instance = m->u.link_hello.instance;
+		p->is_outdated = !gw_follows_includes(m->u.link_hello.follows, gw_follows_filter(GW_FOLLOWS_MARK));
+		if (p->is_outdated)
+			warn(l, key, GW_LOGGED(member_outdated),
+			     "it is older than " GW_OLDEST_RELEASE "; upgrade Godwit on that host");
+	} else if (m->type == GW_MSG_ping || m->type == GW_MSG_ack) {
+		p->is_outdated &= p->instance == (m->type == GW_MSG_ping ? m->u.ping.instance : m->u.ack.instance);
+	}
+}
+
 static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const uint8_t *p, size_t n)
 {
 	struct gw_links *l = ctx;
@@ -166,6 +183,12 @@ static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel c
 	if (ev.host == GW_HOST_NONE || peer->muted_until_ns > gw_loop_now_ns(l->env->loop))
 		return;
 	err = gw_msg_decode(p, n, &l->arena, &m);
+	if (!err)
+		note_release(l, key, peer, &m);
+	if (peer->is_outdated) {
+		gw_arena_reset(&l->arena);
+		return;
+	}
 	if (!err && !may_exchange(l, peer, m.type))
 		warn(l, key, GW_LOGGED(message_forbidden), gw_msg_name(m.type));
 	else if (!err)

@@ -314,23 +314,6 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 	return p->client->begun || !gw_island_pool_of(p->client)->settings.retries_max ? r->content.n : 0;
 }
 
-/* A gate of release 0.2.0 or earlier passes on whatever its engine answers to a handover, and does not say when that
- * begins. Returns 1 if the reply has been dropped for that reason. */
-static int drop_doubtful_reply(struct gw_pool_request *p)
-{
-	const struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
-
-	if (!island->is_leaving || island->reports_aborts || p->reply.status != 200 ||
-	    !gw_front_may_hide_abort(p->client))
-		return 0;
-	if (may_repeat(p, GW_ATTEMPT_FAILED))
-		move(p);
-	else
-		gw_attempt_fail(p, "the request's island is stopping, and may have cut the reply short; send it again",
-				NULL);
-	return 1;
-}
-
 /* An aborted reply that is too large to hold must run again. Its finish reason comes before its routed experts. */
 static int is_large_handover(const struct gw_pool_request *p)
 {
@@ -493,8 +476,7 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		return;
 	}
 	judge(p);
-	if (!drop_doubtful_reply(p))
-		gw_pool_job_start(&p->job, p, &task, gw_continuation_prepare(p, is_handed_over(p)));
+	gw_pool_job_start(&p->job, p, &task, gw_continuation_prepare(p, is_handed_over(p)));
 }
 
 static void on_followed(struct gw_pool_request *p)

@@ -93,12 +93,6 @@ static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
 	return l->link.set->cfg.hooks.thread;
 }
 
-static void note_change(struct gw_pool_island *l)
-{
-	gw_routing_note_adapters(pool_at(l)->routing);
-	pool_at(l)->islands_changed = 1;
-}
-
 void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
 	const uint64_t digest = s->adapters.n ? gw_siphash13(0, 0, s->adapters.p, s->adapters.n) : 0;
@@ -106,49 +100,10 @@ void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_poo
 	if (l->target.kind != GW_KIND_GENERIC) /* Such a gate loads none, so its user may have. */
 		l->target.listed_adapters = &pool_at(l)->adapters[l->link.precision];
 	l->target.first_adapters = &pool_at(l)->adapters[0];
-	l->adapters.are_reported = l->target.shortens_adapter_names = s->reports_adapters;
-	if (!s->reports_adapters || digest == l->adapters.digest)
+	if (digest == l->adapters_digest)
 		return;
-	l->adapters.digest = digest;
+	l->adapters_digest = digest;
 	gw_adapter_report_unpack(&l->target.adapters, s->adapters);
-	note_change(l);
-}
-
-static void on_polled(struct gw_pool_island *l, unsigned status)
-{
-	const struct gw_bytes reply = {l->adapters.probe.reply.p, l->adapters.probe.reply.n};
-	struct gw_wr body;
-
-	gw_wr_init(&body, reply.n);
-	if (status == 200 && !l->is_lost && gw_front_reply_read(&pool_at(l)->front.head, reply, &body, &status)) {
-		gw_adapter_report_from_models(&l->adapters.polled, (struct gw_bytes){body.p, body.n});
-		l->adapters.is_polled = 1;
-	}
-	gw_wr_free(&body);
-}
-
-/* A gate before release 0.5.0 reports nothing, so the pool asks its engine. The answer counts only from the next tick,
- * because the engine lists an adapter a moment before the gate stops selecting the previous one. */
-void gw_pool_poll_adapters(struct gw_pool_island *l)
-{
-	static const struct gw_engine_control_ask ask = {"GET", "/v1/models", ""};
-	const struct gw_target *t = &l->target;
-
-	if (l->adapters.are_reported || !t->listed_adapters || !t->listed_adapters->n)
-		return;
-	if (l->adapters.is_polled || !t->rules.takes_requests) {
-		gw_adapter_report_free(&l->target.adapters);
-		l->target.adapters = l->adapters.polled;
-		l->adapters.polled = (struct gw_adapter_report){0};
-		l->adapters.is_polled = 0;
-		note_change(l);
-	}
-	if (t->rules.takes_requests && !l->adapters.probe.stream)
-		gw_pool_send_probe(l, &l->adapters.probe, &ask, on_polled);
-}
-
-void gw_pool_forget_adapters(struct gw_pool_island *l)
-{
-	gw_adapter_report_free(&l->target.adapters);
-	gw_adapter_report_free(&l->adapters.polled);
+	gw_routing_note_adapters(pool_at(l)->routing);
+	pool_at(l)->islands_changed = 1;
 }

@@ -38,30 +38,21 @@ struct gw_pool_doubt {
 	uint64_t crash; /* its number, once it is certain */
 };
 
-/* Of pool_adapters.c: how the pool learns a gate's adapters. */
-struct gw_pool_gate_adapters {
-	int are_reported;
-	uint64_t digest; /* of its last report */
-	struct gw_pool_probe probe;
-	struct gw_adapter_report polled;
-	int is_polled;
-};
-
 /* One gate of an island. */
 struct gw_pool_island {
 	struct gw_tunnel_link link;
 	struct gw_target target;
 	struct gw_fleet_gate member;
 	int is_target, is_lost;
-	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
-	int keeps_kv_cache, reports_aborts;	 /* as in pool_state */
+	int is_leaving;	    /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
+	int keeps_kv_cache; /* as in pool_state */
 	struct gw_engine_load load, polled_load; /* as its gate sends it, and as SGLang answers `load_probe` */
 	struct gw_pool_probe load_probe;
 	uint64_t heard_ns; /* when its last state came */
 	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
 	struct gw_stall unused;
 	uint64_t least_lag, unused_floor, unused_turn;
-	struct gw_pool_gate_adapters adapters;
+	uint64_t adapters_digest; /* of its last report */
 	/* Of pool_body.c: */
 	int has_unsent;
 	/* Of pool_crashes.c: */
@@ -264,8 +255,6 @@ void gw_pool_take_adapter_news(struct gw_island_pool *pool);
 void gw_pool_confirm_adapter(struct gw_island_pool *pool, const char *name, uint64_t version);
 void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s);
 /* To be called once a second. */
-void gw_pool_poll_adapters(struct gw_pool_island *l);
-void gw_pool_forget_adapters(struct gw_pool_island *l);
 
 /* pool_step_watch.c */
 /* The islands or the newest version have changed. */

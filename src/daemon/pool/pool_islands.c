@@ -5,6 +5,7 @@
 #include "base/map.h"
 #include "daemon/pool/pool_request.h"
 #include "io/os/threads/thread.h"
+#include "wire/codec.h"
 
 #define UNUSED_LASTS_NS 3000000000ull /* a few ticks */
 
@@ -62,20 +63,15 @@ static void measure(struct gw_pool_island *l)
 
 static void take_membership(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
-	static const uint8_t no_run[16];
 	struct gw_m_island_hold hold = {
 		.serial = s->hold_serial, .version = s->hold_version, .left_ns = s->hold_left_ns};
 	struct gw_fleet_gate *g = &l->member;
 	const int is_ending = s->leaving && !s->is_planned;
-	const uint8_t *run = s->hold_run;
 
-	if (!memcmp(run, no_run, sizeof no_run)) /* The gate of an earlier release holds only the newest run. */
-		run = s->any_newest ? s->newest_run : s->run;
-	memcpy(hold.run, run, sizeof hold.run);
+	memcpy(hold.run, s->hold_run, sizeof hold.run);
 	pool_at(l)->islands_changed |=
 		is_ending != g->is_ending || hold.serial != g->hold.serial || !hold.left_ns != !g->hold.left_ns;
 	g->is_ending = is_ending;
-	g->can_hold = s->can_hold;
 	g->hold = hold;
 }
 
@@ -128,7 +124,6 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	l->target.record.patience_ns = s->patience_ns;
 	l->heard_ns = gw_loop_now_ns(pool->front.loop);
 	l->keeps_kv_cache = s->keeps_kv_cache;
-	l->reports_aborts = s->reports_aborts;
 	memcpy(r.run, s->run, sizeof r.run);
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
@@ -158,6 +153,8 @@ static const char *on_message(void *ctx, const struct gw_msg *m)
 
 	if (m->type != GW_MSG_pool_state)
 		return NULL;
+	if (!m->u.pool_state.reports_adapters)
+		return "its daemon is older than " GW_OLDEST_RELEASE "; upgrade Godwit on that island";
 	wrong = gw_tunnel_link_greeted(ctx, policy_of(ctx), m->u.pool_state.policy);
 	return wrong ? wrong : take_state(ctx, &m->u.pool_state);
 }
@@ -223,7 +220,6 @@ static void on_tick(void *ctx, unsigned silent_s)
 	if (l->doubt.present && r.takes_requests && !l->crash_check.stream)
 		gw_pool_check_engine(l);
 	judge_use(pool, l);
-	gw_pool_poll_adapters(l);
 	if (l->is_target)
 		measure(l);
 	for (struct gw_routed *q = l->target.sent.first; q; q = q->next) {
@@ -254,7 +250,7 @@ static void on_lost(void *ctx)
 		gw_fleet_disconnect(&pool_at(l)->fleet, &l->member, gw_loop_now_ns(pool_at(l)->front.loop));
 		gw_routing_remove(pool_at(l)->routing, &l->target);
 	}
-	gw_pool_forget_adapters(l);
+	gw_adapter_report_free(&l->target.adapters);
 	pool_at(l)->islands_changed = 1;
 }
 

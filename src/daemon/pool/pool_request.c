@@ -221,7 +221,7 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 	return 0;
 }
 
-/* These are headers of their own, because older gates refuse an unknown part of a version constraint. */
+/* These headers tell a gate what only a pool may ask of it. */
 static int add_gate_headers(struct gw_front_client *c)
 {
 	static const char stamp_events[] = "Policy-Stamp-Events: 1\r\n";

@@ -30,8 +30,8 @@ static void charge_offer(struct gw_tunnel *t)
 }
 
 /* A tunnel offers its share of the memory for received chunks, as far as the others have given it back. It makes one
- * offer at a time, and counts the larger of the old and the new one until the other side has confirmed. Release 0.2.0
- * would never confirm, so the offer stays 0 until the other side has sent limits too. */
+ * offer at a time, and counts the larger of the old and the new one until the other side has confirmed. The offer
+ * stays 0 until the other side has sent limits too, so that a silent one keeps no memory from the others. */
 void gw_tunnel_say_limits(struct gw_tunnel *t, int is_first)
 {
 	const uint64_t available = t->shared->memory_bytes / 2 - t->shared->cache_bytes + t->offer;

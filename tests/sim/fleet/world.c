@@ -143,7 +143,6 @@ static void tell_state(struct island *is, int is_loaded)
 		is->is_connected = 1;
 	}
 	is->gate.is_ending = is->job == GW_FLEET_JOB_ENDING;
-	is->gate.can_hold = 1;
 	is->gate.hold = is->hold;
 	gw_routing_update(w.routing, &is->target, &rules);
 	gw_routing_tick(w.routing, &is->target, &(struct gw_engine_load){0});

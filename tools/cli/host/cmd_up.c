@@ -627,8 +627,7 @@ static void print_trainer(const struct host *h, const char *token, json_t *relay
 		(void)printf("\nOther hosts must be able to reach %s, which must lead to %s here.\n",
 			     h->cfg.network_shared_any, h->cfg.network_shared);
 	else if (h->cfg.network_shared_any[0])
-		(void)printf("\nOther hosts must be able to reach %s. Older releases also need the ports %u and %u.\n",
-			     h->cfg.network_shared_any, port_of(h->cfg.network_control), port_of(h->cfg.network_bulk));
+		(void)printf("\nOther hosts must be able to reach %s.\n", h->cfg.network_shared_any);
 	else
 		(void)printf("\nOther hosts must be able to reach %s at the TCP ports %u, %u and %u.\n",
 			     host_of(name, h->cfg.network_control_region), port_of(h->cfg.network_control),

@@ -21,7 +21,7 @@ static void disconnect(struct first_load *l)
 	l->is_connected = l->is_asking = l->is_loading = 0;
 }
 
-/* Returns whether the daemon has got it. A released daemon has no such socket. */
+/* Returns whether the daemon has got it. */
 static int send_wish(struct first_load *l, enum gw_stream_wish wish)
 {
 	const struct gw_msg request = {.type = GW_MSG_stream_want, .u.stream_want.wish = (uint8_t)wish};

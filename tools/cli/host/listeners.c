@@ -64,8 +64,8 @@ static int needs_ipv6(const char *host)
 	return fd >= 0 && !close(fd);
 }
 
-/* A loopback address is also the only one that the host listens at. With three ports, which released hosts need, the
- * one that they dial first is also the shared port. */
+/* A loopback address is also the only one that the host listens at. With three ports, the
+ * one that a new host dials first is also the shared port. */
 static int set_addresses(struct host *h, const struct outside *out, const struct inside *in)
 {
 	const char *local = !strcmp(out->host, "localhost") ? "127.0.0.1" : out->host;

@@ -78,7 +78,7 @@ static int append_kit(struct host *h, const char *address, struct gw_wr *text)
 	uint8_t *bytes[GW_RELAY_KIT_PARTS] = {0};
 	struct gw_relay_kit kit = {0};
 	struct gw_root root;
-	int err = record_pinned_root(h->a, h->keys, &root);
+	int err = record_newest_root(h->a, h->keys, &root);
 
 	(void)snprintf(name, sizeof name, "root.v%llu", err ? 0 : (unsigned long long)root.version);
 	(void)file_of(paths[GW_RELAY_KIT_KEY], h, address, "key");

@@ -85,7 +85,7 @@ static int stops_host(const struct serve *s)
 				  !s->cfg.network_relay && !strchr(s->cfg.gate_listen, ',')));
 }
 
-/* `pid` has been asked to stop, but a daemon that is older, or was being started again, has not heard that. */
+/* `pid` has been asked to stop, but a daemon that was being started again has not heard that. */
 static void await_host_end(struct serve *s, pid_t pid)
 {
 	struct args quiet = {.fs = s->a->fs, .quiet = 1};
@@ -154,15 +154,14 @@ static void pause_and_observe(struct supervisor *v, int ms)
 
 /* --- The checkpoint --- */
 
-/* An engine loads the base while the daemon is still checking it. An older daemon says nothing about its base. */
+/* An engine loads the base while the daemon is still checking it. */
 static const char *checkpoint_of(const struct supervisor *v)
 {
 	const struct base_status *base = &v->now.base;
-	const char *other = base->is_reported || !v->now.has_answered ? base->path : v->s->cfg.serve_checkpoint;
 
 	if (v->load.stream[0])
 		return v->load.stream;
-	return access(v->current, F_OK) && other[0] && !base->disk_refusal[0] ? other : v->current;
+	return access(v->current, F_OK) && base->path[0] && !base->disk_refusal[0] ? base->path : v->current;
 }
 
 static int is_missing(const char *path)

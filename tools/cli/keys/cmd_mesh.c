@@ -360,7 +360,7 @@ static int make_token(struct args *a, const struct gw_key *host)
 		err = members_admission_key(a, &root, &admission);
 	if (err)
 		return err;
-	err = record_pinned_root(a, arg_value(a, "dir"), &root);
+	err = record_newest_root(a, arg_value(a, "dir"), &root);
 	t.root = root.id;
 	t.root_version = root.version;
 	if (!err)

@@ -1,7 +1,5 @@
 #include "tools/cli/keys/records.h"
 
-#include <dirent.h>
-#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -156,40 +154,6 @@ int record_newest_root(struct args *a, const char *dir, struct gw_root *root)
 		}
 	}
 	free(before);
-	return err;
-}
-
-/* `godwit up --via` keeps their keys beside the key directory. */
-static int has_relays(const char *dir)
-{
-	const struct dirent *e = NULL;
-	char path[4096];
-	DIR *above;
-
-	(void)snprintf(path, sizeof path, "%s/..", dir);
-	above = opendir(path);
-	if (!above)
-		return 0;
-	while ((e = readdir(above)) && fnmatch("relay-*.key", e->d_name, 0))
-		;
-	(void)closedir(above);
-	return e != NULL;
-}
-
-int record_pinned_root(struct args *a, const char *dir, struct gw_root *root)
-{
-	enum { SKIPPED_MAX = 4 }; /* A new host gets eight records at once. */
-	struct gw_root before;
-	int err = record_newest_root(a, dir, root);
-
-	if (has_relays(dir)) /* A new relay admits hosts while it knows only the pinned record. */
-		return err;
-	for (int i = 0; !err && i < SKIPPED_MAX && root->version > 1; i++) {
-		err = open_root(a, dir, (unsigned)root->version - 1, NULL, &before);
-		if (err || before.created_ns != root->created_ns)
-			break;
-		*root = before;
-	}
 	return err;
 }
 

@@ -24,9 +24,6 @@ int record_write_key(struct args *a, const char *path, const struct gw_key *k);
 
 /* The newest root of a mesh folder: root.v1, then root.v2, … as far as they go, each verified by the one before. */
 int record_newest_root(struct args *a, const char *dir, struct gw_root *root);
-/* The root that a token pins. It is the newest, except for recent ones that only declare precisions: without those, a
- * released `godwit up --join` sees one policy, and takes it. */
-int record_pinned_root(struct args *a, const char *dir, struct gw_root *root);
 /* Signs `next` with the root keys in that directory, and writes it to `path` (cmd_rotate.c). */
 int record_sign_root(struct args *a, const char *dir, const struct gw_root *old, struct gw_root *next, const char *path);
 

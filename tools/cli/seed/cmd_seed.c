@@ -229,9 +229,7 @@ int seed_recognise(struct args *a, const char *folder, const struct gw_m_ctl_pub
 	}
 	free(path);
 	free(mirror_path);
-	if (err == GW_EUNKNOWN) /* An older daemon remembers no directories. */
-		a->why.text[0] = 0;
-	return err == GW_EUNKNOWN ? 0 : err;
+	return err;
 }
 
 static int run_publish(struct args *a)

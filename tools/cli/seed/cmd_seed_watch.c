@@ -254,7 +254,7 @@ static void say_not_remembered(const struct known *k, const char *what)
 		      k->name, what, (unsigned long long)k->version);
 }
 
-/* Another program or an older daemon may have published the newest step, or the daemon crashed before it remembered it. */
+/* Another program may have published the newest step, or the daemon crashed before it remembered it. */
 static int needs_comparing(const struct watch *w, const struct known *k)
 {
 	return k->match == GW_SOURCE_UNKNOWN && k->version == w->newest && !k->was_compared && !w->how.adapter.n &&

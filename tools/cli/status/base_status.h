@@ -1,4 +1,4 @@
-/* What a daemon says about its base and its disk space (proto/STORE.md). An older daemon leaves all of it empty. */
+/* What a daemon says about its base and its disk space (proto/STORE.md). */
 #ifndef GW_TOOLS_BASE_STATUS_H
 #define GW_TOOLS_BASE_STATUS_H
 

@@ -151,7 +151,7 @@ static json_t *progress_json(const struct gw_r_host_status *h)
 			 json_u64(rate), "left_s", rate && done < total ? json_u64(gw_div_up(total - done, rate)) : json_null());
 }
 
-/* What this host tells `godwit health`, for each policy; an older daemon does not say. */
+/* What this host tells `godwit health`, for each policy; a standalone daemon does not say. */
 static int ask_health(struct control *c, struct args *a, json_t *doc)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_host}, r;

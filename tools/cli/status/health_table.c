@@ -79,9 +79,6 @@ static void say_pools(struct sheet *s, const json_t *doc)
 		if (doc_pool(w.host, text))
 			sheet_say(s, doc_int(pool, "ready_islands") ? INK_PLAIN : INK_NOTE, 0, "pool on %s: %s",
 				  doc_text(w.host, "name"), text);
-		if (json_is_object(pool) && !doc_text(json_object_get(doc, "fleet"), "pool")[0])
-			sheet_say(s, INK_NOTE, 2,
-				  "its table of islands cannot pass a daemon older than 0.5.0, so hosts speak for themselves");
 		if (demand)
 			sheet_say(s, INK_PLAIN, 2, "islands wanted: %lld, because %s", doc_int(demand, "islands"),
 				  doc_text(demand, "reason"));

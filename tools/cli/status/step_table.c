@@ -104,8 +104,7 @@ void step_table(struct sheet *s, const json_t *doc)
 		return;
 	}
 	if (!json_array_size(steps)) {
-		sheet_say(s, INK_PLAIN, 0,
-			  "no step records; the trainer's host did not answer, or its release is before 0.5.0");
+		sheet_say(s, INK_PLAIN, 0, "no step records, because the trainer's host has none or did not answer");
 		return;
 	}
 	sheet_say(s, INK_PLAIN, 0, "policy %s, run %s%s%.8s%s; times are in seconds", doc_text(doc, "policy"), name,

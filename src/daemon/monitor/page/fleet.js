@@ -45,12 +45,11 @@ const ISLAND_COLUMNS = [
   ["Queue", "number wide", i => amount(i.queue), "queue"],
 ];
 
-function describePool({name, pool, demand}, hasTable) {
+function describePool({name, pool, demand}) {
   return html("p", {class: "soft"},
     `The pool on ${name}${pool.paused ? " is paused, and" : ""} has ${count(pool.ready_islands)} of ${plural(pool.islands, "island")} ` +
     `ready, ${plural(pool.in_flight, "request")} in flight and ${count(pool.waiting)} waiting.`,
-    demand && ` It wants ${plural(demand.islands, "island")}, because ${demand.reason}.`,
-    !hasTable && " Its table of islands cannot pass a daemon older than 0.5.0, so hosts speak for themselves.");
+    demand && ` It wants ${plural(demand.islands, "island")}, because ${demand.reason}.`);
 }
 
 function drawFleet() {
@@ -58,7 +57,7 @@ function drawFleet() {
   const columns = ISLAND_COLUMNS.filter(([, , , member]) => !member || rows.some(i => i[member] != null));
   const click = () => { showsAllIslands = !showsAllIslands; drawFleet(); $("all-islands").focus({preventScroll: true}); };
   const note = i => [spoken(i.trouble), i.reason].filter(words => words).join(": ");
-  show("pools", state.hosts.filter(h => h.pool).slice(0, ROWS).map(h => describePool(h, fleet.pool)),
+  show("pools", state.hosts.filter(h => h.pool).slice(0, ROWS).map(describePool),
     fleet.partial && soft("The pool's table is too large to send, so some islands lack its figures."));
   show("islands", rows.length ? table(columns, rows.slice(0, ISLANDS_MAX), note) : soft("There are no islands."),
     omitted > 0 && soft(`health.json has ${plural(omitted, "more island")}.`),

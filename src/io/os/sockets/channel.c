@@ -64,7 +64,7 @@ static void hash_spelling(uint8_t out[KEY], const char *begin, const char *text,
 	gw_wipe(&h, sizeof h);
 }
 
-/* Trimming the file on both sides would lock out the ranks and daemons of earlier releases, which hash every byte. */
+/* Trimming the file on both sides would lock out the ranks of release 0.5.0, which hash every byte. */
 static void add_spellings(struct gw_channel_secret *s, const char *file, size_t bytes)
 {
 	static const char *const begins[] = {"", "\xef\xbb\xbf"}, *const eols[] = {"\n", "\r\n"};

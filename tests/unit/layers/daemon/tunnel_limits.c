@@ -191,8 +191,8 @@ START_TEST(a_tunnel_gets_memory_only_when_the_others_have_given_it_back)
 }
 END_TEST
 
-/* The released side comes when all of the memory is free, and never sends limits. */
-START_TEST(a_released_side_keeps_no_memory_from_the_others)
+/* The silent side comes when all of the memory is free, and never sends limits. */
+START_TEST(a_silent_side_keeps_no_memory_from_the_others)
 {
 	ck_assert(!close(peers[0].fd));
 	turn();
@@ -276,7 +276,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 30);
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_add_test(t, a_tunnel_gets_memory_only_when_the_others_have_given_it_back);
-	tcase_add_test(t, a_released_side_keeps_no_memory_from_the_others);
+	tcase_add_test(t, a_silent_side_keeps_no_memory_from_the_others);
 	tcase_add_loop_test(t, a_side_that_takes_more_memory_than_was_offered_is_dropped, 0, 2);
 	tcase_add_test(t, a_record_may_not_expand_without_bound);
 	tcase_add_test(t, a_window_counts_expanded_bytes);

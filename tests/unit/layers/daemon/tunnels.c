@@ -261,7 +261,7 @@ START_TEST(a_host_without_that_pool_is_asked_once_in_each_incarnation)
 }
 END_TEST
 
-/* An older daemon's bulk socket has no routing id. */
+/* This bulk socket has no routing id. */
 START_TEST(a_host_that_does_not_offer_tunnels_is_sent_nothing)
 {
 	void *older;

@@ -78,7 +78,7 @@ START_TEST(late_messages_from_before_a_restart_prove_nothing)
 }
 END_TEST
 
-START_TEST(an_older_daemon_is_sent_no_checks)
+START_TEST(a_hello_without_an_instance_starts_no_checks)
 {
 	struct bench b;
 
@@ -161,7 +161,7 @@ TCase *mesh_clones_case(void)
 
 	tcase_add_test(t, two_that_answer_in_turn_are_reported_until_one_stops);
 	tcase_add_test(t, late_messages_from_before_a_restart_prove_nothing);
-	tcase_add_test(t, an_older_daemon_is_sent_no_checks);
+	tcase_add_test(t, a_hello_without_an_instance_starts_no_checks);
 	tcase_add_test(t, a_report_is_passed_on_once_and_ends_the_bidding);
 	tcase_add_test(t, a_join_address_is_asked_until_its_host_is_heard);
 	tcase_add_test(t, a_minority_keeps_asking_after_its_start);

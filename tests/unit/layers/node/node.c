@@ -309,9 +309,9 @@ START_TEST(the_asker_counts_and_names_who_is_missing)
 	while (!(h = health(&b))) {
 		ck_assert_uint_lt(b.now, 5 * SECOND);
 		tick(&b, SECOND / 20);
-		waves += sent(&b, 3, GW_MSG_status_request) != NULL;
+		waves += sent(&b, 3, GW_MSG_status_gather) != NULL;
 	}
-	ck_assert_int_eq(waves, 1); /* the missing were asked once more */
+	ck_assert_int_eq(waves, 2); /* the missing were asked twice more */
 	ck_assert_uint_eq(b.now, SECOND + GW_NODE_HEALTH_WAIT);
 	ck_assert_mem_eq(h->msg->u.status_reply.hosts.v[1].name.p, "name", 4); /* as it is signed */
 	ck_assert_uint_eq(h->key, 42);

@@ -20,17 +20,12 @@ static void publish(uint64_t version, uint8_t id)
 
 static enum gw_adapter_verdict judge(const char *request, const char *label)
 {
-	struct gw_adapter_report report = {0};
-	enum gw_adapter_verdict verdict;
+	struct gw_adapter_entry entry = {.standing = GW_ADAPTER_SERVED};
 	struct gw_adapter_name wanted;
-	char json[256];
 
-	(void)snprintf(json, sizeof json, "{\"data\": [{\"id\": \"base\"}, {\"root\": null, \"id\": \"%s\"}]}", label);
-	gw_adapter_report_from_models(&report, (struct gw_bytes){(const uint8_t *)json, strlen(json)});
-	ck_assert(report.n == 1 && gw_adapter_name_parse(&wanted, request, strlen(request)));
-	verdict = gw_adapter_list_judge(&list, &report, &wanted, 0, NULL);
-	gw_adapter_report_free(&report);
-	return verdict;
+	ck_assert(gw_adapter_name_parse(&entry.is, label, strlen(label)));
+	ck_assert(gw_adapter_name_parse(&wanted, request, strlen(request)));
+	return gw_adapter_list_judge(&list, &(struct gw_adapter_report){&entry, 1}, &wanted, 0, NULL);
 }
 
 START_TEST(an_earlier_version_stands_in_until_a_wait_returns)

@@ -124,7 +124,7 @@ START_TEST(phases_are_stored_and_sent_for_one_version)
 	ck_assert_uint_eq(sent(&back, 1, 1).phases[GW_PHASE_ENCODING].began_ns, 0);
 	ck_assert_uint_eq(sent(&back, 0, 0).phases[GW_PHASE_ENCODING].began_ns, 0);
 	ck_assert_uint_eq(sent(&back, 0, 0).handed_ns, 2000);
-	ck_assert_uint_eq(sent(&back, 0, 1).handed_ns, 0); /* This is what an older daemon sends. */
+	ck_assert_uint_eq(sent(&back, 0, 1).handed_ns, 0);
 	gw_ledger_free(&back);
 	gw_ledger_free(&l);
 	gw_wr_free(&w);
@@ -258,7 +258,7 @@ static json_t *host_document(const struct gw_r_host_status *h)
 	return doc;
 }
 
-START_TEST(what_an_older_daemon_does_not_count_is_null)
+START_TEST(what_a_host_does_not_count_is_null)
 {
 	struct gw_r_host_status h = {.state = GW_HOST_SERVING, .release = gw_text_of("0.1.0"), .trouble = GW_TROUBLE_RELOADS};
 	json_t *doc = host_document(&h);
@@ -306,10 +306,6 @@ static const struct {
 	{{.publishes = 1}, {.state = GW_HOST_SERVING, .for_engines = 1}, 1},
 	{{.publishes = 1}, {.identity = {1}}, 0}, /* Its second record has not arrived. */
 	{{.state = GW_HOST_UNREACHABLE}, {.identity = {1}}, 0},
-	/* These are older daemons. */
-	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_SEEDING}, 0},
-	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_IDLE}, 1},
-	{{.state = GW_HOST_SEEDING}, {.state = GW_HOST_SERVING, .for_engines = 1}, 0},
 };
 
 START_TEST(a_precision_is_dropped_only_on_proof)
@@ -397,7 +393,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
 	tcase_add_loop_test(t, a_liar_neither_hides_nor_moves_versions, 0, sizeof lies / sizeof *lies);
-	tcase_add_test(t, what_an_older_daemon_does_not_count_is_null);
+	tcase_add_test(t, what_a_host_does_not_count_is_null);
 	tcase_add_test(t, a_pool_is_shown_only_for_its_policy);
 	tcase_add_loop_test(t, a_precision_is_dropped_only_on_proof, 0, sizeof trainers / sizeof *trainers);
 	tcase_add_test(t, a_host_that_serves_a_further_precision_keeps_its_pool_and_its_run);

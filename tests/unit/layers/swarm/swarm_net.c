@@ -108,12 +108,6 @@ static void send_msg(struct net *n, int from, const struct gw_action *a)
 	if (!n->hosts[from].linked[to])
 		return;
 	count_request(n, from, to, &msg);
-	if (msg.type == GW_MSG_have && n->hosts[from].released)
-		msg.u.have.can_push = 0;
-	if (msg.type == GW_MSG_have_ask && n->hosts[to].released)
-		msg.u.have_ask.stripes = 0;
-	if (msg.type == GW_MSG_subscribe && n->hosts[to].released)
-		return;
 	if (msg.type == GW_MSG_piece_get && n->hosts[to].mute)
 		return;
 	if (msg.type == GW_MSG_have && msg.u.have.bits.n) {

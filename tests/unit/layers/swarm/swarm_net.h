@@ -43,7 +43,6 @@ struct net_host {
 	int region;
 	uint32_t roles;
 	int alive, mute, liar; /* mute: takes requests and sends nothing; liar: sends wrong bytes */
-	int released;	       /* It neither offers nor honours subscriptions. */
 	uint8_t linked[NET_HOSTS + 1], held[NET_HOSTS + 1]; /* held: it wants the link kept that is there */
 	struct net_store store[NET_OBJECTS];
 	uint64_t uplink_free_ns, uplink_bytes_per_s; /* 0: as all others */

@@ -208,41 +208,6 @@ START_TEST(early_blocks_are_bounded_and_expire)
 }
 END_TEST
 
-START_TEST(a_released_parent_is_asked_by_requests)
-{
-	add_two_regions(0);
-	net.hosts[PARENT].released = 1;
-	share_first_version(100, 0);
-	net_want_all(&net, STEP);
-	ck_assert(net_run(&net, STEP, net.now + NET_S));
-	ck_assert_uint_eq(net.hosts[CHILD].asked_far_bytes, net_payload(&net, STEP));
-	ck_assert_uint_eq(net.hosts[CHILD].log_count, 0);
-	net_free(&net);
-}
-END_TEST
-
-/* A released daemon bans the sender of blocks that it did not expect. */
-START_TEST(the_advance_of_a_released_child_is_ignored)
-{
-	struct gw_msg m = {.type = GW_MSG_subscribe};
-
-	add_two_regions(0);
-	share_first_version(100, 0);
-	net.hosts[CHILD].puppet = ignores_everything;
-	memcpy(m.u.subscribe.run, net.objects[STEP].m.run, sizeof m.u.subscribe.run);
-	net_say(&net, CHILD, PARENT, &m); /* This cancels the subscription that the child has made. */
-	run_for(NET_S);
-	m.u.subscribe.first_blocks = UINT64_MAX;
-	net_say(&net, CHILD, PARENT, &m);
-	run_for(NET_S);
-	net_want(&net, PARENT, STEP, 2);
-	run_for(5 * NET_S);
-	ck_assert_uint_eq(net_into(&net, STEP, 1), 0);
-	ck_assert_uint_eq(net.hosts[PARENT].log_count, 0);
-	net_free(&net);
-}
-END_TEST
-
 START_TEST(pushes_stay_under_the_upload_and_border_caps)
 {
 	add_two_regions(0);
@@ -376,8 +341,6 @@ TCase *swarm_subscriptions_case(void)
 	tcase_add_loop_test(t, a_publisher_pauses_an_anchor_that_nobody_waits_for, 0, sizeof anchors / sizeof *anchors);
 	tcase_add_loop_test(t, an_anchor_that_nobody_waits_for_pauses_for_requests, 1, 4);
 	tcase_add_loop_test(t, early_blocks_are_bounded_and_expire, 0, 2);
-	tcase_add_test(t, a_released_parent_is_asked_by_requests);
-	tcase_add_test(t, the_advance_of_a_released_child_is_ignored);
 	tcase_add_loop_test(t, pushes_stay_under_the_upload_and_border_caps, 0, 2);
 	tcase_add_test(t, a_stalled_pusher_is_replaced);
 	tcase_add_test(t, a_bad_pushed_piece_bans_its_sender);
