@@ -22,7 +22,7 @@ __all__ = ["Accept", "Stamp", "StampReader", "again", "again_async", "bypass_pro
 
 T = TypeVar("T")
 _RUN_SHARED_DIGITS = 24
-"""The gates of release 0.4.0 end a run's ID differently in each precision."""
+"""A run's IDs in its precisions differ only after these digits, and a request may name any of them."""
 
 
 @dataclass(frozen=True)

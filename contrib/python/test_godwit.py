@@ -163,9 +163,11 @@ def example(host: Host, patch: Path) -> None:
 
 
 def without_the_library() -> None:
-    env = {**os.environ, "PYTHONPATH": str(HERE), "GODWIT_LIBRARY": "/nonexistent/libgodwit.so"}
-    run = subprocess.run([sys.executable, "-Bc", "import godwit; godwit.Engine('x')"], env=env, capture_output=True, text=True)
-    assert run.returncode and "set GODWIT_LIBRARY" in run.stderr.splitlines()[-1], run.stderr
+    """The library of mathematics stands for an outdated one, which lacks functions."""
+    for library, remedy in ("/nonexistent/libgodwit.so", "set GODWIT_LIBRARY"), ("libm.so.6", "Upgrade Godwit"):
+        env = {**os.environ, "PYTHONPATH": str(HERE), "GODWIT_LIBRARY": library}
+        run = subprocess.run([sys.executable, "-Bc", "import godwit; godwit.Engine('x')"], env=env, capture_output=True, text=True)
+        assert run.returncode and remedy in run.stderr.splitlines()[-1], run.stderr
 
 
 def main() -> None:

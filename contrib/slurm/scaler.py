@@ -29,9 +29,7 @@ CANCEL_POLLS, CANCEL_MIN_S = 4, 30  # An island without requests is cancelled if
 COMPLETING_POLLS, COMPLETING_MIN_S = 20, 60  # A job that Slurm cannot end in this time has a node that hangs.
 NOTICE_MIN_S, NOTICE_MAX_S = 30, 90  # island.sbatch hands over for a quarter of its time limit, within these bounds.
 SIGNAL_EARLY_S = 60  # Slurm may send the signal of --signal so much earlier than it was asked to.
-# These two are for pools up to release 0.4.0, which only give a number.
-SURPLUS_POLLS = 4  # A pool that has just restarted does not know its load or its held islands yet.
-ABSENT_MAX_S = 3600  # An engine that restarts is back sooner, but an island that is revoked or cut off never is.
+GRACE_MIN_POLLS = 4
 
 # What squeue can show, up to Slurm 26.11. A job in any other state, such as RESIZING or SUSPENDED, has its node. It is reported as
 # running, and the pool replaces it if it does not serve.
@@ -77,7 +75,7 @@ class Orders:
     stop: list[str] = field(default_factory=list)
     avoid: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    fleet: list[dict[str, Any]] | None = None
+    fleet: list[dict[str, Any]] = field(default_factory=list)
 
 
 @dataclass
@@ -86,7 +84,6 @@ class State:
 
     starting: list[str] = field(default_factory=list)
     draining_since: dict[str, float] = field(default_factory=dict)
-    absent_since: dict[str, float] = field(default_factory=dict)
     backoff_polls: int = 0
     submit_after: float = 0
     lease_until: float = 0
@@ -195,11 +192,11 @@ class Scaler:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options, self.directory, self.submitter = options, options.directory, Submitter(options)
         self.file = self.directory / "state.json"
-        self.state = State(**json.loads(self.file.read_text())) if self.file.exists() else State()
-        self.pool_takes_jobs: bool | None = None  # It is None until the pool has answered, and again while it does not.
+        stored = json.loads(self.file.read_text()) if self.file.exists() else {}
+        self.state = State(**{name: stored[name] for name in State.__annotations__ if name in stored})
         self.has_reached_pool = False
         self.signal = sbatch_option(options, "--signal", variable="SBATCH_SIGNAL")
-        self.recent: list[int] = []
+        self.wanted: int | None = None
         self.warnings: list[str] = []
         self.completing_since: dict[str, float] = {}
         self.nodes: dict[str, str] = {}  # Slurm forgets the node of a job whose node has failed.
@@ -248,20 +245,20 @@ class Scaler:
             return json.load(reply)
 
     def ask_pool(self, jobs: list[Job] | None) -> Orders | None:
-        """Without jobs it only shows that the scaler is there. An older pool would pass a POST on to an engine."""
+        """Without jobs it only shows that the scaler is there."""
         options = self.options
         path = f"/demand?cluster={options.cluster}&max={options.max}&order={options.order}"
         try:
-            if self.pool_takes_jobs is None or jobs is None:
-                self.pool_takes_jobs = "fleet" in (body := self.call("/demand"))
+            if jobs is None or not self.has_reached_pool:
+                if "fleet" not in (body := self.call("/demand")):
+                    sys.exit(f"The pool at {options.pool} is older than 0.5.0. Upgrade Godwit on its host.")
             if jobs is not None:
-                body = self.call(path, {"jobs": self.describe(jobs)} if self.pool_takes_jobs else None)
+                body = self.call(path, {"jobs": self.describe(jobs)})
             orders = Orders(**{name: body[name] for name in Orders.__annotations__ if name in body})
         except (OSError, http.client.HTTPException, ValueError, TypeError) as error:
             if isinstance(error, urllib.error.HTTPError) and error.code in range(400, 406) and not self.has_reached_pool:
                 sys.exit(f"The pool refuses {options.pool}{path} ({error}). Check --pool, --pool-token and the pool's release.")
             log.warning("cannot ask the pool: %s", error)
-            self.pool_takes_jobs = None
             return None
         self.has_reached_pool = True
         return orders
@@ -332,32 +329,17 @@ class Scaler:
         except SlurmError as error:
             self.back_off(str(error))
 
-    def decide_for_older_pool(self, jobs: list[Job], orders: Orders) -> None:
-        """Such a pool only says how many islands it wants. Queued jobs go first, then starting ones, then the newest."""
-        state, serving = self.state, orders.ready + orders.held
-        active = [job for job in jobs if self.state_of(job) in ("queued", "running")]
-        state.absent_since = {job.id: state.absent_since.get(job.id, time.time()) for job in active
-                              if job.id not in state.starting and self.island(job.id) not in serving}
-        spare = sorted((job for job in active if self.island(job.id) not in orders.held),
-                       key=lambda job: (job.state not in QUEUED, self.island(job.id) in serving, -int(job.id)))
-        surplus = max(0, len(active) - max(self.recent)) if len(self.recent) == SURPLUS_POLLS else 0
-        absent = [job for job, since in state.absent_since.items() if time.time() > since + ABSENT_MAX_S]
-        orders.start = orders.islands - len(active)
-        orders.stop = [self.island(job) for job in (*absent, *(job.id for job in spare[:surplus]))]
-
     def carry_out(self, jobs: list[Job], orders: Orders) -> None:
-        if self.recent[-1:] != [orders.islands]:
+        if self.wanted != orders.islands:
             log.info("islands wanted: %d (%s)", orders.islands, orders.reason)
         warnings = {re.sub(r"\d+ s\b", "", warning): warning for warning in orders.warnings}  # A duration alone is no news.
         for key, warning in warnings.items():
             if key not in self.warnings:
                 log.warning("the pool warns: %s", warning)
-        self.recent, self.warnings = [*self.recent, orders.islands][-SURPLUS_POLLS:], list(warnings)
-        self.stuck = {row["island"] for row in orders.fleet or () if row["state"] == "stuck"
+        self.wanted, self.warnings = orders.islands, list(warnings)
+        self.stuck = {row["island"] for row in orders.fleet if row["state"] == "stuck"
                       or (row["island"] in self.stuck and row["state"] == "leaving")}
         self.review_starts(jobs, orders)
-        if not self.pool_takes_jobs:
-            self.decide_for_older_pool(jobs, orders)
         self.stop_jobs(jobs, orders.stop)
         self.start_jobs(jobs, orders)
 
@@ -374,7 +356,7 @@ class Scaler:
                 self.state.lease_until = time.time() + self.options.grace
                 replace_file(self.directory / "lease", f"{self.state.lease_until:.0f}")
             else:
-                self.recent = []
+                self.wanted = None
             if jobs is not None and orders:
                 self.carry_out(jobs, orders)
             elif jobs and 0 < self.state.lease_until < time.time():
@@ -413,7 +395,7 @@ def parse_options() -> argparse.Namespace:
          "--cluster takes up to 40 letters, digits, '.', '_' and '-'"),
         (options.max >= 0 and options.order >= 0, "--max and --order must not be negative"),
         (0 < options.interval <= 30, "--interval must be above 0 and at most 30"),
-        (options.grace >= SURPLUS_POLLS * options.interval, f"--grace must be at least {SURPLUS_POLLS} times --interval"),
+        (options.grace >= GRACE_MIN_POLLS * options.interval, f"--grace must be at least {GRACE_MIN_POLLS} times --interval"),
         (not any(word.startswith(("-a", "--array", "-M", "--clusters")) for word in options.sbatch),
          "--sbatch must describe one job on this cluster, so leave out --array and --clusters"),
         (all(map(shutil.which, ("sbatch", "squeue", "scancel"))), "sbatch, squeue and scancel must be on the PATH"),

@@ -6,7 +6,6 @@ OLD names the released commit, or its build, whose scaler and pool must work wit
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 import sys
@@ -22,7 +21,7 @@ from harness import (
     GODWIT, SERIES, TOP, Host, Json, Request, User, apart, finish_reason, hosts_of, in_order, install_mock, main, tail, until)
 from harness.slurm import Slurm
 from harness.training import ENGINE_REQUESTS, ISLANDS, Training, install_marked_engine
-from upgrade import old_build
+from old_build import old_build
 
 from wan.regions import enter_own_network  # isort: skip
 
@@ -45,9 +44,9 @@ class Site:
         user.run("up")
         user.run("mesh", "invite", "--ttl", "90d", "-o", "lasting.token")
 
-    def script_demand(self, islands: int, takes_jobs: bool = False) -> None:
-        """At SCRIPTED, the members of `script` replace those of the pool's answer. It stands for a pool that only gives a number,
-        or for one that `takes_jobs`, keeps them in `report`, and orders starts until it has that number."""
+    def script_demand(self, islands: int) -> None:
+        """At SCRIPTED, the members of `script` replace those of the pool's answer. It keeps the jobs in `report`, and orders
+        starts until it has that number."""
         site, self.script = self, {"islands": islands}
 
         class Handler(BaseHTTPRequestHandler):
@@ -56,15 +55,13 @@ class Site:
                 try:
                     reply = Request(POOL, self.path).reply()
                     answer = {"reason": "the test says so", "ready": ready_in(reply.json()), "held": []} | site.script
-                    if takes_jobs:
-                        active = sum(job["state"] in ("queued", "running") for job in site.report.values())
-                        answer = {"fleet": [], "start": max(0, answer["islands"] - active)} | answer
+                    active = sum(job["state"] in ("queued", "running") for job in site.report.values())
+                    answer = {"fleet": [], "start": max(0, answer["islands"] - active)} | answer
                     self.wfile.write(f"HTTP/1.0 {reply.status} -\r\n\r\n{json.dumps(answer)}".encode())
                 except (OSError, ValueError):
                     self.close_connection = True
 
             def do_POST(self) -> None:
-                assert takes_jobs
                 site.report = {job["island"]: job for job in json.loads(self.rfile.read(int(self.headers["Content-Length"])))["jobs"]}
                 self.do_GET()
 
@@ -91,6 +88,12 @@ class Site:
     def stop(self, island: str) -> None:
         self.script |= {"stop": [island]}
         until(f"{island} is gone", lambda: island not in self.report and island not in self.slurm.jobs("gpu"))
+
+    def stop_all(self) -> None:
+        self.script = {"islands": 0}
+        self.await_polls()
+        self.script |= {"stop": list(self.report)}
+        self.await_nothing_left()
 
     def table(self) -> dict[str, Json]:
         return {row["island"]: row for row in Request(POOL, "/demand").reply().json().get("fleet", [])}
@@ -163,11 +166,11 @@ def the_pool_takes_two_clusters_from_none_to_none() -> None:
         site.await_nothing_left()
 
 
-def pending_jobs_go_first_and_held_islands_last() -> None:
+def restarts_change_no_job() -> None:
     with new_site(gpu=2) as site:
         site.script_demand(100)
         scaler = site.scaler("gpu", "--max", 3)
-        older, newer = site.await_ready(2)
+        site.await_ready(2)
         jobs = site.slurm.jobs("gpu")
         assert sorted(jobs.values()) == ["PENDING", "RUNNING", "RUNNING"], jobs
         assert site.scaler("gpu", "--max", 3).wait(120) == 1 and site.scaler("gpu").wait(120) == 2
@@ -181,13 +184,7 @@ def pending_jobs_go_first_and_held_islands_last() -> None:
         site.await_ready(2)
         site.await_polls()
         assert site.slurm.jobs("gpu") == jobs
-
-        site.script = {"islands": 2}
-        until("the pending job is cancelled", lambda: sorted(site.slurm.jobs("gpu")) == [older, newer])
-        site.script = {"islands": 1, "held": [newer]}
-        until("the held island remains", lambda: list(site.slurm.jobs("gpu")) == [newer])
-        site.script = {"islands": 0}
-        site.await_nothing_left()
+        site.stop_all()
 
 
 def a_request_outlives_every_end_of_a_job() -> None:
@@ -206,8 +203,7 @@ def a_request_outlives_every_end_of_a_job() -> None:
             until("the job ends", lambda island=island: island not in [*site.slurm.jobs("gpu"), *site.ready()])
             assert not is_orderly or re.search("after the running requests.*has left the mesh", site.log(island), re.S), command
         site.await_ready(2)
-        site.script = {"islands": 0}
-        site.await_nothing_left()
+        site.stop_all()
 
 
 def islands_do_not_outlive_the_scaler_or_the_pool() -> None:
@@ -222,29 +218,7 @@ def islands_do_not_outlive_the_scaler_or_the_pool() -> None:
         site.user.run("down")
         until("all jobs have ended", lambda: not site.slurm.jobs("gpu"))
         site.user.run("up")
-        site.script = {"islands": 0}
-        site.await_nothing_left()
-
-
-def a_revoked_island_is_replaced() -> None:
-    with new_site(gpu=1) as site:
-        site.script_demand(1)
-        scaler = site.scaler("gpu", "--max", 1)
-        island, = site.await_ready(1)
-        file = next(site.slurm.directory.glob("*/state.json"))
-        until("the scaler has seen it serve", lambda: not json.loads(file.read_text())["starting"])
-        site.user.run("mesh", "revoke", island, "--keep-token")
-        absent = until("the scaler misses it", lambda: json.loads(file.read_text())["absent_since"])
-        site.await_polls()
-        scaler.kill()
-        scaler.wait()
-        state = json.loads(file.read_text())
-        assert state["absent_since"] == absent and not state["draining_since"], state
-        file.write_text(json.dumps(state | {"absent_since": {job: since - 3600 for job, since in absent.items()}}))
-        site.scaler("gpu", "--max", 1)
-        until("another island serves", lambda: set(site.ready()) - {island})
-        site.script = {"islands": 0}
-        site.await_nothing_left()
+        site.stop_all()
 
 
 def jobs_that_fail_are_submitted_ever_more_rarely() -> None:
@@ -252,7 +226,7 @@ def jobs_that_fail_are_submitted_ever_more_rarely() -> None:
         def pauses() -> list[str]:
             return re.findall(r"ended before it served.* for (\d+) s", site.scaler_log())
 
-        site.script_demand(1, takes_jobs=True)
+        site.script_demand(1)
         site.scaler("gpu", "--max", 1, engine="sglang --unknown")
         assert until("three failures", lambda: pauses()[2:] and pauses()[:3]) == ["1", "2", "4"]
         assert "unrecognized arguments" in site.log("gpu-1")
@@ -269,7 +243,7 @@ def a_job_can_be_stopped_in_every_state() -> None:
             site.await_polls()
 
         site.slurm.booting.touch()
-        site.script_demand(1, takes_jobs=True)
+        site.script_demand(1)
         site.script |= {"warnings": ["the moon is full"]}
         site.scaler("gpu", "--max", 1, "--sbatch=--partition=gpu --requeue")
         is_in(island := site.await_report("queued"), "CONFIGURING")
@@ -303,7 +277,7 @@ def a_job_can_be_stopped_in_every_state() -> None:
 
 def jobs_keep_off_the_nodes_to_avoid() -> None:
     with new_site(gpu=3) as site:
-        site.script_demand(2, takes_jobs=True)
+        site.script_demand(2)
         site.script |= {"avoid": ["gpu1"]}
         site.scaler("gpu", "--max", 3, "--sbatch=--partition=gpu -x gpu0")
         first, = site.await_ready(1)
@@ -322,7 +296,7 @@ def jobs_keep_off_the_nodes_to_avoid() -> None:
 
 def a_node_that_hangs_does_not_keep_its_place() -> None:
     with new_site(gpu=2) as site:
-        site.script_demand(1, takes_jobs=True)
+        site.script_demand(1)
         site.scaler("gpu", "--max", 1)
         island, = site.await_ready(1)
         with site.slurm.hung(node := site.report[island]["node"]):
@@ -334,7 +308,7 @@ def a_node_that_hangs_does_not_keep_its_place() -> None:
 
 def a_short_job_serves_for_most_of_its_time() -> None:
     with new_site(gpu=1) as site:
-        site.script_demand(1, takes_jobs=True)
+        site.script_demand(1)
         scaler = site.scaler("gpu", "--max", 1, "--sbatch=--partition=gpu --time=1")
         island = site.await_report("running")
         assert 0 < site.report[island]["seconds_left"] <= 30, site.report
@@ -352,7 +326,7 @@ def a_short_job_serves_for_most_of_its_time() -> None:
 
 
 def released_tree() -> Path:
-    return old_build(os.environ["OLD"]).parent
+    return old_build().parent
 
 
 def the_released_scaler_works_and_is_replaced() -> None:
@@ -470,8 +444,8 @@ def a_job_trains_unattended() -> None:
 def test() -> None:
     released_tree()  # It may have to be built.
     enter_own_network()  # Unlike apart(), this fails where there are no namespaces.
-    apart(a_job_trains_unattended, the_pool_takes_two_clusters_from_none_to_none, pending_jobs_go_first_and_held_islands_last,
-          a_request_outlives_every_end_of_a_job, islands_do_not_outlive_the_scaler_or_the_pool, a_revoked_island_is_replaced,
+    apart(a_job_trains_unattended, the_pool_takes_two_clusters_from_none_to_none, restarts_change_no_job,
+          a_request_outlives_every_end_of_a_job, islands_do_not_outlive_the_scaler_or_the_pool,
           jobs_that_fail_are_submitted_ever_more_rarely, a_job_can_be_stopped_in_every_state, jobs_keep_off_the_nodes_to_avoid,
           a_node_that_hangs_does_not_keep_its_place, a_short_job_serves_for_most_of_its_time,
           the_released_scaler_works_and_is_replaced, the_scaler_works_with_the_released_pool, at_once=5)

@@ -104,28 +104,6 @@ nvrtc_accepts_the_kernels() {
 	step nvrtc "$work/nvrtc/bin/python" "$top/gpu/nvrtc.py" --check
 }
 
-# The ways that contrib/python/README gives for an environment that has the released distributions.
-upgrades_the_released_parts() {
-	mkdir "$work/released"
-	git -C "$top" archive "$RELEASED" contrib | tar -xC "$work/released"
-	step released-wheels "$work/tools/bin/pip" wheel --no-deps --wheel-dir "$work/released" "$work"/released/contrib/{engines,trainers}
-	for venv in to-parts to-wheel; do
-		new_venv $venv
-		step "$venv-released" pip_in $venv install --no-compile "$work"/released/*.whl
-	done
-	for part in engines trainers; do
-		step "upgrade-$part" pip_in to-parts install --no-compile "$top/contrib/$part"
-		imports to-parts "godwit.library, godwit_engines, godwit_trainers"
-	done
-	step uninstall-released pip_in to-wheel uninstall --yes godwit-engines godwit-trainers
-	step upgrade-to-wheel pip_in to-wheel install --no-compile "$wheel"
-	uses to-wheel
-	step overwrite-wheel pip_in to-wheel install --no-compile "$work"/released/*.whl
-	step damage-wheel pip_in to-wheel uninstall --yes godwit-engines godwit-trainers
-	step repair-wheel pip_in to-wheel install --no-compile --force-reinstall --no-deps "$wheel"
-	uses to-wheel
-}
-
 # The machine's nvcc is hidden, so the build has to take NVRTC from PyPI.
 installs_from_git() {
 	new_venv git
@@ -163,7 +141,6 @@ nvrtc_accepts_the_kernels
 
 builds_through_the_sdist
 parts_are_independent
-upgrades_the_released_parts
 step mirror env top_builddir="$build" unshare --mount "$python" -B "$top/tests/install/wheel_mirror.py" "$work/wheel/bin"
 runs_where_there_is_only_python
 installs_from_git

@@ -72,7 +72,7 @@ def kernels_are_included():
 def the_bundled_library_comes_second():
     from godwit.library import open_library
     assert open_library()._handle == ctypes.CDLL(str(LIBRARY))._handle
-    os.environ["GODWIT_LIBRARY"] = "libm.so.6"
+    os.environ["GODWIT_LIBRARY"] = f"{LIBRARY.parent}/./{LIBRARY.name}"
     assert open_library()._name == os.environ.pop("GODWIT_LIBRARY")
 
 

@@ -14,7 +14,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from math import prod
 
-import godwit
 import numpy as np
 import torch
 
@@ -104,8 +103,6 @@ class FastPath:
         self._small_span, stacks = self._contents.small_span, self._contents.stacks
         self._recodings = list(_recodings(self._values, stacks, self._live))
         self.matrix_bytes = sum(stack.span.stop - stack.span.start for stack in stacks.values())
-        if stacks and not (hasattr(godwit, "Recoder") and hasattr(godwit.library.open_library(), "godwit_recode_changes")):
-            raise Unclear("libgodwit or its Python package is older than 0.4.0")
         if sum(len(each.stacks) for each in self._recodings) != len(stacks) or len(self._live) != len(group.results):
             raise Unclear("its matrices are not recoded in a known way, or it spans several layers")
         self.form = sys.intern(repr((

@@ -27,17 +27,13 @@ def _writes(tensor: torch.Tensor) -> int:
     return 0 if tensor.is_inference() else int(tensor._version)
 
 
-@dataclass(init=False)
+@dataclass
 class Cache:
     """The attributes of one holder that make up a cache, with the values that they had before there was one."""
 
+    module: str
     holder: Holder
     before: dict[Any, Any]
-
-    def __init__(self, *values: Any, **named: Any) -> None:
-        """The module's name may come before the two fields."""
-        named |= zip(("module", "holder", "before")[len(values) + len(named) < 3:], values, strict=False)
-        self.module, self.holder, self.before = named.get("module", ""), named["holder"], named["before"]
 
     def __str__(self) -> str:
         return f"{self.module}.{next(iter(self.before), '')}"

@@ -24,7 +24,6 @@ from .lineage import Root, View
 from ._lock_time import unlocked
 from ._memory import host_memory
 from .placement import Plan
-from .reachable import digest
 
 __all__ = ["HostCopies", "Slice", "host_memory"]
 
@@ -103,7 +102,6 @@ class HostCopies:
                 self.size += piece.nbytes
             self.size += -self.size % _ALIGN
         self._spans: dict[tuple[str, int], tuple[int, int]] = {}
-        self._digests: dict[str, bytes] = {}
         self.plans: dict[str, Plan] = {}
         if self.size:
             self._segment = engine.segment(self.size)
@@ -141,11 +139,6 @@ class HostCopies:
         whole = torch.empty(piece.root.found.shape, dtype=piece.root.dtype, device="cpu")
         piece.of(whole).copy_(self.values(name) if values is None else values)
         return whole
-
-    def take_changes(self) -> set[str]:
-        """The tensors that have changed since the last call, or all at the first. It hashes them, so the plugin does not use it."""
-        before, self._digests = self._digests, {name: digest(self.values(name)) for name in self._slices}
-        return {name for name, value in self._digests.items() if value != before.get(name)}
 
     def span(self, names: Sequence[str]) -> tuple[int, int]:
         """The offset and the size of a group's copies, which follow each other."""

@@ -6,7 +6,7 @@
         …                                          # the engine makes of them what its kernels want
     watched.processed()
     …                                              # the engine warms up
-    declared = declare(engine, watched.plan(None, dict(checkpoint)))
+    declared = declare(engine, watched.plan(dict(checkpoint)))
 
 A tensor is patched in place if every storage that still holds something of it holds plain copies. Otherwise it belongs to one of
 `watched.groups`, which the engine's loader can take from memory, or it is left to a reload from disk.
@@ -270,11 +270,11 @@ class Watched:
             self._layers.removed.add(name)
             self.caches.forget(name)
 
-    def plan(self, methods: Collection[str] | None, checkpoint: Mapping[str, torch.Tensor],
-             others: Sequence[Watched] = (), workers: int = 1, load: Load | None = None) -> list[Plan]:
+    def plan(self, checkpoint: Mapping[str, torch.Tensor], others: Sequence[Watched] = (), workers: int = 1,
+             load: Load | None = None) -> list[Plan]:
         """Shares the tensors that can be patched in place with the daemon. Those of `groups` get the reason why they cannot.
 
-        `methods` is not used: layers are judged by what they do, not by their names. `others`: the worker's other models.
+        `others`: the worker's other models.
         `load`: the engine's loader for groups. With it, tensors that it only rearranges are found and patched in place."""
         self.processed()
         self.forget_removed()

@@ -98,7 +98,7 @@ class Model:
 
     def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
-        plans = self.watched.plan(None, self.checkpoint, [m.watched for m in others], workers, self._load)
+        plans = self.watched.plan(self.checkpoint, [m.watched for m in others], workers, self._load)
         self.plans = {p.found.name: p for p in plans}
         self.groups = self.watched.groups
         if self.watched.unlike:

@@ -51,7 +51,7 @@ class Notices:
     def _send(self) -> None:
         for kind, text in self._texts.items():
             if text:
-                with contextlib.suppress(godwit.GodwitError):  # An older library refuses a kind that it does not know.
+                with contextlib.suppress(godwit.GodwitError):  # No daemon may be listening yet.
                     godwit.notice(self._socket, kind, text)
 
     def _repeat(self) -> None:

@@ -20,11 +20,11 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from .arrangement import Arrangement
 from .comparing import differing
 from .geometry import Axis, Copy, Unclear, Window, windows_in_one_view
-from .reachable import bytes_of, is_on_gpu, key_of, own_modules, tensors_of
+from .reachable import bytes_of, is_on_gpu, key_of
 from .recorder import Found, Reason, Recorder
 
 __all__ = ["Declared", "DeviceRefused", "Placement", "Plan", "declare", "holds", "matrix_of", "named_weights", "pairs",
-           "private_copies", "windows_of"]
+           "windows_of"]
 
 _ALIGN = 64
 _SEGMENT_BYTES = 256 << 20
@@ -329,28 +329,3 @@ def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
             if plan.widened:
                 add(number, found.width, plan.widened, True)
     return out
-
-
-# --- tensors that a module made for itself ---
-
-def _state(model: nn.Module) -> dict[str, list[torch.Tensor]]:
-    return {name: list(tensors_of(module).values()) for name, module in own_modules(model).items()}
-
-
-class private_copies:
-    """Finds modules that made tensors for themselves after loading, by which they may compute instead of their parameters:
-    packed or transposed copies, handles of a library. Made before that step, asked after it."""
-
-    def __init__(self, model: nn.Module) -> None:
-        weights = {id(t) for _, t in named_weights(model)}
-        self._before = {k: {id(t): t for t in v if id(t) not in weights} for k, v in _state(model).items()}
-
-    def made(self, model: nn.Module) -> dict[str, list[torch.Tensor]]:
-        """By module names."""
-        return {name: [t for t in tensors if id(t) not in self._before.get(name, {}) and t.numel()]
-                for name, tensors in _state(model).items()}
-
-    def modules(self, model: nn.Module, shared: Placement) -> dict[str, str]:
-        """Names of those with such tensors that the daemon will not write, and what is there."""
-        return {name: f"{name} keeps its own {str(t.dtype).removeprefix('torch.')} copy of shape {list(t.shape)}"
-                for name, tensors in self.made(model).items() for t in tensors if not shared.holds(t)}

@@ -55,21 +55,20 @@ class Resumption:
             raise ValueError(f"{KEY} must be a list of the steps that an engine has reported") from None
         self.tokens: list[int] = []
         self.count = self.characters = 0
-        self._digests: dict[str, str] = {}
+        self._needs = ""
         self.id = self._earlier = self._latest = self._last = ""
         self._is_replaying = False
 
     def begin(self, prompt: list[int] | str, *setup: object, stream_parsers: Iterable[object] = ()) -> None:
         """Takes over the earlier tokens and their request's id, unless the request has to start afresh.
 
-        `setup` is the engine's release and then its parsers, and older plugins compare all of it. But a whole reply is parsed only
+        `setup` is the engine's release and then its parsers. A whole reply is parsed only
         once, so it needs only the same prompt. The parsers that a stream uses must make the same events of the earlier steps again."""
         data = prompt.encode(errors="replace") if isinstance(prompt, str) else array("q", prompt).tobytes()
         parsers = [parser for parser in stream_parsers if parser]
         needed = parsers and [parse(str(setup[0])) or setup[0], *parsers]
-        self._digests = {name: hashlib.sha256(repr(value).encode() + data).hexdigest()[:32]
-                         for name, value in (("origin", setup), ("needs", needed))}
-        if any(self._first.get(name) == digest for name, digest in self._digests.items()):
+        self._needs = hashlib.sha256(repr(needed).encode() + data).hexdigest()[:32]
+        if self._first.get("needs") == self._needs:
             self.tokens, self.id = [token for tokens, _ in self._steps for token in tokens], str(self._first.get("id"))
 
     def replay(self) -> Iterator[tuple[int, int, int, int]]:
@@ -82,7 +81,7 @@ class Resumption:
 
     def step(self, tokens: list[int], characters: int = 0) -> dict[str, Any]:
         step: dict[str, Any] = {"start": self.count, "token_ids": tokens, "characters": characters}
-        step |= {} if self.count else self._digests | {"id": self.id} | self.clock.report()
+        step |= {} if self.count else {"needs": self._needs, "id": self.id} | self.clock.report()
         self.count, self.characters = self.count + len(tokens), self.characters + characters
         return step
 

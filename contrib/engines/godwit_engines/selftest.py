@@ -17,14 +17,13 @@ import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .groups import Group, Untrusted, batches, is_out_of_memory
-from .loading import SOCKET
 from .models import Model
 from .passes import Passes
 from .placement import DeviceRefused
 from .reachable import bytes_of, digest, key_of, memory_of, name_of, own_modules, tensors_of
 from .verdicts import FORWARD, GPU, PASSED, LostWorker, Memory, Trust, Verdict
 
-__all__ = ["Damaged", "SelfTest"]
+__all__ = ["SelfTest"]
 
 log = logging.getLogger("godwit")
 
@@ -44,25 +43,11 @@ def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
     memory[torch.tensor(offsets, device=memory.device)] ^= 1
 
 
-class Damaged(Exception):
-    """A test has changed what the engine computes, so the engine must not serve."""
-
-
 class SelfTest:
-    """`gather` gives the values of all workers that compute together.
+    """`gather` gives the values of all workers that compute together."""
 
-    It can also be made as SelfTest(models, settings, forward, gather). Its tests then return texts, and raise Damaged."""
-
-    def __init__(self, *values: Any, **named: Any) -> None:
-        self._raises = len(values) + len(named) == 4
-        (self._from_settings if self._raises else self._from_parts)(*values, **named)
-
-    def _from_settings(self, models: Sequence[Model], settings: str, forward: Callable[[], torch.Tensor | None],
-                       gather: Callable[[Any], list[Any]]) -> None:
-        self._from_parts(models, Passes(forward), gather, Memory(models, settings, SOCKET), Trust([]))
-
-    def _from_parts(self, models: Sequence[Model], passes: Passes, gather: Callable[[Any], list[Any]], memory: Memory,
-                    trust: Trust) -> None:
+    def __init__(self, models: Sequence[Model], passes: Passes, gather: Callable[[Any], list[Any]], memory: Memory,
+                 trust: Trust) -> None:
         self._models, self._passes, self._gather, self._memory, self._trust = models, passes, gather, memory, trust
         self._before: dict[tuple[int, str], bytes] = {}
         self._marks: list[tuple[str, StorageWeakRef, list[int], torch.Tensor]] = []
@@ -74,23 +59,17 @@ class SelfTest:
         self.is_remembered = True
         """Whether the next start will know of every failure."""
 
-    def loader(self) -> Any:
+    def loader(self) -> Verdict:
         whole = any(self._gather(any(model.watched.refusal for model in self._models)))
         verdict = self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
                              self._load_groups)
         for model in self._models:
             model.in_pause = model.in_pause or self._in_pause.why
-        return self._outcome(verdict)
+        return verdict
 
-    def reload(self) -> Any:
+    def reload(self) -> Verdict:
         way = " ".join(["reload", *sorted(name for model in self._models for name in model.doubted)])
-        return self._outcome(self._test(way, bool(self.damage) or any(model.by_disk() for model in self._models), self._reload))
-
-    def _outcome(self, verdict: Verdict) -> Verdict | str:
-        if self._raises and self.damage:
-            raise Damaged(f"{self.damage.why}; {'' if self.is_remembered else 'set GODWIT_CACHE to a writable directory and '}"
-                          "restart the engine")
-        return verdict.why if self._raises else verdict
+        return self._test(way, bool(self.damage) or any(model.by_disk() for model in self._models), self._reload)
 
     def caches(self) -> str:
         """Tensors that appeared during warm-up must come back, with the same result, after they have been dropped."""

@@ -46,7 +46,7 @@ log = logging.getLogger("godwit")
 ASLEEP = ("The engine was told to release its weights, so they are no longer known. Restart it to make it follow versions again, "
           "and do not put it to sleep.")
 _TIMED_OUT, _WRONG_FINGERPRINT, _UNRECOGNISED = -10, -62, -80
-"""Error codes for which the package `godwit` has no name, at least in its earlier releases."""
+"""Error codes for which the package `godwit` has no name."""
 _LAYERS = "layers"
 """The verdict that a model's layers must all be recorded."""
 _IDLE_TURN_S = 0.001
@@ -167,8 +167,7 @@ class Session:
         self._layer_memories.append(memory := memory_for([model], self.setup, self._trust))
         if earlier := memory.recall(_LAYERS):
             log.info("godwit: every layer is recorded, because %s", earlier.why)
-        can_guard = getattr(self.engine, "can_guard_unrecognised", False)  # libgodwit and its package may be older.
-        return Watched(self.engine, model, self.checkpoint if can_guard and not earlier else None)
+        return Watched(self.engine, model, None if earlier else self.checkpoint)
 
     def _record_all_next_time(self, why: str) -> None:
         are_remembered = [memory.remember({_LAYERS: Verdict(why)}) for memory in self._layer_memories]
@@ -340,8 +339,7 @@ class Session:
         self._notices.close()
 
     def _report_stall(self, seconds: float) -> None:
-        if hasattr(self._copies.engine, "stalled"):  # The package godwit has it from 0.4.0 on.
-            self._copies.engine.stalled(seconds)
+        self._copies.engine.stalled(seconds)
 
     def _detach(self) -> None:
         for connection in self._connections:

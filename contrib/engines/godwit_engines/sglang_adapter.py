@@ -50,8 +50,6 @@ __all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
 
 log = logging.getLogger("godwit.sglang")
 
-METHODS: set[str] = set()
-"""For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker[Session]()
 _LOADED = weakref.WeakSet[nn.Module]()
 """The models that have read the session's directory."""

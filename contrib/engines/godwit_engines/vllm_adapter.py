@@ -51,8 +51,6 @@ __all__ = ["GodwitLoader", "GodwitWorker", "register"]
 
 log = logging.getLogger("godwit.vllm")
 
-METHODS: set[str] = set()
-"""For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker[Session]()
 ALL_REPLICAS = "all_replicas"
 """The key under which vllm_core tells its processes how many replicas of a dense model one server has on several hosts."""

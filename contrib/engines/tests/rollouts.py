@@ -306,7 +306,7 @@ class Story:
         """Any client of an engine can send steps, so they must not end it."""
         first = self.chat("bad", True, {"Policy_Resumable": "true"}, max_tokens=4, ignore_eos=True)
         lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
         for steps in "x", [{}], [step | {"token_ids": [zoo.VOCAB + 5]}], [step | {"token_ids": [9] * 4}]:
             reply = Request(self.direct, CHAT, first.body | {"stream": False, "stream_options": None, "godwit_resume": steps},
                             Content_Type="application/json", **first.request_headers).reply()
@@ -316,7 +316,7 @@ class Story:
     def check_seam_before_a_partial_character(self) -> None:
         first = self.chat("seam", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
         lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
         rest = self.chat("seam", True, first.request_headers, max_tokens=len(step["token_ids"]) + 4, godwit_resume=[step],
                          logit_bias={str(self.tokenizer.encode("斑").ids[0]): 100}).run(self.direct)
         assert step["characters"] and len(rest.scores()) == 4, rest.objects
@@ -357,7 +357,7 @@ class Story:
         lead, rest = self.tokenizer.encode("é").ids
         first = self.chat("split", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
         lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
         for stream in True, False:
             turn = self.chat("split", stream, first.request_headers, max_tokens=2, logit_bias={str(rest): 100},
                              godwit_resume=[step | {"token_ids": [lead], "characters": 0}]).run(self.direct)

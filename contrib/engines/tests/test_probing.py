@@ -237,7 +237,6 @@ def follow(work, ranks, on_gpu):
             session.models[0].write(load_file(versions[0] / "model.safetensors"))
             session.models[0].updated()
             copies = session.models[0].copies
-            assert copies.take_changes() == session.models[0].by_loader() and not copies.take_changes()
             name = "layers.0.Layer.scale"
             assert torch.equal(copies.tensor(name), load_file(versions[0] / "model.safetensors")[name])
         check(versions[0])

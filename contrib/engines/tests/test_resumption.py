@@ -88,10 +88,10 @@ def test_a_resumed_prompt_has_the_time_of_the_first_one() -> None:
     assert PromptDatetime.now().year > 2001 and "clock" not in first_step([1])
 
 
-def test_the_origin_is_that_of_released_plugins() -> None:
-    origin = "487733ec1ddbead24778a30a5884ad47"
-    (chat := Resumption([{"token_ids": [7], "characters": 1, "origin": origin}])).begin([1], "a")
-    assert chat.tokens == [7] and first_step([1], "a")["origin"] == origin
+def test_the_digest_is_that_of_the_released_plugin() -> None:
+    needs = "7e034af0153ebd1e9e311988b7b440d5"
+    (chat := Resumption([{"token_ids": [7], "characters": 1, "needs": needs}])).begin([1], "a")
+    assert chat.tokens == [7] and first_step([1], "a")["needs"] == needs
 
 
 def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> None:

@@ -29,7 +29,8 @@ from torch import nn  # noqa: E402
 from transformers import AutoModelForCausalLM  # noqa: E402
 
 from godwit_engines.loading import Watched  # noqa: E402
-from godwit_engines.placement import Placement, declare, named_weights, private_copies  # noqa: E402
+from godwit_engines.placement import Placement, declare, named_weights  # noqa: E402
+from godwit_engines.reachable import own_modules, tensors_of  # noqa: E402
 from godwit_engines.recorder import Reason, Recorder  # noqa: E402
 from godwit_engines.turns import Follower, Rank  # noqa: E402
 
@@ -63,13 +64,12 @@ class Attached:
             r.placement = placement = Placement(engine, named_weights(r.model), in_place=gpu)  # type: ignore[attr-defined]
             recorder = Recorder()
             placement.watch(recorder)
-            copies = private_copies(r.model)
             with recorder:
                 r.load_weights((n, recorder.source(n, w)) for n, w in weights.items())
                 if kernels:
                     r.loaded()
-            assert not placement.settle(r.model, recorder, copies.made(r.model))
-            assert not copies.modules(r.model, placement)
+            tensors = {name: list(tensors_of(module).values()) for name, module in own_modules(r.model).items()}
+            assert not placement.settle(r.model, recorder, tensors)
             self.unused.append(set(declare(engine, placement.plan(recorder.found(), unsafe or {}, weights)).opaque))
             self.turns.append(Rank(engine, partial(load_into, r)))
         ranks[0].group.run(lambda rank: self.turns[rank].attach(60))
@@ -177,7 +177,7 @@ def unseen(pack: Callable[[nn.Linear, torch.Tensor], None]) -> None:
         layer = model["a"]
         assert isinstance(layer, nn.Linear)
         pack(layer, torch.from_numpy(np.array(weights["a.weight"].numpy())))
-    assert [p.reason for p in watched.plan((), weights)] == [Reason.OPERATION, None]
+    assert [p.reason for p in watched.plan(weights)] == [Reason.OPERATION, None]
 
 
 def main() -> None:

@@ -53,7 +53,7 @@ def reasons(checkpoint, after=lambda net: None, odd=copy_right_half, dtype=torch
                 layer, expert = map(int, name.split("."))
                 (odd if name == "1.4" else copy_right_half)(net[layer].stack.data[SLOTS[expert]], tensor)
             after(net)
-        return {plan.found.name: plan for plan in watched.plan(None, checkpoint) if plan.reason}
+        return {plan.found.name: plan for plan in watched.plan(checkpoint) if plan.reason}
 
 
 def one_changed_bit(checkpoint):

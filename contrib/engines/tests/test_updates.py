@@ -12,7 +12,7 @@ import sys
 import tempfile
 import weakref
 from pathlib import Path
-from unittest import TestCase, mock
+from unittest import mock
 
 from served import PATHS, end_on_signals, island, until
 
@@ -25,8 +25,6 @@ from safetensors.torch import load_file, save_file  # noqa: E402
 from godwit_engines import verdicts  # noqa: E402
 from godwit_engines.checkpoint import Checkpoint  # noqa: E402
 from godwit_engines.loading import Watched  # noqa: E402
-from godwit_engines.placement import DeviceRefused  # noqa: E402
-from godwit_engines.selftest import Damaged, SelfTest  # noqa: E402
 from godwit_engines.session import ASLEEP  # noqa: E402
 
 IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace, toy.Unseen, toy.UnseenWords]
@@ -181,34 +179,6 @@ def loader_that_does_damage(work, trust):
             assert "reloaded from disk" in text and '"trust": ["layers.Plain.weight"]' in text, text
 
 
-def self_test_from_settings(work):
-    """This is how a program for 0.2.0 drives the self-test."""
-    kinds, load = [toy.Plain, toy.PlusOne, toy.Lazy], toy.Net.load
-
-    def careless(net, weights, only=None):
-        load(net, weights, only)
-        net.layers["Plain"].weight.data.add_(does_damage)
-
-    def finish(session, forward, _):
-        nonlocal does_damage
-        session.watch.stop()
-        test = SelfTest(session.models, "sound", forward, gather=lambda value: [value])
-        assert [cache.module for cache in session.models[0].watched.caches.find()] == ["layers.Lazy"]
-        assert test.caches() == "" and test.earlier_refusal() is None
-        test.note_refusal(DeviceRefused(godwit.DEVICE_FAILED, "a fault"))
-        assert "a fault" in str(test.earlier_refusal())
-        session.models[0].share_nothing("a setting")
-        assert (test.loader(), test.reload()) == ("", "")
-        does_damage = 1
-        SelfTest(session.models, "careless", forward, lambda value: [value]).reload()
-
-    does_damage = 0
-    with mock.patch.object(toy.Net, "load", careless), mock.patch.object(toy.Session, "finish", finish), \
-            mock.patch("godwit_engines.selftest.SOCKET", str(work / "socket")), \
-            TestCase().assertRaisesRegex(Damaged, "failed the self-test"):
-        toy.Engine(toy.checkpoint(work / "v0", kinds, 0), work / "socket", kinds)
-
-
 def upgrade(work):
     """A remembered failure holds for one build of libgodwit."""
     library, verdict = work / "library", verdicts.Verdict("it failed")
@@ -289,7 +259,7 @@ def nothing_replaced_stays_alive(work):
         with watched.recorder:
             net.load(watched.sources(weights.items()))
         assert not any(ref() is not None for ref in old), "a replaced parameter is alive while the next layer is processed"
-        watched.plan(None, weights)
+        watched.plan(weights)
         gc.collect()
         assert {area.segment.bytes.nbytes for area in watched.placement.areas.values()} == {TENSOR_BYTES}
 
@@ -309,7 +279,6 @@ def main():
         "memory that runs out in the middle of a reload": (out_of_memory, MemoryError(), 1, "ran out of memory"),
         "a loader that does damage": (loader_that_does_damage, []),
         "damage that the user knows to be harmless": (loader_that_does_damage, ["unused"]),
-        "a self-test that is made from settings": (self_test_from_settings,),
         "an upgrade": (upgrade,),
         "sums that are not repeatable": (unordered_sums,),
         "a tensor that is new": (new_tensor,),

@@ -17,7 +17,8 @@ import numpy.typing as npt
 
 from .errors import GodwitError
 from .library import open_library
-from .publisher import IN_DOUBT, Published, Publisher, Version
+from ._version import Version
+from .publisher import IN_DOUBT, Published, Publisher
 from ._recoding import Recoder
 
 __all__ = ["Axis", "Codec", "DEVICE_FAILED", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind",
@@ -214,12 +215,10 @@ def _load() -> c.CDLL:
         "add_changes": (c.c_int, [handle, u64, u64, c.c_int, u64, c.c_void_p, c.c_void_p, c.c_void_p]),
         "prepared": (c.c_int, [handle, c.c_int]),
         "take_written": (c.c_int, [handle, c.POINTER(u64), c.POINTER(u64)]),
+        "stalled": (None, [handle, u64]),
+        "read_changes": (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)]),
+        "guard_unrecognised": (None, [handle, c.c_int]),
     }
-    if hasattr(lib, "godwit_engine_stalled"):
-        calls["stalled"] = (None, [handle, u64])
-        calls["read_changes"] = (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)])
-    if hasattr(lib, "godwit_engine_guard_unrecognised"):
-        calls["guard_unrecognised"] = (None, [handle, c.c_int])
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_engine_{name}")
         function.restype, function.argtypes = result, arguments
@@ -391,11 +390,6 @@ class Engine:
         self._check(self._lib.godwit_engine_attach(self._handle, -1 if timeout is None else int(timeout * 1000)))
         return self.version
 
-    @property
-    def can_guard_unrecognised(self) -> bool:
-        """Whether the library is new enough for guard_unrecognised()."""
-        return hasattr(self._lib, "godwit_engine_guard_unrecognised")
-
     def guard_unrecognised(self, guards: bool) -> None:
         """While it is on, attach() raises UNRECOGNISED where it would let an anchor overwrite the weights. godwit.h says why."""
         self._lib.godwit_engine_guard_unrecognised(self._handle, guards)
@@ -425,8 +419,7 @@ class Engine:
 
     def stalled(self, seconds: float) -> None:
         """Adds time that an update has taken from serving outside a pause. The daemon reports it with the next pause."""
-        if hasattr(self._lib, "godwit_engine_stalled"):  # An older library reports only the pause.
-            self._lib.godwit_engine_stalled(self._handle, round(max(seconds, 0) * 1e9))
+        self._lib.godwit_engine_stalled(self._handle, round(max(seconds, 0) * 1e9))
 
     def prepare_commits(self) -> None:
         """Asks for PREPARE events (godwit.h, "Preparing")."""

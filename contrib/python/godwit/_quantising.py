@@ -75,8 +75,6 @@ class DeviceQuantiser:
             return False
         if masters.ndim < 2 or masters.shape[:-2] not in ((), (1,)) or masters.numel() < ELEMENTS_MIN:
             return False
-        if not hasattr(self._lib, "godwit_publisher_scaling"):  # Earlier libraries lack it.
-            return False
         if masters.device not in self._arithmetic:
             self._test(masters.device)
         return self._arithmetic[masters.device] is not None

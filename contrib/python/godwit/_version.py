@@ -66,11 +66,7 @@ class _Contents:
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
-        checkpoint = publisher.checkpoint or ""
-        if function := getattr(publisher._lib, "godwit_publisher_checkpoint", None):  # Earlier libraries lack it.
-            function.restype = c.c_char_p
-            checkpoint = function(publisher._handle)
-        self.conversions = Conversions(self.tensors, os.fsdecode(checkpoint))
+        self.conversions = Conversions(self.tensors, os.fsdecode(publisher._call("checkpoint")))
         if embeddings and not has_head:
             self.conversions.ties[_TIED] = min(embeddings, key=len)
         self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int], int]] = {}

@@ -31,10 +31,6 @@ def forget(key: Hashable) -> None:
     _pending.pop(key, None)
 
 
-def is_pending(key: Hashable) -> bool:
-    return key in _pending
-
-
 def note_ended(publisher: object, finalizer: Any, library: ctypes.CDLL) -> None:
     _unanswered[publisher], _libraries[library._name] = finalizer, library
     _watch_child()
@@ -61,8 +57,7 @@ def _is_failing() -> bool:
 
 def _hand_over() -> None:
     for library in _libraries.values():
-        if hasattr(library, "godwit_before_exit"):  # Older libraries send before they return.
-            library.godwit_before_exit(int(_is_failing()))
+        library.godwit_before_exit(int(_is_failing()))
 
 
 def _end_forked_child() -> None:

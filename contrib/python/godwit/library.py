@@ -9,10 +9,13 @@ BUNDLED = os.path.join(os.path.dirname(os.path.abspath(__file__)), "lib", SONAME
 
 def open_library() -> ctypes.CDLL:
     try:
-        return ctypes.CDLL(os.environ.get("GODWIT_LIBRARY") or (BUNDLED if os.path.exists(BUNDLED) else SONAME))
+        library = ctypes.CDLL(os.environ.get("GODWIT_LIBRARY") or (BUNDLED if os.path.exists(BUNDLED) else SONAME))
     except OSError as error:
         raise OSError(f"{error}. Install Godwit's wheel, which contains the library, or install Godwit on the system and run "
                       f"ldconfig, or set GODWIT_LIBRARY to the path of {SONAME}.") from None
+    if not hasattr(library, "godwit_publisher_step_record"):  # Release 0.5.0 added it.
+        raise OSError(f"{library._name} is not libgodwit 0.5.0 or later. Upgrade Godwit, or set GODWIT_LIBRARY to a newer {SONAME}.")
+    return library
 
 
 def library_file() -> str:

@@ -19,13 +19,9 @@ from ._quantising import DeviceQuantiser
 from .errors import GodwitError
 from .hub import Checkpoint
 from .library import open_library
-from .staging import BUFFER_BYTES as BUFFER_BYTES
 from .staging import Staging
 from .tensors import Viewer
-from ._version import Slicing as Slicing
-from ._version import Spec as Spec
-from ._version import Version as Version
-from ._version import _Contents, _Part, _Slicing
+from ._version import Version, _Contents, _Part, _Slicing
 
 IN_DOUBT = -86
 """Code of the one error after which the version may be published: put it again under its number."""
@@ -68,13 +64,12 @@ def _load() -> c.CDLL:
         "wait": (c.c_int, [c.c_int]), "abort": (None, [c.c_char_p]), "tensor": (c.POINTER(_Part), [c.c_uint32]),
         "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
         "note": (c.c_char_p, []), "put_many": (c.c_int, [c.POINTER(c.POINTER(_Part)), c.c_size_t]),
-        "slicing": (c.c_int, [c.c_char_p, c.c_uint, c.POINTER(_Slicing)]),
+        "slicing": (c.c_int, [c.c_char_p, c.c_uint, c.POINTER(_Slicing)]), "checkpoint": (c.c_char_p, []),
+        "step_record": (c.c_char_p, []),
     }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
         function.restype, function.argtypes = result, [c.c_void_p, *arguments]
-    if hasattr(lib, "godwit_publisher_step_record"):
-        lib.godwit_publisher_step_record.restype, lib.godwit_publisher_step_record.argtypes = c.c_char_p, [c.c_void_p]
     return lib
 
 
@@ -91,7 +86,7 @@ def _identify(lib: c.CDLL, policy: str | None, daemon: _Path, secret: _Path) -> 
     try:
         if lib.godwit_publisher_connect(handle) or lib.godwit_publisher_wait(handle, _PROBE_MS) != 1:
             return None
-        return int(lib.godwit_publisher_instance(handle)) if hasattr(lib, "godwit_publisher_instance") else 0
+        return int(lib.godwit_publisher_instance(handle))
     finally:
         lib.godwit_publisher_free(handle)
 
@@ -215,8 +210,7 @@ class Publisher:
                      | _DERIVE_PRECISIONS * bool(derive_precisions))
             self._answer()
             self._begun += 1
-            instance = hasattr(self._lib, "godwit_publisher_instance") and self._call("instance")
-            run = bytes(self._call("result").contents.run), instance, derive_precisions  # Slicings depend on the precisions.
+            run = bytes(self._call("result").contents.run), self._call("instance"), derive_precisions  # Slicings depend on these.
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
             version = Version(self)
@@ -228,11 +222,8 @@ class Publisher:
             raise
         self._ended, self._last_ended = True, (run, version.number)
         at_exit.note_ended(self, self._free, self._lib)
-        if hasattr(self._lib, "godwit_publisher_end_within"):
-            while not self._do("end_within", 200):
-                self._log_note(logging.WARNING)
-        else:
-            self._do("end")
+        while not self._do("end_within", 200):
+            self._log_note(logging.WARNING)
         if wait:
             version.published = self.wait()
 
@@ -258,8 +249,7 @@ class Publisher:
         Another thread may be in wait() meanwhile.
         """
         records, self._records_at_close = self._records_at_close, []
-        take = getattr(self._lib, "godwit_publisher_step_record", None)
-        while take and self._free.alive and (text := take(self._handle)):
+        while self._free.alive and (text := self._call("step_record")):
             with suppress(ValueError):
                 records.append(json.loads(text))
         return records

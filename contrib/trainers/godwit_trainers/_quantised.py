@@ -12,7 +12,7 @@ import torch.distributed as dist
 
 from godwit import Published
 from godwit._offloading import readable
-from godwit.publisher import Spec
+from godwit._version import Spec
 from godwit.tensors import DTYPES
 
 from .common import Tensors

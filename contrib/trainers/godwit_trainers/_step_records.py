@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
-from urllib.error import HTTPError
 
 from godwit import Publisher
 
@@ -139,21 +138,14 @@ class PolledRecords(Records):
         self._incomplete: list[Record] = []
         self._is_last: Callable[[Record], bool] | None = None
         self._is_ending = threading.Event()
-        self.has_answered = self._is_refused = False
+        self.has_answered = False
         self._thread = threading.Thread(target=self._poll, name="godwit-steps", daemon=True)
         with never_failing("read the step records"):
             self._thread.start()
 
-    def _ask(self) -> list[Record]:
-        try:
-            return self._fetch()
-        except HTTPError as error:
-            self._is_refused = error.code == 403  # A pool before 0.5.0 lacks the route, and would log each refusal.
-            raise
-
     def _look(self) -> Record | None:
         """Returns the run's newest record. `published_ns` rises from each record to the next, also across runs."""
-        records = [record for record in self._ask() if record.get("steps", 1) == 1]  # The daemon merges its oldest records.
+        records = [record for record in self._fetch() if record.get("steps", 1) == 1]  # The daemon merges its oldest records.
         if self._after_ns is None:  # What is complete by now belongs to earlier jobs.
             self._after_ns = max((record["published_ns"] for record in records if record["complete"]), default=0)
         new = deque(record for record in records if record["published_ns"] > self._after_ns)
@@ -172,8 +164,6 @@ class PolledRecords(Records):
                 is_awaited = bool(self._incomplete or (is_last and newest and not is_last(newest)))
             if self._after_ns is None:  # Only the clock can now tell this job's records from those of earlier jobs.
                 self._after_ns = self._began_ns
-            if self._is_refused:
-                return
             if not is_last:
                 self._is_ending.wait(self._every_s)
             elif is_awaited:

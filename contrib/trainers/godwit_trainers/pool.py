@@ -120,7 +120,7 @@ class Pool:
             try:
                 body = {"step_seconds": float(step_seconds), "waited_seconds": float(waited_seconds)}
                 urlopen(self._request("/report_step", body), timeout=_REPORT_S).close()
-            except Exception as error:  # An earlier release refuses the route.
+            except Exception as error:
                 if not self._has_warned:
                     logging.getLogger("godwit").warning("godwit: the pool did not take the report of a step's waits: %s", error)
                 self._has_warned = True

@@ -38,7 +38,6 @@ class Replicas(NamedTuple):
     rank: int
     size: int
     key: Hashable = None
-    groups: tuple[Any, ...] = ()  # Programs for 0.2.0 pass the replicas' process groups, which tell them apart too.
 
 
 @dataclass
@@ -228,7 +227,7 @@ class _Share:
         """The daemon would have to hold and encode the tiles that straddle shards."""
         shards, slicing = self._groups_of(tensor)[1], self._version.slicing(name, tensor.ndim)
         axis, slices = self._version.tiling(name, tensor.ndim)
-        # An earlier library reports no slices, and experts may have to be whole to be transposed.
+        # Experts may have to be whole to be transposed.
         may_move = slices if tensor.ndim == 2 else tensor.ndim == 3 and not _has_whole_experts(tensor)
         if shards and slicing and may_move and tensor.dtype in _MASTERS and tensor.numel() >= _ownership.RANGE_ELEMENTS_MIN:
             exchange, waiting = self._exchanges.setdefault(key := tuple(shards), (Exchange(shards), []))

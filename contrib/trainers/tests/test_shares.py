@@ -487,10 +487,6 @@ def whole_tiles(host):
             if not rank:
                 check(bool(held_bytes(host)) != is_moved, f"the daemon holds {held_bytes(host)} bytes of {to}")
                 confirm(host.fleet.root, to, 2, 2, "moving tiles")
-            if to == "fp8-block128":
-                with mock.patch.object(godwit.Version, "tiling", return_value=(0, 0)):  # An earlier library answers so.
-                    together.publish(sharded(masters(2)))
-                check(not together.wait().changed, "the same masters give a patch")
             if to == "bf16":
                 tensors = masters(1)
                 with raises(ValueError, "same order"):

@@ -31,7 +31,6 @@ from contextlib import contextmanager
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from unittest import TestCase, mock
-from urllib.error import HTTPError
 
 import torch
 import wandb
@@ -145,8 +144,8 @@ def callback_with_adapter(fleet):
     trainer_has_logged(fleet, range(STEPS + 1), adapters=True)
 
 
-def broken_logger_and_older_daemon(fleet):
-    """No record comes, as with a released daemon. Training ends well, and the last step is logged with what the trainer knows."""
+def broken_logger_and_no_records(fleet):
+    """No record comes. Training ends well, and the last step is logged with what the trainer knows."""
     class Broken(TensorBoardCallback):
         def on_log(self, *_, logs, **__):
             if "godwit/version" in logs:
@@ -434,11 +433,6 @@ def late_and_odd_records(_fleet):
             axis.finish(write)
         check(not rows, f"{rows}")
 
-    older_pool = mock.Mock(side_effect=HTTPError("", 403, "Forbidden", {}, None))
-    polled = PolledRecords(older_pool, 0.01)
-    wait_for("the polls end", 60, lambda: not polled._thread.is_alive())
-    check(older_pool.call_count == 1 and polled.take_rest(bool) == [], "a pool without the route was asked again")
-
 
 def run_case(word):
     name, _, directory = word.partition("=")
@@ -452,7 +446,7 @@ def test():
     """Each case has a process of its own, since hooks and loggers change their process for good."""
     torch.set_num_threads(1)
     failed = []
-    for word in sys.argv[1:] or ("late_and_odd_records", "callback", "callback_with_adapter", "broken_logger_and_older_daemon",
+    for word in sys.argv[1:] or ("late_and_odd_records", "callback", "callback_with_adapter", "broken_logger_and_no_records",
                                  "grpo", "grpo_with_adapter", "async_grpo", "verl", "verl_without_pool", "areal", "skyrl",
                                  "vllm_backend"):
         (case := multiprocessing.get_context("fork").Process(target=run_case, args=[word])).start()
