@@ -21,11 +21,11 @@ check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/monitoring/test_prometheus.py
 
 check-slurm: all-am $(LAB_TOOLS)
-	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; OLD="$${OLD:-$${RELEASES##* }}" $(srcdir)/contrib/slurm/test_slurm.py
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/slurm/test_slurm.py
 
 check-kubernetes: all-am $(LAB_TOOLS)
 	. $(srcdir)/tools/packages.sh && install_from_conda_forge '$(abs_builddir)/kubernetes' "$$KUBERNETES_PACKAGES"
-	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; OLD="$${OLD:-$${RELEASES##* }}" \
+	$(AM_TESTS_ENVIRONMENT) \
 		$(srcdir)/contrib/container/test_kubernetes.py kubernetes/env/bin
 
 # By hand: they come from PyPI.

@@ -6,7 +6,6 @@ its build, whose manifests must still work."""
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 import time
@@ -23,7 +22,7 @@ from harness import (
     SERIES, TOP, Host, Json, Reply, Request, User, apart, finish_reason, hosts_of, in_order, install_mock, main, tail, until)
 from harness.kubernetes import Keda, Kubelet, Kubernetes, Pod
 from harness.training import ENGINE_REQUESTS, ISLANDS, Training, install_marked_engine
-from upgrade import old_build
+from old_build import old_build
 
 from wan.regions import enter_own_network  # isort: skip
 
@@ -159,7 +158,7 @@ def new_cluster(trains: bool = False) -> Iterator[tuple[User, Kubernetes]]:
 
 
 def released_tree() -> Path:
-    return old_build(os.environ["OLD"]).parent
+    return old_build().parent
 
 
 def the_fleet_follows_the_demand() -> None:

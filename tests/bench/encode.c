@@ -3,8 +3,8 @@
  *
  *     tests/bench/encode OLD NEW STEPS [WAY]
  *
- * The ways take turns, and the steps go from OLD to NEW and back. The program uses only functions that 758a397b has, so
- * that it can be linked with that release's libraries too.
+ * The ways take turns, and the steps go from OLD to NEW and back. The program uses only functions that the last release
+ * has, so that it can be linked with that release's libraries too.
  */
 #include <inttypes.h>
 #include <stdio.h>

@@ -2,7 +2,7 @@
 """The processor time of encoding a step of a synthetic model, in each way that users publish. encode.c says what is timed.
 
     DTYPES     Some of bf16, in which 0.35 % of 400 MB change, and nvfp4, in which 0.2 % of 300 MB do.
-    OLD        A revision or a build, from 758a397b on. Its libraries take turns with ours, and the results add `of_old`.
+    OLD        A revision or a build. Its libraries take turns with ours, and the results add `of_old`.
     ROUNDS=3   The turns of each build. Each has five steps, and the medians count.
 """
 import os
@@ -18,7 +18,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "e2e"))
 sys.dont_write_bytecode = True
 from harness import BUILD, check, main
-from upgrade import old_build
+from old_build import old_build
 
 MODELS = {"bf16": "--params 200M --density 0.0035",
           "nvfp4": "--layers 1 --experts 12 --hidden 7168 --ffn 2048 --shards 1 --density 0.002"}

@@ -28,7 +28,7 @@ from fleet_engines import CONTEXT_TOKENS, MAX_TOKENS, TURN_TOKENS, shuffled
 from harness import BUILD, Fleet, ask, end_on_signals, free_port
 from harness.scripted import Talker
 from procs import Process
-from upgrade import old_build
+from old_build import old_build
 
 ISLANDS, SESSIONS = int(os.environ.get("ISLANDS", "64")), int(os.environ.get("SESSIONS", "128"))
 WAYS = os.environ.get("WAYS", "released router pool").split()
@@ -64,7 +64,7 @@ class Reply(asyncio.Protocol):
 
 class Bench(Fleet):
     def __init__(self, way):
-        super().__init__(policies=["p"], build=old_build(os.environ.get("OLD") or "f08f43e9") if way == "released" else BUILD)
+        super().__init__(policies=["p"], build=old_build() if way == "released" else BUILD)
         self.way, self.bytes, self.open_streams = way, 0, 0
         ports = [free_port() for _ in range(ISLANDS)]
         self.mocks = Talker("engines", self.logs, [sys.executable, "-B", str(Path(__file__).with_name("fleet_engines.py")),

@@ -40,7 +40,7 @@ from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREE
 from plan import covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
-from upgrade import old_build
+from old_build import old_build
 
 NAMESPACES = ["setpriv", "--pdeathsig", "KILL", "unshare", *["--map-root-user"] * bool(os.getuid()),
               "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]

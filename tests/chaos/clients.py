@@ -166,8 +166,7 @@ class Clients:
 
     def keep_asking(self, host, seed):
         rng, native = random.Random(seed), NATIVE[self.fleet.kind]
-        # A released gate passes an aborted reply of /v1/responses off as whole.
-        paths = [native, native, "/v1/chat/completions"] + ["/v1/responses"] * (host.name != "released")
+        paths = [native, native, "/v1/chat/completions", "/v1/responses"]
         keeps = "kept caches" in self.fleet.options
         while self.is_running:
             # A new run may never reach that version, and a request that has seen an engine restart would wait ten minutes for it.
@@ -278,10 +277,8 @@ def fault_of(exchange, record, options, evidence):
     start, end = exchange.reply.stamp()
     if exchange.reply.events:
         last = json.loads([line for line in exchange.reply.events if line.startswith("data: {")][-1][6:])
-        # A released gate adds no members to events.
-        if "weight_version_end" in last or "released daemon" not in options:
-            if last.get("weight_version_start") != start or not start <= last["weight_version_end"] <= end:
-                return "the versions in its last event are not those of its stamp"
+        if last.get("weight_version_start") != start or not start <= last["weight_version_end"] <= end:
+            return "the versions in its last event are not those of its stamp"
             end = last["weight_version_end"]
     if exchange.accept == "span=single" and start != end:
         return "it spans versions"

@@ -154,8 +154,7 @@ class Judge:
                   if what in ENDS_TUNNEL and since <= request.received and request.sent <= until]
         losses = sum(host in hosts for host, _ in faults) + len({since for host, since in faults if host not in hosts})
         is_resumable = request.is_resumable and "only the end of the reply is missing" not in request.error
-        return (request.path == "/v1/responses" or (has_begun and not is_resumable) or losses > RETRIES
-                or (has_begun and "released" in hosts and "chat" in request.path))
+        return request.path == "/v1/responses" or (has_begun and not is_resumable) or losses > RETRIES
 
     def has_waited_in_vain(self, request, default_s):
         """It has waited for all of its time, in which the pool has sent no other request to a version that would have done."""
@@ -200,12 +199,6 @@ class Judge:
 
     def no_adapter(self, request):
         return request.wants_adapter and not self.able_hosts(request, request.sent)
-
-    def engine_lacked_adapter(self, request):
-        """A released gate takes a new engine to have the old one's adapters, until it has asked for its list."""
-        is_released = request.headers.get("policy-island") == "released"
-        return self.no_adapter(request) or (request.wants_adapter and is_released and self.has_suffered(
-            "released", ("start",), request.sent - NEWS_S, request.received))
 
     def version_passed(self, request):
         return not self.able_hosts(request, request.sent) if "exact" in request.accept else self.no_adapter(request)
@@ -266,8 +259,8 @@ REASONS = {
     "has been published yet": Judge.no_version_yet,
     "will never serve a version": Judge.version_passed,
     "is held, but": Judge.hold_lost,
-    "status 400": Judge.engine_lacked_adapter,  # These are SGLang's and vLLM's answers if the gate has not heard of the adapter.
-    "status 404": Judge.engine_lacked_adapter,
+    "status 400": Judge.no_adapter,  # These are SGLang's and vLLM's answers if the gate has not heard of the adapter.
+    "status 404": Judge.no_adapter,
     "AdapterNotReady": Judge.no_adapter,
     "continuation with the status 409: adapter": Judge.no_adapter,
     "WeightVersionEnded": Judge.version_ended,

@@ -230,9 +230,7 @@ class ServingHost(FaultyHost):
             put_in_cache(home / ".cache/huggingface/hub", base)
         address = self.address.replace("10.88", BLACK_HOLE).rpartition(".")[0] if "unreachable address" in options else self.address
         advertises = not options.isdisjoint(("advertises", "unreachable address")) and "proxy" not in options
-        if "released daemon" in options and "relay" in self.fleet.options:  # It uses no relay if it has an address.
-            advertises = False
-        choice = ["--policy", POLICY] if "released daemon" in options else ["--precision", self.plan.precision]
+        choice = ["--precision", self.plan.precision]
         self.up("--join", self.fleet.token, "--timeout", 5, "--region", self.plan.region, "--island", self.plan.island,
                 *(["--base", base] if "base directory" in options else []),
                 *(choice if self.plan.precision else []),

@@ -31,8 +31,7 @@ CULPRITS = "crashing requests"
 # These are about a larger or quantised model, and about the ranks of the SLICE_WAYS. A quantised model has one of the FORMATS.
 SLICE_WAYS = ("local ranks", "remote ranks")
 PRECISION_FORMATS = ("fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32", "int4-g128")
-UNKNOWN_TO_RELEASES = ("kimi", "four-over-six", "fp8-tensor", "mxfp8")
-FORMATS = (*PRECISION_FORMATS, *UNKNOWN_TO_RELEASES)
+FORMATS = (*PRECISION_FORMATS, "kimi", "four-over-six", "fp8-tensor", "mxfp8")
 LAYOUTS = ("whole tensors", "aligned slices", "straddling slices")
 RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks", "reset rank", "leaving ranks")
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
@@ -211,7 +210,7 @@ def draw_elastic(plan: Plan, training: list[Event], without: Iterable[str]) -> P
     if PRECISIONS in options:
         precisions = ("bf16", *rng.sample(PRECISION_FORMATS, rng.choice((1, 1, 2))))
         of_island = {host.island: rng.choice(precisions) for host in hosts} | dict(zip("ab", rng.sample(precisions, 2)))
-        hosts = [replace(host, precision="bf16" if host.name == "released" else of_island[host.island]) for host in hosts]
+        hosts = [replace(host, precision=of_island[host.island]) for host in hosts]
         bases = random.Random(f"{plan.seed} bases")
         hosts = [replace(host, options=host.options | ({BF16_BASE} - set(without)))
                  if host.precision != "bf16" and host.options & {"base directory", "hub cache"} and bases.random() < 0.7 else host

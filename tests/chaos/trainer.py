@@ -25,7 +25,7 @@ from evidence import shared_part
 from exports import delta, sharded, write_shard
 from faults import PATIENCE_S, POLICY, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
-from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS, UNKNOWN_TO_RELEASES
+from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS
 from project_ref import Tensor
 from trust_ref import read_manifest
 
@@ -115,7 +115,7 @@ class Ranks:
         directory.mkdir()
         layouts = [layout for layout in LAYOUTS if layout in fleet.options and way in SLICE_WAYS]
         self.is_released = "released ranks" in fleet.options and way in SLICE_WAYS and (not trainer.jobs or rng.random() < 0.5)
-        self.is_released &= trainer.may_run_released and trainer.format not in UNKNOWN_TO_RELEASES
+        self.is_released &= trainer.may_run_released
         trainer.jobs += way in SLICE_WAYS
         tree = (fleet.released.parent, fleet.released) if self.is_released else (TOP, BUILD)
         python = python_for(directory, *tree, *([trainer.torch_python] if way == "trainer hook" else []))

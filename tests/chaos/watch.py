@@ -78,8 +78,7 @@ def await_same_fleet(fleet, scaler):
         wrong[:] = [text for asker in askers if asker.is_present for text in differences(asker)]
         return not wrong or time.sleep(0.5)
 
-    # The table does not pass a released daemon.
-    askers, wrong = [fleet.trainer] if "released daemon" in fleet.options else fleet.hosts, []
+    askers, wrong = fleet.hosts, []
     try:
         until("`health` shows the pool's fleet", agree)
     except Failed as error:

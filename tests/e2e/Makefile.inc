@@ -6,26 +6,9 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trus
 	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-check-upgrade: all-am $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la tests/apply/libcuda.la \
-		venv-trainers/ready venv-megatron/ready
-	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; set -e; olds='$(OLD)'; for OLD in $${olds:-$$RELEASES}; do \
-		echo "From $$OLD:"; export OLD; \
-		if [ -d "$$OLD" ]; then echo "- a directory has no commit, so its names and its own tests are not checked"; else \
-			$(srcdir)/tests/e2e/released_names.py; $(srcdir)/tests/e2e/released_tests.py '$(VENV)/bin/python'; fi; \
-		$(srcdir)/tests/e2e/upgrade.py; \
-		more='put_owners pool_promises pool_compression pool_memory staging_costs'; \
-		case $$OLD in \
-		1af9e97* | 13b7fc0*) more=;; \
-		e799bf6*) more="$$more rules";; \
-		f08f43e*) more="$$more rules pool_precisions precision_choice";; \
-		758a397*) more="$$more precision_choice converted_base adapter_calls fleet_view step_records"; \
-			$(srcdir)/tests/e2e/upgrade_jobs.py;; \
-		*) more="$$more precision_choice converted_base adapter_calls"; $(srcdir)/tests/e2e/upgrade_jobs.py;; \
-		esac; \
-		for test in pool_elastic $$more; do $(srcdir)/tests/e2e/$$test.py --with-older; done; \
-		[ -z "$$more" ] || '$(VENV)/bin/python' $(srcdir)/tests/e2e/pool_crashes.py --with-older --openai; \
-		[ -z "$$more" ] || $(srcdir)/tests/e2e/pool_capacity.py --with-older; \
-	done
+check-upgrade: all-am $(LAB_TOOLS) tests/gate/engine$(EXEEXT) tests/e2e/faults.la tests/apply/libcuda.la venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/upgrade.py
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/upgrade_programs.py '$(VENV)/bin/python'
 
 bench-run: all-am
 	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py
@@ -54,9 +37,8 @@ EXTRA_DIST += $(addprefix tests/e2e/harness/,README __init__.py client.py comman
 	marked_engine.py processes.py training.py \
 	kubernetes.py mock_faults.py mock_process.py paths.py publishing.py scripted.py serving.py slurm.py stories.py streams.py \
 	unsynced.py versions.py)
-dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/upgrade_jobs.py tests/e2e/released_names.py tests/e2e/released_tests.py
-EXTRA_DIST += tests/e2e/released_exemptions.py
-EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2e/exports.py \
+dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/upgrade_programs.py tests/e2e/record_state.py
+EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2e/exports.py tests/e2e/old_build.py \
 	tests/e2e/plateau.py tests/e2e/soak.py tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py
 CLEANFILES += screenshots/*.png
 .PHONY: bench-bucket bench-run check-long-e2e check-upgrade

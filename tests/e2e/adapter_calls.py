@@ -1,7 +1,5 @@
 #!/usr/bin/python3
-"""Trainers wait for adapters, and load them through the pool as TRL, prime-rl and AReaL do (proto/ADAPTERS.md).
-
-With OLD, as in upgrade.py, one island runs that release."""
+"""Trainers wait for adapters, and load them through the pool as TRL, prime-rl and AReaL do (proto/ADAPTERS.md)."""
 
 from __future__ import annotations
 
@@ -14,23 +12,22 @@ from unittest import mock
 
 import numpy as np
 from exports import write_shard
-from harness import POLICY, Asked, Fleet, Host, Reply, Tools, ask, body_of, hosts_of, in_order, main
-from upgrade import old_build
+from harness import POLICY, Asked, Fleet, Host, Reply, ask, body_of, hosts_of, in_order, main
 
 WEIGHTS, MOST = "adapter_model.safetensors", 48
 RNG = np.random.default_rng(2)
 
 
 class Story:
-    def __init__(self, fleet: Fleet, old: Tools | None) -> None:
-        self.fleet, self.trainer, self.root, self.has_old = fleet, fleet.trainer, fleet.root / "out", bool(old)
+    def __init__(self, fleet: Fleet) -> None:
+        self.fleet, self.trainer, self.root = fleet, fleet.trainer, fleet.root / "out"
         self.root.mkdir()
         fleet.add_pool(root=str(self.root), update_share="50", update_timeout="60s")
         self.east, self.west = (fleet.add_gated(name, wait="0") for name in ("east", "west"))
         fleet.start_trainer()
         fleet.publish()
         fleet.start_island(self.east)
-        self.west.join(self.trainer, old)
+        self.west.join(self.trainer)
         fleet.start_scripted(self.west)
         fleet.wait_ready(2)
 
@@ -79,8 +76,6 @@ class Story:
         """The first ones come before any head lists the name."""
         for version in range(2):
             early = [self.send(f"math@{version}", "wait=60s", port) for port in (self.fleet.port, self.fleet.gates[self.east])]
-            if self.has_old and not version:  # A released gate passes an unknown name on to its engine.
-                early.pop(0).leave()
             self.publish(self.adapter("math"), "math")
             for request in early:
                 reply = request.reply()
@@ -160,7 +155,7 @@ class Story:
         self.serves("r4-a32.0", directory)
         for name in "Qwen/Qwen3-0.6B", "/models/" + "n" * 40:  # Since its pull request 3358, the adapter has the model's name.
             self.load(name, directory := self.adapter("shadow"), path="/load_lora_adapter")
-            assert self.serves(name, directory, 8) == {self.east} or not self.has_old
+            self.serves(name, directory, 8)
             escaped = body_of("lora=1", model=name).replace(b"/", b"\\/")
             self.computed_with(Asked(self.fleet.port, escaped).reply(), directory)
             assert "policy-adapter" not in self.send("Other/Qwen3-0.6B").reply().headers
@@ -194,9 +189,6 @@ class Story:
 
     def a_refusal_has_the_engines_reason(self) -> None:
         words = "LoRA rank 24 is greater than max_lora_rank 16; start the engine with --max-lora-rank 32"
-        if self.has_old:  # It reports no refusals, so the pool would wait for it.
-            self.west.drain()
-            self.fleet.wait_ready(1)
         assert words in (said := self.load("wide", directory := self.adapter("wide", 24), 400)), said
         assert words in self.wait("wide", 0, code=1)
         assert words in hosts_of(self.trainer.health(POLICY))["east"]["last_error"]
@@ -207,10 +199,10 @@ class Story:
         assert self.east.await_log("adapter_declined", "rank 24") and self.east.process.text().count("adapter=wide@0") == 1
 
         self.fleet.scripted[self.east].stop()
-        self.fleet.wait_ready(0 if self.has_old else 1)
+        self.fleet.wait_ready(1)
         with mock.patch.dict(os.environ, MAX_LORA_RANK="32"):
             self.fleet.start_scripted(self.east)
-        self.fleet.wait_ready(1 if self.has_old else 2)
+        self.fleet.wait_ready(2)
         self.load("wide", directory)
         assert self.serves("wide", directory) == {self.east}
         self.call("/v1/unload_lora_adapter", lora_name="wide")
@@ -219,7 +211,7 @@ class Story:
         words = "the base model has left the adapter's range"
         self.publish(self.adapter("open"), "open", "--bases", "0-")
         self.fleet.publish()
-        self.fleet.wait("health says why", 60, lambda: f"adapter narrow version 0: outdated on {2 - self.has_old} host" in
+        self.fleet.wait("health says why", 60, lambda: "adapter narrow version 0: outdated on 2 host" in
                         (said := self.trainer.call("health", ok=(0, 4))) and words in said)
         assert words in self.wait("narrow", 0, code=1) and words in self.east.call("status")
         self.fleet.wait("the pool says why", 60, lambda: b"which the base model has left" in self.send("narrow").reply().body)
@@ -234,7 +226,7 @@ class Story:
 
 def test() -> None:
     with Fleet() as fleet:
-        s = Story(fleet, Tools(old_build(os.environ["OLD"])) if os.environ.get("OLD") else None)
+        s = Story(fleet)
         in_order(s.requests_wait_for_a_version, s.an_engines_own_name_is_not_waited_for,
                  s.a_lagging_island_gets_no_requests_after_a_wait, s.a_restarted_engine_is_waited_for, s.trl_names_each_step,
                  s.an_unload_lets_earlier_requests_pass, s.prime_rl_keeps_one_name, s.areal_never_unloads, s.bad_calls_are_refused,

@@ -1,16 +1,12 @@
 #!/usr/bin/python3
-"""What crosses a border when jobs resume and start again, and when hosts of a region have the run's base.
-
-With OLD=BUILD, `released_hosts_take_anchors` runs as well, and a host of that build waits for a resumed job's anchor."""
+"""What crosses a border when jobs resume and start again, and when hosts of a region have the run's base."""
 
 import json
-import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
-from harness import BUILD, POLICY, Fleet, Host, Json, Tools, check, main, together
+from harness import BUILD, POLICY, Fleet, Host, Json, check, main, together
 from exports import await_anchor, seed
 
 SIZE = 6_000_000
@@ -47,9 +43,6 @@ class Jobs(Fleet):
         h.set("serve", checkpoint=str(base))
         self.join(h)
         self.start_engine(h, checkpoint=base, ranks=1)
-
-    def join_released(self, h: Host) -> None:
-        h.join(self.trainer, Tools(Path(os.environ["OLD"])))
 
     def entered(self, region: str) -> int:
         return sum(n for (_, to), n in self.forwarder.settled().items() if to == region)
@@ -219,9 +212,9 @@ def nobody_waits_for_the_anchor() -> None:
         fleet.arrive(*serving)
         check(not seed(trainer, "status")["anchors"], "an anchor was written, so this proves nothing")
 
-    with Jobs({"us": 4}) as fleet:
-        trainer, (patched, based, newcomer, released) = fleet.trainer, fleet.islands
-        serving, lagging, faults = [patched], [released] * bool(os.environ.get("OLD")), fleet.root / "faults"
+    with Jobs({"us": 3}) as fleet:
+        trainer, (patched, based, newcomer) = fleet.trainer, fleet.islands
+        serving, faults = [patched], fleet.root / "faults"
         fleet.make_series(4, 0.005)
         faults.write_bytes(bytes(32))
         trainer.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}",
@@ -230,18 +223,14 @@ def nobody_waits_for_the_anchor() -> None:
         fleet.start_trainer()
         fleet.put(0, 0, "--run-name", "job")
         fleet.join(patched)
-        for h in lagging:
-            fleet.join_released(h)
-        for h in patched, *lagging:
-            fleet.start_engine(h)
+        fleet.start_engine(patched)
         for step in 1, 2, 3:
             fleet.put(step, step, *["--anchor"] * (step == 2))
-        fleet.arrive(patched, *lagging)
+        fleet.arrive(patched)
 
         set_disk(2)
         step_without_anchor(1, 1, "--rewind")
-        if not lagging:
-            trainer.call("wait", "--version", "1", "--timeout", "50")
+        trainer.call("wait", "--version", "1", "--timeout", "50")
         step_without_anchor(4, 2)
         fleet.wait("the trainer's host counts as up to date", 60, lambda: trainer.must_status()["policies"][0]["fetched"] == 2)
         fleet.give_base(based)
@@ -266,36 +255,20 @@ def nobody_waits_for_the_anchor() -> None:
             (o["kind"], o["run"], o["from"]) == ("bridge", fleet.run, 0) for o in trainer.objects(POLICY)))
         fleet.start_engine(newcomer)
         serving.append(newcomer)
-        fleet.arrive(*serving, *lagging)
+        fleet.arrive(*serving)
 
         set_disk(2)
         step_without_anchor(0, 0, "--run-name", "next")
         step_without_anchor(4, 1)
         set_disk(0)
         await_anchor(trainer)
-        fleet.arrive(*serving, *lagging)
-
-
-def released_hosts_take_anchors() -> None:
-    with Jobs({"us": 2}) as fleet:
-        based, released = fleet.islands
-        fleet.make_series(3, 0.005)
-        fleet.start_trainer()
-        fleet.give_base(based)
-        fleet.join_released(released)
-        fleet.put(0, 0)
-        fleet.start_engine(released)
-        jobs = (1, 1), (2, 2, "--anchor"), (3, 3), (1, 1, "--rewind"), (2, 2), (0, 0, "--run-name", "next"), (3, 1)
-        for step, version, *options in jobs:
-            fleet.put(step, version, *options)
-            fleet.arrive(based, released)
-        check(not released.log_has("skipped a message"), "the released host has received a message that it does not know")
+        fleet.arrive(*serving)
 
 
 def test() -> None:
     stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base,
                an_engine_starts_from_the_base_of_several_runs, nobody_waits_for_the_anchor]
-    together(*stories, *([released_hosts_take_anchors] if os.environ.get("OLD") else []))
+    together(*stories)
 
 
 if __name__ == "__main__":

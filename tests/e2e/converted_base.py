@@ -1,14 +1,11 @@
 #!/usr/bin/python3
-"""A host of a further precision starts from the bf16 base, and hosts fetch no precision that they do not serve.
-
-With --with-older, a host of the release OLD serves one precision."""
+"""A host of a further precision starts from the bf16 base, and hosts fetch no precision that they do not serve."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import signal
-import sys
 import time
 from pathlib import Path
 
@@ -16,7 +13,6 @@ import numpy as np
 from base import new_user, put_in_cache
 from harness import BUILD, Host, Json, User, apart, install_mock, is_gone, main, until
 from harness.serving import get, says, serving
-from upgrade import old_build
 
 from project_ref import F, bf16
 from projecting import project, save
@@ -243,17 +239,7 @@ def replicas_are_chosen_among_the_hosts_of_a_precision() -> None:
             assert fetched == {"tiny.fp8" if host in others else "tiny.nvfp4"}, (host.name, fetched)
 
 
-def a_released_host_still_has_replicas() -> None:
-    with new_user() as user, User(old_build(os.environ["OLD"]) / "tools/godwit") as released:
-        run = Run(user)
-        run.begin()
-        hosts = [*(run.join(f"fp8-{i}", precision="fp8") for i in range(4)), run.join("gpu0", user=released)]
-        until("three hosts keep nvfp4", lambda: sum(host.holds("tiny.nvfp4", 0) for host in hosts) >= 3)
-
-
-if __name__ == "__main__" and "--with-older" in sys.argv:
-    main(lambda: apart(a_released_host_still_has_replicas))
-elif __name__ == "__main__":
+if __name__ == "__main__":
     main(lambda: apart(a_base_is_converted_once_whatever_is_killed, an_engine_waits_for_the_conversion_of_a_cached_base,
                        other_weights_are_converted_once_and_removed, a_precision_like_a_checkpoint_is_not_attempted,
                        the_copy_needs_room_and_gives_it_back, a_conversion_that_fails_leaves_nothing,

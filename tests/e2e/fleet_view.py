@@ -1,20 +1,15 @@
 #!/usr/bin/python3
 """`godwit health`, the status page and the pool show the same fleet, from every host: with three precisions, load, a hold, a
-rewind, without the pool, and with a precision that the trainer has dropped.
-
-With --with-older, an island and then the trainer's host run an older build (OLD, as in upgrade.py)."""
+rewind, without the pool, and with a precision that the trainer has dropped."""
 
 from __future__ import annotations
 
 import json
-import os
-import sys
 from pathlib import Path
 from typing import Any
 
 from browser import Browser
-from harness import Asked, Fleet, Host, Json, Tools, ask, body_of, hosts_of, in_order, main, write
-from upgrade import old_build
+from harness import Asked, Fleet, Host, Json, ask, body_of, hosts_of, in_order, main, write
 
 RUN_NAME = "grpo <b>7"
 PRECISIONS = {"plain": "bf16", "small": "fp8", "rounding": "fp8-from-bf16"}
@@ -214,40 +209,23 @@ class Story(Fleet):
         assert (doc["fleet"]["pool"], doc["fleet"]["summary"]["tokens_per_s"]) == (None, None)
         assert doc["healthy"] and doc["run_name"] == RUN_NAME, doc
 
-    def a_dropped_precision_is_a_trouble(self, tools: Tools | None = None) -> None:
+    def a_dropped_precision_is_a_trouble(self) -> None:
         self.trainer.set("publish", precisions="")
-        self.trainer.restart(tools)
-        self.all_show([self.plain, self.small] if tools else None, small=("stuck", "fp8", self.version))
+        self.trainer.restart()
+        self.all_show(small=("stuck", "fp8", self.version))
         assert any(line.startswith("precision_dropped (small)") for line in self.says(self.plain, 4))
         self.trainer.set("publish", precisions="bf16,fp8")
-        self.trainer.restart(tools)
+        self.trainer.restart()
         assert self.all_show([self.plain])["healthy"]
-
-    def older_daemons_take_part(self, older: Tools) -> None:
-        """A record that passes through an older daemon loses the table, so the hosts must then give the same rows."""
-        self.plain.restart(older)
-        self.wait_ready(3)
-        self.update()
-        self.all_show([self.trainer, self.small])
-        assert self.health(self.plain)["summary"]["serving_head"] == 3
-        self.plain.restart()
-        self.trainer.restart(older)
-        self.wait_ready(3)
-        assert self.all_show([self.plain, self.small])["fleet"]["pool"] is None
-        self.a_dropped_precision_is_a_trouble(older)
 
 
 def test() -> None:
-    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
     with Story() as s:
-        if older:
-            s.older_daemons_take_part(older)
-        else:
-            in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
-                     s.a_hold_outlasts_a_rewind, s.the_page_plots_the_records_of_real_steps,
-                     s.an_outage_is_a_trouble_and_lost_islands_are_not_starting,
-                     s.jobs_that_only_the_pool_knows_are_islands_too, s.hosts_speak_for_themselves_without_a_pool,
-                     s.a_dropped_precision_is_a_trouble)
+        in_order(s.every_host_shows_every_precision, s.keepalives_are_not_rollouts, s.load_shows_at_its_island,
+                 s.a_hold_outlasts_a_rewind, s.the_page_plots_the_records_of_real_steps,
+                 s.an_outage_is_a_trouble_and_lost_islands_are_not_starting,
+                 s.jobs_that_only_the_pool_knows_are_islands_too, s.hosts_speak_for_themselves_without_a_pool,
+                 s.a_dropped_precision_is_a_trouble)
 
 
 if __name__ == "__main__":

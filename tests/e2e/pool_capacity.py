@@ -1,16 +1,14 @@
 #!/usr/bin/python3
-"""Load follows what engines report of their slots, and a full gate fails no request. --with-older uses released gates."""
+"""Load follows what engines report of their slots, and a full gate fails no request."""
 
 from __future__ import annotations
 
 import os
 import resource
-import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Asked, Fleet, Tools, ask, body_of, in_order, main
+from harness import Asked, Fleet, ask, body_of, in_order, main
 from harness.mock_faults import FaultyEngine
-from upgrade import old_build
 
 SLOTS, GATE_REQUESTS = {"vllm": 4, "sglang": 16}, 24
 
@@ -43,7 +41,7 @@ class Story(Fleet):
             server.slots = SLOTS[server.kind]
             h = self.add_gated(server.kind, kind=server.kind, requests=str(GATE_REQUESTS), body_budget="1M", health=health)
             h.set("gate", engine=f"127.0.0.1:{server.server_port}")
-            h.join(self.trainer, Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None)
+            h.join(self.trainer)
             self.start_scripted(h)
         self.wait_ready(len(SLOTS))
 
@@ -136,10 +134,9 @@ def test():
                  s.requests_wait_for_full_gates_without_spinning, s.bodies_wait_for_the_gates_budgets)
     with Story(retries="2") as s:
         in_order(s.an_island_that_joins_takes_over_the_queue_of_another)
-    if "--with-older" not in sys.argv:
-        # A health check would also lack a file descriptor, and could take the island out of service before a request arrives.
-        with Story(health="0") as s:
-            in_order(s.a_request_waits_for_file_descriptors)
+    # A health check would also lack a file descriptor, and could take the island out of service before a request arrives.
+    with Story(health="0") as s:
+        in_order(s.a_request_waits_for_file_descriptors)
 
 
 main(test)

@@ -1,7 +1,5 @@
 #!/usr/bin/python3
-"""Only what is new crosses a tunnel, and both ends get exactly the bytes that were sent.
-
-With --with-older, the bodies cross between this build and an older one (OLD, as in upgrade.py) instead."""
+"""Only what is new crosses a tunnel, and both ends get exactly the bytes that were sent."""
 
 from __future__ import annotations
 
@@ -9,7 +7,6 @@ import base64
 import json
 import os
 import random
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -17,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import HTTP, POLICY, FaultyEngine, Fleet, Host, Request, Tools, in_order, main, series
-from upgrade import old_build
 
 POOL, EVENTS = 17620, 100
 
@@ -172,14 +168,6 @@ class Story:
 def test() -> None:
     with Fleet({"us": 1}) as fleet:
         s = Story(fleet)
-        if "--with-older" in sys.argv:
-            for h in s.island, s.trainer:
-                s.restart(h, Tools(old_build(os.environ.get("OLD", ""))))
-                s.bodies_of_any_size_arrive()
-                s.turn([s.text(1_000_000)] * 3)
-                s.restart(h)
-                print(f"- bodies cross with an older daemon on {h.name}")
-            return
         in_order(s.later_turns_send_only_what_is_new_and_a_restart_costs_one_copy, s.the_sessions_of_a_group_share_one_copy,
                  s.bodies_of_any_size_arrive, s.events_are_compressed_and_none_waits_for_the_next, s.health_shows_the_bytes,
                  s.large_replies_reuse_pages_which_an_idle_pool_returns,

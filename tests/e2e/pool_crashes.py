@@ -1,21 +1,19 @@
 #!/usr/bin/python3
 """A request that crashes engines ends two of them and costs no other request, and other faults convict nobody.
 
-With --openai, the requests go through that package with its default retries. With --with-older, the gates are released ones.
+With --openai, the requests go through that package with its default retries.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Asked, FaultyEngine, Fleet, Tools, ask, in_order, main
+from harness import Asked, FaultyEngine, Fleet, ask, in_order, main
 from harness.mock_faults import CORE, PROCESS, SCHEDULER
-from upgrade import old_build
 
 ISLANDS, BYSTANDERS, GROUP, LAST_TOKEN = 6, 96, 16, 9
 
@@ -56,7 +54,7 @@ class Story(Fleet):
         self.publish()
         for h, server in self.servers.items():
             h.set("gate", engine=f"127.0.0.1:{server.server_port}")
-            h.join(self.trainer, Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None)
+            h.join(self.trainer)
             self.start_scripted(h)
         self.wait_ready(ISLANDS)
 

@@ -1,22 +1,19 @@
 #!/usr/bin/python3
 """Islands join, drain, die and are revoked while a pool sends them requests and versions are published. SEED=N replays the
-requests. With --with-older, a daemon of an older build (OLD, as in upgrade.py) is in the mesh all the while."""
+requests."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import random
-import re
 import select
 import socket
-import sys
 import threading
 from unittest import mock
 
-from harness import BULK, JOIN, Asked, Fleet, Host, Tools, ask, body_of, error_of, free_port, in_order, main, run
+from harness import BULK, JOIN, Asked, Fleet, Host, ask, body_of, error_of, free_port, in_order, main, run
 from traffic import Traffic
-from upgrade import Installed, old_build
 from noise import checkpoint
 
 SEED = int(os.environ.get("SEED", str(random.randrange(1 << 32))))
@@ -67,17 +64,12 @@ def hide_behind_nat(h: Host) -> None:
 
 
 class Story(Fleet):
-    def __init__(self, older: Tools | None) -> None:
+    def __init__(self) -> None:
         super().__init__(regions=["eu", "us"], policies=["p", "large"])
         self.add_pool()
         self.trainer.set("host", stop_wait="1s")  # It is stopped during an endless stream.
         self.natted, self.near, self.late = self.add_gated("natted", "us"), self.add_gated("near"), self.add_gated("late", "us")
         self.second = self.add_host("second", "us")
-        if older:
-            self.older = Installed(self, "older", "eu")
-            self.older.tools = older
-            self.hosts.append(self.older)
-            self.older.make()
         self.traffic, self.removed = Traffic(self, SEED), set[Host]()
         self.trainer.set("limits", rate="1M")
         self.trainer.set("monitor", listen=self.trainer.monitor)
@@ -87,8 +79,6 @@ class Story(Fleet):
         hide_behind_nat(self.second)
         self.start_first(self.trainer)
         self.publish()
-        if older:
-            self.join_as(self.older, "island,seed")  # Pools and gates both take it for a possible partner.
 
     def join_as(self, h: Host, roles: str) -> None:
         self.tools.call("mesh", "invite", "--dir", str(self.mesh), "--region", h.region, "--roles", roles, "-o", str(h.token),
@@ -234,22 +224,14 @@ class Story(Fleet):
         done = run([self.tools.godwitd, "--config", str(self.late.conf)], 20)
         assert done.returncode and "pool.listen" in done.stderr and "role seed" in done.stderr, done
 
-    def the_older_daemon_is_unharmed(self) -> None:
-        self.wait("it fetches the newest version", 60, lambda: self.older.holds(self.policy, self.version))
-        self.wait("all answer its health query", 60, every=0.3,
-                  condition=lambda: [self.older.health(self.policy)["summary"][k] for k in ("hosts", "unreachable")] == [5, 0])
-        complaints = re.findall(r".*event=(?:message_\w+|connection_dropped|link_dropped)", self.older.process.log.read_text())
-        assert all("no longer a member" in line for line in complaints), complaints
-
 
 def test() -> None:
     print(f"SEED={SEED}")
-    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
-    with Story(older) as s:
+    with Story() as s:
         in_order(s.a_request_waits_for_an_island_behind_nat, s.requests_are_not_readable_on_the_wire, s.a_broken_tunnel_is_replaced,
                  s.a_restarted_pool_finds_its_islands, s.islands_join_and_drain_without_loss,
                  s.a_killed_island_costs_only_its_own_requests, s.a_revoked_island_gets_no_more,
-                 s.a_pool_behind_nat_reaches_the_island_that_has_an_address, *([s.the_older_daemon_is_unharmed] if older else []),
+                 s.a_pool_behind_nat_reaches_the_island_that_has_an_address,
                  s.a_pool_needs_the_role_seed, s.requests_do_not_wait_behind_an_anchor)
         print(f"{len(s.traffic.requests)} requests over {s.version} versions, {len(s.traffic.lost())} lost with their islands")
 

@@ -1,16 +1,13 @@
 #!/usr/bin/python3
-"""A pool whose memory is short makes new requests wait, and fails none. With --with-older, its gates are those of the release OLD."""
+"""A pool whose memory is short makes new requests wait, and fails none."""
 
 import http.client
 import json
-import os
 import random
-import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Asked, Fleet, Tools, ask, body_of, finish_reason, in_order, main
+from harness import Asked, Fleet, ask, body_of, finish_reason, in_order, main
 from pool_continue import COMPLETIONS, TOKENS, Case, read
-from upgrade import old_build
 
 MIB = 1 << 20
 BUDGET = 16 * MIB
@@ -24,9 +21,6 @@ class Story(Fleet):
             self.add_gated(name, body_budget="3M", body_max="3M")
         self.clients = ThreadPoolExecutor(300)
         self.start_pool()
-        for host in self.islands if "--with-older" in sys.argv else ():
-            host.restart(Tools(old_build(os.environ["OLD"])))
-            self.wait_ready(2)
 
     def call(self, path, body=b""):
         assert ask(self.port, body, path=path).status == 200

@@ -1,19 +1,15 @@
 #!/usr/bin/python3
-"""One pool serves several precisions, and no generation mixes two.
-
-With --with-older, an island and then the pool run an older build (OLD, as in upgrade.py)."""
+"""One pool serves several precisions, and no generation mixes two."""
 
 from __future__ import annotations
 
 import json
-import os
 import sys
 from pathlib import Path
 from typing import Any
 
-from harness import Asked, Fleet, Reply, Tools, ask, body_of, error_of, in_order, main, write
+from harness import Asked, Fleet, Reply, ask, body_of, error_of, in_order, main, write
 from harness.paths import TOP
-from upgrade import old_build
 
 sys.path.insert(0, str(TOP / "contrib/python"))
 from godwit_client import Accept, Stamp  # noqa: E402
@@ -69,7 +65,7 @@ class Story(Fleet):
     def requests_may_ask_for_a_precision_and_name_any_run(self) -> None:
         assert {precision_of(ask(self.port, body_of(""))) for _ in range(4)} == set(SERVED)
         runs = {self.generate(name).headers["policy-run"] for name in SERVED}
-        assert len(runs) == (2 if "--with-older" in sys.argv else 1)
+        assert len(runs) == 1
         for name in SERVED:
             for run in runs:
                 assert Accept(run).takes(stamp := Stamp.of(self.generate(name).headers)) and stamp.precision == name
@@ -154,29 +150,12 @@ class Story(Fleet):
         reply = bound.reply()
         assert precision_of(reply) == "fp8" and b"policy-version-parts" in reply.body and b"bf16" not in reply.body, reply
 
-    def an_older_island_is_not_held_and_an_older_pool_reads_the_slot(self, older: Tools) -> None:
-        assert "older release" in self.call("/hold", 409, precision="fp8")["message"]
-        self.call("/hold")
-        self.update()
-        self.call("/pause")
-        self.trainer.set("publish", precisions="")
-        self.trainer.restart(older)
-        assert ask(self.port, path="/is_paused", method="GET").json()["is_paused"]
-
 
 def test() -> None:
-    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
     with Story() as s:
-        if older:
-            s.fp8.restart(older)
-            s.wait_open(s.fp8)
-            s.wait_ready(2)
         in_order(s.requests_may_ask_for_a_precision_and_name_any_run, s.updates_restarts_and_rewinds_cover_all)
-        if older:
-            s.an_older_island_is_not_held_and_an_older_pool_reads_the_slot(older)
-        else:
-            in_order(s.one_precision_can_be_held, s.a_run_has_one_name, s.an_engine_that_quantises_has_its_own_precision,
-                     s.requests_start_again_when_their_precision_is_scaled_away)
+        in_order(s.one_precision_can_be_held, s.a_run_has_one_name, s.an_engine_that_quantises_has_its_own_precision,
+                 s.requests_start_again_when_their_precision_is_scaled_away)
 
 
 if __name__ == "__main__":

@@ -1,20 +1,16 @@
 #!/usr/bin/python3
-"""What the pool and the gates promise holds across aborts, lost islands, restarts and full engines.
-
-With --with-older, handovers are tried between this build and an older one (OLD, as in upgrade.py) instead."""
+"""What the pool and the gates promise holds across aborts, lost islands, restarts and full engines."""
 
 from __future__ import annotations
 
 import json
 import os
 import select
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from harness import BUILD, Asked, Fleet, Host, Reply, Tools, ask, body_of, error_of, in_order, main, run, write
-from upgrade import old_build
+from harness import BUILD, Asked, Fleet, Reply, ask, body_of, error_of, in_order, main, write
 
 COMPLETIONS, CHAT, MESSAGES, RESPONSES = "/v1/completions", "/v1/chat/completions", "/v1/messages", "/v1/responses"
 TOKENS = 9
@@ -85,22 +81,6 @@ class Story(Fleet):
         self.scripted.pop(self.first).stop()
         self.start_island(self.first)
         self.wait_ready(2)
-
-    def keep_a_cache(self, is_kept: bool) -> None:
-        """A pool of 0.2.0 passes the age on, and its gate ignores it. With either, only the comment has a stream's bounds."""
-        def turn(stream: bool) -> Reply:
-            return Asked(self.port, body_of("", TOKENS, stream), f"min={first}",
-                         more_headers={"X-Session-Id": "agent", "Policy-Max-Cache-Age": "1"}).reply()
-
-        first = self.version
-        with self.only_first():
-            assert turn(False).stamp() == (first, first)
-            self.version += 1
-            self.call("/update_weights_from_disk", model_path=str(write(self.root / f"v{self.version}", self.version)))
-            for reply in turn(False), turn(True):
-                assert reply.stamp() == (first if is_kept else self.version, self.version), reply
-                assert reply.headers.get("policy-cache-age") == ("1" if is_kept else None), reply
-                assert set(reply.versions()) == {self.version} and "weight_version_end" not in "".join(reply.events), reply
 
     def through_the_pool(self) -> dict[tuple[int, str, bool], str]:
         return {(self.port, CHAT, False): "whole", (self.port, MESSAGES, False): "whole", (self.port, "/api/chat", False): "whole",
@@ -275,25 +255,9 @@ class Story(Fleet):
             assert {request.reply().headers["policy-island"] for request in asked} == {"second" if hangs else "first"}
             assert self.trainer.await_log("island_ejected") if hangs else not self.trainer.log_has("island_ejected")
 
-    def a_handover_works_with_an_older(self, h: Host, older: Tools) -> None:
-        """The older daemon also has to open the state directory that the new one has written."""
-        for tools in older, self.tools:
-            h.restart(tools)
-            self.wait_ready(2)
-            if tools is older:
-                keeps_caches = "max_cache_age" in run([older.godwitd, "--print-config"]).stdout
-                self.keep_a_cache(is_kept=keeps_caches or h is self.trainer)
-                self.hand_over(self.through_the_pool())
-
 
 def test() -> None:
     with Story() as s:
-        if "--with-older" in sys.argv:
-            s.call("/resume")
-            for h in s.first, s.trainer:
-                s.a_handover_works_with_an_older(h, Tools(old_build(os.environ.get("OLD", ""))))
-                print(f"- a handover works with an older daemon on {h.name}")
-            return
         s.first.set("gate", drain="10m")
         in_order(s.a_handover_cuts_no_reply_in_silence, s.an_abort_shows_on_every_route,
                  s.an_abort_that_is_refused_or_means_others_ends_nothing, s.a_pause_waits_for_the_requests_of_a_lost_island,

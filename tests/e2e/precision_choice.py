@@ -1,18 +1,14 @@
 #!/usr/bin/python3
-"""`godwit up --precisions` declares them to the mesh, and each island takes the best one for its GPU.
-
-With --with-older, an island of the release OLD joins such a mesh."""
+"""`godwit up --precisions` declares them to the mesh, and each island takes the best one for its GPU."""
 
 from __future__ import annotations
 
 import os
 import re
 import signal
-import sys
 
 from harness import SERIES, WITH_GPU, Host, User, apart, free_port, install_mock, main, until
 from harness.serving import get, says, serving
-from upgrade import old_build
 
 CHECKPOINTS = ".local/state/godwit/*/state/checkpoints"
 
@@ -35,8 +31,6 @@ def an_island_takes_the_best_precision() -> None:
         assert "serves tiny.fp8-channel." in choose(island, 100, "--precision", "fp8")
         assert "has bf16, fp8-channel, nvfp4" in island.run("up", "--precision", "int4", code=2)
         assert "already up" in island.run("up")
-        # A released `godwit up --join` reads only this record, and needs --policy if it has several.
-        assert b"tiny." not in next(island.home.rglob("state/root")).read_bytes()
 
         install_mock(island, "vllm")
         trainer.run("seed", "publish", SERIES / "v0")
@@ -175,17 +169,7 @@ def an_island_chooses_behind_a_relay() -> None:
         trainer.run("up", "--name", "trainer", "--region", "elsewhere")
 
 
-def an_older_island_takes_the_first_precision() -> None:
-    with User() as trainer, User(old_build(os.environ["OLD"]) / "tools/godwit") as island:
-        token = trainer.json("up", "--publish", "tiny", "--precisions", "bf16,fp8")["token"]
-        trainer.run("seed", "publish", SERIES / "v0")
-        assert island.json("up", "--join", token)["policy"] == "tiny"
-        until("it has the model", lambda: list(island.home.glob(f"{CHECKPOINTS}/tiny/CURRENT")))
-
-
-if __name__ == "__main__" and "--with-older" in sys.argv:
-    main(lambda: apart(an_older_island_takes_the_first_precision))
-elif __name__ == "__main__":
+if __name__ == "__main__":
     main(lambda: apart(an_island_takes_the_best_precision, precisions_change_in_a_mesh_that_runs, similar_names_are_no_precisions,
                        an_island_chooses_behind_a_relay, nvfp4_is_first_only_with_quantised_activations,
                        the_precision_fits_the_gpus_that_the_engine_uses, the_engine_loads_the_precision,

@@ -1,6 +1,5 @@
 #!/usr/bin/python3
-"""Ranks encode the tiles that they hold, and the daemon holds only those that straddle them. With --with-older, the library,
-the trainer's daemon and an island of the released build OLD take part instead."""
+"""Ranks encode the tiles that they hold, and the daemon holds only those that straddle them."""
 from __future__ import annotations
 
 import contextlib
@@ -10,16 +9,14 @@ import re
 import signal
 import socket
 import struct
-import sys
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import numpy as np
-from harness import POLICY, Host, Tools, check, main
+from harness import POLICY, Host, check, main
 from harness.publishing import PORT, Island, Specs, Weights, from_afar, refused, together, trainer_host
 
 from godwit import Published, Publisher
@@ -277,13 +274,13 @@ def many_tensors(host: Host) -> None:
     check(host.publish(POLICY, w.save(host.fleet.root / "many"))["already"], "the store has other bits than were put")
 
 
-def sizes_by_order(host: Host, make: Callable[..., Publisher], run: str, *ways: dict[str, bool]) -> list[int]:
+def sizes_by_order(host: Host, run: str, *ways: dict[str, bool]) -> list[int]:
     """The ranks' tensors change at different rates. Each step flips the same bits, and the ranks end it in another order."""
     rates, sizes = (0.001, 0.002, 0.004, 0.005, 0.006), []
     w = Weights({f"layers.{rank}.weight": ("U8", (1024, 1024)) for rank in range(len(rates))})
     flips = [w.rng.random((1024, 1024)) < rate for rate in rates]
     where = from_afar(host)
-    make(run=run, checkpoint=w.save(host.fleet.root / run)).close()
+    Publisher(run=run, checkpoint=w.save(host.fleet.root / run)).close()
 
     def send(rank: int, p: Publisher) -> Published:
         with p.version(wait=False, **flags) as version:
@@ -293,7 +290,7 @@ def sizes_by_order(host: Host, make: Callable[..., Publisher], run: str, *ways: 
         return p.wait()
 
     for flags in ways:  # noqa: B007
-        ranks, all_begun = [make(rank=r, ranks=len(rates), **where) for r in range(len(rates))], threading.Barrier(len(rates))
+        ranks, all_begun = [Publisher(rank=r, ranks=len(rates), **where) for r in range(len(rates))], threading.Barrier(len(rates))
         for order in "01234", "43210", "04132", "12340", "30421":  # noqa: B007
             for bits, flip in zip(w.values(), flips):
                 bits[flip] ^= 1
@@ -301,40 +298,11 @@ def sizes_by_order(host: Host, make: Callable[..., Publisher], run: str, *ways: 
     return sizes
 
 
-def orders(host: Host, rival_bytes: int = 0) -> None:
-    sizes = sizes_by_order(host, Publisher, "orders", {}, {"background": True})
+def orders(host: Host) -> None:
+    sizes = sizes_by_order(host, "orders", {}, {"background": True})
     # A rank that is held up for a second in the first version is not awaited, so that version's size depends on the clock.
     check(max(sizes[1:]) < 1.01 * min(sizes), f"the order of the ranks changes the size of a patch: {sizes}")
-    check(not rival_bytes or max(sizes[1:]) < 1.03 * rival_bytes, f"patches have grown from {rival_bytes} to {sizes} bytes")
     print(f"in any order of the ranks, a patch has {min(sizes)} to {max(sizes)} bytes")
-
-
-def with_older(host: Host, w: Weights) -> None:
-    from upgrade import old_build  # noqa: PLC0415
-
-    old, new = Tools(old_build(os.environ.get("OLD", ""))), host.fleet.tools
-    host.fleet.tools = old
-    island = Island(host)
-
-    def released(**options: Any) -> Publisher:
-        with mock.patch.dict(os.environ, GODWIT_LIBRARY=str(old.build / ".libs/libgodwit.so.0")):
-            return Publisher(**options)
-
-    for tools in new, old:
-        host.stop()
-        host.fleet.tools = tools
-        host.start()
-        for makers in (Publisher, Publisher), (released, released), (Publisher, released), (released, Publisher):
-            ranks = [make(rank=r, ranks=2, **(from_afar(host) if r else {})) for r, make in enumerate(makers)]
-            for layout in whole_tiles, whole_tiles, by_rows, scales_elsewhere:
-                island.equals(publish(ranks, step(w), layout).version, w)
-        print(f"new, released and mixed ranks publish through the {'new' if tools is new else 'released'} daemon to a released island")
-    island.host.stop()
-    print(f"the release's patches have {(sizes := sizes_by_order(host, released, 'released', {}))} bytes")
-    host.stop()
-    host.fleet.tools = new
-    host.start()
-    orders(host, min(sizes))
 
 
 def dense_bands(host: Host) -> None:
@@ -352,9 +320,6 @@ def test() -> None:
     with trainer_host() as host:
         w = step(Weights(SPECS))
         Publisher(checkpoint=w.save(host.fleet.root / "v0")).close()
-        if "--with-older" in sys.argv:
-            with_older(host, w)
-            return
         island, relay = Island(host), Relay(host)
         owners(host, w, island, relay)
         print("the daemon holds only tiles that straddle ranks, or whose scales are elsewhere")

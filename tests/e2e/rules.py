@@ -7,12 +7,11 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from functools import partial
 from pathlib import Path
 
 import numpy as np
-from harness import TOP, check, in_order, main
+from harness import check, in_order, main
 from harness.publishing import from_afar, refused, together, trainer_host
 from fitting import Fitting
 
@@ -404,18 +403,6 @@ class Rules(Fitting):
         self.start(by_division, masters())
         check(not self.in_halves(values), "the remedy gives a patch")
 
-    def an_older_library_is_reported(self):
-        from upgrade import old_build  # noqa: PLC0415
-
-        library = old_build(os.environ.get("OLD", "")) / ".libs/libgodwit.so"
-        program = f"import godwit, numpy; godwit.Publisher().publish({{k: numpy.ones(s, 'f4') for k, s in {MATRICES}.items()}})"
-        env = os.environ | {"GODWIT_LIBRARY": str(library), "PYTHONPATH": str(TOP / "contrib/python")}
-        unknown = [four_over_six] if b"peak / 7.5" in library.read_bytes() else [by_division, ue8m0, four_over_six]
-        for quantiser in by_division, ue8m0, by_seven_and_a_half, fp8, four_over_six:
-            self.start(quantiser, masters())
-            done = subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True, check=False)
-            check(not done.returncode and ("too old" in done.stderr) == (quantiser in unknown), done.stderr)
-
     def the_checkpoint_is_elsewhere(self):
         for is_given in False, True:
             base, values = self.start(ue8m0, masters())
@@ -443,9 +430,6 @@ class Rules(Fitting):
 def test():
     with trainer_host() as host:
         story = Rules(host)
-        if "--with-older" in sys.argv:
-            story.an_older_library_is_reported()
-            return
         for name, quantiser in QUANTISERS.items():
             story.follows(quantiser)
             print(f"{name}: ok")

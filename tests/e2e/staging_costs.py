@@ -1,14 +1,9 @@
 #!/usr/bin/python3
-"""Staging keeps packed weights off the bus, and a large list off the engine's thread.
-
---with-older runs the first story with the daemon of OLD, and then with its library."""
+"""Staging keeps packed weights off the bus, and a large list off the engine's thread."""
 
 import json
 import os
-import re
 import select
-import subprocess
-import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -17,9 +12,8 @@ from pathlib import Path
 import following
 import numpy as np
 from following import Gpu, godwit, read
-from harness import BUILD, Tools, main, series, standalone_host, until
+from harness import main, series, standalone_host, until
 from harness import godwit as command
-from upgrade import old_build
 
 TO_HOST = 2  # in struct counts of tests/apply/driver.h
 
@@ -75,12 +69,10 @@ def write(folder, tensors):
     return folder
 
 
-def codes_stay_on_the_gpu(work, daemon, on_gpu):
+def codes_stay_on_the_gpu(work, on_gpu):
     old, new = series("lr1e-5/nvfp4", 2)
     command("diff", old, new, "-o", patch := work / f"patch-{len(on_gpu)}")
-    with standalone_host(old, start=False) as host:
-        host.fleet.tools = Tools(daemon)
-        host.start()
+    with standalone_host(old) as host:
         worker = Worker(host, old, on_gpu.__contains__)
         counts = np.memmap(work / "counts", "i8")
         before = counts[TO_HOST]
@@ -138,22 +130,10 @@ def test():
         work = Path(place)
         (work / "counts").write_bytes(bytes(64))
         os.environ["FAKE_CUDA_COUNTS"] = str(work / "counts")
-        if "--with-older" in sys.argv:
-            old = old_build(os.environ["OLD"]).resolve()
-            codes_stay_on_the_gpu(work, old, ["U8", "F8_E4M3"])
-            subprocess.run(["make", "-s", "-C", old, "libgodwit.la", "tests/apply/libcuda.la"], check=True,
-                           env=os.environ | {"MAKEFLAGS": ""})
-            # The package comes from that release too. Importing it first keeps this tree's from being used.
-            source = re.findall(r"(?m)^abs_top_srcdir = (.*)", (old / "Makefile").read_text())[0]
-            subprocess.run([sys.executable, "-c", "import godwit, staging_costs", old], check=True, env=os.environ | {
-                "GODWIT_LIBRARY": f"{old}/.libs/libgodwit.so", "PYTHONPATH": f"{source}/contrib/python:{Path(__file__).parent}"})
-            return
-        following.BUILD = Path(sys.argv[1]) if sys.argv[1:] else BUILD  # The test driver has the kernels of its build.
-        codes_stay_on_the_gpu(work, BUILD, ["U8", "F8_E4M3"])
-        codes_stay_on_the_gpu(work, BUILD, ["U8"])
-        if not sys.argv[1:]:
-            a_large_list_is_checked_in_the_background(work)
-            a_late_rank_does_not_fail_the_next_attempt(work)
+        codes_stay_on_the_gpu(work, ["U8", "F8_E4M3"])
+        codes_stay_on_the_gpu(work, ["U8"])
+        a_large_list_is_checked_in_the_background(work)
+        a_late_rank_does_not_fail_the_next_attempt(work)
 
 
 main(test)

@@ -1,13 +1,9 @@
 #!/usr/bin/python3
-"""Step records have the figures that the test has brought about, wherever they are asked for (proto/HEALTH.md).
-
-With --with-older, a released daemon (OLD, as in upgrade.py) is an island, a relay and a trainer's host."""
+"""Step records have the figures that the test has brought about, wherever they are asked for (proto/HEALTH.md)."""
 
 from __future__ import annotations
 
 import json
-import os
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
@@ -16,14 +12,12 @@ from typing import Any
 
 import numpy as np
 from exports import write_shard
-from harness import JOIN, Asked, Fleet, Host, Json, Tools, apart, ask, body_of, free_port, in_order, main, write
+from harness import JOIN, Asked, Fleet, Host, Json, apart, ask, body_of, free_port, in_order, main, write
 from harness.publishing import PORT, Island, Weights, from_afar, godwit, secret, trainer_host
-from upgrade import old_build
 
 TOKENS = 6
 TIMES = "encode_s", "deliver_s", "stage_s", "pause_s", "served_s", "update_wait_s", "step_s"
 OF_POOL = "rollouts", "staleness_mean", "staleness_max", "rollout_wait_s", "tokens_per_s", "islands", "wanted_islands"
-OLDER = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
 
 
 def staleness(record: Json) -> tuple[Any, ...]:
@@ -57,7 +51,7 @@ class Pooled(Fleet):
         assert self.steps() == {"policy": "p", "run": "", "run_name": None, "steps": []}
         assert "has not heard of any version" in self.trainer.command("ledger", "--version", 3, ok=None).stderr
         self.version = self.trainer.json("seed", "publish", self.checkpoint(0), "--run-name", "first")["version"]
-        self.bf16.join(self.trainer, OLDER)
+        self.bf16.join(self.trainer)
         self.start_scripted(self.bf16)
         self.start_island(self.fp8)
         self.wait_ready(2)
@@ -370,37 +364,8 @@ def the_pool_may_be_on_another_host() -> None:
         assert (unserved["version"], unserved["served_s"], unserved["rollouts"]) == (2, None, 0), unserved
 
 
-def an_older_daemon_has_no_records() -> None:
-    with trainer_host() as host:
-        weights = Weights({"w": ("I16", (64, 64))})
-        with godwit.Publisher(checkpoint=weights.save(host.fleet.root / "base"), daemon=host.sockets) as publisher:
-            await_records(host.fleet, publisher, 1)
-            host.restart(OLDER)
-            publisher.publish(weights.step())
-            assert publisher.step_records() == host.json("ledger", "--steps", ok=(8,))["steps"] == []
-            assert len(host.json("ledger")["versions"]) == 2
-            host.restart()
-            publisher.publish(weights.step())
-            assert [record["version"] for record in await_records(host.fleet, publisher, 2)] == [1, 2]
-
-
-def an_older_relay_passes_records_on() -> None:
-    """The asker, and the host that gathers a region's answers, may both be older."""
-    with Fleet(regions=["eu", "us"]) as fleet:
-        others = [fleet.add_island(f"eu-{i}", "eu") for i in range(3)]
-        asker = fleet.add_island("us-1", "us")
-        fleet.start_trainer()
-        for host in others:
-            host.join(fleet.trainer, OLDER)
-        asker.join(fleet.trainer)
-        fleet.publish()
-        for host in asker, *others:
-            fleet.wait(f"{host.name} shows the record", 60, lambda host=host: [r["complete"] for r in records_of(host)] == [True])
-
-
 def test() -> None:
-    older = (an_older_daemon_has_no_records, an_older_relay_passes_records_on) if OLDER else ()
-    apart(with_a_pool, without_a_pool_a_remote_trainer_gets_each_record_once, the_pool_may_be_on_another_host, *older)
+    apart(with_a_pool, without_a_pool_a_remote_trainer_gets_each_record_once, the_pool_may_be_on_another_host)
 
 
 if __name__ == "__main__":

@@ -1,51 +1,35 @@
 #!/usr/bin/python3
-"""A mesh of an older build is upgraded host by host and downgraded again, with the trainer's host first and with it last, while versions
-are published and engines of both builds serve. OLD: a revision, which is built from git, or the folder of a build."""
+"""A mesh of the last release is upgraded host by host and downgraded again, while versions are published and engines of both builds
+serve. OLD names another revision, which is built from git, or the directory of a build."""
+import itertools
 import os
-import re
-import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Optional
 
-from harness import BUILD, POLICY, TOP, Failed, Fleet, Host, Json, Tools, main, run, series
+import numpy as np
+import pool_precisions
+from harness import BUILD, POLICY, TOP, Failed, Fleet, Host, Json, Tools, ask, body_of, in_order, main, series
+from harness.publishing import Island, Weights, trainer_host
+from old_build import old_build
 
 FOLDERS = series("lr1e-6/bf16", 4)
-# Debian's own compiler, with which these commits were released.
-MAKE = """git -C "$1" archive "$2" | tar -x; autoreconf -fi; mkdir build; cd build
-../configure -q --with-cuda=no --disable-dependency-tracking CC=/usr/bin/gcc CXX=/usr/bin/g++
-MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engine tools/lab/forward tools/lab/synth; touch ../ready"""
-
-
-def old_build(named: str) -> Path:
-    if named and (Path(named) / "src/daemon/godwitd").exists():
-        return Path(named)
-    commit = run(["git", "-C", str(TOP), "rev-parse", "-q", "--verify", f"{named}^{{commit}}"]).stdout.strip()
-    if not commit:
-        raise Failed(f"{TOP} has no revision '{named}': fetch the whole history, or say OLD=REVISION or OLD=BUILD-FOLDER")
-    place = BUILD / "older" / commit[:12]
-    if not (place / "ready").exists():
-        shutil.rmtree(place, ignore_errors=True)
-        place.mkdir(parents=True)
-        if subprocess.run(["sh", "-ec", MAKE, "-", TOP, commit], cwd=place, stdout=subprocess.DEVNULL).returncode:
-            raise Failed(f"{commit} does not build in {place}")
-    return place / "build"
+RANK = """import sys, godwit, numpy
+rank, name, file = int(sys.argv[1]), *sys.argv[2:]
+with godwit.Publisher(rank=rank, ranks=2) as publisher, publisher.version() as version:
+    version.put(name, numpy.load(file))"""
 
 
 class Installed(Host):
-    """A host with the daemon and the tool of one build, and only the sections of the configuration that it knows."""
+    """A host with the daemon and the command of one build."""
 
     tools: Tools
 
     def start(self, token: Optional[Path] = None, tools: Optional[Tools] = None) -> None:
         self.tools = tools or self.tools
-        self.write_conf()
-        known = run([self.tools.godwitd, "--print-config"]).stdout
-        sections = re.split(r"(?m)^(?=\[)", self.conf.read_text())
-        self.conf.write_text("".join(s for s in sections if s.split("\n")[0] in known))
-        self.process.start([self.tools.godwitd, "--config", str(self.conf), *(["--join", str(token)] if token else [])])
-        self.wait_up()
+        super().start(token, self.tools)
 
     def health(self, policy: str) -> Json:
         return self.tools.json("health", "--policy", policy, "--run", str(self.sockets), ok=(0, 4, 8))
@@ -106,8 +90,8 @@ class Mixed:
         self.settle()
 
 
-def test() -> None:
-    old, new = Tools(old_build(os.environ.get("OLD", ""))), Tools(BUILD)
+def hosts_change_one_by_one(old: Tools) -> None:
+    new = Tools(BUILD)
     with Fleet(regions=["eu", "us", "ap"], build=old.build, has_trainer=False) as fleet:
         mesh = Mixed(fleet, old, new)
         mesh.settle()
@@ -123,6 +107,51 @@ def test() -> None:
                             "failed verification", "damaged", "do not allow"):
                 if h.log_has(trouble):
                     raise Failed(f"{h.name}: {h.log_has(trouble)}")
+
+
+def a_pool_keeps_its_islands_and_its_hold(old: Tools) -> None:
+    """Each build makes a hold, which outlasts the change of every host to the other build."""
+    with pool_precisions.Story() as s:
+        for tools in old, s.tools:
+            held = s.version
+            s.call("/hold", precision="fp8")
+            for host in s.fp8, s.trainer, s.bf16:
+                host.restart(tools)
+                for island in s.gates:
+                    s.wait_open(island)
+                s.wait_ready(1)
+                assert "1 of 1" in s.update()
+                assert s.generate("bf16", stream=True).stamp() == (s.version, s.version)
+                evaluation = ask(s.port, body_of(""), f"exact={held}")
+                assert (pool_precisions.precision_of(evaluation), evaluation.stamp()) == ("fp8", (held, held)), evaluation
+            s.trainer.call("hold", "--release")
+            s.wait_ready(2)
+            assert "2 of 2" in s.update()
+
+
+def ranks_of_both_builds_publish(old: Tools) -> None:
+    """A job's nodes and its daemon are upgraded at different times. Each library comes with its own Python package."""
+    packages = [{"GODWIT_LIBRARY": str(build / ".libs/libgodwit.so.0"), "PYTHONPATH": str(source / "contrib/python")}
+                for source, build in ((old.build.parent, old.build), (TOP, BUILD))]
+    with trainer_host() as host:
+        weights, version = Weights({"a": ("I16", (64, 64)), "b": ("I16", (64, 64))}), 0
+        host.publish(POLICY, weights.save(host.fleet.root / "v0"))
+        island = Island(host)
+        for daemon in old, host.fleet.tools:
+            host.restart(daemon)
+            for mix in itertools.product(packages, repeat=2):
+                weights.step()
+                version, ranks = version + 1, []
+                for rank, (name, bits) in enumerate(weights.items()):
+                    np.save(file := host.fleet.root / f"{name}.npy", bits)
+                    ranks.append(subprocess.Popen([sys.executable, "-c", RANK, str(rank), name, file],
+                                                  env=os.environ | mix[rank] | {"GODWIT_JOB": f"job-{version}"}))
+                assert [rank.wait(120) for rank in ranks] == [0, 0]
+                island.equals(version, weights)
+
+
+def test() -> None:
+    in_order(hosts_change_one_by_one, a_pool_keeps_its_islands_and_its_hold, ranks_of_both_builds_publish, given=Tools(old_build()))
 
 
 if __name__ == "__main__":

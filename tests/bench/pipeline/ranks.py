@@ -33,11 +33,10 @@ from main import setting
 from meter import Account, Meter
 from model import PATIENCE, Model, must_run, tensors
 from results import MB, result
-from upgrade import old_build
+from old_build import old_build
 from ways import Directory, Ranks
 
 CASES = ("experts", "fsdp", "disk", "head")  # The budget measures the last one.
-RELEASE = "e799bf64"
 SHARDS, ANCHORS, DISK_STEPS_MAX, DISK_DENSITY = 64, 3, 40, 0.08
 # This is a layer of Qwen2.5-7B. With 64 shards, about half of its elements are in tiles that straddle shards.
 LAYER = {"self_attn.q_proj": (3584, 3584), "self_attn.k_proj": (512, 3584), "self_attn.v_proj": (512, 3584),
@@ -188,7 +187,7 @@ def bench() -> None:
     check(set(cases) <= set(CASES), f"CASES must name some of {', '.join(CASES)}")
     check(size in SHAPES, f"MODEL must be one of {', '.join(SHAPES)}")
     check(count > 0, "STEPS must be at least 1")
-    tools, old = Tools(BUILD), os.environ.get("OLD") or RELEASE
+    tools, old = Tools(BUILD), os.environ.get("OLD", "")
     with tempfile.TemporaryDirectory(prefix="godwit-", dir=short_temp_dir()) as top:
         def place() -> Path:
             return Path(tempfile.mkdtemp(dir=top))

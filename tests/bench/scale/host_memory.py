@@ -5,7 +5,6 @@ and only reads and then writes them.
 """
 import ctypes
 import mmap
-import os
 import statistics
 import tempfile
 import time
@@ -45,7 +44,7 @@ def bare_loop(model: Experts, library: Path) -> Callable[[], float]:
 
 def measure(root: Path, name: str, ways: list[str], steps: int) -> None:
     with tempfile.TemporaryDirectory(dir=root) as place, Fleet() as fleet, Meter() as meter:
-        model = Experts(Tools(Path(os.environ.get("OWN_BUILD", BUILD))), Path(place), name)  # Early releases cannot make it.
+        model = Experts(Tools(BUILD), Path(place), name)
         model.tools = fleet.tools
         course, time_loop = Course(fleet, meter, model), bare_loop(model, compiled("bare_loop.c", root, "bare_loop.so"))
         course.publish(Directory(model, course.trainer, Account()))

@@ -8,7 +8,7 @@ from pathlib import Path
 import budget
 from blocks import TARGETS
 from engine import GPUS
-from harness import BUILD, TOP, Json, check
+from harness import BUILD, Json, check
 from processes import make_variable
 from results import result
 
@@ -41,15 +41,11 @@ def seconds_of_a_layer(calls: Json, changes: Json) -> tuple[float, float]:
 
 
 def measure(forms: list[str]) -> dict[str, budget.Seconds]:
-    """Each column gets the slowest of its cases. In bf16, nothing is prepared.
-
-    An older build lacks the script. It sent every tensor through the engine's loader, which this tree's script times too."""
+    """Each column gets the slowest of its cases. In bf16, nothing is prepared."""
     columns: dict[str, budget.Seconds] = {}
     source, build = Path(make_variable("abs_top_srcdir")), BUILD
-    if is_older := not (source / SCRIPT).exists():
-        source, build = TOP, Path(os.environ["OWN_BUILD"])
     for gpu, gpu_name in GPU_NAMES.items():
-        layer_of = {"nvfp4": "nvfp4-few" if gpu == "sm90" and not is_older else "nvfp4", "fp8": "fp8"}
+        layer_of = {"nvfp4": "nvfp4-few" if gpu == "sm90" else "nvfp4", "fp8": "fp8"}
         models = ["nvfp4-deep", *(layer_of[form] for form in forms if form in layer_of)]
         cases = {(case["model"], case["engine"]): case for case in run_script(source, build, gpu, models) if case["gpu"] == gpu}
         for key in itertools.product(models, ENGINES):
@@ -60,7 +56,7 @@ def measure(forms: list[str]) -> dict[str, budget.Seconds]:
             if form in layer_of:
                 layer = cases[layer_of[form], engine]
                 calls = deep if form == "nvfp4" else layer
-                between, background = (layer["loader_s"], 0) if is_older else seconds_of_a_layer(calls, layer)
+                between, background = seconds_of_a_layer(calls, layer)
             # The deep model shows the plugin's own part of any pause. The part `gpu` measures the writing of host copies.
             seconds = {"preparation": TARGETS[form].layers * between + deep["pause_s"],
                        "preparation_thread": TARGETS[form].layers * background}

@@ -10,7 +10,7 @@ into seconds, with the assumptions in tests/bench/README. Each part's module say
     SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
     STEPS=3            The steps whose median counts. `gpu` takes SERIAL_STEPS=1, and 0 leaves out `patch` and `gpu`.
     MODELS, WAYS, OLD  For `host`: shapes from ../pipeline/experts.py, ways of publishing, and a revision or build as the rival.
-    MEASURE            A revision or build to measure instead. Give f08f43e9 a SHARE of 0.01, or 0.001 for Hopper.
+    MEASURE            A revision or build to measure instead.
     PREPARED           A file with the output of bench_prepare.py, which `plugin` then does not run.
 """
 import os
@@ -37,7 +37,7 @@ from blocks import TARGETS, Block, Target
 from experts import SHAPES
 from main import setting
 from results import GB, result
-from upgrade import old_build
+from old_build import old_build
 
 PARTS = ("masters", "patch", "gpu", "plugin", "exact", "host")
 LAYOUTS = ("blackwell", "hopper", "plain")
@@ -91,7 +91,7 @@ def run_script(path: Path, **variables: str) -> None:
 
 def bench() -> None:
     if other := os.environ.get("MEASURE"):
-        return run_script(Path(__file__), MEASURE="", OWN_BUILD=os.environ.get("OWN_BUILD", str(BUILD)),
+        return run_script(Path(__file__), MEASURE="",
                           top_builddir=str(old_build(other).resolve()))
     has_cases = os.environ.get("CASES") or os.environ.get("MODEL")
     named = chosen("PARTS", (*PARTS, "scale", "behind", "ranks"), "ranks scale" if has_cases else "scale")

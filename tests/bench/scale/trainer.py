@@ -51,7 +51,7 @@ def put_masters(version: godwit.Version, tensors: Tensors, peaks: dict[str, floa
     publisher = version._publisher
     parts = [version._part(name, None, peaks.get(name.split(".", 6)[-1]), publisher._viewer.view(tensor.bits))
              for name, tensor in tensors.items()]
-    in_buffer = godwit.publisher.BUFFER_BYTES // parts[0].bytes  # Tensors from a GPU reach the library in these groups.
+    in_buffer = godwit.staging.BUFFER_BYTES // parts[0].bytes  # Tensors from a GPU reach the library in these groups.
     for first in range(0, len(parts), in_buffer):
         godwit.publisher._put_many(publisher._lib, publisher._handle, parts[first:first + in_buffer])
 
@@ -98,8 +98,8 @@ def copied_from_gpu(block: Block, version: int) -> Tensors:
 
 
 def quantised_on_gpu(block: Block, version: int) -> dict[str, Any]:
-    """Returns the bits of each quantised part. Only NVFP4 has those, and not in an older build."""
-    if block.target.format != "nvfp4" or not hasattr(godwit.Version, "_scaling"):
+    """Returns the bits of each quantised part. Only NVFP4 has those."""
+    if block.target.format != "nvfp4":
         return {}
     served = block.served[version]
     return {name: np.concatenate([array.view("u1").ravel() for array in (bits[len(bits) // 2], served[name].bits,
@@ -242,16 +242,14 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
            **{f"serial_{phase['name']}": phase["serial_ms"] / 1e3 for phase in own})
     result("patch.receiving", lanes + sum(others), "core_s", model=name, lanes=lanes, busiest_other_thread=max(others),
            writing_s=storing)
-    # The pool hashes in the round in which it writes. This build also hashes the tensor table in that round, and others before it.
+    # The pool hashes in the round in which it writes. It also hashes the tensor table in that round.
     stored = next(phase for phase in own if phase["name"] == "storing")
-    is_released = "OWN_BUILD" in os.environ  # Such a build also syncs the patch before it announces it.
-    table_ms = 0 if is_released else stored["serial_ms"]
-    beside_writing = (table_ms + (stored["cpu_ms"] - stored["serial_ms"]) / budget.CORES) / 1e3
-    writing = max(beside_writing, copying + mapped / MAPPED_WRITERS, disk * is_released)
+    beside_writing = (stored["serial_ms"] + (stored["cpu_ms"] - stored["serial_ms"]) / budget.CORES) / 1e3
+    writing = max(beside_writing, copying + mapped / MAPPED_WRITERS)
     # The daemon takes each batch of bodies while the next ones travel, and the budget counts their whole way as `collecting`.
     beside_collecting = min(intake.serial + intake.span - observing, count * block.patch_bytes / budget.TRAINER_BYTES_PER_S)
     publishing = every_rank + serial + (cpu - serial) / budget.CORES - beside_writing - beside_collecting
     seconds = {"publishing": publishing, "writing": writing,
-               "durable": 0 if is_released else disk,  # The trainer's answer follows the head by this time.
+               "durable": disk,  # The trainer's answer follows the head by this time.
                "receiving": max(lanes / budget.LANE_THREADS, *others, storing)}
     return {item: value * block.target.blocks / count for item, value in seconds.items()}

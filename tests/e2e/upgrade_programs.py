@@ -1,0 +1,62 @@
+#!/usr/bin/python3
+"""Programs that follow the last release's manual run on this build. They are that release's own tests of its public interfaces.
+
+Usage: upgrade_programs.py TORCH-PYTHON [TEST...]      where a TEST is a file's name without .py
+
+They run with this tree's Python packages. Those of the library also run with the released packages."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from harness import BUILD, TOP, Failed, main
+from old_build import LAST_RELEASE
+
+PACKAGES = ("contrib/python/godwit", "contrib/python/godwit_client.py", "contrib/trainers/godwit_trainers",
+            "contrib/engines/godwit_engines")
+OF_LIBRARY = ["contrib/python/test_godwit.py", *(f"tests/e2e/{name}.py" for name in ("put", "put_projected", "rewind", "draft"))]
+OF_CLIENTS = ["contrib/python/test_client.py", "contrib/python/test_openai.py", "tests/e2e/pool_holds.py"]
+WITH_TORCH = ["contrib/trainers/tests/test_callback.py"]
+
+
+def follow_upgrade_steps(tree: Path) -> None:
+    """The tests publish random bits, so their daemons need the setting that proto/UPGRADE.md gives for NaN."""
+    file, key = tree / "tests/e2e/harness/host.py", '"release_key": '
+    assert file.read_text().count(key) == 1
+    file.write_text(file.read_text().replace(key, f'"non_finite": "warn", {key}'))
+
+
+def passes(tree: Path, test: str, packages: str) -> bool:
+    env = os.environ | {"top_srcdir": str(tree), "top_builddir": str(BUILD),
+                        "PYTHONPATH": str(BUILD / "venv-trainers") if test in WITH_TORCH else ""}
+    log = BUILD / "older" / f"{Path(test).stem}-{packages}.log"
+    log.parent.mkdir(exist_ok=True)
+    with log.open("w") as out:
+        status = subprocess.call(["timeout", "30m", sys.argv[1] if test in WITH_TORCH else sys.executable, tree / test], env=env,
+                                 cwd=BUILD, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+    print(f"- {test} with the {packages} packages: {f'FAILED, see {log}' if status else 'ok'}")
+    return not status
+
+
+def test() -> None:
+    results = []
+    with tempfile.TemporaryDirectory(prefix="gw-released-") as scratch:
+        tree = Path(scratch)
+        subprocess.run(["tar", "-xC", tree], input=subprocess.check_output(["git", "-C", TOP, "archive", LAST_RELEASE]), check=True)
+        follow_upgrade_steps(tree)
+        for packages, tests in ("released", OF_LIBRARY), ("new", OF_LIBRARY + OF_CLIENTS + WITH_TORCH):
+            for package in PACKAGES if packages == "new" else ():
+                shutil.rmtree(tree / package, ignore_errors=True)
+                (shutil.copytree if (TOP / package).is_dir() else shutil.copy)(TOP / package, tree / package)
+            results += [passes(tree, test, packages) for test in tests if not sys.argv[2:] or Path(test).stem in sys.argv[2:]]
+    if not results or not all(results):
+        raise Failed(f"{results.count(True)} of {len(results)} tests of {LAST_RELEASE} have passed")
+
+
+if __name__ == "__main__":
+    main(test)
