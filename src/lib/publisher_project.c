@@ -493,8 +493,8 @@ static int caller_may_quantise(struct godwit_publisher *p, const struct godwit_p
 		return 0;
 	if (!is_stored(p, masters->name, w) || w->m.format->scheme != GW_SCHEME_NVFP4)
 		return 0;
-	/* godwit.h describes only the first rule. */
-	if (gw_rule_for(p->served.rules, w->m.format) != gw_rule_for(0, w->m.format))
+	/* godwit.h describes only the first rule's arithmetic. The library gives the global scale. */
+	if (gw_rule_for(p->served.rules, w->m.format)->flags & GW_RULE_NVFP4_ARITHMETIC)
 		return 0;
 	/* Putting the masters reports that they come twice or do not fit. */
 	return !w->stored[GW_STORED_GLOBAL]->held && lies_in(masters, 2, w->whole);

@@ -329,7 +329,7 @@ static int has_nearest_codes(const struct arithmetic *a, const uint8_t *masters,
 	return 1;
 }
 
-static double squared_error(const struct arithmetic *a, const uint8_t *masters, struct group g)
+static double error_of(const struct arithmetic *a, const uint8_t *masters, struct group g)
 {
 	double sum = 0;
 
@@ -337,7 +337,7 @@ static double squared_error(const struct arithmetic *a, const uint8_t *masters, 
 		const double off =
 			gw_master_at(masters, a->m->width, i) - (double)code_at(g, i) * a->scales[g.scale] * a->decode;
 
-		sum += off * off;
+		sum += a->rule->flags & GW_RULE_ABSOLUTE_ERROR ? fabs(off) : off * off;
 	}
 	return sum;
 }
@@ -356,9 +356,9 @@ static int is_possible_scale(const struct arithmetic *a, const uint8_t *masters,
 		is_candidate |= g.scale == low || g.scale == high;
 		has_tie |= low != high;
 	}
-	/* Differences of rounded numbers lose precision, so sums of their squares need a wider margin. */
+	/* Differences of rounded numbers lose precision, so their sums need a wider margin. */
 	return is_candidate &&
-	       (has_tie || squared_error(a, masters, g) <= squared_error(a, masters, made) * (1 + 16 * TIE_WIDTH));
+	       (has_tie || error_of(a, masters, g) <= error_of(a, masters, made) * (1 + 16 * TIE_WIDTH));
 }
 
 static int differs_by_ties(const struct arithmetic *a, const uint8_t *masters, struct group first, struct group made)

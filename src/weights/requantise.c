@@ -6,6 +6,8 @@
 #include "weights/nvfp4.h"
 
 enum { TRIAL_ELEMENTS = 1 << 14, SAMPLE_ELEMENTS = 128 };
+/* A rule nearly fits if it misses one byte in so many. So many missed bytes may be those of a few trained groups. */
+enum { NEAR_FIT = 8, MISSES_BY_CHANCE = 64 };
 
 static int quantise(const struct gw_matrix *m, uint8_t *values, uint8_t *scales)
 {
@@ -143,41 +145,95 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 	}
 }
 
-/* `values` and `scales` are only room. It works in pieces, because a wrong rule soon shows. */
+/* Counts the bytes in which the result differs from the origin. `values` and `scales` are only room. */
+static uint64_t count_misses(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
+{
+	const struct gw_quantised made = gw_quantised_at(m, values, scales);
+	uint64_t misses = 0;
+
+	if (quantise(m, values, scales))
+		return UINT64_MAX;
+	keep_unchanged(m, slack, values, scales);
+	for (unsigned k = 0; k < 2 && made.pitch[k]; k++)
+		for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < m->size[0]; i++) {
+			const uint8_t *a = made.p[k] + i * made.pitch[k], *b = m->origin.p[k] + i * m->origin.pitch[k];
+
+			for (uint64_t at = 0; (at = next_change(a, b, 0xff, at, made.pitch[k])) < made.pitch[k]; at++)
+				misses++;
+		}
+	return misses;
+}
+
+/* It works in pieces, because a wrong rule soon shows. */
 static int reproduces(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
 {
 	const uint64_t rows = gw_quantise_band_rows(m, TRIAL_ELEMENTS);
-	const struct gw_quantised made = gw_quantised_at(m, values, scales);
 
 	for (uint64_t first = 0; first < m->size[0]; first += rows) {
-		const struct gw_matrix band = gw_quantise_band(m, first, rows);
+		const struct gw_matrix piece = gw_quantise_band(m, first, rows);
 
-		if (quantise(&band, values, scales))
+		if (count_misses(&piece, slack, values, scales))
 			return 0;
-		keep_unchanged(&band, slack, values, scales);
-		for (unsigned k = 0; k < 2 && made.pitch[k]; k++)
-			for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < band.size[0]; i++)
-				if (memcmp(made.p[k] + i * made.pitch[k], band.origin.p[k] + i * band.origin.pitch[k],
-					   made.pitch[k]) != 0)
-					return 0;
 	}
 	return 1;
 }
 
+static int are_dequantised(const struct gw_matrix *m)
+{
+	for (uint64_t row = 0; row < m->size[0]; row++)
+		for (uint64_t i = 0, cols = m->format->group_cols; i < m->size[1]; i++)
+			if (!is_dequantised(gw_master_at(m->p, m->width, row * m->size[1] + i),
+					    gw_quantise_code(m, &m->origin, row, i),
+					    gw_quantise_scale(m, &m->origin, row, cols ? i / cols : 0)))
+				return 0;
+	return 1;
+}
+
+static int gives_global(const struct gw_matrix *m)
+{
+	return !m->format->stored[GW_STORED_GLOBAL].suffix ||
+	       gw_quantise_global(m->format, m->rules, m->peak, NULL) == m->global;
+}
+
+/*
+ * Returns a trial with the rules that fit this band worse than others. Best is a rule that gives all of the origin's
+ * bits, and then one that gives all but the global scale. Masters that were trained a little still show which rules
+ * come near. Those that were trained more speak against no rule, so that frozen weights decide.
+ */
 static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
 {
-	const uint64_t rules = m.rules;
-	uint64_t trial = GW_RULES_UNSETTLED;
+	struct gw_matrix sample = gw_quantise_band(&m, 0, gw_quantise_band_rows(&m, TRIAL_ELEMENTS));
+	const uint64_t rules = m.rules, bytes = gw_format_bytes(m.format, GW_STORED_VALUES, sample.size);
+	/* A dequantised peak gives the global scale only by chance. */
+	const int is_original = !m.format->stored[GW_STORED_GLOBAL].suffix || !are_dequantised(&sample);
+	uint64_t trial = GW_RULES_UNSETTLED | GW_TRIAL_OF_ALL_RULES, tried = 0, with_codes = 0, with_global = 0;
+	uint64_t misses[64], fewest = UINT64_MAX;
 
-	if (reproduces(&m, slack, values, scales)) /* The other rules then matter only if another band needs them. */
-		m = gw_quantise_band(&m, 0, gw_quantise_band_rows(&m, TRIAL_ELEMENTS));
+	/* The other rules then matter only if another band needs them. */
+	if ((gives_global(&m) || !is_original) && reproduces(&m, slack, values, scales))
+		m = sample;
 	for (unsigned i = 0; gw_rule_at(i); i++) {
-		m.rules = gw_rule_bit(i);
-		if (gw_rule_at(i)->scheme == m.format->scheme &&
-		    !(may_replace(gw_rule_at(i), m.format, rules, m.global) && reproduces(&m, slack, values, scales)))
-			trial |= m.rules;
+		m.rules = sample.rules = gw_rule_bit(i);
+		if (!may_replace(gw_rule_at(i), m.format, rules, m.global)) {
+			trial |= gw_rule_at(i)->scheme == m.format->scheme ? m.rules : 0;
+			continue;
+		}
+		tried |= m.rules;
+		misses[i] = count_misses(&sample, slack, values, scales);
+		fewest = gw_min_u64(fewest, misses[i]);
+		if (!misses[i] && (m.size[0] == sample.size[0] || reproduces(&m, slack, values, scales))) {
+			with_codes |= m.rules;
+			with_global |= is_original && gives_global(&m) ? m.rules : 0;
+		}
 	}
-	return trial;
+	if (with_global)
+		return trial | (tried & ~with_global);
+	if (with_codes)
+		return trial | (tried & ~with_codes) | GW_TRIAL_INEXACT;
+	for (unsigned i = 0; fewest <= bytes / NEAR_FIT && gw_rule_at(i); i++)
+		if (tried & gw_rule_bit(i) && misses[i] > fewest + fewest / 2 + MISSES_BY_CHANCE)
+			trial |= gw_rule_bit(i);
+	return trial | GW_TRIAL_INEXACT;
 }
 
 /* The sample is the beginning of the middle row. */

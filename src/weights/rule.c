@@ -7,7 +7,7 @@
 #include "weights/quantise.h"
 
 enum { IN_BF16 = GW_RULE_ROUNDED_DIVISOR | GW_RULE_ROUNDED_QUOTIENT, SAMPLED_TENSORS = 512, SAMPLED_VALUES = 8192 };
-enum { SCANNED_WEIGHTS = 8, E4M3_256 = 0x78, E4M3_384 = 0x7c, E4M3_448 = 0x7e };
+enum { RULES_OF_0_5 = 35, SCANNED_WEIGHTS = 8, E4M3_256 = 0x78, E4M3_384 = 0x7c, E4M3_448 = 0x7e };
 
 static const double TOLERANCE = 0.005; /* in relative RMS */
 
@@ -21,6 +21,9 @@ static const double TOLERANCE = 0.005; /* in relative RMS */
  * Miles quantises nvfp4 and mxfp8 with Transformer Engine, whose four over six has three switches. The recipes of Miles
  * and Stitch set them as in the first row for 448 and the first for 256. verl's mxfp8 has DeepSeek's least scale. With
  * one scale for a tensor, slime and Miles divide in bf16, for which PyTorch rounds the scale only on a GPU.
+ *
+ * ModelOpt divides the peak by a Python number, for which PyTorch multiplies by the reciprocal on a GPU. The last rules
+ * of four over six are for quantisers that add a group's errors in another order than Transformer Engine.
  */
 /* clang-format off */
 #define FOUR_OVER_SIX(name, flags, least) \
@@ -64,6 +67,15 @@ static const struct gw_rule table[] = {
 	ENGINE("MAE, 256", GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR | GW_RULE_SCALED_ERROR),
 	FOUR_OVER_SIX("MSE, 256", GW_RULE_UP_TO_256 | GW_RULE_AS_STATIC_MODELOPT | GW_RULE_INEXACT, 0x1p-9f),
 	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, GW_RULE_ROUNDED_QUOTIENT, 1e-12f / 448, 0, {0, 448}, {224, 464}},
+	/* Release 0.5 ends here. */
+	{GW_SCHEME_FP8_TENSOR, "peak / 448", 448, GW_RULE_SCALE_BY_RECIPROCAL, 0, 0, {0, 448}, {224, 464}},
+	{GW_SCHEME_NVFP4,      "peak / 6",   6,   GW_RULE_SCALE_BY_RECIPROCAL, 0, 1, {6, 6}, {5.5f, 6.5f}},
+	FOUR_OVER_SIX("MSE, 256", GW_RULE_UP_TO_256 | GW_RULE_AS_STATIC_MODELOPT | GW_RULE_INEXACT | GW_RULE_SCALE_BY_RECIPROCAL,
+		      0x1p-9f),
+	ENGINE("MSE, 448", GW_RULE_INEXACT),
+	ENGINE("MAE, 448", GW_RULE_INEXACT | GW_RULE_ABSOLUTE_ERROR),
+	ENGINE("MSE, 256", GW_RULE_INEXACT | GW_RULE_UP_TO_256),
+	ENGINE("MAE, 256", GW_RULE_INEXACT | GW_RULE_UP_TO_256 | GW_RULE_ABSOLUTE_ERROR),
 };
 /* clang-format on */
 
@@ -168,6 +180,7 @@ struct survey {
 	uint64_t groups[RULES], misfits[RULES];
 	uint64_t down_to_minus_7, down_to_minus_8; /* groups of int4, by their peak */
 	uint8_t largest_scale;			   /* of nvfp4 */
+	int has_fp32_global;			   /* Some global scale of inverse nvfp4 is no number of bf16. */
 	unsigned scanned;			   /* the weights in which that was looked for */
 	const struct gw_format *formats[GW_SCHEME_COUNT];
 };
@@ -214,6 +227,8 @@ static void survey_weight(struct survey *s, const struct gw_weight *w)
 	(void)gw_format_shape(m.format, GW_STORED_SCALES, m.size, grid);
 	count = gw_min_u64(grid[0] * grid[1], 2 + SAMPLED_VALUES / (m.size[0] / grid[0] * (m.size[1] / grid[1])));
 	s->formats[m.format->scheme] = m.format;
+	if (m.format->scheme == GW_SCHEME_NVFP4_INVERSE && m.served.global)
+		s->has_fp32_global |= gw_f32_bits(gw_quantise_read_global(m.format, m.served.global)) << 16 != 0;
 	for (uint64_t i = 0; w->stored[GW_STORED_SCALES] && i < count; i++)
 		survey_group(s, &m, i * grid[0] / count * m.format->group_rows, i % grid[1]);
 }
@@ -271,6 +286,8 @@ static int is_likely(const struct survey *s, const struct gw_rule *r, const stru
 {
 	if (r->scheme == GW_SCHEME_FP8 && config && memmem(config->p, config->bytes, "\"ue8m0\"", 7))
 		return (r->flags & GW_RULE_POWER_OF_TWO) != 0;
+	if (r->scheme == GW_SCHEME_NVFP4_INVERSE)
+		return s->has_fp32_global == !(r->flags & GW_RULE_ROUNDED_DIVISOR);
 	return s->down_to_minus_7 >= 24 && !s->down_to_minus_8 ? r->top == 7 : is_usual(r, s->formats[r->scheme]);
 }
 
@@ -320,17 +337,21 @@ uint64_t gw_rules_of(const struct gw_checkpoint *c)
 
 /* --- what masters show --- */
 
-/* If no rule gives the checkpoint, the masters have been trained, and say nothing. */
+/* The chosen rule stays unless it was beaten somewhere, and another rule nowhere. */
 uint64_t gw_rules_settle(uint64_t rules, uint64_t trial)
 {
 	if (!(rules & trial & GW_RULES_UNSETTLED))
 		return rules;
+	if (!(trial & GW_TRIAL_OF_ALL_RULES))
+		trial |= bits_from(RULES_OF_0_5) | GW_TRIAL_INEXACT;
 	for (unsigned chosen = 0; chosen < RULES; chosen++)
 		for (unsigned i = 0; rules & trial & gw_rule_bit(chosen) && i < RULES; i++)
 			if (table[i].scheme == table[chosen].scheme && !(trial & gw_rule_bit(i)))
 				rules ^= gw_rule_bit(chosen) | gw_rule_bit(i);
 	rules ^= GW_RULES_UNSETTLED;
-	return rules & trial ? rules : rules | (trial & GW_RULES_KEEP_GLOBAL);
+	/* A global scale that the first version has kept must stay for the same masters, unless the rule itself gives
+	 * it. */
+	return trial & (rules | GW_TRIAL_INEXACT) ? rules | (trial & GW_RULES_KEEP_GLOBAL) : rules;
 }
 
 void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f)
@@ -366,7 +387,7 @@ static uint64_t changes_by_chance(const struct gw_findings *f, int has_failed)
 /* Training moves the result about as far as the masters. Another grid moves it although they have stayed. */
 const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, char out[GW_FINDINGS_TEXT])
 {
-	const int has_failed = (gw_rules_settle(rules, f->trial) & f->trial & bits_from(0)) != 0;
+	const int has_failed = (f->trial & (GW_TRIAL_INEXACT | (gw_rules_settle(rules, f->trial) & bits_from(0)))) != 0;
 	const int is_regridded = (rules & GW_RULES_FOREIGN && rules & GW_RULES_UNSETTLED) ||
 				 f->to_result > 4 * f->to_masters ||
 				 (f->changed > changes_by_chance(f, has_failed) && f->changed > 8 * f->moved);

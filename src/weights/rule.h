@@ -29,7 +29,7 @@ enum {
 	GW_RULE_ABSOLUTE_ERROR = 1 << 12, /* That error is a sum of magnitudes instead of squares. */
 	GW_RULE_SCALED_ERROR = 1 << 13,	  /* It is computed before the global scale is applied. */
 	GW_RULE_UP_TO_256 = 1 << 14,	  /* The global scale takes the largest group's to 256 instead of 448. */
-	GW_RULE_INEXACT = 1 << 15,	  /* The quantiser's GPU breaks ties in a way that a CPU cannot follow. */
+	GW_RULE_INEXACT = 1 << 15,	  /* The quantiser breaks ties in a way that only its checkpoint shows. */
 };
 
 struct gw_rule {
@@ -54,10 +54,15 @@ enum {
 /* The same as GW_RULES_UNFUSED for fp8-tensor, which a checkpoint may have beside nvfp4. */
 #define GW_RULES_TENSOR_UNFUSED (UINT64_C(1) << 56)
 
+/* Flags of a trial. Release 0.5 sets neither, and has not tried the rules that were added later. */
+#define GW_TRIAL_OF_ALL_RULES (UINT64_C(1) << 30)
+#define GW_TRIAL_INEXACT                                                                                               \
+	(UINT64_C(1) << 31) /* Some masters were not the ones that a rule had made the checkpoint of. */
+
 /* What quantising has shown. Those of bands, threads and ranks add up. */
 struct gw_findings {
-	/* GW_RULES_UNSETTLED if rules were tried, a bit for each that did not give the served bits, and
-	 * GW_RULES_KEEP_GLOBAL if that was needed. */
+	/* GW_RULES_UNSETTLED if rules were tried, a bit for each that fitted some masters worse than another,
+	 * GW_RULES_KEEP_GLOBAL if that was needed, and the flags above. */
 	uint64_t trial;
 	const struct gw_rule *rule;
 	/* Of a sample: the sums of squares of the served values, and of their distances to the masters and the result.

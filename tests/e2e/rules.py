@@ -77,8 +77,8 @@ def gpt_oss(name, stack):
             values.reshape(experts, rows, -1).transpose(0, 2, 1).copy())
 
 
-def nvfp4(name, x):
-    g = abs(x).max() / F(2688)
+def nvfp4(name, x, scale=lambda peak: peak / F(2688)):
+    g = scale(abs(x).max())
     s = nearest(peaks(x, 1, 16) / (F(6) * g), E4M3)
     codes, values = e2m1(x, E4M3[s] * g)
     return {name: Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s), f"{name}_scale_2": Tensor("F32", F([g]))}, values
@@ -90,8 +90,8 @@ def signed_e2m1(x, factor):
     return codes + 8 * np.signbit(x), np.copysign(E2M1[codes], x)
 
 
-def transformer_engine(name, x, largest=448, error=None):
-    """With an `error`, this is four over six."""
+def transformer_engine(name, x, largest=448, error=None, order=range(16)):
+    """With an `error`, this is four over six, which adds a group's errors in that order."""
     top, peak = F(6 * largest), abs(x).max()
     g, p = F(1) / (encode := top / peak), peaks(x, 1, 16)
     tries = []
@@ -99,7 +99,7 @@ def transformer_engine(name, x, largest=448, error=None):
         s = nearest(exact, E4M3)
         codes, values = signed_e2m1(x, 1 / (E4M3[s] * g))
         off = (error or abs)(values * spread(E4M3[s], x) * peak / top - x)
-        tries.append((s, codes, values * spread(E4M3[s] * g, x), sum(off[:, i::16] for i in range(16))))
+        tries.append((s, codes, values * spread(E4M3[s] * g, x), sum(off[:, i::16] for i in order)))
     is_four = tries[-1][3] < tries[0][3]
     s, codes, values = (np.where(spread(is_four, six), four, six) for six, four in zip(tries[0][:3], tries[-1]))
     return {name: Tensor("U8", nibbles(codes)), f"{name}_scale": Tensor("F8_E4M3", s), f"{name}_scale_2": Tensor("F32", g)}, values
@@ -116,6 +116,14 @@ def inverse_nvfp4(name, x, ulps=None):
         codes, values = nibbles(codes), values * spread(E4M3[s] / g, x)
     return {f"{name}_packed": Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s),
             f"{name}_global_scale": Tensor("F32", F([g]))}, values
+
+
+def inverse_nvfp4_in_bf16(name, x):
+    """compressed-tensors computes its scales in the dtype of the weights."""
+    g = rounded(rounded(F(1) / F([abs(x).max()])) * F(2688))
+    codes, values = e2m1(x, E4M3[s := nearest(g * rounded(peaks(x, 1, 16) / F(6)), E4M3)] / g)
+    return {f"{name}_packed": Tensor("U8", codes), f"{name}_scale": Tensor("F8_E4M3", s),
+            f"{name}_global_scale": Tensor("F32", g)}, values
 
 
 def fp8_tensor(name, x, scale=lambda peak: peak / F(448), divide=np.divide, dtype="F32"):
@@ -249,6 +257,44 @@ class Rules(Fitting):
             done = Publisher().publish({name: t.array for name, t in own.items()})
             check(done.changed < done.elements / 1000, f"more than ties have kept their first bits: {done}")
         check((results[0] != results[1]).any(), "the two GPUs agree")
+
+    def the_best_fit_wins(self):
+        """The quantiser adds errors in its own order, or the first masters have been trained, in every weight or in one."""
+        w = each(rounded, masters({f"{layer}.down_proj.weight": (256, 256) for layer in range(6)}))
+        for largest in 448, 256:
+            exact = partial(transformer_engine, largest=largest, error=abs)
+            base, _ = self.start(partial(exact, order=range(15, -1, -1)), w)
+            ours, theirs = load(self.quantised(exact, w)[0]), load(base)
+            check(any((t.array != theirs[name].array).any() for name, t in ours.items()), "the order of the sum breaks no tie")
+            same(load(self.project(self.saved(w), "--like", base)), load(base), "other ties")
+            check(not self.in_halves(w) and not self.in_halves(w), "the original masters give a patch")
+            self.in_halves(later := trained(w, 2e-3))
+            done = Publisher().publish({name: t.array for name, t in load(self.quantised(exact, later)[0]).items()})
+            check(done.changed < done.elements / 1000, f"a step was quantised by another rule: {done}")
+        self.start(exact, w)
+        check(self.in_halves(first := trained(w, 3e-5)) and not self.in_halves(first), "the same masters give other bits")
+        self.is_newest(self.quantised(exact, first)[0])
+        self.start(exact, w)
+        self.in_halves(w | {"0.down_proj.weight": later["0.down_proj.weight"]})
+        self.in_halves(later)
+        self.is_newest(self.quantised(exact, later)[0])
+        check(WARNING not in (said := self.said()), said)
+        _, values = self.start(nvfp4, masters())
+        check(self.in_halves(first := trained(values, 3e-5)) and not self.in_halves(first), "a kept global scale was given up")
+        self.said()
+
+    def global_scales_follow_their_quantiser(self):
+        """ModelOpt multiplies by a reciprocal on a GPU. Each step moves every peak by one step of bf16."""
+        for quantiser in (partial(nvfp4, scale=lambda peak: peak * (F(1) / F(2688))), inverse_nvfp4_in_bf16,
+                          partial(fp8_tensor, scale=lambda peak: peak * (F(1) / F(448)))):
+            w = each(rounded, masters({f"{layer}.down_proj.weight": (16, 256) for layer in range(48)}))
+            self.start(quantiser, w)
+            check(not self.in_halves(w), "the original masters give a patch")
+            for step in 1, -2:
+                w = each(lambda x, step=step: (x.view("i4") + (step << 16) * (abs(x) == abs(x).max()).astype("i4")).view(F), w)
+                self.in_halves(w)
+                self.is_newest(self.quantised(quantiser, w)[0])
+        self.said()
 
     def a_checkpoint_has_several_formats(self):
         """As in Nemotron 3, fp8 and nvfp4 are mixed. Here only the second shares its scale, and activations have scales too."""
@@ -437,7 +483,8 @@ def test():
                  story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere, story.names_and_shapes,
                  story.history_does_not_matter, story.a_near_grid_is_reported, story.a_projection_keeps_the_grid,
                  story.a_stream_has_old_scales, story.the_checkpoint_breaks_ties, story.a_checkpoint_has_several_formats,
-                 story.variants_are_found, story.four_over_six_is_judged,
+                 story.variants_are_found, story.four_over_six_is_judged, story.the_best_fit_wins,
+                 story.global_scales_follow_their_quantiser,
                  story.the_checkpoint_stays_mapped)
 
 

@@ -148,6 +148,18 @@ START_TEST(rules_keep_their_bits)
 }
 END_TEST
 
+/* A library of release 0.5 reports nothing about the rules that were added after it. */
+START_TEST(an_untried_rule_is_not_chosen)
+{
+	const uint64_t plain = 1 << 6,
+		       of_0_5 = plain | ((UINT64_C(1) << 47) - (UINT64_C(1) << 32)) | GW_RULES_UNSETTLED;
+
+	ck_assert_uint_eq(gw_rules_settle(plain | GW_RULES_UNSETTLED, of_0_5), plain);
+	ck_assert_uint_eq(gw_rules_settle(plain | GW_RULES_UNSETTLED, of_0_5 | GW_TRIAL_OF_ALL_RULES), UINT64_C(1)
+													       << 48);
+}
+END_TEST
+
 TCase *rounding_case(void)
 {
 	TCase *t = tcase_create("rounding");
@@ -156,6 +168,7 @@ TCase *rounding_case(void)
 	tcase_add_loop_test(t, at_and_beside_every_tie, 0, 6);
 	tcase_add_test(t, any_shape_and_magnitude);
 	tcase_add_test(t, rules_keep_their_bits);
+	tcase_add_test(t, an_untried_rule_is_not_chosen);
 	if (gw_rounding_best()->ramp)
 		tcase_add_loop_test(t, ramps_give_what_dividing_does, 0, 2);
 	return t;
