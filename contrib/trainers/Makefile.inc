@@ -159,6 +159,7 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_t
 EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_trainers/shares.py \
 	contrib/trainers/godwit_trainers/agreement.py contrib/trainers/godwit_trainers/straddling.py \
 	contrib/trainers/godwit_trainers/_rendezvous.py \
+	contrib/trainers/godwit_trainers/_precision.py contrib/trainers/godwit_trainers/_replica_sums.py \
 	contrib/trainers/godwit_trainers/_ownership.py contrib/trainers/tests/test_shares.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/tests/test_vllm_backend.py \
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \

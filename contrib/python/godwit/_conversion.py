@@ -131,7 +131,7 @@ class Conversions:
     the library does not."""
 
     def __init__(self, stored: Collection[str], checkpoint: str) -> None:
-        self._stored, self._checkpoint = stored, checkpoint
+        self._stored, self.checkpoint = stored, checkpoint
         self._made: dict[type, Conversion | None] = {}
         self.ties: dict[str, str] = {}
         """The tensors that the checkpoint lacks because they are tied, each with the one that it has."""
@@ -141,9 +141,9 @@ class Conversions:
     @functools.cached_property
     def _models(self) -> list[tuple[type, Any]]:
         try:
-            return _models_of(self._checkpoint)
+            return _models_of(self.checkpoint)
         except Exception:  # The trainer need not use transformers at all.
-            self.tried = (f" transformers cannot load a configuration from '{self._checkpoint}', so its rules were not tried; give "
+            self.tried = (f" transformers cannot load a configuration from '{self.checkpoint}', so its rules were not tried; give "
                           "this rank the option checkpoint, or use godwit_trainers.model_state.checkpoint_tensors.")
             return []
 

@@ -83,6 +83,8 @@ class Version:
         contents = publisher._contents = publisher._contents or _Contents(publisher)
         self.tensors, self._ties, self._slicings = contents.tensors, contents.conversions.ties, contents.slicings
         self._parts, self._conversions = contents.parts, contents.conversions
+        self.checkpoint = self._conversions.checkpoint
+        """The directory in which this rank looks for the run's first checkpoint."""
         self._tie_samples: dict[object, bytes] = {}
         finish_copies()  # A framework's iterator may compute with offloaded weights before this class sees any.
 

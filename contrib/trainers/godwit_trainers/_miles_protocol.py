@@ -10,8 +10,9 @@ from typing import Any
 import torch.distributed as dist
 from miles.backends.training_utils.weight_update.protocol import WeightTransferProtocol
 
-from .common import Tensors, acceptable
+from .common import Tensors
 from .pool import Pool
+from ._precision import acceptable
 from ._quantised import as_stored, suits, warn_if_changed
 from .ranks import Ranks, together
 from ._replacing import Replacement, find

@@ -22,8 +22,9 @@ from godwit import GodwitError, Publisher, Version
 from godwit.hub import INDEX, resolve, weight_files
 from godwit.tensors import DTYPES
 
-from .common import Tensors, acceptable, drain, in_background, result_of
+from .common import Tensors, drain, in_background, result_of
 from .model_state import base_state, whole
+from ._precision import acceptable
 from .ranks import is_first_rank, together
 from ._step_records import PolledRecords, Record, Records
 

@@ -18,18 +18,10 @@ from godwit import Published, Publisher, Version, at_exit
 from godwit._offloading import readable
 from godwit_client import urlopen
 
+from ._precision import acceptable
+
 T = TypeVar("T")
 Tensors = Iterable[tuple[str, torch.Tensor]]
-
-_WIDENED = {("F32", torch.bfloat16): torch.float32, ("F32", torch.float16): torch.float32, ("F16", torch.bfloat16): torch.float16}
-
-
-def acceptable(version: Version, name: str, tensor: torch.Tensor) -> torch.Tensor:
-    """Casts a tensor that has less precision than the checkpoint, which Version.put would refuse."""
-    spec = version.spec(name)
-    if spec and (spec.dtype, tensor.dtype) in _WIDENED:
-        return readable(tensor).detach().to(_WIDENED[spec.dtype, tensor.dtype])
-    return tensor
 
 
 def put_served(version: Version, tensors: Tensors) -> None:
@@ -50,7 +42,7 @@ def collective_device(group: dist.ProcessGroup | None) -> str:
     return "cpu" if "cpu:" in backends else backends.partition(":")[0]
 
 
-def drain(tensors: Tensors) -> None:
+def drain(tensors: Iterable[object]) -> None:
     """Each step of a framework's iterator is a collective: a rank that stops early leaves the others hanging."""
     for _ in tensors:
         pass

@@ -24,6 +24,7 @@ from godwit import Publisher
 from .agreement import agreed
 from .common import put_served
 from .model_state import checkpoint_tensors
+from ._precision import check_precision
 from .ranks import Ranks
 from ._rendezvous import job_store
 from .shares import Replicas, put_share
@@ -65,13 +66,20 @@ def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = N
     wait, rewind and background are as in Publisher.version."""
     group = dist.group.WORLD if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else None
     own = _state(model)
-    state = dict(agreed([(name, tensor) for key, tensor in own.items() if (name := rename(key))], group))
+    addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
+
+    def is_buffer(tensor: torch.Tensor) -> bool:
+        return not isinstance(tensor, DTensor) and tensor.data_ptr() in addresses
+
+    renamed = [(name, tensor) for key, tensor in own.items() if (name := rename(key))]
+    state = dict(agreed(renamed, group, {name for name, tensor in renamed if is_buffer(tensor)}))
     if all(own.get(name) is tensor for name, tensor in state.items()):  # Otherwise the caller has mapped the names.
         state = checkpoint_tensors(model, state)
-    addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
-    buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
+    buffers = [(name, state.pop(name)) for name, tensor in list(state.items()) if is_buffer(tensor)]
     with publisher.version(number, wait=wait, rewind=rewind, background=wait or background) as version:
         put_share(version, state.items(), Replicas(publisher.rank, publisher.ranks), lasting=True)
+        for name, tensor in buffers:
+            check_precision(version, name, tensor)
         if not publisher.rank and publisher not in _checked:  # No collective call follows, in which the others could hang.
             check_start_files(publisher.checkpoint, getattr(getattr(model, "module", model), "config", None))
             _checked.add(publisher)

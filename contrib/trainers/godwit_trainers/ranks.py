@@ -120,7 +120,7 @@ class Ranks:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
 
         The ranks of a DTensor's mesh put its shards. Any other tensor must be the same on all ranks, which divide it.
-        If the ranks' tensors differ in names, dtypes or shapes, all raise ValueError. Those of an iterator need one order too.
+        If the ranks' tensors differ in names, dtypes, shapes or values, all raise ValueError. An iterator needs one order too.
         With `background`, the ranks encode after this returns, so every rank must call wait() before its process ends.
         """
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors

@@ -6,6 +6,7 @@ import math
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -18,7 +19,8 @@ from godwit.tensors import Shape, local_slices
 from godwit._version import Slicing
 
 from . import _ownership
-from .common import Tensors, acceptable, collective_device
+from .common import Tensors, collective_device, drain
+from ._precision import acceptable, check_precision
 from ._rendezvous import Rendezvous
 from .straddling import Exchange, Piece, is_layout_new, shard_groups, shard_ranks, whole_groups
 
@@ -240,13 +242,20 @@ class _Share:
         return self._puts(name, tensor)
 
     def puts(self, tensors: Tensors) -> Iterator[_Put]:
+        refusal = None
         for name, tensor in self._version.converted(tensors):
+            try:  # Every rank that holds the tensor refuses it, but only after the collective calls in which others wait for it.
+                check_precision(self._version, name, tensor)
+            except ValueError as error:
+                refusal = refusal or error
             if not isinstance(tensor, DTensor):
                 yield from self._puts(name, tensor)
             elif tensor.device_mesh.get_coordinate() is not None:
                 yield from self._sharded_puts(name, tensor)
         for key in self._exchanges:
             yield from self._finish_exchange(key)
+        if refusal:
+            raise refusal
         for scale in self._waiting.values():
             raise ValueError(f"{next(iter(scale.pieces))} shares a scale with weights that were not given; publish those too")
 
@@ -261,6 +270,6 @@ def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: b
         for name, piece, start, peak in puts:
             version.put(name, acceptable(version, name, piece), start, peak=peak)
     except Exception:
-        for _ in puts:  # The other ranks would otherwise wait for this one in a collective call.
-            pass
+        with suppress(ValueError):
+            drain(puts)  # The other ranks would otherwise wait for this one in a collective call.
         raise

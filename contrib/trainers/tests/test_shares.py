@@ -499,6 +499,47 @@ def whole_tiles(host):
     with_large_matrices(host, work, FORMATS)
 
 
+def other_values(host):
+    """One element of a tensor differs on one rank, or the trainer has rounded a tensor that the checkpoint keeps in fp32."""
+    def work(rank):
+        together, replicated = all_ranks(host, "bf16"), layouts()["replicated shards"]
+        for name in "model.embed_tokens.weight", "model.layers.1.self_attn.q_proj.bias":
+            own = masters(1)
+            own[name].view(-1)[-1] += rank == 3
+            for tensors, pair in (own, "0 and 3"), (fleeting(own.items()), "0 and 3"), (replicated(own), "1 and 3"):
+                with raises(ValueError, f"ranks {pair} hold different values of {name},"):
+                    together.publish(tensors)
+        check(together.publish(masters(1)) == 1, "a version was published despite an error")
+        together.close()
+        dist.barrier()
+
+        torch.manual_seed(0)
+        model = torch.nn.Sequential(torch.nn.Linear(8, 8), torch.nn.BatchNorm1d(8)).bfloat16()
+        model[1].running_mean += rank
+        for run in "exact", "all in fp32":
+            with fsdp.publisher(run, checkpoint=host.fleet.root / run) as publisher:
+                fsdp.publish(publisher, model)
+            dist.barrier()
+        with fsdp.publisher("precise", checkpoint=host.fleet.root / "precise") as publisher:
+            with raises(ValueError, "0.bias is torch.bfloat16 in the trainer"):
+                fsdp.publish(publisher, model)
+            model[0].bias.data = model[0].bias.data.float() + rank
+            with raises(ValueError, "different values of 0.bias"):
+                fsdp.publish(publisher, model)
+            model[0].bias.data.fill_(0.1)
+            check(fsdp.publish(publisher, model) == 1, "a version was published despite an error")
+
+    torch.manual_seed(1)
+    wide = torch.nn.Sequential(torch.nn.Linear(8, 8), torch.nn.BatchNorm1d(8)).state_dict()
+    narrow = {name: t.bfloat16() if t.is_floating_point() else t for name, t in wide.items()}
+    for run, tensors in {"all in fp32": wide, "exact": narrow | {"0.bias": narrow["0.bias"].float()},
+                         "precise": narrow | {"0.bias": wide["0.bias"]}}.items():
+        (host.fleet.root / run).mkdir()
+        save_file(tensors, host.fleet.root / run / "model.safetensors")
+    projected(host.fleet.root, "bf16", 0)
+    on_four_ranks(host, work)
+
+
 def broken_streams(host):
     """One rank's stream fails after any number of tensors, while the layouts are new and when they are known."""
     def broken(tensors, count):
@@ -540,7 +581,7 @@ def test():
     for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device", "tiles", "uneven_rows",
                                  "converted", "transposed_stacks", "head_node", "whole_tiles", "peaks_on_device",
                                  "transposed_experts", "precisions",
-                                 "broken_streams", "job_names"):
+                                 "broken_streams", "job_names", "other_values"):
         with trainer_host(FORMATS[1:] if name == "precisions" else ()) as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
