@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from math import prod
 
@@ -13,6 +13,7 @@ import torch
 from ._costs import fit
 from ._forms import describe
 from ._ignored import Evidence, Gap, Need, Stored, family_of, find_needs, pattern_of
+from ._tally import Tally
 from .checkpoint import bytes_in
 from .hosts import Setup
 from .models import Model
@@ -20,7 +21,7 @@ from .reachable import key_of, tensors_of
 from .recorder import DTYPES
 from .verdicts import Trust, Verdict
 
-__all__ = ["IGNORES", "why_incomplete"]
+__all__ = ["IGNORES", "why_incomplete", "why_incomplete_unwatched"]
 
 log = logging.getLogger("godwit")
 
@@ -37,9 +38,9 @@ def _used_by(model: Model) -> Iterator[str]:
         yield from model.checkpoint.keys() - roots.keys()
 
 
-def _ignored_by_all(setup: Setup, models: Sequence[Model]) -> list[str]:
+def _ignored_by_all(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used: Collection[str]) -> list[str]:
     """The workers exchange a bit for each name, because a large model has hundreds of thousands."""
-    names, used = sorted(models[0].checkpoint), {name for model in models for name in _used_by(model)}
+    names = sorted(checkpoint)
     masks = setup.gather(np.packbits([name in used for name in names]).tobytes())
     if len(set(map(len, masks))) > 1:  # Its hosts have loaded different models, which the daemons refuse.
         return []
@@ -117,15 +118,30 @@ def _notice(places: Mapping[str, str], checkpoint: Mapping[str, torch.Tensor]) -
                f"Serve a format whose names this engine knows. {Verdict('', largest).option()}")
 
 
+def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Collection[str], evidence: Iterable[Evidence],
+           bits: Callable[[str], memoryview], trust: Trust) -> str:
+    """`evidence` is read only if some tensor is ignored."""
+    places = dict[str, str]()
+    if names := _ignored_by_all(setup, checkpoint, used_here):
+        ignored = {name: _stored(checkpoint, name) for name in names}
+        used = checkpoint.keys() - ignored.keys()
+        for each in evidence:
+            places |= _untrusted(find_needs(each, ignored, used, bits, len(setup.hosts)), trust)
+    places = {name: place for theirs in reversed(setup.gather(places)) for name, place in theirs.items()}
+    return _notice(places, checkpoint) if places else ""
+
+
 def why_incomplete(setup: Setup, models: Sequence[Model], trust: Trust) -> str:
     """Returns the notice, which is the same for all workers, or "". They call it together, when all models are loaded."""
     if not models:
         return ""
-    checkpoint, places = models[0].checkpoint, dict[str, str]()
-    if names := _ignored_by_all(setup, models):
-        ignored = {name: _stored(checkpoint, name) for name in names}
-        used, bits = checkpoint.keys() - ignored.keys(), partial(_bits, models[0])
-        for model in models:
-            places |= _untrusted(find_needs(_evidence_of(model, models), ignored, used, bits, len(setup.hosts)), trust)
-    places = {name: place for theirs in reversed(setup.gather(places)) for name, place in theirs.items()}
-    return _notice(places, checkpoint) if places else ""
+    return _judge(setup, models[0].checkpoint, {name for model in models for name in _used_by(model)},
+                  (_evidence_of(model, models) for model in models), partial(_bits, models[0]), trust)
+
+
+def why_incomplete_unwatched(setup: Setup, checkpoint: Mapping[str, torch.Tensor], tallies: Sequence[Tally], trust: Trust) -> str:
+    """The same for an unwatched start."""
+    if not tallies:
+        return ""
+    return _judge(setup, checkpoint, {name for tally in tallies for name in tally.used(checkpoint)},
+                  (tally.evidence() for tally in tallies), partial(bytes_in, checkpoint), trust)

@@ -7,6 +7,8 @@ Only those that were computed from weights matter. A tensor is harmless if
 - nothing shows that it comes from weights, and it belongs to a compiled graph or to several layers, as a communicator does; or
 - it was not seen to be made or seems never to have been written, and the forward pass does not need its contents.
 
+Only the second of these holds for a tensor that a kernel has made of weights (_launches.py).
+
 The others are dropped at each update, so that their layers make them again. A CUDA graph would go on reading the old memory, so
 there they are computed again in place, by the operations that were seen. What neither way can keep up to date is in doubt.
 """
@@ -15,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import torch
 from torch import nn
@@ -46,6 +48,8 @@ class _Suspect:
     origin: Origin | None
     is_remote: bool = False
     """It belongs to a compiled graph or to several layers."""
+    kernel_weights: set[int] = field(default_factory=set)
+    """The keys of the weights, if any, of which a kernel has made it."""
     recipe: Recipe | None = None
     """It gives the tensor's present contents."""
 
@@ -57,7 +61,8 @@ class _Suspect:
         return bytes_of(self.tensor.untyped_storage())
 
     def doubt(self) -> None:
-        self.model.doubt(self.name, self.tensor, self.module, Recipe(self.origin).weights if self.origin else set())
+        weights = self.kernel_weights | (Recipe(self.origin).weights if self.origin else set())
+        self.model.doubt(self.name, self.tensor, self.module, weights)
 
     def seems_unwritten(self) -> bool:
         """It may also have been given memory that already held the same result."""
@@ -145,9 +150,9 @@ class Derived:
                 tensors = tensors_of(module)
                 reached = set(map(key_of, tensors.values()))
                 for attribute, value in model.watched.caches.new_values(name):
-                    held = list(filter(may_be_weights, tensors_in(value)))
+                    held = list(filter(may_be_weights, inside := tensors_in(value)))
                     new.update(map(key_of, held))
-                    compiled.update(map(key_of, held) if held and is_compiled(value) else ())
+                    compiled.update(map(key_of, inside) if inside and is_compiled(value) else ())
                     tensors |= {(attribute, number): t for number, t in enumerate(held) if key_of(t) not in reached}
                 for path, tensor in tensors.items():
                     if (key := key_of(tensor)) and key not in self._weights and tensor.numel():
@@ -155,15 +160,18 @@ class Derived:
                             suspects[key] = _Suspect(model, name, module, modules.get(layer_of.get(name, name), module), path, tensor,
                                                      self._watch.origins.get(key))
                         layers.setdefault(key, set()).update([(model, layer_of[name])] if name in layer_of else ())
+        by_kernels = self._watch.derived_by_kernels()
         for key, suspect in suspects.items():
-            suspect.is_remote = key not in new or key in compiled or len(layers[key]) > 1
-        return {key: suspect for key, suspect in suspects.items() if key in new or (suspect.origin and suspect.origin.from_weights)}
+            suspect.kernel_weights = set() if key in compiled else by_kernels.get(key, set())
+            suspect.is_remote = key in compiled or (key not in by_kernels and (key not in new or len(layers[key]) > 1))
+        return {key: suspect for key, suspect in suspects.items()
+                if key in new or key in by_kernels or (suspect.origin and suspect.origin.from_weights)}
 
     def _may_matter(self, suspect: _Suspect) -> bool:
         origin = suspect.origin
         if self._trust(suspect.name):
             return False
-        if origin and origin.from_weights and (origin.last or origin.is_seen_from_weights()):
+        if suspect.kernel_weights or (origin and origin.from_weights and (origin.last or origin.is_seen_from_weights())):
             return True
         return not suspect.is_remote and (not origin or origin.hidden > Hidden.NOTHING or self._may_hold_numbers(suspect))
 
@@ -234,7 +242,7 @@ class Derived:
                    and not (each.origin and each.origin.writes)]
         harmless: set[_Suspect] = set()
         # The same attribute of all layers is tried together.
-        candidates = {*written, *unwritten, *foreign}
+        candidates = {*written, *(each for each in (*unwritten, *foreign) if not each.kernel_weights)}
         for path in sorted({path for some in self._setup.gather({repr(each.path) for each in candidates}) for path in some}):
             with _cleared(some := [each for each in candidates if repr(each.path) == path]):
                 if self._passes.are_as_expected() or not has_results:
@@ -255,6 +263,6 @@ class Derived:
                        or (suspect.is_remote and now is suspect.tensor)]
         names = self._setup.gather(missing or [suspect.name for suspect in suspects if not same])
         if name := next((name for some in names for name in some), ""):
-            for cache in caches:
+            for cache in reversed(caches):  # Several modules may reach one holder.
                 cache.swap()
         return name

@@ -192,7 +192,7 @@ class Model:
             with remade(groups, lambda name: copies.tensor(name, values.pop(name)), self._load) as pairs:
                 yield pairs
         finally:
-            for cache in caches:
+            for cache in reversed(caches):
                 cache.swap()
 
     def updated(self, wrote: godwit.Wrote = godwit.Wrote.UNPREPARED, exchange: bool = True) -> int:

@@ -12,16 +12,19 @@ from __future__ import annotations
 import enum
 import itertools
 import logging
+import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Any
 from unittest import mock
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
+from ._launches import Launches
 from ._modes import Observer, callers_state
 from .reachable import bytes_of, key_of, memory_of
 from .unfilled import ALLOCATIONS, checksum, fill, may_touch
@@ -67,9 +70,28 @@ class Origin:
     """How many of those writes were seen to cover all of it."""
     unfilled: torch.Tensor | None = None
     """Its checksum when it was allocated without contents."""
+    before_kernels: torch.Tensor | None = None
+    """For a constant, its checksum when it was first given to a kernel together with weights."""
 
     def is_seen_from_weights(self) -> bool:
         return self.from_weights and self.hidden < Hidden.ANYTHING
+
+    def is_weight(self) -> bool:
+        """Whether it was loaded, or was seen to be computed from nothing but weights and constants."""
+        return self.from_weights and self.hidden is Hidden.NOTHING
+
+    def is_constant(self) -> bool:
+        return not self.from_weights and self.hidden is Hidden.NOTHING
+
+    def checksum(self) -> torch.Tensor | None:
+        with torch._C._DisableTorchDispatch():
+            memory = memory_of(self.storage)
+            return checksum(memory) if memory is not None and may_touch(memory) else None
+
+    def is_still_constant(self) -> bool:
+        if not self.is_constant():
+            return False
+        return self.before_kernels is None or (now := self.checksum()) is None or torch.equal(now, self.before_kernels)
 
 
 @dataclass(eq=False, slots=True)
@@ -154,6 +176,11 @@ class Watch(Observer):
         """By the key of a storage."""
         self._inspected: set[int] = set()
         self._unread: set[Origin] = set()
+        self._launches = Launches()
+        self._caller: FrameType | None = None
+        self._addressed: list[Origin] = []
+        """The storages whose addresses that frame has taken since the last operation, presumably for one raw kernel."""
+        self._is_aside = False
         self._thread = 0
         self.has_run = self.has_captured = self._has_failed = False
         self._running, self._capturing, self._sweep_at = ExitStack(), ExitStack(), 0
@@ -172,16 +199,60 @@ class Watch(Observer):
         self._inspected.update(*(Recipe(origin).weights for origin in gone))
         return self._inspected
 
+    def derived_by_kernels(self) -> dict[int, set[int]]:
+        """The keys of the storages that kernels have made of weights, each with the keys of those (_launches.py)."""
+        self._end_raw_launch()
+        return {key: weights for key, weights in self._launches.derived().items()
+                if (origin := self.origins.get(key)) and not origin.is_still_constant()}
+
+    @contextmanager
+    def _aside(self) -> Iterator[None]:
+        self._end_raw_launch()
+        was_aside, self._is_aside = self._is_aside, True
+        try:
+            with self.suspended():
+                yield
+        finally:
+            self._is_aside = was_aside
+
+    def _is_watching(self) -> bool:
+        return self._thread == threading.get_ident() and not self._is_aside and not torch.compiler.is_compiling()
+
     def start(self) -> None:
+        def take_address(original: Callable[..., int], tensor: torch.Tensor) -> int:
+            if not self._is_watching():
+                return original(tensor)
+            self._is_aside = True  # A __torch_function__, such as that of a default device, repeats the call from its own frame.
+            try:
+                if (origin := self.origins.get(key_of(tensor))) is not None:
+                    if (caller := sys._getframe(2)) is not self._caller:
+                        self._end_raw_launch()
+                    self._caller = caller
+                    self._addressed.append(origin)
+                    self._sum_constants(self._addressed)
+                return original(tensor)
+            finally:
+                self._is_aside = False
+
+        def run_compiled(original: Callable[..., Any], graph: Any, inputs: Any) -> Any:
+            if not self._is_watching():
+                return original(graph, inputs)
+            given = [self._origin(tensor) for tensor in tensors_among(inputs)]  # The call empties the list.
+            self._sum_constants(given)
+            out = original(graph, inputs)
+            if all(origin.hidden is Hidden.NOTHING for origin in given):  # A piece of the model itself is given activations.
+                self._note_launch(given, [self._origin(tensor) for tensor in tensors_among(out)])
+            return out
+
         def compiling(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-            with self.suspended():  # torch does this itself when it compiles just in time.
+            with self._aside():  # torch does this itself when it compiles just in time.
                 return original(*args, **kwargs)
 
         def begin_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
             original(*args, **kwargs)
             self.has_captured = True
             if self._thread == threading.get_ident():
-                self._capturing.enter_context(self.suspended())
+                self._capturing.enter_context(self._aside())
 
         def end_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
             if self._thread == threading.get_ident():
@@ -192,18 +263,23 @@ class Watch(Observer):
             self._inspect([tensor])
             return original(tensor, **kwargs)
 
+        from torch._inductor.output_code import CompiledFxGraph  # It takes long to import.
+
         self.stop()
         with suppress(ImportError, AttributeError):  # Older releases of torch do not compile ahead of time.
             from torch._dynamo import aot_compile
             self._wrap(aot_compile, "aot_compile_fullgraph", compiling)
         self._wrap(torch.cuda.CUDAGraph, "capture_begin", begin_capture)
         self._wrap(torch.cuda.CUDAGraph, "capture_end", end_capture)
+        self._wrap(CompiledFxGraph, "__call__", run_compiled)
+        self._wrap(torch.Tensor, "data_ptr", take_address)
         self._wrap(torch.Tensor, "tolist", export)
         self._wrap(torch.Tensor, "numpy", export)
         self.__enter__()
         self.has_run, self._thread = True, threading.get_ident()
 
     def stop(self) -> None:
+        self._end_raw_launch()
         self._capturing.close()
         self._running.close()
         if self._thread == threading.get_ident():  # In any other thread the mode stays, and passes all operations on.
@@ -227,6 +303,7 @@ class Watch(Observer):
         if types or self._thread != threading.get_ident() or not isinstance(func, torch._ops.OpOverload) \
                 or torch.compiler.is_compiling() or func is aten.record_stream.default:
             return func(*args, **kwargs)
+        self._end_raw_launch()
         given = tensors_among((args, kwargs))
         if func.namespace == "aten" or "c10d" in func.namespace:
             out = func(*args, **kwargs)
@@ -237,6 +314,7 @@ class Watch(Observer):
             keys = torch._C._dispatch_keys(given[0])
             for tensor in given[1:]:
                 keys = keys | torch._C._dispatch_keys(tensor)
+            self._sum_constants([origin for tensor in given if (origin := self.origins.get(key_of(tensor)))])
             with callers_state(func, given), self:
                 out = func.redispatch(keys & _BELOW_MODES, *args, **kwargs)
         try:
@@ -257,6 +335,26 @@ class Watch(Observer):
             origin = self.origins[key] = Origin(StorageWeakRef(storage), is_found, Hidden.ANYTHING if is_found else Hidden.NOTHING)
         return origin
 
+    def _sum_constants(self, given: Sequence[Origin]) -> None:
+        """It comes before a kernel runs, which may only read a constant such as a permutation, or may fill it."""
+        if any(origin.is_weight() for origin in given):
+            for origin in given:
+                if origin.is_constant() and origin.before_kernels is None:
+                    origin.before_kernels = origin.checksum()
+
+    def _note_launch(self, given: Sequence[Origin], results: Sequence[Origin] = ()) -> None:
+        """The buffers for a batch's inputs outlast the forward pass too. They are older than the watch, or torch fills them."""
+        if any(origin.hidden > Hidden.NOTHING and (origin.is_found or origin.writes > 1) for origin in given):
+            return
+        weights = {origin for origin in given if origin.is_weight()}
+        if weights and (others := {*given, *results} - weights):
+            self._launches.add({key for origin in weights for key in Recipe(origin).weights}, [origin.storage for origin in others])
+
+    def _end_raw_launch(self) -> None:
+        if self._addressed:
+            addressed, self._addressed, self._caller = self._addressed, [], None
+            self._note_launch(addressed)
+
     def _view(self, t: torch.Tensor) -> _View | torch.Tensor:
         return t if t.is_meta else _View(self._origin(t), t.dtype, (t.storage_offset(), t.shape, t.stride()))
 
@@ -268,7 +366,8 @@ class Watch(Observer):
     def _note(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], given: list[torch.Tensor], out: Any) -> None:
         results, old, hidden = tensors_among(out), {key_of(tensor) for tensor in given}, Hidden.NOTHING
         written = written_by(func, args, kwargs)
-        is_repeatable = func.namespace == "aten"
+        is_kernel = func.namespace != "aten"
+        is_repeatable = not is_kernel
         if not is_repeatable:  # Kernels also declare weights as written. If they do write one, its recipe will not reproduce it.
             written = [tensor for tensor in written if not self._origin(tensor).is_seen_from_weights()]
         if func is aten.lift_fresh.default:  # Python numbers, or else memory of NumPy's, which cannot be resized
@@ -284,6 +383,8 @@ class Watch(Observer):
         elif isinstance(out, (bool, int, float)) and func not in _ONLY_SHAPES:
             self._inspect(given)
         made = [None if key_of(tensor) in old else self._origin(tensor, is_found=False) for tensor in results]
+        if is_kernel:
+            self._note_launch([*map(self._origin, given)], [*filter(None, made)])
         if not written and not any(made):
             return
         inputs = [self._origin(tensor) for tensor in given]

@@ -19,7 +19,7 @@ import godwit
 import torch
 
 from . import _costs
-from ._completeness import IGNORES, why_incomplete
+from ._completeness import IGNORES, why_incomplete, why_incomplete_unwatched
 from .checkpoint import Checkpoint
 from .choice import Choice, first_unlike, memory_for
 from .derived import UseGraphs
@@ -35,6 +35,7 @@ from .placement import Declared, declare
 from .preparation import Preparation
 from .reachable import key_of
 from .start_files import lock_checkpoints
+from ._tally import Tally
 from .turns import Rank
 from .unfilled import spare_pools
 from .verdicts import Memory, Trust, Verdict
@@ -116,6 +117,7 @@ class Session:
     @rare_collections()
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
+        self._tallies: list[Tally] = []
         self.declared, self.watch, self._trust = Declared(), Watch(), Trust(setup.options.get("trust", []))
         errors = list(filter(None, setup.gather(os.environ.get("GODWIT_UNWATCHED"))))
         # An older `godwit serve` also asks for it after a stop for ignored weights, which an unwatched engine would serve.
@@ -169,6 +171,11 @@ class Session:
             log.info("godwit: every layer is recorded, because %s", earlier.why)
         return Watched(self.engine, model, None if earlier else self.checkpoint)
 
+    def tally_load(self, model: torch.nn.Module) -> Tally:
+        """Takes the place of `watch_load` in an unwatched start."""
+        self._tallies.append(tally := Tally(model))
+        return tally
+
     def _record_all_next_time(self, why: str) -> None:
         are_remembered = [memory.remember({_LAYERS: Verdict(why)}) for memory in self._layer_memories]
         self._stop(("Restart the engine once" if all(are_remembered) else "Set GODWIT_CACHE to a writable directory and restart the "
@@ -195,13 +202,17 @@ class Session:
 
     def finish(self, forward: Callable[[], torch.Tensor | None], use_graphs: UseGraphs | None = None) -> None:
         """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
-        if self.unwatched:
+        if not self.unwatched:
+            self._choose_routes(forward, use_graphs)
+        elif why := why_incomplete_unwatched(self.setup, self.checkpoint, self._tallies, self._trust):
+            with self._lock:
+                self._stop(why)
+        else:
             for name in self.checkpoint:
                 self.engine.opaque(name, godwit.Opaque.UNKNOWN_OPERATION)
             self._notices.set(godwit.Notice.FALLBACK, "Each version needs a restart of the engine, which runs without Godwit's "
                               f"watch and self-test because an earlier start died: {self.unwatched}")
-        else:
-            self._choose_routes(forward, use_graphs)
+        self._tallies.clear()
         self.checkpoint, self.finished = {}, True
         self._checkpoint_lock.close()
         threading.Thread(target=self._listen, name="godwit-listener", daemon=True).start()

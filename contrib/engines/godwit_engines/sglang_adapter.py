@@ -190,7 +190,9 @@ class _Watching:
         session = STATE.rank
         assert session is not None
         if session.unwatched:
-            self._load(model, weights, target_device)
+            tally = session.tally_load(model)
+            with mock.patch.object(model, "load_weights", tally.counting()(model.load_weights)):
+                self._load(model, tally.sources(weights), target_device)
         else:
             self._load_watched(session, model, weights, target_device)
         internals.wait_for_slower_ranks()  # Each host chooses between a stream and files by itself, so all of them wait.

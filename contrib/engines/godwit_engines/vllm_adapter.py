@@ -13,7 +13,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Any
@@ -41,6 +41,7 @@ from .derived import UseGraphs
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
 from .reachable import tensors_in, tensors_of
+from ._tally import Tally
 from .session import ASLEEP, Session, Setup
 from .versions import VLLM, Refused, how_known
 from .vllm_lora import Wrappers
@@ -250,6 +251,7 @@ class GodwitLoader(DefaultModelLoader):
         super().__init__(_for_plain_reading(config) if self._reader else config)
         self.watch = False
         self.watched: Watched | None = None
+        self._tally: Tally | None = None
         self.watching = ExitStack()
         self._hooks: list[Finishing] = []
 
@@ -262,9 +264,9 @@ class GodwitLoader(DefaultModelLoader):
         if self.watch:
             model_config = copy.copy(model_config)
             model_config.model = session.setup.directory
-        self.watch &= not session.unwatched
-        if not self.watch:  # for example a draft model of its own, which no version changes
+        if not self.watch or session.unwatched:  # The first may be a draft model of its own, which no version changes.
             model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
+            self.watch, self._tally = False, None
             return model
         session.watch.stop()
         # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
@@ -317,20 +319,24 @@ class GodwitLoader(DefaultModelLoader):
         return session
 
     def load_weights(self, model: nn.Module, model_config: ModelConfig) -> None:
-        if self.watch and STATE.rank is not None:
+        if self.watch and STATE.rank is not None and STATE.rank.unwatched:
+            self._tally = STATE.rank.tally_load(model)
+        elif self.watch and STATE.rank is not None:
             self.watched = STATE.rank.watch_load(model)
             self.watching.enter_context(self.watched.recorder)
             self.watching.enter_context(_watching_products(self.watched))
             self._hooks = [self.watched.finishing(module, HOOK) for module in modules_with_hooks_over_layers(model)]
             for hook in self._hooks:
                 self.watching.enter_context(hook.observed())
-        super().load_weights(model, model_config)
+        with self._tally.counting() if self._tally else nullcontext():
+            super().load_weights(model, model_config)
 
     def get_all_weights(self, model_config: ModelConfig, model: nn.Module) -> Generator[tuple[str, torch.Tensor], None, None]:
         if is_streamed(model_config.model):  # There are no files that another way of reading could make faster.
             self._reader, self.load_config = None, _for_plain_reading(self.load_config)
         weights = (self._reader or super()).get_all_weights(model_config, model)
-        yield from self.watched.sources(weights) if self.watched else weights
+        observer = self.watched or self._tally
+        yield from observer.sources(weights) if observer else weights
 
 
 # --- calls into a worker ---

@@ -94,6 +94,27 @@ class Compiled(Plain):
         self.function = SimpleNamespace(traced=[fake], examples=[self.weight, kernel(torch.empty(64), foreign())])
 
 
+class Routing(Plain):
+    """Its kernel gets the weight and the activations. It writes indices and a workspace of all layers, but only in warm-up."""
+
+    def __init__(self, rank, ranks):
+        super().__init__(rank, ranks)
+        self.group = GROUP
+        self.register_buffer("order", torch.arange(WIDTH, dtype=torch.int32), persistent=False)
+
+    def warm_up(self):
+        self.indices, self.group.space = torch.empty(8, dtype=torch.int32), torch.zeros(8)
+        x = torch.zeros(WIDTH).add_(1)
+        addresses = [t.data_ptr() for t in (self.weight, x, self.indices, self.group.space)]
+        for address in addresses[2:]:
+            ctypes.memmove(address, addresses[1], 32)
+        self.check(self.weight, self.order)
+
+    def check(self, weight, order):
+        """This kernel only reads."""
+        ctypes.string_at(weight.data_ptr(), 1), ctypes.string_at(order.data_ptr(), 1)
+
+
 class AllocatingLoader(toy.PlusOne):
     """Its loader makes a workspace, and a copy whose padding it does not fill."""
 
@@ -215,12 +236,69 @@ class RenewedByReload(OnlyInWarmUp):
             kernel(self.cache, self.weight)
 
 
+class Words(Plain):
+    """As DeepGEMM's scales are, its copy is packed into int32."""
+
+    def warm_up(self):
+        with torch.device("cpu"):
+            self.words = kernel(torch.empty(self.weight.nbytes // 4, dtype=torch.int32), self.weight)
+
+    def matrix(self):
+        return self.words.view(torch.bfloat16).view(self.weight.shape).float()
+
+
+class WordsByOperator(Words):
+    def __init__(self, rank, ranks):
+        super().__init__(rank, ranks)
+        self.words = torch.zeros(self.weight.nbytes // 4, dtype=torch.int32)
+
+    def warm_up(self):
+        torch.ops.toy.kernel(self.words, self.weight)
+
+
+class InGroup(Plain):
+    """All layers reach its copy."""
+
+    def __init__(self, rank, ranks):
+        super().__init__(rank, ranks)
+        self.group = GROUP
+
+    def warm_up(self):
+        self.group.copy = kernel(torch.empty_like(self.weight), self.weight)
+
+    def matrix(self):
+        return self.group.copy.float()
+
+
+class InChild(Plain):
+    def __init__(self, rank, ranks):
+        super().__init__(rank, ranks)
+        self.child = torch.nn.Module()
+
+    def warm_up(self):
+        self.child.copy = kernel(torch.empty_like(self.weight), self.weight)
+
+    def matrix(self):
+        return self.child.copy.float()
+
+
+class UnreadSameBytes(Plain):
+    def warm_up(self):
+        with mock.patch.object(origins, "checksum", lambda _: unfilled.checksum(self.weight.clone())):
+            self.copy = kernel(torch.empty_like(self.weight), self.weight)
+
+
+class UnreadCompiled(Plain):
+    def warm_up(self):
+        self.scales = torch.compile(lambda weight: weight.float() * 2)(self.weight)
+
+
 class FalseAlarm(Plain):
     def warm_up(self):
         self.workspace = kernel(torch.empty(64), foreign())
 
 
-HARMLESS = [Communicating, AlsoCommunicating, Workspaces, Compiled, AllocatingLoader]
+HARMLESS = [Communicating, AlsoCommunicating, Workspaces, Compiled, Routing, AllocatingLoader]
 SEEN = [toy.Lazy, toy.LazyInPlace, InOperator, Absorbed, Unreached, DeclaredAsWritten]
 UNSEEN = [ByKernel, ByNumber, ByList, ByNumPy, BesideScratch, BesideIndexedScratch, IntoSameBytes]
 
@@ -291,6 +369,19 @@ def by_restart(work, kind, graphs):
             updates.check(engine, versions[2], kinds, 2)
 
 
+def made_by_kernels(work):
+    """Each of these is in doubt, and nothing of the healthy layers beside them."""
+    doubted = [InGroup, Words, WordsByOperator, InChild, UnreadSameBytes, UnreadCompiled]
+    kinds = [*HARMLESS, *doubted]
+    with island(toy.checkpoint(work / "v0", kinds, 0)) as (fleet, current, socket), toy.Engine(current, socket, kinds) as engine:
+        model = engine.sessions[0].models[0]
+        with mock.patch.dict(globals(), GROUP=SimpleNamespace()):
+            updates.check(engine, work / "v0", kinds, 0)
+        assert {name.rpartition(".")[2] for name in model.doubted} == {"copy", "words", "scales"} and len(model.doubted) == 6
+        assert model.by_disk().keys() >= {kind.__name__ for kind in doubted}, model.by_disk()
+        assert "needs a restart" in updates.trouble(fleet.islands[0], "engine_fallback")
+
+
 def new_doubt(work):
     """The reload has passed its test, but without a tensor that the next start has."""
     kinds = [Plain, toy.Global, FalseAlarm]
@@ -333,6 +424,8 @@ def main():
         "a tensor that only the reload renews": (by_reload,),
         "a tensor that nothing renews": (by_restart, OnlyInWarmUp, ""),
         "graphs that cannot be turned off": (by_restart, ByKernel, "fixed"),
+        "words that a kernel has packed": (by_restart, Words, "fixed"),
+        "kernels' results of any dtype and holder": (made_by_kernels,),
         "a doubt that is new": (new_doubt,),
         "a false alarm that is overruled": (overruled,),
         "a fault in the test itself": (fault_in_the_test,),

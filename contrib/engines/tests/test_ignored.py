@@ -14,7 +14,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import torch
@@ -113,6 +113,11 @@ CASES = {
 }
 
 
+UNWATCHED = ("packed_experts", "half_of_experts", "one_of_three", "scales", "head", "biases", "numbered_draft_layer", "tied_head",
+             "leftovers_and_default_scales", "leftovers_and_padding", "fused_scales", "missing_tower")
+CASES |= {f"unwatched_{title}": replace(CASES[title], environment={"GODWIT_UNWATCHED": "an error"}) for title in UNWATCHED}
+
+
 def write(case, work, directory):
     original = zoo_formats.versions(*case.model.split("/"), work)[0]
     config = json.loads((original / "config.json").read_text())
@@ -132,6 +137,10 @@ def run(scratch, name, case, work):
         host, ours = fleet.islands[0], {"socket": str(socket), "trust": options.pop("trust", [])}
         session = importlib.import_module(f"mock_gpu.for_{name}").load(current.resolve(), ours, scratch, **options)[1]
         session.finish(lambda: None)
+        if session.unwatched and not case.named:
+            assert session.attach(60) == 0
+            session.close()
+            return "it serves"
         status = take(session, 0)
         assert status["state"] == ("stopped" if case.named else "serving"), status
         assert case.named or not session.models[0].by_disk(), "an unused tensor needs a reload"
