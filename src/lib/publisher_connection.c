@@ -202,8 +202,6 @@ void gw_connection_welcomed(struct gw_connection *c, const struct gw_m_pub_welco
 {
 	assert(c->state == GW_CONNECTION_GREETING);
 	c->daemon.instance = welcome->instance;
-	c->daemon.knows_rewind = welcome->knows_rewind;
-	c->daemon.knows_tokens = welcome->knows_tokens;
 	c->was_welcomed = 1;
 	c->away_since_ns = 0;
 	c->state = GW_CONNECTION_READY;

@@ -30,7 +30,6 @@ enum gw_connection_state {
 /* What the daemon that has last welcomed this rank has said of itself. */
 struct gw_connection_daemon {
 	_Atomic uint64_t instance;
-	int knows_rewind, knows_tokens;
 };
 
 struct gw_connection {

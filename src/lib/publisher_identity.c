@@ -144,11 +144,10 @@ static void name_by_srun(struct gw_put_identity *identity, const struct godwit_p
 	identity->name = hash_text(text);
 }
 
-/* A launcher that restarts the ranks gives them the same variable again. Its own name for the launch still tells the
- * starts apart, but only if it has started every rank. */
-static void name_by_variable(struct gw_put_identity *identity, const char *text)
+/* A launcher that restarts the ranks gives them the same text again, so all that it shows still counts. Its own name
+ * for the launch is kept only if it has started every rank. */
+static void name_by_user(struct gw_put_identity *identity, const char *text)
 {
-	identity->is_name_reused &= identity->name != 0;
 	identity->loose_name = identity->name;
 	identity->name = hash_text(text);
 	identity->is_name_given = 1;
@@ -159,7 +158,7 @@ void gw_put_identity_find_process(struct gw_put_identity *identity)
 	identity->process = identify_process(getpid());
 	identity->is_forked = (gw_process_stat(0, GW_PROCESS_FLAGS) & FORKED_WITHOUT_EXEC) != 0;
 	identity->launcher = find_launcher(identity, torchrun_worker());
-	if (!identity->process.id) /* The daemon takes a rank without one for that of an older release. */
+	if (!identity->process.id) /* The daemon refuses a rank without one. */
 		identity->process = (struct gw_put_process){gw_fs_nonce(gw_fs_os()) | 1, loaded_ms};
 }
 
@@ -169,17 +168,14 @@ void gw_put_identity_init(struct gw_put_identity *identity, const struct godwit_
 	gw_put_identity_find_process(identity);
 	if (!info->rank)
 		identity->job = gw_fs_nonce(gw_fs_os()) | 1;
-	if (info->job && info->job[0]) {
-		identity->name = hash_text(info->job);
-		identity->is_name_given = 1;
-		return;
-	}
 	if (torchrun_worker())
 		name_by_torchrun(identity, info);
 	else if (!variable("TORCHELASTIC_RUN_ID")[0])
 		name_by_srun(identity, info);
-	if (variable("GODWIT_JOB")[0])
-		name_by_variable(identity, variable("GODWIT_JOB"));
+	if (info->job && info->job[0])
+		name_by_user(identity, info->job);
+	else if (variable("GODWIT_JOB")[0])
+		name_by_user(identity, variable("GODWIT_JOB"));
 }
 
 /* Returns 0 if the age is not known. */

@@ -19,8 +19,7 @@ struct gw_put_identity {
 	int is_name_reused;	   /* A restart keeps the name, so the launcher's age tells the starts apart. */
 	struct gw_put_process process, launcher;
 	int is_forked;
-	uint64_t job;	    /* as in pub_begin: rank 0 chooses it, and the others learn it from pub_begun */
-	int is_job_guessed; /* The daemon that has said so may be restarted. */
+	uint64_t job; /* as in pub_begin: rank 0 chooses it, and the others learn it from pub_begun */
 };
 
 /* It reads the environment, which the trainer may change, so only the caller's thread may call it. */

@@ -235,7 +235,6 @@ static int end_pass(struct godwit_publisher *p)
 {
 	const struct gw_m_pub_receipt receipt = {
 		.batches = p->sender.exchange.batches_sent,
-		.trial = (uint32_t)p->served.findings.trial,
 		.knows_all_rules = 1,
 		.all_trial = p->served.findings.trial,
 		.is_current = gw_put_follows_own_version(p) && gw_share_is_current(p->share),

@@ -99,32 +99,19 @@ int gw_sender_dial(struct godwit_publisher *p)
 
 /* --- Beginning a version --- */
 
-/* An older daemon would ignore the flag, and continue the run. */
-static int refuse_rewind(struct godwit_publisher *p)
+static int refuse_old_daemon(struct godwit_publisher *p)
 {
-	return gw_diag_set(&p->sender.why, GW_EVERSION,
-			   "the daemon is too old to rewind a run; upgrade it, or choose a new run name");
+	return gw_diag_set(&p->sender.why, GW_EVERSION, "the daemon is older than 0.5.0; upgrade it");
 }
 
 static int send_begin(struct godwit_publisher *p)
 {
 	const struct gw_connection_daemon *daemon = &p->sender.connection.daemon;
 	struct gw_m_pub_begin *m = &p->version.begin;
-	const int must_read_scales = p->info.keep_scales && !p->address.is_local;
-	const int may_run_in_turn = p->info.ranks > 1 && !m->is_background;
 
 	assert(is_in(p, BEGINNING_STATES));
 	assert(p->sender.connection.state == GW_CONNECTION_READY);
-	if (m->rewind && !daemon->knows_rewind)
-		return refuse_rewind(p);
-	if (must_read_scales && !daemon->knows_tokens)
-		return gw_diag_set(&p->sender.why, GW_EVERSION,
-				   "the daemon is too old to keep scales on another host; upgrade it");
-	/* An older daemon would keep an owner of tiles waiting until all ranks have ended. */
-	if (may_run_in_turn && !daemon->knows_tokens)
-		m->owns_tiles = 0;
 	m->job = p->identity.job;
-	m->is_job_guessed = p->identity.is_job_guessed != 0;
 	m->resumes = p->version.instance == daemon->instance;
 	m->age_ms = (gw_clock_mono_ns() - p->made_ns) / 1000000;
 	return gw_sender_send_message(p, &(struct gw_msg){.type = GW_MSG_pub_begin, .u.pub_begin = *m});
@@ -229,16 +216,16 @@ int gw_sender_on_begun(struct godwit_publisher *p, const struct gw_m_pub_begun *
 	struct gw_sender_version *v = &p->version;
 	const int needs_plain_pass = m->is_shared || m->is_restoring;
 
+	if (!m->job)
+		return refuse_old_daemon(p);
 	p->sender.exchange = (struct gw_sender_exchange){0};
 	p->sender.writer.n = 0;
 	v->instance = p->sender.connection.daemon.instance;
 	/* From now on the rank joins no other job's versions. */
-	if (m->job)
-		p->identity.job = m->job;
-	p->identity.is_job_guessed = m->is_job_guessed;
+	p->identity.job = m->job;
 	v->is_restoring = m->is_restoring;
 	v->repair = (struct gw_share_repair){m->is_collecting, m->lost_first, m->lost_end};
-	if (!m->layout || needs_plain_pass)
+	if (needs_plain_pass)
 		v->begin.owns_tiles = 0;
 	v->begin.sharing = GW_SHARING_NEVER; /* If the version is sent again, it is sent in the same way. */
 	if (is_in(p, STATE(ASKING)))
@@ -262,10 +249,9 @@ int gw_sender_on_tensors(struct godwit_publisher *p, const struct gw_m_pub_tenso
 /* --- The welcome --- */
 
 /* proto/PUBLISH.md, "A lost connection" and "When the daemon dies". */
-static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m, int is_same_daemon)
+static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m)
 {
 	const struct gw_sender_version *v = &p->version;
-	const int has_only_lost_connection = is_same_daemon && v->losses > 0;
 	const int has_base = !is_in(p, STATE(ASKING));
 
 	/* The daemon has recorded the version, and only its answer was lost. */
@@ -274,11 +260,8 @@ static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welc
 		return 0;
 	}
 	/* The daemon that has begun the version knows it by its token, and also knows what has become of it. */
-	if (m->knows_tokens && v->instance == m->instance)
+	if (v->instance == m->instance)
 		return send_begin(p);
-	/* An older daemon has failed the version for all ranks. */
-	if (has_only_lost_connection && !m->knows_tokens)
-		return gw_sender_give_up(p, p->sender.connection.away_cause);
 	/* On another base, the version may have another number or meaning. */
 	if (has_base && memcmp(m->manifest, v->base_manifest, sizeof m->manifest))
 		return gw_sender_give_up(p, p->sender.connection.away_cause);
@@ -289,16 +272,14 @@ int gw_sender_on_welcome(struct godwit_publisher *p, const struct gw_m_pub_welco
 {
 	struct gw_connection *c = &p->sender.connection;
 	const int is_first = !c->was_welcomed;
-	const int is_same_daemon = m->instance == c->daemon.instance;
-	const int asked_to_rewind = is_first && (p->info.flags & GODWIT_REWIND);
 
-	if (asked_to_rewind && !m->knows_rewind)
-		return refuse_rewind(p);
+	if (!m->knows_tokens)
+		return refuse_old_daemon(p);
 	gw_connection_welcomed(c, m);
 	if (m->steps_after)
 		p->steps.after = m->steps_after;
 	if (!is_in(p, STATE(IDLE)))
-		return resume_version(p, m, is_same_daemon);
+		return resume_version(p, m);
 	p->newest = m->newest;
 	/* A trainer that connects again knows which run it continues. */
 	if (is_first)

@@ -68,9 +68,6 @@ int gw_sender_on_silence(struct godwit_publisher *p)
 		return gw_connection_check_silence(c) ? gw_sender_lose_connection(p) : 0;
 	if (gw_sender_phase(p) == GW_PHASE_OPEN)
 		ping.is_idle = !atomic_exchange(&p->sender.caller.has_put, 0);
-	/* An idle rank's pings show that it is not frozen, but an older daemon would take them for progress. */
-	if (is_in(p, STATE(OPEN)) && ping.is_idle && !c->daemon.knows_tokens)
-		return 0;
 	return gw_sender_check_sent(p, gw_connection_ping(c, &ping));
 }
 

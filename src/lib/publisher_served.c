@@ -17,7 +17,7 @@ void gw_put_take_rules(struct godwit_publisher *p, const struct gw_m_pub_begun *
 {
 	struct gw_checkpoint *c = p->served.checkpoint;
 
-	p->served = (struct gw_put_served){.rules = m->all_rules ? m->all_rules : m->rules, .checkpoint = c};
+	p->served = (struct gw_put_served){.rules = m->all_rules, .checkpoint = c};
 	(void)snprintf(p->served.path, sizeof p->served.path, "%.*s", (int)m->checkpoint.n,
 		       m->checkpoint.n ? m->checkpoint.p : "");
 	if (c &&

@@ -5,6 +5,12 @@
 #include "publish/rules.h"
 
 #define REPLACED "another trainer has taken the place of this rank's trainer"
+#define NAME_THE_JOB                                                                                                   \
+	"end any process that is left over from an earlier job, and start all ranks again with a GODWIT_JOB "          \
+	"that differs at each start. If each step has new processes, number the versions too"
+#define TAKEN_OVER                                                                                                     \
+	"a later job has taken over the run, so this job's latest rollouts may have come from that job's weights. "    \
+	"Give each job its own policy, or start this one again to take the run back"
 
 static int knows_run(const struct gw_rank *rank)
 {
@@ -20,6 +26,26 @@ int gw_rank_continues_run(const struct gw_rank *rank, const struct gw_policy_fac
 	if (!rank->run_name[0] || !strcmp(rank->run_name, facts->run_name))
 		return 1;
 	return !facts->run_name[0] && !rank->has_checkpoint;
+}
+
+static uint64_t publisher_made_ns(const struct gw_rank *rank)
+{
+	return rank->begun_ns - gw_min_u64(rank->begin.age_ms * 1000000, rank->begun_ns);
+}
+
+static int is_taken_over(const struct gw_publish_machine *m, const struct gw_rank *leader)
+{
+	const struct gw_run_owner *owner = &m->facts->owner;
+
+	if (leader->precision || leader->job == owner->job || publisher_made_ns(leader) >= owner->made_ns)
+		return 0;
+	if (leader->origin.process != owner->process)
+		return 1;
+	/* A publisher that this process has made and closed meanwhile was a part of the same job. */
+	for (const struct gw_rank *other = m->lanes->ranks; other; other = other->next)
+		if (!other->index && other->job == owner->job && other->phase != GW_RANK_REFUSED)
+			return 1;
+	return 0;
 }
 
 /* A rank of another run must not disturb this one's versions. Returns whether the rank is refused. */
@@ -55,6 +81,8 @@ static void seat(struct gw_publish_machine *m, struct gw_rank *rank)
 
 	assert(rank->phase == GW_RANK_WAITING && rank->count == v->ranks && !place->rank);
 	v->taken += !place->is_taken;
+	if (!place->is_taken)
+		v->joined_ns = m->now_ns;
 	place->is_taken = 1;
 	place->rank = rank;
 	place->serial = rank->serial;
@@ -63,7 +91,7 @@ static void seat(struct gw_publish_machine *m, struct gw_rank *rank)
 	place->heard_ns = rank->heard_ns;
 	place->absent_until_ns = place->left_serial = place->may_return_until_ns = 0;
 	rank->phase = GW_RANK_JOINED;
-	rank->is_reconnecting = rank->is_orphan = 0;
+	rank->is_reconnecting = 0;
 	if (v->job) {
 		rank->job = v->job->id;
 		v->job->members[rank->index] = GW_JOB_RANK_CONNECTED;
@@ -76,16 +104,14 @@ static int agrees_with_leader(const struct gw_m_pub_begin *own, const struct gw_
 	return own->version == leader->version && own->partial == leader->partial && own->rewind == leader->rewind;
 }
 
-/* `guess` is why the rank may belong to another job, or NULL. */
-static void join(struct gw_publish_machine *m, struct gw_rank *rank, const char *guess)
+static void join(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	struct gw_rank_version *v = &m->lanes[rank->precision].version;
 
 	assert(gw_version_is_open(v) && v->job && rank->begin.turn == v->begin.turn);
 	if (refuse_other_run(m, rank))
 		return;
-	v->has_unproven_rank |= !rank->job;
-	gw_version_note_guess(v, guess);
+	v->job->has_newcomer |= !rank->begin.job;
 	seat(m, rank);
 	if (rank->precision + 1 < m->precisions && rank->begin.puts_precisions != v->begin.puts_precisions)
 		gw_version_fail(
@@ -126,13 +152,19 @@ static void refuse_ranks_without_job(struct gw_publish_machine *m, struct gw_pub
 			gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
 }
 
-static void check_opening(struct gw_publish_machine *m, unsigned precision)
+static void check_opening(struct gw_publish_machine *m, const struct gw_rank *leader)
 {
+	const unsigned precision = leader->precision;
 	const struct gw_rank_version *v = &m->lanes[precision].version;
 
 	if (precision)
 		return;
-	if (m->catch_up == GW_CATCH_UP_FAILED)
+	if (is_taken_over(m, leader))
+		gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_EWRONGRUN, TAKEN_OVER);
+	else if (v->job && v->job->is_in_doubt)
+		gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE,
+				"a rank of this job may belong to another one; " NAME_THE_JOB);
+	else if (m->catch_up == GW_CATCH_UP_FAILED)
 		gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_EBASE, "%s", m->catch_up_error.text);
 	else if (v->number < m->facts->newest && !v->begin.rewind)
 		gw_version_fail(
@@ -160,14 +192,14 @@ static void open_version(struct gw_publish_machine *m, struct gw_rank *leader)
 	v->ranks = leader->count;
 	v->taken = v->waiting = 0;
 	v->opened_ns = v->progress_ns = m->now_ns;
-	v->guess = v->job ? v->job->guess : NULL;
-	v->has_unproven_rank = v->is_contested = v->is_holding = v->awaits_successor = v->has_held = 0;
+	v->owner = (struct gw_run_owner){leader->job, leader->origin.process, publisher_made_ns(leader)};
+	v->is_contested = 0;
 	gw_act_on_rank(m, GW_DO_OPEN, leader);
 	seat(m, leader);
-	check_opening(m, leader->precision);
+	check_opening(m, leader);
 }
 
-/* The rank 0 that has waited longest goes first, so that two jobs take turns. */
+/* The rank 0 that has waited longest goes first. */
 static void open_next_version(struct gw_publish_machine *m, struct gw_publish_lane *lane)
 {
 	while (lane->version.phase == GW_VERSION_IDLE) {
@@ -190,174 +222,64 @@ static void open_next_version(struct gw_publish_machine *m, struct gw_publish_la
 
 /* --- a second process for a place --- */
 
-/* It was waiting before rank 0 connected, and froze before it could take part, so it is likely to be of an earlier job.
- */
-static int is_stale_holder(const struct gw_publish_machine *m, const struct gw_rank *holder)
+static void fail_as_duplicate(struct gw_publish_machine *m, unsigned precision, uint32_t index)
 {
-	const struct gw_rank_version *v = &m->lanes[holder->precision].version;
+	const struct gw_rank_version *v = &m->lanes[precision].version;
 
-	return holder->serial < v->places[0].serial && !v->places[holder->index].has_spoken &&
-	       gw_rank_is_frozen(m, holder);
+	/* The wrong one may have learnt the job's ID, and would be in its next version. */
+	v->job->is_in_doubt |= v->job->has_newcomer;
+	gw_version_fail(
+		m, precision, GW_FAILED_BY_TAKEOVER, GW_EDUPLICATE,
+		"two processes claim to be rank %u, so the weights could come from two jobs or steps; " NAME_THE_JOB,
+		index);
 }
 
-static int could_replace(const struct gw_rank_version *v, const struct gw_rank *rank)
-{
-	return rank->index && !gw_names_differ(rank->origin.name, v->job->name) &&
-	       rank->origin.launched_ns <= v->opened_ns;
-}
-
-static void replace_holder(struct gw_publish_machine *m, struct gw_rank *holder, struct gw_rank *rank)
-{
-	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
-
-	assert(place->passes == GW_PASS_CLAIMS && !place->is_waiting);
-	if (refuse_other_run(m, rank))
-		return;
-	place->rank = NULL;
-	place->is_admitted = 0;
-	gw_rank_refuse(m, holder, GW_EWRONGRUN, REPLACED);
-	join(m, rank, "two processes claimed to be one rank");
-}
-
-static void fail_as_duplicate(struct gw_publish_machine *m, struct gw_rank *rank)
-{
-	const struct gw_version_outcome *outcome = &m->lanes[rank->precision].outcome;
-
-	/* Both may go on to the job's next version, and the wrong one may come first. */
-	gw_version_note_guess(&m->lanes[rank->precision].version, "two processes claimed to be one rank");
-	gw_version_fail(m, rank->precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE,
-			"two processes claim to be rank %u; if one is left over from an earlier job, end it, or give "
-			"each start its own GODWIT_JOB",
-			rank->index);
-	gw_rank_refuse(m, rank, outcome->err, "%s", outcome->why.text);
-}
-
+/* This is about two processes that have one job's ID, or two publishers of one process. Others are bystanders. */
 static void claim_taken_place(struct gw_publish_machine *m, struct gw_rank *rank)
 {
-	const struct gw_rank_version *v = &m->lanes[rank->precision].version;
-	const struct gw_rank_place *place = &v->places[rank->index];
-	struct gw_rank *holder = place->rank;
+	const struct gw_publish_lane *lane = &m->lanes[rank->precision];
+	const struct gw_rank_place *place = &lane->version.places[rank->index];
 
-	if (holder && is_stale_holder(m, holder) && could_replace(v, rank)) {
-		replace_holder(m, holder, rank);
+	if (place->passes == GW_PASSES) /* It is for the next version. */
 		return;
-	}
-	/* A new process for a rank whose share is complete is for the next version, and so is one of another job. */
-	if (place->passes == GW_PASSES || gw_newcomer_is_of_other_launch(v, rank))
-		return;
-	if (!holder) {
+	if (!place->rank) {
 		gw_version_fail(m, rank->precision, GW_FAILED_BY_TAKEOVER, GW_ECLOSED,
 				"rank %u disconnected, and another process has taken its place", rank->index);
 		return;
 	}
-	if (rank->index && rank->is_orphan && rank->serial < holder->serial) {
-		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
+	/* Only a holder that is alive makes it a mistake of the user. */
+	if (place->heard_ns <= gw_max_u64(rank->begun_ns, lane->version.opened_ns))
 		return;
-	}
-	/* Only a holder that is alive makes it a mistake of the user. Libraries before 0.5.0 do not show that. */
-	if (!holder->origin.process || holder->heard_ns > gw_max_u64(rank->begun_ns, v->opened_ns))
-		fail_as_duplicate(m, rank);
+	fail_as_duplicate(m, rank->precision, rank->index);
+	gw_rank_refuse(m, rank, lane->outcome.err, "%s", lane->outcome.why.text);
 }
 
 /* --- an empty place --- */
 
-static void join_as_newcomer(struct gw_publish_machine *m, const struct gw_first_version *f, struct gw_rank *rank)
+static void join_as_newcomer(struct gw_publish_machine *m, struct gw_rank *rank)
 {
-	struct gw_publish_lane *lane = &m->lanes[rank->precision];
-	const struct gw_membership_verdict verdict = gw_newcomer_judge(f, rank);
-	const char *step_doubt = gw_newcomer_step_doubt(f, rank);
+	const struct gw_version_outcome *outcome = &m->lanes[rank->precision].outcome;
+	const struct gw_membership_verdict verdict = gw_newcomer_judge(m, rank);
 
-	if (verdict.membership == GW_EARLIER_JOB)
-		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
-	if (verdict.membership != GW_SAME_JOB && verdict.membership != GW_SAME_JOB_BY_GUESS)
-		return;
-	lane->version.has_held |= verdict.has_waited;
-	join(m, rank, verdict.reason ? verdict.reason : gw_newcomer_job_doubt(lane, rank));
-	if (gw_rank_is_in_version(rank) && !lane->version.guess)
-		lane->version.guess = step_doubt;
-}
-
-static int was_alive_at(const struct gw_rank *rank, uint64_t at_ns)
-{
-	if (rank->origin.process)
-		return gw_max_u64(rank->origin.born_ns, rank->origin.launched_ns) <= at_ns;
-	/* Libraries before 0.4.0 do not give their publisher's age. */
-	return !rank->begin.token || rank->begun_ns <= at_ns + rank->begin.age_ms * 1000000;
-}
-
-/* Whether a rank that does not know its job may be left over from one whose rank 0 has gone. */
-static int may_be_of_lost_job(const struct gw_publish_lane *lane, const struct gw_rank *rank)
-{
-	for (const struct gw_lost_leader *lost = NULL; (lost = gw_jobs_next_lost_leader(lane, lost));)
-		if (!gw_names_differ(rank->origin.name, lost->origin.name) && was_alive_at(rank, lost->at_ns))
-			return 1;
-	return 0;
-}
-
-/* Whether another job lacks the connection of this very rank. */
-static int is_missed_by_other_job(const struct gw_publish_lane *lane, const struct gw_rank *rank)
-{
-	for (const struct gw_trainer_job *job = lane->history.jobs; job < lane->history.jobs + GW_JOBS_KEPT; job++) {
-		if (job == lane->version.job || job->ranks != rank->count ||
-		    gw_names_differ(job->name, rank->origin.name))
-			continue;
-		if (job->members[rank->index] == GW_JOB_RANK_CONNECTED ||
-		    job->members[rank->index] == GW_JOB_RANK_ENDED)
-			continue;
-		if (was_alive_at(rank, job->opened_ns))
-			return 1;
+	switch (verdict.membership) {
+	case GW_SAME_JOB:
+		join(m, rank);
+		break;
+	case GW_LATER_JOB:
+		gw_version_fail(m, rank->precision, GW_FAILED_BY_TAKEOVER, GW_ECLOSED, GW_RESTARTED);
+		break;
+	case GW_EARLIER_JOB:
+		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED "; if that is not so, " NAME_THE_JOB);
+		break;
+	case GW_IN_DOUBT:
+		gw_version_fail(m, rank->precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE,
+				"rank %u %s, so they may be of two jobs; " NAME_THE_JOB, rank->index, verdict.doubt);
+		gw_rank_refuse(m, rank, outcome->err, "%s", outcome->why.text);
+		break;
+	case GW_OTHER_JOB:
+	case GW_UNHEARD:
+		break;
 	}
-	return 0;
-}
-
-static struct gw_rank *find_member(const struct gw_publish_lane *lane, uint32_t index)
-{
-	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (rank->job == lane->version.job->id && rank->index == index && rank->phase != GW_RANK_REFUSED)
-			return rank;
-	return NULL;
-}
-
-/* A library that keeps the ID lacks it only if all of its job's versions so far have failed without it. */
-static int would_know_id(const struct gw_trainer_job *job, const struct gw_rank *rank)
-{
-	return rank->origin.process && job->is_own_id;
-}
-
-static int have_unique_name(const struct gw_trainer_job *job, const struct gw_rank *rank)
-{
-	return job->name && job->name == rank->origin.name && !rank->origin.is_name_reused;
-}
-
-static const char *doubt_about_return(const struct gw_publish_lane *lane, const struct gw_rank *rank)
-{
-	const struct gw_trainer_job *job = lane->version.job;
-
-	if (have_unique_name(job, rank))
-		return NULL;
-	if (would_know_id(job, rank) && !job->is_known_from_start)
-		return "a rank does not know its job, which began before the daemon was restarted";
-	if (may_be_of_lost_job(lane, rank) || is_missed_by_other_job(lane, rank))
-		return "a rank that has connected again may be of an earlier job";
-	return NULL;
-}
-
-/* A rank that does not know its job's ID has connected again after an error. It gets its place only if that is vacant.
- */
-static void join_vacant_place(struct gw_publish_machine *m, struct gw_rank *rank)
-{
-	const struct gw_publish_lane *lane = &m->lanes[rank->precision];
-	const struct gw_trainer_job *job = lane->version.job;
-	const struct gw_rank *member = find_member(lane, rank->index);
-	const char *doubt = doubt_about_return(lane, rank);
-
-	if (gw_newcomer_is_of_other_launch(&lane->version, rank) || (would_know_id(job, rank) && job->was_complete))
-		return;
-	if (!member)
-		join(m, rank, doubt);
-	/* The network may have cut the member's connection without a word, and this is the member's next one. */
-	else if (!member->is_local && !doubt && gw_publish_has_passed(m, rank->begun_ns, GW_RECONNECT_MS))
-		join(m, rank, "two connections claimed to be one rank");
 }
 
 static int is_at_open_version(const struct gw_rank_version *v, const struct gw_rank *rank)
@@ -370,26 +292,22 @@ static int is_member(const struct gw_rank_version *v, const struct gw_rank *rank
 	return rank->job == v->job->id;
 }
 
-static void try_to_join(struct gw_publish_machine *m, const struct gw_first_version *f, struct gw_rank *rank)
+static void try_to_join(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	const struct gw_rank_version *v = &m->lanes[rank->precision].version;
-	const int is_taken = v->places[rank->index].is_taken;
-	const int is_newcomer = !rank->precision && gw_rank_is_newcomer(rank);
+	const struct gw_rank_place *place = &v->places[rank->index];
 
 	if (!is_at_open_version(v, rank))
 		return;
-	if (is_taken && (is_newcomer || is_member(v, rank)))
-		claim_taken_place(m, rank);
-	else if (is_taken)
-		return;
-	else if (is_member(v, rank))
-		join(m, rank,
-		     rank->begin.is_job_guessed ? "a rank joined the job by a guess before the daemon restarted"
-						: NULL);
-	else if (is_newcomer)
-		join_as_newcomer(m, f, rank);
-	else if (!rank->job)
-		join_vacant_place(m, rank);
+	if (place->is_taken) {
+		if (is_member(v, rank) || (gw_rank_is_newcomer(rank) && rank->origin.process == place->origin.process))
+			claim_taken_place(m, rank);
+	} else if (is_member(v, rank)) {
+		join(m, rank);
+	} else if (!rank->job && (rank->begin.turn == 1 || !v->job->was_complete)) {
+		/* After the first turn, a rank lacks the ID only if all versions so far have failed without it. */
+		join_as_newcomer(m, rank);
+	}
 }
 
 /* --- ranks that cannot have what they wait for --- */
@@ -428,11 +346,11 @@ static int is_daemon_preparing(const struct gw_publish_machine *m, unsigned prec
 }
 
 /* Children of fork repeat a turn, and the end of one is not the end of their job. */
-static int has_leader_ended(struct gw_publish_lane *lane, const struct gw_rank *rank)
+static int has_leader_ended(struct gw_publish_machine *m, const struct gw_rank *rank)
 {
-	const struct gw_trainer_job *own = gw_jobs_find(&lane->history, rank->job);
+	const struct gw_trainer_job *own = gw_jobs_find(&m->lanes[rank->precision].history, rank->job);
 
-	return rank->index && own && own->members[0] == GW_JOB_RANK_ENDED && rank->begin.turn > own->turn;
+	return rank->index && own && rank->begin.turn > own->turn && gw_job_has_lost_rank(m, own, 0, rank->begun_ns);
 }
 
 static void refuse_if_failed(struct gw_publish_machine *m, struct gw_rank *rank)
@@ -458,7 +376,7 @@ static void refuse_if_hopeless(struct gw_publish_machine *m, struct gw_rank *ran
 		return;
 	if (is_job_replaced(lane, rank))
 		gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
-	else if (has_leader_ended(lane, rank))
+	else if (has_leader_ended(m, rank))
 		gw_rank_refuse(m, rank, GW_ECLOSED,
 			       "rank 0 disconnected, and its process has ended without beginning the version");
 	else if (is_left_behind(&lane->version, rank))
@@ -467,7 +385,8 @@ static void refuse_if_hopeless(struct gw_publish_machine *m, struct gw_rank *ran
 		gw_rank_refuse(m, rank, GW_ETIMEOUT,
 			       "rank 0 of %u has not begun this version (publication %llu on rank %u) within %u ms%s",
 			       rank->count, (unsigned long long)rank->begin.turn, rank->index, rank->begin.timeout_ms,
-			       rank->origin.name ? "; if it has, check that both have the same job name" : "");
+			       rank->origin.name ? "; if it has, check that both have the same job name"
+						 : "; if it has, set GODWIT_JOB on all ranks");
 	else if (m->now_ns > rank->deadline_ns)
 		gw_rank_refuse(m, rank, GW_ETIMEOUT,
 			       "timed out after %u ms while waiting for another publication to finish",
@@ -480,9 +399,9 @@ void gw_admission_resume(struct gw_publish_machine *m, struct gw_rank *rank)
 	const struct gw_rank_version *v = &lane->version;
 	const uint64_t token = rank->begin.token;
 
-	if (token && token == lane->outcome.tokens[rank->index])
+	if (token == lane->outcome.tokens[rank->index])
 		gw_version_answer(m, rank);
-	else if (token && token == v->places[rank->index].token && rank->count == v->ranks)
+	else if (token == v->places[rank->index].token && rank->count == v->ranks)
 		rejoin(m, rank);
 	else if (rank->begin.resumes && !gw_queue_first_has_failed(m, rank))
 		gw_rank_refuse(
@@ -503,16 +422,14 @@ static void place_waiting_ranks(struct gw_publish_machine *m, unsigned precision
 {
 	struct gw_publish_lane *lane = &m->lanes[precision];
 	const int is_preparing = is_daemon_preparing(m, precision);
-	struct gw_first_version f = {0};
 
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
 		if (rank->phase == GW_RANK_WAITING)
 			refuse_if_failed(m, rank);
 	open_next_version(m, lane);
-	(void)gw_first_version_survey(m, precision, &f);
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
 		if (rank->phase == GW_RANK_WAITING)
-			try_to_join(m, &f, rank);
+			try_to_join(m, rank);
 	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next) {
 		if (rank->phase != GW_RANK_WAITING)
 			continue;
@@ -522,13 +439,24 @@ static void place_waiting_ranks(struct gw_publish_machine *m, unsigned precision
 	}
 }
 
+void gw_admission_check_rivals(struct gw_publish_machine *m, unsigned precision)
+{
+	struct gw_publish_lane *lane = &m->lanes[precision];
+	const struct gw_rank_version *v = &lane->version;
+	uint32_t index;
+
+	/* The ranks of a further precision have come through the first. */
+	if (precision || !gw_version_can_fail(v) || !v->job)
+		return;
+	if ((v->job->has_newcomer || (v->begin.turn == 1 && v->taken == 1)) && gw_version_find_rival(lane, &index))
+		fail_as_duplicate(m, precision, index);
+}
+
 void gw_admission_advance(struct gw_publish_machine *m, unsigned precision)
 {
 	struct gw_publish_lane *lane = &m->lanes[precision];
-	struct gw_rank_version *v = &lane->version;
 
 	if (has_waiting_rank(lane))
 		place_waiting_ranks(m, precision);
-	if (gw_version_can_fail(v) && v->has_unproven_rank && !v->job->guess)
-		gw_version_note_guess(v, gw_version_bystander_doubt(lane));
+	gw_admission_check_rivals(m, precision);
 }

@@ -35,21 +35,11 @@ static int uses_run(const struct gw_rank *rank)
 	return rank->begin.turn || rank->has_checkpoint;
 }
 
-/* One that waits for its first version may be the same job's next step. */
-static int has_published(const struct gw_rank *rank)
+int gw_publish_has_other_trainer(const struct gw_publish_machine *m)
 {
-	return rank->begin.turn > (rank->phase == GW_RANK_WAITING);
-}
-
-int gw_publish_has_other_trainer(const struct gw_publish_machine *m, int is_run_replaced)
-{
-	for (const struct gw_rank *rank = m->lanes->ranks; rank; rank = rank->next) {
-		if (!is_other_leader(rank))
-			continue;
-		if (is_run_replaced ? uses_run(rank)
-				    : has_published(rank) && rank->serial > m->lanes->version.places[0].serial)
+	for (const struct gw_rank *rank = m->lanes->ranks; rank; rank = rank->next)
+		if (is_other_leader(rank) && uses_run(rank))
 			return 1;
-	}
 	return 0;
 }
 
@@ -109,6 +99,7 @@ static void on_hello(struct gw_publish_machine *m, const struct gw_publish_event
 	struct gw_rank *rank = event->rank, **last = &m->lanes[event->precision].ranks;
 
 	assert(rank->phase == GW_RANK_UNKNOWN && hello->rank < hello->ranks && hello->ranks <= GW_PUT_RANKS_MAX);
+	assert(hello->process);
 	*rank = (struct gw_rank){.precision = event->precision,
 				 .index = hello->rank,
 				 .count = hello->ranks,
@@ -146,7 +137,7 @@ static void on_begin(struct gw_publish_machine *m, struct gw_rank *rank, const s
 {
 	struct gw_trainer_job *job;
 
-	assert(rank->phase == GW_RANK_IDLE);
+	assert(rank->phase == GW_RANK_IDLE && begin->token && (rank->index || begin->job));
 	/* A child of fork that goes on with its parent's publisher repeats the first turn, perhaps for another rank 0.
 	 */
 	if (begin->job || (rank->index && begin->turn == 1 && rank->begin.turn))
@@ -168,8 +159,8 @@ static void on_ping(struct gw_publish_machine *m, struct gw_rank *rank, const st
 	struct gw_rank_place *place = &v->places[rank->index];
 
 	rank->is_urgent |= ping->is_urgent;
-	/* Such a rank sends nothing else while it compares. */
-	if (rank->phase == GW_RANK_PUTTING && (rank->begin.owns_tiles || rank->begin.token) && !ping->is_idle)
+	/* A rank sends nothing else while it compares. */
+	if (rank->phase == GW_RANK_PUTTING && !ping->is_idle)
 		v->progress_ns = m->now_ns;
 	if (rank->phase != GW_RANK_ENDED)
 		return;
@@ -221,8 +212,10 @@ static void on_process_ended(struct gw_publish_machine *m, const struct gw_publi
 {
 	struct gw_trainer_job *job = gw_jobs_find(&m->lanes[event->precision].history, event->job);
 
-	if (job && job->members[event->index] == GW_JOB_RANK_DISCONNECTED)
-		job->members[event->index] = GW_JOB_RANK_ENDED;
+	if (!job || job->members[event->index] != GW_JOB_RANK_DISCONNECTED)
+		return;
+	job->members[event->index] = GW_JOB_RANK_ENDED;
+	job->ended_ns = m->now_ns;
 }
 
 static void note_heard(struct gw_publish_machine *m, struct gw_rank *rank)
@@ -230,10 +223,8 @@ static void note_heard(struct gw_publish_machine *m, struct gw_rank *rank)
 	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
 
 	rank->heard_ns = m->now_ns;
-	if (place->rank != rank)
-		return;
-	place->heard_ns = m->now_ns;
-	place->has_spoken |= place->is_admitted;
+	if (place->rank == rank)
+		place->heard_ns = m->now_ns;
 }
 
 /* --- steps --- */
@@ -341,6 +332,7 @@ static void advance(struct gw_publish_machine *m)
 {
 	for (unsigned precision = 0; precision < m->precisions; precision++) {
 		gw_succession_check(m, precision);
+		gw_admission_check_rivals(m, precision);
 		gw_queue_seal_in_order(m, precision);
 	}
 	gw_queue_advance(m);
@@ -375,19 +367,46 @@ static void set_timer(struct gw_publish_machine *m)
 	m->timer_ns = gw_act(m, GW_DO_SET_TIMER, 0)->at_ns = at_ns;
 }
 
-static void check_invariants(const struct gw_publish_lane *lane)
+static void check_rank(const struct gw_rank_version *v, const struct gw_rank *rank)
 {
-	const struct gw_rank_version *v = &lane->version;
+	assert(gw_rank_is_in_version(rank) == (v->places[rank->index].rank == rank));
+	if (!gw_rank_is_in_version(rank))
+		return;
+	assert(v->phase != GW_VERSION_IDLE && v->phase != GW_VERSION_OVER);
+	assert(rank->count == v->ranks && rank->begin.turn == v->begin.turn);
+	assert(!v->job || rank->job == v->job->id);
+}
 
-	assert(v->waiting <= v->taken && v->taken <= v->ranks);
-	assert(!v->work.kind || !v->intakes);
-	for (const struct gw_rank *rank = lane->ranks; rank; rank = rank->next) {
-		assert(gw_rank_is_in_version(rank) == (v->places[rank->index].rank == rank));
-		if (!gw_rank_is_in_version(rank))
+static void check_tickets(const struct gw_publish_machine *m, unsigned precision)
+{
+	const enum gw_version_phase phase = m->lanes[precision].version.phase;
+	unsigned running = 0;
+
+	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next) {
+		if (ticket->phase != GW_TICKET_RUNNING || ticket->precision != precision)
 			continue;
-		assert(v->phase != GW_VERSION_IDLE && v->phase != GW_VERSION_OVER);
-		assert(rank->count == v->ranks && (!v->job || rank->job == v->job->id));
+		if (ticket->source == GW_TICKET_ADAPTER)
+			continue;
+		running++;
+		assert(phase == GW_VERSION_IDLE || (ticket->source == GW_TICKET_RANKS && phase == GW_VERSION_SEALING));
 	}
+	assert(running <= 1);
+}
+
+/* The invariants of state.h. A step that has not advanced has changed no rank but that of its event. */
+static void check_invariants(const struct gw_publish_machine *m, const struct gw_rank *only)
+{
+	for (unsigned precision = 0; precision < m->precisions; precision++) {
+		const struct gw_rank_version *v = &m->lanes[precision].version;
+
+		assert(v->waiting <= v->taken && v->taken <= v->ranks);
+		assert(!v->work.kind || !v->intakes);
+		check_tickets(m, precision);
+		for (const struct gw_rank *rank = m->lanes[precision].ranks; rank && !only; rank = rank->next)
+			check_rank(v, rank);
+	}
+	if (only)
+		check_rank(&m->lanes[only->precision].version, only);
 }
 
 void gw_publish_step(struct gw_publish_machine *m, const struct gw_publish_event *event, struct gw_publish_actions *out)
@@ -402,10 +421,10 @@ void gw_publish_step(struct gw_publish_machine *m, const struct gw_publish_event
 	if (may_enable_something(m, event)) {
 		advance(m);
 		set_timer(m);
+		check_invariants(m, NULL);
+	} else {
+		check_invariants(m, event->rank);
 	}
-	/* This visits all ranks too, so it is left out for the events that each rank brings. */
-	for (unsigned precision = 0; !event->rank && precision < m->precisions; precision++)
-		check_invariants(&m->lanes[precision]);
 	m->facts = NULL;
 	m->out = NULL;
 }

@@ -4,7 +4,9 @@
  *
  * An event goes in, and actions come out. The caller carries them out in order, and may step the machine meanwhile. The
  * ranks' batches bypass it. It promises the following, which tests/sim/publish_test checks:
- * - A version that is sealed has the weights of one job and one step, or else has a `guess`.
+ * - A version that is sealed has the weights of one job and one step. The exception is two jobs that no name tells
+ *   apart, of which the daemon has seen nothing but complementary ranks.
+ * - Once a job has published, no earlier job does.
  * - Every rank that begins a version hears one outcome.
  * - A job that has died or frozen holds up another publication for at most GW_TAKEOVER_MS after its last progress.
  */
@@ -139,9 +141,8 @@ int gw_publish_is_busy(const struct gw_publish_machine *m, unsigned precision);
 int gw_publish_is_base_free(const struct gw_publish_machine *m, unsigned precision);
 /* The ticket that is on its way through the precisions, other than an adapter's, or NULL. */
 const struct gw_ticket *gw_publish_travelling(const struct gw_publish_machine *m);
-/* Whether a trainer is connected beside the one that is publishing. Within a run, a later trainer may follow an earlier
- * one that was never closed, so only the earlier one's return counts. */
-int gw_publish_has_other_trainer(const struct gw_publish_machine *m, int is_run_replaced);
+/* Whether a trainer that uses the run is connected beside the one that is publishing. */
+int gw_publish_has_other_trainer(const struct gw_publish_machine *m);
 /* Whether a rank that names this run, and perhaps a checkpoint, continues the run that has begun. */
 int gw_rank_continues_run(const struct gw_rank *rank, const struct gw_policy_facts *facts);
 /* How many passes all ranks have ended. */

@@ -32,10 +32,9 @@ static int has_process_for_each_step(const struct gw_policy_facts *facts, const 
 static void plan_repair(struct gw_rank_version *v, const struct gw_policy_facts *facts, const struct gw_rank *leader)
 {
 	const int is_beyond_repair = facts->store == GW_STORE_BEYOND_REPAIR;
-	const int has_old_bits = leader->begin.token && leader->begin.owns_tiles;
 
 	v->is_restoring = v->must_restore || (is_beyond_repair && leader->begin.rewind);
-	v->is_collecting = is_beyond_repair && has_old_bits && !v->is_restoring && !v->has_collected;
+	v->is_collecting = is_beyond_repair && leader->begin.owns_tiles && !v->is_restoring && !v->has_collected;
 	v->has_collected = facts->store != GW_STORE_INTACT && (v->has_collected || v->is_collecting);
 	v->must_restore = 0;
 }
@@ -280,13 +279,13 @@ static void end_service(struct gw_publish_machine *m, struct gw_publish_lane *la
 static int can_all_send_again(const struct gw_rank_version *v)
 {
 	for (const struct gw_rank_place *place = v->places; place < v->places + v->ranks; place++)
-		if (place->is_admitted && (!place->rank || !place->token))
+		if (place->is_admitted && !place->rank)
 			return 0;
 	return 1;
 }
 
 /* The store is damaged, but the ranks have every weight. They are disconnected, so that they send the version again,
- * and this time in full. That is left to the next version if a rank has gone or cannot do so. */
+ * and this time in full. That is left to the next version if a rank has gone. */
 static void start_restoring(struct gw_publish_machine *m, unsigned precision, int err)
 {
 	struct gw_rank_version *v = &m->lanes[precision].version;

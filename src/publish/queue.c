@@ -314,7 +314,7 @@ static int has_first_failed(const struct gw_publish_machine *m, uint32_t index, 
 {
 	const struct gw_version_outcome *first = &m->lanes[0].outcome;
 
-	return token && first->err && first->tokens[index] == token;
+	return first->err && first->tokens[index] == token;
 }
 
 int gw_queue_first_has_failed(const struct gw_publish_machine *m, const struct gw_rank *rank)

@@ -19,12 +19,19 @@ enum { GW_RUN_NAME_MAX = 64 };
 
 enum gw_store_health { GW_STORE_INTACT, GW_STORE_BEING_REPAIRED, GW_STORE_BEYOND_REPAIR };
 
+/* The job whose ranks have last changed the weights. All is 0 if there is none. */
+struct gw_run_owner {
+	uint64_t job, process; /* of its rank 0 */
+	uint64_t made_ns;      /* when that made its publisher */
+};
+
 /* What the daemon knows of one precision of a policy. The first precision decides numbers and runs. */
 struct gw_policy_facts {
 	const char *policy, *run_name;
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t newest; /* or GW_NO_VERSION */
 	uint64_t origin_version;
+	struct gw_run_owner owner;
 
 	int is_further;
 	int has_origin; /* A further precision has begun with the same checkpoint as the first, */

@@ -4,6 +4,7 @@
 
 #include <assert.h>
 
+#include "base/num.h"
 #include "publish/machine.h"
 
 enum {
@@ -13,6 +14,8 @@ enum {
 	GW_FROZEN_MS = 3000,
 	/* Ranks that were started together connect within about this time of each other. */
 	GW_TOGETHER_MS = 3000,
+	/* The kernel rounds the start of a process down to this. */
+	GW_CLOCK_TICK_MS = 10,
 };
 
 static inline uint64_t gw_publish_after(uint64_t ns, uint64_t ms)
@@ -59,6 +62,22 @@ static inline int gw_names_differ(uint64_t a, uint64_t b)
 	return a && b && a != b;
 }
 
+static inline int gw_are_siblings(const struct gw_rank_origin *a, const struct gw_rank_origin *b)
+{
+	return a->launcher && a->launcher == b->launcher;
+}
+
+static inline int gw_is_process_or_launcher(uint64_t process, const struct gw_rank_origin *origin)
+{
+	return process == origin->process || process == origin->launcher;
+}
+
+/* A Ray worker is its own launcher, and counts from when it was given its work. */
+static inline uint64_t gw_origin_start_ns(const struct gw_rank_origin *origin)
+{
+	return gw_max_u64(origin->born_ns, origin->launched_ns);
+}
+
 struct gw_trainer_job *gw_jobs_find(struct gw_job_history *history, uint64_t id);
 /* Finds or makes the job of a rank 0 that opens a version. */
 struct gw_trainer_job *gw_jobs_open_version(struct gw_publish_machine *m, struct gw_rank *leader);
@@ -69,77 +88,61 @@ const struct gw_job_failure *gw_jobs_take_missed_failure(struct gw_publish_machi
 void gw_jobs_note_hello(struct gw_publish_machine *m, const struct gw_rank *rank);
 /* The rank is no longer in the lane's list. */
 void gw_jobs_note_lost(struct gw_publish_machine *m, const struct gw_rank *rank);
-/* A rank has missed a first version, or may have. */
-void gw_jobs_note_shift(struct gw_publish_machine *m, unsigned precision, uint64_t name);
-void gw_jobs_note_lost_leader(struct gw_job_history *history, const struct gw_lost_leader *lost);
-/* Walks the lost leaders of other jobs than that of the lane's version. It begins and ends with NULL. */
-const struct gw_lost_leader *gw_jobs_next_lost_leader(const struct gw_publish_lane *lane,
-						      const struct gw_lost_leader *after);
+/* All ranks of the job have been in one version, and so know its ID. */
+void gw_jobs_note_complete(struct gw_job_history *history, struct gw_trainer_job *job);
+/* Whether that rank's process has ended, and no child of fork has come in its place although it was needed since then.
+ */
+int gw_job_has_lost_rank(const struct gw_publish_machine *m, const struct gw_trainer_job *job, uint32_t index,
+			 uint64_t needed_ns);
 
-/* --- evidence.c --- */
+/* --- bystanders.c --- */
 
-/* What is known about a first version that still lacks ranks. */
-struct gw_first_version {
-	const struct gw_publish_machine *m;
-	const struct gw_publish_lane *lane;
-	const struct gw_rank_version *v;
-	uint64_t departure;		 /* the serial of the newest connection when the first rank left, or 0 */
-	int has_lost_waiter;		 /* A rank that left was waiting for the outcome, */
-	int may_waiter_return;		 /* and may only have lost its connection. */
-	int has_failed_rank;		 /* A rank that left has exited with an error. */
-	const struct gw_lost_rank *lost; /* A rank has gone without beginning, since rank 0 started. */
-	const struct gw_rank *successor; /* the oldest newcomer for a place that is taken, or NULL */
-	int is_awaited;			 /* Another publication waits for this one to end. */
+struct gw_bystander_walk {
+	struct gw_publish_lane *lane;
+	const struct gw_rank *rank;
+	unsigned lost;
 };
 
-/* Returns 0 if the lane has no such version. */
-int gw_first_version_survey(const struct gw_publish_machine *m, unsigned precision, struct gw_first_version *out);
-/* Whether the rank may belong to any job, since it has been in no version. */
-int gw_rank_is_newcomer(const struct gw_rank *rank);
-/* Whether the rank has stopped answering. */
-int gw_rank_is_frozen(const struct gw_publish_machine *m, const struct gw_rank *rank);
-/* Whether one of the version's ranks has left, or its rank 0 has frozen. */
-int gw_first_version_is_disturbed(const struct gw_first_version *f);
-/* Whether its rank 0 has frozen, or has left without saying that it exits with success. */
-int gw_first_version_has_stopped_leader(const struct gw_first_version *f);
-/* Whether a newcomer's name or launcher shows that it is not of the version's job. */
-int gw_newcomer_is_of_other_launch(const struct gw_rank_version *v, const struct gw_rank *rank);
-/* These two are about a newcomer for a place that is taken. */
-int gw_successor_may_be_next_step(const struct gw_first_version *f, const struct gw_rank *rank);
-int gw_successor_shows_restart(const struct gw_first_version *f, const struct gw_rank *rank);
+/* Whether their names show that two ranks are of different jobs. */
+int gw_origins_differ(const struct gw_rank_origin *a, const struct gw_rank_origin *b);
+struct gw_bystander gw_bystander_of(const struct gw_rank *rank);
+/* These walk the bystanders of the lane's version. The second returns 0 at the end. */
+struct gw_bystander_walk gw_bystanders_of(struct gw_publish_lane *lane);
+int gw_bystanders_next(struct gw_bystander_walk *walk, struct gw_bystander *out);
+/* Whether it is the process for another step of a rank that is in the version. Only numbers can keep those apart. */
+int gw_bystander_is_next_step(const struct gw_rank_version *v, const struct gw_bystander *b);
+/* Whether a rank of that origin has started too late to be of the bystander's job. */
+int gw_bystander_precedes(const struct gw_rank_version *v, const struct gw_bystander *b,
+			  const struct gw_rank_origin *origin);
+/* Whether a bystander has as good a claim to a place as the rank that has taken it. */
+int gw_version_find_rival(struct gw_publish_lane *lane, uint32_t *index);
 
 /* --- newcomers.c --- */
 
 enum gw_membership {
 	GW_SAME_JOB,
-	GW_SAME_JOB_BY_GUESS,
-	GW_UNDECIDED, /* The rank waits for more evidence. */
-	GW_LATER_JOB, /* The rank waits for a version of its own job. */
-	GW_EARLIER_JOB,
+	GW_OTHER_JOB,	/* The rank waits for a version of its own job. */
+	GW_LATER_JOB,	/* It does so too, and this version fails, because its job is over. */
+	GW_EARLIER_JOB, /* The rank is refused. */
+	GW_UNHEARD,	/* The rank or rank 0 has yet to show that it is alive. */
+	GW_IN_DOUBT,	/* The version fails, and the rank is refused. */
 };
 
 struct gw_membership_verdict {
 	enum gw_membership membership;
-	const char *reason;   /* for the user, unless the job is the same */
-	int awaits_successor; /* It is undecided until the successor begins. */
-	int is_timed;	      /* It is undecided for a few seconds more, and then joins by a guess, */
-	int has_waited;	      /* or that time is over. */
-	int was_present;      /* It connected before anything went wrong with the version. */
+	const char *doubt; /* It follows the words "rank N". */
 };
 
-/* Decides about a newcomer for an empty place. */
-struct gw_membership_verdict gw_newcomer_judge(const struct gw_first_version *f, const struct gw_rank *rank);
-
-/* --- doubts.c --- */
-
-/* For a newcomer that joins: why it may be left over from an earlier job, or be at another step. Both may return NULL.
- */
-const char *gw_newcomer_job_doubt(const struct gw_publish_lane *lane, const struct gw_rank *rank);
-const char *gw_newcomer_step_doubt(const struct gw_first_version *f, const struct gw_rank *rank);
-/* Why a rank that has joined without knowing its job may be the wrong process, or NULL. */
-const char *gw_version_bystander_doubt(const struct gw_publish_lane *lane);
+/* Whether the rank may belong to any job, since it has been in no version. */
+int gw_rank_is_newcomer(const struct gw_rank *rank);
+/* Whether the rank has stopped answering. */
+int gw_rank_is_frozen(const struct gw_publish_machine *m, const struct gw_rank *rank);
+/* Decides about a rank without a job, for an empty place of its precision's version. */
+struct gw_membership_verdict gw_newcomer_judge(struct gw_publish_machine *m, const struct gw_rank *rank);
 
 /* --- version.c --- */
+
+#define GW_RESTARTED "the job was restarted before all of its ranks had begun"
 
 enum gw_failure_cause {
 	GW_FAILED_BY_FAULT,
@@ -149,8 +152,6 @@ enum gw_failure_cause {
 };
 
 void gw_version_set_phase_of(struct gw_publish_machine *m, struct gw_rank *rank, enum gw_rank_phase phase);
-/* One of its ranks may belong to another job, unless `guess` is NULL. That holds for the later versions too. */
-void gw_version_note_guess(struct gw_rank_version *v, const char *guess);
 /* Tells a rank how the lane's last version has ended. */
 void gw_version_answer(struct gw_publish_machine *m, struct gw_rank *rank);
 /* Ends a version that was being sealed. */
@@ -201,6 +202,8 @@ void gw_passes_advance(struct gw_publish_machine *m, unsigned precision);
 
 /* A rank that has lost its connection begins again with the same token. It gets its place back, or its outcome. */
 void gw_admission_resume(struct gw_publish_machine *m, struct gw_rank *rank);
+/* Fails a version that a newcomer has joined if another process has as good a claim to one of its places. */
+void gw_admission_check_rivals(struct gw_publish_machine *m, unsigned precision);
 /* Lets the other ranks that are WAITING open or join a version, or refuses them. */
 void gw_admission_advance(struct gw_publish_machine *m, unsigned precision);
 

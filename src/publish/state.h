@@ -5,8 +5,8 @@
  * for each rank. A *ticket* is a publication in the queue, whatever its source.
  *
  * These invariants hold between two steps:
- * - A precision has at most one version, and at most one ticket that is running.
- * - A ticket runs beside a version only if it is that version's seal.
+ * - A precision has at most one version, and at most one ticket that is running, besides an adapter's.
+ * - Such a ticket runs beside a version only if it is that version's seal.
  * - A rank is in a version (JOINED to ENDED) exactly if the version's place for it points to it.
  * - All ranks in a version have its job, its turn and its number of ranks.
  * - No work runs while batches are being taken, because both use the assembly.
@@ -22,7 +22,7 @@ enum {
 	GW_PUBLISH_PRECISIONS_MAX = 8,
 	GW_JOBS_KEPT = 8,
 	GW_JOB_FAILURES_KEPT = 16,
-	GW_LOST_RANKS_KEPT = 16,
+	GW_LOST_RANKS_KEPT = 64,
 	GW_LATE_RANKS_BYTES = 320,
 };
 
@@ -31,7 +31,7 @@ enum {
 /* What a rank's hello says about where it comes from. The times are the daemon's. 0 always means unknown. */
 struct gw_rank_origin {
 	uint64_t name, loose_name;
-	int is_name_given;  /* by the user, who promises that it differs at each start */
+	int is_name_given;  /* by the user or a hook */
 	int is_name_reused; /* A restart keeps the name, but has a new launcher. */
 	uint64_t process, born_ns;
 	uint64_t launcher, launched_ns;
@@ -67,7 +67,6 @@ struct gw_rank {
 	uint64_t serial;   /* Later connections have higher ones. */
 	uint64_t heard_ns; /* when it last sent anything */
 	uint64_t job;	   /* the ID of its job; 0 until that is known */
-	int is_orphan;	   /* A rank 0 has gone while this rank was connected, and had no job yet. */
 	int is_replaced;   /* Its run has been replaced while it was connected. */
 
 	struct gw_m_pub_begin begin; /* its latest */
@@ -95,46 +94,35 @@ struct gw_job_failure {
 
 struct gw_trainer_job {
 	uint64_t id;	 /* 0 in an unused entry */
-	int is_own_id;	 /* Rank 0 has chosen the ID, and the ranks repeat it. Otherwise only their connections know it.
-			  */
 	uint64_t serial; /* of the first connection of its rank 0 */
 	uint64_t name;
 	uint32_t ranks;
-	uint64_t turn, opened_ns;	   /* of its latest version */
-	int was_complete;		   /* All its ranks have been told its ID. */
-	int is_known_from_start;	   /* This daemon has seen its first version. */
-	const char *guess;		   /* why one of its ranks may belong to another job, or NULL */
+	uint64_t turn, opened_ns; /* of its latest version */
+	int was_complete;	  /* All its ranks have been told its ID. */
+	uint64_t ended_ns;	  /* when the process of one of its ranks last ended */
+	int has_newcomer;	  /* A rank has joined without that ID since a version was last complete. */
+	int is_in_doubt; /* A rank that has learnt the ID may be of another job, so no version of this one is safe. */
 	uint8_t members[GW_PUT_RANKS_MAX]; /* enum gw_job_rank_state */
 	uint8_t unheard[GW_PUT_RANKS_MAX]; /* how many failures of the latest turn each rank has yet to hear of */
 	struct gw_job_failure failures[GW_JOB_FAILURES_KEPT]; /* indexed by the turn, modulo their number */
 };
 
-/* A rank 0 that has gone. Other ranks of its job may still turn up. */
-struct gw_lost_leader {
-	uint64_t at_ns; /* when it was last known to live; 0 in an unused entry */
-	uint64_t job;	/* 0 if it never began a version */
+/* A process that has claimed to be a rank, and is not in the version (bystanders.c). */
+struct gw_bystander {
 	struct gw_rank_origin origin;
-	int is_early;	     /* Some ranks of its job may never have joined it, and so do not know the job's ID. */
-	uint64_t noticed_ns; /* when the daemon noted it */
-};
-
-/* Another rank that has gone before it was in any version, which is how a crash at a job's start looks. */
-struct gw_lost_rank {
-	uint64_t at_ns, serial;
-	struct gw_rank_origin origin;
-	int was_refused;
+	uint64_t job;
 	uint32_t index, count; /* The count is 0 in an unused entry. */
+	uint64_t number;       /* of the version that it waits for, or GW_NO_VERSION */
+	uint64_t silent_ns;    /* since when it has been gone or has sent no ping; 0 if that says nothing */
+	int has_gone;
+	int is_settled; /* A version has been complete since then, so no job is out of step because of it. */
 };
 
 /* What the past of a precision says about ranks that connect now. */
 struct gw_job_history {
 	struct gw_trainer_job jobs[GW_JOBS_KEPT];
-	struct gw_lost_leader lost_leaders[GW_JOBS_KEPT];
-	struct gw_lost_rank lost_ranks[GW_LOST_RANKS_KEPT];
-	unsigned next_lost_rank;
-	/* A job with new processes for each step may be out of step since then, because a rank has missed a version. */
-	uint64_t shifted_ns, shifted_name;
-	uint64_t in_step_ns; /* A job has counted its steps since then, so earlier events shift nothing. */
+	struct gw_bystander lost[GW_LOST_RANKS_KEPT]; /* They have gone before their job had a complete version. */
+	unsigned next_lost;
 };
 
 /* --- versions --- */
@@ -147,11 +135,10 @@ struct gw_rank_place {
 	struct gw_rank *rank; /* NULL while it has no connection */
 	uint64_t serial;      /* of its latest connection */
 	struct gw_rank_origin origin;
-	uint64_t token; /* of its pub_begin; 0 if the rank cannot resume */
+	uint64_t token; /* of its pub_begin */
 	uint64_t heard_ns;
 
 	int is_admitted, owns_tiles;
-	int has_spoken;		   /* since it was admitted */
 	enum gw_batch_pass passes; /* how many it has ended */
 	int is_waiting;		   /* for the daemon or the other ranks */
 	uint64_t absent_until_ns;  /* It has lost its connection, and is needed back by then. Otherwise this is 0. */
@@ -190,16 +177,12 @@ struct gw_rank_version {
 	enum gw_version_phase phase;
 	struct gw_trainer_job *job;  /* NULL for a trainer of one rank */
 	struct gw_m_pub_begin begin; /* of rank 0 */
+	struct gw_run_owner owner;   /* that the run has once this version has changed it */
 	uint64_t number;
 	uint32_t ranks, taken, waiting; /* The last two count places. */
-	uint64_t opened_ns;
-	uint64_t progress_ns;  /* when a rank or the daemon last did something for it */
-	const char *guess;     /* why its ranks may be of different jobs or steps, or NULL */
-	int has_unproven_rank; /* One has joined without knowing the job's ID. */
-	int is_contested;      /* A publication that would end the run has been turned away. */
-	int is_holding;	       /* A rank waits for evidence, */
-	int awaits_successor;  /* namely for the version number of a process that has replaced another rank. */
-	int has_held;	       /* One such wait has run out, so further ranks need not wait for the same. */
+	uint64_t opened_ns, joined_ns;	/* The last is when a place was last taken. */
+	uint64_t progress_ns;		/* when a rank or the daemon last did something for it */
+	int is_contested;		/* A publication that would end the run has been turned away. */
 
 	struct gw_version_work work; /* that is running */
 	uint64_t worked_ns;	     /* when the last work ended */

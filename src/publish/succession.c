@@ -1,119 +1,47 @@
 /* Ends a version whose job has died, has frozen or has been replaced (proto/PUBLISH.md, "A job that has ended"). */
 #include "publish/rules.h"
 
-#define RESTARTED "the job was restarted before all of its ranks had begun"
-#define AMBIGUOUS                                                                                                      \
-	"two processes claim to be one rank before all ranks have begun, so the weights could come from two jobs or "  \
-	"steps; start all ranks again, with a GODWIT_JOB that differs at each start"
-
 /* --- first versions --- */
 
-/* What the newcomers, taken together, say about a first version. */
-struct newcomers {
-	int has_member;	      /* One of them is known to be a missing rank of this job. */
-	int shows_restart;    /* One that has begun is of a later job. */
-	int is_any_held;      /* A missing rank has begun, and waits for evidence, */
-	int awaits_successor; /* which only the successor's version number can give. */
-	int has_begun;
-	int has_idle_after_successor; /* A missing rank has connected after the successor, and has not begun. */
-};
-
-static void add_missing_rank(struct newcomers *all, const struct gw_first_version *f, const struct gw_rank *rank)
+/* In any later one the ranks know their job. Those of a further precision have come through the first. */
+static int lacks_first_ranks(const struct gw_publish_machine *m, unsigned precision)
 {
-	const struct gw_membership_verdict verdict = gw_newcomer_judge(f, rank);
+	const struct gw_rank_version *v = &m->lanes[precision].version;
 
-	all->has_member |= verdict.membership == GW_SAME_JOB;
-	if (rank->phase != GW_RANK_WAITING) {
-		all->has_idle_after_successor |= f->successor && rank->serial > f->successor->serial;
-		return;
-	}
-	all->has_begun = 1;
-	/* A rank that wakes up from an earlier job says nothing about this one. */
-	all->shows_restart |= verdict.membership == GW_LATER_JOB && rank->serial > f->v->places[0].serial;
-	all->is_any_held |= verdict.is_timed || verdict.awaits_successor;
-	all->awaits_successor |= verdict.awaits_successor;
+	return !precision && gw_version_is_open(v) && v->begin.turn == 1 && v->taken < v->ranks;
 }
 
-static struct newcomers survey_newcomers(const struct gw_first_version *f)
+static int is_next_step(const struct gw_rank_version *v, const struct gw_rank *rank)
 {
-	struct newcomers all = {0};
+	const struct gw_bystander bystander = gw_bystander_of(rank);
 
-	for (const struct gw_rank *rank = f->lane->ranks; rank; rank = rank->next) {
-		if (!gw_rank_is_newcomer(rank))
+	if (rank->count != v->ranks || gw_origins_differ(&rank->origin, &v->places[0].origin))
+		return 0;
+	return gw_rank_is_newcomer(rank) && gw_bystander_is_next_step(v, &bystander);
+}
+
+/* Whether a rank has begun that has connected after rank 0, and has no place in this version. */
+static int has_later_job(const struct gw_publish_lane *lane)
+{
+	const struct gw_rank_version *v = &lane->version;
+
+	for (const struct gw_rank *rank = lane->ranks; rank; rank = rank->next) {
+		if (rank->phase != GW_RANK_WAITING || !gw_rank_is_newcomer(rank) || rank->serial < v->places[0].serial)
 			continue;
-		if (rank->count != f->v->ranks || !f->v->places[rank->index].is_taken)
-			add_missing_rank(&all, f, rank);
-		else if (rank->phase == GW_RANK_WAITING && rank->serial > f->v->places[0].serial)
-			all.shows_restart |= gw_successor_shows_restart(f, rank);
+		if (rank->count != v->ranks || gw_origins_differ(&rank->origin, &v->places[0].origin))
+			return 1;
+		/* Children of fork that go on with their parents' publishers repeat the turn of the same job. */
+		if (v->places[rank->index].is_taken && rank->job != v->job->id && !is_next_step(v, rank))
+			return 1;
 	}
-	return all;
+	return 0;
 }
 
-/* Whether a successor has begun a version without a number, so that no further evidence is to be expected of it. */
-static int has_unnumbered_successor(const struct gw_first_version *f, const struct newcomers *all)
+static int has_leader_stopped(const struct gw_publish_machine *m)
 {
-	const struct gw_rank *successor = f->successor;
+	const struct gw_rank_place *leader = m->lanes->version.places;
 
-	if (!successor || successor->phase != GW_RANK_WAITING || !f->v->places[successor->index].left_serial)
-		return 0;
-	return f->v->begin.version == GW_NO_VERSION && !all->has_member;
-}
-
-static int is_restart_likely(const struct gw_first_version *f, const struct newcomers *all)
-{
-	if (!has_unnumbered_successor(f, all) || gw_successor_may_be_next_step(f, f->successor))
-		return 0;
-	return gw_first_version_has_stopped_leader(f) || f->has_failed_rank || f->lost;
-}
-
-/* Rank 0 has exited with success, and its successor could be the next step or a restart. Either guess might mix
- * weights. */
-static int is_ambiguous(const struct gw_first_version *f, const struct newcomers *all)
-{
-	const struct gw_rank *successor = f->successor;
-
-	if (!has_unnumbered_successor(f, all) || gw_first_version_has_stopped_leader(f))
-		return 0;
-	/* A rank that its launcher has started with it would settle the matter. */
-	if (!gw_successor_may_be_next_step(f, successor))
-		return !successor->origin.launcher || gw_publish_has_passed(f->m, successor->begun_ns, GW_TOGETHER_MS);
-	if (successor->origin.name || successor->origin.loose_name)
-		return 0;
-	/* A process that is late for its step begins as soon as it has connected. */
-	return all->has_idle_after_successor && gw_publish_has_passed(f->m, successor->begun_ns, GW_TAKEOVER_MS);
-}
-
-static void refuse_ambiguous(struct gw_publish_machine *m, const struct gw_first_version *f)
-{
-	struct gw_publish_lane *lane = m->lanes;
-
-	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (gw_rank_is_newcomer(rank) && rank->index && rank->count == f->v->ranks &&
-		    !gw_names_differ(rank->origin.name, f->v->job->name))
-			rank->job = f->v->job->id;
-	gw_version_fail(m, 0, GW_FAILED_BY_TAKEOVER, GW_EDUPLICATE, AMBIGUOUS);
-	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (rank == f->successor)
-			gw_rank_refuse(m, rank, GW_EDUPLICATE, "%s", lane->outcome.why.text);
-}
-
-static void check_first_version(struct gw_publish_machine *m, const struct gw_first_version *f)
-{
-	struct gw_rank_version *v = &m->lanes[0].version;
-	const struct newcomers all = survey_newcomers(f);
-	const int awaited_successor = v->awaits_successor;
-
-	if (all.is_any_held && !v->is_holding) /* The evidence gets the whole time, however late the first rank is. */
-		v->progress_ns = m->now_ns;
-	v->is_holding = all.is_any_held;
-	v->awaits_successor = all.awaits_successor;
-	if ((all.shows_restart && gw_first_version_is_disturbed(f)) || is_restart_likely(f, &all))
-		gw_version_fail(m, 0, GW_FAILED_BY_TAKEOVER, GW_ECLOSED, RESTARTED);
-	else if (awaited_successor && !f->successor && all.has_begun)
-		gw_version_fail(m, 0, GW_FAILED_BY_TAKEOVER, GW_ECLOSED,
-				"a process replaced a rank, but left before it began a version");
-	else if (is_ambiguous(f, &all))
-		refuse_ambiguous(m, f);
+	return leader->rank ? gw_rank_is_frozen(m, leader->rank) : leader->left_serial != 0;
 }
 
 /* --- all versions --- */
@@ -145,25 +73,14 @@ static int is_later_leader(struct gw_publish_machine *m, const struct gw_rank *r
 	return rank->serial > leader->serial && !is_of_older_job(lane, rank);
 }
 
-static int is_next_step(const struct gw_first_version *f, const struct gw_rank *rank)
-{
-	return f && gw_rank_is_newcomer(rank) && gw_successor_may_be_next_step(f, rank);
-}
-
-/* `f` is NULL unless the version is a first one that lacks ranks. */
-static int is_wanted_by_another(struct gw_publish_machine *m, unsigned precision, const struct gw_first_version *f)
+static int is_wanted_by_another(struct gw_publish_machine *m, unsigned precision)
 {
 	const struct gw_publish_lane *lane = &m->lanes[precision];
 
-	/* A rank that waits for evidence joins or leaves soon, unless only a successor can give that. */
-	if (lane->version.is_holding && !lane->version.awaits_successor)
-		return 0;
 	if (lane->version.is_contested || gw_queue_awaits_version(m, precision))
 		return 1;
-	if (lane->version.is_holding)
-		return 0;
 	for (const struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (is_later_leader(m, rank) && !is_next_step(f, rank))
+		if (is_later_leader(m, rank) && !is_next_step(&lane->version, rank))
 			return 1;
 	return 0;
 }
@@ -190,14 +107,14 @@ static int has_waiting_leader(const struct gw_publish_lane *lane)
 	return 0;
 }
 
-static void check_takeover(struct gw_publish_machine *m, unsigned precision, const struct gw_first_version *f)
+static void check_takeover(struct gw_publish_machine *m, unsigned precision)
 {
 	const struct gw_publish_lane *lane = &m->lanes[precision];
 
 	if (is_job_gone(m, &lane->version) && (gw_queue_awaits_version(m, precision) || has_waiting_leader(lane)))
 		gw_version_fail(m, precision, GW_FAILED_BY_TAKEOVER, GW_ECLOSED,
 				"all of its ranks have disconnected, and another publication is waiting");
-	else if (gw_version_is_silent_for(m, precision, GW_TAKEOVER_MS) && is_wanted_by_another(m, precision, f))
+	else if (gw_version_is_silent_for(m, precision, GW_TAKEOVER_MS) && is_wanted_by_another(m, precision))
 		gw_version_fail(m, precision, GW_FAILED_BY_TAKEOVER, GW_ETIMEOUT,
 				"no data arrived for 10 s while a later trainer was waiting");
 }
@@ -212,7 +129,7 @@ static void check_missing_ranks(struct gw_publish_machine *m, unsigned precision
 		if (place->absent_until_ns && m->now_ns > place->absent_until_ns)
 			gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_ECLOSED,
 					"rank %u disconnected before it had finished sending the version", i);
-		else if (!place->is_taken && v->job->members[i] == GW_JOB_RANK_ENDED)
+		else if (!place->is_taken && gw_job_has_lost_rank(m, v->job, i, v->opened_ns))
 			gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_ECLOSED,
 					"rank %u disconnected, and its process has ended without beginning the version",
 					i);
@@ -225,7 +142,7 @@ static int has_rank_of_other_name(const struct gw_publish_lane *lane)
 
 	for (const struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
 		if (rank->count == v->ranks && !v->places[rank->index].is_taken)
-			if (gw_names_differ(rank->origin.name, v->places[0].origin.name))
+			if (gw_origins_differ(&rank->origin, &v->places[0].origin))
 				return 1;
 	return 0;
 }
@@ -240,11 +157,6 @@ static void check_timeout(struct gw_publish_machine *m, unsigned precision)
 
 	if (!gw_version_is_silent_for(m, precision, v->begin.timeout_ms))
 		return;
-	if (v->awaits_successor) {
-		gw_version_fail(m, precision, GW_FAILED_BY_TAKEOVER, GW_ETIMEOUT,
-				"a process replaced a rank, but began no version within the timeout");
-		return;
-	}
 	gw_version_list_late(v, names);
 	if (has_rank_of_other_name(&m->lanes[precision]))
 		advice = "such a rank is connected under another job name, so check GODWIT_JOB on all ranks";
@@ -256,15 +168,11 @@ static void check_timeout(struct gw_publish_machine *m, unsigned precision)
 void gw_succession_check(struct gw_publish_machine *m, unsigned precision)
 {
 	struct gw_rank_version *v = &m->lanes[precision].version;
-	struct gw_first_version f;
-	const int is_first = gw_first_version_survey(m, precision, &f);
 
-	if (is_first)
-		check_first_version(m, &f);
-	else
-		v->is_holding = v->awaits_successor = 0;
+	if (lacks_first_ranks(m, precision) && has_leader_stopped(m) && has_later_job(m->lanes))
+		gw_version_fail(m, precision, GW_FAILED_BY_TAKEOVER, GW_ECLOSED, GW_RESTARTED);
 	check_missing_ranks(m, precision);
 	if (gw_version_is_open(v))
-		check_takeover(m, precision, is_first ? &f : NULL);
+		check_takeover(m, precision);
 	check_timeout(m, precision);
 }

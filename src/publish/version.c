@@ -49,14 +49,6 @@ void gw_version_set_phase_of(struct gw_publish_machine *m, struct gw_rank *rank,
 	assert(v->waiting <= v->taken);
 }
 
-void gw_version_note_guess(struct gw_rank_version *v, const char *guess)
-{
-	if (!v->job->guess)
-		v->job->guess = guess;
-	if (v->job->guess)
-		v->guess = v->job->guess;
-}
-
 /* --- outcomes --- */
 
 void gw_version_answer(struct gw_publish_machine *m, struct gw_rank *rank)
@@ -81,26 +73,10 @@ static void set_outcome(struct gw_publish_lane *lane, int err, const char *text)
 		lane->outcome.tokens[i] = i < v->ranks ? v->places[i].token : 0;
 }
 
-/* If a first version's guess was wrong, the ranks that really belong to its rank 0 are still about, and the processes
- * of the next steps meet the wrong partners. */
-static void remember_guess(struct gw_publish_machine *m, unsigned precision)
-{
-	struct gw_publish_lane *lane = &m->lanes[precision];
-	const struct gw_rank_version *v = &lane->version;
-
-	if (v->begin.turn != 1 || !v->guess)
-		return;
-	gw_jobs_note_shift(m, precision, v->job->name);
-	if (v->job->guess)
-		gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){m->now_ns, v->job->id,
-										  v->places[0].origin, 1, m->now_ns});
-}
-
 static void answer_all(struct gw_publish_machine *m, unsigned precision)
 {
 	struct gw_rank_version *v = &m->lanes[precision].version;
 
-	remember_guess(m, precision);
 	v->phase = GW_VERSION_OVER;
 	for (struct gw_rank_place *place = v->places; place < v->places + v->ranks; place++) {
 		struct gw_rank *rank = place->rank;
@@ -118,64 +94,36 @@ void gw_version_end(struct gw_publish_machine *m, unsigned precision, int err, c
 
 	assert(v->phase == GW_VERSION_SEALING && v->taken == v->ranks);
 	if (v->job)
-		v->job->was_complete = 1;
-	/* This job keeps its processes, and their turns count its steps. */
-	if (v->begin.turn > 1 && v->job)
-		lane->history.in_step_ns = v->opened_ns;
+		gw_jobs_note_complete(&lane->history, v->job);
 	set_outcome(lane, err, text);
 	answer_all(m, precision);
 }
 
-/* Whether a newcomer is to hear of a first version's failure. One of the next job must not. */
-static int shares_failure(const struct gw_first_version *f, const struct gw_rank *rank, enum gw_failure_cause cause)
-{
-	struct gw_membership_verdict verdict;
-
-	if (!gw_rank_is_newcomer(rank) || rank->count != f->v->ranks || f->v->places[rank->index].is_taken)
-		return 0;
-	verdict = gw_newcomer_judge(f, rank);
-	if (verdict.membership == GW_LATER_JOB || verdict.membership == GW_EARLIER_JOB)
-		return 0;
-	if (verdict.membership == GW_SAME_JOB || verdict.was_present)
-		return 1;
-	if (cause == GW_FAILED_BY_TAKEOVER)
-		return 0;
-	/* A rank that was there before the version cannot come from a restart since. */
-	return verdict.membership != GW_UNDECIDED || rank->origin.connected_ns <= f->v->opened_ns;
-}
-
 /* Gives the job to the connected ranks that belong to it, so that they hear of the failure when they begin. */
-static void claim_newcomers(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause)
+static void claim_newcomers(struct gw_publish_machine *m)
 {
-	struct gw_publish_lane *lane = &m->lanes[precision];
-	struct gw_first_version f;
+	const struct gw_rank_version *v = &m->lanes->version;
 
-	if (!gw_first_version_survey(m, precision, &f))
-		return;
-	for (struct gw_rank *rank = lane->ranks; rank; rank = rank->next)
-		if (shares_failure(&f, rank, cause))
-			rank->job = lane->version.job->id;
+	for (struct gw_rank *rank = m->lanes->ranks; rank; rank = rank->next) {
+		if (!gw_rank_is_newcomer(rank) || rank->count != v->ranks || v->places[rank->index].is_taken)
+			continue;
+		if (gw_newcomer_judge(m, rank).membership == GW_SAME_JOB)
+			rank->job = v->job->id;
+	}
 }
 
 static void remember_failure(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause)
 {
 	struct gw_publish_lane *lane = &m->lanes[precision];
 	struct gw_rank_version *v = &lane->version;
-	const struct gw_rank_place *leader = &v->places[0];
 	const struct gw_job_failure failure = {v->begin.turn, m->now_ns, cause == GW_FAILED_BY_TAKEOVER,
 					       lane->outcome.err, lane->outcome.why};
 
-	if (!v->job)
+	if (!v->job || v->taken == v->ranks)
 		return;
-	if (!v->job->was_complete)
-		gw_jobs_note_lost_leader(&lane->history, &(struct gw_lost_leader){leader->heard_ns, v->job->id,
-										  leader->origin, 1, m->now_ns});
-	if (v->taken == v->ranks)
-		return;
-	claim_newcomers(m, precision, cause);
+	if (!precision && v->begin.turn == 1)
+		claim_newcomers(m);
 	gw_jobs_note_failure(m, v, &failure);
-	if (v->begin.turn == 1)
-		gw_jobs_note_shift(m, precision, v->job->name);
 }
 
 void gw_version_fail(struct gw_publish_machine *m, unsigned precision, enum gw_failure_cause cause, int err,
@@ -210,7 +158,7 @@ void gw_version_expect_back(struct gw_publish_machine *m, struct gw_rank *rank, 
 {
 	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
 
-	assert(place->rank == rank && place->token);
+	assert(place->rank == rank);
 	place->rank = NULL;
 	place->absent_until_ns = gw_publish_after(m->now_ns, ms);
 	rank->phase = GW_RANK_REFUSED;
@@ -219,7 +167,7 @@ void gw_version_expect_back(struct gw_publish_machine *m, struct gw_rank *rank, 
 /* A rank on another host may only have lost its connection. */
 static int may_return(const struct gw_rank *rank, int err)
 {
-	return !rank->is_local && rank->begin.token && (err == GW_ECLOSED || err == GW_ETRUNC);
+	return !rank->is_local && (err == GW_ECLOSED || err == GW_ETRUNC);
 }
 
 void gw_version_lose(struct gw_publish_machine *m, struct gw_rank *rank, int err)
@@ -227,7 +175,6 @@ void gw_version_lose(struct gw_publish_machine *m, struct gw_rank *rank, int err
 	struct gw_rank_place *place = &m->lanes[rank->precision].version.places[rank->index];
 
 	assert(gw_rank_is_in_version(rank) && place->rank == rank);
-	place->heard_ns = m->now_ns;
 	if (rank->phase == GW_RANK_ENDED) {
 		place->rank = NULL;
 		place->left_serial = m->serial;

@@ -162,18 +162,6 @@ uint32_t gw_rules_for_release_0_4(uint64_t rules)
 	return known;
 }
 
-int gw_rules_are_after_0_4(uint64_t rules)
-{
-	return (gw_rules_for_release_0_4(rules) & ~rules) != 0;
-}
-
-uint64_t gw_rules_trial_of_release_0_4(uint32_t trial)
-{
-	const uint64_t later = bits_from(RULES_OF_0_4);
-
-	return trial & GW_RULES_UNSETTLED ? trial | later : trial;
-}
-
 /* --- choosing by a checkpoint --- */
 
 struct survey {

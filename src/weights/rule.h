@@ -88,12 +88,8 @@ int gw_rules_fuse(uint64_t rules, const struct gw_format *f, const char *weight)
 uint64_t gw_rules_of(const struct gw_checkpoint *c);
 uint64_t gw_rules_settle(uint64_t rules, uint64_t trial);
 
-/* The rules as release 0.4 would have chosen them, for its libraries and for the records that its daemons read. */
+/* The rules as release 0.4 would have chosen them, with which a stored record of the rules begins. */
 uint32_t gw_rules_for_release_0_4(uint64_t rules);
-/* Whether a library of that release would quantise a format that it knows by another rule. */
-int gw_rules_are_after_0_4(uint64_t rules);
-/* Completes the trial of such a library. It has not tried the later rules, so none of them may be chosen. */
-uint64_t gw_rules_trial_of_release_0_4(uint32_t trial);
 
 void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f);
 /* Writes a warning if the result is on another grid than what was served, and otherwise an empty text. Returns out. */

@@ -74,7 +74,7 @@ class Restart:
     def start_with_one_ahead(self, ranks, order):
         ahead = 0 if self.is_rank_0_ahead else self.random.randrange(1, ranks.count)
         print(f"rank {ahead} of the new job is ahead")
-        # Otherwise the daemon could only guess that this rank is not a late one of the old job's first version.
+        # Otherwise the daemon refuses this rank, which could be a late one of the old job's first version.
         if not self.is_named and not self.has_published:
             ranks.ask(0, {})
         ranks.ask(ahead, {})

@@ -108,21 +108,22 @@ def frame(*fields: Any) -> bytes:
             return bytes([0xc2 + f]) if isinstance(f, bool) else struct.pack(">BQ", 0xcf, f)
         return b"\xa0" if f == "" else bytes([0xc4, len(f)]) + f
 
-    return bytes([0x90 + len(fields)]) + b"".join(map(one, fields))
+    return (bytes([0x90 + len(fields)]) if len(fields) < 16 else struct.pack(">BH", 0xdc, len(fields))) + b"".join(map(one, fields))
 
 
 class Raw:
-    """A rank written from the page alone. It owns no tiles, like those of earlier releases, unless it begins with `owns`."""
+    """A rank written from the page alone. It owns no tiles, unless it begins with `owns`."""
 
     def __init__(self, host: Host, size: int = SLOT * SLOTS, seals: int = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW,
-                 ranks: int = 1) -> None:
+                 ranks: int = 1, process: int = 1) -> None:
         self.ring = os.memfd_create("ring", os.MFD_ALLOW_SEALING)
         os.ftruncate(self.ring, size)
         fcntl.fcntl(self.ring, fcntl.F_ADD_SEALS, seals)
         self.s = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.s.settimeout(30)
         self.s.connect(str(host.sockets / "publish.sock"))
-        socket.send_fds(self.s, [frame(224, 1, "", "", 0, ranks)], [self.ring])
+        hello = frame(224, 1, "", "", 0, ranks, "", 0, "", False, bytes(32), False, 0, 0, 0, process, 1)
+        socket.send_fds(self.s, [hello], [self.ring])
         self.welcome = self.s.recv(4096)
 
     def ask(self, *fields: Any) -> bytes:
@@ -131,7 +132,8 @@ class Raw:
         return answer
 
     def begin(self, owns: bool = False) -> "Raw":
-        self.ask(226, 1, bytes(16), 2**64 - 1, True, 30000, False, False, owns)
+        nonce = int.from_bytes(os.urandom(8), "little") | 1  # It serves as the token and as the job's ID.
+        self.ask(226, 1, bytes(16), 2**64 - 1, True, 30000, False, False, owns, False, nonce, False, 0, 0, False, False, False, nonce)
         return self
 
     def batch(self, records: bytes) -> bytes:
@@ -141,6 +143,7 @@ class Raw:
 
 def liars(host: Host, w: Weights) -> None:
     check(b"not sealed" in Raw(host, seals=0).welcome and b"shared-memory buffer" in Raw(host, size=SLOT).welcome, "a bad ring is taken")
+    check(b"older than 0.5.0; upgrade" in Raw(host, process=0).welcome, "a library before 0.5.0 is taken")
     check(not Raw(host).ask(230, 0, 1), "a batch outside of a version is answered")
     for lie in ((230, SLOTS, 1), (230, SLOTS - 1, SLOT + 1), (232, 1), (228, 2), (224, 1)):
         check(b"rank 0 disconnected" in Raw(host).begin().ask(*lie), f"{lie} is taken")

@@ -108,7 +108,8 @@ def ended_versions_go_on(host: Host) -> None:
 def leaving_ranks(host: Host, script: Path, log: Path) -> None:
     """One process for each rank, run in turn."""
     def leave(names: str, code: str, status: int) -> None:
-        done = subprocess.run([sys.executable, "-B", script, names, log, code], env=environment(host), timeout=120)
+        done = subprocess.run([sys.executable, "-B", script, names, log, code], timeout=120,
+                              env=environment(host) | {"GODWIT_JOB": "in turn"})
         check(done.returncode == status, f"{code} has exited with {done.returncode}")
 
     def seed_error() -> str:
@@ -128,12 +129,15 @@ def leaving_ranks(host: Host, script: Path, log: Path) -> None:
     loss_is_shown("rank 0 disconnected")
     number = Publisher().newest
     for where in remote, {}:
-        for then, status in (("die", -signal.SIGKILL), ("lambda: os._exit(7)", 7), ("lambda: sys.exit(99)", 99),
-                             ("lambda: sys.exit(99), True", 99)):
+        for then, status in (("die", -signal.SIGKILL), ("lambda: os._exit(7)", 7), ("lambda: sys.exit(0)", 0),
+                             ("lambda: sys.exit(0), True", 0)):
             for rank, name in enumerate("ab"):
                 leave(name, f"rank({rank}, {then}, **{where})", status)
             number += 1
             island.equals(number, dict.fromkeys("ab", np.full(4, number, "f4")))
+    leave("a", "rank(0, lambda: sys.exit(99))", 99)  # The name may be that of a job which is started again.
+    leave("b", "rank(1, die)", 1)
+    loss_is_shown("had left or failed")
     leave("ab", "in_pool()", 0)
     island.equals(number + 1, dict.fromkeys("ab", np.full(4, number + 1, "f4")))
     number += 1
@@ -147,9 +151,9 @@ def leaving_ranks(host: Host, script: Path, log: Path) -> None:
                 version.put_flat("module.b", np.ones(4, "f4"), 0)
             late.join()
         island.equals(number, dict.fromkeys("ab", np.ones(4, "f4")))
-    for where in remote, {}:  # With a process for each step, rank 0 of the next one is there before rank 1 has begun.
+    for where in remote, {}:  # Rank 0 exits without closing its publisher.
         leave("a", f"kept = step(publisher=godwit.Publisher(ranks=2, **{where}))", 0)
-        with Publisher(ranks=2), Publisher(rank=1, ranks=2, timeout=20) as second:
+        with Publisher(rank=1, ranks=2, timeout=20, job="in turn") as second:
             number = second.publish({"b": np.full(4, number + 1, "f4")}).version
         island.equals(number, dict.fromkeys("ab", np.full(4, number, "f4")))
     host.fleet.wait("health forgets the loss", 60, lambda: health_note()[0] != "version_lost")

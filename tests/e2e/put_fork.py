@@ -17,7 +17,7 @@ from godwit import IN_DOUBT, Publisher
 
 # Rank 1. Its workers live until the test closes their standard input.
 RANK = """
-import multiprocessing, os, signal, subprocess, sys, godwit, numpy
+import multiprocessing, os, signal, subprocess, sys, time, godwit, numpy
 
 def idle():
     os.read(order_pipe, 1)
@@ -120,7 +120,8 @@ class Job:
     def a_child_goes_on(self) -> None:
         for code in ("step(); assert not in_child(lambda: (step(), step()))",
                      "assert not in_child(lambda: (step(), step(), step()))",
-                     "step(); os.fork() and os._exit(0); step(); step()"):
+                     "step(); os.fork() and os._exit(0); step(); step()",
+                     "step(); os.fork() and os._exit(0); time.sleep(0.3); step(); step()"):  # The parent's end is seen first.
             with self.running(code):
                 for _ in range(3):
                     self.publishes()

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Jobs without version numbers crash, freeze, restart and run ahead, and an island gets only whole steps.
+"""Jobs crash, freeze, restart and run ahead, and an island gets only whole steps.
 
 Arguments name the cases to run.
 """
@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
-from itertools import count, zip_longest
+from itertools import count, product, zip_longest
 
 import numpy as np
 from harness import TOP, Host, check, main
@@ -65,9 +65,9 @@ def connect(options):
     global publisher
     publisher = ReportingPublisher(ranks=2, timeout=600, **options)
 
-def put(value, before_end):
+def put(value, before_end, number):
     publisher.is_reporting = True
-    with publisher.version(wait=False) as version:
+    with publisher.version(number, wait=False) as version:
         version.put("ab"[publisher.rank], numpy.full(4, value, "f4"))
         if before_end:
             say("has put")
@@ -142,15 +142,15 @@ class Process:
         route = {name: str(value) for name, value in from_afar(self.cases.host).items() if is_remote}
         return self.send(f"connect({route | options | {'rank': rank}})").expect()
 
-    def begin(self, value: int, before_end: bool = False) -> Process:
-        self.send(f"put({value}, {before_end})").expect("asked")
+    def begin(self, value: int, before_end: bool = False, number: int | None = None) -> Process:
+        self.send(f"put({value}, {before_end}, {number})").expect("asked")
         return self
 
     def delivered(self) -> Process:
         return self.expect()
 
-    def put(self, value: int) -> Process:
-        return self.begin(value).delivered()
+    def put(self, value: int, number: int | None = None) -> Process:
+        return self.begin(value, number=number).delivered()
 
     def start_waiting(self) -> Process:
         return self.send("wait()").expect("asked")
@@ -236,6 +236,9 @@ class Cases:
         self.serves(value)
         return warnings
 
+    def script(self, name: str = "") -> Process:
+        return self.shell.fork().send(f"os.environ.update(GODWIT_JOB={name!r})").expect()
+
     def job(self, is_remote: bool = False) -> tuple[Process, Process, Process]:
         """Returns a script and its two ranks, which have connected."""
         script = self.shell.fork()
@@ -257,38 +260,59 @@ class Cases:
         return hosts_of(self.host.json("health"))["trainer"]
 
     def case_script_is_run_again(self) -> None:
-        for start, is_waiting in (Process.fork, False), (Process.fork, True), (Process.spawn, False):
-            script = self.shell.fork()
+        """A name that does not change must not hide the restart."""
+        for (start, is_waiting), name in product([(Process.fork, False), (Process.fork, True), (Process.spawn, False)], ["", "same"]):
+            script = self.script(name)
             first, second = start(script), start(script)
             first.connect(0).put(next(self.values))
             if is_waiting:
                 first.start_waiting()
             crash(second, first, script)
-            script = self.shell.fork()
+            script = self.script(name)
             first, second = start(script), start(script)
             self.restart_with_rank_1_ahead(first, second)
             crash(second, first, script)
 
     def case_torchrun_restarts_three_workers(self) -> None:
         """Its first worker does not publish, and a restart changes none of the variables."""
-        agent = self.shell.fork()
-
-        def launch() -> list[Process]:
+        def launch(agent: Process) -> list[Process]:
             return [agent.spawn(TORCHELASTIC_RUN_ID="none", RANK=str(rank), WORLD_SIZE="3") for rank in range(3)]
 
-        workers = launch()
-        workers[1].connect(0).put(next(self.values))
-        crash(*workers)
-        self.restart_with_rank_1_ahead(*launch()[1:])
+        for name in "", "text":
+            workers = launch(agent := self.script(name))
+            workers[1].connect(0).put(next(self.values))
+            crash(*workers)
+            self.restart_with_rank_1_ahead(*launch(agent)[1:])
+
+    def case_new_rank_meets_waiting_rank_0(self) -> None:
+        """One shell starts all ranks, and the old rank 1 has never connected."""
+        script = self.script()
+        old = script.spawn().connect(0).put(next(self.values)).start_waiting()
+        time.sleep(0.1)  # Processes' ages are only known to a tick of the kernel's clock.
+        script.spawn().connect(1).begin(next(self.values)).refused("not started together", "GODWIT_JOB")
+        old.refused("GODWIT_JOB")
+
+    def case_two_scripts_start_at_once(self) -> None:
+        """Each rank finds its own rank 0. The later job then keeps the run."""
+        (_, first, second), (_, third, fourth) = self.job(), self.job(is_remote=True)
+        values = next(self.values), next(self.values)
+        first.put(values[0])
+        fourth.begin(values[1])
+        second.put(values[0]).warnings()
+        self.serves(values[0])
+        self.finish(values[1], third.begin(values[1]), fourth)
+        for rank in first, second:
+            rank.begin(next(self.values)).refused("a later job has taken over")
+        self.step(third, fourth)
 
     def process_for_each_step(self, end: str) -> None:
         """Each rank has a parent of its own, and rank 0 stays one step ahead."""
-        parents = self.shell.fork(), self.shell.fork()
+        parents = self.script(end), self.script(end)
         values = [next(self.values) for _ in range(3)]
-        parents[0].fork().connect(0).put(values[0]).end(end)
+        parents[0].fork().connect(0).put(values[0], self.number + 1).end(end)
         for value, following in zip_longest(values, values[1:]):
-            ahead = following and parents[0].fork().connect(0).begin(following)
-            parents[1].fork().connect(1, is_remote=True).put(value).end(end)
+            ahead = following and parents[0].fork().connect(0).begin(following, number=self.number + 2)
+            parents[1].fork().connect(1, is_remote=True).put(value, self.number + 1).end(end)
             self.serves(value)
             if ahead:
                 ahead.delivered().end(end)
@@ -300,7 +324,7 @@ class Cases:
         self.process_for_each_step("sys.exit(0)")
 
     def case_one_parent_forks_all_ranks(self) -> None:
-        script = self.shell.fork()
+        script = self.script("in turn")
         for end in "os._exit(0)", "os._exit(0)", "sys.exit(0)":
             value = next(self.values)
             for rank in range(2):
@@ -309,14 +333,15 @@ class Cases:
 
     def case_forked_steps_use_the_publishers_of_their_parents(self) -> None:
         """Every child begins the same turn of the same job, and rank 0 is one step ahead."""
-        _, first, second = self.job()
+        script = self.script("inherited")
+        first, second = script.fork().connect(0), script.fork().connect(1)
         values = next(self.values), next(self.values)
-        first.fork().put(values[0]).end("os._exit(0)")
-        ahead = first.fork().begin(values[1])
-        second.fork().put(values[0]).end("os._exit(0)")
+        first.fork().put(values[0], self.number + 1).end("os._exit(0)")
+        ahead = first.fork().begin(values[1], number=self.number + 2)
+        second.fork().put(values[0], self.number + 1).end("os._exit(0)")
         self.serves(values[0])
         ahead.delivered().end("os._exit(0)")
-        second.fork().put(values[1]).end("os._exit(0)")
+        second.fork().put(values[1], self.number + 1).end("os._exit(0)")
         self.serves(values[1])
 
     def case_forked_step_learns_of_its_failure(self) -> None:
@@ -336,16 +361,16 @@ class Cases:
         agent = self.shell.fork()
         first = agent.spawn(GODWIT_JOB="mixed", TORCHELASTIC_RUN_ID="none", RANK="0", WORLD_SIZE="2")
         second = agent.spawn(GODWIT_JOB="mixed")
-        self.check_guess(self.step(first.connect(0), second.connect(1)), is_expected=False)
+        self.step(first.connect(0), second.connect(1))
 
-    def case_retry_within_one_srun_step_is_a_guess(self) -> None:
+    def case_retry_within_one_srun_step_is_refused(self) -> None:
         script = self.shell.fork()
         step = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0", "SLURM_STEP_NUM_TASKS": "2"}
         value = next(self.values)
         script.spawn(SLURM_PROCID="0", **step).connect(0).put(value).kill()
         time.sleep(1)  # Processes' ages are only known to a tick of the kernel's clock.
         second = script.spawn(SLURM_PROCID="1", **step).connect(1)
-        self.check_guess(self.finish(value, second.begin(value)), is_expected=True)
+        second.begin(value).refused("GODWIT_JOB")
 
     def case_stuck_rank_wakes_in_second_version(self) -> None:
         for has_published in True, False:
@@ -440,32 +465,22 @@ class Cases:
         first.kill()
         second.begin(next(self.values)).refused("rank 0")
 
-    def check_guess(self, warnings: str, is_expected: bool) -> None:
-        """The log is checked last, because another thread writes it."""
-        check(("GODWIT_JOB" in warnings) == is_expected, f"version {self.number} has the warnings {warnings!r}")
-        trouble = self.trainer_health().get("trouble") or {}
-        check((trouble.get("code") == "job_guessed") == is_expected, f"health shows {trouble}")
-        words = "job_guessed", f"version={self.number} "
-        if is_expected:
-            self.host.await_log(*words)
-        else:
-            self.host.await_log("version_published", words[1])
-            check(not self.host.log_has(*words), f"the log warns of version {self.number}")
-
-    def case_guess_is_reported(self) -> None:
+    def case_ranks_in_turn_need_a_name(self) -> None:
         """Rank 0 has gone before rank 1 connects, so only a name can show that they are of one job."""
         for variable, options in ("", {}), ("first", {}), ("", {"job": "second"}):
-            script = self.shell.fork().send(f"os.environ.update(GODWIT_JOB={variable!r})").expect()
-            value = next(self.values)
+            script, value = self.script(variable), next(self.values)
             script.fork().connect(0, **options).put(value).end("os._exit(0)")
-            second = script.fork().connect(1, **options)
-            self.check_guess(self.finish(value, second.begin(value)), is_expected=not variable and not options)
+            second = script.fork().connect(1, **options).begin(value)
+            if variable or options:
+                self.finish(value, second)
+            else:
+                second.refused("GODWIT_JOB")
             crash(second, script)
 
-    def case_ordinary_job_needs_no_guess(self) -> None:
+    def case_ordinary_job_is_not_warned(self) -> None:
         _, first, second = self.job(is_remote=True)
         for ranks in (first, second), (second, first):
-            self.check_guess(self.step(*ranks), is_expected=False)
+            check("GODWIT_JOB" not in (warnings := self.step(*ranks)), warnings)
 
     def case_diverged_adapter_is_reported(self) -> None:
         factors = Weights({"lm_head.lora_A.weight": ("F32", (2, 4)), "lm_head.lora_B.weight": ("F32", (4, 2))})
@@ -491,6 +506,16 @@ class Cases:
         publish(1, ok=(0,))
         trainer = self.trainer_health()
         check("adapter" not in trainer["last_error"], f"the trouble outlasts a good adapter: {trainer}")
+
+    def case_takeover_outlasts_the_daemon(self) -> None:
+        """It comes last, because the island may be slow to follow the restarted daemon."""
+        _, first, second = self.job()
+        self.step(first, second)
+        script, third, fourth = self.job()
+        self.step(third, fourth)
+        crash(third, fourth, script)
+        self.host.restart()
+        first.begin(next(self.values)).refused("a later job has taken over")
 
 
 def test() -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 
 import numpy as np
 from harness import TOP, Host, check, main
@@ -63,7 +62,6 @@ for order in iter(read, b""):
     os._exit(0)
 """
 STALE, FRESH, NEXT = 1, 2, 3
-TAKEOVER_S = 10  # as TAKEOVER_MS in the daemon
 
 
 class Worker:
@@ -113,7 +111,6 @@ class Cases:
         self.host, self.number = host, 1
         self.workers = [Worker(host, 0), Worker(host, 1)]
         self.first, self.second = self.workers
-        self.old_launch = self.torchrun(0), self.torchrun(1)  # A slow daemon takes a worker for younger than it is.
         self.island = Island(host)
 
     def torchrun(self, rank: int) -> Worker:
@@ -128,18 +125,26 @@ class Cases:
         self.island.equals(self.number, dict.fromkeys("ab", np.full(4, value, "f4")))
         self.number += 1
 
+    def named(self) -> dict[str, str]:
+        """Both starts of a case get this name, so it does not tell them apart."""
+        return {"GODWIT_JOB": f"case-{self.number}"}
+
     def case_restart_after_waiting(self) -> None:
-        self.first.connect().begin(STALE, then="die_waiting()").end()
-        self.publishes(FRESH, self.second.connect().begin(FRESH), self.first.connect().begin(FRESH))
+        name = self.named()
+        self.first.connect(**name).begin(STALE, self.number, "die_waiting()").end()
+        self.second.connect(**name).begin(FRESH, self.number)
+        self.publishes(FRESH, self.second, self.first.connect(**name).begin(FRESH, self.number))
 
     def case_connected_rank_outlives_waiting_one(self) -> None:
-        self.second.connect()
-        self.first.connect().begin(FRESH, then="die_waiting()").end()
+        name = self.named()
+        self.second.connect(**name)
+        self.first.connect(**name).begin(FRESH, then="die_waiting()").end()
         self.publishes(FRESH, self.second.begin(FRESH))
 
     def case_in_turn_after_limited_wait(self) -> None:
-        self.first.connect().begin(FRESH, then="publisher._call('wait', 300)").end()
-        self.publishes(FRESH, self.second.connect().begin(FRESH))
+        name = self.named()
+        self.first.connect(**name).begin(FRESH, then="publisher._call('wait', 300)").end()
+        self.publishes(FRESH, self.second.connect(**name).begin(FRESH))
 
     def case_torchrun_restart(self) -> None:
         self.torchrun(0).connect().begin(STALE, self.number, "publisher._call('wait', 20)").end()  # /proc counts in 10 ms.
@@ -147,12 +152,12 @@ class Cases:
         self.publishes(FRESH, second.connect().begin(FRESH, self.number), first.connect().begin(FRESH, self.number))
 
     def case_torchrun_child_for_each_step(self) -> None:
-        first, second = self.old_launch
+        first, second = self.torchrun(0), self.torchrun(1)
         second.connect()
-        self.publishes(STALE, first.connect().begin(STALE), second.begin(STALE))
-        first.connect().begin(FRESH).end().connect().begin(NEXT)
-        self.publishes(FRESH, second.connect().begin(FRESH))
-        self.publishes(NEXT, first, second.connect().begin(NEXT))
+        self.publishes(STALE, first.connect().begin(STALE, self.number), second.begin(STALE, self.number))
+        first.connect().begin(FRESH, self.number).end().connect().begin(NEXT, self.number + 1)
+        self.publishes(FRESH, second.connect().begin(FRESH, self.number))
+        self.publishes(NEXT, first, second.connect().begin(NEXT, self.number))
 
     def case_srun_restart(self) -> None:
         for change in {"restarts": 1}, {"step": 1}:
@@ -161,107 +166,50 @@ class Cases:
             self.publishes(FRESH, self.first.connect(**srun(0, **change)).begin(FRESH), self.second)
 
     def case_srun_for_each_rank(self) -> None:
-        self.first.connect(**srun(0, tasks=1)).begin(FRESH).end()
-        self.publishes(FRESH, self.second.connect(**srun(0, tasks=1, step=1)).begin(FRESH))
-
-    def case_numbered_restart(self) -> None:
-        self.first.connect().begin(STALE, self.number).end().connect()
-        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number), self.first.begin(FRESH, self.number))
+        name = self.named()
+        self.first.connect(**srun(0, tasks=1), **name).begin(FRESH).end()
+        self.publishes(FRESH, self.second.connect(**srun(0, tasks=1, step=1), **name).begin(FRESH))
 
     def case_numbered_steps_overlap(self) -> None:
-        self.first.connect().begin(FRESH, self.number).end().connect()
-        self.second.connect().begin(FRESH, self.number)
-        time.sleep(TAKEOVER_S + 1)  # The next step trains.
+        name = self.named()
+        self.first.connect(**name).begin(FRESH, self.number).end().connect(**name)
+        self.second.connect(**name).begin(FRESH, self.number)
         self.first.begin(NEXT, self.number + 1)
         self.publishes(FRESH, self.second)
-        self.publishes(NEXT, self.first, self.second.connect().begin(NEXT, self.number))
+        self.publishes(NEXT, self.first, self.second.connect(**name).begin(NEXT, self.number))
 
-    def case_connected_rank_is_late(self) -> None:
-        self.second.connect()
-        self.first.connect().begin(FRESH).end().connect().begin(NEXT)
-        self.publishes(FRESH, self.second.begin(FRESH))
-        self.publishes(NEXT, self.first, self.second.connect().begin(NEXT))
+    def case_numbered_rank_misses_a_step(self) -> None:
+        name = self.named()
+        self.first.connect(**name).begin(STALE, self.number).end().connect(**name).begin(NEXT, self.number + 1)
+        self.number += 1
+        self.publishes(NEXT, self.second.connect(**name).begin(NEXT, self.number), self.first)
 
-    def case_connected_rank_outlives_its_job(self) -> None:
-        self.second.connect()
-        self.first.connect().begin(STALE, self.number).end().connect().begin(FRESH, self.number).end()
-        self.second.begin(STALE, self.number).expect("was restarted").end()
-        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number))
+    def case_number_is_repeated(self) -> None:
+        name = self.named()
+        self.first.connect(**name).begin(STALE, self.number).end().connect(**name).begin(FRESH, self.number).end()
+        self.publishes(FRESH, self.second.connect(**name).begin(FRESH, self.number))
 
     def case_restart_after_failure(self) -> None:
-        self.first.connect().begin(STALE, then="sys.exit(1)").end().connect()
-        self.publishes(FRESH, self.second.connect().begin(FRESH), self.first.begin(FRESH))
+        name = self.named()
+        self.first.connect(**name).begin(STALE, self.number, "sys.exit(1)").end()
+        self.second.connect(**name).begin(FRESH, self.number)
+        self.publishes(FRESH, self.second, self.first.connect(**name).begin(FRESH, self.number))
 
-    def case_unnumbered_successor_begins_first(self) -> None:
-        """It could be a restart or the next step, and a wrong guess would mix weights."""
-        self.first.connect().begin(STALE, then="sys.exit(0)").end().connect()
-        self.second.connect()
-        self.first.begin(NEXT).expect("two processes claim").end()
-        self.second.begin(NEXT).expect("two processes claim").end()
-        self.publishes(FRESH, self.first.connect().begin(FRESH), self.second.connect().begin(FRESH))
-
-    def case_next_step_needs_the_late_version(self) -> None:
-        self.first.connect().begin(FRESH, self.number, "sys.exit(0)").end().connect()
-        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number))
-        self.publishes(NEXT, self.first.begin(NEXT, self.number), self.second.connect().begin(NEXT, self.number))
-
-    def case_numbered_restart_after_success(self) -> None:
-        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end().connect()
-        self.publishes(FRESH, self.second.connect().begin(FRESH, self.number), self.first.begin(FRESH, self.number))
-
-    def case_late_restart_after_success(self) -> None:
-        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end()
-        self.second.connect()
-        time.sleep(TAKEOVER_S + 1)
-        self.first.connect()
-        self.publishes(FRESH, self.second.begin(FRESH, self.number), self.first.begin(FRESH, self.number))
-
-    def case_restart_just_before_the_takeover(self) -> None:
-        self.first.connect().begin(STALE, self.number, "sys.exit(0)").end().connect()
-        self.second.connect()
-        time.sleep(TAKEOVER_S - 2)
-        self.second.begin(FRESH, self.number)
-        time.sleep(3)
-        self.publishes(FRESH, self.first.begin(FRESH, self.number), self.second)
-
-    def case_successor_crashes_too(self) -> None:
-        self.first.connect().begin(STALE, self.number).end().connect()
-        self.second.connect().begin(FRESH, self.number)
-        time.sleep(TAKEOVER_S + 1)
-        self.publishes(FRESH, self.first.crash().connect().begin(FRESH, self.number), self.second)
-
-    def case_early_successor_crashes_too(self) -> None:
-        """The new ranks connect before the old rank 0 has died."""
-        self.first.connect().begin(STALE, self.number, "print('ended'); read()").expect("ended")
-        self.workers.append(successor := Worker(self.host, 0))
-        successor.connect()
-        self.second.connect()
-        self.first.crash()
-        self.second.begin(FRESH, self.number)
-        time.sleep(TAKEOVER_S + 1)
-        successor.crash()
-        self.second.expect("left before it began").end()
-        self.publishes(FRESH, self.first.connect().begin(FRESH, self.number), self.second.connect().begin(FRESH, self.number))
+    def case_unnumbered_steps_overlap(self) -> None:
+        """The late rank could be at either step."""
+        name = self.named()
+        self.first.connect(**name).begin(STALE, then="sys.exit(0)").end()
+        self.first.connect(**name).begin(NEXT).end()
+        self.second.connect(**name).begin(STALE).expect("number the versions").end()
+        check(Publisher().newest == self.number - 1, "a version was published")
 
     def case_restart_with_a_checkpoint(self) -> None:
         """The new rank 0 is not welcomed while the old version is open, because its checkpoint rewinds the run."""
-        for is_numbered in False, True:
-            number = self.number if is_numbered else None
-            self.first.connect().begin(STALE, number).end()
-            self.first.send_hello({}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True, first_version=self.number - 1)
-            self.second.connect().begin(FRESH, number)
-            self.publishes(FRESH, self.first.expect("connected").begin(FRESH, number), self.second)
-
-    def case_each_step_rewinds(self) -> None:
-        """After a successful exit, a rewind does not show a restart, and the late rank completes its own step."""
-        for is_numbered in False, True:
-            number = self.number if is_numbered else None
-            self.first.connect().begin(FRESH, number, "sys.exit(0)").end()
-            self.first.send_hello({}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True, first_version=self.number - 1)
-            self.second.connect().begin(FRESH, number).end()
-            self.number += 1  # The island may still commit the old run's version.
-            self.first.expect("connected").begin(NEXT, self.number)
-            self.publishes(NEXT, self.second.connect().begin(NEXT, self.number), self.first)
+        self.first.connect(GODWIT_JOB="old").begin(STALE).end()
+        self.first.send_hello({"GODWIT_JOB": "new"}, checkpoint=str(self.host.fleet.root / "v0"), rewind=True,
+                              first_version=self.number - 1)
+        self.second.connect(GODWIT_JOB="new").begin(FRESH)
+        self.publishes(FRESH, self.first.expect("connected").begin(FRESH), self.second)
 
 
 def test() -> None:

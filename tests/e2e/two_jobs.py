@@ -1,16 +1,18 @@
 #!/usr/bin/python3
-"""A job that takes over a policy in use is reported, and the restarts that look like that are not."""
+"""A job that takes over a policy in use is reported, and the earlier job is refused. Restarts are not."""
 
 from __future__ import annotations
 
 import json
 import logging
+import os
 import shutil
-from unittest import TestCase
+from pathlib import Path
+from unittest import TestCase, mock
 
 import numpy as np
 from harness import Asked, Fleet, ask, body_of, in_order, main, run, write
-from harness.publishing import refused
+from harness.publishing import Weights, refused
 
 from godwit import Publisher
 
@@ -82,9 +84,9 @@ class Story(Fleet):
         assert "this ends the run 'early'" in self.begin_job("late")
         self.update("early", 1)
         self.update("late", 2)
-        assert "in turns" in self.update("early", 3)
+        assert "has taken over" in self.update("early", 3, status=400)
         self.begin_job("renamed")
-        assert "only if it has resumed" in self.update("early", 4)
+        assert "only if it has resumed" in self.update("late", 3)
         self.health_says("only if it has resumed")
 
     def the_same_script_runs_twice(self) -> None:
@@ -114,16 +116,54 @@ class Story(Fleet):
             self.step(first)
         third = self.publisher("second")
         self.step(third)
-        for publisher in second, third:
-            with TestCase().assertLogs("godwit", logging.WARNING) as logs:
-                self.step(publisher)
-            assert "in turns" in logs.output[0], logs.output
+        for _ in range(2):
+            with refused("a later job has taken over the run"):
+                self.step(second)
+            self.step(third)
+
+    def adapter(self, job: str, step: int) -> Path:
+        factors = Weights({"lm_head.lora_A.weight": ("F32", (2, 4)), "lm_head.lora_B.weight": ("F32", (4, 2))})
+        factors.update({name: np.full(bits.shape, next(self.ids), "f4") for name, bits in factors.items()})
+        directory = self.root / job / f"lora-v{step}"
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
+        (factors.save(directory) / "model.safetensors").rename(directory / "adapter_model.safetensors")
+        (directory / "config.json").unlink()
+        (directory / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": 2}))
+        return directory
+
+    def load(self, directory: str, step: int, status: int = 200, **more: str) -> None:
+        body = {"lora_name": f"lora-v{step}", "lora_path": str(self.adapter(directory, step)), **more}
+        reply = ask(self.port, json.dumps(body).encode(), path="/v1/load_lora_adapter")
+        assert reply.status == status and (status == 200 or b"taken over this adapter" in reply.body), (directory, step, reply)
+
+    def one_job_owns_an_adapter(self) -> None:
+        self.begin_job("lora")
+        self.load("left", 1)
+        self.load("right", 1)
+        self.load("left", 2, 400)
+        self.load("right", 2)
+        self.load("left", 1)  # The job was started again.
+        self.load("right", 3, 400)
+        self.load("shared", 1, job="one")
+        self.load("shared", 1, job="two")
+        self.trainer.restart()
+        for job, status in ("one", 6), ("two", 0):
+            with mock.patch.dict(os.environ, GODWIT_JOB=job):
+                self.trainer.command("seed", "publish", self.adapter("shared", 2), "--adapter", "lora-v2", ok=(status,))
+
+    def starting_over_drops_the_adapters(self) -> None:
+        before = self.trainer.json("seed", "status")
+        self.begin_job("lora")
+        after = self.trainer.json("seed", "status")
+        assert before["adapters"] and not after["adapters"] and after["run"] != before["run"], after
 
 
 def test() -> None:
     with Story() as s:
         in_order(s.restarts_are_no_takeover, s.doubtful_updates_are_reported, s.the_replaced_jobs_update_is_refused,
-                 s.the_same_script_runs_twice, s.commands_take_the_policy_in_turns, s.trainers_are_told)
+                 s.the_same_script_runs_twice, s.commands_take_the_policy_in_turns, s.trainers_are_told,
+                 s.one_job_owns_an_adapter, s.starting_over_drops_the_adapters)
 
 
 if __name__ == "__main__":

@@ -205,7 +205,7 @@ static int end_pass(struct gw_assembly *a, enum gw_batch_pass pass)
 		gw_assembly_begin_pass(a, rank, pass + 1);
 	if (pass == GW_PASS_CLAIMS) {
 		for (uint32_t rank = 0; rank < RANKS; rank++) { /* Each is served alone, before the claims are checked. */
-			gw_assembly_ask_corrections(a, rank, 1);
+			gw_assembly_ask_corrections(a, rank);
 			if (gw_assembly_plan_corrections(a))
 				assert(!gw_assembly_make_corrections(a, &(struct gw_image_source){0}, 0, NULL));
 			assert(gw_assembly_next_corrections(a, rank, old_bits) <= 9 * data_bytes);

@@ -54,56 +54,47 @@ int daemon_has_published(const struct world *w, uint64_t token)
 
 /* --- the judge --- */
 
-/* Without a name, ranks of two starts look like one job if the daemon has seen no other process of either. */
+/* Ranks of two starts look like one job if the daemon has seen no other process of either. */
 static int has_seen_only_these(const struct world *w, const struct share *shares)
 {
-	unsigned hellos = 0;
-
-	if (w->program.launch == LAUNCH_NAMED && w->program.library == LIBRARY_CURRENT)
-		return 0;
-	for (const struct start *start = w->starts; start < w->starts + w->start_count; start++) {
-		int takes_part = 0;
-
+	for (const struct process *p = w->processes; p < w->processes + w->process_count; p++) {
+		if (!p->is_seen || shares[p->index].process == p)
+			continue;
 		for (uint32_t i = 0; i < w->program.ranks; i++)
-			takes_part |= shares[i].start == start;
-		hellos += takes_part ? start->hellos : 0;
+			if (shares[i].process->start == p->start)
+				return 0;
 	}
-	return hellos == w->program.ranks;
+	return 1;
 }
 
 static void judge_seal(struct world *w)
 {
 	const struct gw_rank_version *v = version_of(w, 0);
 	const struct share *shares = w->shares[0];
-	int has_two_jobs = 0, has_two_steps = 0, is_misled = shares->start->is_misled;
+	struct start *start = shares->process->start;
+	int has_two_jobs = 0, has_two_steps = 0, is_misled = start->is_misled;
 
 	for (uint32_t i = 1; i < v->ranks; i++) {
-		has_two_jobs |= shares[i].start != shares[0].start;
-		is_misled |= shares[i].start->is_misled;
+		has_two_jobs |= shares[i].process->start != start;
+		is_misled |= shares[i].process->start->is_misled;
 		has_two_steps |= shares[i].step != shares[0].step;
 	}
-	world_log(w, "version %llu is sealed%s%s", (unsigned long long)v->number, v->guess ? " by a guess: " : "",
-		  v->guess ? v->guess : "");
+	world_log(w, "version %llu is sealed", (unsigned long long)v->number);
 	w->sealed++;
-	w->guessed += v->guess != NULL;
+	if (shares->process->made_ms < w->owner_made_ms)
+		world_fail(w, "a job publishes after a later one has taken over the run");
 	if (!has_two_jobs && !has_two_steps) {
-		shares->start->published++;
-		if (w->program.style != STYLE_LASTING) /* These processes have done all that they were for. */
-			shares->start->hellos -= (unsigned)gw_min_u64(shares->start->hellos, v->ranks);
+		start->published++;
+		for (uint32_t i = 0; i < v->ranks && w->program.style != STYLE_LASTING; i++)
+			shares[i].process->is_seen = 0;
 		return;
 	}
+	if (w->program.launch == LAUNCH_NAMED || !(is_misled || (has_two_jobs && has_seen_only_these(w, shares))))
+		world_fail(w, "version %llu has the weights of two %s", (unsigned long long)v->number,
+			   has_two_jobs ? "jobs" : "steps");
 	w->mixed++;
-	if (has_two_jobs && w->program.launch == LAUNCH_NAMED && w->program.library != LIBRARY_0_3)
-		world_fail(w, "version %llu has the weights of two jobs that have names",
-			   (unsigned long long)v->number);
-	if (v->guess)
-		return;
-	if (!is_misled && !(has_two_jobs && has_seen_only_these(w, shares)))
-		world_fail(w, "version %llu has the weights of two %s, without a warning",
-			   (unsigned long long)v->number, has_two_jobs ? "jobs" : "steps");
-	w->unseen++;
 	for (uint32_t i = 0; i < v->ranks; i++)
-		shares[i].start->is_misled = 1;
+		shares[i].process->start->is_misled = 1;
 }
 
 static void judge_further_seal(const struct world *w)
@@ -176,6 +167,10 @@ static void record(struct world *w, const struct request *request)
 	first->has_tokens = first->is_from_ranks = request->ticket.source == GW_TICKET_RANKS;
 	first->newest = first->has_tokens ? v->number : first->newest + 1;
 	first->tokens = gw_version_tokens(v);
+	if (first->has_tokens) {
+		first->owner = v->owner;
+		w->owner_made_ms = w->shares[0]->process->made_ms;
+	}
 	w->directories += request->ticket.source == GW_TICKET_DIRECTORY;
 	for (uint32_t i = 0; first->has_tokens && i < v->ranks; i++)
 		w->published_tokens[w->published_token_count++] = w->shares[0][i].token;
@@ -235,8 +230,8 @@ static void admit(struct world *w, const struct gw_publish_action *action)
 
 	if (!action->is_new && share->token != p->token)
 		world_fail(w, "rank %u goes on with the share of another process", p->index);
-	*share = (struct share){p->start, p->step, p->token};
-	link->begun = (struct gw_m_pub_begun){.job = v->begin.job, .is_job_guessed = v->job && v->job->guess};
+	*share = (struct share){p, p->step, p->token};
+	link->begun = (struct gw_m_pub_begun){.job = v->begin.job};
 	world_log(w, "rank %u of start %u joins with step %u, in precision %u", p->index, p->start->number, p->step,
 		  action->precision);
 	tell(w, action);
@@ -388,8 +383,6 @@ void daemon_start(struct world *w)
 	if (gw_publish_new(&w->machine, w->precisions))
 		world_fail(w, "there is no memory");
 	w->facts[0].is_from_ranks = 0;
-	for (unsigned i = 0; i < w->start_count; i++)
-		w->starts[i].hellos = 0;
 }
 
 void daemon_stop(struct world *w)

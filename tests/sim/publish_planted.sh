@@ -1,5 +1,5 @@
 #!/bin/sh
-# Does the simulation of publishing find the faults that release 0.4.0 had? Each is planted in a copy of the machine.
+# Does the simulation of publishing find faults in the rules? Each is planted in a copy of the machine.
 set -eu
 top=$(cd "${top_srcdir:-.}" && pwd)
 build=$(cd "${top_builddir:-.}" && pwd)
@@ -39,12 +39,12 @@ for source in "$top"/src/publish/*.c "$top"/tests/sim/publish_*.c "$top/tests/si
 	compile -c -o "$work/sound/$(basename "$source" .c).o" "$source"
 done
 
-plant "a restarted job's rank joins the old first version" newcomers came_before_any_trouble 1 restarted "weights\|errors"
+plant "a restarted job's rank joins the old first version" newcomers follows_restart 0 restarted "weights\|errors"
 plant "a restart by torchrun is not noticed" machine time_before 0 restarted "weights\|errors"
-plant "os._exit counts as a restart" newcomers is_late_for_its_step 0 healthy "weights\|errors"
-plant "a next step that is early gets an error" succession is_ambiguous "has_unnumbered_successor(f, all)" healthy "errors\|weights"
-plant "ranks are matched by their count and turn" admission is_member "rank->index && rank->begin.turn > 1" anything "two jobs"
-plant "a frozen rank keeps its place" evidence gw_rank_is_frozen 0 restarted "errors"
+plant "a next step counts as a restart" bystanders gw_bystander_is_next_step 0 healthy "errors"
+plant "a second process for a place is overlooked" bystanders gw_version_find_rival 0 anything "weights of two"
+plant "ranks are matched by their count and turn" admission is_member "rank->index && rank->begin.turn > 1" anything "weights of two"
+plant "a frozen job counts as alive" newcomers gw_rank_is_frozen 0 deserted "holds up a directory"
 plant "a dead job holds up a directory" version gw_version_is_deserted 0 deserted "holds up a directory"
-plant "a guess is not reported" version gw_version_note_guess "" anything "without a warning"
+plant "two jobs publish in turns" admission is_taken_over 0 twice "taken over"
 exit $failed

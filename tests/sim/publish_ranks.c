@@ -1,4 +1,4 @@
-/* Plays the processes of a trainer, and the protocol as each release of the library speaks it (proto/PUBLISH.md). */
+/* Plays the processes of a trainer, and the protocol as the library speaks it (proto/PUBLISH.md). */
 #include <string.h>
 
 #include "base/num.h"
@@ -9,11 +9,6 @@ enum { PING_MS = 1000, SUPERVISOR_ID = 1 };
 static unsigned precision_of(const struct link *link)
 {
 	return (unsigned)(link - link->process->links);
-}
-
-static unsigned links_of(const struct world *w)
-{
-	return w->program.library == LIBRARY_0_3 ? 1 : w->precisions;
 }
 
 static int is_remote(const struct world *w, const struct process *p)
@@ -49,7 +44,7 @@ static void spawn(struct world *w, struct start *start, uint32_t index, unsigned
 	*p = (struct process){.start = start, .index = index, .step = step, .id = ++w->next_id, .born_ms = born_ms};
 	for (unsigned i = 0; i < PRECISIONS_MAX; i++)
 		p->links[i] = (struct link){.process = p, .phase = i ? PROCESS_TRAINING : PROCESS_STARTING};
-	p->links->due_ms = born_ms + 20 + world_draw(w, w->program.style == STYLE_LASTING ? w->program.skew_ms : 100);
+	p->links->due_ms = born_ms + 40 + world_draw(w, w->program.style == STYLE_LASTING ? w->program.skew_ms : 100);
 }
 
 void ranks_start(struct world *w)
@@ -70,13 +65,6 @@ void ranks_start(struct world *w)
 
 static void disconnect(struct world *w, struct link *link)
 {
-	struct process *p = link->process;
-
-	/* An older library does not say which process it is in, so this looks like Python's search for its daemon. */
-	if (w->program.library != LIBRARY_CURRENT && p->index && p->is_counted && !p->turn) {
-		p->start->hellos--;
-		p->is_counted = 0;
-	}
 	if (link->is_taking)
 		report(w, link, (struct gw_publish_event){.kind = GW_PUBLISH_INTAKE_ENDED});
 	if (link->is_connected)
@@ -107,7 +95,7 @@ static int may_say_last_word(const struct process *p)
 void process_kill(struct world *w, struct process *p, int says_so)
 {
 	world_log(w, "rank %u of start %u %s", p->index, p->start->number, says_so ? "fails" : "is killed");
-	if (says_so && w->program.library == LIBRARY_CURRENT && may_say_last_word(p))
+	if (says_so && may_say_last_word(p))
 		ping(w, p->links, (struct gw_m_pub_ping){.value = GW_PING_FAILING});
 	end_process(w, p);
 }
@@ -118,7 +106,7 @@ static void exit_in_order(struct world *w, struct process *p)
 	const int is_last_rank = p->index + 1 == program->ranks;
 
 	world_log(w, "rank %u of start %u exits after step %u", p->index, p->start->number, p->step);
-	if (program->says_farewell && program->library != LIBRARY_0_3 && may_say_last_word(p))
+	if (program->says_farewell && may_say_last_word(p))
 		ping(w, p->links, (struct gw_m_pub_ping){.value = GW_PING_FAREWELL});
 	end_process(w, p);
 	if (p->start->has_crashed || program->style == STYLE_LASTING)
@@ -154,6 +142,24 @@ static void describe_launcher(const struct world *w, const struct process *p, st
 	hello->is_forked = program->style == STYLE_FORKING;
 }
 
+static void describe_name(const struct program *program, const struct process *p, struct gw_m_pub_hello *hello)
+{
+	if (program->launch == LAUNCH_NAMED) {
+		hello->launch = 77 + p->start->number;
+		hello->is_name_given = 1;
+		return;
+	}
+	if (program->launch == LAUNCH_TORCHRUN) {
+		*(program->has_further_workers ? &hello->loose_launch : &hello->launch) = 7;
+		hello->launch_age_ms = hello->launcher_age_ms;
+	}
+	if (program->has_constant_name) {
+		hello->loose_launch = hello->launch;
+		hello->launch = 5;
+		hello->is_name_given = 1;
+	}
+}
+
 static void connect_link(struct world *w, struct link *link, int is_reconnecting)
 {
 	const struct program *program = &w->program;
@@ -161,23 +167,14 @@ static void connect_link(struct world *w, struct link *link, int is_reconnecting
 	struct gw_m_pub_hello hello = {
 		.rank = p->index, .ranks = program->ranks, .is_reconnecting = is_reconnecting != 0};
 
-	if (program->library == LIBRARY_CURRENT)
-		describe_launcher(w, p, &hello);
-	if (program->library != LIBRARY_0_3 && program->launch == LAUNCH_NAMED) {
-		hello.launch = 77 + p->start->number;
-		hello.is_name_given = program->library == LIBRARY_CURRENT;
-	}
-	if (program->library != LIBRARY_0_3 && program->launch == LAUNCH_TORCHRUN) {
-		hello.launch = 7;
-		hello.launch_age_ms = age_ms(w, p->start->launched_ms[p->index]);
-	}
+	describe_launcher(w, p, &hello);
+	describe_name(program, p, &hello);
 	if (!p->made_ms) {
 		world_log(w, "rank %u of start %u connects", p->index, p->start->number);
 		p->made_ms = w->now_ms;
-		p->job = !p->index && program->library == LIBRARY_CURRENT ? 2 * p->id + 1 : 0;
+		p->job = p->index ? 0 : 2 * p->id + 1;
 	}
-	p->start->hellos += !p->is_counted;
-	p->is_counted = 1;
+	p->is_seen = 1;
 	memset(&link->rank, 0, sizeof link->rank);
 	link->is_connected = 1;
 	report(w, link,
@@ -194,15 +191,12 @@ static void begin(struct world *w, struct link *link)
 					 .timeout_ms = TIMEOUT_MS,
 					 .owns_tiles = 1,
 					 .job = p->job,
-					 .is_job_guessed = p->is_job_guessed != 0};
+					 .token = p->token,
+					 .resumes = link->was_begun != 0,
+					 .age_ms = w->now_ms - p->made_ms,
+					 .puts_precisions = 1,
+					 .is_further = precision_of(link) != 0};
 
-	if (program->library != LIBRARY_0_3) {
-		message.token = p->token;
-		message.resumes = link->was_begun != 0;
-		message.age_ms = w->now_ms - p->made_ms;
-		message.puts_precisions = 1;
-		message.is_further = precision_of(link) != 0;
-	}
 	if (p->has_run && !precision_of(link))
 		memcpy(message.run, w->facts->run, sizeof message.run);
 	link->phase = PROCESS_BEGINNING;
@@ -252,7 +246,7 @@ static void end_step(struct world *w, struct process *p)
 static void fail_step(struct world *w, struct process *p)
 {
 	p->start->errors++;
-	for (struct link *link = p->links; link < p->links + links_of(w); link++) {
+	for (struct link *link = p->links; link < p->links + w->precisions; link++) {
 		if (link->is_connected && link->rank.phase != GW_RANK_REFUSED && link->phase != PROCESS_ENDED)
 			report(w, link,
 			       (struct gw_publish_event){
@@ -266,7 +260,7 @@ static void fail_step(struct world *w, struct process *p)
 
 static int are_all_links(const struct world *w, const struct process *p, enum process_phase at_least)
 {
-	for (const struct link *link = p->links; link < p->links + links_of(w); link++)
+	for (const struct link *link = p->links; link < p->links + w->precisions; link++)
 		if (link->phase != PROCESS_TRAINING ? link->phase < at_least : !link->was_begun)
 			return 0;
 	return 1;
@@ -311,10 +305,6 @@ static void send_again(struct world *w, struct link *link)
 {
 	if (!link->process->is_in_step || link->phase == PROCESS_TRAINING)
 		return;
-	if (w->program.library == LIBRARY_0_3) {
-		fail_step(w, link->process);
-		return;
-	}
 	link->phase = PROCESS_STARTING;
 	link->due_ms = w->now_ms + 1 + world_draw(w, 1000);
 }
@@ -326,10 +316,19 @@ void link_reset(struct world *w, struct link *link)
 	send_again(w, link);
 }
 
+/* The next daemon does not know how a rank has come by its job's ID. */
+static void note_foreign_job(struct world *w, const struct process *p)
+{
+	for (const struct process *leader = w->processes; leader < w->processes + w->process_count; leader++)
+		if (!leader->index && p->job && leader->job == p->job && leader->start != p->start)
+			leader->start->is_misled = p->start->is_misled = 1;
+}
+
 void ranks_lose_daemon(struct world *w)
 {
 	for (struct process *p = w->processes; p < w->processes + w->process_count; p++) {
-		p->is_counted = 0;
+		p->is_seen = 0;
+		note_foreign_job(w, p);
 		for (struct link *link = p->links; link < p->links + PRECISIONS_MAX; link++) {
 			link->has_lost_daemon |= link->is_connected;
 			link->is_connected = link->is_taking = link->unread = link->has_outcome = 0;
@@ -365,14 +364,11 @@ static void take_begun(struct world *w, struct link *link)
 {
 	struct process *p = link->process;
 
-	if (w->program.library == LIBRARY_CURRENT) {
-		p->job = link->begun.job;
-		p->is_job_guessed = link->begun.is_job_guessed;
-	}
+	p->job = link->begun.job;
 	p->has_run = link->was_begun = 1;
 	link->pass = GW_PASS_CLAIMS;
 	put(w, link);
-	if (!precision_of(link) && links_of(w) > 1 && p->links[1].phase == PROCESS_TRAINING && !p->links[1].was_begun)
+	if (!precision_of(link) && w->precisions > 1 && p->links[1].phase == PROCESS_TRAINING && !p->links[1].was_begun)
 		connect_and_begin(w, &p->links[1], 0);
 }
 
@@ -430,16 +426,14 @@ static void send_pass(struct world *w, struct link *link)
 		end_share(w, link);
 }
 
-static int pings(const struct world *w, const struct link *link)
+static int pings(const struct link *link)
 {
-	if (!link->is_connected || link->phase < PROCESS_BEGINNING || link->rank.phase == GW_RANK_REFUSED)
-		return 0;
-	return link->phase != PROCESS_PUTTING || w->program.library == LIBRARY_CURRENT;
+	return link->is_connected && link->phase >= PROCESS_BEGINNING && link->rank.phase != GW_RANK_REFUSED;
 }
 
 static void send_ping(struct world *w, struct link *link)
 {
-	const int reports_wait = w->program.waits && w->program.library != LIBRARY_0_3 && link->process->turn == 1;
+	const int reports_wait = w->program.waits && link->process->turn == 1;
 
 	link->ping_ms = w->now_ms + PING_MS;
 	if (!is_held(w, link))
@@ -454,7 +448,7 @@ static void run_link(struct world *w, struct link *link)
 		find_new_daemon(w, link);
 	else if (link->unread)
 		read_message(w, link);
-	else if (pings(w, link) && link->ping_ms <= w->now_ms)
+	else if (pings(link) && link->ping_ms <= w->now_ms)
 		send_ping(w, link);
 	else if (!link->due_ms || link->due_ms > w->now_ms)
 		return;
@@ -472,7 +466,7 @@ static uint64_t next_of_link(const struct world *w, const struct link *link)
 
 	if (link->unread || link->has_lost_daemon)
 		return w->now_ms + 1;
-	return pings(w, link) ? gw_min_u64(next_ms, link->ping_ms) : next_ms;
+	return pings(link) ? gw_min_u64(next_ms, link->ping_ms) : next_ms;
 }
 
 /* The daemon's intake goes on when a process freezes. */

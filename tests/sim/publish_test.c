@@ -1,6 +1,6 @@
 /*
  * Simulates trainers that publish through the machine of src/publish. Every story checks the promises of
- * publish/machine.h. FIGURES=1 prints how often the machine had to guess.
+ * publish/machine.h. FIGURES=1 prints how often the one exception occurs.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,7 +13,7 @@
 enum { BOOT_MS = 100000, LIMIT_MS = 3600000 };
 
 static struct world world;
-static unsigned long long sealed, guessed, mixed, unseen;
+static unsigned long long sealed, mixed;
 
 static struct program draw_program(struct world *w)
 {
@@ -24,7 +24,8 @@ static struct program draw_program(struct world *w)
 	program.steps = 1 + (unsigned)world_draw(w, 3);
 	program.style = world_draw(w, 2) ? STYLE_LASTING : (enum style)world_draw(w, STYLES);
 	program.launch = (enum launch)world_draw(w, LAUNCHES);
-	program.library = world_draw(w, 2) ? LIBRARY_CURRENT : (enum library)world_draw(w, LIBRARIES);
+	program.has_constant_name = !world_draw(w, 3);
+	program.has_further_workers = (int)world_draw(w, 2);
 	program.is_numbered = (int)world_draw(w, 2);
 	program.waits = program.style != STYLE_IN_TURN && world_draw(w, 2);
 	program.says_farewell = (int)world_draw(w, 2);
@@ -57,10 +58,10 @@ static void begin_world(struct world *w)
 	const struct program *p = &w->program;
 
 	world_log(w,
-		  "%u ranks, %u steps, style %d, launch %d, library %d, numbered %d, waits %d, farewell %d, %u "
+		  "%u ranks, %u steps, style %d, launch %d, constant name %d, numbered %d, waits %d, farewell %d, %u "
 		  "precisions",
-		  p->ranks, p->steps, p->style, p->launch, p->library, p->is_numbered, p->waits, p->says_farewell,
-		  w->precisions);
+		  p->ranks, p->steps, p->style, p->launch, p->has_constant_name, p->is_numbered, p->waits,
+		  p->says_farewell, w->precisions);
 	daemon_start(w);
 	ranks_start(w);
 }
@@ -102,9 +103,7 @@ static void close_world(struct world *w)
 			world_fail(w, "the policy stays busy");
 	daemon_stop(w);
 	sealed += w->sealed;
-	guessed += w->guessed;
 	mixed += w->mixed;
-	unseen += w->unseen;
 }
 
 /* --- faults --- */
@@ -177,37 +176,24 @@ static void expect_all_steps(const struct world *w, const struct start *start)
 
 /* --- stories --- */
 
-/* A job with new processes for each step needs numbers as well as a name, because a step may be lost. */
-static int needs_no_guess(const struct program *p)
-{
-	if (p->library != LIBRARY_CURRENT)
-		return 0;
-	if (p->style == STYLE_LASTING)
-		return p->launch == LAUNCH_NAMED || p->launch == LAUNCH_TORCHRUN;
-	return p->launch == LAUNCH_NAMED && p->is_numbered;
-}
-
-/* Every kind of program publishes all its steps, also through lost connections. One with a name is never warned. */
+/* Every kind of program publishes all its steps, also through lost connections. */
 static void healthy(uint64_t seed)
 {
 	struct world *w = open_world(seed);
 	struct program *p = &w->program;
 
-	/* These are the programs that release 0.4.0 cannot tell from a restart, with the libraries that show no more.
-	 */
-	if (p->style == STYLE_FORKING && p->library != LIBRARY_CURRENT)
-		p->waits = 1;
+	/* Ranks that run in turn need a name, and steps that may overlap need numbers too. */
+	if (p->style != STYLE_LASTING && p->launch != LAUNCH_NAMED)
+		p->has_constant_name = 1;
+	if (p->style == STYLE_FORKING)
+		p->is_numbered = 1;
 	begin_world(w);
-	for (unsigned i = 0; i < 3 && p->library != LIBRARY_0_3 && p->style == STYLE_LASTING; i++) {
+	for (unsigned i = 0; i < 3 && p->style == STYLE_LASTING; i++) {
 		run_for(w, draw_span_ms(w));
 		reset_a_connection(w);
 	}
 	close_world(w);
 	expect_all_steps(w, w->starts);
-	if (w->guessed && needs_no_guess(p))
-		world_fail(w, "a healthy job with a name is warned");
-	if (w->guessed && p->style == STYLE_LASTING && !p->has_remote_ranks)
-		world_fail(w, "a healthy job whose ranks stay connected is warned");
 }
 
 /* A job that is alive keeps its version however slow it is, so a directory is turned away or comes between two
@@ -236,16 +222,21 @@ static void restarted(uint64_t seed)
 	struct program *p = &w->program;
 
 	p->style = STYLE_LASTING;
-	p->library = LIBRARY_CURRENT;
 	if (p->launch == LAUNCH_SUPERVISOR)
 		p->launch = LAUNCH_NAMED;
 	begin_world(w);
 	run_for(w, draw_span_ms(w));
-	restart(w, p->launch == LAUNCH_NAMED ? FATE_STUCK : FATE_FROZEN);
+	/* Without a name or a launcher in common, the new ranks cannot be told from a rank that has frozen. */
+	if (p->launch == LAUNCH_APART)
+		restart(w, FATE_FAILS);
+	else
+		restart(w, p->launch == LAUNCH_NAMED ? FATE_STUCK : FATE_FROZEN);
 	close_world(w);
 	if (w->mixed)
 		world_fail(w, "a restarted job's weights are mixed");
-	expect_all_steps(w, &w->starts[1]);
+	/* An old job that wakes up, and only then connects, is the later one to the daemon. */
+	if (w->processes->made_ms < w->processes[p->ranks].made_ms)
+		expect_all_steps(w, &w->starts[1]);
 }
 
 /* A directory is published soon after a job has died or frozen, unless it is turned away at once for one that looks
@@ -254,7 +245,6 @@ static void deserted(uint64_t seed)
 {
 	struct world *w = open_world(seed);
 
-	w->program.library = LIBRARY_CURRENT;
 	begin_world(w);
 	run_for(w, draw_span_ms(w));
 	crash(w, FATE_FROZEN);
@@ -263,6 +253,18 @@ static void deserted(uint64_t seed)
 	run_for(w, GW_TAKEOVER_MS + 1000);
 	if (!w->directories)
 		world_fail(w, "a job that has died or frozen holds up a directory");
+	close_world(w);
+}
+
+/* The same program is started again while it runs. */
+static void twice(uint64_t seed)
+{
+	struct world *w = open_world(seed);
+
+	w->program.style = STYLE_LASTING;
+	begin_world(w);
+	run_for(w, draw_span_ms(w));
+	ranks_start(w);
 	close_world(w);
 }
 
@@ -280,7 +282,7 @@ static void anything(uint64_t seed)
 			restart(w, FATE_STUCK);
 		else if (fault == 4)
 			daemon_request(w, world_draw(w, 2) ? GW_TICKET_DIRECTORY : GW_TICKET_ADAPTER);
-		else if (fault == 5 && w->program.library == LIBRARY_CURRENT && w->program.style == STYLE_LASTING)
+		else if (fault == 5 && w->program.style == STYLE_LASTING)
 			restart_daemon(w);
 		else
 			reset_a_connection(w);
@@ -290,16 +292,11 @@ static void anything(uint64_t seed)
 
 int main(void)
 {
-	static const struct story stories[] = {{"healthy", healthy},
-					       {"slow", slow},
-					       {"restarted", restarted},
-					       {"deserted", deserted},
-					       {"anything", anything}};
+	static const struct story stories[] = {{"healthy", healthy},   {"slow", slow},	 {"restarted", restarted},
+					       {"deserted", deserted}, {"twice", twice}, {"anything", anything}};
 	const int status = stories_main(stories, sizeof stories / sizeof *stories, 3000);
 
 	if (getenv("FIGURES"))
-		printf("%llu versions were sealed, %llu by a guess; %llu were mixed, %llu of them with no evidence and "
-		       "no warning\n",
-		       sealed, guessed, mixed, unseen);
+		printf("%llu versions were sealed, and %llu had complementary ranks of two jobs\n", sealed, mixed);
 	return status;
 }

@@ -20,7 +20,7 @@ enum style {
 };
 
 enum launch {
-	LAUNCH_NAMED, /* by GODWIT_JOB, Ranks or srun */
+	LAUNCH_NAMED, /* Each start has its own name, from GODWIT_JOB, Ranks or srun. */
 	LAUNCH_TORCHRUN,
 	LAUNCH_SCRIPT,	   /* One parent, which is new at each start. */
 	LAUNCH_SUPERVISOR, /* One parent, which outlives all starts. */
@@ -28,15 +28,14 @@ enum launch {
 	LAUNCHES,
 };
 
-enum library { LIBRARY_CURRENT, LIBRARY_0_4, LIBRARY_0_3, LIBRARIES };
-
 /* A trainer, which may be started several times. */
 struct program {
 	uint32_t ranks;
 	unsigned steps;
 	enum style style;
 	enum launch launch;
-	enum library library;
+	int has_constant_name;	 /* Each start has the same GODWIT_JOB. */
+	int has_further_workers; /* torchrun starts more workers than there are ranks. */
 	int is_numbered;
 	int waits;	   /* for the outcome of each version, before it goes on */
 	int says_farewell; /* Its processes do not end with os._exit. */
@@ -53,7 +52,6 @@ struct start {
 			  that. */
 	unsigned published; /* steps, each whole */
 	unsigned errors;    /* that its ranks have heard */
-	unsigned hellos;    /* in this life of the daemon */
 };
 
 enum process_phase {
@@ -86,9 +84,9 @@ struct process {
 	uint64_t id, born_ms;
 	unsigned step;
 	uint64_t turn, token, job, made_ms, began_ms;
-	int is_job_guessed, has_run;
+	int has_run;
 	int is_in_step, is_frozen;
-	int is_counted; /* among its start's hellos */
+	int is_seen; /* by this daemon, and it has not done all that it was for */
 	uint64_t thaw_ms;
 	struct link links[PRECISIONS_MAX];
 };
@@ -103,7 +101,7 @@ struct request {
 
 /* Whose weights a place has. */
 struct share {
-	struct start *start;
+	struct process *process;
 	unsigned step;
 	uint64_t token;
 };
@@ -129,8 +127,9 @@ struct world {
 	struct share shares[PRECISIONS_MAX][RANKS_MAX];
 	uint64_t published_tokens[PROCESSES_MAX * 4];
 	unsigned published_token_count;
+	uint64_t owner_made_ms; /* of the rank 0 that has last published */
 	int has_faulty_disk;
-	unsigned sealed, guessed, mixed, unseen, turned_away, directories;
+	unsigned sealed, mixed, turned_away, directories;
 };
 
 void world_fail(const struct world *w, const char *format, ...) __attribute__((noreturn, format(printf, 2, 3)));

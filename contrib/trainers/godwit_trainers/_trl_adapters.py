@@ -7,6 +7,7 @@ they can read its directory.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -33,9 +34,12 @@ class AdapterSync:
         self._is_prepared = False
         self._run = ""
         self._base_number = 0
+        self._job = os.urandom(16).hex()
+        self._loaded: set[str] = set()
         self.base: Published | None = None
         if client:
             Replacement("TRL", client, "load_lora_adapter", self._load)
+            Replacement("TRL", client, "unload_lora_adapter", self._unload)
 
     def _publish_base(self, number: int | None) -> bool:
         """Returns False if that number is taken by other weights."""
@@ -69,15 +73,22 @@ class AdapterSync:
             self._pool.update(self._base_number)
         self._is_prepared = True
 
+    def _unload(self, original: Callable[[str], None], lora_name: str) -> None:
+        """TRL also unloads each name before it loads it. That may be a later job's adapter, and a load replaces it anyway."""
+        if lora_name in self._loaded:
+            self._loaded.remove(lora_name)
+            original(lora_name)
+
     def _load(self, _original: Callable[..., None], lora_name: str, lora_path: str) -> None:
         """On the daemon's host, the directory need not be below pool.root."""
         assert self._ranks.publisher and self._is_prepared
         self._on_publishing(lora_name)
+        self._loaded.add(lora_name)
         if self._ranks.publisher.is_remote:
-            self._pool.load_adapter(lora_name, Path(lora_path), base_version=self._base_number, base_run=self._run)
+            self._pool.load_adapter(lora_name, Path(lora_path), base_version=self._base_number, base_run=self._run, job=self._job)
             return
         if self._run:
             check_run(lora_name, self._options, self._run, self._base_number)
-        done = publish_directory(lora_name, self._options, Path(lora_path), self._base_number)
+        done = publish_directory(lora_name, self._options, Path(lora_path), self._base_number, job=self._job)
         self._run = self._run or done["run"]
         self._pool.wait_adapter(lora_name, done["version"])

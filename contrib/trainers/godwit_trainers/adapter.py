@@ -75,8 +75,9 @@ def _command(options: Mapping[str, Any], *verb: str) -> list[str]:
     return command
 
 
-def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str) -> Any:
-    done = subprocess.run([*_command(options, "seed", verb), *arguments, "--json"], capture_output=True, text=True)
+def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str, job: str = "") -> Any:
+    done = subprocess.run([*_command(options, "seed", verb), *arguments, "--json"], capture_output=True, text=True,
+                          env=os.environ | {"GODWIT_JOB": job})
     if done.returncode and (verb, done.returncode) != ("status", _UNHEALTHY):
         raise RuntimeError(f"cannot publish the adapter {name}: {done.stderr.strip() or done.stdout.strip()}")
     return json.loads(done.stdout)
@@ -89,9 +90,9 @@ def check_run(name: str, options: Mapping[str, Any], run: str, base: int) -> Non
                            "rewound or replaced; start the trainer again on the weights that are served now")
 
 
-def publish_directory(name: str, options: Mapping[str, Any], directory: Path, base: int, *arguments: str) -> Any:
-    """Returns what `godwit seed publish` answers. `options` are those of a Publisher."""
-    return _seed(name, options, "publish", str(directory), "--adapter", name, f"--bases={base}", *arguments)
+def publish_directory(name: str, options: Mapping[str, Any], directory: Path, base: int, *arguments: str, job: str = "") -> Any:
+    """Returns what `godwit seed publish` answers. `options` are those of a Publisher, and `job` becomes the adapter's owner."""
+    return _seed(name, options, "publish", str(directory), "--adapter", name, f"--bases={base}", *arguments, job=job)
 
 
 def _fetch_steps(options: Mapping[str, Any]) -> list[Record]:
@@ -112,7 +113,7 @@ class AdapterSender:
         if len(model.active_adapters) > 1:
             raise ValueError("the model has several active adapters, but a request can use only one; leave out adapter= to merge them")
         self._name, self._directory, self._run = name, directory, run
-        self._options = dict(options)
+        self._options, self._job = dict(options), os.urandom(16).hex()
         self._pending: Future[None] | None = None
         self._published: dict[str, Any] | None = None
         state = base_state(model)
@@ -188,7 +189,8 @@ class AdapterSender:
         try:
             if self._published:
                 check_run(self._name, self._options, self._published["run"], self._base)
-            done = publish_directory(self._name, self._options, saved, self._base, f"--version={step}", *["--rewind"] * rewind)
+            done = publish_directory(self._name, self._options, saved, self._base, f"--version={step}", *["--rewind"] * rewind,
+                                     job=self._job)
             self._published = self._published or done
         finally:
             shutil.rmtree(self._directory)

@@ -102,11 +102,12 @@ class Pool:
         else:
             self._post("/update_weight_version", {"new_version": str(version), "abort_all_requests": False}, None)
 
-    def load_adapter(self, name: str, directory: Path, *, base_version: int | None = None, base_run: str = "") -> None:
+    def load_adapter(self, name: str, directory: Path, *, base_version: int | None = None, base_run: str = "",
+                     job: str = "") -> None:
         """Publishes a PEFT directory below pool.root as that adapter, and waits for it. Its base is the newest version, unless
-        one is given. The call then fails if other weights are served."""
+        one is given. The call then fails if other weights are served, or if a later job than `job` has taken over the adapter."""
         base = ({} if base_version is None else {"base_version": base_version}) | ({"base_run": base_run} if base_run else {})
-        self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(directory.absolute()), **base}, None)
+        self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(directory.absolute()), "job": job, **base}, None)
 
     def wait_adapter(self, name: str, version: int) -> None:
         """Returns when pool.update_share of the islands serve that version of a published adapter, or a later one. Its name

@@ -190,7 +190,8 @@ class Story(ExitStack):
             raise
 
 
-def torchrun(story, workers=RANKS):
+def torchrun(story, workers=RANKS, name=""):
+    story.env["GODWIT_JOB"] = name  # Every restart gets the same.
     story.start(sys.executable, "-m", "torch.distributed.run", f"--nproc-per-node={workers}", "--max-restarts=10000",
                 "--master-addr=127.0.0.1", "--master-port=29500", "--no-python", *JOB, story.socket, "torchrun")
 
@@ -224,7 +225,8 @@ def ray(story, job="ray"):
     story.start(*JOB, story.socket, job)
 
 
-LAUNCHERS = {"torchrun": torchrun, "torchrun-three": lambda story: torchrun(story, 3), "srun": srun, "ray": ray,
+LAUNCHERS = {"torchrun": torchrun, "torchrun-three": lambda story: torchrun(story, 3),
+             "torchrun-named": lambda story: torchrun(story, 3, "text"), "srun": srun, "ray": ray,
              "ray-ranks": lambda story: ray(story, "ray-ranks")}
 
 

@@ -91,9 +91,10 @@ static void published(void *ctx, const struct gw_publish_result *res)
 static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
 {
 	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65], keep[1025], step[256], adapter[256];
+	char job[256];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
 					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name, .keep = keep,
-					 .rewind = m->rewind, .step = step, .adapter = adapter,
+					 .rewind = m->rewind, .step = step, .adapter = adapter, .job = job,
 					 .has_bases = m->has_bases, .base_from = m->base_from, .base_to = m->base_to};
 	struct gw_publisher *p;
 	struct ask *a;
@@ -106,6 +107,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(keep, sizeof keep, "%.*s", (int)m->keep.n, m->keep.p);
 	(void)snprintf(step, sizeof step, "%.*s", (int)m->step.n, m->step.n ? m->step.p : "");
 	(void)snprintf(adapter, sizeof adapter, "%.*s", (int)m->adapter.n, m->adapter.n ? m->adapter.p : "");
+	(void)snprintf(job, sizeof job, "%.*s", (int)m->job.n, m->job.n ? m->job.p : "");
 	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
 	/* this process has another working directory than who asks */
 	if (path[0] != '/' || (mirror[0] && mirror[0] != '/' && !gw_s3_is_url(mirror))) {

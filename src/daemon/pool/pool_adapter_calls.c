@@ -183,6 +183,7 @@ void gw_adapter_call_load(struct gw_pool_call *call)
 		gw_update_fail(call, 400, "base_version must be a whole number, and base_run 32 hexadecimal digits");
 		return;
 	}
+	(void)gw_pick_text(gw_pick(gw_call_body(call), "job"), u->job, sizeof u->job);
 	u->rewinds = 1;
 	if (!u->has_version)
 		u->has_version = gw_update_number_in_name(named, &u->version);

@@ -66,9 +66,6 @@ static void put_job_event(void *ctx, const char *policy, enum gw_job_event event
 
 	if (strcmp(policy, pool->settings.policy) != 0)
 		return;
-	/* The library of a release before 0.5.0 cannot be recognised when it connects again. */
-	if (event != GW_JOB_REWOUND && !trainer)
-		return;
 	pthread_mutex_lock(&pool->lock);
 	switch (event) {
 	case GW_JOB_ARRIVED:

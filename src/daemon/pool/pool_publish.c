@@ -45,6 +45,7 @@ static void on_question(struct gw_post *post)
 						   .rewind = q->rewinds,
 						   .is_pool_update = 1,
 						   .adapter = q->adapter,
+						   .job = q->job,
 						   .has_bases = q->base.has_version,
 						   .base_from = q->base.version,
 						   .base_to = q->base.version,

@@ -11,7 +11,7 @@
 #include "daemon/publish/publishers.h"
 #include "trust/manifest.h"
 
-enum { GW_POOL_DIRECTORY_BYTES = 1024 };
+enum { GW_POOL_DIRECTORY_BYTES = 1024, GW_POOL_JOB_BYTES = 256 };
 
 struct gw_pool_publisher {
 	struct gw_front *front;
@@ -35,6 +35,7 @@ struct gw_pool_question {
 	int has_version, rewinds, withdraws;
 	uint64_t version;
 	struct gw_adapter_base base;
+	char job[GW_POOL_JOB_BYTES]; /* that publishes the adapter, or empty */
 	/* Comes on the pool's thread, and the question is freed afterwards. */
 	void (*answered)(void *ctx, const struct gw_pool_question *q);
 	void *ctx;

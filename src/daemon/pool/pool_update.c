@@ -92,6 +92,7 @@ static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 				     .ctx = u};
 
 	memcpy(q.path, u->path, sizeof q.path);
+	memcpy(q.job, u->job, sizeof q.job);
 	memcpy(q.adapter, u->adapter, sizeof q.adapter);
 	u->question = gw_pool_question_ask(&pool->publisher, &q);
 	return u->question ? 0 : GW_ENOMEM;

@@ -22,6 +22,7 @@ struct gw_update {
 	/* Of pool_adapter_calls.c: */
 	char adapter[GW_ADAPTER_NAME_MAX + 1]; /* Unless it is empty, `path` and `version` are this adapter's. */
 	struct gw_adapter_base base;
+	char job[GW_POOL_JOB_BYTES];
 	int withdraws;
 	uint64_t arrivals; /* of requests, when the call came */
 };

@@ -20,6 +20,7 @@ libgw_daemon_la_SOURCES += src/daemon/publish/adapter_stages.c src/daemon/publis
 	src/daemon/publish/source_files.c src/daemon/publish/source_files.h \
 	src/daemon/publish/sources.c src/daemon/publish/sources.h src/daemon/publish/stored_checkpoint.c \
 	src/daemon/publish/stored_checkpoint.h src/daemon/publish/takeover.c \
+	src/daemon/publish/owners.c src/daemon/publish/owners.h \
 	src/daemon/publish/takeover.h src/daemon/publish/task.c src/daemon/publish/task.h \
 	src/daemon/publish/lost_version.c src/daemon/publish/unsynced.c src/daemon/publish/unsynced.h \
 	src/daemon/publish/upkeep.c src/daemon/publish/version_stages.c

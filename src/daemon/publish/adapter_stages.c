@@ -109,6 +109,8 @@ static int plan(struct gw_publish_task *task)
 	j->watch.since.wall_ns = gw_clock_wall_ns();
 	j->divergence = NULL;
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%s", request->adapter);
+	if (!err && !p->first)
+		err = gw_owners_check_adapter(task->publisher, request, &j->result.why);
 	if (!err)
 		err = choose_number(t);
 	if (err)
@@ -316,6 +318,8 @@ static void release(struct gw_publish_task *task, int has_concluded)
 	(void)has_concluded;
 	if (!task->work.result.err && t->step.key)
 		gw_sources_add(&p->sources, &t->step, p->cfg.store, p->policy);
+	if (!task->work.result.err && !p->first)
+		gw_owners_note_adapter(p, &task->request);
 	gw_divergence_free(task->work.divergence);
 }
 

@@ -37,16 +37,6 @@ static void report_failure(struct gw_publisher *p, const struct gw_publish_outco
 	gw_sink_written(p->cfg.sink, result->err);
 }
 
-static void report_guess(struct gw_publisher *p, const struct gw_publish_outcome *outcome)
-{
-	p->guess.text[0] = 0;
-	if (!outcome->guess)
-		return;
-	set_text(&p->guess, outcome->guess);
-	GW_LOG(job_guessed, GW_LOG_VERSION(p->policy, p->rec.run, outcome->result->version), "reason", outcome->guess,
-	       NULL);
-}
-
 static void report_version(struct gw_publisher *p, const struct gw_publish_outcome *outcome)
 {
 	const struct gw_publish_result *result = outcome->result;
@@ -58,7 +48,6 @@ static void report_version(struct gw_publisher *p, const struct gw_publish_outco
 		return;
 	gw_publisher_log(p, is_anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published), result->version,
 			 result->object_bytes);
-	report_guess(p, outcome);
 	gw_tally_published(p->policy, result->took_ns, result->object_bytes);
 	if (!result->anchor)
 		gw_tally_patch(p->policy, result->object_bytes, result->changed, result->elements);

@@ -16,9 +16,8 @@ struct gw_publish_outcome {
 	enum gw_outcome_subject subject;
 	const struct gw_publish_result *result; /* with its run and its number, also after an error */
 	const char *adapter;
-	int is_bridge;	   /* The version stands in for an anchor that follows. */
-	int has_diverged;  /* It was refused for NaN or infinity. */
-	const char *guess; /* as in the request */
+	int is_bridge;	  /* The version stands in for an anchor that follows. */
+	int has_diverged; /* It was refused for NaN or infinity. */
 };
 
 void gw_publisher_report(struct gw_publisher *p, const struct gw_publish_outcome *outcome);

@@ -173,8 +173,8 @@ static void finish(struct gw_publication *publication)
 static int keep_texts(struct gw_publication *publication)
 {
 	struct gw_publish_request *request = &publication->request;
-	const char **texts[] = {&request->path, &request->run_name, &request->step,   &request->mirror,
-				&request->keep, &request->note,	    &request->adapter};
+	const char **texts[] = {&request->path, &request->run_name, &request->step,    &request->mirror,
+				&request->keep, &request->note,	    &request->adapter, &request->job};
 
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
 		*texts[i] = *texts[i] ? gw_arena_copy(&publication->texts, *texts[i], strlen(*texts[i])) : "";

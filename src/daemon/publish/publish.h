@@ -106,11 +106,12 @@ struct gw_publish_request {
 	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
 	const char *note;   /* a remark with which the result's note begins, or NULL */
 	int is_for_one_precision; /* The ranks publish the others themselves. */
-	const char *guess;  /* a warning that the ranks may be of different jobs or steps, or NULL */
+	struct gw_run_owner owner; /* the job of the ranks */
 	uint64_t trial;     /* of the ranks, as in gw_findings */
 	const char *adapter; /* If this is not empty, `path` is an adapter of that name (proto/ADAPTERS.md), */
 	int has_bases;      /* for this range of versions, or else for the newest. */
 	uint64_t base_from, base_to;
+	const char *job;    /* the name of the job that publishes the adapter, or NULL */
 	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
 	/* Is told the result just before the record that makes it true is written. May be NULL. */
 	void (*preview)(void *ctx, const struct gw_publish_result *res);

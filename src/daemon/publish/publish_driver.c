@@ -29,6 +29,7 @@ void gw_publisher_describe(const struct gw_publisher *p, struct gw_policy_facts 
 		.run_name = p->rec.run_name,
 		.newest = p->rec.newest,
 		.origin_version = p->sources.origin_version,
+		.owner = p->owners.run,
 		.is_further = p->first != NULL,
 		.is_from_ranks = gw_digest_equal(&p->from_ranks, &p->rec.manifest),
 		.is_base_whole = p->is_base_whole,

@@ -15,6 +15,7 @@
 #include "daemon/publish/repair.h"
 #include "daemon/publish/run_rules.h"
 #include "daemon/publish/sources.h"
+#include "daemon/publish/owners.h"
 #include "daemon/publish/takeover.h"
 #include "daemon/publish/unsynced.h"
 #include "publish/machine.h"
@@ -53,6 +54,7 @@ struct gw_publisher {
 	int has_saved_manifest;   /* The name of the file that unsynced.c writes is durable. */
 	struct gw_sources sources;
 	struct gw_takeover takeover;
+	struct gw_owners owners;
 	struct gw_publisher_handover handover;
 	struct gw_run_rules rules;
 	struct gw_first_anchor first_anchor; /* while the run lacks it */
@@ -67,7 +69,6 @@ struct gw_publisher {
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_diag lost_version; /* why ranks or the disk lost a version; empty once a later one is published */
 	struct gw_diag diverged_adapter; /* why an adapter with NaN was refused, until anything is published */
-	struct gw_diag guess;     /* not empty if the newest version rests on a guess about its ranks */
 	struct gw_digest from_ranks; /* the last manifest that came from ranks, unless they have failed since */
 	struct gw_digest ranks_proof; /* the slot "last-round" */
 	struct gw_mirror_keeper *mirror;

@@ -62,9 +62,6 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 	*text = p->diverged_adapter;
 	if (text->text[0])
 		return GW_TROUBLE_NON_FINITE_REFUSED;
-	*text = p->guess;
-	if (text->text[0])
-		return GW_TROUBLE_JOB_GUESSED;
 	if (gw_loop_now_ns(p->cfg.loop) < p->takeover.until_ns)
 		*text = p->takeover.text;
 	return text->text[0] ? GW_TROUBLE_TAKEN_OVER : GW_TROUBLE_NONE;

@@ -49,7 +49,7 @@ uint64_t gw_takeover_writer(const struct gw_publish_request *req)
 	return gw_le64(parent.b);
 }
 
-static void report(struct gw_publisher *p, const char *evidence, unsigned jobs_to_tell)
+void gw_takeover_report(struct gw_publisher *p, const char *evidence, unsigned jobs_to_tell)
 {
 	struct gw_takeover *t = &p->takeover;
 
@@ -86,12 +86,13 @@ int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *r
 	if (!is_of_replaced_job(p, req))
 		return 0;
 	if (req->rewind || (!t->saved.current.writer && !t->saved.was_in_use)) {
-		report(p, "a replaced run's job has updated the new run, which is right only if it has resumed", 1);
+		gw_takeover_report(
+			p, "a replaced run's job has updated the new run, which is right only if it has resumed", 1);
 		return 0;
 	}
 	t->saved.refused = req->has_version ? req->version : 1;
 	t->must_save = 1;
-	report(p, "the job whose run was replaced has sent another update, which was refused", 1);
+	gw_takeover_report(p, "the job whose run was replaced has sent another update, which was refused", 1);
 	return gw_diag_set(
 		why, GW_EWRONGRUN,
 		"another job has taken over the policy with the run '%s' since this job's version %llu, so the "
@@ -108,14 +109,14 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 	const int is_renamed = strcmp(run_name, before->run_name) != 0, is_own = j->writer && j->writer == writer;
 	const char *evidence = NULL;
 
-	if (gw_publish_has_other_trainer(p->machine, 1))
+	if (gw_publish_has_other_trainer(p->machine))
 		evidence = "a run was replaced while its trainer was still connected";
 	else if (!is_own && (is_renamed || writer > RANKS) && t->pool_requests && *t->pool_requests)
 		evidence = "a run was replaced while the pool was generating rollouts for it";
 	else if (is_renamed && !strcmp(run_name, t->replaced_name) && j->to > t->replaced_newest)
 		evidence = "a job whose run was replaced has taken the policy back";
 	if (evidence)
-		report(p, evidence, 1);
+		gw_takeover_report(p, evidence, 1);
 	else if (is_renamed && t->pool_requests && writer != RANKS)
 		gw_publish_job_note(j, "this ends the run '%s', whose job must no longer use the pool",
 				    before->run_name);
@@ -125,7 +126,7 @@ static void observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, co
 	}
 	t->saved.was_renamed |= (uint64_t)is_renamed;
 	t->saved.was_in_use |= evidence != NULL;
-	t->saved.current.writer = t->earlier_writer = 0;
+	t->saved.current.writer = 0;
 	memcpy(t->replaced_name, before->run_name, sizeof t->replaced_name);
 	t->replaced_newest = before->newest;
 }
@@ -138,12 +139,8 @@ void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const
 	t->must_save |= j->new_run || j->writer > RANKS || (j->writer && j->writer != now->writer);
 	if (j->new_run)
 		observe_new_run(p, j, before);
-	else if (j->writer == RANKS && gw_publish_has_other_trainer(p->machine, 0))
-		report(p, "two trainers publish to one run in turns", 2);
-	else if (j->writer > RANKS && j->writer == t->earlier_writer && now->writer > RANKS)
-		gw_publish_job_warn(j, "updates come from two directories in turns, so two jobs may be using the pool");
-	if (j->writer && j->writer != now->writer)
-		t->earlier_writer = now->writer;
+	else if (j->writer > RANKS && now->writer > RANKS && j->writer != now->writer)
+		t->saved.replaced = *now; /* A job with another directory has taken over the run. */
 	if (j->writer)
 		*now = (struct gw_job_trace){j->writer, j->to, now->writer == j->writer ? j->to - now->version : 1};
 	if (t->untold) {

@@ -19,7 +19,6 @@ struct gw_takeover {
 		uint64_t refused;		  /* the last update of the replaced job that was refused, or 0 */
 	} saved;				  /* in the slot "jobs-POLICY", in this machine's byte order */
 	int must_save;
-	uint64_t earlier_writer; /* of the current run, or 0 */
 	char replaced_name[GW_RUN_NAME_MAX + 1];
 	uint64_t replaced_newest;
 	struct gw_diag text; /* for `health`, until until_ns */
@@ -34,6 +33,8 @@ void gw_takeover_load(struct gw_publisher *p);
 void gw_takeover_save(struct gw_publisher *p);
 /* Returns a number for the job that makes the request, or 0 for a command, which any job's script may run. */
 uint64_t gw_takeover_writer(const struct gw_publish_request *req);
+/* Tells the log and `health`, and warns that many of the next publications. */
+void gw_takeover_report(struct gw_publisher *p, const char *evidence, unsigned jobs_to_tell);
 /* Refuses the next update of a job whose run has been replaced, or reports it if it may be a resume. */
 int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why);
 /* The job's version has just been recorded, in the place of `before`. */

@@ -42,7 +42,7 @@ struct gw_publish_task {
 	struct gw_job job;
 	const struct gw_publish_stages *stages;
 	struct gw_publisher *publisher;
-	struct gw_publish_request request; /* None of its texts is NULL, except for `guess`. */
+	struct gw_publish_request request; /* None of its texts is NULL. */
 	struct gw_policy_facts facts;	   /* when the task began; only `plan` may use their texts */
 	struct gw_publish_task_owner owner;
 	struct gw_publish_job work;

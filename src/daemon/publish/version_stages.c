@@ -63,7 +63,8 @@ static void plan_first_run(struct version_task *t)
 		       request->run_name[0] ? request->run_name : p->rec.run_name);
 	t->origin = p->sources.origin;
 	t->may_repeat_origin = t->change == GW_RUN_STARTS_OVER && request->version == p->rec.newest && t->origin.key;
-	t->may_repeat_origin &= !p->unsynced.is_lost; /* Hosts may be at the lost version. */
+	t->may_repeat_origin &= !p->unsynced.is_lost;	/* Hosts may be at the lost version. */
+	t->may_repeat_origin &= !p->rec.adapters.count; /* They are the earlier job's, and end only with its run. */
 }
 
 /* Whether a job is about to start, whose ranks may need no base in memory. */
@@ -392,6 +393,7 @@ static void observe_jobs(struct version_task *t, const struct gw_publish_record 
 	else if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
 		warn_of_rewind(p, before, j);
 	gw_takeover_observe(p, j, before);
+	gw_owners_note_version(p, &t->task.request, j->new_run);
 	if (j->new_run) /* The old job must be known even if the daemon dies before it has answered. */
 		gw_takeover_save(p);
 }
@@ -463,8 +465,6 @@ static int record(struct gw_publish_task *task)
 
 	if (j->result.already)
 		return gw_run_rules_settle(p, j->trial, &j->result.why);
-	if (task->request.guess)
-		gw_publish_job_warn(j, task->request.guess);
 	if (task->request.preview)
 		task->request.preview(task->request.preview_ctx, &j->result);
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ANNOUNCING);
@@ -524,7 +524,6 @@ static void describe(struct gw_publish_task *task, struct gw_publish_outcome *ou
 	memcpy(j->result.run, j->run, sizeof j->run);
 	outcome->subject = GW_OUTCOME_OF_VERSION;
 	outcome->is_bridge = j->defers_anchor;
-	outcome->guess = task->request.guess;
 }
 
 /* --- conclude and release --- */

@@ -268,7 +268,7 @@ void gw_checkpoint_check_start(struct gw_checkpoint_check *check)
 	if (c->server->is_stopping)
 		return;
 	if (check->path[0] != '/' || lacks_proof) {
-		answer_without_copy(check, "rank 0 is older than 0.4.0 or cannot itself read");
+		answer_without_copy(check, "rank 0 cannot itself read");
 		return;
 	}
 	check->is_busy = 1;

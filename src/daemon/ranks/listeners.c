@@ -129,7 +129,7 @@ static void check_deadline(struct gw_rank_connection *c)
 		return;
 	if (owes_hello(c) || !c->channel) {
 		gw_connection_free(c);
-	} else if (c->is_held && c->rank.begin.token) {
+	} else if (c->is_held) {
 		/* The rank's own pings are not read meanwhile, so it would take the daemon for frozen. */
 		c->deadline_ns = gw_trainers_in(c->server, HELD_PING_MS);
 		gw_connection_send(c, &(struct gw_msg){.type = GW_MSG_pub_ping}, -1);

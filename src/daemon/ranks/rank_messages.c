@@ -43,6 +43,8 @@ static int accept_hello(struct gw_rank_connection *c, const struct gw_m_pub_hell
 	if (m->protocol != GW_PUT_PROTOCOL)
 		return gw_diag_set(why, GW_EVERSION, "the daemon uses publisher protocol %d, but the trainer uses %u",
 				   GW_PUT_PROTOCOL, m->protocol);
+	if (!m->process)
+		return gw_diag_set(why, GW_EVERSION, "the trainer's libgodwit is older than 0.5.0; upgrade it");
 	if (!find_driver(c->server, m->policy))
 		return gw_diag_set(why, GW_EINVAL, "name a policy that this host publishes: %s",
 				   c->server->env->cfg->publish_policy);
@@ -77,6 +79,8 @@ static void take_hello(struct gw_rank_connection *c, const struct gw_m_pub_hello
 
 static int take_begin(struct gw_rank_connection *c, const struct gw_m_pub_begin *m)
 {
+	if (!m->token || (!c->rank.index && !m->job))
+		return GW_EMALFORMED;
 	c->begun = gw_usage_now();
 	c->awaits_release = m->is_background && !c->rank.index;
 	c->batches = c->pass_batches = 0;
@@ -170,8 +174,7 @@ static int take_receipt(struct gw_rank_connection *c, const struct gw_m_pub_rece
 	if (m->batches != c->batches)
 		return GW_ETRUNC;
 	note_release(c);
-	c->driver->trial |= m->knows_all_rules ? m->all_trial : gw_rules_trial_of_release_0_4(m->trial);
-	c->driver->has_rank_of_0_4 |= !m->knows_all_rules;
+	c->driver->trial |= m->all_trial;
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_PASS_ENDED, .is_current = m->is_current});
 	return 0;
 }

@@ -84,14 +84,12 @@ struct gw_version_driver {
 	struct gw_publish_job newest; /* It has the base, and the work's error text. */
 	struct gw_assembly *assembly;
 	char keep[1025];	       /* of rank 0 */
-	char guess[256];	       /* the warning, if the version rests on a guess */
 	char remark[256];	       /* about the tensors that nobody put */
 	uint32_t lost_first, lost_end; /* as in pub_begun */
 	struct gw_wr models;	       /* for pub_proceed */
 	int is_store_damaged;
 
 	uint64_t trial;						  /* of all receipts */
-	int has_rank_of_0_4;					  /* One came from a library of that release. */
 	atomic_int spoilt;					  /* The intake has refused a batch. */
 	uint64_t taken_batches[GW_PUT_RANKS_MAX][GW_PASS_BODIES]; /* by rank, of the first two passes */
 	struct gw_publish_result result;			  /* of the last seal */

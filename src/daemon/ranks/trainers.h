@@ -1,9 +1,9 @@
 /*
- * Where the ranks of trainers put tensors (proto/PUBLISH.md): RUN/publish.sock for those of this host, and publish.listen for
- * those of others. The machine of src/publish decides which ranks make up a version.
+ * Where the ranks of trainers put tensors (proto/PUBLISH.md): RUN/publish.sock for those of this host, and
+ * publish.listen for those of others. The machine of src/publish decides which ranks make up a version.
  *
- * That happens on the loop's thread. One further thread takes batches in, and one for each policy reads the base and chooses
- * the coding tables, so that the mesh's workers never wait for a trainer.
+ * That happens on the loop's thread. One further thread takes batches in, and one for each policy reads the base and
+ * chooses the coding tables, so that the mesh's workers never wait for a trainer.
  */
 #ifndef GW_DAEMON_TRAINERS_H
 #define GW_DAEMON_TRAINERS_H

@@ -52,12 +52,10 @@ static void open_version(struct gw_version_driver *driver, const struct gw_rank_
 	memcpy(driver->keep, leader->keep, sizeof driver->keep);
 	driver->remark[0] = 0;
 	driver->trial = 0;
-	driver->has_rank_of_0_4 = 0;
 	driver->spoilt = 0;
 }
 
-static void describe_base(const struct gw_version_driver *driver, const struct gw_rank *rank,
-			  struct gw_m_pub_begun *out)
+static void describe_base(const struct gw_version_driver *driver, struct gw_m_pub_begun *out)
 {
 	const struct gw_publish_job *newest = &driver->newest;
 	const struct gw_base *base = newest->resident;
@@ -66,16 +64,11 @@ static void describe_base(const struct gw_version_driver *driver, const struct g
 	out->base = base->id;
 	out->base_bytes = base->memory.n;
 	out->tensors = gw_image_tensors(base->image);
-	if (rank->begin.owns_tiles || rank->begin.token)
-		out->layout = gw_image_layout(base->image);
-	out->rules = gw_rules_for_release_0_4(newest->rules);
+	out->layout = gw_image_layout(base->image);
 	out->all_rules = newest->rules;
 	out->checkpoint = gw_text_of(driver->publisher->rules.checkpoint);
 	memcpy(out->run, newest->run, sizeof out->run);
 	memcpy(out->manifest, base->manifest.b, sizeof out->manifest);
-	/* An older rank sends all its bits if it does not know the manifest. */
-	if (driver->version->is_restoring && !rank->begin.token)
-		out->manifest[0] ^= 1;
 }
 
 static void admit(struct gw_rank_connection *c, int is_new)
@@ -92,7 +85,7 @@ static void admit(struct gw_rank_connection *c, int is_new)
 		memset(driver->taken_batches[rank->index], 0, sizeof *driver->taken_batches);
 	}
 	gw_assembly_begin_pass(driver->assembly, rank->index, GW_PASS_CLAIMS);
-	describe_base(driver, rank, begun);
+	describe_base(driver, begun);
 	begun->version = v->number;
 	begun->is_shared = rank->is_shared != 0;
 	begun->is_restoring = v->is_restoring != 0;
@@ -100,7 +93,6 @@ static void admit(struct gw_rank_connection *c, int is_new)
 	begun->lost_first = driver->lost_first;
 	begun->lost_end = driver->lost_end;
 	begun->job = v->begin.job;
-	begun->is_job_guessed = v->job && v->job->guess;
 	begun->precisions.p = precisions;
 	for (const struct gw_publisher *p = driver->publisher->next; p && rank->begin.puts_precisions; p = p->next)
 		begun->precisions.n += (size_t)sprintf(precisions + begun->precisions.n, "%s,", p->policy);
@@ -198,7 +190,7 @@ static void preview(void *ctx, const struct gw_publish_result *result)
 
 	gw_publisher_save_ranks(driver->publisher, &result->manifest, gw_version_tokens(v));
 	for (const struct gw_rank_place *place = v->places; place < v->places + v->ranks; place++)
-		if (place->rank && place->rank->begin.wants_preview)
+		if (place->rank)
 			send_result(gw_connection_of(place->rank), result, 1);
 }
 
@@ -221,38 +213,6 @@ static void on_sealed(void *ctx, const struct gw_publish_result *result)
 						 .text = result->why.text});
 }
 
-static int has_rank_without_rules(const struct gw_version_driver *driver)
-{
-	const struct gw_rank_version *v = driver->version;
-
-	if (v->begin.turn != 1)
-		return 0;
-	if (driver->has_rank_of_0_4 && gw_rules_are_after_0_4(driver->newest.rules))
-		return 1;
-	if (!(gw_rules_for_release_0_4(driver->newest.rules) & ~(uint32_t)(GW_RULES_DEFAULT | GW_RULES_UNSETTLED)))
-		return 0;
-	for (uint32_t i = 0; i < v->ranks; i++)
-		if (!v->places[i].token)
-			return 1;
-	return 0;
-}
-
-/* The text is the same for each version, so that trainers log it once. Returns NULL if nothing was guessed. */
-static const char *describe_guess(struct gw_version_driver *driver)
-{
-	const struct gw_rank_version *v = driver->version;
-	const int lacks_name = !v->places[0].origin.is_name_given, lacks_number = v->begin.version == GW_NO_VERSION;
-	const char *naming = "name the job with a GODWIT_JOB that differs at each start";
-
-	if (!v->guess || driver->publisher->first)
-		return NULL;
-	(void)snprintf(driver->guess, sizeof driver->guess,
-		       "this version rests on a guess about its ranks, since %s; %s%s%s", v->guess,
-		       lacks_name || !lacks_number ? naming : "", lacks_name && lacks_number ? ", and " : "",
-		       lacks_number ? "give its versions numbers" : "");
-	return driver->guess;
-}
-
 static void seal(struct gw_version_driver *driver)
 {
 	const struct gw_rank_version *v = driver->version;
@@ -263,7 +223,7 @@ static void seal(struct gw_version_driver *driver)
 					     .note = driver->remark,
 					     .is_for_one_precision =
 						     v->begin.puts_precisions || driver->publisher->first,
-					     .guess = describe_guess(driver),
+					     .owner = v->owner,
 					     .trial = driver->trial | driver->newest.trial,
 					     .watch = &driver->newest.watch,
 					     .preview = preview,
@@ -272,10 +232,6 @@ static void seal(struct gw_version_driver *driver)
 
 	if (driver->server->is_stopping)
 		return;
-	if (has_rank_without_rules(driver))
-		request.note =
-			"a rank's libgodwit is too old to quantise by this checkpoint's rule, so any master weights "
-			"that it puts may be served on another grid; upgrade it";
 	err = gw_publisher_publish(driver->publisher, &request, on_sealed, driver);
 	if (err)
 		on_sealed(driver, &(struct gw_publish_result){.err = err});
@@ -302,7 +258,7 @@ static void act_on_rank(struct gw_rank_connection *c, const struct gw_publish_ac
 		gw_connection_send(c, &(struct gw_msg){.type = GW_MSG_pub_receipt}, -1);
 		break;
 	case GW_DO_ASK_CORRECTIONS:
-		gw_assembly_ask_corrections(c->driver->assembly, c->rank.index, c->rank.begin.token != 0);
+		gw_assembly_ask_corrections(c->driver->assembly, c->rank.index);
 		break;
 	case GW_DO_CORRECT:
 		if (c->rank.phase == GW_RANK_FETCHING) /* The version may have failed since. */

@@ -76,7 +76,7 @@ void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin);
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
 
 /* The rank has made all its claims, and its old bits are guesses. */
-void gw_assembly_ask_corrections(struct gw_assembly *a, uint32_t rank, int takes_differences);
+void gw_assembly_ask_corrections(struct gw_assembly *a, uint32_t rank);
 /* Checks the next few tensors of those ranks. Returns whether gw_assembly_make_corrections must follow. */
 int gw_assembly_plan_corrections(struct gw_assembly *a);
 /* The source may be empty if the image is whole. `steps_back` is a hint at the version that the ranks hold, or 0. */

@@ -41,10 +41,9 @@ static enum gw_correction judge_claims(const struct gw_assembly *a, uint32_t ten
 											   : GW_CORRECTION_PENDING;
 }
 
-void gw_assembly_ask_corrections(struct gw_assembly *a, uint32_t rank, int takes_differences)
+void gw_assembly_ask_corrections(struct gw_assembly *a, uint32_t rank)
 {
 	a->ranks[rank].wants_corrections = 1;
-	a->ranks[rank].takes_differences = takes_differences;
 }
 
 /* The window begins with the rank that is furthest behind, so that ranks catch up and then share each read. */
@@ -235,7 +234,7 @@ static int correct_by_bits(struct gw_assembly *a, struct gw_assembly_part *p, co
 	if (!p->data)
 		return GW_ENOMEM;
 	gw_box_gather(&box, width, old, 0, box.elements, p->data);
-	if (earlier && a->ranks[p->rank].takes_differences)
+	if (earlier)
 		gw_box_print(&box, width, earlier, 1, print);
 	if (prints_equal(print, p->new_print))
 		keep_differences(p, &box, width, earlier, &a->diff.workers[worker].changes);
@@ -280,8 +279,7 @@ static int correct_tensor(void *assembly, struct gw_chain *c, uint32_t task, uns
 	uint32_t held = has_pending_part(parts) ? find_held_version(a, c, &a->diff.rows[i]) : 0;
 
 	for (struct gw_assembly_part *p = parts; p && held && a->may_forward_patches; p = p->next)
-		if (p->correction == GW_CORRECTION_PENDING && a->ranks[p->rank].takes_differences &&
-		    p == first_claim(a, p->rank, i))
+		if (p->correction == GW_CORRECTION_PENDING && p == first_claim(a, p->rank, i))
 			correct_by_patches(a, c, held, p);
 	if (!held && a->steps_back && a->steps_back < c->n)
 		held = c->n - (uint32_t)a->steps_back;

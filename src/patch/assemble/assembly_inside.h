@@ -123,7 +123,7 @@ struct gw_assembly_rank {
 	uint32_t tensor;
 	struct gw_box box;
 	uint64_t done; /* elements */
-	int owns_tiles, wants_corrections, takes_differences;
+	int owns_tiles, wants_corrections;
 	enum gw_batch_pass pass;
 	struct gw_arena parts;
 	struct gw_wr claims; /* pointers to its parts */

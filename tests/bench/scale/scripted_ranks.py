@@ -2,6 +2,7 @@
 import ctypes
 import hashlib
 import itertools
+import os
 import signal
 import socket
 import struct
@@ -87,7 +88,8 @@ class ScriptedRanks:
         self.bands = [(name, band) for name in model.block if "input_scale" not in name for band in self.bands_of(name)]
         for rank in range(count):
             self.channels.append(channel := Channel(host))
-            channel.send(HELLO, 1, "", "", rank, count + 1, "", 0, model.target.keep)
+            channel.send(HELLO, 1, "", "", rank, count + 1, "", 0, model.target.keep, False, bytes(32), False, 0, 0, 0,
+                         os.getpid())
             channel.expect(WELCOME)
 
     def bands_of(self, name: str) -> list[tuple[int, ...]]:
@@ -144,9 +146,10 @@ class ScriptedRanks:
         claims = [batched(itertools.islice(own, FIRST_CLAIMS)) + batched(own) for own in records]
         proposals = batched(struct.pack("<BIQ", PROPOSAL, 8 + len(row), 1) + row for row in (patch.model_rows if patch else ()))
         tiles = cache(lambda blocks: batched(self.tiles(blocks, patch) if patch else ()))
-        for channel in self.channels:
+        for token, channel in enumerate(self.channels, version << 16 | 1):
             channel.batches = 0
-            channel.send(BEGIN, version, bytes(16), version, False, 1000 * PATIENCE, False, False, True, False, 0, False, 0, 0, True)
+            channel.send(BEGIN, version, bytes(16), version, False, 1000 * PATIENCE, False, False, True, False, token, False, 0, 0, True,
+                         False, False, 1)
             channel.expect(BEGUN)
         for batches in claims, [proposals] * len(self.shares):
             self.send_batches(batches)

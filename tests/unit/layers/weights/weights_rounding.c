@@ -139,12 +139,7 @@ START_TEST(rules_keep_their_bits)
 	ck_assert_uint_eq(gw_rules_for_release_0_4(earlier | mxfp8 | GW_RULES_TENSOR_UNFUSED), earlier);
 	ck_assert_uint_eq(gw_rules_for_release_0_4(transformer_engine), plain);
 	ck_assert_uint_eq(gw_rules_for_release_0_4(up_to_256), plain | GW_RULES_FOREIGN);
-	ck_assert(gw_rules_are_after_0_4(transformer_engine) && !gw_rules_are_after_0_4(earlier | mxfp8));
-	/* A rule that an earlier library has never tried must not replace one that has failed. */
 	ck_assert_uint_eq(gw_rules_settle(plain | GW_RULES_UNSETTLED, plain | GW_RULES_UNSETTLED), transformer_engine);
-	ck_assert_uint_eq(
-		gw_rules_settle(plain | GW_RULES_UNSETTLED, gw_rules_trial_of_release_0_4(plain | GW_RULES_UNSETTLED)),
-		plain);
 }
 END_TEST
 
