@@ -19,7 +19,7 @@ import godwit
 import torch
 
 from . import _costs
-from ._completeness import IGNORES, why_incomplete, why_incomplete_unwatched
+from ._completeness import why_incomplete, why_incomplete_unwatched
 from .checkpoint import Checkpoint
 from .choice import Choice, first_unlike, memory_for
 from .derived import UseGraphs
@@ -120,8 +120,7 @@ class Session:
         self._tallies: list[Tally] = []
         self.declared, self.watch, self._trust = Declared(), Watch(), Trust(setup.options.get("trust", []))
         errors = list(filter(None, setup.gather(os.environ.get("GODWIT_UNWATCHED"))))
-        # An older `godwit serve` also asks for it after a stop for ignored weights, which an unwatched engine would serve.
-        self.unwatched: str = errors[0] if errors and not any(IGNORES in error for error in errors) else ""
+        self.unwatched: str = errors[0] if errors else ""
         """The error that has ended an earlier start on any host. The adapter then adds no models, and nothing is tested."""
         if self.unwatched:
             setup.unsupported, setup.on_gpu = "GODWIT_UNWATCHED", False
