@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
@@ -144,9 +144,22 @@ class WeightTransfer:
 
     def _sync_adapter(self, adapters: AdapterSync, original: Callable[..., Any], *args: Any) -> Any:
         self._note_sending()
-        adapters.prepare()
-        self.published = adapters.base
-        return original(*args)
+        with self._resuming_after_errors():
+            adapters.prepare()
+            self.published = adapters.base
+            return original(*args)
+
+    @contextmanager
+    def _resuming_after_errors(self) -> Iterator[None]:
+        """A pool that stayed paused would hold back the rollouts of this job, which might then never reach the step that raises
+        the error, and those of a job that has taken over the run."""
+        try:
+            yield
+        except Exception:
+            if self._pool and is_first_rank(self._options.get("group")):
+                with suppress(Exception):  # The first error is the one to report.
+                    self._pool.resume()
+            raise
 
     def _attach_for_weights(self, trainer: Any, model: Any, ranks: Ranks) -> None:
         held = find("TRL", "trl.trainer.async_grpo_trainer", "_iter_vllm_named_params")
@@ -188,12 +201,13 @@ class WeightTransfer:
         self._finish_update()
         number = self._step() + self._is_sending_best if self._step else None  # The best model follows the last step.
         resumes = number is not None and (not self.published or number < self.published.version)
-        if self._ranks:
-            version = self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
-            self._sent = version, began
-            self._expect_record(version)
-        else:
-            publish_gathered(self._open(), iterator, number, self._partial, resumes)
+        with self._resuming_after_errors():
+            if self._ranks:
+                version = self._ranks.publish(iterator, number, partial=self._partial, rewind=resumes, background=True)
+                self._sent = version, began
+                self._expect_record(version)
+            else:
+                publish_gathered(self._open(), iterator, number, self._partial, resumes)
 
     def _note_release(self) -> None:
         """The trainer goes on."""
@@ -202,20 +216,13 @@ class WeightTransfer:
             self._records.note_wait(sent[0], time.monotonic() - sent[1])
 
     def _serve(self) -> Published:
-        self.published = self._open().wait()
-        wait_served(self._gates, self.published, self._timeout)
-        if self._pool:
-            self._pool.wait_served(self.published)
-            self._pool.resume()
+        with self._resuming_after_errors():
+            self.published = self._open().wait()
+            wait_served(self._gates, self.published, self._timeout)
+            if self._pool:
+                self._pool.wait_served(self.published)
+                self._pool.resume()
         return self.published
-
-    def _serve_or_release(self) -> Published:
-        try:
-            return self._serve()
-        except Exception:
-            assert self._pool
-            self._pool.resume()  # The trainer would otherwise wait for rollouts, and never reach the step that raises the error.
-            raise
 
     def _finish_update(self) -> None:
         update, self._update = self._update, None
@@ -226,7 +233,7 @@ class WeightTransfer:
         if self._wait:
             self._serve()
         else:
-            self._update = in_background(self._serve_or_release)
+            self._update = in_background(self._serve)
         self._note_release()
 
     def _sync_weights(self, generation: Any, ranks: Ranks, _original: object) -> None:

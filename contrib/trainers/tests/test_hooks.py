@@ -453,6 +453,27 @@ def last_step(host: Host) -> None:
     Island(host).equals(1, bits(served(state)))
 
 
+def trl_taken_over(host: Host) -> None:
+    """A job that is refused resumes the pool, which the job that has taken over needs for its rollouts."""
+    from godwit import GodwitError
+    from godwit_trainers.trl import WeightTransfer
+
+    state = network().state_dict()
+    base = save(served(state), host.fleet.root / "v0")
+    with mock.patch("godwit_trainers.trl.Pool") as pool:
+        earlier = WeightTransfer("run", checkpoint=base, pool="unused")
+    earlier.init_weight_transfer()
+    later, stepped = Publisher("run", checkpoint=base, job="later"), {name: tensor + 1 for name, tensor in state.items()}
+    later.publish(stepped)
+    earlier.pause()
+    pool().resume.reset_mock()
+    with raises(GodwitError, "job"):
+        earlier.send_weights(state.items())
+        earlier.resume()
+    pool().resume.assert_called_once()
+    Island(host).equals(1, bits(served(stepped)))
+
+
 def trl(host: Host) -> None:
     """The trainer's own weight sync, of a tied model. Its constructor is left out, which is for GPUs and a vLLM server."""
     from accelerate import Accelerator
@@ -604,7 +625,8 @@ def slime(host: Host) -> None:
 def test() -> None:
     torch.set_num_threads(1)
     cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step", "dtypes",
-             "slime", "trl", "verl", "verl_settings", "verl_scales", "packed_scales", "empty_pool")  # who forks comes first
+             "slime", "trl", "trl_taken_over", "verl", "verl_settings", "verl_scales", "packed_scales",
+             "empty_pool")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)

@@ -110,8 +110,8 @@ int gw_owners_check_adapter(struct gw_publisher *p, const struct gw_publish_requ
 	return gw_diag_set(
 		why, GW_EWRONGRUN,
 		"a later job has taken over this adapter, so this job's latest rollouts may have come from that "
-		"job's weights. Give each job its own adapter name or policy, or start this one again to take "
-		"the adapter back");
+		"job's weights. Give each job its own adapter name or policy. To take the adapter back, start "
+		"this job again with another output directory or GODWIT_JOB");
 }
 
 void gw_owners_note_adapter(struct gw_publisher *p, const struct gw_publish_request *request)
