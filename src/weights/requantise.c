@@ -198,7 +198,7 @@ static int gives_global(const struct gw_matrix *m)
 /*
  * Returns a trial with the rules that fit this band worse than others. Best is a rule that gives all of the origin's
  * bits, and then one that gives all but the global scale. Masters that were trained a little still show which rules
- * come near. Those that were trained more speak against no rule, so that frozen weights decide.
+ * of four over six come near. Those that were trained more speak against no rule, so that frozen weights decide.
  */
 static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
 {
@@ -230,6 +230,9 @@ static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 		return trial | (tried & ~with_global);
 	if (with_codes)
 		return trial | (tried & ~with_codes) | GW_TRIAL_INEXACT;
+	/* Other rules show in the checkpoint itself, and a step across a scale's boundary must not overturn that. */
+	if (!(gw_rule_for(rules, m.format)->flags & GW_RULE_FOUR_OVER_SIX))
+		return trial | GW_TRIAL_INEXACT;
 	for (unsigned i = 0; fewest <= bytes / NEAR_FIT && gw_rule_at(i); i++)
 		if (tried & gw_rule_bit(i) && misses[i] > fewest + fewest / 2 + MISSES_BY_CHANCE)
 			trial |= gw_rule_bit(i);

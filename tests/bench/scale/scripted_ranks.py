@@ -148,8 +148,8 @@ class ScriptedRanks:
         tiles = cache(lambda blocks: batched(self.tiles(blocks, patch) if patch else ()))
         for token, channel in enumerate(self.channels, version << 16 | 1):
             channel.batches = 0
-            channel.send(BEGIN, version, bytes(16), version, False, 1000 * PATIENCE, False, False, True, False, token, False, 0, 0, True,
-                         False, False, 1)
+            channel.send(BEGIN, version, bytes(16), version, False, 1000 * PATIENCE, False, False, True, False, token, False, 0, 0,
+                         True, False, False, 1)
             channel.expect(BEGUN)
         for batches in claims, [proposals] * len(self.shares):
             self.send_batches(batches)
