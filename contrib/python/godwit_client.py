@@ -49,12 +49,12 @@ class Accept:
         return {"weight_version": {k: v for k, v in words.items() if v is not None}}
 
     def headers(self) -> dict[str, str]:
-        """The same as a header, for bodies that are not one's own: extra_headers."""
+        """The same as a header, for bodies that are not one's own: extra_headers. Only its second name passes SGLang's router."""
         words = {"run": self.run, "min": self.min, "max": self.max, "exact": self.exact, "max-lag": self.max_lag,
                  "wait": None if self.wait is None else f"{round(self.wait * 1000)}ms",
                  "span": "single" if self.single else None}
         text = ", ".join(f"{k}={v}" for k, v in words.items() if v is not None)
-        return {"Policy-Version-Accept": text} if text else {}
+        return {"Policy-Version-Accept": text, "X-Request-Id-Policy-Version-Accept": text} if text else {}
 
     def takes(self, stamp: Stamp) -> bool:
         """Whether a reply kept to it. A gate's always does; a router before it may have dropped the header on the way."""

@@ -63,7 +63,8 @@ def words() -> None:
     accept = Accept(run="1f3a", min=3, max=5, max_lag=0, wait=1.5, single=True)
     assert accept.body() == {"weight_version": {"run": "1f3a", "min_version": 3, "max_version": 5, "max_lag": 0,
                                                 "wait_ms": 1500, "single": True}}
-    assert accept.headers() == {"Policy-Version-Accept": "run=1f3a, min=3, max=5, max-lag=0, wait=1500ms, span=single"}
+    assert accept.headers() == dict.fromkeys(["Policy-Version-Accept", "X-Request-Id-Policy-Version-Accept"],
+                                             "run=1f3a, min=3, max=5, max-lag=0, wait=1500ms, span=single")
     assert Accept().headers() == {} and Accept().body() == {"weight_version": {}}
     assert Stamp.of({"Content-Type": "x"}) is None
     stamp = Stamp(RUN, 4, 6, 4, 5)

@@ -45,18 +45,34 @@ static int set_run(struct words *s, const char *p, size_t n)
 	return 0;
 }
 
-static int finish(struct words *s)
+/* Two runs agree if one begins with the other, apart from the digits in which a run's precisions differ. */
+static int runs_agree(const struct gw_want *a, const struct gw_want *b)
 {
-	struct gw_want *w = s->w;
+	struct gw_want shorter = a->run_digits < b->run_digits ? *a : *b;
 
-	if (s->exact != GW_WANT_ANY) {
-		if (s->exact < w->min || s->exact > w->max)
-			return gw_diag_set(s->why, GW_EMALFORMED, "exact must be between min and max");
-		w->min = w->max = s->exact;
-		w->single = 1;
+	shorter.spans_precisions = 1;
+	return gw_want_takes_run(&shorter, a->run_digits < b->run_digits ? b->run : a->run);
+}
+
+/* Narrows `all` by what was said. A proxy or a library may have added either constraint, so neither overrules. */
+static int finish(const struct words *s, struct gw_want *all)
+{
+	const struct gw_want *w = s->w;
+	const int is_exact = s->exact != GW_WANT_ANY;
+
+	if (!runs_agree(w, all))
+		return gw_diag_set(s->why, GW_EMALFORMED, "the request's version constraints name different runs");
+	if (w->run_digits >= all->run_digits) {
+		memcpy(all->run, w->run, sizeof all->run);
+		all->run_digits = w->run_digits;
 	}
-	if (w->min > w->max)
-		return gw_diag_set(s->why, GW_EMALFORMED, "min must not be greater than max");
+	all->min = gw_max_u64(gw_max_u64(all->min, w->min), is_exact ? s->exact : 0);
+	all->max = gw_min_u64(gw_min_u64(all->max, w->max), s->exact);
+	all->lag = gw_min_u64(all->lag, w->lag);
+	all->wait_ns = gw_min_u64(all->wait_ns, w->wait_ns);
+	all->single |= w->single || is_exact;
+	if (all->min > all->max)
+		return gw_diag_set(s->why, GW_EMALFORMED, "no version meets every min, max and exact of the request");
 	return 0;
 }
 
@@ -148,11 +164,12 @@ static int is_blank(char c)
 
 int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *why)
 {
-	struct words s = {w, why, 0, GW_WANT_ANY};
+	struct gw_want own;
+	struct words s = {&own, why, 0, GW_WANT_ANY};
 	const char *end = p + n;
 	int err = 0;
 
-	gw_want_any(w);
+	gw_want_any(&own);
 	while (!err && p < end) {
 		const char *stop = memchr(p, ',', (size_t)(end - p)), *next = stop ? stop + 1 : end, *equals;
 		enum word word = WORDS;
@@ -171,7 +188,7 @@ int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *w
 			err = header_value(&s, word, equals + 1, (size_t)(stop - equals - 1));
 		p = next;
 	}
-	return err ? err : finish(&s);
+	return err ? err : finish(&s, w);
 }
 
 /* --- the body's twin --- */
@@ -216,11 +233,12 @@ static int json_value(struct words *s, enum word word, struct gw_json *j)
 
 int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *why)
 {
-	struct words s = {w, why, 0, GW_WANT_ANY};
+	struct gw_want own;
+	struct words s = {&own, why, 0, GW_WANT_ANY};
 	struct gw_json j;
 	int err = 0;
 
-	gw_want_any(w);
+	gw_want_any(&own);
 	gw_json_init(&j, p, n);
 	if (gw_json_peek(&j) == 'n') {
 		gw_json_skip(&j);
@@ -242,7 +260,7 @@ int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *
 		return err;
 	if (j.err || gw_json_peek(&j) != -1)
 		return gw_diag_set(why, GW_EMALFORMED, "weight_version must be a valid JSON object");
-	return finish(&s);
+	return finish(&s, w);
 }
 
 /* --- what it takes --- */

@@ -24,9 +24,8 @@ struct gw_want {
 };
 
 void gw_want_any(struct gw_want *w);
-/* The header's value. GW_EMALFORMED and why, for the client. */
+/* These narrow *w by a header's value, or by the JSON value of the body's member. GW_EMALFORMED is for the client. */
 int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *why);
-/* The member's value, any JSON value. The same. */
 int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *why);
 
 /* The runs of a model's precisions differ only in their last bytes. */

@@ -71,6 +71,8 @@ class Story(Fleet):
                 assert Accept(run).takes(stamp := Stamp.of(self.generate(name).headers)) and stamp.precision == name
                 assert precision_of(self.generate(name, f"run={run}, min=0")) == name
                 assert precision_of(self.generate(name, stream=True, weight_version={"run": run})) == name
+                assert precision_of(self.generate(name, f"run={run}", weight_version={"run": run[:8]})) == name
+                assert self.generate(name, "min=1000, wait=0s", weight_version={"run": run}).status == 409
         unknown, absent = self.generate("int4"), self.generate("nvfp4", "wait=0s")
         assert unknown.status == 400 and b"bf16, fp8, nvfp4" in unknown.body, unknown
         assert absent.status == 503 and b"that precision" in absent.body, absent

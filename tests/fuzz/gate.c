@@ -52,12 +52,16 @@ static void check_want(const uint8_t *p, size_t n, int json)
 	struct gw_want first, again;
 	char text[512];
 
+	gw_want_any(&first);
 	if (json ? gw_want_json(&first, p, n, NULL) : gw_want_header(&first, (const char *)p, n, NULL))
 		return;
 	assert(first.min <= first.max && first.run_digits <= 32);
 	n = spell(text, sizeof text, &first, 0);
+	gw_want_any(&again);
 	assert(!gw_want_header(&again, text, n, NULL) && same(&first, &again));
 	n = spell(text, sizeof text, &first, 1);
+	assert(!gw_want_json(&again, (const uint8_t *)text, n, NULL) && same(&first, &again));
+	gw_want_any(&again);
 	assert(!gw_want_json(&again, (const uint8_t *)text, n, NULL) && same(&first, &again));
 	assert(gw_want_takes(&first, first.run, first.min) && gw_want_takes(&first, first.run, first.max));
 	assert(!first.min || !gw_want_takes(&first, first.run, first.min - 1));

@@ -117,20 +117,16 @@ int gw_front_request_append(struct gw_front_client *c)
 	return err ? err : gw_gate_bytes_add(&c->request, c->held.p, c->held.n);
 }
 
-/* What the header asks of the version; the body's words may replace it. */
+/* SGLang's router drops unknown headers, except for those with the prefix of the second name. */
 static int accepted(struct gw_front_client *c, const struct gw_http_head *h, struct gw_diag *why)
 {
-	const struct gw_http_field *found = NULL;
+	int err = 0;
 
 	gw_want_any(&c->want);
-	for (size_t i = 0; i < h->field_n; i++) {
-		if (!gw_http_is(h->fields[i].name, ACCEPT))
-			continue;
-		if (found)
-			return gw_diag_set(why, GW_EDUPLICATE, "Policy-Version-Accept is given twice");
-		found = &h->fields[i];
-	}
-	return found ? gw_want_header(&c->want, found->value.p, found->value.n, why) : 0;
+	for (const struct gw_http_field *f = h->fields; !err && f < h->fields + h->field_n; f++)
+		if (gw_http_is(f->name, ACCEPT) || gw_http_is(f->name, "x-request-id-" ACCEPT))
+			err = gw_want_header(&c->want, f->value.p, f->value.n, why);
+	return err;
 }
 
 /* A pool's requests get the default age of the pool's host, where the trainer has set it, not that of an island. */

@@ -4,6 +4,7 @@
 
 #include "base/hex.h"
 #include "base/map.h"
+#include "base/num.h"
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
 #include "trust/name.h"
@@ -76,25 +77,29 @@ int gw_pool_is_conversion_name(const struct gw_island_pool *pool, struct gw_http
 	return 0;
 }
 
-/* The new run gets as many digits as the client has given, so nothing moves. A constraint in the body comes first. */
+/* The new run gets as many digits as the client has given, so nothing moves. */
+static void overwrite_run(char *at, const char run[33])
+{
+	memcpy(at, run, gw_min_u64(strspn(at, "0123456789abcdefABCDEF"), 32));
+}
+
 void gw_pool_rename_run(struct gw_pool_request *p, size_t body_at)
 {
-	const size_t digits = p->routed.want.run_digits;
 	struct gw_wr *w = &p->body.outgoing;
 	struct gw_bytes named;
-	char run[33], *at;
+	char run[33], *found;
 
-	if (w->err || digits <= 2 * GW_WANT_JOB_BYTES ||
+	if (w->err || p->routed.want.run_digits <= 2 * GW_WANT_JOB_BYTES ||
 	    !memcmp(p->attempt.gate_run, p->routed.want.run, sizeof p->attempt.gate_run))
 		return;
 	(void)gw_hex(run, p->attempt.gate_run, sizeof p->attempt.gate_run);
 	named = gw_pick(gw_pick((struct gw_bytes){w->p + body_at, w->n - body_at}, "weight_version"), "run");
-	if (named.n == digits + 2)
-		memcpy(w->p + (named.p - w->p) + 1, run, digits);
+	if (named.n && named.p[0] == '"')
+		overwrite_run((char *)w->p + (named.p - w->p) + 1, run);
 	w->p[body_at - 1] = 0;
-	at = named.n ? NULL : strcasestr((char *)w->p, "\npolicy-version-accept:");
-	if (at && (at = strstr(at, "run=")) && strlen(at) >= strlen("run=") + digits)
-		memcpy(at + strlen("run="), run, digits);
+	for (char *at = (char *)w->p; (at = strcasestr(at, "policy-version-accept:")); at++)
+		if ((found = memmem(at, strcspn(at, "\r"), "run=", strlen("run="))))
+			overwrite_run(found + strlen("run="), run);
 	w->p[body_at - 1] = '\n';
 }
 

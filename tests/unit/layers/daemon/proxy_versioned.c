@@ -161,6 +161,31 @@ START_TEST(bodies_have_a_budget)
 }
 END_TEST
 
+START_TEST(every_constraint_of_a_request_holds)
+{
+	static const struct {
+		const char *headers, *body, *status;
+	} cases[] = {
+		{"Policy-Version-Accept: max=4\r\n", "{\"weight_version\":{\"min_version\":1}}", "HTTP/1.1 409"},
+		{"Policy-Version-Accept: run=2222, wait=0s\r\n", "{\"weight_version\":null}", "HTTP/1.1 409"},
+		{"Policy-Version-Accept: min=1\r\n", "{\"weight_version\":{\"max_version\":4}}", "HTTP/1.1 409"},
+		{"X-Request-Id-Policy-Version-Accept: max=4\r\nPolicy-Version-Accept: min=1\r\n", "{}", "HTTP/1.1 409"},
+		{"Policy-Version-Accept: min=6\r\n", "{\"weight_version\":{\"exact_version\":5}}", "HTTP/1.1 400"},
+	};
+	char request[512];
+
+	for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+		const int fd = proxy_client();
+
+		(void)snprintf(request, sizeof request, "POST /v1/completions HTTP/1.1\r\nHost: h\r\n%sContent-Length: %zu\r\n\r\n%s",
+			       cases[i].headers, strlen(cases[i].body), cases[i].body);
+		proxy_say(fd, request);
+		proxy_hear(fd, cases[i].status);
+		(void)close(fd);
+	}
+}
+END_TEST
+
 START_TEST(probes_ask_without_a_request)
 {
 	client = proxy_client();
@@ -345,6 +370,7 @@ TCase *proxy_versioned(void)
 	tcase_add_loop_test(t, a_bad_age_is_refused, 0, sizeof bad_ages / sizeof bad_ages[0]);
 	tcase_add_test(t, the_setting_is_the_default_age);
 	tcase_add_test(t, bodies_have_a_budget);
+	tcase_add_test(t, every_constraint_of_a_request_holds);
 	tcase_add_test(t, probes_ask_without_a_request);
 	tcase_add_test(t, trace_context_passes_unchanged);
 	tcase_add_test(t, only_a_valid_trace_id_is_taken);

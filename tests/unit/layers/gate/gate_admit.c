@@ -73,6 +73,7 @@ static const char *ask(uint32_t slot, const char *words)
 {
 	struct gw_want w;
 
+	gw_want_any(&w);
 	ck_assert_int_eq(gw_want_header(&w, words, strlen(words), NULL), 0);
 	return put((struct gw_admit_event){.kind = GW_AE_ASK, .slot = slot, .want = &w});
 }

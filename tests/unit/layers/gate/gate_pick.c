@@ -20,6 +20,7 @@ static int read_count(const char *value, uint64_t *out)
 	const int n = snprintf(body, sizeof body, "{\"min_version\": %s }", value);
 	const int is_count = gw_pick_count(bytes_of(value), out);
 
+	gw_want_any(&want);
 	ck_assert_msg(is_count == !gw_want_json(&want, (const uint8_t *)body, (size_t)n, NULL), "%s", value);
 	ck_assert(is_count ? want.min == *out : !*out);
 	return is_count;
@@ -65,6 +66,7 @@ START_TEST(a_constraint_takes_lax_times_and_booleans)
 	static const char body[] = "{\"wait_ms\": 1100.5, \"single\": \"yes\", \"max_version\": 18446744073709551614}";
 	struct gw_want want;
 
+	gw_want_any(&want);
 	ck_assert(!gw_want_json(&want, (const uint8_t *)body, strlen(body), NULL));
 	ck_assert(want.wait_ns == 1100500000 && want.single && want.max == UINT64_MAX - 1);
 }

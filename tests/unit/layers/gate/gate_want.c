@@ -9,12 +9,19 @@ static struct gw_diag why;
 
 static int header(const char *text)
 {
+	gw_want_any(&want);
 	return gw_want_header(&want, text, strlen(text), &why);
+}
+
+static int both(const char *in_header, const char *in_body)
+{
+	ck_assert_int_eq(header(in_header), 0);
+	return gw_want_json(&want, (const uint8_t *)in_body, strlen(in_body), &why);
 }
 
 static int json(const char *text)
 {
-	return gw_want_json(&want, (const uint8_t *)text, strlen(text), &why);
+	return both("", text);
 }
 
 START_TEST(both_spellings_say_the_same)
@@ -59,6 +66,37 @@ START_TEST(exact_is_one_version_and_single)
 	ck_assert(want.single && gw_want_takes(&want, run, 12));
 	ck_assert(!gw_want_takes(&want, run, 11) && !gw_want_takes(&want, run, 13));
 	ck_assert_int_eq(header("exact=12,min=13"), GW_EMALFORMED);
+}
+END_TEST
+
+START_TEST(the_header_and_the_body_both_hold)
+{
+	static const char *const contradictions[][2] = {
+		{"min=5", "{\"max_version\": 4}"},   {"max=4", "{\"exact_version\": 5}"},
+		{"exact=4", "{\"exact_version\": 5}"}, {"run=1f3a", "{\"run\": \"1f3b\"}"},
+		{"run=1f3a5", "{\"run\": \"1f3a66\"}"}, {"run=1f3a66", "{\"run\": \"1f3a5\"}"},
+	};
+	static const char *const weaker[] = {
+		"null", "{}", "{\"single\": false, \"run\": \"1f3a\"}",
+		"{\"min_version\": 1, \"max_version\": 99, \"max_lag\": 9, \"wait_ms\": 9000}",
+	};
+	static const char strict[] = "run=1f3a5, min=3, max=7, max-lag=2, wait=1s, span=single";
+	struct gw_want alone;
+
+	ck_assert_int_eq(header(strict), 0);
+	alone = want;
+	for (size_t i = 0; i < sizeof weaker / sizeof weaker[0]; i++) {
+		ck_assert_int_eq(both(strict, weaker[i]), 0);
+		ck_assert_mem_eq(&alone, &want, sizeof want);
+	}
+	ck_assert_int_eq(both("run=1f3a, min=3, max=9, max-lag=4, wait=2s",
+			      "{\"run\": \"1f3a5\", \"max_version\": 7, \"max_lag\": 2, \"wait_ms\": 1000, \"single\": true}"), 0);
+	ck_assert_mem_eq(&alone, &want, sizeof want);
+	for (size_t i = 0; i < sizeof contradictions / sizeof contradictions[0]; i++)
+		ck_assert_msg(both(contradictions[i][0], contradictions[i][1]) == GW_EMALFORMED, "%s", contradictions[i][0]);
+	/* A pool of 0.5.0 gives only the body the run of the gate's precision. */
+	ck_assert_int_eq(both("run=1f3a5500000000000000000000000000", "{\"run\": \"1f3a5500000000000000000000000001\"}"), 0);
+	ck_assert_uint_eq(want.run[15], 1);
 }
 END_TEST
 
@@ -108,6 +146,7 @@ TCase *gate_want_tests(void)
 	tcase_add_test(t, both_spellings_say_the_same);
 	tcase_add_test(t, nothing_said_takes_all);
 	tcase_add_test(t, exact_is_one_version_and_single);
+	tcase_add_test(t, the_header_and_the_body_both_hold);
 	tcase_add_test(t, a_run_is_named_by_its_first_digits);
 	tcase_add_test(t, what_is_odd_is_refused_with_words);
 	return t;

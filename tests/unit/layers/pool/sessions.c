@@ -274,6 +274,7 @@ static int try_request(struct gw_routed q, const char *accept, uint64_t now_ns)
 	int result = WAITS;
 
 	q.kinds = ~0U;
+	gw_want_any(&q.want);
 	ck_assert(!gw_want_header(&q.want, accept, strlen(accept), NULL));
 	q.want.spans_precisions = q.precisions != 0;
 	gw_routing_ask(routing, &q);
