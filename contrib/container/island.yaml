@@ -84,6 +84,10 @@ spec:
                 name=`printf '%.40s-%.12s-%s' "$name" "$(echo "$name" | sha256sum)" "$(printf %s "$name" | tail -c 9)"`
               fi
               sed "s/@POD_IP@/$POD_IP/; s/@REGION@/$REGION/; s/@NAME@/$name/" /etc/godwit/godwit.conf >/run/godwit/godwit.conf
+              # Without this token, the gate answers only the pod itself and the pool.
+              if [ -e /run/credentials/gate.token ]; then
+                printf '[gate]\ntoken_file = /run/credentials/gate.token\n' >>/run/godwit/godwit.conf
+              fi
               exec godwitd --config /run/godwit/godwit.conf
           env:
             - {name: REGION, value: us-east}

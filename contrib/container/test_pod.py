@@ -40,6 +40,7 @@ class Pod:
         spec = kinds["StatefulSet"]["spec"]["template"]["spec"]
         self.sidecar, self.engine = spec["initContainers"][0], spec["containers"][0]
         self.gate: int = kinds["Service"]["spec"]["ports"][0]["port"]
+        self.headers = {"Content-Type": "application/json"}
         for key in host.state.iterdir():
             key.unlink()
         if IMAGE:
@@ -55,7 +56,7 @@ class Pod:
     def status(self, port: int, path: str, body: Optional[Json] = None) -> int:
         c = http.client.HTTPConnection(self.ip, port, timeout=60)
         try:
-            c.request("POST" if body else "GET", path, json.dumps(body) if body else None, {"Content-Type": "application/json"})
+            c.request("POST" if body else "GET", path, json.dumps(body) if body else None, self.headers)
             reply = c.getresponse()
             reply.read()
             return reply.status
@@ -133,10 +134,16 @@ def test() -> None:
         end(pod, engine)
         pod.ip = fleet.address(REGION, 99)
         host.token.write_text("no longer valid")
+        (host.dir / "gate.token").write_text("the-token-of-the-service")
+        (host.dir / "gate.token").chmod(0o440)
+        os.chown(host.dir / "gate.token", host.dir.stat().st_uid, -1)
         pod.start()
         trainer.publish(POLICY, second)
         fleet.wait("the pod serves the next version", 60, lambda: host.served() == 1 and pod.passes("readiness"))
         check(not (host.sockets / "drained").exists(), "it comes back under another address, without a token")
+        check(pod.complete() == 401, "with gate.token in the secret, its gate asks for that token")
+        pod.headers["Authorization"] = "Bearer the-token-of-the-service"
+        check(pod.complete() == 200, "and accepts it")
 
 
 if __name__ == "__main__":

@@ -408,10 +408,6 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 	if (c->gate_listen[0] && !c->serve_policy[0])
 		return WRONG("gate.listen is set, so serve.policy must be set too");
 	err = gw_config_gates(&gates, c, why);
-	for (uint32_t i = 0; !err && i < gates.n; i++)
-		if (c->gate_engine_key_file[0] && !c->gate_token_file[0] && !c->gate_allow[0] && !is_local(gates.listen[i]))
-			return WRONG("gate.listen = %s would let other machines use the key in gate.engine_key_file, so "
-				     "gate.token_file or gate.allow must be set", gates.listen[i]);
 	return err ? err : check_allow("gate.allow", c->gate_allow, why);
 }
 

@@ -120,7 +120,8 @@ static struct reply answer_of(enum gw_answer what, const char *text)
 		[GW_ANSWER_TIMEOUT] = {504, "EngineFailed", "the engine did not answer in time", 0, 0, 0, ""},
 		[GW_ANSWER_ENDED] = {503, "WeightVersionEnded", ended_text, SOON_NS, 0, 0, ""},
 		[GW_ANSWER_TOKEN] = {401, "Unauthorized", "send the token as the header Authorization: Bearer TOKEN", 0, 0, 0, ""},
-		[GW_ANSWER_ADDRESS] = {403, "Forbidden", "the address of this client is not in gate.allow or pool.allow", 0, 0, 0, ""},
+		[GW_ANSWER_ADDRESS] = {403, "Forbidden", "the address of this client is not admitted; add it to "
+				       "gate.allow or pool.allow, or set gate.token_file or pool.token_file", 0, 0, 0, ""},
 		[GW_ANSWER_NO_ISLAND] = {503, "EngineUnavailable", "no island that could serve the request is ready",
 					 SOON_NS, 0, 0, ""},
 		[GW_ANSWER_ENCODING] = {415, "BadRequest", "the request body is compressed", 0, 0, 0, ""},

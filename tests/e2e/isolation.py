@@ -13,6 +13,7 @@ import struct
 import sys
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 from harness import GODWIT, SERIES, TOP, User, apart, install_mock, main, run, write_script
 from harness.serving import begin, get, serving
@@ -73,6 +74,7 @@ def check_hidden(wrapper: str) -> None:
         assert not evaluate(engine, f"os.link('{hosts}/gpu0/state/host.key', Path.home() / 'link') or 1")
         assert not evaluate(engine, "os.getenv('GODWIT_TOKEN')") and "can read" not in log.read_text()
         assert evaluate(engine, "os.environ['GODWIT_ENGINE_USERS'] == f'0,{os.geteuid()},{os.geteuid()}'")
+        assert evaluate(engine, "os.environ['GODWIT_ENGINE_PORT']") == engine.rpartition(":")[2]
 
         # It still makes caches, moves files between directories, reads what the daemon writes later, and follows versions.
         assert evaluate(engine, "[(d := Path.home() / '.new').mkdir(), (d / 'in').mkdir(), (d / 'a').write_text('x'), "
@@ -127,6 +129,10 @@ def the_kernel_names_the_caller() -> None:
             assert owner_of(server.getsockname()[:2], (host, 9)) is None
     for server_address in ("192.0.2.1", 8000), ("/run/engine.sock", None), None:
         assert is_allowed({"client": None, "server": server_address, "method": "POST", "path": "/pause"}, ())
+    remote = {"client": ("192.0.2.2", 40000), "server": ("192.0.2.1", 8000), "method": "POST", "path": "/pause"}
+    with mock.patch.dict(os.environ, GODWIT_ENGINE_PORT="8000"):
+        assert not is_allowed(remote, {0, me}) and is_allowed(remote | {"method": "GET", "path": "/health"}, ())
+        assert is_allowed(remote | {"server": ("192.0.2.1", 8998)}, ()), "another engine calls its bootstrap server"
 
 
 def test() -> None:

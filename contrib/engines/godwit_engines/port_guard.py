@@ -1,4 +1,4 @@
-"""Keeps the machine's other users from the engine's loopback port (proto/THREATS.md, "A local user").
+"""Keeps other users and other machines from the engine's port (proto/THREATS.md, "A local user").
 
 An API key would not do. vLLM's leaves /collective_rpc, /pause and its other control routes open, and SGLang takes its key only on
 the command line, which every user can read. The kernel is asked instead who owns the other end of each request's connection.
@@ -20,6 +20,8 @@ __all__ = ["guard_port", "is_allowed", "owner_of"]
 
 USERS = "GODWIT_ENGINE_USERS"
 """`godwit serve` lists the ids of the users that may call the engine in this variable."""
+PORT = "GODWIT_ENGINE_PORT"
+"""The port of the engine's API. Beyond loopback only that one is guarded, since engines on other hosts call its other servers."""
 
 Address = tuple[str, int]
 Scope = MutableMapping[str, Any]
@@ -57,10 +59,10 @@ def owner_of(client: Address, server: Address) -> int | None:
 
 
 def is_allowed(scope: Scope, users: Collection[int]) -> bool:
-    """A Unix socket has its own permissions, and whoever names another address with --host has opened that one to everybody."""
+    """A Unix socket has its own permissions."""
     client, server = scope.get("client"), scope.get("server")
     try:
-        if not server or not _parse(server[0]).is_loopback:
+        if not server or not (_parse(server[0]).is_loopback or str(server[1]) == os.environ.get(PORT)):
             return True
     except ValueError:
         return True

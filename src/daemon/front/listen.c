@@ -99,6 +99,8 @@ int gw_front_listen(struct gw_front *f, struct gw_diag *why)
 	struct gw_stream_address a;
 	int err = gw_stream_address_of(&a, f->cfg.listen, why);
 
+	if (!err && !f->cfg.access.token.path[0] && !f->cfg.access.allow.n)
+		err = gw_allow_parse(&f->cfg.access.allow, "127.0.0.0/8, ::1", why);
 	if (!err)
 		err = gw_stream_listen(&f->listen_fd, &a, why);
 	if (!err) {

@@ -140,8 +140,8 @@ static int has_token(const struct gw_http_head *h, const char *token)
 
 int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h)
 {
-	if (is_listed || (!a->token.path[0] && !a->allow.n) || gw_route_is(h->target, "/livez") ||
-	    gw_route_is(h->target, "/readyz") || gw_route_is(h->target, "/health"))
+	if (is_listed || gw_route_is(h->target, "/livez") || gw_route_is(h->target, "/readyz") ||
+	    gw_route_is(h->target, "/health"))
 		return 1;
 	return a->token.path[0] && has_token(h, gw_token_file_text(&a->token));
 }

@@ -23,7 +23,7 @@ void gw_token_file_close(struct gw_token_file *t);
 /* Returns the file's present token, or its last valid one. Returns NULL if there is no file. */
 const char *gw_token_file_text(struct gw_token_file *t);
 
-/* If both are empty, every client is admitted. Otherwise either is enough. */
+/* Either is enough. If both are empty, gw_front_listen() lists loopback, so that no other machine is admitted. */
 struct gw_access {
 	struct gw_token_file token;
 	struct gw_allow_list allow;

@@ -66,6 +66,8 @@ class Host:
 
     def open_gate(self) -> None:
         self.set("gate", listen=f"{self.address}:{GATE}", engine=f"{self.address}:{HTTP}", health="200ms")
+        if not self.address.startswith("127."):
+            self.set("gate", allow="0.0.0.0/0")  # The fleet has network namespaces of its own.
 
     def write_conf(self) -> None:
         conf = {

@@ -82,6 +82,8 @@ static int set_gate(struct serve *s, struct host *h)
 
 	if (!err)
 		err = set_listen(s, h, port_of(address));
+	if (!err)
+		err = configure_gate_token(h);
 	if (err || (is_unix && !named))
 		return err;
 	if (!named && !(port && port_is_free(port)))
@@ -283,12 +285,15 @@ static int serve(struct serve *s)
 	host = engine_option(&s->engine, "--host");
 	if (host && !is_loopback(host) && strcmp(host, "::1") != 0)
 		(void)fprintf(stderr,
-			      "godwit: requests that go to --host %s bypass the gate and its version checks; use "
-			      "--gate to expose the gate instead\n",
+			      "godwit: the engine refuses other machines, even with --host %s; use --gate to expose "
+			      "the gate instead\n",
 			      host);
-	if (port_of(s->gate) && !is_loopback(host_of(file, s->gate)))
+	if (s->cfg.gate_token_file[0])
+		(void)fprintf(stderr, "godwit: clients of the gate must send the token in %s\n",
+			      s->cfg.gate_token_file);
+	else if (!s->cfg.gate_allow[0] && port_of(s->gate) && !is_loopback(host_of(file, s->gate)))
 		(void)fprintf(stderr,
-			      "godwit: other machines can reach the gate at %s; --gate 127.0.0.1:PORT changes that\n",
+			      "godwit: the gate at %s refuses other machines; set gate.token_file or gate.allow\n",
 			      s->gate);
 	return supervise(s);
 }

@@ -523,15 +523,17 @@ static int is_switched_on(const char *variable)
 }
 
 /* The plugin keeps other users from the port (port_guard.py), and the kernel keeps the engine from the keys. */
-static void isolate(struct engine *e, const struct gw_config *c)
+static void isolate(struct engine *e, const struct gw_config *c, const char *address)
 {
 	const int is_first = !e->hiding.cfg;
 	const int shares_memory = engine_option(e, "--kv-transfer-config") || engine_option(e, "--disaggregation-mode");
 	const char *rust_server = is_vllm(e) ? "VLLM_USE_RUST_FRONTEND" : "SGLANG_RUST_SERVER", *exposure;
-	char users[48];
+	char users[48], port[16];
 
 	(void)snprintf(users, sizeof users, "0,%u,%u", geteuid(), e->daemon_user);
 	(void)setenv("GODWIT_ENGINE_USERS", users, 1);
+	(void)snprintf(port, sizeof port, "%u", port_of(address));
+	(void)setenv("GODWIT_ENGINE_PORT", port, 1);
 	if (is_first && is_switched_on(rust_server))
 		(void)fprintf(stderr, "godwit: with %s, every user of this machine can call the engine's port\n",
 			      rust_server);
@@ -561,7 +563,7 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	json_decref(extra);
 	if (!text)
 		return GW_ENOMEM;
-	isolate(e, c);
+	isolate(e, c, address);
 	begin(e, "-m", e->kind->module);
 	add(e, e->kind->before_model);
 	add(e, checkpoint);

@@ -132,6 +132,8 @@ void ports_reserve(struct host *h);
 int configure_network(struct host *h, const char *fallback);
 int configure_cluster(struct host *h);
 int configure_pool(struct host *h);
+/* Makes a token for a gate beyond loopback that would otherwise admit no other machine. */
+int configure_gate_token(struct host *h);
 /* Writes the file for GODWIT_CLUSTER. The path is empty unless the host has been given --cluster (cluster.c). */
 int cluster_write(struct host *h, char path[PATH_MAX]);
 /* Sets h->cluster from that file, if there is one. */

@@ -291,6 +291,18 @@ int configure_cluster(struct host *h)
 	return err ? err : SET_ADDRESS(h, publish_listen, cluster_listen_host(h), out.port);
 }
 
+int configure_gate_token(struct host *h)
+{
+	const struct gw_config *c = &h->cfg;
+	char name[GW_CONFIG_TEXT_MAX];
+
+	if (!port_of(c->gate_listen) || is_loopback(host_of(name, c->gate_listen)))
+		return 0;
+	if (c->gate_token_file[0] || c->gate_allow[0])
+		return 0;
+	return make_secret(h, GW_CONFIG_KEY_gate_token_file, "gate.token");
+}
+
 int configure_pool(struct host *h)
 {
 	const char *address = arg_value(h->a, "pool"), *root = arg_value(h->a, "pool-root");

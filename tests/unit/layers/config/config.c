@@ -312,8 +312,7 @@ START_TEST(allow_lists_match_networks)
 		ck_assert_msg(gw_allow_parse(&l, wrong[i], &why) == GW_ECONFIG, "%s", wrong[i]);
 	ck_assert_int_eq(parse("[pool]\nlisten = 0.0.0.0:8000\npolicy = p\nallow = 10.0.0.0/8\n"), 0);
 	ck_assert_int_eq(parse("[pool]\nallow = trainer\n"), GW_ECONFIG);
-	ck_assert_int_eq(parse("[serve]\npolicy = p\n[gate]\nlisten = 0.0.0.0:8100\nengine = 127.0.0.1:8000\n"
-			       "engine_key_file = /key\n"), GW_ECONFIG);
+	ck_assert_int_eq(parse("[gate]\nallow = trainer\n"), GW_ECONFIG);
 	ck_assert_ptr_nonnull(strstr(why.text, "gate.allow"));
 }
 END_TEST
