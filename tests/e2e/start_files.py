@@ -220,6 +220,9 @@ def stock_server() -> None:
             jobs.at_end.callback(process.kill)
             return process
 
+        server.info["enable_flexkv"] = True  # That store ignores the cache salt.
+        assert drive().wait(120) == 1 and not h.must_status()["engine"]["ranks"]
+        server.info = dict(started)
         driver = drive()
         jobs.wait_for(h, published)
         # A driver that restarts before CURRENT has moved is verified in the old run, which would free the old directory.

@@ -20,6 +20,7 @@ import re
 import struct
 import sys
 import time
+import urllib.error
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Protocol
@@ -42,6 +43,9 @@ class Server(Protocol):
 
     def started_with(self) -> str:
         """The checkpoint that the server was started with, or nothing if it has been given a version since."""
+
+    def check_kv_store(self) -> None:
+        """Raises ValueError if the server has an external KV cache that could mix versions."""
 
     def probe(self) -> Any:
         """The log probabilities of a fixed prompt."""
@@ -122,7 +126,15 @@ def _attach(rank: Rank, watch: _Watch) -> None:
 
 
 def _follow(kind: str, url: str, server: Server, current: Path, socket: str) -> int:
-    """Drives one run of the server. It returns only if the server fails the self-test."""
+    """Drives one run of the server. It returns only if the server is refused, or fails the self-test."""
+    try:
+        server.check_kv_store()
+    except urllib.error.HTTPError as error:
+        print(f"Cannot check the server's KV cache, because /server_info fails ({error}). See the server's log.", file=sys.stderr)
+        return 1
+    except ValueError as error:
+        print(error, file=sys.stderr)
+        return 1
     if first := server.started_with():
         start_files.keep(url, start_files.directories(first, start_files.server_start_ns(url)))
     if not reload_is_safe(server):

@@ -15,14 +15,14 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 class Routes:
     def __init__(self, url: str, timeout: float | None = None, key: str = "") -> None:
-        """`key` is sent as a bearer token with each POST."""
+        """`key` is sent as a bearer token with each request."""
         self._url, self._timeout = url.rstrip("/"), timeout
         self._headers = {"Content-Type": "application/json", **({"Authorization": f"Bearer {key}"} if key else {})}
 
     def get(self, route: str) -> Any:
         """What it answers, or an empty dictionary where it has no such route."""
         try:
-            with _DIRECT.open(self._url + route, timeout=self._timeout) as answer:
+            with _DIRECT.open(urllib.request.Request(self._url + route, headers=self._headers), timeout=self._timeout) as answer:
                 return json.load(answer)
         except urllib.error.HTTPError as error:
             if error.code != 404:

@@ -32,6 +32,7 @@ from torch import nn
 from . import cache_keys, conversion
 from . import sglang_internals as internals
 from ._finishing import Finishing
+from ._kv_stores import check_sglang
 from ._sglang_finishing import find_finishing, finishing_only
 from ._shards import read_shards_from
 from ._stream import is_streamed
@@ -43,6 +44,7 @@ from .sglang_label import send_labels
 from .sglang_resumption import finish_before_abort, restore_output
 from .turns import KEPT_CACHE, Follower
 from .unfilled import pool_has_memory
+from .verdicts import Trust
 from .versions import SGLANG, Refused, how_known, require
 from .whole_adapters import load_in_sglang
 
@@ -81,8 +83,10 @@ def refuse_unknown(args: dict[str, Any]) -> str:
 def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     """Raises Refused where the engine cannot follow at all."""
     from sglang.srt.managers.scheduler import Scheduler
+    from sglang.srt.mem_cache import utils as cache_utils
 
     args = internals.server_args()
+    check_sglang(args, hasattr(cache_utils, "storage_namespace_seed"), Trust(options.get("trust", [])))
     require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
             "continue_generation", "maybe_sleep_on_idle")
     can_drain_pipeline = hasattr(Scheduler, "_pp_ingest_requests") and hasattr(Scheduler, "init_pause_state")

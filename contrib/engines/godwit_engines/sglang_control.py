@@ -6,7 +6,9 @@ import os
 import urllib.error
 from typing import Any
 
+from ._kv_stores import check_sglang
 from .routes import Routes
+from .versions import parse
 
 __all__ = ["Server"]
 
@@ -37,6 +39,10 @@ class Server(Routes):
     def started_with(self) -> str:
         info = self.get("/model_info")
         return "" if str(info.get("weight_version")).isdigit() else str(info["model_path"])
+
+    def check_kv_store(self) -> None:
+        info = self.get("/server_info")
+        check_sglang(info, (parse(str(info.get("version"))) or ()) >= (1, 0, 1))
 
     def probe(self) -> Any:
         self.post("/flush_cache")

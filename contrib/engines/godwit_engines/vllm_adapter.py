@@ -34,6 +34,7 @@ from vllm.utils.torch_utils import set_default_torch_dtype
 from . import conversion
 from ._finishing import Finishing
 from ._forms import HOOK, modules_with_hooks_over_layers
+from ._kv_stores import check_vllm
 from ._shards import read_shards_from
 from ._stream import is_streamed
 from .cache_keys import code_in, for_vllm
@@ -43,6 +44,7 @@ from .models import Model
 from .reachable import tensors_in, tensors_of
 from ._tally import Tally
 from .session import ASLEEP, Session, Setup
+from .verdicts import Trust
 from .versions import VLLM, Refused, how_known
 from .vllm_lora import Wrappers
 from .vllm_prefixes import install
@@ -289,6 +291,7 @@ class GodwitLoader(DefaultModelLoader):
         from vllm.distributed import get_world_group
         from vllm.utils.network_utils import get_ip
 
+        check_vllm(config.kv_transfer_config and vars(config.kv_transfer_config), Trust(self.godwit.get("trust", [])))
         try:
             STATE.how = refuse_unknown(config)
         except Refused as e:

@@ -19,6 +19,7 @@ import urllib.error
 from collections.abc import Callable
 from typing import Any
 
+from ._kv_stores import check_vllm
 from .routes import Routes
 from .turns import Follower
 
@@ -105,6 +106,9 @@ class Server(Routes):
     def started_with(self) -> str:
         labelled = str(self.get("/weight_info").get("weight_version")).isdigit()
         return "" if labelled else str(self.get("/v1/models")["data"][0]["root"])
+
+    def check_kv_store(self) -> None:
+        check_vllm(self.get("/server_info?config_format=json").get("vllm_config", {}).get("kv_transfer_config"))
 
     def probe(self) -> Any:
         """The prompt is shorter than a block of the prefix cache, so it is computed each time."""
