@@ -12,7 +12,7 @@ import torch
 
 from ._costs import fit
 from ._forms import describe
-from ._ignored import Evidence, Gap, Need, Stored, family_of, find_needs, pattern_of
+from ._ignored import Evidence, Gap, Need, Stored, family_of, find_lacking, find_needs, pattern_of
 from ._tally import Tally
 from .checkpoint import bytes_in
 from .hosts import Setup
@@ -21,12 +21,13 @@ from .reachable import key_of, tensors_of
 from .recorder import DTYPES
 from .verdicts import Trust, Verdict
 
-__all__ = ["IGNORES", "why_incomplete", "why_incomplete_unwatched"]
+__all__ = ["IGNORES", "LACKS", "why_incomplete", "why_incomplete_unwatched"]
 
 log = logging.getLogger("godwit")
 
 IGNORES = "The engine ignores weights that it needs"
-"""How the notice begins. `godwit serve` recognises it, and does not start the engine again."""
+LACKS = "The checkpoint lacks weights that the engine needs"
+"""How the notices begin. `godwit serve` recognises them, and does not start the engine again."""
 _PATTERNS_LOGGED = 50
 
 
@@ -118,9 +119,20 @@ def _notice(places: Mapping[str, str], checkpoint: Mapping[str, torch.Tensor]) -
                f"Serve a format whose names this engine knows. {Verdict('', largest).option()}")
 
 
-def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Collection[str], evidence: Iterable[Evidence],
+def _why_lacking(setup: Setup, target: Evidence, trust: Trust) -> str:
+    """Only the target model counts, because a draft model's weights do not change what is generated."""
+    found = setup.gather(find_lacking(target))
+    lacking = {name for inside, _ in found for name in inside} | set.intersection(*(set(around) for _, around in found))
+    if not (names := sorted(name for name in lacking if not trust(name))):
+        return ""
+    return fit([f"{LACKS}, so these would keep arbitrary values: {', '.join(dict.fromkeys(map(pattern_of, names)))}",
+                f"The first is {names[0]}"],
+               f"Publish a checkpoint that matches its config.json. {Verdict('', names[0]).option()}")
+
+
+def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Collection[str], evidence: Sequence[Evidence],
            bits: Callable[[str], memoryview], trust: Trust) -> str:
-    """`evidence` is read only if some tensor is ignored."""
+    """`evidence` begins with the target model's."""
     places = dict[str, str]()
     if names := _ignored_by_all(setup, checkpoint, used_here):
         ignored = {name: _stored(checkpoint, name) for name in names}
@@ -128,7 +140,7 @@ def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Coll
         for each in evidence:
             places |= _untrusted(find_needs(each, ignored, used, bits, len(setup.hosts)), trust)
     places = {name: place for theirs in reversed(setup.gather(places)) for name, place in theirs.items()}
-    return _notice(places, checkpoint) if places else ""
+    return _notice(places, checkpoint) if places else _why_lacking(setup, evidence[0], trust)
 
 
 def why_incomplete(setup: Setup, models: Sequence[Model], trust: Trust) -> str:
@@ -136,7 +148,7 @@ def why_incomplete(setup: Setup, models: Sequence[Model], trust: Trust) -> str:
     if not models:
         return ""
     return _judge(setup, models[0].checkpoint, {name for model in models for name in _used_by(model)},
-                  (_evidence_of(model, models) for model in models), partial(_bits, models[0]), trust)
+                  [_evidence_of(model, models) for model in models], partial(_bits, models[0]), trust)
 
 
 def why_incomplete_unwatched(setup: Setup, checkpoint: Mapping[str, torch.Tensor], tallies: Sequence[Tally], trust: Trust) -> str:
@@ -144,4 +156,4 @@ def why_incomplete_unwatched(setup: Setup, checkpoint: Mapping[str, torch.Tensor
     if not tallies:
         return ""
     return _judge(setup, checkpoint, {name for tally in tallies for name in tally.used(checkpoint)},
-                  (tally.evidence() for tally in tallies), partial(bytes_in, checkpoint), trust)
+                  [tally.evidence() for tally in tallies], partial(bytes_in, checkpoint), trust)

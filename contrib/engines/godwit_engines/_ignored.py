@@ -4,17 +4,20 @@ Both engines skip a tensor whose name they do not know, and serve with whatever 
 a fault by itself. A healthy engine ignores a draft layer that is switched off, and leaves padding and default scales unloaded.
 It is a fault if an ignored tensor belongs where nothing was loaded. Names only say which tensors are neighbours, so that no
 model's or format's names need be known.
+
+A module's main weight is the exception, since it has no default and is never a leftover. Either sign is then enough, unless it is
+the design of the model that only some of its layers have that module.
 """
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import prod
 
-__all__ = ["Evidence", "Gap", "Need", "Stored", "family_of", "find_needs", "pattern_of"]
+__all__ = ["Evidence", "Gap", "Need", "Stored", "family_of", "find_lacking", "find_needs", "pattern_of"]
 
 Shape = tuple[int, ...]
 
@@ -25,6 +28,7 @@ _PADDED_MAX = 2
 _VOCABULARY_PADDING_MAX = 512
 _LAYER = re.compile(r"((?:[^.]+\.)*?\d+)\.")
 _WEIGHT_OR_BIAS = re.compile(r"weight(_.*)?|bias")
+_MAIN_WEIGHT = re.compile(r"(w\d+_)?q?weight(_packed)?")
 
 
 @dataclass(frozen=True)
@@ -200,6 +204,19 @@ def _left_out_of_modules(evidence: Evidence, ignored: Iterable[Stored], bits: Ca
             yield Need((tensor.name,), min(evidence.homes[module]))
 
 
+def _is_main_weight(name: str, shape: Shape) -> bool:
+    return bool(_rank(shape) and _MAIN_WEIGHT.fullmatch(name.rpartition(".")[2]))
+
+
+def _without_a_place(evidence: Evidence, ignored: Iterable[Stored], used: Collection[str]) -> Iterator[Need]:
+    """The checkpoint's layers have a module, such as a norm of the queries, that the engine has built in none of them."""
+    loaded = {_layer_of(f"{module}."): _layer_of(f"{min(homes)}.") for module, homes in evidence.homes.items()}
+    found = [tensor.name for tensor in ignored
+             if _is_main_weight(tensor.name, tensor.shape) and _layer_of(tensor.name) and _layer_of(tensor.name) in loaded]
+    built = set(map(pattern_of, used)) if found else set()
+    return (Need((name,), loaded[_layer_of(name)] or "the model") for name in found if pattern_of(name) not in built)
+
+
 def _without_repeated_scalars(evidence: Evidence, ignored: Sequence[Stored], used: Collection[str],
                               bits: Callable[[str], memoryview]) -> list[Stored]:
     """An engine that fuses modules may take their common scale from only one of them."""
@@ -221,4 +238,31 @@ def find_needs(evidence: Evidence, ignored: Mapping[str, Stored], used: Collecti
     """`ignored` are the tensors that no model of any worker has used, and `used` the names of the others. `bits` reads one."""
     tensors = _without_repeated_scalars(evidence, [tensor for tensor in ignored.values() if prod(tensor.shape)], used, bits)
     search = _Search(evidence, tensors, workers, lambda name: any(bits(other) == bits(name) for other in used))
-    return [*search.needs(), *_left_out_of_modules(evidence, tensors, bits)]
+    return [*search.needs(), *_left_out_of_modules(evidence, tensors, bits), *_without_a_place(evidence, tensors, used)]
+
+
+def find_lacking(evidence: Evidence) -> tuple[list[str], list[str]]:
+    """The main weights that the model computes with, but that nothing was loaded into: those of its layers, and those around them.
+
+    A pipeline stage may have one of the latter that only another stage uses. A tower of which nothing was loaded is left out."""
+    layers = {_layer_of(f"{module}.") for module in evidence.filled} - {""}
+    stacks = {_module_of(layer) for layer in layers}
+    trunks = {_module_of(stack) for stack in stacks}
+    filled = Counter(pattern_of(f"{module}.") for module in evidence.filled)
+    inside, around, by_pattern = list[str](), list[str](), defaultdict[str, list[Gap]](list)
+    for gap in (gap for gap in evidence.gaps if _is_main_weight(gap.name, gap.shape)):
+        layer, module = _layer_of(gap.name), _module_of(gap.name)
+        if layer in layers:
+            by_pattern[pattern_of(gap.name)].append(gap)
+        elif layer and _module_of(layer) in stacks:
+            inside.append(gap.name)
+        elif not layer and gap.is_whole and layers and (_module_of(module) in trunks or module.endswith("lm_head")):
+            around.append(gap.name)
+    for gaps in by_pattern.values():
+        # Padding is the same in all layers, and a design leaves a module out of several of them.
+        worst = max(gap.elements / prod(gap.shape) for gap in gaps)
+        emptiest = [gap for gap in gaps if gap.elements / prod(gap.shape) == worst]
+        others = filled[pattern_of(f"{_module_of(gaps[0].name)}.")] - sum(_module_of(gap.name) in evidence.filled for gap in emptiest)
+        if len(emptiest) == 1 if others else emptiest[0].is_whole:
+            inside += [gap.name for gap in emptiest]
+    return inside, around

@@ -98,6 +98,11 @@ CASES = {
     "head": Case("qwen3/fp8", [renamed("lm_head", "output")], "output.weight", SGLANG),
     "biases": Case("qwen3/bf16", [biases(0.5)], "o_proj.bias"),
     "unknown_scale": Case("qwen3/bf16", [in_each_layer(o_proj__weight_scale=torch.tensor(0.5))], "o_proj.weight_scale", SGLANG),
+    "no_place": Case("qwen3/bf16", [in_each_layer(sub_norm__weight=torch.rand(64))], "self_attn.sub_norm.weight", SGLANG),
+    "lacks_norms": Case("qwen3-moe/fp8", [removed("q_norm")], "model.layers.*.self_attn.q_norm.weight"),
+    "lacks_an_expert": Case("qwen3-moe/bf16", [removed(r"layers\.1\.mlp\.experts\.2\.")], "model.layers.1.mlp.experts"),
+    "lacks_a_layer": Case("qwen3/fp8", [removed(r"layers\.1\.")], "model.layers.1."),
+    "lacks_the_head": Case("qwen3/fp8", [removed("lm_head")], "lm_head.weight"),
     "trusted": Case("qwen3/bf16", [biases(0.5)], options={"trust": ["*.o_proj.bias"]}),
     "zero_biases": Case("qwen3/bf16", [biases(0)]),
     "draft_layer": Case("glm4-moe/nvfp4"),
@@ -114,7 +119,7 @@ CASES = {
 
 
 UNWATCHED = ("packed_experts", "half_of_experts", "one_of_three", "scales", "head", "biases", "numbered_draft_layer", "tied_head",
-             "leftovers_and_default_scales", "leftovers_and_padding", "fused_scales", "missing_tower")
+             "leftovers_and_default_scales", "leftovers_and_padding", "fused_scales", "missing_tower", "lacks_norms")
 CASES |= {f"unwatched_{title}": replace(CASES[title], environment={"GODWIT_UNWATCHED": "an error"}) for title in UNWATCHED}
 
 
@@ -150,7 +155,7 @@ def run(scratch, name, case, work):
         until("the host's report", lambda: (host.must_status()["health"][0]["trouble"] or {}).get("code") == code)
         health = " ".join(godwit("health", "--run", host.sockets, ok=(4,) if case.named else (0,)).stdout.split())
         if case.named:
-            assert host.served() is None and case.named in health and "ignores weights" in health, health
+            assert host.served() is None and case.named in health and re.search("(ignores|lacks) weights", health), health
         else:
             assert host.must_status()["engine"].get("bytes_unused") and "are not used" in health, health
         session.close()

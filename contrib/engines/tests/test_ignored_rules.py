@@ -9,7 +9,7 @@ from math import prod
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from godwit_engines._ignored import Evidence, Gap, Stored, family_of, find_needs
+from godwit_engines._ignored import Evidence, Gap, Stored, family_of, find_lacking, find_needs
 
 WIDTH, INNER, EXPERTS, TOKENS, WORKERS = 4096, 1536, 128, 151_936, 8
 LAYER, ATTENTION, MOE = "model.layers.3", "model.layers.3.self_attn", "model.layers.3.mlp.experts"
@@ -63,7 +63,40 @@ def a_part_of_a_parameter_or_its_padding():
     padding = [Gap(f"{MOE}.w2_weight", (EXPERTS, WIDTH, 256), EXPERTS * WIDTH * 16, beside(f"{MOE}.0.down_proj.weight")),
                Gap("model.embed_tokens.weight", (19_008, WIDTH), 128 * WIDTH, beside("model.embed_tokens.weight"))]
     unused_indexer = [stored(f"{ATTENTION}.indexer.wq_b.weight", WIDTH, 2048), stored(f"{ATTENTION}.indexer.k_norm.weight", 128)]
-    assert not needed(padding + DEFAULT_SCALES, unused_indexer + LEFTOVERS + DRAFT, {f"{MOE}.0.down_proj": MOE})
+    elsewhere = {f"model.layers.2.self_attn.indexer.{module}": "model.layers.2.indexer" for module in ("wq_b", "k_norm")}
+    assert not needed(padding + DEFAULT_SCALES, unused_indexer + LEFTOVERS + DRAFT, {f"{MOE}.0.down_proj": MOE} | elsewhere)
+
+
+def modules_without_a_place():
+    norms = [stored(f"{ATTENTION}.{kind}_norm.weight", 128) for kind in "qk"]
+    assert needed(DEFAULT_SCALES, norms + LEFTOVERS + DRAFT + [stored("value_head.weight", 1, WIDTH)]) == names(norms)
+    assert not needed([], [stored("model.layers.61.eh_proj.weight", WIDTH, 2 * WIDTH)]), "a draft layer follows the last layer"
+
+
+def lacking(*gaps):
+    """Of a model with four layers, whose other parameters are loaded."""
+    modules = {f"model.layers.{layer}.{module}" for layer in range(4) for module in ("norm", "attention.qkv", "experts", "indexer")}
+    empty = {gap.name.rpartition(".")[0] for gap in gaps if gap.is_whole and gap.name.endswith("weight")}
+    inside, around = find_lacking(Evidence(list(gaps), {}, (modules | {"model.embed_tokens"}) - empty))
+    return set(inside), set(around)
+
+
+def parameters_without_a_tensor():
+    def in_layers(numbers, name, *shape, missing=0):
+        gaps = [whole(f"model.layers.{number}.{name}", *shape) for number in numbers]
+        return [Gap(gap.name, shape, missing, beside(gap.name)) for gap in gaps] if missing else gaps
+
+    experts = ("experts.w13_weight", EXPERTS, INNER, WIDTH)
+    padding, one_expert = in_layers(range(4), *experts, missing=EXPERTS * WIDTH), in_layers([2], *experts, missing=INNER * WIDTH)
+    for gaps in (in_layers(range(4), "norm.weight", WIDTH), in_layers([1], "attention.qkv.weight", INNER, WIDTH), one_expert,
+                 in_layers([4, 5], "norm.weight", WIDTH)):
+        assert lacking(*gaps, *DEFAULT_SCALES) == (names(gaps), set()), gaps
+    assert lacking(*padding[:2], *one_expert, padding[3]) == (names(one_expert), set())
+    around = [whole("lm_head.weight", TOKENS, WIDTH), whole("model.norm.weight", WIDTH)]
+    assert lacking(*around) == (set(), names(around))
+    tower = [whole("visual.blocks.0.norm1.weight", WIDTH), whole("visual.merger.weight", WIDTH, WIDTH)]
+    defaults = [*in_layers(range(4), "attention.qkv.bias", INNER), *in_layers(range(4), "experts.w13_weight_scale", EXPERTS, 2)]
+    assert lacking(*padding, *tower, *defaults, *in_layers([1, 3], "indexer.weight", INNER, WIDTH)) == (set(), set())
 
 
 def heads():
@@ -92,6 +125,7 @@ def scales():
 
 
 if __name__ == "__main__":
-    for story in experts, a_part_of_a_parameter_or_its_padding, heads, towers, scales:
+    for story in (experts, a_part_of_a_parameter_or_its_padding, modules_without_a_place, parameters_without_a_tensor, heads, towers,
+                  scales):
         story()
         print(f"  ok: {story.__name__}")

@@ -23,8 +23,9 @@
 /* A process that has run for this long is not counted as failing over and over. */
 #define STABLE_NS (600 * SECOND_NS)
 
-/* How the plugin's notice begins when the engine has not loaded all that it computes with. */
+/* How the plugin's notices begin when the engine has not loaded all that it computes with. */
 #define IGNORES_WEIGHTS "The engine ignores weights"
+#define LACKS_WEIGHTS "The checkpoint lacks weights"
 
 extern const struct cmd cmd_down;
 
@@ -335,10 +336,11 @@ static void drain_and_stop(struct supervisor *v, int is_restart, int is_planned)
 	v->has_left = !is_restart;
 }
 
-/* Another start would ignore them too, and an unwatched one would not notice. */
+/* Another start would end in the same way. */
 static int ignores_weights(const struct attempt *t)
 {
-	return !strncmp(t->reason, IGNORES_WEIGHTS, strlen(IGNORES_WEIGHTS));
+	return !strncmp(t->reason, IGNORES_WEIGHTS, strlen(IGNORES_WEIGHTS)) ||
+	       !strncmp(t->reason, LACKS_WEIGHTS, strlen(LACKS_WEIGHTS));
 }
 
 static void note_failure(struct serve *s, const struct attempt *t, int status)
