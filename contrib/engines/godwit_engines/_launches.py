@@ -3,6 +3,7 @@
 A launch is a call of a custom operator or of a compiled function, or the addresses that one Python call has taken for a raw kernel.
 Nearly all launches that are given weights compute activations, and their workspaces and indices do not matter. Those are also given
 memory that is freed after the forward pass. If a launch has nothing but weights and memory that stays, it has derived that memory.
+A chain of such launches may also pass through memory that is freed, which `Watch` follows in origins.py.
 """
 
 from __future__ import annotations

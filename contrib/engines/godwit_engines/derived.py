@@ -150,7 +150,8 @@ class Derived:
                 tensors = tensors_of(module)
                 reached = set(map(key_of, tensors.values()))
                 for attribute, value in model.watched.caches.new_values(name):
-                    held = list(filter(may_be_weights, inside := tensors_in(value)))
+                    inside = tensors_in(value)
+                    held = [t for t in inside if may_be_weights(t) or self._watch.is_written_unseen(t)]
                     new.update(map(key_of, held))
                     compiled.update(map(key_of, inside) if inside and is_compiled(value) else ())
                     tensors |= {(attribute, number): t for number, t in enumerate(held) if key_of(t) not in reached}

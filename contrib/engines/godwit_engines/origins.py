@@ -22,6 +22,7 @@ from typing import Any
 from unittest import mock
 
 import torch
+import torch.utils.dlpack
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from ._launches import Launches
@@ -72,6 +73,10 @@ class Origin:
     """Its checksum when it was allocated without contents."""
     before_kernels: torch.Tensor | None = None
     """For a constant, its checksum when it was first given to a kernel together with weights."""
+    is_blank: bool = False
+    """Since its allocation, it has neither been written by torch nor been given to a kernel together with other memory."""
+    kernel_weights: frozenset[int] = frozenset()
+    """The keys of the weights of which kernels have made it, if they had no other input than constants (_launches.py)."""
 
     def is_seen_from_weights(self) -> bool:
         return self.from_weights and self.hidden < Hidden.ANYTHING
@@ -167,6 +172,10 @@ class Recipe:
         return memory[self._origin]
 
 
+def _weights_in(origins: Iterable[Origin]) -> frozenset[int]:
+    return frozenset(key for each in origins for key in (Recipe(each).weights if each.is_weight() else each.kernel_weights))
+
+
 class Watch(Observer):
     """For all models of one worker, in the thread that loads them and warms them up."""
 
@@ -202,8 +211,20 @@ class Watch(Observer):
     def derived_by_kernels(self) -> dict[int, set[int]]:
         """The keys of the storages that kernels have made of weights, each with the keys of those (_launches.py)."""
         self._end_raw_launch()
-        return {key: weights for key, weights in self._launches.derived().items()
-                if (origin := self.origins.get(key)) and not origin.is_still_constant()}
+        found = self._launches.derived()
+        for key, each in self.origins.items():
+            if each.kernel_weights and not each.storage.expired():
+                found.setdefault(key, set()).update(each.kernel_weights)
+        return {key: weights for key, weights in found.items() if (origin := self.origins.get(key)) and not origin.is_still_constant()}
+
+    def is_written_unseen(self, tensor: torch.Tensor) -> bool:
+        """Whether something has filled a new tensor without any launch that shows, as a library does that takes it through C."""
+        origin = self.origins.get(key_of(tensor))
+        if not (origin and origin.is_blank and tensor.numel() and may_touch(tensor)):
+            return False
+        if origin.unfilled is not None:
+            return not torch.equal(origin.unfilled, checksum(tensor))
+        return bool((tensor != tensor.flatten()[0]).any())
 
     @contextmanager
     def _aside(self) -> Iterator[None]:
@@ -219,18 +240,19 @@ class Watch(Observer):
         return self._thread == threading.get_ident() and not self._is_aside and not torch.compiler.is_compiling()
 
     def start(self) -> None:
-        def take_address(original: Callable[..., int], tensor: torch.Tensor) -> int:
+        def take_address(original: Callable[..., Any], tensor: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
             if not self._is_watching():
-                return original(tensor)
+                return original(tensor, *args, **kwargs)
             self._is_aside = True  # A __torch_function__, such as that of a default device, repeats the call from its own frame.
             try:
                 if (origin := self.origins.get(key_of(tensor))) is not None:
-                    if (caller := sys._getframe(2)) is not self._caller:
+                    # A library's own function often converts each tensor, so only the next operation ends such a launch.
+                    if (caller := sys._getframe(2) if original is data_ptr else None) is not self._caller:
                         self._end_raw_launch()
                     self._caller = caller
                     self._addressed.append(origin)
                     self._sum_constants(self._addressed)
-                return original(tensor)
+                return original(tensor, *args, **kwargs)
             finally:
                 self._is_aside = False
 
@@ -272,7 +294,10 @@ class Watch(Observer):
         self._wrap(torch.cuda.CUDAGraph, "capture_begin", begin_capture)
         self._wrap(torch.cuda.CUDAGraph, "capture_end", end_capture)
         self._wrap(CompiledFxGraph, "__call__", run_compiled)
+        data_ptr = torch.Tensor.data_ptr
         self._wrap(torch.Tensor, "data_ptr", take_address)
+        self._wrap(torch.Tensor, "__dlpack__", take_address)
+        self._wrap(torch.utils.dlpack, "to_dlpack", take_address)
         self._wrap(torch.Tensor, "tolist", export)
         self._wrap(torch.Tensor, "numpy", export)
         self.__enter__()
@@ -337,13 +362,28 @@ class Watch(Observer):
 
     def _sum_constants(self, given: Sequence[Origin]) -> None:
         """It comes before a kernel runs, which may only read a constant such as a permutation, or may fill it."""
-        if any(origin.is_weight() for origin in given):
+        if any(origin.is_weight() or origin.kernel_weights for origin in given):
             for origin in given:
                 if origin.is_constant() and origin.before_kernels is None:
                     origin.before_kernels = origin.checksum()
 
+    def _note_chain(self, given: set[Origin], results: Sequence[Origin]) -> None:
+        """A kernel that has only weights and one output makes weights in another form, of which the next kernel may make more.
+
+        With two unknown tensors, one may be an input, such as the activations with which an engine tunes its kernels."""
+        unknown = [origin for origin in given if not (origin.is_weight() or origin.is_constant() or origin.kernel_weights)]
+        if len(unknown) + bool(results) <= 1 and all(origin.is_blank for origin in unknown) and (weights := _weights_in(given)):
+            outputs = [*unknown, *results] or [origin for origin in given if origin.kernel_weights]
+            for origin in outputs:
+                origin.kernel_weights = weights
+            if not unknown and not results:
+                self._launches.add(weights, [origin.storage for origin in given if origin.is_constant()])
+        for origin in given if len(given) + len(results) > 1 else ():
+            origin.is_blank = False
+
     def _note_launch(self, given: Sequence[Origin], results: Sequence[Origin] = ()) -> None:
         """The buffers for a batch's inputs outlast the forward pass too. They are older than the watch, or torch fills them."""
+        self._note_chain(set(given), results)
         if any(origin.hidden > Hidden.NOTHING and (origin.is_found or origin.writes > 1) for origin in given):
             return
         weights = {origin for origin in given if origin.is_weight()}
@@ -367,14 +407,14 @@ class Watch(Observer):
         results, old, hidden = tensors_among(out), {key_of(tensor) for tensor in given}, Hidden.NOTHING
         written = written_by(func, args, kwargs)
         is_kernel = func.namespace != "aten"
-        is_repeatable = not is_kernel
+        is_repeatable, is_fill = not is_kernel, func.overloadpacket in _FILLS
         if not is_repeatable:  # Kernels also declare weights as written. If they do write one, its recipe will not reproduce it.
             written = [tensor for tensor in written if not self._origin(tensor).is_seen_from_weights()]
         if func is aten.lift_fresh.default:  # Python numbers, or else memory of NumPy's, which cannot be resized
             is_repeatable = out.untyped_storage().resizable() and out.nbytes <= _LITERAL_BYTES_MAX
             hidden, old, given = Hidden.NOTHING if out.untyped_storage().resizable() else Hidden.ANYTHING, set(), []
             func, args = out.clone().clone if is_repeatable else func, ()
-        elif func in ALLOCATIONS or func.overloadpacket in _FILLS:
+        elif func in ALLOCATIONS or is_fill:
             hidden = Hidden.ANYTHING if func in ALLOCATIONS else Hidden.OVERWRITING
             if given:  # Only the shape of the argument is used.
                 args, kwargs, given = (torch.empty_like(args[0], device="meta"), *args[1:]), kwargs | {"device": out.device}, []
@@ -393,7 +433,12 @@ class Watch(Observer):
         step = None if steps > _STEPS_MAX else _Step(func, map_nested((args, kwargs), torch.Tensor, self._view), inputs, made,
                                                      [origin.last for origin in inputs if origin.last])
         hidden, from_weights = max([hidden, *(origin.hidden for origin in inputs)]), any(origin.from_weights for origin in inputs)
+        read = set(inputs).difference(map(self._origin, written))
+        is_in_chain = not is_kernel and any(origin.kernel_weights for origin in read) and all(
+            origin.kernel_weights or origin.hidden is Hidden.NOTHING for origin in read)
+        is_allocation, chained = func in ALLOCATIONS or is_fill, _weights_in(inputs) if is_in_chain else frozenset[int]()
         for origin in (*filter(None, made), *map(self._origin, written)):
+            origin.is_blank, origin.kernel_weights = is_allocation, chained or origin.kernel_weights
             origin.hidden, origin.from_weights = max(origin.hidden, hidden), origin.from_weights or from_weights
             origin.last, origin.steps, origin.writes = step, min(steps, _STEPS_MAX + 1), origin.writes + 1
         for tensor in written if written and is_repeatable and ("out" in kwargs or func.overloadpacket in _OVERWRITES) else ():

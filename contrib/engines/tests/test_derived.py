@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
+import numpy as np
 import test_updates as updates
 import torch
 import toy
@@ -256,6 +257,41 @@ class WordsByOperator(Words):
         torch.ops.toy.kernel(self.words, self.weight)
 
 
+class WordsByChain(Words):
+    """The first kernel's result is freed."""
+
+    def warm_up(self):
+        copy = kernel(torch.empty_like(self.weight), self.weight)
+        self.words = kernel(torch.empty(self.weight.nbytes // 4, dtype=torch.int32), copy)
+
+
+class WordsByChainIntoConstant(WordsByOperator):
+    def warm_up(self):
+        torch.ops.toy.kernel(self.words, torch.ops.toy.gemm(self.weight))
+
+
+class WordsAfterKernel(Words):
+    def warm_up(self):
+        self.words = kernel(torch.zeros_like(self.weight), self.weight).view(torch.int32).clone()
+
+
+class WordsByDLPack(WordsByOperator):
+    def warm_up(self):
+        def imported(tensor):
+            return np.from_dlpack(tensor).reshape(-1)
+
+        np.copyto(*map(imported, (self.words, self.weight.detach().view(torch.int32))))
+
+
+class WordsThroughC(Words):
+    """tvm_ffi takes tensors through torch's C interface, so Python sees no call."""
+
+    def warm_up(self):
+        self.words = torch.zeros(self.weight.nbytes // 4, dtype=torch.int32)
+        address = torch._C.TensorBase.data_ptr
+        ctypes.memmove(address(self.words), address(self.weight), self.weight.nbytes)
+
+
 class InGroup(Plain):
     """All layers reach its copy."""
 
@@ -371,13 +407,15 @@ def by_restart(work, kind, graphs):
 
 def made_by_kernels(work):
     """Each of these is in doubt, and nothing of the healthy layers beside them."""
-    doubted = [InGroup, Words, WordsByOperator, InChild, UnreadSameBytes, UnreadCompiled]
+    doubted = [InGroup, Words, WordsByOperator, InChild, UnreadSameBytes, UnreadCompiled, WordsByChain, WordsByChainIntoConstant,
+               WordsAfterKernel, WordsByDLPack, WordsThroughC]
     kinds = [*HARMLESS, *doubted]
     with island(toy.checkpoint(work / "v0", kinds, 0)) as (fleet, current, socket), toy.Engine(current, socket, kinds) as engine:
         model = engine.sessions[0].models[0]
         with mock.patch.dict(globals(), GROUP=SimpleNamespace()):
             updates.check(engine, work / "v0", kinds, 0)
-        assert {name.rpartition(".")[2] for name in model.doubted} == {"copy", "words", "scales"} and len(model.doubted) == 6
+        assert {name.rpartition(".")[2] for name in model.doubted} == {"copy", "words", "scales"}
+        assert len(model.doubted) == len(doubted), model.doubted
         assert model.by_disk().keys() >= {kind.__name__ for kind in doubted}, model.by_disk()
         assert "needs a restart" in updates.trouble(fleet.islands[0], "engine_fallback")
 
