@@ -35,6 +35,7 @@ scripts_of_island = tests/e2e/arrival.py tests/e2e/base.py tests/e2e/converted_b
 	tests/e2e/island.py tests/e2e/local.py tests/e2e/reload.py tests/e2e/scrub.py tests/e2e/small_disks.py
 programs_of_island = tests/unit/island tests/unit/island_reload tests/crash/folders tests/sim/flip_test tests/sim/island_test
 scripts_of_gate = tests/e2e/adapters.py tests/e2e/adapter_calls.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
+	tests/e2e/gate_access.py \
 	tests/e2e/gates.py tests/py/check_http.py tests/py/check_splice.py contrib/gate/test_proxies.py
 programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \
 	tests/fuzz/gate tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/sim/gate_check
@@ -47,7 +48,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
 programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/step_meter tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/quarantine tests/unit/sessions tests/unit/tunnel_limits tests/unit/tunnel_pair \
-	tests/unit/base64_numbers tests/unit/spare_buffers \
+	tests/unit/base64_numbers tests/unit/pool_greeting tests/unit/spare_buffers \
 	tests/fuzz/compression tests/fuzz/generation tests/sim/capacity_test tests/sim/demand_test tests/sim/fleet_test
 scripts_of_node = tests/e2e/hostile_peer.py
 programs_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
@@ -60,7 +61,7 @@ programs_of_device = tests/apply/%
 scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py tests/e2e/put_restart.py tests/e2e/put_owners.py \
 	tests/e2e/put_jobs.py \
 	tests/e2e/library_reference.py tests/e2e/put_recovery.py tests/e2e/put_fork.py contrib/engines/tests/test_plain.py \
-	contrib/engines/tests/test_ignored_rules.py \
+	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py \
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
@@ -77,7 +78,7 @@ scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_stud
 	tests/e2e/departures.py tests/e2e/head_node.py tests/e2e/names.py tests/e2e/precision_choice.py \
 	tests/e2e/isolation.py tests/e2e/logs.py tests/e2e/unattended.py \
 	tests/e2e/restarts.py tests/e2e/serve.py tests/e2e/sharing.py tests/e2e/streams.py tests/e2e/try_command.py tests/e2e/up.py
-scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py \
+scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py contrib/slurm/test_old_pool.py \
 	contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 scripts_of_tree = tests/check_dist.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh \
 	tests/check_release.sh tests/py/check_docs.py tests/bench/check_codec.sh tests/bench/gpu_traffic.py \

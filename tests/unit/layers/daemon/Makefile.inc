@@ -62,6 +62,12 @@ tests_unit_tunnel_pair_SOURCES = tests/unit/layers/daemon/tunnel_pair.c
 tests_unit_tunnel_pair_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_tunnel_pair_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/pool_greeting
+tests_unit_pool_greeting_SOURCES = tests/unit/layers/daemon/pool_greeting.c tests/unit/support/os.h \
+	tests/unit/support/unit.h
+tests_unit_pool_greeting_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_pool_greeting_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/tunnels
 tests_unit_tunnels_SOURCES = tests/unit/layers/daemon/tunnels.c
 tests_unit_tunnels_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
