@@ -45,7 +45,7 @@ struct gw_put_served {
 	uint64_t rules;
 	char path[1025]; /* of the run's checkpoint, on the daemon's host */
 	struct gw_checkpoint *checkpoint; /* It is opened when it is first needed. */
-	int is_unreadable, is_unchecked;
+	int is_unreadable;
 	struct gw_findings findings;
 };
 
@@ -173,6 +173,8 @@ const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_pu
 void gw_put_close_checkpoint(struct godwit_publisher *p);
 /* Puts any warning before the publisher's note. */
 void gw_put_note_findings(struct godwit_publisher *p);
+/* As gw_findings_check, for the version that is ending. */
+int gw_put_check_findings(struct godwit_publisher *p);
 
 /* --- publisher_rename.c --- */
 /* A part as the trainer holds it. */

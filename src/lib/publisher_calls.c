@@ -526,6 +526,8 @@ static int end_version(struct godwit_publisher *p)
 		err = gw_put_drop_held(p, &p->why);
 	if (!err)
 		err = gw_put_check_format(p);
+	if (!err)
+		err = gw_put_check_findings(p);
 	for (struct godwit_publisher **q = p->further; !err && *q; q++)
 		err = adopt_result(p, *q, end_version(*q));
 	if (err)

@@ -55,16 +55,26 @@ const uint8_t *gw_put_served_bits(struct godwit_publisher *p, const struct gw_pu
 	const uint8_t *copy = gw_share_old_bits(part->copy), *whole = NULL;
 	const uint64_t rules = p->served.rules;
 	const int lacks_previous = (!copy && !p->version.is_shared) || p->flags & GODWIT_REWIND;
+	const int needs_origin = wants_origin && rules && !p->version.begin.is_further;
 
 	if (lacks_previous && !wants_origin && rules && !(rules & GW_RULES_UNSETTLED))
 		return NULL;
 	if (lacks_previous || (wants_origin && rules))
 		whole = in_checkpoint(p, t);
+	p->served.findings.lacks_origin |= needs_origin && !whole;
 	if (!whole && p->version.is_shared)
 		whole = p->base.p + t->offset;
 	*is_copy = !whole;
-	p->served.is_unchecked |= !whole && !copy && rules && !p->version.begin.is_further;
+	p->served.findings.has_kept |= needs_origin && !whole && !copy; /* Nothing shows that it would not have. */
 	return whole ? whole + offset : copy;
+}
+
+/* The first checkpoint of a further precision is Godwit's own work, so its rule is not in doubt. */
+int gw_put_check_findings(struct godwit_publisher *p)
+{
+	const uint64_t settled = p->version.begin.is_further ? GW_RULES_UNSETTLED : 0;
+
+	return gw_findings_check(&p->served.findings, p->served.rules & ~settled, &p->why);
 }
 
 void gw_put_note_findings(struct godwit_publisher *p)
@@ -72,10 +82,6 @@ void gw_put_note_findings(struct godwit_publisher *p)
 	char text[GW_FINDINGS_TEXT], joined[sizeof text + 2 + sizeof p->note];
 	const char *warning = gw_findings_warning(&p->served.findings, p->served.rules, text);
 
-	if (!warning[0] && p->served.is_unchecked)
-		warning = "this rank cannot read the run's checkpoint, so it has not checked that its quantisation "
-			  "reproduces it; "
-			  "give every rank a copy as the option checkpoint";
 	(void)snprintf(joined, sizeof joined, "%s%s%s", warning, warning[0] && p->note[0] ? "; " : "", p->note);
 	(void)gw_utf8_clean(p->note, sizeof p->note, joined);
 }

@@ -42,12 +42,14 @@ static int fill_shard(struct writing *w, uint32_t shard)
 	return err ? err : gw_project_convert(p, &(struct gw_project_store){is_in_shard, store, w});
 }
 
-static int conclude(const struct gw_projection *p, struct gw_publish *out, int err)
+static int conclude(const struct gw_projection *p, struct gw_publish *out, int is_last, int err)
 {
 	if (!err)
 		err = gw_checkpoint_check(p->masters, p->why);
 	if (!err && p->opt->old)
 		err = gw_checkpoint_check(p->opt->old, p->why);
+	if (!err && is_last && p->opt->like)
+		err = gw_findings_check(&p->report.findings, p->opt->rules, p->why);
 	if (!err)
 		return gw_publish_commit(out, p->why);
 	gw_publish_abort(out);
@@ -60,7 +62,7 @@ static int write_shard(struct writing *w, uint32_t shard, const char *path)
 	int err = gw_publish_begin(&out, w->p->fs, path, 0, w->p->why);
 
 	w->file = out.file;
-	return conclude(w->p, &out, err ? err : fill_shard(w, shard));
+	return conclude(w->p, &out, gw_checkpoint_is_file(w->p->masters), err ? err : fill_shard(w, shard));
 }
 
 static int write_other(const struct gw_projection *p, const struct gw_other_file *f, const char *path)
@@ -97,7 +99,7 @@ static int write_folder(struct writing *w, const char *folder)
 		err = path ? write_shard(w, i, path) : GW_ENOMEM;
 		free(path);
 	}
-	return conclude(w->p, &out, err);
+	return conclude(w->p, &out, 1, err);
 }
 
 static int write_all(struct gw_projection *p, const char *path)

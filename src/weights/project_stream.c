@@ -93,6 +93,7 @@ int gw_project_stream_run(struct gw_project_stream *s, struct gw_fs *fs, const c
 		(void)gw_checkpoint_open_model(&s->p.origin, fs, origin, NULL);
 	err = gw_project_convert(&s->p, &(struct gw_project_store){is_converted, put, s});
 	*found = s->p.report.findings;
+	found->lacks_origin = s->opt.rules && !s->p.origin;
 	return err;
 }
 

@@ -104,18 +104,19 @@ static inline uint64_t next_change(const uint8_t *a, const uint8_t *b, uint8_t m
 }
 
 /* Under the same scale, dequantised values get the same codes, except for the sign of a zero in E2M1, and for the
- * arbitrary codes that Transformer Engine puts under a scale of 0. */
-static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
+ * arbitrary codes that Transformer Engine puts under a scale of 0. Returns whether it may have kept any bits. */
+static int keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *values, uint8_t *scales)
 {
 	const struct gw_format *f = m->format;
 	const struct gw_quantised made = gw_quantised_at(m, values, scales), old = m->origin;
 	const uint64_t cols = f->group_cols ? f->group_cols : m->size[1], bytes = f->packed > 1 ? cols / 2 : cols;
 	const uint64_t width = gw_dtype_width(f->stored[GW_STORED_SCALES].dtype);
 	const unsigned flags = gw_rule_for(m->rules, f)->flags;
+	int has_kept = (flags & GW_RULE_INEXACT) != 0;
 	float code_values[256];
 
 	if (f->scheme == GW_SCHEME_FP8_TENSOR) /* gw_requantise_global has kept its only scale. */
-		return;
+		return 0;
 	if (flags & GW_RULE_INEXACT)
 		gw_nvfp4_keep_ties(m, values, scales);
 	for (unsigned i = 0; i < 256; i++)
@@ -133,6 +134,7 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 			at = (g + 1) * width;
 			if (!is_unchanged(m, code_values, row, g, cols, slack))
 				continue;
+			has_kept = 1;
 			memcpy(scales + g * width, old_scales + g * width, width);
 			for (uint64_t i = 0; i < gw_min_u64(f->group_rows, m->size[0] - row); i++)
 				memcpy(out + i * made.pitch[0] + first, old_values + i * old.pitch[0] + first,
@@ -140,9 +142,12 @@ static void keep_unchanged(const struct gw_matrix *m, float slack, uint8_t *valu
 		}
 		for (uint64_t at = 0, n = made.pitch[0];
 		     f->packed == 2 && (at = next_change(out, old_values, mask, at, n) / 8 * 8) < n; at += 8)
-			if (is_unchanged(m, code_values, row, at / bytes, cols, slack))
+			if (is_unchanged(m, code_values, row, at / bytes, cols, slack)) {
+				has_kept = 1;
 				memcpy(out + at, old_values + at, 8);
+			}
 	}
+	return has_kept;
 }
 
 /* Counts the bytes in which the result differs from the origin. `values` and `scales` are only room. */
@@ -153,7 +158,7 @@ static uint64_t count_misses(const struct gw_matrix *m, float slack, uint8_t *va
 
 	if (quantise(m, values, scales))
 		return UINT64_MAX;
-	keep_unchanged(m, slack, values, scales);
+	(void)keep_unchanged(m, slack, values, scales);
 	for (unsigned k = 0; k < 2 && made.pitch[k]; k++)
 		for (uint64_t i = 0; i * (k ? m->format->group_rows : 1) < m->size[0]; i++) {
 			const uint8_t *a = made.p[k] + i * made.pitch[k], *b = m->origin.p[k] + i * m->origin.pitch[k];
@@ -197,10 +202,11 @@ static int gives_global(const struct gw_matrix *m)
 
 /*
  * Returns a trial with the rules that fit this band worse than others. Best is a rule that gives all of the origin's
- * bits, and then one that gives all but the global scale. Masters that were trained a little still show which rules
- * of four over six come near. Those that were trained more speak against no rule, so that frozen weights decide.
+ * bits, and then one that gives all but the global scale. Masters that were trained a little still show which
+ * criterion of four over six comes near. Those that were trained more speak against no rule. In both cases the band's
+ * rule is a guess, which the other bands must bear out (gw_findings_check).
  */
-static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales)
+static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint8_t *scales, struct gw_findings *found)
 {
 	struct gw_matrix sample = gw_quantise_band(&m, 0, gw_quantise_band_rows(&m, TRIAL_ELEMENTS));
 	const uint64_t rules = m.rules, bytes = gw_format_bytes(m.format, GW_STORED_VALUES, sample.size);
@@ -208,6 +214,7 @@ static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 	const int is_original = !m.format->stored[GW_STORED_GLOBAL].suffix || !are_dequantised(&sample);
 	uint64_t trial = GW_RULES_UNSETTLED | GW_TRIAL_OF_ALL_RULES, tried = 0, with_codes = 0, with_global = 0;
 	uint64_t misses[64], fewest = UINT64_MAX;
+	unsigned nearest = 0; /* the flags of the rule with the fewest misses */
 
 	/* The other rules then matter only if another band needs them. */
 	if ((gives_global(&m) || !is_original) && reproduces(&m, slack, values, scales))
@@ -220,6 +227,7 @@ static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 		}
 		tried |= m.rules;
 		misses[i] = count_misses(&sample, slack, values, scales);
+		nearest = misses[i] < fewest ? gw_rule_at(i)->flags : nearest;
 		fewest = gw_min_u64(fewest, misses[i]);
 		if (!misses[i] && (m.size[0] == sample.size[0] || reproduces(&m, slack, values, scales))) {
 			with_codes |= m.rules;
@@ -233,9 +241,13 @@ static uint64_t try_rules(struct gw_matrix m, float slack, uint8_t *values, uint
 	/* Other rules show in the checkpoint itself, and a step across a scale's boundary must not overturn that. */
 	if (!(gw_rule_for(rules, m.format)->flags & GW_RULE_FOUR_OVER_SIX))
 		return trial | GW_TRIAL_INEXACT;
+	/* Within a criterion, the rule that keeps the checkpoint's ties would always come nearest. */
 	for (unsigned i = 0; fewest <= bytes / NEAR_FIT && gw_rule_at(i); i++)
-		if (tried & gw_rule_bit(i) && misses[i] > fewest + fewest / 2 + MISSES_BY_CHANCE)
+		if (tried & gw_rule_bit(i) && (gw_rule_at(i)->flags ^ nearest) & GW_RULE_CRITERION &&
+		    misses[i] > fewest + fewest / 2 + MISSES_BY_CHANCE)
 			trial |= gw_rule_bit(i);
+	if (!m.old) /* Kept scales are not the quantiser's in any case. */
+		found->guessed |= gw_rules_settle(rules, trial) & tried;
 	return trial | GW_TRIAL_INEXACT;
 }
 
@@ -257,11 +269,11 @@ static void measure(const struct gw_matrix *m, struct gw_quantised made, struct 
 		const double old = gw_quantise_code(m, &m->served, row, i), code = gw_quantise_code(m, &made, row, i);
 		const double served = old * scale, result = code * gw_quantise_scale(m, &made, row, group);
 
-		gw_findings_add(found,
-				&(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
-						      (result - served) * (result - served), 1,
-						      fabs(x - code * scale) < fabs(x - served),
-						      code != old && result != served && !may_choose_anew, 0, 0});
+		gw_findings_add(found, &(struct gw_findings){0, NULL, served * served, (x - served) * (x - served),
+							     (result - served) * (result - served), 1,
+							     fabs(x - code * scale) < fabs(x - served),
+							     code != old && result != served && !may_choose_anew, 0, 0,
+							     0, 0, 0});
 	}
 }
 
@@ -302,7 +314,7 @@ int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *sca
 		  is_foreign = (m.rules & GW_RULES_FOREIGN) != 0;
 	/* These rules would move dequantised weights to another grid after the smallest step. */
 	const float slack = is_foreign || gw_rule_for(m.rules, m.format)->top == 7.5f ? 0.125f : 0;
-	const uint64_t trial = is_first ? try_rules(m, slack, values, scales) : 0;
+	const uint64_t trial = is_first ? try_rules(m, slack, values, scales, found) : 0;
 	int err;
 
 	found->trial |= trial;
@@ -314,7 +326,7 @@ int gw_requantise(const struct gw_matrix *masters, uint8_t *values, uint8_t *sca
 	if (is_first && is_foreign) /* The user hears at the start what training will bring about. */
 		measure(&m, gw_quantised_at(&m, values, scales), found);
 	if (m.rules && m.origin.p[0])
-		keep_unchanged(&m, slack, values, scales);
+		found->has_kept |= keep_unchanged(&m, slack, values, scales);
 	if (!(is_first && is_foreign))
 		measure(&m, gw_quantised_at(&m, values, scales), found);
 	if (m.format->scheme == GW_SCHEME_INT4)

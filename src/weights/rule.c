@@ -80,7 +80,7 @@ static const struct gw_rule table[] = {
 /* clang-format on */
 
 /* The rules' bits lie below the flags of the lower half of the word, and then below those of the upper half. */
-enum { RULES = sizeof table / sizeof *table, RULES_OF_0_4 = 15, PLAIN_NVFP4 = 6, LOWER_RULES = 20, UPPER_RULES = 24 };
+enum { RULES = sizeof table / sizeof *table, PLAIN_NVFP4 = 6, LOWER_RULES = 20, UPPER_RULES = 24 };
 _Static_assert(1 << LOWER_RULES == GW_RULES_UNSETTLED && RULES <= LOWER_RULES + UPPER_RULES, "each rule has a bit");
 
 uint64_t gw_rule_bit(unsigned i)
@@ -147,19 +147,6 @@ static uint64_t unfused_bit(const struct gw_format *f, const char *weight)
 int gw_rules_fuse(uint64_t rules, const struct gw_format *f, const char *weight)
 {
 	return !(rules & unfused_bit(f, weight));
-}
-
-/* --- release 0.4 --- */
-
-/* Of the later rules, only those of nvfp4 are for a format that it knows. It takes four over six for a foreign grid. */
-uint32_t gw_rules_for_release_0_4(uint64_t rules)
-{
-	uint32_t known = (uint32_t)(rules & ~bits_from(RULES_OF_0_4));
-
-	for (unsigned i = RULES_OF_0_4; i < RULES; i++)
-		if (rules & gw_rule_bit(i) && table[i].scheme == GW_SCHEME_NVFP4)
-			known |= 1u << PLAIN_NVFP4 | (table[i].flags & GW_RULE_FOUR_OVER_SIX ? GW_RULES_FOREIGN : 0);
-	return known;
 }
 
 /* --- choosing by a checkpoint --- */
@@ -344,11 +331,19 @@ uint64_t gw_rules_settle(uint64_t rules, uint64_t trial)
 
 void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f)
 {
-	*sum = (struct gw_findings){sum->trial | f->trial,	   f->rule ? f->rule : sum->rule,
-				    sum->served + f->served,	   sum->to_masters + f->to_masters,
-				    sum->to_result + f->to_result, sum->codes + f->codes,
-				    sum->moved + f->moved,	   sum->changed + f->changed,
-				    sum->masters + f->masters,	   sum->off_grid + f->off_grid};
+	*sum = (struct gw_findings){sum->trial | f->trial,
+				    f->rule ? f->rule : sum->rule,
+				    sum->served + f->served,
+				    sum->to_masters + f->to_masters,
+				    sum->to_result + f->to_result,
+				    sum->codes + f->codes,
+				    sum->moved + f->moved,
+				    sum->changed + f->changed,
+				    sum->masters + f->masters,
+				    sum->off_grid + f->off_grid,
+				    sum->guessed | f->guessed,
+				    sum->has_kept | f->has_kept,
+				    sum->lacks_origin | f->lacks_origin};
 }
 
 static const char *remedy(const struct gw_findings *f, uint64_t rules)
@@ -392,4 +387,47 @@ const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, cha
 			       "its weights; publish the output of the checkpoint's own quantiser, or %s",
 			       f->rule->name, 100 * error, remedy(f, rules));
 	return out;
+}
+
+/* The guesses, and all rules that are beaten nowhere, must have one criterion. */
+static int is_criterion_shown(const struct gw_findings *f)
+{
+	unsigned in_any = 0, in_all = GW_RULE_CRITERION, unbeaten = 0;
+
+	for (unsigned i = 0; i < RULES; i++)
+		if (table[i].scheme == GW_SCHEME_NVFP4 && (f->guessed | ~f->trial) & gw_rule_bit(i)) {
+			in_any |= table[i].flags & GW_RULE_CRITERION;
+			in_all &= table[i].flags;
+			unbeaten += !(f->trial & gw_rule_bit(i));
+		}
+	return unbeaten && in_any == in_all;
+}
+
+/* The checkpoint's own quantiser moves dequantised masters too, and a settled rule has passed this test. */
+static int is_rule_in_doubt(const struct gw_findings *f, uint64_t rules)
+{
+	return !rules || rules & GW_RULES_FOREIGN || (rules & GW_RULES_UNSETTLED && f->to_masters >= f->to_result / 4);
+}
+
+int gw_findings_check(const struct gw_findings *f, uint64_t rules, struct gw_diag *why)
+{
+	static const char untrained[] = "first publish the masters that the checkpoint was made from";
+	char warning[GW_FINDINGS_TEXT];
+
+	if (f->lacks_origin && (f->has_kept || f->trial & GW_RULES_KEEP_GLOBAL))
+		return gw_diag_set(
+			why, GW_EBASE,
+			"these masters are quantised with regard to the run's first checkpoint, which cannot "
+			"be read; put it back, or give every rank a copy as the option checkpoint");
+	if (is_rule_in_doubt(f, rules) && gw_findings_warning(f, rules, warning)[0])
+		return rules && !(rules & GW_RULES_FOREIGN)
+			       ? gw_diag_set(why, GW_EBASE, "%s. If these masters are trained, %s", warning, untrained)
+			       : gw_diag_set(why, GW_EBASE, "%s", warning);
+	if (f->guessed && !is_criterion_shown(f))
+		return gw_diag_set(
+			why, GW_EBASE,
+			"these masters do not show whether the checkpoint's four over six goes by squared or "
+			"by absolute error; %s, or publish the output of its own quantiser",
+			untrained);
+	return 0;
 }

@@ -3,8 +3,7 @@
  * run has one rule for each scheme. It is chosen from the run's checkpoint, and settled by the first masters.
  *
  * `rules` is a word with a bit for each chosen rule, and the flags below. It is stored and sent, so no bit may change
- * its meaning. Release 0.4 knows only what gw_rules_for_release_0_4 leaves of it. 0 stands for the first rule of each
- * scheme, without regard to what is served.
+ * its meaning. 0 stands for the first rule of each scheme, without regard to what is served.
  */
 #ifndef GW_WEIGHTS_RULE_H
 #define GW_WEIGHTS_RULE_H
@@ -27,7 +26,8 @@ enum {
 	GW_RULE_NVFP4_ARITHMETIC = 15 << 7,
 	GW_RULE_FOUR_OVER_SIX = 1 << 11,  /* A group's peak becomes 4 instead of 6 if that makes the error smaller. */
 	GW_RULE_ABSOLUTE_ERROR = 1 << 12, /* That error is a sum of magnitudes instead of squares. */
-	GW_RULE_SCALED_ERROR = 1 << 13,	  /* It is computed before the global scale is applied. */
+	GW_RULE_CRITERION = 3 << 11,	  /* Rules of nvfp4 that agree in these two differ only in ties. */
+	GW_RULE_SCALED_ERROR = 1 << 13,	  /* The error is computed before the global scale is applied. */
 	GW_RULE_UP_TO_256 = 1 << 14,	  /* The global scale takes the largest group's to 256 instead of 448. */
 	GW_RULE_INEXACT = 1 << 15,	  /* The quantiser breaks ties in a way that only its checkpoint shows. */
 };
@@ -70,6 +70,9 @@ struct gw_findings {
 	double served, to_masters, to_result;
 	uint64_t codes, moved, changed; /* `moved` counts the codes that the masters change under the served scales. */
 	double masters, off_grid; /* The same sums for int4's masters, and for the error of those that lay on a grid. */
+	uint64_t guessed; /* the rules by which first masters were quantised that no rule of four over six reproduces */
+	int has_kept;	  /* The origin has decided some bits. */
+	int lacks_origin; /* The previous version has stood in for it. */
 };
 
 /* NULL after the last. */
@@ -88,10 +91,9 @@ int gw_rules_fuse(uint64_t rules, const struct gw_format *f, const char *weight)
 uint64_t gw_rules_of(const struct gw_checkpoint *c);
 uint64_t gw_rules_settle(uint64_t rules, uint64_t trial);
 
-/* The rules as release 0.4 would have chosen them, with which a stored record of the rules begins. */
-uint32_t gw_rules_for_release_0_4(uint64_t rules);
-
 void gw_findings_add(struct gw_findings *sum, const struct gw_findings *f);
+/* Returns GW_EBASE if the result rests on a wrong rule, on a guess, or on the run's history. */
+int gw_findings_check(const struct gw_findings *f, uint64_t rules, struct gw_diag *why);
 /* Writes a warning if the result is on another grid than what was served, and otherwise an empty text. Returns out. */
 enum { GW_FINDINGS_TEXT = 256 };
 const char *gw_findings_warning(const struct gw_findings *f, uint64_t rules, char out[GW_FINDINGS_TEXT]);

@@ -272,6 +272,10 @@ class Trainer:
         self.end_job()
         self.history, self.run_name = [self.base_weights], f"run-{self.count}"
         self.publish("new run")
+        if self.format != "bf16":  # These settle the rule, which the few and large changes of a step could put in doubt.
+            tensors = {name: Tensor("BF16", bits) for name, bits in self.base_weights.items()}
+            masters = save(self.new_directory(), tensors, self.template)
+            self.insist("the untrained masters", lambda _: self.seed("publish", masters, "--version", 0))
 
     def second_job(self):
         """A job begins its run while the one before still sends updates to the pool."""

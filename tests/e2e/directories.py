@@ -114,9 +114,9 @@ class Story:
         self.tool("diff", *args, "-o", patch, says=says)
         return patch
 
-    def project(self, *args, says=()):
+    def project(self, *args, status=0, says=()):
         out = self.place()
-        self.tool("project", *args, "-o", out, says=says)
+        self.tool("project", *args, "-o", out, status=status, says=says)
         return out
 
     def begin(self, folder, *options):

@@ -50,6 +50,7 @@ def refusals(host: Host, w: ref.Tensors, to: str) -> None:
     with refused(name):
         Publisher(project="int4-g128" if to == "int4-g32" else "int4-g32").publish({name: q})
     if to in ("nvfp4", "fp8-tensor"):
+        p.publish(arrays(w), p.newest)  # Otherwise a wrong peak would be refused as a wrong rule.
         peaks(p, name, q, to)
 
 

@@ -1,10 +1,10 @@
 #!/usr/bin/python3
 """Checkpoints of other quantisers (proto/PROJECT.md, "Rules"). Unchanged weights give an empty patch by every route, trained ones
-get the checkpoint's rule, and another grid is never served in silence. `make check-quantisers` has the real quantisers."""
+get the checkpoint's rule, and another grid or a guess is refused. `make check-quantisers` has the real quantisers."""
+import itertools
 import logging
 import logging.handlers
 import os
-import re
 import shutil
 import subprocess
 from functools import partial
@@ -23,6 +23,7 @@ from projecting import load, same, save
 MATRICES = {"l.q_proj.weight": (256, 256), "l.k_proj.weight": (128, 256)}
 STACK = {"l.experts.down_proj": (3, 128, 256)}
 WARNING = "does not reproduce the checkpoint"
+UNDECIDED = "by squared or by absolute error"
 
 
 def rounded(x):
@@ -275,13 +276,41 @@ class Rules(Fitting):
         check(self.in_halves(first := trained(w, 3e-5)) and not self.in_halves(first), "the same masters give other bits")
         self.is_newest(self.quantised(exact, first)[0])
         self.start(exact, w)
-        self.in_halves(w | {"0.down_proj.weight": later["0.down_proj.weight"]})
+        with refused(UNDECIDED):  # One weight would get the usual criterion, which the others speak against.
+            Publisher().publish(arrays(w | {"0.down_proj.weight": later["0.down_proj.weight"]}))
+        self.in_halves(w)
         self.in_halves(later)
         self.is_newest(self.quantised(exact, later)[0])
         check(WARNING not in (said := self.said()), said)
         _, values = self.start(nvfp4, masters())
         check(self.in_halves(first := trained(values, 3e-5)) and not self.in_halves(first), "a kept global scale was given up")
         self.said()
+
+    def a_criterion_is_shown_or_refused(self):
+        """Whatever a first step does to the masters, the result is the quantiser's or there is none."""
+        w = each(rounded, masters({f"{layer}.down_proj.weight": (64, 256) for layer in range(3)}))
+        for largest, error in itertools.product((448, 256), (abs, np.square)):
+            quantiser = partial(transformer_engine, largest=largest, error=error)
+            base, values = self.quantised(quantiser, w)
+            steps = [*(trained(w, size) for size in (1e-5, 1e-4, 3e-4, 1e-3, 1e-2)), trained(values, 1e-5), trained(values, 1e-3),
+                     each(lambda x: rounded(x * F(0.996)), w), each(lambda x: rounded(np.where(x == x.max(), x * F(1.1), x)), w)]
+            is_refused = []
+            for step in steps:
+                done = subprocess.run([self.host.fleet.tools.godwit, "project", self.saved(step), "--like", base, "-o",
+                                       out := self.place()], capture_output=True, text=True)
+                is_refused.append(bool(done.returncode))
+                if done.returncode:
+                    check("first publish the masters" in done.stderr and not out.exists(), done.stderr)
+                    continue
+                made, expected = load(out), load(self.quantised(quantiser, step)[0])
+                off = np.mean([(made[name].array != expected[name].array).mean() for name in w])
+                check(off < 0.002, f"{largest}, {error}: step {len(is_refused)} misses {off:.1%} of the quantiser's bytes")
+            check(not is_refused[0] and is_refused[4], f"{largest}, {error}: refused were {is_refused}")
+        self.start(quantiser, w)
+        self.publish(self.saved(steps[4]), status=6, says=[UNDECIDED])
+        self.publish(self.saved(w), "--version", self.version())
+        self.publish(self.saved(steps[4]))
+        self.is_newest(self.quantised(quantiser, steps[4])[0])
 
     def global_scales_follow_their_quantiser(self):
         """ModelOpt multiplies by a reciprocal on a GPU. Each step moves every peak by one step of bf16."""
@@ -345,11 +374,11 @@ class Rules(Fitting):
             check("that output to begin a new run" in (said := self.said()), f"a later version was moved in silence: {said}")
         check(not Publisher(later.name, checkpoint=later).publish(values).changed, "the remedy gives a patch")
 
-    def a_near_grid_is_reported(self):
+    def a_near_grid_is_refused(self):
         w = each(rounded, masters())
         for top in 6.9, 7.1:
             self.start(partial(int4, scale=lambda peak, top=top: peak / F(top)), w)
-            self.publish(self.saved(w), says=[WARNING])
+            self.publish(self.saved(w), status=6, says=[WARNING])
         for quantiser in int4, by_seven_and_a_half, fp8, nvfp4:
             for size in 1e-5, 1e-4, 1e-3:
                 self.start(quantiser, w)
@@ -357,15 +386,15 @@ class Rules(Fitting):
                 check(WARNING not in (said := self.said()), f"trained by {size}: {said}")
 
     def four_over_six_is_judged(self):
-        """A step changes many choices of four over six. Only another criterion, here the largest error, is to be reported."""
+        """A step changes many choices of four over six. Only another criterion, here the largest error, is a wrong rule."""
         w = each(rounded, masters({f"{layer}.down_proj.weight": (16, 256) for layer in range(64)}))
         base, _ = self.quantised(four_over_six, w)
         for size in 1e-5, 1e-4, 1e-3:
             said = subprocess.run([self.host.fleet.tools.godwit, "project", self.saved(trained(w, size)), "--like", base,
-                                   "-o", self.place()], capture_output=True, text=True, check=True).stderr
+                                   "-o", self.place()], capture_output=True, text=True).stderr
             check(WARNING not in said, f"trained by {size}: {said}")
         base, _ = self.quantised(partial(four_over_six, error=lambda off: (off * 100) ** 8), w)
-        self.project(self.saved(w), "--like", base, says=[WARNING, "four over six"])
+        self.project(self.saved(w), "--like", base, status=6, says=[WARNING, "four over six"])
 
     def a_projection_keeps_the_grid(self):
         values = each(rounded, self.quantised(int4, masters())[1])
@@ -409,14 +438,15 @@ class Rules(Fitting):
             done = Publisher(project="mxfp4", keep_scales=keeps).publish(each(lambda x: x * F(1.0001), values))
             check(("keep_scales" in self.said()) != keeps, f"{keeps}: {done}")
 
-    def an_unknown_grid_is_reported(self):
+    def an_unknown_grid_is_refused(self):
         quantiser, w = partial(int4, scale=lambda peak: peak / F(6)), each(rounded, masters())
         base, values = self.start(quantiser, w)
-        self.project(self.saved(w), "--like", base, says=[WARNING])
-        self.publish(self.saved(w), says=[WARNING, "own quantiser", "godwit project --to"])
-        self.start(quantiser, w)
-        check(not self.in_halves(values), "the dequantised checkpoint gives a patch")
-        check(re.search(rf"{WARNING}, and is (9|1[01])\.\d % off", said := self.said()) and "--to" not in said, said)
+        first = self.version()
+        self.project(self.saved(w), "--like", base, status=6, says=[WARNING])
+        self.publish(self.saved(w), status=6, says=[WARNING, "own quantiser", "godwit project --to"])
+        with refused(WARNING, "% off", "serve the weights in bf16"):  # Training would move them to another grid.
+            Publisher().publish(values)
+        check(self.version() == first, "a refused version was published")
         own = self.quantised(quantiser, w := trained(w))[0]
         Publisher().publish({name: t.array.astype("i8") if "shape" in name else t.array for name, t in load(own).items()})
         self.is_newest(own)
@@ -435,7 +465,9 @@ class Rules(Fitting):
             os.replace(shutil.copy(shard := next(base.glob("*.safetensors")), base / "copy"), shard)
             check(not p.publish(values).changed and mappings() and "deleted" not in str(mappings()), "a replaced file is still used")
             shutil.rmtree(base)
-            check(not p.publish(values).changed and not mappings(), "a deleted checkpoint still takes disk space")
+            with refused("first checkpoint, which cannot be read"):
+                p.publish(values)
+            check(not mappings(), "a deleted checkpoint still takes disk space")
 
     def an_earlier_run_keeps_its_rule(self):
         base, values = self.start(by_division, masters())
@@ -444,17 +476,24 @@ class Rules(Fitting):
         self.host.start()
         for resume in lambda: None, lambda: self.publish(base, "--version", 0, "--rewind"):
             resume()
-            self.publish(self.saved(values), says=["peak / 7.5", WARNING])
-            self.is_newest(self.quantised(by_seven_and_a_half, each(rounded, values))[0])
+            self.publish(self.saved(values), status=6, says=["peak / 7.5", WARNING, "begin a new run"])
         self.start(by_division, masters())
         check(not self.in_halves(values), "the remedy gives a patch")
 
     def the_checkpoint_is_elsewhere(self):
-        for is_given in False, True:
-            base, values = self.start(ue8m0, masters())
-            moved = shutil.move(base, self.place())
-            done = Publisher(checkpoint=moved if is_given else None, **from_afar(self.host)).publish(values)
-            check(("option checkpoint" in self.said()) != is_given and not (is_given and done.changed), f"{is_given}: {done}")
+        """Only masters whose bits depend on the first checkpoint need it."""
+        base, values = self.start(ue8m0, masters())
+        moved = shutil.move(base, self.place())
+        for options in from_afar(self.host), {}:
+            with refused("cannot be read", "option checkpoint"):
+                Publisher(**options).publish(values)
+        self.publish(self.saved(values), status=6, says=["cannot be read", "put it back"])
+        check(not Publisher(checkpoint=moved, **from_afar(self.host)).publish(values).changed, "a copy gives a patch")
+        base, _ = self.start(fp8, w := each(rounded, masters()))
+        shutil.rmtree(base)
+        for step in w, trained(w):
+            self.publish(self.saved(step))
+        self.is_newest(self.quantised(fp8, step)[0])
 
     def names_and_shapes(self):
         base, values = self.start(int4, masters())
@@ -479,12 +518,12 @@ def test():
         for name, quantiser in QUANTISERS.items():
             story.follows(quantiser)
             print(f"{name}: ok")
-        in_order(story.the_rule_lasts, story.dequantised_weights_are_trained, story.scales_are_kept, story.an_unknown_grid_is_reported,
+        in_order(story.the_rule_lasts, story.dequantised_weights_are_trained, story.scales_are_kept, story.an_unknown_grid_is_refused,
                  story.an_earlier_run_keeps_its_rule, story.the_checkpoint_is_elsewhere, story.names_and_shapes,
-                 story.history_does_not_matter, story.a_near_grid_is_reported, story.a_projection_keeps_the_grid,
+                 story.history_does_not_matter, story.a_near_grid_is_refused, story.a_projection_keeps_the_grid,
                  story.a_stream_has_old_scales, story.the_checkpoint_breaks_ties, story.a_checkpoint_has_several_formats,
                  story.variants_are_found, story.four_over_six_is_judged, story.the_best_fit_wins,
-                 story.global_scales_follow_their_quantiser,
+                 story.a_criterion_is_shown_or_refused, story.global_scales_follow_their_quantiser,
                  story.the_checkpoint_stays_mapped)
 
 

@@ -33,6 +33,7 @@ def four_over_six(work: Path) -> None:
     for dtype in "F32", "BF16":
         first = {name: t for name, t in masters(dtype).items() if "_proj" in name}
         like, second = save(work, ref.project(first, "four-over-six")), stepped(first, 1)
+        second["l.down_proj.weight"] = first["l.down_proj.weight"]  # It shows the criterion.
         for old in None, load(like):
             got = project(save(work, second), "nvfp4", "--like", like, *(("--keep-scales", like) if old else ()))
             same(load(got), ref.project(second, "four-over-six", old), (dtype, bool(old)))

@@ -7,8 +7,7 @@
 #include "base/utf8.h"
 #include "daemon/publish/publish_inside.h"
 
-/* The slot has two runs with their rules as release 0.4 knows them. Their full rules follow, unless it wrote the slot.
- */
+/* The slot has two runs with the lower half of their rules. The full rules follow, unless release 0.4 wrote it. */
 enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16, RUNS = 2 };
 
 static const char magic[8] = "GWRULE1";
@@ -67,7 +66,7 @@ static int save(const struct gw_publisher *p, const struct gw_run_rules *next, s
 	gw_wr_bytes(&w, magic, sizeof magic);
 	for (size_t i = 0; i < RUNS; i++) {
 		gw_wr_u64(&w, runs[i]->origin);
-		gw_wr_u32(&w, gw_rules_for_release_0_4(runs[i]->rules));
+		gw_wr_u32(&w, (uint32_t)runs[i]->rules);
 		gw_wr_bytes(&w, runs[i]->checkpoint, sizeof next->checkpoint - 1);
 	}
 	for (size_t i = 0; i < RUNS; i++)

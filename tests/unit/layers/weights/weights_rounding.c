@@ -126,19 +126,16 @@ START_TEST(any_shape_and_magnitude)
 }
 END_TEST
 
-/* Stored records have these bits, and release 0.4 reads the lower half of the word. */
+/* Stored records have these bits. */
 START_TEST(rules_keep_their_bits)
 {
-	const uint64_t mxfp8 = 1 << 15, transformer_engine = UINT64_C(1) << 36, up_to_256 = UINT64_C(1) << 41;
-	const uint32_t plain = 1 << 6, earlier = plain | GW_RULES_BY_SEVEN | GW_RULES_KEEP_GLOBAL | GW_RULES_UNFUSED << 5;
+	const uint64_t transformer_engine = UINT64_C(1) << 36, up_to_256 = UINT64_C(1) << 41;
+	const uint32_t plain = 1 << 6;
 	const struct gw_format *nvfp4;
 
 	ck_assert_int_eq(gw_format_find(&nvfp4, "nvfp4", NULL), 0);
 	ck_assert_uint_eq(gw_rule_for(transformer_engine, nvfp4)->flags, GW_RULE_AS_TRANSFORMER_ENGINE);
 	ck_assert_str_eq(gw_rule_for(up_to_256, nvfp4)->name, "four over six, MSE, 256");
-	ck_assert_uint_eq(gw_rules_for_release_0_4(earlier | mxfp8 | GW_RULES_TENSOR_UNFUSED), earlier);
-	ck_assert_uint_eq(gw_rules_for_release_0_4(transformer_engine), plain);
-	ck_assert_uint_eq(gw_rules_for_release_0_4(up_to_256), plain | GW_RULES_FOREIGN);
 	ck_assert_uint_eq(gw_rules_settle(plain | GW_RULES_UNSETTLED, plain | GW_RULES_UNSETTLED), transformer_engine);
 }
 END_TEST
