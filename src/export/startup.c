@@ -6,6 +6,7 @@
 #include "base/num.h"
 #include "export/startup_inside.h"
 #include "export/startup_roles.h"
+#include "weights/format.h"
 
 static int compare_settings(const void *a, const void *b)
 {
@@ -157,6 +158,57 @@ const struct gw_startup_setting *gw_startup_difference(const struct gw_startup *
 				first = it;
 		}
 	return first;
+}
+
+/* These say how the trainer has loaded or trained the model, or follow from the shapes of its tensors. */
+static const char trainers_settings[] =
+	"dtype,_class,_implementation,architectures,auto_map,_config.model_type,quantization_config,label,problem_type,"
+	"return_dict,use_*_kernels,chunk_size_feed_forward,pretraining_tp,initializer_range,dropout,pdrop,layerdrop,"
+	"drop_path,jitter,loss,seq_aux,ep_size,pad_token_id,bos_token_id,eos_token_id,num_nextn_predict_layers,mtp_,"
+	"max_position_embeddings,text_config.topk_method,head_dim";
+
+static int has_key(const struct gw_startup *s, const char *patterns)
+{
+	for (size_t i = 0; i < s->count; i++)
+		if (!strcmp(s->settings[i].file, "config.json") && gw_format_matches(s->settings[i].key, patterns))
+			return 1;
+	return 0;
+}
+
+/* A trainer may load only the language model of several parts, and a model's own code saves its own type. */
+static int may_change_type(const struct gw_startup *s)
+{
+	return has_key(s, "_config.,auto_map");
+}
+
+static const char *contradicted_name(const struct gw_startup_setting *it, int has_free_type)
+{
+	if (strcmp(it->file, "config.json") != 0) /* The trainer's library rewrites the tokenizer's other settings. */
+		return strstr(it->file, "chat_template") || strstr(it->key, "chat_template") ? "chat template" : NULL;
+	if (has_free_type && !strcmp(it->key, "model_type"))
+		return NULL;
+	return it->key[0] && !gw_format_matches(it->key, trainers_settings) ? it->key : NULL;
+}
+
+/* A save adds defaults and lacks the quantisation, so only the settings that both have count. The exception is the
+ * scaling of RoPE, which is on if it has a factor. Where each type of layer has its own, that cannot be seen. */
+const char *gw_startup_contradiction(const struct gw_startup *saved, const struct gw_startup *served)
+{
+	static const char factor[] = "rope_*.factor,rope_*.long_factor", by_layer[] = "rope_*_attention";
+	const int has_free_type = may_change_type(saved) || may_change_type(served);
+	const char *name;
+
+	for (size_t k = 0; k < saved->count; k++) {
+		const struct gw_startup_setting *it = &saved->settings[k];
+
+		for (size_t i = find(served, it->name); is_named(served, i, it->name); i++)
+			if (memcmp(served->settings[i].value, it->value, sizeof it->value) != 0 &&
+			    (name = contradicted_name(it, has_free_type)))
+				return name;
+	}
+	if (!has_key(saved, "?") || !has_key(served, "?") || has_key(saved, by_layer) || has_key(served, by_layer))
+		return NULL;
+	return has_key(saved, factor) != has_key(served, factor) ? "rope_scaling" : NULL;
 }
 
 static int repeats_a_value(const struct gw_startup *s, size_t at)

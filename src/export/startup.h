@@ -54,6 +54,8 @@ int gw_startup_may_read(const char *file);
 /* Returns NULL if both mean the same. Otherwise it returns the differing setting whose file comes first by name, with
  * config.json before all others. The result points into `a` or `b`. */
 const struct gw_startup_setting *gw_startup_difference(const struct gw_startup *a, const struct gw_startup *b);
+/* Returns the name of a setting in which a trainer's save computes otherwise than the served model, or NULL. */
+const char *gw_startup_contradiction(const struct gw_startup *saved, const struct gw_startup *served);
 /* Checkpoints that mean the same have the same digest. It leaves out the settings that count only if both have them. */
 void gw_startup_digest(const struct gw_startup *s, uint8_t out[GW_STARTUP_DIGEST_BYTES]);
 

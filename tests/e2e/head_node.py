@@ -91,7 +91,12 @@ def the_nodes_share_no_file_system() -> None:
         (private / "chat_template.jinja").write_text("private")
         said = train(node, script, 1)
         head.run(*re.search("`godwit (.*)`", said)[1].replace("MODEL", str(private)).split())
-        assert "without checking" in train(node, script) and holds(head, 1, shutil.copytree(VERSIONS[1], private, dirs_exist_ok=True))
+
+        # The run has begun, and the rank's checkpoint must be a copy of its first, under whatever path.
+        assert "cannot verify" in train(node, script, 1)
+        shutil.copytree(private, own, dirs_exist_ok=True)
+        train(node, script)
+        assert holds(head, 1, shutil.copytree(VERSIONS[1], private, dirs_exist_ok=True))
         shutil.copytree(private, own, dirs_exist_ok=True)
         train(node, script.replace("'job'", "'next'"))
 

@@ -324,8 +324,8 @@ def misnamed_checkpoint(host: Host) -> None:
                                                           ("fp8", project(plain, "fp8-block128"), True), ("fp8", plain, False))):
         host.set("publish", precisions=name)
         host.restart()
-        said = host.command("seed", "publish", directory, "--run-name", f"misnamed-{number}")
-        check((f"will be labelled {name}" in said.stdout + said.stderr) != is_right, f"{said}")
+        said = host.command("seed", "publish", directory, "--run-name", f"misnamed-{number}", ok=(0 if is_right else 6,))
+        check((f"would be labelled {name}" in said.stderr) != is_right, f"{said}")
 
 
 def test() -> None:

@@ -2,6 +2,7 @@
 """From one job to the next: trainers that continue, resume, start again, bring another model, or die and leave processes behind."""
 
 import copy
+import itertools
 import json
 import logging
 import os
@@ -125,7 +126,11 @@ def another_model_is_never_ignored(host: Host) -> None:
                 Publisher("model", checkpoint=edited, **options)
             (edited / file).unlink()
     check(where(host) == before, "a refused checkpoint has changed the run")
-    check(Publisher("model", checkpoint=root / "gone").newest == 2 and "missing" in WARNINGS[-1], WARNINGS[-1])
+    with refused("cannot verify", "checkpoint=None"):
+        Publisher("model", checkpoint=root / "gone")
+    base.rename(root / "aside")
+    check(Publisher("model", checkpoint=base).newest == 2, "the run ends with its first checkpoint")
+    (root / "aside").rename(base)
 
     Publisher("model", checkpoint=root / "sibling", rewind=True)
     island = Island(host)
@@ -136,7 +141,40 @@ def another_model_is_never_ignored(host: Host) -> None:
     with refused("the configuration"):
         Publisher("model", checkpoint=base)
     (w[1].save(root / "scaled") / "config.json").write_text('{"rope_theta": 500}')
-    ends(host, 0, ["rope_theta"], "seed", "publish", root / "scaled", "--export")
+    ends(host, 6, ["another rope_theta", "new run name"], "seed", "publish", root / "scaled", "--export")
+
+
+def an_export_is_of_the_runs_model(host: Host) -> None:
+    """Engines keep the run's files, so an export may differ from them only in what does not change the computation."""
+    def saved(config: dict[str, object], template: str = "A") -> Path:
+        directory = w.step().save(host.fleet.root / f"export-{next(numbers)}")
+        (directory / "config.json").write_text(json.dumps(config))
+        (directory / "chat_template.jinja").write_text(template)
+        return directory
+
+    w, numbers = Weights(SPECS, 11), itertools.count()
+    common = {"model_type": "llama", "hidden_act": "silu", "max_position_embeddings": 8192, "eos_token_id": 2, "head_dim": 4}
+    old = common | {"rope_theta": 100, "rope_scaling": None, "torch_dtype": "bfloat16", "transformers_version": "4.50",
+                    "architectures": ["LlamaForCausalLM"], "use_cache": True, "hidden_dropout": 0.1, "_name_or_path": "org/model"}
+    rope = {"rope_theta": 1e2, "rope_type": "default"}
+    new = common | {"rope_parameters": rope, "dtype": "float32", "transformers_version": "5.19", "use_cache": False,
+                    "architectures": ["FSDPLlamaForCausalLM"], "hidden_dropout": 0, "_name_or_path": "/ckpt", "mlp_bias": False,
+                    "max_position_embeddings": 2048, "eos_token_id": [2, 3], "head_dim": None, "added_by_a_release": 1}
+    yarn = {"rope_type": "yarn", "factor": 4.0}
+    for run, same, others in (
+            (old, new, {"rope_theta": new | {"rope_parameters": rope | {"rope_theta": 5}}, "hidden_act": new | {"hidden_act": "gelu"},
+                        "rope_scaling": new | {"rope_parameters": rope | yarn}, "model_type": new | {"model_type": "gemma"}}),
+            (old | {"rope_scaling": {"type": "yarn", "factor": 4}}, new | {"rope_parameters": rope | yarn},
+             {"rope_scaling": new, "factor": new | {"rope_parameters": rope | yarn | {"factor": 2}}}),
+            ({"model_type": "gemma3", "text_config": old}, new | {"model_type": "gemma3_text"},
+             {"rope_theta": {"text_config": old | {"rope_theta": 5}}})):
+        seed(host, "publish", base := saved(run), "--run-name", base.name)
+        before = where(host)
+        for name, config in others.items():
+            ends(host, 6, [f"{name} than the run"], "seed", "publish", saved(config), "--export")
+        ends(host, 6, ["another chat template"], "seed", "publish", saved(same, "B"), "--export")
+        check(where(host) == before, "a refused export has changed the run")
+        seed(host, "publish", saved(same), "--export")
 
 
 def a_directory_rewinds(host: Host) -> None:
@@ -315,7 +353,7 @@ def test() -> None:
     with trainer_host() as host:
         in_order(a_dead_trainer_blocks_nobody, a_publisher_resumes, another_model_is_never_ignored, a_directory_rewinds,
                  a_watcher_goes_by_content, a_watcher_takes_over_a_run, a_watcher_rewinds_to_deltas,
-                 a_rewind_before_a_job_loads_no_model, given=host)
+                 a_rewind_before_a_job_loads_no_model, an_export_is_of_the_runs_model, given=host)
 
 
 main(test)

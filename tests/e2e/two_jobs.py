@@ -78,7 +78,7 @@ class Story(Fleet):
         self.begin_job("one")
         assert WARNING not in self.update("one", 2)
 
-    def doubtful_updates_are_reported(self) -> None:
+    def doubtful_updates_are_refused(self) -> None:
         """A job is replaced before its first update, and later resumes under a new name."""
         self.begin_job("early")
         assert "this ends the run 'early'" in self.begin_job("late")
@@ -86,8 +86,11 @@ class Story(Fleet):
         self.update("late", 2)
         assert "has taken over" in self.update("early", 3, status=400)
         self.begin_job("renamed")
-        assert "only if it has resumed" in self.update("late", 3)
-        self.health_says("only if it has resumed")
+        assert "has taken over" in self.update("late", 3, status=400)
+        self.update("late", 3, rewind=True)
+        self.begin_job("again")
+        assert "has resumed" in self.update("late", 4, rewind=True)
+        self.health_says("has resumed")
 
     def the_same_script_runs_twice(self) -> None:
         engine = self.scripted[self.island]
@@ -161,7 +164,7 @@ class Story(Fleet):
 
 def test() -> None:
     with Story() as s:
-        in_order(s.restarts_are_no_takeover, s.doubtful_updates_are_reported, s.the_replaced_jobs_update_is_refused,
+        in_order(s.restarts_are_no_takeover, s.doubtful_updates_are_refused, s.the_replaced_jobs_update_is_refused,
                  s.the_same_script_runs_twice, s.commands_take_the_policy_in_turns, s.trainers_are_told,
                  s.one_job_owns_an_adapter, s.starting_over_drops_the_adapters)
 

@@ -148,7 +148,7 @@ def resolve(checkpoint: str | os.PathLike[str]) -> str:
 
 
 class Checkpoint:
-    """The checkpoint of a Publisher. A run that has begun only checks it, and goes on with a warning if it is missing."""
+    """The checkpoint of a Publisher. A run that has begun only checks it, and may go on if it has been deleted since."""
 
     def __init__(self, given: str | os.PathLike[str] | None, *, may_begin_run: bool) -> None:
         self.path = given

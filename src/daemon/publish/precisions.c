@@ -56,18 +56,16 @@ static int is_quantised(const struct gw_checkpoint *c)
 	return 0;
 }
 
-void gw_precision_check_name(const struct gw_publisher *first, struct gw_publish_job *j)
+int gw_precision_check_name(const char *name, const struct gw_checkpoint *c, struct gw_diag *why)
 {
-	const int should_be_quantised = strcmp(first->precision.name, "bf16") != 0;
-	char text[200];
+	const int should_be_quantised = strcmp(name, "bf16") != 0;
 
-	if (!first->precision.name[0] || is_quantised(j->given) == should_be_quantised)
-		return;
-	(void)snprintf(
-		text, sizeof text,
-		"this checkpoint is %squantised, but its replies will be labelled %s; correct publish.precisions",
-		should_be_quantised ? "not " : "", first->precision.name);
-	gw_publish_job_warn(j, text);
+	if (!name[0] || is_quantised(c) == should_be_quantised)
+		return 0;
+	return gw_diag_set(
+		why, GW_EBASE,
+		"this checkpoint is %squantised, but its replies would be labelled %s; correct publish.precisions",
+		should_be_quantised ? "not " : "", name);
 }
 
 static int project(const struct gw_precision *to, struct gw_checkpoint *masters, const struct gw_checkpoint *like,

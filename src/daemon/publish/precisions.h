@@ -18,8 +18,8 @@ int gw_publisher_is_at_origin(const struct gw_publisher *p);
 /* Whether that is so, and a further precision does not have it, as after a crash between two precisions. */
 int gw_precisions_lack_beginning(const struct gw_publisher *first);
 
-/* Replies are stamped with the name of the first precision, so this warns if a run's checkpoint belies it. */
-void gw_precision_check_name(const struct gw_publisher *first, struct gw_publish_job *j);
+/* Replies are stamped with the name of the first precision, so this refuses a run's checkpoint that belies it. */
+int gw_precision_check_name(const char *name, const struct gw_checkpoint *c, struct gw_diag *why);
 
 /* For a job on a worker, while the first publisher waits: writes the precision's first checkpoint to j->source.
  * `stamp` is that with which the run's first checkpoint was recognised, or 0 if it was not. If that checkpoint is

@@ -98,7 +98,7 @@ struct gw_publish_request {
 	int rewind;         /* the trainer has gone back to `version`, which may therefore be taken already */
 	const char *step;   /* with path: a watcher's name for it, under which it is remembered (sources.h); or NULL */
 	int is_pool_update;
-	int is_trainers_checkpoint; /* the trainer expects the engines to have the other files of `path` too */
+	int is_trainers_checkpoint;		 /* a rank 0 has named `path`, so its job is about to start */
 	const struct gw_checkpoint_proof *proof; /* that `path` must still match when it is opened, or NULL */
 	int anchor;         /* publish it whole even though a base is there */
 	const char *mirror; /* folder or s3:// URL that is written before done comes, or empty */

@@ -265,42 +265,20 @@ void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
 	b->settings = gw_base_settings_of(c);
 }
 
-/* A trainer's save has the dtype of the master weights, and its library rewrites the tokenizer's settings. */
-static const char *compared_name(const struct gw_startup_setting *s)
-{
-	if (!strcmp(s->file, "config.json"))
-		return s->key[0] && !strstr(s->key, "dtype") ? s->key : NULL;
-	return strstr(s->file, "chat_template") || strstr(s->key, "chat_template") ? "chat template" : NULL;
-}
-
-/* A save also adds defaults and lacks the quantisation, so only the settings that both have count. */
 int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
 	struct gw_startup saved = gw_base_settings_of(c);
-	const char *name = NULL;
-	int err = 0;
+	const char *name = gw_startup_contradiction(&saved, &b->settings);
 
-	for (size_t k = 0; !name && k < saved.count; k++)
-		for (size_t i = 0; i < b->settings.count; i++) {
-			const struct gw_startup_setting *own = &saved.settings[k], *served = &b->settings.settings[i];
-
-			if (!memcmp(own->name, served->name, sizeof own->name) &&
-			    memcmp(own->value, served->value, sizeof own->value) != 0)
-				name = compared_name(own);
-		}
-	if (name && j->is_trainers_checkpoint)
-		err = gw_diag_set(&j->result.why, GW_EBASE,
-				  "%.200s has another %s than the run. For another model, choose a new run name. To "
-				  "resume, pass the checkpoint that the run began with, and publish the trainer's step "
-				  "with rewind=True",
+	if (name)
+		(void)gw_diag_set(&j->result.why, GW_EBASE,
+				  "%.200s has another %s than the run, whose files the engines would go on using. To "
+				  "serve that model, choose a new run name, and begin with a checkpoint that has its "
+				  "files. To resume, use the checkpoint that the run began with, and publish the "
+				  "trainer's step with rewind=True",
 				  j->source, name);
-	else if (name)
-		gw_publish_job_note(j,
-				    "the directory has another %s than the run, but only the tensors were taken; for "
-				    "another model, begin a new run",
-				    name);
 	gw_startup_free(&saved);
-	return err;
+	return name ? GW_EBASE : 0;
 }
 
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

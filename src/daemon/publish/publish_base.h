@@ -52,8 +52,7 @@ int gw_base_read_file(const struct gw_base *b, const struct gw_image_source *fro
 struct gw_startup gw_base_settings_of(const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */
 void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c);
-/* Remarks on an export that contradicts the configuration or chat template that it will be served with. Returns
- * GW_EBASE instead if it is a trainer's checkpoint. */
+/* Returns GW_EBASE if an export contradicts the configuration or chat template that it would be served with. */
 int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* Begins the next version. `files` is as in gw_assembly_options. */
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

@@ -37,8 +37,7 @@ struct gw_publish_job {
 	const struct gw_unsynced *lost; /* The job restores this version, or else begins a new run. It may be NULL. */
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* it begins a run after another */
-	int rewinds;              /* `to` is not above the newest; unless it is that very version, a new run begins with it */
-	int is_trainers_checkpoint; /* as in the request */
+	int rewinds; /* `to` is not above the newest; unless it is that very version, a new run begins with it */
 	uint64_t writer;          /* gw_takeover_writer */
 	int begins_job;           /* It precedes a job, whose ranks may need no base in memory, so none is loaded or kept. */
 	int has_proof;
@@ -49,6 +48,7 @@ struct gw_publish_job {
 	struct gw_bridges bridges; /* those that are listed; a job that makes an anchor puts its own in their place */
 	uint64_t rules;           /* by which masters are quantised */
 	const char *origin;       /* the path of the run's first checkpoint */
+	const char *label;	  /* the name of the first precision, if `source` is to begin a run; or NULL */
 	/* made */
 	uint64_t trial;           /* of those rules, as in gw_findings */
 	struct gw_stopwatch watch;

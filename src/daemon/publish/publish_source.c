@@ -7,6 +7,7 @@
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
+#include "daemon/publish/precisions.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/source_files.h"
 #include "export/cover.h"
@@ -86,6 +87,8 @@ static int put_tensors(struct source *s)
 	const struct gw_tensor_sink sink = {put, s};
 	size_t count = gw_checkpoint_tensors(s->cover.base);
 	const uint8_t **bits = calloc(count + 1, sizeof *bits);
+	/* The first checkpoint of a further precision is Godwit's own work, and is not kept. */
+	const uint64_t settled = s->j->is_further ? GW_RULES_UNSETTLED : 0;
 	char warning[GW_FINDINGS_TEXT];
 	struct gw_findings found = {0};
 	int err;
@@ -107,7 +110,10 @@ static int put_tensors(struct source *s)
 	if (!err && s->converter)
 		err = gw_project_stream_run(s->converter, s->j->ws.fs, s->j->origin, &sink, &found);
 	s->j->trial = found.trial;
-	if (gw_findings_warning(&found, s->j->rules, warning)[0])
+	found.lacks_origin &= !s->j->is_further;
+	if (!err)
+		err = gw_findings_check(&found, s->j->rules & ~settled, s->why);
+	if (!err && gw_findings_warning(&found, s->j->rules, warning)[0])
 		gw_publish_job_warn(s->j, warning);
 	free(bits);
 	return err;
@@ -269,6 +275,8 @@ static int diff_full(struct source *s)
 	/* Otherwise the version gets the form of the base, which has passed this check. */
 	if (!err && !(j->has_base && checked))
 		err = gw_model_limits_check(s->given, s->why);
+	if (!err && j->label)
+		err = gw_precision_check_name(j->label, s->given, s->why);
 	if (!err)
 		err = gw_source_complete_files(j, s->given);
 	if (err)

@@ -85,9 +85,8 @@ int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *r
 	}
 	if (!is_of_replaced_job(p, req))
 		return 0;
-	if (req->rewind || (!t->saved.current.writer && !t->saved.was_in_use)) {
-		gw_takeover_report(
-			p, "a replaced run's job has updated the new run, which is right only if it has resumed", 1);
+	if (req->rewind) { /* It says that the job has resumed, which makes it the later one. */
+		gw_takeover_report(p, "a replaced run's job has resumed, and has taken over the new run", 1);
 		return 0;
 	}
 	t->saved.refused = req->has_version ? req->version : 1;

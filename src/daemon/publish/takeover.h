@@ -35,7 +35,7 @@ void gw_takeover_save(struct gw_publisher *p);
 uint64_t gw_takeover_writer(const struct gw_publish_request *req);
 /* Tells the log and `health`, and warns that many of the next publications. */
 void gw_takeover_report(struct gw_publisher *p, const char *evidence, unsigned jobs_to_tell);
-/* Refuses the next update of a job whose run has been replaced, or reports it if it may be a resume. */
+/* Refuses the next update of a job whose run has been replaced, or reports it if it says that it resumes. */
 int gw_takeover_check(struct gw_publisher *p, const struct gw_publish_request *req, struct gw_diag *why);
 /* The job's version has just been recorded, in the place of `before`. */
 void gw_takeover_observe(struct gw_publisher *p, struct gw_publish_job *j, const struct gw_publish_record *before);

@@ -113,7 +113,7 @@ static void plan_job(struct version_task *t)
 	j->masters = sets_origin(t) ? NULL : request->masters; /* An origin is written as a directory first. */
 	j->stamp = request->stamp;
 	j->folder = request->folder;
-	j->is_trainers_checkpoint = request->is_trainers_checkpoint;
+	j->label = sets_origin(t) && !p->first ? p->precision.name : NULL;
 	j->has_proof = request->proof != NULL;
 	if (request->proof)
 		j->proof = *request->proof;
@@ -205,7 +205,6 @@ static void describe_origin(struct version_task *t)
 	j->rules = gw_rules_of(j->given);
 	if (j->is_further)
 		return;
-	gw_precision_check_name(t->task.publisher, j);
 	t->origin = (struct gw_source){.stamp = t->step.stamp};
 	gw_source_describe(j, j->source, &t->origin);
 	(void)gw_source_files(j->ws.fs, j->source, &t->origin.key, NULL);

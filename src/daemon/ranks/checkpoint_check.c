@@ -23,6 +23,7 @@ struct gw_checkpoint_check {
 	struct gw_checkpoint_proof proof; /* of a rank on another host */
 	int has_copy;	   /* `path` now names this host's copy of that rank's, and `proof` is the copy's. */
 	char cached[1025]; /* where the Hugging Face cache would have it, once that was tried */
+	char origin[1025]; /* where the run's first checkpoint was, if the rank continues the run */
 
 	int is_not_origin; /* It is not the run's first checkpoint, as `why` says, but may be the newest version. */
 	struct gw_diag why;
@@ -95,7 +96,7 @@ static int must_repeat_origin(const struct gw_publisher *p)
 	return gw_precisions_lack_beginning(p) || (p->unsynced.is_lost && gw_publisher_is_at_origin(p));
 }
 
-static void continue_run(struct gw_checkpoint_check *check, const char *caveat)
+static void continue_run(struct gw_checkpoint_check *check)
 {
 	const struct gw_publish_record *record = &check->publisher->rec;
 	const char *loss = check->publisher->unsynced.is_lost
@@ -106,10 +107,33 @@ static void continue_run(struct gw_checkpoint_check *check, const char *caveat)
 	GW_LOG(run_continued, GW_LOG_VERSION(check->publisher->policy, record->run, record->newest), "name",
 	       record->run_name, NULL);
 	(void)snprintf(note, sizeof note,
-		       "continuing the run '%s' (ID %.8s) at version %llu%s%s; to resume from an earlier step, pass "
+		       "continuing the run '%s' (ID %.8s) at version %llu%s; to resume from an earlier step, pass "
 		       "rewind=True, as Godwit's hooks do",
-		       record->run_name, GW_LOG_RUN(record->run), (unsigned long long)record->newest, caveat, loss);
+		       record->run_name, GW_LOG_RUN(record->run), (unsigned long long)record->newest, loss);
 	answer(check, 0, note);
+}
+
+static int has_proof(const struct gw_checkpoint_check *check)
+{
+	return !sodium_is_zero(check->proof.weights, sizeof check->proof.weights);
+}
+
+/* A checkpoint that cannot be compared with the run's may be of another model. But the run's own may be deleted while
+ * a script goes on naming it, and no trainer has then loaded anything from there. */
+static void answer_unverified(struct gw_checkpoint_check *check, const char *problem)
+{
+	struct gw_diag why = {""};
+
+	if (!check->path[0] || (!has_proof(check) && !strcmp(check->path, check->origin))) {
+		continue_run(check);
+		return;
+	}
+	(void)gw_diag_set(&why, GW_EBASE,
+			  "the daemon cannot verify that the run began with the trainer's checkpoint: %s %.200s. Pass "
+			  "an exact copy of the run's first checkpoint, or checkpoint=None to continue the run as it "
+			  "is. For another model, choose a new run name",
+			  problem, check->path);
+	answer(check, GW_EBASE, why.text);
 }
 
 /* The answer is the same for a missing directory and for a different one, so it reveals nothing about this host. */
@@ -119,8 +143,7 @@ static void answer_without_copy(struct gw_checkpoint_check *check, const char *p
 	char text[1024];
 
 	if (continues_run(check)) {
-		continue_run(check,
-			     check->path[0] ? ", without checking the checkpoint, which is on another host" : "");
+		answer_unverified(check, problem);
 		return;
 	}
 	(void)snprintf(
@@ -149,7 +172,7 @@ static void on_published(void *ctx, const struct gw_publish_result *result)
 	else if (result->err)
 		answer(check, result->err, result->why.text);
 	else if (result->already)
-		continue_run(check, "");
+		continue_run(check);
 	else
 		answer(check, 0, result->note);
 }
@@ -183,7 +206,7 @@ static void on_recognised(void *ctx, const struct gw_recognition *result)
 	if (!is_still_needed(check))
 		return;
 	if (result->err == GW_ENOENT) {
-		continue_run(check, ", without checking the checkpoint, which is missing");
+		answer_unverified(check, "there is no checkpoint at");
 	} else if (result->err || result->match == GW_SOURCE_OTHER_FILES) {
 		answer(check, result->err ? result->err : GW_EBASE, result->why.text);
 	} else if (result->match == GW_SOURCE_OTHER_WEIGHTS) {
@@ -194,31 +217,42 @@ static void on_recognised(void *ctx, const struct gw_recognition *result)
 		check->repeats_origin = 1;
 		gw_checkpoint_check_start(check);
 	} else if (result->match == GW_SOURCE_SAME) {
-		continue_run(check, "");
+		continue_run(check);
 	} else {
-		continue_run(check, ", without checking the checkpoint, since the run's first one is not known");
+		check->origin[0] = 0;
+		answer_unverified(check, "it has no record of how the run began, to compare with");
 	}
 }
 
 /* --- a checkpoint that a rank on another host names --- */
 
+static int is_copy(const struct gw_checkpoint_check *check, const char *path)
+{
+	const struct gw_checkpoint_proof found = gw_checkpoint_prove_path(check->publisher->cfg.fs, path);
+
+	return !sodium_memcmp(&found, &check->proof, sizeof found);
+}
+
 /* Downloads of one revision differ in which other files they take, so only the weights must match in the cache. */
 static int find_copy(struct gw_job *job, unsigned worker)
 {
 	struct gw_checkpoint_check *check = (struct gw_checkpoint_check *)(void *)job;
-	struct gw_fs *fs = check->publisher->cfg.fs;
-	struct gw_checkpoint_proof found = gw_checkpoint_prove_path(fs, check->path);
 	const char *model = strstr(check->path, "/models--");
+	struct gw_checkpoint_proof found;
 	char cache[PATH_MAX];
 
 	(void)worker;
-	if (!sodium_memcmp(&found, &check->proof, sizeof found))
+	if (is_copy(check, check->path))
 		return 0;
+	if (check->origin[0] && is_copy(check, check->origin)) {
+		memcpy(check->path, check->origin, sizeof check->path);
+		return 0;
+	}
 	if (!model || strstr(model, "/..") || !gw_hub_cache_path(cache))
 		return GW_ENOENT;
 	if (snprintf(check->cached, sizeof check->cached, "%s%s", cache, model) >= (int)sizeof check->cached)
 		return GW_ENOENT;
-	found = gw_checkpoint_prove_path(fs, check->cached);
+	found = gw_checkpoint_prove_path(check->publisher->cfg.fs, check->cached);
 	if (sodium_memcmp(found.weights, check->proof.weights, sizeof found.weights))
 		return GW_ENOENT;
 	check->proof = found;
@@ -261,13 +295,14 @@ static int submit(struct gw_checkpoint_check *check)
 void gw_checkpoint_check_start(struct gw_checkpoint_check *check)
 {
 	const struct gw_rank_connection *c = check->connection;
-	const int lacks_proof = !c->is_local && sodium_is_zero(check->proof.weights, sizeof check->proof.weights);
 
 	assert(!check->is_busy && c->rank.phase == GW_RANK_CHECKING);
 	check->publisher = c->driver->publisher;
 	if (c->server->is_stopping)
 		return;
-	if (check->path[0] != '/' || lacks_proof) {
+	(void)snprintf(check->origin, sizeof check->origin, "%s",
+		       continues_run(check) ? check->publisher->rules.checkpoint : "");
+	if (check->path[0] != '/' || (!c->is_local && !has_proof(check))) {
 		answer_without_copy(check, "rank 0 cannot itself read");
 		return;
 	}
