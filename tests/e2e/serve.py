@@ -27,6 +27,18 @@ def check_mistakes(user: User) -> None:
     assert "serves no policy" in user.run("serve", "--name", "trainer", "vllm", code=7)
 
 
+def an_engine_needs_a_tokenizer() -> None:
+    """A policy's first version has no earlier one to be compared with, and only `serve` knows if the engine has its own."""
+    with User() as user:
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        model = shutil.copytree(VERSIONS[0], user.home / "bare")
+        (model / "config.json").write_text(json.dumps(json.loads((model / "config.json").read_text()) | {"eos_token_id": 2}))
+        user.run("seed", "publish", model)
+        assert "has no tokenizer" in user.run("serve", "vllm", code=1)
+        user.start(log := user.home / "serve.log", "serve", "vllm", "--tokenizer", "org/model")
+        serving(log, 1)
+
+
 def check_supervision(user: User, log: Path) -> None:
     """It begins with an engine that serves, and has written `log` from its start."""
     gate = serving(log, 1)
@@ -341,4 +353,4 @@ if __name__ == "__main__":
                        a_start_that_dies_is_repeated_unwatched_and_then_reported, options_in_a_file_count,
                        only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble, an_engine_with_lora_can_load_adapters,
                        a_checkpoint_stays_until_its_engine_has_loaded_it, an_engine_that_ignores_weights_is_not_started_again,
-                       a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none))
+                       a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none, an_engine_needs_a_tokenizer))

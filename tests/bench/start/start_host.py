@@ -206,7 +206,7 @@ def start(meter: Meter, work: Path, options: tuple[object, ...], newest: int, pa
     meter.last["wall"] = began = time.monotonic()
     host.up(*options)
     meter.follow_daemon()
-    serve = host.user.start(log, "serve", "--name", host.name, "vllm")
+    serve = host.user.start(log, "serve", "--name", host.name, "vllm", "--tokenizer", "unused")
     if pace and not pace.stays:
         wait_for("the limit's end", PATIENCE_S, lambda: is_launched() or time.monotonic() > began + LIFTED_S, every=SAMPLE_S)
         if is_launched():

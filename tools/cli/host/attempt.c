@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "export/startup_roles.h"
 #include "io/os/clock.h"
 
 /* A daemon repeats the notice of an engine for ten seconds after that engine has gone. */
@@ -57,6 +58,28 @@ void attempt_note_start(const struct supervisor *v, struct attempt *t, const cha
 		(void)snprintf(t->base, sizeof t->base, "%s", checkpoint);
 	if (t->loaded[0] && !read_files(v, t->loaded, &t->files)) /* Otherwise the engine will say what is wrong. */
 		memcpy(t->compared, t->loaded, sizeof t->compared);
+}
+
+/* Only a model of text has an end token. Without its tokenizer vLLM would start, and answer with empty text. */
+int attempt_check_tokenizer(const struct supervisor *v, const struct attempt *t)
+{
+	static const char *const own[] = {"--tokenizer", "--tokenizer-path", "--skip-tokenizer-init"};
+	int is_for_text = 0;
+
+	for (size_t i = 0; i < sizeof own / sizeof *own; i++)
+		if (engine_option(&v->s->engine, own[i]))
+			return 0;
+	for (size_t i = 0; i < t->files.count; i++) {
+		if (gw_startup_is_vocabulary(t->files.settings[i].file))
+			return 0;
+		is_for_text |= strstr(t->files.settings[i].key, "eos_token_id") != NULL;
+	}
+	if (!is_for_text)
+		return 0;
+	return gw_diag_set(
+		&v->s->a->why, GW_EBASE,
+		"the published version has no tokenizer; publish it again with the tokenizer's files, or give "
+		"the engine --tokenizer (--tokenizer-path for SGLang) or --skip-tokenizer-init");
 }
 
 void attempt_compare_files(const struct supervisor *v, struct attempt *t)

@@ -62,6 +62,8 @@ struct attempt {
 int attempt_has_wrong_base(const struct supervisor *v, const struct attempt *t);
 /* Notes what the engine is started with. */
 void attempt_note_start(const struct supervisor *v, struct attempt *t, const char *checkpoint);
+/* Fails if the engine would start without a tokenizer, although its model needs one. */
+int attempt_check_tokenizer(const struct supervisor *v, const struct attempt *t);
 /* Notes whether CURRENT has moved to a directory that needs another start of the engine. */
 void attempt_compare_files(const struct supervisor *v, struct attempt *t);
 void attempt_follow_processes(const struct supervisor *v, struct attempt *t, uint64_t now_ns);

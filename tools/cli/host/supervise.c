@@ -362,6 +362,8 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	attempt_note_start(v, t, checkpoint_of(v));
 	s->engine.is_streamed = v->load.is_loading;
 	if (!err)
+		err = attempt_check_tokenizer(v, t);
+	if (!err)
 		err = engine_start(&s->engine, v->unwatched_left ? v->watched_failure : NULL);
 	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
 		v->is_starting = !t->has_served;
