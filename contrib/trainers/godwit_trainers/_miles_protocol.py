@@ -10,6 +10,7 @@ from typing import Any
 import torch.distributed as dist
 from miles.backends.training_utils.weight_update.protocol import WeightTransferProtocol
 
+from .agreement import Listing
 from .common import Tensors
 from .pool import Pool
 from ._precision import acceptable
@@ -44,9 +45,11 @@ class GodwitProtocol(WeightTransferProtocol):
         state, placement = (next(x for x in (*args, *kwargs.values()) if hasattr(x, field)) for field in ("pp", "gather_pp"))
         self.rollout_engines, self.is_sender = rollout_engines, self._ranks.publisher is not None
         stage = 0 if placement.gather_pp else state.pp.rank
-        stages = [None] * self._ranks.count
-        dist.all_gather_object(stages, stage if self.is_sender else None)
-        self._senders = [rank for rank, theirs in enumerate(stages) if theirs == stage]
+        places: list[Any] = [None] * self._ranks.count
+        dist.all_gather_object(places, (stage, state.tp.rank) if self.is_sender else None)
+        self._senders = tuple(rank for rank, theirs in enumerate(places) if theirs and theirs[0] == stage)
+        # Tensor-parallel ranks each compute the gradient of a shared parameter, so their last bits may differ in a healthy job.
+        self._replicas = tuple(rank for rank, theirs in enumerate(places) if theirs == (stage, state.tp.rank))
 
     def begin_sync(self, weight_version: int, *_: Any) -> bool:
         """A job's first version rewinds the run if that has gone further."""
@@ -60,12 +63,13 @@ class GodwitProtocol(WeightTransferProtocol):
         with ExitStack() as stack:
             together(begin)
             self._open_version, self._error = stack.pop_all(), None
+        self._listing = Listing(dist.group.WORLD, None, self._senders, self._replicas)
         return True
 
     def send_bucket(self, bucket: Tensors, *_: Any) -> None:
         """An error waits for finalize, because the other ranks need this one to gather the remaining buckets."""
         try:
-            for name, tensor in () if self._error else bucket:
+            for name, tensor in () if self._error else self._listing.noting(bucket):
                 slicing = self._version.slicing(name, tensor.ndim)  # Weights that share a scale have one key.
                 if self._senders[zlib.crc32(str(slicing.key if slicing else name).encode()) % len(self._senders)] == self._ranks.rank:
                     self._version.put(name, acceptable(self._version, name, as_stored(name, tensor, self._version.spec(name))))
@@ -76,7 +80,9 @@ class GodwitProtocol(WeightTransferProtocol):
         """Rank 0 returns when the pool serves the version."""
         with self._open_version:
             if self._error:
+                self._listing.give_up()
                 raise self._error
+            self._listing.compare()  # If another rank has failed, the daemon reports its error.
         last, self._last = self._last, weight_version
         if not self._ranks.rank and self._version.published:
             if last is None and self._miles_quantises:

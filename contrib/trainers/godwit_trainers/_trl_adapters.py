@@ -15,10 +15,11 @@ from typing import Any
 from godwit import GodwitError, Published
 
 from ._replacing import Replacement
-from .adapter import OTHER_CONTENT, check_run, publish_directory
+from .adapter import OTHER_CONTENT, check_run, publish_directory, stored_sample
 from .model_state import base_stream, checkpoint_tensors
 from .pool import Pool
 from .ranks import Ranks, together
+from .start_files import refuse
 
 _log = logging.getLogger("godwit")
 
@@ -55,6 +56,16 @@ class AdapterSync:
         self._ranks.publish(checkpoint_tensors(self._model, base_stream(self._model)), number, background=True)
         return together(finish)
 
+    def _compare_stored_base(self, newest: int) -> None:
+        """A quantised base cannot be published, so a sample of the files that it was loaded from is offered instead."""
+        source = self._model.name_or_path
+        try:
+            self._ranks.publish(stored_sample(source), newest, partial=True)
+            together(self._ranks.wait)
+        except (GodwitError, OSError, RuntimeError, ValueError) as error:
+            refuse(f"the adapter would be served on version {newest}, the run's newest, but its base {source} may be another "
+                   f"({error}); load that version as the base, or pass the base as `checkpoint` with a new run name")
+
     def prepare(self) -> None:
         """All ranks call it before each transfer. The first call makes the trainer's base the newest version.
 
@@ -63,7 +74,7 @@ class AdapterSync:
             return
         newest = together(lambda: self._ranks.publisher.newest if self._ranks.publisher else None)
         if getattr(self._model, "is_quantized", False) and newest is not None:
-            _log.warning("godwit: the adapter's base is quantised, so it is taken to be version %d without a comparison", newest)
+            self._compare_stored_base(newest)
         elif not self._publish_base(newest):
             _log.warning("godwit: version %s is not the adapter's base, so the base is published as the next version", newest)
             if not self._publish_base(None):

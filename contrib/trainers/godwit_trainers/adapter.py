@@ -25,7 +25,8 @@ from godwit.tensors import DTYPES
 from .common import Tensors, drain, in_background, result_of
 from .model_state import base_state, whole
 from ._precision import acceptable
-from .ranks import is_first_rank, together
+from .ranks import FileCheck, is_first_rank, together
+from .start_files import refuse, tolerates_differences
 from ._step_records import PolledRecords, Record, Records
 
 _log = logging.getLogger("godwit")
@@ -50,13 +51,18 @@ def _sample(dims: Mapping[str, int]) -> list[str]:
     return [name for name in dims if places[name] in (spread if dims[name] < 3 else kinds[_NUMBER.sub("", name)][-1:])]
 
 
-def _stored_sample(checkpoint: str) -> Tensors:
+def stored_sample(checkpoint: str) -> Tensors:
     directory = Path(resolve(checkpoint))
     index = directory / INDEX
     names = weight_files((path.name for path in directory.glob("*")), index if index.exists() else None)
     files = {key: file for file in (safe_open(directory / name, "pt") for name in names) for key in file.keys()}
     for key in _sample({key: len(file.get_slice(key).get_shape()) for key, file in files.items()}):
         yield key, files[key].get_tensor(key)
+
+
+def shows_other_base(error: GodwitError) -> bool:
+    """Whether tensors that were offered under the newest number are not that version's, also after they were quantised."""
+    return any(words in str(error) for words in (OTHER_CONTENT, "does not reproduce the checkpoint", "do not show whether"))
 
 
 def _is_rounded(version: Version, name: str, tensor: torch.Tensor) -> bool:
@@ -107,12 +113,13 @@ def _fetch_steps(options: Mapping[str, Any]) -> list[Record]:
 class AdapterSender:
     """Every rank makes one. Rank 0 saves the adapter, and `godwit seed publish` reads it while training goes on."""
 
-    def __init__(self, name: str, model: Any, directory: Path, run: str | None, options: dict[str, Any]) -> None:
+    def __init__(self, name: str, model: Any, directory: Path, run: str | None, options: dict[str, Any],
+                 file_check: FileCheck | None = None) -> None:
         if not hasattr(model, "get_base_model"):
             raise ValueError("adapter= needs a PeftModel; leave it out to publish the model's weights")
         if len(model.active_adapters) > 1:
             raise ValueError("the model has several active adapters, but a request can use only one; leave out adapter= to merge them")
-        self._name, self._directory, self._run = name, directory, run
+        self._name, self._directory, self._run, self._file_check = name, directory, run, file_check
         self._options, self._job = dict(options), os.urandom(16).hex()
         self._pending: Future[None] | None = None
         self._published: dict[str, Any] | None = None
@@ -135,28 +142,32 @@ class AdapterSender:
     def _compare(self, publisher: Publisher, tensors: Tensors, is_quantised_here: bool, are_stored: bool = False) -> bool:
         """Publishes the newest version again under its number, which changes nothing and succeeds only with the same bits.
 
-        Returns False if that says too little, because the tensors are rounded or the version has none of them."""
-        has_compared = has_rounded = has_skipped = False
+        Returns False if that says too little, because the tensors are rounded or the version lacks some of them."""
+        has_compared = has_rounded = False
+        skipped = []
         with publisher.version(publisher.newest or 0, partial=True, derive_precisions=True) as version:
+            if self._file_check and not are_stored:
+                self._file_check(version.checkpoint)
             for name, tensor in tensors:
                 slicing = version.slicing(name, tensor.ndim)
                 is_plain = slicing and slicing.dtype and tensor.is_floating_point() and tensor.itemsize > 1 and "_scale" not in name
                 if not slicing or not (is_plain or is_quantised_here):
-                    has_skipped |= tensor.ndim > 1
+                    skipped += [name] * (tensor.ndim > 1 and not name.endswith("lm_head.weight"))  # A head may be tied.
                 elif not are_stored and _is_rounded(version, name, tensor):
                     has_rounded |= tensor.ndim > 1
                 else:
                     version.put(name, acceptable(version, name, tensor))
                     has_compared = True
-        if has_skipped:
-            _log.warning("godwit: only a part of the adapter's base was compared with version %d, which has the rest quantised or "
-                         "under other names", version.number)
-        return has_compared and not has_rounded
+        if skipped and (are_stored or tolerates_differences()):
+            refuse(f"cannot compare {skipped[0]} of the adapter's base with version {version.number}, which has it in another format "
+                   "or under another name; load the served checkpoint as the base")
+            skipped.clear()
+        return has_compared and not has_rounded and not skipped
 
     def _find_base(self, model: Any, frozen: Tensors) -> int:
         checkpoint = os.fspath(self._options["checkpoint"] or "")
         source = os.fspath(getattr(model, "name_or_path", None) or checkpoint)
-        is_quantised_here = checkpoint in ("", source)  # Another checkpoint may have been quantised by another program.
+        is_quantised_here = checkpoint in ("", source) or not tolerates_differences()  # A calibrated copy cannot be reproduced.
         with Publisher(self._run, **self._options) as publisher:  # This begins the run if there is none.
             if publisher.is_remote:
                 raise ValueError("adapter= needs rank 0 on the daemon's host; start rank 0 on that node, or leave out adapter=")
@@ -164,16 +175,17 @@ class AdapterSender:
             try:
                 if self._compare(publisher, frozen, is_quantised_here):
                     return newest
-                if source and self._compare(publisher, _stored_sample(source), is_quantised_here, are_stored=True):
-                    _log.warning("godwit: the adapter's base is in another precision than version %d, so %s was compared in its "
-                                 "place", newest, source)
+                if source and self._compare(publisher, stored_sample(source), is_quantised_here, are_stored=True):
+                    _log.warning("godwit: the adapter's base has another precision or other names than version %d, so %s was "
+                                 "compared in its place", newest, source)
                     return newest
             except GodwitError as error:
-                if OTHER_CONTENT not in str(error):
+                if not shows_other_base(error):
                     raise
         raise ValueError(f"the adapter {self._name} would be served on version {newest}, the run's newest, but is trained on other "
                          "weights. Load that version as the base. To serve the trainer's base instead, pass it as `checkpoint` with "
-                         "a new run name, or with rewind=True, which abandons the run's versions")
+                         "a new run name, or with rewind=True, which abandons the run's versions. If the version is a copy of that "
+                         "base from a quantiser that Godwit does not reproduce, set GODWIT_START_FILES=warn")
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:
         state = {name: whole(parameter) for name, parameter in model.named_parameters() if parameter.requires_grad}

@@ -51,14 +51,19 @@ def _contribution(lists: _Lists) -> int:
     return sum(_hash(m, entries) * (len(m) - 1 if m[0] == dist.get_rank() else -1) for m, entries in lists.items()) % _MODULUS
 
 
-class _Listing:
-    def __init__(self, group: dist.ProcessGroup, buffers: Collection[str] | None) -> None:
+class Listing:
+    """`holders` are the ranks that get the same plain tensors as this one, and `replicas` those of them that must have the same
+    values. By default both are all ranks of the group."""
+
+    def __init__(self, group: dist.ProcessGroup, buffers: Collection[str] | None, holders: Members = (),
+                 replicas: Members = ()) -> None:
         self._group, self._everyone = group, tuple(sorted(dist.get_process_group_ranks(group)))
+        self._holders = holders or self._everyone
         self._lists: _Lists = defaultdict(list)
-        self._sums = ReplicaSums(self._everyone, buffers)
+        self._sums = ReplicaSums(replicas or self._holders, buffers)
 
     def noting(self, tensors: Tensors) -> Tensors:
-        plain = self._lists[self._everyone]
+        plain = self._lists[self._holders]
         by_mesh: dict[Any, list[str]] = {}
         for name, tensor in tensors:
             entry = f"{name} ({tensor.dtype} {[*tensor.shape]}"
@@ -123,7 +128,7 @@ def agreed_afterwards(tensors: Tensors, group: dist.ProcessGroup | None, daemon_
     if group is None:
         yield tensors
         return
-    listing = _Listing(group, buffers)
+    listing = Listing(group, buffers)
     try:
         yield listing.noting(tensors)
     except Exception:

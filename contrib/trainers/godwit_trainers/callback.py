@@ -16,14 +16,15 @@ from godwit import Published
 from .adapter import AdapterSender
 from ._last_step import has_loaded_best_model
 from .model_state import checkpoint_tensors, merged_state
-from .ranks import Ranks, check_model, is_first_rank
+from .ranks import FileCheck, Ranks, check_model, is_first_rank
 from ._step_records import PublisherRecords, Records, find_caller, never_failing
 from ._trainer_metrics import StepMetrics
 
 
 class _Weights:
-    def __init__(self, run: str | None, options: dict[str, Any]) -> None:
+    def __init__(self, run: str | None, options: dict[str, Any], file_check: FileCheck | None) -> None:
         self._ranks = Ranks(run, **options)
+        self._ranks.file_check = file_check
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:
         self._ranks.publish(checkpoint_tensors(model, merged_state(model)), step, rewind=rewind, background=True)
@@ -56,11 +57,12 @@ class PublishCallback(TrainerCallback):
 
     def on_train_begin(self, args: Any, state: Any, control: Any, *, model: Any, processing_class: Any = None, **_: Any) -> None:
         options = {"checkpoint": getattr(model, "name_or_path", None) or None} | self._options
-        check_model(options, model, processing_class)
+        file_check = check_model(options, model, processing_class)
         if self._adapter:
-            self._sender = AdapterSender(self._adapter, model, Path(args.output_dir, "godwit-adapter").resolve(), self._run, options)
+            directory = Path(args.output_dir, "godwit-adapter").resolve()
+            self._sender = AdapterSender(self._adapter, model, directory, self._run, options, file_check)
         else:
-            self._sender = _Weights(self._run, options)
+            self._sender = _Weights(self._run, options, file_check)
         self._stop_logging()  # An earlier call of train() may have failed.
         with never_failing():
             self._begin_logging(args, state, control)

@@ -81,7 +81,7 @@ def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = N
         for name, tensor in buffers:
             check_precision(version, name, tensor)
         if not publisher.rank and publisher not in _checked:  # No collective call follows, in which the others could hang.
-            check_start_files(publisher.checkpoint, getattr(getattr(model, "module", model), "config", None))
+            check_start_files(publisher.checkpoint or version.checkpoint, getattr(getattr(model, "module", model), "config", None))
             _checked.add(publisher)
         put_served(version, () if publisher.rank else buffers)  # Buffers may differ between ranks.
     return version.number

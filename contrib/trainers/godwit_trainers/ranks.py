@@ -23,6 +23,7 @@ from .start_files import check_start_files
 from .straddling import shard_ranks
 
 T = TypeVar("T")
+FileCheck = Callable[[str], None]
 
 _AT_HAND: tuple[type, ...] = (dict, list, tuple, type({}.items()))
 
@@ -57,14 +58,19 @@ def is_first_rank(group: dist.ProcessGroup | None = None) -> bool:
     return not dist.is_initialized() or not dist.get_rank(group)
 
 
-def check_model(options: Mapping[str, Any], model: Any, processor: Any = None, sends_token_ids: bool = False) -> None:
-    """Every rank calls it with the options of Ranks, before it makes that. Rank 0 does check_start_files for all."""
-    def check() -> None:
+def check_model(options: Mapping[str, Any], model: Any, processor: Any = None, sends_token_ids: bool = False) -> FileCheck | None:
+    """Every rank calls it with the options of Ranks, before it makes that. Rank 0 does check_start_files for all.
+
+    Without `checkpoint` it returns the check instead, for Ranks.file_check, since only a version names the run's checkpoint."""
+    def check(checkpoint: str) -> None:
         if is_first_rank(options.get("group")):
-            check_start_files(options.get("checkpoint"), getattr(model, "config", None), processor, sends_token_ids=sends_token_ids,
+            check_start_files(checkpoint, getattr(model, "config", None), processor, sends_token_ids=sends_token_ids,
                               generation_config=None if sends_token_ids else getattr(model, "generation_config", None))
 
-    together(check, options.get("group"))
+    if not options.get("checkpoint"):
+        return check
+    together(lambda: check(options["checkpoint"]), options.get("group"))
+    return None
 
 
 class Ranks:
@@ -81,6 +87,8 @@ class Ranks:
         self._group = group
         self._rendezvous: Rendezvous | None = None
         self.publisher: Publisher | None = None
+        self.file_check: FileCheck | None = None
+        """It gets the run's first checkpoint before a version is put, until it has passed."""
         self.rank: int = dist.get_rank(group) if dist.is_initialized() else 0
         self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
         places, names = zip(*_exchange((_place(), os.urandom(16).hex()), group), strict=True)
@@ -141,6 +149,9 @@ class Ranks:
                 if self.publisher:
                     version = stack.enter_context(
                         self.publisher.version(number, partial=partial, wait=False, rewind=rewind, background=background))
+                    if self.file_check:
+                        self.file_check(version.checkpoint)
+                        self.file_check = None
                 return version.number if version else 0
 
             begun = together(begin, self._group)

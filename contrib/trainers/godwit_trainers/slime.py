@@ -44,7 +44,7 @@ def _seed(*words: str) -> str:
                           capture_output=True, text=True)
     if done.returncode:
         raise RuntimeError(f"`godwit seed {' '.join(words)}` has failed: {done.stderr.strip()}")
-    if done.stderr.strip():  # For example, the directory has another configuration or chat template than the run.
+    if done.stderr.strip():  # For example, tensors that the directory lacks have kept their bits.
         _log.warning("%s", done.stderr.strip())
     return done.stdout.strip()
 

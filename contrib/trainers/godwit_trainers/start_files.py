@@ -25,6 +25,7 @@ _IGNORED = ("_*", "*dtype", "*_class", "*_implementation", "architectures", "aut
             "chunk_size_feed_forward", "gradient_checkpointing", "pretraining_tp", "initializer_range", "*dropout*", "*drop",
             "*jitter*", "*loss*", "pad_token_id", "bos_token_id", "eos_token_id", "num_nextn_predict_layers", "mtp_*", "seq_aux",
             "ep_size")
+_OTHER_TEMPLATE = "the chat template differs"
 _SAMPLE = " The  quick fox's 12345 CAFÉS,\n\n\tend. 你好"
 
 
@@ -71,6 +72,35 @@ def _as_set(ids: int | list[int] | None) -> set[int]:
     return {ids} if isinstance(ids, int) else set(ids or ())
 
 
+def _holds_tokenizer(path: str) -> bool:
+    return os.path.isdir(path) and has_tokenizer(os.listdir(path))
+
+
+def _tokenizer_beside(config: Any, served: str) -> Any:
+    """A hook that never sees the trainer's tokenizer takes the one that was saved with its model, unless that needs its own code."""
+    from transformers import AutoTokenizer
+
+    source = os.fspath(config.name_or_path or "")
+    if not _holds_tokenizer(source) or os.path.realpath(source) == os.path.realpath(served):
+        return None
+    try:
+        return AutoTokenizer.from_pretrained(source, trust_remote_code=False)
+    except ValueError:
+        return None
+
+
+def tolerates_differences() -> bool:
+    return os.environ.get("GODWIT_START_FILES") == "warn"
+
+
+def refuse(problem: str) -> None:
+    """Raises ValueError, unless the user has taken the responsibility for the engines' files."""
+    if not tolerates_differences():
+        raise ValueError(f"{problem}. If you know that the engines compute what the trainer does, set GODWIT_START_FILES=warn in the "
+                         "trainer's environment")
+    _log.warning("godwit: %s", problem)
+
+
 class _Checkpoint:
     """It never downloads weights, and runs no code of the model that the trainer has not loaded."""
 
@@ -85,9 +115,13 @@ class _Checkpoint:
     def config_changes(self, config: Any) -> Iterator[str]:
         from transformers import AutoConfig
 
-        stored, _ = config.get_config_dict(self.path, revision=self._revision)
+        if not self.is_local and os.path.isabs(self.path):
+            raise FileNotFoundError("it does not exist")
+        is_absent = self.is_local and not Path(self.path, "config.json").exists()
+        stored = {} if is_absent else config.get_config_dict(self.path, revision=self._revision)[0]
         if "model_type" not in stored:
-            raise OSError("it has no config.json of transformers")
+            _log.warning("godwit: %s has no config.json of transformers, so the engines need one of their own", self.path)
+            return iter(())
         if stored["model_type"] == config.model_type:
             served = self._load(type(config))
         else:  # The trainer may have loaded only the language model.
@@ -105,12 +139,13 @@ class _Checkpoint:
         return set()
 
     def tokenizer_changes(self, processor: Any, generation_config: Any) -> Iterator[str]:
-        if self.is_local and not has_tokenizer(os.listdir(self.path)):
-            raise OSError("it has no tokenizer")
+        if self.is_local and not _holds_tokenizer(self.path):
+            _log.warning("godwit: %s has no tokenizer, so the engines need the trainer's, or requests with token IDs", self.path)
+            return
         served = self._load(type(processor))
         mine, theirs = getattr(processor, "tokenizer", processor), getattr(served, "tokenizer", served)
         if (processor.chat_template or mine.chat_template) != (served.chat_template or theirs.chat_template):
-            yield "the chat template differs"
+            yield _OTHER_TEMPLATE
         if mine is not processor:
             yield from _changed_settings(processor.to_dict(), served.to_dict())
         # A padding token, and an end token that is appended to each sample, are used only in training.
@@ -128,38 +163,35 @@ class _Checkpoint:
 
 def check_start_files(checkpoint: str | os.PathLike[str] | None, config: Any, processor: Any = None, *,
                       generation_config: Any = None, sends_token_ids: bool = False) -> None:
-    """Raises ValueError if the engines would compute with other settings than the trainer, and warns if it cannot tell.
+    """Raises ValueError if the engines would compute with other settings than the trainer, or if it cannot tell.
 
     `config` counts only if it is of transformers. `processor` may be a tokenizer.
-    `sends_token_ids` says that the trainer's rollouts do not depend on the engines' tokenizer, so a difference in it only warns.
+    `sends_token_ids` says that the trainer applies the chat template itself, so the engines' may be another.
     """
     if not hasattr(config, "get_config_dict"):
         return
     if not checkpoint:
-        _log.warning("godwit: the trainer's configuration and tokenizer have not been checked against the engines'; pass `checkpoint`")
+        refuse("cannot check the trainer's configuration and tokenizer against the engines'; pass the run's first checkpoint as "
+               "`checkpoint`")
         return
     served = _Checkpoint(checkpoint)
-
-    def found(what: str, changes: Any, *arguments: Any) -> list[str]:
-        so_far: list[str] = []
-        try:
-            for change in changes(*arguments):
-                so_far.append(change)
-        except Exception as error:  # The types depend on the tokenizer's class, and on the HTTP library.
-            _log.warning("godwit: cannot check the trainer's %s against %s: %s", what, checkpoint, error)
-        return so_far
-
-    def described(changes: list[str]) -> str:
-        return (f"the trainer's policy is not that of {checkpoint}, whose files the engines use: {'; '.join(changes[:5])}. Save the "
-                "model and its tokenizer with save_pretrained before training, pass that directory as `checkpoint`, and choose a "
-                "new run name")
-
-    changes = found("configuration", served.config_changes, config)
-    of_tokenizer = found("tokenizer", served.tokenizer_changes, processor, generation_config) if processor is not None else []
-    if changes or (of_tokenizer and not sends_token_ids):
-        if os.environ.get("GODWIT_START_FILES") != "warn":
-            raise ValueError(f"{described(changes + of_tokenizer)}. If the engines are given the same changes, or these do not "
-                             "affect them, set GODWIT_START_FILES=warn in the trainer's environment")
-        _log.warning("godwit: %s", described(changes + of_tokenizer))
-    elif of_tokenizer:
-        _log.warning("godwit: rollouts from token IDs are right, but for requests with text, %s", described(of_tokenizer))
+    changes: list[str] = []
+    failure = None
+    try:
+        changes.extend(served.config_changes(config))
+        if processor is None:
+            processor, sends_token_ids = _tokenizer_beside(config, served.path), True
+        if processor is not None:
+            changes.extend(served.tokenizer_changes(processor, generation_config))
+    except Exception as error:  # The types depend on the tokenizer's class, and on the HTTP library.
+        failure = error
+    if sends_token_ids and changes == [_OTHER_TEMPLATE]:
+        _log.warning("godwit: rollouts from token IDs are right, but requests with messages get the chat template of %s, which is not "
+                     "the trainer's", checkpoint)
+    elif changes:
+        refuse(f"the trainer's policy is not that of {checkpoint}, whose files the engines use: {'; '.join(changes[:5])}. Save the "
+               "model and its tokenizer with save_pretrained before training, pass that directory as `checkpoint`, and choose a "
+               "new run name")
+    if failure:
+        refuse(f"cannot check the trainer's configuration and tokenizer against {checkpoint} ({failure}); pass a readable copy of "
+               "the run's first checkpoint as `checkpoint`")

@@ -75,11 +75,12 @@ class WeightTransfer:
         return self._publisher
 
     def _join_ranks(self, model: Any, processor: Any) -> Ranks:
-        check_model(self._options, model, processor, sends_token_ids=True)
+        file_check = check_model(self._options, model, processor, sends_token_ids=True)
         if not self._ranks:
             self.destroy()
             self._ranks = Ranks(self._run, timeout=self._timeout, **self._options)
             self._publisher = self._ranks.publisher
+        self._ranks.file_check = file_check
         return self._ranks
 
     def _send_last_step_of(self, trainer: Any, sync: Callable[[], None]) -> None:

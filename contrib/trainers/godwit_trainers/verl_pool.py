@@ -23,7 +23,7 @@ from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutpu
 
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
-from .start_files import check_start_files
+from .start_files import check_start_files, refuse
 
 _MAX_REQUESTS = 16384
 """The default of pool.requests."""
@@ -148,8 +148,8 @@ class PoolReplica(RolloutReplica):
     def _check_model(self, checkpoint: str | None) -> None:
         try:
             model = omega_conf_to_dataclass(self.model_config, HFModelConfig)
-        except Exception as error:  # The driver's node need not have the model's files.
-            logging.getLogger("godwit").warning("godwit: cannot check the actor's configuration and tokenizer: %s", error)
+        except Exception as error:  # verl loads the files with transformers, whose errors have many types.
+            refuse(f"cannot check the actor's configuration and tokenizer ({error}); put the model's files on this node too")
         else:
             check_start_files(checkpoint, model.hf_config, model.get_processor(), sends_token_ids=True)
 

@@ -118,8 +118,9 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         self.rank, self._info = init_info.rank, init_info
         self._model = model = getattr(source, "_module", None)  # That is where vLLM's ModuleSource keeps it.
         options = {"checkpoint": init_info.checkpoint or getattr(model, "name_or_path", None) or None, **init_info.options}
-        check_model(options, getattr(source, "model", model))  # SkyRL's sources have a `model`.
+        file_check = check_model(options, getattr(source, "model", model))  # SkyRL's sources have a `model`.
         self._ranks = Ranks(init_info.run, **options)
+        self._ranks.file_check = file_check
         self._pieces = _Pieces(source, self._ranks)
         self._update: Future[Published | None] | None = None
         self._records = PublisherRecords(lambda: None if self._ranks.rank else self._ranks.publisher)

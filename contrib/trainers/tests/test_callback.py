@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import multiprocessing
 import os
+import shutil
 import sys
 from contextlib import nullcontext
 from pathlib import Path
@@ -191,13 +192,26 @@ def adapter_precision(host: Host) -> None:
             with raises(ValueError, "is trained on other weights"):
                 begin("other", is_quantized, run=served, checkpoint=root / served)
             begin("base", is_quantized, run=served, checkpoint=root / served)
-    # Without `checkpoint`, Godwit has quantised the run, so a change in the quantised tensors alone shows too.
+    # A change in the quantised tensors alone shows too.
     begin("base", False)
     tuned = load(host)
     tuned.model.layers[0].self_attn.v_proj.weight.data *= 2
     saved_bits(tuned, root / "tuned")
     with raises(ValueError, "is trained on other weights"):
         begin("tuned", False, checkpoint=None)
+    for is_quantized in False, True:
+        with raises(ValueError, "is trained on other weights"):
+            begin("tuned", is_quantized, checkpoint=root / "nvfp4")
+    with mock.patch.dict(os.environ, GODWIT_START_FILES="warn"):
+        begin("tuned", False, checkpoint=root / "nvfp4")
+
+    # TRL's hook cannot publish a quantised base.
+    for directory in "base", "tuned":
+        ranks = Ranks("trl", checkpoint=root / "base")
+        sync = AdapterSync(ranks, mock.Mock(is_quantized=True, name_or_path=str(root / directory)), None, mock.Mock(), {})
+        with raises(ValueError, "its base .* may be another") if directory == "tuned" else nullcontext():
+            sync.prepare()
+        ranks.close()
 
     dims = {f"layers.{n}.experts.{e}.{w}.weight": 2 for n in range(61) for e in range(384) for w in ("w1", "w3")}
     sample = _sample(dims | {f"layers.{n}.stacked": 3 for n in range(61)} | {"layers.7.rare.weight": 2})
@@ -239,12 +253,21 @@ def start_files(host: Host) -> None:
         fsdp.publish(publisher, stretched)
     with raises(ValueError, "rope_parameters.*GODWIT_START_FILES=warn"):
         attach(stretched, padded)
-    with TestCase().assertLogs("godwit") as logs:
+    with raises(ValueError, "rope_parameters"):  # The daemon knows the run's checkpoint.
         fsdp.publish(Publisher(), stretched)
+    with raises(ValueError, "rope_parameters"):
+        train(make(stretched), checkpoint=None)
+    for unusable in None, host.fleet.root / "deleted":
+        with raises(ValueError, "cannot check .* as `checkpoint`"):
+            check_start_files(unusable, stretched.config)
+    longer.save_pretrained(extended := shutil.copytree(base, host.fleet.root / "extended"))
+    with raises(ValueError, "vocabulary differs"):  # This hook is given no tokenizer.
+        fsdp.publish(Publisher(checkpoint=base), AutoModelForCausalLM.from_pretrained(extended))
+    with TestCase().assertLogs("godwit") as logs:
         check_start_files(base, AutoModelForCausalLM.from_pretrained(base, max_position_embeddings=4096).config)
         with mock.patch.dict(os.environ, GODWIT_START_FILES="warn"):
             attach(stretched, padded)
-    for words in "have not been checked", "max_position_embeddings is 4096", "rope_parameters.factor is 2.0":
+    for words in "max_position_embeddings is 4096", "rope_parameters.factor is 2.0":
         check(any(words in line for line in logs.output), f"no warning says {words!r}: {logs.output}")
     rope = load(host).config.rope_parameters
     for key, value, matters in (("rope_parameters", rope | {"type": "default"}, False), ("mlp_only_layers", (), False),
@@ -257,9 +280,9 @@ def start_files(host: Host) -> None:
             check_start_files(host.fleet.root / "noted", config)
     with mock.patch.object(_Checkpoint, "_stop_tokens", side_effect=KeyError), raises(ValueError, "vocabulary differs"):
         check_start_files(base, load(host).config, longer)
-    with TestCase().assertLogs("godwit") as logs:
+    with raises(ValueError, "vocabulary differs"):
         attach(load(host), longer)
-    check(any("vocabulary differs" in line for line in logs.output), f"TRL's hook does not warn: {logs.output}")
+    attach(load(host), AutoTokenizer.from_pretrained(base, chat_template="TRL applies it itself."))
 
     trainer = make(chat_template_path=str(template))
     trainer.save_model(host.fleet.root / "start")

@@ -374,7 +374,7 @@ def miles_protocol(host: Host) -> None:
         check(ranks.call_args.kwargs == {"run": "run"}, "the hook's options were dropped")
         check(made.config is None, "Miles would choose the scales by the trainer's GPU")
         protocol = made.protocol
-        state, placement = Namespace(pp=Namespace(rank=rank // 2)), Namespace(gather_pp=False)
+        state, placement = Namespace(pp=Namespace(rank=rank // 2), tp=Namespace(rank=0)), Namespace(gather_pp=False)
         protocol.connect([], None, [1], [0], state, placement)
         protocol.connect(rollout_engines=[], engine_cell_ids=[], parallel_state=state, placement=placement, selector="all")
         for number, seed, extra in (1, 1, []), (2, 2, [("odd", torch.ones(1))] * (rank // 2)), (2, 2, []), (1, 3, []):
@@ -385,6 +385,11 @@ def miles_protocol(host: Host) -> None:
             dist.all_reduce(is_faulty := torch.tensor(len(extra)))
             with refused("odd") if is_faulty else nullcontext():
                 protocol.finalize(number)
+        protocol.begin_sync(2, None)
+        protocol.send_bucket([(name, tensor + (rank == 3)) for name, tensor in quantisable(4).state_dict().items()
+                              if name.startswith(str(rank // 2))])
+        with raises(ValueError, "ranks 2 and 3 hold different values of 1"):
+            protocol.finalize(2)
         check([call.args[0].version for call in pool().wait_served.mock_calls] == [1, 2, 1] * (not rank), "the wrong ranks wait")
 
     Publisher("run", checkpoint=save(served(quantisable(0).state_dict()), host.fleet.root / "v0")).close()

@@ -116,7 +116,8 @@ def verl(host):
         config = hydra.compose("ppo_trainer", [
             f"actor_rollout_ref.model.path={host.fleet.root}/base", "actor_rollout_ref.rollout.name=godwit",
             "actor_rollout_ref.rollout.checkpoint_engine.backend=godwit",
-            "+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit={pool:unused,wait:False}"])
+            "+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit="
+            f"{{pool:unused,wait:False,checkpoint:'{host.fleet.root}/base'}}"])
     with mock.patch("ray.remote"), mock.patch.object(verl_pool, "_report_waits"), mock.patch.object(Pool, "_post") as post:
         asyncio.run(verl_pool.PoolReplica(0, config.actor_rollout_ref.rollout, config.actor_rollout_ref.model).init_standalone())
         PPOTrainerSeparateAsync.on_validate_begin(Namespace(global_steps=7, current_mode=None))

@@ -81,6 +81,7 @@ def test() -> None:
                 "trainer.v1.trainer_mode=separate_async", "actor_rollout_ref.hybrid_engine=False",
                 f"actor_rollout_ref.model.path={model}",
                 f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit.pool={run.url}",
+                f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit.checkpoint={model}",
                 *(f"actor_rollout_ref.rollout.{setting}" for setting in (
                     "name=godwit", "nnodes=1", "n_gpus_per_node=1", "tensor_model_parallel_size=1", "checkpoint_engine.backend=godwit",
                     "ignore_eos=True", f"response_length={TOKENS}", "enable_rollout_routing_replay=True"))])
