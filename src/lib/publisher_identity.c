@@ -119,13 +119,15 @@ static struct gw_put_process find_launcher(const struct gw_put_identity *identit
 
 /* --- names --- */
 
-/* torchrun's restart count differs between the nodes of a healthy job, so the worker's age takes its place. */
+/* torchrun's restart count differs between the nodes of a healthy job, so the worker's age takes its place. Two jobs
+ * may have the same run ID, but on one node they have different agents. */
 static void name_by_torchrun(struct gw_put_identity *identity, const struct godwit_publisher_info *info)
 {
 	const uint64_t name = hash_text(variable("TORCHELASTIC_RUN_ID"));
+	const long agent = (long)gw_process_stat(torchrun_worker(), GW_PROCESS_PARENT);
 
 	if (number_in("RANK") == info->rank && number_in("WORLD_SIZE") == info->ranks)
-		identity->name = name;
+		identity->name = name ^ (number_in("LOCAL_WORLD_SIZE") == info->ranks ? identify_process(agent).id : 0);
 	else if (number_in("WORLD_SIZE") >= info->ranks) /* The other ranks may be under another torchrun. */
 		identity->loose_name = name;
 	identity->is_name_reused = identity->name || identity->loose_name;

@@ -88,6 +88,7 @@ static void seat(struct gw_publish_machine *m, struct gw_rank *rank)
 	place->serial = rank->serial;
 	place->origin = rank->origin;
 	place->token = rank->begin.token;
+	place->met_ns = rank->begin.job ? publisher_made_ns(rank) : m->now_ns;
 	place->heard_ns = rank->heard_ns;
 	place->absent_until_ns = place->left_serial = place->may_return_until_ns = 0;
 	rank->phase = GW_RANK_JOINED;
@@ -192,7 +193,8 @@ static void open_version(struct gw_publish_machine *m, struct gw_rank *leader)
 	v->ranks = leader->count;
 	v->taken = v->waiting = 0;
 	v->opened_ns = v->progress_ns = m->now_ns;
-	v->owner = (struct gw_run_owner){leader->job, leader->origin.process, publisher_made_ns(leader)};
+	v->owner = (struct gw_run_owner){leader->job, leader->origin.process, publisher_made_ns(leader),
+					 leader->origin.name};
 	v->is_contested = 0;
 	gw_act_on_rank(m, GW_DO_OPEN, leader);
 	seat(m, leader);
@@ -450,6 +452,12 @@ void gw_admission_check_rivals(struct gw_publish_machine *m, unsigned precision)
 		return;
 	if ((v->job->has_newcomer || (v->begin.turn == 1 && v->taken == 1)) && gw_version_find_rival(lane, &index))
 		fail_as_duplicate(m, precision, index);
+	else if (v->taken == v->ranks && gw_version_has_twin(lane)) {
+		v->job->is_in_doubt = 1;
+		gw_version_fail(
+			m, precision, GW_FAILED_BY_FAULT, GW_EDUPLICATE,
+			"two jobs were started at about the same time, and may have exchanged ranks; " NAME_THE_JOB);
+	}
 }
 
 void gw_admission_advance(struct gw_publish_machine *m, unsigned precision)

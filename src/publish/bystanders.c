@@ -162,3 +162,74 @@ int gw_version_find_rival(struct gw_publish_lane *lane, uint32_t *index)
 	}
 	return 0;
 }
+
+/* --- twins: the ranks of two jobs that start together may pair up wrongly, and the rest may connect much later --- */
+
+static void note_founders(const struct gw_rank_version *v, struct gw_job_founders *f)
+{
+	*f = (struct gw_job_founders){UINT64_MAX, 1, v->number, v->places[0].origin, .have_one_launcher = 1};
+	for (uint32_t i = 0; i < v->ranks; i++) {
+		f->started_ns = gw_min_u64(f->started_ns, gw_origin_start_ns(&v->places[i].origin));
+		f->formed_ns = gw_max_u64(f->formed_ns, v->places[i].met_ns);
+		f->have_one_launcher &= gw_are_siblings(&v->places[i].origin, &f->leader);
+		f->processes[i] = v->places[i].origin.process;
+	}
+}
+
+static int was_starting(const struct gw_job_founders *f, const struct gw_rank_origin *origin, uint64_t start_ns)
+{
+	if (gw_origins_differ(origin, &f->leader) || gw_publish_after(start_ns, GW_CLOCK_TICK_MS) >= f->formed_ns)
+		return 0;
+	return !f->have_one_launcher || !origin->launcher || gw_are_siblings(origin, &f->leader);
+}
+
+static int is_twin_job(const struct gw_rank_version *v, const struct gw_trainer_job *other)
+{
+	const struct gw_job_founders *own = &v->job->founders, *f = &other->founders;
+
+	if (other->ranks != v->ranks || !was_starting(own, &f->leader, f->started_ns) ||
+	    !was_starting(f, &own->leader, own->started_ns))
+		return 0;
+	/* Each step of a job with a name and numbers may have new processes. */
+	if (own->leader.name && v->begin.version != GW_NO_VERSION && own->number != f->number)
+		return 0;
+	for (uint32_t i = 0; i < v->ranks; i++)
+		if (own->processes[i] == f->processes[i])
+			return 0;
+	return 1;
+}
+
+/* Those that came earlier were weighed against the job's first version, and those of a whole job count as that job. */
+static int is_twin_rank(struct gw_publish_lane *lane, const struct gw_bystander *b)
+{
+	const struct gw_rank_version *v = &lane->version;
+	const struct gw_job_founders *own = &v->job->founders;
+
+	if (b->origin.seen_ns <= own->formed_ns || !was_starting(own, &b->origin, gw_origin_start_ns(&b->origin)))
+		return 0;
+	for (const struct gw_trainer_job *job = lane->history.jobs; job < lane->history.jobs + GW_JOBS_KEPT; job++)
+		if (job->founders.processes[b->index] == b->origin.process)
+			return 0;
+	/* A rank may fork a child for each step. */
+	if (b->origin.is_forked && !own->have_one_launcher && gw_are_siblings(&b->origin, &v->places[b->index].origin))
+		return 0;
+	return may_be_related(v, b);
+}
+
+int gw_version_has_twin(struct gw_publish_lane *lane)
+{
+	const struct gw_rank_version *v = &lane->version;
+	struct gw_bystander_walk walk = gw_bystanders_of(lane);
+
+	assert(v->taken == v->ranks);
+	if (!v->job->founders.formed_ns)
+		note_founders(v, &v->job->founders);
+	for (const struct gw_trainer_job *job = lane->history.jobs; job < lane->history.jobs + GW_JOBS_KEPT; job++)
+		if (job != v->job && is_twin_job(v, job))
+			return 1;
+	/* As long as a newcomer is in the version, gw_version_find_rival looks at the bystanders. */
+	for (struct gw_bystander b; !v->job->has_newcomer && gw_bystanders_next(&walk, &b);)
+		if (is_twin_rank(lane, &b))
+			return 1;
+	return 0;
+}

@@ -113,13 +113,16 @@ const struct gw_job_failure *gw_jobs_take_missed_failure(struct gw_publish_machi
 
 /* A process that connects again, or launches a rank, has not crashed. Python's Publisher does that to find its daemon.
  */
-void gw_jobs_note_hello(struct gw_publish_machine *m, const struct gw_rank *rank)
+void gw_jobs_note_hello(struct gw_publish_machine *m, struct gw_rank *rank)
 {
 	struct gw_job_history *history = history_of(m, rank);
 
-	for (struct gw_bystander *lost = history->lost; lost < history->lost + GW_LOST_RANKS_KEPT; lost++)
-		if (lost->count && gw_is_process_or_launcher(lost->origin.process, &rank->origin))
-			*lost = (struct gw_bystander){0};
+	for (struct gw_bystander *lost = history->lost; lost < history->lost + GW_LOST_RANKS_KEPT; lost++) {
+		if (!lost->count || !gw_is_process_or_launcher(lost->origin.process, &rank->origin))
+			continue;
+		rank->origin.seen_ns = gw_min_u64(rank->origin.seen_ns, lost->origin.seen_ns);
+		*lost = (struct gw_bystander){0};
+	}
 }
 
 void gw_jobs_note_lost(struct gw_publish_machine *m, const struct gw_rank *rank)

@@ -84,6 +84,7 @@ static struct gw_rank_origin origin_of(const struct gw_publish_machine *m, const
 		.launched_ns = time_before(m, hello->launch_age_ms ? hello->launch_age_ms : hello->launcher_age_ms),
 		.is_forked = hello->is_forked,
 		.connected_ns = m->now_ns,
+		.seen_ns = m->now_ns,
 	};
 }
 

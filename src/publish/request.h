@@ -19,10 +19,11 @@ enum { GW_RUN_NAME_MAX = 64 };
 
 enum gw_store_health { GW_STORE_INTACT, GW_STORE_BEING_REPAIRED, GW_STORE_BEYOND_REPAIR };
 
-/* The job whose ranks have last changed the weights. All is 0 if there is none. */
+/* The job that has last changed the weights. All is 0 if there is none. */
 struct gw_run_owner {
 	uint64_t job, process; /* of its rank 0 */
-	uint64_t made_ns;      /* when that made its publisher */
+	uint64_t made_ns;      /* when that made its publisher, or when a job that sends directories took over */
+	uint64_t name;	       /* a hash of its name or its directory, or 0 */
 };
 
 /* What the daemon knows of one precision of a policy. The first precision decides numbers and runs. */

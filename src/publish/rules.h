@@ -85,7 +85,7 @@ void gw_jobs_note_failure(struct gw_publish_machine *m, struct gw_rank_version *
 			  const struct gw_job_failure *failure);
 /* Returns the failure of the version that the rank is beginning, or NULL. The caller must tell the rank. */
 const struct gw_job_failure *gw_jobs_take_missed_failure(struct gw_publish_machine *m, struct gw_rank *rank);
-void gw_jobs_note_hello(struct gw_publish_machine *m, const struct gw_rank *rank);
+void gw_jobs_note_hello(struct gw_publish_machine *m, struct gw_rank *rank);
 /* The rank is no longer in the lane's list. */
 void gw_jobs_note_lost(struct gw_publish_machine *m, const struct gw_rank *rank);
 /* All ranks of the job have been in one version, and so know its ID. */
@@ -116,6 +116,8 @@ int gw_bystander_precedes(const struct gw_rank_version *v, const struct gw_bysta
 			  const struct gw_rank_origin *origin);
 /* Whether a bystander has as good a claim to a place as the rank that has taken it. */
 int gw_version_find_rival(struct gw_publish_lane *lane, uint32_t *index);
+/* Whether another process was starting while this version's job came together. All places must be taken. */
+int gw_version_has_twin(struct gw_publish_lane *lane);
 
 /* --- newcomers.c --- */
 

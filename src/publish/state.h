@@ -37,6 +37,7 @@ struct gw_rank_origin {
 	uint64_t launcher, launched_ns;
 	int is_forked;
 	uint64_t connected_ns; /* when it said hello */
+	uint64_t seen_ns;      /* when its process first did, as far as that is remembered */
 };
 
 enum gw_rank_phase {
@@ -92,6 +93,15 @@ struct gw_job_failure {
 	struct gw_diag why;
 };
 
+/* The processes that have first filled all places of a job. */
+struct gw_job_founders {
+	uint64_t started_ns, formed_ns; /* when the first of them started, and when the last one joined; 0 until then */
+	uint64_t number;		/* of that version */
+	struct gw_rank_origin leader;
+	int have_one_launcher;
+	uint64_t processes[GW_PUT_RANKS_MAX];
+};
+
 struct gw_trainer_job {
 	uint64_t id;	 /* 0 in an unused entry */
 	uint64_t serial; /* of the first connection of its rank 0 */
@@ -102,6 +112,7 @@ struct gw_trainer_job {
 	uint64_t ended_ns;	  /* when the process of one of its ranks last ended */
 	int has_newcomer;	  /* A rank has joined without that ID since a version was last complete. */
 	int is_in_doubt; /* A rank that has learnt the ID may be of another job, so no version of this one is safe. */
+	struct gw_job_founders founders;
 	uint8_t members[GW_PUT_RANKS_MAX]; /* enum gw_job_rank_state */
 	uint8_t unheard[GW_PUT_RANKS_MAX]; /* how many failures of the latest turn each rank has yet to hear of */
 	struct gw_job_failure failures[GW_JOB_FAILURES_KEPT]; /* indexed by the turn, modulo their number */
@@ -135,7 +146,8 @@ struct gw_rank_place {
 	struct gw_rank *rank; /* NULL while it has no connection */
 	uint64_t serial;      /* of its latest connection */
 	struct gw_rank_origin origin;
-	uint64_t token; /* of its pub_begin */
+	uint64_t token;	 /* of its pub_begin */
+	uint64_t met_ns; /* when it joined the job, or made its publisher if an earlier daemon has told it the job */
 	uint64_t heard_ns;
 
 	int is_admitted, owns_tiles;

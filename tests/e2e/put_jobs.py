@@ -292,6 +292,26 @@ class Cases:
         script.spawn().connect(1).begin(next(self.values)).refused("not started together", "GODWIT_JOB")
         old.refused("GODWIT_JOB")
 
+    def case_late_rank_puts_its_job_in_doubt(self) -> None:
+        """Each rank has its own launcher, and the third was already running when the other two came together."""
+        first, second, third = (self.script().fork() for _ in range(3))
+        time.sleep(0.1)  # Processes' ages are only known to a tick of the kernel's clock.
+        self.step(first.connect(0), second.connect(1))
+        third.connect(0)
+        first.put(value := next(self.values))
+        second.begin(value).refused("may have exchanged ranks", "GODWIT_JOB")
+
+    def case_two_torchruns_have_one_run_id(self) -> None:
+        """Each has one rank that is ahead, and only their agents tell them apart."""
+        (first, second), (third, fourth) = (
+            [agent.spawn(TORCHELASTIC_RUN_ID="none", RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2") for rank in range(2)]
+            for agent in (self.script(), self.script()))
+        values = next(self.values), next(self.values)
+        first.connect(0).begin(values[0])
+        fourth.connect(1).begin(values[1])
+        self.finish(values[0], first, second.connect(1).begin(values[0]))
+        self.finish(values[1], third.connect(0).begin(values[1]), fourth)
+
     def case_two_scripts_start_at_once(self) -> None:
         """Each rank finds its own rank 0. The later job then keeps the run."""
         (_, first, second), (_, third, fourth) = self.job(), self.job(is_remote=True)

@@ -54,7 +54,16 @@ int daemon_has_published(const struct world *w, uint64_t token)
 
 /* --- the judge --- */
 
-/* Ranks of two starts look like one job if the daemon has seen no other process of either. */
+/* A name that two jobs have in common tells the daemon as little as none. */
+static int has_heard_two_names(const struct world *w, const struct share *shares)
+{
+	for (uint32_t i = 1; i < w->program.ranks; i++)
+		if (memcmp(shares[i].process->names, shares[0].process->names, sizeof shares->process->names))
+			return 1;
+	return 0;
+}
+
+/* Whether the version's ranks are the only processes of their jobs that have ever said hello to this daemon. */
 static int has_seen_only_these(const struct world *w, const struct share *shares)
 {
 	for (const struct process *p = w->processes; p < w->processes + w->process_count; p++) {
@@ -72,11 +81,10 @@ static void judge_seal(struct world *w)
 	const struct gw_rank_version *v = version_of(w, 0);
 	const struct share *shares = w->shares[0];
 	struct start *start = shares->process->start;
-	int has_two_jobs = 0, has_two_steps = 0, is_misled = start->is_misled;
+	int has_two_jobs = 0, has_two_steps = 0;
 
 	for (uint32_t i = 1; i < v->ranks; i++) {
 		has_two_jobs |= shares[i].process->start != start;
-		is_misled |= shares[i].process->start->is_misled;
 		has_two_steps |= shares[i].step != shares[0].step;
 	}
 	world_log(w, "version %llu is sealed", (unsigned long long)v->number);
@@ -85,16 +93,13 @@ static void judge_seal(struct world *w)
 		world_fail(w, "a job publishes after a later one has taken over the run");
 	if (!has_two_jobs && !has_two_steps) {
 		start->published++;
-		for (uint32_t i = 0; i < v->ranks && w->program.style != STYLE_LASTING; i++)
-			shares[i].process->is_seen = 0;
 		return;
 	}
-	if (w->program.launch == LAUNCH_NAMED || !(is_misled || (has_two_jobs && has_seen_only_these(w, shares))))
+	/* This is the one exception of publish/machine.h. */
+	if (!has_two_jobs || has_heard_two_names(w, shares) || !has_seen_only_these(w, shares))
 		world_fail(w, "version %llu has the weights of two %s", (unsigned long long)v->number,
 			   has_two_jobs ? "jobs" : "steps");
 	w->mixed++;
-	for (uint32_t i = 0; i < v->ranks; i++)
-		shares[i].process->start->is_misled = 1;
 }
 
 static void judge_further_seal(const struct world *w)

@@ -43,6 +43,7 @@ plant "a restarted job's rank joins the old first version" newcomers follows_res
 plant "a restart by torchrun is not noticed" machine time_before 0 restarted "weights\|errors"
 plant "a next step counts as a restart" bystanders gw_bystander_is_next_step 0 healthy "errors"
 plant "a second process for a place is overlooked" bystanders gw_version_find_rival 0 anything "weights of two"
+plant "a rank that comes after the first version is overlooked" bystanders gw_version_has_twin 0 twice "weights of two"
 plant "ranks are matched by their count and turn" admission is_member "rank->index && rank->begin.turn > 1" anything "weights of two"
 plant "a frozen job counts as alive" newcomers gw_rank_is_frozen 0 deserted "holds up a directory"
 plant "a dead job holds up a directory" version gw_version_is_deserted 0 deserted "holds up a directory"

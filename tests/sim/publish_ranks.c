@@ -150,7 +150,10 @@ static void describe_name(const struct program *program, const struct process *p
 		return;
 	}
 	if (program->launch == LAUNCH_TORCHRUN) {
-		*(program->has_further_workers ? &hello->loose_launch : &hello->launch) = 7;
+		if (program->has_further_workers)
+			hello->loose_launch = 7;
+		else
+			hello->launch = 7 + (program->has_remote_ranks ? 0 : p->start->agent);
 		hello->launch_age_ms = hello->launcher_age_ms;
 	}
 	if (program->has_constant_name) {
@@ -175,6 +178,8 @@ static void connect_link(struct world *w, struct link *link, int is_reconnecting
 		p->job = p->index ? 0 : 2 * p->id + 1;
 	}
 	p->is_seen = 1;
+	p->names[0] = hello.launch;
+	p->names[1] = hello.loose_launch;
 	memset(&link->rank, 0, sizeof link->rank);
 	link->is_connected = 1;
 	report(w, link,
@@ -316,19 +321,10 @@ void link_reset(struct world *w, struct link *link)
 	send_again(w, link);
 }
 
-/* The next daemon does not know how a rank has come by its job's ID. */
-static void note_foreign_job(struct world *w, const struct process *p)
-{
-	for (const struct process *leader = w->processes; leader < w->processes + w->process_count; leader++)
-		if (!leader->index && p->job && leader->job == p->job && leader->start != p->start)
-			leader->start->is_misled = p->start->is_misled = 1;
-}
-
 void ranks_lose_daemon(struct world *w)
 {
 	for (struct process *p = w->processes; p < w->processes + w->process_count; p++) {
 		p->is_seen = 0;
-		note_foreign_job(w, p);
 		for (struct link *link = p->links; link < p->links + PRECISIONS_MAX; link++) {
 			link->has_lost_daemon |= link->is_connected;
 			link->is_connected = link->is_taking = link->unread = link->has_outcome = 0;

@@ -265,6 +265,7 @@ static void twice(uint64_t seed)
 	begin_world(w);
 	run_for(w, draw_span_ms(w));
 	ranks_start(w);
+	w->starts[1].agent = 1;
 	close_world(w);
 }
 

@@ -45,11 +45,10 @@ struct program {
 
 struct start {
 	unsigned number;
+	unsigned agent; /* A restart by torchrun keeps it. */
 	uint64_t began_ms;
 	uint64_t launched_ms[RANKS_MAX];
 	int has_crashed;
-	int is_misled; /* It was in a version that no evidence could tell from a healthy one, and the next follow from
-			  that. */
 	unsigned published; /* steps, each whole */
 	unsigned errors;    /* that its ranks have heard */
 };
@@ -86,7 +85,8 @@ struct process {
 	uint64_t turn, token, job, made_ms, began_ms;
 	int has_run;
 	int is_in_step, is_frozen;
-	int is_seen; /* by this daemon, and it has not done all that it was for */
+	int is_seen;	   /* by this daemon */
+	uint64_t names[2]; /* that its hello has given */
 	uint64_t thaw_ms;
 	struct link links[PRECISIONS_MAX];
 };

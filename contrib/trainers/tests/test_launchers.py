@@ -244,6 +244,7 @@ def restart_everywhere(name, is_short):
                 story.run(Case(is_first_version, (ENDED, CONNECTED), 1), further_failure)
         except Exception:
             print(f"--- the launcher's output\n{tail(story.root / 'launcher.log')}")
+            print(f"--- the daemon's log\n{tail(host.log)}")  # A launcher may kill one rank before the other's error is read.
             raise
         print(f"{name}: {story.job - 1} restarts, and each of {story.version} versions has one step of one job")
 
