@@ -28,7 +28,7 @@ STILL_TOUCHED = {
 }
 # The same for the event loop of a trainer's host, between two jobs of a publication.
 TOUCHED_TO_PUBLISH = r"""
-    slots(/\.?(publish|sources|bridges|chain|jobs|rules)[^/]*)? | claim/.*  # its records, and the claim before a head is signed
+    slots(/\.?(publish|sources|bridges|chain|owners|rules)[^/]*)? | claim/.*  # its records, and the claim before a head is signed
     | objects/[^/]+/manifest
     | publish/[^/]+/[^/]+                                  # removing the reverse bridge of a discarded anchor
 """

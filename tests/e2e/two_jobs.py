@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import shutil
+import subprocess
 from pathlib import Path
 from unittest import TestCase, mock
 
@@ -17,6 +18,7 @@ from harness.publishing import Weights, refused
 from godwit import Publisher
 
 WARNING = "two jobs use the policy"
+TAKEN = "a later job has taken over the run"
 
 
 class Story(Fleet):
@@ -58,7 +60,7 @@ class Story(Fleet):
             self.begin_job(name, start)
             self.update(directory, *versions)
         self.update("d", 1, rewind=True)
-        self.update("d", 3)
+        self.update("d", 2, 3)
         for name in "f", "f", "g":
             with self.publisher(name, rewind=True) as publisher:
                 self.step(publisher)
@@ -71,10 +73,10 @@ class Story(Fleet):
         self.trainer.kill()
         self.trainer.start()
         self.update("two", 1)
-        assert "another job has taken over the policy with the run 'two'" in self.update("one", 2, 3, status=400)
+        assert TAKEN in self.update("one", 2, 3, status=400)
         self.health_says("was refused")
         assert WARNING in self.update("two", 2)
-        assert "--version 0 --rewind" in self.update("one", 2, status=400)
+        assert "--version STEP --rewind" in self.update("one", 2, status=400)
         self.begin_job("one")
         assert WARNING not in self.update("one", 2)
 
@@ -86,11 +88,9 @@ class Story(Fleet):
         self.update("late", 2)
         assert "has taken over" in self.update("early", 3, status=400)
         self.begin_job("renamed")
-        assert "has taken over" in self.update("late", 3, status=400)
-        self.update("late", 3, rewind=True)
-        self.begin_job("again")
-        assert "has resumed" in self.update("late", 4, rewind=True)
-        self.health_says("has resumed")
+        assert TAKEN in self.update("late", 3, status=400)
+        self.begin_job("renamed")
+        self.update("late", 3)
 
     def the_same_script_runs_twice(self) -> None:
         engine = self.scripted[self.island]
@@ -106,8 +106,10 @@ class Story(Fleet):
         self.update("one", 3, status=400)
         self.update("one", 2, 3)
 
-    def commands_take_the_policy_in_turns(self) -> None:
-        assert WARNING not in self.begin_job("two") and WARNING in self.begin_job("one", 4)
+    def only_a_rewind_takes_a_run_back(self) -> None:
+        assert WARNING not in self.begin_job("two")
+        step = self.trainer.command("seed", "publish", self.root / "v0", "--run-name", "one", "--version", 4, ok=(6,))
+        assert TAKEN in step.stderr and WARNING in self.begin_job("one", 4)
 
     def trainers_are_told(self) -> None:
         first = self.publisher(None, rewind=True)
@@ -120,9 +122,71 @@ class Story(Fleet):
         third = self.publisher("second")
         self.step(third)
         for _ in range(2):
-            with refused("a later job has taken over the run"):
+            with refused(TAKEN):
                 self.step(second)
             self.step(third)
+
+    def three_jobs_do_not_take_turns(self) -> None:
+        self.begin_job("three")
+        for version, job in enumerate("xyz", 1):
+            self.update(job, version)
+        for job in "xy":
+            assert TAKEN in self.update(job, 4, status=400, rewind=True)
+        self.update("z", 4)
+        self.update("z", 1, rewind=True)  # Another job with the same directory looks like this.
+        assert TAKEN in self.update("z", 5, status=400, rewind=True)
+
+    def ranks_and_directories_replace_each_other(self) -> None:
+        self.begin_job("kinds")
+        with self.publisher("kinds") as publisher:
+            self.step(publisher)
+            self.update("pool", 2)
+            with refused(TAKEN):
+                self.step(publisher)
+        with self.publisher("kinds") as publisher:
+            self.step(publisher)
+            self.trainer.restart()
+            assert TAKEN in self.update("pool", 4, status=400)
+            self.step(publisher)
+
+    def command(self, job: str, version: int, status: int = 0) -> str:
+        directory = write(self.root / f"command-{next(self.ids)}", version)
+        with mock.patch.dict(os.environ, GODWIT_JOB=job):
+            return self.trainer.command("seed", "publish", directory, ok=(status,)).stderr
+
+    def a_named_command_is_a_job(self) -> None:
+        self.begin_job("commands")
+        with self.publisher("commands", job="ranks") as publisher:
+            for version, job in enumerate(("", "ranks"), 1):  # The first is an operator's.
+                self.step(publisher)
+                self.command(job, version)
+            self.step(publisher)
+            self.command("first", 3)
+            with refused(TAKEN):
+                self.step(publisher)
+        self.command("second", 4)
+        assert TAKEN in self.command("first", 5, 6)
+
+    def a_watcher_is_a_job(self) -> None:
+        def complete(version: int) -> None:
+            write(self.root / "writing", version).rename(watched / f"checkpoint-{version}")
+
+        self.begin_job("watched")
+        (watched := self.root / "watched").mkdir()
+        watch = [self.tools.godwit, "seed", "watch", watched, "--preset", "hf", "--renamed", "--run", self.trainer.sockets]
+        with self.publisher("watched") as publisher, subprocess.Popen(watch, stderr=subprocess.PIPE, text=True) as watcher:
+            try:
+                self.step(publisher)
+                complete(2)
+                self.wait("the watcher has published", 60, lambda: self.trainer.json("seed", "status")["version"] == 2)
+                with refused(TAKEN):
+                    self.step(publisher)
+                self.update("after", 3)
+                complete(4)
+                assert TAKEN in watcher.communicate(timeout=60)[1] and watcher.returncode == 6
+            finally:
+                watcher.kill()
+        assert not run([*watch, "--once"]).returncode and self.trainer.json("seed", "status")["version"] == 4
 
     def adapter(self, job: str, step: int) -> Path:
         factors = Weights({"lm_head.lora_A.weight": ("F32", (2, 4)), "lm_head.lora_B.weight": ("F32", (4, 2))})
@@ -155,6 +219,45 @@ class Story(Fleet):
             with mock.patch.dict(os.environ, GODWIT_JOB=job):
                 self.trainer.command("seed", "publish", self.adapter("shared", 2), "--adapter", "lora-v2", ok=(status,))
 
+    def unload(self, name: str, status: int = 200) -> None:
+        reply = ask(self.port, json.dumps({"lora_name": name}).encode(), path="/v1/unload_lora_adapter")
+        assert reply.status == status, (name, reply)
+
+    def a_replaced_job_cannot_unload(self) -> None:
+        """TRL unloads each name before it loads it, and the previous one afterwards."""
+        self.begin_job("unloading")
+        self.load("left", 1)
+        self.unload("lora-v1")
+        self.load("right", 1)
+        self.load("right", 2)
+        self.unload("lora-v2", 400)
+        self.unload("lora-v1")
+
+    def later_steps_are_saved(self) -> None:
+        self.begin_job("saved")
+        for step in 1, 2, 3:
+            self.load("left", step)
+        self.trainer.restart()
+        self.load("right", 1)
+        self.load("left", 3)  # The job was started again.
+
+    def two_jobs_share_a_directory(self) -> None:
+        self.load("left", 1)
+        self.load("left", 4, 400)
+        self.load("left", 2)
+
+    def adapters_without_steps_or_names(self) -> None:
+        def publish(directory: str, status: int = 0) -> None:
+            self.trainer.command("seed", "publish", self.adapter(directory, 1), "--adapter", "plain", ok=(status,))
+
+        self.load("left", 1, lora_name="plain")
+        publish("right")
+        self.load("left", 1, 400, lora_name="plain")
+        publish("other")
+        publish("right", 6)
+        self.trainer.command("seed", "withdraw", "plain")
+        publish("right")
+
     def starting_over_drops_the_adapters(self) -> None:
         before = self.trainer.json("seed", "status")
         self.begin_job("lora")
@@ -165,8 +268,10 @@ class Story(Fleet):
 def test() -> None:
     with Story() as s:
         in_order(s.restarts_are_no_takeover, s.doubtful_updates_are_refused, s.the_replaced_jobs_update_is_refused,
-                 s.the_same_script_runs_twice, s.commands_take_the_policy_in_turns, s.trainers_are_told,
-                 s.one_job_owns_an_adapter, s.starting_over_drops_the_adapters)
+                 s.the_same_script_runs_twice, s.only_a_rewind_takes_a_run_back, s.trainers_are_told,
+                 s.three_jobs_do_not_take_turns, s.ranks_and_directories_replace_each_other, s.a_named_command_is_a_job,
+                 s.a_watcher_is_a_job, s.one_job_owns_an_adapter, s.a_replaced_job_cannot_unload, s.later_steps_are_saved,
+                 s.two_jobs_share_a_directory, s.adapters_without_steps_or_names, s.starting_over_drops_the_adapters)
 
 
 if __name__ == "__main__":

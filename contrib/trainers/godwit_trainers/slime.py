@@ -35,13 +35,14 @@ from ._slime_metrics import log_step_records
 from ._step_records import find_caller
 
 _log = logging.getLogger(__name__)
+_JOB = uuid.uuid4().hex
 _MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
 
 
 def _seed(*words: str) -> str:
     policy = os.environ.get("GODWIT_POLICY")
     done = subprocess.run([os.environ.get("GODWIT", "godwit"), "seed", *words, *(("--policy", policy) if policy else ())],
-                          capture_output=True, text=True)
+                          capture_output=True, text=True, env=os.environ | {"GODWIT_JOB": _JOB})
     if done.returncode:
         raise RuntimeError(f"`godwit seed {' '.join(words)}` has failed: {done.stderr.strip()}")
     if done.stderr.strip():  # For example, tensors that the directory lacks have kept their bits.

@@ -159,8 +159,11 @@ static int collect(const struct gw_seed_requests *c, uint64_t who, const struct 
 static void withdraw(const struct gw_seed_requests *c, uint64_t who, struct gw_publisher *p, struct gw_text adapter)
 {
 	struct gw_diag why = {""};
+	char name[GW_ADAPTER_NAME_MAX + 1];
 	int err = gw_publisher_withdraw(p, adapter, &why);
 
+	(void)snprintf(name, sizeof name, "%.*s", (int)adapter.n, adapter.p);
+	gw_owners_forgive(p, name);
 	gw_control_reply(c->control, who, err, why.text);
 }
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/publish/owners.h"
 #include "gate/want.h"
 #include "report/record.h"
 
@@ -70,7 +71,9 @@ static void on_question(struct gw_post *post)
 				    "the run of the adapter's base has been rewound or replaced; start the trainer "
 				    "again on the weights that are served now");
 	} else if (q->withdraws) {
-		result.err = gw_publisher_withdraw(publisher, gw_text_of(q->adapter), &result.why);
+		result.err = gw_owners_check_unload(publisher, q->adapter, &result.why);
+		if (!result.err)
+			result.err = gw_publisher_withdraw(publisher, gw_text_of(q->adapter), &result.why);
 	} else if (!q->path[0]) {
 		result.version = gw_publisher_newest(publisher);
 		memcpy(result.run, gw_publisher_run(publisher), sizeof result.run);

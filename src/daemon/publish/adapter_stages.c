@@ -109,8 +109,8 @@ static int plan(struct gw_publish_task *task)
 	j->watch.since.wall_ns = gw_clock_wall_ns();
 	j->divergence = NULL;
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%s", request->adapter);
-	if (!err && !p->first)
-		err = gw_owners_check_adapter(task->publisher, request, &j->result.why);
+	if (!err)
+		err = gw_owners_check(task->publisher, request, &j->result.why);
 	if (!err)
 		err = choose_number(t);
 	if (err)

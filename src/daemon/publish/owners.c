@@ -6,11 +6,16 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
 #include "gate/adapter_name.h"
 #include "io/os/clock.h"
 
+/* The job that has lost an adapter has most likely made its next call by then, or has ended. */
+#define CONTESTED_NS 3600000000000ull
+
 enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16 };
+enum { THE_RUN = 2, NAMELESS_RANKS = 2 }; /* The hash of an adapter is odd. */
 
 static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_BYTES])
 {
@@ -48,85 +53,244 @@ static void save(const struct gw_publisher *p)
 	(void)gw_store_put(p->cfg.store, slot_name(p, slot), &saved, sizeof saved, NULL);
 }
 
-void gw_owners_note_version(struct gw_publisher *p, const struct gw_publish_request *request, int is_new_run)
-{
-	struct gw_owners *owners = &p->owners;
-	const int drops_adapters = is_new_run && owners->writers->adapter;
-	const int has_new_owner = request->owner.job && request->owner.job != owners->run.job;
+/* --- who writes what --- */
 
-	if (drops_adapters)
-		memset(owners->writers, 0, sizeof owners->writers);
-	if (has_new_owner)
-		owners->run = request->owner;
-	if (drops_adapters || has_new_owner)
-		save(p);
+static struct gw_writer writer_of_adapter(const char *name)
+{
+	const size_t stem = gw_adapter_stem_bytes(name);
+
+	return (struct gw_writer){.subject = gw_siphash13(0, 0, name, stem ? stem : strlen(name)) | 1,
+				  .step = stem ? strtoull(name + stem + strlen("-v"), NULL, 10) : GW_NO_VERSION};
 }
 
-/* --- adapters --- */
-
-/* A call to the pool that names no job is known by its directory. A command that names none has no job. */
-static struct gw_adapter_writer writer_of(const struct gw_publish_request *request)
+uint64_t gw_owners_job_of(const struct gw_publish_request *request)
 {
-	const char *name = request->adapter;
-	const size_t stem = gw_adapter_stem_bytes(name);
-	struct gw_adapter_writer writer = {gw_siphash13(0, 0, name, stem ? stem : strlen(name)) | 1,
-					   gw_takeover_writer(request), GW_NO_VERSION, 0};
+	struct gw_digest digest;
 
-	if (request->job[0])
-		writer.job = gw_siphash13(0, 0, request->job, strlen(request->job)) | 1;
-	if (stem)
-		writer.step = strtoull(name + stem + strlen("-v"), NULL, 10);
-	else if (request->has_version)
+	if (request->assembly)
+		return request->owner.name ? request->owner.name : NAMELESS_RANKS;
+	if (request->job[0]) /* Ranks hash their name in the same way. */
+		gw_digest_of(request->job, strlen(request->job), &digest);
+	else
+		gw_digest_of(request->path, (size_t)(gw_path_base(request->path) - request->path), &digest);
+	return gw_le64(digest.b);
+}
+
+static struct gw_writer writer_of(const struct gw_publish_request *request)
+{
+	struct gw_writer writer = {.subject = THE_RUN, .step = GW_NO_VERSION};
+
+	if (request->adapter[0])
+		writer = writer_of_adapter(request->adapter);
+	if (writer.step == GW_NO_VERSION && request->has_version)
 		writer.step = request->version;
+	/* Ranks and watchers are new jobs when they start again, so their steps show nothing. */
+	if (request->assembly || request->step[0])
+		writer.step = GW_NO_VERSION;
+	writer.job = gw_owners_job_of(request);
+	writer.stride = 1;
+	writer.may_be_operator = !request->assembly && !request->is_pool_update && !request->job[0];
 	return writer;
 }
 
-static int is_same(const struct gw_adapter_writer *a, const struct gw_adapter_writer *b)
+/* An operator publishes an older model while the trainer goes on, and prepares the run for a job that starts again. */
+static int is_from_operator(const struct gw_publish_request *request)
 {
-	return a->adapter == b->adapter && a->job == b->job;
+	if (request->assembly || request->is_pool_update || request->step[0])
+		return 0;
+	if (request->adapter[0])
+		return request->rewind && !request->job[0];
+	return request->rewind || !request->job[0];
+}
+
+static int is_same(const struct gw_writer *a, const struct gw_writer *b)
+{
+	return a->subject == b->subject && a->job == b->job;
 }
 
 /* Returns the last entry if the writer has none. */
-static struct gw_adapter_writer *find(struct gw_owners *owners, const struct gw_adapter_writer *writer)
+static struct gw_writer *find(struct gw_owners *owners, const struct gw_writer *writer)
 {
-	struct gw_adapter_writer *entry = owners->writers;
+	struct gw_writer *entry = owners->writers;
 
-	while (entry < owners->writers + GW_ADAPTER_WRITERS_KEPT - 1 && !is_same(entry, writer))
+	while (entry < owners->writers + GW_WRITERS_KEPT - 1 && !is_same(entry, writer))
 		entry++;
 	return entry;
 }
 
-int gw_owners_check_adapter(struct gw_publisher *p, const struct gw_publish_request *request, struct gw_diag *why)
+void gw_owners_forgive(struct gw_publisher *p, const char *adapter)
 {
-	const struct gw_adapter_writer writer = writer_of(request), *known = find(&p->owners, &writer);
+	const uint64_t subject = adapter ? writer_of_adapter(adapter).subject : THE_RUN;
 
-	if (!is_same(known, &writer) || !known->is_replaced)
+	for (struct gw_writer *entry = p->owners.writers; entry < p->owners.writers + GW_WRITERS_KEPT; entry++) {
+		if (entry->subject != subject || !(entry->replaced_ns || entry->abandoned_step))
+			continue;
+		if (entry->refused_step > entry->abandoned_step) /* The report was about this job. */
+			p->takeover.until_ns = p->takeover.untold = 0;
+		entry->abandoned_step = entry->refused_step = 0;
+		if (entry->replaced_ns)
+			*entry = (struct gw_writer){0};
+		save(p);
+	}
+}
+
+/* --- refusing --- */
+
+/* A job that is started again keeps its directory, but goes back in its steps. */
+static int goes_on_after_takeover(const struct gw_writer *known, uint64_t step)
+{
+	return known->replaced_ns && (step == GW_NO_VERSION || known->step == GW_NO_VERSION || step > known->step);
+}
+
+/* A second job with the same directory looks like a restart, until the first sends the step that follows its own. */
+static int goes_on_after_restart(const struct gw_publisher *p, const struct gw_writer *known, uint64_t step)
+{
+	const uint64_t reached = known->subject == THE_RUN ? p->rec.newest : known->step;
+
+	return reached < known->abandoned_step && step >= known->abandoned_step + known->stride &&
+	       step <= known->refused_step + known->stride;
+}
+
+/* A script may give its run's name with each step, which would begin that run again. */
+static int goes_on_with_replaced_run(const struct gw_publisher *p, const struct gw_publish_request *request)
+{
+	const struct gw_takeover *t = &p->takeover;
+
+	if (request->rewind || request->is_trainers_checkpoint || request->adapter[0] || !request->run_name[0])
 		return 0;
-	/* A job that is started again keeps its directory, but goes back in its steps. Without steps, only a name
-	 * tells. */
-	if (writer.step == GW_NO_VERSION ? !request->job[0] : writer.step <= known->step)
+	return strcmp(request->run_name, p->rec.run_name) && !strcmp(request->run_name, t->replaced_name) &&
+	       request->has_version && request->version > t->replaced_newest;
+}
+
+static int is_refused(struct gw_publisher *p, const struct gw_publish_request *request)
+{
+	const struct gw_writer writer = writer_of(request);
+	struct gw_writer *known = find(&p->owners, &writer);
+
+	if (goes_on_with_replaced_run(p, request))
+		return 1;
+	if (is_from_operator(request) || !is_same(known, &writer))
 		return 0;
-	gw_takeover_report(p, "a job whose adapter was taken over has published it again, which was refused", 0);
-	return gw_diag_set(
-		why, GW_EWRONGRUN,
-		"a later job has taken over this adapter, so this job's latest rollouts may have come from that "
-		"job's weights. Give each job its own adapter name or policy. To take the adapter back, start "
-		"this job again with another output directory or GODWIT_JOB");
+	if (!goes_on_after_takeover(known, writer.step) &&
+	    !(request->is_pool_update && goes_on_after_restart(p, known, writer.step)))
+		return 0;
+	known->refused_step = gw_max_u64(known->refused_step, writer.step);
+	return 1;
+}
+
+int gw_owners_check(struct gw_publisher *p, const struct gw_publish_request *request, struct gw_diag *why)
+{
+	if (p->first || request->assembly)
+		return 0;
+	/* This is the remedy below, even if it changes nothing. */
+	if (is_from_operator(request) && request->rewind && !request->adapter[0])
+		gw_owners_forgive(p, NULL);
+	if (!is_refused(p, request))
+		return 0;
+	gw_takeover_report(p, "a job that another has replaced has published again, which was refused",
+			   !request->adapter[0]);
+	return gw_diag_set(why, GW_EWRONGRUN,
+			   "a later job has taken over %s, so this job's latest rollouts may have come from that job's "
+			   "weights. Give each job its own %s. If this is the only job, run `godwit seed %s` and start "
+			   "it again",
+			   request->adapter[0] ? "this adapter" : "the run",
+			   request->adapter[0] ? "adapter name or policy" : "policy",
+			   request->adapter[0] ? "withdraw NAME" : "publish CHECKPOINT --version STEP --rewind");
+}
+
+int gw_owners_check_unload(const struct gw_publisher *p, const char *name, struct gw_diag *why)
+{
+	const struct gw_writer named = writer_of_adapter(name), *all = p->owners.writers;
+	int is_owners_newest = 0, is_contested = 0;
+
+	for (const struct gw_writer *entry = all; entry < all + GW_WRITERS_KEPT; entry++) {
+		if (entry->subject != named.subject)
+			continue;
+		is_owners_newest |= !entry->replaced_ns && (named.step == GW_NO_VERSION || named.step == entry->step);
+		is_contested |= entry->replaced_ns && gw_clock_wall_ns() < entry->replaced_ns + CONTESTED_NS;
+	}
+	if (!is_owners_newest || !is_contested)
+		return 0;
+	return gw_diag_set(why, GW_EWRONGRUN,
+			   "a later job has taken over this adapter within the last hour, and this call may come from "
+			   "the earlier one. Give each job its own adapter name or policy. A load needs no unload "
+			   "before it, and `godwit seed withdraw %s` removes the adapter",
+			   name);
+}
+
+/* --- remembering --- */
+
+static void move_to_step(struct gw_writer *entry, uint64_t step)
+{
+	const int has_steps = step != GW_NO_VERSION && entry->step != GW_NO_VERSION;
+
+	if (has_steps && step < entry->step)
+		entry->abandoned_step = entry->refused_step = entry->step;
+	else if (has_steps && step > entry->step && entry->step >= entry->abandoned_step)
+		entry->stride = step - entry->step;
+	entry->step = step;
+}
+
+/* Returns whether the writer was not the owner before. */
+static int make_owner(struct gw_owners *owners, struct gw_writer writer)
+{
+	struct gw_writer *all = owners->writers, *known = find(owners, &writer);
+	const int was_owner = is_same(known, &writer) && !known->replaced_ns;
+
+	if (was_owner) {
+		move_to_step(known, writer.step);
+		known->may_be_operator = writer.may_be_operator;
+		writer = *known;
+	}
+	memmove(all + 1, all, (size_t)(known - all) * sizeof *all);
+	all[0] = writer;
+	for (size_t i = 1; i < GW_WRITERS_KEPT; i++) {
+		if (all[i].subject != writer.subject)
+			continue;
+		/* An operator may always take an adapter from a job, but two scripts must not take turns. */
+		if (all[i].may_be_operator && !writer.may_be_operator)
+			all[i] = (struct gw_writer){0};
+		else if (!all[i].replaced_ns)
+			all[i].replaced_ns = gw_clock_wall_ns();
+	}
+	return !was_owner;
+}
+
+/* The run has no adapters any more. Its owner can come back only by going back in its steps, if it may be alive. */
+static void begin_run(struct gw_owners *owners, uint64_t version, int may_owner_live)
+{
+	for (struct gw_writer *entry = owners->writers; entry < owners->writers + GW_WRITERS_KEPT; entry++) {
+		if (entry->subject != THE_RUN)
+			*entry = (struct gw_writer){0};
+		else if (may_owner_live && !entry->replaced_ns && entry->step != GW_NO_VERSION && version < entry->step)
+			move_to_step(entry, version);
+	}
+}
+
+void gw_owners_note_version(struct gw_publisher *p, const struct gw_publish_request *request,
+			    const struct gw_publish_job *j, int may_owner_live)
+{
+	struct gw_owners *owners = &p->owners;
+	const struct gw_owners before = *owners;
+	const struct gw_writer writer = writer_of(request);
+	const int has_job = !is_from_operator(request) && (j->has_base || request->is_pool_update);
+
+	if (j->new_run && !has_job)
+		gw_owners_forgive(p, NULL);
+	if (j->new_run)
+		begin_run(owners, j->to, may_owner_live);
+	if (has_job && make_owner(owners, writer) && !request->assembly)
+		owners->run = (struct gw_run_owner){.made_ns = gw_loop_now_ns(p->cfg.loop), .name = writer.job};
+	if (request->assembly && request->owner.job != owners->run.job) {
+		owners->run = request->owner;
+		owners->run.name = writer.job;
+	}
+	if (memcmp(&before, owners, sizeof before))
+		save(p);
 }
 
 void gw_owners_note_adapter(struct gw_publisher *p, const struct gw_publish_request *request)
 {
-	const struct gw_adapter_writer writer = writer_of(request);
-	struct gw_adapter_writer *all = p->owners.writers, *known = find(&p->owners, &writer);
-	const int was_owner = is_same(known, &writer) && !known->is_replaced;
-
-	if (!writer.job)
-		return;
-	memmove(all + 1, all, (size_t)(known - all) * sizeof *all);
-	all[0] = writer;
-	if (was_owner)
-		return;
-	for (size_t i = 1; i < GW_ADAPTER_WRITERS_KEPT; i++)
-		all[i].is_replaced |= all[i].adapter == writer.adapter;
+	(void)make_owner(&p->owners, writer_of(request));
 	save(p);
 }

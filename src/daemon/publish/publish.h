@@ -111,7 +111,7 @@ struct gw_publish_request {
 	const char *adapter; /* If this is not empty, `path` is an adapter of that name (proto/ADAPTERS.md), */
 	int has_bases;      /* for this range of versions, or else for the newest. */
 	uint64_t base_from, base_to;
-	const char *job;    /* the name of the job that publishes the adapter, or NULL */
+	const char *job;    /* the name of the job that sends `path`, or NULL */
 	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
 	/* Is told the result just before the record that makes it true is written. May be NULL. */
 	void (*preview)(void *ctx, const struct gw_publish_result *res);

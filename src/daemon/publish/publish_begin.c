@@ -289,7 +289,6 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err) {
 		measure(p);
 		load_sources(p);
-		gw_takeover_load(p);
 		gw_owners_load(p);
 		gw_publisher_load_ranks(p);
 		err = gw_run_rules_load(p, why);

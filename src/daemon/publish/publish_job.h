@@ -38,7 +38,7 @@ struct gw_publish_job {
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* it begins a run after another */
 	int rewinds; /* `to` is not above the newest; unless it is that very version, a new run begins with it */
-	uint64_t writer;          /* gw_takeover_writer */
+	uint64_t writer;          /* gw_owners_job_of ranks or of an update call, or else 0 */
 	int begins_job;           /* It precedes a job, whose ranks may need no base in memory, so none is loaded or kept. */
 	int has_proof;
 	struct gw_checkpoint_proof proof; /* as in the request */

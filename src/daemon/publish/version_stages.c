@@ -119,7 +119,7 @@ static void plan_job(struct version_task *t)
 		j->proof = *request->proof;
 	(void)snprintf(j->keep, sizeof j->keep, "%s", request->keep);
 
-	j->writer = gw_takeover_writer(request);
+	j->writer = request->assembly || request->is_pool_update ? gw_owners_job_of(request) : 0;
 	j->begins_job = precedes_job(t);
 	j->expects_ranks = j->begins_job || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	gw_publish_job_note(j, "%s", request->note);
@@ -134,7 +134,7 @@ static int check_request(struct gw_publish_task *task)
 	if (!err)
 		err = gw_publisher_end_doubt(p, why);
 	if (!err)
-		err = gw_takeover_check(p, &task->request, why);
+		err = gw_owners_check(p, &task->request, why);
 	/* The ranks have quantised by these rules, so they must last even if the version turns out to be a repeat. */
 	if (!err && task->request.assembly)
 		err = gw_run_rules_settle(p, task->request.trial, why);
@@ -391,10 +391,7 @@ static void observe_jobs(struct version_task *t, const struct gw_publish_record 
 		warn_of_loss(p, before, j);
 	else if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
 		warn_of_rewind(p, before, j);
-	gw_takeover_observe(p, j, before);
-	gw_owners_note_version(p, &t->task.request, j->new_run);
-	if (j->new_run) /* The old job must be known even if the daemon dies before it has answered. */
-		gw_takeover_save(p);
+	gw_owners_note_version(p, &t->task.request, j, gw_takeover_observe(p, j, before));
 }
 
 /* This is what a new host has to fetch. */
@@ -562,7 +559,6 @@ static void release(struct gw_publish_task *task, int has_concluded)
 		gw_publish_job_finish(j, 0);
 	else if (t->step.key && !j->result.err)
 		gw_sources_add(&p->sources, &t->step, p->cfg.store, p->policy);
-	gw_takeover_save(p);
 	gw_deriver_hold(p->deriver, 0);
 	gw_meter_end(&p->meter);
 	if (is_published(j))

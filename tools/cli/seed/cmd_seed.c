@@ -83,7 +83,7 @@ int seed_adapter(struct args *a, struct gw_m_ctl_publish *how)
 	const char *job = getenv("GODWIT_JOB");
 
 	how->adapter = seed_text(arg_value(a, "adapter"));
-	if (job && how->adapter.n)
+	if (job)
 		how->job = (struct gw_text){job, strnlen(job, 255)};
 	how->has_bases = (uint8_t)arg_flag(a, "bases");
 	if (arg_flag(a, "adapter") && !gw_name_ok(how->adapter.p, how->adapter.n, GW_ADAPTER_NAME_MAX))

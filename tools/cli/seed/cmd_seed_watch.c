@@ -58,6 +58,7 @@ struct watch {
 	uint64_t offset, base_version, every_ns;
 	uint64_t newest; /* as the daemon says */
 	char run_name[65];
+	char job[17]; /* Each watcher is a job of its own. */
 	int has_joined;			 /* it has said that it continues the run */
 	uint64_t abandoned;		 /* the lowest step that was just found to be so, or NONE */
 	uint64_t replays_below;		 /* Steps below this are published again on top of --base. */
@@ -214,6 +215,7 @@ static struct gw_m_ctl_publish step_of(const struct watch *w, const struct known
 	struct gw_m_ctl_publish how = w->how;
 
 	how.step = seed_text(k->name);
+	how.job = seed_text(w->job);
 	how.version = k->version;
 	return how;
 }
@@ -462,7 +464,7 @@ static int can_replay(struct watch *w)
 	       w->next->version == w->base_version + w->kept_steps + 1;
 }
 
-/* A folder that is refused does not hold up the later ones. */
+/* A folder that is refused does not hold up the later ones, unless a later job has taken over. */
 static int publish_next(struct watch *w)
 {
 	struct known *k = w->next;
@@ -472,7 +474,7 @@ static int publish_next(struct watch *w)
 
 	how.rewind = w->newest != NONE && k->version <= w->newest && !compares;
 	err = publish(w, w->folder.path, k->version, how);
-	if (compares && err && err != GW_EAGAIN && err != GW_EUNREACH) {
+	if (compares && err && err != GW_EAGAIN && err != GW_EUNREACH && err != GW_EWRONGRUN) {
 		say_not_remembered(k, "differs from the newest version");
 		w->a->why.text[0] = 0;
 		k->was_compared = 1;
@@ -491,7 +493,7 @@ static int publish_next(struct watch *w)
 		k->incomplete = 0;
 	}
 	w->fits |= !err;
-	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
+	if (!err || err == GW_EAGAIN || err == GW_EUNREACH || err == GW_EWRONGRUN)
 		return err;
 	k->stamp = w->folder.stamp;
 	k->newest = w->newest;
@@ -637,6 +639,7 @@ static int run(struct args *a)
 
 	if (!err && checkpoint_option(a, "base")) /* A run that has begun goes on without it. */
 		say(&w);
+	(void)snprintf(w.job, sizeof w.job, "%llx", (unsigned long long)gw_fs_nonce(a->fs));
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
 	w.inotify = arg_flag(a, "once") ? -1 : inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
 	gw_fs_waits_enable(a->pos[0]);
