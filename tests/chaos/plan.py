@@ -37,6 +37,7 @@ RANK_EVENTS = ("dying rank", "damaged rank", "diverged rank", "other ranks", "re
 SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
+TAKEN_OVER = "taken over"
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 RESTARTED, STALE_RANK = "restarted job", "stale rank"
 SLOW_ENGINE = "slow engine"
@@ -56,7 +57,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
-          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE)
+          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -272,6 +273,10 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if (own := random.Random(f"{seed} {IGNORING}")).random() < 0.35 and IGNORING not in without:
         options.add(IGNORING)
         schedule.append(Event(own.choice(training).at_s, "stop", "a"))
+    if (own := random.Random(f"{seed} {TAKEN_OVER}")).random() < 0.5 and TAKEN_OVER not in without:
+        options.add(TAKEN_OVER)
+        before = own.choice(training)
+        schedule.append(Event(before.at_s + 0.009, TAKEN_OVER, before.target))
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
@@ -285,7 +290,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, REARRANGED, ON_GPU, IGNORING, *ELASTIC_OPTIONS,
+                      CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, IGNORING, *ELASTIC_OPTIONS,
                       *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.

@@ -215,6 +215,7 @@ class Trainer:
         self.history, self.template, self.run_name = [weights], "{{ messages }}", ""
         self.base_weights, self.manifests, self.density = weights, {}, 0.005
         self.format, self.served, self.pending, self.jobs = format_of(plan.options), {}, {}, 0
+        self.ended_jobs = 0
         self.hook_exits, self.formats = 0, plan.precisions or (self.format,)
         self.names_jobs, self.may_run_released, self.restart_random = False, True, random.Random(f"{plan.seed} restarts")
         self.is_undisturbed = all(event.target != "trainer" for event in plan.schedule)
@@ -226,9 +227,9 @@ class Trainer:
         getattr(self, event.what.replace(" ", "_"))()
 
     def new_directory(self):
-        """Each run has its own output directory, by which the pool tells its job from the one before."""
+        """Each job has its own output directory, by which the pool tells it from the one before."""
         self.count += 1
-        (output := self.fleet.output / "".join(self.record.newest[:1])).mkdir(exist_ok=True)
+        (output := self.fleet.output / f"job-{self.ended_jobs}").mkdir(exist_ok=True)
         return output / str(self.count)
 
     # --- events ---
@@ -296,6 +297,26 @@ class Trainer:
         self.new_run()
         self.step("pool directory")  # Until the new job has published, the update could be that of a resume.
         self.insist("the replaced job's update", stale_update)
+
+    def taken_over(self):
+        """A later job publishes while the ranks of this one are alive. They must be refused, and the later job must go on."""
+        def stale_step(_):
+            try:
+                earlier.order(**self.decoy_order(earlier))
+            except Refused as refusal:
+                if not earlier.have_ended and not all("taken over" in error or "has replaced" in error for error in refusal.args[0]):
+                    raise
+            else:
+                raise Failed("a job has published after a later one had taken over the run")
+
+        self.end_job()
+        self.step("local ranks", then="wait")
+        earlier, self.ranks, way = self.ranks, None, self.random.choice(("local ranks", "pool directory"))
+        self.step(way)
+        self.insist("the earlier job's step", stale_step)
+        earlier.end()
+        self.step(way)
+        self.end_job()
 
     def kept_deltas(self):
         """The job loses a step, and writes another delta against the version before it."""
@@ -443,6 +464,7 @@ class Trainer:
                 calls.append(executor.submit(update))
             return self.fleet.health().troubles.get("trainer") == "file_system" or time.sleep(0.5)
 
+        self.end_job()  # The update takes over the run.
         self.train(3)
         directory, calls = self.prepare("directories"), []
         with ThreadPoolExecutor(1) as executor, hung(directory):  # Its thread is in this thread's network.
@@ -450,6 +472,7 @@ class Trainer:
             self.insist("a call beside the hung one", lambda _: self.call("/resume"))
             released = time.monotonic()  # From then on, the call that has hung may publish the version.
         self.publish("directories", began=released)
+        self.end_job()
 
     def adapter(self):
         directory, (run, base), number = self.new_directory(), self.record.newest, len(self.record.adapters) + 1
@@ -679,3 +702,4 @@ class Trainer:
             if (status := self.watcher.wait()) != -signal.SIGTERM:
                 no_crash("the watcher", status)
         self.ranks = self.watcher = None
+        self.ended_jobs += 1
