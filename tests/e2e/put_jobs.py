@@ -284,6 +284,12 @@ class Cases:
             crash(*workers)
             self.restart_with_rank_1_ahead(*launch(agent)[1:])
 
+    def case_ray_restarts_with_rank_1_ahead(self) -> None:
+        """The new rank 0 has imported the package before rank 1 begins, but makes its publisher only afterwards."""
+        raylet = self.script().send("print('raylet', end='', flush=True, file=open('/proc/self/comm', 'w'))").expect()
+        raylet.spawn(RAY_RAYLET_PID=str(raylet.pid)).connect(1).kill()
+        self.restart_with_rank_1_ahead(*(raylet.spawn(RAY_RAYLET_PID=str(raylet.pid)) for _ in range(2)))
+
     def case_new_rank_meets_waiting_rank_0(self) -> None:
         """One shell starts all ranks, and the old rank 1 has never connected."""
         script = self.script()

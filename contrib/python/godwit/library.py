@@ -1,5 +1,6 @@
 """Finds libgodwit: the one that GODWIT_LIBRARY names, or else the wheel's own, or else the system's."""
 
+import contextlib
 import ctypes
 import os
 
@@ -27,3 +28,10 @@ def library_file() -> str:
             if start <= address < end:
                 return rest[-1]
     return ""
+
+
+# Ray starts workers in advance, so a worker's job begins when it loads the library (proto/PUBLISH.md, "Jobs"). If that waited for
+# the publisher, a rank 0 that makes its own late would seem to be of a later job than the other ranks.
+if "RAY_RAYLET_PID" in os.environ:
+    with contextlib.suppress(OSError):  # Its first use reports the error.
+        open_library()
