@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
@@ -70,6 +71,9 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
                 with urlopen(urllib.request.Request(f"{gate}/v1/admit", headers=accept), timeout=seconds):
                     break
             except OSError as e:
+                if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
+                    raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); add "
+                                          "this host's address to gate.allow there, or use the pool") from e
                 if time.monotonic() > end:
                     raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
                 time.sleep(0.02)

@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
+import urllib.error
 from argparse import ArgumentParser, Namespace
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -510,6 +511,10 @@ def trl(host: Host) -> None:
     assert transfer.published and transfer.published.changed and transfer.published.version == trainer.model_version
     with raises(TimeoutError, "does not serve"):
         wait_served(gates, transfer.published._replace(version=3), 0.2)
+    for status in (401, 403):
+        refusal = urllib.error.HTTPError(gates[0], status, "not admitted", {}, None)
+        with mock.patch("godwit_trainers.common.urlopen", side_effect=refusal), raises(PermissionError, "gate.allow"):
+            wait_served(gates, transfer.published, 60)
     transfer.destroy()
 
     abandoned = transfer.published.run
