@@ -232,6 +232,7 @@ class Story(Fleet):
         self.load("right", 2)
         self.unload("lora-v2", 400)
         self.unload("lora-v1")
+        self.unload("lora", 404)  # A job that keeps one name unloads it at each step, so that is never taken for a takeover.
 
     def later_steps_are_saved(self) -> None:
         self.begin_job("saved")

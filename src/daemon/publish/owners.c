@@ -198,6 +198,7 @@ int gw_owners_check(struct gw_publisher *p, const struct gw_publish_request *req
 			   request->adapter[0] ? "withdraw NAME" : "publish CHECKPOINT --version STEP --rewind");
 }
 
+/* A name without a step is unloaded before each load by a healthy job too. If a replaced job does that, its load fails. */
 int gw_owners_check_unload(const struct gw_publisher *p, const char *name, struct gw_diag *why)
 {
 	const struct gw_writer named = writer_of_adapter(name), *all = p->owners.writers;
@@ -206,7 +207,7 @@ int gw_owners_check_unload(const struct gw_publisher *p, const char *name, struc
 	for (const struct gw_writer *entry = all; entry < all + GW_WRITERS_KEPT; entry++) {
 		if (entry->subject != named.subject)
 			continue;
-		is_owners_newest |= !entry->replaced_ns && (named.step == GW_NO_VERSION || named.step == entry->step);
+		is_owners_newest |= !entry->replaced_ns && named.step != GW_NO_VERSION && named.step == entry->step;
 		is_contested |= entry->replaced_ns && gw_clock_wall_ns() < entry->replaced_ns + CONTESTED_NS;
 	}
 	if (!is_owners_newest || !is_contested)
