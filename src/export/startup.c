@@ -187,6 +187,8 @@ static const char *contradicted_name(const struct gw_startup_setting *it, int ha
 		return strstr(it->file, "chat_template") || strstr(it->key, "chat_template") ? "chat template" : NULL;
 	if (has_free_type && !strcmp(it->key, "model_type"))
 		return NULL;
+	if (strstr(it->key, "original_max_")) /* It scales RoPE, unlike the plain max_position_embeddings. */
+		return it->key;
 	return it->key[0] && !gw_format_matches(it->key, trainers_settings) ? it->key : NULL;
 }
 
@@ -194,7 +196,7 @@ static const char *contradicted_name(const struct gw_startup_setting *it, int ha
  * scaling of RoPE, which is on if it has a factor. Where each type of layer has its own, that cannot be seen. */
 const char *gw_startup_contradiction(const struct gw_startup *saved, const struct gw_startup *served)
 {
-	static const char factor[] = "rope_*.factor,rope_*.long_factor", by_layer[] = "rope_*_attention";
+	static const char factor[] = "rope_*.fac,rope_*.long", by_layer[] = "rope_*_attention"; /* Long keys are cut. */
 	const int has_free_type = may_change_type(saved) || may_change_type(served);
 	const char *name;
 
