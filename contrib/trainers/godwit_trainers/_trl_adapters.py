@@ -60,7 +60,7 @@ class AdapterSync:
         """A quantised base cannot be published, so a sample of the files that it was loaded from is offered instead."""
         source = self._model.name_or_path
         try:
-            self._ranks.publish(stored_sample(source), newest, partial=True)
+            self._ranks.publish(stored_sample(source), newest, partial=True, derive_precisions=True)
             together(self._ranks.wait)
         except (GodwitError, OSError, RuntimeError, ValueError) as error:
             refuse(f"the adapter would be served on version {newest}, the run's newest, but its base {source} may be another "

@@ -124,12 +124,13 @@ class Ranks:
 
     @torch.no_grad()  # Sources of tensors run faster without autograd.
     def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,
-                rewind: bool = False, background: bool = False) -> int:
+                rewind: bool = False, background: bool = False, derive_precisions: bool = False) -> int:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
 
         The ranks of a DTensor's mesh put its shards. Any other tensor must be the same on all ranks, which divide it.
         If the ranks' tensors differ in names, dtypes, shapes or values, all raise ValueError. An iterator needs one order too.
         With `background`, the ranks encode after this returns, so every rank must call wait() before its process ends.
+        `derive_precisions` is that of Publisher.version, and all ranks must give it alike.
         """
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors
         group = (self._group or dist.group.WORLD) if self.count > 1 else None
@@ -148,7 +149,8 @@ class Ranks:
                 nonlocal version
                 if self.publisher:
                     version = stack.enter_context(
-                        self.publisher.version(number, partial=partial, wait=False, rewind=rewind, background=background))
+                        self.publisher.version(number, partial=partial, wait=False, rewind=rewind, background=background,
+                                               derive_precisions=derive_precisions))
                     if self.file_check:
                         self.file_check(version.checkpoint)
                         self.file_check = None
