@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/err.h"
 
 void gw_heap_init(struct gw_heap *h)
@@ -27,15 +28,8 @@ int gw_heap_push(struct gw_heap *h, uint64_t when_ns, uint64_t key, void *ptr)
 	struct gw_heap_item item = {when_ns, h->seq, key, ptr};
 	size_t i = h->n;
 
-	if (h->n == h->cap) {
-		size_t cap = h->cap ? h->cap * 2 : 16;
-		struct gw_heap_item *items = reallocarray(h->items, cap, sizeof *items);
-
-		if (!items)
-			return GW_ENOMEM;
-		h->items = items;
-		h->cap = cap;
-	}
+	if (GW_ARRAY_ROOM(h->items, h->n, h->cap, 16))
+		return GW_ENOMEM;
 	h->seq++;
 	h->n++;
 	for (; i && before(&item, &h->items[(i - 1) / 2]); i = (i - 1) / 2)

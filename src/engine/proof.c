@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "engine/map.h"
 
@@ -28,15 +29,8 @@ struct sum {
 
 static int add_task(struct sum *s, const struct task *t)
 {
-	if (s->n == s->cap) {
-		size_t cap = s->cap ? s->cap * 2 : 256;
-		struct task *v = reallocarray(s->tasks, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		s->tasks = v;
-		s->cap = cap;
-	}
+	if (GW_ARRAY_ROOM(s->tasks, s->n, s->cap, 256))
+		return GW_ENOMEM;
 	s->tasks[s->n++] = *t;
 	return 0;
 }

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 
 #define MAGIC 0x474154u
@@ -69,16 +70,9 @@ static struct gw_admit_action *act(struct gw_admit_actions *out, enum gw_admit_a
 {
 	static _Thread_local struct gw_admit_action scratch;
 
-	if (out->n == out->cap) {
-		size_t cap = out->cap ? 2 * out->cap : 16;
-		struct gw_admit_action *v = realloc(out->v, cap * sizeof *v);
-
-		if (!v) {
-			out->err = GW_ENOMEM;
-			return &scratch;
-		}
-		out->v = v;
-		out->cap = cap;
+	if (GW_ARRAY_ROOM(out->v, out->n, out->cap, 16)) {
+		out->err = GW_ENOMEM;
+		return &scratch;
 	}
 	memset(&out->v[out->n], 0, sizeof out->v[0]);
 	out->v[out->n].kind = kind;

@@ -1,6 +1,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/err.h"
 #include "island/flip_inside.h"
 #include "engine/table.h"
@@ -73,16 +74,9 @@ struct gw_flip_action *gw_flip_act(struct gw_flip *f, enum gw_flip_action_kind k
 {
 	struct gw_flip_actions *a = f->out;
 
-	if (a->n == a->cap) {
-		size_t cap = a->cap ? a->cap * 2 : 16;
-		struct gw_flip_action *v = reallocarray(a->v, cap, sizeof *v);
-
-		if (!v) {
-			a->err = GW_ENOMEM;
-			return memset(&scratch, 0, sizeof scratch);
-		}
-		a->v = v;
-		a->cap = cap;
+	if (GW_ARRAY_ROOM(a->v, a->n, a->cap, 16)) {
+		a->err = GW_ENOMEM;
+		return memset(&scratch, 0, sizeof scratch);
 	}
 	memset(&a->v[a->n], 0, sizeof a->v[0]);
 	a->v[a->n].kind = kind;

@@ -11,6 +11,7 @@
 
 #include "base/stall.h"
 #include "base/num.h"
+#include "engine/decl.h"
 #include "engine/map.h"
 #include "engine/plan.h"
 #include "io/os/clock.h"
@@ -148,21 +149,11 @@ int godwit_engine_detach(struct godwit_engine *e)
 /* Room for one more entry while things may still be added. */
 static int room(struct godwit_engine *e, void **v, size_t n, size_t *cap, size_t size, size_t limit)
 {
-	size_t more = *cap ? *cap * 2 : 16;
-	void *p;
-
 	if (e->client)
 		return gw_diag_set(&e->why, GW_ESTATE, "nothing can be declared after attaching to the daemon");
 	if (n >= limit)
 		return gw_diag_set(&e->why, GW_ELIMIT, "too many declarations of this kind: the limit is %zu", limit);
-	if (n < *cap)
-		return 0;
-	p = reallocarray(*v, more, size);
-	if (!p)
-		return gw_diag_set(&e->why, GW_ENOMEM, "out of memory");
-	*v = p;
-	*cap = more;
-	return 0;
+	return gw_decl_room(v, n, cap, size, limit) ? gw_diag_set(&e->why, GW_ENOMEM, "out of memory") : 0;
 }
 
 static int add_mapped(struct godwit_engine *e, int fd, uint64_t bytes, void **memory, uint32_t *segment)

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/err.h"
 #include "base/log.h"
 #include "base/num.h"
@@ -61,15 +62,8 @@ static void about_self(struct gw_mesh *m, const struct gw_statement *s, uint64_t
 
 static int suspects_add(struct gw_mesh *m, gw_host host)
 {
-	if (m->suspect_count == m->suspect_cap) {
-		size_t cap = m->suspect_cap ? m->suspect_cap * 2 : 16;
-		gw_host *v = reallocarray(m->suspects, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		m->suspects = v;
-		m->suspect_cap = cap;
-	}
+	if (GW_ARRAY_ROOM(m->suspects, m->suspect_count, m->suspect_cap, 16))
+		return GW_ENOMEM;
 	m->suspects[m->suspect_count++] = host;
 	return 0;
 }

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/array.h"
 #include "publish/rules.h"
 
 enum { FIRST_CAPACITY = 64 };
@@ -11,16 +12,9 @@ struct gw_publish_action *gw_act(struct gw_publish_machine *m, enum gw_publish_a
 	struct gw_publish_actions *out = m->out;
 
 	assert(out && precision < m->precisions);
-	if (out->count == out->capacity) {
-		const size_t capacity = out->capacity ? 2 * out->capacity : FIRST_CAPACITY;
-		struct gw_publish_action *larger = reallocarray(out->v, capacity, sizeof *larger);
-
-		/* Half a step cannot be taken back, and the ranks send their version again to the next daemon. */
-		if (!larger)
-			gw_abort("there is no memory for the actions of a publication");
-		out->v = larger;
-		out->capacity = capacity;
-	}
+	/* Half a step cannot be taken back, and the ranks send their version again to the next daemon. */
+	if (GW_ARRAY_ROOM(out->v, out->count, out->capacity, FIRST_CAPACITY))
+		gw_abort("there is no memory for the actions of a publication");
 	out->v[out->count] = (struct gw_publish_action){.kind = kind, .precision = precision};
 	return &out->v[out->count++];
 }

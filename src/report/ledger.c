@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/utf8.h"
 
 void gw_ledger_free(struct gw_ledger *l)
@@ -33,18 +34,6 @@ static size_t one_to_go(const struct gw_ledger *l, const char *policy)
 	return count >= GW_LEDGER_POLICY_MAX ? oldest : l->n == GW_LEDGER_MAX ? 0 : l->n;
 }
 
-static int grow(struct gw_ledger *l)
-{
-	size_t cap = l->cap ? 2 * l->cap : 4;
-	struct gw_ledger_entry *v = reallocarray(l->v, cap, sizeof *v);
-
-	if (!v)
-		return GW_ENOMEM;
-	l->v = v;
-	l->cap = cap;
-	return 0;
-}
-
 /* Before all later versions of its run, whatever the publisher's clock did; else by that clock. */
 static size_t place_of(const struct gw_ledger *l, const struct gw_ledger_facts *f)
 {
@@ -71,7 +60,7 @@ struct gw_ledger_entry *gw_ledger_add(struct gw_ledger *l, const struct gw_ledge
 			return NULL;
 		memmove(l->v + go, l->v + go + 1, (--l->n - go) * sizeof *l->v);
 	}
-	if (l->n == l->cap && grow(l))
+	if (GW_ARRAY_ROOM(l->v, l->n, l->cap, 4))
 		return NULL;
 	memmove(l->v + at + 1, l->v + at, (l->n++ - at) * sizeof *l->v);
 	l->v[at] = *e;

@@ -1,6 +1,7 @@
 /*
  * Objects from WANT to FORGET.
  */
+#include "base/array.h"
 #include "base/log.h"
 #include "swarm/inner.h"
 
@@ -104,17 +105,7 @@ static void order_put(struct gw_swarm *s, struct object *o)
 
 static int order_room(struct gw_swarm *s)
 {
-	size_t cap = s->order_cap ? 2 * s->order_cap : 16;
-	struct object **v;
-
-	if (s->object_count < s->order_cap)
-		return 0;
-	v = reallocarray(s->order, cap, sizeof(struct object *));
-	if (!v)
-		return GW_ENOMEM;
-	s->order = v;
-	s->order_cap = cap;
-	return 0;
+	return GW_ARRAY_ROOM(s->order, s->object_count, s->order_cap, 16);
 }
 
 static struct object *object_new(struct gw_swarm *s, const struct gw_event *ev)

@@ -1,3 +1,4 @@
+#include "base/array.h"
 #include "base/log.h"
 #include "swarm/inner.h"
 #include "trust/member.h"
@@ -162,15 +163,8 @@ static int near_add(struct gw_swarm *s, struct peer *p)
 {
 	struct region *r = &s->regions[0];
 
-	if (r->n == r->cap) {
-		size_t cap = r->cap ? r->cap * 2 : 8;
-		struct peer **v = reallocarray(r->members, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		r->members = v;
-		r->cap = cap;
-	}
+	if (GW_ARRAY_ROOM(r->members, r->n, r->cap, 8))
+		return GW_ENOMEM;
 	r->members[r->n] = p;
 	return 0;
 }

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/map.h"
 
 struct root {
@@ -128,15 +129,8 @@ static int add_revocation(struct gw_notices *s, const struct gw_revocation *v, s
 		return GW_EEXIST;
 	if (s->count == GW_NOTICES_MAX)
 		return GW_ELIMIT;
-	if (s->count == s->cap) {
-		size_t cap = s->cap ? 2 * s->cap : 16;
-		struct revocation *grown = reallocarray(s->v, cap, sizeof *grown);
-
-		if (!grown)
-			return GW_ENOMEM;
-		s->v = grown;
-		s->cap = cap;
-	}
+	if (GW_ARRAY_ROOM(s->v, s->count, s->cap, 16))
+		return GW_ENOMEM;
 	memmove(&s->v[i + 1], &s->v[i], (s->count - i) * sizeof *s->v);
 	s->count++;
 	s->v[i].v = *v;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "base/publish.h"
 #include "base/refusal.h"
@@ -21,15 +22,8 @@ static int add_file(void *ctx, const char *name)
 
 	if (c->file_count == FILES_MAX)
 		return GW_ELIMIT;
-	if (c->file_count == c->file_cap) {
-		uint32_t more = c->file_cap ? 2 * c->file_cap : 16;
-		struct file *grown = realloc(c->files, more * sizeof *grown);
-
-		if (!grown)
-			return GW_ENOMEM;
-		c->files = grown;
-		c->file_cap = more;
-	}
+	if (GW_ARRAY_ROOM(c->files, c->file_count, c->file_cap, 16))
+		return GW_ENOMEM;
 	memset(&c->files[c->file_count], 0, sizeof *c->files);
 	c->files[c->file_count].name = strdup(name);
 	if (!c->files[c->file_count].name)

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/err.h"
 
 enum { ARENA_MAX = 64 << 20 };
@@ -33,16 +34,9 @@ void gw_actions_reset(struct gw_actions *a)
 
 struct gw_action *gw_actions_add(struct gw_actions *a, enum gw_action_kind kind)
 {
-	if (a->n == a->cap) {
-		size_t cap = a->cap ? a->cap * 2 : 16;
-		struct gw_action *v = reallocarray(a->v, cap, sizeof *v);
-
-		if (!v) {
-			a->err = GW_ENOMEM;
-			return memset(&scratch_action, 0, sizeof scratch_action);
-		}
-		a->v = v;
-		a->cap = cap;
+	if (GW_ARRAY_ROOM(a->v, a->n, a->cap, 16)) {
+		a->err = GW_ENOMEM;
+		return memset(&scratch_action, 0, sizeof scratch_action);
 	}
 	memset(&a->v[a->n], 0, sizeof a->v[0]);
 	a->v[a->n].kind = kind;

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
@@ -61,16 +62,9 @@ static int remember(struct gw_versions *v, struct gw_table *t)
 			v->n--;
 			break;
 		}
-	if (v->n == v->cap) {
-		uint32_t cap = v->cap ? v->cap * 2 : 16;
-		struct gw_table **p = reallocarray(v->tables, cap, sizeof(*p));
-
-		if (!p) {
-			gw_table_free(t);
-			return GW_ENOMEM;
-		}
-		v->tables = p;
-		v->cap = cap;
+	if (GW_ARRAY_ROOM(v->tables, v->n, v->cap, 16)) {
+		gw_table_free(t);
+		return GW_ENOMEM;
 	}
 	v->tables[v->n++] = t;
 	return 0;

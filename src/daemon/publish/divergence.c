@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
@@ -56,15 +57,7 @@ static struct tensor *find_tensor(struct gw_divergence *d, const char *name, int
 	}
 	if (!adds)
 		return NULL;
-	if (d->count == d->room) {
-		struct tensor *more = reallocarray(d->tensors, 2 * d->room + 16, sizeof *more);
-
-		if (more) {
-			d->tensors = more;
-			d->room = 2 * d->room + 16;
-		}
-	}
-	copy = d->count < d->room ? strdup(name) : NULL;
+	copy = GW_ARRAY_ROOM(d->tensors, d->count, d->room, 16) ? NULL : strdup(name);
 	if (!copy) {
 		d->err = GW_ENOMEM;
 		return NULL;

@@ -17,6 +17,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "base/array.h"
 #include "base/refusal.h"
 #include "io/os/clock.h"
 #include "io/os/files/fs_waits.h"
@@ -292,15 +293,8 @@ static int add_name(struct names *s, const char *name)
 {
 	if (!strcmp(name, ".") || !strcmp(name, ".."))
 		return 0;
-	if (s->n == s->cap) {
-		size_t cap = s->cap ? s->cap * 2 : 64;
-		char **v = reallocarray(s->v, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		s->v = v;
-		s->cap = cap;
-	}
+	if (GW_ARRAY_ROOM(s->v, s->n, s->cap, 64))
+		return GW_ENOMEM;
 	s->v[s->n] = strdup(name);
 	return s->v[s->n] ? (s->n++, 0) : GW_ENOMEM;
 }
