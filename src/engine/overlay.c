@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "patch/device/list_impl.h"
 
@@ -59,18 +60,9 @@ void gw_overlay_free(struct gw_overlay *o)
 /* The first run of the segment that can reach `first`: reach rises within a segment. */
 static size_t start(const struct gw_overlay *o, uint32_t segment, uint64_t first)
 {
-	size_t lo = 0, hi = o->n;
+	const struct gw_overlay_run *r = o->runs;
 
-	while (lo < hi) {
-		size_t mid = lo + (hi - lo) / 2;
-		const struct gw_overlay_run *r = &o->runs[mid];
-
-		if (r->segment < segment || (r->segment == segment && r->reach < first))
-			lo = mid + 1;
-		else
-			hi = mid;
-	}
-	return lo;
+	return GW_PARTITION_POINT(i, o->n, r[i].segment < segment || (r[i].segment == segment && r[i].reach < first));
 }
 
 static int one_run(const struct gw_overlay *o, uint32_t run, uint64_t first, uint64_t last,

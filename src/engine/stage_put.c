@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "base/sort.h"
 #include "engine/alias.h"
@@ -54,17 +55,7 @@ static int rises(const struct gw_dev_window *w)
 /* The first change of an element from `element` on. */
 static size_t first_from(const struct gw_stage_result *r, uint64_t element)
 {
-	size_t low = 0, high = r->n;
-
-	while (low < high) {
-		size_t middle = low + (high - low) / 2;
-
-		if (r->elements[middle] < element)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	return low;
+	return GW_PARTITION_POINT(i, r->n, r->elements[i] < element);
 }
 
 /* Whole rows behind one another, as most tensors lie that no rank shares. */

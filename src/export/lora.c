@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "export/cover.h"
 #include "weights/json.h"
@@ -69,18 +70,10 @@ struct fit {
 static const struct gw_tensor *find_prefix(void *ctx, const char *prefix)
 {
 	const struct gw_checkpoint *base = ((const struct fit *)ctx)->base;
-	const struct gw_tensor *t;
-	uint32_t low = 0, high = gw_checkpoint_tensors(base);
+	const uint32_t at = GW_PARTITION_POINT(i, gw_checkpoint_tensors(base),
+					       strcmp(gw_checkpoint_tensor(base, i)->name, prefix) < 0);
+	const struct gw_tensor *t = gw_checkpoint_tensor(base, at);
 
-	while (low < high) {
-		const uint32_t middle = low + (high - low) / 2;
-
-		if (strcmp(gw_checkpoint_tensor(base, middle)->name, prefix) < 0)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	t = gw_checkpoint_tensor(base, low);
 	return t && !strncmp(t->name, prefix, strlen(prefix)) ? t : NULL;
 }
 

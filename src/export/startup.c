@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "export/startup_inside.h"
 #include "export/startup_roles.h"
@@ -70,17 +71,7 @@ void gw_startup_free(struct gw_startup *s)
 /* Returns the index of the first setting with that name, or of the next one. */
 static size_t find(const struct gw_startup *s, const uint8_t name[8])
 {
-	size_t low = 0, high = s->count;
-
-	while (low < high) {
-		const size_t middle = low + (high - low) / 2;
-
-		if (memcmp(s->settings[middle].name, name, 8) < 0)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	return low;
+	return GW_PARTITION_POINT(i, s->count, memcmp(s->settings[i].name, name, 8) < 0);
 }
 
 static int is_named(const struct gw_startup *s, size_t i, const uint8_t name[8])

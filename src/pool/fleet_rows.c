@@ -4,22 +4,13 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "pool/fleet_inside.h"
 
 /* Returns where the row of that name is, or would be. */
 static uint32_t position_of(const struct gw_fleet *f, const char *name)
 {
-	uint32_t low = 0, high = f->row_n;
-
-	while (low < high) {
-		const uint32_t middle = low + (high - low) / 2;
-
-		if (strverscmp(f->rows[middle]->name, name) < 0)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	return low;
+	return GW_PARTITION_POINT(i, f->row_n, strverscmp(f->rows[i]->name, name) < 0);
 }
 
 struct gw_fleet_row *gw_fleet_find_row(const struct gw_fleet *f, const char *name)

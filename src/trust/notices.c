@@ -100,17 +100,7 @@ uint64_t gw_notice_id(struct gw_bytes b)
 /* Where it is, or belongs. */
 static size_t place_of(const struct gw_notices *s, uint64_t id)
 {
-	size_t low = 0, high = s->count;
-
-	while (low < high) {
-		size_t mid = low + (high - low) / 2;
-
-		if (s->v[mid].id < id)
-			low = mid + 1;
-		else
-			high = mid;
-	}
-	return low;
+	return GW_PARTITION_POINT(i, s->count, s->v[i].id < id);
 }
 
 int gw_notices_knows(const struct gw_notices *s, uint64_t id)

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "weights/json.h"
 #include "weights/selection.h"
@@ -530,21 +531,10 @@ const struct gw_safetensors_tensor *gw_safetensors_by_name(const struct gw_safet
 
 const struct gw_safetensors_tensor *gw_safetensors_find(const struct gw_safetensors *s, const char *name)
 {
-	uint32_t low = 0, high = s->count;
+	const uint32_t at = GW_PARTITION_POINT(i, s->count, strcmp(s->tensors[s->by_name[i]].name, name) < 0);
+	const struct gw_safetensors_tensor *t = at < s->count ? &s->tensors[s->by_name[at]] : NULL;
 
-	while (low < high) {
-		uint32_t mid = low + (high - low) / 2;
-		const struct gw_safetensors_tensor *t = &s->tensors[s->by_name[mid]];
-		int c = strcmp(t->name, name);
-
-		if (!c)
-			return t;
-		if (c < 0)
-			low = mid + 1;
-		else
-			high = mid;
-	}
-	return NULL;
+	return t && !strcmp(t->name, name) ? t : NULL;
 }
 
 const uint8_t *gw_safetensors_header(const struct gw_safetensors *s, size_t *n)

@@ -41,20 +41,11 @@ struct gw_divergence {
 
 static struct tensor *find_tensor(struct gw_divergence *d, const char *name, int adds)
 {
-	size_t low = 0, high = d->count;
+	const size_t low = GW_PARTITION_POINT(i, d->count, strcmp(d->tensors[i].name, name) < 0);
 	char *copy;
 
-	while (low < high) {
-		const size_t middle = low + (high - low) / 2;
-		const int order = strcmp(d->tensors[middle].name, name);
-
-		if (!order)
-			return &d->tensors[middle];
-		if (order < 0)
-			low = middle + 1;
-		else
-			high = middle;
-	}
+	if (low < d->count && !strcmp(d->tensors[low].name, name))
+		return &d->tensors[low];
 	if (!adds)
 		return NULL;
 	copy = GW_ARRAY_ROOM(d->tensors, d->count, d->room, 16) ? NULL : strdup(name);

@@ -1,6 +1,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/num.h"
 #include "base/sort.h"
 #include "patch/device/list.h"
@@ -260,17 +261,7 @@ struct scan {
 /* The result never falls as `at` rises, even if the table is out of order. So the chunks always cover each run once. */
 static uint32_t runs_before(const struct gw_list_header *h, uint64_t at)
 {
-	uint32_t low = at < h->bytes ? 0 : h->run_count, high = h->run_count;
-
-	while (low < high) {
-		const uint32_t middle = low + (high - low) / 2;
-
-		if (gw_list_runs(h)[middle].data_at < at)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	return low;
+	return at < h->bytes ? GW_PARTITION_POINT(i, h->run_count, gw_list_runs(h)[i].data_at < at) : h->run_count;
 }
 
 /* Adds a chunk to the checksum, and checks the runs that begin in it. */

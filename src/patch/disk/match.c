@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/err.h"
 #include "base/num.h"
 #include "base/refusal.h"
@@ -218,23 +219,13 @@ static int same_print(const uint64_t a[2], const uint64_t b[2])
 /* The checkpoint's tensor of that row: by binary search, since both lists rise by name. */
 static const struct gw_tensor *find(const struct gw_match *m, const char *name, const uint64_t **lane)
 {
-	uint32_t lo = 0, hi = gw_checkpoint_tensors(m->c);
+	const uint32_t n = gw_checkpoint_tensors(m->c);
+	const uint32_t at = GW_PARTITION_POINT(i, n, strcmp(gw_checkpoint_tensor(m->c, i)->name, name) < 0);
 
-	while (lo < hi) {
-		uint32_t mid = lo + (hi - lo) / 2;
-		const struct gw_tensor *t = gw_checkpoint_tensor(m->c, mid);
-		int order = strcmp(name, t->name);
-
-		if (!order) {
-			*lane = m->lanes[mid];
-			return t;
-		}
-		if (order < 0)
-			hi = mid;
-		else
-			lo = mid + 1;
-	}
-	return NULL;
+	if (at == n || strcmp(gw_checkpoint_tensor(m->c, at)->name, name) != 0)
+		return NULL;
+	*lane = m->lanes[at];
+	return gw_checkpoint_tensor(m->c, at);
 }
 
 static int alike(const struct gw_patch_tensor *r, const struct gw_tensor *t)
