@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "base/slist.h"
 #include "pool/demand_load.h"
 #include "pool/fleet_inside.h"
 
@@ -68,12 +69,9 @@ int gw_fleet_connect(struct gw_fleet *f, struct gw_fleet_gate *g, const char *is
 void gw_fleet_disconnect(struct gw_fleet *f, struct gw_fleet_gate *g, uint64_t now_ns)
 {
 	struct gw_fleet_row *row = g->row;
-	struct gw_fleet_gate **at = &row->gates;
 
 	f->now_ns = now_ns;
-	while (*at != g)
-		at = &(*at)->next;
-	*at = g->next;
+	GW_SLIST_REMOVE(row->gates, g);
 	g->row = NULL;
 	if (row->gates)
 		return;

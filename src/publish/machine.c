@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/slist.h"
 #include "publish/rules.h"
 
 enum {
@@ -197,15 +198,9 @@ static void on_abort(struct gw_publish_machine *m, const struct gw_publish_event
 
 static void on_lost(struct gw_publish_machine *m, struct gw_rank *rank, int err)
 {
-	struct gw_rank **at = &m->lanes[rank->precision].ranks;
-
 	if (gw_rank_is_in_version(rank))
 		gw_version_lose(m, rank, err);
-	while (*at != rank) {
-		assert(*at);
-		at = &(*at)->next;
-	}
-	*at = rank->next;
+	GW_SLIST_REMOVE(m->lanes[rank->precision].ranks, rank);
 	gw_jobs_note_lost(m, rank);
 }
 

@@ -4,6 +4,7 @@
  * A further precision publishes a version only after the first has, so a number has the same masters in all of them
  * whatever fails. Adapters do not use the base, so one of them runs beside the versions.
  */
+#include "base/slist.h"
 #include "publish/rules.h"
 
 static int is_adapter(const struct gw_ticket *ticket)
@@ -83,13 +84,7 @@ int gw_publish_is_busy(const struct gw_publish_machine *m, unsigned precision)
 
 static void remove_ticket(struct gw_publish_machine *m, struct gw_ticket *ticket, enum gw_publish_action_kind kind)
 {
-	struct gw_ticket **at = &m->tickets;
-
-	while (*at != ticket) {
-		assert(*at);
-		at = &(*at)->next;
-	}
-	*at = ticket->next;
+	GW_SLIST_REMOVE(m->tickets, ticket);
 	gw_act(m, kind, 0)->ticket = ticket;
 }
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/slist.h"
 #include "board/board.h"
 #include "config/s3.h"
 #include "daemon/net/notices.h"
@@ -53,11 +54,7 @@ static struct ask *ask_new(struct gw_requests *r, uint64_t who, struct gw_text p
 
 static void ask_end(struct ask *a)
 {
-	struct ask **at = &a->r->asks;
-
-	while (*at != a)
-		at = &(*at)->next;
-	*at = a->next;
+	GW_SLIST_REMOVE(a->r->asks, a);
 	free(a);
 }
 

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/slist.h"
 #include "daemon/pool/pool_call.h"
 
 enum { REPLY_MAX = 4 << 20 };
@@ -33,15 +34,13 @@ static void release(struct gw_errand *r)
 
 static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusal)
 {
-	struct gw_errand *r = owner, **at = &r->call->errands;
+	struct gw_errand *r = owner;
 	const struct gw_bytes reply = refusal.n ? refusal : (struct gw_bytes){r->reply.p, r->reply.n};
 	unsigned status = 0;
 	struct gw_wr body;
 
 	(void)how;
-	while (*at != r)
-		at = &(*at)->next;
-	*at = r->next;
+	GW_SLIST_REMOVE(r->call->errands, r);
 	gw_wr_init(&body, REPLY_MAX);
 	if (!reply.n || r->reply.err || !gw_front_reply_read(&r->call->client->front->head, reply, &body, &status))
 		status = 0;

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/slist.h"
 #include "daemon/publish/owners.h"
 #include "gate/want.h"
 #include "report/record.h"
@@ -14,11 +15,9 @@ static struct gw_pool_question *question_of(struct gw_post *post)
 
 static void on_answer(struct gw_post *post)
 {
-	struct gw_pool_question *q = question_of(post), **at = &q->publisher->questions;
+	struct gw_pool_question *q = question_of(post);
 
-	while (*at != q)
-		at = &(*at)->next;
-	*at = q->next;
+	GW_SLIST_REMOVE(q->publisher->questions, q);
 	if (q->answered)
 		q->answered(q->ctx, q);
 	gw_front_settle(q->publisher->front);

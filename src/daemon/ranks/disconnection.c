@@ -4,6 +4,7 @@
 #include <sys/socket.h>
 
 #include "base/log.h"
+#include "base/slist.h"
 #include "daemon/ranks/server.h"
 #include "io/os/process/pidfd.h"
 #include "io/os/sockets/seqpacket.h"
@@ -22,11 +23,7 @@ static void close_channel(struct gw_rank_connection *c)
 
 void gw_connection_free(struct gw_rank_connection *c)
 {
-	struct gw_rank_connection **at = &c->server->connections;
-
-	while (*at != c)
-		at = &(*at)->next;
-	*at = c->next;
+	GW_SLIST_REMOVE(c->server->connections, c);
 	gw_checkpoint_check_abandon(c->check);
 	close_channel(c);
 	gw_loop_unwatch(c->process_watch);

@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "base/publish.h"
+#include "base/slist.h"
 #include "daemon/common/server.h"
 #include "daemon/stream/stream.h"
 #include "report/record.h"
@@ -395,12 +396,10 @@ static int on_opened(void *arg, struct gw_peer *peer, const struct gw_seq_peer *
 
 static void on_closed(void *ctx)
 {
-	struct client *c = ctx, **at = &c->all->clients;
+	struct client *c = ctx;
 	struct gw_streams *all = c->all;
 
-	while (*at != c)
-		at = &(*at)->next;
-	*at = c->next;
+	GW_SLIST_REMOVE(c->all->clients, c);
 	if (c->role == ROLE_ASKING || c->role == ROLE_LOADING || c->role == ROLE_IDLE)
 		all->expected_until_ns = now_ns(all) + RETURN_NS;
 	free(c);

@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "base/slist.h"
 #include "daemon/tunnel/tunnel_codec.h"
 #include "trust/key.h"
 
@@ -34,11 +35,9 @@ const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, const char *own, st
 
 static void on_lost(void *ctx)
 {
-	struct gw_tunnel_link *l = ctx, **at = &l->set->links;
+	struct gw_tunnel_link *l = ctx;
 
-	while (*at != l)
-		at = &(*at)->next;
-	*at = l->next;
+	GW_SLIST_REMOVE(l->set->links, l);
 	if (l->set->cfg.hooks.lost)
 		l->set->cfg.hooks.lost(l);
 	free(l);

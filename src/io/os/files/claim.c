@@ -15,6 +15,7 @@
 
 #include "base/log.h"
 #include "base/publish.h"
+#include "base/slist.h"
 #include "io/os/clock.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/home.h"
@@ -332,16 +333,12 @@ err0:
 
 void gw_claim_release(struct gw_claim *c)
 {
-	struct gw_claim **link = &held;
-
 	if (!c)
 		return;
 	(void)eventfd_write(c->stop, 1);
 	(void)pthread_join(c->thread, NULL);
 	(void)pthread_mutex_lock(&mutex);
-	while (*link != c)
-		link = &(*link)->next;
-	*link = c->next;
+	GW_SLIST_REMOVE(held, c);
 	(void)pthread_mutex_unlock(&mutex);
 	(void)rename_file(c, c->name, FREE);
 	(void)close(c->stop);

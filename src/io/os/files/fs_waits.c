@@ -8,6 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/slist.h"
 #include "base/stall.h"
 #include "io/os/files/fs_os.h"
 
@@ -79,14 +80,10 @@ void gw_fs_waits_add_thread(void)
 
 void gw_fs_waits_remove_thread(void)
 {
-	struct thread **link = &threads;
-
 	if (!self.id)
 		return;
 	pthread_mutex_lock(&lock);
-	while (*link != &self)
-		link = &(*link)->next;
-	*link = self.next;
+	GW_SLIST_REMOVE(threads, &self);
 	pthread_mutex_unlock(&lock);
 }
 
