@@ -17,6 +17,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "io/os/process/log_queue.h"
@@ -45,11 +46,10 @@ static void write_own_line(const struct gw_exit *e)
 static int write_record(const char *state, const struct gw_exits *earlier)
 {
 	const struct gw_exit own = {.kind = GW_EXIT_RUNNING, .wall_ns = gw_clock_wall_ns(), .release = PACKAGE_VERSION};
-	char *path = gw_path_join(state, GW_EXITS_FILE), lines[GW_EXITS_MAX][GW_EXIT_LINE_BYTES];
+	char lines[GW_EXITS_MAX][GW_EXIT_LINE_BYTES];
 	struct gw_file *f;
-	int err = path ? gw_fs_open(record_fs, path, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW, &f) : GW_ENOMEM;
+	int err = gw_fs_open_in(record_fs, state, GW_EXITS_FILE, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW, &f);
 
-	free(path);
 	if (err)
 		return err;
 	record = f;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "export/delta.h"
 #include "weights/listing.h"
@@ -11,13 +12,8 @@ static int read_index(struct gw_delta *out, struct gw_fs *fs, const char *path, 
 {
 	static const char key[] = "\"delta_encoding\"";
 	struct gw_mapping m;
-	struct gw_file *f;
-	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
+	int err = gw_fs_map_path(fs, path, 0, &m);
 
-	if (err)
-		return err;
-	err = gw_fs_map(fs, f, &m);
-	gw_fs_close(fs, f);
 	if (err)
 		return err;
 	if (m.n > GW_OTHER_FILE_MAX)

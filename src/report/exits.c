@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "report/record.h"
@@ -43,17 +44,16 @@ static int parse_line(char *line, struct gw_exit *e)
 
 void gw_exits_read(struct gw_exits *out, struct gw_fs *fs, const char *state)
 {
-	char *path = gw_path_join(state, GW_EXITS_FILE), line[GW_EXIT_LINE_BYTES + 1] = "";
+	char line[GW_EXIT_LINE_BYTES + 1] = "";
 	struct gw_file *f;
 
 	out->n = 0;
-	if (path && !gw_fs_open(fs, path, GW_OPEN_READ, &f)) {
-		for (uint64_t i = 0; i < GW_EXITS_MAX; i++)
-			if (!gw_fs_pread(fs, f, line, GW_EXIT_LINE_BYTES, i * GW_EXIT_LINE_BYTES))
-				out->n += (size_t)parse_line(line, &out->v[out->n]);
-		gw_fs_close(fs, f);
-	}
-	free(path);
+	if (gw_fs_open_in(fs, state, GW_EXITS_FILE, GW_OPEN_READ, &f))
+		return;
+	for (uint64_t i = 0; i < GW_EXITS_MAX; i++)
+		if (!gw_fs_pread(fs, f, line, GW_EXIT_LINE_BYTES, i * GW_EXIT_LINE_BYTES))
+			out->n += (size_t)parse_line(line, &out->v[out->n]);
+	gw_fs_close(fs, f);
 }
 
 void gw_exits_summarise(const struct gw_exits *exits, struct gw_r_host_status *r)

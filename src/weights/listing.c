@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "base/refusal.h"
 #include "base/utf8.h"
@@ -19,11 +20,9 @@ int gw_listing_is_shard(const char *name)
 
 static int stat_target(struct gw_fs *fs, const char *path, struct gw_stat *st)
 {
-	char *inside = gw_path_join(path, ".");
-	int err = inside ? gw_fs_stat(fs, inside, st) : GW_ENOMEM;
+	int err = gw_fs_stat_in(fs, path, ".", st);
 	struct gw_file *file;
 
-	free(inside);
 	if (!err || err == GW_ENOMEM)
 		return err;
 	err = gw_fs_open(fs, path, GW_OPEN_READ, &file);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "trust/manifest.h"
 
@@ -74,16 +75,11 @@ void gw_table_files_read(struct gw_table *t, struct gw_fs *fs, const char *table
 {
 	char *path = path_of(table_path);
 	struct gw_mapping m;
-	struct gw_file *f;
 
-	if (path && !gw_fs_open(fs, path, GW_OPEN_READ | GW_OPEN_NOFOLLOW, &f)) {
-		if (!gw_fs_map(fs, f, &m)) {
-			if (is_sound(&m))
-				(void)gw_table_attach(t, m.p + sizeof magic,
-						      m.n - sizeof magic - sizeof(struct gw_digest));
-			(void)gw_fs_unmap(fs, &m);
-		}
-		gw_fs_close(fs, f);
+	if (path && !gw_fs_map_path(fs, path, GW_OPEN_NOFOLLOW, &m)) {
+		if (is_sound(&m))
+			(void)gw_table_attach(t, m.p + sizeof magic, m.n - sizeof magic - sizeof(struct gw_digest));
+		(void)gw_fs_unmap(fs, &m);
 	}
 	free(path);
 }

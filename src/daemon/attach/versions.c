@@ -9,6 +9,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "daemon/attach/table_files.h"
 #include "patch/fingerprint.h"
@@ -73,13 +74,8 @@ static int remember(struct gw_versions *v, struct gw_table *t)
 static int read_file(struct gw_fs *fs, const char *path, struct gw_table **out, struct gw_diag *why)
 {
 	struct gw_mapping m;
-	struct gw_file *f;
-	int err = gw_fs_open(fs, path, GW_OPEN_READ | GW_OPEN_NOFOLLOW, &f), shrunk;
+	int err = gw_fs_map_path(fs, path, GW_OPEN_NOFOLLOW, &m), shrunk;
 
-	if (err)
-		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
-	err = gw_fs_map(fs, f, &m);
-	gw_fs_close(fs, f);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	err = gw_table_read(m.p, m.n, out, why);

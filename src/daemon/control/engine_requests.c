@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/utf8.h"
 #include "engine/table.h"
 
@@ -156,16 +157,11 @@ static int look_at(struct file_patch *f, struct gw_diag *why)
 static int map_file(struct gw_fs *fs, const char *path, struct file_patch **out, struct gw_diag *why)
 {
 	struct file_patch *f = calloc(1, sizeof *f);
-	struct gw_file *file;
 	int err;
 
 	if (!f)
 		return GW_ENOMEM;
-	err = gw_fs_open(fs, path, GW_OPEN_READ, &file);
-	if (!err) {
-		err = gw_fs_map(fs, file, &f->map);
-		gw_fs_close(fs, file);
-	}
+	err = gw_fs_map_path(fs, path, 0, &f->map);
 	if (err) {
 		free(f);
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));

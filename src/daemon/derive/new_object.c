@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "base/path.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/derive/object_table.h"
 #include "io/os/clock.h"
@@ -248,13 +249,8 @@ static int repair(struct object *o)
 
 static int map_file(struct gw_fs *fs, const char *path, struct gw_mapping *out, struct gw_diag *why)
 {
-	struct gw_file *f;
-	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
+	const int err = gw_fs_map_path(fs, path, 0, out);
 
-	if (!err) {
-		err = gw_fs_map(fs, f, out);
-		gw_fs_close(fs, f);
-	}
 	if (err)
 		(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	return err;

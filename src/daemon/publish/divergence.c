@@ -8,6 +8,7 @@
 #include "base/array.h"
 #include "base/log.h"
 #include "base/num.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "base/utf8.h"
 
@@ -274,16 +275,12 @@ static void load(struct gw_divergence *d, struct gw_fs *fs, const char *dir, con
 {
 	char *path = gw_path_join(dir, FILE_NAME);
 	struct gw_mapping bytes;
-	struct gw_file *f;
 	struct gw_rd r;
 
-	if (path && !gw_fs_open(fs, path, GW_OPEN_READ, &f)) {
-		if (!gw_fs_map(fs, f, &bytes)) {
-			gw_rd_init(&r, bytes.p, bytes.n);
-			parse(d, &r, newest);
-			(void)gw_fs_unmap(fs, &bytes);
-		}
-		gw_fs_close(fs, f);
+	if (path && !gw_fs_map_path(fs, path, 0, &bytes)) {
+		gw_rd_init(&r, bytes.p, bytes.n);
+		parse(d, &r, newest);
+		(void)gw_fs_unmap(fs, &bytes);
 	}
 	free(path);
 }

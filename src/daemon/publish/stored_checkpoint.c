@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "daemon/publish/publish_base.h"
 #include "patch/disk/unpack.h"
@@ -16,15 +17,13 @@ struct unpacking {
 /* A shard that ends in a tensor would otherwise be too short for its header. */
 static int extend_shard(const struct unpacking *u, const struct gw_patch_file *shard)
 {
-	char *path = gw_path_join(u->dir, shard->name);
 	struct gw_file *file;
-	int err = path ? gw_fs_open(u->ws->fs, path, GW_OPEN_WRITE, &file) : GW_ENOMEM;
+	int err = gw_fs_open_in(u->ws->fs, u->dir, shard->name, GW_OPEN_WRITE, &file);
 
 	if (!err) {
 		err = gw_fs_resize(u->ws->fs, file, shard->bytes + shard->data_bytes);
 		gw_fs_close(u->ws->fs, file);
 	}
-	free(path);
 	return err ? gw_diag_set(u->why, err, "cannot write %s: %s", shard->name, gw_err_text(err)) : 0;
 }
 

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
 
@@ -32,11 +33,7 @@ int gw_unsynced_save_manifest(const struct gw_workspace *ws, const struct gw_new
 
 static int open_manifest_file(const struct gw_workspace *ws, unsigned flags, struct gw_file **out)
 {
-	char *path = gw_path_join(ws->dir, MANIFEST_FILE);
-	const int err = path ? gw_fs_open(ws->fs, path, flags | GW_OPEN_NOFOLLOW, out) : GW_ENOMEM;
-
-	free(path);
-	return err;
+	return gw_fs_open_in(ws->fs, ws->dir, MANIFEST_FILE, flags | GW_OPEN_NOFOLLOW, out);
 }
 
 /* Later damage to the patch must not look like its loss. If this fails, the next start finds the patch durable. */

@@ -10,6 +10,7 @@
 
 #include "base/hex.h"
 #include "base/log.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "daemon/attach/table_files.h"
 #include "io/os/files/fs_waits.h"
@@ -78,20 +79,12 @@ char *gw_folders_path(const struct gw_folders *f, const uint8_t run[16], uint64_
 
 /* --- looking --- */
 
-static int stat_entry(const struct gw_folders *f, const char *name, struct gw_stat *st)
-{
-	char *path = gw_path_join(f->dir, name);
-	int err = path ? gw_fs_stat(f->fs, path, st) : GW_ENOMEM;
-
-	free(path);
-	return err;
-}
-
 /* Call this after each change of `current`, `is_base` or the link. */
 static void show(struct gw_folders *f)
 {
 	struct gw_stat st;
-	struct shown now = {.is_base = f->is_base, .since_ns = stat_entry(f, "CURRENT", &st) ? 0 : st.mtime_ns};
+	struct shown now = {.is_base = f->is_base,
+			    .since_ns = gw_fs_stat_in(f->fs, f->dir, "CURRENT", &st) ? 0 : st.mtime_ns};
 
 	memcpy(now.name, f->current, sizeof now.name);
 	pthread_mutex_lock(&shown_lock);
@@ -113,7 +106,7 @@ static int is_link(const struct gw_folders *f, const char *name)
 {
 	struct gw_stat st;
 
-	return !stat_entry(f, name, &st) && st.type == GW_FILE_LINK;
+	return !gw_fs_stat_in(f->fs, f->dir, name, &st) && st.type == GW_FILE_LINK;
 }
 
 static int remove_entry(const struct gw_folders *f, const char *name)
@@ -133,7 +126,7 @@ static int inode_of(const struct gw_folders *f, const char *name, uint64_t *inod
 	int err;
 
 	(void)snprintf(through, sizeof through, "%s/.", name);
-	err = stat_entry(f, is_link(f, name) ? through : name, &st);
+	err = gw_fs_stat_in(f->fs, f->dir, is_link(f, name) ? through : name, &st);
 	if (!err && st.type != GW_FILE_DIR)
 		err = GW_ENOENT;
 	*inode = err ? 0 : st.inode;
@@ -381,7 +374,7 @@ static void forget_missing(struct gw_folders *f)
 {
 	struct gw_stat st;
 
-	if (f->current[0] && !f->is_unfinished && stat_entry(f, f->current, &st) == GW_ENOENT)
+	if (f->current[0] && !f->is_unfinished && gw_fs_stat_in(f->fs, f->dir, f->current, &st) == GW_ENOENT)
 		gw_folders_clear(f);
 }
 
@@ -440,13 +433,8 @@ static int apply_file(struct gw_folders *f, const char *path, const struct gw_ch
 {
 	struct gw_patch *pt = NULL;
 	struct gw_mapping bytes;
-	struct gw_file *file;
-	int err = gw_fs_open(f->fs, path, GW_OPEN_READ, &file);
+	int err = gw_fs_map_path(f->fs, path, 0, &bytes);
 
-	if (!err) {
-		err = gw_fs_map(f->fs, file, &bytes);
-		gw_fs_close(f->fs, file);
-	}
 	if (err)
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_patch_open(&pt, bytes.p, bytes.n, why);

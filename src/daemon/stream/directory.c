@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/hex.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/files/lock.h"
 
@@ -21,15 +22,13 @@ struct writing {
 
 static int write_file(const struct writing *w, const char *name, const void *p, size_t n)
 {
-	char *path = gw_path_join(w->directory, name);
 	struct gw_file *f;
-	int err = path ? gw_fs_open(w->fs, path, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL, &f) : GW_ENOMEM;
+	int err = gw_fs_open_in(w->fs, w->directory, name, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL, &f);
 
 	if (!err) {
 		err = n ? gw_fs_pwrite(w->fs, f, p, n, 0) : 0;
 		gw_fs_close(w->fs, f);
 	}
-	free(path);
 	return err ? gw_diag_set(w->why, err, "cannot write %s/%s: %s", w->directory, name, gw_err_text(err)) : 0;
 }
 

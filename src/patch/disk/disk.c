@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "patch/codec/inside.h"
 #include "patch/disk/match.h"
@@ -45,13 +46,10 @@ static int write_folder(struct gw_rebuild *rb, const struct gw_patch *pt, struct
 	for (uint32_t i = 0; !err && i < pt->info.files; i++) {
 		const struct gw_patch_file *f = &pt->files[i];
 		struct gw_file *file;
-		char *path;
 
 		if (f->kind == GW_PATCH_GONE)
 			continue;
-		path = gw_path_join(dir, f->name);
-		err = path ? gw_fs_open(fs, path, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL, &file) : GW_ENOMEM;
-		free(path);
+		err = gw_fs_open_in(fs, dir, f->name, GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL, &file);
 		if (err)
 			return gw_diag_set(why, err, "cannot write %s: %s", f->name, gw_err_text(err));
 		err = write_file(rb, f, fs, file, report, why);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "patch/disk/disk.h"
 #include "patch/codec/inside.h"
@@ -84,15 +85,10 @@ static int replay(const struct place *w, struct gw_fs *fs, struct gw_disk_report
 		  struct gw_diag *why)
 {
 	struct gw_mapping map;
-	struct gw_file *f;
-	int err = gw_fs_open(fs, w->log, GW_OPEN_READ | GW_OPEN_NOFOLLOW, &f), gone;
+	int err = gw_fs_map_path(fs, w->log, GW_OPEN_NOFOLLOW, &map), gone;
 
 	if (err == GW_ENOENT)
 		return err;
-	if (!err) {
-		err = gw_fs_map(fs, f, &map);
-		gw_fs_close(fs, f);
-	}
 	if (err)
 		return gw_diag_set(why, err, "redo log %s: %s", w->log, gw_err_text(err));
 	err = gw_redo_replay(fs, w->folder, map.p, map.n, info, why);
@@ -217,13 +213,11 @@ static const char *name_of(const struct gathering *g, const struct gw_patch_file
 /* A log that cannot be replayed would leave the checkpoint between two versions. */
 static int check_writable(const struct gathering *g)
 {
-	char *path = gw_path_join(g->w->folder, g->name);
 	struct gw_file *file;
-	int err = path ? gw_fs_open(g->fs, path, GW_OPEN_WRITE, &file) : GW_ENOMEM;
+	const int err = gw_fs_open_in(g->fs, g->w->folder, g->name, GW_OPEN_WRITE, &file);
 
 	if (!err)
 		gw_fs_close(g->fs, file);
-	free(path);
 	return err ? gw_diag_set(g->why, err, "cannot modify %s/%s: %s", g->w->folder, g->name, gw_err_text(err)) : 0;
 }
 
@@ -332,12 +326,9 @@ static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 /* Whether another path has the same bytes, through a hard link or because this one is a symbolic link. */
 static int is_shared(const struct gathering *g, const struct gw_patch_file *f)
 {
-	char *path = gw_path_join(g->w->folder, name_of(g, f));
 	struct gw_stat st;
-	int shared = !path || gw_fs_stat(g->fs, path, &st) || st.type == GW_FILE_LINK || st.links > 1;
 
-	free(path);
-	return shared;
+	return gw_fs_stat_in(g->fs, g->w->folder, name_of(g, f), &st) || st.type == GW_FILE_LINK || st.links > 1;
 }
 
 static int gather_files(struct gathering *g, const struct gw_patch *pt)

@@ -5,6 +5,7 @@
 
 #include "base/buf.h"
 #include "base/err.h"
+#include "base/path.h"
 #include "patch/codec/inside.h"
 #include "patch/element.h"
 
@@ -402,17 +403,13 @@ static int replay_move(struct replay *y)
 
 static int replay_remove(struct replay *y)
 {
-	char name[GW_FILE_NAME_MAX + 1], *path;
+	char name[GW_FILE_NAME_MAX + 1];
 	int err;
 
 	(void)read_name(y, name);
 	if (y->r.err || !y->fs)
 		return y->r.err;
-	path = gw_path_join(y->folder, name);
-	err = path ? gw_fs_unlink(y->fs, path) : GW_ENOMEM;
-	free(path);
-	if (err == GW_ENOENT)
-		err = 0;
+	err = gw_fs_unlink_in(y->fs, y->folder, name);
 	return err ? gw_diag_set(y->why, err, "cannot remove %s/%s: %s", y->folder, name, gw_err_text(err)) : 0;
 }
 

@@ -2,6 +2,7 @@
 
 #include <stdlib.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "patch/codec/inside.h"
 #include "patch/disk/rebuild.h"
@@ -51,11 +52,7 @@ uint64_t gw_unpack_files_at(const struct gw_patch *anchor)
 
 static int open_file(const struct gw_unpack *u, uint32_t number, unsigned flags, struct gw_file **out)
 {
-	char *path = gw_path_join(u->dir, u->pt->files[number].name);
-	int err = path ? gw_fs_open(u->opt.fs, path, GW_OPEN_WRITE | flags, out) : GW_ENOMEM;
-
-	free(path);
-	return err;
+	return gw_fs_open_in(u->opt.fs, u->dir, u->pt->files[number].name, GW_OPEN_WRITE | flags, out);
 }
 
 static void close_file(const struct gw_unpack *u, struct worker *w)

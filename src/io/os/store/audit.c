@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/store/store_impl.h"
 
@@ -10,22 +11,13 @@
 
 /* --- files that are gone --- */
 
-static int stat_file(const struct gw_object *o, const char *name, struct gw_stat *st)
-{
-	char *path = gw_path_join(o->path, name);
-	int err = path ? gw_fs_stat(o->store->fs, path, st) : GW_ENOMEM;
-
-	free(path);
-	return err;
-}
-
 static int restore_manifest(struct gw_object *o, struct gw_diag *why)
 {
 	struct gw_stamp now = {0};
 	struct gw_stat st;
 	uint8_t *bytes;
 	size_t n;
-	int err = stat_file(o, "manifest", &st);
+	int err = gw_fs_stat_in(o->store->fs, o->path, "manifest", &st);
 
 	if (!err)
 		now = gw_stamp_of(&st);
@@ -91,10 +83,11 @@ static int restore_files(struct gw_object *o, struct gw_diag *why)
 		err = gw_fs_fstat(o->store->fs, o->data, &opened);
 	if (err)
 		return err;
-	err = stat_file(o, "data", &named);
+	err = gw_fs_stat_in(o->store->fs, o->path, "data", &named);
 	if (err == GW_ENOENT || (!err && named.type == GW_FILE_REGULAR && named.inode != opened.inode))
 		return replace_data(o, why);
-	if (!err && stat_file(o, "have", &named) == GW_ENOENT) { /* The sync at the end of the audit writes it. */
+	/* The sync at the end of the audit writes it. */
+	if (!err && gw_fs_stat_in(o->store->fs, o->path, "have", &named) == GW_ENOENT) {
 		pthread_mutex_lock(&o->lock);
 		memset(o->durable, 0, gw_bitmap_bytes(o->pieces));
 		o->unaudited += !o->unaudited;

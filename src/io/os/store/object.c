@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/store/store_impl.h"
 
@@ -67,13 +68,8 @@ static int allocate(struct gw_object **out, struct gw_store *s, const struct gw_
 
 static int open_in(struct gw_object *o, const char *name, struct gw_file **f)
 {
-	char *path = gw_path_join(o->path, name);
-	int err = path ? gw_fs_open(o->store->fs, path,
-				    GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED, f)
-		       : GW_ENOMEM;
-
-	free(path);
-	return err;
+	return gw_fs_open_in(o->store->fs, o->path, name,
+			     GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED, f);
 }
 
 /* What `have` says, where it can be believed: with a data file of the whole length beside it. A power cut in the

@@ -8,6 +8,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/store/store_impl.h"
 
@@ -101,36 +102,18 @@ struct scan {
 	int err;
 };
 
-static int remove_name(struct gw_fs *fs, const char *folder, const char *name)
-{
-	char *path = gw_path_join(folder, name);
-	int err = path ? gw_fs_unlink(fs, path) : GW_ENOMEM;
-
-	free(path);
-	return err == GW_ENOENT ? 0 : err;
-}
-
 int gw_object_remove_files(struct gw_fs *fs, const char *folder)
 {
 	static const char *const names[] = {"have", "fresh", "data", "manifest"};
 	int err = 0;
 
 	for (size_t i = 0; !err && i < sizeof names / sizeof names[0]; i++)
-		err = remove_name(fs, folder, names[i]);
+		err = gw_fs_unlink_in(fs, folder, names[i]);
 	if (!err)
 		(void)gw_publish_sweep(fs, folder);
 	if (!err)
 		err = gw_fs_unlink(fs, folder);
 	return err == GW_ENOENT ? 0 : err;
-}
-
-static int stat_in(struct gw_fs *fs, const char *folder, const char *name, struct gw_stat *st)
-{
-	char *path = gw_path_join(folder, name);
-	int err = path ? gw_fs_stat(fs, path, st) : GW_ENOMEM;
-
-	free(path);
-	return err;
 }
 
 /* Before an object's first sync, a crash may tear its manifest. That is no damage, since nothing was promised. */
@@ -141,7 +124,7 @@ static int is_torn(struct gw_store *s, const char *folder, const struct gw_diges
 	size_t n;
 	int err;
 
-	if (stat_in(s->fs, folder, "have", &st) != GW_ENOENT)
+	if (gw_fs_stat_in(s->fs, folder, "have", &st) != GW_ENOENT)
 		return 0;
 	err = gw_store_manifest(s, id, &manifest, &n);
 	free(manifest);
@@ -152,7 +135,7 @@ static int scan_folder(struct gw_store *s, const char *folder, const struct gw_d
 {
 	struct gw_stat st;
 	uint64_t bytes;
-	int err = stat_in(s->fs, folder, "manifest", &st);
+	int err = gw_fs_stat_in(s->fs, folder, "manifest", &st);
 
 	/* What a drop left: it takes the manifest away last. */
 	if (err == GW_ENOENT || (!err && is_torn(s, folder, id)))
@@ -160,7 +143,7 @@ static int scan_folder(struct gw_store *s, const char *folder, const struct gw_d
 	if (err)
 		return err;
 	(void)gw_publish_sweep(s->fs, folder);
-	err = stat_in(s->fs, folder, "data", &st);
+	err = gw_fs_stat_in(s->fs, folder, "data", &st);
 	if (err && err != GW_ENOENT)
 		return err;
 	bytes = err ? 0 : st.size;
