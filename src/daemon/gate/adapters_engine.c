@@ -1,11 +1,8 @@
 #include "daemon/gate/adapters_engine.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
-#include <unistd.h>
 
 #include "base/log.h"
 #include "base/num.h"
@@ -20,27 +17,12 @@ struct gw_adapter_engine {
 	struct gw_gate *g;
 	struct gw_adapter_ask ask;
 	uint64_t deadline_ns; /* 0: nothing is asked */
-	int fd;
-	struct gw_watch *watch;
-	struct gw_gate_bytes out;
-	struct gw_wr in;
+	struct gw_gate_question question;
 	struct gw_http_head head;
 	struct gw_token_file key;
 };
 
 static void go_on(struct gw_adapter_engine *e);
-
-static void hang_up(struct gw_adapter_engine *e)
-{
-	gw_loop_unwatch(e->watch);
-	if (e->fd >= 0)
-		(void)close(e->fd);
-	gw_gate_bytes_free(&e->out);
-	gw_wr_free(&e->in);
-	e->watch = NULL;
-	e->fd = -1;
-	e->deadline_ns = 0;
-}
 
 static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes body)
 {
@@ -65,67 +47,28 @@ static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes b
 	       "answer", text, NULL);
 }
 
-/* Under the gate's lock. Its thread then looks at the waiting requests, and tells the pools. */
-static void wake_gate(struct gw_gate *g)
+static void answered(void *ctx, unsigned status, struct gw_bytes body)
 {
-	if (!g->posted)
-		gw_loop_post(g->front.loop, &g->post);
-	g->posted = 1;
-}
-
-static void answered(struct gw_adapter_engine *e, unsigned status, struct gw_bytes body)
-{
+	struct gw_adapter_engine *e = ctx;
 	int is_news;
 
-	hang_up(e);
+	gw_gate_question_hang_up(&e->question);
+	e->deadline_ns = 0;
 	if (!status)
 		gw_upstream_failed(e->g->engine);
 	pthread_mutex_lock(&e->g->lock);
 	is_news = gw_adapter_table_reply(&e->g->adapters, gw_loop_now_ns(e->loop), &e->ask, status, body);
-	wake_gate(e->g);
+	gw_gate_wake(e->g);
 	pthread_mutex_unlock(&e->g->lock);
 	if (is_news)
 		tell(e, status, body);
 	go_on(e);
 }
 
-static void on_engine(void *ctx, uint32_t events)
-{
-	struct gw_adapter_engine *e = ctx;
-	uint8_t some[16384];
-	unsigned status = 0;
-	struct gw_wr body;
-	ssize_t n;
-
-	if (events & EPOLLOUT) {
-		if (gw_gate_bytes_send(&e->out, e->fd) ||
-		    (!gw_gate_bytes_left(&e->out) && gw_loop_watch_events(e->watch, EPOLLIN)))
-			answered(e, 0, (struct gw_bytes){0});
-		return;
-	}
-	n = recv(e->fd, some, sizeof some, 0);
-	if (n < 0 && (errno == EAGAIN || errno == EINTR))
-		return;
-	gw_wr_bytes(&e->in, some, n > 0 ? (size_t)n : 0);
-	gw_wr_init(&body, ANSWER_MAX);
-	if ((e->in.n && gw_front_reply_read(&e->head, (struct gw_bytes){e->in.p, e->in.n}, &body, &status)) ||
-	    n <= 0 || e->in.err)
-		answered(e, status, (struct gw_bytes){body.p, body.n});
-	gw_wr_free(&body);
-}
-
 static int send_ask(struct gw_adapter_engine *e)
 {
-	int fd, err = gw_gate_control_write(&e->out, e->ask.method, e->ask.path, e->ask.body,
-					    gw_token_file_text(&e->key));
-
-	gw_wr_init(&e->in, ANSWER_MAX);
-	if (!err)
-		err = gw_upstream_connect(e->g->engine, &fd);
-	if (err)
-		return err;
-	e->fd = fd;
-	return gw_loop_watch(e->loop, fd, EPOLLOUT, on_engine, e, &e->watch);
+	return gw_gate_question_ask(&e->question, e->g->engine, e->ask.method, e->ask.path, e->ask.body,
+				    gw_token_file_text(&e->key));
 }
 
 static void go_on(struct gw_adapter_engine *e)
@@ -146,7 +89,7 @@ void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapte
 {
 	pthread_mutex_lock(&e->g->lock);
 	if (gw_adapter_table_offer(&e->g->adapters, listed, n))
-		wake_gate(e->g);
+		gw_gate_wake(e->g);
 	pthread_mutex_unlock(&e->g->lock);
 	if (!e->deadline_ns)
 		go_on(e);
@@ -200,7 +143,8 @@ int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, 
 
 	if (!e)
 		return GW_ENOMEM;
-	*e = (struct gw_adapter_engine){.loop = loop, .g = gate, .fd = -1, .key = gate->cfg.engine_key};
+	*e = (struct gw_adapter_engine){.loop = loop, .g = gate, .key = gate->cfg.engine_key};
+	e->question = (struct gw_gate_question){loop, &e->head, ANSWER_MAX, answered, e, .fd = -1};
 	pthread_mutex_lock(&gate->lock);
 	gate->adapters.kind = gate->cfg.kind;
 	gate->adapters.dir = dir;
@@ -212,6 +156,6 @@ int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, 
 void gw_adapter_engine_free(struct gw_adapter_engine *e)
 {
 	if (e)
-		hang_up(e);
+		gw_gate_question_hang_up(&e->question);
 	free(e);
 }

@@ -40,14 +40,15 @@ static void tell(struct gw_gate *g)
 	gw_gate_tell(g, &ev);
 }
 
-static void hang_up(struct gw_gate_control *c)
+void gw_gate_question_hang_up(struct gw_gate_question *q)
 {
-	gw_loop_unwatch(c->watch);
-	c->watch = NULL;
-	if (c->fd >= 0)
-		(void)close(c->fd);
-	c->fd = -1;
-	gw_wr_free(&c->in);
+	gw_loop_unwatch(q->watch);
+	q->watch = NULL;
+	if (q->fd >= 0)
+		(void)close(q->fd);
+	q->fd = -1;
+	gw_gate_bytes_free(&q->out);
+	gw_wr_free(&q->in);
 }
 
 static int is_unfinished(const struct gw_front_client *c, const struct gw_abort *a)
@@ -91,9 +92,11 @@ static struct gw_engine_work work_of(const struct gw_gate *g)
 	return w;
 }
 
-static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
+static void answered(void *ctx, unsigned status, struct gw_bytes body)
 {
-	hang_up(&g->control);
+	struct gw_gate *g = ctx;
+
+	gw_gate_question_hang_up(&g->control.question);
 	if (g->control.hands_over) {
 		g->control.hands_over = 0;
 		handover_answered(g, status);
@@ -104,10 +107,10 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 	if (!status)
 		gw_upstream_failed(g->engine);
 	if (g->control.asks_metrics && status == 200)
-		gw_engine_load_parse(&g->control.load, (struct gw_bytes){(const uint8_t *)body, n});
+		gw_engine_load_parse(&g->control.load, body);
 	g->control.machine.wants_metrics = g->tunnels.links != NULL;
 	g->control.machine.work = work_of(g);
-	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, body, n);
+	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, (const char *)body.p, body.n);
 	tell(g);
 	go_on(g);
 }
@@ -116,62 +119,61 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 
 static void on_engine(void *ctx, uint32_t events)
 {
-	struct gw_gate *g = ctx;
-	struct gw_gate_control *c = &g->control;
+	struct gw_gate_question *q = ctx;
 	uint8_t some[65536];
 	struct gw_wr body;
 	unsigned status = 0;
 	ssize_t n;
 
 	if (events & EPOLLOUT) {
-		if (gw_gate_bytes_send(&c->out, c->fd) ||
-		    (!gw_gate_bytes_left(&c->out) && gw_loop_watch_events(c->watch, EPOLLIN)))
-			answered(g, 0, "", 0);
+		if (gw_gate_bytes_send(&q->out, q->fd) ||
+		    (!gw_gate_bytes_left(&q->out) && gw_loop_watch_events(q->watch, EPOLLIN)))
+			q->answered(q->ctx, 0, (struct gw_bytes){0});
 		return;
 	}
-	n = recv(c->fd, some, sizeof some, 0);
+	n = recv(q->fd, some, sizeof some, 0);
 	if (n < 0 && (errno == EAGAIN || errno == EINTR))
 		return;
-	gw_wr_bytes(&c->in, some, n > 0 ? (size_t)n : 0);
-	gw_wr_init(&body, ANSWER_MAX);
-	if ((c->in.n && gw_front_reply_read(&g->front.head, (struct gw_bytes){c->in.p, c->in.n}, &body, &status)) ||
-	    n <= 0 || c->in.err)
-		answered(g, status, (const char *)body.p, body.n);
+	gw_wr_bytes(&q->in, some, n > 0 ? (size_t)n : 0);
+	gw_wr_init(&body, q->answer_max_bytes);
+	if ((q->in.n && gw_front_reply_read(q->head, (struct gw_bytes){q->in.p, q->in.n}, &body, &status)) || n <= 0 ||
+	    q->in.err)
+		q->answered(q->ctx, status, (struct gw_bytes){body.p, body.n});
 	gw_wr_free(&body);
 }
 
 /* --- the question --- */
 
-int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body,
-			  const char *key)
+int gw_gate_question_ask(struct gw_gate_question *q, struct gw_upstream *engine, const char *method, const char *path,
+			 const char *body, const char *key)
 {
 	char head[512 + GW_TOKEN_FILE_MAX];
 	int n = snprintf(head, sizeof head,
 			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: application/json\r\n"
 			 GW_POLL_HEADER "Content-Length: %zu\r\n%s%s%s\r\n",
 			 method, path, strlen(body), key ? "Authorization: Bearer " : "", key ? key : "", key ? "\r\n" : "");
-	int err = gw_gate_bytes_add(out, head, (size_t)n);
+	int fd, err = gw_gate_bytes_add(&q->out, head, (size_t)n);
 
-	return err ? err : gw_gate_bytes_add(out, body, strlen(body));
+	gw_wr_init(&q->in, q->answer_max_bytes);
+	if (!err)
+		err = gw_gate_bytes_add(&q->out, body, strlen(body));
+	if (!err)
+		err = gw_upstream_connect(engine, &fd);
+	if (err)
+		return err;
+	q->fd = fd;
+	return gw_loop_watch(q->loop, fd, EPOLLOUT, on_engine, q, &q->watch);
 }
 
 static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 {
 	struct gw_gate_control *c = &g->control;
-	int err;
 
-	gw_wr_init(&c->in, ANSWER_MAX);
 	c->asks_metrics = !strcmp(ask->path, "/metrics");
-	gw_gate_bytes_free(&c->out);
-	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body,
+	gw_gate_question_hang_up(&c->question); /* A handover replaces the question that is under way. */
+	c->question = (struct gw_gate_question){g->front.loop, &g->front.head, ANSWER_MAX, answered, g, .fd = -1};
+	return gw_gate_question_ask(&c->question, g->engine, ask->method, ask->path, ask->body,
 				    gw_token_file_text(&g->engine_key));
-	if (!err)
-		err = gw_upstream_connect(g->engine, &c->fd);
-	if (err) {
-		c->fd = -1;
-		return err;
-	}
-	return gw_loop_watch(g->front.loop, c->fd, EPOLLOUT, on_engine, g, &c->watch);
 }
 
 static void go_on(struct gw_gate *g)
@@ -180,7 +182,7 @@ static void go_on(struct gw_gate *g)
 	uint64_t now = gw_loop_now_ns(g->front.loop), at;
 	struct gw_engine_control_ask ask;
 
-	if (c->fd >= 0 || c->hands_over || (!c->machine.rests && !c->machine.probes))
+	if (c->question.fd >= 0 || c->hands_over || (!c->machine.rests && !c->machine.probes))
 		return;
 	if (gw_engine_control_next(&c->machine, now, &ask))
 		at = send_ask(g, &ask) ? now : now + GW_ENGINE_PATIENCE * c->machine.every_ns;
@@ -196,7 +198,7 @@ static void on_timer(void *ctx)
 	struct gw_gate *g = ctx;
 
 	if (g->control.machine.asked || g->control.hands_over)
-		answered(g, 0, "", 0);
+		answered(g, 0, (struct gw_bytes){0});
 	else
 		go_on(g);
 }
@@ -206,7 +208,6 @@ void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control
 	struct gw_gate_control *c = &g->control;
 	const uint64_t now = gw_loop_now_ns(g->front.loop);
 
-	hang_up(c);
 	c->machine.asked = 0;
 	c->hands_over = 1;
 	if (gw_timer_set(g->front.loop, &c->timer, send_ask(g, ask) ? now : now + GW_HANDOVER_NS))
@@ -260,7 +261,7 @@ int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns, uint64_t patience_n
 
 void gw_gate_control_init(struct gw_gate *g)
 {
-	g->control.fd = -1;
+	g->control.question.fd = -1;
 	g->control.stall_ns = g->cfg.stall_ns;
 	g->control.timer = (struct gw_timer){.fire = on_timer, .ctx = g};
 	gw_engine_control_init(&g->control.machine, g->cfg.kind, g->cfg.health_ns);
@@ -270,6 +271,5 @@ void gw_gate_control_free(struct gw_gate *g)
 {
 	if (g->front.loop)
 		gw_timer_stop(g->front.loop, &g->control.timer);
-	hang_up(&g->control);
-	gw_gate_bytes_free(&g->control.out);
+	gw_gate_question_hang_up(&g->control.question);
 }

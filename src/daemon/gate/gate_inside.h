@@ -86,17 +86,29 @@ struct gw_gate_engine {
 	uint8_t deaf;                  /* it takes no more of the request */
 };
 
+/* A request to the engine on a connection of its own. Its owner sets the first five fields, and `fd` to -1. */
+struct gw_gate_question {
+	struct gw_loop *loop;
+	struct gw_http_head *head; /* room for parsing the answer */
+	size_t answer_max_bytes;
+	/* The status is 0 if the connection has failed. The function must hang up. */
+	void (*answered)(void *ctx, unsigned status, struct gw_bytes body);
+	void *ctx;
+	int fd; /* -1 while nothing is asked */
+	struct gw_watch *watch;
+	struct gw_gate_bytes out;
+	struct gw_wr in;
+};
+
 /* What the gate asks the engine by itself. */
 struct gw_gate_control {
 	struct gw_engine_control machine;
 	uint8_t run[16]; /* of the version that it was told */
 	struct gw_timer timer;
-	struct gw_watch *watch;
-	int fd, silent;  /* silent: as the rules were told */
+	struct gw_gate_question question;
+	int silent;      /* as the rules were told */
 	_Atomic uint64_t found_ns; /* the machine's, for other threads */
 	int hands_over;  /* The question is not the machine's, but that of gate_handover.c. */
-	struct gw_gate_bytes out;
-	struct gw_wr in;
 	int asks_metrics;
 	struct gw_engine_load load; /* as last read */
 	uint64_t reply_parts;       /* that the engine has sent for generation requests */
@@ -169,6 +181,14 @@ struct gw_gate {
 	_Atomic uint64_t admitted, refused[5], ended, engine_failures, engine_n;
 	struct gw_histogram waits, lags;
 };
+
+/* Under the gate's lock. Its thread then looks at the waiting requests, and tells the pools. */
+static inline void gw_gate_wake(struct gw_gate *g)
+{
+	if (!g->posted)
+		gw_loop_post(g->front.loop, &g->post);
+	g->posted = 1;
+}
 
 static inline struct gw_gate *gate_of(const struct gw_front_client *c)
 {
@@ -260,9 +280,10 @@ void gw_gate_control_init(struct gw_gate *g);
 void gw_gate_control_free(struct gw_gate *g);
 /* What the engine serves may have changed. */
 void gw_gate_control_look(struct gw_gate *g);
-/* A question on a connection of its own. `key` may be NULL. */
-int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body,
-			  const char *key);
+/* `key` may be NULL. After an error, too, the caller must hang up. */
+int gw_gate_question_ask(struct gw_gate_question *q, struct gw_upstream *engine, const char *method, const char *path,
+			 const char *body, const char *key);
+void gw_gate_question_hang_up(struct gw_gate_question *q);
 /* Asks this in place of the question that is under way, which is repeated later. */
 void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control_ask *ask);
 

@@ -30,10 +30,7 @@ void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
 	if (ev->kind == GW_AE_SERVES && before.high == GW_WANT_ANY)
 		gw_adapter_table_engine_is_back(&g->adapters);
 	step(g, &now);
-	if (!g->posted) {
-		g->posted = 1;
-		gw_loop_post(g->front.loop, &g->post);
-	}
+	gw_gate_wake(g);
 	pthread_mutex_unlock(&g->lock);
 }
 

@@ -200,9 +200,7 @@ void gw_gate_report_hold(struct gw_gate *g, const struct gw_m_island_hold *hold)
 {
 	pthread_mutex_lock(&g->lock);
 	g->hold = *hold;
-	if (!g->posted)
-		gw_loop_post(g->front.loop, &g->post);
-	g->posted = 1;
+	gw_gate_wake(g);
 	pthread_mutex_unlock(&g->lock);
 }
 
