@@ -14,21 +14,10 @@ char *gw_hex(char *out, const void *p, size_t n)
 	return out;
 }
 
-static int digit(char c)
-{
-	if (c >= '0' && c <= '9')
-		return c - '0';
-	if (c >= 'a' && c <= 'f')
-		return c - 'a' + 10;
-	if (c >= 'A' && c <= 'F')
-		return c - 'A' + 10;
-	return -1;
-}
-
 int gw_unhex(uint8_t *out, size_t n, const char *text)
 {
 	for (size_t i = 0; i < n; i++) {
-		int hi = digit(text[2 * i]), lo = hi < 0 ? -1 : digit(text[2 * i + 1]);
+		int hi = gw_hex_digit(text[2 * i]), lo = hi < 0 ? -1 : gw_hex_digit(text[2 * i + 1]);
 
 		if (hi < 0 || lo < 0)
 			return GW_EMALFORMED;

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "export/startup_inside.h"
 #include "weights/json.h"
 
 enum setting { TIED, LAYERS, PREDICTION_LAYERS, SETTINGS };
@@ -49,13 +50,6 @@ static void read_member(struct gw_json *j, const char *key, struct level *l)
 
 enum { KEY_BYTES = 32 };
 
-static void read_key(struct gw_json *j, char key[KEY_BYTES])
-{
-	size_t n = gw_json_key(j, key, KEY_BYTES - 1);
-
-	key[n < KEY_BYTES && !j->control ? n : 0] = 0;
-}
-
 static struct level read_text_config(struct gw_json *j)
 {
 	struct level text = {0};
@@ -63,7 +57,7 @@ static struct level read_text_config(struct gw_json *j)
 
 	gw_json_open(j, '{');
 	while (gw_json_more(j, '}')) {
-		read_key(j, key);
+		gw_json_short_key(j, key, KEY_BYTES);
 		read_member(j, key, &text);
 	}
 	return text;
@@ -98,7 +92,7 @@ struct gw_model_config gw_model_config_read(const void *text, size_t n)
 	j.python = 1;
 	gw_json_open(&j, '{');
 	while (gw_json_more(&j, '}')) {
-		read_key(&j, key);
+		gw_json_short_key(&j, key, KEY_BYTES);
 		c.vision |= !strcmp(key, "vision_config") && gw_json_peek(&j) == '{';
 		c.audio |= !strcmp(key, "audio_config") && gw_json_peek(&j) == '{';
 		if (!strcmp(key, "text_config") && gw_json_peek(&j) == '{')

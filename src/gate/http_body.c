@@ -1,3 +1,4 @@
+#include "base/hex.h"
 #include "gate/http.h"
 
 #include <string.h>
@@ -30,19 +31,14 @@ void gw_http_body_init(struct gw_http_body *b, const struct gw_http_head *h)
 	b->done = h->body == GW_BODY_NONE || (h->body == GW_BODY_LENGTH && !h->length);
 }
 
-static int digit(uint8_t c)
-{
-	return c >= '0' && c <= '9' ? c - '0' : (c | 0x20) >= 'a' && (c | 0x20) <= 'f' ? (c | 0x20) - 'a' + 10 : -1;
-}
-
 /* The state after a byte that is no content, or -1. */
 static int next(struct gw_http_body *b, uint8_t c)
 {
 	switch ((enum state)b->state) {
 	case SIZE_FIRST:
 	case SIZE:
-		if (digit(c) >= 0) {
-			b->length = b->length << 4 | (uint64_t)digit(c);
+		if (gw_hex_digit(c) >= 0) {
+			b->length = b->length << 4 | (uint64_t)gw_hex_digit(c);
 			/* `line` counts from 0 at the first digit. */
 			return b->line < 16 ? SIZE : -1;
 		}

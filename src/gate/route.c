@@ -2,6 +2,8 @@
 
 #include <string.h>
 
+#include "base/hex.h"
+
 enum {
 	GENERIC = 1 << GW_KIND_GENERIC,
 	VLLM = 1 << GW_KIND_VLLM,
@@ -31,11 +33,6 @@ static int takes_method(const struct row *row, struct gw_http_text method)
 		same(method, "HEAD"));
 }
 
-static int hex_digit(char c)
-{
-	return c >= '0' && c <= '9' ? c - '0' : (c | 0x20) >= 'a' && (c | 0x20) <= 'f' ? (c | 0x20) - 'a' + 10 : -1;
-}
-
 /* Whether p[0, n) is the same path to whoever reads it: no segment is empty, "." or "..", also when it is decoded, and
  * nothing is encoded twice. A name may have an encoded slash ("org%2Fmodel"). */
 static int is_plain(const char *p, size_t n)
@@ -46,7 +43,7 @@ static int is_plain(const char *p, size_t n)
 		int c = (unsigned char)p[i];
 
 		if (c == '%') {
-			int high = n - i > 2 ? hex_digit(p[i + 1]) : -1, low = n - i > 2 ? hex_digit(p[i + 2]) : -1;
+			int high = n - i > 2 ? gw_hex_digit(p[i + 1]) : -1, low = n - i > 2 ? gw_hex_digit(p[i + 2]) : -1;
 
 			if (high < 0 || low < 0)
 				return 0;
@@ -94,9 +91,9 @@ static int is_listed(struct gw_http_text path)
 /* Returns the byte for which a percent-escape at p[at] stands, or -1. */
 static int escaped_byte(struct gw_http_text t, size_t at)
 {
-	if (t.p[at] != '%' || t.n - at < 3 || hex_digit(t.p[at + 1]) < 0 || hex_digit(t.p[at + 2]) < 0)
+	if (t.p[at] != '%' || t.n - at < 3 || gw_hex_digit(t.p[at + 1]) < 0 || gw_hex_digit(t.p[at + 2]) < 0)
 		return -1;
-	return hex_digit(t.p[at + 1]) << 4 | hex_digit(t.p[at + 2]);
+	return gw_hex_digit(t.p[at + 1]) << 4 | gw_hex_digit(t.p[at + 2]);
 }
 
 /* The paths of routes have only these. Other escapes stay, so that they cannot become the syntax of a request. */

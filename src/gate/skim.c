@@ -2,6 +2,8 @@
 
 #include <string.h>
 
+#include "base/hex.h"
+
 static int fail(struct gw_skim *r, const char *what)
 {
 	if (!r->what)
@@ -167,8 +169,7 @@ static int hex4(const uint8_t *p)
 	int v = 0;
 
 	for (int i = 0; i < 4; i++) {
-		int c = p[i] | 0x20;
-		int digit = p[i] >= '0' && p[i] <= '9' ? p[i] - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
+		const int digit = gw_hex_digit(p[i]);
 
 		if (digit < 0)
 			return -1;

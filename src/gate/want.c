@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/hex.h"
 #include "base/num.h"
 #include "gate/pick.h"
 #include "weights/json.h"
@@ -23,18 +24,13 @@ struct words {
 	uint64_t exact;     /* GW_WANT_ANY: not said */
 };
 
-static int hex_digit(char c)
-{
-	return c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1;
-}
-
 static int set_run(struct words *s, const char *p, size_t n)
 {
 	if (n < RUN_DIGITS_MIN || n > RUN_DIGITS_MAX)
 		return gw_diag_set(s->why, GW_EMALFORMED, "run must have %d to %d hexadecimal digits",
 				   RUN_DIGITS_MIN, RUN_DIGITS_MAX);
 	for (size_t i = 0; i < n; i++) {
-		int d = hex_digit(p[i]);
+		int d = gw_hex_digit(p[i]);
 
 		if (d < 0)
 			return gw_diag_set(s->why, GW_EMALFORMED, "run must have %d to %d hexadecimal digits",

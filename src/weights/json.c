@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/hex.h"
 #include "base/utf8.h"
 
 void gw_json_init(struct gw_json *j, const void *p, size_t n)
@@ -130,9 +131,7 @@ static uint32_t hex4(struct gw_json *j)
 
 	for (int i = 0; i < 4; i++) {
 		int c = byte_here(j);
-		int digit = c >= '0' && c <= '9'		     ? c - '0'
-			    : (c | 0x20) >= 'a' && (c | 0x20) <= 'f' ? (c | 0x20) - 'a' + 10
-								     : -1;
+		int digit = gw_hex_digit(c);
 
 		if (c < 0)
 			return 0;

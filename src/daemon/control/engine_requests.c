@@ -7,6 +7,7 @@
 #include "base/path.h"
 #include "base/utf8.h"
 #include "engine/table.h"
+#include "report/record.h"
 
 /* A patch file on its way into the engine. */
 struct file_patch {
@@ -50,11 +51,6 @@ void gw_engine_requests_join(struct gw_engine_requests *r, struct gw_engines *e,
 
 /* --- ctl_status --- */
 
-static struct gw_text text_of(const char *s)
-{
-	return (struct gw_text){.p = s, .n = strlen(s)};
-}
-
 static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, int more)
 {
 	struct gw_msg m = {.type = GW_MSG_ctl_engine};
@@ -66,11 +62,11 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	gw_engines_status(r->engines, i, &s);
 	(void)gw_utf8_clean(engine, sizeof engine, s.engine);
 	(void)gw_utf8_clean(error, sizeof error, s.last_error);
-	e->state = text_of(gw_engine_state_text(s.state));
+	e->state = gw_text_of(gw_engine_state_text(s.state));
 	memcpy(e->run, s.run, sizeof e->run);
 	e->served = s.served;
 	e->staged = s.staged;
-	e->engine = text_of(engine);
+	e->engine = gw_text_of(engine);
 	e->ranks = s.workers;
 	e->ranks_wanted = s.workers_wanted;
 	e->last_apply_ns = s.last_apply_ns;
@@ -79,7 +75,7 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->last_records = s.last_records;
 	e->proven = s.bytes.verified_tensors;
 	e->opaque = s.bytes.unverified_tensors;
-	e->last_error = text_of(error);
+	e->last_error = gw_text_of(error);
 	e->more = more != 0;
 	e->counts_bytes = 1;
 	e->bytes_in_place = s.bytes.in_place;
@@ -87,8 +83,8 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->bytes_unverified = s.bytes.unverified;
 	e->bytes_unused = s.bytes.unused;
 	e->notice_kind = (uint8_t)gw_engines_notice(r->engines, &notice);
-	e->notice = text_of(notice);
-	e->address = text_of(s.address);
+	e->notice = gw_text_of(notice);
+	e->address = gw_text_of(s.address);
 	gw_control_send(r->control, who, &m);
 }
 

@@ -58,11 +58,6 @@ static void ask_end(struct ask *a)
 	free(a);
 }
 
-static struct gw_text text(const char *s)
-{
-	return (struct gw_text){s, strlen(s)};
-}
-
 static int wants(const char *policy, struct gw_text asked)
 {
 	return !asked.n || (strlen(policy) == asked.n && !memcmp(policy, asked.p, asked.n));
@@ -120,7 +115,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 									"one; name one with --policy");
 		return;
 	}
-	a = ask_new(r, who, text(gw_publisher_policy(p)));
+	a = ask_new(r, who, gw_text_of(gw_publisher_policy(p)));
 	if (a) /* A watcher may offer to rewind with any step. */
 		a->starts_job = m->rewind && !step[0];
 	err = !a ? GW_ENOMEM : gw_publisher_publish(p, &req, published, a);
@@ -184,7 +179,7 @@ static void mesh_answer(void *ctx, const struct gw_m_status_reply *reply)
 	struct ask *a = ctx;
 
 	if (reply)
-		send_hosts(a->r, a->who, text(a->policy), reply->hosts.v, reply->hosts.n);
+		send_hosts(a->r, a->who, gw_text_of(a->policy), reply->hosts.v, reply->hosts.n);
 	else
 		gw_control_reply(a->r->control, a->who, GW_ENOMEM, gw_err_text(GW_ENOMEM));
 	ask_end(a);
@@ -211,9 +206,9 @@ static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, 
 	gw_surveys_policy_state(b, s);
 	s->model_bytes = gw_board_model_bytes(gw_node_board(r->to.env->node), b->policy);
 	s->publishes = gw_publishers_find(r->to.publishers, b->policy) != NULL;
-	s->island = text(strcmp(b->policy, r->to.env->cfg->serve_policy) ? "" : island);
+	s->island = gw_text_of(strcmp(b->policy, r->to.env->cfg->serve_policy) ? "" : island);
 	if (gw_node_policy_words(b, words, WORDS_MAX))
-		s->island = text(words);
+		s->island = gw_text_of(words);
 }
 
 static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_policies *m)
@@ -258,7 +253,7 @@ static void fill_object(const struct gw_swarm *swarm, const struct gw_manifest *
 	(void)gw_swarm_object(swarm, &m->id, &o); /* not known to the swarm: nothing of it is here */
 	memset(s, 0, sizeof *s);
 	memcpy(s->manifest, m->id.b, sizeof s->manifest);
-	s->policy = text(m->policy);
+	s->policy = gw_text_of(m->policy);
 	s->kind = m->kind;
 	s->from = m->from;
 	s->to = m->to;
@@ -310,9 +305,9 @@ static void fill_member(const struct gw_roster_entry *e, const struct gw_standin
 	memcpy(s->identity, r->identity, sizeof s->identity);
 	memcpy(s->curve, r->curve, sizeof s->curve);
 	memcpy(s->token, st->token, sizeof s->token);
-	s->name = text(r->name);
-	s->region = text(r->region);
-	s->island = text(r->island);
+	s->name = gw_text_of(r->name);
+	s->region = gw_text_of(r->region);
+	s->island = gw_text_of(r->island);
 	s->roles = r->roles;
 	s->issued_ns = st->issued_ns;
 	s->expires_ns = r->expires_ns;

@@ -9,14 +9,10 @@
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
 #include "io/os/clock.h"
+#include "report/record.h"
 #include "swarm/swarm.h"
 
 #define BUSY_NS 60000000000ull /* since a host asked for a piece of it */
-
-static struct gw_text text(const char *s)
-{
-	return (struct gw_text){s, strlen(s)};
-}
 
 /* NULL: who asked is told. */
 static struct gw_publisher *publisher(const struct gw_seed_requests *c, uint64_t who, struct gw_text policy)
@@ -52,7 +48,7 @@ static struct gw_r_seed_entry entry(const struct gw_seed_requests *c, uint16_t k
 					.from = m ? m->from : e->from,
 					.to = m ? m->to : e->to,
 					.bytes = m ? m->object_bytes : 0,
-					.name = text(""),
+					.name = gw_text_of(""),
 					.published_ns = m ? m->created_ns : 0};
 }
 
@@ -66,7 +62,7 @@ static void list_entries(const struct gw_seed_requests *c, const struct gw_publi
 		struct gw_r_seed_entry *e = &s->listed.v[s->listed.n++];
 
 		*e = entry(c, GW_KIND_ADAPTER, &(struct gw_head_entry){.manifest = r->adapters.v[i].manifest});
-		e->name = text(r->adapters.v[i].name);
+		e->name = gw_text_of(r->adapters.v[i].name);
 		e->version = r->adapters.v[i].version;
 	}
 }
@@ -81,16 +77,16 @@ static void status(const struct gw_seed_requests *c, uint64_t who, const struct 
 	struct gw_diag mirror;
 
 	gw_publisher_mirror_trouble(p, &mirror);
-	*s = (struct gw_m_ctl_seed_state){.policy = text(p->policy),
-					  .run_name = text(p->rec.run_name),
+	*s = (struct gw_m_ctl_seed_state){.policy = gw_text_of(p->policy),
+					  .run_name = gw_text_of(p->rec.run_name),
 					  .newest = p->rec.newest,
 					  .published_ns = newest ? newest->created_ns : 0,
 					  .publishing = (uint8_t)gw_publisher_is_busy(p),
-					  .last_error = text(p->last_error.text[0] ? p->last_error.text : p->lost_version.text),
-					  .mirror = text(p->mirror && gw_utf8_printable(p->cfg.mirror, strlen(p->cfg.mirror))
+					  .last_error = gw_text_of(p->last_error.text[0] ? p->last_error.text : p->lost_version.text),
+					  .mirror = gw_text_of(p->mirror && gw_utf8_printable(p->cfg.mirror, strlen(p->cfg.mirror))
 								 ? p->cfg.mirror : ""),
 					  .mirrored = p->mirror ? gw_mirror_keeper_newest(p->mirror) : UINT64_MAX,
-					  .mirror_error = text(mirror.text),
+					  .mirror_error = gw_text_of(mirror.text),
 					  .listed.v = listed};
 	memcpy(s->run, p->rec.run, sizeof s->run);
 	list_entries(c, &p->rec, s);
@@ -184,7 +180,7 @@ static void recognised(void *ctx, const struct gw_recognition *r)
 		gw_control_reply(a->control, a->who, r->err, clean);
 	else
 		gw_control_send(a->control, a->who,
-				&(struct gw_msg){.type = GW_MSG_ctl_recognised, .u.ctl_recognised = {(uint8_t)r->match, text(clean)}});
+				&(struct gw_msg){.type = GW_MSG_ctl_recognised, .u.ctl_recognised = {(uint8_t)r->match, gw_text_of(clean)}});
 	free(a);
 }
 

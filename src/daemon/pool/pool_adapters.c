@@ -88,22 +88,17 @@ void gw_pool_take_adapter_news(struct gw_island_pool *pool)
 
 /* --- the gates --- */
 
-static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
-{
-	return l->link.set->cfg.hooks.thread;
-}
-
 void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
 	const uint64_t digest = s->adapters.n ? gw_siphash13(0, 0, s->adapters.p, s->adapters.n) : 0;
 
 	if (l->target.kind != GW_KIND_GENERIC) /* Such a gate loads none, so its user may have. */
-		l->target.listed_adapters = &pool_at(l)->adapters[l->link.precision];
-	l->target.first_adapters = &pool_at(l)->adapters[0];
+		l->target.listed_adapters = &gw_pool_at(l)->adapters[l->link.precision];
+	l->target.first_adapters = &gw_pool_at(l)->adapters[0];
 	if (digest == l->adapters_digest)
 		return;
 	l->adapters_digest = digest;
 	gw_adapter_report_unpack(&l->target.adapters, s->adapters);
-	gw_routing_note_adapters(pool_at(l)->routing);
-	pool_at(l)->islands_changed = 1;
+	gw_routing_note_adapters(gw_pool_at(l)->routing);
+	gw_pool_at(l)->islands_changed = 1;
 }

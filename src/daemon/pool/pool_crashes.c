@@ -21,14 +21,9 @@
 /* A stream that has come in more parts is past its prompt, and past the tokens that an earlier crash has lost. */
 enum { FIRST_PARTS = 4 };
 
-static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
-{
-	return l->link.set->cfg.hooks.thread;
-}
-
 static uint64_t now_at(const struct gw_pool_island *l)
 {
-	return gw_loop_now_ns(pool_at(l)->front.loop);
+	return gw_loop_now_ns(gw_pool_at(l)->front.loop);
 }
 
 /* A large body may wait at the pool after it has been routed. */
@@ -43,8 +38,8 @@ static int has_left_pool(struct gw_routed *q)
 
 static void set_down(struct gw_pool_island *l, int is_down)
 {
-	gw_routing_set_down(pool_at(l)->routing, &l->target, is_down);
-	pool_at(l)->islands_changed = 1;
+	gw_routing_set_down(gw_pool_at(l)->routing, &l->target, is_down);
+	gw_pool_at(l)->islands_changed = 1;
 }
 
 /* A crash costs a request no retry, and it may return to the island's next engine. */
@@ -63,11 +58,11 @@ static void release(struct gw_pool_request *p, const struct gw_pool_island *l, i
 
 static void release_all(struct gw_pool_island *l, int is_lost)
 {
-	for (struct gw_front_client *c = pool_at(l)->front.clients; c && l->doubt.interrupted_ns; c = c->next)
+	for (struct gw_front_client *c = gw_pool_at(l)->front.clients; c && l->doubt.interrupted_ns; c = c->next)
 		if (gw_pool_request_of(c) && gw_pool_request_of(c)->routed.doubted == &l->target)
 			release(gw_pool_request_of(c), l, is_lost);
 	l->target.doubted_n = 0;
-	gw_routing_review(pool_at(l)->routing);
+	gw_routing_review(gw_pool_at(l)->routing);
 }
 
 void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost)
@@ -75,7 +70,7 @@ void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost)
 	if (!l->doubt.present)
 		return;
 	if (is_lost && l->doubt.crash && now_at(l) - l->doubt.interrupted_ns < HOST_END_NS)
-		gw_quarantine_acquit(gw_routing_quarantine(pool_at(l)->routing), l->doubt.crash);
+		gw_quarantine_acquit(gw_routing_quarantine(gw_pool_at(l)->routing), l->doubt.crash);
 	release_all(l, is_lost);
 	set_down(l, 0);
 	free(l->doubt.present);
@@ -87,7 +82,7 @@ void gw_pool_note_crash(struct gw_pool_island *l)
 	gw_pool_doubt(l);
 	if (l->doubt.crash || !l->doubt.present)
 		return;
-	l->doubt.crash = gw_quarantine_crashed(gw_routing_quarantine(pool_at(l)->routing), &l->doubt.site,
+	l->doubt.crash = gw_quarantine_crashed(gw_routing_quarantine(gw_pool_at(l)->routing), &l->doubt.site,
 					       l->doubt.present, l->doubt.n, now_at(l));
 	release_all(l, 0);
 }
@@ -158,7 +153,7 @@ void gw_pool_note_failure(struct gw_pool_island *l)
 void gw_pool_note_leaving(struct gw_pool_island *l, int is_planned)
 {
 	if (is_planned && l->doubt.crash)
-		gw_quarantine_acquit(gw_routing_quarantine(pool_at(l)->routing), l->doubt.crash);
+		gw_quarantine_acquit(gw_routing_quarantine(gw_pool_at(l)->routing), l->doubt.crash);
 	if (is_planned)
 		gw_pool_end_doubt(l, 0);
 	else if (!l->target.outstanding)
@@ -231,7 +226,7 @@ static void on_trial_probed(struct gw_pool_island *l, unsigned status)
 	if (q && q->sent_ns < l->trial_probed_ns && has_left_pool(q))
 		oldest = (struct gw_presence){.fingerprint = q->fingerprint, .ran_ns = l->trial_probed_ns - q->sent_ns};
 	if (l->probed_weights == l->target.trials.weights)
-		gw_quarantine_probed(gw_routing_quarantine(pool_at(l)->routing), &l->target.trials, oldest);
+		gw_quarantine_probed(gw_routing_quarantine(gw_pool_at(l)->routing), &l->target.trials, oldest);
 	for (struct gw_suspect *s; (s = trial_due(l, l->trial_probed_ns));)
 		gw_suspect_set(s, GW_PASSED);
 }
@@ -249,7 +244,7 @@ static void poll_island(struct gw_pool_island *l, int has_suspects, uint64_t now
 	if (!has_suspects || !l->target.rules.takes_requests)
 		return;
 	if (gw_target_serves(&l->target))
-		gw_quarantine_hear_appeals(gw_routing_quarantine(pool_at(l)->routing), &l->target.trials);
+		gw_quarantine_hear_appeals(gw_routing_quarantine(gw_pool_at(l)->routing), &l->target.trials);
 	if (l->trial_probe.stream || (!trial_due(l, now_ns) && !needs_witness(l)))
 		return;
 	l->target.trials.wants_probe = 0;

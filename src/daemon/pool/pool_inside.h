@@ -231,6 +231,11 @@ static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_cli
 	return (struct gw_island_pool *)c->front;
 }
 
+static inline struct gw_island_pool *gw_pool_at(const struct gw_pool_island *l)
+{
+	return l->link.set->cfg.hooks.thread;
+}
+
 static inline struct gw_pool_island *gw_pool_island_of(struct gw_target *t)
 {
 	return (struct gw_pool_island *)((char *)t - offsetof(struct gw_pool_island, target));

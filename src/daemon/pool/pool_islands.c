@@ -11,19 +11,14 @@
 
 enum { SUSPECT_S = 3 }; /* An island that has been silent for so long gets no new requests. */
 
-static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
-{
-	return l->link.set->cfg.hooks.thread;
-}
-
 static const char *policy_of(const struct gw_pool_island *l)
 {
-	return pool_at(l)->settings.precisions[l->link.precision].policy;
+	return gw_pool_at(l)->settings.precisions[l->link.precision].policy;
 }
 
 static void take_load(struct gw_pool_island *l, struct gw_bytes packed)
 {
-	struct gw_island_pool *pool = pool_at(l);
+	struct gw_island_pool *pool = gw_pool_at(l);
 	struct gw_engine_load load;
 
 	gw_engine_load_unpack(&load, packed);
@@ -43,7 +38,7 @@ static void on_load_polled(struct gw_pool_island *l, unsigned status)
 
 	gw_wr_init(&body, reply.n);
 	if (status == 200)
-		(void)gw_front_reply_read(&pool_at(l)->front.head, reply, &body, &status);
+		(void)gw_front_reply_read(&gw_pool_at(l)->front.head, reply, &body, &status);
 	gw_engine_load_parse_sglang(&l->polled_load, (struct gw_bytes){body.p, body.n});
 	gw_wr_free(&body);
 }
@@ -54,7 +49,7 @@ static void measure(struct gw_pool_island *l)
 	static const struct gw_engine_control_ask ask = {"GET", "/v1/loads?include=core", ""};
 	struct gw_target *t = &l->target;
 
-	gw_routing_tick(pool_at(l)->routing, t, l->load.is_known ? &l->load : &l->polled_load);
+	gw_routing_tick(gw_pool_at(l)->routing, t, l->load.is_known ? &l->load : &l->polled_load);
 	if (!t->outstanding)
 		l->polled_load.is_known = 0;
 	else if (t->kind == GW_KIND_SGLANG && t->rules.takes_requests && !l->load_probe.stream)
@@ -69,7 +64,7 @@ static void take_membership(struct gw_pool_island *l, const struct gw_m_pool_sta
 	const int is_ending = s->leaving && !s->is_planned;
 
 	memcpy(hold.run, s->hold_run, sizeof hold.run);
-	pool_at(l)->islands_changed |=
+	gw_pool_at(l)->islands_changed |=
 		is_ending != g->is_ending || hold.serial != g->hold.serial || !hold.left_ns != !g->hold.left_ns;
 	g->is_ending = is_ending;
 	g->hold = hold;
@@ -80,18 +75,18 @@ static void take_membership(struct gw_pool_island *l, const struct gw_m_pool_sta
 static int find_precision(struct gw_pool_island *l, const struct gw_m_pool_state *s, unsigned *out)
 {
 	const unsigned last =
-		l->is_target ? l->target.precision : gw_fleet_last_precision(&pool_at(l)->fleet, l->link.island);
+		l->is_target ? l->target.precision : gw_fleet_last_precision(&gw_pool_at(l)->fleet, l->link.island);
 
 	*out = last;
 	if (!s->takes_requests && last >= GW_PRECISIONS_MAX)
 		return 0;
-	return gw_pool_precision_of(pool_at(l), l->link.precision, s->converts_to, out);
+	return gw_pool_precision_of(gw_pool_at(l), l->link.precision, s->converts_to, out);
 }
 
 /* Returns why the tunnel must end, or NULL. */
 static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
-	struct gw_island_pool *pool = pool_at(l);
+	struct gw_island_pool *pool = gw_pool_at(l);
 	struct gw_admit_rules r = {.takes_requests = s->takes_requests,
 				   .served = s->served,
 				   .changing = s->changing,
@@ -202,7 +197,7 @@ static void end_aborted_requests(const struct gw_pool_island *l)
 static void on_tick(void *ctx, unsigned silent_s)
 {
 	struct gw_pool_island *l = ctx;
-	struct gw_island_pool *pool = pool_at(l);
+	struct gw_island_pool *pool = gw_pool_at(l);
 	struct gw_admit_rules r = l->target.rules;
 
 	gw_tunnel_say(l->link.tunnel,
@@ -243,15 +238,15 @@ static void on_lost(void *ctx)
 	gw_attempts_catch_up(l);
 	gw_pool_end_doubt(l, 1);
 	if (l->is_target && !l->is_leaving) {
-		pool_at(l)->losses = gw_pool_recent_losses(pool_at(l)) + 1;
-		pool_at(l)->lost_ns = gw_loop_now_ns(pool_at(l)->front.loop);
+		gw_pool_at(l)->losses = gw_pool_recent_losses(gw_pool_at(l)) + 1;
+		gw_pool_at(l)->lost_ns = gw_loop_now_ns(gw_pool_at(l)->front.loop);
 	}
 	if (l->is_target) {
-		gw_fleet_disconnect(&pool_at(l)->fleet, &l->member, gw_loop_now_ns(pool_at(l)->front.loop));
-		gw_routing_remove(pool_at(l)->routing, &l->target);
+		gw_fleet_disconnect(&gw_pool_at(l)->fleet, &l->member, gw_loop_now_ns(gw_pool_at(l)->front.loop));
+		gw_routing_remove(gw_pool_at(l)->routing, &l->target);
 	}
 	gw_adapter_report_free(&l->target.adapters);
-	pool_at(l)->islands_changed = 1;
+	gw_pool_at(l)->islands_changed = 1;
 }
 
 static void settle(void *pool)
