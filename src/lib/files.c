@@ -84,19 +84,10 @@ int godwit_engine_add_directory(struct godwit_engine *e, const char *path)
 int gw_lib_files_share(const struct godwit_engine *e, int *fd)
 {
 	struct gw_shm memory = {0};
-	int err = gw_memfd_new("godwit-files", fd);
+	const int err = gw_shm_new("godwit-files", e->files.n, fd, &memory);
 
 	if (err)
 		return err;
-	err = gw_memfd_resize(*fd, e->files.n);
-	if (!err)
-		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
-	if (!err)
-		err = gw_shm_map(*fd, e->files.n, 1, &memory);
-	if (err) {
-		(void)close(*fd);
-		return err;
-	}
 	memcpy(memory.p, e->files.p, e->files.n);
 	return gw_shm_unmap(&memory);
 }

@@ -174,24 +174,13 @@ int gw_connection_dial(struct gw_connection *c, struct gw_diag *why)
 	return err ? fail(c, err) : 0;
 }
 
-static int make_ring(struct gw_connection *c, int *fd)
-{
-	int err = gw_memfd_new("godwit-ring", fd);
-
-	if (!err)
-		err = gw_memfd_resize(*fd, GW_RING_BYTES);
-	if (!err)
-		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
-	return err ? err : gw_shm_map(*fd, GW_RING_BYTES, 1, &c->ring);
-}
-
 int gw_connection_send_hello(struct gw_connection *c, const struct gw_m_pub_hello *hello)
 {
 	int ring = -1, err = 0;
 
 	assert(c->state == GW_CONNECTION_GREETING);
 	if (c->address->is_local)
-		err = make_ring(c, &ring);
+		err = gw_shm_new("godwit-ring", GW_RING_BYTES, &ring, &c->ring);
 	if (!err)
 		err = send_with_fd(c, &(struct gw_msg){.type = GW_MSG_pub_hello, .u.pub_hello = *hello}, ring);
 	gw_seq_close_fds(&ring, 1);

@@ -266,23 +266,6 @@ void gw_reader_end(const struct gw_device *reader)
 	(void)shutdown(((struct reader *)reader->dev)->fd, SHUT_RDWR);
 }
 
-/* The memory that bits come in. */
-static int make_room(struct reader *r, uint64_t bytes, int *fd)
-{
-	int err = gw_memfd_new("godwit-read", fd);
-
-	if (err)
-		return err;
-	err = gw_memfd_resize(*fd, bytes);
-	if (!err)
-		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
-	if (!err)
-		err = gw_shm_map(*fd, bytes, 1, &r->room);
-	if (err)
-		(void)close(*fd);
-	return err;
-}
-
 int gw_reader_new(struct gw_device *out, int batches, int fds[2], uint64_t *bytes)
 {
 	struct reader *r = calloc(1, sizeof *r);
@@ -291,7 +274,7 @@ int gw_reader_new(struct gw_device *out, int batches, int fds[2], uint64_t *byte
 	if (!r)
 		return GW_ENOMEM;
 	*bytes = batches ? GW_REMOTE_ROOM_BYTES : ROOM_BYTES;
-	err = make_room(r, *bytes, &fds[1]);
+	err = gw_shm_new("godwit-read", *bytes, &fds[1], &r->room);
 	if (err)
 		goto err0;
 	err = gw_seq_pair(pair);

@@ -146,6 +146,23 @@ int gw_shm_map(int fd, size_t bytes, int writable, struct gw_shm *out)
 	return 0;
 }
 
+int gw_shm_new(const char *name, size_t bytes, int *fd, struct gw_shm *out)
+{
+	int err = gw_memfd_new(name, fd);
+
+	if (!err)
+		err = gw_memfd_resize(*fd, bytes);
+	if (!err)
+		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
+	if (!err)
+		err = gw_shm_map(*fd, bytes, 1, out);
+	if (err && *fd >= 0) {
+		(void)close(*fd);
+		*fd = -1;
+	}
+	return err;
+}
+
 static void fill(uint8_t *p, size_t n)
 {
 	/* The kernel refuses a stretch of which nothing is there yet. */

@@ -37,6 +37,8 @@ struct gw_shm {
 
 /* bytes > 0 and no more than the descriptor has (GW_ETRUNC). The descriptor may be closed afterwards. */
 int gw_shm_map(int fd, size_t bytes, int writable, struct gw_shm *out);
+/* Makes a memfd whose size is sealed, and maps it for writing. After an error, *fd is -1. */
+int gw_shm_new(const char *name, size_t bytes, int *fd, struct gw_shm *out);
 /* Gives memory that will be used whole its pages at once: huge ones where the kernel has them (Linux 6.1), whatever
  * shmem_enabled says. What is in it stays; without them, or without memory, nothing happens. */
 void gw_shm_fill(const struct gw_shm *m);
