@@ -76,7 +76,7 @@ struct stream {
 	struct gw_gate_bytes expected; /* written, and not yet received */
 };
 
-static void pass(struct stream *s, struct gw_bytes in, int is_event, unsigned flags)
+static void pass(struct stream *s, struct gw_bytes in, int is_event, int holds_tail)
 {
 	struct gw_bytes frame;
 	size_t expanded = in.n, n;
@@ -86,14 +86,13 @@ static void pass(struct stream *s, struct gw_bytes in, int is_event, unsigned fl
 		assert(!gw_encode_event(codec, &s->last_sent, in, &frame));
 		assert(!gw_decode_event(codec, &s->last_received, frame, decoded, &n));
 	} else {
-		assert(!gw_encode_chunks(codec, &sent, &s->body, in, flags, &frame, &expanded));
+		assert(!gw_encode_chunks(codec, &sent, &s->body, in, holds_tail, &frame, &expanded));
 		assert(!gw_decode_chunks(codec, &received, frame, decoded, &n));
 	}
 	assert(frame.n <= GW_TUNNEL_COMPRESSED_FRAME_MAX && n == expanded && n <= gw_gate_bytes_left(&s->expected));
 	assert(!n || !memcmp(decoded, s->expected.p + s->expected.at, n));
 	s->expected.at += n;
-	assert(gw_gate_bytes_left(&s->expected) == s->body.tail.n &&
-	       ((flags & GW_CODEC_HOLDS_TAIL) || !s->body.tail.n));
+	assert(gw_gate_bytes_left(&s->expected) == s->body.tail.n && (holds_tail || !s->body.tail.n));
 	assert(sent.cache.used_bytes <= received.used_bytes && sent.cache.next_number == received.next_number);
 }
 
@@ -118,7 +117,7 @@ static void run_script(struct gw_rd r)
 		if (!(flags & 8))
 			pass(s, (struct gw_bytes){source + at, n},
 			     (flags & 4) && n && n <= GW_TUNNEL_FRAME_MAX && !s->body.tail.n,
-			     (flags & 2 ? GW_CODEC_HOLDS_TAIL : 0) | (flags & 32 ? 0 : GW_CODEC_PACKS_NUMBERS));
+			     (flags & 2) != 0);
 		assert(is_index_short || sent.cache.used_bytes == received.used_bytes);
 	}
 	for (unsigned i = 0; i < 2; i++)

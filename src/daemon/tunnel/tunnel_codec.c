@@ -285,35 +285,31 @@ static size_t write_items(struct gw_tunnel_codec *c, struct gw_chunk_index *inde
 }
 
 /* Ends the list, and then the frame with the n new bytes in c->literals. */
-static int write_new_bytes(struct gw_tunnel_codec *c, size_t n, unsigned flags, struct gw_bytes *frame)
+static int write_new_bytes(struct gw_tunnel_codec *c, size_t n, struct gw_bytes *frame)
 {
 	const struct gw_bytes text = {c->literals, n}, no_prefix = {0};
+	size_t unmarked, rows;
 
 	if (!has_columns(text.p, n)) {
 		gw_wr_varint(&c->frame, END_PLAIN);
 		return finish_frame(c, text, n, has_unrepeated_numbers(text.p, n), no_prefix, frame);
 	}
 	gw_wr_varint(&c->frame, END_REARRANGED);
-	if (flags & GW_CODEC_PACKS_NUMBERS) {
-		const size_t unmarked = c->frame.n;
-		size_t rows;
-
-		gw_wr_u8(&c->frame, NUMBERS_MARK);
-		rows = gw_base64_numbers_pack(text, &c->frame, c->columns);
-		if (rows)
-			return finish_frame(c, (struct gw_bytes){c->columns, rows * GW_ROW_PACKED_BYTES},
-					    rows * GW_ROW_LOW_BYTES, 1, no_prefix, frame);
-		c->frame.n = unmarked;
-	}
+	unmarked = c->frame.n;
+	gw_wr_u8(&c->frame, NUMBERS_MARK);
+	rows = gw_base64_numbers_pack(text, &c->frame, c->columns);
+	if (rows)
+		return finish_frame(c, (struct gw_bytes){c->columns, rows * GW_ROW_PACKED_BYTES},
+				    rows * GW_ROW_LOW_BYTES, 1, no_prefix, frame);
+	c->frame.n = unmarked;
 	transpose(c->columns, text.p, n, n / STRIDE, STRIDE);
 	return finish_frame(c, (struct gw_bytes){c->columns, n}, n < COLUMN_BLOCKS_MIN ? n : n / STRIDE, 1, no_prefix,
 			    frame);
 }
 
 int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_chunked_body *body,
-		     struct gw_bytes in, unsigned flags, struct gw_bytes *frame, size_t *expanded)
+		     struct gw_bytes in, int holds_tail, struct gw_bytes *frame, size_t *expanded)
 {
-	const int holds_tail = (flags & GW_CODEC_HOLDS_TAIL) != 0;
 	struct gw_gate_bytes *tail = &body->tail;
 	const size_t n = tail->n + in.n;
 	size_t new_bytes;
@@ -330,7 +326,7 @@ int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, st
 		body->cost_bytes = 0;
 	if (gw_gate_bytes_add(tail, c->literals + *expanded, n - *expanded))
 		return GW_ENOMEM;
-	return write_new_bytes(c, new_bytes, flags, frame);
+	return write_new_bytes(c, new_bytes, frame);
 }
 
 int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes in,

@@ -19,11 +19,6 @@
 
 enum { GW_CODEC_INPUT_MAX = GW_TUNNEL_EXPANDED_FRAME_MAX - GW_CHUNK_MAX };
 
-enum gw_codec_flags {
-	GW_CODEC_HOLDS_TAIL = 1,    /* The body goes on, so a last chunk that is not complete is left in its tail. */
-	GW_CODEC_PACKS_NUMBERS = 2, /* The other side can decode base64_numbers.h. */
-};
-
 /* A body that is being sent in chunks. It is zeroed at first. */
 struct gw_chunked_body {
 	struct gw_gate_bytes tail;
@@ -37,9 +32,10 @@ struct gw_tunnel_codec *gw_tunnel_codec_new(void);
 void gw_tunnel_codec_free(struct gw_tunnel_codec *c);
 
 /* Encodes the body's tail followed by `in`, which has at most GW_CODEC_INPUT_MAX bytes. *expanded is the number of
- * bytes that the frame stands for, and may be 0. */
+ * bytes that the frame stands for, and may be 0. With `holds_tail` the body goes on, so a last chunk that is not
+ * complete is left in its tail. */
 int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_index *index, struct gw_chunked_body *body,
-		     struct gw_bytes in, unsigned flags, struct gw_bytes *frame, size_t *expanded);
+		     struct gw_bytes in, int holds_tail, struct gw_bytes *frame, size_t *expanded);
 int gw_decode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, struct gw_bytes frame,
 		     uint8_t to[GW_TUNNEL_EXPANDED_FRAME_MAX], size_t *n);
 

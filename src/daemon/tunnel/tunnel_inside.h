@@ -69,7 +69,7 @@ struct gw_tunnel_writer {
 	struct gw_gate_bytes items;
 	struct gw_tunnel_turn turns[GW_TUNNEL_TURNS_MAX];
 	size_t turn_n, room; /* The turns end when `out` has that many bytes. */
-	int compresses, packs_numbers;
+	int compresses;
 	uint64_t chunks_max;
 	struct gw_record_key key;
 	struct gw_chunk_index index;
@@ -138,7 +138,7 @@ struct gw_tunnel {
 	uint32_t gather_ms, told_gather_ms, joined_writes;
 	int is_congested; /* Events must then take turns with other bytes, and are not gathered. */
 
-	int compresses, packs_numbers; /* as far as the other side has said that it can decode them */
+	int compresses; /* The other side has said that it can decode that. */
 	struct gw_tunnel_share shares[GW_SHARES];
 	uint64_t offer, confirmed_offer;  /* of memory for received chunks */
 	_Atomic uint64_t cache_bytes;	  /* the larger of the two, to which the reader holds the other side */

@@ -45,8 +45,6 @@ static void take_number(struct gw_tunnel *t, struct gw_tunnel_stream *s, uint8_t
 		t->shared->events += number;
 	} else if (kind == GW_FRAME_SHORTAGE) {
 		t->their_shortage = number;
-	} else if (kind == GW_FRAME_FEATURES) {
-		t->packs_numbers = (number & GW_FEATURE_NUMBERS) != 0;
 	}
 }
 

@@ -36,7 +36,7 @@ enum gw_tunnel_frame_kind {
 	GW_FRAME_GATHER,   /* four bytes: for how many milliseconds a gate may hold small writes */
 	GW_FRAME_JOINED,   /* four bytes: how many frames that has saved */
 	GW_FRAME_SHORTAGE, /* four bytes: a gw_tunnel_shortage */
-	GW_FRAME_FEATURES, /* four bytes: the gw_tunnel_features that this side can decode */
+	GW_FRAME_FEATURES, /* four bytes: the gw_tunnel_features that this side can decode, which release 0.5.0 needs */
 };
 
 enum gw_tunnel_features { GW_FEATURE_NUMBERS = 1 };

@@ -155,7 +155,6 @@ void gw_tunnel_send(struct gw_tunnel *t)
 	w->items = t->items;
 	t->items = (struct gw_gate_bytes){0};
 	w->compresses = t->compresses;
-	w->packs_numbers = t->packs_numbers;
 	w->chunks_max = t->shares[GW_SHARE_INDEX].granted / GW_CHUNK_INDEX_BYTES;
 	TAILQ_CONCAT(&t->retiring, &t->closed, in_closed);
 	t->is_writing = 1;

@@ -43,13 +43,12 @@ static void put_frame(struct gw_tunnel_writer *w, enum gw_tunnel_frame_kind kind
 static void put_compressed(struct gw_tunnel_writer *w, struct gw_tunnel_stream *s, enum gw_tunnel_frame_kind kind,
 			   struct gw_bytes in, int holds_tail)
 {
-	const unsigned flags = (holds_tail ? GW_CODEC_HOLDS_TAIL : 0) | (w->packs_numbers ? GW_CODEC_PACKS_NUMBERS : 0);
 	struct gw_bytes frame;
 	size_t expanded = in.n;
 
 	if (!w->codec || (kind == GW_FRAME_EVENT ? gw_encode_event(w->codec, &s->writer.last_event, in, &frame)
-						 : gw_encode_chunks(w->codec, &w->index, &s->writer.body, in, flags,
-								    &frame, &expanded)))
+						 : gw_encode_chunks(w->codec, &w->index, &s->writer.body, in,
+								    holds_tail, &frame, &expanded)))
 		w->broken = "out of memory";
 	if (w->broken || !expanded)
 		return;

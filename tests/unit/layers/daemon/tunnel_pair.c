@@ -184,7 +184,6 @@ START_TEST(bodies_arrive_whole_while_others_are_given_up)
 			expect(e, e);
 	(void)ask(0, PROMPT);
 	ck_assert(!gw_loop_turn(loop, 0));
-	ck_assert(newest(POOL)->packs_numbers && newest(GATE)->packs_numbers);
 }
 END_TEST
 
