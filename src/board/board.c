@@ -312,10 +312,8 @@ static int is_known_head(struct gw_board *b, const struct gw_digest *id)
 {
 	const struct refusal *r = gw_map_get(&b->refused, id, sizeof *id);
 
-	if (gw_board_policy_of_head(b, id)) {
-		b->counts.heads_known++;
+	if (gw_board_policy_of_head(b, id))
 		return 1;
-	}
 	if (!r)
 		return 0;
 	if (r->err == GW_EROLLBACK)
@@ -327,12 +325,7 @@ static int is_known_head(struct gw_board *b, const struct gw_digest *id)
 
 static int is_known_manifest(struct gw_board *b, const struct gw_digest *id)
 {
-	if (gw_board_entry(b, id))
-		return 1;
-	if (!gw_map_get(&b->refused, id, sizeof *id))
-		return 0;
-	b->counts.manifests_refused++;
-	return 1;
+	return gw_board_entry(b, id) || gw_map_get(&b->refused, id, sizeof *id);
 }
 
 void gw_board_verify(struct gw_board *b, struct link *l, const struct gw_bytes *raw, int is_head)
@@ -381,8 +374,6 @@ static void on_refused(struct gw_board *b, const struct gw_event *ev)
 	l = gw_board_link(b, v->host);
 	if (v->is_head)
 		b->counts.heads_refused++;
-	else
-		b->counts.manifests_refused++;
 	gw_board_log(b, v->host, v->is_head ? GW_LOGGED(head_unverified) : GW_LOGGED(manifest_unverified));
 	if (!gw_err_retryable(ev->err)) {
 		gw_board_refuse(b, &v->id, ev->err);

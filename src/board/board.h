@@ -215,9 +215,8 @@ int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored
 
 /* Since new(); monotonic. */
 struct gw_board_counts {
-	uint64_t heads_accepted, heads_known, heads_rolled_back, heads_refused;
-	uint64_t manifests_accepted, manifests_refused, manifests_unasked;
-	uint64_t heads_sent, manifests_sent, digests_sent;
+	uint64_t heads_rolled_back, heads_refused;
+	uint64_t manifests_accepted, manifests_unasked;
 };
 void gw_board_counts(const struct gw_board *b, struct gw_board_counts *out);
 

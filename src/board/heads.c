@@ -137,7 +137,6 @@ static void send_head(struct gw_board *b, struct policy *p, struct link *l, doub
 	if (!m->head.p)
 		b->err = GW_ENOMEM;
 	gw_board_link_learn(l, &p->head->id);
-	b->counts.heads_sent++;
 }
 
 void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l)
@@ -320,10 +319,8 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 		refused(b, ev, p, err);
 		return;
 	}
-	if (fresh == GW_HEAD_KNOWN && p->head) {
-		b->counts.heads_known++;
+	if (fresh == GW_HEAD_KNOWN && p->head)
 		return;
-	}
 	p = policy_make(b, ev->head->policy);
 	if (!p) {
 		if (!b->err)
@@ -338,7 +335,6 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 	}
 	if (!gw_board_is_zero(&old))
 		gw_board_refuse(b, &old, GW_EROLLBACK); /* its replay need not be verified again */
-	b->counts.heads_accepted++;
 	if (fresh != GW_HEAD_KNOWN)
 		gw_counters_advance(&p->counters, p->head);
 	if (fresh != GW_HEAD_KNOWN && ev->host != GW_HOST_SELF)
@@ -383,7 +379,6 @@ struct gw_m_board_digest *gw_board_send_digest(struct gw_board *b, struct link *
 		v[m->heads.n].followed = followed_ago(b, p);
 		m->heads.n++;
 	}
-	b->counts.digests_sent++;
 	return m;
 }
 

@@ -122,7 +122,6 @@ static int answer(struct gw_board *b, struct link *l, const struct entry *e, siz
 	m = &gw_actions_send(b->out, l->host, GW_MSG_manifest)->u.manifest;
 	m->manifest.p = gw_arena_copy(&b->out->arena, e->raw, e->n);
 	m->manifest.n = m->manifest.p ? e->n : 0;
-	b->counts.manifests_sent++;
 	return 1;
 }
 

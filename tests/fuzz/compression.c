@@ -116,8 +116,7 @@ static void run_script(struct gw_rd r)
 		}
 		if (!(flags & 8))
 			pass(s, (struct gw_bytes){source + at, n},
-			     (flags & 4) && n && n <= GW_TUNNEL_FRAME_MAX && !s->body.tail.n,
-			     (flags & 2) != 0);
+			     (flags & 4) && n && n <= GW_TUNNEL_FRAME_MAX && !s->body.tail.n, (flags & 2) != 0);
 		assert(is_index_short || sent.cache.used_bytes == received.used_bytes);
 	}
 	for (unsigned i = 0; i < 2; i++)

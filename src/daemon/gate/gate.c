@@ -9,23 +9,6 @@
 
 /* --- looking --- */
 
-void gw_gate_counts(struct gw_gate *g, struct gw_gate_counts *out)
-{
-#define READ(field) atomic_load_explicit(&g->field, memory_order_relaxed)
-	*out = (struct gw_gate_counts){.admitted = READ(admitted),
-				       .ended = READ(ended),
-				       .requests = READ(front.requests),
-				       .engine_failures = READ(engine_failures),
-				       .rx_bytes = READ(front.rx_bytes),
-				       .tx_bytes = READ(front.tx_bytes),
-				       .held_bytes = READ(front.held_bytes),
-				       .clients = (uint32_t)READ(front.client_n),
-				       .engine_connections = (uint32_t)READ(engine_n)};
-	for (int i = 0; i < 5; i++)
-		out->refused[i] = READ(refused[i]);
-#undef READ
-}
-
 const char *gw_gate_address(const struct gw_gate *g)
 {
 	return g->front.address;

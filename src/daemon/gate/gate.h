@@ -78,13 +78,6 @@ uint32_t gw_gate_drain(struct gw_gate *g, int on);
 /* The same for an engine whose end is announced. Repeat it while requests are left. With GW_STAYS, `is_drained` decides. */
 uint32_t gw_gate_leave(struct gw_gate *g, enum gw_leave phase, int is_drained);
 
-struct gw_gate_counts {
-	uint64_t admitted, refused[5], ended, requests, engine_failures; /* refused: by enum gw_denial */
-	uint64_t rx_bytes, tx_bytes;                                     /* of clients */
-	uint64_t held_bytes;                                             /* of requests, now */
-	uint32_t clients, engine_connections;                            /* now */
-};
-void gw_gate_counts(struct gw_gate *g, struct gw_gate_counts *out);
 /* Adds its samples; any thread. name: the label gate, or NULL for none. */
 void gw_gate_metrics(struct gw_gate *g, struct gw_scrape *s, const char *name);
 /* Where it listens, as configured. */

@@ -483,8 +483,6 @@ static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n
 		keep = 0;
 		return err;
 	}
-	peer->peers->counts.frames_out[l->channel]++;
-	peer->peers->counts.bytes_out[l->channel] += n;
 	return 0;
 }
 

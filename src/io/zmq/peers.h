@@ -108,8 +108,8 @@ int gw_peers_own_address(struct gw_peers *p, const uint8_t key[GW_NET_KEY], char
 int gw_peers_linked(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel);
 
 struct gw_peers_counts {
-	uint64_t frames_in[2], frames_out[2], bytes_in[2], bytes_out[2]; /* by channel */
-	uint64_t direct_bytes_in, direct_bytes_out;			 /* of those of bulk */
+	uint64_t frames_in[2], bytes_in[2];	    /* by channel */
+	uint64_t direct_bytes_in, direct_bytes_out; /* of bulk frames */
 	uint64_t kicked; /* connections dropped */
 	size_t links, inbound;
 };

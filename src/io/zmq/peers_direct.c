@@ -30,14 +30,11 @@ static void on_frame(void *ctx, const uint8_t *bytes, size_t n)
 	gw_peers_tell_frame(d->peer, GW_CHANNEL_BULK, d->link != NULL, bytes, n);
 }
 
-static void on_sent(void *ctx, unsigned frames, size_t bytes)
+static void on_sent(void *ctx, unsigned, size_t bytes)
 {
 	struct direct *d = ctx;
-	struct gw_peers_counts *counts = &d->peer->peers->counts;
 
-	counts->frames_out[GW_CHANNEL_BULK] += frames;
-	counts->bytes_out[GW_CHANNEL_BULK] += bytes;
-	counts->direct_bytes_out += bytes;
+	d->peer->peers->counts.direct_bytes_out += bytes;
 	if (d->link)
 		gw_peers_link_carried(d->link, bytes);
 	gw_peers_tell_writable(d->peer, GW_CHANNEL_BULK);

@@ -305,15 +305,13 @@ END_TEST
 
 START_TEST(descriptors_are_left_to_others)
 {
-	struct gw_gate_counts n;
 	int first = proxy_client();
 
 	for (int i = 0; i < 79; i++) /* with the gate's ends 160 */
 		(void)proxy_client();
 	asked(GET);
 	proxy_hear_end(first);
-	gw_gate_counts(proxy.gate, &n);
-	ck_assert_uint_lt(n.clients, 80);
+	ck_assert_uint_lt(proxy_counts().clients, 80);
 }
 END_TEST
 

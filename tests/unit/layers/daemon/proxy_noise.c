@@ -97,7 +97,7 @@ static void change_version(void)
 
 START_TEST(nothing_stays_of_noise)
 {
-	struct gw_gate_counts n;
+	struct proxy_counts n;
 	struct gw_admit_view view;
 	int patience = PROXY_PATIENCE_MS;
 
@@ -124,7 +124,7 @@ START_TEST(nothing_stays_of_noise)
 	}
 	do {
 		(void)usleep(1000);
-		gw_gate_counts(proxy.gate, &n);
+		n = proxy_counts();
 		gw_gate_view(proxy.gate, &view);
 	} while ((n.clients || n.held_bytes || view.admitted || view.waiting) && patience--);
 	ck_assert_msg(!n.clients && !n.held_bytes && !view.admitted && !view.waiting,

@@ -147,13 +147,13 @@ START_TEST(bodies_have_a_budget)
 	}
 	/* The gate reads them all before this. */
 	client = proxy_client();
-	for (struct gw_gate_counts n = {0}; n.held_bytes < 4 * 1048575u;)
-		gw_gate_counts(proxy.gate, &n);
+	for (struct proxy_counts n = {0}; n.held_bytes < 4 * 1048575u;)
+		n = proxy_counts();
 	post(client, "{\"a\": 1}");
 	(void)proxy_hear_until(client, "429 Too Many Requests");
 	(void)close(fds[0]);
-	for (struct gw_gate_counts n = {.held_bytes = UINT64_MAX}; n.held_bytes >= 4 * 1048575u;)
-		gw_gate_counts(proxy.gate, &n);
+	for (struct proxy_counts n = {.held_bytes = UINT64_MAX}; n.held_bytes >= 4 * 1048575u;)
+		n = proxy_counts();
 	client = proxy_client();
 	post(client, "{}");
 	engine = proxy_engine();

@@ -1,3 +1,4 @@
+#include "daemon/gate/gate_inside.h"
 #include "proxy_world.h"
 
 #include <arpa/inet.h>
@@ -203,4 +204,11 @@ void proxy_hear_reset(int fd)
 void proxy_quiet(int fd)
 {
 	ck_assert_msg(!comes(fd, POLLIN, 50), "something comes");
+}
+
+struct proxy_counts proxy_counts(void)
+{
+	const struct gw_gate *g = proxy.gate;
+
+	return (struct proxy_counts){g->admitted, g->front.held_bytes, (uint32_t)g->front.client_n};
 }

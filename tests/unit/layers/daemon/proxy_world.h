@@ -46,4 +46,10 @@ void proxy_hear_end(int fd);
 void proxy_hear_reset(int fd);
 void proxy_quiet(int fd);
 
+struct proxy_counts {
+	uint64_t admitted, held_bytes;
+	uint32_t clients;
+};
+struct proxy_counts proxy_counts(void);
+
 #endif
