@@ -18,7 +18,6 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/path.h"
-#include "base/publish.h"
 #include "io/os/clock.h"
 #include "io/os/process/log_queue.h"
 #include "io/os/threads/thread.h"

@@ -1,7 +1,6 @@
 #include "engine/overlay.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/array.h"
 #include "base/num.h"

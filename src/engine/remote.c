@@ -1,12 +1,10 @@
 #include "engine/remote.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/arena.h"
 #include "base/num.h"
 #include "patch/codec/coder.h"
-#include "patch/codec/tile.h"
 #include "weights/dtype.h"
 
 enum { READ = 1, DECODE = 3, KEEP = 4, WINDOW_FIELDS = 13, LANE_BYTES = 16, SUMS_BYTES = 24 };

@@ -1,6 +1,5 @@
 #include <string.h>
 
-#include "base/err.h"
 #include "island/flip_inside.h"
 #include "engine/table.h"
 

@@ -1,6 +1,4 @@
 /* What is said about members: applied to the table and passed on. */
-#include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/array.h"

@@ -2,7 +2,6 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "base/num.h"
 #include "pool/routing_inside.h"
 
 /* --- targets --- */

@@ -4,7 +4,6 @@
  * It joins only if nothing speaks against that. A name shows that two ranks are of different jobs. It also explains why
  * a rank starts late, but it outweighs no sign of a restart, because users and launchers repeat names.
  */
-#include "base/num.h"
 #include "publish/rules.h"
 
 struct candidate {

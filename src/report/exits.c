@@ -1,11 +1,9 @@
 #include "report/exits.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/path.h"
-#include "base/publish.h"
 #include "base/utf8.h"
 #include "report/record.h"
 

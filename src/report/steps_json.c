@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "report/inside.h"
-#include "report/record.h"
 #include "report/steps.h"
 
 static const char *const names[GW_STEP_FIGURES] = {

@@ -1,7 +1,6 @@
 /* Quantises masters with regard to what is served for them, so that unchanged weights keep their bits. */
 #include <float.h>
 #include <math.h>
-#include <stdlib.h>
 
 #include "weights/nvfp4.h"
 

@@ -1,7 +1,6 @@
 #include "daemon/control/control.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/utf8.h"
 #include "daemon/common/server.h"

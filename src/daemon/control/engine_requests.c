@@ -6,7 +6,6 @@
 
 #include "base/path.h"
 #include "base/utf8.h"
-#include "engine/table.h"
 #include "report/record.h"
 
 /* A patch file on its way into the engine. */

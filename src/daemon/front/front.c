@@ -2,7 +2,6 @@
 #include "daemon/front/front.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <unistd.h>
 
 #include "base/num.h"

@@ -1,5 +1,4 @@
 /* Carries out what the admission rules have decided, on the front's thread. */
-#include <stdlib.h>
 
 #include "daemon/gate/gate_inside.h"
 

@@ -2,7 +2,6 @@
  * without a reply does not tell whether the engine had begun it. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 

@@ -7,7 +7,6 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/net/mirror_inside.h"
-#include "io/os/clock.h"
 
 enum { ERRANDS_MAX = GW_SWARM_FLIGHTS_MAX + 512, SMALL_AT_ONCE = 16, RANGES_AT_ONCE = 32 };
 enum { RANGE_BYTES = 4 << 20, BYTES_IN_MEMORY = 64 << 20 };

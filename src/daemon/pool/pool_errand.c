@@ -1,6 +1,5 @@
 /* Requests that the pool sends to a gate on behalf of a control call. Their replies are small, and are read whole. */
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/slist.h"
 #include "daemon/pool/pool_call.h"

@@ -1,11 +1,9 @@
 /* Runs the table of islands (pool/fleet.h): its clock, its orders, its slot, and what other threads may see of it. */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "base/num.h"
-#include "base/utf8.h"
 #include "daemon/pool/pool_call.h"
 #include "daemon/pool/pool_request.h"
 #include "io/os/clock.h"

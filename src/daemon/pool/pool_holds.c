@@ -1,6 +1,5 @@
 /* The calls that hold islands at a version (proto/POOL.md, "Holds"). The table of islands places the holds. */
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/num.h"

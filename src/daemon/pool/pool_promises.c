@@ -20,7 +20,6 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "base/num.h"
 #include "daemon/pool/pool_call.h"
 
 #define SLOT "pool"

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/map.h"
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
 #include "pool/json_text.h"

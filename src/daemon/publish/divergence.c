@@ -7,7 +7,6 @@
 
 #include "base/array.h"
 #include "base/log.h"
-#include "base/num.h"
 #include "base/path.h"
 #include "base/publish.h"
 #include "base/utf8.h"

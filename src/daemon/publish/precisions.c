@@ -1,7 +1,5 @@
 #include "daemon/publish/precisions.h"
 
-#include <stdio.h>
-
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_inside.h"

@@ -1,6 +1,5 @@
 #include "daemon/publish/publish_base.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>

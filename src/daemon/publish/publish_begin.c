@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "base/map.h"
 #include "base/publish.h"
 #include "daemon/publish/publication.h"

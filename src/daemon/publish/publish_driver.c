@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/num.h"
 #include "daemon/publish/outcome.h"
 #include "daemon/publish/publish_inside.h"
 

@@ -1,7 +1,6 @@
 #include "daemon/publish/publish_job.h"
 
 #include <sodium.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,10 +1,8 @@
 /* Skips and anchors beside the next versions. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "base/num.h"
-#include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
 
 #define SPREAD_NS 600000000000ull

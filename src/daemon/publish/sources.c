@@ -6,7 +6,6 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "export/delta.h"
 #include "export/startup.h"

@@ -1,6 +1,5 @@
 /* Checks a rank's messages, and turns them into events. What only reads the base is answered here. */
 #include <stdio.h>
-#include <string.h>
 
 #include "base/num.h"
 #include "daemon/ranks/server.h"

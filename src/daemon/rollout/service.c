@@ -1,7 +1,5 @@
 #include "daemon/rollout/service.h"
 
-#include <string.h>
-
 #include "base/log.h"
 #include "daemon/rollout/island_inside.h"
 #include "gate/refuse.h"

@@ -1,7 +1,6 @@
 #include "daemon/rollout/tensor_bits.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "patch/diff/fold.h"
 

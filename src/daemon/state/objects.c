@@ -7,7 +7,6 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/map.h"
-#include "base/num.h"
 #include "io/os/clock.h"
 #include "io/os/threads/foreground.h"
 

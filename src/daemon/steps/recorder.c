@@ -10,7 +10,6 @@
 #include "daemon/steps/recorder_inside.h"
 #include "io/os/clock.h"
 #include "report/ledger.h"
-#include "report/record.h"
 
 struct gw_recorders {
 	struct gw_recorder_sources sources;

@@ -1,7 +1,5 @@
 #include "daemon/stream/streams.h"
 
-#include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,6 +1,5 @@
 /* The streams of a tunnel, as their owners use them. */
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/num.h"
 #include "daemon/tunnel/tunnel_inside.h"

@@ -1,7 +1,6 @@
 #include "io/zmq/lane.h"
 
 #include <assert.h>
-#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>

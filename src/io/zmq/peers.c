@@ -1,6 +1,5 @@
 #include "io/zmq/peers_inside.h"
 
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>

@@ -1,7 +1,6 @@
 /*
  * Row 0 of the device table: host memory. The reference that other devices are compared with.
  */
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 

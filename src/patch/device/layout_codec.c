@@ -1,5 +1,4 @@
 #include "patch/device/layout_codec.h"
-#include "patch/element.h"
 #include "patch/device/layout.h"
 
 uint32_t gw_codec_f16_to_f32(uint16_t h)

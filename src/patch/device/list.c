@@ -1,6 +1,5 @@
 #include "patch/device/list.h"
 
-#include <assert.h>
 #include <string.h>
 
 #include "base/num.h"

@@ -1,6 +1,5 @@
 #include "patch/disk/disk.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"

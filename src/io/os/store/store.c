@@ -6,7 +6,6 @@
 
 #include "base/buf.h"
 #include "base/hex.h"
-#include "base/log.h"
 #include "base/num.h"
 #include "base/path.h"
 #include "base/publish.h"
