@@ -6,7 +6,8 @@ AM_CPPFLAGS = -I$(top_srcdir)/src -I$(top_srcdir) -I$(top_builddir) -D_GNU_SOURC
 AM_CFLAGS = -std=gnu23 $(UNION_CFLAGS) $(WARN_CFLAGS) $(SANITIZE_FLAGS) \
 	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS) $(EXPAT_CFLAGS) \
 	$(CHECKSUMS_CFLAGS)
-AM_CXXFLAGS = -std=gnu++23 $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
+# The emulated kernels must round as the real ones do (gpu/Makefile.inc).
+AM_CXXFLAGS = -std=gnu++23 -ffp-contract=off $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
 AM_LDFLAGS = $(SANITIZE_FLAGS)
 AM_DISTCHECK_CONFIGURE_FLAGS = CC='$(CC)' CXX='$(CXX)'
 

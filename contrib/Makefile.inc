@@ -48,7 +48,7 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/python/godwit/_recoding.py \
 	contrib/python/godwit/tensors.py \
 	contrib/python/godwit/_conversion.py contrib/python/godwit/_offloading.py \
-	contrib/python/godwit/_nvfp4.py contrib/python/godwit/_quantising.py contrib/python/godwit/_version.py \
+	contrib/python/godwit/_gpu.py contrib/python/godwit/_replay.py contrib/python/godwit/_version.py \
 	contrib/python/godwit_client.py contrib/systemd/README
 EXTRA_DIST += contrib/python/backend/godwit_build.py contrib/python/backend/launcher.py contrib/python/godwit/py.typed \
 	contrib/python/pyproject.toml

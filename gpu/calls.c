@@ -36,6 +36,13 @@ void gw_cuda_leave(struct gw_cuda *c)
 	pthread_mutex_unlock(&c->turn);
 }
 
+int gw_cuda_has(const struct gw_cuda *c, uint64_t address)
+{
+	int device = -1;
+
+	return !c->driver.pointer_attribute(&device, GW_CU_ORDINAL_OF, address) && device == c->ordinal;
+}
+
 int gw_cuda_to_device(struct gw_cuda *c, gw_cu_ptr to, const void *from, uint64_t bytes)
 {
 	return bytes ? gw_cuda_error(c->driver.to_device(to, from, bytes, c->stream)) : 0;

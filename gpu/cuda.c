@@ -24,6 +24,8 @@ static const char *const kernel_names[GW_CUDA_KERNELS] = {
 	[GW_CUDA_SUM_KEPT] = "gw_kernel_sum_kept",
 	[GW_CUDA_CHECK_KEPT] = "gw_kernel_check_kept",
 	[GW_CUDA_WRITE_KEPT] = "gw_kernel_write_kept",
+	[GW_CUDA_FIND] = "gw_kernel_find",
+	[GW_CUDA_PEAKS] = "gw_kernel_peaks",
 };
 
 /* Frees what open_inside made, in whatever state. The context is current. */

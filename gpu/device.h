@@ -12,8 +12,13 @@
 #ifdef GW_EMU
 #include "gpu/emu.h"
 #define GW_DEVICE static inline
+#define GW_RARE static inline
+#define GW_UNROLL(times)
 #else
 #define GW_DEVICE static __device__ __forceinline__
+#define GW_RARE static __device__ __noinline__
+#define GW_PRAGMA(text) _Pragma(#text)
+#define GW_UNROLL(times) GW_PRAGMA(unroll times) /* Without a number, the loop is unrolled wholly. */
 #endif
 
 template <class T> GW_DEVICE T gw_ld(const T *p)

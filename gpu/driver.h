@@ -21,7 +21,7 @@ typedef uint64_t gw_cu_memory; /* CUmemGenericAllocationHandle */
 enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209 };
 enum { GW_CU_LAZY_PEERS = 1, GW_CU_BY_DESCRIPTOR = 1, GW_CU_READ_WRITE = 3 };
 enum { GW_CU_MULTIPROCESSORS = 16, GW_CU_CAPABILITY_MAJOR = 75, GW_CU_CAPABILITY_MINOR = 76 };
-enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2 };
+enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2, GW_CU_MAP_TO_DEVICE = 2 };
 enum { GW_CU_IS_DEVICE = 1 };				  /* CUmemLocation.type */
 enum { GW_CU_ORDINAL_OF = 9, GW_CU_HAS_IPC_HANDLE = 10 }; /* attributes of a pointer, int each */
 
@@ -103,6 +103,7 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(copy, "cuMemcpyDtoDAsync_v2", (gw_cu_ptr to, gw_cu_ptr from, size_t bytes, gw_cu_stream stream))             \
 	X(fill, "cuMemsetD32Async", (gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream stream))                 \
 	X(host_register, "cuMemHostRegister_v2", (void *p, size_t bytes, unsigned flags))                              \
+	X(host_address, "cuMemHostGetDevicePointer_v2", (gw_cu_ptr * address, void *p, unsigned flags))                \
 	X(host_unregister, "cuMemHostUnregister", (void *p))                                                           \
 	X(device_uuid, "cuDeviceGetUuid_v2", (struct gw_cu_uuid * uuid, int device))                                   \
 	X(pointer_attribute, "cuPointerGetAttribute", (void *out, int attribute, gw_cu_ptr p))                         \

@@ -563,6 +563,16 @@ static inline uint32_t __reduce_add_sync(uint32_t mask, uint32_t v, EMU_LINE)
 	return sum;
 }
 
+static inline uint32_t __reduce_max_sync(uint32_t mask, uint32_t v, EMU_LINE)
+{
+	const emu::meeting &w = emu::exchange(mask, v, "__reduce_max_sync", line);
+
+	for (unsigned i = 0; i < emu::WARP; i++)
+		if (mask >> i & 1)
+			v = std::max(v, (uint32_t)w.out[i]);
+	return v;
+}
+
 static inline int __popc(uint32_t v)
 {
 	return __builtin_popcount(v);
@@ -605,6 +615,11 @@ template <class T> static inline T atomicAdd(T *p, T v)
 template <class T> static inline T atomicXor(T *p, T v)
 {
 	return emu::atomic<T>(p, v, [](T a, T b) { return (T)(a ^ b); });
+}
+
+template <class T> static inline T atomicMax(T *p, T v)
+{
+	return emu::atomic<T>(p, v, [](T a, T b) { return a > b ? a : b; });
 }
 
 template <class T> static inline T atomicMin(T *p, T v)

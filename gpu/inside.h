@@ -21,6 +21,8 @@ enum gw_cuda_kernel {
 	GW_CUDA_SUM_KEPT,
 	GW_CUDA_CHECK_KEPT,
 	GW_CUDA_WRITE_KEPT,
+	GW_CUDA_FIND,
+	GW_CUDA_PEAKS,
 	GW_CUDA_KERNELS
 };
 
@@ -90,6 +92,9 @@ struct gw_cuda {
 /* The context becomes current for this thread, and after it what was before. */
 int gw_cuda_enter(struct gw_cuda *c);
 void gw_cuda_leave(struct gw_cuda *c);
+
+/* Whether the address is in this GPU's memory. */
+int gw_cuda_has(const struct gw_cuda *c, uint64_t address);
 
 /* All of these with the context current. Enough blocks for `warps` warps, or for that many times 32 threads. */
 int gw_cuda_launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, uint64_t warps, void **arguments);

@@ -1,4 +1,5 @@
 /* All kernels, as one module. */
 #include "gpu/decode.cu"
+#include "gpu/find.cu"
 #include "gpu/kept.cu"
 #include "gpu/overwrite.cu"

@@ -9,7 +9,9 @@
 #ifdef __cplusplus
 extern "C" {
 #endif
+#include "patch/assemble/found.h"
 #include "patch/device/apply.h"
+#include "weights/arithmetic.h"
 #ifdef __cplusplus
 }
 #endif
@@ -175,6 +177,42 @@ struct gw_kernel_keys {
 /* The upper half of `base` is gw_body_base of a tile's changes. */
 struct gw_kernel_sums {
 	unsigned long long lane[2], base, changes;
+};
+
+/* --- a trainer's changes (gpu/find.cu) --- */
+
+enum { GW_KERNEL_UNIT = 16384, GW_KERNEL_SCALE_WORD = 8192 }; /* A unit's masters, and the word at which its scales begin. */
+enum gw_kernel_band_kind { GW_KERNEL_COPY, GW_KERNEL_BF16, GW_KERNEL_FP8_BLOCKS, GW_KERNEL_MXFP8, GW_KERNEL_NVFP4 };
+
+/* The values or the scales of a band. Both addresses are multiples of 16, and so much is read or written at once. */
+struct gw_kernel_band_stream {
+	uint64_t old, cache; /* The second gets the new bits. It may be 0, or the same as the first. */
+	uint64_t bytes, unit_bytes;
+};
+
+struct gw_kernel_band {
+	uint64_t bits, bytes; /* of the masters */
+	struct gw_kernel_band_stream streams[2];
+	uint64_t block_scales; /* the address of 32 bits for each block, which hold its old scale and get its new one */
+	uint32_t kind, width, columns, first_unit;
+	uint32_t has_origin, keeps_scales;
+	struct gw_scaling scaling;
+};
+
+/* A tag is a hash of both streams. A block adds up the first six sums. */
+struct gw_kernel_band_sums {
+	unsigned long long old_tag, new_tag, checksum[2], entries;
+	unsigned long long doubts; /* The band is left to the host. */
+	unsigned long long lost;   /* units whose entries have found no room */
+	unsigned long long peak;
+};
+enum { GW_KERNEL_ENTRIES = 4, GW_KERNEL_DOUBTS = 5, GW_KERNEL_BAND_SUMS = 6 };
+
+/* All but the last two are addresses. The units and the entries are in the host's memory. */
+struct gw_kernel_finding {
+	uint64_t bands, sums, band_of_unit, units, entries, used;
+	uint64_t room; /* for so many entries */
+	uint32_t unit_count;
 };
 
 #endif

@@ -52,7 +52,8 @@ def result_of(getter: str, handle: ctypes.c_void_p, sizer: str = "") -> bytes:
 def compile_for(architecture: str, *more_options: str) -> ctypes.c_void_p:
     program = ctypes.c_void_p()
     # The headers of the host's code declare functions that have no execution space.
-    options = [f"-arch=sm_{architecture}", "-std=c++20", "-default-device", f"-I{TOP}", f"-I{TOP / 'src'}", *more_options]
+    options = [f"-arch=sm_{architecture}", "-std=c++20", "-default-device", "-fmad=false", f"-I{TOP}", f"-I{TOP / 'src'}",
+               *more_options]
     call("nvrtcCreateProgram", ctypes.byref(program), (TOP / "gpu/kernels.cu").read_bytes(), b"kernels.cu", len(HEADERS),
          strings(*HEADERS.values()), strings(*HEADERS))
     if NVRTC.nvrtcCompileProgram(program, len(options), strings(*options)):

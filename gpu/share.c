@@ -88,13 +88,6 @@ static int share_open_at(struct gw_device *out, uint64_t address, struct gw_diag
 
 /* --- giving --- */
 
-static int is_here(const struct gw_cuda *c, uint64_t address)
-{
-	int device = -1;
-
-	return !c->driver.pointer_attribute(&device, GW_CU_ORDINAL_OF, address) && device == c->ordinal;
-}
-
 /* 0 where the allocation cannot be exported. */
 static int export_descriptor(const struct gw_cuda *c, uint64_t address, int *fd)
 {
@@ -141,7 +134,7 @@ static int give_all(struct gw_cuda *c, uint64_t address, uint64_t end,
 		gw_cu_ptr base;
 		size_t bytes;
 
-		if (!is_here(c, at) || c->driver.address_range(&base, &bytes, at) || at < base || at - base >= bytes)
+		if (!gw_cuda_has(c, at) || c->driver.address_range(&base, &bytes, at) || at < base || at - base >= bytes)
 			return gw_diag_set(why, GW_EINVAL, "CUDA: address 0x%llx is not in the memory of this GPU",
 					   (unsigned long long)at);
 		s.offset = at - base;
@@ -192,7 +185,7 @@ static int check_handle(struct gw_cuda *c, const struct gw_share *s, gw_cu_ptr a
 	if (at < base || at - base > bytes || bytes - (at - base) < s->allocation)
 		return gw_diag_set(why, GW_EINVAL, "the GPU allocation has %zu bytes, but %llu were declared", bytes,
 				   (unsigned long long)s->allocation);
-	return is_here(c, at) ? 0 : gw_diag_set(why, GW_EINVAL,
+	return gw_cuda_has(c, at) ? 0 : gw_diag_set(why, GW_EINVAL,
 						"the GPU allocation is not on the device that was declared");
 }
 

@@ -23,6 +23,7 @@ struct gw_compare_plan {
 	int is_brief;		/* Reach each kernel with few launches and little data, and leave out invalid input. */
 	int others_write; /* The tiles' memory changes meanwhile, so changes only have to lie inside their tiles. */
 	int keeps;	  /* The tiles' changes stay on the backend, and are committed there. */
+	uint32_t find_side; /* The usual side of the matrices in which changes are found. Only CUDA does that. */
 };
 
 /* Stops at the first difference with GW_EDEVICE, or at the first operation that fails with its error. */

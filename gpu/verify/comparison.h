@@ -27,6 +27,7 @@ void gw_compare_drop(struct gw_comparison *c, struct gw_dev_mem *copy);
 int gw_compare_reading(struct gw_comparison *c, const struct gw_dev_window *w, const struct gw_dev_mem *host,
 		       const struct gw_dev_mem *copy, int expected);
 
+void gw_compare_finding(struct gw_comparison *c);
 void gw_compare_lists(struct gw_comparison *c);
 void gw_compare_windows(struct gw_comparison *c);
 void gw_compare_layout(struct gw_comparison *c, unsigned width);

@@ -100,13 +100,21 @@ int gw_cuda_self_test(struct gw_device dev, struct gw_diag *why)
 	return err ? gw_diag_wrap(why, err, "CUDA: the GPU failed its self-test") : 0;
 }
 
+int gw_cuda_test_finding(struct gw_device dev, struct gw_diag *why)
+{
+	const int err = compare(dev, &(const struct gw_compare_plan){.seed = 3, .is_brief = 1, .find_side = 48}, why);
+
+	return err ? gw_diag_wrap(why, err, "CUDA: the GPU failed its self-test") : 0;
+}
+
 int gw_cuda_compare(struct gw_device dev, unsigned round, struct gw_diag *why)
 {
 	const unsigned size = (unsigned)gw_min_u64(round, 6);
 	const struct gw_compare_plan plan = {.seed = 100 + round,
 					     .records = (size_t)1000 << size,
 					     .windows = 8 + 8 * size,
-					     .tile_elements = GW_TILE_ELEMENTS_MAX >> (6 - size)};
+					     .tile_elements = GW_TILE_ELEMENTS_MAX >> (6 - size),
+					     .find_side = 20 + 60 * size};
 	const struct gw_compare_plan keeping = {.seed = plan.seed, .tile_elements = plan.tile_elements, .keeps = 1};
 	struct gw_cuda *c = dev.dev;
 	int err;

@@ -8,6 +8,9 @@
  * 1 MiB of device memory. Returns GW_EDEVICE if a result is wrong or the device fails. */
 int gw_cuda_self_test(struct gw_device dev, struct gw_diag *why);
 
+/* The same for the kernels that a trainer uses (gpu/find.h). */
+int gw_cuda_test_finding(struct gw_device dev, struct gw_diag *why);
+
 /* One round of a longer comparison, which also reports a kernel that the self-test has only set aside. Each round has
  * other data, and the first seven grow in size. */
 int gw_cuda_compare(struct gw_device dev, unsigned round, struct gw_diag *why);

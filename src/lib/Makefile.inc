@@ -7,7 +7,7 @@ libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/files.c src/lib
 	src/lib/list_intake.c \
 	src/lib/prepare.c src/lib/reader.c src/lib/publisher.h src/lib/publisher_address.c src/lib/publisher_address.h \
 	src/lib/publisher_calls.c src/lib/publisher_connection.c src/lib/publisher_connection.h src/lib/publisher_exit.c \
-	src/lib/publisher_exit.h src/lib/publisher_fork.c src/lib/publisher_fork.h src/lib/publisher_identity.c \
+	src/lib/publisher_exit.h src/lib/publisher_fork.c src/lib/publisher_fork.h src/lib/publisher_gpu.c src/lib/publisher_identity.c \
 	src/lib/publisher_identity.h src/lib/publisher_progress.c src/lib/publisher_project.c src/lib/publisher_put.c \
 	src/lib/publisher_rename.c src/lib/publisher_sender.c src/lib/publisher_sender.h src/lib/publisher_sender_begin.c \
 	src/lib/publisher_sender_inside.h src/lib/publisher_sender_pings.c src/lib/publisher_sender_state.c src/lib/publisher_served.c \

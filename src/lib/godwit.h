@@ -321,7 +321,7 @@ struct godwit_part {
 	unsigned dims;
 	const uint64_t *shape; /* of the slice */
 	const uint64_t *start; /* of the slice in each dimension; NULL: it is the whole tensor */
-	const void *bits;      /* in C order without gaps, in host memory, at any alignment */
+	const void *bits;      /* in C order without gaps, in host memory unless the call says otherwise, at any alignment */
 	uint64_t bytes;
 	const float *peak; /* for nvfp4 and fp8-tensor: the largest magnitude in the whole weight and those fused with it; or NULL */
 };
@@ -363,6 +363,27 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 /* The same for several parts. Up to eight threads share the work, so this is faster for parts below 16 M elements. */
 int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count);
 
+/*
+ * Parts in the memory of an NVIDIA GPU are rounded or quantised there, and compared with the previous version, so that only
+ * their changes cross the bus. The bits are those that the host would make. Since 0.6.0.
+ */
+struct godwit_gpu {
+	size_t size;  /* sizeof (struct godwit_gpu) */
+	int ordinal;  /* A publisher uses one GPU, in the primary context. */
+	void *stream; /* The call first waits for this stream, which has written the parts. NULL is the default stream. */
+	/* Memory of that GPU for the previous version, or zeros. Whatever does not fit is read from pinned host memory. The
+	 * library uses it only during the call. Between calls you may overwrite, free or move it, which costs only time. */
+	uint64_t cache, cache_bytes;
+};
+
+/* Like godwit_publisher_put_many. One call for thousands of parts takes one launch. */
+int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu,
+				  const struct godwit_part *const *parts, size_t count);
+/* Loads and tests the kernels, as the first such call would, but a GPU that is of no use leaves an open version open. */
+int godwit_publisher_open_gpu(struct godwit_publisher *p, int ordinal);
+/* In an open version, the size of a cache that holds all parts of the last one. It is 0 at first. */
+uint64_t godwit_publisher_wanted_cache(const struct godwit_publisher *p);
+
 /* What the checkpoint makes of master weights, and where they may be cut into slices. */
 struct godwit_slicing {
 	size_t size;            /* sizeof (struct godwit_slicing), set by the caller */
@@ -381,7 +402,7 @@ struct godwit_slicing {
 int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out);
 
 /*
- * A caller whose fp32 masters are on a GPU may quantise them to nvfp4 there. It asks for the scaling of a slice, and puts a
+ * A caller whose fp32 masters are on another device may quantise them to nvfp4. It asks for the scaling of a slice, and puts a
  * part of the dtype GODWIT_QUANTISED with the same name, shape, start and peak. Its bits are the masters of row shape[0] / 2,
  * then all values, and then all scales. It must put the masters instead if one is above the peak or not finite, or if a group
  * may be that of the run's first checkpoint, dequantised. "On a trainer's GPU" in proto/PROJECT.md has a test for that.

@@ -3,6 +3,7 @@
 #define GW_LIB_PUBLISHER_H
 
 #include "base/arena.h"
+#include "gpu/find.h"
 #include "io/os/process/bar.h"
 #include "lib/godwit.h"
 #include "lib/publisher_identity.h"
@@ -23,6 +24,9 @@ struct gw_put_tensor {
 	float global;		  /* what it became then */
 	uint8_t served[4];	  /* what it was before, as stored, or zeros */
 	struct gw_put_held *held; /* masters that wait for those fused with them */
+	/* What the weight of that name is. Finding it out anew would take longer than a GPU needs for the weight. */
+	const struct gw_weight *weight; /* Its format is NULL if it is not quantised. */
+	int has_checked_format;
 };
 
 /* A part as the checkpoint stores it, and its previous version. */
@@ -38,6 +42,7 @@ struct gw_put_target {
 struct gw_put_band {
 	struct gw_put_target values, scales; /* The second is all zeros unless the band is of a quantised weight. */
 	struct gw_matrix masters;	     /* If `p` is NULL, the targets have their bits already. */
+	int is_on_gpu;			     /* The masters, or else the bits of the values, are in its memory. */
 };
 
 /* What the quantising of one version goes by, and what it shows. */
@@ -46,6 +51,7 @@ struct gw_put_served {
 	char path[1025]; /* of the run's checkpoint, on the daemon's host */
 	struct gw_checkpoint *checkpoint; /* It is opened when it is first needed. */
 	int is_unreadable;
+	int has_sample; /* A band from the GPU has been left to the host for the findings. */
 	struct gw_findings findings;
 };
 
@@ -62,6 +68,13 @@ struct gw_put_progress {
 	uint64_t put_bytes, expected_bytes; /* of this rank in this version; 0 expected means unknown */
 	uint64_t previous_bytes;            /* that it put in the last version that was not partial */
 	struct gw_bar bar;
+};
+
+struct gw_put_gpu {
+	struct gw_finder *finder; /* NULL until the GPU is opened */
+	struct gw_device dev;
+	int ordinal;
+	int has_parts; /* The parts that are being put are in its memory. */
 };
 
 struct godwit_publisher {
@@ -90,6 +103,7 @@ struct godwit_publisher {
 	uint8_t manifest[32]; /* that this rank has published last */
 	struct godwit_published result;
 	char note[1024];
+	unsigned dense_steps; /* in a row, until the trainer has been told */
 	struct gw_put_progress progress;
 	/* projection */
 	const struct gw_format *format; /* of the weight that is being put */
@@ -97,6 +111,7 @@ struct godwit_publisher {
 	struct gw_put_held *held;	/* all that wait, in a list */
 	struct gw_wr spare_copy;	/* of one that has gone, since new pages would cost more than the copying */
 	struct gw_put_work *work;
+	struct gw_put_gpu gpu;
 	struct gw_put_steps steps;
 };
 
@@ -125,6 +140,18 @@ int gw_put_find_old(struct godwit_publisher *p, const struct gw_put_tensor *t, c
 /* Queues such a part. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
 
+/* --- publisher_gpu.c --- */
+int gw_put_gpu_open(struct godwit_publisher *p, int ordinal);
+/* The share must have been freed. */
+void gw_put_gpu_close(struct godwit_publisher *p);
+gw_share_release gw_put_gpu_unpin;
+/* Gives a failure of the finder its message. */
+int gw_put_gpu_explain(struct godwit_publisher *p, int err);
+/* Compares the bands that the GPU can take. The others are left at the front, and their number in *n. */
+int gw_put_gpu_find(struct godwit_publisher *p, struct gw_put_band *bands, size_t *n);
+/* Brings such a band to the host, where it lasts until that thread's next one. */
+int gw_put_gpu_fetch(struct godwit_publisher *p, struct gw_put_band *b, unsigned thread);
+
 /* --- publisher_work.c --- */
 /* `after_bands` is called whenever the queue has been worked off, and its error ends the put. */
 int gw_put_work_new(struct godwit_publisher *p, int (*after_bands)(struct godwit_publisher *p));
@@ -152,6 +179,9 @@ int gw_put_choose_format(struct godwit_publisher *p);
 int gw_put_check_format(struct godwit_publisher *p);
 /* Masters, or a part as it is stored. */
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
+/* Copies a part from the GPU, and gives it to `put` in host memory. */
+int gw_put_through_host(struct godwit_publisher *p, const struct godwit_part *part,
+			int (*put)(struct godwit_publisher *p, const struct godwit_part *part));
 /* These two do the work of godwit_publisher_scaling, and put a part whose dtype is GODWIT_QUANTISED. */
 int gw_put_scaling(struct godwit_publisher *p, const struct godwit_part *part, struct godwit_scaling *out);
 int gw_put_quantised_by_caller(struct godwit_publisher *p, const struct godwit_part *part);

@@ -145,6 +145,7 @@ static void destroy(struct godwit_publisher *p)
 	assert(!p->further[0]);
 	disconnect(p);
 	gw_put_forget_base(p);
+	gw_put_gpu_close(p);
 	gw_put_work_free(p);
 	gw_arena_reset(&p->texts);
 	free(p);
@@ -432,6 +433,8 @@ static int begin_version(struct godwit_publisher *p, uint64_t version, unsigned 
 		err = reach_phase(p, GW_PHASE_NONE);
 	if (!err && lacks_number)
 		err = gw_diag_set(&p->why, GW_EINVAL, "rewinding needs the number of the version to go back to");
+	if (!err && p->gpu.finder)
+		gw_finder_begin(p->gpu.finder);
 	gw_put_progress_begin(p, (flags & GODWIT_PARTIAL) != 0);
 	if (!err)
 		err = gw_sender_report(p, gw_sender_begin(p, version, first_token));
@@ -462,6 +465,10 @@ static int put_part(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (!is_complete(part))
 		return gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
+	if (p->gpu.has_parts && part->bytes && !gw_finder_has(p->gpu.finder, (uintptr_t)part->bits))
+		return gw_diag_set(&p->why, GW_EINVAL, "%s is not in the memory of GPU %d", part->name, p->gpu.ordinal);
+	if (p->gpu.has_parts && !strcmp(part->dtype, GODWIT_QUANTISED))
+		return gw_put_through_host(p, part, put_part);
 	if (strcmp(part->dtype, GODWIT_QUANTISED) != 0)
 		return gw_put_renamed(p, part);
 	return gw_put_quantised_by_caller(p, gw_put_as_matrix(p, part, &room));
@@ -484,17 +491,74 @@ static int prepare_to_put(struct godwit_publisher *p)
 	return 0;
 }
 
-int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count)
+/* Each precision takes its part from the front of the cache. */
+static int prepare_gpu(struct godwit_publisher *p, struct godwit_gpu *gpu)
+{
+	int err = gw_put_gpu_open(p, gpu->ordinal);
+	uint64_t bytes;
+
+	if (err)
+		return err;
+	bytes = p->further[0] || p->version.begin.is_further ? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder))
+							     : gpu->cache_bytes;
+	err = gw_finder_prepare(p->gpu.finder, gpu->stream, gpu->cache, bytes);
+	gpu->cache += bytes;
+	gpu->cache_bytes -= bytes;
+	return gw_put_gpu_explain(p, err);
+}
+
+/* `gpu` is NULL for parts in host memory. */
+static int put_parts(struct godwit_publisher *p, struct godwit_gpu *gpu, const struct godwit_part *const *parts, size_t count)
 {
 	int err = prepare_to_put(p);
 
+	if (!err && gpu)
+		err = prepare_gpu(p, gpu);
+	p->gpu.has_parts = gpu != NULL;
 	for (size_t i = 0; !err && i < count; i++)
 		err = put_part(p, parts ? parts[i] : NULL);
 	if (!err)
 		err = gw_put_release_bits(p);
+	p->gpu.has_parts = 0;
 	for (struct godwit_publisher **q = p->further; !err && *q; q++)
-		err = adopt_result(p, *q, godwit_publisher_put_many(*q, parts, count));
+		err = adopt_result(p, *q, put_parts(*q, gpu, parts, count));
 	return give_up_on_error(p, err);
+}
+
+int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count)
+{
+	return put_parts(p, NULL, parts, count);
+}
+
+int godwit_publisher_open_gpu(struct godwit_publisher *p, int ordinal)
+{
+	claim_for_this_process(p);
+	p->why.text[0] = 0;
+	return gw_put_gpu_open(p, ordinal);
+}
+
+uint64_t godwit_publisher_wanted_cache(const struct godwit_publisher *p)
+{
+	uint64_t bytes = p->gpu.finder ? gw_finder_wanted_cache(p->gpu.finder) : 0;
+
+	for (struct godwit_publisher *const *q = p->further; *q; q++)
+		bytes += godwit_publisher_wanted_cache(*q);
+	return bytes;
+}
+
+int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu,
+				  const struct godwit_part *const *parts, size_t count)
+{
+	struct godwit_gpu own;
+
+	claim_for_this_process(p);
+	if (!gpu || gpu->size < sizeof *gpu || gpu->cache % 16 || (!gpu->cache && gpu->cache_bytes)) {
+		p->why.text[0] = 0;
+		return give_up_on_error(p, gw_diag_set(&p->why, GW_EINVAL,
+						       "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16"));
+	}
+	own = *gpu;
+	return put_parts(p, &own, parts, count);
 }
 
 int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)

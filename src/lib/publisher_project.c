@@ -16,13 +16,15 @@ struct weight {
 	struct gw_quantised made;
 	const uint8_t *sample;
 	uint64_t sample_row; /* in the whole weight */
+	int is_on_gpu;
 };
 
 struct gw_put_held {
 	struct gw_put_held *next;
 	struct weight weight;
 	struct gw_wr copy; /* of the masters, or empty while the caller's still last */
-	float peak;	   /* of that copy */
+	float peak;
+	int has_peak;
 };
 
 static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t *shape)
@@ -58,7 +60,7 @@ static int put_in_bands(struct godwit_publisher *p, const struct godwit_part *pa
 	uint64_t shape[GW_RANK_MAX] = {0}, start[GW_RANK_MAX] = {0}, rows = part->dims ? part->shape[0] : 1;
 	uint64_t inner = rows ? part->bytes / width / rows : 0;
 	struct godwit_part slice = {sizeof slice, part->name, gw_dtype_name(to), part->dims, shape, start, NULL, 0, NULL};
-	struct gw_put_band band = {0};
+	struct gw_put_band band = {.is_on_gpu = p->gpu.has_parts};
 	int err = 0;
 
 	for (unsigned i = 0; i < part->dims; i++) {
@@ -94,16 +96,35 @@ static const struct gw_tensor *find(const void *p, const char *name)
 	return t ? &t->is : NULL;
 }
 
+static int find_weight(struct godwit_publisher *p, const char *name, struct gw_weight *out)
+{
+	struct gw_put_tensor *t = gw_put_find(p, name);
+	struct gw_weight *known;
+
+	if (t && t->weight) {
+		*out = *t->weight;
+		return out->format != NULL;
+	}
+	if (!gw_format_weight(find, p, name, out))
+		*out = (struct gw_weight){0};
+	if (t && p->listed == p->count && (known = gw_arena_alloc(&p->list, sizeof *known))) {
+		*known = *out;
+		t->weight = known;
+	}
+	return out->format != NULL;
+}
+
 /* Sets p->format too. */
 static int is_stored(struct godwit_publisher *p, const char *name, struct weight *w)
 {
 	struct gw_weight found;
 
-	if (!gw_format_weight(find, p, name, &found))
+	if (!find_weight(p, name, &found))
 		return 0;
 	*w = (struct weight){.whole = {found.size[0], found.size[1]},
 			     .experts = found.experts,
-			     .m = {.format = found.format, .rules = p->served.rules}};
+			     .m = {.format = found.format, .rules = p->served.rules},
+			     .is_on_gpu = p->gpu.has_parts};
 	for (enum gw_stored which = 0; which < GW_STORED_COUNT; which++)
 		if (found.stored[which])
 			w->stored[which] =
@@ -246,7 +267,7 @@ static int check_sample(struct godwit_publisher *p, const struct weight *w, cons
 /* `first_row` is where the band begins in the part that was put. */
 static int put_band(struct godwit_publisher *p, const struct weight *w, uint64_t first_row)
 {
-	struct gw_put_band band = {.masters = w->m};
+	struct gw_put_band band = {.masters = w->m, .is_on_gpu = w->is_on_gpu};
 	int err = locate(p, w, GW_STORED_VALUES, &band);
 
 	if (!err && w->stored[GW_STORED_SCALES])
@@ -367,21 +388,6 @@ static int hold(struct godwit_publisher *p, const struct weight *w)
 	return 0;
 }
 
-int gw_put_release_bits(struct godwit_publisher *p)
-{
-	for (struct gw_put_held *h = p->held; h && !h->copy.p; h = h->next) {
-		struct gw_matrix *m = &h->weight.m;
-
-		h->copy = (struct gw_wr){.p = p->spare_copy.p, .cap = p->spare_copy.cap, .max = PTRDIFF_MAX};
-		p->spare_copy = (struct gw_wr){0};
-		if (!gw_wr_reserve(&h->copy, m->size[0] * m->size[1] * m->width))
-			return GW_ENOMEM;
-		h->peak = gw_put_peak(p, m, 0, h->copy.p);
-		m->p = h->copy.p;
-	}
-	return gw_put_finish_bands(p);
-}
-
 static void drop(struct godwit_publisher *p, struct gw_put_held *h)
 {
 	struct gw_put_held **at = &p->held;
@@ -395,15 +401,16 @@ static void drop(struct godwit_publisher *p, struct gw_put_held *h)
 	free(h);
 }
 
+/* `last` is NULL if all are held. */
 static int put_with_held(struct godwit_publisher *p, struct weight *last, const struct fused *f)
 {
-	float peak = gw_put_peak(p, &last->m, 0, NULL);
+	float peak = last ? gw_put_peak(p, &last->m, 0, NULL) : 0;
 	struct gw_put_held *h;
 	int err = 0;
 
 	for (unsigned i = 0; i < f->n; i++)
 		if ((h = f->globals[i]->held))
-			peak = h->copy.p ? gw_quantise_peak((const uint8_t *)&h->peak, 4, 1, peak)
+			peak = h->has_peak ? gw_quantise_peak((const uint8_t *)&h->peak, 4, 1, peak)
 					 : gw_put_peak(p, &h->weight.m, peak, NULL);
 	for (unsigned i = 0; !err && i < f->n; i++) {
 		h = f->globals[i]->held;
@@ -416,6 +423,72 @@ static int put_with_held(struct godwit_publisher *p, struct weight *last, const 
 	return err;
 }
 
+static int find_peaks_on_gpu(struct godwit_publisher *p, size_t n)
+{
+	struct gw_matrix *matrices = calloc(n, sizeof *matrices);
+	float *peaks = calloc(n, sizeof *peaks);
+	int err = matrices && peaks ? 0 : GW_ENOMEM;
+	struct gw_put_held *h = p->held;
+
+	for (size_t i = 0; !err && i < n; i++, h = h->next)
+		matrices[i] = h->weight.m;
+	if (!err)
+		err = gw_put_gpu_explain(p, gw_finder_peaks(p->gpu.finder, matrices, n, peaks));
+	h = p->held;
+	for (size_t i = 0; !err && i < n; i++, h = h->next) {
+		h->peak = peaks[i];
+		h->has_peak = 1;
+	}
+	free(matrices);
+	free(peaks);
+	return err;
+}
+
+/* Masters on the GPU wait until the end of the call, so that one launch finds all their peaks. They are the newest in the list. */
+static int put_held_on_gpu(struct godwit_publisher *p)
+{
+	char name[GW_FORMAT_NAME_MAX];
+	size_t n = 0;
+	int err;
+
+	for (const struct gw_put_held *h = p->held; h && h->weight.is_on_gpu; h = h->next)
+		n++;
+	err = n ? find_peaks_on_gpu(p, n) : 0;
+	for (struct gw_put_held **at = &p->held; !err && *at && (*at)->weight.is_on_gpu;) {
+		struct fused f;
+
+		p->format = (*at)->weight.m.format;
+		f = fused_with(p, gw_format_weight_name((*at)->weight.stored[GW_STORED_VALUES]->is.name, name));
+		if (f.held == f.n)
+			err = put_with_held(p, NULL, &f);
+		else
+			at = &(*at)->next;
+	}
+	return err;
+}
+
+int gw_put_release_bits(struct godwit_publisher *p)
+{
+	int err = put_held_on_gpu(p);
+
+	for (struct gw_put_held *h = p->held; !err && h && !h->copy.p; h = h->next) {
+		struct gw_matrix *m = &h->weight.m;
+
+		h->copy = (struct gw_wr){.p = p->spare_copy.p, .cap = p->spare_copy.cap, .max = PTRDIFF_MAX};
+		p->spare_copy = (struct gw_wr){0};
+		if (!gw_wr_reserve(&h->copy, m->size[0] * m->size[1] * m->width))
+			return GW_ENOMEM;
+		if (h->weight.is_on_gpu)
+			err = gw_put_gpu_explain(p, gw_finder_copy(p->gpu.finder, h->copy.p, (uintptr_t)m->p, h->copy.n));
+		else
+			h->peak = gw_put_peak(p, m, 0, h->copy.p);
+		m->p = h->copy.p;
+		h->has_peak = 1;
+		h->weight.is_on_gpu = 0;
+	}
+	return err ? err : gw_put_finish_bands(p);
+}
+
 static int put_fused(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
 {
 	const float *peak = part->size >= offsetof(struct godwit_part, peak) + sizeof part->peak ? part->peak : NULL;
@@ -424,7 +497,7 @@ static int put_fused(struct godwit_publisher *p, const struct godwit_part *part,
 	if (w->stored[GW_STORED_GLOBAL]->held)
 		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was passed to put() twice", part->name);
 	/* The other rows are checked while they are quantised. */
-	if (peak && (!isfinite(*peak) || gw_quantise_peak(w->m.p, w->m.width, w->m.size[1], 0) > *peak))
+	if (peak && (!isfinite(*peak) || (w->is_on_gpu ? 0 : gw_quantise_peak(w->m.p, w->m.width, w->m.size[1], 0)) > *peak))
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "%s: the peak %g is not finite, or is below the largest magnitude in the values "
 				   "that were put", part->name, *peak);
@@ -436,7 +509,7 @@ static int put_fused(struct godwit_publisher *p, const struct godwit_part *part,
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "to put a slice of %s, pass as peak the largest magnitude in the full tensor and "
 				   "in the tensors fused with it", part->name);
-	return f.held + 1 < f.n ? hold(p, w) : put_with_held(p, w, &f);
+	return f.held + 1 < f.n || w->is_on_gpu ? hold(p, w) : put_with_held(p, w, &f);
 }
 
 int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
@@ -572,8 +645,9 @@ int godwit_quantise_nvfp4(const float *masters, uint64_t count, const struct god
 
 static int put_quantised(struct godwit_publisher *p, const struct godwit_part *part, struct weight w)
 {
-	int err = check_stored(p, part->name);
+	int err = w.stored[GW_STORED_VALUES]->has_checked_format ? 0 : check_stored(p, part->name);
 
+	w.stored[GW_STORED_VALUES]->has_checked_format = !err;
 	w.m.p = part->bits;
 	if (!err)
 		err = place(p, part, &w);
@@ -582,6 +656,27 @@ static int put_quantised(struct godwit_publisher *p, const struct godwit_part *p
 	if (p->info.keep_scales && (err = find_old_scales(p, &w)))
 		return err;
 	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
+}
+
+int gw_put_through_host(struct godwit_publisher *p, const struct godwit_part *part,
+			int (*put)(struct godwit_publisher *p, const struct godwit_part *part))
+{
+	struct godwit_part copy = {.size = gw_min_u64(part->size, sizeof copy)};
+	void *bits = malloc(part->bytes + 1);
+	int err = bits ? gw_put_release_bits(p) : GW_ENOMEM;
+
+	memcpy((uint8_t *)&copy + sizeof copy.size, (const uint8_t *)part + sizeof copy.size, copy.size - sizeof copy.size);
+	copy.bits = bits;
+	p->gpu.has_parts = 0;
+	if (!err)
+		err = gw_put_gpu_explain(p, gw_finder_copy(p->gpu.finder, bits, (uintptr_t)part->bits, part->bytes));
+	if (!err)
+		err = put(p, &copy);
+	if (!err)
+		err = gw_put_release_bits(p);
+	p->gpu.has_parts = 1;
+	free(bits);
+	return err;
 }
 
 static int put_stack(struct godwit_publisher *p, const struct godwit_part *part, const struct weight *w)
@@ -619,9 +714,12 @@ int gw_put_is_quantised(struct godwit_publisher *p, const char *name)
 static int put_widened(struct godwit_publisher *p, const struct godwit_part *part)
 {
 	struct godwit_part wide = {.size = gw_min_u64(part->size, sizeof wide)};
-	uint8_t *bits = malloc(2 * part->bytes + 1);
+	uint8_t *bits;
 	int err;
 
+	if (p->gpu.has_parts)
+		return gw_put_through_host(p, part, put_widened);
+	bits = malloc(2 * part->bytes + 1);
 	if (!bits)
 		return GW_ENOMEM;
 	memcpy((uint8_t *)&wide + sizeof wide.size, (const uint8_t *)part + sizeof wide.size, wide.size - sizeof wide.size);
@@ -647,6 +745,8 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (is_master && is_stored(p, part->name, &w)) {
 		w.m.width = gw_dtype_width(from);
+		if (w.experts && w.is_on_gpu) /* The host transposes them. */
+			return gw_put_through_host(p, part, gw_put_projected);
 		return from == GW_DT_F16 ? put_widened(p, part)
 		       : w.experts	 ? put_stack(p, part, &w)
 					 : put_quantised(p, part, w);

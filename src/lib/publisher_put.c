@@ -26,6 +26,7 @@ static int begin_list(struct godwit_publisher *p, uint32_t count, uint64_t layou
 	p->tensors = gw_arena_array(&p->list, count, sizeof *p->tensors);
 	if (!p->tensors || gw_share_new(&p->share, count, gw_put_pool(p)))
 		return GW_ENOMEM;
+	gw_share_release_with(p->share, gw_put_gpu_unpin, p);
 	p->count = count;
 	p->layout = layout;
 	return 0;
@@ -232,7 +233,7 @@ int gw_put_find_old(struct godwit_publisher *p, const struct gw_put_tensor *t, c
 
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
 {
-	struct gw_put_band band = {0};
+	struct gw_put_band band = {.is_on_gpu = p->gpu.has_parts};
 	int err = gw_put_locate(p, part, &band.values);
 
 	return err ? err : gw_put_queue(p, &band);

@@ -73,10 +73,13 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 				   .start = part->start,
 				   .p = part->bits,
 				   .bytes = part->bytes};
+	const struct gw_renaming r = {find, take, &(struct putting){p, part, NULL}, 0};
 
 	if (s.rank > GW_RANK_MAX || s.dtype == GW_DT_F4 || !is_consistent(&s))
 		return gw_put_stored(p, part); /* It reports what is wrong. */
-	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part, NULL}, 0}, &s);
+	if (p->gpu.has_parts && gw_rename_transposes(&r, &s))
+		return gw_put_through_host(p, part, gw_put_renamed);
+	return gw_rename(&r, &s);
 }
 
 enum { IS_ONE_MATRIX = 1, IS_NOT_ONE_MATRIX };

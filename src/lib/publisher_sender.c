@@ -37,7 +37,7 @@ static int on_scales(struct godwit_publisher *p, const struct gw_m_pub_old *m)
 
 static int on_corrections(struct godwit_publisher *p, const struct gw_m_pub_old *m)
 {
-	const int err = gw_share_take_old(p->share, m->records.p, m->records.n);
+	const int err = gw_share_take_old(p->share, m->records.p, m->records.n, &p->sender.why);
 
 	return err ? err : gw_sender_send_message(p, &(struct gw_msg){.type = GW_MSG_pub_taken});
 }
@@ -227,7 +227,7 @@ static int write_pass(struct godwit_publisher *p)
 		return gw_share_propose(p->share, &p->version.repair, &s->writer);
 	default:
 		assert(s->state == GW_SENDER_SENDING_BODIES);
-		return gw_share_code(p->share, &s->writer);
+		return gw_share_code(p->share, &s->writer, &s->why);
 	}
 }
 
@@ -395,10 +395,14 @@ void gw_sender_disconnect_in_child(struct godwit_publisher *p)
 
 	gw_connection_close_in_child(&p->sender.connection, was_in_use);
 	gw_put_work_stop(p, 1);
-	/* The child cannot know what the parent's threads were doing to this memory, so it does not even free it. */
-	if (was_in_use) {
+	/* The child cannot know what the parent's threads were doing to this memory, so it does not even free it. Nor does it
+	 * have the pages that were pinned for a GPU. */
+	if (was_in_use || p->gpu.finder) {
+		p->gpu = (struct gw_put_gpu){0};
 		p->share = NULL;
 		p->layout = 0;
+	}
+	if (was_in_use) {
 		p->base = (struct gw_shm){0};
 		gw_sender_forget_version(p);
 	}

@@ -119,7 +119,7 @@ static int send_begin(struct godwit_publisher *p)
 
 static enum gw_sharing choose_sharing(const struct godwit_publisher *p)
 {
-	if (!p->address.is_local)
+	if (!p->address.is_local || p->gpu.finder) /* A GPU compares with the rank's own copies. */
 		return GW_SHARING_NEVER;
 	/* The rank has dropped its copies. */
 	if (p->sender.was_shared)

@@ -1,5 +1,6 @@
 /* The sender's transitions, and the ways in which a version ends: it is published, refused, or loses its daemon. */
 #include <assert.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "lib/publisher_sender_inside.h"
@@ -171,6 +172,23 @@ void gw_sender_forget_version(struct godwit_publisher *p)
 	gw_sender_enter(p, GW_SENDER_IDLE);
 }
 
+/* A single dense step may be a resume from other weights, so it takes several in a row. */
+static void note_density(struct godwit_publisher *p)
+{
+	enum { DENSE_SHARE = 15, DENSE_STEPS = 3 };
+	const struct godwit_published *r = &p->result;
+	const size_t n = strlen(p->note);
+
+	if (p->info.rank || p->version.begin.is_further || r->already || p->dense_steps == DENSE_STEPS)
+		return;
+	p->dense_steps = r->changed > r->elements / DENSE_SHARE ? p->dense_steps + 1 : 0;
+	if (p->dense_steps == DENSE_STEPS)
+		(void)snprintf(p->note + n, sizeof p->note - n,
+			       "%sthese steps change %.0f %% of the weights, where 1 %% is usual, so patches are large and slow; "
+			       "stochastic rounding or a high learning rate causes that",
+			       n ? "; " : "", 100.0 * (double)r->changed / (double)r->elements);
+}
+
 void gw_sender_take_result(struct godwit_publisher *p)
 {
 	const struct gw_m_ctl_published *m = &p->version.answer;
@@ -185,6 +203,7 @@ void gw_sender_take_result(struct godwit_publisher *p)
 	p->sender.may_have_rewound = 0;
 	memcpy(p->note, p->version.note, sizeof p->version.note);
 	gw_put_note_findings(p);
+	note_density(p);
 	if (!m->already)
 		memcpy(p->manifest, m->manifest, sizeof p->manifest);
 	else if (!m->changed)

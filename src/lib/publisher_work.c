@@ -6,8 +6,9 @@
 #include "lib/publisher.h"
 
 enum {
-	THREADS_MAX = 8, /* Eight ranks share a host, and this many threads keep up with one GPU's link. */
-	QUEUE_MAX = 256,
+	THREADS_MAX = GW_FINDER_THREADS, /* Eight ranks share a host, and this many threads keep up with one GPU's link. */
+	HOST_BANDS_MAX = 256, /* The daemon must hear from the rank after so many. */
+	QUEUE_MAX = 4096,     /* The GPU takes all in one launch. */
 	PEAK_ELEMENTS = 1 << 16,
 };
 
@@ -23,7 +24,7 @@ struct gw_put_work {
 	int failure;
 	int (*after_bands)(struct godwit_publisher *p);
 	struct worker workers[THREADS_MAX];
-	size_t queued;
+	size_t queued, first; /* The threads work on the bands from `first` on. */
 	struct gw_put_band queue[QUEUE_MAX];
 };
 
@@ -98,6 +99,8 @@ static int explain(struct godwit_publisher *p, const struct gw_put_band *b, int 
 {
 	const char *name = p->tensors[b->values.tensor].is.name;
 
+	if (err == GW_EDEVICE)
+		return gw_put_gpu_explain(p, err);
 	if (err != GW_ELIMIT)
 		return gw_quantise_explain(&p->why, err, name);
 	if (!b->masters.p)
@@ -112,10 +115,12 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 {
 	struct godwit_publisher *p = arg;
 	struct gw_put_work *work = p->work;
-	struct gw_put_band *b = &work->queue[i];
+	struct gw_put_band *b = &work->queue[work->first + i];
 	struct gw_findings found = {0};
-	int err = b->masters.p ? quantise(&work->workers[worker], b, &found) : 0;
+	int err = b->is_on_gpu ? gw_put_gpu_fetch(p, b, worker) : 0;
 
+	if (!err && b->masters.p)
+		err = quantise(&work->workers[worker], b, &found);
 	if (!err)
 		err = gw_share_compare(p->share, b->values.copy, b->values.bits, b->values.round, worker);
 	if (!err && b->scales.copy)
@@ -131,12 +136,17 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 
 int gw_put_finish_bands(struct godwit_publisher *p)
 {
-	int err;
+	struct gw_put_work *work = p->work;
+	int err = p->gpu.finder && work->queued ? gw_put_gpu_find(p, work->queue, &work->queued) : 0;
 
-	(void)run(gw_put_pool(p), p->work->queued, work_on_band, p);
-	p->work->queued = 0;
-	err = p->work->failure ? p->work->failure : gw_shm_check(&p->base);
-	return err ? err : p->work->after_bands(p);
+	for (work->first = 0; !err && (!work->first || work->first < work->queued); work->first += HOST_BANDS_MAX) {
+		(void)run(gw_put_pool(p), gw_min_u64(work->queued - work->first, HOST_BANDS_MAX), work_on_band, p);
+		err = work->failure ? work->failure : gw_shm_check(&p->base);
+		if (!err)
+			err = work->after_bands(p);
+	}
+	work->queued = 0;
+	return err;
 }
 
 int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band)

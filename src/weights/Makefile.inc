@@ -8,7 +8,7 @@ libgw_weights_la_SOURCES = src/weights/checkpoint.c src/weights/checkpoint.h src
 	src/weights/project.c src/weights/project.h src/weights/project_bands.c src/weights/project_config.c \
 	src/weights/project_inside.h src/weights/project_like.c src/weights/project_plan.c \
 	src/weights/project_stream.c src/weights/quantise.c src/weights/quantise.h src/weights/renaming.c \
-	src/weights/renaming.h src/weights/rounding.c src/weights/rounding.h src/weights/rounding_x86.c \
+	src/weights/arithmetic.h src/weights/renaming.h src/weights/rounding.c src/weights/rounding.h src/weights/rounding_x86.c \
 	src/weights/requantise.c src/weights/rule.c src/weights/rule.h \
 	src/weights/safetensors.c src/weights/safetensors.h src/weights/safetensors_write.c src/weights/selection.c \
 	src/weights/selection.h src/weights/slicing.c src/weights/slicing.h

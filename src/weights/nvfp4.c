@@ -8,12 +8,11 @@
 #include "weights/nvfp4.h"
 
 #include <assert.h>
-#include <float.h>
 #include <math.h>
 
 #define INLINE inline __attribute__((always_inline))
 
-enum { GROUP = 16, GROUP_SHIFT = 4, BATCH = 64, SCALE_CODES = 128, E4M3_EIGHTH = 0x20 };
+enum { GROUP = 16, GROUP_SHIFT = 4, BATCH = 64, SCALE_CODES = 128 };
 
 /* The relative error that a few approximate operations of a GPU may add up to. */
 static const float TIE_WIDTH = 0x1p-20f;
@@ -22,10 +21,7 @@ static const float TIE_WIDTH = 0x1p-20f;
 struct arithmetic {
 	const struct gw_rounding *with;
 	const struct gw_matrix *m;
-	const struct gw_rule *rule;
-	float encode, decode; /* the global scale as a factor of masters, and as a factor of codes */
-	float peak;	      /* from which the rule makes that scale */
-	int multiplies;	      /* whether the factors multiply masters, or divide them */
+	struct gw_scaling s;
 	float scales[SCALE_CODES], factors[SCALE_CODES]; /* by the code of a group's scale */
 };
 
@@ -36,63 +32,17 @@ struct batch {
 	uint8_t scales[BATCH];
 };
 
-static float factor_of(const struct arithmetic *a, float scale)
-{
-	if (a->rule->flags & GW_RULE_AS_COMPRESSED_TENSORS)
-		return scale / a->encode;
-	if (!a->multiplies)
-		return scale * a->decode;
-	if (scale == 0 && a->rule->flags & GW_RULE_AS_VERL)
-		return 0;
-	return 1 / (scale * a->decode) < FLT_MAX ? 1 / (scale * a->decode) : FLT_MAX;
-}
-
 static void prepare(struct arithmetic *a, const struct gw_rounding *with, const struct gw_matrix *m)
 {
-	const struct gw_rule *rule = gw_rule_for(m->rules, m->format);
-	const float top = gw_rule_global_top(rule);
-	/* A global scale that was kept belongs to another peak than the masters'. */
-	const int is_fresh = m->peak > 0 && gw_quantise_global(m->format, m->rules, m->peak, NULL) == m->global;
-
-	assert(rule->flags & GW_RULE_NVFP4_ARITHMETIC && m->size[1] % GROUP == 0);
-	*a = (struct arithmetic){.with = with, .m = m, .rule = rule};
-	a->multiplies = (rule->flags & (GW_RULE_AS_TRANSFORMER_ENGINE | GW_RULE_AS_VERL)) != 0;
-	if (rule->scheme == GW_SCHEME_NVFP4_INVERSE) {
-		a->encode = m->global;
-		a->decode = 1 / m->global;
-	} else {
-		a->encode = is_fresh && isfinite(top / m->peak) ? top / m->peak : 1 / m->global;
-		a->decode = m->global;
-	}
-	a->peak = is_fresh && isfinite(top / m->peak) ? m->peak : top * a->decode;
+	*a = (struct arithmetic){.with = with, .m = m, .s = gw_quantise_scaling(m)};
+	assert(a->s.flags & GW_RULE_NVFP4_ARITHMETIC && m->size[1] % GROUP == 0);
 	for (unsigned code = 0; code < SCALE_CODES; code++) {
-		a->scales[code] = gw_code_value(GW_CODE_E4M3, code);
-		a->factors[code] = factor_of(a, a->scales[code]);
+		a->scales[code] = gw_e4m3_value(code);
+		a->factors[code] = gw_nvfp4_factor(&a->s, a->scales[code]);
 	}
 }
 
 /* --- scales --- */
-
-/* A group's scale before it is rounded. `stretch` is 1 to take the peak to 6, and 1.5 to take it to 4. */
-static INLINE float exact_scale(const struct arithmetic *a, float peak, float stretch)
-{
-	const unsigned flags = a->rule->flags;
-
-	if (flags & GW_RULE_AS_COMPRESSED_TENSORS)
-		return a->encode * (flags & GW_RULE_ROUNDED_DIVISOR ? gw_bf16_value(peak / 6) : peak / 6);
-	if (flags & GW_RULE_AS_VERL)
-		return a->encode * (peak * (1.0f / 6));
-	if (flags & GW_RULE_AS_STATIC_MODELOPT)
-		return (peak == 0 ? 1 : peak * stretch / 6) * 256 / (a->peak / 6);
-	if (flags & GW_RULE_FOUR_OVER_SIX)
-		return peak / 6 * a->encode * stretch;
-	return peak * (a->encode * (1.0f / 6));
-}
-
-static INLINE float clamped_scale(const struct arithmetic *a, float scale)
-{
-	return scale > 448 ? 448 : scale > a->rule->least_scale ? scale : a->rule->least_scale;
-}
 
 static INLINE void fresh_scales(const struct arithmetic *a, const struct batch *b, float stretch, uint8_t out[BATCH])
 {
@@ -100,27 +50,10 @@ static INLINE void fresh_scales(const struct arithmetic *a, const struct batch *
 	const uint8_t *row = (const uint8_t *)exact;
 
 	for (unsigned g = 0; g < BATCH; g++)
-		exact[g] = clamped_scale(a, exact_scale(a, b->peaks[g], stretch));
+		exact[g] = gw_nvfp4_exact_scale(&a->s, b->peaks[g], stretch);
 	a->with->encode(&(struct gw_row){row, BATCH, 4, GW_ROW_ONE_GROUP, row}, GW_CODE_E4M3, &(float){1}, out);
-	for (unsigned g = 0; a->rule->flags & GW_RULE_AS_COMPRESSED_TENSORS && g < BATCH; g++)
-		out[g] = out[g] ? out[g] : E4M3_EIGHTH;
-}
-
-static INLINE float at_most_six(float magnitude)
-{
-	const int32_t bits = (int32_t)gw_f32_bits(magnitude), six = (int32_t)gw_f32_bits(6);
-
-	return gw_f32_of((uint32_t)(bits < six ? bits : six));
-}
-
-/* Adding 2^22 times the magnitude's own power of two, or 2^22 below 1, makes the adder round where E2M1 does. */
-static INLINE float e2m1_value(float magnitude)
-{
-	const float x = at_most_six(magnitude);
-	const int32_t power = (int32_t)(gw_f32_bits(x) & GW_F32_INFINITY), one = (int32_t)gw_f32_bits(1);
-	const float shift = gw_f32_of((uint32_t)(power > one ? power : one) + (22u << 23));
-
-	return x + shift - shift;
+	for (unsigned g = 0; a->s.flags & GW_RULE_AS_COMPRESSED_TENSORS && g < BATCH; g++)
+		out[g] = gw_nvfp4_stored_scale(&a->s, out[g]);
 }
 
 /* The magnitudes of a batch, with the groups side by side. Each group's errors are thus added in their own order. */
@@ -131,8 +64,8 @@ struct columns {
 static INLINE void add_errors(const struct arithmetic *a, const struct columns *restrict x, const uint8_t codes[BATCH],
 			      float errors[restrict BATCH])
 {
-	const unsigned flags = a->rule->flags;
-	const float encode = a->encode, peak = a->peak, top = gw_rule_global_top(a->rule);
+	const struct gw_scaling s = a->s;
+	const unsigned flags = s.flags;
 	float scales[BATCH], factors[BATCH], off[BATCH];
 
 	for (unsigned g = 0; g < BATCH; g++) {
@@ -142,13 +75,13 @@ static INLINE void add_errors(const struct arithmetic *a, const struct columns *
 	for (unsigned i = 0; i < GROUP; i++) {
 		if (flags & GW_RULE_AS_STATIC_MODELOPT)
 			for (unsigned g = 0; g < BATCH; g++)
-				off[g] = e2m1_value(x->at[i][g] / factors[g]) * factors[g] - x->at[i][g];
+				off[g] = gw_nvfp4_error(&s, GW_RULE_AS_STATIC_MODELOPT, x->at[i][g], scales[g], factors[g]);
 		else if (flags & GW_RULE_SCALED_ERROR)
 			for (unsigned g = 0; g < BATCH; g++)
-				off[g] = e2m1_value(x->at[i][g] * factors[g]) * scales[g] - x->at[i][g] * encode;
+				off[g] = gw_nvfp4_error(&s, GW_RULE_SCALED_ERROR, x->at[i][g], scales[g], factors[g]);
 		else
 			for (unsigned g = 0; g < BATCH; g++)
-				off[g] = e2m1_value(x->at[i][g] * factors[g]) * scales[g] * peak / top - x->at[i][g];
+				off[g] = gw_nvfp4_error(&s, 0, x->at[i][g], scales[g], factors[g]);
 		if (flags & GW_RULE_ABSOLUTE_ERROR)
 			for (unsigned g = 0; g < BATCH; g++)
 				errors[g] += fabsf(off[g]);
@@ -176,15 +109,6 @@ static INLINE void try_four(const struct arithmetic *a, struct batch *b)
 		b->scales[g] ^= (uint8_t)((b->scales[g] ^ four[g]) & -(at_four[g] < at_six[g]));
 }
 
-static int may_keep(const struct arithmetic *a, float peak, uint8_t scale)
-{
-	const float *range = a->rule->kept, top = scale < SCALE_CODES ? peak / (a->scales[scale] * a->decode) : 0;
-
-	if (top >= range[0] && top <= range[1])
-		return 1;
-	return a->rule->flags & GW_RULE_FOUR_OVER_SIX && top * 1.5f >= range[0] && top * 1.5f <= range[1];
-}
-
 /* `first` counts the matrix's groups before the batch. */
 static void keep_old_scales(const struct arithmetic *a, struct batch *b, uint64_t first)
 {
@@ -194,7 +118,7 @@ static void keep_old_scales(const struct arithmetic *a, struct batch *b, uint64_
 	for (unsigned g = 0; g < b->groups; g++) {
 		const uint8_t old = a->m->old[row * a->m->old_pitch + column];
 
-		if (may_keep(a, b->peaks[g], old))
+		if (gw_nvfp4_scale_stays(&a->s, b->peaks[g], old))
 			b->scales[g] = old;
 		if (++column == per_row) {
 			column = 0;
@@ -205,26 +129,18 @@ static void keep_old_scales(const struct arithmetic *a, struct batch *b, uint64_
 
 /* --- codes --- */
 
-/* A GPU keeps the sign of a zero, which our kernels drop. So a product of zero becomes a number that rounds to it. */
-static INLINE float product(float master, float factor)
-{
-	const int32_t bits = (int32_t)gw_f32_bits(at_most_six(fabsf(master) * factor));
-	const int32_t least = (int32_t)gw_f32_bits(0x1p-20f);
-
-	return gw_f32_of((uint32_t)(bits > least ? bits : least) | (gw_f32_bits(master) & ~(uint32_t)GW_F32_MAGNITUDE));
-}
-
 static INLINE void encode_batch(const struct arithmetic *a, struct batch *b, const uint8_t *next, uint8_t *values)
 {
+	const int multiplies = gw_nvfp4_multiplies(&a->s);
 	float divisors[BATCH];
 
 	for (unsigned g = 0; g < BATCH; g++) {
 		const float factor = a->factors[b->scales[g]];
 
-		divisors[g] = a->multiplies ? 1 : factor;
-		if (a->multiplies)
+		divisors[g] = multiplies ? 1 : factor;
+		if (multiplies)
 			for (unsigned i = 0; i < GROUP; i++)
-				b->masters[g][i] = product(b->masters[g][i], factor);
+				b->masters[g][i] = gw_nvfp4_product(b->masters[g][i], factor);
 	}
 	a->with->encode(
 		&(struct gw_row){(const uint8_t *)b->masters, (uint64_t)b->groups * GROUP, 4, GROUP_SHIFT, next},
@@ -235,7 +151,6 @@ static INLINE void encode_batch(const struct arithmetic *a, struct batch *b, con
 
 static INLINE int load_batch(const struct arithmetic *a, const uint8_t *restrict p, struct batch *restrict b)
 {
-	const uint32_t above = a->m->above ? a->m->above : GW_F32_INFINITY;
 	uint32_t peaks[BATCH] = {0}, largest = 0;
 
 	if (a->m->width == 4)
@@ -250,7 +165,7 @@ static INLINE int load_batch(const struct arithmetic *a, const uint8_t *restrict
 	for (unsigned g = 0; g < BATCH; g++)
 		largest = peaks[g] > largest ? peaks[g] : largest;
 	memcpy(b->peaks, peaks, sizeof peaks);
-	return largest < above ? 0 : largest >= GW_F32_INFINITY ? GW_EMALFORMED : GW_ELIMIT;
+	return largest < a->s.above ? 0 : largest >= GW_F32_INFINITY ? GW_EMALFORMED : GW_ELIMIT;
 }
 
 static INLINE int quantise_batches(const struct arithmetic *a, uint8_t *values, uint8_t *scales)
@@ -268,7 +183,7 @@ static INLINE int quantise_batches(const struct arithmetic *a, uint8_t *values, 
 		if (err)
 			return err;
 		fresh_scales(a, &b, 1, b.scales);
-		if (a->rule->flags & GW_RULE_FOUR_OVER_SIX)
+		if (a->s.flags & GW_RULE_FOUR_OVER_SIX)
 			try_four(a, &b);
 		if (m->old)
 			keep_old_scales(a, &b, first);
@@ -320,10 +235,10 @@ static int has_nearest_codes(const struct arithmetic *a, const uint8_t *masters,
 	for (unsigned k = 0; k < GROUP; k++) {
 		const unsigned i = (first + k) % GROUP;
 		const float x = gw_master_at(masters, a->m->width, i), code = code_at(g, i);
-		const float quotient = fabsf(x) / (a->scales[g.scale] * a->decode);
+		const float quotient = fabsf(x) / (a->scales[g.scale] * a->s.decode);
 
-		if (fabsf(code) < e2m1_value(quotient * (1 - TIE_WIDTH)) ||
-		    fabsf(code) > e2m1_value(quotient * (1 + TIE_WIDTH)) || (x != 0 && !signbit(x) != !signbit(code)))
+		if (fabsf(code) < gw_nearest_e2m1(quotient * (1 - TIE_WIDTH)) ||
+		    fabsf(code) > gw_nearest_e2m1(quotient * (1 + TIE_WIDTH)) || (x != 0 && !signbit(x) != !signbit(code)))
 			return 0;
 	}
 	return 1;
@@ -335,9 +250,9 @@ static double error_of(const struct arithmetic *a, const uint8_t *masters, struc
 
 	for (unsigned i = 0; i < GROUP; i++) {
 		const double off =
-			gw_master_at(masters, a->m->width, i) - (double)code_at(g, i) * a->scales[g.scale] * a->decode;
+			gw_master_at(masters, a->m->width, i) - (double)code_at(g, i) * a->scales[g.scale] * a->s.decode;
 
-		sum += a->rule->flags & GW_RULE_ABSOLUTE_ERROR ? fabs(off) : off * off;
+		sum += a->s.flags & GW_RULE_ABSOLUTE_ERROR ? fabs(off) : off * off;
 	}
 	return sum;
 }
@@ -348,8 +263,8 @@ static int is_possible_scale(const struct arithmetic *a, const uint8_t *masters,
 	const float peak = gw_quantise_peak(masters, a->m->width, GROUP, 0);
 	int is_candidate = 0, has_tie = 0;
 
-	for (unsigned is_four = 0; is_four <= !!(a->rule->flags & GW_RULE_FOUR_OVER_SIX); is_four++) {
-		const float exact = clamped_scale(a, exact_scale(a, peak, is_four ? 1.5f : 1));
+	for (unsigned is_four = 0; is_four <= !!(a->s.flags & GW_RULE_FOUR_OVER_SIX); is_four++) {
+		const float exact = gw_nvfp4_exact_scale(&a->s, peak, is_four ? 1.5f : 1);
 		const uint8_t low = gw_round_e4m3(exact * (1 - TIE_WIDTH)),
 			      high = gw_round_e4m3(exact * (1 + TIE_WIDTH));
 
@@ -377,7 +292,7 @@ void gw_nvfp4_keep_ties(const struct gw_matrix *m, uint8_t *values, uint8_t *sca
 	struct arithmetic a;
 
 	prepare(&a, NULL, m);
-	assert(a.rule->flags & GW_RULE_INEXACT && m->origin.p[0]);
+	assert(a.s.flags & GW_RULE_INEXACT && m->origin.p[0]);
 	for (uint64_t row = 0; row < m->size[0]; row++)
 		for (uint64_t g = 0; g < m->size[1] / GROUP; g++) {
 			const struct group first = {gw_le64(m->origin.p[0] + row * m->origin.pitch[0] + g * GROUP / 2),

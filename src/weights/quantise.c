@@ -2,6 +2,7 @@
 
 #include <assert.h>
 #include <float.h>
+#include <math.h>
 #include <stdlib.h>
 
 static const enum gw_code codes[] = {[GW_SCHEME_FP8] = GW_CODE_E4M3,
@@ -13,12 +14,6 @@ static const enum gw_code codes[] = {[GW_SCHEME_FP8] = GW_CODE_E4M3,
 				     [GW_SCHEME_NVFP4_INVERSE] = GW_CODE_E2M1};
 
 /* --- scales --- */
-
-/* No scale does that is zero, negative or not finite. */
-static int fits(float peak, float divisor, float least, float most)
-{
-	return divisor > 0 && peak / divisor >= least && peak / divisor <= most;
-}
 
 float gw_quantise_read_global(const struct gw_format *f, const uint8_t *stored)
 {
@@ -62,65 +57,78 @@ float gw_quantise_global(const struct gw_format *f, uint64_t rules, float peak, 
 	const float top = gw_rule_global_top(r);
 	float global = old ? gw_quantise_read_global(f, old) : 0;
 
-	if (!fits(peak, f->scheme == GW_SCHEME_NVFP4_INVERSE ? 1 / global : global, top / 2, top / r->top * r->kept[1]))
+	if (!gw_scale_fits(peak, f->scheme == GW_SCHEME_NVFP4_INVERSE ? 1 / global : global, top / 2, top / r->top * r->kept[1]))
 		global = fresh_global(f, r, peak);
 	return global >= FLT_MIN && global <= FLT_MAX ? global : 1;
 }
 
-static inline float divisor_of(const struct gw_matrix *m, const uint8_t *scale)
+/* What gw_scale_divisor needs. */
+static inline struct gw_scaling stored_scaling(const struct gw_matrix *m)
+{
+	return (struct gw_scaling){.dtype = m->format->stored[GW_STORED_SCALES].dtype,
+				   .is_fp8 = m->format->scheme == GW_SCHEME_FP8,
+				   .is_inverse = m->format->scheme == GW_SCHEME_NVFP4_INVERSE,
+				   .global = m->global};
+}
+
+struct gw_scaling gw_quantise_scaling(const struct gw_matrix *m)
+{
+	const struct gw_rule *r = gw_rule_for(m->rules, m->format);
+	const int rounds = r->flags & GW_RULE_ROUNDED_QUOTIENT && m->width == 2 && codes[r->scheme] == GW_CODE_E4M3;
+	struct gw_scaling s = stored_scaling(m);
+	int is_fresh;
+
+	s.flags = r->flags;
+	s.divides_plainly = !rounds && !(r->flags & (GW_RULE_CODE_BY_RECIPROCAL | GW_RULE_TIES_TO_ZERO));
+	s.top = r->top;
+	s.least_scale = r->least_scale;
+	s.zero_scale = r->zero_scale;
+	memcpy(s.kept, r->kept, sizeof s.kept);
+	s.global_top = gw_rule_global_top(r);
+	s.above = m->above ? m->above : GW_F32_INFINITY;
+	if (!(r->flags & GW_RULE_NVFP4_ARITHMETIC))
+		return s;
+	/* A global scale that was kept belongs to another peak than the masters'. */
+	is_fresh = m->peak > 0 && gw_quantise_global(m->format, m->rules, m->peak, NULL) == m->global &&
+		   isfinite(s.global_top / m->peak);
+	s.encode = s.is_inverse ? m->global : is_fresh ? s.global_top / m->peak : 1 / m->global;
+	s.decode = s.is_inverse ? 1 / m->global : m->global;
+	s.peak = is_fresh ? m->peak : s.global_top * s.decode;
+	return s;
+}
+
+static inline float divisor_of(const struct gw_scaling *s, const uint8_t *scale)
 {
 	uint8_t wide[4];
 
-	switch (m->format->stored[GW_STORED_SCALES].dtype) {
-	case GW_DT_F8_E4M3:
-		if (m->format->scheme == GW_SCHEME_NVFP4_INVERSE)
-			return gw_code_value(GW_CODE_E4M3, *scale) / m->global;
-		return gw_code_value(GW_CODE_E4M3, *scale) * m->global;
-	case GW_DT_BF16:
-		return gw_master_at(scale, 2, 0);
-	case GW_DT_F16:
-		gw_half_widen(scale, 1, wide);
-		return gw_master_at(wide, 4, 0);
-	case GW_DT_F32:
-		return gw_master_at(scale, 4, 0);
-	default:
-		return *scale ? gw_f32_of((uint32_t)*scale << 23) : 0x1p-127f;
-	}
-}
-
-static inline float power_of_two(float peak, float top)
-{
-	const int64_t bits = (int64_t)gw_f32_bits(peak) - gw_f32_bits(top) + gw_f32_bits(1) + 0x7fffff;
-
-	return bits > 0 ? gw_f32_of((uint32_t)bits & GW_F32_INFINITY) : 0;
+	if (s->dtype != GW_DT_F16)
+		return gw_scale_divisor(s, s->dtype == GW_DT_F32    ? gw_le32(scale)
+					   : s->dtype == GW_DT_BF16 ? gw_le16(scale)
+								    : *scale);
+	gw_half_widen(scale, 1, wide);
+	return gw_master_at(wide, 4, 0);
 }
 
 /* Stores the scale, and returns the divisor. */
-static inline __attribute__((always_inline)) float fresh_scale(const struct gw_matrix *m, enum gw_dtype dtype,
-							       const struct gw_rule *r, float peak, uint8_t *out)
+static inline __attribute__((always_inline)) float fresh_scale(const struct gw_scaling *s, float peak, uint8_t *out)
 {
+	uint32_t stored;
 	float scale;
 
-	if (dtype == GW_DT_F8_E4M3) {
-		scale = peak / (6 * m->global);
-		*out = gw_round_e4m3(scale == 0 ? 1 : scale < 0x1p-9f ? 0x1p-9f : scale);
-		return divisor_of(m, out);
-	}
-	scale = r->flags & GW_RULE_POWER_OF_TWO		 ? power_of_two(peak, r->top)
-		: r->flags & GW_RULE_SCALE_BY_RECIPROCAL ? peak * (1 / r->top)
-							 : peak / r->top;
-	scale = scale > r->least_scale ? scale : r->least_scale;
-	if (r->flags & GW_RULE_ROUNDED_DIVISOR && (dtype != GW_DT_F32 || r->scheme == GW_SCHEME_FP8))
-		scale = dtype == GW_DT_F16 ? gw_half_value(scale) : gw_bf16_value(scale);
-	scale = scale == 0 ? r->zero_scale : scale;
-	if (dtype == GW_DT_BF16)
-		gw_put_le16(out, (uint16_t)(gw_f32_bits(gw_bf16_value(scale)) >> 16));
-	else if (dtype == GW_DT_F32)
-		gw_put_le32(out, gw_f32_bits(scale));
-	else if (dtype == GW_DT_F16)
+	if (s->dtype == GW_DT_F16) {
+		scale = gw_unrounded_scale(s, peak);
+		scale = s->flags & GW_RULE_ROUNDED_DIVISOR ? gw_half_value(scale) : scale;
+		scale = scale == 0 ? s->zero_scale : scale;
 		(void)gw_half_round((const uint8_t *)&scale, 1, out);
+		return scale;
+	}
+	scale = gw_fresh_scale(s, peak, &stored);
+	if (s->dtype == GW_DT_F32)
+		gw_put_le32(out, stored);
+	else if (s->dtype == GW_DT_BF16)
+		gw_put_le16(out, (uint16_t)stored);
 	else
-		*out = (uint8_t)(gw_f32_bits(scale) >> 23);
+		*out = (uint8_t)stored;
 	return scale;
 }
 
@@ -129,7 +137,7 @@ static inline __attribute__((always_inline)) float fresh_scale(const struct gw_m
 struct pass {
 	const struct gw_rounding *with;
 	const struct gw_matrix *m;
-	const struct gw_rule *rule;
+	struct gw_scaling scaling;
 	enum gw_code code;
 	float *quotients; /* NULL if the kernels divide as the rule does */
 	uint64_t groups, value_pitch;
@@ -147,7 +155,6 @@ static struct pass pass_over(const struct gw_matrix *m)
 	if (m->format->scheme != GW_SCHEME_FP8_TENSOR)
 		(void)gw_format_shape(m->format, GW_STORED_SCALES, row, scales);
 	return (struct pass){.m = m,
-			     .rule = gw_rule_for(m->rules, m->format),
 			     .code = codes[m->format->scheme],
 			     .groups = scales[1],
 			     .value_pitch = gw_format_bytes(m->format, GW_STORED_VALUES, row),
@@ -166,8 +173,7 @@ static struct gw_row row_of(const struct gw_matrix *m, uint64_t i)
 
 static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scales)
 {
-	const enum gw_dtype dtype = s->m->format->stored[GW_STORED_SCALES].dtype;
-	const struct gw_rule rule = *s->rule;
+	const struct gw_scaling scaling = s->scaling;
 
 	for (uint64_t g = 0; g < s->groups; g++) {
 		uint8_t *scale = scales + g * s->scale_width;
@@ -177,9 +183,9 @@ static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scal
 			return GW_EMALFORMED;
 		if (s->m->above && s->peaks[g] >= s->m->above)
 			return GW_ELIMIT;
-		s->divisors[g] = fresh_scale(s->m, dtype, &rule, peak, scale);
-		kept = old ? divisor_of(s->m, old + g * s->scale_width) : 0;
-		if (old && fits(peak, kept, rule.kept[0], rule.kept[1]) && kept != divisor_of(s->m, scale)) {
+		s->divisors[g] = fresh_scale(&scaling, peak, scale);
+		kept = old ? divisor_of(&scaling, old + g * s->scale_width) : 0;
+		if (old && gw_scale_stays(&scaling, peak, kept, divisor_of(&scaling, scale))) {
 			memcpy(scale, old + g * s->scale_width, s->scale_width);
 			s->divisors[g] = kept;
 		}
@@ -192,16 +198,15 @@ static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scal
 /* The same for fresh scales of nvfp4, which has one for every 16 values. The vector kernel rounds them like values. */
 static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
 {
-	const uint32_t above = s->m->above ? s->m->above : GW_F32_INFINITY;
 	const uint8_t *peaks = (const uint8_t *)s->peaks;
 	const float divisor = 6 * s->m->global;
 	uint32_t largest = gw_f32_bits(gw_quantise_peak(peaks, 4, s->groups, 0));
 
-	if (largest >= above)
+	if (largest >= s->scaling.above)
 		return largest >= GW_F32_INFINITY ? GW_EMALFORMED : GW_ELIMIT;
 	s->with->encode(&(struct gw_row){peaks, s->groups, 4, GW_ROW_ONE_GROUP, peaks}, GW_CODE_E4M3, &divisor, scales);
 	for (uint8_t *zero = scales; (zero = memchr(zero, 0, (size_t)(scales + s->groups - zero))); zero++)
-		(void)fresh_scale(s->m, GW_DT_F8_E4M3, s->rule, gw_f32_of(s->peaks[zero - scales]), zero);
+		(void)fresh_scale(&s->scaling, gw_f32_of(s->peaks[zero - scales]), zero);
 #pragma GCC unroll 8
 	for (uint64_t g = 0; g < s->groups; g++)
 		s->divisors[g] = s->nvfp4_divisors[scales[g]];
@@ -211,7 +216,7 @@ static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
 /* With one scale for the tensor, a row's peak only has to be checked. */
 static int take_global_scale(const struct pass *s)
 {
-	const int is_narrowed = s->rule->flags & GW_RULE_DIVISOR_IN_BF16 && s->m->width == 2;
+	const int is_narrowed = s->scaling.flags & GW_RULE_DIVISOR_IN_BF16 && s->m->width == 2;
 
 	if (s->peaks[0] >= GW_F32_INFINITY)
 		return GW_EMALFORMED;
@@ -257,10 +262,10 @@ static void encode_by_rule(const struct pass *s, struct gw_row row, uint8_t *out
 	uint64_t i = 0;
 
 	for (; i + 32 <= row.n; i += 32)
-		divide(row.p + i * row.width, row.width, 32, s->divisors[i >> row.shift], s->rule->flags,
+		divide(row.p + i * row.width, row.width, 32, s->divisors[i >> row.shift], s->scaling.flags,
 		       s->quotients + i);
 	for (; i < row.n; i++)
-		divide(row.p + i * row.width, row.width, 1, s->divisors[i >> row.shift], s->rule->flags,
+		divide(row.p + i * row.width, row.width, 1, s->divisors[i >> row.shift], s->scaling.flags,
 		       s->quotients + i);
 	s->with->encode(&(struct gw_row){quotients, row.n, 4, GW_ROW_ONE_GROUP, quotients}, s->code, &(float){1}, out);
 }
@@ -297,12 +302,12 @@ static int quantise_groups(const struct pass *s, uint64_t k, uint8_t *values, ui
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales)
 {
 	struct pass s = pass_over(m);
-	const int rounds = s.rule->flags & GW_RULE_ROUNDED_QUOTIENT && m->width == 2;
-	const int is_by_rule = s.rule->flags & (GW_RULE_CODE_BY_RECIPROCAL | GW_RULE_TIES_TO_ZERO) ||
-			       (rounds && s.code == GW_CODE_E4M3);
-	int err;
+	int err, is_by_rule, rounds;
 
-	assert(!(s.rule->flags & GW_RULE_NVFP4_ARITHMETIC));
+	s.scaling = gw_quantise_scaling(m);
+	assert(!(s.scaling.flags & GW_RULE_NVFP4_ARITHMETIC));
+	is_by_rule = !s.scaling.divides_plainly;
+	rounds = s.scaling.flags & GW_RULE_ROUNDED_QUOTIENT && m->width == 2;
 	s.with = with;
 	if (s.code == GW_CODE_INT4 && !(rounds && m->format->stored[GW_STORED_SCALES].dtype == GW_DT_BF16))
 		s.code = GW_CODE_INT4_DIRECT;
@@ -359,9 +364,11 @@ float gw_quantise_code(const struct gw_matrix *m, const struct gw_quantised *q, 
 
 float gw_quantise_scale(const struct gw_matrix *m, const struct gw_quantised *q, uint64_t row, uint64_t group)
 {
+	const struct gw_scaling s = stored_scaling(m);
+
 	if (m->format->scheme == GW_SCHEME_FP8_TENSOR)
 		return m->global;
-	return divisor_of(m, q->p[1] + (row >> __builtin_ctz(m->format->group_rows)) * q->pitch[1] +
+	return divisor_of(&s, q->p[1] + (row >> __builtin_ctz(m->format->group_rows)) * q->pitch[1] +
 				     group * gw_dtype_width(m->format->stored[GW_STORED_SCALES].dtype));
 }
 

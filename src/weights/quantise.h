@@ -36,6 +36,7 @@ struct gw_distortion {
 	double signal, noise;
 };
 
+struct gw_scaling gw_quantise_scaling(const struct gw_matrix *m);
 /* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. The later rules of
  * nvfp4 are in weights/nvfp4.h instead. */
 int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales);

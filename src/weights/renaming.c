@@ -277,6 +277,14 @@ const struct gw_tensor *gw_rename_find(const struct gw_renaming *r, const char *
 	return t;
 }
 
+int gw_rename_transposes(const struct gw_renaming *r, const struct gw_slice *s)
+{
+	char name[GW_FORMAT_NAME_MAX];
+	const struct gw_tensor *t = s->rank == 3 ? find_named(r, s->name, name) : NULL;
+
+	return t && is_transposed(s, t);
+}
+
 int gw_rename(const struct gw_renaming *r, const struct gw_slice *s)
 {
 	const struct stacking *how = stacking_of(s->name, s->rank);

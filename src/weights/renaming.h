@@ -33,6 +33,9 @@ struct gw_renaming {
 /* Calls `take` for each piece of the slice. A slice that needs no mapping, or has none, is passed on unchanged. */
 int gw_rename(const struct gw_renaming *r, const struct gw_slice *s);
 
+/* Whether gw_rename would transpose the slice, for which it reads the bits. */
+int gw_rename_transposes(const struct gw_renaming *r, const struct gw_slice *s);
+
 /* Writes the checkpoint's name for a tensor of that many dimensions, or for its first piece, and returns the tensor
  * with its values. Only `find` and `ctx` are used. The result is NULL for an expert that the checkpoint has stacked. */
 const struct gw_tensor *gw_rename_find(const struct gw_renaming *r, const char *name, unsigned rank,

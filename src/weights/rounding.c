@@ -1,51 +1,13 @@
 #include "weights/rounding.h"
 
-#include <math.h>
-
-/* v / 2^n, 1 <= n <= 31. */
-static uint32_t shift_to_even(uint32_t v, unsigned n)
-{
-	return (v + (1u << (n - 1)) - 1 + (v >> n & 1)) >> n;
-}
-
-/* The magnitude of x in a float with so many bits of mantissa whose least normal number has fp32's exponent `least`. */
-static uint32_t small_float(float x, unsigned mantissa, unsigned least, uint32_t largest)
-{
-	uint32_t bits = gw_f32_bits(x) & GW_F32_MAGNITUDE, exponent = bits >> 23, code;
-
-	if (exponent >= least)
-		code = shift_to_even(bits - ((least - 1) << 23), 23 - mantissa);
-	else if (least - exponent <= mantissa + 1)
-		code = shift_to_even((bits & 0x7fffff) | 0x800000, 23 - mantissa + least - exponent);
-	else
-		code = 0;
-	return code < largest ? code : largest;
-}
-
-static float small_value(unsigned code, unsigned mantissa, unsigned least)
-{
-	return code >> mantissa ? gw_f32_of((code << (23 - mantissa)) + ((least - 1) << 23))
-				: (float)code * gw_f32_of((least - mantissa) << 23);
-}
-
-uint16_t gw_round_bf16(float x)
-{
-	return isnan(x) ? 0x7fc0 : (uint16_t)shift_to_even(gw_f32_bits(x), 16);
-}
-
-uint8_t gw_round_e4m3(float x)
-{
-	return (uint8_t)(small_float(x, 3, 121, 0x7e) | gw_f32_bits(x) >> 31 << 7);
-}
-
 static uint32_t nibble(enum gw_code code, float x, unsigned width)
 {
 	if (code == GW_CODE_E2M1)
-		return small_float(x, 1, 127, 7) | (x < 0 ? 8u : 0);
+		return gw_round_e2m1(x);
 	if (width == 2 && code == GW_CODE_INT4) /* the reference divides bf16 by bf16 */
 		x = gw_f32_of((uint32_t)gw_round_bf16(x) << 16);
 	/* Integers up to 8 are the subnormal numbers of a float that begins there. */
-	return x < 0 ? 8 - small_float(x, 3, 130, 8) : 8 + small_float(x, 3, 130, 7);
+	return x < 0 ? 8 - gw_small_float(x, 3, 130, 8) : 8 + gw_small_float(x, 3, 130, 7);
 }
 
 float gw_code_value(enum gw_code code, unsigned bits)
@@ -53,8 +15,8 @@ float gw_code_value(enum gw_code code, unsigned bits)
 	if (code >= GW_CODE_INT4)
 		return (float)bits - 8;
 	if (code == GW_CODE_E2M1)
-		return small_value(bits & 7, 1, 127) * (bits & 8 ? -1.0f : 1.0f);
-	return (bits & 0x7f) == 0x7f ? NAN : small_value(bits & 0x7f, 3, 121) * (bits & 0x80 ? -1.0f : 1.0f);
+		return gw_small_value(bits & 7, 1, 127) * (bits & 8 ? -1.0f : 1.0f);
+	return gw_e4m3_value(bits);
 }
 
 static void cast(const uint8_t *p, uint64_t n, uint8_t *out)

@@ -5,14 +5,13 @@
 #ifndef GW_WEIGHTS_ROUNDING_H
 #define GW_WEIGHTS_ROUNDING_H
 
-#include <string.h>
-
 #include "base/num.h"
+#include "weights/arithmetic.h"
 
 /* GW_CODE_INT4 first rounds the quotients of bf16 masters to bf16, and GW_CODE_INT4_DIRECT does not. */
 enum gw_code { GW_CODE_E4M3, GW_CODE_E2M1, GW_CODE_INT4, GW_CODE_INT4_DIRECT };
 
-enum { GW_F32_MAGNITUDE = 0x7fffffff, GW_F32_INFINITY = 0x7f800000, GW_ROW_ONE_GROUP = 63 };
+enum { GW_ROW_ONE_GROUP = 63 };
 
 /* Element i belongs to group i >> shift. Groups have 32, 128 or all elements; those of E2M1 may have 16, and are whole.
  */
@@ -50,30 +49,6 @@ const struct gw_rounding *gw_rounding_avx2(void);
 const struct gw_rounding *gw_rounding_best(void);
 
 float gw_code_value(enum gw_code code, unsigned bits);
-uint8_t gw_round_e4m3(float x);
-uint16_t gw_round_bf16(float x);
-
-static inline uint32_t gw_f32_bits(float x)
-{
-	uint32_t bits;
-
-	memcpy(&bits, &x, sizeof bits);
-	return bits;
-}
-
-static inline float gw_f32_of(uint32_t bits)
-{
-	float x;
-
-	memcpy(&x, &bits, sizeof x);
-	return x;
-}
-
-/* The nearest value of bf16, unless x is NaN. */
-static inline float gw_bf16_value(float x)
-{
-	return gw_f32_of((gw_f32_bits(x) + 0x7fff + (gw_f32_bits(x) >> 16 & 1)) & 0xffff0000);
-}
 
 static inline float gw_master_at(const uint8_t *p, unsigned width, uint64_t i)
 {

@@ -8,29 +8,8 @@
 #ifndef GW_WEIGHTS_RULE_H
 #define GW_WEIGHTS_RULE_H
 
+#include "weights/arithmetic.h"
 #include "weights/format.h"
-
-enum {
-	GW_RULE_SCALE_BY_RECIPROCAL = 1, /* The peak is multiplied by 1 / top. */
-	GW_RULE_CODE_BY_RECIPROCAL = 2,	 /* Masters are multiplied by 1 / divisor. */
-	GW_RULE_ROUNDED_DIVISOR = 4,	 /* The scale is rounded to 16 bits before masters are divided by it. */
-	GW_RULE_ROUNDED_QUOTIENT = 8,	 /* The quotients of bf16 masters are rounded to bf16. */
-	GW_RULE_POWER_OF_TWO = 16,	 /* The scale is the least power of two with which the peak is at most top. */
-	GW_RULE_TIES_TO_ZERO = 32,
-	GW_RULE_DIVISOR_IN_BF16 = 1 << 6, /* The scale is stored in full, but bf16 masters are divided by it in bf16. */
-	/* Whose order of operations nvfp4 follows (weights/nvfp4.h). Without any, it is that of the first rule. */
-	GW_RULE_AS_TRANSFORMER_ENGINE = 1 << 7,
-	GW_RULE_AS_STATIC_MODELOPT = 1 << 8,
-	GW_RULE_AS_COMPRESSED_TENSORS = 1 << 9,
-	GW_RULE_AS_VERL = 1 << 10,
-	GW_RULE_NVFP4_ARITHMETIC = 15 << 7,
-	GW_RULE_FOUR_OVER_SIX = 1 << 11,  /* A group's peak becomes 4 instead of 6 if that makes the error smaller. */
-	GW_RULE_ABSOLUTE_ERROR = 1 << 12, /* That error is a sum of magnitudes instead of squares. */
-	GW_RULE_CRITERION = 3 << 11,	  /* Rules of nvfp4 that agree in these two differ only in ties. */
-	GW_RULE_SCALED_ERROR = 1 << 13,	  /* The error is computed before the global scale is applied. */
-	GW_RULE_UP_TO_256 = 1 << 14,	  /* The global scale takes the largest group's to 256 instead of 448. */
-	GW_RULE_INEXACT = 1 << 15,	  /* The quantiser breaks ties in a way that only its checkpoint shows. */
-};
 
 struct gw_rule {
 	enum gw_scheme scheme;

@@ -611,6 +611,8 @@ static std::function<void()> bound_by_name(const std::string &name, void **argum
 	KERNEL(gw_kernel_sum_kept)
 	KERNEL(gw_kernel_check_kept)
 	KERNEL(gw_kernel_write_kept)
+	KERNEL(gw_kernel_find)
+	KERNEL(gw_kernel_peaks)
 #undef KERNEL
 	abort();
 }

@@ -91,7 +91,7 @@ static void agrees_with_row0(uint64_t seed)
 		fake.is_eager = i == 2;
 		/* The last round has room for small things only: the list comes in lots, windows in pieces. */
 		fake.no_room_for = i == 3 ? 300000 : SIZE_MAX;
-		compare(dev, {seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20, 0, 0, 0, 0});
+		compare(dev, {seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20, 0, 0, 0, 0, 0});
 		CHECK(fake.pinned.size() == (i == 3));
 		dev.ops->close(dev.dev);
 		ck_nothing_left();
@@ -111,7 +111,7 @@ static void the_self_test_passes()
 	gw_cuda_limit(dev, 0);
 	setenv("FAKE_CUDA_WRONG", "gather_many", 1); /* That kernel is in use, until the self-test falls back on single gathers. */
 	CHECK(gw_cuda_compare(dev, 0, nullptr) == GW_EDEVICE && !gw_cuda_self_test(dev, nullptr));
-	compare(dev, {1, 0, 8, 2000, 0, 0, 0});
+	compare(dev, {1, 0, 8, 2000, 0, 0, 0, 0});
 	for (const char *wrong : {"sum_kept", "check_kept", "write_kept", "kept_halves", ""}) {
 		const struct gw_dev_keeping nothing = {};
 
@@ -130,12 +130,34 @@ static void tiles_are_decoded(uint64_t seed)
 	struct gw_device dev;
 
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
-	compare(dev, {seed, 0, 0, 20000, 0, 0, 0});
-	compare(dev, {seed, 0, 0, 20000, 0, 0, 1});
+	compare(dev, {seed, 0, 0, 20000, 0, 0, 0, 0});
+	compare(dev, {seed, 0, 0, 20000, 0, 0, 1, 0});
 	gw_cuda_limit(dev, 3 << 20); /* A request makes several blocks. */
-	compare(dev, {seed + 1, 0, 0, 10000, 0, 0, 1});
+	compare(dev, {seed + 1, 0, 0, 10000, 0, 0, 1, 0});
 	gw_cuda_limit(dev, 1 << 20); /* A few tiles make a batch. */
-	compare(dev, {seed + 1, 0, 0, 20000, 0, 0, 0});
+	compare(dev, {seed + 1, 0, 0, 20000, 0, 0, 0, 0});
+	dev.ops->close(dev.dev);
+	ck_nothing_left();
+}
+
+static void changes_are_found(uint64_t seed)
+{
+	struct gw_cu_driver driver = fake_driver();
+	struct gw_compare_plan plan = {};
+	struct gw_device dev;
+
+	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
+	plan.seed = seed;
+	plan.find_side = 24;
+	compare(dev, plan);
+	plan.is_brief = 1;
+	plan.find_side = 170;
+	compare(dev, plan);
+	for (const char *wrong : {"find", "peaks", ""}) {
+		setenv("FAKE_CUDA_WRONG", wrong, 1);
+		CHECK(gw_cuda_test_finding(dev, nullptr) == (*wrong ? GW_EDEVICE : 0));
+	}
+	unsetenv("FAKE_CUDA_WRONG");
 	dev.ops->close(dev.dev);
 	ck_nothing_left();
 }
@@ -155,7 +177,7 @@ static void weights_may_change_meanwhile(uint64_t seed)
 
 		*(uint8_t *)(to->first + random() % to->second) = (uint8_t)random();
 	};
-	compare(dev, {seed, 0, 0, 5000, 0, 1, 0});
+	compare(dev, {seed, 0, 0, 5000, 0, 1, 0, 0});
 	emu::others() = nullptr;
 	dev.ops->close(dev.dev);
 	ck_nothing_left();
@@ -417,6 +439,7 @@ int main()
 
 	printf("SEED=%llu\n", (unsigned long long)seed);
 	declines_cleanly();
+	changes_are_found(seed);
 	failures_are_reported(seed);
 	f16_is_converted_alike();
 	memory_is_shared();

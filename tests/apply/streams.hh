@@ -120,6 +120,8 @@ static int fake_stream_free(gw_cu_stream handle)
 static int fake_stream_wait(gw_cu_stream handle)
 {
 	TURN;
+	if (!handle) /* Nothing uses the default stream here. */
+		return fake.sticky;
 	if (!streams.count(handle))
 		return INVALID;
 	count(&counts::waits, 1);
@@ -213,9 +215,18 @@ static int fake_fill(gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream on
 static int fake_host_register(void *p, size_t bytes, unsigned flags)
 {
 	TURN;
-	if (int err = flags ? INVALID : allocation())
+	if (int err = flags & ~GW_CU_MAP_TO_DEVICE || is_pinned(p, 1) ? INVALID : allocation())
 		return err;
 	fake.pinned[p] = bytes;
+	return 0;
+}
+
+static int fake_host_address(gw_cu_ptr *address, void *p, unsigned flags)
+{
+	TURN;
+	if (flags || !depth || !is_pinned(p, 1))
+		return INVALID;
+	*address = (gw_cu_ptr)p;
 	return 0;
 }
 

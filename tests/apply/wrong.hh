@@ -12,6 +12,7 @@
  *   gather_many             That kernel does nothing. The other faults of gathers affect it too.
  *   sum_kept, check_kept, write_kept, kept_halves
  *                           As for lists, but in the kernels for kept changes.
+ *   find, peaks             The first entry, or the first peak, differs in one bit.
  */
 #ifndef GW_TESTS_WRONG_H
 #define GW_TESTS_WRONG_H
@@ -123,6 +124,12 @@ static kernel_run spoilt(const char *symbol, const kernel_run &kernel, void **ar
 				      argument<uint64_t>(arguments, 1));
 	if (name == "write_kept")
 		return spoilt_write_kept(kernel, arguments);
+	if (name == "find" || name == "peaks") {
+		const auto f = argument<gw_kernel_finding>(arguments, 0);
+
+		return is_wrong(name) ? flipping(kernel, name == "find" ? f.entries : f.sums + offsetof(gw_kernel_band_sums, peak))
+				      : kernel;
+	}
 	if (name == "sum_kept")
 		return is_wrong(name) ? flipping(kernel, argument<uint64_t>(arguments, 3)) : kernel;
 	if (name == "check" || name == "check_kept")

@@ -107,7 +107,7 @@ static void publish_from_rank(struct bench *b, int to)
 	}
 	must(b, gw_share_claim(b->share, NULL, &writer, &b->why), "gw_share_claim");
 	must(b, gw_share_propose(b->share, &(struct gw_share_repair){0}, &writer), "gw_share_propose");
-	must(b, gw_share_code(b->share, &writer), "gw_share_code");
+	must(b, gw_share_code(b->share, &writer, NULL), "gw_share_code");
 	must(b, gw_batch_flush(&writer), "gw_batch_flush");
 	gw_share_end(b->share, 1, 0);
 }

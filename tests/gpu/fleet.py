@@ -105,16 +105,21 @@ class Vllm:
             time.sleep(0.1)
 
 
+def start_trainer(stage: Stage, *options: object) -> str:
+    """Returns what `godwit up` says. All hosts of the stage are in its own directory from now on."""
+    (stage.short / "run").mkdir(0o700)
+    os.environ.pop("GODWIT_RUN", None)
+    os.environ.update(XDG_STATE_HOME=str(stage.short / "state"), XDG_CONFIG_HOME=str(stage.short / "config"),
+                      XDG_RUNTIME_DIR=str(stage.short / "run"))
+    return stage.godwit("up", "--name", "trainer", "--publish", MODEL, "--advertise", "127.0.0.1", *options)
+
+
 class Mesh:
     """The hosts `trainer` and `island`, made by the README's commands. With a base, the island fetches only patches."""
 
     def __init__(self, stage: Stage, base: Path | None = None) -> None:
         self._stage, self.pool_port = stage, free_port()
-        (stage.short / "run").mkdir(0o700)
-        os.environ.pop("GODWIT_RUN", None)
-        os.environ.update(XDG_STATE_HOME=str(stage.short / "state"), XDG_CONFIG_HOME=str(stage.short / "config"),
-                          XDG_RUNTIME_DIR=str(stage.short / "run"))
-        said = stage.godwit("up", "--name", "trainer", "--publish", MODEL, "--advertise", "127.0.0.1", "--pool", self.pool_port)
+        said = start_trainer(stage, "--pool", self.pool_port)
         stage.godwit("up", "--name", "island", "--join", re.findall(r"--join (\S+)", said)[0], "--region", "far",
                      *(["--base", base] if base else []))
         for name in "trainer", "island":

@@ -57,25 +57,13 @@ class WithGodwit:
         self._publishers = [godwit.Publisher("bench", checkpoint=checkpoint, daemon="trainer", rank=rank, ranks=len(trainer.shares),
                                              job="bench", progress=False) for rank in range(len(trainer.shares))]
 
-    def _put(self, version: godwit.Version, masters: dict[str, torch.Tensor]) -> None:
-        """In NVFP4, the hooks give the peak of fused weights, so that the GPU can quantise them."""
-        if self._trainer.form != "nvfp4":
-            return version.put_all(masters)
-        keys = {name: slicing.key for name, tensor in masters.items() if (slicing := version.slicing(name, tensor.ndim)).fused}
-        peaks: dict[int, float] = {}
-        for key, peak in zip(keys.values(), torch.stack(torch._foreach_norm([masters[name] for name in keys], torch.inf)).tolist()
-                             if keys else ()):
-            peaks[key] = max(peak, peaks.get(key, 0))
-        for name, tensor in masters.items():
-            version.put(name, tensor, peak=peaks[keys[name]] if name in keys else None)
-
     def step(self, number: int, served: Served) -> Figures:
         device, seconds, gpu_bytes = self._trainer.device, [], 0
         for rank, publisher in enumerate(self._publishers):
             masters = self._trainer.shares[rank].masters(self._trainer.masters(rank, number))
             began, block = finish(device), publisher.version(number, wait=False, background=not rank)
             with TorchPeak(device) as peak:
-                self._put(block.__enter__(), masters)
+                block.__enter__().put_all(masters)
             if publisher is not self._publishers[-1]:
                 block.__exit__(None, None, None)
             seconds.append(finish(device) - began)

@@ -27,6 +27,7 @@ from stage import LOOPBACK_ONLY, NO_PRECOMPILING, NotRun, Report, Stage
 STAGES = {
     "kernels": ("doctor", "", "godwit doctor --gpu, also under each tool of compute-sanitizer"),
     "ceilings": ("ceilings", "", "the speeds of the bus, the GPU's memory and a launch, which make bench-scale assumes"),
+    "publishing": ("publishing", "", "each way of publishing from a GPU gives the host's bits, and how long it takes"),
     "job": ("job", "", "AdamW steps reach a generating vLLM through two daemons and the pool, bit for bit"),
     "exact-vllm": ("exactness", "vllm", "godwit try on small models with the widths of released ones"),
     "exact-sglang": ("exactness", "sglang", "the same in SGLang"),

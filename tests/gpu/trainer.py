@@ -26,10 +26,11 @@ GPU_RESERVE_BYTES, HOST_RESERVE_BYTES, CHUNK = 48e9, 32e9, 1 << 27
 
 
 def room_bytes(stage: Stage, device: torch.device) -> float:
-    """The host's memory has the checkpoint and the ranks' old bits, and its disk the checkpoint and an anchor."""
+    """The GPU and the host's memory each have the model and the ranks' old bits, and the disk has it and an anchor."""
     if stage.options.model_gb or stage.options.rehearse:
         return 1e9 * (stage.options.model_gb or math.inf)
-    return min(torch.cuda.mem_get_info(device)[0] - GPU_RESERVE_BYTES, (psutil.virtual_memory().available - HOST_RESERVE_BYTES) / 2,
+    return min((torch.cuda.mem_get_info(device)[0] - GPU_RESERVE_BYTES) / 2,
+               (psutil.virtual_memory().available - HOST_RESERVE_BYTES) / 2,
                shutil.disk_usage(stage.directory).free / 2.3)
 
 

@@ -8,17 +8,19 @@ import math
 import operator
 import os
 import sys
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
 from . import staging
 from ._conversion import Conversions, Pairs, unwrapped
+from ._gpu import pointers_to
 from ._offloading import finish_copies, readable
-from ._quantising import QUANTISED, Scaling
+from ._replay import Replay, signature_of
 from .errors import GodwitError
-from .tensors import Shape, View, boxes, is_distributed, local_slices
+from .tensors import Shape, View, boxes, is_distributed, local_slices, view_in_place
 
 if TYPE_CHECKING:
     from .publisher import Published, Publisher
@@ -27,6 +29,11 @@ _NO_SUCH_TENSOR = -3
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
 _EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
 _TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
+_BATCH_BYTES = 256 << 20  # of tensors on a GPU that would have been freed if they did not wait for a launch
+
+
+def _is_of_peft(name: str) -> bool:
+    return name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name
 
 
 class Spec(NamedTuple):
@@ -69,8 +76,9 @@ class _Contents:
         self.conversions = Conversions(self.tensors, os.fsdecode(publisher._call("checkpoint")))
         if embeddings and not has_head:
             self.conversions.ties[_TIED] = min(embeddings, key=len)
-        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int], int]] = {}
+        self.slicings: dict[tuple[str, int], tuple[Slicing | None, tuple[int, int]]] = {}
         self.parts: dict[str, tuple[object, _Part]] = {}  # The last part of each tensor, after the form that it describes.
+        self.replay: Replay | None = None
 
 
 class Version:
@@ -82,7 +90,9 @@ class Version:
         self.published: Published | None = None
         contents = publisher._contents = publisher._contents or _Contents(publisher)
         self.tensors, self._ties, self._slicings = contents.tensors, contents.conversions.ties, contents.slicings
-        self._parts, self._conversions = contents.parts, contents.conversions
+        self._contents, self._parts, self._conversions = contents, contents.parts, contents.conversions
+        self._batch: list[tuple[_Part, Any]] | None = None  # Within `batching`, the parts on the GPU, with their tensors.
+        self._batch_bytes = 0
         self.checkpoint = self._conversions.checkpoint
         """The directory in which this rank looks for the run's first checkpoint."""
         self._tie_samples: dict[object, bytes] = {}
@@ -92,12 +102,12 @@ class Version:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
         return self.tensors.get(self._ties.get(name, name))
 
-    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int], int]:
+    def _cuts(self, name: str, dims: int) -> tuple[Slicing | None, tuple[int, int]]:
         if (name, dims) not in self._slicings:
             s, stored = _Slicing(c.sizeof(_Slicing)), self._ties.get(name, name)
             failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
             slicing = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
-            self._slicings[name, dims] = slicing, (s.axis, s.slices), s.matrix_rows
+            self._slicings[name, dims] = slicing, (s.axis, s.slices)
         return self._slicings[name, dims]
 
     def slicing(self, name: str, dims: int) -> Slicing | None:
@@ -135,8 +145,89 @@ class Version:
 
     def put_all(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any]) -> None:
         """Unlike put(), it also takes tensors that transformers has renamed or converted while it loaded the checkpoint."""
-        for name, tensor in self.converted(tensors.items() if isinstance(tensors, Mapping) else tensors):
-            self.put(name, tensor)
+        pairs = tensors.items() if isinstance(tensors, Mapping) else tensors
+        if not isinstance(pairs, Collection):  # A stream may reuse its buffers.
+            for name, tensor in self.converted(pairs):
+                self.put(name, tensor)
+            return
+        given = [tensor for _, tensor in pairs]
+        signature, replay = signature_of([name for name, _ in pairs], given), self._contents.replay
+        with self.batching():
+            if not replay or replay.signature != signature:
+                replay = self._put_or_note(pairs, given, signature)
+            if replay:
+                self._put_on_gpu(replay.pointers)
+                for name, position in replay.others:
+                    self.put(name, given[position])
+
+    def _put_or_note(self, pairs: Pairs, given: list[Any], signature: list[list[Any]] | None) -> Replay | None:
+        """Puts the tensors that a conversion has made, or that are not on a GPU. Returns what is left to put, which later versions
+        can repeat if it is all."""
+        positions, parts, others = {id(tensor): i for i, tensor in enumerate(given)} if signature else {}, [], []
+        is_all = True
+        for name, tensor in self.converted(pairs):
+            if id(tensor) not in positions:
+                self.put(name, tensor)
+                is_all = False
+            elif self._needs_only_a_part(name) and tensor.is_contiguous() and self._publisher._gpu.takes(tensor):
+                parts.append(self._describe(name, None, view_in_place(tensor)))
+            else:
+                others.append((name, positions[id(tensor)]))
+        replay = Replay.of(signature, parts, others) if signature else None
+        self._contents.replay = replay if is_all else None
+        return replay
+
+    def _needs_only_a_part(self, name: str) -> bool:
+        """Whether `_put` has no rule for the name."""
+        if name not in self.tensors and (name != unwrapped(name) or name.endswith(_EMBEDDINGS) or _is_of_peft(name)):
+            return False
+        return name not in self._ties and name not in self._ties.values() and "scale" not in name and not name.endswith("_shape")
+
+    @contextmanager
+    def batching(self) -> Iterator[None]:
+        """Tensors on a GPU that are put in this block are compared in few launches, and must not change before it ends."""
+        outer, self._batch = self._batch, self._batch or []
+        try:
+            yield
+            self._finish_batch()
+        finally:
+            self._batch = None if outer is None else []
+
+    def _finish_batch(self) -> None:
+        if self._batch:
+            batch, self._batch, self._batch_bytes = self._batch, [], 0
+            self._put_on_gpu(pointers_to([part for part, _ in batch]))
+
+    def _put_on_gpu(self, parts: c.Array[c.c_void_p]) -> None:
+        self._check_open()
+        self._publisher._staging.wait()
+        with self._explaining_names():
+            if len(parts):
+                self._publisher._gpu.put(parts, self._turn)
+
+    def _add_to_batch(self, part: _Part, tensor: Any) -> None:
+        if self._batch is None:
+            return self._put_on_gpu(pointers_to([part]))
+        self._batch.append((part, tensor))
+        self._batch_bytes += part.bytes
+        if self._batch_bytes >= _BATCH_BYTES:
+            self._finish_batch()
+
+    def _check_open(self) -> None:
+        if self._turn != self._publisher._begun:
+            raise ValueError(f"version {self.number} has already ended")
+        if not self._publisher._free.alive:
+            raise ValueError("the publisher is closed")
+
+    @contextmanager
+    def _explaining_names(self) -> Iterator[None]:
+        try:
+            yield
+        except GodwitError as error:
+            if error.code == _NO_SUCH_TENSOR and "transformers" in sys.modules:
+                tried = self._conversions.tried or " For a model of transformers, give its whole state_dict() to put_all()."
+                error.args = (f"{error}.{tried}",)
+            raise
 
     def converted(self, tensors: Pairs) -> Pairs:
         """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
@@ -197,8 +288,7 @@ class Version:
         self._publisher._do("put", c.byref(part))
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
-        if self._turn != self._publisher._begun:
-            raise ValueError(f"version {self.number} has already ended")
+        self._check_open()
         stored = name = unwrapped(name) if name not in self.tensors and unwrapped(name) in self.tensors else name
         if name not in self.tensors:
             stored = self._ties.get(unwrapped(name)) or self._ties.get(_TIED if name.endswith(_EMBEDDINGS) else name, name)
@@ -210,25 +300,23 @@ class Version:
             self._check_tie(stored, tensor, start)
             if unwrapped(name) in self._ties:
                 return self._require(stored)
-        if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
+        if name not in self.tensors and _is_of_peft(name):
             raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
                               "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "
                               "and run `godwit seed publish DIRECTORY --adapter NAME`")
-        try:
+        if self._publisher._gpu.takes(tensor) and (tensor.is_contiguous() or tensor.nbytes <= _BATCH_BYTES):
+            tensor = tensor.detach().contiguous()
+            return self._add_to_batch(self._part(name, start, peak, view_in_place(tensor)), tensor)
+        with self._explaining_names():
             if staging.needs_staging(tensor):
                 self._stage(name, tensor.detach(), start, peak)
             else:
                 view = self._publisher._viewer.view(tensor)
                 self._publisher._staging.wait()
                 self._publisher._do("put", c.byref(self._part(name, start, peak, view)))
-        except GodwitError as error:
-            if error.code == _NO_SUCH_TENSOR and "transformers" in sys.modules:
-                tried = self._conversions.tried or " For a model of transformers, give its whole state_dict() to put_all()."
-                error.args = (f"{error}.{tried}",)
-            raise
 
     def _stage(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None) -> None:
-        """Rounds or quantises on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
+        """Rounds on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
         torch, slicing, view = sys.modules["torch"], self.slicing(name, tensor.ndim), self._publisher._viewer.view
         rounds = slicing and slicing.dtype == "BF16" and tensor.dtype in (torch.float32, torch.float16) and not tensor.is_cpu
         pieces = [(tensor, start)]
@@ -237,42 +325,9 @@ class Version:
             step, (first, *rest) = slicing.rows if tensor.ndim == 2 else 1, start or (0,) * tensor.ndim
             rows = step * max(1, staging.BUFFER_BYTES // 4 // (step * tensor.shape[1:].numel()))
             pieces = [(tensor[row:row + rows], (first + row, *rest)) for row in range(0, len(tensor), rows)]
-        if slicing and slicing.fused and peak is not None:
-            pieces = [matrix for piece, at in pieces for matrix in self._matrices(name, piece, at)]
         for piece, at in pieces:
-            if slicing and slicing.fused and peak is not None and self._quantise_on_device(name, piece, at, peak):
-                continue
             self._publisher._staging.add(piece.to(torch.bfloat16) if rounds else piece,
                                          lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
-
-    def _matrices(self, name: str, masters: Any, start: Sequence[int] | None) -> list[tuple[Any, Sequence[int] | None]]:
-        """Cuts a stacked expert between its gate and up projections, because the device quantises one matrix at a time."""
-        if masters.ndim == 3 and start is not None and len(start) == 3 and self._publisher._quantiser.suits(masters):
-            expert, row, column = start
-            gate_rows = self._cuts(name, 3)[2] - row
-            if 0 < gate_rows < masters.shape[1]:
-                return [(masters[:, :gate_rows], start), (masters[:, gate_rows:], (expert, row + gate_rows, column))]
-        return [(masters, start)]
-
-    def _quantise_on_device(self, name: str, masters: Any, start: Sequence[int] | None, peak: float) -> bool:
-        """Returns False if the masters have to go to the host instead."""
-        publisher, place = self._publisher, (name, () if start is None else tuple(map(operator.index, start)))
-        if not publisher._quantiser.suits(masters) or not publisher._quantiser.is_due(place, self._turn):
-            return False
-        part, scaling = self._scaling(name, tuple(masters.shape), start, peak)
-        copy = publisher._quantiser.fetch(place, masters.flatten(0, -2), scaling, part.peak[0], self._turn)
-        if copy is not None:
-            part.bits, part.bytes = copy.data_ptr(), copy.nbytes
-            publisher._staging.note(part)
-        return copy is not None
-
-    def _scaling(self, name: str, shape: Shape, start: Sequence[int] | None, peak: float) -> tuple[_Part, Scaling]:
-        """Returns a quantised part that has no bits yet, and how the library would scale its masters."""
-        part, scaling = self._describe(name, start, View(QUANTISED, shape, 0, 0, None)), Scaling(c.sizeof(Scaling))
-        part.peak = c.pointer(c.c_float(peak))
-        self._publisher._staging.wait()
-        self._publisher._do("scaling", c.byref(part), c.byref(scaling))
-        return part, scaling
 
     def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
         form = view.dtype, view.shape, None if start is None else tuple(map(operator.index, start))
@@ -296,7 +351,7 @@ class Version:
             return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))
 
         part = _Part(c.sizeof(_Part), name.encode(), dtype.encode(), len(view.shape), counted(view.shape),
-                     None if start is None else counted(start), None, view.nbytes)
+                     None if start is None else counted(start), view.address, view.nbytes)
         if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
             part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
         return part

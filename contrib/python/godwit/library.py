@@ -14,8 +14,8 @@ def open_library() -> ctypes.CDLL:
     except OSError as error:
         raise OSError(f"{error}. Install Godwit's wheel, which contains the library, or install Godwit on the system and run "
                       f"ldconfig, or set GODWIT_LIBRARY to the path of {SONAME}.") from None
-    if not hasattr(library, "godwit_publisher_step_record"):  # Release 0.5.0 added it.
-        raise OSError(f"{library._name} is not libgodwit 0.5.0 or later. Upgrade Godwit, or set GODWIT_LIBRARY to a newer {SONAME}.")
+    if not hasattr(library, "godwit_publisher_put_from_gpu"):  # Release 0.6.0 added it.
+        raise OSError(f"{library._name} is not libgodwit 0.6.0 or later. Upgrade Godwit, or set GODWIT_LIBRARY to a newer {SONAME}.")
     return library
 
 

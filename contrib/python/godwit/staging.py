@@ -18,7 +18,7 @@ def needs_staging(tensor: Any) -> bool:
 
 
 class Staging:
-    """`take` is called with the items of each buffer, one call at a time. Unless `exchange` calls it, that is on another thread."""
+    """`take` is called with the items of each buffer, one call at a time. It runs on another thread."""
 
     def __init__(self, take: Callable[[list[Any]], None]) -> None:
         self._take = take
@@ -31,23 +31,9 @@ class Staging:
         """Copies the tensor, and notes the item that `describe` makes of the copy."""
         if self._used + tensor.nbytes > BUFFER_BYTES:
             self._hand_over()
-        self.note(describe(self._copy(tensor, non_blocking=False)))
+        self._items.append(describe(self._copy(tensor)))
 
-    def exchange(self, tensor: Any) -> Any:
-        """Begins to copy the tensor, and meanwhile calls `take` on this thread with the items so far. The caller waits for the
-        device before it reads the copy that is returned, and may then note an item for it."""
-        self.wait()
-        items, self._items, self._used = self._items, [], 0
-        self._buffers.reverse()
-        copy = self._copy(tensor, non_blocking=True)
-        if items:
-            self._take(items)
-        return copy
-
-    def note(self, item: Any) -> None:
-        self._items.append(item)
-
-    def _copy(self, tensor: Any, non_blocking: bool) -> Any:
+    def _copy(self, tensor: Any) -> Any:
         """A buffer grows if a tensor needs it."""
         torch = sys.modules["torch"]
         buffer, start, end = self._buffers[0], self._used, self._used + tensor.nbytes
@@ -56,7 +42,7 @@ class Staging:
                 buffer = self._buffers[0] = None
                 buffer = self._buffers[0] = torch.empty(max(end, BUFFER_BYTES), dtype=torch.uint8, device="cpu",
                                                         pin_memory=tensor.is_cuda)
-            copy = buffer[start:end].view(tensor.dtype).view(tensor.shape).copy_(tensor, non_blocking=non_blocking)
+            copy = buffer[start:end].view(tensor.dtype).view(tensor.shape).copy_(tensor)
         self._used = end + -end % _ALIGNMENT
         return copy
 

@@ -37,6 +37,12 @@ class View(NamedTuple):
     owner: object
 
 
+def view_in_place(tensor: Any) -> View:
+    """For a contiguous tensor of PyTorch, on any device."""
+    name = str(tensor.dtype).removeprefix("torch.")
+    return View(DTYPES.get(name, name), tuple(tensor.shape), tensor.data_ptr(), tensor.nbytes, tensor)
+
+
 class Viewer:
     """What lies in host memory in C order is not copied, all else once. A view lasts until the next."""
 
@@ -49,8 +55,7 @@ class Viewer:
             t = tensor.detach()
             if t.device.type != "cpu" or not t.is_contiguous() or t.is_conj() or t.is_neg():
                 t = self._stage(torch, t)
-            name = str(t.dtype).removeprefix("torch.")
-            return View(DTYPES.get(name, name), tuple(t.shape), t.data_ptr(), t.nbytes, t)
+            return view_in_place(t)
         a = np.asarray(tensor)
         a = np.asarray(a, a.dtype.newbyteorder("<") if a.dtype.byteorder == ">" else a.dtype, order="C")
         return View(_dtype_name(a.dtype), a.shape, a.ctypes.data, a.nbytes, a)

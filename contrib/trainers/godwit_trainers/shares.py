@@ -6,7 +6,7 @@ import math
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -267,8 +267,9 @@ def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: b
     Tensors that can fail to come on one rank need a `rendezvous`, which the caller leaves afterwards."""
     puts = _Share(version, everyone, lasting, rendezvous).puts(tensors)
     try:
-        for name, piece, start, peak in puts:
-            version.put(name, acceptable(version, name, piece), start, peak=peak)
+        with version.batching() if lasting else nullcontext():
+            for name, piece, start, peak in puts:
+                version.put(name, acceptable(version, name, piece), start, peak=peak)
     except Exception:
         with suppress(ValueError):
             drain(puts)  # The other ranks would otherwise wait for this one in a collective call.

@@ -38,6 +38,12 @@ int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
 	return err;
 }
 
+void gw_share_release_with(struct gw_share *s, gw_share_release *release, void *ctx)
+{
+	s->release = release;
+	s->release_ctx = ctx;
+}
+
 int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
 		      int is_mirrored)
 {
@@ -70,16 +76,19 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
 			break;
 	if (!c || c->first > first) {
-		const size_t alignment = box->elements * width < GW_COPY_LARGE_BYTES ? LINE_BYTES : HUGE_PAGE_BYTES;
-		uint8_t *bits =
-			s->base ? NULL : aligned_alloc(alignment, (box->elements * width / alignment + 1) * alignment);
+		const uint64_t bytes = box->elements * width;
+		const size_t alignment = bytes >= GW_COPY_LARGE_BYTES	? HUGE_PAGE_BYTES
+					 : bytes >= GW_FOUND_PAGE_BYTES ? GW_FOUND_PAGE_BYTES
+									: LINE_BYTES;
+		uint8_t *bits = s->base ? NULL : aligned_alloc(alignment, gw_div_up(bytes + !bytes, alignment) * alignment);
 
 		c = bits || s->base ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
 			free(bits);
 			return GW_ENOMEM;
 		}
-		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first, .bits = bits};
+		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first,
+				      .previous = {bits, bytes}};
 		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
 		gw_box_ranges(box, c->ranges);
 		*at = c;
@@ -88,13 +97,23 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	s->added++;
 	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
 	*out = c;
-	*unfilled = c->state == GW_COPY_EMPTY ? c->bits : NULL;
+	*unfilled = c->state == GW_COPY_EMPTY ? c->previous.bits : NULL;
 	return 0;
 }
 
 const uint8_t *gw_share_old_bits(const struct gw_copy *c)
 {
-	return c->state == GW_COPY_EMPTY ? NULL : c->bits;
+	return c->state == GW_COPY_EMPTY ? NULL : c->previous.bits;
+}
+
+static int is_current(const struct gw_share *s, const struct gw_copy *c)
+{
+	return c->published_in && c->published_in == s->published;
+}
+
+struct gw_previous *gw_share_previous(const struct gw_share *s, struct gw_copy *c, int must_be_current)
+{
+	return !s->base && c->state == GW_COPY_SUMMED && (!must_be_current || is_current(s, c)) ? &c->previous : NULL;
 }
 
 /* Adds `count` items behind the c->changes that the column has. If that fails, the column stays as it is. */
@@ -151,14 +170,14 @@ int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits,
 				    &s->workers[worker]);
 	}
 	if (c->state != GW_COPY_EMPTY) {
-		err = find_changes(c, NULL, c->bits, bits, round, &s->workers[worker]);
+		err = find_changes(c, NULL, c->previous.bits, bits, round, &s->workers[worker]);
 		c->has_compared_checksum = !err;
 		return err;
 	}
 	if (round)
-		err = round(bits, c->elements, c->bits);
+		err = round(bits, c->elements, c->previous.bits);
 	else if (c->elements)
-		memcpy(c->bits, bits, c->elements * c->width);
+		memcpy(c->previous.bits, bits, c->elements * c->width);
 	c->state = err ? GW_COPY_EMPTY : GW_COPY_FRESH;
 	return err;
 }
@@ -179,10 +198,10 @@ static void forget_changes(struct gw_copy *c)
 
 void gw_copy_assume_unchanged(struct gw_copy *c)
 {
-	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
+	gw_elements_scatter(c->previous.bits, c->width, c->at, c->new_bits, c->changes);
 	forget_changes(c);
 	c->state = GW_COPY_UNSUMMED;
-	c->published_in = 0;
+	c->published_in = c->previous.tag = 0;
 }
 
 /* Keeps the new bits, and puts `old` in the place of the copy. NULL stands for the new bits. */
@@ -191,9 +210,9 @@ static int replace_old_bits(struct gw_copy *c, const uint8_t *old, struct gw_sha
 	int err;
 
 	gw_copy_assume_unchanged(c);
-	err = old ? find_changes(c, NULL, old, c->bits, NULL, w) : 0;
+	err = old ? find_changes(c, NULL, old, c->previous.bits, NULL, w) : 0;
 	if (old && !err)
-		memcpy(c->bits, old, c->elements * c->width);
+		memcpy(c->previous.bits, old, c->elements * c->width);
 	return err;
 }
 
@@ -245,24 +264,54 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 	return 0;
 }
 
+static int mark_damaged(struct gw_copy *c)
+{
+	c->state = GW_COPY_EMPTY;
+	c->published_in = c->previous.tag = 0;
+	return 0;
+}
+
 /* A damaged copy becomes empty. Only the first claims of a version can use the comparison's checksum, because later
  * ones may come much later. */
 static int sum_copy(const struct gw_share *s, struct gw_copy *c, const struct gw_box *box)
 {
 	const uint64_t checksum =
-		c->has_compared_checksum ? c->compared_checksum : gw_checksum(c->bits, c->elements * c->width);
+		c->has_compared_checksum ? c->compared_checksum : gw_checksum(c->previous.bits, c->elements * c->width);
 
 	c->has_compared_checksum = 0;
-	if (c->state == GW_COPY_SUMMED && checksum != c->checksum) {
-		c->state = GW_COPY_EMPTY;
-		c->published_in = 0;
-		return 0;
-	}
+	if (c->state == GW_COPY_SUMMED && checksum != c->checksum)
+		return mark_damaged(c);
 	if (c->state != GW_COPY_SUMMED)
-		gw_box_print(box, c->width, c->bits, 0, c->prints);
+		gw_box_print(box, c->width, c->previous.bits, 0, c->prints);
 	c->checksum = checksum;
 	c->state = GW_COPY_SUMMED;
 	return sum_changes(c, box, &s->tensors[c->tensor].row->tiling);
+}
+
+/* The changes that a GPU has found must lead to the checksum that it has computed of the new bits. */
+static int sum_found(const struct gw_share *s, struct gw_copy *c, const struct gw_box *box)
+{
+	struct gw_found *found = &c->previous.found;
+	const size_t most = gw_found_most(&c->previous, c->width);
+	struct gw_found_changes changes = {0};
+	int err;
+
+	forget_changes(c);
+	changes.at = c->at = malloc(most * sizeof *c->at);
+	changes.old_bits = c->old_bits = malloc(most * c->width);
+	changes.new_bits = c->new_bits = malloc(most * c->width);
+	err = c->at && c->old_bits && c->new_bits ? gw_found_expand(&c->previous, c->width, &changes) : GW_ENOMEM;
+	if (err == GW_ENOMEM)
+		return err;
+	found->units = NULL;
+	if (err)
+		return mark_damaged(c);
+	c->changes = changes.n;
+	c->compared_checksum = c->checksum;
+	c->has_compared_checksum = 1;
+	c->is_unverified = !found->has_read_bits;
+	err = sum_copy(s, c, box);
+	return err || c->new_checksum == found->checksum ? err : mark_damaged(c);
 }
 
 struct summing {
@@ -280,6 +329,8 @@ static int sum_part(void *arg, size_t i, unsigned worker)
 	int err = 0;
 
 	gw_copy_box(s, c, &box);
+	if (c->previous.found.units)
+		return sum_found(s, c, &box);
 	if (c->state == GW_COPY_FRESH && job->checkpoint)
 		err = guess_from(job->checkpoint, s->tensors[c->tensor].is, c, &box, &s->workers[worker]);
 	return err ? err : sum_copy(s, c, &box);
@@ -297,6 +348,38 @@ static int check_copies(const struct gw_share *s, struct gw_diag *why)
 	return 0;
 }
 
+/* The encoder reads most copies anyway. Only if its tiles do not add up to them are they read again. */
+static int verify_row(void *share, size_t i, unsigned worker)
+{
+	const struct gw_share *s = share;
+	const struct gw_share_row *held = &s->rows[i];
+	struct gw_copy *const *parts = s->parts + held->first_part;
+	uint64_t difference = 0;
+
+	(void)worker;
+	for (uint32_t tile = 0; held->checksums && tile < s->diff.rows[i].tiling.count; tile++)
+		difference += held->checksums[tile];
+	for (uint32_t k = 0; k < held->parts; k++)
+		difference -= parts[k]->checksum;
+	for (struct gw_copy *const *c = parts; c < parts + held->parts; c++) {
+		if ((*c)->is_unverified && (difference || !held->checksums) &&
+		    gw_scan_sum((*c)->previous.bits, (*c)->previous.bytes) != (*c)->checksum)
+			(void)mark_damaged(*c);
+		(*c)->is_unverified = 0;
+	}
+	return 0;
+}
+
+int gw_share_verify(struct gw_share *s, struct gw_diag *why)
+{
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < s->part_count; i++)
+		if (s->parts[i]->is_unverified)
+			err = s->pool->run(s->pool, s->diff.row_count, verify_row, s);
+	return err ? err : check_copies(s, why);
+}
+
 /* --- the plan --- */
 
 static void forget_plan(struct gw_share *s)
@@ -311,6 +394,7 @@ static void forget_plan(struct gw_share *s)
 	gw_wr_free(&s->arriving);
 	gw_wr_init(&s->arriving, SIZE_MAX / 2);
 	s->part_count = 0;
+	s->is_corrected = 0;
 }
 
 static int plan_part(struct gw_share *s, struct gw_copy *c)
@@ -394,11 +478,6 @@ int gw_copy_correct(struct gw_share *s, struct gw_copy *c, const uint8_t *old)
 	return err ? err : sum_copy(s, c, &box);
 }
 
-static int is_current(const struct gw_share *s, const struct gw_copy *c)
-{
-	return c->published_in && c->published_in == s->published;
-}
-
 int gw_share_is_current(const struct gw_share *s)
 {
 	for (uint32_t i = 0; i < s->part_count; i++)
@@ -420,7 +499,7 @@ int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const str
 			is_inside &= held.start[i] >= box->start[i] &&
 				     held.start[i] + held.size[i] <= box->start[i] + box->size[i];
 		if (is_inside)
-			gw_box_scatter(&held, c->width, c->bits, 0, c->elements, bits);
+			gw_box_scatter(&held, c->width, c->previous.bits, 0, c->elements, bits);
 		covered += is_inside ? c->elements : 0;
 	}
 	return covered == box->elements;
@@ -434,7 +513,7 @@ int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_b
 	if (!err && !s->base)
 		err = s->pool->run(s->pool, s->part_count, sum_part, &(struct summing){s, NULL, s->parts});
 	if (!err && !s->base)
-		err = check_copies(s, why);
+		err = gw_share_verify(s, why);
 	for (uint32_t i = 0; !err && i < s->part_count; i++) {
 		struct gw_copy *c = s->parts[i];
 		const struct gw_tile_changes changes = {c->changes, c->at, NULL, c->new_bits};
@@ -444,7 +523,7 @@ int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_b
 		if (!err && (s->base || (follows_own_version && is_current(s, c))))
 			err = gw_batch_changes(w, c->elements, c->width, &changes);
 		else if (!err && !(err = replace_old_bits(c, NULL, NULL)))
-			err = gw_batch_bits(w, c->elements, c->width, c->bits);
+			err = gw_batch_bits(w, c->elements, c->width, c->previous.bits);
 	}
 	return err;
 }
@@ -457,10 +536,11 @@ static int advance_part(void *arg, size_t i, unsigned worker)
 	struct gw_copy *c = s->parts[i];
 
 	(void)worker;
-	gw_elements_scatter(c->bits, c->width, c->at, c->new_bits, c->changes);
+	gw_elements_scatter(c->previous.bits, c->width, c->at, c->new_bits, c->changes);
 	memcpy(c->prints, c->prints + 2, 2 * sizeof *c->prints);
 	c->checksum = c->new_checksum;
 	c->published_in = s->version;
+	c->previous.tag = c->previous.found.tag;
 	return 0;
 }
 
@@ -468,13 +548,17 @@ static void end_copies(struct gw_share *s, struct gw_share_tensor *t, int drops_
 {
 	for (struct gw_copy **at = &t->copies, *c; (c = *at);) {
 		forget_changes(c);
+		c->previous.found = (struct gw_found){0};
+		c->is_unverified = 0;
 		if (c->state == GW_COPY_FRESH) /* The next version's checkpoint may still be the better guess. */
 			c->state = GW_COPY_EMPTY;
 		if (c->elements && c->state != GW_COPY_EMPTY && (c->put_in == s->version || !drops_others)) {
 			at = &c->next;
 		} else {
 			*at = c->next;
-			free(c->bits);
+			if (c->previous.pinned)
+				s->release(s->release_ctx, &c->previous);
+			free(c->previous.bits);
 			free(c);
 		}
 	}

@@ -8,11 +8,12 @@
  * a daemon that takes no coded tiles, `send_plain` replaces them. Several workers may compare at once; all else runs
  * alone.
  */
-#ifndef GW_PATCH_SHARE_H
-#define GW_PATCH_SHARE_H
+#ifndef GW_PATCH_ASSEMBLE_SHARE_H
+#define GW_PATCH_ASSEMBLE_SHARE_H
 
 #include "base/pool.h"
 #include "patch/assemble/batch.h"
+#include "patch/assemble/found.h"
 
 struct gw_share;
 struct gw_copy;
@@ -21,8 +22,12 @@ enum { GW_COPY_LARGE_BYTES = 4 << 20 }; /* A copy of this size or more begins at
 /* Rounds n elements, which are twice as wide as the tensor's, into `out`. */
 typedef int gw_share_rounding(const uint8_t *bits, uint64_t n, uint8_t *out);
 
+/* Is called before old bits that are pinned are freed. */
+typedef void gw_share_release(void *ctx, struct gw_previous *previous);
+
 /* The pool outlives the share. Each of the model's tensors must then be described. */
 int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool);
+void gw_share_release_with(struct gw_share *s, gw_share_release *release, void *ctx);
 void gw_share_free(struct gw_share *s);
 /* `t` outlives the share. `companion` is one more than that tensor's number, or 0. If `is_mirrored`, the daemon holds
  * the tensor too, and is sent all its changes. */
@@ -41,6 +46,9 @@ int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const str
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
 /* The copy's old bits, or NULL if it has none. */
 const uint8_t *gw_share_old_bits(const struct gw_copy *c);
+/* What a GPU can compare with in place of gw_share_compare, or NULL. With `must_be_current`, it must be of the version that
+ * was published last. */
+struct gw_previous *gw_share_previous(const struct gw_share *s, struct gw_copy *c, int must_be_current);
 /* Notes how the part's new bits differ from the copy. `round` may be NULL. */
 int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,
 		     unsigned worker);
@@ -54,7 +62,7 @@ int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, s
 /* Whether all claimed parts were in the version that was published last. */
 int gw_share_is_current(const struct gw_share *s);
 /* Takes the records of a pub_old, which correct the guesses. */
-int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n);
+int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n, struct gw_diag *why);
 /* A daemon that repairs its store needs all changes, and the old bits of a range of tensors. */
 struct gw_share_repair {
 	int is_wanted;
@@ -63,8 +71,8 @@ struct gw_share_repair {
 /* Writes the changes that the daemon needs, and proposes coding tables. */
 int gw_share_propose(struct gw_share *s, const struct gw_share_repair *repair, struct gw_batch_writer *w);
 int gw_share_take_models(struct gw_share *s, const uint8_t *models, size_t n);
-/* Writes the bodies of the tiles that this rank owns. */
-int gw_share_code(struct gw_share *s, struct gw_batch_writer *w);
+/* Writes the bodies of the tiles that this rank owns. Like gw_share_take_old, it may find a copy damaged. */
+int gw_share_code(struct gw_share *s, struct gw_batch_writer *w, struct gw_diag *why);
 /* Writes changes if the base is the version that this rank has published last, and otherwise all bits. */
 int gw_share_send_plain(struct gw_share *s, int follows_own_version, struct gw_batch_writer *w, struct gw_diag *why);
 

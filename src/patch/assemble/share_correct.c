@@ -14,7 +14,7 @@ static int apply_changes(struct gw_share *s, struct gw_copy *c, struct gw_rd *r)
 	if (!old)
 		return GW_ENOMEM;
 	gw_copy_assume_unchanged(c);
-	memcpy(old, c->bits, c->elements * c->width);
+	memcpy(old, c->previous.bits, c->elements * c->width);
 	while (!err && gw_rd_left(r)) {
 		const size_t at = gw_rd_u32(r);
 		const uint8_t *bits = gw_rd_bytes(r, c->width);
@@ -41,7 +41,7 @@ static uint8_t *spread_new_bits(const struct gw_share *s, const struct gw_share_
 		if (c->put_in != s->version)
 			continue;
 		gw_copy_box(s, c, &box);
-		gw_box_scatter(&box, c->width, c->bits, 0, c->elements, bits);
+		gw_box_scatter(&box, c->width, c->previous.bits, 0, c->elements, bits);
 		for (size_t i = 0; i < c->changes; i++)
 			memcpy(bits + gw_box_element(&box, c->at[i], &run) * c->width, c->new_bits + i * c->width,
 			       c->width);
@@ -142,11 +142,12 @@ static int apply_patches(struct gw_share *s, const struct gw_share_tensor *t, st
 	return err;
 }
 
-int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n)
+int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n, struct gw_diag *why)
 {
 	struct gw_rd r, whole;
-	int err = 0;
+	int err = s->is_corrected ? 0 : gw_share_verify(s, why); /* A correction would make any damage part of the new bits. */
 
+	s->is_corrected = 1;
 	for (gw_rd_init(&r, records, n); !err && gw_rd_left(&r);) {
 		const uint32_t number = gw_rd_u32(&r), bytes = gw_rd_u32(&r);
 		const uint32_t kind = number >> GW_CORRECTION_SHIFT, part = number - (kind << GW_CORRECTION_SHIFT);

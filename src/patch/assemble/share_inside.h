@@ -21,11 +21,12 @@ struct gw_copy {
 	enum gw_copy_state state;
 	uint64_t elements, first, last; /* The two are elements of the tensor. */
 	uint64_t put_in, published_in;	/* versions, as the share counts them */
-	uint8_t *bits;			/* the old ones, in C order */
+	struct gw_previous previous;	/* the old bits, in C order */
 	uint64_t prints[4];		/* the old fingerprint, and the new */
 	uint64_t checksum, new_checksum;
 	uint64_t compared_checksum; /* of the old bits, as this version's comparison has read them */
 	int has_compared_checksum;
+	int is_unverified; /* A GPU has compared its own cache, and nobody has read these bits yet. */
 	/* The changes of this version: */
 	size_t changes;
 	uint32_t *at;
@@ -48,6 +49,7 @@ struct gw_share_row {
 	uint32_t first_part, parts;
 	uint64_t covered, changes;
 	uint8_t *owns;	      /* for each tile */
+	uint64_t *checksums;  /* of the old bits of each tile that the encoder has read, or NULL */
 	uint32_t owned_users; /* the users of which this rank owns all that belongs to its parts */
 };
 
@@ -59,6 +61,8 @@ struct gw_share_worker {
 
 struct gw_share {
 	struct gw_pool *pool;
+	gw_share_release *release;
+	void *release_ctx;
 	struct gw_share_worker *workers;
 	struct gw_share_tensor *tensors;
 	uint32_t count;
@@ -73,6 +77,7 @@ struct gw_share {
 	struct gw_diff diff; /* A row's item is the number of its tensor. */
 	struct gw_diff_source source;
 	struct gw_share_row *rows;
+	int is_corrected;
 	struct gw_wr arriving;		 /* the correction of one part */
 	struct gw_tile_decoder *decoder; /* NULL until a correction needs it */
 };
@@ -82,6 +87,8 @@ static inline void gw_copy_box(const struct gw_share *s, const struct gw_copy *c
 	gw_box_of_ranges(box, s->tensors[c->tensor].is, c->ranges);
 }
 
+/* Checks the copies that are still unverified. GW_EDIGEST if one is damaged. */
+int gw_share_verify(struct gw_share *s, struct gw_diag *why);
 /* Makes the new bits the old ones too. */
 void gw_copy_assume_unchanged(struct gw_copy *c);
 /* Keeps the new bits, and takes `old` as the old ones. NULL stands for the new bits. */

@@ -57,11 +57,11 @@ static const uint8_t *gather(const struct gw_copy *c, const struct gw_box_overla
 		block.rows = gw_min_u64(block.rows, o->row_end - block.row0);
 		for (block.col0 = o->col0; block.col0 < o->col_end; block.col0 += block.cols) {
 			const uint64_t col = gw_box_element(&o->cols, block.col0, &block.cols) - rect->col0;
-			const uint8_t *from = c->bits + first_of(&block) * width;
+			const uint8_t *from = c->previous.bits + first_of(&block) * width;
 			uint8_t *to = room + (row * rect->cols + col) * width;
 
 			block.cols = gw_min_u64(block.cols, o->col_end - block.col0);
-			if (block.cols == rect->cols && gw_tile_gather(c->bits, c->width, &block, to) == to)
+			if (block.cols == rect->cols && gw_tile_gather(c->previous.bits, c->width, &block, to) == to)
 				continue;
 			if (block.cols == rect->cols && block.rows == rect->rows)
 				return from;
@@ -198,9 +198,18 @@ static const uint8_t *place_of_tile(void *ctx, const struct gw_diff_row *r, uint
 		if (!find_overlap(s, c, &rect, &o) || o.row_end - o.row0 < rect.rows || o.col_end - o.col0 < rect.cols)
 			continue;
 		*pitch = o.cols.elements * c->width;
-		return c->bits + o.row0 * *pitch + o.col0 * c->width;
+		return c->previous.bits + o.row0 * *pitch + o.col0 * c->width;
 	}
 	return NULL;
+}
+
+static int note_checksum(void *ctx, const struct gw_diff_row *r, uint32_t tile, uint64_t checksum)
+{
+	uint64_t *checksums = held_of(ctx, r)->checksums;
+
+	if (checksums)
+		checksums[tile] = checksum;
+	return 0;
 }
 
 /* --- who owns a tile --- */
@@ -254,6 +263,10 @@ static int choose_tiles(struct gw_share *s, struct gw_diff_row *r, uint64_t weig
 		held_of(s, r->companion)->owned_users++;
 	for (uint32_t i = 0; i < held->parts; i++)
 		held->changes += s->parts[held->first_part + i]->changes;
+	if (s->parts[held->first_part]->is_unverified) {
+		held->checksums = gw_arena_array(&s->arena, r->tiling.count, sizeof *held->checksums);
+		s->source.verify = note_checksum;
+	}
 	r->is_coded_elsewhere = !owned;
 	r->unowned = r->elements - owned;
 	weights[r->new_->dtype] += (uint64_t)((double)held->changes * (double)owned / (double)held->covered);
@@ -317,7 +330,7 @@ static int send_old_bits(const struct gw_copy *c, uint32_t part, struct gw_batch
 			return err;
 		gw_put_le32(p, (uint32_t)first);
 		gw_put_le32(p + 4, (uint32_t)n);
-		memcpy(p + 8, c->bits + first * c->width, n * c->width);
+		memcpy(p + 8, c->previous.bits + first * c->width, n * c->width);
 	}
 	return 0;
 }
@@ -518,7 +531,7 @@ static int add_jobs(struct coding *c, struct gw_diff_row *r, const struct gw_dif
 	return err;
 }
 
-int gw_share_code(struct gw_share *s, struct gw_batch_writer *w)
+int gw_share_code(struct gw_share *s, struct gw_batch_writer *w, struct gw_diag *why)
 {
 	struct coding *c = calloc(1, sizeof *c);
 	int err = 0;
@@ -540,5 +553,5 @@ int gw_share_code(struct gw_share *s, struct gw_batch_writer *w)
 	if (!err)
 		err = run_jobs(c, NULL);
 	free(c);
-	return err;
+	return err ? err : gw_share_verify(s, why);
 }

@@ -64,7 +64,9 @@ KIMI_UPDATE = 2.4e-4
 KIMI_IN_BF16 = Target("bf16", 61, 21, 2048, 2048, KIMI_UPDATE, 256, ("plain",), latent=416)
 TARGETS = {"nvfp4": Target("nvfp4", 61, 384, 7168, 2048, KIMI_UPDATE, 256, ("blackwell", "hopper"), KIMI_IN_BF16),
            "bf16": Target("bf16", 64, 32, 5120, 1024, 2.6e-6, 64, ("plain",)),
-           "fp8": Target("fp8-block128", 64, 32, 5120, 1024, 2.2e-5, 64, ("plain",))}
+           "fp8": Target("fp8-block128", 64, 32, 5120, 1024, 2.2e-5, 64, ("plain",)),
+           "qwen-bf16": Target("bf16", 48, 128, 2048, 768, 5.7e-6, 8, ("plain",)),
+           "qwen-fp8": Target("fp8-block128", 48, 128, 2048, 768, 8e-5, 8, ("plain",))}
 
 
 def write_checkpoint(directory: Path, tensors: Mapping[str, Tensor]) -> Path:

@@ -10,7 +10,7 @@ LAUNCH_S, WAIT_S, WARP_STEP_S = 4e-6, 10e-6, 1e-6
 
 # The items are in the order of a step. Each has the part that measures it, and its title.
 ITEMS = {
-    "ranks": ("masters", "Ranks copy, quantise and encode"),
+    "ranks": ("masters", "Ranks find the changes and encode"),
     "collecting": ("masters", "The ranks' way to the daemon"),
     "publishing": ("patch", "Trainer's daemon joins and signs"),
     "writing": ("patch", "Trainer's daemon writes the patch"),

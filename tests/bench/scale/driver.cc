@@ -12,6 +12,8 @@
 
 #include <string_view>
 
+#include "finding.hh"
+
 #define PUBLIC extern "C" __attribute__((visibility("default")))
 
 /* Work in engine.py has these fields. */
@@ -221,6 +223,8 @@ static void replay(std::string_view kernel, unsigned warps, void **arguments)
 		if (on_decoding)
 			on_decoding(&own_tally(), thread_seconds());
 		replay_tiles({arguments}, warps);
+	} else if (kernel == "gw_kernel_find" || kernel == "gw_kernel_peaks") {
+		replay_finding(kernel == "gw_kernel_peaks", *(gw_kernel_finding *)arguments[0]);
 	} else if (kernel.ends_with("_kept")) {
 		replay_kept(kernel, arguments);
 	} else if (kernel == "gw_kernel_write") {
@@ -378,6 +382,12 @@ PUBLIC void bench_configure(bool replays, size_t device_bytes, size_t left_by_en
 PUBLIC void bench_on_decoding(decltype(on_decoding) function)
 {
 	on_decoding = function;
+}
+
+PUBLIC void bench_finding_bytes(double out[3])
+{
+	TURN;
+	std::ranges::copy(finding_bytes, out);
 }
 
 PUBLIC void bench_tallies(tally out[2])

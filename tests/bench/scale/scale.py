@@ -6,7 +6,7 @@ into seconds, with the assumptions in tests/bench/README. Each part's module say
 
     PARTS              `scale` stands for masters, patch, gpu, plugin, exact and host. The others are `behind`, and `ranks`
                        (../pipeline/ranks.py), which also runs if CASES or MODEL is set.
-    FORMATS, LAYOUTS   Some of nvfp4, bf16 and fp8, and some of blackwell, hopper and plain.
+    FORMATS, LAYOUTS   Some of nvfp4, bf16, fp8, qwen-bf16 and qwen-fp8, and some of blackwell, hopper and plain.
     SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
     STEPS=3            The steps whose median counts. `gpu` takes SERIAL_STEPS=1, and 0 leaves out `patch` and `gpu`.
     MODELS, WAYS, OLD  For `host`: shapes from ../pipeline/experts.py, ways of publishing, and a revision or build as the rival.
@@ -32,6 +32,7 @@ import budget
 import host_memory
 import island
 import plugin
+import rank
 import trainer
 from blocks import TARGETS, Block, Target
 from experts import SHAPES
@@ -55,7 +56,7 @@ def measure(root: Path, parts: set[str]) -> None:
         shared = {"patch_gb": target.blocks * block.patch_bytes / GB}
         result("model", target.blocks * block.bytes / GB, "GB", model=form, changed=block.changed, **shared)
         if "masters" in parts:
-            shared |= trainer.masters(block, form, steps) | {"collecting": shared["patch_gb"] * GB / budget.TRAINER_BYTES_PER_S}
+            shared |= rank.masters(block, form, steps) | {"collecting": shared["patch_gb"] * GB / budget.TRAINER_BYTES_PER_S}
         shared |= trainer.patch(block, form, share) if "patch" in parts else {}
         for layout in layouts:
             name = form if layout == "plain" else f"{form}-{layout}"

@@ -1,5 +1,4 @@
-"""The parts `masters` and `patch`, which measure a remote rank, the trainer's daemon and the daemon that receives from it."""
-import json
+"""The part `patch`, which measures the trainer's daemon and the daemon that receives from it."""
 import logging
 import mmap
 import os
@@ -9,23 +8,20 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any
 
 import budget
 import godwit
-import numpy as np
 import phases
 from blocks import Block, Tensors, write_checkpoint
-from harness import POLICY, Fleet, check
+from harness import POLICY, Fleet
 from harness.publishing import PORT, from_afar, secret
-from model import PATIENCE, must_run
-from processes import Group, forked, minus, own_usage_reader, thread_times, thread_times_since, wait_until_idle
+from model import PATIENCE
+from processes import Group, forked, thread_times, thread_times_since, wait_until_idle
 from results import GB, result
 from scripted_ranks import ScriptedRanks
 from serving import use_defaults
 from zero_model import ZeroModel, block_steps
 
-RANK_SHARE, WHOLE_RANK_BYTES = 0.25, 128 << 20  # Multiplying a part of a small share would overstate what a step pays once.
 MAPPED_WRITERS = 8  # We assume that no more threads than these gain from copying into one file's mapping.
 MADV_POPULATE_WRITE = 23
 logging.getLogger("godwit").setLevel(logging.ERROR)  # Ranks would warn of the tensors that do not change.
@@ -45,108 +41,6 @@ def begun(tensors: Tensors) -> Iterator[Fleet]:
         start_trainer(fleet)
         fleet.trainer.command("seed", "publish", write_checkpoint(fleet.root / "base", tensors), "--version", 0, timeout=PATIENCE)
         yield fleet
-
-
-def put_masters(version: godwit.Version, tensors: Tensors, peaks: dict[str, float]) -> None:
-    publisher = version._publisher
-    parts = [version._part(name, None, peaks.get(name.split(".", 6)[-1]), publisher._viewer.view(tensor.bits))
-             for name, tensor in tensors.items()]
-    in_buffer = godwit.staging.BUFFER_BYTES // parts[0].bytes  # Tensors from a GPU reach the library in these groups.
-    for first in range(0, len(parts), in_buffer):
-        godwit.publisher._put_many(publisher._lib, publisher._handle, parts[first:first + in_buffer])
-
-
-def put_quantised(version: godwit.Version, tensors: Tensors, peaks: dict[str, float], packed: dict[str, Any]) -> float:
-    """Makes the calls that a publisher makes for a GPU's results, and returns the seconds during which the GPU is idle."""
-    publisher, idle = version._publisher, 0.0
-    for name, tensor in tensors.items():
-        start, matrix = time.thread_time(), name.split(".", 6)[-1]
-        part, scaling = version._scaling(name, tensor.bits.shape, None, peaks[matrix])
-        idle += time.thread_time() - start
-        check(scaling.global_scale, f"the library does not let the GPU quantise {name}")
-        part.bits, part.bytes = packed[matrix].ctypes.data, packed[matrix].nbytes
-        godwit.publisher._put_many(publisher._lib, publisher._handle, [part])
-    return idle
-
-
-def rank(fleet: Fleet, block: Block, count: int) -> AbstractContextManager[Group]:
-    """It is asked for a version's number and its masters. It answers what it used for putting them and for the rest, and how
-    much of the first cannot overlap the GPU's work."""
-    def serve(_: int, pipe: Connection) -> None:
-        publisher = godwit.Publisher(keep=block.target.keep, timeout=PATIENCE, progress=False, **from_afar(fleet.trainer))
-        usage = own_usage_reader()
-        pipe.send(None)
-        while True:
-            number, side = pipe.recv()
-            # The first masters of a run go to the host, because they settle its rule.
-            peaks, packed = peaks_from_gpu(block, side), quantised_on_gpu(block, side) if number > 1 else {}
-            tensors, idle, start = block.target.repeated(copied_from_gpu(block, side), count), 0.0, usage()
-            with publisher.version(number) as version:
-                if packed:
-                    idle = put_quantised(version, tensors, peaks, packed)
-                else:
-                    put_masters(version, tensors, peaks)
-                put = usage()
-            pipe.send((minus(put, start), minus(usage(), put), idle))
-
-    return forked(1, serve)
-
-
-def copied_from_gpu(block: Block, version: int) -> Tensors:
-    """A publisher rounds to bf16 on the GPU. Whatever it does not quantise there goes to the host as masters."""
-    return (block.served if block.target.format == "bf16" else block.masters)[version]
-
-
-def quantised_on_gpu(block: Block, version: int) -> dict[str, Any]:
-    """Returns the bits of each quantised part. Only NVFP4 has those."""
-    if block.target.format != "nvfp4":
-        return {}
-    served = block.served[version]
-    return {name: np.concatenate([array.view("u1").ravel() for array in (bits[len(bits) // 2], served[name].bits,
-                                                                         served[f"{name}_scale"].bits)])
-            for name, (_, bits) in block.masters[version].items()}
-
-
-def device_work(block: Block, count: float) -> list[dict[str, float]]:
-    """What device_work.py counts in so many blocks, for finding the peaks and for quantising."""
-    gate, up, down = (f"{rows}x{columns}" for rows, columns in block.target.shapes().values())
-    script = Path(__file__).with_name("device_work.py")
-    sums = json.loads(must_run(f"{os.environ['VENV']}/bin/python", script, f"{gate},{up}", down))
-    return [{key: count * value for key, value in sums[part].items()} for part in ("peaks", "quantising")]
-
-
-def device_seconds(work: dict[str, float]) -> float:
-    return budget.gpu_seconds(work["launches"], work["waits"], work["bus_bytes"]) + work["device_bytes"] / budget.GPU_BYTES_PER_S
-
-
-def peaks_from_gpu(block: Block, version: int) -> dict[str, float]:
-    """The hooks find the largest magnitudes for NVFP4's global scales on the GPU. The gate and up projections share one."""
-    gate, up, down = (float(max(bits.max(), -bits.min())) for _, bits in block.masters[version].values())
-    return dict(zip(block.masters[version], (max(gate, up), max(gate, up), down))) if block.target.format == "nvfp4" else {}
-
-
-def masters(block: Block, name: str, steps: int) -> budget.Seconds:
-    share = block.target.blocks / block.target.ranks
-    count = max(1, round(share if share * block.bytes <= WHOLE_RANK_BYTES else RANK_SHARE * share))
-    with begun(block.target.repeated(block.served[0], count)) as fleet, rank(fleet, block, count) as one:
-        *usages, idle = sorted([one.ask(version, version % 2)[0] for version in range(1, steps + 2)][1:])[(steps - 1) // 2]
-    putting, encoding = (share / count * (usage.serial + usage.parallel(budget.RANK_THREADS)) for usage in usages)
-    size, idle = share * sum(tensor.bits.nbytes for tensor in copied_from_gpu(block, 0).values()), share / count * idle
-    copying = size / budget.BUS_BYTES_PER_S + size / budget.GPU_BYTES_PER_S
-    if quantised_on_gpu(block, 0):
-        peaks, work = device_work(block, share)
-        finding_peaks = device_seconds(peaks) + peaks["dispatching_s"]  # The hooks put nothing meanwhile.
-        result("masters.peaks", finding_peaks, "s", model=name, launches=round(peaks["launches"]), waits=round(peaks["waits"]),
-               times_the_masters=peaks["device_bytes"] / size, dispatching_s=peaks["dispatching_s"])
-        result("masters.gpu", work["device_bytes"] / size, "times_the_masters", model=name, launches=round(work["launches"]),
-               to_host=work["bus_bytes"] / size, dispatching_s=work["dispatching_s"], checking_s=work["checking_s"])
-        copying = device_seconds(work)
-        putting += work["dispatching_s"] + work["launches"] * budget.LAUNCH_S - idle
-        idle += work["checking_s"] + finding_peaks
-    result("masters.cpu", share / count * sum(usage.cpu for usage in usages), "core_s_of_a_rank", model=name,
-           serial=share / count * sum(usage.serial for usage in usages), copying_s=copying, putting_s=putting, between_s=idle,
-           encoding_s=encoding)
-    return {"ranks": max(copying, putting) + idle + encoding}  # One buffer is filled while the other is put.
 
 
 def idle_rank(fleet: Fleet, number: int) -> AbstractContextManager[Group]:

@@ -77,7 +77,7 @@ START_TEST(the_bodies_of_a_round_leave_before_the_next_round)
 	put_and_propose(&r, bits);
 
 	r.is_coding = 1;
-	ck_assert_int_eq(gw_share_code(r.share, &r.writer), 0);
+	ck_assert_int_eq(gw_share_code(r.share, &r.writer, NULL), 0);
 	ck_assert_int_eq(gw_batch_flush(&r.writer), 0);
 	ck_assert_uint_eq(r.rounds, TENSORS);
 	ck_assert_uint_gt(r.sent_bytes / TENSORS, 2ull * GW_BATCH_MAX);
