@@ -75,19 +75,16 @@ static void free_pinned(struct gw_cuda *c, struct gw_previous *p)
 	*p = (struct gw_previous){0};
 }
 
+/* If only the pinning fails, `p` has the memory nevertheless. */
 static int new_pinned(struct gw_cuda *c, struct gw_previous *p, uint64_t bytes)
 {
 	void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-	int err;
 
 	if (memory == MAP_FAILED)
 		return GW_ENOMEM;
 	(void)madvise(memory, bytes, MADV_HUGEPAGE);
 	*p = (struct gw_previous){.bits = memory, .bytes = bytes};
-	err = pin(c, p);
-	if (err)
-		free_pinned(c, p);
-	return err;
+	return pin(c, p);
 }
 
 static int find_chunk(struct gw_finder *f, uint64_t bytes, struct chunk **out)
@@ -103,6 +100,7 @@ static int find_chunk(struct gw_finder *f, uint64_t bytes, struct chunk **out)
 		return GW_ENOMEM;
 	err = new_pinned(f->c, &(*out)->memory, bytes + bytes / 2 + CHUNK_MIN + gw_min_u64(all, CHUNK_GROWTH_MAX));
 	if (err) {
+		free_pinned(f->c, &(*out)->memory);
 		free(*out);
 		return err;
 	}
@@ -228,6 +226,8 @@ int gw_finder_fetch(struct gw_finder *f, unsigned thread, uint64_t address, uint
 	if (bytes > buffer->bytes && !(err = gw_cuda_enter(f->c))) {
 		free_pinned(f->c, buffer);
 		err = new_pinned(f->c, buffer, bytes + bytes / 4);
+		if (err == GW_ENOMEM && buffer->bits) /* A copy to pageable memory is only slower. */
+			err = 0;
 		gw_cuda_leave(f->c);
 	}
 	*out = buffer->bits;
