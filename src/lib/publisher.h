@@ -51,7 +51,7 @@ struct gw_put_served {
 	char path[1025]; /* of the run's checkpoint, on the daemon's host */
 	struct gw_checkpoint *checkpoint; /* It is opened when it is first needed. */
 	int is_unreadable;
-	int has_sample; /* A band from the GPU has been left to the host for the findings. */
+	int lacks_findings; /* The GPU has quantised some bands, and the others may be too few to judge the rule by. */
 	struct gw_findings findings;
 };
 

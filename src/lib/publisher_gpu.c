@@ -47,10 +47,9 @@ int gw_put_gpu_explain(struct godwit_publisher *p, int err)
 			   gw_cu_fault() ? " with " : "", gw_cu_fault() ? gw_cu_fault() : "");
 }
 
-/* The host takes each version's first quantised band, because the findings about the rule come from it. */
 static struct gw_find_band describe(struct godwit_publisher *p, const struct gw_put_band *b)
 {
-	const int is_quantised = b->masters.p != NULL, is_sample = is_quantised && !p->served.has_sample;
+	const int is_quantised = b->masters.p != NULL;
 	/* Kept scales are those of the base, which the GPU knows only as this rank's last version. */
 	const int keeps_scales = b->masters.old != NULL;
 	struct gw_find_band out = {.address = (uintptr_t)(is_quantised ? b->masters.p : b->values.bits),
@@ -58,10 +57,9 @@ static struct gw_find_band describe(struct godwit_publisher *p, const struct gw_
 				   .rounds = b->values.round != NULL,
 				   .masters = is_quantised ? &b->masters : NULL};
 
-	p->served.has_sample |= is_quantised;
 	if (out.rounds && p->tensors[b->values.tensor].is.dtype != GW_DT_BF16)
 		return (struct gw_find_band){0};
-	if (is_sample || (keeps_scales && !gw_put_follows_own_version(p)))
+	if (keeps_scales && !gw_put_follows_own_version(p))
 		return out;
 	out.previous[0] = gw_share_previous(p->share, b->values.copy, 0);
 	out.previous[1] = b->scales.copy ? gw_share_previous(p->share, b->scales.copy, keeps_scales) : NULL;
@@ -84,6 +82,7 @@ int gw_put_gpu_find(struct godwit_publisher *p, struct gw_put_band *bands, size_
 	for (size_t i = 0; !err && i < *n; i++) {
 		if (finding[i].block_scales)
 			err = gw_share_compare(p->share, bands[i].scales.copy, finding[i].block_scales, NULL, 0);
+		p->served.lacks_findings |= finding[i].is_found && finding[i].masters;
 		if (finding[i].is_found)
 			bytes += bands[i].values.bytes + bands[i].scales.bytes;
 		else

@@ -80,7 +80,8 @@ int gw_put_check_findings(struct godwit_publisher *p)
 void gw_put_note_findings(struct godwit_publisher *p)
 {
 	char text[GW_FINDINGS_TEXT], joined[sizeof text + 2 + sizeof p->note];
-	const char *warning = gw_findings_warning(&p->served.findings, p->served.rules, text);
+	const char *warning =
+		p->served.lacks_findings ? "" : gw_findings_warning(&p->served.findings, p->served.rules, text);
 
 	(void)snprintf(joined, sizeof joined, "%s%s%s", warning, warning[0] && p->note[0] ? "; " : "", p->note);
 	(void)gw_utf8_clean(p->note, sizeof p->note, joined);
