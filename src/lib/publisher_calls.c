@@ -459,14 +459,22 @@ static int is_complete(const struct godwit_part *part)
 	return !part->bytes || part->bits;
 }
 
+/* A kernel that left the GPU's memory would end the trainer's use of CUDA. */
+static int check_on_gpu(struct godwit_publisher *p, const char *what, uint64_t address, uint64_t bytes)
+{
+	if (!bytes || (gw_finder_has(p->gpu.finder, address) && gw_finder_has(p->gpu.finder, address + bytes - 1)))
+		return 0;
+	return gw_diag_set(&p->why, GW_EINVAL, "%s is not in the memory of GPU %d", what, p->gpu.ordinal);
+}
+
 static int put_part(struct godwit_publisher *p, const struct godwit_part *part)
 {
 	struct gw_put_matrix room;
 
 	if (!is_complete(part))
 		return gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
-	if (p->gpu.has_parts && part->bytes && !gw_finder_has(p->gpu.finder, (uintptr_t)part->bits))
-		return gw_diag_set(&p->why, GW_EINVAL, "%s is not in the memory of GPU %d", part->name, p->gpu.ordinal);
+	if (p->gpu.has_parts && check_on_gpu(p, part->name, (uintptr_t)part->bits, part->bytes))
+		return GW_EINVAL;
 	if (p->gpu.has_parts && !strcmp(part->dtype, GODWIT_QUANTISED))
 		return gw_put_through_host(p, part, put_part);
 	if (strcmp(part->dtype, GODWIT_QUANTISED) != 0)
@@ -501,10 +509,12 @@ static int prepare_gpu(struct godwit_publisher *p, struct godwit_gpu *gpu)
 		return err;
 	bytes = p->further[0] || p->version.begin.is_further ? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder))
 							     : gpu->cache_bytes;
-	err = gw_finder_prepare(p->gpu.finder, gpu->stream, gpu->cache, bytes);
+	err = gw_put_gpu_explain(p, gw_finder_prepare(p->gpu.finder, gpu->stream, gpu->cache, bytes));
+	if (!err)
+		err = check_on_gpu(p, "the cache", gpu->cache, bytes);
 	gpu->cache += bytes;
 	gpu->cache_bytes -= bytes;
-	return gw_put_gpu_explain(p, err);
+	return err;
 }
 
 /* `gpu` is NULL for parts in host memory. */

@@ -42,7 +42,7 @@ static int take(void *ctx, const struct gw_slice *piece)
 				   .start = piece->start,
 				   .bits = piece->p,
 				   .bytes = piece->bytes};
-	int is_temporary = (uintptr_t)piece->p - (uintptr_t)put->part->bits >= put->part->bytes, err;
+	int is_temporary = piece->bytes && (uintptr_t)piece->p - (uintptr_t)put->part->bits >= put->part->bytes, err;
 
 	if (put->part->size >= offsetof(struct godwit_part, peak) + sizeof part.peak)
 		part.peak = put->part->peak;
