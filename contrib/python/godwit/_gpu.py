@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .errors import GodwitError
+from .staging import Staging
 
 FREE_SHARE = 0.1
 """So much of the GPU must stay free beside the cache, for libraries such as NCCL that do not allocate through PyTorch."""
@@ -30,13 +31,13 @@ def pointers_to(parts: Sequence[c.Structure]) -> c.Array[c.c_void_p]:
 class Gpu:
     """It belongs to one publisher, and is the first GPU on which that has seen a tensor."""
 
-    def __init__(self, lib: c.CDLL, handle: c.c_void_p) -> None:
-        self._lib, self._handle = lib, handle
+    def __init__(self, lib: c.CDLL, handle: c.c_void_p, staging: Staging) -> None:
+        self._lib, self._handle, self._staging = lib, handle, staging
         lib.godwit_publisher_wanted_cache.restype = c.c_uint64
         self.ordinal: int | None = None
         """It is -1 if the kernels cannot be used."""
-        self._stream: Any = None
-        self._cache_bytes, self._sized_in, self._frees = 0, 0, 0
+        self._stream = c.c_void_p()  # It is never destroyed, because PyTorch's block refers to it.
+        self._cache_bytes, self._sized_in, self._freed = 0, 0, 0
 
     def takes(self, tensor: Any) -> bool:
         """The host would have to widen fp16, so that goes through the staging buffers, as all other tensors do."""
@@ -52,10 +53,15 @@ class Gpu:
     def _open(self, torch: Any, ordinal: int) -> int:
         if torch.version.hip:
             return -1
+        self._staging.pause()
         if self._lib.godwit_publisher_open_gpu(self._handle, ordinal):
             logging.getLogger("godwit").warning("godwit: the host compares the weights, which is slower: %s", self._error())
             return -1
-        self._stream = torch.cuda.Stream(ordinal)
+        # Other allocators give a free block to any stream. A torch.cuda.Stream comes from a pool of 32, and whoever shared it could
+        # split the block, which PyTorch would then be unable to give back.
+        if torch.cuda.get_allocator_backend() == "native":
+            with torch.cuda.device(ordinal):
+                torch.cuda.check_error(torch.cuda.cudart().cudaStreamCreate(c.addressof(self._stream)))
         return ordinal
 
     def _error(self) -> str:
@@ -64,28 +70,32 @@ class Gpu:
     def _room_for_cache(self, cuda: Any) -> int:
         """A block that PyTorch still has costs nothing. A new one must not displace the trainer's own."""
         wanted = int(self._lib.godwit_publisher_wanted_cache(self._handle))
-        frees, earlier_frees = cuda.memory_stats_as_nested_dict(self.ordinal).get("num_device_free", 0), self._frees
-        self._frees = frees
-        if wanted <= self._cache_bytes and frees == earlier_frees:
-            return self._cache_bytes
+        freed = cuda.memory_stats_as_nested_dict(self.ordinal)["reserved_bytes"]["all"]["freed"]
+        kept, self._freed = self._cache_bytes if freed == self._freed else 0, freed
+        if wanted <= kept:
+            return kept
         free, total = cuda.mem_get_info(self.ordinal)
-        return max(0, min(wanted, int(free - FREE_SHARE * total)))
+        return max(kept, min(wanted, int(free - FREE_SHARE * total)))
+
+    def _borrow_cache(self, cuda: Any, turn: int) -> int:
+        """Returns its address, or 0. Unlike torch.empty, this never fills the block, even with deterministic algorithms."""
+        if self._stream and turn != self._sized_in:
+            self._cache_bytes, self._sized_in = self._room_for_cache(cuda), turn
+        try:
+            return int(cuda.caching_allocator_alloc(self._cache_bytes, self.ordinal, self._stream.value)) if self._cache_bytes else 0
+        except cuda.OutOfMemoryError:
+            self._cache_bytes = 0
+            return 0
 
     def put(self, parts: c.Array[c.c_void_p], turn: int) -> None:
         """`turn` counts the publisher's versions."""
-        torch, cache = sys.modules["torch"], None
-        if turn != self._sized_in:
-            self._cache_bytes, self._sized_in = self._room_for_cache(torch.cuda), turn
-        if self._cache_bytes:
-            try:
-                with torch.cuda.stream(self._stream):
-                    cache = torch.empty(self._cache_bytes, dtype=torch.uint8, device=self._stream.device)
-                self._stream.synchronize()  # PyTorch has few streams, so others may have work on this block.
-            except torch.cuda.OutOfMemoryError:
-                self._cache_bytes = 0
-        gpu = _Gpu(c.sizeof(_Gpu), self.ordinal, torch.cuda.current_stream(self.ordinal).cuda_stream,
-                   0 if cache is None else cache.data_ptr(), self._cache_bytes)
-        code = self._lib.godwit_publisher_put_from_gpu(self._handle, c.byref(gpu), parts, c.c_size_t(len(parts)))
-        del cache  # A traceback would keep it.
+        cuda = sys.modules["torch"].cuda
+        cache = self._borrow_cache(cuda, turn)
+        try:
+            gpu = _Gpu(c.sizeof(_Gpu), self.ordinal, cuda.current_stream(self.ordinal).cuda_stream, cache, self._cache_bytes)
+            code = self._lib.godwit_publisher_put_from_gpu(self._handle, c.byref(gpu), parts, c.c_size_t(len(parts)))
+        finally:
+            if cache:
+                cuda.caching_allocator_delete(cache)
         if code:
             raise GodwitError(code, self._error())

@@ -186,12 +186,13 @@ class Version:
     @contextmanager
     def batching(self) -> Iterator[None]:
         """Tensors on a GPU that are put in this block are compared in few launches, and must not change before it ends."""
-        outer, self._batch = self._batch, self._batch or []
+        is_outermost, self._batch = self._batch is None, self._batch or []
         try:
             yield
             self._finish_batch()
         finally:
-            self._batch = None if outer is None else []
+            if is_outermost:
+                self._batch, self._batch_bytes = None, 0
 
     def _finish_batch(self) -> None:
         if self._batch:

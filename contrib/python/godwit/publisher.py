@@ -139,7 +139,7 @@ class Publisher:
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
-        self._gpu = Gpu(self._lib, self._handle)
+        self._gpu = Gpu(self._lib, self._handle, self._staging)
         self._contents: _Contents | None = None
         self._records_at_close: list[dict[str, Any]] = []
         self._last_ended: tuple[object, int] | None = None
