@@ -20,7 +20,8 @@ tests_apply_hardships_LDADD = $(tests_apply_emulated_LDADD)
 
 # The same driver for real processes.
 check_LTLIBRARIES += tests/apply/libcuda.la
-tests_apply_libcuda_la_SOURCES = tests/apply/libcuda.cc tests/apply/driver.h tests/apply/streams.hh tests/apply/wrong.hh
+tests_apply_libcuda_la_SOURCES = tests/apply/libcuda.cc tests/apply/driver.h tests/apply/streams.hh tests/apply/wrong.hh \
+	tests/apply/finding.hh
 tests_apply_libcuda_la_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_libcuda_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -version-info 1:0:0
 

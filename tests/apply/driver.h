@@ -39,6 +39,7 @@ static struct {
 	const char *misuse = nullptr;	/* the last one */
 
 	bool is_eager = false, bears_misuse = false;
+	bool hides_memory = false;	 /* The host faults at memory of cuMemAlloc, as it does with a real GPU. */
 	bool is_capturing = false;	 /* Another thread captures a graph in the global mode. */
 	int no_binary = 0;		 /* What loading the image returns. */
 	int version = 99000;		 /* of CUDA */
@@ -154,6 +155,16 @@ static std::map<uint64_t, mapping>::iterator find(uint64_t p)
 	return p - it->first < it->second.bytes ? it : mappings.end();
 }
 
+/* Lets the host touch the memory of cuMemAlloc, for a copy or a kernel, or hides it again. */
+static void reveal_memory(bool reveals)
+{
+	if (!fake.hides_memory)
+		return;
+	for (const auto &[at, m] : mappings)
+		if (m.fd >= 0 && mprotect((void *)(at / PAGE * PAGE), whole_pages(m.bytes), reveals ? PROT_READ | PROT_WRITE : PROT_NONE))
+			abort();
+}
+
 /* What a call that allocates anything returns, unless it is wrong in itself. */
 static int allocation()
 {
@@ -164,6 +175,8 @@ static int allocation()
 
 #include "streams.hh"
 #include "wrong.hh"
+
+#include "finding.hh"
 
 /* Allocations, mappings, streams and events that are left. */
 static inline size_t fake_memory()
@@ -326,6 +339,7 @@ static int fake_alloc(gw_cu_ptr *p, size_t bytes)
 	*p = map_guarded(fd, n);
 	memset((void *)*p, 0xcd, n);
 	mappings[*p] = {n, current, fd, 0, 0, 0};
+	reveal_memory(false);
 	return 0;
 }
 
@@ -335,8 +349,10 @@ static int fake_release(gw_cu_ptr p)
 	TURN;
 	auto it = mappings.find(p);
 
-	if (!depth || it == mappings.end() || it->second.fd < 0)
+	if (!depth || it == mappings.end() || it->second.fd < 0) {
+		misuse("memory was freed without a context, or had not been allocated");
 		return INVALID;
+	}
 	count(&counts::waits, 1);
 	count(&counts::used, -it->second.bytes);
 	fake.used -= it->second.bytes;
@@ -636,7 +652,8 @@ static int fake_launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, 
 	if (!gx || gy != 1 || gz != 1 || by != 1 || bz != 1 || shared || extra)
 		return INVALID;
 	count(&counts::launches, 1);
-	return fake.fail_launch ? LAUNCH_FAILED : enqueue(on, {spoilt((const char *)f, run, arguments), nullptr, 0});
+	return fake.fail_launch ? LAUNCH_FAILED
+				: enqueue(on, with_host_memory((const char *)f, spoilt((const char *)f, run, arguments), arguments));
 }
 
 } // extern "C"

@@ -47,8 +47,10 @@ static void advance(stream &s, uint64_t until)
 
 		s.queue.pop_front();
 		s.done++;
+		reveal_memory(true);
 		if (!fake.sticky)
 			w.run();
+		reveal_memory(false);
 	}
 }
 
@@ -215,7 +217,10 @@ static int fake_fill(gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream on
 static int fake_host_register(void *p, size_t bytes, unsigned flags)
 {
 	TURN;
-	if (int err = flags & ~GW_CU_MAP_TO_DEVICE || is_pinned(p, 1) ? INVALID : allocation())
+	for (auto &[first, size] : fake.pinned)
+		if (first < (uint8_t *)p + bytes && p < (uint8_t *)first + size)
+			misuse("host memory was pinned twice, or was freed while it was pinned");
+	if (int err = flags & ~GW_CU_MAP_TO_DEVICE || !depth ? INVALID : allocation())
 		return err;
 	fake.pinned[p] = bytes;
 	return 0;
@@ -233,8 +238,12 @@ static int fake_host_address(gw_cu_ptr *address, void *p, unsigned flags)
 static int fake_host_unregister(void *p)
 {
 	TURN;
-	if (!fake.pinned.count(p))
+	if (!depth || !fake.pinned.count(p)) {
+		misuse("host memory was unpinned without a context, or had not been pinned");
 		return INVALID;
+	}
+	if (msync((void *)((uintptr_t)p / PAGE * PAGE), fake.pinned[p], MS_ASYNC))
+		misuse("host memory was unmapped while it was pinned");
 	if (is_in_use(p, fake.pinned[p]) && !fake.sticky)
 		misuse("host memory was unpinned while a copy was pending");
 	fake.pinned.erase(p);
