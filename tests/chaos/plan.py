@@ -46,6 +46,7 @@ POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes on
 KILLED_STARTS = ("start loses host", "start loses daemon", "start loses engine", "start loses source")
 REARRANGED = "rearranged weights"
 ON_GPU = "weights on a gpu"  # Engines that write their own weights hold them on the emulated GPU, which is too slow for large ones.
+GPU_RANKS = "ranks on a gpu"  # Most ranks of the SLICE_WAYS put from the memory of the emulated GPU.
 IGNORING = "ignored weights"
 CONVERTING = "converting engine"  # With precisions, the engine of the island b says that it rounds its weights to fp16.
 SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
@@ -57,7 +58,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
-          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER)
+          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -260,6 +261,8 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(REARRANGED)
     if random.Random(f"{seed} {ON_GPU}").random() < 0.8 and ON_GPU not in without and "large tensors" not in options:
         options.add(ON_GPU)
+    if random.Random(f"{seed} {GPU_RANKS}").random() < 0.6 and GPU_RANKS not in without and not options.isdisjoint(SLICE_WAYS):
+        options.add(GPU_RANKS)
     options |= {option for option in POOL_OPTIONS if rng.random() < 0.5} - set(without)
     if rng.random() < 0.5 and RESTARTED not in without and not options.isdisjoint(SLICE_WAYS):
         options.add(RESTARTED)
@@ -290,8 +293,9 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, IGNORING, *ELASTIC_OPTIONS,
-                      *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, *itertools.chain(*CHOICES)]).difference(
+                      CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING,
+                      *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS,
+                      *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.
 

@@ -1,7 +1,7 @@
 """One of the ranks of a trainer. It reads orders from standard input, one JSON object a line, and answers each with a line.
 
 Usage: rank.py RANK RANKS PUBLISHER-OPTIONS [RENDEZVOUS-FILE]
-With the file it publishes through godwit_trainers, which needs PyTorch.
+With the file it publishes through godwit_trainers, which needs PyTorch. With the option `driver`, it puts from that emulated GPU.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import random
 import signal
 import socket
 import sys
@@ -20,6 +21,7 @@ import numpy as np
 from godwit.demo.model import list_tensors
 
 RANK, RANKS, OPTIONS = int(sys.argv[1]), int(sys.argv[2]), json.loads(sys.argv[3])
+CACHE_BYTES = 1 << 20  # It holds only some of a rank's share in bf16.
 
 
 def cut_connections():
@@ -35,10 +37,28 @@ class Slices:
     """Each rank holds the parts that the order gives it."""
 
     def __init__(self):
-        self.publisher = godwit.Publisher(rank=RANK, ranks=RANKS, **OPTIONS)
+        options, self.on_gpu = dict(OPTIONS, rank=RANK, ranks=RANKS), "driver" in OPTIONS
+        if self.on_gpu:
+            from gpu_trainer import Driver, GpuPublisher  # The released package lacks what it imports.
+
+            self.publisher = GpuPublisher(Driver(options.pop("driver")), CACHE_BYTES, **options)
+        else:
+            self.publisher = godwit.Publisher(**options)
+
+    @contextlib.contextmanager
+    def putting(self):
+        """Now and then, the trainer has used the cache for something else."""
+        if not self.on_gpu:
+            yield
+            return
+        if random.random() < 0.2:
+            self.publisher.driver.write(self.publisher.cache + random.randrange(CACHE_BYTES // 2), random.randbytes(CACHE_BYTES // 4))
+        with self.publisher.one_call():
+            yield
+        print(self.publisher.counts, file=sys.stderr, flush=True)
 
     def hand_over(self, tensors, order, **flags):
-        with self.publisher.version(order["number"], wait=False, **flags) as version:
+        with self.publisher.version(order["number"], wait=False, **flags) as version, self.putting():
             for i, (name, bits) in enumerate(tensors.items()):
                 if order["dies"] == RANK and i == len(tensors) // 2:
                     os.kill(os.getpid(), signal.SIGKILL)

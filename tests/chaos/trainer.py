@@ -25,7 +25,7 @@ from evidence import shared_part
 from exports import delta, sharded, write_shard
 from faults import PATIENCE_S, POLICY, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
-from plan import FORMATS, LAYOUTS, RANK_WAYS, SLICE_WAYS
+from plan import FORMATS, GPU_RANKS, LAYOUTS, RANK_WAYS, SLICE_WAYS
 from project_ref import Tensor
 from trust_ref import read_manifest
 
@@ -140,6 +140,8 @@ class Ranks:
                 options |= {"job": str(directory)}
             if trainer.keeps_scales(way):
                 options |= {"project": FORMAT_OF_RULE.get(trainer.format, trainer.format), "keep_scales": True}
+            if GPU_RANKS in fleet.options and way in SLICE_WAYS and not self.is_released and (not rank or rng.random() < 0.7):
+                options |= {"driver": str(BUILD / "tests/apply/.libs/libcuda.so.1")}
             command = ["nsenter", "--net=/proc/1/ns/net"] if is_remote else fleet.trainer.machine.inside
             command = [*command, python, "-m", "rank", str(rank), str(self.count), json.dumps(options)]
             self.processes.append(subprocess.Popen(
