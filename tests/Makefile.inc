@@ -59,7 +59,7 @@ scripts_of_device = tests/check_kernels.sh tests/e2e/device.py tests/e2e/device_
 	tests/e2e/real_driver.py tests/gpu/test_run.py
 programs_of_device = tests/apply/%
 scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py tests/e2e/put_restart.py tests/e2e/put_owners.py \
-	tests/e2e/put_jobs.py \
+	tests/e2e/put_jobs.py tests/e2e/put_from_gpu.py \
 	tests/e2e/library_reference.py tests/e2e/put_recovery.py tests/e2e/put_fork.py contrib/engines/tests/test_plain.py \
 	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py

@@ -30,7 +30,7 @@ EXTRA_DIST += contrib/trainers/tests/logged.py contrib/trainers/tests/test_step_
 	_trainer_metrics.py _verl_metrics.py)
 
 # test_step_metrics.py needs root, or user namespaces.
-check-trainers: check-families $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready venv-megatron/ready venv-trl/ready
+check-trainers: check-families $(LAB_TOOLS) tests/apply/libcuda.la venv-loggers/ready venv-trainers/ready venv-megatron/ready venv-trl/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl:venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py \
 		trl_ranks trl_async_ranks trl
 	for path in venv-trl:venv-trainers venv-trainers; do \

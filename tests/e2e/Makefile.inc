@@ -32,7 +32,7 @@ check_LTLIBRARIES += tests/e2e/other_node.la
 tests_e2e_other_node_la_SOURCES = tests/e2e/other_node.c
 tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 
-EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
+EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/gpu_trainer.py tests/e2e/seaweed.py
 EXTRA_DIST += $(addprefix tests/e2e/harness/,README __init__.py client.py commands.py demo.py fleet.py host.py mock_engine.py \
 	marked_engine.py processes.py training.py \
 	kubernetes.py mock_faults.py mock_process.py paths.py publishing.py scripted.py serving.py slurm.py stories.py streams.py \
@@ -48,6 +48,6 @@ check-second-device: tests/apply/libcuda.la $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) for path in '' '$(VENV)/sglang-torch'; do \
 		PYTHONPATH=$$path GLOO_SOCKET_IFNAME=lo $(RUN_IN_VENV) $(srcdir)/tests/e2e/second_device/check.py || exit 1; \
 	done
-EXTRA_DIST += $(addprefix tests/e2e/second_device/,__init__.py check.py device.cc)
+EXTRA_DIST += $(addprefix tests/e2e/second_device/,__init__.py check.py device.cc) tests/e2e/torch_cuda.py
 CLEANFILES += second-device/*
 .PHONY: check-second-device

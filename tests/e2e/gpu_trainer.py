@@ -82,6 +82,12 @@ class GpuPublisher(godwit.Publisher):
             self._parts.append((part, c.string_at(part.bits, part.bytes)))
         return 0
 
+    def close(self) -> None:
+        super().close()
+        if self.cache:
+            self.driver.free(self.cache)
+        self.cache = self.cache_bytes = 0
+
     @contextmanager
     def one_call(self) -> Iterator[None]:
         self._parts = []

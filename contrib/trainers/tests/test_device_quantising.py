@@ -1,378 +1,333 @@
-"""Masters that are quantised on their device get the bits that the library gives them on the host. The arguments name cases."""
+"""Tensors of PyTorch on a GPU are compared there, and get the bits that the library gives them on the host.
+
+The GPU is that of tests/e2e/torch_cuda.py, and tests/e2e/put_from_gpu.py tests the library's part. The arguments name cases.
+"""
 
 import itertools
-import logging
+import os
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from unittest import TestCase, mock
 
-import numpy as np
 import test_second_device
 import test_shares
 import torch
 from safetensors.torch import load_file
 from test_hooks import bits, save
-from test_second_device import DEVICE, on_device
+from test_second_device import on_device
 
-import second_device  # isort: skip  The modules above have put the harness on the path.
-import project_ref  # isort: skip
-import projecting  # isort: skip
+import torch_cuda  # isort: skip  The modules above have put the harness on the path.
 from harness import check, main  # isort: skip
 from harness.publishing import Island, from_afar, refused, trainer_host  # isort: skip
+from harness.stories import expect  # isort: skip
 
 import godwit
-from godwit import _nvfp4, _quantising
-from godwit.library import open_library
 from godwit_trainers.shares import Replicas, put_share
 
-# The library cuts the last matrix into two bands.
+DRIVER = torch_cuda.install()
 SHAPES = {f"model.layers.0.mlp.{name}_proj.weight": shape
-          for name, shape in {"gate": (96, 256), "up": (96, 256), "down": (2101, 1024)}.items()}
+          for name, shape in {"gate": (130, 256), "up": (130, 256), "down": (200, 384)}.items()}
 GATE, UP, DOWN = SHAPES
 STACKS = {"model.layers.0.mlp.experts.gate_up_proj": (3, 192, 256), "model.layers.0.mlp.experts.down_proj": (3, 256, 96)}
-GATE_UP = next(iter(STACKS))
 MIXTRAL = {"mlp": "block_sparse_moe", "gate_proj": "w1", "down_proj": "w2", "up_proj": "w3"}
-E2M1 = torch.tensor([0, 0.5, 1, 1.5, 2, 3, 4, 6, -0.0, -0.5, -1, -1.5, -2, -3, -4, -6])
-LOGGER = logging.getLogger("godwit")
+EMBEDDINGS, HEAD = "model.embed_tokens.weight", "lm_head.weight"
+BF16_BYTES = 2 * sum(rows * columns for rows, columns in SHAPES.values())
+raises, numbers = TestCase().assertRaisesRegex, itertools.count()
 
 
-def masters(step):
+def masters(step, shapes=SHAPES):
+    """A step changes less than 1 % of them in bf16. Stacked experts differ in magnitude, so that each needs its own global scale."""
     generator = torch.Generator().manual_seed(0)
-    return {name: torch.randn(shape, generator=generator) + 0.02 * step * torch.randn(shape, generator=generator)
-            for name, shape in SHAPES.items()}
+    return {name: torch.randn(shape, generator=generator) * (1 + 2e-5 * step * torch.randn(shape, generator=generator))
+            * (torch.tensor([1, 0.03, 7])[:, None, None] if len(shape) == 3 else 1) for name, shape in shapes.items()}
 
 
-def peaks_of(tensors):
-    gate, up, down = (tensors[name].abs().max().item() for name in SHAPES)
-    return {GATE: max(gate, up), UP: max(gate, up), DOWN: down}
+def moved(tensors):
+    return {name: on_device(tensor) for name, tensor in tensors.items()}
 
 
-def projected(host, step, *options):
-    source, out = (host.fleet.root / f"{kind}-{step}" for kind in ("masters", "served"))
-    host.fleet.tools.call("project", save(masters(step), source), "-o", out, "--to", "nvfp4", *options)
+def train(held, step, shapes=SHAPES):
+    for tensor, values in zip(held.values(), masters(step, shapes).values(), strict=False):
+        tensor.detach().copy_(values)
+
+
+def projected(host, tensors, to, *options):
+    source, out = (host.fleet.root / f"{kind}-{next(numbers)}" for kind in ("masters", "served"))
+    host.fleet.tools.call("project", save({name: t.detach().cpu().clone() for name, t in tensors.items()}, source), "-o", out,
+                          "--to", to, *options)
     return out
 
 
-def publish(publisher, tensors, number=None, peaks=None, place=on_device, cut=None):
-    with publisher.version(number) as version:
-        for name, tensor in tensors.items():
-            for piece, start in cut(place(tensor)) if cut else [(place(tensor), None)]:
-                version.put(name, piece, start, peak=(peaks or peaks_of(tensors))[name])
-    check(not second_device.unfinished_copies(), "a copy outlasts its version")
-    return version.published
+def serves(island, number, directory):
+    island.equals(number, bits(load_file(directory / "model.safetensors")))
 
 
 @contextmanager
-def counting_dtypes():
-    """Yields the dtypes of the parts that reach the library from the staging buffers of a publisher that is made meanwhile."""
-    def put_many(lib, handle, parts):
-        dtypes.extend(part.dtype.decode() for part in parts)
-        original(lib, handle, parts)
-
-    dtypes, original = [], godwit.publisher._put_many
-    with mock.patch.object(godwit.publisher, "_put_many", put_many):
-        yield dtypes
+def counting():
+    """The list gets the driver's counts at the end."""
+    before, counts = DRIVER.counts(), []
+    yield counts
+    counts.append(DRIVER.counts().since(before))
 
 
-def expect(dtypes, *wanted):
-    check(dtypes == list(wanted), f"the library has got {dtypes}, and not {wanted}")
-    dtypes.clear()
+class Run:
+    """It is remote, so that it has its copies after the first version, and has filled the cache after the second."""
+
+    def __init__(self, host, to="bf16", shapes=SHAPES):
+        self.host, self.to, self.shapes, self.steps, self.held = host, to, shapes, itertools.count(1), moved(masters(0, shapes))
+        self.publisher = godwit.Publisher(to, checkpoint=projected(host, self.held, to), **from_afar(host))
+        self.island = Island(host)
+
+    def step(self, put=None):
+        """Returns the driver's counts, with the number of tensors that were described."""
+        train(self.held, next(self.steps), self.shapes)
+        with (mock.patch.object(godwit.Version, "_describe", side_effect=godwit.Version._describe, autospec=True) as describe,
+              counting() as counts, self.publisher.version() as version):
+            put(version) if put else version.put_all(self.held)
+        self.described = describe.call_count
+        serves(self.island, version.number, projected(self.host, masters(version.number, self.shapes), self.to))
+        check(not any(block.is_lent for block in ALLOCATOR.blocks.values()), "the cache is held after the call")
+        return counts[0]
+
+    def is_steady(self, put=None, launches=1):
+        counts = self.step(put)
+        check(counts.launches == launches and 0 < counts.to_host < BF16_BYTES / 16 > counts.to_device, f"{self.to}: {counts}")
+
+    def warm_up(self, put=None):
+        for _ in range(2):
+            self.step(put)
+        return self
 
 
-def arithmetic(_host):
-    """Hard cases, weights of all sizes, and every old scale."""
-    lib, rng, tables = open_library(), np.random.default_rng(0), _nvfp4.Arithmetic(DEVICE)
-    for scale in map(float, np.float32([2.0**-50, 2.0**50, 1, *10 ** rng.uniform(-9, 3, 12)])):
-        spread = rng.standard_normal((4096, 16)) * 2 ** rng.uniform(-14, 10, (4096, 1)) * scale
-        magnitudes = rng.integers(0, np.float32(2688 * scale).view("u4"), (4096, 16), "u4").view("f4")
-        magnitudes[:, 5] = 2 ** rng.uniform(-14, 10, 4096) * scale
-        tiny_too = np.float32(np.copysign(magnitudes, spread)).reshape(1, -1)
-        for row in _nvfp4.hard_masters(scale), np.float32(spread).reshape(1, -1), tiny_too:
-            fresh = np.frombuffer(_quantising.reference(lib, row, scale, None), "u1")[row.size // 2:]
-            for kept in None, fresh - 1, fresh + 1, fresh | 128, rng.integers(0, 256, fresh.size, "u1"):
-                result = tables.quantise(_quantising._to_device(row, DEVICE), scale, _quantising._to_device(kept, DEVICE))
-                wanted = row.tobytes() + _quantising.reference(lib, row, scale, kept)
-                check(result.packed.cpu().numpy().tobytes() == wanted, f"the bits differ under the global scale {scale}")
-                check(result.is_final(abs(row).max()) or row is tiny_too, f"the result is not used under the global scale {scale}")
+def formats(host):
+    for to in "bf16", "fp8-block128", "mxfp8", "nvfp4":
+        with (run := Run(host, to).warm_up()).publisher:
+            run.is_steady(launches=1 + (to == "nvfp4"))
+            run.step(lambda version, run=run: version.put_all(test_shares.fleeting(run.held.items())))
+            run.step(lambda version, run=run: version.put_all({name: t if name == UP else t.cpu() for name, t in run.held.items()}))
 
 
-def quarters(tensor):
-    """The columns of a quarter are not contiguous."""
-    return [(tensor[rows, columns], (rows.start, columns.start))
-            for rows in (slice(0, 33), slice(33, None)) for columns in (slice(0, 48), slice(48, None))]
-
-
-def steps(host, keep_scales, is_remote, cut=None):
-    """The device and the host take turns, and an island gets the bits of `godwit project`."""
-    served, island = projected(host, 0), None
-    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=served, keep_scales=keep_scales,
-                                                       **from_afar(host) if is_remote else {}) as publisher:
-        # The first masters of a run settle its rule.
-        turns = (on_device, ["F32"]), (on_device, ["NVFP4"]), (torch.clone, []), (on_device, ["NVFP4"])
-        for step, (place, dtype) in enumerate(turns, 1):
-            served = projected(host, step, *["--keep-scales", served] * keep_scales)
-            publish(publisher, masters(step), step, place=place, cut=cut if place is on_device else None)
-            expect(dtypes, *dtype * (12 if cut else 3))
-            (island := island or Island(host)).equals(step, bits(load_file(served / "model.safetensors")))
-
-
-@contextmanager
-def settled(host, checkpoint=None, first=None):
-    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=checkpoint or projected(host, 0)) as publisher:
-        publish(publisher, first or masters(0), place=torch.clone)
-        yield publisher, dtypes
-
-
-def same_on_host(publisher, tensors, **options):
-    number = publish(publisher, tensors, **options).version
-    check(publish(publisher, tensors, number, place=torch.clone, **options).already, "the host gives other bits")
-
-
-def dequantised(host):
-    """One group that still has the checkpoint's values keeps its bits, which quantising would not restore."""
-    stored = load_file(projected(host, 0) / "model.safetensors")
-    stored[GATE][3, 8:16] = torch.tensor([0x52, 0x83, 0x1c, 0x34, 0xd1, 0x08, 0x25, 0x4b])  # The largest code is 3.
-    codes = E2M1[torch.stack([stored[GATE][3, 8:16] & 15, stored[GATE][3, 8:16] >> 4], 1).flatten().long()]
-    scale, global_scale = stored[f"{GATE}_scale"][3, 1].float(), stored[f"{GATE}_scale_2"]
-    exact, peaks = codes * (scale * global_scale), peaks_of(masters(0))
-    forms = [exact, codes * scale * global_scale, codes * global_scale * scale, exact.bfloat16(), exact.half(),
-             (codes * (scale * global_scale).bfloat16()).bfloat16(), exact.nextafter(2 * exact)]
-    with (settled(host, save(stored, host.fleet.root / "edited")) as (publisher, dtypes),
-          mock.patch.object(_quantising, "_RETRY_VERSIONS", 0)):
+def other_tensors(host):
+    """fp16 goes through the staging buffers, whose thread may be in the library when the GPU is opened."""
+    tensors = {"half": torch.randn(99, 70).half(), "also_half": torch.randn(99, 70).half(), "count": torch.tensor(7),
+               "mask": torch.rand(33) < 0.5, "empty": torch.ones(0, 4), "fp8": torch.randn(40, 50).to(torch.float8_e4m3fn),
+               "columns": torch.randn(30, 20).bfloat16(), "complex": torch.randn(5, dtype=torch.complex64)}
+    base = save(tensors, host.fleet.root / "v0")
+    with godwit.Publisher(checkpoint=base) as publisher, mock.patch("godwit.staging.BUFFER_BYTES", 16384):
         island = Island(host)
-        for group in forms:
-            tensors = masters(0)
-            tensors[GATE][3, 16:32] = group
-            same_on_host(publisher, tensors, peaks=peaks)
-            expect(dtypes, "F32", "NVFP4", "NVFP4")
-            island.equals(publisher.newest, bits(stored))
+        for step in range(4):
+            tensors = {name: t.float().roll(1).to(t.dtype) if name == "fp8" else t.roll(1) for name, t in tensors.items()}
+            held = moved(tensors) | {"columns": on_device(tensors["columns"].T.contiguous()).T,
+                                     "complex": on_device(tensors["complex"].conj().resolve_conj()).conj()}
+            island.equals(publisher.publish(held if step % 2 else iter(held.items())).version, bits(tensors))
 
 
-def doubtful(host):
-    """A matrix with a group of zeros or of subnormal numbers goes to the host, and is tried again some versions later."""
-    with settled(host) as (publisher, dtypes):
-        for name, value in (GATE, 0.0), (UP, 1.234e-41):
-            tensors = masters(1)
-            tensors[name][5, 32:48] = value
-            same_on_host(publisher, tensors)
-        expect(dtypes, "F32", "NVFP4", "NVFP4", "F32", "F32", "NVFP4")
-        for _ in range(_quantising._RETRY_VERSIONS):
-            dtypes.clear()
-            publish(publisher, masters(1))
-        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
-        for tensors in ({name: t.bfloat16() for name, t in masters(2).items()}, {name: t * 1e-14 for name, t in masters(2).items()}):
-            same_on_host(publisher, tensors)
-            check("NVFP4" not in dtypes, "masters in bf16, or under a tiny global scale, were quantised on the device")
+def slices(host):
+    """The columns of a quarter are not contiguous, so each is a copy that must last until the launch."""
+    def put(version):
+        peaks = {name: tensor.abs().max().item() for name, tensor in run.held.items()}
+        peaks[GATE] = peaks[UP] = max(peaks[GATE], peaks[UP])
+        with version.batching():
+            for (name, tensor), rows, columns in itertools.product(run.held.items(), (slice(0, 33), slice(33, None)),
+                                                                   (slice(0, 48), slice(48, None))):
+                if (piece := tensor[rows, columns]).numel():
+                    version.put(f"module._orig_mod.{name}", piece, (rows.start, columns.start), peak=peaks[name])
+
+    with (run := Run(host, "nvfp4")).publisher:
+        run.warm_up(put).is_steady(put)
 
 
-def declined(host):
-    """Asking the library waits for the staging thread, so a matrix that it has declined twice is left alone for some versions."""
-    tiny = {name: t * 1e-14 for name, t in masters(1).items()}
-    with (settled(host) as (publisher, dtypes),
-          mock.patch.object(godwit.Version, "_scaling", side_effect=godwit.Version._scaling, autospec=True) as scaling):
-        def questions(tensors):
-            scaling.reset_mock()
-            dtypes.clear()
-            publish(publisher, tensors)
-            return scaling.call_count
+def stacks(host):
+    """Through the hooks, which find the peaks with PyTorch."""
+    def apart(step, spelling):
+        tensors = dict(test_shares.apart(masters(step, STACKS)))
+        for old, new in spelling.items():
+            tensors = {name.replace(old, new): tensor for name, tensor in tensors.items()}
+        return tensors
 
-        asked = [questions(tensors) for tensors in (tiny, masters(1), tiny, tiny)]
-        check(asked == [3] * 4, f"matrices that were never declined twice in a row were tried {asked} times")
-        asked = [questions(tiny) for _ in range(_quantising._RETRY_VERSIONS - 1)]
-        check(not any(asked), f"matrices that were declined twice were tried {asked} times")
-        questions(masters(1))
-        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
-
-
-def other_rules(host):
-    """The device has only the first rule of nvfp4, so under any other the masters must go to the host."""
-    def four_over_six(step):
-        given = {name: project_ref.Tensor("F32", t.numpy()) for name, t in masters(step).items()}
-        return projecting.save(host.fleet.root, project_ref.project(given, "four-over-six")) / "0.safetensors"
-
-    def inverted(step):
-        tensors = load_file(projected(host, step) / "model.safetensors")
-        for name in SHAPES:
-            tensors |= {f"{name}_packed": tensors.pop(name), f"{name}_global_scale": 1 / tensors.pop(f"{name}_scale_2")}
-        return save(tensors, host.fleet.root / "inverted")
-
-    for run, checkpoint in ("inverted", inverted(0)), ("four over six", four_over_six(0)):
-        with counting_dtypes() as dtypes, godwit.Publisher(run, checkpoint=checkpoint) as publisher:
-            for step in range(2):
-                dtypes.clear()
-                done = publish(publisher, masters(step))
-                check(set(dtypes) == {"F32"}, f"{run}: the library has got {dtypes}")
-    with godwit.Publisher() as publisher:
-        check(publisher.publish(load_file(four_over_six(1)), done.version).already, "four over six gives other bits")
+    for spelling, lasting in ({}, True), (MIXTRAL, False):
+        served = projected(host, apart(0, spelling), "nvfp4")
+        with godwit.Publisher(f"run-{lasting}", checkpoint=served, keep_scales=True, **from_afar(host)) as publisher:
+            island = Island(host)
+            for step in 1000, 2000, 2001:
+                with counting() as counts, publisher.version() as version:
+                    put_share(version, list(moved(masters(step, STACKS)).items()), Replicas(0, 1), lasting)
+                serves(island, version.number, served := projected(host, apart(step, spelling), "nvfp4", "--keep-scales", served))
+            check(counts[0].launches == (1 if lasting else 6) and counts[0].to_host < 96 * 256, f"{counts}")
 
 
 def refusals(host):
-    """The errors are those of the host."""
-    with settled(host) as (publisher, dtypes), mock.patch.object(_quantising, "_RETRY_VERSIONS", 0):
-        for value, words in (np.nan, "NaN or infinity"), (np.inf, "NaN or infinity"), (-np.inf, "NaN or infinity"), (9, "the peak"):
-            tensors = masters(1)
-            tensors[DOWN][-1, -1] = value
-            with refused(DOWN, words):
-                publish(publisher, tensors, peaks=peaks_of(masters(1)))
-        with refused(GATE, "splits a 1 by 16 group"):
-            publish(publisher, masters(1), cut=lambda tensor: [(tensor[:, :24], (0, 0))])
-        with refused(GATE, "does not match"):
-            publish(publisher, masters(1), cut=lambda tensor: [(tensor, (1, 0))])
-        dtypes.clear()
-        same_on_host(publisher, masters(1))
-        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
+    with (run := Run(host, "nvfp4").warm_up()).publisher as publisher:
+        run.held[DOWN][-1, -1] = torch.nan
+        with refused(DOWN, "NaN"):
+            publisher.publish(run.held)
+        for words, tensors in ("no tensor odd", {"odd": run.held[UP]}), ("does not match", {UP: run.held[UP][1:]}):
+            for _ in range(2):
+                with refused(words):
+                    publisher.publish(tensors, partial=True)
+        with suppress(KeyError), publisher.version() as version:
+            raise KeyError
+        with raises(ValueError, "already ended"), publisher.version():
+            version.put_all(run.held)
+        run.warm_up().is_steady(launches=2)
 
 
-def renamed(host):
-    with settled(host) as (publisher, dtypes):
-        tensors, peaks = ({f"module._orig_mod.{name}": value for name, value in values.items()}
-                          for values in (masters(1), peaks_of(masters(1))))
-        same_on_host(publisher, tensors, peaks=peaks)
-        expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
-        Island(host).equals(publisher.newest, bits(load_file(projected(host, 1) / "model.safetensors")))
+def useless_gpu(host):
+    """A GPU that fails its self-test is reported once, and the host compares."""
+    with (mock.patch.dict(os.environ, FAKE_CUDA_WRONG="find"), TestCase().assertLogs("godwit") as logs,
+          (run := Run(host).warm_up()).publisher):
+        expect("the launches", run.step().launches, 0)
+    check(len(logs.output) == 1 and "self-test" in logs.output[0], f"it has logged {logs.output}")
 
 
-def stacks(step):
-    """The experts differ in magnitude, so that each needs its own global scale."""
-    generator, sizes = torch.Generator().manual_seed(0), torch.tensor([1, 0.03, 7])[:, None, None]
-    return {name: sizes * (torch.randn(shape, generator=generator) + 0.02 * step * torch.randn(shape, generator=generator))
-            for name, shape in STACKS.items()}
+def replay(host):
+    """Tensors are described again only if they are not the last version's."""
+    def describes(count, put=None):
+        run.is_steady(put)
+        expect("the tensors that were described", run.described, count)
+
+    with (run := Run(host).warm_up()).publisher:
+        describes(0)
+        describes(0, lambda version: version.put_all([(name, torch.nn.Parameter(t)) for name, t in run.held.items()]))
+        old, run.held[UP] = run.held[UP], run.held[UP].clone()
+        old.fill_(7)
+        describes(len(SHAPES))
+        describes(0)
+        # Two tensors of one shape exchange their names, so the addresses come in the same order.
+        with run.publisher.version() as version:
+            version.put_all({{GATE: UP, UP: GATE}.get(name, name): t for name, t in run.held.items()})
+        serves(run.island, version.number, projected(host, run.held | {GATE: run.held[UP], UP: run.held[GATE]}, "bf16"))
+        next(run.steps)
+        run.warm_up()
+        with refused(UP, "does not match"):
+            run.publisher.publish(run.held | {UP: run.held[UP].view(256, 130)})
+        with refused(UP, "does not match"):
+            run.publisher.publish(run.held | {UP: run.held[UP].view(torch.int32)})
+        run.held[UP] = run.held[UP].view(256, 130).T  # It has the same address and shape.
+        run.warm_up()
+        run.held = {f"module.{name}": tensor for name, tensor in run.held.items()}
+        run.warm_up()
 
 
-def projected_stacks(host, step, spelling, *options):
-    def respelled(name):
-        for old, new in spelling.items():
-            name = name.replace(old, new)
-        return name
-
-    source, out = (host.fleet.root / f"{kind}-{step}" for kind in ("masters", "served"))
-    tensors = {respelled(name): tensor.clone() for name, tensor in test_shares.apart(stacks(step))}
-    host.fleet.tools.call("project", save(tensors, source), "-o", out, "--to", "nvfp4", *options)
-    return out
-
-
-def publish_stacks(publisher, tensors, number=None, place=on_device, edges=()):
-    """Without `edges`, at which it cuts the rows of each expert, it goes through the hooks."""
-    with publisher.version(number) as version:
-        if not edges:
-            put_share(version, [(name, place(stack)) for name, stack in tensors.items()], Replicas(0, 1))
-        for name, stack in tensors.items():
-            for i, (first, end) in itertools.product(range(len(stack)), itertools.pairwise(edges)):
-                version.put(name, place(stack)[i:i + 1, first:end, :], (i, first, 0), peak=stack[i].abs().max().item())
-    return version.published
+def tied_heads(host):
+    """The tie is checked in every version."""
+    shapes = SHAPES | {EMBEDDINGS: (70, 64)}
+    with (run := Run(host, shapes=shapes)).publisher:
+        run.held[HEAD] = run.held[EMBEDDINGS]
+        run.warm_up().is_steady(launches=2)
+        run.held[HEAD] = run.held[EMBEDDINGS].clone()
+        expect("the changes", run.publisher.publish(run.held).changed, 0)
+        run.held[HEAD] += 1
+        with raises(ValueError, "tied"):
+            run.publisher.publish(run.held)
 
 
-def stacked(host, spelling, keep_scales, edges, parts):
-    """Stacked experts become so many parts. The device and the host take turns, and an island gets the bits of `godwit project`."""
-    served, island = projected_stacks(host, 0, spelling), None
-    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=served, keep_scales=keep_scales, **from_afar(host)) as publisher:
-        turns = (on_device, ["F32"]), (on_device, ["NVFP4"]), (torch.clone, []), (on_device, ["NVFP4"])
-        for step, (place, dtype) in enumerate(turns, 1):
-            served = projected_stacks(host, step, spelling, *["--keep-scales", served] * keep_scales)
-            publish_stacks(publisher, stacks(step), step, place, edges)
-            expect(dtypes, *dtype * parts)
-            (island := island or Island(host)).equals(step, bits(load_file(served / "model.safetensors")))
+def conversions(host):
+    """transformers renames and stacks Mixtral's tensors, which can be replayed. It splits Kimi's attention, which cannot."""
+    import transformers
+
+    sizes = {"hidden_size": 64, "intermediate_size": 96, "num_hidden_layers": 1, "num_attention_heads": 2}
+    text = {**sizes, "vocab_size": 64, "moe_intermediate_size": 32, "n_routed_experts": 16, "first_k_dense_replace": 0}
+    configs = {"mixtral": {**sizes, "vocab_size": 64, "num_key_value_heads": 2, "num_local_experts": 4},
+               "kimi_k25": {"text_config": text, "vision_config": sizes, "projection_hidden_size": 64}}
+    for kind, options in configs.items():
+        loader = transformers.AutoModelForCausalLM if kind == "mixtral" else transformers.AutoModelForImageTextToText
+        model = loader.from_config(transformers.AutoConfig.for_model(kind, **options))
+        model.save_pretrained(base := host.fleet.root / kind)
+        with godwit.Publisher(kind, checkpoint=base, **from_afar(host)) as publisher:
+            island, held = Island(host), moved(model.state_dict())
+            for step in range(3):
+                for parameter in model.parameters():
+                    parameter.detach().view(-1)[step::97] += 1
+                for name, tensor in model.state_dict().items():
+                    held[name].copy_(tensor)
+                with counting() as counts:
+                    number = publisher.publish(held).version
+                model.save_pretrained(saved := host.fleet.root / f"{kind}-{step}")
+                serves(island, number, saved)
+            check(1 <= counts[0].launches <= 2 and bool(publisher._contents.replay) == (kind == "mixtral"), f"{kind}: {counts}")
 
 
-def doubtful_stacks(host):
-    """Only the doubtful matrix of a stack goes to the host, and the errors are those of the host."""
-    with counting_dtypes() as dtypes, godwit.Publisher(checkpoint=projected_stacks(host, 0, {})) as publisher:
-        publish_stacks(publisher, stacks(0), place=torch.clone)
-        (tensors := stacks(1))[GATE_UP][1, 100, 32:48] = 0
-        number = publish_stacks(publisher, tensors).version
-        expect(dtypes, *["NVFP4"] * 3, "F32", *["NVFP4"] * 5)
-        check(publish_stacks(publisher, tensors, number, torch.clone).already, "the host gives other bits")
-        stack = on_device(stacks(1)[GATE_UP])
-        for words, piece, start in (("several experts", stack[:2], (0, 0, 0)), ("no tensor", stack[:1], (3, 0, 0)),
-                                    ("does not match", stack[:1], (0, 1, 0)), ("splits a 1 by 16", stack[:1, :, :24], (0, 0, 0))):
-            with refused(words), publisher.version() as version:
-                version.put(GATE_UP, piece, start, peak=99)
-        for shape in (1, 192, 256), (2, 96, 256), (1, 1, 96, 256), (1, 0, 256):
-            with refused("cannot be put as NVFP4"), publisher.version() as version:
-                part, scaling = version._scaling(GATE_UP, shape, (0,) * len(shape), 99)
-                check(not scaling.global_scale, f"the library gives one scaling for the shape {shape}")
-                publisher._staging.note(part)
+def batching(host):
+    def each(version):
+        for name, tensor in run.held.items():
+            version.put(name, tensor)
+
+    def batched(version):
+        with version.batching():
+            each(version)
+
+    def with_an_error_inside(version):
+        with version.batching():
+            each(version)
+            with raises(ValueError, "one entry for each"), version.batching():
+                version.put(UP, run.held[UP], (0,))
+
+    with (run := Run(host).warm_up()).publisher:
+        run.is_steady(each, launches=len(SHAPES))
+        run.is_steady(batched)
+        run.is_steady(with_an_error_inside)
+        with mock.patch("godwit._version._BATCH_BYTES", 200_000):
+            run.is_steady(batched, launches=2)
 
 
-def faulty_device(host):
-    """A device that fails its test, or later, is not used again, and the version still gets the right bits."""
-    def flushing(quotients, *args, **kwargs):
-        return bucketize(quotients * (quotients.abs() >= 2.0**-126), *args, **kwargs)
+def lending(host):
+    """The cache takes only memory that is free, and gives way to the trainer."""
+    def leave_free(size):
+        ALLOCATOR.empty_cache()
+        ALLOCATOR.taken = int(0.9 * ALLOCATOR.total) - size
 
-    def by_reciprocal(dividends, divisors):
-        return dividends * divisors.reciprocal()
+    def reads_from_the_host(least, most):
+        counts = run.step()
+        check(counts.launches == 1 and least * BF16_BYTES <= counts.to_device <= most * BF16_BYTES, f"{counts}")
 
-    def rounding_up(quotients, *args, **kwargs):
-        return bucketize(quotients + 0.3, *args, **kwargs)
-
-    bucketize, base = torch.bucketize, projected(host, 0)
-    faults = [(False, mock.patch.object(torch, "bucketize", flushing)),
-              (False, mock.patch.object(torch.Tensor, "__truediv__", by_reciprocal)),
-              (False, mock.patch.object(torch, "bucketize", side_effect=NotImplementedError("bucketize"))),
-              (True, mock.patch.object(torch, "bucketize", rounding_up)),
-              (True, mock.patch.object(torch, "bucketize", side_effect=torch.OutOfMemoryError("out of memory")))]
-    for comes_later, fault in faults:
-        with settled(host, base) as (publisher, dtypes):
-            if comes_later:
-                publish(publisher, masters(1))
-                expect(dtypes, "NVFP4", "NVFP4", "NVFP4")
-            with fault, TestCase().assertLogs(LOGGER) as logs:
-                same_on_host(publisher, masters(2))
-            check(sum("cannot quantise on second:0" in line for line in logs.output) == 1, f"it has logged {logs.output}")
-            expect(dtypes, "F32", "F32", "F32")
-
-
-def faulty_caller(host):
-    """The library checks a quantised part too."""
-    def flipped(copy):
-        copy.numpy()[4 * 256 + 48 * 128] ^= 1
-        return copy
-
-    fetch = _quantising.DeviceQuantiser.fetch
-    with settled(host) as (publisher, _):
-        for spoil, words in (flipped, "row 48 is not what its masters give"), (lambda copy: copy[:-1], "does not match"):
-            with (mock.patch.object(_quantising.DeviceQuantiser, "fetch", lambda *args, spoil=spoil: spoil(fetch(*args))),
-                  refused(GATE, words)):
-                publish(publisher, masters(1))
+    with (run := Run(host).warm_up()).publisher:
+        for _ in range(2):
+            run.is_steady()
+        expect("the blocks that were allocated", ALLOCATOR.allocations, 1)
+        ALLOCATOR.make_room(ALLOCATOR.total)  # The trainer can have all memory.
+        leave_free(-1)
+        reads_from_the_host(1, 1.1)
+        expect("the blocks", ALLOCATOR.blocks, {})
+        leave_free(BF16_BYTES * 2 // 3)
+        run.step()
+        for _ in range(3):
+            reads_from_the_host(0.4, 0.6)
+        ALLOCATOR.taken = 0
+        run.step()
+        run.is_steady()
+        ALLOCATOR.taken = ALLOCATOR.mem_get_info(0)[0]  # The block is still there.
+        run.is_steady()
+        leave_free(2 * BF16_BYTES)
+        with mock.patch.object(ALLOCATOR, "make_room", side_effect=torch.cuda.OutOfMemoryError):
+            reads_from_the_host(1, 1.1)
+        run.step()
+        run.is_steady()
+    ALLOCATOR.empty_cache()
+    with (mock.patch.object(torch.cuda, "get_allocator_backend", lambda: "cudaMallocAsync"),
+          (run := Run(host, "mxfp8").warm_up()).publisher):
+        reads_from_the_host(0.5, 0.6)
+        expect("the blocks of another allocator", ALLOCATOR.blocks, {})
 
 
-def overlap(host):
-    """The library compares each matrix while the next is on its way. tests/bench/scale counts on that."""
-    def put_many(*args):
-        copies.append(second_device.unfinished_copies())
-        original(*args)
-
-    copies, original = [], godwit.publisher._put_many
-    with mock.patch.object(godwit.publisher, "_put_many", put_many), settled(host) as (publisher, _):
-        publish(publisher, masters(1))
-    check(copies == [1, 1, 0], f"so many copies were under way during the puts: {copies}")
-    tables, weight = _nvfp4.Arithmetic(DEVICE), on_device(masters(1)[GATE])
-    weight.to("cpu", non_blocking=True)
-    tables.quantise(weight, 1e-3, weight.new_ones(weight.numel() // 16, dtype=torch.uint8))
-    check(second_device.unfinished_copies(), "quantising waits for the device")
-    second_device.synchronize()
+def shares(host):
+    """Four ranks, with every layout of DTensors."""
+    with mock.patch.multiple(test_shares, FORMATS=("bf16", "fp8-block128", "nvfp4"), FURTHER_FORMATS=()):
+        test_second_device.shares(host, on_device, test_shares.formats)
 
 
-CASES = {"arithmetic": arithmetic,
-         "fresh_scales": lambda host: steps(host, keep_scales=False, is_remote=True),
-         "kept_scales": lambda host: steps(host, keep_scales=True, is_remote=False),
-         "slices": lambda host: steps(host, keep_scales=True, is_remote=True, cut=quarters),
-         "dequantised": dequantised, "doubtful": doubtful, "refusals": refusals, "faulty_device": faulty_device,
-         "faulty_caller": faulty_caller, "overlap": overlap, "declined": declined, "other_rules": other_rules, "renamed": renamed,
-         "stacks": lambda host: stacked(host, {}, keep_scales=False, edges=(), parts=9),
-         "renamed_stacks": lambda host: stacked(host, MIXTRAL, keep_scales=True, edges=(), parts=9),
-         "sliced_stacks": lambda host: stacked(host, {}, keep_scales=True, edges=(0, 33, 130, None), parts=21),
-         "doubtful_stacks": doubtful_stacks,
-         "shares": lambda host: test_second_device.shares(host, on_device, test_shares.formats)}
+CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending, shares)
+ALLOCATOR = torch_cuda.Allocator(DRIVER)
 
 
 def test():
     torch.set_num_threads(1)
-    _quantising.ELEMENTS_MIN = 1
-    for name in sys.argv[1:] or CASES:
-        with trainer_host() as host:
-            CASES[name](host)
-        print(f"{name}: the device gives the bits of the host")
+    for case in [case for case in CASES if case.__name__ in (sys.argv[1:] or [case.__name__])]:
+        ALLOCATOR.empty_cache()
+        ALLOCATOR.taken = ALLOCATOR.allocations = 0
+        with trainer_host() as host, ALLOCATOR.installed():
+            case(host)
+        print(f"{case.__name__}: the GPU gives the bits of the host")
 
 
 if __name__ == "__main__":
