@@ -37,7 +37,8 @@ GW_DEVICE unit_place place_of(const gw_kernel_band &b, uint32_t unit)
 /* The result is beyond the band for an element that a block at its edge lacks. */
 GW_DEVICE uint64_t element_in_block(const gw_kernel_band &b, const unit_place &u, uint32_t i)
 {
-	return u.column + i % SIDE < b.columns ? (uint64_t)(u.row + i / SIDE) * b.columns + u.column + i % SIDE : NOWHERE;
+	return u.column + i % SIDE < b.columns ? (uint64_t)(u.row + i / SIDE) * b.columns + u.column + i % SIDE
+					       : NOWHERE;
 }
 
 /* --- masters --- */
@@ -50,12 +51,15 @@ GW_RARE gw_wide load_in_pieces(uint64_t at, uint64_t bytes)
 	GW_UNROLL()
 	for (uint32_t i = 0; i < sizeof v; i += 2)
 		if (i < bytes)
-			v.v[i / 8] |= (uint64_t)(i + 1 < bytes ? load_any<uint16_t>(at + i) : gw_ld((const uint8_t *)at + i)) << i % 8 * 8;
+			v.v[i / 8] |=
+				(uint64_t)(i + 1 < bytes ? load_any<uint16_t>(at + i) : gw_ld((const uint8_t *)at + i))
+				<< i % 8 * 8;
 	return v;
 }
 
 /* One test for all N vectors lets their loads be in flight together. Bytes beyond the band are zeros. */
-template <uint32_t N> GW_DEVICE void load_vectors(const gw_kernel_band &b, uint64_t offset, uint64_t stride, gw_wide (&v)[N])
+template <uint32_t N>
+GW_DEVICE void load_vectors(const gw_kernel_band &b, uint64_t offset, uint64_t stride, gw_wide (&v)[N])
 {
 	if (offset + (N - 1) * stride + sizeof *v <= b.bytes && b.bits % sizeof *v == 0) {
 		GW_UNROLL()
@@ -128,12 +132,13 @@ GW_DEVICE uint32_t warp_peak(const gw_kernel_band &b, const unit_place &u)
 /*
  * --- masters that may be a checkpoint's values ---
  *
- * The host gives such a group the bits of the run's first checkpoint (is_dequantised in weights/requantise.c), which the GPU
- * does not have. Whatever their scale was, the ratios of those masters are nearly the ratios of codes. A group that fails
- * this test has been trained, and every other is left to the host.
+ * The host gives such a group the bits of the run's first checkpoint (is_dequantised in weights/requantise.c), which
+ * the GPU does not have. Whatever their scale was, the ratios of those masters are nearly the ratios of codes. A group
+ * that fails this test has been trained, and every other is left to the host.
  */
 
-/* The relative error that a loader may have made. It has rounded twice to bf16 at worst, and subnormal numbers say nothing. */
+/* The relative error that a loader may have made. It has rounded twice to bf16 at worst, and subnormal numbers say
+ * nothing. */
 GW_DEVICE float loading_error(float x)
 {
 	if (gw_f32_bits(x) << 19)
@@ -171,7 +176,8 @@ static constexpr uint32_t E4M3_SIGNIFICANDS = 0xff00, E2M1_SIGNIFICANDS = 0xc, O
 /* --- formats. Each returns the thread's doubts. --- */
 
 /* Calls each(its number, the vector) for the unit's vectors of masters. */
-template <class Each> GW_DEVICE void each_vector(const gw_kernel_band &b, const unit_place &u, uint32_t vectors, Each each)
+template <class Each>
+GW_DEVICE void each_vector(const gw_kernel_band &b, const unit_place &u, uint32_t vectors, Each each)
 {
 	GW_UNROLL(1)
 	for (uint32_t first = threadIdx.x; first < vectors; first += 4 * GW_KERNEL_THREADS) {
@@ -209,7 +215,8 @@ GW_DEVICE float choose_scale(const gw_kernel_band &b, float peak, uint32_t *scal
 	const uint32_t old = *scale;
 	const float fresh = gw_fresh_scale(&b.scaling, peak, scale);
 
-	if (!b.keeps_scales || !gw_scale_stays(&b.scaling, peak, gw_scale_divisor(&b.scaling, old), gw_scale_divisor(&b.scaling, *scale)))
+	if (!b.keeps_scales ||
+	    !gw_scale_stays(&b.scaling, peak, gw_scale_divisor(&b.scaling, old), gw_scale_divisor(&b.scaling, *scale)))
 		return fresh;
 	*scale = old;
 	return gw_scale_divisor(&b.scaling, old);
@@ -280,7 +287,8 @@ GW_DEVICE uint32_t quantise_mxfp8(const gw_kernel_band &b, const unit_place &u, 
 		gw_st(&out.vectors[run], e4m3_codes(b.scaling, r, choose_scale(b, gw_f32_of(peak), &scale)));
 		if (run % 2 == 0)
 			gw_st((uint8_t *)&out.vectors[SCALE_VECTOR] + run / 2, (uint8_t)scale);
-		if (offset < b.bytes && (peak >= b.scaling.above || (b.has_origin && may_be_dequantised(r, 1 + 0x1p-23f, ONLY_ONE, 3))))
+		if (offset < b.bytes &&
+		    (peak >= b.scaling.above || (b.has_origin && may_be_dequantised(r, 1 + 0x1p-23f, ONLY_ONE, 3))))
 			doubts = LEAVE_TO_HOST;
 	}
 	return doubts;
@@ -339,13 +347,14 @@ GW_DEVICE uint32_t quantise_nvfp4(const gw_kernel_band &b, const unit_place &u, 
 
 		GW_UNROLL()
 		for (uint32_t i = 0; i < RUN; i++)
-			codes |= (uint64_t)gw_round_e2m1(gw_nvfp4_multiplies(&b.scaling) ? gw_nvfp4_product(r.x[i], factor)
-											 : r.x[i] / factor)
+			codes |= (uint64_t)gw_round_e2m1(gw_nvfp4_multiplies(&b.scaling)
+								 ? gw_nvfp4_product(r.x[i], factor)
+								 : r.x[i] / factor)
 				 << 4 * i;
 		gw_st((uint64_t *)out.vectors + run, codes);
 		gw_st((uint8_t *)&out.vectors[SCALE_VECTOR] + run, (uint8_t)scale);
-		if (offset < b.bytes &&
-		    (gw_f32_bits(peak) >= b.scaling.above || (b.has_origin && may_be_dequantised(r, peak, E2M1_SIGNIFICANDS, 1))))
+		if (offset < b.bytes && (gw_f32_bits(peak) >= b.scaling.above ||
+					 (b.has_origin && may_be_dequantised(r, peak, E2M1_SIGNIFICANDS, 1))))
 			doubts = LEAVE_TO_HOST;
 	}
 	return doubts;

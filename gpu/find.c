@@ -2,12 +2,19 @@
 #include "gpu/find.h"
 
 #include <assert.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 
 #include "gpu/inside.h"
 
-enum { PAGE = GW_FOUND_PAGE_BYTES, VECTOR = 16, CACHE_ALIGNMENT = 256, CHUNK_MIN = 1 << 20, CHUNK_GROWTH_MAX = 64 << 20 };
+enum {
+	PAGE = GW_FOUND_PAGE_BYTES,
+	VECTOR = 16,
+	CACHE_ALIGNMENT = 256,
+	CHUNK_MIN = 1 << 20,
+	CHUNK_GROWTH_MAX = 64 << 20
+};
 
 /* Until a version has shown better, one word in so many is expected to change. */
 enum { USUAL_SPARSITY = 64 };
@@ -41,7 +48,11 @@ struct task {
 
 /* --- pinned memory. The context is current. --- */
 
-/* A fork would otherwise copy all of it at once. */
+/* A fork would copy pinned pages at once, so they are kept from it. But each such range takes two of the 65,530
+ * mappings that a process may have. */
+enum { RANGES_KEPT_FROM_FORK = 8192 };
+static atomic_uint pinned_ranges;
+
 static int pin(struct gw_cuda *c, struct gw_previous *p)
 {
 	const uint64_t bytes = gw_div_up(p->bytes, PAGE) * PAGE;
@@ -53,7 +64,7 @@ static int pin(struct gw_cuda *c, struct gw_previous *p)
 	err = gw_cuda_error(c->driver.host_address(&p->pinned, p->bits, 0));
 	if (err)
 		(void)c->driver.host_unregister(p->bits);
-	else
+	else if (pinned_ranges++ < RANGES_KEPT_FROM_FORK)
 		(void)madvise(p->bits, bytes, MADV_DONTFORK);
 	return err;
 }
@@ -65,6 +76,7 @@ static void unpin(struct gw_cuda *c, struct gw_previous *p)
 	(void)c->driver.host_unregister(p->bits);
 	(void)madvise(p->bits, gw_div_up(p->bytes, PAGE) * PAGE, MADV_DOFORK);
 	p->pinned = 0;
+	pinned_ranges--;
 }
 
 static void free_pinned(struct gw_cuda *c, struct gw_previous *p)
@@ -236,7 +248,8 @@ int gw_finder_fetch(struct gw_finder *f, unsigned thread, uint64_t address, uint
 
 /* --- what the kernel is told about a band --- */
 
-/* Returns 0 if the kernel never takes such masters. Some rules need the bits of the run's first checkpoint for every group. */
+/* Returns 0 if the kernel never takes such masters. Some rules need the bits of the run's first checkpoint for every
+ * group. */
 static int describe_quantised(const struct gw_matrix *m, struct task *t)
 {
 	const struct gw_format *f = m->format;
@@ -356,8 +369,8 @@ static void lay_inputs(struct task *t, struct chunk *chunk)
 /* --- launches. The context is current. --- */
 
 /* The work memory has the count of entries, the sums, the bands and each unit's band. Returns the sums in c->host. */
-static int launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, struct task *tasks, size_t n, struct gw_kernel_finding k,
-		  const struct gw_kernel_band_sums **sums)
+static int launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, struct task *tasks, size_t n,
+		  struct gw_kernel_finding k, const struct gw_kernel_band_sums **sums)
 {
 	const uint64_t sums_at = sizeof(uint64_t), bands_at = sums_at + n * sizeof **sums;
 	const uint64_t units_at = bands_at + n * sizeof tasks->k, bytes = units_at + k.unit_count * sizeof(uint32_t);
@@ -387,7 +400,8 @@ static int launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, struct task *ta
 	return gw_cuda_finish(c, err);
 }
 
-static void note_found(struct gw_finder *f, const struct task *t, const struct gw_kernel_band_sums *sums, struct gw_found found)
+static void note_found(struct gw_finder *f, const struct task *t, const struct gw_kernel_band_sums *sums,
+		       struct gw_found found)
 {
 	found.units += t->k.first_unit;
 	found.unit_count = t->units;
@@ -408,7 +422,8 @@ static void note_found(struct gw_finder *f, const struct task *t, const struct g
 	f->entries += sums->entries;
 }
 
-/* Returns whether the band needs another launch. That reads the host's copy, because this one has overwritten the cache. */
+/* Returns whether the band needs another launch. That reads the host's copy, because this one has overwritten the
+ * cache. */
 static int conclude(struct gw_finder *f, struct task *t, const struct gw_kernel_band_sums *sums, struct gw_found found)
 {
 	const int has_read_other_bits = t->reads_cache && sums->old_tag != t->band->previous[0]->tag;
@@ -525,8 +540,9 @@ int gw_finder_peaks(struct gw_finder *f, const struct gw_matrix *matrices, size_
 		for (size_t i = 0; i < n; i++) {
 			const struct gw_matrix *m = &matrices[i];
 
-			tasks[i].k = (struct gw_kernel_band){
-				.bits = (uintptr_t)m->p, .bytes = m->size[0] * m->size[1] * m->width, .width = m->width};
+			tasks[i].k = (struct gw_kernel_band){.bits = (uintptr_t)m->p,
+							     .bytes = m->size[0] * m->size[1] * m->width,
+							     .width = m->width};
 			tasks[i].units = (uint32_t)gw_div_up(m->size[0] * m->size[1], GW_KERNEL_UNIT);
 			k.unit_count += tasks[i].units;
 		}

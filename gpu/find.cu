@@ -1,9 +1,9 @@
 /*
  * Finds a step's changes on the trainer's GPU, in one pass over the masters and the old bits (gpu/find.h).
  *
- * A block takes a unit of 16,384 masters at a time. It converts them into shared memory, compares that with the old bits,
- * and writes the words that differ to the host (patch/assemble/found.h). A thread converts a run of 16 masters, and
- * compares a vector of 16 bytes.
+ * A block takes a unit of 16,384 masters at a time. It converts them into shared memory, compares that with the old
+ * bits, and writes the words that differ to the host (patch/assemble/found.h). A thread converts a run of 16 masters,
+ * and compares a vector of 16 bytes.
  */
 #include "gpu/convert.hh"
 
@@ -53,7 +53,8 @@ GW_DEVICE uint64_t vector_offset(const gw_kernel_band &b, const unit_place &u, u
 }
 
 /* Compares the vectors from `first` on, four for each thread, and brings the cache up to date. */
-GW_DEVICE void compare_vectors(const gw_kernel_band &b, const unit_place &u, uint32_t first, unit_memory &m, own_sums &own)
+GW_DEVICE void compare_vectors(const gw_kernel_band &b, const unit_place &u, uint32_t first, unit_memory &m,
+			       own_sums &own)
 {
 	const uint32_t stream = first && b.kind > GW_KERNEL_BF16;
 	const gw_kernel_band_stream s = b.streams[stream];
@@ -121,9 +122,11 @@ GW_DEVICE uint64_t sum_of_warps(const unit_memory &m, uint32_t sum, uint32_t war
 }
 
 /* Adds to the band's sums, fills m.before and m.first, and returns the number of entries. */
-GW_DEVICE uint32_t count_entries(const gw_kernel_finding &f, uint32_t band, unit_memory &m, const own_sums &own, uint32_t doubts)
+GW_DEVICE uint32_t count_entries(const gw_kernel_finding &f, uint32_t band, unit_memory &m, const own_sums &own,
+				 uint32_t doubts)
 {
-	const uint32_t count = bits_in(gw_ld(&m.masks[threadIdx.x])), below = sum_below(count), warp = threadIdx.x / WARP;
+	const uint32_t count = bits_in(gw_ld(&m.masks[threadIdx.x])), below = sum_below(count),
+		       warp = threadIdx.x / WARP;
 	const uint64_t sums[] = {sum_all(own.old_tag),		 sum_all(own.new_tag),
 				 sum_all(own.checksum[0]),	 sum_all(own.checksum[1]),
 				 __reduce_add_sync(FULL, count), __reduce_add_sync(FULL, doubts)};
@@ -140,7 +143,8 @@ GW_DEVICE uint32_t count_entries(const gw_kernel_finding &f, uint32_t band, unit
 	if (threadIdx.x < GW_KERNEL_BAND_SUMS) {
 		const uint64_t all = sum_of_warps(m, threadIdx.x, WARPS);
 
-		atomicAdd(out + threadIdx.x, (unsigned long long)(threadIdx.x == GW_KERNEL_DOUBTS ? all / LEAVE_TO_HOST : all));
+		atomicAdd(out + threadIdx.x,
+			  (unsigned long long)(threadIdx.x == GW_KERNEL_DOUBTS ? all / LEAVE_TO_HOST : all));
 	}
 	if (threadIdx.x == WARP)
 		gw_st(&m.first, (uint64_t)atomicAdd((unsigned long long *)f.used, (unsigned long long)entries));
@@ -149,7 +153,8 @@ GW_DEVICE uint32_t count_entries(const gw_kernel_finding &f, uint32_t band, unit
 }
 
 /* Neighbouring threads write neighbouring entries, because each transaction on the bus is slow. */
-GW_DEVICE void write_entries(const gw_kernel_finding &f, uint32_t band, uint32_t unit, const unit_memory &m, uint32_t entries)
+GW_DEVICE void write_entries(const gw_kernel_finding &f, uint32_t band, uint32_t unit, const unit_memory &m,
+			     uint32_t entries)
 {
 	const uint64_t first = gw_ld(&m.first);
 

@@ -1,9 +1,10 @@
 /*
- * Finds the changes of a trainer's weights on its GPU, so that only they cross the bus (proto/PROJECT.md, "On a trainer's GPU").
+ * Finds the changes of a trainer's weights on its GPU, so that only they cross the bus (proto/PROJECT.md, "On a
+ * trainer's GPU").
  *
- * The host's copy of the old bits stays the original. The GPU reads them from a cache that the trainer lends, or else from
- * that copy, which it pins. The cache may be overwritten at any time between two calls, because a hash of what was read from
- * it is checked. Whatever the GPU cannot do exactly as the host does is left to the host.
+ * The host's copy of the old bits stays the original. The GPU reads them from a cache that the trainer lends, or else
+ * from that copy, which it pins. The cache may be overwritten at any time between two calls, because a hash of what was
+ * read from it is checked. Whatever the GPU cannot do exactly as the host does is left to the host.
  */
 #ifndef GW_GPU_FIND_H
 #define GW_GPU_FIND_H
@@ -20,11 +21,13 @@ struct gw_find_band {
 	uint64_t address; /* on the GPU, of the masters, or of bits that need no conversion */
 	uint64_t bytes;	  /* of the values as they are stored */
 	int rounds;	  /* The masters are in fp32, and the values in bf16. */
-	const struct gw_matrix *masters; /* NULL unless they are quantised. Its old scales must be those of previous[1]. */
-	/* Of the values and the scales. If one that the band needs is NULL, the band only gets its place in the cache. */
+	const struct gw_matrix
+		*masters; /* NULL unless they are quantised. Its old scales must be those of previous[1]. */
+	/* Of the values and the scales. If one that the band needs is NULL, the band only gets its place in the cache.
+	 */
 	struct gw_previous *previous[2];
-	/* The results. If it is found, each previous bits have their `found`, except for the scales of blocks. Those are here
-	 * whole, until the next version. */
+	/* The results. If it is found, each previous bits have their `found`, except for the scales of blocks. Those
+	 * are here whole, until the next version. */
 	int is_found;
 	const uint8_t *block_scales;
 };
@@ -44,7 +47,8 @@ int gw_finder_has(const struct gw_finder *f, uint64_t address);
 
 /* It usually takes one launch. Only a failure of the device is an error. */
 int gw_finder_run(struct gw_finder *f, struct gw_find_band *bands, size_t n);
-/* Finds the largest magnitude of each matrix, as gw_quantise_peak does, in one launch. Their `p` are addresses on the GPU. */
+/* Finds the largest magnitude of each matrix, as gw_quantise_peak does, in one launch. Their `p` are addresses on the
+ * GPU. */
 int gw_finder_peaks(struct gw_finder *f, const struct gw_matrix *matrices, size_t n, float *peaks);
 /* Must be called before old bits that may have been pinned are freed. Any thread may call it. */
 void gw_finder_unpin(struct gw_finder *f, struct gw_previous *p);

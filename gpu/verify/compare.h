@@ -21,8 +21,8 @@ struct gw_compare_plan {
 		windows; /* of each kind: by pitches, without gaps, and by layout. They take the four widths in turn. */
 	uint32_t tile_elements; /* at most, in a tile. One batch of tiles is decoded for each dtype. */
 	int is_brief;		/* Reach each kernel with few launches and little data, and leave out invalid input. */
-	int others_write; /* The tiles' memory changes meanwhile, so changes only have to lie inside their tiles. */
-	int keeps;	  /* The tiles' changes stay on the backend, and are committed there. */
+	int others_write;   /* The tiles' memory changes meanwhile, so changes only have to lie inside their tiles. */
+	int keeps;	    /* The tiles' changes stay on the backend, and are committed there. */
 	uint32_t find_side; /* The usual side of the matrices in which changes are found. Only CUDA does that. */
 };
 

@@ -1,4 +1,5 @@
-/* Compares the kernels of gpu/find.cu with the host's quantisers, over three versions of masters that are hard to round. */
+/* Compares the kernels of gpu/find.cu with the host's quantisers, over three versions of masters that are hard to
+ * round. */
 #include <stdlib.h>
 
 #include "gpu/find.h"
@@ -50,7 +51,8 @@ static float hard_master(struct gw_rng *r)
 /* Every second row has peaks whose scales are powers of two. One in eight is zeros, or is tiny. */
 static void train(struct trial *t, uint64_t every)
 {
-	for (uint64_t i = gw_rng_below(&t->c->r, every); i < elements_of(t); i += 1 + gw_rng_below(&t->c->r, 2 * every - 1)) {
+	for (uint64_t i = gw_rng_below(&t->c->r, every); i < elements_of(t);
+	     i += 1 + gw_rng_below(&t->c->r, 2 * every - 1)) {
 		const uint64_t row = i / t->m.size[1];
 		const float top = t->m.format && t->m.format->packed == 2 ? 3 : 3.5f;
 		const float x = row % 2 == 0 && i % 16 == 5 ? top : hard_master(&t->c->r);
@@ -104,10 +106,13 @@ static void take_changes(struct trial *t, unsigned stream)
 	struct gw_previous *p = &t->previous[stream];
 	const unsigned width = t->widths[stream];
 	const size_t most = gw_found_most(p, width);
-	struct gw_found_changes changes = {0, calloc(most, sizeof *changes.at), calloc(most, width), calloc(most, width)};
+	struct gw_found_changes changes = {0, calloc(most, sizeof *changes.at), calloc(most, width),
+					   calloc(most, width)};
 	int is_right = 1;
 
-	if (gw_compare_done(t->c, changes.at && changes.old_bits && changes.new_bits ? gw_found_expand(p, width, &changes) : GW_ENOMEM))
+	if (gw_compare_done(t->c, changes.at && changes.old_bits && changes.new_bits
+					  ? gw_found_expand(p, width, &changes)
+					  : GW_ENOMEM))
 		for (size_t i = 0; i < changes.n; i++) {
 			uint8_t *element = p->bits + (size_t)changes.at[i] * width;
 
@@ -129,7 +134,8 @@ static void compare_peak(struct trial *t, const struct gw_matrix *on_device)
 
 	t->c->doing = "finding a peak";
 	if (gw_compare_done(t->c, gw_finder_peaks(t->finder, on_device, 1, &peak)))
-		(void)gw_compare_same(t->c, gw_f32_bits(peak) == gw_f32_bits(gw_quantise_peak(t->masters, t->m.width, elements_of(t), 0)));
+		(void)gw_compare_same(t->c, gw_f32_bits(peak) == gw_f32_bits(gw_quantise_peak(t->masters, t->m.width,
+											      elements_of(t), 0)));
 }
 
 /* The first version reads the host's copy, the second the cache, and the third finds other bits there. */
@@ -146,7 +152,8 @@ static void compare_version(struct trial *t, unsigned version)
 	struct gw_dev_mem masters;
 
 	/* The masters are put behind a few other bytes, which gives them any alignment. */
-	if (!gw_compare_put(c, (struct gw_dev_mem){(uintptr_t)t->masters - 16 - shift, 32 + elements_of(t) * m.width}, &masters))
+	if (!gw_compare_put(c, (struct gw_dev_mem){(uintptr_t)t->masters - 16 - shift, 32 + elements_of(t) * m.width},
+			    &masters))
 		return;
 	band.address = masters.addr + 16 + shift;
 	m.p = gw_host_bytes((struct gw_dev_mem){band.address, 0});
@@ -154,9 +161,11 @@ static void compare_version(struct trial *t, unsigned version)
 		compare_peak(t, &m);
 	c->doing = m.format ? m.format->name : "finding changes";
 	gw_finder_begin(t->finder);
-	if (gw_compare_done(c, gw_finder_prepare(t->finder, NULL, gw_div_up(t->cache.addr, 16) * 16, t->cache.bytes - 16)) &&
-	    gw_compare_done(c, gw_finder_run(t->finder, &band, 1)) && gw_compare_same(c, band.is_found == !is_left) && !is_left &&
-	    gw_compare_done(c, convert(t)) && gw_compare_same(c, t->previous[0].found.has_read_bits == (version != 1))) {
+	if (gw_compare_done(
+		    c, gw_finder_prepare(t->finder, NULL, gw_div_up(t->cache.addr, 16) * 16, t->cache.bytes - 16)) &&
+	    gw_compare_done(c, gw_finder_run(t->finder, &band, 1)) && gw_compare_same(c, band.is_found == !is_left) &&
+	    !is_left && gw_compare_done(c, convert(t)) &&
+	    gw_compare_same(c, t->previous[0].found.has_read_bits == (version != 1))) {
 		for (unsigned i = 0; i < 2; i++) {
 			if (t->previous[i].found.units)
 				take_changes(t, i);
@@ -188,7 +197,8 @@ static void compare_versions(struct trial *t, int keeps_scales)
 }
 
 /* `width` is that of the elements of a tensor that is neither rounded nor quantised. */
-static void compare_matrix(struct gw_comparison *c, struct gw_finder *finder, struct gw_matrix m, unsigned width, enum flaw flaw)
+static void compare_matrix(struct gw_comparison *c, struct gw_finder *finder, struct gw_matrix m, unsigned width,
+			   enum flaw flaw)
 {
 	struct trial t = {.c = c, .finder = finder, .m = m, .flaw = flaw, .widths = {m.format ? 1 : width, 1}};
 	const uint64_t room = gw_div_up(4 * elements_of(&t) + 1024, GW_FOUND_PAGE_BYTES) * GW_FOUND_PAGE_BYTES;
@@ -218,9 +228,24 @@ static const struct gw_format formats[] = {
 	{"quantising to block fp8", GW_SCHEME_FP8, 128, 128, 1, {{"", GW_DT_F8_E4M3}, {"", GW_DT_F32}}},
 	{"quantising to mxfp8", GW_SCHEME_MXFP8, 1, 32, 1, {{"", GW_DT_F8_E4M3}, {"", GW_DT_U8}}},
 	{"quantising to nvfp4", GW_SCHEME_NVFP4, 1, 16, 2, {{"", GW_DT_U8}, {"", GW_DT_F8_E4M3}, {"", GW_DT_F32}}},
-	{"quantising to inverse nvfp4", GW_SCHEME_NVFP4_INVERSE, 1, 16, 2, {{"", GW_DT_U8}, {"", GW_DT_F8_E4M3}, {"", GW_DT_F32}}},
-	{"quantising to block fp8 with scales in bf16", GW_SCHEME_FP8, 128, 128, 1, {{"", GW_DT_F8_E4M3}, {"", GW_DT_BF16}}},
-	{"quantising to block fp8 with scales in ue8m0", GW_SCHEME_FP8, 128, 128, 1, {{"", GW_DT_F8_E4M3}, {"", GW_DT_F8_E8M0}}},
+	{"quantising to inverse nvfp4",
+	 GW_SCHEME_NVFP4_INVERSE,
+	 1,
+	 16,
+	 2,
+	 {{"", GW_DT_U8}, {"", GW_DT_F8_E4M3}, {"", GW_DT_F32}}},
+	{"quantising to block fp8 with scales in bf16",
+	 GW_SCHEME_FP8,
+	 128,
+	 128,
+	 1,
+	 {{"", GW_DT_F8_E4M3}, {"", GW_DT_BF16}}},
+	{"quantising to block fp8 with scales in ue8m0",
+	 GW_SCHEME_FP8,
+	 128,
+	 128,
+	 1,
+	 {{"", GW_DT_F8_E4M3}, {"", GW_DT_F8_E8M0}}},
 };
 
 /* A brief comparison has one unit for a matrix, and the others have several, with ragged edges. */
@@ -245,7 +270,8 @@ static void compare_format(struct gw_comparison *c, struct gw_finder *finder, co
 	for (unsigned i = 0, tried = 0; !c->err && gw_rule_at(i); i++) {
 		if (!gw_rule_suits(gw_rule_at(i), f) || gw_rule_at(i)->flags & GW_RULE_INEXACT)
 			continue;
-		if (!c->plan.is_brief || !tried || gw_rule_at(i)->flags == (GW_RULE_FOUR_OVER_SIX | GW_RULE_AS_TRANSFORMER_ENGINE))
+		if (!c->plan.is_brief || !tried ||
+		    gw_rule_at(i)->flags == (GW_RULE_FOUR_OVER_SIX | GW_RULE_AS_TRANSFORMER_ENGINE))
 			compare_matrix(c, finder, random_matrix(c, f, i), 0, SOUND);
 		for (enum flaw flaw = NOT_FINITE; !c->err && !c->plan.is_brief && !tried && flaw < FLAWS; flaw++)
 			compare_matrix(c, finder, random_matrix(c, f, i), 0, flaw);

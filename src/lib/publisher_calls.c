@@ -507,8 +507,9 @@ static int prepare_gpu(struct godwit_publisher *p, struct godwit_gpu *gpu)
 
 	if (err)
 		return err;
-	bytes = p->further[0] || p->version.begin.is_further ? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder))
-							     : gpu->cache_bytes;
+	bytes = p->further[0] || p->version.begin.is_further
+			? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder))
+			: gpu->cache_bytes;
 	err = gw_put_gpu_explain(p, gw_finder_prepare(p->gpu.finder, gpu->stream, gpu->cache, bytes));
 	if (!err)
 		err = check_on_gpu(p, "the cache", gpu->cache, bytes);
@@ -518,7 +519,8 @@ static int prepare_gpu(struct godwit_publisher *p, struct godwit_gpu *gpu)
 }
 
 /* `gpu` is NULL for parts in host memory. */
-static int put_parts(struct godwit_publisher *p, struct godwit_gpu *gpu, const struct godwit_part *const *parts, size_t count)
+static int put_parts(struct godwit_publisher *p, struct godwit_gpu *gpu, const struct godwit_part *const *parts,
+		     size_t count)
 {
 	int err = prepare_to_put(p);
 
@@ -564,8 +566,10 @@ int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwi
 	claim_for_this_process(p);
 	if (!gpu || gpu->size < sizeof *gpu || gpu->cache % 16 || (!gpu->cache && gpu->cache_bytes)) {
 		p->why.text[0] = 0;
-		return give_up_on_error(p, gw_diag_set(&p->why, GW_EINVAL,
-						       "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16"));
+		return give_up_on_error(
+			p,
+			gw_diag_set(&p->why, GW_EINVAL,
+				    "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16"));
 	}
 	own = *gpu;
 	return put_parts(p, &own, parts, count);

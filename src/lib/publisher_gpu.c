@@ -11,7 +11,8 @@ int gw_put_gpu_open(struct godwit_publisher *p, int ordinal)
 	int err;
 
 	if (gpu->finder && gpu->ordinal != ordinal)
-		return gw_diag_set(&p->why, GW_EINVAL, "this publisher already uses GPU %d, and takes only one", gpu->ordinal);
+		return gw_diag_set(&p->why, GW_EINVAL, "this publisher already uses GPU %d, and takes only one",
+				   gpu->ordinal);
 	if (gpu->finder)
 		return 0;
 	err = gw_device_cuda(&gpu->dev, ordinal, &p->why);

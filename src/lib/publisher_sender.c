@@ -395,8 +395,8 @@ void gw_sender_disconnect_in_child(struct godwit_publisher *p)
 
 	gw_connection_close_in_child(&p->sender.connection, was_in_use);
 	gw_put_work_stop(p, 1);
-	/* The child cannot know what the parent's threads were doing to this memory, so it does not even free it. Nor does it
-	 * have the pages that were pinned for a GPU. */
+	/* The child cannot know what the parent's threads were doing to this memory, so it does not even free it. Nor
+	 * does it have the pages that were pinned for a GPU. */
 	if (was_in_use || p->gpu.finder) {
 		p->gpu = (struct gw_put_gpu){0};
 		p->share = NULL;

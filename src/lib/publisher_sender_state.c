@@ -184,7 +184,8 @@ static void note_density(struct godwit_publisher *p)
 	p->dense_steps = r->changed > r->elements / DENSE_SHARE ? p->dense_steps + 1 : 0;
 	if (p->dense_steps == DENSE_STEPS)
 		(void)snprintf(p->note + n, sizeof p->note - n,
-			       "%sthese steps change %.0f %% of the weights, where 1 %% is usual, so patches are large and slow; "
+			       "%sthese steps change %.0f %% of the weights, where 1 %% is usual, so patches are large "
+			       "and slow; "
 			       "stochastic rounding or a high learning rate causes that",
 			       n ? "; " : "", 100.0 * (double)r->changed / (double)r->elements);
 }

@@ -6,9 +6,10 @@
 #include "lib/publisher.h"
 
 enum {
-	THREADS_MAX = GW_FINDER_THREADS, /* Eight ranks share a host, and this many threads keep up with one GPU's link. */
-	HOST_BANDS_MAX = 256, /* The daemon must hear from the rank after so many. */
-	QUEUE_MAX = 4096,     /* The GPU takes all in one launch. */
+	THREADS_MAX =
+		GW_FINDER_THREADS, /* Eight ranks share a host, and this many threads keep up with one GPU's link. */
+	HOST_BANDS_MAX = 256,	   /* The daemon must hear from the rank after so many. */
+	QUEUE_MAX = 4096,	   /* The GPU takes all in one launch. */
 	PEAK_ELEMENTS = 1 << 16,
 };
 

@@ -43,12 +43,13 @@ enum {
 /* What is the same for all groups of a matrix. */
 struct gw_scaling {
 	uint32_t flags;
-	uint32_t dtype;			 /* of the scales */
-	uint32_t is_fp8, is_inverse;	 /* It is GW_SCHEME_FP8, or GW_SCHEME_NVFP4_INVERSE. */
-	uint32_t divides_plainly;	 /* A code is the nearest one to master / divisor. */
+	uint32_t dtype;				     /* of the scales */
+	uint32_t is_fp8, is_inverse;		     /* It is GW_SCHEME_FP8, or GW_SCHEME_NVFP4_INVERSE. */
+	uint32_t divides_plainly;		     /* A code is the nearest one to master / divisor. */
 	float top, least_scale, zero_scale, kept[2]; /* as in gw_rule */
 	float global, global_top;
-	/* For GW_RULE_NVFP4_ARITHMETIC: the global scale as a factor of masters and of codes, and the peak that gives it. */
+	/* For GW_RULE_NVFP4_ARITHMETIC: the global scale as a factor of masters and of codes, and the peak that gives
+	 * it. */
 	float encode, decode, peak;
 	uint32_t above; /* The bits of every magnitude must be less. */
 };
@@ -90,7 +91,8 @@ GW_ARITHMETIC float gw_bf16_value(float x)
 
 GW_ARITHMETIC uint16_t gw_round_bf16(float x)
 {
-	return (gw_f32_bits(x) & GW_F32_MAGNITUDE) > GW_F32_INFINITY ? 0x7fc0 : (uint16_t)gw_shift_to_even(gw_f32_bits(x), 16);
+	return (gw_f32_bits(x) & GW_F32_MAGNITUDE) > GW_F32_INFINITY ? 0x7fc0
+								     : (uint16_t)gw_shift_to_even(gw_f32_bits(x), 16);
 }
 
 /* The magnitude of x in a float with so many bits of mantissa whose least normal number has fp32's exponent `least`. */
@@ -262,7 +264,8 @@ GW_ARITHMETIC float gw_nearest_e2m1(float magnitude)
 	return x + shift - shift;
 }
 
-/* The error of a magnitude, as four over six sees it. `flags` is apart, so that a vectorised loop can give a constant. */
+/* The error of a magnitude, as four over six sees it. `flags` is apart, so that a vectorised loop can give a constant.
+ */
 GW_ARITHMETIC float gw_nvfp4_error(const struct gw_scaling *s, uint32_t flags, float x, float scale, float factor)
 {
 	if (flags & GW_RULE_AS_STATIC_MODELOPT)
@@ -272,7 +275,8 @@ GW_ARITHMETIC float gw_nvfp4_error(const struct gw_scaling *s, uint32_t flags, f
 	return gw_nearest_e2m1(x * factor) * scale * s->peak / s->global_top - x;
 }
 
-/* Those quantisers keep the sign of a zero, which gw_round_e2m1 drops. So a product of zero becomes a number that rounds to it. */
+/* Those quantisers keep the sign of a zero, which gw_round_e2m1 drops. So a product of zero becomes a number that
+ * rounds to it. */
 GW_ARITHMETIC float gw_nvfp4_product(float master, float factor)
 {
 	const int32_t bits = (int32_t)gw_f32_bits(gw_at_most_six(gw_magnitude(master) * factor));

@@ -75,7 +75,8 @@ static INLINE void add_errors(const struct arithmetic *a, const struct columns *
 	for (unsigned i = 0; i < GROUP; i++) {
 		if (flags & GW_RULE_AS_STATIC_MODELOPT)
 			for (unsigned g = 0; g < BATCH; g++)
-				off[g] = gw_nvfp4_error(&s, GW_RULE_AS_STATIC_MODELOPT, x->at[i][g], scales[g], factors[g]);
+				off[g] = gw_nvfp4_error(&s, GW_RULE_AS_STATIC_MODELOPT, x->at[i][g], scales[g],
+							factors[g]);
 		else if (flags & GW_RULE_SCALED_ERROR)
 			for (unsigned g = 0; g < BATCH; g++)
 				off[g] = gw_nvfp4_error(&s, GW_RULE_SCALED_ERROR, x->at[i][g], scales[g], factors[g]);
@@ -238,7 +239,8 @@ static int has_nearest_codes(const struct arithmetic *a, const uint8_t *masters,
 		const float quotient = fabsf(x) / (a->scales[g.scale] * a->s.decode);
 
 		if (fabsf(code) < gw_nearest_e2m1(quotient * (1 - TIE_WIDTH)) ||
-		    fabsf(code) > gw_nearest_e2m1(quotient * (1 + TIE_WIDTH)) || (x != 0 && !signbit(x) != !signbit(code)))
+		    fabsf(code) > gw_nearest_e2m1(quotient * (1 + TIE_WIDTH)) ||
+		    (x != 0 && !signbit(x) != !signbit(code)))
 			return 0;
 	}
 	return 1;
@@ -249,8 +251,8 @@ static double error_of(const struct arithmetic *a, const uint8_t *masters, struc
 	double sum = 0;
 
 	for (unsigned i = 0; i < GROUP; i++) {
-		const double off =
-			gw_master_at(masters, a->m->width, i) - (double)code_at(g, i) * a->scales[g.scale] * a->s.decode;
+		const double off = gw_master_at(masters, a->m->width, i) -
+				   (double)code_at(g, i) * a->scales[g.scale] * a->s.decode;
 
 		sum += a->s.flags & GW_RULE_ABSOLUTE_ERROR ? fabs(off) : off * off;
 	}

@@ -127,7 +127,8 @@ static kernel_run spoilt(const char *symbol, const kernel_run &kernel, void **ar
 	if (name == "find" || name == "peaks") {
 		const auto f = argument<gw_kernel_finding>(arguments, 0);
 
-		return is_wrong(name) ? flipping(kernel, name == "find" ? f.entries : f.sums + offsetof(gw_kernel_band_sums, peak))
+		return is_wrong(name) ? flipping(kernel, name == "find" ? f.entries
+									: f.sums + offsetof(gw_kernel_band_sums, peak))
 				      : kernel;
 	}
 	if (name == "sum_kept")

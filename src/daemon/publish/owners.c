@@ -198,7 +198,8 @@ int gw_owners_check(struct gw_publisher *p, const struct gw_publish_request *req
 			   request->adapter[0] ? "withdraw NAME" : "publish CHECKPOINT --version STEP --rewind");
 }
 
-/* A name without a step is unloaded before each load by a healthy job too. If a replaced job does that, its load fails. */
+/* A name without a step is unloaded before each load by a healthy job too. If a replaced job does that, its load fails.
+ */
 int gw_owners_check_unload(const struct gw_publisher *p, const char *name, struct gw_diag *why)
 {
 	const struct gw_writer named = writer_of_adapter(name), *all = p->owners.writers;

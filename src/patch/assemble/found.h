@@ -1,8 +1,8 @@
 /*
  * The changes of a part as a GPU has found them (gpu/find.h), and what that GPU knows of the part's old bits.
  *
- * The GPU cuts a part into units, and compares them in words of 2 bytes, whatever their dtype. Each word that differs gives
- * an entry, which has the word's number in its upper half and its new bits in the lower. A unit's entries rise.
+ * The GPU cuts a part into units, and compares them in words of 2 bytes, whatever their dtype. Each word that differs
+ * gives an entry, which has the word's number in its upper half and its new bits in the lower. A unit's entries rise.
  */
 #ifndef GW_PATCH_FOUND_H
 #define GW_PATCH_FOUND_H
@@ -20,14 +20,16 @@ struct gw_found {
 	const struct gw_found_unit *units; /* NULL if nothing has been found */
 	const uint32_t *entries;
 	uint32_t unit_count;
-	uint32_t first_word, words; /* These words of each unit are the part's. Others are those of its scales or values. */
-	uint32_t columns;	    /* If it is not 0, the part is a matrix of bytes, and its units are square blocks. */
-	int has_read_bits;	    /* The GPU has read the host's copy, so the checksum vouches for that too. */
-	uint64_t checksum;	    /* gw_checksum of the new bits */
-	uint64_t tag;		    /* what gw_previous.tag becomes if the version is published */
+	uint32_t first_word,
+		words;	   /* These words of each unit are the part's. Others are those of its scales or values. */
+	uint32_t columns;  /* If it is not 0, the part is a matrix of bytes, and its units are square blocks. */
+	int has_read_bits; /* The GPU has read the host's copy, so the checksum vouches for that too. */
+	uint64_t checksum; /* gw_checksum of the new bits */
+	uint64_t tag;	   /* what gw_previous.tag becomes if the version is published */
 };
 
-/* The old bits of a part. If they have a page or more, they have their pages to themselves, so that they can be pinned. */
+/* The old bits of a part. If they have a page or more, they have their pages to themselves, so that they can be pinned.
+ */
 struct gw_previous {
 	uint8_t *bits;
 	uint64_t bytes;

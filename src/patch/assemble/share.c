@@ -80,15 +80,16 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 		const size_t alignment = bytes >= GW_COPY_LARGE_BYTES	? HUGE_PAGE_BYTES
 					 : bytes >= GW_FOUND_PAGE_BYTES ? GW_FOUND_PAGE_BYTES
 									: LINE_BYTES;
-		uint8_t *bits = s->base ? NULL : aligned_alloc(alignment, gw_div_up(bytes + !bytes, alignment) * alignment);
+		uint8_t *bits =
+			s->base ? NULL : aligned_alloc(alignment, gw_div_up(bytes + !bytes, alignment) * alignment);
 
 		c = bits || s->base ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
 		if (!c) {
 			free(bits);
 			return GW_ENOMEM;
 		}
-		*c = (struct gw_copy){*at, tensor, width, .elements = box->elements, .first = first,
-				      .previous = {bits, bytes}};
+		*c = (struct gw_copy){
+			*at, tensor, width, .elements = box->elements, .first = first, .previous = {bits, bytes}};
 		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
 		gw_box_ranges(box, c->ranges);
 		*at = c;

@@ -46,8 +46,8 @@ int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const str
 int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
 /* The copy's old bits, or NULL if it has none. */
 const uint8_t *gw_share_old_bits(const struct gw_copy *c);
-/* What a GPU can compare with in place of gw_share_compare, or NULL. With `must_be_current`, it must be of the version that
- * was published last. */
+/* What a GPU can compare with in place of gw_share_compare, or NULL. With `must_be_current`, it must be of the version
+ * that was published last. */
 struct gw_previous *gw_share_previous(const struct gw_share *s, struct gw_copy *c, int must_be_current);
 /* Notes how the part's new bits differ from the copy. `round` may be NULL. */
 int gw_share_compare(struct gw_share *s, struct gw_copy *c, const uint8_t *bits, gw_share_rounding *round,

@@ -145,7 +145,9 @@ static int apply_patches(struct gw_share *s, const struct gw_share_tensor *t, st
 int gw_share_take_old(struct gw_share *s, const uint8_t *records, size_t n, struct gw_diag *why)
 {
 	struct gw_rd r, whole;
-	int err = s->is_corrected ? 0 : gw_share_verify(s, why); /* A correction would make any damage part of the new bits. */
+	int err = s->is_corrected
+			  ? 0
+			  : gw_share_verify(s, why); /* A correction would make any damage part of the new bits. */
 
 	s->is_corrected = 1;
 	for (gw_rd_init(&r, records, n); !err && gw_rd_left(&r);) {

@@ -1,6 +1,7 @@
 /*
- * Replays the kernels of gpu/find.cu for driver.cc. The rank puts the same masters for every block, and alternates between two
- * versions of them, so their address says what a band will find. The emulator runs only the first band with each address.
+ * Replays the kernels of gpu/find.cu for driver.cc. The rank puts the same masters for every block, and alternates
+ * between two versions of them, so their address says what a band will find. The emulator runs only the first band with
+ * each address.
  */
 #ifndef GW_BENCH_FINDING_HH
 #define GW_BENCH_FINDING_HH
@@ -16,7 +17,8 @@ static double finding_bytes[3];
 
 static found_band emulate_band(bool finds_peak, gw_kernel_band band, uint32_t units)
 {
-	found_band found = {{}, std::vector<gw_found_unit>(units), std::vector<uint32_t>(units * size_t{GW_KERNEL_UNIT}), {}};
+	found_band found = {
+		{}, std::vector<gw_found_unit>(units), std::vector<uint32_t>(units * size_t{GW_KERNEL_UNIT}), {}};
 	const std::vector<uint32_t> band_of_unit(units);
 	uint64_t used = 0;
 	const gw_kernel_finding f = {(uint64_t)&band,
@@ -54,19 +56,22 @@ static void replay_finding(bool finds_peak, const gw_kernel_finding &f)
 		const found_band &found = known[key];
 
 		sums = found.sums;
-		finding_bytes[0] += (double)band.bytes + 64.0 * (double)found.entries.size(); /* A change rewrites a sector. */
+		finding_bytes[0] +=
+			(double)band.bytes + 64.0 * (double)found.entries.size(); /* A change rewrites a sector. */
 		if (finds_peak)
 			continue;
 		for (const gw_kernel_band_stream &s : band.streams)
 			finding_bytes[s.old == s.cache ? 0 : 2] += (double)s.bytes;
-		finding_bytes[1] += (double)(4 * (found.entries.size() + found.block_scales.size()) + 8 * found.units.size());
+		finding_bytes[1] +=
+			(double)(4 * (found.entries.size() + found.block_scales.size()) + 8 * found.units.size());
 		if ((sums.lost = used + found.entries.size() > f.room))
 			continue;
 		std::ranges::copy(found.entries, (uint32_t *)f.entries + used);
 		std::ranges::copy(found.block_scales, (uint32_t *)band.block_scales);
-		std::ranges::transform(found.units, (gw_found_unit *)f.units + band.first_unit, [=](gw_found_unit unit) {
-			return gw_found_unit{unit.first + (uint32_t)used, unit.entries};
-		});
+		std::ranges::transform(found.units, (gw_found_unit *)f.units + band.first_unit,
+				       [=](gw_found_unit unit) {
+					       return gw_found_unit{unit.first + (uint32_t)used, unit.entries};
+				       });
 		used += found.entries.size();
 	}
 }
