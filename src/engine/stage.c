@@ -182,6 +182,30 @@ static int has_arrived(const struct gw_arriving *a, const struct gw_patch_tensor
 	return 1;
 }
 
+/*
+ * A GPU takes almost as long for a few tiles as for thousands, and the ranks of an engine wait for each other. If each small
+ * part of a patch were staged as it came, some rank would hold up the engine nearly all the time. So a round waits until it
+ * has a full lot for every rank, or half of what is left. The last rounds are small, so that little follows the last piece.
+ */
+static int is_worth_a_round(const struct staging *g, size_t count)
+{
+	enum { LEAST_SHARE = 16 };
+	const uint64_t lot = gw_ahead_lot_bytes(g->ahead);
+	uint64_t ready = 0, missing = 0, all = 0;
+
+	if (!lot || !g->s->arriving)
+		return 1;
+	for (uint32_t i = 0; i < g->info.tensors; i++)
+		all += gw_patch_tensor(g->s->patch, i)->coded_bytes;
+	for (size_t i = 0; i < count; i++) {
+		const struct gw_patch_tensor *p = g->pending[i] ? g->named[g->pending[i] - gw_plan_tensor(g->s->plan, 0)] : NULL;
+
+		if (p)
+			*(has_arrived(g->s->arriving, p) ? &ready : &missing) += p->coded_bytes;
+	}
+	return !missing || ready >= gw_min_u64(lot, gw_max_u64(missing, all / LEAST_SHARE));
+}
+
 /* Global scales are wide too, but the host can stage them while the devices decode the rest. */
 static int is_unquantised(const struct gw_plan_tensor *t)
 {
@@ -238,10 +262,12 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 	if (err)
 		return err;
 	do {
-		/* A launch lasts as long as its slowest tile. Those of unquantised tensors have fifty times the changes of the others,
-		 * and would hold up every launch if they were spread over all lots. */
-		err = gw_ahead_keeps(g->ahead) ? run_round(g, &count, 1) : 0;
-		if (!err)
+		const int is_due = is_worth_a_round(g, count);
+
+		/* A batch lasts as long as its slowest tile. Those of unquantised tensors have fifty times the changes of the others,
+		 * and would hold up every batch if they were spread over all lots. */
+		err = is_due && gw_ahead_keeps(g->ahead) ? run_round(g, &count, 1) : 0;
+		if (!err && is_due)
 			err = run_round(g, &count, 0);
 		if (!err && count)
 			err = s->arriving->wait(s->arriving->ctx);

@@ -7,7 +7,8 @@
  * one, which replaces them: old bits are always those that lie in memory.
  *
  * A patch that is still arriving is staged in rounds. Each takes the tensors whose bytes are verified by then, in whatever
- * order they came, and then waits for more. The lists then have the same records in another order.
+ * order they came, and then waits for more. Devices get few and large rounds, all ranks at the same time. The
+ * lists then have the same records in another order.
  *
  * A device may keep the changes that it decodes, and return only their sums. The rank's list then names them, and has just the
  * other changes. Nothing can be staged over such a list, so it must first be staged again without that.

@@ -97,6 +97,11 @@ int gw_ahead_keeps(const struct gw_ahead *a)
 	return able && able == a->device_count && gw_patch_part_count(a->s->patch) == 1;
 }
 
+uint64_t gw_ahead_lot_bytes(const struct gw_ahead *a)
+{
+	return (a->s->lot_bytes ? a->s->lot_bytes : gw_ahead_keeps(a) ? KEPT_LOT_BYTES : LOT_BYTES) * a->device_count;
+}
+
 uint32_t gw_ahead_kept_name(const struct gw_ahead *a, uint32_t rank)
 {
 	return a->devices[rank].kept_name;
@@ -200,8 +205,7 @@ static void allow_keeping(const struct gw_ahead *a, struct lot *l, struct tensor
 static void fill(struct gw_ahead *a, struct lot *l)
 {
 	const int keeps = gw_ahead_keeps(a);
-	const uint64_t usual = keeps ? KEPT_LOT_BYTES : LOT_BYTES;
-	const uint64_t most = (a->s->lot_bytes ? a->s->lot_bytes : usual) * gw_max_u64(a->device_count, 1);
+	const uint64_t most = a->device_count ? gw_ahead_lot_bytes(a) : a->s->lot_bytes ? a->s->lot_bytes : LOT_BYTES;
 
 	assert(l->state == EMPTY && !l->count);
 	l->first = a->next;

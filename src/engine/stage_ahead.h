@@ -34,6 +34,8 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, struct gw_ahea
 void gw_ahead_free(struct gw_ahead *a, int has_failed);
 /* Whether all devices still keep changes, as far as that is known. */
 int gw_ahead_keeps(const struct gw_ahead *a);
+/* What a lot holds for all devices together. It is 0 without devices. */
+uint64_t gw_ahead_lot_bytes(const struct gw_ahead *a);
 /* Returns the name of what that rank's device has kept, or 0. */
 uint32_t gw_ahead_kept_name(const struct gw_ahead *a, uint32_t rank);
 /* Hands these tensors to the user, in order. Only they and their companions are read. */

@@ -546,6 +546,12 @@ static int count_round(struct gw_pool *pool, size_t n, int (*task)(void *, size_
 	return serial.run(&serial, n, task, arg);
 }
 
+/* Counts the times at which the devices are asked while a patch arrives. */
+static struct arrival {
+	const struct trickle *of;
+	unsigned waits, rounds;
+} arrival;
+
 /* The host's part of a turn ends before the devices have begun, or the other way round. */
 static int run_turn(struct gw_pool *pool, size_t n, int (*task)(void *, size_t, unsigned), void *arg)
 {
@@ -558,6 +564,8 @@ static int run_turn(struct gw_pool *pool, size_t n, int (*task)(void *, size_t, 
 	for (size_t i = 0; !err && i < n; i++)
 		err = task(arg, (first + i) % n, 0);
 	shared_turns += n > 1 && host_rounds > rounds;
+	if (n > 1 && arrival.waits != arrival.of->waits)
+		arrival = (struct arrival){arrival.of, arrival.of->waits, arrival.rounds + 1};
 	return err;
 }
 
@@ -602,6 +610,7 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	job.arriving = how == ARRIVING ? &st->trickle.arriving : NULL;
 	job.patch = st->patch;
 	job.lot_bytes = next_lot_bytes();
+	arrival = (struct arrival){.of = &st->trickle};
 	if (e->may_keep) /* Only the emulated GPUs can be used by several threads. */
 		OK(gw_pool_waiters_init(&threads, 1 + e->ranks, NULL));
 	job.waiters = e->may_keep ? &threads : &in_turn;
@@ -612,6 +621,8 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 		FAIL("stage %d to %d: a device was asked for a single window", from, to);
 	if (how == ARRIVING && st->trickle.waits < 2)
 		FAIL("stage %d to %d: it did not wait for the patch", from, to);
+	if (!job.lot_bytes && arrival.rounds > 5) /* Each takes half of what is left, and at least a 16th of all. */
+		FAIL("stage %d to %d: the devices were asked in %u rounds", from, to, arrival.rounds);
 	st->table = job.table;
 	while (count)
 		drop(&steps[--count]);

@@ -11,7 +11,7 @@ enum {
 	/* The reader polls the store, so that the path of a piece does no work for it. */
 	POLL_NS = 5 * 1000 * 1000,
 	NS_PER_S = 1000 * 1000 * 1000,
-	/* It is woken at most this many times for one object, because a GPU decodes large batches best. */
+	/* It is woken at most this many times for one object, because each round of staging looks at all tensors. */
 	ROUNDS = 64,
 };
 
