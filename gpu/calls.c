@@ -67,7 +67,7 @@ int gw_cuda_finish(struct gw_cuda *c, int err)
 
 int gw_cuda_launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, uint64_t warps, void **arguments)
 {
-	const unsigned threads = kernel == GW_CUDA_DECODE ? GW_KERNEL_DECODE_THREADS : GW_KERNEL_THREADS;
+	const unsigned threads = GW_KERNEL_THREADS;
 	const uint64_t blocks = gw_div_up(warps, threads / 32);
 
 	if (!blocks)

@@ -8,8 +8,9 @@
 #include "gpu/kernels.h"
 #include "patch/fingerprint.h"
 
-/* Decoding a tile takes up to tens of milliseconds, and the engine's kernels cannot start on a multiprocessor meanwhile. */
-enum { DECODING_SHARE = 2 };
+/* A unit of the decoder's work is up to about 1,200 instructions of a warp. So many take a multiprocessor that is full of
+ * such warps about 0.9 ms, for which an engine's next kernel may have to wait. */
+enum { ROUND_WORK = 96 };
 
 static const char *const kernel_names[GW_CUDA_KERNELS] = {
 	[GW_CUDA_WRITE] = "gw_kernel_write",
@@ -20,6 +21,7 @@ static const char *const kernel_names[GW_CUDA_KERNELS] = {
 	[GW_CUDA_GATHER] = "gw_kernel_gather",
 	[GW_CUDA_GATHER_LAYOUT] = "gw_kernel_gather_layout",
 	[GW_CUDA_GATHER_MANY] = "gw_kernel_gather_many",
+	[GW_CUDA_SURVEY] = "gw_kernel_survey",
 	[GW_CUDA_DECODE] = "gw_kernel_decode",
 	[GW_CUDA_SUM_KEPT] = "gw_kernel_sum_kept",
 	[GW_CUDA_CHECK_KEPT] = "gw_kernel_check_kept",
@@ -75,7 +77,8 @@ static int count_decoders(struct gw_cuda *c)
 	int multiprocessors = 0;
 	const int result = c->driver.device_attribute(&multiprocessors, GW_CU_MULTIPROCESSORS, c->device);
 
-	c->decoders = (uint32_t)gw_max_u64((uint64_t)multiprocessors / DECODING_SHARE, 1) * (GW_KERNEL_DECODE_THREADS / 32);
+	c->decoders = (uint32_t)multiprocessors * GW_KERNEL_DECODE_BLOCKS * (GW_KERNEL_THREADS / 32);
+	c->round_work = ROUND_WORK;
 	return result;
 }
 
@@ -106,6 +109,9 @@ static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why
 				   "allocating memory", why);
 	if (!err)
 		err = gw_cuda_said(&c->driver, count_decoders(c), "counting multiprocessors", why);
+	if (!err)
+		err = gw_cuda_said(&c->driver, c->driver.device_attribute(&c->has_pools, GW_CU_HAS_POOLS, c->device),
+				   "asking for memory pools", why);
 	return err ? err : gw_cuda_said(&c->driver, copy_keys(c), "copying the fingerprint keys to the device", why);
 }
 

@@ -63,6 +63,16 @@ template <class T> GW_DEVICE T load_words(const T *p)
 	return v;
 }
 
+template <class T> GW_DEVICE void store_words(T *p, const T &v)
+{
+	uint64_t words[sizeof(T) / 8];
+
+	static_assert(sizeof(T) % 8 == 0, "whole words");
+	memcpy(words, &v, sizeof v);
+	for (unsigned i = 0; i < sizeof(T) / 8; i++)
+		gw_st((uint64_t *)p + i, words[i]);
+}
+
 /* proto/FINGERPRINT.md: S(seed, n). */
 GW_DEVICE uint64_t print_key(uint64_t seed, uint64_t n)
 {

@@ -20,7 +20,7 @@ typedef uint64_t gw_cu_memory; /* CUmemGenericAllocationHandle */
 
 enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209 };
 enum { GW_CU_LAZY_PEERS = 1, GW_CU_BY_DESCRIPTOR = 1, GW_CU_READ_WRITE = 3 };
-enum { GW_CU_MULTIPROCESSORS = 16, GW_CU_CAPABILITY_MAJOR = 75, GW_CU_CAPABILITY_MINOR = 76 };
+enum { GW_CU_MULTIPROCESSORS = 16, GW_CU_CAPABILITY_MAJOR = 75, GW_CU_CAPABILITY_MINOR = 76, GW_CU_HAS_POOLS = 115 };
 enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2, GW_CU_MAP_TO_DEVICE = 2 };
 enum { GW_CU_IS_DEVICE = 1 };				  /* CUmemLocation.type */
 enum { GW_CU_ORDINAL_OF = 9, GW_CU_HAS_IPC_HANDLE = 10 }; /* attributes of a pointer, int each */
@@ -98,6 +98,8 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(module_function, "cuModuleGetFunction", (gw_cu_function * f, gw_cu_module module, const char *name))         \
 	X(alloc, "cuMemAlloc_v2", (gw_cu_ptr * p, size_t bytes))                                                       \
 	X(release, "cuMemFree_v2", (gw_cu_ptr p))                                                                      \
+	X(alloc_in_order, "cuMemAllocAsync", (gw_cu_ptr * p, size_t bytes, gw_cu_stream stream))                       \
+	X(release_in_order, "cuMemFreeAsync", (gw_cu_ptr p, gw_cu_stream stream))                                      \
 	X(to_device, "cuMemcpyHtoDAsync_v2", (gw_cu_ptr to, const void *from, size_t bytes, gw_cu_stream stream))      \
 	X(to_host, "cuMemcpyDtoHAsync_v2", (void *to, gw_cu_ptr from, size_t bytes, gw_cu_stream stream))              \
 	X(copy, "cuMemcpyDtoDAsync_v2", (gw_cu_ptr to, gw_cu_ptr from, size_t bytes, gw_cu_stream stream))             \

@@ -17,6 +17,7 @@ enum gw_cuda_kernel {
 	GW_CUDA_GATHER,
 	GW_CUDA_GATHER_LAYOUT,
 	GW_CUDA_GATHER_MANY,
+	GW_CUDA_SURVEY,
 	GW_CUDA_DECODE,
 	GW_CUDA_SUM_KEPT,
 	GW_CUDA_CHECK_KEPT,
@@ -78,11 +79,13 @@ struct gw_cuda {
 	uint8_t *host;		  /* mirrors the start of `work`, and is pinned for staging if the driver allows that */
 	uint64_t host_bytes;
 	int is_host_pinned;
+	int has_pools; /* The rooms are allocated and freed in the order of the stream. */
 	unsigned limit_shift;
 	int is_staging; /* Tiles have been decoded, so more batches are likely before a list comes. */
 	int gathers_singly; /* The self-test has passed only without gw_kernel_gather_many. */
 	int cannot_keep;    /* The kernels of kept.cu have failed it. */
 	uint32_t decoders;  /* the warps that may decode at once */
+	uint32_t round_work; /* that each of them does in one launch */
 	struct gw_cuda_lists lists;
 	struct gw_cuda_kept kept;
 };

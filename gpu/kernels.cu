@@ -3,3 +3,4 @@
 #include "gpu/find.cu"
 #include "gpu/kept.cu"
 #include "gpu/overwrite.cu"
+#include "gpu/survey.cu"

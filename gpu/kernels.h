@@ -18,8 +18,7 @@ extern "C" {
 
 enum {
 	GW_KERNEL_THREADS = 256, /* a block; a multiple of 32 */
-	/* The decoder takes up to 128 registers, so such a block has a multiprocessor to itself. */
-	GW_KERNEL_DECODE_THREADS = 512,
+	GW_KERNEL_DECODE_BLOCKS = 4, /* that share a multiprocessor, which leaves each thread 64 registers */
 	GW_KERNEL_BLOCK = 1024,	 /* GW_PRINT_BLOCK: units a block of the fingerprint */
 };
 
@@ -83,7 +82,7 @@ struct gw_kernel_gathering {
 	uint64_t layout; /* address of a struct gw_kernel_layout, or 0 */
 };
 
-/* --- tiles (gpu/decode.cu); numbers as in proto/PATCH.md --- */
+/* --- tiles (gpu/survey.cu and gpu/decode.cu); numbers as in proto/PATCH.md --- */
 
 enum {
 	GW_KERNEL_SLOTS = 2048, /* of a table */
@@ -98,46 +97,86 @@ enum {
 	GW_KERNEL_ELEMENTS = 262144, /* of a tile */
 	GW_KERNEL_GROUPS = GW_KERNEL_ELEMENTS / 32,
 	GW_KERNEL_ROW_SHIFT = 36,
+	GW_KERNEL_EXPONENTS = 2048,
+	GW_KERNEL_TICK = 64,	    /* a unit of time in gw_kernel_model.lasts; a group's listed elements add up to less */
+	GW_KERNEL_FINDING_WORK = 2, /* of a step that finds timed changes; any other step counts 1 */
 };
 
 struct gw_kernel_plan {
-	uint64_t weight_logs; /* 4 bits a class */
-	uint32_t width, is_float, shift, edge, nibbles, zero;
+	uint8_t is_float, shift, nibbles;
+	uint8_t first_long; /* Steps with lower symbols have no extra bits. */
+	uint32_t edge;
 };
 
 struct gw_kernel_model {
 	struct gw_kernel_plan plan;
-	uint32_t slot[GW_KERNEL_TABLES][GW_KERNEL_SLOTS]; /* symbol | (its slots - 1) << 8 | which of them << 20 */
+	uint32_t slot[GW_KERNEL_TABLES][GW_KERNEL_SLOTS]; /* symbol | which of its slots << 8 | their number << 20 */
 	uint32_t has_slots[GW_KERNEL_TABLES][8];	  /* a bit a symbol */
+	uint32_t lasts[GW_KERNEL_EXPONENTS];		  /* by exponent: the time of a timed float; 1 for a listed one */
 	int8_t extra_bits[256];				  /* of steps; -1: no such symbol */
 };
 
-/* A coded tile whose elements lie by pitches or by a layout, and its stack. */
-struct gw_kernel_tile {
+/* Elements that lie by pitches, or if they are integers, by a layout. */
+struct gw_kernel_elements {
 	uint64_t addr, row_pitch, col_pitch; /* of element 0; bytes */
+	uint64_t layout;		     /* an address, or 0 */
 	uint64_t row_of;		     /* element i is in row i * row_of >> GW_KERNEL_ROW_SHIFT */
-	uint64_t x;
-	uint32_t cols, n;     /* of a row; elements */
-	uint32_t word, words; /* of the stack, among those of all tiles */
-	uint32_t timed, flips;
-	uint64_t model, layout;	    /* addresses; the second may be 0 */
-	uint64_t hot_count, hot_at, hot; /* as in gw_dev_tile */
-	uint64_t copy;		    /* equal to addr if the tile was gathered into work memory, else 0 */
-	uint64_t flip_at, flip_bits; /* addresses of the positions and the bits that are xored into that copy */
+	uint32_t cols, n;		     /* of a row; elements */
 };
 
-/* What a warp works in. Behind it lie, as elements of the tile's width: the two columns of a run, and the new bits of
- * timed changes. */
-struct gw_kernel_scratch {
-	uint32_t before[GW_KERNEL_GROUPS + 2], listed[GW_KERNEL_GROUPS], timed[GW_KERNEL_GROUPS], hot[GW_KERNEL_GROUPS];
-	uint16_t gaps[GW_LIST_RUN_MAX + 4]; /* and what fills a column up */
+/* A coded tile. */
+struct gw_kernel_tile {
+	struct gw_kernel_elements elements;
+	uint64_t x;
+	uint32_t word, words_end; /* of the stack, among those of all tiles */
+	uint32_t least_word;	  /* From here on, there is room for what a batch puts back. */
+	uint32_t timed, flips, zero;
+	uint32_t is_copy; /* It was gathered into work memory, without gaps. */
+	uint32_t hot_count;
+	uint64_t hot_at, hot;	     /* addresses, as in gw_dev_tile */
+	uint64_t model;		     /* an address */
+	uint64_t flip_at, flip_bits; /* addresses of the positions and the bits that are xored into the copy */
 };
-enum { GW_KERNEL_COLUMN = GW_LIST_RUN_MAX + 8 };
-#define GW_KERNEL_SCRATCH_BYTES(width, timed)                                                                          \
-	(sizeof(struct gw_kernel_scratch) + (size_t)(width) * (2 * GW_KERNEL_COLUMN + ((size_t)(timed) + 7) / 8 * 8))
+
+/* A slot works through the tiles of a chain. */
+struct gw_kernel_turn {
+	uint32_t tile, chain_end, is_begun, zero;
+};
+
+/* How far a tile has been decoded. */
+struct gw_kernel_walk {
+	uint64_t x;
+	uint32_t word, work;			 /* the top of the stack; what the tile has taken so far */
+	uint32_t time, end_time;		 /* The next timed change falls between these. */
+	uint32_t found, merged;			 /* timed changes */
+	uint32_t entry, entries;		 /* An entry stands for the listed ones among a few elements. */
+	uint32_t next_timed, next;		 /* the positions behind the last that was found, and the last that was merged */
+	uint32_t run_count, run_first, run_last; /* the open run's records, and the positions of its first and last one */
+	uint32_t earlier;			 /* records in the tile's earlier runs */
+};
+
+struct gw_kernel_slot {
+	struct gw_kernel_turn turn;
+	struct gw_kernel_walk walk;
+};
+
+/* These arrays follow each slot. */
+enum gw_kernel_column {
+	GW_KERNEL_RUN_GAPS,
+	GW_KERNEL_RUN_OLD,
+	GW_KERNEL_RUN_NEW,
+	GW_KERNEL_KEYS, /* of the timed changes */
+	GW_KERNEL_EXTRAS,
+	GW_KERNEL_BEFORE, /* the time before each group of 32 floats */
+	GW_KERNEL_MASKS,  /* the listed floats of the groups that have any */
+	GW_KERNEL_MASKED, /* the numbers of those groups */
+	GW_KERNEL_COLUMNS
+};
 
 struct gw_kernel_made {
 	unsigned long long bytes, runs; /* wanted; more than there is room for where a tile failed for that */
+	unsigned long long chains;	/* that slots have asked for */
+	unsigned long long ended;	/* tiles, whether or not they were decoded */
 };
 
 struct gw_kernel_out {
@@ -146,6 +185,20 @@ struct gw_kernel_out {
 	uint32_t *earlier;	   /* for each row of the table, the changes of its tile that come before it */
 	struct gw_kernel_made *made;
 	uint64_t bytes, runs; /* room */
+};
+
+/* Chain k has the tiles from chains[k] up to chains[k + 1]. */
+struct gw_kernel_decoding {
+	const struct gw_kernel_tile *tiles;
+	const uint32_t *chains;
+	uint32_t *words;
+	uint32_t *decoded; /* for each tile, the work that it took; it stays 0 if the tile is left to the host */
+	uint8_t *slots;
+	struct gw_kernel_out out;
+	uint32_t column_at[GW_KERNEL_COLUMNS + 1]; /* bytes from a slot to its arrays, and to the next slot */
+	uint32_t chain_count, slot_count, width;
+	uint32_t round_work; /* after which a warp stops */
+	uint32_t is_first;   /* of the rounds, so the slots hold nothing yet */
 };
 
 /* --- changes that stay on the device (gpu/kept.cu) --- */

@@ -8,7 +8,7 @@
 #include "gpu/cuda.h"
 #include "gpu/inside.h"
 
-/* Freeing waits for the whole device, so work memory up to this size is kept for the next operation. All of it is kept
+/* Allocating and freeing are slow, so work memory up to this size is kept for the next operation. All of it is kept
  * during staging. */
 enum { KEPT_BYTES = 4 << 20, PAGE = 4096 };
 
@@ -49,10 +49,26 @@ int gw_cuda_spare(struct gw_cuda *c, uint64_t *bytes)
 	return err;
 }
 
+static int allocate(struct gw_cuda *c, gw_cu_ptr *at, uint64_t bytes)
+{
+	return gw_cuda_error(c->has_pools ? c->driver.alloc_in_order(at, bytes, c->stream)
+					  : c->driver.alloc(at, bytes));
+}
+
+/* cuMemFree may wait for all of the engine's kernels. Freeing into the device's pool does not, and the pool gives the
+ * memory back at the next wait for a stream, so that the engine can have it. */
+static void release(struct gw_cuda *c, gw_cu_ptr at)
+{
+	if (c->has_pools)
+		(void)gw_cuda_finish(c, gw_cuda_error(c->driver.release_in_order(at, c->stream)));
+	else
+		(void)c->driver.release(at);
+}
+
 void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r)
 {
 	if (r->bytes)
-		(void)c->driver.release(r->at);
+		release(c, r->at);
 	c->held -= r->bytes;
 	*r = (struct gw_cuda_room){0, 0};
 }
@@ -73,7 +89,7 @@ int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t least, uint
 		return err ? err : GW_ENOMEM;
 	/* The driver's free memory may be in pieces, or the engine may have taken it meanwhile. */
 	for (bytes = gw_min_u64(bytes, wanted);; bytes = gw_max_u64(bytes / 2, least)) {
-		err = gw_cuda_error(c->driver.alloc(&r->at, bytes));
+		err = allocate(c, &r->at, bytes);
 		if (err != GW_ENOMEM || bytes == least)
 			break;
 	}

@@ -264,14 +264,47 @@ extern "C" __global__ void gw_kernel_print_layout(gw_kernel_window w, const __gr
 		atomicAdd(&out[2], 1ull);
 }
 
+/* For a whole window whose elements have one part each. Finding what a row or a column adds to a unit's number is costly,
+ * so a block does that once for a rectangle, and then only adds. */
+template <class T>
+GW_DEVICE void gather_rectangles(const gw_kernel_window &w, const gw_kernel_layout &l, const gw_kernel_target &to,
+				 uint64_t block, uint64_t blocks, uint32_t *odd)
+{
+	constexpr uint32_t SIDE = GW_KERNEL_THREADS;
+	__shared__ uint64_t of_row[SIDE], of_col[SIDE];
+	const uint64_t across = (w.cols + SIDE - 1) / SIDE;
+
+	for (uint64_t k = block; k / across * SIDE < w.rows; k += blocks) {
+		const uint64_t top = k / across * SIDE, left = k % across * SIDE;
+		const uint32_t rows = w.rows - top < SIDE ? (uint32_t)(w.rows - top) : SIDE;
+		const uint32_t cols = w.cols - left < SIDE ? (uint32_t)(w.cols - left) : SIDE;
+		const uint32_t col = threadIdx.x % cols, at_once = SIDE / cols;
+
+		if (threadIdx.x < rows)
+			gw_st(&of_row[threadIdx.x], axis_unit(l.axis[0], top + threadIdx.x, 0));
+		if (threadIdx.x < cols)
+			gw_st(&of_col[threadIdx.x], axis_unit(l.axis[1], left + threadIdx.x, 0));
+		__syncthreads();
+		const uint64_t unit = gw_ld(&of_col[col]);
+		T *const out = (T *)to.out + (top * to.pitch + left + col);
+
+		for (uint32_t row = threadIdx.x / cols; threadIdx.x < at_once * cols && row < rows; row += at_once)
+			gw_st(out + row * to.pitch, (T)decode(l, load_unit(w.addr, unit + gw_ld(&of_row[row]), l.unit_bits), odd));
+		__syncthreads();
+	}
+}
+
 /* `blocks` blocks share a gather, and this is number `block` of them. The layout may be null. */
 template <class T>
 GW_DEVICE void gather_elements(const gw_kernel_window &w, const gw_kernel_layout *l, const gw_kernel_target &to, uint64_t block,
 			       uint64_t blocks)
 {
+	const bool by_rectangles = l && l->parts == 1 && to.n == w.rows * w.cols;
 	uint32_t met = 0;
 
-	for (uint64_t i = block * blockDim.x + threadIdx.x; i < to.n; i += blocks * blockDim.x) {
+	if (by_rectangles)
+		gather_rectangles<T>(w, *l, to, block, blocks, &met);
+	for (uint64_t i = block * blockDim.x + threadIdx.x; !by_rectangles && i < to.n; i += blocks * blockDim.x) {
 		uint64_t row = (to.from + i) / w.cols, col = (to.from + i) % w.cols;
 
 		gw_st((T *)to.out + (row * to.pitch + col - to.from),

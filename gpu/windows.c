@@ -10,6 +10,8 @@ _Static_assert((int)GW_KERNEL_BLOCK == (int)GW_PRINT_BLOCK, "kernels know the fi
 
 enum { COLUMN_BYTES = 32 * 16 }; /* that a warp reads at once */
 enum { BLOCK_ELEMENTS = 8192 };	 /* that a block gathers of a window of average size */
+/* A launch begins no window after it has so many. That many take about a millisecond through the slowest layout. */
+enum { LAUNCH_ELEMENTS = 1 << 27 };
 
 /* The number of a row's first unit and so on, as kernels want them. */
 struct gw_kernel_window gw_cuda_window(const struct gw_dev_window *w, const struct gw_dev_mem *mem)
@@ -178,23 +180,30 @@ int gw_cuda_print_window(struct gw_cuda *c, const struct gw_dev_window *w, const
 	return layout ? gw_cuda_launch(c, GW_CUDA_PRINT_LAYOUT, warps, arguments) : print_plain(c, sum, k);
 }
 
+static int gather_singly(struct gw_cuda *c, struct gw_kernel_gathering *g)
+{
+	void *plain[] = {&g->w, &g->to}, *by_layout[] = {&g->w, on_host(c, g->layout), &g->to};
+
+	return gw_cuda_launch(c, g->layout ? GW_CUDA_GATHER_LAYOUT : GW_CUDA_GATHER, gw_div_up(g->to.n, 32),
+			      g->layout ? by_layout : plain);
+}
+
 int gw_cuda_gather_all(struct gw_cuda *c, uint64_t offset, uint64_t n)
 {
-	gw_cu_ptr at = c->work.at + offset;
-	struct gw_kernel_gathering *all = on_host(c, at);
-	uint64_t elements = 0, blocks;
+	struct gw_kernel_gathering *all = (void *)(c->host + offset);
 	int err = 0;
 
-	for (struct gw_kernel_gathering *g = all; !err && g < all + n; g++) {
-		void *plain[] = {&g->w, &g->to}, *by_layout[] = {&g->w, on_host(c, g->layout), &g->to};
+	for (uint64_t i = 0; c->gathers_singly && !err && i < n; i++)
+		err = gather_singly(c, &all[i]);
+	for (uint64_t done = 0, count; !c->gathers_singly && !err && done < n; done += count) {
+		gw_cu_ptr at = c->work.at + offset + done * sizeof *all;
+		uint64_t elements = all[done].to.n, blocks;
 
-		elements += g->to.n;
-		if (c->gathers_singly)
-			err = gw_cuda_launch(c, g->layout ? GW_CUDA_GATHER_LAYOUT : GW_CUDA_GATHER, gw_div_up(g->to.n, 32),
-					     g->layout ? by_layout : plain);
+		for (count = 1; done + count < n && elements < LAUNCH_ELEMENTS; count++)
+			elements += all[done + count].to.n;
+		blocks = elements / count / BLOCK_ELEMENTS + 1;
+		err = gw_cuda_launch(c, GW_CUDA_GATHER_MANY, count * blocks * GW_KERNEL_THREADS / 32,
+				     (void *[]){&at, &count, &blocks});
 	}
-	if (c->gathers_singly || !n)
-		return err;
-	blocks = elements / n / BLOCK_ELEMENTS + 1;
-	return gw_cuda_launch(c, GW_CUDA_GATHER_MANY, n * blocks * GW_KERNEL_THREADS / 32, (void *[]){&at, &n, &blocks});
+	return err;
 }

@@ -12,6 +12,9 @@
 
 enum { COLUMNS = 8192, BATCH = 4096, TILES_MAX = 4096, TILE_BYTES = 2 * GW_TILE_ELEMENTS_MAX };
 
+/* The chance in 65,536 that one of the largest weights changes. A typical weight is three times as likely to. */
+enum { SPARSE_PACE = 65, DENSE_PACE = 1600 };
+
 /* The bytes that a change moves: its part of the list, and a sector of 32 bytes for each access to the weights. A write
  * reads gaps and new bits, reads and writes the sector, and is followed by a check. */
 enum { LIST_BYTES = 6, CHECK_BYTES = LIST_BYTES + 32, WRITE_BYTES = 4 + 64 + CHECK_BYTES };
@@ -55,7 +58,7 @@ static int measure(struct bench *b, const char *name, int (*run)(struct bench *b
 	}
 	if (!err)
 		b->out->v[b->out->n++] =
-			(struct gw_speed){name, changes, changes && b->c->lists.pinned, best, (double)bytes};
+			(struct gw_speed){name, changes, changes && b->c->lists.pinned, best, (double)bytes, 0, 0};
 	return err;
 }
 
@@ -160,7 +163,7 @@ static uint16_t random_weight(struct gw_rng *r)
 }
 
 /* The smaller a weight is, the likelier a step of training reaches the next number. */
-static struct gw_tile_changes train(uint16_t *old, const struct gw_changes_buf *room)
+static struct gw_tile_changes train(uint16_t *old, const struct gw_changes_buf *room, uint64_t pace)
 {
 	struct gw_tile_changes c = {0, room->at, room->old_bits, room->new_bits};
 	struct gw_rng r;
@@ -169,7 +172,7 @@ static struct gw_tile_changes train(uint16_t *old, const struct gw_changes_buf *
 	for (uint32_t i = 0; i < GW_TILE_ELEMENTS_MAX; i++) {
 		const uint16_t w = old[i] = random_weight(&r), now = (uint16_t)(gw_rng_below(&r, 2) ? w + 1 : w - 1);
 
-		if (gw_rng_below(&r, 1 << 16) >= 65ull << (122 - gw_min_u64(w >> 7 & 255, 122)) / 2)
+		if (gw_rng_below(&r, 1 << 16) >= pace << (122 - gw_min_u64(w >> 7 & 255, 122)) / 2)
 			continue;
 		room->at[c.n] = i;
 		memcpy(room->old_bits + 2 * c.n, &w, 2);
@@ -178,7 +181,7 @@ static struct gw_tile_changes train(uint16_t *old, const struct gw_changes_buf *
 	return c;
 }
 
-static int make_tile(struct bench *b, uint16_t *old, uint8_t *payload, size_t *bytes)
+static int make_tile(struct bench *b, uint64_t pace, uint16_t *old, uint8_t *payload, size_t *bytes)
 {
 	struct gw_changes_buf room;
 	struct gw_sample *sample = NULL;
@@ -190,7 +193,7 @@ static int make_tile(struct bench *b, uint16_t *old, uint8_t *payload, size_t *b
 	if (!err)
 		err = gw_coder_new(&coder);
 	if (!err) {
-		const struct gw_tile_changes c = train(old, &room);
+		const struct gw_tile_changes c = train(old, &room, pace);
 
 		gw_model_see(sample, old, GW_TILE_ELEMENTS_MAX, NULL, &c);
 		gw_model_plan(sample);
@@ -231,22 +234,65 @@ static int run_decode(struct bench *b)
 	return err;
 }
 
-static int measure_decoding(struct bench *b)
+/* A function of the driver has no argument for this. */
+static thread_local struct {
+	const struct gw_cu_driver *driver;
+	double all_s, longest_s;
+} timing;
+
+static int launch_timed(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsigned bx, unsigned by, unsigned bz,
+			unsigned shared_bytes, gw_cu_stream stream, void **arguments, void **extra)
+{
+	const struct gw_cu_driver *d = timing.driver;
+	int result = d->stream_wait(stream);
+	double seconds = -now_s();
+
+	if (!result)
+		result = d->launch(f, gx, gy, gz, bx, by, bz, shared_bytes, stream, arguments, extra);
+	if (!result)
+		result = d->stream_wait(stream);
+	seconds += now_s();
+	timing.all_s += seconds;
+	timing.longest_s = seconds > timing.longest_s ? seconds : timing.longest_s;
+	return result;
+}
+
+/* Decodes once more, with a wait before and after each launch. */
+static int time_launches(struct bench *b, struct gw_speed *speed)
+{
+	const struct gw_cu_driver driver = b->c->driver;
+	int err;
+
+	timing.driver = &driver;
+	timing.all_s = timing.longest_s = 0;
+	b->c->driver.launch = launch_timed;
+	err = run_decode(b);
+	b->c->driver.launch = driver.launch;
+	timing.driver = NULL;
+	speed->launches_s = timing.all_s;
+	speed->longest_launch_s = timing.longest_s;
+	return err;
+}
+
+static int measure_decoding(struct bench *b, const char *name, uint64_t pace)
 {
 	uint16_t *old = malloc(TILE_BYTES);
 	uint8_t *payload = malloc(TILE_BYTES);
 	size_t bytes = 0;
 	int err;
 
-	b->doing = "decode";
+	b->doing = name;
 	b->tile_count = (uint32_t)gw_min_u64(TILES_MAX, b->mem.bytes / TILE_BYTES);
 	b->tiles = calloc(TILES_MAX, sizeof *b->tiles);
-	err = old && payload && b->tiles ? make_tile(b, old, payload, &bytes) : GW_ENOMEM;
+	err = old && payload && b->tiles ? make_tile(b, pace, old, payload, &bytes) : GW_ENOMEM;
 	if (!err)
 		err = place_tiles(b, old, payload, bytes);
 	if (!err)
-		err = measure(b, "decode", run_decode, (uint64_t)b->tile_count * TILE_BYTES, 0);
+		err = measure(b, name, run_decode, (uint64_t)b->tile_count * TILE_BYTES, 0);
+	if (!err)
+		err = time_launches(b, &b->out->v[b->out->n - 1]);
 	gw_model_free(b->model);
+	b->model = NULL;
 	free(b->tiles);
 	free(payload);
 	free(old);
@@ -336,7 +382,9 @@ int gw_cuda_bench(struct gw_device dev, uint64_t bytes, unsigned runs, struct gw
 	if (!err)
 		err = measure_prints(&b);
 	if (!err)
-		err = measure_decoding(&b);
+		err = measure_decoding(&b, "decode", SPARSE_PACE);
+	if (!err)
+		err = measure_decoding(&b, "decode_dense", DENSE_PACE);
 	for (uint64_t pace = 10000; !err && pace >= 100; pace /= 10)
 		err = measure_list(&b, pace);
 	free(b.list.p);

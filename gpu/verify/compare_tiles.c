@@ -13,6 +13,12 @@ enum { BRIEF_TILES = 4, DAMAGES = 3 };
  * be the next version of the tile before it. */
 enum { PARTS = 1, HOT = 2, FLIPS = 4, LAYOUT = 8, FOLLOWS = 16 };
 
+/* Or its rows are aligned for the widest loads, as those of real weights are. That takes 16 times its memory. */
+enum { ALIGNED = 32, ALIGNMENT = 16, ALIGNED_ELEMENTS_MAX = 32768 };
+
+/* So many elements stay the same in a large tile, which is more than a gap in a list can span. */
+enum { HOLE = 66000 };
+
 static size_t payload_room(const struct gw_tile_batch *b)
 {
 	return (size_t)b->c->plan.tile_elements * 16 + 64;
@@ -36,12 +42,13 @@ static uint64_t random_element(struct gw_tile_batch *b)
 static void fill(struct gw_tile_batch *b, struct gw_batch_tile *t, uint64_t every, const uint8_t *old)
 {
 	struct gw_rng *r = &b->c->r;
+	const uint64_t hole = t->n > HOLE ? gw_rng_below(r, t->n - HOLE) : t->n;
 
 	for (size_t i = 0; i < t->n; i++) {
 		uint64_t o = old ? gw_element_load(old + i * b->width, b->width) : random_element(b);
 		uint64_t v = o, dice = gw_rng_below(r, 32);
 
-		if (!gw_rng_below(r, every))
+		if (!gw_rng_below(r, every) && (i < hole || i >= hole + HOLE))
 			v = dice == 0 ? gw_rng_u64(r) : dice < 4 ? o + dice * 5 : dice % 2 ? o + 1 : o - 1;
 		gw_element_store(t->old + i * b->width, b->width, o);
 		gw_element_store(t->new_bits + i * b->width, b->width, v);
@@ -129,6 +136,20 @@ static void apply_layout(struct gw_tile_batch *b, struct gw_batch_tile *t, struc
 	}
 }
 
+/* Scratch memory may begin anywhere, so the tile is put there at every alignment, and the right one is used. */
+static void put_aligned(struct gw_tile_batch *b, uint32_t number, const uint8_t *p, uint64_t bytes)
+{
+	const uint64_t pitch = gw_div_up(bytes, ALIGNMENT) * ALIGNMENT + 1;
+	uint8_t *all = calloc(ALIGNMENT, pitch);
+
+	for (unsigned i = 0; all && i < ALIGNMENT; i++)
+		memcpy(all + i * pitch, p, bytes);
+	if (gw_compare_done(b->c, all ? 0 : GW_ENOMEM))
+		(void)gw_compare_put(b->c, (struct gw_dev_mem){(uintptr_t)all, ALIGNMENT * pitch}, &b->copy[number]);
+	b->given[number].w.base = -b->copy[number].addr % ALIGNMENT * pitch;
+	free(all);
+}
+
 /* Copies a tile to the backend: packed, with its rows apart, or transposed. */
 static void place(struct gw_tile_batch *b, uint32_t number, unsigned how)
 {
@@ -147,6 +168,13 @@ static void place(struct gw_tile_batch *b, uint32_t number, unsigned how)
 		w.col_pitch = w.rows * b->width;
 		w.row_pitch = b->width;
 	}
+	if (how & ALIGNED) {
+		w.base = 0;
+		w.rows = t->n % (7 * ALIGNMENT) ? 1 : 7;
+		w.cols = w.tensor_cols = t->n / w.rows;
+		w.col_pitch = b->width;
+		w.row_pitch = w.cols * b->width + ALIGNMENT;
+	}
 	b->given[number] = (struct gw_dev_tile){
 		.w = w, .payload = t->payload, .parts = t->parts, .flip_at = t->flip_at, .flips = t->flips};
 	bytes = gw_batch_offset(&w, t->n - 1) + b->width;
@@ -160,7 +188,10 @@ static void place(struct gw_tile_batch *b, uint32_t number, unsigned how)
 	complicate(b, t, &b->given[number], p, how);
 	if (how & LAYOUT)
 		apply_layout(b, t, &b->given[number], memcpy(p + bytes, p, bytes), p);
-	(void)gw_compare_put(b->c, (struct gw_dev_mem){(uintptr_t)p, bytes}, &b->copy[number]);
+	if (how & ALIGNED)
+		put_aligned(b, number, p, bytes);
+	else
+		(void)gw_compare_put(b->c, (struct gw_dev_mem){(uintptr_t)p, bytes}, &b->copy[number]);
 	free(p);
 }
 
@@ -306,10 +337,15 @@ static void compare_dtype(struct gw_tile_batch *b, enum gw_dtype dtype)
 		struct gw_batch_tile *t = &b->t[i];
 		const unsigned drawn =
 			is_brief ? brief_ways[i] : (unsigned)gw_rng_below(&c->r, i ? FOLLOWS + 6 : FOLLOWS);
-		const unsigned how = drawn & (c->plan.keeps ? PARTS | HOT | LAYOUT : ~0u);
+		unsigned how = drawn & (c->plan.keeps ? PARTS | HOT | LAYOUT : ~0u);
 
 		t->n = (uint32_t)(is_brief ? most : 1 + gw_rng_below(&c->r, i ? gw_min_u64(4u << 2 * i, most) : most));
 		t->n = how & FOLLOWS ? t[-1].n : t->n;
+		if (!(how & ~HOT) && t->n > 7 * ALIGNMENT && t->n <= ALIGNED_ELEMENTS_MAX &&
+		    (is_brief || gw_rng_below(&c->r, 2))) {
+			how |= ALIGNED;
+			t->n -= t->n % (7 * ALIGNMENT);
+		}
 		do
 			fill(b, t, every, how & FOLLOWS ? t[-1].new_bits : NULL);
 		while (!t->changes.n);

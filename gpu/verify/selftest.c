@@ -53,11 +53,20 @@ static void drop(void *ctx, uint64_t at, size_t n)
 	gw_cuda_leave(c);
 }
 
+/* A brief plan's few small tiles would each have a slot, and end in the first round, unless both are made smaller. */
 static int compare(struct gw_device dev, const struct gw_compare_plan *plan, struct gw_diag *why)
 {
-	struct scratch s = {dev.dev, 0};
-	int err = gw_compare(dev, &(const struct gw_scratch){&s, put, get, drop}, plan, why);
+	enum { BRIEF_DECODERS = 2, BRIEF_ROUND_WORK = 5 };
+	struct gw_cuda *c = dev.dev;
+	const uint32_t decoders = c->decoders, round_work = c->round_work;
+	struct scratch s = {c, 0};
+	int err;
 
+	c->decoders = plan->is_brief ? BRIEF_DECODERS : decoders;
+	c->round_work = plan->is_brief ? BRIEF_ROUND_WORK : round_work;
+	err = gw_compare(dev, &(const struct gw_scratch){&s, put, get, drop}, plan, why);
+	c->decoders = decoders;
+	c->round_work = round_work;
 	dev.ops->rest(dev.dev);
 	return err;
 }
@@ -65,7 +74,7 @@ static int compare(struct gw_device dev, const struct gw_compare_plan *plan, str
 static int test_essentials(struct gw_device dev, struct gw_diag *why)
 {
 	static const struct gw_compare_plan plan = {
-		.seed = 1, .records = 600, .windows = 4, .tile_elements = 360, .is_brief = 1};
+		.seed = 1, .records = 600, .windows = 4, .tile_elements = 336, .is_brief = 1};
 	struct gw_cuda *c = dev.dev;
 	int err = compare(dev, &plan, why);
 

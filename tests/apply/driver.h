@@ -35,11 +35,13 @@ static struct {
 	std::map<void *, size_t> pinned;
 	size_t used = 0, most_used = 0; /* bytes of cuMemAlloc */
 	uint64_t overlaps = 0;		/* waits for an event after which the stream still had work */
+	uint64_t device_waits = 0;	/* calls that may wait for other streams too */
 	int sticky = 0;			/* All calls return this until the last context is released. */
 	const char *misuse = nullptr;	/* the last one */
 
 	bool is_eager = false, bears_misuse = false;
 	bool hides_memory = false;	 /* The host faults at memory of cuMemAlloc, as it does with a real GPU. */
+	bool has_pools = true;
 	bool is_capturing = false;	 /* Another thread captures a graph in the global mode. */
 	int no_binary = 0;		 /* What loading the image returns. */
 	int version = 99000;		 /* of CUDA */
@@ -244,6 +246,7 @@ static int fake_device_attribute(int *out, int attribute, int)
 	const int capability = given ? (int)strtol(given, nullptr, 10) : 90;
 
 	*out = attribute == GW_CU_MULTIPROCESSORS    ? MULTIPROCESSORS
+	       : attribute == GW_CU_HAS_POOLS	     ? fake.has_pools
 	       : attribute == GW_CU_CAPABILITY_MAJOR ? capability / 10
 						     : capability % 10;
 	return 0;
@@ -343,23 +346,45 @@ static int fake_alloc(gw_cu_ptr *p, size_t bytes)
 	return 0;
 }
 
-/* It may wait for the device, so it counts as a wait. Here it does not, and work that is pending on the memory faults. */
-static int fake_release(gw_cu_ptr p)
+static int fake_alloc_in_order(gw_cu_ptr *p, size_t bytes, gw_cu_stream on)
 {
 	TURN;
+	return fake.has_pools && streams.count(on) ? fake_alloc(p, bytes) : INVALID;
+}
+
+/* Work that is pending on the memory faults. */
+static int unmap_allocation(gw_cu_ptr p)
+{
 	auto it = mappings.find(p);
 
 	if (!depth || it == mappings.end() || it->second.fd < 0) {
 		misuse("memory was freed without a context, or had not been allocated");
 		return INVALID;
 	}
-	count(&counts::waits, 1);
 	count(&counts::used, -it->second.bytes);
 	fake.used -= it->second.bytes;
 	unmap_guarded(p, it->second.bytes);
 	close(it->second.fd);
 	mappings.erase(it);
 	return fake.sticky;
+}
+
+/* It may wait for the device, so it counts as a wait, although it does not wait here. */
+static int fake_release(gw_cu_ptr p)
+{
+	TURN;
+	count(&counts::waits, 1);
+	fake.device_waits++;
+	return unmap_allocation(p);
+}
+
+/* After a fault the stream runs nothing, and the memory goes at once, as it would with the context. */
+static int fake_release_in_order(gw_cu_ptr p, gw_cu_stream on)
+{
+	TURN;
+	if (!fake.has_pools || !mappings.count(p))
+		return INVALID;
+	return fake.sticky ? unmap_allocation(p) : enqueue(on, {[=] { unmap_allocation(p); }, nullptr, 0});
 }
 
 static int fake_memory_left(size_t *left, size_t *all)
@@ -623,6 +648,7 @@ static std::function<void()> bound_by_name(const std::string &name, void **argum
 	KERNEL(gw_kernel_gather)
 	KERNEL(gw_kernel_gather_layout)
 	KERNEL(gw_kernel_gather_many)
+	KERNEL(gw_kernel_survey)
 	KERNEL(gw_kernel_decode)
 	KERNEL(gw_kernel_sum_kept)
 	KERNEL(gw_kernel_check_kept)

@@ -11,6 +11,7 @@
 extern "C" {
 #include "base/err.h"
 #include "gpu/cuda.h"
+#include "gpu/inside.h"
 #include "gpu/verify/compare.h"
 #include "gpu/verify/selftest.h"
 #include "lists.h"
@@ -132,6 +133,8 @@ static void tiles_are_decoded(uint64_t seed)
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
 	compare(dev, {seed, 0, 0, 20000, 0, 0, 0, 0});
 	compare(dev, {seed, 0, 0, 20000, 0, 0, 1, 0});
+	((struct gw_cuda *)dev.dev)->decoders = 3; /* Slots take several tiles, each in many rounds. */
+	((struct gw_cuda *)dev.dev)->round_work = 7;
 	gw_cuda_limit(dev, 3 << 20); /* A request makes several blocks. */
 	compare(dev, {seed + 1, 0, 0, 10000, 0, 0, 1, 0});
 	gw_cuda_limit(dev, 1 << 20); /* A few tiles make a batch. */

@@ -8,6 +8,7 @@
 extern "C" {
 #include "gpu/cuda.h"
 #include "gpu/inside.h"
+#include "gpu/verify/compare.h"
 #include "lists.h"
 }
 
@@ -184,6 +185,80 @@ static void kept_changes_leave_room_to_read(const struct lists *l)
 	close_gpu(dev);
 }
 
+static void freeing_does_not_wait_for_the_engine(const struct lists *l)
+{
+	for (const bool has_pools : {false, true}) {
+		struct gw_device dev;
+
+		fake.has_pools = has_pools;
+		CHECK(!open_gpu(&dev, 0));
+		const size_t own = fake.used;
+
+		fake.device_waits = 0;
+		CHECK(!read_segment(dev, l) && !write_list(dev, l, 1) && !write_list(dev, l, 0));
+		dev.ops->rest(dev.dev);
+		CHECK(fake.used == own && !fake.device_waits == has_pools);
+		close_gpu(dev);
+	}
+}
+
+/* Returns the work of the tiles that are in the slots, and 0 for the others. */
+static std::vector<uint32_t> work_in_slots(const gw_kernel_decoding &d)
+{
+	std::vector<uint32_t> work(d.slot_count);
+
+	for (uint32_t i = 0; i < d.slot_count; i++)
+		work[i] = slot_at(d, i)->turn.is_begun ? slot_at(d, i)->walk.work : 0;
+	return work;
+}
+
+static uint32_t most_work, paused_tiles;
+
+static int launch_watched(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsigned bx, unsigned by,
+			  unsigned bz, unsigned shared, gw_cu_stream on, void **arguments, void **extra)
+{
+	if (strcmp((const char *)f, "gw_kernel_decode") != 0)
+		return fake_launch(f, gx, gy, gz, bx, by, bz, shared, on, arguments, extra);
+	const auto d = argument<gw_kernel_decoding>(arguments, 0);
+
+	CHECK(!fake_stream_wait(on));
+	const std::vector<uint32_t> before = work_in_slots(d);
+
+	CHECK(!fake_launch(f, gx, gy, gz, bx, by, bz, shared, on, arguments, extra) && !fake_stream_wait(on));
+	const std::vector<uint32_t> after = work_in_slots(d);
+
+	for (size_t i = 0; i < after.size(); i++) {
+		paused_tiles += after[i] != 0;
+		most_work = std::max(most_work, after[i] ? after[i] - before[i] : 0);
+	}
+	return 0;
+}
+
+/* These tiles also have a gap between two changes that no run can span. */
+static void large_tiles_take_short_rounds(uint64_t seed)
+{
+	static const struct gw_scratch memory = {
+		nullptr,
+		[](void *, const void *p, size_t n, uint64_t *at) {
+			*at = (uintptr_t)memcpy(lists_guarded(n), p, n);
+			return 0;
+		},
+		nullptr, [](void *, uint64_t at, size_t n) { lists_guarded_free((uint8_t *)at, n); }};
+	struct gw_compare_plan plan = {};
+	struct gw_device dev;
+
+	CHECK(!open_gpu(&dev, 0));
+	struct gw_cuda *c = (struct gw_cuda *)dev.dev;
+
+	c->driver.launch = launch_watched;
+	plan.seed = seed;
+	plan.tile_elements = 80000;
+	plan.is_brief = 1;
+	CHECK(!gw_compare(dev, &memory, &plan, nullptr));
+	CHECK(paused_tiles && most_work < c->round_work + GW_KERNEL_FINDING_WORK);
+	close_gpu(dev);
+}
+
 static void a_capture_is_not_disturbed(const struct lists *l)
 {
 	struct gw_device dev;
@@ -250,6 +325,8 @@ int main()
 	a_fault_is_sticky(&l);
 	a_capture_is_not_disturbed(&l);
 	kept_changes_leave_room_to_read(&l);
+	freeing_does_not_wait_for_the_engine(&l);
+	large_tiles_take_short_rounds(seed);
 	for (uint64_t limit : {0, (int)SMALL_LIMIT}) {
 		any_allocation_may_fail(&l, limit);
 		a_changed_list_stays_inside(seed, limit);

@@ -9,6 +9,7 @@
  *   halves                  The write kernel skips its second launch, which is for half bytes.
  *   hot, flips, parts       The decoder ignores hot elements or flips, or the gather of a tile's later parts is lost.
  *   versions                The decoder does not keep a tile's result for its next version.
+ *   rounds, endless         The decoder loses a tile's open run between two rounds, or never ends a tile.
  *   gather_many             That kernel does nothing. The other faults of gathers affect it too.
  *   sum_kept, check_kept, write_kept, kept_halves
  *                           As for lists, but in the kernels for kept changes.
@@ -58,24 +59,28 @@ static kernel_run spoilt_write(const kernel_run &kernel, void **arguments)
 	};
 }
 
-static kernel_run spoilt_decode(const kernel_run &kernel, void **arguments)
+/* Both kernels of a round come here. */
+static kernel_run spoilt_decode(const kernel_run &kernel, const gw_kernel_decoding &d)
 {
-	gw_kernel_tile *const tiles = argument<gw_kernel_tile *>(arguments, 0);
-	const uint32_t n = argument<uint32_t>(arguments, 1);
 	const bool hot = is_wrong("hot"), flips = is_wrong("flips"), versions = is_wrong("versions");
-	const uint32_t *const chains = argument<uint32_t *>(arguments, 2);
+	const bool result = is_wrong("decode"), forgets = is_wrong("rounds");
 
-	if (is_wrong("decode"))
-		return flipping(kernel, (uint64_t)argument<gw_kernel_out>(arguments, 5).list + 2);
-	if (!hot && !flips && !versions)
-		return kernel;
+	if (is_wrong("endless"))
+		return [] {};
 	return [=] {
-		for (gw_kernel_tile *t = tiles; t < tiles + chains[n]; t++) {
+		const uint32_t count = d.chains[d.chain_count];
+		const bool was_done = d.out.made->ended == count;
+
+		for (auto *t = const_cast<gw_kernel_tile *>(d.tiles); t < d.tiles + count; t++) {
 			t->hot_count = hot ? 0 : t->hot_count;
-			t->copy = versions ? 0 : t->copy;
+			t->is_copy = versions ? 0 : t->is_copy;
 			t->flips = flips ? 0 : t->flips;
 		}
 		kernel();
+		for (uint32_t i = 0; forgets && i < d.slot_count; i++)
+			slot_at(d, i)->walk.run_count = 0;
+		if (result && !was_done && d.out.made->ended == count)
+			d.out.list[2] ^= 1;
 	};
 }
 
@@ -117,8 +122,8 @@ static kernel_run spoilt(const char *symbol, const kernel_run &kernel, void **ar
 		return [] { fake.sticky = ILLEGAL_ADDRESS; };
 	if (name == "write")
 		return spoilt_write(kernel, arguments);
-	if (name == "decode")
-		return spoilt_decode(kernel, arguments);
+	if (name == "survey" || name == "decode")
+		return spoilt_decode(kernel, argument<gw_kernel_decoding>(arguments, 0));
 	if (name == "gather_many")
 		return spoilt_gathers(kernel, argument<gw_kernel_gathering *>(arguments, 0),
 				      argument<uint64_t>(arguments, 1));

@@ -25,7 +25,7 @@ CAUSES = {
     **{f"print_layout/{n}": "fingerprinting through a layout" for n in WIDTHS},
     **{f"gather/{n}": "gathering gives" for n in WIDTHS},
     **{f"gather_layout/{n}": "gathering through a layout" for n in WIDTHS},
-    **dict.fromkeys(("decode", "parts", "hot", "flips", "versions"), "decoding tiles"),
+    **dict.fromkeys(("decode", "parts", "hot", "flips", "versions", "rounds", "endless"), "decoding tiles"),
     "fault": "checking values: the device failed",
 }
 
@@ -115,10 +115,13 @@ def the_doctor_reports():
     (gpu,) = report["gpus"]
     assert (gpu["name"], gpu["capability"], gpu["weight_bytes"]) == ("Emulated GPU 0", "9.0", 1 << 20)
     assert [(s["name"], s["error"]) for s in gpu["steps"]] == [(n, None) for n in ("open", "self_test", "comparison", "benchmark")]
-    assert [s["name"] for s in gpu["speeds"]] == ["copy", "fingerprint", "fingerprint_layout", "decode",
+    assert [s["name"] for s in gpu["speeds"]] == ["copy", "fingerprint", "fingerprint_layout", "decode", "decode_dense",
                                                   *["upload", "check", "write"] * 3]
     for speed in gpu["speeds"]:
         assert abs(speed["ratio"] * gpu["speeds"][0]["gb_per_s"] / speed["gb_per_s"] - 1) < 1e-3, speed
+        has_launches = speed.get("launches_seconds", 0) > speed.get("longest_launch_seconds", 0) > 0
+        assert has_launches == speed["name"].startswith("decode"), speed
+    assert done.stdout.count(", longest launch ") == 2, done.stdout
 
 
 def the_doctor_reports_failures():

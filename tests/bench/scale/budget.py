@@ -6,7 +6,7 @@ from results import result
 CORES, RANK_THREADS, LANE_THREADS, GPU_BYTES = 64, 8, 32, 141 * 10**9
 BUS_BYTES_PER_S, DISK_BYTES_PER_S, GPU_BYTES_PER_S, GPU_ACCESSES_PER_S = 25e9, 3.5e9, 2.5e12, 1e10
 FEW_CORES, TRAINER_BYTES_PER_S, WIRES_GBIT_PER_S = 16, 100e9 / 8, (10, 1)
-LAUNCH_S, WAIT_S, WARP_STEP_S = 4e-6, 10e-6, 1e-6
+LAUNCH_S, WAIT_S, DECODER_WORK_S = 4e-6, 10e-6, 0.3e-6
 
 # The items are in the order of a step. Each has the part that measures it, and its title.
 ITEMS = {
@@ -80,7 +80,7 @@ def print_table(columns: Mapping[str, Seconds]) -> None:
     print(f"\nNo GPU was used. Assumed: {CORES} cores like this machine's in a host, and a disk of {DISK_BYTES_PER_S / 1e9:g} GB/s.\n"
           f"A GPU has a bus of {BUS_BYTES_PER_S / 1e9:g} GB/s and memory of {GPU_BYTES_PER_S / 1e12:g} TB/s or "
           f"{GPU_ACCESSES_PER_S / 1e9:g} G scattered accesses/s.\nA launch takes {LAUNCH_S * 1e6:g} us, a wait {WAIT_S * 1e6:g} us, "
-          f"and a warp decodes a symbol in {WARP_STEP_S * 1e6:g} us.\n"
+          f"and a multiprocessor takes {DECODER_WORK_S * 1e6:g} us for a unit of the decoder's work.\n"
           f"Ranks reach their daemon at {8 * TRAINER_BYTES_PER_S / 1e9:g} Gb/s.\n")
     for name, column in columns.items():
         for figure, items in ("step", tuple(ITEMS)), ("from_serving", FROM_SERVING):

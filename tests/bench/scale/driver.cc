@@ -18,27 +18,27 @@
 
 /* Work in engine.py has these fields. */
 struct tally {
-	double emulation_s, launches, waits, to_host, to_device, warp_steps, whole_gpu_steps, accesses;
+	double emulation_s, launches, waits, to_host, to_device, decoder_work, surveyed, accesses;
 };
 
 #if __has_include("gpu/kept.cu")
 #define KEEPS_CHANGES
-enum { SURVEYED_IN_A_STEP = 512 }; /* Each lane loads and weighs 32 elements in two steps. */
-#else
-enum { SURVEYED_IN_A_STEP = 32 };
 #endif
-enum { LOOKED_OVER_IN_A_STEP = 1024, WARPS_OF_A_MULTIPROCESSOR = 16, H200_MULTIPROCESSORS = 132 };
+
+/* The decoder counts its work in units (gpu/cuda.c), of which tests/bench/README gives the time. A warp takes as long
+ * for one as a full multiprocessor does for WARP_SLOWNESS. */
+enum { WARP_SLOWNESS = 16, GATHERED_IN_A_UNIT = 768, SUMMED_IN_A_UNIT = 192 };
 
 struct decoded_tile {
 	std::vector<gw_list_run> runs; /* Their data_at is an offset in `data`. */
 	std::string data;
 	uint64_t changes;
-	uint32_t status;
+	uint32_t work; /* 0 if it was not decoded */
 };
 
 static tally tallies[2]; /* of the process's first thread, and of all others */
 static std::unordered_map<uint64_t, decoded_tile> known_tiles;
-static std::vector<uint64_t> decoded_keys; /* of the latest launch's tiles */
+static std::vector<uint64_t> decoded_keys; /* of the latest batch's tiles */
 static gw_cu_ptr decoded_data;
 static bool is_replaying, has_written, has_gathered;
 static void (*on_decoding)(const tally *, double thread_s);
@@ -84,53 +84,28 @@ template <class T, class... All> static T argument_of(void (*)(All...), void **a
 	return found;
 }
 
-struct decode_launch {
-	void **arguments;
-	const gw_kernel_tile *tiles = argument_of<const gw_kernel_tile *>(gw_kernel_decode, arguments);
-	const uint32_t count = argument_of<uint32_t>(gw_kernel_decode, arguments);
-	const uint32_t *words = argument_of<const uint32_t *>(gw_kernel_decode, arguments);
-	const gw_kernel_out out = argument_of<gw_kernel_out>(gw_kernel_decode, arguments);
-	uint32_t *status = argument_of<uint32_t *>(gw_kernel_decode, arguments);
-
-	uint64_t key(uint32_t i) const
-	{
-		return tiles[i].x ^
-		       std::hash<std::string_view>()({(const char *)(words + tiles[i].word), 4ul * tiles[i].words});
-	}
-
-	/* A hot element takes a symbol even if it stays, and each byte of the bitmap stands for one scale's eight. */
-	template <class Tile> uint64_t steps_besides_changes(const Tile &t) const
-	{
-		auto model = argument_of<const gw_kernel_model *>(gw_kernel_decode, arguments);
-		uint64_t hot = 0;
-
-		if constexpr (requires { t.model; })
-			model = (const gw_kernel_model *)t.model;
-		if constexpr (requires { t.hot_count; })
-			hot = 8 * t.hot_count;
-		return hot + t.n / LOOKED_OVER_IN_A_STEP + (model->plan.is_float ? t.n / SURVEYED_IN_A_STEP : 0);
-	}
-
-	void note_keys() const
-	{
-		decoded_keys.resize(count);
-		for (uint32_t i = 0; i < count; i++)
-			decoded_keys[i] = key(i);
-		decoded_data = (gw_cu_ptr)out.list;
-	}
-};
-
-static void record_tiles(const decode_launch &d)
+/* This comes before the first round, because the kernel writes into the stacks. */
+static void note_keys(const gw_kernel_decoding &d)
 {
-	std::vector<decoded_tile> made(d.count);
+	decoded_keys.resize(d.chains[d.chain_count]);
+	for (size_t i = 0; i < decoded_keys.size(); i++) {
+		const gw_kernel_tile &t = d.tiles[i];
 
-	d.note_keys();
+		decoded_keys[i] = t.x ^ std::hash<std::string_view>()(
+						{(const char *)(d.words + t.word), 4ul * (t.words_end - t.word)});
+	}
+	decoded_data = (gw_cu_ptr)d.out.list;
+}
+
+static void record_tiles(const gw_kernel_decoding &d)
+{
+	std::vector<decoded_tile> made(decoded_keys.size());
+
+	if (d.out.made->ended < made.size())
+		return;
 	for (uint64_t i = 0; i < std::min<uint64_t>(d.out.made->runs, d.out.runs); i++) {
 		gw_list_run run = d.out.table[i];
-
-		if (run.segment >= d.count) /* The launch has several versions, which are never replayed. */
-			return;
-		decoded_tile &t = made[run.segment];
+		decoded_tile &t = made.at(run.segment);
 		const char *data = (const char *)d.out.list + run.data_at - sizeof(gw_list_header);
 
 		run.data_at = t.data.size();
@@ -138,21 +113,45 @@ static void record_tiles(const decode_launch &d)
 		t.runs.push_back(run);
 		t.changes += run.count;
 	}
-	for (uint32_t i = 0; i < d.count; i++) {
-		made[i].status = d.status[i];
+	for (size_t i = 0; i < made.size(); i++) {
+		made[i].work = d.decoded[i];
 		known_tiles[decoded_keys[i]] = made[i];
 	}
 }
 
-static void replay_tiles(const decode_launch &d, unsigned warps)
+/* A replay ends in its first round. This counts the rounds that the kernels would have taken, and their work. */
+static void count_rounds(const gw_kernel_decoding &d)
 {
-	const double of_whole_gpu = WARPS_OF_A_MULTIPROCESSOR * H200_MULTIPROCESSORS;
-	std::vector<uint64_t> steps(warps);
-	double gathering = 0;
+	std::vector<uint32_t> left(d.slot_count);
+	tally &own = own_tally();
 
-	d.note_keys();
-	for (uint32_t i = 0; i < d.count; i++) {
+	for (size_t next = 0, ended = 0; ended < decoded_keys.size();) {
+		double all = 0, most = 0;
+
+		for (uint32_t &work : left) {
+			if (!work && next < decoded_keys.size())
+				work = std::max(d.decoded[next++], 1u);
+			const uint32_t done = std::min(work, d.round_work);
+
+			work -= done;
+			ended += done && !work;
+			all += done;
+			most = std::max<double>(most, done);
+		}
+		own.decoder_work += std::max(all / MULTIPROCESSORS, most * WARP_SLOWNESS);
+		own.launches += ended < decoded_keys.size() ? 2 : 0;
+		own.waits += ended < decoded_keys.size();
+	}
+}
+
+static void replay_tiles(const gw_kernel_decoding &d)
+{
+	tally &own = own_tally();
+
+	note_keys(d);
+	for (uint32_t i = 0; i < decoded_keys.size(); i++) {
 		const decoded_tile &t = known_tiles.at(decoded_keys[i]);
+		const double elements = d.tiles[i].elements.n;
 
 		if (d.out.made->bytes + t.data.size() > d.out.bytes || d.out.made->runs + t.runs.size() > d.out.runs)
 			misuse("a launch has no room for its changes");
@@ -162,14 +161,12 @@ static void replay_tiles(const decode_launch &d, unsigned warps)
 			d.out.table[d.out.made->runs++] = run;
 		}
 		d.out.made->bytes += t.data.copy((char *)d.out.list + d.out.made->bytes, t.data.size());
-		d.status[i] = t.status;
-		steps[i % warps] += t.changes + d.steps_besides_changes(d.tiles[i]);
-		gathering += d.tiles[i].copy ? d.tiles[i].n / (WARP * of_whole_gpu) : 0;
+		d.decoded[i] = t.work;
+		own.surveyed += ((const gw_kernel_model *)d.tiles[i].model)->plan.is_float ? elements * d.width : 0;
+		own.decoder_work += d.tiles[i].is_copy ? elements / GATHERED_IN_A_UNIT / MULTIPROCESSORS : 0;
 	}
-	const double decoding = (double)*std::max_element(steps.begin(), steps.end());
-
-	own_tally().warp_steps += gathering + decoding;
-	own_tally().whole_gpu_steps += gathering + decoding * std::min(1.0, warps / of_whole_gpu);
+	d.out.made->ended = decoded_keys.size();
+	count_rounds(d);
 	has_written = false;
 }
 
@@ -191,11 +188,13 @@ static void record_or_replay_sums(void **arguments)
 {
 	gw_kernel_sums *sums = argument_of<gw_kernel_sums *>(gw_kernel_sum_kept, arguments);
 
-	for (size_t i = 0; i < decoded_keys.size(); i++)
+	for (size_t i = 0; i < decoded_keys.size(); i++) {
 		if (is_replaying)
 			sums[i] = known_sums.at(decoded_keys[i]);
 		else
 			known_sums[decoded_keys[i]] = sums[i];
+		own_tally().decoder_work += (double)sums[i].changes / SUMMED_IN_A_UNIT / MULTIPROCESSORS;
+	}
 }
 
 static void replay_kept(std::string_view kernel, void **arguments)
@@ -203,9 +202,7 @@ static void replay_kept(std::string_view kernel, void **arguments)
 	const uint64_t records = visit_records(((gw_kernel_kept *)arguments[0])->list);
 
 	has_written |= kernel == "gw_kernel_write_kept";
-	if (kernel == "gw_kernel_sum_kept") {
-		record_or_replay_sums(arguments);
-	} else if (kernel == "gw_kernel_check_kept") {
+	if (kernel == "gw_kernel_check_kept") {
 		gw_kernel_found *found = argument_of<gw_kernel_found *>(gw_kernel_check_kept, arguments);
 
 		(has_written ? found->new_n : found->old_n) += records;
@@ -216,15 +213,19 @@ static void record_or_replay_sums(void **) {}
 static void replay_kept(std::string_view, void **) {}
 #endif
 
-static void replay(std::string_view kernel, unsigned warps, void **arguments)
+static void replay(std::string_view kernel, void **arguments)
 {
 	has_gathered = kernel.starts_with("gw_kernel_gather");
 	if (kernel == "gw_kernel_decode") {
 		if (on_decoding)
 			on_decoding(&own_tally(), thread_seconds());
-		replay_tiles({arguments}, warps);
+		replay_tiles(argument<gw_kernel_decoding>(arguments, 0));
+	} else if (kernel == "gw_kernel_survey") {
+		return; /* The launch that follows stands for it. */
+	} else if (kernel == "gw_kernel_sum_kept") {
+		record_or_replay_sums(arguments);
 	} else if (kernel == "gw_kernel_find" || kernel == "gw_kernel_peaks") {
-		replay_finding(kernel == "gw_kernel_peaks", *(gw_kernel_finding *)arguments[0]);
+		replay_finding(kernel == "gw_kernel_peaks", argument<gw_kernel_finding>(arguments, 0));
 	} else if (kernel.ends_with("_kept")) {
 		replay_kept(kernel, arguments);
 	} else if (kernel == "gw_kernel_write") {
@@ -245,14 +246,16 @@ static int launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsig
 {
 	own_tally().launches++;
 	if (is_replaying) {
-		replay((const char *)f, gx * bx / WARP, arguments);
+		replay((const char *)f, arguments);
 		return 0;
 	}
+	if (!strcmp((const char *)f, "gw_kernel_survey") && argument<gw_kernel_decoding>(arguments, 0).is_first)
+		note_keys(argument<gw_kernel_decoding>(arguments, 0));
 	const int err = fake_launch(f, gx, gy, gz, bx, by, bz, shared, on, arguments, extra);
 
 	finish_streams();
 	if (!err && !strcmp((const char *)f, "gw_kernel_decode"))
-		record_tiles({arguments});
+		record_tiles(argument<gw_kernel_decoding>(arguments, 0));
 	if (!err && !strcmp((const char *)f, "gw_kernel_sum_kept"))
 		record_or_replay_sums(arguments);
 	return err;
@@ -322,6 +325,11 @@ static int allocate(gw_cu_ptr *at, size_t wanted)
 	return 0;
 }
 
+static int allocate_in_order(gw_cu_ptr *at, size_t wanted, gw_cu_stream)
+{
+	return allocate(at, wanted);
+}
+
 static int memory_left(size_t *left, size_t *all)
 {
 	*left = free_bytes - std::min(free_bytes, fake.used);
@@ -336,6 +344,7 @@ template <> constexpr auto replacement<fake_to_host> = to_host;
 template <> constexpr auto replacement<fake_copy> = copy;
 template <> constexpr auto replacement<fake_host_register> = pin;
 template <> constexpr auto replacement<fake_alloc> = allocate;
+template <> constexpr auto replacement<fake_alloc_in_order> = allocate_in_order;
 template <> constexpr auto replacement<fake_memory_left> = memory_left;
 
 template <auto function, class... Arguments> static int measured(Arguments... arguments)
@@ -378,7 +387,7 @@ PUBLIC void bench_configure(bool replays, size_t device_bytes, size_t left_by_en
 	free_bytes = left_by_engine;
 }
 
-/* The function is called before each replayed launch that decodes. Its time counts as emulation. */
+/* The function is called before each replayed batch of tiles. Its time counts as emulation. */
 PUBLIC void bench_on_decoding(decltype(on_decoding) function)
 {
 	on_decoding = function;

@@ -26,8 +26,8 @@ class Work(NamedTuple):
     waits: float
     to_host: float
     to_device: float
-    warp_steps: float
-    whole_gpu_steps: float  # Each step counts by the share of the multiprocessors that its launch has.
+    decoder_work: float  # Units that one multiprocessor would do in the time which the launches take.
+    surveyed: float  # bytes
     accesses: float
 
 

@@ -34,14 +34,14 @@ def background_seconds(readings: Readings, start: str, end: str) -> float:
     return mean_work(readings, "background", start, end).cpu - pooled.tasks + pooled.parallel(budget.RANK_THREADS)
 
 
-def device_seconds(work: Work) -> float:
-    return (budget.gpu_seconds(work.launches, work.waits, work.to_host + work.to_device)
-            + work.warp_steps * budget.WARP_STEP_S + work.accesses / budget.GPU_ACCESSES_PER_S)
-
-
 def seconds_from_engine(work: Work) -> float:
-    """The time for which kernels keep the GPU from the engine. A launch on half of the multiprocessors counts half."""
-    return work.whole_gpu_steps * budget.WARP_STEP_S + work.accesses / budget.GPU_ACCESSES_PER_S
+    """The time for which kernels keep the GPU from the engine. All of it counts, as it does for cooperative kernels."""
+    return (work.decoder_work * budget.DECODER_WORK_S + work.surveyed / budget.GPU_BYTES_PER_S
+            + work.accesses / budget.GPU_ACCESSES_PER_S)
+
+
+def device_seconds(work: Work) -> float:
+    return budget.gpu_seconds(work.launches, work.waits, work.to_host + work.to_device) + seconds_from_engine(work)
 
 
 def side_by_side(launches: list[Launch], cores: int) -> list[tuple[float, float]]:

@@ -67,9 +67,14 @@ static json_t *show_speed(const struct visit *v, const struct gw_speed *s, const
 	if (s->changes)
 		(void)fprintf(v->text, ", %llu changes%s", (unsigned long long)s->changes,
 			      s->is_streamed ? ", streamed" : "");
+	if (s->longest_launch_s > 0)
+		(void)fprintf(v->text, ", %.3f ms in launches, longest launch %.3f ms", 1e3 * s->launches_s,
+			      1e3 * s->longest_launch_s);
 	(void)fputc('\n', v->text);
-	return json_pack("{s:s, s:f, s:f, s:f, s:o, s:b}", "name", s->name, "seconds", s->seconds, "gb_per_s", gb_s,
-			 "ratio", ratio, "changes", json_u64(s->changes), "streamed", s->is_streamed);
+	return json_pack("{s:s, s:f, s:f, s:f, s:o, s:b, s:o*, s:o*}", "name", s->name, "seconds", s->seconds,
+			 "gb_per_s", gb_s, "ratio", ratio, "changes", json_u64(s->changes), "streamed", s->is_streamed,
+			 "launches_seconds", s->launches_s > 0 ? json_real(s->launches_s) : NULL,
+			 "longest_launch_seconds", s->longest_launch_s > 0 ? json_real(s->longest_launch_s) : NULL);
 }
 
 static int bench(struct visit *v, struct gw_diag *why)
