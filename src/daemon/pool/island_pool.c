@@ -142,7 +142,9 @@ static void act(struct gw_front *f)
 	gw_pool_replies_resume(pool);
 	publish_counts(pool);
 	at_ns = gw_min_u64(at_ns, gw_routing_deadline(pool->routing));
-	at_ns = gw_min_u64(at_ns, pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
+	for (const struct gw_pool_call *call = pool->calls; call; call = call->next_waiting)
+		at_ns = gw_min_u64(
+			at_ns, gw_min_u64(call->again_ns > now_ns ? call->again_ns : UINT64_MAX, now_ns + CALLS_NS));
 	at_ns = gw_min_u64(at_ns, gw_pool_promises_save(pool, now_ns));
 	if (at_ns >= pool->timer_ns)
 		return;

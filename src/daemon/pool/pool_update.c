@@ -18,6 +18,7 @@
 #include "weights/json.h"
 
 #define AGAIN_NS 200000000ull
+#define ASK_AGAIN_NS 10000000ull /* A trainer waits meanwhile, and a question costs only a post to another thread. */
 
 enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6, DELAY_BYTES = 1024 };
 
@@ -53,10 +54,10 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 	const int has_come = r->version != GW_VERSION_NONE && r->version >= u->version;
 
 	u->question = NULL;
-	u->call->again_ns = gw_loop_now_ns(pool->front.loop) + AGAIN_NS;
-	pool->islands_changed = 1; /* so that a call whose version is published looks at them at once */
+	u->call->again_ns = gw_loop_now_ns(pool->front.loop) + ASK_AGAIN_NS;
 	if (r->err == GW_EAGAIN || (!r->err && !q->path[0] && !has_come && q->is_publishing))
 		return;
+	pool->islands_changed = 1; /* so that a call whose version is published looks at them at once */
 	if (r->err) {
 		gw_update_fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
 	} else if (u->withdraws) {
