@@ -105,7 +105,7 @@ static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why
 				   c->driver.stream_new(&c->stream, 1 /* does not wait for the default stream */),
 				   "creating a stream", why);
 	if (!err)
-		err = gw_cuda_said(&c->driver, c->driver.alloc(&c->results, sizeof(struct gw_kernel_found)),
+		err = gw_cuda_said(&c->driver, c->driver.alloc(&c->results, sizeof(struct gw_cuda_results)),
 				   "allocating memory", why);
 	if (!err)
 		err = gw_cuda_said(&c->driver, count_decoders(c), "counting multiprocessors", why);

@@ -33,6 +33,10 @@ struct gw_cuda_room {
 	uint64_t bytes;
 };
 
+struct gw_cuda_results {
+	struct gw_kernel_found list, kept;
+};
+
 /* The list that was used last. */
 struct gw_cuda_lists {
 	const struct gw_list_header *list; /* NULL for none */
@@ -40,14 +44,21 @@ struct gw_cuda_lists {
 	struct gw_dev_mem *mem;		   /* the segments it was checked against */
 	uint32_t segments;
 	int nibbles; /* it has runs of half bytes */
-	struct gw_cuda_room on_device, mem_at;
+	struct gw_cuda_room on_device, mem_at; /* The table of kept blocks follows the segments. */
+	struct gw_kernel_blocks blocks;
+	uint64_t kept_changes;
+	int kept_nibbles;
+	struct gw_cuda_results *results; /* a page, pinned if the driver allows that, so that the copy does not wait */
+	int are_results_pinned;
 	/* A list that does not fit is streamed through on_device, from two buffers of that size in pinned memory. */
 	uint8_t *pinned;
 	gw_cu_event copied[2];
 };
 
-/* A write is always followed by a check. */
-enum gw_cuda_pass { GW_CUDA_PASS_CHECK, GW_CUDA_PASS_WRITE_OLD, GW_CUDA_PASS_WRITE_NEW };
+/* A check runs while the engine serves. Each launch takes only so many runs, so that the engine's kernels get between. */
+enum { GW_CUDA_CHECKED_RUNS = 8192 };
+/* A pass is this, or the flags of a write. A write that is no swap is followed by a check. */
+enum { GW_CUDA_PASS_CHECK = 4 };
 
 /* The kept changes of one batch of tiles. */
 struct gw_cuda_block {
@@ -73,7 +84,7 @@ struct gw_cuda {
 	gw_cu_function kernels[GW_CUDA_KERNELS];
 	gw_cu_stream stream;
 	gw_cu_ptr keys;		  /* offset keys of both lanes */
-	gw_cu_ptr results;	  /* struct gw_kernel_found */
+	gw_cu_ptr results;	  /* struct gw_cuda_results */
 	uint64_t limit, held;	  /* bytes of all rooms */
 	struct gw_cuda_room work; /* for reading and decoding */
 	uint8_t *host;		  /* mirrors the start of `work`, and is pinned for staging if the driver allows that */
@@ -165,8 +176,11 @@ struct gw_cuda_decoded {
 
 /* Adds a block, even if it fails, and fills in the tiles' results. It overwrites c->host. */
 int gw_cuda_keep_batch(struct gw_cuda *c, const struct gw_cuda_decoded *batch);
-/* Adds to *found. The list that names the changes must be placed. */
-int gw_cuda_run_kept(struct gw_cuda *c, enum gw_cuda_pass pass, struct gw_list_found *found);
+/* Describes the kept blocks in c->lists, and writes their table if `table` is not NULL. */
+void gw_cuda_list_blocks(struct gw_cuda *c, struct gw_kernel_kept *table);
+/* Both are for the blocks of the list that is placed. The second adds the results of the launches to *found. */
+int gw_cuda_launch_kept(struct gw_cuda *c, int pass);
+int gw_cuda_add_kept(const struct gw_cuda_lists *l, struct gw_list_found *found);
 
 /* Functions of the row: lists.c, reads.c, tiles.c, memory.c. */
 int gw_cuda_read(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments);
@@ -174,7 +188,7 @@ void gw_cuda_rest(void *dev);
 int gw_cuda_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  struct gw_list_found *found);
 int gw_cuda_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		  int to_new, struct gw_list_found *found);
+		  int flags, struct gw_list_found *found);
 int gw_cuda_print(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments,
 		  uint64_t lane[2]);
 int gw_cuda_gather(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments,

@@ -196,14 +196,40 @@ int gw_cuda_keep_batch(struct gw_cuda *c, const struct gw_cuda_decoded *batch)
 
 /* --- In a commit --- */
 
-static int launch_block(struct gw_cuda *c, struct gw_cuda_block *block, enum gw_cuda_pass pass)
+void gw_cuda_list_blocks(struct gw_cuda *c, struct gw_kernel_kept *table)
 {
-	int to_new = pass == GW_CUDA_PASS_WRITE_NEW, second = 0, err = 0;
-	void *write[] = {&block->kernel, &to_new, &second}, *check[] = {&block->kernel, &c->results};
+	struct gw_cuda_lists *l = &c->lists;
 
-	for (; !err && pass != GW_CUDA_PASS_CHECK && second <= block->has_nibbles; second++)
-		err = gw_cuda_launch(c, GW_CUDA_WRITE_KEPT, block->kernel.list.runs, write);
-	return err ? err : gw_cuda_launch(c, GW_CUDA_CHECK_KEPT, block->kernel.list.runs, check);
+	l->blocks = (struct gw_kernel_blocks){.all = l->mem_at.at + l->segments * sizeof *l->mem};
+	l->kept_changes = 0;
+	for (const struct gw_cuda_block *block = l->header.kept ? c->kept.blocks : NULL; block; block = block->next) {
+		if (!block->kernel.list.runs)
+			continue;
+		if (table) {
+			table[l->blocks.count] = block->kernel;
+			table[l->blocks.count].list.first = l->blocks.end;
+		}
+		l->blocks.count++;
+		l->blocks.end += block->kernel.list.runs;
+		l->kept_changes += block->changes;
+		l->kept_nibbles |= block->has_nibbles;
+	}
+}
+
+int gw_cuda_launch_kept(struct gw_cuda *c, int pass)
+{
+	struct gw_kernel_blocks blocks = c->lists.blocks;
+	gw_cu_ptr found = c->results + offsetof(struct gw_cuda_results, kept);
+	const uint32_t runs = blocks.end;
+	int err = 0;
+
+	for (int second = 0; !err && pass != GW_CUDA_PASS_CHECK && second <= c->lists.kept_nibbles; second++)
+		err = gw_cuda_launch(c, GW_CUDA_WRITE_KEPT, runs, (void *[]){&blocks, &pass, &second, &found});
+	for (; !err && !(pass & GW_WRITE_SWAPS) && blocks.first < runs; blocks.first = blocks.end) {
+		blocks.end = (uint32_t)gw_min_u64((uint64_t)blocks.first + GW_CUDA_CHECKED_RUNS, runs);
+		err = gw_cuda_launch(c, GW_CUDA_CHECK_KEPT, blocks.end - blocks.first, (void *[]){&blocks, &found});
+	}
+	return err;
 }
 
 static void name_bad_address(const struct gw_cuda_lists *l, uint64_t address, struct gw_list_found *found)
@@ -215,27 +241,17 @@ static void name_bad_address(const struct gw_cuda_lists *l, uint64_t address, st
 		}
 }
 
-int gw_cuda_run_kept(struct gw_cuda *c, enum gw_cuda_pass pass, struct gw_list_found *found)
+int gw_cuda_add_kept(const struct gw_cuda_lists *l, struct gw_list_found *found)
 {
-	static const struct gw_kernel_found nothing = {.bad = ~0ull};
-	struct gw_kernel_found k = nothing;
-	uint64_t changes = 0;
-	int err = gw_cuda_to_device(c, c->results, &nothing, sizeof nothing);
+	const struct gw_kernel_found *k = &l->results->kept;
 
-	for (struct gw_cuda_block *block = c->kept.blocks; !err && block; block = block->next) {
-		err = launch_block(c, block, pass);
-		changes += block->changes;
-	}
-	if (!err)
-		err = gw_cuda_to_host(c, &k, c->results, sizeof k);
-	err = gw_cuda_finish(c, err);
 	/* No checksum covers the blocks, but one that is damaged loses changes or finds wrong bits. */
-	if (err || k.old_n + k.new_n + k.neither_n != changes)
-		return err ? err : GW_EDEVICE;
-	if (k.neither_n && !found->neither_n)
-		name_bad_address(&c->lists, k.bad, found);
-	found->old_n += k.old_n;
-	found->new_n += k.new_n;
-	found->neither_n += k.neither_n;
+	if (!k->neither_n && k->old_n + k->new_n != l->kept_changes)
+		return GW_EDEVICE;
+	if (k->neither_n && !found->neither_n)
+		name_bad_address(l, ~k->inverted_bad, found);
+	found->old_n += k->old_n;
+	found->new_n += k->new_n;
+	found->neither_n += k->neither_n;
 	return 0;
 }

@@ -9,7 +9,7 @@
 #include "gpu/device.h"
 #include "gpu/kernels.h"
 #include "gpu/layout.h"
-#include "gpu/runs.hh"
+#include "gpu/places.hh"
 #include "gpu/warp.h"
 
 /* Calls body(columns, run, tile, a value of the element's type) for the sound runs of the tiles that are kept, a warp
@@ -38,8 +38,8 @@ template <class T, class Each> GW_DEVICE void each_change(const columns &c, Each
 	each_four<T>(c, [&](uint32_t first, uint32_t n, const uint64_t *places) {
 		T was[PER_LANE], now[PER_LANE];
 
-		load_four(c.old_bits, first, n, was);
-		load_four(c.new_bits, first, n, now);
+		load_four<T>(c.old_bits, first, n, was);
+		load_four<T>(c.new_bits, first, n, now);
 		for (uint32_t k = 0; k < n; k++)
 			if (is_inside(c, places[k], T()))
 				each(first + k, (uint32_t)(places[k] / sizeof(T)), (uint32_t)was[k], (uint32_t)now[k]);
@@ -52,14 +52,6 @@ GW_DEVICE uint64_t unit_key(const gw_kernel_keys &keys, unsigned lane, uint64_t 
 {
 	return print_key(keys.block_seed[lane], unit / GW_KERNEL_BLOCK) *
 	       gw_ld((const uint64_t *)keys.offsets + lane * GW_KERNEL_BLOCK + unit % GW_KERNEL_BLOCK);
-}
-
-GW_DEVICE void add_sum(unsigned long long *to, uint64_t own)
-{
-	const uint64_t all = sum_all(own);
-
-	if (!lane_id())
-		atomicAdd(to, (unsigned long long)all);
 }
 
 /* earlier[i] is the number of changes of run i's tile that come before that run. */
@@ -88,121 +80,186 @@ extern "C" __global__ void gw_kernel_sum_kept(gw_kernel_kept k, gw_kernel_keys k
 
 /* --- Places --- */
 
-/* What a change does to one unit of memory. Its place is an address, or for half bytes twice an address and which half.
- */
-struct unit_change {
-	uint64_t place;
-	uint32_t bits, was, now;
+/* A lane's changes in one piece. A change that is not `meant` has the row and the column 0. */
+struct four_elements {
+	uint32_t row[PER_LANE], col[PER_LANE], was[PER_LANE], now[PER_LANE], meant;
 };
 
-GW_DEVICE uint64_t address_of(const unit_change &u)
+GW_DEVICE void load_column(const uint8_t *column, uint32_t width, uint32_t first, uint32_t n, uint32_t bits[PER_LANE])
 {
-	return u.bits == 4 ? u.place / 2 : u.place;
+	if (width == 1)
+		load_four<uint8_t>(column, first, n, bits);
+	else if (width == 2)
+		load_four<uint16_t>(column, first, n, bits);
+	else
+		load_four<uint32_t>(column, first, n, bits);
 }
 
-/* Calls each(unit) for the parts of the element that change. Returns false if the piece does not hold it inside its
- * segment. */
-template <class T, class Each>
-GW_DEVICE bool each_unit(const gw_kernel_piece &p, uint32_t at, uint32_t was, uint32_t now, Each each)
+/* As axis_unit, but it reads each digit once for all four. */
+GW_DEVICE void add_axis(const gw_kernel_axis &a, const uint32_t x[PER_LANE], unsigned part, uint64_t unit[PER_LANE])
 {
-	const uint32_t row = (at - p.at) / p.pitch, col = (at - p.at) % p.pitch;
-	const auto visit = [&](const unit_change &u) {
-		const bool is_within = address_of(u) >= p.from && address_of(u) + (u.bits + 7) / 8 <= p.to;
+	uint64_t u[PER_LANE];
 
-		if (is_within)
-			each(u);
-		return is_within;
-	};
-	bool is_placed = true;
+	GW_UNROLL()
+	for (uint32_t k = 0; k < PER_LANE; k++)
+		u[k] = coordinate_of(a, x[k], part);
+	GW_UNROLL(1)
+	for (uint32_t i = 0; i < a.digits; i++) {
+		const gw_kernel_digit digit = a.digit[i];
 
-	if (at < p.at || row >= p.rows || col >= p.cols)
-		return false;
-	if (!p.layout)
-		return visit({p.addr + row * p.row_pitch + col * p.col_pitch, 8 * sizeof(T), was, now});
-	const gw_kernel_layout &l = layout_at(p.layout);
-	const uint32_t mask = ~0u >> (32 - l.part_bits), flipped = (uint32_t)l.xor_bits;
-	const bool is_down = l.axis[0].along > 1;
-
-	for (uint32_t part = 0; part < l.parts; part++) {
-		const uint32_t old_bits = was >> part * l.part_bits & mask, new_bits = now >> part * l.part_bits & mask;
-
-		if (old_bits == new_bits)
-			continue;
-		const uint64_t unit =
-			axis_unit(l.axis[0], row, is_down ? part : 0) + axis_unit(l.axis[1], col, is_down ? 0 : part);
-
-		is_placed &= visit({l.unit_bits == 4 ? 2 * p.addr + unit : p.addr + unit * (l.unit_bits / 8),
-				    l.unit_bits, old_bits ^ flipped, new_bits ^ flipped});
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++)
+			unit[k] += take_digit(digit, u[k]);
 	}
-	return is_placed;
 }
 
-template <class Each> GW_DEVICE void each_piece(const gw_kernel_kept &k, uint32_t tile, Each each)
+/* What the changes do to one part of their elements. Without a layout, an element is its only part. */
+GW_DEVICE four_changes<uint32_t> part_of(const gw_kernel_piece &p, const four_elements &e, uint32_t part)
 {
-	const gw_kernel_kept_tile t = load_words((const gw_kernel_kept_tile *)k.tiles + tile);
+	four_changes<uint32_t> f = {};
+	uint32_t shift = 0, mask = ~0u, flipped = 0;
 
-	for (uint32_t i = 0; i < t.piece_count; i++)
-		each(load_words((const gw_kernel_piece *)t.pieces + i));
+	if (p.layout) {
+		const gw_kernel_layout &l = layout_at(p.layout);
+		const bool is_down = l.axis[0].along > 1;
+
+		shift = part * l.part_bits;
+		mask >>= 32 - l.part_bits;
+		flipped = (uint32_t)l.xor_bits;
+		add_axis(l.axis[0], e.row, is_down ? part : 0, f.place);
+		add_axis(l.axis[1], e.col, is_down ? 0 : part, f.place);
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++)
+			f.place[k] =
+				l.unit_bits == 4 ? 2 * p.addr + f.place[k] : p.addr + f.place[k] * (l.unit_bits / 8);
+	}
+	GW_UNROLL()
+	for (uint32_t k = 0; k < PER_LANE; k++) {
+		if (!p.layout)
+			f.place[k] = p.addr + e.row[k] * p.row_pitch + e.col[k] * p.col_pitch;
+		f.was[k] = (e.was[k] >> shift & mask) ^ flipped;
+		f.now[k] = (e.now[k] >> shift & mask) ^ flipped;
+		f.meant |= f.was[k] != f.now[k] ? e.meant & 1u << k : 0;
+	}
+	return f;
 }
 
-/* It counts elements, and `bad` is the lowest address that holds neither the old nor the new bits. */
-extern "C" __global__ void gw_kernel_check_kept(gw_kernel_kept k, gw_kernel_found *found)
+template <class Pass>
+GW_DEVICE sighting visit_units(const four_changes<uint32_t> &f, uint32_t unit_bits, const bounds &b, const Pass &pass)
 {
-	each_kept_run(k, [=](const columns &c, uint64_t, uint32_t tile, auto element) {
-		using T = decltype(element);
-		uint64_t old_n = 0, new_n = 0, neither_n = 0, bad = ~0ull;
+	return unit_bits == 4	 ? visit_places<nibble>(f, b, pass)
+	       : unit_bits == 8	 ? visit_places<uint8_t>(f, b, pass)
+	       : unit_bits == 16 ? visit_places<uint16_t>(f, b, pass)
+				 : visit_places<uint32_t>(f, b, pass);
+}
 
-		each_piece(k, tile, [&](const gw_kernel_piece &p) {
-			each_change<T>(c, [&](uint32_t, uint32_t at, uint32_t was, uint32_t now) {
-				bool is_old = true, is_new = true;
-				uint64_t address = ~0ull;
-				const bool is_placed = each_unit<T>(p, at, was, now, [&](const unit_change &u) {
-					const uint64_t bits =
-						load_unit(address_of(u), u.bits == 4 ? u.place % 2 : 0, u.bits);
+/* To a check, an element is bad if its parts are neither all old nor all new. A swap judges each part alone, so that it
+ * can be repeated and taken back. */
+template <class Pass>
+GW_DEVICE void visit_elements(const gw_kernel_piece &p, const four_elements &e, uint32_t parts, uint32_t unit_bits,
+			      const Pass &pass, lane_counts &counts)
+{
+	const uint32_t halving = unit_bits == 4;
+	uint32_t placed = e.meant, bad = 0;
+	sighting all = {0, 0, 0};
 
-					address = is_old ? address_of(u) : address;
-					is_old &= bits == u.was;
-					is_new &= bits == u.now;
-				});
+	GW_UNROLL(1)
+	for (uint32_t part = 0; part < parts; part++) {
+		four_changes<uint32_t> f = part_of(p, e, part);
 
-				old_n += is_placed && is_old;
-				new_n += is_placed && is_new;
-				neither_n += is_placed && !is_old && !is_new;
-				bad = is_placed && !is_old && !is_new && address < bad ? address : bad;
-			});
-		});
-		add_sum(&found->old_n, old_n);
-		add_sum(&found->new_n, new_n);
-		add_sum(&found->neither_n, neither_n);
-		if (bad != ~0ull)
-			atomicMin(&found->bad, (unsigned long long)bad);
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++)
+			if (f.place[k] >> halving < p.from || f.place[k] >> halving > p.to - (unit_bits + 7) / 8)
+				placed &= ~(f.meant & 1u << k);
+		f.meant &= placed;
+		const sighting s = visit_units(f, unit_bits, {p.from, p.to}, pass);
+
+		all = Pass::writes ? s : sighting{0, all.not_old | s.not_old, all.not_new | s.not_new};
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++)
+			if ((all.not_old & all.not_new & ~bad) >> k & 1)
+				note_bad(counts, f.place[k] >> halving);
+		bad |= all.not_old & all.not_new;
+	}
+	if (is_last(pass, halving))
+		count_sound(counts, placed & ~bad, all, pass);
+	counts.neither_n += (uint32_t)__popc(bad);
+}
+
+/* The columns count positions in the tile. */
+template <class Pass>
+GW_DEVICE void visit_piece(const columns &c, uint32_t width, const gw_kernel_piece &p, const Pass &pass,
+			   lane_counts &counts)
+{
+	const uint32_t parts = p.layout ? layout_at(p.layout).parts : 1;
+	const uint32_t unit_bits = p.layout ? layout_at(p.layout).unit_bits : 8 * width;
+
+	if (!has_work(pass, {p.from, p.to}, unit_bits == 4))
+		return;
+	each_four<uint8_t>(c, [&](uint32_t first, uint32_t n, const uint64_t *positions) {
+		four_elements e = {};
+
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++) {
+			const uint32_t at = (uint32_t)positions[k] - p.at, row = at / p.pitch, col = at % p.pitch;
+			const bool is_meant =
+				k < n && positions[k] >= p.at && positions[k] < c.to && row < p.rows && col < p.cols;
+
+			e.row[k] = is_meant ? row : 0;
+			e.col[k] = is_meant ? col : 0;
+			e.meant |= (uint32_t)is_meant << k;
+		}
+		if (!e.meant)
+			return;
+		load_column(c.old_bits, width, first, n, e.was);
+		load_column(c.new_bits, width, first, n, e.now);
+		visit_elements(p, e, parts, unit_bits, pass, counts);
 	});
 }
 
-GW_DEVICE void write_unit(const gw_kernel_piece &p, uint64_t place, uint32_t bits, uint32_t to, int second)
+/* Returns the last block that begins at or before that run. */
+GW_DEVICE gw_kernel_kept block_of(const gw_kernel_blocks &b, uint64_t run)
 {
-	if (bits == 4)
-		write_half(p.from, p.to, place, to, second);
-	else if (!second && bits == 8)
-		store_any<uint8_t>(place, (uint8_t)to);
-	else if (!second && bits == 16)
-		store_any<uint16_t>(place, (uint16_t)to);
-	else if (!second)
-		store_any<uint32_t>(place, to);
+	const gw_kernel_kept *block = (const gw_kernel_kept *)b.all;
+
+	for (uint32_t count = b.count; count > 1; count -= count / 2)
+		if (gw_ld(&block[count / 2].list.first) <= run)
+			block += count / 2;
+	return load_words(block);
 }
 
-/* `second` is as in gw_kernel_write. */
-extern "C" __global__ void gw_kernel_write_kept(gw_kernel_kept k, int to_new, int second)
+/* A warp takes a run at a time. It counts elements, and reports the lowest address of those that are bad. */
+template <class Pass> GW_DEVICE void visit_blocks(const gw_kernel_blocks &b, const Pass &pass, gw_kernel_found *found)
 {
-	each_kept_run(k, [=](const columns &c, uint64_t, uint32_t tile, auto element) {
-		using T = decltype(element);
+	lane_counts counts;
 
-		each_piece(k, tile, [&](const gw_kernel_piece &p) {
-			each_change<T>(c, [&](uint32_t, uint32_t at, uint32_t was, uint32_t now) {
-				each_unit<T>(p, at, was, now, [&](const unit_change &u) {
-					write_unit(p, u.place, u.bits, to_new ? u.now : u.was, second);
-				});
-			});
-		});
-	});
+	for (uint64_t i = b.first + warp_id(); i < b.end; i += warp_count()) {
+		const gw_kernel_kept k = block_of(b, i);
+		const gw_list_run *r = (const gw_list_run *)(k.list.list + k.list.runs_at) + (i - k.list.first);
+		const uint32_t tile = gw_ld(&r->segment), width = gw_ld(&r->width);
+		columns c = columns_of(k.list, r, width);
+
+		if (!c.count || tile >= k.list.segments || !width || width > GW_DEV_KEPT_WIDTH_MAX)
+			continue;
+		const gw_kernel_kept_tile t = load_words((const gw_kernel_kept_tile *)k.tiles + tile);
+
+		c.base >>= width / 2;
+		c.to >>= width / 2;
+		for (uint32_t piece = 0; piece < t.piece_count; piece++)
+			visit_piece(c, width, load_words((const gw_kernel_piece *)t.pieces + piece), pass, counts);
+	}
+	report(counts, pass, found);
+}
+
+/* With two blocks on a multiprocessor, up to 2048 places are on their way to it. */
+extern "C" __global__ void __launch_bounds__(GW_KERNEL_THREADS, 2)
+	gw_kernel_check_kept(gw_kernel_blocks b, gw_kernel_found *found)
+{
+	visit_blocks(b, checking(), found);
+}
+
+extern "C" __global__ void __launch_bounds__(GW_KERNEL_THREADS, 2)
+	gw_kernel_write_kept(gw_kernel_blocks b, int flags, int second, gw_kernel_found *found)
+{
+	visit_blocks(b, writing{flags, second}, found);
 }

@@ -22,17 +22,18 @@ enum {
 	GW_KERNEL_BLOCK = 1024,	 /* GW_PRINT_BLOCK: units a block of the fingerprint */
 };
 
-/* gw_kernel_check adds here; bad starts as all ones. */
+/* Checks and swaps add to this, which starts as zeros. */
 struct gw_kernel_found {
 	unsigned long long old_n, new_n, neither_n;
-	unsigned long long bad; /* the lowest of run << 16 | record */
+	unsigned long long inverted_bad; /* of the lowest run << 16 | record, or for kept changes of the lowest address */
 };
 
 /* A list, or a part of one. Its rows and their data lie at `list` plus their offsets; the data within [data_at, runs_at). */
 struct gw_kernel_list {
 	uint64_t list, data_at, runs_at;
 	uint64_t mem; /* address of `segments` times struct gw_dev_mem */
-	uint32_t first, runs, segments, zero; /* first: the number of its first run in the whole list */
+	uint32_t first, runs, segments; /* first: the number of its first run in the whole list */
+	uint32_t skipped;		/* rows at runs_at that come before that run */
 };
 
 /* Where a gather puts the elements [from, from + n) of a window: (r, c) is element r * pitch + c - from at `out`. */
@@ -219,6 +220,12 @@ struct gw_kernel_kept_tile {
 struct gw_kernel_kept {
 	struct gw_kernel_list list; /* Its segments are the tiles, which all begin at address 0. */
 	uint64_t tiles;		    /* an address */
+};
+
+/* The runs from `first` up to `end` of all blocks, which are numbered through by their list.first. No block is empty. */
+struct gw_kernel_blocks {
+	uint64_t all; /* the address of `count` times struct gw_kernel_kept */
+	uint32_t count, first, end;
 };
 
 /* The fingerprint's keys. */

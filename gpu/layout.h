@@ -8,27 +8,37 @@
 #include "gpu/device.h"
 #include "gpu/kernels.h"
 
-/* What an axis adds to a unit's number, for part p of the element x rows or columns behind the window's first. */
+/* Takes the lowest digit off a coordinate, and returns what it adds to a unit's number. */
+GW_DEVICE uint64_t take_digit(const gw_kernel_digit &d, uint64_t &u)
+{
+	const uint64_t all = u;
+
+	if (!d.radix) /* the highest: all that is left */
+		u = 0;
+	else if (d.by_shift)
+		u >>= d.shift;
+	else if ((u | d.radix) >> 32)
+		u /= d.radix;
+	else
+		u = (uint32_t)u / (uint32_t)d.radix; /* much cheaper than with 64 bits */
+	return (all - u * d.radix) * d.stride;
+}
+
+/* The coordinate of part p of the element x rows or columns behind the window's first. */
+GW_DEVICE uint64_t coordinate_of(const gw_kernel_axis &a, uint64_t x, unsigned p)
+{
+	const uint64_t u = x * a.along + p;
+
+	return a.table ? gw_ld((const uint32_t *)a.table + u) : a.first + u;
+}
+
+/* What an axis adds to the number of that part's unit. */
 GW_DEVICE uint64_t axis_unit(const gw_kernel_axis &a, uint64_t x, unsigned p)
 {
-	uint64_t u = x * a.along + p, unit = 0;
+	uint64_t u = coordinate_of(a, x, p), unit = 0;
 
-	u = a.table ? gw_ld((const uint32_t *)a.table + u) : a.first + u;
-	for (uint32_t i = 0; i < a.digits; i++) {
-		const gw_kernel_digit &d = a.digit[i];
-		uint64_t left;
-
-		if (!d.radix) /* the highest: all that is left */
-			left = 0;
-		else if (d.by_shift)
-			left = u >> d.shift;
-		else if ((u | d.radix) >> 32)
-			left = u / d.radix;
-		else
-			left = (uint32_t)u / (uint32_t)d.radix; /* much cheaper than with 64 bits */
-		unit += (u - left * d.radix) * d.stride;
-		u = left;
-	}
+	for (uint32_t i = 0; i < a.digits; i++)
+		unit += take_digit(a.digit[i], u);
 	return unit;
 }
 

@@ -2,6 +2,9 @@
  * Staged lists on the device. A list is copied there when it is first used, and stays until it is freed or another comes:
  * who stages it places it then, so that the pause copies and allocates nothing. Where it does not fit, each operation
  * streams it once, in lots of whole runs. The host fills one pinned buffer while the other is being copied.
+ *
+ * A swap has one launch for the list and one for all kept blocks, and one wait. The two cannot be the same launch, since a
+ * place may be in both.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,7 +18,7 @@ enum { LOT_MAX = 32 << 20, LOT_MIN = 128 << 10 /* any run fits */, PAGE = 4096 }
 static int is_known(const struct gw_cuda_lists *l, const struct gw_list_header *list, const struct gw_dev_mem *mem,
 		    uint32_t segments)
 {
-	return l->list == list && l->header.bytes == list->bytes &&
+	return l->list == list && l->header.bytes == list->bytes && l->header.kept == list->kept &&
 	       !memcmp(l->header.check, list->check, sizeof list->check) && l->segments == segments &&
 	       !memcmp(l->mem, mem, segments * sizeof *mem);
 }
@@ -54,11 +57,16 @@ static int make_lots(struct gw_cuda *c)
 	return err;
 }
 
+static uint64_t table_bytes(const struct gw_cuda_lists *l)
+{
+	return l->segments * sizeof *l->mem + l->blocks.count * sizeof(struct gw_kernel_kept);
+}
+
 static int make_room(struct gw_cuda *c)
 {
 	struct gw_cuda_lists *l = &c->lists;
-	uint64_t spare, segment_bytes = l->segments * sizeof *l->mem;
-	int err = gw_cuda_room(c, &l->mem_at, segment_bytes, segment_bytes);
+	uint64_t spare;
+	int err = gw_cuda_room(c, &l->mem_at, table_bytes(l), 0);
 
 	if (!err)
 		err = gw_cuda_spare(c, &spare);
@@ -84,17 +92,23 @@ static int place(struct gw_cuda *c, const struct gw_list_header *list, const str
 	if (err)
 		return err;
 	*l = (struct gw_cuda_lists){.list = list,
-				    .header = {.bytes = list->bytes,
+				    .header = {.kept = list->kept,
+					       .bytes = list->bytes,
+					       .records = list->records,
 					       .run_count = list->run_count,
 					       .runs_at = list->runs_at,
 					       .check = {list->check[0], list->check[1]}},
-				    .mem = calloc(segments + 1, sizeof *mem),
+				    .results = aligned_alloc(PAGE, PAGE),
 				    .segments = segments,
 				    .nibbles = has_nibbles(list)};
-	err = l->mem ? make_room(c) : GW_ENOMEM;
+	gw_cuda_list_blocks(c, NULL);
+	l->mem = malloc(table_bytes(l) + 1);
+	err = l->mem && l->results ? make_room(c) : GW_ENOMEM;
 	if (!err) {
+		l->are_results_pinned = !gw_cuda_error(c->driver.host_register(l->results, PAGE, 0));
 		memcpy(l->mem, mem, segments * sizeof *mem);
-		err = gw_cuda_to_device(c, l->mem_at.at, l->mem, segments * sizeof *mem);
+		gw_cuda_list_blocks(c, (struct gw_kernel_kept *)(l->mem + segments));
+		err = gw_cuda_to_device(c, l->mem_at.at, l->mem, table_bytes(l));
 	}
 	if (!err && !l->pinned)
 		err = gw_cuda_to_device(c, l->on_device.at, list, l->header.bytes);
@@ -106,17 +120,20 @@ static int place(struct gw_cuda *c, const struct gw_list_header *list, const str
 
 /* --- one lot after the other --- */
 
-/* A write is followed by a check, for which the stream keeps the order. */
-static int run_lot(struct gw_cuda *c, struct gw_kernel_list lot, enum gw_cuda_pass pass)
+static int run_lot(struct gw_cuda *c, struct gw_kernel_list lot, int pass)
 {
-	int to_new = pass == GW_CUDA_PASS_WRITE_NEW, second = 0, err = 0;
-	void *write[] = {&lot, &to_new, &second}, *check[] = {&lot, &c->results};
+	const uint32_t end = lot.first + lot.runs;
+	int err = 0;
 
 	lot.mem = c->lists.mem_at.at;
 	lot.segments = c->lists.segments;
-	for (; !err && pass != GW_CUDA_PASS_CHECK && second <= c->lists.nibbles; second++)
-		err = gw_cuda_launch(c, GW_CUDA_WRITE, lot.runs, write);
-	return err ? err : gw_cuda_launch(c, GW_CUDA_CHECK, lot.runs, check);
+	for (int second = 0; !err && pass != GW_CUDA_PASS_CHECK && second <= c->lists.nibbles; second++)
+		err = gw_cuda_launch(c, GW_CUDA_WRITE, lot.runs, (void *[]){&lot, &pass, &second, &c->results});
+	for (; !err && !(pass & GW_WRITE_SWAPS) && lot.first < end; lot.first += lot.runs, lot.skipped += lot.runs) {
+		lot.runs = (uint32_t)gw_min_u64(end - lot.first, GW_CUDA_CHECKED_RUNS);
+		err = gw_cuda_launch(c, GW_CUDA_CHECK, lot.runs, (void *[]){&lot, &c->results});
+	}
+	return err;
 }
 
 /* As many runs from `first` on as a buffer takes, data and rows; the data of runs follow each other. */
@@ -150,7 +167,7 @@ static int fill_lot(const struct gw_cuda_lists *l, uint32_t first, uint8_t *to, 
 }
 
 /* Every operation ends with a wait, so both buffers are free at the start. */
-static int stream(struct gw_cuda *c, enum gw_cuda_pass pass)
+static int stream(struct gw_cuda *c, int pass)
 {
 	struct gw_cuda_lists *l = &c->lists;
 	struct gw_kernel_list lot = {.runs = 0};
@@ -189,32 +206,36 @@ static void name_bad(const struct gw_list_header *list, uint64_t bad, struct gw_
 	found->bad_at = gw_list_byte(part.width, place);
 }
 
-static int run_placed(struct gw_cuda *c, enum gw_cuda_pass pass, struct gw_list_found *found)
+static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
 {
-	static const struct gw_kernel_found nothing = {.bad = ~0ull};
 	const struct gw_cuda_lists *l = &c->lists;
+	const struct gw_kernel_found *k = &l->results->list;
 	const struct gw_kernel_list all = {.list = l->on_device.at,
 					   .data_at = sizeof l->header,
 					   .runs_at = l->header.runs_at,
 					   .runs = l->header.run_count};
-	struct gw_kernel_found k = nothing;
-	int err = gw_cuda_to_device(c, c->results, &nothing, sizeof nothing);
+	int err = gw_cuda_error(c->driver.fill(c->results, 0, sizeof *l->results / 4, c->stream));
 
 	if (!err)
 		err = l->pinned ? stream(c, pass) : run_lot(c, all, pass);
 	if (!err)
-		err = gw_cuda_to_host(c, &k, c->results, sizeof k);
+		err = gw_cuda_launch_kept(c, pass);
+	if (!err)
+		err = gw_cuda_to_host(c, l->results, c->results, sizeof *l->results);
 	err = gw_cuda_finish(c, err);
 	if (err)
 		return err;
-	*found = (struct gw_list_found){.old_n = k.old_n, .new_n = k.new_n, .neither_n = k.neither_n};
-	if (k.neither_n)
-		name_bad(l->list, k.bad, found);
-	return 0;
+	/* Nothing is read back, so the count has to show that the swap has reached every place. */
+	if (pass & GW_WRITE_SWAPS && !k->neither_n && k->old_n + k->new_n != l->header.records)
+		return GW_EDEVICE;
+	*found = (struct gw_list_found){.old_n = k->old_n, .new_n = k->new_n, .neither_n = k->neither_n};
+	if (k->neither_n)
+		name_bad(l->list, ~k->inverted_bad, found);
+	return gw_cuda_add_kept(l, found);
 }
 
 static int run(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-	       enum gw_cuda_pass pass, struct gw_list_found *found)
+	       int pass, struct gw_list_found *found)
 {
 	const uint32_t kept = list->kept;
 	int err = gw_cuda_enter(c);
@@ -224,8 +245,6 @@ static int run(struct gw_cuda *c, const struct gw_list_header *list, const struc
 	err = kept && kept != c->kept.name ? GW_ESTATE : place(c, list, mem, segments, !found);
 	if (!err && found)
 		err = run_placed(c, pass, found);
-	if (!err && found && kept)
-		err = gw_cuda_run_kept(c, pass, found);
 	gw_cuda_leave(c);
 	return err;
 }
@@ -237,7 +256,7 @@ int gw_cuda_check(void *dev, const struct gw_list_header *list, const struct gw_
 }
 
 int gw_cuda_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		  int to_new, struct gw_list_found *found)
+		  int flags, struct gw_list_found *found)
 {
-	return run(dev, list, mem, segments, to_new ? GW_CUDA_PASS_WRITE_NEW : GW_CUDA_PASS_WRITE_OLD, found);
+	return run(dev, list, mem, segments, flags, found);
 }

@@ -109,6 +109,9 @@ void gw_cuda_lists_free(struct gw_cuda *c)
 			(void)c->driver.event_free(l->copied[i]);
 	if (l->pinned)
 		(void)c->driver.host_unregister(l->pinned);
+	if (l->are_results_pinned)
+		(void)c->driver.host_unregister(l->results);
+	free(l->results);
 	free(l->pinned);
 	free(l->mem);
 	*l = (struct gw_cuda_lists){0};

@@ -2,129 +2,82 @@
  * The CUDA row's kernels: a staged list against memory (check, write), and a window of elements (print, gather; both
  * with a layout or without). Arguments are device addresses; the host makes sure beforehand that windows lie inside
  * their segments. Lists are not trusted, although the host has checked them: a run that is not sound and a place outside
- * its segment are never touched, and a check counts them as holding neither the old nor the new bits.
+ * its segment are never touched, and count as holding neither the old nor the new bits.
  */
 #include "gpu/device.h"
 #include "gpu/kernels.h"
 #include "gpu/layout.h"
-#include "gpu/runs.hh"
+#include "gpu/places.hh"
 #include "gpu/warp.h"
 
-template <class T> GW_DEVICE T bits_at(uint64_t place, T)
+/* T is the type of an element in memory, and Column that of its bits in the list. */
+template <class T, class Column, class Bits, class Pass>
+GW_DEVICE void visit_run(const columns &c, uint64_t run, bool are_halves, const Pass &pass, lane_counts &counts)
 {
-	return load_any<T>(place);
-}
+	const bounds segment = {c.from, c.to};
 
-GW_DEVICE uint8_t bits_at(uint64_t place, nibble)
-{
-	return gw_ld((const uint8_t *)(place / 2)) >> place % 2 * 4 & 15;
-}
-
-GW_DEVICE void write_run(const columns &c, int to_new, int second, nibble)
-{
-	const uint8_t *column = to_new ? c.new_bits : c.old_bits;
-
-	if (!second && c.from % 4 == 0 && c.to % 4 == 0)
-		return; /* no edges */
-	each_four<nibble>(c, [&](uint32_t first, uint32_t n, const uint64_t *places) {
-		uint8_t bits[PER_LANE];
-
-		load_four(column, first, n, bits);
-		for (uint32_t k = 0; k < n; k++)
-			if (is_inside(c, places[k], nibble()))
-				write_half(c.from, c.to, places[k], bits[k] & 15u, second);
-	});
-}
-
-template <class T> GW_DEVICE void write_run(const columns &c, int to_new, int second, T)
-{
-	const uint8_t *column = to_new ? c.new_bits : c.old_bits;
-
-	if (second)
+	if (!has_work(pass, segment, are_halves))
 		return;
 	each_four<T>(c, [&](uint32_t first, uint32_t n, const uint64_t *places) {
-		T bits[PER_LANE];
+		four_changes<Bits> f = {};
 
-		load_four(column, first, n, bits);
-		for (uint32_t k = 0; k < n; k++)
-			if (is_inside(c, places[k], T()))
-				store_any<T>(places[k], bits[k]);
-	});
-}
-
-template <class T> GW_DEVICE void check_run(const columns &c, uint64_t run, gw_kernel_found *found)
-{
-	uint64_t old_n = 0, new_n = 0, neither_n = !c.count && !lane_id(), bad = neither_n ? run << 16 : ~0ull;
-
-	each_four<T>(c, [&](uint32_t first, uint32_t n, const uint64_t *places) {
-		decltype(bits_at(0, T())) old_bits[PER_LANE], new_bits[PER_LANE];
-
-		load_four(c.old_bits, first, n, old_bits);
-		load_four(c.new_bits, first, n, new_bits);
-		for (uint32_t k = 0; k < n; k++) {
-			bool inside = is_inside(c, places[k], T());
-			uint64_t bits = inside ? bits_at(places[k], T()) : 0;
-			bool is_old = inside && bits == old_bits[k], is_new = inside && bits == new_bits[k];
-
-			old_n += is_old;
-			new_n += is_new;
-			if (is_old || is_new)
-				continue;
-			if (!neither_n++)
-				bad = run << 16 | (first + k);
+		load_four<Column>(c.old_bits, first, n, f.was);
+		load_four<Column>(c.new_bits, first, n, f.now);
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++) {
+			f.place[k] = places[k];
+			f.meant |= (uint32_t)(k < n && is_inside(c, places[k], T())) << k;
 		}
+		const sighting s = visit_places<T>(f, segment, pass);
+		const uint32_t outside = is_last(pass, are_halves) ? ((1u << n) - 1) & ~f.meant : 0;
+		const uint32_t neither = outside | (s.not_old & s.not_new);
+
+		count_sound(counts, s.seen & ~neither, s, pass);
+		counts.neither_n += (uint32_t)__popc(neither);
+		if (neither)
+			note_bad(counts, run << 16 | (first + (uint32_t)__ffs(neither) - 1));
 	});
-	old_n = sum_all(old_n);
-	new_n = sum_all(new_n);
-	neither_n = sum_all(neither_n);
-	if (bad != ~0ull)
-		atomicMin(&found->bad, (unsigned long long)bad);
-	if (lane_id())
-		return;
-	atomicAdd(&found->old_n, (unsigned long long)old_n);
-	atomicAdd(&found->new_n, (unsigned long long)new_n);
-	if (neither_n)
-		atomicAdd(&found->neither_n, (unsigned long long)neither_n);
 }
 
-/* Calls body(columns, run, a value of the element's type) for all runs, a warp each. */
-template <class Body> GW_DEVICE void each_run(const gw_kernel_list &l, Body body)
+/* A warp takes a run at a time. */
+template <class Pass> GW_DEVICE void visit_list(const gw_kernel_list &l, const Pass &pass, gw_kernel_found *found)
 {
-	for (uint64_t i = warp_id(); i < l.runs; i += warp_count()) {
-		const gw_list_run *r = (const gw_list_run *)(l.list + l.runs_at) + i;
-		uint8_t width = gw_ld(&r->width);
-		columns c = columns_of(l, r, width);
+	lane_counts counts;
 
-		switch (width) {
-		case GW_LIST_NIBBLE:
-			body(c, i, nibble());
-			break;
-		case 1:
-			body(c, i, uint8_t());
-			break;
-		case 2:
-			body(c, i, uint16_t());
-			break;
-		case 4:
-			body(c, i, uint32_t());
-			break;
-		default:
-			body(c, i, uint64_t());
+	for (uint64_t i = warp_id(); i < l.runs; i += warp_count()) {
+		const gw_list_run *r = (const gw_list_run *)(l.list + l.runs_at) + l.skipped + i;
+		const uint8_t width = gw_ld(&r->width);
+		const columns c = columns_of(l, r, width);
+		const uint64_t run = l.first + i;
+
+		if (!c.count) {
+			counts.neither_n += !lane_id() && !pass.second;
+			note_bad(counts, run << 16);
+		} else if (width == GW_LIST_NIBBLE) {
+			visit_run<nibble, uint8_t, uint32_t>(c, run, true, pass, counts);
+		} else if (width == 1) {
+			visit_run<uint8_t, uint8_t, uint32_t>(c, run, false, pass, counts);
+		} else if (width == 2) {
+			visit_run<uint16_t, uint16_t, uint32_t>(c, run, false, pass, counts);
+		} else if (width == 4) {
+			visit_run<uint32_t, uint32_t, uint32_t>(c, run, false, pass, counts);
+		} else {
+			visit_run<uint64_t, uint64_t, uint64_t>(c, run, false, pass, counts);
 		}
 	}
+	report(counts, pass, found);
 }
 
-/* second: of a list with half bytes, as said above; once the first is done. */
-extern "C" __global__ void gw_kernel_write(gw_kernel_list l, int to_new, int second)
+extern "C" __global__ void __launch_bounds__(GW_KERNEL_THREADS, 3)
+gw_kernel_write(gw_kernel_list l, int flags, int second, gw_kernel_found *found)
 {
-	each_run(l, [=](const columns &c, uint64_t, auto element) { write_run(c, to_new, second, element); });
+	visit_list(l, writing{flags, second}, found);
 }
 
-extern "C" __global__ void gw_kernel_check(gw_kernel_list l, gw_kernel_found *found)
+extern "C" __global__ void __launch_bounds__(GW_KERNEL_THREADS, 3)
+gw_kernel_check(gw_kernel_list l, gw_kernel_found *found)
 {
-	each_run(l, [=](const columns &c, uint64_t run, auto element) {
-		check_run<decltype(element)>(c, l.first + run, found);
-	});
+	visit_list(l, checking(), found);
 }
 
 /* A warp takes the part of one row that lies in one block of units; then the block's key is one factor for all.

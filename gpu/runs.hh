@@ -2,12 +2,6 @@
  * The runs of a list, as kernels read them. One warp takes a run. A lane takes four neighbouring gaps with one load and
  * adds them up; a prefix sum over the warp by shuffles gives it its places, so places are never stored. 128 records a
  * step, at rising addresses. The four's bits come in as few accesses.
- *
- * Half bytes: the other half may be another lane's of another warp, so a store is an atomic xor of what differs, in the
- * aligned word around it (CUDA has none of a byte). Such a word must not be touched by plain stores meanwhile, and
- * where a segment begins or ends inside a word, not at all, as it is somebody else's too. So a list with half bytes is
- * written in two launches, one behind the other: whole elements, and in those words at the edges the lower halves, by
- * bytes; then all other halves, in words that lie inside, and at the edges the upper ones by bytes.
  */
 #ifndef GW_GPU_RUNS_H
 #define GW_GPU_RUNS_H
@@ -89,46 +83,20 @@ template <class T, class Each> GW_DEVICE void each_four(const columns &c, Each e
 }
 
 /* The bits of those four, as few accesses as the column's alignment allows. */
-template <class T> GW_DEVICE void load_four(const uint8_t *column, uint32_t first, uint32_t n, T bits[PER_LANE])
+template <class T, class Bits>
+GW_DEVICE void load_four(const uint8_t *column, uint32_t first, uint32_t n, Bits bits[PER_LANE])
 {
 	const uint8_t *p = column + first * sizeof(T);
 	uint64_t words[PER_LANE] = {0};
 
 	if (sizeof(T) == 1)
 		words[0] = gw_ld((const uint32_t *)p);
-	for (uint32_t i = 0; sizeof(T) > 1 && 8 * i < n * sizeof(T); i++)
-		words[i] = gw_ld((const uint64_t *)p + i);
+	GW_UNROLL()
+	for (uint32_t i = 0; i < PER_LANE; i++)
+		if (sizeof(T) > 1 && 8 * i < PER_LANE * sizeof(T) && 8 * i < n * sizeof(T))
+			words[i] = gw_ld((const uint64_t *)p + i);
 	for (uint32_t k = 0; k < PER_LANE; k++)
 		bits[k] = (T)(words[k * sizeof(T) / 8] >> k * sizeof(T) % 8 * 8);
-}
-
-/* The lane that puts a half of a byte into a word at a time when others put its other halves. */
-GW_DEVICE void store_in_word(uint32_t *word, unsigned shift, uint32_t bits)
-{
-	uint32_t turn = (gw_ld_relaxed(word) >> shift ^ bits) & 15;
-
-	if (turn)
-		atomicXor((unsigned *)word, (unsigned)(turn << shift));
-}
-
-/* In a launch that leaves the byte's other half alone. */
-GW_DEVICE void store_in_byte(uint8_t *byte, unsigned shift, uint32_t bits)
-{
-	gw_st(byte, (uint8_t)((gw_ld(byte) & ~(15u << shift)) | bits << shift));
-}
-
-/* The segment has the addresses from `begin` up to `end`. */
-GW_DEVICE void write_half(uint64_t begin, uint64_t end, uint64_t place, uint32_t to, int second)
-{
-	uint64_t byte = place / 2, word = byte / 4 * 4;
-	unsigned shift = place % 2 * 4;
-
-	if (word < begin || word + 4 > end) {
-		if ((int)(place % 2) == second)
-			store_in_byte((uint8_t *)byte, shift, to);
-	} else if (second) {
-		store_in_word((uint32_t *)word, byte % 4 * 8 + shift, to);
-	}
 }
 
 #endif

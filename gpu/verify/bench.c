@@ -16,13 +16,14 @@ enum { COLUMNS = 8192, BATCH = 4096, TILES_MAX = 4096, TILE_BYTES = 2 * GW_TILE_
 enum { SPARSE_PACE = 65, DENSE_PACE = 1600 };
 
 /* The bytes that a change moves: its part of the list, and a sector of 32 bytes for each access to the weights. A write
- * reads gaps and new bits, reads and writes the sector, and is followed by a check. */
-enum { LIST_BYTES = 6, CHECK_BYTES = LIST_BYTES + 32, WRITE_BYTES = 4 + 64 + CHECK_BYTES };
+ * is a swap, as in a pause, which reads the sector and writes it. */
+enum { LIST_BYTES = 6, CHECK_BYTES = LIST_BYTES + 32, WRITE_BYTES = CHECK_BYTES + 32 };
 
 struct bench {
 	struct gw_device dev;
 	struct gw_cuda *c;
 	struct gw_dev_mem mem;
+	int holds_new; /* Writes go to and fro, since a place that has its bits already is not stored to. */
 	unsigned runs;
 	struct gw_bench *out;
 	const char *doing;
@@ -344,9 +345,11 @@ static int run_upload(struct bench *b)
 static int run_write(struct bench *b)
 {
 	struct gw_list_found found;
-	int err = b->dev.ops->write(b->dev.dev, (const struct gw_list_header *)b->list.p, &b->mem, 1, 1, &found);
+	const int flags = GW_WRITE_SWAPS | (b->holds_new ? 0 : GW_WRITE_NEW);
+	int err = b->dev.ops->write(b->dev.dev, (const struct gw_list_header *)b->list.p, &b->mem, 1, flags, &found);
 
-	return err ? err : found.neither_n || found.old_n ? GW_EDEVICE : 0;
+	b->holds_new = !b->holds_new;
+	return err ? err : found.neither_n ? GW_EDEVICE : 0;
 }
 
 static int measure_list(struct bench *b, uint64_t pace)
@@ -355,6 +358,7 @@ static int measure_list(struct bench *b, uint64_t pace)
 	int err;
 
 	b->doing = "making a list";
+	b->holds_new = 0;
 	err = make_list(b, n, pace);
 	if (!err)
 		err = clear(b);

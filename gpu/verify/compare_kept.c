@@ -123,6 +123,7 @@ static void commit_and_undo(const struct keeping *k)
 	const struct gw_device_ops *ops = k->c->dev.ops;
 	const struct gw_tile_batch *b = k->b;
 	struct gw_comparison *c = k->c;
+	static const int writes[] = {GW_WRITE_SWAPS | GW_WRITE_NEW, 0, GW_WRITE_NEW, GW_WRITE_SWAPS};
 	struct gw_list_found found;
 
 	c->doing = "checking kept changes";
@@ -130,9 +131,11 @@ static void commit_and_undo(const struct keeping *k)
 	list.kept = LAST_NAME;
 	if (gw_compare_done(c, ops->check(c->dev.dev, &list, b->copy, b->n, &found)))
 		(void)gw_compare_same(c, has_found(&found, k->changes, 0));
-	for (int to_new = 1; !c->err && to_new >= 0; to_new--) {
+	for (int i = 0; !c->err && i < (c->plan.is_brief ? 2 : 4); i++) {
+		const int to_new = writes[i] & GW_WRITE_NEW;
+
 		c->doing = "writing kept changes";
-		if (gw_compare_done(c, ops->write(c->dev.dev, &list, b->copy, b->n, to_new, &found)))
+		if (gw_compare_done(c, ops->write(c->dev.dev, &list, b->copy, b->n, writes[i], &found)))
 			(void)gw_compare_same(c, has_found(&found, to_new ? 0 : k->changes, to_new ? k->changes : 0));
 		compare_memory(k, to_new);
 	}

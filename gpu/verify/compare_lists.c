@@ -5,7 +5,8 @@
 #include "gpu/verify/comparison.h"
 
 enum { SEGMENTS = GW_RANDOM_SEGMENTS };
-enum step { CHECK, WRITE_OLD, WRITE_NEW };
+/* All but the last are the flags of a write. */
+enum step { WRITE_OLD, WRITE_NEW = GW_WRITE_NEW, SWAP_OLD = GW_WRITE_SWAPS, SWAP_NEW = SWAP_OLD | WRITE_NEW, CHECK };
 
 struct sample {
 	struct gw_comparison *c;
@@ -32,7 +33,7 @@ static int run(const struct sample *s, struct gw_device d, const struct gw_dev_m
 	const struct gw_list_header *h = (const struct gw_list_header *)s->list.p;
 
 	return step == CHECK ? d.ops->check(d.dev, h, mem, SEGMENTS, found)
-			     : d.ops->write(d.dev, h, mem, SEGMENTS, step == WRITE_NEW, found);
+			     : d.ops->write(d.dev, h, mem, SEGMENTS, (int)step, found);
 }
 
 static void on_both(const struct sample *s, enum step step, const char *doing)
@@ -46,7 +47,7 @@ static void on_both(const struct sample *s, enum step step, const char *doing)
 		return;
 	(void)gw_compare_same(c, a.old_n == b.old_n && a.new_n == b.new_n && a.neither_n == b.neither_n &&
 					 a.bad_segment == b.bad_segment && a.bad_at == b.bad_at);
-	if (step != CHECK && gw_compare_same(c, (step == WRITE_NEW ? a.new_n : a.old_n) == s->n))
+	if (step != CHECK && gw_compare_same(c, (step & WRITE_NEW ? a.new_n : a.old_n) + a.neither_n == s->n))
 		(void)same_memory(s);
 }
 
@@ -88,6 +89,9 @@ static void compare(struct sample *s)
 		on_both(s, CHECK, "checking the new values");
 		on_both(s, WRITE_NEW, "writing changes again");
 		on_both(s, WRITE_OLD, "undoing changes");
+		on_both(s, SWAP_NEW, "swapping changes");
+		on_both(s, SWAP_NEW, "swapping changes again");
+		on_both(s, SWAP_OLD, "swapping changes back");
 		refuse_a_place_outside(s);
 		drop_all(s);
 	}
@@ -98,8 +102,11 @@ static void compare(struct sample *s)
 	}
 	put_all(s);
 	on_both(s, CHECK, "checking values");
-	on_both(s, WRITE_NEW, "writing changes");
-	on_both(s, WRITE_OLD, "undoing changes");
+	on_both(s, SWAP_NEW, "writing changes");
+	on_both(s, SWAP_OLD, "taking changes back");
+	on_both(s, WRITE_NEW, "overwriting stray values");
+	if (!s->c->plan.is_brief)
+		on_both(s, WRITE_OLD, "undoing changes");
 	drop_all(s);
 }
 

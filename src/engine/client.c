@@ -299,8 +299,8 @@ static void on_stage(struct gw_client *c, const struct gw_client_event *ev)
 	const struct gw_m_eng_stage *m = &ev->msg->u.eng_stage;
 	const int unsound = look_at_list(c, ev, m);
 	const uint32_t missing_kept = unsound ? 0 : find_missing_kept(c, ev->list);
-	const int err = missing_kept ? GW_ESTATE : unsound;
-	struct gw_msg *answer;
+	const int err = missing_kept ? GW_ESTATE : unsound ? unsound : ev->err;
+	const struct gw_list_found found = err ? (struct gw_list_found){0} : ev->found;
 
 	if (err) {
 		if (ev->list || ev->page)
@@ -311,10 +311,13 @@ static void on_stage(struct gw_client *c, const struct gw_client_event *ev)
 		c->page = ev->page;
 		c->to = m->to;
 	}
-	answer = send(c, GW_MSG_eng_staged);
-	answer->u.eng_staged.to = m->to;
-	answer->u.eng_staged.err = err;
-	answer->u.eng_staged.missing_kept = missing_kept;
+	send(c, GW_MSG_eng_staged)->u.eng_staged = (struct gw_m_eng_staged){.to = m->to,
+									    .err = err,
+									    .missing_kept = missing_kept,
+									    .new_n = found.new_n,
+									    .neither_n = found.neither_n,
+									    .bad_segment = found.bad_segment,
+									    .bad_at = found.bad_at};
 }
 
 static void say_paused(struct gw_client *c)
@@ -340,6 +343,7 @@ static void on_pause(struct gw_client *c, const struct gw_m_eng_pause *m)
 
 static void on_apply(struct gw_client *c, const struct gw_m_eng_apply *m)
 {
+	const uint8_t what = m->op == GW_OP_CHECK && m->swaps ? GW_OP_SWAP : m->op;
 	struct gw_list_found found = {0};
 	struct gw_m_eng_applied *answer;
 	int err = GW_EINVAL;
@@ -350,9 +354,9 @@ static void on_apply(struct gw_client *c, const struct gw_m_eng_apply *m)
 		return;
 	}
 	if (m->op >= GW_OP_CHECK && m->op <= GW_OP_UNDO)
-		err = op(c, (enum gw_engine_op)m->op, &found);
+		err = op(c, (enum gw_engine_op)what, &found);
 	answer = &send(c, GW_MSG_eng_applied)->u.eng_applied;
-	*answer = (struct gw_m_eng_applied){.to = m->to, .op = m->op, .err = err, .old_n = found.old_n, .new_n = found.new_n,
+	*answer = (struct gw_m_eng_applied){.to = m->to, .op = what, .err = err, .old_n = found.old_n, .new_n = found.new_n,
 					    .neither_n = found.neither_n, .bad_segment = found.bad_segment,
 					    .bad_at = found.bad_at};
 }

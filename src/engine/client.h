@@ -63,6 +63,7 @@ struct gw_client_event {
 	void *list, *page;
 	size_t list_n, page_n;
 	int is_list_checked; /* It has passed gw_list_check for this client's segments. */
+	struct gw_list_found found; /* by a check of that list against memory, or zero; `err` if that check has failed */
 };
 
 enum gw_client_action_kind {

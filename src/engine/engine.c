@@ -168,17 +168,6 @@ static void stage_failed(struct gw_engine *e, int err)
 		gw_engine_rest(e);
 }
 
-static int on_listed(struct gw_engine *e, const struct gw_engine_event *ev)
-{
-	if (e->state != GW_ENGINE_STAGING || e->lists != LISTS_BUILDING || ev->key != e->key)
-		return GW_ESTATE;
-	if (ev->err)
-		stage_failed(e, ev->err);
-	else
-		e->lists = LISTS_BUILT;
-	return 0;
-}
-
 static void hand_failed(struct gw_engine *e, int err)
 {
 	uint64_t to = e->to;
@@ -186,6 +175,31 @@ static void hand_failed(struct gw_engine *e, int err)
 	gw_engine_unstage(e);
 	gw_engine_rest(e);
 	gw_engine_tell_failed(e, to, err);
+}
+
+/* Returns whether the check before the pause has failed. An engine that serves goes on until a scrub finds it damaged.
+ */
+static int drop_if_damaged(struct gw_engine *e, const struct gw_engine_event *ev)
+{
+	if (gw_op_ok(GW_OP_CHECK, &ev->found))
+		return 0;
+	hand_failed(e, GW_EBASE);
+	if (gw_engine_scrub(e))
+		gw_engine_poison(e, GW_EBASE);
+	return 1;
+}
+
+static int on_listed(struct gw_engine *e, const struct gw_engine_event *ev)
+{
+	if (e->state != GW_ENGINE_STAGING || e->lists != LISTS_BUILDING || ev->key != e->key)
+		return GW_ESTATE;
+	if (drop_if_damaged(e, ev))
+		return 0;
+	if (ev->err)
+		stage_failed(e, ev->err);
+	else
+		e->lists = LISTS_BUILT;
+	return 0;
 }
 
 static int on_taken(struct gw_engine *e, const struct gw_engine_event *ev)
@@ -198,6 +212,8 @@ static int on_taken(struct gw_engine *e, const struct gw_engine_event *ev)
 		gw_engine_wait_until(e, e->limits.hand_ns);
 		return 0;
 	}
+	if (drop_if_damaged(e, ev))
+		return 0;
 	if (ev->err) {
 		hand_failed(e, ev->err);
 		return 0;
@@ -245,7 +261,6 @@ static int on_rank_down(struct gw_engine *e, const struct gw_engine_event *ev)
 	case GW_ENGINE_PAUSING:
 		gw_engine_give_up(e, GW_ECLOSED, AFTER_OLD_RESUME);
 		break;
-	case GW_ENGINE_CHECKING:
 	case GW_ENGINE_WRITING:
 	case GW_ENGINE_UNDOING:
 		if (gw_engine_all_answered(e))
@@ -284,7 +299,6 @@ static int on_timer(struct gw_engine *e, const struct gw_engine_event *ev)
 	case GW_ENGINE_PAUSING:
 		gw_engine_give_up(e, GW_ETIMEOUT, AFTER_OLD_RESUME);
 		break;
-	case GW_ENGINE_CHECKING:
 	case GW_ENGINE_WRITING:
 	case GW_ENGINE_UNDOING:
 		/* Work of this daemon always ends; a rank that works itself and does not answer is let go, and follows
@@ -336,7 +350,7 @@ static int on_reload(struct gw_engine *e, uint64_t version)
 {
 	if (gw_engine_stop_readers(e) || !may_reload(e))
 		return GW_ESTATE;
-	gw_engine_each_rank(e, GW_EA_RELOAD, version, GW_OP_NONE);
+	gw_engine_each_rank(e, GW_EA_RELOAD, version);
 	gw_engine_detach(e);
 	return 0;
 }
@@ -462,7 +476,7 @@ const char *gw_engine_state_text(enum gw_engine_state s)
 	static const char *const text[] = {
 		[GW_ENGINE_DETACHED] = "detached", [GW_ENGINE_PROVING] = "proving",   [GW_ENGINE_SERVING] = "serving",
 		[GW_ENGINE_STAGING] = "staging",   [GW_ENGINE_HANDING] = "handing",   [GW_ENGINE_STAGED] = "staged",
-		[GW_ENGINE_PAUSING] = "pausing",   [GW_ENGINE_CHECKING] = "checking", [GW_ENGINE_WRITING] = "writing",
+		[GW_ENGINE_PAUSING] = "pausing",   [GW_ENGINE_WRITING] = "writing",
 		[GW_ENGINE_REPORTED] = "reported", [GW_ENGINE_ADOPTED] = "adopted",   [GW_ENGINE_RESUMING] = "resuming",
 		[GW_ENGINE_UNDOING] = "undoing",   [GW_ENGINE_POISONED] = "poisoned", [GW_ENGINE_DOUBT] = "in doubt",
 		[GW_ENGINE_SETTLING] = "settling", [GW_ENGINE_WAITING] = "waiting",

@@ -3,12 +3,13 @@
  *
  *     detached ─ all ranks declared ─> proving ─> serving <──────────────────────────────┐
  *     serving ─ STAGE ─> staging ─> handing ─ all ranks hold it ─> staged                │
- *     staged ─ COMMIT ─> pausing ─> checking ─> writing, each place read back ─ decide new ─> resuming ─> serving
+ *     staged ─ COMMIT ─> pausing ─> writing, each place compared as it is written ─ decide new ─> resuming ─> serving
  *     of an island: … writing ─ the page says reported ─> reported ─ DECIDE new ─> adopted ─ GO ─> resuming ─> serving
  *                   reported ─ DECIDE old ─> undoing, then resume; DECIDE open: poisoned
  *     attached while its page says reported ─> doubt ─ DECIDE new or old ─> settling (the engine side does that) ─> proving
  *     a failure before the first write: decide old, resume; after it: decide old, undoing, then resume
- *     a place that holds what it should not before the first write: nothing is written, all is proven again
+ *     a place lacks its old bits when the lists are checked, before the pause: they are dropped, and all is proven again
+ *     a place holds neither value in the pause: it keeps its bits, the rest is undone, and all is proven again
  *     an undo that cannot be checked, or a proof that fails: poisoned, and proven against all that is known
  *     poisoned ─ STAGE of an anchor, COMMIT ─> as above, and a proof before the decision
  *     an engine that claims no version and holds none that is known, or claims one that was forgotten, begins poisoned; one whose
@@ -47,7 +48,6 @@ enum gw_engine_state {
 	GW_ENGINE_HANDING,   /* the ranks take the lists; the engine serves */
 	GW_ENGINE_STAGED,
 	GW_ENGINE_PAUSING,
-	GW_ENGINE_CHECKING,
 	GW_ENGINE_WRITING,
 	GW_ENGINE_REPORTED, /* all ranks hold the new version; the island decides */
 	GW_ENGINE_ADOPTED,  /* new is decided; the others are waited for */
@@ -64,8 +64,8 @@ enum gw_engine_event_kind {
 			   * doubt: attempt, version is that of its list */
 	GW_EE_RANK_DOWN,  /* rank */
 	GW_EE_PROVED,     /* key, err, version: answer to PROVE; GW_ENOENT: its claim is forgotten, or the proof cannot tell its version */
-	GW_EE_LISTED,     /* key, err: answer to STAGE: the lists are made, and replace what was staged */
-	GW_EE_TAKEN,      /* rank, version, err: the rank holds its list and the page */
+	GW_EE_LISTED,     /* key, err, found: answer to STAGE: the lists are made, and replace what was staged */
+	GW_EE_TAKEN,      /* rank, version, err, found: the rank holds its list and the page */
 	GW_EE_PREPARING,  /* rank, version: the rank is working towards TAKEN, and the time for that begins again */
 	GW_EE_PAUSED,     /* rank, version */
 	GW_EE_DID,        /* rank, op, err, found: answer to OP */
@@ -92,7 +92,7 @@ struct gw_engine_event {
 	int should_yield, is_suspect, is_last;
 	struct gw_attempt attempt;
 	enum gw_engine_op op;
-	struct gw_list_found found;
+	struct gw_list_found found; /* LISTED, TAKEN: by the check before the pause, or zero */
 	enum gw_decision decision;
 	uint64_t key;
 };

@@ -60,7 +60,7 @@ void gw_engine_wait_until(struct gw_engine *e, uint64_t ns)
 }
 
 /* Adds an action for each attached rank, and expects an answer from each. */
-void gw_engine_each_rank(struct gw_engine *e, enum gw_engine_action_kind kind, uint64_t version, enum gw_engine_op op)
+void gw_engine_each_rank(struct gw_engine *e, enum gw_engine_action_kind kind, uint64_t version)
 {
 	for (uint32_t i = 0; i < e->wanted; i++) {
 		struct gw_engine_action *a;
@@ -71,7 +71,6 @@ void gw_engine_each_rank(struct gw_engine *e, enum gw_engine_action_kind kind, u
 		a = gw_engine_act(e, kind);
 		a->rank = i;
 		a->version = version;
-		a->op = op;
 	}
 }
 
@@ -123,7 +122,7 @@ void gw_engine_detach(struct gw_engine *e)
 		gw_engine_unstage(e);
 	if (to != GW_VERSION_NONE)
 		gw_engine_tell_failed(e, to, e->failed ? e->failed : GW_ECLOSED);
-	gw_engine_each_rank(e, GW_EA_LET_GO, 0, GW_OP_NONE);
+	gw_engine_each_rank(e, GW_EA_LET_GO, 0);
 	free(e->ranks);
 	e->ranks = NULL;
 	e->wanted = e->up = 0;

@@ -1,4 +1,4 @@
-#include <string.h>
+#include <assert.h>
 
 #include "engine/engine_inside.h"
 #include "engine/table.h"
@@ -66,7 +66,7 @@ void gw_engine_resume(struct gw_engine *e, uint64_t version)
 	}
 	gw_engine_enter(e, GW_ENGINE_RESUMING);
 	e->stopped = 0;
-	gw_engine_each_rank(e, GW_EA_RESUME, version, GW_OP_NONE);
+	gw_engine_each_rank(e, GW_EA_RESUME, version);
 	if (gw_engine_all_answered(e)) /* none is left */
 		gw_engine_resumed(e);
 	else
@@ -78,6 +78,8 @@ static void go_back(struct gw_engine *e)
 {
 	if (e->served == GW_VERSION_NONE)
 		gw_engine_poison(e, e->failed);
+	else if (e->met_damage)
+		gw_engine_prove(e, FOR_RECHECK, e->served);
 	else
 		gw_engine_resume(e, e->served);
 }
@@ -122,68 +124,56 @@ void gw_engine_give_up(struct gw_engine *e, int err, enum after after)
 void gw_engine_start_pause(struct gw_engine *e)
 {
 	e->commit = 0;
-	e->failed = e->stop = e->reported = 0;
+	e->failed = e->stop = e->reported = e->met_damage = 0;
 	e->paused_ns = e->now_ns;
 	gw_engine_enter(e, GW_ENGINE_PAUSING);
-	gw_engine_each_rank(e, GW_EA_PAUSE, e->to, GW_OP_NONE);
+	gw_engine_each_rank(e, GW_EA_PAUSE, e->to);
 	gw_engine_wait_until(e, e->limits.pause_ns);
 }
 
-static void start_op(struct gw_engine *e, enum gw_engine_state state, enum gw_engine_op op)
+static void order_op(struct gw_engine *e, uint32_t rank, enum gw_engine_op op)
 {
-	e->op = op;
+	struct gw_engine_action *a = gw_engine_act(e, GW_EA_OP);
+
+	a->rank = rank;
+	a->version = e->to;
+	a->op = op;
+}
+
+/* A rank that has met damage has nothing to undo, and an undo would hide the damage from the verification. */
+static void start_ops(struct gw_engine *e, enum gw_engine_state state)
+{
 	gw_engine_enter(e, state);
 	for (uint32_t i = 0; i < e->wanted; i++) {
-		e->ranks[i].err = 0;
-		memset(&e->ranks[i].found, 0, sizeof e->ranks[i].found);
+		struct rank *r = &e->ranks[i];
+
+		r->waiting = r->up && (state == GW_ENGINE_WRITING || r->err != GW_EBASE);
+		r->err = 0;
+		if (r->waiting)
+			order_op(e, i, state == GW_ENGINE_WRITING ? GW_OP_SWAP : GW_OP_UNDO);
 	}
-	gw_engine_each_rank(e, GW_EA_OP, e->to, op);
 	if (gw_engine_all_answered(e)) /* none is left */
 		gw_engine_op_done(e);
 	else
 		gw_engine_wait_until(e, e->limits.op_ns);
 }
 
-/* 0, the error of an op, or GW_EBASE where a place did not hold what it should. */
-static int op_result(const struct gw_engine *e)
+static int first_error(const struct gw_engine *e)
 {
-	int err = 0;
-
-	for (uint32_t i = 0; i < e->wanted; i++) {
-		const struct rank *r = &e->ranks[i];
-
-		if (!r->up)
-			continue;
-		if (r->err)
-			return r->err;
-		if (!gw_op_ok(e->op, &r->found))
-			err = GW_EBASE;
-	}
-	return err;
-}
-
-static void checked(struct gw_engine *e)
-{
-	int err = op_result(e);
-
-	if (e->lost || e->stop)
-		gw_engine_give_up(e, e->stop ? e->stop : GW_ECLOSED, AFTER_OLD_RESUME);
-	else if (err == GW_EBASE)
-		gw_engine_give_up(e, err, AFTER_OLD_PROVE);
-	else if (err)
-		gw_engine_give_up(e, err, AFTER_OLD_RESUME);
-	else
-		start_op(e, GW_ENGINE_WRITING, GW_OP_WRITE);
+	for (uint32_t i = 0; i < e->wanted; i++)
+		if (e->ranks[i].up && e->ranks[i].err)
+			return e->ranks[i].err;
+	return 0;
 }
 
 static void written(struct gw_engine *e)
 {
-	int err = op_result(e);
+	int err = e->met_damage ? GW_EBASE : first_error(e);
 
 	if (!err)
 		err = e->stop;
 	if (e->lost || err)
-		gw_engine_give_up(e, err == GW_EBASE ? GW_EDEVICE : err ? err : GW_ECLOSED, AFTER_OLD_UNDO);
+		gw_engine_give_up(e, err ? err : GW_ECLOSED, AFTER_OLD_UNDO);
 	else if (e->served == GW_VERSION_NONE)
 		gw_engine_prove(e, FOR_ANCHOR, e->to);
 	else
@@ -192,11 +182,9 @@ static void written(struct gw_engine *e)
 
 void gw_engine_op_done(struct gw_engine *e)
 {
-	if (e->op == GW_OP_CHECK)
-		checked(e);
-	else if (e->op == GW_OP_WRITE)
+	if (e->state == GW_ENGINE_WRITING)
 		written(e);
-	else if (op_result(e))
+	else if (first_error(e))
 		gw_engine_poison(e, GW_EPOISONED);
 	else
 		go_back(e);
@@ -209,7 +197,7 @@ int gw_engine_on_decided(struct gw_engine *e, const struct gw_engine_event *ev)
 	if (is_new && !e->reported && ev->decision == GW_DECISION_OLD) {
 		/* The engine side thought this daemon gone. */
 		e->failed = GW_EDOUBT;
-		start_op(e, GW_ENGINE_UNDOING, GW_OP_UNDO);
+		start_ops(e, GW_ENGINE_UNDOING);
 	} else if (e->after == AFTER_REPORT && ev->decision == GW_DECISION_REPORTED) {
 		e->reported = 1;
 		gw_engine_enter(e, GW_ENGINE_REPORTED);
@@ -222,25 +210,29 @@ int gw_engine_on_decided(struct gw_engine *e, const struct gw_engine_event *ev)
 	} else if (ev->decision != GW_DECISION_OLD || is_new) {
 		gw_engine_poison(e, GW_EPOISONED);
 	} else if (e->after == AFTER_OLD_UNDO) {
-		start_op(e, GW_ENGINE_UNDOING, GW_OP_UNDO);
-	} else if (e->after == AFTER_OLD_PROVE && e->served != GW_VERSION_NONE) {
-		gw_engine_prove(e, FOR_RECHECK, e->served);
+		start_ops(e, GW_ENGINE_UNDOING);
 	} else {
 		go_back(e);
 	}
 	return 0;
 }
 
+/* The library of 0.5.0 answers a swap with a check, and must then be told to write. */
 int gw_engine_on_did(struct gw_engine *e, const struct gw_engine_event *ev)
 {
+	const int is_ok = gw_op_ok(ev->op, &ev->found), compares_first = ev->op == GW_OP_CHECK || ev->op == GW_OP_SWAP;
 	struct rank *r = &e->ranks[ev->rank];
 
-	if (!r->waiting || ev->op != e->op ||
-	    (e->state != GW_ENGINE_CHECKING && e->state != GW_ENGINE_WRITING && e->state != GW_ENGINE_UNDOING))
+	if (!r->waiting || e->state != (ev->op == GW_OP_UNDO ? GW_ENGINE_UNDOING : GW_ENGINE_WRITING))
 		return GW_ESTATE;
+	if (ev->op == GW_OP_CHECK && !ev->err && is_ok) {
+		order_op(e, ev->rank, GW_OP_WRITE);
+		return 0;
+	}
+	assert(ev->err != GW_EBASE);
 	r->waiting = 0;
-	r->err = ev->err;
-	r->found = ev->found;
+	r->err = ev->err ? ev->err : is_ok ? 0 : compares_first ? GW_EBASE : GW_EDEVICE;
+	e->met_damage |= r->err == GW_EBASE;
 	if (gw_engine_all_answered(e))
 		gw_engine_op_done(e);
 	return 0;
@@ -302,7 +294,6 @@ int gw_engine_on_island(struct gw_engine *e, const struct gw_engine_command *c)
 			return GW_ESTATE;
 		gw_engine_give_up(e, err, AFTER_OLD_RESUME);
 		return 0;
-	case GW_ENGINE_CHECKING:
 	case GW_ENGINE_WRITING:
 		if (!e->hold || c->decision != GW_DECISION_OLD)
 			return GW_ESTATE;
@@ -361,7 +352,7 @@ int gw_engine_on_paused(struct gw_engine *e, const struct gw_engine_event *ev)
 	e->ranks[ev->rank].waiting = 0;
 	if (gw_engine_all_answered(e)) {
 		e->unanswered_ns[ANSWER_PAUSED] = 0;
-		start_op(e, GW_ENGINE_CHECKING, GW_OP_CHECK);
+		start_ops(e, GW_ENGINE_WRITING);
 	}
 	return 0;
 }

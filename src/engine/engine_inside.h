@@ -9,12 +9,11 @@ enum { GW_ENGINE_MAGIC = 0x656e67 };
 struct rank {
 	int up, in_process;
 	int waiting; /* for the answer that the state is about */
-	int err;     /* of the last op */
-	struct gw_list_found found;
+	int err;     /* of the last op; GW_EBASE if it has met damaged weights, and has left them as they were */
 };
 
 enum purpose { FOR_ATTACH, FOR_RECHECK, FOR_POISON, FOR_ANCHOR, FOR_SCRUB };
-enum after { AFTER_NEW, AFTER_REPORT, AFTER_OLD_UNDO, AFTER_OLD_RESUME, AFTER_OLD_PROVE };
+enum after { AFTER_NEW, AFTER_REPORT, AFTER_OLD_UNDO, AFTER_OLD_RESUME };
 enum answer { ANSWER_NONE, ANSWER_TAKEN, ANSWER_PAUSED, ANSWERS };
 
 struct background_readers {
@@ -50,7 +49,7 @@ struct gw_engine {
 	int proving;            /* a PROVE is out */
 	enum purpose purpose;
 	enum after after;
-	enum gw_engine_op op;
+	int met_damage;         /* in this commit */
 	uint64_t key;           /* of the PROVE or STAGE that is out, and of the timer that counts */
 	uint64_t asked_ns, paused_ns;
 	uint64_t stalled_ns;    /* the longest that a rank has reported since the last commit */
@@ -71,7 +70,7 @@ void gw_engine_enter(struct gw_engine *e, enum gw_engine_state s);
 void gw_engine_rest(struct gw_engine *e);
 void gw_engine_stop(struct gw_engine *e, enum gw_engine_action_kind kind, int err);
 void gw_engine_wait_until(struct gw_engine *e, uint64_t ns);
-void gw_engine_each_rank(struct gw_engine *e, enum gw_engine_action_kind kind, uint64_t version, enum gw_engine_op op);
+void gw_engine_each_rank(struct gw_engine *e, enum gw_engine_action_kind kind, uint64_t version);
 int gw_engine_all_answered(const struct gw_engine *e);
 void gw_engine_tell_failed(struct gw_engine *e, uint64_t version, int err);
 void gw_engine_prove(struct gw_engine *e, enum purpose purpose, uint64_t version);

@@ -97,7 +97,7 @@ void gw_engine_schedule_readers(struct gw_engine *e)
 	if (e->state == GW_ENGINE_STAGING && e->lists == LISTS_BUILT && !e->readers.has_slice) {
 		e->staged = e->to;
 		gw_engine_enter(e, GW_ENGINE_HANDING);
-		gw_engine_each_rank(e, GW_EA_HAND, e->to, GW_OP_NONE);
+		gw_engine_each_rank(e, GW_EA_HAND, e->to);
 		gw_engine_wait_until(e, e->limits.hand_ns);
 	}
 	/* Only a rank that has a list can be written to. */

@@ -25,8 +25,8 @@ struct gw_island_said {
 
 static int is_committing(enum gw_engine_state s)
 {
-	return s == GW_ENGINE_PAUSING || s == GW_ENGINE_CHECKING || s == GW_ENGINE_WRITING || s == GW_ENGINE_REPORTED ||
-	       s == GW_ENGINE_ADOPTED || s == GW_ENGINE_RESUMING || s == GW_ENGINE_UNDOING || s == GW_ENGINE_SETTLING;
+	return s == GW_ENGINE_PAUSING || s == GW_ENGINE_WRITING || s == GW_ENGINE_REPORTED || s == GW_ENGINE_ADOPTED ||
+	       s == GW_ENGINE_RESUMING || s == GW_ENGINE_UNDOING || s == GW_ENGINE_SETTLING;
 }
 
 static void commit(struct gw_island_engine *e, const struct gw_flip_action *a)

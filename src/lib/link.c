@@ -10,6 +10,7 @@
 #include "base/buf.h"
 #include "base/num.h"
 #include "base/utf8.h"
+#include "engine/op.h"
 #include "gpu/cuda.h"
 #include "io/os/clock.h"
 #include "io/os/files/claim.h"
@@ -535,7 +536,7 @@ static int do_action(struct godwit_engine *e, const struct gw_client_action *a, 
 
 	switch (a->kind) {
 	case GW_CA_SEND:
-		if (a->msg.type == GW_MSG_eng_staged && !a->msg.u.eng_staged.err &&
+		if (a->msg.type == GW_MSG_eng_staged && !a->msg.u.eng_staged.err && gw_op_ok(GW_OP_CHECK, &in->found) &&
 		    gw_lib_prepare_begin(e, &in->msg->u.eng_stage, in->list))
 			push(e, GODWIT_PREPARE)->version = a->msg.u.eng_staged.to;
 		else if (gw_lib_link_send(e, &a->msg, NULL, 0))

@@ -1,4 +1,4 @@
-/* Checks a staged list and copies it to the GPU while the engine computes, since that can take seconds. */
+/* Checks a staged list and its old bits, and copies it to the GPU, while the engine computes. That can take seconds. */
 #include <stdlib.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
@@ -18,7 +18,17 @@ void gw_lib_place_list(const struct godwit_engine *e, const void *list)
 		(void)e->dev.ops->check(e->dev.dev, list, e->mem, (uint32_t)e->segment_n, NULL);
 }
 
-/* After any error, the engine's thread checks the list again. */
+static void check_old_bits(struct godwit_engine *e, struct gw_client_event *ev, struct gw_pool *pool)
+{
+	const struct gw_device dev = e->dev.dev ? e->dev : gw_device_cpu_pool(pool);
+
+	gw_cuda_discard_kept(e->dev, e->intake.replaced); /* The list needs their room. */
+	gw_lib_place_list(e, ev->list);
+	if (e->in_process || gw_lib_reads_itself(e))
+		ev->err = dev.ops->check(dev.dev, ev->list, e->mem, (uint32_t)e->segment_n, &ev->found);
+}
+
+/* If the list has not passed here, the engine's thread checks it again, and only the swap compares its old bits. */
 static void *check_list(void *arg)
 {
 	struct godwit_engine *e = arg;
@@ -32,13 +42,11 @@ static void *check_list(void *arg)
 			sizes[i] = e->mem[i].bytes;
 		ev->is_list_checked =
 			!gw_list_check_on(ev->list, ev->list_n, sizes, (uint32_t)e->segment_n, &pool, NULL);
+		if (ev->is_list_checked)
+			check_old_bits(e, ev, &pool);
 		gw_pool_threads_free(&pool);
 	}
 	free(sizes);
-	if (ev->is_list_checked) {
-		gw_cuda_discard_kept(e->dev, e->intake.replaced); /* The list needs their room. */
-		gw_lib_place_list(e, ev->list);
-	}
 	(void)eventfd_write(e->intake.done_fd, 1);
 	return NULL;
 }

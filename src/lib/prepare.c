@@ -101,15 +101,46 @@ static int check_lists(void *dev, const struct gw_list_header *list, const struc
 	return host->ops->check(host->dev, list, mem, segments, found);
 }
 
+/* The same holds in a swap, which must first take back what it has done to the other target. */
+static int swap_changes(struct gw_lib_prepare *p)
+{
+	for (struct target *t = p->targets; t < p->targets + TARGETS; t++) {
+		struct gw_list_found found;
+
+		if (!t->list)
+			continue;
+		if (gw_op_run(GW_OP_SWAP, t->list, &t->dev, t->mem, t->segments, &found))
+			return GW_EDEVICE;
+		if (found.neither_n) {
+			gw_list_build_free(t->build);
+			free(t->list);
+			t->build = NULL;
+			t->list = NULL;
+			if (t > p->targets && run_on_changes(p, GW_OP_UNDO))
+				return GW_EDEVICE;
+			discard_changes(p);
+			return 0;
+		}
+		p->prepared_bytes += changed_bytes(t->list);
+	}
+	return 0;
+}
+
 static int write_lists(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		       int to_new, struct gw_list_found *found)
+		       int flags, struct gw_list_found *found)
 {
 	struct gw_lib_prepare *p = dev;
 	const struct gw_device *host = &p->targets[HOST].dev;
+	const int to_new = flags & GW_WRITE_NEW, swaps = flags & GW_WRITE_SWAPS;
 	const enum gw_engine_op op = to_new ? GW_OP_WRITE : GW_OP_UNDO;
-	int err = host->ops->write(host->dev, list, mem, segments, to_new, found);
-	const int changes_err = p->ready && (to_new || p->writing) ? run_on_changes(p, op) : 0;
+	const int err = host->ops->write(host->dev, list, mem, segments, flags, found);
+	int changes_err = 0;
 
+	end_preparation(p);
+	if (swaps && to_new && (err || found->neither_n))
+		discard_changes(p);
+	if (p->ready && (to_new || p->writing))
+		changes_err = swaps && to_new ? swap_changes(p) : run_on_changes(p, op);
 	if (!p->writing)
 		p->outcome_before = p->outcome;
 	p->writing = to_new;

@@ -86,10 +86,10 @@ static int check(void *dev, const struct gw_list_header *list, const struct gw_d
 }
 
 static int write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		 int to_new, struct gw_list_found *found)
+		 int flags, struct gw_list_found *found)
 {
 	(void)dev;
-	return gw_device_cpu().ops->write(NULL, list, mem, segments, to_new, found);
+	return gw_device_cpu().ops->write(NULL, list, mem, segments, flags, found);
 }
 
 static int read_many(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments)

@@ -93,7 +93,7 @@ static void agrees_with_row0(uint64_t seed)
 		/* The last round has room for small things only: the list comes in lots, windows in pieces. */
 		fake.no_room_for = i == 3 ? 300000 : SIZE_MAX;
 		compare(dev, {seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20, 0, 0, 0, 0, 0});
-		CHECK(fake.pinned.size() == (i == 3));
+		CHECK(fake.pinned.size() == (i > 0) + (i == 3 ? 1u : 0u)); /* the results of a list, and its lots */
 		dev.ops->close(dev.dev);
 		ck_nothing_left();
 	}

@@ -101,7 +101,7 @@ static void a_long_list_is_streamed(const struct lists *l)
 		CHECK(!open_gpu(&dev, by_limit ? SMALL_LIMIT : 0));
 		const size_t own = fake.used;
 
-		CHECK(!write_list(dev, l, 1) && !fake.pinned.empty() && !write_list(dev, l, 0));
+		CHECK(!write_list(dev, l, 1) && fake.pinned.size() == 2 && !write_list(dev, l, 0));
 		CHECK(fake.is_eager || fake.overlaps);
 		CHECK(!read_segment(dev, l) && !write_list(dev, l, 1) && !write_list(dev, l, 0));
 		CHECK(fake.most_used - own <= (by_limit ? (size_t)SMALL_LIMIT : (fake.memory_bytes - own) / 2));
@@ -126,6 +126,48 @@ static void a_list_that_was_shown_costs_no_copy(const struct lists *l)
 	CHECK(fake.failing_allocation == 1 && counted()->to_device - before < 1000);
 	fake.failing_allocation = 0;
 	close_gpu(dev);
+}
+
+/* The list has half bytes, which take a second launch. */
+static void a_swap_waits_once(const struct lists *l)
+{
+	struct gw_list_found found;
+	struct gw_device dev;
+
+	CHECK(!open_gpu(&dev, 0) && !dev.ops->check(dev.dev, l->h, l->mem, LISTS_SEGMENTS, &found));
+	const uint64_t waits = counted()->waits, launches = counted()->launches, bytes = counted()->to_device;
+
+	CHECK(!dev.ops->write(dev.dev, l->h, l->mem, LISTS_SEGMENTS, GW_WRITE_SWAPS | GW_WRITE_NEW, &found));
+	CHECK(counted()->waits == waits + 1 && counted()->launches == launches + 2 && counted()->to_device == bytes);
+	CHECK(found.new_n == l->n && holds(l, 1) && !write_list(dev, l, 0));
+	close_gpu(dev);
+}
+
+/* Every run has one record, so that the check takes two launches. The damage is in the second. */
+static void a_long_check_takes_short_launches()
+{
+	constexpr uint64_t RUNS = GW_CUDA_CHECKED_RUNS + 5;
+	static uint8_t memory[2][RUNS], run[16];
+	const struct gw_dev_mem mem[] = {{(uintptr_t)memory[0], RUNS}, {(uintptr_t)memory[1], RUNS}};
+	const uint8_t was = 0, now = 1;
+	const struct gw_list_header *list;
+	struct gw_list_heap heap = {};
+	struct gw_list_build *build;
+	struct gw_list_found found;
+	struct gw_device dev;
+
+	CHECK(!gw_list_build_new(&build, gw_list_on_heap(&heap), run, 0, 1, 1 << 20));
+	for (uint64_t at = 0; at < RUNS; at++)
+		CHECK(!gw_list_add(build, at % 2, 1, &at, &was, &now, 1));
+	CHECK(!gw_list_finish(build, &list, nullptr) && list->run_count == RUNS && !open_gpu(&dev, 0));
+	const uint64_t launches = counted()->launches;
+
+	memory[1][RUNS - 2] = 7;
+	CHECK(!dev.ops->check(dev.dev, list, mem, 2, &found) && counted()->launches == launches + 2);
+	CHECK(found.old_n == RUNS - 1 && found.neither_n == 1 && found.bad_segment == 1 && found.bad_at == RUNS - 2);
+	close_gpu(dev);
+	gw_list_build_free(build);
+	free(heap.p);
 }
 
 static void any_allocation_may_fail(const struct lists *l, uint64_t limit)
@@ -297,9 +339,10 @@ static void a_changed_list_stays_inside(uint64_t seed, uint64_t limit)
 		std::copy(sound.begin(), sound.end(), list);
 		for (uint64_t k = round % 2 ? 1u + (unsigned)round : 5000; k; k--)
 			list[from + random() % ((round % 2 ? l.h->bytes : l.h->runs_at) - from)] = (uint8_t)random();
-		int err = dev.ops->write(dev.dev, l.h, mem, LISTS_SEGMENTS, 1, &found);
+		int err = dev.ops->write(dev.dev, l.h, mem, LISTS_SEGMENTS,
+					 GW_WRITE_NEW | (round % 4 < 2 ? 0 : GW_WRITE_SWAPS), &found);
 
-		CHECK(!err || err == GW_EMALFORMED);
+		CHECK(!err || err == GW_EMALFORMED || (err == GW_EDEVICE && round % 4 >= 2));
 		refused += err || found.neither_n;
 	}
 	for (const std::vector<uint8_t> &m : memory)
@@ -322,6 +365,8 @@ int main()
 	the_driver_sees_a_refilled_buffer();
 	a_long_list_is_streamed(&l);
 	a_list_that_was_shown_costs_no_copy(&l);
+	a_swap_waits_once(&l);
+	a_long_check_takes_short_launches();
 	a_fault_is_sticky(&l);
 	a_capture_is_not_disturbed(&l);
 	kept_changes_leave_room_to_read(&l);

@@ -656,7 +656,9 @@ static void commit(struct engine *e, const struct staged *st, int to_new)
 			FAIL("rank %u: %llu places hold something else", k, (unsigned long long)found.neither_n);
 		kept_changes += found.old_n + found.new_n - st->lists[k]->records;
 		listed_changes += e->may_keep ? st->lists[k]->records : 0;
-		OK(d->ops->write(d->dev, st->lists[k], &e->mem[k], 1, to_new, &found));
+		OK(d->ops->write(d->dev, st->lists[k], &e->mem[k], 1, to_new ? GW_WRITE_SWAPS | GW_WRITE_NEW : 0, &found));
+		if (found.neither_n)
+			FAIL("rank %u: the write has met other bits", k);
 	}
 }
 
@@ -736,18 +738,27 @@ static void chain(struct engine *e, const struct series *s)
 static void damage_is_found(struct engine *e, const struct staged *st)
 {
 	const struct gw_device *d = &e->rank_mem[0].dev;
-	struct gw_list_found found;
+	struct gw_list_found found, swapped;
+	uint8_t *before;
 	uint64_t at = 0;
 
 	while (at < e->bytes[0] && e->memory[0][at] == e->fresh[0][at])
 		at++;
 	if (at == e->bytes[0])
 		return;
+	before = memcpy(malloc(e->bytes[0]), e->memory[0], e->bytes[0]);
 	e->memory[0][at] ^= 0xff;
 	OK(d->ops->check(d->dev, st->lists[0], &e->mem[0], 1, &found));
 	if (!found.new_n && (!found.neither_n || found.bad_at > at || found.bad_at + 8 <= at))
 		FAIL("the damage at byte %llu was not found", (unsigned long long)at);
-	e->memory[0][at] ^= 0xff;
+	OK(d->ops->write(d->dev, st->lists[0], &e->mem[0], 1, GW_WRITE_SWAPS | GW_WRITE_NEW, &swapped));
+	OK(d->ops->write(d->dev, st->lists[0], &e->mem[0], 1, GW_WRITE_SWAPS, &found));
+	if (swapped.neither_n != found.neither_n || (found.neither_n && e->memory[0][at] == before[at]))
+		FAIL("a swap has not left the damage at byte %llu alone", (unsigned long long)at);
+	e->memory[0][at] = before[at];
+	if (memcmp(before, e->memory[0], e->bytes[0]) != 0)
+		FAIL("a swap that met the damage at byte %llu was not taken back", (unsigned long long)at);
+	free(before);
 }
 
 /* The real kernels keep the changes. Of four ranks, the last runs out of memory, so that some tiles are kept only in part. */

@@ -100,7 +100,7 @@ static kernel_run spoilt_gathers(const kernel_run &kernel, gw_kernel_gathering *
 
 static kernel_run spoilt_write_kept(const kernel_run &kernel, void **arguments)
 {
-	const auto kept = argument<gw_kernel_kept>(arguments, 0);
+	const auto blocks = argument<gw_kernel_blocks>(arguments, 0);
 	const int second = argument<int>(arguments, 2);
 
 	if (is_wrong("kept_halves") && second)
@@ -108,7 +108,8 @@ static kernel_run spoilt_write_kept(const kernel_run &kernel, void **arguments)
 	if (!is_wrong("write_kept") || second)
 		return kernel;
 	return [=] { /* a stray store */
-		     const gw_kernel_kept_tile *tile = (const gw_kernel_kept_tile *)kept.tiles;
+		     const gw_kernel_kept *first = (const gw_kernel_kept *)blocks.all + blocks.count - 1;
+		     const gw_kernel_kept_tile *tile = (const gw_kernel_kept_tile *)first->tiles;
 
 		     flipping(kernel, ((const gw_kernel_piece *)tile->pieces)->from)();
 	};

@@ -1,5 +1,5 @@
 /*
- * What the pause does to memory, on the CPU: a staged list is checked, written and read back, beside a bare loop that
+ * What the pause does to memory, on the CPU: a staged list, which was checked before, is swapped. A bare loop beside it
  * stores the same new bits to the same places and checks nothing. Memory is shared as that of engines is.
  *   commit [MIB] [ROUNDS] [THREADS]
  */
@@ -128,29 +128,28 @@ static double median(double *v, int n)
 /* Turn by turn, so that a neighbour's noise meets all alike. */
 static void measure(struct scene *s, unsigned share, int rounds)
 {
-	double *t[4], undo;
+	double *t[3], undo;
 
-	for (int k = 0; k < 4; k++) {
+	for (int k = 0; k < 3; k++) {
 		t[k] = calloc((size_t)rounds, sizeof(double));
 		must(!t[k], "memory");
 	}
 	make_changes(s, share);
 	for (int i = 0; i < rounds; i++) {
 		op(s, GW_OP_CHECK, &t[0][i]);
-		op(s, GW_OP_WRITE, &t[1][i]);
-		t[2][i] = t[0][i] + t[1][i];
-		t[3][i] = bare(s);
+		op(s, GW_OP_SWAP, &t[1][i]);
+		t[2][i] = bare(s);
 		op(s, GW_OP_UNDO, &undo);
 	}
-	for (int k = 0; k < 4; k++)
+	for (int k = 0; k < 3; k++)
 		(void)median(t[k], rounds);
-	printf("RESULT engine.commit.cpu.%.2fpct %.3f ms records=%zu check_ms=%.3f write_ms=%.3f bare_ms=%.3f ratio=%.3f "
+	printf("RESULT engine.commit.cpu.%.2fpct %.3f ms records=%zu check_ms=%.3f bare_ms=%.3f ratio=%.3f "
 	       "least_ratio=%.3f threads=%u\n",
-	       share / 100.0, 1e3 * t[2][rounds / 2], s->n, 1e3 * t[0][rounds / 2], 1e3 * t[1][rounds / 2],
-	       1e3 * t[3][rounds / 2], t[3][rounds / 2] / t[2][rounds / 2], t[3][0] / t[2][0], s->pool->width);
+	       share / 100.0, 1e3 * t[1][rounds / 2], s->n, 1e3 * t[0][rounds / 2], 1e3 * t[2][rounds / 2],
+	       t[2][rounds / 2] / t[1][rounds / 2], t[2][0] / t[1][0], s->pool->width);
 	(void)fflush(stdout);
 	free_changes(s);
-	for (int k = 0; k < 4; k++)
+	for (int k = 0; k < 3; k++)
 		free(t[k]);
 }
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 import fcntl
 import os
 import random
+import signal
 import socket
 import sys
 import time
@@ -14,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-from harness import SERIES, DemoEngine, damage_weights, digest, godwit, pack, standalone_host, tell, until
+from harness import SERIES, DemoEngine, damage_weights, digest, godwit, pack, standalone_host, tell, until, weight_files
 
 SEED = int(os.environ.get("SEED", str(random.randrange(1 << 32))))
 KILLS = int(os.environ.get("KILLS", "50"))
@@ -143,6 +144,26 @@ def poison_and_cure(in_process: bool) -> None:
         host.start()
         host.serving(2)
         computes(engine, 2, 2)
+
+
+def damage_after_staging(in_process: bool) -> None:
+    """An engine that writes itself finds it before the pause. The daemon has made its check by then, so its swap finds it."""
+    with standalone_host() as host:
+        engine = host.start_engine(SERIES / "v0", 1, in_process=in_process).ready()
+        weights = weight_files(engine.process)[0]
+        v0 = weights.read_bytes()
+        host.apply(patch(0, 1), 0, 1)
+        at = next(at for at, (old, new) in enumerate(zip(v0, weights.read_bytes())) if old ^ new > 1)
+        engine.process.send(signal.SIGSTOP)
+        applying = host.apply_in_background(patch(1, 0), 1, 2)
+        until("the list is made", lambda: host.engine_status()["state"] == "handing")
+        damage_weights(engine.process, at)
+        damaged = weights.read_bytes()
+        engine.process.popen.send_signal(signal.SIGCONT)
+        assert applying.wait(60) != 0
+        until("the engine is poisoned", lambda: engine.ask("gen 1", may_fail=True) == {"error": "poisoned"})
+        assert weights.read_bytes() == damaged and engine.ask("state")["pauses"] == (1 if in_process else 2)
+        assert not in_process or "before the write, 1 elements" in host.process.text()
 
 
 def unknown_weights() -> None:
@@ -282,6 +303,8 @@ def main() -> None:
         ("hostile peers", lambda: hostile_peers(rng)),
         ("poison and cure", lambda: poison_and_cure(False)),
         ("poison and cure, in-process", lambda: poison_and_cure(True)),
+        ("damage after staging", lambda: damage_after_staging(False)),
+        ("damage after staging, in-process", lambda: damage_after_staging(True)),
         ("unknown weights", unknown_weights),
         ("daemon kills", lambda: kills(False, KILLS * 2 // 5, rng)),
         ("daemon kills, in-process", lambda: kills(True, KILLS * 2 // 5, rng)),

@@ -5,6 +5,7 @@ The engine is this thread. Its "loader" inverts and reverses the bytes of a tens
 
 from __future__ import annotations
 
+import ctypes
 import os
 import time
 from collections.abc import Callable
@@ -170,6 +171,20 @@ def test() -> None:
         w.copies.prepared()
         assert w.finish_commit()[0] is godwit.Wrote.UNPREPARED and w.has_results_of(version)
         print("- after an error in its changes, a commit is unprepared")
+
+        loaded = {name: derive(read(VERSIONS[version + 1])[name][2]) for name in (QUERY, KEY)}
+        w.in_host[:], w.on_gpu = loaded[QUERY], w.gpu.hold(loaded[KEY].tobytes())
+        fleet.publish(VERSIONS[0])
+        w.wait_for_staging()
+        w.add_changes(0)
+        w.copies.prepared()
+        now, wanted = np.frombuffer(w.results()[KEY], np.uint8), derive(read(VERSIONS[0])[KEY][2])
+        at = int(np.flatnonzero(now != wanted)[0])
+        stray = bytes([min({0, 1, 2} - {now[at], wanted[at]})])
+        assert not w.gpu.cuda.cuMemcpyHtoD_v2(ctypes.c_uint64(w.on_gpu + at), stray, ctypes.c_size_t(1))
+        before = w.results()
+        assert w.finish_commit()[0] is godwit.Wrote.UNPREPARED and w.results() == before
+        print("- so it is if a prepared place changes before the pause, and none of the prepared changes stays")
         for rank in w.ranks:
             rank.close()
 

@@ -138,7 +138,7 @@ static void say(uint8_t which, uint8_t how)
 	const struct gw_msg all[] = {
 		{.type = GW_MSG_eng_attach_ok, .u.eng_attach_ok.version = version},
 		{.type = GW_MSG_eng_pause, .u.eng_pause.to = version},
-		{.type = GW_MSG_eng_apply, .u.eng_apply = {.to = version, .op = how & 3}},
+		{.type = GW_MSG_eng_apply, .u.eng_apply = {.to = version, .op = how ? how & 3 : 1, .swaps = !how}},
 		{.type = GW_MSG_eng_resume, .u.eng_resume.version = version},
 		{.type = GW_MSG_eng_settle, .u.eng_settle = {.to = version, .decision = how & 3}},
 		{.type = GW_MSG_eng_unstage},

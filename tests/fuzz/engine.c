@@ -1,8 +1,8 @@
 /*
  * The daemon's machine for an attached engine, with two ranks and their memory as a model. Whatever comes, in whatever
  * order: no memory is written while a rank computes, and ranks that compute hold one whole version, the one that the
- * machine names. The input is events, a byte each (two where an owner asks): an answer that is due, good or bad, or
- * something new.
+ * machine names. Once a stray store has been reported, it is neither overwritten nor served again without a proof.
+ * The input is events, a byte each (two where an owner asks): an answer that is due, good or bad, or something new.
  */
 #include "fuzz.h"
 
@@ -18,6 +18,8 @@ enum { RANKS = 2, DUE_MAX = 64, DAMAGED = 1000 };
 
 static struct rank {
 	int up, computes, doubt;
+	int in_process, is_old; /* The library of 0.5.0 checks only in the pause, and cannot swap. */
+	int stray, is_reported; /* A place that every list names holds neither value. */
 	int computed;		/* when it was asked to pause */
 	int settles;		/* left in a commit: it goes on with its memory when all ranks have followed the page */
 	uint64_t memory;	/* a version; from DAMAGED on: none */
@@ -32,7 +34,7 @@ static enum gw_decision page;
 static uint64_t now, damages, staged;
 static uint8_t luck; /* of the event at hand */
 
-static void step(struct gw_engine_event ev);
+static int step(struct gw_engine_event ev);
 
 /* --- the ranks --- */
 
@@ -56,7 +58,7 @@ static void leave(struct rank *r)
 	r->doubt = r->after && page == GW_DECISION_REPORTED;
 	if (!r->after || r->doubt)
 		return;
-	r->settles = r->computes || r->computed;
+	r->settles = r->computes || (r->computed && !r->is_reported);
 	r->memory = page == GW_DECISION_NEW ? r->after : r->before;
 	r->before = r->after = 0;
 }
@@ -75,7 +77,7 @@ static void check_whole(void)
 
 static void compute(struct rank *r, uint64_t version)
 {
-	assert(r->up && r->memory == version);
+	assert(r->up && r->memory == version && !r->is_reported);
 	r->computes = 1;
 }
 
@@ -86,9 +88,20 @@ static struct gw_engine_event did(struct rank *r, const struct gw_engine_action 
 	for (int i = 0; i < RANKS; i++)
 		assert(!ranks[i].up || !ranks[i].computes);
 	assert(r->after);
-	if (a->op != GW_OP_CHECK)
-		r->memory = fails ? DAMAGED + ++damages : a->op == GW_OP_WRITE ? r->after : r->before;
-	ev.found.old_n = r->memory == r->before;
+	if (ev.op == GW_OP_SWAP && r->is_old)
+		ev.op = GW_OP_CHECK;
+	if (ev.op == GW_OP_WRITE || ev.op == GW_OP_UNDO) {
+		assert(!r->is_reported);
+		r->stray = 0;
+	}
+	if (r->stray && !fails) { /* A swap has taken back its own stores. */
+		ev.found.neither_n = 1;
+		r->is_reported = 1;
+		return ev;
+	}
+	if (ev.op != GW_OP_CHECK)
+		r->memory = fails ? DAMAGED + ++damages : ev.op == GW_OP_UNDO ? r->before : r->after;
+	ev.found.old_n = r->memory == r->before && ev.op != GW_OP_SWAP;
 	ev.found.new_n = r->memory == r->after;
 	ev.found.neither_n = r->memory != r->before && r->memory != r->after;
 	return ev;
@@ -97,10 +110,29 @@ static struct gw_engine_event did(struct rank *r, const struct gw_engine_action 
 /* What all memory holds: 0 where it is no version, or not one. */
 static uint64_t held(void)
 {
-	for (int i = 1; i < RANKS; i++)
-		if (ranks[i].up && ranks[0].up && ranks[i].memory != ranks[0].memory)
+	for (int i = 0; i < RANKS; i++)
+		if (ranks[i].up && (ranks[i].stray || (ranks[0].up && ranks[i].memory != ranks[0].memory)))
 			return 0;
 	return ranks[!ranks[0].up].memory < DAMAGED ? ranks[!ranks[0].up].memory : 0;
+}
+
+/* The daemon checks the old bits of the ranks that it writes. Like the driver, this drops lists that are not wanted. */
+static void listed(struct gw_engine_event ev)
+{
+	struct rank *damaged = NULL;
+
+	for (struct rank *r = ranks; r < ranks + RANKS; r++)
+		if (r->up && r->stray && !r->in_process && !ev.err)
+			damaged = r;
+	ev.kind = GW_EE_LISTED;
+	ev.err = damaged ? GW_EBASE : ev.err;
+	ev.found.neither_n = damaged != NULL;
+	if (step(ev))
+		return;
+	if (damaged)
+		damaged->is_reported = damaged->stray;
+	if (!ev.err)
+		staged = ev.version;
 }
 
 /* --- answers --- */
@@ -129,16 +161,18 @@ static void answer(uint8_t which, int fails)
 		ev.version = held();
 		break;
 	case GW_EA_STAGE:
-		ev.kind = GW_EE_LISTED;
-		staged = a.version;
-		break;
+		listed(ev);
+		return;
 	case GW_EA_HAND:
 		ev.kind = GW_EE_TAKEN;
 		if (staged && !fails) {
 			r->before = r->memory;
 			r->after = staged;
+			ev.found.neither_n = r->stray && r->in_process && !r->is_old;
 		}
-		break;
+		if (r->up && !step(ev) && ev.found.neither_n)
+			r->is_reported = r->stray;
+		return;
 	case GW_EA_PAUSE:
 		ev.kind = GW_EE_PAUSED;
 		r->computed = r->computes;
@@ -162,8 +196,8 @@ static void answer(uint8_t which, int fails)
 	default:
 		break;
 	}
-	if (ev.kind == GW_EE_TIMER || ev.kind == GW_EE_PROVED || ev.kind == GW_EE_LISTED || r->up)
-		step(ev);
+	if (ev.kind == GW_EE_TIMER || ev.kind == GW_EE_PROVED || r->up)
+		(void)step(ev);
 }
 
 /* --- actions --- */
@@ -178,7 +212,7 @@ static void decided(enum gw_decision wanted)
 	else if (page == GW_DECISION_REPORTED)
 		page = wanted;
 	ev.decision = page;
-	step(ev);
+	(void)step(ev);
 }
 
 static void execute(const struct gw_engine_action *a)
@@ -198,6 +232,10 @@ static void execute(const struct gw_engine_action *a)
 				r->before = r->after = 0;
 				r->doubt = 0;
 			}
+			if (r->up && r->stray) /* An anchor's list will have the stray bits as its old ones. */
+				r->memory = DAMAGED + ++damages;
+			r->stray &= !r->up;
+			r->is_reported &= !r->up;
 		}
 		/* fall through */
 	case GW_EA_WAIT:
@@ -213,7 +251,7 @@ static void execute(const struct gw_engine_action *a)
 		break;
 	case GW_EA_RELOAD:
 		ranks[a->rank].memory = a->version;
-		ranks[a->rank].computes = 0;
+		ranks[a->rank].computes = ranks[a->rank].stray = ranks[a->rank].is_reported = 0;
 		break;
 	case GW_EA_UNSTAGE:
 		for (int i = 0; i < RANKS; i++)
@@ -224,7 +262,7 @@ static void execute(const struct gw_engine_action *a)
 		break;
 	case GW_EA_SERVED:
 		for (int i = 0; i < RANKS; i++)
-			assert(ranks[i].up && ranks[i].computes && ranks[i].memory == a->version);
+			assert(ranks[i].up && ranks[i].computes && ranks[i].memory == a->version && !ranks[i].stray);
 		break;
 	case GW_EA_DECIDE:
 		decided(a->decision);
@@ -255,11 +293,14 @@ static void run_actions(void)
 	check_whole();
 }
 
-static void step(struct gw_engine_event ev)
+static int step(struct gw_engine_event ev)
 {
+	int err;
+
 	ev.now_ns = ++now;
-	(void)gw_engine_step(engine, &ev, &out);
+	err = gw_engine_step(engine, &ev, &out);
 	run_actions();
+	return err;
 }
 
 /* --- what begins somewhere else --- */
@@ -273,9 +314,10 @@ static void attach(struct rank *r, uint8_t how)
 	r->up = 1;
 	r->computes = r->computed = r->settles = 0;
 	ev.doubt = r->doubt;
-	ev.in_process = how & 1;
+	ev.in_process = r->in_process = how & 1;
+	r->is_old = how & 4;
 	ev.version = r->doubt ? r->after : r->memory < DAMAGED && !(how & 2) ? r->memory : GW_VERSION_NONE;
-	step(ev);
+	(void)step(ev);
 }
 
 static void lose(struct rank *r)
@@ -285,7 +327,13 @@ static void lose(struct rank *r)
 	if (!r->up)
 		return;
 	leave(r);
-	step(ev);
+	(void)step(ev);
+}
+
+/* After the write, only a scrub would find it. */
+static void store_stray_bits(struct rank *r)
+{
+	r->stray |= r->memory != r->after;
 }
 
 static void ask(uint8_t what, uint8_t how)
@@ -325,6 +373,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 		luck = p[i];
 		if (p[i] < 160)
 			answer(p[i] % 8, p[i] >= 144);
+		else if (p[i] >= 168 && p[i] < 176 && !(p[i] & 2))
+			store_stray_bits(&ranks[p[i] % RANKS]);
 		else if (p[i] < 176)
 			attach(&ranks[p[i] % RANKS], p[i] / RANKS);
 		else if (p[i] < 180)

@@ -58,7 +58,7 @@ static void write_and_undo(struct gw_list_header *h)
 		return;
 	}
 	assert(!cpu.ops->check(cpu.dev, h, mem, SEGMENTS, &found) && !found.neither_n && found.old_n == h->records);
-	assert(!cpu.ops->write(cpu.dev, h, mem, SEGMENTS, 1, &found) && !found.neither_n && found.new_n == h->records);
+	assert(!cpu.ops->write(cpu.dev, h, mem, SEGMENTS, GW_WRITE_NEW | GW_WRITE_SWAPS, &found) && !found.neither_n && found.new_n == h->records);
 	assert(!cpu.ops->write(cpu.dev, h, mem, SEGMENTS, 0, &found) && !found.neither_n && found.old_n == h->records);
 	assert(!memcmp(before, memory, sizeof before));
 }

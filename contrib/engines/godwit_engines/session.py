@@ -52,6 +52,8 @@ _LAYERS = "layers"
 """The verdict that a model's layers must all be recorded."""
 _IDLE_TURN_S = 0.001
 """A turn that takes longer has done some of the staging, or has waited for the thread that does."""
+_COMMIT_WAITS = 8
+"""A commit has two messages for each connection, and three if it is undone. One turn waits for at most this many."""
 _UNDRIVEN_S = 20
 """A worker that no scheduler has taken over, and that is not asked for a turn for this long, reports that nothing drives it."""
 
@@ -313,9 +315,9 @@ class Session:
             was_serving = self.state == "serving"
             if stopped and torch.cuda.is_initialized():
                 torch.cuda.synchronize()  # the last step may still run
-            if wait and self.state not in ("serving", "reload"):
+            if wait and self.state not in ("serving", "reload", "asked"):
                 wait_for_input([] if self._stopped or self._alone else [c.engine for c in self._connections], wait)
-            self._step(stopped)
+            self._step(stopped, wait)
             if self.wants_turn:
                 self._prepare()
                 self._report_stall(0 if stopped else time.monotonic() - began)
@@ -355,13 +357,22 @@ class Session:
         for connection in self._connections:
             connection.engine.detach()
 
-    def _step(self, stopped: bool) -> None:
+    def _answer(self, stopped: bool, may_reload: bool, wait: float) -> None:
+        """Sees a commit through for as long as the daemon speaks, since each further turn is a call between all workers."""
+        for _ in range(_COMMIT_WAITS):
+            for connection in self._connections:
+                connection.step(stopped, may_reload)
+            if not (wait and any(c.state == "paused" for c in self._connections)
+                    and wait_for_input([c.engine for c in self._connections], wait)):
+                return
+
+    def _step(self, stopped: bool, wait: float = 0) -> None:
         self._alone = self._left or (self._alone and not self._daemon_listens())
         told = bool(self._reloaded) or any(connection.state == "reload" for connection in self._connections)
         may_reload = stopped and all(self._of_all(told))
         try:
-            for connection in () if self._stopped or self._alone else self._connections:
-                connection.step(stopped, may_reload)
+            if not self._stopped and not self._alone:
+                self._answer(stopped, may_reload, wait)
         except _Stopped:
             pass
         except godwit.GodwitError as error:

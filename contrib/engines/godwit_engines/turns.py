@@ -150,10 +150,8 @@ class Follower:
         """Stops the engine, and lets it go on when all ranks have the same version."""
         start = self._clock()
         self._control.pause()
-        ranks = self._control.turn(True, 0)
-        while not self._agree(ranks):
+        while not self._agree(ranks := self._control.turn(True, 0.01)):
             self.text = next((r["text"] for r in ranks if r["state"] in ("poisoned", "stopped")), self.text)
-            ranks = self._control.turn(True, 0.01)
         changed = (ranks[0]["run"], ranks[0]["version"]) != (self._run, self.served)
         if changed:
             self._take(ranks[0])

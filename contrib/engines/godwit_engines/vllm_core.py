@@ -87,6 +87,7 @@ class _Core:
         self._held: list[tuple[Any, Any]] | None = None
         self._early_updates: list[tuple[Any, Any]] = []
         self._was_paused, self._pause_state = False, None
+        self._pausing: Future[Any] | None = None
         self._ranks: list[dict[str, Any]] = []
         self._bell = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._bell.bind(f"\0godwit-{os.urandom(16).hex()}")
@@ -131,12 +132,22 @@ class _Core:
         ranks = list(self._core.collective_rpc(vllm_adapter.turn, args=(stopped, wait, self._any_in_background())))
         return [rank for core in self._gather(ranks) for rank in core] if stopped else ranks
 
-    def _pause(self) -> Any:
+    def _pause(self) -> None:
         self._held = self._held or []
         self._was_paused, self._pause_state = self._core.is_scheduler_paused(), self._core.scheduler.pause_state
         # vLLM's pause would wait until a decode server, which may be paused too, has fetched the KV cache of finished requests.
         self._core.scheduler.has_requests = lambda: False
-        return self._core.pause_scheduler("keep", False)
+        self._pausing = self._core.pause_scheduler("keep", False)
+
+    def _pause_if_wanted(self, key: str) -> bool:
+        """If the thread had to ask for the pause, the core would first take another step."""
+        self._ranks = self._turn(False, 0)
+        if Follower.may_compute(self._ranks):
+            return False
+        if self._store is not None:
+            self._store.add(key, 1)
+        self._pause()
+        return True
 
     def _label(self, version: int) -> None:
         core = self._core
@@ -169,15 +180,17 @@ class _Core:
     def _call(self, function: Callable[[], Any]) -> Any:
         result: Future[Any] = Future()
         self._core.input_queue.put_nowait((_CALL, (function, result)))
-        value = result.result()
-        return value.result() if isinstance(value, Future) else value
+        return result.result()
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         self._ranks = self._call(lambda: self._turn(stopped, wait))
         return self._ranks
 
     def pause(self) -> None:
-        self._call(self._pause)
+        if self._held is None:
+            self._call(self._pause)
+        if isinstance(self._pausing, Future):
+            self._pausing.result()
 
     def version(self, version: int) -> None:
         self._call(lambda: self._label(version))
@@ -190,7 +203,7 @@ class _Core:
         store, key, parallel = self._store, f"godwit/stop/{number}", self._core.vllm_config.parallel_config
         # A worker spins for a second after every call, so only those that may be on other hosts are asked every second.
         seconds = 1 if getattr(parallel, "nnodes", 1) > 1 or parallel.distributed_executor_backend not in ("mp", "uni") else 10
-        while Follower.may_compute(self.turn(False, 0)):
+        while not self._call(partial(self._pause_if_wanted, key)):
             for _ in range(2 if seconds == 1 and self._any_in_background() else 50 * seconds):
                 if store is not None and store.add(key, 0):
                     return
@@ -199,8 +212,6 @@ class _Core:
                 if wait_for_input([self._bell], 0.02):
                     self._bell.recv(1)
                     break
-        if store is not None:
-            store.add(key, 1)
 
     def start(self) -> None:
         """A worker whose self-test has failed must not compute at all, so the scheduler does not wait for the thread."""

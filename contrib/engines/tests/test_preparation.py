@@ -184,10 +184,10 @@ def several_versions_at_once(work):
     """Three versions arrive while the engine is busy with another. Only the last of them is prepared."""
     with serving(work, ranks=1) as (fleet, engine, versions, loads):
         host = fleet.islands[0]
-        engine.after_turn = lambda session, stopped: session.state == "paused" and until("the patches", lambda: arrived)
+        engine.after_turn = lambda session, stopped: session.state == "asked" and until("the patches", lambda: arrived)
         arrived = False
         fleet.publish(versions[1])
-        until("the pause", lambda: engine.sessions[0].state == "paused")
+        until("the pause", lambda: engine.sessions[0].state == "asked")
         for version in (versions[2], versions[0], versions[3]):
             fleet.publish(version)
         arrived = until("the patches", lambda: host.holds(host.serves, 4))

@@ -239,7 +239,7 @@ int gw_driver_event(struct gw_attach_driver *d, struct gw_engine_event ev)
 {
 	const int err = step_machine(d, ev);
 
-	if (ev.kind == GW_EE_DID && !gw_op_ok(ev.op, &ev.found))
+	if (!err && !gw_op_ok(ev.op, &ev.found))
 		gw_driver_explain_mismatch(&d->instance->refusal, &ev);
 	run_actions(d, NULL);
 	return err;

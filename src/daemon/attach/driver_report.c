@@ -56,16 +56,17 @@ void gw_driver_explain_disconnect(struct gw_attach_driver *d, const char *reason
 
 void gw_driver_explain_mismatch(struct gw_refusal *no, const struct gw_engine_event *ev)
 {
-	static const char *const when[] = {"", "before the write", "after the write", "after the undo"};
+	const char *when = ev->op == GW_OP_WRITE ? "after the write" : ev->op == GW_OP_UNDO ? "after the undo" : NULL;
 	const struct gw_list_found *f = &ev->found;
-	const unsigned long long wrong = f->neither_n + (ev->op == GW_OP_WRITE ? f->old_n : f->new_n);
+	const unsigned long long wrong =
+		f->neither_n + (ev->op == GW_OP_WRITE || ev->op == GW_OP_SWAP ? f->old_n : f->new_n);
 
 	no->err = 0;
-	(void)gw_refuse(no, ev->op == GW_OP_CHECK ? GW_EBASE : GW_EDEVICE, NULL,
+	(void)gw_refuse(no, when ? GW_EDEVICE : GW_EBASE, NULL,
 			"rank %u: %s, %llu elements hold unexpected values, of which %llu are neither the old nor the "
 			"new value; the first is at byte %llu of segment %u",
-			ev->rank, when[ev->op], wrong, (unsigned long long)f->neither_n, (unsigned long long)f->bad_at,
-			f->bad_segment);
+			ev->rank, when ? when : "before the write", wrong, (unsigned long long)f->neither_n,
+			(unsigned long long)f->bad_at, f->bad_segment);
 }
 
 void gw_driver_record_action(struct gw_attach_driver *d, const struct gw_engine_action *a)

@@ -176,7 +176,9 @@ void gw_instance_send(const struct gw_instance *in, const struct gw_engine_actio
 		m = (struct gw_msg){.type = GW_MSG_eng_pause, .u.eng_pause.to = a->version};
 		break;
 	case GW_EA_OP:
-		m = (struct gw_msg){.type = GW_MSG_eng_apply, .u.eng_apply = {.to = a->version, .op = (uint8_t)a->op}};
+		m = (struct gw_msg){.type = GW_MSG_eng_apply, .u.eng_apply.to = a->version};
+		m.u.eng_apply.swaps = a->op == GW_OP_SWAP;
+		m.u.eng_apply.op = (uint8_t)(a->op == GW_OP_SWAP ? GW_OP_CHECK : a->op);
 		break;
 	case GW_EA_SETTLE:
 		m = (struct gw_msg){.type = GW_MSG_eng_settle, .u.eng_settle.to = a->version};

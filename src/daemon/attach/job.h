@@ -53,7 +53,7 @@ void gw_job_free(struct gw_attach_job *job);
  */
 void gw_job_discard(struct gw_attach_job *job, struct gw_workers *workers);
 void gw_host_checkpoint_release(struct gw_host_checkpoint *host);
-/* Checks, writes or undoes a list, according to result.rank and result.op. */
+/* Swaps or undoes a list, according to result.rank and result.op. */
 int gw_job_apply_list(struct gw_attach_job *job);
 int gw_job_scrub_slice(struct gw_attach_job *job);
 int gw_job_trim_gpus(struct gw_attach_job *job);

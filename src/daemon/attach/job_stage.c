@@ -230,20 +230,48 @@ static int create_commit_page(struct gw_write_lists *lists)
 	return err ? err : gw_commit_init(lists->page.p, lists->run, lists->from, lists->to, lists->count);
 }
 
-/* Copying the list to its GPU now keeps that out of the pause. */
-static int place_list(void *arg, size_t rank, unsigned worker)
+/* --- The check of the old bits, for the ranks that the daemon writes. It also gives each GPU its list. --- */
+
+struct checking {
+	const struct gw_attach_job *job;
+	struct gw_list_found *found; /* for each rank */
+};
+
+static int check_on(const struct checking *c, size_t rank, struct gw_device dev)
 {
-	const struct gw_attach_job *job = arg;
-	const struct gw_attach_rank *r = job->instance->ranks[rank];
-	const struct gw_rank_mem *m = &job->instance->memory[rank];
-	const struct gw_list_header *list = job->stage.built->headers[rank];
-	int err;
+	const struct gw_rank_mem *m = &c->job->instance->memory[rank];
+
+	if (c->job->instance->ranks[rank]->info->in_process)
+		return 0;
+	return dev.ops->check(dev.dev, c->job->stage.built->headers[rank], m->mem, m->segments, &c->found[rank]);
+}
+
+static int check_on_gpu(void *arg, size_t rank, unsigned worker)
+{
+	const struct checking *c = arg;
+	const struct gw_instance *in = c->job->instance;
 
 	(void)worker;
-	if (!r->device.ops || r->info->in_process)
-		return 0;
-	err = gw_list_bounds(list, m->mem, m->segments);
-	return err ? err : m->dev.ops->check(m->dev.dev, list, m->mem, m->segments, NULL);
+	return in->ranks[rank]->device.ops ? check_on(c, rank, in->memory[rank].dev) : 0;
+}
+
+/* The GPUs work side by side, whereas each list in host memory gets all cores. */
+static int check_old_bits(struct gw_attach_job *job)
+{
+	const struct gw_instance *in = job->instance;
+	struct checking c = {job, calloc(in->rank_count, sizeof *c.found)};
+	int err = c.found ? in->cfg->pool->run(in->cfg->pool, in->rank_count, check_on_gpu, &c) : GW_ENOMEM;
+
+	for (uint32_t i = 0; !err && i < in->rank_count; i++) {
+		err = in->ranks[i]->device.ops ? 0 : check_on(&c, i, gw_device_cpu_pool(in->cfg->pool));
+		if (!err && !gw_op_ok(GW_OP_CHECK, &c.found[i])) {
+			job->result.rank = i;
+			job->result.found = c.found[i];
+			err = GW_EBASE;
+		}
+	}
+	free(c.found);
+	return err;
 }
 
 /* A restarted daemon must know every version that a commit may have led to. */
@@ -262,7 +290,7 @@ static int stage(struct gw_attach_job *job)
 	if (job->stage.patch->check(job->stage.patch))
 		err = gw_diag_set(&why, GW_ESHRUNK, "the patch file shrank while it was read");
 	if (!err)
-		err = in->cfg->pool->run(in->cfg->pool, in->rank_count, place_list, job);
+		err = check_old_bits(job);
 	if (!err)
 		err = create_commit_page(job->stage.built);
 	if (!err)

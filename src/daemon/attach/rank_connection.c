@@ -246,6 +246,10 @@ static int take_answer(struct gw_attach_driver *d, uint32_t rank, const struct g
 		ev.kind = staged->preparing ? GW_EE_PREPARING : GW_EE_TAKEN;
 		ev.version = staged->to;
 		ev.err = staged->err <= 0 && staged->err > -1000 ? (int)staged->err : GW_EINVAL;
+		ev.found = (struct gw_list_found){.new_n = staged->new_n,
+						  .neither_n = staged->neither_n,
+						  .bad_segment = staged->bad_segment,
+						  .bad_at = staged->bad_at};
 	} else if (m->type == GW_MSG_eng_paused) {
 		ev.kind = GW_EE_PAUSED;
 		ev.version = m->u.eng_paused.to;
@@ -253,7 +257,7 @@ static int take_answer(struct gw_attach_driver *d, uint32_t rank, const struct g
 		ev.kind = GW_EE_RESUMED;
 		ev.version = m->u.eng_resumed.version;
 		ev.stalled_ns = m->u.eng_resumed.stalled_ns < INT64_MAX / 2 ? m->u.eng_resumed.stalled_ns : 0;
-	} else if (m->type == GW_MSG_eng_applied && applied->op >= GW_OP_CHECK && applied->op <= GW_OP_UNDO) {
+	} else if (m->type == GW_MSG_eng_applied && applied->op >= GW_OP_CHECK && applied->op <= GW_OP_SWAP) {
 		if (d->instance->ranks[rank]->list_jobs) /* A rank cannot answer for the daemon's own work. */
 			return 0;
 		ev.kind = GW_EE_DID;

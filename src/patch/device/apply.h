@@ -36,6 +36,9 @@ struct gw_list_found {
 	uint64_t bad_at;       /* byte offset in the segment */
 };
 
+/* The flags of `write`. Without any, it restores the old bits. */
+enum { GW_WRITE_NEW = 1, GW_WRITE_SWAPS = 2 };
+
 /* A window of elements in a segment: element (r, c) is element (row0 + r) * tensor_cols + col0 + c of its tensor. Without
  * a layout it lies at base + r * row_pitch + c * col_pitch bytes (see gw_print_window); with one, where the layout puts
  * (from[0] + r, from[1] + c), counted from base; print and gather then also fail with GW_EUNPROVEN, where a unit holds
@@ -125,12 +128,16 @@ struct gw_device_ops {
 	 * for `found`, and then only gets its copy of the list, whose bounds the caller must have checked. */
 	int (*check)(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		     struct gw_list_found *found);
-	/* Overwrites every place with the new bits (to_new) or the old, and reads it back: *found tells, as for check.
+	/* Overwrites every place with the new bits (GW_WRITE_NEW) or the old, and reads it back: *found tells, as for check.
 	 * Plain stores, repeatable; a place at a multiple of its width is stored at once, as are half bytes, so that a
 	 * reader sees the old or the new element. Of these the other half is left alone, whoever writes it meanwhile.
-	 * On return all is done and visible. */
+	 * On return all is done and visible.
+	 *
+	 * GW_WRITE_SWAPS makes it a single pass, which compares before it stores and reads nothing back. A place that holds
+	 * neither value is left alone and counted in neither_n. All others count only as what they hold afterwards. A swap
+	 * may have written some places when it finds that the list is unsound. */
 	int (*write)(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		     int to_new, struct gw_list_found *found);
+		     int flags, struct gw_list_found *found);
 	/* Adds the window's contribution to a tensor fingerprint (patch/fingerprint.h) in host memory. */
 	int (*print)(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments,
 		     uint64_t lane[2]);

@@ -8,6 +8,6 @@
 int gw_cpu_list_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		      struct gw_list_found *found);
 int gw_cpu_list_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		      int to_new, struct gw_list_found *found);
+		      int flags, struct gw_list_found *found);
 
 #endif

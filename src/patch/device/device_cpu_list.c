@@ -20,11 +20,14 @@ enum {
 
 #define INLINE inline __attribute__((always_inline))
 
+enum pass { CHECKS, WRITES, SWAPS };
+
 struct list_job {
 	const struct gw_list_header *list;
 	const struct gw_dev_mem *mem;
 	uint32_t segments;
-	int writes, to_new;
+	enum pass pass;
+	int to_new;
 	struct gw_list_found *found; /* one a task */
 };
 
@@ -209,6 +212,28 @@ static INLINE void compare(const struct batch *b, unsigned width, unsigned i, st
 		c->bad = c->neither_n++ ? c->bad : i;
 }
 
+static INLINE void swap(const struct batch *b, unsigned width, int to_new, unsigned i, struct count *c)
+{
+	const uint64_t bits = load(b->at[i], width);
+	const uint64_t was = column(b->old_bits, i, width), now = column(b->new_bits, i, width);
+
+	if (__builtin_expect(bits != was && bits != now, 0)) {
+		c->bad = c->neither_n++ ? c->bad : i;
+		return;
+	}
+	store(b->at[i], width, to_new ? now : was);
+	c->old_n += !to_new;
+	c->new_n += to_new != 0;
+}
+
+static INLINE void visit(const struct batch *b, unsigned width, enum pass pass, int to_new, unsigned i, struct count *c)
+{
+	if (pass == SWAPS)
+		swap(b, width, to_new, i, c);
+	else
+		compare(b, width, i, c);
+}
+
 static void add_up(const struct list_job *j, const struct batch *b, unsigned width, const struct count *c,
 		   struct gw_list_found *f)
 {
@@ -223,35 +248,37 @@ static void add_up(const struct list_job *j, const struct batch *b, unsigned wid
 
 /* Asks for one batch, writes another, reads back a third: record by record, so that memory is never waited for alone.
  */
-static INLINE void turn(const struct list_job *j, unsigned width, int writes, const struct batch *next,
+static INLINE void turn(const struct list_job *j, unsigned width, enum pass pass, const struct batch *next,
 			const struct batch *now, const struct batch *back, struct gw_list_found *f)
 {
-	const uint8_t *bits = j->to_new ? now->new_bits : now->old_bits;
+	const int writes = pass == WRITES, to_new = j->to_new;
+	const uint8_t *bits = to_new ? now->new_bits : now->old_bits;
 	struct count c = {0};
 
 	if (next->n == BATCH && now->n == BATCH && back->n == BATCH) {
 		for (unsigned i = 0; i < BATCH; i++) {
-			ask(next, width, i % PARTS * (BATCH / PARTS) + i / PARTS, writes);
+			ask(next, width, i % PARTS * (BATCH / PARTS) + i / PARTS, pass != CHECKS);
 			if (writes)
 				store(now->at[i], width, column(bits, i, width));
-			compare(back, width, i, &c);
+			visit(back, width, pass, to_new, i, &c);
 		}
 	} else {
 		for (unsigned i = 0; i < next->n; i++)
-			ask(next, width, i, writes);
+			ask(next, width, i, pass != CHECKS);
 		for (unsigned i = 0; writes && i < now->n; i++)
 			store(now->at[i], width, column(bits, i, width));
 		for (unsigned i = 0; i < back->n; i++)
-			compare(back, width, i, &c);
+			visit(back, width, pass, to_new, i, &c);
 	}
 	if (back->n)
 		add_up(j, back, width, &c, f);
 }
 
-/* Runs of one width. Read back a batch later, while it is in the nearest cache and its page table: so a commit goes
- * over memory twice and not three times. No later batch can touch these places, since a list names no byte twice. */
-static INLINE int go_over(struct walk *w, unsigned width, int writes, struct gw_list_found *f)
+/* Runs of one width. A write is read back a batch later, while it is in the nearest cache and its page table. No later
+ * batch can touch these places, since a list names no byte twice. */
+static INLINE int go_over(struct walk *w, unsigned width, enum pass pass, struct gw_list_found *f)
 {
+	const int writes = pass == WRITES;
 	struct batch room[3], *next = room, *now = room + 1, *back = writes ? room + 2 : now, *done;
 	int err;
 
@@ -260,7 +287,7 @@ static INLINE int go_over(struct walk *w, unsigned width, int writes, struct gw_
 		err = take(w, width, next);
 		if (err)
 			return err;
-		turn(w->j, width, writes, next, now, back, f);
+		turn(w->j, width, pass, next, now, back, f);
 		done = back;
 		back = writes ? now : next;
 		now = next;
@@ -269,8 +296,11 @@ static INLINE int go_over(struct walk *w, unsigned width, int writes, struct gw_
 	return 0;
 }
 
-/* A loop of its own for each width, and for reading and writing. */
-#define GO_OVER(width) (w->j->writes ? go_over(w, width, 1, f) : go_over(w, width, 0, f))
+/* A loop of its own for each width and each pass. */
+#define GO_OVER(width)                                                                                                 \
+	(w->j->pass == SWAPS	? go_over(w, width, SWAPS, f)                                                          \
+	 : w->j->pass == WRITES ? go_over(w, width, WRITES, f)                                                         \
+				: go_over(w, width, CHECKS, f))
 
 static int go_over_some(struct walk *w, struct gw_list_found *f)
 {
@@ -369,11 +399,14 @@ int gw_cpu_list_check(void *dev, const struct gw_list_header *list, const struct
 }
 
 int gw_cpu_list_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-		      int to_new, struct gw_list_found *found)
+		      int flags, struct gw_list_found *found)
 {
-	struct list_job j = {.list = list, .mem = mem, .segments = segments, .writes = 1, .to_new = to_new};
-	int err = list->kept ? GW_ESTATE : run_tasks(dev, &j, bounds_task); /* nothing is written unless all of it can be */
+	struct list_job j = {.list = list, .mem = mem, .segments = segments, .to_new = flags & GW_WRITE_NEW};
+	int err = list->kept ? GW_ESTATE : 0;
 
+	j.pass = flags & GW_WRITE_SWAPS ? SWAPS : WRITES;
+	if (!err && j.pass == WRITES) /* Nothing is written unless all of it can be. */
+		err = run_tasks(dev, &j, bounds_task);
 	if (!err)
 		err = all_found(dev, &j, found);
 	__atomic_thread_fence(__ATOMIC_SEQ_CST);

@@ -32,9 +32,9 @@ enum { GW_LIST_RUN_MAX = 4096, GW_LIST_NIBBLE = 0 };
  *
  *   BUILDING → STAGED                         finish
  *   STAGED, UNDONE → WRITING                  before the first new bits are written
- *   WRITING → WRITTEN                         every place read back as new
+ *   WRITING → WRITTEN                         every place holds the new bits
  *   STAGED, WRITING, WRITTEN → UNDOING        before the first old bits are written
- *   UNDOING → UNDONE                          every place read back as old
+ *   UNDOING → UNDONE                          every place holds the old bits, but for those that a swap left alone
  *   UNDOING → WRITING                         an undo cut short, and then the decision was "new"
  */
 enum gw_list_state {
@@ -43,7 +43,7 @@ enum gw_list_state {
 	GW_LIST_WRITING = 2,  /* a write of new bits began: places hold old or new */
 	GW_LIST_WRITTEN = 3,  /* all new, checked */
 	GW_LIST_UNDOING = 4,  /* a write of old bits began: places hold old or new */
-	GW_LIST_UNDONE = 5,   /* all old, checked */
+	GW_LIST_UNDONE = 5,   /* all as before the write, checked */
 };
 
 /* As it lies in memory, little-endian, 8-byte aligned. */

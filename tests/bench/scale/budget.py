@@ -59,7 +59,7 @@ def variants(column: Seconds) -> Seconds:
 def print_table(columns: Mapping[str, Seconds]) -> None:
     """A sum is printed only if all of its items were measured."""
     def row(title: str, *items: str) -> None:
-        print(f"{title:40}" + "".join(f"{sum(c[item] for item in items):19.2f}" if c.keys() >= set(items) else f"{'-':>19}"
+        print(f"{title:40}" + "".join(f"{sum(c[item] for item in items):19.3f}" if c.keys() >= set(items) else f"{'-':>19}"
                                       for c in columns.values()))
 
     columns = {name: overlapped(column) | variants(column) for name, column in columns.items() if column}

@@ -4,8 +4,7 @@
  *
  * The emulator is far too slow for a large model. While this driver replays, it therefore runs no kernel: it answers
  * for each tile what the real kernel made of the same payload earlier, and finds every list correct. The host's code
- * runs unchanged. It is compiled with the sources of the build that is measured, so it finds a kernel's arguments by
- * their types.
+ * runs unchanged.
  */
 #define GW_EMU_UNCHECKED
 #include "tests/apply/driver.h"
@@ -20,10 +19,6 @@
 struct tally {
 	double emulation_s, launches, waits, to_host, to_device, decoder_work, surveyed, accesses;
 };
-
-#if __has_include("gpu/kept.cu")
-#define KEEPS_CHANGES
-#endif
 
 /* The decoder counts its work in units (gpu/cuda.c), of which tests/bench/README gives the time. A warp takes as long
  * for one as a full multiprocessor does for WARP_SLOWNESS. */
@@ -40,7 +35,7 @@ static tally tallies[2]; /* of the process's first thread, and of all others */
 static std::unordered_map<uint64_t, decoded_tile> known_tiles;
 static std::vector<uint64_t> decoded_keys; /* of the latest batch's tiles */
 static gw_cu_ptr decoded_data;
-static bool is_replaying, has_written, has_gathered;
+static bool is_replaying, has_gathered;
 static void (*on_decoding)(const tally *, double thread_s);
 static size_t free_bytes = SIZE_MAX / 2;
 
@@ -72,16 +67,6 @@ static void finish_streams()
 {
 	for (auto &s : streams)
 		advance(*s.second, s.second->queued);
-}
-
-/* Returns the kernel's last argument of that type. */
-template <class T, class... All> static T argument_of(void (*)(All...), void **arguments)
-{
-	T found = {};
-	size_t i = 0;
-
-	((std::is_same_v<T, All> ? (void)(found = *(T *)arguments[i++]) : (void)i++), ...);
-	return found;
 }
 
 /* This comes before the first round, because the kernel writes into the stacks. */
@@ -167,26 +152,52 @@ static void replay_tiles(const gw_kernel_decoding &d)
 	}
 	d.out.made->ended = decoded_keys.size();
 	count_rounds(d);
-	has_written = false;
 }
 
 static uint64_t visit_records(const gw_kernel_list &list)
 {
 	uint64_t records = 0;
+	const gw_list_run *rows = (const gw_list_run *)(list.list + list.runs_at) + list.skipped;
 
 	for (uint32_t i = 0; i < list.runs; i++)
-		records += ((const gw_list_run *)(list.list + list.runs_at))[i].count;
+		records += rows[i].count;
 	own_tally().accesses += (double)records;
 	return records;
 }
 
-#ifdef KEEPS_CHANGES
+static uint64_t visit_blocks(const gw_kernel_blocks &blocks)
+{
+	uint64_t records = 0;
+
+	for (uint32_t i = 0; i < blocks.count; i++) {
+		gw_kernel_list part = ((const gw_kernel_kept *)blocks.all)[i].list;
+		const uint32_t first = std::max(part.first, blocks.first),
+			       end = std::min(part.first + part.runs, blocks.end);
+
+		part.skipped = first - part.first;
+		part.runs = first < end ? end - first : 0;
+		records += visit_records(part);
+	}
+	return records;
+}
+
+/* Every check comes before the pause, and every write is a swap. The benchmark's segments have no edges inside a word,
+ * so each unit is visited by only one of the two launches for half bytes. Here that is always the first. */
+static void replay_pass(bool is_kept, bool is_swap, void **arguments)
+{
+	gw_kernel_found *found = *(gw_kernel_found **)arguments[is_swap ? 3 : 1];
+
+	if (!is_swap || !*(int *)arguments[2])
+		(is_swap ? found->new_n : found->old_n) += is_kept ? visit_blocks(*(gw_kernel_blocks *)arguments[0])
+								   : visit_records(*(gw_kernel_list *)arguments[0]);
+}
+
 static std::unordered_map<uint64_t, gw_kernel_sums> known_sums;
 
 /* The tiles are those of the latest launch that decoded. */
 static void record_or_replay_sums(void **arguments)
 {
-	gw_kernel_sums *sums = argument_of<gw_kernel_sums *>(gw_kernel_sum_kept, arguments);
+	gw_kernel_sums *sums = argument<gw_kernel_sums *>(arguments, 3);
 
 	for (size_t i = 0; i < decoded_keys.size(); i++) {
 		if (is_replaying)
@@ -196,22 +207,6 @@ static void record_or_replay_sums(void **arguments)
 		own_tally().decoder_work += (double)sums[i].changes / SUMMED_IN_A_UNIT / MULTIPROCESSORS;
 	}
 }
-
-static void replay_kept(std::string_view kernel, void **arguments)
-{
-	const uint64_t records = visit_records(((gw_kernel_kept *)arguments[0])->list);
-
-	has_written |= kernel == "gw_kernel_write_kept";
-	if (kernel == "gw_kernel_check_kept") {
-		gw_kernel_found *found = argument_of<gw_kernel_found *>(gw_kernel_check_kept, arguments);
-
-		(has_written ? found->new_n : found->old_n) += records;
-	}
-}
-#else
-static void record_or_replay_sums(void **) {}
-static void replay_kept(std::string_view, void **) {}
-#endif
 
 static void replay(std::string_view kernel, void **arguments)
 {
@@ -226,16 +221,8 @@ static void replay(std::string_view kernel, void **arguments)
 		record_or_replay_sums(arguments);
 	} else if (kernel == "gw_kernel_find" || kernel == "gw_kernel_peaks") {
 		replay_finding(kernel == "gw_kernel_peaks", argument<gw_kernel_finding>(arguments, 0));
-	} else if (kernel.ends_with("_kept")) {
-		replay_kept(kernel, arguments);
-	} else if (kernel == "gw_kernel_write") {
-		visit_records(argument_of<gw_kernel_list>(gw_kernel_write, arguments));
-		has_written = true;
-	} else if (kernel == "gw_kernel_check") {
-		gw_kernel_found *found = argument_of<gw_kernel_found *>(gw_kernel_check, arguments);
-
-		(has_written ? found->new_n : found->old_n) +=
-			visit_records(argument_of<gw_kernel_list>(gw_kernel_check, arguments));
+	} else if (kernel.starts_with("gw_kernel_check") || kernel.starts_with("gw_kernel_write")) {
+		replay_pass(kernel.ends_with("_kept"), kernel.starts_with("gw_kernel_write"), arguments);
 	} else if (!kernel.starts_with("gw_kernel_print") && !has_gathered) {
 		misuse("the benchmark cannot replay this kernel");
 	}

@@ -121,6 +121,9 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
     if whole.launches:  # Host copies reach the GPU through the plugin instead.
         result("gpu.traffic", (whole.to_host + whole.to_device) / size, "models", model=name, to_host=whole.to_host / size,
                launches=round(whole.launches), waits=round(whole.waits))
+        swap = pause._replace(accesses=factor * pause.accesses, to_device=factor * pause.to_device)
+        result("gpu.pause", 1e3 * device_seconds(swap), "ms", model=name, launches=round(swap.launches), waits=round(swap.waits),
+               accesses=round(swap.accesses))
     result("gpu.cpu", factor * (daemon.cpu + paused.cpu) + whole.cpu, "core_s", model=name, workers=whole.cpu,
            pool_span=factor * daemon.span, taking_list=factor * taking.cpu, freeing_list=factor * freeing.cpu,
            measured_gb=count * block.bytes / GB)

@@ -14,7 +14,7 @@ from results import result
 
 SCRIPT = "contrib/engines/tests/bench_prepare.py"
 GPU_NAMES = {"sm90": "hopper", "sm100": "blackwell"}
-RECORD_BYTES, ACCESSES = 4, 4  # A changed byte is checked twice, written, and read back.
+RECORD_BYTES, ACCESSES = 4, 2  # A changed byte is checked, and then swapped.
 POOL_THREADS, ENGINES = 8, ("vllm", "sglang")
 
 

@@ -39,6 +39,7 @@ START_TEST(a_version_is_staged_and_committed)
 		ck_assert_uint_eq(w.served, v);
 		all_serve(&w, v);
 	}
+	ck_assert_uint_eq(w.applies, w.pauses * (w.in_process == WORLD_OLD_LIBRARY ? 2 : w.in_process == WORLD_IN_PROCESS));
 	world_free(&w);
 }
 END_TEST
@@ -77,7 +78,7 @@ static void goes_on(struct world *w, uint64_t next)
 /* The daemon dies after k steps of a commit, in many orders. */
 START_TEST(daemon_dies_at_every_step)
 {
-	int in_process = _i % 2, done = 0;
+	int in_process = _i % WORLD_METHODS, done = 0;
 	unsigned olds = 0, news = 0;
 
 	for (unsigned k = 0; !done; k++)
@@ -86,7 +87,7 @@ START_TEST(daemon_dies_at_every_step)
 			uint64_t v;
 			unsigned i;
 
-			world_init(&w, (uint32_t)(_i / 2) + 1, in_process, seed);
+			world_init(&w, (uint32_t)(_i / WORLD_METHODS) + 1, in_process, seed);
 			attach(&w);
 			ck_assert_int_eq(world_stage(&w, 1, 1, 0), 0);
 			for (i = 0; i < k && world_step(&w); i++)
@@ -166,7 +167,7 @@ START_TEST(an_op_that_fails_is_undone)
 	for (uint64_t seed = 0; seed < 50; seed++) {
 		world_init(&w, 2, 0, seed);
 		attach(&w);
-		w.fail_op = _i;
+		w.fail_op = GW_OP_SWAP;
 		ck_assert_int_eq(world_stage(&w, 1, 1, 0), 0);
 		world_run(&w, LIMIT);
 		ck_assert_uint_eq(w.failed, 1);
@@ -178,7 +179,26 @@ START_TEST(an_op_that_fails_is_undone)
 }
 END_TEST
 
-/* Something else wrote to the weights: nothing is written, all is proven again, and it is poisoned until an anchor. */
+/* The check finds it while the engine serves, and a scrub then stops the engine without any commit. */
+START_TEST(a_place_lacks_its_old_bits_before_the_pause)
+{
+	struct world w;
+
+	world_init(&w, 2, _i, 5);
+	attach(&w);
+	w.r[1].computing = 0; /* about to be found out */
+	w.stray_when_listed = 1;
+	ck_assert_int_eq(world_stage(&w, 1, 1, 0), 0);
+	world_run(&w, LIMIT);
+	ck_assert_int_eq(w.failed_err, GW_EBASE);
+	ck_assert_uint_eq(w.pauses, 0);
+	ck_assert_int_eq(gw_engine_state(w.engine), GW_ENGINE_POISONED);
+	ck_assert_int_eq(w.r[0].poisoned && world_holds(&w, 0, 0), 1);
+	world_free(&w);
+}
+END_TEST
+
+/* Something else wrote to the weights after the check: all stays as it was, all is proven again, and it is poisoned until an anchor. */
 START_TEST(a_place_that_holds_neither)
 {
 	struct world w;
@@ -196,6 +216,7 @@ START_TEST(a_place_that_holds_neither)
 	ck_assert_int_eq(world_command(&w, (struct gw_engine_command){.kind = GW_EC_COMMIT}), 0);
 	world_run(&w, LIMIT);
 	ck_assert_int_eq(memcmp(before, w.r[1].memory, sizeof before), 0);
+	ck_assert_int_eq(world_holds(&w, 0, 0), 1);
 	ck_assert_int_eq(gw_engine_state(w.engine), GW_ENGINE_POISONED);
 	ck_assert_int_eq(w.r[0].computing, 0);
 	ck_assert_int_eq(w.r[0].poisoned, 1);
@@ -720,13 +741,14 @@ TCase *engine_story_tests(void)
 	TCase *t = tcase_create("story");
 
 	tcase_set_timeout(t, 120);
-	tcase_add_loop_test(t, a_version_is_staged_and_committed, 0, 6);
+	tcase_add_loop_test(t, a_version_is_staged_and_committed, 0, 3 * WORLD_METHODS);
 	tcase_add_test(t, staged_twice_commits_once);
-	tcase_add_loop_test(t, daemon_dies_at_every_step, 0, 6);
-	tcase_add_loop_test(t, rank_dies_at_every_step, 0, 2);
+	tcase_add_loop_test(t, daemon_dies_at_every_step, 0, 3 * WORLD_METHODS);
+	tcase_add_loop_test(t, rank_dies_at_every_step, 0, WORLD_METHODS);
 	tcase_add_loop_test(t, daemon_and_rank_die, 0, 2);
-	tcase_add_loop_test(t, an_op_that_fails_is_undone, GW_OP_CHECK, GW_OP_WRITE + 1);
-	tcase_add_loop_test(t, a_place_that_holds_neither, 0, 2);
+	tcase_add_test(t, an_op_that_fails_is_undone);
+	tcase_add_loop_test(t, a_place_lacks_its_old_bits_before_the_pause, 0, 2);
+	tcase_add_loop_test(t, a_place_that_holds_neither, 0, WORLD_METHODS);
 	tcase_add_loop_test(t, daemon_dies_while_it_cures, 0, 2);
 	tcase_add_test(t, a_rank_that_does_not_pause);
 	tcase_add_test(t, weights_that_are_not_what_they_claim);
@@ -737,7 +759,7 @@ TCase *engine_story_tests(void)
 	tcase_add_loop_test(t, daemon_of_an_island_dies_at_every_step, 0, 6);
 	tcase_add_loop_test(t, what_nobody_knows_is_proven, 0, 4);
 	tcase_add_loop_test(t, doubt_becomes_poison, 0, 2);
-	tcase_add_loop_test(t, the_island_gives_up_before_the_report, 0, 2);
+	tcase_add_loop_test(t, the_island_gives_up_before_the_report, 0, WORLD_METHODS);
 	tcase_add_loop_test(t, a_rank_dies_while_the_island_decides, 0, 8);
 	tcase_add_loop_test(t, an_engine_waits_and_catches_up, 0, 2);
 	tcase_add_loop_test(t, daemon_dies_while_an_engine_catches_up, 0, 2);

@@ -188,13 +188,16 @@ static void act(struct world *w, const struct gw_engine_action *a)
 	case GW_EA_PAUSE:
 		m.type = GW_MSG_eng_pause;
 		m.u.eng_pause.to = a->version;
+		w->pauses++;
 		to_rank(w, a->rank, &m);
 		break;
 	case GW_EA_OP:
 		if (w->in_process) {
 			m.type = GW_MSG_eng_apply;
 			m.u.eng_apply.to = w->staged->to;
-			m.u.eng_apply.op = (uint8_t)a->op;
+			m.u.eng_apply.op = (uint8_t)(a->op == GW_OP_SWAP ? GW_OP_CHECK : a->op);
+			m.u.eng_apply.swaps = a->op == GW_OP_SWAP && w->in_process != WORLD_OLD_LIBRARY;
+			w->applies++;
 			to_rank(w, a->rank, &m);
 		} else {
 			w->r[a->rank].op = (int)a->op;
@@ -292,14 +295,25 @@ static void finish_prove(struct world *w)
 	feed(w, ev);
 }
 
+static void check_old_bits(struct world *w, uint32_t rank, const void *list, struct gw_list_found *found)
+{
+	ck_assert_int_eq(gw_device_cpu().ops->check(NULL, list, &w->r[rank].mem, 1, found), 0);
+}
+
 static void finish_stage(struct world *w)
 {
 	struct gw_engine_event ev = {.kind = GW_EE_LISTED, .key = w->stage_key};
 	struct world_staged *s = make_staged(w, gw_engine_served(w->engine), w->stage_version);
 
 	w->stage_job = 0;
-	keep(w->staged);
-	w->staged = s;
+	if (w->stray_when_listed)
+		w->r[w->ranks - 1].memory[1] ^= 0x8000;
+	for (uint32_t i = 0; !w->in_process && !ev.err && i < w->ranks; i++) {
+		check_old_bits(w, i, s->list[i], &ev.found);
+		ev.err = gw_op_ok(GW_OP_CHECK, &ev.found) ? 0 : GW_EBASE;
+	}
+	keep(ev.err ? s : w->staged);
+	w->staged = ev.err ? w->staged : s;
 	feed(w, ev);
 }
 
@@ -327,8 +341,7 @@ static void finish_op(struct world *w, uint32_t rank)
 
 	if (w->fail_op == r->op) {
 		w->fail_op = 0;
-		if (r->op != GW_OP_CHECK)
-			half_write(w, rank, r->op == GW_OP_WRITE);
+		half_write(w, rank, r->op == GW_OP_SWAP);
 		ev.err = GW_EDEVICE;
 	} else {
 		ev.err = gw_op_run((enum gw_engine_op)r->op, w->staged->list[rank], &dev, &r->mem, 1, &ev.found);
@@ -349,6 +362,7 @@ static void from_rank(struct world *w, uint32_t rank)
 		ev.kind = GW_EE_TAKEN;
 		ev.version = m.u.eng_staged.to;
 		ev.err = (int)m.u.eng_staged.err;
+		ev.found = (struct gw_list_found){.new_n = m.u.eng_staged.new_n, .neither_n = m.u.eng_staged.neither_n};
 		break;
 	case GW_MSG_eng_paused:
 		ev.kind = GW_EE_PAUSED;
@@ -463,6 +477,8 @@ static void to_client(struct world *w, uint32_t rank)
 		ev.list_n = s->list_n[rank];
 		ev.page = s->page;
 		ev.page_n = GW_COMMIT_PAGE_BYTES;
+		if (w->in_process == WORLD_IN_PROCESS)
+			check_old_bits(w, rank, ev.list, &ev.found);
 	}
 	rank_step(w, rank, &ev);
 }
@@ -629,8 +645,8 @@ void world_start_daemon(struct world *w)
 void world_kill_daemon(struct world *w)
 {
 	for (uint32_t i = 0; i < w->ranks; i++) {
-		if (w->staged && (w->r[i].op == GW_OP_WRITE || w->r[i].op == GW_OP_UNDO))
-			half_write(w, i, w->r[i].op == GW_OP_WRITE);
+		if (w->staged && w->r[i].op)
+			half_write(w, i, w->r[i].op == GW_OP_SWAP);
 		w->r[i].op = 0;
 		w->r[i].out.n = 0;
 	}

@@ -13,6 +13,8 @@
 #include "engine/command.h"
 
 enum { WORLD_RANKS_MAX = 3, WORLD_ELEMENTS = 48, WORLD_QUEUE = 32 };
+/* The values of `in_process`. The library of 0.5.0 checks only in the pause, and cannot swap. */
+enum { WORLD_IMPORT, WORLD_IN_PROCESS, WORLD_OLD_LIBRARY, WORLD_METHODS };
 
 struct world_queue {
 	struct gw_msg m[WORLD_QUEUE];
@@ -60,10 +62,11 @@ struct world {
 	int island;                     /* the last REPORTED, ADOPTED or DOUBT that the daemon told */
 	/* faults, in place before the step that meets them */
 	int fail_op;                    /* enum gw_engine_op whose next job fails, after half its stores */
+	int stray_when_listed;          /* The last rank's element 1 changes as soon as the lists are made. */
 	int stuck_rank;                 /* does not pause, or -1 */
 	int forgets;                    /* the daemon does not know any version that is claimed */
 	int asks;                       /* the daemon's machine waits for GO; before it starts */
-	unsigned steps;
+	unsigned steps, pauses, applies; /* The last two count eng_pause and eng_apply. */
 };
 
 void world_init(struct world *w, uint32_t ranks, int in_process, uint64_t seed);
