@@ -341,7 +341,7 @@ static void compare_dtype(struct gw_tile_batch *b, enum gw_dtype dtype)
 
 		t->n = (uint32_t)(is_brief ? most : 1 + gw_rng_below(&c->r, i ? gw_min_u64(4u << 2 * i, most) : most));
 		t->n = how & FOLLOWS ? t[-1].n : t->n;
-		if (!(how & ~HOT) && t->n > 7 * ALIGNMENT && t->n <= ALIGNED_ELEMENTS_MAX &&
+		if (!(how & ~(unsigned)HOT) && t->n > 7 * ALIGNMENT && t->n <= ALIGNED_ELEMENTS_MAX &&
 		    (is_brief || gw_rng_below(&c->r, 2))) {
 			how |= ALIGNED;
 			t->n -= t->n % (7 * ALIGNMENT);
