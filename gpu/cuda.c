@@ -37,6 +37,7 @@ static void close_inside(struct gw_cuda *c)
 	gw_cuda_lists_free(c);
 	gw_cuda_work_free(c);
 	gw_cuda_host_room_free(c);
+	gw_cuda_host_results_free(c);
 	if (c->results)
 		(void)c->driver.release(c->results);
 	if (c->keys)

@@ -48,8 +48,6 @@ struct gw_cuda_lists {
 	struct gw_kernel_blocks blocks;
 	uint64_t kept_changes;
 	int kept_nibbles;
-	struct gw_cuda_results *results; /* a page, pinned if the driver allows that, so that the copy does not wait */
-	int are_results_pinned;
 	/* A list that does not fit is streamed through on_device, from two buffers of that size in pinned memory. */
 	uint8_t *pinned;
 	gw_cu_event copied[2];
@@ -97,6 +95,8 @@ struct gw_cuda {
 	int cannot_keep;    /* The kernels of kept.cu have failed it. */
 	uint32_t decoders;  /* the warps that may decode at once */
 	uint32_t round_work; /* that each of them does in one launch */
+	struct gw_cuda_results *host_results; /* where `results` are copied, from the first list on */
+	int are_results_pinned;
 	struct gw_cuda_lists lists;
 	struct gw_cuda_kept kept;
 };
@@ -134,6 +134,8 @@ int gw_cuda_spare(struct gw_cuda *c, uint64_t *bytes);
 int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t least, uint64_t wanted);
 void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r);
 void gw_cuda_lists_free(struct gw_cuda *c);
+int gw_cuda_host_results(struct gw_cuda *c);
+void gw_cuda_host_results_free(struct gw_cuda *c);
 /* Frees the kept blocks that are newer than `last`, which may be NULL. */
 void gw_cuda_blocks_free(struct gw_cuda *c, const struct gw_cuda_block *last);
 /* Like gw_cuda_room, for c->work. A list that is in the way is freed, and copied again when it is next used. */
@@ -180,7 +182,7 @@ int gw_cuda_keep_batch(struct gw_cuda *c, const struct gw_cuda_decoded *batch);
 void gw_cuda_list_blocks(struct gw_cuda *c, struct gw_kernel_kept *table);
 /* Both are for the blocks of the list that is placed. The second adds the results of the launches to *found. */
 int gw_cuda_launch_kept(struct gw_cuda *c, int pass);
-int gw_cuda_add_kept(const struct gw_cuda_lists *l, struct gw_list_found *found);
+int gw_cuda_add_kept(const struct gw_cuda *c, struct gw_list_found *found);
 
 /* Functions of the row: lists.c, reads.c, tiles.c, memory.c. */
 int gw_cuda_read(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments);

@@ -241,9 +241,10 @@ static void name_bad_address(const struct gw_cuda_lists *l, uint64_t address, st
 		}
 }
 
-int gw_cuda_add_kept(const struct gw_cuda_lists *l, struct gw_list_found *found)
+int gw_cuda_add_kept(const struct gw_cuda *c, struct gw_list_found *found)
 {
-	const struct gw_kernel_found *k = &l->results->kept;
+	const struct gw_cuda_lists *l = &c->lists;
+	const struct gw_kernel_found *k = &c->host_results->kept;
 
 	/* No checksum covers the blocks, but one that is damaged loses changes or finds wrong bits. */
 	if (!k->neither_n && k->old_n + k->new_n != l->kept_changes)

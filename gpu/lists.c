@@ -98,14 +98,12 @@ static int place(struct gw_cuda *c, const struct gw_list_header *list, const str
 					       .run_count = list->run_count,
 					       .runs_at = list->runs_at,
 					       .check = {list->check[0], list->check[1]}},
-				    .results = aligned_alloc(PAGE, PAGE),
 				    .segments = segments,
 				    .nibbles = has_nibbles(list)};
 	gw_cuda_list_blocks(c, NULL);
 	l->mem = malloc(table_bytes(l) + 1);
-	err = l->mem && l->results ? make_room(c) : GW_ENOMEM;
+	err = l->mem && !gw_cuda_host_results(c) ? make_room(c) : GW_ENOMEM;
 	if (!err) {
-		l->are_results_pinned = !gw_cuda_error(c->driver.host_register(l->results, PAGE, 0));
 		memcpy(l->mem, mem, segments * sizeof *mem);
 		gw_cuda_list_blocks(c, (struct gw_kernel_kept *)(l->mem + segments));
 		err = gw_cuda_to_device(c, l->mem_at.at, l->mem, table_bytes(l));
@@ -209,19 +207,19 @@ static void name_bad(const struct gw_list_header *list, uint64_t bad, struct gw_
 static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
 {
 	const struct gw_cuda_lists *l = &c->lists;
-	const struct gw_kernel_found *k = &l->results->list;
+	const struct gw_kernel_found *k = &c->host_results->list;
 	const struct gw_kernel_list all = {.list = l->on_device.at,
 					   .data_at = sizeof l->header,
 					   .runs_at = l->header.runs_at,
 					   .runs = l->header.run_count};
-	int err = gw_cuda_error(c->driver.fill(c->results, 0, sizeof *l->results / 4, c->stream));
+	int err = gw_cuda_error(c->driver.fill(c->results, 0, sizeof *c->host_results / 4, c->stream));
 
 	if (!err)
 		err = l->pinned ? stream(c, pass) : run_lot(c, all, pass);
 	if (!err)
 		err = gw_cuda_launch_kept(c, pass);
 	if (!err)
-		err = gw_cuda_to_host(c, l->results, c->results, sizeof *l->results);
+		err = gw_cuda_to_host(c, c->host_results, c->results, sizeof *c->host_results);
 	err = gw_cuda_finish(c, err);
 	if (err)
 		return err;
@@ -231,7 +229,7 @@ static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
 	*found = (struct gw_list_found){.old_n = k->old_n, .new_n = k->new_n, .neither_n = k->neither_n};
 	if (k->neither_n)
 		name_bad(l->list, ~k->inverted_bad, found);
-	return gw_cuda_add_kept(l, found);
+	return gw_cuda_add_kept(c, found);
 }
 
 static int run(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,

@@ -109,12 +109,29 @@ void gw_cuda_lists_free(struct gw_cuda *c)
 			(void)c->driver.event_free(l->copied[i]);
 	if (l->pinned)
 		(void)c->driver.host_unregister(l->pinned);
-	if (l->are_results_pinned)
-		(void)c->driver.host_unregister(l->results);
-	free(l->results);
 	free(l->pinned);
 	free(l->mem);
 	*l = (struct gw_cuda_lists){0};
+}
+
+/* The page is pinned if the driver allows that, so that the copy does not wait. It stays until the device is closed,
+ * because pinning and unpinning are not ordered by a stream, and may wait for the engine's kernels. */
+int gw_cuda_host_results(struct gw_cuda *c)
+{
+	if (c->host_results)
+		return 0;
+	c->host_results = aligned_alloc(PAGE, PAGE);
+	if (!c->host_results)
+		return GW_ENOMEM;
+	c->are_results_pinned = !gw_cuda_error(c->driver.host_register(c->host_results, PAGE, 0));
+	return 0;
+}
+
+void gw_cuda_host_results_free(struct gw_cuda *c)
+{
+	if (c->are_results_pinned)
+		(void)c->driver.host_unregister(c->host_results);
+	free(c->host_results);
 }
 
 void gw_cuda_blocks_free(struct gw_cuda *c, const struct gw_cuda_block *last)

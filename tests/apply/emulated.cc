@@ -108,7 +108,7 @@ static void the_self_test_passes()
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
 	gw_cuda_limit(dev, 1 << 20);
 	CHECK(!gw_cuda_self_test(dev, nullptr));
-	CHECK(fake.pinned.size() == 1); /* What decoding has pinned stays for the next step. */
+	CHECK(fake.pinned.size() == 2); /* The results and what decoding has pinned stay for the next step. */
 	gw_cuda_limit(dev, 0);
 	setenv("FAKE_CUDA_WRONG", "gather_many", 1); /* That kernel is in use, until the self-test falls back on single gathers. */
 	CHECK(gw_cuda_compare(dev, 0, nullptr) == GW_EDEVICE && !gw_cuda_self_test(dev, nullptr));

@@ -106,7 +106,7 @@ static void a_long_list_is_streamed(const struct lists *l)
 		CHECK(!read_segment(dev, l) && !write_list(dev, l, 1) && !write_list(dev, l, 0));
 		CHECK(fake.most_used - own <= (by_limit ? (size_t)SMALL_LIMIT : (fake.memory_bytes - own) / 2));
 		dev.ops->rest(dev.dev);
-		CHECK(fake.used == own && fake.pinned.empty());
+		CHECK(fake.used == own && fake.pinned.size() == 1); /* The page of results stays pinned. */
 		close_gpu(dev);
 	}
 	fake.is_eager = false;
