@@ -97,9 +97,14 @@ int gw_ahead_keeps(const struct gw_ahead *a)
 	return able && able == a->device_count && gw_patch_part_count(a->s->patch) == 1;
 }
 
+static uint64_t lot_bytes_per_device(const struct gw_ahead *a)
+{
+	return a->s->lot_bytes ? a->s->lot_bytes : gw_ahead_keeps(a) ? KEPT_LOT_BYTES : LOT_BYTES;
+}
+
 uint64_t gw_ahead_lot_bytes(const struct gw_ahead *a)
 {
-	return (a->s->lot_bytes ? a->s->lot_bytes : gw_ahead_keeps(a) ? KEPT_LOT_BYTES : LOT_BYTES) * a->device_count;
+	return lot_bytes_per_device(a) * a->device_count;
 }
 
 uint32_t gw_ahead_kept_name(const struct gw_ahead *a, uint32_t rank)
@@ -205,7 +210,7 @@ static void allow_keeping(const struct gw_ahead *a, struct lot *l, struct tensor
 static void fill(struct gw_ahead *a, struct lot *l)
 {
 	const int keeps = gw_ahead_keeps(a);
-	const uint64_t most = a->device_count ? gw_ahead_lot_bytes(a) : a->s->lot_bytes ? a->s->lot_bytes : LOT_BYTES;
+	const uint64_t most = lot_bytes_per_device(a) * gw_max_u64(a->device_count, 1);
 
 	assert(l->state == EMPTY && !l->count);
 	l->first = a->next;
