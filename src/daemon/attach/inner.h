@@ -34,7 +34,7 @@ struct gw_attach_rank {
 	struct gw_dev_mem *addresses; /* of the segments */
 	uint32_t segment_count;
 	struct gw_device device; /* a GPU or a reader; `ops` is NULL for shared host memory */
-	unsigned list_jobs;	 /* running jobs that check, write or undo its list */
+	unsigned list_jobs;	 /* running jobs that swap or undo its list */
 };
 
 struct gw_attach_rank *gw_attach_rank_new(struct gw_peer *peer);
