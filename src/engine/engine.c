@@ -177,15 +177,13 @@ static void hand_failed(struct gw_engine *e, int err)
 	gw_engine_tell_failed(e, to, err);
 }
 
-/* Returns whether the check before the pause has failed. An engine that serves goes on until a scrub finds it damaged.
- */
-static int drop_if_damaged(struct gw_engine *e, const struct gw_engine_event *ev)
+/* Returns whether the check before the pause has failed. No request may be computed with weights that are in doubt. */
+static int poison_if_damaged(struct gw_engine *e, const struct gw_engine_event *ev)
 {
 	if (gw_op_ok(GW_OP_CHECK, &ev->found))
 		return 0;
 	hand_failed(e, GW_EBASE);
-	if (gw_engine_scrub(e))
-		gw_engine_poison(e, GW_EBASE);
+	gw_engine_poison(e, GW_EBASE);
 	return 1;
 }
 
@@ -193,7 +191,7 @@ static int on_listed(struct gw_engine *e, const struct gw_engine_event *ev)
 {
 	if (e->state != GW_ENGINE_STAGING || e->lists != LISTS_BUILDING || ev->key != e->key)
 		return GW_ESTATE;
-	if (drop_if_damaged(e, ev))
+	if (poison_if_damaged(e, ev))
 		return 0;
 	if (ev->err)
 		stage_failed(e, ev->err);
@@ -212,7 +210,7 @@ static int on_taken(struct gw_engine *e, const struct gw_engine_event *ev)
 		gw_engine_wait_until(e, e->limits.hand_ns);
 		return 0;
 	}
-	if (drop_if_damaged(e, ev))
+	if (poison_if_damaged(e, ev))
 		return 0;
 	if (ev->err) {
 		hand_failed(e, ev->err);

@@ -129,8 +129,7 @@ static void listed(struct gw_engine_event ev)
 	ev.found.neither_n = damaged != NULL;
 	if (step(ev))
 		return;
-	if (damaged)
-		damaged->is_reported = damaged->stray;
+	assert(!damaged || !damaged->computes);
 	if (!ev.err)
 		staged = ev.version;
 }
@@ -171,7 +170,7 @@ static void answer(uint8_t which, int fails)
 			ev.found.neither_n = r->stray && r->in_process && !r->is_old;
 		}
 		if (r->up && !step(ev) && ev.found.neither_n)
-			r->is_reported = r->stray;
+			assert(!r->computes);
 		return;
 	case GW_EA_PAUSE:
 		ev.kind = GW_EE_PAUSED;

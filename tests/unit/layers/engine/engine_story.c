@@ -179,7 +179,7 @@ START_TEST(an_op_that_fails_is_undone)
 }
 END_TEST
 
-/* The check finds it while the engine serves, and a scrub then stops the engine without any commit. */
+/* The check finds it while the engine serves, which is stopped without any commit. */
 START_TEST(a_place_lacks_its_old_bits_before_the_pause)
 {
 	struct world w;
