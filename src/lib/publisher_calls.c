@@ -572,6 +572,7 @@ int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwi
 				    "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16"));
 	}
 	own = *gpu;
+	own.cache_bytes -= own.cache_bytes % 16; /* A further precision may get what is left behind it. */
 	return put_parts(p, &own, parts, count);
 }
 

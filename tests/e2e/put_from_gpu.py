@@ -241,6 +241,9 @@ def further_precisions() -> None:
                 for to, island in islands.items():
                     island.equals(done.version, arrays(load(project(save(host.fleet.root, w), to))))
             check(p.counts.launches == 4 and max(p.counts[2:]) < 30_000, f"{p.counts}")
+            p.cache_bytes = 100_001  # The first precision takes all of it.
+            done = publish(p, arrays(w := stepped(w, 5, SPARSE)))
+            islands["nvfp4"].equals(done.version, arrays(load(project(save(host.fleet.root, w), "nvfp4"))))
 
 
 # --- what happens between versions ---
