@@ -53,14 +53,17 @@ struct task {
 enum { RANGES_KEPT_FROM_FORK = 8192 };
 static atomic_uint pinned_ranges;
 
+/* Drivers refuse with various errors, which all become GW_ENOMEM. A broken device also fails the copy that follows. */
 static int pin(struct gw_cuda *c, struct gw_previous *p)
 {
 	const uint64_t bytes = gw_div_up(p->bytes, PAGE) * PAGE;
-	int err = p->pinned ? 0 : gw_cuda_error(c->driver.host_register(p->bits, bytes, GW_CU_MAP_TO_DEVICE));
+	int err;
 
 	assert((uintptr_t)p->bits % PAGE == 0);
-	if (err || p->pinned)
-		return err;
+	if (p->pinned)
+		return 0;
+	if (gw_cuda_error(c->driver.host_register(p->bits, bytes, GW_CU_MAP_TO_DEVICE)))
+		return GW_ENOMEM;
 	err = gw_cuda_error(c->driver.host_address(&p->pinned, p->bits, 0));
 	if (err)
 		(void)c->driver.host_unregister(p->bits);

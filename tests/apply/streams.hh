@@ -221,7 +221,7 @@ static int fake_host_register(void *p, size_t bytes, unsigned flags)
 		if (first < (uint8_t *)p + bytes && p < (uint8_t *)first + size)
 			misuse("host memory was pinned twice, or was freed while it was pinned");
 	if (int err = flags & ~GW_CU_MAP_TO_DEVICE || !depth ? INVALID : allocation())
-		return err;
+		return flags & GW_CU_MAP_TO_DEVICE ? INVALID : err; /* Real drivers refuse with either error. */
 	fake.pinned[p] = bytes;
 	return 0;
 }
