@@ -5,6 +5,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include "gpu/inside.h"
 
@@ -53,6 +54,16 @@ struct task {
 enum { RANGES_KEPT_FROM_FORK = 8192 };
 static atomic_uint pinned_ranges;
 
+/* The system's pages may be larger than PAGE. A child of fork needs those that `p` shares with the rest of the heap. */
+static void advise_own_pages(const struct gw_previous *p, int advice)
+{
+	const uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), skipped = -(uintptr_t)p->bits % page;
+	const uint64_t bytes = gw_div_up(p->bytes, PAGE) * PAGE;
+
+	if (bytes >= skipped + page)
+		(void)madvise(p->bits + skipped, (bytes - skipped) / page * page, advice);
+}
+
 /* Drivers refuse with various errors, which all become GW_ENOMEM. A broken device also fails the copy that follows. */
 static int pin(struct gw_cuda *c, struct gw_previous *p)
 {
@@ -68,7 +79,7 @@ static int pin(struct gw_cuda *c, struct gw_previous *p)
 	if (err)
 		(void)c->driver.host_unregister(p->bits);
 	else if (pinned_ranges++ < RANGES_KEPT_FROM_FORK)
-		(void)madvise(p->bits, bytes, MADV_DONTFORK);
+		advise_own_pages(p, MADV_DONTFORK);
 	return err;
 }
 
@@ -77,7 +88,7 @@ static void unpin(struct gw_cuda *c, struct gw_previous *p)
 	if (!p->pinned)
 		return;
 	(void)c->driver.host_unregister(p->bits);
-	(void)madvise(p->bits, gw_div_up(p->bytes, PAGE) * PAGE, MADV_DOFORK);
+	advise_own_pages(p, MADV_DOFORK);
 	p->pinned = 0;
 	pinned_ranges--;
 }
