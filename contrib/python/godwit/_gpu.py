@@ -87,12 +87,15 @@ class Gpu:
             self._cache_bytes = 0
             return 0
 
-    def put(self, parts: c.Array[c.c_void_p], turn: int) -> None:
-        """`turn` counts the publisher's versions."""
+    def current_stream(self) -> int:
+        return int(sys.modules["torch"].cuda.current_stream(self.ordinal).cuda_stream)
+
+    def put(self, parts: c.Array[c.c_void_p], stream: int, turn: int) -> None:
+        """`stream` has written the parts, and `turn` counts the publisher's versions."""
         cuda = sys.modules["torch"].cuda
         cache = self._borrow_cache(cuda, turn)
         try:
-            gpu = _Gpu(c.sizeof(_Gpu), self.ordinal, cuda.current_stream(self.ordinal).cuda_stream, cache, self._cache_bytes)
+            gpu = _Gpu(c.sizeof(_Gpu), self.ordinal, stream, cache, self._cache_bytes)
             code = self._lib.godwit_publisher_put_from_gpu(self._handle, c.byref(gpu), parts, c.c_size_t(len(parts)))
         finally:
             if cache:

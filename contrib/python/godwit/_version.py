@@ -92,7 +92,7 @@ class Version:
         self.tensors, self._ties, self._slicings = contents.tensors, contents.conversions.ties, contents.slicings
         self._contents, self._parts, self._conversions = contents, contents.parts, contents.conversions
         self._batch: list[tuple[_Part, Any]] | None = None  # Within `batching`, the parts on the GPU, with their tensors.
-        self._batch_bytes = 0
+        self._batch_bytes, self._batch_stream = 0, 0
         self.checkpoint = self._conversions.checkpoint
         """The directory in which this rank looks for the run's first checkpoint."""
         self._tie_samples: dict[object, bytes] = {}
@@ -156,7 +156,8 @@ class Version:
             if not replay or replay.signature != signature:
                 replay = self._put_or_note(pairs, given, signature)
             if replay:
-                self._put_on_gpu(replay.pointers)
+                if replay.parts:
+                    self._put_on_gpu(replay.pointers, self._publisher._gpu.current_stream())
                 for name, position in replay.others:
                     self.put(name, given[position])
 
@@ -197,18 +198,22 @@ class Version:
     def _finish_batch(self) -> None:
         if self._batch:
             batch, self._batch, self._batch_bytes = self._batch, [], 0
-            self._put_on_gpu(pointers_to([part for part, _ in batch]))
+            self._put_on_gpu(pointers_to([part for part, _ in batch]), self._batch_stream)
 
-    def _put_on_gpu(self, parts: c.Array[c.c_void_p]) -> None:
+    def _put_on_gpu(self, parts: c.Array[c.c_void_p], stream: int) -> None:
         self._check_open()
         self._publisher._staging.wait()
         with self._explaining_names():
-            if len(parts):
-                self._publisher._gpu.put(parts, self._turn)
+            self._publisher._gpu.put(parts, stream, self._turn)
 
     def _add_to_batch(self, part: _Part, tensor: Any) -> None:
+        """A launch waits for one stream, which must be the one that was current when its tensors were put."""
+        stream = self._publisher._gpu.current_stream()
         if self._batch is None:
-            return self._put_on_gpu(pointers_to([part]))
+            return self._put_on_gpu(pointers_to([part]), stream)
+        if stream != self._batch_stream:
+            self._finish_batch()
+            self._batch_stream = stream
         self._batch.append((part, tensor))
         self._batch_bytes += part.bytes
         if self._batch_bytes >= _BATCH_BYTES:

@@ -7,6 +7,7 @@ import itertools
 import os
 import sys
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 from unittest import TestCase, mock
 
 import test_second_device
@@ -263,12 +264,24 @@ def batching(host):
             with raises(ValueError, "one entry for each"), version.batching():
                 version.put(UP, run.held[UP], (0,))
 
+    def on_two_streams(version):
+        """The copy runs only if the library waits for its stream."""
+        late, stream = on_device(torch.zeros(SHAPES[UP])), DRIVER.new_stream()
+        values = run.held[UP].cpu().numpy().tobytes()
+        with version.batching():
+            with mock.patch.object(torch.cuda, "current_stream", lambda device: SimpleNamespace(cuda_stream=stream)):
+                expect("the copy's result", DRIVER.call("cuMemcpyHtoDAsync_v2", late.data_ptr(), values, len(values), stream), 0)
+                version.put(UP, late)
+            for name in GATE, DOWN:
+                version.put(name, run.held[name])
+
     with (run := Run(host).warm_up()).publisher:
         run.is_steady(each, launches=len(SHAPES))
         run.is_steady(batched)
         run.is_steady(with_an_error_inside)
         with mock.patch("godwit._version._BATCH_BYTES", 200_000):
             run.is_steady(batched, launches=2)
+        run.step(on_two_streams)
 
 
 def lending(host):
