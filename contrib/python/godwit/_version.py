@@ -150,6 +150,8 @@ class Version:
             for name, tensor in self.converted(pairs):
                 self.put(name, tensor)
             return
+        self._check_open()
+        pairs = list(pairs)  # A mapping may load its tensors whenever it is read.
         given = [tensor for _, tensor in pairs]
         signature, replay = signature_of([name for name, _ in pairs], given), self._contents.replay
         with self.batching():
