@@ -30,7 +30,7 @@ void crashes_show(struct args *a, const char *state, uint64_t *shown_ns)
 				      when, e->cause);
 		else
 			(void)fprintf(stderr,
-				      "godwit: the daemon was killed before %s, by SIGKILL, for lack of memory or "
+				      "godwit: the daemon was killed before %s, either by SIGKILL, for lack of memory, or "
 				      "with its machine\n",
 				      when);
 	}

@@ -148,8 +148,8 @@ static void say_crashes(struct sheet *s, const json_t *doc, int all)
 				  doc_text(c, "cause"));
 		if (killed)
 			sheet_say(s, INK_NOTE, 0,
-				  "the daemon of %s was killed %lld time%s in the last day, by SIGKILL, for lack of "
-				  "memory or with its machine",
+				  "the daemon of %s was killed %lld time%s in the last day, either by SIGKILL, for lack of "
+				  "memory, or with its machine",
 				  doc_text(w.host, "name"), killed, plural((size_t)killed));
 	}
 	if (shown > TROUBLED_SHOWN)
