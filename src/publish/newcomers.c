@@ -194,7 +194,13 @@ static int follows_departure(const struct candidate *c)
 	if (have_same_name(c))
 		return follows_death(c) && has_started_since_leaders_last_word(c) && !c->origin->is_name_given &&
 		       !c->origin->is_forked;
-	return follows_death(c) || (c->v->places[0].left_serial && has_started_since_leaders_last_word(c));
+	if (!c->v->places[0].left_serial)
+		return 0;
+	/* A shell executes its last command in its own process, which is older than the commands before it. */
+	if (c->origin->process == c->leader->launcher && !c->leader->is_forked &&
+	    c->rank->serial > c->v->places[0].left_serial)
+		return 1;
+	return follows_death(c) || has_started_since_leaders_last_word(c);
 }
 
 static int have_started_apart(const struct candidate *c)

@@ -503,6 +503,12 @@ class Cases:
                 second.refused("GODWIT_JOB")
             crash(second, script)
 
+    def case_shell_becomes_the_next_rank(self) -> None:
+        """This is what the daemon sees of `bash -c 'rank0 && rank1'`."""
+        shell = self.script().spawn()
+        shell.spawn().connect(0).put(next(self.values)).end("sys.exit(0)")
+        shell.connect(1).begin(next(self.values)).refused("GODWIT_JOB")
+
     def case_ordinary_job_is_not_warned(self) -> None:
         _, first, second = self.job(is_remote=True)
         for ranks in (first, second), (second, first):
