@@ -33,10 +33,23 @@ static uint64_t publisher_made_ns(const struct gw_rank *rank)
 	return rank->begun_ns - gw_min_u64(rank->begin.age_ms * 1000000, rank->begun_ns);
 }
 
+/* A job that has gone back to its checkpoint asks for rollouts before it publishes. The run may have been there
+ * already. */
+static int has_later_job_rewound(const struct gw_publish_machine *m, const struct gw_rank *leader)
+{
+	for (const struct gw_rank *other = m->lanes->ranks; other; other = other->next)
+		if (!other->index && other->rewinds && other->serial > leader->serial && other->job != leader->job &&
+		    other->phase > GW_RANK_CHECKING && other->phase != GW_RANK_REFUSED)
+			return 1;
+	return 0;
+}
+
 static int is_taken_over(const struct gw_publish_machine *m, const struct gw_rank *leader)
 {
 	const struct gw_run_owner *owner = &m->facts->owner;
 
+	if (!leader->precision && has_later_job_rewound(m, leader))
+		return 1;
 	if (leader->precision || leader->job == owner->job || publisher_made_ns(leader) >= owner->made_ns)
 		return 0;
 	if (leader->origin.process != owner->process)
@@ -63,7 +76,9 @@ static int refuse_other_run(struct gw_publish_machine *m, struct gw_rank *rank)
 			       "no run has begun; give the publisher the checkpoint that the engines load, or publish "
 			       "that checkpoint with `godwit seed publish`");
 	else if (knows_run(rank) && memcmp(rank->begin.run, facts->run, GW_RUN_BYTES))
-		gw_rank_refuse(m, rank, GW_EWRONGRUN, "another run, '%s', has replaced this trainer's run%s",
+		gw_rank_refuse(m, rank, GW_EWRONGRUN,
+			       "another run, '%s', has replaced this trainer's run%s. Give each job its own policy, or "
+			       "resume with rewind=True",
 			       facts->run_name, has_same_name ? ", or another program has rewound it" : "");
 	else if (rank->run_name[0] && facts->run_name[0] && !has_same_name)
 		gw_rank_refuse(m, rank, GW_EWRONGRUN,

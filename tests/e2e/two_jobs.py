@@ -126,6 +126,13 @@ class Story(Fleet):
                 self.step(second)
             self.step(third)
 
+    def a_script_is_launched_twice(self) -> None:
+        """The run is at its first version already, so the second start changes nothing in it."""
+        with self.publisher("twice", rewind=True) as first, self.publisher("twice", rewind=True) as second:
+            with refused(TAKEN):
+                self.step(first)
+            self.step(second)
+
     def three_jobs_do_not_take_turns(self) -> None:
         self.begin_job("three")
         for version, job in enumerate("xyz", 1):
@@ -272,7 +279,8 @@ def test() -> None:
                  s.the_same_script_runs_twice, s.only_a_rewind_takes_a_run_back, s.trainers_are_told,
                  s.three_jobs_do_not_take_turns, s.ranks_and_directories_replace_each_other, s.a_named_command_is_a_job,
                  s.a_watcher_is_a_job, s.one_job_owns_an_adapter, s.a_replaced_job_cannot_unload, s.later_steps_are_saved,
-                 s.two_jobs_share_a_directory, s.adapters_without_steps_or_names, s.starting_over_drops_the_adapters)
+                 s.two_jobs_share_a_directory, s.adapters_without_steps_or_names, s.starting_over_drops_the_adapters,
+                 s.a_script_is_launched_twice)
 
 
 if __name__ == "__main__":
