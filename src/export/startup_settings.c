@@ -240,6 +240,16 @@ static XXH128_hash_t digest_token_ids(struct gw_json j)
 	return set;
 }
 
+uint64_t gw_startup_hash_vocabulary(const struct gw_other_file *tokenizer)
+{
+	struct gw_json file, model, vocabulary;
+
+	gw_json_init(&file, tokenizer->p, tokenizer->bytes);
+	if (!gw_json_member(&file, "model", &model) || !gw_json_member(&model, "vocab", &vocabulary))
+		return 0;
+	return gw_json_digest(&vocabulary).low64;
+}
+
 static int has_only_full_attention(struct gw_json j)
 {
 	gw_json_open(&j, '[');

@@ -146,10 +146,12 @@ def another_model_is_never_ignored(host: Host) -> None:
 
 def an_export_is_of_the_runs_model(host: Host) -> None:
     """Engines keep the run's files, so an export may differ from them only in what does not change the computation."""
-    def saved(config: dict[str, object], template: str = "A") -> Path:
+    def saved(config: dict[str, object], template: str = "A", tokens: str = "ab") -> Path:
         directory = w.step().save(host.fleet.root / f"export-{next(numbers)}")
         (directory / "config.json").write_text(json.dumps(config))
         (directory / "chat_template.jinja").write_text(template)
+        vocabulary = {token: tokens.index(token) for token in sorted(tokens, reverse=config is same)}
+        (directory / "tokenizer.json").write_text(json.dumps({"model": {"vocab": vocabulary}}))
         return directory
 
     w, numbers = Weights(SPECS, 11), itertools.count()
@@ -173,6 +175,7 @@ def an_export_is_of_the_runs_model(host: Host) -> None:
         for name, config in others.items():
             ends(host, 6, [f"{name} than the run"], "seed", "publish", saved(config), "--export")
         ends(host, 6, ["another chat template"], "seed", "publish", saved(same, "B"), "--export")
+        ends(host, 6, ["another vocabulary"], "seed", "publish", saved(same, tokens="ba"), "--export")
         check(where(host) == before, "a refused export has changed the run")
         seed(host, "publish", saved(same), "--export")
 

@@ -3,10 +3,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
+#include <xxhash.h>
 
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/publish/divergence.h"
+#include "export/startup_roles.h"
 #include "io/os/process/resources.h"
 
 enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model itself does not fit */
@@ -262,13 +264,52 @@ void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
 	b->config = gw_model_config_of(c);
 	gw_startup_free(&b->settings);
 	b->settings = gw_base_settings_of(c);
+	b->fitting_tokenizer = 0;
 }
 
-int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+struct vocabulary_reading {
+	struct gw_publish_job *j;
+	uint64_t hash;
+};
+
+static int read_vocabulary(void *ctx, const struct gw_image_source *from)
+{
+	struct vocabulary_reading *r = ctx;
+	struct gw_other_file f = {.name = "tokenizer.json"};
+	uint8_t *own = NULL;
+	const int err = gw_base_read_file(r->j->resident, from, &f, &own, &(struct gw_diag){""});
+
+	r->hash = err ? 0 : gw_startup_hash_vocabulary(&f);
+	free(own);
+	return err;
+}
+
+/* A tokenizer has megabytes, so each is parsed only once. A damaged store must not refuse the step that repairs it. */
+static int has_other_vocabulary(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+{
+	const struct gw_other_file *f = gw_checkpoint_find_other(c, "tokenizer.json");
+	const uint64_t file = f ? XXH3_64bits(f->p, f->bytes) : 0;
+	struct vocabulary_reading served = {j, 0};
+	uint64_t own;
+
+	if (!f || file == b->fitting_tokenizer || !gw_image_has_file(b->image, f->name, NULL, 0))
+		return 0;
+	own = gw_image_has_file(b->image, f->name, f->p, f->bytes) ? 0 : gw_startup_hash_vocabulary(f);
+	if (own && gw_chain_read(&j->chain, &j->ws, read_vocabulary, &served, &(struct gw_diag){""}))
+		return 0;
+	if (served.hash && served.hash != own)
+		return 1;
+	b->fitting_tokenizer = file;
+	return 0;
+}
+
+int gw_base_check_export(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
 	struct gw_startup saved = gw_base_settings_of(c);
 	const char *name = gw_startup_contradiction(&saved, &b->settings);
 
+	if (!name && has_other_vocabulary(b, j, c))
+		name = "vocabulary";
 	if (name)
 		(void)gw_diag_set(&j->result.why, GW_EBASE,
 				  "%.200s has another %s than the run, whose files the engines would go on using. To "
