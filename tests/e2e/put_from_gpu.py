@@ -126,6 +126,7 @@ def formats_of_the_gpu() -> None:
     """Whole versions have ties, subnormal numbers and zeros too, which the GPU may leave to the host."""
     for to, keeps_scales in [*itertools.product(ON_GPU[1:], (False, True)), ("bf16", False)]:
         with running(to, trained() | masters("F32"), is_remote=keeps_scales and to != "mxfp8", keep_scales=keeps_scales) as run:
+            run.step(0.02)  # A small first step would flip all the ties, as another quantiser's rule does, and be refused.
             run.warm_up()
             run.put(run.train(0.02, "BF16"))
             for dtype, has_peaks in ("BF16", True), ("F32", False):
