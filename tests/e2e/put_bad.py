@@ -220,6 +220,7 @@ def full_disk(host: Host, w: Weights) -> None:
 
 def rotten_scratch(host: Host, w: Weights) -> None:
     """A new bit changes on the disk, while the rest of its tensor is waited for."""
+    host.restart()  # This process was a rank of other jobs, which the daemon would take for twins of this one.
     first, second = Raw(host, ranks=2).begin(), Publisher(rank=1, ranks=2)
     path = host.state / "publish" / POLICY / "scratch-changes"
     first.batch(struct.pack("<BI4QBI", 1, 0, 0, 200, 0, 400, 3, 80000) + (w["a"][:200] + 1).tobytes())
