@@ -1,5 +1,6 @@
 /* Compares the kernels of gpu/find.cu with the host's quantisers, over three versions of masters that are hard to
  * round. */
+#include <assert.h>
 #include <stdlib.h>
 
 #include "gpu/find.h"
@@ -212,6 +213,7 @@ static void compare_matrix(struct gw_comparison *c, struct gw_finder *finder, st
 		t.previous[i].bytes = m.format ? gw_format_bytes(m.format, (enum gw_stored)i, m.size) : 0;
 		t.expected[i] = memory + (2 + i) * room;
 	}
+	assert(m.format || width);
 	if (!m.format)
 		t.previous[0].bytes = 2 * elements_of(&t) - (width == 1 ? 1 : 2 * elements_of(&t) % width);
 	t.masters = memory + 4 * room + 64;
