@@ -158,5 +158,7 @@ class ScriptedRanks:
         before = usage()
         self.send_batches(bodies)
         intake = minus(usage(), before)
-        self.end_pass(PUBLISHED)
+        self.end_pass(PUBLISHED)  # This is only the preview.
+        for channel in self.channels:
+            channel.expect(PUBLISHED)
         return intake
