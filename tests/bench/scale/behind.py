@@ -31,7 +31,7 @@ def cost_until(host: Host, workers: Group, version: int) -> Cost:
     readings = workers.ask("read", "end")
     workers.ask("read", "start")
     means = (mean_work(readings, threads, "start", "end") for threads in ("events", "background"))
-    work = engine.Work(*(engine.GPUS * sum(values) for values in zip(*means)))
+    work = engine.Work(*(len(readings) * sum(values) for values in zip(*means)))
     return Cost(work.cpu + readings[0]["end"].daemon.cpu - readings[0]["start"].daemon.cpu, work.to_host,
                 work.to_host + work.to_device)
 

@@ -35,6 +35,8 @@ class Target(NamedTuple):
     """The rest of the same checkpoint, which is measured apart and added."""
     latent: int = 0
     """If it is not 0, the block stands for attention, and has a matrix with so many rows that is not split."""
+    gpus: int = 8
+    """The size of the engine's tensor parallelism."""
 
     @property
     def blocks(self) -> int:
@@ -65,8 +67,8 @@ KIMI_IN_BF16 = Target("bf16", 61, 21, 2048, 2048, KIMI_UPDATE, 256, ("plain",), 
 TARGETS = {"nvfp4": Target("nvfp4", 61, 384, 7168, 2048, KIMI_UPDATE, 256, ("blackwell", "hopper"), KIMI_IN_BF16),
            "bf16": Target("bf16", 64, 32, 5120, 1024, 2.6e-6, 64, ("plain",)),
            "fp8": Target("fp8-block128", 64, 32, 5120, 1024, 2.2e-5, 64, ("plain",)),
-           "qwen-bf16": Target("bf16", 48, 128, 2048, 768, 5.7e-6, 8, ("plain",)),
-           "qwen-fp8": Target("fp8-block128", 48, 128, 2048, 768, 8e-5, 8, ("plain",))}
+           "qwen-bf16": Target("bf16", 48, 128, 2048, 768, 5.7e-6, 8, ("plain",), gpus=1),
+           "qwen-fp8": Target("fp8-block128", 48, 128, 2048, 768, 8e-5, 8, ("experts",), gpus=1)}
 
 
 def write_checkpoint(directory: Path, tensors: Mapping[str, Tensor]) -> Path:

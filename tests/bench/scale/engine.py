@@ -15,8 +15,6 @@ from budget import GPU_BYTES
 from harness import Host, check
 from processes import Group, Usage, compiled, forked, own_usage_reader, staging_usage_reader, thread_times, wait_until_asleep
 
-GPUS = 8
-
 
 class Work(NamedTuple):
     """What threads of a worker have done. Their processor time excludes the emulation."""
@@ -50,7 +48,7 @@ class Launch(NamedTuple):
 
 def is_host_copy(kind: str, dtype: str) -> bool:
     """The plugin keeps these in host memory, because the engine's loader computes other values from them."""
-    return dtype == "F32" or (dtype == "F8_E4M3" and kind != "blackwell")
+    return dtype == "F32" or (dtype == "F8_E4M3" and kind not in ("blackwell", "experts"))
 
 
 def is_replicated(name: str) -> bool:
@@ -61,7 +59,7 @@ def is_replicated(name: str) -> bool:
 def layout_of(kind: str, name: str, rows: int, cols: int) -> godwit.Layout | None:
     """These are Marlin's layout on Hopper, and shuffled rows with swizzled scales on Blackwell (proto/MAP.md)."""
     axis = godwit.Axis
-    if kind == "plain":
+    if kind in ("plain", "experts"):
         return None
     if kind == "hopper":
         return godwit.Layout(1, axis([(8, 128), (2, 2), (4, 8), (0, 1024)]), axis([(2, 4), (4, 32), (2, 1), (0, 16 * rows)]), 4, 2, 1)
@@ -117,14 +115,14 @@ class Worker:
     def shard(self, name: str, bits: Any) -> tuple[Any, dict[str, int]]:
         is_split = bits.ndim and not is_replicated(name)
         axis, rank = int(name.startswith(("down", "o_proj"))), self.rank if is_split else 0
-        part = np.split(bits, GPUS, axis)[rank] if is_split else np.atleast_2d(bits)
+        part = np.split(bits, self.gpus, axis)[rank] if is_split else np.atleast_2d(bits)
         rows, cols = part.shape
         return part, {"rows": rows, "cols": cols, "row0": 0 if axis else rank * rows, "col0": rank * cols if axis else 0,
                       "tensor_cols": bits.shape[1] if bits.ndim else 1}
 
     def declare(self, block: Block, count: int, kind: str) -> None:
-        stack = block.target.blocks_in_layer
-        self.connections = [godwit.Engine(self.socket, rank=2 * self.rank + n, ranks=2 * GPUS, instance=b"b" * 16,
+        stack, self.gpus = block.target.blocks_in_layer, block.target.gpus
+        self.connections = [godwit.Engine(self.socket, rank=2 * self.rank + n, ranks=2 * self.gpus, instance=b"b" * 16,
                                           in_process=not n, loader_copies=bool(n)) for n in range(2)]
         self.connections[1].prepare_commits()
         for name, (dtype, bits) in block.served[0].items():
@@ -203,6 +201,6 @@ def workers(host: Host, block: Block, count: int, kind: str, weights: Tensors | 
                 method, *arguments = pipe.recv()
                 pipe.send(getattr(worker, method)(*arguments))
 
-    with forked(GPUS, serve) as group:
+    with forked(block.target.gpus, serve) as group:
         group.ask()
         yield group

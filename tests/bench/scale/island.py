@@ -44,7 +44,7 @@ def device_seconds(work: Work) -> float:
     return budget.gpu_seconds(work.launches, work.waits, work.to_host + work.to_device) + seconds_from_engine(work)
 
 
-def side_by_side(launches: list[Launch], cores: int) -> list[tuple[float, float]]:
+def side_by_side(launches: list[Launch], cores: int, gpus: int) -> list[tuple[float, float]]:
     """For each request but the first and the last: the daemon's work while it was under way, and the time until the next one."""
     pairs = []
     for before, now, after in zip(launches, launches[1:], launches[2:]):
@@ -52,7 +52,7 @@ def side_by_side(launches: list[Launch], cores: int) -> list[tuple[float, float]
             continue
         daemon, reader = minus(now.daemon, before.daemon), minus(after.reader, now.reader)
         pairs.append((daemon.serial - (now.waiters - before.waiters) + daemon.parallel(cores),
-                      (after.waiters - now.waiters) / engine.GPUS + reader.cpu + device_seconds(reader)))
+                      (after.waiters - now.waiters) / gpus + reader.cpu + device_seconds(reader)))
     return pairs
 
 
@@ -70,9 +70,9 @@ def usable_gpu_memory(host: Host) -> int:
 def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[list[Step], Step]:
     """Returns the steps whose staging counts, and the one whose commit does."""
     model, path, versions = ZeroModel(block, count), block.root / "step", itertools.count(1)
-    list_bytes = sum(tensor.changed * (2 + 2 * tensor.width) * (engine.GPUS if engine.is_replicated(name) else 1)
+    list_bytes = sum(tensor.changed * (2 + 2 * tensor.width) * (block.target.gpus if engine.is_replicated(name) else 1)
                      for name, tensor in block_steps(block)[1].tensors.items()
-                     if not engine.is_host_copy(layout, model.block[name].dtype)) * block.target.blocks / engine.GPUS
+                     if not engine.is_host_copy(layout, model.block[name].dtype)) * block.target.blocks / block.target.gpus
 
     def step(replays: bool = True, free_bytes: int = budget.GPU_BYTES) -> Step:
         model.write_step(path, block_steps(block)[(version := next(versions)) % 2], count if replays else 1)
@@ -91,7 +91,7 @@ def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[lis
         with engine.workers(host, block, count, layout, None) as workers:
             wait_for(host, 0)
             _, learned = step(replays=False), step(replays=False)
-            if engine.GPUS * mean_work(learned.readings, "background", "start", "end").to_host > block.bytes / 2:
+            if block.target.gpus * mean_work(learned.readings, "background", "start", "end").to_host > block.bytes / 2:
                 return [only := step()], only  # This build decodes on the host, and the driver has only the zeros to give it.
             step()  # Only an engine's first step has to allocate its buffers.
             staged, usable = [step() for _ in range(steps)], usable_gpu_memory(host)
@@ -110,13 +110,13 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
                     for step in all_staged), key=lambda pair: pair[0])
     daemon, (staged, launches) = timed[(len(timed) - 1) // 2]
     requests = (launches[-1].waiters if launches else None) or 0
-    pairs = side_by_side(launches, budget.CORES)
+    pairs = side_by_side(launches, budget.CORES, block.target.gpus)
     paused = minus(min(r["resume"].daemon for r in committed), max(r["pause"].daemon for r in committed))
     staging = mean_work(staged, "background", "start", "pause")
     taking, pause, freeing = (mean_work(committed, "events", *span)
                               for span in (("start", "pause"), ("pause", "resume"), ("resume", "end")))
     helping = mean_work(committed, "background", "pause", "resume")
-    whole = Work(*(engine.GPUS * factor * sum(values) for values in zip(staging, taking, pause, helping, freeing)))
+    whole = Work(*(block.target.gpus * factor * sum(values) for values in zip(staging, taking, pause, helping, freeing)))
     size = block.bytes * block.target.blocks
     if whole.launches:  # Host copies reach the GPU through the plugin instead.
         result("gpu.traffic", (whole.to_host + whole.to_device) / size, "models", model=name, to_host=whole.to_host / size,
@@ -128,10 +128,11 @@ def gpu(block: Block, layout: str, name: str, share: float, steps: int) -> budge
            pool_span=factor * daemon.span, taking_list=factor * taking.cpu, freeing_list=factor * freeing.cpu,
            measured_gb=count * block.bytes / GB)
     seconds = {"staging_serial": daemon.serial - requests, "staging_parallel": daemon.parallel(budget.CORES),
-               "staging_requests": requests / engine.GPUS, "staging_overlap": -sum(map(min, pairs)),
+               "staging_requests": requests / block.target.gpus, "staging_overlap": -sum(map(min, pairs)),
                "while_arriving": sum(map(max, pairs)) if pairs else daemon.parallel(budget.CORES),
                "staging_few_cores": daemon.parallel(budget.FEW_CORES),
-               "overlap_few_cores": -sum(map(min, side_by_side(launches, budget.FEW_CORES))), "kernels": seconds_from_engine(staging),
+               "overlap_few_cores": -sum(map(min, side_by_side(launches, budget.FEW_CORES, block.target.gpus))),
+               "kernels": seconds_from_engine(staging),
                "island_cpu": daemon.cpu + paused.cpu + whole.cpu / factor,
                "staging_worker": background_seconds(staged, "start", "pause"),
                "staging_gpu": device_seconds(staging), "list": sum(work.cpu + device_seconds(work) for work in (taking, freeing)),

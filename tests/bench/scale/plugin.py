@@ -7,7 +7,6 @@ from pathlib import Path
 
 import budget
 from blocks import TARGETS
-from engine import GPUS
 from harness import BUILD, Json, check
 from processes import make_variable
 from results import result
@@ -61,7 +60,7 @@ def measure(forms: list[str]) -> dict[str, budget.Seconds]:
             seconds = {"preparation": TARGETS[form].layers * between + deep["pause_s"],
                        "preparation_thread": TARGETS[form].layers * background}
             result("plugin.preparation", seconds["preparation"], "s", model=form, engine=engine, gpu=gpu,
-                   background_s=seconds["preparation_thread"], if_workers_stall_in_turn=GPUS * seconds["preparation"])
+                   background_s=seconds["preparation_thread"], if_workers_stall_in_turn=TARGETS[form].gpus * seconds["preparation"])
             name = f"nvfp4-{gpu_name}" if form == "nvfp4" else form
             columns[name] = {item: max(value, columns.get(name, seconds)[item]) for item, value in seconds.items()}
     return columns

@@ -6,7 +6,7 @@ into seconds, with the assumptions in tests/bench/README. Each part's module say
 
     PARTS              `scale` stands for masters, patch, gpu, plugin, exact and host. The others are `behind`, and `ranks`
                        (../pipeline/ranks.py), which also runs if CASES or MODEL is set.
-    FORMATS, LAYOUTS   Some of nvfp4, bf16, fp8, qwen-bf16 and qwen-fp8, and some of blackwell, hopper and plain.
+    FORMATS, LAYOUTS   Some of nvfp4, bf16, fp8, qwen-bf16 and qwen-fp8, and some of blackwell, hopper, experts and plain.
     SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
     STEPS=3            The steps whose median counts. `gpu` takes SERIAL_STEPS=1, and 0 leaves out `patch` and `gpu`.
     MODELS, WAYS, OLD  For `host`: shapes from ../pipeline/experts.py, ways of publishing, and a revision or build as the rival.
@@ -41,7 +41,7 @@ from results import GB, result
 from old_build import old_build
 
 PARTS = ("masters", "patch", "gpu", "plugin", "exact", "host")
-LAYOUTS = ("blackwell", "hopper", "plain")
+LAYOUTS = ("blackwell", "hopper", "experts", "plain")
 
 
 def chosen(variable: str, allowed: tuple[str, ...], default: str = "") -> list[str]:
@@ -59,7 +59,7 @@ def measure(root: Path, parts: set[str]) -> None:
             shared |= rank.masters(block, form, steps) | {"collecting": shared["patch_gb"] * GB / budget.TRAINER_BYTES_PER_S}
         shared |= trainer.patch(block, form, share) if "patch" in parts else {}
         for layout in layouts:
-            name = form if layout == "plain" else f"{form}-{layout}"
+            name = form if len(target.layouts) == 1 else f"{form}-{layout}"
             found[name] = shared | (island.gpu(block, layout, name, share, serial_steps) if "gpu" in parts else {})
             if "exact" in parts and not target.latent:  # The emulator would take too long for so many changes.
                 behind.exact(block, layout, name)
