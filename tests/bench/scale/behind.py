@@ -1,16 +1,19 @@
 """The parts `exact` and `behind`, in which the real kernels apply two versions at once, and the weights are compared afterwards."""
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from multiprocessing.connection import Connection
 from typing import NamedTuple
 
 import engine
+import godwit
 import trainer
 from blocks import Block, write_checkpoint
-from harness import GODWIT, POLICY, Host, standalone_host
+from harness import GODWIT, POLICY, Fleet, Host, standalone_host
+from harness.publishing import from_afar
 from island import mean_work, wait_for
 from model import PATIENCE, must_run
-from processes import Group, minus, wait_until_idle
+from processes import Group, forked, minus, wait_until_idle
 from results import result
 
 BLOCKS = 2
@@ -36,9 +39,22 @@ def cost_until(host: Host, workers: Group, version: int) -> Cost:
                 work.to_host + work.to_device)
 
 
+def host_rank(fleet: Fleet, block: Block, count: int) -> AbstractContextManager[Group]:
+    """It is asked for a version's number and its masters, which it publishes from host memory."""
+    def serve(_: int, pipe: Connection) -> None:
+        publisher = godwit.Publisher(keep=block.target.keep, timeout=PATIENCE, progress=False, **from_afar(fleet.trainer))
+        pipe.send(None)
+        while True:
+            number, side = pipe.recv()
+            publisher.publish({name: t.bits for name, t in block.target.repeated(block.masters[side], count).items()}, number)
+            pipe.send(None)
+
+    return forked(1, serve)
+
+
 @contextmanager
 def mesh(block: Block, count: int) -> Iterator[tuple[Group, Host]]:
-    with trainer.begun(block.target.repeated(block.served[0], count)) as fleet, trainer.rank(fleet, block, count) as rank:
+    with trainer.begun(block.target.repeated(block.served[0], count)) as fleet, host_rank(fleet, block, count) as rank:
         host = fleet.add_island("island", fleet.trainer.region)
         host.join(fleet.trainer)
         fleet.wait("the island has a checkpoint", PATIENCE, (host.state / "checkpoints" / POLICY / "CURRENT").exists)
