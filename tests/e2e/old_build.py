@@ -10,7 +10,7 @@ from harness import BUILD, TOP, Failed, run
 
 LAST_RELEASE = re.findall(r"(?m)^LAST_RELEASE=(\w+)", (TOP / "tools/packages.sh").read_text())[0]
 MAKE = """git -C "$1" archive "$2" | tar -x; autoreconf -fi; mkdir build; cd build
-../configure -q --with-cuda=no --disable-dependency-tracking CC=/usr/bin/gcc CXX=/usr/bin/g++
+../configure -q --with-cuda=no --disable-dependency-tracking CC="$3" CXX="$4"
 MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engine tools/lab/forward tools/lab/synth; touch ../ready"""
 
 
@@ -26,6 +26,7 @@ def old_build(named: str = "") -> Path:
     if not (place / "ready").exists():
         shutil.rmtree(place, ignore_errors=True)
         place.mkdir(parents=True)
-        if subprocess.run(["sh", "-ec", MAKE, "-", TOP, commit], cwd=place, stdout=subprocess.DEVNULL).returncode:
+        compilers = re.findall(r"(?m)^(?:CC|CXX) = (.*)", (BUILD / "Makefile").read_text())
+        if subprocess.run(["sh", "-ec", MAKE, "-", TOP, commit, *compilers], cwd=place, stdout=subprocess.DEVNULL).returncode:
             raise Failed(f"{commit} does not build in {place}")
     return place / "build"
