@@ -22,13 +22,30 @@ PACKAGES = ("contrib/python/godwit", "contrib/python/godwit_client.py", "contrib
 OF_LIBRARY = ["contrib/python/test_godwit.py", *(f"tests/e2e/{name}.py" for name in ("put", "put_projected", "rewind", "draft"))]
 OF_CLIENTS = ["contrib/python/test_client.py", "contrib/python/test_openai.py", "tests/e2e/pool_holds.py"]
 WITH_TORCH = ["contrib/trainers/tests/test_callback.py"]
+# Each row has a file, a text in it, and what replaces that text.
+UPGRADE_STEPS = [
+    # The tests publish random bits, so their daemons need the setting for NaN.
+    ("tests/e2e/harness/host.py", '"release_key": ', '"non_finite": "warn", "release_key": '),
+    # A checkpoint that cannot be verified, and an export with another configuration, are refused.
+    ("tests/e2e/rewind.py", 'checkpoint=root / "gone").newest == 2 and "missing" in WARNINGS[-1]', "checkpoint=None).newest == 2"),
+    ("tests/e2e/rewind.py", 'ends(host, 0, ["rope_theta"]', 'ends(host, 6, ["rope_theta"]'),
+    # So are first masters that do not reproduce the checkpoint.
+    ("tests/e2e/put_projected.py", "        peaks(p, name, q, to)", "        p.publish(arrays(w), p.newest); peaks(p, name, q, to)"),
+    # The hooks raise an error for other start-up files unless a variable says otherwise, and the daemon names the run's.
+    *((WITH_TORCH[0], f"as logs:\n        {call}", f"as logs, mock.patch.dict(os.environ, GODWIT_START_FILES='warn'):\n        {call}")
+      for call in ("fsdp.publish(Publisher(), stretched)", "attach(load(host), longer)")),
+    (WITH_TORCH[0], '"have not been checked", ', ""),
+    # The header is also sent under a second name.
+    ("contrib/python/test_client.py", 'accept.headers() == {"Policy', 'dict([*accept.headers().items()][:1]) == {"Policy'),
+]
 
 
 def follow_upgrade_steps(tree: Path) -> None:
-    """The tests publish random bits, so their daemons need the setting that proto/UPGRADE.md gives for NaN."""
-    file, key = tree / "tests/e2e/harness/host.py", '"release_key": '
-    assert file.read_text().count(key) == 1
-    file.write_text(file.read_text().replace(key, f'"non_finite": "warn", {key}'))
+    """Makes the changes that the changelog and proto/UPGRADE.md announce."""
+    for name, old, new in UPGRADE_STEPS:
+        text = (tree / name).read_text()
+        assert text.count(old) == 1, (name, old)
+        (tree / name).write_text(text.replace(old, new))
 
 
 def passes(tree: Path, test: str, packages: str) -> bool:
