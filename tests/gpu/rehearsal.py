@@ -20,7 +20,7 @@ SANITIZER = '#!/bin/sh\n[ "$1 $3" = "--tool --error-exitcode" ] && shift 4 && ex
 def use_build(build: Path) -> None:
     if not (build / "tests/apply/libcuda.la").exists():
         sys.exit(f"tools/gpu-run: {build} has no test driver; run `make all tests/apply/libcuda.la` there")
-    sys.path[1:1] = [str(TOP / "contrib/python"), str(TOP / "contrib/engines")]
+    sys.path[1:1] = [str(TOP / "contrib" / package) for package in ("python", "engines", "trainers")]
     os.environ.update(top_builddir=str(build), GODWIT_LIBRARY=str(build / ".libs/libgodwit.so.0"), GODWIT_PYTHON=sys.executable,
                       PATH=f"{build / 'tools'}:{os.environ['PATH']}", TRITON_INTERPRET="1")
 
