@@ -35,7 +35,7 @@ def output_of(*command: object) -> str:
 def linked_with(build: Path, program: Path) -> Path:
     variables = dict(re.findall(r"(?m)^(\w+) = (.*)", (build / "Makefile").read_text()))
     output_of(*shlex.split(variables["CC"]), "-O3", "-D_GNU_SOURCE", f"-I{variables['abs_top_srcdir']}/src", f"-I{build}",
-              *(HERE / f"{name}.c" for name in SOURCES.split()),
+              *(file for name in SOURCES.split() for file in Path(variables["abs_top_srcdir"]).glob(f"tests/bench/{name}.c")),
               *(build / f".libs/libgw_{name}.a" for name in ("os", "patch", "weights", "base")),
               *shlex.split(f"{variables['SODIUM_LIBS']} {variables['ZSTD_LIBS']}"), "-lm", "-pthread", "-o", program)
     return program
