@@ -29,9 +29,10 @@ void crashes_show(struct args *a, const char *state, uint64_t *shown_ns)
 				      "godwit: the daemon crashed at %s: %s; `godwit bugreport` has the details\n",
 				      when, e->cause);
 		else
-			(void)fprintf(stderr,
-				      "godwit: the daemon was killed before %s, either by SIGKILL, for lack of memory, or "
-				      "with its machine\n",
-				      when);
+			(void)fprintf(
+				stderr,
+				"godwit: the daemon was killed before %s, either by SIGKILL, for lack of memory, or "
+				"with its machine\n",
+				when);
 	}
 }
