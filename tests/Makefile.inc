@@ -81,7 +81,8 @@ scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_stud
 scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py contrib/slurm/test_old_pool.py \
 	contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 scripts_of_tree = tests/check_dist.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh \
-	tests/check_release.sh tests/py/check_docs.py tests/bench/check_codec.sh tests/bench/gpu_traffic.py \
+	tests/check_release.sh tests/py/check_docs.py tests/py/check_plugin_layers.py \
+	tests/bench/check_codec.sh tests/bench/gpu_traffic.py \
 	tests/bench/check_table.py tests/bench/pipeline/smoke.py
 # Automake must see each name here, so a loop will not do.
 SCRIPT_TESTS = $(scripts_of_base) $(scripts_of_weights) $(scripts_of_export) $(scripts_of_patch) $(scripts_of_trust) \

@@ -132,7 +132,7 @@ def proxies() -> None:
         for code in (f"import godwit_client; urllib.request.urlopen({request})",
                      f"import godwit_trainers; urllib.request.urlopen({request}); assert 'example.org' in os.environ['no_proxy']",
                      f"import godwit_client as c; os.environ['no_proxy'] = ''; c.urlopen({request}, 20)",
-                     f"from godwit_engines.routes import Routes; Routes('{url}').post('/v1/completions', prompt='x')",
+                     f"from godwit_engines.serve.routes import Routes; Routes('{url}').post('/v1/completions', prompt='x')",
                      "import godwit_client as c; c.bypass_proxies('http://127.9.9.9:1', 'http://192.0.2.1');"
                      "assert [bool(urllib.request.proxy_bypass(h)) for h in ('127.9.9.9', '192.0.2.1')] == [True, False]"):
             subprocess.run([sys.executable, "-Bc", f"import os, urllib.request; {code}"], env=env, check=True)

@@ -17,7 +17,7 @@ import digests
 import godwit
 import numpy as np
 from godwit.demo.model import list_tensors
-from godwit_engines.turns import Rank
+from godwit_engines.base.turns import Rank
 from harness.mock_faults import CORE, FaultyEngine
 from harness.mock_process import daemon_socket, fail_at_start, server_arguments
 from harness.streams import whole_checkpoint

@@ -19,7 +19,7 @@ from harness import GODWIT, SERIES, TOP, User, apart, install_mock, main, run, w
 from harness.serving import begin, get, serving
 
 sys.path.insert(0, str(TOP / "contrib/engines"))
-from godwit_engines.port_guard import is_allowed, owner_of
+from godwit_engines.serve.port_guard import is_allowed, owner_of
 
 AS_ROOT = "unshare --map-root-user"
 AS_USER = "unshare --map-user=1000 --map-group=1000"

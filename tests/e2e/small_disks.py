@@ -213,7 +213,7 @@ def a_directory_stays_while_it_is_loaded_and_then_catches_up() -> None:
         fleet.start_mesh()
         fleet.publish(versions[0])
         fleet.start_engine(host)
-        plugin = runpy.run_path(str(TOP / "contrib/engines/godwit_engines/start_files.py"))
+        plugin = runpy.run_path(str(TOP / "contrib/engines/godwit_engines/base/start_files.py"))
         lock = plugin["lock_checkpoints"](str(fleet.current(host)))
         with peak_of(host.state) as peak:
             for number in range(1, 12):

@@ -17,7 +17,7 @@ from unittest import mock
 from harness import BUILD, POLICY, TOP, DemoEngine, FaultyEngine, Fleet, Host, environment_for, main, series, together
 
 VERSIONS = series("lr1e-6/bf16", 3)
-START_FILES = runpy.run_path(f"{TOP}/contrib/engines/godwit_engines/start_files.py")
+START_FILES = runpy.run_path(f"{TOP}/contrib/engines/godwit_engines/base/start_files.py")
 TENSOR = "model.layers.0.self_attn.q_proj.weight"
 CONFIG = json.loads((VERSIONS[0] / "config.json").read_text())
 CONFIG = {key: value for key, value in CONFIG.items() if "rope" not in key and "dtype" not in key}

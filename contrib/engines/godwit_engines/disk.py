@@ -27,9 +27,11 @@ from typing import Any, Protocol
 
 import godwit
 
-from . import sglang_control, start_files, vllm_control
-from .notices import Notices
-from .turns import Follower, Rank
+from .for_sglang import control as sglang_control
+from .base import start_files
+from .for_vllm import control as vllm_control
+from .base.notices import Notices
+from .base.turns import Follower, Rank
 
 __all__ = ["Folders"]
 

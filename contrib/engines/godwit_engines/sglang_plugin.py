@@ -7,16 +7,15 @@ import os
 import sys
 from typing import Any
 
-RUNNERS: list[Any] = []
-"""The model runners of this process, in the order in which they begin to load: the target's, then draft models'."""
+from .for_sglang import RUNNERS
 
 
 def _report_to_pools() -> None:
     """A pool takes a report of the defaults as a promise that no text comes within a character, so both hooks go together."""
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
-    from . import defaults
-    from .sglang_resumption import no_text_within_character, report_defaults
+    from .serve import defaults
+    from .for_sglang.resumption import no_text_within_character, report_defaults
 
     managers = "sglang.srt.managers"
     if not importlib.util.find_spec(f"{managers}.incremental_detokenize"):  # an older release
@@ -29,11 +28,11 @@ def _report_to_pools() -> None:
 def register() -> None:
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
-    from ._polls import hide_health_batches, hide_polls
-    from .port_guard import guard_port
-    from .sglang_label import take_label
-    from .sglang_resumption import abort_only_own, handle_chat
-    from .start_files import note_engine_start
+    from .serve.polls import hide_health_batches, hide_polls
+    from .serve.port_guard import guard_port
+    from .for_sglang.label import take_label
+    from .for_sglang.resumption import abort_only_own, handle_chat
+    from .base.start_files import note_engine_start
 
     note_engine_start()
     guard_port()
@@ -53,14 +52,14 @@ def register() -> None:
     def loader(original: Any, load_config: Any, *args: Any, **more: Any) -> Any:
         if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports
             return original(load_config, *args, **more)
-        from . import sglang_adapter
+        from .for_sglang import adapter as sglang_adapter
 
         return sglang_adapter.loader(original, load_config, *args, **more)
 
     def plain_loader(original: Any, loader: Any, load_config: Any, *args: Any, **more: Any) -> Any:
         """SGLang makes some loaders directly, such as the one for LoRA adapters."""
         if load_config.model_loader_extra_config:
-            from . import sglang_adapter
+            from .for_sglang import adapter as sglang_adapter
 
             load_config = sglang_adapter.without_own_keys(load_config)
         return original(loader, load_config, *args, **more)

@@ -12,23 +12,23 @@ def _register_transfer_backend() -> None:
     with suppress(ImportError):
         from vllm.distributed.weight_transfer import factory
 
-        for registry, module, name in (("WeightTransferEngineFactory", "godwit_engines.vllm_transfer", "GodwitEngine"),
+        for registry, module, name in (("WeightTransferEngineFactory", "godwit_engines.for_vllm.transfer", "GodwitEngine"),
                                        ("WeightTransferTrainerFactory", "godwit_trainers.vllm_backend", "GodwitTrainerEngine")):
             with suppress(AttributeError, ValueError):  # ValueError means that it is registered already.
                 getattr(factory, registry).register_engine("godwit", module, name)
 
 
 def register() -> None:
-    from .port_guard import guard_port
-    from .start_files import note_engine_start
-    from .versions import Refused
+    from .serve.port_guard import guard_port
+    from .base.start_files import note_engine_start
+    from .base.versions import Refused
 
     note_engine_start()
     guard_port()
     _register_transfer_backend()
     log = logging.getLogger("godwit.vllm")
     try:
-        from . import vllm_adapter, vllm_core
+        from .for_vllm import adapter as vllm_adapter, core as vllm_core
     except ImportError as error:  # a vLLM that does not use Godwit must still start
         log.warning("godwit: --load-format godwit is not available in this release of vLLM: %s", error)
         return

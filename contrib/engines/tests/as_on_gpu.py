@@ -47,7 +47,7 @@ def capturing(graph, **options):
 
 
 def godwit_branches():
-    from godwit_engines.session import Session
+    from godwit_engines.follow.session import Session
 
     torch.cuda.CUDAGraph, torch.cuda.graph = Graph, capturing
 
@@ -98,7 +98,7 @@ def gpu_runner():
     from vllm.model_executor.layers.fused_moe.router import base_router, fused_moe_router
     from vllm.v1.worker.gpu import cudagraph_utils, model_runner
 
-    from godwit_engines import vllm_adapter
+    from godwit_engines.for_vllm import adapter as vllm_adapter
 
     reached = set()
 
@@ -136,7 +136,7 @@ def communicator():
     from sglang.srt.distributed.device_communicators import custom_all_reduce_v2, symm_workspace
     from sglang.srt.managers.scheduler import Scheduler
 
-    from godwit_engines import sglang_internals
+    from godwit_engines.for_sglang import internals as sglang_internals
 
     torch.cuda.synchronize, torch.cuda.is_current_stream_capturing = lambda *args: None, lambda: False
     vars(symm_workspace).update(

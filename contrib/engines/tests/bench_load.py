@@ -66,8 +66,8 @@ def measure(scratch: Path, name: str, engine: Any, directory: Path, socket: Path
     if socket is None:
         engine.load(directory, None, scratch)
         return seconds
-    from godwit_engines.placement import Placement
-    from godwit_engines.session import Session
+    from godwit_engines.plan.placement import Placement
+    from godwit_engines.follow.session import Session
 
     for phase, *method in (("moving", Placement, "take"), ("finish", Session, "finish"), ("attach", Session, "attach")):
         add_time(seconds, phase, *method)

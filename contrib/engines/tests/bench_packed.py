@@ -33,8 +33,8 @@ from mock_gpu import device
 from served import end_on_signals, island, torch_of
 from test_gpu_paths import forked, load_fresh, observe, run_platform
 
-from godwit_engines import _fast_path, probing
-from godwit_engines.checkpoint import Checkpoint
+from godwit_engines.plan import fast_path as _fast_path, probing
+from godwit_engines.trace.checkpoint import Checkpoint
 from godwit_engines.turns import Follower
 
 UPDATES, CHANGED_SHARE = 5, 0.0025

@@ -113,7 +113,7 @@ def publish_without_fork(fleet, version: Path) -> None:
 
 
 def measure(scratch: Path, engine, versions: list[Path]) -> Json:
-    from godwit_engines._lock_time import locked_seconds
+    from godwit_engines.base.lock_time import locked_seconds
 
     os.environ["GODWIT_CACHE"] = str(scratch)
     logging.getLogger("godwit").addHandler(logging.StreamHandler())

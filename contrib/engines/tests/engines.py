@@ -244,7 +244,7 @@ class Vllm(Engine):
 
     @classmethod
     def borrowed_code(cls) -> list[str]:
-        return [ast.dump(statement) for file in sorted(PATHS[0].glob("godwit_engines/vllm*.py"))
+        return [ast.dump(statement) for file in sorted(PATHS[0].glob("godwit_engines/for_vllm/*.py"))
                 for node in ast.parse(file.read_text()).body if isinstance(node, ast.FunctionDef) and node.name == "_plain_gemm"
                 for statement in node.body[bool(ast.get_docstring(node)):]]
 

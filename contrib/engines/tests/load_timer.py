@@ -41,7 +41,7 @@ def time_method(owner: type, name: str, phase: str, clock: Callable[[], float] =
 def time_phases(loads_model: type) -> None:
     time_method(loads_model, "load_model", "load")
     if not os.environ["PROBE_STOCK"]:
-        from godwit_engines.session import Session
+        from godwit_engines.follow.session import Session
 
         time_method(Session, "finish", "declare")
         time_method(Session, "turn", "attach")

@@ -44,7 +44,7 @@ class Engine:
         self.requests = 0
         if socket is not None:
             from godwit_engines.turns import Follower
-            from godwit_engines.vllm_control import Inside
+            from godwit_engines.for_vllm.control import Inside
 
             self.control = Inside(self.llm)
             self.status = self.control.attach(60)

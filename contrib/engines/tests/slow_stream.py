@@ -19,7 +19,7 @@ DELAY_S = 5
 
 @functools.cache  # A forked process may load its plugins again.
 def register() -> None:
-    from godwit_engines import _shards
+    from godwit_engines.trace import shards as _shards
 
     whole, barrier = Path(os.environ["WHOLE_SHARDS"]), torch.distributed.monitored_barrier
     arrived = Path(os.environ["PROBE_SOCKETS"], "arrived")

@@ -11,9 +11,9 @@ import pkgutil
 from pathlib import Path
 
 ENTRY_POINTS = {group: {"start_faults": "start_faults:register"} for group in ("vllm.general_plugins", "sglang.srt.plugins")}
-STAGES = {"load": "recorder.Recorder.source", "warm-up": "origins.Watch._note", "probing": "probing.Prober.__init__",
-          "self-test": "selftest.SelfTest.loader", "declaration": "session.declare", "pools": "session.spare_pools",
-          "cache-keys": "cache_keys._traits"}
+STAGES = {"load": "trace.recorder.Recorder.source", "warm-up": "trace.origins.Watch._note", "probing": "plan.probing.Prober.__init__",
+          "self-test": "verify.selftest.SelfTest.loader", "declaration": "follow.session.declare",
+          "pools": "follow.session.spare_pools", "cache-keys": "follow.cache_keys._traits"}
 
 
 @functools.cache

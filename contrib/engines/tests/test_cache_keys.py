@@ -37,7 +37,7 @@ def vllm_key(scratch, engine, checkpoint, draft=None):
     from vllm.config import ModelConfig, SpeculativeConfig
     from vllm.engine.arg_utils import EngineArgs
 
-    from godwit_engines import vllm_adapter
+    from godwit_engines.for_vllm import adapter as vllm_adapter
 
     create, configs = EngineArgs.create_engine_config, []
 

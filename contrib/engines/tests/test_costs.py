@@ -26,7 +26,7 @@ from test_gpu_paths import forked, run_platform
 def start_vllm(load, adjust=lambda config: None, draft=None, **arguments):
     from vllm.engine.arg_utils import EngineArgs
 
-    from godwit_engines import vllm_adapter
+    from godwit_engines.for_vllm import adapter as vllm_adapter
 
     create, configs = EngineArgs.create_engine_config, []
 
@@ -48,7 +48,7 @@ def start_vllm(load, adjust=lambda config: None, draft=None, **arguments):
 
 
 def start_sglang(load, **arguments):
-    from godwit_engines import sglang_internals
+    from godwit_engines.for_sglang import internals as sglang_internals
 
     given = sglang_internals.server_args
     with mock.patch.object(sglang_internals, "server_args", lambda: given() | arguments):
@@ -125,7 +125,7 @@ def sleep_mode(scratch, name):
         engine = fleet.islands[0].must_status()["engine"]
         assert engine["bytes_in_place"] and not engine["bytes_by_loader"] + engine["bytes_unverified"], engine
         if name == "vllm":
-            from godwit_engines.vllm_adapter import DRIVER
+            from godwit_engines.for_vllm.adapter import DRIVER
 
             with mock.patch.object(session, "leave") as leave:
                 assert DRIVER.worker.discard(("kv_cache",)) and not leave.called
@@ -135,7 +135,7 @@ def sleep_mode(scratch, name):
 
 
 def pool_of_weights(scratch, name):
-    from godwit_engines import unfilled
+    from godwit_engines.base import unfilled
 
     torch.cuda.use_mem_pool = nullcontext
     unfilled.spare_pools()
@@ -152,7 +152,7 @@ def separate_draft(scratch, name):
 
 
 def long_notice(scratch, name):
-    from godwit_engines._costs import fit
+    from godwit_engines.verify.costs import fit
 
     text = fit(["First " + "é" * 600, "Second", "Third " + "x" * 600], "The option.")
     assert 500 < len(text.encode()) <= 511

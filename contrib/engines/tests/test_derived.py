@@ -21,7 +21,9 @@ from served import end_on_signals, island, until
 from torch._subclasses.fake_tensor import FakeTensorMode
 from toy import WIDTH, Plain
 
-from godwit_engines import derived, origins, unfilled
+from godwit_engines.verify import derived
+from godwit_engines.trace import origins
+from godwit_engines.base import unfilled
 
 OPERATORS = torch.library.Library("toy", "DEF")
 LAYERS = {}

@@ -22,12 +22,12 @@ from served import PATHS, end_on_signals, godwit, island, until
 from torch import nn
 
 sys.path[:0] = map(str, PATHS)
-from godwit_engines._fast_path import FastPath
-from godwit_engines.groups import batches
-from godwit_engines.loading import Watched
-from godwit_engines.models import Model
-from godwit_engines.reachable import digests
-from godwit_engines.session import Session, Setup
+from godwit_engines.plan.fast_path import FastPath
+from godwit_engines.trace.groups import batches
+from godwit_engines.plan.loading import Watched
+from godwit_engines.plan.models import Model
+from godwit_engines.base.reachable import digests
+from godwit_engines.follow.session import Session, Setup
 
 FP8, E8M0, EXPERTS = torch.float8_e4m3fn, torch.float8_e8m0fnu, 3
 
@@ -334,7 +334,7 @@ def slices(work):
 
 def widened_scales(work):
     """The copies of all experts become one gather, which leaves a single operation to repeat."""
-    with mock.patch("godwit_engines._replay._STEPS_MAX", 1), serving(work, Widened, Widened) as (tensors, step, _):
+    with mock.patch("godwit_engines.plan.replay._STEPS_MAX", 1), serving(work, Widened, Widened) as (tensors, step, _):
         train(tensors, 0.7)
         assert step() == []
 
@@ -439,7 +439,7 @@ def mxfp4(work):
         assert step() == []
         for name in "0.2.weight", "1.2.weight", "1.2.weight_scale":
             tensors[f"layers.{name}"] += 1
-        with mock.patch("godwit_engines._recoding_mxfp4._CHUNK_BYTES", 11000):
+        with mock.patch("godwit_engines.plan.recoding_mxfp4._CHUNK_BYTES", 11000):
             assert step() == []
 
 
@@ -447,7 +447,7 @@ def many_changes(work):
     """The loader takes one version, after which the peaks of the blocks have to be found again."""
     with serving(work, DeepGemm) as (tensors, step, _):
         tensors["layers.0.0.weight"].view(torch.uint8)[:64] = 0x7E
-        with mock.patch("godwit_engines._fast_path._CHANGES_MIN", 100):
+        with mock.patch("godwit_engines.plan.fast_path._CHANGES_MIN", 100):
             assert step() == [0]
         train(tensors)
         assert step() == []

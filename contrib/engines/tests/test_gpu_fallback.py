@@ -40,7 +40,7 @@ def on_device(like):
 def as_device_memory():
     """Torch takes the driver's memory for the host's, so the plugin has to be told."""
     with ExitStack() as patches:
-        for module in ("models", "placement", "preparation", "sorting"):
+        for module in ("plan.models", "plan.placement", "follow.preparation", "plan.sorting"):
             patches.enter_context(mock.patch(f"godwit_engines.{module}.is_on_gpu", lambda memory: memory.data_ptr() in ADDRESSES))
         yield
 
@@ -137,7 +137,7 @@ def a_reload_moves_a_tensor(work):
 
 
 def too_little_host_memory(work):
-    with mock.patch("godwit_engines.models.host_memory", return_value=4 * updates.TENSOR_BYTES):
+    with mock.patch("godwit_engines.plan.models.host_memory", return_value=4 * updates.TENSOR_BYTES):
         follows(work, gpu("check"), (0, 0, 3), "failed its self-test", "half of the host's memory", "reloaded from disk")
 
 

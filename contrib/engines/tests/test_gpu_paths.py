@@ -115,7 +115,7 @@ def load_fresh(scratch: Path, engine: Any, checkpoint: Path) -> Json:
 
 
 def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: list[Json]) -> Json:
-    from godwit_engines import sorting
+    from godwit_engines.plan import sorting
 
     sorting._TABLE_BYTES = SMALL_BYTES
     os.environ["GODWIT_CACHE"] = str(scratch)

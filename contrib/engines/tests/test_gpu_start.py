@@ -33,7 +33,7 @@ def start(scratch, name, checkpoint, with_godwit):
 
     engine = importlib.import_module(f"mock_gpu.start_{name}")
     if started := engine.start(checkpoint, {"socket": f"{scratch}/absent"} if with_godwit else None, scratch):
-        from godwit_engines.passes import Passes
+        from godwit_engines.verify.passes import Passes
 
         session, passes = started[0], Passes(started[1])
         assert session.watch.has_captured and not session.watch._has_failed, "the watch has not followed warm-up"

@@ -27,10 +27,12 @@ from harness import POLICY, Fleet
 from safetensors.torch import load_file  # noqa: E402
 from test_updates import BY_LOADER, IN_PLACE, TENSOR_BYTES, shares, trouble  # noqa: E402
 
-from godwit_engines import choice, hosts, remainders, session  # noqa: E402
-from godwit_engines.loading import Watched  # noqa: E402
-from godwit_engines.models import Model  # noqa: E402
-from godwit_engines.turns import Follower  # noqa: E402
+from godwit_engines.verify import choice  # noqa: E402
+from godwit_engines.plan import hosts, remainders  # noqa: E402
+from godwit_engines.follow import session  # noqa: E402
+from godwit_engines.plan.loading import Watched  # noqa: E402
+from godwit_engines.plan.models import Model  # noqa: E402
+from godwit_engines.base.turns import Follower  # noqa: E402
 
 RANKS = 4
 THREAD = threading.local()

@@ -9,7 +9,7 @@ from math import prod
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from godwit_engines._ignored import Evidence, Gap, Stored, family_of, find_lacking, find_needs
+from godwit_engines.verify.ignored import Evidence, Gap, Stored, family_of, find_lacking, find_needs
 
 WIDTH, INNER, EXPERTS, TOKENS, WORKERS = 4096, 1536, 128, 151_936, 8
 LAYER, ATTENTION, MOE = "model.layers.3", "model.layers.3.self_attn", "model.layers.3.mlp.experts"

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from godwit_engines._kv_stores import check_sglang, check_vllm
+from godwit_engines.serve.kv_stores import check_sglang, check_vllm
 
 
 def refusal(check, *arguments):

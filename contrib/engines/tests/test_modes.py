@@ -17,11 +17,11 @@ from served import PATHS
 from torch.utils._python_dispatch import TorchDispatchMode, _get_current_dispatch_mode_stack
 
 sys.path[:0] = map(str, PATHS)
-from godwit_engines.origins import Watch
-from godwit_engines.passes import Passes
-from godwit_engines.reachable import key_of
-from godwit_engines.recorder import Recorder
-from godwit_engines.unfilled import Filling
+from godwit_engines.trace.origins import Watch
+from godwit_engines.verify.passes import Passes
+from godwit_engines.base.reachable import key_of
+from godwit_engines.trace.recorder import Recorder
+from godwit_engines.base.unfilled import Filling
 
 GRAPHS, STATES = [], []
 WEIGHT = torch.ones(2, 2)

@@ -17,9 +17,9 @@ import numpy as np  # noqa: E402
 from godwit import LOAD_FIRST, UNKNOWN, Event, GodwitError, Kind  # noqa: E402
 from numpy.lib.stride_tricks import as_strided  # noqa: E402
 
-from godwit_engines.geometry import Copy, Unclear, compose, overlap, windows  # noqa: E402
-from godwit_engines.turns import Follower, Rank  # noqa: E402
-from godwit_engines.versions import SGLANG, VLLM, Refused, check  # noqa: E402
+from godwit_engines.base.geometry import Copy, Unclear, compose, overlap, windows  # noqa: E402
+from godwit_engines.base.turns import Follower, Rank  # noqa: E402
+from godwit_engines.base.versions import SGLANG, VLLM, Refused, check  # noqa: E402
 
 
 def composed(rng: random.Random) -> bool | None:

@@ -22,7 +22,7 @@ import toy
 from served import end_on_signals, godwit, island, until
 from test_updates import check, trouble
 
-from godwit_engines import preparation
+from godwit_engines.follow import preparation
 
 KINDS = [toy.Plain, toy.PlusOne, toy.Requantised, toy.Lazy]
 BY_LOADER = ["PlusOne", "Requantised"]
@@ -57,7 +57,7 @@ def each(when, names=BY_LOADER, ranks=2):
 
 def only_differences(work):
     """Between two batches the engine still computes the old version, and no pause loads or hashes anything."""
-    with serving(work) as (fleet, engine, versions, loads), mock.patch("godwit_engines.reachable._hash") as hashing:
+    with serving(work) as (fleet, engine, versions, loads), mock.patch("godwit_engines.base.reachable._hash") as hashing:
         wanted = [[toy.fresh(version, KINDS, rank, 2) for rank in range(2)] for version in versions]
         between = []
 

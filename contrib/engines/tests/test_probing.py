@@ -23,9 +23,9 @@ from safetensors.torch import load_file, save_file
 from test_gpu_fallback import allocate
 from torch import nn
 
-from godwit_engines.loading import Watched
-from godwit_engines.models import Model
-from godwit_engines.session import Session, Setup
+from godwit_engines.plan.loading import Watched
+from godwit_engines.plan.models import Model
+from godwit_engines.follow.session import Session, Setup
 
 EXPERTS, ROWS, BYTES = 3, 128, 96
 
@@ -203,7 +203,7 @@ def follow(work, ranks, on_gpu):
             with watched.recorder:
                 net.load(watched.sources(session.checkpoint.items()))
             session.models.append(Model(watched, session.checkpoint, net.load, net.load))
-            with mock.patch("godwit_engines.probing._EXPERT", re.compile("Marlin|UnlessZero|WaitsForWeights")):
+            with mock.patch("godwit_engines.plan.probing._EXPERT", re.compile("Marlin|UnlessZero|WaitsForWeights")):
                 session.finish(lambda: None)
             sessions.append(session)
             model = session.models[0]

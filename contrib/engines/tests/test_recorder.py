@@ -16,8 +16,8 @@ except ImportError:
     print("SKIP: this test needs PyTorch (make check-engines)")
     sys.exit(77)
 
-from godwit_engines.geometry import Digits, windows  # noqa: E402
-from godwit_engines.recorder import Found, Reason, Recorder  # noqa: E402
+from godwit_engines.base.geometry import Digits, windows  # noqa: E402
+from godwit_engines.trace.recorder import Found, Reason, Recorder  # noqa: E402
 
 Weights = dict[str, torch.Tensor]
 Loader = Callable[[dict[str, torch.Tensor], Weights], None]

@@ -14,9 +14,9 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
-from godwit_engines.prompt_clock import PromptDatetime
-from godwit_engines.resumption import Resumption
-from godwit_engines.sglang_resumption import (
+from godwit_engines.serve.prompt_clock import PromptDatetime
+from godwit_engines.serve.resumption import Resumption
+from godwit_engines.for_sglang.resumption import (
     _Chat,
     abort_only_own,
     finish_before_abort,

@@ -28,11 +28,11 @@ from served import BUILD, godwit, island, standalone_host, until  # noqa: E402
 from torch import nn  # noqa: E402
 from transformers import AutoModelForCausalLM  # noqa: E402
 
-from godwit_engines.loading import Watched  # noqa: E402
-from godwit_engines.placement import Placement, declare, named_weights  # noqa: E402
-from godwit_engines.reachable import own_modules, tensors_of  # noqa: E402
-from godwit_engines.recorder import Reason, Recorder  # noqa: E402
-from godwit_engines.turns import Follower, Rank  # noqa: E402
+from godwit_engines.plan.loading import Watched  # noqa: E402
+from godwit_engines.plan.placement import Placement, declare, named_weights  # noqa: E402
+from godwit_engines.base.reachable import own_modules, tensors_of  # noqa: E402
+from godwit_engines.trace.recorder import Reason, Recorder  # noqa: E402
+from godwit_engines.base.turns import Follower, Rank  # noqa: E402
 
 PROMPTS, TOKENS = torch.tensor([p[:5] for p in small.prompts(4)]), 6
 

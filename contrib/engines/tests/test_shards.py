@@ -25,10 +25,10 @@ from engines import Sglang, differences, write_distribution
 from safetensors.torch import save_file
 from zoo_cases import setup
 
-from godwit_engines import _shards
-from godwit_engines._stream import header_of
-from godwit_engines.checkpoint import Checkpoint, bytes_in
-from godwit_engines.reachable import digest
+from godwit_engines.trace import shards as _shards
+from godwit_engines.base.stream import header_of
+from godwit_engines.trace.checkpoint import Checkpoint, bytes_in
+from godwit_engines.base.reachable import digest
 
 SAFE_OPEN = safetensors.safe_open
 

@@ -26,11 +26,11 @@ from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from godwit_engines import comparing
-from godwit_engines.checkpoint import Checkpoint
-from godwit_engines.host_copies import host_memory
-from godwit_engines.loading import Watched
-from godwit_engines.recorder import Reason, Recorder
+from godwit_engines.trace import comparing
+from godwit_engines.trace.checkpoint import Checkpoint
+from godwit_engines.plan.host_copies import host_memory
+from godwit_engines.plan.loading import Watched
+from godwit_engines.trace.recorder import Reason, Recorder
 
 LAYERS, EXPERTS, ROWS, COLS = 3, 7, 4, 8
 SLOTS = [5, 0, 1, 2, 8, 9, 3]

@@ -25,10 +25,10 @@ from safetensors.torch import load_file, save_file  # noqa: E402
 from torch import nn  # noqa: E402
 from toy import parameter  # noqa: E402
 
-from godwit_engines._completeness import IGNORES  # noqa: E402
-from godwit_engines.checkpoint import Checkpoint  # noqa: E402
-from godwit_engines.models import Model  # noqa: E402
-from godwit_engines.session import Session, Setup  # noqa: E402
+from godwit_engines.verify.completeness import IGNORES  # noqa: E402
+from godwit_engines.trace.checkpoint import Checkpoint  # noqa: E402
+from godwit_engines.plan.models import Model  # noqa: E402
+from godwit_engines.follow.session import Session, Setup  # noqa: E402
 
 LAYERS, EXPERTS, WIDTH, FAULTY = 5, 8, 16, 3
 Weights = Iterable[tuple[str, torch.Tensor]]
@@ -253,7 +253,7 @@ def twins_not_read_again(work: Path) -> None:
             read_again.add(name)
             return super().__getitem__(name)
 
-    with island(write(work / "v0", 0)) as (_, current, socket), mock.patch("godwit_engines.session.Checkpoint", Noting), \
+    with island(write(work / "v0", 0)) as (_, current, socket), mock.patch("godwit_engines.follow.session.Checkpoint", Noting), \
             started(current, socket) as (_, session):
         assert not settle(session, 0)
         assert {name.partition(".experts")[0].removesuffix(".bias") for name in read_again} == {"head.weight", "layers.0"}

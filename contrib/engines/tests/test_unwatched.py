@@ -29,8 +29,8 @@ from test_three_commands import gate_after
 from harness import Asked, User
 
 sys.path[:0] = map(str, PATHS)
-from godwit_engines import hosts
-from godwit_engines.session import Session
+from godwit_engines.plan import hosts
+from godwit_engines.follow.session import Session
 
 FAULTS = {"vllm": [("load raise", "warm-up abort"), ("declaration abort", "")], "sglang": [("self-test raise", "probing abort")]}
 """For each run of `godwit serve`, the faults at its first version and at the next, for which it tries a watched start again."""

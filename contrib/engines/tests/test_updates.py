@@ -22,10 +22,10 @@ import torch  # noqa: E402
 import toy  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 
-from godwit_engines import verdicts  # noqa: E402
-from godwit_engines.checkpoint import Checkpoint  # noqa: E402
-from godwit_engines.loading import Watched  # noqa: E402
-from godwit_engines.session import ASLEEP  # noqa: E402
+from godwit_engines.verify import verdicts  # noqa: E402
+from godwit_engines.trace.checkpoint import Checkpoint  # noqa: E402
+from godwit_engines.plan.loading import Watched  # noqa: E402
+from godwit_engines.follow.session import ASLEEP  # noqa: E402
 
 IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace, toy.Unseen, toy.UnseenWords]
 BY_LOADER = [toy.PlusOne, toy.Requantised, toy.UnseenUniform]

@@ -54,7 +54,7 @@ def load_with_lora(load, *arguments):
     assert wrappers and any("MoE" in name for name in wrappers) == config.model_config.is_moe, wrappers
     if not session:
         return model, None
-    from godwit_engines import vllm_adapter
+    from godwit_engines.for_vllm import adapter as vllm_adapter
 
     vllm_adapter.DRIVER.worker.vllm_config = config
     return model, ThroughAdapter(vllm_adapter)

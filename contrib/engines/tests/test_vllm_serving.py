@@ -31,7 +31,7 @@ def size_kv_cache(model, utilization, with_godwit, needs_loader=True):
     """Runs vLLM's own warm-up and sizing on an imagined GPU of 80 GiB that holds 60 GiB of weights, with 2 GiB of activations.
 
     Returns how much torch may still allocate while the KV cache is whole and the activations are at their peak."""
-    from godwit_engines import vllm_adapter
+    from godwit_engines.for_vllm import adapter as vllm_adapter
     from vllm.config import CacheConfig
     from vllm.v1.worker import extensible_kv_cache, gpu_worker, utils
 

@@ -19,9 +19,9 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 from torch.fx.experimental.proxy_tensor import make_fx
 
-from godwit_engines.loading import Watched
-from godwit_engines.models import Model
-from godwit_engines.session import Session, Setup
+from godwit_engines.plan.loading import Watched
+from godwit_engines.plan.models import Model
+from godwit_engines.follow.session import Session, Setup
 from godwit_engines.turns import Follower
 
 WIDTH = 32

@@ -1,6 +1,6 @@
 """Extensions of vLLM's workers. Imported, they have linear layers compute with the kernel that they have under Godwit."""
 
-from godwit_engines.vllm_adapter import GodwitWorker, _plain_gemm
+from godwit_engines.for_vllm.adapter import GodwitWorker, _plain_gemm
 
 _plain_gemm()
 

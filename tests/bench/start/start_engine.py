@@ -48,7 +48,7 @@ def follow(session: Any, connection: socket.socket) -> None:
 def time_moves() -> list[float]:
     """The mock GPU's weights lie in host memory here, so the plugin copies them to where the daemon can read them. On a real GPU it
     copies nothing. The list gets the processor time of each such copy."""
-    from godwit_engines.placement import Placement
+    from godwit_engines.plan.placement import Placement
 
     def timed(*arguments: Any) -> None:
         began = time.process_time()

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import godwit
 from godwit.demo.model import list_tensors
-from godwit_engines.turns import Rank
+from godwit_engines.base.turns import Rank
 
 from .mock_engine import Generation, MockEngine
 from .mock_process import daemon_socket, server_arguments

@@ -93,7 +93,7 @@ class Generation:
         self.is_aborted, self.wake, self.resumption = False, threading.Event(), None
         if "Policy-Resumable" in call.headers and not (body.get("echo") and call.server.kind == "vllm"):
             with suppress(ModuleNotFoundError):  # The plugins of older releases cannot resume a chat.
-                from godwit_engines.resumption import Resumption
+                from godwit_engines.serve.resumption import Resumption
 
                 self.resumption = Resumption(body.get(RESUME))
                 self.resumption.begin(self.prompt)

@@ -13,7 +13,7 @@ def whole_checkpoint(directory: Path, daemon_socket: str) -> Path:
     if not (directory / ".godwit-stream").exists():
         wait_half_way()
         return directory
-    from godwit_engines._stream import fetch
+    from godwit_engines.base.stream import fetch
 
     whole, shards = Path(tempfile.mkdtemp(prefix="whole-", dir=Path.home())), sorted(directory.glob("*.safetensors"))
     for small in set(directory.glob("[!.]*")) - set(shards):

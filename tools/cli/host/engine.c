@@ -37,7 +37,8 @@ static const char check_installed[] =
 	"import importlib.metadata as m, importlib.util as u, sys\n"
 	"if not u.find_spec(sys.argv[1]): sys.exit(3)\n"
 	"if not m.entry_points(group=sys.argv[2], name='godwit'): sys.exit(4)\n"
-	"if not u.find_spec('godwit_engines') or not u.find_spec('godwit_engines._stream'): sys.exit(5)";
+	"if not u.find_spec('godwit_engines') or not any(map(u.find_spec, ['godwit_engines.base', 'godwit_engines._stream'])): "
+	"sys.exit(5)";
 
 /* Both engines read the file with PyYAML. It is still passed on, so that their own rules apply to it. */
 static const char print_file_options[] = "import json, sys, yaml\n"

@@ -83,7 +83,7 @@ class Trial:
         self._descendants.kill()
 
     def _make_patches(self, workers: list[dict[str, Any]]) -> None:
-        from ..host_copies import host_memory
+        from ..plan.host_copies import host_memory
 
         tensors, directory = changes.list_tensors(self._model), self._processes.directory
         by_reload = {name for worker in workers for name in worker["by_reload"]}
@@ -160,7 +160,7 @@ class Trial:
         return before, after
 
     def _start_fresh(self, name: str, title: str, digest_after_load: bool) -> verdict.Observation:
-        from ..loading import OWN_KEYS
+        from ..plan.loading import OWN_KEYS
 
         engine = self._start(name, title, {key: value for key, value in self._arguments.extra.items() if key not in OWN_KEYS},
                              changes=str(self._changes), digest_after_load=digest_after_load)

@@ -125,8 +125,8 @@ def _note_loaded(models: list[torch.nn.Module]) -> None:
 @functools.cache
 def _time_updates() -> None:
     """Appends a line to a file for each stop of the engine, and for each turn that a worker takes between two steps."""
-    from ..session import Session
-    from ..turns import Follower
+    from ..follow.session import Session
+    from ..base.turns import Follower
 
     def timed(original: Callable[..., Any], owner: Any, *args: Any) -> Any:
         began, result = time.monotonic(), original(owner, *args)
@@ -199,7 +199,7 @@ def watch_vllm() -> None:
     from vllm.platforms import current_platform
     from vllm.v1.worker.gpu_worker import Worker
 
-    from .. import vllm_adapter
+    from ..for_vllm import adapter as vllm_adapter
 
     _time_updates()
     load_model, read = Worker.load_model, DefaultModelLoader._get_weights_iterator
@@ -224,10 +224,10 @@ def watch_vllm() -> None:
 def watch_sglang() -> None:
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
-    from ..sglang_plugin import RUNNERS
+    from ..for_sglang import RUNNERS
 
     def load_and_listen(original: Callable[..., Any], runner: Any, *args: Any, **named: Any) -> None:
-        from .. import sglang_adapter, sglang_internals
+        from ..for_sglang import adapter as sglang_adapter, internals as sglang_internals
 
         _time_updates()
         original(runner, *args, **named)

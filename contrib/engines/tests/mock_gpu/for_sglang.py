@@ -97,7 +97,7 @@ def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **optio
     model = make_runner(checkpoint, godwit, scratch, **options).model
     if not godwit:
         return model, None
-    from godwit_engines import sglang_adapter, sglang_internals
+    from godwit_engines.for_sglang import adapter as sglang_adapter, internals as sglang_internals
 
     if why := sglang_internals.why_no_updates(model):
         sglang_adapter.STATE.rank.refuse_reloads(why)

@@ -88,7 +88,7 @@ def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **optio
     from vllm.v1.worker.workspace import init_workspace_manager
 
     if godwit:
-        from godwit_engines import vllm_adapter
+        from godwit_engines.for_vllm import adapter as vllm_adapter
 
         options |= {"load_format": "godwit", "model_loader_extra_config": godwit}
     config = EngineArgs(str(checkpoint), skip_tokenizer_init=True, max_model_len=256, max_num_seqs=4,

@@ -23,7 +23,7 @@ def start(checkpoint, godwit, scratch):
     runner.init_cuda_graphs()
     if not godwit:
         return None
-    from godwit_engines import sglang_adapter, sglang_internals
+    from godwit_engines.for_sglang import adapter as sglang_adapter, internals as sglang_internals
 
     def forward():
         with runner.model_context():  # The scheduler stays in it.

@@ -36,7 +36,7 @@ def start(checkpoint, godwit, scratch):
     BatchMLAPagedAttentionWrapper.run = lambda self, *args, ckv_scale_arr=None, **named: attend(*args, **named)
     options = {}
     if godwit:
-        from godwit_engines import vllm_adapter
+        from godwit_engines.for_vllm import adapter as vllm_adapter
 
         vllm_adapter.DRIVER.plugin = True
         options = {"load_format": "godwit", "model_loader_extra_config": godwit}

@@ -15,7 +15,7 @@ from . import report, torch_kernels
 
 def plain_gemm() -> None:
     """Makes a stock engine compute linear layers with torch's kernel, as it does under Godwit."""
-    from godwit_engines.vllm_adapter import _plain_gemm
+    from godwit_engines.for_vllm.adapter import _plain_gemm
 
     _plain_gemm()
 
@@ -127,7 +127,7 @@ def routed_experts() -> None:
 
 def long_stops() -> None:
     """Makes Godwit's stops last while the file `hold` exists, and lists in the file `events` what happens during them."""
-    from godwit_engines.vllm_core import _Core
+    from godwit_engines.for_vllm.core import _Core
 
     directory = Path(os.environ["PROBE_SOCKETS"])
     turn, handle = _Core._turn, _Core._handle_request

@@ -37,6 +37,6 @@ def answer(listener: socket.socket, rank: str, models: Callable[[], dict[str, An
 
 def weights_as_on_a_gpu() -> None:
     """Makes Godwit offer the weights to libgodwit where they lie, as GPU memory."""
-    from godwit_engines.placement import Placement
+    from godwit_engines.plan.placement import Placement
 
     Placement.__init__ = functools.partialmethod(Placement.__init__, in_place=True)

@@ -30,7 +30,7 @@ def stock_engine(*args, **kwargs):
     """On some CPUs vLLM packs its weights and then ignores those that are loaded later. That is turned off, as on the islands."""
     from vllm import LLM
 
-    from godwit_engines.vllm_adapter import _plain_gemm
+    from godwit_engines.for_vllm.adapter import _plain_gemm
 
     _plain_gemm()
     return LLM(*args, **kwargs, enforce_eager=True, kv_cache_memory_bytes=256 << 20)

@@ -1,0 +1,1 @@
+"""What all other packages use: strided geometry, finding tensors, turns with the daemon, and notices."""

@@ -1,0 +1,1 @@
+"""Attaches a worker to the daemon, and follows its versions."""

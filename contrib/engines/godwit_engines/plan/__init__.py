@@ -1,0 +1,1 @@
+"""Turns what was watched into a route for each tensor, and into memory that the daemon can write."""

@@ -1,0 +1,252 @@
+"""Finds what a version changes in a group's results without running the engine's loader, whose Python code goes over each tensor.
+
+A group qualifies if it consists of small tensors (plan/replay.py) and of matrices that are recoded in a known way (plan/recoding.py). The
+loader runs on one group of each form: on sample values to learn from, and then on a made-up step, whose results must be predicted
+bit for bit. Every group must also reproduce what the loader made of it at the start. Any other group stays with the loader.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import logging
+import sys
+from collections.abc import Iterable, Iterator
+from math import prod
+
+import numpy as np
+import torch
+
+from ..base.geometry import Unclear
+from ..trace.groups import Group, Load, loaded, remade
+from .host_copies import HostCopies, Slice
+from .probing import in_any_layer
+from ..base.reachable import bytes_of, digest, key_of, name_of, tensors_of
+from .recoding import Changes, Read, Recoding, Stack, records_of
+from .recoding_dequantised import DequantisedFp8
+from .recoding_fp8 import BlockFp8
+from .recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
+from .recoding_nvfp4 import BlockScales
+from .replay import Array, Replay
+from ..base.unloaded import SMALL_BYTES
+
+__all__ = ["FastPath", "find_fast_paths"]
+
+log = logging.getLogger("godwit")
+
+_VARIANTS_MAX = 3
+"""Groups of one form may take different branches of the loader. So many are learnt."""
+_CHANGES_MIN = 1 << 20
+"""A changed byte takes at least ten on its way. Beyond this many and a sixteenth of a stack, the loader is better."""
+
+
+def _recodings(values: Array, stacks: dict[str, Stack], live: dict[str, torch.Tensor]) -> Iterator[Recoding]:
+    """The stacks are named after the parameters that they are loaded into."""
+    latent = [next((t for name, t in live.items() if name.endswith(ends)), None) for ends in (("W_UK_T", "w_kc"), ("W_UV", "w_vc"))]
+    for name, stack in ((name, stack) for name, stack in stacks.items() if name in live):
+        scales = next((each for each in (f"{name}_scale_inv", f"{name}_scale") if each in stacks), "")
+        expanded = next((live[each] for each in (name, f"{name.removesuffix('weight')}_block_fp8_bf16_weight")
+                         if each in live and live[each].dtype == torch.bfloat16), None)
+        if stack.dtype == torch.float8_e4m3fn and name.endswith("weight_scale"):
+            yield BlockScales(values, stack, live[name], name.endswith("w13_weight_scale"))
+        elif stack.dtype == torch.float8_e4m3fn and scales and expanded is not None:
+            yield DequantisedFp8(stack, stacks[scales], [expanded, *(live[each] for each in (name, scales)
+                                                                     if each in live and live[each] is not expanded)])
+        elif stack.dtype == torch.float8_e4m3fn and scales in live:
+            yield BlockFp8(stack, stacks[scales], [live[name], live[scales], *(t for t in latent if t is not None)])
+        elif stack.dtype in (torch.uint8, torch.int8) and live[name].dim() == 3 and "_scale" not in name:
+            yield ExpandedFp4([stack, stacks[scales]], [live[name]]) if scales else ShuffledFp4([stack], [live[name]])
+        elif stack.dtype == torch.bfloat16 and name.endswith("bias"):
+            yield Biases([stack], [live[name]])
+
+
+class _Contents:
+    """How a group's host copies are laid out. That of a twin is its original's."""
+
+    def __init__(self, pieces: list[Slice]) -> None:
+        has_fp8, origin = any(piece.root.dtype == torch.float8_e4m3fn for piece in pieces), pieces[0].offset
+
+        def is_small(piece: Slice) -> bool:
+            shape, dtype, parameter = piece.root.found.shape, piece.root.dtype, piece.root.place[0]
+            if piece.root.size > SMALL_BYTES or not dtype.is_floating_point:
+                return False
+            # Other matrices in bf16 are biases or the scales of int4, which are large in a real model.
+            is_few = parameter.endswith("scale_inv") or (shape[:-1] == (1,) and "bias" not in parameter)
+            return len(shape) < 2 or (not has_fp8 and (dtype == torch.float32 or (dtype == torch.bfloat16 and is_few)))
+
+        small = list(itertools.takewhile(is_small, pieces))
+        self.small_count, self.size = len(small), pieces[-1].offset + pieces[-1].nbytes - origin
+        self.small_span = slice(0, max((piece.offset + piece.nbytes - origin for piece in small), default=0))
+        self.stacks: dict[str, Stack] = {}
+        weights = {piece.root.place[0] for piece in pieces if piece.root.dtype == torch.float8_e4m3fn}
+        for (name, dtype), (first, *rest) in itertools.groupby(pieces[len(small):], lambda p: (p.root.place[0], p.root.dtype)):
+            start, shape = first.offset - origin, first.data.shape
+            # Scales that are applied on the way arrive in the parameter of their weights.
+            name = in_any_layer(name) + "_scale" * (name in weights and dtype != torch.float8_e4m3fn)
+            if name in self.stacks:
+                raise Unclear(f"{name} is made of several kinds of tensors")
+            if len(shape) < 2:
+                raise Unclear(f"{first.root.found.name} is neither small nor a part of a matrix")
+            self.stacks[name] = Stack(slice(start, start + sum(piece.nbytes for piece in (first, *rest))), dtype,
+                                      prod(shape[2:] or shape[1:]))
+        self.form = hashlib.sha256(repr([(in_any_layer(p.root.found.name), p.offset - origin, p.root.dtype, p.root.found.shape, p.axis,
+                                          p.length) for p in pieces]).encode()).hexdigest()
+
+
+class FastPath:
+    def __init__(self, group: Group, copies: HostCopies, original: FastPath | None = None) -> None:
+        """`original` is that of the group from which this one was carried over."""
+        self._group, self._copies, self._start = group, copies, copies.span(group.names)[0]
+        self._values, self._live = copies.memory(group.names), self._tensors()
+        self._contents: _Contents = original._contents if original else _Contents(copies.pieces(group.names))
+        assert self._contents.size == len(self._values)
+        self._small_span, stacks = self._contents.small_span, self._contents.stacks
+        self._recodings = list(_recodings(self._values, stacks, self._live))
+        self.matrix_bytes = sum(stack.span.stop - stack.span.start for stack in stacks.values())
+        if sum(len(each.stacks) for each in self._recodings) != len(stacks) or len(self._live) != len(group.results):
+            raise Unclear("its matrices are not recoded in a known way, or it spans several layers")
+        self.form = sys.intern(repr((
+            self._contents.form,
+            [(type(module), type(getattr(module, "quant_method", None))) for module, _ in group.modules.values()],
+            [(name, t.dtype, t.shape, t.stride(), t.storage_offset()) for name, t in self._live.items()],
+            [each.form for each in self._recodings])))
+        self._replay, self._outputs = Replay(), dict[str, torch.Tensor]()
+        self._compared: list[torch.Tensor] = []
+        self._must_replay = self.was_learnt = False
+        """It was learnt from this group, and not from another of its form."""
+
+    def _tensors(self) -> dict[str, torch.Tensor]:
+        return {in_any_layer(name_of(name, path)): t.detach() for name, (module, _) in self._group.modules.items()
+                for path, t in tensors_of(module).items() if (name, path) in self._group.results}
+
+    # --- in a step ---
+
+    def _read_staged(self, span: slice) -> Array:
+        size = span.stop - span.start
+        return self._copies.changes(self._start + span.start, size, min(size, max(_CHANGES_MIN, size // 16)))
+
+    def gather(self) -> list[torch.Tensor]:
+        """Returns the argument for `replay`, which is empty if there is no need for one."""
+        if not self._contents.small_count:
+            return []
+        values, changed = self._copies.read_staged(self._start, self._small_span.stop)
+        return self._replay.gather(values) if changed or self._must_replay else []
+
+    def replay(self, gathered: list[torch.Tensor]) -> Array:
+        """Only this part uses the device. It returns two rows: the bytes that the replayed results have, and those that they get."""
+        if gathered:
+            self._replay.run(gathered)
+        return (torch.cat(self._compared).cpu().numpy() if gathered and self._compared else self._values[:0]).reshape(2, -1)
+
+    def changes(self, replayed: Array, read: Read | None = None) -> list[Changes]:
+        """Several groups may do this at once."""
+        changes = [some for each in self._recodings for some in each.changes(self._values, read or self._read_staged)]
+        for memory in self._compared[:len(self._outputs)]:
+            (old, new), replayed = replayed[:, :memory.nbytes], replayed[:, memory.nbytes:]
+            if len(at := (old != new).nonzero()[0]):
+                changes.append((memory, at, old[at], new[at]))
+        return changes
+
+    def note_written(self, as_recoded: bool) -> None:
+        """The host copies have changed, either to the version that `changes` saw last or to another."""
+        self._must_replay = not as_recoded  # The present values may take another branch of the loader.
+        for each in self._recodings:
+            each.state = each.staged_state if as_recoded else None
+
+    def has_moved(self) -> bool:
+        return list(map(key_of, self._tensors().values())) != list(map(key_of, self._live.values()))
+
+    # --- at the start ---
+
+    def adopt(self, other: FastPath) -> bool:
+        """Takes what was learnt from a group of the same form, and returns whether it gives the results that the engine has."""
+        self._replay, self._outputs = other._replay, other._outputs
+        self._compared = [*(bytes_of(self._live[name].untyped_storage()) for name in self._outputs), *self._outputs.values()]
+        for mine, theirs in zip(self._recodings, other._recodings, strict=True):
+            mine.rule = theirs.rule
+        try:
+            return np.array_equal(*self.replay(self._replay.gather(self._values[self._small_span]))) and all(
+                each.matches(self._values, each.results) for each in self._recodings)
+        except Unclear:
+            return False
+
+    def learn(self, load: Load) -> None:
+        try:
+            self._record(load)
+            if not self.adopt(self) or not self._predicts_a_step(load):
+                raise Unclear("the loader's results differ from the predicted ones")
+            self.was_learnt = True
+        finally:
+            with loaded([self._group], self._copies.tensor, load):  # A loader that keeps values must end with the right ones.
+                pass
+
+    def _pieces(self) -> dict[str, Slice]:
+        return {piece.root.found.name: piece for piece in self._copies.pieces(self._group.names)}
+
+    def _given(self, values: Array) -> dict[str, torch.Tensor]:
+        memory = torch.from_numpy(values)
+        return {name: self._copies.tensor(name, piece.within(memory, self._start)) for name, piece in self._pieces().items()}
+
+    def _record(self, load: Load) -> None:
+        values, self._replay = self._values.copy(), Replay()
+        for each in self._recodings:
+            each.sample(values)
+        given = self._given(values)
+        for name, piece in self._pieces().items():
+            offset = piece.offset - self._start
+            self._replay.add_input(piece.of(given[name]), offset if offset < self._small_span.stop else None)
+        with loaded([self._group], given.pop, self._replay.recording()(load)):
+            made, names = self._tensors(), {key_of(t): name for name, t in self._live.items()}
+        for each in self._recodings:
+            results = [made[name] for result in each.results for name, t in self._live.items() if t is result]
+            if not each.learn(values, results):
+                raise Unclear("the loader recodes its matrices in another way")
+            for key in set(map(key_of, each.results)):
+                del names[key]
+        self._outputs = {name: out for name in names.values() if (out := self._replay.add_output(made[name])) is not None}
+        for name in set(names.values()) - self._outputs.keys():  # The recorder may take a default, such as a scale of 1, for a result.
+            if made[name].numel() > 1 or digest(made[name]) != digest(self._live[name]):
+                raise Unclear(f"{name} was not seen to come from the small tensors")
+
+    def _predicts_a_step(self, load: Load) -> bool:
+        def read(span: slice) -> Array:
+            at = np.flatnonzero(values[span] != self._values[span])
+            return records_of(at, self._values[span][at], values[span][at])
+
+        values = self._values.copy()
+        small = self._copies.pieces(self._group.names)[:self._contents.small_count]
+        for piece in small:  # Equal values stay equal, since a loader may compare them.
+            tensor = piece.within(torch.from_numpy(values), self._start)
+            numbers = tensor.double().numpy()
+            tensor.copy_(torch.from_numpy((numbers + (numbers == 0)) * (0.2 + numbers.view(np.uint64) % 997 / 4000)))
+        for each in self._recodings:
+            each.alter(values)
+        predicted: dict[int, torch.Tensor] = {}
+        for result, at, old, new in self.changes(self.replay(self._replay.gather(values[self._small_span])), read):
+            if (key := key_of(result)) not in predicted:
+                predicted[key] = bytes_of(result.untyped_storage()).to("cpu", copy=True)
+            if not np.array_equal(predicted[key].numpy()[at], old):
+                return False
+            predicted[key].numpy()[at] = new
+        with remade([self._group], self._given(values).pop, load) as pairs:
+            return predicted.keys() <= {key_of(old) for old, _ in pairs} and all(digest(new) == digest(
+                predicted[key_of(old)].view(old.dtype).as_strided(old.shape, old.stride(), old.storage_offset())
+                if key_of(old) in predicted else old) for old, new in pairs)
+
+
+def find_fast_paths(groups: Iterable[Group], copies: HostCopies, load: Load) -> dict[Group, FastPath]:
+    found: dict[Group, FastPath] = {}
+    tried = dict[str, list[FastPath]]()
+    for group in groups:
+        try:
+            path = FastPath(group, copies, found.get(group.original) if group.original else None)
+            earlier = tried.setdefault(path.form, [])
+            if not any(other.was_learnt and path.adopt(other) for other in earlier):
+                if len(earlier) == _VARIANTS_MAX:
+                    continue
+                earlier.append(path)
+                path.learn(load)
+            found[group] = path
+        except Exception as error:  # The loader may refuse the values, and a wrong guess may not even fit the shapes.
+            log.debug("godwit: each change of %s runs the loader: %r", group.names[0], error, exc_info=not isinstance(error, Unclear))
+    return found

@@ -1,0 +1,1 @@
+"""What both engines' servers need: guards, defaults, and resuming a generation."""

@@ -1,0 +1,1 @@
+"""Watches an engine's loader and its warm-up, and notes where each byte goes."""

@@ -1,0 +1,74 @@
+#!/usr/bin/python3
+"""The plugin's packages import only those below them, and its modules form no cycle (contrib/engines/README, "Packages")."""
+
+import ast
+import graphlib
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(os.environ.get("top_srcdir", Path(__file__).parents[2])) / "contrib/engines/godwit_engines"
+SHARED = ["base", "serve", "trace", "plan", "verify", "follow"]
+MAY_IMPORT = {
+    "base": [],
+    "serve": ["base"],
+    "trace": ["base"],
+    "plan": ["base", "trace"],
+    "verify": ["base", "trace", "plan"],
+    "follow": ["base", "trace", "plan", "verify"],
+    "for_vllm": SHARED,
+    "for_sglang": SHARED,
+    "trial": [*SHARED, "for_vllm", "for_sglang"],
+}
+"""The modules at the top are the public ones and the engines' entry points. They may import everything."""
+
+
+def package_of(file: Path) -> str:
+    return "" if file.parent == ROOT else file.relative_to(ROOT).parts[0]
+
+
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Imports that only type checkers see do not count."""
+    for child in ast.iter_child_nodes(node):
+        if not (isinstance(child, ast.If) and ast.unparse(child.test) == "TYPE_CHECKING"):
+            yield child
+            yield from statements(child)
+
+
+def imported_files(file: Path, node: ast.ImportFrom) -> Iterator[Path]:
+    base = file.parents[node.level - 1].joinpath(*(node.module or "").split("."))
+    for alias in node.names:
+        candidates = base / f"{alias.name}.py", base.with_suffix(".py"), base / "__init__.py"
+        yield next((path for path in candidates if path.exists()), base)
+
+
+def faults() -> Iterator[str]:
+    graph: dict[Path, set[Path]] = {}
+    for file in sorted(ROOT.rglob("*.py")):
+        own, graph[file] = package_of(file), set()
+        if own and own not in MAY_IMPORT:
+            yield f"{file}: the package {own} has no place in the order"
+            continue
+        for node in statements(ast.parse(file.read_text())):
+            if isinstance(node, ast.ImportFrom) and node.level:
+                graph[file].update(imported_files(file, node))
+            elif isinstance(node, ast.Import | ast.ImportFrom):
+                names = [node.module] if isinstance(node, ast.ImportFrom) else [alias.name for alias in node.names]
+                if any(name.partition(".")[0] == ROOT.name for name in names):
+                    yield f"{file}:{node.lineno}: imports within the plugin must be relative"
+        for other in sorted(graph[file]):
+            if not other.is_file():
+                yield f"{file} imports {other}, which does not exist"
+            elif own and package_of(other) not in (own, *MAY_IMPORT[own]):
+                yield f"{file} imports {other}: {own} may not use {package_of(other) or 'a module at the top'}"
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        yield "a cycle of imports: " + ", ".join(str(file.relative_to(ROOT)) for file in error.args[1])
+
+
+if __name__ == "__main__":
+    found = list(faults())
+    print(*found, f"{len(found)} faults in the plugin's imports", sep="\n")
+    sys.exit(bool(found))
