@@ -1,4 +1,4 @@
-"""Resumes chat completions in vLLM (see serve/resumption.py), and tells a pool the defaults of a request and the versions of its tokens."""
+"""Resumes chat completions in vLLM (serve/resumption.py), and tells a pool a request's defaults and its tokens' versions."""
 
 from __future__ import annotations
 

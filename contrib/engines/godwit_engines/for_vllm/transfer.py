@@ -1,7 +1,7 @@
 """The engine's side of vLLM's weight transfer backend `godwit`, for a trainer that calls an engine and not the pool.
 
-The weights come from the host's daemon, as they do without these calls. An update names a run and a version, and for_vllm/core.py holds
-the call back until the engine has reached them.
+The weights come from the host's daemon, as they do without these calls. An update names a run and a version, and for_vllm/core.py
+holds the call back until the engine has reached them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Finds what a version changes in a group's results without running the engine's loader, whose Python code goes over each tensor.
 
-A group qualifies if it consists of small tensors (plan/replay.py) and of matrices that are recoded in a known way (plan/recoding.py). The
-loader runs on one group of each form: on sample values to learn from, and then on a made-up step, whose results must be predicted
-bit for bit. Every group must also reproduce what the loader made of it at the start. Any other group stays with the loader.
+A group qualifies if it consists of small tensors (plan/replay.py) and of matrices that are recoded in a known way
+(plan/recoding.py). The loader runs on one group of each form: on sample values to learn from, and then on a made-up step, whose
+results must be predicted bit for bit. Every group must also reproduce what the loader made of it at the start. Any other group
+stays with the loader.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Matrices that a loader recodes piece by piece, so that the changes of its results follow from those of the host copies.
 
-Each kind of `Recoding` is a guess at what the loader does, which plan/fast_path.py verifies. `values` are always the bytes of a group's
-host copies. A record is a changed byte in libgodwit's form: offset << 16 | old << 8 | new.
+Each kind of `Recoding` is a guess at what the loader does, which plan/fast_path.py verifies. `values` are always the bytes of a
+group's host copies. A record is a changed byte in libgodwit's form: offset << 16 | old << 8 | new.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Checkpoint tensors that cannot be patched in place, and how the engine's own loader takes them from memory.
 
 A group is a set of such tensors together with the tensors and modules that they are processed with. To load it, its modules are
-put back into their unloaded state with new memory, and the loader runs on the group's tensors alone. The results, or the bytes
-in which they differ (follow/preparation.py), then go into the memory that the engine computes with, so every address stays valid, as CUDA
-graphs need.
+put back into their unloaded state with new memory, and the loader runs on the group's tensors alone. The results, or the bytes in
+which they differ (follow/preparation.py), then go into the memory that the engine computes with, so every address stays valid, as
+CUDA graphs need.
 """
 
 from __future__ import annotations
