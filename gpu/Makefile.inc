@@ -1,9 +1,9 @@
 noinst_LTLIBRARIES += libgw_gpu.la
 libgw_gpu_la_SOURCES = gpu/calls.c gpu/cuda.c gpu/cuda.h gpu/driver.c gpu/driver.h gpu/inside.h gpu/kernels.h gpu/lists.c \
-	gpu/find.c gpu/find.h gpu/kept.c gpu/memory.c gpu/reads.c gpu/share.c gpu/tiles.c gpu/windows.c
+	gpu/find.c gpu/find.h gpu/find_inside.h gpu/find_memory.c gpu/kept.c gpu/memory.c gpu/reads.c gpu/share.c gpu/tiles.c gpu/windows.c
 
 KERNELS = gpu/convert.hh gpu/decode.cu gpu/device.h gpu/find.cu gpu/kept.cu gpu/kernels.cu gpu/layout.h gpu/overwrite.cu \
-	gpu/places.hh gpu/runs.hh gpu/stack.hh gpu/survey.cu gpu/tile.hh gpu/warp.h
+	gpu/keys.hh gpu/places.hh gpu/runs.hh gpu/stack.hh gpu/survey.cu gpu/tile.hh gpu/warp.h
 
 if HAVE_KERNELS
 # The kernels travel inside the library, for the architectures that configure found and as PTX for later ones.

@@ -28,6 +28,7 @@ static const char *const kernel_names[GW_CUDA_KERNELS] = {
 	[GW_CUDA_WRITE_KEPT] = "gw_kernel_write_kept",
 	[GW_CUDA_FIND] = "gw_kernel_find",
 	[GW_CUDA_PEAKS] = "gw_kernel_peaks",
+	[GW_CUDA_PREFETCH] = "gw_kernel_prefetch",
 };
 
 /* Frees what open_inside made, in whatever state. The context is current. */

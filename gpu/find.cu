@@ -2,10 +2,11 @@
  * Finds a step's changes on the trainer's GPU, in one pass over the masters and the old bits (gpu/find.h).
  *
  * A block takes a unit of 16,384 masters at a time. It converts them into shared memory, compares that with the old
- * bits, and writes the words that differ to the host (patch/assemble/found.h). A thread converts a run of 16 masters,
- * and compares a vector of 16 bytes.
+ * bits, updates the fingerprint, and writes the words that differ to the host (patch/assemble/found.h). A thread
+ * converts a run of 16 masters, and compares a vector of 16 bytes.
  */
 #include "gpu/convert.hh"
+#include "gpu/keys.hh"
 
 struct unit_memory {
 	unit_bits now;
@@ -52,13 +53,62 @@ GW_DEVICE uint64_t vector_offset(const gw_kernel_band &b, const unit_place &u, u
 	return (uint64_t)u.number * b.streams[stream].unit_bytes + vector * sizeof(gw_wide);
 }
 
+/* Adds what the fingerprint gains when the word at that offset of a stream changes. The last word may have one byte. */
+GW_DEVICE void print_word(const gw_kernel_keys &keys, const gw_kernel_band_stream &s, uint64_t offset, uint32_t was,
+			  uint32_t is, uint64_t print[2])
+{
+	const uint32_t shift = s.place.shift, run = s.place.run, step = shift ? 2 : 1, bits = shift ? 0xffff : 0xff;
+
+	GW_UNROLL(1)
+	for (uint64_t at = offset; at < offset + 2 && at < s.bytes; at += step, was >>= 8, is >>= 8) {
+		const uint64_t change = ((uint64_t)(is & bits) - (was & bits)) << (at & ((1u << shift) - 1)) * 8;
+		const uint32_t i = (uint32_t)(at >> shift), row = i < run ? 0 : i / run;
+
+		GW_UNROLL()
+		for (unsigned lane = 0; lane < 2; lane++)
+			if (change)
+				print[lane] +=
+					unit_key(keys, lane, s.place.first + row * s.place.pitch + (i - row * run)) *
+					change;
+	}
+}
+
+/* `masks` has a bit for each word of the thread's four vectors that differs. */
+GW_DEVICE void print_vectors(const gw_kernel_keys &keys, const gw_kernel_band &b, const unit_place &u, uint32_t first,
+			     const gw_wide (&old)[4], uint32_t masks, unit_memory &m)
+{
+	const uint32_t stream = first && b.kind > GW_KERNEL_BF16;
+	uint64_t print[2] = {0, 0};
+
+	for (masks = b.streams[stream].place.run ? masks : 0; masks; masks &= masks - 1) {
+		const uint32_t bit = (uint32_t)__ffs(masks) - 1, vector = bit / 8 * GW_KERNEL_THREADS + threadIdx.x;
+		uint64_t was = 0;
+
+		GW_UNROLL() /* An index would put the array into memory. */
+		for (uint32_t i = 0; i < 8; i++)
+			was |= old[i / 2].v[i % 2] & -(uint64_t)(bit / 4 == i);
+		print_word(keys, b.streams[stream],
+			   vector_offset(b, u, stream, (stream ? 0 : first) + vector) + bit % 8 * 2,
+			   (uint16_t)(was >> bit % 4 * 16),
+			   gw_ld((const uint16_t *)&m.now.vectors[first + vector] + bit % 8), print);
+	}
+	GW_UNROLL()
+	for (unsigned lane = 0; lane < 2; lane++) {
+		const uint64_t sum = sum_all(print[lane]);
+
+		if (!lane_id())
+			gw_st(&m.sums[threadIdx.x / WARP][GW_KERNEL_PRINTS + (first ? 2 : 0) + lane], sum);
+	}
+}
+
 /* Compares the vectors from `first` on, four for each thread, and brings the cache up to date. */
-GW_DEVICE void compare_vectors(const gw_kernel_band &b, const unit_place &u, uint32_t first, unit_memory &m,
-			       own_sums &own)
+GW_DEVICE void compare_vectors(const gw_kernel_keys &keys, const gw_kernel_band &b, const unit_place &u, uint32_t first,
+			       unit_memory &m, own_sums &own)
 {
 	const uint32_t stream = first && b.kind > GW_KERNEL_BF16;
 	const gw_kernel_band_stream s = b.streams[stream];
 	uint64_t offsets[4], checksum = 0;
+	uint32_t masks = 0;
 	gw_wide old[4];
 
 	GW_UNROLL()
@@ -85,6 +135,7 @@ GW_DEVICE void compare_vectors(const gw_kernel_band &b, const unit_place &u, uin
 			own.old_tag += tag;
 			own.new_tag += mask ? tag_of(now, offsets[i] + stream) : tag;
 			checksum += now.v[0] + now.v[1];
+			masks |= mask << 8 * i;
 			if (s.cache && (mask || s.cache != s.old))
 				gw_st((gw_wide *)(s.cache + offsets[i]), now);
 		}
@@ -92,6 +143,7 @@ GW_DEVICE void compare_vectors(const gw_kernel_band &b, const unit_place &u, uin
 	}
 	own.checksum[0] += stream ? 0 : checksum;
 	own.checksum[1] += stream ? checksum : 0;
+	print_vectors(keys, b, u, first, old, masks, m);
 }
 
 /* --- writing the entries --- */
@@ -133,7 +185,7 @@ GW_DEVICE uint32_t count_entries(const gw_kernel_finding &f, uint32_t band, unit
 	unsigned long long *const out = (unsigned long long *)((gw_kernel_band_sums *)f.sums + band);
 
 	GW_UNROLL()
-	for (uint32_t i = 0; i < GW_KERNEL_BAND_SUMS; i++)
+	for (uint32_t i = 0; i < GW_KERNEL_PRINTS; i++)
 		if (!lane_id())
 			gw_st(&m.sums[warp][i], sums[i]);
 	__syncthreads();
@@ -191,8 +243,8 @@ extern "C" __global__ void __launch_bounds__(GW_KERNEL_THREADS, 4) gw_kernel_fin
 		own_sums own = {};
 
 		__syncthreads();
-		compare_vectors(b, u, 0, m, own);
-		compare_vectors(b, u, SCALE_VECTOR, m, own);
+		compare_vectors(f.keys, b, u, 0, m, own);
+		compare_vectors(f.keys, b, u, SCALE_VECTOR, m, own);
 		__syncthreads();
 		write_entries(f, band, unit, m, count_entries(f, band, m, own, doubts));
 		__syncthreads();
@@ -210,5 +262,28 @@ extern "C" __global__ void gw_kernel_peaks(gw_kernel_finding f)
 
 		if (!lane_id() && peak > gw_ld_relaxed(out))
 			atomicMax(out, (unsigned long long)peak);
+	}
+}
+
+/* Fills the cache from the host's memory. Each thread keeps four loads under way, because the bus answers slowly. */
+extern "C" __global__ void gw_kernel_prefetch(const gw_kernel_copy *copies, uint32_t count, uint64_t cache)
+{
+	for (uint32_t i = blockIdx.x; i < count; i += gridDim.x) {
+		const uint64_t vectors = gw_ld(&copies[i].bytes) / sizeof(gw_wide);
+		const gw_wide *const from = (const gw_wide *)gw_ld(&copies[i].from);
+		gw_wide *const to = (gw_wide *)(cache + gw_ld(&copies[i].offset));
+
+		for (uint64_t first = threadIdx.x; first < vectors; first += 4 * GW_KERNEL_THREADS) {
+			gw_wide bits[4];
+
+			GW_UNROLL()
+			for (uint64_t k = 0; k < 4; k++)
+				if (first + k * GW_KERNEL_THREADS < vectors)
+					bits[k] = gw_ld(from + first + k * GW_KERNEL_THREADS);
+			GW_UNROLL()
+			for (uint64_t k = 0; k < 4; k++)
+				if (first + k * GW_KERNEL_THREADS < vectors)
+					gw_st(to + first + k * GW_KERNEL_THREADS, bits[k]);
+		}
 	}
 }

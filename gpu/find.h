@@ -10,6 +10,7 @@
 #define GW_GPU_FIND_H
 
 #include "patch/assemble/found.h"
+#include "patch/assemble/slab.h"
 #include "patch/device/apply.h"
 #include "weights/quantise.h"
 
@@ -42,6 +43,8 @@ void gw_finder_begin(struct gw_finder *f);
 uint64_t gw_finder_wanted_cache(const struct gw_finder *f);
 /* Waits for the caller's stream, and notes the cache for the following calls. */
 int gw_finder_prepare(struct gw_finder *f, void *stream, uint64_t cache, uint64_t cache_bytes);
+/* Between two versions: lets that stream fill a cache with the last one, and returns at once. */
+int gw_finder_prefetch(struct gw_finder *f, void *stream, uint64_t cache, uint64_t cache_bytes);
 /* Whether the address is in this GPU's memory. */
 int gw_finder_has(const struct gw_finder *f, uint64_t address);
 
@@ -50,8 +53,8 @@ int gw_finder_run(struct gw_finder *f, struct gw_find_band *bands, size_t n);
 /* Finds the largest magnitude of each matrix, as gw_quantise_peak does, in one launch. Their `p` are addresses on the
  * GPU. */
 int gw_finder_peaks(struct gw_finder *f, const struct gw_matrix *matrices, size_t n, float *peaks);
-/* Must be called before old bits that may have been pinned are freed. Any thread may call it. */
-void gw_finder_unpin(struct gw_finder *f, struct gw_previous *p);
+/* Must be called before a slab of old bits is freed. Any thread may call it. */
+void gw_finder_unpin(struct gw_finder *f, struct gw_slab *slab);
 
 int gw_finder_copy(struct gw_finder *f, void *to, uint64_t address, uint64_t bytes);
 /* Copies into a pinned buffer, which lasts until that thread's next call. Several threads may call it at once. */

@@ -24,6 +24,7 @@ enum gw_cuda_kernel {
 	GW_CUDA_WRITE_KEPT,
 	GW_CUDA_FIND,
 	GW_CUDA_PEAKS,
+	GW_CUDA_PREFETCH,
 	GW_CUDA_KERNELS
 };
 

@@ -8,6 +8,7 @@
  */
 #include "gpu/device.h"
 #include "gpu/kernels.h"
+#include "gpu/keys.hh"
 #include "gpu/layout.h"
 #include "gpu/places.hh"
 #include "gpu/warp.h"
@@ -47,12 +48,6 @@ template <class T, class Each> GW_DEVICE void each_change(const columns &c, Each
 }
 
 /* --- What the host checks --- */
-
-GW_DEVICE uint64_t unit_key(const gw_kernel_keys &keys, unsigned lane, uint64_t unit)
-{
-	return print_key(keys.block_seed[lane], unit / GW_KERNEL_BLOCK) *
-	       gw_ld((const uint64_t *)keys.offsets + lane * GW_KERNEL_BLOCK + unit % GW_KERNEL_BLOCK);
-}
 
 /* earlier[i] is the number of changes of run i's tile that come before that run. */
 extern "C" __global__ void gw_kernel_sum_kept(gw_kernel_kept k, gw_kernel_keys keys, const uint32_t *earlier,

@@ -248,6 +248,7 @@ enum gw_kernel_band_kind { GW_KERNEL_COPY, GW_KERNEL_BF16, GW_KERNEL_FP8_BLOCKS,
 struct gw_kernel_band_stream {
 	uint64_t old, cache; /* The second gets the new bits. It may be 0, or the same as the first. */
 	uint64_t bytes, unit_bytes;
+	struct gw_found_place place;
 };
 
 struct gw_kernel_band {
@@ -259,20 +260,27 @@ struct gw_kernel_band {
 	struct gw_scaling scaling;
 };
 
-/* A tag is a hash of both streams. A block adds up the first six sums. */
+/* A tag is a hash of both streams. A block adds up all but the last two sums. */
 struct gw_kernel_band_sums {
 	unsigned long long old_tag, new_tag, checksum[2], entries;
 	unsigned long long doubts; /* The band is left to the host. */
+	unsigned long long prints[2][2]; /* what the fingerprint gains by each half of the units, in each lane */
 	unsigned long long lost;   /* units whose entries have found no room */
 	unsigned long long peak;
 };
-enum { GW_KERNEL_ENTRIES = 4, GW_KERNEL_DOUBTS = 5, GW_KERNEL_BAND_SUMS = 6 };
+enum { GW_KERNEL_ENTRIES = 4, GW_KERNEL_DOUBTS = 5, GW_KERNEL_PRINTS = 6, GW_KERNEL_BAND_SUMS = 10 };
 
-/* All but the last two are addresses. The units and the entries are in the host's memory. */
+/* The first six are addresses. The units and the entries are in the host's memory. */
 struct gw_kernel_finding {
 	uint64_t bands, sums, band_of_unit, units, entries, used;
 	uint64_t room; /* for so many entries */
 	uint32_t unit_count;
+	struct gw_kernel_keys keys;
+};
+
+/* From an address on the host to an offset in the cache. All are multiples of 16. */
+struct gw_kernel_copy {
+	uint64_t from, offset, bytes;
 };
 
 #endif

@@ -1,14 +1,15 @@
-/* Compares the kernels of gpu/find.cu with the host's quantisers, over three versions of masters that are hard to
+/* Compares the kernels of gpu/find.cu with the host's quantisers, over four versions of masters that are hard to
  * round. */
 #include <assert.h>
 #include <stdlib.h>
 
-#include "gpu/find.h"
+#include "gpu/find_inside.h"
 #include "gpu/verify/comparison.h"
 #include "patch/assemble/checksum.h"
+#include "patch/fingerprint.h"
 #include "weights/nvfp4.h"
 
-enum { VERSIONS = 3 };
+enum { VERSIONS = 4 };
 
 /* What the first version has beside the usual masters. Only the host takes these, unless they are just rounded. */
 enum flaw { SOUND, NOT_FINITE, ABOVE_PEAK, DEQUANTISED, FLAWS };
@@ -101,6 +102,24 @@ static int add_flaw(struct trial *t)
 	return t->flaw != SOUND && t->m.format;
 }
 
+/* The part is a matrix anywhere in a wider one. */
+static struct gw_found_place random_place(struct gw_rng *r, uint64_t bytes, unsigned width)
+{
+	const uint32_t shift = width >= 4 ? 2 : width / 2, units = (uint32_t)(bytes >> shift) + 1;
+	const uint32_t run = gw_rng_below(r, 2) ? units : 2 + 2 * (uint32_t)gw_rng_below(r, 300);
+
+	return (struct gw_found_place){2 * gw_rng_below(r, 1ull << 40), run + 2 * gw_rng_below(r, 2000), run, shift};
+}
+
+static void print_part(const struct gw_previous *p, uint64_t lane[2])
+{
+	const struct gw_found_place place = p->place;
+
+	for (uint64_t i = 0, units = p->bytes >> place.shift; i < units; i += place.run)
+		gw_print_run(lane, 1u << place.shift, place.first + i / place.run * place.pitch,
+			     p->bits + (i << place.shift), gw_min_u64(place.run, units - i));
+}
+
 /* Brings the old bits up to date, as a share does. */
 static void take_changes(struct trial *t, unsigned stream)
 {
@@ -109,8 +128,10 @@ static void take_changes(struct trial *t, unsigned stream)
 	const size_t most = gw_found_most(p, width);
 	struct gw_found_changes changes = {0, calloc(most, sizeof *changes.at), calloc(most, width),
 					   calloc(most, width)};
+	uint64_t before[2] = {p->found.print_change[0], p->found.print_change[1]}, after[2] = {0, 0};
 	int is_right = 1;
 
+	print_part(p, before);
 	if (gw_compare_done(t->c, changes.at && changes.old_bits && changes.new_bits
 					  ? gw_found_expand(p, width, &changes)
 					  : GW_ENOMEM))
@@ -121,6 +142,8 @@ static void take_changes(struct trial *t, unsigned stream)
 				    memcmp(element, changes.new_bits + i * width, width) != 0;
 			memcpy(element, changes.new_bits + i * width, width);
 		}
+	print_part(p, after);
+	is_right &= !memcmp(before, after, sizeof after);
 	(void)gw_compare_same(t->c, is_right && p->found.checksum == gw_checksum(p->bits, p->bytes));
 	p->tag = p->found.tag;
 	p->found = (struct gw_found){0};
@@ -139,12 +162,14 @@ static void compare_peak(struct trial *t, const struct gw_matrix *on_device)
 											      elements_of(t), 0)));
 }
 
-/* The first version reads the host's copy, the second the cache, and the third finds other bits there. */
+/* The first version reads the host's copy, the second the cache, and the third finds other bits there. The fourth
+ * reads another place, which a prefetch has filled. */
 static void compare_version(struct trial *t, unsigned version)
 {
 	struct gw_comparison *c = t->c;
 	const int is_left = add_flaw(t);
 	const uint64_t shift = version == 1 ? 0 : 2 * gw_rng_below(&c->r, 8);
+	const uint64_t cache = (gw_div_up(t->cache.addr, 16) + (version == 3)) * 16;
 	struct gw_matrix m = t->m;
 	struct gw_find_band band = {.bytes = t->previous[0].bytes,
 				    .rounds = !m.format && m.width == 4,
@@ -161,12 +186,14 @@ static void compare_version(struct trial *t, unsigned version)
 	if (m.format && !version)
 		compare_peak(t, &m);
 	c->doing = m.format ? m.format->name : "finding changes";
+	if (version == 3)
+		(void)gw_compare_done(c,
+				      gw_finder_prefetch(t->finder, t->finder->c->stream, cache, t->cache.bytes - 32));
 	gw_finder_begin(t->finder);
-	if (gw_compare_done(
-		    c, gw_finder_prepare(t->finder, NULL, gw_div_up(t->cache.addr, 16) * 16, t->cache.bytes - 16)) &&
+	if (gw_compare_done(c, gw_finder_prepare(t->finder, NULL, cache, t->cache.bytes - 32)) &&
 	    gw_compare_done(c, gw_finder_run(t->finder, &band, 1)) && gw_compare_same(c, band.is_found == !is_left) &&
 	    !is_left && gw_compare_done(c, convert(t)) &&
-	    gw_compare_same(c, t->previous[0].found.has_read_bits == (version != 1))) {
+	    gw_compare_same(c, t->previous[0].found.has_read_bits == !(version % 2))) {
 		for (unsigned i = 0; i < 2; i++) {
 			if (t->previous[i].found.units)
 				take_changes(t, i);
@@ -202,27 +229,30 @@ static void compare_matrix(struct gw_comparison *c, struct gw_finder *finder, st
 			   enum flaw flaw)
 {
 	struct trial t = {.c = c, .finder = finder, .m = m, .flaw = flaw, .widths = {m.format ? 1 : width, 1}};
-	const uint64_t room = gw_div_up(4 * elements_of(&t) + 1024, GW_FOUND_PAGE_BYTES) * GW_FOUND_PAGE_BYTES;
-	uint8_t *memory = aligned_alloc(GW_FOUND_PAGE_BYTES, 5 * room);
+	const uint64_t room = gw_div_up(4 * elements_of(&t) + 1024, 64) * 64;
+	struct gw_slab *slab = gw_slab_new(5 * room);
+	uint8_t *memory = slab ? slab->bits : NULL;
 
 	if (!gw_compare_done(c, memory ? 0 : GW_ENOMEM) || !memory)
 		return;
 	gw_random_bytes(&c->r, memory, 5 * room);
 	for (unsigned i = 0; i < 2; i++) {
 		t.previous[i].bits = memory + i * room;
+		t.previous[i].slab = slab;
 		t.previous[i].bytes = m.format ? gw_format_bytes(m.format, (enum gw_stored)i, m.size) : 0;
 		t.expected[i] = memory + (2 + i) * room;
 	}
 	assert(m.format || width);
 	if (!m.format)
 		t.previous[0].bytes = 2 * elements_of(&t) - (width == 1 ? 1 : 2 * elements_of(&t) % width);
+	for (unsigned i = 0; i < 2; i++)
+		t.previous[i].place = random_place(&c->r, t.previous[i].bytes, t.widths[i]);
 	t.masters = memory + 4 * room + 64;
 	if (gw_compare_put(c, (struct gw_dev_mem){(uintptr_t)memory, room}, &t.cache))
 		compare_versions(&t, (int)gw_rng_below(&c->r, 2));
 	gw_compare_drop(c, &t.cache);
-	for (unsigned i = 0; i < 2; i++)
-		gw_finder_unpin(finder, &t.previous[i]);
-	free(memory);
+	gw_finder_unpin(finder, slab);
+	gw_slab_free(slab);
 }
 
 /* The formats that the kernel takes, with each dtype of scales. */

@@ -379,9 +379,13 @@ struct godwit_gpu {
 /* Like godwit_publisher_put_many. One call for thousands of parts takes one launch. */
 int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu,
 				  const struct godwit_part *const *parts, size_t count);
+/* Between two versions, begins to fill a cache that has lost the last one, and returns at once. The GPU does that on
+ * gpu->stream, so call it before the optimiser's step, with a stream that blocks no other. The cache must stay allocated until
+ * that stream has finished. Pass the same cache to the next version. An error has no effect on any version. */
+int godwit_publisher_prefetch(struct godwit_publisher *p, const struct godwit_gpu *gpu);
 /* Loads and tests the kernels, as the first such call would, but a GPU that is of no use leaves an open version open. */
 int godwit_publisher_open_gpu(struct godwit_publisher *p, int ordinal);
-/* In an open version, the size of a cache that holds all parts of the last one. It is 0 at first. */
+/* The size of a cache that holds all parts of the version before the one that was begun last. It is 0 at first. */
 uint64_t godwit_publisher_wanted_cache(const struct godwit_publisher *p);
 
 /* What the checkpoint makes of master weights, and where they may be cut into slices. */

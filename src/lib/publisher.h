@@ -144,7 +144,7 @@ int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
 int gw_put_gpu_open(struct godwit_publisher *p, int ordinal);
 /* The share must have been freed. */
 void gw_put_gpu_close(struct godwit_publisher *p);
-gw_share_release gw_put_gpu_unpin;
+void gw_put_gpu_unpin(void *publisher, struct gw_slab *slab);
 /* Gives a failure of the finder its message. */
 int gw_put_gpu_explain(struct godwit_publisher *p, int err);
 /* Compares the bands that the GPU can take. The others are left at the front, and their number in *n. */

@@ -499,20 +499,19 @@ static int prepare_to_put(struct godwit_publisher *p)
 	return 0;
 }
 
-/* Each precision takes its part from the front of the cache. */
-static int prepare_gpu(struct godwit_publisher *p, struct godwit_gpu *gpu)
+/* Each precision takes its part from the front of the cache, and gives it to gw_finder_prepare or gw_finder_prefetch.
+ */
+static int lend_cache(struct godwit_publisher *p, struct godwit_gpu *gpu, int is_shared, typeof(gw_finder_prepare) *use)
 {
 	int err = gw_put_gpu_open(p, gpu->ordinal);
 	uint64_t bytes;
 
 	if (err)
 		return err;
-	bytes = p->further[0] || p->version.begin.is_further
-			? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder))
-			: gpu->cache_bytes;
-	err = gw_put_gpu_explain(p, gw_finder_prepare(p->gpu.finder, gpu->stream, gpu->cache, bytes));
+	bytes = is_shared ? gw_min_u64(gpu->cache_bytes, gw_finder_wanted_cache(p->gpu.finder)) : gpu->cache_bytes;
+	err = check_on_gpu(p, "the cache", gpu->cache, bytes);
 	if (!err)
-		err = check_on_gpu(p, "the cache", gpu->cache, bytes);
+		err = gw_put_gpu_explain(p, use(p->gpu.finder, gpu->stream, gpu->cache, bytes));
 	gpu->cache += bytes;
 	gpu->cache_bytes -= bytes;
 	return err;
@@ -525,7 +524,7 @@ static int put_parts(struct godwit_publisher *p, struct godwit_gpu *gpu, const s
 	int err = prepare_to_put(p);
 
 	if (!err && gpu)
-		err = prepare_gpu(p, gpu);
+		err = lend_cache(p, gpu, p->further[0] || p->version.begin.is_further, gw_finder_prepare);
 	p->gpu.has_parts = gpu != NULL;
 	for (size_t i = 0; !err && i < count; i++)
 		err = put_part(p, parts ? parts[i] : NULL);
@@ -558,22 +557,40 @@ uint64_t godwit_publisher_wanted_cache(const struct godwit_publisher *p)
 	return bytes;
 }
 
-int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu,
-				  const struct godwit_part *const *parts, size_t count)
+static int take_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu, struct godwit_gpu *own)
 {
-	struct godwit_gpu own;
-
 	claim_for_this_process(p);
 	if (!gpu || gpu->size < sizeof *gpu || gpu->cache % 16 || (!gpu->cache && gpu->cache_bytes)) {
 		p->why.text[0] = 0;
-		return give_up_on_error(
-			p,
-			gw_diag_set(&p->why, GW_EINVAL,
-				    "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16"));
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "a godwit_gpu must have its size set, and a cache must begin at a multiple of 16");
 	}
-	own = *gpu;
-	own.cache_bytes -= own.cache_bytes % 16; /* A further precision may get what is left behind it. */
-	return put_parts(p, &own, parts, count);
+	*own = *gpu;
+	own->cache_bytes -= own->cache_bytes % 16; /* A further precision may get what is left behind it. */
+	return 0;
+}
+
+int godwit_publisher_put_from_gpu(struct godwit_publisher *p, const struct godwit_gpu *gpu,
+				  const struct godwit_part *const *parts, size_t count)
+{
+	struct godwit_gpu own = {0};
+	const int err = take_gpu(p, gpu, &own);
+
+	return err ? give_up_on_error(p, err) : put_parts(p, &own, parts, count);
+}
+
+int godwit_publisher_prefetch(struct godwit_publisher *p, const struct godwit_gpu *gpu)
+{
+	struct godwit_gpu own = {0};
+	int err = take_gpu(p, gpu, &own);
+
+	if (err || !p->gpu.finder)
+		return err;
+	err = lend_cache(p, &own, p->further[0] != NULL, gw_finder_prefetch);
+	for (struct godwit_publisher **q = p->further; !err && *q && (*q)->gpu.finder; q++)
+		if ((err = lend_cache(*q, &own, 1, gw_finder_prefetch)))
+			p->why = (*q)->why;
+	return err;
 }
 
 int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)

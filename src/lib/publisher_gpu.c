@@ -35,9 +35,9 @@ void gw_put_gpu_close(struct godwit_publisher *p)
 	p->gpu.dev.ops->close(p->gpu.dev.dev);
 }
 
-void gw_put_gpu_unpin(void *publisher, struct gw_previous *previous)
+void gw_put_gpu_unpin(void *publisher, struct gw_slab *slab)
 {
-	gw_finder_unpin(((struct godwit_publisher *)publisher)->gpu.finder, previous);
+	gw_finder_unpin(((struct godwit_publisher *)publisher)->gpu.finder, slab);
 }
 
 int gw_put_gpu_explain(struct godwit_publisher *p, int err)

@@ -20,13 +20,19 @@ void gw_put_forget_base(struct godwit_publisher *p)
 	p->layout = p->count = p->listed = 0;
 }
 
+/* With small pages, the faults of a new copy would block the trainer for longer than the copying does. */
+static void ask_for_huge_pages(struct gw_slab *slab)
+{
+	(void)madvise(slab->bits, slab->bytes, MADV_HUGEPAGE);
+}
+
 static int begin_list(struct godwit_publisher *p, uint32_t count, uint64_t layout)
 {
 	gw_put_forget_base(p);
 	p->tensors = gw_arena_array(&p->list, count, sizeof *p->tensors);
 	if (!p->tensors || gw_share_new(&p->share, count, gw_put_pool(p)))
 		return GW_ENOMEM;
-	gw_share_release_with(p->share, gw_put_gpu_unpin, p);
+	*gw_share_slabs(p->share) = (struct gw_slabs){.on_made = ask_for_huge_pages, .on_freeing = gw_put_gpu_unpin, .ctx = p};
 	p->count = count;
 	p->layout = layout;
 	return 0;
@@ -188,7 +194,6 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 {
 	struct gw_put_tensor *t = gw_put_find(p, part->name);
 	struct gw_box box;
-	void *unfilled;
 	int err;
 
 	if (!t)
@@ -204,10 +209,7 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	    part->bytes != box.elements * gw_dtype_width((enum gw_dtype)t->is.dtype))
 		return gw_put_misfit(p, &t->shown, part);
 	*out = (struct gw_put_target){.tensor = (uint32_t)(t - p->tensors), .bytes = part->bytes, .bits = part->bits};
-	err = gw_share_add(p->share, out->tensor, &box, &out->copy, &unfilled);
-	/* With small pages, the faults of a new copy would block the trainer for longer than the copying does. */
-	if (!err && unfilled && part->bytes >= GW_COPY_LARGE_BYTES)
-		(void)madvise(unfilled, part->bytes, MADV_HUGEPAGE);
+	err = gw_share_add(p->share, out->tensor, &box, &out->copy);
 	return err == GW_ELIMIT ? gw_diag_set(&p->why, err, "%s is too large to be put at once; put it in slices", part->name) : err;
 }
 

@@ -655,6 +655,7 @@ static std::function<void()> bound_by_name(const std::string &name, void **argum
 	KERNEL(gw_kernel_write_kept)
 	KERNEL(gw_kernel_find)
 	KERNEL(gw_kernel_peaks)
+	KERNEL(gw_kernel_prefetch)
 #undef KERNEL
 	abort();
 }

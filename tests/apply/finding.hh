@@ -34,9 +34,27 @@ static void count_finding(const gw_kernel_finding &f)
 	count_if_on_host(&counts::to_host, f.entries, std::min(*(const uint64_t *)f.used, f.room) * sizeof(uint32_t));
 }
 
+static work prefetching(const kernel_run &kernel, void **arguments)
+{
+	const auto *copies = argument<const gw_kernel_copy *>(arguments, 0);
+	const auto n = argument<uint32_t>(arguments, 1);
+	const auto cache = argument<uint64_t>(arguments, 2);
+	auto run = [=] {
+		for (const gw_kernel_copy *copy = copies; copy < copies + n; copy++) {
+			count_if_on_host(&counts::to_device, copy->from, copy->bytes);
+			count_if_on_host(&counts::to_host, cache + copy->offset, copy->bytes);
+		}
+		kernel();
+	};
+
+	return {run, (const uint8_t *)copies->from, copies->bytes};
+}
+
 /* Returns the work of any launch. */
 static work with_host_memory(const char *symbol, const kernel_run &kernel, void **arguments)
 {
+	if (strcmp(symbol, "gw_kernel_prefetch") == 0)
+		return prefetching(kernel, arguments);
 	if (strcmp(symbol, "gw_kernel_find") != 0)
 		return {kernel, nullptr, 0};
 	const auto f = argument<gw_kernel_finding>(arguments, 0);

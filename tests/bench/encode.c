@@ -97,12 +97,9 @@ static void publish_from_rank(struct bench *b, int to)
 		const struct gw_tensor *t = gw_checkpoint_tensor(version(b, to), i);
 		struct gw_copy *copy;
 		struct gw_box box;
-		void *unfilled;
 
 		gw_box_whole(&box, t);
-		must(b, gw_share_add(b->share, i, &box, &copy, &unfilled), "gw_share_add");
-		if (unfilled && t->bytes >= GW_COPY_LARGE_BYTES) /* as lib/publisher_put.c does */
-			(void)madvise(unfilled, t->bytes, MADV_HUGEPAGE);
+		must(b, gw_share_add(b->share, i, &box, &copy), "gw_share_add");
 		must(b, gw_share_compare(b->share, copy, t->p, NULL, 0), "gw_share_compare");
 	}
 	must(b, gw_share_claim(b->share, NULL, &writer, &b->why), "gw_share_claim");
@@ -131,9 +128,15 @@ static void load_base(struct bench *b)
 	must(b, gw_image_fill(b->image, &source, memory.p, &b->pool, &b->why), "gw_image_fill");
 }
 
+static void ask_for_huge_pages(struct gw_slab *slab) /* as lib/publisher_put.c does */
+{
+	(void)madvise(slab->bits, slab->bytes, MADV_HUGEPAGE);
+}
+
 static void start_rank(struct bench *b)
 {
 	must(b, gw_share_new(&b->share, b->pair.count, &b->pool), "gw_share_new");
+	gw_share_slabs(b->share)->on_made = ask_for_huge_pages;
 	for (uint32_t i = 0; i < b->pair.count; i++) {
 		uint32_t companion;
 		uint8_t axis;

@@ -387,14 +387,14 @@ def untrained_groups() -> None:
 # --- faults ---
 
 def damage(needle: bytes) -> int:
-    """Flips a bit wherever a page of this process that is pinned for the GPU begins with these bytes. Returns how often."""
+    """Flips a bit wherever a cache line of this process that is pinned for the GPU begins with these bytes. Returns how often."""
     flipped, span = 0, ""
     for line in Path("/proc/self/smaps").read_text().splitlines():
         span = line.split()[0] if line[0] in "0123456789abcdef" else span
-        if line.startswith("VmFlags") and " dc" in line and " wr" in line:
-            for page in range(*(int(address, 16) for address in span.split("-")), 4096):
-                if c.string_at(page, len(needle)) == needle:
-                    c.memset(page, needle[0] ^ 0x40, 1)
+        if line.startswith("VmFlags") and " wf" in line and " wr" in line:
+            for at in range(*(int(address, 16) for address in span.split("-")), 64):
+                if c.string_at(at, len(needle)) == needle:
+                    c.memset(at, needle[0] ^ 0x40, 1)
                     flipped += 1
     return flipped
 
@@ -470,7 +470,7 @@ def in_child(work: Callable[[], object]) -> None:
 
 
 def children_of_fork() -> None:
-    """They lack the pinned pages. One closes the publisher, and one goes on with it from the host."""
+    """They have zeros in the pinned pages. One closes the publisher, and one goes on with it from the host."""
     def go_on() -> None:
         run.p.__class__ = godwit.Publisher
         for _ in range(3):

@@ -7,7 +7,6 @@ on its own stream. Free blocks go back to the driver in `empty_cache`, and befor
 from __future__ import annotations
 
 import contextlib
-import ctypes
 from dataclasses import dataclass
 from types import SimpleNamespace
 from unittest import mock
@@ -42,6 +41,7 @@ class Allocator:
 
     def empty_cache(self) -> None:
         for address in [address for address, block in self.blocks.items() if not block.is_lent]:
+            self.driver.call("cuStreamSynchronize", self.blocks[address].stream)
             self.freed += self.blocks.pop(address).size
             self.driver.free(address)
 
@@ -67,16 +67,11 @@ class Allocator:
 
     def installed(self) -> contextlib.AbstractContextManager[object]:
         """torch.cuda must have each function, and the calls must fit its real signature."""
-        def create_stream(address: int) -> int:
-            ctypes.c_uint64.from_address(address).value = self.driver.new_stream()
-            return 0
-
         functions = {name: getattr(self, name) for name in ("mem_get_info", "memory_stats_as_nested_dict", "empty_cache",
                                                             "caching_allocator_alloc", "caching_allocator_delete")}
-        functions |= {"cudart": lambda: SimpleNamespace(cudaStreamCreate=create_stream), "check_error": lambda result: None,
+        functions |= {"is_current_stream_capturing": lambda: False,
                       "get_allocator_backend": lambda: "native", "current_stream": lambda device: SimpleNamespace(cuda_stream=0)}
-        return mock.patch.multiple(torch.cuda, device=lambda device: contextlib.nullcontext(),
-                                   **{name: mock.create_autospec(getattr(torch.cuda, name), side_effect=function)
+        return mock.patch.multiple(torch.cuda, **{name: mock.create_autospec(getattr(torch.cuda, name), side_effect=function)
                                       for name, function in functions.items()})
 
 

@@ -174,8 +174,9 @@ class Publisher:
         return code
 
     def _answer(self, level: int = logging.WARNING) -> None:
-        while not self._do("wait", 200):  # in between, signals are handled
-            self._log_note(logging.WARNING)
+        with self._gpu.in_use():
+            while not self._do("wait", 200):  # in between, signals are handled
+                self._log_note(logging.WARNING)
         at_exit.note_answered(self)
         self._log_note(level)
 
@@ -203,27 +204,29 @@ class Publisher:
         derive_precisions: the daemon makes further precisions from the first, so slices need not suit their groups and peaks.
         """
         last_ended, self._last_ended = self._last_ended if self._ended else None, None
-        try:
-            self._ended = False
-            self._do("begin", _NONE if number is None else _number(number),
-                     _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background)
-                     | _DERIVE_PRECISIONS * bool(derive_precisions))
-            self._answer()
-            self._begun += 1
-            run = bytes(self._call("result").contents.run), self._call("instance"), derive_precisions  # Slicings depend on these.
-            if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
-                self._contents = None
-            version = Version(self)
-            yield version
-            self._staging.finish()
-        except BaseException as e:
-            self._staging.discard()
-            self._call("abort", f"{type(e).__name__}: {e}".encode(errors="replace"))
-            raise
-        self._ended, self._last_ended = True, (run, version.number)
-        at_exit.note_ended(self, self._free, self._lib)
-        while not self._do("end_within", 200):
-            self._log_note(logging.WARNING)
+        with self._gpu.in_use():
+            try:
+                self._ended = False
+                self._do("begin", _NONE if number is None else _number(number),
+                         _PARTIAL * bool(partial) | _REWIND * bool(rewind) | _BACKGROUND * bool(background)
+                         | _DERIVE_PRECISIONS * bool(derive_precisions))
+                self._answer()
+                self._begun += 1
+                # Slicings depend on these.
+                run = bytes(self._call("result").contents.run), self._call("instance"), derive_precisions
+                if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
+                    self._contents = None
+                version = Version(self)
+                yield version
+                self._staging.finish()
+            except BaseException as e:
+                self._staging.discard()
+                self._call("abort", f"{type(e).__name__}: {e}".encode(errors="replace"))
+                raise
+            self._ended, self._last_ended = True, (run, version.number)
+            at_exit.note_ended(self, self._free, self._lib)
+            while not self._do("end_within", 200):
+                self._log_note(logging.WARNING)
         if wait:
             version.published = self.wait()
 
@@ -262,6 +265,7 @@ class Publisher:
             self._staging.discard()
             at_exit.note_answered(self)
             self._records_at_close = self.step_records()
+            self._gpu.close()
             self._free()
 
     def __enter__(self) -> Publisher:

@@ -323,13 +323,49 @@ def lending(host):
         expect("the blocks of another allocator", ALLOCATOR.blocks, {})
 
 
+def prefetching(host):
+    """The trainer empties PyTorch's cache in every step, first before its optimiser runs, and then after."""
+    def reads_host(*steps):
+        with counting() as ahead:
+            for step in steps:
+                step()
+        return ahead[0].launches, run.step().to_device > BF16_BYTES / 2
+
+    optimiser = torch.optim.SGD([torch.zeros(1, requires_grad=True)])
+    with (run := Run(host).warm_up()).publisher, mock.patch("godwit._gpu.PREFETCH_BACKOFF", 3):
+        expect("with a cache that has stayed", reads_host(optimiser.step), (0, False))
+        expect("without an optimiser", reads_host(ALLOCATOR.empty_cache), (0, True))
+        for _ in range(2):
+            ALLOCATOR.empty_cache()
+            with counting() as counts:
+                optimiser.step()
+                optimiser.step()
+                DRIVER.call("cuStreamSynchronize", next(iter(ALLOCATOR.blocks.values())).stream)
+            check(counts[0].launches == 1 and counts[0].to_device >= BF16_BYTES, f"the prefetch has taken {counts}")
+            run.is_steady()
+        expect("with a prefetch that is lost", reads_host(ALLOCATOR.empty_cache, optimiser.step, ALLOCATOR.empty_cache), (1, True))
+        expect("after that", [reads_host(ALLOCATOR.empty_cache, optimiser.step)[0] for _ in range(3)], [0, 0, 1])
+        ALLOCATOR.empty_cache()
+        with counting() as counts, run.publisher.version(partial=True):
+            optimiser.step()
+        expect("launches within a version", counts[0].launches, 0)
+        next(run.steps)
+        run.step()
+        ALLOCATOR.empty_cache()
+        optimiser.step()  # It is still under way when the publisher frees its copies.
+    ALLOCATOR.empty_cache()
+    optimiser.step()
+    expect("blocks after the end", ALLOCATOR.blocks, {})
+
+
 def shares(host):
     """Four ranks, with every layout of DTensors."""
     with mock.patch.multiple(test_shares, FORMATS=("bf16", "fp8-block128", "nvfp4"), FURTHER_FORMATS=()):
         test_second_device.shares(host, on_device, test_shares.formats)
 
 
-CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending, shares)
+CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending, prefetching,
+         shares)
 ALLOCATOR = torch_cuda.Allocator(DRIVER)
 
 

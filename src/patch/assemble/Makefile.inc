@@ -8,4 +8,5 @@ libgw_patch_la_SOURCES += src/patch/assemble/assembly.c src/patch/assemble/assem
 	src/patch/assemble/checksum.h src/patch/assemble/share.c src/patch/assemble/share.h \
 	src/patch/assemble/share_inside.h src/patch/assemble/share_tiles.c \
 	src/patch/assemble/assembly_correct.c src/patch/assemble/share_correct.c src/patch/assemble/assembly_restore.c \
-	src/patch/assemble/scratch.c src/patch/assemble/scratch.h src/patch/assemble/shards.c src/patch/assemble/shards.h
+	src/patch/assemble/scratch.c src/patch/assemble/scratch.h src/patch/assemble/shards.c src/patch/assemble/shards.h \
+	src/patch/assemble/slab.c src/patch/assemble/slab.h

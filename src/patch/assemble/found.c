@@ -5,6 +5,7 @@
 
 #include "base/err.h"
 #include "base/num.h"
+#include "patch/assemble/box.h"
 
 enum { ROW_WORDS = GW_FOUND_BLOCK_SIDE / 2, AHEAD = 24, PENDING_MAX = 1024 };
 
@@ -18,6 +19,22 @@ struct expansion {
 	size_t pending;
 	uint64_t words[PENDING_MAX + AHEAD]; /* the offset in bytes << 16 | the new bits */
 };
+
+struct gw_found_place gw_found_place_of(const struct gw_box *box, unsigned width)
+{
+	const uint64_t units = width == 8 ? 2 : 1;
+	uint64_t left, first, pitch;
+
+	if (!box->elements || box->elements * units > UINT32_MAX)
+		return (struct gw_found_place){0};
+	first = gw_box_element(box, 0, &left);
+	pitch = box->run < box->elements ? gw_box_element(box, box->run, &left) - first : 0;
+	/* No two runs are closer than the first two, so all are that close if the last one is where it should be. */
+	if (gw_box_element(box, box->elements - box->run, &left) != first + (box->elements / box->run - 1) * pitch)
+		return (struct gw_found_place){0};
+	return (struct gw_found_place){first * units, pitch * units, (uint32_t)(box->run * units),
+				       width >= 4 ? 2 : width / 2};
+}
 
 size_t gw_found_most(const struct gw_previous *p, unsigned width)
 {

@@ -8,7 +8,7 @@
 #include "patch/element.h"
 #include "patch/fingerprint.h"
 
-enum { LINE_BYTES = 64, HUGE_PAGE_BYTES = 2 << 20, CLAIMED_AT_ONCE_BYTES = 128 << 20 };
+enum { CLAIMED_AT_ONCE_BYTES = 128 << 20 };
 
 _Static_assert(GW_BATCH_STRETCH % 8 == 0, "the checksums of a copy's stretches add up to its own");
 
@@ -38,10 +38,9 @@ int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool)
 	return err;
 }
 
-void gw_share_release_with(struct gw_share *s, gw_share_release *release, void *ctx)
+struct gw_slabs *gw_share_slabs(struct gw_share *s)
 {
-	s->release = release;
-	s->release_ctx = ctx;
+	return &s->slabs;
 }
 
 int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t, unsigned axis, uint32_t companion,
@@ -60,7 +59,7 @@ int gw_share_describe(struct gw_share *s, uint32_t i, const struct gw_tensor *t,
 
 /* --- comparing --- */
 
-int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled)
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out)
 {
 	const struct gw_tensor *t = s->tensors[tensor].is;
 	const unsigned width = gw_dtype_width((enum gw_dtype)t->dtype);
@@ -76,20 +75,17 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 		if (c->first == first && c->put_in != s->version && gw_box_compare(box, c->ranges) == GW_BOX_SAME)
 			break;
 	if (!c || c->first > first) {
-		const uint64_t bytes = box->elements * width;
-		const size_t alignment = bytes >= GW_COPY_LARGE_BYTES	? HUGE_PAGE_BYTES
-					 : bytes >= GW_FOUND_PAGE_BYTES ? GW_FOUND_PAGE_BYTES
-									: LINE_BYTES;
-		uint8_t *bits =
-			s->base ? NULL : aligned_alloc(alignment, gw_div_up(bytes + !bytes, alignment) * alignment);
+		struct gw_previous previous = {.bytes = box->elements * width, .place = gw_found_place_of(box, width)};
 
-		c = bits || s->base ? malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims) : NULL;
+		if (!s->base && !(previous.bits = gw_slabs_take(&s->slabs, previous.bytes, &previous.slab)))
+			return GW_ENOMEM;
+		c = malloc(sizeof *c + 2 * sizeof *c->ranges * box->dims);
 		if (!c) {
-			free(bits);
+			gw_slabs_give_back(&s->slabs, previous.slab);
 			return GW_ENOMEM;
 		}
 		*c = (struct gw_copy){
-			*at, tensor, width, .elements = box->elements, .first = first, .previous = {bits, bytes}};
+			*at, tensor, width, .elements = box->elements, .first = first, .previous = previous};
 		c->last = box->elements ? gw_box_element(box, box->elements - 1, &run) : 0;
 		gw_box_ranges(box, c->ranges);
 		*at = c;
@@ -98,7 +94,6 @@ int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, 
 	s->added++;
 	s->new_parts += c->elements && c->state == GW_COPY_EMPTY;
 	*out = c;
-	*unfilled = c->state == GW_COPY_EMPTY ? c->previous.bits : NULL;
 	return 0;
 }
 
@@ -237,7 +232,9 @@ static int guess_from(const struct gw_checkpoint *checkpoint, const struct gw_te
 
 /* --- fingerprints --- */
 
-static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct gw_tiling *tiling)
+/* `print_change` is NULL unless a GPU has found it. */
+static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct gw_tiling *tiling,
+		       const uint64_t *print_change)
 {
 	enum { STEP = 512 };
 	const int is_side_by_side = c->changes && tiling->by_rows && tiling->rows > 1 && tiling->slices > 1;
@@ -245,7 +242,8 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 
 	if (is_side_by_side && !c->slices && !(c->slices = malloc(c->changes)))
 		return GW_ENOMEM;
-	memcpy(c->prints + 2, c->prints, 2 * sizeof *c->prints);
+	for (unsigned lane = 0; lane < 2; lane++)
+		c->prints[2 + lane] = c->prints[lane] + (print_change ? print_change[lane] : 0);
 	c->new_checksum = c->checksum;
 	for (size_t first = 0; first < c->changes; first += STEP) {
 		const size_t n = gw_min_u64(STEP, c->changes - first);
@@ -256,8 +254,10 @@ static int sum_changes(struct gw_copy *c, const struct gw_box *box, const struct
 			c->new_checksum +=
 				gw_checksum_change(at[i], c->width, gw_element_load(old + i * c->width, c->width),
 						   gw_element_load(new_bits + i * c->width, c->width));
-		gw_box_elements(box, 0, at, n, elements);
-		gw_print_update(c->prints + 2, c->width, elements, old, new_bits, n);
+		if (!print_change || is_side_by_side)
+			gw_box_elements(box, 0, at, n, elements);
+		if (!print_change)
+			gw_print_update(c->prints + 2, c->width, elements, old, new_bits, n);
 		for (size_t i = 0; is_side_by_side && i < n; i++) /* Slices are a power of two. */
 			c->slices[first + i] =
 				(uint8_t)(gw_div(elements[i], tiling->slice_cols) & (tiling->slices - 1));
@@ -286,7 +286,7 @@ static int sum_copy(const struct gw_share *s, struct gw_copy *c, const struct gw
 		gw_box_print(box, c->width, c->previous.bits, 0, c->prints);
 	c->checksum = checksum;
 	c->state = GW_COPY_SUMMED;
-	return sum_changes(c, box, &s->tensors[c->tensor].row->tiling);
+	return sum_changes(c, box, &s->tensors[c->tensor].row->tiling, NULL);
 }
 
 /* The changes that a GPU has found must lead to the checksum that it has computed of the new bits. */
@@ -308,10 +308,9 @@ static int sum_found(const struct gw_share *s, struct gw_copy *c, const struct g
 	if (err)
 		return mark_damaged(c);
 	c->changes = changes.n;
-	c->compared_checksum = c->checksum;
-	c->has_compared_checksum = 1;
 	c->is_unverified = !found->has_read_bits;
-	err = sum_copy(s, c, box);
+	err = sum_changes(c, box, &s->tensors[c->tensor].row->tiling,
+			  c->previous.place.run ? found->print_change : NULL);
 	return err || c->new_checksum == found->checksum ? err : mark_damaged(c);
 }
 
@@ -557,9 +556,7 @@ static void end_copies(struct gw_share *s, struct gw_share_tensor *t, int drops_
 			at = &c->next;
 		} else {
 			*at = c->next;
-			if (c->previous.pinned)
-				s->release(s->release_ctx, &c->previous);
-			free(c->previous.bits);
+			gw_slabs_give_back(&s->slabs, c->previous.slab);
 			free(c);
 		}
 	}

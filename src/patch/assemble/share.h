@@ -14,20 +14,18 @@
 #include "base/pool.h"
 #include "patch/assemble/batch.h"
 #include "patch/assemble/found.h"
+#include "patch/assemble/slab.h"
 
 struct gw_share;
 struct gw_copy;
-enum { GW_COPY_LARGE_BYTES = 4 << 20 }; /* A copy of this size or more begins at a huge page. */
 
 /* Rounds n elements, which are twice as wide as the tensor's, into `out`. */
 typedef int gw_share_rounding(const uint8_t *bits, uint64_t n, uint8_t *out);
 
-/* Is called before old bits that are pinned are freed. */
-typedef void gw_share_release(void *ctx, struct gw_previous *previous);
-
 /* The pool outlives the share. Each of the model's tensors must then be described. */
 int gw_share_new(struct gw_share **out, uint32_t tensors, struct gw_pool *pool);
-void gw_share_release_with(struct gw_share *s, gw_share_release *release, void *ctx);
+/* The memory of the copies, whose callbacks may be set before the first part is added. */
+struct gw_slabs *gw_share_slabs(struct gw_share *s);
 void gw_share_free(struct gw_share *s);
 /* `t` outlives the share. `companion` is one more than that tensor's number, or 0. If `is_mirrored`, the daemon holds
  * the tensor too, and is sent all its changes. */
@@ -41,9 +39,8 @@ void gw_share_use_base(struct gw_share *s, const uint8_t *base, uint64_t bytes);
  * they do. */
 int gw_share_read_published(const struct gw_share *s, uint32_t tensor, const struct gw_box *box, uint8_t *bits);
 
-/* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more.
- * `unfilled` is the copy's memory if that has no bits yet, and otherwise NULL. */
-int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out, void **unfilled);
+/* Makes the part one of this version's, and returns its copy. GW_ELIMIT if it has 2^32 elements or more. */
+int gw_share_add(struct gw_share *s, uint32_t tensor, const struct gw_box *box, struct gw_copy **out);
 /* The copy's old bits, or NULL if it has none. */
 const uint8_t *gw_share_old_bits(const struct gw_copy *c);
 /* What a GPU can compare with in place of gw_share_compare, or NULL. With `must_be_current`, it must be of the version

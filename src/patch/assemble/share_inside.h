@@ -61,8 +61,7 @@ struct gw_share_worker {
 
 struct gw_share {
 	struct gw_pool *pool;
-	gw_share_release *release;
-	void *release_ctx;
+	struct gw_slabs slabs;
 	struct gw_share_worker *workers;
 	struct gw_share_tensor *tensors;
 	uint32_t count;

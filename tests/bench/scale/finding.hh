@@ -15,7 +15,7 @@ struct found_band {
 /* The bytes that these kernels have moved: in the GPU's memory, to the host, and from the host. */
 static double finding_bytes[3];
 
-static found_band emulate_band(bool finds_peak, gw_kernel_band band, uint32_t units)
+static found_band emulate_band(bool finds_peak, gw_kernel_band band, uint32_t units, gw_kernel_keys keys)
 {
 	found_band found = {
 		{}, std::vector<gw_found_unit>(units), std::vector<uint32_t>(units * size_t{GW_KERNEL_UNIT}), {}};
@@ -28,7 +28,8 @@ static found_band emulate_band(bool finds_peak, gw_kernel_band band, uint32_t un
 				     (uint64_t)found.entries.data(),
 				     (uint64_t)&used,
 				     found.entries.size(),
-				     units};
+				     units,
+				     keys};
 
 	band.first_unit = 0;
 	emu::launch(1, GW_KERNEL_THREADS, 0, [&] { finds_peak ? gw_kernel_peaks(f) : gw_kernel_find(f); });
@@ -52,7 +53,7 @@ static void replay_finding(bool finds_peak, const gw_kernel_finding &f)
 
 		next = std::upper_bound(first, end, *first);
 		if (!known.contains(key))
-			known[key] = emulate_band(finds_peak, band, (uint32_t)(next - first));
+			known[key] = emulate_band(finds_peak, band, (uint32_t)(next - first), f.keys);
 		const found_band &found = known[key];
 
 		sums = found.sums;

@@ -45,9 +45,8 @@ static void put_and_propose(struct rank *r, const uint8_t *bits)
 	gw_box_whole(&box, &r->tensor);
 	for (uint32_t i = 0; i < TENSORS; i++) {
 		struct gw_copy *copy;
-		void *unfilled;
 
-		ck_assert_int_eq(gw_share_add(r->share, i, &box, &copy, &unfilled), 0);
+		ck_assert_int_eq(gw_share_add(r->share, i, &box, &copy), 0);
 		ck_assert_int_eq(gw_share_compare(r->share, copy, bits, NULL, 0), 0);
 	}
 	ck_assert_int_eq(gw_share_claim(r->share, NULL, &r->writer, NULL), 0);
