@@ -1,12 +1,13 @@
-"""The part `masters`, in which a remote rank publishes from a GPU while the driver replays."""
+"""The parts `masters` and `cliffs`, in which a remote rank publishes from a GPU while the driver replays."""
 import ctypes
 from contextlib import AbstractContextManager
 from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import NamedTuple
 
 import budget
 import godwit
-from blocks import Block
+from blocks import TARGETS, Block
 from engine import Work
 from godwit._gpu import _Gpu, pointers_to
 from godwit.tensors import View
@@ -18,6 +19,7 @@ from results import result
 from trainer import begun
 
 RANK_SHARE, WHOLE_RANK_BYTES = 0.25, 128 << 20  # Multiplying a part of a small share would overstate what a step pays once.
+CLIFF_BYTES = 256 << 20
 WARM_STEPS = 3  # The first settles the rule, the second fills the cache, and the third sizes the buffers.
 
 
@@ -84,9 +86,9 @@ def rank(fleet: Fleet, block: Block, count: int) -> AbstractContextManager[Group
     return forked(1, serve)
 
 
-def masters(block: Block, name: str, steps: int) -> budget.Seconds:
+def masters(block: Block, name: str, steps: int, count: int = 0) -> budget.Seconds:
     share = block.target.blocks / block.target.ranks
-    count = max(1, round(share if share * block.bytes <= WHOLE_RANK_BYTES else RANK_SHARE * share))
+    count = count or max(1, round(share if share * block.bytes <= WHOLE_RANK_BYTES else RANK_SHARE * share))
     compiled("driver.cc", block.root.parent, "libcuda.so.1")
     with begun(block.target.repeated(block.served[0], count)) as fleet, rank(fleet, block, count) as one:
         answers = [one.ask(version, version % 2)[0] for version in range(1, WARM_STEPS + steps + 1)][WARM_STEPS:]
@@ -101,3 +103,17 @@ def masters(block: Block, name: str, steps: int) -> budget.Seconds:
     result("masters.cpu", factor * sum(usage.cpu for usage in usages), "core_s_of_a_rank", model=name,
            serial=factor * sum(usage.serial for usage in usages), encoding_s=encoding)
     return {"ranks": putting + on_gpu + encoding}
+
+
+def cliffs(root: Path, steps: int) -> None:
+    """Qwen's share is cut into other tensors, or changes more or less. So small a part of it overstates what a step pays once."""
+    for form, factors in ("qwen-bf16", (0.16, 1, 8, 130)), ("qwen-fp8", (0.17, 8, 130)):
+        usual = TARGETS[form]
+        cases = {f"steps-times-{factor:g}": usual._replace(update=usual.update * factor) for factor in factors}
+        for name, (hidden, inner) in {"small": (512, 128), "large": (4096, 2048)}.items():
+            blocks = usual.blocks_in_layer * usual.hidden * usual.inner // (hidden * inner)
+            cases[name] = usual._replace(hidden=hidden, inner=inner, blocks_in_layer=blocks)
+        for name, target in cases.items():
+            block = Block(target, root / f"{form}-{name}")
+            result("cliffs.case", block.changed, "changed", model=block.root.name)
+            masters(block, block.root.name, steps, max(1, CLIFF_BYTES // block.bytes))

@@ -4,7 +4,7 @@
 It measures the processor time of the real daemons, library and plugin, and counts what they ask of a GPU. budget.py turns those
 into seconds, with the assumptions in tests/bench/README. Each part's module says what it runs.
 
-    PARTS              `scale` stands for masters, patch, gpu, plugin, exact and host. The others are `behind`, and `ranks`
+    PARTS              `scale` stands for masters, patch, gpu, plugin, exact and host. The others are `behind`, `cliffs`, and `ranks`
                        (../pipeline/ranks.py), which also runs if CASES or MODEL is set.
     FORMATS, LAYOUTS   Some of nvfp4, bf16, fp8, qwen-bf16 and qwen-fp8, and some of blackwell, hopper, experts and plain.
     SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
@@ -74,7 +74,9 @@ def measure(root: Path, parts: set[str]) -> None:
     parts = parts if serial_steps else parts - {"patch", "gpu"}
     columns: dict[str, budget.Seconds] = {}
     prepared = plugin.measure(formats) if "plugin" in parts else {}
-    for form in formats if parts - {"host"} else ():
+    if "cliffs" in parts:
+        rank.cliffs(root, steps)
+    for form in formats if parts - {"host", "cliffs"} else ():
         target = TARGETS[form]
         own = measure_part(target, form, [layout for layout in target.layouts if layout in layouts])
         rest = measure_part(target.unquantised, f"{form}-rest", ["plain"])[f"{form}-rest"] if target.unquantised else {}
@@ -95,7 +97,7 @@ def bench() -> None:
         return run_script(Path(__file__), MEASURE="",
                           top_builddir=str(old_build(other).resolve()))
     has_cases = os.environ.get("CASES") or os.environ.get("MODEL")
-    named = chosen("PARTS", (*PARTS, "scale", "behind", "ranks"), "ranks scale" if has_cases else "scale")
+    named = chosen("PARTS", (*PARTS, "scale", "behind", "cliffs", "ranks"), "ranks scale" if has_cases else "scale")
     parts = {*named, *(PARTS if "scale" in named else ())} - {"scale", "ranks"}
     if "ranks" in named:
         run_script(Path(__file__).resolve().parents[1] / "pipeline/ranks.py")
