@@ -87,11 +87,53 @@ START_TEST(the_bodies_of_a_round_leave_before_the_next_round)
 }
 END_TEST
 
+/* The bits of _i say which of three dimensions are cut, and give the width. */
+START_TEST(a_place_numbers_the_units_as_the_box_does)
+{
+	const unsigned width = 1u << _i / 8, units = width == 8 ? 2 : 1;
+	struct gw_box box = {.dims = 3, .whole = {5, 6, 7}};
+	struct gw_found_place place;
+	uint64_t left;
+
+	for (unsigned d = 0; d < 3; d++) {
+		box.start[d] = _i >> d & 1;
+		box.size[d] = box.whole[d] - 2 * box.start[d];
+	}
+	ck_assert_int_eq(gw_box_settle(&box), 0);
+	place = gw_found_place_of(&box, width);
+	ck_assert_int_eq(place.run == 0, box.start[1] && box.start[2]);
+	for (uint64_t i = 0; place.run && i < box.elements * width >> place.shift; i++)
+		ck_assert_uint_eq(place.first + i / place.run * place.pitch + i % place.run,
+				  gw_box_element(&box, i / units, &left) * units + i % units);
+}
+END_TEST
+
+START_TEST(slabs_are_few_and_waste_little)
+{
+	enum { PARTS = 20000, PART_BYTES = 50000 };
+	static struct gw_slab *slab_of[PARTS];
+	struct gw_slabs slabs = {0};
+	unsigned count = 0;
+
+	for (unsigned i = 0; i < PARTS; i++) {
+		ck_assert_ptr_nonnull(gw_slabs_take(&slabs, PART_BYTES, &slab_of[i]));
+		count += !i || slab_of[i] != slab_of[i - 1];
+	}
+	ck_assert_uint_lt(count, 200);
+	ck_assert_uint_lt(slabs.bytes, 1.1 * PARTS * PART_BYTES);
+	for (unsigned i = 0; i < PARTS; i++)
+		gw_slabs_give_back(&slabs, slab_of[i]);
+	ck_assert(!slabs.bytes && !slabs.newest);
+}
+END_TEST
+
 TCase *patch_share_case(void)
 {
 	TCase *t = tcase_create("share");
 
 	tcase_set_timeout(t, 240);
 	tcase_add_test(t, the_bodies_of_a_round_leave_before_the_next_round);
+	tcase_add_loop_test(t, a_place_numbers_the_units_as_the_box_does, 0, 32);
+	tcase_add_test(t, slabs_are_few_and_waste_little);
 	return t;
 }
