@@ -93,14 +93,19 @@ static int has_started_since_leaders_last_word(const struct candidate *c)
 	return gw_publish_after(gw_origin_start_ns(c->origin), GW_CLOCK_TICK_MS) > c->v->places[0].heard_ns;
 }
 
+/* A process's age does not show when its program started, because a shell may wait and then execute that in its place.
+ */
+static int comes_after_leader(const struct candidate *c)
+{
+	const uint64_t left_serial = c->v->places[0].left_serial;
+
+	return left_serial && (c->rank->serial > left_serial || has_started_since_leaders_last_word(c));
+}
+
 /* Whether rank 0 had gone before this rank came, without saying that it exits with success. */
 static int follows_death(const struct candidate *c)
 {
-	const struct gw_rank_place *leader = c->v->places;
-
-	if (!leader->left_serial || leader->exit == GW_EXIT_SUCCESS)
-		return 0;
-	return c->rank->serial > leader->left_serial || has_started_since_leaders_last_word(c);
+	return comes_after_leader(c) && c->v->places[0].exit != GW_EXIT_SUCCESS;
 }
 
 /* Only where each step has new processes can a rank be at another step than its rank 0, and yet agree with its job. */
@@ -194,13 +199,7 @@ static int follows_departure(const struct candidate *c)
 	if (have_same_name(c))
 		return follows_death(c) && has_started_since_leaders_last_word(c) && !c->origin->is_name_given &&
 		       !c->origin->is_forked;
-	if (!c->v->places[0].left_serial)
-		return 0;
-	/* A shell executes its last command in its own process, which is older than the commands before it. */
-	if (c->origin->process == c->leader->launcher && !c->leader->is_forked &&
-	    c->rank->serial > c->v->places[0].left_serial)
-		return 1;
-	return follows_death(c) || has_started_since_leaders_last_word(c);
+	return comes_after_leader(c);
 }
 
 static int have_started_apart(const struct candidate *c)

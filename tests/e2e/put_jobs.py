@@ -504,10 +504,12 @@ class Cases:
             crash(second, script)
 
     def case_shell_becomes_the_next_rank(self) -> None:
-        """This is what the daemon sees of `bash -c 'rank0 && rank1'`."""
-        shell = self.script().spawn()
-        shell.spawn().connect(0).put(next(self.values)).end("sys.exit(0)")
-        shell.connect(1).begin(next(self.values)).refused("GODWIT_JOB")
+        """This is what the daemon sees of `bash -c 'rank0 && rank1'`, and of `(sleep 4; exec rank1) & rank0`."""
+        for is_parent in True, False:
+            shell = (script := self.script()).spawn()
+            (shell if is_parent else script).spawn().connect(0).put(next(self.values)).end("sys.exit(0)")
+            shell.connect(1).begin(next(self.values)).refused("GODWIT_JOB")
+            crash(shell, script)
 
     def case_ordinary_job_is_not_warned(self) -> None:
         _, first, second = self.job(is_remote=True)
