@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import pty
 import shutil
 import subprocess
 from pathlib import Path
@@ -174,6 +175,36 @@ class Story(Fleet):
         self.command("second", 4)
         assert TAKEN in self.command("first", 5, 6)
 
+    def scripts_do_not_take_turns(self) -> None:
+        """This process is one script. Each of the others has a new shell, as if it called the command through a wrapper."""
+        def words(directory: str, *more: object) -> list[str]:
+            step = write(self.root / directory / f"script-{(number := next(self.ids))}", number)
+            return list(map(str, (self.tools.godwit, "seed", "publish", step, "--run", self.trainer.sockets, *more)))
+
+        def publish(directory: str, *more: object, through: tuple[str, ...] = (), status: int = 0) -> None:
+            done = run([*through, *words(directory, *more)])
+            assert done.returncode == status and (not status or TAKEN in done.stderr), done
+
+        shell = ("sh", "-c", '"$@"; exit', "sh")
+        self.begin_job("scripts")
+        for directory in "best", "last", "best":
+            publish(directory)
+        typed = words("older")
+        child, terminal = pty.fork()
+        if not child:
+            os.execv(typed[0], typed)
+        assert not os.waitpid(child, 0)[1]
+        os.close(terminal)
+        publish("older", "--version", 9, "--rewind", through=shell)
+        publish("best")
+        publish("best", through=shell)
+        publish("best", status=6)
+        publish("best", through=shell)
+        publish("other", through=shell)
+        publish("best", through=shell, status=6)
+        publish("best", "--version", 2, "--rewind")
+        publish("last")
+
     def a_watcher_is_a_job(self) -> None:
         def complete(version: int) -> None:
             write(self.root / "writing", version).rename(watched / f"checkpoint-{version}")
@@ -280,7 +311,7 @@ def test() -> None:
                  s.three_jobs_do_not_take_turns, s.ranks_and_directories_replace_each_other, s.a_named_command_is_a_job,
                  s.a_watcher_is_a_job, s.one_job_owns_an_adapter, s.a_replaced_job_cannot_unload, s.later_steps_are_saved,
                  s.two_jobs_share_a_directory, s.adapters_without_steps_or_names, s.starting_over_drops_the_adapters,
-                 s.a_script_is_launched_twice)
+                 s.a_script_is_launched_twice, s.scripts_do_not_take_turns)
 
 
 if __name__ == "__main__":

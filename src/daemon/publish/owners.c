@@ -10,12 +10,14 @@
 #include "daemon/publish/publish_inside.h"
 #include "gate/adapter_name.h"
 #include "io/os/clock.h"
+#include "wire/script_name.h"
 
 /* The job that has lost an adapter has most likely made its next call by then, or has ended. */
 #define CONTESTED_NS 3600000000000ull
 
 enum { SLOT_NAME_BYTES = GW_POLICY_NAME_MAX + 16 };
-enum { THE_RUN = 2, NAMELESS_RANKS = 2 }; /* The hash of an adapter is odd. */
+/* Scripts without a name compete for the run only with each other. The hash of an adapter is odd. */
+enum { THE_RUN = 2, RUN_AMONG_SCRIPTS = 4, RUN_AMONG_DIRECTORIES = 6, NAMELESS_RANKS = 2 };
 
 static const char *slot_name(const struct gw_publisher *p, char name[SLOT_NAME_BYTES])
 {
@@ -63,17 +65,37 @@ static struct gw_writer writer_of_adapter(const char *name)
 				  .step = stem ? strtoull(name + stem + strlen("-v"), NULL, 10) : GW_NO_VERSION};
 }
 
-uint64_t gw_owners_job_of(const struct gw_publish_request *request)
+static uint64_t hash_of(const char *text, size_t n)
 {
 	struct gw_digest digest;
 
+	gw_digest_of(text, n, &digest);
+	return gw_le64(digest.b);
+}
+
+static uint64_t hash_parent_directory(const struct gw_publish_request *request)
+{
+	return hash_of(request->path, (size_t)(gw_path_base(request->path) - request->path));
+}
+
+uint64_t gw_owners_job_of(const struct gw_publish_request *request)
+{
 	if (request->assembly)
 		return request->owner.name ? request->owner.name : NAMELESS_RANKS;
-	if (request->job[0]) /* Ranks hash their name in the same way. */
-		gw_digest_of(request->job, strlen(request->job), &digest);
-	else
-		gw_digest_of(request->path, (size_t)(gw_path_base(request->path) - request->path), &digest);
-	return gw_le64(digest.b);
+	/* Ranks hash their name in the same way. */
+	return request->job[0] ? hash_of(request->job, strlen(request->job)) : hash_parent_directory(request);
+}
+
+static int is_from_script(const struct gw_publish_request *request)
+{
+	return !strncmp(request->job, GW_SCRIPT_NAME_PREFIX, strlen(GW_SCRIPT_NAME_PREFIX));
+}
+
+static struct gw_writer script_of(const struct gw_publish_request *request, uint64_t subject)
+{
+	const uint64_t job = subject == RUN_AMONG_SCRIPTS ? gw_owners_job_of(request) : hash_parent_directory(request);
+
+	return (struct gw_writer){.subject = subject, .job = job, .step = GW_NO_VERSION};
 }
 
 static struct gw_writer writer_of(const struct gw_publish_request *request)
@@ -100,7 +122,7 @@ static int is_from_operator(const struct gw_publish_request *request)
 		return 0;
 	if (request->adapter[0])
 		return request->rewind && !request->job[0];
-	return request->rewind || !request->job[0];
+	return request->rewind || !request->job[0] || is_from_script(request);
 }
 
 static int is_same(const struct gw_writer *a, const struct gw_writer *b)
@@ -120,10 +142,12 @@ static struct gw_writer *find(struct gw_owners *owners, const struct gw_writer *
 
 void gw_owners_forgive(struct gw_publisher *p, const char *adapter)
 {
-	const uint64_t subject = adapter ? writer_of_adapter(adapter).subject : THE_RUN;
+	const uint64_t subject = adapter ? writer_of_adapter(adapter).subject : 0;
 
 	for (struct gw_writer *entry = p->owners.writers; entry < p->owners.writers + GW_WRITERS_KEPT; entry++) {
-		if (entry->subject != subject || !(entry->replaced_ns || entry->abandoned_step))
+		const int is_meant = adapter ? entry->subject == subject : entry->subject % 2 == 0;
+
+		if (!is_meant || !(entry->replaced_ns || entry->abandoned_step))
 			continue;
 		if (entry->refused_step > entry->abandoned_step) /* The report was about this job. */
 			p->takeover.until_ns = p->takeover.untold = 0;
@@ -162,6 +186,16 @@ static int goes_on_with_replaced_run(const struct gw_publisher *p, const struct 
 	       request->has_version && request->version > t->replaced_newest;
 }
 
+/* Through a wrapper such as timeout or ssh, each command has a new parent, and only its directory shows the script. */
+static int is_replaced_script(struct gw_owners *owners, const struct gw_publish_request *request)
+{
+	struct gw_writer script = script_of(request, RUN_AMONG_SCRIPTS);
+
+	if (!is_same(find(owners, &script), &script))
+		script = script_of(request, RUN_AMONG_DIRECTORIES);
+	return is_same(find(owners, &script), &script) && find(owners, &script)->replaced_ns;
+}
+
 static int is_refused(struct gw_publisher *p, const struct gw_publish_request *request)
 {
 	const struct gw_writer writer = writer_of(request);
@@ -169,6 +203,9 @@ static int is_refused(struct gw_publisher *p, const struct gw_publish_request *r
 
 	if (goes_on_with_replaced_run(p, request))
 		return 1;
+	/* Another name begins a new run. */
+	if (is_from_script(request) && (!request->run_name[0] || !strcmp(request->run_name, p->rec.run_name)))
+		return is_replaced_script(&p->owners, request);
 	if (is_from_operator(request) || !is_same(known, &writer))
 		return 0;
 	if (!goes_on_after_takeover(known, writer.step) &&
@@ -281,6 +318,10 @@ void gw_owners_note_version(struct gw_publisher *p, const struct gw_publish_requ
 		gw_owners_forgive(p, NULL);
 	if (j->new_run)
 		begin_run(owners, j->to, may_owner_live);
+	if (is_from_script(request) && (j->new_run || !request->rewind))
+		(void)make_owner(owners, script_of(request, RUN_AMONG_SCRIPTS));
+	if (is_from_script(request) && !j->new_run && !request->rewind) /* A run's first checkpoint lies anywhere. */
+		(void)make_owner(owners, script_of(request, RUN_AMONG_DIRECTORIES));
 	if (has_job && make_owner(owners, writer) && !request->assembly)
 		owners->run = (struct gw_run_owner){.made_ns = gw_loop_now_ns(p->cfg.loop), .name = writer.job};
 	if (request->assembly && request->owner.job != owners->run.job) {

@@ -8,11 +8,13 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "config/s3.h"
+#include "io/os/files/claim.h"
 #include "io/os/sockets/seqpacket.h"
 #include "tools/cli/seed/seed.h"
 #include "tools/cli/status/follow.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
+#include "wire/script_name.h"
 
 /* The daemon has another working directory. The folder need not be there yet. */
 /* A new run waits until what is made for the old one has stopped. */
@@ -246,9 +248,16 @@ static int run_publish(struct args *a)
 		.rewind = (uint8_t)arg_flag(a, "rewind"),
 	};
 	int err = arg_u64(a, "version", 0, INT64_MAX, &how.version);
+	char script[64];
 
 	if (!err)
 		err = seed_adapter(a, &how);
+	/* A command that was typed leads the foreground job of its terminal. Any other is taken for a script's. */
+	if (!how.job.n && !how.adapter.n && tcgetpgrp(STDIN_FILENO) != getpid()) {
+		(void)snprintf(script, sizeof script, GW_SCRIPT_NAME_PREFIX "%d-%llu", getppid(),
+			       (unsigned long long)gw_process_stat(getppid(), GW_PROCESS_START_TICKS));
+		how.job = seed_text(script);
+	}
 	if (how.rewind && !how.has_version)
 		return gw_diag_set(&a->why, GW_EINVAL, "--rewind needs --version, the step from which the trainer resumes");
 	if (how.is_export && how.as_is)
