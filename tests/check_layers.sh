@@ -144,7 +144,7 @@ for layer in $pure; do
 	trust) more='crypto_.*|randombytes_buf|sodium_.*' ;; # keys are made here, by libsodium
 	weights) more='fnmatch' ;;
 	pool) more='XXH.*' ;;
-	export) more='XXH.*|adler32_z' ;;
+	export) more='XXH.*|adler32_z|reg(comp|exec|free)' ;;
 	patch) more='pthread_once' ;;                        # which instructions the processor has
 	esac
 	for name in $(grep -vxE "($innocent|$more)" "$work/$layer.wanted" || true

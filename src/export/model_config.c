@@ -6,7 +6,7 @@
 #include "export/startup_inside.h"
 #include "weights/json.h"
 
-enum setting { TIED, LAYERS, PREDICTION_LAYERS, SETTINGS };
+enum setting { TIED, LAYERS, PREDICTION_LAYERS, EXPERTS, SETTINGS };
 
 static const struct {
 	const char *key;
@@ -17,6 +17,10 @@ static const struct {
 	{"num_nextn_predict_layers", PREDICTION_LAYERS},
 	{"mtp_num_hidden_layers", PREDICTION_LAYERS},
 	{"num_mtp_layers", PREDICTION_LAYERS},
+	{"num_experts", EXPERTS},
+	{"num_local_experts", EXPERTS},
+	{"n_routed_experts", EXPERTS},
+	{"moe_num_experts", EXPERTS},
 };
 
 /* The settings of one JSON object. */
@@ -111,6 +115,7 @@ struct gw_model_config gw_model_config_read(const void *text, size_t n)
 		}
 	c.untied = top.present[TIED] && !top.value[TIED];
 	c.layers = top.value[LAYERS];
+	c.experts = top.value[EXPERTS];
 	c.prediction_layers = top.value[PREDICTION_LAYERS];
 	return c;
 }

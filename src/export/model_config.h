@@ -13,6 +13,7 @@ struct gw_model_config {
 	int untied;		    /* tie_word_embeddings is false */
 	uint64_t layers;	    /* num_hidden_layers, or 0 */
 	uint64_t prediction_layers; /* for multi-token prediction (MTP), or 0 */
+	uint64_t experts;	    /* that a layer routes to, or 0 */
 	int vision, audio;	    /* there is a vision_config, or an audio_config */
 	int sparse_moe;		    /* released checkpoints of this model_type call the MLP block_sparse_moe */
 	int numbered_experts;	    /* they call an expert's weights w1, w2 and w3 */

@@ -29,5 +29,10 @@ int gw_json_member(const struct gw_json *j, const char *key, struct gw_json *out
 /* Appends the settings of one file, unsorted. */
 int gw_startup_read_file(struct gw_startup *s, const char *file, const void *p, size_t n);
 void gw_startup_hash_name(uint8_t out[8], const char *text);
+/* The digest of a token's content. A token is a string, or an object that has it as `content`. */
+XXH128_hash_t gw_startup_digest_token(struct gw_json j);
+/* Visits the digests of a table in the form [{"id": 1, "content": "a"}], {"1": {"content": "a"}} or {"a": 1}. */
+typedef void gw_token_visitor(void *ctx, XXH128_hash_t id, XXH128_hash_t content);
+void gw_startup_visit_tokens(struct gw_json j, gw_token_visitor *visit, void *ctx);
 
 #endif

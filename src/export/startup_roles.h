@@ -13,7 +13,5 @@ int gw_startup_is_json_object(const char *file);
 /* Whether the file says what the one named `other` says, so that an older `other` could contradict it. */
 int gw_startup_replaces(const struct gw_other_file *file, const char *other);
 int gw_startup_has_chat_template(const struct gw_startup *s);
-/* Hashes the tokens and IDs of the model in a tokenizer.json. Returns 0 if it has none. */
-uint64_t gw_startup_hash_vocabulary(const struct gw_other_file *tokenizer);
 
 #endif

@@ -185,7 +185,7 @@ static int has_member(const struct gw_json *object, const char *key, const char 
 	return gw_json_member(object, key, &value) && (literal ? equals(value, literal) : !equals(value, "null"));
 }
 
-static XXH128_hash_t digest_token(struct gw_json j)
+XXH128_hash_t gw_startup_digest_token(struct gw_json j)
 {
 	struct gw_json content;
 
@@ -202,7 +202,7 @@ static XXH128_hash_t digest_set(struct gw_json j)
 	if (is_list)
 		gw_json_open(&j, '[');
 	while (is_list ? gw_json_more(&j, ']') : !count) {
-		const XXH128_hash_t token = digest_token(j);
+		const XXH128_hash_t token = gw_startup_digest_token(j);
 		size_t i = 0;
 
 		while (i < count && !XXH128_isEqual(seen[i], token))
@@ -216,11 +216,9 @@ static XXH128_hash_t digest_set(struct gw_json j)
 	return set;
 }
 
-/* The three files list tokens as [{"id": 1, "content": "a"}], {"1": {"content": "a"}} and {"a": 1}. */
-static XXH128_hash_t digest_token_ids(struct gw_json j)
+void gw_startup_visit_tokens(struct gw_json j, gw_token_visitor *visit, void *ctx)
 {
 	const char bracket = gw_json_peek(&j) == '[' ? '[' : '{';
-	XXH128_hash_t set = {0};
 	char number[KEY_BYTES];
 	struct gw_json id;
 
@@ -232,22 +230,24 @@ static XXH128_hash_t digest_token_ids(struct gw_json j)
 			gw_json_short_key(&j, number, sizeof number);
 		id = j;
 		if (bracket == '{' && gw_json_peek(&j) == '{')
-			gw_json_digest_add(&set, gw_json_digest_literal(number), digest_token(j));
+			visit(ctx, gw_json_digest_literal(number), gw_startup_digest_token(j));
 		else if (bracket == '{' || gw_json_member(&j, "id", &id))
-			gw_json_digest_add(&set, gw_json_digest(&id), digest_token(key));
+			visit(ctx, gw_json_digest(&id), gw_startup_digest_token(key));
 		gw_json_skip(&j);
 	}
-	return set;
 }
 
-uint64_t gw_startup_hash_vocabulary(const struct gw_other_file *tokenizer)
+static void add_to_set(void *set, XXH128_hash_t id, XXH128_hash_t content)
 {
-	struct gw_json file, model, vocabulary;
+	gw_json_digest_add(set, id, content);
+}
 
-	gw_json_init(&file, tokenizer->p, tokenizer->bytes);
-	if (!gw_json_member(&file, "model", &model) || !gw_json_member(&model, "vocab", &vocabulary))
-		return 0;
-	return gw_json_digest(&vocabulary).low64;
+static XXH128_hash_t digest_token_ids(struct gw_json j)
+{
+	XXH128_hash_t set = {0};
+
+	gw_startup_visit_tokens(j, add_to_set, &set);
+	return set;
 }
 
 static int has_only_full_attention(struct gw_json j)
@@ -326,7 +326,7 @@ static void read_setting(struct reader *r, const struct section *in, const char 
 	if (how == SECTION || how == ROPE) {
 		read_section(r, &inner);
 	} else if (how == SET || how == TOKEN) {
-		add(r, name, place, how == SET ? digest_set(value) : digest_token(value), GW_STARTUP_ALWAYS);
+		add(r, name, place, how == SET ? digest_set(value) : gw_startup_digest_token(value), GW_STARTUP_ALWAYS);
 	} else {
 		if (how == TOKEN_TABLE) {
 			add(r, "added tokens", place, digest_token_ids(value), GW_STARTUP_ALWAYS);

@@ -95,7 +95,7 @@ class Story:
         def publish(*modules: str, lacks: str = "", has: str = "") -> None:
             write_shard(adapter(self.top / "classes") / WEIGHTS, {
                 f"base_model.model.{m}.lora_{f}.weight": np.zeros(shape, "u2")
-                for m in modules for f, shape in (("A", (2, 4)), ("B", (8, 2)))})
+                for m in modules for f, shape in (("A", (4, 4)), ("B", (8, 4)))})
             self.publish(self.top / "classes", status=6 if lacks else 0,
                          says=lacks and f"adapts {lacks}, but the base has names such as {has}")
 
@@ -109,6 +109,28 @@ class Story:
         begin({"vision_config": {}}, f"language_model.model.{q}.weight")
         publish(f"model.language_model.{q}")
         publish(f"model.{q}")
+        begin({"num_experts": 4}, f"model.{q}.weight", f"{mlp}.experts.0.up_proj.weight")
+        self.ranks(f"model.{q}", f"{mlp}.experts")
+
+    def ranks(self, q: str, experts: str) -> None:
+        """The factors of each module have the rank 2, and the base has four experts."""
+        plain, side_by_side, stacked = ((2, 4), (8, 2)), ((8, 4), (8, 8)), ((4, 2, 4), (4, 8, 2))
+        for module, shapes, r, pattern, is_healthy in (
+                (q, plain, 2, None, True), (q, plain, 8, {}, False), (q, plain, 1, {}, False),
+                (q, plain, 8, {"q_proj": 2}, True), (q, plain, 8, {"proj": 2}, False), (q, plain, 2, {q: 8}, False),
+                (q, plain, 8, {r"^model\.layers\.\d+\..*(q|k)_proj": 2, "q_proj": 4}, True),
+                (q, plain, 8, {r"layers\.[1-9]\..*": 2}, False), (q, plain, 2, {".*_proj": 4, "q_proj": 2}, False),
+                (q, plain, 8, {r"(?!k)\w_proj": 2}, True), (q, plain, 8, {r"(?!k)\w_proj": 4}, False),
+                ("lm_head", plain, 8, {}, False), (experts, side_by_side, 2, {}, True), (experts, side_by_side, 8, {}, False),
+                (f"{experts}.base_layer", side_by_side, 1, {r".*\.gate_up_proj": 2}, True),
+                (experts, side_by_side, 1, {r".*\.gate_up_proj": 2}, False),
+                (f"{experts}.down_proj", stacked, 2, {}, True), (f"{experts}.down_proj", stacked, 4, {}, False)):
+            folder = self.top / "ranks"
+            write_shard(folder / WEIGHTS, {f"base_model.model.{module}.lora_{f}.weight": np.zeros(shape, "u2")
+                                           for f, shape in zip("AB", shapes)})
+            config = {"r": r, "rank_pattern": pattern, "alpha_pattern": {"q_proj": 64}, "use_rslora": True}
+            (folder / "adapter_config.json").write_text(json.dumps(config))
+            self.publish(folder, status=0 if is_healthy else 1, says="" if is_healthy else "its factors have the rank 2")
 
     def refusals(self) -> None:
         base = write(self.top / "v0", 0)

@@ -180,6 +180,28 @@ def an_export_is_of_the_runs_model(host: Host) -> None:
         seed(host, "publish", saved(same), "--export")
 
 
+def an_export_has_the_runs_added_tokens(host: Host) -> None:
+    """Loading a tokenizer adds the tokens that only its other files name, and saving it puts them into tokenizer.json."""
+    def saved(added: dict[str, int], **config: object) -> Path:
+        directory = w.step().save(host.fleet.root / f"tokens-{next(numbers)}")
+        table = [{"id": number, "content": token} for token, number in added.items()]
+        (directory / "tokenizer.json").write_text(json.dumps({"added_tokens": table, "model": {"vocab": vocabulary}}))
+        (directory / "tokenizer_config.json").write_text(json.dumps(config))
+        return directory
+
+    w, numbers = Weights(SPECS, 12), itertools.count()
+    for vocabulary in {"a": 0, "b": 1}, [["a", -1.0], ["b", -2.0]]:  # noqa: B007 (saved() reads it.)
+        base = saved({"<x>": 2}, added_tokens_decoder={"3": {"content": "<y>"}}, eos_token={"content": "<end>"})
+        seed(host, "publish", base, "--run-name", base.name)
+        loaded = {"b": 1, "<x>": 2, "<y>": 3, "<end>": 4}
+        for same in saved(loaded), saved(loaded | {"[PAD]": 5, "<unk>": 6}, pad_token="[PAD]", unk_token="<unk>"):
+            seed(host, "publish", same, "--export")
+        for other in (saved({"<y>": 2, "<x>": 3}), saved({"<x>": 4}), saved({"a": 4}), saved({"<end>": 1}),
+                      saved(loaded | {"<tool>": 5}), saved(loaded | {"<stop>": 5}, eos_token="<stop>"),
+                      saved({"[PAD]": 2}, pad_token="[PAD]"), saved(loaded, added_tokens_decoder={"5": {"content": "<tool>"}})):
+            ends(host, 6, ["another set of added tokens"], "seed", "publish", other, "--export")
+
+
 def a_directory_rewinds(host: Host) -> None:
     root, w = host.fleet.root, series(3, Weights(SPECS, 9), 4)
     for step in range(4):
@@ -356,7 +378,8 @@ def test() -> None:
     with trainer_host() as host:
         in_order(a_dead_trainer_blocks_nobody, a_publisher_resumes, another_model_is_never_ignored, a_directory_rewinds,
                  a_watcher_goes_by_content, a_watcher_takes_over_a_run, a_watcher_rewinds_to_deltas,
-                 a_rewind_before_a_job_loads_no_model, an_export_is_of_the_runs_model, given=host)
+                 a_rewind_before_a_job_loads_no_model, an_export_is_of_the_runs_model, an_export_has_the_runs_added_tokens,
+                 given=host)
 
 
 main(test)

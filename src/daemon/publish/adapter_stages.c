@@ -178,6 +178,8 @@ static int check_fit(struct gw_publish_job *j, const struct gw_checkpoint *adapt
 
 	if (!gw_base_open(&base, &j->ws, &j->newest, &(struct gw_diag){""}))
 		err = gw_lora_check_fit(adapter, gw_image_checkpoint(base.image), &base.config, &j->result.why);
+	if (!err)
+		err = gw_lora_check_ranks(adapter, base.config.experts, &j->result.why);
 	gw_base_drop(&base);
 	return err;
 }

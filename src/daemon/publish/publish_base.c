@@ -8,7 +8,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/publish/divergence.h"
-#include "export/startup_roles.h"
+#include "export/tokens.h"
 #include "io/os/process/resources.h"
 
 enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model itself does not fit */
@@ -267,40 +267,55 @@ void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
 	b->fitting_tokenizer = 0;
 }
 
-struct vocabulary_reading {
-	struct gw_publish_job *j;
-	uint64_t hash;
+struct token_comparison {
+	const struct gw_base *base;
+	struct gw_token_files saved;
+	const char *difference;
 };
 
-static int read_vocabulary(void *ctx, const struct gw_image_source *from)
+static int compare_tokens(void *ctx, const struct gw_image_source *from)
 {
-	struct vocabulary_reading *r = ctx;
-	struct gw_other_file f = {.name = "tokenizer.json"};
-	uint8_t *own = NULL;
-	const int err = gw_base_read_file(r->j->resident, from, &f, &own, &(struct gw_diag){""});
+	struct token_comparison *t = ctx;
+	struct gw_token_files served = {0};
+	uint8_t *own[GW_TOKENS_FILES] = {0};
+	int err = 0;
 
-	r->hash = err ? 0 : gw_startup_hash_vocabulary(&f);
-	free(own);
+	for (size_t i = 0; !err && i < GW_TOKENS_FILES; i++) {
+		served.files[i].name = gw_token_file_names[i];
+		if (gw_image_has_file(t->base->image, served.files[i].name, NULL, 0))
+			err = gw_base_read_file(t->base, from, &served.files[i], &own[i], &(struct gw_diag){""});
+	}
+	if (!err)
+		err = gw_tokens_contradiction(&t->saved, &served, &t->difference);
+	for (size_t i = 0; i < GW_TOKENS_FILES; i++)
+		free(own[i]);
 	return err;
 }
 
 /* A tokenizer has megabytes, so each is parsed only once. A damaged store must not refuse the step that repairs it. */
-static int has_other_vocabulary(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+static const char *find_other_tokens(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
-	const struct gw_other_file *f = gw_checkpoint_find_other(c, "tokenizer.json");
-	const uint64_t file = f ? XXH3_64bits(f->p, f->bytes) : 0;
-	struct vocabulary_reading served = {j, 0};
-	uint64_t own;
+	struct token_comparison t = {.base = b};
+	uint64_t hash = 0;
+	int has_other_file = 0;
 
-	if (!f || file == b->fitting_tokenizer || !gw_image_has_file(b->image, f->name, NULL, 0))
-		return 0;
-	own = gw_image_has_file(b->image, f->name, f->p, f->bytes) ? 0 : gw_startup_hash_vocabulary(f);
-	if (own && gw_chain_read(&j->chain, &j->ws, read_vocabulary, &served, &(struct gw_diag){""}))
-		return 0;
-	if (served.hash && served.hash != own)
-		return 1;
-	b->fitting_tokenizer = file;
-	return 0;
+	for (size_t i = 0; i < GW_TOKENS_FILES; i++) {
+		const struct gw_other_file *f = gw_checkpoint_find_other(c, gw_token_file_names[i]);
+
+		if (!f)
+			continue;
+		t.saved.files[i] = *f;
+		hash = XXH3_64bits_withSeed(f->p, f->bytes, hash + i);
+	}
+	if (hash == b->fitting_tokenizer)
+		return NULL;
+	for (const struct gw_other_file *f = t.saved.files; f < t.saved.files + GW_TOKENS_FILES; f++)
+		has_other_file |= f->name && !gw_image_has_file(b->image, f->name, f->p, f->bytes);
+	if (has_other_file && gw_chain_read(&j->chain, &j->ws, compare_tokens, &t, &(struct gw_diag){""}))
+		return NULL;
+	if (!t.difference)
+		b->fitting_tokenizer = hash;
+	return t.difference;
 }
 
 int gw_base_check_export(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
@@ -308,8 +323,8 @@ int gw_base_check_export(struct gw_base *b, struct gw_publish_job *j, const stru
 	struct gw_startup saved = gw_base_settings_of(c);
 	const char *name = gw_startup_contradiction(&saved, &b->settings);
 
-	if (!name && has_other_vocabulary(b, j, c))
-		name = "vocabulary";
+	if (!name)
+		name = find_other_tokens(b, j, c);
 	if (name)
 		(void)gw_diag_set(&j->result.why, GW_EBASE,
 				  "%.200s has another %s than the run, whose files the engines would go on using. To "

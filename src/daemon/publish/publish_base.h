@@ -21,8 +21,8 @@ struct gw_base {
 	int is_sparse; /* it was not made for the whole image */
 	uint64_t id;   /* differs from that of every earlier image and memory */
 	struct gw_model_config config;
-	struct gw_startup settings; /* of config.json and the chat template */
-	uint64_t fitting_tokenizer; /* the hash of the last export's tokenizer.json, which has the base's vocabulary */
+	struct gw_startup settings;   /* of config.json and the chat template */
+	uint64_t fitting_tokenizer;   /* the hash of the last export's tokenizer, which has the base's tokens */
 	struct gw_checkpoint *source; /* the last directory that was read, unmapped, or NULL */
 	struct gw_digest manifest;    /* that ends in the version it holds; zero while that is not published */
 };
@@ -53,7 +53,7 @@ int gw_base_read_file(const struct gw_base *b, const struct gw_image_source *fro
 struct gw_startup gw_base_settings_of(const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */
 void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c);
-/* Returns GW_EBASE if an export contradicts the configuration, vocabulary or chat template that it would be served
+/* Returns GW_EBASE if an export contradicts the configuration, tokens or chat template that it would be served
  * with. */
 int gw_base_check_export(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* Begins the next version. `files` is as in gw_assembly_options. */
