@@ -7,6 +7,7 @@ test_gpu_paths.py. `make check-gpu-paths` runs it.
 
 from __future__ import annotations
 
+import ctypes
 import importlib
 import json
 import os
@@ -81,6 +82,7 @@ def deeper_tower(config, tensors):
     config["vision_config"]["depth"] = 2
 
 
+M_PERTURB = -6
 SGLANG, VLLM = ("sglang",), ("vllm",)
 LEFTOVERS = in_each_layer(rotary_emb__inv_freq=torch.rand(32), k_proj__k_scale=torch.tensor(0.5), v_proj__v_scale=torch.tensor(0.25))
 CASES = {
@@ -103,6 +105,12 @@ CASES = {
     "lacks_an_expert": Case("qwen3-moe/bf16", [removed(r"layers\.1\.mlp\.experts\.2\.")], "model.layers.1.mlp.experts"),
     "lacks_a_layer": Case("qwen3/fp8", [removed(r"layers\.1\.")], "model.layers.1."),
     "lacks_the_head": Case("qwen3/fp8", [removed("lm_head")], "lm_head.weight"),
+    "lacks_scales": Case("qwen3-moe/fp8", [removed(r"experts.*down_proj.weight_scale")], "experts.w2_weight_scale"),
+    "lacks_activation_scales": Case("qwen3/nvfp4", [removed("o_proj.input_scale")], "o_proj.input_scale", VLLM),
+    "default_activation_scales": Case("qwen3/nvfp4", [removed("o_proj.input_scale"), LEFTOVERS], engines=SGLANG),
+    "lacks_the_routers_bias": Case("glm4-moe/bf16", [removed("e_score_correction_bias")], "e_score_correction_bias"),
+    "lacks_biases": Case("glm4-moe/fp8", [removed("k_proj.bias")], "qkv_proj.bias", VLLM),
+    "default_biases": Case("glm4-moe/bf16", [removed("k_proj.bias")], engines=SGLANG),
     "trusted": Case("qwen3/bf16", [biases(0.5)], options={"trust": ["*.o_proj.bias"]}),
     "zero_biases": Case("qwen3/bf16", [biases(0)]),
     "draft_layer": Case("glm4-moe/nvfp4"),
@@ -119,7 +127,8 @@ CASES = {
 
 
 UNWATCHED = ("packed_experts", "half_of_experts", "one_of_three", "scales", "head", "biases", "numbered_draft_layer", "tied_head",
-             "leftovers_and_default_scales", "leftovers_and_padding", "fused_scales", "missing_tower", "lacks_norms")
+             "leftovers_and_default_scales", "leftovers_and_padding", "fused_scales", "missing_tower", "lacks_norms",
+             "lacks_scales", "lacks_the_routers_bias")
 CASES |= {f"unwatched_{title}": replace(CASES[title], environment={"GODWIT_UNWATCHED": "an error"}) for title in UNWATCHED}
 
 
@@ -137,6 +146,7 @@ def write(case, work, directory):
 
 def run(scratch, name, case, work):
     os.environ.update(case.environment, GODWIT_CACHE=str(scratch))
+    ctypes.CDLL(None).mallopt(M_PERTURB, 0x55)  # Uninitialised memory must not be zero by chance.
     options = dict(case.options)
     with island(write(case, work, scratch / "v0")) as (fleet, current, socket):
         host, ours = fleet.islands[0], {"socket": str(socket), "trust": options.pop("trust", [])}

@@ -5,6 +5,7 @@ test_ignored.py has the real engines, with one worker and tiny models.
 """
 
 import sys
+from dataclasses import replace
 from math import prod
 from pathlib import Path
 
@@ -99,6 +100,24 @@ def parameters_without_a_tensor():
     assert lacking(*padding, *tower, *defaults, *in_layers([1, 3], "indexer.weight", INNER, WIDTH)) == (set(), set())
 
 
+def scales_and_biases_without_a_tensor():
+    def found(*gaps, dtype="F8_E4M3"):
+        evidence = Evidence(list(gaps), {}, set(modules))
+        for module in modules:
+            evidence.note_source(module, f"{module}.weight", dtype)
+        return set(find_lacking(evidence)[0])
+
+    modules = [f"model.layers.{layer}.experts" for layer in range(4)]
+    scales = [whole(f"{module}.w2_weight_scale_inv", EXPERTS, 32, 12) for module in modules]
+    assert found(*scales) == names(scales) and found(*scales[:2]) == names(scales[:2])
+    assert not found(*scales, dtype="BF16"), "the engine quantises the weights itself"
+    padded = [replace(gap, elements=32 * 12, families=beside(gap.name)) for gap in scales]
+    assert not found(*padded) and found(padded[1]) == names(padded[1:2])
+    others = [whole(f"{modules[0]}.w2_bias", EXPERTS, WIDTH), whole(f"{modules[0]}.w2_input_scale", EXPERTS)]
+    assert not found(*others) and found(*(replace(gap, is_arbitrary=True) for gap in others)) == names(others)
+    assert not found(replace(whole("visual.merger.bias", WIDTH), is_arbitrary=True)), "the checkpoint has no tower"
+
+
 def heads():
     gap, head = [whole("lm_head.weight", 19_008, WIDTH)], [stored("output.weight", TOKENS, WIDTH)]
     assert needed(gap, head + DRAFT) == names(head)
@@ -126,6 +145,6 @@ def scales():
 
 if __name__ == "__main__":
     for story in (experts, a_part_of_a_parameter_or_its_padding, modules_without_a_place, parameters_without_a_tensor, heads, towers,
-                  scales):
+                  scales, scales_and_biases_without_a_tensor):
         story()
         print(f"  ok: {story.__name__}")

@@ -13,6 +13,7 @@ import torch
 from .costs import fit
 from ..trace.forms import describe
 from .ignored import Evidence, Gap, Need, Stored, family_of, find_lacking, find_needs, pattern_of
+from .neutral import is_arbitrary
 from .tally import Tally
 from ..trace.checkpoint import bytes_in
 from ..plan.hosts import Setup
@@ -78,11 +79,12 @@ def _evidence_of(model: Model, models: Sequence[Model]) -> Evidence:
         if storage.roots:
             evidence.filled.add(parameter.module)
         for root in storage.roots:
-            evidence.homes.setdefault(root.found.name.rpartition(".")[0], set()).add(parameter.module)
+            evidence.note_source(parameter.module, root.found.name, root.found.dtype)
         missing = prod(parameter.shape) - storage.loaded_bytes // parameter.width
         if missing > 0 and parameter.module in present and parameter.module not in replaced:
             families = frozenset(family_of(root.found.name, root.found.dtype) for root in storage.roots)
-            evidence.gaps.append(Gap(parameter.name, parameter.shape, missing, families))
+            evidence.gaps.append(Gap(parameter.name, parameter.shape, missing, families,
+                                     is_arbitrary(present[parameter.module], parameter.name, missing, not families)))
     return evidence
 
 

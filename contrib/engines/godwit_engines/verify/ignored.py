@@ -6,7 +6,7 @@ It is a fault if an ignored tensor belongs where nothing was loaded. Names only 
 model's or format's names need be known.
 
 A module's main weight is the exception, since it has no default and is never a leftover. Either sign is then enough, unless it is
-the design of the model that only some of its layers have that module.
+the design of the model that only some of its layers have that module. The scales of a quantised weight have no default either.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ _VOCABULARY_PADDING_MAX = 512
 _LAYER = re.compile(r"((?:[^.]+\.)*?\d+)\.")
 _WEIGHT_OR_BIAS = re.compile(r"weight(_.*)?|bias")
 _MAIN_WEIGHT = re.compile(r"(w\d+_)?q?weight(_packed)?")
+_WEIGHT_SCALE = re.compile(r"(w\d+_)?(weight_(global_)?scale(_inv|_2)?|scales)")
 
 
 @dataclass(frozen=True)
@@ -49,6 +50,8 @@ class Gap:
     elements: int
     families: frozenset[str] = frozenset()
     """Of the tensors that have filled the rest of it."""
+    is_arbitrary: bool = False
+    """It is a bias or an activation's scale, and the engine computes with other values than the trainer (verify/neutral.py)."""
 
     @property
     def is_whole(self) -> bool:
@@ -64,6 +67,13 @@ class Evidence:
     """For each module of the checkpoint, the engine's modules that its tensors were loaded into."""
     filled: set[str] = field(default_factory=set)
     """The engine's modules that hold something of the checkpoint."""
+    quantised: set[str] = field(default_factory=set)
+    """Those of them that were given quantised weights. Any other may compute its scales itself."""
+
+    def note_source(self, module: str, tensor: str, dtype: str) -> None:
+        self.homes.setdefault(_module_of(tensor), set()).add(module)
+        if dtype.startswith(("F4", "F8", "I", "U")):
+            self.quantised.add(module)
 
 
 @dataclass(frozen=True)
@@ -241,8 +251,16 @@ def find_needs(evidence: Evidence, ignored: Mapping[str, Stored], used: Collecti
     return [*search.needs(), *_left_out_of_modules(evidence, tensors, bits), *_without_a_place(evidence, tensors, used)]
 
 
+def _lacks_default(evidence: Evidence, gap: Gap) -> bool:
+    """For a bias or a scale of a module whose weight was loaded."""
+    module, _, kind = gap.name.rpartition(".")
+    if kind.endswith("bias"):
+        return gap.is_arbitrary and module in evidence.filled
+    return module in evidence.quantised and (gap.is_arbitrary or (gap.is_whole and bool(_WEIGHT_SCALE.fullmatch(kind))))
+
+
 def find_lacking(evidence: Evidence) -> tuple[list[str], list[str]]:
-    """The main weights that the model computes with, but that nothing was loaded into: those of its layers, and those around them.
+    """The parameters that the model computes with, but that nothing was loaded into: those of its layers, and those around them.
 
     A pipeline stage may have one of the latter that only another stage uses. A tower of which nothing was loaded is left out."""
     layers = {_layer_of(f"{module}.") for module in evidence.filled} - {""}
@@ -250,9 +268,13 @@ def find_lacking(evidence: Evidence) -> tuple[list[str], list[str]]:
     trunks = {_module_of(stack) for stack in stacks}
     filled = Counter(pattern_of(f"{module}.") for module in evidence.filled)
     inside, around, by_pattern = list[str](), list[str](), defaultdict[str, list[Gap]](list)
-    for gap in (gap for gap in evidence.gaps if _is_main_weight(gap.name, gap.shape)):
-        layer, module = _layer_of(gap.name), _module_of(gap.name)
-        if layer in layers:
+    for gap in evidence.gaps:
+        layer, (module, _, kind) = _layer_of(gap.name), gap.name.rpartition(".")
+        if _lacks_default(evidence, gap):
+            inside.append(gap.name)
+        elif not _is_main_weight(gap.name, gap.shape) and not (module in evidence.quantised and _WEIGHT_SCALE.fullmatch(kind)):
+            continue
+        elif layer in layers:
             by_pattern[pattern_of(gap.name)].append(gap)
         elif layer and _module_of(layer) in stacks:
             inside.append(gap.name)

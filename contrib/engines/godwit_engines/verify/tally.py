@@ -20,6 +20,7 @@ from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .ignored import Evidence, Gap, family_of
+from .neutral import is_arbitrary
 from ..plan.placement import named_weights
 from ..base.reachable import key_of
 from ..trace.recorder import DTYPES
@@ -132,16 +133,17 @@ class Tally:
         return self._used if self._given <= checkpoint.keys() else self._used | (checkpoint.keys() - self._given)
 
     def evidence(self) -> Evidence:
-        evidence, present = Evidence(), {name for name, _ in self._model.named_modules(remove_duplicate=False)}
+        evidence, present = Evidence(), dict(self._model.named_modules(remove_duplicate=False))
         for p in self._parameters:
             module, copies = p.name.rpartition(".")[0], self._copies[p.storage.cdata]
             sources = {source for _, source in copies}
             if copies or p.is_changed:
                 evidence.filled.add(module)
-            for name, _ in sources:
-                evidence.homes.setdefault(name.rpartition(".")[0], set()).add(module)
+            for source in sources:
+                evidence.note_source(module, *source)
             missing = prod(p.shape) - sum(size for size, _ in copies) // p.width
             # A parameter that has changed without a copy was written in another way, which is taken to be complete.
             if missing > 0 and module in present and p.first_sum is not None and (copies or not p.is_changed):
-                evidence.gaps.append(Gap(p.name, p.shape, missing, frozenset(family_of(*source) for source in sources)))
+                evidence.gaps.append(Gap(p.name, p.shape, missing, frozenset(family_of(*source) for source in sources),
+                                         is_arbitrary(present[module], p.name, missing, not sources)))
         return evidence
