@@ -245,6 +245,37 @@ def labelled() -> None:
         assert spans.reply().versions()[-1] == 2
 
 
+def prefilled_elsewhere() -> None:
+    """A decode server's bounds and constraints cover the version of the prefill."""
+    def decode(label: str, accept: str = "") -> Asked:
+        return Asked(p.port, body_of("", kv_transfer_params={"do_remote_prefill": True, "godwit_version": label}), accept)
+
+    with Pair() as p:
+        ahead = decode(f"{RUN}:2", "wait=30s")
+        until("it waits", lambda: "waiting=1" in p.gate.tell("view", "view"))
+        p.commit(2)
+        assert ahead.reply().stamp() == decode(f"{RUN}:2", "span=single").reply().stamp() == (2, 2)
+        assert decode(f"{RUN}:1").reply().stamp() == decode(f"{RUN}:1", "max-lag=1").reply().stamp() == (1, 2)
+        for accept in "min=2", "exact=2", "span=single", "max-lag=0":
+            assert b"WeightVersionEnded" in decode(f"{RUN}:1", accept).reply().body, accept
+        assert decode(f"{'2' * 32}:2", "wait=0s").reply().status == 409 and decode("2").reply().status == 400
+
+
+def probes_are_held() -> None:
+    def probe(accept: str, query: str = "?hold=1") -> Asked:
+        return Asked(p.port, accept=accept, path=f"/v1/admit{query}", method="GET")
+
+    with Pair() as p:
+        assert probe("min=2, wait=30s", "").reply().status == probe("min=2, wait=10ms").reply().status == 409
+        held, left = probe("min=2, wait=30s"), probe("min=2, wait=30s")
+        until("both wait", lambda: "waiting=2" in p.gate.tell("view", "view"))
+        left.leave()
+        until("one waits", lambda: "waiting=1" in p.gate.tell("view", "view"))
+        p.commit(2)
+        assert held.reply().status == probe("exact=2").reply().status == 200
+        p.commit(3)
+
+
 def large_replies() -> None:
     """100 MB to a client that reads them late, in bounded memory."""
     with Pair() as p:
@@ -262,6 +293,7 @@ def main() -> None:
     tell([("bound and spanning requests", bound_and_spanning), ("drained no longer", drained_no_longer),
           ("clients leave", clients_leave), ("engines fail", engines_fail), ("requests are sent once", sent_once),
           ("engines are looked after", looked_after), ("labels", labelled), ("large replies", large_replies),
+          ("a separate prefill", prefilled_elsewhere), ("probes are held", probes_are_held),
           ("commits under load", under_load)])
 
 

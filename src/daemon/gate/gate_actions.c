@@ -20,6 +20,10 @@ static void admitted(struct gw_front_client *c, const struct gw_admit_action *a)
 {
 	struct gw_gate *g = gate_of(c);
 
+	if (c->route == GW_ROUTE_ADMIT) {
+		gw_gate_own_admitted(c);
+		return;
+	}
 	gw_gate_count(&g->admitted, 1);
 	gw_front_under_way(c, 1);
 	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->front.loop) - gated(c)->asked_ns);

@@ -59,7 +59,7 @@ struct gw_gate_client {
 	uint8_t stamps_events;
 	struct gw_stamp stamp;
 	struct gw_event_stamp event_stamp;
-	uint64_t cache_since;          /* the version at which its kept cache was begun, or GW_WANT_ANY */
+	uint64_t cache_since;          /* the version at which its kept cache or its prefill was begun, or GW_WANT_ANY */
 	uint64_t cache_age;            /* of that cache, when the request was admitted */
 	struct gw_gate_attempt attempt;
 
@@ -274,6 +274,8 @@ void gw_gate_adapter_end(struct gw_front_client *c);
 
 /* gate_own.c: the gate's own routes; `head` is the request's */
 void gw_gate_own(struct gw_front_client *c, const struct gw_http_head *head);
+/* Answers a request to /v1/admit with 200. */
+void gw_gate_own_admitted(struct gw_front_client *c);
 
 /* gate_control.c */
 void gw_gate_control_init(struct gw_gate *g);

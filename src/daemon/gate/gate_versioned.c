@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "daemon/gate/gate_inside.h"
+#include "gate/pick.h"
 
 void gw_gate_versioned_refused(struct gw_front_client *c, const struct gw_admit_action *no)
 {
@@ -31,6 +32,47 @@ static void submit(struct gw_front_client *c)
 	}
 }
 
+/* vLLM's prefill server adds RUN:VERSION to the parameters that a router passes on to the decode server. The request
+ * needs that run, and no earlier version, so that its bounds can begin with the prefill's. */
+static int follow_prefill(struct gw_front_client *c, struct gw_diag *why)
+{
+	static const char member[] = "godwit_version";
+	const struct gw_bytes body = {c->held.p, c->held.n};
+	char label[64], accept[80], *colon;
+
+	if (!memmem(body.p, body.n, member, strlen(member)) ||
+	    !gw_pick_text(gw_pick(gw_pick(body, "kv_transfer_params"), member), label, sizeof label))
+		return 0;
+	colon = strchr(label, ':');
+	if (!colon || !gw_pick_digits(colon + 1, strlen(colon + 1), GW_WANT_ANY - 1, &gated(c)->cache_since))
+		return gw_diag_set(why, GW_EMALFORMED, "%s in kv_transfer_params must be RUN:VERSION", member);
+	*colon = 0;
+	(void)snprintf(accept, sizeof accept, "run=%s, min=%s", label, colon + 1);
+	return gw_want_header(&c->want, accept, strlen(accept), why);
+}
+
+/* Whether the request's keys and values were computed with an older version than it accepts. */
+static int has_outdated_prefill(struct gw_front_client *c)
+{
+	const uint64_t version = gated(c)->cache_since;
+	struct gw_gate *g = gate_of(c);
+	struct gw_admit_span span;
+	struct gw_admit_view view;
+	uint64_t newest;
+
+	if (version == GW_WANT_ANY)
+		return 0;
+	pthread_mutex_lock(&g->lock);
+	gw_admit_span(g->admit, gated(c)->slot, &span);
+	gw_admit_view(g->admit, &view);
+	pthread_mutex_unlock(&g->lock);
+	gated(c)->cache_age = span.start > version ? span.start - version : 0;
+	if (version < c->want.min || (c->want.single && version != span.start))
+		return 1;
+	newest = view.newest == GW_WANT_ANY ? span.start : view.newest;
+	return newest > version && newest - version > c->want.lag;
+}
+
 void gw_gate_versioned_ask(struct gw_front_client *c)
 {
 	const char *salt = gw_engine_kind_salt(gate_of(c)->cfg.kind);
@@ -40,6 +82,8 @@ void gw_gate_versioned_ask(struct gw_front_client *c)
 	if (!err && c->splice.version.from < c->splice.version.to)
 		err = gw_want_json(&c->want, c->held.p + c->splice.version.from,
 				   c->splice.version.to - c->splice.version.from, &why);
+	if (!err)
+		err = follow_prefill(c, &why);
 	if (err) {
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 		return;
@@ -69,6 +113,8 @@ static int name_kept_cache(struct gw_front_client *c, char name[GW_KEPT_CACHE_NA
 		.prompt = {c->held.p + c->splice.prompt.from, c->splice.prompt.to - c->splice.prompt.from},
 		.adapter = gated(c)->adapter ? gated(c)->adapter_label : ""};
 
+	if (gated(c)->cache_since != GW_WANT_ANY) /* It brings its cache from a prefill server. */
+		return 0;
 	if (!c->max_cache_age || !g->keeps_kv_cache || !gw_engine_kind_salt(g->cfg.kind))
 		return 0;
 	pthread_mutex_lock(&g->lock);
@@ -90,6 +136,10 @@ void gw_gate_versioned_admitted(struct gw_front_client *c)
 	char line[64], name[40];
 	int err;
 
+	if (has_outdated_prefill(c)) {
+		gw_front_fail(c, GW_ANSWER_ENDED, NULL);
+		return;
+	}
 	gw_gate_rules_span(c, &span);
 	if (!name_kept_cache(c, name))
 		(void)snprintf(name, sizeof name, "%02x%02x%02x%02x:%llu", span.run[0], span.run[1], span.run[2],
