@@ -7,8 +7,9 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
+from pathlib import Path
 from typing import TypeVar
 
 import torch
@@ -23,6 +24,8 @@ from ._precision import acceptable
 
 T = TypeVar("T")
 Tensors = Iterable[tuple[str, torch.Tensor]]
+
+_HOLD_S = 10
 
 
 def put_served(version: Version, tensors: Tensors) -> None:
@@ -61,22 +64,27 @@ def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None 
         raise
 
 
-def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
-    """Until each gate (http://host:port) admits requests for that version or a later one."""
+def wait_served(gates: Iterable[str], done: Published, seconds: float, token_file: str | None = None) -> None:
+    """Until each gate (http://host:port) admits requests for that version or a later one.
+
+    If the gates have different tokens, `gates` maps each to its file."""
     end = time.monotonic() + seconds
-    accept = {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait=0ms"}
     for gate in gates:
+        file = gates[gate] if isinstance(gates, Mapping) else token_file
+        token = {"Authorization": f"Bearer {Path(file).read_text('utf-8-sig').strip()}"} if file else {}
         while True:
+            wait_ms = int(1000 * min(max(end - time.monotonic(), 0), _HOLD_S))
+            headers = token | {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait={wait_ms}ms"}
             try:
-                with urlopen(urllib.request.Request(f"{gate}/v1/admit", headers=accept), timeout=seconds):
+                with urlopen(urllib.request.Request(f"{gate}/v1/admit?hold=1", headers=headers), timeout=2 * _HOLD_S):
                     break
             except OSError as e:
                 if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
-                    raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); add "
-                                          "this host's address to gate.allow there, or use the pool") from e
+                    raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); pass "
+                                          "its token as token_file, or add this host's address to gate.allow there") from e
                 if time.monotonic() > end:
                     raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
-                time.sleep(0.02)
+                time.sleep(0.1)  # The gate is being restarted, or its host has not heard of the run yet.
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:

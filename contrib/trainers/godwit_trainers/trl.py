@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -41,20 +41,20 @@ _GENERATION = "trl.generation.vllm_generation"
 
 class WeightTransfer:
     """gates: those that must serve a version before training goes on; TRL counts staleness as if all did.
-    pool, token_file: likewise, as Pool takes them. The pool is also paused during each transfer. Without gates,
+    pool: likewise. token_file: their token. The pool is also paused during each transfer. Without gates,
     it is by default that of GODWIT_CLUSTER, and the attribute `pool_url` has it.
     step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
     partial: for releases that leave frozen tensors out.
     wait: if it is False, an asynchronous trainer goes on while the version is encoded and spread, which needs `pool`.
     Other options are those of Ranks."""
 
-    def __init__(self, run: str | None = None, *, gates: Sequence[str] = (), partial: bool = False, timeout: float = 600,
+    def __init__(self, run: str | None = None, *, gates: Collection[str] = (), partial: bool = False, timeout: float = 600,
                  pool: str | None = None, token_file: str | None = None, step: Callable[[], int] | None = None,
                  wait: bool = True, **options: Any) -> None:
         self.pool_url = pool = pool or (None if gates else default_url(options))
         if not wait and not pool:
             raise ValueError("wait=False needs pool, which holds requests back until the version is served")
-        self._step, self._wait = step, wait
+        self._step, self._wait, self._token_file = step, wait, token_file
         self._ranks: Ranks | None = None
         self._update: Future[Published] | None = None
         self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool else None
@@ -219,7 +219,7 @@ class WeightTransfer:
     def _serve(self) -> Published:
         with self._resuming_after_errors():
             self.published = self._open().wait()
-            wait_served(self._gates, self.published, self._timeout)
+            wait_served(self._gates, self.published, self._timeout, self._token_file)
             if self._pool:
                 self._pool.wait_served(self.published)
                 self._pool.resume()

@@ -14,7 +14,7 @@ import asyncio
 import functools
 import logging
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection
 from concurrent.futures import Future
 from typing import Any
 
@@ -51,20 +51,20 @@ def _to_fp8(masters: Tensors) -> Tensors:
 
 @CheckpointEngineRegistry.register("godwit")
 class GodwitCheckpointEngine(CheckpointEngine):
-    """gates: those that must serve a version before training goes on. pool, token_file: likewise, as Pool takes them.
+    """gates: those that must serve a version before training goes on. pool: likewise. token_file: their token.
     Without gates, the pool is by default that of GODWIT_CLUSTER.
     external_rollouts: the user's word that no rollout comes from an engine that verl has started.
     wait: if it is False, training goes on while any version but the job's first is spread, and each step's metrics
     describe the step before. Other options are those of Ranks."""
 
-    def __init__(self, bucket_size: int, is_master: bool = False, gates: Sequence[str] = (), partial: bool = False,
+    def __init__(self, bucket_size: int, is_master: bool = False, gates: Collection[str] = (), partial: bool = False,
                  timeout: float = 600, pool: str | None = None, token_file: str | None = None, external_rollouts: bool = False,
                  wait: bool = True, **options: Any) -> None:
         pool = pool or (None if gates else default_url(options))
         self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool and is_master else None
         self._pool_options = (pool, token_file, options.get("cluster")) if self._pool else None
         self._external_rollouts, self._has_sent = external_rollouts, False
-        self._gates, self._partial, self._timeout = gates, partial, timeout
+        self._gates, self._partial, self._timeout, self._token_file = gates, partial, timeout, token_file
         self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
         self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
         self._update: Future[Published] | None = None
@@ -202,7 +202,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
         done, is_first, self._has_sent = publisher.wait(), not self._has_sent, True
         if self._verl_quantises and is_first:
             warn_if_changed(done)
-        wait_served(self._gates, done, self._timeout)
+        wait_served(self._gates, done, self._timeout, self._token_file)
         if self._pool:
             self._pool.wait_served(done, begins_job=is_first)
         return done

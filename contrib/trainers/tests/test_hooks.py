@@ -515,6 +515,11 @@ def trl(host: Host) -> None:
         refusal = urllib.error.HTTPError(gates[0], status, "not admitted", {}, None)
         with mock.patch("godwit_trainers.common.urlopen", side_effect=refusal), raises(PermissionError, "gate.allow"):
             wait_served(gates, transfer.published, 60)
+    (token := host.fleet.root / "gate-token").write_text("secret\n")
+    with mock.patch("godwit_trainers.common.urlopen") as opened:
+        wait_served(gates, transfer.published, 60, token)
+        wait_served({gates[0]: token}, transfer.published, 60)
+    assert [call.args[0].get_header("Authorization") for call in opened.call_args_list] == ["Bearer secret"] * 2
     transfer.destroy()
 
     abandoned = transfer.published.run
