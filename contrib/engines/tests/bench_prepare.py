@@ -126,7 +126,7 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
         assert not ours.by_disk() and not ours.in_pause, "some tensors cannot be prepared"
 
         def step(count: bool = False) -> Counter:
-            def in_background(*arguments, run=session._prepare_in_background):
+            def in_background(*arguments, run=session._driver._prepare_in_background):
                 run(*arguments)
                 costs.update(background_s=time.thread_time() - locked_seconds(), locked_s=locked_seconds())
 
@@ -135,14 +135,14 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
                 if thread.name.startswith("godwit-recode"):
                     pooled.append({"pooled_s": time.thread_time() - locked_seconds(), "locked_s": locked_seconds()})
 
-            def add_changes(*arguments, add=session._copies.engine.add_changes):
+            def add_changes(*arguments, add=session._copies.add_changes):
                 costs["changed_bytes"] += len(arguments[-1])
                 add(*arguments)
 
             costs, pooled, number, deadline = Counter(), [], session.engine.version + 1, time.monotonic() + 300
-            with mock.patch.object(session, "_prepare_in_background", in_background), \
+            with mock.patch.object(session._driver, "_prepare_in_background", in_background), \
                     mock.patch.object(threading.Thread, "run", run_thread), \
-                    mock.patch.object(session._copies.engine, "add_changes", add_changes):
+                    mock.patch.object(session._copies, "add_changes", add_changes):
                 publish_without_fork(fleet, versions[number % 2])
                 while (session.state, session.engine.version) != ("serving", number):
                     assert time.monotonic() < deadline and session.state != "stopped", session.status()

@@ -42,10 +42,11 @@ def time_phases(loads_model: type) -> None:
     time_method(loads_model, "load_model", "load")
     if not os.environ["PROBE_STOCK"]:
         from godwit_engines.follow.session import Session
+        from godwit_engines.follow.updates import Updates
 
         time_method(Session, "finish", "declare")
         time_method(Session, "turn", "attach")
-        time_method(Session, "_update", "update", time.thread_time)
+        time_method(Updates, "update", "update", time.thread_time)
 
 
 def register_vllm() -> None:

@@ -27,6 +27,7 @@ from godwit_engines.trace.groups import batches
 from godwit_engines.plan.loading import Watched
 from godwit_engines.plan.models import Model
 from godwit_engines.base.reachable import digests
+from godwit_engines.follow.machine import Machine
 from godwit_engines.follow.session import Session, Setup
 
 FP8, E8M0, EXPERTS = torch.float8_e4m3fn, torch.float8_e8m0fnu, 3
@@ -455,13 +456,12 @@ def many_changes(work):
 
 def another_worker(work):
     """Nothing is replayed while another worker is in the background."""
-    def prepare(session, original=Session._prepare):
-        session.any_in_background = len(turns) < 5
-        original(session)
+    def prepare(machine, _, original=Machine._prepare):
+        yield from original(machine, any_in_background=len(turns) < 5)
         turns.append(replay.call_count)
 
     turns = []
-    with serving(work, Scalars) as (tensors, step, _), mock.patch.object(Session, "_prepare", prepare), \
+    with serving(work, Scalars) as (tensors, step, _), mock.patch.object(Machine, "_prepare", prepare), \
             mock.patch.object(FastPath, "replay", autospec=True, side_effect=FastPath.replay) as replay:
         train(tensors)
         assert step() == [] and turns[:6] == [0, 0, 0, 0, 0, 1], turns

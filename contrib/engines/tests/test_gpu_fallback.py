@@ -137,7 +137,7 @@ def a_reload_moves_a_tensor(work):
 
 
 def too_little_host_memory(work):
-    with mock.patch("godwit_engines.plan.models.host_memory", return_value=4 * updates.TENSOR_BYTES):
+    with mock.patch("godwit_engines.verify.choice.host_memory", return_value=4 * updates.TENSOR_BYTES):
         follows(work, gpu("check"), (0, 0, 3), "failed its self-test", "half of the host's memory", "reloaded from disk")
 
 

@@ -169,7 +169,7 @@ def from_memory(work, layout, islands=("both", "both")):
             for number, host in enumerate(pair):
                 fleet.wait_served(1)
                 assert shares(host) == (len(IN_PLACE), len(BY_LOADER) + 1, 0)
-                size = engine.ranks[layout.index(number)].session._remainders.size
+                size = engine.ranks[layout.index(number)].session._updates.remainders.size
                 assert size == len(kinds) * TENSOR_BYTES * (RANKS - layout.count(number)) // RANKS
         for host in pair:
             host.kill()
@@ -233,6 +233,19 @@ def no_reload_with_exchanges(work):
             engine.stays_stopped()
 
 
+def reload_with_exchanges(work):
+    """On one host the workers reload in the same turn, whichever of them hears of it first."""
+    kinds = [toy.Plain, Exchanging]
+    with two_hosts(work, kinds) as (fleet, pair, versions):
+        fleet.join(pair[1])
+        with Engine(kinds, versions, [place(fleet.current(pair[0]), pair[0])] * RANKS, "a setting") as engine:
+            for version in range(3):
+                if version:
+                    fleet.publish(versions[version])
+                engine.serves(version)
+            assert "is reloaded from disk" in trouble(pair[0], "engine_fallback")
+
+
 def same_daemon(work):
     for name in "ab":
         (work / name).mkdir()
@@ -270,7 +283,7 @@ def main():
     end_on_signals()
     torch.set_num_threads(1)
     stories = [(same_daemon,), (gaps,), (from_memory, [0, 0, 1, 1]), (from_memory, [1, 0, 1, 1], ("one", "another")),
-               (one_host_too_old,), (too_little_memory,), (no_reload_with_exchanges,)]
+               (one_host_too_old,), (too_little_memory,), (no_reload_with_exchanges,), (reload_with_exchanges,)]
     for story, *arguments in stories:
         if story.__name__ in (sys.argv[1:] or [story.__name__]):
             with tempfile.TemporaryDirectory(prefix="gw-hosts-") as work, mock.patch.dict(os.environ, GODWIT_CACHE=f"{work}/cache"):

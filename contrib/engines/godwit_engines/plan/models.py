@@ -17,7 +17,7 @@ from .fast_path import FastPath, find_fast_paths
 from ..trace.forms import split
 from ..trace.comparing import differing
 from ..trace.groups import Group, Load, Pairs, Untrusted, batches, load_groups, loaded, remade
-from .host_copies import HostCopies, host_memory
+from .host_copies import HostCopies
 from ..trace.lineage import Found, Reason
 from .loading import Watched
 from .placement import Plan
@@ -96,27 +96,27 @@ class Model:
             yield known.name or min(root.found.name for root in known.roots), memory, offsets
         yield from ((name, data, [0]) for name, storage in self.doubted.items() if (data := memory_of(storage)) is not None)
 
-    def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
-        """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
+    def share(self, others: Sequence[Model], workers: int) -> None:
+        """Gives the daemon the weights that it can patch, and sorts the others into groups for the loader."""
         plans = self.watched.plan(self.checkpoint, [m.watched for m in others], workers, self._load)
         self.plans = {p.found.name: p for p in plans}
         self.groups = self.watched.groups
-        if self.watched.unlike:
-            return
-        if self.watched.refusal and replicas * sum(group.size for group in self.groups) > host_memory() // 2:
-            self.leave_to_disk(self.by_loader(), "copies of all weights would take over half of the host's memory")
         on_gpu = any(map(is_on_gpu, self.module.parameters()))
         if self.watched.refusal or (on_gpu and not self.watched.placement.areas):
             self.in_pause = "Godwit's kernels are not in use on this GPU"
+        roots = self.watched.roots
+        # Unless all of its names are the checkpoint's, the engine renames tensors, and those that it left out may well be used.
+        if len(roots) < len(self._names) and roots.keys() <= self._names:
+            for name in self._names - roots.keys():
+                self.plans[name] = Plan(Found(name, "", (), 0), Reason.UNUSED, "")
+
+    def share_copies(self, copies: godwit.Engine) -> None:
+        """Gives the daemon host copies of the groups' tensors, and finds the fast paths from those to the loader's results."""
         roots = self.watched.roots
         self.copies = HostCopies(copies, (root for group in self.groups for root in sorted(
             (roots[name] for name in sorted(group.names)), key=lambda root: (len(root.found.shape) > 1, root.place))), self.checkpoint,
             self.watched.kept)
         self.fast_paths = find_fast_paths(filter(self.can_prepare, self.groups), self.copies, self._load)
-        # Unless all of its names are the checkpoint's, the engine renames tensors, and those that it left out may well be used.
-        if len(roots) < len(self._names) and roots.keys() <= self._names:
-            for name in self._names - roots.keys():
-                self.plans[name] = Plan(Found(name, "", (), 0), Reason.UNUSED, "")
 
     def share_nothing(self, why: str) -> None:
         self.plans = {name: Plan(Found(name, "", (), 0), Reason.OPERATION, why) for name in self.checkpoint}

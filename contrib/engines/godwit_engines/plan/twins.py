@@ -1,7 +1,7 @@
 """Carries the record of one layer over to its twins, by name and offset, without any work in torch for each tensor.
 
 The daemon's fingerprint verifies the result for all that is patched in place, before the daemon may write anything
-(follow/session.py).
+(follow/machine.py).
 """
 
 from __future__ import annotations
