@@ -147,7 +147,7 @@ check-quantisers: check-trainers-quantisers tools/godwit $(VENV)/ready
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
 	done
 
-EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines contrib/engines/godwit_engines.pth \
+EXTRA_DIST += contrib/engines/README contrib/engines/ROUTES.md contrib/engines/godwit_engines contrib/engines/godwit_engines.pth \
 	contrib/engines/pyproject.toml contrib/engines/tests contrib/engines/venv.sh
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
