@@ -61,7 +61,7 @@ programs_of_device = tests/apply/%
 scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py tests/e2e/put_restart.py tests/e2e/put_owners.py \
 	tests/e2e/put_jobs.py tests/e2e/put_from_gpu.py \
 	tests/e2e/library_reference.py tests/e2e/put_recovery.py tests/e2e/put_fork.py contrib/engines/tests/test_plain.py \
-	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py \
+	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py contrib/engines/tests/test_machine.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py \
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
@@ -95,6 +95,7 @@ SCRIPT_TESTS = $(scripts_of_base) $(scripts_of_weights) $(scripts_of_export) $(s
 # while the others wait. TEST_PART=batch limits a selection to these tests.
 BATCH_TESTS = tests/sim/% tests/fuzz/% tests/apply/broken_kernels tests/apply/emulated tests/apply/hardships \
 	tests/bench/check_codec.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh tests/series.sh \
+	contrib/engines/tests/test_machine.py \
 	$(patsubst %,tests/py/check_%.py,checkpoints http patch project safetensors splice)
 batch_part = $(filter $(BATCH_TESTS),$1)
 # These wait for the product's timers, and use about a tenth of a core or less, so tools/check runs them beside the others without
