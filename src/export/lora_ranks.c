@@ -97,21 +97,33 @@ static int matches_plain_key(const char *name, const char *key)
 	return !k && (!n || name[n - 1] == '.');
 }
 
-/* Returns 0 for a key with syntax that Python and POSIX read differently. */
+/* regcomp takes exponential time and memory for nested repetitions, so only single characters may be repeated. */
+static int may_follow(char before, char quantifier)
+{
+	return !strchr("(|^$*+?", before) && (before != ')' || quantifier == '?');
+}
+
+/* Returns 0 for a key with syntax that Python and POSIX read differently, or that could be slow to compile. */
 static int compile_key(regex_t *out, const char *key)
 {
 	char pattern[5 * NAME_BYTES] = "(^|\\.)(";
 	size_t n = strlen(pattern);
 	int is_in_set = 0;
 
-	if (strchr(key, '{') || strstr(key, "(?") || strstr(key, "[:"))
+	if (strchr(key, '{') || strstr(key, "[:"))
 		return 0;
-	for (; *key; key++) {
-		is_in_set = *key == '[' || (is_in_set && *key != ']');
-		if (*key != '\\')
-			pattern[n++] = *key;
-		else if (!is_in_set && (key[1] == 'd' || key[1] == '.'))
-			n += (size_t)snprintf(pattern + n, sizeof pattern - n, "%s", *++key == 'd' ? "[0-9]" : "\\.");
+	for (const char *at = key; *at; at++) {
+		const int is_quantifier = !is_in_set && strchr("*+?", *at);
+
+		if (is_quantifier && !may_follow(pattern[n - 1], *at))
+			return 0;
+		if (!is_in_set && ((*at == '^' && at > key) || (*at == '$' && at[1])))
+			return 0;
+		is_in_set = *at == '[' || (is_in_set && *at != ']');
+		if (*at != '\\')
+			pattern[n++] = *at;
+		else if (!is_in_set && (at[1] == 'd' || at[1] == '.'))
+			n += (size_t)snprintf(pattern + n, sizeof pattern - n, "%s", *++at == 'd' ? "[0-9]" : "\\.");
 		else
 			return 0;
 	}

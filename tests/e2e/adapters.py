@@ -121,6 +121,8 @@ class Story:
                 (q, plain, 8, {r"^model\.layers\.\d+\..*(q|k)_proj": 2, "q_proj": 4}, True),
                 (q, plain, 8, {r"layers\.[1-9]\..*": 2}, False), (q, plain, 2, {".*_proj": 4, "q_proj": 2}, False),
                 (q, plain, 8, {r"(?!k)\w_proj": 2}, True), (q, plain, 8, {r"(?!k)\w_proj": 4}, False),
+                (q, plain, 2, {"k" + "+" * 60: 8, "(" * 60 + "k" + ")+" * 60: 8, "(k*)*" * 50: 8}, True),
+                (q, plain, 2, {r"q_proj.+?": 8}, True),
                 ("lm_head", plain, 8, {}, False), (experts, side_by_side, 2, {}, True), (experts, side_by_side, 8, {}, False),
                 (f"{experts}.base_layer", side_by_side, 1, {r".*\.gate_up_proj": 2}, True),
                 (experts, side_by_side, 1, {r".*\.gate_up_proj": 2}, False),
