@@ -10,6 +10,7 @@ If the block has been lost, and there is room again when an optimiser begins a s
 from __future__ import annotations
 
 import ctypes as c
+import functools
 import logging
 import os
 import sys
@@ -49,16 +50,26 @@ def _new_stream(ordinal: int) -> c.c_void_p:
     return stream
 
 
-def _before_step(reference: weakref.ref[Gpu]) -> None:
-    if not sys.modules["torch"].compiler.is_compiling() and (gpu := reference()):
-        gpu.prefetch()
+_lenders: set[Gpu] = set()
+
+
+def _before_step(*_: object) -> None:
+    if not sys.modules["torch"].compiler.is_compiling():
+        for gpu in _lenders.copy():
+            gpu.prefetch()
+
+
+@functools.cache
+def _watch_optimisers() -> None:
+    """The hook is never removed, because a step fails if PyTorch's table of hooks changes while it calls them."""
+    import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(_before_step)
 
 
 class Gpu:
     """It belongs to one publisher, and is the first GPU on which that has seen a tensor."""
 
-    def __init__(self, lib: c.CDLL, handle: c.c_void_p, staging: Staging) -> None:
-        self._lib, self._handle, self._staging = lib, handle, staging
+    def __init__(self, publisher: object, lib: c.CDLL, handle: c.c_void_p, staging: Staging) -> None:
+        self._publisher, self._lib, self._handle, self._staging = weakref.ref(publisher), lib, handle, staging
         lib.godwit_publisher_wanted_cache.restype = c.c_uint64
         self.ordinal: int | None = None
         """It is -1 if the kernels cannot be used."""
@@ -81,9 +92,12 @@ class Gpu:
             with self._lock:
                 self._users -= 1
 
-    def close(self) -> None:
+    def free_publisher(self) -> None:
+        """No prefetch uses the handle meanwhile or afterwards, even if a thread goes on training while the process exits."""
         with self.in_use():
+            _lenders.discard(self)
             self._stream = c.c_void_p()
+            self._lib.godwit_publisher_free(self._handle)
 
     def takes(self, tensor: Any) -> bool:
         """The host would have to widen fp16, so that goes through the staging buffers, as all other tensors do."""
@@ -104,9 +118,9 @@ class Gpu:
             logging.getLogger("godwit").warning("godwit: the host compares the weights, which is slower: %s", self._error())
             return -1
         if torch.cuda.get_allocator_backend() == "native":  # Others give a free block to any stream.
-            self._stream, reference = _new_stream(ordinal), weakref.ref(self)
-            hook = import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(lambda *_: _before_step(reference))
-            weakref.finalize(self, hook.remove)
+            self._stream = _new_stream(ordinal)
+            _lenders.add(self)
+            _watch_optimisers()
         return ordinal
 
     def _error(self) -> str:
@@ -146,7 +160,8 @@ class Gpu:
     def prefetch(self) -> None:
         """A failure shows again in the next version, which reports it."""
         cuda = sys.modules["torch"].cuda
-        if self._process != os.getpid() or cuda.is_current_stream_capturing():
+        publisher = self._publisher()  # The garbage collector could otherwise free it, and so the handle, during this call.
+        if publisher is None or self._process != os.getpid() or cuda.is_current_stream_capturing():
             return
         with self._lock:
             if self._users or not self._stream:

@@ -139,7 +139,7 @@ class Publisher:
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
-        self._gpu = Gpu(self._lib, self._handle, self._staging)
+        self._gpu = Gpu(self, self._lib, self._handle, self._staging)
         self._contents: _Contents | None = None
         self._records_at_close: list[dict[str, Any]] = []
         self._last_ended: tuple[object, int] | None = None
@@ -153,7 +153,7 @@ class Publisher:
                      os.fsencode(job) if job else None)
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
-        self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
+        self._free = weakref.finalize(self, self._gpu.free_publisher)
         with base.explaining_errors():
             self._do("connect")
             # A caller that names neither a run nor a checkpoint has asked for the current run, so that is no surprise.
@@ -265,7 +265,6 @@ class Publisher:
             self._staging.discard()
             at_exit.note_answered(self)
             self._records_at_close = self.step_records()
-            self._gpu.close()
             self._free()
 
     def __enter__(self) -> Publisher:

@@ -3,6 +3,7 @@
 The GPU is that of tests/e2e/torch_cuda.py, and tests/e2e/put_from_gpu.py tests the library's part. The arguments name cases.
 """
 
+import gc
 import itertools
 import os
 import sys
@@ -16,6 +17,7 @@ import torch
 from safetensors.torch import load_file
 from test_hooks import bits, save
 from test_second_device import on_device
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 import torch_cuda  # isort: skip  The modules above have put the harness on the path.
 from harness import check, main  # isort: skip
@@ -358,6 +360,30 @@ def prefetching(host):
     expect("blocks after the end", ALLOCATOR.blocks, {})
 
 
+def forgotten_publishers(host):
+    """The garbage collector finds a publisher while an optimiser calls its hooks, or the exit of the process frees one."""
+    def collect(device):
+        gc.collect()
+        check(free.alive, "the publisher was freed during its prefetch")
+        return {"reserved_bytes": {"all": {"freed": ALLOCATOR.freed}}}
+
+    optimiser = torch.optim.SGD([torch.zeros(1, requires_grad=True)])
+    run = Run(host).warm_up()
+    run.cycle, free = run, run.publisher._free
+    with register_optimizer_step_pre_hook(lambda *_: gc.collect() and None), register_optimizer_step_pre_hook(lambda *_: None):
+        gc.disable()
+        del run
+        with mock.patch.object(torch.cuda, "memory_stats_as_nested_dict", collect):
+            optimiser.step()
+        gc.enable()
+    check(not free.alive, "the hook keeps the publisher")
+    run = Run(host, "mxfp8").warm_up()
+    run.publisher._free()
+    ALLOCATOR.empty_cache()
+    optimiser.step()
+    expect("blocks after the end", ALLOCATOR.blocks, {})
+
+
 def shares(host):
     """Four ranks, with every layout of DTensors."""
     with mock.patch.multiple(test_shares, FORMATS=("bf16", "fp8-block128", "nvfp4"), FURTHER_FORMATS=()):
@@ -365,7 +391,7 @@ def shares(host):
 
 
 CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending, prefetching,
-         shares)
+         forgotten_publishers, shares)
 ALLOCATOR = torch_cuda.Allocator(DRIVER)
 
 
