@@ -390,8 +390,8 @@ def shares(host):
         test_second_device.shares(host, on_device, test_shares.formats)
 
 
-CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending, prefetching,
-         forgotten_publishers, shares)
+CASES = (formats, other_tensors, slices, stacks, refusals, useless_gpu, replay, tied_heads, conversions, batching, lending,
+         prefetching, forgotten_publishers, shares)
 ALLOCATOR = torch_cuda.Allocator(DRIVER)
 
 
