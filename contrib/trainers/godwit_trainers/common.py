@@ -9,7 +9,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from pathlib import Path
+from contextlib import suppress
 from typing import TypeVar
 
 import torch
@@ -21,6 +21,7 @@ from godwit._offloading import readable
 from godwit_client import urlopen
 
 from ._precision import acceptable
+from .pool import read_authorization
 
 T = TypeVar("T")
 Tensors = Iterable[tuple[str, torch.Tensor]]
@@ -71,17 +72,18 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float, token_fil
     end = time.monotonic() + seconds
     for gate in gates:
         file = gates[gate] if isinstance(gates, Mapping) else token_file
-        token = {"Authorization": f"Bearer {Path(file).read_text('utf-8-sig').strip()}"} if file else {}
         while True:
             wait_ms = int(1000 * min(max(end - time.monotonic(), 0), _HOLD_S))
-            headers = token | {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait={wait_ms}ms"}
+            headers = {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait={wait_ms}ms"}
+            with suppress(OSError):  # A gate that lists this host needs no token.
+                headers |= read_authorization(file) if file else {}
             try:
                 with urlopen(urllib.request.Request(f"{gate}/v1/admit?hold=1", headers=headers), timeout=2 * _HOLD_S):
                     break
             except OSError as e:
                 if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
                     raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); pass "
-                                          "its token as token_file, or add this host's address to gate.allow there") from e
+                                          "a readable token_file, or add this host's address to gate.allow there") from e
                 if time.monotonic() > end:
                     raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
                 time.sleep(0.1)  # The gate is being restarted, or its host has not heard of the run yet.

@@ -50,6 +50,10 @@ def default_url(options: Mapping[str, Any]) -> str | None:
     return found.pool if found else None
 
 
+def read_authorization(token_file: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {Path(token_file).read_text('utf-8-sig').strip()}"}
+
+
 class Pool:
     """`url` is http://HOST:PORT of pool.listen, and `token_file` holds the token if the pool asks for one.
     The pool that `cluster` or GODWIT_CLUSTER names gets the token from there."""
@@ -65,7 +69,7 @@ class Pool:
 
     def _read_token(self) -> None:
         if self._token_file:
-            self._headers["Authorization"] = f"Bearer {Path(self._token_file).read_text('utf-8-sig').strip()}"
+            self._headers |= read_authorization(self._token_file)
 
     @property
     def headers(self) -> dict[str, str]:

@@ -520,6 +520,8 @@ def trl(host: Host) -> None:
         wait_served(gates, transfer.published, 60, token)
         wait_served({gates[0]: token}, transfer.published, 60)
     assert [call.args[0].get_header("Authorization") for call in opened.call_args_list] == ["Bearer secret"] * 2
+    token.unlink()
+    wait_served(gates, transfer.published, 60, token)
     transfer.destroy()
 
     abandoned = transfer.published.run
