@@ -31,8 +31,10 @@ static int remove_suffix(char *name, const char *suffix)
 	return 1;
 }
 
-/* Returns 0 unless the tensor is the first factor of a module. */
-static int read_module(struct module *m, const struct gw_checkpoint *c, const struct gw_tensor *a, uint64_t experts)
+/* Returns 0 unless the tensor is the first factor of a module. `outer` is the parameter of the experts' outer wrapper.
+ */
+static int read_module(struct module *m, const struct gw_checkpoint *c, const struct gw_tensor *a, uint64_t experts,
+		       const char *outer)
 {
 	static const char prefix[] = "base_model.model.";
 	const char *start = strstr(a->name, prefix), *mark = strstr(a->name, ".lora_A"), *parameter = "";
@@ -55,7 +57,7 @@ static int read_module(struct module *m, const struct gw_checkpoint *c, const st
 	if (remove_suffix(name, ".experts.base_layer"))
 		parameter = ".experts.gate_up_proj";
 	else if (remove_suffix(name, ".experts"))
-		parameter = ".experts.down_proj";
+		parameter = outer;
 	*m = (struct module){.ranks = {a->shape[is_stack], b->shape[1 + is_stack]},
 			     .experts = parameter[0] && !is_stack ? experts : 1};
 	start = start && start < mark ? name + (start - a->name) + strlen(prefix) : name;
@@ -182,17 +184,28 @@ static int apply_config(struct module *modules, size_t count, const struct gw_ot
 	return err;
 }
 
+static int check_as(struct module *modules, const struct gw_checkpoint *c, uint64_t experts, const char *outer,
+		    struct gw_diag *why)
+{
+	size_t count = 0;
+
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
+		count += (size_t)read_module(&modules[count], c, gw_checkpoint_tensor(c, i), experts, outer);
+	return apply_config(modules, count, gw_checkpoint_find_other(c, "adapter_config.json"), why);
+}
+
 int gw_lora_check_ranks(const struct gw_checkpoint *c, uint64_t experts, struct gw_diag *why)
 {
 	struct module *modules = calloc(gw_checkpoint_tensors(c), sizeof *modules);
-	size_t count = 0;
-	int err;
+	int err, has_two_wrappers = 0;
 
 	if (!modules)
 		return GW_ENOMEM;
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
-		count += (size_t)read_module(&modules[count], c, gw_checkpoint_tensor(c, i), experts);
-	err = apply_config(modules, count, gw_checkpoint_find_other(c, "adapter_config.json"), why);
+		has_two_wrappers |= strstr(gw_checkpoint_tensor(c, i)->name, ".experts.base_layer.") != NULL;
+	err = check_as(modules, c, experts, ".experts.down_proj", why);
+	if (err && !has_two_wrappers && !check_as(modules, c, experts, ".experts.gate_up_proj", &(struct gw_diag){""}))
+		err = 0; /* A single wrapper may be that of either parameter. */
 	free(modules);
 	return err;
 }

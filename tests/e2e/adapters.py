@@ -125,7 +125,7 @@ class Story:
                 (q, plain, 2, {r"q_proj.+?": 8}, True),
                 ("lm_head", plain, 8, {}, False), (experts, side_by_side, 2, {}, True), (experts, side_by_side, 8, {}, False),
                 (f"{experts}.base_layer", side_by_side, 1, {r".*\.gate_up_proj": 2}, True),
-                (experts, side_by_side, 1, {r".*\.gate_up_proj": 2}, False),
+                (experts, side_by_side, 1, {r".*\.gate_up_proj": 2}, True), (experts, side_by_side, 1, {"q_proj": 2}, False),
                 (f"{experts}.down_proj", stacked, 2, {}, True), (f"{experts}.down_proj", stacked, 4, {}, False)):
             folder = self.top / "ranks"
             write_shard(folder / WEIGHTS, {f"base_model.model.{module}.lora_{f}.weight": np.zeros(shape, "u2")
