@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import pty
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -197,7 +198,10 @@ class Story(Fleet):
         os.close(terminal)
         publish("older", "--version", 9, "--rewind", through=shell)
         publish("best")
-        publish("best", through=shell)
+        for _ in range(2):  # The script itself uses a wrapper now and then.
+            publish("best", through=shell)
+            publish("best")
+        assert not run(["sh", "-c", f"{shlex.join(words('best'))} && {shlex.join(words('best'))}; exit"]).returncode
         publish("best", status=6)
         publish("best", through=shell)
         publish("other", through=shell)

@@ -306,6 +306,22 @@ static void begin_run(struct gw_owners *owners, uint64_t version, int may_owner_
 	}
 }
 
+/* A new process that publishes from the owner's directory may be the owner's wrapper, which never comes a second time.
+ */
+static void note_script(struct gw_owners *owners, const struct gw_publish_request *request)
+{
+	const struct gw_writer script = script_of(request, RUN_AMONG_SCRIPTS);
+	int has_moved = 0;
+
+	for (size_t i = 0; i < GW_WRITERS_KEPT; i++)
+		has_moved |= owners->writers[i].subject == RUN_AMONG_DIRECTORIES;
+	has_moved &= make_owner(owners, script_of(request, RUN_AMONG_DIRECTORIES));
+	if (has_moved || is_same(find(owners, &script), &script) || owners->unproven_script == script.job)
+		(void)make_owner(owners, script);
+	else
+		owners->unproven_script = script.job;
+}
+
 void gw_owners_note_version(struct gw_publisher *p, const struct gw_publish_request *request,
 			    const struct gw_publish_job *j, int may_owner_live)
 {
@@ -318,10 +334,10 @@ void gw_owners_note_version(struct gw_publisher *p, const struct gw_publish_requ
 		gw_owners_forgive(p, NULL);
 	if (j->new_run)
 		begin_run(owners, j->to, may_owner_live);
-	if (is_from_script(request) && (j->new_run || !request->rewind))
+	if (is_from_script(request) && j->new_run) /* A run's first checkpoint lies anywhere. */
 		(void)make_owner(owners, script_of(request, RUN_AMONG_SCRIPTS));
-	if (is_from_script(request) && !j->new_run && !request->rewind) /* A run's first checkpoint lies anywhere. */
-		(void)make_owner(owners, script_of(request, RUN_AMONG_DIRECTORIES));
+	else if (is_from_script(request) && !request->rewind)
+		note_script(owners, request);
 	if (has_job && make_owner(owners, writer) && !request->assembly)
 		owners->run = (struct gw_run_owner){.made_ns = gw_loop_now_ns(p->cfg.loop), .name = writer.job};
 	if (request->assembly && request->owner.job != owners->run.job) {

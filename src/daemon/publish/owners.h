@@ -22,6 +22,7 @@ struct gw_writer {
 
 struct gw_owners {
 	struct gw_run_owner run;
+	uint64_t unproven_script;		   /* It has published once from the owner's directory. */
 	struct gw_writer writers[GW_WRITERS_KEPT]; /* the most recent first */
 };
 
