@@ -6,6 +6,7 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import re
 import struct
 import subprocess
 import sys
@@ -26,7 +27,7 @@ preload_runtime(os.environ["GODWIT_LIBRARY"])
 import numpy as np  # noqa: E402
 
 import godwit  # noqa: E402
-from harness import SERIES, Host, godwit as command, standalone_host  # noqa: E402
+from harness import SERIES, Host, godwit as command, standalone_host, wait_for  # noqa: E402
 
 
 def read(version: int) -> dict[str, tuple[str, list[int], bytes]]:
@@ -35,6 +36,24 @@ def read(version: int) -> dict[str, tuple[str, list[int], bytes]]:
     rows = json.loads(data[8:8 + size])
     return {name: (row["dtype"], row["shape"], data[8 + size + row["data_offsets"][0]:8 + size + row["data_offsets"][1]])
             for name, row in rows.items() if name != "__metadata__"}
+
+
+def notices(host: Host) -> None:
+    """Python has the codes of the C table, and the daemon reports the most serious one with its kind."""
+    table = (HERE.parents[1] / "src/wire/engine_notice.def").read_text()
+    rows = re.findall(r'^GW_ENGINE_NOTICE\((\w+), +(\d+), +(\w+), +"(\w+)"\)', table, re.MULTILINE)
+    assert {name: int(code) for name, code, _, _ in rows} == {notice.name: notice.value for notice in godwit.Notice}
+    specification = (HERE.parents[1] / "proto/ATTACH.md").read_text()
+    for name, code, kind, word in reversed(rows):
+        assert f"| {code} | `{word}` | {godwit.Notice[kind].value} |" in specification, word
+
+        def is_reported(name: str = name, kind: str = kind, word: str = word) -> bool:
+            godwit.notice(str(host.sockets / "godwitd.sock"), godwit.Notice[name], name)
+            status = host.json("engine", "status")
+            trouble = None if kind == "COST" else f"engine_{kind.lower()}"
+            return (status["notice"], status["notice_name"], status["notice_code"]) == (name, word, trouble)
+
+        wait_for(f"the notice {word}", 60, is_reported, [])
 
 
 def one_engine(host: Host, patch: Path) -> None:
@@ -180,6 +199,7 @@ def main() -> None:
         ranks(host)
         one_engine(host, patch)
         example(host, patch)
+        notices(host)
         on_a_gpu(patch)
     print("ok")
 

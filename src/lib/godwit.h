@@ -93,12 +93,18 @@ enum godwit_notice {
 	GODWIT_NOTICE_FALLBACK = 1,      /* the engine takes versions, or some tensors, by a slower route; the host stays healthy */
 	GODWIT_NOTICE_NOT_FOLLOWING = 2, /* the engine runs, but nothing makes it follow versions; the host is unhealthy */
 	GODWIT_NOTICE_STOPPED = 3,       /* the engine has stopped serving until it is restarted; the host is unhealthy */
-	GODWIT_NOTICE_COST = 4           /* what the engine's layouts and options cost; it is no trouble, and hides none */
+	GODWIT_NOTICE_COST = 4,          /* what the engine's layouts and options cost; it is no trouble, and hides none */
+	/* These are special cases of the first three, since release 0.6.0. */
+	GODWIT_NOTICE_INCOMPLETE = 5,    /* stopped: it has not loaded all weights that it needs, and no restart would */
+	GODWIT_NOTICE_CANNOT_LOAD = 6,   /* stopped: it cannot take a version while it runs, but could start from it */
+	GODWIT_NOTICE_NO_MEMORY = 7,     /* not following: it has too little free memory to prepare a version */
+	GODWIT_NOTICE_HOOK_MISSING = 8,  /* fallback: its release lacks a name that the plugin uses, so a slower route is taken */
+	GODWIT_NOTICE_HOOK_REQUIRED = 9  /* stopped: its release lacks a name without which no route is safe */
 };
 /* Tells the daemon something that `godwit health` should show. The text gives the cause and the remedy, and is cut to 511 bytes. The
- * daemon keeps the latest text of each kind for 10 s, so repeat the call every second or two while the notice is true. It needs no
+ * daemon keeps the latest text of each code for 10 s, so repeat the call every second or two while the notice is true. It needs no
  * engine object, may be called from any thread and does not wait. It fails when no daemon listens. */
-int godwit_engine_notice(const char *socket_path, enum godwit_notice kind, const char *text);
+int godwit_engine_notice(const char *socket_path, enum godwit_notice code, const char *text);
 
 /* Memory that the daemon can write: a new one, zeroed; or a memfd of the engine's own, from its start (a copy of the
  * descriptor is kept, and its size is sealed). *memory is valid until godwit_engine_free. */

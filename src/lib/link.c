@@ -17,6 +17,7 @@
 #include "io/os/sockets/seqpacket.h"
 #include "lib/object.h"
 #include "wire/codec.h"
+#include "wire/engine_notice.h"
 
 enum {
 	FRAME_MAX = 64 * 1024,
@@ -135,16 +136,21 @@ int gw_lib_link_send(struct godwit_engine *e, const struct gw_msg *m, const int 
 	return e->sock < 0 ? GW_ECLOSED : send_message(e->sock, m, fds, nfds);
 }
 
+#define GW_ENGINE_NOTICE(NAME, code, KIND, name) static_assert(GODWIT_NOTICE_##NAME == (code));
+#include "wire/engine_notice.def"
+#undef GW_ENGINE_NOTICE
+
 /* A new socket has room for one message, so this never waits for the daemon. */
-int godwit_engine_notice(const char *socket_path, enum godwit_notice kind, const char *text)
+int godwit_engine_notice(const char *socket_path, enum godwit_notice code, const char *text)
 {
 	struct gw_msg m = {.type = GW_MSG_eng_notice};
 	char clean[512];
 	int sock, err;
 
-	if (!socket_path || !text || kind < GODWIT_NOTICE_FALLBACK || kind > GODWIT_NOTICE_COST)
+	if (!socket_path || !text || !gw_engine_notice_kind(code))
 		return GW_EINVAL;
-	m.u.eng_notice.kind = (uint8_t)kind;
+	m.u.eng_notice.kind = (uint8_t)gw_engine_notice_kind(code);
+	m.u.eng_notice.code = (uint8_t)code;
 	m.u.eng_notice.text = (struct gw_text){.p = clean, .n = gw_utf8_clean(clean, sizeof clean, text)};
 	err = gw_seq_connect(socket_path, &sock, NULL);
 	if (err)

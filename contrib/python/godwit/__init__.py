@@ -87,6 +87,16 @@ class Notice(enum.IntEnum):
     """The engine has stopped serving until it is restarted. The host is unhealthy."""
     COST = 4
     """What the engine's layouts and options cost. It is shown while the host has no trouble with an engine."""
+    INCOMPLETE = 5
+    """Like STOPPED. The engine has not loaded all weights that it needs, so `godwit serve` does not start it again."""
+    CANNOT_LOAD = 6
+    """Like STOPPED. The engine cannot take a version while it runs, so `godwit serve` starts it from that version."""
+    NO_MEMORY = 7
+    """Like NOT_FOLLOWING. The engine has too little free memory to prepare a version."""
+    HOOK_MISSING = 8
+    """Like FALLBACK. The engine's release lacks a name that the plugin uses, so a slower route is taken."""
+    HOOK_REQUIRED = 9
+    """Like STOPPED. The engine's release lacks a name without which no route is safe, so `godwit serve` does not start it again."""
 
 
 class Codec(enum.IntEnum):

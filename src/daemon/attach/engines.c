@@ -119,27 +119,37 @@ struct gw_supervision *gw_engines_supervision(struct gw_engines *e)
 	return &e->supervision;
 }
 
+static enum gw_engine_notice most_serious_sent(const struct gw_engines *e)
+{
+	static const enum gw_engine_notice in_order[] = {
+#define GW_ENGINE_NOTICE(NAME, code, KIND, name) code,
+#include "wire/engine_notice.def"
+#undef GW_ENGINE_NOTICE
+	};
+
+	for (size_t i = 0; i < sizeof in_order / sizeof *in_order; i++)
+		if (gw_loop_now_ns(e->cfg.loop) < e->notices[in_order[i]].until_ns)
+			return in_order[i];
+	return GW_ENGINE_NOTICE_NONE;
+}
+
 enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char **text)
 {
-	enum gw_engine_notice kind = GW_ENGINE_NOTICE_STOPPED;
+	const enum gw_engine_notice sent = most_serious_sent(e);
 	struct gw_engine_status st;
 	int is_unanswered = 0;
 
 	for (const struct gw_attach_driver *d = e->drivers; d < e->drivers + e->cfg.engines; d++) {
 		if (d->instance && d->instance->files.outdated[0]) {
 			*text = d->instance->files.outdated;
-			return kind;
+			return GW_ENGINE_NOTICE_STOPPED;
 		}
 		gw_engine_status(d->machine, gw_loop_now_ns(e->cfg.loop), &st);
 		is_unanswered |= st.unanswered_ns >= GW_ENGINES_PATIENCE_NS;
 	}
-	while (kind != GW_ENGINE_NOTICE_NONE && gw_loop_now_ns(e->cfg.loop) >= e->notices[kind].until_ns)
-		kind--;
-	*text = e->notices[kind].text;
-	if (kind == GW_ENGINE_NOTICE_NONE && gw_loop_now_ns(e->cfg.loop) < e->notices[GW_ENGINE_NOTICE_COST].until_ns)
-		*text = e->notices[GW_ENGINE_NOTICE_COST].text;
-	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || !is_unanswered)
-		return kind;
+	*text = e->notices[sent].text;
+	if (gw_engine_notice_is_unhealthy(sent) || !is_unanswered)
+		return sent;
 	*text = "an attached engine does not answer the daemon's request to stage a version or to pause for it; it may be in a long "
 		"step, so read its log, and restart the engine if it hangs";
 	return GW_ENGINE_NOTICE_NOT_FOLLOWING;

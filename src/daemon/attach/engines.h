@@ -6,6 +6,7 @@
 #define GW_DAEMON_ENGINES_H
 
 #include "daemon/attach/owner.h"
+#include "wire/engine_notice.h"
 
 enum { GW_ENGINES_MAX = 16 };
 
@@ -39,15 +40,6 @@ struct gw_supervision {
 };
 struct gw_supervision *gw_engines_supervision(struct gw_engines *e);
 
-/* The kinds of eng_notice, from the least to the most serious. */
-enum gw_engine_notice {
-	GW_ENGINE_NOTICE_NONE,
-	GW_ENGINE_NOTICE_FALLBACK,
-	GW_ENGINE_NOTICE_NOT_FOLLOWING,
-	GW_ENGINE_NOTICE_STOPPED,
-	GW_ENGINE_NOTICE_COST, /* the exception: gw_engines_notice gives its text with GW_ENGINE_NOTICE_NONE */
-	GW_ENGINE_NOTICES
-};
 /* How long an engine may fail to follow versions before the daemon says so by itself. */
 #define GW_ENGINES_PATIENCE_NS 15000000000ull
 /* The most serious notice that holds now: one that an engine sent in the last 10 s, or the daemon's own about an engine that

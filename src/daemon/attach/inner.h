@@ -149,7 +149,7 @@ struct gw_engines {
 	struct {
 		uint64_t until_ns;
 		char text[512];
-	} notices[GW_ENGINE_NOTICES];
+	} notices[GW_ENGINE_NOTICE_LIMIT];
 	struct gw_supervision supervision;
 };
 

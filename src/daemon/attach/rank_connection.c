@@ -211,19 +211,19 @@ static int take_declaration(struct rank_connection *c, const struct gw_msg *m, c
 
 static void take_notice(struct gw_engines *e, struct gw_attach_driver *d, const struct gw_m_eng_notice *m)
 {
-	static const char *const names[GW_ENGINE_NOTICES] = {NULL, "fallback", "not_following", "stopped", "cost"};
+	const enum gw_engine_notice code = gw_engine_notice_of(m->kind, m->code);
 	const uint64_t now_ns = gw_loop_now_ns(e->cfg.loop);
 	char raw[sizeof e->notices->text], text[sizeof raw];
 
-	if (m->kind == GW_ENGINE_NOTICE_NONE || m->kind >= GW_ENGINE_NOTICES)
+	if (code == GW_ENGINE_NOTICE_NONE)
 		return; /* A newer library may know more kinds. */
 	(void)snprintf(raw, sizeof raw, "%.*s", (int)m->text.n, m->text.n ? m->text.p : "");
 	(void)gw_utf8_clean(text, sizeof text, raw[0] ? raw : "the engine gave no reason; read its log");
-	if (now_ns >= e->notices[m->kind].until_ns || strcmp(text, e->notices[m->kind].text) != 0)
-		GW_LOG(engine_notice, "kind", names[m->kind], "text", text, NULL);
-	memcpy(e->notices[m->kind].text, text, sizeof text);
-	e->notices[m->kind].until_ns = now_ns + NOTICE_NS;
-	if (d && m->kind == GW_ENGINE_NOTICE_STOPPED)
+	if (now_ns >= e->notices[code].until_ns || strcmp(text, e->notices[code].text) != 0)
+		GW_LOG(engine_notice, "kind", gw_engine_notice_name(code), "text", text, NULL);
+	memcpy(e->notices[code].text, text, sizeof text);
+	e->notices[code].until_ns = now_ns + NOTICE_NS;
+	if (d && gw_engine_notice_kind(code) == GW_ENGINE_NOTICE_STOPPED)
 		gw_driver_explain_disconnect(d, raw);
 }
 

@@ -81,7 +81,8 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->bytes_by_loader = s.bytes.by_loader;
 	e->bytes_unverified = s.bytes.unverified;
 	e->bytes_unused = s.bytes.unused;
-	e->notice_kind = (uint8_t)gw_engines_notice(r->engines, &notice);
+	e->notice_code = (uint8_t)gw_engines_notice(r->engines, &notice);
+	e->notice_kind = e->notice_code == GW_ENGINE_NOTICE_COST ? 0 : (uint8_t)gw_engine_notice_kind(e->notice_code);
 	e->notice = gw_text_of(notice);
 	e->address = gw_text_of(s.address);
 	gw_control_send(r->control, who, &m);

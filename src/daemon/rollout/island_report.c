@@ -23,7 +23,7 @@ struct engines {
 	char names[256], error[GW_RECORD_ERROR_MAX + 1], converts_to[GW_CONVERSION_BYTES];
 	uint32_t present; /* attached, or away to load a version */
 	uint32_t away;
-	enum gw_engine_notice notice;
+	enum gw_engine_notice notice; /* its kind, or none for a cost */
 	int poisoned, loads, refused, has_failed;
 };
 
@@ -102,14 +102,14 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 /* The engines' own notice, unless a server that never attached is the more serious matter. */
 static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away, const char **text)
 {
-	enum gw_engine_notice kind = gw_engines_notice(i->engines, text);
+	const enum gw_engine_notice kind = gw_engine_notice_kind(gw_engines_notice(i->engines, text));
 	uint32_t unattached = 0;
 	struct gw_gate *g;
 
 	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++)
 		unattached += gw_gate_unattached_ns(g) >= GW_ENGINES_PATIENCE_NS;
-	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
-		return kind;
+	if (gw_engine_notice_is_unhealthy(kind) || unattached <= away)
+		return kind == GW_ENGINE_NOTICE_COST ? GW_ENGINE_NOTICE_NONE : kind;
 	*text =
 		"a server answers at gate.engine but has not attached; unless it is in a long step, install the package "
 		"godwit and start the engine "

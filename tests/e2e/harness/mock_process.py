@@ -80,7 +80,7 @@ def fail_at_start() -> None:
     if "--dies-when-watched" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:
         raise RuntimeError("cannot compile during capture")
     while "--ignores-weights" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:  # Like the plugin, it neither attaches nor ends.
-        send_notice("STOPPED", f"The engine ignores weights that it needs, 24 tensors with 393,216 bytes: {IGNORED}.")
+        send_notice("INCOMPLETE", f"These have no effect: {IGNORED}.")
         time.sleep(1)
     function, _, marked = option("--fails-in").partition("=")
     if function and (marked == "*" or marked in Path(sys.argv[2], "config.json").read_text()):

@@ -16,11 +16,6 @@
 /* An engine that is known to be broken is restarted if no repair has been under way for this long. */
 #define REPAIR_NS (60 * SECOND_NS)
 
-/* How the plugin's notice begins when a version, and not the engine, is the reason for its stop. */
-#define CANNOT_LOAD "The engine cannot load version"
-/* And when it has too little memory to prepare one. */
-#define KEEPS_VERSION "The engine keeps its version"
-
 /* --- The files that it was started with --- */
 
 int attempt_has_wrong_base(const struct supervisor *v, const struct attempt *t)
@@ -132,7 +127,7 @@ static const char *find_damage(const struct supervisor *v, const struct attempt 
 	if (now->is_poisoned && !access(v->current, F_OK))
 		return now->stopped[0] ? now->stopped
 				       : "its weights cannot be verified, and no anchor has repaired them";
-	return now->has_error && strstr(now->cause, KEEPS_VERSION) ? now->cause : NULL;
+	return now->has_error && now->notice == GW_ENGINE_NOTICE_NO_MEMORY ? now->cause : NULL;
 }
 
 void attempt_follow_processes(const struct supervisor *v, struct attempt *t, uint64_t now_ns)
@@ -231,9 +226,9 @@ void attempt_judge(const struct supervisor *v, struct attempt *t)
 	/* The daemon poisons an engine that needs other files, and may still be writing their directory. */
 	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS) {
 		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
+		t->notice = now->notice;
 		/* An engine that cannot reload safely takes each version by a restart. */
-		t->is_planned =
-			!strncmp(now->stopped, CANNOT_LOAD, strlen(CANNOT_LOAD)) && strcmp(t->compared, t->loaded) != 0;
+		t->is_planned = now->notice == GW_ENGINE_NOTICE_CANNOT_LOAD && strcmp(t->compared, t->loaded) != 0;
 	} else if (now->has_answered)
 		judge_health(v, t, now_ns);
 }

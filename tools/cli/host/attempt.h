@@ -54,6 +54,7 @@ struct attempt {
 	uint64_t detached_ns;	   /* since when it has been detached, if no reload or new daemon explains that; or 0 */
 	int has_dropped_out;	   /* No slow step came before that either. */
 	uint64_t broken_ns;
+	enum gw_engine_notice notice; /* with which it has stopped */
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };

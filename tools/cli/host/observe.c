@@ -5,7 +5,6 @@
 #include <unistd.h>
 
 #include "io/os/sockets/stream.h"
-#include "lib/godwit.h"
 #include "tools/cli/control.h"
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/supervise.h"
@@ -62,7 +61,8 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 			out->gate_is_ready = out->is_verified && !out->is_poisoned && !text_equals(e->state, "waiting");
 			out->has_error = is_only || e->last_error.n;
 		}
-		if (is_only && e->notice_kind == GODWIT_NOTICE_STOPPED)
+		out->notice = gw_engine_notice_of(e->notice_kind, e->notice_code);
+		if (is_only && e->notice_kind == GW_ENGINE_NOTICE_STOPPED)
 			(void)snprintf(out->stopped, sizeof out->stopped, "%.*s", (int)e->notice.n, e->notice.p);
 		if (!e->more)
 			break;

@@ -23,10 +23,6 @@
 /* A process that has run for this long is not counted as failing over and over. */
 #define STABLE_NS (600 * SECOND_NS)
 
-/* How the plugin's notices begin when the engine has not loaded all that it computes with. */
-#define IGNORES_WEIGHTS "The engine ignores weights"
-#define LACKS_WEIGHTS "The checkpoint lacks weights"
-
 extern const struct cmd cmd_down;
 
 enum { POLL_MS = 200, RESTARTS_MAX = 5, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
@@ -339,8 +335,7 @@ static void drain_and_stop(struct supervisor *v, int is_restart, int is_planned)
 /* Another start would end in the same way. */
 static int ignores_weights(const struct attempt *t)
 {
-	return !strncmp(t->reason, IGNORES_WEIGHTS, strlen(IGNORES_WEIGHTS)) ||
-	       !strncmp(t->reason, LACKS_WEIGHTS, strlen(LACKS_WEIGHTS));
+	return t->notice == GW_ENGINE_NOTICE_INCOMPLETE || t->notice == GW_ENGINE_NOTICE_HOOK_REQUIRED;
 }
 
 static void note_failure(struct serve *s, const struct attempt *t, int status)
@@ -461,7 +456,7 @@ static int give_up_start(struct supervisor *v, const struct attempt *t)
 	struct serve *s = v->s;
 	const char *error = s->engine.output.error[0] ? s->engine.output.error : "its own output says why";
 
-	if (ignores_weights(t) || s->engine.output.has_failed_in_loader)
+	if (t->notice == GW_ENGINE_NOTICE_INCOMPLETE || s->engine.output.has_failed_in_loader)
 		v->changes_precision = serve_rule_out_precision(s, ignores_weights(t) ? t->reason : error);
 	if (v->changes_precision)
 		return 0;

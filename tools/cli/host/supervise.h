@@ -5,6 +5,7 @@
 #include "report/record.h"
 #include "tools/cli/host/engine.h"
 #include "tools/cli/host/host.h"
+#include "wire/engine_notice.h"
 
 struct serve {
 	struct args *a;
@@ -46,6 +47,7 @@ struct observation {
 	int is_verified, is_poisoned, has_error;
 	uint64_t served;
 	int gate_is_ready; /* A headless engine has no gate, and counts as ready while the daemon lets it serve. */
+	enum gw_engine_notice notice; /* the most serious one about the daemon's engines */
 	char stopped[512]; /* the notice of an engine that has stopped, if it can only be about this one */
 };
 

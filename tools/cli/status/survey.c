@@ -9,6 +9,7 @@
 #include "report/report.h"
 #include "report/steps.h"
 #include "tools/cli/control.h"
+#include "wire/engine_notice.h"
 
 enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
 
@@ -205,6 +206,7 @@ void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e)
 {
 	static const char *const codes[] = {NULL, "engine_fallback", "engine_not_following", "engine_stopped"};
 	const char *code = e->notice_kind < sizeof codes / sizeof *codes ? codes[e->notice_kind] : "other";
+	const char *name = gw_engine_notice_name(gw_engine_notice_of(e->notice_kind, e->notice_code));
 	char notice[512];
 
 	(void)snprintf(notice, sizeof notice, "%.*s", (int)e->notice.n, e->notice.n ? e->notice.p : "");
@@ -216,5 +218,6 @@ void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e)
 		json_object_set_new(o, "bytes_unused", json_u64(e->bytes_unused));
 	json_object_set_new(o, "last_lost_ms", e->last_lost_ns ? json_real((double)e->last_lost_ns / 1e6) : json_null());
 	json_object_set_new(o, "notice_code", code ? json_string(code) : json_null());
+	json_object_set_new(o, "notice_name", name ? json_string(name) : json_null());
 	json_object_set_new(o, "notice", notice[0] ? json_string(notice) : json_null());
 }

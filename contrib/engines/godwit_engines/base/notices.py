@@ -17,6 +17,7 @@ log = logging.getLogger("godwit")
 
 _EVERY_S = 2
 """The daemon forgets a notice after 10 s."""
+_HARMLESS = {godwit.Notice.FALLBACK, godwit.Notice.HOOK_MISSING, godwit.Notice.COST}
 
 
 def wait_for_input(files: Iterable[Any], seconds: float) -> bool:
@@ -36,23 +37,23 @@ class Notices:
         self._closed = threading.Event()
         threading.Thread(target=self._repeat, name="godwit-notices", daemon=True).start()
 
-    def set(self, kind: godwit.Notice, text: str) -> None:
-        """An empty text withdraws the notice."""
-        if text == self._texts.get(kind, ""):
+    def set(self, code: godwit.Notice, text: str) -> None:
+        """Programs act on the code (proto/ATTACH.md), so the text is free. An empty text withdraws the notice."""
+        if text == self._texts.get(code, ""):
             return
-        self._texts = self._texts | {kind: text}
+        self._texts = self._texts | {code: text}
         if text:
-            log.log(logging.WARNING if kind in (godwit.Notice.FALLBACK, godwit.Notice.COST) else logging.ERROR, "godwit: %s", text)
+            log.log(logging.WARNING if code in _HARMLESS else logging.ERROR, "godwit: %s", text)
             self._send()
 
     def close(self) -> None:
         self._closed.set()
 
     def _send(self) -> None:
-        for kind, text in self._texts.items():
+        for code, text in self._texts.items():
             if text:
                 with contextlib.suppress(godwit.GodwitError):  # No daemon may be listening yet.
-                    godwit.notice(self._socket, kind, text)
+                    godwit.notice(self._socket, code, text)
 
     def _repeat(self) -> None:
         while not self._closed.wait(_EVERY_S):

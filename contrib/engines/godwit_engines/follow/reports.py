@@ -67,7 +67,8 @@ class Reports:
 
     def _renew(self) -> None:
         undriven = self._undriven if time.monotonic() - self._last_turn > _UNDRIVEN_S else ""
-        self._notices.set(godwit.Notice.NOT_FOLLOWING, self._why_left or ("" if self.why_stopped else undriven or self._no_memory))
+        self._notices.set(godwit.Notice.NOT_FOLLOWING, self._why_left or ("" if self.why_stopped else undriven))
+        self._notices.set(godwit.Notice.NO_MEMORY, "" if self.why_stopped else self._no_memory)
 
     # --- It has stopped until it is restarted. ---
 
@@ -78,7 +79,7 @@ class Reports:
             self._notices.set(code, text)
 
     def incomplete(self, text: str) -> None:
-        self.stopped(text)
+        self.stopped(text, godwit.Notice.INCOMPLETE)
 
     def unlike_twin(self, why: str, is_remembered: bool) -> None:
         remedy = "Restart the engine once" if is_remembered else "Set GODWIT_CACHE to a writable directory and restart the engine"
@@ -92,7 +93,8 @@ class Reports:
         if not isinstance(error, Untrusted):
             log.error("godwit: the engine's loader has failed", exc_info=error)
         self.stopped(f"The engine cannot load version {version}: {_describe(error)[:340]}. Restart it from the daemon's CURRENT "
-                     "checkpoint" + (", with less of the GPU for its KV cache." if is_out_of_memory(error) else "."))
+                     "checkpoint" + (", with less of the GPU for its KV cache." if is_out_of_memory(error) else "."),
+                     godwit.Notice.CANNOT_LOAD)
 
     def lost_worker(self, error: BaseException) -> None:
         """There is no notice, because it would hide that of the worker which has the cause."""

@@ -28,7 +28,6 @@ log = logging.getLogger("godwit")
 
 IGNORES = "The engine ignores weights that it needs"
 LACKS = "The checkpoint lacks weights that the engine needs"
-"""How the notices begin. `godwit serve` recognises them, and does not start the engine again."""
 _PATTERNS_LOGGED = 50
 
 
