@@ -42,7 +42,7 @@ check-base-model: all-am $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_base.py
 
 # HOSTS_FLAGS='--engine vllm tp' runs one case.
-check-engine-hosts: all-am $(VENV)/ready
+check-engine-hosts: all-am fast-loaders/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
 
 # HANDOVER_FLAGS=vllm runs one engine.

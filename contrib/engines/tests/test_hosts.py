@@ -41,6 +41,7 @@ from engines import ENGINES, PROBE_ENTRY_POINTS, PROMPTS, Engine, Json, Setup, d
 from zoo_cases import setup
 
 GATE_PORT = 8100
+RUNAI = '--load-format runai_streamer --model-loader-extra-config {"distributed":true}'
 PYTHON = f"""#!/bin/sh
 exec unshare --mount sh -c 'mount -t tmpfs tmpfs /dev/shm && exec "$@"' sh {shlex.quote(sys.executable)} "$@"
 """
@@ -72,6 +73,8 @@ class Case:
     """The node that is lost, and what it was about to tell its daemon (probe/hold.py). At "paused" only the other node has the
     new weights. At "resumed" the island has committed."""
     by_loader: bool = False
+    shared_loader: str = ""
+    """The options for a loader whose workers share the reading. Only the first node then has files, and the other one streams."""
 
 
 def sglang_node(number: int, first: str) -> str:
@@ -94,12 +97,14 @@ CASES = {
         "pp": Case("qwen3-moe", setup("--pipeline-parallel-size 2", 2), vllm_node, False, (0, "paused")),
         "dp": Case("qwen3-moe", setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
                    vllm_replica, False, (1, "resumed")),
+        "tp-sources": Case("qwen3", setup("--tensor-parallel-size 2", 2, "gloo_collectives"), vllm_node, True, shared_loader=RUNAI),
         "dense-dp": Case("qwen3", setup("--data-parallel-size 2", 2), vllm_replica, False, (1, "paused")),
     },
     "sglang": {
         "tp": Case("qwen3-moe", setup("--tp-size 2", 2), sglang_node, True, (1, "paused")),
         "ep": Case("qwen3-moe", setup("--tp-size 2 --ep-size 2", 2, "local_experts"), sglang_node, True, (0, "resumed")),
         "pp": Case("qwen3-moe", setup("--pp-size 2", 2), sglang_node, False, (0, "paused")),
+        "tp-sources": Case("qwen3", setup("--tp-size 2", 2), sglang_node, True, shared_loader=RUNAI),
         "tp-loader": Case("qwen3", setup("--tp-size 2 --dtype float16", 2), sglang_node, True, by_loader=True),
         "pp-loader": Case("qwen3", setup("--pp-size 2 --dtype float16", 2), sglang_node, False, by_loader=True),
     },
@@ -225,15 +230,22 @@ def run_case(kind: type[Engine], case: Case, work: Path, trainer: Machine, nodes
     references = [kind.fresh(checkpoint, case.setup) for checkpoint in checkpoints]
     assert len({str(reference["generated"][0]["prefill"]) for reference in references}) == 3, "the versions answer alike"
     token = trainer.json("up", "--publish", "tiny", "--advertise", "10.99.0.1")["token"]
-    trainer.run("seed", "publish", checkpoints[0])
+    if not case.shared_loader:  # Otherwise the second node could unpack it before it is told to stream.
+        trainer.run("seed", "publish", checkpoints[0])
     url = f"http://{nodes[0].address}:{GATE_PORT}"
     command = kind.command(Path("MODEL"), case.setup, None)
     for number, node in enumerate(nodes):
         node.machine.run("up", "--join", token, "--name", f"node{number}", "--region", "here", "--island", "both",
-                         "--advertise", node.address)
+                         "--advertise", node.address, *(("--base", checkpoints[0]) if case.shared_loader and not number else ()))
+        with (node.machine.home / f".config/godwit/node{number}.conf").open("a") as file:
+            file.write("\n[gate]\nallow = 10.0.0.0/8\n" + "[serve]\nstreams = yes\n" * bool(case.shared_loader))
+        node.machine.run("up")
+        node.machine.env["PYTHONPATH"] += f":{BUILD / 'fast-loaders'}"
         node.words = [*(() if number else ("--gate", url.removeprefix("http://"))), kind.name,
-                      *command[command.index("MODEL") + 1:], *case.node(number, nodes[0].address).split()]
+                      *command[command.index("MODEL") + 1:], *case.node(number, nodes[0].address).split(), *case.shared_loader.split()]
         node.serve()
+    if case.shared_loader:
+        trainer.run("seed", "publish", checkpoints[0])
     client, answers, pauses = client_of(kind, case.setup, url, work / "probes"), [], []
 
     def await_version(version: int) -> None:
@@ -257,6 +269,8 @@ def run_case(kind: type[Engine], case: Case, work: Path, trainer: Machine, nodes
 
     for node in nodes:
         node.await_start()
+    if case.shared_loader:
+        assert ["is not used in this start" in node.log.read_text(errors="replace") for node in nodes] == [False, True]
     compare(0)
     update(1)
     for node in nodes:

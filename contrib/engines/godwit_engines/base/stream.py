@@ -12,19 +12,39 @@ import os
 import socket
 import struct
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-__all__ = ["fetch", "header_of", "is_streamed"]
+__all__ = ["compare_sources", "fetch", "header_of", "is_streamed", "needs_plain_loader"]
 
 log = logging.getLogger("godwit")
 
 _MARKER, _SOCKET = ".godwit-stream", "stream.sock"
 _STREAM_GET = 250
+_UNSHARED: set[str] = set()
+"""The paths of this worker's checkpoint, if another worker of its engine does not have the same files."""
 
 
 def is_streamed(directory: str | os.PathLike[str]) -> bool:
     return os.path.isfile(os.path.join(directory, _MARKER))
+
+
+def compare_sources(directory: str, gather: Callable[[Any], list[Any]]) -> None:
+    """All workers of an engine call this together, before they first load the directory.
+
+    Each host chooses between a stream and a directory by itself, and a directory's name is its version. A loader that shares the
+    reading among the workers would wait for ever for one that streams, and would mix the versions of different directories."""
+    real = os.path.realpath(directory)
+    sources = set(gather(None if is_streamed(real) else os.path.basename(real)))
+    if len(sources) > 1:
+        _UNSHARED.update((directory, real))
+        log.info("godwit: the engine's hosts start from different files, so each worker reads its own with the default loader")
+
+
+def needs_plain_loader(directory: str) -> bool:
+    """Whether the loader that the user has chosen must give way to the engine's default one. A stream has no files to read faster."""
+    return directory in _UNSHARED or is_streamed(directory)
 
 
 def header_of(path: str | os.PathLike[str]) -> tuple[int, dict[str, Any]]:

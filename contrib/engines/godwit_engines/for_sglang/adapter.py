@@ -36,7 +36,7 @@ from ..plan.finishing import Finishing
 from ..serve.kv_stores import check_sglang
 from .finishing import find_finishing, finishing_only
 from ..trace.shards import read_shards_from
-from ..base.stream import is_streamed
+from ..base.stream import compare_sources, is_streamed, needs_plain_loader
 from ..plan.loading import OWN_KEYS, SOCKET, Worker
 from ..plan.models import Model
 from ..base.notices import Notices
@@ -140,8 +140,11 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
     if not options:
         return original(load_config, model_config)
     config = without_own_keys(load_config)
-    if is_streamed(model_config.model_path):  # There are no files that another way of reading could make faster.
+    if not STATE.folder and config.load_format != LoadFormat.AUTO:
+        compare_sources(model_config.model_path, internals.gather)
+    if needs_plain_loader(model_config.model_path):
         config.load_format, config.model_loader_extra_config = LoadFormat.AUTO, {}
+    if is_streamed(model_config.model_path):
         read_shards_from(str(options.get("socket", SOCKET)))
     plain = original(config, model_config)
     if not STATE.folder:

@@ -36,7 +36,7 @@ from ..plan.finishing import Finishing
 from ..trace.forms import HOOK, modules_with_hooks_over_layers
 from ..serve.kv_stores import check_vllm
 from ..trace.shards import read_shards_from
-from ..base.stream import is_streamed
+from ..base.stream import compare_sources, is_streamed, needs_plain_loader
 from ..follow.cache_keys import code_in, for_vllm
 from ..verify.derived import UseGraphs
 from ..plan.loading import OWN_KEYS, SOCKET, Watched, Worker
@@ -318,6 +318,7 @@ class GodwitLoader(DefaultModelLoader):
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
         if getattr(p, "enable_eplb", False):
             session.refuse_reloads("a reload would put the experts back where they were before load balancing")
+        compare_sources(session.setup.directory, _gather)
         STATE.engine, DRIVER.code = session.engine, code_in(session.setup.directory)
         return session
 
@@ -335,7 +336,7 @@ class GodwitLoader(DefaultModelLoader):
             super().load_weights(model, model_config)
 
     def get_all_weights(self, model_config: ModelConfig, model: nn.Module) -> Generator[tuple[str, torch.Tensor], None, None]:
-        if is_streamed(model_config.model):  # There are no files that another way of reading could make faster.
+        if needs_plain_loader(model_config.model):
             self._reader, self.load_config = None, _for_plain_reading(self.load_config)
         weights = (self._reader or super()).get_all_weights(model_config, model)
         observer = self.watched or self._tally
