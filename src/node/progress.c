@@ -221,7 +221,8 @@ struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struc
 {
 	const struct gw_r_host_status *said = gw_status_said(n, gw_text_of(p->policy));
 	const int is_held = said && said->is_held;
-	const int has_engine = said && said->ranks && !is_held, serves = has_engine && p->head && p->served <= p->head->newest;
+	const int is_busy = said && said->trouble == GW_TROUBLE_ENGINE_BUSY; /* That has a limit of its own. */
+	const int has_engine = said && said->ranks && !is_held && !is_busy, serves = has_engine && p->head && p->served <= p->head->newest;
 	const int can_apply = p->fetched != GW_VERSION_NONE && (p->served == GW_VERSION_NONE || p->served < p->fetched);
 	const uint64_t lag = serves ? p->head->newest - p->served : 0;
 	struct gw_waits w = n->waits[i];

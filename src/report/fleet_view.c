@@ -49,6 +49,8 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 		return GW_ROW_DRAINED;
 	if (h->is_held)
 		return GW_ROW_HELD;
+	if (h->served < 0 && h->trouble == GW_TROUBLE_ENGINE_BUSY)
+		return GW_ROW_CATCHING_UP;
 	if (h->served < 0)
 		return h->ranks && h->state != GW_HOST_WAITING ? GW_ROW_CATCHING_UP : GW_ROW_STARTING;
 	return gw_record_lag(h, head) > UPDATING_LAG ? GW_ROW_CATCHING_UP : GW_ROW_SERVING;
@@ -198,6 +200,8 @@ static enum gw_row_state state_of_lost_island(const struct gw_view_island *it)
 {
 	if (it->row.fails || it->trouble == GW_TROUBLE_ENGINE_GONE)
 		return GW_ROW_DOWN;
+	if (it->trouble == GW_TROUBLE_ENGINE_BUSY && it->row.is_connected)
+		return GW_ROW_CATCHING_UP;
 	switch (it->hosts_state) {
 	case GW_ROW_STUCK:
 		return GW_ROW_DOWN;

@@ -8,11 +8,14 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 from harness import (BUILD, GATE, HTTP, POLICY, TOP, Fleet, Host, Json, MockEngine, fetch, hosts_of, main, preload_runtime, series,
                      together)
@@ -92,7 +95,7 @@ class Worker:
         self.reloads = self.told[0]
         self.failing_reloads = failing_reloads
         self.pauses = self.answers = self.runs = True
-        self.detaches_on_resume = False
+        self.detaches_on_resume = self.has_long_step = False
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
         host.fleet.at_end.callback(self.end)
@@ -111,6 +114,8 @@ class Worker:
         return all(bits == wanted[name][2] for name, bits in now.items())
 
     def handle(self, rank: godwit.Engine, event: godwit.Event) -> None:
+        while event.kind is godwit.Kind.PAUSE and self.has_long_step and self.runs:
+            time.sleep(0.05)
         if event.kind is godwit.Kind.PAUSE and self.pauses:
             rank.paused()
         elif event.kind is godwit.Kind.RESUME and self.detaches_on_resume:
@@ -305,12 +310,14 @@ class Story:
         self.served(self.third, busy)
         silent.answers = busy.pauses = False
         self.publish()
-        for h, remedy in ((self.host, "--load-format godwit"), (self.second, "does not answer"), (self.third, "does not answer")):
-            self.wait_code(h, "engine_not_following")
-            assert remedy in self.record(h)["notice"] and remedy in self.says(h, "health", ok=(4,))
+        self.wait_code(self.host, "engine_not_following")
+        assert "--load-format godwit" in self.record(self.host)["notice"]
+        for h in self.second, self.third:
+            self.wait_code(h, "engine_busy")
+            assert "does not answer" in self.record(h)["last_error"]
 
         def retried() -> bool:
-            assert self.code(self.second) == self.code(self.third) == "engine_not_following"
+            assert self.code(self.second) == self.code(self.third) == "engine_busy"
             return all(h.log_has("version not applied", f"version={self.newest}") for h in (self.second, self.third))
 
         self.fleet.wait("the daemons give up once", WAIT_S, retried, every=0.2)
@@ -322,6 +329,38 @@ class Story:
             self.fleet.wait(f"{h.name} follows again", WAIT_S, lambda h=h: h.served() == self.newest)
             self.served(h, worker)
             self.wait_code(h, None)
+        front.end()
+
+    def long_step(self) -> None:
+        """The daemons disconnect both engines after a minute. The second one then dies."""
+        h, front = self.host, MockEngine((self.host.address, HTTP))
+        self.served(h, worker := Worker(h, VERSIONS[0]))
+        doomed = self.fleet.at_end.enter_context(subprocess.Popen([sys.executable, __file__, "--worker", self.second.sockets]))
+        self.fleet.at_end.callback(doomed.kill)
+        self.fleet.wait("the second engine serves", WAIT_S, lambda: self.second.served() == self.newest)
+        self.wait_code(h, None)
+        worker.has_long_step, detached_at = True, {}
+        self.publish()
+
+        def status_of(host: Host) -> Json:
+            status = host.must_status()
+            assert not (status["health"][0]["trouble"] or {}).get("unhealthy"), status["health"]
+            return status
+
+        def has_been_detached_for_long() -> bool:
+            """After 15 s, a server that answers without an attached engine would be told to install the plugin."""
+            for host in h, self.second:
+                if status_of(host)["engine"]["state"] == "detached":
+                    detached_at.setdefault(host, time.monotonic())
+            return len(detached_at) == 2 and time.monotonic() > detached_at[h] + 18
+
+        self.fleet.wait("the engines are disconnected", 2 * WAIT_S, has_been_detached_for_long, every=0.5)
+        assert self.code(h) == self.code(self.second) == "engine_busy" and "long step" in self.says(h, "health", ok=(0,))
+        doomed.kill()
+        self.wait_code(self.second, "engine_gone")
+        worker.has_long_step = False
+        self.fleet.wait("the first engine is back", WAIT_S, lambda: status_of(h)["engine"]["served"] == self.newest)
+        self.wait_code(h, None)
         front.end()
 
     def detach_closes_the_gate(self) -> None:
@@ -356,5 +395,13 @@ def engines_that_do_not_answer() -> None:
     play(Story.not_following, Story.detach_closes_the_gate)
 
 
-if __name__ == "__main__":
-    main(lambda: together(engines_that_answer, engines_that_do_not_answer))
+def engines_in_a_long_step() -> None:
+    play(Story.long_step)
+
+
+if __name__ == "__main__" and sys.argv[1:2] == ["--worker"]:
+    own = Worker(SimpleNamespace(sockets=Path(sys.argv[2]), fleet=SimpleNamespace(at_end=ExitStack())), VERSIONS[0])
+    own.has_long_step = True
+    own.thread.join()
+elif __name__ == "__main__":
+    main(lambda: together(engines_that_answer, engines_that_do_not_answer, engines_in_a_long_step))

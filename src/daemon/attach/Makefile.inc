@@ -1,5 +1,5 @@
 libgw_daemon_la_SOURCES += src/daemon/attach/driver.c src/daemon/attach/engines.c src/daemon/attach/engines.h \
-	src/daemon/attach/driver_report.c \
+	src/daemon/attach/busy.c src/daemon/attach/driver_report.c \
 	src/daemon/attach/inner.h src/daemon/attach/instance.c src/daemon/attach/job.c src/daemon/attach/job.h \
 	src/daemon/attach/job_stage.c src/daemon/attach/job_verify.c src/daemon/attach/owner.h \
 	src/daemon/attach/rank_connection.c src/daemon/attach/rank_memory.c src/daemon/attach/reader.c \

@@ -228,7 +228,7 @@ static void run_actions(struct gw_attach_driver *d, const struct gw_engine_comma
 		d->instance = NULL;
 	}
 	d->actions.n = 0;
-	d->is_acting = 0;
+	d->is_acting = d->is_late = 0;
 	/* The owner may be in the middle of a report, and must not be interrupted by a command that had no effect. */
 	if (d->reports_end != earlier_reports_end)
 		gw_driver_deliver_reports(d);
@@ -237,8 +237,12 @@ static void run_actions(struct gw_attach_driver *d, const struct gw_engine_comma
 
 int gw_driver_event(struct gw_attach_driver *d, struct gw_engine_event ev)
 {
-	const int err = step_machine(d, ev);
+	struct gw_engine_status before;
+	int err;
 
+	gw_engine_status(d->machine, gw_loop_now_ns(d->cfg->loop), &before);
+	err = step_machine(d, ev);
+	gw_driver_note_silence(d, &ev, before.unanswered_ns);
 	if (!err && !gw_op_ok(ev.op, &ev.found))
 		gw_driver_explain_mismatch(&d->instance->refusal, &ev);
 	run_actions(d, NULL);

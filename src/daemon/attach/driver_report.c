@@ -98,8 +98,9 @@ void gw_driver_record_action(struct gw_attach_driver *d, const struct gw_engine_
 		break;
 	case GW_EA_FAILED:
 		gw_tally_failure(GW_FAILED_APPLY);
-		(void)snprintf(h->last_error, sizeof h->last_error, "version %llu: %.480s",
-			       (unsigned long long)a->version, reason);
+		if (!d->is_late || a->err != GW_ETIMEOUT)
+			(void)snprintf(h->last_error, sizeof h->last_error, "version %llu: %.480s",
+				       (unsigned long long)a->version, reason);
 		GW_LOG(commit_failed, GW_LOG_VERSION(d->cfg->policy, d->ordered_run, a->version), "error", reason,
 		       NULL);
 		queue_report(d, GW_ER_FAILED, a, reason);

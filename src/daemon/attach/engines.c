@@ -61,6 +61,7 @@ void gw_engines_free(struct gw_engines *e)
 	gw_server_free(e->server);
 	for (uint32_t i = 0; i < e->cfg.engines; i++) {
 		watch_reloader(&e->drivers[i], NULL);
+		gw_driver_end_absence(&e->drivers[i]);
 		gw_driver_free(&e->drivers[i]);
 	}
 	free(e);
@@ -136,21 +137,13 @@ static enum gw_engine_notice most_serious_sent(const struct gw_engines *e)
 enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char **text)
 {
 	const enum gw_engine_notice sent = most_serious_sent(e);
-	struct gw_engine_status st;
-	int is_unanswered = 0;
 
 	for (const struct gw_attach_driver *d = e->drivers; d < e->drivers + e->cfg.engines; d++) {
 		if (d->instance && d->instance->files.outdated[0]) {
 			*text = d->instance->files.outdated;
 			return GW_ENGINE_NOTICE_STOPPED;
 		}
-		gw_engine_status(d->machine, gw_loop_now_ns(e->cfg.loop), &st);
-		is_unanswered |= st.unanswered_ns >= GW_ENGINES_PATIENCE_NS;
 	}
 	*text = e->notices[sent].text;
-	if (gw_engine_notice_is_unhealthy(sent) || !is_unanswered)
-		return sent;
-	*text = "an attached engine does not answer the daemon's request to stage a version or to pause for it; it may be in a long "
-		"step, so read its log, and restart the engine if it hangs";
-	return GW_ENGINE_NOTICE_NOT_FOLLOWING;
+	return sent;
 }

@@ -42,8 +42,11 @@ struct gw_supervision *gw_engines_supervision(struct gw_engines *e);
 
 /* How long an engine may fail to follow versions before the daemon says so by itself. */
 #define GW_ENGINES_PATIENCE_NS 15000000000ull
+#define GW_ENGINE_BUSY_TEXT "the engine does not answer the daemon's request to stage a version or to pause for it"
+/* For how long that place's engine has been silent while its process lives, or 0 if that is less than the patience. */
+uint64_t gw_engines_busy_ns(const struct gw_engines *e, uint32_t engine);
 /* The most serious notice that holds now: one that an engine sent in the last 10 s, or the daemon's own about an engine that
- * does not answer or was started with other files. *text is clean, at most 511 bytes, and valid until the loop goes on; it is empty if there is no notice. */
+ * was started with other files. *text is clean, at most 511 bytes, and valid until the loop goes on; it is empty if there is no notice. */
 enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char **text);
 
 #endif

@@ -117,6 +117,12 @@ struct gw_attach_driver {
 	struct gw_attach_job *early;   /* early staging that is running or has ended, and is still wanted */
 	struct gw_attach_job *staging; /* staging that the machine has accepted, but not begun */
 	int reloading_pidfd;	       /* of the rank 0 that was last told to reload, or -1 */
+	struct {
+		uint64_t since_ns; /* 0 unless its engine was disconnected for not answering, and is not back */
+		uint8_t instance[16];
+		int pidfd; /* of a silent rank, or -1 */
+	} absence;
+	int is_late; /* The present event ends a long wait for the engine, so a timeout is no fault. */
 	struct gw_timer scrub_timer;
 	struct gw_yield scrub_yield;
 	uint8_t ordered_run[16];	 /* of the last STAGE, for the log */
@@ -138,6 +144,14 @@ struct gw_host_checkpoint gw_driver_ask_for_checkpoint(const struct gw_attach_dr
 void gw_driver_explain_mismatch(struct gw_refusal *no, const struct gw_engine_event *ev);
 /* Records why the engine is about to disconnect, for its status and for the commit or scrub that this ends. */
 void gw_driver_explain_disconnect(struct gw_attach_driver *d, const char *reason);
+
+/* --- busy.c --- */
+
+/* Call this between an event and its actions. `unanswered_ns` is the machine's before that event. */
+void gw_driver_note_silence(struct gw_attach_driver *d, const struct gw_engine_event *ev, uint64_t unanswered_ns);
+void gw_driver_end_absence(struct gw_attach_driver *d);
+/* All ranks of an engine have attached to `d`. */
+void gw_engines_note_return(struct gw_engines *e, const struct gw_attach_driver *d);
 
 /* --- rank_connection.c --- */
 

@@ -150,6 +150,8 @@ static int join_engine(struct rank_connection *c, struct gw_diag *why)
 							  .computes = info->computes,
 							  .doubt = info->doubt,
 							  .attempt = info->attempt});
+	if (!err && d->instance && gw_engine_state(d->machine) != GW_ENGINE_DETACHED)
+		gw_engines_note_return(c->engines, d);
 	return err ? GW_ECLOSED : 0;
 }
 

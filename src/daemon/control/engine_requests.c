@@ -60,7 +60,8 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 
 	gw_engines_status(r->engines, i, &s);
 	(void)gw_utf8_clean(engine, sizeof engine, s.engine);
-	(void)gw_utf8_clean(error, sizeof error, s.last_error);
+	(void)gw_utf8_clean(error, sizeof error,
+			    !s.last_error[0] && gw_engines_busy_ns(r->engines, i) ? GW_ENGINE_BUSY_TEXT : s.last_error);
 	e->state = gw_text_of(gw_engine_state_text(s.state));
 	memcpy(e->run, s.run, sizeof e->run);
 	e->served = s.served;

@@ -4,6 +4,7 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "base/stall.h"
 #include "base/utf8.h"
 #include "config/keys.h"
 #include "daemon/pool/island_pool.h"
@@ -21,8 +22,9 @@
 struct engines {
 	struct gw_r_host_status s;
 	char names[256], error[GW_RECORD_ERROR_MAX + 1], converts_to[GW_CONVERSION_BYTES];
-	uint32_t present; /* attached, or away to load a version */
+	uint32_t present; /* attached, or away to load a version or for a long step */
 	uint32_t away;
+	uint64_t busy_ns; /* the longest */
 	enum gw_engine_notice notice; /* its kind, or none for a cost */
 	int poisoned, loads, refused, has_failed;
 };
@@ -62,11 +64,13 @@ static int is_refused(const struct gw_rollout_engine *e, const struct gw_engine_
 
 static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 {
+	const uint64_t busy_ns = gw_engines_busy_ns(e->rollout->engines, e->index);
 	struct gw_engine_status st;
 
 	gw_engines_status(e->rollout->engines, e->index, &st);
-	all->present += st.ranks || is_away(e);
-	all->away += is_away(e) != 0;
+	all->present += st.ranks || is_away(e) || busy_ns;
+	all->away += is_away(e) || (busy_ns && st.state == GW_ENGINE_DETACHED);
+	all->busy_ns = gw_max_u64(all->busy_ns, busy_ns);
 	all->loads |= is_away(e);
 	all->refused |= is_refused(e, &st);
 	if (!all->error[0] || e->poisoned || (!all->poisoned && is_refused(e, &st)))
@@ -99,18 +103,20 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 	return 0;
 }
 
-/* The engines' own notice, unless a server that never attached is the more serious matter. */
-static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away, const char **text)
+/* The engines' own notice, unless a silent engine or a server that never attached is the more serious matter. */
+static enum gw_engine_notice notice_of(const struct gw_rollout *i, const struct engines *all, const char **text)
 {
 	const enum gw_engine_notice kind = gw_engine_notice_kind(gw_engines_notice(i->engines, text));
+	const uint64_t stall_ns = i->env->cfg->limits_stall;
+	const int is_overdue = stall_ns && all->busy_ns >= gw_max_u64(stall_ns, GW_ENGINE_STEP_NS);
 	uint32_t unattached = 0;
 	struct gw_gate *g;
 
 	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++)
 		unattached += gw_gate_unattached_ns(g) >= GW_ENGINES_PATIENCE_NS;
-	if (gw_engine_notice_is_unhealthy(kind) || unattached <= away)
+	if (gw_engine_notice_is_unhealthy(kind) || (!is_overdue && unattached <= all->away))
 		return kind == GW_ENGINE_NOTICE_COST ? GW_ENGINE_NOTICE_NONE : kind;
-	*text =
+	*text = is_overdue ? GW_ENGINE_BUSY_TEXT ", for longer than a step takes; read its log, and restart it if it hangs" :
 		"a server answers at gate.engine but has not attached; unless it is in a long step, install the package "
 		"godwit and start the engine "
 		"with `--model-loader-extra-config '{\"socket\": ...}'` (vLLM also needs `--load-format godwit`); if "
@@ -168,12 +174,14 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_ENGINE_GONE;
 	if (all->has_failed)
 		return GW_TROUBLE_ENGINE_FAILED;
-	if (all->refused || (all->error[0] && !all->loads))
+	if (all->refused || (all->error[0] && !all->loads && !all->busy_ns))
 		return GW_TROUBLE_FAILED;
 	if (adapter_refused)
 		return GW_TROUBLE_ADAPTER;
 	if (all->loads)
 		return GW_TROUBLE_RELOADS;
+	if (all->busy_ns)
+		return GW_TROUBLE_ENGINE_BUSY;
 	if (all->s.draining)
 		return GW_TROUBLE_DRAINING;
 	if (all->notice == GW_ENGINE_NOTICE_FALLBACK)
@@ -219,7 +227,7 @@ static void report_served(struct gw_rollout *i)
 	expect(i, all.present);
 	add_supervision(i, &all);
 	all.s.for_engines = all.present || all.has_failed || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
-	all.notice = notice_of(i, all.away, &notice);
+	all.notice = notice_of(i, &all, &notice);
 	if (gw_disk_driver_shortage(i->disk)[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_disk_driver_shortage(i->disk));
 	if (!all.has_failed && gw_board_disk_plan(gw_node_board(i->env->node))->plan.wait == GW_DISK_WAITS_FOR_ENGINE)
@@ -231,6 +239,8 @@ static void report_served(struct gw_rollout *i)
 	all.s.loads_adapters = gw_adapters_have_engines(i->adapters) != 0;
 	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
 		(void)gw_utf8_clean(all.error, sizeof all.error, refusal);
+	if (all.s.trouble == GW_TROUBLE_ENGINE_BUSY)
+		(void)gw_utf8_clean(all.error, sizeof all.error, GW_ENGINE_BUSY_TEXT);
 	if (!all.error[0] && all.notice) /* for askers that do not know the field `notice` */
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
 	if (all.notice || !all.s.trouble) /* Askers would take a cost for the cause of the trouble. */
