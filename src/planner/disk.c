@@ -185,7 +185,7 @@ static void plan_first_object(struct budget *b, size_t index)
 	const uint64_t least = gw_planner_least_bytes(b->disk->model_bytes, 1), has = b->disk->state.allowance_bytes;
 	int has_room = 0;
 
-	if (o->kind == GW_PLANNER_ANCHOR)
+	if (o->kind == GW_PLANNER_ANCHOR && !gw_planner_is_only_streamed(b->disk, o))
 		has_room = plan_anchor(b, index, unpacking_of(b, o), GW_DISK_LACKS_ROOM_TO_FETCH);
 	else if (o->copy == GW_PLANNER_ABSENT && b->disk->state.only_serves && !b->host->is_serving && has < least)
 		report_shortfall(b, GW_DISK_LACKS_ROOM_TO_FETCH,

@@ -82,3 +82,10 @@ uint64_t gw_planner_shortfall(const struct gw_planner_disk *disk, const struct g
 	}
 	return gw_max_u64(least, excess > 0 ? (uint64_t)excess : 0);
 }
+
+int gw_planner_is_only_streamed(const struct gw_planner_disk *disk, const struct gw_planner_object *o)
+{
+	if (o->kind != GW_PLANNER_ANCHOR || o->copy == GW_PLANNER_ABSENT)
+		return 0;
+	return disk->state.streams && !disk->state.has_engine && gw_planner_shortfall(disk, o, 1);
+}

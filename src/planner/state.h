@@ -96,6 +96,8 @@ uint64_t gw_planner_update_bytes(const struct gw_planner_disk *disk, int is_in_p
 uint64_t gw_planner_backlog_limit(const struct gw_planner_disk *disk);
 /* By how much the allowance is too small to make use of this object, even if everything else gives way. */
 uint64_t gw_planner_shortfall(const struct gw_planner_disk *disk, const struct gw_planner_object *o, int for_directory);
+/* Whether this is an anchor whose room to be unpacked has gone since its fetch began. An engine can still stream it. */
+int gw_planner_is_only_streamed(const struct gw_planner_disk *disk, const struct gw_planner_object *o);
 
 /* graph.c. The last four functions describe the latest search, which leaves out the objects that will be built. */
 struct graph *gw_planner_graph_new(const struct gw_planner_facts *facts);

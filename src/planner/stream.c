@@ -66,14 +66,17 @@ static size_t count_fitting(const struct planner *p, const struct gw_planner_cha
 	for (; count < chain->length && count < GW_PLANNER_JOB_OBJECTS_MAX; count++) {
 		const size_t index = chain->objects[count];
 		const struct gw_planner_object *o = object_at(p, index);
+		const int is_only_streamed = gw_planner_is_only_streamed(disk, o);
+		const int is_too_large = !is_only_streamed && gw_planner_shortfall(disk, o, 0);
 
-		if (o->kind == GW_PLANNER_ANCHOR)
+		if (is_only_streamed)
+			room_bytes -= (int64_t)footprint(o->bytes);
+		else if (o->kind == GW_PLANNER_ANCHOR)
 			room_bytes -=
 				(int64_t)(footprint(o->bytes) + disk->model_bytes) - (int64_t)disk->state.current_bytes;
 		else
 			room_bytes -= 2 * (int64_t)footprint(o->bytes);
-		if (!is_complete(p, index) &&
-		    (!may_fetch || o->is_unavailable || room_bytes < 0 || gw_planner_shortfall(disk, o, 0)))
+		if (!is_complete(p, index) && (!may_fetch || o->is_unavailable || room_bytes < 0 || is_too_large))
 			break;
 	}
 	return count;

@@ -521,6 +521,28 @@ START_TEST(a_stream_on_a_small_disk_has_room_for_all_its_patches)
 }
 END_TEST
 
+/* The anchor fits, but its directory does not. It is absent, partly here or complete, and then no engine streams. */
+START_TEST(a_stream_that_has_begun_goes_on_without_room_for_a_directory)
+{
+	static const int copies[] = {GW_PLANNER_ABSENT, GW_PLANNER_PARTIAL, GW_PLANNER_COMPLETE, GW_PLANNER_COMPLETE};
+	const int goes_on = _i == 1 || _i == 2;
+	struct gw_planner_plan plan;
+	struct gw_disk_plan d;
+
+	open_stream();
+	facts.stream.length = disk.stream.run = 0;
+	objects[0].copy = copies[_i];
+	disk.state.only_serves = 1;
+	disk.state.streams = _i != 3;
+	disk.state.allowance_bytes = 1400 * MIB;
+	plan_disk(&plan, &d);
+	ck_assert_uint_eq(plan.offer.length, goes_on ? 4 : 0);
+	ck_assert_int_eq(d.wait, goes_on ? GW_DISK_NO_WAIT : GW_DISK_LACKS_ROOM_TO_FETCH);
+	ck_assert(!d.job && !plan.uses[1].urgency == !goes_on && (_i != 1 || plan.uses[0].urgency));
+	gw_planner_free_plan(&plan);
+}
+END_TEST
+
 START_TEST(a_stream_outlasts_a_cheaper_anchor_but_not_its_sources)
 {
 	struct gw_planner_plan plan;
@@ -625,6 +647,7 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, a_host_with_the_least_room_reaches_the_newest_version, 0, 16);
 	tcase_add_loop_test(t, a_stream_gets_its_files_and_then_its_patches, 0, 2);
 	tcase_add_loop_test(t, a_stream_on_a_small_disk_has_room_for_all_its_patches, 0, 4);
+	tcase_add_loop_test(t, a_stream_that_has_begun_goes_on_without_room_for_a_directory, 0, 4);
 	tcase_add_loop_test(t, a_stream_outlasts_a_cheaper_anchor_but_not_its_sources, 0, 2);
 	tcase_add_loop_test(t, a_host_advances_on_any_link, 0, 16);
 	suite_add_tcase(s, t);
