@@ -62,6 +62,7 @@ scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py test
 	tests/e2e/put_jobs.py tests/e2e/put_from_gpu.py \
 	tests/e2e/library_reference.py tests/e2e/put_recovery.py tests/e2e/put_fork.py contrib/engines/tests/test_plain.py \
 	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py contrib/engines/tests/test_machine.py \
+	contrib/engines/tests/test_sources.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py \
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
@@ -78,6 +79,7 @@ scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_stud
 	tests/e2e/departures.py tests/e2e/head_node.py tests/e2e/names.py tests/e2e/precision_choice.py \
 	tests/e2e/isolation.py tests/e2e/logs.py tests/e2e/unattended.py \
 	tests/e2e/restarts.py tests/e2e/serve.py tests/e2e/sharing.py tests/e2e/streams.py tests/e2e/try_command.py tests/e2e/up.py
+programs_of_cli = tests/sim/serve_test
 scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py contrib/slurm/test_old_pool.py \
 	contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 scripts_of_tree = tests/check_dist.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh \

@@ -7,6 +7,7 @@ import ctypes
 import json
 import os
 import re
+import socket
 import struct
 import subprocess
 import sys
@@ -44,6 +45,13 @@ def notices(host: Host) -> None:
     rows = re.findall(r'^GW_ENGINE_NOTICE\((\w+), +(\d+), +(\w+), +"(\w+)"\)', table, re.MULTILINE)
     assert {name: int(code) for name, code, _, _ in rows} == {notice.name: notice.value for notice in godwit.Notice}
     specification = (HERE.parents[1] / "proto/ATTACH.md").read_text()
+    # Release 0.5.0 sends no code, and a later release may send an unknown one. These are eng_notice in msgpack.
+    for message in b"\x93\xcc\xdc\x04\xa1a", b"\x94\xcc\xdc\x04\xa1b\x7f":
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as engine:
+            engine.connect(str(host.sockets / "godwitd.sock"))
+            engine.send(message)
+        wait_for("the notice of another release", 60,
+                 lambda m=message: [host.json("engine", "status")[key] for key in ("notice", "notice_name")] == [chr(m[5]), "cost"])
     for name, code, kind, word in reversed(rows):
         assert f"| {code} | `{word}` | {godwit.Notice[kind].value} |" in specification, word
 

@@ -24,6 +24,11 @@ def check_mistakes(user: User) -> None:
                         (("vllm", "--model-loader-extra-config", "[]"), "JSON object"), (("vllm", "--gate", "9"), "before")]:
         assert text in user.run("serve", *words, code=2), words
     assert "sglang is not installed" in user.run("serve", "sglang", code=1)
+    (old_plugin := user.home / "site/godwit_engines").mkdir()
+    for name in "__init__.py", "_stream.py":  # Release 0.5.0 had no packages.
+        (old_plugin / name).touch()
+    assert "upgrade godwit" in user.run("serve", "vllm", code=None)
+    shutil.rmtree(old_plugin)
     assert "serves no policy" in user.run("serve", "--name", "trainer", "vllm", code=7)
 
 
@@ -208,6 +213,12 @@ def an_engine_that_ignores_weights_is_not_started_again() -> None:
         serving(log, 1)
 
 
+def an_engine_that_lacks_a_hook_is_not_started_again() -> None:
+    with ready_to_serve() as user:
+        said = user.run("serve", "vllm", "--lacks-hook", code=1)
+        assert "Scheduler.pause" in said.splitlines()[-1] and "again" not in said, said
+
+
 def only_real_work_keeps_a_stalled_engine() -> None:
     with User() as user:
         token, logs, engines = begin(user), {how: user.home / f"{how}.log" for how in ("loads", "compiles", "spins")}, {}
@@ -353,4 +364,5 @@ if __name__ == "__main__":
                        a_start_that_dies_is_repeated_unwatched_and_then_reported, options_in_a_file_count,
                        only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble, an_engine_with_lora_can_load_adapters,
                        a_checkpoint_stays_until_its_engine_has_loaded_it, an_engine_that_ignores_weights_is_not_started_again,
-                       a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none, an_engine_needs_a_tokenizer))
+                       a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none, an_engine_needs_a_tokenizer,
+                       an_engine_that_lacks_a_hook_is_not_started_again))

@@ -7,11 +7,13 @@ import os
 import re
 import shutil
 import signal
+import sys
 from pathlib import Path
 
 import numpy as np
 from exports import write_shard
 from harness import TOP, Host, User, check, free_port, main, until
+from harness.processes import descendants
 from harness.serving import begin, get, says, serving, set_rate
 
 LAYERS, SHAPE = 24, (512, 512)
@@ -161,6 +163,23 @@ def interruptions(job):
     island.remove()
 
 
+def killed_without_room(job):
+    """The next start would get a directory, but the disk has filled while the anchor was arriving."""
+    set_rate(job.user, "1M")
+    island = halted_start(job, "full")
+    host = Host(job.user, "full")
+    host.conf.write_text(f"{host.conf.read_text()}\n[limits]\nspace = {int(1.4 * MODEL_BYTES)}\n")
+    host.call("config", "reload")
+    engine, = (pid for pid in descendants(island.process.pid) if b"vllm.entrypoints" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    os.kill(engine, signal.SIGKILL)
+    says(island.log, "godwit: starting vllm again")
+    set_rate(job.user, "0")
+    (job.user.home / "slow-load").unlink()
+    check(island.serves()["unwatched"] is None and island.loaded()[1] and not island.current.exists(), "it has not streamed again")
+    check("no room for a checkpoint" in island.log.read_text(), "the test has left room for a directory")
+    island.remove()
+
+
 def slow_stream_and_hang(job):
     """An engine that waits for a shard looks like one that hangs. And one that hangs is noticed although patches keep arriving."""
     def has_restarted():
@@ -253,10 +272,12 @@ def test():
     with User() as user:
         job = Job(user)
         job.steps(5)
-        for story in (empty_host, host_with_base, own_loader, interruptions, slow_stream_and_hang, engine_that_reads_files,
-                      engine_that_reloads, other_files, other_files_later, restart_gets_a_new_stream, other_engines):
-            story(job)
-            print(f"ok: {story.__name__}", flush=True)
+        for story in (empty_host, host_with_base, own_loader, interruptions, killed_without_room, slow_stream_and_hang,
+                      engine_that_reads_files, engine_that_reloads, other_files, other_files_later, restart_gets_a_new_stream,
+                      other_engines):
+            if story.__name__ in (sys.argv[1:] or [story.__name__]):
+                story(job)
+                print(f"ok: {story.__name__}", flush=True)
 
 
 if __name__ == "__main__":

@@ -38,6 +38,11 @@ check_PROGRAMS += tests/sim/pool_test
 tests_sim_pool_test_SOURCES = tests/sim/pool_test.c tests/sim/stories.c tests/sim/stories.h
 tests_sim_pool_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
 
+check_PROGRAMS += tests/sim/serve_test
+tests_sim_serve_test_SOURCES = tests/sim/serve_test.c tests/sim/serve_world.c tests/sim/serve_world.h tests/sim/stories.c \
+	tests/sim/stories.h tools/cli/host/supervisor.c tools/cli/host/supervisor_causes.c
+tests_sim_serve_test_LDADD = libgw_wire.la libgw_base.la
+
 check_PROGRAMS += tests/sim/publish_test
 tests_sim_publish_test_SOURCES = tests/sim/publish_daemon.c tests/sim/publish_ranks.c tests/sim/publish_test.c \
 	tests/sim/publish_world.h tests/sim/stories.c tests/sim/stories.h

@@ -82,6 +82,9 @@ def fail_at_start() -> None:
     while "--ignores-weights" in sys.argv and "GODWIT_UNWATCHED" not in os.environ:  # Like the plugin, it neither attaches nor ends.
         send_notice("INCOMPLETE", f"These have no effect: {IGNORED}.")
         time.sleep(1)
+    while "--lacks-hook" in sys.argv:
+        send_notice("HOOK_REQUIRED", "Scheduler.pause is gone.")
+        time.sleep(1)
     function, _, marked = option("--fails-in").partition("=")
     if function and (marked == "*" or marked in Path(sys.argv[2], "config.json").read_text()):
         sys.exit(f'  File "loader.py", line 1, in {function}\nKeyError: w2_weight_packed')

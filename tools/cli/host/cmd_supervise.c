@@ -16,9 +16,9 @@
 #include "io/os/clock.h"
 #include "io/os/sockets/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/backoff.h"
 #include "tools/cli/host/host.h"
 
-#define SECOND_NS 1000000000ull
 #define HUNG_LEAST_NS (30 * SECOND_NS)
 /* A longer question means that this process was frozen too. It is also the time that a crash report may take. */
 #define QUESTION_NS (10 * SECOND_NS)

@@ -23,7 +23,7 @@
 #define LOAD_FORMAT "--load-format"
 #define RUNTIME_LORA "VLLM_ALLOW_RUNTIME_LORA_UPDATING"
 
-enum { POLL_MS = 50, STOP_MS = 30000, NO_ENGINE = 3, NO_PLUGIN = 4, NO_STREAMS = 5, NOT_RUN = 127 };
+enum { POLL_MS = 50, STOP_MS = 30000, NO_ENGINE = 3, NO_PLUGIN = 4, NO_STREAMS = 5, OLD_PLUGIN = 6, NOT_RUN = 127 };
 
 static const struct engine_kind {
 	const char *name, *module, *before_model, *plugins, *load_format;
@@ -33,12 +33,11 @@ static const struct engine_kind {
 };
 
 /* It imports neither the engine nor torch, which would take many seconds. */
-static const char check_installed[] =
-	"import importlib.metadata as m, importlib.util as u, sys\n"
-	"if not u.find_spec(sys.argv[1]): sys.exit(3)\n"
-	"if not m.entry_points(group=sys.argv[2], name='godwit'): sys.exit(4)\n"
-	"if not u.find_spec('godwit_engines') or not any(map(u.find_spec, ['godwit_engines.base', 'godwit_engines._stream'])): "
-	"sys.exit(5)";
+static const char check_installed[] = "import importlib.metadata as m, importlib.util as u, sys\n"
+				      "if not u.find_spec(sys.argv[1]): sys.exit(3)\n"
+				      "if not m.entry_points(group=sys.argv[2], name='godwit'): sys.exit(4)\n"
+				      "if not u.find_spec('godwit_engines'): sys.exit(5)\n"
+				      "if not u.find_spec('godwit_engines.base'): sys.exit(6)";
 
 /* Both engines read the file with PyYAML. It is still passed on, so that their own rules apply to it. */
 static const char print_file_options[] = "import json, sys, yaml\n"
@@ -247,8 +246,15 @@ static int check_python(struct engine *e)
 	add(e, e->kind->plugins);
 	err = run_words(e, STDOUT_FILENO, &status);
 	e->can_stream = !status;
-	if (status == NO_STREAMS)
+	if (status == NO_STREAMS) /* Another package has registered the plugin. */
 		return err;
+	/* Its notices have no codes, so an engine that ignores weights would be started again unwatched, and would
+	 * serve. */
+	if (status == OLD_PLUGIN)
+		return gw_diag_set(
+			why, GW_EVERSION,
+			"Godwit's plugin for %s is older than 0.6.0; upgrade godwit in that Python's environment",
+			python());
 	if (status == NO_ENGINE || status == NO_PLUGIN)
 		return gw_diag_set(why, GW_ENOENT,
 				   "%s is not installed for %s; install %s and godwit in one virtual environment, and "

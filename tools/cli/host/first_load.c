@@ -8,11 +8,9 @@
 #include <unistd.h>
 
 #include "base/publish.h"
-#include "io/os/clock.h"
 #include "report/record.h"
 
-/* A link that is slower than the publisher may never complete a stream, but does complete an anchor. */
-enum { FAILURES_MAX = 3, ANSWER_MS = 200 };
+enum { ANSWER_MS = 200 };
 
 static void disconnect(struct first_load *l)
 {
@@ -55,64 +53,62 @@ static void take_stream(struct first_load *l, struct gw_text directory)
 }
 
 /* Receives the next answer, and takes note of the notices before it. */
-static int next_offer(struct first_load *l, int timeout_ms, struct gw_msg *answer)
+static int next_offer(struct first_load *l, int timeout_ms, struct gw_msg *answer, bool *is_supplying)
 {
 	struct gw_diag ignored = {""};
 	int err;
 
 	while (!(err = control_next(&l->connection, GW_MSG_stream_offer, timeout_ms, answer, &ignored)) &&
 	       answer->u.stream_offer.is_supplying)
-		l->supplied_ns = gw_clock_mono_ns();
+		*is_supplying = true;
 	return err;
 }
 
-enum first_load_source first_load_ask(struct first_load *l, enum gw_stream_wish wish)
+enum start_source first_load_ask(struct first_load *l, enum gw_stream_wish wish)
 {
 	struct gw_msg answer;
 	const struct gw_m_stream_offer *offer = &answer.u.stream_offer;
+	bool ignored;
 	int err;
 
 	if (l->is_loading) /* An answer about the last engine's stream may still be on its way. */
 		disconnect(l);
 	forget_stream(l);
-	wish = l->failures < FAILURES_MAX ? wish : GW_STREAM_WISH_DIRECTORY;
 	if (!l->is_asking && !send_wish(l, wish))
-		return FIRST_LOAD_DIRECTORY;
-	err = next_offer(l, ANSWER_MS, &answer);
+		return SOURCE_DIRECTORY;
+	err = next_offer(l, ANSWER_MS, &answer, &ignored);
 	l->is_asking = err == GW_ETIMEOUT;
 	if (err && !l->is_asking)
 		disconnect(l);
-	if (err || offer->error.n) {
-		l->failures += !err;
-		return FIRST_LOAD_UNDECIDED;
-	}
+	if (err || offer->error.n)
+		return err ? SOURCE_UNDECIDED : SOURCE_STREAM_FAILED;
 	if (!offer->directory.n)
-		return FIRST_LOAD_DIRECTORY;
+		return SOURCE_DIRECTORY;
 	take_stream(l, offer->directory);
-	return FIRST_LOAD_STREAM;
+	return SOURCE_STREAM;
 }
 
-void first_load_look(struct first_load *l, int may_stream_again)
+bool first_load_look(struct first_load *l, int may_stream_again)
 {
+	bool is_supplying = false;
 	struct gw_msg answer;
 	int err;
 
 	if (!l->is_connected) { /* A new daemon would unpack its anchor for the next engine. */
 		if (may_stream_again)
 			(void)send_wish(l, GW_STREAM_WISH_NOTHING);
-		return;
+		return false;
 	}
-	err = next_offer(l, 0, &answer);
+	err = next_offer(l, 0, &answer, &is_supplying);
 	if (err == GW_ETIMEOUT)
-		return;
+		return is_supplying;
 	if (l->is_loading && (err || answer.u.stream_offer.error.n)) {
 		const struct gw_text why = err ? gw_text_of("the daemon has stopped") : answer.u.stream_offer.error;
 
-		(void)snprintf(l->ending, sizeof l->ending, "the stream of its weights has ended: %.*s", (int)why.n,
-			       why.p);
-		l->failures++;
+		(void)snprintf(l->ending, sizeof l->ending, "%.*s", (int)why.n, why.p);
 	}
 	disconnect(l);
+	return false;
 }
 
 struct listing {
@@ -162,16 +158,10 @@ int first_load_is_newer(const struct first_load *l, const char *current)
 void first_load_done(struct first_load *l, int may_stream_again)
 {
 	l->is_loading = 0;
-	l->failures = 0;
 	if (may_stream_again)
 		(void)send_wish(l, GW_STREAM_WISH_NOTHING);
 	else
 		disconnect(l);
-}
-
-void first_load_avoid_stream(struct first_load *l)
-{
-	l->failures = FAILURES_MAX;
 }
 
 void first_load_close(struct first_load *l)

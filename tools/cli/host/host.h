@@ -201,14 +201,6 @@ int daemon_apply(struct host *h, const char *token, int *started);
 int daemon_apply_unsupervised(struct host *h, const char *token, int *started);
 /* Starts `godwit supervise` for the host, unless it runs already. */
 void daemon_supervise(struct host *h);
-/* How long to wait before a start after that many failures in a row: 0, 1, 2, 4 and so on seconds, up to 30. */
-static inline uint64_t backoff_ns(unsigned failures)
-{
-	enum { BACKOFF_MAX_S = 30 };
-
-	return gw_min_u64((1ull << gw_min_u64(failures, 32)) / 2, BACKOFF_MAX_S) * 1000000000ull;
-}
-
 /* Takes the lock that shows that the daemon of `run` is supervised. Returns its descriptor, or -1 (cmd_supervise.c). */
 int supervisor_lock(const char *run);
 /* Prints the crashes and kills of the last day that are newer than *shown_ns, and advances it (crashes.c). */

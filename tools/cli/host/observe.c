@@ -42,6 +42,7 @@ static int text_equals(struct gw_text text, const char *word)
  * so any engine then counts as this one. */
 static int ask_engine(const struct serve *s, struct control *c, struct observation *out)
 {
+	struct daemon_view *d = &out->daemon;
 	const int is_only = !strchr(s->cfg.gate_listen, ',');
 	struct gw_msg request = {
 		.type = GW_MSG_ctl_status,
@@ -54,16 +55,17 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 	for (; !err; err = control_next(c, GW_MSG_ctl_engine, ANSWER_MS, &answer, &ignored)) {
 		if (e->ranks && e->ranks == e->ranks_wanted &&
 		    (is_only || !e->address.n || text_equals(e->address, s->address))) {
-			out->is_attached = 1;
-			out->served = e->served;
-			out->is_verified = e->served != GW_VERSION_NONE && (is_only || e->address.n);
-			out->is_poisoned = text_equals(e->state, "poisoned");
-			out->gate_is_ready = out->is_verified && !out->is_poisoned && !text_equals(e->state, "waiting");
-			out->has_error = is_only || e->last_error.n;
+			d->is_attached = 1;
+			d->served = e->served;
+			d->is_verified = e->served != GW_VERSION_NONE && (is_only || e->address.n);
+			d->is_poisoned = text_equals(e->state, "poisoned");
+			d->gate_is_ready = d->is_verified && !d->is_poisoned && !text_equals(e->state, "waiting");
+			d->has_error = is_only || e->last_error.n;
 		}
-		out->notice = gw_engine_notice_of(e->notice_kind, e->notice_code);
-		if (is_only && e->notice_kind == GW_ENGINE_NOTICE_STOPPED)
-			(void)snprintf(out->stopped, sizeof out->stopped, "%.*s", (int)e->notice.n, e->notice.p);
+		d->notice = gw_engine_notice_of(e->notice_kind, e->notice_code);
+		d->has_stopped = is_only && e->notice_kind == GW_ENGINE_NOTICE_STOPPED;
+		if (gw_engine_notice_is_unhealthy(d->notice))
+			(void)snprintf(out->notice, sizeof out->notice, "%.*s", (int)e->notice.n, e->notice.p);
 		if (!e->more)
 			break;
 	}
@@ -109,29 +111,31 @@ int is_alone_in_island(const struct serve *s)
 
 static void describe(const struct gw_r_host_status *h, struct observation *out)
 {
-	const int is_fallback = out->trouble == GW_TROUBLE_RELOADS && h->notice.n;
+	const struct daemon_view *d = &out->daemon;
+	const int is_fallback = d->trouble == GW_TROUBLE_RELOADS && h->notice.n;
 	const struct gw_text detail =
-		h->notice.n && (is_fallback || gw_trouble_is_engine_down(out->trouble)) ? h->notice : h->last_error;
+		h->notice.n && (is_fallback || gw_trouble_is_engine_down(d->trouble)) ? h->notice : h->last_error;
 	/* These need nothing of the user: the supervisor is their remedy, or they pass. */
-	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
-				    out->trouble == GW_TROUBLE_RELOADS;
+	const int is_about_engine = gw_trouble_is_engine_down(d->trouble) || d->trouble == GW_TROUBLE_POISONED ||
+				    d->trouble == GW_TROUBLE_RELOADS || d->trouble == GW_TROUBLE_ENGINE_BUSY;
 
-	if (out->trouble == GW_TROUBLE_NONE && h->notice.n)
+	if (d->trouble == GW_TROUBLE_NONE && h->notice.n)
 		(void)snprintf(out->cause, sizeof out->cause, "%.*s", (int)h->notice.n, h->notice.p);
 
-	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
-	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_ENGINE_FAILED ||
-	    out->trouble == GW_TROUBLE_CRASHED)
+	if (d->trouble == GW_TROUBLE_NONE || d->trouble == GW_TROUBLE_NO_ENGINE ||
+	    d->trouble == GW_TROUBLE_ENGINE_GONE || d->trouble == GW_TROUBLE_ENGINE_FAILED ||
+	    d->trouble == GW_TROUBLE_CRASHED)
 		return;
 	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s",
-		       gw_trouble_what(is_fallback ? GW_TROUBLE_ENGINE_FALLBACK : out->trouble), detail.n ? ": " : "",
+		       gw_trouble_what(is_fallback ? GW_TROUBLE_ENGINE_FALLBACK : d->trouble), detail.n ? ": " : "",
 		       (int)detail.n, detail.n ? detail.p : "", is_about_engine ? "" : "; ",
-		       is_about_engine ? "" : gw_trouble_remedy(out->trouble));
+		       is_about_engine ? "" : gw_trouble_remedy(d->trouble));
 }
 
 static int ask_host(const struct serve *s, struct control *c, struct observation *out)
 {
 	struct gw_msg request = {.type = GW_MSG_ctl_host}, answer;
+	struct daemon_view *d = &out->daemon;
 	const struct gw_m_ctl_hosts *hosts = &answer.u.ctl_hosts;
 	struct gw_diag ignored = {""};
 	int64_t head = -1;
@@ -142,14 +146,14 @@ static int ask_host(const struct serve *s, struct control *c, struct observation
 	if (!err && hosts->hosts.n) {
 		const struct gw_r_host_status *h = &hosts->hosts.v[0];
 
-		out->trouble = h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
-		out->is_working = h->activity != 0;
+		d->trouble = h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
+		d->is_working = h->activity != 0;
 		head = h->head;
 		describe(h, out);
 	}
-	if (err || out->is_attached)
+	if (err || d->is_attached)
 		return err;
-	if ((!out->cause[0] || out->trouble == GW_TROUBLE_STALE || out->trouble == GW_TROUBLE_NOT_FETCHED) &&
+	if ((!out->cause[0] || d->trouble == GW_TROUBLE_STALE || d->trouble == GW_TROUBLE_NOT_FETCHED) &&
 	    !count_members(c, GW_ROLE_SEED, NULL)) {
 		const size_t n = strlen(out->cause);
 
@@ -163,9 +167,10 @@ static int ask_host(const struct serve *s, struct control *c, struct observation
 	return 0;
 }
 
-void observe(const struct serve *s, struct observation *out)
+void observe(struct serve *s)
 {
-	const struct observation nothing = {.daemon = daemon_pid(s->cfg.host_run)};
+	const struct observation nothing = {.daemon.pid = daemon_pid(s->cfg.host_run)};
+	struct observation *out = &s->now;
 	struct gw_diag ignored = {""};
 	struct control c;
 
@@ -176,9 +181,10 @@ void observe(const struct serve *s, struct observation *out)
 	    base_status_ask(&c, s->cfg.serve_policy, ANSWER_MS, &out->base)) {
 		*out = nothing;
 	} else {
-		out->has_answered = 1;
+		out->daemon.has_answered = true;
+		out->daemon.has_cause = out->cause[0] != 0;
 		if (!s->engine.is_headless)
-			out->gate_is_ready = gate_answers(s, "/readyz");
+			out->daemon.gate_is_ready = gate_answers(s, "/readyz");
 	}
 	control_close(&c);
 }

@@ -1,112 +1,39 @@
+/* Drives the machine of supervisor.h: it takes the looks, and carries out the orders. */
 #include "tools/cli/host/supervise.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
-#include <unistd.h>
 
-#include "base/num.h"
 #include "base/utf8.h"
 #include "io/os/clock.h"
-#include "tools/cli/host/attempt.h"
 #include "tools/cli/host/ending.h"
-#include "tools/cli/leave.h"
-#include "tools/cli/status/follow.h"
+#include "tools/cli/host/start_files.h"
 
-/* A process that has run for this long is not counted as failing over and over. */
-#define STABLE_NS (600 * SECOND_NS)
+enum { USAGE_ERROR = 2 }; /* the exit status of Python's argparse */
 
-extern const struct cmd cmd_down;
+/* It lasts for as long as the host serves one precision. */
+struct driver {
+	struct serve *s;
+	struct supervisor machine;
+	struct start_files files;
+	struct roster roster;
+	bool has_revived_daemon; /* which has not answered since */
+	bool changes_precision;
+	int status;					      /* with which the engine has died */
+	char reason[sizeof(struct observation){}.cause];      /* why it has last had to end */
+	char watched_failure[sizeof(struct serve){}.failure]; /* which an unwatched start is told */
+};
 
-enum { POLL_MS = 200, RESTARTS_MAX = 5, USAGE_ERROR = 2, UNWATCHED_GROWTH = 8 };
-
-/* The figures of a growing lag change every second, and are no news. */
-static int is_same_cause(const char *a, const char *b)
-{
-	const char *lagging = gw_trouble_what(GW_TROUBLE_FALLING_BEHIND);
-	const size_t n = strlen(lagging);
-
-	return !strcmp(a, b) || (!strncmp(a, lagging, n) && !strncmp(b, lagging, n));
-}
-
-/* Prints a cause once, for as long as it stays the same. */
-static void show(struct supervisor *v, const char *cause)
-{
-	if (cause[0] && !is_same_cause(cause, v->shown)) {
-		progress_end();
-		(void)fprintf(stderr, "godwit: %s\n", cause);
-	}
-	(void)snprintf(v->shown, sizeof v->shown, "%s", cause);
-}
-
-/* --- The daemon --- */
-
-/* The host's supervisor starts a daemon that has died. It may have been killed too. */
-static void await_daemon(struct supervisor *v)
-{
-	const char *run = v->s->cfg.host_run;
-	struct args quiet = {.fs = v->s->a->fs};
-	struct control c;
-	struct host h;
-
-	if (!v->s->host[0]) {
-		show(v, "the daemon has stopped, so the gate is closed; waiting until it is started again");
-	} else if (daemon_has_died(run)) {
-		if (!v->has_seen_death++) {
-			if (!host_open(&h, &quiet, v->s->host))
-				daemon_supervise(&h);
-			host_close(&h);
-		}
-		quiet.why.text[0] = 0;
-		if (!control_open(&c, run, &quiet.why))
-			control_close(&c);
-		show(v, quiet.why.text);
-	} else if (!gw_home_is_supervised(run)) {
-		show(v, "the daemon has stopped, so the gate is closed; waiting until `godwit up` starts it again");
-	}
-}
-
-/* SIGTERM says that the machine or the container is about to go. A daemon that has other work stays, unless it would
- * be killed with this process. */
-static int stops_host(const struct serve *s)
-{
-	return ending_signal() && s->host[0] &&
-	       (getpid() == 1 || (ending_signal() == SIGTERM && !s->cfg.publish_policy[0] && !s->cfg.pool_listen[0] &&
-				  !s->cfg.network_relay && !strchr(s->cfg.gate_listen, ',')));
-}
-
-/* `pid` has been asked to stop, but a daemon that was being started again has not heard that. */
-static void await_host_end(struct serve *s, pid_t pid)
-{
-	struct args quiet = {.fs = s->a->fs, .quiet = 1};
-	struct host h;
-
-	if (!host_open_locked(&h, &quiet, s->host)) {
-		const pid_t now = daemon_pid(s->cfg.host_run);
-		const int is_ours = now < 0 || pid < 0 || now == pid; /* `godwit up` may have started another. */
-
-		if (now > 0 && is_ours)
-			(void)kill(pid = now, SIGTERM);
-		if (pid && is_ours && !daemon_await_end(&h, pid))
-			(void)fprintf(stderr, "godwit: %s has left the mesh\n", s->host);
-	}
-	host_close(&h);
-	quiet.cmd = &cmd_down;
-	if (getpid() == 1 && arg_set(&quiet, "all", "")) /* The container ends with this process. */
-		(void)cmd_down.run(&quiet);
-}
+/* --- Looking --- */
 
 /* Reaps a daemon or its supervisor that was started from here, and workers that the engine has left behind. */
 static void reap_others(pid_t engine)
 {
-	siginfo_t info = {0};
+	siginfo_t info = {};
 
 	while (!waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) && info.si_pid && info.si_pid != engine) {
 		(void)waitpid(info.si_pid, NULL, 0);
@@ -114,433 +41,262 @@ static void reap_others(pid_t engine)
 	}
 }
 
-static void show_rejection(struct supervisor *v)
+/* The host's supervisor starts a daemon that has died. It may have been killed too. */
+static void revive_daemon(struct driver *d)
 {
-	const char *rejection = v->now.base.rejection;
+	const struct serve *s = d->s;
+	struct args quiet = {.fs = s->a->fs};
+	struct host h;
 
-	if (!rejection[0] || !strcmp(rejection, v->rejection))
+	d->has_revived_daemon &= !s->now.daemon.has_answered;
+	if (s->now.daemon.pid >= 0 || !s->host[0] || d->has_revived_daemon || !daemon_has_died(s->cfg.host_run))
 		return;
-	progress_end();
-	(void)fprintf(stderr, "godwit: " BASE_REJECTED "\n", rejection);
-	memcpy(v->rejection, rejection, sizeof v->rejection);
+	d->has_revived_daemon = true;
+	if (!host_open(&h, &quiet, s->host))
+		daemon_supervise(&h);
+	host_close(&h);
 }
 
-/* Every wait of the supervisor goes through here. */
-static void pause_and_observe(struct supervisor *v, int ms)
+static void look_for_source(struct driver *d, struct look *l)
 {
-	(void)poll(NULL, 0, ms);
-	reap_others(v->s->engine.pid);
+	l->source = start_files_find(&d->files, &d->s->now.base, supervisor_wish(&d->machine));
+	/* The size of the model is known at the latest when it can be loaded. */
+	l->wants_other_precision = serve_wants_other_precision(d->s);
+	if (l->source == SOURCE_UNDECIDED)
+		serve_show_fetching(d->s, d->files.load.is_asking);
+}
+
+static void look_at_engine(struct driver *d, struct look *l)
+{
+	const struct supervisor *m = &d->machine;
+	struct serve *s = d->s;
+
+	start_files_look(&d->files, m, &s->now.base, l);
+	if (m->start.hang.is_stalled || m->start.damaged_ns)
+		observe_limit(s);
+	l->stall_ns = s->cfg.limits_stall;
+	l->own_limit_ns = engine_own_limit_ns(&s->engine, m->state < SUPERVISOR_SERVING);
+	s->patience_ns = supervisor_patience_ns(l);
+	l->has_usage_error = d->status == USAGE_ERROR;
+	if (l->has_died)
+		return;
+	l->has_lost_process =
+		roster_follow(&d->roster, s->engine.pid, l->daemon.is_attached, m->state < SUPERVISOR_VERIFIED);
+	l->has_usage = supervisor_needs_usage(m, l->now_ns);
+	if (l->has_usage)
+		l->usage = usage_of(s->engine.pid);
+	if (!supervisor_needs_health(m, l->daemon.pid))
+		return;
+	l->has_other_policy = serve_has_other_policy(s);
+	l->answers_health = l->daemon.gate_is_ready && (s->engine.is_headless || gate_answers(s, "/health"));
+}
+
+/* Returns false if a signal has come, which may also have reached the engine. */
+static bool take_look(struct driver *d, struct look *l)
+{
+	const bool runs_engine = supervisor_runs_engine(&d->machine);
+	struct serve *s = d->s;
+
+	*l = (struct look){.has_died = runs_engine && engine_has_ended(&s->engine, &d->status)};
+	reap_others(s->engine.pid);
 	if (!ending_signal())
-		observe(v->s, &v->now);
+		observe(s);
 	if (ending_signal())
-		return;
-	/* The daemon's process id would not tell of a restart: it may be in another container. */
-	crashes_show(v->s->a, v->s->cfg.host_state, &v->crash_shown_ns);
-	show_rejection(v);
-	if (v->now.has_answered)
-		v->has_seen_death = 0;
-	if (v->now.daemon < 0)
-		await_daemon(v);
-	else if (!v->now.has_answered)
-		show(v, "the daemon does not answer; it is starting, overloaded or hung");
-	else if (v->is_starting && v->now.trouble == GW_TROUBLE_ENGINE_SILENT)
-		show(v, "the engine has attached; waiting for its HTTP server");
-	else if (v->now.cause[0] || v->s->engine.pid)
-		show(v, v->now.cause);
+		return false;
+	revive_daemon(d);
+	serve_show_host(s, &d->machine);
+	l->now_ns = gw_clock_mono_ns();
+	l->daemon = s->now.daemon;
+	if (runs_engine)
+		look_at_engine(d, l);
+	else if (d->machine.state == SUPERVISOR_PREPARING)
+		look_for_source(d, l);
+	return !ending_signal();
 }
 
-/* --- The checkpoint --- */
+/* --- Acting --- */
 
-/* An engine loads the base while the daemon is still checking it. */
-static const char *checkpoint_of(const struct supervisor *v)
+static int start(struct driver *d)
 {
-	const struct base_status *base = &v->now.base;
+	const struct supervisor *m = &d->machine;
+	struct serve *s = d->s;
+	int err = m->has_worked ? 0 : engine_check_port(&s->engine, s->address);
 
-	if (v->load.stream[0])
-		return v->load.stream;
-	return access(v->current, F_OK) && base->path[0] && !base->disk_refusal[0] ? base->path : v->current;
-}
-
-static int is_missing(const char *path)
-{
-	return access(path, F_OK) && errno == ENOENT;
-}
-
-static void unlock_checkpoints(struct supervisor *v)
-{
-	if (v->lock >= 0) { /* A child may have inherited the descriptor. */
-		(void)flock(v->lock, LOCK_UN);
-		(void)close(v->lock);
-	}
-	v->lock = -1;
-}
-
-/* Returns whether there is a checkpoint. The daemon then removes and changes none until they are unlocked. */
-static int lock_checkpoints(struct supervisor *v)
-{
-	char directory[PATH_MAX];
-
-	unlock_checkpoints(v);
-	(void)snprintf(directory, sizeof directory, "%.*s", (int)(strrchr(v->current, '/') - v->current), v->current);
-	v->lock = open(directory, O_RDONLY | O_CLOEXEC);
-	if ((v->lock >= 0 && flock(v->lock, LOCK_SH | LOCK_NB) && errno == EWOULDBLOCK) ||
-	    is_missing(checkpoint_of(v))) {
-		unlock_checkpoints(v);
-		return 0;
-	}
-	return 1;
-}
-
-static enum gw_stream_wish wish_of(const struct supervisor *v)
-{
-	if (!v->s->engine.can_stream || v->unwatched_left)
-		return GW_STREAM_WISH_DIRECTORY;
-	return engine_own_loader(&v->s->engine) ? GW_STREAM_WISH_DIRECTORY_IF_ANY : GW_STREAM_WISH_BEST;
-}
-
-/* Returns whether the engine has something to start from. */
-static int find_checkpoint(struct supervisor *v)
-{
-	const enum first_load_source source = first_load_ask(&v->load, wish_of(v));
-
-	if (source == FIRST_LOAD_STREAM)
-		return 1;
-	/* An engine that cannot use a stream need not wait for a daemon that is slow to answer. */
-	return (source == FIRST_LOAD_DIRECTORY || wish_of(v) == GW_STREAM_WISH_DIRECTORY) && lock_checkpoints(v);
-}
-
-static void await_checkpoint(struct supervisor *v)
-{
-	for (int ms = 0; !ending_signal(); ms = v->load.is_asking ? 0 : POLL_MS) {
-		const int has_checkpoint = find_checkpoint(v);
-
-		/* The size of the model is known at the latest when it can be loaded. */
-		v->changes_precision = serve_wants_other_precision(v->s);
-		if (has_checkpoint || v->changes_precision)
-			break;
-		pause_and_observe(v, ms);
-		if (v->now.has_answered && !v->now.cause[0] && !v->now.base.is_checking && !v->now.base.path[0])
-			show(v, v->load.is_asking ? "fetching the newest version"
-						  : "fetching the newest version, and writing its checkpoint");
-		else if (!v->now.cause[0] && v->now.base.converting[0])
-			show(v, "converting the base to this host's precision");
-		follow_draw(v->s->cfg.host_run);
-	}
 	progress_end();
-}
-
-/* --- The engine --- */
-
-static void note_progress(const struct supervisor *v, struct attempt *t)
-{
-	struct serve *s = v->s;
-
-	attempt_follow_processes(v, t, gw_clock_mono_ns());
-	if (v->now.daemon != t->announced_by)
-		t->announced = 0;
-	if (v->now.is_verified) {
-		t->has_attached = 1;
-		t->verified_by = v->now.daemon;
-	}
-	t->was_ready |= v->now.gate_is_ready && t->has_attached;
-	/* An engine attaches before its HTTP server is up. */
-	if (t->announced || !v->now.gate_is_ready || !(s->engine.is_headless || gate_answers(s, "/health")))
-		return;
-	t->announced = t->was_ready = t->has_served = t->has_attached = 1;
-	t->announced_by = v->now.daemon;
-	s->failure[0] = 0;
-	serve_settle_precision(s);
-	if (s->engine.spans_hosts && is_alone_in_island(s))
-		(void)fprintf(
-			stderr,
-			"godwit: this host is the only one of the island %s, so each update stops the engine until "
-			"its slowest host has the version; join all its hosts with the same --region and --island\n",
-			s->cfg.host_island);
-	(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy, port_of(s->gate) ? "http://" : "",
-		     s->engine.is_headless ? "the gate of the engine's first node" : s->gate);
-	(void)fflush(stdout);
-}
-
-/* The engine needs its checkpoint until its own workers have attached. It needs a stream until they are verified,
- * because the plugin reads the weights again if the daemon does not recognise them. */
-static void follow_load(struct supervisor *v, struct attempt *t)
-{
-	const int may_stream_again = wish_of(v) != GW_STREAM_WISH_DIRECTORY;
-
-	t->was_detached |= v->now.has_answered && !v->now.is_attached;
-	if (!t->has_loaded && ((v->now.is_verified && t->was_detached) || t->has_served)) {
-		t->has_loaded = 1;
-		first_load_done(&v->load, may_stream_again);
-	}
-	first_load_look(&v->load, may_stream_again && t->has_loaded);
-	if (v->now.is_attached)
-		unlock_checkpoints(v);
-	else if (v->lock < 0 && !t->has_served && !v->load.stream[0]) /* Those attached were an earlier start's. */
-		(void)lock_checkpoints(v);
-}
-
-static int show_drain(void *ctx, int is_handing_over)
-{
-	show(ctx, is_handing_over ? "handing over the requests that are still running"
-				  : "stopping after the running requests; a second signal stops at once");
-	return !ending_is_urgent();
-}
-
-/* Killed workers stay attached until the kernel has freed their memory, which is after their HTTP server has ended. */
-static void await_detachment(struct supervisor *v)
-{
-	const uint64_t deadline_ns = gw_clock_mono_ns() + DETACHED_NS;
-
-	while (!ending_is_urgent() && gw_clock_mono_ns() < deadline_ns) {
-		observe(v->s, &v->now);
-		if (!v->now.is_verified)
-			return;
-		(void)poll(NULL, 0, POLL_MS);
-	}
-}
-
-/* The connection keeps the gate out of service until the engine has gone. A restart hands its requests over at once,
- * because vLLM aborts them at SIGTERM, and only the gate can keep their replies from looking whole. */
-static void drain_and_stop(struct supervisor *v, int is_restart, int is_planned)
-{
-	struct serve *s = v->s;
-	const struct gw_m_ctl_leave how = {gw_text_of(s->gate), is_restart != 0, !is_restart,
-					   !is_restart && stops_host(s), is_restart && is_planned};
-	const pid_t daemon = daemon_pid(s->cfg.host_run);
-	struct gw_diag why = {""};
-	uint32_t requests = 0;
-	struct control c;
-	const int is_open = !control_open(&c, s->cfg.host_run, &why);
-	int err = is_open ? 0 : GW_EUNREACH;
-
-	if (!is_restart)
-		s->failure[0] = 0;
-	if (!err)
-		err = leave(&c, how, is_restart ? NULL : show_drain, v, &requests, &why);
-	if (err && err != GW_EUNREACH)
-		(void)fprintf(stderr, "godwit: stopping without a drain: %s\n", why.text);
-	/* SGLang would wait for them in its turn, and keep a pool from running them elsewhere. */
-	if (!err && requests)
-		engine_kill(&s->engine);
-	engine_stop(&s->engine);
-	if (how.stops_host)
-		await_host_end(s, daemon);
-	else if (!err && !is_restart)
-		await_detachment(v);
-	if (is_open)
-		control_close(&c);
-	v->has_left = !is_restart;
-}
-
-/* Another start would end in the same way. */
-static int ignores_weights(const struct attempt *t)
-{
-	return t->notice == GW_ENGINE_NOTICE_INCOMPLETE || t->notice == GW_ENGINE_NOTICE_HOOK_REQUIRED;
-}
-
-static void note_failure(struct serve *s, const struct attempt *t, int status)
-{
-	const char *error = s->engine.output.error;
-	char text[sizeof t->reason];
-
-	(void)snprintf(text, sizeof text, "%s has ended with status %d%s%s", s->a->pos[0], status, error[0] ? ": " : "",
-		       error);
-	(void)gw_utf8_clean(s->failure, sizeof s->failure, t->reason[0] ? t->reason : text);
-}
-
-/* Runs the engine until it ends or has to be restarted. */
-static int run_once(struct supervisor *v, struct attempt *t)
-{
-	struct serve *s = v->s;
-	int status = 0, err = engine_prepare(&s->engine, &s->cfg, checkpoint_of(v), s->address);
-
-	attempt_note_start(v, t, checkpoint_of(v));
-	s->engine.is_streamed = v->load.is_loading;
-	if (!err)
-		err = attempt_check_tokenizer(v, t);
-	if (!err)
-		err = engine_start(&s->engine, v->unwatched_left ? v->watched_failure : NULL);
-	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
-		v->is_starting = !t->has_served;
-		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
-		if (ending_signal())
-			break;
-		note_progress(v, t);
-		follow_load(v, t);
-		attempt_judge(v, t);
-	}
-	unlock_checkpoints(v);
-	/* It may have failed because CURRENT moved or went away while it was starting. */
-	if (!err && !ending_signal() && !t->reason[0]) {
-		const int was_current = !t->base[0] && !v->load.stream[0];
-		const int has_vanished =
-			(was_current && is_missing(v->current)) || (t->loaded[0] && is_missing(t->loaded));
-
-		t->has_died = 1;
-		pause_and_observe(v, 0);
-		attempt_compare_files(v, t);
-		t->is_planned = t->changed[0] || attempt_has_wrong_base(v, t) || (!t->has_attached && has_vanished);
-		if (!t->has_attached && has_vanished)
-			(void)snprintf(t->reason, sizeof t->reason,
-				       "its checkpoint gave way to a newer one while it was loading (status %d)",
-				       status);
-	}
-	if (ignores_weights(t))
-		(void)fprintf(stderr, "godwit: stopping %s\n", s->a->pos[0]);
-	else if (t->reason[0])
-		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
-	else if (!err && !ending_signal())
-		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
-	if (s->engine.pid)
-		drain_and_stop(v, !ending_signal(), t->is_planned);
-	if (!err && !ending_signal() && !t->is_planned)
-		note_failure(s, t, status);
-	gw_startup_free(&t->files);
-	s->a->exit_code = status;
-	return err;
-}
-
-/* Returns whether the next start is not watched because of how this one has ended. A self-test that asks for a restart
- * has remembered its result, and gets one more chance. So does an engine that another of its hosts may have ended. */
-static int stops_watching(struct supervisor *v, const struct attempt *t, unsigned failed_starts)
-{
-	if (v->unwatched_left) {
-		v->unwatched_left -= t->has_attached || t->is_planned;
-		return 0;
-	}
-	if (t->was_ready)
-		v->unwatched_starts = 0;
-	if (t->was_ready || t->is_planned || (t->has_died && v->s->a->exit_code == USAGE_ERROR))
-		return 0;
-	if (!failed_starts && (t->has_died ? v->s->engine.spans_hosts : v->now.stopped[0]))
-		return 0;
-	v->unwatched_left = v->unwatched_starts = gw_max_u64(1, UNWATCHED_GROWTH * v->unwatched_starts);
-	memcpy(v->watched_failure, v->s->failure, sizeof v->watched_failure);
-	return 1;
-}
-
-/* Returns whether the next start gets a directory. The engine may read its files in a way that a stream cannot serve.
- * One that another of its hosts may have ended gets one more chance. */
-static int stops_streaming(struct supervisor *v, const struct attempt *t, unsigned failed_starts)
-{
-	if (!v->load.is_loading || !t->has_died || t->is_planned || v->s->a->exit_code == USAGE_ERROR)
-		return 0;
-	if (!failed_starts && v->s->engine.spans_hosts)
-		return 0;
-	first_load_avoid_stream(&v->load);
-	return 1;
-}
-
-/* The daemon plans a stream for the engine that it takes to be attached, so the last one must have gone. */
-static void prepare_start(struct supervisor *v, int is_first)
-{
-	const struct serve *s = v->s;
-
-	if (!is_first && s->engine.can_stream)
-		await_detachment(v);
-	await_checkpoint(v);
-	if (v->changes_precision)
-		return;
-	if (v->load.is_loading && engine_own_loader(&s->engine))
+	if (m->start.is_streamed && supervisor_wish(m) == GW_STREAM_WISH_DIRECTORY)
+		(void)fputs("godwit: the disk has no room for a checkpoint, so this start is streamed and watched\n",
+			    stderr);
+	if (m->start.is_streamed && m->has_own_loader)
 		(void)fprintf(stderr,
 			      "godwit: %s is not used in this start, because the host has no files to read yet\n",
 			      engine_own_loader(&s->engine));
-	if (is_first && !ending_signal())
+	if (!m->ended_ns)
 		(void)fprintf(stderr, "godwit: starting %s %s%s\n", s->a->pos[0],
 			      s->engine.is_headless ? "without a gate" : "behind the gate at ", s->gate);
+	d->roster = (struct roster){};
+	s->engine.is_streamed = m->start.is_streamed;
+	if (!err)
+		err = engine_prepare(&s->engine, &s->cfg, d->files.given, s->address);
+	if (!err)
+		err = start_files_read(&d->files);
+	return err ? err : engine_start(&s->engine, m->start.is_unwatched ? d->watched_failure : NULL);
 }
 
-/* Another start with these weights would fail too. Returns 0 if those of another precision may not. */
-static int give_up_start(struct supervisor *v, const struct attempt *t)
+#define DESCRIBE(d, ...) (void)snprintf((d)->reason, sizeof(d)->reason, __VA_ARGS__)
+
+static void describe_cause(struct driver *d, const struct look *l)
 {
-	struct serve *s = v->s;
-	const char *error = s->engine.output.error[0] ? s->engine.output.error : "its own output says why";
+	const struct observation *now = &d->s->now;
+	const char *error = d->s->engine.output.error;
 
-	if (t->notice == GW_ENGINE_NOTICE_INCOMPLETE || s->engine.output.has_failed_in_loader)
-		v->changes_precision = serve_rule_out_precision(s, ignores_weights(t) ? t->reason : error);
-	if (v->changes_precision)
-		return 0;
-	if (ignores_weights(t))
-		return gw_diag_set(&s->a->why, GW_ESTATE, "%s", t->reason);
-	return gw_diag_set(&s->a->why, GW_ESTATE, "the engine ended before it served; %s", error);
-}
-
-static int keep_engine(struct supervisor *v)
-{
-	struct serve *s = v->s;
-	unsigned failures = 0, failed_starts = 0;
-	int has_served = 0;
-
-	for (int is_first = 1; !ending_signal(); is_first = 0) {
-		struct attempt t = {.verified_by = -1};
-		uint64_t restart_ns;
-		int err;
-
-		prepare_start(v, is_first);
-		if (ending_signal() || v->changes_precision)
-			break;
-		t.began_ns = t.looked_ns = gw_clock_mono_ns();
-		err = has_served ? 0 : engine_check_port(&s->engine, s->address);
-		if (!err)
-			err = run_once(v, &t);
-		if (err || ending_signal())
-			return err;
-		if (ignores_weights(&t))
-			return give_up_start(v, &t);
-		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
-		 * may only have met what was left of the last start on another one. */
-		if (!stops_streaming(v, &t, failed_starts) && !stops_watching(v, &t, failed_starts) && t.has_died &&
-		    !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts)
-			return give_up_start(v, &t);
-		has_served |= t.has_attached || t.is_planned;
-		if (t.is_planned || (t.has_attached && gw_clock_mono_ns() - t.began_ns > STABLE_NS))
-			failures = 0;
-		/* A request may end an engine that serves, so only starts that fail are a reason to give up. */
-		failed_starts = t.was_ready || t.is_planned ? 0 : failed_starts + 1;
-		if (failed_starts > RESTARTS_MAX)
-			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine has failed %u times in a row",
-					   failed_starts);
-		(void)fprintf(stderr, "godwit: starting %s again%s\n", s->a->pos[0],
-			      v->unwatched_left ? ", without watching or testing its start" : "");
-		restart_ns = gw_clock_mono_ns() + backoff_ns(failures);
-		failures += !t.is_planned;
-		while (!ending_signal() && gw_clock_mono_ns() < restart_ns)
-			pause_and_observe(v, POLL_MS);
+	switch (d->machine.start.cause) {
+	case END_STREAM_FAILED:
+		DESCRIBE(d, "the stream of its weights has ended: %s", d->files.load.ending);
+		break;
+	case END_OTHER_POLICY:
+		DESCRIBE(d, "`godwit up` has given its host other weights to serve");
+		break;
+	case END_OTHER_FILES:
+		DESCRIBE(d, "the new version has another %s", d->files.changed);
+		break;
+	case END_WRONG_BASE:
+		DESCRIBE(d, "it was started from a directory that is not the base");
+		break;
+	case END_CHECKPOINT_GONE:
+		DESCRIBE(d, "its checkpoint gave way to a newer one while it was loading (status %d)", d->status);
+		break;
+	case END_DIED:
+		DESCRIBE(d, "%s has ended with status %d%s%s", d->s->a->pos[0], d->status, error[0] ? ": " : "", error);
+		break;
+	case END_LOST_WORKER:
+		DESCRIBE(d, "it has lost a worker");
+		break;
+	case END_HANGS:
+		DESCRIBE(d, "it has completed no work for more than %llu s: %.900s", supervisor_limit_ns(l) / SECOND_NS,
+			 l->daemon.is_attached ? now->cause : "its workers do not attach to the daemon");
+		break;
+	default:
+		DESCRIBE(d, "%s",
+			 now->notice[0] ? now->notice
+					: "its weights cannot be verified, and no anchor has repaired them");
 	}
-	return 0;
 }
 
-static int supervise_precision(struct supervisor *v)
+static void end(struct driver *d, const struct look *l)
 {
-	const struct gw_config *cfg = &v->s->cfg;
-	int err;
+	const enum end_cause cause = d->machine.start.cause;
+	struct serve *s = d->s;
 
-	(void)snprintf(v->current, sizeof v->current, "%s/checkpoints/%s/CURRENT", cfg->host_state, cfg->serve_policy);
-	err = keep_engine(v);
-	unlock_checkpoints(v);
+	start_files_unlock(&d->files);
+	describe_cause(d, l);
+	if (l->has_died && cause != END_CHECKPOINT_GONE)
+		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], d->status);
+	else if (end_is_final(cause))
+		(void)fprintf(stderr, "godwit: stopping %s\n", s->a->pos[0]);
+	else
+		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], d->reason);
+	if (cause == END_STREAM_FAILED)
+		engine_kill(&s->engine); /* Its workers wait for the stream, and have no requests to finish. */
+	if (s->engine.pid)
+		serve_stop_engine(s, cause);
+	if (!end_is_planned(cause))
+		(void)gw_utf8_clean(s->failure, sizeof s->failure, d->reason);
+	if (!end_is_planned(cause) && !d->machine.start.is_unwatched)
+		memcpy(d->watched_failure, s->failure, sizeof d->watched_failure);
+}
+
+/* Returns 0 if the weights of another precision may do better. */
+static int give_up(struct driver *d)
+{
+	const enum end_cause cause = d->machine.start.cause;
+	const struct engine_output *output = &d->s->engine.output;
+	const char *error = output->error[0] ? output->error : "its own output says why";
+
+	if (cause == END_INCOMPLETE || (cause == END_DIED && output->has_failed_in_loader))
+		d->changes_precision = serve_rule_out_precision(d->s, cause == END_DIED ? error : d->reason);
+	if (d->changes_precision)
+		return 0;
+	if (cause == END_DIED)
+		return gw_diag_set(&d->s->a->why, GW_ESTATE, "the engine ended before it served; %s", error);
+	return gw_diag_set(&d->s->a->why, GW_ESTATE, "%s", d->reason);
+}
+
+static int carry_out(struct driver *d, const struct look *l, struct order order)
+{
+	struct serve *s = d->s;
+
+	if (order.has_loaded)
+		first_load_done(&d->files.load, supervisor_wish(&d->machine) != GW_STREAM_WISH_DIRECTORY);
+	if (order.announces) {
+		s->failure[0] = 0;
+		serve_settle_precision(s);
+		serve_show_serving(s);
+	}
+	switch (order.kind) {
+	case ORDER_NONE:
+		return 0;
+	case ORDER_START:
+		return start(d);
+	case ORDER_END:
+		end(d, l);
+		return 0;
+	case ORDER_START_AGAIN:
+		(void)fprintf(stderr, "godwit: starting %s again%s\n", s->a->pos[0],
+			      d->machine.unwatched_left ? ", without watching or testing its start" : "");
+		return 0;
+	case ORDER_NEXT_PRECISION:
+		progress_end();
+		d->changes_precision = true;
+		return 0;
+	case ORDER_GIVE_UP:
+		return give_up(d);
+	case ORDER_GIVE_UP_TRYING:
+		break;
+	}
+	return gw_diag_set(&s->a->why, GW_ESTATE, "the engine has failed %d times in a row", FAILED_STARTS_MAX);
+}
+
+static int supervise_precision(struct serve *s, bool *changes_precision)
+{
+	struct driver d = {.s = s,
+			   .machine = {.can_stream = s->engine.can_stream,
+				       .has_own_loader = engine_own_loader(&s->engine) != NULL,
+				       .spans_hosts = s->engine.spans_hosts}};
+	struct look l;
+	int err = 0;
+
+	start_files_open(&d.files, s);
+	while (!err && d.machine.state != SUPERVISOR_FINISHED && take_look(&d, &l)) {
+		const enum supervisor_state before = d.machine.state;
+		const bool has_waited = before == SUPERVISOR_PREPARING && d.files.load.is_asking;
+
+		err = carry_out(&d, &l, supervisor_step(&d.machine, &l));
+		if (d.machine.state == before && !has_waited)
+			(void)poll(NULL, 0, s->engine.pid && d.machine.start.is_announced ? 1000 : SERVE_POLL_MS);
+	}
+	progress_end();
+	start_files_unlock(&d.files);
 	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
-		await_detachment(v);
-	if (ending_signal() && !v->has_left)
-		drain_and_stop(v, 0, 0);
-	first_load_close(&v->load);
+		serve_await_detachment(s);
+	*changes_precision = d.changes_precision && !ending_signal();
+	if (ending_signal())
+		serve_stop_engine(s, END_NONE);
+	start_files_close(&d.files);
 	return err;
 }
 
 int supervise(struct serve *s)
 {
-	int err = 0;
+	bool changes_precision;
+	int err;
 
 	ending_catch();
 	(void)prctl(PR_SET_CHILD_SUBREAPER, 1);
-	for (int goes_on = 1; goes_on;) {
-		struct supervisor v = {.s = s, .lock = -1, .load.run = s->cfg.host_run};
-
-		if (!err)
-			err = supervise_precision(&v);
-		goes_on = !err && !ending_signal() && v.changes_precision;
-		if (goes_on)
+	do {
+		err = supervise_precision(s, &changes_precision);
+		if (changes_precision)
 			err = serve_change_precision(s);
-	}
+	} while (!err && changes_precision);
 	if (ending_signal())
 		s->a->exit_code = ending_signal() == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
 	else if (err)

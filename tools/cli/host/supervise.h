@@ -2,10 +2,19 @@
 #ifndef GW_TOOLS_HOST_SUPERVISE_H
 #define GW_TOOLS_HOST_SUPERVISE_H
 
-#include "report/record.h"
 #include "tools/cli/host/engine.h"
 #include "tools/cli/host/host.h"
-#include "wire/engine_notice.h"
+#include "tools/cli/host/supervisor.h"
+
+enum { SERVE_POLL_MS = 200 };
+
+/* What the daemon has last said. The texts are only for people. */
+struct observation {
+	struct daemon_view daemon;
+	struct base_status base;
+	char cause[1024]; /* why the host does not serve or is unhealthy, or "" */
+	char notice[512]; /* if that is unhealthy, or "" */
+};
 
 struct serve {
 	struct args *a;
@@ -14,13 +23,33 @@ struct serve {
 	char host[GW_HOME_NAME];    /* its name for `godwit up`, or "" if something else keeps the daemon */
 	char gate[64], address[64]; /* of this engine's gate, and of the engine */
 	int lock;
+	struct observation now;
 	/* Each observation tells the daemon these, as in ctl_status. */
 	char failure[GW_RECORD_ERROR_MAX + 1];
 	uint64_t patience_ns;
+	struct {
+		char cause[sizeof(struct observation){}.cause], rejection[sizeof(struct base_status){}.rejection];
+		uint64_t crash_ns;
+	} shown; /* the last ones that were printed */
 };
 
-/* Waits for the checkpoint, and runs the engine until a signal ends it or it fails too often (supervise.c). */
+/* Runs the engine until a signal ends it or it fails too often (supervise.c). */
 int supervise(struct serve *s);
+
+/* --- ending the engine (serve_stop.c) --- */
+
+/* Drains the gate first. `cause` is END_NONE if a signal ends the command. */
+void serve_stop_engine(struct serve *s, enum end_cause cause);
+/* Killed workers stay attached until the kernel has freed their memory, which is after their HTTP server has ended. */
+void serve_await_detachment(struct serve *s);
+
+/* --- messages (serve_console.c) --- */
+
+/* Prints a cause once, for as long as it stays the same. */
+void serve_show(struct serve *s, const char *cause);
+void serve_show_host(struct serve *s, const struct supervisor *m);
+void serve_show_fetching(struct serve *s, bool is_for_stream);
+void serve_show_serving(const struct serve *s);
 
 /* --- the host's precision, while that choice is open (serve_precision.c) --- */
 
@@ -35,23 +64,8 @@ void serve_settle_precision(const struct serve *s);
 
 /* --- what the daemon knows (observe.c) --- */
 
-struct observation {
-	pid_t daemon;		 /* as daemon_pid() returns it */
-	int has_answered;	 /* If it is 0, so is all that follows. */
-	enum gw_trouble trouble; /* of the host */
-	int is_working;		 /* The daemon is fetching or writing a version. */
-	char cause[1024];	 /* why the host does not serve or is unhealthy, or "" */
-	struct base_status base;
-
-	int is_attached; /* this engine, with all of its workers */
-	int is_verified, is_poisoned, has_error;
-	uint64_t served;
-	int gate_is_ready; /* A headless engine has no gate, and counts as ready while the daemon lets it serve. */
-	enum gw_engine_notice notice; /* the most serious one about the daemon's engines */
-	char stopped[512]; /* the notice of an engine that has stopped, if it can only be about this one */
-};
-
-void observe(const struct serve *s, struct observation *out);
+/* Updates s->now. */
+void observe(struct serve *s);
 /* Reads limits.stall again, which the user may raise while an engine is slow. */
 void observe_limit(struct serve *s);
 /* Whether the daemon knows of no other host in its island. */

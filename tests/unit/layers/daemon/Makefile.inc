@@ -12,7 +12,7 @@ tests_unit_crash_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_crash_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/hang
-tests_unit_hang_SOURCES = tests/unit/layers/daemon/hang.c tools/cli/host/hang.c
+tests_unit_hang_SOURCES = tests/unit/layers/daemon/hang.c tools/cli/host/processes.c
 tests_unit_hang_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_hang_LDADD = libgw_base.la $(CHECK_LIBS)
 

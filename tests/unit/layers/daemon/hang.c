@@ -1,5 +1,5 @@
-/* The rule by which `godwit serve` ends an engine, on a real process and with a clock that the test advances. */
-#include "tools/cli/host/hang.h"
+/* What `godwit serve` sees of a real process that may hang. tests/sim/serve_test has the rule that judges it. */
+#include "tools/cli/host/processes.h"
 
 #include <signal.h>
 #include <sys/wait.h>
@@ -9,24 +9,20 @@
 
 START_TEST(an_engine_that_waits_for_a_processor_is_not_idle)
 {
-	const uint64_t hour_ns = 3600000000000;
 	const pid_t engine = fork();
-	struct hang starved = {0}, stopped = {0};
+	struct usage starved, stopped;
 
 	ck_assert_int_ge(engine, 0);
 	if (!engine)
 		for (;;)
 			(void)getppid();
 	(void)setpgid(engine, engine);
-	for (uint64_t hours = 1; hours <= 2; hours++)
-		(void)hang_observe(&starved, engine, 0, hours * hour_ns);
+	starved = usage_of(engine);
 	(void)kill(engine, SIGSTOP);
 	(void)waitpid(engine, NULL, WUNTRACED);
-	for (uint64_t hours = 1; hours <= 2; hours++)
-		(void)hang_observe(&stopped, engine, 0, hours * hour_ns);
+	stopped = usage_of(engine);
 	(void)kill(engine, SIGKILL);
-	ck_assert_uint_gt(starved.stalled_ns, 0);
-	ck_assert_uint_eq(starved.stalled_ns, stopped.stalled_ns / HANG_BUSY_FACTOR);
+	ck_assert(starved.is_runnable && !stopped.is_runnable);
 }
 END_TEST
 

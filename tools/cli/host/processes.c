@@ -1,4 +1,4 @@
-#include "tools/cli/host/hang.h"
+#include "tools/cli/host/processes.h"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -7,15 +7,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/num.h"
+#include "tools/cli/host/backoff.h"
 #include "tools/cli/host/host.h"
 
-#define SECOND_NS 1000000000ull
-/* After a longer gap, the machine was frozen or the daemon was away, and nobody has watched the engine. */
-#define GAP_NS (5 * SECOND_NS)
-
-/* Health checks and the engines' polling threads stay below these. */
-enum { BUSY_PERCENT = 5, WORK_BYTES = 1 << 20 };
 /* The fields of proc_pid_stat(5). */
 enum { PARENT = 4, GROUP = 5, MAJOR_FAULTS = 12, USER = 14, SYSTEM, ENDED_USER, ENDED_SYSTEM, FIELDS };
 enum { ANCESTORS_MAX = 64 };
@@ -94,7 +88,7 @@ static int has_runnable_thread(pid_t pid)
 	return is_found;
 }
 
-static struct usage usage_of(pid_t engine)
+struct usage usage_of(pid_t engine)
 {
 	const uint64_t tick_ns = SECOND_NS / (uint64_t)sysconf(_SC_CLK_TCK);
 	struct usage sum = {0};
@@ -118,26 +112,6 @@ static struct usage usage_of(pid_t engine)
 	return sum;
 }
 
-uint64_t hang_observe(struct hang *h, pid_t engine, int spans_hosts, uint64_t now_ns)
-{
-	const uint64_t elapsed_ns = now_ns - h->sampled_ns;
-	const struct usage before = h->usage, *now = &h->usage;
-	int is_busy;
-
-	if (elapsed_ns < SECOND_NS)
-		return h->stalled_ns;
-	h->usage = usage_of(engine);
-	is_busy = now->processor_ns > before.processor_ns + elapsed_ns / 100 * BUSY_PERCENT;
-	if (!h->sampled_ns || now->ended_processor_ns >= before.ended_processor_ns + SECOND_NS ||
-	    now->read_bytes >= before.read_bytes + WORK_BYTES * (elapsed_ns / SECOND_NS))
-		h->stalled_ns = 0;
-	else
-		h->stalled_ns += gw_min_u64(elapsed_ns, GAP_NS) /
-				 (is_busy || now->is_runnable || spans_hosts ? HANG_BUSY_FACTOR : 1);
-	h->sampled_ns = now_ns;
-	return h->stalled_ns;
-}
-
 static int is_living_part(pid_t pid, pid_t engine)
 {
 	uint64_t fields[FIELDS];
@@ -145,7 +119,7 @@ static int is_living_part(pid_t pid, pid_t engine)
 	return belongs_to(pid, engine) && read_fields(pid, fields) != 'Z';
 }
 
-void roster_take(struct roster *r, pid_t engine)
+static void take_roster(struct roster *r, pid_t engine)
 {
 	DIR *all = opendir("/proc");
 
@@ -160,12 +134,18 @@ void roster_take(struct roster *r, pid_t engine)
 		(void)closedir(all);
 }
 
-int roster_prune(struct roster *r, pid_t engine)
+bool roster_follow(struct roster *r, pid_t engine, bool is_attached, bool is_loading)
 {
 	const unsigned before = r->n;
+	bool has_lost;
 
 	for (unsigned i = r->n; i--;)
 		if (!is_living_part(r->pids[i], engine))
 			r->pids[i] = r->pids[--r->n];
-	return r->n < before;
+	has_lost = r->n < before;
+	/* A worker may end between its attachment and the next look, so the roster is also kept during the load. */
+	if (is_attached ? !r->was_attached : is_loading)
+		take_roster(r, engine);
+	r->was_attached = is_attached;
+	return has_lost;
 }
