@@ -11,6 +11,8 @@ data:
     island = @NAME@
     state = /var/lib/godwit
     run = /run/godwit
+    # Running requests may finish for this long when the pod is terminated.
+    stop_wait = 85s
     [network]
     control = @POD_IP@:7601
     bulk = @POD_IP@:7602
@@ -20,6 +22,8 @@ data:
     # For another precision than the first, add its name, as in my-model.fp8.
     policy = my-model
     group = yes
+    # The daemon fetches the model while the engine's image is pulled, but does not unpack it.
+    streams = yes
     [gate]
     listen = @POD_IP@:8100
     engine = 127.0.0.1:8000
@@ -64,7 +68,8 @@ spec:
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7600"}
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 120
+      # stop_wait, 5 s to hand over the other requests, 45 s for the engine to end, and the rest for the daemon.
+      terminationGracePeriodSeconds: 150
       # The daemon watches the engine's process.
       shareProcessNamespace: true
       # By the default policy every start would make the host's key readable for the group, which godwitd refuses.
@@ -77,7 +82,6 @@ spec:
             - sh
             - -ec
             - |
-              rm -f /run/godwit/drained
               name=$REGION-$POD_NAME
               # A name has at most 63 bytes. A longer one keeps its start and its end, with a digest of the whole between them.
               if [ ${#name} -gt 63 ]; then
@@ -103,9 +107,6 @@ spec:
           startupProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 1, failureThreshold: 600}
           livenessProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 12}
           readinessProbe: {httpGet: {path: /readyz, port: 7600}, periodSeconds: 2}
-          lifecycle:
-            preStop:
-              exec: {command: [sh, -c, "godwit drain --run /run/godwit --timeout 85 --hand-over; touch /run/godwit/drained"]}
           resources: {requests: {cpu: "1", memory: 1Gi}}
           securityContext:
             runAsNonRoot: true
@@ -121,24 +122,15 @@ spec:
       containers:
         - name: engine
           image: my-engine:1
-          command:
-            - sh
-            - -ec
-            - |
-              current=/var/lib/godwit/checkpoints/`sed -n 's/^policy *= *//p' /run/godwit/godwit.conf`/CURRENT
-              until [ -e $current ]; do sleep 1; done
-              exec python3 -m sglang.launch_server --model-path "`realpath $current`" --host 127.0.0.1 --port 8000 \
-                --served-model-name my-model \
-                --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock", "in_process": true}'
+          # It restarts an engine that fails, hangs or needs other files, so this container has no probe. It drains the gate
+          # at SIGTERM, which the sidecar gets only when this container has ended. Add the engine's own options at the end.
+          command: [godwit, serve, --run, /run/godwit, sglang, --served-model-name, my-model]
+          terminationMessagePolicy: FallbackToLogsOnError
           # The engines, Triton, FlashInfer, DeepGEMM, CUDA and Godwit keep their caches below HOME. Inductor would use /tmp.
           env:
             - {name: HOME, value: /cache}
             - {name: TORCHINDUCTOR_CACHE_DIR, value: /cache/inductor}
           resources: {limits: {nvidia.com/gpu: "1"}}
-          # Both hooks begin at once; the engine must outlive the requests under way.
-          lifecycle:
-            preStop:
-              exec: {command: [timeout, "95", sh, -c, "until [ -e /run/godwit/drained ]; do sleep 0.2; done"]}
           # Neither root nor the daemon's user, who could read its key.
           securityContext: {runAsUser: 1000, allowPrivilegeEscalation: false}
           volumeMounts:

@@ -74,7 +74,7 @@ class Site:
         return self.send(f"/demand?cluster=us-east-rollout&max={self.most}").reply().json()
 
     def engine(self, pod: str, path: str = "/") -> Json:
-        return Request((self.kubelet.pods[pod].address, 8000), path).reply().json()
+        return Request((self.kubelet.pods[pod].address, self.kubelet.pods[pod].engine_port), path).reply().json()
 
     def await_pods(self, count: int) -> None:
         self.until(f"{count} pods and claims",
@@ -97,7 +97,7 @@ class Story(Site):
     def __init__(self, user: User, cluster: Kubernetes) -> None:
         super().__init__(user, cluster, "--precisions", "bf16,fp8-channel")
         user.run("seed", "publish", SERIES / "v0")
-        self.deploy(TOP, MAX_ISLANDS, {"policy = my-model": "policy = my-model.fp8-channel", "--timeout 85": "--timeout 1"})
+        self.deploy(TOP, MAX_ISLANDS, {"policy = my-model": "policy = my-model.fp8-channel", "= 85s": "= 1s"})
 
     def an_idle_fleet_goes_to_zero(self) -> None:
         self.until("KEDA has cooled down", lambda: self.keda.inactive_s > self.keda.spec["cooldownPeriod"])
@@ -125,7 +125,7 @@ class Story(Site):
         self.until("KEDA misses the pool", lambda: self.keda.failures > 8)
         self.user.run("up")
         self.requests_grow_it_to_the_maximum()
-        assert self.kubelet.pods == pods and not any(pod.hooks for pod in pods.values())
+        assert self.kubelet.pods == pods and not any(pod.is_ending for pod in pods.values())
 
     def the_last_pod_stays_while_it_is_held(self) -> None:
         for request in self.requests:
@@ -181,7 +181,7 @@ def a_busy_pod_of_another_region_stays() -> None:
         site.until("the pod is ready", lambda: pod.passes("readinessProbe"))
         for _ in range(site.keda.spec["cooldownPeriod"] // site.keda.spec["pollingInterval"] + 5):
             site.until("KEDA has polled", lambda: True)
-            assert site.keda.value and not pod.hooks, site.demand()
+            assert site.keda.value and not pod.is_ending, site.demand()
         site.answer_all()
         site.await_pods(0)
 
@@ -190,7 +190,7 @@ def a_change_of_a_tenth_takes_effect() -> None:
     with new_cluster() as place:
         site = Site(*place)
         site.user.run("seed", "publish", SERIES / "v0")
-        site.deploy(TOP, 11, {"--timeout 85": "--timeout 1"}, has_tolerance=True)
+        site.deploy(TOP, 11, {"= 85s": "= 1s"}, has_tolerance=True)
         site.requests, url = [site.send("/generate", {"hold": True}) for _ in range(16)], site.keda.trigger["url"]
         for most in 10, 11, 10:
             site.keda.trigger["url"] = url.replace("max=11", f"max={most}")

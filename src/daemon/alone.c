@@ -108,7 +108,7 @@ static int open_sockets(struct gw_alone *a, struct gw_diag *why)
 	if (!err)
 		err = gw_engines_new(&a->engines, &cfg, attach, why);
 	if (!err)
-		err = gw_control_new(&a->control, a->cfg.loop, control, hook_request, a, why);
+		err = gw_control_new(&a->control, a->cfg.loop, control, 0, hook_request, a, why);
 	if (!err)
 		gw_engine_requests_join(a->requests, a->engines, a->control);
 	free(attach);

@@ -338,7 +338,7 @@ static int make_control(struct gw_core *c, struct gw_diag *why)
 	if (err)
 		return err;
 	path = gw_path_join(c->env.cfg->host_run, "control.sock");
-	err = path ? gw_control_new(&c->control, c->env.loop, path, request, c, why) : GW_ENOMEM;
+	err = path ? gw_control_new(&c->control, c->env.loop, path, (int)c->env.cfg->serve_group, request, c, why) : GW_ENOMEM;
 	free(path);
 	if (err)
 		return err;

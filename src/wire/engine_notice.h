@@ -16,7 +16,8 @@ enum gw_engine_notice gw_engine_notice_kind(unsigned code);
 bool gw_engine_notice_is_unhealthy(enum gw_engine_notice notice);
 /* Returns NULL for GW_ENGINE_NOTICE_NONE. */
 const char *gw_engine_notice_name(enum gw_engine_notice notice);
-/* Reads the two fields of a message. The kind stands in for a code that is missing, or that a later release has added. */
+/* Reads the two fields of a message. The kind stands in for a code that is missing, or that a later release has added.
+ */
 enum gw_engine_notice gw_engine_notice_of(unsigned kind, unsigned code);
 
 #endif

@@ -1,17 +1,20 @@
 #include "daemon/control/control.h"
 
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "base/utf8.h"
 #include "daemon/common/server.h"
 
 enum { PEERS_MAX = 64, BACKLOG_BYTES = 64 << 20 /* an answer about 10,000 hosts fills a socket ten times */ };
+enum { GUESTS_MAX = 48 }; /* The rest are kept for the daemon's own user. */
 
 struct peer {
 	struct gw_control *c;
 	struct peer *next, **link;
 	struct gw_peer *peer;
 	uint64_t who;
+	int is_guest; /* It is only a member of the group. */
 };
 
 struct gw_control {
@@ -21,17 +24,22 @@ struct gw_control {
 	void *ctx, *first_ctx, *closed_ctx;
 	struct peer *peers;
 	uint64_t last;
+	int guests;
 };
 
 static int opened(void *arg, struct gw_peer *p, const struct gw_seq_peer *who, void **ctx)
 {
 	struct gw_control *c = arg;
-	struct peer *peer = calloc(1, sizeof *peer);
+	const int is_guest = who->uid != 0 && who->uid != geteuid();
+	struct peer *peer;
 
-	(void)who;
+	if (is_guest && c->guests == GUESTS_MAX)
+		return GW_ELIMIT;
+	peer = calloc(1, sizeof *peer);
 	if (!peer)
 		return GW_ENOMEM;
-	*peer = (struct peer){.c = c, .peer = p, .who = ++c->last, .next = c->peers, .link = &c->peers};
+	*peer = (struct peer){.c = c, .peer = p, .who = ++c->last, .is_guest = is_guest, .next = c->peers, .link = &c->peers};
+	c->guests += is_guest;
 	if (peer->next)
 		peer->next->link = &peer->next;
 	c->peers = peer;
@@ -43,6 +51,7 @@ static void closed(void *ctx)
 {
 	struct peer *peer = ctx;
 
+	peer->c->guests -= peer->is_guest;
 	*peer->link = peer->next;
 	if (peer->next)
 		peer->next->link = peer->link;
@@ -51,13 +60,37 @@ static void closed(void *ctx)
 	free(peer);
 }
 
+/* They read this host's state, and take a gate out of service, which its engine could do by leaving. */
+static int is_open_to_guests(const struct gw_msg *m)
+{
+	switch (m->type) {
+	case GW_MSG_ctl_status:
+	case GW_MSG_ctl_host:
+	case GW_MSG_ctl_policies:
+	case GW_MSG_ctl_members:
+		return 1;
+	case GW_MSG_ctl_config:
+		return !m->u.ctl_config.reload;
+	case GW_MSG_ctl_leave:
+		return !m->u.ctl_leave.stops_host;
+	default:
+		return 0;
+	}
+}
+
 static int message(void *ctx, const struct gw_msg *m, const int *fds, size_t nfds)
 {
 	struct peer *peer = ctx;
-	int err = peer->c->first ? peer->c->first(peer->c->first_ctx, peer->who, m) : GW_EUNKNOWN;
+	int err;
 
 	(void)fds;
 	(void)nfds;
+	if (peer->is_guest && !is_open_to_guests(m)) {
+		gw_control_reply(peer->c, peer->who, GW_EACCESS,
+				 "serve.group allows only `godwit serve`; run this command as the daemon's user, for example with sudo");
+		return 0;
+	}
+	err = peer->c->first ? peer->c->first(peer->c->first_ctx, peer->who, m) : GW_EUNKNOWN;
 	if (err == GW_EUNKNOWN)
 		err = peer->c->request(peer->c->ctx, peer->who, m);
 	if (err != GW_EUNKNOWN)
@@ -66,11 +99,11 @@ static int message(void *ctx, const struct gw_msg *m, const int *fds, size_t nfd
 	return 0;
 }
 
-int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path, gw_control_request *request,
-		   void *ctx, struct gw_diag *why)
+int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path, int admits_group,
+		   gw_control_request *request, void *ctx, struct gw_diag *why)
 {
 	struct gw_control *c = calloc(1, sizeof *c);
-	struct gw_server_config cfg = {.path = path, .peers_max = PEERS_MAX, .unknown = 1, .opened = opened,
+	struct gw_server_config cfg = {.path = path, .group = admits_group, .peers_max = PEERS_MAX, .unknown = 1, .opened = opened,
 				       .message = message, .closed = closed, .arg = c, .backlog_bytes = BACKLOG_BYTES};
 	int err;
 

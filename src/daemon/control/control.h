@@ -17,8 +17,9 @@ struct gw_control;
  * handler. */
 typedef int gw_control_request(void *ctx, uint64_t who, const struct gw_msg *m);
 
-int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path, gw_control_request *request,
-		   void *ctx, struct gw_diag *why);
+/* With `admits_group`, the members of this process's group may make those requests that `godwit serve` needs. */
+int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path, int admits_group,
+		   gw_control_request *request, void *ctx, struct gw_diag *why);
 /* A handler that is asked before the other, and passes on by GW_EUNKNOWN: for what concerns the process itself. */
 void gw_control_first(struct gw_control *c, gw_control_request *request, void *ctx);
 /* `closed` is told of each peer that goes before gw_control_free(). */

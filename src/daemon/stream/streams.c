@@ -304,7 +304,7 @@ void gw_streams_follow_plan(struct gw_streams *all)
 }
 
 /* `godwit serve` restarts an outdated engine when CURRENT has the new files. And the engine of a gate for which no
- * `godwit serve` has come may be started by a program that waits for CURRENT. */
+ * `godwit serve` has come may be started by a program that waits for CURRENT, which serve.streams rules out. */
 static int all_engines_stream(const struct gw_streams *all)
 {
 	size_t count = 0;
@@ -313,7 +313,7 @@ static int all_engines_stream(const struct gw_streams *all)
 		return 0;
 	for (const struct client *c = all->clients; c; c = c->next)
 		count += c->role == ROLE_ASKING || c->role == ROLE_LOADING || c->role == ROLE_IDLE;
-	return count >= all->gate_count || now_ns(all) < all->expected_until_ns;
+	return all->cfg.env->cfg->serve_streams || count >= all->gate_count || now_ns(all) < all->expected_until_ns;
 }
 
 void gw_streams_describe(const struct gw_streams *all, struct gw_board_disk *facts)

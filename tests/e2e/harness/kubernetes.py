@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import shutil
+import signal
 import ssl
 import subprocess
 import threading
@@ -88,7 +90,7 @@ class Kubernetes(ExitStack):
 
 
 class Pod:
-    """Runs the containers' commands and preStop hooks, with directories for volumes and a loopback address for the pod's."""
+    """Runs the containers' commands and any preStop hooks, with directories for volumes and a loopback address for the pod's."""
 
     def __init__(self, cluster: Kubernetes, pod: Json, address: str) -> None:
         self.cluster, self.name, self.address = cluster, pod["metadata"]["name"], address
@@ -96,7 +98,8 @@ class Pod:
         self.containers = pod["spec"]["initContainers"] + pod["spec"]["containers"]
         self.mounts = {mount["mountPath"]: self.directory / mount["name"] for c in self.containers for mount in c["volumeMounts"]}
         self.hooks: list[subprocess.Popen[bytes]] = []
-        self.is_hung = False
+        self.is_hung = self.is_ending = self.has_signalled = False
+        self.engine_port = 8000 + int(address.rpartition(".")[2])  # The pods share one network namespace.
         for volume in pod["spec"]["volumes"]:
             (self.directory / volume["name"]).mkdir(parents=True)
             files = (cluster.items("configmaps")[volume["configMap"]["name"]]["data"] if "configMap" in volume else
@@ -107,9 +110,10 @@ class Pod:
         sidecar, engine = self.containers
         self.sidecar = self.run(sidecar, sidecar["command"])
         until("the startup probe passes", lambda: self.passes("startupProbe"))
-        self.engine = self.run(engine, ["unshare", "--pid", "--kill-child", *engine["command"]])
+        self.engine = self.run(engine, ["unshare", "--pid", "--mount-proc", "--kill-child", *engine["command"]])
 
     def localise(self, text: str) -> str:
+        text = re.sub(r"\b8000\b", str(self.engine_port), text)
         return re.sub("|".join(self.mounts), lambda path: str(self.mounts[path[0]]), text).replace("127.0.0.1", self.address)
 
     def run(self, container: Json, command: list[str]) -> subprocess.Popen[bytes]:
@@ -133,10 +137,19 @@ class Pod:
 
     def terminate(self) -> bool:
         """Returns whether it has ended."""
-        self.hooks = self.hooks or [self.run(c, c["lifecycle"]["preStop"]["exec"]["command"]) for c in self.containers]
+        if not self.is_ending:
+            self.hooks = [self.run(c, c["lifecycle"]["preStop"]["exec"]["command"]) for c in self.containers if "lifecycle" in c]
+        self.is_ending = True
         if any(hook.poll() is None for hook in self.hooks):
             return False
-        self.engine.kill()
+        if self.hooks:  # They have drained an engine that was started without `godwit serve`.
+            self.engine.kill()
+        elif not self.has_signalled:
+            if pid := next(descendants(self.engine.pid), None):
+                os.kill(pid, signal.SIGTERM)
+            self.has_signalled = True
+        if self.engine.poll() is None:
+            return False
         self.sidecar.terminate()
         self.sidecar.wait(120)
         shutil.rmtree(self.directory)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import tempfile
 import time
 from pathlib import Path
@@ -17,7 +18,7 @@ def whole_checkpoint(directory: Path, daemon_socket: str) -> Path:
 
     whole, shards = Path(tempfile.mkdtemp(prefix="whole-", dir=Path.home())), sorted(directory.glob("*.safetensors"))
     for small in set(directory.glob("[!.]*")) - set(shards):
-        (whole / small.name).symlink_to(small)
+        shutil.copyfile(small, whole / small.name)
     for number, shard in enumerate(shards):
         if number == len(shards) // 2:
             wait_half_way()
