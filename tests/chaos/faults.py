@@ -25,7 +25,7 @@ from debian import program
 from evidence import Evidence, shared_part
 from machines import Internet, ip
 from plan import BACKGROUND, BF16_BASE, DIRECTORY_STARTS, IGNORING, KILLED_STARTS, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS
-from plan import ON_GPU, POWER_FAILURE, UNEQUAL_SLOTS, HostPlan
+from plan import FAULTS, ON_GPU, POWER_FAILURE, SLOW_ENGINE, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -35,6 +35,7 @@ RELAYS = {"relay": f"10.99.0.1:{PORT}", "relay2": f"10.99.0.2:{PORT}"}
 BLACK_HOLE = "10.77.0"  # Packets to these addresses vanish.
 STALL_S, SLOW_BYTES_PER_S = 10, 40000
 STEP_LIMIT_S = 20  # the engines' own limit for a step
+FULL_START_S = 45  # It allows for the backoff, and for the end of the last engine's workers.
 ENGINE_REQUESTS = 4
 # The clients then fill more than two islands, the demand follows within seconds, and requests wait as long as without a scaler.
 SCALED_POOL = {"engine_requests": ENGINE_REQUESTS, "wait": "3s", "update_timeout": "60s"}
@@ -330,9 +331,27 @@ class ServingHost(FaultyHost):
             self.kill_daemon(seconds)
 
     def start_loses_engine(self, _seconds):
+        """The disk then has no room for a directory, so an engine whose stream had arrived must get another."""
+        def has_started_again():
+            return self.logs[-1].read_text().count("mock: half way") > 1
+
+        began, streams, run = time.monotonic(), self.process.text().count("event=stream_complete"), self.fleet.health().run
         with self.halted_start():
             self.engine_kills += 1
-            self.kill(PYTHON)
+            if "released daemon" in self.plan.options or self.process.text().count("event=stream_complete") == streams:
+                self.kill(PYTHON)
+                return
+            threading.Timer(0.2, self.kill, [PYTHON]).start()
+            model_bytes = sum(file.stat().st_size for file in self.fleet.base_of(self.plan.precision).iterdir())
+            self.full_disk(FULL_START_S, model_bytes // 2, has_started_again)
+            print(f"{self.name} has {'started' if has_started_again() else 'not started'} again on a full disk")
+            if not has_started_again() and self.is_undisturbed(began, "trainer") and run == self.fleet.health().run:
+                raise Failed(f"`serve` on {self.name} waits for a directory, although it could stream")
+
+    def is_undisturbed(self, since, *others):
+        """Whether the fault that is under way has been the only one on this host and those others."""
+        return sum(act.host in (self.name, *others) and act.ended > since and act.what in (*FAULTS, "reboot", SLOW_ENGINE)
+                   for act in self.fleet.evidence.acts) == 1
 
     def start_loses_source(self, seconds):
         """The slow link keeps the transfer going until the source dies."""
@@ -373,9 +392,17 @@ class ServingHost(FaultyHost):
         how = "waits" if seconds < STEP_LIMIT_S else ("computes", "loads")[seconds % 2]
         order.with_suffix(".new").write_text(f"{how} {seconds}")
         order.with_suffix(".new").rename(order)
-        with contextlib.suppress(Failed):  # Another fault may end the engine, and the next one takes the step again.
-            wait_for("the step is over", seconds + 5, lambda: not order.exists(), every=0.5)
+        began, engines, codes = time.monotonic(), self.running(PYTHON), set()
+        while order.exists() and time.monotonic() < began + seconds + 5:  # If another fault ends the engine, the next repeats it.
+            row = self.fleet.health().hosts.get(self.name) or {}
+            if row.get("ranks") or codes:  # An engine that is still starting has been missed for another reason.
+                codes.add((row.get("trouble") or {}).get("code"))
+            time.sleep(2)
         order.unlink(missing_ok=True)
+        print(f"during its long step, {self.name} was shown as {codes}")
+        is_judged = "released daemon" not in self.plan.options and self.is_undisturbed(began) and engines == self.running(PYTHON)
+        if is_judged and codes & {"engine_gone", "engine_not_following"}:
+            raise Failed(f"`health` has taken the long step of {self.name} for a lost engine: {codes}")
 
     def stuck_engine(self, _seconds):
         """The present engine must have served, because one that is starting may take as long as its own limit for a start."""

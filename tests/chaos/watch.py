@@ -20,6 +20,13 @@ def reloads_slowly(fleet, row, at):
         (act.what, act.host) == (SLOW_ENGINE, row["name"]) and at < act.ended for act in fleet.evidence.acts)
 
 
+def is_busy(fleet, row, at):
+    """So may a step take five minutes. `godwit serve` ends an engine that is frozen for longer than its own limit."""
+    return (row["trouble"] or {}).get("code") == "engine_busy" and any(
+        act.host == row["name"] and act.what in (SLOW_ENGINE, "frozen engine", "stuck engine") and at < act.ended
+        for act in fleet.evidence.acts)
+
+
 def keep_watching(fleet, record, clients):
     """Runs as long as the clients do."""
     seen = {}  # For each host that is behind: how far it had come, and since when.
@@ -29,7 +36,7 @@ def keep_watching(fleet, record, clients):
         behind = {host.name: (report.run, row["served"], row["staged"], row["rx_bytes"]) for host in fleet.islands
                   if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest
                   and not fleet.evidence.may_be_held(host.plan.island, report.run, row["served"], asked_at, asked_at)
-                  and not reloads_slowly(fleet, row, asked_at)}
+                  and not reloads_slowly(fleet, row, asked_at) and not is_busy(fleet, row, asked_at)}
         seen = {name: seen[name] if name in seen and seen[name][0] == at else (at, time.monotonic()) for name, at in behind.items()}
         for name, (at, since) in seen.items():
             if asked_at - since > SILENCE_S:
