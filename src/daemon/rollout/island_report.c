@@ -24,7 +24,8 @@ struct engines {
 	char names[256], error[GW_RECORD_ERROR_MAX + 1], converts_to[GW_CONVERSION_BYTES];
 	uint32_t present; /* attached, or away to load a version or for a long step */
 	uint32_t away;
-	uint64_t busy_ns; /* the longest */
+	uint64_t busy_ns;       /* the longest */
+	uint32_t busy, stalled; /* engines that do not answer the daemon, and gates whose engines generate nothing */
 	enum gw_engine_notice notice; /* its kind, or none for a cost */
 	int poisoned, loads, refused, has_failed;
 };
@@ -70,6 +71,7 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	gw_engines_status(e->rollout->engines, e->index, &st);
 	all->present += st.ranks || is_away(e) || busy_ns;
 	all->away += is_away(e) || (busy_ns && st.state == GW_ENGINE_DETACHED);
+	all->busy += busy_ns != 0;
 	all->busy_ns = gw_max_u64(all->busy_ns, busy_ns);
 	all->loads |= is_away(e);
 	all->refused |= is_refused(e, &st);
@@ -90,17 +92,17 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	all->loads |= must_reload(e);
 }
 
-static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
+static uint32_t gates_down(const struct gw_gates *gates, enum gw_admit_down down)
 {
+	uint32_t count = 0;
 	struct gw_admit_view v;
 	struct gw_gate *g;
 
 	for (uint32_t k = 0; (g = gw_gates_at(gates, k)); k++) {
 		gw_gate_view(g, &v);
-		if (!v.serves && v.why == GW_REFUSE_DOWN && v.down == down)
-			return 1;
+		count += !v.serves && v.why == GW_REFUSE_DOWN && v.down == down;
 	}
-	return 0;
+	return count;
 }
 
 /* The engines' own notice, unless a silent engine or a server that never attached is the more serious matter. */
@@ -168,7 +170,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_POISONED;
 	if (gw_disk_driver_shortage(i->disk)[0])
 		return GW_TROUBLE_DISK;
-	if (any_gate(i->gates, GW_DOWN_SILENT))
+	if (gates_down(i->gates, GW_DOWN_SILENT) > gw_min_u64(all->busy, all->stalled)) /* A long step generates nothing. */
 		return GW_TROUBLE_ENGINE_SILENT;
 	if (all->present + (uint32_t)__builtin_popcountll(i->retired) < i->expected && !all->s.draining)
 		return GW_TROUBLE_ENGINE_GONE;
@@ -186,7 +188,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_DRAINING;
 	if (all->notice == GW_ENGINE_NOTICE_FALLBACK)
 		return GW_TROUBLE_RELOADS; /* with a notice, the asker shows it as engine_fallback */
-	return all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE) ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
+	return all->s.ranks && !gates_down(i->gates, GW_DOWN_ENGINE) ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
 }
 
 static enum gw_host_state state_of(const struct gw_rollout *i, const struct engines *all)
@@ -204,13 +206,14 @@ static void add_supervision(struct gw_rollout *i, struct engines *all)
 	struct gw_supervision *s = gw_engines_supervision(i->engines);
 	const uint64_t stall_ns = i->env->cfg->limits_stall;
 
-	if (all->s.draining || (all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE)))
+	if (all->s.draining || (all->s.ranks && !gates_down(i->gates, GW_DOWN_ENGINE)))
 		s->failure[0] = 0;
 	if ((all->has_failed = s->failure[0] != 0))
 		(void)gw_utf8_clean(all->error, sizeof all->error, s->failure);
 	for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
-		if (gw_gate_is_stalled(gw_gates_at(i->gates, k), stall_ns, s->patience_ns))
-			(void)snprintf(all->error, sizeof all->error, "%s", GW_ENGINE_STALLED_TEXT);
+		all->stalled += gw_gate_is_stalled(gw_gates_at(i->gates, k), stall_ns, s->patience_ns) != 0;
+	if (all->stalled)
+		(void)snprintf(all->error, sizeof all->error, "%s", GW_ENGINE_STALLED_TEXT);
 }
 
 static void report_served(struct gw_rollout *i)
