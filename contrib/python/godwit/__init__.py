@@ -456,11 +456,18 @@ class Engine:
     def add_changes(self, address: int, size: int, on_gpu: bool, offsets: npt.ArrayLike, old: npt.ArrayLike,
                     new: npt.ArrayLike) -> None:
         """Has the commit change the bytes at these rising offsets, in memory that is no part of a segment."""
+        self.add_changes_to_many([(address, size, on_gpu)], [np.size(offsets)], offsets, old, new)
+
+    def add_changes_to_many(self, areas: Sequence[tuple[int, int, bool]], counts: Sequence[int], offsets: npt.ArrayLike,
+                            old: npt.ArrayLike, new: npt.ArrayLike) -> None:
+        """Works as `add_changes` for each (address, size, on_gpu), which gets the next `counts[i]` entries of the arrays."""
         columns = [np.ascontiguousarray(offsets, np.uint64), *(np.ascontiguousarray(bits, np.uint8) for bits in (old, new))]
-        if len({column.size for column in columns}) > 1:
-            raise ValueError("offsets, old and new must have the same length")
-        self._check(self._lib.godwit_engine_add_changes(self._handle, address, size, on_gpu, columns[0].size,
-                                                        *(column.ctypes.data for column in columns)))
+        if {column.size for column in columns} != {sum(counts)} or min(counts, default=0) < 0:
+            raise ValueError("offsets, old and new must have the same length, which is the sum of the counts")
+        at, was, now = (column.ctypes.data for column in columns)
+        for area, count in zip(areas, counts, strict=True):
+            self._check(self._lib.godwit_engine_add_changes(self._handle, *area, count, at, was, now))
+            at, was, now = at + 8 * count, was + count, now + count
 
     def prepared(self, out_of_memory: bool = False) -> None:
         """Ends what PREPARE began. With `out_of_memory` the daemon does not commit, and stages the version again later."""
