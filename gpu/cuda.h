@@ -40,6 +40,11 @@ uint32_t gw_cuda_kept_name(struct gw_device dev);
 /* Frees them if they have that name. The next version's may have replaced them already. */
 void gw_cuda_discard_kept(struct gw_device dev, uint32_t name);
 
+/* The check before a pause. It is `check` without the kept changes, whose old bits the decoder has just read from their places
+ * and compared with the patch's base words. */
+int gw_cuda_check_listed(struct gw_device dev, const struct gw_list_header *list, const struct gw_dev_mem *mem,
+			 uint32_t segments, struct gw_list_found *found);
+
 /* Memory of other processes, for devices opened here. */
 extern const struct gw_share_ops gw_cuda_share;
 

@@ -63,6 +63,14 @@ template <class T> GW_DEVICE T load_words(const T *p)
 	return v;
 }
 
+/* For a structure that would take too many registers. Only the emulator makes the loads here, which checks them. */
+template <class T> GW_DEVICE const T &in_memory(const T *p)
+{
+	(void)gw_ld((const uint8_t *)p);
+	(void)gw_ld((const uint8_t *)p + sizeof(T) - 1);
+	return *p;
+}
+
 template <class T> GW_DEVICE void store_words(T *p, const T &v)
 {
 	uint64_t words[sizeof(T) / 8];

@@ -402,10 +402,15 @@ static inline void stamp_word(shadow &s, size_t from, size_t bytes, access how)
 	}
 }
 
+/* Unless it is empty, this is called before each access, also with GW_EMU_UNCHECKED. */
+static std::function<void(uintptr_t, access)> observer;
+
 static inline void touch(const volatile void *p, size_t bytes, access how)
 {
+	if (observer)
+		observer((uintptr_t)p, how);
 #ifdef GW_EMU_UNCHECKED
-	(void)p, (void)bytes, (void)how;
+	(void)bytes;
 #else
 	uintptr_t at = (uintptr_t)p;
 

@@ -54,10 +54,12 @@ struct gw_cuda_lists {
 	gw_cu_event copied[2];
 };
 
-/* A check runs while the engine serves. Each launch takes only so many runs, so that the engine's kernels get between. */
-enum { GW_CUDA_CHECKED_RUNS = 8192 };
+/* A list is checked while the engine serves. So many runs have up to 8 M places, which take less than a millisecond. */
+enum { GW_CUDA_CHECKED_RUNS = 2048 };
 /* A pass is this, or the flags of a write. A write that is no swap is followed by a check. */
 enum { GW_CUDA_PASS_CHECK = 4 };
+/* Summing so many kept changes is a unit of the decoder's work (cuda.c). */
+enum { GW_CUDA_SUMMED_IN_A_UNIT = 192 };
 
 /* The kept changes of one batch of tiles. */
 struct gw_cuda_block {

@@ -130,13 +130,29 @@ static void lay_block(struct building *b)
 					.tiles = base + b->at[TILES]};
 }
 
-/* The sums are taken of the block itself, so they vouch for what a commit will write. */
+/* The sums are taken of the block itself, so they vouch for what a commit will write. A launch does no more work than a round of
+ * decoding, and a wait lets the engine in before the next. */
+static int launch_sums(struct building *b)
+{
+	struct gw_cuda *c = b->c;
+	const uint64_t most = c->decoders * gw_max_u64(c->round_work * GW_CUDA_SUMMED_IN_A_UNIT / GW_LIST_RUN_MAX, 1);
+	gw_cu_ptr earlier = b->batch->earlier, sums = b->block->room.at + b->at[SUMS];
+	struct gw_kernel_keys keys = {c->keys, {gw_print_block_seed(0), gw_print_block_seed(1)}};
+	int err = 0;
+
+	for (struct gw_kernel_kept k = b->block->kernel; !err && k.list.skipped < b->batch->runs; k.list.skipped += k.list.runs) {
+		k.list.runs = (uint32_t)gw_min_u64(b->batch->runs - k.list.skipped, most);
+		err = k.list.skipped ? gw_cuda_finish(c, 0) : 0;
+		if (!err)
+			err = gw_cuda_launch(c, GW_CUDA_SUM_KEPT, k.list.runs, (void *[]){&k, &keys, &earlier, &sums});
+	}
+	return err;
+}
+
 static int fill_and_sum(struct building *b)
 {
 	struct gw_cuda *c = b->c;
 	const gw_cu_ptr base = b->block->room.at;
-	gw_cu_ptr earlier = b->batch->earlier, sums = base + b->at[SUMS];
-	struct gw_kernel_keys keys = {c->keys, {gw_print_block_seed(0), gw_print_block_seed(1)}};
 	int err = gw_cuda_to_device(c, base, c->host, b->at[DATA]);
 
 	if (!err)
@@ -144,10 +160,9 @@ static int fill_and_sum(struct building *b)
 	if (!err)
 		err = gw_cuda_copy(c, base + b->at[TABLE], b->batch->table, b->at[AREAS] - b->at[TABLE]);
 	if (!err)
-		err = gw_cuda_launch(c, GW_CUDA_SUM_KEPT, b->batch->runs,
-				     (void *[]){&b->block->kernel, &keys, &earlier, &sums});
+		err = launch_sums(b);
 	if (!err)
-		err = gw_cuda_to_host(c, c->host + b->at[SUMS], sums, b->at[PIECES] - b->at[SUMS]);
+		err = gw_cuda_to_host(c, c->host + b->at[SUMS], base + b->at[SUMS], b->at[PIECES] - b->at[SUMS]);
 	return gw_cuda_finish(c, err);
 }
 
@@ -207,10 +222,10 @@ void gw_cuda_list_blocks(struct gw_cuda *c, struct gw_kernel_kept *table)
 			continue;
 		if (table) {
 			table[l->blocks.count] = block->kernel;
-			table[l->blocks.count].list.first = l->blocks.end;
+			table[l->blocks.count].list.first = l->blocks.runs;
 		}
 		l->blocks.count++;
-		l->blocks.end += block->kernel.list.runs;
+		l->blocks.runs += block->kernel.list.runs;
 		l->kept_changes += block->changes;
 		l->kept_nibbles |= block->has_nibbles;
 	}
@@ -220,15 +235,12 @@ int gw_cuda_launch_kept(struct gw_cuda *c, int pass)
 {
 	struct gw_kernel_blocks blocks = c->lists.blocks;
 	gw_cu_ptr found = c->results + offsetof(struct gw_cuda_results, kept);
-	const uint32_t runs = blocks.end;
 	int err = 0;
 
 	for (int second = 0; !err && pass != GW_CUDA_PASS_CHECK && second <= c->lists.kept_nibbles; second++)
-		err = gw_cuda_launch(c, GW_CUDA_WRITE_KEPT, runs, (void *[]){&blocks, &pass, &second, &found});
-	for (; !err && !(pass & GW_WRITE_SWAPS) && blocks.first < runs; blocks.first = blocks.end) {
-		blocks.end = (uint32_t)gw_min_u64((uint64_t)blocks.first + GW_CUDA_CHECKED_RUNS, runs);
-		err = gw_cuda_launch(c, GW_CUDA_CHECK_KEPT, blocks.end - blocks.first, (void *[]){&blocks, &found});
-	}
+		err = gw_cuda_launch(c, GW_CUDA_WRITE_KEPT, blocks.runs, (void *[]){&blocks, &pass, &second, &found});
+	if (!err && !(pass & GW_WRITE_SWAPS))
+		err = gw_cuda_launch(c, GW_CUDA_CHECK_KEPT, blocks.runs, (void *[]){&blocks, &found});
 	return err;
 }
 

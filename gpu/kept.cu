@@ -17,7 +17,7 @@
  * each. */
 template <class Body> GW_DEVICE void each_kept_run(const gw_kernel_kept &k, Body body)
 {
-	for (uint64_t i = warp_id(); i < k.list.runs; i += warp_count()) {
+	for (uint64_t i = k.list.skipped + warp_id(); i < k.list.skipped + k.list.runs; i += warp_count()) {
 		const gw_list_run *r = (const gw_list_run *)(k.list.list + k.list.runs_at) + i;
 		const uint32_t tile = gw_ld(&r->segment);
 		const uint8_t width = gw_ld(&r->width);
@@ -43,7 +43,7 @@ template <class T, class Each> GW_DEVICE void each_change(const columns &c, Each
 		load_four<T>(c.new_bits, first, n, now);
 		for (uint32_t k = 0; k < n; k++)
 			if (is_inside(c, places[k], T()))
-				each(first + k, (uint32_t)(places[k] / sizeof(T)), (uint32_t)was[k], (uint32_t)now[k]);
+				each(first + k * WARP, (uint32_t)(places[k] / sizeof(T)), (uint32_t)was[k], (uint32_t)now[k]);
 	});
 }
 
@@ -228,7 +228,7 @@ template <class Pass> GW_DEVICE void visit_blocks(const gw_kernel_blocks &b, con
 {
 	lane_counts counts;
 
-	for (uint64_t i = b.first + warp_id(); i < b.end; i += warp_count()) {
+	for (uint64_t i = warp_id(); i < b.runs; i += warp_count()) {
 		const gw_kernel_kept k = block_of(b, i);
 		const gw_list_run *r = (const gw_list_run *)(k.list.list + k.list.runs_at) + (i - k.list.first);
 		const uint32_t tile = gw_ld(&r->segment), width = gw_ld(&r->width);
@@ -241,7 +241,7 @@ template <class Pass> GW_DEVICE void visit_blocks(const gw_kernel_blocks &b, con
 		c.base >>= width / 2;
 		c.to >>= width / 2;
 		for (uint32_t piece = 0; piece < t.piece_count; piece++)
-			visit_piece(c, width, load_words((const gw_kernel_piece *)t.pieces + piece), pass, counts);
+			visit_piece(c, width, in_memory((const gw_kernel_piece *)t.pieces + piece), pass, counts);
 	}
 	report(counts, pass, found);
 }

@@ -222,10 +222,10 @@ struct gw_kernel_kept {
 	uint64_t tiles;		    /* an address */
 };
 
-/* The runs from `first` up to `end` of all blocks, which are numbered through by their list.first. No block is empty. */
+/* The runs of all blocks are numbered through by their list.first. No block is empty. */
 struct gw_kernel_blocks {
 	uint64_t all; /* the address of `count` times struct gw_kernel_kept */
-	uint32_t count, first, end;
+	uint32_t count, runs;
 };
 
 /* The fingerprint's keys. */

@@ -101,12 +101,9 @@ GW_DEVICE uint64_t decode(const gw_kernel_layout &l, uint64_t unit, uint32_t *od
 	}
 }
 
-/* A layout in device memory is too large for registers. Only the emulator makes the loads here, which checks them. */
 GW_DEVICE const gw_kernel_layout &layout_at(uint64_t address)
 {
-	(void)gw_ld((const uint8_t *)address);
-	(void)gw_ld((const uint8_t *)address + sizeof(gw_kernel_layout) - 1);
-	return *(const gw_kernel_layout *)address;
+	return in_memory((const gw_kernel_layout *)address);
 }
 
 /* An element of the window at `base`, put together from its parts. */

@@ -10,10 +10,13 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "gpu/cuda.h"
 #include "gpu/inside.h"
 #include "gpu/kernels.h"
 
 enum { LOT_MAX = 32 << 20, LOT_MIN = 128 << 10 /* any run fits */, PAGE = 4096 };
+
+enum scope { LISTED, LISTED_AND_KEPT };
 
 static int is_known(const struct gw_cuda_lists *l, const struct gw_list_header *list, const struct gw_dev_mem *mem,
 		    uint32_t segments)
@@ -129,7 +132,10 @@ static int run_lot(struct gw_cuda *c, struct gw_kernel_list lot, int pass)
 		err = gw_cuda_launch(c, GW_CUDA_WRITE, lot.runs, (void *[]){&lot, &pass, &second, &c->results});
 	for (; !err && !(pass & GW_WRITE_SWAPS) && lot.first < end; lot.first += lot.runs, lot.skipped += lot.runs) {
 		lot.runs = (uint32_t)gw_min_u64(end - lot.first, GW_CUDA_CHECKED_RUNS);
-		err = gw_cuda_launch(c, GW_CUDA_CHECK, lot.runs, (void *[]){&lot, &c->results});
+		/* The engine's kernels might otherwise stay behind a queue of launches. */
+		err = lot.skipped && pass == GW_CUDA_PASS_CHECK ? gw_cuda_finish(c, 0) : 0;
+		if (!err)
+			err = gw_cuda_launch(c, GW_CUDA_CHECK, lot.runs, (void *[]){&lot, &c->results});
 	}
 	return err;
 }
@@ -204,7 +210,7 @@ static void name_bad(const struct gw_list_header *list, uint64_t bad, struct gw_
 	found->bad_at = gw_list_byte(part.width, place);
 }
 
-static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
+static int run_placed(struct gw_cuda *c, int pass, enum scope scope, struct gw_list_found *found)
 {
 	const struct gw_cuda_lists *l = &c->lists;
 	const struct gw_kernel_found *k = &c->host_results->list;
@@ -216,7 +222,7 @@ static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
 
 	if (!err)
 		err = l->pinned ? stream(c, pass) : run_lot(c, all, pass);
-	if (!err)
+	if (!err && scope == LISTED_AND_KEPT)
 		err = gw_cuda_launch_kept(c, pass);
 	if (!err)
 		err = gw_cuda_to_host(c, c->host_results, c->results, sizeof *c->host_results);
@@ -229,11 +235,11 @@ static int run_placed(struct gw_cuda *c, int pass, struct gw_list_found *found)
 	*found = (struct gw_list_found){.old_n = k->old_n, .new_n = k->new_n, .neither_n = k->neither_n};
 	if (k->neither_n)
 		name_bad(l->list, ~k->inverted_bad, found);
-	return gw_cuda_add_kept(c, found);
+	return scope == LISTED_AND_KEPT ? gw_cuda_add_kept(c, found) : 0;
 }
 
 static int run(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
-	       int pass, struct gw_list_found *found)
+	       int pass, enum scope scope, struct gw_list_found *found)
 {
 	const uint32_t kept = list->kept;
 	int err = gw_cuda_enter(c);
@@ -242,7 +248,7 @@ static int run(struct gw_cuda *c, const struct gw_list_header *list, const struc
 		return err;
 	err = kept && kept != c->kept.name ? GW_ESTATE : place(c, list, mem, segments, !found);
 	if (!err && found)
-		err = run_placed(c, pass, found);
+		err = run_placed(c, pass, scope, found);
 	gw_cuda_leave(c);
 	return err;
 }
@@ -250,11 +256,17 @@ static int run(struct gw_cuda *c, const struct gw_list_header *list, const struc
 int gw_cuda_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  struct gw_list_found *found)
 {
-	return run(dev, list, mem, segments, GW_CUDA_PASS_CHECK, found);
+	return run(dev, list, mem, segments, GW_CUDA_PASS_CHECK, LISTED_AND_KEPT, found);
+}
+
+int gw_cuda_check_listed(struct gw_device dev, const struct gw_list_header *list, const struct gw_dev_mem *mem,
+			 uint32_t segments, struct gw_list_found *found)
+{
+	return run(dev.dev, list, mem, segments, GW_CUDA_PASS_CHECK, LISTED, found);
 }
 
 int gw_cuda_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  int flags, struct gw_list_found *found)
 {
-	return run(dev, list, mem, segments, flags, found);
+	return run(dev, list, mem, segments, flags, LISTED_AND_KEPT, found);
 }

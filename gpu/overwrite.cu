@@ -35,7 +35,7 @@ GW_DEVICE void visit_run(const columns &c, uint64_t run, bool are_halves, const 
 		count_sound(counts, s.seen & ~neither, s, pass);
 		counts.neither_n += (uint32_t)__popc(neither);
 		if (neither)
-			note_bad(counts, run << 16 | (first + (uint32_t)__ffs(neither) - 1));
+			note_bad(counts, run << 16 | (first + ((uint32_t)__ffs(neither) - 1) * WARP));
 	});
 }
 
@@ -217,32 +217,44 @@ extern "C" __global__ void gw_kernel_print_layout(gw_kernel_window w, const __gr
 		atomicAdd(&out[2], 1ull);
 }
 
+/* Whether each four neighbours in a row are bytes that lie side by side as they are, like Blackwell's block scales. */
+GW_DEVICE bool moves_as_words(const gw_kernel_window &w, const gw_kernel_layout &l, const gw_kernel_target &to)
+{
+	const gw_kernel_axis &a = l.axis[1];
+
+	return l.parts == 1 && l.unit_bits == 8 && l.codec == GW_CODEC_SAME && !a.table && a.digits &&
+	       a.digit[0].stride == 1 && (a.first | a.digit[0].radix | w.cols | to.out | to.pitch) % 4 == 0;
+}
+
 /* For a whole window whose elements have one part each. Finding what a row or a column adds to a unit's number is costly,
- * so a block does that once for a rectangle, and then only adds. */
-template <class T>
+ * so a block does that once for a rectangle, and then only adds. A T holds MANY elements, and a column here is one of Ts. */
+template <class T, uint32_t MANY>
 GW_DEVICE void gather_rectangles(const gw_kernel_window &w, const gw_kernel_layout &l, const gw_kernel_target &to,
 				 uint64_t block, uint64_t blocks, uint32_t *odd)
 {
 	constexpr uint32_t SIDE = GW_KERNEL_THREADS;
 	__shared__ uint64_t of_row[SIDE], of_col[SIDE];
-	const uint64_t across = (w.cols + SIDE - 1) / SIDE;
+	const uint64_t all_cols = w.cols / MANY, pitch = to.pitch / MANY, across = (all_cols + SIDE - 1) / SIDE;
 
 	for (uint64_t k = block; k / across * SIDE < w.rows; k += blocks) {
 		const uint64_t top = k / across * SIDE, left = k % across * SIDE;
 		const uint32_t rows = w.rows - top < SIDE ? (uint32_t)(w.rows - top) : SIDE;
-		const uint32_t cols = w.cols - left < SIDE ? (uint32_t)(w.cols - left) : SIDE;
+		const uint32_t cols = all_cols - left < SIDE ? (uint32_t)(all_cols - left) : SIDE;
 		const uint32_t col = threadIdx.x % cols, at_once = SIDE / cols;
 
 		if (threadIdx.x < rows)
 			gw_st(&of_row[threadIdx.x], axis_unit(l.axis[0], top + threadIdx.x, 0));
 		if (threadIdx.x < cols)
-			gw_st(&of_col[threadIdx.x], axis_unit(l.axis[1], left + threadIdx.x, 0));
+			gw_st(&of_col[threadIdx.x], axis_unit(l.axis[1], (left + threadIdx.x) * MANY, 0));
 		__syncthreads();
 		const uint64_t unit = gw_ld(&of_col[col]);
-		T *const out = (T *)to.out + (top * to.pitch + left + col);
+		T *const out = (T *)to.out + (top * pitch + left + col);
 
-		for (uint32_t row = threadIdx.x / cols; threadIdx.x < at_once * cols && row < rows; row += at_once)
-			gw_st(out + row * to.pitch, (T)decode(l, load_unit(w.addr, unit + gw_ld(&of_row[row]), l.unit_bits), odd));
+		for (uint32_t row = threadIdx.x / cols; threadIdx.x < at_once * cols && row < rows; row += at_once) {
+			const uint64_t at = unit + gw_ld(&of_row[row]);
+
+			gw_st(out + row * pitch, MANY > 1 ? load_any<T>(w.addr + at) : (T)decode(l, load_unit(w.addr, at, l.unit_bits), odd));
+		}
 		__syncthreads();
 	}
 }
@@ -255,8 +267,10 @@ GW_DEVICE void gather_elements(const gw_kernel_window &w, const gw_kernel_layout
 	const bool by_rectangles = l && l->parts == 1 && to.n == w.rows * w.cols;
 	uint32_t met = 0;
 
-	if (by_rectangles)
-		gather_rectangles<T>(w, *l, to, block, blocks, &met);
+	if (sizeof(T) == 1 && by_rectangles && moves_as_words(w, *l, to))
+		gather_rectangles<uint32_t, 4>(w, *l, to, block, blocks, &met);
+	else if (by_rectangles)
+		gather_rectangles<T, 1>(w, *l, to, block, blocks, &met);
 	for (uint64_t i = block * blockDim.x + threadIdx.x; !by_rectangles && i < to.n; i += blocks * blockDim.x) {
 		uint64_t row = (to.from + i) / w.cols, col = (to.from + i) % w.cols;
 

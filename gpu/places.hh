@@ -1,7 +1,7 @@
 /*
  * What a check or a write does at the places of changes, for lists and for kept changes.
  *
- * A place is hundreds of bytes from the next, so each costs a trip to memory. A lane therefore asks for its four places
+ * A place is usually hundreds of bytes from the next, and costs a trip to memory. A lane therefore asks for its four places
  * before it looks at any. A swap's store then finds its sector in the L2 cache, and costs no second trip.
  *
  * Half bytes: the other half may be another lane's of another warp, so a store is an atomic xor of what differs, in the

@@ -1,7 +1,9 @@
 /*
- * The runs of a list, as kernels read them. One warp takes a run. A lane takes four neighbouring gaps with one load and
- * adds them up; a prefix sum over the warp by shuffles gives it its places, so places are never stored. 128 records a
- * step, at rising addresses. The four's bits come in as few accesses.
+ * The runs of a list, as kernels read them. One warp takes a run, 128 records at a time. Prefix sums of the gaps give each
+ * lane its places, so places are never stored.
+ *
+ * Neighbouring lanes take neighbouring records, and a lane's own four are 32 apart. The memory system merges only the
+ * accesses of one instruction, so this is what makes all changes in a sector of 32 bytes cost one access.
  */
 #ifndef GW_GPU_RUNS_H
 #define GW_GPU_RUNS_H
@@ -59,44 +61,37 @@ GW_DEVICE bool is_inside(const columns &c, uint64_t place, nibble)
 	return place / 2 < c.to;
 }
 
-/* Calls each(first, n, places) for all records of a run, up to four neighbours at a time, of which `first` is a
- * multiple of four. The whole warp comes here together. */
-template <class T, class Each> GW_DEVICE void each_four(const columns &c, Each each)
-{
-	uint64_t at = c.base;
-
-	for (uint32_t step = 0; step < c.count; step += WARP * PER_LANE) {
-		uint32_t first = step + lane_id() * PER_LANE, sum = 0;
-		uint64_t places[PER_LANE];
-		/* The column of gaps is filled up with zeros to 8 bytes, four gaps. */
-		uint64_t gaps = first < c.count ? gw_ld((const uint64_t *)(c.gaps + 2 * first)) : 0;
-
-		for (unsigned k = 0; k < PER_LANE; k++)
-			places[k] = sum += (uint32_t)(gaps >> 16 * k) & 0xffff;
-		uint32_t below = sum_below(sum);
-		for (unsigned k = 0; k < PER_LANE; k++)
-			places[k] = at + (below + places[k]) * sizeof(T);
-		if (first < c.count)
-			each(first, c.count - first < PER_LANE ? c.count - first : PER_LANE, places);
-		at += (uint64_t)__shfl_sync(FULL, below + sum, WARP - 1) * sizeof(T);
-	}
-}
-
-/* The bits of those four, as few accesses as the column's alignment allows. */
+/* A lane's n records are those with the numbers first + k * WARP. This loads their entries of a column, and 0 for k >= n. */
 template <class T, class Bits>
 GW_DEVICE void load_four(const uint8_t *column, uint32_t first, uint32_t n, Bits bits[PER_LANE])
 {
-	const uint8_t *p = column + first * sizeof(T);
-	uint64_t words[PER_LANE] = {0};
-
-	if (sizeof(T) == 1)
-		words[0] = gw_ld((const uint32_t *)p);
 	GW_UNROLL()
-	for (uint32_t i = 0; i < PER_LANE; i++)
-		if (sizeof(T) > 1 && 8 * i < PER_LANE * sizeof(T) && 8 * i < n * sizeof(T))
-			words[i] = gw_ld((const uint64_t *)p + i);
 	for (uint32_t k = 0; k < PER_LANE; k++)
-		bits[k] = (T)(words[k * sizeof(T) / 8] >> k * sizeof(T) % 8 * 8);
+		bits[k] = k < n ? gw_ld((const T *)column + first + k * WARP) : 0;
+}
+
+/* Calls each(first, n, places) for all records of a run. The whole warp comes here together. */
+template <class T, class Each> GW_DEVICE void each_four(const columns &c, Each each)
+{
+	uint32_t passed = 0; /* the sum of the gaps so far */
+
+	for (uint32_t step = 0; step < c.count; step += WARP * PER_LANE) {
+		const uint32_t first = step + lane_id(), left = (c.count - step + WARP - 1 - lane_id()) / WARP;
+		const uint32_t n = left < PER_LANE ? left : PER_LANE;
+		uint32_t gaps[PER_LANE];
+		uint64_t places[PER_LANE];
+
+		load_four<uint16_t>(c.gaps, first, n, gaps);
+		GW_UNROLL()
+		for (uint32_t k = 0; k < PER_LANE; k++) {
+			const uint32_t through = passed + sum_below(gaps[k]) + gaps[k];
+
+			places[k] = c.base + (uint64_t)through * sizeof(T);
+			passed = __shfl_sync(FULL, through, WARP - 1);
+		}
+		if (n)
+			each(first, n, places);
+	}
 }
 
 #endif

@@ -5,7 +5,9 @@
 #include <time.h>
 
 #include "base/num.h"
+#include "gpu/cuda.h"
 #include "gpu/inside.h"
+#include "patch/codec/body.h"
 #include "patch/codec/coder.h"
 #include "patch/device/list_random.h"
 #include "patch/diff/scan.h"
@@ -32,7 +34,7 @@ struct bench {
 	struct gw_list_heap list;
 	struct gw_model *model;
 	struct gw_dev_tile *tiles;
-	uint32_t tile_count;
+	uint32_t tile_count, base; /* gw_body_base of each tile's changes */
 };
 
 static double now_s(void)
@@ -196,6 +198,7 @@ static int make_tile(struct bench *b, uint64_t pace, uint16_t *old, uint8_t *pay
 	if (!err) {
 		const struct gw_tile_changes c = train(old, &room, pace);
 
+		b->base = gw_body_base(&c, 2);
 		gw_model_see(sample, old, GW_TILE_ELEMENTS_MAX, NULL, &c);
 		gw_model_plan(sample);
 		gw_model_learn(coder, sample, old, GW_TILE_ELEMENTS_MAX, NULL, &c);
@@ -225,14 +228,37 @@ static int place_tiles(struct bench *b, const uint16_t *old, const uint8_t *payl
 	return wait_and_leave(b->c, err);
 }
 
+static int all_decoded(const struct bench *b)
+{
+	for (uint32_t i = 0; i < b->tile_count; i++)
+		if (b->tiles[i].failed)
+			return GW_EDEVICE;
+	return 0;
+}
+
 static int run_decode(struct bench *b)
 {
 	const struct gw_list_header *h;
 	int err = b->dev.ops->decode(b->dev.dev, b->tiles, b->tile_count, &b->mem, 1, gw_list_on_heap(&b->list), &h);
 
-	for (uint32_t i = 0; !err && i < b->tile_count; i++)
-		err = b->tiles[i].failed ? GW_EDEVICE : 0;
-	return err;
+	return err ? err : all_decoded(b);
+}
+
+/* Decodes as staging first tries to, so that the changes stay on the device and are summed there. */
+static int run_keep(struct bench *b)
+{
+	struct gw_dev_keeping keeping = {.name = 1, .tiles = calloc(TILES_MAX, sizeof *keeping.tiles)};
+	int err;
+
+	if (!keeping.tiles)
+		return GW_ENOMEM;
+	for (uint32_t i = 0; i < b->tile_count; i++)
+		keeping.tiles[i] = (struct gw_dev_kept_tile){
+			.tensor_cols = GW_TILE_ELEMENTS_MAX, .cols = GW_TILE_ELEMENTS_MAX, .base = b->base};
+	err = b->dev.ops->keep(b->dev.dev, &keeping, b->tiles, b->tile_count, &b->mem, 1, (struct gw_list_mem){0}, NULL);
+	gw_cuda_discard_kept(b->dev, keeping.name);
+	free(keeping.tiles);
+	return err ? err : all_decoded(b);
 }
 
 /* A function of the driver has no argument for this. */
@@ -258,16 +284,17 @@ static int launch_timed(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz,
 	return result;
 }
 
-/* Decodes once more, with a wait before and after each launch. */
-static int time_launches(struct bench *b, struct gw_speed *speed)
+/* Adds the launches' times to the latest speed. It runs once more, with a wait before and after each launch. */
+static int time_launches(struct bench *b, int (*run)(struct bench *b))
 {
+	struct gw_speed *speed = &b->out->v[b->out->n - 1];
 	const struct gw_cu_driver driver = b->c->driver;
 	int err;
 
 	timing.driver = &driver;
 	timing.all_s = timing.longest_s = 0;
 	b->c->driver.launch = launch_timed;
-	err = run_decode(b);
+	err = run(b);
 	b->c->driver.launch = driver.launch;
 	timing.driver = NULL;
 	speed->launches_s = timing.all_s;
@@ -290,8 +317,11 @@ static int measure_decoding(struct bench *b, const char *name, uint64_t pace)
 		err = place_tiles(b, old, payload, bytes);
 	if (!err)
 		err = measure(b, name, run_decode, (uint64_t)b->tile_count * TILE_BYTES, 0);
-	if (!err)
-		err = time_launches(b, &b->out->v[b->out->n - 1]);
+	if (!err) {
+		err = time_launches(b, run_keep);
+		if (err == GW_EUNSUP || err == GW_ENOMEM) /* Staging then fetches the changes too. */
+			err = time_launches(b, run_decode);
+	}
 	gw_model_free(b->model);
 	b->model = NULL;
 	free(b->tiles);
@@ -366,6 +396,8 @@ static int measure_list(struct bench *b, uint64_t pace)
 		err = measure(b, "upload", run_upload, n * LIST_BYTES, n);
 	if (!err)
 		err = measure(b, "check", run_check, n * CHECK_BYTES, n);
+	if (!err)
+		err = time_launches(b, run_check);
 	if (!err)
 		err = measure(b, "write", run_write, n * WRITE_BYTES, n);
 	b->dev.ops->rest(b->dev.dev);

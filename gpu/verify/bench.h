@@ -12,7 +12,7 @@ struct gw_speed {
 	int is_streamed;  /* The list exceeds the limit on device memory, so each run copies it again. */
 	double seconds;	  /* of the best run */
 	double bytes;	  /* that a run must read and write at least */
-	/* Only decoding has these, which are what an engine may lose in all and at a time. */
+	/* Only decoding and checking have these, which are what an engine may lose in all and at a time. */
 	double launches_s, longest_launch_s;
 };
 

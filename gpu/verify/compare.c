@@ -19,6 +19,8 @@ int gw_compare(struct gw_device dev, const struct gw_scratch *scratch, const str
 		gw_compare_layout(&c, 1u << i % 4);
 	if (!c.err && plan->tile_elements)
 		gw_compare_tiles(&c);
+	if (!c.err && plan->windows)
+		gw_compare_swizzled(&c);
 	if (!c.err && plan->find_side)
 		gw_compare_finding(&c);
 	return c.err;

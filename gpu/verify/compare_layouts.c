@@ -213,16 +213,38 @@ static void compare(struct gw_comparison *c, const struct matrix *m)
 	gw_compare_drop(c, &copy);
 }
 
+/* Takes the result of making the matrix's layout, and frees the matrix. */
+static void fill_and_compare(struct gw_comparison *c, struct matrix *m, int err)
+{
+	if (!err)
+		err = make_memory(m, &c->r);
+	if (!err)
+		compare(c, m);
+	(void)gw_compare_done(c, err);
+	free(gw_host_bytes(m->host));
+	gw_layout_free(m->l);
+}
+
 void gw_compare_layout(struct gw_comparison *c, unsigned width)
 {
 	struct matrix m = {.w.width = width};
-	int err = make_layout(&m, &c->r, c->plan.is_brief ? 16 : 16u << gw_rng_below(&c->r, 4));
 
-	if (!err)
-		err = make_memory(&m, &c->r);
-	if (!err)
-		compare(c, &m);
-	(void)gw_compare_done(c, err);
-	free(gw_host_bytes(m.host));
-	gw_layout_free(m.l);
+	fill_and_compare(c, &m, make_layout(&m, &c->r, c->plan.is_brief ? 16 : 16u << gw_rng_below(&c->r, 4)));
+}
+
+/* Scratch memory begins at each of the four alignments in turn, and the words are loaded in another way at three of them. */
+void gw_compare_swizzled(struct gw_comparison *c)
+{
+	for (unsigned i = 0; !c->err && i < 4; i++) {
+		const uint64_t words = !i && !c->plan.is_brief ? 260 : 1 + gw_rng_below(&c->r, 5);
+		const uint64_t rows = 1 + gw_rng_below(&c->r, words > 5 || c->plan.is_brief ? 9 : 600);
+		const struct gw_layout spec = {.width = 1,
+					       .parts = 1,
+					       .unit_bits = 8,
+					       .digits = {3, 2},
+					       .digit = {{{2, 8}, {2, 4}, {0, 16 * (words + 1)}}, {{4, 1}, {0, 16}}}};
+		struct matrix m = {.w = {.width = 1, .rows = rows, .cols = 4 * words, .from = {i, i % 2 * 4}}};
+
+		fill_and_compare(c, &m, gw_layout_new(&m.l, &spec, NULL));
+	}
 }

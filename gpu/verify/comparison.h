@@ -31,6 +31,7 @@ void gw_compare_finding(struct gw_comparison *c);
 void gw_compare_lists(struct gw_comparison *c);
 void gw_compare_windows(struct gw_comparison *c);
 void gw_compare_layout(struct gw_comparison *c, unsigned width);
+void gw_compare_swizzled(struct gw_comparison *c);
 void gw_compare_tiles(struct gw_comparison *c);
 
 #endif

@@ -20,12 +20,14 @@ void gw_lib_place_list(const struct godwit_engine *e, const void *list)
 
 static void check_old_bits(struct godwit_engine *e, struct gw_client_event *ev, struct gw_pool *pool)
 {
-	const struct gw_device dev = e->dev.dev ? e->dev : gw_device_cpu_pool(pool);
+	const struct gw_device cpu = gw_device_cpu_pool(pool);
 
 	gw_cuda_discard_kept(e->dev, e->intake.replaced); /* The list needs their room. */
 	gw_lib_place_list(e, ev->list);
-	if (e->in_process || gw_lib_reads_itself(e))
-		ev->err = dev.ops->check(dev.dev, ev->list, e->mem, (uint32_t)e->segment_n, &ev->found);
+	if (gw_lib_reads_itself(e))
+		ev->err = gw_cuda_check_listed(e->dev, ev->list, e->mem, (uint32_t)e->segment_n, &ev->found);
+	else if (e->in_process)
+		ev->err = cpu.ops->check(cpu.dev, ev->list, e->mem, (uint32_t)e->segment_n, &ev->found);
 }
 
 /* If the list has not passed here, the engine's thread checks it again, and only the swap compares its old bits. */

@@ -14,7 +14,7 @@ tests_apply_emulated_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_
 
 check_PROGRAMS += tests/apply/hardships
 tests_apply_hardships_SOURCES = tests/apply/hardships.cc tests/apply/driver.h tests/apply/streams.hh \
-	tests/apply/lists.c tests/apply/lists.h
+	tests/apply/lists.c tests/apply/lists.h tests/apply/sectors.hh
 tests_apply_hardships_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_hardships_LDADD = $(tests_apply_emulated_LDADD)
 

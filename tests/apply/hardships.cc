@@ -4,6 +4,7 @@
  */
 #define GW_EMU_UNCHECKED
 #include "driver.h"
+#include "sectors.hh"
 
 extern "C" {
 #include "gpu/cuda.h"
@@ -160,11 +161,41 @@ static void a_long_check_takes_short_launches()
 	for (uint64_t at = 0; at < RUNS; at++)
 		CHECK(!gw_list_add(build, at % 2, 1, &at, &was, &now, 1));
 	CHECK(!gw_list_finish(build, &list, nullptr) && list->run_count == RUNS && !open_gpu(&dev, 0));
-	const uint64_t launches = counted()->launches;
+	CHECK(!dev.ops->check(dev.dev, list, mem, 2, nullptr));
+	const uint64_t launches = counted()->launches, waits = counted()->waits;
 
 	memory[1][RUNS - 2] = 7;
 	CHECK(!dev.ops->check(dev.dev, list, mem, 2, &found) && counted()->launches == launches + 2);
+	CHECK(counted()->waits == waits + 2);
 	CHECK(found.old_n == RUNS - 1 && found.neither_n == 1 && found.bad_segment == 1 && found.bad_at == RUNS - 2);
+	close_gpu(dev);
+	gw_list_build_free(build);
+	free(heap.p);
+}
+
+/* Every eighth byte changes. With four neighbouring records in each lane, each change would cost an access of its own. */
+static void changes_in_a_sector_share_an_access()
+{
+	constexpr uint64_t SECTORS = 1000, CHANGES = 4 * SECTORS;
+	alignas(32) static uint8_t memory[32 * SECTORS], run[16];
+	const struct gw_dev_mem mem = {(uintptr_t)memory, sizeof memory};
+	const uint8_t was = 0, now = 1;
+	const struct gw_list_header *list;
+	struct gw_list_heap heap = {};
+	struct gw_list_build *build;
+	struct gw_list_found found;
+	struct gw_device dev;
+
+	CHECK(!gw_list_build_new(&build, gw_list_on_heap(&heap), run, 0, 1, 1 << 20));
+	for (uint64_t at = 0; at < sizeof memory; at += 8)
+		CHECK(!gw_list_add(build, 0, 1, &at, &was, &now, 1));
+	CHECK(!gw_list_finish(build, &list, nullptr) && !open_gpu(&dev, 0));
+	sector_counter counter([&](uintptr_t address) { return address - mem.addr < mem.bytes; });
+
+	CHECK(!dev.ops->write(dev.dev, list, &mem, 1, GW_WRITE_SWAPS | GW_WRITE_NEW, &found));
+	CHECK(found.new_n == CHANGES && counter.sectors == SECTORS);
+	memory[8 * 3333] = 7;
+	CHECK(!dev.ops->check(dev.dev, list, &mem, 1, &found) && found.neither_n == 1 && found.bad_at == 8 * 3333);
 	close_gpu(dev);
 	gw_list_build_free(build);
 	free(heap.p);
@@ -367,6 +398,7 @@ int main()
 	a_list_that_was_shown_costs_no_copy(&l);
 	a_swap_waits_once(&l);
 	a_long_check_takes_short_launches();
+	changes_in_a_sector_share_an_access();
 	a_fault_is_sticky(&l);
 	a_capture_is_not_disturbed(&l);
 	kept_changes_leave_room_to_read(&l);

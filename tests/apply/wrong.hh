@@ -137,8 +137,10 @@ static kernel_run spoilt(const char *symbol, const kernel_run &kernel, void **ar
 									: f.sums + offsetof(gw_kernel_band_sums, peak))
 				      : kernel;
 	}
-	if (name == "sum_kept")
-		return is_wrong(name) ? flipping(kernel, argument<uint64_t>(arguments, 3)) : kernel;
+	if (name == "sum_kept") /* A second flip would undo the first. */
+		return is_wrong(name) && !argument<gw_kernel_kept>(arguments, 0).list.skipped
+			       ? flipping(kernel, argument<uint64_t>(arguments, 3))
+			       : kernel;
 	if (name == "check" || name == "check_kept")
 		return is_wrong(name) ? flipping(kernel, argument<uint64_t>(arguments, 1)) : kernel;
 

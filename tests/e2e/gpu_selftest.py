@@ -119,9 +119,9 @@ def the_doctor_reports():
                                                   *["upload", "check", "write"] * 3]
     for speed in gpu["speeds"]:
         assert abs(speed["ratio"] * gpu["speeds"][0]["gb_per_s"] / speed["gb_per_s"] - 1) < 1e-3, speed
-        has_launches = speed.get("launches_seconds", 0) > speed.get("longest_launch_seconds", 0) > 0
-        assert has_launches == speed["name"].startswith("decode"), speed
-    assert done.stdout.count(", longest launch ") == 2, done.stdout
+        has_launches = speed.get("launches_seconds", 0) >= speed.get("longest_launch_seconds", 0) > 0
+        assert has_launches == speed["name"].startswith(("decode", "check")), speed
+    assert done.stdout.count(", longest launch ") == 5, done.stdout
 
 
 def the_doctor_reports_failures():
