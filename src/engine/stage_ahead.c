@@ -214,7 +214,8 @@ static void fill(struct gw_ahead *a, struct lot *l)
 
 	assert(l->state == EMPTY && !l->count);
 	l->first = a->next;
-	for (l->bytes = 0; a->next < a->end && l->bytes < most; a->next++) {
+	/* A full lot still takes a companion that it decodes anyway, so that the next lot need not decode it again. */
+	for (l->bytes = 0; a->next < a->end && (l->bytes < most || tensor_of(a, l, *a->next)->in_lot.is_companion); a->next++) {
 		struct tensor *t = add_tensor(a, l, *a->next);
 		const struct gw_patch_tensor *c = t ? t->in_lot.common.patch->companion : NULL;
 

@@ -14,7 +14,7 @@
 struct ticket {
 	struct tile_job *job;
 	const struct gw_dev_window *copy;
-	uint32_t traffic;
+	uint32_t traffic, step_count;
 	uint32_t rank, number; /* of its first step in the rank's request */
 	enum place place;      /* where it is to be decoded next */
 	enum gw_tile_way way;
@@ -142,6 +142,7 @@ static void send_to_device(struct ticket *ticket, enum gw_tile_way way)
 	ticket->place = ON_DEVICE;
 	ticket->way = way;
 	ticket->traffic = traffic_of(ticket->job, way);
+	ticket->step_count = ticket->job->step_count;
 }
 
 /* Returns whether the ranks that hold the tile are going to keep its changes. */
@@ -196,7 +197,8 @@ static int prepare(void *arg, size_t i, unsigned worker)
 	return 0;
 }
 
-/* Collects jobs of the rank that have the dtype and the way of the first one. */
+/* Numbers the jobs of the rank that have the dtype and the way of the first one. It reads only the tickets, since it is
+ * a single task, and the jobs are in no cache. */
 static int collect(void *arg, size_t rank, unsigned worker)
 {
 	struct gw_lot *l = arg;
@@ -220,11 +222,28 @@ static int collect(void *arg, size_t rank, unsigned worker)
 		bytes += t->traffic;
 		dtype = t->dtype;
 		r->way = t->way;
-		t->place = gw_tile_request_add(r, t->job, t->copy) ? ANSWERED
-			   : t->way == GW_TILE_FETCH		   ? ON_HOST
-								   : NOWHERE;
+		r->n += t->step_count;
+		t->place = NUMBERED;
 	}
+	if (r->n && !gw_tile_request_reserve(r))
+		r->n = 0;
 	l->has_more |= has_more;
+	return 0;
+}
+
+static int fill_requests(void *arg, size_t from, size_t to)
+{
+	struct gw_lot *l = arg;
+
+	for (struct ticket *t = l->tickets + from; t < l->tickets + to; t++) {
+		struct gw_tile_request *r = &l->requests[t->rank];
+
+		if (t->place != NUMBERED)
+			continue;
+		if (r->n)
+			gw_tile_request_put(r, t->number, t->job, t->copy);
+		t->place = r->n ? ANSWERED : t->way == GW_TILE_FETCH ? ON_HOST : NOWHERE;
+	}
 	return 0;
 }
 
@@ -416,6 +435,7 @@ static int collect_requests(struct gw_lot *l)
 	if (!l->device_count)
 		return 0;
 	(void)l->s->pool->run(l->s->pool, l->ranks, collect, l);
+	(void)gw_pool_ranges(l->s->pool, l->n, fill_requests, l);
 	for (uint32_t rank = 0; rank < l->ranks; rank++)
 		l->is_asking |= l->requests[rank].n != 0;
 	return l->is_asking;

@@ -7,7 +7,7 @@
 #include "base/arena.h"
 #include "engine/stage_tile.h"
 
-enum place { NOWHERE, ON_DEVICE, ANSWERED, ON_HOST };
+enum place { NOWHERE, ON_DEVICE, NUMBERED, ANSWERED, ON_HOST };
 
 /* Changes that are being collected in one block of memory. */
 struct change_block {

@@ -38,26 +38,29 @@ void gw_tile_device_end(struct gw_tile_device *d, int has_failed)
 		(void)m->dev.ops->read(m->dev.dev, NULL, 0, m->mem, m->segments);
 }
 
-int gw_tile_request_add(struct gw_tile_request *r, const struct tile_job *j, const struct gw_dev_window *copy)
+int gw_tile_request_reserve(struct gw_tile_request *r)
 {
-	const size_t n = (size_t)r->n + j->step_count;
-	struct gw_dev_tile *tiles = gw_buffer_grow(&r->tiles, n * sizeof *tiles);
-	struct gw_dev_kept_tile *kept = gw_buffer_grow(&r->kept, n * sizeof *kept);
+	return gw_buffer_grow(&r->tiles, r->n * sizeof(struct gw_dev_tile)) &&
+	       gw_buffer_grow(&r->kept, r->n * sizeof(struct gw_dev_kept_tile));
+}
+
+void gw_tile_request_put(struct gw_tile_request *r, uint32_t number, const struct tile_job *j,
+			 const struct gw_dev_window *copy)
+{
+	struct gw_dev_tile *tiles = r->tiles.p;
+	struct gw_dev_kept_tile *kept = r->kept.p;
 	const struct gw_tile_rect *rect = &j->tile.rect;
 
 	assert(r->way == GW_TILE_FETCH ? !copy : j->step_count == 1);
-	if (!tiles || !kept)
-		return 0;
+	assert(number + j->step_count <= r->n);
 	for (uint32_t k = 0; k < j->step_count; k++)
-		tiles[r->n + k] = j->steps[k].dev;
+		tiles[number + k] = j->steps[k].dev;
 	if (copy)
-		tiles[r->n].w = *copy;
-	kept[r->n] = (struct gw_dev_kept_tile){.first = gw_tile_element(rect, 0),
-					       .tensor_cols = rect->tensor_cols,
-					       .cols = (uint32_t)rect->cols,
-					       .base = j->steps->base};
-	r->n += j->step_count;
-	return 1;
+		tiles[number].w = *copy;
+	kept[number] = (struct gw_dev_kept_tile){.first = gw_tile_element(rect, 0),
+						 .tensor_cols = rect->tensor_cols,
+						 .cols = (uint32_t)rect->cols,
+						 .base = j->steps->base};
 }
 
 /* A device that refuses is most likely full, so it is not asked again. */

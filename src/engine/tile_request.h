@@ -42,8 +42,12 @@ struct gw_tile_request {
 	const struct gw_list_header *answer;
 };
 
-/* Adds a job's steps, at the place of `copy` unless that is NULL. Returns 0 if there is no memory. */
-int gw_tile_request_add(struct gw_tile_request *r, const struct tile_job *j, const struct gw_dev_window *copy);
+/* Makes room for r->n tiles. Returns 0 if there is no memory. */
+int gw_tile_request_reserve(struct gw_tile_request *r);
+/* Makes a job's steps the tiles from `number` on, at the place of `copy` unless that is NULL. Many threads may do this
+ * at once. */
+void gw_tile_request_put(struct gw_tile_request *r, uint32_t number, const struct tile_job *j,
+			 const struct gw_dev_window *copy);
 /* Waits for the answer. Only one request of a device may be under way. */
 void gw_tile_request_send(struct gw_tile_request *r);
 /* Comes between sending and looking at the answer. Another request of the device may be under way. */
