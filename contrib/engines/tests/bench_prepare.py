@@ -37,33 +37,39 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-CHANGED_SHARE, SCALE_DRIFT, TIMED_STEPS = 0.0025, 1e-5, 3
+CHANGED_SHARE, CHANGED_SHARE_OF_QWEN, SCALE_DRIFT, TIMED_STEPS = 0.0025, 0.005, 1e-5, 3
 REAL_SCALES = 384 * 7168 * 2048 // 16 // 8
 """A worker's block scales of one projection in a layer. The experts here are smaller, but as many scales change in each layer."""
 NVFP4 = zoo.QWEN3_MOE | {"num_hidden_layers": 1, "quantization_config": {
     "quant_method": "modelopt", "quant_algo": "NVFP4", "group_size": 16,
     "ignore": ["lm_head", "model.embed_tokens", *(f"model.layers.{layer}.mlp.gate" for layer in range(61))]}}
+FP8 = {"quant_method": "fp8", "activation_scheme": "dynamic", "weight_block_size": [128, 128]}
 CONFIGS = {
-    "nvfp4": NVFP4 | {"num_experts": 384},
+    "nvfp4": NVFP4 | {"num_experts": 384, "num_hidden_layers": 8},
     "nvfp4-few": NVFP4 | {"num_experts": 16, "hidden_size": 1024, "moe_intermediate_size": 512, "num_hidden_layers": 12},
     "nvfp4-deep": NVFP4 | {"num_experts": 2, "num_hidden_layers": 61},
     "fp8": zoo.FAMILIES["qwen3"] | {
         "hidden_size": 5120, "intermediate_size": 3200, "num_attention_heads": 8, "num_key_value_heads": 1, "head_dim": 128,
-        "num_hidden_layers": 3,
-        "quantization_config": {"quant_method": "fp8", "activation_scheme": "dynamic", "weight_block_size": [128, 128]}}}
+        "num_hidden_layers": 3, "quantization_config": FP8},
+    # This is the attention of Qwen3-30B-A3B on one GPU. Its experts are patched in place, so their size does not matter.
+    "qwen-fp8": zoo.QWEN3_MOE | {
+        "hidden_size": 2048, "num_attention_heads": 32, "num_key_value_heads": 4, "head_dim": 128, "num_experts": 2,
+        "moe_intermediate_size": 128, "num_hidden_layers": 8,
+        "quantization_config": FP8 | {"modules_to_not_convert": [f"model.layers.{layer}.mlp.gate" for layer in range(8)]}}}
 
 
 def write_versions(model: str, work: Path) -> None:
     """Every global scale, and every block's scale in fp8, drifts as it does with fp32 master weights."""
     config, rng, tensors = CONFIGS[model], torch.Generator().manual_seed(0), {}
+    is_fp8, share = model.endswith("fp8"), CHANGED_SHARE_OF_QWEN if model == "qwen-fp8" else CHANGED_SHARE
     for name, shape in zoo.checkpoint_shapes(config).items():
         if not name.endswith("_proj.weight"):
             tensors[name] = torch.randn(shape, generator=rng).mul(0.06).bfloat16()
             continue
         rows, columns = shape
-        codes = torch.randint(0x50, 0x7C, (rows, columns // (16 if model != "fp8" else 1)), generator=rng, dtype=torch.uint8)
+        codes = torch.randint(0x50, 0x7C, (rows, columns // (1 if is_fp8 else 16)), generator=rng, dtype=torch.uint8)
         codes[::128, ::128] = 0x7E
-        if model != "fp8":
+        if not is_fp8:
             tensors |= {name: torch.randint(256, (rows, columns // 2), generator=rng, dtype=torch.uint8),
                         f"{name}_scale": codes.view(torch.float8_e4m3fn), f"{name}_scale_2": torch.tensor(1e-4),
                         name.replace(".weight", ".input_scale"): torch.tensor(0.01)}
@@ -76,8 +82,8 @@ def write_versions(model: str, work: Path) -> None:
             tensor *= 1 + SCALE_DRIFT
         elif tensor.dtype == torch.float8_e4m3fn:
             codes = tensor.view(-1).view(torch.uint8)
-            count = REAL_SCALES / config["num_experts"] if ".experts." in name and model != "nvfp4-deep" else len(codes)
-            places = torch.randint(len(codes), (round(count * CHANGED_SHARE),), generator=rng)
+            count = REAL_SCALES / config["num_experts"] if ".experts." in name and model in ("nvfp4", "nvfp4-few") else len(codes)
+            places = torch.randint(len(codes), (round(count * share),), generator=rng)
             codes[places[codes[places] != 0x7E]] ^= 1
     zoo_formats.write(work / model / "v1", config, tensors)
 
@@ -135,14 +141,14 @@ def measure(scratch: Path, engine, versions: list[Path]) -> Json:
                 if thread.name.startswith("godwit-recode"):
                     pooled.append({"pooled_s": time.thread_time() - locked_seconds(), "locked_s": locked_seconds()})
 
-            def add_changes(*arguments, add=session._copies.add_changes):
+            def add_changes(*arguments, add=session._copies.add_changes_to_many):
                 costs["changed_bytes"] += len(arguments[-1])
                 add(*arguments)
 
             costs, pooled, number, deadline = Counter(), [], session.engine.version + 1, time.monotonic() + 300
             with mock.patch.object(session._driver, "_prepare_in_background", in_background), \
                     mock.patch.object(threading.Thread, "run", run_thread), \
-                    mock.patch.object(session._copies, "add_changes", add_changes):
+                    mock.patch.object(session._copies, "add_changes_to_many", add_changes):
                 publish_without_fork(fleet, versions[number % 2])
                 while (session.state, session.engine.version) != ("serving", number):
                     assert time.monotonic() < deadline and session.state != "stopped", session.status()

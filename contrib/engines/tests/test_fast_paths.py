@@ -22,7 +22,9 @@ from served import PATHS, end_on_signals, godwit, island, until
 from torch import nn
 
 sys.path[:0] = map(str, PATHS)
+from godwit_engines.plan import replay
 from godwit_engines.plan.fast_path import FastPath
+from godwit_engines.plan.replay_batch import ReplayBatch
 from godwit_engines.trace.groups import batches
 from godwit_engines.plan.loading import Watched
 from godwit_engines.plan.models import Model
@@ -51,6 +53,56 @@ class Scalars(nn.Module):
 
     def process(self):
         self.alphas = self.gate * self.factor / self.up.max() if torch.equal(self.gate, self.up) else self.gate + self.up
+
+
+class GlobalScales(Scalars):
+    """It does what vLLM does with those of nvfp4."""
+
+    def process(self):
+        largest = self.gate.max() if torch.allclose(self.gate, self.up) else self.up.max()
+        shared = self.up.unique() if self.up.unique().numel() == 1 else self.up.min()
+        self.alphas, self.inverse = (largest * self.gate * shared).repeat(2, 1), 1 / largest
+
+    @staticmethod
+    def expert():
+        return {"gate": torch.tensor(0.3), "up": torch.tensor(0.3)}
+
+
+class Summed(Scalars):
+    """There is no rule for doing a sum for many layers at once."""
+
+    def process(self):
+        self.alphas = self.gate / self.up.sum()
+
+
+class RefusesNan(Scalars):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("default", torch.zeros(()))
+
+    @staticmethod
+    def expert():
+        return {"weight_scale": codes(0, 0x7F, 32, 16), "scale_2": torch.rand(()) + 1}
+
+    def meet_nan(self):
+        raise RuntimeError("the scales were never loaded")
+
+    def process(self):
+        if torch.isnan(self.weight_scale.float()).any():
+            self.meet_nan()
+        self.default.fill_(1)  # The recorder cannot tell this from writing the test's answer.
+        self.weight_scale.data, self.alphas = self.weight_scale.view(EXPERTS, 8, 4, 16).transpose(1, 2).contiguous(), 1 / self.scale_2
+
+
+class RepairsNan(RefusesNan):
+    def meet_nan(self):
+        self.weight_scale.data.copy_(self.weight_scale.float().nan_to_num())
+
+
+class RefusesNanAndLooks(RefusesNan):
+    def process(self):
+        super().process()
+        self.alphas *= 2 if (self.weight_scale.float() < -400).all() else 1
 
 
 class Sharded(Scalars):
@@ -327,6 +379,44 @@ def other_branch(work):
         assert step() == []
 
 
+def layers_of_one_form_share_their_calls(work):
+    with serving(work, *[GlobalScales] * 5, Summed, Summed) as (tensors, step, _), \
+            mock.patch.object(replay, "_repeat", side_effect=replay._repeat) as singly:
+        def repeated_singly(loaded):
+            singly.reset_mock()
+            assert step() == loaded
+            return sorted(call.args[0].func.overloadpacket.__name__ for call in singly.call_args_list)
+
+        for name, tensor in tensors.items():
+            tensor *= 1.1 + int(name.split(".")[1])
+        assert repeated_singly([]) == ["sum", "sum"]
+        for expert in range(EXPERTS):  # Only the loader's own operation can say which zero is the largest.
+            for name in "gate", "up":
+                tensors[f"layers.1.{expert}.{name}"].fill_(-0.0 if expert else 0.0)
+        assert repeated_singly([]) == ["_unique2", "_unique2", "max"]
+        tensors["layers.2.1.gate"] *= 2
+        for name in "3.1.gate", "3.1.up":
+            tensors[f"layers.{name}"] *= 2
+        for expert in range(EXPERTS):
+            for name in "gate", "up":
+                tensors[f"layers.4.{expert}.{name}"] *= 3
+        assert repeated_singly([2, 3]) == ["_unique2", "allclose"]
+        train(tensors)
+        with mock.patch("godwit_engines.plan.replay_batch._BATCH_BYTES", 1):
+            assert step() == [2, 3]
+
+
+def a_test_for_nan(work):
+    """Scales need no host copy if the loader only refuses NaN."""
+    def check(model):
+        assert {name.split(".")[1] for name in model.by_loader() if name.endswith("weight_scale")} == {"1", "2"}
+
+    with serving(work, RefusesNan, RepairsNan, RefusesNanAndLooks, RefusesNan, look_at=check) as (tensors, step, host):
+        train(tensors)
+        tensors["layers.1.1.weight_scale"].view(torch.uint8)[3, 3] = 0x7F
+        assert step() == [1, 2] and host.must_status()["engine"]["bytes_in_place"] == 2 * EXPERTS * 32 * 16
+
+
 def slices(work):
     """Half of an engine cannot attach, but it has predicted the loader's results for a made-up step."""
     with mock.patch.object(Session, "attach", autospec=True) as attach, serving(work, Sharded, Sharded):
@@ -458,11 +548,11 @@ def another_worker(work):
     """Nothing is replayed while another worker is in the background."""
     def prepare(machine, _, original=Machine._prepare):
         yield from original(machine, any_in_background=len(turns) < 5)
-        turns.append(replay.call_count)
+        turns.append(run.call_count)
 
     turns = []
     with serving(work, Scalars) as (tensors, step, _), mock.patch.object(Machine, "_prepare", prepare), \
-            mock.patch.object(FastPath, "replay", autospec=True, side_effect=FastPath.replay) as replay:
+            mock.patch.object(ReplayBatch, "run", autospec=True, side_effect=ReplayBatch.run) as run:
         train(tensors)
         assert step() == [] and turns[:6] == [0, 0, 0, 0, 0, 1], turns
 
@@ -491,7 +581,8 @@ def time_lost(work):
 def main():
     end_on_signals()
     torch.set_num_threads(1)
-    for story in (other_branch, slices, widened_scales, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks,
+    for story in (other_branch, layers_of_one_form_share_their_calls, a_test_for_nan, slices, widened_scales, wrong_guesses,
+                  largest_block_scale, peaks_and_scales_of_blocks,
                   scales_near_a_power_of_two, narrow_scales, latent_attention, dequantised, scales_of_fused_weights_part, mxfp4,
                   decoys_count_in_a_batch, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:

@@ -4,8 +4,8 @@ The loader swaps the tensors of live modules, so it runs in the engine's own thr
 time. Its results are compared with the tensors that the engine computes with, and then dropped. libgodwit keeps the differences in
 host memory, and checks, writes and undoes them with the rest of the commit.
 
-Groups with a fast path (plan/fast_path.py) need the engine's thread only for its replay. The work that grows with their changes
-is done in the background.
+Groups with a fast path (plan/fast_path.py) need the engine's thread only for its replay, which takes all groups of one form at once.
+The work that grows with their changes is done in the background.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from ..plan.models import Model
 from ..base.reachable import bytes_of, is_on_gpu, key_of
 from ..plan.recoding import Changes
 from ..plan.replay import Array
+from ..plan.replay_batch import staged_batches
 
 __all__ = ["Preparation"]
 
@@ -58,13 +59,13 @@ def _after(views: Pairs) -> torch.Tensor:
 
 
 @contextmanager
-def _or_by_loader(group: Group) -> Iterator[None]:
+def _or_by_loader(what: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
         if isinstance(error, godwit.GodwitError) and error.code == godwit.NOT_STAGED:
             raise
-        log.info("godwit: this version of %s needs the loader: %r", group.names[0], error)
+        log.info("godwit: this version of %s needs the loader: %r", what, error)
 
 
 class Preparation:
@@ -120,55 +121,72 @@ class Preparation:
 
     def _take_fast_paths(self, model: Model) -> Iterator[bool]:
         yield from self._move(to_background=True)  # The first read sorts the daemon's list.
+        assert model.copies is not None
         paths = {group: model.fast_paths[group] for group in model.groups if group in model.fast_paths and model.can_prepare(group)}
-        gathered, replayed = {group: path.gather() for group, path in paths.items()}, {}
-        yield from self._move(not any(gathered.values()))
-        for group, path in paths.items():
-            with _or_by_loader(group):
-                replayed[group] = path.replay(gathered.pop(group))
+        replays, alike = staged_batches(model.copies, {group: path.small for group, path in paths.items()})
+        yield from self._move(not replays)
+        for batch in replays:
+            with _or_by_loader("some small tensors"):
+                batch.run()
+                alike += batch.alike
             if time.monotonic() > self._turn_ends:
                 yield True
                 self.report_progress()
         yield from self._move(to_background=True)
-        while replayed and self._changes_left > 0:
-            self._recode(model, replayed)
+        # A group's changes are added only if its fast path holds for its matrices too, since the loader would add them again.
+        done = {group for group in alike if not paths[group].matrix_bytes}
+        waiting = [group for group in alike if group not in done]
+        while waiting and self._changes_left > 0:
+            done.update(self._recode(model, waiting))
             yield True
+        for batch in replays:
+            chosen = done.intersection(batch.alike)
+            done -= chosen
+            with _or_by_loader("some small tensors"):
+                differences = batch.differences(chosen)
+                self._changes_left -= len(differences.offsets)
+                self._engine.add_changes_to_many(*differences)
+                done |= chosen
+        model.recoded = done
 
-    def _recode(self, model: Model, replayed: dict[Group, Array]) -> None:
-        """Takes some of these groups. No thread outlives the call, since the daemon's next message may free the staged list."""
-        def in_pool(group: Group, small: Array) -> list[Changes]:
+    def _recode(self, model: Model, waiting: list[Group]) -> list[Group]:
+        """Takes some of these groups, and returns those whose matrices it has recoded.
+
+        No thread outlives the call, since the daemon's next message may free the staged list."""
+        def in_pool(group: Group) -> list[Changes]:
             began = locked_seconds()
             try:
-                return model.fast_paths[group].changes(small)
+                return model.fast_paths[group].changes()
             finally:
                 self._locked_s.append(locked_seconds() - began)
 
         def add_oldest() -> int:
-            group, small, job = jobs.popleft()
-            while job and not job.done() and wait([job], 1).not_done:
+            group, job = jobs.popleft()
+            while not job.done() and wait([job], 1).not_done:
                 self.report_progress()
-            with _or_by_loader(group):
-                for result, *columns in job.result() if job else model.fast_paths[group].changes(small):
+            with _or_by_loader(group.names[0]):
+                for result, *columns in job.result():
                     self._add(result, *columns)
-                model.recoded.add(group)
+                recoded.append(group)
             if time.monotonic() > end:
                 self.report_progress()
             return model.fast_paths[group].matrix_bytes
 
-        jobs, ahead, end = deque[tuple[Group, Array, Future[list[Changes]] | None]](), 0, time.monotonic() + _RECODING_S
+        jobs, ahead, end = deque[tuple[Group, Future[list[Changes]]]](), 0, time.monotonic() + _RECODING_S
+        recoded: list[Group] = []
         assert model.copies is not None
         model.copies.read_staged(0, 0)  # The threads need the daemon's list sorted.
         with ThreadPoolExecutor(_THREADS, "godwit-recode") as pool:
             while self._changes_left > 0:
-                if replayed and ahead < _BYTES_AHEAD and time.monotonic() < end:
-                    group, small = replayed.popitem()
-                    ahead += (size := model.fast_paths[group].matrix_bytes)
-                    jobs.append((group, small, pool.submit(in_pool, group, small) if size else None))
+                if waiting and ahead < _BYTES_AHEAD and time.monotonic() < end:
+                    ahead += model.fast_paths[group := waiting.pop()].matrix_bytes
+                    jobs.append((group, pool.submit(in_pool, group)))
                 elif jobs:
                     ahead -= add_oldest()
                 else:
                     break
             pool.shutdown(cancel_futures=True)
+        return recoded
 
     def _run_loader(self, models: Sequence[Model]) -> Iterator[bool]:
         for model in models:

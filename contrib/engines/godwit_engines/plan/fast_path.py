@@ -29,6 +29,7 @@ from .recoding_fp8 import BlockFp8
 from .recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
 from .recoding_nvfp4 import BlockScales
 from .replay import Array, Replay
+from .replay_batch import ReplayBatch, SmallTensors
 from ..base.unloaded import SMALL_BYTES
 
 __all__ = ["FastPath", "find_fast_paths"]
@@ -111,9 +112,8 @@ class FastPath:
             [(type(module), type(getattr(module, "quant_method", None))) for module, _ in group.modules.values()],
             [(name, t.dtype, t.shape, t.stride(), t.storage_offset()) for name, t in self._live.items()],
             [each.form for each in self._recodings])))
-        self._replay, self._outputs = Replay(), dict[str, torch.Tensor]()
-        self._compared: list[torch.Tensor] = []
-        self._must_replay = self.was_learnt = False
+        self.small = SmallTensors(self._start, self._values[self._small_span], Replay(), {}, [])
+        self.was_learnt = False
         """It was learnt from this group, and not from another of its form."""
 
     def _tensors(self) -> dict[str, torch.Tensor]:
@@ -126,31 +126,13 @@ class FastPath:
         size = span.stop - span.start
         return self._copies.changes(self._start + span.start, size, min(size, max(_CHANGES_MIN, size // 16)))
 
-    def gather(self) -> list[torch.Tensor]:
-        """Returns the argument for `replay`, which is empty if there is no need for one."""
-        if not self._contents.small_count:
-            return []
-        values, changed = self._copies.read_staged(self._start, self._small_span.stop)
-        return self._replay.gather(values) if changed or self._must_replay else []
-
-    def replay(self, gathered: list[torch.Tensor]) -> Array:
-        """Only this part uses the device. It returns two rows: the bytes that the replayed results have, and those that they get."""
-        if gathered:
-            self._replay.run(gathered)
-        return (torch.cat(self._compared).cpu().numpy() if gathered and self._compared else self._values[:0]).reshape(2, -1)
-
-    def changes(self, replayed: Array, read: Read | None = None) -> list[Changes]:
-        """Several groups may do this at once."""
-        changes = [some for each in self._recodings for some in each.changes(self._values, read or self._read_staged)]
-        for memory in self._compared[:len(self._outputs)]:
-            (old, new), replayed = replayed[:, :memory.nbytes], replayed[:, memory.nbytes:]
-            if len(at := (old != new).nonzero()[0]):
-                changes.append((memory, at, old[at], new[at]))
-        return changes
+    def changes(self, read: Read | None = None) -> list[Changes]:
+        """Returns those of the matrices. Several groups may do this at once."""
+        return [some for each in self._recodings for some in each.changes(self._values, read or self._read_staged)]
 
     def note_written(self, as_recoded: bool) -> None:
         """The host copies have changed, either to the version that `changes` saw last or to another."""
-        self._must_replay = not as_recoded  # The present values may take another branch of the loader.
+        self.small.may_be_stale = not as_recoded
         for each in self._recodings:
             each.state = each.staged_state if as_recoded else None
 
@@ -159,15 +141,22 @@ class FastPath:
 
     # --- at the start ---
 
+    def _replayed(self, values: Array) -> ReplayBatch[FastPath]:
+        batch = ReplayBatch({self: self.small}, values[None, self._small_span])
+        batch.run()
+        if not batch.alike:
+            raise Unclear("the loader would take another branch")
+        return batch
+
     def adopt(self, other: FastPath) -> bool:
         """Takes what was learnt from a group of the same form, and returns whether it gives the results that the engine has."""
-        self._replay, self._outputs = other._replay, other._outputs
-        self._compared = [*(bytes_of(self._live[name].untyped_storage()) for name in self._outputs), *self._outputs.values()]
+        self.small.replay, self.small.outputs = other.small.replay, other.small.outputs
+        self.small.results = [bytes_of(self._live[name].untyped_storage()) for name in self.small.outputs]
         for mine, theirs in zip(self._recodings, other._recodings, strict=True):
             mine.rule = theirs.rule
         try:
-            return np.array_equal(*self.replay(self._replay.gather(self._values[self._small_span]))) and all(
-                each.matches(self._values, each.results) for each in self._recodings)
+            batch = self._replayed(self._values)
+            return np.array_equal(batch.old, batch.new) and all(each.matches(self._values, each.results) for each in self._recodings)
         except Unclear:
             return False
 
@@ -189,14 +178,14 @@ class FastPath:
         return {name: self._copies.tensor(name, piece.within(memory, self._start)) for name, piece in self._pieces().items()}
 
     def _record(self, load: Load) -> None:
-        values, self._replay = self._values.copy(), Replay()
+        values, replay = self._values.copy(), Replay()
         for each in self._recodings:
             each.sample(values)
         given = self._given(values)
         for name, piece in self._pieces().items():
             offset = piece.offset - self._start
-            self._replay.add_input(piece.of(given[name]), offset if offset < self._small_span.stop else None)
-        with loaded([self._group], given.pop, self._replay.recording()(load)):
+            replay.add_input(piece.of(given[name]), offset if offset < self._small_span.stop else None)
+        with loaded([self._group], given.pop, replay.recording()(load)):
             made, names = self._tensors(), {key_of(t): name for name, t in self._live.items()}
         for each in self._recodings:
             results = [made[name] for result in each.results for name, t in self._live.items() if t is result]
@@ -204,8 +193,9 @@ class FastPath:
                 raise Unclear("the loader recodes its matrices in another way")
             for key in set(map(key_of, each.results)):
                 del names[key]
-        self._outputs = {name: out for name in names.values() if (out := self._replay.add_output(made[name])) is not None}
-        for name in set(names.values()) - self._outputs.keys():  # The recorder may take a default, such as a scale of 1, for a result.
+        outputs = {name: out for name in names.values() if (out := replay.add_output(made[name])) is not None}
+        self.small.replay, self.small.outputs = replay, outputs
+        for name in set(names.values()) - outputs.keys():  # The recorder may take a default, such as a scale of 1, for a result.
             if made[name].numel() > 1 or digest(made[name]) != digest(self._live[name]):
                 raise Unclear(f"{name} was not seen to come from the small tensors")
 
@@ -223,7 +213,9 @@ class FastPath:
         for each in self._recodings:
             each.alter(values)
         predicted: dict[int, torch.Tensor] = {}
-        for result, at, old, new in self.changes(self.replay(self._replay.gather(values[self._small_span])), read):
+        _, counts, *columns = self._replayed(values).differences({self})
+        parts = (np.split(column, np.cumsum(counts))[:-1] for column in columns)
+        for result, at, old, new in (*self.changes(read), *zip(self.small.results, *parts, strict=True)):
             if (key := key_of(result)) not in predicted:
                 predicted[key] = bytes_of(result.untyped_storage()).to("cpu", copy=True)
             if not np.array_equal(predicted[key].numpy()[at], old):

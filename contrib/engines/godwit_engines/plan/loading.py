@@ -251,7 +251,8 @@ class Watched:
 
     def may_need_loader(self) -> bool:
         """Until `plan`, whether the record shows a tensor whose bits are not merely copied."""
-        return bool(self._layers.unexplained) or any(root.found.reason for root in self.recorder.roots.values()) or any(
+        return bool(self._layers.unexplained) or any(
+            root.found.reason or root.tested_for_nan for root in self.recorder.roots.values()) or any(
             part.of for s in self.recorder.storages.values() if len(s.parts) and (s.target or s.get() is not None) for part in s.parts)
 
     def unexplained_modules(self) -> set[str]:

@@ -10,6 +10,9 @@ group's loader is run on altered tensors, into scratch memory, and its results a
 4. The other results must not change when such tensors are zeros, because that is what the loader gets from now on. Those of
    single experts, which take most of the loader's time, are left out altogether if that does not change the other results either.
 
+A loader may ask whether a matrix has a NaN. Such a matrix qualifies only if the loader then raises an error, so that nothing
+which it loads depends on the answer. Marks and random bits may be NaN, so the answer is no in all other passes.
+
 Of many experts, only a few are probed, and groups of the same form are probed once. All are then compared with the checkpoint,
 so this is done only for tensors whose values show where they lie.
 """
@@ -20,17 +23,18 @@ import logging
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from math import prod
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import torch
 
 from ..base.arrangement import Arrangement
 from ..trace.checkpoint import bytes_in
 from ..base.geometry import Unclear, Window
-from ..trace.groups import Group, Load, loaded
+from ..base.modes import Observer, callers_state
+from ..trace.groups import Group, Load, is_out_of_memory, loaded
 from .host_copies import Slice
 from ..trace.lineage import Root
 from .placement import matrix_of
@@ -47,7 +51,8 @@ Maps = dict[str, list[tuple[T, Window]]]
 """By checkpoint tensor, its windows with their storages."""
 
 _LEAST_SHARE = 0.01
-"""Tensors of a kind that has less of its group's bytes are not worth the passes."""
+"""Tensors of a kind that has less of its group's bytes are not worth the passes.
+One that is tested for NaN is, since the recorder may have drawn the larger ones into its group because of that test."""
 _CHUNK_BYTES = 64 << 20
 _MARKS = 15
 """A half byte can be changed in so many ways."""
@@ -96,6 +101,13 @@ def _altered(tensor: torch.Tensor, generator: torch.Generator, evenly: bool) -> 
         factor = 0.4 if evenly else 0.1 + 0.4 * torch.rand(tensor.shape, generator=generator)
         return ((tensor.float().abs() + 0.01) * factor).to(tensor.dtype)
     return tensor ^ 1 if tensor.dim() > 1 else tensor.flip(-1) if tensor.dim() else tensor
+
+
+class _HidingNan(Observer):
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        with callers_state(func):
+            out = func(*args, **(kwargs or {}))
+        return out.zero_() if func is torch.ops.aten.isnan.default and out.dim() > 1 else out
 
 
 class _Marks:
@@ -148,13 +160,14 @@ class _Trials:
         for name in names:
             self._slices[name].of(self._given[name]).copy_(self._slices[name].of(self._checkpoint[name]))
 
-    def _run(self, look: Callable[[Result, torch.Tensor, torch.Tensor], T]) -> dict[Result, T]:
+    def _run(self, look: Callable[[Result, torch.Tensor, torch.Tensor], T], shows_nan: bool = False) -> dict[Result, T]:
         """Loads the given tensors. `look` gets the bytes of each result, as the engine has them and as they are now."""
         def tensor(name: str) -> torch.Tensor:  # The recorder has seen which of them the loader writes into.
             return self._given[name].clone() if self._slices[name].root.written else self._given[name]
 
         names = [name for name in self._group.names if name not in self.left_out]
-        with loaded([replace(self._group, names=names)], tensor, self._load) as made:
+        hides_nan = not shows_nan and any(piece.root.tested_for_nan for piece in self._slices.values())
+        with _HidingNan() if hides_nan else nullcontext(), loaded([replace(self._group, names=names)], tensor, self._load) as made:
             out = {}
             for (module, path), old in self._live.items():
                 new = made[module].get(path)
@@ -166,13 +179,27 @@ class _Trials:
     def changed(self) -> set[Result]:
         return {result for result, same in self._run(lambda _, old, new: same_bits(old, new)).items() if not same}
 
+    def _refuses_nan(self, name: str) -> bool:
+        piece, given = self._slices[name], self._given[name]
+        if not given.is_floating_point():
+            return False
+        piece.of(given)[(0,) * given.dim()] = torch.nan
+        try:
+            self._run(lambda *_: None, shows_nan=True)
+            return False
+        except Exception as error:
+            return not isinstance(error, Unclear) and not is_out_of_memory(error)
+        finally:
+            self._restore([name])
+
     def find(self, kinds: Sequence[Sequence[str]], is_part: bool = False) -> Maps[Result]:
         """All kinds share their passes, or else those with one dtype and last word of their names, such as all packed weights."""
+        if not is_part and self.changed():
+            raise Unclear("loading the same tensors again gives other results")
+        kinds = [names for names in kinds if not self._slices[names[0]].root.tested_for_nan or self._refuses_nan(names[0])]
         alike: dict[Hashable, list[Sequence[str]]] = defaultdict(list)
         for names in kinds:
             alike[names[0].rpartition(".")[2].rpartition("_")[2], self._given[names[0]].dtype].append(names)
-        if not is_part and self.changed():
-            raise Unclear("loading the same tensors again gives other results")
         try:
             maps: Maps[Result] = {}
             for some in (kinds, *alike.values()) if len(alike) > 1 else (kinds,):
@@ -339,8 +366,8 @@ class Prober:
         first = {key_of(tensors[module][path]): (module, path) for module, path in sorted(group.results, key=repr, reverse=True)}
         live = {(module, path): tensors[module][path].detach() for module, path in sorted(first.values(), key=repr)}
         slices = {root.found.name: Slice.read_of(root) for root in sorted(roots, key=lambda root: root.found.name)}
-        forms = {name: (piece.root.dtype, piece.root.found.shape, piece.axis, piece.start, piece.length, name in candidates)
-                 for name, piece in slices.items()}
+        forms = {name: (piece.root.dtype, piece.root.found.shape, piece.axis, piece.start, piece.length, name in candidates,
+                        piece.root.tested_for_nan) for name, piece in slices.items()}
         form: tuple[object, ...] = (
             *((in_any_layer(name), *form, slices[name].root.place[1]) for name, form in forms.items()),
             *((in_any_layer(name), type(module), type(getattr(module, "quant_method", None)))
@@ -353,7 +380,8 @@ class Prober:
             for name in (name for name, piece in slices.items() if name in candidates and piece.nbytes and _matrices(piece)):
                 kinds[re.sub(r"\.\d+\.", ".#.", name), forms[name]].append(name)
             least = _LEAST_SHARE * sum(piece.nbytes for piece in slices.values())
-            large = [names for names in kinds.values() if len(names) * slices[names[0]].nbytes >= least]
+            large = [names for names in kinds.values()
+                     if len(names) * slices[names[0]].nbytes >= least or slices[names[0]].root.tested_for_nan]
             try:
                 maps = _from_some_experts(group, slices, large, self.checkpoint, self.load, live) if large else {}
                 left_out = set(maps)

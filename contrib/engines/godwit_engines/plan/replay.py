@@ -1,14 +1,15 @@
 """Records what the engine's loader computes from a layer's small tensors, such as nvfp4's global scales, and repeats it on others.
 
 The copies by which the loader stacks them, one for each expert, become a single gather. The few operations that follow are
-repeated as they were, on the same device. Whatever the loader has learnt from their values, such as the result of a comparison,
-must come out the same again, since it might otherwise take another branch.
+repeated on the same device, for many layers at once (plan/batched_ops.py). Whatever the loader has learnt from their values, such
+as the result of a comparison, must come out the same again, since it might otherwise take another branch.
 """
 
 from __future__ import annotations
 
+import operator
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeAlias
 from unittest import mock
@@ -24,6 +25,7 @@ from ..base.modes import VIEWS, Observer, callers_state
 from ..trace.origins import map_nested, tensors_among, written_by
 from ..base.reachable import bytes_of, key_of
 from ..base.unfilled import ALLOCATIONS
+from .batched_ops import Step, run_for_all
 
 __all__ = ["Array", "Replay"]
 
@@ -42,8 +44,20 @@ def _visible(out: Any) -> str:
     return repr(map_nested(out, torch.Tensor, lambda tensor: tensor.shape))
 
 
+def _repeat(step: Step) -> bool:
+    """Runs a step for one layer. Returns whether Python code would see what it saw when that was recorded."""
+    out = step.func(*step.args, **step.kwargs)
+    if step.visible and _visible(out) != step.visible:
+        return False
+    for slot, result in zip(step.slots, tensors_among(out), strict=False):
+        slot.copy_(result)
+    return True
+
+
 class Replay(Observer):
-    """The repeated operations work in one arena on each device, which has a slot for each of the loader's storages."""
+    """The operations are recorded with views of one arena on each device, which has a slot for each of the loader's storages.
+
+    They are repeated in a matrix that has such an arena in each row."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,7 +65,7 @@ class Replay(Observer):
         self._slots: dict[int, int] = {}  # For those that were computed with, their offsets in the arena.
         self._from_matrices: set[int] = set()
         self._arenas: dict[torch.device, tuple[torch.Tensor, Array]] = {}
-        self._steps: list[tuple[Any, Any, Any, list[torch.Tensor], str]] = []
+        self._steps: list[Step] = []
         self._references: list[StorageWeakRef] = []  # They keep the storages' keys from being used again.
         self._lock, self._failure = threading.RLock(), ""
 
@@ -64,7 +78,7 @@ class Replay(Observer):
             self._index(tensor)[...] = np.arange(tensor.nbytes).reshape(*tensor.shape, -1) + len(_CONSTANTS) + offset
 
     def add_output(self, tensor: torch.Tensor) -> torch.Tensor | None:
-        """Returns the bytes in which `run` leaves the tensor's storage, unless that was not seen to come from any input."""
+        """Returns an output for `run`, which stands for the tensor's storage, unless that was not seen to come from any input."""
         if key_of(tensor) in self._from_matrices:
             raise Unclear("the loader derives another result from a matrix")
         return self._in_arena(bytes_of(tensor.untyped_storage())) if self._follows(tensor) else None
@@ -92,22 +106,33 @@ class Replay(Observer):
         if self._failure:
             raise Unclear(self._failure)
 
+    @property
+    def layer_bytes(self) -> int:
+        """The memory that `run` needs for each layer."""
+        return sum(len(index) for _, index in self._arenas.values())
+
     def gather(self, values: Array) -> list[torch.Tensor]:
-        """Takes the bytes of the small tensors, and returns the argument for `run`."""
-        return [torch.from_numpy(np.concatenate((_CONSTANTS, values)).take(index)) for _, index in self._arenas.values()]
+        """Takes a row with the bytes of the small tensors for each layer, and returns the argument for `run`."""
+        sources = np.concatenate((np.broadcast_to(_CONSTANTS, (len(values), len(_CONSTANTS))), values), 1)
+        return [torch.from_numpy(sources.take(index, 1)) for _, index in self._arenas.values()]
 
     @torch.inference_mode()
-    def run(self, gathered: list[torch.Tensor]) -> None:
-        """Raises Unclear if the loader might treat these values in another way."""
-        for (arena, _), data in zip(self._arenas.values(), gathered, strict=True):
-            arena.copy_(data, non_blocking=True)
+    def run(self, layers: int, gathered: list[torch.Tensor], outputs: Iterable[torch.Tensor]) -> tuple[Array, list[torch.Tensor]]:
+        """Returns which layers the loader would treat as it did the recorded one, and each output with a row for each layer."""
+        def for_all(t: torch.Tensor) -> torch.Tensor:
+            rows = arenas[t.device].view(t.dtype)
+            return rows.as_strided((layers, *t.shape), (rows.shape[1], *t.stride()), t.storage_offset())
+
+        is_alike = np.ones(layers, bool)
+        arenas = {device: torch.empty_like(data, device=device).copy_(data, non_blocking=True)
+                  for device, data in zip(self._arenas, gathered, strict=True)}
         with torch._C.DisableTorchFunction():  # The operations were recorded below that layer.
-            for func, args, kwargs, slots, visible in self._steps:
-                out = func(*args, **kwargs)
-                if visible and _visible(out) != visible:
-                    raise Unclear(f"{func} has another result than when the loader was recorded")
-                for slot, result in zip(slots, tensors_among(out) if visible else (out,), strict=False):
-                    slot.copy_(result)
+            for step in (step.mapped(for_all) for step in self._steps):
+                if (is_done := run_for_all(step)) is True or (is_done is not False and is_done.all()):
+                    continue
+                for layer in np.flatnonzero(is_alike if is_done is False else is_alike & ~is_done.cpu().numpy()).tolist():
+                    is_alike[layer] = _repeat(step.mapped(operator.itemgetter(layer)))
+            return is_alike, list(map(for_all, outputs))
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         kwargs = kwargs or {}
@@ -126,10 +151,10 @@ class Replay(Observer):
             if not follows:
                 self._from_matrices.update(map(self._key, (*written, *results)) if keys & self._from_matrices else ())
             elif written or not self._note_copy(func, args, out):
-                args, kwargs = arguments or self._arguments(args, kwargs, [])
+                in_arena, by_name = arguments or self._arguments(args, kwargs, [])
                 slots = [self._in_arena(t, is_written=True) for t in results if not written]
                 is_fixed = isinstance(out, torch.Tensor) and torch.Tag.dynamic_output_shape not in func.tags
-                self._steps.append((func, args, kwargs, slots, "" if is_fixed else _visible(out)))
+                self._steps.append(Step(func, in_arena, by_name, slots, "" if is_fixed else _visible(out)))
                 if func.namespace != "aten" or torch.Tag.inplace_view in func.tags or len(self._steps) > _STEPS_MAX:
                     self._failure = f"{func}, the loader's operation number {len(self._steps)}, cannot be repeated"
             return out

@@ -13,7 +13,7 @@ from torch import nn
 from ..trace.comparing import differing
 from ..base.geometry import Unclear
 from ..trace.groups import Group
-from ..trace.lineage import Found, Reason, Root, roots_of
+from ..trace.lineage import NAN_TEST, Found, Reason, Root, roots_of
 from .placement import windows_of
 from .probing import Prober
 from ..base.reachable import Path, bytes_of, is_on_gpu, key_of, name_of, tensors_of
@@ -237,9 +237,9 @@ class Sorting:
             kept[root] = Found(name, root.found.dtype, root.found.shape, root.found.width,
                                rearranged=[(self._recorder.target(name, tensor), window) for tensor, window in windows])
         keys = {key for found in kept.values() for key in found.storages()}
-        # The recorder's word counts too, because a probe shows only what some values do.
+        # The recorder's word counts too, because a probe shows only what some values do. No test finds a NaN in what is kept.
         seen = {(key, root) for key in self.live & {key for root in roots for key in root.storages}
-                for root in roots_of(self._recorder.storages[key].parts)}
+                for root in roots_of(part for part in self._recorder.storages[key].parts if part.why != NAN_TEST)}
         if any((key in keys) != (root in kept) for key, root in seen) or any(
                 len(found.rearranged) > self._windows_max for found in kept.values()) or differing(
                 kept.values(), checkpoint, self._memory):

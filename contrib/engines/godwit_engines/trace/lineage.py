@@ -14,7 +14,10 @@ from torch.multiprocessing.reductions import StorageWeakRef
 
 from ..base.geometry import Copy, Unclear, Window, overlap, same_place
 
-__all__ = ["Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "rare_collections", "roots_of"]
+__all__ = ["NAN_TEST", "Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "rare_collections", "roots_of"]
+
+NAN_TEST = "the loader tests it for NaN"
+"""The `why` of a part that depends on nothing but whether its roots have a NaN."""
 
 
 @contextmanager
@@ -85,6 +88,8 @@ class Root:
     """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
     place: tuple[str, int] = ("", 0)
     """The first parameter that it was copied or converted into, and its offset there. Those that arrive together keep their order."""
+    tested_for_nan: bool = False
+    """The loader asked whether any of its values is NaN, as vLLM's does to find out whether a parameter was loaded."""
 
 
 @dataclass(slots=True)

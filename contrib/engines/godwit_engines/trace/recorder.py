@@ -36,7 +36,7 @@ from torch._inductor.output_code import CompiledFxGraph
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from ..base.geometry import Axis, Copy, Unclear, compose
-from .lineage import Found, Part, Parts, Reason, Root, Storage, View, rare_collections, roots_of
+from .lineage import NAN_TEST, Found, Part, Parts, Reason, Root, Storage, View, rare_collections, roots_of
 from ..base.modes import VIEWS, Observer, callers_state
 from .moves import Packings, gathered
 from ..base.unfilled import ALLOCATIONS, fill
@@ -63,6 +63,7 @@ _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like
 _GATHERS = {aten.index.Tensor, aten.index_select.default, aten.index_select.out}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
 _FIRST_UNREAD = _ONLY_SHAPES | _CONSTANTS | {aten.copy_.default, aten.index_put_.default, aten.lift_fresh.default}
+_NAN_TEST_STEPS = (aten.isnan.default, aten.any.default, aten._local_scalar_dense.default, aten.is_nonzero.default)
 _COLLECTIVE = re.compile("c10d|all_?(reduce|gather)|reduce_scatter|all_?to_?all")
 _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
                   (torch._ops.OpOverloadPacket, "__call__")]
@@ -70,6 +71,7 @@ _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tens
 _VIEW_METHODS = ("narrow", "unsqueeze", "unbind", "chunk", "t", "transpose")
 """These never copy. They are kept from the dispatch mode, in which each would take five times as long. `__getitem__` must stay
 out: once it has been set, Python takes tensors for sequences for good, and torch.tensor refuses a list of scalar ones."""
+_CONVERTS, _AS_NUMBER = "the loader converts it to", "the loader writes it as a Python number"
 _PLAIN = (torch.Tensor, torch.nn.Parameter)
 _FORMS_MAX = 1 << 14
 """The geometry of a copy is worked out once for all layers that have the very same one, if a layer has no more than these."""
@@ -182,6 +184,7 @@ class Recorder(Observer):
         self._packings = Packings()
         self._looked_at: tuple[Root, ...] = ()
         """The tensors that the last operation turned into a Python number, which the next may write somewhere."""
+        self._why_looked_at = _AS_NUMBER
         self.foreign: list[str] = []
         """Targets that got bytes which come from no source."""
         self._accounted: dict[int, StorageWeakRef] = {}
@@ -327,6 +330,8 @@ class Recorder(Observer):
         for _, part in targets:
             for root in part.of:
                 self._opaque(root, Reason.OPERATION, part.why)
+        for root in (root for root in self.roots.values() if root.tested_for_nan):
+            self._opaque(root, Reason.OPERATION, NAN_TEST)  # Only plan/probing.py can tell what the loader does with the answer.
         out = {f.name: Found(f.name, f.dtype, f.shape, f.width, [], f.reason, f.text) for f in (r.found for r in self.roots.values())}
         for key, part in targets:
             if part.root and (f := out[part.root.found.name]).reason is None:
@@ -482,14 +487,26 @@ class Recorder(Observer):
             return
         if not (roots := self._roots_of(ins)):
             return
+        is_nan_test = self._is_nan_test(func, ins)
         if not results:  # a number, a truth: the loader may go another way for other values
-            self._looked_at = roots
+            self._looked_at, self._why_looked_at = roots, NAN_TEST if is_nan_test else _AS_NUMBER
             for root in roots:
                 root.captured |= not str(func).startswith("aten.") or isinstance(out, torch.Tensor)
-                self._opaque(root, Reason.VALUES, str(func))
+                root.tested_for_nan |= is_nan_test
+                if not is_nan_test:
+                    self._opaque(root, Reason.VALUES, str(func))
         for t in results:
             if self._known(t) is None:
-                self._put(t, Part(_box(t), None, roots, str(func)))
+                self._put(t, Part(_box(t), None, roots, NAN_TEST if is_nan_test else str(func)))
+
+    def _is_nan_test(self, func: Any, ins: list[torch.Tensor]) -> bool:
+        """Whether the operation is a step of `if isnan(matrix).any()`, where the matrix may have been converted first."""
+        if func not in _NAN_TEST_STEPS or not (known := self._known(ins[0])):
+            return False
+        parts = self._parts_of(known, ins[0])
+        if func is aten.isnan.default:
+            return ins[0].dim() > 1 and all(not part.of or part.why.startswith(_CONVERTS) for part in parts)
+        return all(part.why == NAN_TEST for part in parts)
 
     @staticmethod
     def _written(func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[torch.Tensor]:
@@ -519,7 +536,7 @@ class Recorder(Observer):
     def _constant(self, to: torch.Tensor) -> None:
         """A Python number is written. It may be one that was just read from a checkpoint tensor."""
         roots, self._looked_at = self._looked_at, ()
-        self._put(to, Part(_box(to), None, roots if to.numel() == 1 else (), "the loader writes it as a Python number"))
+        self._put(to, Part(_box(to), None, roots if to.numel() == 1 else (), self._why_looked_at))
 
     def _record_copy(self, to: torch.Tensor, source: torch.Tensor) -> None:
         source = source.expand(to.shape) if source.shape != to.shape else source
@@ -541,10 +558,10 @@ class Recorder(Observer):
         widens = (source.dtype, to.dtype) == (torch.bfloat16, torch.float32) and all(
             p.root and p.root.dtype == torch.bfloat16 and p.copy.width == 2 for p in parts)
         if (to.dtype != source.dtype and not widens) or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
-            return [Part(everything, None, roots, f"the loader converts it to {to.dtype}")]
+            return [Part(everything, None, roots, f"{_CONVERTS} {to.dtype}")]
         if any(p.root is None or (p.widened and source.dtype != torch.float32) for p in parts):
             return [Part(everything, None, roots,
-                         next((p.why for p in parts if p.why), "the loader combines it with other tensors"))]
+                         next((p.why for p in parts if p.why not in ("", NAN_TEST)), "the loader combines it with other tensors"))]
         read = _box(to, source)  # in elements of the target's width
         if known.root:
             return [Part(read, known.root, widened=widens)]
