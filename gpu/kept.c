@@ -130,8 +130,8 @@ static void lay_block(struct building *b)
 					.tiles = base + b->at[TILES]};
 }
 
-/* The sums are taken of the block itself, so they vouch for what a commit will write. A launch does no more work than a round of
- * decoding, and a wait lets the engine in before the next. */
+/* The sums are taken of the block itself, so they vouch for what a commit will write. A launch does no more work than a
+ * round of decoding, and a wait lets the engine in before the next. */
 static int launch_sums(struct building *b)
 {
 	struct gw_cuda *c = b->c;
@@ -140,7 +140,8 @@ static int launch_sums(struct building *b)
 	struct gw_kernel_keys keys = {c->keys, {gw_print_block_seed(0), gw_print_block_seed(1)}};
 	int err = 0;
 
-	for (struct gw_kernel_kept k = b->block->kernel; !err && k.list.skipped < b->batch->runs; k.list.skipped += k.list.runs) {
+	for (struct gw_kernel_kept k = b->block->kernel; !err && k.list.skipped < b->batch->runs;
+	     k.list.skipped += k.list.runs) {
 		k.list.runs = (uint32_t)gw_min_u64(b->batch->runs - k.list.skipped, most);
 		err = k.list.skipped ? gw_cuda_finish(c, 0) : 0;
 		if (!err)

@@ -43,7 +43,8 @@ template <class T, class Each> GW_DEVICE void each_change(const columns &c, Each
 		load_four<T>(c.new_bits, first, n, now);
 		for (uint32_t k = 0; k < n; k++)
 			if (is_inside(c, places[k], T()))
-				each(first + k * WARP, (uint32_t)(places[k] / sizeof(T)), (uint32_t)was[k], (uint32_t)now[k]);
+				each(first + k * WARP, (uint32_t)(places[k] / sizeof(T)), (uint32_t)was[k],
+				     (uint32_t)now[k]);
 	});
 }
 

@@ -1,8 +1,8 @@
 /*
  * What a check or a write does at the places of changes, for lists and for kept changes.
  *
- * A place is usually hundreds of bytes from the next, and costs a trip to memory. A lane therefore asks for its four places
- * before it looks at any. A swap's store then finds its sector in the L2 cache, and costs no second trip.
+ * A place is usually hundreds of bytes from the next, and costs a trip to memory. A lane therefore asks for its four
+ * places before it looks at any. A swap's store then finds its sector in the L2 cache, and costs no second trip.
  *
  * Half bytes: the other half may be another lane's of another warp, so a store is an atomic xor of what differs, in the
  * aligned word around it (CUDA has none of a byte). Such a word must not be touched by plain stores meanwhile, and

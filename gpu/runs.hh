@@ -1,6 +1,6 @@
 /*
- * The runs of a list, as kernels read them. One warp takes a run, 128 records at a time. Prefix sums of the gaps give each
- * lane its places, so places are never stored.
+ * The runs of a list, as kernels read them. One warp takes a run, 128 records at a time. Prefix sums of the gaps give
+ * each lane its places, so places are never stored.
  *
  * Neighbouring lanes take neighbouring records, and a lane's own four are 32 apart. The memory system merges only the
  * accesses of one instruction, so this is what makes all changes in a sector of 32 bytes cost one access.
@@ -61,7 +61,8 @@ GW_DEVICE bool is_inside(const columns &c, uint64_t place, nibble)
 	return place / 2 < c.to;
 }
 
-/* A lane's n records are those with the numbers first + k * WARP. This loads their entries of a column, and 0 for k >= n. */
+/* A lane's n records are those with the numbers first + k * WARP. This loads their entries of a column, and 0 for k >=
+ * n. */
 template <class T, class Bits>
 GW_DEVICE void load_four(const uint8_t *column, uint32_t first, uint32_t n, Bits bits[PER_LANE])
 {

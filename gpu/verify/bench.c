@@ -255,7 +255,8 @@ static int run_keep(struct bench *b)
 	for (uint32_t i = 0; i < b->tile_count; i++)
 		keeping.tiles[i] = (struct gw_dev_kept_tile){
 			.tensor_cols = GW_TILE_ELEMENTS_MAX, .cols = GW_TILE_ELEMENTS_MAX, .base = b->base};
-	err = b->dev.ops->keep(b->dev.dev, &keeping, b->tiles, b->tile_count, &b->mem, 1, (struct gw_list_mem){0}, NULL);
+	err = b->dev.ops->keep(b->dev.dev, &keeping, b->tiles, b->tile_count, &b->mem, 1, (struct gw_list_mem){0},
+			       NULL);
 	gw_cuda_discard_kept(b->dev, keeping.name);
 	free(keeping.tiles);
 	return err ? err : all_decoded(b);

@@ -232,7 +232,8 @@ void gw_compare_layout(struct gw_comparison *c, unsigned width)
 	fill_and_compare(c, &m, make_layout(&m, &c->r, c->plan.is_brief ? 16 : 16u << gw_rng_below(&c->r, 4)));
 }
 
-/* Scratch memory begins at each of the four alignments in turn, and the words are loaded in another way at three of them. */
+/* Scratch memory begins at each of the four alignments in turn, and the words are loaded in another way at three of
+ * them. */
 void gw_compare_swizzled(struct gw_comparison *c)
 {
 	for (unsigned i = 0; !c->err && i < 4; i++) {

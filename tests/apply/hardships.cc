@@ -173,7 +173,8 @@ static void a_long_check_takes_short_launches()
 	free(heap.p);
 }
 
-/* Every eighth byte changes. With four neighbouring records in each lane, each change would cost an access of its own. */
+/* Every eighth byte changes. With four neighbouring records in each lane, each change would cost an access of its own.
+ */
 static void changes_in_a_sector_share_an_access()
 {
 	constexpr uint64_t SECTORS = 1000, CHANGES = 4 * SECTORS;

@@ -1,7 +1,8 @@
 /*
- * Counts the sectors of 32 bytes that the emulated kernels load from weights. A GPU merges the accesses that the lanes of a warp
- * make in one instruction, so a sector counts once for all of them. The emulator runs the lanes one after the other. It takes
- * their first loads since they last met for one instruction, their second loads for the next, and so on.
+ * Counts the sectors of 32 bytes that the emulated kernels load from weights. A GPU merges the accesses that the lanes
+ * of a warp make in one instruction, so a sector counts once for all of them. The emulator runs the lanes one after the
+ * other. It takes their first loads since they last met for one instruction, their second loads for the next, and so
+ * on.
  */
 #ifndef GW_TESTS_SECTORS_HH
 #define GW_TESTS_SECTORS_HH

@@ -4,10 +4,11 @@
  *
  * The emulator is far too slow for a large model. While this driver replays, it therefore runs no kernel: it answers
  * for each tile what the real kernel made of the same payload earlier, and finds every list correct. The host's code
- * runs unchanged.
+ * runs unchanged. A pass over the places takes as many accesses for each change as the latest real swap did.
  */
 #define GW_EMU_UNCHECKED
 #include "tests/apply/driver.h"
+#include "tests/apply/sectors.hh"
 
 #include <string_view>
 
@@ -22,7 +23,7 @@ struct tally {
 
 /* The decoder counts its work in units (gpu/cuda.c), of which tests/bench/README gives the time. A warp takes as long
  * for one as a full multiprocessor does for WARP_SLOWNESS. */
-enum { WARP_SLOWNESS = 16, GATHERED_IN_A_UNIT = 768, SUMMED_IN_A_UNIT = 192 };
+enum { WARP_SLOWNESS = 16, MOVES_IN_A_UNIT = 768, MOVES_FOR_A_ROW = 3, SUMMED_IN_A_UNIT = 192 };
 
 struct decoded_tile {
 	std::vector<gw_list_run> runs; /* Their data_at is an offset in `data`. */
@@ -38,6 +39,10 @@ static gw_cu_ptr decoded_data;
 static bool is_replaying, has_gathered;
 static void (*on_decoding)(const tally *, double thread_s);
 static size_t free_bytes = SIZE_MAX / 2;
+static std::map<uint64_t, uint64_t> weight_begins; /* by their ends */
+static struct {
+	double sectors = 1, changes = 1;
+} swapped[2]; /* from the list, and from kept blocks */
 
 static tally &own_tally()
 {
@@ -148,36 +153,41 @@ static void replay_tiles(const gw_kernel_decoding &d)
 		d.out.made->bytes += t.data.copy((char *)d.out.list + d.out.made->bytes, t.data.size());
 		d.decoded[i] = t.work;
 		own.surveyed += ((const gw_kernel_model *)d.tiles[i].model)->plan.is_float ? elements * d.width : 0;
-		own.decoder_work += d.tiles[i].is_copy ? elements / GATHERED_IN_A_UNIT / MULTIPROCESSORS : 0;
 	}
 	d.out.made->ended = decoded_keys.size();
 	count_rounds(d);
 }
 
-static uint64_t visit_records(const gw_kernel_list &list)
+static void count_gathers(const gw_kernel_gathering *all, uint64_t n)
+{
+	for (const gw_kernel_gathering *g = all; g < all + n; g++) {
+		const bool has_words = g->layout && moves_as_words(g->w, layout_at(g->layout), g->to);
+		const uint64_t moves = g->to.n / (has_words ? 4 : 1) + MOVES_FOR_A_ROW * g->w.rows;
+
+		own_tally().decoder_work += (double)moves / MOVES_IN_A_UNIT / MULTIPROCESSORS;
+	}
+}
+
+static uint64_t records_of(const gw_kernel_list &list)
 {
 	uint64_t records = 0;
 	const gw_list_run *rows = (const gw_list_run *)(list.list + list.runs_at) + list.skipped;
 
 	for (uint32_t i = 0; i < list.runs; i++)
 		records += rows[i].count;
-	own_tally().accesses += (double)records;
 	return records;
 }
 
-static uint64_t visit_blocks(const gw_kernel_blocks &blocks)
+/* Takes the arguments of a kernel that checks or writes. */
+static uint64_t changes_of(bool is_kept, void **arguments)
 {
+	if (!is_kept)
+		return records_of(argument<gw_kernel_list>(arguments, 0));
+	const auto blocks = argument<gw_kernel_blocks>(arguments, 0);
 	uint64_t records = 0;
 
-	for (uint32_t i = 0; i < blocks.count; i++) {
-		gw_kernel_list part = ((const gw_kernel_kept *)blocks.all)[i].list;
-		const uint32_t first = std::max(part.first, blocks.first),
-			       end = std::min(part.first + part.runs, blocks.end);
-
-		part.skipped = first - part.first;
-		part.runs = first < end ? end - first : 0;
-		records += visit_records(part);
-	}
+	for (uint32_t i = 0; i < blocks.count; i++)
+		records += records_of(((const gw_kernel_kept *)blocks.all)[i].list);
 	return records;
 }
 
@@ -186,15 +196,29 @@ static uint64_t visit_blocks(const gw_kernel_blocks &blocks)
 static void replay_pass(bool is_kept, bool is_swap, void **arguments)
 {
 	gw_kernel_found *found = *(gw_kernel_found **)arguments[is_swap ? 3 : 1];
+	const uint64_t changes = is_swap && argument<int>(arguments, 2) ? 0 : changes_of(is_kept, arguments);
 
-	if (!is_swap || !*(int *)arguments[2])
-		(is_swap ? found->new_n : found->old_n) += is_kept ? visit_blocks(*(gw_kernel_blocks *)arguments[0])
-								   : visit_records(*(gw_kernel_list *)arguments[0]);
+	(is_swap ? found->new_n : found->old_n) += changes;
+	own_tally().accesses += (double)changes * swapped[is_kept].sectors / swapped[is_kept].changes;
+}
+
+static void record_swap(bool is_kept, void **arguments)
+{
+	sector_counter counter([](uintptr_t address) {
+		const auto next = weight_begins.upper_bound(address);
+
+		return next != weight_begins.end() && next->second <= address;
+	});
+
+	finish_streams();
+	if (!argument<int>(arguments, 2))
+		swapped[is_kept] = {0, (double)changes_of(is_kept, arguments)};
+	swapped[is_kept].sectors += (double)counter.sectors;
 }
 
 static std::unordered_map<uint64_t, gw_kernel_sums> known_sums;
 
-/* The tiles are those of the latest launch that decoded. */
+/* The tiles are those of the latest launch that decoded. In a replay, the first launch stands for all of a batch. */
 static void record_or_replay_sums(void **arguments)
 {
 	gw_kernel_sums *sums = argument<gw_kernel_sums *>(arguments, 3);
@@ -218,7 +242,10 @@ static void replay(std::string_view kernel, void **arguments)
 	} else if (kernel == "gw_kernel_survey") {
 		return; /* The launch that follows stands for it. */
 	} else if (kernel == "gw_kernel_sum_kept") {
-		record_or_replay_sums(arguments);
+		if (!argument<gw_kernel_kept>(arguments, 0).list.skipped)
+			record_or_replay_sums(arguments);
+	} else if (kernel == "gw_kernel_gather_many") {
+		count_gathers(argument<gw_kernel_gathering *>(arguments, 0), argument<uint64_t>(arguments, 1));
 	} else if (kernel == "gw_kernel_find" || kernel == "gw_kernel_peaks") {
 		replay_finding(kernel == "gw_kernel_peaks", argument<gw_kernel_finding>(arguments, 0));
 	} else if (kernel.starts_with("gw_kernel_check") || kernel.starts_with("gw_kernel_write")) {
@@ -239,11 +266,14 @@ static int launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsig
 	if (!strcmp((const char *)f, "gw_kernel_survey") && argument<gw_kernel_decoding>(arguments, 0).is_first)
 		note_keys(argument<gw_kernel_decoding>(arguments, 0));
 	const int err = fake_launch(f, gx, gy, gz, bx, by, bz, shared, on, arguments, extra);
+	const std::string_view kernel = (const char *)f;
 
+	if (!err && kernel.starts_with("gw_kernel_write"))
+		record_swap(kernel.ends_with("_kept"), arguments);
 	finish_streams();
-	if (!err && !strcmp((const char *)f, "gw_kernel_decode"))
+	if (!err && kernel == "gw_kernel_decode")
 		record_tiles(argument<gw_kernel_decoding>(arguments, 0));
-	if (!err && !strcmp((const char *)f, "gw_kernel_sum_kept"))
+	if (!err && kernel == "gw_kernel_sum_kept")
 		record_or_replay_sums(arguments);
 	return err;
 }
@@ -363,6 +393,7 @@ PUBLIC uint64_t bench_weights(size_t bytes)
 
 	allocate(&at, bytes);
 	fake.used -= mappings[at].bytes;
+	weight_begins[at + bytes] = at;
 	return at;
 }
 

@@ -143,9 +143,9 @@ class Worker:
         address = self.cuda.bench_weights(ctypes.c_size_t(size))
         return self.connections[0].device_segment(address, size), np.frombuffer((ctypes.c_uint8 * size).from_address(address), "u1")
 
-    def load(self, tensors: Tensors) -> None:
+    def load(self, tensors: Tensors, blocks: int | None = None) -> None:
         for name, (memory, layout) in self.first_layer.items():
-            memory[:] = laid_out(self.shard(name, tensors[name].bits)[0], layout)
+            memory[:blocks] = laid_out(self.shard(name, tensors[name].bits)[0], layout)
 
     def verify(self, tensors: Tensors) -> None:
         for name, (memory, layout) in self.first_layer.items():

@@ -12,7 +12,7 @@ from harness import Host, standalone_host
 from model import PATIENCE, must_run
 from processes import Usage, minus, wait_until_idle
 from results import GB, result
-from zero_model import ZeroModel, block_steps
+from zero_model import ZeroModel, block_steps, real_steps
 
 HOST_COPY_BYTES = 8 << 30
 Readings = list[dict[str, Reading]]
@@ -74,8 +74,12 @@ def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[lis
                      for name, tensor in block_steps(block)[1].tensors.items()
                      if not engine.is_host_copy(layout, model.block[name].dtype)) * block.target.blocks / block.target.gpus
 
+    # Only the emulator decodes bf16, and only the first block, so that block can have real weights.
+    has_weights = block.target.format == "bf16"
+    patches = real_steps(block) if has_weights else block_steps(block)
+
     def step(replays: bool = True, free_bytes: int = budget.GPU_BYTES) -> Step:
-        model.write_step(path, block_steps(block)[(version := next(versions)) % 2], count if replays else 1)
+        model.write_step(path, patches[(version := next(versions)) % 2], count if replays else 1)
         workers.ask("configure", replays, free_bytes)
         workers.ask("read", "start")
         host.command("engine", "apply", path, "--from", version - 1, "--to", version, "--timeout", f"{PATIENCE}s", timeout=PATIENCE)
@@ -90,9 +94,12 @@ def replay_steps(block: Block, layout: str, count: int, steps: int) -> tuple[lis
         host.start()
         with engine.workers(host, block, count, layout, None) as workers:
             wait_for(host, 0)
+            if has_weights:
+                workers.ask("load", block.served[0], 1)
             _, learned = step(replays=False), step(replays=False)
             if block.target.gpus * mean_work(learned.readings, "background", "start", "end").to_host > block.bytes / 2:
-                return [only := step()], only  # This build decodes on the host, and the driver has only the zeros to give it.
+                patches = block_steps(block)  # This build decodes on the host, and the driver has only the zeros to give it.
+                return [only := step()], only
             step()  # Only an engine's first step has to allocate its buffers.
             staged, usable = [step() for _ in range(steps)], usable_gpu_memory(host)
             if count == block.target.blocks or list_bytes < usable * 7 / 8:

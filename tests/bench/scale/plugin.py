@@ -44,7 +44,7 @@ def measure(forms: list[str]) -> dict[str, budget.Seconds]:
     columns: dict[str, budget.Seconds] = {}
     source, build = Path(make_variable("abs_top_srcdir")), BUILD
     for gpu, gpu_name in GPU_NAMES.items():
-        layer_of = {"nvfp4": "nvfp4-few" if gpu == "sm90" else "nvfp4", "fp8": "fp8", "qwen-fp8": "fp8"}
+        layer_of = {"nvfp4": "nvfp4-few" if gpu == "sm90" else "nvfp4", "fp8": "fp8", "qwen-fp8": "qwen-fp8"}
         models = ["nvfp4-deep", *dict.fromkeys(layer_of[form] for form in forms if form in layer_of)]
         cases = {(case["model"], case["engine"]): case for case in run_script(source, build, gpu, models) if case["gpu"] == gpu}
         for key in itertools.product(models, ENGINES):

@@ -10,7 +10,7 @@ into seconds, with the assumptions in tests/bench/README. Each part's module say
     SHARE=1            The part of the model that `patch` and `gpu` run. A small one overstates what a step pays only once.
     STEPS=3            The steps whose median counts. `gpu` takes SERIAL_STEPS=1, and 0 leaves out `patch` and `gpu`.
     MODELS, WAYS, OLD  For `host`: shapes from ../pipeline/experts.py, ways of publishing, and a revision or build as the rival.
-    MEASURE            A revision or build to measure instead. For `gpu`, its kernels must take the same arguments.
+    MEASURE            A revision or build to measure instead. For `gpu`, its kernels and emulator must have the same interfaces.
     PREPARED           A file with the output of bench_prepare.py, which `plugin` then does not run.
 """
 import os

@@ -72,6 +72,22 @@ def block_steps(block: Block) -> list[BlockPatch]:
     return [BlockPatch(block.root / f"to{side}", block.target.prefix(0)) for side in (0, 1)]
 
 
+def real_steps(block: Block) -> list[BlockPatch]:
+    """As `block_steps`, but with the tiles of the real step, which decode only against the block's weights.
+
+    A fingerprint is linear, so the rows can say that those weights have the fingerprint of zeros."""
+    patches = []
+    for side in 0, 1:
+        must_run(GODWIT, "diff", block.root / f"v{1 - side}", block.root / f"v{side}", "-o", block.root / f"real{side}")
+        patches.append(patch := BlockPatch(block.root / f"real{side}", block.target.prefix(0)))
+        for number, row in enumerate(patch.rows):
+            t = patch.tensors[row.name]
+            real, origin = struct.pack("<4Q", *t.old, *t.new), t.old if side else t.new
+            t.old, t.new = (fingerprint_ref.add(each, (-origin[0], -origin[1])) for each in (t.old, t.new))
+            patch.rows[number] = row._replace(fields=row.fields.replace(real, struct.pack("<4Q", *t.old, *t.new)))
+    return patches
+
+
 def varint(number: int) -> bytes:
     return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
 
