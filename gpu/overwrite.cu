@@ -253,7 +253,8 @@ GW_DEVICE void gather_rectangles(const gw_kernel_window &w, const gw_kernel_layo
 		for (uint32_t row = threadIdx.x / cols; threadIdx.x < at_once * cols && row < rows; row += at_once) {
 			const uint64_t at = unit + gw_ld(&of_row[row]);
 
-			gw_st(out + row * pitch, MANY > 1 ? load_any<T>(w.addr + at) : (T)decode(l, load_unit(w.addr, at, l.unit_bits), odd));
+			gw_st(out + row * pitch,
+			      MANY > 1 ? load_any<T>(w.addr + at) : (T)decode(l, load_unit(w.addr, at, l.unit_bits), odd));
 		}
 		__syncthreads();
 	}

@@ -74,7 +74,7 @@ GW_DEVICE void load_four(const uint8_t *column, uint32_t first, uint32_t n, Bits
 /* Calls each(first, n, places) for all records of a run. The whole warp comes here together. */
 template <class T, class Each> GW_DEVICE void each_four(const columns &c, Each each)
 {
-	uint32_t passed = 0; /* the sum of the gaps so far */
+	uint64_t at = c.base;
 
 	for (uint32_t step = 0; step < c.count; step += WARP * PER_LANE) {
 		const uint32_t first = step + lane_id(), left = (c.count - step + WARP - 1 - lane_id()) / WARP;
@@ -85,10 +85,10 @@ template <class T, class Each> GW_DEVICE void each_four(const columns &c, Each e
 		load_four<uint16_t>(c.gaps, first, n, gaps);
 		GW_UNROLL()
 		for (uint32_t k = 0; k < PER_LANE; k++) {
-			const uint32_t through = passed + sum_below(gaps[k]) + gaps[k];
+			const uint32_t through = sum_below(gaps[k]) + gaps[k];
 
-			places[k] = c.base + (uint64_t)through * sizeof(T);
-			passed = __shfl_sync(FULL, through, WARP - 1);
+			places[k] = at + through * sizeof(T);
+			at += __shfl_sync(FULL, through, WARP - 1) * sizeof(T);
 		}
 		if (n)
 			each(first, n, places);
