@@ -50,6 +50,8 @@ class Setup:
     """The paths of draft models that the worker has loaded from other checkpoints."""
     converts_to: str = ""
     """The format to which the engine quantises or rounds the weights while it loads them, if any."""
+    lost: str = ""
+    """What is lost, if anything, because the engine lacks some of the plugin's hooks (follow/contract.py)."""
 
 
 def _names_of_daemon(path: str) -> set[tuple[object, ...]]:

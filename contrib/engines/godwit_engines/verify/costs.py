@@ -64,6 +64,8 @@ def list_costs(setup: Setup, models: Sequence[Model], restarts_for_tables: bool 
             sizes[when] += sum(each)
             largest[when] = max(largest.get(when, (0, "")), *zip(each, group.names, strict=True))
     costs = {path: f"The draft model {path} keeps its own weights, which do not follow versions" for path in setup.other_models}
+    if setup.lost:
+        costs["hooks"] = setup.lost
     if numbers := [name for model in models for name in _made_into_numbers(model)]:
         costs["numbers"] = (f"The engine needs a restart for a version that changes {min(numbers)}"
                             + f" or any of {len(numbers) - 1} more scalars" * (len(numbers) > 1))
