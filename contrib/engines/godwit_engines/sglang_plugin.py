@@ -2,71 +2,92 @@
 
 from __future__ import annotations
 
-import importlib.util
+import logging
 import os
-import sys
+from collections.abc import Callable
 from typing import Any
 
-from .for_sglang import RUNNERS
+from .for_sglang import RUNNERS, hooks
 
 
-def _report_to_pools() -> None:
-    """A pool takes a report of the defaults as a promise that no text comes within a character, so both hooks go together."""
-    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+def _refuse(original: Callable[..., Any], loader: Any, load_config: Any, *args: Any, **more: Any) -> Any:
+    """Takes the place of the adapter. A loader without Godwit's options is made as usual."""
+    if options := hooks.OPTIONS.find(load_config):
+        from .follow.contract import refuse
+        from .plan.loading import OWN_KEYS
 
+        if options.keys() & OWN_KEYS:
+            refuse(hooks.ADAPTER, options)
+    return original(loader, load_config, *args, **more)
+
+
+def _loader(original: Callable[..., Any], load_config: Any, *args: Any, **more: Any) -> Any:
+    if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports
+        return original(load_config, *args, **more)
+    from .for_sglang import adapter as sglang_adapter
+
+    return sglang_adapter.loader(original, load_config, *args, **more)
+
+
+def _plain_loader(original: Callable[..., Any], loader: Any, load_config: Any, *args: Any, **more: Any) -> Any:
+    """SGLang makes some loaders directly, such as the one for LoRA adapters."""
+    if load_config.model_loader_extra_config:
+        from .for_sglang import adapter as sglang_adapter
+
+        load_config = sglang_adapter.without_own_keys(load_config)
+    return original(loader, load_config, *args, **more)
+
+
+def _load_model(original: Callable[..., Any], runner: Any, *args: Any, **more: Any) -> Any:
+    RUNNERS.append(runner)
+    return original(runner, *args, **more)
+
+
+def _register_in_server() -> None:
+    from .for_sglang import label, registry, resumption
     from .serve import defaults
-    from .for_sglang.resumption import no_text_within_character, report_defaults
 
-    managers = "sglang.srt.managers"
-    if not importlib.util.find_spec(f"{managers}.incremental_detokenize"):  # an older release
-        return
-    HookRegistry.register(f"{managers}.incremental_detokenize.find_printable_text", no_text_within_character, HookType.REPLACE)
-    HookRegistry.register(f"{managers}.tokenizer_manager.TokenizerManager.generate_request", report_defaults, HookType.BEFORE)
-    defaults.install()
+    def generate(original: Callable[..., Any], manager: Any, request: Any, /, *args: Any, **more: Any) -> Any:
+        resumption.report_defaults(manager, request)
+        return original(manager, request, *args, **more)
+
+    # A pool takes a report of the defaults as a promise that no text comes within a character, so both hooks go together.
+    if hooks.DEFAULTS:
+        registry.register({hooks.PRINTABLE: lambda _, text: resumption.no_text_within_character(text), hooks.GENERATE: generate})
+        defaults.install()
+    if hooks.LABELS:
+        registry.register({hooks.TAKE_OUTPUT: label.take_label})
+    if hooks.CONTINUATION:
+        registry.register({hooks.ABORT_TASK: resumption.abort_only_own})
+    if hooks.RESUMPTION:
+        registry.register({hooks.HANDLE_CHAT: resumption.handle_chat})
+
+
+def _register_in_scheduler() -> None:
+    from .for_sglang import polls, registry
+
+    if hooks.QUIET_POLLS:
+        registry.register({hooks.REPORT_BATCH: polls.report_unless_health_check})
+    if "GODWIT_TRY" in os.environ:
+        from .trial.probe import watch_sglang
+
+        watch_sglang()
+    registry.register({hooks.LOAD_MODEL: _load_model, hooks.CHOOSE_LOADER: _loader, hooks.NEW_LOADER: _plain_loader})
 
 
 def register() -> None:
-    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
-
-    from .serve.polls import hide_health_batches, hide_polls
+    from .serve.polls import hide_polls
     from .serve.port_guard import guard_port
-    from .for_sglang.label import take_label
-    from .for_sglang.resumption import abort_only_own, handle_chat
     from .base.start_files import note_engine_start
 
     note_engine_start()
     guard_port()
     hide_polls()
-    _report_to_pools()
-    HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
-    HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager.create_abort_task", abort_only_own, HookType.AROUND)
-    HookRegistry.register("sglang.srt.entrypoints.openai.serving_chat.OpenAIServingChat.handle_request", handle_chat, HookType.AROUND)
-    if "sglang.srt.managers.scheduler" not in sys.modules:
-        return  # a process that has no model: the adapter is not imported for it
-    hide_health_batches()
-    if "GODWIT_TRY" in os.environ:
-        from .trial.probe import watch_sglang
-
-        watch_sglang()
-
-    def loader(original: Any, load_config: Any, *args: Any, **more: Any) -> Any:
-        if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports
-            return original(load_config, *args, **more)
-        from .for_sglang import adapter as sglang_adapter
-
-        return sglang_adapter.loader(original, load_config, *args, **more)
-
-    def plain_loader(original: Any, loader: Any, load_config: Any, *args: Any, **more: Any) -> Any:
-        """SGLang makes some loaders directly, such as the one for LoRA adapters."""
-        if load_config.model_loader_extra_config:
-            from .for_sglang import adapter as sglang_adapter
-
-            load_config = sglang_adapter.without_own_keys(load_config)
-        return original(loader, load_config, *args, **more)
-
-    def load_model(original: Any, runner: Any, *args: Any, **more: Any) -> Any:
-        RUNNERS.append(runner)
-        return original(runner, *args, **more)
-    HookRegistry.register("sglang.srt.model_executor.model_runner.ModelRunner.load_model", load_model, HookType.AROUND)
-    HookRegistry.register("sglang.srt.model_loader.loader.get_model_loader", loader, HookType.AROUND)
-    HookRegistry.register("sglang.srt.model_loader.loader.DefaultModelLoader.__init__", plain_loader, HookType.AROUND)
+    if not hooks.ADAPTER:
+        logging.getLogger("godwit.sglang").warning("godwit: %s.", hooks.TABLE.describe([hooks.ADAPTER]))
+        if hooks.ANY_LOADER and hooks.ANY_LOADER.is_imported:  # Otherwise SGLang's loader refuses Godwit's options as unknown.
+            hooks.ANY_LOADER.wrap(_refuse)
+        return
+    _register_in_server()
+    if hooks.READY.is_imported:  # Other processes have no model, and the adapter is not imported for them.
+        _register_in_scheduler()

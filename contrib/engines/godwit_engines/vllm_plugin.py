@@ -6,39 +6,39 @@ import logging
 import os
 from contextlib import suppress
 
+from .for_vllm import hooks
+
 
 def _register_transfer_backend() -> None:
-    """vLLM imports each side when it is first used. Older releases lack the trainer's registry, or both."""
-    with suppress(ImportError):
-        from vllm.distributed.weight_transfer import factory
-
-        for registry, module, name in (("WeightTransferEngineFactory", "godwit_engines.for_vllm.transfer", "GodwitEngine"),
-                                       ("WeightTransferTrainerFactory", "godwit_trainers.vllm_backend", "GodwitTrainerEngine")):
-            with suppress(AttributeError, ValueError):  # ValueError means that it is registered already.
-                getattr(factory, registry).register_engine("godwit", module, name)
+    """vLLM imports each side when it is first used."""
+    with suppress(ValueError):  # It is registered already.
+        if hooks.ADAPTER and hooks.TRANSFER:
+            hooks.ENGINE_BACKENDS.get()("godwit", "godwit_engines.for_vllm.transfer", "GodwitEngine")
+    with suppress(ValueError):
+        if hooks.TRAINER_BACKENDS:
+            hooks.TRAINER_BACKENDS.get()("godwit", "godwit_trainers.vllm_backend", "GodwitTrainerEngine")
 
 
 def register() -> None:
     from .serve.port_guard import guard_port
     from .base.start_files import note_engine_start
-    from .base.versions import Refused
 
     note_engine_start()
     guard_port()
     _register_transfer_backend()
-    log = logging.getLogger("godwit.vllm")
     try:
+        from .for_vllm import refusal
+
+        if not hooks.ADAPTER:
+            refusal.install()
+            return
         from .for_vllm import adapter as vllm_adapter, core as vllm_core
-    except ImportError as error:  # a vLLM that does not use Godwit must still start
-        log.warning("godwit: --load-format godwit is not available in this release of vLLM: %s", error)
+    except ImportError as error:  # The plugin's own requirements may be missing. A vLLM that does not use Godwit must still start.
+        logging.getLogger("godwit.vllm").warning("godwit: --load-format godwit is not available: %s", error)
         return
-    vllm_adapter.register()
     if "GODWIT_TRY" in os.environ:
         from .trial.probe import watch_vllm
 
         watch_vllm()
-    try:
-        vllm_core.install()
-        vllm_adapter.DRIVER.plugin = True
-    except Refused as error:
-        log.warning("godwit: %s. To make vLLM follow versions, run godwit_engines.vllm_control.", error)
+    vllm_core.install()
+    vllm_adapter.DRIVER.plugin = True

@@ -40,6 +40,7 @@ def start_vllm(load, adjust=lambda config: None, draft=None, **arguments):
         session = load()[1]
     worker = vllm_adapter.DRIVER.worker
     worker.vllm_config, worker.sleep, worker.discard = configs[0], lambda level: session.state, lambda tags: session.state
+    worker.checkpoint_prepare = lambda: session.state
     if draft:
         configs[0].speculative_config = SimpleNamespace(draft_model_config=SimpleNamespace(model=draft(configs[0].model_config.model)))
     with mock.patch.object(vllm_adapter, "_forward", lambda: None):

@@ -135,16 +135,16 @@ def test_a_development_build_of_sglang_needs_no_newer_members() -> None:
 
     result = {"meta_info": {"id": "a"}}
     handler = SimpleNamespace(reasoning_parser=None, tool_call_parser="qwen", _generate_stream_content=None, _build_chat_response=None,
-                              tokenizer_manager=SimpleNamespace(generate_request=generate_request))
+                              _convert_to_internal_request=None, tokenizer_manager=SimpleNamespace(generate_request=generate_request))
     request = SimpleNamespace(n=1, return_hidden_states=False, bootstrap_room=None)
     raw_request = SimpleNamespace(headers={"policy-resumable": "true"}, json=AsyncMock(return_value={}))
-    with patch.dict(sys.modules, sglang=SimpleNamespace(__version__="0.5.24.dev1")):
+    with patch("sglang.__version__", "0.5.24.dev1"):
         assert asyncio.run(handle_chat(original, handler, request, raw_request)) == [result]
 
 
 def test_the_scheduler_survives_a_change_of_a_private_method() -> None:
     seen, sampling = [], SimpleNamespace(ignore_eos=True, custom_params={"godwit_output_in_prompt": 2})
-    for method, warnings in ({"_check_token_based_finish": seen.append}, 0), ({"_check_token_based_finish": lambda: 0}, 1), ({}, 1):
+    for method, warnings in ({"_check_token_based_finish": seen.append}, 0), ({"_check_token_based_finish": lambda: 0}, 1):
         with patch("warnings.warn") as warn:
             restore_output(None, SimpleNamespace(sampling_params=sampling, origin_input_ids=[1, 2, 3], output_ids=[], to_finish=None,
                                                  finished=bool, ignored_stop_token_len=None, **method))

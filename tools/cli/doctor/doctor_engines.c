@@ -10,8 +10,8 @@
 static const char reloads[] = "it reloads each version from disk by itself";
 static const char needs_disk[] = "it follows versions only if python3 -m godwit_engines.disk runs beside it";
 
-/* An engine is not patched in place with these flags, unless they have a usual value. The rows follow refuse_unknown()
- * of both adapters, and _IN_STEP of SGLang's. */
+/* An engine is not patched in place with these flags, unless they have a usual value. The rows follow not_in_place()
+ * of both adapters, and not_in_step() of SGLang's. */
 static const struct setting {
 	const char *kind, *flag, *usual[2], *consequence;
 } settings[] = {

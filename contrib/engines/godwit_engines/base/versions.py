@@ -1,4 +1,4 @@
-"""Which releases of the engines `make check-engines` runs. The adapters take any release that has the hooks they need."""
+"""Which releases of the engines `make check-engines` runs. The adapters take any release, as far as it has their hooks (hooks.py)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import re
 from dataclasses import dataclass
 
-__all__ = ["SGLANG", "UNTESTED", "VLLM", "Range", "Refused", "check", "how_known", "require"]
+__all__ = ["SGLANG", "UNTESTED", "VLLM", "Range", "Refused", "check", "how_known"]
 
 
 class Refused(Exception):
@@ -54,9 +54,3 @@ def how_known(engine: str, version: str, known: tuple[Range, ...]) -> str:
         return check(engine, version, known, os.environ.get("GODWIT_ENGINES_UNTESTED", ""))
     except Refused:
         return "untested release; it has the required hooks, and the daemon's verification and the self-test check it"
-
-
-def require(engine: str, owner: object, *names: str) -> None:
-    """Raises Refused unless a class or a module of the engine has all of these attributes."""
-    if missing := [name for name in names if not hasattr(owner, name)]:
-        raise Refused(f"this release of {engine} has no {getattr(owner, '__name__', owner)}.{missing[0]}, which the adapter needs")

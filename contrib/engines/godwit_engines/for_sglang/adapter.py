@@ -13,32 +13,30 @@ import logging
 import os
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
 from functools import partial
 from typing import Any
-from unittest import mock
 
 import godwit
 import sglang
 import torch
 from sglang.srt.configs.load_config import LoadConfig, LoadFormat
-from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput, ReleaseMemoryOccupationReqInput
+from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput
 from sglang.srt.model_loader.loader import DefaultModelLoader
 from sglang.srt.model_loader.utils import set_default_torch_dtype
-from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 from torch import nn
 
-from ..follow import cache_keys
-from ..serve import conversion
-from . import internals
+from ..follow.cache_keys import changed, size_identity
+from ..follow.contract import check_hooks
+from . import hooks, internals, settings
 from ..plan.finishing import Finishing
-from ..serve.kv_stores import check_sglang
 from .finishing import find_finishing, finishing_only
 from ..trace.shards import read_shards_from
 from ..base.stream import compare_sources, is_streamed, needs_plain_loader
 from ..plan.loading import OWN_KEYS, SOCKET, Worker
 from ..plan.models import Model
+from ..base.hooks import Hook
 from ..base.notices import Notices
 from ..follow.session import ASLEEP, Session, Setup
 from .label import send_labels
@@ -46,8 +44,9 @@ from .resumption import finish_before_abort, restore_output
 from ..base.turns import KEPT_CACHE, Follower
 from ..base.unfilled import pool_has_memory
 from ..verify.verdicts import Trust
-from ..base.versions import SGLANG, Refused, how_known, require
-from ..serve.whole_adapters import load_in_sglang
+from ..base.versions import SGLANG, Refused, how_known
+from .lora import load_whole
+from .registry import wrap_now
 
 __all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
 
@@ -57,64 +56,48 @@ STATE = Worker[Session]()
 _LOADED = weakref.WeakSet[nn.Module]()
 """The models that have read the session's directory."""
 
-_IN_PLACE = {"enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
-             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
-"""Weights can only be patched in place with these values. With others, each version is reloaded from disk."""
-_IN_STEP = {"enable_dp_attention_local_control_broadcast": False}
-"""With other values than these the ranks cannot be stopped at one step, so the engine cannot follow."""
-_WRITES_WEIGHTS = ("UpdateWeightFromDisk", "UpdateWeightsFrom", "BeginWeightUpdate", "PluginWeightUpdate")
-"""How the names of the requests for SGLang's own updates begin."""
+_WRITES_WEIGHTS = ("UpdateWeightsFrom", *(row.attribute for row in hooks.OWN_UPDATES))
+"""How the names of the requests for SGLang's own updates begin. The first also covers sources that a later release may add."""
 _OVERWRITTEN = ("The engine was told to change its weights by itself, so they are no longer known. Restart it to make it follow "
                 "versions again, and send such calls to the gate or the pool.")
 
 
-def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
-    return " and ".join(f"--{name.replace('_', '-')} {args[name]}".removesuffix(" True") for name, value in usual.items()
-                        if args.get(name, value) != value)
-
-
-def refuse_unknown(args: dict[str, Any]) -> str:
-    """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
-    how = how_known("sglang", sglang.__version__, SGLANG)
-    if setting := _unusual(args, _IN_PLACE | ({} if args["device"] == "cuda" else {"device": "cpu"})):
-        raise Refused(setting)
-    return how
+def _share_tuning(checkpoint: Mapping[str, Any]) -> None:
+    """Only FlashInfer's tactics are filed under the model's path. The registry would replace the function in all modules."""
+    identity = size_identity(checkpoint)
+    hooks.TUNED_MODEL.wrap(lambda original: changed(original(), model_path=identity))
 
 
 def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
-    """Raises Refused where the engine cannot follow at all."""
-    from sglang.srt.managers.scheduler import Scheduler
-    from sglang.srt.mem_cache import utils as cache_utils
-
+    """Raises Refused where the engine cannot follow with its settings."""
     args = internals.server_args()
-    check_sglang(args, hasattr(cache_utils, "storage_namespace_seed"), Trust(options.get("trust", [])))
-    require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
-            "continue_generation", "maybe_sleep_on_idle")
-    can_drain_pipeline = hasattr(Scheduler, "_pp_ingest_requests") and hasattr(Scheduler, "init_pause_state")
-    if setting := _unusual(args, _IN_STEP | ({} if can_drain_pipeline else {"pp_size": 1})):
+    terms = check_hooks(hooks.TABLE, options, lambda: settings.uses(args))
+    settings.check_kv_store(args, sglang.__version__, bool(hooks.NAMESPACES), Trust(options.get("trust", [])))
+    if setting := settings.not_in_step(args):
         raise Refused(f"its ranks cannot all be paused at the same step when it uses {setting}")
-    usual = DefaultModelLoader.load_weights_and_postprocess  # Loaders that read tensors by their names pass them to it.
-    if not hasattr(plain, "_get_all_weights") or getattr(type(plain), "load_weights_and_postprocess", usual) is not usual:
+    usual = hooks.LOAD.get()  # Loaders that read tensors by their names pass them to it.
+    if not hooks.ALL_WEIGHTS.is_on(plain) or hooks.LOAD.find(type(plain), usual) is not usual:
         raise Refused(f"Godwit cannot trace its loader {type(plain).__name__}")
-    try:
-        STATE.how = refuse_unknown(args)
-    except Refused as e:
-        STATE.refused = str(e)
-    replica = internals.replica(args)
+    STATE.how = how_known("sglang", sglang.__version__, SGLANG)
+    STATE.refused = terms.unsupported or settings.not_in_place(args)
+    replica, on_gpu = internals.replica(args), hooks.DEVICE.of(args) == "cuda"
     if replica[1] > 1:  # all replicas are children of one controller, and have one HTTP server
-        options = options | {"instance": hashlib.sha256(f"{os.getppid()} {args['host']} {args['port']}".encode()).hexdigest()[:32]}
-    settings = {name: value for name, value in sorted(args.items()) if not name.startswith("_") and name.endswith(
+        server = f"{os.getppid()} {hooks.HOST.of(args)} {hooks.PORT.of(args)}"
+        options = options | {"instance": hashlib.sha256(server.encode()).hexdigest()[:32]}
+    layout = {name: value for name, value in sorted(args.items()) if not name.startswith("_") and name.endswith(
         ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion",
          "mem_fraction_static", "max_total_tokens"))}
-    device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
-    session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
-                            f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
-                            STATE.refused, on_gpu=args["device"] == "cuda", converts_to=conversion.of_sglang(model_config),
-                            address=str(args.get("dist_init_addr") or "").rpartition(":")[0].strip("[]")))
+    device = torch.cuda.get_device_name() if on_gpu else ""
+    session = Session(Setup("sglang", sglang.__version__, str(hooks.QUANTIZATION.of(args) or ""), options, model_config.model_path,
+                            f"{layout} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
+                            STATE.refused, on_gpu=on_gpu, converts_to=settings.conversion(model_config), lost=terms.lost,
+                            address=str(hooks.FIRST_HOST.read(args) or "").rpartition(":")[0].strip("[]")))
+    if terms.no_reload:
+        session.refuse_reloads(terms.no_reload)
     STATE.engine, STATE.folder = session.engine, model_config.model_path
-    if device and session.checkpoint and not session.unwatched:
-        cache_keys.for_sglang(session.checkpoint)
-    _listen(session, bool(options.get("recompute", False)), args.get("pp_size", 1) > 1)
+    if device and session.checkpoint and not session.unwatched and hooks.TUNED_MODEL:
+        _share_tuning(session.checkpoint)
+    _listen(session, bool(options.get("recompute", False)), hooks.STAGES.of(args) > 1, has_self_test=not terms.no_reload)
     return session
 
 
@@ -164,7 +147,7 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
 
 def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: list[tuple[str, torch.Tensor]],
                only: nn.Module, finishing: Finishing | None = None) -> None:
-    only.load_weights, only.quant_config = model.load_weights, getattr(model, "quant_config", None)  # type: ignore[assignment]
+    only.load_weights, only.quant_config = model.load_weights, hooks.QUANT_CONFIG.find(model)  # type: ignore[assignment]
     with internals.weight_scope(model), set_default_torch_dtype(dtype), internals.without_memory_statistics(), \
             finishing_only(finishing, only) if finishing else nullcontext():
         DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
@@ -173,8 +156,8 @@ def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weigh
 def _reload(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
     """What /update_weights_from_disk does."""
     with internals.weight_scope(model), set_default_torch_dtype(dtype):
-        if hasattr(DefaultModelLoader, "restore_weights_before_loading"):
-            DefaultModelLoader.restore_weights_before_loading(model, device)
+        if hooks.RESTORE:
+            hooks.RESTORE.get()(model, device)
         DefaultModelLoader.load_weights_and_postprocess(model, weights, device)
 
 
@@ -199,7 +182,7 @@ class _Watching:
         assert session is not None
         if session.unwatched:
             tally = session.tally_load(model)
-            with mock.patch.object(model, "load_weights", tally.counting()(model.load_weights)):
+            with hooks.LOAD_WEIGHTS.replaced(tally.counting()(model.load_weights), model):
                 self._load(model, tally.sources(weights), target_device)
         else:
             self._load_watched(session, model, weights, target_device)
@@ -229,7 +212,7 @@ class _OtherLoader(_Watching):
     """For a loader that does not derive from the default one but calls its function, as Run:ai's streamer does."""
 
     def load_model(self, **configurations: Any) -> Any:
-        with mock.patch.object(DefaultModelLoader, "load_weights_and_postprocess", self.load_weights_and_postprocess):
+        with hooks.LOAD.replaced(self.load_weights_and_postprocess):
             return super().load_model(**configurations)  # type: ignore[misc]
 
 
@@ -301,7 +284,7 @@ class Inside:
         scheduler = self._scheduler
         while self._counting:  # these votes ask for the stop that begins here
             self._counting.popleft()[1].wait()
-        self._was_paused = scheduler.pause_state.paused if hasattr(scheduler, "pause_state") else scheduler._engine_paused
+        self._was_paused = hooks.IS_PAUSED.of(hooks.PAUSE_STATE.read(scheduler, scheduler))
         # A prefill server cannot take back what it is sending, and a pipeline has no batches before its first step.
         retract = self._recompute and internals.role(scheduler) != "prefill" and scheduler.forward_ct > 0
         scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if retract else "in_place"))
@@ -311,9 +294,9 @@ class Inside:
         internals.drop_image_embeddings()
         PREFIXES.begin(internals.not_begun(self._scheduler))
         self.label = str(version)
-        if hasattr(self._scheduler, "record_weight_version_change"):  # Older releases list no versions for a request's tokens.
+        if hooks.RECORD_VERSION:  # Older releases list no versions for a request's tokens.
             with internals.tokens_in_flight(self._scheduler):
-                self._scheduler.record_weight_version_change(new_version=self.label)
+                hooks.RECORD_VERSION.of(self._scheduler)(new_version=self.label)
 
     def resume(self) -> None:
         if not self._was_paused:  # by somebody else, who will resume it
@@ -322,10 +305,10 @@ class Inside:
 
 def _why_leave(request: Any) -> str:
     """After some requests the weights are no longer those of any version."""
-    if isinstance(request, ReleaseMemoryOccupationReqInput):
-        return ASLEEP if "weights" in (request.tags or ["weights"]) else ""
     name = type(request).__name__
-    resets = name == "CheckWeightsReqInput" and request.action == "reset_tensors"
+    if name == hooks.RELEASE.attribute:
+        return ASLEEP if not request.tags or hooks.WEIGHTS_TAG.attribute in request.tags else ""
+    resets = name == hooks.CHECK_WEIGHTS.attribute and request.action == hooks.RESET_ACTION.attribute
     return _OVERWRITTEN if resets or name.startswith(_WRITES_WEIGHTS) else ""
 
 
@@ -343,8 +326,9 @@ class _Driver:
         self._steps_to_drain, self._has_left = 0, False
         send_labels(scheduler, lambda: self._inside.label)
         if has_stages:
-            may_launch = scheduler.pause_state.may_launch
-            scheduler.pause_state.may_launch = lambda: not self._steps_to_drain and may_launch()
+            pause_state = hooks.PAUSE_STATE.of(scheduler)
+            may_launch = hooks.MAY_LAUNCH.of(pause_state)
+            hooks.MAY_LAUNCH.set(pause_state, lambda: not self._steps_to_drain and may_launch())
         states = {rank["state"] for rank in self._inside.turn(False, 0)}
         if "detached" in states and "stopped" not in states:
             self._follower.stop()
@@ -361,7 +345,7 @@ class _Driver:
     def keep_label(self, requests: list[Any]) -> None:
         """The gate's call to set one version's label can arrive after the next commit."""
         for request in requests:
-            if self._inside.label and type(request).__name__ == "UpdateWeightVersionReqInput":
+            if self._inside.label and type(request).__name__ == hooks.LABEL_CALL.attribute:
                 request.new_version = self._inside.label
 
     def step(self) -> None:
@@ -382,7 +366,7 @@ class _Driver:
         return False
 
 
-def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
+def _listen(session: Session, recompute: bool, has_stages: bool, has_self_test: bool) -> None:
     """Has the scheduler finish the session before it reports that it is ready, and then look at it between its steps."""
     driver: _Driver | None = None
 
@@ -395,10 +379,10 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
         elif not session.finished:
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)
-            draft = internals.server_args().get("speculative_draft_model_path")
+            draft = hooks.DRAFT_PATH.read(internals.server_args())
             if draft and draft != STATE.folder and os.path.realpath(draft) != session.setup.directory:
                 session.setup.other_models.append(draft)
-            session.finish(partial(internals.forward, runner), internals.graph_switch(runner))
+            session.finish(partial(internals.forward, runner) if has_self_test else lambda: None, internals.graph_switch(runner))
             STATE.declared = session.declared
             driver = _Driver(session, scheduler, recompute, has_stages)
         return original(scheduler)
@@ -426,11 +410,12 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
         restore_output(scheduler, request)
         original(scheduler, request, *more, **named)
 
-    hooks: dict[str, Callable[..., Any]] = {
-        "get_init_info": ready, "_add_request_to_queue": queued, "process_input_requests": between_steps,
-        "maybe_sleep_on_idle": idle, **({"_pp_ingest_requests": before_stage_step} if has_stages else {})}
-    for method, hook in hooks.items():
-        HookRegistry.register(f"sglang.srt.managers.scheduler.Scheduler.{method}", hook, HookType.AROUND)
-    HookRegistry.register("sglang.srt.managers.schedule_batch.Req.update_finish_state", finish_before_abort, HookType.AROUND)
-    HookRegistry.register("sglang.srt.lora.lora_manager.LoRAManager.load_lora_weights", load_in_sglang, HookType.AROUND)
-    HookRegistry.apply_hooks()
+    wrappers: dict[Hook, Callable[..., Any]] = {
+        hooks.READY: ready, hooks.QUEUE_REQUEST: queued, hooks.TAKE_REQUESTS: between_steps, hooks.IDLE: idle}
+    if has_stages:
+        wrappers[hooks.STAGE_STEP] = before_stage_step
+    if hooks.CONTINUATION:
+        wrappers[hooks.UPDATE_FINISH] = finish_before_abort
+    if hooks.LORA:
+        wrappers[hooks.LOAD_ADAPTER] = load_whole
+    wrap_now(wrappers)

@@ -6,7 +6,7 @@ import os
 import urllib.error
 from typing import Any
 
-from ..serve.kv_stores import check_sglang
+from . import settings
 from ..serve.routes import Routes
 from ..base.versions import parse
 
@@ -42,7 +42,8 @@ class Server(Routes):
 
     def check_kv_store(self) -> None:
         info = self.get("/server_info")
-        check_sglang(info, (parse(str(info.get("version"))) or ()) >= (1, 0, 1))
+        version = str(info.get("version"))
+        settings.check_kv_store(info, version, (parse(version) or ()) >= (1, 0, 1))
 
     def probe(self) -> Any:
         self.post("/flush_cache")

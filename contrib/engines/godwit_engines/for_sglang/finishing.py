@@ -12,24 +12,24 @@ from torch import nn
 
 from ..plan.finishing import Finishing
 from ..plan.loading import Watched
+from . import hooks
 
 __all__ = ["find_finishing", "finishing_only"]
 
-_MODELS = ("DeepseekV4ForCausalLM", "KimiK3LinearForCausalLM")
-"""Other models process only the layers whose tensors they were given."""
-
 
 def find_finishing(watched: Watched) -> Finishing | None:
+    """Other models than the table's process only the layers whose tensors they were given."""
+    names = [row.attribute for row in hooks.FINISHING_MODELS if hooks.FINISHING]
     for module in watched.model.modules():
-        if any(kind.__name__ in _MODELS for kind in type(module).__mro__):
-            return watched.finishing(module, "post_load_weights")
+        if any(kind.__name__ in names for kind in type(module).__mro__):
+            return watched.finishing(module, hooks.FINISH.attribute)
     return None
 
 
 @contextmanager
 def _as_pipeline_stage(stack: Any, layer: str) -> Iterator[None]:
     """The model then has only this layer, or none."""
-    from sglang.srt.layers.utils import PPMissingLayer
+    from sglang.srt.layers.utils.common import PPMissingLayer
 
     start, layers = int(layer or 0), stack.layers._modules
     with mock.patch.dict(layers, dict.fromkeys(layers.keys() - {layer}, PPMissingLayer())), \

@@ -1,59 +1,38 @@
-"""What the adapter needs of SGLang's internals, each found by what a release has and not by its number."""
+"""What the adapter needs of SGLang's internals, all of which it reaches through its table of hooks."""
 
 from __future__ import annotations
 
 import datetime
 import functools
-import importlib
 import inspect
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import SimpleNamespace
 from typing import Any
-from unittest import mock
 
 import torch
-from sglang.srt import distributed
 from torch import nn
 
 from ..base.reachable import key_of, may_be_weights, tensors_in, tensors_of
-from . import RUNNERS
+from . import RUNNERS, hooks
 
-__all__ = ["disarm_watchdog", "drop_image_embeddings", "forward", "gather", "graph_switch", "group", "not_begun", "replica", "role",
-           "server_args", "tokens_in_flight", "wait_for_slower_ranks", "weight_scope", "why_no_updates",
+__all__ = ["disarm_watchdog", "drop_image_embeddings", "forward", "gather", "graph_switch", "group", "not_begun", "replica",
+           "replica_rank", "role", "server_args", "tokens_in_flight", "wait_for_slower_ranks", "weight_scope", "why_no_updates",
            "without_memory_statistics"]
 
 
-def _find(module: str, name: str) -> Any:
-    """A function of SGLang's, or None where this release does not have it."""
-    try:
-        return getattr(importlib.import_module(f"sglang.srt.{module}"), name, None)
-    except ModuleNotFoundError:
-        return None
-
-
-def _ranks() -> Any:
-    """Whatever knows this process's place among the others."""
-    get_parallel = _find("runtime_context", "get_parallel")
-    return get_parallel() if get_parallel and hasattr(get_parallel(), "dp_rank") else RUNNERS[0]
-
-
 def server_args() -> dict[str, Any]:
-    get_context = _find("runtime_context", "get_context")
-    if get_context and hasattr(get_context(), "resolved_server_args_dict"):
-        return dict(get_context().resolved_server_args_dict())
-    return dict(vars(RUNNERS[0].server_args))
+    return dict(hooks.SETTINGS.of(hooks.CONTEXT.get()())() if hooks.SETTINGS else vars(RUNNERS[0].server_args))
 
 
 def _stage() -> Any:
-    return getattr(_ranks(), "tp_group", None) or distributed.get_tp_group()
+    return hooks.TP_GROUP.of(hooks.PARALLEL.get()())
 
 
 @functools.cache
 def group() -> Any:
     """The process group of the ranks that compute together: all of a replica, also with data-parallel attention."""
-    if server_args().get("pp_size", 1) > 1:  # a group of its own, because the stages pass messages in SGLang's at other times
+    if hooks.STAGES.of(server_args()) > 1:  # a group of its own, because the stages pass messages in SGLang's at other times
         return torch.distributed.new_group(backend="gloo", timeout=datetime.timedelta(hours=2))
     return _stage().cpu_group
 
@@ -72,11 +51,16 @@ def wait_for_slower_ranks() -> None:
         torch.distributed.barrier(group=_stage().cpu_group)
 
 
+def replica_rank() -> int:
+    ranks = hooks.PARALLEL.get()() if hooks.DP_RANK else hooks.RUNNER_RANKS.find(RUNNERS[0], RUNNERS[0])
+    return int(hooks.DP_RANK.of(ranks) or 0)
+
+
 def replica(args: dict[str, Any]) -> tuple[int, int]:
     """Which of the independent replicas of --dp-size this is, and how many there are."""
-    if args.get("dp_size", 1) == 1 or args.get("enable_dp_attention"):
+    if hooks.REPLICAS.of(args) == 1 or hooks.DP_ATTENTION.of(args):
         return 0, 1
-    return int(getattr(_ranks(), "ps", _ranks()).dp_rank), int(args["dp_size"])
+    return replica_rank(), int(hooks.REPLICAS.of(args))
 
 
 def role(scheduler: Any) -> str:
@@ -88,13 +72,16 @@ def not_begun(scheduler: Any) -> list[Any]:
     """The queued requests that have no keys and values yet. Those that wait in a decode server have the prefill server's."""
     if role(scheduler) == "decode":
         return []
-    bootstrap = scheduler.disagg_prefill_bootstrap_queue if role(scheduler) == "prefill" else None
-    return [*scheduler.waiting_queue, *getattr(bootstrap, "queue", ()), *getattr(bootstrap, "room_waiters", ())]
+    if role(scheduler) != "prefill":
+        return list(scheduler.waiting_queue)
+    bootstrap = scheduler.disagg_prefill_bootstrap_queue
+    return [*scheduler.waiting_queue, *hooks.PREFILL_QUEUE.read(bootstrap, ()), *hooks.PREFILL_WAITERS.read(bootstrap, ())]
 
 
 def disarm_watchdog(scheduler: Any) -> None:
     """SGLang ends a scheduler that has a current batch and makes no step for five minutes. Its next step sets the batch again."""
-    setattr(scheduler, "cur_batch_for_debug" if hasattr(scheduler, "cur_batch_for_debug") else "cur_batch", None)
+    if hooks.CURRENT_BATCH:
+        hooks.CURRENT_BATCH.set(scheduler, None)
 
 
 @contextmanager
@@ -102,8 +89,8 @@ def tokens_in_flight(scheduler: Any) -> Iterator[None]:
     """The overlap scheduler adds a step's tokens to its requests only after it has launched the next step. In this context they
     have placeholders for them, so that SGLang counts them for the version that has computed them."""
     lengths: dict[Any, int] = {}
-    for step in getattr(scheduler, "inflight_steps", ()):
-        accepted = getattr(step.result, "accept_lens", None)
+    for step in hooks.STEPS_IN_FLIGHT.read(scheduler, ()):
+        accepted = hooks.ACCEPTED.find(step.result)
         for number, request in enumerate(step.batch.reqs):
             if not (request.finished() or request.is_retracted or request is step.batch.chunked_req):
                 lengths.setdefault(request, len(request.output_ids))
@@ -117,21 +104,25 @@ def tokens_in_flight(scheduler: Any) -> Iterator[None]:
 
 def without_memory_statistics() -> AbstractContextManager[object]:
     """For a line of its debug log, SGLang's loader measures the free memory twice, and empties torch's cache each time."""
-    return mock.patch("sglang.srt.model_loader.loader.get_available_gpu_memory", lambda *args, **kwargs: 0.0, create=True)
+    return hooks.FREE_MEMORY.replaced(lambda *args, **kwargs: 0.0) if hooks.FREE_MEMORY else nullcontext()
 
 
 def graph_switch(runner: Any) -> Callable[[bool], None] | None:
     """The runner computes eagerly while it has no runners of graphs. Speculative decoding relies on them."""
-    graphs = {name: getattr(runner, name, None) for name in ("decode_cuda_graph_runner", "prefill_cuda_graph_runner")}
-    if not all(hasattr(runner, name) for name in graphs) or server_args().get("speculative_algorithm"):
+    if not hooks.GRAPHS or not all(row.is_on(runner) for row in hooks.GRAPH_RUNNERS) or hooks.SPECULATES.of(server_args()):
         return None
-    eager = getattr(runner, "eager_runner", None)
-    return lambda use: vars(runner).update({name: each if use or each is eager else None for name, each in graphs.items()})
+    graphs, eager = {row: row.of(runner) for row in hooks.GRAPH_RUNNERS}, hooks.EAGER_RUNNER.find(runner)
+
+    def switch(use: bool) -> None:
+        for row, each in graphs.items():
+            row.set(runner, each if use or each is eager else None)
+
+    return switch
 
 
 def _lora_wrappers(model: nn.Module) -> list[tuple[nn.Module, str, Any]]:
     """Each with its parent and its name there. SGLang puts them around the layers after it has loaded the model."""
-    wrapper = getattr(sys.modules.get("sglang.srt.lora.layers"), "BaseLayerWithLoRA", ())
+    wrapper = hooks.LORA_WRAPPER.get() if hooks.LORA and hooks.LORA_WRAPPER.is_imported else ()
     return [(parent, name, child) for parent in model.modules() for name, child in parent._modules.items()
             if isinstance(child, wrapper)]
 
@@ -140,12 +131,12 @@ def _lora_wrappers(model: nn.Module) -> list[tuple[nn.Module, str, Any]]:
 def weight_scope(model: nn.Module) -> Iterator[None]:
     """What SGLang enters around its own updates of a model's weights, with the model as it was loaded: LoRA's wrappers would
     change the names by which the loader finds parameters."""
-    updater = next((getattr(runner, "weight_updater", None) for runner in RUNNERS if runner.model is model), None)
+    updater = next((hooks.UPDATER.find(runner) for runner in RUNNERS if runner.model is model), None)
     wrappers = _lora_wrappers(model)
     for parent, name, wrapper in wrappers:
         parent._modules[name] = wrapper.base_layer
     try:
-        with getattr(updater, "weight_scope", nullcontext)():
+        with hooks.WEIGHT_SCOPE.find(updater, nullcontext)():
             yield
     finally:
         for parent, name, wrapper in wrappers:
@@ -154,53 +145,49 @@ def weight_scope(model: nn.Module) -> Iterator[None]:
 
 def forward(runner: Any) -> torch.Tensor:
     """SGLang's dummy run, as it uses for tuning kernels. The run returns nothing, so its result is caught on the way."""
-    original, results = runner.model.forward, []
+    original, results = hooks.MODEL_FORWARD.of(runner.model), []
 
     def keep(tokens: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
-        for hidden in getattr(kwargs.get("pp_proxy_tensors"), "tensors", {}).values():
+        stage_input = kwargs.get(hooks.STAGE_INPUT.attribute)
+        for hidden in () if stage_input is None else stage_input.tensors.values():
             if hidden.is_floating_point():  # a later stage would make zeros of zeros, whatever its weights
                 hidden.copy_(torch.linspace(-1, 1, hidden.shape[-1], device=hidden.device))
         results.append(original(torch.full_like(tokens, 3), *args, **kwargs))
         return results[-1]
     count = _stage().world_size
-    with torch.no_grad(), mock.patch.object(runner.model, "forward", keep), \
-            mock.patch.object(runner.attn_backend, "get_cuda_graph_seq_len_fill_value", lambda: 1):
-        for state in tensors_in(getattr(getattr(runner.req_to_token_pool, "mamba_pool", None), "mamba_cache", None)):
+    with torch.no_grad(), hooks.MODEL_FORWARD.replaced(keep, runner.model), hooks.FILL_VALUE.replaced(lambda: 1, runner.attn_backend):
+        for state in tensors_in(hooks.LAYER_STATE.find(hooks.STATE_POOL.find(runner.req_to_token_pool))):
             state.zero_()  # each run would begin with the last one's state
-        if eager := getattr(runner, "eager_runner", None):
-            tokens = count * (server_args().get("speculative_num_draft_tokens") or 1)
-            eager._dummy_run(batch_size=count, buffers=eager._alloc_dummy_decode_buffers(tokens))
-        else:
-            runner._dummy_run(count)
+        eager, tokens = hooks.EAGER_RUNNER.of(runner), count * (hooks.DRAFT_TOKENS.of(server_args()) or 1)
+        hooks.DUMMY_RUN.of(eager)(batch_size=count, buffers=hooks.DUMMY_BUFFERS.of(eager)(tokens))
     last = results[-1]
-    output: torch.Tensor = last.next_token_logits if hasattr(last, "next_token_logits") else last["hidden_states"]
+    output: torch.Tensor = hooks.LOGITS.of(last) if hooks.LOGITS.is_on(last) else last["hidden_states"]
     return output
 
 
 def drop_image_embeddings() -> None:
     """SGLang finds what its vision tower has made of an image by the image alone, and never clears that cache."""
-    for name in ("mm_schedule", "mm_utils"):
-        if (cache := getattr(sys.modules.get(f"sglang.srt.managers.{name}"), "embedding_cache", None)) is not None:
-            cache.clear()
+    if hooks.IMAGE_CACHE and hooks.IMAGE_CACHE.is_imported and (cache := hooks.IMAGE_CACHE.get()) is not None:
+        cache.clear()
 
 
 def _shows_its_cache(module: nn.Module) -> bool:
     """SGLang cannot refresh these caches, but Godwit follows them like any other tensor of a module.
 
     They are DeepSeek-V4.1's weights in bf16 on Hopper and the parts of its hyper-connections, and Kimi K3's copy of some rows."""
-    if (why := getattr(module, "_derived_weight_cache_error", None)) is not None:
+    if (why := hooks.CACHE_ERROR.find(module)) is not None:
         return "SGLANG_OPT_HOPPER_BLOCK_FP8_BF16" in why or "SGLANG_K3_SHARDED_MOE" in why
-    return "_hc_attn_bf16_parts" in vars(module)
+    return hooks.HC_PARTS.attribute in vars(module)
 
 
 def why_no_updates(model: nn.Module) -> str:
     """SGLang knows of some caches of its own, outside the model, that no update refreshes."""
     for _, name, wrapper in _lora_wrappers(model):
         base = set(map(key_of, tensors_of(wrapper.base_layer).values()))
-        if any(may_be_weights(t) and key_of(t) not in base for t in tensors_in(getattr(wrapper, "_quant_info", None))):
+        if any(may_be_weights(t) and key_of(t) not in base for t in tensors_in(hooks.LORA_COPIES.find(wrapper))):
             return f"the LoRA backend keeps its own copy of some of the weights or scales of {name}"
-    guard = _find("model_executor.model_runner_components.weight_updater", "_unsupported_derived_weight_cache_error")
-    if guard is None:
+    if not hooks.HIDDEN_CACHES:
         return ""
+    guard = hooks.HIDDEN_CACHES.get()
     others = SimpleNamespace(modules=lambda: (module for module in model.modules() if not _shows_its_cache(module)))
     return str((guard(others) if inspect.signature(guard).parameters else guard()) or "")

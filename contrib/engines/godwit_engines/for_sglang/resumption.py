@@ -10,25 +10,27 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any
 
+from starlette.responses import StreamingResponse
+
 from ..serve import defaults
 from ..serve.prompt_clock import PromptClock, install_in_transformers
 from ..serve.resumption import KEY, Intercepted, Resumption, check_tokens
 from ..base.versions import parse
+from . import hooks
 
 __all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "no_text_within_character", "report_defaults", "restore_output"]
 
 _SPECIAL_TOKENS_MAX = 64
 """More than a tokenizer adds to a text, and than speculative decoding reserves."""
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
-_UNJOINABLE = ("return_flat_raw_output_top_logprobs", "return_flat_raw_sampling_mask")  # A development build may lack them.
 
 
 def _find_ignored_stop(request: Any, tokens: list[int]) -> None:
     """The position counts from the beginning of `output_ids`, so it is 0 or less for tokens at the end of the prompt."""
-    if request.sampling_params.ignore_eos and hasattr(request, "ignored_stop_token_len"):
+    if request.sampling_params.ignore_eos and hooks.IGNORED_STOP:
         try:
-            request._check_token_based_finish(tokens)
-        except (AttributeError, TypeError) as error:  # The method is private, and an exception here would end the scheduler.
+            hooks.FIND_STOP.of(request)(tokens)
+        except TypeError as error:  # The method is private, and an exception here would end the scheduler.
             warnings.warn(f"godwit: with this SGLang, a continued reply's ignored_stop misses earlier tokens: {error}", stacklevel=1)
 
 
@@ -39,7 +41,7 @@ def restore_output(scheduler: Any, request: Any) -> None:
         return
     if type(count := custom.get("godwit_output_in_prompt")) is int and count > 0:  # The pool continues a request to /generate.
         _find_ignored_stop(request, list(request.origin_input_ids[-count:]))
-    if not (tokens := custom.get(KEY)):
+    if not (tokens := custom.get(KEY)) or not hooks.RESUMPTION:
         return
     try:
         check_tokens(tokens, scheduler.model_config.vocab_size, request.sampling_params.max_new_tokens)
@@ -51,7 +53,7 @@ def restore_output(scheduler: Any, request: Any) -> None:
     request.output_ids.extend(tokens)
     _find_ignored_stop(request, tokens)
     request.is_retracted, request.logprob_start_len = True, -1
-    scheduler.batch_result_processor._maybe_update_reasoning_tokens(request, tokens)
+    hooks.COUNT_REASONING.of(scheduler.batch_result_processor)(request, tokens)
     if request.return_logprob:  # These lists are indexed by the position in the output.
         request.logprob.output_token_logprobs_val.extend([0.0] * len(tokens))
         request.logprob.output_token_logprobs_idx.extend(tokens)
@@ -62,7 +64,7 @@ def restore_output(scheduler: Any, request: Any) -> None:
 
 def finish_before_abort(original: Callable[..., Any], request: Any, new_accepted_len: int = 1) -> None:
     """Around Req.update_finish_state. SGLang lets an abort hide an end in the same step, and a pool would go on past that end."""
-    if (abort := request.to_finish) and new_accepted_len and request.output_ids and getattr(abort, "message", "") == "Aborted":
+    if (abort := request.to_finish) and new_accepted_len and request.output_ids and hooks.ABORT_MESSAGE.find(abort) == "Aborted":
         request.to_finish = None
         original(request, new_accepted_len)
         request.to_finish = None if request.finished() else abort
@@ -117,7 +119,7 @@ class _Chat(Resumption):
     async def generate(self, handler: Any, release: str, request: Any, raw_request: Any) -> AsyncGenerator[Any, None]:
         manager = handler.tokenizer_manager
         is_incremental = request.stream and manager.incremental_streaming_output
-        parses_tools = not hasattr(handler, "_tool_call_parsing_active") or handler._tool_call_parsing_active(self.chat_request)
+        parses_tools = not hooks.PARSES_TOOLS.is_on(handler) or hooks.PARSES_TOOLS.of(handler)(self.chat_request)
         self.begin(request.input_ids or request.text, release, handler.reasoning_parser, handler.tool_call_parser,
                    stream_parsers=(handler.reasoning_parser, parses_tools and handler.tool_call_parser) if request.stream else ())
         if self.tokens:
@@ -168,7 +170,7 @@ class _Chat(Resumption):
     def build_reply(self, build: Callable[..., Any], request: Any, results: list[Any], *more: Any, **named: Any) -> Any:
         is_aborted = results[0]["meta_info"]["finish_reason"]["type"] == "abort"
         reply = build(request, results, *more, **named)
-        if (self.tokens or is_aborted) and hasattr(reply, "metadata"):
+        if (self.tokens or is_aborted) and hooks.METADATA.is_on(reply):
             reply.metadata[KEY] = self.step(list(results[0]["output_ids"][self.count:]))
         return reply
 
@@ -182,9 +184,9 @@ def _convert_by_clock(clock: PromptClock, handler: Any, *arguments: Any, **named
     """SGLang renders the prompt in this method, which it calls in another thread."""
     install_in_transformers()
     if "strftime_now" in str(getattr(handler.tokenizer_manager.tokenizer, "chat_template", "")):
-        handler._chat_template_cache = OrderedDict()  # The shared cache may have this prompt with another date.
+        hooks.PROMPT_CACHE.set(handler, OrderedDict())  # The shared cache may have this prompt with another date.
     with clock.in_use():
-        return type(handler)._convert_to_internal_request(handler, *arguments, **named)
+        return hooks.RENDER.of(type(handler))(handler, *arguments, **named)
 
 
 async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, raw_request: Any) -> Any:
@@ -193,7 +195,7 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
 
     if (raw_request is None or "policy-resumable" not in raw_request.headers or (parse(__version__) or (1, 0, 1)) < (1, 0, 1)
             or request.n > 1 or request.return_hidden_states or request.bootstrap_room is not None
-            or any(getattr(request, name, False) for name in _UNJOINABLE)):
+            or any(row.find(request) for row in hooks.UNJOINABLE)):
         return await original(handler, request, raw_request)
     try:
         chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)
@@ -205,10 +207,10 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
         defaults.report(defaults.left_to_engine(preferred | (handler.default_sampling_params or {}), request))
     own.tokenizer_manager = Intercepted(handler.tokenizer_manager,
                                         generate_request=functools.partial(chat.generate, handler, __version__))
-    own._convert_to_internal_request = functools.partial(_convert_by_clock, chat.clock, own)
-    own._generate_stream_content = functools.partial(_as_one_item, handler._generate_stream_content)
-    own._build_chat_response = functools.partial(chat.build_reply, handler._build_chat_response)
+    hooks.RENDER.set(own, functools.partial(_convert_by_clock, chat.clock, own))
+    hooks.STREAM_STEP.set(own, functools.partial(_as_one_item, hooks.STREAM_STEP.of(handler)))
+    hooks.BUILD_REPLY.set(own, functools.partial(chat.build_reply, hooks.BUILD_REPLY.of(handler)))
     reply = await original(own, request, raw_request)
-    if hasattr(reply, "body_iterator"):
+    if isinstance(reply, StreamingResponse):
         reply.body_iterator = chat.relay(reply.body_iterator)
     return reply

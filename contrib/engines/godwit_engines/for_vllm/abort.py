@@ -4,10 +4,13 @@ An aborted request is answered with its tokens so far. That is how a gate hands 
 """
 
 import ipaddress
-from functools import wraps
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from fastapi import FastAPI, HTTPException, Request
+
+from . import hooks
 
 __all__ = ["install"]
 
@@ -39,19 +42,13 @@ async def _abort_requests(request: Request) -> dict[str, Any]:
     return {"status": "aborted", "aborted": len(ids)}
 
 
+def _add_routes(original: Callable[[FastAPI], None], app: FastAPI) -> None:
+    original(app)
+    app.add_api_route("/abort_requests", _abort_requests, methods=["POST"])
+
+
+@cache
 def install() -> None:
     """Takes effect if it is called before the server builds its application."""
-    from vllm import envs
-    from vllm.entrypoints import serve
-
-    register = serve.register_vllm_serve_api_routers
-    if envs.VLLM_SERVER_DEV_MODE or hasattr(register, "godwit"):
-        return
-
-    @wraps(register)
-    def register_routers(app: FastAPI) -> None:
-        register(app)
-        app.add_api_route("/abort_requests", _abort_requests, methods=["POST"])
-
-    register_routers.godwit = True  # type: ignore[attr-defined]
-    serve.register_vllm_serve_api_routers = register_routers
+    if hooks.ABORT and not hooks.DEV_MODE.get():
+        hooks.ADD_ROUTES.wrap(_add_routes)

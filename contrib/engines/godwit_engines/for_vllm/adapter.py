@@ -15,29 +15,28 @@ import sys
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import Any
-from unittest import mock
 
 import torch
 import vllm
 from torch import nn
 from vllm.config import ModelConfig, VllmConfig, set_current_vllm_config
 from vllm.config.load import LoadConfig
-from vllm.model_executor.model_loader import get_model_loader, register_model_loader
-from vllm.model_executor.model_loader import reload as layerwise
+from vllm.model_executor.model_loader import get_model_loader
 from vllm.model_executor.model_loader.default_loader import DefaultModelLoader
 from vllm.model_executor.model_loader.utils import process_weights_after_loading
 from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
-from ..serve import conversion
+from . import hooks, settings
 from ..plan.finishing import Finishing
 from ..trace.forms import HOOK, modules_with_hooks_over_layers
-from ..serve.kv_stores import check_vllm
 from ..trace.shards import read_shards_from
+from ..base.hooks import Hook
 from ..base.stream import compare_sources, is_streamed, needs_plain_loader
-from ..follow.cache_keys import code_in, for_vllm
+from ..follow.cache_keys import code_in
+from ..follow.contract import check_hooks
 from ..verify.derived import UseGraphs
 from ..plan.loading import OWN_KEYS, SOCKET, Watched, Worker
 from ..plan.models import Model
@@ -46,9 +45,9 @@ from ..verify.tally import Tally
 from ..follow.session import ASLEEP, Session, Setup
 from ..verify.verdicts import Trust
 from ..base.versions import VLLM, Refused, how_known
-from .lora import Wrappers
+from .cache_keys import share_compile_cache
+from .lora import Wrappers, refuse_partial_adapters
 from .prefixes import install
-from ..serve.whole_adapters import guard_vllm
 
 __all__ = ["GodwitLoader", "GodwitWorker", "register"]
 
@@ -74,6 +73,8 @@ class _Driver:
     worker: Any = None
     lora: Wrappers = field(default_factory=Wrappers)
     recompute: bool = False
+    has_self_test: bool = True
+    """It is false if a missing hook leaves only restarts, for which nothing has to be tested."""
     code: str = ""
     """For follow/cache_keys.py."""
     settled: dict[str, Any] | None = None
@@ -86,32 +87,13 @@ DRIVER = _Driver()
 def _plain_gemm() -> None:
     """vLLM for CPUs packs each linear layer's weights into memory of oneDNN's or its own kernels, and drops the parameters.
     Packed weights cannot be patched; without those kernels it computes with torch's linear, by the parameters themselves."""
-    from vllm import _custom_ops
-    from vllm.model_executor.layers import utils
-
-    getattr(utils, "cpu_ops", _custom_ops)._supports_onednn = False
-    utils.check_cpu_sgl_kernel = lambda n, k, dtype: False
-
-
-def refuse_unknown(config: VllmConfig) -> str:
-    """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
-    how = how_known("vllm", vllm.__version__, VLLM)
-    offload = getattr(config, "offload_config", None)
-    settings = {
-        f"the platform {current_platform.device_type}": not current_platform.is_cpu() and not current_platform.is_cuda(),
-        "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
-        "elastic expert parallelism": getattr(config.parallel_config, "enable_elastic_ep", False),
-        "weight offloading": getattr(offload, "offload_backend", "auto") not in ("auto", "none") or bool(
-            getattr(getattr(offload, "uva", None), "cpu_offload_gb", 0)
-            or getattr(getattr(offload, "prefetch", None), "offload_group_size", 0)),
-    }
-    if any(settings.values()):
-        raise Refused(" and ".join(what for what, is_so in settings.items() if is_so))
-    return how
+    if hooks.PLAIN_GEMM:
+        hooks.ONEDNN.replace(False)
+        hooks.CPU_KERNEL.replace(lambda n, k, dtype: False)
 
 
 def _gather(value: Any) -> list[Any]:
-    from vllm.distributed import get_world_group
+    from vllm.distributed.parallel_state import get_world_group
 
     world = get_world_group()
     values = [value] * world.world_size
@@ -127,20 +109,19 @@ def _as_when_loading(config: VllmConfig, model_config: ModelConfig) -> Iterator[
 
 
 def _load_some(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: list[tuple[str, torch.Tensor]],
-               only: nn.Module, hooks: Iterable[Finishing] = ()) -> None:
+               only: nn.Module, steps: Iterable[Finishing] = ()) -> None:
     """What BaseModelLoader.load_model does with a new model, for some of its tensors and modules."""
-    online = any(getattr(getattr(module, "quant_method", None), "uses_meta_device", False) for module in only.modules())
+    online = [module for module in only.modules() if hooks.QUANTISES.find(hooks.QUANT_METHOD.find(module))]
     with _as_when_loading(config, model_config):
-        for module in only.modules():
-            if getattr(getattr(module, "quant_method", None), "uses_meta_device", False):  # quantised as it is loaded
-                layerwise.layerwise.initialize_online_processing(module)
+        for module in online:
+            hooks.BEGIN_QUANTISING.get()(module)
         model.load_weights(iter(weights))  # type: ignore[operator]
         if online:
-            layerwise.finalize_layerwise_processing(only, model_config)
+            hooks.END_QUANTISING.get()(only, model_config)
         process_weights_after_loading(only, model_config, torch.device(config.load_config.device or config.device_config.device))
-        for hook in hooks:  # vLLM runs them after its own reloads too, so they leave other layers as they are.
-            if hook.layers_that_need_it(only) and hook.owner not in only.modules():
-                getattr(hook.owner, hook.method)()
+        for step in steps:  # vLLM runs them after its own reloads too, so they leave other layers as they are.
+            if step.layers_that_need_it(only) and step.owner not in only.modules():
+                getattr(step.owner, step.method)()
 
 
 def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
@@ -148,9 +129,9 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
         if STATE.rank is not None and model is STATE.rank.models[0].module:
             DRIVER.worker.reload_weights(weights_iterator=weights)
         else:
-            layerwise.initialize_layerwise_reload(model)
+            hooks.BEGIN_RELOAD.get()(model)
             model.load_weights(weights)  # type: ignore[operator]
-            layerwise.finalize_layerwise_reload(model, model_config)
+            hooks.END_RELOAD.get()(model, model_config)
 
 
 @contextmanager
@@ -165,9 +146,11 @@ def _watching_products(watched: Watched) -> Iterator[None]:
             return result
         return product
 
+    methods = {type(hooks.QUANT_METHOD.read(module)) for name, module in watched.modules().items()
+               if name.endswith(f".{hooks.KV_B_PROJ.attribute}")}
     with ExitStack() as patches:
-        for kind in {type(module.quant_method) for name, module in watched.modules().items() if name.endswith(".kv_b_proj")}:
-            patches.enter_context(mock.patch.object(kind, "apply", watching(kind.apply)))
+        for kind in methods if hooks.LATENT and hooks.QUANT_METHOD else ():
+            patches.enter_context(hooks.PRODUCT.replaced(watching(hooks.PRODUCT.of(kind)), kind))
         yield
 
 
@@ -176,8 +159,8 @@ def _real_tokens(runner: Any) -> Iterator[None]:
     """A dummy batch is all token 0 and marked as padding, which a router gives to no expert. A multimodal model gets zeros."""
     def fill_batch(batch: Any) -> None:
         batch.input_ids.copy_(torch.arange(3, 3 + len(batch.input_ids)))
-        if getattr(batch, "is_padding", None) is not None:
-            batch.is_padding[:batch.num_tokens] = False
+        if (is_padding := hooks.IS_PADDING.read(batch)) is not None:
+            is_padding[:batch.num_tokens] = False
 
     def fill_embeddings(embeddings: torch.Tensor) -> None:
         embeddings.copy_(torch.arange(embeddings.numel()).sin().view(embeddings.shape) / 16)
@@ -187,21 +170,21 @@ def _real_tokens(runner: Any) -> Iterator[None]:
             fill(made)
         return made
 
-    batches = next(filter(None, (getattr(sys.modules[base.__module__], "InputBatch", None) for base in type(runner).__mro__)), None)
+    batches = next(filter(None, (hooks.BATCH.find(sys.modules[base.__module__]) for base in type(runner).__mro__)), None)
     with ExitStack() as patches:
-        for owner, name, fill in ((batches, "make_dummy", fill_batch),
-                                  (getattr(runner, "model_state", None), "dummy_inputs_embeds", fill_embeddings)):
-            if hasattr(owner, name):
-                patches.enter_context(mock.patch.object(owner, name, partial(filled, getattr(owner, name), fill)))
+        for row, owner, fill in ((hooks.MAKE_DUMMY, batches, fill_batch),
+                                 (hooks.DUMMY_EMBEDDINGS, hooks.MODEL_STATE.find(runner), fill_embeddings)):
+            if row.is_on(owner):  # The first runner has neither.
+                patches.enter_context(row.replaced(partial(filled, row.of(owner), fill), owner))
         yield
 
 
 def _graph_switch(runner: Any) -> UseGraphs | None:
     """The runner computes eagerly while its manager has no graphs. A draft model's graphs have other managers."""
-    manager = getattr(runner, "cudagraph_manager", None)
-    if not getattr(manager, "_graphs_captured", False) or runner.vllm_config.speculative_config:
+    manager = hooks.GRAPH_MANAGER.find(runner)
+    if not hooks.GRAPHS or not hooks.HAS_GRAPHS.find(manager) or runner.vllm_config.speculative_config:
         return None
-    return partial(setattr, manager, "_graphs_captured")
+    return partial(hooks.HAS_GRAPHS.set, manager)
 
 
 def _forward() -> torch.Tensor | None:
@@ -210,17 +193,18 @@ def _forward() -> torch.Tensor | None:
     with DRIVER.lora.swapped(), _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode(), \
             _real_tokens(runner):
         count = min(8, runner.max_num_tokens)
-        if (tokens := getattr(getattr(runner, "input_ids", None), "gpu", None)) is not None:
-            tokens[:count] = torch.arange(3, 3 + count)
+        if (tokens := hooks.TOKENS.find(runner)) is not None:
+            tokens.gpu[:count] = torch.arange(3, 3 + count)
         if runner.model_config.is_hybrid or runner.model_config.is_attention_free:  # each run would begin with the last one's state
             for layer in runner.vllm_config.compilation_config.static_forward_context.values():
-                for state in tensors_in(getattr(layer, "kv_cache", None)):
+                for state in tensors_in(hooks.LAYER_STATE.find(layer)):
                     state.zero_()
-        for hidden in getattr(getattr(runner, "intermediate_tensors", None), "tensors", {}).values():
+        stage_input = hooks.STAGE_INPUT.of(runner)
+        for hidden in () if stage_input is None else stage_input.tensors.values():
             if hidden.is_floating_point():  # A later stage would make zeros of zeros, whatever its weights.
                 hidden[:count] = torch.linspace(-1, 1, hidden.shape[-1], device=hidden.device)
-        more = {"force_attention": True} if "force_attention" in inspect.signature(runner._dummy_run).parameters else {}
-        hidden = runner._dummy_run(count, **more)[0]
+        run, attention = hooks.DUMMY_RUN.of(runner), hooks.WITH_ATTENTION.attribute
+        hidden = run(count, **({attention: True} if attention in inspect.signature(run).parameters else {}))[0]
         if not isinstance(hidden, torch.Tensor):
             return None
         logits = None if runner.vllm_config.lora_config else runner.get_model().compute_logits(hidden[:count])
@@ -231,7 +215,9 @@ def _for_plain_reading(config: LoadConfig) -> LoadConfig:
     """Returns the settings under which vLLM reads its files with safetensors' `safe_open`, one after the other."""
     config = copy.copy(config)
     config.load_format, config.model_loader_extra_config = "auto", {}
-    config.safetensors_load_strategy, config.shuffle_safetensors_files = "lazy", False
+    config.safetensors_load_strategy = "lazy"
+    if hooks.SHUFFLE:
+        hooks.SHUFFLE.set(config, False)
     return config
 
 
@@ -247,7 +233,7 @@ class GodwitLoader(DefaultModelLoader):
         reader = get_model_loader(config)
         self._reader: Any = None if type(reader) is DefaultModelLoader else reader
         """A loader of another class, such as Run:ai's streamer."""
-        if getattr(type(reader), "get_all_weights", None) is getattr(DefaultModelLoader.__base__, "get_all_weights", None):
+        if hooks.ALL_WEIGHTS.find(type(reader)) is hooks.ALL_WEIGHTS.find(hooks.BASE_LOADER.get()):
             raise ValueError(f"godwit: the load format {config.load_format} does not read a checkpoint's tensors by their names, so "
                              "it cannot load a version; use one that reads safetensors files, or leave it out")
         super().__init__(_for_plain_reading(config) if self._reader else config)
@@ -271,8 +257,8 @@ class GodwitLoader(DefaultModelLoader):
             self.watch, self._tally = False, None
             return model
         session.watch.stop()
-        # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
-        model_config.word_embeddings_untied_by_checkpoint = False
+        if hooks.RETIES:  # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
+            hooks.RETIES.set(model_config, False)
         with self.watching:
             model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
         watched, self.watched, self.watch = self.watched, None, False
@@ -280,7 +266,7 @@ class GodwitLoader(DefaultModelLoader):
         watched.processed()
         context = (vllm_config, model_config, model)
         session.models.append(Model(watched, session.checkpoint or dict(self.get_all_weights(model_config, model)),
-                                    partial(_load_some, *context, hooks=self._hooks), partial(_reload, *context)))
+                                    partial(_load_some, *context, steps=self._hooks), partial(_reload, *context)))
         if DRIVER.plugin:
             session.watch_warm_up()
         else:
@@ -288,35 +274,37 @@ class GodwitLoader(DefaultModelLoader):
         return model
 
     def _begin(self, config: VllmConfig, model_config: ModelConfig) -> Session:
-        from vllm.distributed import get_world_group
+        from vllm.distributed.parallel_state import get_world_group
         from vllm.utils.network_utils import get_ip
 
-        check_vllm(config.kv_transfer_config and vars(config.kv_transfer_config), Trust(self.godwit.get("trust", [])))
-        try:
-            STATE.how = refuse_unknown(config)
-        except Refused as e:
-            STATE.refused = str(e)
+        terms = check_hooks(hooks.TABLE, self.godwit, lambda: settings.uses(config, current_platform))
+        settings.check_kv_store(config, Trust(self.godwit.get("trust", [])))
+        STATE.how = how_known("vllm", vllm.__version__, VLLM)
+        STATE.refused = terms.unsupported or settings.not_in_place(config, current_platform)
         frozen = config.compilation_config.inductor_compile_config.get("max_autotune") and current_platform.is_cpu()
         if is_streamed(model_config.model):
             read_shards_from(str(self.godwit.get("socket", SOCKET)))
         DRIVER.recompute = bool(self.godwit.get("recompute", False))
         p, replicas = config.parallel_config, int(self.godwit.get("replicas", 1))
-        settings = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
-                    config.model_config.enforce_eager, p.tensor_parallel_size, p.pipeline_parallel_size, p.data_parallel_size,
-                    p.enable_expert_parallel, getattr(config, "kernel_config", None), self.godwit.get("plain_gemm"), STATE.refused,
-                    current_platform.get_device_name(), config.cache_config.gpu_memory_utilization,
-                    getattr(config.cache_config, "kv_cache_memory_bytes", None))
+        layout = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
+                  config.model_config.enforce_eager, p.tensor_parallel_size, p.pipeline_parallel_size, p.data_parallel_size,
+                  p.enable_expert_parallel, hooks.KERNELS.read(config), self.godwit.get("plain_gemm"), STATE.refused,
+                  current_platform.get_device_name(), config.cache_config.gpu_memory_utilization,
+                  hooks.FIXED_CACHE.read(config.cache_config))
         session = Session(Setup(
-            "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
+            "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(layout),
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
             address=get_ip() if get_world_group().world_size > 1 and p.distributed_executor_backend != "external_launcher" else "",
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1),
-            converts_to=conversion.of_vllm(model_config)))
+            converts_to=settings.conversion(model_config), lost=terms.lost))
         if current_platform.is_cpu() and self.godwit.get("plain_gemm", True) and not session.unwatched:
             _plain_gemm()
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
-        if getattr(p, "enable_eplb", False):
+        if terms.no_reload:
+            DRIVER.has_self_test = False
+            session.refuse_reloads(terms.no_reload)
+        if hooks.EPLB.read(p):
             session.refuse_reloads("a reload would put the experts back where they were before load balancing")
         compare_sources(session.setup.directory, _gather)
         STATE.engine, DRIVER.code = session.engine, code_in(session.setup.directory)
@@ -360,10 +348,10 @@ def leave_room(worker: Any, models: Iterable[nn.Module]) -> None:
     largest = max((sum(p.nbytes for p in layer.parameters(recurse=False)) for model in models for layer in model.modules()), default=0)
     room = 3 * largest + _MARGIN_BYTES
     budget = worker.init_snapshot.free_memory - room
-    if worker.requested_memory <= budget or worker.cache_config.kv_cache_memory_bytes:
+    if hooks.BUDGET.of(worker) <= budget or hooks.FIXED_CACHE.of(worker.cache_config):
         return
     if worker.cache_config.gpu_memory_utilization is None:
-        worker.requested_memory = budget
+        hooks.BUDGET.set(worker, budget)
         log.info("godwit: %.1f GiB of the GPU's memory stay free for updates of the weights", room / 2**30)
     else:
         log.warning("godwit: updates of the weights may need %.1f GiB of free GPU memory. If they run out of it, lower "
@@ -374,48 +362,47 @@ def before_warm_up(worker: Any) -> None:
     """vLLM is about to measure how much memory is left for the KV cache."""
     for model in _session().models:
         model.watched.forget_removed()
-    if hasattr(worker, "requested_memory") and not _session().unwatched:  # A worker on a CPU has none.
+    if hooks.ROOM and hooks.BUDGET.is_on(worker) and not _session().unwatched:  # A worker on a CPU has none.
         reloads = bool(_session().setup.unsupported)
         leave_room(worker, (model.module for model in _session().models if reloads or model.watched.may_need_loader()))
     _session().watch_warm_up()
 
 
 def share_caches(worker: Any) -> None:
-    for_vllm(worker, _session(), STATE.folder, DRIVER.code)
+    share_compile_cache(_session(), STATE.folder, DRIVER.code)
 
 
 def _leave_before_sleep(worker: Any) -> None:
     """The allocator of sleep mode keeps the weights mapped until one of these calls, which need not come through vllm_core."""
-    def leave_first(name: str, release: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        if name != "discard" or "weights" in (args[0] if args else kwargs["tags"]):
+    def leave_first(row: Hook, release: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        if row is not hooks.WORKER_DISCARD or hooks.WEIGHTS_TAG.attribute in (args[0] if args else kwargs["tags"]):
             leave(worker)
         return release(*args, **kwargs)
 
-    config = worker.vllm_config.model_config
-    for name in ("sleep", "discard", "checkpoint_prepare"):
-        if hasattr(worker, name) and (config.enable_sleep_mode or getattr(config, "enable_cumem_allocator", False)):
-            setattr(worker, name, partial(leave_first, name, getattr(worker, name)))
+    for row in hooks.WORKER_SLEEP, hooks.WORKER_DISCARD, hooks.WORKER_CHECKPOINT:
+        if settings.may_sleep(worker.vllm_config) and row:
+            row.set(worker, partial(leave_first, row, row.of(worker)))
 
 
 def finish(worker: Any) -> None:
     """After warm-up. Every worker of the engine must get this call at the same time."""
     session, DRIVER.worker = _session(), worker
-    for name in ("godwit_attach", "godwit_turn", "godwit_status"):  # so that vllm_control needs no worker extension
-        if not hasattr(worker, name):
-            setattr(worker, name, partial(getattr(GodwitWorker, name), worker))
+    if not isinstance(worker, GodwitWorker):  # so that vllm_control needs no worker extension
+        worker.godwit_attach, worker.godwit_turn, worker.godwit_status = (
+            partial(call, worker) for call in (GodwitWorker.godwit_attach, GodwitWorker.godwit_turn, GodwitWorker.godwit_status))
     if not session.finished:
         if worker.vllm_config.lora_config:
             DRIVER.lora = Wrappers(model.module for model in session.models)
-            guard_vllm()
-        runner = getattr(worker, "model_runner", None)
-        if session.models and hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
-            session.after_update = torch.inference_mode()(runner.on_target_weights_replaced)
+            refuse_partial_adapters()
+        runner = worker.model_runner
+        if session.models and (renew_draft := hooks.RENEW_DRAFT.find(runner)):
+            session.after_update = torch.inference_mode()(renew_draft)
         _leave_before_sleep(worker)
-        draft = getattr(worker.vllm_config.speculative_config, "draft_model_config", None)
+        draft = hooks.DRAFT_CONFIG.find(worker.vllm_config.speculative_config)
         if draft and draft.model != STATE.folder and os.path.realpath(draft.model) != session.setup.directory:
             session.setup.other_models.append(draft.model)
         with DRIVER.lora.swapped():
-            session.finish(_forward, _graph_switch(runner))
+            session.finish(_forward if DRIVER.has_self_test else lambda: None, _graph_switch(runner))
         session.expect_turns(UNDRIVEN)
         STATE.declared = session.declared
 
@@ -473,14 +460,12 @@ class GodwitWorker:
                 **(asdict(STATE.declared) if STATE.declared else {})}
 
 
+@cache
 def register() -> None:
     """Makes the load format known, and keeps prefixes apart, once a process."""
-    from vllm.model_executor.model_loader import _LOAD_FORMAT_TO_MODEL_LOADER as known
-
-    if "godwit" not in known:
-        register_model_loader("godwit")(GodwitLoader)
-        if not logging.getLogger("godwit").handlers:
-            logging.getLogger("godwit").parent = logging.getLogger("vllm")  # for its handlers and its level
+    hooks.REGISTER_LOADER.get()("godwit")(GodwitLoader)
+    if not logging.getLogger("godwit").handlers:
+        logging.getLogger("godwit").parent = logging.getLogger("vllm")  # for its handlers and its level
     install()
 
 

@@ -19,7 +19,7 @@ import urllib.error
 from collections.abc import Callable
 from typing import Any
 
-from ..serve.kv_stores import check_vllm
+from . import hooks, settings
 from ..serve.routes import Routes
 from ..base.turns import Follower
 
@@ -40,13 +40,12 @@ class Inside:
     """An engine object of this process: vllm.LLM, or its llm_engine. Poll between two calls of step()."""
 
     def __init__(self, llm: Any, recompute: bool = False) -> None:
-        engine = getattr(llm, "llm_engine", llm)
+        engine = hooks.LLM_ENGINE.find(llm, llm)
         self._engine, self._core, self.recompute = engine, engine.engine_core, recompute
 
     def _utility(self, method: str, *args: Any) -> Any:
-        inside = getattr(self._core, "engine_core", None)  # the core itself, or a process that has it
-        return getattr(inside, method)(*args) if inside is not None and hasattr(inside, method) else (
-            self._core.call_utility(method, *args))
+        inside = hooks.OWN_CORE.find(self._core)  # Otherwise the core has a process of its own.
+        return self._core.call_utility(method, *args) if inside is None else getattr(inside, method)(*args)
 
     def attach(self, timeout: float = 60) -> list[dict[str, Any]]:
         return _attached(lambda: list(self._engine.collective_rpc("godwit_attach", args=(timeout, self.recompute))), timeout)
@@ -63,8 +62,8 @@ class Inside:
             raise RuntimeError("vLLM did not clear its prefix cache")
         if self._engine.model_config.is_multimodal_model:
             self._utility("reset_encoder_cache")
-        if hasattr(self._core, "set_weight_version"):
-            self._utility("set_weight_version", str(version))
+        if hooks.SET_VERSION:
+            self._utility(hooks.SET_VERSION.attribute, str(version))
 
     def resume(self) -> None:
         self._utility("resume_scheduler")
@@ -108,7 +107,7 @@ class Server(Routes):
         return "" if labelled else str(self.get("/v1/models")["data"][0]["root"])
 
     def check_kv_store(self) -> None:
-        check_vllm(self.get("/server_info?config_format=json").get("vllm_config", {}).get("kv_transfer_config"))
+        settings.check_kv_store(self.get("/server_info?config_format=json").get("vllm_config", {}))
 
     def probe(self) -> Any:
         """The prompt is shorter than a block of the prefix cache, so it is computed each time."""

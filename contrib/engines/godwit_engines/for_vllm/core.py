@@ -16,17 +16,16 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial, wraps
+from functools import cache, partial
 from typing import Any
 
 import torch.distributed
 
 from ..base import lifeline
-from . import adapter as vllm_adapter
+from . import adapter as vllm_adapter, hooks, resumption
 from ..serve.polls import hide_polls
 from ..base.notices import wait_for_input
 from ..base.turns import Follower, Turn
-from ..base.versions import Refused, require
 
 __all__ = ["install"]
 
@@ -53,8 +52,8 @@ def _other_cores(core: Any) -> tuple[Callable[[Any], list[Any]], Any]:
 
     The cores of a MoE model compute together. Those of a dense model know nothing of each other, but if one server spreads
     requests over several hosts, its gate's label must hold for all of them, even for one whose daemon has died."""
-    if getattr(core, "dp_group", None) is not None:
-        return partial(_gather, core.dp_group), core.dp_store
+    if (group := hooks.DP_GROUP.find(core)) is not None:
+        return partial(_gather, group), core.dp_store
     count = core.vllm_config.load_config.model_loader_extra_config.get(vllm_adapter.ALL_REPLICAS)
     if not count:
         return lambda value: [value], None
@@ -69,11 +68,9 @@ def _other_cores(core: Any) -> tuple[Callable[[Any], list[Any]], Any]:
 
 def _exit_after_failure(executor: Any) -> None:
     """vLLM shuts its executor down when a worker dies, but that does not interrupt a wait for a worker on a lost host."""
-    from vllm import envs
-
-    while not getattr(executor, "is_failed", False):
+    while not hooks.HAS_FAILED.find(executor):
         time.sleep(1)
-    time.sleep(getattr(envs, "VLLM_WORKER_SHUTDOWN_TIMEOUT_SECONDS", 0) + _TEARDOWN_S)
+    time.sleep(hooks.SHUTDOWN_S.get() + _TEARDOWN_S)
     log.error("godwit: vLLM has lost a worker and has not shut down, so it is ended")
     os._exit(1)
 
@@ -82,8 +79,9 @@ class _Core:
     """One EngineCore, as the Follower drives it."""
 
     def __init__(self, core: Any) -> None:
-        self._core, self._handle = core, core._handle_client_request
-        core._handle_client_request = self._handle_request
+        self._core, self._handle = core, hooks.HANDLE_REQUEST.of(core)
+        hooks.HANDLE_REQUEST.set(core, self._handle_request)
+        self._client_call = hooks.CALL.get()
         self._gather, self._store = _other_cores(core)
         self._held: list[tuple[Any, Any]] | None = None
         self._early_updates: list[tuple[Any, Any]] = []
@@ -104,17 +102,17 @@ class _Core:
             except Exception as error:
                 result.set_exception(error)
             return
-        method, arguments = request[2:4] if getattr(kind, "name", "") == "UTILITY" else ("", ())
+        method, arguments = request[2:4] if kind is self._client_call else ("", ())
         name = arguments[0] if method == "collective_rpc" and arguments else method
         if self._held is not None and method and not str(name).startswith(_HARMLESS):
             self._held.append((kind, request))
             return
-        if name == "update_weights" and self._is_early(arguments):
+        if name == hooks.UPDATE_CALL.attribute and self._is_early(arguments):
             self._early_updates.append((kind, request))
             return
         # Sleep at level 0 only pauses. The other levels release the weights, and a checkpoint of the process may.
-        releases = method == "checkpoint_prepare" or (method == "sleep" and (not arguments or arguments[0]))
-        if releases and self._core.vllm_config.model_config.enable_sleep_mode:
+        sleeps = method == hooks.CORE_SLEEP.attribute and (not arguments or arguments[0])
+        if (sleeps or method == hooks.CORE_CHECKPOINT.attribute) and self._core.vllm_config.model_config.enable_sleep_mode:
             self._core.collective_rpc(vllm_adapter.leave)
         self._handle(kind, request)
 
@@ -163,8 +161,8 @@ class _Core:
         core.scheduler.godwit_is_committing = False
         if core.vllm_config.model_config.is_multimodal_model:
             core.reset_encoder_cache()
-        if hasattr(core, "set_weight_version"):
-            core.set_weight_version(str(version))
+        if hooks.SET_VERSION:
+            hooks.SET_VERSION.of(core)(str(version))
 
     def _resume(self) -> None:
         del self._core.scheduler.has_requests
@@ -203,7 +201,8 @@ class _Core:
         """Workers ring when the daemon wants one, and are also asked regularly. Other cores say so in vLLM's store."""
         store, key, parallel = self._store, f"godwit/stop/{number}", self._core.vllm_config.parallel_config
         # A worker spins for a second after every call, so only those that may be on other hosts are asked every second.
-        seconds = 1 if getattr(parallel, "nnodes", 1) > 1 or parallel.distributed_executor_backend not in ("mp", "uni") else 10
+        is_local = hooks.NODES.read(parallel) == 1 and parallel.distributed_executor_backend in ("mp", "uni")
+        seconds = 10 if is_local else 1
         while not self._call(partial(self._pause_if_wanted, key)):
             for _ in range(2 if seconds == 1 and self._any_in_background() else 50 * seconds):
                 if store is not None and store.add(key, 0):
@@ -237,80 +236,55 @@ class _Core:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _add_abort_route() -> None:
-    try:
-        from . import abort as vllm_abort
+def _configure(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """The replicas of a dense model know nothing of each other. They are told here that they are one engine."""
+    config = original(*args, **kwargs)
+    transfer = hooks.TRANSFER_CONFIG.read(config)
+    if transfer and transfer.backend == "godwit" and config.load_config.load_format == "auto":
+        config.load_config.load_format = "godwit"
+    if config.load_config.load_format == "godwit":
+        from . import abort
 
-        vllm_abort.install()
-    except (ImportError, AttributeError) as error:
-        log.warning("godwit: this vLLM cannot hand over the tokens of running requests when it stops: %s", error)
+        p = config.parallel_config
+        spread = p.data_parallel_size_local < p.data_parallel_size and not (
+            p.data_parallel_hybrid_lb or p.data_parallel_external_lb or config.model_config.is_moe)
+        if spread and not p.data_parallel_size_local:
+            raise ValueError("--load-format godwit needs a replica on the server's own host; set --data-parallel-size-local "
+                             "to 1 or more")
+        config.load_config.model_loader_extra_config = {
+            **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
+            "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
+        hide_polls()
+        abort.install()
+        resumption.install_in_server()
+    return config
 
 
-def _add_resumption(is_server: bool) -> None:
-    try:
-        from . import resumption as vllm_resumption
+def _warm_up(original: Callable[..., Any], core: Any, vllm_config: Any, *args: Any, **kwargs: Any) -> Any:
+    if vllm_config.load_config.load_format != "godwit":
+        return original(core, vllm_config, *args, **kwargs)
+    # A fault-tolerant core stays to report its failure, and a plain EngineCore runs in the user's own process.
+    if hooks.WATCHDOG and isinstance(core, hooks.CORE_PROCESS.get()) and not hooks.FAULT_TOLERANT.read(vllm_config.parallel_config):
+        threading.Thread(target=_exit_after_failure, args=(core.model_executor,), name="godwit-watchdog", daemon=True).start()
+    core.collective_rpc(vllm_adapter.before_warm_up)
+    core.collective_rpc(vllm_adapter.share_caches)
+    result = original(core, vllm_config, *args, **kwargs)
+    core.collective_rpc(vllm_adapter.finish)
+    return result
 
-        (vllm_resumption.install_in_server if is_server else vllm_resumption.install_in_core)()
-    except (ImportError, AttributeError, Refused) as error:
-        if is_server:
-            log.warning("godwit: a pool cannot continue this vLLM's chat completions on another island: %s", error)
+
+def _take_input(original: Callable[[Any], None], core: Any) -> None:
+    if core.godwit is None and core.vllm_config.load_config.load_format == "godwit":
+        core.godwit = _Core(core)
+        core.godwit.start()
+    original(core)
 
 
+@cache
 def install() -> None:
-    """Once a process. Raises Refused if this release of vLLM lacks a hook."""
-    from vllm.engine.arg_utils import EngineArgs
-    from vllm.v1.engine.core import EngineCore, EngineCoreProc
-
-    if hasattr(EngineCoreProc, "godwit"):
-        return
-    require("vLLM", EngineCoreProc, "_initialize_kv_caches", "_process_input_queue", "_handle_client_request", "pause_scheduler",
-            "resume_scheduler", "is_scheduler_paused", "collective_rpc", "reset_prefix_cache")
-    EngineCoreProc.godwit = None
-    _add_resumption(is_server=False)
-    configure, warm_up, take_input = (EngineArgs.create_engine_config, EngineCore._initialize_kv_caches,
-                                      EngineCoreProc._process_input_queue)
-
-    @wraps(configure)
-    def create_engine_config(self: Any, *args: Any, **kwargs: Any) -> Any:
-        """The replicas of a dense model know nothing of each other. They are told here that they are one engine."""
-        config = configure(self, *args, **kwargs)
-        backend = getattr(getattr(config, "weight_transfer_config", None), "backend", None)
-        if backend == "godwit" and config.load_config.load_format == "auto":
-            config.load_config.load_format = "godwit"
-        if config.load_config.load_format == "godwit":
-            p = config.parallel_config
-            spread = p.data_parallel_size_local < p.data_parallel_size and not (
-                p.data_parallel_hybrid_lb or p.data_parallel_external_lb or config.model_config.is_moe)
-            if spread and not p.data_parallel_size_local:
-                raise ValueError("--load-format godwit needs a replica on the server's own host; set --data-parallel-size-local "
-                                 "to 1 or more")
-            config.load_config.model_loader_extra_config = {
-                **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
-                "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
-            hide_polls()
-            _add_abort_route()
-            _add_resumption(is_server=True)
-        return config
-
-    @wraps(warm_up)
-    def _initialize_kv_caches(self: Any, vllm_config: Any, *args: Any, **kwargs: Any) -> Any:
-        if vllm_config.load_config.load_format != "godwit":
-            return warm_up(self, vllm_config, *args, **kwargs)
-        # A fault-tolerant core stays to report its failure, and a plain EngineCore runs in the user's own process.
-        if isinstance(self, EngineCoreProc) and not getattr(vllm_config.parallel_config, "enable_fault_tolerance", False):
-            threading.Thread(target=_exit_after_failure, args=(self.model_executor,), name="godwit-watchdog", daemon=True).start()
-        self.collective_rpc(vllm_adapter.before_warm_up)
-        self.collective_rpc(vllm_adapter.share_caches)
-        result = warm_up(self, vllm_config, *args, **kwargs)
-        self.collective_rpc(vllm_adapter.finish)
-        return result
-
-    @wraps(take_input)
-    def _process_input_queue(self: Any) -> None:
-        if self.godwit is None and self.vllm_config.load_config.load_format == "godwit":
-            self.godwit = _Core(self)
-            self.godwit.start()
-        take_input(self)
-
-    EngineArgs.create_engine_config, EngineCore._initialize_kv_caches = create_engine_config, _initialize_kv_caches
-    EngineCoreProc._process_input_queue = _process_input_queue
+    """Once a process."""
+    hooks.CORE_PROCESS.get().godwit = None
+    resumption.install_in_core()
+    hooks.CONFIGURE.wrap(_configure)
+    hooks.WARM_UP.wrap(_warm_up)
+    hooks.TAKE_INPUT.wrap(_take_input)

@@ -15,10 +15,12 @@ like one that runs across an update, but what it caches serves no other request.
 from __future__ import annotations
 
 import os
-from functools import wraps
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from ..base.turns import KEPT_CACHE
+from . import hooks
 
 __all__ = ["install"]
 
@@ -27,52 +29,54 @@ def _apart(request: Any, scheduler: Any) -> None:
     """Its blocks are named anew. It holds none yet."""
     salt, transfer = scheduler.godwit_salt, request.kv_transfer_params or {}
     request.godwit_version = scheduler.godwit_version
-    if transfer.get("do_remote_prefill") and transfer.get("godwit_version", "") != scheduler.godwit_version:
+    is_prefilled = transfer.get(hooks.REMOTE_PREFILL.attribute)
+    if is_prefilled and transfer.get("godwit_version", "") != scheduler.godwit_version:
         salt = os.urandom(8).hex()
     own = request.__dict__.setdefault("godwit_own_salt", request.cache_salt)
-    if KEPT_CACHE in (own or "") and not (transfer.get("do_remote_prefill") or transfer.get("do_remote_decode")):
+    if KEPT_CACHE in (own or "") and not (is_prefilled or transfer.get(hooks.REMOTE_DECODE.attribute)):
         salt = scheduler.godwit_kept_salt
     request.cache_salt = f"{salt} {own or ''}"
     request.block_hashes.clear()
     request.update_block_hashes()
 
 
+def _add_request(original: Callable[..., None], scheduler: Any, request: Any) -> None:
+    if scheduler.godwit_salt:
+        _apart(request, scheduler)
+    original(scheduler, request)
+
+
+def _connector_finished(original: Callable[..., Any], scheduler: Any, request: Any) -> Any:
+    """A router passes the parameters of the transfer from the prefill server's reply to the decode server."""
+    delayed, transfer = original(scheduler, request)
+    if transfer and (version := vars(request).get("godwit_version")):
+        transfer = transfer | {"godwit_version": version}
+    return delayed, transfer
+
+
+def _reset(original: Callable[..., Any], scheduler: Any, reset_running_requests: bool = False, reset_connector: bool = False) -> bool:
+    from vllm.v1.request import RequestStatus
+
+    if reset_running_requests or scheduler.vllm_config.load_config.load_format != "godwit":
+        return bool(original(scheduler, reset_running_requests, reset_connector))
+    scheduler.godwit_salt = os.urandom(8).hex()  # of this engine alone: others may share what is cached outside of it
+    if not scheduler.godwit_is_committing:
+        scheduler.godwit_kept_salt = scheduler.godwit_salt
+    for request in scheduler.requests.values():
+        if request.num_computed_tokens == 0 and request.status != RequestStatus.WAITING_FOR_REMOTE_KVS:
+            _apart(request, scheduler)
+    return not reset_connector or scheduler.reset_connector_cache()
+
+
+@cache
 def install() -> None:
     """Once a process."""
-    from vllm.v1.core.sched.scheduler import Scheduler
-    from vllm.v1.request import Request, RequestStatus
-
-    if hasattr(Scheduler, "godwit_salt") or not hasattr(Request, "update_block_hashes"):
+    if not hooks.PREFIXES:
         return
+    from vllm.v1.core.sched.scheduler import Scheduler
+
     Scheduler.godwit_salt, Scheduler.godwit_version = "", None  # vllm_core sets the version
     Scheduler.godwit_kept_salt, Scheduler.godwit_is_committing = os.urandom(8).hex(), False
-    add, reset, finished = Scheduler.add_request, Scheduler.reset_prefix_cache, Scheduler._connector_finished
-
-    @wraps(add)
-    def add_request(self: Any, request: Any) -> None:
-        if self.godwit_salt:
-            _apart(request, self)
-        add(self, request)
-
-    @wraps(finished)
-    def connector_finished(self: Any, request: Any) -> Any:
-        """A router passes the parameters of the transfer from the prefill server's reply to the decode server."""
-        delayed, transfer = finished(self, request)
-        if transfer and (version := getattr(request, "godwit_version", None)):
-            transfer = transfer | {"godwit_version": version}
-        return delayed, transfer
-
-    @wraps(reset)
-    def reset_prefix_cache(self: Any, reset_running_requests: bool = False, reset_connector: bool = False) -> bool:
-        if reset_running_requests or self.vllm_config.load_config.load_format != "godwit":
-            return bool(reset(self, reset_running_requests, reset_connector))
-        self.godwit_salt = os.urandom(8).hex()  # of this engine alone: others may share what is cached outside of it
-        if not self.godwit_is_committing:
-            self.godwit_kept_salt = self.godwit_salt
-        for request in self.requests.values():
-            if request.num_computed_tokens == 0 and request.status != RequestStatus.WAITING_FOR_REMOTE_KVS:
-                _apart(request, self)
-        return not reset_connector or self.reset_connector_cache()
-
-    Scheduler.add_request, Scheduler.reset_prefix_cache = add_request, reset_prefix_cache
-    Scheduler._connector_finished = connector_finished
+    hooks.ADD_REQUEST.wrap(_add_request)
+    hooks.RESET_PREFIXES.wrap(_reset)
+    hooks.CONNECTOR_FINISHED.wrap(_connector_finished)

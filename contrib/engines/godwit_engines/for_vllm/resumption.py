@@ -5,11 +5,10 @@ from __future__ import annotations
 import copy
 import datetime
 import json
-import warnings
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
-from functools import wraps
+from functools import cache, wraps
 from typing import Any
 
 import numpy as np
@@ -18,7 +17,8 @@ import vllm
 from ..serve import defaults
 from ..serve.prompt_clock import PromptDatetime, install_in_transformers, pass_to_threads
 from ..serve.resumption import KEY, Intercepted, Resumption, check_tokens
-from ..base.versions import Refused, parse, require
+from ..base.versions import parse
+from . import hooks
 
 __all__ = ["install_in_core", "install_in_server"]
 
@@ -31,18 +31,18 @@ def _tokens_of(request: Any) -> Any:
     return request.sampling_params and (request.sampling_params.extra_args or {}).get(KEY)
 
 
+def _can_resume() -> bool:
+    """Before 0.36, vLLM has a model runner that ignores the output tokens of a new request."""
+    return (parse(vllm.__version__) or (0, 36)) >= (0, 36) and bool(hooks.RESUMPTION)
+
+
+@cache
 def install_in_core() -> None:
-    """Raises Refused if this release cannot resume requests."""
-    from vllm.v1.core.sched.scheduler import Scheduler
-    from vllm.v1.engine.core import EngineCore
+    if not _can_resume():
+        return
     from vllm.v1.request import RequestStatus
 
-    if (parse(vllm.__version__) or (0, 36)) < (0, 36):
-        raise Refused("before 0.36, vLLM has a model runner that ignores the output tokens of a new request")
-    require("vLLM", Scheduler, "_handle_blocked_waiting_request")
-    preprocess, unblock = EngineCore.preprocess_add_request, Scheduler._handle_blocked_waiting_request
-    if hasattr(preprocess, "godwit"):
-        return
+    preprocess, unblock = hooks.PREPROCESS.get(), hooks.UNBLOCK.get()
 
     @wraps(preprocess)
     def preprocess_add_request(core: Any, message: Any) -> Any:
@@ -62,8 +62,8 @@ def install_in_core() -> None:
                 request.structured_output_request.grammar = ValueError(f"the grammar rejects the tokens of {KEY}")
         return unblock(scheduler, request)
 
-    preprocess_add_request.godwit = True  # type: ignore[attr-defined]
-    EngineCore.preprocess_add_request, Scheduler._handle_blocked_waiting_request = preprocess_add_request, advance_grammar
+    hooks.PREPROCESS.replace(preprocess_add_request)
+    hooks.UNBLOCK.replace(advance_grammar)
 
 
 def _piece(result: Any, **members: Any) -> Any:
@@ -78,9 +78,9 @@ class _Chat(Resumption):
 
     async def generate(self, handler: Any, is_streamed: bool, prompt: Any, params: Any, request_id: str,
                        **more: Any) -> AsyncGenerator[Any, None]:
-        parsers = [getattr(handler.parser_cls, name, None) for name in ("reasoning_parser_cls", "tool_parser_cls")]
+        parsers = [row.find(handler.parser_cls) for row in hooks.PARSERS]
         self.id = request_id
-        self.begin(handler._extract_prompt_components(prompt).token_ids, vllm.__version__, parsers,
+        self.begin(hooks.PROMPT_PARTS.of(handler)(prompt).token_ids, vllm.__version__, parsers,
                    stream_parsers=parsers if is_streamed else ())
         if self.tokens:
             params.extra_args = (params.extra_args or {}) | {KEY: self.tokens}
@@ -115,7 +115,7 @@ async def _relay_with_versions(events: AsyncGenerator[str, None]) -> AsyncGenera
     told = 0
     async with aclosing(events):
         async for event in events:
-            if len(states) == 1 and len(starts := getattr(states[0], "weight_version_starts", ())) > told:
+            if len(states) == 1 and len(starts := states[0].weight_version_starts) > told:
                 told = len(starts)
                 yield f": versions {json.dumps([{'version': version, 'start': start} for version, start in starts])}\n\n"
             yield event
@@ -145,7 +145,7 @@ def _for_pool(create: Callable[..., Any], report_defaults: Callable[[Any, Any], 
             report_defaults(handler, request)
         reply = await create(handler, request, raw_request, *more, **named)
         if (isinstance(reply, AsyncGenerator) and raw_request is not None and "policy-token-versions" in raw_request.headers
-                and getattr(request, "return_weight_versions", True)):
+                and hooks.WANTS_VERSIONS.find(request, True)):
             return _relay_with_versions(reply)
         return reply
 
@@ -155,28 +155,18 @@ def _for_pool(create: Callable[..., Any], report_defaults: Callable[[Any, Any], 
 def _install_prompt_clock() -> None:
     """vLLM renders templates in the renderer's threads, and writes the date for gpt-oss itself."""
     install_in_transformers()
-    try:
-        from vllm.entrypoints.openai.parser import harmony_utils
-        from vllm.renderers.base import _SwappableExecutor
-    except ImportError as error:
-        warnings.warn(f"godwit: with this vLLM, a chat cannot move to an island with another date: {error}", stacklevel=1)
-        return
-    _SwappableExecutor.submit = pass_to_threads(_SwappableExecutor.submit)
-    harmony_utils.datetime = Intercepted(datetime, datetime=PromptDatetime)
+    if hooks.PROMPT_CLOCK:
+        hooks.RENDER.replace(pass_to_threads(hooks.RENDER.get()))
+        hooks.HARMONY_CLOCK.replace(Intercepted(datetime, datetime=PromptDatetime))
 
 
+@cache
 def install_in_server() -> None:
-    """Raises Refused if this release cannot resume requests."""
-    install_in_core()  # It refuses an older release, which may lack these modules.
-    from vllm.entrypoints.openai.chat_completion.serving import OpenAIServingChat
-    from vllm.entrypoints.openai.completion.serving import OpenAIServingCompletion
-    from vllm.entrypoints.scale_out.token_in_token_out.serving import ServingTokens
-    from vllm.logprobs import Logprob
-    from vllm.v1.engine.output_processor import RequestState
-
-    create, new_state = OpenAIServingChat.create_chat_completion, RequestState.from_new_request
-    if hasattr(create, "godwit"):
+    if not _can_resume():
         return
+    from vllm.logprobs import Logprob
+
+    create, new_state = hooks.CREATE_CHAT.get(), hooks.NEW_STATE.get()
 
     def from_new_request(**arguments: Any) -> Any:
         state = new_state(**arguments)
@@ -201,7 +191,7 @@ def install_in_server() -> None:
             reply = await create(own, request, raw_request)
         if isinstance(reply, AsyncGenerator):
             return chat.relay(reply)
-        if chat.whole_step and hasattr(reply, "choices"):
+        if chat.whole_step and hooks.CHOICES.is_on(reply):
             setattr(reply, KEY, chat.whole_step)
             if logprobs := reply.choices[0].logprobs:
                 del logprobs.content[:len(chat.tokens)]
@@ -209,8 +199,7 @@ def install_in_server() -> None:
 
     _install_prompt_clock()
     defaults.install()
-    create_chat_completion.godwit = True  # type: ignore[attr-defined]
-    RequestState.from_new_request = staticmethod(from_new_request)
-    OpenAIServingChat.create_chat_completion = _for_pool(create_chat_completion, _report_for_chat)
-    OpenAIServingCompletion.create_completion = _for_pool(OpenAIServingCompletion.create_completion, _report_for_completion)
-    ServingTokens.serve_tokens = _for_pool(ServingTokens.serve_tokens, _report_for_tokens)
+    hooks.NEW_STATE.replace(staticmethod(from_new_request))
+    hooks.CREATE_CHAT.replace(_for_pool(create_chat_completion, _report_for_chat))
+    hooks.CREATE_COMPLETION.replace(_for_pool(hooks.CREATE_COMPLETION.get(), _report_for_completion))
+    hooks.SERVE_TOKENS.replace(_for_pool(hooks.SERVE_TOKENS.get(), _report_for_tokens))

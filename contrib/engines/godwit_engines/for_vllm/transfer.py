@@ -12,6 +12,7 @@ from typing import Any
 from vllm.distributed.weight_transfer.base import WeightTransferEngine, WeightTransferInitInfo, WeightTransferUpdateInfo
 
 from ..base.versions import Refused
+from . import hooks
 from .adapter import DRIVER, STATE
 
 
@@ -33,7 +34,7 @@ class GodwitEngine(WeightTransferEngine[GodwitInitInfo, GodwitUpdateInfo]):
     def init_transfer_engine(self, init_info: GodwitInitInfo) -> None:
         if DRIVER.settled is None:
             raise Refused("the backend godwit needs --load-format godwit, and vLLM's engine core in a process of its own")
-        if getattr(DRIVER.worker, "_weight_update_active", False):  # The last trainer has died during an update.
+        if hooks.IN_UPDATE.of(DRIVER.worker):  # The last trainer has died during an update.
             DRIVER.worker.finish_weight_update()
 
     def update_weights(self, update_info: dict[str, Any]) -> None:

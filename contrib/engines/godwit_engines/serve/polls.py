@@ -1,5 +1,4 @@
-"""Keeps Godwit's own polls out of the engine's console: out of the access log of uvicorn, which serves both vLLM and SGLang,
-and out of SGLang's log of batches.
+"""Keeps Godwit's own polls out of the engine's console: out of the access log of uvicorn, which serves both vLLM and SGLang.
 
 The engines' own options hide requests by their path, which would also hide the user's requests and the polls that fail.
 """
@@ -51,27 +50,3 @@ def hide_polls() -> None:
             cycle_class = import_module(f"uvicorn.protocols.http.{protocol}").RequestResponseCycle
             if not hasattr(cycle_class, "godwit_hides_polls"):
                 _hide_polls_of(cycle_class)
-
-
-def hide_health_batches() -> None:
-    """SGLang answers /health by generating a token, and its scheduler would log a line for each such batch."""
-    try:
-        from sglang.srt.managers.scheduler_components.metrics_reporter import SchedulerMetricsReporter
-        from sglang.srt.managers.utils import is_health_check_generate_req
-
-        report = SchedulerMetricsReporter.report_prefill_stats
-    except (ImportError, AttributeError):
-        return
-
-    @wraps(report)
-    def report_prefill_stats(reporter: Any, batch: Any, *args: Any, **kwargs: Any) -> Any:
-        requests = getattr(batch, "reqs", None)
-        if not (requests and getattr(reporter, "is_stats_logging_rank", False) and all(map(is_health_check_generate_req, requests))):
-            return report(reporter, batch, *args, **kwargs)
-        reporter.is_stats_logging_rank = False
-        try:
-            return report(reporter, batch, *args, **kwargs)
-        finally:
-            reporter.is_stats_logging_rank = True
-
-    SchedulerMetricsReporter.report_prefill_stats = report_prefill_stats

@@ -232,8 +232,7 @@ def watch_sglang() -> None:
         _time_updates()
         original(runner, *args, **named)
         if runner is RUNNERS[0]:
-            ranks = sglang_internals._ranks()
-            _listen(torch.distributed.get_rank(), getattr(ranks, "ps", ranks).dp_rank or 0, sglang_adapter.STATE,
+            _listen(torch.distributed.get_rank(), sglang_internals.replica_rank(), sglang_adapter.STATE,
                     lambda: [each.model for each in RUNNERS])
         else:
             _note_loaded([each.model for each in RUNNERS])

@@ -104,5 +104,5 @@ def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **optio
     if not godwit:
         return model, None
     vllm_adapter.DRIVER.worker = SimpleNamespace(
-        reload_weights=lambda weights_iterator: reload_weights(config, model, weights_iterator, None, True))
+        model_runner=None, reload_weights=lambda weights_iterator: reload_weights(config, model, weights_iterator, None, True))
     return model, vllm_adapter.STATE.rank
