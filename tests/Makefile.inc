@@ -83,7 +83,7 @@ programs_of_cli = tests/sim/serve_test
 scripts_of_deploy = contrib/container/test_caches.py contrib/container/test_pod.py contrib/slurm/test_old_pool.py \
 	contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 scripts_of_tree = tests/check_dist.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh \
-	tests/check_release.sh tests/py/check_docs.py tests/py/check_plugin_layers.py \
+	tests/check_release.sh tests/py/check_docs.py tests/py/check_plugin_layers.py tests/py/check_plugin_hooks.py \
 	tests/bench/check_codec.sh tests/bench/gpu_traffic.py \
 	tests/bench/check_table.py tests/bench/pipeline/smoke.py
 # Automake must see each name here, so a loop will not do.

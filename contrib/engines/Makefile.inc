@@ -5,6 +5,7 @@ RUN_IN_VENV = '$(VENV)/bin/python'
 # The short settings name some stories of the tests that start real engines, because every start takes most of a minute.
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_twins test_preparation test_fast_paths \
 	test_derived test_modes test_unwatched test_resumption test_shortcuts test_gpu_fallback test_hosts_toy test_following test_shards \
+	'test_hooks vllm $(call short_or_long,rows features,)' 'test_hooks sglang $(call short_or_long,rows features,)' \
 	'test_vllm $(call short_or_long,in-process http,)' \
 	'test_vllm_serving $(call short_or_long,pause room,)' \
 	'test_sglang $(call short_or_long,experts,)' \
@@ -103,6 +104,7 @@ check-engine-releases: all-am
 			{ status=1; continue; }; \
 		python=$$venv/bin/python; \
 		for release in vllm-$$vllm sglang-$$sglang; do \
+			PYTHONPATH=$(srcdir)/contrib/engines "$$python" -m godwit_engines.hooks $${release%%-*} || status=1; \
 			test -e zoo-release-$$release.json || \
 			"$$python" "$$zoo" --engine $${release%%-*} \
 				--results zoo-release-$$release.json qwen3 $(call short_or_long,,qwen3-moe) || status=1; \

@@ -1,9 +1,11 @@
 #!/usr/bin/python3
-"""The plugin's packages import only those below them, and its modules form no cycle (contrib/engines/README, "Packages")."""
+"""The plugin's packages import only those below them, its modules form no cycle, and its shared packages import no engine
+(contrib/engines/README, "Packages")."""
 
 import ast
 import graphlib
 import os
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,6 +24,7 @@ MAY_IMPORT = {
     "trial": [*SHARED, "for_vllm", "for_sglang"],
 }
 """The modules at the top are the public ones and the engines' entry points. They may import everything."""
+MAY_IMPORT_ENGINE = {"vllm": ("", "trial", "for_vllm"), "sglang": ("", "trial", "for_sglang")}
 
 
 def package_of(file: Path) -> str:
@@ -43,6 +46,17 @@ def imported_files(file: Path, node: ast.ImportFrom) -> Iterator[Path]:
         yield next((path for path in candidates if path.exists()), base)
 
 
+def absolute_imports(node: ast.AST) -> list[str]:
+    """A string counts if it is spelled like the name of a module within an engine, as import_module and sys.modules take them."""
+    if isinstance(node, ast.Import):
+        return [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        return [] if node.level else [node.module]
+    if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("import_module", "__import__")):
+        return [argument.value for argument in node.args if isinstance(argument, ast.Constant)]
+    return re.findall(r"^(?:vllm|sglang)\.[\w.]+$", node.value) if isinstance(node, ast.Constant) and type(node.value) is str else []
+
+
 def faults() -> Iterator[str]:
     graph: dict[Path, set[Path]] = {}
     for file in sorted(ROOT.rglob("*.py")):
@@ -53,10 +67,11 @@ def faults() -> Iterator[str]:
         for node in statements(ast.parse(file.read_text())):
             if isinstance(node, ast.ImportFrom) and node.level:
                 graph[file].update(imported_files(file, node))
-            elif isinstance(node, ast.Import | ast.ImportFrom):
-                names = [node.module] if isinstance(node, ast.ImportFrom) else [alias.name for alias in node.names]
-                if any(name.partition(".")[0] == ROOT.name for name in names):
+            for package in (name.partition(".")[0] for name in absolute_imports(node)):
+                if package == ROOT.name:
                     yield f"{file}:{node.lineno}: imports within the plugin must be relative"
+                elif own not in MAY_IMPORT_ENGINE.get(package, [own]):
+                    yield f"{file}:{node.lineno}: {own} may not import {package}"
         for other in sorted(graph[file]):
             if not other.is_file():
                 yield f"{file} imports {other}, which does not exist"
