@@ -196,11 +196,12 @@ def decide(name, start, row, option, copy):
             start.run(row)
         except RuntimeError as error:
             told = [call.args[2] for call in notice.call_args_list]
+            assert all(call.args[1].name == "HOOK_REQUIRED" for call in notice.call_args_list)
             assert all(text in str(error) for text in told), (told, error)
             return Outcome.REFUSAL, " ".join(told)
         except Loading:
             setup = sys.modules[f"godwit_engines.for_{name}.adapter"].STATE.rank.setup
-            assert setup.unsupported or not refuse_reloads.called
+            assert setup.lacks_hook == bool(setup.unsupported) and (setup.unsupported or not refuse_reloads.called)
             return (Outcome.RESTART if refuse_reloads.called else Outcome.RELOAD if setup.unsupported else Outcome.FEATURE,
                     " ".join([setup.unsupported, setup.lost]).strip())
     raise AssertionError("the engine has taken Godwit's options, and goes on without Godwit")

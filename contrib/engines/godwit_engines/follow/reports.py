@@ -36,8 +36,8 @@ class Reports:
 
     # --- The engine serves. ---
 
-    def fallback(self, text: str) -> None:
-        self._notices.set(godwit.Notice.FALLBACK, text)
+    def fallback(self, text: str, lacks_hook: bool) -> None:
+        self._notices.set(godwit.Notice.HOOK_MISSING if lacks_hook else godwit.Notice.FALLBACK, text)
 
     def cost(self, text: str) -> None:
         self._notices.set(godwit.Notice.COST, text)

@@ -167,7 +167,7 @@ class Session:
                 self.engine.opaque(name, godwit.Opaque.UNKNOWN_OPERATION)
         else:
             self._declare(choice.remainders)
-        self.reports.fallback(choice.cost)
+        self.reports.fallback(choice.cost, self.setup.lacks_hook)
         self.reports.cost(choice.usual_cost)
         has_twins = any(model.watched.carried for model in self.models)
         self.engine.guard_unrecognised(has_twins)

@@ -91,7 +91,8 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     session = Session(Setup("sglang", sglang.__version__, str(hooks.QUANTIZATION.of(args) or ""), options, model_config.model_path,
                             f"{layout} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
                             STATE.refused, on_gpu=on_gpu, converts_to=settings.conversion(model_config), lost=terms.lost,
-                            address=str(hooks.FIRST_HOST.read(args) or "").rpartition(":")[0].strip("[]")))
+                            address=str(hooks.FIRST_HOST.read(args) or "").rpartition(":")[0].strip("[]"),
+                            lacks_hook=bool(terms.unsupported)))
     if terms.no_reload:
         session.refuse_reloads(terms.no_reload)
     STATE.engine, STATE.folder = session.engine, model_config.model_path

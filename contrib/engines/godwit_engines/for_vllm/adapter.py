@@ -296,7 +296,7 @@ class GodwitLoader(DefaultModelLoader):
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
             address=get_ip() if get_world_group().world_size > 1 and p.distributed_executor_backend != "external_launcher" else "",
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1),
-            converts_to=settings.conversion(model_config), lost=terms.lost))
+            converts_to=settings.conversion(model_config), lost=terms.lost, lacks_hook=bool(terms.unsupported)))
         if current_platform.is_cpu() and self.godwit.get("plain_gemm", True) and not session.unwatched:
             _plain_gemm()
         if frozen and not config.model_config.enforce_eager:

@@ -52,6 +52,8 @@ class Setup:
     """The format to which the engine quantises or rounds the weights while it loads them, if any."""
     lost: str = ""
     """What is lost, if anything, because the engine lacks some of the plugin's hooks (follow/contract.py)."""
+    lacks_hook: bool = False
+    """Whether a missing hook is the reason for `unsupported`."""
 
 
 def _names_of_daemon(path: str) -> set[tuple[object, ...]]:
