@@ -45,7 +45,7 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/python/example.py contrib/python/godwit/__init__.py contrib/python/godwit/errors.py \
 	contrib/python/godwit/at_exit.py contrib/python/godwit/_cluster.py contrib/python/godwit/hub.py \
 	contrib/python/godwit/library.py contrib/python/godwit/publisher.py contrib/python/godwit/staging.py \
-	contrib/python/godwit/_recoding.py \
+	contrib/python/godwit/_recoding.py contrib/python/godwit/_draft.py contrib/python/godwit/add_draft.py \
 	contrib/python/godwit/tensors.py \
 	contrib/python/godwit/_conversion.py contrib/python/godwit/_offloading.py \
 	contrib/python/godwit/_gpu.py contrib/python/godwit/_replay.py contrib/python/godwit/_version.py \

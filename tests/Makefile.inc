@@ -66,6 +66,7 @@ scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py test
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
 scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py \
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
+	tests/e2e/draft_checkpoint.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
 	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
 	tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py

@@ -3,6 +3,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "weights/format.h"
+
 /* Of each kind of gap so many are named; renamed ones are looked for among so many, since that is quadratic. */
 enum { NAMED = 3, GAPS_MAX = 2048 };
 
@@ -78,6 +80,8 @@ static const struct gw_tensor *twin(const struct gw_cover *c, const struct gw_ch
 		const struct gw_tensor *there =
 			ends_with_any(other->name, tied) ? gw_checkpoint_find(without, other->name) : NULL;
 
+		if (there && gw_format_is_draft(other->name)) /* Its copy of the embeddings is trained apart. */
+			continue;
 		if (there && (!c->has || c->has(c, i)) && same_form(t, other) &&
 		    !(prints ? memcmp(prints + 2 * (t - gw_checkpoint_tensor(with, 0)), prints + 2 * (size_t)i, 2 * sizeof *prints)
 			     : memcmp(t->p, other->p, t->bytes)))

@@ -41,6 +41,7 @@ void gw_keep_remark(const struct gw_keep *k, char *out, size_t size)
 		[GW_PART_MTP] = "multi-token prediction", [GW_PART_VISION] = "vision tower",
 		[GW_PART_PROJECTOR] = "projector",	  [GW_PART_AUDIO] = "audio tower",
 		[GW_PART_BUFFERS] = "constant buffers",	  [GW_PART_CALIBRATION] = "scales of activations",
+		[GW_PART_DRAFT] = "draft model",
 	};
 	char parts[128] = "", more[32] = "";
 

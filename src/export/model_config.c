@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "export/startup_inside.h"
+#include "weights/format.h"
 #include "weights/json.h"
 
 enum setting { TIED, LAYERS, PREDICTION_LAYERS, EXPERTS, SETTINGS };
@@ -200,6 +201,8 @@ enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const c
 						NULL};
 	static const char *const audio[] = {"audio_tower.", "embed_audio.", NULL};
 
+	if (gw_format_is_draft(tensor))
+		return GW_PART_DRAFT;
 	if (is_mtp(c, tensor))
 		return GW_PART_MTP;
 	if (c->vision && is_below(tensor, vision))

@@ -23,6 +23,7 @@ struct gw_model_config {
 enum gw_model_part {
 	GW_PART_MAIN,
 	GW_PART_MTP,
+	GW_PART_DRAFT,
 	GW_PART_VISION,
 	GW_PART_PROJECTOR,
 	GW_PART_AUDIO,

@@ -172,9 +172,17 @@ const char *gw_format_calibration(const char *weight, unsigned i, char out[GW_FO
 	return out;
 }
 
+int gw_format_is_draft(const char *name)
+{
+	static const char prefix[] = "draft_model.";
+
+	return !strncmp(name, prefix, sizeof prefix - 1);
+}
+
 int gw_format_leaves(const char *name)
 {
-	return gw_format_holds_any(name, left);
+	/* A draft model has a configuration of its own, which a projection does not change. */
+	return gw_format_is_draft(name) || gw_format_holds_any(name, left);
 }
 
 int gw_format_stays_f32(const char *name)

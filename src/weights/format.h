@@ -83,6 +83,8 @@ uint64_t gw_format_bytes(const struct gw_format *f, enum gw_stored which, const 
 
 /* The length of MODULE in "MODULE.weight"; 0 for any other name. */
 size_t gw_format_module(const char *name);
+/* Whether the tensor belongs to the checkpoint's draft model (proto/FOLDERS.md), and not to the policy. */
+int gw_format_is_draft(const char *name);
 /* Whether it stays unquantised by default: embeddings, heads and the like. */
 int gw_format_leaves(const char *name);
 /* Whether the name contains one of the words, which are separated by commas and may be NULL. */

@@ -67,6 +67,8 @@ static void unquantised(struct gw_wr *w, const struct gw_projection *p, const ch
 	for (const struct gw_project_item *item = p->items; item < p->items + p->count; item++) {
 		const char *name = item->master->name;
 
+		if (gw_format_is_draft(name)) /* Engines match parts of these names, and could find the policy's. */
+			continue;
 		if (gw_project_stacked_in(item->master) &&
 		    (strstr(name, ".down_proj") || strstr(name, ".output_linear.")))
 			list_stacked(w, item->master);
@@ -193,7 +195,7 @@ static unsigned copy_members(struct splice *s, int top)
 static const char *dtype_of(const struct gw_projection *p)
 {
 	for (uint32_t i = 0; p->opt->like && i < p->count; i++)
-		if (p->items[i].out->spec.dtype == GW_DT_F16)
+		if (p->items[i].out->spec.dtype == GW_DT_F16 && !gw_format_is_draft(p->items[i].master->name))
 			return "\"float16\"";
 	return "\"bfloat16\"";
 }

@@ -73,14 +73,14 @@ const struct gw_tensor *gw_project_foreign(const struct gw_checkpoint *reference
 	return calibration ? calibration : found;
 }
 
-/* The 16-bit dtype of the reference's first tensor that has one. */
+/* The 16-bit dtype of the reference's first tensor that has one, apart from those of a draft model. */
 static enum gw_dtype usual_dtype(const struct gw_checkpoint *reference)
 {
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(reference); i++) {
-		enum gw_dtype dtype = gw_checkpoint_tensor(reference, i)->dtype;
+		const struct gw_tensor *t = gw_checkpoint_tensor(reference, i);
 
-		if (dtype == GW_DT_BF16 || dtype == GW_DT_F16)
-			return dtype;
+		if ((t->dtype == GW_DT_BF16 || t->dtype == GW_DT_F16) && !gw_format_is_draft(t->name))
+			return t->dtype;
 	}
 	return GW_DT_F32;
 }

@@ -16,6 +16,7 @@ import numpy as np
 
 from . import staging
 from ._conversion import Conversions, Pairs, unwrapped
+from ._draft import PREFIX, is_draft
 from ._gpu import pointers_to
 from ._offloading import finish_copies, readable
 from ._replay import Replay, signature_of
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 _NO_SUCH_TENSOR = -3
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
 _EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
+_DRAFT_EMBEDDING = f"{PREFIX}embed_tokens.weight"  # If a checkpoint lacks it, the engines give the draft the policy's.
 _TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
 _BATCH_BYTES = 256 << 20  # of tensors on a GPU that would have been freed if they did not wait for a launch
 
@@ -71,7 +73,7 @@ class _Contents:
     def __init__(self, publisher: Publisher) -> None:
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
-        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
+        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS) and not is_draft(name)]
         has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
         self.conversions = Conversions(self.tensors, os.fsdecode(publisher._call("checkpoint")))
         if embeddings and not has_head:
@@ -239,7 +241,8 @@ class Version:
 
     def converted(self, tensors: Pairs) -> Pairs:
         """Yields the tensors of a model of transformers as put() takes them. With DTensors, this may be a collective call."""
-        current = self._without_left_overs((name, readable(tensor)) for name, tensor in tensors)
+        current = self._without_left_overs((name, readable(tensor)) for name, tensor in tensors
+                                           if name != _DRAFT_EMBEDDING or name in self.tensors)
         return self._conversions.convert(list(current) if isinstance(tensors, Collection) else current, self._is_known)
 
     def _without_left_overs(self, tensors: Pairs) -> Pairs:
@@ -299,7 +302,8 @@ class Version:
         self._check_open()
         stored = name = unwrapped(name) if name not in self.tensors and unwrapped(name) in self.tensors else name
         if name not in self.tensors:
-            stored = self._ties.get(unwrapped(name)) or self._ties.get(_TIED if name.endswith(_EMBEDDINGS) else name, name)
+            stored = self._ties.get(unwrapped(name)) or self._ties.get(
+                _TIED if name.endswith(_EMBEDDINGS) and not is_draft(name) else name, name)
         elif name.endswith(".weight_shape") and self.tensors[name].dtype in ("I32", "I64") and hasattr(tensor, "tolist"):
             tensor = np.array(tensor.tolist(), f"int{self.tensors[name].dtype[1:]}")  # Quantisers differ in this dtype.
         elif "scale" in name and start is None and {self.tensors[name].shape, tuple(getattr(tensor, "shape", [0]))} == {(), (1,)}:
