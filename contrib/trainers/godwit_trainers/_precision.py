@@ -15,6 +15,7 @@ from pathlib import Path
 import torch
 
 from godwit import GodwitError, Version
+from godwit._draft import is_draft
 from godwit._offloading import readable
 from godwit.hub import INDEX, weight_files
 
@@ -26,12 +27,15 @@ class _Checkpoint:
 
     def __init__(self, version: Version) -> None:
         self.tensors, self._directory = version.tensors, Path(version.checkpoint)
-        elements = Counter[str]()
-        for spec in self.tensors.values():
-            elements[spec.dtype] += math.prod(spec.shape)
-        self.usual_dtype = max(("BF16", "F16", "F32"), key=elements.__getitem__)
+        self._elements = Counter[tuple[bool, str]]()
+        for name, spec in self.tensors.items():
+            self._elements[is_draft(name), spec.dtype] += math.prod(spec.shape)
         self._places: dict[str, tuple[Path, int, int]] = {}
         self._fitting: set[tuple[str, torch.dtype]] = set()
+
+    def usual_dtype(self, name: str) -> str:
+        """That of the model which has the tensor. A draft model may be stored in another dtype than its policy."""
+        return max(("BF16", "F16", "F32"), key=lambda dtype: self._elements[is_draft(name), dtype])
 
     def _find_places(self) -> None:
         index = self._directory / INDEX
@@ -68,7 +72,7 @@ def check_precision(version: Version, name: str, tensor: torch.Tensor) -> None:
         return
     if not _last or _last[0].tensors is not version.tensors:
         _last[:] = [_Checkpoint(version)]
-    if spec.dtype == (checkpoint := _last[0]).usual_dtype or name not in version.tensors:  # A tied head is not published.
+    if spec.dtype == (checkpoint := _last[0]).usual_dtype(name) or name not in version.tensors:  # A tied head is not published.
         return
     remedy = f"keep it in {stored} in the trainer, or store it as {tensor.dtype} in the checkpoint of a new run"
     try:

@@ -23,7 +23,7 @@ from godwit import Publisher
 
 from .agreement import agreed
 from .common import put_served
-from .model_state import checkpoint_tensors
+from .model_state import checkpoint_tensors, with_draft
 from ._precision import check_precision
 from .ranks import Ranks
 from ._rendezvous import job_store
@@ -61,9 +61,10 @@ def _state(model: torch.nn.Module) -> dict[str, Any]:
 
 
 def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True, rewind: bool = False,
-            rename: Callable[[str], str | None] = lambda name: name, background: bool = False) -> int:
+            rename: Callable[[str], str | None] = lambda name: name, background: bool = False,
+            draft: torch.nn.Module | None = None) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
-    wait, rewind and background are as in Publisher.version."""
+    wait, rewind and background are as in Publisher.version. draft: a draft model that is trained with the policy."""
     group = dist.group.WORLD if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else None
     own = _state(model)
     addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
@@ -72,8 +73,8 @@ def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = N
         return not isinstance(tensor, DTensor) and tensor.data_ptr() in addresses
 
     renamed = [(name, tensor) for key, tensor in own.items() if (name := rename(key))]
-    state = dict(agreed(renamed, group, {name for name, tensor in renamed if is_buffer(tensor)}))
-    if all(own.get(name) is tensor for name, tensor in state.items()):  # Otherwise the caller has mapped the names.
+    state = dict(agreed(with_draft(renamed, draft), group, {name for name, tensor in renamed if is_buffer(tensor)}))
+    if all(own.get(name) is tensor for name, tensor in renamed):  # Otherwise the caller has mapped the names.
         state = checkpoint_tensors(model, state)
     buffers = [(name, state.pop(name)) for name, tensor in list(state.items()) if is_buffer(tensor)]
     with publisher.version(number, wait=wait, rewind=rewind, background=wait or background) as version:

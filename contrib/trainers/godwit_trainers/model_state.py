@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -11,6 +12,7 @@ from torch import nn
 from torch.distributed.tensor import DTensor
 
 from godwit._conversion import ModelName, unwrapped
+from godwit._draft import PREFIX
 
 from .common import Tensors, gathered
 
@@ -124,3 +126,14 @@ def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, to
     if layers or any(hasattr(tensor, "ds_id") for tensor in state.values()):
         return _stream(state, layers)
     return {name: tensor.detach() for name, tensor in state.items()}
+
+
+def with_draft(tensors: Tensors | Mapping[str, torch.Tensor], draft: nn.Module | None) -> Any:
+    """On every rank. Adds the tensors of a draft model to the policy's. A dictionary or a list stays one."""
+    if draft is None:
+        return tensors
+    own = {PREFIX + name: tensor for name, tensor in dict(merged_state(draft)).items()}
+    if isinstance(tensors, dict):
+        return tensors | own
+    pairs = itertools.chain(tensors.items() if isinstance(tensors, Mapping) else tensors, own.items())
+    return list(pairs) if isinstance(tensors, Collection) and not isinstance(tensors, Mapping) else pairs

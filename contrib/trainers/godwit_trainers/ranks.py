@@ -17,6 +17,7 @@ from godwit import Published, Publisher, Version
 
 from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
+from .model_state import with_draft
 from ._rendezvous import Rendezvous
 from .shares import Replicas, put_share
 from .start_files import check_start_files
@@ -78,13 +79,14 @@ class Ranks:
 
     With GODWIT_CLUSTER, `cluster`, or `remote` and `secret`, the daemon may be on any host. Otherwise rank 0 runs on the daemon's
     host, and the ranks of other hosts only take part in gathering tensors. The options are Publisher's.
+    `draft` is a draft model that is trained with the policy. Each version then has its tensors too.
     """
 
     def __init__(self, run: str | None = None, group: dist.ProcessGroup | None = None, remote: str | None = None,
-                 **options: Any) -> None:
+                 draft: torch.nn.Module | None = None, **options: Any) -> None:
         if remote and not options.get("secret"):
             raise ValueError("remote needs secret, a file with the bytes of the daemon's publish.secret")
-        self._group = group
+        self._group, self._draft = group, draft
         self._rendezvous: Rendezvous | None = None
         self.publisher: Publisher | None = None
         self.file_check: FileCheck | None = None
@@ -132,6 +134,7 @@ class Ranks:
         With `background`, the ranks encode after this returns, so every rank must call wait() before its process ends.
         `derive_precisions` is that of Publisher.version, and all ranks must give it alike.
         """
+        tensors = with_draft(tensors, self._draft)
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors
         group = (self._group or dist.group.WORLD) if self.count > 1 else None
         requests = _exchange((number, partial, rewind, os.urandom(8).hex(), isinstance(tensors, _AT_HAND)), self._group)

@@ -67,6 +67,36 @@ def dtypes(host: Host) -> None:
     Island(host).equals(1, bits(w))
 
 
+def draft_model(host: Host) -> None:
+    """The draft is stored in F16 and trained in bf16. It holds a copy of the policy's embedding, which its checkpoint lacks."""
+    from godwit.add_draft import add_draft
+    from godwit_trainers import fsdp
+    from godwit_trainers.ranks import Ranks
+
+    policy, draft, root = network(), nn.ModuleDict({"fc": nn.Linear(601, 601), "embed_tokens": nn.Embedding(8, 601)}), host.fleet.root
+    draft.register_buffer("d2t", torch.arange(4))
+    draft.register_buffer("t2d", torch.arange(8) % 2 == 0)
+
+    def stored(prefix: str) -> Dict[str, torch.Tensor]:
+        return {name: t.half() if t.is_floating_point() else t for name, t in draft.state_dict(prefix=prefix).items()
+                if "embed" not in name}
+
+    for name, tensors in ("policy", served(policy.state_dict())), ("draft", stored("")):
+        Path(save(tensors, root / name), "config.json").write_text("{}")
+    add_draft(root / "policy", root / "draft", root / "v0")
+    draft.bfloat16()
+    ranks, island = Ranks("run", checkpoint=root / "v0", draft=draft), Island(host)
+    ways = (lambda: ranks.publish(policy.state_dict()), lambda: ranks.publish(iter(policy.state_dict().items())),
+            lambda: ranks.publish(list(policy.state_dict().items())), lambda: fsdp.publish(ranks.publisher, policy, draft=draft))
+    for number, publish in enumerate(ways, 1):
+        step(policy)
+        draft.fc.weight.data *= 1.25
+        draft.d2t[number - 1:] += 1
+        publish()
+        ranks.wait()
+        island.equals(number, bits(served(policy.state_dict()) | stored("draft_model.")))
+
+
 def fsdp_rank(host: Host, rank: int) -> None:
     from torch.distributed.fsdp import fully_shard
     from torch.distributed.tensor import DTensor, distribute_tensor, init_device_mesh
@@ -643,7 +673,7 @@ def test() -> None:
     torch.set_num_threads(1)
     cases = ("fsdp", "projected", "trl_ranks", "trl_async_ranks", "verl_ranks", "miles_protocol", "last_step", "dtypes",
              "slime", "trl", "trl_taken_over", "verl", "verl_settings", "verl_scales", "packed_scales",
-             "empty_pool")  # who forks comes first
+             "empty_pool", "draft_model")  # who forks comes first
     for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)
