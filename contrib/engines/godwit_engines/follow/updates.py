@@ -11,7 +11,7 @@ import godwit
 import torch
 
 from ..base.start_files import lock_checkpoints
-from ..plan.models import Model
+from ..plan.models import Model, in_order_of_reload
 from ..plan.remainders import Remainders
 from ..trace.checkpoint import Checkpoint
 from ..trace.groups import Untrusted
@@ -80,7 +80,7 @@ class Updates:
             if self.no_reload and (not self._models or any(model.by_disk() for model in self._models)):
                 raise Untrusted(f"the version needs a reload, which is not safe: {self.no_reload}")
             checkpoint = Checkpoint(directory)
-            for model in self._models:
+            for model in in_order_of_reload(self._models):
                 (model.reload if model.by_disk() else model.write)(checkpoint)
             if self.remainders:
                 self.remainders.fill(checkpoint)

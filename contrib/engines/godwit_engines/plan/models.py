@@ -24,7 +24,7 @@ from .placement import Plan
 from ..base.reachable import is_on_gpu, key_of, may_be_weights, memory_of, name_of, own_modules, tensors_of
 from ..base.unfilled import Filling
 
-__all__ = ["Model", "Reload"]
+__all__ = ["Model", "Reload", "in_order_of_reload"]
 
 Reload = Callable[[Iterable[tuple[str, torch.Tensor]]], None]
 """The engine's own way to load a whole checkpoint into a model that is serving."""
@@ -265,3 +265,10 @@ class Model:
         return {(name_of(name, path), t.data_ptr()) for name, module in own_modules(self.module).items()
                 for path, t in tensors_of(module).items()
                 if key_of(t) in self.watched.placement.areas or (is_on_gpu(t) and may_be_weights(t))}
+
+
+def in_order_of_reload(models: Sequence[Model]) -> Sequence[Model]:
+    """The target comes last. A draft that has taken over the target's embedding would otherwise load its own over that.
+
+    The self-test cannot see this while the two are equal, as they are when training begins."""
+    return models[::-1]

@@ -17,7 +17,7 @@ import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from ..trace.groups import Group, Untrusted, batches, is_out_of_memory
-from ..plan.models import Model
+from ..plan.models import Model, in_order_of_reload
 from .passes import Passes
 from ..plan.placement import DeviceRefused
 from ..base.reachable import bytes_of, digest, key_of, memory_of, name_of, own_modules, tensors_of
@@ -268,7 +268,7 @@ class SelfTest:
         try:
             for _, storage, offsets, wanted in self._marks:
                 spoil(storage, offsets, wanted)
-            for model in self._models:
+            for model in in_order_of_reload(self._models):
                 model.reload(model.checkpoint)
                 model.refresh()
         except Exception as error:
