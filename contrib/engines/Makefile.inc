@@ -10,6 +10,7 @@ ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded tes
 	'test_vllm_serving $(call short_or_long,pause room,)' \
 	'test_sglang $(call short_or_long,experts,)' \
 	'test_sglang_serving $(call short_or_long,direct_calls long_stop,)' \
+	'test_draft $(call short_or_long,three_steps reloaded,)' \
 	'test_pool calls $(call short_or_long,sglang,)' \
 	'test_zoo $(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)' 'test_zoo --table'
 

@@ -44,13 +44,14 @@ def _load_model(original: Callable[..., Any], runner: Any, *args: Any, **more: A
 
 
 def _register_in_server() -> None:
-    from .for_sglang import label, registry, resumption
+    from .for_sglang import draft, label, registry, resumption
     from .serve import defaults
 
     def generate(original: Callable[..., Any], manager: Any, request: Any, /, *args: Any, **more: Any) -> Any:
         resumption.report_defaults(manager, request)
         return original(manager, request, *args, **more)
 
+    draft.install()
     # A pool takes a report of the defaults as a promise that no text comes within a character, so both hooks go together.
     if hooks.DEFAULTS:
         registry.register({hooks.PRINTABLE: lambda _, text: resumption.no_text_within_character(text), hooks.GENERATE: generate})

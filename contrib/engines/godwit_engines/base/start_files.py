@@ -11,7 +11,8 @@ import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
-__all__ = ["directories", "engine_start_ns", "kept", "keep", "lock_checkpoints", "note_engine_start", "server_start_ns"]
+__all__ = ["cache_directory", "directories", "engine_start_ns", "kept", "keep", "lock_checkpoints", "note_engine_start",
+           "server_start_ns"]
 
 _STARTED = "GODWIT_ENGINE_STARTED_NS"
 _FILE_MAX = 64 << 20
@@ -71,6 +72,11 @@ def lock_checkpoints(path: str) -> contextlib.ExitStack:
             fcntl.flock(descriptor, fcntl.LOCK_SH)
             lock.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)  # A forked process may share the descriptor.
     return lock
+
+
+def cache_directory() -> Path:
+    """For what a later start can use again. It may not be writable."""
+    return Path(os.environ.get("GODWIT_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "godwit"))
 
 
 def _place(server: str) -> Path:

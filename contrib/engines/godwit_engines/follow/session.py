@@ -79,12 +79,14 @@ class Session:
         self._driver = Driver(socket, self.engine, self._copies, self._updates, self.reports, lambda vote: setup.gather(vote),
                               self._check_twins, lambda: self.ring())
 
-    def watch_load(self, model: torch.nn.Module) -> Watched:
-        """Called before a model is loaded. It records one layer of each form, or all if that has not been enough before."""
+    def watch_load(self, model: torch.nn.Module, is_given: Callable[[str], bool] | None = None) -> Watched:
+        """Called before a model is loaded. It records one layer of each form, or all if that has not been enough before.
+
+        `is_given` says which of the checkpoint's tensors the model's loader gets, if that is not all of them."""
         self._layer_memories.append(memory := memory_for([model], self.setup, self._trust))
         if earlier := memory.recall(_LAYERS):
             log.info("godwit: every layer is recorded, because %s", earlier.why)
-        return Watched(self.engine, model, None if earlier else self.checkpoint)
+        return Watched(self.engine, model, None if earlier else self.checkpoint, is_given)
 
     def tally_load(self, model: torch.nn.Module) -> Tally:
         """Takes the place of `watch_load` in an unwatched start."""

@@ -30,6 +30,8 @@ from torch import nn
 from ..follow.cache_keys import changed, size_identity
 from ..follow.contract import check_hooks
 from . import hooks, internals, settings
+from ..base import run_draft
+from .draft import always_map_tokens, place_token_map
 from ..plan.finishing import Finishing
 from .finishing import find_finishing, finishing_only
 from ..trace.shards import read_shards_from
@@ -117,6 +119,11 @@ def without_own_keys(load_config: LoadConfig) -> LoadConfig:
     return config
 
 
+def _follows(session: Session, path: str) -> bool:
+    """Whether the model with that path is loaded from the run's checkpoint."""
+    return path == STATE.folder or os.path.realpath(path) == session.setup.directory or run_draft.is_directory(path)
+
+
 def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: Any = None) -> Any:
     """Around get_model_loader: SGLang's own loader, or that one watched where the configuration names Godwit."""
     extra = dict(load_config.model_loader_extra_config or {})
@@ -126,7 +133,7 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
     config = without_own_keys(load_config)
     if not STATE.folder and config.load_format != LoadFormat.AUTO:
         compare_sources(model_config.model_path, internals.gather)
-    if needs_plain_loader(model_config.model_path):
+    if needs_plain_loader(model_config.model_path) or run_draft.is_directory(model_config.model_path):
         config.load_format, config.model_loader_extra_config = LoadFormat.AUTO, {}
     if is_streamed(model_config.model_path):
         read_shards_from(str(options.get("socket", SOCKET)))
@@ -137,9 +144,10 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
         except Refused as e:
             _cannot_follow(options, str(e))
     session = STATE.rank
-    if session is None or session.finished or (model_config.model_path != STATE.folder
-                                               and os.path.realpath(model_config.model_path) != session.setup.directory):
+    if session is None or session.finished or not _follows(session, model_config.model_path):
         return plain  # for example a draft model of its own, which no version changes
+    if run_draft.is_directory(model_config.model_path):
+        wrap_now({hooks.CHECK_TOKEN_MAP: always_map_tokens})
     if type(plain) is DefaultModelLoader:
         return GodwitLoader(config, options)
     watching = GodwitLoader if isinstance(plain, DefaultModelLoader) else _OtherLoader
@@ -151,7 +159,8 @@ def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weigh
     only.load_weights, only.quant_config = model.load_weights, hooks.QUANT_CONFIG.find(model)  # type: ignore[assignment]
     with internals.weight_scope(model), set_default_torch_dtype(dtype), internals.without_memory_statistics(), \
             finishing_only(finishing, only) if finishing else nullcontext():
-        DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
+        DefaultModelLoader.load_weights_and_postprocess(only, run_draft.unprefixed(weights), device)
+        place_token_map(model, device)
 
 
 def _reload(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
@@ -159,7 +168,9 @@ def _reload(model: nn.Module, dtype: torch.dtype, device: torch.device, weights:
     with internals.weight_scope(model), set_default_torch_dtype(dtype):
         if hooks.RESTORE:
             hooks.RESTORE.get()(model, device)
-        DefaultModelLoader.load_weights_and_postprocess(model, weights, device)
+        token_map = hooks.TOKEN_MAP.find(model)
+        DefaultModelLoader.load_weights_and_postprocess(model, run_draft.unprefixed(weights), device)
+        place_token_map(model, device, token_map)
 
 
 class _Watching:
@@ -174,9 +185,11 @@ class _Watching:
     def _get_all_weights(self, model_config: Any, model: nn.Module) -> Any:
         assert STATE.rank is not None
         self._config = copy.copy(model_config)
-        self._config.model_path = STATE.rank.setup.directory
         _LOADED.add(model)
-        return super()._get_all_weights(self._config, model)  # type: ignore[misc]
+        if run_draft.is_directory(model_config.model_path):
+            return run_draft.draft_tensors(STATE.rank.checkpoint)
+        self._config.model_path = STATE.rank.setup.directory
+        return run_draft.policy_tensors(super()._get_all_weights(self._config, model))  # type: ignore[misc]
 
     def load_weights_and_postprocess(self, model: nn.Module, weights: Any, target_device: Any) -> None:
         session = STATE.rank
@@ -184,17 +197,18 @@ class _Watching:
         if session.unwatched:
             tally = session.tally_load(model)
             with hooks.LOAD_WEIGHTS.replaced(tally.counting()(model.load_weights), model):
-                self._load(model, tally.sources(weights), target_device)
+                self._load(model, run_draft.unprefixed(tally.sources(weights)), target_device)
         else:
             self._load_watched(session, model, weights, target_device)
         internals.wait_for_slower_ranks()  # Each host chooses between a stream and files by itself, so all of them wait.
 
     def _load_watched(self, session: Session, model: nn.Module, weights: Any, target_device: Any) -> None:
         session.watch.stop()
-        watched = session.watch_load(model)
+        watched = session.watch_load(model, run_draft.tensors_for(self._config.model_path))
         finishing = find_finishing(watched)
         with pool_has_memory(), watched.recorder, finishing.observed() if finishing else nullcontext():
-            self._load(model, watched.sources(weights), target_device)
+            self._load(model, run_draft.unprefixed(watched.sources(weights)), target_device)
+            place_token_map(model, target_device)
         watched.processed()
         context = (model, self._config.dtype, target_device)
         session.models.append(Model(watched, session.checkpoint or dict(self._get_all_weights(self._config, model)),
@@ -381,7 +395,7 @@ def _listen(session: Session, recompute: bool, has_stages: bool, has_self_test: 
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)
             draft = hooks.DRAFT_PATH.read(internals.server_args())
-            if draft and draft != STATE.folder and os.path.realpath(draft) != session.setup.directory:
+            if draft and not _follows(session, draft):
                 session.setup.other_models.append(draft)
             session.finish(partial(internals.forward, runner) if has_self_test else lambda: None, internals.graph_switch(runner))
             STATE.declared = session.declared

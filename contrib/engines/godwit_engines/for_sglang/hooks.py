@@ -166,6 +166,18 @@ SPECULATES = _setting(GRAPHS, "speculative_algorithm", "Speculative decoding rel
 _DRAFT = TABLE.loss(Outcome.FEATURE, "A draft model that follows no versions is not reported")
 DRAFT_PATH = _setting(_DRAFT, "speculative_draft_model_path", "It is that model's path.")
 
+RUN_DRAFT = TABLE.loss(Outcome.FEATURE, "The engine cannot use the run's draft model", since="1.0.1")
+ADD_STEP = RUN_DRAFT.row("arg_groups.resolution_hooks:register_resolution_hook", "It is the official way to complete the settings.")
+FIND_MODELS = RUN_DRAFT.row('arg_groups.resolution_hooks:"handle_model_source_paths"', "The draft is chosen before this step.")
+DECLARE = RUN_DRAFT.row("arg_groups.overrides:declare_resolution", "It sets the draft's path.")
+ALGORITHM, GIVEN_DRAFT = (_setting(RUN_DRAFT, name, "It says whether the user wants EAGLE-3, and names a draft.")
+                          for name in ("speculative_algorithm", "speculative_draft_model_path"))
+TOKEN_MAP = RUN_DRAFT.row("models.llama_eagle3:LlamaForCausalLMEagle3.hot_token_id", "It is made from d2t, and kept at one address.")
+_DRAFTER = "speculative.eagle_worker_v2:EagleDraftWorker"
+CHECK_TOKEN_MAP = RUN_DRAFT.row(f"{_DRAFTER}._init_draft_probs_vocab_scatter", "It is wrapped, since it reads that table only once.")
+WORKER_TOKEN_MAP = RUN_DRAFT.row(f"{_DRAFTER}.hot_token_id", "It is that table.")
+MAPS_TOKENS = RUN_DRAFT.row(f"{_DRAFTER}.draft_probs_need_vocab_scatter", "It is set, so that any version's table is applied.")
+
 _HOSTS = TABLE.loss(Outcome.FEATURE, "The loss of one of the engine's hosts is not noticed")
 FIRST_HOST = _setting(_HOSTS, "dist_init_addr", "The other hosts reach the first one there.")
 

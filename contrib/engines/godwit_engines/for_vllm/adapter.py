@@ -30,6 +30,7 @@ from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
 from . import hooks, settings
+from ..base import run_draft
 from ..plan.finishing import Finishing
 from ..trace.forms import HOOK, modules_with_hooks_over_layers
 from ..trace.shards import read_shards_from
@@ -46,6 +47,7 @@ from ..follow.session import ASLEEP, Session, Setup
 from ..verify.verdicts import Trust
 from ..base.versions import VLLM, Refused, how_known
 from .cache_keys import share_compile_cache
+from .draft import keep_own_layers
 from .lora import Wrappers, refuse_partial_adapters
 from .prefixes import install
 
@@ -115,7 +117,7 @@ def _load_some(config: VllmConfig, model_config: ModelConfig, model: nn.Module, 
     with _as_when_loading(config, model_config):
         for module in online:
             hooks.BEGIN_QUANTISING.get()(module)
-        model.load_weights(iter(weights))  # type: ignore[operator]
+        model.load_weights(run_draft.unprefixed(weights))  # type: ignore[operator]
         if online:
             hooks.END_QUANTISING.get()(only, model_config)
         process_weights_after_loading(only, model_config, torch.device(config.load_config.device or config.device_config.device))
@@ -130,7 +132,7 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
             DRIVER.worker.reload_weights(weights_iterator=weights)
         else:
             hooks.BEGIN_RELOAD.get()(model)
-            model.load_weights(weights)  # type: ignore[operator]
+            model.load_weights(run_draft.unprefixed(weights))  # type: ignore[operator]
             hooks.END_RELOAD.get()(model, model_config)
 
 
@@ -211,6 +213,11 @@ def _forward() -> torch.Tensor | None:
         return torch.cat([t.float().flatten() for t in (hidden[:count], logits) if t is not None])
 
 
+def _follows(session: Session, path: str) -> bool:
+    """Whether the model with that path is loaded from the run's checkpoint."""
+    return path == STATE.folder or os.path.realpath(path) == session.setup.directory or run_draft.is_directory(path)
+
+
 def _for_plain_reading(config: LoadConfig) -> LoadConfig:
     """Returns the settings under which vLLM reads its files with safetensors' `safe_open`, one after the other."""
     config = copy.copy(config)
@@ -247,9 +254,11 @@ class GodwitLoader(DefaultModelLoader):
         if STATE.rank is None:
             STATE.rank, STATE.folder = self._begin(vllm_config, model_config), model_config.model
         session = STATE.rank
-        self.watch = model_config.model == STATE.folder or os.path.realpath(model_config.model) == session.setup.directory
+        self.watch = _follows(session, model_config.model)
         model: nn.Module
-        if self.watch:
+        if run_draft.is_directory(model_config.model):
+            keep_own_layers()
+        elif self.watch:
             model_config = copy.copy(model_config)
             model_config.model = session.setup.directory
         if not self.watch or session.unwatched:  # The first may be a draft model of its own, which no version changes.
@@ -314,7 +323,7 @@ class GodwitLoader(DefaultModelLoader):
         if self.watch and STATE.rank is not None and STATE.rank.unwatched:
             self._tally = STATE.rank.tally_load(model)
         elif self.watch and STATE.rank is not None:
-            self.watched = STATE.rank.watch_load(model)
+            self.watched = STATE.rank.watch_load(model, run_draft.tensors_for(model_config.model))
             self.watching.enter_context(self.watched.recorder)
             self.watching.enter_context(_watching_products(self.watched))
             self._hooks = [self.watched.finishing(module, HOOK) for module in modules_with_hooks_over_layers(model)]
@@ -326,9 +335,10 @@ class GodwitLoader(DefaultModelLoader):
     def get_all_weights(self, model_config: ModelConfig, model: nn.Module) -> Generator[tuple[str, torch.Tensor], None, None]:
         if needs_plain_loader(model_config.model):
             self._reader, self.load_config = None, _for_plain_reading(self.load_config)
-        weights = (self._reader or super()).get_all_weights(model_config, model)
+        weights = (run_draft.draft_tensors(_session().checkpoint) if run_draft.is_directory(model_config.model)
+                   else run_draft.policy_tensors((self._reader or super()).get_all_weights(model_config, model)))
         observer = self.watched or self._tally
-        yield from observer.sources(weights) if observer else weights
+        yield from run_draft.unprefixed(observer.sources(weights) if observer else weights)
 
 
 # --- calls into a worker ---
@@ -399,7 +409,7 @@ def finish(worker: Any) -> None:
             session.after_update = torch.inference_mode()(renew_draft)
         _leave_before_sleep(worker)
         draft = hooks.DRAFT_CONFIG.find(worker.vllm_config.speculative_config)
-        if draft and draft.model != STATE.folder and os.path.realpath(draft.model) != session.setup.directory:
+        if draft and not _follows(session, draft.model):
             session.setup.other_models.append(draft.model)
         with DRIVER.lora.swapped():
             session.finish(_forward if DRIVER.has_self_test else lambda: None, _graph_switch(runner))

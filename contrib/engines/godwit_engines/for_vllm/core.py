@@ -22,7 +22,7 @@ from typing import Any
 import torch.distributed
 
 from ..base import lifeline
-from . import adapter as vllm_adapter, hooks, resumption
+from . import adapter as vllm_adapter, draft, hooks, resumption
 from ..serve.polls import hide_polls
 from ..base.notices import wait_for_input
 from ..base.turns import Follower, Turn
@@ -285,6 +285,7 @@ def install() -> None:
     """Once a process."""
     hooks.CORE_PROCESS.get().godwit = None
     resumption.install_in_core()
+    draft.install()
     hooks.CONFIGURE.wrap(_configure)
     hooks.WARM_UP.wrap(_warm_up)
     hooks.TAKE_INPUT.wrap(_take_input)

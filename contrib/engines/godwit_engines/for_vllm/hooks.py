@@ -152,6 +152,16 @@ LATENT = TABLE.loss(Outcome.FEATURE, "More of latent attention goes through the 
 KV_B_PROJ = LATENT.row("model_executor.models.deepseek_v2:DeepseekV2MLAAttention.kv_b_proj", "Its product is watched.")
 PRODUCT = LATENT.row("model_executor.layers.linear:LinearMethodBase.apply", "It is wrapped to watch that product.")
 
+RUN_DRAFT = TABLE.loss(Outcome.FEATURE, "The engine cannot use the run's draft model", since="0.36")
+CONFIGURE_DRAFT = RUN_DRAFT.row("engine.arg_utils:EngineArgs.create_speculative_config", "It is wrapped to choose that draft.")
+SPECULATION, SPEC_METHOD, SPEC_MODEL = RUN_DRAFT.public("engine.arg_utils:EngineArgs.", "speculative_config spec_method spec_model",
+                                                        "They say whether the user wants EAGLE-3, and names a draft.")
+SHOULD_SHARE = RUN_DRAFT.row("v1.worker.gpu.spec_decode.eagle.utils:_should_share",
+                             "It is wrapped, or vLLM would drop a draft's embedding that equals the policy's.")
+
+_TIED_HEAD = TABLE.loss(Outcome.FEATURE, "A policy with a tied head does not start if its run has a draft model")
+STORED_TENSORS = _TIED_HEAD.row("transformers_utils.config:get_safetensors_params_metadata", "It is wrapped to hide the draft's head.")
+
 GRAPHS = TABLE.loss(Outcome.FEATURE, "The engine cannot fall back to running without CUDA graphs")
 GRAPH_MANAGER = GRAPHS.row(f"{_RUNNER}.cudagraph_manager", "It holds the graphs.")
 HAS_GRAPHS = GRAPHS.row("v1.worker.gpu.cudagraph_utils:CudaGraphManager._graphs_captured", "It is cleared to compute eagerly.")

@@ -90,7 +90,8 @@ class Watched:
     """One model while it is loaded. Given its checkpoint, only one layer of each form is recorded (trace/forms.py)."""
 
     @rare_collections()
-    def __init__(self, engine: godwit.Engine, model: nn.Module, checkpoint: Mapping[str, torch.Tensor] | None = None) -> None:
+    def __init__(self, engine: godwit.Engine, model: nn.Module, checkpoint: Mapping[str, torch.Tensor] | None = None,
+                 is_given: Callable[[str], bool] | None = None) -> None:
         self.engine, self.model = engine, model
         self.placement = Placement(engine, ())
         self.groups: list[Group] = []
@@ -120,7 +121,7 @@ class Watched:
         """The checkpoint tensors that were kept as they passed, so that they need not be read again."""
         # A model that is quantised as it is loaded has no memory yet in which to follow a twin.
         if checkpoint and not any(parameter.is_meta for parameter in model.parameters()):
-            layers = layers_by_form(model, self.modules(), tensors, checkpoint)
+            layers = layers_by_form(model, self.modules(), tensors, checkpoint, is_given)
             if any(layer.original for layer in layers):
                 self.recorder = selective = SelectiveRecorder(layers, self.modules(), tensors)
                 self.twins, self.kept = Twins(selective, self._layers.modules, tensors), selective.kept

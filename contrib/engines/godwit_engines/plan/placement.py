@@ -321,7 +321,7 @@ def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
                 engine.opaque(name, _OPAQUE[wrong.reason])
                 out.opaque[name] = f"{wrong.reason.value}: {wrong.text}" if wrong.text else wrong.reason.value
                 continue
-        found = plans[0].found
+        found = used[0].found  # A model that was not given the tensor knows only its name.
         number = engine.declare(name, found.dtype, found.shape)
         out.tensors += 1
         for plan in used:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import enum
 import re
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 import torch
@@ -104,10 +104,10 @@ def modules_with_hooks_over_layers(model: nn.Module) -> list[nn.Module]:
 
 
 def layers_by_form(model: nn.Module, modules: Mapping[str, nn.Module], tensors: Tensors,
-                   checkpoint: Mapping[str, torch.Tensor]) -> list[Layer]:
+                   checkpoint: Mapping[str, torch.Tensor], is_given: Callable[[str], bool] | None = None) -> list[Layer]:
     """Returns the layers that have checkpoint tensors, in the order of their numbers, in which engines also process them."""
     by_number: dict[str, Layer] = {}
-    for name in checkpoint:
+    for name in filter(is_given, checkpoint):
         number, relative = split(name)
         if number:
             (by_number.get(number) or by_number.setdefault(number, Layer(number))).names[relative] = name

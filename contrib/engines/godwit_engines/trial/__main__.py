@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from godwit import GodwitError
+from godwit._draft import CONFIG
 from godwit.demo import DemoError, complain, human_bytes
 from godwit.demo.keeper import Descendants, run_and_clean_up
 from godwit.hub import resolve
@@ -216,6 +217,9 @@ class Trial:
             self._model = Path(resolve(self._given)).resolve()
             if not self._model.is_dir():
                 raise DemoError(f"{self._given} is not a directory; give a checkpoint directory or a Hugging Face model name", 2)
+            if (self._model / CONFIG).exists():
+                raise DemoError(f"{self._given} has a draft model, so the engine cannot load it without Godwit for the comparison; "
+                                "give the policy's own checkpoint", 2)
             before, after = self._update()
             fresh = [self._start_fresh("fresh-start", f"Starting {self._kind} without Godwit, on the changed weights", False)]
             if not self._compare(before, after, fresh):

@@ -9,6 +9,7 @@ from math import prod
 
 import numpy as np
 import torch
+from godwit._draft import is_draft
 
 from .costs import fit
 from ..trace.forms import describe
@@ -40,8 +41,10 @@ def _used_by(model: Model) -> Iterator[str]:
 
 
 def _ignored_by_all(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used: Collection[str]) -> list[str]:
-    """The workers exchange a bit for each name, because a large model has hundreds of thousands."""
-    names = sorted(checkpoint)
+    """The workers exchange a bit for each name, because a large model has hundreds of thousands.
+
+    The run's draft model does not count. It may be switched off, and its shapes would pass for those that the policy lacks."""
+    names = sorted(name for name in checkpoint if not is_draft(name))
     masks = setup.gather(np.packbits([name in used for name in names]).tobytes())
     if len(set(map(len, masks))) > 1:  # Its hosts have loaded different models, which the daemons refuse.
         return []

@@ -18,6 +18,7 @@ import torch
 from godwit.library import library_file
 from torch import nn
 
+from ..base.start_files import cache_directory
 from ..plan.models import Model
 
 __all__ = ["FORWARD", "GPU", "PASSED", "LostWorker", "Memory", "Trust", "Verdict"]
@@ -72,8 +73,7 @@ class Memory:
     def __init__(self, models: Sequence[Model | nn.Module], settings: str, socket: str) -> None:
         """A model that has not been loaded yet is given as its module."""
         name = f"{_identify(models, settings)}.json"
-        base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-        self._cache = Path(os.environ.get("GODWIT_CACHE") or Path(base, "godwit"), name)
+        self._cache = cache_directory() / name
         daemon = hashlib.sha256(os.fsencode(os.path.abspath(socket))).hexdigest()[:8]
         self._spares = [Path(socket).with_name(f"self-test-{name}"), Path("/dev/shm", f"godwit-self-test-{daemon}-{name}")]
 
