@@ -11,7 +11,9 @@ import os
 import sys
 import tempfile
 import weakref
+from collections import OrderedDict
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 from served import PATHS, end_on_signals, island, until
@@ -23,6 +25,7 @@ import toy  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 
 from godwit_engines.verify import verdicts  # noqa: E402
+from godwit_engines.trace import caches, stamps  # noqa: E402
 from godwit_engines.trace.checkpoint import Checkpoint  # noqa: E402
 from godwit_engines.plan.loading import Watched  # noqa: E402
 from godwit_engines.follow.session import ASLEEP  # noqa: E402
@@ -264,12 +267,49 @@ def nothing_replaced_stays_alive(work):
         assert {area.segment.bytes.nbytes for area in watched.placement.areas.values()} == {TENSOR_BYTES}
 
 
+def caches_in_any_holder(_, has_versions):
+    """A search reads only the modules that were written, and finds a cache wherever and whenever it has appeared."""
+    def layer():
+        module = torch.nn.Module()
+        vars(module).update(slot=None, empty={}, table={"old": 0}, ordered=OrderedDict(old=0), none=[], one=[None],
+                            helper=SimpleNamespace(slot=None))
+        return module
+
+    def found():
+        return [cache.module for cache in watched.find()]
+
+    ways = [lambda m, t: setattr(m, "slot", t), lambda m, t: setattr(m, "new", t), lambda m, t: setattr(m.helper, "slot", t),
+            lambda m, t: m.empty.update({"new": t}), lambda m, t: m.table.update(old=t), lambda m, t: m.ordered.update(old=t),
+            lambda m, t: m.none.append(t), lambda m, t: m.one.__setitem__(0, t), lambda m, t: m.register_buffer("buffer", t),
+            lambda m, t: m.register_parameter("parameter", torch.nn.Parameter(t))]
+    with mock.patch.object(stamps, "_HAS_VERSIONS", has_versions and stamps._HAS_VERSIONS):
+        watched = caches.Caches(modules := {name: layer() for name in "abc"})
+        for number, keep in [*enumerate(ways)] * 2:
+            keep(modules["b"], torch.ones(2))
+            if number % 2:
+                watched.accept(["a"])
+            assert found() == found() == ["b"], number
+            watched.drop()
+            assert found() == [], number
+            with mock.patch.object(caches._Module, "changes", side_effect=AssertionError("an untouched module is read")):
+                assert found() == []
+        modules["c"].later = []
+        assert found() == []
+        modules["c"].later.append(torch.ones(2))  # No stamp covers this list.
+        assert found() == ["c"]
+        tensor = weakref.ref(modules.pop("c").later[0])
+        watched.forget("c")
+        assert tensor() is None and found() == []
+
+
 def main():
     end_on_signals()
     torch.set_num_threads(1)
     stories = {
         "in place and by the loader": (from_memory, 1, True),
         "the same on two ranks, with caches that appear while serving": (from_memory, 2, False),
+        "caches in any holder": (caches_in_any_holder, True),
+        "the same where dictionaries have no versions": (caches_in_any_holder, False),
         "a copy outside the model": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Global], "", "Global"),
         "an unsupported setting": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Lazy], "a setting", "a setting"),
         "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised", True),

@@ -9,7 +9,6 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from itertools import chain
 from typing import Any
 
 import torch
@@ -17,6 +16,7 @@ from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from ..base.reachable import KV_CACHE, Holder, contents, holders, is_compiled, key_of, may_be_weights, put, tensors_in
+from .stamps import Stamp, Stamps, stamp_for
 
 __all__ = ["Cache", "Caches"]
 
@@ -53,13 +53,7 @@ class _Module:
         self.parameters = len(module._parameters)
         self._buffers = [(t, _writes(t)) for _, state in self.holders for t in state.values()
                          if isinstance(t, torch.Tensor) and not isinstance(t, nn.Parameter) and may_be_weights(t)]
-        self._views = [holder.values() if isinstance(holder, dict) else holder for holder, _ in self.holders]
-        self._lengths, self._values = list(map(len, self._views)), list(chain.from_iterable(self._views))
-
-    def is_unchanged(self) -> bool:
-        """Every pause asks this of every module, since any forward pass may make a cache. So no loop here runs in Python."""
-        return (self.parameters == len(self.module._parameters) and self._lengths == list(map(len, self._views))
-                and all(map(operator.is_, chain.from_iterable(self._views), self._values)))
+        self.stamps: list[tuple[Holder, Stamp]] = [(module._parameters, len), *((each, stamp_for(each)) for each, _ in self.holders)]
 
     def written(self) -> list[torch.Tensor]:
         return [t for t, count in self._buffers if _writes(t) != count]
@@ -100,14 +94,23 @@ class Caches:
         self._modules = {name: _Module(module) for name, module in modules.items()}
         self._known: dict[int, StorageWeakRef] = {}
         self._scratch: set[tuple[int, Any]] = set()
+        self._suspects: set[str] = set()
+        """Any other module holds what it held when it was accepted, unless `_stamps` names it."""
+        self._stamps = self._new_stamps()
+
+    def _new_stamps(self) -> Stamps:
+        return Stamps((name, *each) for name, module in self._modules.items() for each in module.stamps)
 
     def accept(self, names: Iterable[str] | None = None) -> None:
         """Takes what the modules hold now as loaded weights, not as caches. It follows whatever loads weights."""
         self._known = {key: storage for key, storage in self._known.items() if not storage.expired()}
+        self._suspects |= self._stamps.take_written()
         for name in self._modules if names is None else self._modules.keys() & names:
             module = self._modules[name].module
             self._modules[name] = _Module(module)
             self.ignore(t for t in module._parameters.values() if t is not None)
+            self._suspects.discard(name)
+        self._stamps = self._new_stamps()
 
     def ignore(self, tensors: Iterable[torch.Tensor]) -> None:
         """No view of these is a cache: they are kept up to date in another way, or do not come from weights."""
@@ -120,7 +123,8 @@ class Caches:
                                  if (held := set(map(key_of, tensors_in(value)))) and held <= keys)
 
     def forget(self, name: str) -> None:
-        self._modules.pop(name, None)
+        if self._modules.pop(name, None):
+            self.accept(())  # The stamps would keep its tensors alive.
 
     def written(self) -> list[torch.Tensor]:
         return [t for module in self._modules.values() for t in module.written()]
@@ -133,8 +137,10 @@ class Caches:
 
     def find(self, weights: Collection[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
-        names = self._modules if modules is None else self._modules.keys() & modules
-        return [cache for name in names if not self._modules[name].is_unchanged()
+        if modules is None:  # Every pause comes here, since any forward pass may make a cache.
+            written = self._suspects | self._stamps.take_written()
+            modules = self._suspects = {name for name in self._modules.keys() & written if self._modules[name].changes()}
+        return [cache for name in sorted(self._modules.keys() & modules)
                 for cache in self._modules[name].caches(name, lambda t: key_of(t) in self._known or key_of(t) in weights,
                                                         self._scratch)]
 
