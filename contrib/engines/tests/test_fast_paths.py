@@ -203,6 +203,19 @@ class ExactLogarithm(Wide):
         return super().round_up(scales.double()).float()
 
 
+class Ragged(Wide):
+    """Its three parts form one matrix, whose last blocks have 32 rows."""
+
+    @classmethod
+    def expert(cls):
+        return super().expert() | {"weight": codes(0x80, 0xF0, 96, 128 * cls.blocks)}
+
+    def process(self):
+        self.weight.data = nn.functional.pad(self.weight.view(torch.uint8).flatten(0, 1), (0, 0, 0, 96)).view(FP8)
+        super().process()
+        self.weight.data = self.weight.flatten(0, 1)[:EXPERTS * 96].clone()
+
+
 def with_scales_in(dtype, kind):
     """The checkpoint has scales of that dtype, which the loader widens to fp32."""
     class Narrow(kind):
@@ -460,6 +473,34 @@ def peaks_and_scales_of_blocks(work):
             assert step() == loaded, scale
 
 
+def blocks_of_one_form_share_their_calls(work):
+    with serving(work, Ragged, DeepGemm, Ragged, Ragged) as (tensors, step, _), \
+            mock.patch.object(FastPath, "changes", side_effect=FastPath.changes) as changes:
+        def batch_sizes(loaded):
+            changes.reset_mock()
+            assert step() == loaded
+            return sorted(len(call.args[0]) for call in changes.call_args_list)
+
+        for layer, peak, drift in (0, 0x7E, 1.001), (2, 0x7E, 0.3), (3, 0x7E, 1.01), (2, 3, 1), (3, 0xF1, 3):
+            train(tensors, 1.00001)
+            for expert in 0, 2:
+                tensors[f"layers.{layer}.{expert}.weight"].view(torch.uint8)[95, 127::256] = peak
+                tensors[f"layers.{layer}.{expert}.weight_scale_inv"] *= drift
+            assert batch_sizes([]) == [1, 3], (layer, peak, drift)
+        train(tensors, 0.7)  # These are too many blocks for a batch, but not for a layer.
+        assert batch_sizes([]) == [1, 1, 1, 1, 3]
+        train(tensors, 1.00001)
+        tensors["layers.2.1.weight_scale_inv"][0, 0] = 1000
+        assert batch_sizes([2]) == [1, 1, 1, 1, 3]
+        train(tensors, 1.00001)
+        tensors["layers.2.1.weight_scale_inv"][0, 0] = 1.5e-4
+        with mock.patch("godwit_engines.follow.preparation._THREADS", 1), \
+                mock.patch("godwit_engines.follow.preparation._BYTES_AHEAD", 3 << 20):
+            assert batch_sizes([2]) == [1, 1, 1, 1, 2]
+        train(tensors, 1.00001)
+        assert batch_sizes([]) == [1, 3]
+
+
 def scales_near_a_power_of_two(work):
     with serving(work, Wide, ExactLogarithm) as (tensors, step, _):
         for ulps in torch.arange(-4, 36), torch.arange(36, -4, -1):
@@ -582,7 +623,7 @@ def main():
     end_on_signals()
     torch.set_num_threads(1)
     for story in (other_branch, layers_of_one_form_share_their_calls, a_test_for_nan, slices, widened_scales, wrong_guesses,
-                  largest_block_scale, peaks_and_scales_of_blocks,
+                  largest_block_scale, peaks_and_scales_of_blocks, blocks_of_one_form_share_their_calls,
                   scales_near_a_power_of_two, narrow_scales, latent_attention, dequantised, scales_of_fused_weights_part, mxfp4,
                   decoys_count_in_a_batch, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:

@@ -5,14 +5,15 @@ time. Its results are compared with the tensors that the engine computes with, a
 host memory, and checks, writes and undoes them with the rest of the commit.
 
 Groups with a fast path (plan/fast_path.py) need the engine's thread only for its replay, which takes all groups of one form at once.
-The work that grows with their changes is done in the background.
+The work that grows with their changes is done in the background, also in batches of one form, since each call of numpy holds the
+interpreter lock for a time.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
@@ -22,10 +23,11 @@ import torch
 
 from ..trace.groups import Group, Pairs, batches, copy_result, is_out_of_memory
 from ..base.lock_time import locked_seconds, unlocked
+from ..plan.fast_path import FastPath
 from ..plan.models import Model
 from ..base.reachable import bytes_of, is_on_gpu, key_of
 from ..plan.recoding import Changes
-from ..plan.replay import Array
+from ..plan.replay import Array, Replay
 from ..plan.replay_batch import staged_batches
 
 __all__ = ["Preparation"]
@@ -66,6 +68,15 @@ def _or_by_loader(what: str) -> Iterator[None]:
         if isinstance(error, godwit.GodwitError) and error.code == godwit.NOT_STAGED:
             raise
         log.info("godwit: this version of %s needs the loader: %r", what, error)
+
+
+def _of_one_form(paths: dict[Group, FastPath]) -> list[list[Group]]:
+    """Returns batches that are small enough for each thread to have one."""
+    forms = defaultdict[Replay, list[Group]](list)
+    for group, path in paths.items():
+        forms[path.small.replay].append(group)
+    return [groups[first:first + most] for groups in forms.values()
+            for most in [max(1, _BYTES_AHEAD // _THREADS // paths[groups[0]].matrix_bytes)] for first in range(0, len(groups), most)]
 
 
 class Preparation:
@@ -135,7 +146,7 @@ class Preparation:
         yield from self._move(to_background=True)
         # A group's changes are added only if its fast path holds for its matrices too, since the loader would add them again.
         done = {group for group in alike if not paths[group].matrix_bytes}
-        waiting = [group for group in alike if group not in done]
+        waiting = _of_one_form({group: paths[group] for group in alike if group not in done})
         while waiting and self._changes_left > 0:
             done.update(self._recode(model, waiting))
             yield True
@@ -149,38 +160,47 @@ class Preparation:
                 done |= chosen
         model.recoded = done
 
-    def _recode(self, model: Model, waiting: list[Group]) -> list[Group]:
-        """Takes some of these groups, and returns those whose matrices it has recoded.
+    def _recode(self, model: Model, waiting: list[list[Group]]) -> list[Group]:
+        """Takes some of these batches, and returns the groups whose matrices it has recoded.
 
         No thread outlives the call, since the daemon's next message may free the staged list."""
-        def in_pool(group: Group) -> list[Changes]:
+        def in_pool(batch: list[Group]) -> list[list[Changes]]:
             began = locked_seconds()
             try:
-                return model.fast_paths[group].changes()
+                return FastPath.changes([model.fast_paths[group] for group in batch])
             finally:
                 self._locked_s.append(locked_seconds() - began)
 
+        def bytes_in(batch: list[Group]) -> int:
+            return len(batch) * model.fast_paths[batch[0]].matrix_bytes
+
         def add_oldest() -> int:
-            group, job = jobs.popleft()
+            batch, job = jobs.popleft()
             while not job.done() and wait([job], 1).not_done:
                 self.report_progress()
-            with _or_by_loader(group.names[0]):
-                for result, *columns in job.result():
-                    self._add(result, *columns)
-                recoded.append(group)
+            if job.exception() and len(batch) > 1:  # Only the groups that fail alone are left to the loader.
+                waiting.extend([group] for group in batch)
+                return bytes_in(batch)
+            for number, group in enumerate(batch):
+                if self._changes_left <= 0:
+                    break
+                with _or_by_loader(group.names[0]):
+                    for result, *columns in job.result()[number]:
+                        self._add(result, *columns)
+                    recoded.append(group)
             if time.monotonic() > end:
                 self.report_progress()
-            return model.fast_paths[group].matrix_bytes
+            return bytes_in(batch)
 
-        jobs, ahead, end = deque[tuple[Group, Future[list[Changes]]]](), 0, time.monotonic() + _RECODING_S
+        jobs, ahead, end = deque[tuple[list[Group], Future[list[list[Changes]]]]](), 0, time.monotonic() + _RECODING_S
         recoded: list[Group] = []
         assert model.copies is not None
         model.copies.read_staged(0, 0)  # The threads need the daemon's list sorted.
         with ThreadPoolExecutor(_THREADS, "godwit-recode") as pool:
             while self._changes_left > 0:
                 if waiting and ahead < _BYTES_AHEAD and time.monotonic() < end:
-                    ahead += model.fast_paths[group := waiting.pop()].matrix_bytes
-                    jobs.append((group, pool.submit(in_pool, group)))
+                    ahead += bytes_in(batch := waiting.pop())
+                    jobs.append((batch, pool.submit(in_pool, batch)))
                 elif jobs:
                     ahead -= add_oldest()
                 else:

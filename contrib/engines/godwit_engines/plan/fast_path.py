@@ -12,7 +12,7 @@ import hashlib
 import itertools
 import logging
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from math import prod
 
 import numpy as np
@@ -23,7 +23,7 @@ from ..trace.groups import Group, Load, loaded, remade
 from .host_copies import HostCopies, Slice
 from .probing import in_any_layer
 from ..base.reachable import bytes_of, digest, key_of, name_of, tensors_of
-from .recoding import Changes, Read, Recoding, Stack, records_of
+from .recoding import Changes, Member, Read, Recoding, Stack, records_of
 from .recoding_dequantised import DequantisedFp8
 from .recoding_fp8 import BlockFp8
 from .recoding_mxfp4 import Biases, ExpandedFp4, ShuffledFp4
@@ -126,9 +126,15 @@ class FastPath:
         size = span.stop - span.start
         return self._copies.changes(self._start + span.start, size, min(size, max(_CHANGES_MIN, size // 16)))
 
-    def changes(self, read: Read | None = None) -> list[Changes]:
-        """Returns those of the matrices. Several groups may do this at once."""
-        return [some for each in self._recodings for some in each.changes(self._values, read or self._read_staged)]
+    @staticmethod
+    def changes(paths: Sequence[FastPath], read: Read | None = None) -> list[list[Changes]]:
+        """Returns those of each path's matrices. The paths have one replay, and thus the same rules. Several threads may do this."""
+        out: list[list[Changes]] = [[] for _ in paths]
+        for number, first in enumerate(paths[0]._recodings):
+            batch = [Member(path._recodings[number], path._values, read or path._read_staged) for path in paths]
+            for changes, more in zip(out, first.changes_of_batch(batch), strict=True):
+                changes += more
+        return out
 
     def note_written(self, as_recoded: bool) -> None:
         """The host copies have changed, either to the version that `changes` saw last or to another."""
@@ -215,7 +221,7 @@ class FastPath:
         predicted: dict[int, torch.Tensor] = {}
         _, counts, *columns = self._replayed(values).differences({self})
         parts = (np.split(column, np.cumsum(counts))[:-1] for column in columns)
-        for result, at, old, new in (*self.changes(read), *zip(self.small.results, *parts, strict=True)):
+        for result, at, old, new in (*self.changes([self], read)[0], *zip(self.small.results, *parts, strict=True)):
             if (key := key_of(result)) not in predicted:
                 predicted[key] = bytes_of(result.untyped_storage()).to("cpu", copy=True)
             if not np.array_equal(predicted[key].numpy()[at], old):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -17,7 +17,7 @@ import torch
 from ..base.lock_time import unlocked
 from .replay import Array
 
-__all__ = ["Changes", "Read", "Recoding", "Stack", "records_of", "sorted_changes", "staged"]
+__all__ = ["Changes", "Member", "Read", "Recoding", "Stack", "read_together", "records_of", "sorted_apart", "sorted_changes", "staged"]
 
 Changes = tuple[torch.Tensor, Array, Array, Array]
 """A tensor, rising offsets in its storage, and the old and the new bytes there."""
@@ -38,6 +38,19 @@ class Stack:
 
     def part(self, start: int, size: int) -> slice:
         return slice(self.span.start + start, min(self.span.start + start + size, self.span.stop))
+
+
+class Member(NamedTuple):
+    """One group's part in a batch."""
+
+    recoding: Recoding
+    values: Array
+    read: Read
+
+
+def read_together(parts: Sequence[tuple[Read, slice, int]]) -> Array:
+    """Returns the records of these spans, whose offsets then count from the number that comes with each span."""
+    return unlocked(np.concatenate, [np.add(records := read(span), start << 16, records) for read, span, start in parts])
 
 
 def staged(values: Array, read: Read, span: slice) -> Array:
@@ -62,6 +75,14 @@ def sorted_changes(result: torch.Tensor, records: Array) -> Changes:
         return result, np.right_shift(records, 16, records).view(np.uint64), old, new
 
     return unlocked(sort_and_split)
+
+
+def sorted_apart(results: Sequence[torch.Tensor], records: Array, stride: int) -> list[Changes]:
+    """Takes the records of results that begin `stride` bytes apart, and overwrites them."""
+    _, at, old, new = sorted_changes(results[0], records)
+    bounds = at.searchsorted(np.arange(0, (len(results) + 1) * stride, stride, np.uint64)).tolist()
+    return [(result, np.subtract(at[part], number * stride, at[part]), old[part], new[part])
+            for number, (result, part) in enumerate(zip(results, map(slice, bounds, bounds[1:]), strict=True))]
 
 
 class Recoding(ABC):
@@ -99,3 +120,7 @@ class Recoding(ABC):
     @abstractmethod
     def changes(self, values: Array, read: Read) -> Iterator[Changes]:
         """Runs on the host alone, in any thread. It raises Unclear for a version that the rule does not cover."""
+
+    def changes_of_batch(self, batch: Sequence[Member]) -> list[list[Changes]]:
+        """Returns the `changes` of each member. They all have this one's form and rule."""
+        return [list(each.changes(values, read)) for each, values, read in batch]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import godwit
@@ -19,7 +19,7 @@ import torch
 from ..base.geometry import Unclear
 from ..base.lock_time import unlocked
 from ..base.reachable import bytes_of
-from .recoding import Changes, Read, Recoding, Stack, records_of, sorted_changes, staged
+from .recoding import Changes, Member, Read, Recoding, Stack, read_together, records_of, sorted_apart, sorted_changes
 from .replay import Array
 
 __all__ = ["NUMBERS", "BlockFp8", "read_scales", "stored_scales", "to_bf16"]
@@ -27,6 +27,8 @@ __all__ = ["NUMBERS", "BlockFp8", "read_scales", "stored_scales", "to_bf16"]
 NUMBERS = torch.arange(256, dtype=torch.uint8, device="cpu").view(torch.float8_e4m3fn).float().numpy()
 _CODE_OF_256, _CODE_OF_448, _BITS_OF_448 = 0x78, 0x7E, 0x43E00000
 _BLOCK_BITS, _BLOCK = 7, 128
+_BLOCKS_AT_ONCE = 32
+"""So many whole blocks are worked on together. Each may take a megabyte on its way."""
 _NEAR = 32
 """Up to so many ulps above 448 times a power of two, the rounding of the GPU's logarithm decides on a block's power."""
 _TRIED_ULPS = range(-2, _NEAR + 1)
@@ -73,6 +75,13 @@ def _tables(through_bf16: bool) -> tuple[Array, Array]:
     return ratios[1:].view(np.float32), np.pad(recode(NUMBERS, ratios[:, None]), ((0, 1), (0, 0)))
 
 
+def _a_few_at_a_time(chosen: Array) -> list[Array]:
+    """Returns the numbers of the chosen blocks, which have to be read whole."""
+    if len(blocks := chosen.nonzero()[0]) > max(256, len(chosen) // 8):
+        raise Unclear("so many blocks are rounded anew that the loader is faster")
+    return [blocks[first:first + _BLOCKS_AT_ONCE] for first in range(0, len(blocks), _BLOCKS_AT_ONCE)]
+
+
 class _Rule(NamedTuple):
     through: torch.dtype | None
     """The dtype of the dequantised weights, or None if the loader does not requantise them."""
@@ -100,6 +109,8 @@ class BlockFp8(Recoding):
         super().__init__([weights, scales], results)
         self._weights, self._scales = weights, scales
         self._sampled = np.arange(0)
+        self._bands = -((weights.span.start - weights.span.stop) // (_BLOCK * weights.columns))
+        """A band is a row of blocks."""
 
     def _blocks(self, peaks: Array, scales: Array, strictly: bool = True) -> _Blocks:
         rule, largest = self.rule, NUMBERS.take(peaks) * scales
@@ -201,63 +212,85 @@ class BlockFp8(Recoding):
         last = values[self._scales.span][-16 * self._scales.dtype.itemsize:]
         last[:] = stored_scales(read_scales(last, self._scales.dtype) * np.float32(0.7), self._scales.dtype)
 
-    # --- in a step ---
+    # --- in a step, where the weights of a batch count as one matrix, in which each member begins with a whole block ---
 
-    def _whole(self, values: Array, read: Read, chosen: Array) -> Iterator[tuple[int, Array, Array]]:
-        """Yields the chosen blocks with their old and their new codes."""
-        codes, blocks, columns = self._weights.of(values), chosen.nonzero()[0].tolist(), self._weights.columns
-        if len(blocks) > max(256, len(chosen) // 8):
-            raise Unclear("so many blocks are rounded anew that the loader is faster")
-        for band, some in itertools.groupby(blocks, lambda block: block // self._scales.columns):
-            records = read(self._weights.part(band * _BLOCK * columns, _BLOCK * columns))
-            row, across = np.divmod(records >> 16 + _BLOCK_BITS, self._scales.columns)
-            for block in some:
-                inside = (across == (number := block % self._scales.columns)).nonzero()[0]
-                after = (before := codes[band * _BLOCK:(band + 1) * _BLOCK, number * _BLOCK:(number + 1) * _BLOCK]).copy()
-                after[row[inside], (records[inside] >> 16) % _BLOCK] = records[inside]
-                yield block, before, after
+    def _whole(self, batch: Sequence[Member], blocks: Array) -> tuple[Array, Array]:
+        """Returns the old and the new codes of these rising blocks, with a row for each block. Its ragged edge has zeros."""
+        across, band_bytes = self._scales.columns, _BLOCK * self._weights.columns
+        before, parts = np.zeros((len(blocks), _BLOCK, _BLOCK), np.uint8), {}
+        for codes, block in zip(before, blocks.tolist(), strict=True):
+            band, number = divmod(block, across)
+            (_, values, read), span = batch[band // self._bands], self._weights.part(band % self._bands * band_bytes, band_bytes)
+            rows = values[span].reshape(-1, across, _BLOCK)
+            codes[:len(rows)], parts[band] = rows[:, number], (read, span, band * band_bytes)
+        records, after = read_together(list(parts.values())), before.copy()
+        rows, numbers = np.divmod(records >> 16 + _BLOCK_BITS, across)
+        owners = rows // _BLOCK * across + numbers
+        inside = np.isin(owners, blocks, kind="table").nonzero()[0]
+        after[blocks.searchsorted(owners[inside]), rows[inside] % _BLOCK, (records[inside] >> 16) % _BLOCK] = records[inside]
+        return before.reshape(len(blocks), -1), after.reshape(len(blocks), -1)
 
-    def _rounded_anew(self, values: Array, read: Read, chosen: Array, tables: Callable[[int], tuple[Array, Array]]) -> Iterator[Array]:
-        """Yields the records of the chosen blocks, for a result of the weights' shape. `tables` gives a block's old and new one."""
-        for block, *codes in self._whole(values, read, chosen):
-            old, new = (unlocked(table.take, some).ravel() for table, some in zip(tables(block), codes, strict=True))
-            at, (band, across) = (old != new).nonzero()[0], divmod(block, self._scales.columns)
-            yield records_of((band * _BLOCK + at // _BLOCK) * self._weights.columns + across * _BLOCK + at % _BLOCK, old[at], new[at])
+    def _rounded_anew(self, batch: Sequence[Member], blocks: Array, *tables: Array) -> Array:
+        """Returns the records of these blocks, for a result of the weights' shape. It takes their old and their new tables."""
+        starts = np.arange(0, 256 * len(blocks), 256)[:, None]
+        old, new = (unlocked(lambda table, codes: table.take(codes + starts), *each).ravel()
+                    for each in zip(tables, self._whole(batch, blocks), strict=True))
+        at = (old != new).nonzero()[0]
+        band, across = np.divmod(blocks[at // _BLOCK ** 2], self._scales.columns)
+        rows = band * _BLOCK + at // _BLOCK % _BLOCK
+        return records_of(rows * self._weights.columns + across * _BLOCK + at % _BLOCK, old[at], new[at])
+
+    def _read_stacks(self, batch: Sequence[Member], stack: Stack, stride: int) -> Array:
+        return read_together([(read, stack.span, number * stride) for number, (_, _, read) in enumerate(batch)])
 
     def changes(self, values: Array, read: Read) -> Iterator[Changes]:
+        yield from self.changes_of_batch([Member(self, values, read)])[0]
+
+    def changes_of_batch(self, batch: Sequence[Member]) -> list[list[Changes]]:
         def recode(peaks: Array) -> tuple[_Blocks, Array, Array]:
             new = self._blocks(peaks, scales)
             table_of = np.where(old.table_of == new.table_of, old.table_of, len(tables) - 1)
-            records, changed = unlocked(self.rule.recoder.recode, read(self._weights.span), table_of)
+            records, changed = unlocked(self.rule.recoder.recode, self._read_stacks(batch, self._weights, stride), table_of)
             return new, records, changed
 
-        old, tables = self.state or self._survey(values), self.rule.recoder.tables
-        scales = read_scales(staged(values, read, self._scales.span), self._scales.dtype)
+        tables, stride = self.rule.recoder.tables, self._bands * _BLOCK * self._weights.columns
+        states = [each.state or self._survey(values) for each, values, _ in batch]
+        old = _Blocks(*map(np.concatenate, zip(*states, strict=True)))
+        stored = np.concatenate([values[self._scales.span] for _, values, _ in batch])
+        records = self._read_stacks(batch, self._scales, len(stored) // len(batch))
+        stored[records >> 16] = records
+        scales = read_scales(stored, self._scales.dtype)
         new, records, changed = recode(old.peaks)  # The peaks seldom move, since a quantiser takes each of them to 448.
         peaks = np.maximum(old.peaks, changed[:, 1])
-        for block, _, codes in self._whole(values, read, (changed[:, 0] == peaks) & (changed[:, 1] < peaks)):
-            peaks[block] = (codes & 127).max()
+        for blocks in _a_few_at_a_time((changed[:, 0] == peaks) & (changed[:, 1] < peaks)):
+            peaks[blocks] = (self._whole(batch, blocks)[1] & 127).max(1)
         if (peaks != old.peaks).any():
             new, records, _ = recode(peaks)
-        self.staged_state = new
-        more = list(self._rounded_anew(values, read, old.table_of != new.table_of,
-                                       lambda block: (tables[old.table_of[block]], tables[new.table_of[block]])))
-        yield sorted_changes(self.results[0], unlocked(np.concatenate, [records, *more]) if more else records)
-        if len(rescaled := (old.powers != new.powers).nonzero()[0]):
-            (at, before), (_, after) = (self._stored_powers(rescaled, each.powers) for each in (old, new))
-            yield sorted_changes(self.results[1], records_of(at, before, after))
-        if self.results[2:]:
-            yield from self._latent_changes(values, read, self._expansions(old), self._expansions(new))
+        if more := [self._rounded_anew(batch, blocks, tables[old.table_of[blocks]], tables[new.table_of[blocks]])
+                    for blocks in _a_few_at_a_time(old.table_of != new.table_of)]:
+            records = unlocked(np.concatenate, [records, *more])
+        out = [[each] for each in sorted_apart([each.results[0] for each, _, _ in batch], records, stride)]
+        is_rescaled = (old.powers != new.powers).reshape(len(batch), -1).any(1).tolist()
+        for number, (member, *fields) in enumerate(zip(batch, *(each.reshape(len(batch), -1) for each in new), strict=True)):
+            before = states[number]
+            after = member.recoding.staged_state = _Blocks(*fields)
+            if is_rescaled[number]:
+                rescaled = (before.powers != after.powers).nonzero()[0]
+                (at, old_bits), (_, new_bits) = (self._stored_powers(rescaled, each.powers) for each in (before, after))
+                out[number].append(sorted_changes(member.recoding.results[1], records_of(at, old_bits, new_bits)))
+            if self.results[2:]:
+                out[number] += self._latent_changes(member, self._expansions(before), self._expansions(after))
+        return out
 
-    def _latent_changes(self, values: Array, read: Read, old: Array, new: Array) -> Iterator[Changes]:
+    def _latent_changes(self, member: Member, old: Array, new: Array) -> Iterator[Changes]:
         """Each head has its rows for keys, and then those for values."""
-        records, rounded = read(self._weights.span), (old != new).any(1)
+        records, rounded = member.read(self._weights.span), (old != new).any(1)
         row, column = np.divmod(records >> 16, self._weights.columns)
         blocks = row // _BLOCK * self._scales.columns + column // _BLOCK
         records, blocks = records[~rounded[blocks]], blocks[~rounded[blocks]]
-        records = np.concatenate([records_of(records >> 16, old[blocks, records >> 8 & 255], new[blocks, records & 255]),
-                                  *self._rounded_anew(values, read, rounded, lambda block: (old[block], new[block]))])
-        for_keys, for_values = self.results[2], self.results[3].mT
+        anew = (self._rounded_anew([member], some, old[some], new[some]) for some in _a_few_at_a_time(rounded))
+        records = np.concatenate([records_of(records >> 16, old[blocks, records >> 8 & 255], new[blocks, records & 255]), *anew])
+        for_keys, for_values = member.recoding.results[2], member.recoding.results[3].mT
         row, column = np.divmod(records >> 17, self._weights.columns)
         head, row = np.divmod(row, for_keys.shape[1] + for_values.shape[1])
         for result, rows in (for_keys, row), (for_values, row - for_keys.shape[1]):
