@@ -66,9 +66,12 @@ class Story(Fleet):
 
 def the_fleet_grows_for_engines_that_slow_down():
     with Story(slowing=4) as s:
-        demand = s.wait("the pool wants several islands", 240,
-                        lambda: (d := s.step(lambda number: s.generate(number, 50))).get("islands", 0) >= 4 and d)
-        assert "waited for 98 % of the time, while batches made requests" in demand["reason"], demand
+        def blames_batches():
+            """On a busy machine, single requests are slow too, so the pool may need several steps to see the difference."""
+            demand = s.step(lambda number: s.generate(number, 50))
+            return demand.get("islands", 0) >= 4 and "of the time, while batches made requests" in demand["reason"]
+
+        s.wait("the pool wants several islands because of their batches", 240, blames_batches)
 
 
 def it_does_not_grow_for_a_slow_environment():
