@@ -88,7 +88,7 @@ class Worker:
         return self.copies.take_written()
 
     def add_changes(self, version: int) -> int:
-        total = 0
+        areas, changes = [], []
         for name, address in ((QUERY, self.in_host.ctypes.data), (KEY, self.on_gpu)):
             offset, size = self.places[name]
             staged, part = np.empty(size, np.uint8), np.empty(size - 2, np.uint8)
@@ -107,9 +107,18 @@ class Worker:
             recoder = godwit.Recoder([0], np.arange(size)[::-1], size, 255 - np.arange(256))
             recoded, _ = recoder.recode(self.copies.read_changes(self.segment, offset, size, size), [0])
             assert np.array_equal(np.sort(recoded), at << 16 | old[at].astype(int) << 8 | new[at])
-            self.copies.add_changes(address, size, name == KEY, at, old[at], new[at])
-            total += len(at)
-        return total
+            areas.append((address, size, name == KEY))
+            changes.append((at, old[at], new[at]))
+        counts, columns = np.array([len(at) for at, _, _ in changes]), list(map(np.concatenate, zip(*changes, strict=True)))
+        for wrong in counts + 1, [counts.sum()], [counts.sum() + 1, -1]:  # None of these may add anything.
+            with TestCase().assertRaises(ValueError):
+                self.copies.add_changes_to_many(areas, wrong, *columns)
+        if version % 2:
+            self.copies.add_changes_to_many(areas, counts, *columns)
+        else:
+            for area, some in zip(areas, changes, strict=True):
+                self.copies.add_changes(*area, *some)
+        return int(counts.sum())
 
 
 def recode_blocks() -> None:

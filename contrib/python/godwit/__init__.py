@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes as c
 import enum
 import functools
+import operator
 import os
 import struct
 from collections.abc import Iterator, Sequence
@@ -462,7 +463,10 @@ class Engine:
                             old: npt.ArrayLike, new: npt.ArrayLike) -> None:
         """Works as `add_changes` for each (address, size, on_gpu), which gets the next `counts[i]` entries of the arrays."""
         columns = [np.ascontiguousarray(offsets, np.uint64), *(np.ascontiguousarray(bits, np.uint8) for bits in (old, new))]
-        if {column.size for column in columns} != {sum(counts)} or min(counts, default=0) < 0:
+        counts = list(map(operator.index, counts))  # ctypes takes no integer of numpy for an address.
+        if len(counts) != len(areas) or min(counts, default=0) < 0:
+            raise ValueError("each area needs a count that is not negative")
+        if {column.size for column in columns} != {sum(counts)}:
             raise ValueError("offsets, old and new must have the same length, which is the sum of the counts")
         at, was, now = (column.ctypes.data for column in columns)
         for area, count in zip(areas, counts, strict=True):
