@@ -11,7 +11,8 @@ group's loader is run on altered tensors, into scratch memory, and its results a
    single experts, which take most of the loader's time, are left out altogether if that does not change the other results either.
 
 A loader may ask whether a matrix has a NaN. Such a matrix qualifies only if the loader then raises an error, so that nothing
-which it loads depends on the answer. Marks and random bits may be NaN, so the answer is no in all other passes.
+which it loads depends on the answer. Its random contents then have no NaN. A mark may be one, so the loader is told in step 1 that
+there is none. That step only makes a guess, and in all others the loader runs unaltered.
 
 Of many experts, only a few are probed, and groups of the same form are probed once. All are then compared with the checkpoint,
 so this is done only for tensors whose values show where they lie.
@@ -160,14 +161,13 @@ class _Trials:
         for name in names:
             self._slices[name].of(self._given[name]).copy_(self._slices[name].of(self._checkpoint[name]))
 
-    def _run(self, look: Callable[[Result, torch.Tensor, torch.Tensor], T], shows_nan: bool = False) -> dict[Result, T]:
+    def _run(self, look: Callable[[Result, torch.Tensor, torch.Tensor], T]) -> dict[Result, T]:
         """Loads the given tensors. `look` gets the bytes of each result, as the engine has them and as they are now."""
         def tensor(name: str) -> torch.Tensor:  # The recorder has seen which of them the loader writes into.
             return self._given[name].clone() if self._slices[name].root.written else self._given[name]
 
         names = [name for name in self._group.names if name not in self.left_out]
-        hides_nan = not shows_nan and any(piece.root.tested_for_nan for piece in self._slices.values())
-        with _HidingNan() if hides_nan else nullcontext(), loaded([replace(self._group, names=names)], tensor, self._load) as made:
+        with loaded([replace(self._group, names=names)], tensor, self._load) as made:
             out = {}
             for (module, path), old in self._live.items():
                 new = made[module].get(path)
@@ -185,7 +185,7 @@ class _Trials:
             return False
         piece.of(given)[(0,) * given.dim()] = torch.nan
         try:
-            self._run(lambda *_: None, shows_nan=True)
+            self._run(lambda *_: None)
             return False
         except Exception as error:
             return not isinstance(error, Unclear) and not is_out_of_memory(error)
@@ -227,9 +227,12 @@ class _Trials:
                 some.invert(bits)
 
         seen: dict[Result, tuple[torch.Tensor, torch.Tensor]] = {}
+        hides_nan = any(self._slices[names[0]].root.tested_for_nan for names in kinds)
         while weight < count:
             invert()
-            for result, (places, digits) in self._run(lambda _, old, new: _differences(old, new, count)).items():
+            with _HidingNan() if hides_nan else nullcontext():
+                differences = self._run(lambda _, old, new: _differences(old, new, count))
+            for result, (places, digits) in differences.items():
                 before, numbers = seen.get(result, (places, torch.zeros_like(places)))
                 if not torch.equal(before, places):
                     raise Unclear("where its bits go depends on their values")
@@ -259,6 +262,9 @@ class _Trials:
         for name in maps:
             for window in _matrices(self._slices[name]):
                 matrix_of(self._given[name], window).random_(generator=self._generator)
+            if self._slices[name].root.tested_for_nan:
+                values = self._slices[name].of(self._given[name])
+                values.copy_(values.double().nan_to_num(0, torch.inf, -torch.inf))
         if maps and not all(self._run(predicted).values()):
             raise Unclear("random values do not go where the marks went")
         return maps

@@ -237,9 +237,11 @@ class Sorting:
             kept[root] = Found(name, root.found.dtype, root.found.shape, root.found.width,
                                rearranged=[(self._recorder.target(name, tensor), window) for tensor, window in windows])
         keys = {key for found in kept.values() for key in found.storages()}
-        # The recorder's word counts too, because a probe shows only what some values do. No test finds a NaN in what is kept.
+        # The recorder's word counts too, because a probe shows only what some values do. A test for NaN has only one answer if the
+        # loader refuses the other, which the prober has confirmed for the tested tensors that it keeps.
         seen = {(key, root) for key in self.live & {key for root in roots for key in root.storages}
-                for root in roots_of(part for part in self._recorder.storages[key].parts if part.why != NAN_TEST)}
+                for part in self._recorder.storages[key].parts for root in roots_of([part])
+                if not (part.why == NAN_TEST and root.tested_for_nan and root in kept)}
         if any((key in keys) != (root in kept) for key, root in seen) or any(
                 len(found.rearranged) > self._windows_max for found in kept.values()) or differing(
                 kept.values(), checkpoint, self._memory):

@@ -72,6 +72,7 @@ _VIEW_METHODS = ("narrow", "unsqueeze", "unbind", "chunk", "t", "transpose")
 """These never copy. They are kept from the dispatch mode, in which each would take five times as long. `__getitem__` must stay
 out: once it has been set, Python takes tensors for sequences for good, and torch.tensor refuses a list of scalar ones."""
 _CONVERTS, _AS_NUMBER = "the loader converts it to", "the loader writes it as a Python number"
+_AS_FLOAT32 = f"{_CONVERTS} {torch.float32}"
 _PLAIN = (torch.Tensor, torch.nn.Parameter)
 _FORMS_MAX = 1 << 14
 """The geometry of a copy is worked out once for all layers that have the very same one, if a layer has no more than these."""
@@ -168,6 +169,12 @@ class _Deputy(Observer):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (),
                            kwargs: dict[str, Any] | None = None) -> Any:
         return self._recorder.__torch_dispatch__(func, types, args, kwargs)
+
+
+def _are_values(parts: Iterable[Part], dtype: torch.dtype) -> bool:
+    """Whether a tensor of this dtype that consists of these parts has only constants and the checkpoint's own values."""
+    return all(dtype == torch.float32 if p.widened or p.why == _AS_FLOAT32 else dtype == p.root.dtype if p.root else not p.of
+               for p in parts)
 
 
 class Recorder(Observer):
@@ -500,12 +507,12 @@ class Recorder(Observer):
                 self._put(t, Part(_box(t), None, roots, NAN_TEST if is_nan_test else str(func)))
 
     def _is_nan_test(self, func: Any, ins: list[torch.Tensor]) -> bool:
-        """Whether the operation is a step of `if isnan(matrix).any()`, where the matrix may have been converted first."""
+        """Whether the operation is a step of `if isnan(matrix).any()`, where the matrix may have been converted to float32 first."""
         if func not in _NAN_TEST_STEPS or not (known := self._known(ins[0])):
             return False
         parts = self._parts_of(known, ins[0])
         if func is aten.isnan.default:
-            return ins[0].dim() > 1 and all(not part.of or part.why.startswith(_CONVERTS) for part in parts)
+            return ins[0].dim() > 1 and _are_values(parts, ins[0].dtype)
         return all(part.why == NAN_TEST for part in parts)
 
     @staticmethod
@@ -558,10 +565,11 @@ class Recorder(Observer):
         widens = (source.dtype, to.dtype) == (torch.bfloat16, torch.float32) and all(
             p.root and p.root.dtype == torch.bfloat16 and p.copy.width == 2 for p in parts)
         if (to.dtype != source.dtype and not widens) or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
-            return [Part(everything, None, roots, f"{_CONVERTS} {to.dtype}")]
+            how = _CONVERTS if _are_values(parts, source.dtype) else "the loader computes with it, and converts the result to"
+            return [Part(everything, None, roots, f"{how} {to.dtype}")]
         if any(p.root is None or (p.widened and source.dtype != torch.float32) for p in parts):
-            return [Part(everything, None, roots,
-                         next((p.why for p in parts if p.why not in ("", NAN_TEST)), "the loader combines it with other tensors"))]
+            whys = (p.why for p in parts if p.why not in ("", NAN_TEST) and (p.why != _AS_FLOAT32 or _are_values(parts, to.dtype)))
+            return [Part(everything, None, roots, next(whys, "the loader combines it with other tensors"))]
         read = _box(to, source)  # in elements of the target's width
         if known.root:
             return [Part(read, known.root, widened=widens)]
