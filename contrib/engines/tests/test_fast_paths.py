@@ -7,8 +7,10 @@ The layers imitate the engines', whose own code test_gpu_paths.py runs. The sess
 from __future__ import annotations
 
 import ctypes
+import itertools
 import json
 import os
+import re
 import sys
 import tempfile
 import time
@@ -23,6 +25,7 @@ from torch import nn
 
 sys.path[:0] = map(str, PATHS)
 from godwit_engines.plan import replay
+from godwit_engines.plan.batched_ops import Step, run_for_all
 from godwit_engines.plan.fast_path import FastPath
 from godwit_engines.plan.replay_batch import ReplayBatch
 from godwit_engines.trace.groups import batches
@@ -75,6 +78,23 @@ class Summed(Scalars):
         self.alphas = self.gate / self.up.sum()
 
 
+class Aliased(Scalars):
+    """Two results are one tensor, except in the last layer."""
+
+    def process(self):
+        self.alphas = 1 / self.gate
+        self.betas = self.alphas if self.factor == Scalars.factor else self.alphas.clone()
+
+
+class StartsAtZero(Scalars):
+    @staticmethod
+    def expert():
+        return {"gate": torch.tensor(0.0)}
+
+    def process(self):
+        self.alphas = 1 + self.gate * self.factor
+
+
 class RefusesNan(Scalars):
     def __init__(self):
         super().__init__()
@@ -103,6 +123,31 @@ class RefusesNanAndLooks(RefusesNan):
     def process(self):
         super().process()
         self.alphas *= 2 if (self.weight_scale.float() < -400).all() else 1
+
+
+class NanUntilLoaded(RefusesNan):
+    def __init__(self):
+        super().__init__()
+        self.weight_scale.data.fill_(torch.nan)
+
+
+class RepairsAnotherMatrix(RefusesNan):
+    @classmethod
+    def expert(cls):
+        return super().expert() | {"table": codes(0, 0x7F, 32, 16)}
+
+    def process(self):
+        super().process()
+        self.table.data = torch.where(self.table.float().isnan(), 0, self.table.view(torch.uint8)).view(FP8)
+
+
+class RepairsRowsOfZeros(RefusesNan):
+    """Its second test is for a NaN that it has computed from finite scales."""
+
+    def process(self):
+        if torch.isnan((0 / self.weight_scale.float().sum(-1).double()).float()).any():
+            self.weight_scale.data.view(torch.uint8).clamp_(min=1)
+        super().process()
 
 
 class Sharded(Scalars):
@@ -419,6 +464,38 @@ def layers_of_one_form_share_their_calls(work):
             assert step() == [2, 3]
 
 
+def batching_changes_no_bits(_):
+    """On a CPU, PyTorch has one loop for vectors, another for what remains, and a third for a divisor that is a single value."""
+    aten, layers, batched = torch.ops.aten, 67, 0
+    calls = [(aten.mul.Tensor, {}), (aten.eq.Tensor, {}), (aten.div.Tensor, {}),
+             *((aten.div.Tensor_mode, {"rounding_mode": mode}) for mode in ("trunc", "floor"))]
+    for (func, kwargs), dtype, shapes in itertools.product(calls, (torch.float32, torch.bfloat16, torch.float16, torch.complex64),
+                                                           itertools.product([(), (1,), (37,)], repeat=2)):
+        if not (kwargs and dtype.is_complex):
+            args = [torch.randn(layers, *shape, dtype=dtype) * size for shape, size in zip(shapes, (100, 1), strict=True)]
+            singly = torch.stack([func(*pair, **kwargs) for pair in zip(*args, strict=True)])
+            if run_for_all(Step(func, args, kwargs, [together := torch.empty_like(singly)], "")):
+                assert torch.equal(together.view(torch.uint8), singly.view(torch.uint8)), (func, kwargs, dtype, shapes)
+                batched += 1
+    assert batched == 3 * 3 * 9
+
+
+def results_that_share_memory_in_some_layers(work):
+    with serving(work, Aliased, Aliased) as (tensors, step, _):
+        train(tensors)
+        assert step() == []
+
+
+def zeros_hide_a_factor(work):
+    def check(model):
+        assert [path.was_learnt for path in model.fast_paths.values()] == [True, False, True]
+
+    with serving(work, StartsAtZero, StartsAtZero, StartsAtZero, look_at=check) as (tensors, step, _):
+        for tensor in tensors.values():
+            tensor += 1
+        assert step() == []
+
+
 def a_test_for_nan(work):
     """Scales need no host copy if the loader only refuses NaN."""
     def check(model):
@@ -428,6 +505,29 @@ def a_test_for_nan(work):
         train(tensors)
         tensors["layers.1.1.weight_scale"].view(torch.uint8)[3, 3] = 0x7F
         assert step() == [1, 2] and host.must_status()["engine"]["bytes_in_place"] == 2 * EXPERTS * 32 * 16
+
+
+def nan_for_what_is_not_loaded(work):
+    """Such scales cannot be left out when the loader runs for the tensors beside them, although they are an expert's."""
+    def check(model):
+        assert all(len(group.unused) == EXPERTS for group in model.groups) and len(model.groups) == 2
+
+    with mock.patch("godwit_engines.plan.probing._EXPERT", re.compile("weight_scale")), \
+            serving(work, NanUntilLoaded, NanUntilLoaded, look_at=check) as (tensors, step, _):
+        train(tensors)
+        assert step() == []
+
+
+def nan_in_another_matrix(work):
+    with serving(work, RepairsAnotherMatrix) as (tensors, step, _):
+        tensors["layers.0.1.table"].view(torch.uint8)[3, 3] = 0x7F
+        assert step() == [0]
+
+
+def nan_from_finite_values(work):
+    with serving(work, RepairsRowsOfZeros) as (tensors, step, _):
+        tensors["layers.0.1.weight_scale"].view(torch.uint8)[3] = 0
+        assert step() == [0]
 
 
 def slices(work):
@@ -622,8 +722,10 @@ def time_lost(work):
 def main():
     end_on_signals()
     torch.set_num_threads(1)
-    for story in (other_branch, layers_of_one_form_share_their_calls, a_test_for_nan, slices, widened_scales, wrong_guesses,
-                  largest_block_scale, peaks_and_scales_of_blocks, blocks_of_one_form_share_their_calls,
+    for story in (other_branch, layers_of_one_form_share_their_calls, batching_changes_no_bits, zeros_hide_a_factor,
+                  results_that_share_memory_in_some_layers, a_test_for_nan, nan_for_what_is_not_loaded, nan_in_another_matrix,
+                  nan_from_finite_values, slices, widened_scales, wrong_guesses, largest_block_scale, peaks_and_scales_of_blocks,
+                  blocks_of_one_form_share_their_calls,
                   scales_near_a_power_of_two, narrow_scales, latent_attention, dequantised, scales_of_fused_weights_part, mxfp4,
                   decoys_count_in_a_batch, many_changes, another_worker, time_lost):
         with tempfile.TemporaryDirectory(prefix="gw-fast-") as work:

@@ -51,6 +51,11 @@ def _rows(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.reshape(len(tensor), -1)
 
 
+def _rounds_once(step: Step, operand: torch.Tensor) -> bool:
+    """Complex products and rounded quotients have intermediate results, which a kernel rounds or not depending on the shapes."""
+    return not operand.is_complex() and step.kwargs.get("rounding_mode") is None
+
+
 def _has_one_form(values: torch.Tensor) -> torch.Tensor | bool:
     """Equal floats have equal bits, except for zeros and NaN. Which of those a reduction returns depends on its order."""
     return values.abs() > 0 if values.is_floating_point() else True
@@ -76,7 +81,7 @@ def run_for_all(step: Step) -> torch.Tensor | bool:
     is_uniform = len({(tensor.dtype, tensor.device) for tensor in tensors}) == 1
     if not all(tensor.numel() for tensor in tensors):
         return False
-    if func.overloadpacket in _COPIES or (is_uniform and func.overloadpacket in _ELEMENTWISE):
+    if func.overloadpacket in _COPIES or (is_uniform and func.overloadpacket in _ELEMENTWISE and _rounds_once(step, tensors[0])):
         args, kwargs = _aligned(step)
         out = func(*args, **kwargs)
         for slot in slots:

@@ -2,8 +2,9 @@
 
 A group qualifies if it consists of small tensors (plan/replay.py) and of matrices that are recoded in a known way
 (plan/recoding.py). The loader runs on one group of each form: on sample values to learn from, and then on a made-up step, whose
-results must be predicted bit for bit. Every group must also reproduce what the loader made of it at the start. Any other group
-stays with the loader.
+results must be predicted bit for bit. Every group must also reproduce what the loader made of it at the start. Zeros would hide a
+factor that differs between layers, so a group with a small tensor of zeros must predict a step too. Any other group stays with the
+loader.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import itertools
 import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from math import prod
 
 import numpy as np
@@ -79,6 +81,7 @@ class _Contents:
         small = list(itertools.takewhile(is_small, pieces))
         self.small_count, self.size = len(small), pieces[-1].offset + pieces[-1].nbytes - origin
         self.small_span = slice(0, max((piece.offset + piece.nbytes - origin for piece in small), default=0))
+        self.small_starts = np.array([piece.offset - origin for piece in small if piece.nbytes], np.intp)
         self.stacks: dict[str, Stack] = {}
         weights = {piece.root.place[0] for piece in pieces if piece.root.dtype == torch.float8_e4m3fn}
         for (name, dtype), (first, *rest) in itertools.groupby(pieces[len(small):], lambda p: (p.root.place[0], p.root.dtype)):
@@ -107,10 +110,12 @@ class FastPath:
         self.matrix_bytes = sum(stack.span.stop - stack.span.start for stack in stacks.values())
         if sum(len(each.stacks) for each in self._recodings) != len(stacks) or len(self._live) != len(group.results):
             raise Unclear("its matrices are not recoded in a known way, or it spans several layers")
+        storages = list(map(key_of, self._live.values()))
         self.form = sys.intern(repr((
             self._contents.form,
             [(type(module), type(getattr(module, "quant_method", None))) for module, _ in group.modules.values()],
-            [(name, t.dtype, t.shape, t.stride(), t.storage_offset()) for name, t in self._live.items()],
+            [(name, t.dtype, t.shape, t.stride(), t.storage_offset(), t.device, storages.index(key_of(t)))
+             for name, t in self._live.items()],
             [each.form for each in self._recodings])))
         self.small = SmallTensors(self._start, self._values[self._small_span], Replay(), {}, [])
         self.was_learnt = False
@@ -166,12 +171,25 @@ class FastPath:
         except Unclear:
             return False
 
+    def confirm(self, load: Load) -> bool:
+        """Returns whether what was adopted also holds for other values than zeros."""
+        if np.bitwise_or.reduceat(self.small.values, self._contents.small_starts).all():
+            return True
+        with self._restoring(load), suppress(Unclear):
+            return self._predicts_a_step(load)
+        return False
+
     def learn(self, load: Load) -> None:
-        try:
+        with self._restoring(load):
             self._record(load)
             if not self.adopt(self) or not self._predicts_a_step(load):
                 raise Unclear("the loader's results differ from the predicted ones")
             self.was_learnt = True
+
+    @contextmanager
+    def _restoring(self, load: Load) -> Iterator[None]:
+        try:
+            yield
         finally:
             with loaded([self._group], self._copies.tensor, load):  # A loader that keeps values must end with the right ones.
                 pass
@@ -240,7 +258,7 @@ def find_fast_paths(groups: Iterable[Group], copies: HostCopies, load: Load) -> 
         try:
             path = FastPath(group, copies, found.get(group.original) if group.original else None)
             earlier = tried.setdefault(path.form, [])
-            if not any(other.was_learnt and path.adopt(other) for other in earlier):
+            if not any(other.was_learnt and path.adopt(other) and path.confirm(load) for other in earlier):
                 if len(earlier) == _VARIANTS_MAX:
                     continue
                 earlier.append(path)
