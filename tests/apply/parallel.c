@@ -16,6 +16,7 @@
 #include "decoder.h"
 #include "emulated_gpu.h"
 #include "engine/stage.h"
+#include "gpu/cuda.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/threads/pool.h"
 #include "patch/codec/join.h"
@@ -656,6 +657,11 @@ static void commit(struct engine *e, const struct staged *st, int to_new)
 			FAIL("rank %u: %llu places hold something else", k, (unsigned long long)found.neither_n);
 		kept_changes += found.old_n + found.new_n - st->lists[k]->records;
 		listed_changes += e->may_keep ? st->lists[k]->records : 0;
+		if (st->lists[k]->kept) {
+			OK(gw_cuda_check_listed(*d, st->lists[k], &e->mem[k], 1, &found));
+			if (found.neither_n || (to_new ? found.old_n : found.new_n) != st->lists[k]->records)
+				FAIL("rank %u: the check before the pause has not read just the list's places", k);
+		}
 		OK(d->ops->write(d->dev, st->lists[k], &e->mem[k], 1, to_new ? GW_WRITE_SWAPS | GW_WRITE_NEW : 0, &found));
 		if (found.neither_n)
 			FAIL("rank %u: the write has met other bits", k);
