@@ -12,6 +12,7 @@ import sys
 import tempfile
 import weakref
 from collections import OrderedDict
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
@@ -24,6 +25,7 @@ import torch  # noqa: E402
 import toy  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 
+from godwit_engines.base import run_draft  # noqa: E402
 from godwit_engines.verify import verdicts  # noqa: E402
 from godwit_engines.trace import caches, stamps  # noqa: E402
 from godwit_engines.trace.checkpoint import Checkpoint  # noqa: E402
@@ -206,6 +208,21 @@ def new_tensor(work):
         assert engine.computing.locked()
 
 
+def new_tensor_of_draft(work):
+    """Without its prefix, the tensor has the name of one of the policy's. The adapters remove that before their loaders."""
+    kinds, load = [toy.Plain], toy.Net.load
+    first, policy, both = (toy.checkpoint(work / f"v{n}", kinds, min(n, 1)) for n in range(3))
+    tensors = load_file(policy / "model.safetensors")
+    save_file(tensors | {"draft_model.Plain": -tensors["Plain"]}, both / "model.safetensors")
+    with island(first) as (fleet, current, socket), \
+            mock.patch.object(toy, "Watched", partial(Watched, is_given=run_draft.tensors_for(str(current)))), \
+            mock.patch.object(toy.Net, "load", lambda net, weights, only=None: load(net, run_draft.unprefixed(weights), only)), \
+            toy.Engine(current, socket, kinds, unsupported="a setting") as engine:
+        check(engine, first, kinds, 0)
+        fleet.trainer.publish(fleet.islands[0].serves, both, as_is=True)
+        check(engine, policy, kinds, 1)
+
+
 def asleep(work):
     """An engine that releases its weights leaves the daemon, and stays usable without it."""
     first = toy.checkpoint(work / "v0", [toy.Plain], 0)
@@ -322,6 +339,7 @@ def main():
         "an upgrade": (upgrade,),
         "sums that are not repeatable": (unordered_sums,),
         "a tensor that is new": (new_tensor,),
+        "a draft's tensor that is new": (new_tensor_of_draft,),
         "an engine that is put to sleep": (asleep,),
         "a GPU that has faulted": (gpu_fault,),
         "a whole version, written as patches are": (too_old,),

@@ -92,7 +92,7 @@ class Watched:
     @rare_collections()
     def __init__(self, engine: godwit.Engine, model: nn.Module, checkpoint: Mapping[str, torch.Tensor] | None = None,
                  is_given: Callable[[str], bool] | None = None) -> None:
-        self.engine, self.model = engine, model
+        self.engine, self.model, self.is_given = engine, model, is_given
         self.placement = Placement(engine, ())
         self.groups: list[Group] = []
         self.refusal: DeviceRefused | None = None

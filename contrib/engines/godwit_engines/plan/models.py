@@ -248,7 +248,7 @@ class Model:
         """Takes a whole version by the engine's own reload, which has to leave the shared weights where they are."""
         self.watched.caches.drop()
         shared, wanted = self._shared(), self.watched.roots
-        names = [*wanted, *(name for name in checkpoint if name not in self._names)]
+        names = [*wanted, *(name for name in filter(self.watched.is_given, checkpoint) if name not in self._names)]
         with torch.no_grad(), nullcontext() if self._is_ready else Filling():
             self._reload((name, checkpoint[name]) for name in names)
         if moved := shared - self._shared():
