@@ -53,6 +53,8 @@ def expect(work, process, code, text):
 
 
 def bad_arguments(work):
+    (work / "with-draft").mkdir()
+    (work / "with-draft/config.draft.json").write_text("{}")
     for code, text, *words in (
             (2, "too few arguments", "vllm"), (2, "expected vllm or sglang", "trt", MODEL),
             (2, "name the model right after", "sglang", "--tp-size", "2"), (2, "expected one of the engine's", "sglang", MODEL, "2"),
@@ -61,6 +63,7 @@ def bad_arguments(work):
             (2, "go before the engine's name", "sglang", MODEL, "-o", "report"),
             (2, "leave out --config", "vllm", MODEL, "--config=a"),
             (1, "is not installed for", "vllm", MODEL), (2, "is not a directory", "sglang", "/no/model"),
+            (2, "has a draft model", "sglang", work / "with-draft"),
             (1, "cannot write the report", "-o", "no/report", "sglang", MODEL),
             (1, "the daemon has ended", "sglang", work / "sglang")):
         expect(work, start(work, *words), code, text)

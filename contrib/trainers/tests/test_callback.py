@@ -20,7 +20,7 @@ import torch.distributed as dist
 from datasets import Dataset
 from forked_ranks import join_group
 from peft import LoraConfig, PeftModel, PromptTuningConfig, get_peft_model, get_peft_model_state_dict
-from safetensors.torch import load_file
+from safetensors.torch import load_file, save_file
 from test_hooks import Host, Island, bits, check, main, raises, trainer_host
 from tokenizers import Tokenizer, models
 from torch.distributed.fsdp import fully_shard
@@ -29,6 +29,7 @@ from transformers import (AutoModelForCausalLM, AutoTokenizer, PreTrainedTokeniz
 from trl import SFTConfig, SFTTrainer
 
 from godwit import Publisher
+from godwit.add_draft import add_draft
 from godwit_trainers import fsdp
 from godwit_trainers._trl_adapters import AdapterSync
 from godwit_trainers.adapter import _sample
@@ -114,6 +115,25 @@ def merges(host: Host) -> None:
     with raises(ValueError, "cannot be merged"):
         model = get_peft_model(load(host), PromptTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=2))
         Trainer(model, arguments(host), train_dataset=DATA, callbacks=[PublishCallback("sft")]).train()
+
+
+def draft_model(host: Host) -> None:
+    """Each step has the draft as it is then. A merged adapter makes the policy's tensors a stream, and a plain model does not."""
+    class TrainsDraft(TrainerCallback):
+        def on_step_begin(self, *_: Any, **__: Any) -> None:
+            draft["norm"].weight.data += 0.25
+            draft["lm_head"].weight.data *= 2
+
+    root, draft = host.fleet.root, torch.nn.ModuleDict({"norm": torch.nn.RMSNorm(32), "lm_head": torch.nn.Linear(32, 64, False)})
+    (root / "draft").mkdir()
+    (root / "draft/config.json").write_text("{}")
+    save_file(draft.bfloat16().state_dict(), root / "draft/model.safetensors")
+    add_draft(root / "base", root / "draft", root / "both")
+    for steps, model in (2, load(host)), (1, get_peft_model(load(host), lora())):
+        callbacks = [TrainsDraft(), PublishCallback(checkpoint=root / "both", draft=draft)]
+        Trainer(model, arguments(host, max_steps=steps), train_dataset=DATA, callbacks=callbacks).train()
+        policy = saved_bits(model.merge_and_unload() if isinstance(model, PeftModel) else model, root / f"saved-{steps}")
+        serves(host, steps, policy | bits(draft.state_dict(prefix="draft_model.")))
 
 
 def has_adapter(island: Island, version: int, model: PeftModel) -> None:
@@ -387,8 +407,8 @@ def test() -> None:
     config = Qwen3MoeConfig(vocab_size=64, hidden_size=32, moe_intermediate_size=16, num_hidden_layers=1, num_attention_heads=2,
                             num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
     # The cases that fork come first.
-    for name in sys.argv[1:] or ("adapter_sync", "ranks", "resumes", "quantised", "merges", "adapter", "adapter_base",
-                                 "adapter_precision", "start_files"):
+    for name in sys.argv[1:] or ("adapter_sync", "ranks", "resumes", "quantised", "merges", "draft_model", "adapter",
+                                 "adapter_base", "adapter_precision", "start_files"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.fleet.root / "base")
             globals()[name](host)
