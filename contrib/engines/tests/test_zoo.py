@@ -109,7 +109,8 @@ def follow_versions(kind: type[Engine], name: str, checkpoints: list[Path], fres
             wrong = differences(server.observe(), fresh[index])
             assert not wrong, "\n  ".join([f"version {number} (checkpoint v{index}) has {len(wrong)} differences:", *wrong[:12]])
             written |= set(current.parent.iterdir()) - directories
-        assert setup.loader_only or "compares tensors only" not in Path(server.log.name).read_text(errors="replace")
+        _, weaker, why = Path(server.log.name).read_text(errors="replace").partition("the self-test compares tensors only")
+        assert setup.loader_only or not weaker, weaker + why[:6000]
         result["route"] = route_of(status)
         result["bytes"] = {key: status["engine"][f"bytes_{key}"] for key in ("in_place", "by_loader", "unverified")}
         assert result["route"] == "reload" or not written, f"the daemon wrote checkpoints: {sorted(map(str, written))}"
