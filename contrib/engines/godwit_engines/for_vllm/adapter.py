@@ -181,6 +181,22 @@ def _real_tokens(runner: Any) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def _fresh_states(runner: Any, requests: int) -> Iterator[None]:
+    """A run of a recurrent model would begin with the last one's state.
+
+    The kernels for CPUs also write a dummy batch's state into the null block, where attention reads it as keys and values that may
+    be NaN. So they get blocks of their own."""
+    is_recurrent = runner.model_config.is_hybrid or runner.model_config.is_attention_free
+    with ExitStack() as patches:
+        for layer in runner.vllm_config.compilation_config.static_forward_context.values() if is_recurrent else ():
+            for state in tensors_in(states := hooks.LAYER_STATE.find(layer)):
+                state.zero_()
+            if isinstance(states, tuple) and all(state.is_cpu for state in states):
+                patches.enter_context(hooks.LAYER_STATE.replaced(tuple(state[:requests].clone() for state in states), layer))
+        yield
+
+
 def _graph_switch(runner: Any) -> UseGraphs | None:
     """The runner computes eagerly while its manager has no graphs. A draft model's graphs have other managers."""
     manager = hooks.GRAPH_MANAGER.find(runner)
@@ -192,15 +208,11 @@ def _graph_switch(runner: Any) -> UseGraphs | None:
 def _forward() -> torch.Tensor | None:
     """vLLM's dummy run, as it uses for warm-up, on fixed tokens. A stage of a pipeline may have no result."""
     runner = DRIVER.worker.model_runner
+    count = min(8, runner.max_num_tokens)
     with DRIVER.lora.swapped(), _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode(), \
-            _real_tokens(runner):
-        count = min(8, runner.max_num_tokens)
+            _real_tokens(runner), _fresh_states(runner, count):
         if (tokens := hooks.TOKENS.find(runner)) is not None:
             tokens.gpu[:count] = torch.arange(3, 3 + count)
-        if runner.model_config.is_hybrid or runner.model_config.is_attention_free:  # each run would begin with the last one's state
-            for layer in runner.vllm_config.compilation_config.static_forward_context.values():
-                for state in tensors_in(hooks.LAYER_STATE.find(layer)):
-                    state.zero_()
         stage_input = hooks.STAGE_INPUT.of(runner)
         for hidden in () if stage_input is None else stage_input.tensors.values():
             if hidden.is_floating_point():  # A later stage would make zeros of zeros, whatever its weights.
