@@ -163,11 +163,13 @@ int gw_put_misfit(struct godwit_publisher *p, const struct godwit_part *is, cons
 	return gw_diag_set(
 		&p->why, GW_EINVAL,
 		"%s is %s %s in the checkpoint, which does not match the %s %s%s%s (%llu bytes) that was "
-		"passed to put(); cast it, remove any padding, or pass where a shard starts. For another model or "
-		"format, save it and give that as the checkpoint of a new run name",
+		"passed to put(); %s. For another model or format, save it and give that as the checkpoint of a new "
+		"run name",
 		is->name, is->dtype, shape_text(text[0], is->dims, is->shape), part->dtype,
 		shape_text(text[1], part->dims, part->shape), part->start ? " at " : "",
-		part->start ? shape_text(text[2], part->dims, part->start) : "", (unsigned long long)part->bytes);
+		part->start ? shape_text(text[2], part->dims, part->start) : "", (unsigned long long)part->bytes,
+		part->bytes ? "cast it, remove any padding, or pass where a shard starts"
+			    : "if that is a placeholder, as under ZeRO-3, gather the parameter first");
 }
 
 /* The name that has most in common with it at its two ends. */
@@ -196,6 +198,11 @@ int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, st
 	struct gw_box box;
 	int err;
 
+	if (!t && gw_format_is_draft(part->name))
+		return gw_diag_set(&p->why, GW_ENOENT,
+				   "the checkpoint has no tensor %s; begin the run with a checkpoint that "
+				   "`python3 -m godwit.add_draft` has made from the policy and this draft model",
+				   part->name);
 	if (!t)
 		return gw_diag_set(
 			&p->why, GW_ENOENT,

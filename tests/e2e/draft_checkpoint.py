@@ -18,7 +18,8 @@ PREFIX, CONFIG = "draft_model.", "config.draft.json"
 def draft(number):
     """Its embedding begins as a copy of the policy's."""
     own = masters(100 + number)
-    return {"embed_tokens.weight": masters(number)[EMBED], "lm_head.weight": own[HEAD], "layers.0.mlp.up_proj.weight": own[UP]}
+    return {"embed_tokens.weight": masters(number)[EMBED], "lm_head.weight": own[HEAD], "layers.0.mlp.up_proj.weight": own[UP],
+            "fc.weight": own[UP]}
 
 
 def prefixed(tensors):
@@ -40,6 +41,7 @@ class Drafts(Fitting):
             check(files_in(both)[CONFIG] == files_in(own)["config.json"], "the draft's configuration differs")
             self.begin(both)
         self.add(both, own, "already has a draft model")
+        self.add(own, policy, "is not an EAGLE-3 draft")
         (own / "hf_quant_config.json").write_text("{}")
         self.add(policy, own, "would lose")
         (cut := self.save(bf16(draft(0))) / "model.safetensors").write_bytes(cut.read_bytes()[:-1])
@@ -48,6 +50,9 @@ class Drafts(Fitting):
         self.add(policy, cut.parent, "weights in safetensors files")
 
     def steps(self):
+        self.begin(self.save(bf16(masters(0))))
+        with refused("godwit.add_draft"):
+            godwit.Publisher().publish(masters(1) | prefixed(draft(1)))
         base = self.add(self.save(bf16(masters(0))), self.save(bf16(draft(0))))
         self.every_way(base, masters(1) | prefixed(draft(1)), self.save(bf16(masters(1) | prefixed(draft(1)))))
         self.every_way(base, masters(1), self.save(bf16(masters(1) | prefixed(draft(0)))))

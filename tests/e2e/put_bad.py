@@ -27,7 +27,8 @@ def misfits(host: Host, w: Weights) -> None:
     p = Publisher()
     for words, *part in (("no tensor c", "c", w["a"]), ("I16 [300, 400]", "a", w["a"].view("i2")),
                          ("[400, 300]", "a", w["a"].T), ("480000 bytes", "a", w["a"].astype("u4")),
-                         ("at [1, 0]", "a", w["a"], (1, 0)), ("does not match", "a", w["a"][:2], (-1, 0))):
+                         ("at [1, 0]", "a", w["a"], (1, 0)), ("does not match", "a", w["a"][:2], (-1, 0)),
+                         ("gather the parameter", "a", w["a"].ravel()[:0])):
         with refused(words), p.version() as v:
             v.put(*part)
     with refused("aborted"), p.version(partial=True) as v, suppress(GodwitError):

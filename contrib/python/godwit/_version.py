@@ -300,6 +300,8 @@ class Version:
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         self._check_open()
+        if getattr(tensor, "is_meta", False):
+            raise ValueError(f"{name} is on the meta device and has no values; load or gather it first")
         stored = name = unwrapped(name) if name not in self.tensors and unwrapped(name) in self.tensors else name
         if name not in self.tensors:
             stored = self._ties.get(unwrapped(name)) or self._ties.get(

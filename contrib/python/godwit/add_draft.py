@@ -54,6 +54,12 @@ def _write_with_prefix(source: Path, start: int, header: _Header, target: Path) 
         shutil.copyfileobj(old, new)
 
 
+def _is_eagle3(directory: Path) -> bool:
+    """Its configuration may be that of a plain Llama, but only EAGLE-3 projects and normalises another model's hidden states."""
+    return any(name.removeprefix("model.").startswith("fc.") or ".hidden_norm." in name
+               for _, _, header in _shards(directory) for name in header)
+
+
 def _fill(directory: Path, policy: Path, draft: Path) -> None:
     files, size = dict[str, str](), 0
     for path, start, header in _shards(policy):
@@ -61,6 +67,9 @@ def _fill(directory: Path, policy: Path, draft: Path) -> None:
         size += path.stat().st_size - start
     if (policy / CONFIG).exists() or any(map(is_draft, files)):
         raise _invalid(f"{policy} already has a draft model; give the policy's own checkpoint")
+    if not _is_eagle3(draft):
+        raise _invalid(f"{draft} is not an EAGLE-3 draft model, since it has neither fc nor hidden_norm; name the policy first, "
+                       "and then its draft")
     if separate := next(draft.glob("*quant*config.json"), None):
         raise _invalid(f"a run carries only the config.json of its draft model, so it would lose {separate}; move those settings "
                        "into quantization_config there, or give the unquantised draft")

@@ -121,10 +121,10 @@ def draft_model(host: Host) -> None:
     """Each step has the draft as it is then. A merged adapter makes the policy's tensors a stream, and a plain model does not."""
     class TrainsDraft(TrainerCallback):
         def on_step_begin(self, *_: Any, **__: Any) -> None:
-            draft["norm"].weight.data += 0.25
+            draft["fc"].weight.data += 0.25
             draft["lm_head"].weight.data *= 2
 
-    root, draft = host.fleet.root, torch.nn.ModuleDict({"norm": torch.nn.RMSNorm(32), "lm_head": torch.nn.Linear(32, 64, False)})
+    root, draft = host.fleet.root, torch.nn.ModuleDict({"fc": torch.nn.Linear(96, 32), "lm_head": torch.nn.Linear(32, 64, False)})
     (root / "draft").mkdir()
     (root / "draft/config.json").write_text("{}")
     save_file(draft.bfloat16().state_dict(), root / "draft/model.safetensors")

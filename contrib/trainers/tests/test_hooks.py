@@ -65,6 +65,8 @@ def dtypes(host: Host) -> None:
     check(all(Viewer().view(t).address == t.data_ptr() for t in w.values()), "a tensor in host memory is copied")
     p.publish({**w, "bfloat16": nn.Parameter(w["bfloat16"]), "int32": w["int32"].T.contiguous().T})
     Island(host).equals(1, bits(w))
+    with raises(ValueError, "int32 is on the meta device"):
+        p.publish({**w, "int32": w["int32"].to("meta")})
 
 
 def draft_model(host: Host) -> None:
