@@ -113,7 +113,8 @@ static int stop_chosen(struct args *a)
 		forget_crashes(a);
 	gw_home_list(GW_HOME_RUNNING, &hosts);
 	if (name || !hosts.n) {
-		(void)printf("%s on this machine.\n", name ? "That host is not running" : "No host of `godwit up` runs");
+		(void)printf("%s on this machine.\n",
+			     name ? "That host is not running" : "No host of `godwit up` runs");
 		return 0;
 	}
 	running = hosts;

@@ -17,8 +17,8 @@ static void say_speed(struct sheet *s, const json_t *sum)
 {
 	if (json_is_integer(json_object_get(sum, "tokens_per_s")))
 		sheet_say(s, INK_PLAIN, 2, "they generate %lld token%s a second, and %lld request%s in their queues",
-			  doc_int(sum, "tokens_per_s"), doc_int(sum, "tokens_per_s") == 1 ? "" : "s", doc_int(sum, "queue"),
-			  doc_int(sum, "queue") == 1 ? " is" : "s are");
+			  doc_int(sum, "tokens_per_s"), doc_int(sum, "tokens_per_s") == 1 ? "" : "s",
+			  doc_int(sum, "queue"), doc_int(sum, "queue") == 1 ? " is" : "s are");
 }
 
 void fleet_summary(struct sheet *s, const json_t *doc)
