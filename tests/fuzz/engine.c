@@ -165,7 +165,8 @@ static void answer(uint8_t which, int fails)
 	case GW_EA_HAND:
 		ev.kind = GW_EE_TAKEN;
 		if (staged && !fails) {
-			r->before = r->memory;
+			/* A rank reads in order. If it has a list, this answer is a late one, and changes nothing. */
+			r->before = r->after ? r->before : r->memory;
 			r->after = staged;
 			ev.found.neither_n = r->stray && r->in_process && !r->is_old;
 		}
