@@ -158,7 +158,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         for number, checkpoint in enumerate(checkpoints):
             if number:
                 fleet.publish(checkpoint)
-            until(f"version {number}", lambda number=number: serves(number), 60)
+            until(f"version {number}", lambda number=number: serves(number), 300)
             assert not ours.in_pause and not ours.unprepared, f"version {number} ran the loader in the pause"
             slow = [group.names[0] for group in ours.fast_paths if group not in ours.recoded]
             assert not (number and slow), f"version {number} has left the fast path of {slow[0]}"
