@@ -136,6 +136,25 @@ static void listed(struct gw_engine_event ev)
 
 /* --- answers --- */
 
+/* A rank has one connection, so it answers its oldest request first. All else comes in any order. */
+static size_t next_due(size_t wanted)
+{
+	const uint32_t rank = due[wanted].rank;
+
+	for (size_t i = 0; i < wanted; i++)
+		if (is_of(&due[wanted], rank) && is_of(&due[i], rank))
+			return i;
+	return wanted;
+}
+
+static int is_told_to_resume(uint32_t rank)
+{
+	for (size_t i = 0; i < due_n; i++)
+		if (due[i].kind == GW_EA_RESUME && due[i].rank == rank)
+			return 1;
+	return 0;
+}
+
 static void answer(uint8_t which, int fails)
 {
 	struct gw_engine_action a;
@@ -144,7 +163,7 @@ static void answer(uint8_t which, int fails)
 
 	if (!due_n)
 		return;
-	which = (uint8_t)(which % due_n);
+	which = (uint8_t)next_due(which % due_n);
 	a = due[which];
 	memmove(&due[which], &due[which + 1], (--due_n - which) * sizeof *due);
 	r = &ranks[a.rank];
@@ -165,8 +184,7 @@ static void answer(uint8_t which, int fails)
 	case GW_EA_HAND:
 		ev.kind = GW_EE_TAKEN;
 		if (staged && !fails) {
-			/* A rank reads in order. If it has a list, this answer is a late one, and changes nothing. */
-			r->before = r->after ? r->before : r->memory;
+			r->before = r->memory;
 			r->after = staged;
 			ev.found.neither_n = r->stray && r->in_process && !r->is_old;
 		}
@@ -176,7 +194,7 @@ static void answer(uint8_t which, int fails)
 	case GW_EA_PAUSE:
 		ev.kind = GW_EE_PAUSED;
 		r->computed = r->computes;
-		r->computes = 0;
+		r->computes &= is_told_to_resume(a.rank);
 		break;
 	case GW_EA_OP:
 		if (!r->up)
