@@ -57,8 +57,9 @@ CASES = {
         "sglang": setup("--tp-size 2 --ep-size 2", 2, "triton_fp8")}),
     "qwen3-dp": Case("Qwen3, data parallel", "qwen3", {
         "vllm": setup("--data-parallel-size 2", 2), "sglang": setup("--dp-size 2", 2)}),
+    # Dynamo cannot trace the stand-ins for uneven collectives.
     "qwen3-moe-dp": Case("Qwen3-MoE, data parallel", "qwen3-moe", {
-        "vllm": setup("--data-parallel-size 2", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
+        "vllm": setup("--data-parallel-size 2 --enforce-eager", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
     "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {
         "vllm": setup("--pipeline-parallel-size 2", 2), "sglang": setup("--pp-size 2", 2)}),
     # Besides what the other rank holds, each rank ignores the layer for speculative decoding.
@@ -73,7 +74,7 @@ CASES = {
         "vllm": setup(f"--dtype float16 --enable-lora --lora-modules adapter={ADAPTER}")}),
     # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
     "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {
-        "vllm": setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
+        "vllm": setup("--data-parallel-size 2 --enable-expert-parallel --enforce-eager", 2, "uneven_collectives local_experts"),
         "sglang": setup("--tp-size 2 --attn-dp-size 2", 2, "padded_batches")}),
     "glm4-moe-mtp": Case("GLM-4.5, speculative decoding with MTP", "glm4-moe", {
         "vllm": setup('--speculative-config {"method":"mtp","num_speculative_tokens":1}'),
