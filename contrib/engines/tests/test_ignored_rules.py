@@ -30,13 +30,13 @@ def stored(name, *shape, dtype="BF16"):
     return Stored(name, shape, dtype)
 
 
-def needed(gaps, ignored, homes=None, same=()):
+def needed(gaps, ignored, homes=None, same=(), is_draft=False):
     """The tensors in `same` have equal bits, and all others differ."""
     homes = HOMES | (homes or {})
     evidence = Evidence(gaps, {module: {home} for module, home in homes.items()}, set(homes.values()))
     used = {f"{module}.weight" for module in homes} | set(same[1:])
     needs = find_needs(evidence, {tensor.name: tensor for tensor in ignored}, used,
-                       lambda name: memoryview(b"same" if name in same else name.encode()), WORKERS)
+                       lambda name: memoryview(b"same" if name in same else name.encode()), WORKERS, is_draft)
     return {name for need in needs for name in need.tensors}
 
 
@@ -55,6 +55,11 @@ def experts():
     packed = [stored(f"{MOE}.{n}.down_proj.weight_packed", WIDTH, INNER // 8, dtype="I32") for n in range(EXPERTS)]
     for shape in (EXPERTS, WIDTH, INNER // WORKERS), (EXPERTS // WORKERS, WIDTH, INNER):
         assert needed([whole(f"{MOE}.w2_weight", *shape), *DEFAULT_SCALES], [*packed, *LEFTOVERS, *DRAFT]) == names(packed)
+
+
+def the_head_of_an_mtp_layer():
+    head = [stored(f"{ATTENTION.rpartition('.')[0]}.shared_head.head.weight", 1000, WIDTH)]
+    assert needed([], head) == names(head) and not needed([], head, is_draft=True)
 
 
 def a_part_of_a_parameter_or_its_padding():
@@ -145,6 +150,6 @@ def scales():
 
 if __name__ == "__main__":
     for story in (experts, a_part_of_a_parameter_or_its_padding, modules_without_a_place, parameters_without_a_tensor, heads, towers,
-                  scales, scales_and_biases_without_a_tensor):
+                  scales, scales_and_biases_without_a_tensor, the_head_of_an_mtp_layer):
         story()
         print(f"  ok: {story.__name__}")

@@ -142,7 +142,7 @@ def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Coll
         ignored = {name: _stored(checkpoint, name) for name in names}
         used = checkpoint.keys() - ignored.keys()
         for each in evidence:
-            places |= _untrusted(find_needs(each, ignored, used, bits, len(setup.hosts)), trust)
+            places |= _untrusted(find_needs(each, ignored, used, bits, len(setup.hosts), is_draft=each is not evidence[0]), trust)
     places = {name: place for theirs in reversed(setup.gather(places)) for name, place in theirs.items()}
     return _notice(places, checkpoint) if places else _why_lacking(setup, evidence[0], trust)
 

@@ -244,11 +244,14 @@ def _without_repeated_scalars(evidence: Evidence, ignored: Sequence[Stored], use
 
 
 def find_needs(evidence: Evidence, ignored: Mapping[str, Stored], used: Collection[str], bits: Callable[[str], memoryview],
-               workers: int) -> list[Need]:
-    """`ignored` are the tensors that no model of any worker has used, and `used` the names of the others. `bits` reads one."""
+               workers: int, is_draft: bool = False) -> list[Need]:
+    """`ignored` are the tensors that no model of any worker has used, and `used` the names of the others. `bits` reads one.
+
+    An MTP layer may be stored with an embedding and a head, for which a draft model has no place, since it takes its target's."""
     tensors = _without_repeated_scalars(evidence, [tensor for tensor in ignored.values() if prod(tensor.shape)], used, bits)
     search = _Search(evidence, tensors, workers, lambda name: any(bits(other) == bits(name) for other in used))
-    return [*search.needs(), *_left_out_of_modules(evidence, tensors, bits), *_without_a_place(evidence, tensors, used)]
+    placeless = () if is_draft else _without_a_place(evidence, tensors, used)
+    return [*search.needs(), *_left_out_of_modules(evidence, tensors, bits), *placeless]
 
 
 def _lacks_default(evidence: Evidence, gap: Gap) -> bool:
