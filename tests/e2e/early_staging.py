@@ -16,7 +16,7 @@ ENGINES = [(2, []), (2, ["--memory", "gpu"]), (1, ["--memory", "private"])]
 # The dense tensors make a patch of many pieces from few elements, because the emulated GPU is slow.
 SPARSE = {f"layers.{i}.sparse": ("I16", (64, 128)) for i in range(24)}
 DENSE = {f"layers.{i}.dense": ("I64", (96, 128)) for i in range(24)}
-SLOW = "512K"  # Tests stop the trainer's host early in a transfer that would take this rate about five seconds.
+SLOW = "256K"  # The transfer would take nine seconds, so even a busy emulator has staged a part of it well before its end.
 
 
 def list_bytes(host):

@@ -207,7 +207,9 @@ def stock_server() -> None:
         jobs.start_mesh()
         h = jobs.islands[0]
         published = jobs.publish(jobs.checkpoint(0, SAVED))
-        started = {"model_path": str(jobs.current(h)), "weight_version": "default"}
+        started = {"model_path": str(jobs.current(h)), "weight_version": "default", "enable_flexkv": False,
+                   "radix_cache_backend": None, "hicache_storage_backend": None, "enable_lmcache": False,
+                   "enable_unified_cache_external_linker": False}
         server = StockServer(kind="sglang")
         server.info, server.is_paused = dict(started), False
         env = os.environ | environment_for(BUILD / ".libs/libgodwit.so.0") | {
