@@ -31,8 +31,12 @@ def install(directory: Path) -> None:
         library, name, function, device.dispatch_key() if (library.ns, dispatch_key) == ("sglang", "CUDA") else dispatch_key, **more)
     from sglang.kernels.jit import utils
 
+    def per_token_group_quant(x, out, scales, *mask):
+        """The loader gives a mask. A forward pass gives none, and its kernels have no stand-ins."""
+        return (operators.per_token_group_quant if mask else libraries.Missing("per_token_group_quant"))(x, out, scales, *mask)
+
     utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(
-        name, gptq_marlin_repack=gptq_marlin_repack, per_token_group_quant=operators.per_token_group_quant,
+        name, gptq_marlin_repack=gptq_marlin_repack, per_token_group_quant=per_token_group_quant,
         per_tensor_quant_fp8=lambda x, out, scale: operators.static_scaled_fp8_quant(out, x, scale))
     importlib.import_module("sglang.kernels.jit.utils.occupancy").load_jit = utils.load_jit
     from sglang.srt.distributed import bootstrap
