@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <poll.h>
 #include <sys/eventfd.h>
+#include <unistd.h>
 
 #include "io/os/sockets/seqpacket.h"
 #include "io/os/threads/thread.h"
@@ -93,6 +94,23 @@ static int step_until_outcome(struct godwit_publisher *p)
 	return 0;
 }
 
+/* Freeing calls the GPU's driver, which must not happen beside that driver's exit handlers. So either the exit waits
+ * for it, or the thread keeps the publisher until the process ends. */
+static void free_unless_exiting(struct godwit_publisher *p)
+{
+	void (*const free_publisher)(struct godwit_publisher *) = p->watcher.free_publisher;
+
+	gw_put_exit_hold();
+	if (gw_put_exit_has_begun()) {
+		gw_put_exit_release();
+		for (;;)
+			(void)pause();
+	}
+	reset(p);
+	free_publisher(p);
+	gw_put_exit_release();
+}
+
 static void *run_thread(void *publisher)
 {
 	struct godwit_publisher *p = publisher;
@@ -110,12 +128,8 @@ static void *run_thread(void *publisher)
 	hold_exit(w, 0);
 	(void)eventfd_write(w->delivered_fd, 1);
 	(void)eventfd_write(w->done_fd, 1);
-	if (owns_publisher) {
-		void (*const free_publisher)(struct godwit_publisher *) = w->free_publisher;
-
-		reset(p);
-		free_publisher(p);
-	}
+	if (owns_publisher)
+		free_unless_exiting(p);
 	return NULL;
 }
 
