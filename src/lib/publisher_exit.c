@@ -12,7 +12,7 @@
 
 enum { EXIT_MS = 10000 }; /* A process that has failed must go, even if the daemon does not answer. */
 
-static atomic_int holds, has_begun, is_failure;
+static atomic_int holds, has_begun, is_failure, has_waited_at_exit;
 
 void gw_put_exit_hold(void)
 {
@@ -60,7 +60,16 @@ void godwit_before_exit(int status)
 static void wait_at_exit(int status, void *unused)
 {
 	(void)unused;
-	godwit_before_exit(status);
+	if (!atomic_exchange(&has_waited_at_exit, 1))
+		godwit_before_exit(status);
+}
+
+void gw_put_exit_precede_driver(void)
+{
+	static atomic_int is_installed;
+
+	if (!atomic_exchange(&is_installed, 1))
+		(void)on_exit(wait_at_exit, NULL);
 }
 
 static void reset_in_child(void)
@@ -68,6 +77,7 @@ static void reset_in_child(void)
 	holds = 0;
 	has_begun = 0;
 	is_failure = 0;
+	has_waited_at_exit = 0;
 }
 
 /* The library is linked so that it is never unloaded, because on_exit keeps the function's address. */

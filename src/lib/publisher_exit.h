@@ -14,6 +14,9 @@
 void gw_put_exit_hold(void);
 void gw_put_exit_release(void);
 
+/* Exit handlers run in reverse order. Call this when the GPU's driver is loaded, so that the wait precedes its own. */
+void gw_put_exit_precede_driver(void);
+
 int gw_put_exit_has_begun(void);
 /* Whether the process exits with a status other than 0. */
 int gw_put_exit_is_failure(void);

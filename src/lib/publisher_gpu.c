@@ -4,6 +4,7 @@
 #include "gpu/cuda.h"
 #include "gpu/verify/selftest.h"
 #include "lib/publisher.h"
+#include "lib/publisher_exit.h"
 
 int gw_put_gpu_open(struct godwit_publisher *p, int ordinal)
 {
@@ -18,6 +19,7 @@ int gw_put_gpu_open(struct godwit_publisher *p, int ordinal)
 	err = gw_device_cuda(&gpu->dev, ordinal, &p->why);
 	if (err)
 		return err;
+	gw_put_exit_precede_driver();
 	err = gw_cuda_test_finding(gpu->dev, &p->why);
 	if (!err)
 		err = gw_finder_new(&gpu->finder, gpu->dev);
