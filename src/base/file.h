@@ -25,7 +25,7 @@ enum gw_open {
 	GW_OPEN_NOFOLLOW = 32, /* refuse a symbolic link at the last component */
 	GW_OPEN_CROWDED = 64,  /* a hint that several threads will write large blocks to the file at once */
 	GW_OPEN_EAGER = 128,   /* a hint that a sync will follow, so that the disk should begin after each write */
-	GW_OPEN_FILLED = 256,  /* a hint that the file is resized once, and that threads then fill it while nobody reads */
+	GW_OPEN_FILLED = 256,  /* a hint that the file is resized once, and that threads then fill it side by side */
 };
 
 enum gw_file_type { GW_FILE_REGULAR, GW_FILE_DIR, GW_FILE_LINK, GW_FILE_OTHER };

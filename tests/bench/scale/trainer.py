@@ -62,14 +62,13 @@ def bytes_written(pid: int) -> int:
     return int(dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())["wchar"])
 
 
-def copying_seconds(path: Path, size: int, reads_first: bool) -> float:
+def copying_seconds(path: Path, size: int) -> float:
     """Linux lets one thread at a time write to a file."""
     piece, copying = os.urandom(1 << 20), 0.0
     with open(path, "w+b", 0) as file:
         file.truncate(size)
         for at in range(0, size, len(piece)):
-            if reads_first:  # That allocates the pages, which the threads of the trainer's daemon do all at once.
-                os.pread(file.fileno(), len(piece), at)
+            os.pread(file.fileno(), len(piece), at)  # That allocates the pages, which a daemon's threads do all at once.
             start = time.thread_time()
             file.write(piece)
             copying += time.thread_time() - start
@@ -111,22 +110,21 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
                 wait_until_idle(fleet.trainer.process.pid, host.process.pid)
                 before, trainer_before = thread_times(host.process.pid), thread_times(fleet.trainer.process.pid)
                 idle.pipes[0].send((version,))
-                written_before = bytes_written(fleet.trainer.process.pid)
+                written_before, received_before = bytes_written(fleet.trainer.process.pid), bytes_written(host.process.pid)
                 intake = ranks.publish(version, step)
                 written = bytes_written(fleet.trainer.process.pid) - written_before
                 observing = dict(thread_times_since(fleet.trainer.process.pid, trainer_before)).get("gw-fs-observer", 0)
                 (every_rank,) = idle.answers()
                 fleet.wait("the island has the step", PATIENCE, partial(host.holds, POLICY, version), 0.5)
-        threads = thread_times_since(host.process.pid, before)
+        threads, received = thread_times_since(host.process.pid, before), bytes_written(host.process.pid) - received_before
         entry = fleet.trainer.json("ledger", "--version", 2, ok=(0, 4, 8))["versions"][0]
         for daemon in fleet.hosts:  # The trainer's would go on to derive an anchor.
             daemon.kill()
         scratch, written = fleet.root / "written", min(written, entry["patch_bytes"])
-        copying = copying_seconds(scratch, written, reads_first=True)
+        copying = copying_seconds(scratch, written)
         mapped = mapped_copying_seconds(scratch, entry["patch_bytes"] - written)
-        receiving_copy = copying_seconds(scratch, entry["patch_bytes"], reads_first=False)
-    disk = entry["patch_bytes"] / budget.DISK_BYTES_PER_S
-    storing = max(receiving_copy, disk)  # The island's disk works meanwhile.
+        received = min(received, entry["patch_bytes"])
+        storing = copying_seconds(scratch, received) + mapped_copying_seconds(scratch, entry["patch_bytes"] - received) / MAPPED_WRITERS
     own = [phase for phase in phases.recorded(entry, phases.TRAINER) if phase["name"] != "advancing"]
     cpu, serial = (sum(phase[key] for phase in own) / 1e3 - observing for key in ("cpu_ms", "serial_ms"))
     lanes = sum(seconds for thread, seconds in threads if thread.startswith("gw-lane"))
@@ -144,6 +142,6 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
     beside_collecting = min(intake.serial + intake.span - observing, count * block.patch_bytes / budget.TRAINER_BYTES_PER_S)
     publishing = every_rank + serial + (cpu - serial) / budget.CORES - beside_writing - beside_collecting
     seconds = {"publishing": publishing, "writing": writing,
-               "durable": disk,  # The trainer's answer follows the head by this time.
+               "durable": entry["patch_bytes"] / budget.DISK_BYTES_PER_S,  # The trainer's answer follows the head by this time.
                "receiving": max(lanes / budget.LANE_THREADS, *others, storing)}
     return {item: value * block.target.blocks / count for item, value in seconds.items()}

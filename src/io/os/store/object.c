@@ -6,6 +6,7 @@
 #include "base/num.h"
 #include "base/path.h"
 #include "base/publish.h"
+#include "io/os/files/mapped_writer.h"
 #include "io/os/store/store_impl.h"
 
 /* --- opening --- */
@@ -14,6 +15,8 @@ void gw_object_destroy(struct gw_object *o)
 {
 	if (o->data)
 		gw_fs_close(o->store->fs, o->data);
+	if (o->filler)
+		gw_fs_close(o->store->fs, o->filler);
 	if (o->fresh)
 		gw_fs_close(o->store->fs, o->fresh);
 	for (struct gw_lost_file *f = o->lost; f; f = o->lost) {
@@ -102,6 +105,17 @@ static int load_have(struct gw_object *o, struct gw_diag *why)
 	return gw_have_save(fs, o->path, &o->m.id, o->pieces, o->durable, why);
 }
 
+/* An engine waits for a large patch, so its pieces are written side by side until it is complete. An anchor may not fit
+ * the page cache, and is then limited by the disk. */
+static int open_filler(struct gw_object *o)
+{
+	int err = gw_fs_open_in(o->store->fs, o->path, "data",
+				GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED | GW_OPEN_FILLED,
+				&o->filler);
+
+	return err ? err : gw_fs_resize(o->store->fs, o->filler, o->total_bytes);
+}
+
 static int open_files(struct gw_object *o, struct gw_diag *why)
 {
 	struct gw_fs *fs = o->store->fs;
@@ -114,8 +128,11 @@ static int open_files(struct gw_object *o, struct gw_diag *why)
 	o->data = data;
 	if (!err)
 		err = gw_fs_fstat(fs, o->data, &st);
-	if (!err && st.size != o->total_bytes)
-		err = gw_fs_resize(fs, o->data, o->total_bytes);
+	if (!err && st.size != o->total_bytes) {
+		const int is_large_patch = o->m.kind != GW_KIND_ANCHOR && o->total_bytes >= GW_MAPPED_WRITER_MIN_BYTES;
+
+		err = is_large_patch ? open_filler(o) : gw_fs_resize(fs, o->data, o->total_bytes);
+	}
 	if (!err)
 		err = open_in(o, "fresh", &o->fresh);
 	return err;

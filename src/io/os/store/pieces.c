@@ -198,6 +198,8 @@ static int begin_check(struct gw_object *o, uint32_t piece, struct gw_digest *wa
 
 static int end_check(struct gw_object *o, uint32_t piece, const uint8_t *p, int err, int suspect, uint64_t now_ns)
 {
+	struct gw_file *filler = NULL;
+
 	pthread_mutex_lock(&o->lock);
 	o->state[piece] &= (uint8_t)~GW_PIECE_CHECKING;
 	/* The sync that failed may have been for what was written meanwhile, or not: ask again. */
@@ -211,7 +213,14 @@ static int end_check(struct gw_object *o, uint32_t piece, const uint8_t *p, int 
 	}
 	if (err == GW_EDIGEST)
 		gw_object_lose_piece(o, piece);
+	/* Nobody is writing then, because a piece that is being written is not in `have`. */
+	if (o->have_count == o->pieces) {
+		filler = o->filler;
+		o->filler = NULL;
+	}
 	pthread_mutex_unlock(&o->lock);
+	if (filler)
+		gw_fs_close(o->store->fs, filler);
 	return err;
 }
 
@@ -235,12 +244,16 @@ static int write_piece(struct gw_object *o, uint32_t piece, const void *p, size_
 {
 	const uint64_t at = gw_object_piece_at(o, piece);
 	void *ignored = o->writers++ ? malloc(n) : NULL;
+	struct gw_file *file;
 	int err;
 
+	pthread_mutex_lock(&o->lock);
+	file = o->filler && !o->lost ? o->filler : o->data;
+	pthread_mutex_unlock(&o->lock);
 	if (ignored)
 		(void)gw_fs_pread(o->store->fs, o->data, ignored, n, at);
 	free(ignored);
-	err = gw_fs_pwrite(o->store->fs, o->data, p, n, at);
+	err = gw_fs_pwrite(o->store->fs, file, p, n, at);
 	o->writers--;
 	return err;
 }

@@ -4,7 +4,7 @@
  *
  *     DIR/objects/<id in hex>/manifest   the signed bytes; durable before the first `have`
  *                             data       the object's bytes at their own offsets; from the next multiple of 4 KiB
- *                                        on, the piece table where there is one; sparse while incomplete
+ *                                        on, the piece table where there is one; it may be sparse while incomplete
  *                             have       which pieces are verified and durable; replaced by rename
  *                             fresh      pieces verified since `have` was written; never synced
  *     DIR/slots/<name>                   small durable values: counters, heads

@@ -57,6 +57,7 @@ struct gw_object {
 	char *path;
 	size_t refs; /* under the store's lock */
 	struct gw_file *_Atomic data; /* replaced only with both locks */
+	struct gw_file *filler;       /* `data` again, or NULL; see open_filler */
 	struct gw_file *fresh;
 	uint32_t pieces;
 	uint64_t table_at, total_bytes; /* in `data` */

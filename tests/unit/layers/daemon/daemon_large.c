@@ -1,5 +1,6 @@
 /* The largest models and objects, in sparse files. */
 #include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +11,8 @@
 #include "daemon/publish/model_limits.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
+#include "io/os/files/mapped_writer.h"
+#include "io/os/store/store_impl.h"
 #include "tests/unit/support/sign.h"
 #include "tests/unit/support/trust_fixture.h"
 #include "tests/unit/support/unit.h"
@@ -149,6 +152,71 @@ START_TEST(the_last_piece_of_the_largest_object_survives_a_restart)
 }
 END_TEST
 
+static int is_mapped(const char *path)
+{
+	FILE *maps = fopen("/proc/self/maps", "re");
+	char line[1024];
+	int found = 0;
+
+	ck_assert_ptr_nonnull(maps);
+	while (fgets(line, sizeof line, maps))
+		found |= strstr(line, path) != NULL;
+	ck_assert_int_eq(fclose(maps), 0);
+	return found;
+}
+
+enum { UNDISTURBED, FILE_IS_CUT, FILE_IS_DELETED, DISTURBANCES };
+
+/* A host keeps thousands of patches open, so a complete one must not keep its mapping. */
+START_TEST(a_large_patch_is_written_through_a_mapping_until_it_is_complete)
+{
+	enum { COUNT = GW_MAPPED_WRITER_MIN_BYTES / GW_PIECE_MAX + 1, BYTES = COUNT * GW_PIECE_MAX };
+	uint8_t *bytes = malloc(BYTES), digests[32 * COUNT], *raw;
+	struct gw_manifest m = {.kind = GW_KIND_TRANSITION,
+				.encoding = GW_ENCODING_PLAIN,
+				.policy = "demo",
+				.to = 1,
+				.created_ns = gw_clock_wall_ns(),
+				.expires_ns = gw_clock_wall_ns() + DAY_NS,
+				.object_bytes = BYTES,
+				.tensor_table_bytes = 500,
+				.piece_bytes = GW_PIECE_MAX,
+				.object_pieces = COUNT,
+				.digest_count = COUNT,
+				.digests = digests};
+	struct gw_object_view view;
+	struct gw_object *o;
+	char data[PATH_MAX];
+	size_t n;
+
+	ck_assert_ptr_nonnull(bytes);
+	for (size_t i = 0; i < COUNT; i++) {
+		memset(bytes + i * GW_PIECE_MAX, (int)i + 1, GW_PIECE_MAX);
+		gw_digest_of(bytes + i * GW_PIECE_MAX, GW_PIECE_MAX, (struct gw_digest *)(digests + 32 * i));
+	}
+	ck_assert_int_eq(gw_manifest_sign(&m, w.release.sk, &raw, &n), 0);
+	ck_assert_int_eq(gw_root_open_manifest(&w.root, raw, n, &m, NULL), 0);
+	ck_assert_int_eq(gw_object_open(&o, w.store, &m, raw, n, NULL), 0);
+	(void)snprintf(data, sizeof data, "%s/data", o->path);
+	if (_i == FILE_IS_CUT)
+		ck_assert_int_eq(truncate(data, 0), 0);
+	if (_i == FILE_IS_DELETED) {
+		ck_assert_int_eq(unlink(data), 0);
+		for (int has_more = 1; has_more;)
+			ck_assert_int_eq(gw_object_audit(o, gw_clock_mono_ns(), &has_more, NULL), 0);
+	}
+	for (uint32_t i = COUNT; i--;)
+		ck_assert_int_eq(gw_object_put(o, i, bytes + (size_t)i * GW_PIECE_MAX, GW_PIECE_MAX, 1), 0);
+	ck_assert(!is_mapped(data));
+	ck_assert_int_eq(gw_object_map(o, &view), 0);
+	ck_assert(is_mapped(data) && !memcmp(view.mapping.p, bytes, BYTES));
+	ck_assert_int_eq(gw_object_unmap(&view), 0);
+	gw_object_close(o);
+	free(raw);
+	free(bytes);
+}
+END_TEST
+
 TCase *daemon_large_tests(void)
 {
 	TCase *t = tcase_create("large");
@@ -157,5 +225,6 @@ TCase *daemon_large_tests(void)
 	tcase_set_timeout(t, 120);
 	tcase_add_loop_test(t, a_model_beyond_a_limit_is_refused_by_its_headers, 0, sizeof shapes / sizeof *shapes);
 	tcase_add_test(t, the_last_piece_of_the_largest_object_survives_a_restart);
+	tcase_add_loop_test(t, a_large_patch_is_written_through_a_mapping_until_it_is_complete, 0, DISTURBANCES);
 	return t;
 }
