@@ -25,6 +25,8 @@ MAY_IMPORT = {
 }
 """The modules at the top are the public ones and the engines' entry points. They may import everything."""
 MAY_IMPORT_ENGINE = {"vllm": ("", "trial", "for_vllm"), "sglang": ("", "trial", "for_sglang")}
+RUN_DRAFT = ROOT / "base/run_draft.py"
+"""What the adapters share about the run's draft model. The other shared modules must treat that like any model."""
 
 
 def package_of(file: Path) -> str:
@@ -67,6 +69,9 @@ def faults() -> Iterator[str]:
         for node in statements(ast.parse(file.read_text())):
             if isinstance(node, ast.ImportFrom) and node.level:
                 graph[file].update(imported_files(file, node))
+            knows_draft = RUN_DRAFT in graph[file] or "godwit._draft" in absolute_imports(node)
+            if knows_draft and isinstance(node, ast.Import | ast.ImportFrom) and own in SHARED and file != RUN_DRAFT:
+                yield f"{file}:{node.lineno}: only the adapters may know the run's draft model"
             for package in (name.partition(".")[0] for name in absolute_imports(node)):
                 if package == ROOT.name:
                     yield f"{file}:{node.lineno}: imports within the plugin must be relative"

@@ -2,7 +2,7 @@
 
 The engines expect a draft in a directory of its own, so they are given one with only its config.json. The adapters' loaders then
 divide the checkpoint between the two models. A tensor keeps its prefix until it goes into the engine's `load_weights`, so to the
-rest of the plugin the draft is one more model that was loaded from the checkpoint.
+rest of the plugin the draft is one more model that was loaded from the checkpoint. Only the adapters may import this module.
 """
 
 from __future__ import annotations

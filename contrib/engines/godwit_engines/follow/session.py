@@ -88,9 +88,9 @@ class Session:
             log.info("godwit: every layer is recorded, because %s", earlier.why)
         return Watched(self.engine, model, None if earlier else self.checkpoint, is_given)
 
-    def tally_load(self, model: torch.nn.Module) -> Tally:
+    def tally_load(self, model: torch.nn.Module, is_given: Callable[[str], bool] | None = None) -> Tally:
         """Takes the place of `watch_load` in an unwatched start."""
-        self._tallies.append(tally := Tally(model))
+        self._tallies.append(tally := Tally(model, is_given))
         return tally
 
     def _record_all_next_time(self, why: str) -> None:

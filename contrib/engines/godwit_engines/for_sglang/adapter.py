@@ -195,7 +195,7 @@ class _Watching:
         session = STATE.rank
         assert session is not None
         if session.unwatched:
-            tally = session.tally_load(model)
+            tally = session.tally_load(model, run_draft.tensors_for(self._config.model_path))
             with hooks.LOAD_WEIGHTS.replaced(tally.counting()(model.load_weights), model):
                 self._load(model, run_draft.unprefixed(tally.sources(weights)), target_device)
         else:

@@ -333,7 +333,7 @@ class GodwitLoader(DefaultModelLoader):
 
     def load_weights(self, model: nn.Module, model_config: ModelConfig) -> None:
         if self.watch and STATE.rank is not None and STATE.rank.unwatched:
-            self._tally = STATE.rank.tally_load(model)
+            self._tally = STATE.rank.tally_load(model, run_draft.tensors_for(model_config.model))
         elif self.watch and STATE.rank is not None:
             self.watched = STATE.rank.watch_load(model, run_draft.tensors_for(model_config.model))
             self.watching.enter_context(self.watched.recorder)

@@ -9,7 +9,6 @@ from math import prod
 
 import numpy as np
 import torch
-from godwit._draft import is_draft
 
 from .costs import fit
 from ..trace.forms import describe
@@ -40,11 +39,9 @@ def _used_by(model: Model) -> Iterator[str]:
         yield from model.checkpoint.keys() - roots.keys()
 
 
-def _ignored_by_all(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used: Collection[str]) -> list[str]:
-    """The workers exchange a bit for each name, because a large model has hundreds of thousands.
-
-    The run's draft model does not count. It may be switched off, and its shapes would pass for those that the policy lacks."""
-    names = sorted(name for name in checkpoint if not is_draft(name))
+def _ignored_by_all(setup: Setup, given: Iterable[str], used: Collection[str]) -> list[str]:
+    """The workers exchange a bit for each name, because a large model has hundreds of thousands."""
+    names = sorted(given)
     masks = setup.gather(np.packbits([name in used for name in names]).tobytes())
     if len(set(map(len, masks))) > 1:  # Its hosts have loaded different models, which the daemons refuse.
         return []
@@ -134,11 +131,11 @@ def _why_lacking(setup: Setup, target: Evidence, trust: Trust) -> str:
                f"Publish a checkpoint that matches its config.json. {Verdict('', names[0]).option()}")
 
 
-def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], used_here: Collection[str], evidence: Sequence[Evidence],
-           bits: Callable[[str], memoryview], trust: Trust) -> str:
-    """`evidence` begins with the target model's."""
+def _judge(setup: Setup, checkpoint: Mapping[str, torch.Tensor], is_given: Callable[[str], bool] | None, used_here: Collection[str],
+           evidence: Sequence[Evidence], bits: Callable[[str], memoryview], trust: Trust) -> str:
+    """`is_given` and the first of `evidence` are the target model's. It cannot ignore a tensor that its loader is not given."""
     places = dict[str, str]()
-    if names := _ignored_by_all(setup, checkpoint, used_here):
+    if names := _ignored_by_all(setup, filter(is_given, checkpoint), used_here):
         ignored = {name: _stored(checkpoint, name) for name in names}
         used = checkpoint.keys() - ignored.keys()
         for each in evidence:
@@ -151,7 +148,7 @@ def why_incomplete(setup: Setup, models: Sequence[Model], trust: Trust) -> str:
     """Returns the notice, which is the same for all workers, or "". They call it together, when all models are loaded."""
     if not models:
         return ""
-    return _judge(setup, models[0].checkpoint, {name for model in models for name in _used_by(model)},
+    return _judge(setup, models[0].checkpoint, models[0].watched.is_given, {name for model in models for name in _used_by(model)},
                   [_evidence_of(model, models) for model in models], partial(_bits, models[0]), trust)
 
 
@@ -159,5 +156,5 @@ def why_incomplete_unwatched(setup: Setup, checkpoint: Mapping[str, torch.Tensor
     """The same for an unwatched start."""
     if not tallies:
         return ""
-    return _judge(setup, checkpoint, {name for tally in tallies for name in tally.used(checkpoint)},
+    return _judge(setup, checkpoint, tallies[0].is_given, {name for tally in tallies for name in tally.used(checkpoint)},
                   [tally.evidence() for tally in tallies], partial(bytes_in, checkpoint), trust)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import prod
@@ -62,8 +62,8 @@ class _Parameter:
 class Tally:
     """For one model. The engine's loader takes its tensors from `sources`, in the context of `counting`."""
 
-    def __init__(self, model: nn.Module) -> None:
-        self._model = model
+    def __init__(self, model: nn.Module, is_given: Callable[[str], bool] | None = None) -> None:
+        self._model, self.is_given = model, is_given
         self._given: set[str] = set()
         self._used: set[str] = set()
         self._marked: list[weakref.ref[torch.Tensor]] = []
