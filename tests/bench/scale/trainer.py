@@ -124,7 +124,8 @@ def patch(block: Block, name: str, share: float) -> budget.Seconds:
         copying = copying_seconds(scratch, written)
         mapped = mapped_copying_seconds(scratch, entry["patch_bytes"] - written)
         received = min(received, entry["patch_bytes"])
-        storing = copying_seconds(scratch, received) + mapped_copying_seconds(scratch, entry["patch_bytes"] - received) / MAPPED_WRITERS
+        storing = copying_seconds(scratch, received)
+        storing += mapped_copying_seconds(scratch, entry["patch_bytes"] - received) / MAPPED_WRITERS
     own = [phase for phase in phases.recorded(entry, phases.TRAINER) if phase["name"] != "advancing"]
     cpu, serial = (sum(phase[key] for phase in own) / 1e3 - observing for key in ("cpu_ms", "serial_ms"))
     lanes = sum(seconds for thread, seconds in threads if thread.startswith("gw-lane"))
