@@ -93,6 +93,7 @@ struct gw_board_config {
 	uint32_t retain;	     /* 320: steps behind the newest that are kept in any case */
 	const char *publishes;	     /* the policies that this host publishes, with commas; may be NULL. Not copied. */
 	int (*is_pinned)(void *ctx, const struct gw_digest *object); /* whether the owner is reading it; may be NULL */
+	int (*is_preserved)(void *ctx, const struct gw_digest *object); /* whether a kept version needs it; may be NULL */
 	void *ctx;
 };
 
@@ -208,7 +209,8 @@ const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i);
 /* An object that takes room in this host's store. */
 struct gw_board_stored {
 	const struct gw_manifest *manifest;
-	int whole, needed; /* needed: on this host's way, or kept for newcomers */
+	int whole, needed; /* needed: on this host's way, kept for newcomers, or part of a kept version */
+	int is_readable;   /* It is complete as far as is known, and is not contradicted. */
 };
 /* Walks them: *at starts at 0; 0 ends. */
 int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored *out);

@@ -208,6 +208,17 @@ static inline int gw_board_is_open_here(const struct gw_board *b, const struct e
 	return b->cfg.is_pinned && b->cfg.is_pinned(b->cfg.ctx, &e->m.id);
 }
 
+static inline int gw_board_is_preserved(const struct gw_board *b, const struct gw_digest *id)
+{
+	return b->cfg.is_preserved && b->cfg.is_preserved(b->cfg.ctx, id);
+}
+
+/* An object that this host has made, or has found in its store, counts as complete until the store says otherwise. */
+static inline int gw_board_is_readable(const struct entry *e)
+{
+	return (e->whole || (e->mine && e->here == e->pieces)) && !e->refuted && gw_manifest_applies(&e->m);
+}
+
 /* --- board.c --- */
 void gw_board_log(struct gw_board *b, gw_host host, const struct gw_log_event *event);
 void gw_board_timer(struct gw_board *b, uint64_t which, uint64_t *slot, uint64_t at_ns);

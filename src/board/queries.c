@@ -140,7 +140,8 @@ int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored
 		out->manifest = &e->m;
 		out->whole = e->whole;
 		out->needed = e->use.is_own || e->use.is_kept || e->use.is_source || e->use.is_backlog ||
-			      gw_board_is_announced(b, e);
+			      gw_board_is_announced(b, e) || gw_board_is_preserved(b, &e->m.id);
+		out->is_readable = gw_board_is_readable(e);
 		return 1;
 	}
 	return 0;

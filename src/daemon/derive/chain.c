@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "board/archive.h"
 #include "io/os/clock.h"
 #include "daemon/common/disk_usage.h"
 #include "patch/assemble/assembly.h"
@@ -195,6 +196,51 @@ int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
 	if (!err)
 		err = gw_chain_close(r, read(ctx, gw_chain_source(r)));
 	return err ? gw_diag_set(why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
+}
+
+/* --- finding --- */
+
+static int list_chain(struct gw_chain *out, const struct gw_archive_version *v)
+{
+	struct gw_rebuild_from *listed = calloc(1, sizeof *listed + v->length * sizeof listed->patches[0]);
+
+	if (!listed)
+		return GW_ENOMEM;
+	*out = (struct gw_chain){.last = v->manifest->id, .version = v->manifest->to, .listed = listed};
+	listed->count = v->length - 1;
+	for (; v->source; v = v->source)
+		listed->patches[v->length - 2] = v->manifest->id;
+	listed->anchor = v->manifest->id;
+	out->anchor = (struct gw_head_entry){v->manifest->id, v->manifest->to, v->manifest->to};
+	return 0;
+}
+
+int gw_chain_find(struct gw_chain *out, const struct gw_board *board, const char *policy, const uint8_t *run,
+		  uint64_t version, struct gw_manifest *manifest, struct gw_diag *why)
+{
+	struct gw_archive archive;
+	int err = gw_archive_make(&archive, board, policy, GW_ARCHIVE_READ);
+	const struct gw_archive_version *v = gw_archive_find(&archive, run, version);
+
+	if (!err && !v)
+		err = gw_diag_set(why, GW_ENOENT,
+				  "version %llu of policy %s is not stored on this host; `godwit export --list` shows "
+				  "the versions that are",
+				  (unsigned long long)version, policy);
+	if (!err)
+		err = list_chain(out, v);
+	if (!err && manifest) {
+		*manifest = *v->manifest;
+		manifest->digests = NULL;
+	}
+	gw_archive_free(&archive);
+	return err;
+}
+
+void gw_chain_free(struct gw_chain *c)
+{
+	free((void *)c->listed);
+	c->listed = NULL;
 }
 
 /* --- folding --- */
