@@ -237,7 +237,7 @@ int gw_chain_find(struct gw_chain *out, const struct gw_board *board, const char
 	return err;
 }
 
-void gw_chain_free(struct gw_chain *c)
+void gw_chain_free_found(struct gw_chain *c)
 {
 	free((void *)c->listed);
 	c->listed = NULL;

@@ -37,7 +37,7 @@ static inline struct gw_chain gw_chain_of_anchor(struct gw_head_entry anchor)
 int gw_chain_find(struct gw_chain *out, const struct gw_board *board, const char *policy, const uint8_t *run,
 		  uint64_t version, struct gw_manifest *manifest, struct gw_diag *why);
 /* Frees what gw_chain_find has allocated. A zeroed chain is fine. */
-void gw_chain_free(struct gw_chain *c);
+void gw_chain_free_found(struct gw_chain *c);
 
 /* The version after a chain and then a patch file. One of the two may be NULL. */
 struct gw_stored_version {
