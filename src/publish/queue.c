@@ -2,7 +2,8 @@
  * Says which publication has the policy, and takes it through the precisions in order (proto/PUBLISH.md, "Precisions").
  *
  * A further precision publishes a version only after the first has, so a number has the same masters in all of them
- * whatever fails. Adapters do not use the base, so one of them runs beside the versions.
+ * whatever fails. Adapters do not use the base, so one of them at a time runs beside the versions. The others wait in
+ * the order of their arrival, since they may belong to other jobs.
  */
 #include "base/slist.h"
 #include "publish/rules.h"
@@ -15,7 +16,7 @@ static int is_adapter(const struct gw_ticket *ticket)
 /* Whether it is turned away while another publication has the policy. Its caller tries again, or tells the user. */
 static int is_impatient(const struct gw_ticket *ticket)
 {
-	return !ticket->has_started && (ticket->source == GW_TICKET_DIRECTORY || is_adapter(ticket));
+	return !ticket->has_started && ticket->source == GW_TICKET_DIRECTORY;
 }
 
 static int is_in_last_precision(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
@@ -167,14 +168,9 @@ static int has_live_version(const struct gw_publish_machine *m, unsigned precisi
 /* Whether an impatient ticket would have to wait for a publication that is alive. */
 static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
 {
-	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next) {
-		if (is_adapter(other) != is_adapter(ticket))
-			continue;
-		if (is_impatient(other) || is_adapter(other) || occupies(m, other, 0))
+	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next)
+		if (is_impatient(other) || occupies(m, other, 0))
 			return 1;
-	}
-	if (is_adapter(ticket))
-		return 0;
 	if (gw_version_is_open(&m->lanes[0].version))
 		return has_live_version(m, 0);
 	/* The ranks may have only a further precision left, which must follow the same version of the first. */
@@ -216,16 +212,25 @@ static int only_catches_up(const struct gw_ticket *ticket)
 	return ticket->source == GW_TICKET_ORIGINS || ticket->source == GW_TICKET_CATCH_UP;
 }
 
+static int is_first_adapter(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
+{
+	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next)
+		if (is_adapter(other))
+			return 0;
+	return 1;
+}
+
 static void advance_ticket(struct gw_publish_machine *m, struct gw_ticket *ticket)
 {
 	if (is_impatient(ticket) && finds_policy_busy(m, ticket)) {
-		if (!is_adapter(ticket) && ends_run(m, ticket))
+		if (ends_run(m, ticket))
 			m->lanes[0].version.is_contested = 1;
 		remove_ticket(m, ticket, GW_DO_TURN_AWAY);
 		return;
 	}
 	if (is_adapter(ticket)) {
-		run(m, ticket);
+		if (is_first_adapter(m, ticket))
+			run(m, ticket);
 		return;
 	}
 	if (!is_lane_ready(m, ticket))

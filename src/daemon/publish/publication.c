@@ -245,15 +245,17 @@ void gw_publisher_cancel(struct gw_publisher *p, const void *ctx)
 /* A seal that is turned away would fail its version, which the ranks can send to the next daemon instead. */
 static int can_be_withdrawn(const struct gw_ticket *ticket)
 {
-	return !ticket->has_started && ticket->source == GW_TICKET_DIRECTORY;
+	return !ticket->has_started && (ticket->source == GW_TICKET_DIRECTORY || ticket->source == GW_TICKET_ADAPTER);
 }
 
 void gw_publications_withdraw_all(struct gw_publisher *p)
 {
-	for (struct gw_ticket *ticket = p->machine->tickets; ticket; ticket = ticket->next) {
-		if (can_be_withdrawn(ticket)) { /* Only one such request waits at a time. */
+	for (struct gw_ticket *ticket = p->machine->tickets; ticket;) {
+		if (can_be_withdrawn(ticket)) {
 			step(publication_of(ticket), GW_PUBLISH_WITHDRAW, 0);
-			return;
+			ticket = p->machine->tickets; /* The step may have ended other tickets too. */
+		} else {
+			ticket = ticket->next;
 		}
 	}
 }
