@@ -445,6 +445,9 @@ const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher 
 const char *godwit_publisher_checkpoint(const struct godwit_publisher *p);
 /* The run's newest version as last heard, or GODWIT_VERSION_UNKNOWN. */
 uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
+/* Where the publisher looks for its daemon, from its creation on: the directory of the sockets, or HOST:PORT. It is empty
+ * if several daemons could be meant. Since 0.6.0. */
+const char *godwit_publisher_daemon(const struct godwit_publisher *p);
 /* A number that identifies the running daemon that answered last. */
 uint64_t godwit_publisher_instance(const struct godwit_publisher *p);
 /* Returns the oldest complete step record that it has not returned before, as a JSON object (proto/HEALTH.md), or NULL. The

@@ -722,6 +722,11 @@ uint64_t godwit_publisher_newest(const struct godwit_publisher *p)
 	return p->newest;
 }
 
+const char *godwit_publisher_daemon(const struct godwit_publisher *p)
+{
+	return p->address.ambiguity.text[0] ? "" : p->address.daemon;
+}
+
 uint64_t godwit_publisher_instance(const struct godwit_publisher *p)
 {
 	return p->sender.connection.daemon.instance;

@@ -65,7 +65,7 @@ def _load() -> c.CDLL:
         "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
         "note": (c.c_char_p, []), "put_many": (c.c_int, [c.POINTER(c.POINTER(_Part)), c.c_size_t]),
         "slicing": (c.c_int, [c.c_char_p, c.c_uint, c.POINTER(_Slicing)]), "checkpoint": (c.c_char_p, []),
-        "step_record": (c.c_char_p, []),
+        "step_record": (c.c_char_p, []), "daemon": (c.c_char_p, []),
     }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
@@ -87,6 +87,17 @@ def _identify(lib: c.CDLL, policy: str | None, daemon: _Path, secret: _Path) -> 
         if lib.godwit_publisher_connect(handle) or lib.godwit_publisher_wait(handle, _PROBE_MS) != 1:
             return None
         return int(lib.godwit_publisher_instance(handle))
+    finally:
+        lib.godwit_publisher_free(handle)
+
+
+def find_daemon(policy: str | None = None) -> str:
+    """Returns the directory of the local daemon that a Publisher would use now, without connecting. It is empty if there are several."""
+    lib, handle = _load(), c.c_void_p()
+    if lib.godwit_publisher_new(c.byref(handle), c.byref(_Info(c.sizeof(_Info), policy=os.fsencode(policy) if policy else None))):
+        raise MemoryError
+    try:
+        return os.fsdecode(lib.godwit_publisher_daemon(handle))
     finally:
         lib.godwit_publisher_free(handle)
 
@@ -154,6 +165,8 @@ class Publisher:
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._gpu.free_publisher)
+        self.daemon = os.fsdecode(self._call("daemon"))
+        """The directory of the daemon's sockets, or HOST:PORT if it is remote. Another mesh that starts later does not change it."""
         with base.explaining_errors():
             self._do("connect")
             # A caller that names neither a run nor a checkpoint has asked for the current run, so that is no surprise.

@@ -11,6 +11,7 @@ GODWIT, the command.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import json
 import logging
@@ -28,6 +29,7 @@ import torch.distributed as dist
 
 from godwit import Publisher
 from godwit.hub import resolve
+from godwit.publisher import find_daemon
 
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
@@ -39,10 +41,16 @@ _JOB = uuid.uuid4().hex
 _MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
 
 
+@functools.cache
+def _daemon(policy: str | None) -> str:
+    """It is looked up once, since another mesh may start on this host while the job runs."""
+    return find_daemon(policy)
+
+
 def _seed(*words: str) -> str:
     policy = os.environ.get("GODWIT_POLICY")
     done = subprocess.run([os.environ.get("GODWIT", "godwit"), "seed", *words, *(("--policy", policy) if policy else ())],
-                          capture_output=True, text=True, env=os.environ | {"GODWIT_JOB": _JOB})
+                          capture_output=True, text=True, env=os.environ | {"GODWIT_JOB": _JOB, "GODWIT_RUN": _daemon(policy)})
     if done.returncode:
         raise RuntimeError(f"`godwit seed {' '.join(words)}` has failed: {done.stderr.strip()}")
     if done.stderr.strip():  # For example, tensors that the directory lacks have kept their bits.
