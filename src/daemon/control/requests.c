@@ -116,8 +116,8 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		return;
 	}
 	a = ask_new(r, who, gw_text_of(gw_publisher_policy(p)));
-	if (a) /* A watcher may offer to rewind with any step. */
-		a->starts_job = m->rewind && !step[0];
+	if (a) /* A watcher may offer to rewind with any step, and an adapter's job replaces no other. */
+		a->starts_job = m->rewind && !step[0] && !adapter[0];
 	err = !a ? GW_ENOMEM : gw_publisher_publish(p, &req, published, a);
 	if (!err)
 		return;

@@ -8,6 +8,24 @@
 #include "daemon/pool/pool_update.h"
 #include "gate/pick.h"
 
+/* --- listing --- */
+
+/* Unlike /v1/models, this needs no engine. The names have no character that JSON escapes. */
+void gw_adapter_call_list(struct gw_pool_call *call)
+{
+	const struct gw_island_pool *pool = gw_island_pool_of(call->client);
+	const struct gw_adapter_list *list = &pool->adapters[0];
+	struct gw_wr body;
+
+	gw_wr_init(&body, GW_CALL_ANSWER_MAX);
+	gw_wr_print(&body, "{\"policy\": \"%s\", \"adapters\": [", pool->settings.policy);
+	for (const struct gw_adapter_history *h = list->v; h < list->v + list->n; h++)
+		gw_wr_print(&body, "%s{\"name\": \"%s\", \"version\": %" PRIu64 "}", h == list->v ? "" : ", ", h->name,
+			    h->v[h->n - 1].version);
+	gw_wr_print(&body, "]}");
+	gw_call_answer_with(call, 200, &body);
+}
+
 /* --- loading --- */
 
 struct progress {
@@ -217,8 +235,9 @@ void gw_adapter_call_unload(struct gw_pool_call *call)
 
 	if (!u)
 		return;
-	if (!gw_adapter_list_find(&pool->adapters[0], u->adapter)) { /* TRL unloads every name before it loads it. */
-		gw_call_fail(call, 404, "no adapter of that name is published");
+	/* TRL unloads every name before it loads it, so this is no failure for the log. */
+	if (!gw_adapter_list_find(&pool->adapters[0], u->adapter)) {
+		gw_call_fail_quietly(call, 404, "no adapter of that name is published");
 		return;
 	}
 	u->withdraws = 1;

@@ -35,11 +35,10 @@ void gw_call_succeed(struct gw_pool_call *call)
 }
 
 /* Trainers look for the reason in different members. */
-void gw_call_fail(struct gw_pool_call *call, unsigned status, const char *message)
+void gw_call_fail_quietly(struct gw_pool_call *call, unsigned status, const char *message)
 {
 	struct gw_wr body;
 
-	gw_front_log(call->client, message);
 	gw_wr_init(&body, GW_CALL_ANSWER_MAX);
 	gw_wr_print(&body, "{\"success\": false, \"message\": ");
 	gw_json_write_string(&body, message, strlen(message));
@@ -47,6 +46,12 @@ void gw_call_fail(struct gw_pool_call *call, unsigned status, const char *messag
 	gw_json_write_string(&body, message, strlen(message));
 	gw_wr_print(&body, "}}");
 	gw_call_answer_with(call, status, &body);
+}
+
+void gw_call_fail(struct gw_pool_call *call, unsigned status, const char *message)
+{
+	gw_front_log(call->client, message);
+	gw_call_fail_quietly(call, status, message);
 }
 
 void gw_call_wait(struct gw_pool_call *call, int (*is_done)(struct gw_pool_call *call))

@@ -83,6 +83,7 @@ void gw_update_to_version(struct gw_pool_call *call);
 void gw_update_free(struct gw_update *u);
 
 /* pool_adapter_calls.c */
+void gw_adapter_call_list(struct gw_pool_call *call);
 void gw_adapter_call_load(struct gw_pool_call *call);
 void gw_adapter_call_unload(struct gw_pool_call *call);
 /* Judges that version by the rule for which a load call waits. */
@@ -111,6 +112,8 @@ void gw_call_answer_with(struct gw_pool_call *call, unsigned status, struct gw_w
 void gw_call_answer(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
 	__attribute__((format(printf, 3, 4)));
 void gw_call_fail(struct gw_pool_call *call, unsigned status, const char *message);
+/* For a failure that a healthy trainer causes, and that is therefore not logged. */
+void gw_call_fail_quietly(struct gw_pool_call *call, unsigned status, const char *message);
 void gw_call_wait(struct gw_pool_call *call, int (*is_done)(struct gw_pool_call *call));
 void gw_call_stop_waiting(struct gw_pool_call *call);
 /* Makes the first waiting call that can end do so. Returns 0 if there is none. */

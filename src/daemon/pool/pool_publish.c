@@ -57,8 +57,6 @@ static void on_question(struct gw_post *post)
 	struct gw_publisher *publisher = own->env->stopping ? NULL : gw_publishers_find(own->all, own->policy);
 	struct gw_publish_result result = {0};
 
-	if (publisher && q->adapter[0] && !q->withdraws)
-		gw_publisher_make_room_for_adapter(publisher, q->adapter);
 	if (!publisher) {
 		result.err = gw_diag_set(&result.why, GW_EINVAL, "%s",
 					 own->env->stopping

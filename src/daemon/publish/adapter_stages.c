@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/log.h"
 #include "base/publish.h"
 #include "daemon/common/checkpoint_stamp.h"
 #include "daemon/publish/publish_base.h"
@@ -11,6 +12,10 @@
 #include "gate/adapter_name.h"
 #include "io/os/clock.h"
 #include "trust/name.h"
+
+#define JOB_ENDED_NS 3600000000000ull
+
+enum { GENERATED_DIGITS = 8 };
 
 struct adapter_task {
 	struct gw_publish_task task;
@@ -33,6 +38,82 @@ static uint32_t find_adapter(const struct gw_head_adapters *list, const char *na
 	while (i < list->count && strcmp(list->v[i].name, name))
 		i++;
 	return i;
+}
+
+/* `content` gets the digest of the manifest's digests, which are not kept. */
+static int read_manifest(const struct gw_publish_job *j, struct gw_digest id, struct gw_manifest *m,
+			 struct gw_digest *content)
+{
+	uint8_t *bytes;
+	size_t n;
+	int err = gw_store_manifest(j->ws.store, &id, &bytes, &n);
+
+	if (err)
+		return err;
+	err = gw_root_open_manifest(j->ws.root, bytes, n, m, NULL);
+	if (!err)
+		gw_digest_of(m->digests, m->digest_count * sizeof id, content);
+	free(bytes);
+	return err;
+}
+
+/* --- making room in a full list --- */
+
+/* AReaL gives each step a name and never unloads it from vLLM. */
+static int is_superseded(const struct gw_head_adapters *list, uint32_t i)
+{
+	const size_t n = gw_adapter_stem_bytes(list->v[i].name);
+
+	for (uint32_t later = i + 1; n && later < list->count; later++)
+		if (gw_adapter_stem_bytes(list->v[later].name) == n && !memcmp(list->v[later].name, list->v[i].name, n))
+			return 1;
+	return 0;
+}
+
+/* The hooks end the name that they make up for a job with a dot and eight hexadecimal digits. */
+static int is_generated(const char *name)
+{
+	const char *dot = strrchr(name, '.');
+
+	return dot && strlen(dot + 1) == GENERATED_DIGITS && strspn(dot + 1, "0123456789abcdef") == GENERATED_DIGITS;
+}
+
+/* Returns the adapter that may give way, or NULL. A job leaves its last step listed, and a killed one says nothing, so
+ * only time shows that it has ended. An adapter that a user has named is never taken for such a leftover. */
+static const char *find_unused(const struct gw_publish_job *j, const struct gw_head_adapters *list)
+{
+	uint64_t oldest_ns = gw_clock_wall_ns() - JOB_ENDED_NS;
+	const char *oldest = NULL;
+
+	for (uint32_t i = 0; i < list->count; i++) {
+		struct gw_digest unused;
+		struct gw_manifest m;
+
+		if (is_superseded(list, i))
+			return list->v[i].name;
+		if (!is_generated(list->v[i].name) || read_manifest(j, list->v[i].manifest, &m, &unused))
+			continue;
+		if (m.created_ns < oldest_ns) {
+			oldest_ns = m.created_ns;
+			oldest = list->v[i].name;
+		}
+	}
+	return oldest;
+}
+
+/* The first precision withdraws for all. If no room can be made, choose_number() says so. */
+static void make_room(struct adapter_task *t)
+{
+	struct gw_publisher *p = t->task.publisher;
+	const char *unused;
+
+	if (p->first || find_adapter(&p->rec.adapters, t->entry.name) < GW_HEAD_ADAPTERS_MAX)
+		return;
+	unused = find_unused(&t->task.work, &p->rec.adapters);
+	if (unused) {
+		GW_LOG(adapter_displaced, "policy", p->policy, "adapter", unused, "by", t->entry.name, NULL);
+		(void)gw_publisher_withdraw(p, gw_text_of(unused), NULL);
+	}
 }
 
 /* --- plan --- */
@@ -111,8 +192,10 @@ static int plan(struct gw_publish_task *task)
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%s", request->adapter);
 	if (!err)
 		err = gw_owners_check(task->publisher, request, &j->result.why);
-	if (!err)
-		err = choose_number(t);
+	if (err)
+		return err;
+	make_room(t);
+	err = choose_number(t);
 	if (err)
 		return err;
 	if (request->step[0])
@@ -128,23 +211,6 @@ static int plan(struct gw_publish_task *task)
 }
 
 /* --- encode --- */
-
-/* `content` gets the digest of the manifest's digests, which are not kept. */
-static int read_manifest(const struct gw_publish_job *j, struct gw_digest id, struct gw_manifest *m,
-			 struct gw_digest *content)
-{
-	uint8_t *bytes;
-	size_t n;
-	int err = gw_store_manifest(j->ws.store, &id, &bytes, &n);
-
-	if (err)
-		return err;
-	err = gw_root_open_manifest(j->ws.root, bytes, n, m, NULL);
-	if (!err)
-		gw_digest_of(m->digests, m->digest_count * sizeof id, content);
-	free(bytes);
-	return err;
-}
 
 static int find_base(struct adapter_task *t)
 {
@@ -360,28 +426,4 @@ int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw
 			return err;
 	}
 	return unlist(p, text, why);
-}
-
-static int is_superseded(const struct gw_head_adapters *list, uint32_t i)
-{
-	const size_t n = gw_adapter_stem_bytes(list->v[i].name);
-
-	for (uint32_t later = i + 1; n && later < list->count; later++)
-		if (gw_adapter_stem_bytes(list->v[later].name) == n && !memcmp(list->v[later].name, list->v[i].name, n))
-			return 1;
-	return 0;
-}
-
-/* AReaL gives each step a name and never unloads it from vLLM. If no room can be made, the publication says so. */
-void gw_publisher_make_room_for_adapter(struct gw_publisher *p, const char *name)
-{
-	const struct gw_head_adapters *list = &p->rec.adapters;
-	uint32_t i = 0;
-
-	if (find_adapter(list, name) < GW_HEAD_ADAPTERS_MAX)
-		return;
-	while (i < list->count && !is_superseded(list, i))
-		i++;
-	if (i < list->count)
-		(void)gw_publisher_withdraw(p, (struct gw_text){list->v[i].name, strlen(list->v[i].name)}, NULL);
 }

@@ -160,8 +160,6 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 void gw_publisher_cancel(struct gw_publisher *p, const void *ctx);
 /* Heads no longer list that adapter. */
 int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw_diag *why);
-/* If the list is full and lacks that name, withdraws the earliest adapter STEM-vN that another of its stem has followed. */
-void gw_publisher_make_room_for_adapter(struct gw_publisher *p, const char *name);
 
 /* The disk is full: the reverse bridge gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);
