@@ -28,6 +28,7 @@ import catching_up
 import culprits
 import failures
 import holds
+import lora_jobs
 import numpy as np
 import records
 import thin_link
@@ -37,7 +38,7 @@ from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREEMPTION, SCALER, SESSION_OPTIONS, SLOW_ENGINE
-from plan import covering, draw, pairs_of, plans_with_all_pairs
+from plan import LORA_JOBS, covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from old_build import old_build
@@ -97,6 +98,8 @@ def run_plan(plan, root, arguments):
     trainer, threads = Trainer(plan, weights, fleet, arguments.torch_python), Threads(fleet)
     clients, scaler = Clients(fleet, trainer.record), Scaler(fleet, threads)
     seen = records.Seen()
+    lora = lora_jobs.Jobs(trainer, plan.seed)
+    trainer.two_lora_jobs = lora.train
     owned = [host for host in fleet.islands if not host.plan.is_rented]
     for host in fleet.hosts:
         (root / host.name).symlink_to(host.machine.home)
@@ -140,6 +143,8 @@ def run_plan(plan, root, arguments):
                                     on=fleet.trainer)])
         threads.wait([threads.start(watch.await_content, fleet)])
         threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
+        if LORA_JOBS in plan.options:
+            threads.wait([threads.start(lora.train, True, on=fleet.trainer)])
         threads.wait([threads.start(records.await_complete, seen, trainer.record, on=fleet.trainer)])
         if HOLDS in plan.options:
             with scaler.without_time_limits():  # They would take this hold from its island.

@@ -40,6 +40,7 @@ JOB_EVENTS = ("second job", "kept deltas")
 TAKEN_OVER = "taken over"
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 RESTARTED, STALE_RANK = "restarted job", "stale rank"
+LORA_JOBS = "two lora jobs"
 SLOW_ENGINE = "slow engine"
 POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes only in plans that do that anyway.
 # Each of these empties a host's disk, starts the host, and kills something while its engine loads.
@@ -56,7 +57,7 @@ LISTED_JOBS, BROKEN_NODE, HANGING_NODE, TIME_LIMITS = SCALER_OPTIONS = ("listed 
 PREEMPTION = "preemption"  # of all of the scaler's islands at once
 CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
-COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND,
+COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
           *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
@@ -280,6 +281,9 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(TAKEN_OVER)
         before = own.choice(training)
         schedule.append(Event(before.at_s + 0.009, TAKEN_OVER, before.target))
+    if (own := random.Random(f"{seed} {LORA_JOBS}")).random() < 0.5 and LORA_JOBS not in without:
+        options.add(LORA_JOBS)
+        schedule += [Event(before.at_s + 0.0095, LORA_JOBS, before.target) for before in own.sample(training, 2)]
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
@@ -294,7 +298,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
                       CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING,
-                      *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS,
+                      *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
                       *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.

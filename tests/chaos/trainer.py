@@ -82,6 +82,13 @@ def new_weights(rng, options):
     return {name: ((0.02 * rng.standard_normal(shape, np.float32)).view("u4") >> 16).astype("u2") for name, shape in shapes.items()}
 
 
+def write_adapter(directory, rng):
+    write_shard(directory / digests.ADAPTER_FILE, {
+        f"base_model.model.model.layers.0.mlp.up_proj.lora_{factor}.weight": rng.integers(0, 0x4000, shape, "u2")
+        for factor, shape in (("A", (4, 256)), ("B", (1280, 4)))})
+    (directory / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
+
+
 def format_of(options):
     return next((to for to in FORMATS if to in options), "bf16")
 
@@ -478,10 +485,7 @@ class Trainer:
 
     def adapter(self):
         directory, (run, base), number = self.new_directory(), self.record.newest, len(self.record.adapters) + 1
-        write_shard(directory / digests.ADAPTER_FILE, {
-            f"base_model.model.model.layers.0.mlp.up_proj.lora_{factor}.weight": self.rng.integers(0, 0x4000, shape, "u2")
-            for factor, shape in (("A", (4, 256)), ("B", (1280, 4)))})
-        (directory / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
+        write_adapter(directory, self.rng)
         last, waits = self.random.choice((("", False), ("", True), (base + 1, False), (base + 1, True), (base, True)))
         self.record.adapters[number] = Adapter(run, base, float("inf") if last == "" else last, digests.of_adapter(directory))
 
@@ -626,10 +630,10 @@ class Trainer:
         encoding, checksum = self.random.choice(("xor", "overwrite")), self.random.choice(("xxh3-128", "adler32"))
         return delta(self.new_directory(), len(self.history) - 1, arrays(self.served), arrays(self.pending), encoding, checksum)
 
-    def seed(self, *words):
+    def seed(self, *words, job=None):
         """`seed status` exits with 4 if the last publication has failed."""
-        done = subprocess.run([self.machine.godwit, "seed", *map(str, words), "--json"], env=self.machine.env, capture_output=True,
-                              text=True, timeout=PATIENCE_S)
+        done = subprocess.run([self.machine.godwit, "seed", *map(str, words), "--json"], capture_output=True, text=True,
+                              env=self.machine.env | ({"GODWIT_JOB": job} if job else {}), timeout=PATIENCE_S)
         if no_crash(f"seed {words[0]}: {done.stderr}", done.returncode) not in ((0, 4) if words[0] == "status" else (0,)):
             raise Refused(done.stderr.strip())
         return json.loads(done.stdout)
