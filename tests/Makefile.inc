@@ -34,7 +34,8 @@ programs_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/client tests
 scripts_of_island = tests/e2e/arrival.py tests/e2e/base.py tests/e2e/converted_base.py tests/e2e/early_staging.py \
 	tests/e2e/island.py tests/e2e/local.py tests/e2e/reload.py tests/e2e/scrub.py tests/e2e/small_disks.py
 programs_of_island = tests/unit/island tests/unit/island_reload tests/crash/folders tests/sim/flip_test tests/sim/island_test
-scripts_of_gate = tests/e2e/adapters.py tests/e2e/adapter_calls.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
+scripts_of_gate = tests/e2e/adapters.py tests/e2e/adapter_calls.py tests/e2e/adapter_jobs.py \
+	tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
 	tests/e2e/gate_access.py \
 	tests/e2e/gates.py tests/py/check_http.py tests/py/check_splice.py contrib/gate/test_proxies.py
 programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \

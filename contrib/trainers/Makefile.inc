@@ -93,7 +93,10 @@ venv-trl-lora/ready: $(VENV)/ready
 check-trl-lora: all-am venv-trainers/ready venv-trl-lora/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl-lora:venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/test_trl_lora.py $(TRL_LORA_FLAGS)
-EXTRA_DIST += contrib/trainers/tests/test_trl_lora.py contrib/trainers/godwit_trainers/_trl_adapters.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl-lora:venv-trainers $(RUN_IN_VENV) \
+		$(srcdir)/contrib/trainers/tests/test_lora_jobs.py $(TRL_LORA_FLAGS)
+EXTRA_DIST += $(addprefix contrib/trainers/,tests/test_lora_jobs.py tests/test_trl_lora.py godwit_trainers/_shared_run.py \
+	godwit_trainers/_trl_adapters.py)
 .PHONY: check-trl-lora
 
 # It needs root, or user namespaces.

@@ -9,11 +9,14 @@
 
 The script waits up to an hour for the first island. After a crash, run the script again: it resumes from its last checkpoint,
 and the islands go back to that step. The task is to name the first of three words, which the model learns in minutes on a CPU.
+
+With --lora, give the islands `--enable-lora --max-lora-rank RANK`. Jobs with different output directories then share them.
 """
 
 import argparse
 import random
 import re
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -52,12 +55,12 @@ class RoundWeights(TrainerCallback):
             parameter.data = master
 
 
-def make_trainer(model: str, output: str, steps: int, **rollouts: Any) -> GRPOTrainer:
+def make_trainer(model: str, output: str, steps: int, adapter: Any = None, **rollouts: Any) -> GRPOTrainer:
     has_gpu = torch.cuda.is_available()
     config = GRPOConfig(
         output,
         max_steps=steps,
-        learning_rate=1.5e-5,
+        learning_rate=3e-4 if adapter else 1.5e-5,
         lr_scheduler_type="constant",
         per_device_train_batch_size=32,
         num_generations=8,
@@ -72,7 +75,13 @@ def make_trainer(model: str, output: str, steps: int, **rollouts: Any) -> GRPOTr
         use_vllm=True,
         **rollouts,
     )
-    return GRPOTrainer(model, correct, config, questions(), callbacks=[] if has_gpu else [RoundWeights()])
+    return GRPOTrainer(model, correct, config, questions(), callbacks=[] if has_gpu else [RoundWeights()], peft_config=adapter)
+
+
+def lora(rank: int) -> Any:
+    from peft import LoraConfig  # Only this option needs PEFT.
+
+    return LoraConfig(r=rank, lora_alpha=2 * rank, target_modules="all-linear", task_type="CAUSAL_LM")
 
 
 def main() -> None:
@@ -81,12 +90,14 @@ def main() -> None:
     parser.add_argument("--model", default=MODEL, help="a name on the Hugging Face Hub, or a directory")
     parser.add_argument("--pool", default=default_url({}) or "http://127.0.0.1:8000", help="by default that of GODWIT_CLUSTER")
     parser.add_argument("--steps", type=int, default=30)
+    parser.add_argument("--lora", type=int, metavar="RANK", help="train a LoRA adapter of this rank instead of all weights")
     options = parser.parse_args()
 
     rollouts = {"vllm_mode": "server", "vllm_server_base_url": options.pool, "vllm_server_timeout": 3600}
-    transfer = WeightTransfer("grpo", checkpoint=options.model, pool=options.pool, step=lambda: trainer.state.global_step)
+    adapter, run = lora(options.lora) if options.lora else None, Path(options.output).resolve().name[:64]
+    transfer = WeightTransfer(run, checkpoint=options.model, pool=options.pool, step=lambda: trainer.state.global_step)
     with transfer.replacing_nccl():
-        trainer = make_trainer(options.model, options.output, options.steps, **rollouts)
+        trainer = make_trainer(options.model, options.output, options.steps, adapter, **rollouts)
     trainer.train(get_last_checkpoint(options.output))
 
 

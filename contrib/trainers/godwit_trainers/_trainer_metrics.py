@@ -19,7 +19,7 @@ from godwit import Published
 from ._step_records import Record, Records, metrics_of, never_failing
 
 _NUMBERED_ADAPTER = re.compile(r"(.+)-v(\d+)")
-"""TRL gives each step's adapter a name of this form, which the daemon records as that version of the stem."""
+"""The daemon records an adapter with a name of this form as that version of the stem."""
 
 
 def _key_of(record: Record) -> tuple[str | None, int]:

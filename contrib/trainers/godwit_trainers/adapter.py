@@ -26,6 +26,7 @@ from .common import Tensors, drain, in_background, result_of
 from .model_state import base_state, whole
 from ._precision import acceptable
 from .ranks import FileCheck, is_first_rank, together
+from ._shared_run import choose_run
 from .start_files import refuse, tolerates_differences
 from ._step_records import PolledRecords, Record, Records
 
@@ -89,6 +90,11 @@ def _seed(name: str, options: Mapping[str, Any], verb: str, *arguments: str, job
     return json.loads(done.stdout)
 
 
+def pinned(options: Mapping[str, Any], publisher: Publisher) -> dict[str, Any]:
+    """Returns the options for commands that must reach this local publisher's daemon, also after a second mesh has started here."""
+    return {**options, "daemon": os.path.abspath(publisher.daemon)}
+
+
 def check_run(name: str, options: Mapping[str, Any], run: str, base: int) -> None:
     """In a later run, which has a greater ID, the base's number stands for other weights."""
     if (_seed(name, options, "status")["run"] or "") > run:
@@ -113,14 +119,15 @@ def _fetch_steps(options: Mapping[str, Any]) -> list[Record]:
 class AdapterSender:
     """Every rank makes one. Rank 0 saves the adapter, and `godwit seed publish` reads it while training goes on."""
 
-    def __init__(self, name: str, model: Any, directory: Path, run: str | None, options: dict[str, Any],
+    def __init__(self, name: str, model: Any, output: Path, run: str | None, options: dict[str, Any],
                  file_check: FileCheck | None = None) -> None:
         if not hasattr(model, "get_base_model"):
             raise ValueError("adapter= needs a PeftModel; leave it out to publish the model's weights")
         if len(model.active_adapters) > 1:
             raise ValueError("the model has several active adapters, but a request can use only one; leave out adapter= to merge them")
-        self._name, self._directory, self._run, self._file_check = name, directory, run, file_check
+        self._name, self._run, self._file_check = name, run, file_check
         self._options, self._job = dict(options), os.urandom(16).hex()
+        self._directory = output.resolve() / f"godwit-adapter-{self._job}"  # Jobs may share `output`.
         self._pending: Future[None] | None = None
         self._published: dict[str, Any] | None = None
         state = base_state(model)
@@ -164,14 +171,18 @@ class AdapterSender:
             skipped.clear()
         return has_compared and not has_rounded and not skipped
 
+    def _other_adapters(self) -> set[str]:
+        return {adapter["name"] for adapter in _seed(self._name, self._options, "status")["adapters"]} - {self._name}
+
     def _find_base(self, model: Any, frozen: Tensors) -> int:
         checkpoint = os.fspath(self._options["checkpoint"] or "")
         source = os.fspath(getattr(model, "name_or_path", None) or checkpoint)
         is_quantised_here = checkpoint in ("", source) or not tolerates_differences()  # A calibrated copy cannot be reproduced.
-        with Publisher(self._run, **self._options) as publisher:  # This begins the run if there is none.
+        run, self._options["rewind"] = choose_run(self._run, self._options, self._other_adapters)
+        with Publisher(run, **self._options) as publisher:
             if publisher.is_remote:
                 raise ValueError("adapter= needs rank 0 on the daemon's host; start rank 0 on that node, or leave out adapter=")
-            newest = publisher.newest or 0
+            self._options, newest = pinned(self._options, publisher), publisher.newest or 0
             try:
                 if self._compare(publisher, frozen, is_quantised_here):
                     return newest
@@ -183,8 +194,8 @@ class AdapterSender:
                 if not shows_other_base(error):
                     raise
         raise ValueError(f"the adapter {self._name} would be served on version {newest}, the run's newest, but is trained on other "
-                         "weights. Load that version as the base. To serve the trainer's base instead, pass it as `checkpoint` with "
-                         "a new run name, or with rewind=True, which abandons the run's versions. If the version is a copy of that "
+                         "weights. Load that version as the base. To serve the trainer's base instead, run `godwit seed publish BASE "
+                         "--run-name NEW`, which ends the run and its adapters. If the version is a copy of that "
                          "base from a quantiser that Godwit does not reproduce, set GODWIT_START_FILES=warn")
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:

@@ -17,6 +17,7 @@ from .adapter import AdapterSender
 from ._last_step import has_loaded_best_model
 from .model_state import checkpoint_tensors, merged_state
 from .ranks import FileCheck, Ranks, check_model, is_first_rank
+from ._shared_run import name_of_job
 from ._step_records import PublisherRecords, Records, find_caller, never_failing
 from ._trainer_metrics import StepMetrics
 
@@ -44,13 +45,15 @@ class PublishCallback(TrainerCallback):
 
     Training goes on while the ranks encode a step, so an error is raised one step later, or when training ends.
     adapter: publish a PeftModel's active adapter under this name, for the run's newest version, which must be its base.
-    Without it, adapters are merged.
+    With True, it is named after the run name and the output directory, and the attribute `adapter` has that name once training
+    has begun. Without it, adapters are merged.
     Other options are those of Ranks. `checkpoint` is by default what the model was loaded from. The engines use its
     configuration and tokenizer, so training does not begin if the trainer's differ.
     """
 
-    def __init__(self, run: str | None = None, *, adapter: str | None = None, **options: Any) -> None:
-        self._run, self._adapter, self._options = run, adapter, options
+    def __init__(self, run: str | None = None, *, adapter: str | bool | None = None, **options: Any) -> None:
+        self._run, self._options, self._names_adapter = run, options, adapter is True
+        self.adapter = adapter if isinstance(adapter, str) else None
         self._sender: _Weights | AdapterSender | None = None
         self._metrics: StepMetrics | None = None
         self._error: Exception | None = None
@@ -58,9 +61,10 @@ class PublishCallback(TrainerCallback):
     def on_train_begin(self, args: Any, state: Any, control: Any, *, model: Any, processing_class: Any = None, **_: Any) -> None:
         options = {"checkpoint": getattr(model, "name_or_path", None) or None} | self._options
         file_check = check_model(options, model, processing_class)
-        if self._adapter:
-            directory = Path(args.output_dir, "godwit-adapter").resolve()
-            self._sender = AdapterSender(self._adapter, model, directory, self._run, options, file_check)
+        if self._names_adapter:
+            self.adapter = name_of_job(self._run, args.output_dir)
+        if self.adapter:
+            self._sender = AdapterSender(self.adapter, model, Path(args.output_dir), self._run, options, file_check)
         else:
             self._sender = _Weights(self._run, options, file_check)
         self._stop_logging()  # An earlier call of train() may have failed.
@@ -94,7 +98,7 @@ class PublishCallback(TrainerCallback):
         assert self._sender
         self._sender.publish(model, step, rewind)
         if self._metrics:
-            self._metrics.expect(step, self._adapter)
+            self._metrics.expect(step, self.adapter)
 
     def on_step_end(self, args: Any, state: Any, control: Any, *, model: Any, **_: Any) -> None:
         self._publish(model, state.global_step, False)

@@ -107,11 +107,26 @@ class Pool:
             self._post("/update_weight_version", {"new_version": str(version), "abort_all_requests": False}, None)
 
     def load_adapter(self, name: str, directory: Path, *, base_version: int | None = None, base_run: str = "",
-                     job: str = "") -> None:
+                     job: str = "", version: int | None = None) -> None:
         """Publishes a PEFT directory below pool.root as that adapter, and waits for it. Its base is the newest version, unless
-        one is given. The call then fails if other weights are served, or if a later job than `job` has taken over the adapter."""
+        one is given. The call then fails if other weights are served, or if a later job than `job` has taken over the adapter.
+        `version` is its number, which may go back."""
         base = ({} if base_version is None else {"base_version": base_version}) | ({"base_run": base_run} if base_run else {})
-        self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(directory.absolute()), "job": job, **base}, None)
+        number = {} if version is None else {"adapter_version": version}
+        self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(directory.absolute()), "job": job, **base, **number},
+                   None)
+
+    def _describe(self) -> Any:
+        request = urllib.request.Request(f"{self.url}/adapters", headers=self.headers)
+        with across_restarts(lambda: urlopen(request, timeout=_REPORT_S), _UNKNOWN_POOL_S) as reply:
+            return json.load(reply)
+
+    def policy(self) -> str:
+        return str(self._describe()["policy"])
+
+    def adapters(self) -> dict[str, int]:
+        """Returns the newest version of each of the run's adapters."""
+        return {adapter["name"]: adapter["version"] for adapter in self._describe()["adapters"]}
 
     def wait_adapter(self, name: str, version: int) -> None:
         """Returns when pool.update_share of the islands serve that version of a published adapter, or a later one. Its name

@@ -6,6 +6,7 @@ If it is only assigned to trainer.weight_transfer, the main process publishes ev
 not checked, no step records are logged, and the last step is sent only if weight_sync_steps divides it.
 For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 With PEFT, a pool, and engines that have LoRA enabled, each step sends only the adapter, and training always waits for it.
+Several such jobs can share the pool.
 """
 
 from __future__ import annotations
@@ -17,24 +18,29 @@ from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from itertools import count
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakSet
 
 from godwit import Published, Publisher
+from godwit.publisher import find_daemon
 
+from ._shared_run import RunChoice, check_name, choose_run, name_of_job, refuse_to_end
 from ._step_records import PublisherRecords, never_failing
-from ._trl_adapters import AdapterSync
+from ._trl_adapters import AdapterSync, other_adapters, output_of
 from ._trl_spreading import spread_batches
 from ._waits import Waits
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
-from .ranks import Ranks, check_model, is_first_rank
+from .ranks import Ranks, check_model, is_first_rank, together
 from ._replacing import Replacement, find
 
 if TYPE_CHECKING:
     from ._last_step import LastStep
     from ._trainer_metrics import StepMetrics
+
+T = TypeVar("T")
 
 _GENERATION = "trl.generation.vllm_generation"
 
@@ -46,22 +52,31 @@ class WeightTransfer:
     step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
     partial: for releases that leave frozen tensors out.
     wait: if it is False, an asynchronous trainer goes on while the version is encoded and spread, which needs `pool`.
+    adapter: the name of the adapter, if only that is sent. By default it follows from `run` and the output directory. The
+    attribute `adapter` has it. Its versions are the trainer's steps, also without `step`.
     Other options are those of Ranks."""
 
     def __init__(self, run: str | None = None, *, gates: Collection[str] = (), partial: bool = False, timeout: float = 600,
                  pool: str | None = None, token_file: str | None = None, step: Callable[[], int] | None = None,
-                 wait: bool = True, **options: Any) -> None:
+                 wait: bool = True, adapter: str | None = None, **options: Any) -> None:
         self.pool_url = pool = pool or (None if gates else default_url(options))
         if not wait and not pool:
             raise ValueError("wait=False needs pool, which holds requests back until the version is served")
+        if adapter is not None:
+            check_name(adapter)
         self._step, self._wait, self._token_file = step, wait, token_file
+        self.adapter = self._given_adapter = adapter
         self._ranks: Ranks | None = None
+        self._own_run = self._joined_run = RunChoice(run, bool(options.get("rewind")))
         self._update: Future[Published] | None = None
         self._pool = Pool(pool, token_file, timeout, cluster=options.get("cluster")) if pool else None
+        if self._pool and not any(map(options.get, ("daemon", "policy", "remote"))) and not find_daemon():
+            options["policy"] = self._pool.policy()  # This host has several meshes, and the pool's is meant.
         self._waits = Waits(self._pool) if self._pool else None
         self._run, self._gates, self._partial, self._timeout, self._options = run, gates, partial, timeout, options
         self._publisher: Publisher | None = None
         self._generations: WeakSet[Any] = WeakSet()
+        self._trainers: WeakSet[Any] = WeakSet()
         self._last_steps: WeakSet[LastStep] = WeakSet()
         self._records = PublisherRecords(lambda: self._publisher)
         self._metrics: WeakSet[StepMetrics] = WeakSet()
@@ -74,11 +89,35 @@ class WeightTransfer:
             self._publisher = Publisher(self._run, timeout=self._timeout, **self._options)
         return self._publisher
 
-    def _join_ranks(self, model: Any, processor: Any) -> Ranks:
+    def _on_first_rank(self, work: Callable[[], T]) -> T:
+        """All ranks call it, and get the result or the error."""
+        group = self._options.get("group")
+        return cast("T", together(lambda: work() if is_first_rank(group) else None, group))
+
+    def _other_adapters(self) -> set[str]:
+        assert self._pool
+        return other_adapters(self._pool, self.adapter)
+
+    def _name_adapter(self, owner: Any) -> None:
+        self.adapter = self._given_adapter or self._on_first_rank(lambda: name_of_job(self._run, output_of(owner)))
+
+    def _check_merging(self) -> None:
+        """TRL chooses to merge an adapter by itself, and only logs why."""
+        self._on_first_rank(lambda: refuse_to_end(self._other_adapters(), "TRL has chosen to send merged weights (see its warning)"))
+        self.adapter = None
+
+    def _join_ranks(self, model: Any, processor: Any, shares_run: bool = False) -> Ranks:
+        """A job that sends only an adapter shares the run with others."""
         file_check = check_model(self._options, model, processor, sends_token_ids=True)
+        if self._ranks and not shares_run and self._joined_run != self._own_run:
+            self._ranks.close()
+            self._ranks = None
         if not self._ranks:
             self.destroy()
-            self._ranks = Ranks(self._run, timeout=self._timeout, **self._options)
+            options = {"timeout": self._timeout} | self._options
+            choose = partial(choose_run, self._run, options, self._other_adapters)
+            run, rewind = self._joined_run = self._on_first_rank(choose) if shares_run else self._own_run
+            self._ranks = Ranks(run, **options | {"rewind": rewind})
             self._publisher = self._ranks.publisher
         self._ranks.file_check = file_check
         return self._ranks
@@ -124,11 +163,13 @@ class WeightTransfer:
         """Call it on every rank of an AsyncGRPOTrainer. Each rank then publishes its share."""
         model = trainer.accelerator.unwrap_model(trainer.model)
         find("TRL", trainer, "weight_transfer")
-        ranks = self._join_ranks(model, trainer.processing_class)
         if getattr(trainer, "_lora_sync", False) is True:
-            self._attach_for_adapters(trainer, model, ranks)
+            self._attach_for_adapters(trainer, model)
         else:
-            self._attach_for_weights(trainer, model, ranks)
+            if self._pool and hasattr(model, "peft_config"):
+                self._name_adapter(trainer)
+                self._check_merging()
+            self._attach_for_weights(trainer, model, self._join_ranks(model, trainer.processing_class))
         if hasattr(trainer, "callback_handler"):
             self._send_last_step_of(trainer, find("TRL", trainer, "_sync_weight"))
         if trainer.accelerator.is_main_process:
@@ -136,19 +177,32 @@ class WeightTransfer:
             if self._waits and hasattr(trainer, "get_batch_samples"):  # transformers calls it once for each optimizer step.
                 Replacement("TRL", trainer, "get_batch_samples", self._waits.wait_and_end_step)
 
-    def _attach_for_adapters(self, trainer: Any, model: Any, ranks: Ranks) -> None:
+    def _make_adapter_sync(self, ranks: Ranks, model: Any, step: Callable[[], int]) -> AdapterSync:
+        name = self.adapter
+        assert self._pool and name
+
+        def next_version() -> int:
+            version = (self._step or step)() + self._is_sending_best  # The best model follows the last step.
+            self._expect_record(version, name)
+            return version
+
+        return AdapterSync(ranks, model, name, self._pool, self._options, next_version)
+
+    def _attach_for_adapters(self, trainer: Any, model: Any) -> None:
         if not self._pool:
             raise ValueError("TRL sends only the adapter, because the engines have LoRA enabled, and that needs pool")
-        adapters = AdapterSync(ranks, model, None if ranks.rank else find("TRL", trainer, "vllm_client"), self._pool, self._options,
-                               partial(self._expect_record, 0))
+        self._name_adapter(trainer)
+        ranks = self._join_ranks(model, trainer.processing_class, shares_run=True)
+        adapters = self._make_adapter_sync(ranks, model, lambda: int(trainer.state.global_step))
+        if not ranks.rank:
+            adapters.attach_to_trainer(trainer)
         Replacement("TRL", trainer, "_sync_weight_lora", partial(self._sync_adapter, adapters)).check_before("training_step")
 
     def _sync_adapter(self, adapters: AdapterSync, original: Callable[..., Any], *args: Any) -> Any:
         self._note_sending()
-        with self._resuming_after_errors():
-            adapters.prepare()
-            self.published = adapters.base
-            return original(*args)
+        adapters.prepare()
+        self.published = adapters.base
+        return original(*args)
 
     @contextmanager
     def _resuming_after_errors(self) -> Iterator[None]:
@@ -250,21 +304,38 @@ class WeightTransfer:
             self._note_release()
             generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
 
+    def _step_of(self, generation: Any, transfers: Iterator[int]) -> int:
+        """The transfers are counted instead if the generation belongs to no trainer."""
+        for trainer in self._trainers:
+            if getattr(trainer, "vllm_generation", None) is generation:
+                return int(trainer.state.global_step)
+        return next(transfers)
+
     def _connect(self, original: Callable[[Any], None], generation: Any) -> None:
         if generation.mode != "server":
             logging.getLogger("godwit").warning('godwit: nothing will be published, because the trainer lacks vllm_mode="server"')
             return original(generation)
-        ranks = self._join_ranks(generation.model, generation.processing_class)
+        # TRL can choose between the adapter and merged weights only once an engine answers, and engines need a run to start.
+        may_send_adapter = bool(self._pool) and hasattr(generation.model, "peft_config") and hasattr(generation, "lora_sync")
+        if may_send_adapter:
+            self._name_adapter(generation)
+        ranks = self._join_ranks(generation.model, generation.processing_class, shares_run=may_send_adapter)
         self._generations.add(generation)
         if ranks.rank:
             original(generation)
         else:
             self._connect_client(original, generation)
-        send: Callable[..., None] = partial(self._sync_weights, generation, ranks)
-        if self._pool and getattr(generation, "lora_sync", False):  # TRL has just chosen that, on all ranks.
-            adapters = AdapterSync(ranks, generation.model, None if ranks.rank else generation.vllm_client, self._pool, self._options,
-                                   partial(self._expect_record, 0))
+        send: Callable[..., None]
+        if may_send_adapter and generation.lora_sync:  # TRL has just chosen that, on all ranks.
+            adapters = self._make_adapter_sync(ranks, generation.model, partial(self._step_of, generation, count()))
+            if not ranks.rank:
+                adapters.attach_to_generation(generation)
             send = partial(self._sync_adapter, adapters)
+        else:
+            if may_send_adapter:
+                self._check_merging()
+                ranks = self._join_ranks(generation.model, generation.processing_class)
+            send = partial(self._sync_weights, generation, ranks)
         if self._waits and not ranks.rank:
             send = self._waits.publishing()(send)
         sync = Replacement("TRL", generation, "sync_weights", send)
@@ -293,6 +364,7 @@ class WeightTransfer:
                     trainer.vllm_generation.sync_weights()
 
             original(trainer, *args, **kwargs)
+            self._trainers.add(trainer)
             self._send_last_step_of(trainer, sync)
 
         constructor = Replacement("TRL", find("TRL", "transformers", "Trainer"), "__init__", init)

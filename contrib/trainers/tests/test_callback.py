@@ -158,6 +158,24 @@ def adapter(host: Host) -> None:
         Trainer(load(host), arguments(host), train_dataset=DATA, callbacks=[PublishCallback(adapter="math")]).train()
 
 
+def adapters_of_jobs(host: Host) -> None:
+    """Jobs with other run names share the run, also if they start over. One with another base is refused."""
+    def train(run: str, steps: int, base: str = "base", **options: Any) -> str:
+        model = get_peft_model(AutoModelForCausalLM.from_pretrained(host.fleet.root / base, experts_implementation="eager"), lora())
+        callback = PublishCallback(run, adapter=True, **options)
+        Trainer(model, arguments(host, max_steps=steps), train_dataset=DATA, callbacks=[callback]).train()
+        return callback.adapter
+
+    os.environ["GODWIT"] = host.fleet.tools.godwit
+    saved_bits(AutoModelForCausalLM.from_config(load(host).config), host.fleet.root / "other")
+    first, second = train("first", 3), train("second", 2, rewind=True)
+    with raises(RuntimeError, f"would end the adapters .*{first}"):
+        train("third", 1, "other")
+    check(train("first", 1) == first, "the job has not got its adapter back")
+    listed = {adapter["name"]: adapter["version"] for adapter in host.json("seed", "status", ok=(0, 4))["adapters"]}
+    check(listed == {first: 1, second: 2}, f"the run has {listed}")
+
+
 def adapter_base(host: Host) -> None:
     """After fine-tuning to version 2, only an adapter on those weights is published."""
     def train(base: Any, config: Any = None, more: Any = (), **options: Any) -> Any:
@@ -168,7 +186,7 @@ def adapter_base(host: Host) -> None:
 
     class Rewinds(TrainerCallback):
         def on_step_begin(self, *_: Any, **__: Any) -> None:
-            host.fleet.wait("the adapter is published", 60, lambda: not (host.fleet.root / "out/godwit-adapter").exists())
+            host.fleet.wait("the adapter is published", 60, lambda: not any(host.fleet.root.glob("out/godwit-adapter-*")))
             Publisher(checkpoint=host.fleet.root / "v2", rewind=True).close()
 
     os.environ["GODWIT"], tuned = host.fleet.tools.godwit, load(host)
@@ -228,7 +246,7 @@ def adapter_precision(host: Host) -> None:
     # TRL's hook cannot publish a quantised base.
     for directory in "base", "tuned":
         ranks = Ranks("trl", checkpoint=root / "base")
-        sync = AdapterSync(ranks, mock.Mock(is_quantized=True, name_or_path=str(root / directory)), None, mock.Mock(), {})
+        sync = AdapterSync(ranks, mock.Mock(is_quantized=True, name_or_path=str(root / directory)), "math", mock.Mock(), {}, int)
         with raises(ValueError, "its base .* may be another") if directory == "tuned" else nullcontext():
             sync.prepare()
         ranks.close()
@@ -371,20 +389,24 @@ def ranks(host: Host) -> None:
 def adapter_sync_main(host: Host, rank: int) -> None:
     join_group(host.fleet.root, rank, 2)
     for is_changed, version in (False, 0), (True, 1), (True, 1):
-        model, pool = load(host), mock.Mock()
+        model, pool = load(host), mock.Mock(adapters=lambda: {"math": 7})
         model.model.norm.weight.data += is_changed
         if not rank:
             saved_bits(model, host.fleet.root / f"v{version}")
         model = get_peft_model(model, lora(init_lora_weights=False))
         model.save_pretrained(directory := host.fleet.root / f"adapter{rank}")
         fully_shard(model)
-        client, all_ranks = mock.Mock(), Ranks("job", checkpoint=host.fleet.root / "base")
-        AdapterSync(all_ranks, model, None if rank else client, pool, {}).prepare()
+        generation, all_ranks = mock.Mock(_lora_dir=str(host.fleet.root)), Ranks("job", checkpoint=host.fleet.root / "base")
+        if is_changed and all_ranks.publisher.newest == 0:
+            with raises(RuntimeError, "version 0 is not the adapter's base.* would end the adapters math"):
+                AdapterSync(all_ranks, model, "other", pool, {}, int).prepare()
+        (sync := AdapterSync(all_ranks, model, "math", pool, {}, lambda: 7)).prepare()
         if not rank:
-            client.load_lora_adapter("trl-policy-v1", str(directory))
+            sync.attach_to_generation(generation)
+            generation.vllm_client.load_lora_adapter("trl-policy-v1", str(directory))
             listed, = host.json("seed", "status")["adapters"]
             check((listed["from"], listed["to"]) == (version, version), f"the adapter is not for version {version}: {listed}")
-            check(pool.mock_calls == [mock.call.update(version), mock.call.wait_adapter("trl-policy-v1", listed["version"])],
+            check(pool.mock_calls == [mock.call.update(version), mock.call.wait_adapter("math", 7)] and listed["version"] == 7,
                   f"the hook has not waited: {pool.mock_calls}")
         all_ranks.close()
         dist.barrier()
@@ -408,7 +430,7 @@ def test() -> None:
                             num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
     # The cases that fork come first.
     for name in sys.argv[1:] or ("adapter_sync", "ranks", "resumes", "quantised", "merges", "draft_model", "adapter",
-                                 "adapter_base", "adapter_precision", "start_files"):
+                                 "adapters_of_jobs", "adapter_base", "adapter_precision", "start_files"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.fleet.root / "base")
             globals()[name](host)

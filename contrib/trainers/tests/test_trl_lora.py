@@ -2,7 +2,7 @@
 """From the wheel, TRL trains a LoRA adapter of rank 32 for SmolLM2 through the pool and two real vLLM islands.
 
 The first job has the hook, and the second resumes it without the hook, so that the pool gets TRL's own calls. The third is
-asynchronous, and starts again under the same adapter names. No step may publish anything but its adapter, and its rollouts must
+asynchronous. No step may publish anything but its adapter, and its rollouts must
 come from that adapter: by their label, by the bits on the island, and by their log probabilities.
 """
 
@@ -81,7 +81,7 @@ class Witness:
         adapter = {name: p.detach().clone() for name, p in self.trainer.model.named_parameters() if p.requires_grad}
         label, = {reply.headers["Policy-Adapter"] for reply in replies}
         islands = {reply.headers["Policy-Island"] for reply in replies}
-        assert label.split("@")[0] == self.trainer.vllm_generation.lora_name, label
+        assert label.startswith(tuple(self.trainer.vllm_generation.lora_name + end for end in "@.")), label
         for island in islands:
             served = load_file(Path(".local/state/godwit", island, "state/adapters", label, "adapter_model.safetensors"))
             assert len(served) == len(adapter) and all(len(t) == RANK for name, t in served.items() if "lora_A" in name)
@@ -138,10 +138,10 @@ def train(url):
     config = trl.AsyncGRPOConfig("third", vllm_server_base_url=url, max_steps=1, max_concurrent_rollouts=4, max_staleness=0,
                                  token_budget=256, save_strategy="no", **TRAINING | {"per_device_train_batch_size": 4})
     trainer = trl.AsyncGRPOTrainer(MODEL, turns.high_tokens, config, turns.CHATS, peft_config=lora())
-    hook.WeightTransfer("job", checkpoint=MODEL, pool=url, daemon="trainer").attach(trainer)
+    (transfer := hook.WeightTransfer("job", checkpoint=MODEL, pool=url, daemon="trainer")).attach(trainer)
     trainer.train()
     check_only_adapters(trainer.model)
-    name = f"trl-policy-v{trainer.model_version}"
+    name = transfer.adapter
     reply = requests.post(f"{url}/v1/completions", json={"model": name, "prompt": "Hi", "max_tokens": 1})
     served = peft.utils.load_peft_weights(f".local/state/godwit/{reply.headers['Policy-Island']}/state/adapters/"
                                           f"{reply.headers['Policy-Adapter']}")

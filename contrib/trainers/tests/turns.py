@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import json
 import os
 import pkgutil
 import shutil
@@ -294,13 +295,17 @@ def attention(query: torch.Tensor, key: torch.Tensor, value: torch.Tensor, cu_se
 
 
 class RecordingLoop(async_grpo_trainer.AsyncRolloutLoop):
-    """Runs in TRL's rollout process, and notes TRL's label and the island's stamp of each reply."""
+    """Runs in TRL's rollout process, and notes TRL's label, the island's stamp and the choice of each reply."""
 
     async def _post(self, path: str, payload: dict, *more: Any) -> dict:
         reply = await super()._post(path, payload, *more)
         with Path(self.config.output_dir, "replies").open("a") as out:
-            print(payload["cache_salt"][1:], reply["weight_version_start"], file=out)
+            print(json.dumps([int(payload["cache_salt"][1:]), reply["weight_version_start"], reply["choices"][0]]), file=out)
         return reply
+
+
+def recorded(output: Path) -> list[Any]:
+    return [json.loads(line) for line in (output / "replies").read_text().splitlines()]
 
 
 class RecordingTrainer(AsyncGRPOTrainer):
@@ -321,7 +326,7 @@ def trl_async(run: Run) -> Any:
     WeightTransfer(pool=run.url, wait=False, **run.publisher).attach(trainer)
     before = run.newest()
     trainer.train()
-    replies = [tuple(map(int, line.split())) for line in (run.directory / "async/replies").read_text().splitlines()]
+    replies = [(label, stamp) for label, stamp, _ in recorded(run.directory / "async")]
     assert all(stamp - before >= label for label, stamp in replies), f"a reply is older than TRL believes: {replies}"
     assert len({stamp for _, stamp in replies}) >= 2 and run.newest() == before + STEPS + 1, replies
     print(f"{len(replies)} replies came from versions {sorted({stamp for _, stamp in replies})}")
