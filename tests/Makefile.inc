@@ -43,7 +43,7 @@ programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/p
 scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_cluster.py tests/e2e/pool_continue.py \
 	tests/e2e/pool_memory.py \
 	tests/e2e/repeated_ids.py \
-	tests/e2e/pool_holds.py tests/e2e/pool_precisions.py tests/e2e/step_records.py \
+	tests/e2e/pool_holds.py tests/e2e/pool_precisions.py tests/e2e/step_records.py tests/e2e/run_totals.py \
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_pauses.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_demand.py tests/e2e/pool_islands.py tests/e2e/pool_slowing.py \
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py

@@ -54,6 +54,12 @@ struct gw_early {
 	uint64_t bytes;
 };
 
+/* What has crossed a border for one policy since the daemon started. */
+struct gw_policy_border {
+	char policy[GW_POLICY_NAME_MAX + 1];
+	uint64_t bytes;
+};
+
 struct gw_second {
 	uint64_t number;
 	struct gw_node_traffic traffic;
@@ -100,6 +106,7 @@ struct gw_node {
 	struct gw_ledger ledger;
 	struct gw_early early[EARLY_OBJECTS];
 	size_t early_at;
+	struct gw_policy_border borders[GW_BOARD_POLICIES_MAX];
 	struct gw_publisher_trouble {
 		char policy[GW_POLICY_NAME_MAX + 1], text[GW_RECORD_ERROR_MAX + 1];
 		char run_name[GW_RECORD_RUN_NAME_MAX + 1];

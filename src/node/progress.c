@@ -56,8 +56,15 @@ static struct gw_ledger_entry *entry_of(const struct gw_node *n, const struct gw
 }
 
 /* Not a change that is worth writing down by itself. */
-static void count_border(struct gw_ledger_entry *e, const struct gw_manifest *m, uint64_t bytes)
+static void count_border(struct gw_node *n, struct gw_ledger_entry *e, const struct gw_manifest *m, uint64_t bytes)
 {
+	for (struct gw_policy_border *b = n->borders; b < n->borders + GW_BOARD_POLICIES_MAX; b++) {
+		if (b->policy[0] && strcmp(b->policy, m->policy) != 0)
+			continue;
+		memcpy(b->policy, m->policy, sizeof b->policy);
+		b->bytes += bytes;
+		break;
+	}
 	if (e)
 		*(m->created_ns == e->is.published_ns || m->kind == GW_KIND_BRIDGE ? &e->is.border_bytes
 										   : &e->is.catch_up_bytes) += bytes;
@@ -78,7 +85,7 @@ static void crossed(struct gw_node *n, const struct gw_m_block *b)
 
 	memcpy(fresh.object.b, b->object, sizeof b->object);
 	if ((m = gw_board_manifest(n->board, &fresh.object, NULL)))
-		count_border(entry_of(n, m), m, b->data.n);
+		count_border(n, entry_of(n, m), m, b->data.n);
 	else if ((early = early_of(n, &fresh.object)))
 		early->bytes += b->data.n;
 	else
@@ -122,7 +129,7 @@ static void heard(struct gw_node *n, const struct gw_event *ev)
 		return;
 	e = gw_ledger_open(&n->ledger, m);
 	if (early) {
-		count_border(e, m, early->bytes);
+		count_border(n, e, m, early->bytes);
 		early->bytes = 0;
 	}
 	if (e && here)

@@ -139,6 +139,10 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 	r->border_tx_bytes = border.tx_bytes;
 	r->rx_bytes_per_s = rates.rx_bytes + n->relayed_bytes_per_s;
 	r->tx_bytes_per_s = rates.tx_bytes + n->relayed_bytes_per_s;
+	r->started_ns = n->started_wall_ns;
+	for (const struct gw_policy_border *b = n->borders; b < n->borders + GW_BOARD_POLICIES_MAX; b++)
+		if (!gw_text_order(gw_text_of(b->policy), r->policy))
+			r->policy_border_bytes = b->bytes;
 	if (n->exits)
 		gw_exits_summarise(n->exits, r);
 }

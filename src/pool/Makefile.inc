@@ -7,7 +7,8 @@ libgw_pool_la_SOURCES += src/pool/fleet.c src/pool/fleet.h src/pool/fleet_inside
 	src/pool/fleet_placement.c src/pool/fleet_plan.c src/pool/fleet_record.c src/pool/fleet_rows.c src/pool/fleet_scalers.c \
 	src/pool/fleet_outage.c src/pool/fleet_shares.c src/pool/fleet_state.c src/pool/fleet_text.c src/pool/fleet_work.c
 libgw_pool_la_SOURCES += src/pool/adapter_list.c src/pool/adapter_list.h
-libgw_pool_la_SOURCES += src/pool/step_meter.c src/pool/step_meter.h
+libgw_pool_la_SOURCES += src/pool/step_meter.c src/pool/step_meter.h src/pool/rollout_counts.c \
+	src/pool/rollout_counts.h
 libgw_pool_la_SOURCES += src/pool/waiting.c src/pool/waiting.h
 libgw_pool_la_SOURCES += src/pool/attempts.c src/pool/attempts.h
 libgw_pool_la_SOURCES += src/pool/routing_choice.c src/pool/routing_rules.c

@@ -66,6 +66,8 @@ void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __a
 int gw_generation_is_aborted(struct gw_bytes reply);
 /* The number of tokens that the next attempt need not compute. */
 uint64_t gw_generation_kept_tokens(const struct gw_generation *g);
+/* The number of tokens of a stream that has ended. It is 0 unless all of them have been followed. */
+uint64_t gw_generation_final_tokens(const struct gw_generation *g);
 /* The version constraint of the next attempt. Returns the only kind of engine that can take it, or -1 for any. */
 int gw_generation_needs(const struct gw_generation *g, struct gw_want *want);
 /* Writes the body for an engine of this kind, or nothing if the client's `original` is to be sent. */

@@ -78,10 +78,11 @@ struct gw_generation {
 	const char *needs_report;	/* why only an engine that reports its defaults may be continued, or NULL */
 	size_t prompt_at, prompt_bytes; /* of its token ids, without brackets */
 
-	uint64_t tokens;      /* that the client has, or that are kept for it */
-	int has_sent;	      /* A part of the stream has been written, */
-	int is_between_seams; /* and another engine could not go on from its end. */
-	int is_held;	      /* It has been written to GW_KEPT_OUTPUT, and not to the client. */
+	uint64_t tokens;       /* that the client has, or that are kept for it */
+	uint64_t final_tokens; /* of a stream that has been followed to its end, or else 0 */
+	int has_sent;	       /* A part of the stream has been written, */
+	int is_between_seams;  /* and another engine could not go on from its end. */
+	int is_held;	       /* It has been written to GW_KEPT_OUTPUT, and not to the client. */
 	enum gw_stream_mode mode;
 	uint8_t run[16];
 	uint64_t end; /* the upper bound on the versions of the parts that are over */

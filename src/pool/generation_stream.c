@@ -255,6 +255,8 @@ static enum gw_generation_verdict take_step(struct gw_generation *g, struct gw_b
 	release(g, g->part.held_n, NULL, out);
 	gw_generation_keep_step(g, &step);
 	g->is_between_seams &= g->tokens == tokens;
+	if (step.is_last.n && gw_generation_can_continue(g))
+		g->final_tokens = g->tokens;
 	if (step.is_last.n)
 		gw_generation_give_up(g, "only the end of the reply is missing");
 	g->part.released += bytes;
@@ -271,6 +273,8 @@ static enum gw_generation_verdict take_end(struct gw_generation *g, struct gw_by
 		gw_generation_give_up(g, "the stream was too short to show whether it is cumulative");
 		return GW_GENERATION_AGAIN;
 	}
+	if (g->route != GW_GENERATION_CHAT && gw_generation_can_continue(g))
+		g->final_tokens = g->seam.tokens + g->part.seen_tokens;
 	gw_generation_give_up(g, "only the end of the reply is missing");
 	release(g, g->part.held_n, NULL, out);
 	g->part.has_ended = g->has_sent = 1;
@@ -485,6 +489,11 @@ enum gw_generation_verdict gw_generation_end(struct gw_generation *g, struct gw_
 	gw_append(to, gw_written(&g->kept[GW_KEPT_EVENTS]));
 	limit_held_output(g, 0, out);
 	return GW_GENERATION_PASS;
+}
+
+uint64_t gw_generation_final_tokens(const struct gw_generation *g)
+{
+	return g->final_tokens;
 }
 
 struct gw_bytes gw_generation_error(const struct gw_generation *g)

@@ -8,5 +8,7 @@ libgw_report_la_SOURCES += src/report/fleet_view.c src/report/fleet_view.h src/r
 	src/report/island_rows.h src/report/precisions.c src/report/precisions.h src/report/report_fleet.c
 libgw_report_la_SOURCES += src/report/delivery.c src/report/delivery.h src/report/document.c src/report/steps.c \
 	src/report/steps.h src/report/steps_json.c src/report/steps_pack.c
+libgw_report_la_SOURCES += src/report/runs.c src/report/runs.h src/report/runs_pack.c src/report/sealed.h \
+	src/report/step_logs.c
 
 EXTRA_DIST += src/report/README

@@ -9,6 +9,9 @@
 void gw_ledger_free(struct gw_ledger *l)
 {
 	gw_step_logs_free(&l->steps);
+	gw_step_logs_free(&l->earlier_steps);
+	gw_runs_free(&l->runs);
+	gw_runs_free(&l->stored_runs);
 	free(l->v);
 	memset(l, 0, sizeof *l);
 }

@@ -7,7 +7,7 @@
 
 #include "base/buf.h"
 #include "report/phases.h"
-#include "report/steps.h"
+#include "report/runs.h"
 #include "trust/manifest.h"
 #include "trust/precision_run.h"
 #include "wire/msg.h"
@@ -42,7 +42,10 @@ struct gw_ledger {
 	struct gw_ledger_entry *v; /* in order of publication */
 	size_t n, cap;
 	int changed; /* for the owner to clear */
-	struct gw_step_logs steps; /* which have a file of their own */
+	/* Each of these has a file of its own. */
+	struct gw_step_logs steps, earlier_steps; /* of each policy's newest run, and of those that have ended */
+	struct gw_runs runs;
+	struct gw_runs stored_runs; /* as their file has them; queries get these, so that no crash lowers what was shown */
 };
 
 /* A version is the same in all precisions, although their runs' IDs end differently. */
@@ -65,7 +68,7 @@ void gw_ledger_reach(struct gw_ledger *l, struct gw_ledger_entry *e, enum gw_led
 int gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
 
 /* The entries that q asks for, as many as w has room for; run: of the record that carries them. They have
- * their phases only if q asks for one version. For GW_STEPS_QUERY it writes the policy's step records, if it has any. */
+ * their phases only if q asks for one version. For the queries of report/steps.h it writes step records or totals. */
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w);
 /* The next of them, after the first byte: 1, or 0 at the end. The error is any bytes. */

@@ -1,13 +1,12 @@
 /*
- * A ledger's bytes. proto/HEALTH.md has the format of an entry. The file begins with "GWLEDG1\n". Each entry follows its
- * policy's name, which is a text. The file ends with the 8-byte SipHash-1-3 of all preceding bytes, with key 0.
+ * A ledger's bytes. proto/HEALTH.md has the format of an entry. The file is sealed (report/sealed.h) with
+ * "GWLEDG1\n". Each entry follows its policy's name, which is a text.
  */
-#include "base/map.h"
 #include "base/num.h"
 #include "report/ledger.h"
-#include "report/record.h"
+#include "report/sealed.h"
 
-enum { HERE = 1, ANCHOR = 2, HAS_RUN = 4, SUM_BYTES = 8 };
+enum { HERE = 1, ANCHOR = 2, HAS_RUN = 4 };
 enum { ENTRY_MAX = 512, PHASES_MAX = 51 * GW_PHASES }; /* bytes without the phases, and of all phases */
 enum { LOST_PHASE = 127 }; /* The time lost is stored as a phase, since older readers skip those that they do not know. */
 static const char magic[] = "GWLEDG1\n";
@@ -82,10 +81,17 @@ static void pack(const struct gw_ledger_entry *e, const uint8_t run[GW_RUN_BYTES
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w)
 {
-	const struct gw_step_log *steps = gw_step_logs_find(&l->steps, q->policy);
+	const uint64_t query = gw_history_query(q->has_version, q->version);
+	const struct gw_step_log *steps = query ? gw_step_logs_find(&l->steps, q->policy, query) : NULL;
 	size_t mark = w->n, left = q->last;
 
-	if (steps && gw_steps_are_asked(q->has_version, q->version)) {
+	if (query == GW_RUNS_QUERY) {
+		gw_runs_pack(&l->stored_runs, q->policy, w);
+		return;
+	}
+	if (!steps && query > GW_STEPS_QUERY)
+		steps = gw_step_logs_find(&l->earlier_steps, q->policy, query);
+	if (steps) {
 		gw_step_log_pack(steps, w);
 		return;
 	}
@@ -161,8 +167,7 @@ void gw_ledger_write(const struct gw_ledger *l, struct gw_wr *w)
 		gw_text_pack(w, gw_text_of(l->v[i].policy));
 		pack(&l->v[i], no_run, 1, w);
 	}
-	if (!w->err)
-		gw_wr_u64(w, gw_siphash13(0, 0, w->p, w->n));
+	gw_sealed_end(w);
 }
 
 static int read_entry(struct gw_ledger *l, struct gw_rd *r)
@@ -182,12 +187,8 @@ static int read_entry(struct gw_ledger *l, struct gw_rd *r)
 int gw_ledger_read(struct gw_ledger *l, const uint8_t *p, size_t n)
 {
 	struct gw_rd r;
-	int err = 0;
+	int err = gw_sealed_open(&r, magic, p, n);
 
-	if (n < strlen(magic) + SUM_BYTES || memcmp(p, magic, strlen(magic)) ||
-	    gw_le64(p + n - SUM_BYTES) != gw_siphash13(0, 0, p, n - SUM_BYTES))
-		return GW_EMALFORMED;
-	gw_rd_init(&r, p + strlen(magic), n - strlen(magic) - SUM_BYTES);
 	while (!err && gw_rd_left(&r))
 		err = read_entry(l, &r);
 	if (err)

@@ -24,14 +24,15 @@ struct gw_report {
 	size_t count;
 	unsigned last; /* ledger: versions, as asked for */
 	int all;       /* ledger: a row for every host */
-	int of_steps;  /* The hosts were asked for step records. */
+	uint64_t history_query; /* report/steps.h, or 0 */
 };
 
 /* Append the document to w. GW_ENOMEM, or w's error. */
 int gw_report_health(const struct gw_report *r, struct gw_wr *w);
 int gw_report_ledger(const struct gw_report *r, struct gw_wr *w);
 int gw_report_steps(const struct gw_report *r, struct gw_wr *w);
-/* Appends the one of these three for which the hosts were asked. */
+int gw_report_runs(const struct gw_report *r, struct gw_wr *w);
+/* Appends the one of these four for which the hosts were asked. */
 int gw_report_document(const struct gw_report *r, struct gw_wr *w);
 /* One HOST of the health document, by the head that it knows itself. */
 int gw_report_host(const struct gw_r_host_status *h, struct gw_wr *w);

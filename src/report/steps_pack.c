@@ -5,35 +5,29 @@
  * A log is the byte 2, the run (16 bytes), the text run_name, last_serial and the number of figures. Its records
  * follow, newest first. Each has:
  *
- * - a byte of flags: 1 if it is complete, 2 if its adapter differs from that of the later record, and 4 if its run
- * does;
+ * - a byte of flags: 1 if it is complete, 2 if its adapter differs from that of the later record, 4 if its run does,
+ *   8 if it is a rewind, and 16 if it is abandoned;
  * - the text adapter and the run, if they differ;
  * - version and steps;
  * - the later record's serial (for the newest, last_serial + 1) less its own;
  * - its serial less published_ns;
  * - each figure: 0 if it is not known, or else 1 plus its value in the units of scale_of().
- *
- * The file is "GWSTEP1\n", then the policy and the log as two texts for each log, and then the 8-byte SipHash-1-3 of
- * all that, with key 0.
  */
 #include <math.h>
 
-#include "base/map.h"
 #include "base/num.h"
-#include "report/record.h"
+#include "report/sealed.h"
 #include "report/steps.h"
 
 enum { LOG_MARK = 2 }; /* A packed ledger begins with 0 or 1. */
-enum { IS_COMPLETE = 1, HAS_NAME = 2, HAS_RUN = 4, SUM_BYTES = 8 };
+enum { IS_COMPLETE = 1, HAS_NAME = 2, HAS_RUN = 4, IS_REWIND = 8, IS_ABANDONED = 16 };
 enum { RECORD_MAX = 3 + GW_ADAPTER_NAME_MAX + GW_RUN_BYTES + 10 * (5 + GW_STEP_FIGURES) };
 #define CODE_MAX (UINT64_C(1) << 53)
-
-static const char magic[] = "GWSTEP1\n";
 
 /* How many of the packed units make one of the figure's own. */
 static double scale_of(enum gw_step_figure figure)
 {
-	if (figure == GW_STEP_PATCH_BYTES || figure == GW_STEP_STALENESS_MAX)
+	if (figure == GW_STEP_PATCH_BYTES || figure == GW_STEP_STALENESS_MAX || figure == GW_STEP_TOKENS)
 		return 1;
 	return figure <= GW_STEP_STEP_S ? 1e6 : 1e3;
 }
@@ -43,7 +37,8 @@ static void pack_record(const struct gw_step_record *r, const struct gw_step_rec
 	const int has_name = strcmp(r->adapter, later->adapter) != 0;
 	const int has_run = memcmp(r->run, later->run, sizeof r->run) != 0;
 
-	gw_wr_u8(w, (uint8_t)(r->is_complete * IS_COMPLETE | has_name * HAS_NAME | has_run * HAS_RUN));
+	gw_wr_u8(w, (uint8_t)(r->is_complete * IS_COMPLETE | has_name * HAS_NAME | has_run * HAS_RUN |
+			      r->is_rewind * IS_REWIND | r->is_abandoned * IS_ABANDONED));
 	if (has_name)
 		gw_text_pack(w, gw_text_of(r->adapter));
 	if (has_run)
@@ -74,17 +69,6 @@ void gw_step_log_pack(const struct gw_step_log *log, struct gw_wr *w)
 		pack_record(&log->v[i], later, w);
 }
 
-static void unpack_name(struct gw_rd *r, char *out, size_t size)
-{
-	const struct gw_text name = gw_text_unpack(r);
-
-	memset(out, 0, size);
-	if (name.n < size)
-		memcpy(out, name.p, name.n);
-	else
-		gw_rd_fail(r, GW_EMALFORMED);
-}
-
 /* `record` begins as a copy of the later one. Another release may have more or fewer figures. */
 static void unpack_record(struct gw_rd *r, uint64_t figures, struct gw_step_record *record)
 {
@@ -92,8 +76,10 @@ static void unpack_record(struct gw_rd *r, uint64_t figures, struct gw_step_reco
 	uint64_t gap;
 
 	record->is_complete = (flags & IS_COMPLETE) != 0;
+	record->is_rewind = (flags & IS_REWIND) != 0;
+	record->is_abandoned = (flags & IS_ABANDONED) != 0;
 	if (flags & HAS_NAME)
-		unpack_name(r, record->adapter, sizeof record->adapter);
+		gw_name_unpack(r, record->adapter, sizeof record->adapter);
 	if (flags & HAS_RUN)
 		gw_rd_copy(r, record->run, sizeof record->run);
 	record->version = gw_rd_varint(r);
@@ -125,7 +111,7 @@ int gw_step_log_unpack(struct gw_step_log *log, struct gw_bytes packed)
 	if (gw_rd_u8(&r) != LOG_MARK)
 		return 0;
 	gw_rd_copy(&r, log->run, sizeof log->run);
-	unpack_name(&r, log->run_name, sizeof log->run_name);
+	gw_name_unpack(&r, log->run_name, sizeof log->run_name);
 	log->last_serial = gw_rd_varint(&r);
 	figures = gw_rd_varint(&r);
 	record.serial = log->last_serial + 1;
@@ -141,54 +127,14 @@ int gw_step_log_unpack(struct gw_step_log *log, struct gw_bytes packed)
 	return 1;
 }
 
-/* --- the file --- */
-
-void gw_step_logs_write(const struct gw_step_logs *logs, struct gw_wr *w)
+bool gw_step_log_fits_answer(const struct gw_step_log *log)
 {
-	gw_wr_bytes(w, magic, strlen(magic));
-	for (size_t i = 0; i < logs->n; i++) {
-		struct gw_wr one;
+	struct gw_wr w;
+	bool fits;
 
-		gw_wr_init(&one, GW_STEPS_FILE_MAX);
-		gw_step_log_pack(logs->v[i], &one);
-		if (one.err)
-			w->err = one.err;
-		gw_text_pack(w, gw_text_of(logs->v[i]->policy));
-		gw_text_pack(w, (struct gw_text){(const char *)one.p, one.n});
-		gw_wr_free(&one);
-	}
-	if (!w->err)
-		gw_wr_u64(w, gw_siphash13(0, 0, w->p, w->n));
-}
-
-static int read_log(struct gw_step_logs *logs, struct gw_rd *r)
-{
-	char policy[GW_POLICY_NAME_MAX + 1];
-	struct gw_step_log *log;
-	struct gw_text packed;
-
-	unpack_name(r, policy, sizeof policy);
-	packed = gw_text_unpack(r);
-	if (r->err)
-		return GW_EMALFORMED;
-	log = gw_step_logs_open(logs, policy);
-	if (!log)
-		return GW_ENOMEM;
-	return gw_step_log_unpack(log, (struct gw_bytes){(const uint8_t *)packed.p, packed.n}) ? 0 : GW_EMALFORMED;
-}
-
-int gw_step_logs_read(struct gw_step_logs *logs, const uint8_t *p, size_t n)
-{
-	struct gw_rd r;
-	int err = 0;
-
-	if (n < strlen(magic) + SUM_BYTES || memcmp(p, magic, strlen(magic)) != 0 ||
-	    gw_le64(p + n - SUM_BYTES) != gw_siphash13(0, 0, p, n - SUM_BYTES))
-		return GW_EMALFORMED;
-	gw_rd_init(&r, p + strlen(magic), n - strlen(magic) - SUM_BYTES);
-	while (!err && gw_rd_left(&r))
-		err = read_log(logs, &r);
-	if (err)
-		gw_step_logs_free(logs);
-	return err;
+	gw_wr_init(&w, GW_STEPS_FILE_MAX);
+	gw_step_log_pack(log, &w);
+	fits = w.n + (4 * (size_t)RECORD_MAX) <= GW_RECORD_LEDGER_MAX;
+	gw_wr_free(&w);
+	return fits;
 }

@@ -140,7 +140,11 @@ def open_mesh(mesh: Mesh, facts: Json) -> None:
     if "crashes" in mesh.features:
         assert "SIGSEGV" in mesh.first.call("health", "--json", "--policy", POLICY, ok=(0, 4, 8))
     if "steps" in mesh.features:
-        expect("the step records", trainer.json("ledger", "--steps", ok=(0, 8))["steps"][:len(facts["steps"])], facts["steps"])
+        records = zip(trainer.json("ledger", "--steps", ok=(0, 8))["steps"], facts["steps"], strict=False)
+        expect("the step records", [{name: now[name] for name in then} for now, then in records], facts["steps"])
+        steps = sum(not record["adapter"] or record["version"] > 0 for record in facts["steps"][1:])
+        mesh.wait("the run's totals have the stored steps", 60, lambda: [steps] == [
+            run["steps"] for run in trainer.json("ledger", ok=(0, 8))["runs"] if not run["adapter"]])
     if is_held:
         mesh.wait_ready(1)
         expect("the evaluation", ask(mesh.port, body_of(""), f"exact={HELD}").stamp(), (HELD, HELD))

@@ -17,7 +17,7 @@ from harness.publishing import PORT, Island, Weights, from_afar, godwit, secret,
 
 TOKENS = 6
 TIMES = "encode_s", "deliver_s", "stage_s", "pause_s", "served_s", "update_wait_s", "step_s"
-OF_POOL = "rollouts", "staleness_mean", "staleness_max", "rollout_wait_s", "tokens_per_s", "islands", "wanted_islands"
+OF_POOL = "rollouts", "staleness_mean", "staleness_max", "rollout_wait_s", "tokens", "tokens_per_s", "islands", "wanted_islands"
 
 
 def staleness(record: Json) -> tuple[Any, ...]:
@@ -48,7 +48,7 @@ class Pooled(Fleet):
         self.add_pool(root=str(self.root), update_share="100")
         self.engine_options = ["--metrics"]
         self.start_trainer()
-        assert self.steps() == {"policy": "p", "run": "", "run_name": None, "steps": []}
+        assert self.steps() == {"policy": "p", "run": "", "run_name": None, "steps": [], "abandoned": []}
         assert "has not heard of any version" in self.trainer.command("ledger", "--version", 3, ok=None).stderr
         self.version = self.trainer.json("seed", "publish", self.checkpoint(0), "--run-name", "first")["version"]
         self.bf16.join(self.trainer)
@@ -105,10 +105,11 @@ class Pooled(Fleet):
         assert record["served_s"] + 1e-5 > record["update_wait_s"] > record["encode_s"] + later_s and later_s > 0, (record, further)
 
     def a_step_has_all_its_times(self) -> None:
-        self.finish(self.send(), self.send(precision="bf16"), self.send(stream=True))
+        self.finish(self.send(), self.send(precision="bf16"), self.send("a prompt", stream=True))
         assert ask(self.port, path="/v1/models", method="GET").status == ask(self.port, path="/health", method="GET").status == 200
         began = time.time()
         record = self.update()
+        assert record["tokens"] == 3 * TOKENS, record
         assert staleness(record) == (3, 0, 0) and record["islands"] == 2 and record["steps"] == 1, record
         assert all(record[name] is not None for name in TIMES) and began < record["published_ns"] / 1e9 < time.time(), record
         assert 0 < record["encode_s"] <= record["served_s"] <= time.time() - began, record
@@ -130,15 +131,35 @@ class Pooled(Fleet):
         record = self.update()
         assert staleness(record) == (4, 1, 2) and record["rollout_wait_s"] == 2.5, record
 
-    def tokens_are_those_of_all_islands(self) -> None:
-        """Counts reach the pool a moment later, so they may fall into the next step."""
+    def a_short_step_has_exactly_its_completions_and_tokens(self) -> None:
+        for _ in range(2):
+            self.finish(*(self.send(n=4) for _ in range(4)))
+            record = self.update()
+            assert (record["rollouts"], record["tokens"]) == (16, 4 * TOKENS), record  # The mock ignores n.
+            assert abs(record["tokens_per_s"] * record["step_s"] - record["tokens"]) < 0.01, record
+
+    def the_trainer_reports_its_own_wait(self) -> None:
+        """The first report comes before its version, as from a trainer that does not wait. The second comes after it is served."""
+        self.call("/report_update", version=self.version + 1, waited_seconds=0.125)
+        assert self.update()["update_wait_s"] == 0.125
+        self.version += 1
+        self.call("/report_update", version=self.version - 1, waited_seconds=0.125)
+        self.call("/update_weights_from_disk", model_path=str(self.checkpoint(self.version)), weight_version=self.version)
+        self.call("/report_update", version=self.version, waited_seconds=0.5)
+        assert self.newest_record()["update_wait_s"] == records_of(self.fp8)[-1]["update_wait_s"] == 0.5
+        self.call("/report_update", 400, version=self.version, waited_seconds=-1)
+        assert self.update()["update_wait_s"] > 0  # No report comes.
+
+    def the_engines_count_what_replies_do_not_tell(self) -> None:
+        """The pool does not follow these streams. Counts reach it a moment later, so they may fall into the next step."""
         def generated() -> float:
-            return float(sum((step["tokens_per_s"] or 0) * step["step_s"] for step in self.steps(f"?after={first}")["steps"]))
+            return float(sum(step["tokens"] for step in self.steps(f"?after={first}")["steps"]))
 
         self.wait("both engines have told their counts", 60, every=0.2, condition=lambda: all(
             row["tokens_per_s"] is not None for row in self.trainer.health("p")["fleet"]["islands"]))
         first = self.version
-        self.finish(*(Asked(self.port, body_of("", 1000), more_headers={"Policy-Precision": name}) for name in ("bf16", "fp8")))
+        self.finish(*(Asked(self.port, body_of("", 1000, True, n=2), more_headers={"Policy-Precision": name})
+                      for name in ("bf16", "fp8")))
         self.wait("the records have the tokens", 60, lambda: self.update() and generated() > 1990, every=1)
         assert generated() < 2100, self.steps()
 
@@ -193,7 +214,7 @@ class Pooled(Fleet):
             reply.close()
             stream.leave()
         self.wait("the pool has noticed", 60, lambda: not self.metric("in_flight"))
-        assert staleness(self.update()) == (2, 0, 0)
+        assert staleness(self.update()) == (3, 0, 0)
 
     def the_ledger_has_both_precisions(self) -> None:
         documents = self.trainer.json("ledger"), self.fp8.json("ledger"), self.fp8.get("/ledger.json").json()
@@ -243,8 +264,8 @@ class Pooled(Fleet):
         assert [record["version"] for record in self.steps()["steps"]] == list(range(self.version + 1))
         self.wait_ready(2)
 
-    def a_rewind_keeps_only_the_records_that_led_to_it(self) -> None:
-        old_run, slow = self.steps()["run"], self.begin_slow_rollout()
+    def a_rewind_marks_the_later_steps_as_abandoned(self) -> None:
+        old_run, newest, slow = self.steps()["run"], self.version, self.begin_slow_rollout()
         self.version = 2
         self.trainer.call("seed", "publish", self.checkpoint(2), "--version", 2, "--rewind")
         self.scripted[self.fp8].tell("holds 0")
@@ -255,7 +276,11 @@ class Pooled(Fleet):
         document = self.steps()
         assert document["run"] != old_run, document
         assert [(record["version"], record["run"], record["step_s"] is None) for record in document["steps"]] == [
-            (0, old_run, True), (1, old_run, False), (2, document["run"], True), (3, document["run"], False)], document
+            (0, old_run, True), (1, old_run, False), (2, old_run, False),
+            (2, document["run"], True), (3, document["run"], False)], document
+        assert [record["version"] for record in document["abandoned"]] == list(range(3, newest + 1)), document
+        rows = [line.split()[0] for line in self.fp8.call("ledger", "--steps").splitlines()[3:6]]
+        assert rows == ["3", "<2", f"x{newest}"], rows
 
     def a_dead_island_holds_no_record_up(self) -> None:
         self.kill_island(self.fp8)
@@ -287,16 +312,34 @@ class Pooled(Fleet):
             self.finish(slow, self.send("lora=1", "bf16", model=name_of(2)))
             assert staleness(third := self.load_adapter(name_of(3), 3)) == (2, 0.5, 1) and third["version"] == 3, third
         self.load_adapter("plain", 2)
-        assert [record["version"] for record in self.steps()["steps"] if record["adapter"] == "plain"] == [1, 2]
+        assert [record["version"] for record in self.steps()["steps"] if record["adapter"] == "plain"] == [1, 2, 2]
+        assert [record["version"] for record in self.steps("?adapter=plain")["abandoned"]] == [3]
+
+    def jobs_that_take_turns_keep_their_own_figures(self) -> None:
+        for name in "one", "two":
+            self.load_adapter(name, 0)
+        for step in 1, 2:
+            self.finish(self.send("lora=1", "bf16", model="one", n=4), *(self.send("lora=1", "bf16", model="two") for _ in range(3)))
+            self.call("/report_step", step_seconds=9, waited_seconds=step, adapter="one")
+            one, two = self.load_adapter("one", step), self.load_adapter("two", step)
+            assert (staleness(one), one["rollout_wait_s"]) == ((4, 0, 0), step), one
+            assert (staleness(two), two["tokens"]) == ((3, 0, 0), 3 * TOKENS), two
+        assert self.steps("?adapter=one&after=1")["steps"] == [one]
+        records = self.trainer.json("ledger", "--steps", "--last", 1)["steps"]
+        assert [record["adapter"] for record in records] == [None, "stem", "plain", "one", "two"], records
+        self.call("/report_step", 400, step_seconds=9, waited_seconds=1, adapter=7)
 
 
 def with_a_pool() -> None:
     with Pooled() as s:
         in_order(s.a_step_has_all_its_times, s.a_rollout_across_two_versions_has_a_staleness_of_two, s.the_ledger_has_both_precisions,
-                 s.every_host_shows_the_same_records, s.tokens_are_those_of_all_islands, s.an_evaluation_is_no_stale_rollout,
+                 s.every_host_shows_the_same_records, s.a_short_step_has_exactly_its_completions_and_tokens,
+                 s.the_trainer_reports_its_own_wait, s.an_evaluation_is_no_stale_rollout,
                  s.a_slow_update_is_part_of_its_own_step, s.a_request_that_is_given_up_is_no_rollout,
-                 s.a_client_may_leave_after_the_last_event, s.tokens_during_an_update_keep_their_rate,
-                 s.records_outlast_the_daemon, s.a_rewind_keeps_only_the_records_that_led_to_it, s.adapters_have_records_too,
+                 s.a_client_may_leave_after_the_last_event, s.the_engines_count_what_replies_do_not_tell,
+                 s.tokens_during_an_update_keep_their_rate,
+                 s.records_outlast_the_daemon, s.a_rewind_marks_the_later_steps_as_abandoned, s.adapters_have_records_too,
+                 s.jobs_that_take_turns_keep_their_own_figures,
                  s.a_dead_island_holds_no_record_up, s.a_precision_without_islands_holds_the_trainer_up)
 
 
@@ -349,8 +392,10 @@ def the_pool_may_be_on_another_host() -> None:
         fleet.wait_ready(1, port)
         with godwit.Publisher(daemon=fleet.trainer.sockets) as publisher:
             assert [ask(port, body_of("")).status for _ in range(2)] == [200, 200]
+            assert ask(port, b'{"version": 1, "waited_seconds": 0.25}', path="/report_update").status == 200
             publisher.publish({"version": np.array([1], "i8")}, partial=True)
             record, = await_records(fleet, publisher, 1)
+        assert record["update_wait_s"] == 0.25, record
         assert staleness(record) == (2, 0, 0) and record["islands"] == 1 and record["served_s"] > record["encode_s"], record
         theirs = ask(port, path="/steps?after=0", method="GET").json()["steps"][0]
         assert staleness(theirs) == (2, 0, 0) and abs(theirs["served_s"] - record["served_s"]) < 1e-5, (theirs, record)

@@ -2,7 +2,8 @@
  * A log of step records, as another host sends it and as STATE/steps holds it (report/steps_pack.c).
  *
  * Properties: a log is either refused, or it keeps the invariants of report/steps.h, each of its records is strict JSON
- * that fits a message, and it survives being packed and read again. It also takes enough further records to be merged.
+ * that fits a message, and it survives being packed and read again. It also takes enough further records to be merged,
+ * and a rewind, and can be added to the totals.
  *
  * If the first input byte is odd, the rest is the body of a file. Otherwise the input is one packed log.
  */
@@ -14,7 +15,7 @@
 #include <string.h>
 
 #include "base/map.h"
-#include "report/steps.h"
+#include "report/runs.h"
 
 const char fuzz_name[] = "steps";
 
@@ -56,13 +57,18 @@ static void check_round_trip(const struct gw_step_log *log)
 
 static void check_log(struct gw_step_log *log)
 {
+	struct gw_runs runs = {0};
+
 	for (size_t i = 0; i < log->n; i++)
 		check_record(log, &log->v[i]);
 	check_round_trip(log);
-	for (uint64_t version = 0; log->n < GW_STEPS_MAX; version++)
+	for (uint64_t version = log->n; version <= GW_STEPS_MAX; version++)
 		(void)gw_step_log_add(log, "further", version, 0);
-	(void)gw_step_log_add(log, "last", 0, 0);
-	check_record(log, log->v);
+	(void)gw_step_log_add(log, "", 1, 0);
+	for (size_t i = 0; i < log->n; i++)
+		check_record(log, &log->v[i]);
+	gw_runs_count_steps(&runs, log);
+	gw_runs_free(&runs);
 }
 
 static void fuzz_file(const uint8_t *body, size_t n)

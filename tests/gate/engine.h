@@ -8,7 +8,7 @@
  * It says "listening PORT" and ends with its standard input. With --slots, further requests queue. With --socket the weights
  * of a checkpoint are attached to a daemon, and the version is what their tensor "version" holds whenever a token is computed.
  *
- * With --metrics it counts its requests and tokens at /metrics, as vLLM does.
+ * With --metrics it counts its requests and tokens at /metrics, and a whole reply's tokens in `usage`, as vLLM does.
  *
  * A request is any POST that is no control route. "max_tokens" and "stream" count; words anywhere in the body say the rest:
  *

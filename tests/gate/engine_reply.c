@@ -91,13 +91,16 @@ static void begin_stream(struct conn *c)
 static void whole_reply(struct engine *e, struct conn *c, const char *member)
 {
 	struct job *j = &c->job;
-	char head[512];
+	char head[512], usage[64] = "";
+
+	if (e->has_metrics)
+		(void)snprintf(usage, sizeof usage, "\"usage\":{\"completion_tokens\":%" PRIu64 "},", j->done);
 	int n = snprintf(head, sizeof head,
 			 "{\"id\":\"cmpl-%" PRIu64
 			 "\",\"object\":\"text_completion\",\"model\":\"fake\",\"choices\":[{\"index\":0,"
 			 "\"text\":\"%" PRIu64
-			 " tokens\",%s}],\"weight_version\":\"%s\",\"versions\":[",
-			 j->id, j->done, member, e->label);
+			 " tokens\",%s}],%s\"weight_version\":\"%s\",\"versions\":[",
+			 j->id, j->done, member, usage, e->label);
 	uint64_t length =
 		(uint64_t)n + j->versions.n + (j->fill ? strlen("],\"filler\":\"\"}") + j->fill : strlen("]}"));
 

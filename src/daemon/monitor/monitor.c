@@ -83,7 +83,7 @@ static void ask(struct document *d)
 	int err;
 
 	if (d->kind == STEPS)
-		q = gw_steps_question(q.policy);
+		q = gw_history_question(q.policy, GW_STEPS_QUERY);
 	err = gw_surveys_document(d->monitor->host->surveys, &q, answered, d);
 	d->asked = 1;
 	if (err)

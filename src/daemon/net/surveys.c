@@ -189,7 +189,7 @@ int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_
 		return GW_ENOENT;
 	memcpy(a.subject, r.precisions.first, sizeof a.subject);
 	a.q.policy = q->last ? gw_text_of(r.precisions.first) : gw_precisions_question(&r.precisions);
-	if (q->last && !gw_steps_are_asked(q->has_version, q->version))
+	if (q->last && !gw_history_query(q->has_version, q->version))
 		a.precisions = r.precisions;
 	return add(s, &a);
 }
@@ -255,7 +255,7 @@ static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m
 	w->surveys = s;
 	w->key = a->key = ++s->last_key;
 	w->report.last = a->q.last;
-	w->report.of_steps = gw_steps_are_asked(a->q.has_version, a->q.version);
+	w->report.history_query = gw_history_query(a->q.has_version, a->q.version);
 	if (a->subject[0])
 		(void)choose_policy(s, gw_text_of(a->subject), &w->report);
 	if (a->q.policy.n && !a->q.last) /* A precision may have appeared since the question was put. */
@@ -271,7 +271,7 @@ static int keep(struct ask *a, const struct gw_m_status_reply *reply)
 		struct gw_r_host_status r = reply->hosts.v[i];
 		void *room;
 
-		if (a->further_asked && !r.for_engines)
+		if (a->json && a->further_asked && !r.for_engines)
 			continue;
 		if (!(room = gw_arena_alloc(&a->texts, gw_record_extra(&r))))
 			return GW_ENOMEM;

@@ -18,10 +18,10 @@ void gw_surveys_free(struct gw_surveys *s);
 typedef void gw_surveys_records(void *ctx, const struct gw_m_status_reply *reply);
 int gw_surveys_ask(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_records *answer, void *ctx);
 /* Asks for the ledgers of q->policy and of its further precisions. Hosts answer about one policy at a time, so that takes
- * a query for each. The reply has all records of the first, and of the others those of hosts with engines. */
+ * a query for each. The reply has the records of all these queries. */
 int gw_surveys_ask_all_precisions(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_records *answer, void *ctx);
 
-/* The step records for gw_steps_question(). Otherwise:
+/* The step records for gw_history_question(). Otherwise:
  * The health document where q->last is 0, else the ledger's (GW_REPORT_LAST is usual). Without q->policy: of the one
  * that this host serves, else of the first that it knows. GW_ENOENT: it knows no such policy. */
 typedef void gw_surveys_json(void *ctx, int err, struct gw_bytes json);

@@ -76,15 +76,6 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 	c->has_events = (uint8_t)r->has_events;
 }
 
-/* Many clients leave as soon as they have read this event, which engines send before the end of the body. */
-static int ends_with_last_event(const struct gw_pool_reply *r, size_t n)
-{
-	static const char last[] = "data: [DONE]\n\n";
-	const size_t length = sizeof last - 1;
-
-	return r->has_events && n >= length && !memcmp(r->content.p + n - length, last, length);
-}
-
 /* Sends the first n bytes of the content. Returns 0 if the request has ended. */
 static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 {
@@ -96,7 +87,7 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 		return 0;
 	}
 	p->routed.may_recall = 0;
-	p->rollout.is_whole |= is_whole || ends_with_last_event(r, n);
+	gw_pool_rollout_content(p, r, n);
 	if (p->lists_models && !c->begun)
 		gw_pool_note_models(gw_island_pool_of(c), r);
 	if (!c->begun)

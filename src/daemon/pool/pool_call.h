@@ -101,6 +101,9 @@ void gw_pool_take_jobs(struct gw_pool_call *call);
 void gw_pool_report_step(struct gw_pool_call *call);
 
 /* pool_steps.c */
+void gw_pool_report_update(struct gw_pool_call *call);
+/* `adapter` is a JSON value, or empty. Returns false if it has failed the call. */
+bool gw_pool_note_reported_wait(struct gw_pool_call *call, struct gw_bytes adapter, double waited_s);
 void gw_pool_answer_steps(struct gw_pool_call *call);
 
 /* pool_call.c */

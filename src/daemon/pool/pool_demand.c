@@ -29,8 +29,9 @@ void gw_pool_report_step(struct gw_pool_call *call)
 			"step_seconds must be above 0 and at most 86400, and waited_seconds from 0 to step_seconds");
 		return;
 	}
+	if (!gw_pool_note_reported_wait(call, gw_pick(body, "adapter"), waited_s))
+		return;
 	gw_demand_report_step(&gw_island_pool_of(call->client)->fleet.demand, step_s, waited_s);
-	gw_pool_note_reported_wait(gw_island_pool_of(call->client), waited_s);
 	gw_call_answer(call, 200, "{\"success\": true}");
 }
 

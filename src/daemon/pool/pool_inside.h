@@ -268,7 +268,6 @@ void gw_pool_watch_steps(struct gw_island_pool *pool);
 /* pool_steps.c */
 /* To be called after each tick of the table. */
 void gw_pool_count_tokens(struct gw_island_pool *pool);
-void gw_pool_note_reported_wait(struct gw_island_pool *pool, double waited_s);
 
 /* pool_precisions.c */
 /* The pool numbers the declared precisions first, and then those into which engines convert them while they load. An

@@ -3,9 +3,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
 #include "pool/json_text.h"
+#include "pool/rollout_counts.h"
 
 #define OTHER_KIND "this route is for another kind of engine than the islands run"
 
@@ -241,7 +243,7 @@ static void read_members(struct gw_pool_request *p, struct gw_bytes body)
 {
 	struct gw_skim r = {.p = body.p, .n = body.n};
 	struct gw_bytes name = {0}, value;
-	uint64_t samples = 1;
+	uint64_t samples = 1, prompts = 1;
 
 	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
 		if (gw_bytes_are(name, "session_params") || gw_bytes_are(name, "kv_transfer_params") ||
@@ -253,8 +255,11 @@ static void read_members(struct gw_pool_request *p, struct gw_bytes body)
 			(void)gw_pick_count(value, &samples);
 		else if (gw_bytes_are(name, "sampling_params"))
 			(void)gw_pick_count(gw_pick(value, "n"), &samples);
+		else
+			prompts = gw_max_u64(prompts, gw_count_prompts(name, value));
 	}
 	p->routed.samples = samples <= UINT16_MAX ? (uint32_t)samples : 1;
+	p->rollout.counts.completions = prompts * gw_max_u64(p->routed.samples, 1);
 }
 
 static void scan(struct gw_pool_request *p)

@@ -80,7 +80,8 @@ struct gw_pool_continuation {
 struct gw_pool_rollout {
 	int is_running, has_origin;
 	int is_whole; /* All of its reply, or the last event of its stream, has come. */
-	struct gw_rollout_origin origin;
+	size_t job;   /* in the step meter, while it is running */
+	struct gw_rollouts counts;
 };
 
 /* It lasts from the request's head until its end. */
@@ -258,6 +259,8 @@ void gw_pool_report_ejections(struct gw_island_pool *pool);
 void gw_pool_rollout_begin(struct gw_pool_request *p);
 /* The client gets that head. */
 void gw_pool_rollout_reply(struct gw_pool_request *p, const struct gw_http_head *h);
+/* Takes the bytes of the reply that are about to be passed on. */
+void gw_pool_rollout_content(struct gw_pool_request *p, const struct gw_pool_reply *r, size_t n);
 void gw_pool_rollout_end(struct gw_pool_request *p);
 
 /* pool_abort.c */

@@ -26,10 +26,13 @@ struct gw_pool_watched {
 	char adapter[GW_ADAPTER_NAME_MAX + 1]; /* as the head lists it, or empty */
 	uint64_t version;
 
-	int was_idle; /* No rollout was running when it was published. */
+	int was_idle; /* No rollout of its job was running when it was published. */
 	enum gw_pool_verdict verdict;
 	uint64_t served_ns;
 	uint64_t awaited_ns; /* when the first update call that waited for it came, or 0 */
+	bool has_report;     /* The trainer has said for how long the update held it up: */
+	double reported_wait_s;
+	bool expects_report; /* It has done so for its last update. */
 };
 
 struct gw_pool_steps {
@@ -38,7 +41,6 @@ struct gw_pool_steps {
 	struct gw_pool_watched watched[GW_POOL_WATCHED_MAX]; /* the oldest first */
 	size_t watched_n;
 	struct gw_step_log shown;
-	uint64_t running; /* rollouts; only the front's thread uses this count */
 };
 
 /* The log's run has begun, or the daemon has started. `newest` is the model's version. */
@@ -46,7 +48,7 @@ void gw_island_pool_begin_steps(struct gw_island_pool *pool, const struct gw_ste
 /* Fills in the pool's figures of a version that has just been published, and begins to watch it. */
 void gw_island_pool_end_step(struct gw_island_pool *pool, struct gw_step_record *record,
 			     const struct gw_pool_watched *version);
-/* Brings the last three members up to date. */
+/* Brings the members after `version` up to date. */
 void gw_island_pool_judge_step(struct gw_island_pool *pool, struct gw_pool_watched *version);
 /* Gives the pool the records for GET /steps. It stops watching those that are complete. */
 void gw_island_pool_show_steps(struct gw_island_pool *pool, const struct gw_step_log *log);

@@ -8,8 +8,8 @@ enum { UNCONFIRMED_MAX = 16 };
 
 static const struct gw_step_log *log_of(const struct gw_rank_connection *c)
 {
-	return gw_step_logs_find(&gw_node_ledger(c->server->env->node)->steps,
-				 gw_text_of(c->driver->publisher->policy));
+	return gw_step_logs_find(&gw_node_ledger(c->server->env->node)->steps, gw_text_of(c->driver->publisher->policy),
+				 GW_STEPS_QUERY);
 }
 
 void gw_connection_begin_steps(struct gw_rank_connection *c, const struct gw_m_pub_hello *m)

@@ -20,6 +20,8 @@ struct format {
 	size_t max_bytes;
 	void (*write)(const struct gw_ledger *l, struct gw_wr *w);
 	int (*read)(struct gw_ledger *l, const uint8_t *p, size_t n);
+	/* Unless it is NULL, this gets the bytes once they would survive a power failure. */
+	void (*note_stored)(struct gw_ledger *l, const uint8_t *p, size_t n);
 };
 
 struct file {
@@ -34,7 +36,7 @@ struct file {
 };
 
 struct gw_history {
-	struct file entries, steps;
+	struct file entries, steps, earlier_steps, runs;
 };
 
 /* --- the files --- */
@@ -59,6 +61,8 @@ static int work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (h->bytes.err)
 		return h->bytes.err;
+	if (h->format->note_stored)
+		return gw_publish_bytes(h->env->fs, h->path, GW_PUBLISH_REPLACE, h->bytes.p, h->bytes.n, NULL);
 	return gw_publish_bytes_lazily(h->env->fs, h->path, h->bytes.p, h->bytes.n, NULL);
 }
 
@@ -66,6 +70,8 @@ static void done(struct gw_job *job, int err)
 {
 	struct file *h = (struct file *)(void *)job;
 
+	if (!err && h->format->note_stored)
+		h->format->note_stored(h->ledger, h->bytes.p, h->bytes.n);
 	gw_wr_free(&h->bytes);
 	if (err && err != GW_EINTR && err != GW_EAGAIN)
 		GW_LOG(ledger_not_written, "error", gw_err_text(err), NULL);
@@ -197,7 +203,9 @@ void gw_history_look(struct gw_history *h)
 		tell(&l->v[i]);
 	}
 	note_change(&h->entries, &l->changed);
+	note_change(&h->earlier_steps, &l->earlier_steps.has_changed);
 	note_change(&h->steps, &l->steps.has_changed);
+	note_change(&h->runs, &l->runs.has_changed);
 }
 
 /* --- life --- */
@@ -210,6 +218,37 @@ static void write_steps(const struct gw_ledger *l, struct gw_wr *w)
 static int read_steps(struct gw_ledger *l, const uint8_t *p, size_t n)
 {
 	return gw_step_logs_read(&l->steps, p, n);
+}
+
+static void write_earlier_steps(const struct gw_ledger *l, struct gw_wr *w)
+{
+	gw_step_logs_write(&l->earlier_steps, w);
+}
+
+static int read_earlier_steps(struct gw_ledger *l, const uint8_t *p, size_t n)
+{
+	return gw_step_logs_read(&l->earlier_steps, p, n);
+}
+
+static void write_runs(const struct gw_ledger *l, struct gw_wr *w)
+{
+	gw_runs_write(&l->runs, w);
+}
+
+static void note_stored_runs(struct gw_ledger *l, const uint8_t *p, size_t n)
+{
+	struct gw_runs stored = {0};
+
+	if (gw_runs_read(&stored, p, n))
+		return;
+	gw_runs_free(&l->stored_runs);
+	l->stored_runs = stored;
+}
+
+static int read_runs(struct gw_ledger *l, const uint8_t *p, size_t n)
+{
+	note_stored_runs(l, p, n);
+	return gw_runs_read(&l->runs, p, n);
 }
 
 static int open_file(struct file *h, const struct gw_env *env, const struct format *format)
@@ -225,14 +264,19 @@ static int open_file(struct file *h, const struct gw_env *env, const struct form
 /* A damaged ledger empties the whole structure, so it is read first. */
 int gw_history_new(struct gw_history **out, const struct gw_env *env)
 {
-	static const struct format entries = {"ledger", GW_LEDGER_FILE_MAX, gw_ledger_write, gw_ledger_read};
-	static const struct format steps = {"steps", GW_STEPS_FILE_MAX, write_steps, read_steps};
+	static const struct format entries = {"ledger", GW_LEDGER_FILE_MAX, gw_ledger_write, gw_ledger_read, NULL};
+	static const struct format steps = {"steps", GW_STEPS_FILE_MAX, write_steps, read_steps, NULL};
+	static const struct format earlier_steps = {"earlier-steps", GW_STEPS_FILE_MAX, write_earlier_steps, read_earlier_steps, NULL};
+	static const struct format runs = {"runs", GW_RUNS_FILE_MAX, write_runs, read_runs, note_stored_runs};
 	struct gw_history *h = calloc(1, sizeof *h);
 
 	if (!h)
 		return GW_ENOMEM;
-	if (open_file(&h->entries, env, &entries) || open_file(&h->steps, env, &steps)) {
+	if (open_file(&h->entries, env, &entries) || open_file(&h->steps, env, &steps) ||
+	    open_file(&h->earlier_steps, env, &earlier_steps) || open_file(&h->runs, env, &runs)) {
 		free(h->entries.path);
+		free(h->steps.path);
+		free(h->earlier_steps.path);
 		free(h);
 		return GW_ENOMEM;
 	}
@@ -255,6 +299,8 @@ void gw_history_free(struct gw_history *h)
 	if (!h)
 		return;
 	close_file(&h->entries, h->entries.ledger->changed);
-	close_file(&h->steps, h->steps.ledger->steps.has_changed);
+	close_file(&h->earlier_steps, h->entries.ledger->earlier_steps.has_changed);
+	close_file(&h->steps, h->entries.ledger->steps.has_changed);
+	close_file(&h->runs, h->entries.ledger->runs.has_changed);
 	free(h);
 }

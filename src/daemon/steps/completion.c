@@ -2,6 +2,8 @@
  * Completes step records. Once the pool serves a version, one ledger query finds how it has reached the engines.
  * Without a pool, the query is repeated until their hosts serve it. A publisher whose pool is on another host also asks
  * that host for its records.
+ *
+ * The answers also add to the run's totals, for whose sake a publisher goes on asking between steps.
  */
 #include <math.h>
 #include <stdlib.h>
@@ -23,18 +25,35 @@
 #define BACKOFF_MAX_NS (30000 * MS)
 #define POLL_MIN_NS (20 * MS) /* These two bound how often the pool is asked, which costs only a lock. */
 #define POLL_MAX_NS (1000 * MS)
+#define TOTALS_MIN_NS (3000 * MS) /* These two bound how long the totals wait for a query. */
+#define TOTALS_MAX_NS (60000 * MS)
+/* A trainer can report its wait only after the version is served. The longer time is for one that has done so before.
+ */
+#define REPORT_MIN_NS (250 * MS)
+#define REPORT_MAX_NS (5000 * MS)
 
 static uint64_t now_of(const struct gw_recorder *r)
 {
 	return gw_loop_now_ns(r->sources->env->loop);
 }
 
+static void wake(struct gw_recorder *r, uint64_t at_ns)
+{
+	(void)gw_timer_set(r->sources->env->loop, &r->timer, at_ns); /* Without memory, the next version tries again. */
+}
+
 void gw_completion_show(struct gw_recorder *r)
 {
+	struct gw_ledger *ledger = gw_node_ledger(r->sources->env->node);
+
 	if (r->pool)
 		gw_island_pool_show_steps(r->pool, r->log);
-	gw_node_ledger(r->sources->env->node)->steps.has_changed = 1;
+	if (r->publisher)
+		gw_runs_count_steps(&ledger->runs, r->log);
+	ledger->steps.has_changed = 1;
 	gw_history_look(r->sources->history);
+	r->changed_ns = now_of(r);
+	wake(r, now_of(r));
 }
 
 /* --- figures --- */
@@ -125,17 +144,29 @@ static int is_listed(const struct gw_recorder *r, const char *adapter)
 	return 0;
 }
 
-/* No update call would wait any longer, and nobody serves an adapter that has been withdrawn. */
+/* No update call would wait any longer, and nobody serves an adapter that has been withdrawn or abandoned. */
 static int is_given_up(const struct gw_recorder *r, const struct gw_open_step *step)
 {
+	const struct gw_step_record *record = gw_step_log_at(r->log, step->pool.serial);
+
+	if (!record || record->is_abandoned)
+		return 1;
 	if (step->pool.adapter[0] && !is_listed(r, step->pool.adapter))
 		return 1;
 	return now_of(r) >= step->opened_ns + r->sources->env->cfg->pool_update_timeout;
 }
 
+static bool awaits_report(const struct gw_pool_watched *w)
+{
+	const uint64_t since_ns = gw_clock_wall_ns() - w->served_ns;
+
+	return w->verdict == GW_POOL_SERVES && !w->has_report &&
+	       since_ns < (w->expects_report ? REPORT_MAX_NS : REPORT_MIN_NS);
+}
+
 static int is_under_way(const struct gw_open_step *step)
 {
-	return step->awaits_precisions || step->pool.verdict == GW_POOL_WAITS;
+	return step->awaits_precisions || step->pool.verdict == GW_POOL_WAITS || awaits_report(&step->pool);
 }
 
 static struct gw_step_end find_end(const struct gw_step_record *record, const struct gw_open_step *step)
@@ -148,26 +179,41 @@ static struct gw_step_end find_end(const struct gw_step_record *record, const st
 	return end;
 }
 
+/* Returns the end of the job's previous step, or else the oldest end, whose place the job may take. */
+static struct gw_step_end *place_of_end(struct gw_recorder *r, const struct gw_step_record *previous)
+{
+	struct gw_step_end *oldest = r->ends;
+
+	for (struct gw_step_end *end = r->ends; end < r->ends + GW_STEP_JOBS_MAX; end++) {
+		if (previous && end->serial == previous->serial)
+			return end;
+		if (end->serial < oldest->serial)
+			oldest = end;
+	}
+	*oldest = (struct gw_step_end){0};
+	return oldest;
+}
+
 /* A trainer that has handed a version over before the last update call ended was not waiting for that call. */
-static int begins_with_last_end(const struct gw_recorder *r, const struct gw_step_record *record)
+static int begins_with(const struct gw_step_record *record, const struct gw_step_end *last_end)
 {
 	const double encode_s = isnan(record->figures[GW_STEP_ENCODE_S]) ? 0 : record->figures[GW_STEP_ENCODE_S];
 
-	return record > r->log->v && record[-1].serial == r->last_end.serial &&
-	       r->last_end.after_s < record->figures[GW_STEP_STEP_S] - encode_s;
+	return last_end->after_s < record->figures[GW_STEP_STEP_S] - encode_s;
 }
 
 /* A step ends when the trainer can go on, so that its waits are parts of it. Until now it has been taken to last from
  * one publication to the next. That is also when its tokens were counted, so their rate changes only by idle waits. */
 static void end_with_trainer(struct gw_recorder *r, struct gw_step_record *record, const struct gw_open_step *step)
 {
-	const struct gw_step_end begin = begins_with_last_end(r, record) ? r->last_end : (struct gw_step_end){0};
+	struct gw_step_end *last_end = place_of_end(r, gw_step_log_previous(r->log, record->adapter, record));
+	const struct gw_step_end begin = begins_with(record, last_end) ? *last_end : (struct gw_step_end){0};
 	const struct gw_step_end end = find_end(record, step);
 	const double counted_s = record->figures[GW_STEP_STEP_S];
 	const double length_s = counted_s + end.after_s - begin.after_s;
 	const double generating_s = counted_s + end.idle_s - begin.idle_s;
 
-	r->last_end = end;
+	*last_end = end;
 	if (length_s > 0)
 		record->figures[GW_STEP_STEP_S] = length_s;
 	if (generating_s > 0)
@@ -181,6 +227,8 @@ static void complete(struct gw_recorder *r, const struct gw_open_step *step)
 	if (!record)
 		return;
 	set_trainer_figures(record, step);
+	if (step->pool.has_report)
+		record->figures[GW_STEP_UPDATE_WAIT_S] = step->pool.reported_wait_s;
 	end_with_trainer(r, record, step);
 	record->is_complete = 1;
 	if (step->served_ns)
@@ -205,11 +253,6 @@ static void complete_settled(struct gw_recorder *r)
 
 /* --- queries --- */
 
-static void wake(struct gw_recorder *r, uint64_t at_ns)
-{
-	(void)gw_timer_set(r->sources->env->loop, &r->timer, at_ns); /* Without memory, the next version tries again. */
-}
-
 static void end_query(struct gw_recorder *r)
 {
 	r->is_asking = 0;
@@ -233,6 +276,9 @@ static void adopt_pool_record(struct gw_recorder *r, struct gw_open_step *step, 
 	for (enum gw_step_figure figure = 0; figure < GW_STEP_FIGURES; figure++)
 		if (isnan(own->figures[figure]))
 			own->figures[figure] = other->figures[figure];
+	/* A host that does not publish knows this figure only from the trainer's report. */
+	step->pool.reported_wait_s = other->figures[GW_STEP_UPDATE_WAIT_S];
+	step->pool.has_report = !isnan(step->pool.reported_wait_s);
 	step->is_settled = other->is_complete;
 	step->served_ns = 0;
 	if (step->handed_ns && other->figures[GW_STEP_SERVED_S] >= 0)
@@ -258,7 +304,7 @@ static void on_pool_records(void *recorder, const struct gw_m_status_reply *repl
 /* Returns whether a query has begun. */
 static int ask_other_pool(struct gw_recorder *r, const struct gw_delivery_survey *survey)
 {
-	struct gw_m_ctl_mesh q = gw_steps_question(survey->policy);
+	struct gw_m_ctl_mesh q = gw_history_question(survey->policy, GW_STEPS_QUERY);
 
 	for (const struct gw_r_host_status *h = survey->records; !r->pool && h < survey->records + survey->count; h++) {
 		if (!h->has_pool || gw_text_order(h->policy, survey->policy))
@@ -303,7 +349,12 @@ static void on_ledgers(void *recorder, const struct gw_m_status_reply *reply)
 		survey.count = reply->hosts.n;
 		take_ledgers(r, &survey);
 	}
-	if (!reply || !ask_other_pool(r, &survey))
+	if (reply && r->publisher) {
+		gw_runs_count_hosts(&gw_node_ledger(r->sources->env->node)->runs, r->log, survey.records, survey.count,
+				    gw_clock_wall_ns());
+		gw_history_look(r->sources->history);
+	}
+	if (!reply || !r->open_n || !ask_other_pool(r, &survey))
 		end_query(r);
 }
 
@@ -312,7 +363,7 @@ static void ask_ledgers(struct gw_recorder *r)
 {
 	struct gw_m_ctl_mesh q = {.policy = gw_text_of(r->log->policy), .last = 2};
 
-	for (size_t i = 0; i < r->log->n; i++)
+	for (size_t i = 0; r->open_n && i < r->log->n; i++)
 		if (!r->log->v[i].adapter[0] && r->log->v[i].serial >= r->open[0].pool.serial)
 			q.last++;
 	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++)
@@ -337,6 +388,16 @@ static uint64_t query_due_ns(const struct gw_recorder *r, const struct gw_open_s
 	return r->asked_ns + gw_min_u64((r->asked_ns - step->opened_ns) / 2, BACKOFF_MAX_NS);
 }
 
+/* Hosts go on fetching and serving after a step. The longer ago that was, the less often they are asked. */
+static uint64_t totals_due_ns(const struct gw_recorder *r)
+{
+	const uint64_t quiet_ns = r->asked_ns - gw_min_u64(r->changed_ns, r->asked_ns);
+
+	if (!r->publisher)
+		return UINT64_MAX;
+	return r->asked_ns + gw_min_u64(gw_max_u64(quiet_ns / 2, TOTALS_MIN_NS), TOTALS_MAX_NS);
+}
+
 static uint64_t pace_ns(const struct gw_recorder *r)
 {
 	const size_t members = gw_roster_count(gw_mesh_roster(gw_node_mesh(r->sources->env->node)));
@@ -348,9 +409,9 @@ static void on_timer(void *recorder)
 {
 	struct gw_recorder *r = recorder;
 	const uint64_t now_ns = now_of(r);
-	uint64_t due_ns = UINT64_MAX, poll_ns;
+	uint64_t due_ns = totals_due_ns(r), poll_ns;
 
-	if (!r->open_n || r->is_asking)
+	if (r->is_asking || (!r->open_n && !r->publisher))
 		return;
 	for (struct gw_open_step *step = r->open; step < r->open + r->open_n; step++) {
 		if (r->pool)
@@ -361,7 +422,7 @@ static void on_timer(void *recorder)
 	}
 	if (now_ns >= gw_max_u64(due_ns, r->asked_ns + pace_ns(r)))
 		ask_ledgers(r);
-	poll_ns = (now_ns - r->open[r->open_n - 1].opened_ns) / 8;
+	poll_ns = r->open_n ? (now_ns - r->open[r->open_n - 1].opened_ns) / 8 : POLL_MAX_NS;
 	wake(r, now_ns + gw_min_u64(gw_max_u64(poll_ns, POLL_MIN_NS), POLL_MAX_NS));
 }
 

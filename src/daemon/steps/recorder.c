@@ -133,13 +133,27 @@ static int predates_log_end(const struct gw_recorder *r, const struct gw_digest 
 	return m && r->log->n && m->created_ns <= r->log->v[r->log->n - 1].published_ns;
 }
 
+/* Its last records count as they are, and all remain readable. */
+static void end_run(struct gw_recorder *r)
+{
+	struct gw_ledger *ledger = gw_node_ledger(r->sources->env->node);
+
+	for (size_t i = 0; i < r->log->n; i++)
+		r->log->v[i].is_complete = true;
+	gw_runs_count_steps(&ledger->runs, r->log);
+	gw_step_logs_keep(&ledger->earlier_steps, r->log);
+}
+
 /* After a restart the log goes on where its file ends. The ledgers still know what became of the model's versions. */
 static void begin_run(struct gw_recorder *r, const struct gw_head *head)
 {
+	const char *name = r->publisher ? gw_publisher_run_name(r->publisher) : NULL;
 	const struct gw_step_record *model;
 
 	gw_completion_stop(r);
-	gw_step_log_follow_run(r->log, head->run, r->publisher ? gw_publisher_run_name(r->publisher) : NULL);
+	if (r->publisher && r->log->n && gw_step_log_is_other_run(r->log, head->run, name))
+		end_run(r);
+	gw_step_log_follow_run(r->log, head->run, name);
 	model = gw_step_log_newest_of_model(r->log);
 	if (model && model->version > head->newest) /* The state directory has been put back from a backup. */
 		r->log->n = 0;

@@ -45,9 +45,10 @@ struct gw_recorder {
 	size_t open_n;
 	struct gw_timer timer;
 	int is_asking;
-	uint64_t asked_ns;	     /* when the last query began, by the loop's clock */
-	uint64_t serving_ns;	     /* how long the last version took from its publication until it was served */
-	struct gw_step_end last_end; /* of the record that was completed last */
+	uint64_t changed_ns; /* when the log last changed, by the loop's clock */
+	uint64_t asked_ns;   /* when the last query began, by the loop's clock */
+	uint64_t serving_ns; /* how long the last version took from its publication until it was served */
+	struct gw_step_end ends[GW_STEP_JOBS_MAX]; /* of each job's record that was completed last */
 };
 
 /* --- completion.c --- */
@@ -57,7 +58,7 @@ void gw_completion_init(struct gw_recorder *r);
 void gw_completion_add(struct gw_recorder *r, const struct gw_open_step *step);
 /* Forgets all open records, and the query about them. */
 void gw_completion_stop(struct gw_recorder *r);
-/* Tells the pool and the file that the log has changed. */
+/* Tells the pool, the totals and the file that the log has changed. */
 void gw_completion_show(struct gw_recorder *r);
 
 #endif

@@ -7,3 +7,4 @@ VERBS += tools/cli/status/base_status.c tools/cli/status/base_status.h \
 	tools/cli/status/survey.h \
 	tools/cli/status/fleet_table.c tools/cli/status/fleet_table.h
 VERBS += tools/cli/status/step_table.c tools/cli/status/step_table.h
+VERBS += tools/cli/status/run_table.c tools/cli/status/run_table.h

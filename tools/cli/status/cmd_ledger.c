@@ -1,29 +1,24 @@
-/* `godwit ledger`: who served which version when, in how many ms, or why not (proto/HEALTH.md). */
-#include <time.h>
-
+/* `godwit ledger`: who served which version when, or why not, and what each run has cost (proto/HEALTH.md). */
+#include "base/hex.h"
 #include "config/precisions.h"
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
 #include "report/steps.h"
 #include "tools/cli/control.h"
+#include "tools/cli/status/run_table.h"
 #include "tools/cli/status/sheet.h"
 #include "tools/cli/status/step_table.h"
 #include "tools/cli/status/survey.h"
 
 enum { HOST_NAME_BYTES = 64, REASONS_SHOWN = 3 };
+#define NO_RUNS "the runs are not known, because the trainer's host did not answer or has not been upgraded"
 
 static void version_cells(struct sheet *s, const json_t *v)
 {
-	time_t at = (time_t)(doc_int(v, "published_ns") / 1000000000);
-	char text[32] = "";
-	struct tm tm;
-
-	if (gmtime_r(&at, &tm))
-		(void)strftime(text, sizeof text, "%Y-%m-%d %H:%M:%S", &tm);
 	sheet_cell(s, INK_PLAIN, "%.8s", doc_text(v, "run"));
 	sheet_number(s, v, "version");
-	sheet_cell(s, INK_PLAIN, "%s", text);
+	sheet_time(s, v, "published_ns");
 }
 
 static void last_cells(struct sheet *s, const json_t *o)
@@ -228,26 +223,85 @@ static int judge(struct args *a, const struct gw_m_ctl_mesh *q, const json_t *do
 	return 0;
 }
 
+/* Gives the document the member "runs", which is null unless the trainer's host has answered. */
+static int add_runs(struct args *a, json_t *doc)
+{
+	json_t *answer;
+	int err = survey(a, gw_history_question(gw_text_of(""), GW_RUNS_QUERY), 0, &answer);
+
+	if (!err && json_object_update(doc, answer))
+		err = GW_ENOMEM;
+	json_decref(answer);
+	return err;
+}
+
+static void show_runs(struct sheet *s, const json_t *doc, size_t last)
+{
+	const json_t *runs = json_object_get(doc, "runs");
+
+	run_table(s, runs, last);
+	if (!json_is_null(runs) || !doc_text(doc, "run")[0])
+		return;
+	sheet_gap(s);
+	sheet_say(s, INK_NOTE, 0, NO_RUNS);
+}
+
+/* Finds the query for the steps of the run that --run-name names. */
+static int find_run(struct args *a, uint64_t *query)
+{
+	const char *name = arg_value(a, "run-name");
+	uint8_t id[GW_RUN_BYTES];
+	const json_t *runs;
+	json_t *doc;
+	int err = survey(a, gw_history_question(gw_text_of(""), GW_RUNS_QUERY), 0, &doc);
+
+	if (err)
+		return err;
+	runs = json_object_get(doc, "runs");
+	if (json_is_null(runs))
+		err = gw_diag_set(&a->why, GW_ENOTREADY, NO_RUNS);
+	else if (gw_unhex(id, sizeof id, doc_text(run_table_find(runs, name), "run")))
+		err = gw_diag_set(&a->why, GW_ENOENT, "no run has the name or ID %s; godwit ledger lists the runs", name);
+	else
+		*query = gw_steps_query_of(id);
+	json_decref(doc);
+	return err;
+}
+
+static int judge_steps(struct args *a, const json_t *doc)
+{
+	if (json_array_size(json_object_get(doc, "steps")))
+		return 0;
+	if (gw_precision_format_of(doc_text(doc, "policy")))
+		return gw_diag_set(&a->why, GW_EINVAL, "step records cover all precisions, so name the policy without one");
+	if (arg_flag(a, "run-name"))
+		return gw_diag_set(&a->why, GW_ENOENT, "only the totals of the run %s are left, because the trainer's host keeps the steps of %d earlier runs",
+				   arg_value(a, "run-name"), GW_STEP_LOGS_MAX);
+	if (doc_text(doc, "run")[0])
+		a->exit_code = EXIT_PARTIAL;
+	return 0;
+}
+
 /* JSON has the whole run, unless --last is given. */
 static int run_steps(struct args *a, size_t last)
 {
+	uint64_t query = GW_STEPS_QUERY;
 	struct sheet s;
-	json_t *doc, *steps;
+	json_t *doc;
 	int err;
 
 	if (arg_flag(a, "version") || arg_flag(a, "host") || arg_flag(a, "all"))
 		return gw_diag_set(&a->why, GW_EINVAL, "--steps takes none of --version, --host and --all; --last N shows more records");
-	if ((err = survey(a, gw_steps_question(gw_text_of("")), 0, &doc)))
+	if (arg_flag(a, "run-name") && (err = find_run(a, &query)))
 		return err;
-	steps = json_object_get(doc, "steps");
-	if (!json_array_size(steps) && gw_precision_format_of(doc_text(doc, "policy"))) {
+	if ((err = survey(a, gw_history_question(gw_text_of(""), query), 0, &doc)))
+		return err;
+	if ((err = judge_steps(a, doc))) {
 		json_decref(doc);
-		return gw_diag_set(&a->why, GW_EINVAL, "step records cover all precisions, so name the policy without one");
+		return err;
 	}
-	if (!json_array_size(steps) && doc_text(doc, "run")[0])
-		a->exit_code = EXIT_PARTIAL;
-	while (json_array_size(steps) > last && (arg_flag(a, "last") || !arg_flag(a, "json")))
-		(void)json_array_remove(steps, 0);
+	if (arg_flag(a, "last") || !arg_flag(a, "json"))
+		step_table_keep_last(doc, last);
 	if (arg_flag(a, "json"))
 		return print_json(doc, &a->why);
 	sheet_begin(&s);
@@ -265,14 +319,19 @@ static int run(struct args *a)
 
 	if (!err && arg_flag(a, "steps"))
 		return run_steps(a, q.last);
+	if (!err && arg_flag(a, "run-name"))
+		return gw_diag_set(&a->why, GW_EINVAL, "--run-name needs --steps");
 	if (err || (err = survey(a, q, arg_flag(a, "all"), &doc)))
 		return err;
 	err = judge(a, &q, doc);
+	if (!err && !q.has_version && !q.host.n)
+		err = add_runs(a, doc);
 	if (!err && arg_flag(a, "json"))
 		return print_json(doc, &a->why);
 	if (!err) {
 		sheet_begin(&s);
 		show(&s, a, doc);
+		show_runs(&s, doc, q.last);
 		err = sheet_print(&s);
 	}
 	json_decref(doc);
@@ -281,9 +340,10 @@ static int run(struct args *a)
 
 static const struct opt opts[] = {
 	{"steps", NULL, "show each step's record: the staleness of its rollouts, and where its time went"},
+	{"run-name", "NAME", "with --steps, show the run of this name or ID instead of the newest"},
 	{"version", "N", "show only this version, by region, host and phase"},
 	{"host", "NAME", "show only this host"},
-	{"last", "N", "show the last N versions (default: 10; limited to 100,000 entries over all hosts)"},
+	{"last", "N", "show the last N versions and runs (default: 10; limited to 100,000 entries over all hosts)"},
 	{"all", NULL, "list every host (default: the 16 worst hosts of each version)"},
 	{"policy", "NAME", "policy to show, if the mesh has several"},
 	{"json", NULL, "print the result as JSON"},
@@ -292,5 +352,5 @@ static const struct opt opts[] = {
 };
 
 const struct cmd cmd_ledger = {
-	"ledger", "", "show when each host served each recent version, or why it did not", 0, 0, opts, run,
+	"ledger", "", "show the runs with their totals, and when each host served each recent version", 0, 0, opts, run,
 };

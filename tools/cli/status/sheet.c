@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <time.h>
 #include <unistd.h>
 #include <wchar.h>
 
@@ -177,6 +178,17 @@ void sheet_number(struct sheet *s, const json_t *o, const char *key)
 		sheet_cell(s, INK_PLAIN, "%.1f", json_real_value(v));
 	else
 		sheet_cell(s, INK_PLAIN, "-");
+}
+
+void sheet_time(struct sheet *s, const json_t *o, const char *key)
+{
+	const time_t at = (time_t)(json_integer_value(json_object_get(o, key)) / 1000000000);
+	char text[32] = "";
+	struct tm tm;
+
+	if (at && gmtime_r(&at, &tm))
+		(void)strftime(text, sizeof text, "%Y-%m-%d %H:%M:%S", &tm);
+	sheet_cell(s, INK_PLAIN, "%s", text);
 }
 
 void sheet_bytes(struct sheet *s, const json_t *o, const char *key)

@@ -46,6 +46,8 @@ void sheet_cell(struct sheet *s, enum ink ink, const char *format, ...) __attrib
 void sheet_text(struct sheet *s, const json_t *o, const char *key);
 void sheet_number(struct sheet *s, const json_t *o, const char *key);
 void sheet_bytes(struct sheet *s, const json_t *o, const char *key);
+/* The member is in nanoseconds since the epoch, and is shown in UTC. 0 is not known. */
+void sheet_time(struct sheet *s, const json_t *o, const char *key);
 /* Makes a table of the cells so far. At most 24 columns, and one without a title behind them. */
 void sheet_table(struct sheet *s, const struct column *columns);
 /* The same, without the columns in which every cell is empty. */

@@ -1,5 +1,7 @@
 #include "tools/cli/status/step_table.h"
 
+#include <string.h>
+
 #include "tools/cli/status/survey.h"
 
 enum { WIDTH = 100 };
@@ -15,6 +17,76 @@ static const struct column update_columns[] = {
 	{"STAGE", 1, 0},   {"PAUSE", 1, 0},   {"SERVED", 1, 0}, {NULL, 0, 0},
 };
 
+enum mark { PLAIN, OPEN, MERGED, REWIND, ABANDONED, MERGED_ABANDONED, MARKS };
+
+static const struct {
+	const char *sign, *meaning;
+} marks[MARKS] = {
+	[PLAIN] = {"", NULL},
+	[OPEN] = {"*", "The record is not complete yet."},
+	[MERGED] = {"~", "These are the means of the steps up to that version."},
+	[REWIND] = {"<", "The job went back to this version."},
+	[ABANDONED] = {"x", "The step was abandoned when its job went back to an earlier version."},
+	[MERGED_ABANDONED] = {"x~", "These are the means of abandoned steps up to that version."},
+};
+
+static enum mark mark_of(const json_t *record)
+{
+	if (doc_flag(record, "abandoned"))
+		return doc_int(record, "steps") > 1 ? MERGED_ABANDONED : ABANDONED;
+	if (doc_int(record, "steps") > 1)
+		return MERGED;
+	if (!doc_flag(record, "complete"))
+		return OPEN;
+	return doc_flag(record, "rewind") ? REWIND : PLAIN;
+}
+
+/* --- choosing and ordering --- */
+
+static bool is_same_job(const json_t *a, const json_t *b)
+{
+	return !strcmp(doc_text(a, "adapter"), doc_text(b, "adapter"));
+}
+
+static void keep_last(json_t *records, size_t last)
+{
+	for (size_t i = json_array_size(records); i-- > 0;) {
+		size_t later = 0;
+
+		for (size_t k = i + 1; k < json_array_size(records); k++)
+			later += is_same_job(json_array_get(records, i), json_array_get(records, k));
+		if (later >= last)
+			(void)json_array_remove(records, i);
+	}
+}
+
+void step_table_keep_last(json_t *doc, size_t last)
+{
+	keep_last(json_object_get(doc, "steps"), last);
+	keep_last(json_object_get(doc, "abandoned"), last);
+}
+
+/* Adds the rows newest first, with each job's together. */
+static void add_rows(json_t *rows, const json_t *records)
+{
+	json_t *record;
+	size_t i;
+
+	json_array_foreach(records, i, record)
+	{
+		size_t at = 0;
+
+		while (at < json_array_size(rows) && !is_same_job(json_array_get(rows, at), record))
+			at++;
+		while (at < json_array_size(rows) && is_same_job(json_array_get(rows, at), record) &&
+		       doc_int(json_array_get(rows, at), "published_ns") > doc_int(record, "published_ns"))
+			at++;
+		(void)json_array_insert(rows, at, record);
+	}
+}
+
+/* --- tables --- */
+
 static void figure_cell(struct sheet *s, const json_t *record, const char *key, int decimals)
 {
 	const json_t *figure = json_object_get(record, key);
@@ -27,9 +99,7 @@ static void figure_cell(struct sheet *s, const json_t *record, const char *key, 
 
 static void name_cells(struct sheet *s, const json_t *record)
 {
-	const char *mark = doc_int(record, "steps") > 1 ? "~" : doc_flag(record, "complete") ? "" : "*";
-
-	sheet_cell(s, INK_PLAIN, "%s%lld", mark, doc_int(record, "version"));
+	sheet_cell(s, INK_PLAIN, "%s%lld", marks[mark_of(record)].sign, doc_int(record, "version"));
 	sheet_cell(s, INK_PLAIN, "%s", doc_text(record, "adapter"));
 }
 
@@ -62,7 +132,7 @@ static void update_row(struct sheet *s, const json_t *record)
 static void table(struct sheet *s, const json_t *steps, void (*row)(struct sheet *s, const json_t *record),
 		  const struct column *columns)
 {
-	for (size_t i = json_array_size(steps); i-- > 0;)
+	for (size_t i = 0; i < json_array_size(steps); i++)
 		row(s, json_array_get(steps, i));
 	sheet_gap(s);
 	sheet_table_of_known(s, columns);
@@ -70,15 +140,14 @@ static void table(struct sheet *s, const json_t *steps, void (*row)(struct sheet
 
 static void explain(struct sheet *s, const json_t *steps)
 {
-	int has_rollouts = 0, has_merged = 0, has_open = 0;
+	bool has_rollouts = false, has_mark[MARKS] = {};
 	const json_t *record;
 	size_t i;
 
 	json_array_foreach(steps, i, record)
 	{
 		has_rollouts |= json_is_number(json_object_get(record, "staleness_mean"));
-		has_merged |= doc_int(record, "steps") > 1;
-		has_open |= !doc_flag(record, "complete");
+		has_mark[mark_of(record)] = true;
 	}
 	sheet_gap(s);
 	if (has_rollouts)
@@ -87,16 +156,17 @@ static void explain(struct sheet *s, const json_t *steps)
 	else
 		sheet_say(s, INK_PLAIN, 0,
 			  "Staleness is not known, because no rollouts have gone through a pool in these steps.");
-	if (has_open)
-		sheet_say(s, INK_PLAIN, 0, "* The record is not complete yet.");
-	if (has_merged)
-		sheet_say(s, INK_PLAIN, 0, "~ These are the means of the steps up to that version.");
+	for (enum mark mark = OPEN; mark < MARKS; mark++)
+		if (has_mark[mark])
+			sheet_say(s, INK_PLAIN, 0, "%s %s", marks[mark].sign, marks[mark].meaning);
 }
 
 void step_table(struct sheet *s, const json_t *doc)
 {
-	const json_t *steps = json_object_get(doc, "steps");
+	const json_t *steps = json_object_get(doc, "steps"), *abandoned = json_object_get(doc, "abandoned");
 	const char *name = doc_text(doc, "run_name");
+	json_t *rows, *record;
+	size_t i;
 
 	sheet_limit(s, WIDTH);
 	if (!doc_text(doc, "run")[0]) {
@@ -109,7 +179,12 @@ void step_table(struct sheet *s, const json_t *doc)
 	}
 	sheet_say(s, INK_PLAIN, 0, "policy %s, run %s%s%.8s%s; times are in seconds", doc_text(doc, "policy"), name,
 		  name[0] ? " (" : "", doc_text(doc, "run"), name[0] ? ")" : "");
-	table(s, steps, step_row, step_columns);
-	table(s, steps, update_row, update_columns);
-	explain(s, steps);
+	json_array_foreach(abandoned, i, record) json_object_set_new(record, "abandoned", json_true());
+	rows = json_array();
+	add_rows(rows, steps);
+	add_rows(rows, abandoned);
+	table(s, rows, step_row, step_columns);
+	table(s, rows, update_row, update_columns);
+	explain(s, rows);
+	json_decref(rows);
 }

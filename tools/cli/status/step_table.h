@@ -4,6 +4,8 @@
 
 #include "tools/cli/status/sheet.h"
 
+/* Removes all but each job's newest `last` records, and as many of its abandoned ones. */
+void step_table_keep_last(json_t *doc, size_t last);
 void step_table(struct sheet *s, const json_t *doc);
 
 #endif

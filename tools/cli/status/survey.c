@@ -99,7 +99,7 @@ static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *q)
 	const struct gw_report_precisions *p = &s->report.precisions;
 	int err = ask_about(s, q, q->last ? gw_text_of(p->first) : gw_precisions_question(p), 0);
 
-	for (size_t i = 0; !err && q->last && !s->report.of_steps && i < p->count; i++)
+	for (size_t i = 0; !err && q->last && !s->report.history_query && i < p->count; i++)
 		err = ask_about(s, q, gw_text_of(p->further[i]), 1);
 	return err;
 }
@@ -119,7 +119,7 @@ static int document(const struct gw_report *r, json_t **doc)
 
 int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc)
 {
-	struct asking s = {.a = a, .report = {.last = q.last, .all = all, .of_steps = gw_steps_are_asked(q.has_version, q.version)}};
+	struct asking s = {.a = a, .report = {.last = q.last, .all = all, .history_query = gw_history_query(q.has_version, q.version)}};
 	int err = control_open(&s.c, arg_value(a, "run"), &a->why);
 
 	*doc = NULL;

@@ -6,7 +6,7 @@
 #include "report/delivery.h"
 #include "report/record.h"
 #include "report/report.h"
-#include "report/steps.h"
+#include "report/runs.h"
 #include "tests/unit/support/unit.h"
 
 #define SECOND UINT64_C(1000000000)
@@ -18,8 +18,8 @@ static struct gw_step_log steps, back;
 /* The figures are those of a large run, so that they take many bytes. */
 static void fill(uint64_t versions)
 {
-	static const double usual[GW_STEP_FIGURES] = {3e10, 40,	  200, 9, 3,   250,  250, 200,
-						      260,  8192, 1,   1, 2e6, 1000, 1000};
+	static const double usual[GW_STEP_FIGURES] = {3e10, 40,	  200, 9, 3,   250,  250,  200,
+						      260,  8192, 1,   1, 2e6, 1000, 1000, 5e8};
 
 	steps = (struct gw_step_log){.policy = "p"};
 	gw_step_log_follow_run(&steps, run, "job");
@@ -39,7 +39,7 @@ START_TEST(a_long_run_is_covered_evenly_and_fits_an_answer)
 	struct gw_wr w;
 
 	fill(20000);
-	ck_assert_uint_eq(steps.n, GW_STEPS_MAX);
+	ck_assert_uint_gt(steps.n, 2 * GW_STEPS_RECENT);
 	for (const struct gw_step_record *r = steps.v; r < steps.v + steps.n; r++) {
 		ck_assert_double_eq(r->figures[GW_STEP_STALENESS_MAX], covered < 77 && r->version >= 77 ? 9 : 1);
 		ck_assert_double_eq_tol(r->figures[GW_STEP_ENCODE_S], (double)(covered + 1 + r->version) / 200, 1e-6);
@@ -48,7 +48,7 @@ START_TEST(a_long_run_is_covered_evenly_and_fits_an_answer)
 		ck_assert(r->steps == 1 || r < steps.v + steps.n - GW_STEPS_RECENT);
 		most = r->steps > most ? r->steps : most;
 	}
-	ck_assert_uint_le(most, 2 * 20000 / (GW_STEPS_MAX - GW_STEPS_RECENT));
+	ck_assert_uint_le(most, 2 * 20000 / (steps.n - GW_STEPS_RECENT));
 	gw_wr_init(&w, GW_RECORD_LEDGER_MAX);
 	gw_step_log_pack(&steps, &w);
 	gw_step_log_unpack(&back, (struct gw_bytes){w.p, w.n});
@@ -64,13 +64,14 @@ END_TEST
 
 START_TEST(merged_staleness_is_that_of_all_rollouts)
 {
-	fill(GW_STEPS_MAX);
+	fill(GW_STEPS_RECENT);
 	steps.v[0].figures[GW_STEP_ROLLOUTS] = 1;
 	steps.v[0].figures[GW_STEP_STALENESS_MEAN] = 4;
 	steps.v[0].figures[GW_STEP_PAUSE_S] = NAN;
 	steps.v[1].figures[GW_STEP_ROLLOUTS] = 3;
 	steps.v[1].figures[GW_STEP_STALENESS_MEAN] = 0;
-	gw_step_log_add(&steps, "", 999, 2 * EPOCH);
+	for (uint64_t version = 999; steps.v[0].steps == 1; version++)
+		gw_step_log_add(&steps, "", version, 2 * EPOCH);
 	ck_assert(steps.v[0].version == 2 && steps.v[0].steps == 2);
 	ck_assert_double_eq(steps.v[0].figures[GW_STEP_STALENESS_MEAN], 1);
 	ck_assert_double_eq(steps.v[0].figures[GW_STEP_ROLLOUTS], 2);
@@ -111,23 +112,167 @@ START_TEST(a_rewind_keeps_the_records_that_led_to_it)
 	ck_assert(isnan(gw_step_log_add(&steps, "", 3, EPOCH + 3000 * SECOND)->figures[GW_STEP_STEP_S]));
 	gw_wr_init(&w, 1 << 16);
 	gw_step_log_pack(&steps, &w);
-	ck_assert(gw_step_log_unpack(&read, (struct gw_bytes){w.p, w.n}) && read.n == 3);
-	for (size_t i = 0; i < read.n; i++)
-		ck_assert(read.v[i].version == i + 1 && !memcmp(read.v[i].run, i < 2 ? run : other_run, GW_RUN_BYTES));
+	ck_assert(gw_step_log_unpack(&read, (struct gw_bytes){w.p, w.n}) && read.n == 7);
+	for (size_t i = 0; i < read.n; i++) {
+		ck_assert(read.v[i].is_abandoned == (i >= 3 && i < 6) && read.v[i].is_rewind == (i == 6));
+		ck_assert_mem_eq(read.v[i].run, i < 6 ? run : other_run, GW_RUN_BYTES);
+	}
 	gw_wr_free(&w);
 }
 END_TEST
 
-START_TEST(an_adapter_that_goes_back_loses_only_its_own_records)
+static void add_step(const char *adapter, uint64_t version)
+{
+	struct gw_step_record *r = gw_step_log_add(&steps, adapter, version, steps.last_serial + SECOND);
+
+	r->figures[GW_STEP_TOKENS] = 10;
+	r->is_complete = true;
+}
+
+static uint64_t count_steps(const char *adapter, bool are_abandoned)
+{
+	uint64_t n = 0;
+
+	for (const struct gw_step_record *r = steps.v; r < steps.v + steps.n; r++)
+		n += !strcmp(r->adapter, adapter) && r->is_abandoned == are_abandoned && !r->is_rewind ? r->steps : 0;
+	return n;
+}
+
+START_TEST(an_adapter_that_goes_back_abandons_only_its_own_later_steps)
 {
 	fill(3);
-	for (uint64_t version = 1; version <= 3; version++)
-		gw_step_log_add(&steps, "a", version, 2 * EPOCH + version * SECOND);
-	ck_assert_double_eq(gw_step_log_add(&steps, "a", 2, 2 * EPOCH + 5 * SECOND)->figures[GW_STEP_STEP_S], 2);
-	ck_assert(steps.n == 5 && gw_step_log_find(&steps, "a", 1) && !gw_step_log_find(&steps, "a", 3));
+	for (uint64_t version = 1; version <= 3; version++) {
+		add_step("a", version);
+		add_step("b", version);
+	}
+	ck_assert_double_eq(gw_step_log_find(&steps, "a", 3)->figures[GW_STEP_STEP_S], 2);
+	add_step("a", 2);
+	ck_assert(count_steps("a", false) == 2 && count_steps("a", true) == 1 && count_steps("b", false) == 3);
 	ck_assert_uint_eq(gw_step_log_newest_of_model(&steps)->version, 3);
 }
 END_TEST
+
+START_TEST(a_fast_job_merges_only_its_own_records)
+{
+	static const char fast[] = "an-adapter-with-the-longest-name";
+
+	fill(1);
+	for (uint64_t version = 1; version <= 2000; version++) {
+		add_step(fast, version);
+		if (version % 50 == 0)
+			add_step("slow", version / 50);
+	}
+	for (uint64_t version = 1; version <= 40; version++)
+		ck_assert_ptr_nonnull(gw_step_log_find(&steps, "slow", version));
+	ck_assert_uint_eq(count_steps(fast, false), 2000);
+	add_step(fast, 23); /* That step is in the middle of a merged record. */
+	ck_assert(count_steps(fast, false) == 23 && count_steps(fast, true) == 1977);
+}
+END_TEST
+
+/* --- totals --- */
+
+static const uint64_t *totals_of(const struct gw_runs *runs, const char *name, const char *adapter)
+{
+	for (size_t i = 0; i < runs->n; i++)
+		if (!strcmp(runs->v[i].name, name) && !strcmp(runs->v[i].adapter, adapter))
+			return runs->v[i].figures;
+	ck_abort_msg("%s has no totals", name);
+}
+
+static void restart(struct gw_runs *runs)
+{
+	struct gw_wr w;
+
+	gw_wr_init(&w, GW_RUNS_FILE_MAX);
+	gw_runs_write(runs, &w);
+	gw_runs_free(runs);
+	for (size_t n = 0; n < w.n; n++)
+		ck_assert(gw_runs_read(runs, w.p, n) == GW_EMALFORMED && !runs->n);
+	ck_assert_int_eq(gw_runs_read(runs, w.p, w.n), 0);
+	gw_wr_free(&w);
+}
+
+START_TEST(totals_count_each_step_once_across_rewinds_and_restarts)
+{
+	struct gw_runs runs = {0};
+	const uint64_t *whole;
+
+	fill(0);
+	for (uint64_t version = 0; version <= 400; version++) {
+		add_step("", version);
+		gw_runs_count_steps(&runs, &steps);
+	}
+	restart(&runs);
+	gw_step_log_follow_run(&steps, other_run, "job");
+	add_step("", 23);
+	add_step("", 24);
+	add_step("a", 0);
+	add_step("a", 1);
+	gw_runs_count_steps(&runs, &steps);
+	gw_runs_count_steps(&runs, &steps);
+	whole = totals_of(&runs, "job", "");
+	ck_assert(whole[GW_RUN_STEPS] == 402 && whole[GW_RUN_ABANDONED_STEPS] == 377 && whole[GW_RUN_TOKENS] == 4050);
+	ck_assert(totals_of(&runs, "job", "a")[GW_RUN_STEPS] == 1 && runs.n == 2);
+	gw_step_log_follow_run(&steps, (uint8_t[GW_RUN_BYTES]){3}, "next");
+	add_step("", 0);
+	gw_runs_count_steps(&runs, &steps);
+	ck_assert(totals_of(&runs, "next", "")[GW_RUN_STEPS] == 0 && totals_of(&runs, "job", "")[GW_RUN_STEPS] == 402);
+	gw_runs_free(&runs);
+}
+END_TEST
+
+START_TEST(many_adapters_do_not_push_a_run_out)
+{
+	struct gw_runs runs = {0};
+	char name[16];
+
+	fill(2);
+	gw_runs_count_steps(&runs, &steps);
+	gw_step_log_follow_run(&steps, other_run, "sweep");
+	add_step("", 0);
+	for (int i = 0; i < 500; i++) {
+		(void)snprintf(name, sizeof name, "trial-%d", i);
+		add_step(name, 1);
+		gw_runs_count_steps(&runs, &steps);
+	}
+	ck_assert(totals_of(&runs, "job", "")[GW_RUN_STEPS] == 1 && totals_of(&runs, "sweep", "")[GW_RUN_STEPS] == 500);
+	gw_runs_free(&runs);
+}
+END_TEST
+
+static struct gw_r_host_status host_of(uint8_t identity, const char *island, uint64_t started_s, uint64_t bytes)
+{
+	return (struct gw_r_host_status){.identity = {identity},
+					 .region = {"eu", 2},
+					 .island = gw_text_of(island),
+					 .policy = {"p", 1},
+					 .state = GW_HOST_SERVING,
+					 .ranks = 8,
+					 .started_ns = started_s * SECOND,
+					 .policy_border_bytes = bytes};
+}
+
+START_TEST(hosts_that_die_or_restart_lower_no_total_and_count_once)
+{
+	struct gw_r_host_status hosts[] = {host_of(1, "a", 1, 100), host_of(2, "a", 1, 20), host_of(3, "b", 1, 3)};
+	struct gw_runs runs = {0};
+
+	fill(1);
+	gw_runs_count_hosts(&runs, &steps, hosts, 3, EPOCH);
+	gw_runs_count_hosts(&runs, &steps, hosts, 3, EPOCH + 10 * SECOND);
+	ck_assert(runs.v->figures[GW_RUN_BORDER_BYTES] == 123 && runs.v->figures[GW_RUN_ISLAND_MS] == 20000);
+	gw_runs_count_hosts(&runs, &steps, hosts, 2, EPOCH + 20 * SECOND);
+	ck_assert(runs.v->figures[GW_RUN_BORDER_BYTES] == 123 && runs.v->figures[GW_RUN_ISLAND_MS] == 35000);
+	restart(&runs);
+	hosts[0] = host_of(1, "a", 2, 1000);
+	gw_runs_count_hosts(&runs, &steps, hosts, 3, EPOCH + 86400 * SECOND);
+	ck_assert(runs.v->figures[GW_RUN_BORDER_BYTES] == 1123 && runs.v->figures[GW_RUN_ISLAND_MS] == 35000);
+	gw_runs_free(&runs);
+}
+END_TEST
+
+/* --- documents and files --- */
 
 /* Each log has as many records as its host's place in the list. The last is of another run. */
 START_TEST(the_publishers_log_is_shown_beside_other_pools)
@@ -168,7 +313,7 @@ START_TEST(a_file_is_whole_or_refused)
 	for (size_t n = 0; n < w.n; n++)
 		ck_assert(gw_step_logs_read(&read, w.p, n) == GW_EMALFORMED && !read.n);
 	ck_assert_int_eq(gw_step_logs_read(&read, w.p, w.n), 0);
-	ck_assert_uint_eq(gw_step_logs_find(&read, gw_text_of("p"))->n, 3);
+	ck_assert_uint_eq(gw_step_logs_find(&read, gw_text_of("p"), GW_STEPS_QUERY)->n, 3);
 	gw_step_logs_free(&read);
 	gw_wr_free(&w);
 }
@@ -256,7 +401,11 @@ static Suite *suite(void)
 	tcase_add_test(t, merged_staleness_is_that_of_all_rollouts);
 	tcase_add_test(t, a_cursor_outlasts_a_clock_that_goes_back_and_a_new_run);
 	tcase_add_test(t, a_rewind_keeps_the_records_that_led_to_it);
-	tcase_add_test(t, an_adapter_that_goes_back_loses_only_its_own_records);
+	tcase_add_test(t, an_adapter_that_goes_back_abandons_only_its_own_later_steps);
+	tcase_add_test(t, a_fast_job_merges_only_its_own_records);
+	tcase_add_test(t, totals_count_each_step_once_across_rewinds_and_restarts);
+	tcase_add_test(t, many_adapters_do_not_push_a_run_out);
+	tcase_add_test(t, hosts_that_die_or_restart_lower_no_total_and_count_once);
 	tcase_add_test(t, the_publishers_log_is_shown_beside_other_pools);
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_test(t, the_slowest_host_that_serves_a_version_counts);
