@@ -202,6 +202,20 @@ class Story(Fleet):
         b.look("first-steps", 1)
         assert b.texts("#size .reading")[0].startswith("now: 4 serving") and "these times include a start" in b.texts("#times")[0]
 
+    def two_jobs_train_adapters(self) -> None:
+        b, health = self.browser, json.loads(json.dumps(self.when_well["health"]))
+        for host in (host for region in health["regions"] for island in region["islands"] for host in island["hosts"]):
+            host["adapters"] = [{"name": "math", "version": 516, "state": "loaded"}, {"name": "code", "version": 515, "state": "fetching"}]
+        steps = [step | {"adapter": ("code", "math")[i % 2]} for i, step in enumerate(long_run(health["asked_ns"])["steps"][128:134])]
+        self.open_with({**self.when_well, "health": health, "steps": {"steps": steps[:4], "abandoned": steps[5:]}})
+        b.wait("#verdict", "Version 516 of the adapter math is served everywhere")
+        b.look("adapters", 1)
+        assert b.texts("#jobs a") == ["code v515", "math v516"] and b.texts("#times .row > :first-child")[:-1] == ["v516", "v514"]
+        assert b.texts("#figures dd")[0] == "v516" and b.texts("#figures dd")[1].endswith("; 1 abandoned"), b.texts("#figures dd")
+        b.js("document.getElementById('job-code').click()")
+        b.wait("#verdict", "Version 515 of the adapter code is loaded on 0 of")
+        assert b.texts("#times .row > :first-child")[:-1] == ["v515", "v513"]
+
     def lied_to(self) -> None:
         b = self.browser
         self.open_with(hostile(self.when_harmed))
@@ -215,7 +229,7 @@ class Story(Fleet):
 def test() -> None:
     with Story() as s:
         in_order(s.empty, s.well, s.harmed, s.gone, s.large, s.sixty_four_islands_and_a_long_run,
-                 s.few_figures_and_a_rewind, s.lied_to)
+                 s.few_figures_and_a_rewind, s.two_jobs_train_adapters, s.lied_to)
 
 
 main(test)

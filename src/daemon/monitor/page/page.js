@@ -1,8 +1,18 @@
 // Asks for the documents of proto/HEALTH.md while the page is looked at, and draws them.
 
 const EVERY_MS = 3000, PATIENCE_MS = 20000, OLD_MS = 75000, ROWS = 20;
-const state = {self: null, health: null, ledger: null, steps: [], hosts: [], islands: new Map(), origin: null,
+const state = {self: null, health: null, ledger: null, records: [], abandoned: [], job: null, steps: [], hosts: [], islands: new Map(), origin: null,
   error: "", ledgerError: "", stepsError: "", rows: ROWS, drawnAt: null};
+
+// The hosts that load adapters say how far they are with each one's newest version. A trainer may name it STEM-vN.
+function verdictOfAdapter({adapter: name, version: newest}) {
+  const stateAt = h => h.adapters?.find(a => a.name === name ? a.version >= newest : a.name === `${name}-v${newest}`)?.state;
+  const hosts = state.hosts.filter(follows), loaded = hosts.filter(h => stateAt(h) === "loaded").length;
+  const subject = `Version ${newest} of the adapter ${name}`;
+  if (!state.hosts.some(stateAt)) return null; // It has been withdrawn.
+  if (loaded && loaded === hosts.length) return ["good", `${subject} is served everywhere`];
+  return [hosts.some(h => stateAt(h) === "refused") ? "warn" : "busy", `${subject} is loaded on ${count(loaded)} of ${plural(hosts.length, "host")}`];
+}
 
 function verdictOf({head, summary: s, fleet, partial, healthy}) {
   const {islands, serving_newest: newest, states: {held, stuck}} = fleet.summary;
@@ -12,6 +22,8 @@ function verdictOf({head, summary: s, fleet, partial, healthy}) {
   if (!head) return ["rest", "Nothing is published yet"];
   if (!healthy) return ["bad", "The head has expired: the publisher is not renewing it"];
   if (!state.hosts.some(h => h.ranks)) return ["rest", `Version ${head.version} is published; no engine is attached`];
+  const ofAdapter = state.job && newest + held === islands && verdictOfAdapter(state.steps.at(-1));
+  if (ofAdapter) return ofAdapter;
   if (newest && newest === islands) return ["good", `Version ${head.version} is served everywhere`];
   return [newest + held === islands ? "good" : "busy", `Version ${head.version} is served by ${count(newest)} of ${plural(islands, "island")}` +
     (held ? `; ${count(held)} ${held === 1 ? "is" : "are"} held` : "")];
@@ -34,8 +46,10 @@ const figure = (title, value, note) => html("div", {}, html("dt", {}, title), ht
 function drawFigures({head, asked_ns: now, fleet: {summary: s}}) {
   const newest = state.steps.at(-1), stale = lastWith(stepsOfRun(), "staleness_mean"), step = timedSteps().at(-1);
   const waited = timedSteps().findLast(x => x.rollout_wait_s != null);
+  const abandoned = sum(state.abandoned.filter(x => jobOf(x) === state.job && !x.rewind), x => x.steps);
   show("figures",
-    figure("Newest version", version(head?.version), newest && `last step ${duration(Math.max(1000, (now - newest.published_ns) / 1e6))} ago`),
+    figure("Newest version", version(state.job ? newest.version : head?.version), newest &&
+      `last step ${duration(Math.max(1000, (now - newest.published_ns) / 1e6))} ago${abandoned ? `; ${count(abandoned)} abandoned` : ""}`),
     figure("Islands serving", count(s.states.serving), `of ${count(s.islands)}${s.wanted == null ? "" : `; ${count(s.wanted)} wanted`}`),
     figure("Staleness", decimal(stale?.staleness_mean), stale && `versions, in the step to ${nameOfStep(stale)}; largest ${decimal(stale.staleness_max)}`),
     figure("Tokens a second", amount(s.tokens_per_s), s.queue != null && `${plural(s.queue, "request")} queued`),
@@ -120,6 +134,7 @@ function draw() {
   if (state.self) drawSelf(state.self);
   if (!state.health) return;
   document.querySelector("main").hidden = false;
+  drawJobs();
   drawVerdict(state.health);
   drawFigures(state.health);
   drawTroubles();
@@ -158,7 +173,9 @@ async function askLedger() {
 }
 
 async function askSteps() {
-  [state.steps, state.stepsError] = await ask("steps").then(doc => [doc.steps, ""], e => [[], e.message]);
+  [state.records, state.abandoned, state.stepsError] =
+    await ask("steps").then(doc => [doc.steps, doc.abandoned ?? [], ""], e => [[], [], e.message]);
+  followJob();
 }
 
 async function refresh() {

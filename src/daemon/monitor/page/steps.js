@@ -12,6 +12,28 @@ const nameOfStep = step => step.isNow ? "now"
 const stepsOfRun = () => state.steps.filter(step => !isEarlier(step));
 const lastWith = (steps, member) => steps.findLast(step => step[member] != null);
 
+// A job is the model or one adapter. The page shows one at a time.
+const jobOf = step => step.adapter ?? "";
+let chosenJob = null; // by the reader
+
+// Unless the reader has chosen a job, the page shows the one that has published last. It stays with an adapter that is
+// still being trained, so that it does not jump between jobs that take turns.
+function followJob() {
+  const has = (records, job) => records.some(step => jobOf(step) === job), newest = jobOf(state.records.at(-1) ?? {});
+  const isActive = state.job && has(state.records.slice(-3 * new Set(state.records.map(jobOf)).size), state.job);
+  state.job = has(state.records, chosenJob) ? chosenJob : isActive ? state.job : newest;
+  state.steps = state.records.filter(step => jobOf(step) === state.job);
+}
+
+function drawJobs() {
+  const newest = new Map(state.records.map(step => [jobOf(step), step.version]));
+  const choose = job => e => { e.preventDefault(); chosenJob = job; followJob(); draw(); };
+  $("jobs").hidden = newest.size < 2;
+  show("jobs", [...newest].map(([job, v]) =>
+    html("a", {id: `job-${job}`, href: "#", click: choose(job), ...job === state.job && {"aria-current": true}},
+      `${job || "the model"} ${version(v)}`)));
+}
+
 // A record counts the islands at its publication, which may be before the first has started, so the present follows it.
 function withPresent(steps) {
   const {states, wanted} = state.health.fleet.summary;
