@@ -24,7 +24,7 @@ _STEP = "godwit/step"
 class _Metrics:
     def __init__(self, args: Namespace, log: Callable[..., None], pool: Pool) -> None:
         self._args, self._log = args, log
-        self._records = PolledRecords(pool.steps)
+        self._records = PolledRecords(pool.steps, pool=pool)
         self._is_last_step = False
 
     def _write(self, records: Iterable[Record]) -> None:

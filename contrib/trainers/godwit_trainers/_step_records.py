@@ -8,14 +8,17 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import re
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 from godwit import Publisher
+
+from .pool import Pool
 
 Record = dict[str, Any]
 
@@ -25,7 +28,9 @@ _FIRST_RECORD_S = 3
 """It applies instead if no record has ever come, because the daemon may be of a release that sends none."""
 _LOOK_S = 0.05
 _UNREAD_MAX = 1024
-_NOT_METRICS = ("complete", "published_ns", "steps")
+_NOT_METRICS = ("complete", "published_ns", "rewind", "steps")
+_NUMBERED_ADAPTER = re.compile(r"(.+)-v(\d+)")
+"""Some trainers give each step's adapter a name of this form, which the daemon records as that version of the stem."""
 
 _log = logging.getLogger("godwit.steps")
 _warned = set[str]()
@@ -60,21 +65,34 @@ def find_caller(is_wanted: Callable[[Any], bool]) -> Any:
     return None
 
 
-class Records:
-    """Gives out each complete record of this job once, oldest first."""
+def name_step(adapter: str | None, version: int) -> tuple[str, int]:
+    """Returns the job and the version under which the daemon records a publication. The model's job is the empty text."""
+    numbered = _NUMBERED_ADAPTER.fullmatch(adapter or "")
+    return (numbered[1], int(numbered[2])) if numbered else (adapter or "", version)
 
-    def __init__(self) -> None:
+
+def job_of(record: Record) -> str:
+    return record.get("adapter") or ""
+
+
+class Records:
+    """Gives out each complete record of one job once, oldest first. Other jobs may train adapters in the same run.
+
+    `job` is the adapter's name, or empty for the model. `pool` is told of the trainer's waits."""
+
+    def __init__(self, pool: Pool | None = None) -> None:
+        self.job, self._pool = "", pool
         self._newest: Record | None = None
         self._waits: deque[tuple[int, str, float]] = deque(maxlen=_UNREAD_MAX)
 
     def note_wait(self, version: int, seconds: float, figure: str = "update_wait_s") -> None:
-        """Replaces that figure of that version of the model. The daemon cannot see whether a trainer waits while its ranks
-        encode in the background, nor whether the thread that calls the pool is the trainer's."""
+        """Replaces that figure of that version. The daemon cannot see whether a trainer waits while its ranks encode in the
+        background, nor whether the thread that calls the pool is the trainer's."""
         self._waits.append((version, figure, seconds))
+        if self._pool and figure == "update_wait_s":
+            self._pool.report_update(version, seconds, self.job)
 
     def _with_waits(self, record: Record) -> Record:
-        if record.get("adapter"):
-            return record
         return record | {figure: seconds for version, figure, seconds in self._waits if version == record["version"]}
 
     def _read(self) -> list[Record]:
@@ -83,7 +101,7 @@ class Records:
     def take(self) -> list[Record]:
         records = []
         with never_failing("read the step records"):
-            records = [*map(self._with_waits, self._read())]
+            records = [self._with_waits(record) for record in self._read() if job_of(record) == self.job]
         self._newest = records[-1] if records else self._newest
         return records
 
@@ -104,8 +122,8 @@ class Records:
 class PublisherRecords(Records):
     """For a hook whose rank 0 also logs. `publisher` returns None while there is none."""
 
-    def __init__(self, publisher: Callable[[], Publisher | None]) -> None:
-        super().__init__()
+    def __init__(self, publisher: Callable[[], Publisher | None], pool: Pool | None = None) -> None:
+        super().__init__(pool)
         self._publisher = publisher
 
     def _read(self) -> list[Record]:
@@ -130,10 +148,10 @@ class HandedRecords(Records):
 class PolledRecords(Records):
     """For a hook that logs in a process without a publisher. A thread calls `fetch`, which returns all records of the run."""
 
-    def __init__(self, fetch: Callable[[], list[Record]], every_s: float = 1) -> None:
-        super().__init__()
-        self._fetch, self._every_s, self._began_ns = fetch, every_s, time.time_ns()
-        self._after_ns: int | None = None
+    def __init__(self, fetch: Callable[[], list[Record]], every_s: float = 1, pool: Pool | None = None, job: str = "") -> None:
+        super().__init__(pool)
+        self.job, self._fetch, self._every_s, self._began_ns = job, fetch, every_s, time.time_ns()
+        self._after_ns: dict[str, int] | None = None  # for each job
         self._unread: deque[Record] = deque(maxlen=_UNREAD_MAX)
         self._incomplete: list[Record] = []
         self._is_last: Callable[[Record], bool] | None = None
@@ -144,13 +162,15 @@ class PolledRecords(Records):
             self._thread.start()
 
     def _look(self) -> Record | None:
-        """Returns the run's newest record. `published_ns` rises from each record to the next, also across runs."""
+        """Returns the job's newest record. `published_ns` rises from each of its records to the next, also across runs."""
         records = [record for record in self._fetch() if record.get("steps", 1) == 1]  # The daemon merges its oldest records.
         if self._after_ns is None:  # What is complete by now belongs to earlier jobs.
-            self._after_ns = max((record["published_ns"] for record in records if record["complete"]), default=0)
-        new = deque(record for record in records if record["published_ns"] > self._after_ns)
+            self._after_ns = defaultdict(int, {job_of(record): record["published_ns"] for record in records if record["complete"]})
+        job = self.job
+        records = [record for record in records if job_of(record) == job]
+        new = deque(record for record in records if record["published_ns"] > self._after_ns[job])
         while new and new[0]["complete"]:
-            self._after_ns = new[0]["published_ns"]
+            self._after_ns[job] = new[0]["published_ns"]
             self._unread.append(new.popleft())
         self._incomplete, self.has_answered = list(new), True
         return records[-1] if records else None
@@ -163,7 +183,7 @@ class PolledRecords(Records):
                 newest = self._look()
                 is_awaited = bool(self._incomplete or (is_last and newest and not is_last(newest)))
             if self._after_ns is None:  # Only the clock can now tell this job's records from those of earlier jobs.
-                self._after_ns = self._began_ns
+                self._after_ns = defaultdict(lambda: self._began_ns)
             if not is_last:
                 self._is_ending.wait(self._every_s)
             elif is_awaited:

@@ -7,7 +7,6 @@ flush its own averages. These loggers take the step as a value, so each record g
 from __future__ import annotations
 
 import copy
-import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -16,14 +15,11 @@ from transformers.integrations.integration_utils import INTEGRATION_TO_CALLBACK
 
 from godwit import Published
 
-from ._step_records import Record, Records, metrics_of, never_failing
-
-_NUMBERED_ADAPTER = re.compile(r"(.+)-v(\d+)")
-"""The daemon records an adapter with a name of this form as that version of the stem."""
+from ._step_records import Record, Records, job_of, metrics_of, name_step, never_failing
 
 
-def _key_of(record: Record) -> tuple[str | None, int]:
-    return record.get("adapter"), record["version"]
+def _key_of(record: Record) -> tuple[str, int]:
+    return job_of(record), record["version"]
 
 
 class StepMetrics(TrainerCallback):
@@ -32,7 +28,7 @@ class StepMetrics(TrainerCallback):
 
     def __init__(self, handler: Any, records: Records, last_published: Callable[[], Published | None]) -> None:
         self._handler, self._records, self._last_published = handler, records, last_published
-        self._steps: dict[tuple[str | None, int], int] = {}  # of the versions whose records have not been logged
+        self._steps: dict[tuple[str, int], int] = {}  # of the versions whose records have not been logged
         self._state: Any = None
 
     def add_to_handler(self) -> None:
@@ -45,15 +41,14 @@ class StepMetrics(TrainerCallback):
 
     def expect(self, version: int, adapter: str | None = None, is_best: bool = False) -> None:
         """Notes that the trainer's present step publishes that version. The best checkpoint counts as the step after the last."""
-        if numbered := _NUMBERED_ADAPTER.fullmatch(adapter or ""):
-            adapter, version = numbered[1], int(numbered[2])
-        self._steps[adapter, version] = getattr(self._state, "global_step", 0) + is_best
+        self._records.job, version = name_step(adapter, version)
+        self._steps[self._records.job, version] = getattr(self._state, "global_step", 0) + is_best
 
     def _write(self, args: Any, state: Any, control: Any, records: Iterable[Record]) -> None:
         loggers = [c for c in self._handler.callbacks if isinstance(c, tuple(INTEGRATION_TO_CALLBACK.values()))]
         for record in records:
             if (step := self._steps.pop(_key_of(record), None)) is None:
-                continue  # Another job has published it.
+                continue  # An earlier job has published it.
             metrics, then, handler = metrics_of(record), copy.copy(state), copy.copy(self._handler)
             then.global_step = step
             for logger in loggers:

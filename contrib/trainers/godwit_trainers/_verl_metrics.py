@@ -23,7 +23,8 @@ _WAITS = {"timing_s/update_weights": "update_wait_s", "timing_s/gen": "rollout_w
 @functools.cache
 @never_failing()
 def log_records_of_pool(url: str, token_file: str | None, cluster: str | None) -> None:
-    records = PolledRecords(Pool(url, token_file, cluster=cluster).steps)
+    pool = Pool(url, token_file, cluster=cluster)
+    records = PolledRecords(pool.steps, pool=pool)
     _log(records, covers_every_step=lambda: records.has_answered)
 
 

@@ -14,6 +14,7 @@ class Waits:
     def __init__(self, pool: Pool) -> None:
         self._pool, self._waited = pool, 0.0
         self._began: float | None = None
+        self.adapter: str | None = None  # that the job trains
 
     def wait(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Counts the time of the call as a wait for rollouts."""
@@ -26,7 +27,7 @@ class Waits:
         """The first call only starts the clock. A step without a call of `wait` got its rollouts in a way that is not measured."""
         now = time.monotonic()
         if self._began is not None and self._waited:
-            self._pool.report_step(now - self._began, self._waited)
+            self._pool.report_step(now - self._began, self._waited, adapter=self.adapter)
         self._began, self._waited = now, 0.0
 
     @contextmanager

@@ -219,7 +219,7 @@ class AdapterSender:
             shutil.rmtree(self._directory)
 
     def records(self) -> Records:
-        return PolledRecords(lambda: _fetch_steps(self._options), _STEPS_EVERY_S)
+        return PolledRecords(lambda: _fetch_steps(self._options), _STEPS_EVERY_S, job=self._name)
 
     def wait(self) -> None:
         pending, self._pending = self._pending, None

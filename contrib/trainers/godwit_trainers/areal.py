@@ -11,17 +11,19 @@ from typing import Any
 from .pool import Pool, default_url
 from ._replacing import Replacement, find
 from ._step_axis import StepAxis, Write
-from ._step_records import PolledRecords, never_failing
+from ._step_records import PolledRecords, Records, name_step, never_failing
 
 _ROLE = "rollout"
 """A teacher has another model, and evaluation takes the servers of this role by itself."""
 
 
-def _load_first_adapter(pool: Pool, server_args: dict[str, Any]) -> None:
+def _load_first_adapter(pool: Pool, server_args: dict[str, Any], records: Records | None) -> None:
     """AReaL gives its servers the untrained adapter at their start, as NAME=DIRECTORY, and its first rollouts ask for that."""
     for entry in server_args.get("lora_modules") or server_args.get("lora_paths") or ():
         name, _, directory = entry.partition("=")
         pool.load_adapter(name, Path(directory))
+        if records:
+            records.job, _ = name_step(name, 0)
 
 
 def _refuse_second_version(*_: Any, **__: Any) -> None:
@@ -29,7 +31,7 @@ def _refuse_second_version(*_: Any, **__: Any) -> None:
 
 
 @never_failing()
-def _log_step_records(url: str) -> None:
+def _log_step_records(url: str) -> Records | None:
     """The controller's StatsLogger gives each commit a step after the last, so it is set back to reach a step that is still open.
     AReaL counts steps from 0, and its step 0 publishes version 1."""
     stats_logger = find("AReaL", "areal.utils.stats_logger", "StatsLogger")
@@ -57,6 +59,7 @@ def _log_step_records(url: str) -> None:
 
     Replacement("AReaL", stats_logger, "commit", commit)
     Replacement("AReaL", stats_logger, "close", close)
+    return axis.records
 
 
 def install(pool: str | None = None) -> None:
@@ -73,9 +76,9 @@ def install(pool: str | None = None) -> None:
             for spec in controller.config.scheduling_spec:
                 spec.gpu = 0  # Its workers only send requests.
             server_infos = [server] * controller.rollout_alloc.parallel.dp_size
-            _load_first_adapter(Pool(url), server_args or {})
+            _load_first_adapter(Pool(url), server_args or {}, records)
         return original(controller, role, server_args, server_infos, *given, **named)
 
     Replacement("AReaL", find("AReaL", "areal.infra", "RolloutController"), "initialize", initialize)
     Replacement("AReaL", find("AReaL", "areal.trainer.rl_trainer", "RolloutControllerV2"), "initialize", _refuse_second_version)
-    _log_step_records(url)
+    records = _log_step_records(url)

@@ -62,7 +62,8 @@ class Pool:
         self.url, self._token_file, self._timeout = url.rstrip("/"), token_file, timeout
         bypass_proxies(url)
         self._headers: dict[str, str] = {}
-        self._has_answered = self._is_reporting = self._has_warned = False
+        self._has_answered = self._has_warned = False
+        self._reporting: set[str] = set()  # the paths of the reports that are unanswered
         if (found := find_cluster(cluster)) and found.pool == self.url and found.token:
             self._headers["Authorization"] = f"Bearer {found.token}"
         self._read_token()
@@ -133,25 +134,35 @@ class Pool:
         selects no earlier version from then on. If the engines refuse it, the error has their reason."""
         self._post("/v1/load_lora_adapter", {"lora_name": name, "adapter_version": version}, None)
 
-    def report_step(self, step_seconds: float, waited_seconds: float) -> None:
-        """Tells the pool how long the last step took, and how much of that the trainer waited for rollouts. It returns at once
-        and never fails. A report is dropped while the one before is unanswered, and the first failure is logged."""
+    def _report(self, path: str, body: dict[str, Any]) -> None:
+        """A report is dropped while the last of its kind is unanswered, and the first failure is logged."""
         def send() -> None:
             try:
-                body = {"step_seconds": float(step_seconds), "waited_seconds": float(waited_seconds)}
-                urlopen(self._request("/report_step", body), timeout=_REPORT_S).close()
+                seconds = {name: float(value) for name, value in body.items() if name.endswith("_seconds")}
+                urlopen(self._request(path, body | seconds), timeout=_REPORT_S).close()
             except Exception as error:
-                if not self._has_warned:
+                if path == "/report_update" and getattr(error, "code", None) == 404:
+                    pass  # The URL may be that of one engine, which keeps no step records.
+                elif not self._has_warned:
                     logging.getLogger("godwit").warning("godwit: the pool did not take the report of a step's waits: %s", error)
-                self._has_warned = True
-            self._is_reporting = False
+                    self._has_warned = True
+            self._reporting.discard(path)
 
-        if not self._is_reporting:
-            self._is_reporting = True
+        if path not in self._reporting:
+            self._reporting.add(path)
             try:
                 threading.Thread(target=send, name="godwit-report", daemon=True).start()
             except RuntimeError:  # The process is exiting, or has too many threads.
-                self._is_reporting = False
+                self._reporting.discard(path)
+
+    def report_step(self, step_seconds: float, waited_seconds: float, adapter: str | None = None) -> None:
+        """Tells the pool how long the last step took, and how much of that the trainer waited for rollouts. It returns at once
+        and never fails. Without `adapter`, the wait goes into the record of the job that has published last."""
+        self._report("/report_step", {"step_seconds": step_seconds, "waited_seconds": waited_seconds, "adapter": adapter})
+
+    def report_update(self, version: int, waited_seconds: float, adapter: str | None = None) -> None:
+        """Tells the pool for how long the update to that version has held the trainer up. It returns at once and never fails."""
+        self._report("/report_update", {"version": version, "waited_seconds": waited_seconds, "adapter": adapter})
 
     def steps(self) -> list[dict[str, Any]]:
         """Returns the step records of the newest run, oldest first. The newest may not be complete. It does not retry."""

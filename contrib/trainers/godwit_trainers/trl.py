@@ -78,9 +78,10 @@ class WeightTransfer:
         self._generations: WeakSet[Any] = WeakSet()
         self._trainers: WeakSet[Any] = WeakSet()
         self._last_steps: WeakSet[LastStep] = WeakSet()
-        self._records = PublisherRecords(lambda: self._publisher)
+        self._records = PublisherRecords(lambda: self._publisher, self._pool)
         self._metrics: WeakSet[StepMetrics] = WeakSet()
         self._sent: tuple[int, float] | None = None  # the last version, and when its transfer began
+        self._sync_began = 0.0  # of the adapter's last transfer
         self._is_sending_best = self._sends_adapters = False
         self.published: Published | None = None
 
@@ -146,7 +147,9 @@ class WeightTransfer:
                 metrics.add_to_handler()
 
     def _expect_record(self, version: int, adapter: str | None = None) -> None:
-        self._sends_adapters = adapter is not None
+        self._sends_adapters, self._records.job = adapter is not None, adapter or ""
+        if self._waits:
+            self._waits.adapter = adapter
         for metrics in self._metrics:
             metrics.expect(version, adapter, self._is_sending_best)
 
@@ -184,6 +187,7 @@ class WeightTransfer:
         def next_version() -> int:
             version = (self._step or step)() + self._is_sending_best  # The best model follows the last step.
             self._expect_record(version, name)
+            self._sent = version, self._sync_began
             return version
 
         return AdapterSync(ranks, model, name, self._pool, self._options, next_version)
@@ -201,8 +205,10 @@ class WeightTransfer:
     def _sync_adapter(self, adapters: AdapterSync, original: Callable[..., Any], *args: Any) -> Any:
         self._note_sending()
         adapters.prepare()
-        self.published = adapters.base
-        return original(*args)
+        self.published, self._sync_began = adapters.base, time.monotonic()
+        result = original(*args)
+        self._note_release()
+        return result
 
     @contextmanager
     def _resuming_after_errors(self) -> Iterator[None]:

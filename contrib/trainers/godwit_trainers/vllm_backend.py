@@ -28,7 +28,7 @@ from godwit import Published
 
 from .common import Tensors, collective_device, in_background, result_of
 from .model_state import checkpoint_tensors
-from .pool import across_restarts
+from .pool import Pool, across_restarts
 from .ranks import Ranks, check_model
 from ._step_records import PublisherRecords, metrics_of, never_failing
 
@@ -123,7 +123,9 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         self._ranks.file_check = file_check
         self._pieces = _Pieces(source, self._ranks)
         self._update: Future[Published | None] | None = None
-        self._records = PublisherRecords(lambda: None if self._ranks.rank else self._ranks.publisher)
+        url = None if self.rank else getattr(self.client, "base_url", None)
+        pool = Pool(url, cluster=options.get("cluster")) if isinstance(url, str) else None
+        self._records = PublisherRecords(lambda: None if self._ranks.rank else self._ranks.publisher, pool)
         self.step_metrics: deque[dict[str, float]] = deque(maxlen=_KEPT_RECORDS)
         self.published: Published | None = None
 

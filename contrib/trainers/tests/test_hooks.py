@@ -467,7 +467,7 @@ def empty_pool(host: Host) -> None:
         check(0 < waited < step and of_verl == (9, 4), f"{report.mock_calls}")
         for pool, is_refused in (Pool(url), False), (Pool(f"{url}/unknown"), True):
             pool.report_step(step, waited)
-            fleet.wait("the report is answered", 60, lambda: not pool._is_reporting)
+            fleet.wait("the report is answered", 60, lambda: not pool._reporting)
             check(pool._has_warned == is_refused, f"{pool.url} has answered the report wrongly")
 
 

@@ -183,6 +183,13 @@ def grpo_trainer(fleet, **more):
         return GRPOTrainer(load(fleet.trainer), reward, config, PROMPTS, processing_class=tokenizer, **more)
 
 
+def has_the_trainers_waits(fleet, points):
+    """The pool waits for a report only briefly until it has had one, so the first step is left out."""
+    held = [seconds for _, seconds in points["train/godwit/update_wait_s"]][-STEPS:]
+    recorded = [record["update_wait_s"] for record in Pool(fleet.url).steps()][-STEPS:]
+    check(all(abs(a - b) < 1e-4 for a, b in zip(held, recorded, strict=True)), f"the trainer has waited {held}, not {recorded}")
+
+
 def grpo(fleet):
     """Step 0 publishes version 1. Each synchronous step has one rollout, which is not stale, and the hook reports its wait."""
     grpo_trainer(fleet).train()
@@ -194,12 +201,13 @@ def grpo(fleet):
     check(dict(waits)[SLOW_STEP] >= SLOW_S, f"the long wait is not in the record of its step: {waits}")
     held, encoded = (dict(points[f"train/godwit/{name}"]) for name in ("update_wait_s", "encode_s"))
     check(all(held[step] > encoded[step] for step in held), f"the trainer has waited {held}, and encoding has taken {encoded}")
+    has_the_trainers_waits(fleet, points)
     check(len(points["train/reward"]) == 1, "TRL has flushed its own metrics early")
 
 
 def grpo_with_adapter(fleet):
     grpo_trainer(fleet, peft_config=lora()).train()
-    trainer_has_logged(fleet, range(STEPS + 1), adapters=True)
+    has_the_trainers_waits(fleet, trainer_has_logged(fleet, range(STEPS + 1), adapters=True))
 
 
 def async_grpo(fleet):
@@ -425,6 +433,13 @@ def late_and_odd_records(_fleet):
     with mock.patch.object(_step_records, "_LAST_RECORD_S", 0.2):
         axis.finish(write)
     check(rows == [(4, 2), (5, 3), (6, 4), (7, 5), (8, 3), (9, 4)], f"the rows are {rows}")  # The last two follow a rewind.
+
+    answers, asked = [record(1), record(7, at=2, adapter="own")], []
+    own = PolledRecords(lambda: asked.append(1) or list(answers), 0.01, job="own")
+    wait_for("the first poll", 60, lambda: own.has_answered)
+    arrive(record(1, False, at=4, adapter="other"), record(2, at=6, adapter="other"), record(4, at=5, adapter="own"))
+    check(own.take() == [record(4, at=5, adapter="own")], "another job's records have got in the way")
+    own.close()
 
     for fetch in threading.Event().wait, lambda: [{"steps": 1}], lambda: 1 / 0:
         axis, rows = StepAxis(PolledRecords(fetch, 0.01)), []
