@@ -125,7 +125,7 @@ def run_plan(plan, root, arguments):
         if HOLDS in plan.options:
             asking.append(threads.start(holds.keep_evaluating, fleet, clients, on=fleet.trainer))
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
-        asking.append(threads.start(records.keep_looking, seen, clients, on=fleet.trainer))
+        asking.append(threads.start(records.keep_looking, seen, clients, fleet, on=fleet.trainer))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
         for event in plan.schedule:
@@ -145,7 +145,7 @@ def run_plan(plan, root, arguments):
         threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
         if LORA_JOBS in plan.options:
             threads.wait([threads.start(lora.train, True, on=fleet.trainer)])
-        threads.wait([threads.start(records.await_complete, seen, trainer.record, on=fleet.trainer)])
+        threads.wait([threads.start(records.await_complete, seen, trainer.record, fleet, on=fleet.trainer)])
         if HOLDS in plan.options:
             with scaler.without_time_limits():  # They would take this hold from its island.
                 threads.wait([threads.start(holds.hold_after_faults, fleet, trainer, clients, on=fleet.trainer)])
