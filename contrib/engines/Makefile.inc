@@ -126,11 +126,13 @@ gpu-libraries/ready: $(VENV)/ready
 	touch $@
 
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
-check-gpu-paths: all-am check-second-device gpu-libraries/ready
+check-gpu-paths: all-am check-second-device gpu-libraries/ready venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) ZOO_LAYERS=4 $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_start.py \
 		$(if $(filter --real,$(GPU_PATHS_FLAGS)),qwen3/bf16,$(GPU_PATHS_FLAGS))
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm_lora.py
+	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' $(RUN_IN_VENV) \
+		$(srcdir)/contrib/engines/tests/test_expert_adapters.py $(call short_or_long,qwen3-moe,)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_warm_up.py
 	for e in vllm sglang; do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_cache_keys.py $$e || exit 1; \

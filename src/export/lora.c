@@ -12,15 +12,30 @@
 #define CONFIG "adapter_config.json"
 #define WEIGHTS "adapter_model.safetensors"
 
-static int is_object(const struct gw_other_file *f)
+static int check_config(const struct gw_checkpoint *c, struct gw_diag *why)
 {
+	const struct gw_other_file *f = gw_checkpoint_find_other(c, CONFIG);
+	size_t line = 1, line_start = 0;
 	struct gw_json j;
 
+	if (!f)
+		return gw_diag_set(why, GW_EMALFORMED, "%s/" CONFIG " is missing", gw_checkpoint_path(c));
 	gw_json_init(&j, f->p, f->bytes);
+	if (gw_json_peek(&j) >= 0xEF) /* Python refuses it too, so no engine would load the adapter. */
+		(void)gw_json_fail(&j, GW_EMALFORMED, "a byte order mark; save the file as UTF-8 without one");
 	if (gw_json_peek(&j) != '{')
-		return 0;
+		(void)gw_json_fail(&j, GW_EMALFORMED, "an object is expected");
 	gw_json_skip(&j);
-	return gw_json_peek(&j) < 0 && !j.err;
+	if (gw_json_peek(&j) >= 0)
+		(void)gw_json_fail(&j, GW_EMALFORMED, "more text follows the object");
+	if (!j.err)
+		return 0;
+	for (size_t i = 0; i < j.at; i++) {
+		line += j.p[i] == '\n';
+		line_start = j.p[i] == '\n' ? i + 1 : line_start;
+	}
+	return gw_diag_set(why, GW_EMALFORMED, "%s/" CONFIG " is not valid JSON at line %zu, column %zu: %s",
+			   gw_checkpoint_path(c), line, j.at - line_start + 1, j.what);
 }
 
 /* mark: ends in the letter of one factor; other: that of its partner. */
@@ -42,16 +57,14 @@ static int check_factor(const struct gw_checkpoint *c, const struct gw_tensor *t
 int gw_lora_check(const struct gw_checkpoint *c, struct gw_diag *why)
 {
 	static const char *const marks[] = {".lora_A", ".lora_B", ".lora_embedding_A", ".lora_embedding_B"};
-	const struct gw_other_file *config = gw_checkpoint_find_other(c, CONFIG);
-	int err = 0;
+	int err;
 
 	if (gw_checkpoint_shards(c) != 1 || strcmp(gw_checkpoint_shard(c, 0)->name, WEIGHTS) ||
 	    !gw_checkpoint_tensors(c))
 		return gw_diag_set(why, GW_EMALFORMED, "%s is not a LoRA adapter: an adapter's tensors must be in " WEIGHTS
 				   " and in no other file",
 				   gw_checkpoint_path(c));
-	if (!config || !is_object(config))
-		return gw_diag_set(why, GW_EMALFORMED, "%s/" CONFIG " is missing or incomplete", gw_checkpoint_path(c));
+	err = check_config(c, why);
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
 		for (size_t k = 0; !err && k < sizeof marks / sizeof *marks; k++)
 			err = check_factor(c, gw_checkpoint_tensor(c, i), marks[k], "BA"[k % 2], why);

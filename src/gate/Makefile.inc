@@ -8,6 +8,7 @@ libgw_gate_la_SOURCES += src/gate/abort.c src/gate/abort.h src/gate/info.c src/g
 	src/gate/pick.h src/gate/event_stamp.c src/gate/event_stamp.h src/gate/kept_cache.c src/gate/kept_cache.h
 libgw_gate_la_SOURCES += src/gate/adapter_name.c src/gate/adapter_name.h src/gate/adapter_refusal.c \
 	src/gate/adapter_refusal.h src/gate/adapter_report.c src/gate/adapter_report.h \
-	src/gate/adapter_misreading.c src/gate/adapter_misreading.h
+	src/gate/adapter_misreading.c src/gate/adapter_misreading.h src/gate/model_list.c src/gate/model_list.h \
+	src/gate/reply_name.c src/gate/reply_name.h
 
 EXTRA_DIST += src/gate/README

@@ -104,9 +104,20 @@ static const char *find_wrapper(const struct gw_checkpoint *c)
 	return NULL;
 }
 
+/* vLLM reads `experts.base_layer` as gate_up_proj and `experts` as down_proj, and refuses the latter alone. */
+static bool has_stacked_experts(const struct gw_checkpoint *c)
+{
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
+		if (strstr(gw_checkpoint_tensor(c, i)->name, ".experts.base_layer.lora_A"))
+			return true;
+	return false;
+}
+
 struct gw_adapter_misreading gw_adapter_find_misreading(const struct gw_checkpoint *c)
 {
-	return (struct gw_adapter_misreading){.unread_setting = find_unread(c), .wrapper = find_wrapper(c)};
+	return (struct gw_adapter_misreading){.unread_setting = find_unread(c),
+					      .wrapper = find_wrapper(c),
+					      .has_stacked_experts = has_stacked_experts(c)};
 }
 
 int gw_adapter_is_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)

@@ -25,6 +25,8 @@ static const struct final_refusal {
 	 "start the engine with --enable-lora and --admin-api-key, and put that key in gate.engine_key_file"},
 	{"would ignore the adapter's embeddings", "start the engine with --enable-lora-embedding-modules"},
 	{"would ignore the adapter's", MERGE},
+	{"contains fused 3D MoE weights",
+	 "start the engine with --enable-mixed-moe-lora-format, and adapt both gate_up_proj and down_proj"},
 	{"DoRA", MERGE},
 	{"vLLM does not support", MERGE},
 	{"vLLM only supports modules_to_save", MERGE},

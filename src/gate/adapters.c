@@ -109,7 +109,7 @@ static int fits(const struct gw_adapter_table *t, const struct gw_adapter *a)
 	       !gw_adapter_is_misread(&a->misreading, t->kind);
 }
 
-static void write_load(const struct gw_adapter_table *t, struct gw_adapter_ask *ask)
+static void write_load(const struct gw_adapter_table *t, const struct gw_adapter *a, struct gw_adapter_ask *ask)
 {
 	char dir[1800];
 	size_t n = 0;
@@ -120,8 +120,8 @@ static void write_load(const struct gw_adapter_table *t, struct gw_adapter_ask *
 		dir[n++] = *p;
 	}
 	dir[n] = 0;
-	(void)snprintf(ask->body, sizeof ask->body, "{\"lora_name\": \"%s\", \"lora_path\": \"%s/%s\"}", ask->label,
-		       dir, ask->label);
+	(void)snprintf(ask->body, sizeof ask->body, "{\"lora_name\": \"%s\", \"lora_path\": \"%s/%s\"%s}", ask->label,
+		       dir, ask->label, a->misreading.has_stacked_experts ? ", \"is_3d_lora_weight\": true" : "");
 }
 
 /* The question is a user of its row, so that row and folder stay until the answer. */
@@ -135,7 +135,7 @@ static int ask_about(const struct gw_adapter_table *t, struct gw_adapter_row *r,
 	ask->engine = t->engine;
 	memcpy(ask->label, r->is.label, sizeof ask->label);
 	if (verb == GW_ADAPTER_LOAD)
-		write_load(t, ask);
+		write_load(t, &r->is, ask);
 	else
 		(void)snprintf(ask->body, sizeof ask->body, "{\"lora_name\": \"%s\"}", r->is.label);
 	r->loaded = 0;

@@ -11,6 +11,7 @@
 #define GW_GATE_ADAPTERS_H
 
 #include "gate/adapter_misreading.h"
+#include "gate/model_list.h"
 #include "gate/route.h"
 #include "gate/splice.h"
 #include "trust/manifest.h"
@@ -94,6 +95,9 @@ int gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const st
 int gw_adapter_table_take(struct gw_adapter_table *t, const struct gw_splice *s, const uint8_t *body,
 			  struct gw_want *want, struct gw_splice_range *word, struct gw_adapter_row **row,
 			  struct gw_diag *why);
+
+/* Writes a card for each name that a request can get, and returns their number. */
+size_t gw_adapter_table_cards(const struct gw_adapter_table *t, struct gw_model_card cards[GW_ADAPTER_ROWS]);
 
 enum gw_adapter_standing gw_adapter_standing_of(const struct gw_adapter_table *t, const struct gw_adapter_row *r);
 /* Says why the row is declined or left behind, and otherwise writes an empty text. */

@@ -46,6 +46,26 @@ void gw_adapter_explain(const struct gw_adapter_table *t, const struct gw_adapte
 	(void)snprintf(out + strlen(out), cap - strlen(out), ", which the base model has left");
 }
 
+size_t gw_adapter_table_cards(const struct gw_adapter_table *t, struct gw_model_card cards[GW_ADAPTER_ROWS])
+{
+	size_t n = 0;
+
+	for (const struct gw_adapter_row *r = t->rows; r < t->rows + t->n; r++) {
+		struct gw_adapter_name is;
+		size_t i = 0;
+
+		if (gw_adapter_standing_of(t, r) != GW_ADAPTER_SERVED ||
+		    !gw_adapter_name_parse(&is, r->is.label, strlen(r->is.label)))
+			continue;
+		while (i < n && strcmp(cards[i].is.name, is.name) != 0)
+			i++;
+		if (i == n || is.version > cards[i].is.version)
+			cards[i] = (struct gw_model_card){.is = is};
+		n += i == n;
+	}
+	return n;
+}
+
 /* NAME, NAME@VERSION or a whole label, as it stands in a body. */
 struct word {
 	struct gw_splice_range at;

@@ -161,6 +161,24 @@ class Story:
             assert "policy-adapter" not in self.send("Other/Qwen3-0.6B").reply().headers
             self.call("/v1/unload_lora_adapter", lora_name=name)
 
+    def names_are_listed_and_tokenise(self) -> None:
+        """The engine has only labels, and refuses other names on every route."""
+        def cards(port: int) -> dict[str, str]:
+            return {card["id"]: card.get("root") for card in ask(port, path="/v1/models", method="GET").json()["data"]}
+
+        gate, name = self.fleet.gates[self.east], "team/math-lora"
+        for version in 3, 4:
+            self.load(name, directory := self.adapter("team"), adapter_version=version)
+            self.all_serve(name, directory)
+            short, _, number = cards(self.fleet.port)[name].partition("@")
+            assert number == str(version) and cards(gate)[short] == f"{short}@{version}"
+            assert not any("@" in each for each in cards(gate)) and "r4-a32.0" in cards(self.fleet.port)
+            for port in self.fleet.port, gate:
+                for model, status in (name, 200), ("r4-a32.0", 200), ("fake", 200), ("nobody", 404):
+                    assert (reply := ask(port, body_of("lora=1", model=model), path="/tokenize")).status == status, reply
+        self.call("/v1/unload_lora_adapter", lora_name=name)
+        assert not {name, short} & cards(self.fleet.port).keys()
+
     def areal_never_unloads(self) -> None:
         for step in range(MOST - 2):  # This is quicker than the call, which waits for the islands.
             self.publish(self.adapter("earlier"), f"lora-v{step}")
@@ -229,8 +247,8 @@ def test() -> None:
         s = Story(fleet)
         in_order(s.requests_wait_for_a_version, s.an_engines_own_name_is_not_waited_for,
                  s.a_lagging_island_gets_no_requests_after_a_wait, s.a_restarted_engine_is_waited_for, s.trl_names_each_step,
-                 s.an_unload_lets_earlier_requests_pass, s.prime_rl_keeps_one_name, s.areal_never_unloads, s.bad_calls_are_refused,
-                 s.a_refusal_has_the_engines_reason, s.the_base_leaves_the_range)
+                 s.an_unload_lets_earlier_requests_pass, s.prime_rl_keeps_one_name, s.names_are_listed_and_tokenise,
+                 s.areal_never_unloads, s.bad_calls_are_refused, s.a_refusal_has_the_engines_reason, s.the_base_leaves_the_range)
 
 
 main(test)

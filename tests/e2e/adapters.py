@@ -139,8 +139,10 @@ class Story:
         seed(self.trainer, "publish", base, "--run-name", "first")
         self.publish(base, status=1, says="not a LoRA adapter")
         self.publish(adapter(self.top / "half", "A"), status=1, says=f"{MODULE}.lora_B.weight is missing")
-        (adapter(self.top / "torn") / "adapter_config.json").write_text('{"r"')
-        self.publish(self.top / "torn", status=1, says="adapter_config.json")
+        for text, cause in (('{"r"', "line 1, column 5"), ('{\n  "r": 4,\n}', "line 3, column 1: trailing comma"),
+                            ("\ufeff{}", "line 1, column 1: a byte order mark"), ("{}{}", "line 1, column 3: more text")):
+            (adapter(self.top / "torn") / "adapter_config.json").write_text(text)
+            self.publish(self.top / "torn", status=1, says=f"adapter_config.json is not valid JSON at {cause}")
         self.publish(adapter(self.top / "other", rows=256), status=6, says="256 x 1024, but the base has 512 x 1024")
         self.publish(adapter(self.top / "transposed", rows=1024, columns=512))
         self.trainer.call("seed", "withdraw", "transposed")

@@ -279,7 +279,7 @@ def an_engine_with_lora_can_load_adapters() -> None:
         install_mock(user, "sglang")
         for number, (words, is_allowed, added, said) in enumerate((
                 (["vllm"], False, "", ""),
-                (["vllm", "--enable-lora"], True, "--max-loras 2", ""),
+                (["vllm", "--enable-lora"], True, "--max-loras 2 --enable-mixed-moe-lora-format", ""),
                 (["vllm", "--enable-lora", "-asc", "2"], False, "", "VLLM_ALLOW_RUNTIME_LORA_UPDATING"),
                 (["sglang", "--enable-lora"], False, "--lora-target-modules all", "gate.engine_key_file"))):
             serve = user.start(log := user.home / f"serve{number}.log", "serve", *words)

@@ -6,6 +6,7 @@
 
 import json
 import logging
+import re
 import sys
 import tempfile
 import urllib.error
@@ -22,6 +23,8 @@ from engines import PROMPTS, Setup, Vllm, differences
 from safetensors.torch import load_file, save_file
 from served import PATHS, end_on_signals, free_port, island, until
 from test_zoo import route_of, wait_until_settled
+
+from harness import POLICY, Fleet
 
 sys.path[:0] = map(str, PATHS)
 GIB = 1 << 30
@@ -194,9 +197,44 @@ def partial_lora(work):
     return "vLLM refuses the adapters that it would apply in part"
 
 
+def adapter_names(work):
+    """Every route that takes a model gets the adapter's name through a gate, and whatever repeats it has that name."""
+    def ask(route, **body):
+        request = urllib.request.Request(f"http://{gate}{route}", json.dumps(body).encode() if body else None,
+                                         {"Content-Type": "application/json"})
+        with urllib.request.urlopen(request, timeout=120) as reply:
+            return reply.read().decode()
+
+    checkpoint, gate, chat = zoo.versions("qwen3", work)[0], f"127.0.0.1:{free_port()}", [{"role": "user", "content": "a"}]
+    zoo.adapter("qwen3", work / "math")
+    with Fleet(regions=["here"]) as fleet:
+        fleet.islands.append(host := fleet.add_host("host", "here", "both", POLICY))
+        server = Vllm(checkpoint, Setup(("--enable-lora", "--enforce-eager", "--enable-mixed-moe-lora-format", "--enable-scale-out")),
+                      {"socket": str(host.sockets / "godwitd.sock")}, env={"VLLM_ALLOW_RUNTIME_LORA_UPDATING": "1"})
+        host.set("gate", listen=gate, engine=server.url.removeprefix("http://"), kind="vllm")
+        fleet.start_mesh()
+        fleet.publish(checkpoint)
+        with server:
+            fleet.trainer.call("seed", "publish", str(work / "math"), "--adapter", "math", "--version", "7")
+            fleet.trainer.call("wait", "--adapter", "math", "--version", "7", "--timeout", "120")
+            base, card = json.loads(ask("/v1/models"))["data"]
+            assert (card["id"], card["root"], card["parent"], card.keys()) == ("math", "math@7", base["id"], base.keys()), card
+            tokens = json.loads(ask("/tokenize", model="math", prompt="a"))["tokens"]
+            assert json.loads(ask("/detokenize", model="math", tokens=tokens))["prompt"]
+            assert json.loads(ask("/v1/messages/count_tokens", model="math", messages=chat))["input_tokens"]
+            assert json.loads(ask("/v1/chat/completions/render", model="math", messages=chat))["model"] == "math"
+            for route, body in (("/v1/completions", {"prompt": "a", "max_tokens": 3}), ("/v1/messages", {"max_tokens": 3}),
+                                ("/v1/chat/completions", {"max_tokens": 3}),
+                                ("/v1/responses", {"input": "a", "max_output_tokens": 3})):
+                for name, stream in ("math", False), ("math@7", False), ("math", True):
+                    reply = ask(route, model=name, stream=stream, **body, **{"messages": chat} if len(body) == 1 else {})
+                    assert set(re.findall(r'"model": ?"(.*?)"', reply)) == {name}, (route, reply)
+    return "an adapter has its name in vLLM's list, routes and replies"
+
+
 def main():
     end_on_signals()
-    tests = {test.__name__: test for test in (pause, disaggregated, room, partial_lora)}
+    tests = {test.__name__: test for test in (pause, disaggregated, room, partial_lora, adapter_names)}
     for name in sys.argv[1:] or tests:
         with tempfile.TemporaryDirectory(prefix="gw-vllm-") as work:
             print(f"ok: {name}: {tests[name](Path(work))}", flush=True)

@@ -2,6 +2,7 @@
  * Requests that name an adapter: the engine is told one version of it, which stays loaded until they end. A request for one
  * that may yet come waits here, by the same limits as for a version, before the version rules see it.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/num.h"
@@ -11,8 +12,10 @@ static int relabel(struct gw_front_client *c, struct gw_splice_range word)
 {
 	size_t n = strlen(gated(c)->adapter_label), rest = c->held.n - word.to;
 
+	gated(c)->reply_name = gw_reply_name_new(gated(c)->adapter_label,
+						 (struct gw_bytes){c->held.p + word.from, word.to - word.from});
 	c->held.max += n;
-	if (!gw_wr_reserve(&c->held, n))
+	if (!gated(c)->reply_name || !gw_wr_reserve(&c->held, n))
 		return GW_ENOMEM;
 	memmove(c->held.p + word.from + n, c->held.p + word.to, rest);
 	memcpy(c->held.p + word.from, gated(c)->adapter_label, n);
@@ -108,6 +111,50 @@ void gw_gate_adapter_take(struct gw_front_client *c, void (*submit)(struct gw_fr
 	try_to_take(c);
 }
 
+static void pass(struct gw_front_client *c)
+{
+	const int err = gw_front_request_append(c);
+
+	gw_wr_free(&c->held);
+	if (err) {
+		gw_front_gone(c);
+		return;
+	}
+	gw_front_under_way(c, 1);
+	gw_gate_engine_push(c);
+}
+
+void gw_gate_adapter_pass(struct gw_front_client *c)
+{
+	c->stage = GW_GATE_BUSY;
+	c->deadline_ns = GW_GATE_NEVER;
+	if (gw_splice_scan(&c->splice, c->held.p, c->held.n, NULL, NULL)) /* The engine says what is wrong with it. */
+		pass(c);
+	else
+		gw_gate_adapter_take(c, pass);
+}
+
+int gw_gate_has_adapters(struct gw_gate *g)
+{
+	int has_any;
+
+	pthread_mutex_lock(&g->lock);
+	has_any = g->adapters.n != 0;
+	pthread_mutex_unlock(&g->lock);
+	return has_any;
+}
+
+void gw_gate_adapters_list(struct gw_gate *g, struct gw_bytes answer, struct gw_wr *out)
+{
+	struct gw_model_card cards[GW_ADAPTER_ROWS];
+	size_t n;
+
+	pthread_mutex_lock(&g->lock);
+	n = gw_adapter_table_cards(&g->adapters, cards);
+	pthread_mutex_unlock(&g->lock);
+	gw_model_list_edit(out, answer, cards, n);
+}
+
 void gw_gate_adapters_look(struct gw_gate *g)
 {
 	g->adapter_waiters.due_ns = UINT64_MAX;
@@ -135,6 +182,8 @@ void gw_gate_adapters_init(struct gw_gate *g)
 void gw_gate_adapter_end(struct gw_front_client *c)
 {
 	stop_waiting(c);
+	free(gated(c)->reply_name);
+	gated(c)->reply_name = NULL;
 	if (!gated(c)->adapter)
 		return;
 	pthread_mutex_lock(&gate_of(c)->lock);

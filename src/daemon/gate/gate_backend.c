@@ -14,6 +14,13 @@ static enum gw_route route_of(const struct gw_front_client *c, const struct gw_h
 											       : route;
 }
 
+/* vLLM refuses an unknown model even where it only tokenises. SGLang does not look at it there. */
+static int may_name_adapter(const struct gw_front_client *c, const struct gw_http_head *h)
+{
+	return c->route == GW_ROUTE_PASSED && gw_http_is(h->method, "POST") && gate_of(c)->cfg.kind == GW_KIND_VLLM &&
+	       gw_gate_has_adapters(gate_of(c));
+}
+
 static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	const char *dropped[2] = {"policy-version-accept"};
@@ -23,8 +30,9 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	gated(c)->has_left = gated(c)->must_abort = 0;
 	gated(c)->cache_since = GW_WANT_ANY;
 	gated(c)->stamps_events = !c->is_of_pool || gw_http_find(h, "policy-stamp-events");
-	is_held = c->route == GW_ROUTE_VERSIONED || is_abort(c);
-	if (c->route == GW_ROUTE_INFO)
+	is_held = c->route == GW_ROUTE_VERSIONED || is_abort(c) || may_name_adapter(c, h);
+	gated(c)->lists_adapters = gw_route_is(h->target, "/v1/models") && gw_gate_has_adapters(gate_of(c));
+	if (c->route == GW_ROUTE_INFO || gated(c)->lists_adapters)
 		dropped[1] = "accept-encoding";
 	if (c->route == GW_ROUTE_BLOCKED)
 		gw_front_fail(c, GW_ANSWER_BLOCKED, NULL);
@@ -40,6 +48,10 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 
 static void take_body(struct gw_front_client *c)
 {
+	if (c->stage == GW_GATE_HOLD && c->route == GW_ROUTE_PASSED) {
+		gw_gate_adapter_pass(c);
+		return;
+	}
 	if (c->stage == GW_GATE_HOLD) {
 		(is_abort(c) ? gw_gate_abort_ask : gw_gate_versioned_ask)(c);
 		return;

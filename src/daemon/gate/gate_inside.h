@@ -16,6 +16,7 @@
 #include "gate/control.h"
 #include "gate/event_stamp.h"
 #include "gate/kept_cache.h"
+#include "gate/reply_name.h"
 #include "gate/stamp.h"
 #include "io/os/sockets/upstream.h"
 #include "pool/engine_load.h"
@@ -46,8 +47,9 @@ struct gw_gate_client {
 	struct gw_front_client front;
 	struct gw_adapter_row *adapter; /* that it uses, or NULL */
 	char adapter_label[GW_ADAPTER_LABEL_BYTES];
+	struct gw_reply_name *reply_name; /* with an adapter */
 	TAILQ_ENTRY(gw_gate_client) among_adapter_waiters;
-	uint8_t awaits_adapter;
+	uint8_t awaits_adapter, lists_adapters;
 	void (*submit)(struct gw_front_client *c); /* when it has its adapter, or names none */
 	struct gw_gate_engine *engine;
 	uint64_t asked_ns;
@@ -80,7 +82,7 @@ struct gw_gate_engine {
 	uint64_t idle_ns;              /* when its last reply ended */
 	uint8_t used;                  /* it has answered a request before */
 	uint8_t begun;                 /* the head of this reply is whole */
-	uint8_t is_filtered;           /* its body is collected, and sent on without the secrets in it */
+	uint8_t is_filtered;           /* its body is collected, and sent on when it has been edited */
 	uint8_t is_generating;         /* its body shows that the engine computes */
 	uint8_t keep_alive;
 	uint8_t deaf;                  /* it takes no more of the request */
@@ -268,6 +270,11 @@ void gw_gate_versioned_ended(struct gw_front_client *c);
 void gw_gate_adapters_init(struct gw_gate *g);
 /* Submits a scanned request, at once or when its adapter is loaded, or else answers it. */
 void gw_gate_adapter_take(struct gw_front_client *c, void (*submit)(struct gw_front_client *c));
+/* The same for a request that computes nothing, but whose model the engine may check. Its body is whole. */
+void gw_gate_adapter_pass(struct gw_front_client *c);
+int gw_gate_has_adapters(struct gw_gate *g);
+/* Edits the engine's answer to GET /v1/models. */
+void gw_gate_adapters_list(struct gw_gate *g, struct gw_bytes answer, struct gw_wr *out);
 /* The table or the time may have changed. */
 void gw_gate_adapters_look(struct gw_gate *g);
 void gw_gate_adapter_end(struct gw_front_client *c);

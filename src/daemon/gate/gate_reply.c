@@ -15,6 +15,7 @@ struct pieces {
 	uint8_t own[2 * sizeof(struct gw_stamp)];
 	size_t own_n;
 	struct gw_wr events; /* those that have gained the bounds */
+	struct gw_wr named;  /* what has got its adapter's name back */
 };
 
 _Static_assert(2 * GW_STAMP_PARTS_MAX <= (int)GW_FRONT_PARTS_MAX, "a stamped reply is sent in one go");
@@ -69,7 +70,7 @@ static void write_head(struct gw_front_client *c, const struct gw_http_head *h)
 	gw_front_reply_head(c, h);
 	if (gated(c)->has_slot)
 		write_policy(c, &c->front->text);
-	if (h->body != GW_BODY_LENGTH || c->has_events)
+	if (h->body != GW_BODY_LENGTH || c->has_events || gated(c)->reply_name)
 		gw_front_reply_begin(c, h, UINT64_MAX);
 	else
 		gw_front_reply_begin(c, h, h->length + (gated(c)->stamp.kind ? gw_stamp_grows(&gated(c)->stamp) : 0));
@@ -83,7 +84,8 @@ static void begin(struct gw_gate_engine *e, const struct gw_http_head *h)
 	e->keep_alive = h->keep_alive;
 	e->is_generating = c->route == GW_ROUTE_VERSIONED && h->status < 400;
 	gw_http_body_init(&e->body, h);
-	e->is_filtered = c->route == GW_ROUTE_INFO && h->status == 200 && h->body != GW_BODY_NONE;
+	e->is_filtered =
+		(c->route == GW_ROUTE_INFO || gated(c)->lists_adapters) && h->status == 200 && h->body != GW_BODY_NONE;
 	if (e->is_filtered) {
 		gw_wr_init(&c->held, INFO_MAX);
 		return;
@@ -126,21 +128,31 @@ static void send_on(struct gw_front_client *c, struct gw_bytes data, int end)
 
 	o.n = o.own_n = 0;
 	gw_wr_init(&o.events, SIZE_MAX);
+	gw_wr_init(&o.named, SIZE_MAX);
+	if (gated(c)->reply_name)
+		data = gw_reply_name_pass(gated(c)->reply_name, data, end, &o.named);
 	stamp(c, &o, data, end);
-	if (o.events.err)
+	if (o.events.err || o.named.err)
 		gw_front_gone(c);
 	else
 		gw_front_reply_send(c, o.v, o.n, end);
 	gw_wr_free(&o.events);
+	gw_wr_free(&o.named);
 }
 
-/* The engine's description of itself has been collected. */
+/* The engine's description of itself or of its models has been collected. */
 static void send_filtered(struct gw_front_client *c)
 {
+	const struct gw_bytes answer = {c->held.p, c->held.n};
 	struct gw_wr body;
+	int err = c->held.err;
 
-	gw_wr_init(&body, 2 * GW_HTTP_HEAD_MAX);
-	if (c->held.err || gw_info_filter(&body, (struct gw_bytes){c->held.p, c->held.n}, NULL)) {
+	gw_wr_init(&body, gated(c)->lists_adapters ? INFO_MAX : 2 * GW_HTTP_HEAD_MAX);
+	if (!err && gated(c)->lists_adapters)
+		gw_gate_adapters_list(gate_of(c), answer, &body);
+	else if (!err)
+		err = gw_info_filter(&body, answer, NULL);
+	if (err || body.err) {
 		gw_front_fail(c, GW_ANSWER_FAILED, "the engine did not describe itself as a JSON object");
 	} else {
 		gw_gate_engine_release(gated(c)->engine, 0);

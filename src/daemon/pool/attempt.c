@@ -88,8 +88,13 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 	}
 	p->routed.may_recall = 0;
 	gw_pool_rollout_content(p, r, n);
-	if (p->lists_models && !c->begun)
-		gw_pool_note_models(gw_island_pool_of(c), r);
+	if (p->lists_models && is_whole && !c->begun) {
+		if (gw_pool_take_models(gw_island_pool_of(c), r)) {
+			gw_front_gone(c);
+			return 0;
+		}
+		n = r->content.n;
+	}
 	if (!c->begun)
 		write_head(p, r);
 	if (!is_followed_stream(p, r))

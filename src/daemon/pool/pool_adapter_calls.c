@@ -165,6 +165,7 @@ static struct gw_update *begin(struct gw_pool_call *call)
 		return NULL;
 	}
 	memcpy(u->adapter, given.name, sizeof u->adapter);
+	gw_pool_note_long_name(gw_island_pool_of(call->client), text, given.name);
 	return u;
 }
 

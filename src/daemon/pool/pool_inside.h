@@ -194,9 +194,10 @@ struct gw_island_pool {
 	struct gw_fleet fleet;
 	struct gw_pool_table_saver table_saver;
 	char conversions[GW_POOL_CONVERSIONS_MAX][GW_POOL_PRECISION_NAME_BYTES]; /* such as "fp8-from-bf16", or empty */
-	char models[4096];	       /* the last answer of an engine to GET /v1/models, or empty */
-	struct gw_engine_load counted; /* the sums of the engines' counters */
-	uint64_t losses, lost_ns;      /* the tunnels that have ended in close succession, and when the last one did */
+	char models[4096]; /* the last answer of an engine to GET /v1/models, or empty */
+	char long_names[GW_HEAD_ADAPTERS_MAX][GW_ADAPTER_LONG_NAME_BYTES]; /* that load calls have given, or empty */
+	struct gw_engine_load counted;					   /* the sums of the engines' counters */
+	uint64_t losses, lost_ns; /* the tunnels that have ended in close succession, and when the last one did */
 	struct gw_adapter_list adapters[GW_PRECISIONS_MAX];
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
@@ -253,6 +254,10 @@ static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
 
 /* pool_islands.c */
 int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes);
+
+/* pool_models.c */
+/* A call has given that name to an adapter, which may be a long form of the name in the head. */
+void gw_pool_note_long_name(struct gw_island_pool *pool, const char *given, const char *name);
 
 /* pool_adapters.c */
 void gw_pool_take_adapter_news(struct gw_island_pool *pool);

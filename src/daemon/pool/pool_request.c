@@ -266,6 +266,9 @@ static void scan(struct gw_pool_request *p)
 {
 	struct gw_front_client *c = p->client;
 
+	/* An engine that lacks the adapter may refuse even to tokenise for it. */
+	if (p->routed.is_light && c->held.n && !gw_splice_scan(&c->splice, c->held.p, c->held.n, NULL, NULL))
+		gw_adapter_name_of_request(&p->routed.adapter, &c->splice, c->held.p);
 	p->err = (!p->routed.is_light && read_body(c, &p->scan.why)) || add_gate_headers(c);
 	if (!p->err && c->held.n)
 		read_members(p, gw_written(&c->held));

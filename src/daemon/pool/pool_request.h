@@ -138,8 +138,8 @@ void gw_pool_request_decided(const struct gw_routing_choice *d);
 void gw_pool_request_end(struct gw_front_client *c);
 
 /* pool_models.c */
-/* Keeps the reply to GET /v1/models. */
-void gw_pool_note_models(struct gw_island_pool *pool, const struct gw_pool_reply *r);
+/* Keeps an island's reply to GET /v1/models, and gives it the published adapters in place of the island's own. */
+int gw_pool_take_models(struct gw_island_pool *pool, struct gw_pool_reply *r);
 /* Returns 1 if it has answered that request without an island. */
 int gw_pool_answer_models(struct gw_front_client *c);
 

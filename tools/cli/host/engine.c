@@ -21,6 +21,7 @@
 
 #define EXTRA "--model-loader-extra-config"
 #define LOAD_FORMAT "--load-format"
+#define MIXED_EXPERTS "--enable-mixed-moe-lora-format"
 #define RUNTIME_LORA "VLLM_ALLOW_RUNTIME_LORA_UPDATING"
 
 enum { POLL_MS = 50, STOP_MS = 30000, NO_ENGINE = 3, NO_PLUGIN = 4, NO_STREAMS = 5, OLD_PLUGIN = 6, NOT_RUN = 127 };
@@ -497,6 +498,10 @@ static void allow_vllm_adapters(struct engine *e)
 	(void)setenv(RUNTIME_LORA, "1", 0);
 	if (!engine_option(e, "--max-cpu-loras"))
 		add_default(e, "--max-loras", "2");
+	/* Most models need this for experts as PEFT saves them. It has no effect on a dense one. */
+	if (!engine_option(e, MIXED_EXPERTS) && !engine_option(e, "--no-enable-mixed-moe-lora-format") &&
+	    !engine_option(e, "--enable-moe-shared-loras"))
+		add(e, MIXED_EXPERTS);
 }
 
 /* SGLang itself asks for --max-lora-rank, for which no default can be right. */

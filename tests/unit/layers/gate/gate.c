@@ -14,6 +14,7 @@ static Suite *gate_suite(void)
 	suite_add_tcase(s, gate_route_tests());
 	suite_add_tcase(s, gate_splice_tests());
 	suite_add_tcase(s, gate_stamp_tests());
+	suite_add_tcase(s, gate_names_tests());
 	suite_add_tcase(s, gate_want_tests());
 	return s;
 }

@@ -12,6 +12,7 @@ TCase *gate_refuse_tests(void);
 TCase *gate_route_tests(void);
 TCase *gate_splice_tests(void);
 TCase *gate_stamp_tests(void);
+TCase *gate_names_tests(void);
 TCase *gate_want_tests(void);
 
 #endif
