@@ -9,7 +9,7 @@ from typing import Any
 
 import xxhash
 
-START_UP_FILES = ("config.json", "chat_template.jinja")
+START_UP_FILES = ("config.json", "chat_template.jinja", "config.draft.json")
 ADAPTER_FILE = "adapter_model.safetensors"
 
 
@@ -18,7 +18,8 @@ def of_weights(tensors: Mapping[str, Any]) -> str:
 
 
 def of_start_up_files(directory: Path) -> str:
-    return xxhash.xxh3_64_hexdigest(b"".join((directory / name).read_bytes() for name in START_UP_FILES))
+    files = [directory / name for name in START_UP_FILES]
+    return xxhash.xxh3_64_hexdigest(b"".join(file.read_bytes() for file in files if file.exists()))
 
 
 def of_adapter(directory: Path) -> str:

@@ -49,6 +49,7 @@ REARRANGED = "rearranged weights"
 ON_GPU = "weights on a gpu"  # Engines that write their own weights hold them on the emulated GPU, which is too slow for large ones.
 GPU_RANKS = "ranks on a gpu"  # Most ranks of the SLICE_WAYS put from the memory of the emulated GPU.
 IGNORING = "ignored weights"
+DRAFT = "draft model"  # Checkpoints carry one, and every token depends on it too.
 CONVERTING = "converting engine"  # With precisions, the engine of the island b says that it rounds its weights to fp16.
 SMALL_BUDGETS, LONG_PROMPTS, UNEQUAL_SLOTS = POOL_OPTIONS = ("small budgets", "long prompts", "unequal slots")
 PRECISIONS, HOLDS, SCALER = ELASTIC_OPTIONS = ("precisions", "holds", "scaler")
@@ -59,7 +60,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
-          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS)
+          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -264,6 +265,8 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         options.add(ON_GPU)
     if random.Random(f"{seed} {GPU_RANKS}").random() < 0.6 and GPU_RANKS not in without and not options.isdisjoint(SLICE_WAYS):
         options.add(GPU_RANKS)
+    if random.Random(f"{seed} {DRAFT}").random() < 0.4 and DRAFT not in without:
+        options.add(DRAFT)
     options |= {option for option in POOL_OPTIONS if rng.random() < 0.5} - set(without)
     if rng.random() < 0.5 and RESTARTED not in without and not options.isdisjoint(SLICE_WAYS):
         options.add(RESTARTED)
@@ -297,7 +300,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 
 
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
-                      CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING,
+                      CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING, DRAFT,
                       *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
                       *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))

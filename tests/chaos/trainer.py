@@ -25,7 +25,7 @@ from evidence import shared_part
 from exports import delta, sharded, write_shard
 from faults import PATIENCE_S, POLICY, POOL_PORT, RANKS_PORT, python_for, until
 from hung_mount import hung
-from plan import FORMATS, GPU_RANKS, LAYOUTS, RANK_WAYS, SLICE_WAYS
+from plan import DRAFT, FORMATS, GPU_RANKS, LAYOUTS, RANK_WAYS, SLICE_WAYS
 from project_ref import Tensor
 from trust_ref import read_manifest
 
@@ -33,6 +33,8 @@ EMBEDDINGS, HEAD, NORM = "model.embed_tokens.weight", "lm_head.weight", "model.n
 SHAPES = {EMBEDDINGS: (512, 256), NORM: (256,)} | {f"model.layers.{i}.mlp.up_proj.weight": (1280, 256) for i in range(5)}
 # In bf16 these have 16 tiles each, which are ranges of rows in the first and of columns in the second.
 LARGE_SHAPES = {"model.layers.0.self_attn.q_proj.weight": (1024, 512), "model.layers.0.mlp.down_proj.weight": (1024, 2304)}
+DRAFT_SHAPES = {"draft_model.fc.weight": (256, 768), "draft_model.midlayer.mlp.up_proj.weight": (512, 256),
+                "draft_model.lm_head.weight": (512, 256)}  # The policy's head is tied, and this one must not be.
 ADAPTER, ADAPTER_KIND = "math", 3
 FORMAT_OF_RULE = {"kimi": "int4-g32", "four-over-six": "nvfp4"}
 WITH_GLOBAL_SCALE = {"nvfp4", "four-over-six", "fp8-tensor"}
@@ -78,7 +80,7 @@ def all_have(statuses, number):
 
 
 def new_weights(rng, options):
-    shapes = SHAPES | (LARGE_SHAPES if "large tensors" in options else {})
+    shapes = SHAPES | (LARGE_SHAPES if "large tensors" in options else {}) | (DRAFT_SHAPES if DRAFT in options else {})
     return {name: ((0.02 * rng.standard_normal(shape, np.float32)).view("u4") >> 16).astype("u2") for name, shape in shapes.items()}
 
 
@@ -107,6 +109,8 @@ def save(directory, tensors, template):
     directory.mkdir(parents=True)
     (directory / "config.json").write_text('{"model_type": "llama", "tie_word_embeddings": true}')
     (directory / "chat_template.jinja").write_text(template)
+    if tensors.keys() & DRAFT_SHAPES:
+        (directory / "config.draft.json").write_text('{"model_type": "llama", "num_hidden_layers": 1}')
     return sharded(directory, arrays(tensors), dtypes={name: tensor.dtype for name, tensor in tensors.items()})
 
 
@@ -663,7 +667,7 @@ class Trainer:
 
     def peaks(self, weights, names):
         return {name: float(np.nanmax(abs(project_ref.floats(Tensor("BF16", weights[name])))))
-                for name in names if WITH_GLOBAL_SCALE.intersection(self.formats) and "_proj" in name}
+                for name in names if WITH_GLOBAL_SCALE.intersection(self.formats) and "_proj" in name and name not in DRAFT_SHAPES}
 
     def through_ranks(self, way, directory, rewind, is_first, then=None, has_death=False):
         """The first attempt may name the tensors in ways that Godwit may also refuse: each rank in its own order, and the

@@ -25,7 +25,7 @@ FORMATS = ["bf16", *GROUPS]
 # "kimi" is int4-g32 in the layout and by the rule of slime, which only a checkpoint can ask for. So is "four-over-six" for nvfp4.
 FITS = {"kimi": (6.5, 7.25), "fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75),
         "ue8m0": (208, 464), "mxfp8": (208, 464)}
-LEFT = (r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
+LEFT = (r"^draft_model\.|embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
         r"eh_proj|mtp\.fc\.|indexer\.weights_proj|\.in_proj_(a|b|ba)\.")
 LEFT_F32 = "e_score_correction_bias|expert_bias|A_log|inv_freq"
 FUSED = [("q_proj", "k_proj", "v_proj"), ("gate_proj", "up_proj"), ("w1", "w3"), ("q_a_proj", "kv_a_proj_with_mqa"),
