@@ -4,7 +4,8 @@
 The part `rows` does so for every row of the table. The real engine is imported once. A fork for each row renames the name in the
 copy's files and on the imported objects, runs the plugin's entry point and its loader up to the first weight, and must take the
 way that the row declares. The other parts show that those ways are safe. Each renames some names throughout a copy, starts that as
-a server, and compares it with a stock engine at two versions.
+a server, and compares it with a stock engine at two versions. The plugin gives up all rows of a loss if one is missing, so these
+parts rename a row of every loss, apart from that of CHANGES_KERNELS.
 """
 
 from __future__ import annotations
@@ -37,16 +38,23 @@ from godwit_engines.follow.session import Session
 RENAMED = {
     "vllm": {
         "features": "_connector_finished _graphs_captured _handle_blocked_waiting_request _SwappableExecutor _weight_update_active "
-                    "compile_factors _load_adapter checkpoint_prepare register_vllm_serve_api_routers shuffle_safetensors_files",
+                    "compile_factors _load_adapter checkpoint_prepare register_vllm_serve_api_routers shuffle_safetensors_files "
+                    "kv_b_proj _should_share get_safetensors_params_metadata "
+                    "init_snapshot nnodes enable_fault_tolerance register_engine",
         "reload": "cpu_offload_gb uses_meta_device initialize_online_processing",
-        "restart": "_dummy_run set_weight_version word_embeddings_untied_by_checkpoint initialize_layerwise_reload",
+        "restart": "_dummy_run set_weight_version word_embeddings_untied_by_checkpoint initialize_layerwise_reload "
+                   "on_target_weights_replaced",
         "refusal": "_initialize_kv_caches"},
     "sglang": {
         "features": "_pp_ingest_requests _quant_info _build_chat_response create_abort_task cur_batch_for_debug find_printable_text "
-                    "report_prefill_stats storage_namespace_seed _check_token_based_finish",
+                    "report_prefill_stats storage_namespace_seed _check_token_based_finish KimiK3LinearForCausalLM "
+                    "speculative_algorithm speculative_draft_model_path dist_init_addr get_available_gpu_memory get_model "
+                    "BaseModelLoader",
         "reload": "offload_group_size",
         "restart": "_dummy_run record_weight_version_change _handle_batch_output _unsupported_derived_weight_cache_error",
         "refusal": "process_input_requests"}}
+CHANGES_KERNELS = "check_cpu_sgl_kernel"
+"""Without it vLLM packs its weights on a CPU, so they cannot be compared with the reference's. Only `rows` renames it."""
 CANNOT_SAY_WHY = {"vllm": {"register_model_loader", "BaseModelLoader"}, "sglang": {"model_loader_extra_config"}}
 """Without these the plugin never sees its options, so only the log names the row, and the engine refuses the options itself."""
 
@@ -241,6 +249,9 @@ def rows(name, checkpoints, work):
     sys.path.insert(0, str(Path(__file__).with_name("stubs")))
     table, copy = table_of(name), copy_of(name, work / "rows")
     assert not table.lost(), table.describe(table.lost())
+    served = re.compile(rf"\b({'|'.join(' '.join([*RENAMED[name].values(), CHANGES_KERNELS]).split())})\b")
+    unserved = [loss.text for loss in table.losses if not any(served.search(row.name) for row in loss.rows)]
+    assert not unserved, f"RENAMED has no row of these losses: {unserved}"
     start = (VllmStart if name == "vllm" else SglangStart)(checkpoints[0], {"socket": str(work / "none")}, work)
     present = [row for loss in table.losses for row in loss.rows if row and row.attribute != "__init__"]  # That name is Python's.
     for row in present:  # This also imports them once for all forks.
@@ -262,7 +273,7 @@ def renamed_copy(name, words, directory):
         rename_in(Path(file), words)
     said = subprocess.run([sys.executable, "-m", "godwit_engines.hooks", name], capture_output=True, text=True,
                           env=os.environ | {"PYTHONPATH": f"{directory}:{PATHS[0]}"})
-    assert said.returncode == 1 and all(f".{word}" in said.stdout for word in words), said
+    assert said.returncode == 1 and all(re.search(rf"[.:]{word}\b", said.stdout) for word in words), said
     return {"PYTHONPATH": str(directory)}
 
 

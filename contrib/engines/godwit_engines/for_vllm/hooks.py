@@ -166,7 +166,7 @@ GRAPHS = TABLE.loss(Outcome.FEATURE, "The engine cannot fall back to running wit
 GRAPH_MANAGER = GRAPHS.row(f"{_RUNNER}.cudagraph_manager", "It holds the graphs.")
 HAS_GRAPHS = GRAPHS.row("v1.worker.gpu.cudagraph_utils:CudaGraphManager._graphs_captured", "It is cleared to compute eagerly.")
 
-PLAIN_GEMM = TABLE.loss(Outcome.FEATURE, "On a CPU, linear layers go through the loader")
+PLAIN_GEMM = TABLE.loss(Outcome.FEATURE, "On a CPU, each version may need a restart")
 ONEDNN = PLAIN_GEMM.row("_cpu_ops:_supports_onednn", "It is cleared, so that oneDNN packs no weights.",
                         older={"_custom_ops:_supports_onednn": "0.36"})
 CPU_KERNEL = PLAIN_GEMM.row("model_executor.layers.utils:check_cpu_sgl_kernel", "It is replaced, so that vLLM packs no weights.")
