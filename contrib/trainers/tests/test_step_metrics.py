@@ -75,7 +75,7 @@ def served():
         Publisher("run", checkpoint=user.home / "base").close()
         fleet = Namespace(root=user.home, port=port, url=f"http://127.0.0.1:{port}")
         fleet.trainer = Namespace(fleet=fleet)
-        user.start(user.home / "serve.log", "serve", "--name", "east", "vllm", "--enable-lora")
+        user.start(user.home / "serve.log", "serve", "--name", "east", "vllm", "--enable-lora", "--skip-tokenizer-init")
         serving(user.home / "serve.log", 1)
         Pool(fleet.url).update(0)
         wait_for("the first record", 60, lambda: [record["complete"] for record in Pool(fleet.url).steps()] == [True])
