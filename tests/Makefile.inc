@@ -70,6 +70,7 @@ scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/p
 	tests/e2e/draft_checkpoint.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
 	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
+	tests/e2e/past_versions.py \
 	tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
 programs_of_publish = tests/sim/publish_test tests/crash/publish tests/fuzz/mirror
 scripts_of_daemon = tests/chaos/chaos.py tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \

@@ -9,6 +9,12 @@
 
 enum { OBJECT_COST = 4096 };
 
+/* Planning calls this file, so it reads the board's tables itself, and calls none of the files that planning does. */
+static struct entry *entry_of(const struct gw_board *b, const struct gw_digest *id)
+{
+	return gw_map_get(&b->entries, id, sizeof *id);
+}
+
 static int compare_version(const struct gw_manifest *m, const uint8_t *run, uint64_t number)
 {
 	const int order = memcmp(m->run, run, GW_RUN_BYTES);
@@ -54,7 +60,8 @@ const struct gw_archive_version *gw_archive_find(const struct gw_archive *a, con
 static const struct gw_archive_version *find_source(const struct gw_archive *a, const struct gw_board *b,
 						    const struct gw_manifest *patch)
 {
-	const uint8_t *run = gw_board_from_run(b, patch);
+	const struct entry *named = entry_of(b, &patch->previous);
+	const uint8_t *run = patch->kind != GW_KIND_BRIDGE ? patch->run : named ? named->m.run : NULL;
 	const struct gw_archive_version *source = run ? gw_archive_find(a, run, patch->from) : NULL;
 
 	for (size_t i = 0; !run && i < a->count; i++)
@@ -72,7 +79,7 @@ static uint64_t cost_of(const struct gw_board *b, const struct gw_archive_versio
 		return is_kept ? 0 : bytes;
 	if (goal != GW_ARCHIVE_RETAIN)
 		return v->source->cost + (is_kept ? 0 : bytes);
-	/* The oldest objects are evicted first, so without an anchor now and then one eviction would lose everything. */
+	/* Without an anchor now and then, evicting the oldest object would lose every version. */
 	if (v->length > GW_SHORTCUT_STEPS_MAX)
 		return GW_OBJECT_MAX_BYTES + bytes;
 	return is_kept ? 0 : bytes;
@@ -119,7 +126,6 @@ static void mark_lineage(struct gw_archive *a, const struct gw_head *head)
 
 int gw_archive_make(struct gw_archive *out, const struct gw_board *b, const char *policy, enum gw_archive_goal goal)
 {
-	const struct gw_head *head = gw_board_head(b, policy);
 	const struct entry **stored = calloc(gw_map_count(&b->entries) + 1, sizeof(struct entry *));
 	const struct gw_map_entry *me;
 	size_t count = 0;
@@ -132,14 +138,15 @@ int gw_archive_make(struct gw_archive *out, const struct gw_board *b, const char
 	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));) {
 		const struct entry *e = me->value;
 
-		if (gw_board_is_readable(e) && e->m.kind != GW_KIND_ADAPTER && !strcmp(e->m.policy, policy))
+		if (gw_board_is_readable(e) && gw_manifest_applies(&e->m) && !strcmp(e->m.policy, policy))
 			stored[count++] = e;
 	}
 	qsort(stored, count, sizeof(struct entry *), compare_entries);
 	for (size_t i = 0; i < count; i++)
 		add_object(out, b, &stored[i]->m, goal);
-	if (head)
-		mark_lineage(out, head);
+	for (size_t i = 0; i < b->policy_count; i++)
+		if (b->policies[i]->head && !strcmp(b->policies[i]->name, policy))
+			mark_lineage(out, b->policies[i]->head);
 	free(stored);
 	return 0;
 }
@@ -148,4 +155,22 @@ void gw_archive_free(struct gw_archive *a)
 {
 	free(a->versions);
 	*a = (struct gw_archive){0};
+}
+
+void gw_board_mark_archives(struct gw_board *b)
+{
+	const struct gw_map_entry *me;
+
+	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));)
+		((struct entry *)me->value)->is_in_archive = 0;
+	for (size_t i = 0; !b->err && i < b->policy_count; i++) {
+		struct gw_archive archive;
+
+		if (!gw_board_publishes(b, b->policies[i]->name))
+			continue;
+		b->err = gw_archive_make(&archive, b, b->policies[i]->name, GW_ARCHIVE_RETAIN);
+		for (size_t k = 0; k < archive.count; k++)
+			entry_of(b, &archive.versions[k].manifest->id)->is_in_archive = 1;
+		gw_archive_free(&archive);
+	}
 }

@@ -685,7 +685,7 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_COLLECT:
 		e = gw_board_entry(b, &ev->object);
-		if (e)
+		if (e && !gw_board_is_preserved(b, &e->m.id))
 			gw_board_collect(b, e);
 		break;
 	case GW_EV_NOWHERE:

@@ -34,6 +34,8 @@
  * A publisher that says two things: two manifests that contradict each other, or two heads for one place, are both refused
  * (contradict.c), and sent on to all links, since they are the proof. A new link gets what proofs there are.
  *
+ * A publisher keeps its own objects as well, for as long as past versions need them and the disk has room (archive.h).
+ *
  * The planner also evicts objects, whose manifests stay known. The owner finds its next directory job in gw_board_disk_plan.
  *
  * Bridges (proto/MANIFEST.md) are edges from the base, or from a version of an earlier run, to the version of an anchor. What is

@@ -46,12 +46,11 @@ const struct served *gw_board_past_position(const struct gw_board *b, const stru
 	return best;
 }
 
-static void mark(struct gw_board *b, struct entry *e, uint32_t *left)
+static void mark(struct entry *e, uint32_t *left)
 {
 	if (e->reachable || !*left)
 		return;
 	--*left;
-	b->loose -= !e->was_reachable;
 	e->reachable = e->was_reachable = e->past = 1;
 }
 
@@ -87,7 +86,7 @@ static void reach_source(struct gw_board *b, struct policy *p, const struct entr
 
 	if (!source || !gw_board_from_run(b, &bridge->m))
 		return;
-	mark(b, source, left);
+	mark(source, left);
 	if (is_same_run(source->m.run, p->head->run))
 		return;
 	i = gw_board_past_run(p, source->m.run);
@@ -116,7 +115,7 @@ static int reach_past_runs(struct gw_board *b, struct policy *p, uint32_t *left,
 
 		if (i < 0 || e->m.to > p->past[i].last || strcmp(e->m.policy, p->name) != 0)
 			continue;
-		mark(b, e, left);
+		mark(e, left);
 		if (e->m.kind == GW_KIND_BRIDGE && gw_board_entry(b, &e->m.previous)) {
 			reach_source(b, p, e, left, missing);
 			more = 1;

@@ -14,6 +14,7 @@
 #include "board/board.h"
 #include "planner/planner.h"
 #include "trust/freshness.h"
+#include "trust/name.h"
 
 enum {
 	LINK_IDS = 16,
@@ -62,6 +63,8 @@ struct entry {
 	uint8_t whole;
 	uint8_t reachable, was_reachable;
 	uint8_t past; /* it is reached only through a bridge */
+	uint8_t is_archived; /* It is over, and stays only as part of a past version. */
+	uint8_t is_in_archive; /* A past version needs it. This is valid only during TRIM. */
 	uint8_t told; /* the swarm knows the object */
 	uint8_t refuted; /* another signed one contradicts it: no way goes over either */
 	struct gw_planner_use use; /* by the latest plan */
@@ -157,7 +160,6 @@ struct gw_board {
 	struct policy *policies[GW_BOARD_POLICIES_MAX];
 	size_t policy_count;
 	struct gw_map entries; /* by id */
-	size_t loose;	       /* of them never reached */
 	struct gw_map links;   /* by host */
 	uint8_t *near;	       /* a bit for each member of the own region, by host */
 	uint64_t *near_ids;    /* by host: the first 8 bytes of their identities */
@@ -216,7 +218,12 @@ static inline int gw_board_is_preserved(const struct gw_board *b, const struct g
 /* An object that this host has made, or has found in its store, counts as complete until the store says otherwise. */
 static inline int gw_board_is_readable(const struct entry *e)
 {
-	return (e->whole || (e->mine && e->here == e->pieces)) && !e->refuted && gw_manifest_applies(&e->m);
+	return (e->whole || (e->mine && e->here == e->pieces)) && !e->refuted;
+}
+
+static inline int gw_board_publishes(const struct gw_board *b, const char *policy)
+{
+	return gw_name_listed(b->cfg.publishes, policy);
 }
 
 /* --- board.c --- */
@@ -344,6 +351,10 @@ int gw_board_is_announced(const struct gw_board *b, const struct entry *e);
 
 /* `h` is the head of its policy, or NULL. */
 void gw_board_describe_pins(const struct gw_board *b, const struct gw_head *h, const struct entry *e, struct gw_planner_object *o);
+
+/* --- archive.c --- */
+/* Sets is_in_archive in all entries. */
+void gw_board_mark_archives(struct gw_board *b);
 
 /* --- planning.c --- */
 /* Plans every policy, and tells the swarm and the island. */

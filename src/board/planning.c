@@ -1,7 +1,6 @@
 /* Describes the policies and the disk to the planner, and turns its plans into actions. It decides nothing itself. */
 #include "board/inner.h"
 #include "trust/anchor_lifetime.h"
-#include "trust/name.h"
 
 /* One policy as the planner sees it. Both arrays are parts of the host's, and share their indexes. */
 struct view {
@@ -110,8 +109,7 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 		      is_in_known_run(o.to) && (is_anchor || is_in_known_run(o.from)) && !skips_stop(b, &e->m);
 	gw_board_wake(b, e->failed_until_ns);
 	gw_board_describe_pins(b, p ? p->head : head_of(b, e), e, &o);
-	o.is_pinned |=
-		b->trim && gw_name_listed(b->cfg.publishes, e->m.policy) && gw_board_leads_to_first_anchor(b, &e->m);
+	o.is_pinned |= b->trim && gw_board_publishes(b, e->m.policy) && gw_board_leads_to_first_anchor(b, &e->m);
 	if (p && is_anchor)
 		gw_board_describe_supply(b, p, e, &o);
 	return o;
@@ -193,7 +191,8 @@ static struct gw_planner_disk describe_disk(struct gw_board *b, const struct pol
 					version_of(served, b->disk.base.run, b->disk.base.number),
 					version_of(served, b->disk.reload.run, b->disk.reload.number),
 					version_of(served, b->disk.stream.count ? b->disk.stream_version.run : NULL,
-						   b->disk.stream_version.number)};
+						   b->disk.stream_version.number),
+					0};
 }
 
 static void describe_stream(const struct gw_board *b, struct host_view *host, struct view *v)
@@ -431,6 +430,8 @@ static void plan_host(struct gw_board *b, struct host_view *host)
 		b->policies[i]->rebuilds =
 			b->policies[i]->duties & GW_KEEP_BY_REBUILDING && !gw_planner_is_small(&host->disk);
 	gw_board_make_offer(b);
+	if (b->trim)
+		gw_board_mark_archives(b);
 	for (int is_served = 1; is_served >= 0; is_served--)
 		for (size_t i = 0; i < b->policy_count; i++)
 			if ((served && b->policies[i] == served) == is_served)

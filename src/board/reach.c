@@ -28,8 +28,6 @@ static struct entry *reach_one(struct gw_board *b, struct policy *p, const struc
 	}
 	if (memcmp(e->m.run, p->head->run, GW_RUN_BYTES) != 0 || strcmp(e->m.policy, p->head->policy) != 0)
 		return NULL;
-	if (!e->was_reachable)
-		b->loose--;
 	e->reachable = e->was_reachable = 1;
 	if (e->m.kind != GW_KIND_ADAPTER)
 		p->lowest = gw_min_u64(p->lowest, e->m.to);

@@ -43,8 +43,6 @@ static void tell(struct gw_board *b, const struct entry *e, enum gw_event_kind k
 /* Takes it off the shelf; `drop`: its object leaves the disk too. */
 static void entry_remove(struct gw_board *b, struct entry *e, int drop)
 {
-	if (!e->was_reachable)
-		b->loose--;
 	if (e->told)
 		tell(b, e, GW_EV_FORGET);
 	if (drop && (e->mine || e->told))
@@ -69,18 +67,31 @@ static int is_left_behind(struct gw_board *b, const struct entry *e)
 	       !e->refuted && !is_own(b, e);
 }
 
+/* A publisher's past versions stay until the planner evicts them, and a kept one until it is released. */
+static int stays_in_archive(const struct gw_board *b, const struct entry *e)
+{
+	return (e->mine || e->whole) && (gw_board_publishes(b, e->m.policy) || gw_board_is_preserved(b, &e->m.id));
+}
+
+static int is_loose(const struct gw_board *b, const struct entry *e)
+{
+	return !e->was_reachable && !stays_in_archive(b, e);
+}
+
 /* Room for one more: the oldest that no head reaches goes; from the disk only where none will. */
 static int make_room(struct gw_board *b)
 {
 	const struct gw_map_entry *me;
-	size_t at = 0;
+	size_t loose = 0;
 
-	if (gw_map_count(&b->entries) < GW_BOARD_MANIFESTS_MAX && b->loose < GW_BOARD_LOOSE_MAX)
+	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));)
+		loose += is_loose(b, me->value) != 0;
+	if (gw_map_count(&b->entries) < GW_BOARD_MANIFESTS_MAX && loose < GW_BOARD_LOOSE_MAX)
 		return 1;
-	while ((me = gw_map_next(&b->entries, &at))) {
+	for (size_t at = 0; (me = gw_map_next(&b->entries, &at));) {
 		struct entry *e = me->value;
 
-		if (e->reachable || (b->loose >= GW_BOARD_LOOSE_MAX && e->was_reachable))
+		if (e->reachable || gw_board_is_preserved(b, &e->m.id) || (loose >= GW_BOARD_LOOSE_MAX && !is_loose(b, e)))
 			continue;
 		entry_remove(b, e, !e->was_reachable && is_left_behind(b, e));
 		return 1;
@@ -108,7 +119,6 @@ static struct entry *entry_add(struct gw_board *b, const struct gw_event *ev)
 	e->m.digests = NULL;
 	if (digests && digests >= ev->raw.p && digests < ev->raw.p + ev->raw.n)
 		e->m.digests = raw + (digests - ev->raw.p);
-	b->loose++;
 	return e;
 }
 
@@ -437,9 +447,13 @@ void gw_board_reach(struct gw_board *b)
 	}
 	give_up_asks(b);
 	at = 0;
-	while ((me = gw_map_next(&b->entries, &at)))
-		if (is_over(b, me->value))
-			entry_remove(b, me->value, 1);
+	while ((me = gw_map_next(&b->entries, &at))) {
+		struct entry *e = me->value;
+
+		e->is_archived = (uint8_t)is_over(b, e);
+		if (e->is_archived && !stays_in_archive(b, e))
+			entry_remove(b, e, 1);
+	}
 	if (!b->ask_count || !comes_by_itself(b, from)) {
 		ask_flush(b, from, GW_HOST_NONE);
 		return;

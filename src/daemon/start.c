@@ -16,6 +16,7 @@
 #include "daemon/pool/island_pool.h"
 #include "daemon/gate/gates.h"
 #include "daemon/rollout/local.h"
+#include "daemon/state/kept.h"
 #include "io/os/clock.h"
 #include "io/os/process/resources.h"
 #include "io/os/threads/pool.h"
@@ -187,6 +188,11 @@ static int is_pinned(void *core, const struct gw_digest *object)
 	return gw_objects_is_pinned(((struct gw_core *)core)->objects, object);
 }
 
+static int is_preserved(void *core, const struct gw_digest *object)
+{
+	return gw_kept_has(((struct gw_core *)core)->env.kept, object);
+}
+
 static int make_node(struct gw_core *c, struct gw_diag *why)
 {
 	struct gw_node_config cfg = {0};
@@ -229,6 +235,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.board.expects_held = c->looks_for_base;
 		cfg.board.serves = c->env.cfg->serve_policy;
 		cfg.board.is_pinned = is_pinned;
+		cfg.board.is_preserved = is_preserved;
 		cfg.board.ctx = c;
 		cfg.limits = gw_core_limits(c->env.cfg);
 		cfg.publishes = publishes;
@@ -331,6 +338,7 @@ static int make_control(struct gw_core *c, struct gw_diag *why)
 {
 	const struct gw_requests_targets targets = {
 		&c->env, &c->identity, c->links, &c->publishers, c->surveys, &c->told, c->rollout, &c->members, c->island_pool,
+		&c->inventory,
 	};
 	int err = gw_requests_new(&c->requests, &targets);
 	char *path;
@@ -407,6 +415,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = gw_store_open(&c->env.store, c->env.fs, c->env.cfg->host_state, 0, why); /* the planner sees to limits.disk */
 	if (c->env.store)
 		gw_slots_init(&c->slots, c->env.store, c->env.loop, gw_core_sink(c));
+	if (!err)
+		err = gw_kept_open(&c->env.kept, &c->slots, why);
 	if (!err)
 		err = gw_links_new(&c->links, &c->env, &c->identity, &c->members, why);
 	c->told = (struct gw_told){
@@ -577,6 +587,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_history_free(c->history);
 	gw_node_free(c->env.node);
 	gw_links_free(c->links);
+	gw_kept_free(c->env.kept);
 	gw_slots_end(&c->slots);
 	if (c->env.store)
 		gw_store_free(c->env.store);

@@ -55,7 +55,6 @@ static int report_unavailable(struct gw_node *n, uint64_t now_ns)
 void gw_node_keep_later(struct gw_node *n, uint64_t now_ns)
 {
 	n->told_ns = now_ns + GW_MESH_SECOND;
-	n->keep_ns = gw_max_u64(n->keep_ns, n->told_ns);
 }
 
 int gw_node_review(struct gw_node *n, const struct gw_event *ev)
@@ -76,6 +75,10 @@ int gw_node_review(struct gw_node *n, const struct gw_event *ev)
 		told.run = p.run;
 		told.key = duties_for(n, &p);
 		err = gw_node_tell(n, &told, GW_KEY_NODE);
+	}
+	if (ev->now_ns < n->told_ns) {
+		n->keep_ns = gw_min_u64(n->keep_ns, ev->now_ns + GW_MESH_SECOND);
+		return err;
 	}
 	told = (struct gw_event){.kind = GW_EV_TRIM, .bytes = n->disk_bytes, .err = is_full ? GW_ENOSPACE : 0};
 	return err ? err : gw_node_tell(n, &told, GW_KEY_NODE);

@@ -124,9 +124,9 @@ static void reserve_pinned(struct budget *b)
 			continue;
 		b->uses[i].has_room = 1;
 		b->uses[i].is_deleted = 0;
-		b->pinned_bytes += footprint(o->bytes);
+		b->pinned_bytes += o->is_preserved ? 0 : footprint(o->bytes);
+		b->room_bytes -= (int64_t)footprint(o->bytes);
 	}
-	b->room_bytes -= (int64_t)b->pinned_bytes;
 }
 
 /* --- What the engines need next --- */

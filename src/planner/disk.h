@@ -57,6 +57,7 @@ struct gw_planner_disk {
 	struct gw_planner_version directory, base;
 	struct gw_planner_version reload; /* An engine is waiting for a directory of this version or a later one. */
 	struct gw_planner_version stream; /* An engine is starting from a stream of this version. */
+	int goes_back; /* A hold needs exactly the version `reload`, which the directory has passed. */
 };
 
 struct gw_planner_host {
@@ -84,6 +85,7 @@ struct gw_disk_plan {
 	enum gw_directory_job job;
 	uint64_t job_bytes; /* the most that it adds to the disk */
 	size_t anchor;	    /* The job unpacks this object, or else it may be unpacked while it arrives. */
+	int may_go_back;    /* That anchor may replace a newer directory. */
 	size_t patch_count; /* The job applies so many of the backlog's first objects. */
 	enum { GW_DISK_BUILDS_LATER, GW_DISK_BUILDS_NOW, GW_DISK_CANNOT_BUILD } building;
 	enum gw_disk_wait wait;
@@ -103,5 +105,8 @@ int gw_planner_is_small(const struct gw_planner_disk *disk);
 struct gw_planner_version gw_planner_fallback(const struct gw_planner_disk *disk);
 /* Whether a publisher may begin to derive an anchor, or a bridge to one, of about that size. */
 int gw_planner_may_derive(uint64_t free_bytes, uint64_t anchor_bytes);
+/* Whether a publisher may keep a chain that begins with an anchor or an adapter of that size. `room_bytes` is what
+ * would be left to it: the free space, and the objects that are not kept. */
+int gw_planner_may_preserve(uint64_t room_bytes, uint64_t first_bytes);
 
 #endif

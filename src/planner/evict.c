@@ -1,4 +1,4 @@
-/* Evicts spare objects, which no plan needs. Until then they serve hosts that are behind. */
+/* Evicts spare objects, which no plan needs. Until then they serve hosts that are behind, and exports. */
 #include <stdlib.h>
 
 #include "base/num.h"
@@ -11,6 +11,16 @@ struct spare {
 	uint64_t created_ns;
 	size_t index;
 };
+
+/* What hosts that are behind may still fetch outlasts what only an export could use. */
+static int rank_of(const struct gw_planner_object *o)
+{
+	if (o->is_being_sent)
+		return 3;
+	if (o->is_superseded)
+		return 0;
+	return o->copy == GW_PLANNER_COMPLETE && !o->is_archived ? 2 : 1;
+}
 
 static int compare_spares(const void *a, const void *b)
 {
@@ -55,7 +65,6 @@ int gw_planner_evict_spares(const struct gw_planner_host *host, struct gw_planne
 		return GW_ENOMEM;
 	for (size_t i = 0; i < host->count; i++) {
 		const struct gw_planner_object *o = &host->objects[i];
-		const int rank = o->is_being_sent ? 3 : o->is_superseded ? 0 : o->copy == GW_PLANNER_COMPLETE ? 2 : 1;
 
 		if ((o->copy == GW_PLANNER_ABSENT && !uses[i].urgency) || uses[i].is_deleted)
 			continue;
@@ -63,7 +72,7 @@ int gw_planner_evict_spares(const struct gw_planner_host *host, struct gw_planne
 		stored_bytes += o->bytes;
 		if (uses[i].has_room)
 			continue;
-		spares[count++] = (struct spare){rank, o->created_ns, i};
+		spares[count++] = (struct spare){rank_of(o), o->created_ns, i};
 		idle_bytes += o->is_being_sent ? 0 : o->bytes;
 		room_bytes -= (int64_t)footprint(o->stored_bytes);
 	}

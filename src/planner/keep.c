@@ -47,12 +47,12 @@ static void keep_for_newcomers(struct planner *p)
 }
 
 /* A retired anchor stays only while its successor may be built from it. One that was built from the base
- * can be built again. */
+ * can be built again. A publisher's anchors are left to evict.c, since past versions may need them. */
 static int is_spare_anchor(const struct planner *p, const struct gw_planner_object *o)
 {
 	const struct gw_planner_facts *facts = p->facts;
 
-	if (o->kind != GW_PLANNER_ANCHOR || facts->anchor == GW_PLANNER_NO_OBJECT)
+	if (o->kind != GW_PLANNER_ANCHOR || o->is_published || facts->anchor == GW_PLANNER_NO_OBJECT)
 		return 0;
 	if (!o->is_retired)
 		return o->build == GW_PLANNER_BUILT && o->is_idle && facts->from_base != GW_PLANNER_NO_OBJECT;

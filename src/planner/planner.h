@@ -69,7 +69,10 @@ struct gw_planner_object {
 	unsigned is_pinned : 1;	       /* The daemon has it open, or has published it and may have the only copy. */
 	unsigned is_announced : 1;     /* The island was last told to stage it. */
 	unsigned is_being_sent : 1;    /* Another host has fetched a part of it within a minute. */
-	unsigned is_superseded : 1;    /* It is this publisher's anchor, and older than all listed ones. */
+	unsigned is_preserved : 1;     /* A user keeps a version that needs it. It is also pinned. */
+	unsigned is_published : 1;     /* This host has published it, and keeps past versions while it has room. */
+	unsigned is_archived : 1;      /* It is stored only for those: no head refers to it any more. */
+	unsigned is_superseded : 1;    /* It is such an object or an unlisted anchor, and no past version needs it. */
 	unsigned must_be_unpacked : 1; /* The island has asked for this anchor's directory. */
 	/* These describe an anchor in this host's region: */
 	unsigned is_promised : 1;  /* A host that has the base will build it on request, or a bridge may yet appear. */

@@ -40,6 +40,12 @@ int gw_planner_may_derive(uint64_t free_bytes, uint64_t anchor_bytes)
 	return free_bytes >= anchor_bytes + anchor_bytes / 32;
 }
 
+/* A run needs its newest anchor, the one that is being derived, and patches and bridges of up to the same size. */
+int gw_planner_may_preserve(uint64_t room_bytes, uint64_t first_bytes)
+{
+	return room_bytes / 3 >= first_bytes;
+}
+
 /* The margin is for the heads, tables and ledger entries that are written before the next measurement. */
 int64_t gw_planner_capacity(const struct gw_planner_disk *disk)
 {

@@ -14,14 +14,14 @@ def collects(host: Host, w: Weights) -> None:
     check(seed(host, "status")["version"] is None and not seed(host, "gc")["objects"], "something before the first version")
     for n in range(8):
         seed(host, "publish", w.step().save(host.fleet.root / "w"), "--run-name", "first", *(["--anchor", "--as-is"] if n in (3, 5) else []))
-    host.fleet.wait("the first anchor has left the disk", 60, lambda: seed(host, "status")["objects"] == 7 == stored())
+    host.fleet.wait("the first anchor stays for the past versions", 60, lambda: seed(host, "status")["objects"] == 8 == stored())
     s = seed(host, "status")
-    check((s["version"], s["run_name"], s["objects"], [a["to"] for a in s["anchors"]]) == (7, "first", 7, [3, 5]), f"status: {s}")
-    ends(host, 0, ["version  7", "anchor   5", "7 objects"], "seed", "status")
-    for options, objects in (((), 0), (("--keep", 0, "--dry-run"), 2), (("--keep", 6), 1), (("--keep", 0), 1), (("--keep", 0), 0)):
+    check((s["version"], s["run_name"], s["objects"], [a["to"] for a in s["anchors"]]) == (7, "first", 8, [3, 5]), f"status: {s}")
+    ends(host, 0, ["version  7", "anchor   5", "8 objects"], "seed", "status")
+    for options, objects in (((), 0), (("--keep", 0, "--dry-run"), 3), (("--keep", 6), 2), (("--keep", 0), 1), (("--keep", 0), 0)):
         said = seed(host, "gc", *options)
         check(said["objects"] == objects, f"gc {options}: {said}")
-    host.fleet.wait("two more have left the disk", 20, lambda: stored() == 5)
+    host.fleet.wait("three have left the disk", 20, lambda: stored() == 5)
     host.kill()
     host.start()
     seed(host, "publish", w.step().save(host.fleet.root / "w"))

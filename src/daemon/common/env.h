@@ -25,6 +25,7 @@ struct gw_env {
 	struct gw_workers *workers;
 	struct gw_pool *pool;
 	struct gw_store *store;
+	struct gw_kept *kept; /* the objects in it that must not be deleted (state/kept.h) */
 	struct gw_node *node; /* NULL until the links have been created */
 	struct gw_sink sink;
 	struct gw_job_events job_events;

@@ -6,6 +6,7 @@
 #include "base/slist.h"
 #include "board/board.h"
 #include "config/s3.h"
+#include "daemon/control/archive_requests.h"
 #include "daemon/net/notices.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/publish/publishers.h"
@@ -427,6 +428,11 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 		return 0;
 	case GW_MSG_ctl_leave:
 		leave(r, who, &m->u.ctl_leave);
+		return 0;
+	case GW_MSG_ctl_archive:
+		return gw_archive_requests_list(&r->to, r->control, who, &m->u.ctl_archive);
+	case GW_MSG_ctl_keep:
+		gw_archive_requests_keep(&r->to, r->control, who, &m->u.ctl_keep);
 		return 0;
 	default:
 		return gw_seed_requests_handle(&(struct gw_seed_requests){r->to.publishers, r->control}, who, m);

@@ -21,6 +21,7 @@ struct gw_requests_targets {
 	struct gw_rollout *rollout;
 	struct gw_members *members;
 	struct gw_island_pool *island_pool; /* or NULL */
+	const struct gw_inventory *inventory;
 };
 
 int gw_requests_new(struct gw_requests **out, const struct gw_requests_targets *targets);

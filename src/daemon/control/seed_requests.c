@@ -113,6 +113,14 @@ static int is_on_listed_way(const struct gw_publish_record *r, const struct gw_m
 	return gw_digest_equal(&m->id, &r->manifest);
 }
 
+static int is_listed_adapter(const struct gw_publish_record *r, const struct gw_manifest *m)
+{
+	for (uint32_t i = 0; i < r->adapters.count; i++)
+		if (gw_digest_equal(&m->id, &r->adapters.v[i].manifest))
+			return 1;
+	return 0;
+}
+
 static int is_spare(const struct gw_seed_requests *c, const struct gw_publish_record *r, const struct gw_board_stored *o,
 		    uint64_t keep)
 {
@@ -122,6 +130,8 @@ static int is_spare(const struct gw_seed_requests *c, const struct gw_publish_re
 	(void)gw_swarm_object(gw_node_swarm(c->publishers->env->node), &m->id, &w);
 	if (!r->anchor_count) /* It is being derived from the objects of an earlier run. */
 		return 0;
+	if (m->kind == GW_KIND_ADAPTER)
+		return !o->needed && !is_listed_adapter(r, m);
 	if (o->needed || !gw_manifest_applies(m) || (m->kind == GW_KIND_BRIDGE && !memcmp(m->run, r->run, sizeof r->run)) ||
 	    (w.asked_ns && gw_clock_mono_ns() < w.asked_ns + BUSY_NS))
 		return 0;

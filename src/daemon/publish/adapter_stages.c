@@ -388,6 +388,8 @@ static void release(struct gw_publish_task *task, int has_concluded)
 		gw_sources_add(&p->sources, &t->step, p->cfg.store, p->policy);
 	if (!task->work.result.err && !p->first)
 		gw_owners_note_adapter(p, &task->request);
+	if (!task->work.result.err)
+		gw_adapter_log_update(p);
 	gw_divergence_free(task->work.divergence);
 }
 

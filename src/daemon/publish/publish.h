@@ -62,6 +62,7 @@ struct gw_publisher_config {
 	struct gw_workers *workers;
 	struct gw_pool *pool;         /* for the job; not used by others meanwhile, or taking turns */
 	struct gw_store *store;
+	const struct gw_kept *kept;  /* may be NULL */
 	const struct gw_root *root;  /* alive as long as the publisher, also when another takes its place */
 	struct gw_signer release;    /* thread-safe; the root must allow it */
 	uint64_t head_expiry_ns, head_renew_ns;

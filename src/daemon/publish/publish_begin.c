@@ -7,6 +7,7 @@
 #include "base/publish.h"
 #include "daemon/publish/publication.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/state/kept.h"
 #include "io/os/clock.h"
 #include "patch/assemble/assembly.h"
 
@@ -34,7 +35,7 @@ static int record_load(struct gw_publisher *p, struct gw_diag *why)
 struct sweep {
 	struct gw_publisher *p;
 	struct gw_diag *why;
-	struct gw_map published; /* ids */
+	struct gw_map published; /* ids, and the keys of weights_of */
 	uint64_t lowest;         /* version down to which all are known */
 };
 
@@ -58,6 +59,16 @@ static int read_manifest(struct gw_publisher *p, const struct gw_digest *id, str
 static int note_published(struct sweep *s, const struct gw_digest *id)
 {
 	return gw_map_put(&s->published, id->b, sizeof id->b, s, NULL);
+}
+
+struct weights {
+	uint64_t version;
+	struct gw_model_print fingerprint;
+};
+
+static struct weights weights_of(const struct gw_manifest *m)
+{
+	return (struct weights){m->to, m->after};
 }
 
 /* From the newest back, each names the one before it, as far as they are kept. */
@@ -85,9 +96,13 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &s->p->unsynced.manifest.id);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
+		const struct weights weights = weights_of(&m);
+
 		err = note_published(s, &at);
-		if (!memcmp(m.run, r->run, sizeof m.run))
+		if (!err && !memcmp(m.run, r->run, sizeof m.run)) {
 			s->lowest = m.to;
+			err = gw_map_put(&s->published, &weights, sizeof weights, s, NULL);
+		}
 		at = m.previous;
 	}
 	return err;
@@ -103,6 +118,18 @@ static int never_began(const struct sweep *s, const struct gw_manifest *m)
 	       !read_manifest(s->p, &s->p->rec.manifest, &newest) && m->created_ns > newest.created_ns;
 }
 
+/* Past versions need these. No other anchor will be made for a version before the newest anchor's. */
+static int is_archived(const struct sweep *s, const struct gw_manifest *m)
+{
+	const struct gw_publish_record *r = &s->p->rec;
+	const struct weights weights = weights_of(m);
+
+	if (gw_kept_has(s->p->cfg.kept, &m->id) || gw_adapter_log_find(&s->p->adapter_log, &m->id))
+		return 1;
+	return m->kind == GW_KIND_ANCHOR && r->anchor_count && m->to < gw_publish_record_start(r) &&
+	       gw_map_get(&s->published, &weights, sizeof weights);
+}
+
 /* What a killed or failed publication left: its place was, or will be, taken by another manifest. */
 static int sweep_object(void *ctx, const struct gw_digest *id)
 {
@@ -112,7 +139,7 @@ static int sweep_object(void *ctx, const struct gw_digest *id)
 	if (gw_map_get(&s->published, id->b, sizeof id->b) || read_manifest(s->p, id, &m) ||
 	    (memcmp(m.run, s->p->rec.run, sizeof m.run) ? !never_began(s, &m) : m.kind != GW_KIND_ADAPTER && m.to < s->lowest))
 		return 0; /* damaged ones too: opening them will say so */
-	return gw_store_drop(s->p->cfg.store, id, s->why);
+	return is_archived(s, &m) ? 0 : gw_store_drop(s->p->cfg.store, id, s->why);
 }
 
 static int sweep_store(struct gw_publisher *p, struct gw_diag *why)
@@ -121,7 +148,9 @@ static int sweep_store(struct gw_publisher *p, struct gw_diag *why)
 	int err;
 
 	gw_map_init(&s.published, gw_fs_nonce(p->cfg.fs));
-	err = walk_back(&s);
+	err = gw_adapter_log_load(p, why);
+	if (!err)
+		err = walk_back(&s);
 	if (!err)
 		err = gw_store_list(p->cfg.store, sweep_object, &s);
 	gw_map_free(&s.published, NULL);

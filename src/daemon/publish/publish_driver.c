@@ -6,6 +6,7 @@
 
 #include "daemon/publish/outcome.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/state/kept.h"
 
 struct gw_publish_driver {
 	struct gw_publish_machine *machine;
@@ -54,6 +55,7 @@ static void report_failure(struct gw_publisher *p, int is_withdrawn)
 		.err = lane->outcome.err, .why = lane->outcome.why, .version = lane->version.number};
 
 	memcpy(result.run, p->rec.run, sizeof result.run);
+	gw_kept_explain(p->cfg.kept, result.err, &result.why);
 	gw_publisher_report(p, &(struct gw_publish_outcome){.subject = is_withdrawn ? GW_OUTCOME_OF_WITHDRAWAL
 										    : GW_OUTCOME_OF_SHARES,
 							    .result = &result});

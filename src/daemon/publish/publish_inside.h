@@ -7,6 +7,7 @@
 #include "daemon/publish/bridge_list.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/first_anchor.h"
+#include "daemon/publish/adapter_log.h"
 #include "daemon/publish/precisions.h"
 #include "daemon/publish/publish.h"
 #include "daemon/publish/publish_base.h"
@@ -42,6 +43,7 @@ struct gw_publisher_handover {
 
 struct gw_publisher {
 	struct gw_precision precision;
+	struct gw_adapter_log adapter_log;
 	struct gw_publisher *first, *next; /* of the policy's precisions; `first` is NULL in the first itself */
 	struct gw_publish_driver *driver;         /* The precisions share it, with its machine, */
 	const struct gw_publish_machine *machine;

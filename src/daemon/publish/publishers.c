@@ -100,6 +100,7 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.workers = env->workers,
 		.pool = env->pool,
 		.store = env->store,
+		.kept = env->kept,
 		.root = root,
 		.release = all->release->signer,
 		.head_expiry_ns = env->cfg->publish_head_expiry,

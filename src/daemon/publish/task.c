@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "daemon/publish/publish_driver.h"
+#include "daemon/state/kept.h"
 #include "io/os/clock.h"
 
 static struct gw_publish_task *task_of(struct gw_job *job)
@@ -116,6 +117,7 @@ static void report(struct gw_publish_task *task, int err)
 	task->work.object.unsynced = NULL;
 	task->work.result.err = err;
 	task->stages->describe(task, &outcome);
+	gw_kept_explain(task->publisher->cfg.kept, err, &task->work.result.why);
 	gw_publisher_report(task->publisher, &outcome);
 	if (task->stages->conclude)
 		run_job(task, task->publisher->cfg.workers, conclude, on_concluded);

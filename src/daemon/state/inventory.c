@@ -12,6 +12,7 @@
 /* What no head reaches is mostly dropped, on the workers: other jobs shall not wait behind thousands of those. */
 enum { REACHED_A_TURN = 64, OTHERS_A_TURN = 8, JOBS_MANY = 16 };
 #define PAUSE_NS 2000000ull
+#define NEVER_NS (UINT64_MAX / 2)
 #define AGAIN_NS 30000000000ull
 
 static int unreadable(struct gw_inventory *v, const struct gw_digest *id, int err, struct gw_diag *why)
@@ -92,12 +93,15 @@ static void tell_some(struct gw_inventory *v)
 	const struct gw_digest *id;
 	size_t n = 0;
 
-	for (; n < REACHED_A_TURN && (id = next_reached(v)); n++) {
-		gw_node_keep_later(v->env->node, gw_clock_mono_ns());
+	if (!gw_map_count(&v->untold))
+		return;
+	gw_node_keep_later(v->env->node, NEVER_NS); /* A patch would look useless until its anchor is known. */
+	for (; n < REACHED_A_TURN && (id = next_reached(v)); n++)
 		(void)tell(v, *id, NULL);
-	}
 	if (!n && !gw_board_is_starting(gw_node_board(v->env->node)) && gw_workers_pending(v->env->workers) < JOBS_MANY)
 		(void)tell_others(v, OTHERS_A_TURN, NULL);
+	if (!gw_map_count(&v->untold))
+		gw_node_keep_later(v->env->node, gw_clock_mono_ns());
 }
 
 static int note(void *ctx, const struct gw_digest *id)
@@ -135,6 +139,8 @@ int gw_inventory_begin(struct gw_inventory *v, struct gw_diag *why)
 	err = gw_store_list(v->env->store, note, v);
 	if (!err && gw_map_count(&v->untold) <= GW_BOARD_LOOSE_MAX)
 		err = tell_others(v, GW_BOARD_LOOSE_MAX, why);
+	else if (!err)
+		gw_node_keep_later(v->env->node, NEVER_NS);
 	return err ? err : go_on(v);
 }
 

@@ -27,6 +27,10 @@ struct gw_inventory {
 
 /* After the node's START. */
 int gw_inventory_begin(struct gw_inventory *v, struct gw_diag *why);
+static inline int gw_inventory_is_complete(const struct gw_inventory *v)
+{
+	return !gw_map_count(&v->untold);
+}
 void gw_inventory_end(struct gw_inventory *v);
 
 #endif

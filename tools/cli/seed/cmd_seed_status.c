@@ -211,7 +211,7 @@ const struct cmd cmd_seed_status = {
 
 const struct cmd cmd_seed_gc = {
 	"seed gc", "",
-	"free space on this host by deleting old patches and anchors that new hosts do not need", 0, 0, gc_opts, run_gc,
+	"free space on this host by deleting the past versions that are not kept", 0, 0, gc_opts, run_gc,
 };
 
 const struct cmd cmd_seed_withdraw = {
