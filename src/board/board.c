@@ -125,6 +125,11 @@ uint64_t gw_board_position(const struct gw_board *b, const uint8_t run[GW_RUN_BY
 	return s->staged != GW_VERSION_NONE ? s->staged : s->version;
 }
 
+uint64_t gw_board_loaded_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES])
+{
+	return served_of(b, run)->is_staged ? gw_board_served_version(b, run) : gw_board_position(b, run);
+}
+
 int gw_board_is_zero(const struct gw_digest *id)
 {
 	static const struct gw_digest zero;

@@ -235,6 +235,8 @@ int gw_board_follows(const struct gw_board *b, const char *policy);
 uint64_t gw_board_served_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
 /* What is staged, or else served. */
 uint64_t gw_board_position(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
+/* What the engines hold, whether or not they serve it. */
+uint64_t gw_board_loaded_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
 struct link *gw_board_link(const struct gw_board *b, gw_host host);
 int gw_board_link_knows(const struct link *l, const struct gw_digest *id);
 void gw_board_link_learn(struct link *l, const struct gw_digest *id);

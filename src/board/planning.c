@@ -71,6 +71,14 @@ static const struct gw_head *head_of(const struct gw_board *b, const struct entr
 	return p && !p->refuted ? p->head : NULL;
 }
 
+/* What is only staged beyond the stop is simply dropped. */
+static int has_passed_stop(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES])
+{
+	const uint64_t version = gw_board_loaded_version(b, run);
+
+	return !memcmp(run, b->stop.run, GW_RUN_BYTES) && version != GW_VERSION_NONE && version > b->stop.number;
+}
+
 static int skips_stop(const struct gw_board *b, const struct gw_manifest *m)
 {
 	uint64_t position;
@@ -182,6 +190,8 @@ uint64_t gw_board_model_bytes(const struct gw_board *b, const char *policy)
 static struct gw_planner_disk describe_disk(struct gw_board *b, const struct policy *served)
 {
 	const struct entry *anchor = served && served->head ? gw_board_newest_anchor(b, served->head) : NULL;
+	const int goes_back = served && served->head && has_passed_stop(b, served->head->run);
+	const struct gw_run_version *reload = goes_back ? &b->stop : &b->disk.reload;
 
 	if (served && (!b->disk_plan.model_bytes || (anchor && anchor->m.kind == GW_KIND_ANCHOR)))
 		b->disk_plan.model_bytes = gw_board_model_bytes(b, served->name);
@@ -189,10 +199,10 @@ static struct gw_planner_disk describe_disk(struct gw_board *b, const struct pol
 					b->disk_plan.model_bytes,
 					version_of(served, b->disk.directory.run, b->disk.directory.number),
 					version_of(served, b->disk.base.run, b->disk.base.number),
-					version_of(served, b->disk.reload.run, b->disk.reload.number),
+					version_of(served, reload->run, reload->number),
 					version_of(served, b->disk.stream.count ? b->disk.stream_version.run : NULL,
 						   b->disk.stream_version.number),
-					0};
+					goes_back};
 }
 
 static void describe_stream(const struct gw_board *b, struct host_view *host, struct view *v)

@@ -301,6 +301,8 @@ static int binds(const struct request *r, const uint8_t run[16], uint64_t versio
 {
 	if (r->ended || !is_same(run, r->span.run) || !gw_want_takes(&r->want, run, version))
 		return 1;
+	if (version < r->span.start) /* No generation goes on with older weights than it began with. */
+		return 1;
 	return r->want.single && (version != r->span.start || version != r->span.end);
 }
 

@@ -35,6 +35,7 @@ struct gw_island_engine {
 	uint8_t load_run[GW_RUN_BYTES];
 	uint64_t load;		   /* is to be loaded from the checkpoint directory: `needs` or a later version */
 	int loads_base;		   /* `load` is the base, to which the board goes back. */
+	int goes_back;		   /* `load` is the stop, which the engine has passed. */
 	uint8_t left_instance[16]; /* that was last told to reload, */
 	uint64_t left_ns;	   /* and when; 0 once an engine is back */
 	unsigned late_restarts;	   /* in a row, after each of which a newer version was already waiting */
@@ -184,6 +185,8 @@ void gw_island_plan_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BY
 void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs);
 /* Orders the reload once the directory holds the version and the island can serve without this engine. */
 void gw_island_load(struct gw_island_engine *e, const struct gw_engine_status *st);
+/* Takes an engine that has passed the stop back there. Returns 0 for any other engine. */
+int gw_island_return_to_stop(struct gw_island_engine *e, const struct gw_engine_status *st);
 /* Plans a reload if no patch starts from the engine's version, because that is too old or unknown. */
 void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_engine_status *st);
 /* Whether this host has to start again from an anchor in that run. */

@@ -131,14 +131,39 @@ void gw_island_note_return(struct gw_island_engine *e, const struct gw_engine_st
 	e->left_ns = 0;
 }
 
+/* The directory holds that version. Nothing happens until the gate has drained. */
+static void order_reload(struct gw_island_engine *e, const struct gw_engine_status *st, const uint8_t run[GW_RUN_BYTES],
+			 uint64_t version)
+{
+	struct gw_island *i = e->island;
+	struct gw_engine_command reload = {
+		.kind = GW_EC_RELOAD, .run = run, .reason = e->goes_back ? "the island is held at an earlier version" : i->error};
+	const int is_serving = !st->waits && st->holds != GW_VERSION_NONE;
+	int err;
+
+	/* A gate drains for one version at a time, and would otherwise be switched between this one and the staged one. */
+	(void)gw_island_order(e, GW_EC_UNSTAGE);
+	if (is_serving && !gw_island_gate_allows(e, run, version))
+		return;
+	reload.version = version;
+	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
+	err = gw_island_command(e, reload);
+	if (!err) {
+		i->left_ns = e->left_ns = gw_island_now_ns(i);
+		memcpy(e->left_instance, st->instance, sizeof e->left_instance);
+	}
+	if (!err || err == GW_EOPAQUE) { /* That version needs a restart, but a later one may not. */
+		e->load = GW_VERSION_NONE;
+		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
+	}
+}
+
 void gw_island_load(struct gw_island_engine *e, const struct gw_engine_status *st)
 {
 	struct gw_island *i = e->island;
 	uint64_t version;
 	uint8_t run[GW_RUN_BYTES];
-	struct gw_engine_command reload = {.kind = GW_EC_RELOAD, .run = run, .reason = i->error};
 	const int is_serving = !st->waits && st->holds != GW_VERSION_NONE;
-	int err;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
 	if (is_serving && gw_island_now_ns(i) < e->serves_until_ns) {
@@ -162,21 +187,29 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_engine_status *s
 	}
 	if (is_serving && !may_leave(e, st))
 		return;
-	/* A gate drains for one version at a time, and would otherwise be switched between this one and the staged one. */
-	(void)gw_island_order(e, GW_EC_UNSTAGE);
-	if (is_serving && !gw_island_gate_allows(e, run, version))
-		return;
-	reload.version = version;
-	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
-	err = gw_island_command(e, reload);
-	if (!err) {
-		i->left_ns = e->left_ns = gw_island_now_ns(i);
-		memcpy(e->left_instance, st->instance, sizeof e->left_instance);
-	}
-	if (!err || err == GW_EOPAQUE) { /* That version needs a restart, but a later one may not. */
+	order_reload(e, st, run, version);
+}
+
+/* The board brings the directory to the stop, while the engine goes on serving. All engines then leave at once, since
+ * one that serves a later version would keep the others from serving. */
+int gw_island_return_to_stop(struct gw_island_engine *e, const struct gw_engine_status *st)
+{
+	struct gw_island *i = e->island;
+	const int has_passed = gw_island_same_run(st->run, i->stop.run) && gw_island_is_beyond_stop(i, st->run, st->holds);
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+
+	if (has_passed || e->goes_back)
 		e->load = GW_VERSION_NONE;
-		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
+	e->goes_back = has_passed;
+	if (!has_passed)
+		return 0;
+	gw_island_wake(i, GW_ISLAND_RETRY_NS);
+	if (gw_island_checkpoint_version(i, run, &version) && gw_run_version_is(i->stop, run, version)) {
+		gw_island_plan_load(e, run, version);
+		order_reload(e, st, run, version);
 	}
+	return 1;
 }
 
 void gw_island_checkpoint_advanced(struct gw_island *i, const struct gw_digest *step, int err, const char *text)

@@ -381,6 +381,8 @@ static size_t late_steps(struct gw_island_engine *e, const struct gw_engine_stat
 
 	if (!gw_team_holds(&e->island->team, run, &version) || !gw_island_is_later(e->island, run, version, st->run, st->holds))
 		return 0;
+	if (gw_island_is_beyond_stop(e->island, run, version)) /* The others are about to go back. */
+		return 0;
 	if (!gw_island_kept_step(e->island, st->run, st->holds, run, version, s)) {
 		gw_island_plan_load(e, run, version);
 		return 0;
@@ -552,6 +554,8 @@ static void tend_engine(struct gw_island_engine *e)
 		gw_island_wake(i, GW_ISLAND_RETRY_NS);
 		return;
 	}
+	if (gw_island_return_to_stop(e, &st))
+		return;
 	if (gw_island_is_beyond_stop(i, e->load_run, e->load))
 		e->load = GW_VERSION_NONE;
 	if (e->left_ns)

@@ -12,8 +12,8 @@ struct gw_island_view gw_island_view(const struct gw_island *i)
 				       .waits = i->held != GW_VERSION_NONE && !i->by_folder,
 				       .has_engine = i->has_engine,
 				       .has_outdated_engine = i->has_outdated_engine,
-				       .is_at_stop = i->served != GW_VERSION_NONE &&
-						     gw_run_version_is(i->stop, i->run, i->served),
+				       .is_at_stop = i->served != GW_VERSION_NONE && i->served >= i->stop.number &&
+						     gw_island_same_run(i->stop.run, i->run),
 				       .engines_before = i->engines_before,
 				       .error = i->error};
 }

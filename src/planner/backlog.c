@@ -83,6 +83,25 @@ static struct destination search_from_directory(struct planner *p, struct gw_pla
 	return (struct destination){to, gw_planner_cost(p, to)};
 }
 
+/* No patch leads back, so a directory that has passed the version is replaced by an anchor before it. */
+static void go_back(struct planner *p)
+{
+	const struct gw_planner_disk *disk = p->facts->disk;
+	struct destination end = {.version = disk->reload};
+
+	if (is_later(disk->directory, disk->reload)) {
+		gw_planner_search(p, (struct search){.anchors = ANY_ANCHOR, .purpose = FOR_DIRECTORY});
+		end.cost = gw_planner_cost(p, end.version);
+	} else if (is_reload_awaited(disk)) {
+		end = search_from_directory(p, end.version, 1);
+	} else {
+		return;
+	}
+	gw_planner_trace(p, end.version, &p->plan->backlog);
+	p->plan->update = GW_PLANNER_UPDATE_AWAITED;
+	p->plan->is_directory_stranded = end.cost >= UNAVAILABLE_COST;
+}
+
 static void follow_engines(struct planner *p)
 {
 	const struct gw_planner_facts *facts = p->facts;
@@ -114,7 +133,9 @@ void gw_planner_choose_backlog(struct planner *p)
 
 	if (!disk->directory.run && will_link_base)
 		return;
-	if (is_reload_awaited(disk))
+	if (disk->goes_back)
+		go_back(p);
+	else if (is_reload_awaited(disk))
 		aim_at_reload(p, search_from_directory(p, disk->reload, 1));
 	else if (!disk->directory.run && !disk->base.run)
 		do_without_directory(p);

@@ -140,7 +140,8 @@ static int plan_anchor(struct budget *b, size_t index, enum unpacking need, enum
 	const struct gw_planner_disk *disk = b->disk;
 	const struct gw_planner_object *o = &b->host->objects[index];
 	const uint64_t bytes = unreserved_bytes(b, index), shortfall = gw_planner_shortfall(disk, o, 1);
-	const int goes_back = o->must_be_unpacked && disk->state.may_go_back && disk->directory.number > o->to.number;
+	const int may_go_back = disk->goes_back || (o->must_be_unpacked && disk->state.may_go_back);
+	const int goes_back = may_go_back && disk->directory.number > o->to.number;
 	const int writes = disk->directory.run != o->to.run || disk->directory.number < o->to.number || goes_back;
 	uint64_t job_bytes = writes ? disk->model_bytes : 0;
 	enum gw_directory_job job = GW_DIRECTORY_UNPACK;
@@ -166,8 +167,11 @@ static int plan_anchor(struct budget *b, size_t index, enum unpacking need, enum
 		return 1;
 	if (need == UNPACK_NOW && o->copy == GW_PLANNER_COMPLETE)
 		wait_for(b, order(b, job, job_bytes));
-	if (b->plan->anchor == GW_PLANNER_NO_OBJECT && (b->plan->job == job || (writes && job == GW_DIRECTORY_UNPACK)))
+	if (b->plan->anchor == GW_PLANNER_NO_OBJECT &&
+	    (b->plan->job == job || (writes && job == GW_DIRECTORY_UNPACK))) {
 		b->plan->anchor = index;
+		b->plan->may_go_back = may_go_back;
+	}
 	return 1;
 }
 

@@ -57,7 +57,7 @@ struct gw_planner_disk {
 	struct gw_planner_version directory, base;
 	struct gw_planner_version reload; /* An engine is waiting for a directory of this version or a later one. */
 	struct gw_planner_version stream; /* An engine is starting from a stream of this version. */
-	int goes_back; /* A hold needs exactly the version `reload`, which the directory has passed. */
+	int goes_back; /* The engines have passed the version of their hold, and need exactly that as `reload`. */
 };
 
 struct gw_planner_host {

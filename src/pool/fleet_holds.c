@@ -138,7 +138,12 @@ int gw_fleet_has_passed(const struct gw_fleet_gate *g, const uint8_t run[16], ui
 	       gw_fleet_position(g) > version;
 }
 
-/* An order may cross with the commit of a later version, whose outcome then decides. */
+/* An order may cross with the commit of a later version, whose outcome then decides whether the island must go back. */
+static int is_passing(const struct gw_fleet_gate *g, const struct gw_fleet_hold *h)
+{
+	return gw_fleet_has_passed(g, h->run, h->version) && g->target->rules.served <= h->version;
+}
+
 int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 {
 	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, id);
@@ -147,7 +152,7 @@ int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 		const struct gw_fleet_row *row = f->rows[i];
 
 		for (const struct gw_fleet_gate *g = row->hold_id == id ? row->gates : NULL; g; g = g->next)
-			if (g->hold.serial < row->order_serial || (h && gw_fleet_has_passed(g, h->run, h->version)))
+			if (g->hold.serial < row->order_serial || (h && is_passing(g, h)))
 				return 1;
 	}
 	return 0;
@@ -155,21 +160,12 @@ int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 
 /* --- what the islands report --- */
 
-/* An island that has overshot ends its hold within a second, but must get no evaluation meanwhile. */
-static int is_in_force(const struct gw_fleet_gate *g)
-{
-	const struct gw_admit_rules *r = &g->target->rules;
-
-	return g->hold.left_ns &&
-	       !(r->takes_requests && gw_is_same_job(r->run, g->hold.run) && r->served > g->hold.version);
-}
-
 static const struct gw_fleet_gate *latest_reporter(const struct gw_fleet_row *row)
 {
 	const struct gw_fleet_gate *latest = row->gates;
 
 	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (g->hold.serial > latest->hold.serial || (g->hold.serial == latest->hold.serial && !is_in_force(g)))
+		if (g->hold.serial > latest->hold.serial || (g->hold.serial == latest->hold.serial && !g->hold.left_ns))
 			latest = g;
 	return latest;
 }
@@ -180,7 +176,7 @@ static void take_report(struct gw_fleet *f, struct gw_fleet_row *row, const stru
 	const int is_from_elsewhere = g->hold.serial > row->order_serial, is_new_row = !row->order_serial;
 
 	row->order_serial = g->hold.serial;
-	if (is_in_force(g) && (is_from_elsewhere || h)) {
+	if (g->hold.left_ns && (is_from_elsewhere || h)) {
 		h = is_from_elsewhere ? gw_fleet_add_hold(f, g->hold.run, g->hold.version, row->precision) : h;
 		row->hold_id = h ? h->id : 0;
 		if (h && h->is_foreign)
@@ -219,7 +215,7 @@ void gw_fleet_route_holds(struct gw_fleet *f)
 		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, f->rows[i]->hold_id);
 
 		for (const struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next) {
-			const int has_it = h && is_in_force(g) && g->hold.version == h->version &&
+			const int has_it = h && g->hold.left_ns && g->hold.version == h->version &&
 					   gw_is_same_job(g->hold.run, h->run);
 
 			gw_routing_hold(f->routing, g->target, has_it ? h->id : 0);

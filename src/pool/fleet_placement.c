@@ -11,7 +11,15 @@ enum { TRIES = 2 }; /* Each costs the start of an island. */
 
 /* --- candidates --- */
 
-/* An engine cannot go back, but one that has yet to start can load any version that the mesh still has. */
+static int has_passed(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+{
+	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
+		if (gw_fleet_has_passed(g, h->run, h->version))
+			return 1;
+	return row->has_served && gw_is_same_job(row->run, h->run) && row->version > h->version;
+}
+
+/* Only the island knows whether it can load a version that it has passed. If it cannot, it drops the hold at once. */
 static int can_take(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
 {
 	if (row->hold_id || !row->gates || row->precision != h->precision)
@@ -20,19 +28,19 @@ static int can_take(const struct gw_fleet_row *row, const struct gw_fleet_hold *
 		return 0;
 	if (h->id && row->failed_hold_id == h->id)
 		return 0;
-	if (row->has_served && gw_is_same_job(row->run, h->run) && row->version > h->version)
-		return 0;
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		const struct gw_admit_rules *r = &g->target->rules;
-
-		if (!r->any_newest || !gw_is_same_job(r->newest_run, h->run) ||
-		    gw_fleet_has_passed(g, h->run, h->version))
+	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
+		if (!g->target->rules.any_newest || !gw_is_same_job(g->target->rules.newest_run, h->run))
 			return 0;
-	}
 	return 1;
 }
 
-/* Those that serve come first, and then the first by name, since some schedulers can remove only the last ones. */
+/* Going back costs a reload, so that comes last. Otherwise those that serve come first. */
+static int preference(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+{
+	return 2 * !has_passed(row, h) + (row->is_in_service != 0);
+}
+
+/* Among equals it takes the first by name, since some schedulers can remove only the last ones. */
 static struct gw_fleet_row *best_candidate(const struct gw_fleet *f, const struct gw_fleet_hold *h, int is_expiring)
 {
 	struct gw_fleet_row *best = NULL;
@@ -41,7 +49,7 @@ static struct gw_fleet_row *best_candidate(const struct gw_fleet *f, const struc
 		struct gw_fleet_row *row = f->rows[i];
 
 		if (row->is_expiring == is_expiring && can_take(row, h) &&
-		    (!best || (row->is_in_service && !best->is_in_service)))
+		    (!best || preference(row, h) > preference(best, h)))
 			best = row;
 	}
 	return best;
@@ -142,6 +150,19 @@ static uint32_t follow_islands(struct gw_fleet *f, struct gw_fleet_hold *h)
 	return n;
 }
 
+/* Whether islands have tried to go back to the version, and no other is left to try. */
+static int has_all_failed(const struct gw_fleet *f, const struct gw_fleet_hold *h)
+{
+	int any = 0;
+
+	for (uint32_t i = 0; i < f->row_n; i++) {
+		if (can_take(f->rows[i], h) || f->rows[i]->hold_id == h->id)
+			return 0;
+		any |= f->rows[i]->failed_hold_id == h->id && has_passed(f->rows[i], h);
+	}
+	return any && !can_grow(f);
+}
+
 /* Returns why no island will serve the weights again, or NULL. */
 static const char *loss_of(const struct gw_fleet *f, const struct gw_fleet_hold *h)
 {
@@ -149,6 +170,8 @@ static const char *loss_of(const struct gw_fleet *f, const struct gw_fleet_hold 
 		return "its islands are gone, and no other can load a version of an earlier run";
 	if (h->failures >= TRIES)
 		return "its islands are gone, and new ones could not load the version";
+	if (has_all_failed(f, h))
+		return "the islands have passed the version, and none can load it again";
 	return NULL;
 }
 
@@ -262,16 +285,11 @@ static int check_supply(const struct gw_fleet *f, const struct gw_fleet_hold *h,
 		return 0;
 	if (!count_free(f) && f->scaler_ns)
 		return gw_diag_set(why, GW_EAGAIN, "no island has started that could be held; see godwit health");
-	if (!c.held && !c.able && newest_served(f) > h->version)
-		return gw_diag_set(why, GW_EINVAL,
-				   "the islands have passed version %" PRIu64
-				   " and cannot go back; hold version %" PRIu64 " or a coming one",
-				   h->version, newest_served(f));
 	if (c.held + c.able < islands)
 		return gw_diag_set(why, GW_EINVAL,
 				   "only %u of the %" PRIu64
-				   " islands can be held in one precision; any others are not ready, have passed the "
-				   "version, or have another hold or precision",
+				   " islands can be held in one precision; any others are not ready, cannot load "
+				   "the version, or have another hold or precision",
 				   c.held + c.able, islands);
 	if (c.held + count_free(f) == islands && !can_grow(f))
 		return gw_diag_set(why, GW_EINVAL,
@@ -289,6 +307,7 @@ int gw_fleet_hold(struct gw_fleet *f, const struct gw_fleet_hold_request *asked,
 	if (!h)
 		return err ? err : gw_diag_set(why, GW_ELIMIT, "too many versions are held; release one");
 	h->is_foreign = 0;
+	h->is_reached |= h->version < newest_served(f); /* It names these weights, and not those of a later run. */
 	h->failures = 0;
 	h->islands = (uint32_t)gw_max_u64(h->islands, asked->islands);
 	h->until_ns = f->now_ns + asked->for_ns;

@@ -167,7 +167,7 @@ static struct gates look_at_gates(const struct gw_fleet *f, const struct gw_flee
 		if (!is_up(t))
 			continue;
 		seen.any_up = 1;
-		seen.any_held |= t->is_held;
+		seen.any_held |= t->is_held && t->rules.served == g->hold.version; /* Otherwise it is going back. */
 		if (g->has_caught_up && (!seen.serving || t->rules.served > seen.serving->rules.served))
 			seen.serving = t;
 	}

@@ -182,7 +182,7 @@ static int refuses_evaluation(const struct gw_target *t, const struct gw_routed 
 {
 	struct gw_admit_rules rules = t->rules;
 
-	if (t->hold_id != hold->id)
+	if (t->hold_id != hold->id || (t->is_held && rules.served != hold->version)) /* It may still be going back. */
 		return refuse_as_down(no);
 	rules.any_newest = rules.any_newest && !t->is_held;
 	if (gw_admit_rules_judge(&rules, &q->want, no))

@@ -32,7 +32,7 @@ static void note_position(struct gw_routing *r, struct gw_target *t, int was_ser
 
 	while (h < end && h->id != t->hold_id)
 		h++;
-	t->is_held = h < end && t->rules.served == h->version && gw_is_same_job(t->rules.run, h->run);
+	t->is_held = h < end && t->rules.served >= h->version && gw_is_same_job(t->rules.run, h->run);
 	if (!was_serving && gw_target_serves(t))
 		gw_routing_note_newcomer(r, t);
 	request_review(r);

@@ -60,7 +60,6 @@ class Story(Fleet):
         self.call("/hold?version=x", 400, "DELETE")
         self.call("/hold", 400, "DELETE", version=7)
         self.call("/hold?version=7", 400)
-        assert "cannot go back" in self.call("/hold", 409, version=0)["message"]
         assert "only 2 of the 3" in self.call("/hold", 409, islands=3)["message"]
         assert "left for training" in self.trainer.command("hold", "--islands", 2, ok=(5,)).stderr
         assert "has no pool" in self.free.command("hold", ok=(2,)).stderr
@@ -137,11 +136,36 @@ class Story(Fleet):
         self.update()
         self.expect(f"exact={version}", self.held, version)
 
+    def go_back_to(self, version: int) -> None:
+        assert f"at version {version}" in self.trainer.call("hold", "--version", version)
+        evaluation = Asked(self.port, body_of(""), f"exact={version}", timeout=90)
+        self.update()
+        assert evaluation.reply().versions() == [version]
+        self.wait("it is there", 60, lambda: self.holds() == [("gpu-2", version, True)])
+        self.wait("its other host is there", 60, lambda: self.headless.served() == version)
+        self.expect(f"exact={version}", self.held, version)
+        self.expect("", self.free, self.version)
+        self.trainer.call("hold", "--release")
+        self.catch_up()
+
+    def an_island_goes_back_and_catches_up(self) -> None:
+        """The directory is at version 0 at first. It is then too new, so an anchor has to replace it."""
+        self.go_back_to(3)
+        self.go_back_to(2)
+
+    def a_version_that_cannot_be_loaded_is_refused(self) -> None:
+        self.version += 1
+        self.trainer.call("seed", "publish", write(self.root / "gap", self.version + 1), "--version", self.version + 1)
+        self.version += 1
+        self.catch_up()
+        assert "can no longer load it" in self.call("/hold", 409, version=self.version - 1)["message"]
+        self.catch_up()
+
     def a_hold_ends_without_the_pool(self) -> None:
         for host in self.held, self.headless:
             self.wait("it has the newest patch", 60, lambda host=host: host.holds(self.policy, self.version))
         reply = ask(self.port, json.dumps({"version": self.held.served(), "seconds": 2}).encode(), path="/hold")
-        assert reply.status == 200 or b"has just left or passed" in reply.body, reply  # It may end before a slow pool answers.
+        assert reply.status == 200 or b"has just left" in reply.body, reply  # It may end before a slow pool answers.
         self.trainer.kill()
         self.wait_served(self.version)
         self.trainer.start()
@@ -186,7 +210,8 @@ def test() -> None:
     with Story() as s:
         in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates,
                  s.an_evaluation_passes_paused_rollouts_that_fill_the_memory, s.a_held_island_is_no_fault,
-                 s.a_hold_survives_restarts, s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
+                 s.a_hold_survives_restarts, s.an_island_goes_back_and_catches_up, s.a_version_that_cannot_be_loaded_is_refused,
+                 s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
                  s.a_coming_version_still_comes_after_a_rewind, s.a_served_version_outlasts_a_rewind_and_a_restart)
 
 

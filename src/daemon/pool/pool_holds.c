@@ -87,9 +87,9 @@ static int is_confirmed(struct gw_pool_call *call)
 		gw_call_fail(call, 504, "an island has not confirmed the order within a minute; see godwit health");
 	} else if (call->hold_id && (!h || !gw_fleet_grant_hold(f, h, call->hold_islands))) {
 		gw_pool_refresh_fleet(gw_island_pool_of(call->client));
-		gw_call_fail(
-			call, 409,
-			"an island has just left or passed the version, and any others stay held; repeat the call");
+		gw_call_fail(call, 409,
+			     "an island has just left, or has passed the version and can no longer load it; any others "
+			     "stay held. Repeat the call, or get a past version with `godwit export`");
 	} else {
 		gw_holds_list(call);
 	}

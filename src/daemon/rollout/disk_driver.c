@@ -238,7 +238,7 @@ static void begin_job(struct gw_disk_driver *d, const struct gw_board_disk_plan 
 		return;
 	w->job = p->plan.job;
 	w->why.text[0] = 0;
-	w->may_go_back = d->facts.state.may_go_back && gw_digest_equal(ids, &d->facts.anchor);
+	w->may_go_back = unpacks && p->plan.may_go_back;
 	w->result = d->facts.base;
 	if (w->job == GW_DIRECTORY_LINK)
 		(void)snprintf(w->base, sizeof w->base, "%s", gw_local_path(d->cfg.local));

@@ -43,12 +43,24 @@ static int is_out_of_reach(const struct gw_rollout *r, const struct gw_head *hea
 	return !gw_board_awaits_manifests(board) && !gw_board_version(board, r->hold.run, r->hold.version);
 }
 
+/* The planner knows whether an anchor and patches can still be had that make a directory of exactly that version. */
+static int can_go_back(const struct gw_rollout *r)
+{
+	struct gw_run_version directory;
+
+	if (gw_folders_current(r->folders, directory.run, &directory.number) &&
+	    gw_run_version_is(directory, r->hold.run, r->hold.version))
+		return 1;
+	return gw_disk_driver_request_reload(r->disk, gw_run_version_of(r->hold.run, r->hold.version)) ||
+	       gw_board_awaits_manifests(gw_node_board(r->env->node));
+}
+
 /* Whether the engines can no longer come to serve the version. A poisoned engine needs an anchor, whatever it holds. */
 static int is_in_vain(const struct gw_rollout *r)
 {
 	const struct gw_head *head = gw_board_head(gw_node_board(r->env->node), r->env->cfg->serve_policy);
 	struct gw_engine_status st;
-	int is_there = 0, is_elsewhere = 0;
+	int is_there = 0, is_elsewhere = 0, has_passed = 0;
 
 	if (!head)
 		return 0;
@@ -57,11 +69,14 @@ static int is_in_vain(const struct gw_rollout *r)
 
 		gw_engines_status(r->engines, k, &st);
 		is_of_run = st.holds != GW_VERSION_NONE && !memcmp(st.run, r->hold.run, sizeof st.run);
-		if (st.state == GW_ENGINE_POISONED || (is_of_run && st.holds > r->hold.version))
+		if (st.state == GW_ENGINE_POISONED)
 			return 1;
+		has_passed |= is_of_run && st.holds > r->hold.version;
 		is_there |= is_of_run && st.holds == r->hold.version;
 		is_elsewhere |= st.holds != GW_VERSION_NONE;
 	}
+	if (has_passed)
+		return memcmp(head->run, r->hold.run, sizeof r->hold.run) != 0 || !can_go_back(r);
 	if (is_there)
 		return 0;
 	/* An engine that is detached may come back with the version, unless this host has never had one. */
@@ -86,7 +101,6 @@ static void apply(struct gw_rollout *r, struct gw_m_island_hold hold)
 	r->hold_taken_ns = gw_clock_mono_ns();
 	r->hold_until_ns = gw_clock_mono_ns() + hold.left_ns;
 	gw_island_stop_at(r->island, hold.run, hold.left_ns ? hold.version : GW_VERSION_NONE);
-	announce(r);
 }
 
 void gw_rollout_take_hold(struct gw_rollout *r, struct gw_m_island_hold hold)
@@ -104,6 +118,12 @@ void gw_rollout_take_hold(struct gw_rollout *r, struct gw_m_island_hold hold)
 	(void)gw_slots_put(r->cfg.slots, SLOT, (struct gw_bytes){w.p, w.n}); /* A failed write is tried again. */
 	gw_wr_free(&w);
 	apply(r, hold);
+	if (hold.left_ns && is_in_vain(r)) { /* The pool learns this before it answers its caller. */
+		hold.left_ns = 0;
+		gw_rollout_take_hold(r, hold);
+		return;
+	}
+	announce(r);
 	gw_rollout_report(r);
 }
 
@@ -140,6 +160,8 @@ void gw_rollout_restore_hold(struct gw_rollout *r)
 	hold.version = gw_rd_u64(&rd);
 	hold.left_ns = gw_max_u64(gw_rd_u64(&rd), wall_ns) - wall_ns;
 	free(record);
-	if (!rd.err)
-		apply(r, hold);
+	if (rd.err)
+		return;
+	apply(r, hold);
+	announce(r);
 }

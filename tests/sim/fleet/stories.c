@@ -444,7 +444,7 @@ static void a_hold_is_placed_again(uint64_t seed)
 	}
 }
 
-/* The fleet has a spare island, which has passed the version. New ones can load it, or are of another precision. */
+/* The fleet has a spare island, which cannot go back. New ones can load the version, or are of another precision. */
 static void a_hold_gets_a_new_island_or_is_given_up(uint64_t seed)
 {
 	for (unsigned i = 0; i < 6; i++) {

@@ -112,7 +112,7 @@ static void print_holds(json_t *doc)
 			  &precision, "version", &version, "seconds_left", &seconds, "reached", &reached);
 	     i++)
 		(void)printf("%s %s at version %lld%s%s; the hold ends in %lld s\n", island,
-			     reached ? "is held" : "will stop", version, precision[0] ? " in " : "", precision,
+			     reached ? "is held" : "will be held", version, precision[0] ? " in " : "", precision,
 			     seconds);
 	for (size_t i = 0; !json_unpack(json_array_get(json_object_get(doc, "unplaced"), i), "{s:I, s:I, s:s}",
 					"version", &version, "islands", &missing, "reason", &reason);
