@@ -45,6 +45,7 @@ check-trainers: check-families $(LAB_TOOLS) tests/apply/libcuda.la venv-loggers/
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_last_step.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shared_run.py
 	$(RUN_STEP_METRICS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
@@ -95,8 +96,8 @@ check-trl-lora: all-am venv-trainers/ready venv-trl-lora/ready
 		$(srcdir)/contrib/trainers/tests/test_trl_lora.py $(TRL_LORA_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trl-lora:venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/test_lora_jobs.py $(TRL_LORA_FLAGS)
-EXTRA_DIST += $(addprefix contrib/trainers/,tests/test_lora_jobs.py tests/test_trl_lora.py godwit_trainers/_shared_run.py \
-	godwit_trainers/_trl_adapters.py)
+EXTRA_DIST += $(addprefix contrib/trainers/,tests/test_lora_jobs.py tests/test_shared_run.py tests/test_trl_lora.py \
+	godwit_trainers/_shared_run.py godwit_trainers/_trl_adapters.py)
 .PHONY: check-trl-lora
 
 # It needs root, or user namespaces.

@@ -260,7 +260,8 @@ def trl_async_ranks(host: Host) -> None:
             clock.monotonic.side_effect = 0, 600, 600, 607, 610, 610
             for _ in range(2):
                 trainer.get_batch_samples(iter(()), 1, "cpu")
-        check(pool().report_step.mock_calls == [mock.call(10, 3)] * (not rank), f"{pool().report_step.mock_calls}")
+        check(pool().report_step.mock_calls == [mock.call(10, 3, adapter=None)] * (not rank),
+              f"{pool().report_step.mock_calls}")
         with raises(RuntimeError, "has not called _streaming_iter.*supports TRL 1.20"):
             trainer.training_step()
         trainer.train()

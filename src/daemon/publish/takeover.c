@@ -25,6 +25,8 @@ static int observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, con
 	const struct gw_run_owner *owner = t->is_run_unused ? &(struct gw_run_owner){0} : &p->owners.run;
 	const int is_renamed = strcmp(run_name, before->run_name) != 0, is_own = j->writer && j->writer == owner->name;
 	const int has_sent_directories = owner->name && !owner->job;
+	/* TRL's hook begins such a run before it knows whether the job will send adapters or weights. */
+	const int is_provisional = !before->run_name[0] && !owner->name && !before->adapters.count;
 	const char *evidence = NULL;
 
 	if (gw_publish_has_other_trainer(p->machine))
@@ -35,7 +37,7 @@ static int observe_new_run(struct gw_publisher *p, struct gw_publish_job *j, con
 		evidence = "a job whose run was replaced has taken the policy back";
 	if (evidence)
 		gw_takeover_report(p, evidence, 1);
-	else if (is_renamed && t->pool_requests && !owner->job)
+	else if (is_renamed && t->pool_requests && !owner->job && !is_provisional)
 		gw_publish_job_note(j, "this ends the run '%s', whose job must no longer use the pool",
 				    before->run_name);
 	memcpy(t->replaced_name, before->run_name, sizeof t->replaced_name);
