@@ -24,6 +24,7 @@ sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "e2e"))
 from harness import BUILD, KEEP, Failed, main, short_temp_dir
 
 # isort: split
+import archive
 import catching_up
 import culprits
 import failures
@@ -38,7 +39,7 @@ from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREEMPTION, SCALER, SESSION_OPTIONS, SLOW_ENGINE
-from plan import LORA_JOBS, covering, draw, pairs_of, plans_with_all_pairs
+from plan import KEPT_VERSIONS, LORA_JOBS, covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from old_build import old_build
@@ -100,6 +101,8 @@ def run_plan(plan, root, arguments):
     seen = records.Seen()
     lora = lora_jobs.Jobs(trainer, plan.seed)
     trainer.two_lora_jobs = lora.train
+    past = archive.Archive(trainer, plan.seed)
+    trainer.exports, trainer.kept_versions = past.export, past.keep
     owned = [host for host in fleet.islands if not host.plan.is_rented]
     for host in fleet.hosts:
         (root / host.name).symlink_to(host.machine.home)
@@ -162,6 +165,8 @@ def run_plan(plan, root, arguments):
             del fleet.evidence.requests[watched:]  # All have succeeded, and no sightings could refute reasons planted on them.
             scaler.is_running = False
             threads.wait([*scaling, *(job.thread for job in scaler.jobs)])
+        if KEPT_VERSIONS in plan.options:
+            threads.wait([threads.start(past.check_kept, on=fleet.trainer)])
     except Exception:
         for host in fleet.hosts:
             reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from harness import Asked, Failed, Reply
 from evidence import POOL, Evidence, Hold
 from faults import PATIENCE_S, POLICY, POOL_PORT, STALL_S, PlannedFleet, until
+from plan import EXPORTS
 
 if TYPE_CHECKING:
     from clients import Clients, Exchange
@@ -64,12 +65,18 @@ def release(fleet: PlannedFleet) -> None:
         hold.over = min(hold.over, time.monotonic())
 
 
+def has_reached(hold: Hold) -> bool:
+    """It also notes when that was first seen."""
+    if hold.reached == math.inf and (reply := call("GET")).status == 200:
+        there = {held["island"] for held in reply.json()["holds"] if held["reached"] and held["version"] == hold.version}
+        hold.reached = min(hold.reached, time.monotonic() if there.issuperset(hold.islands or ()) else math.inf)
+    return hold.reached < math.inf
+
+
 def keep_evaluating(fleet: PlannedFleet, clients: Clients) -> None:
     for turn in itertools.takewhile(lambda _: clients.is_running, itertools.count()):
         for hold in [hold for hold in fleet.evidence.holds if hold.granted < time.monotonic() < hold.promised]:
-            if hold.reached == math.inf and (reply := call("GET")).status == 200:
-                there = {held["island"] for held in reply.json()["holds"] if held["reached"] and held["version"] == hold.version}
-                hold.reached = time.monotonic() if there.issuperset(hold.islands or ()) else math.inf
+            has_reached(hold)
             clients.ask(fleet.trainer, PATHS[turn % 2], 10, turn % 4 < 2, accept=f"exact={hold.version}, wait=1s")
         time.sleep(0.2)
 
@@ -87,8 +94,12 @@ def hold_after_faults(fleet: PlannedFleet, trainer: Trainer, clients: Clients) -
 
     release(fleet)
     run, version = trainer.record.newest
+    if EXPORTS in fleet.options:
+        trainer.step("pool directory")
+        fleet.trainer.call("wait", "--policy", POLICY, "--version", trainer.record.newest[1], "--timeout", 100)
     hold = until("an island is held", lambda: order(fleet, run, version, 10 * PATIENCE_S))
     held = [host for host in fleet.islands if host.is_present and host.plan.island in hold.islands]
+    until("the island is at the version", lambda: has_reached(hold) or time.sleep(0.2))
     trainer.way = "pool calls"
     trainer.step("pool directory")
     stalls_at = time.monotonic() + STALL_S
@@ -123,7 +134,9 @@ def fault_of(exchange: Exchange, evidence: Evidence) -> str | None:
         is_evaluation = exchange.exact == hold.version
         if island in hold.islands and not is_evaluation and has_moved(hold, exchange.received, evidence):
             continue
-        if island in hold.islands and end > hold.version:
+        may_go_back = exchange.sent < hold.reached and any(
+            run == hold.run and version > hold.version and began < hold.granted for began, _, run, version in evidence.versions)
+        if island in hold.islands and end > hold.version and not may_go_back:
             return f"its island was held at version {hold.version}"
         if exchange.host == POOL and not is_evaluation and hold.reached < exchange.sent and any(
                 evidence.islands[host] in hold.islands for _, host in attempts):

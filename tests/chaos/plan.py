@@ -41,6 +41,7 @@ TAKEN_OVER = "taken over"
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 RESTARTED, STALE_RANK = "restarted job", "stale rank"
 LORA_JOBS = "two lora jobs"
+EXPORTS, KEPT_VERSIONS = ARCHIVE_OPTIONS = ("exports", "kept versions")
 SLOW_ENGINE = "slow engine"
 POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes only in plans that do that anyway.
 # Each of these empties a host's disk, starts the host, and kills something while its engine loads.
@@ -60,7 +61,8 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
-          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT)
+          *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT,
+          *ARCHIVE_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -287,6 +289,10 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if (own := random.Random(f"{seed} {LORA_JOBS}")).random() < 0.5 and LORA_JOBS not in without:
         options.add(LORA_JOBS)
         schedule += [Event(before.at_s + 0.0095, LORA_JOBS, before.target) for before in own.sample(training, 2)]
+    for option in ARCHIVE_OPTIONS:
+        if (own := random.Random(f"{seed} {option}")).random() < 0.6 and option not in without:
+            options.add(option)
+            schedule += [Event(before.at_s + 0.0025, option, before.target) for before in own.choices(training, k=3)]
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
@@ -302,6 +308,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
                       CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING, DRAFT,
                       *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
+                      *ARCHIVE_OPTIONS,
                       *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.

@@ -30,6 +30,18 @@ def write_shard(path: Path, tensors: Tensors, metadata: Optional[Dict[str, str]]
     path.write_bytes(struct.pack("<Q", len(text)) + text + b"".join(bits.tobytes() for bits in tensors.values()))
 
 
+def tensors_in(directory: Path) -> Dict[str, bytes]:
+    """It reads the shards without any code of Godwit."""
+    tensors = {}
+    for shard in directory.glob("*.safetensors"):
+        data = shard.read_bytes()
+        start = 8 + struct.unpack_from("<Q", data)[0]
+        rows = json.loads(data[8:start])
+        rows.pop("__metadata__", None)
+        tensors |= {name: data[start + row["data_offsets"][0]:start + row["data_offsets"][1]] for name, row in rows.items()}
+    return tensors
+
+
 def sharded(folder: Path, tensors: Tensors, metadata: Optional[Json] = None, sums: Optional[Dict[str, str]] = None,
             dtypes: Optional[Dict[str, str]] = None) -> Path:
     """Two shards, and the index last."""

@@ -3,34 +3,20 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
-import struct
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from harness import POLICY, Fleet, Host, in_order, main, run, with_mount, write
 from harness.publishing import Weights, flip, godwit, trainer_host
-from exports import write_shard
+from exports import tensors_in, write_shard
 from trust_ref import read_manifest
 
 MIB = 1 << 20
 SPECS = {"model.layers.0.weight": ("BF16", (512, 1024)), "model.layers.1.mlp.up_proj.weight": ("BF16", (512, 1024))}
 FILES = {"config.json": "{}", "chat_template.jinja": "{{ messages }}", "generation_config.json": '{"top_k": 7}'}
-
-
-def tensors_in(directory: Path) -> dict[str, bytes]:
-    """It reads the shards without any code of Godwit."""
-    tensors = {}
-    for shard in directory.glob("*.safetensors"):
-        data = shard.read_bytes()
-        start = 8 + struct.unpack_from("<Q", data)[0]
-        rows = json.loads(data[8:start])
-        rows.pop("__metadata__", None)
-        tensors |= {name: data[start + row["data_offsets"][0]:start + row["data_offsets"][1]] for name, row in rows.items()}
-    return tensors
 
 
 def files_in(directory: Path) -> dict[str, bytes]:
