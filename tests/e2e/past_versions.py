@@ -104,6 +104,12 @@ class Story:
             self.refused(2, "export", *words)
         self.refused(2, "keep", "--release")
 
+    def what_a_killed_export_has_left_is_removed(self) -> None:
+        (left := self.top / ".again.tmp-0123456789abcdef/.model.tmp-0123456789abcdef").mkdir(parents=True)
+        (left / "model.safetensors").touch()
+        self.host.call("export", 7, f"{self.top}/again/")
+        assert [path.name for path in self.top.glob("*again*")] == ["again"]
+
     def past_adapters_are_exported(self) -> None:
         for number in 1, 2, 3:
             self.host.call("seed", "publish", self.adapters[number], "--adapter", "math", "--version", number)
@@ -219,7 +225,8 @@ def a_small_disk_refuses_to_keep_and_names_what_is_kept() -> None:
 def test() -> None:
     with trainer_host() as host:
         s = Story(host)
-        in_order(s.a_job_of_forty_steps_is_exported, s.mistakes_are_refused, s.past_adapters_are_exported, s.they_survive_a_restart,
+        in_order(s.a_job_of_forty_steps_is_exported, s.mistakes_are_refused, s.what_a_killed_export_has_left_is_removed,
+                 s.past_adapters_are_exported, s.they_survive_a_restart,
                  s.a_rewind_keeps_the_ancestors_and_the_abandoned_versions, s.kept_versions_outlast_later_runs_restarts_and_gc,
                  s.a_released_version_can_be_deleted, s.damage_is_never_exported)
     in_order(a_long_run_survives_a_restart, a_further_precision_is_exported_and_islands_do_not_keep)

@@ -149,8 +149,12 @@ class Story(Fleet):
         self.catch_up()
 
     def an_island_goes_back_and_catches_up(self) -> None:
-        """The directory is at version 0 at first. It is then too new, so an anchor has to replace it."""
+        """The directory is at version 0 at first. It is then too new, so an anchor that is no longer listed replaces it."""
         self.go_back_to(3)
+        for _ in range(2):
+            self.version += 1
+            self.trainer.publish(self.policy, write(self.root / f"anchor-{self.version}", self.version), anchor=True)
+        self.catch_up()
         self.go_back_to(2)
 
     def a_version_that_cannot_be_loaded_is_refused(self) -> None:

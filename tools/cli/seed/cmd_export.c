@@ -142,13 +142,59 @@ static int write_directory(struct export_job *j)
 	return err;
 }
 
+struct sweep {
+	struct gw_fs *fs;
+	const char *directory, *output_name;
+};
+
+static int remove_entry(void *ctx, const char *name)
+{
+	const struct sweep *s = ctx;
+	char *path = gw_path_join(s->directory, name);
+
+	if (path)
+		(void)gw_publish_remove(s->fs, path);
+	free(path);
+	return 0;
+}
+
+/* The scratch directory has subdirectories, which base/publish.h does not remove. */
+static void empty_scratch(struct gw_fs *fs, const char *scratch)
+{
+	(void)gw_fs_list(fs, scratch, remove_entry, &((struct sweep){.fs = fs, .directory = scratch}));
+}
+
+static int empty_if_scratch(void *ctx, const char *name)
+{
+	const struct sweep *s = ctx;
+	char prefix[NAME_MAX + sizeof "..tmp-"], *path = gw_path_join(s->directory, name);
+	struct gw_stat st;
+
+	(void)snprintf(prefix, sizeof prefix, ".%s.tmp-", s->output_name);
+	if (path && !strncmp(name, prefix, strlen(prefix)) && !gw_fs_stat(s->fs, path, &st) && st.type == GW_FILE_DIR)
+		empty_scratch(s->fs, path);
+	free(path);
+	return 0;
+}
+
+/* An export that was killed may have left two models. */
+static void remove_leftovers(struct gw_fs *fs, const char *out)
+{
+	char *parent = gw_path_dir(out);
+
+	if (parent)
+		(void)gw_fs_list(fs, parent, empty_if_scratch, &((struct sweep){fs, parent, gw_path_base(out)}));
+	free(parent);
+	(void)gw_publish_sweep_of(fs, out);
+}
+
 static int export_to(struct export_job *j, const char *out)
 {
 	struct args *a = j->args;
 	struct gw_publish scratch;
 	int closed, err;
 
-	(void)gw_publish_sweep_of(a->fs, out);
+	remove_leftovers(a->fs, out);
 	err = gw_publish_begin_dir(&scratch, a->fs, out, &a->why);
 	if (err)
 		return err;
@@ -158,6 +204,7 @@ static int export_to(struct export_job *j, const char *out)
 	closed = close_chain(a, &j->chain);
 	if (!err)
 		err = closed ? closed : gw_publish_move(a->fs, j->directory, scratch.path, &a->why);
+	empty_scratch(a->fs, scratch.temp);
 	gw_publish_abort(&scratch);
 	free(j->merged);
 	free(j->directory);
@@ -216,6 +263,9 @@ static int run(struct args *a)
 	if (a->count != 2)
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "give a version and a new directory, as in `godwit export 23 step-23`, or --list");
+	/* A final slash would hide the temporaries that an interrupted export has left. */
+	for (size_t n = strlen(a->pos[1]); n > 1 && a->pos[1][n - 1] == '/';)
+		a->pos[1][--n] = 0;
 	if (!gw_fs_stat(a->fs, a->pos[1], &st))
 		return gw_diag_set(&a->why, GW_EEXIST, "%s already exists; name a new directory", a->pos[1]);
 	pool = patch_pool(a);
