@@ -6,6 +6,7 @@
 
 #include "gate/pick.h"
 #include "weights/json.h"
+#include "weights/safetensors.h"
 
 /* PEFT writes every setting, and those that are not in use as null, false, "none" or an empty collection. */
 static int is_in_use(struct gw_bytes value)
@@ -104,36 +105,56 @@ static const char *find_wrapper(const struct gw_checkpoint *c)
 	return NULL;
 }
 
-/* vLLM reads `experts.base_layer` as gate_up_proj and `experts` as down_proj, and refuses the latter alone. */
-static bool has_stacked_experts(const struct gw_checkpoint *c)
+/* vLLM reads `experts.base_layer` as gate_up_proj and `experts` as down_proj, and refuses the latter alone. It halves
+ * the former's outputs even if the experts have no gate, as in Nemotron-H, and then drops the second half. */
+static void find_stacked_experts(const struct gw_checkpoint *c, struct gw_adapter_misreading *m)
 {
-	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
-		if (strstr(gw_checkpoint_tensor(c, i)->name, ".experts.base_layer.lora_A"))
-			return true;
-	return false;
+	static const char first[] = ".experts.base_layer.lora_B";
+
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++) {
+		const struct gw_tensor *up = gw_checkpoint_tensor(c, i), *down;
+		const char *mark = strstr(up->name, first);
+		char name[GW_SAFETENSORS_NAME_MAX + 1];
+
+		if (!mark)
+			continue;
+		m->has_stacked_experts = true;
+		(void)snprintf(name, sizeof name, "%.*s.experts.lora_A%s", (int)(mark - up->name), up->name,
+			       mark + strlen(first));
+		down = gw_checkpoint_find(c, name);
+		if (down && down->rank == 2 && up->rank == 2 && up->shape[0] != 2 * down->shape[1])
+			m->has_ungated_experts = true;
+	}
 }
 
 struct gw_adapter_misreading gw_adapter_find_misreading(const struct gw_checkpoint *c)
 {
-	return (struct gw_adapter_misreading){.unread_setting = find_unread(c),
-					      .wrapper = find_wrapper(c),
-					      .has_stacked_experts = has_stacked_experts(c)};
+	struct gw_adapter_misreading m = {.unread_setting = find_unread(c), .wrapper = find_wrapper(c)};
+
+	find_stacked_experts(c, &m);
+	return m;
 }
 
 int gw_adapter_is_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)
 {
-	return (kind == GW_KIND_SGLANG ? m->unread_setting : m->wrapper) != NULL;
+	return kind == GW_KIND_SGLANG ? m->unread_setting != NULL : m->wrapper || m->has_ungated_experts;
 }
 
 struct gw_adapter_refusal gw_adapter_refuse_misread(const struct gw_adapter_misreading *m, enum gw_engine_kind kind)
 {
-	const int is_sglang = kind == GW_KIND_SGLANG;
+	const char *fault = "vLLM expects a gate projection in", *subject = "stacked experts";
+	const char *cure = "publish merged weights instead";
 	struct gw_adapter_refusal r = {.is_final = 1};
 
-	(void)snprintf(r.reason, sizeof r.reason, "%s %s, and would serve other weights",
-		       is_sglang ? "SGLang does not read" : "vLLM ignores tensors whose names contain",
-		       is_sglang ? m->unread_setting : m->wrapper);
-	(void)snprintf(r.cure, sizeof r.cure, "%s",
-		       is_sglang ? "publish merged weights instead" : "save the adapter from the unwrapped model");
+	if (kind == GW_KIND_SGLANG) {
+		fault = "SGLang does not read";
+		subject = m->unread_setting;
+	} else if (m->wrapper) {
+		fault = "vLLM ignores tensors whose names contain";
+		subject = m->wrapper;
+		cure = "save the adapter from the unwrapped model";
+	}
+	(void)snprintf(r.reason, sizeof r.reason, "%s %s, and would serve other weights", fault, subject);
+	(void)snprintf(r.cure, sizeof r.cure, "%s", cure);
 	return r;
 }

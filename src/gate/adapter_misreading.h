@@ -11,6 +11,7 @@ struct gw_adapter_misreading {
 	const char *unread_setting; /* of adapter_config.json, or a kind of tensor, for SGLang */
 	const char *wrapper;	    /* of PyTorch, in a tensor's name, for vLLM; SGLang matches only parts of names */
 	bool has_stacked_experts;   /* as PEFT saves them for `target_parameters`, which vLLM must be told */
+	bool has_ungated_experts;   /* They are stacked, and their first projection is not a gate_up_proj. */
 };
 
 struct gw_adapter_misreading gw_adapter_find_misreading(const struct gw_checkpoint *c);

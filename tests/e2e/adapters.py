@@ -239,6 +239,13 @@ class Story:
             self.publish(folder)
             self.vllm.serves("scaled", number := number + 1, folder)
             self.sglang.refuses(f"scaled@{number}", True, kind)
+        for outputs in 64, 32:  # of the experts' first projection, with a gate and without one
+            shapes = {"base_layer.lora_A": (8, 16), "base_layer.lora_B": (outputs, 8), "lora_A": (8, 32), "lora_B": (16, 8)}
+            write_shard(folder / WEIGHTS, {f"{MODULE}.experts.{name}.weight": np.zeros(shape, "u2") for name, shape in shapes.items()})
+            self.publish(folder)
+            if outputs == 64:
+                self.vllm.serves("scaled", number := number + 1, folder)
+        self.vllm.refuses(f"scaled@{number + 1}", True, "expects a gate projection")
         ends(self.trainer, 0, [], "seed", "withdraw", "scaled")
 
     def rewound(self) -> None:
