@@ -16,6 +16,8 @@
 
 enum { RUNS_MARK = 3 }; /* A packed ledger begins with 0 or 1, and a log of step records with 2. */
 enum { ROW_MAX = 5 + GW_STEP_RUN_NAME_MAX + GW_ADAPTER_NAME_MAX + GW_RUN_BYTES + 10 * GW_RUN_FIGURES };
+/* A run's row follows those of its adapters in an answer, so adapters may not take the last bytes. */
+enum { WHOLE_RUNS_RESERVE = GW_RECORD_LEDGER_MAX / 4 };
 
 static const char magic[] = "GWRUNS1\n";
 
@@ -48,9 +50,13 @@ static bool unpack_row(struct gw_rd *r, struct gw_run_totals *t)
 void gw_runs_pack(const struct gw_runs *runs, struct gw_text policy, struct gw_wr *w)
 {
 	gw_wr_u8(w, RUNS_MARK);
-	for (size_t i = runs->n; i-- > 0 && w->max - w->n >= ROW_MAX;)
-		if (!gw_text_order(gw_text_of(runs->v[i].policy), policy))
-			pack_row(&runs->v[i], GW_RUN_COUNTED_SERIAL, w);
+	for (size_t i = runs->n; i-- > 0;) {
+		const struct gw_run_totals *t = &runs->v[i];
+		const size_t needed = t->adapter[0] ? ROW_MAX + WHOLE_RUNS_RESERVE : ROW_MAX;
+
+		if (w->max - w->n >= needed && !gw_text_order(gw_text_of(t->policy), policy))
+			pack_row(t, GW_RUN_COUNTED_SERIAL, w);
+	}
 }
 
 /* --- the file --- */

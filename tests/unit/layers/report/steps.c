@@ -222,21 +222,39 @@ START_TEST(totals_count_each_step_once_across_rewinds_and_restarts)
 }
 END_TEST
 
+#define SWEEP "learning-rate-sweep-on-math"
+
 START_TEST(many_adapters_do_not_push_a_run_out)
 {
 	struct gw_runs runs = {0};
-	char name[16];
+	char name[GW_ADAPTER_NAME_MAX + 1];
+	struct gw_r_host_status host = {.publishes = 1};
+	struct gw_wr answer, json;
+	json_t *doc, *rows;
 
 	fill(2);
 	gw_runs_count_steps(&runs, &steps);
-	gw_step_log_follow_run(&steps, other_run, "sweep");
+	gw_step_log_follow_run(&steps, other_run, SWEEP);
 	add_step("", 0);
 	for (int i = 0; i < 500; i++) {
-		(void)snprintf(name, sizeof name, "trial-%d", i);
+		(void)snprintf(name, sizeof name, "qwen3-8b-math-trial-%d.5d1f09ab", i);
 		add_step(name, 1);
 		gw_runs_count_steps(&runs, &steps);
 	}
-	ck_assert(totals_of(&runs, "job", "")[GW_RUN_STEPS] == 1 && totals_of(&runs, "sweep", "")[GW_RUN_STEPS] == 500);
+	ck_assert(totals_of(&runs, "job", "")[GW_RUN_STEPS] == 1 && totals_of(&runs, SWEEP, "")[GW_RUN_STEPS] == 500);
+	gw_wr_init(&answer, GW_RECORD_LEDGER_MAX);
+	gw_runs_pack(&runs, gw_text_of("p"), &answer);
+	host.ledger = (struct gw_bytes){answer.p, answer.n};
+	gw_wr_init(&json, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(gw_report_runs(&(struct gw_report){.records = &host, .count = 1}, &json), 0);
+	doc = json_loadb((const char *)json.p, json.n, 0, NULL);
+	rows = json_object_get(doc, "runs");
+	ck_assert_uint_gt(json_array_size(rows), 100);
+	ck_assert_int_eq(json_integer_value(json_object_get(json_array_get(rows, json_array_size(rows) - 2), "steps")),
+			 500);
+	json_decref(doc);
+	gw_wr_free(&json);
+	gw_wr_free(&answer);
 	gw_runs_free(&runs);
 }
 END_TEST
