@@ -69,7 +69,7 @@ scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/p
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
 	tests/e2e/draft_checkpoint.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
-	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rules.py \
+	tests/e2e/precisions.py tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/rollback.py tests/e2e/rules.py \
 	tests/e2e/past_versions.py \
 	tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
 programs_of_publish = tests/sim/publish_test tests/crash/publish tests/fuzz/mirror
@@ -140,7 +140,7 @@ tests_of_plain = $(filter-out $(tests_of_quick) $(tests_of_slow),$(TESTS)) tests
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = $(HEAVY_UNIT_TESTS) tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
-	pool_capacity pool_continue pool_crashes pool_holds pool_islands pool_memory pool_retries precisions put_projected rented replays rewind rules \
+	pool_capacity pool_continue pool_crashes pool_holds pool_islands pool_memory pool_retries precisions put_projected rented replays rewind rollback rules \
 	small_disks stopping watch))
 SELECTIONS = $(TEST_LAYERS) further plain quick slow
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.

@@ -100,6 +100,12 @@ EXTRA_DIST += $(addprefix contrib/trainers/,tests/test_lora_jobs.py tests/test_s
 	godwit_trainers/_shared_run.py godwit_trainers/_trl_adapters.py)
 .PHONY: check-trl-lora
 
+# TRL_ROLLBACK_FLAGS='--wheel FILE' tests that wheel instead of this tree.
+check-trl-rollback: all-am venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_trl_rollback.py \
+		$(TRL_ROLLBACK_FLAGS)
+.PHONY: check-trl-rollback
+
 # It needs root, or user namespaces.
 check-verl: all-am venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl.py
@@ -171,5 +177,6 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
 EXTRA_DIST += $(addprefix contrib/trainers/,godwit_trainers/megatron.py godwit_trainers/megatron_layout.py \
 	packages-megatron.txt tests/megatron_cpu.py tests/test_megatron.py)
+EXTRA_DIST += contrib/trainers/godwit_trainers/_rollbacks.py contrib/trainers/tests/test_trl_rollback.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/areal.py tests/bench/trainer.py
 .PHONY: bench-trainer check-latest check-slime check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal

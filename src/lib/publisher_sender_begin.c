@@ -248,6 +248,15 @@ int gw_sender_on_tensors(struct godwit_publisher *p, const struct gw_m_pub_tenso
 
 /* --- The welcome --- */
 
+/* Whether the trainer may go on from the version of that manifest. */
+static int is_trainers_newest(const struct gw_m_pub_welcome *m, const uint8_t manifest[32])
+{
+	static const uint8_t none[sizeof m->abandoned];
+
+	return !memcmp(m->manifest, manifest, sizeof none) ||
+	       (!memcmp(m->abandoned, manifest, sizeof none) && memcmp(m->abandoned, none, sizeof none) != 0);
+}
+
 /* proto/PUBLISH.md, "A lost connection" and "When the daemon dies". */
 static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m)
 {
@@ -255,7 +264,7 @@ static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welc
 	const int has_base = !is_in(p, STATE(ASKING));
 
 	/* The daemon has recorded the version, and only its answer was lost. */
-	if (v->answer.is_preview && !memcmp(m->manifest, v->answer.manifest, sizeof m->manifest)) {
+	if (v->answer.is_preview && is_trainers_newest(m, v->answer.manifest)) {
 		gw_sender_become_published(p);
 		return 0;
 	}
@@ -263,7 +272,7 @@ static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welc
 	if (v->instance == m->instance)
 		return send_begin(p);
 	/* On another base, the version may have another number or meaning. */
-	if (has_base && memcmp(m->manifest, v->base_manifest, sizeof m->manifest))
+	if (has_base && !is_trainers_newest(m, v->base_manifest))
 		return gw_sender_give_up(p, p->sender.connection.away_cause);
 	return send_begin(p);
 }
@@ -280,7 +289,8 @@ int gw_sender_on_welcome(struct godwit_publisher *p, const struct gw_m_pub_welco
 		p->steps.after = m->steps_after;
 	if (!is_in(p, STATE(IDLE)))
 		return resume_version(p, m);
-	p->newest = m->newest;
+	if (is_first || !is_trainers_newest(m, p->manifest))
+		p->newest = m->newest;
 	/* A trainer that connects again knows which run it continues. */
 	if (is_first)
 		copy_text(p->note, sizeof p->note, m->note);

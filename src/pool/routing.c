@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "trust/rollback_run.h"
 
 #define FULL_GATE_NS 1000000000ull /* the Retry-After of a full gate */
 
@@ -381,8 +382,9 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
+	if (!gw_run_is_rollback_of(run, r->promised.newest_run))
+		r->promised.pause = GW_PAUSE_NONE;
 	r->promised.any_newest = 1;
-	r->promised.pause = GW_PAUSE_NONE;
 	memcpy(r->promised.newest_run, run, sizeof r->promised.newest_run);
 	request_review(r);
 }

@@ -3,6 +3,7 @@
 
 #include "base/num.h"
 #include "publish/rules.h"
+#include "trust/rollback_run.h"
 
 #define REPLACED "another trainer has taken the place of this rank's trainer"
 #define NAME_THE_JOB                                                                                                   \
@@ -17,6 +18,13 @@ static int knows_run(const struct gw_rank *rank)
 	static const uint8_t none[GW_RUN_BYTES];
 
 	return memcmp(rank->begin.run, none, sizeof none) != 0;
+}
+
+/* A rollback changes the run's ID, but the run is still its trainer's. */
+static int knows_other_run(const struct gw_rank *rank, const struct gw_policy_facts *facts)
+{
+	return knows_run(rank) && memcmp(rank->begin.run, facts->run, GW_RUN_BYTES) &&
+	       !gw_run_is_rollback_of(facts->run, rank->begin.run);
 }
 
 int gw_rank_continues_run(const struct gw_rank *rank, const struct gw_policy_facts *facts)
@@ -75,7 +83,7 @@ static int refuse_other_run(struct gw_publish_machine *m, struct gw_rank *rank)
 		gw_rank_refuse(m, rank, GW_ENOENT,
 			       "no run has begun; give the publisher the checkpoint that the engines load, or publish "
 			       "that checkpoint with `godwit seed publish`");
-	else if (knows_run(rank) && memcmp(rank->begin.run, facts->run, GW_RUN_BYTES))
+	else if (knows_other_run(rank, facts))
 		gw_rank_refuse(m, rank, GW_EWRONGRUN,
 			       "another run, '%s', has replaced this trainer's run%s. Give each job its own policy, or "
 			       "resume with rewind=True",
@@ -168,6 +176,18 @@ static void refuse_ranks_without_job(struct gw_publish_machine *m, struct gw_pub
 			gw_rank_refuse(m, rank, GW_EWRONGRUN, REPLACED);
 }
 
+/* A partial version keeps bits of the trainer's last one, which a precision may have missed before a rollback. */
+static int lacks_abandoned_version(const struct gw_publish_machine *m)
+{
+	const struct gw_rank_version *v = &m->lanes->version;
+
+	for (unsigned i = 1; i < m->precisions; i++)
+		if (m->facts[i].abandoned != m->facts->abandoned)
+			return v->begin.partial &&
+			       gw_follows_abandoned(v->number, m->facts->newest, m->facts->abandoned);
+	return 0;
+}
+
 static void check_opening(struct gw_publish_machine *m, const struct gw_rank *leader)
 {
 	const unsigned precision = leader->precision;
@@ -182,6 +202,11 @@ static void check_opening(struct gw_publish_machine *m, const struct gw_rank *le
 				"a rank of this job may belong to another one; " NAME_THE_JOB);
 	else if (m->catch_up == GW_CATCH_UP_FAILED)
 		gw_version_fail(m, precision, GW_FAILED_BY_FAULT, GW_EBASE, "%s", m->catch_up_error.text);
+	else if (lacks_abandoned_version(m))
+		gw_version_fail(
+			m, precision, GW_FAILED_BY_FAULT, GW_EBASE,
+			"a precision missed version %llu before the rollback, so this version must not be partial",
+			(unsigned long long)m->facts->abandoned);
 	else if (v->number < m->facts->newest && !v->begin.rewind)
 		gw_version_fail(
 			m, precision, GW_FAILED_BY_FAULT, GW_EROLLBACK,
@@ -195,7 +220,8 @@ static void open_version(struct gw_publish_machine *m, struct gw_rank *leader)
 {
 	struct gw_publish_lane *lane = &m->lanes[leader->precision];
 	struct gw_rank_version *v = &lane->version;
-	const uint64_t newest = m->facts[leader->precision].newest;
+	const struct gw_policy_facts *facts = &m->facts[leader->precision];
+	const uint64_t newest = gw_trainers_newest(facts->newest, facts->abandoned);
 
 	if (leader->begin.turn == 1 && leader->count > 1)
 		refuse_ranks_without_job(m, lane);
@@ -351,7 +377,11 @@ static int is_left_behind(const struct gw_rank_version *v, const struct gw_rank 
 /* A rank's timeout does not count the time in which the daemon prepares the run for it, which may be long. */
 static int is_daemon_preparing(const struct gw_publish_machine *m, unsigned precision)
 {
+	const struct gw_ticket *travelling = gw_publish_travelling(m);
+
 	if (m->facts[precision].repair_has_base || m->catch_up == GW_CATCH_UP_RUNNING)
+		return 1;
+	if (travelling && travelling->source == GW_TICKET_ROLLBACK)
 		return 1;
 	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
 		if (ticket->source == GW_TICKET_CHECKPOINT && !ticket->has_started)

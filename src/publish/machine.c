@@ -5,6 +5,7 @@
 
 #include "base/slist.h"
 #include "publish/rules.h"
+#include "trust/rollback_run.h"
 
 enum {
 	TICK_MS = 100,
@@ -46,7 +47,8 @@ int gw_publish_has_other_trainer(const struct gw_publish_machine *m)
 
 static void follow_run(struct gw_publish_machine *m)
 {
-	const int is_replaced = memcmp(m->run, m->facts->run, sizeof m->run) != 0;
+	const int is_replaced =
+		memcmp(m->run, m->facts->run, sizeof m->run) != 0 && !gw_run_is_rollback_of(m->facts->run, m->run);
 
 	for (struct gw_rank *rank = m->lanes->ranks; is_replaced && rank; rank = rank->next) {
 		if (!is_other_leader(rank) || !uses_run(rank))

@@ -19,6 +19,12 @@ static int is_impatient(const struct gw_ticket *ticket)
 	return !ticket->has_started && ticket->source == GW_TICKET_DIRECTORY;
 }
 
+/* Whether it lets a publication that is alive finish in all precisions. A rollback waits for that. */
+static int yields(const struct gw_ticket *ticket)
+{
+	return is_impatient(ticket) || (!ticket->has_started && ticket->source == GW_TICKET_ROLLBACK);
+}
+
 static int is_in_last_precision(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
 {
 	return ticket->is_for_one_precision || ticket->precision + 1 == m->precisions;
@@ -48,14 +54,6 @@ static int is_occupied(const struct gw_publish_machine *m, unsigned precision, c
 static int is_waiting_in(const struct gw_ticket *ticket, unsigned precision)
 {
 	return !is_adapter(ticket) && ticket->phase == GW_TICKET_WAITING && ticket->precision == precision;
-}
-
-static int has_waiting_ticket(const struct gw_publish_machine *m, unsigned precision)
-{
-	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
-		if (is_waiting_in(ticket, precision))
-			return 1;
-	return 0;
 }
 
 const struct gw_ticket *gw_publish_travelling(const struct gw_publish_machine *m)
@@ -165,12 +163,15 @@ static int has_live_version(const struct gw_publish_machine *m, unsigned precisi
 	return !gw_version_is_open(v) || !gw_version_is_deserted(m, precision);
 }
 
-/* Whether an impatient ticket would have to wait for a publication that is alive. */
+/* Whether a ticket that yields would have to wait for a publication that is alive. */
 static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
 {
-	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next)
+	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next) {
+		if (other->source == GW_TICKET_ROLLBACK) /* A script that is turned away would end its job. */
+			continue;
 		if (is_impatient(other) || occupies(m, other, 0))
 			return 1;
+	}
 	if (gw_version_is_open(&m->lanes[0].version))
 		return has_live_version(m, 0);
 	/* The ranks may have only a further precision left, which must follow the same version of the first. */
@@ -182,9 +183,8 @@ static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw
 
 int gw_queue_awaits_version(const struct gw_publish_machine *m, unsigned precision)
 {
-	assert(gw_version_is_open(&m->lanes[precision].version));
 	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
-		if (is_waiting_in(ticket, precision) && !(is_impatient(ticket) && finds_policy_busy(m, ticket)))
+		if (is_waiting_in(ticket, precision) && !(yields(ticket) && finds_policy_busy(m, ticket)))
 			return 1;
 	return 0;
 }
@@ -222,7 +222,9 @@ static int is_first_adapter(const struct gw_publish_machine *m, const struct gw_
 
 static void advance_ticket(struct gw_publish_machine *m, struct gw_ticket *ticket)
 {
-	if (is_impatient(ticket) && finds_policy_busy(m, ticket)) {
+	if (yields(ticket) && finds_policy_busy(m, ticket)) {
+		if (!is_impatient(ticket))
+			return;
 		if (ends_run(m, ticket))
 			m->lanes[0].version.is_contested = 1;
 		remove_ticket(m, ticket, GW_DO_TURN_AWAY);
@@ -300,7 +302,7 @@ int gw_queue_may_open(struct gw_publish_machine *m, const struct gw_rank *leader
 	const struct gw_policy_facts *facts = &m->facts[precision];
 
 	assert(!leader->index && leader->phase == GW_RANK_WAITING);
-	if (!gw_publish_is_base_free(m, precision) || has_waiting_ticket(m, precision) || awaits_repair(m, leader))
+	if (!gw_publish_is_base_free(m, precision) || gw_queue_awaits_version(m, precision) || awaits_repair(m, leader))
 		return 0;
 	/* The ranks read the chain that a new anchor of the old run would let the store evict. */
 	if (leader->begin.rewind && leader->begin.version <= facts->newest && facts->is_deriving) {

@@ -30,7 +30,8 @@ struct gw_run_owner {
 struct gw_policy_facts {
 	const char *policy, *run_name;
 	uint8_t run[GW_RUN_BYTES];
-	uint64_t newest; /* or GW_NO_VERSION */
+	uint64_t newest;    /* or GW_NO_VERSION */
+	uint64_t abandoned; /* the trainer's last version, while a rollback has made an earlier one the newest; or 0 */
 	uint64_t origin_version;
 	struct gw_run_owner owner;
 
@@ -55,6 +56,7 @@ struct gw_publish_intent {
 	uint64_t version;
 	int rewinds;	   /* The trainer has gone back to `version`. */
 	int is_from_ranks; /* It brings no files, so it cannot take the place of the run's first checkpoint. */
+	int is_rollback;   /* The run goes back to its stored `version`, and the trainer does not. */
 };
 
 enum gw_run_change {
@@ -71,6 +73,19 @@ enum gw_run_change gw_run_change_of(const struct gw_policy_facts *facts, const s
 /* Sets *version even if the number is refused. */
 int gw_run_number(const struct gw_policy_facts *facts, const struct gw_publish_intent *intent, uint64_t *version,
 		  struct gw_diag *why);
+
+/* The number from which the trainer goes on. */
+static inline uint64_t gw_trainers_newest(uint64_t newest, uint64_t abandoned)
+{
+	return abandoned ? abandoned : newest;
+}
+
+/* Whether that version comes from a trainer that has not gone back with the run, so that it follows the abandoned one.
+ * A trainer that has gone back by one step also sends the abandoned number next. */
+static inline int gw_follows_abandoned(uint64_t version, uint64_t newest, uint64_t abandoned)
+{
+	return abandoned && version >= abandoned && version != newest + 1;
+}
 
 /* Whether the publication is the first checkpoint of its run. */
 static inline int gw_run_change_sets_origin(enum gw_run_change change)

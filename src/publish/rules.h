@@ -176,7 +176,7 @@ void gw_queue_add(struct gw_publish_machine *m, struct gw_ticket *ticket);
 void gw_queue_withdraw(struct gw_publish_machine *m, struct gw_ticket *ticket);
 void gw_queue_ran(struct gw_publish_machine *m, struct gw_ticket *ticket, int err);
 void gw_queue_advance(struct gw_publish_machine *m);
-/* Whether a ticket waits for the precision's version to end. */
+/* Whether a ticket waits for the precision, and does not yield to a version that is alive. */
 int gw_queue_awaits_version(const struct gw_publish_machine *m, unsigned precision);
 /* Whether that rank 0 may open its version now. If not, this starts what the version is waiting for. */
 int gw_queue_may_open(struct gw_publish_machine *m, const struct gw_rank *leader);

@@ -227,6 +227,7 @@ enum gw_ticket_source {
 	GW_TICKET_CHECKPOINT, /* of a trainer that is connecting */
 	GW_TICKET_RANKS,      /* the seal of a version */
 	GW_TICKET_ADAPTER,
+	GW_TICKET_ROLLBACK,
 	GW_TICKET_ORIGINS,  /* The further precisions get the run's first checkpoint, */
 	GW_TICKET_CATCH_UP, /* or also its newest version. */
 };

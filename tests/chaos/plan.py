@@ -38,6 +38,7 @@ SLICE_OPTIONS = (*LAYOUTS, *RANK_EVENTS, "released ranks")
 MODEL_OPTIONS = ("large tensors", "quantised", "kept scales", "held anchor")
 JOB_EVENTS = ("second job", "kept deltas")
 TAKEN_OVER = "taken over"
+ROLLBACK = "rollback"
 JOB_OPTIONS = ("head node", *JOB_EVENTS)
 RESTARTED, STALE_RANK = "restarted job", "stale rank"
 LORA_JOBS = "two lora jobs"
@@ -60,7 +61,7 @@ PREEMPTION = "preemption"  # of all of the scaler's islands at once
 CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 # These need PyTorch, a build of another commit, FUSE, a wait for a timeout, many more steps or processes, or a larger model.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
-          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING,
+          *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING, ROLLBACK,
           *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT,
           *ARCHIVE_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
@@ -293,6 +294,9 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
         if (own := random.Random(f"{seed} {option}")).random() < 0.6 and option not in without:
             options.add(option)
             schedule += [Event(before.at_s + 0.0025, option, before.target) for before in own.choices(training, k=3)]
+    if (own := random.Random(f"{seed} {ROLLBACK}")).random() < 0.5 and ROLLBACK not in without:
+        options.add(ROLLBACK)
+        schedule += [Event(before.at_s + 0.0097, ROLLBACK, before.target) for before in own.sample(training, 2)]
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
@@ -305,7 +309,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
             if set(pair).isdisjoint(FORMATS) or not set(pair).isdisjoint((*SLICE_WAYS, "kept scales"))}
 
 
-ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS,
+ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS, ROLLBACK,
                       CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING, DRAFT,
                       *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
                       *ARCHIVE_OPTIONS,

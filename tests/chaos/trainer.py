@@ -20,6 +20,7 @@ from harness.unsynced import HANGS
 import holds
 import project_ref
 import restarts
+import rollbacks
 import shards
 from evidence import shared_part
 from exports import delta, sharded, write_shard
@@ -281,6 +282,9 @@ class Trainer:
     def rewind(self):
         del self.history[self.random.randint(1, len(self.history)):]
         self.publish(self.way, rewind=True)
+
+    def rollback(self):
+        rollbacks.roll_back(self)
 
     def new_run(self):
         self.end_job()
@@ -635,10 +639,13 @@ class Trainer:
         return delta(self.new_directory(), len(self.history) - 1, arrays(self.served), arrays(self.pending), encoding, checksum)
 
     def seed(self, *words, job=None):
+        return self.godwit("seed", *words, job=job)
+
+    def godwit(self, *words, job=None):
         """`seed status` exits with 4 if the last publication has failed."""
-        done = subprocess.run([self.machine.godwit, "seed", *map(str, words), "--json"], capture_output=True, text=True,
+        done = subprocess.run([self.machine.godwit, *map(str, words), "--json"], capture_output=True, text=True,
                               env=self.machine.env | ({"GODWIT_JOB": job} if job else {}), timeout=PATIENCE_S)
-        if no_crash(f"seed {words[0]}: {done.stderr}", done.returncode) not in ((0, 4) if words[0] == "status" else (0,)):
+        if no_crash(f"{words[:2]}: {done.stderr}", done.returncode) not in ((0, 4) if words[1] == "status" else (0,)):
             raise Refused(done.stderr.strip())
         return json.loads(done.stdout)
 

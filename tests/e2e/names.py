@@ -40,7 +40,7 @@ def every_command_takes_a_name() -> None:
         first, second = user.json(*PUBLISH), user.json(*PUBLISH, "--name", "second")
         user.env["GODWIT_RUN"] = first["run"]
         arguments = {"seed publish": [VERSIONS[0]], "seed watch": ["."], "seed withdraw": ["a"], "engine apply": ["a"],
-                     "mesh spread": ["a"], "mesh revoke": ["a"], "mesh admit": ["a"], "serve": None, "up": None}
+                     "mesh spread": ["a"], "mesh revoke": ["a"], "mesh admit": ["a"], "rollback": ["1"], "serve": None, "up": None}
         table = (TOP / "tools/cli/commands.def").read_text()
         named = []
         for verb in (name.replace("_", " ") for name in re.findall(r"(?m)^GW_COMMAND\((\w+)", table)):

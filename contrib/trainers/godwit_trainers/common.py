@@ -21,6 +21,7 @@ from godwit._offloading import readable
 from godwit_client import urlopen
 
 from ._precision import acceptable
+from ._rollbacks import is_rollback_of
 from .pool import read_authorization
 
 T = TypeVar("T")
@@ -66,7 +67,7 @@ def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None 
 
 
 def wait_served(gates: Iterable[str], done: Published, seconds: float, token_file: str | None = None) -> None:
-    """Until each gate (http://host:port) admits requests for that version or a later one.
+    """Until each gate (http://host:port) admits requests for that version or a later one, or serves a rollback that has replaced it.
 
     If the gates have different tokens, `gates` maps each to its file."""
     end = time.monotonic() + seconds
@@ -81,6 +82,8 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float, token_fil
                 with urlopen(urllib.request.Request(f"{gate}/v1/admit?hold=1", headers=headers), timeout=2 * _HOLD_S):
                     break
             except OSError as e:
+                if isinstance(e, urllib.error.HTTPError) and is_rollback_of(e.headers.get("Policy-Run", ""), done.run):
+                    break
                 if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
                     raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); pass "
                                           "a readable token_file, or add this host's address to gate.allow there") from e

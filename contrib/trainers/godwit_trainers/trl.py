@@ -25,6 +25,7 @@ from weakref import WeakSet
 from godwit import Published, Publisher
 from godwit.publisher import find_daemon
 
+from ._rollbacks import ACCEPT, follow_rollbacks
 from ._shared_run import RunChoice, check_name, choose_run, name_of_job, refuse_to_end
 from ._step_records import PublisherRecords, never_failing
 from ._trl_adapters import AdapterSync, other_adapters, output_of
@@ -308,7 +309,7 @@ class WeightTransfer:
             self.send_weights(tensors)
             done = self._serve()
             self._note_release()
-            generation.vllm_client.session.headers["Policy-Version-Accept"] = f"run={done.run}, min={done.version}"
+            generation.vllm_client.session.headers[ACCEPT] = f"run={done.run}, min={done.version}"
 
     def _step_of(self, generation: Any, transfers: Iterator[int]) -> int:
         """The transfers are counted instead if the generation belongs to no trainer."""
@@ -355,6 +356,7 @@ class WeightTransfer:
         without_nccl = type("Client", (client,), dict.fromkeys(("init_communicator", "_check_weight_transfer"), lambda *_, **__: None))
         with Replacement("TRL", _GENERATION, "VLLMClient", lambda _, *args, **kwargs: without_nccl(*args, **kwargs)):
             original(generation)
+        follow_rollbacks(find("TRL", generation.vllm_client, "session"), self._timeout)
         if self._pool:
             spread_batches(generation.vllm_client)
         self.init_weight_transfer()

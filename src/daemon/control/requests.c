@@ -87,7 +87,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	char job[256];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
 					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name, .keep = keep,
-					 .rewind = m->rewind, .step = step, .adapter = adapter, .job = job,
+					 .rewind = m->rewind, .is_rollback = m->is_rollback, .step = step, .adapter = adapter, .job = job,
 					 .has_bases = m->has_bases, .base_from = m->base_from, .base_to = m->base_to};
 	struct gw_publisher *p;
 	struct ask *a;
@@ -103,7 +103,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(job, sizeof job, "%.*s", (int)m->job.n, m->job.n ? m->job.p : "");
 	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
 	/* this process has another working directory than who asks */
-	if (path[0] != '/' || (mirror[0] && mirror[0] != '/' && !gw_s3_is_url(mirror))) {
+	if ((path[0] != '/' && !m->is_rollback) || (mirror[0] && mirror[0] != '/' && !gw_s3_is_url(mirror))) {
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
 		return;
 	}

@@ -80,6 +80,7 @@ static void status(const struct gw_seed_requests *c, uint64_t who, const struct 
 	*s = (struct gw_m_ctl_seed_state){.policy = gw_text_of(p->policy),
 					  .run_name = gw_text_of(p->rec.run_name),
 					  .newest = p->rec.newest,
+					  .abandoned = p->abandoned.number,
 					  .published_ns = newest ? newest->created_ns : 0,
 					  .publishing = (uint8_t)gw_publisher_is_busy(p),
 					  .last_error = gw_text_of(p->last_error.text[0] ? p->last_error.text : p->lost_version.text),

@@ -122,9 +122,9 @@ static int add_patch(struct gw_chain_reader *r, const struct gw_digest *id)
 /* From the newest back to the anchor's version: over the steps, and the cumulative patch where they meet it. */
 static int add_linked_patches(struct gw_chain_reader *r, const struct gw_chain *c)
 {
-	struct gw_digest at = c->last;
+	struct gw_digest at = c->file.path ? c->file.previous : c->last;
 	struct gw_manifest cumulative;
-	uint64_t version = c->version;
+	uint64_t version = c->file.path ? c->file.from : c->version;
 	uint32_t bridges = c->bridges;
 
 	if (gw_digest_is_zero(&c->cumulative) || gw_stored_manifest(r->ws.store, &c->cumulative, &cumulative))
@@ -154,6 +154,8 @@ static int add_version(struct gw_chain_reader *r, struct gw_stored_version v)
 	const struct gw_chain *c = v.chain;
 	int err = v.file ? add_file(r, v.file) : 0;
 
+	if (!err && c && c->file.path)
+		err = add_file(r, c->file.path);
 	if (err || !c)
 		return err;
 	if (!c->listed)

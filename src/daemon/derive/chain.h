@@ -11,6 +11,13 @@
 struct gw_board;
 struct gw_rebuild_from;
 
+/* A patch file that is the last link of a chain, and the manifest and the version at which the stored links end. */
+struct gw_chain_file {
+	const char *path; /* NULL for none */
+	struct gw_digest previous;
+	uint64_t from;
+};
+
 struct gw_chain {
 	struct gw_head_entry anchor;
 	struct gw_digest cumulative; /* the cumulative patch from the anchor's version, or zero */
@@ -18,6 +25,7 @@ struct gw_chain {
 	uint64_t version;
 	uint32_t bridges; /* how many of the patches begin a run; the anchor is then of an earlier one */
 	const struct gw_rebuild_from *listed; /* if set, it lists the patches, in place of `cumulative` and `last` */
+	struct gw_chain_file file; /* With one, the store need not have `last`. */
 };
 
 static inline struct gw_chain gw_chain_of_anchor(struct gw_head_entry anchor)

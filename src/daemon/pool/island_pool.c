@@ -14,6 +14,7 @@
 #include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "io/os/process/resources.h"
+#include "trust/rollback_run.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
 #define SHORTAGE_SHOWN_NS 60000000000ull
@@ -37,9 +38,12 @@ static void on_newest(struct gw_post *post)
 	pthread_mutex_unlock(&pool->lock);
 	/* After a restart it is usually the run of the promises that were restored. */
 	if (!promised->any_newest || memcmp(run, promised->newest_run, sizeof run) != 0) {
+		/* The job goes on after a rollback, and so do its pause and its pull. */
+		if (!gw_run_is_rollback_of(run, promised->newest_run)) {
+			pool->counters.paused_since_ns = pool->counters.last_pause_ns = pool->pulled = 0;
+			pool->pulled_to[0] = 0;
+		}
 		gw_routing_set_newest_run(pool->routing, run);
-		pool->counters.paused_since_ns = pool->counters.last_pause_ns = pool->pulled = 0;
-		pool->pulled_to[0] = 0;
 		(void)gw_pool_promise(pool);
 	}
 	if (floor) {

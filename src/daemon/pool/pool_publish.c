@@ -74,6 +74,7 @@ static void on_question(struct gw_post *post)
 	} else if (!q->path[0]) {
 		result.version = gw_publisher_newest(publisher);
 		memcpy(result.run, gw_publisher_run(publisher), sizeof result.run);
+		q->abandoned = gw_publisher_abandoned(publisher);
 		q->is_publishing = gw_publisher_is_busy(publisher);
 	} else if ((result.err = gw_publisher_publish(publisher, &request, answer, q)) == 0) {
 		return;

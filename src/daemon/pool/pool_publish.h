@@ -42,6 +42,7 @@ struct gw_pool_question {
 
 	struct gw_publish_result result; /* GW_EAGAIN if another version is being published */
 	int is_publishing;
+	uint64_t abandoned; /* as in gw_policy_facts */
 
 	struct gw_pool_publisher *publisher;
 	struct gw_pool_question *next;

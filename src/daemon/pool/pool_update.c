@@ -15,6 +15,7 @@
 #include "io/os/clock.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/files/fs_waits.h"
+#include "trust/rollback_run.h"
 #include "weights/json.h"
 
 #define AGAIN_NS 200000000ull
@@ -51,7 +52,8 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 	const struct gw_publish_result *r = &q->result;
 	struct gw_update *u = ctx;
 	struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
-	const int has_come = r->version != GW_VERSION_NONE && r->version >= u->version;
+	const int has_come =
+		r->version != GW_VERSION_NONE && gw_trainers_newest(r->version, q->abandoned) >= u->version;
 
 	u->question = NULL;
 	u->call->again_ns = gw_loop_now_ns(pool->front.loop) + ASK_AGAIN_NS;
@@ -62,14 +64,15 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 		gw_update_fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
 	} else if (u->withdraws) {
 		u->is_published = 1;
-	} else if (u->has_run && !gw_is_same_job(u->run, r->run)) {
+	} else if (u->has_run && !gw_is_same_job(u->run, r->run) && !gw_run_is_rollback_of(r->run, u->run)) {
 		gw_update_fail(u->call, 400,
 			       "the trainer's run is not the pool's; it has been replaced, or the trainer publishes to "
 			       "another "
 			       "daemon or policy");
 	} else if (!q->path[0] && !has_come) {
 		gw_update_fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
-	} else if (!q->path[0] && u->must_be_newest && r->version != u->version) {
+	} else if (!q->path[0] && u->must_be_newest && r->version != u->version &&
+		   gw_trainers_newest(r->version, q->abandoned) != u->version) {
 		gw_update_fail(u->call, 400,
 			       "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
 			       "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
@@ -78,6 +81,7 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 		memcpy(u->run, r->run, sizeof u->run);
 		(void)snprintf(u->note, sizeof u->note, "%s", r->note);
 		u->version = q->path[0] ? r->version : u->version;
+		u->is_abandoned = u->version > r->version;
 		u->is_published = 1;
 	}
 }
@@ -101,6 +105,20 @@ static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 
 /* --- waiting for the islands --- */
 
+/* No island will come to serve a version that a rollback has abandoned, so the call waits for the rollback instead. */
+static void follow_rollback(struct gw_update *u, const struct gw_routing_promises *promised)
+{
+	if (!promised->any_newest || !gw_run_is_rollback_of(promised->newest_run, u->run))
+		return;
+	memcpy(u->run, promised->newest_run, sizeof u->run);
+	u->is_abandoned = 1;
+}
+
+static uint64_t awaited_version(const struct gw_update *u)
+{
+	return u->is_abandoned ? 0 : u->version;
+}
+
 static void describe_delay(char *out, const struct gw_update *u, const char *when)
 {
 	const struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
@@ -113,7 +131,7 @@ static void describe_delay(char *out, const struct gw_update *u, const char *whe
 		const int is_of_run = gw_is_same_job(t->rules.run, u->run);
 		char state[48];
 
-		if (t->is_held || (t->rules.takes_requests && is_of_run && t->rules.served >= u->version))
+		if (t->is_held || (t->rules.takes_requests && is_of_run && t->rules.served >= awaited_version(u)))
 			continue;
 		(void)snprintf(state, sizeof state, "serves version %" PRIu64, t->rules.served);
 		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s %s", named++ ? ", " : " (",
@@ -122,7 +140,7 @@ static void describe_delay(char *out, const struct gw_update *u, const char *whe
 			       : is_of_run		? state
 							: "serves another run");
 	}
-	n = gw_fleet_count(&pool->fleet, u->run, u->version);
+	n = gw_fleet_count(&pool->fleet, u->run, awaited_version(u));
 	(void)snprintf(out, DELAY_BYTES,
 		       "version %" PRIu64 " is published, but %s only %u of %u ready islands have come "
 		       "to serve it%s%s; see godwit health",
@@ -167,11 +185,12 @@ int gw_update_await_publisher(struct gw_pool_call *call)
 /* Trainers that log anything of the answer log its message, so the note goes there. */
 static void succeed(struct gw_update *u, const struct gw_fleet_counts *n)
 {
-	char message[sizeof u->note + 80];
+	char message[sizeof u->note + 120];
 	struct gw_wr quoted;
 
-	(void)snprintf(message, sizeof message, "%u of %u islands serve version %" PRIu64 "%s%s", n->serving,
-		       n->in_service, u->version, u->note[0] ? "; " : "", u->note);
+	(void)snprintf(message, sizeof message, "%u of %u islands serve %sversion %" PRIu64 "%s%s", n->serving,
+		       n->in_service, u->is_abandoned ? "the rollback that has replaced " : "", u->version,
+		       u->note[0] ? "; " : "", u->note);
 	gw_wr_init(&quoted, 6 * sizeof message);
 	gw_json_write_string(&quoted, message, strlen(message));
 	(void)snprintf(u->answer, sizeof u->answer,
@@ -211,7 +230,8 @@ static int is_served(struct gw_pool_call *call)
 		return gw_update_await_publisher(call);
 	if (!gw_update_is_due(call))
 		return 0;
-	n = gw_fleet_count(&pool->fleet, u->run, u->version);
+	follow_rollback(u, gw_routing_promises(pool->routing));
+	n = gw_fleet_count(&pool->fleet, u->run, awaited_version(u));
 	is_behind = !gw_update_has_share(pool, n.serving, n.in_service);
 	u->awaits_islands = is_behind && now_ns < call->until_ns;
 	if (u->awaits_islands)
@@ -223,7 +243,7 @@ static int is_served(struct gw_pool_call *call)
 		gw_update_fail(call, 504, "%s", text);
 		return 1;
 	}
-	gw_routing_set_floor(pool->routing, u->run, u->version);
+	gw_routing_set_floor(pool->routing, u->run, awaited_version(u));
 	pool->islands_changed = 1;
 	if (u->pulled_to[0]) {
 		memcpy(pool->pulled_to, u->pulled_to, sizeof pool->pulled_to);

@@ -13,6 +13,7 @@ struct gw_update {
 	char note[256];				 /* the daemon's remark on the version */
 	char answer[1024];
 	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands, starts_job;
+	int is_abandoned; /* A rollback has replaced the version, and has begun `run`. */
 	uint64_t version;
 	uint64_t began_ns; /* since the epoch */
 	uint8_t run[16];

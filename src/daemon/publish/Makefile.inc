@@ -18,6 +18,7 @@ libgw_daemon_la_SOURCES += src/daemon/publish/adapter_stages.c src/daemon/publis
 	src/daemon/publish/release.c src/daemon/publish/release.h src/daemon/publish/repair.c \
 	src/daemon/publish/repair.h src/daemon/publish/repair_status.c src/daemon/publish/repair_status.h \
 	src/daemon/publish/reverse_bridge.c src/daemon/publish/run_rules.c src/daemon/publish/run_rules.h \
+	src/daemon/publish/rollback.c src/daemon/publish/rollback.h \
 	src/daemon/publish/source_files.c src/daemon/publish/source_files.h \
 	src/daemon/publish/sources.c src/daemon/publish/sources.h src/daemon/publish/stored_checkpoint.c \
 	src/daemon/publish/stored_checkpoint.h src/daemon/publish/takeover.c \

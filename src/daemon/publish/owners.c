@@ -169,7 +169,8 @@ static int goes_on_after_takeover(const struct gw_writer *known, uint64_t step)
 /* A second job with the same directory looks like a restart, until the first sends the step that follows its own. */
 static int goes_on_after_restart(const struct gw_publisher *p, const struct gw_writer *known, uint64_t step)
 {
-	const uint64_t reached = known->subject == THE_RUN ? p->rec.newest : known->step;
+	const uint64_t reached =
+		known->subject == THE_RUN ? gw_trainers_newest(p->rec.newest, p->abandoned.number) : known->step;
 
 	return reached < known->abandoned_step && step >= known->abandoned_step + known->stride &&
 	       step <= known->refused_step + known->stride;
@@ -217,7 +218,7 @@ static int is_refused(struct gw_publisher *p, const struct gw_publish_request *r
 
 int gw_owners_check(struct gw_publisher *p, const struct gw_publish_request *request, struct gw_diag *why)
 {
-	if (p->first || request->assembly)
+	if (p->first || request->assembly || request->is_rollback)
 		return 0;
 	/* This is the remedy below, even if it changes nothing. */
 	if (is_from_operator(request) && request->rewind && !request->adapter[0])

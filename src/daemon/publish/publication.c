@@ -88,6 +88,8 @@ static struct gw_publish_request further_version(struct gw_publication *publicat
 					     .run_name = first->rec.run_name,
 					     .has_version = 1,
 					     .version = first->rec.newest,
+					     .is_rollback = given->is_rollback || first->abandoned.number,
+					     .restored_run = publication->first.result.restored_run,
 					     .anchor = given->anchor,
 					     .mirror = given->mirror,
 					     .folder = GW_FOLDER_EXPORT,
@@ -103,7 +105,7 @@ static struct gw_publish_request further_version(struct gw_publication *publicat
 		request.stamp = 0;
 		request.version = first->sources.origin_version;
 		request.masters = may_begin_with_newest(publication) ? lend_first_base(publication) : NULL;
-	} else if (!request.stamp) { /* Without a directory, it is made from the first precision's bits. */
+	} else if (!request.stamp || request.is_rollback) { /* It is made from the first precision's bits. */
 		request.masters = lend_first_base(publication);
 	}
 	return request;
@@ -218,6 +220,8 @@ static enum gw_ticket_source source_of(const struct gw_publish_request *request)
 		return GW_TICKET_ADAPTER;
 	if (request->assembly)
 		return GW_TICKET_RANKS;
+	if (request->is_rollback)
+		return GW_TICKET_ROLLBACK;
 	return request->is_trainers_checkpoint ? GW_TICKET_CHECKPOINT : GW_TICKET_DIRECTORY;
 }
 

@@ -45,6 +45,7 @@
 #include "trust/root.h"
 
 struct gw_assembly;
+struct gw_board;
 struct gw_config;
 struct gw_precision;
 struct gw_publish_job;
@@ -80,7 +81,9 @@ struct gw_publisher_config {
 	void (*timed)(void *ctx, const uint8_t *run, uint64_t version, const struct gw_stopwatch *s);
 	/* What `health` should say about this publisher may have changed. May be NULL. */
 	void (*changed)(void *ctx);
-	void *mesh_ctx; /* of these four */
+	/* The catalogue in which a rollback looks for its version. */
+	const struct gw_board *(*board)(void *ctx);
+	void *mesh_ctx; /* of these five */
 	uint64_t spread_ns;           /* 10 min: an anchor is spread no sooner */
 	struct gw_sink sink;
 };
@@ -97,6 +100,8 @@ struct gw_publish_request {
 	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
 	uint64_t version;
 	int rewind;         /* the trainer has gone back to `version`, which may therefore be taken already */
+	int is_rollback;    /* The run goes back to the stored `version`, and `path` is not read (rollback.h). */
+	const uint8_t *restored_run; /* with that, for a further precision: as in the first one's result */
 	const char *step;   /* with path: a watcher's name for it, under which it is remembered (sources.h); or NULL */
 	int is_pool_update;
 	int is_trainers_checkpoint;		 /* a rank 0 has named `path`, so its job is about to start */
@@ -125,6 +130,7 @@ struct gw_publish_result {
 	int already;        /* the base holds just this content: nothing was published */
 	int in_doubt;       /* of an error: the disk may hold its record, so that it is published at the next start */
 	uint8_t run[GW_RUN_BYTES];
+	uint8_t restored_run[GW_RUN_BYTES]; /* from which a rollback has taken its version, or zero */
 	uint64_t version, from;
 	int anchor;         /* also if the object is a bridge whose anchor follows */
 	struct gw_digest manifest;
@@ -174,6 +180,8 @@ void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status
 void gw_publisher_mirror_trouble(const struct gw_publisher *p, struct gw_diag *out);
 /* The newest version published, or UINT64_MAX. */
 uint64_t gw_publisher_newest(const struct gw_publisher *p);
+/* As in gw_policy_facts. */
+uint64_t gw_publisher_abandoned(const struct gw_publisher *p);
 const uint8_t *gw_publisher_run(const struct gw_publisher *p);
 /* Empty where it has none. */
 const char *gw_publisher_run_name(const struct gw_publisher *p);

@@ -209,12 +209,13 @@ static void adopt_origin(const struct gw_publisher *p)
 static int sweep_workspace(void *ctx, const char *name)
 {
 	static const char *const prefixes[] = {GW_PUBLISH_PATCH_NAME, GW_SHORTCUT_PATCH_NAME, GW_ASSEMBLY_SCRATCH,
-					       GW_REVERSE_BRIDGE_PREFIX, "base-", "origin"};
+					       GW_REVERSE_BRIDGE_PREFIX, GW_ABANDONED_PREFIX, "base-", "origin"};
 	struct gw_publisher *p = ctx;
 	char *path = gw_path_join(p->dir, name), *kept = gw_reverse_bridge_path(p->dir, &p->bridges.from_base.anchor);
 
 	for (size_t i = 0; path && kept && i < sizeof prefixes / sizeof *prefixes; i++)
-		if (!strncmp(name, prefixes[i], strlen(prefixes[i])) && strcmp(path, kept) != 0)
+		if (!strncmp(name, prefixes[i], strlen(prefixes[i])) && strcmp(path, kept) != 0 &&
+		    strcmp(path, p->abandoned.path) != 0)
 			(void)gw_publish_remove(p->cfg.fs, path);
 	free(path);
 	free(kept);
@@ -308,6 +309,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	}
 	if (!err)
 		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
+	if (!err)
+		err = gw_abandoned_version_load(p);
 	if (!err) {
 		adopt_origin(p);
 		err = gw_fs_list(cfg->fs, p->dir, sweep_workspace, p);

@@ -28,6 +28,7 @@ void gw_publisher_describe(const struct gw_publisher *p, struct gw_policy_facts 
 		.policy = p->policy,
 		.run_name = p->rec.run_name,
 		.newest = p->rec.newest,
+		.abandoned = p->abandoned.number,
 		.origin_version = p->sources.origin_version,
 		.owner = p->owners.run,
 		.is_further = p->first != NULL,

@@ -14,6 +14,7 @@
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/repair.h"
+#include "daemon/publish/rollback.h"
 #include "daemon/publish/run_rules.h"
 #include "daemon/publish/sources.h"
 #include "daemon/publish/owners.h"
@@ -52,6 +53,7 @@ struct gw_publisher {
 	char *policy, *dir;
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
+	struct gw_abandoned_version abandoned;
 	struct gw_unsynced unsynced;
 	int has_saved_manifest;   /* The name of the file that unsynced.c writes is durable. */
 	struct gw_sources sources;

@@ -5,10 +5,12 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "trust/rollback_run.h"
 #include "trust/tensor_table.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_source.h"
+#include "daemon/publish/rollback.h"
 #include "io/os/clock.h"
 #include "patch/assemble/assembly.h"
 #include "patch/diff/diff.h"
@@ -21,13 +23,14 @@ static int is_empty(const struct gw_diff_report *report)
 
 /* Where the engines of an island hold different runs, the greater ID prevails (island/flip_wait.c). So each run of a policy
  * begins a random step above the one before, which leaves room for thousands of runs. */
-static void choose_next_run(uint8_t run[GW_RUN_BYTES])
+void gw_choose_next_run(uint8_t run[GW_RUN_BYTES], int is_rollback)
 {
 	uint32_t rank = (uint32_t)run[0] << 24 | (uint32_t)run[1] << 16 | (uint32_t)run[2] << 8 | run[3];
 
 	rank += 1 + randombytes_uniform((UINT32_MAX - rank) / 256 + 1);
-	randombytes_buf(run, GW_RUN_BYTES);
-	for (int i = 0; i < 4; i++)
+	if (!is_rollback)
+		randombytes_buf(run, GW_RUN_BYTES);
+	for (int i = 0; i < GW_RUN_ORDER_BYTES; i++)
 		run[i] = (uint8_t)(rank >> (24 - 8 * i));
 }
 
@@ -49,8 +52,8 @@ static int store(struct gw_publish_job *j, const char *path, const struct gw_dif
 	int err;
 
 	j->new_run |= j->rewinds || j->lost;
-	if (j->new_run && !j->is_further)
-		choose_next_run(j->run);
+	if (j->new_run && !j->is_further && !j->rollback)
+		gw_choose_next_run(j->run, 0);
 	o->spec = (struct gw_object_spec){.kind = j->defers_anchor ? GW_KIND_BRIDGE : j->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION,
 					  .from = j->chain.version,
 					  .to = j->to};
@@ -108,17 +111,31 @@ static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct g
 			    (unsigned long long)j->chain.version);
 }
 
-/* A delta against an earlier version has given the patch from that one. The patch from the newest takes its place. */
-static int rebase_on_newest(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+/* Writes the patch from the newest version to another, which may end with the file that it replaces. */
+static int diff_from_newest(struct gw_publish_job *j, struct gw_stored_version next, const char *path,
+			    struct gw_diff_report *report)
 {
 	struct gw_diff_options opt = {.replace = 1, .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
-	int err;
 
 	gw_divergence_observe(j->divergence, 0, &opt);
-	err = gw_chain_compare((struct gw_stored_version){&j->newest, NULL}, (struct gw_stored_version){&j->chain, path}, &j->ws,
-			       &opt, path, report, &j->result.why);
-	if (!err)
+	return gw_chain_compare((struct gw_stored_version){&j->newest, NULL}, next, &j->ws, &opt, path, report,
+				&j->result.why);
+}
+
+/* A delta against an earlier version, or a step from an abandoned one, has given the patch from that version. Hosts
+ * need the patch from the newest, unless they get an anchor anyway. */
+static int rebase_on_newest(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	int err = 0;
+
+	if (gw_digest_equal(&j->chain.last, &j->newest.last) || (!j->chain.file.path && !j->may_defer_anchor))
+		return 0;
+	if (!j->object.draft)
+		err = diff_from_newest(j, (struct gw_stored_version){&j->chain, path}, path, report);
+	if (!err) {
 		j->chain = j->newest;
+		j->same_only = 0;
+	}
 	return err;
 }
 
@@ -128,7 +145,8 @@ static void decide_rewind(struct gw_publish_job *j, const struct gw_diff_report 
 	j->same_only = j->same_only && is_empty(report) && !j->lost; /* Hosts may be at the lost version. */
 	j->anchor = !j->same_only;
 	j->defers_anchor = j->anchor && gw_publish_job_may_be_bridge(j, report) &&
-			   (!j->has_own_files || gw_publish_job_has_same_startup_files(j, j->given));
+			   (!j->has_own_files || gw_publish_job_has_same_startup_files(j, j->given)) &&
+			   !(j->rollback && report->changes_files); /* Start-up files may be among them. */
 }
 
 /* Without the old bits of a damaged tensor no patch can be made, so the ranks' version becomes an anchor. */
@@ -153,17 +171,32 @@ static int write_ranks_version(struct gw_publish_job *j, const char *path, struc
 	return err;
 }
 
+static int is_from_store(const struct gw_publish_job *j)
+{
+	return j->rollback && !j->masters;
+}
+
+static int diff_version(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	if (j->source && !is_from_store(j)) {
+		gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
+		return gw_source_diff(j, path, report);
+	}
+	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
+	if (is_from_store(j))
+		return diff_from_newest(j, (struct gw_stored_version){&j->rollback->target, NULL}, path, report);
+	(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
+	return write_ranks_version(j, path, report);
+}
+
 static int write_patch(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	int err;
 
 	j->has_step = j->defers_anchor = 0;
-	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
-	if (!j->source)
-		(void)gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0);
-	err = j->source ? gw_source_diff(j, path, report) : write_ranks_version(j, path, report);
-	if (!err && j->may_defer_anchor && !gw_digest_equal(&j->chain.last, &j->newest.last))
-		err = rebase_on_newest(j, path, report);
+	err = diff_version(j, path, report);
+	if (!err)
+		err = j->rollback ? gw_rollback_save_abandoned(j, path) : rebase_on_newest(j, path, report);
 	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
 	if (err || j->object.draft || j->defers_anchor)
@@ -226,6 +259,7 @@ static int run_once(struct gw_publish_job *j)
 
 int gw_publish_job_run(struct gw_publish_job *j)
 {
+	const struct gw_chain chain = j->chain;
 	int err = run_once(j);
 	int reloads = err == GW_EBASE && j->source && j->resident->image &&
 		      (gw_digest_is_zero(&j->resident->manifest) || gw_image_is_damaged(j->resident->image));
@@ -235,6 +269,7 @@ int gw_publish_job_run(struct gw_publish_job *j)
 	forget_source(j);
 	free(j->object.manifest); /* the first attempt may have signed a manifest already */
 	j->object.manifest = NULL;
+	j->chain = chain; /* It may have been rebased. */
 	j->result = (struct gw_publish_result){0};
 	return run_once(j);
 }
@@ -246,6 +281,8 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 
 	if (published)
 		gw_divergence_commit(j);
+	if (is_from_store(j)) /* The base stays at the trainer's version. */
+		return;
 	err = published && j->assembly ? gw_assembly_advance(j->assembly) : 0;
 	if (published && !j->assembly)
 		gw_base_take(b, j, j->given);

@@ -10,17 +10,19 @@
 
 struct gw_base;
 struct gw_divergence;
+struct gw_rollback;
 struct gw_unsynced;
 
 struct gw_publish_job {
 	/* given */
 	struct gw_workspace ws;
 	struct gw_chain chain;    /* leads to the version that the step is made from, */
-	struct gw_chain newest;   /* and to the newest one when the job began, which only a delta does not start from */
+	struct gw_chain newest;   /* and to the newest one when the job began, which differs for a delta or after a rollback */
 	const char *source;       /* the checkpoint to publish, */
 	struct gw_assembly *assembly; /* or what ranks put */
 	struct gw_publish_job *masters; /* as in the request, with the next */
 	uint64_t stamp;
+	const struct gw_rollback *rollback; /* if the job is one; `run` is then decided already */
 	int is_further;           /* It is of a further precision, so `run` and `to` are decided already. */
 	struct gw_base *resident; /* the publisher's, for publications of versions */
 	int base_in_file;         /* publish.base */
@@ -71,6 +73,8 @@ struct gw_publish_job {
 /* The patch, while it is made: in the workspace. */
 #define GW_PUBLISH_PATCH_NAME "patch"
 
+/* Turns a run's ID into that of the run after it. */
+void gw_choose_next_run(uint8_t run[GW_RUN_BYTES], int is_rollback);
 /* Fills `made`. On 0, and result.already 0, the object is durable, unless object.unsynced is set. On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);
 /* Must follow it, once it is known whether the version is published. If it is, the base moves on to it. */

@@ -334,6 +334,9 @@ static int number_delta(struct source *s)
 				   j->source, (unsigned long long)s->delta.base_version);
 	if (!j->has_version)
 		j->to = s->delta.version;
+	/* After a rollback, a delta says itself whether its trainer has gone back too. */
+	if (j->chain.file.path && (j->to < j->chain.version || j->to - steps == j->newest.version))
+		j->chain = j->newest;
 	j->number_counts = 1;
 	j->same_only = j->to == j->chain.version;
 	j->anchor &= !j->same_only;

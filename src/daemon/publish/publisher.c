@@ -17,6 +17,11 @@ uint64_t gw_publisher_newest(const struct gw_publisher *p)
 	return p->rec.newest;
 }
 
+uint64_t gw_publisher_abandoned(const struct gw_publisher *p)
+{
+	return p->abandoned.number;
+}
+
 const uint8_t *gw_publisher_run(const struct gw_publisher *p)
 {
 	return p->rec.run;

@@ -84,6 +84,11 @@ static void report_troubles(void *ctx)
 	}
 }
 
+static const struct gw_board *board_of(void *ctx)
+{
+	return gw_node_board(((const struct gw_publishers *)ctx)->env->node);
+}
+
 /* `precision` is one of the `precisions` of the first policy, or NULL for another policy. */
 static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_precision *precision,
 			 unsigned precisions, const struct gw_root *root, struct gw_diag *why)
@@ -114,6 +119,7 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.many = long_chain_steps,
 		.timed = record_phases,
 		.changed = report_troubles,
+		.board = board_of,
 		.mesh_ctx = all,
 		.sink = env->sink,
 	};

@@ -63,7 +63,8 @@ static inline struct gw_publish_intent gw_publish_intent_of(const struct gw_publ
 					  .has_version = request->has_version,
 					  .version = request->version,
 					  .rewinds = request->rewind,
-					  .is_from_ranks = request->assembly != NULL};
+					  .is_from_ranks = request->assembly != NULL,
+					  .is_rollback = request->is_rollback};
 }
 
 #endif

@@ -22,6 +22,8 @@ struct version_task {
 	struct gw_source origin;
 	struct gw_source step;	     /* It has a key if the directory is to be remembered as a step. */
 	struct gw_derivation anchor; /* It has a manifest if it accompanies the patch that the job has made. */
+	struct gw_rollback rollback;
+	struct gw_abandoned_version obsolete; /* Its file is to be removed. */
 };
 
 static struct version_task *version_of(struct gw_publish_task *task)
@@ -83,12 +85,13 @@ static int precedes_job(const struct version_task *t)
 }
 
 /* Losing the patch may end the run. A further precision cannot do that alone, the run's adapters would end with it, and
- * the bridge to the next run needs an anchor behind it. */
+ * the bridge to the next run needs an anchor behind it. An abandoned version would be lost too. */
 static int may_defer_sync(const struct version_task *t)
 {
 	const struct gw_publisher *p = t->task.publisher;
 
-	return !p->first && !p->rec.adapters.count && p->rec.anchor_count && !t->task.request.anchor;
+	return !p->first && !p->rec.adapters.count && p->rec.anchor_count && !t->task.request.anchor &&
+	       !p->abandoned.number;
 }
 
 static void plan_job(struct version_task *t)
@@ -123,6 +126,21 @@ static void plan_job(struct version_task *t)
 	j->begins_job = precedes_job(t);
 	j->expects_ranks = j->begins_job || (p->cfg.settings && p->cfg.settings->publish_listen[0]);
 	gw_publish_job_note(j, "%s", request->note);
+}
+
+static int is_repeated_rollback(const struct version_task *t)
+{
+	return t->task.request.is_rollback && t->task.work.same_only && !t->task.work.lost;
+}
+
+static int plan_rollback(struct version_task *t)
+{
+	struct gw_publish_job *j = &t->task.work;
+
+	if (!j->is_further)
+		gw_choose_next_run(j->run, 1);
+	j->same_only = 0;
+	return gw_rollback_plan(&t->rollback, t->task.publisher, &t->task.request, j);
 }
 
 static int check_request(struct gw_publish_task *task)
@@ -168,6 +186,12 @@ static int plan(struct gw_publish_task *task)
 	plan_job(t);
 	if (request->step[0])
 		t->step.key = gw_source_key(request->step, "", j->to);
+	if (sets_origin(t) || is_repeated_rollback(t))
+		return 0;
+	if (request->is_rollback && j->rewinds)
+		return plan_rollback(t);
+	j->chain = gw_publisher_chain_before(p, j->to);
+	j->predecessor = j->chain.last;
 	return 0;
 }
 
@@ -228,9 +252,9 @@ static int encode(struct gw_publish_task *task)
 	const int is_repeat_of_first = j->is_further && j->same_only && j->source;
 	int err = 0;
 
-	if (sets_origin(t) || t->step.key || (j->source && task->publisher->next))
+	if (sets_origin(t) || t->step.key || (j->source && task->publisher->next && !task->request.is_rollback))
 		t->step.stamp = gw_checkpoint_stamp(j->ws.fs, task->request.path);
-	if (is_repeat_of_first || is_origin_again(t)) {
+	if (is_repeat_of_first || is_repeated_rollback(t) || is_origin_again(t)) {
 		j->result.already = 1;
 		memcpy(j->result.run, j->run, sizeof j->run);
 		return 0;
@@ -391,7 +415,23 @@ static void observe_jobs(struct version_task *t, const struct gw_publish_record 
 		warn_of_loss(p, before, j);
 	else if (j->new_run && !strcmp(p->rec.run_name, before->run_name))
 		warn_of_rewind(p, before, j);
-	gw_owners_note_version(p, &t->task.request, j, gw_takeover_observe(p, j, before));
+	if (!j->rollback) /* That is no job's work, and the run stays its owner's. */
+		gw_owners_note_version(p, &t->task.request, j, gw_takeover_observe(p, j, before));
+}
+
+/* The trainer's version is now the newest one, unless the job is a rollback. */
+static void replace_abandoned(struct version_task *t)
+{
+	struct gw_publisher *p = t->task.publisher;
+
+	t->obsolete = p->abandoned;
+	p->abandoned = t->rollback.abandoned;
+}
+
+/* A trainer that publishes the newest version by its number holds it, so it has followed the rollback. */
+static int has_trainer_gone_back(const struct version_task *t)
+{
+	return !t->task.request.is_rollback && t->task.request.has_version;
 }
 
 /* This is what a new host has to fetch. */
@@ -459,6 +499,8 @@ static int record(struct gw_publish_task *task)
 	struct gw_run_rules rules = {t->origin.fingerprint[0], j->rules, ""};
 	int err;
 
+	if (j->result.already && has_trainer_gone_back(t))
+		replace_abandoned(t);
 	if (j->result.already)
 		return gw_run_rules_settle(p, j->trial, &j->result.why);
 	if (task->request.preview)
@@ -470,6 +512,7 @@ static int record(struct gw_publish_task *task)
 	if (err)
 		return err;
 	assert(p->rec.newest == j->to && gw_digest_equal(&p->rec.manifest, &j->object.id));
+	replace_abandoned(t);
 	if (j->object.unsynced) {
 		announce_unsynced(t);
 		return 0;
@@ -535,6 +578,9 @@ static void conclude(struct gw_publish_task *task)
 
 	if (t->step.key && !task->work.result.err)
 		gw_source_describe(&task->work, task->request.path, &t->step);
+	if (task->work.result.err && !task->work.result.in_doubt)
+		gw_abandoned_version_remove(&t->rollback.abandoned, &task->work.ws);
+	gw_abandoned_version_remove(&t->obsolete, &task->work.ws);
 	gw_publish_job_finish(&task->work, is_published(&task->work));
 }
 
@@ -568,6 +614,7 @@ static void release(struct gw_publish_task *task, int has_concluded)
 	gw_publisher_keep_base(p);
 	complete_result(t);
 	free(t->anchor.object.manifest);
+	gw_chain_free_found(&t->rollback.target);
 }
 
 const struct gw_publish_stages gw_version_stages = {

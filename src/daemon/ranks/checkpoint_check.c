@@ -102,14 +102,12 @@ static void continue_run(struct gw_checkpoint_check *check)
 	const char *loss = check->publisher->unsynced.is_lost
 				   ? "; the disk has lost the next one, so publish before you ask for rollouts"
 				   : "";
-	const char *hint = "; to resume from an earlier step, pass rewind=True, as Godwit's hooks do";
 	char note[512];
 
 	GW_LOG(run_continued, GW_LOG_VERSION(check->publisher->policy, record->run, record->newest), "name",
 	       record->run_name, NULL);
-	(void)snprintf(note, sizeof note, "continuing the run '%s' (ID %.8s) at version %llu%s%s", record->run_name,
-		       GW_LOG_RUN(record->run), (unsigned long long)record->newest, loss,
-		       check->connection->rank.rewinds ? "" : hint);
+	(void)snprintf(note, sizeof note, "continuing the run '%s' (ID %.8s) at version %llu%s", record->run_name,
+		       GW_LOG_RUN(record->run), (unsigned long long)record->newest, loss);
 	answer(check, 0, note);
 }
 

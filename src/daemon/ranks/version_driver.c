@@ -39,6 +39,7 @@ static void welcome(struct gw_rank_connection *c)
 	w->instance = c->server->instance;
 	w->steps_after = c->steps.after;
 	memcpy(w->manifest, p->rec.manifest.b, sizeof w->manifest);
+	memcpy(w->abandoned, p->abandoned.manifest.b, sizeof w->abandoned);
 	gw_connection_send(c, &m, -1);
 }
 
@@ -170,7 +171,7 @@ static void start_work(struct gw_version_driver *driver)
 	driver->order.is_restoring = v->is_restoring;
 	driver->order.is_collecting = v->is_collecting;
 	/* A new anchor may have replaced the objects that led to the version when it was opened. */
-	driver->newest.chain = gw_publisher_chain(p);
+	driver->newest.chain = gw_publisher_chain_before(p, v->number);
 	driver->newest.result.why.text[0] = 0;
 	driver->is_store_damaged = 0;
 	if (v->work.kind != GW_WORK_CLEAR)

@@ -31,9 +31,9 @@ static const char *env_run(void)
 
 static enum gw_home_filter filter_of(const char *verb)
 {
-	return !strncmp(verb, "seed ", strlen("seed ")) ? GW_HOME_PUBLISHING
-	       : !strcmp(verb, "serve")			? GW_HOME_SERVING
-							: GW_HOME_RUNNING;
+	if (!strncmp(verb, "seed ", strlen("seed ")) || !strcmp(verb, "rollback"))
+		return GW_HOME_PUBLISHING;
+	return !strcmp(verb, "serve") ? GW_HOME_SERVING : GW_HOME_RUNNING;
 }
 
 /* Returns GW_ENOENT, without a message, if none of this user's hosts is the default. */

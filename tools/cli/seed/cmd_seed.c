@@ -46,6 +46,8 @@ static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *p, char **path, char **mirror_path)
 {
 	p->policy = seed_text(arg_value(a, "policy"));
+	if (p->is_rollback)
+		return 0;
 	p->run_name = seed_text(arg_value(a, "run-name"));
 	if (p->run_name.n > 64)
 		return gw_diag_set(&a->why, GW_EINVAL, "--run-name is longer than 64 characters");
@@ -138,6 +140,20 @@ static void show(const struct gw_m_ctl_published *p)
 	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
 }
 
+static void show_rollback(const struct gw_m_ctl_published *p)
+{
+	char bytes[32];
+
+	if (p->already)
+		(void)printf("version %llu of %.*s is the newest already; nothing was published\n",
+			     (unsigned long long)p->version, (int)p->policy.n, p->policy.p);
+	else
+		(void)printf("rolled %.*s back to version %llu: %s, %.2f s\n"
+			     "The islands serve it until the next version is published, so stop a trainer that must go back too.\n",
+			     (int)p->policy.n, p->policy.p, (unsigned long long)p->version,
+			     human_bytes(bytes, p->object_bytes), (double)p->took_ns / 1e9);
+}
+
 static void show_adapter(const struct gw_m_ctl_published *p, const char *name)
 {
 	char bytes[32];
@@ -202,6 +218,8 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
 	if (!err && arg_flag(a, "json"))
 		err = show_json(a, &r.u.ctl_published);
+	else if (!err && how->is_rollback)
+		show_rollback(&r.u.ctl_published);
 	else if (!err && how->adapter.n)
 		show_adapter(&r.u.ctl_published, how->adapter.p);
 	else if (!err)

@@ -62,14 +62,15 @@ static json_t *state_json(const struct gw_m_ctl_seed_state *s)
 {
 	char run[33];
 
-	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o, s:o, s:o}", "policy", s->policy.p,
+	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o, s:o, s:o, s:o}", "policy", s->policy.p,
 			 s->policy.n, "run", gw_hex(run, s->run, sizeof s->run), "run_name", s->run_name.p,
 			 s->run_name.n, "version", s->newest == UINT64_MAX ? json_null() : json_u64(s->newest),
 			 "published_ns", s->published_ns ? json_u64(s->published_ns) : json_null(), "publishing",
 			 s->publishing, "last_error", s->last_error.p, s->last_error.n, "objects",
 			 (json_int_t)s->objects, "stored_bytes", json_u64(s->stored_bytes), "anchors",
 			 listed_json(s, GW_KIND_ANCHOR), "skips", listed_json(s, GW_KIND_TRANSITION), "adapters",
-			 listed_json(s, GW_KIND_ADAPTER), "mirror", mirror_json(s));
+			 listed_json(s, GW_KIND_ADAPTER), "mirror", mirror_json(s), "rolled_back_from",
+			 s->abandoned ? json_u64(s->abandoned) : json_null());
 }
 
 static void show_adapter(const struct gw_r_seed_entry *e)
@@ -104,6 +105,8 @@ static void show_state(const struct gw_m_ctl_seed_state *s)
 		(void)printf("version  none");
 	else
 		(void)printf("version  %llu", (unsigned long long)s->newest);
+	if (s->abandoned)
+		(void)printf(", rolled back from %llu", (unsigned long long)s->abandoned);
 	if (s->published_ns)
 		(void)printf(", %.0f s ago", ((double)gw_clock_wall_ns() - (double)s->published_ns) / 1e9);
 	(void)printf("%s\n", s->publishing ? "; the next version is being published" : "");

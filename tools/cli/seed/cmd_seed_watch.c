@@ -56,7 +56,8 @@ struct watch {
 	struct preset preset;
 	struct gw_m_ctl_publish how; /* says which adapter the folders are versions of, if any */
 	uint64_t offset, base_version, every_ns;
-	uint64_t newest; /* as the daemon says */
+	uint64_t newest; /* the trainer's, as the daemon says */
+	int is_rolled_back; /* The islands serve an earlier one. */
 	char run_name[65];
 	char job[17]; /* Each watcher is a job of its own. */
 	int has_joined;			 /* it has said that it continues the run */
@@ -115,6 +116,9 @@ static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 		return gw_diag_set(&w->a->why, GW_EWRONGRUN,
 				   "another run of the policy has begun; no longer watching %s", w->a->pos[0]);
 	w->newest = name && name[0] && !is_text(s->run_name, name) ? NONE : s->newest;
+	w->is_rolled_back = w->newest != NONE && s->abandoned;
+	if (w->is_rolled_back)
+		w->newest = s->abandoned;
 	w->has_run = w->newest != NONE;
 	(void)snprintf(w->run_name, sizeof w->run_name, "%.*s", (int)s->run_name.n, s->run_name.n ? s->run_name.p : "");
 	return w->how.adapter.n ? take_adapter(w, s) : 0;
@@ -260,7 +264,13 @@ static void say_not_remembered(const struct known *k, const char *what)
 static int needs_comparing(const struct watch *w, const struct known *k)
 {
 	return k->match == GW_SOURCE_UNKNOWN && k->version == w->newest && !k->was_compared && !w->how.adapter.n &&
-	       !(arg_flag(w->a, "base") && k->version == w->base_version);
+	       !w->is_rolled_back && !(arg_flag(w->a, "base") && k->version == w->base_version);
+}
+
+/* After a rollback, a deterministic trainer that has gone back too writes the same weights again. */
+static int is_rewritten(const struct watch *w, const struct known *k)
+{
+	return k->match == GW_SOURCE_OTHER_WEIGHTS || (k->match == GW_SOURCE_REPEATED && w->is_rolled_back);
 }
 
 /* Looks at a step that the run has passed. If it has other weights now, the trainer has resumed from an earlier one. */
@@ -281,7 +291,7 @@ static int review(struct watch *w, struct known *k)
 		say_not_remembered(k, "has changed");
 	/* One that was refused must not take the run back after later steps have been published. */
 	if (!err && (needs_comparing(w, k) ||
-		     (k->match == GW_SOURCE_OTHER_WEIGHTS &&
+		     (is_rewritten(w, k) &&
 		      (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))))) {
 		w->next = k;
 		w->folder = f;
@@ -408,7 +418,8 @@ static void repeat_partial(struct watch *w)
 {
 	struct partial *p = &w->partial;
 
-	if (!p->path[0] || p->how.version != w->newest || gw_clock_mono_ns() < p->failed_ns + p->pause_ns)
+	if (!p->path[0] || p->how.version != w->newest || w->is_rolled_back ||
+	    gw_clock_mono_ns() < p->failed_ns + p->pause_ns)
 		return;
 	if (seed_publish(w->a, p->path, &p->how))
 		say(w);

@@ -25,7 +25,8 @@ static inline struct gw_text seed_text(const char *s)
 	return (struct gw_text){s ? s : "", s ? strlen(s) : 0};
 }
 
-/* Publishes the folder and prints the answer. Of `how`, paths, policy and the run's name are filled in here. */
+/* Publishes the folder and prints the answer. Of `how`, paths, policy and the run's name are filled in here.
+ * A rollback has no folder. */
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how);
 /* Asks the daemon whether the folder is what the run was given before. An empty `step` stands for its first checkpoint,
  * and another checkpoint is then an error. */

@@ -22,6 +22,7 @@
 #include "tools/cli/status/follow.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
+#include "trust/rollback_run.h"
 #include "wire/activity.h"
 #include "wire/host_state.h"
 
@@ -81,6 +82,16 @@ static int64_t base_version(const struct waiting *w)
 	return w->adapter ? 0 : (int64_t)w->version;
 }
 
+/* No island will come to serve a version that a rollback has abandoned, and its trainer must not wait for ever. */
+static void follow_rollback(struct waiting *w, const struct gw_r_policy_state *s)
+{
+	if (w->adapter || !gw_run_is_rollback_of(s->run, w->run) || w->newest < w->version || s->newest >= w->version)
+		return;
+	(void)snprintf(w->subject, sizeof w->subject, "the rollback from version %llu to %llu",
+		       (unsigned long long)w->version, (unsigned long long)s->newest);
+	w->version = s->newest;
+}
+
 static int ask_policy(struct waiting *w)
 {
 	const char *asked = arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy;
@@ -104,6 +115,7 @@ static int ask_policy(struct waiting *w)
 	if (found > 1)
 		return gw_diag_set(&w->a->why, GW_EINVAL, "the mesh has several policies: name one with --policy");
 	(void)snprintf(w->policy, sizeof w->policy, "%.*s", (int)s.policy.n, s.policy.p);
+	follow_rollback(w, &s);
 	memcpy(w->run, s.run, sizeof w->run);
 	w->newest = s.newest;
 	return 0;

@@ -1,0 +1,156 @@
+#include "daemon/publish/rollback.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/hex.h"
+#include "base/publish.h"
+#include "board/archive.h"
+#include "daemon/publish/publish_inside.h"
+#include "trust/rollback_run.h"
+
+enum { PREFIX_BYTES = 80 };
+
+/* --- the file's name --- */
+
+/* The name begins with the version that the patch starts from, so the file counts only while that is the newest. */
+static const char *name_prefix(char out[PREFIX_BYTES], const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	char digits[2 * GW_RUN_BYTES + 1];
+
+	(void)snprintf(out, PREFIX_BYTES, GW_ABANDONED_PREFIX "%s-%" PRIu64 "-", gw_hex(digits, run, GW_RUN_BYTES),
+		       version);
+	return out;
+}
+
+static void set_path(struct gw_abandoned_version *a, const char *dir, const uint8_t run[GW_RUN_BYTES], uint64_t from)
+{
+	char prefix[PREFIX_BYTES], id[2 * sizeof a->manifest.b + 1];
+
+	(void)snprintf(a->path, sizeof a->path, "%s/%s%" PRIu64 "-%s", dir, name_prefix(prefix, run, from), a->number,
+		       gw_hex(id, a->manifest.b, sizeof a->manifest.b));
+}
+
+static int read_name(void *publisher, const char *name)
+{
+	struct gw_publisher *p = publisher;
+	struct gw_abandoned_version found = {0};
+	char prefix[PREFIX_BYTES], *end;
+	const size_t n = strlen(name_prefix(prefix, p->rec.run, p->rec.newest));
+
+	if (strncmp(name, prefix, n) != 0)
+		return 0;
+	found.number = strtoull(name + n, &end, 10);
+	if (found.number <= p->rec.newest || *end != '-' ||
+	    gw_unhex(found.manifest.b, sizeof found.manifest.b, end + 1))
+		return 0;
+	set_path(&found, p->dir, p->rec.run, p->rec.newest);
+	p->abandoned = found;
+	return 0;
+}
+
+int gw_abandoned_version_load(struct gw_publisher *p)
+{
+	return gw_fs_list(p->cfg.fs, p->dir, read_name, p);
+}
+
+/* --- planning --- */
+
+struct gw_chain gw_publisher_chain_before(const struct gw_publisher *p, uint64_t number)
+{
+	struct gw_chain c = gw_publisher_chain(p);
+
+	if (gw_follows_abandoned(number, p->rec.newest, p->abandoned.number)) {
+		assert(p->abandoned.number > c.version);
+		c.file = (struct gw_chain_file){p->abandoned.path, c.last, c.version};
+		c.last = p->abandoned.manifest;
+		c.version = p->abandoned.number;
+	}
+	return c;
+}
+
+/* A version that an earlier rollback has abandoned is no ancestor of the newest, but is still one of the trainer's. */
+static const uint8_t *find_abandoned_run(const struct gw_archive *stored, const uint8_t *run, uint64_t number)
+{
+	if (gw_archive_find(stored, NULL, number))
+		return NULL;
+	for (size_t i = stored->count; i--;) {
+		const struct gw_manifest *m = stored->versions[i].manifest;
+
+		if (m->to == number && gw_run_is_rollback_of(run, m->run))
+			return m->run;
+	}
+	return NULL;
+}
+
+static int find_in_first(struct gw_rollback *r, const struct gw_publisher *p, struct gw_publish_job *j)
+{
+	const struct gw_board *board = p->cfg.board(p->cfg.mesh_ctx);
+	struct gw_archive stored;
+	struct gw_manifest found;
+	int err = gw_archive_make(&stored, board, p->policy, GW_ARCHIVE_READ);
+
+	if (!err)
+		err = gw_chain_find(&r->target, board, p->policy, find_abandoned_run(&stored, p->rec.run, j->to), j->to,
+				    &found, &j->result.why);
+	gw_archive_free(&stored);
+	if (!err)
+		memcpy(j->result.restored_run, found.run, sizeof found.run);
+	return err;
+}
+
+/* The precision may have missed that version, and have another run's of the same number. */
+static int find_in_further(struct gw_rollback *r, const struct gw_publisher *p, const uint8_t *restored_run,
+			   uint64_t number)
+{
+	uint8_t run[GW_RUN_BYTES];
+
+	memcpy(run, restored_run, sizeof run);
+	gw_precision_mark_run(run, p->policy, strlen(p->policy));
+	return gw_chain_find(&r->target, p->cfg.board(p->cfg.mesh_ctx), p->policy, run, number, NULL, NULL);
+}
+
+int gw_rollback_plan(struct gw_rollback *r, const struct gw_publisher *p, const struct gw_publish_request *request,
+		     struct gw_publish_job *j)
+{
+	assert(j->rewinds && request->is_rollback);
+	j->rollback = r;
+	r->trainers = gw_publisher_chain_before(p, GW_NO_VERSION);
+	if (r->trainers.version > j->to) {
+		r->abandoned.number = r->trainers.version;
+		r->abandoned.manifest = r->trainers.last;
+		set_path(&r->abandoned, p->dir, j->run, j->to);
+	}
+	if (!p->first)
+		return find_in_first(r, p, j);
+	/* The bits that were served are preferred, because the quantiser may have kept scales. */
+	if (!find_in_further(r, p, request->restored_run, j->to))
+		j->masters = NULL;
+	return 0;
+}
+
+/* --- the file --- */
+
+int gw_rollback_save_abandoned(struct gw_publish_job *j, const char *path)
+{
+	const struct gw_rollback *r = j->rollback;
+	const struct gw_diff_options opt = {.replace = 1,
+					    .watch = gw_meter_begin(j->ws.meter, GW_ACTIVITY_ENCODING, 0)};
+	const struct gw_stored_version restored =
+		j->masters ? (struct gw_stored_version){&j->chain, path} : (struct gw_stored_version){&r->target, NULL};
+
+	if (!r->abandoned.number)
+		return 0;
+	return gw_chain_compare(restored, (struct gw_stored_version){&r->trainers, NULL}, &j->ws, &opt,
+				r->abandoned.path, NULL, &j->result.why);
+}
+
+/* If this fails, the next start removes the file once another version is the newest. */
+void gw_abandoned_version_remove(const struct gw_abandoned_version *a, const struct gw_workspace *ws)
+{
+	if (a->number && !gw_fs_unlink(ws->fs, a->path))
+		(void)gw_publish_sync_dir(ws->fs, ws->dir, NULL);
+}
