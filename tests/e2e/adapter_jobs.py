@@ -52,18 +52,18 @@ class Story:
 
     def publications_wait_for_each_other(self) -> None:
         assert not self.listed()
-        self.publish("named")
-        self.publish("live.00000000")
-        self.publish("ended.0000000a")
+        self.publish("named.20270109")
+        self.publish("live.c0000000")
+        self.publish("ended.c000000a")
         with ThreadPoolExecutor(12) as threads:
-            list(threads.map(self.publish, (f"job.{n:08x}" for n in range(MOST - 3))))
+            list(threads.map(self.publish, (f"job.c{n:07x}" for n in range(MOST - 3))))
         assert len(self.listed()) == MOST
 
     def a_resume_ends_no_pause(self) -> None:
         assert ask(self.fleet.port, b"{}", path="/pause?mode=keep").status == 200
         for step in 5, 3:
-            self.publish("live.00000000", "--version", step, "--rewind")
-        assert self.listed()["live.00000000"] == 3 and self.get("/is_paused")["is_paused"]
+            self.publish("live.c0000000", "--version", step, "--rewind")
+        assert self.listed()["live.c0000000"] == 3 and self.get("/is_paused")["is_paused"]
         assert ask(self.fleet.port, b"{}", path="/resume").status == 200
 
     def an_unload_of_nothing_is_not_logged(self) -> None:
@@ -72,12 +72,13 @@ class Story:
 
     def only_a_job_that_has_ended_gives_way(self) -> None:
         before = self.listed()
-        assert "at most 48 adapters" in self.publish("new.0000000b", status=1) and self.listed() == before
+        assert "at most 48 adapters" in self.publish("new.c000000b", status=1) and self.listed() == before
         with self.clock.open("r+b") as file:
             file.write(struct.pack("q", (HOUR_S + 60) * 10**9))
-        self.publish("new.0000000b")
-        assert before.keys() ^ self.listed().keys() == {"ended.0000000a", "new.0000000b"}
-        assert self.trainer.await_log("adapter_displaced", "ended.0000000a")
+        assert "base version 9" in self.publish("bad.c000000c", "--bases", 9, status=6) and self.listed() == before
+        self.publish("new.c000000b")
+        assert before.keys() ^ self.listed().keys() == {"ended.c000000a", "new.c000000b"}
+        assert self.trainer.await_log("adapter_displaced", "ended.c000000a")
 
 
 def a_second_mesh_serves_the_teacher() -> None:

@@ -15,9 +15,12 @@ from typing import Any, NamedTuple
 
 from godwit import GodwitError, Publisher
 
+from ._step_records import name_step
+
 _OTHER_CHECKPOINT = -61
 """The code with which the daemon refuses a checkpoint that the run has not begun with."""
 _READABLE_CHARACTERS = 23  # A name has up to 32, and the digest and its dot take the rest.
+_FIRST_IS_A_LETTER = 0xC000_0000  # By that the daemon tells a digest from a date.
 
 
 def _digest(*texts: str | os.PathLike[str]) -> str:
@@ -30,13 +33,16 @@ def name_of_job(run: str | None, output: str | os.PathLike[str]) -> str:
     The daemon reads each step from that directory, so the path means the same on all hosts."""
     directory = Path(output).resolve()
     readable = re.sub(r"[^A-Za-z0-9._-]", "_", directory.name)[-_READABLE_CHARACTERS:].lstrip("._-")
-    return f"{readable or 'job'}.{_digest(run or '', directory)}"
+    return f"{readable or 'job'}.{int(_digest(run or '', directory), 16) | _FIRST_IS_A_LETTER:08x}"
 
 
 def check_name(name: str) -> None:
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}", name):
         raise ValueError(f"{name!r} cannot be an adapter's name; use up to 32 letters, digits, '.', '_' and '-', and begin with a "
                          "letter or a digit")
+    if (stem := name_step(name, 0)[0]) != name:
+        raise ValueError(f"{name!r} cannot be an adapter's name, because it would count as one step of the adapter {stem!r}, as "
+                         "frameworks name those; replace its last '-' with '_'")
 
 
 class RunChoice(NamedTuple):

@@ -17,7 +17,7 @@ from .adapter import AdapterSender
 from ._last_step import has_loaded_best_model
 from .model_state import checkpoint_tensors, merged_state
 from .ranks import FileCheck, Ranks, check_model, is_first_rank
-from ._shared_run import name_of_job
+from ._shared_run import check_name, name_of_job
 from ._step_records import PublisherRecords, Records, find_caller, never_failing
 from ._trainer_metrics import StepMetrics
 
@@ -54,6 +54,8 @@ class PublishCallback(TrainerCallback):
     def __init__(self, run: str | None = None, *, adapter: str | bool | None = None, **options: Any) -> None:
         self._run, self._options, self._names_adapter = run, options, adapter is True
         self.adapter = adapter if isinstance(adapter, str) else None
+        if self.adapter:
+            check_name(self.adapter)
         self._sender: _Weights | AdapterSender | None = None
         self._metrics: StepMetrics | None = None
         self._error: Exception | None = None

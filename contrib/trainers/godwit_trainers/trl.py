@@ -27,7 +27,7 @@ from godwit.publisher import find_daemon
 
 from ._rollbacks import ACCEPT, follow_rollbacks
 from ._shared_run import RunChoice, check_name, choose_run, name_of_job, refuse_to_end
-from ._step_records import PublisherRecords, never_failing
+from ._step_records import PublisherRecords, name_step, never_failing
 from ._trl_adapters import AdapterSync, other_adapters, output_of
 from ._trl_spreading import spread_batches
 from ._waits import Waits
@@ -148,7 +148,7 @@ class WeightTransfer:
                 metrics.add_to_handler()
 
     def _expect_record(self, version: int, adapter: str | None = None) -> None:
-        self._sends_adapters, self._records.job = adapter is not None, adapter or ""
+        self._sends_adapters, self._records.job = adapter is not None, name_step(adapter, version)[0]
         if self._waits:
             self._waits.adapter = adapter
         for metrics in self._metrics:

@@ -111,12 +111,14 @@ def another_host(fleet):
 
 
 def names():
-    with raises(ValueError, "cannot be an adapter's name"):
-        WeightTransfer(adapter="my adapter")
+    for name in "my adapter", "math-v2":
+        with raises(ValueError, "cannot be an adapter's name"):
+            WeightTransfer(adapter=name)
     made = [name_of_job(run, output) for run in (None, "job") for output in ("/", "/a/out", "/b/out", "/a/.数学 v1", "/" + "n" * 99)]
     check(len(set(made)) == len(made) and name_of_job("job", "/b/../a/out/") == name_of_job("job", "/a/out"), f"{made}")
     for name in made:
         WeightTransfer(adapter=name)
+        check(name[-8].isalpha(), f"the daemon would take {name} for a name with a date")
 
 
 def test():

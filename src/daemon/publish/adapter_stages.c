@@ -70,12 +70,14 @@ static int is_superseded(const struct gw_head_adapters *list, uint32_t i)
 	return 0;
 }
 
-/* The hooks end the name that they make up for a job with a dot and eight hexadecimal digits. */
+/* The hooks end the name that they make up for a job with a dot and eight hexadecimal digits. The first is a
+ * letter, so that a date does not pass for them. */
 static int is_generated(const char *name)
 {
 	const char *dot = strrchr(name, '.');
 
-	return dot && strlen(dot + 1) == GENERATED_DIGITS && strspn(dot + 1, "0123456789abcdef") == GENERATED_DIGITS;
+	return dot && dot[1] >= 'a' && strlen(dot + 1) == GENERATED_DIGITS &&
+	       strspn(dot + 1, "0123456789abcdef") == GENERATED_DIGITS;
 }
 
 /* Returns the adapter that may give way, or NULL. A job leaves its last step listed, and a killed one says nothing, so
@@ -101,19 +103,51 @@ static const char *find_unused(const struct gw_publish_job *j, const struct gw_h
 	return oldest;
 }
 
-/* The first precision withdraws for all. If no room can be made, choose_number() says so. */
-static void make_room(struct adapter_task *t)
+static void remove_entry(struct gw_head_adapters *list, uint32_t i)
 {
-	struct gw_publisher *p = t->task.publisher;
-	const char *unused;
+	list->count--; /* The list stays in the order in which the names came. */
+	memmove(list->v + i, list->v + i + 1, (list->count - i) * sizeof list->v[0]);
+}
 
-	if (p->first || find_adapter(&p->rec.adapters, t->entry.name) < GW_HEAD_ADAPTERS_MAX)
-		return;
-	unused = find_unused(&t->task.work, &p->rec.adapters);
-	if (unused) {
-		GW_LOG(adapter_displaced, "policy", p->policy, "adapter", unused, "by", t->entry.name, NULL);
-		(void)gw_publisher_withdraw(p, gw_text_of(unused), NULL);
+static int unlist(struct gw_publisher *p, const char *name, struct gw_diag *why)
+{
+	struct gw_publish_record next = p->rec;
+	const uint32_t i = find_adapter(&next.adapters, name);
+	int err;
+
+	if (i == next.adapters.count)
+		return gw_diag_set(why, GW_ENOENT, "policy %s has no adapter %s", p->policy, name);
+	remove_entry(&next.adapters, i);
+	err = gw_publisher_commit(p, &next, NULL, why);
+	if (!err)
+		gw_publisher_renew(p);
+	return err;
+}
+
+static int unlist_in_further_precisions(const struct gw_publisher *p, const char *name)
+{
+	for (struct gw_publisher *further = p->next; further; further = further->next) {
+		const int err = unlist(further, name, NULL);
+
+		if (err && err != GW_ENOENT)
+			return err;
 	}
+	return 0;
+}
+
+/* Finds the adapter that must give way, which is none unless the list is full. The first precision decides for all. */
+static int find_room(struct adapter_task *t, const char **unused)
+{
+	const struct gw_publisher *p = t->task.publisher;
+
+	*unused = NULL;
+	if (find_adapter(&p->rec.adapters, t->entry.name) < GW_HEAD_ADAPTERS_MAX)
+		return 0;
+	*unused = p->first ? NULL : find_unused(&t->task.work, &p->rec.adapters);
+	return *unused ? 0
+		       : gw_diag_set(&t->task.work.result.why, GW_ELIMIT,
+				     "a run may have at most %d adapters; remove one with `godwit seed withdraw`",
+				     GW_HEAD_ADAPTERS_MAX);
 }
 
 /* --- plan --- */
@@ -159,10 +193,6 @@ static int choose_number(struct adapter_task *t)
 	const uint32_t i = find_adapter(listed, t->entry.name);
 	struct gw_diag *why = &t->task.work.result.why;
 
-	if (i == GW_HEAD_ADAPTERS_MAX)
-		return gw_diag_set(why, GW_ELIMIT,
-				   "a run may have at most %d adapters; remove one with `godwit seed withdraw`",
-				   GW_HEAD_ADAPTERS_MAX);
 	if (i < listed->count) {
 		t->before = listed->v[i];
 		t->entry.version = t->before.version + 1;
@@ -192,10 +222,10 @@ static int plan(struct gw_publish_task *task)
 	(void)snprintf(t->entry.name, sizeof t->entry.name, "%s", request->adapter);
 	if (!err)
 		err = gw_owners_check(task->publisher, request, &j->result.why);
-	if (err)
-		return err;
-	make_room(t);
-	err = choose_number(t);
+	if (!err) /* Nothing gives way before the new adapter has passed its checks. */
+		err = find_room(t, &(const char *){NULL});
+	if (!err)
+		err = choose_number(t);
 	if (err)
 		return err;
 	if (request->step[0])
@@ -342,7 +372,9 @@ static int record(struct gw_publish_task *task)
 	struct gw_publish_job *j = &task->work;
 	const struct gw_unrecorded made = {{j->result.manifest}};
 	struct gw_publish_record next = p->rec;
-	const uint32_t i = find_adapter(&next.adapters, t->entry.name);
+	char displaced[GW_ADAPTER_NAME_MAX + 1] = "";
+	const char *unused;
+	uint32_t i;
 	int err;
 
 	if (j->result.already)
@@ -352,14 +384,28 @@ static int record(struct gw_publish_task *task)
 		return gw_diag_set(&j->result.why, GW_EWRONGRUN,
 				   "another run began while the adapter was being published");
 	}
+	err = find_room(t, &unused);
+	if (unused) {
+		(void)snprintf(displaced, sizeof displaced, "%s", unused);
+		remove_entry(&next.adapters, find_adapter(&next.adapters, displaced));
+		err = unlist_in_further_precisions(p, displaced);
+	}
+	if (err) {
+		gw_publisher_discard(p, &made);
+		return err;
+	}
+	i = find_adapter(&next.adapters, t->entry.name);
 	t->entry.manifest = j->result.manifest;
 	p->handover.handed_ns = j->watch.since.wall_ns;
 	next.adapters.v[i] = t->entry;
 	next.adapters.count += i == next.adapters.count;
 	err = gw_publisher_commit(p, &next, &made, &j->result.why);
-	if (!err)
-		gw_publisher_tell(p, &j->object);
-	return err;
+	if (err)
+		return err;
+	if (displaced[0])
+		GW_LOG(adapter_displaced, "policy", p->policy, "adapter", displaced, "by", t->entry.name, NULL);
+	gw_publisher_tell(p, &j->object);
+	return 0;
 }
 
 static void describe(struct gw_publish_task *task, struct gw_publish_outcome *outcome)
@@ -399,33 +445,13 @@ const struct gw_publish_stages gw_adapter_stages = {
 
 /* --- withdrawing one --- */
 
-static int unlist(struct gw_publisher *p, const char *name, struct gw_diag *why)
-{
-	struct gw_publish_record next = p->rec;
-	const uint32_t i = find_adapter(&next.adapters, name);
-	int err;
-
-	if (i == next.adapters.count)
-		return gw_diag_set(why, GW_ENOENT, "policy %s has no adapter %s", p->policy, name);
-	next.adapters.count--; /* The list stays in the order in which the names came. */
-	memmove(next.adapters.v + i, next.adapters.v + i + 1, (next.adapters.count - i) * sizeof next.adapters.v[0]);
-	err = gw_publisher_commit(p, &next, NULL, why);
-	if (!err)
-		gw_publisher_renew(p);
-	return err;
-}
-
 /* The first precision comes last, so that the command can be repeated after a failure. */
 int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw_diag *why)
 {
 	char text[GW_ADAPTER_NAME_MAX + 1];
+	int err;
 
 	(void)snprintf(text, sizeof text, "%.*s", (int)name.n, name.p);
-	for (struct gw_publisher *further = p->next; further; further = further->next) {
-		const int err = unlist(further, text, NULL);
-
-		if (err && err != GW_ENOENT)
-			return err;
-	}
-	return unlist(p, text, why);
+	err = unlist_in_further_precisions(p, text);
+	return err ? err : unlist(p, text, why);
 }
