@@ -237,7 +237,7 @@ START_TEST(many_adapters_do_not_push_a_run_out)
 	gw_step_log_follow_run(&steps, other_run, SWEEP);
 	add_step("", 0);
 	for (int i = 0; i < 500; i++) {
-		(void)snprintf(name, sizeof name, "qwen3-8b-math-trial-%d.5d1f09ab", i);
+		(void)snprintf(name, sizeof name, "qwen3-8b-math-trial-%d.e51f09ab", i);
 		add_step(name, 1);
 		gw_runs_count_steps(&runs, &steps);
 	}
