@@ -221,6 +221,7 @@ void gw_fleet_place_holds(struct gw_fleet *f)
 
 struct census {
 	uint32_t held, able; /* serving islands that have the hold, and that could take it */
+	uint32_t coming;     /* islands that could take it once they have caught up, as after a release */
 };
 
 static struct census take_census(const struct gw_fleet *f, const struct gw_fleet_hold *h)
@@ -232,6 +233,7 @@ static struct census take_census(const struct gw_fleet *f, const struct gw_fleet
 
 		c.held += h->id && row->hold_id == h->id && gw_fleet_serves(row);
 		c.able += row->is_in_service && can_take(row, h);
+		c.coming += (row->phase == GW_FLEET_HELD || row->phase == GW_FLEET_CATCHING_UP) && can_take(row, h);
 	}
 	return c;
 }
@@ -274,6 +276,12 @@ static struct gw_fleet_hold draft_hold(const struct gw_fleet *f, const struct gw
 	return best;
 }
 
+/* Whether the hold would get its islands, and leave one for training, if `more` islands were in service. */
+static int would_suffice(const struct gw_fleet *f, const struct census *c, uint64_t islands, uint32_t more)
+{
+	return c->held + c->able + more >= islands && (c->held + count_free(f) + more > islands || can_grow(f));
+}
+
 static int check_supply(const struct gw_fleet *f, const struct gw_fleet_hold *h, uint64_t islands, struct gw_diag *why)
 {
 	const struct census c = take_census(f, h);
@@ -285,16 +293,19 @@ static int check_supply(const struct gw_fleet *f, const struct gw_fleet_hold *h,
 		return 0;
 	if (!count_free(f) && f->scaler_ns)
 		return gw_diag_set(why, GW_EAGAIN, "no island has started that could be held; see godwit health");
+	if (would_suffice(f, &c, islands, 0))
+		return 0;
+	/* A script that evaluates several versions asks for the next hold as soon as it has released the last. */
+	if (would_suffice(f, &c, islands, c.coming))
+		return gw_diag_set(why, GW_EAGAIN,
+				   "an island that the hold needs has not caught up; see godwit health");
 	if (c.held + c.able < islands)
 		return gw_diag_set(why, GW_EINVAL,
 				   "only %u of the %" PRIu64
 				   " islands can be held in one precision; any others are not ready, cannot load "
 				   "the version, or have another hold or precision",
 				   c.held + c.able, islands);
-	if (c.held + count_free(f) == islands && !can_grow(f))
-		return gw_diag_set(why, GW_EINVAL,
-				   "no island would be left for training; hold fewer, or start another");
-	return 0;
+	return gw_diag_set(why, GW_EINVAL, "no island would be left for training; hold fewer, or start another");
 }
 
 int gw_fleet_hold(struct gw_fleet *f, const struct gw_fleet_hold_request *asked, uint32_t *id, struct gw_diag *why)

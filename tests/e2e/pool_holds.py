@@ -157,6 +157,21 @@ class Story(Fleet):
         self.catch_up()
         self.go_back_to(2)
 
+    def a_hold_waits_for_the_island_of_the_last(self) -> None:
+        """A script evaluates one version after the other, and the released island has yet to catch up."""
+        self.call("/hold")
+        self.update()
+        self.held.process.send(signal.SIGSTOP)
+        release = Asked(self.port, b"", path="/hold", method="DELETE")
+        self.wait("the hold has ended", 60, lambda: not self.holds())
+        following = Asked(self.port, b"{}", path="/hold")
+        self.holds()  # The pool has read the call by the time that it answers a later one.
+        self.held.process.popen.send_signal(signal.SIGCONT)
+        assert release.reply().status == 200
+        assert (reply := following.reply()).status == 200 and reply.json()["version"] == self.version, reply
+        self.trainer.call("hold", "--release")
+        self.catch_up()
+
     def a_version_that_cannot_be_loaded_is_refused(self) -> None:
         self.version += 1
         self.trainer.call("seed", "publish", write(self.root / "gap", self.version + 1), "--version", self.version + 1)
@@ -214,7 +229,8 @@ def test() -> None:
     with Story() as s:
         in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates,
                  s.an_evaluation_passes_paused_rollouts_that_fill_the_memory, s.a_held_island_is_no_fault,
-                 s.a_hold_survives_restarts, s.an_island_goes_back_and_catches_up, s.a_version_that_cannot_be_loaded_is_refused,
+                 s.a_hold_survives_restarts, s.an_island_goes_back_and_catches_up, s.a_hold_waits_for_the_island_of_the_last,
+                 s.a_version_that_cannot_be_loaded_is_refused,
                  s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
                  s.a_coming_version_still_comes_after_a_rewind, s.a_served_version_outlasts_a_rewind_and_a_restart)
 
