@@ -96,7 +96,8 @@ def bad_requests_change_nothing(job: Job) -> None:
     with Publisher() as p:
         p.publish(job.train(), 2)
     before = seed(job.host, "status")["run"]
-    for number, status, words in ("1", 1, "not stored"), ("3", 2, "has only reached 2"), ("1x", 2, "expected the number"):
+    for number, status, words in (("1", 1, "not stored"), ("3", 2, "has only reached 2"), ("1x", 2, "expected the number"),
+                                  ("math@1", 2, "--adapter NAME --version N --rewind")):
         ends(job.host, status, [words], "rollback", number)
     ends(job.host, 0, ["is the newest already"], "rollback", 2)
     expect("the run", seed(job.host, "status")["run"], before)

@@ -109,11 +109,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	}
 	p = gw_publishers_find(r->to.publishers, policy);
 	if (!p) {
-		gw_control_reply(r->control, who, GW_EINVAL, policy[0] ?
-				 "this host does not publish the requested policy; see publish.policy"
-								       :
-									"this host publishes no policy or more than "
-									"one; name one with --policy");
+		gw_control_reply(r->control, who, GW_EINVAL, gw_publishers_why_none(r->to.publishers, policy));
 		return;
 	}
 	a = ask_new(r, who, gw_text_of(gw_publisher_policy(p)));

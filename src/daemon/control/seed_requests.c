@@ -23,9 +23,7 @@ static struct gw_publisher *publisher(const struct gw_seed_requests *c, uint64_t
 	(void)snprintf(name, sizeof name, "%.*s", (int)policy.n, policy.p);
 	p = gw_publishers_find(c->publishers, name);
 	if (!p)
-		gw_control_reply(c->control, who, GW_EINVAL,
-				 name[0] ? "this host does not publish the requested policy; see publish.policy"
-					 : "this host publishes no policy or more than one; name one with --policy");
+		gw_control_reply(c->control, who, GW_EINVAL, gw_publishers_why_none(c->publishers, name));
 	return p;
 }
 

@@ -212,6 +212,14 @@ struct gw_publisher *gw_publishers_find(const struct gw_publishers *all, const c
 	return NULL;
 }
 
+const char *gw_publishers_why_none(const struct gw_publishers *all, const char *policy)
+{
+	if (policy[0])
+		return "this host does not publish the requested policy; see publish.policy";
+	return all->count ? "this host publishes more than one policy; name one with --policy"
+			  : "this host publishes no policy; run the command on the trainer's host";
+}
+
 enum { KEY_READINGS_MAX = 16 };
 
 static int check_release_key(const struct gw_publishers *all, const struct gw_root *root, const struct gw_release *key,

@@ -30,6 +30,8 @@ void gw_publishers_close(struct gw_publishers *all);
 
 /* Returns NULL if this host does not publish the policy. A NULL or empty name selects the only publisher. */
 struct gw_publisher *gw_publishers_find(const struct gw_publishers *all, const char *policy);
+/* Tells a user why that has returned NULL. */
+const char *gw_publishers_why_none(const struct gw_publishers *all, const char *policy);
 /* Switches to a new root. If the root no longer allows the release key, the key is read again. */
 void gw_publishers_trust(struct gw_publishers *all, const struct gw_root *root);
 /* Applies the settings that SIGHUP can change. */

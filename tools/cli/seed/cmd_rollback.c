@@ -1,5 +1,6 @@
 /* `godwit rollback`: makes an earlier stored version the newest again (proto/PUBLISH.md, "Rolling back"). */
 #include <stdlib.h>
+#include <string.h>
 
 #include "tools/cli/seed/seed.h"
 
@@ -9,6 +10,10 @@ static int run(struct args *a)
 	const char *number = a->pos[0];
 	char *end;
 
+	if (strchr(number, '@'))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "this command takes back the model; for an adapter, run `godwit export NAME@N DIR` "
+				   "and then `godwit seed publish DIR --adapter NAME --version N --rewind`");
 	how.version = strtoull(number, &end, 10);
 	if (number[0] < '0' || number[0] > '9' || *end || how.version > INT64_MAX)
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: expected the number of the version to go back to", number);
