@@ -8,6 +8,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "report/record.h"
+#include "trust/precision_run.h"
 
 enum { READINGS_MAX = 8192 };
 /* Nobody knows what the islands did while the daemon was down for longer than this. */
@@ -76,6 +77,27 @@ static struct gw_run_totals *follow_run(struct gw_runs *runs, const struct gw_st
 		memcpy(t->name, log->run_name, sizeof t->name);
 	}
 	return log->n ? open_totals(runs, log, "") : NULL;
+}
+
+/* IDs grow, and totals have their run's last one. An earlier ID thus belongs to the next totals, unless it is older
+ * than that run, as are the IDs of runs that the table has dropped. */
+const char *gw_runs_name_of(const struct gw_runs *runs, const char *policy, const struct gw_manifest *m)
+{
+	const struct gw_run_totals *next = NULL;
+
+	for (size_t i = 0; i < runs->n; i++) {
+		const struct gw_run_totals *t = &runs->v[i];
+
+		if (t->adapter[0] || strcmp(t->policy, policy) != 0 || memcmp(t->run, m->run, GW_RUN_SHARED_BYTES) < 0)
+			continue;
+		if (!next || memcmp(t->run, next->run, sizeof t->run) < 0)
+			next = t;
+	}
+	if (!next)
+		return "";
+	if (!memcmp(next->run, m->run, GW_RUN_SHARED_BYTES))
+		return next->name;
+	return next->figures[GW_RUN_FIRST_NS] && next->figures[GW_RUN_FIRST_NS] <= m->created_ns ? next->name : "";
 }
 
 /* --- steps --- */

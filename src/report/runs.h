@@ -9,6 +9,7 @@
 #define GW_REPORT_RUNS_H
 
 #include "report/steps.h"
+#include "trust/manifest.h"
 
 enum { GW_RUNS_MAX = 192, GW_RUNS_FILE_MAX = 1 << 20 };
 
@@ -58,6 +59,8 @@ void gw_runs_count_steps(struct gw_runs *runs, const struct gw_step_log *log);
 /* Adds what the hosts have done since their last answers. The records are about the log's policy and its precisions. */
 void gw_runs_count_hosts(struct gw_runs *runs, const struct gw_step_log *log, const struct gw_r_host_status *hosts,
 			 size_t count, uint64_t wall_ns);
+/* Returns the name of the manifest's run, whichever ID and precision that had, or "" if it is not known. */
+const char *gw_runs_name_of(const struct gw_runs *runs, const char *policy, const struct gw_manifest *m);
 void gw_runs_free(struct gw_runs *runs);
 
 /* --- runs_pack.c --- */

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -97,10 +99,10 @@ class Story:
         error = self.refused(1, "export", 41, out)
         assert "0 to 40" in error and "version 41 is not stored" in error, error
         assert "already exists" in self.refused(1, "export", 7, self.top / "base")
-        assert "cannot create" in self.refused(1, "export", 7, self.top / "missing" / "out")
+        assert "missing does not exist" in self.refused(1, "export", 7, self.top / "missing" / "out")
         assert "not stored" in self.refused(1, "keep", "math@1")
         for words in (["seven", out], ["7.5", out], ["@7", out], ["math@", out], [7], [7, out, "--run-id", "xyz"],
-                      [7, out, "--precision", "fp8"], [7, out, "--list"]):
+                      [7, out, "--precision", "fp8"], [7, out, "--list"], [7, ""], [7, out, "--run-name", ""]):
             self.refused(2, "export", *words)
         self.refused(2, "keep", "--release")
 
@@ -109,6 +111,23 @@ class Story:
         (left / "model.safetensors").touch()
         self.host.call("export", 7, f"{self.top}/again/")
         assert [path.name for path in self.top.glob("*again*")] == ["again"]
+
+    def an_interrupted_export_leaves_nothing(self) -> None:
+        """An export that has finished before the signal is repeated."""
+        (parent := self.top / "interrupted").mkdir()
+
+        def interrupt() -> bool:
+            with subprocess.Popen([self.fleet.tools.godwit, "export", "29", parent / "out", "--run", self.host.sockets]) as export:
+                while export.poll() is None and not any(parent.iterdir()):
+                    pass
+                export.terminate()
+            if (parent / "out").exists():
+                shutil.rmtree(parent / "out")
+                return False
+            assert export.returncode == -signal.SIGTERM and not list(parent.iterdir()), list(parent.iterdir())
+            return True
+
+        self.fleet.wait("a signal comes in time", 120, interrupt)
 
     def past_adapters_are_exported(self) -> None:
         for number in 1, 2, 3:
@@ -152,6 +171,11 @@ class Story:
         assert self.listed(kept=True) == [7, 23] and self.listed(adapter="math") == [2]
         self.expect(7, "--run-id", self.run)
         self.expect(23, "--run-id", self.run)
+        # The rewind has given the run another ID since then, and the ledger knows only that one.
+        assert f"run {self.run}, job\n" in self.host.call("export", "--list")
+        assert self.listed(run_name="other-1") == [0]
+        self.expect(7, "--run-name", "job")
+        assert "not stored on this host in that run" in self.refused(1, "export", 7, self.top / "out", "--run-name", "other-1")
         assert files_in(self.export(self.kept_label)) == files_in(self.adapters[2])
 
     def a_released_version_can_be_deleted(self) -> None:
@@ -200,6 +224,10 @@ def a_further_precision_is_exported_and_islands_do_not_keep() -> None:
         host.call("export", 0, top / "bf16", "--precision", "bf16")
         assert files_in(top / "bf16") == files_in(top / "v0")
         assert "only the host that publishes" in island.command("keep", 0, ok=(2,)).stderr
+        assert "on the trainer's host" in island.command("rollback", 0, ok=(2,)).stderr
+        host.call("seed", "publish", top / "v1", "--run-name", "named")
+        host.fleet.wait("the further precision has the run's name", 60,
+                        lambda: "named" in host.call("export", "--list", "--precision", "fp8"), every=0.2)
 
 
 def a_small_disk_refuses_to_keep_and_names_what_is_kept() -> None:
@@ -222,18 +250,27 @@ def a_small_disk_refuses_to_keep_and_names_what_is_kept() -> None:
         assert host.json("keep", "--list")["kept_bytes"] == 0
 
 
+def an_export_to_a_full_disk_names_the_directory() -> None:
+    with trainer_host() as host:
+        host.publish(POLICY, Weights(SPECS).save(host.fleet.root / "v0"))
+        (disk := host.fleet.root / "small").mkdir()
+        done = run([*with_mount(f"mount -t tmpfs -o size=1m none {disk}"), host.fleet.tools.godwit, "export", "0", disk / "out",
+                    "--run", host.sockets])
+        assert done.returncode == 1 and f"no space left for {disk}/out;" in done.stderr, done
+
+
 def test() -> None:
     with trainer_host() as host:
         s = Story(host)
         in_order(s.a_job_of_forty_steps_is_exported, s.mistakes_are_refused, s.what_a_killed_export_has_left_is_removed,
-                 s.past_adapters_are_exported, s.they_survive_a_restart,
+                 s.an_interrupted_export_leaves_nothing, s.past_adapters_are_exported, s.they_survive_a_restart,
                  s.a_rewind_keeps_the_ancestors_and_the_abandoned_versions, s.kept_versions_outlast_later_runs_restarts_and_gc,
                  s.a_released_version_can_be_deleted, s.damage_is_never_exported)
     in_order(a_long_run_survives_a_restart, a_further_precision_is_exported_and_islands_do_not_keep)
     if run([*with_mount("true"), "true"]).returncode:
         print("NOT RUN: a small disk, because no mount namespace can be made here")
     else:
-        in_order(a_small_disk_refuses_to_keep_and_names_what_is_kept)
+        in_order(a_small_disk_refuses_to_keep_and_names_what_is_kept, an_export_to_a_full_disk_names_the_directory)
 
 
 if __name__ == "__main__":

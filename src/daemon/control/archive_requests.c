@@ -12,6 +12,7 @@
 #include "daemon/state/inventory.h"
 #include "daemon/state/kept.h"
 #include "io/os/process/bar.h"
+#include "report/ledger.h"
 #include "report/record.h"
 
 enum { VERSIONS_A_MESSAGE = 256 };
@@ -41,7 +42,7 @@ static const struct gw_digest *find_kept(const struct gw_env *env, const struct 
 
 struct listing {
 	const struct gw_env *env;
-	const char *policy;
+	const char *policy, *first_policy; /* They differ for a further precision. */
 	struct gw_r_stored_version *rows;
 	size_t count;
 };
@@ -51,6 +52,7 @@ static struct gw_r_stored_version row_of(const struct listing *l, const struct g
 	struct gw_r_stored_version row = {
 		.version = m->to, .adapter = gw_text_of(""), .is_kept = find_kept(l->env, m) != NULL};
 
+	row.run_name = gw_text_of(gw_runs_name_of(&gw_node_ledger(l->env->node)->runs, l->first_policy, m));
 	memcpy(row.manifest, m->id.b, sizeof row.manifest);
 	memcpy(row.run, m->run, sizeof row.run);
 	return row;
@@ -207,6 +209,7 @@ int gw_archive_requests_list(const struct gw_requests_targets *to, struct gw_con
 		return 0;
 	}
 	publisher = gw_publishers_find(to->publishers, policy);
+	l.first_policy = publisher && publisher->first ? publisher->first->policy : policy;
 	l.rows = calloc(GW_BOARD_MANIFESTS_MAX, sizeof *l.rows);
 	err = l.rows ? list_versions(&l) : GW_ENOMEM;
 	if (!err) {

@@ -30,6 +30,8 @@ static int add_rows(struct archive *archive, const struct gw_m_ctl_archived *m)
 					    .is_kept = v->is_kept};
 		memcpy(row->manifest.b, v->manifest, sizeof row->manifest.b);
 		(void)gw_hex(row->run, v->run, sizeof v->run);
+		(void)snprintf(row->run_name, sizeof row->run_name, "%.*s", (int)v->run_name.n,
+			       v->run_name.n ? v->run_name.p : "");
 		(void)snprintf(row->adapter, sizeof row->adapter, "%.*s", (int)v->adapter.n,
 			       v->adapter.n ? v->adapter.p : "");
 	}
@@ -92,7 +94,8 @@ json_t *archive_row_json(const struct archive *archive, const struct archive_row
 	char label[ARCHIVE_NAME_BYTES], digits[LABEL_DIGITS + 1];
 
 	(void)snprintf(label, sizeof label, "%s@%" PRIu64 ".%s", row->adapter, row->version, label_digits(digits, row));
-	return json_pack("{s:s, s:s, s:o, s:s?, s:s?, s:b, s:b}", "policy", archive->policy, "run", row->run, "version",
+	return json_pack("{s:s, s:s, s:o?, s:o, s:s?, s:s?, s:b, s:b}", "policy", archive->policy, "run", row->run,
+			 "run_name", row->run_name[0] ? json_clean(row->run_name) : NULL, "version",
 			 json_u64(row->version), "adapter", row->adapter[0] ? row->adapter : NULL, "label",
 			 row->adapter[0] ? label : NULL, "abandoned", !row->is_in_lineage, "kept", row->is_kept);
 }
@@ -146,11 +149,12 @@ static void print_ranges(FILE *f, const struct archive_row *first, const struct 
 		(void)fputc('\n', f);
 }
 
-static void print_run(FILE *f, const struct archive *archive, const char *run)
+static void print_run(FILE *f, const struct archive *archive, const struct archive_row *of_run)
 {
 	const struct archive_row *end = archive->rows + archive->count;
+	const char *run = of_run->run;
 
-	(void)fprintf(f, "run %s\n", run);
+	(void)fprintf(f, "run %s%s%s\n", run, of_run->run_name[0] ? ", " : "", of_run->run_name);
 	for (const struct archive_row *first = archive->rows, *next; first < end; first = next) {
 		for (next = first; next < end && is_same_series(first, next);)
 			next++;
@@ -159,14 +163,14 @@ static void print_run(FILE *f, const struct archive *archive, const char *run)
 	}
 }
 
-/* Later runs have greater IDs. */
-static const char *next_run(const struct archive *archive, const char *after)
+/* Returns the first row of the next run. Later runs have greater IDs. */
+static const struct archive_row *next_run(const struct archive *archive, const char *after)
 {
-	const char *next = NULL;
+	const struct archive_row *next = NULL;
 
 	for (const struct archive_row *row = archive->rows; row < archive->rows + archive->count; row++)
-		if (strcmp(row->run, after) > 0 && (!next || strcmp(row->run, next) < 0))
-			next = row->run;
+		if (strcmp(row->run, after) > 0 && (!next || strcmp(row->run, next->run) < 0))
+			next = row;
 	return next;
 }
 
@@ -176,8 +180,8 @@ static void print_archive(FILE *f, const struct archive *archive)
 
 	if (!archive->count)
 		(void)fprintf(f, "This host stores no version of policy %s.\n", archive->policy);
-	for (const char *run = ""; (run = next_run(archive, run));)
-		print_run(f, archive, run);
+	for (const struct archive_row *row = next_run(archive, ""); row; row = next_run(archive, row->run))
+		print_run(f, archive, row);
 	if (archive->kept_bytes)
 		(void)fprintf(f, "Kept versions take %s, in all policies and precisions.\n",
 			      human_bytes(bytes, archive->kept_bytes));
@@ -191,10 +195,10 @@ static void print_archive(FILE *f, const struct archive *archive)
 int archive_list(struct args *a)
 {
 	struct archive archive;
-	int err = a->count || arg_value(a, "run-id") ? gw_diag_set(&a->why, GW_EINVAL, "--list takes no version") : 0;
+	int err;
 
-	if (err)
-		return err;
+	if (a->count || arg_flag(a, "run-id") || arg_flag(a, "run-name"))
+		return gw_diag_set(&a->why, GW_EINVAL, "--list shows all runs, and takes no version");
 	err = archive_read(a, &archive);
 	if (!err && arg_flag(a, "json")) {
 		json_t *rows = json_array();
@@ -220,6 +224,7 @@ struct wanted {
 	char adapter[GW_ADAPTER_NAME_MAX + 1];
 	uint64_t version;
 	const char *digits, *run; /* Either may be empty. */
+	const char *run_name;	  /* or NULL */
 };
 
 static int is_hexadecimal(const char *text)
@@ -233,11 +238,15 @@ static int parse(struct args *a, const char *text, struct wanted *w)
 	char *end;
 
 	errno = 0;
-	*w = (struct wanted){.version = strtoull(number, &end, 10), .run = run ? run : ""};
+	*w = (struct wanted){
+		.version = strtoull(number, &end, 10), .run = run ? run : "", .run_name = arg_value(a, "run-name")};
 	w->digits = *end == '.' ? end + 1 : end;
 	if (run && !is_hexadecimal(run))
 		return gw_diag_set(&a->why, GW_EINVAL,
-				   "--run-id must be a run's ID, as --list shows it, or its beginning");
+				   "--run-id must be a run's ID, as --list shows it, or its beginning; for a name, use "
+				   "--run-name");
+	if (w->run_name && !w->run_name[0])
+		return gw_diag_set(&a->why, GW_EINVAL, "--run-name must not be empty");
 	if (errno || *number < '0' || *number > '9' || at == text || (at && at - text > GW_ADAPTER_NAME_MAX) ||
 	    (*end && !(at && *end == '.' && is_hexadecimal(w->digits))))
 		return gw_diag_set(&a->why, GW_EINVAL,
@@ -251,7 +260,7 @@ static int matches(const struct archive_row *row, const struct wanted *w)
 	char id[2 * sizeof row->manifest.b + 1];
 
 	return row->version == w->version && !strcmp(row->adapter, w->adapter) &&
-	       !strncmp(row->run, w->run, strlen(w->run)) &&
+	       !strncmp(row->run, w->run, strlen(w->run)) && (!w->run_name || !strcmp(row->run_name, w->run_name)) &&
 	       !strncmp(gw_hex(id, row->manifest.b, sizeof row->manifest.b), w->digits, strlen(w->digits));
 }
 
@@ -275,14 +284,16 @@ int archive_select(struct args *a, const struct archive *archive, const char *te
 		*(row->is_in_lineage ? &current : &abandoned) = row;
 	}
 	*out = current && (!w.run[0] || runs == 1) ? current : NULL;
-	if (!*out && count == 1 && (w.run[0] || w.digits[0]))
+	if (!*out && count == 1 && (w.run[0] || w.run_name || w.digits[0]))
 		*out = abandoned;
 	if (*out)
 		return 0;
 	print_archive(stderr, archive);
 	if (!count)
-		return gw_diag_set(&a->why, GW_ENOENT, "%s %s is not stored on this host%s; it has the versions above",
-				   w.adapter[0] ? "adapter" : "version", text, w.run[0] ? " in that run" : "");
+		return gw_diag_set(&a->why, GW_ENOENT, "%s %s is not stored on this host%s%s",
+				   w.adapter[0] ? "adapter" : "version", text,
+				   w.run[0] || w.run_name ? " in that run" : "",
+				   archive->count ? "; it has the versions above" : "");
 	if (count == 1)
 		return gw_diag_set(&a->why, GW_ENOENT,
 				   "the only stored %s %s was abandoned by a rewind or a later run; add --run-id %s if "

@@ -4,11 +4,13 @@
 
 #include <limits.h>
 
+#include "report/steps.h"
 #include "tools/cli/seed/seed.h"
 #include "trust/manifest.h"
 
 #define ARCHIVE_OPTIONS                                                                                                \
 	{"list", NULL, "show which versions are stored, and which are kept"},                                          \
+		{"run-name", "NAME", "the version is one of the run with this name"},                                  \
 		{"run-id", "ID", "the version is one of this earlier run; the beginning of the ID is enough"},         \
 		{"precision", "NAME", "the version is of this precision (default: the first)"}, SEED_OPTION_POLICY,    \
 		{"json", NULL, "print the result as JSON"}, CONTROL_OPTION_RUN
@@ -20,6 +22,7 @@ struct archive_row {
 	struct gw_digest manifest;
 	uint32_t source;
 	char run[2 * GW_RUN_BYTES + 1]; /* in hexadecimal */
+	char run_name[GW_STEP_RUN_NAME_MAX + 1];
 	uint64_t version;
 	char adapter[GW_ADAPTER_NAME_MAX + 1];
 	int is_in_lineage, is_kept;
@@ -39,8 +42,8 @@ int archive_read(struct args *a, struct archive *out);
 void archive_free(struct archive *archive);
 /* Carries out --list. */
 int archive_list(struct args *a);
-/* Finds the version that `text` (N, ADAPTER@N or ADAPTER@N.ID) and --run-id name. If there is none, it prints what is
- * stored on standard error, and returns an error. */
+/* Finds the version that `text` (N, ADAPTER@N or ADAPTER@N.ID) and the options name. If there is none, it prints what
+ * is stored on standard error, and returns an error. */
 int archive_select(struct args *a, const struct archive *archive, const char *text, const struct archive_row **out);
 /* Returns "version 7 of run 1a2b…" or "adapter math@7 of run 1a2b…". */
 const char *archive_name(char text[ARCHIVE_NAME_BYTES], const struct archive_row *row);

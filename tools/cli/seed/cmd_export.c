@@ -1,5 +1,6 @@
 /* `godwit export`: writes a stored version as a directory (proto/STORE.md, "Past versions"). */
 #include <inttypes.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -9,6 +10,7 @@
 #include "patch/diff/fold.h"
 #include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
+#include "tools/cli/host/ending.h"
 #include "tools/cli/patch/patch_report.h"
 #include "tools/cli/seed/archive.h"
 
@@ -75,6 +77,36 @@ static int open_chain(struct args *a, struct gw_pool *pool, const struct archive
 		c->patches[i] = (struct gw_fold_patch){c->links[i].patch, i ? "a stored patch" : "the stored anchor"};
 	}
 	return err;
+}
+
+/* --- stopping --- */
+
+struct guarded_task {
+	int (*task)(void *arg, size_t i, unsigned worker);
+	void *arg;
+};
+
+static int run_unless_stopped(void *arg, size_t i, unsigned worker)
+{
+	const struct guarded_task *t = arg;
+
+	return ending_signal() ? GW_EINTR : t->task(t->arg, i, worker);
+}
+
+/* All long work runs on the pool. A signal makes that fail, so the export removes its files as after any error. */
+static int run_guarded(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
+{
+	struct gw_pool *threads = pool->ctx;
+
+	return threads->run(threads, n, run_unless_stopped, &(struct guarded_task){task, arg});
+}
+
+/* A shell leaves its loop only if the command has died of the signal. */
+static void die_of_signal(void)
+{
+	(void)fflush(stdout);
+	(void)signal(ending_signal(), SIG_DFL);
+	(void)raise(ending_signal());
 }
 
 /* --- writing --- */
@@ -195,6 +227,7 @@ static int export_to(struct export_job *j, const char *out)
 	int closed, err;
 
 	remove_leftovers(a->fs, out);
+	ending_catch();
 	err = gw_publish_begin_dir(&scratch, a->fs, out, &a->why);
 	if (err)
 		return err;
@@ -229,6 +262,15 @@ static int print_result(struct args *a, const struct archive *archive, const str
 	return print_json(doc, &a->why);
 }
 
+/* The layers below know only temporary names. */
+static int explain(struct args *a, int err, const char *out)
+{
+	if (err != GW_ENOSPACE)
+		return err;
+	a->why.text[0] = 0;
+	return gw_diag_set(&a->why, err, "there is no space left for %s; free some, or export to another disk", out);
+}
+
 /* Returns GW_EAGAIN if an object has gone since the daemon listed it. */
 static int attempt(struct args *a, struct gw_pool *pool, int is_last)
 {
@@ -244,7 +286,7 @@ static int attempt(struct args *a, struct gw_pool *pool, int is_last)
 		err = err == GW_ENOENT && !is_last ? GW_EAGAIN : err;
 	}
 	if (!err)
-		err = export_to(&job, a->pos[1]);
+		err = explain(a, export_to(&job, a->pos[1]), a->pos[1]);
 	if (!err)
 		err = print_result(a, &archive, row, &job.report);
 	(void)close_chain(a, &job.chain);
@@ -252,29 +294,48 @@ static int attempt(struct args *a, struct gw_pool *pool, int is_last)
 	return err;
 }
 
+static int check_output(struct args *a, const char *out)
+{
+	char *parent = gw_path_dir(out);
+	struct gw_stat st;
+	int err = parent ? 0 : GW_ENOMEM;
+
+	if (!err && !gw_fs_stat(a->fs, out, &st))
+		err = gw_diag_set(&a->why, GW_EEXIST, "%s already exists; name a new directory", out);
+	else if (!err && gw_fs_stat(a->fs, parent, &st) == GW_ENOENT)
+		err = gw_diag_set(&a->why, GW_ENOENT, "cannot create %s, because the directory %s does not exist", out,
+				  parent);
+	free(parent);
+	return err;
+}
+
 static int run(struct args *a)
 {
-	struct gw_pool *pool;
-	struct gw_stat st;
-	int err = GW_EAGAIN;
+	struct gw_pool *threads, pool;
+	int err;
 
 	if (arg_flag(a, "list"))
 		return archive_list(a);
-	if (a->count != 2)
+	if (a->count != 2 || !a->pos[1][0])
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "give a version and a new directory, as in `godwit export 23 step-23`, or --list");
 	/* A final slash would hide the temporaries that an interrupted export has left. */
 	for (size_t n = strlen(a->pos[1]); n > 1 && a->pos[1][n - 1] == '/';)
 		a->pos[1][--n] = 0;
-	if (!gw_fs_stat(a->fs, a->pos[1], &st))
-		return gw_diag_set(&a->why, GW_EEXIST, "%s already exists; name a new directory", a->pos[1]);
-	pool = patch_pool(a);
-	if (!pool)
+	err = check_output(a, a->pos[1]);
+	if (err)
+		return err;
+	threads = patch_pool(a);
+	if (!threads)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
+	pool = (struct gw_pool){threads, threads->width, run_guarded};
+	err = GW_EAGAIN;
 	for (int i = 1; err == GW_EAGAIN && i <= ATTEMPTS; i++) {
 		a->why.text[0] = 0;
-		err = attempt(a, pool, i == ATTEMPTS);
+		err = attempt(a, &pool, i == ATTEMPTS);
 	}
+	if (ending_signal())
+		die_of_signal();
 	return err;
 }
 

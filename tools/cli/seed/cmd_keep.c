@@ -21,7 +21,7 @@ static int release_all(struct args *a)
 {
 	int err;
 
-	if (arg_value(a, "policy") || arg_value(a, "precision") || arg_value(a, "run-id"))
+	if (arg_value(a, "policy") || arg_value(a, "precision") || arg_value(a, "run-id") || arg_value(a, "run-name"))
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "`--release all` covers every policy, precision and run of this host");
 	err = ask(a, &(struct gw_digest){});
