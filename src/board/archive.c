@@ -6,6 +6,7 @@
 
 #include "board/inner.h"
 #include "board/shortcut.h"
+#include "trust/precision_run.h"
 
 enum { OBJECT_COST = 4096 };
 
@@ -105,22 +106,41 @@ static void add_object(struct gw_archive *a, const struct gw_board *b, const str
 		*last = v;
 }
 
-/* A run continues an earlier one if its first stored version has the number and the weights of a version there. The
- * versions before that one are then its ancestors. */
-static void mark_lineage(struct gw_archive *a, const struct gw_head *head)
+static int compare_runs(const uint8_t *a, const uint8_t *b)
 {
-	const uint8_t *run = head->run;
-	const struct gw_manifest *first = NULL;
+	return memcmp(a, b, GW_RUN_SHARED_BYTES);
+}
+
+/* A trainer may have resumed with other weights than it had published under that number. */
+static int leads_to_branch(const struct gw_archive_version *v, const struct gw_branch_point *point)
+{
+	return v->manifest->to < point->version ||
+	       (v->manifest->to == point->version && has_fingerprint(v, &point->fingerprint));
+}
+
+void gw_archive_mark_lineage(struct gw_archive *a, const uint8_t run[GW_RUN_BYTES],
+			     const struct gw_branch_point *points, size_t count)
+{
+	const struct gw_branch_point *earliest = NULL;
+	uint64_t lowest_marked = UINT64_MAX;
 
 	for (size_t i = a->count; i--;) {
 		struct gw_archive_version *v = &a->versions[i];
 
-		if (!memcmp(v->manifest->run, run, GW_RUN_BYTES)) {
-			v->is_in_lineage = 1;
-			first = v->manifest;
-		} else if (first && v->manifest->to == first->to && has_fingerprint(v, &first->after)) {
-			run = v->manifest->run;
+		while (count && compare_runs(v->manifest->run, run) < 0) {
+			const struct gw_branch_point *point = &points[--count];
+
+			if (compare_runs(point->run, run))
+				continue;
+			run = point->parent;
+			if (!earliest || point->version < earliest->version)
+				earliest = point;
 		}
+		if (compare_runs(v->manifest->run, run) || v->manifest->to >= lowest_marked)
+			continue;
+		v->is_in_lineage = !earliest || leads_to_branch(v, earliest);
+		if (v->is_in_lineage)
+			lowest_marked = v->manifest->to;
 	}
 }
 
@@ -144,9 +164,6 @@ int gw_archive_make(struct gw_archive *out, const struct gw_board *b, const char
 	qsort(stored, count, sizeof(struct entry *), compare_entries);
 	for (size_t i = 0; i < count; i++)
 		add_object(out, b, &stored[i]->m, goal);
-	for (size_t i = 0; i < b->policy_count; i++)
-		if (b->policies[i]->head && !strcmp(b->policies[i]->name, policy))
-			mark_lineage(out, b->policies[i]->head);
 	free(stored);
 	return 0;
 }

@@ -206,6 +206,8 @@ def a_long_run_survives_a_restart() -> None:
         assert [row["version"] for row in host.json("export", "--list")["versions"]] == list(range(601))
         host.call("export", 5, top / "fifth")
         assert tensors_in(top / "fifth") == {"weight": fifth}
+        host.restart()
+        assert host.json("rollback", 5)["version"] == 5
 
 
 def a_further_precision_is_exported_and_islands_do_not_keep() -> None:

@@ -147,6 +147,53 @@ def a_rollback_that_went_too_far_is_corrected(job: Job) -> None:
         job.goes_on()
 
 
+def forget_unkept_versions(job: Job) -> None:
+    """The restart makes the daemon forget that the island has just fetched them."""
+    for _ in range(2):
+        seed(job.host, "publish", job.train().save(job.out / f"anchor-{job.step}"), "--anchor")
+    job.serves(job.step)
+    job.host.restart()
+    job.host.call("export", "--list")
+    seed(job.host, "gc", "--keep", 0)
+
+
+def kept_versions_are_found_after_a_resume(job: Job) -> None:
+    job.begin()
+    with Publisher() as p:
+        for _ in range(5):
+            p.publish(job.train())
+        for number in 1, 3, 4:
+            job.host.call("keep", number)
+        del job.steps[4:]
+        job.steps[3].rng = Weights({}, 99).rng
+        p.publish(job.steps[3], 3, rewind=True)
+        p.publish(job.train())
+    await_anchor(job.host)
+    forget_unkept_versions(job)
+    ends(job.host, 1, ["not stored"], "rollback", 4)  # The kept one has other weights than the run's own.
+    job.roll_back(3)
+    job.roll_back(1)
+    job.host.call("keep", "--release", "all")
+
+
+def a_number_that_was_used_again_is_not_confused(job: Job) -> None:
+    job.begin()
+    with Publisher() as p:
+        for _ in range(3):
+            p.publish(job.train())
+        job.host.call("keep", 3)
+        job.roll_back(1)
+        del job.steps[2:]
+        job.steps[1].rng = Weights({}, 99).rng
+        for number in 2, 3:
+            p.publish(job.train(), number)
+    await_anchor(job.host)
+    forget_unkept_versions(job)
+    ends(job.host, 1, ["not stored"], "rollback", 3)
+    job.roll_back(1)
+    job.host.call("keep", "--release", "all")
+
+
 def an_open_version_ends_first(job: Job) -> None:
     job.begin()
     with Publisher() as p:
@@ -416,7 +463,7 @@ def test() -> None:
         in_order(bad_requests_change_nothing, ranks_go_on, a_rollback_that_went_too_far_is_corrected, an_open_version_ends_first,
                  a_refused_step_leaves_the_rollback, the_trainer_goes_back_too, a_replaced_job_stays_refused, a_script_goes_on,
                  a_script_meets_rollbacks, other_files_go_back_too, a_watcher_goes_on, update_calls_go_on, rollouts_go_on,
-                 given=Job(host))
+                 kept_versions_are_found_after_a_resume, a_number_that_was_used_again_is_not_confused, given=Job(host))
     in_order(all_precisions_go_back)
 
 

@@ -58,11 +58,18 @@ static struct gw_r_stored_version row_of(const struct listing *l, const struct g
 	return row;
 }
 
-static int list_versions(struct listing *l)
+/* A host that does not publish the policy knows only the run of its head. */
+static int list_versions(struct listing *l, const struct gw_publisher *publisher)
 {
+	const struct gw_board *board = gw_node_board(l->env->node);
+	const struct gw_head *head = gw_board_head(board, l->policy);
 	struct gw_archive archive;
-	const int err = gw_archive_make(&archive, gw_node_board(l->env->node), l->policy, GW_ARCHIVE_READ);
+	const int err = gw_archive_make(&archive, board, l->policy, GW_ARCHIVE_READ);
 
+	if (publisher)
+		gw_ancestry_mark_lineage(publisher, &archive);
+	else if (head)
+		gw_archive_mark_lineage(&archive, head->run, NULL, 0);
 	for (const struct gw_archive_version *v = archive.versions; !err && v < archive.versions + archive.count; v++) {
 		struct gw_r_stored_version *row = &l->rows[l->count++];
 
@@ -166,11 +173,9 @@ static int choose_policy(const struct gw_requests_targets *to, const struct gw_m
 			   (int)request->precision.n, request->precision.p);
 }
 
-static int check_started(const struct gw_requests_targets *to, struct gw_diag *why)
+int gw_archive_is_known(const struct gw_requests_targets *to)
 {
-	if (gw_board_is_starting(gw_node_board(to->env->node)) || !gw_inventory_is_complete(to->inventory))
-		return gw_diag_set(why, GW_EAGAIN, "the daemon is still reading its store; try again");
-	return 0;
+	return !gw_board_is_starting(gw_node_board(to->env->node)) && gw_inventory_is_complete(to->inventory);
 }
 
 static void send_listing(const struct listing *l, struct gw_control *control, uint64_t who, int publishes)
@@ -202,8 +207,8 @@ int gw_archive_requests_list(const struct gw_requests_targets *to, struct gw_con
 	struct gw_diag why = {""};
 	int err = choose_policy(to, request, policy, &why);
 
-	if (!err)
-		err = check_started(to, &why);
+	if (!err && !gw_archive_is_known(to))
+		err = gw_diag_set(&why, GW_EAGAIN, "the daemon is still reading its store; try again");
 	if (err) {
 		gw_control_reply(control, who, err, why.text);
 		return 0;
@@ -211,7 +216,7 @@ int gw_archive_requests_list(const struct gw_requests_targets *to, struct gw_con
 	publisher = gw_publishers_find(to->publishers, policy);
 	l.first_policy = publisher && publisher->first ? publisher->first->policy : policy;
 	l.rows = calloc(GW_BOARD_MANIFESTS_MAX, sizeof *l.rows);
-	err = l.rows ? list_versions(&l) : GW_ENOMEM;
+	err = l.rows ? list_versions(&l, publisher) : GW_ENOMEM;
 	if (!err) {
 		list_adapters(&l, publisher ? &publisher->adapter_log : NULL);
 		send_listing(&l, control, who, publisher != NULL);

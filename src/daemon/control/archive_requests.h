@@ -8,6 +8,9 @@
 
 #include "daemon/control/requests.h"
 
+/* Whether the daemon has read its store since it started. Until then, the archive lacks some of the stored versions. */
+int gw_archive_is_known(const struct gw_requests_targets *to);
+
 /* Both answer `who`. The first returns GW_ENOMEM or 0. */
 int gw_archive_requests_list(const struct gw_requests_targets *to, struct gw_control *control, uint64_t who,
 			     const struct gw_m_ctl_archive *request);

@@ -23,6 +23,7 @@
 
 enum { OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
 #define LEFT_LISTED_NS (120 * GW_MESH_SECOND)
+#define ROLLBACK_RETRY_NS (GW_MESH_SECOND / 50)
 
 struct gw_requests {
 	struct gw_requests_targets to;
@@ -37,6 +38,8 @@ struct ask {
 	uint64_t who;
 	char policy[GW_POLICY_NAME_MAX + 1];
 	int starts_job;
+	uint64_t rollback_version;
+	struct gw_timer rollback_timer;
 };
 
 static struct ask *ask_new(struct gw_requests *r, uint64_t who, struct gw_text policy)
@@ -55,6 +58,7 @@ static struct ask *ask_new(struct gw_requests *r, uint64_t who, struct gw_text p
 
 static void ask_end(struct ask *a)
 {
+	gw_timer_stop(a->r->to.env->loop, &a->rollback_timer);
 	GW_SLIST_REMOVE(a->r->asks, a);
 	free(a);
 }
@@ -81,13 +85,30 @@ static void published(void *ctx, const struct gw_publish_result *res)
 	ask_end(a);
 }
 
+/* A daemon that has just started would not find the version, or would find another run's of that number. */
+static void roll_back(void *ctx)
+{
+	struct ask *a = ctx;
+	const struct gw_requests_targets *to = &a->r->to;
+	const struct gw_publish_request request = {
+		.path = "", .has_version = 1, .version = a->rollback_version, .is_rollback = 1};
+	int err;
+
+	if (gw_archive_is_known(to) && !to->env->stopping)
+		err = gw_publisher_publish(gw_publishers_find(to->publishers, a->policy), &request, published, a);
+	else
+		err = gw_timer_set(to->env->loop, &a->rollback_timer, gw_loop_now_ns(to->env->loop) + ROLLBACK_RETRY_NS);
+	if (err)
+		published(a, &(struct gw_publish_result){.err = err});
+}
+
 static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
 {
 	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65], keep[1025], step[256], adapter[256];
 	char job[256];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
 					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name, .keep = keep,
-					 .rewind = m->rewind, .is_rollback = m->is_rollback, .step = step, .adapter = adapter, .job = job,
+					 .rewind = m->rewind, .step = step, .adapter = adapter, .job = job,
 					 .has_bases = m->has_bases, .base_from = m->base_from, .base_to = m->base_to};
 	struct gw_publisher *p;
 	struct ask *a;
@@ -113,6 +134,12 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		return;
 	}
 	a = ask_new(r, who, gw_text_of(gw_publisher_policy(p)));
+	if (a && m->is_rollback) {
+		a->rollback_version = m->version;
+		a->rollback_timer = (struct gw_timer){.fire = roll_back, .ctx = a};
+		roll_back(a);
+		return;
+	}
 	if (a) /* A watcher may offer to rewind with any step, and an adapter's job replaces no other. */
 		a->starts_job = m->rewind && !step[0] && !adapter[0];
 	err = !a ? GW_ENOMEM : gw_publisher_publish(p, &req, published, a);

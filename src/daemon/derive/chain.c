@@ -202,7 +202,7 @@ int gw_chain_read(const struct gw_chain *c, const struct gw_workspace *ws,
 
 /* --- finding --- */
 
-static int list_chain(struct gw_chain *out, const struct gw_archive_version *v)
+int gw_chain_of_stored(struct gw_chain *out, const struct gw_archive_version *v)
 {
 	struct gw_rebuild_from *listed = calloc(1, sizeof *listed + v->length * sizeof listed->patches[0]);
 
@@ -215,28 +215,6 @@ static int list_chain(struct gw_chain *out, const struct gw_archive_version *v)
 	listed->anchor = v->manifest->id;
 	out->anchor = (struct gw_head_entry){v->manifest->id, v->manifest->to, v->manifest->to};
 	return 0;
-}
-
-int gw_chain_find(struct gw_chain *out, const struct gw_board *board, const char *policy, const uint8_t *run,
-		  uint64_t version, struct gw_manifest *manifest, struct gw_diag *why)
-{
-	struct gw_archive archive;
-	int err = gw_archive_make(&archive, board, policy, GW_ARCHIVE_READ);
-	const struct gw_archive_version *v = gw_archive_find(&archive, run, version);
-
-	if (!err && !v)
-		err = gw_diag_set(why, GW_ENOENT,
-				  "version %llu of policy %s is not stored on this host; `godwit export --list` shows "
-				  "the versions that are",
-				  (unsigned long long)version, policy);
-	if (!err)
-		err = list_chain(out, v);
-	if (!err && manifest) {
-		*manifest = *v->manifest;
-		manifest->digests = NULL;
-	}
-	gw_archive_free(&archive);
-	return err;
 }
 
 void gw_chain_free_found(struct gw_chain *c)

@@ -8,7 +8,7 @@
 #include "daemon/derive/new_object.h"
 #include "patch/assemble/image.h"
 
-struct gw_board;
+struct gw_archive_version;
 struct gw_rebuild_from;
 
 /* A patch file that is the last link of a chain, and the manifest and the version at which the stored links end. */
@@ -34,17 +34,13 @@ static inline struct gw_chain gw_chain_of_anchor(struct gw_head_entry anchor)
 }
 
 /*
- * Finds the chain to any version that this host stores, also of an earlier run (board/archive.h). If `run` is NULL, the
- * number is one of the current run or of its ancestors. `manifest`, unless NULL, gets the signed description of the
- * version, without its digests: its run, and its fingerprint in `after`. Returns GW_ENOENT, with a message for users, if
- * the version is not stored.
+ * Lists the chain to a version of the archive (board/archive.h). Returns GW_ENOMEM or 0.
  *
  * Unlike the functions below, it runs on the loop's thread. Pass the chain to them to read the tensors, and then free it.
  * Nothing keeps the objects from being evicted until they are opened, which then fails with GW_ENOENT.
  */
-int gw_chain_find(struct gw_chain *out, const struct gw_board *board, const char *policy, const uint8_t *run,
-		  uint64_t version, struct gw_manifest *manifest, struct gw_diag *why);
-/* Frees what gw_chain_find has allocated. A zeroed chain is fine. */
+int gw_chain_of_stored(struct gw_chain *out, const struct gw_archive_version *v);
+/* Frees what gw_chain_of_stored has allocated. A zeroed chain is fine. */
 void gw_chain_free_found(struct gw_chain *c);
 
 /* The version after a chain and then a patch file. One of the two may be NULL. */

@@ -1,5 +1,6 @@
 libgw_daemon_la_SOURCES += src/daemon/publish/adapter_stages.c src/daemon/publish/bridge_list.c \
 	src/daemon/publish/adapter_log.c src/daemon/publish/adapter_log.h \
+	src/daemon/publish/ancestry.c src/daemon/publish/ancestry.h \
 	src/daemon/publish/bridge_list.h src/daemon/publish/commit.c src/daemon/publish/divergence.c \
 	src/daemon/publish/divergence.h src/daemon/publish/first_anchor.c src/daemon/publish/first_anchor.h \
 	src/daemon/publish/job_notes.c src/daemon/publish/job_patch.c src/daemon/publish/mirror_bucket.c \

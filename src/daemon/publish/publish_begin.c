@@ -311,6 +311,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		err = gw_deriver_new(&p->deriver, cfg->loop, gw_publisher_derived, p);
 	if (!err)
 		err = gw_abandoned_version_load(p);
+	if (!err)
+		err = gw_ancestry_load(p, why);
 	if (!err) {
 		adopt_origin(p);
 		err = gw_fs_list(cfg->fs, p->dir, sweep_workspace, p);

@@ -4,6 +4,7 @@
 
 #include "config/precisions.h"
 #include "daemon/derive/deriver.h"
+#include "daemon/publish/ancestry.h"
 #include "daemon/publish/bridge_list.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/first_anchor.h"
@@ -45,6 +46,7 @@ struct gw_publisher_handover {
 struct gw_publisher {
 	struct gw_precision precision;
 	struct gw_adapter_log adapter_log;
+	struct gw_ancestry ancestry;
 	struct gw_publisher *first, *next; /* of the policy's precisions; `first` is NULL in the first itself */
 	struct gw_publish_driver *driver;         /* The precisions share it, with its machine, */
 	const struct gw_publish_machine *machine;

@@ -72,16 +72,31 @@ struct gw_chain gw_publisher_chain_before(const struct gw_publisher *p, uint64_t
 	return c;
 }
 
-/* A version that an earlier rollback has abandoned is no ancestor of the newest, but is still one of the trainer's. */
-static const uint8_t *find_abandoned_run(const struct gw_archive *stored, const uint8_t *run, uint64_t number)
+/* Goes back to the last publication that had that number, was below it, or passed over it. Returns NULL if the
+ * manifests no longer reach that far. */
+static const struct gw_manifest *find_last_near(const struct gw_board *board, const struct gw_digest *newest,
+						uint64_t number)
 {
-	if (gw_archive_find(stored, NULL, number))
-		return NULL;
-	for (size_t i = stored->count; i--;) {
-		const struct gw_manifest *m = stored->versions[i].manifest;
+	const struct gw_manifest *m = gw_board_manifest(board, newest, NULL);
 
-		if (m->to == number && gw_run_is_rollback_of(run, m->run))
-			return m->run;
+	while (m && m->to > number && !(m->kind == GW_KIND_TRANSITION && m->from < number))
+		m = gw_board_manifest(board, &m->previous, NULL);
+	return m;
+}
+
+/* A version that an earlier rollback has abandoned is no ancestor of the newest, but is still one of the trainer's. It
+ * does not count if a trainer that went back may have published other weights under its number. */
+static const struct gw_archive_version *find_abandoned(const struct gw_archive *stored, const struct gw_board *board,
+						       const struct gw_publish_record *record, uint64_t number)
+{
+	const struct gw_manifest *last = find_last_near(board, &record->manifest, number);
+
+	for (size_t i = last ? stored->count : 0; i--;) {
+		const struct gw_manifest *m = stored->versions[i].manifest;
+		const int is_replaced = last->to == number && memcmp(last->run, m->run, sizeof m->run) != 0;
+
+		if (m->to == number && gw_run_is_rollback_of(record->run, m->run) && !is_replaced)
+			return &stored->versions[i];
 	}
 	return NULL;
 }
@@ -89,16 +104,24 @@ static const uint8_t *find_abandoned_run(const struct gw_archive *stored, const 
 static int find_in_first(struct gw_rollback *r, const struct gw_publisher *p, struct gw_publish_job *j)
 {
 	const struct gw_board *board = p->cfg.board(p->cfg.mesh_ctx);
+	const struct gw_archive_version *v;
 	struct gw_archive stored;
-	struct gw_manifest found;
 	int err = gw_archive_make(&stored, board, p->policy, GW_ARCHIVE_READ);
 
-	if (!err)
-		err = gw_chain_find(&r->target, board, p->policy, find_abandoned_run(&stored, p->rec.run, j->to), j->to,
-				    &found, &j->result.why);
+	gw_ancestry_mark_lineage(p, &stored);
+	v = gw_archive_find(&stored, NULL, j->to);
+	if (!v)
+		v = find_abandoned(&stored, board, &p->rec, j->to);
+	if (v) {
+		memcpy(j->result.restored_run, v->manifest->run, sizeof j->result.restored_run);
+		err = gw_chain_of_stored(&r->target, v);
+	} else if (!err) {
+		err = gw_diag_set(&j->result.why, GW_ENOENT,
+				  "version %" PRIu64 " of the current run of policy %s is not stored on this host; "
+				  "`godwit export --list` shows the versions that are",
+				  j->to, p->policy);
+	}
 	gw_archive_free(&stored);
-	if (!err)
-		memcpy(j->result.restored_run, found.run, sizeof found.run);
 	return err;
 }
 
@@ -106,11 +129,18 @@ static int find_in_first(struct gw_rollback *r, const struct gw_publisher *p, st
 static int find_in_further(struct gw_rollback *r, const struct gw_publisher *p, const uint8_t *restored_run,
 			   uint64_t number)
 {
+	const struct gw_archive_version *v;
+	struct gw_archive stored;
 	uint8_t run[GW_RUN_BYTES];
+	int err = gw_archive_make(&stored, p->cfg.board(p->cfg.mesh_ctx), p->policy, GW_ARCHIVE_READ);
 
 	memcpy(run, restored_run, sizeof run);
 	gw_precision_mark_run(run, p->policy, strlen(p->policy));
-	return gw_chain_find(&r->target, p->cfg.board(p->cfg.mesh_ctx), p->policy, run, number, NULL, NULL);
+	v = gw_archive_find(&stored, run, number);
+	if (!err)
+		err = v ? gw_chain_of_stored(&r->target, v) : GW_ENOENT;
+	gw_archive_free(&stored);
+	return err;
 }
 
 int gw_rollback_plan(struct gw_rollback *r, const struct gw_publisher *p, const struct gw_publish_request *request,

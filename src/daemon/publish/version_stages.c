@@ -328,8 +328,11 @@ static int save_before_record(struct version_task *t, struct gw_run_rules *rules
 	struct gw_publish_job *j = &t->task.work;
 	const struct gw_first_anchor first = first_anchor_of(j);
 	const char *grid = p->precision.reference[0] ? p->precision.reference : t->task.request.path;
-	const int err = j->defers_anchor ? gw_first_anchor_save(&first, p, &j->result.why) : 0;
+	int err = j->defers_anchor ? gw_first_anchor_save(&first, p, &j->result.why) : 0;
 
+	if (!err && j->new_run && !sets_origin(t) && !p->first)
+		err = gw_ancestry_add(p, &j->object.id, j->rollback ? j->result.restored_run : p->rec.run,
+				      &j->result.why);
 	if (err)
 		return err;
 	if (sets_origin(t))
