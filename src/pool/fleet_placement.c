@@ -179,8 +179,12 @@ static const char *loss_of(const struct gw_fleet *f, const struct gw_fleet_hold 
 static int place(struct gw_fleet *f, const struct gw_fleet_hold *h, int is_expiring)
 {
 	struct gw_fleet_row *row = best_candidate(f, h, is_expiring);
+	const int is_last = row && count_free(f) == (row->is_in_service != 0);
 
-	if (!row || (count_free(f) == (row->is_in_service != 0) && !can_grow(f)))
+	if (!row || (is_last && !can_grow(f)))
+		return 0;
+	/* A lost holder must not stall training. The island that is started in its place can load the version. */
+	if (is_last && h->granted && row->is_in_service && has_passed(row, h))
 		return 0;
 	gw_fleet_give_order(f, row, h);
 	return 1;
