@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """A trainer's host starts again with more versions in its store than its board holds without a head (VERSIONS=N). It is their only
-holder: a newcomer gets the newest from it, and what no head reaches leaves the disk."""
+holder: a newcomer gets the newest from it, and the objects that exceed its limit for past versions leave the disk."""
 import os
 import shutil
 import subprocess
@@ -11,7 +11,7 @@ import numpy as np
 from harness import Failed, Fleet, Host, main
 from exports import write_shard
 
-KEPT_MOST = 320 + 256 + 16  # steps that stay in any case, manifests that no head reaches, anchors and skips
+KEPT_MOST = 1024  # proto/STORE.md, "Past versions"
 
 
 class History:
@@ -89,12 +89,12 @@ def newcomer(history: History) -> Host:
 
 
 def wait_tidy(h: Host) -> None:
-    h.fleet.wait(f"{h.name} drops what no head reaches", 300, lambda: stored(h) <= KEPT_MOST, every=0.25)
+    h.fleet.wait(f"{h.name} drops its oldest versions", 300, lambda: stored(h) <= KEPT_MOST, every=0.25)
 
 
 def test() -> None:
     with Fleet() as fleet:
-        history = begin(fleet, int(os.environ.get("VERSIONS", "600")))
+        history = begin(fleet, int(os.environ.get("VERSIONS", "1060")))
         history.fleet.trainer.start()
         newcomer(history)
         wait_tidy(history.fleet.trainer)
