@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import signal
@@ -111,6 +112,11 @@ class Story:
         (left / "model.safetensors").touch()
         self.host.call("export", 7, f"{self.top}/again/")
         assert [path.name for path in self.top.glob("*again*")] == ["again"]
+        (running := self.top / ".twice.tmp-0123456789abcdef/model").mkdir(parents=True)
+        fcntl.flock(lock := os.open(running.parent, os.O_RDONLY), fcntl.LOCK_EX)
+        self.host.call("export", 7, self.top / "twice")
+        os.close(lock)
+        assert running.exists(), "an export has removed the files of one that is still running"
 
     def an_interrupted_export_leaves_nothing(self) -> None:
         """An export that has finished before the signal is repeated."""

@@ -3,9 +3,11 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "base/path.h"
 #include "base/publish.h"
+#include "io/os/files/lock.h"
 #include "io/os/store/borrow.h"
 #include "patch/diff/fold.h"
 #include "patch/disk/disk.h"
@@ -196,15 +198,21 @@ static void empty_scratch(struct gw_fs *fs, const char *scratch)
 	(void)gw_fs_list(fs, scratch, remove_entry, &((struct sweep){.fs = fs, .directory = scratch}));
 }
 
-static int empty_if_scratch(void *ctx, const char *name)
+/* An export that is still running holds the lock of its scratch directory. */
+static int remove_if_abandoned(void *ctx, const char *name)
 {
 	const struct sweep *s = ctx;
 	char prefix[NAME_MAX + sizeof "..tmp-"], *path = gw_path_join(s->directory, name);
 	struct gw_stat st;
+	int lock;
 
 	(void)snprintf(prefix, sizeof prefix, ".%s.tmp-", s->output_name);
-	if (path && !strncmp(name, prefix, strlen(prefix)) && !gw_fs_stat(s->fs, path, &st) && st.type == GW_FILE_DIR)
+	if (path && !strncmp(name, prefix, strlen(prefix)) && !gw_fs_stat(s->fs, path, &st) && st.type == GW_FILE_DIR &&
+	    !gw_lock_path(path, 0, &lock, NULL)) {
 		empty_scratch(s->fs, path);
+		(void)gw_publish_remove(s->fs, path);
+		(void)close(lock);
+	}
 	free(path);
 	return 0;
 }
@@ -215,22 +223,26 @@ static void remove_leftovers(struct gw_fs *fs, const char *out)
 	char *parent = gw_path_dir(out);
 
 	if (parent)
-		(void)gw_fs_list(fs, parent, empty_if_scratch, &((struct sweep){fs, parent, gw_path_base(out)}));
+		(void)gw_fs_list(fs, parent, remove_if_abandoned, &((struct sweep){fs, parent, gw_path_base(out)}));
 	free(parent);
-	(void)gw_publish_sweep_of(fs, out);
 }
 
 static int export_to(struct export_job *j, const char *out)
 {
 	struct args *a = j->args;
 	struct gw_publish scratch;
-	int closed, err;
+	int closed, lock, err;
 
 	remove_leftovers(a->fs, out);
 	ending_catch();
 	err = gw_publish_begin_dir(&scratch, a->fs, out, &a->why);
 	if (err)
 		return err;
+	err = gw_lock_path(scratch.temp, 1, &lock, &a->why);
+	if (err) {
+		gw_publish_abort(&scratch);
+		return err;
+	}
 	j->merged = gw_path_join(scratch.temp, "merged");
 	j->directory = gw_path_join(scratch.temp, "model");
 	err = j->merged && j->directory ? write_directory(j) : GW_ENOMEM;
@@ -239,6 +251,7 @@ static int export_to(struct export_job *j, const char *out)
 		err = closed ? closed : gw_publish_move(a->fs, j->directory, scratch.path, &a->why);
 	empty_scratch(a->fs, scratch.temp);
 	gw_publish_abort(&scratch);
+	(void)close(lock);
 	free(j->merged);
 	free(j->directory);
 	return err;
