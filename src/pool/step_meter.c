@@ -100,6 +100,9 @@ static double find_tokens(const struct gw_step_meter *m, const struct gw_step_jo
 {
 	if (!job->needs_engine_tokens)
 		return (double)job->step.tokens;
+	/* The counts are yet to come if they are below what the replies prove. */
+	if (job->step.engine_tokens < gw_max_u64(job->step.tokens, job->step.rollouts))
+		return NAN;
 	return m->has_engine_tokens && !job->step.is_shared ? (double)job->step.engine_tokens : NAN;
 }
 

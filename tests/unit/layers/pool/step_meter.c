@@ -138,6 +138,8 @@ START_TEST(the_engines_count_serves_only_a_lone_job_whose_replies_do_not_tell)
 	ck_assert_double_eq(publish(&m, "a", 1, 4).tokens, 9);
 	add_told(&m, "", 1, 5);
 	ck_assert_double_eq(publish(&m, "", 4, 5).tokens, 5);
+	add(&m, 4, "", 0);
+	ck_assert_msg(isnan(publish(&m, "", 5, 6).tokens), "a rollout has had no tokens");
 }
 END_TEST
 
