@@ -32,6 +32,7 @@ struct gw_generation_news {
 	uint64_t highest_version; /* No token so far was computed by a later one. */
 	int is_leaving;		  /* It aborts requests in order to hand them over, and no client has asked for that. */
 	uint64_t held_max_bytes;  /* A stream that has grown beyond this is no longer held. */
+	bool goes_back;		  /* It ends its rollouts in order to load an earlier version for a hold. */
 };
 
 enum gw_generation_verdict {

@@ -346,6 +346,9 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 		if (news->is_leaving && (is_error ? !has_version_ended(gw_pick(after(line, "data: "), "error"))
 						  : gw_generation_is_aborted(event) || is_end_of_nothing(g, event)))
 			return take_handover(g, line);
+		if (news->goes_back && is_error && has_version_ended(gw_pick(after(line, "data: "), "error")) &&
+		    (gw_generation_can_continue(g) || gw_generation_can_restart(g)))
+			return take_handover(g, line);
 		g->part.has_events = 1;
 		if (!is_stamp && !is_error && !gw_bytes_begin(line, "data: [DONE]"))
 			return take_data(g, event, f, out);

@@ -147,6 +147,13 @@ class Judge:
                  else [host for _, host in attempts] or self.evidence.islands)
         return any(self.has_suffered(host, kinds, request.sent, request.received) for host in hosts)
 
+    def has_gone_back(self, request):
+        """Whether an island that has had the request was held meanwhile, at a version that it had passed."""
+        islands = {self.evidence.islands[host] for _, host in self.attempts(request)}
+        return any(hold.asked < request.received and request.sent < min(hold.reached, hold.over)
+                   and hold.version < self.newest(request.received)[1] and not islands.isdisjoint(hold.islands or islands)
+                   for hold in self.evidence.holds)
+
     def cannot_run_again(self, request):
         has_begun = request.status == 200 and request.is_stream and not request.is_held
         hosts = [host for _, host in self.attempts(request)]
@@ -210,6 +217,8 @@ class Judge:
 
     def version_ended(self, request):
         """Its island has gone on to another run, or to another version if the request was bound."""
+        if self.has_gone_back(request) and self.cannot_run_again(request):
+            return True
         attempts = self.attempts(request)[-1:] or [(request.sent, host) for host in self.evidence.islands]
         is_bound = "single" in request.accept or ("exact" in request.accept and not self.binding_holds(request))
         parts, newest = 2 if is_bound or request.wants_adapter else 1, self.newest(request.received)
@@ -220,7 +229,7 @@ class Judge:
                    for at, host in attempts for s in self.sightings(host, min(at, request.sent), request.received))
 
     def nowhere_to_continue(self, request):
-        return (self.was_interrupted(request, INTERRUPTS) and not self.able_hosts(request)
+        return ((self.was_interrupted(request, INTERRUPTS) or self.has_gone_back(request)) and not self.able_hosts(request)
                 and (not re.search("no other island (of its precision )?is ready", request.error) or self.no_island(request)))
 
     def other_adapter(self, request):

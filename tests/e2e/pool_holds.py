@@ -155,7 +155,14 @@ class Story(Fleet):
             self.version += 1
             self.trainer.publish(self.policy, write(self.root / f"anchor-{self.version}", self.version), anchor=True)
         self.catch_up()
+        engine, rollouts = self.scripted[self.held], []
+        engine.tell("holds 1")
+        since = len(engine.lines())
+        self.wait("a rollout stays on that island", 60, lambda: rollouts.append(Asked(self.port, body_of("hold=0"), timeout=90))
+                  or any(line.startswith("held") for line in engine.lines()[since:]), 0.2)
         self.go_back_to(2)
+        assert {(reply.status, reply.headers["policy-island"]) for reply in map(Asked.reply, rollouts)} == {(200, "gpu-10")}
+        engine.tell("holds 0")
 
     def a_hold_waits_for_the_island_of_the_last(self) -> None:
         """A script evaluates one version after the other, and the released island has yet to catch up."""

@@ -318,14 +318,16 @@ static int is_large_handover(const struct gw_pool_request *p)
 	       is_handed_over(p) && gw_generation_is_aborted(bytes_of(&p->reply.content));
 }
 
-/* A gate ends the requests of a run that it leaves. After a rollback their trainer is still there, and needs replies.
- */
-static int is_ended_by_rollback(const struct gw_pool_request *p)
+/* A gate ends its requests before it goes back, for a rollback or for a hold. Their trainer is still there, and needs
+ * replies. */
+static int is_ended_by_going_back(const struct gw_pool_request *p)
 {
 	const struct gw_admit_rules *rules = &p->routed.target->rules;
 
-	return !p->client->begun && p->reply.status == 503 && rules->any_newest &&
-	       gw_run_is_rollback_of(rules->newest_run, p->attempt.gate_run) && may_repeat(p, GW_ATTEMPT_HANDED_OVER);
+	if (p->client->begun || p->reply.status != 503 || !may_repeat(p, GW_ATTEMPT_HANDED_OVER))
+		return 0;
+	return gw_attempt_meets_hold(p) ||
+	       (rules->any_newest && gw_run_is_rollback_of(rules->newest_run, p->attempt.gate_run));
 }
 
 static void judge(struct gw_pool_request *p)
@@ -364,7 +366,7 @@ static void deliver(struct gw_pool_request *p)
 		retry(p, GW_ATTEMPT_FAILED);
 	else if (is_misfit)
 		fail_with_reply(p, r);
-	else if (is_large_handover(p) || is_ended_by_rollback(p))
+	else if (is_large_handover(p) || is_ended_by_going_back(p))
 		move(p);
 	else if (r->status >= 400 && r->status < 500 && may_repeat(p, GW_ATTEMPT_HANDED_OVER) &&
 		 gw_continuation_restart(p))

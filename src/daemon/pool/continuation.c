@@ -115,8 +115,8 @@ size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
 {
 	const uint64_t held_max_bytes = gw_island_pool_of(p->client)->settings.held_max_bytes;
 
-	p->continuation.news =
-		(struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving, held_max_bytes};
+	p->continuation.news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving,
+							   held_max_bytes, gw_attempt_meets_hold(p)};
 	/* A few bytes can release a huge event that the generation has held back. */
 	return is_followed(p) ? p->reply.content.n + p->client->charged_bytes / 256 : 0;
 }

@@ -137,6 +137,12 @@ void gw_pool_request_ask(struct gw_front_client *c);
 void gw_pool_request_decided(const struct gw_routing_choice *d);
 void gw_pool_request_end(struct gw_front_client *c);
 
+/* Whether it is a rollout whose island has been held since it began. That island may have to go back to the version. */
+static inline bool gw_attempt_meets_hold(const struct gw_pool_request *p)
+{
+	return p->routed.target->is_held && !gw_routing_hold_of(gw_island_pool_of(p->client)->routing, &p->routed);
+}
+
 /* pool_models.c */
 /* Keeps an island's reply to GET /v1/models, and gives it the published adapters in place of the island's own. */
 int gw_pool_take_models(struct gw_island_pool *pool, struct gw_pool_reply *r);
