@@ -94,14 +94,19 @@ static double find_rollout_wait(const struct gw_step_job *job)
 	return (double)job->step.busy_ns / 1e9;
 }
 
+/* The engines' counts are yet to come if they are below what the replies prove. The next step then gets all of them. */
+static bool are_counts_late(const struct gw_step_job *job)
+{
+	return job->needs_engine_tokens && job->step.engine_tokens < gw_max_u64(job->step.tokens, job->step.rollouts);
+}
+
 /* The engines' counters come seconds late and cover all jobs, so they serve only if the replies do not tell. They go on
  * serving in steps without rollouts, which get the late counts. */
 static double find_tokens(const struct gw_step_meter *m, const struct gw_step_job *job)
 {
 	if (!job->needs_engine_tokens)
 		return (double)job->step.tokens;
-	/* The counts are yet to come if they are below what the replies prove. */
-	if (job->step.engine_tokens < gw_max_u64(job->step.tokens, job->step.rollouts))
+	if (are_counts_late(job))
 		return NAN;
 	return m->has_engine_tokens && !job->step.is_shared ? (double)job->step.engine_tokens : NAN;
 }
@@ -115,6 +120,7 @@ struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct
 	 */
 	const double counted_s = step->is_whole && step_s > 0 ? step_s : (double)(now_ns - step->began_ns) / 1e9;
 	const bool is_reported = step->has_update_report && step->updated_version == name->version;
+	const uint64_t carried_tokens = are_counts_late(job) ? step->engine_tokens : 0;
 	const struct gw_step_load load = {
 		.rollouts = (double)step->rollouts,
 		.staleness_mean = step->rollouts ? step->staleness_sum / (double)step->rollouts : NAN,
@@ -131,6 +137,7 @@ struct gw_step_load gw_step_meter_end_step(struct gw_step_meter *m, const struct
 	gw_step_meter_note_newest(m, name, now_ns);
 	begin_step(job, now_ns);
 	job->step.is_whole = true;
+	job->step.engine_tokens = carried_tokens;
 	return load;
 }
 

@@ -153,7 +153,7 @@ class Pooled(Fleet):
     def the_engines_count_what_replies_do_not_tell(self) -> None:
         """The pool does not follow these streams. Counts reach it a moment later, so they may fall into the next step."""
         def generated() -> float:
-            return float(sum(step["tokens"] for step in self.steps(f"?after={first}")["steps"]))
+            return float(sum(step["tokens"] or 0 for step in self.steps(f"?after={first}")["steps"]))
 
         self.wait("both engines have told their counts", 60, every=0.2, condition=lambda: all(
             row["tokens_per_s"] is not None for row in self.trainer.health("p")["fleet"]["islands"]))

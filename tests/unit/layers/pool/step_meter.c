@@ -140,6 +140,12 @@ START_TEST(the_engines_count_serves_only_a_lone_job_whose_replies_do_not_tell)
 	ck_assert_double_eq(publish(&m, "", 4, 5).tokens, 5);
 	add(&m, 4, "", 0);
 	ck_assert_msg(isnan(publish(&m, "", 5, 6).tokens), "a rollout has had no tokens");
+	add_told(&m, "", 1, 40);
+	add(&m, 5, "", 0);
+	gw_step_meter_add_engine_tokens(&m, 30);
+	ck_assert(isnan(publish(&m, "", 6, 7).tokens));
+	gw_step_meter_add_engine_tokens(&m, 25);
+	ck_assert_double_eq(publish(&m, "", 7, 8).tokens, 55);
 }
 END_TEST
 
