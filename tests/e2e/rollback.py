@@ -191,6 +191,7 @@ def a_number_that_was_used_again_is_not_confused(job: Job) -> None:
     forget_unkept_versions(job)
     ends(job.host, 1, ["not stored"], "rollback", 3)
     job.roll_back(1)
+    ends(job.host, 1, ["not stored"], "rollback", 3)  # The newest manifest is now below that number, and tells nothing about it.
     job.host.call("keep", "--release", "all")
 
 

@@ -72,33 +72,17 @@ struct gw_chain gw_publisher_chain_before(const struct gw_publisher *p, uint64_t
 	return c;
 }
 
-/* Goes back to the last publication that had that number, was below it, or passed over it. Returns NULL if the
- * manifests no longer reach that far. */
-static const struct gw_manifest *find_last_near(const struct gw_board *board, const struct gw_digest *newest,
-						uint64_t number)
-{
-	const struct gw_manifest *m = gw_board_manifest(board, newest, NULL);
-
-	while (m && m->to > number && !(m->kind == GW_KIND_TRANSITION && m->from < number))
-		m = gw_board_manifest(board, &m->previous, NULL);
-	return m;
-}
-
-/* A version that an earlier rollback has abandoned is no ancestor of the newest, but is still one of the trainer's. It
- * does not count if a trainer that went back may have published other weights under its number. */
+/* A version that an earlier rollback has abandoned is no ancestor of the newest, but is still one of the trainer's. A
+ * trainer that went back may have used its number twice, so only the last publication with that number counts. If the
+ * manifests no longer reach that one, nothing shows which weights are meant. */
 static const struct gw_archive_version *find_abandoned(const struct gw_archive *stored, const struct gw_board *board,
 						       const struct gw_publish_record *record, uint64_t number)
 {
-	const struct gw_manifest *last = find_last_near(board, &record->manifest, number);
+	const struct gw_manifest *m = gw_board_manifest(board, &record->manifest, NULL);
 
-	for (size_t i = last ? stored->count : 0; i--;) {
-		const struct gw_manifest *m = stored->versions[i].manifest;
-		const int is_replaced = last->to == number && memcmp(last->run, m->run, sizeof m->run) != 0;
-
-		if (m->to == number && gw_run_is_rollback_of(record->run, m->run) && !is_replaced)
-			return &stored->versions[i];
-	}
-	return NULL;
+	while (m && m->to != number)
+		m = gw_board_manifest(board, &m->previous, NULL);
+	return m && gw_run_is_rollback_of(record->run, m->run) ? gw_archive_find(stored, m->run, number) : NULL;
 }
 
 static int find_in_first(struct gw_rollback *r, const struct gw_publisher *p, struct gw_publish_job *j)
