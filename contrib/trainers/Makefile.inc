@@ -163,6 +163,7 @@ EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.
 	contrib/trainers/godwit_trainers/verl.py contrib/trainers/grpo.py contrib/trainers/packages.txt \
 	contrib/trainers/pyproject.toml contrib/trainers/tests/test_hooks.py contrib/trainers/tests/test_hub.py \
 	contrib/trainers/tests/test_models.py
+EXTRA_DIST += contrib/trainers/godwit_trainers/waiting.py
 EXTRA_DIST += contrib/trainers/godwit_trainers.pth contrib/trainers/godwit_trainers/py.typed
 EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_trainers/verl_pool.py \
 	contrib/trainers/tests/test_pool.py contrib/trainers/tests/turns.py
