@@ -25,58 +25,65 @@ void gw_fleet_init(struct gw_fleet *f, const struct gw_fleet_config *cfg, struct
 
 void gw_fleet_free(struct gw_fleet *f)
 {
-	while (f->row_n)
-		free(f->rows[--f->row_n]);
+	while (f->island_n)
+		free(f->islands[--f->island_n]);
 	while (f->cluster_n)
 		free(f->clusters[--f->cluster_n]);
-	free((void *)f->rows);
-	f->rows = NULL;
+	free((void *)f->islands);
+	f->islands = NULL;
 }
 
 /* --- gates --- */
 
-unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *island)
+unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *name)
 {
-	const struct gw_fleet_row *row = gw_fleet_find_row(f, island);
+	const struct gw_fleet_island *island = gw_fleet_find_island(f, name);
 
-	return row ? row->precision : 0;
+	return island ? island->precision : 0;
 }
 
-int gw_fleet_connect(struct gw_fleet *f, struct gw_fleet_gate *g, const char *island, uint64_t now_ns)
+int gw_fleet_connect(struct gw_fleet *f, struct gw_target *g, const char *name, uint64_t now_ns)
 {
-	const int is_new = !gw_fleet_find_row(f, island);
-	struct gw_fleet_row *row;
+	const int is_new = !gw_fleet_find_island(f, name);
+	struct gw_fleet_island *island;
 
 	f->now_ns = now_ns;
-	row = gw_fleet_add_row(f, island);
-	if (!row)
+	island = gw_fleet_add_island(f, name);
+	if (!island)
 		return GW_ENOMEM;
+	assert(!g->island);
+	g->island = island;
+	if (gw_routing_add(f->routing, g)) {
+		g->island = NULL;
+		return GW_ENOMEM;
+	}
 	/* Those that connect right after the pool's start have been starting for an unknown time. */
 	if (is_new && now_ns > f->began_ns + REDIAL_NS)
-		row->listed_ns = row->running_ns = now_ns;
-	if (!row->gates && row->precision != g->target->precision)
-		row->hold_id = 0;
-	if (!row->gates)
-		row->precision = g->target->precision;
-	row->has_precision = 1;
-	row->away_ns = row->awaited_ns = 0;
-	*g = (struct gw_fleet_gate){.target = g->target, .row = row, .next = row->gates};
-	row->gates = g;
-	gw_routing_set_standing(f->routing, g->target, (struct gw_target_standing){.is_catching_up = 1});
+		island->listed_ns = island->running_ns = now_ns;
+	if (!island->gates && island->precision != g->precision)
+		island->hold_id = 0;
+	if (!island->gates)
+		island->precision = g->precision;
+	island->has_precision = 1;
+	island->away_ns = island->awaited_ns = 0;
+	g->next = island->gates;
+	island->gates = g;
+	gw_routing_set_catching_up(f->routing, g, true);
 	return 0;
 }
 
-void gw_fleet_disconnect(struct gw_fleet *f, struct gw_fleet_gate *g, uint64_t now_ns)
+void gw_fleet_disconnect(struct gw_fleet *f, struct gw_target *g, uint64_t now_ns)
 {
-	struct gw_fleet_row *row = g->row;
+	struct gw_fleet_island *island = g->island;
 
 	f->now_ns = now_ns;
-	GW_SLIST_REMOVE(row->gates, g);
-	g->row = NULL;
-	if (row->gates)
+	gw_routing_remove(f->routing, g);
+	GW_SLIST_REMOVE(island->gates, g);
+	g->island = NULL;
+	if (island->gates)
 		return;
-	row->away_ns = now_ns;
-	row->awaited_ns = g->is_ending ? 0 : now_ns + RECONNECT_NS;
+	island->away_ns = now_ns;
+	island->awaited_ns = g->stop == GW_STOP_END ? 0 : now_ns + RECONNECT_NS;
 }
 
 void gw_fleet_note_newest(struct gw_fleet *f, const uint8_t run[16], uint64_t version)
@@ -102,29 +109,44 @@ void gw_fleet_note_precisions(struct gw_fleet *f, unsigned precisions)
 
 /* --- going on --- */
 
-static int is_gone(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_gone(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
 	const uint64_t absence_ns = gw_fleet_absence_ns(f);
 
-	if (row->gates || row->job)
+	if (island->gates || island->job)
 		return 0;
-	if (row->state == GW_FLEET_LEAVING && !row->hold_id) /* A daemon that only restarts announces its end too. */
+	if (island->departure && !island->hold_id) /* A daemon that only restarts announces its end too. */
 		return 1;
-	/* A StatefulSet does not replace a pod on a node that hangs, so its row must stay for the pool to do so. */
-	if (gw_fleet_is_scaled(row) && !row->cluster->listed_ns && gw_fleet_ordinal(row->name) < row->cluster->replicas)
+	/* A StatefulSet does not replace a pod on a node that hangs, so it must stay listed for the pool to do so. */
+	if (gw_fleet_is_scaled(island) && !island->cluster->listed_ns &&
+	    gw_fleet_ordinal(island->name) < island->cluster->replicas)
 		return 0;
-	return f->now_ns > row->away_ns + absence_ns;
+	return f->now_ns > island->away_ns + absence_ns;
+}
+
+static void check_invariants(struct gw_fleet *f, const struct gw_fleet_island *island)
+{
+	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, island->hold_id);
+
+	assert((island->phase == GW_FLEET_LEAVING) == (island->departure >= GW_DEPARTURE_ENDING));
+	assert(island->phase != GW_FLEET_SERVING || island->is_in_service);
+	assert(!island->is_in_service || (island->gates && island->departure != GW_DEPARTURE_RELEASED));
+	assert(!island->hold_id || (h && h->precision == island->precision));
+	assert(!island->job || island->cluster);
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		assert(g->island == island && (!g->hold_id || g->hold_id == island->hold_id));
 }
 
 void gw_fleet_refresh(struct gw_fleet *f, uint64_t now_ns)
 {
 	f->now_ns = now_ns;
 	gw_fleet_follow_holds(f);
-	for (uint32_t i = 0; i < f->row_n; i++)
-		gw_fleet_judge_row(f, f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		gw_fleet_judge_island(f, f->islands[i]);
 	gw_fleet_place_holds(f);
-	for (uint32_t i = 0; i < f->row_n; i++)
-		gw_fleet_apply_row(f, f->rows[i]);
+	gw_fleet_decide_departures(f);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		check_invariants(f, f->islands[i]);
 }
 
 static void measure_drain(struct gw_fleet *f)
@@ -148,22 +170,23 @@ static void measure_use(struct gw_fleet *f)
 
 	for (uint32_t i = 0; i < f->cluster_n; i++)
 		f->clusters[i]->most_requests = 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
 		uint32_t requests = 0;
 
-		if (!row->is_in_service || !row->cluster)
+		if (!island->is_in_service || !island->cluster)
 			continue;
-		for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-			requests += g->target->outstanding;
-		row->requests += (requests - row->requests) / (double)gw_min_u64(++row->serving_ticks, memory_ticks);
-		row->cluster->most_requests = gw_max_double(row->cluster->most_requests, row->requests);
+		for (const struct gw_target *g = island->gates; g; g = g->next)
+			requests += g->outstanding;
+		island->requests +=
+			(requests - island->requests) / (double)gw_min_u64(++island->serving_ticks, memory_ticks);
+		island->cluster->most_requests = gw_max_double(island->cluster->most_requests, island->requests);
 	}
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
 
-		row->is_underused = row->job && row->cluster && row->serving_ticks >= memory_ticks &&
-				    row->requests * UNDERUSE < row->cluster->most_requests;
+		island->is_underused = island->job && island->cluster && island->serving_ticks >= memory_ticks &&
+				       island->requests * UNDERUSE < island->cluster->most_requests;
 	}
 }
 
@@ -172,9 +195,9 @@ void gw_fleet_tick(struct gw_fleet *f, int is_active, uint64_t now_ns)
 	const uint32_t wanted = f->demand.wanted;
 
 	gw_fleet_refresh(f, now_ns);
-	for (uint32_t i = f->row_n; i--;)
-		if (is_gone(f, f->rows[i]))
-			gw_fleet_remove_row(f, i);
+	for (uint32_t i = f->island_n; i--;)
+		if (is_gone(f, f->islands[i]))
+			gw_fleet_remove_island(f, i);
 	measure_drain(f);
 	measure_use(f);
 	gw_fleet_count_tokens(f);
@@ -201,19 +224,17 @@ struct gw_fleet_counts gw_fleet_count(const struct gw_fleet *f, const uint8_t ru
 {
 	struct gw_fleet_counts n = {0};
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 		int is_ready = 0, serves = 0;
 
-		for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-			const struct gw_target *t = g->target;
-
+		for (const struct gw_target *t = island->gates; t; t = t->next) {
 			is_ready |= gw_target_serves(t) && !gw_routing_is_behind(f->routing, t);
-			if (run && (gw_target_serves(t) || (t->is_held && row->phase == GW_FLEET_HELD)))
+			if (run && (gw_target_serves(t) || (t->is_held && island->phase == GW_FLEET_HELD)))
 				serves |= gw_is_same_job(t->rules.run, run) && t->rules.served >= version;
 		}
-		n.connected += row->gates != NULL;
-		n.in_service += row->is_in_service || serves;
+		n.connected += island->gates != NULL;
+		n.in_service += island->is_in_service || serves;
 		n.ready += is_ready != 0;
 		n.serving += serves != 0;
 	}

@@ -1,15 +1,9 @@
 /*
  * The pool's table of islands (proto/POOL.md, "The table of islands"). It alone decides which islands count: routing,
  * updates, `godwit wait`, the demand, holds and the scalers all read it. It reads no clock and does no I/O.
- *
- *     queued ─> starting ─> catching up ─> serving <─> held          any state ─> leaving ─> (no row)
- *                  ↑  └──────────┴─ too long ─> stuck ─> serving, or leaving once its replacement serves
- *                  └─ its engine or its tunnel has gone
+ * fleet_island.h describes an island and its life cycle.
  *
  * The owner reports gates and jobs, and calls gw_fleet_refresh() before anything reads the table again.
- *
- * Invariants, which gw_fleet_refresh() asserts: a serving island has a gate that has caught up. Only an island that is
- * not needed is released to be stopped, and it never returns. An island has a hold only in that hold's precision.
  */
 #ifndef GW_POOL_FLEET_H
 #define GW_POOL_FLEET_H
@@ -17,106 +11,14 @@
 #include "pool/clusters.h"
 #include "pool/routing.h"
 
-enum { GW_FLEET_NAME_BYTES = 64, GW_FLEET_CLUSTERS_MAX = 64, GW_FLEET_NODES_MAX = 128, GW_FLEET_ROWS_MAX = 4096 };
+enum { GW_FLEET_CLUSTERS_MAX = 64, GW_FLEET_NODES_MAX = 128, GW_FLEET_ISLANDS_MAX = 4096 };
 enum { GW_FLEET_TEXT_BYTES = 256, GW_FLEET_PRECISIONS_MAX = 32 };
-
-enum gw_fleet_state {
-	GW_FLEET_QUEUED,
-	GW_FLEET_STARTING,
-	GW_FLEET_CATCHING_UP,
-	GW_FLEET_SERVING,
-	GW_FLEET_HELD,
-	GW_FLEET_STUCK,
-	GW_FLEET_LEAVING,
-};
-
-/* The slot has these numbers. */
-enum gw_fleet_job_state {
-	GW_FLEET_NO_JOB,
-	GW_FLEET_JOB_QUEUED,
-	GW_FLEET_JOB_RUNNING,
-	GW_FLEET_JOB_ENDING,
-	GW_FLEET_JOB_FAILED
-};
-
-enum { GW_FLEET_TOKEN_SAMPLES = 11 }; /* They are a second apart. */
-
-/* The tokens that an engine has generated since its gate connected. */
-struct gw_fleet_tokens {
-	uint64_t counter; /* as the engine last reported it */
-	uint64_t total, ticks;
-	struct {
-		uint64_t total, at_ns;
-	} samples[GW_FLEET_TOKEN_SAMPLES];
-};
-
-/* One gate of an island. The owner keeps its memory, and the first part up to date. */
-struct gw_fleet_gate {
-	struct gw_target *target;
-	int is_ending;		      /* It has announced that its engine will end, and not only restart. */
-	struct gw_m_island_hold hold; /* as it has last reported it */
-
-	struct gw_fleet_row *row;
-	struct gw_fleet_gate *next;
-	int has_caught_up, was_away;
-	uint64_t least_lag; /* while it catches up, or 0 */
-	uint8_t run[16];
-	uint64_t served;      /* of that run, when it was last judged */
-	uint64_t goal, lag;   /* While it catches up: the version that it is heading for, and how far away that was. */
-	uint64_t sent_serial; /* of the last order */
-	struct gw_fleet_tokens tokens;
-};
 
 /* What a scaler says of an island. */
 struct gw_fleet_job {
 	char island[GW_FLEET_NAME_BYTES], node[GW_FLEET_NAME_BYTES];
 	enum gw_fleet_job_state state;
 	uint64_t left_ns; /* until its time limit, or UINT64_MAX */
-};
-
-struct gw_fleet_row {
-	char name[GW_FLEET_NAME_BYTES];
-	enum gw_fleet_state state;
-	enum gw_fleet_state phase;	  /* what its state would be if the pool were not sending it away */
-	enum gw_fleet_state logged_state; /* the owner's */
-	struct gw_fleet_gate *gates;
-	struct gw_fleet_cluster *cluster; /* or NULL */
-	unsigned precision;		  /* It is known once a gate has connected. */
-	int has_precision;
-
-	/* What it serves: */
-	int is_in_service; /* It gets the trainer's requests, so updates wait for it. */
-	int has_served;
-	uint8_t run[16];
-	uint64_t version; /* the last one that it has served after catching up */
-
-	double requests;	/* that it has lately had at a time */
-	uint64_t serving_ticks; /* over which that has been measured */
-	int is_underused;
-
-	/* Its times: */
-	uint64_t listed_ns, running_ns; /* when it first appeared, and on a node; 0 if that was not observed */
-	uint64_t progress_ns;		/* when it began to start, or last served without lagging */
-	uint64_t away_ns;		/* when its last gate went, or 0 */
-	uint64_t awaited_ns;		/* Until then, it is taken to be on its way back. */
-	unsigned strikes;		/* of its cluster when it began to start */
-
-	/* What its scaler says: */
-	enum gw_fleet_job_state job;
-	char node[GW_FLEET_NAME_BYTES]; /* or empty */
-	uint64_t deadline_ns, life_ns;	/* 0 without a time limit */
-	int is_adopted;			/* Its name does not match its cluster's. */
-	int is_outsider;		/* It has been shown to belong to no cluster. */
-
-	/* Its end: */
-	int is_expiring;     /* Its time limit is so near that it needs a successor. */
-	int is_dismissed;    /* It is not needed. That is taken back if the demand rises. */
-	uint64_t cleared_ns; /* when a scaler that only sets a number could first have removed it, or 0 */
-	int is_released;     /* Its scaler has been told to stop it. */
-
-	/* Its hold: */
-	uint32_t hold_id, failed_hold_id; /* 0: none */
-	uint64_t order_serial;
 };
 
 /* A node on which an island has failed. */
@@ -137,10 +39,10 @@ struct gw_fleet_cluster {
 	struct gw_fleet_node nodes[GW_FLEET_NODES_MAX];
 	uint32_t node_n;
 	uint64_t forgiven_ns;
-	double most_requests; /* of any of its rows */
+	double most_requests; /* of any of its islands */
 	uint32_t unplaced;    /* of its held islands, those that are still to be found */
 	uint64_t present,
-		absent_ns; /* how many of the pods that were asked for have a row, and since when too few do */
+		absent_ns; /* how many of the pods that were asked for are listed, and since when too few do */
 
 	/* The answer to its scaler: */
 	uint32_t start;		    /* if it lists its jobs */
@@ -188,8 +90,8 @@ struct gw_fleet {
 	uint8_t newest_run[16];
 	uint64_t newest;
 
-	struct gw_fleet_row **rows; /* in the natural order of their names */
-	uint32_t row_n;
+	struct gw_fleet_island **islands; /* in the natural order of their names */
+	uint32_t island_n;
 	struct gw_fleet_cluster *clusters[GW_FLEET_CLUSTERS_MAX]; /* in the order of preference */
 	uint32_t cluster_n;
 	struct gw_fleet_hold holds[GW_ROUTING_HOLDS_MAX]; /* the oldest first */
@@ -208,28 +110,29 @@ struct gw_fleet {
 	uint64_t changes;			    /* of what must be saved soon */
 };
 
-/* --- fleet.c: the rows --- */
+/* --- fleet.c: the islands --- */
 
 void gw_fleet_init(struct gw_fleet *f, const struct gw_fleet_config *cfg, struct gw_routing *routing, uint64_t now_ns);
 void gw_fleet_free(struct gw_fleet *f);
-/* The gate's target must be in the routing until gw_fleet_disconnect(). */
-int gw_fleet_connect(struct gw_fleet *f, struct gw_fleet_gate *g, const char *island, uint64_t now_ns);
-void gw_fleet_disconnect(struct gw_fleet *f, struct gw_fleet_gate *g, uint64_t now_ns);
+/* Adds a gate, whose kind and precision must be set, to that island and to the routing. */
+int gw_fleet_connect(struct gw_fleet *f, struct gw_target *g, const char *name, uint64_t now_ns);
+/* All of its requests must have ended or been returned. */
+void gw_fleet_disconnect(struct gw_fleet *f, struct gw_target *g, uint64_t now_ns);
 /* The policy's head has changed. */
 void gw_fleet_note_newest(struct gw_fleet *f, const uint8_t run[16], uint64_t version);
 /* Returns the precision with which the island was last connected, or 0. */
-unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *island);
+unsigned gw_fleet_last_precision(const struct gw_fleet *f, const char *name);
 /* A rollout has asked for those precisions, which have a bit each. */
 void gw_fleet_note_precisions(struct gw_fleet *f, unsigned precisions);
-/* Brings all rows up to date with their gates, places holds, and tells the routing. */
+/* Brings all islands up to date with their gates, places holds, and tells the routing. */
 void gw_fleet_refresh(struct gw_fleet *f, uint64_t now_ns);
 /* Call it every second. `is_active` says whether anybody has needed an island since the last time. */
 void gw_fleet_tick(struct gw_fleet *f, int is_active, uint64_t now_ns);
 
 /* Brings the answer to a scaler up to date. `c` may be NULL. If the cluster lists its jobs, its scaler must then be
- * told to stop those rows for which the next function is true. */
+ * told to stop those islands for which the next function is true. */
 void gw_fleet_answer(struct gw_fleet *f, const struct gw_fleet_cluster *c);
-int gw_fleet_must_stop(const struct gw_fleet_row *row);
+int gw_fleet_must_stop(const struct gw_fleet_island *island);
 
 struct gw_fleet_counts {
 	uint32_t connected;
@@ -270,7 +173,7 @@ int gw_fleet_grant_hold(struct gw_fleet *f, struct gw_fleet_hold *h, uint64_t is
 /* Whether an island has yet to confirm an order about that hold, or with 0 the end of any. */
 int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id);
 /* Returns 1 with the order that the gate must now be sent. Ask for each gate after a refresh. */
-int gw_fleet_take_order(struct gw_fleet *f, struct gw_fleet_gate *g, struct gw_m_island_hold *order);
+int gw_fleet_take_order(struct gw_fleet *f, struct gw_target *g, struct gw_m_island_hold *order);
 /* Lets evaluations wait for the islands of a hold of which nothing else is known. */
 void gw_fleet_expect_hold(struct gw_fleet *f, const uint8_t run[16], uint64_t version, unsigned precision);
 
@@ -284,7 +187,7 @@ struct gw_fleet_work {
 	int64_t requests;     /* that the pool has sent there */
 	int64_t queue;	      /* those that its engines have not begun */
 };
-struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_row *row);
+struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_island *island);
 
 /* --- fleet_outage.c: when no island is ready --- */
 
@@ -297,9 +200,9 @@ int gw_fleet_describe_outage(const struct gw_fleet *f, char text[GW_FLEET_TEXT_B
 
 const char *gw_fleet_state_name(enum gw_fleet_state state);
 /* Whether the pool has taken one of its engines out of service. */
-int gw_fleet_engine_fails(const struct gw_fleet_row *row);
+int gw_fleet_engine_fails(const struct gw_fleet_island *island);
 /* Says why the island is stuck or leaving. Returns NULL in other states. */
-const char *gw_fleet_reason(const struct gw_fleet_row *row);
+const char *gw_fleet_reason(const struct gw_fleet_island *island);
 /* Says why f->wanted islands are wanted. */
 void gw_fleet_explain_demand(const struct gw_fleet *f, char reason[GW_DEMAND_REASON_BYTES]);
 /* These return 1 with a sentence if there is something to say. */

@@ -21,19 +21,19 @@ int gw_fleet_hold_needs_islands(const struct gw_fleet_hold *h)
 	return h->is_reached || h->is_due;
 }
 
-int gw_fleet_keeps_hold(const struct gw_fleet *f, const struct gw_fleet_row *row)
+int gw_fleet_keeps_hold(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	if (row->phase == GW_FLEET_STUCK || row->phase == GW_FLEET_LEAVING || row->is_expiring)
+	if (island->phase == GW_FLEET_STUCK || island->phase == GW_FLEET_LEAVING || island->is_expiring)
 		return 0;
-	return row->gates || f->now_ns < row->awaited_ns;
+	return island->gates || f->now_ns < island->awaited_ns;
 }
 
 uint32_t gw_fleet_count_placed(const struct gw_fleet *f, const struct gw_fleet_hold *h)
 {
 	uint32_t n = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		n += f->rows[i]->hold_id == h->id && gw_fleet_keeps_hold(f, f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		n += f->islands[i]->hold_id == h->id && gw_fleet_keeps_hold(f, f->islands[i]);
 	return n;
 }
 
@@ -44,10 +44,10 @@ uint32_t gw_fleet_count_missing(const struct gw_fleet *f, const struct gw_fleet_
 	return h->islands - (uint32_t)gw_min_u64(gw_fleet_count_placed(f, h), h->islands);
 }
 
-void gw_fleet_note_missed_holds(struct gw_fleet *f, const struct gw_fleet_row *row)
+void gw_fleet_note_missed_holds(struct gw_fleet *f, const struct gw_fleet_island *island)
 {
 	for (struct gw_fleet_hold *h = f->holds; h < f->holds + f->hold_n; h++)
-		if (row->precision == h->precision || (row->cluster && row->cluster->unplaced))
+		if (island->precision == h->precision || (island->cluster && island->cluster->unplaced))
 			h->failures += gw_fleet_hold_needs_islands(h) && gw_fleet_count_missing(f, h);
 }
 
@@ -81,41 +81,41 @@ void gw_fleet_expect_hold(struct gw_fleet *f, const uint8_t run[16], uint64_t ve
 
 /* --- orders --- */
 
-void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_fleet_hold *h)
 {
-	assert(!h || h->precision == row->precision);
-	row->hold_id = h ? h->id : 0;
-	row->order_serial = gw_max_u64(f->now_ns + f->wall_offset_ns, row->order_serial + 1);
+	assert(!h || h->precision == island->precision);
+	island->hold_id = h ? h->id : 0;
+	island->order_serial = gw_max_u64(f->now_ns + f->wall_offset_ns, island->order_serial + 1);
 	f->changes++;
 }
 
 void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h)
 {
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->hold_id == h->id)
-			gw_fleet_give_order(f, f->rows[i], NULL);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->hold_id == h->id)
+			gw_fleet_give_order(f, f->islands[i], NULL);
 	memmove(h, h + 1, (size_t)(f->holds + --f->hold_n - h) * sizeof *h);
 	f->changes++;
 }
 
 /* The last bytes of a run differ between precisions, so an order takes them from what the island itself has said. */
-static const uint8_t *own_run(const struct gw_fleet_gate *g, const struct gw_fleet_hold *h)
+static const uint8_t *own_run(const struct gw_target *g, const struct gw_fleet_hold *h)
 {
-	const struct gw_admit_rules *r = &g->target->rules;
+	const struct gw_admit_rules *r = &g->rules;
 
 	if (r->any_newest && gw_is_same_job(r->newest_run, h->run))
 		return r->newest_run;
 	return gw_is_same_job(r->run, h->run) ? r->run : NULL;
 }
 
-int gw_fleet_take_order(struct gw_fleet *f, struct gw_fleet_gate *g, struct gw_m_island_hold *order)
+int gw_fleet_take_order(struct gw_fleet *f, struct gw_target *g, struct gw_m_island_hold *order)
 {
-	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, g->row->hold_id);
+	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, g->island->hold_id);
 	const uint8_t *run = h ? own_run(g, h) : g->hold.run;
 
-	if (!run || gw_max_u64(g->hold.serial, g->sent_serial) >= g->row->order_serial)
+	if (!run || gw_max_u64(g->hold.serial, g->sent_serial) >= g->island->order_serial)
 		return 0;
-	*order = (struct gw_m_island_hold){.serial = g->row->order_serial, .version = g->hold.version};
+	*order = (struct gw_m_island_hold){.serial = g->island->order_serial, .version = g->hold.version};
 	memcpy(order->run, run, sizeof order->run);
 	if (h) {
 		order->version = h->version;
@@ -125,34 +125,34 @@ int gw_fleet_take_order(struct gw_fleet *f, struct gw_fleet_gate *g, struct gw_m
 	return 1;
 }
 
-uint64_t gw_fleet_position(const struct gw_fleet_gate *g)
+uint64_t gw_fleet_position(const struct gw_target *g)
 {
-	return g->target->rules.changing ? g->target->rules.to : g->target->rules.served;
+	return g->rules.changing ? g->rules.to : g->rules.served;
 }
 
-int gw_fleet_has_passed(const struct gw_fleet_gate *g, const uint8_t run[16], uint64_t version)
+int gw_fleet_has_passed(const struct gw_target *g, const uint8_t run[16], uint64_t version)
 {
-	const struct gw_admit_rules *r = &g->target->rules;
+	const struct gw_admit_rules *r = &g->rules;
 
 	return r->takes_requests && gw_is_same_job(r->changing ? r->to_run : r->run, run) &&
 	       gw_fleet_position(g) > version;
 }
 
 /* An order may cross with the commit of a later version, whose outcome then decides whether the island must go back. */
-static int is_passing(const struct gw_fleet_gate *g, const struct gw_fleet_hold *h)
+static int is_passing(const struct gw_target *g, const struct gw_fleet_hold *h)
 {
-	return gw_fleet_has_passed(g, h->run, h->version) && g->target->rules.served <= h->version;
+	return gw_fleet_has_passed(g, h->run, h->version) && g->rules.served <= h->version;
 }
 
 int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 {
 	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, id);
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		for (const struct gw_fleet_gate *g = row->hold_id == id ? row->gates : NULL; g; g = g->next)
-			if (g->hold.serial < row->order_serial || (h && is_passing(g, h)))
+		for (const struct gw_target *g = island->hold_id == id ? island->gates : NULL; g; g = g->next)
+			if (g->hold.serial < island->order_serial || (h && is_passing(g, h)))
 				return 1;
 	}
 	return 0;
@@ -160,37 +160,37 @@ int gw_fleet_awaits_confirmation(struct gw_fleet *f, uint32_t id)
 
 /* --- what the islands report --- */
 
-static const struct gw_fleet_gate *latest_reporter(const struct gw_fleet_row *row)
+static const struct gw_target *latest_reporter(const struct gw_fleet_island *island)
 {
-	const struct gw_fleet_gate *latest = row->gates;
+	const struct gw_target *latest = island->gates;
 
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
+	for (const struct gw_target *g = island->gates; g; g = g->next)
 		if (g->hold.serial > latest->hold.serial || (g->hold.serial == latest->hold.serial && !g->hold.left_ns))
 			latest = g;
 	return latest;
 }
 
-static void take_report(struct gw_fleet *f, struct gw_fleet_row *row, const struct gw_fleet_gate *g)
+static void take_report(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_target *g)
 {
-	struct gw_fleet_hold *h = gw_fleet_find_hold(f, row->hold_id);
-	const int is_from_elsewhere = g->hold.serial > row->order_serial, is_new_row = !row->order_serial;
+	struct gw_fleet_hold *h = gw_fleet_find_hold(f, island->hold_id);
+	const int is_from_elsewhere = g->hold.serial > island->order_serial, is_new_island = !island->order_serial;
 
-	row->order_serial = g->hold.serial;
+	island->order_serial = g->hold.serial;
 	if (g->hold.left_ns && (is_from_elsewhere || h)) {
-		h = is_from_elsewhere ? gw_fleet_add_hold(f, g->hold.run, g->hold.version, row->precision) : h;
-		row->hold_id = h ? h->id : 0;
+		h = is_from_elsewhere ? gw_fleet_add_hold(f, g->hold.run, g->hold.version, island->precision) : h;
+		island->hold_id = h ? h->id : 0;
 		if (h && h->is_foreign)
 			h->until_ns = f->now_ns + g->hold.left_ns;
-		else if (h && is_from_elsewhere && !is_new_row)
+		else if (h && is_from_elsewhere && !is_new_island)
 			h->until_ns = gw_max_u64(h->until_ns, f->now_ns + g->hold.left_ns);
 		else if (h && is_from_elsewhere) /* The hold may have been renewed while the island was away. */
-			gw_fleet_give_order(f, row, h);
+			gw_fleet_give_order(f, island, h);
 		return;
 	}
 	if (!h)
 		return;
-	row->hold_id = 0;
-	row->failed_hold_id = h->id;
+	island->hold_id = 0;
+	island->failed_hold_id = h->id;
 	f->changes++;
 	if (is_from_elsewhere) /* Another pool has released it. */
 		gw_fleet_end_hold(f, h);
@@ -211,14 +211,14 @@ void gw_fleet_route_holds(struct gw_fleet *f)
 		memcpy(holds[i].run, h->run, sizeof h->run);
 	}
 	gw_routing_set_holds(f->routing, holds, f->hold_n);
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, f->rows[i]->hold_id);
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, f->islands[i]->hold_id);
 
-		for (const struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next) {
+		for (struct gw_target *g = f->islands[i]->gates; g; g = g->next) {
 			const int has_it = h && g->hold.left_ns && g->hold.version == h->version &&
 					   gw_is_same_job(g->hold.run, h->run);
 
-			gw_routing_hold(f->routing, g->target, has_it ? h->id : 0);
+			gw_routing_hold(f->routing, g, has_it ? h->id : 0);
 		}
 	}
 }
@@ -228,11 +228,11 @@ void gw_fleet_follow_holds(struct gw_fleet *f)
 	for (uint32_t i = f->hold_n; i--;)
 		if (f->now_ns >= f->holds[i].until_ns)
 			gw_fleet_end_hold(f, &f->holds[i]);
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_gate *g = latest_reporter(f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_target *g = latest_reporter(f->islands[i]);
 
-		if (g && g->hold.serial >= f->rows[i]->order_serial)
-			take_report(f, f->rows[i], g);
+		if (g && g->hold.serial >= f->islands[i]->order_serial)
+			take_report(f, f->islands[i], g);
 	}
 	gw_fleet_route_holds(f);
 }
@@ -251,8 +251,8 @@ void gw_fleet_carry_holds_over(struct gw_fleet *f)
 		h->is_due = 0;
 		h->loss = NULL;
 		f->changes++;
-		for (uint32_t i = 0; i < f->row_n; i++)
-			if (f->rows[i]->hold_id == earlier_id)
-				gw_fleet_give_order(f, f->rows[i], h);
+		for (uint32_t i = 0; i < f->island_n; i++)
+			if (f->islands[i]->hold_id == earlier_id)
+				gw_fleet_give_order(f, f->islands[i], h);
 	}
 }

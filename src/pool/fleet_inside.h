@@ -7,18 +7,18 @@
 #define SECOND_NS UINT64_C(1000000000)
 #define REDIAL_NS (20 * SECOND_NS) /* An island's next dial may take 16 s. */
 
-static inline int gw_fleet_serves(const struct gw_fleet_row *row)
+static inline int gw_fleet_serves(const struct gw_fleet_island *island)
 {
-	return row->phase == GW_FLEET_SERVING || row->phase == GW_FLEET_HELD;
+	return island->phase == GW_FLEET_SERVING || island->phase == GW_FLEET_HELD;
 }
 
-/* Whether a scaler can be asked for the row's cluster. */
-static inline int gw_fleet_is_scaled(const struct gw_fleet_row *row)
+/* Whether a scaler can be asked for the island's cluster. */
+static inline int gw_fleet_is_scaled(const struct gw_fleet_island *island)
 {
-	return row->cluster && row->cluster->asked_ns;
+	return island->cluster && island->cluster->asked_ns;
 }
 
-/* How long a row outlives its gates. A daemon that restarts is back much sooner. */
+/* How long an island outlives its gates. A daemon that restarts is back much sooner. */
 static inline uint64_t gw_fleet_absence_ns(const struct gw_fleet *f)
 {
 	return f->cfg.minute_ns + f->cfg.island_wait_ns + REDIAL_NS;
@@ -36,28 +36,29 @@ static inline uint64_t gw_fleet_overdue_ns(const struct gw_fleet *f)
 	return gw_fleet_start_ns(f, NULL) * 3 / 2 + 2 * f->cfg.minute_ns;
 }
 
-/* fleet_rows.c */
-struct gw_fleet_row *gw_fleet_find_row(const struct gw_fleet *f, const char *name);
-/* Returns the row of that name, which may be new, or NULL if there is no room. */
-struct gw_fleet_row *gw_fleet_add_row(struct gw_fleet *f, const char *name);
-void gw_fleet_remove_row(struct gw_fleet *f, uint32_t index);
+/* fleet_islands.c */
+struct gw_fleet_island *gw_fleet_find_island(const struct gw_fleet *f, const char *name);
+/* Returns the island of that name, which may be new, or NULL if there is no room. */
+struct gw_fleet_island *gw_fleet_add_island(struct gw_fleet *f, const char *name);
+void gw_fleet_remove_island(struct gw_fleet *f, uint32_t index);
 /* Returns the number after the last '-' of the name, or UINT64_MAX. */
 uint64_t gw_fleet_ordinal(const char *name);
 /* Returns the cluster of that name, which may be new, or NULL if there is no room. */
 struct gw_fleet_cluster *gw_fleet_add_cluster(struct gw_fleet *f, const char *name);
 
 /* fleet_nodes.c */
-void gw_fleet_blame_node(struct gw_fleet *f, const struct gw_fleet_row *row);
-void gw_fleet_absolve_node(struct gw_fleet *f, const struct gw_fleet_row *row);
+void gw_fleet_blame_node(struct gw_fleet *f, const struct gw_fleet_island *island);
+void gw_fleet_absolve_node(struct gw_fleet *f, const struct gw_fleet_island *island);
 void gw_fleet_review_nodes(struct gw_fleet *f, struct gw_fleet_cluster *c);
 
 /* fleet_state.c */
-/* Sets the row's phase and what it serves. */
-void gw_fleet_judge_row(struct gw_fleet *f, struct gw_fleet_row *row);
-/* Sets its state, and tells the routing what its gates may get. */
-void gw_fleet_apply_row(struct gw_fleet *f, struct gw_fleet_row *row);
-/* How long the row may go without progress. */
-uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_row *row);
+/* Sets the island's phase and what it serves. */
+void gw_fleet_judge_island(struct gw_fleet *f, struct gw_fleet_island *island);
+/* Decides which of the islands that could stay are being sent away. */
+void gw_fleet_decide_departures(struct gw_fleet *f);
+void gw_fleet_set_departure(struct gw_fleet *f, struct gw_fleet_island *island, enum gw_departure departure);
+/* How long the island may go without progress. */
+uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_island *island);
 
 /* fleet_work.c */
 void gw_fleet_count_tokens(struct gw_fleet *f);
@@ -86,18 +87,18 @@ struct gw_fleet_hold *gw_fleet_add_hold(struct gw_fleet *f, const uint8_t run[16
 					unsigned precision);
 void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h);
 /* Of two orders, an island follows the later one. Without a hold, this one ends the last. */
-void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_row *row, const struct gw_fleet_hold *h);
+void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_fleet_hold *h);
 /* The lowest version at which the gate can still stop. */
-uint64_t gw_fleet_position(const struct gw_fleet_gate *g);
-int gw_fleet_has_passed(const struct gw_fleet_gate *g, const uint8_t run[16], uint64_t version);
+uint64_t gw_fleet_position(const struct gw_target *g);
+int gw_fleet_has_passed(const struct gw_target *g, const uint8_t run[16], uint64_t version);
 /* A new run has begun. */
 void gw_fleet_carry_holds_over(struct gw_fleet *f);
-/* Whether the row's hold, if it has one, can rely on it. */
-int gw_fleet_keeps_hold(const struct gw_fleet *f, const struct gw_fleet_row *row);
+/* Whether the island's hold, if it has one, can rely on it. */
+int gw_fleet_keeps_hold(const struct gw_fleet *f, const struct gw_fleet_island *island);
 /* Counts the islands that the hold lacks, and may yet get. */
 uint32_t gw_fleet_count_missing(const struct gw_fleet *f, const struct gw_fleet_hold *h);
 /* A new island has begun to serve without a hold, so it has failed those that it was started for. */
-void gw_fleet_note_missed_holds(struct gw_fleet *f, const struct gw_fleet_row *row);
+void gw_fleet_note_missed_holds(struct gw_fleet *f, const struct gw_fleet_island *island);
 /* Whether the hold takes its islands from the trainer, now or before a further one could start. */
 int gw_fleet_hold_needs_islands(const struct gw_fleet_hold *h);
 

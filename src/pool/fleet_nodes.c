@@ -15,11 +15,11 @@ int gw_fleet_avoids(const struct gw_fleet *f, const struct gw_fleet_node *node)
 	return f->now_ns < node->avoided_until_ns;
 }
 
-static struct gw_fleet_node *find_node(const struct gw_fleet_row *row)
+static struct gw_fleet_node *find_node(const struct gw_fleet_island *island)
 {
-	for (uint32_t i = 0; row->cluster && i < row->cluster->node_n; i++)
-		if (!strcmp(row->cluster->nodes[i].name, row->node))
-			return &row->cluster->nodes[i];
+	for (uint32_t i = 0; island->cluster && i < island->cluster->node_n; i++)
+		if (!strcmp(island->cluster->nodes[i].name, island->node))
+			return &island->cluster->nodes[i];
 	return NULL;
 }
 
@@ -37,17 +37,17 @@ static struct gw_fleet_node *first_to_end(const struct gw_fleet *f, struct gw_fl
 	return first;
 }
 
-void gw_fleet_blame_node(struct gw_fleet *f, const struct gw_fleet_row *row)
+void gw_fleet_blame_node(struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	struct gw_fleet_cluster *c = row->cluster;
-	struct gw_fleet_node *node = find_node(row);
+	struct gw_fleet_cluster *c = island->cluster;
+	struct gw_fleet_node *node = find_node(island);
 
-	if (!c || !row->node[0])
+	if (!c || !island->node[0])
 		return;
 	if (!node) {
 		node = c->node_n < GW_FLEET_NODES_MAX ? &c->nodes[c->node_n++] : first_to_end(f, c, 0);
 		*node = (struct gw_fleet_node){0};
-		memcpy(node->name, row->node, sizeof node->name);
+		memcpy(node->name, island->node, sizeof node->name);
 	}
 	/* Several islands on one node fail together. */
 	node->failures += !gw_fleet_avoids(f, node);
@@ -56,13 +56,13 @@ void gw_fleet_blame_node(struct gw_fleet *f, const struct gw_fleet_row *row)
 	f->changes++;
 }
 
-void gw_fleet_absolve_node(struct gw_fleet *f, const struct gw_fleet_row *row)
+void gw_fleet_absolve_node(struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	struct gw_fleet_node *node = find_node(row);
+	struct gw_fleet_node *node = find_node(island);
 
 	if (!node)
 		return;
-	*node = row->cluster->nodes[--row->cluster->node_n];
+	*node = island->cluster->nodes[--island->cluster->node_n];
 	f->changes++;
 }
 
@@ -76,14 +76,14 @@ void gw_fleet_review_nodes(struct gw_fleet *f, struct gw_fleet_cluster *c)
 
 	if (!node || f->now_ns < c->forgiven_ns + patience_ns)
 		return;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		if (row->cluster != c)
+		if (island->cluster != c)
 			continue;
-		if (gw_fleet_serves(row))
+		if (gw_fleet_serves(island))
 			return;
-		has_waited |= row->phase == GW_FLEET_QUEUED && f->now_ns > row->listed_ns + patience_ns;
+		has_waited |= island->phase == GW_FLEET_QUEUED && f->now_ns > island->listed_ns + patience_ns;
 	}
 	if (!has_waited)
 		return;

@@ -17,8 +17,8 @@ void gw_fleet_note_refusal(struct gw_fleet *f)
 /* A trainer may well start before its islands, and so may the next job, whose run is a new one. */
 static int has_job_had_island(const struct gw_fleet *f)
 {
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->has_served && gw_is_same_job(f->rows[i]->run, f->newest_run))
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->has_served && gw_is_same_job(f->islands[i]->run, f->newest_run))
 			return 1;
 	return f->outage.has_had_island;
 }
@@ -49,8 +49,8 @@ void gw_fleet_watch_outage(struct gw_fleet *f, uint32_t ready)
 
 static int is_any_island_in_touch(const struct gw_fleet *f)
 {
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->gates || f->now_ns < f->rows[i]->awaited_ns)
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->gates || f->now_ns < f->islands[i]->awaited_ns)
 			return 1;
 	return 0;
 }

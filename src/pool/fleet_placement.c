@@ -11,46 +11,47 @@ enum { TRIES = 2 }; /* Each costs the start of an island. */
 
 /* --- candidates --- */
 
-static int has_passed(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+static int has_passed(const struct gw_fleet_island *island, const struct gw_fleet_hold *h)
 {
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
+	for (const struct gw_target *g = island->gates; g; g = g->next)
 		if (gw_fleet_has_passed(g, h->run, h->version))
 			return 1;
-	return row->has_served && gw_is_same_job(row->run, h->run) && row->version > h->version;
+	return island->has_served && gw_is_same_job(island->run, h->run) && island->version > h->version;
 }
 
 /* Only the island knows whether it can load a version that it has passed. If it cannot, it drops the hold at once. */
-static int can_take(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+static int can_take(const struct gw_fleet_island *island, const struct gw_fleet_hold *h)
 {
-	if (row->hold_id || !row->gates || row->precision != h->precision)
+	if (island->hold_id || !island->gates || island->precision != h->precision)
 		return 0;
-	if (row->phase == GW_FLEET_STUCK || row->phase == GW_FLEET_LEAVING || (row->is_expiring && !row->is_in_service))
+	if (island->phase == GW_FLEET_STUCK || island->phase == GW_FLEET_LEAVING ||
+	    (island->is_expiring && !island->is_in_service))
 		return 0;
-	if (h->id && row->failed_hold_id == h->id)
+	if (h->id && island->failed_hold_id == h->id)
 		return 0;
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (!g->target->rules.any_newest || !gw_is_same_job(g->target->rules.newest_run, h->run))
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		if (!g->rules.any_newest || !gw_is_same_job(g->rules.newest_run, h->run))
 			return 0;
 	return 1;
 }
 
 /* Going back costs a reload, so that comes last. Otherwise those that serve come first. */
-static int preference(const struct gw_fleet_row *row, const struct gw_fleet_hold *h)
+static int preference(const struct gw_fleet_island *island, const struct gw_fleet_hold *h)
 {
-	return 2 * !has_passed(row, h) + (row->is_in_service != 0);
+	return 2 * !has_passed(island, h) + (island->is_in_service != 0);
 }
 
 /* Among equals it takes the first by name, since some schedulers can remove only the last ones. */
-static struct gw_fleet_row *best_candidate(const struct gw_fleet *f, const struct gw_fleet_hold *h, int is_expiring)
+static struct gw_fleet_island *best_candidate(const struct gw_fleet *f, const struct gw_fleet_hold *h, int is_expiring)
 {
-	struct gw_fleet_row *best = NULL;
+	struct gw_fleet_island *best = NULL;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
 
-		if (row->is_expiring == is_expiring && can_take(row, h) &&
-		    (!best || preference(row, h) > preference(best, h)))
-			best = row;
+		if (island->is_expiring == is_expiring && can_take(island, h) &&
+		    (!best || preference(island, h) > preference(best, h)))
+			best = island;
 	}
 	return best;
 }
@@ -60,8 +61,9 @@ static uint32_t count_holders(const struct gw_fleet *f, const struct gw_fleet_ho
 {
 	uint32_t n = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		n += f->rows[i]->hold_id == h->id && f->rows[i]->gates && f->rows[i]->phase != GW_FLEET_LEAVING;
+	for (uint32_t i = 0; i < f->island_n; i++)
+		n += f->islands[i]->hold_id == h->id && f->islands[i]->gates &&
+		     f->islands[i]->phase != GW_FLEET_LEAVING;
 	return n;
 }
 
@@ -69,8 +71,8 @@ static uint32_t count_free(const struct gw_fleet *f)
 {
 	uint32_t n = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		n += f->rows[i]->is_in_service && !f->rows[i]->hold_id;
+	for (uint32_t i = 0; i < f->island_n; i++)
+		n += f->islands[i]->is_in_service && !f->islands[i]->hold_id;
 	return n;
 }
 
@@ -80,8 +82,9 @@ static int can_grow(const struct gw_fleet *f)
 		const struct gw_fleet_cluster *c = f->clusters[i];
 		uint32_t used = 0;
 
-		for (uint32_t k = 0; k < f->row_n; k++)
-			used += f->rows[k]->cluster == c && (f->rows[k]->hold_id || gw_fleet_serves(f->rows[k]));
+		for (uint32_t k = 0; k < f->island_n; k++)
+			used += f->islands[k]->cluster == c &&
+				(f->islands[k]->hold_id || gw_fleet_serves(f->islands[k]));
 		if (c->asked_ns && used < c->share.max)
 			return 1;
 	}
@@ -90,10 +93,10 @@ static int can_grow(const struct gw_fleet *f)
 
 /* --- keeping a hold placed --- */
 
-static int is_idle(const struct gw_fleet_row *row)
+static int is_idle(const struct gw_fleet_island *island)
 {
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (g->target->outstanding)
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		if (g->outstanding)
 			return 0;
 	return 1;
 }
@@ -103,21 +106,22 @@ static void drop_spares(struct gw_fleet *f, struct gw_fleet_hold *h)
 {
 	uint32_t serving = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		serving += row->hold_id == h->id && gw_fleet_keeps_hold(f, row) &&
-			   (row->phase == GW_FLEET_HELD || !h->is_reached);
+		serving += island->hold_id == h->id && gw_fleet_keeps_hold(f, island) &&
+			   (island->phase == GW_FLEET_HELD || !h->is_reached);
 	}
 	if (h->is_reached && serving >= h->islands)
 		h->failures = 0;
-	for (uint32_t i = f->row_n; i-- && serving >= h->islands;) {
-		struct gw_fleet_row *row = f->rows[i];
-		const int counts = gw_fleet_keeps_hold(f, row) && (row->phase == GW_FLEET_HELD || !h->is_reached);
+	for (uint32_t i = f->island_n; i-- && serving >= h->islands;) {
+		struct gw_fleet_island *island = f->islands[i];
+		const int counts = gw_fleet_keeps_hold(f, island) && (island->phase == GW_FLEET_HELD || !h->is_reached);
 
-		if (row->hold_id != h->id || (h->is_reached && !is_idle(row)) || (counts && serving == h->islands))
+		if (island->hold_id != h->id || (h->is_reached && !is_idle(island)) ||
+		    (counts && serving == h->islands))
 			continue;
-		gw_fleet_give_order(f, row, NULL);
+		gw_fleet_give_order(f, island, NULL);
 		serving -= counts != 0;
 	}
 }
@@ -135,14 +139,14 @@ static uint32_t follow_islands(struct gw_fleet *f, struct gw_fleet_hold *h)
 {
 	uint32_t n = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		if (row->hold_id != h->id)
+		if (island->hold_id != h->id)
 			continue;
 		n++;
-		h->cluster = row->cluster;
-		if (row->phase == GW_FLEET_HELD && !h->is_reached) {
+		h->cluster = island->cluster;
+		if (island->phase == GW_FLEET_HELD && !h->is_reached) {
 			h->is_reached = 1;
 			f->changes++;
 		}
@@ -155,10 +159,10 @@ static int has_all_failed(const struct gw_fleet *f, const struct gw_fleet_hold *
 {
 	int any = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		if (can_take(f->rows[i], h) || f->rows[i]->hold_id == h->id)
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		if (can_take(f->islands[i], h) || f->islands[i]->hold_id == h->id)
 			return 0;
-		any |= f->rows[i]->failed_hold_id == h->id && has_passed(f->rows[i], h);
+		any |= f->islands[i]->failed_hold_id == h->id && has_passed(f->islands[i], h);
 	}
 	return any && !can_grow(f);
 }
@@ -178,15 +182,15 @@ static const char *loss_of(const struct gw_fleet *f, const struct gw_fleet_hold 
 /* Returns 0 if no island can have the hold, or none would be left for training. */
 static int place(struct gw_fleet *f, const struct gw_fleet_hold *h, int is_expiring)
 {
-	struct gw_fleet_row *row = best_candidate(f, h, is_expiring);
-	const int is_last = row && count_free(f) == (row->is_in_service != 0);
+	struct gw_fleet_island *island = best_candidate(f, h, is_expiring);
+	const int is_last = island && count_free(f) == (island->is_in_service != 0);
 
-	if (!row || (is_last && !can_grow(f)))
+	if (!island || (is_last && !can_grow(f)))
 		return 0;
 	/* A lost holder must not stall training. The island that is started in its place can load the version. */
-	if (is_last && h->granted && row->is_in_service && has_passed(row, h))
+	if (is_last && h->granted && island->is_in_service && has_passed(island, h))
 		return 0;
-	gw_fleet_give_order(f, row, h);
+	gw_fleet_give_order(f, island, h);
 	return 1;
 }
 
@@ -232,12 +236,13 @@ static struct census take_census(const struct gw_fleet *f, const struct gw_fleet
 {
 	struct census c = {0};
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		c.held += h->id && row->hold_id == h->id && gw_fleet_serves(row);
-		c.able += row->is_in_service && can_take(row, h);
-		c.coming += (row->phase == GW_FLEET_HELD || row->phase == GW_FLEET_CATCHING_UP) && can_take(row, h);
+		c.held += h->id && island->hold_id == h->id && gw_fleet_serves(island);
+		c.able += island->is_in_service && can_take(island, h);
+		c.coming += (island->phase == GW_FLEET_HELD || island->phase == GW_FLEET_CATCHING_UP) &&
+			    can_take(island, h);
 	}
 	return c;
 }
@@ -248,10 +253,10 @@ static uint64_t newest_served(const struct gw_fleet *f)
 	const struct gw_routing_promises *promised = gw_routing_promises(f->routing);
 	uint64_t newest = gw_is_same_job(promised->floor_run, f->newest_run) ? promised->floor : 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		for (const struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next)
-			if (gw_fleet_serves(f->rows[i]) && g->target->rules.takes_requests &&
-			    gw_is_same_job(g->target->rules.run, f->newest_run))
+	for (uint32_t i = 0; i < f->island_n; i++)
+		for (const struct gw_target *g = f->islands[i]->gates; g; g = g->next)
+			if (gw_fleet_serves(f->islands[i]) && g->rules.takes_requests &&
+			    gw_is_same_job(g->rules.run, f->newest_run))
 				newest = gw_max_u64(newest, gw_fleet_position(g));
 	return newest;
 }
@@ -326,9 +331,9 @@ int gw_fleet_hold(struct gw_fleet *f, const struct gw_fleet_hold_request *asked,
 	h->failures = 0;
 	h->islands = (uint32_t)gw_max_u64(h->islands, asked->islands);
 	h->until_ns = f->now_ns + asked->for_ns;
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->hold_id == h->id)
-			gw_fleet_give_order(f, f->rows[i], h);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->hold_id == h->id)
+			gw_fleet_give_order(f, f->islands[i], h);
 	*id = h->id;
 	f->changes++;
 	gw_fleet_place_holds(f);

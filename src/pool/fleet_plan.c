@@ -20,28 +20,29 @@ enum worth {
 	IS_LOST,
 };
 
-static enum worth worth_of(const struct gw_fleet_row *row)
+static enum worth worth_of(const struct gw_fleet_island *island)
 {
-	if (row->phase == GW_FLEET_LEAVING || (!row->job && !row->gates))
+	if (island->phase == GW_FLEET_LEAVING || (!island->job && !island->gates))
 		return IS_LOST;
-	if (row->phase == GW_FLEET_STUCK)
+	if (island->phase == GW_FLEET_STUCK)
 		return IS_STUCK;
-	if (row->is_expiring)
-		return gw_fleet_serves(row) ? EXPIRES : IS_STUCK;
-	if (row->hold_id)
+	if (island->is_expiring)
+		return gw_fleet_serves(island) ? EXPIRES : IS_STUCK;
+	if (island->hold_id)
 		return HAS_HOLD;
-	if (row->phase == GW_FLEET_SERVING)
+	if (island->phase == GW_FLEET_SERVING)
 		return SERVES;
-	if (row->phase == GW_FLEET_CATCHING_UP)
+	if (island->phase == GW_FLEET_CATCHING_UP)
 		return CATCHES_UP;
-	return row->phase == GW_FLEET_QUEUED ? IS_QUEUED : STARTS;
+	return island->phase == GW_FLEET_QUEUED ? IS_QUEUED : STARTS;
 }
 
 /* Among equals, those go that are underused, then those with the least time left, and then the last names, since a
  * StatefulSet can remove no others. */
 static int by_worth(const void *left, const void *right)
 {
-	const struct gw_fleet_row *a = *(struct gw_fleet_row *const *)left, *b = *(struct gw_fleet_row *const *)right;
+	const struct gw_fleet_island *a = *(struct gw_fleet_island *const *)left,
+				     *b = *(struct gw_fleet_island *const *)right;
 
 	if (worth_of(a) != worth_of(b))
 		return worth_of(a) < worth_of(b) ? -1 : 1;
@@ -66,34 +67,30 @@ static int is_precision_in_use(const struct gw_fleet *f, unsigned precision)
 
 /* Whether stopping the island now would lose no request. The last of a precision may yet get those of another that is
  * being stopped. */
-static int is_clear(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_clear(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		if (gw_target_first_stranded(g->target))
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		if (gw_target_first_stranded(g))
 			return 0;
-		if (row->is_in_service && g->target->standing.is_last_of_precision &&
-		    is_precision_in_use(f, row->precision))
-			return 0;
-	}
-	return 1;
+	return !island->is_in_service || !island->is_last_of_precision || !is_precision_in_use(f, island->precision);
 }
 
 /* The successor is asked for a start ahead, with a margin, and in time for this island to drain. An island with a short
  * life still gets half of its serving time to itself, or else each successor would need the next one at once. */
-static void judge_expiry(struct gw_fleet *f, struct gw_fleet_row *row)
+static void judge_expiry(struct gw_fleet *f, struct gw_fleet_island *island)
 {
-	const uint64_t lead_ns = gw_fleet_start_ns(f, row->cluster) * 5 / 4 + f->cfg.minute_ns + f->drain_ns * 3 / 2;
-	const uint64_t lead_max_ns = (row->life_ns + row->cluster->boot_ns) / 2;
+	const uint64_t lead_ns = gw_fleet_start_ns(f, island->cluster) * 5 / 4 + f->cfg.minute_ns + f->drain_ns * 3 / 2;
+	const uint64_t lead_max_ns = (island->life_ns + island->cluster->boot_ns) / 2;
 
-	if (row->deadline_ns && gw_fleet_serves(row) &&
-	    f->now_ns + gw_min_u64(lead_ns, lead_max_ns) >= row->deadline_ns)
-		row->is_expiring = 1;
+	if (island->deadline_ns && gw_fleet_serves(island) &&
+	    f->now_ns + gw_min_u64(lead_ns, lead_max_ns) >= island->deadline_ns)
+		island->is_expiring = 1;
 }
 
 /* --- one cluster --- */
 
 struct roll {
-	struct gw_fleet_row **rows; /* the best first */
+	struct gw_fleet_island **islands; /* the best first */
 	uint32_t n;
 	uint32_t kept, serving; /* of those that meet the demand */
 	uint32_t jobs;		/* that count against its maximum */
@@ -117,27 +114,27 @@ static void choose_who_stays(const struct gw_fleet_cluster *c, struct roll *roll
 	uint32_t stopgaps = 0;
 
 	for (uint32_t i = 0; i < roll->n; i++) {
-		struct gw_fleet_row *row = roll->rows[i];
-		const enum worth worth = worth_of(row);
+		struct gw_fleet_island *island = roll->islands[i];
+		const enum worth worth = worth_of(island);
 
 		if (worth == IS_LOST) {
-			row->is_dismissed &= !row->gates && !row->job;
-		} else if (worth == EXPIRES && row->hold_id) {
-			row->is_dismissed = !c->share.max; /* Others may serve, but none of them these weights. */
+			island->is_surplus &= !island->gates && !island->job;
+		} else if (worth == EXPIRES && island->hold_id) {
+			island->is_surplus = !c->share.max; /* Others may serve, but none of them these weights. */
 		} else if (worth >= EXPIRES) {
-			row->is_dismissed = roll->serving + stopgaps++ >= need;
+			island->is_surplus = roll->serving + stopgaps++ >= need;
 		} else {
 			if (worth == HAS_HOLD)
-				row->is_dismissed = !c->share.max;
+				island->is_surplus = !c->share.max;
 			else
-				row->is_dismissed = roll->kept >= (worth == SERVES ? most_that_may_serve(c) : need);
-			roll->kept += !row->is_dismissed;
-			roll->serving += !row->is_dismissed && gw_fleet_serves(row);
+				island->is_surplus = roll->kept >= (worth == SERVES ? most_that_may_serve(c) : need);
+			roll->kept += !island->is_surplus;
+			roll->serving += !island->is_surplus && gw_fleet_serves(island);
 		}
-		if (row->job == GW_FLEET_NO_JOB || row->job == GW_FLEET_JOB_FAILED)
+		if (island->job == GW_FLEET_NO_JOB || island->job == GW_FLEET_JOB_FAILED)
 			continue;
 		roll->jobs++;
-		roll->going += row->is_dismissed || worth == IS_LOST;
+		roll->going += island->is_surplus || worth == IS_LOST;
 	}
 }
 
@@ -151,24 +148,24 @@ static void stagger(const struct gw_fleet *f, const struct gw_fleet_cluster *c, 
 	uint32_t expiring = 0;
 
 	for (uint32_t i = 0; i < roll->n; i++) {
-		const struct gw_fleet_row *row = roll->rows[i];
+		const struct gw_fleet_island *island = roll->islands[i];
 
-		if (row->is_released || worth_of(row) >= IS_STUCK)
+		if (worth_of(island) >= IS_STUCK)
 			continue;
-		if (worth_of(row) != EXPIRES)
+		if (worth_of(island) != EXPIRES)
 			return;
-		first_ns = gw_min_u64(first_ns, row->deadline_ns);
-		last_ns = gw_max_u64(last_ns, row->deadline_ns);
+		first_ns = gw_min_u64(first_ns, island->deadline_ns);
+		last_ns = gw_max_u64(last_ns, island->deadline_ns);
 		expiring++;
 	}
 	if (roll->going || last_ns >= first_ns + start_ns || f->now_ns + start_ns >= last_ns)
 		return;
 	lacking = (uint32_t)gw_min_u64(lacking, expiring / 2);
 	for (uint32_t i = roll->n; i-- && lacking;) {
-		struct gw_fleet_row *row = roll->rows[i];
+		struct gw_fleet_island *island = roll->islands[i];
 
-		if (worth_of(row) == EXPIRES && !row->hold_id) {
-			row->is_dismissed = 1;
+		if (worth_of(island) == EXPIRES && !island->hold_id) {
+			island->is_surplus = 1;
 			lacking--;
 		}
 	}
@@ -180,12 +177,12 @@ static void make_room(const struct gw_fleet *f, const struct gw_fleet_cluster *c
 		      uint32_t lacking)
 {
 	for (uint32_t i = roll->n; i-- && lacking;) {
-		struct gw_fleet_row *row = roll->rows[i];
+		struct gw_fleet_island *island = roll->islands[i];
 
-		if (row->is_dismissed || worth_of(row) != IS_STUCK ||
-		    f->now_ns <= row->progress_ns + 2 * gw_fleet_patience_ns(f, row))
+		if (island->is_surplus || worth_of(island) != IS_STUCK ||
+		    f->now_ns <= island->progress_ns + 2 * gw_fleet_patience_ns(f, island))
 			continue;
-		row->is_dismissed = 1;
+		island->is_surplus = 1;
 		lacking--;
 	}
 	stagger(f, c, roll, lacking);
@@ -208,13 +205,13 @@ static uint64_t count_replicas(const struct gw_fleet *f, struct gw_fleet_cluster
 {
 	uint64_t replicas = c->share.part, present = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		if (row->cluster != c || gw_fleet_ordinal(row->name) >= replicas)
+		if (island->cluster != c || gw_fleet_ordinal(island->name) >= replicas)
 			continue;
 		present++;
-		replicas += row->phase == GW_FLEET_STUCK;
+		replicas += island->phase == GW_FLEET_STUCK;
 	}
 	if (present >= replicas)
 		c->absent_ns = 0;
@@ -233,23 +230,23 @@ static void plan_numbers(const struct gw_fleet *f, struct gw_fleet_cluster *c, c
 	uint64_t islands = gw_max_u64(c->share.part, roll->kept), replicas, spare = 0, last_to_stay = 0;
 	int is_draining = 0;
 
-	for (uint32_t i = f->row_n; i--;) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = f->island_n; i--;) {
+		struct gw_fleet_island *island = f->islands[i];
 
-		if (row->cluster != c || worth_of(row) == IS_LOST)
+		if (island->cluster != c || worth_of(island) == IS_LOST)
 			continue;
-		if (!row->is_dismissed)
-			row->cleared_ns = 0;
-		else if (!row->cleared_ns && !is_draining && is_clear(f, row))
-			row->cleared_ns = f->now_ns;
+		if (!island->is_surplus)
+			island->cleared_ns = 0;
+		else if (!island->cleared_ns && !is_draining && is_clear(f, island))
+			island->cleared_ns = f->now_ns;
 		/* The scaler starts an island for a hold only if the number also covers those that are not needed. */
-		is_draining |= row->is_dismissed && (c->unplaced || !is_clear(f, row));
-		spare += row->is_dismissed && c->unplaced;
-		islands += row->is_dismissed ? is_draining != 0 : worth_of(row) == IS_STUCK;
-		if (gw_fleet_ordinal(row->name) == UINT64_MAX)
+		is_draining |= island->is_surplus && (c->unplaced || !is_clear(f, island));
+		spare += island->is_surplus && c->unplaced;
+		islands += island->is_surplus ? is_draining != 0 : worth_of(island) == IS_STUCK;
+		if (gw_fleet_ordinal(island->name) == UINT64_MAX)
 			continue;
-		if (row->is_dismissed ? !is_clear(f, row) : row->hold_id || row->is_in_service)
-			last_to_stay = gw_max_u64(last_to_stay, gw_fleet_ordinal(row->name) + 1);
+		if (island->is_surplus ? !is_clear(f, island) : island->hold_id || island->is_in_service)
+			last_to_stay = gw_max_u64(last_to_stay, gw_fleet_ordinal(island->name) + 1);
 	}
 	replicas = count_replicas(f, c) + spare;
 	c->start = 0;
@@ -259,13 +256,13 @@ static void plan_numbers(const struct gw_fleet *f, struct gw_fleet_cluster *c, c
 
 static void plan_cluster(struct gw_fleet *f, struct gw_fleet_cluster *c)
 {
-	struct gw_fleet_row *rows[GW_FLEET_ROWS_MAX];
-	struct roll roll = {.rows = rows};
+	struct gw_fleet_island *islands[GW_FLEET_ISLANDS_MAX];
+	struct roll roll = {.islands = islands};
 
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->cluster == c)
-			rows[roll.n++] = f->rows[i];
-	qsort((void *)rows, roll.n, sizeof(struct gw_fleet_row *), by_worth);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->cluster == c)
+			islands[roll.n++] = f->islands[i];
+	qsort((void *)islands, roll.n, sizeof(struct gw_fleet_island *), by_worth);
 	choose_who_stays(c, &roll);
 	if (c->listed_ns)
 		plan_jobs(f, c, &roll);
@@ -278,35 +275,35 @@ static void plan_cluster(struct gw_fleet *f, struct gw_fleet_cluster *c)
 
 void gw_fleet_plan(struct gw_fleet *f)
 {
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		if (gw_fleet_is_scaled(f->rows[i]))
-			judge_expiry(f, f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		if (gw_fleet_is_scaled(f->islands[i]))
+			judge_expiry(f, f->islands[i]);
 		else
-			f->rows[i]->is_dismissed = 0;
+			f->islands[i]->is_surplus = 0;
 	}
 	gw_fleet_divide_demand(f);
 	/* A pool that has just started is still finding its islands. */
 	for (uint32_t i = 0; i < f->cluster_n && !gw_demand_is_warming_up(&f->demand); i++)
 		if (f->clusters[i]->asked_ns)
 			plan_cluster(f, f->clusters[i]);
-	for (uint32_t i = 0; i < f->row_n; i++)
-		gw_fleet_apply_row(f, f->rows[i]);
+	gw_fleet_decide_departures(f);
 	gw_fleet_watch_supply(f);
 }
 
 void gw_fleet_release_cleared(struct gw_fleet *f, const struct gw_fleet_cluster *c)
 {
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
 
-		if (row->cluster == c && row->job && row->is_dismissed && is_clear(f, row)) {
-			row->is_released = 1;
+		if (island->cluster == c && island->job && island->is_surplus && is_clear(f, island)) {
+			gw_fleet_set_departure(f, island, GW_DEPARTURE_RELEASED);
 			f->changes++;
 		}
 	}
 }
 
-int gw_fleet_must_stop(const struct gw_fleet_row *row)
+int gw_fleet_must_stop(const struct gw_fleet_island *island)
 {
-	return row->is_released && (row->job == GW_FLEET_JOB_QUEUED || row->job == GW_FLEET_JOB_RUNNING);
+	return island->departure == GW_DEPARTURE_RELEASED &&
+	       (island->job == GW_FLEET_JOB_QUEUED || island->job == GW_FLEET_JOB_RUNNING);
 }

@@ -66,24 +66,25 @@ static void write_hold(const struct gw_fleet *f, struct gw_wr *w, const struct g
 	write_time(f, w, h->until_ns);
 }
 
-static void write_row(const struct gw_fleet *f, struct gw_wr *w, const struct gw_fleet_row *row)
+static void write_island(const struct gw_fleet *f, struct gw_wr *w, const struct gw_fleet_island *island)
 {
-	write_name(w, row->name);
-	write_name(w, row->node);
-	write_cluster_index(f, w, row->cluster);
-	gw_wr_u8(w, (uint8_t)row->job);
-	gw_wr_u8(w, (row->has_served ? HAS_SERVED : 0) | (row->has_precision ? HAS_PRECISION : 0) |
-			    (row->is_adopted ? IS_ADOPTED : 0) | (row->is_outsider ? IS_OUTSIDER : 0) |
-			    (row->is_expiring ? IS_EXPIRING : 0) | (row->is_released ? IS_RELEASED : 0));
-	gw_wr_u8(w, (uint8_t)row->precision);
-	gw_wr_bytes(w, row->run, sizeof row->run);
-	gw_wr_u64(w, row->version);
-	write_time(f, w, row->deadline_ns);
-	gw_wr_u64(w, row->life_ns);
-	gw_wr_u32(w, row->hold_id);
-	gw_wr_u64(w, row->order_serial);
-	gw_wr_u64(w, row->has_served ? 0 : f->now_ns - row->progress_ns);
-	gw_wr_u32(w, row->strikes);
+	write_name(w, island->name);
+	write_name(w, island->node);
+	write_cluster_index(f, w, island->cluster);
+	gw_wr_u8(w, (uint8_t)island->job);
+	gw_wr_u8(w, (island->has_served ? HAS_SERVED : 0) | (island->has_precision ? HAS_PRECISION : 0) |
+			    (island->is_adopted ? IS_ADOPTED : 0) | (island->is_outsider ? IS_OUTSIDER : 0) |
+			    (island->is_expiring ? IS_EXPIRING : 0) |
+			    (island->departure == GW_DEPARTURE_RELEASED ? IS_RELEASED : 0));
+	gw_wr_u8(w, (uint8_t)island->precision);
+	gw_wr_bytes(w, island->run, sizeof island->run);
+	gw_wr_u64(w, island->version);
+	write_time(f, w, island->deadline_ns);
+	gw_wr_u64(w, island->life_ns);
+	gw_wr_u32(w, island->hold_id);
+	gw_wr_u64(w, island->order_serial);
+	gw_wr_u64(w, island->has_served ? 0 : f->now_ns - island->progress_ns);
+	gw_wr_u32(w, island->strikes);
 }
 
 void gw_fleet_encode(const struct gw_fleet *f, struct gw_wr *w)
@@ -103,8 +104,8 @@ void gw_fleet_encode(const struct gw_fleet *f, struct gw_wr *w)
 	gw_wr_u8(w, (uint8_t)f->hold_n);
 	for (uint32_t i = 0; i < f->hold_n; i++)
 		write_hold(f, w, &f->holds[i]);
-	for (uint32_t i = 0; i < f->row_n && w->n + ROW_BYTES_MAX < w->max; i++)
-		write_row(f, w, f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n && w->n + ROW_BYTES_MAX < w->max; i++)
+		write_island(f, w, f->islands[i]);
 	write_name(w, "");
 }
 
@@ -203,37 +204,37 @@ static void read_hold(const struct reader *in)
 	in->f->hold_ids = (uint32_t)gw_max_u64(in->f->hold_ids, h.id);
 }
 
-static void read_row(const struct reader *in, struct gw_fleet_row *row)
+static void read_island(const struct reader *in, struct gw_fleet_island *island)
 {
 	const struct gw_fleet_hold *h;
 	uint64_t starting_ns;
 	uint8_t job, flags;
 
-	(void)read_name(in->r, row->node);
-	row->cluster = read_cluster_index(in);
+	(void)read_name(in->r, island->node);
+	island->cluster = read_cluster_index(in);
 	job = gw_rd_u8(in->r);
-	row->job = row->cluster && job <= GW_FLEET_JOB_FAILED ? (enum gw_fleet_job_state)job : GW_FLEET_NO_JOB;
+	island->job = island->cluster && job <= GW_FLEET_JOB_FAILED ? (enum gw_fleet_job_state)job : GW_FLEET_NO_JOB;
 	flags = gw_rd_u8(in->r);
-	row->has_served = (flags & HAS_SERVED) != 0;
-	row->has_precision = (flags & HAS_PRECISION) != 0;
-	row->is_adopted = flags & IS_ADOPTED && row->cluster && gw_fleet_ordinal(row->name) != UINT64_MAX;
-	row->is_outsider = (flags & IS_OUTSIDER) != 0;
-	row->is_expiring = (flags & IS_EXPIRING) != 0;
-	row->is_released = (flags & IS_RELEASED) != 0;
-	row->precision = read_precision(in->r);
-	gw_rd_copy(in->r, row->run, sizeof row->run);
-	row->version = gw_rd_u64(in->r);
-	row->deadline_ns = read_time(in);
-	row->life_ns = gw_rd_u64(in->r);
+	island->has_served = (flags & HAS_SERVED) != 0;
+	island->has_precision = (flags & HAS_PRECISION) != 0;
+	island->is_adopted = flags & IS_ADOPTED && island->cluster && gw_fleet_ordinal(island->name) != UINT64_MAX;
+	island->is_outsider = (flags & IS_OUTSIDER) != 0;
+	island->is_expiring = (flags & IS_EXPIRING) != 0;
+	island->departure = flags & IS_RELEASED ? GW_DEPARTURE_RELEASED : GW_DEPARTURE_NONE;
+	island->precision = read_precision(in->r);
+	gw_rd_copy(in->r, island->run, sizeof island->run);
+	island->version = gw_rd_u64(in->r);
+	island->deadline_ns = read_time(in);
+	island->life_ns = gw_rd_u64(in->r);
 	h = gw_fleet_find_hold(in->f, gw_rd_u32(in->r));
-	row->hold_id = h && h->precision == row->precision ? h->id : 0;
-	row->order_serial = gw_rd_u64(in->r);
+	island->hold_id = h && h->precision == island->precision ? h->id : 0;
+	island->order_serial = gw_rd_u64(in->r);
 	starting_ns = gw_rd_u64(in->r);
-	row->progress_ns = in->f->now_ns - gw_min_u64(in->f->now_ns, in->age_ns < FRESH_NS ? starting_ns : 0);
-	row->strikes = gw_rd_u32(in->r);
-	row->listed_ns = row->job ? in->f->now_ns : 0;
-	row->away_ns = in->f->now_ns;
-	row->awaited_ns = in->f->now_ns + REDIAL_NS;
+	island->progress_ns = in->f->now_ns - gw_min_u64(in->f->now_ns, in->age_ns < FRESH_NS ? starting_ns : 0);
+	island->strikes = gw_rd_u32(in->r);
+	island->listed_ns = island->job ? in->f->now_ns : 0;
+	island->away_ns = in->f->now_ns;
+	island->awaited_ns = in->f->now_ns + REDIAL_NS;
 }
 
 int gw_fleet_decode(struct gw_fleet *f, struct gw_rd *r)
@@ -259,11 +260,11 @@ int gw_fleet_decode(struct gw_fleet *f, struct gw_rd *r)
 	for (unsigned n = gw_rd_u8(r); n && !r->err; n--)
 		read_hold(&in);
 	while (read_name(r, name)) {
-		struct gw_fleet_row *row = gw_fleet_add_row(f, name);
+		struct gw_fleet_island *island = gw_fleet_add_island(f, name);
 
-		if (!row)
+		if (!island)
 			return GW_ENOMEM;
-		read_row(&in, row);
+		read_island(&in, island);
 	}
 	gw_fleet_review_scalers(f);
 	return r->err ? GW_EMALFORMED : 0;

@@ -11,31 +11,31 @@
 /* --- membership --- */
 
 /* Returns the cluster with the longest name that begins the island's, or NULL. */
-static struct gw_fleet_cluster *cluster_by_name(const struct gw_fleet *f, const char *island)
+static struct gw_fleet_cluster *cluster_by_name(const struct gw_fleet *f, const char *name)
 {
 	struct gw_fleet_cluster *found = NULL;
 
 	for (uint32_t i = 0; i < f->cluster_n; i++) {
-		const char *name = f->clusters[i]->share.name;
+		const char *prefix = f->clusters[i]->share.name;
 
-		if (strncmp(island, name, strlen(name)) != 0 || island[strlen(name)] != '-')
+		if (strncmp(name, prefix, strlen(prefix)) != 0 || name[strlen(prefix)] != '-')
 			continue;
-		if (!found || strlen(name) > strlen(found->share.name))
+		if (!found || strlen(prefix) > strlen(found->share.name))
 			found = f->clusters[i];
 	}
 	return found;
 }
 
 /* Whether the names are REGION-SET and OTHER-SET-N. */
-static int names_the_same_set(const char *cluster, const char *island)
+static int names_the_same_set(const char *cluster, const char *name)
 {
-	const char *dash = strrchr(cluster, '-'), *set = dash ? dash + 1 : cluster, *end = strrchr(island, '-');
+	const char *dash = strrchr(cluster, '-'), *set = dash ? dash + 1 : cluster, *end = strrchr(name, '-');
 	const size_t n = strlen(set);
 
-	return (size_t)(end - island) > n && end[-1 - (ptrdiff_t)n] == '-' && !memcmp(end - n, set, n);
+	return (size_t)(end - name) > n && end[-1 - (ptrdiff_t)n] == '-' && !memcmp(end - n, set, n);
 }
 
-static int have_one_prefix(const struct gw_fleet_row *a, const struct gw_fleet_row *b)
+static int have_one_prefix(const struct gw_fleet_island *a, const struct gw_fleet_island *b)
 {
 	const size_t n = (size_t)(strrchr(a->name, '-') - a->name) + 1;
 
@@ -43,18 +43,18 @@ static int have_one_prefix(const struct gw_fleet_row *a, const struct gw_fleet_r
 }
 
 /* A StatefulSet has one pod of each number, and all of its pods are named alike. */
-static int is_shown_to_be_outside(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_shown_to_be_outside(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	if (!names_the_same_set(row->cluster->share.name, row->name) && row->cluster->has_own_islands)
+	if (!names_the_same_set(island->cluster->share.name, island->name) && island->cluster->has_own_islands)
 		return 1;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *other = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *other = f->islands[i];
 
-		if (other->is_outsider && have_one_prefix(row, other))
+		if (other->is_outsider && have_one_prefix(island, other))
 			return 1;
-		if (other->cluster != row->cluster || other->is_adopted || !other->gates || !row->gates)
+		if (other->cluster != island->cluster || other->is_adopted || !other->gates || !island->gates)
 			continue;
-		if (gw_fleet_ordinal(other->name) == gw_fleet_ordinal(row->name))
+		if (gw_fleet_ordinal(other->name) == gw_fleet_ordinal(island->name))
 			return 1;
 	}
 	return 0;
@@ -62,45 +62,45 @@ static int is_shown_to_be_outside(const struct gw_fleet *f, const struct gw_flee
 
 /* If a scaler's pods have other names than it says, they would count as supply from elsewhere, and it would be told to
  * remove them. So an island that may be such a pod is taken for one, until the cluster shows its own of that number. */
-static struct gw_fleet_cluster *cluster_by_likeness(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static struct gw_fleet_cluster *cluster_by_likeness(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	const uint64_t ordinal = gw_fleet_ordinal(row->name);
-	const int is_new = row->listed_ns && f->now_ns < row->listed_ns + 2 * SECOND_NS;
+	const uint64_t ordinal = gw_fleet_ordinal(island->name);
+	const int is_new = island->listed_ns && f->now_ns < island->listed_ns + 2 * SECOND_NS;
 
-	for (uint32_t i = 0; i < f->cluster_n && !row->is_outsider; i++) {
+	for (uint32_t i = 0; i < f->cluster_n && !island->is_outsider; i++) {
 		struct gw_fleet_cluster *c = f->clusters[i];
 
 		if (!c->asked_ns || c->listed_ns || ordinal >= c->share.max)
 			continue;
-		if (names_the_same_set(c->share.name, row->name) || (is_new && ordinal < c->replicas))
+		if (names_the_same_set(c->share.name, island->name) || (is_new && ordinal < c->replicas))
 			return c;
 	}
 	return NULL;
 }
 
-static void assign_cluster(struct gw_fleet *f, struct gw_fleet_row *row)
+static void assign_cluster(struct gw_fleet *f, struct gw_fleet_island *island)
 {
-	struct gw_fleet_cluster *named = cluster_by_name(f, row->name);
+	struct gw_fleet_cluster *named = cluster_by_name(f, island->name);
 
-	if (row->job)
+	if (island->job)
 		return;
 	if (named) { /* A scaler that lists its jobs cannot stop any other island. */
-		row->cluster = named->listed_ns ? NULL : named;
+		island->cluster = named->listed_ns ? NULL : named;
 		named->has_own_islands = 1;
-		row->is_adopted = 0;
+		island->is_adopted = 0;
 		return;
 	}
-	if (!row->is_adopted) {
-		row->cluster = cluster_by_likeness(f, row);
-		row->is_adopted = row->cluster != NULL;
+	if (!island->is_adopted) {
+		island->cluster = cluster_by_likeness(f, island);
+		island->is_adopted = island->cluster != NULL;
 	}
-	if (row->is_adopted && is_shown_to_be_outside(f, row)) {
-		row->is_outsider = 1;
+	if (island->is_adopted && is_shown_to_be_outside(f, island)) {
+		island->is_outsider = 1;
 		f->changes++;
 	}
-	if (row->is_adopted && (row->is_outsider || row->cluster->listed_ns)) {
-		row->cluster = NULL;
-		row->is_adopted = 0;
+	if (island->is_adopted && (island->is_outsider || island->cluster->listed_ns)) {
+		island->cluster = NULL;
+		island->is_adopted = 0;
 	}
 }
 
@@ -119,9 +119,9 @@ static void forget_jobs(struct gw_fleet *f, struct gw_fleet_cluster *c)
 {
 	c->listed_ns = 0;
 	f->changes++;
-	for (uint32_t i = 0; i < f->row_n; i++)
-		if (f->rows[i]->cluster == c)
-			f->rows[i]->job = GW_FLEET_NO_JOB;
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->cluster == c)
+			f->islands[i]->job = GW_FLEET_NO_JOB;
 }
 
 void gw_fleet_review_scalers(struct gw_fleet *f)
@@ -141,8 +141,8 @@ void gw_fleet_review_scalers(struct gw_fleet *f)
 			forget_jobs(f, c);
 		gw_fleet_review_nodes(f, c);
 	}
-	for (uint32_t i = 0; i < f->row_n; i++)
-		assign_cluster(f, f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++)
+		assign_cluster(f, f->islands[i]);
 }
 
 struct gw_fleet_cluster *gw_fleet_note_scaler(struct gw_fleet *f, const char *name, uint32_t max, uint32_t order,
@@ -165,46 +165,47 @@ struct gw_fleet_cluster *gw_fleet_note_scaler(struct gw_fleet *f, const char *na
 
 /* --- jobs --- */
 
-static void take_deadline(struct gw_fleet *f, struct gw_fleet_row *row, const struct gw_fleet_job *job)
+static void take_deadline(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_fleet_job *job)
 {
 	const int has_limit = job->state == GW_FLEET_JOB_RUNNING && job->left_ns != UINT64_MAX;
 	const uint64_t deadline_ns = has_limit ? f->now_ns + job->left_ns : 0;
 
-	if (!has_limit || deadline_ns > row->deadline_ns + JITTER_NS) {
-		row->is_expiring = 0;
-		row->deadline_ns = deadline_ns;
-	} else if (deadline_ns + JITTER_NS < row->deadline_ns) {
-		row->deadline_ns = deadline_ns;
+	if (!has_limit || deadline_ns > island->deadline_ns + JITTER_NS) {
+		island->is_expiring = 0;
+		island->deadline_ns = deadline_ns;
+	} else if (deadline_ns + JITTER_NS < island->deadline_ns) {
+		island->deadline_ns = deadline_ns;
 	}
-	row->life_ns = has_limit ? gw_max_u64(row->life_ns, job->left_ns) : 0;
+	island->life_ns = has_limit ? gw_max_u64(island->life_ns, job->left_ns) : 0;
 }
 
 /* `is_watched` says that the cluster's previous report did not have this job, so that it has just been submitted. */
-static void take_job(struct gw_fleet *f, struct gw_fleet_row *row, const struct gw_fleet_job *job, int is_watched)
+static void take_job(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_fleet_job *job, int is_watched)
 {
-	const enum gw_fleet_job_state before = row->job;
+	const enum gw_fleet_job_state before = island->job;
 
-	if (!before && !row->has_served) {
-		row->listed_ns = f->now_ns;
-		row->running_ns = is_watched ? f->now_ns : 0;
-		row->strikes = row->cluster->strikes;
+	if (!before && !island->has_served) {
+		island->listed_ns = f->now_ns;
+		island->running_ns = is_watched ? f->now_ns : 0;
+		island->strikes = island->cluster->strikes;
 	}
 	if (before == GW_FLEET_JOB_QUEUED && job->state == GW_FLEET_JOB_RUNNING)
-		row->running_ns = f->now_ns;
-	row->job = job->state;
+		island->running_ns = f->now_ns;
+	island->job = job->state;
 	if (job->node[0] || job->state == GW_FLEET_JOB_QUEUED)
-		memcpy(row->node, job->node, sizeof row->node);
-	take_deadline(f, row, job);
+		memcpy(island->node, job->node, sizeof island->node);
+	take_deadline(f, island, job);
 	f->changes += before != job->state;
 	/* An island that was told to stop may end in any way. */
-	if (job->state == GW_FLEET_JOB_FAILED && before != GW_FLEET_JOB_FAILED && !row->is_released)
-		gw_fleet_blame_node(f, row);
+	if (job->state == GW_FLEET_JOB_FAILED && before != GW_FLEET_JOB_FAILED &&
+	    island->departure != GW_DEPARTURE_RELEASED)
+		gw_fleet_blame_node(f, island);
 }
 
-static int is_listed(const struct gw_fleet_row *row, const struct gw_fleet_job *jobs, size_t n)
+static int is_listed(const struct gw_fleet_island *island, const struct gw_fleet_job *jobs, size_t n)
 {
 	for (size_t i = 0; i < n; i++)
-		if (!strcmp(jobs[i].island, row->name))
+		if (!strcmp(jobs[i].island, island->name))
 			return 1;
 	return 0;
 }
@@ -213,25 +214,25 @@ int gw_fleet_note_jobs(struct gw_fleet *f, struct gw_fleet_cluster *c, const str
 {
 	const int is_watched = c->listed_ns != 0;
 
-	for (uint32_t i = f->row_n; i--;) {
-		struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = f->island_n; i--;) {
+		struct gw_fleet_island *island = f->islands[i];
 
-		if (row->cluster != c || !row->job || is_listed(row, jobs, n))
+		if (island->cluster != c || !island->job || is_listed(island, jobs, n))
 			continue;
-		row->job = GW_FLEET_NO_JOB;
-		row->deadline_ns = 0;
-		if (!row->gates)
-			gw_fleet_remove_row(f, i);
+		island->job = GW_FLEET_NO_JOB;
+		island->deadline_ns = 0;
+		if (!island->gates)
+			gw_fleet_remove_island(f, i);
 	}
 	c->listed_ns = f->now_ns;
 	for (size_t i = 0; i < n; i++) {
-		struct gw_fleet_row *row = gw_fleet_add_row(f, jobs[i].island);
+		struct gw_fleet_island *island = gw_fleet_add_island(f, jobs[i].island);
 
-		if (!row)
+		if (!island)
 			return GW_ELIMIT;
-		row->cluster = c;
-		row->is_adopted = 0;
-		take_job(f, row, &jobs[i], is_watched);
+		island->cluster = c;
+		island->is_adopted = 0;
+		take_job(f, island, &jobs[i], is_watched);
 	}
 	gw_fleet_review_scalers(f);
 	return 0;

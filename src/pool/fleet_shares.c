@@ -2,9 +2,9 @@
 #include "base/num.h"
 #include "pool/fleet_inside.h"
 
-static int is_taken_by_hold(struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_taken_by_hold(struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, row->hold_id);
+	const struct gw_fleet_hold *h = gw_fleet_find_hold(f, island->hold_id);
 
 	return h && gw_fleet_hold_needs_islands(h);
 }
@@ -41,12 +41,12 @@ static void count_holds(struct gw_fleet *f)
 }
 
 /* An island that has paused for a moment is back long before another cluster could replace it. */
-static int is_supply(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_supply(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	if (row->phase != GW_FLEET_STARTING && row->phase != GW_FLEET_CATCHING_UP)
-		return row->phase == GW_FLEET_SERVING;
-	return row->has_served && row->gates &&
-	       f->now_ns < row->progress_ns + gw_max_u64(f->cfg.minute_ns, 5 * SECOND_NS);
+	if (island->phase != GW_FLEET_STARTING && island->phase != GW_FLEET_CATCHING_UP)
+		return island->phase == GW_FLEET_SERVING;
+	return island->has_served && island->gates &&
+	       f->now_ns < island->progress_ns + gw_max_u64(f->cfg.minute_ns, 5 * SECOND_NS);
 }
 
 /* An island whose successor gets no node is as good as gone, so the next cluster is asked before it ends. */
@@ -54,9 +54,9 @@ static void discount_unreplaced(const struct gw_fleet *f, struct gw_fleet_cluste
 {
 	uint32_t expiring = 0, queued = 0;
 
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		expiring += f->rows[i]->cluster == c && f->rows[i]->is_expiring;
-		queued += f->rows[i]->cluster == c && f->rows[i]->phase == GW_FLEET_QUEUED;
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		expiring += f->islands[i]->cluster == c && f->islands[i]->is_expiring;
+		queued += f->islands[i]->cluster == c && f->islands[i]->phase == GW_FLEET_QUEUED;
 	}
 	c->share.ready -= (uint32_t)gw_min_u64(c->share.ready, gw_min_u64(expiring, queued));
 }
@@ -68,14 +68,14 @@ void gw_fleet_divide_demand(struct gw_fleet *f)
 
 	for (uint32_t i = 0; i < f->cluster_n; i++)
 		f->clusters[i]->share.ready = f->clusters[i]->share.held = f->clusters[i]->unplaced = 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
-		struct gw_demand_cluster *share = gw_fleet_is_scaled(row) ? &row->cluster->share : &others;
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
+		struct gw_demand_cluster *share = gw_fleet_is_scaled(island) ? &island->cluster->share : &others;
 
-		if (is_taken_by_hold(f, row))
-			share->held += gw_fleet_keeps_hold(f, row) != 0;
+		if (is_taken_by_hold(f, island))
+			share->held += gw_fleet_keeps_hold(f, island) != 0;
 		else
-			share->ready += is_supply(f, row) != 0;
+			share->ready += is_supply(f, island) != 0;
 	}
 	count_holds(f);
 	for (uint32_t i = 0; i < f->cluster_n; i++)
@@ -97,9 +97,9 @@ void gw_fleet_watch_supply(struct gw_fleet *f)
 
 	for (uint32_t i = 0; i < f->cluster_n; i++)
 		possible += f->clusters[i]->asked_ns ? f->clusters[i]->share.max : 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		supply += gw_fleet_serves(f->rows[i]) != 0;
-		possible += gw_fleet_serves(f->rows[i]) && !gw_fleet_is_scaled(f->rows[i]);
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		supply += gw_fleet_serves(f->islands[i]) != 0;
+		possible += gw_fleet_serves(f->islands[i]) && !gw_fleet_is_scaled(f->islands[i]);
 	}
 	if (supply >= gw_min_u64(f->wanted, possible))
 		f->short_ns = 0;

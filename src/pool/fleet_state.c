@@ -1,5 +1,4 @@
 /* The state of one island: whether its engines have caught up, and whether it is stuck. */
-#include <assert.h>
 #include <string.h>
 
 #include "base/num.h"
@@ -18,11 +17,6 @@ enum {
 
 /* --- catching up --- */
 
-static int is_up(const struct gw_target *t)
-{
-	return t->rules.takes_requests && !t->is_ejected && !t->is_down;
-}
-
 /* Either the pool or the gate may be the first to hear of a version. */
 static uint64_t newest_for(const struct gw_fleet *f, const struct gw_admit_rules *r)
 {
@@ -38,86 +32,93 @@ static uint64_t newest_for(const struct gw_fleet *f, const struct gw_admit_rules
 }
 
 /* A gate that was only out of touch, as when the pool restarts, is no further behind than the islands that stayed. */
-static int is_returning(const struct gw_fleet *f, const struct gw_fleet_gate *g)
+static int is_returning(const struct gw_fleet *f, const struct gw_target *g)
 {
-	const struct gw_fleet_row *row = g->row;
-	const struct gw_admit_rules *r = &g->target->rules;
+	const struct gw_fleet_island *island = g->island;
+	const struct gw_admit_rules *r = &g->rules;
 
-	if (g->was_away || !row->has_served || !gw_is_same_job(row->run, r->run) || r->served < row->version)
+	if (g->catch_up.was_away || !island->has_served || !gw_is_same_job(island->run, r->run) ||
+	    r->served < island->version)
 		return 0;
-	return newest_for(f, r) - r->served <= 1 && f->now_ns < row->progress_ns + gw_fleet_absence_ns(f);
+	return newest_for(f, r) - r->served <= 1 && f->now_ns < island->progress_ns + gw_fleet_absence_ns(f);
 }
 
 /* An engine heads for the version that was the newest when it began, and then again for the newest. It has caught up
  * when it is there, or when a round has gained nothing, because the trainer then publishes as fast as it can follow. */
-static void follow_catching_up(const struct gw_fleet *f, struct gw_fleet_gate *g)
+static bool follow_round(const struct gw_fleet *f, struct gw_target *t)
 {
-	const struct gw_target *t = g->target;
+	struct gw_catch_up_round *c = &t->catch_up;
 	const uint64_t newest = newest_for(f, &t->rules), lag = newest - t->rules.served;
-	const int is_behind = gw_routing_is_behind(f->routing, t);
-	/* After a hold, an island is a newcomer, so that no update waits while it catches up. */
-	const int is_away = !t->rules.takes_requests || t->is_held;
+	const bool is_behind = gw_routing_is_behind(f->routing, t);
+	const bool has_gained_nothing = c->lag && lag >= c->lag;
 
-	/* An engine may enter a new run, or load its base again, far from the newest version. */
-	if (is_away || !gw_is_same_job(g->run, t->rules.run) || t->rules.served < g->served) {
-		g->has_caught_up = 0;
-		g->goal = g->lag = g->least_lag = 0;
-	}
-	g->was_away |= is_away;
-	memcpy(g->run, t->rules.run, sizeof g->run);
-	g->served = t->rules.served;
-	if (is_away || g->has_caught_up)
-		return;
 	if (gw_routing_serves_old_run(f->routing, t)) {
-		g->goal = g->lag = 0;
-		return;
+		c->goal = c->lag = 0;
+		return false;
 	}
-	if (lag < g->least_lag)
-		g->row->progress_ns = f->now_ns;
-	g->least_lag = g->least_lag ? gw_min_u64(g->least_lag, lag) : lag;
-	if (!g->lag && !is_behind && is_returning(f, g)) {
-		g->has_caught_up = 1;
-	} else if (t->rules.served >= g->goal) {
-		g->has_caught_up = !is_behind && (!lag || (g->lag && lag >= g->lag));
-		g->goal = newest;
-		g->lag = lag;
-	}
+	if (lag < c->least_lag)
+		t->island->progress_ns = f->now_ns;
+	c->least_lag = c->least_lag ? gw_min_u64(c->least_lag, lag) : lag;
+	if (!c->lag && !is_behind && is_returning(f, t))
+		return true;
+	if (t->rules.served < c->goal)
+		return false;
+	c->goal = newest;
+	c->lag = lag;
+	return !is_behind && (!lag || has_gained_nothing);
+}
+
+static void follow_catching_up(const struct gw_fleet *f, struct gw_target *t)
+{
+	struct gw_catch_up_round *c = &t->catch_up;
+	/* After a hold, an island is a newcomer, so that no update waits while it catches up. */
+	const bool is_away = !t->rules.takes_requests || t->is_held;
+	/* An engine may enter a new run, or load its base again, far from the newest version. */
+	const bool begins = is_away || !gw_is_same_job(c->run, t->rules.run) || t->rules.served < c->served;
+
+	if (begins)
+		c->goal = c->lag = c->least_lag = 0;
+	c->was_away |= is_away;
+	memcpy(c->run, t->rules.run, sizeof c->run);
+	c->served = t->rules.served;
+	if (begins || t->is_catching_up)
+		gw_routing_set_catching_up(f->routing, t, is_away || !follow_round(f, t));
 }
 
 /* --- being stuck --- */
 
 /* A stuck island is not ended, but gets a replacement beside it, so a limit that is too short costs only a spare. If
  * the replacements get stuck too, starts are simply slow, and the limit doubles. */
-uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_row *row)
+uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	const struct gw_fleet_cluster *c = row->cluster;
+	const struct gw_fleet_cluster *c = island->cluster;
 	uint64_t patience_ns = gw_fleet_start_ns(f, NULL) * 3 / 2;
 
-	if (row->has_served && !row->gates)
+	if (island->has_served && !island->gates)
 		return gw_fleet_absence_ns(f);
 	if (c && c->boot_ns)
 		patience_ns = STUCK_BOOTS * c->boot_ns;
 	patience_ns = gw_max_u64(patience_ns, STUCK_MINUTES * f->cfg.minute_ns);
-	patience_ns <<= gw_min_u64(row->strikes, DOUBLINGS_MAX);
+	patience_ns <<= gw_min_u64(island->strikes, DOUBLINGS_MAX);
 	/* Otherwise jobs with a short time limit could hang on the same node for ever, without any being stuck. */
-	if (row->life_ns && !row->has_served)
-		patience_ns = gw_min_u64(patience_ns, row->life_ns / 4 * 3);
+	if (island->life_ns && !island->has_served)
+		patience_ns = gw_min_u64(patience_ns, island->life_ns / 4 * 3);
 	return patience_ns;
 }
 
 /* Only another island of its precision can show that a later version is to be had. */
-static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	const int has_newest_run = !f->any_newest || gw_is_same_job(row->run, f->newest_run);
+	const int has_newest_run = !f->any_newest || gw_is_same_job(island->run, f->newest_run);
 
-	if (has_newest_run && row->version >= f->newest)
+	if (has_newest_run && island->version >= f->newest)
 		return 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *other = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *other = f->islands[i];
 
-		if (!other->is_in_service || other->precision != row->precision)
+		if (!other->is_in_service || other->precision != island->precision)
 			continue;
-		if (gw_is_same_job(other->run, row->run) ? other->version > row->version : !has_newest_run)
+		if (gw_is_same_job(other->run, island->run) ? other->version > island->version : !has_newest_run)
 			return 1;
 	}
 	return 0;
@@ -129,79 +130,85 @@ static void learn(uint64_t *known_ns, uint64_t sample_ns)
 	*known_ns = gw_max_u64(sample_ns, *known_ns - *known_ns / 4 + sample_ns / 4);
 }
 
-static void note_first_service(struct gw_fleet *f, struct gw_fleet_row *row)
+static void note_first_service(struct gw_fleet *f, struct gw_fleet_island *island)
 {
-	struct gw_fleet_cluster *c = row->cluster;
+	struct gw_fleet_cluster *c = island->cluster;
 
-	row->has_served = 1;
+	island->has_served = 1;
 	f->changes++;
-	if (!row->hold_id)
-		gw_fleet_note_missed_holds(f, row);
+	if (!island->hold_id)
+		gw_fleet_note_missed_holds(f, island);
 	if (!c)
 		return;
-	if (row->listed_ns && (c->strikes || c->node_n))
-		gw_demand_note_replacement(&f->demand, (double)(f->now_ns - row->listed_ns) / 1e9);
+	if (island->listed_ns && (c->strikes || c->node_n))
+		gw_demand_note_replacement(&f->demand, (double)(f->now_ns - island->listed_ns) / 1e9);
 	c->strikes = 0;
-	if (row->running_ns && row->running_ns < f->now_ns) {
-		learn(&c->queue_ns, row->running_ns - row->listed_ns);
-		learn(&c->boot_ns, f->now_ns - row->running_ns);
+	if (island->running_ns && island->running_ns < f->now_ns) {
+		learn(&c->queue_ns, island->running_ns - island->listed_ns);
+		learn(&c->boot_ns, f->now_ns - island->running_ns);
 	}
 }
 
-/* --- the row --- */
+/* --- the island --- */
 
 struct gates {
 	int any_up, any_held, are_ending;
 	const struct gw_target *serving; /* the one with the highest version among those that get rollouts */
 };
 
-static struct gates look_at_gates(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static struct gates look_at_gates(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	struct gates seen = {.are_ending = row->gates != NULL};
+	struct gates seen = {.are_ending = island->gates != NULL};
 
-	for (struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		const struct gw_target *t = g->target;
-
-		follow_catching_up(f, g);
-		seen.are_ending &= g->is_ending;
-		if (!is_up(t))
+	for (struct gw_target *t = island->gates; t; t = t->next) {
+		follow_catching_up(f, t);
+		seen.are_ending &= t->stop == GW_STOP_END;
+		if (!gw_target_is_up(t))
 			continue;
 		seen.any_up = 1;
-		seen.any_held |= t->is_held && t->rules.served == g->hold.version; /* Otherwise it is going back. */
-		if (g->has_caught_up && (!seen.serving || t->rules.served > seen.serving->rules.served))
+		seen.any_held |= t->is_held && t->rules.served == t->hold.version; /* Otherwise it is going back. */
+		if (!t->is_catching_up && (!seen.serving || t->rules.served > seen.serving->rules.served))
 			seen.serving = t;
 	}
 	return seen;
 }
 
-static void note_progress(struct gw_fleet *f, struct gw_fleet_row *row, const struct gates *seen)
+static void note_progress(struct gw_fleet *f, struct gw_fleet_island *island, const struct gates *seen)
 {
 	int has_advanced = 0;
 
-	if (!row->has_served && (seen->serving || seen->any_held))
-		note_first_service(f, row);
+	if (!island->has_served && (seen->serving || seen->any_held))
+		note_first_service(f, island);
 	if (seen->serving) {
 		const struct gw_admit_rules *r = &seen->serving->rules;
 
-		has_advanced = r->served != row->version || !gw_is_same_job(r->run, row->run);
-		row->version = r->served;
-		memcpy(row->run, r->run, sizeof row->run);
+		has_advanced = r->served != island->version || !gw_is_same_job(r->run, island->run);
+		island->version = r->served;
+		memcpy(island->run, r->run, sizeof island->run);
 	}
-	if (row->job == GW_FLEET_JOB_QUEUED || seen->any_held || has_advanced ||
-	    (seen->serving && !is_overtaken(f, row))) {
-		row->progress_ns = f->now_ns;
-		row->strikes = row->cluster ? row->cluster->strikes : 0;
+	if (island->job == GW_FLEET_JOB_QUEUED || seen->any_held || has_advanced ||
+	    (seen->serving && !is_overtaken(f, island))) {
+		island->progress_ns = f->now_ns;
+		island->strikes = island->cluster ? island->cluster->strikes : 0;
 	}
 }
 
-static enum gw_fleet_state phase_of(const struct gw_fleet *f, const struct gw_fleet_row *row, const struct gates *seen)
+static bool is_ending(const struct gw_fleet_island *island, const struct gates *seen)
 {
-	if (row->job == GW_FLEET_JOB_ENDING || row->job == GW_FLEET_JOB_FAILED || row->is_released)
-		return GW_FLEET_LEAVING;
+	if (island->job == GW_FLEET_JOB_ENDING || island->job == GW_FLEET_JOB_FAILED)
+		return true;
 	/* One that has announced its end and gone is not expected back. */
-	if (seen->are_ending || (!row->gates && row->phase == GW_FLEET_LEAVING && !row->job))
+	if (!island->gates && !island->job)
+		return island->departure == GW_DEPARTURE_ENDING;
+	return seen->are_ending;
+}
+
+static enum gw_fleet_state phase_of(const struct gw_fleet *f, const struct gw_fleet_island *island,
+				    const struct gates *seen)
+{
+	if (island->departure >= GW_DEPARTURE_ENDING)
 		return GW_FLEET_LEAVING;
-	if (f->now_ns > row->progress_ns + gw_fleet_patience_ns(f, row))
+	if (f->now_ns > island->progress_ns + gw_fleet_patience_ns(f, island))
 		return GW_FLEET_STUCK;
 	if (seen->any_held)
 		return GW_FLEET_HELD;
@@ -209,94 +216,112 @@ static enum gw_fleet_state phase_of(const struct gw_fleet *f, const struct gw_fl
 		return GW_FLEET_SERVING;
 	if (seen->any_up)
 		return GW_FLEET_CATCHING_UP;
-	return row->job == GW_FLEET_JOB_QUEUED ? GW_FLEET_QUEUED : GW_FLEET_STARTING;
+	return island->job == GW_FLEET_JOB_QUEUED ? GW_FLEET_QUEUED : GW_FLEET_STARTING;
 }
 
-void gw_fleet_judge_row(struct gw_fleet *f, struct gw_fleet_row *row)
+void gw_fleet_judge_island(struct gw_fleet *f, struct gw_fleet_island *island)
 {
-	const struct gates seen = look_at_gates(f, row);
-	const enum gw_fleet_state before = row->phase;
+	const struct gates seen = look_at_gates(f, island);
+	const enum gw_fleet_state before = island->phase;
 
-	note_progress(f, row, &seen);
-	row->phase = phase_of(f, row, &seen);
-	row->is_in_service = seen.serving && !seen.any_held && !row->is_released;
-	if (row->phase == before)
+	note_progress(f, island, &seen);
+	if (is_ending(island, &seen))
+		gw_fleet_set_departure(f, island, GW_DEPARTURE_ENDING);
+	else if (island->departure == GW_DEPARTURE_ENDING)
+		gw_fleet_set_departure(f, island, GW_DEPARTURE_NONE);
+	island->phase = phase_of(f, island, &seen);
+	island->is_in_service = seen.serving && !seen.any_held;
+	if (island->phase == before)
 		return;
 	f->changes++;
-	if (gw_fleet_serves(row))
-		gw_fleet_absolve_node(f, row);
-	if (row->phase != GW_FLEET_STUCK)
+	if (gw_fleet_serves(island))
+		gw_fleet_absolve_node(f, island);
+	if (island->phase != GW_FLEET_STUCK)
 		return;
 	/* It may be waiting for patches that the mesh no longer has. Without the hold, it gets its time again. */
-	if (row->hold_id && !row->has_served && row->gates) {
-		row->failed_hold_id = row->hold_id;
-		gw_fleet_give_order(f, row, NULL);
-		row->phase = GW_FLEET_STARTING;
-		row->progress_ns = f->now_ns;
-		row->running_ns = 0;
+	if (island->hold_id && !island->has_served && island->gates) {
+		island->failed_hold_id = island->hold_id;
+		gw_fleet_give_order(f, island, NULL);
+		island->phase = GW_FLEET_STARTING;
+		island->progress_ns = f->now_ns;
+		island->running_ns = 0;
 		return;
 	}
-	gw_fleet_blame_node(f, row);
-	if (row->cluster && !row->has_served)
-		row->cluster->strikes = (unsigned)gw_max_u64(row->cluster->strikes, row->strikes + 1);
+	gw_fleet_blame_node(f, island);
+	if (island->cluster && !island->has_served)
+		island->cluster->strikes = (unsigned)gw_max_u64(island->cluster->strikes, island->strikes + 1);
 }
 
-static int ends_within(const struct gw_fleet *f, const struct gw_fleet_row *row, uint64_t ns)
+/* --- departures --- */
+
+void gw_fleet_set_departure(struct gw_fleet *f, struct gw_fleet_island *island, enum gw_departure departure)
 {
-	return row->deadline_ns && f->now_ns + gw_min_u64(ns, row->life_ns / 2) >= row->deadline_ns;
+	if (island->departure == departure || island->departure == GW_DEPARTURE_RELEASED)
+		return;
+	island->departure = departure;
+	gw_routing_note_change(f->routing);
+}
+
+static int ends_within(const struct gw_fleet *f, const struct gw_fleet_island *island, uint64_t ns)
+{
+	return island->deadline_ns && f->now_ns + gw_min_u64(ns, island->life_ns / 2) >= island->deadline_ns;
 }
 
 /* A request that cannot move might not end before the time limit. If no island could take it instead, only the last
  * minutes count, since most requests are far shorter than the longest. */
-static int is_near_deadline(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_near_deadline(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
 	const uint64_t drain_ns = f->drain_ns * 3 / 2;
 
-	for (uint32_t i = 0; ends_within(f, row, drain_ns) && i < f->row_n; i++)
-		if (f->rows[i]->is_in_service && !f->rows[i]->is_dismissed && !ends_within(f, f->rows[i], drain_ns))
+	for (uint32_t i = 0; ends_within(f, island, drain_ns) && i < f->island_n; i++)
+		if (f->islands[i]->is_in_service && !f->islands[i]->is_surplus &&
+		    !ends_within(f, f->islands[i], drain_ns))
 			return 1;
-	return ends_within(f, row, gw_min_u64(drain_ns, LAST_MINUTES * f->cfg.minute_ns));
+	return ends_within(f, island, gw_min_u64(drain_ns, LAST_MINUTES * f->cfg.minute_ns));
 }
 
 /* A scaler may keep more islands than it is asked for, as a minimum or within its tolerance. Those are used in full,
  * and are cleared again now and then, for longer than an autoscaler hesitates. */
-static int is_kept_by_scaler(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_kept_by_scaler(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	return row->cleared_ns && (f->now_ns - row->cleared_ns) % CLEARING_PERIOD_NS > CLEARED_NS;
+	return island->cleared_ns && (f->now_ns - island->cleared_ns) % CLEARING_PERIOD_NS > CLEARED_NS;
 }
 
-static int is_leaving(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static enum gw_departure planned_departure(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	return (row->is_dismissed && !is_kept_by_scaler(f, row)) || row->phase == GW_FLEET_LEAVING ||
-	       is_near_deadline(f, row);
+	const bool is_unneeded = island->is_surplus && !is_kept_by_scaler(f, island);
+
+	if (is_unneeded && island->cluster && !island->cluster->share.max)
+		return GW_DEPARTURE_EVICTED;
+	if (is_near_deadline(f, island))
+		return GW_DEPARTURE_DEADLINE;
+	return is_unneeded ? GW_DEPARTURE_UNNEEDED : GW_DEPARTURE_NONE;
 }
 
 /* With only one precision, any island that comes later can continue this one's streams. */
-static int is_last_of_precision(const struct gw_fleet *f, const struct gw_fleet_row *row)
+static int is_last_of_precision(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
-	for (uint32_t i = 0; f->cfg.has_precisions && i < f->row_n; i++) {
-		const struct gw_fleet_row *other = f->rows[i];
+	for (uint32_t i = 0; f->cfg.has_precisions && i < f->island_n; i++) {
+		const struct gw_fleet_island *other = f->islands[i];
 
-		if (other != row && other->is_in_service && other->precision == row->precision && !is_leaving(f, other))
+		if (other != island && other->is_in_service && other->precision == island->precision &&
+		    !other->departure)
 			return 0;
 	}
 	return f->cfg.has_precisions;
 }
 
-void gw_fleet_apply_row(struct gw_fleet *f, struct gw_fleet_row *row)
+void gw_fleet_decide_departures(struct gw_fleet *f)
 {
-	struct gw_target_standing standing = {.is_leaving = is_leaving(f, row),
-					      .has_deadline = is_near_deadline(f, row),
-					      .must_drain =
-						      row->is_dismissed && row->cluster && !row->cluster->share.max,
-					      .is_released = row->is_released,
-					      .is_last_of_precision = row->gates && is_last_of_precision(f, row)};
+	for (uint32_t i = 0; i < f->island_n; i++)
+		if (f->islands[i]->departure < GW_DEPARTURE_ENDING)
+			gw_fleet_set_departure(f, f->islands[i], planned_departure(f, f->islands[i]));
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
+		const bool is_last = island->gates && is_last_of_precision(f, island);
 
-	assert(row->phase != GW_FLEET_SERVING || row->is_in_service);
-	assert(!row->is_released || standing.is_leaving);
-	row->state = standing.is_leaving ? GW_FLEET_LEAVING : row->phase;
-	for (struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		standing.is_catching_up = !g->has_caught_up && !g->target->is_held;
-		gw_routing_set_standing(f->routing, g->target, standing);
+		if (island->is_last_of_precision != is_last)
+			gw_routing_note_change(f->routing);
+		island->is_last_of_precision = is_last;
 	}
 }

@@ -13,39 +13,39 @@ const char *gw_fleet_state_name(enum gw_fleet_state state)
 	return names[state];
 }
 
-int gw_fleet_engine_fails(const struct gw_fleet_row *row)
+int gw_fleet_engine_fails(const struct gw_fleet_island *island)
 {
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (g->target->is_ejected || g->target->is_down)
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		if (g->is_ejected || g->is_down)
 			return 1;
 	return 0;
 }
 
-static const char *why_stuck(const struct gw_fleet_row *row)
+static const char *why_stuck(const struct gw_fleet_island *island)
 {
-	if (!row->gates)
-		return row->has_served ? "its host no longer answers" : "its host has not connected";
-	if (gw_fleet_engine_fails(row))
+	if (!island->gates)
+		return island->has_served ? "its host no longer answers" : "its host has not connected";
+	if (gw_fleet_engine_fails(island))
 		return "its engine fails";
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next)
-		if (g->target->rules.takes_requests)
+	for (const struct gw_target *g = island->gates; g; g = g->next)
+		if (g->rules.takes_requests)
 			return "it does not reach the newest version";
-	return row->has_served ? "its engine has not come back" : "its engine has not started";
+	return island->has_served ? "its engine has not come back" : "its engine has not started";
 }
 
-const char *gw_fleet_reason(const struct gw_fleet_row *row)
+const char *gw_fleet_reason(const struct gw_fleet_island *island)
 {
-	if (row->phase == GW_FLEET_STUCK)
-		return why_stuck(row);
-	if (row->state != GW_FLEET_LEAVING)
-		return row->is_expiring ? "it needs a successor before its time limit" : NULL;
-	if (row->job == GW_FLEET_JOB_FAILED)
+	if (island->phase == GW_FLEET_STUCK)
+		return why_stuck(island);
+	if (!island->departure)
+		return island->is_expiring ? "it needs a successor before its time limit" : NULL;
+	if (island->job == GW_FLEET_JOB_FAILED)
 		return "its job has failed";
-	if (row->is_released)
+	if (island->departure == GW_DEPARTURE_RELEASED)
 		return "it is being stopped";
-	if (row->phase == GW_FLEET_LEAVING)
+	if (island->departure == GW_DEPARTURE_ENDING)
 		return "it is ending";
-	return row->is_dismissed && !row->is_expiring ? "it is not needed" : "its time limit is near";
+	return island->is_surplus && !island->is_expiring ? "it is not needed" : "its time limit is near";
 }
 
 void gw_fleet_explain_demand(const struct gw_fleet *f, char reason[GW_DEMAND_REASON_BYTES])
@@ -81,13 +81,13 @@ static void name_causes(const struct gw_fleet *f, char text[GW_FLEET_TEXT_BYTES]
 			if (gw_fleet_avoids(f, &f->clusters[i]->nodes[k]))
 				append(text, "%s%s", nodes++ ? ", " : "; islands have failed on ",
 				       f->clusters[i]->nodes[k].name);
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		queued += row->phase == GW_FLEET_QUEUED;
-		if (row->phase == GW_FLEET_STUCK)
-			append(text, "; %s%s%s is stuck: %s", row->name, row->node[0] ? " on " : "", row->node,
-			       why_stuck(row));
+		queued += island->phase == GW_FLEET_QUEUED;
+		if (island->phase == GW_FLEET_STUCK)
+			append(text, "; %s%s%s is stuck: %s", island->name, island->node[0] ? " on " : "", island->node,
+			       why_stuck(island));
 	}
 	if (queued)
 		append(text, "; jobs that wait for a node: %u", queued);
@@ -98,8 +98,8 @@ int gw_fleet_describe_shortage(const struct gw_fleet *f, char text[GW_FLEET_TEXT
 {
 	int is_trouble = f->short_ns && f->now_ns > f->short_ns + gw_fleet_overdue_ns(f);
 
-	for (uint32_t i = 0; f->short_ns && i < f->row_n; i++)
-		is_trouble |= f->rows[i]->phase == GW_FLEET_STUCK && gw_fleet_is_scaled(f->rows[i]);
+	for (uint32_t i = 0; f->short_ns && i < f->island_n; i++)
+		is_trouble |= f->islands[i]->phase == GW_FLEET_STUCK && gw_fleet_is_scaled(f->islands[i]);
 	text[0] = 0;
 	if (!is_trouble)
 		return 0;
@@ -113,13 +113,14 @@ int gw_fleet_describe_mismatch(const struct gw_fleet *f, const struct gw_fleet_c
 			       char text[GW_FLEET_TEXT_BYTES])
 {
 	text[0] = 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
 
-		if (!row->is_adopted || !row->gates || !gw_fleet_is_scaled(row) || (c && row->cluster != c))
+		if (!island->is_adopted || !island->gates || !gw_fleet_is_scaled(island) || (c && island->cluster != c))
 			continue;
 		append(text, "%s is taken for a pod of the cluster %s; if it is one, give the autoscaler cluster=%.*s",
-		       row->name, row->cluster->share.name, (int)(strrchr(row->name, '-') - row->name), row->name);
+		       island->name, island->cluster->share.name, (int)(strrchr(island->name, '-') - island->name),
+		       island->name);
 		return 1;
 	}
 	return 0;

@@ -22,12 +22,12 @@ void gw_fleet_count_tokens(struct gw_fleet *f)
 {
 	f->new_tokens = 0;
 	f->has_new_tokens = 0;
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		for (struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next) {
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		for (struct gw_target *g = f->islands[i]->gates; g; g = g->next) {
 			const uint64_t before = g->tokens.total;
 
-			count_tokens(&g->tokens, &g->target->load, f->now_ns);
-			f->new_tokens += g->target->is_held ? 0 : g->tokens.total - before;
+			count_tokens(&g->tokens, &g->load, f->now_ns);
+			f->new_tokens += g->is_held ? 0 : g->tokens.total - before;
 			f->has_new_tokens |= g->tokens.ticks != 0;
 		}
 	}
@@ -49,29 +49,27 @@ static void add_known(int64_t *sum, double amount)
 		*sum = (*sum > 0 ? *sum : 0) + (int64_t)gw_min_double(amount + 0.5, 1e12);
 }
 
-static void find_version(const struct gw_fleet *f, const struct gw_fleet_row *row, struct gw_fleet_work *work)
+static void find_version(const struct gw_fleet *f, const struct gw_fleet_island *island, struct gw_fleet_work *work)
 {
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		const struct gw_admit_rules *r = &g->target->rules;
+	for (const struct gw_target *g = island->gates; g; g = g->next) {
+		const struct gw_admit_rules *r = &g->rules;
 
 		if (!r->takes_requests)
 			continue;
-		work->version = row->is_in_service ? row->version : r->served;
+		work->version = island->is_in_service ? island->version : r->served;
 		work->is_of_other_run =
-			f->any_newest && !gw_is_same_job(row->is_in_service ? row->run : r->run, f->newest_run);
+			f->any_newest && !gw_is_same_job(island->is_in_service ? island->run : r->run, f->newest_run);
 		return;
 	}
 }
 
-struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_row *row)
+struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
 	struct gw_fleet_work work = {.version = GW_WANT_ANY, .tokens_per_s = -1, .requests = -1, .queue = -1};
 
-	find_version(f, row, &work);
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
-		const struct gw_target *t = g->target;
-
-		add_known(&work.tokens_per_s, tokens_per_s(&g->tokens));
+	find_version(f, island, &work);
+	for (const struct gw_target *t = island->gates; t; t = t->next) {
+		add_known(&work.tokens_per_s, tokens_per_s(&t->tokens));
 		add_known(&work.requests, t->outstanding - t->probes);
 		/* SGLang is asked only while it has requests. */
 		if (t->load.is_known || !t->outstanding)

@@ -168,11 +168,13 @@ static uint64_t shortest_silence(const struct gw_outliers *o)
 	return gw_min_u64(o->hang_ns, EJECT_NS);
 }
 
-/* The silence after which new requests go elsewhere. An opaque engine that is full of unstreamed requests looks like
- * one that hangs, until the first of them ends. */
+/* The silence after which new requests go elsewhere. If only its replies show that an engine computes, then one that
+ * is full of unstreamed requests looks like one that hangs, until the first of them ends. */
 static uint64_t eject_timeout(const struct gw_outliers *o, const struct gw_target *t)
 {
-	if (!t->record.is_opaque || !t->sent.first || t->sent.first->is_streamed)
+	const bool is_opaque = !t->reports_load && t->lacks_health_check;
+
+	if (!is_opaque || !t->sent.first || t->sent.first->is_streamed)
 		return shortest_silence(o);
 	return gw_max_u64(SILENCE_FACTOR * shortest_silence(o), 2 * o->longest_reply_ns);
 }
@@ -183,7 +185,7 @@ static uint64_t hang_timeout(const struct gw_outliers *o, const struct gw_target
 {
 	const uint64_t timeout_ns = gw_max_u64(o->hang_ns, eject_timeout(o, t));
 
-	return o->hang_ns < GW_ENGINE_STEP_NS ? timeout_ns : gw_max_u64(timeout_ns, t->record.patience_ns);
+	return o->hang_ns < GW_ENGINE_STEP_NS ? timeout_ns : gw_max_u64(timeout_ns, t->patience_ns);
 }
 
 void gw_outliers_probed(struct gw_outliers *o, struct gw_target *t, unsigned status, uint64_t now_ns)
@@ -218,7 +220,7 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	const int fails_probes = r->is_silent || r->backoff_ns > BACKOFF_MIN_NS ||
 				 (r->is_probed && now_ns - r->backoff_began_ns >= shortest_silence(o));
 
-	if (o->hang_ns && (t->sent.first || t->doubted_n) && !is_needed && fails_probes &&
+	if (o->hang_ns && (t->sent.first || gw_target_count_doubted(t)) && !is_needed && fails_probes &&
 	    now_ns - r->silent_since_ns >= hang_timeout(o, t))
 		return GW_OUTLIER_HANGS;
 	if (!t->rules.takes_requests || now_ns - r->backoff_began_ns < wait_ns)
@@ -244,7 +246,8 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 	if (o->hang_ns && !t->rules.takes_requests && r->is_probed) { /* Its gate has noticed first. */
 		r->is_silent = 1;
 		/* A gate that was only drained is in no doubt. */
-		return t->doubted_n && now_ns - r->silent_since_ns >= hang_timeout(o, t) && has_witness(o, t, exists)
+		return gw_target_count_doubted(t) && now_ns - r->silent_since_ns >= hang_timeout(o, t) &&
+				       has_witness(o, t, exists)
 			       ? GW_OUTLIER_HANGS
 			       : GW_OUTLIER_NOTHING;
 	}
@@ -267,4 +270,30 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 	eject(o, t, now_ns);
 	r->is_silent = 1;
 	return silence_ns < hang_timeout(o, t) ? GW_OUTLIER_NOTHING : GW_OUTLIER_HANGS;
+}
+
+/* --- lagging --- */
+
+/* Using the target, or its catching up, is progress. So that one slow update is no alarm, the floor must also have
+ * risen by two, and other targets must have had requests. */
+uint64_t gw_outliers_time_unused(const struct gw_outliers *o, struct gw_target *t, uint64_t now_ns)
+{
+	const struct gw_routing_promises *promised = gw_routing_promises(o->routing);
+	struct gw_track_record *r = &t->record;
+	const bool is_idle = is_in_service(t) && !t->outstanding && !t->is_held;
+	const bool is_below_floor = promised->has_floor && gw_is_same_job(t->rules.run, promised->floor_run) &&
+				    t->rules.served < promised->floor;
+	const uint64_t lag = promised->floor - t->rules.served;
+	const bool gains = r->unused.has_work && lag < r->least_lag;
+	const uint64_t unused_ns =
+		gw_stall_observe(&r->unused, is_idle && is_below_floor && !gains, t->last_used, now_ns);
+
+	if (!unused_ns) {
+		r->least_lag = lag;
+		r->unused_floor = promised->floor;
+		r->unused_turn = gw_routing_turn(o->routing);
+	}
+	if (promised->floor < r->unused_floor + 2 || gw_routing_turn(o->routing) == r->unused_turn)
+		return 0;
+	return unused_ns;
 }

@@ -43,5 +43,7 @@ void gw_outliers_failed(struct gw_outliers *o, struct gw_routed *q, const char *
 void gw_outliers_probed(struct gw_outliers *o, struct gw_target *t, unsigned status, uint64_t now_ns);
 /* The owner calls this about once a second for each target. */
 enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target *t, uint64_t now_ns);
+/* So it does this one, which returns for how long the target has had no request because it stays below the floor. */
+uint64_t gw_outliers_time_unused(const struct gw_outliers *o, struct gw_target *t, uint64_t now_ns);
 
 #endif

@@ -84,6 +84,7 @@ static int is_paused(const struct gw_routing *r, const struct gw_routed *q)
 
 static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target *t, uint64_t now_ns)
 {
+	assert(!q->doubted);
 	gw_wait_suspend(&q->wait);
 	q->target = t;
 	q->rank = 0;
@@ -105,7 +106,7 @@ static int is_any_catching_up(const struct gw_routing *r, const struct gw_routed
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->standing.is_catching_up && t->rules.takes_requests &&
+		if (t->is_catching_up && !t->is_held && t->rules.takes_requests &&
 		    accepts_precision(q->precisions, t->precision))
 			return 1;
 	}
@@ -156,19 +157,25 @@ static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, 
 	return wait_until(r, q, reason, now_ns);
 }
 
+static bool is_under_doubt_at(const struct gw_target *t, uint64_t fingerprint)
+{
+	for (uint32_t i = 0; i < gw_target_count_doubted(t); i++)
+		if (t->doubt.present[i].fingerprint == fingerprint)
+			return true;
+	return false;
+}
+
+/* An engine that has interrupted no request may only be slow, so a request is held once two are silent with it. */
 static int is_doubted(const struct gw_routing *r, const struct gw_routed *q)
 {
 	const int was_answered = r->quarantine.answered[q->fingerprint % GW_SUSPECTS] == q->fingerprint;
 
 	for (uint32_t i = 0, silent = 0; q->fingerprint && !q->doubted && i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
-		uint32_t k = 0;
 
-		if (!t->is_interrupted && (was_answered || !t->record.is_silent))
+		if (!t->doubt.interrupted_ns && (was_answered || !t->record.is_silent))
 			continue;
-		while (k < t->doubted_n && t->doubted[k].fingerprint != q->fingerprint)
-			k++;
-		if (k < t->doubted_n && (t->is_interrupted || silent++))
+		if (is_under_doubt_at(t, q->fingerprint) && (t->doubt.interrupted_ns || silent++))
 			return 1;
 	}
 	return q->doubted != NULL;
@@ -351,7 +358,7 @@ void gw_routing_review(struct gw_routing *r)
 	reopen(r, &r->held);
 }
 
-void gw_routing_note_adapters(struct gw_routing *r)
+void gw_routing_note_change(struct gw_routing *r)
 {
 	request_review(r);
 }

@@ -14,11 +14,8 @@
 #define GW_POOL_ROUTING_H
 
 #include "base/buf.h"
-#include "gate/admit.h"
-#include "pool/adapter_list.h"
-#include "pool/capacity.h"
-#include "pool/quarantine.h"
-#include "pool/slowing.h"
+#include "pool/attempts.h"
+#include "pool/fleet_island.h"
 #include "pool/waiting.h"
 
 enum {
@@ -36,75 +33,8 @@ struct gw_routing_config {
 	uint64_t wait_max_ns;	  /* the most that it may ask for */
 };
 
-struct gw_routed_list {
-	struct gw_routed *first, *last;
-	struct gw_routed *last_urgent; /* of those at the front that go before new requests */
-	uint32_t n, tried_n;	       /* all, and those that have been sent before */
-};
-
-/* How a target has behaved, for pool/outlier.h. A turn is the number that the routing gives each sending. */
-struct gw_track_record {
-	uint32_t errors, successes; /* in a row */
-	uint32_t faults; /* a bit for each recent outcome: 0 for a success, 1 for an error that another target did not
-			    give */
-	uint64_t first_error_turn, success_turn;
-	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
-	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
-	int is_probed;	      /* A probe has been sent, and there has been no sign of life since. */
-	int is_silent;	      /* It was ejected for that, or its gate has closed meanwhile. */
-	uint64_t patience_ns; /* The owner sets this as in pool_state. */
-	int is_opaque;	      /* The owner sets this if nothing but replies can show that the engine is computing. */
-	char last_error[160];
-};
-
 struct gw_failure {
 	uint64_t serial, turn;
-};
-
-/* What the table of islands (pool/fleet.h) says of a target. */
-struct gw_target_standing {
-	int is_catching_up;	  /* It gets only requests that name a highest version. */
-	int is_leaving;		  /* It gets only requests that could go on elsewhere. */
-	int has_deadline;	  /* It is leaving whatever requests it has. */
-	int must_drain;		  /* Its cluster may have no islands, so no need keeps it. */
-	int is_released;	  /* It gets none. */
-	int is_last_of_precision; /* Precisions differ, and no other island of its own is staying. */
-};
-
-/* A gate of an island. */
-struct gw_target {
-	uint64_t island; /* equal for the gates of one island */
-	unsigned kind;	 /* enum gw_engine_kind */
-	unsigned precision;
-	struct gw_admit_rules rules;
-	/* While the owner finds out whether it has crashed, copies of these requests are held. */
-	const struct gw_presence *doubted;
-	uint32_t doubted_n;
-	int is_interrupted; /* Otherwise it may only be slow, and a request is held if two targets are silent with it.
-			     */
-	uint64_t sending_bytes;			       /* of the large bodies that are still being sent to it */
-	const struct gw_adapter_list *listed_adapters; /* of its precision; NULL if it loads none */
-	const struct gw_adapter_list *first_adapters;  /* the same of the first precision */
-	struct gw_adapter_report adapters;
-	/* The machine's: */
-	uint64_t serial, last_used;
-	uint32_t outstanding, room; /* Its gate is full when they are equal. */
-	uint32_t probes;	    /* of those outstanding */
-	int is_refusing;	    /* Only light requests have left it since one found no room. */
-	struct gw_capacity capacity;
-	uint64_t joined_turn;	    /* the last one before it began to get requests */
-	int has_met_backlog;	    /* Requests were waiting then. */
-	uint32_t first_event_ticks; /* the least that a stream has taken to begin, plus 1; 0: unknown */
-	struct gw_engine_load load; /* as of its last tick */
-	struct gw_token_meter meter;
-	struct gw_routed_list sent; /* those requests, the oldest first */
-	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
-	int has_freed_room, is_ejected, is_down;
-	struct gw_target_standing standing;
-	uint32_t hold_id; /* It will not go beyond that hold's version. 0: none */
-	int is_held;	  /* It has reached that version, and gets only the requests that ask for it. */
-	struct gw_trials trials;
-	struct gw_track_record record;
 };
 
 enum gw_affinity { GW_AFFINITY_NONE, GW_AFFINITY_GROUP, GW_AFFINITY_SESSION };
@@ -137,8 +67,7 @@ struct gw_routed {
 	uint64_t key;			 /* of the session or the group */
 	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */
 	uint64_t fingerprint;		 /* as in pool/quarantine.h; 0: none */
-	const struct gw_target *doubted; /* It is held until the owner knows whether this target has crashed. */
-	int has_seen_crash;		 /* It waits long enough for an engine to start again. */
+	struct gw_attempts attempts;
 
 	struct gw_routed *next, *before;
 	struct gw_routed_list *list;
@@ -156,6 +85,10 @@ struct gw_routed {
 	uint64_t turn;		  /* of its last sending */
 	struct gw_failure failures[GW_ROUTING_AVOIDED_MAX]; /* for pool/outlier.h */
 	uint32_t failure_n;
+	/* Of pool/crashes.h: */
+	const struct gw_target *doubted; /* It is held until it is known whether this target has crashed. */
+	int has_seen_crash;		 /* It waits long enough for an engine to start again. */
+	uint64_t present_turn;		 /* of its last sending that a doubt has listed */
 };
 
 enum gw_decision_kind {
@@ -178,7 +111,7 @@ struct gw_routing;
 int gw_routing_new(struct gw_routing **out, const struct gw_routing_config *cfg);
 void gw_routing_free(struct gw_routing *r);
 
-/* The target's rules are those of a gate that takes no requests until gw_routing_update() gives others. */
+/* Keeps the target's island, kind and precision, and resets the rest, so it takes no requests until the next call. */
 int gw_routing_add(struct gw_routing *r, struct gw_target *t);
 void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules);
 /* Call it every second, with the engine's latest report. */
@@ -187,11 +120,11 @@ void gw_routing_tick(struct gw_routing *r, struct gw_target *t, const struct gw_
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t);
 /* An ejected target counts as one that takes no requests. */
 void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected);
-/* So does one whose engine has failed the owner's health check. */
+/* So does one whose engine has failed a health check. */
 void gw_routing_set_down(struct gw_routing *r, struct gw_target *t, int is_down);
 struct gw_quarantine *gw_routing_quarantine(struct gw_routing *r);
-/* The owner has changed a list of adapters, or a target's report of them. */
-void gw_routing_note_adapters(struct gw_routing *r);
+/* An island has changed, or a list of adapters, or a target's report of them. */
+void gw_routing_note_change(struct gw_routing *r);
 /* Decides again about the requests that are held. */
 void gw_routing_review(struct gw_routing *r);
 /* A target that fails at once is always the idlest. This makes it the last choice, even for its sessions, for a number
@@ -205,6 +138,8 @@ uint64_t gw_routing_turn(const struct gw_routing *r);
 double gw_routing_session_seconds(const struct gw_routing *r);
 /* Whether further requests must wait at the pool, because its gate or its engine has enough. */
 int gw_target_is_full(const struct gw_target *t);
+/* Whether its engine works and may get any requests. */
+bool gw_target_is_up(const struct gw_target *t);
 /* Whether it gets the trainer's requests. */
 int gw_target_serves(const struct gw_target *t);
 /* Returns NULL beyond the last one. */
@@ -252,7 +187,7 @@ struct gw_routing_hold {
 void gw_routing_set_holds(struct gw_routing *r, const struct gw_routing_hold *holds, uint32_t n);
 /* Gives the target one of those holds, or with 0 none. */
 void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint32_t id);
-void gw_routing_set_standing(struct gw_routing *r, struct gw_target *t, struct gw_target_standing standing);
+void gw_routing_set_catching_up(struct gw_routing *r, struct gw_target *t, bool is_catching_up);
 /* Returns the hold that the request evaluates, or NULL. */
 const struct gw_routing_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q);
 int gw_routing_is_evaluation(const struct gw_routing *r, const struct gw_routed *q);

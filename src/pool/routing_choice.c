@@ -62,6 +62,16 @@ static int is_judged_alike(const struct gw_target *t, const struct gw_target *ot
 	return !has_adapters && gw_admit_rules_same(&t->rules, &other->rules);
 }
 
+/* Whether the target would take the request once it has applied the last update. */
+static bool only_lacks_floor(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
+{
+	if (!t->rules.takes_requests || t->is_ejected) /* Its engine may not come back, or not with the cache. */
+		return false;
+	if (t->is_held || gw_routing_serves_old_run(r, t)) /* No update brings it forward. */
+		return false;
+	return accepts_precision(q->precisions, t->precision) && gw_routing_is_behind(r, t);
+}
+
 /* Equally busy targets take turns. */
 void gw_routing_survey(const struct gw_routing *r, const struct gw_routed *q, uint64_t serial, struct gw_eligible *s,
 		       struct gw_routing_choice *d)
@@ -82,10 +92,8 @@ void gw_routing_survey(const struct gw_routing *r, const struct gw_routed *q, ui
 		if (t->serial != serial && (!is_idler || (d->by && is_judged_alike(t, d->by))))
 			continue;
 		if (gw_routing_refuses(r, t, q, &no)) {
-			s->is_own_behind |= t->serial == serial && no.refusal == GW_REFUSE_DOWN &&
-					    gw_routing_is_behind(r, t) && t->rules.takes_requests && !t->is_ejected &&
-					    !t->is_held && accepts_precision(q->precisions, t->precision) &&
-					    !gw_routing_serves_old_run(r, t);
+			if (t->serial == serial && no.refusal == GW_REFUSE_DOWN)
+				s->is_own_behind = only_lacks_floor(r, t, q);
 			if (weight_of(no.refusal) > weight_of(d->refusal.refusal)) {
 				d->refusal = no;
 				d->by = t;

@@ -37,7 +37,7 @@ static struct surplus find_surplus(const struct gw_routing *r, const struct gw_t
 {
 	uint32_t position = t->outstanding;
 
-	if (t->doubted_n || t->record.is_silent)
+	if (gw_target_count_doubted(t) || t->record.is_silent)
 		return (struct surplus){0};
 	for (struct gw_routed *q = t->sent.last; q; q = q->before, position--) {
 		const int is_guess = gw_capacity_is_guess(&t->capacity, position);

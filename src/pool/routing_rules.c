@@ -18,14 +18,16 @@ int gw_routing_is_behind(const struct gw_routing *r, const struct gw_target *t)
 		t->rules.served < r->promised.floor);
 }
 
-static int is_up(const struct gw_target *t)
+bool gw_target_is_up(const struct gw_target *t)
 {
-	return t->rules.takes_requests && !t->is_ejected && !t->is_down && !t->standing.is_released;
+	if (t->is_ejected || t->is_down)
+		return false;
+	return t->rules.takes_requests && t->island->departure != GW_DEPARTURE_RELEASED;
 }
 
 int gw_target_serves(const struct gw_target *t)
 {
-	return is_up(t) && !t->is_held && !t->standing.is_catching_up;
+	return gw_target_is_up(t) && !t->is_held && !t->is_catching_up;
 }
 
 const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
@@ -45,7 +47,7 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 int gw_routing_has_precision(const struct gw_routing *r, unsigned precisions)
 {
 	for (uint32_t i = 0; i < r->target_n; i++)
-		if (is_up(r->targets[i]) && !r->targets[i]->is_held &&
+		if (gw_target_is_up(r->targets[i]) && !r->targets[i]->is_held &&
 		    accepts_precision(precisions, r->targets[i]->precision))
 			return 1;
 	return 0;
@@ -56,23 +58,26 @@ int gw_routing_has_precision(const struct gw_routing *r, unsigned precisions)
 static int would_be_stranded(const struct gw_target *t, const struct gw_routed *q)
 {
 	if (q->mobility == GW_MOVES_WITHIN_PRECISION)
-		return t->standing.is_last_of_precision;
+		return t->island->is_last_of_precision;
 	return q->mobility != GW_MOVES_ANYWHERE;
 }
 
 /* A request that has nowhere else to go keeps its island from being stopped. Only a deadline would cut it off. */
 static int is_turned_away(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
 {
-	if (!t->standing.is_leaving || !would_be_stranded(t, q))
+	if (!t->island->departure || !would_be_stranded(t, q))
 		return 0;
-	if (t->standing.must_drain || (t->standing.has_deadline && q->mobility == GW_CANNOT_MOVE))
+	if (t->island->departure == GW_DEPARTURE_EVICTED)
+		return 1;
+	if (t->island->departure >= GW_DEPARTURE_DEADLINE && q->mobility == GW_CANNOT_MOVE)
 		return 1;
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *other = r->targets[i];
-		const int is_alike = t->is_held ? is_up(other) && other->is_held && other->hold_id == t->hold_id
-						: gw_target_serves(other);
+		const int is_alike = t->is_held
+					     ? gw_target_is_up(other) && other->is_held && other->hold_id == t->hold_id
+					     : gw_target_serves(other);
 
-		if (is_alike && !other->standing.is_leaving && q->kinds >> other->kind & 1 &&
+		if (is_alike && !other->island->departure && q->kinds >> other->kind & 1 &&
 		    accepts_precision(q->precisions, other->precision))
 			return 1;
 	}
@@ -203,7 +208,7 @@ static int refuses_base(const struct gw_routing *r, const struct gw_target *t, c
 	const struct gw_routing_hold *hold = gw_routing_hold_of(r, q);
 	const int names_run = q->want.run_digits != 0, is_of_old_run = gw_routing_serves_old_run(r, t);
 
-	if (!is_up(t) || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision))
+	if (!gw_target_is_up(t) || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision))
 		return refuse_as_down(no);
 	if (is_turned_away(r, t, q))
 		return refuse_as_down(no);
@@ -215,13 +220,11 @@ static int refuses_base(const struct gw_routing *r, const struct gw_target *t, c
 		return refuse_as_down(no);
 	if (gw_admit_rules_judge(&t->rules, &q->want, no)) {
 		/* A version that it lacks may be one of those that it is about to apply. */
-		return no->refusal == GW_REFUSE_NOT_YET && t->standing.is_catching_up && !is_of_old_run
-			       ? refuse_as_down(no)
-			       : 1;
+		return no->refusal == GW_REFUSE_NOT_YET && t->is_catching_up && !is_of_old_run ? refuse_as_down(no) : 1;
 	}
 	if (q->want.max != GW_WANT_ANY || is_of_old_run)
 		return 0;
-	return (t->standing.is_catching_up || (!names_run && gw_routing_is_behind(r, t))) && refuse_as_down(no);
+	return (t->is_catching_up || (!names_run && gw_routing_is_behind(r, t))) && refuse_as_down(no);
 }
 
 int gw_routing_refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,

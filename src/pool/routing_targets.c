@@ -11,10 +11,11 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 	struct gw_target **grown = realloc((void *)r->targets, (r->target_n + 1) * sizeof(struct gw_target *));
 	uint32_t at = r->target_n;
 
+	assert(t->island);
 	if (!grown)
 		return GW_ENOMEM;
 	r->targets = grown;
-	for (; at && grown[at - 1]->island > t->island; at--)
+	for (; at && strverscmp(grown[at - 1]->island->name, t->island->name) > 0; at--)
 		grown[at] = grown[at - 1];
 	grown[at] = t;
 	r->quarantine.engines = ++r->target_n;
@@ -43,7 +44,7 @@ void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint32_t id)
 	if (t->hold_id == id)
 		return;
 	t->hold_id = id;
-	note_position(r, t, 1); /* Its standing follows. */
+	note_position(r, t, 1); /* The table decides when it has caught up. */
 }
 
 void gw_routing_set_holds(struct gw_routing *r, const struct gw_routing_hold *holds, uint32_t n)
@@ -61,13 +62,13 @@ void gw_routing_set_holds(struct gw_routing *r, const struct gw_routing_hold *ho
 		request_review(r);
 }
 
-void gw_routing_set_standing(struct gw_routing *r, struct gw_target *t, struct gw_target_standing standing)
+void gw_routing_set_catching_up(struct gw_routing *r, struct gw_target *t, bool is_catching_up)
 {
 	const int was_serving = gw_target_serves(t);
 
-	if (!memcmp(&t->standing, &standing, sizeof standing))
+	if (t->is_catching_up == is_catching_up)
 		return;
-	t->standing = standing;
+	t->is_catching_up = is_catching_up;
 	note_position(r, t, was_serving);
 }
 
@@ -85,7 +86,7 @@ void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
 {
 	uint32_t kept = 0;
 
-	assert(!t->outstanding);
+	assert(!t->outstanding && !t->doubt.present);
 	for (uint32_t i = 0; i < r->target_n; i++)
 		if (r->targets[i] != t)
 			r->targets[kept++] = r->targets[i];

@@ -23,6 +23,7 @@ enum lengths {
 
 struct engine {
 	struct gw_target target;
+	struct gw_fleet_island island;
 	unsigned slots, steps_per_token, distance_steps;
 	unsigned gate_requests; /* 0: its gate is never full */
 	unsigned halving_batch; /* So many running requests halve the speed of each. 0: it does not slow down. */
@@ -229,7 +230,7 @@ static struct engine *add(unsigned slots)
 {
 	struct engine *e = &w.engines[w.engine_n++];
 
-	*e = (struct engine){.target.island = w.engine_n, .slots = slots, .steps_per_token = 1};
+	*e = (struct engine){.target.island = &e->island, .slots = slots, .steps_per_token = 1};
 	if (gw_routing_add(w.routing, &e->target))
 		abort();
 	gw_routing_update(w.routing, &e->target, &(struct gw_admit_rules){.takes_requests = 1});

@@ -38,6 +38,7 @@ struct job {
 
 struct island {
 	struct gw_target target;
+	struct gw_fleet_island entry;
 	struct gw_admit *gate; /* NULL while it is away */
 	struct gw_admit_rules told;
 	struct link to, from;
@@ -177,7 +178,8 @@ static void join(struct island *is, uint64_t delay_ns, uint64_t takes_ms)
 	const struct gw_admit_config cfg = {.slots = CLIENTS, .drain_ns = 5 * SECOND};
 
 	memset(is, 0, sizeof *is);
-	is->target.island = (uint64_t)(is - w.islands);
+	is->target.island = &is->entry;
+	is->entry.name[0] = (char)('a' + (is - w.islands));
 	is->delay_ns = delay_ns;
 	is->takes_ms = takes_ms;
 	is->version = w.newest - (w.newest && one_in(2));

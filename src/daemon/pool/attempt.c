@@ -1,5 +1,5 @@
 /*
- * One attempt to have an island answer a request: proto/POOL.md, "Retries". pool/attempts.h decides whether another may
+ * One attempt to have an island answer a request: proto/POOL.md, "Retries". pool/retries.h decides whether another may
  * follow.
  *
  * Invariants: a request has at most one attempt at a time, and the next one begins only after the last one's stream has
@@ -7,12 +7,12 @@
  * can answer in its place. A stream's client gets only whole events. If a request has a generation and its reply has
  * begun, that reply is an event stream, which a later attempt may continue.
  */
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "daemon/pool/pool_request.h"
 #include "gate/pick.h"
-#include "trust/rollback_run.h"
 
 static struct gw_bytes bytes_of(const struct gw_gate_bytes *b)
 {
@@ -120,26 +120,32 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 
 /* --- trying again --- */
 
-static int may_repeat(const struct gw_pool_request *p, enum gw_attempt_cause cause)
+static struct gw_live_attempt attempt_of(struct gw_pool_request *p)
 {
-	const struct gw_attempt_end end = gw_attempt_end_at(p, gw_pool_island_of(p->routed.target), cause);
+	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
-	return gw_attempts_may_repeat(&p->attempts, &end);
+	return (struct gw_live_attempt){.crashes = &pool->crashes,
+					.request = &p->routed,
+					.now_ns = gw_pool_now_ns(pool),
+					.status = p->reply.status,
+					.run = p->attempt.gate_run,
+					.is_aborted = p->client->is_aborted,
+					.has_begun = p->client->begun,
+					.is_continuation = p->continuation.generation && p->continuation.kept_tokens};
 }
 
-/* A stream that cannot move counts too, so that it ends with an error and not as if its client had aborted it. */
-static int is_handed_over(const struct gw_pool_request *p)
+static bool may_repeat(struct gw_pool_request *p, enum gw_attempt_cause cause)
 {
-	if (!gw_pool_island_of(p->routed.target)->is_leaving || p->client->is_aborted)
-		return 0;
-	return p->client->begun || may_repeat(p, GW_ATTEMPT_HANDED_OVER);
+	const struct gw_live_attempt a = attempt_of(p);
+
+	return gw_attempt_may_repeat(&a, cause);
 }
 
 static void end_attempt(struct gw_pool_request *p, enum gw_attempt_cause cause)
 {
-	const struct gw_attempt_end end = gw_attempt_end_at(p, gw_pool_island_of(p->routed.target), cause);
+	const struct gw_live_attempt a = attempt_of(p);
 
-	gw_attempts_repeat(&p->attempts, &end);
+	gw_attempt_repeat(&a, cause);
 	close_stream(p);
 	gw_front_under_way(p->client, 0);
 	if (p->reply.body.done && p->reply.status >= 400) {
@@ -151,14 +157,13 @@ static void end_attempt(struct gw_pool_request *p, enum gw_attempt_cause cause)
 	gw_pool_reply_pace(p);
 }
 
-/* A gate that is leaving is not avoided. It takes no requests now, and may come back with a new engine. */
 static void route_again(struct gw_pool_request *p, enum gw_attempt_cause cause, int has_failed)
 {
-	struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
+	assert(!p->client->begun || p->continuation.generation);
 	end_attempt(p, cause);
-	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, has_failed && !island->is_leaving);
-	gw_pool_note_return(p, island, has_failed);
+	gw_crashes_returned(&pool->crashes, &p->routed, has_failed, gw_pool_now_ns(pool));
 }
 
 static void retry(struct gw_pool_request *p, enum gw_attempt_cause cause)
@@ -192,14 +197,14 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 	const char *obstacle = NULL;
 
 	if (!is_lost && p->attempt.judged_turn != p->routed.turn)
-		gw_pool_note_failure(gw_pool_island_of(p->routed.target));
+		gw_crashes_failed(&gw_island_pool_of(c)->crashes, p->routed.target, gw_loop_now_ns(c->front->loop));
 	if (!is_lost)
 		gw_pool_judge_failure(p, text);
 	if (c->is_aborted && !c->begun) {
 		gw_front_abort_one(c);
 		return;
 	}
-	if (p->attempts.has_side_effects) {
+	if (p->routed.attempts.has_side_effects) {
 		obstacle = "a part of the reply has been sent";
 	} else if (may_repeat(p, cause) && !(obstacle = gw_continuation_interrupt(p))) {
 		retry(p, cause);
@@ -277,7 +282,7 @@ void gw_attempt_give_up(struct gw_pool_request *p)
 		fail_with_reply(p, &p->last_error);
 	else if (p->last_error.status)
 		(void)pass_on(p, &p->last_error, p->last_error.content.n);
-	else if (p->attempts.retries || p->client->begun)
+	else if (p->routed.attempts.retries || p->client->begun)
 		gw_attempt_fail(p, "the request failed on every island that could serve it", NULL);
 	else
 		gw_front_fail(p->client, GW_ANSWER_NO_ISLAND,
@@ -312,33 +317,30 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 }
 
 /* An aborted reply that is too large to hold must run again. Its finish reason comes before its routed experts. */
-static int is_large_handover(const struct gw_pool_request *p)
+static bool is_large_handover(const struct gw_pool_request *p, const struct gw_live_attempt *a)
 {
-	return p->continuation.generation && !p->client->begun && !p->reply.body.done && !p->reply.has_events &&
-	       is_handed_over(p) && gw_generation_is_aborted(bytes_of(&p->reply.content));
+	if (!p->continuation.generation || a->has_begun)
+		return false;
+	if (p->reply.body.done || p->reply.has_events)
+		return false;
+	return gw_attempt_is_handed_over(a) && gw_generation_is_aborted(bytes_of(&p->reply.content));
 }
 
-/* A gate ends its requests before it goes back, for a rollback or for a hold. Their trainer is still there, and needs
- * replies. */
-static int is_ended_by_going_back(const struct gw_pool_request *p)
+/* Lets another attempt take the place of a reply that is ready to be passed on. Returns false if the reply stands. */
+static bool replace_reply(struct gw_pool_request *p)
 {
-	const struct gw_admit_rules *rules = &p->routed.target->rules;
+	const struct gw_live_attempt a = attempt_of(p);
+	const enum gw_reply_verdict verdict = gw_attempt_judge_reply(&a, gw_pool_reply_is_failure(&p->reply));
 
-	if (p->client->begun || p->reply.status != 503 || !may_repeat(p, GW_ATTEMPT_HANDED_OVER))
-		return 0;
-	return gw_attempt_meets_hold(p) ||
-	       (rules->any_newest && gw_run_is_rollback_of(rules->newest_run, p->attempt.gate_run));
-}
-
-static void judge(struct gw_pool_request *p)
-{
-	const enum gw_outcome outcome = gw_pool_judge_reply(p);
-
-	if (outcome == GW_OUTCOME_SUCCESS && !gw_pool_island_of(p->routed.target)->is_leaving)
-		gw_quarantine_answered(gw_routing_quarantine(gw_island_pool_of(p->client)->routing),
-				       &p->routed.target->trials, p->routed.fingerprint);
-	else if (outcome == GW_OUTCOME_ENGINE_ERROR)
-		gw_pool_note_failure(gw_pool_island_of(p->routed.target));
+	if (verdict == GW_REPLY_RETRY && !gw_continuation_interrupt(p))
+		retry(p, GW_ATTEMPT_FAILED);
+	else if (verdict == GW_REPLY_MOVE || is_large_handover(p, &a))
+		move(p);
+	else if (verdict == GW_REPLY_RESTART && gw_continuation_restart(p))
+		route_again(p, GW_ATTEMPT_HANDED_OVER, 0);
+	else
+		return false;
+	return true;
 }
 
 /* The generation has seen the reply so far. */
@@ -346,9 +348,11 @@ static void deliver(struct gw_pool_request *p)
 {
 	struct gw_front_client *c = p->client;
 	struct gw_pool_reply *r = &p->reply;
-	int is_misfit;
+	/* A stream that has begun can go on only with another stream. */
+	const bool is_misfit = p->continuation.generation && c->begun && !is_followed_stream(p, r);
 	size_t ready;
 
+	assert(!p->job && p->routed.target);
 	if (p->err) {
 		gw_front_gone(c);
 		return;
@@ -360,32 +364,12 @@ static void deliver(struct gw_pool_request *p)
 	ready = ready_bytes(p, p->attempt.earlier_bytes);
 	if (!ready && !r->body.done)
 		return;
-	is_misfit = p->continuation.generation && c->begun && !is_followed_stream(p, r);
-	if ((!c->begun || is_misfit) && (gw_pool_reply_is_failure(r) || (r->status >= 500 && is_handed_over(p))) &&
-	    may_repeat(p, GW_ATTEMPT_FAILED) && !gw_continuation_interrupt(p))
-		retry(p, GW_ATTEMPT_FAILED);
-	else if (is_misfit)
+	if ((!c->begun || is_misfit) && replace_reply(p))
+		return;
+	if (is_misfit)
 		fail_with_reply(p, r);
-	else if (is_large_handover(p) || is_ended_by_going_back(p))
-		move(p);
-	else if (r->status >= 400 && r->status < 500 && may_repeat(p, GW_ATTEMPT_HANDED_OVER) &&
-		 gw_continuation_restart(p))
-		route_again(p, GW_ATTEMPT_HANDED_OVER, 0);
 	else
 		(void)pass_on(p, r, ready);
-}
-
-/* A gate says the same of a body that will never fit into its budget. That is taken to be so if the body has kept
- * being refused for about a minute while the gate had no other request of the pool. */
-static int is_gate_full(struct gw_pool_request *p, struct gw_bytes reply)
-{
-	static const char type[] = "\"QueueFull\""; /* gate.unmet_status may be 429 too. */
-
-	if (!reply.n || !memmem(reply.p, reply.n, type, strlen(type)))
-		return !reply.n;
-	if (p->routed.target->outstanding > 1 || !memmem(reply.p, reply.n, "buffer", strlen("buffer")))
-		return 1;
-	return !gw_attempts_note_misfit(&p->attempts);
 }
 
 /* The gate has given the request back with its own whole reply, and its engine has seen none of it. */
@@ -401,10 +385,10 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 		(void)gw_pool_reply_take(p, copy.p, copy.n);
 	gw_gate_bytes_free(&copy);
 	if (avoid && p->reply.status == 502) /* The engine accepts no connection. */
-		judge(p);
-	gw_pool_note_unseen(p);
+		gw_pool_judge_reply(p);
+	gw_crashes_unseen(&p->routed);
 	gw_gate_count(&gw_island_pool_of(p->client)->counters.retries, 1);
-	if (!avoid || !is_gate_full(p, reply)) {
+	if (!avoid || !gw_attempt_finds_gate_full(&p->routed, reply)) {
 		route_again(p, GW_ATTEMPT_UNSEEN, avoid);
 		return;
 	}
@@ -425,17 +409,6 @@ void gw_attempt_abandon(struct gw_pool_request *p)
 		take_back(p, (struct gw_bytes){0}, 0);
 }
 
-/* A gate sends its state before a refusal. If that does not explain it, as when an adapter limits the versions, the
- * gate would refuse again. The first refusals are allowed for, since the state may have changed in between. */
-static int is_refusal_unexplained(const struct gw_routed *q)
-{
-	const enum gw_adapter_verdict adapter = gw_target_judge_adapter(q->target, q, NULL);
-
-	if (adapter != GW_VERDICT_UNLISTED && adapter != GW_VERDICT_SERVED)
-		return 0;
-	return q->tries > 2 && !gw_admit_rules_judge(&q->target->rules, &q->want, &(struct gw_admit_action){0});
-}
-
 static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 {
 	struct gw_pool_request *p = owner;
@@ -449,7 +422,8 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
 	if (how == GW_STREAM_CLOSED) {
 		break_off(p, "the engine's response ended prematurely", 0);
 	} else if ((how != GW_STREAM_LOST || !p->body.is_sent) && !p->reply.head.n) {
-		take_back(p, reply, how == GW_STREAM_FAILED || (reply.n && is_refusal_unexplained(&p->routed)));
+		take_back(p, reply,
+			  how == GW_STREAM_FAILED || (reply.n && gw_attempt_is_refusal_unexplained(&p->routed)));
 	} else {
 		(void)snprintf(text, sizeof text, "the connection to the island %s ended while it held the request",
 			       p->reply.island);
@@ -464,6 +438,7 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 	static const struct gw_pool_task task = {gw_continuation_follow, on_followed};
 	struct gw_pool_request *p = owner;
 	const struct gw_pool_reply *r = &p->reply;
+	struct gw_live_attempt attempt;
 
 	if (p->job || !p->body.is_sent) {
 		if (!p->body.is_sent || gw_gate_bytes_add(&p->attempt.inbox, bytes, n))
@@ -484,8 +459,9 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		gw_pool_reply_pace(p);
 		return;
 	}
-	judge(p);
-	gw_pool_job_start(&p->job, p, &task, gw_continuation_prepare(p, is_handed_over(p)));
+	gw_pool_judge_reply(p);
+	attempt = attempt_of(p);
+	gw_pool_job_start(&p->job, p, &task, gw_continuation_prepare(p, gw_attempt_is_handed_over(&attempt)));
 }
 
 static void on_followed(struct gw_pool_request *p)
@@ -506,9 +482,9 @@ static void on_followed(struct gw_pool_request *p)
 	gw_gate_bytes_free(&inbox);
 }
 
-void gw_attempts_catch_up(struct gw_pool_island *l)
+void gw_attempts_catch_up(const struct gw_target *t)
 {
-	for (struct gw_routed *q = l->target.sent.first, *next; q; q = next) {
+	for (struct gw_routed *q = t->sent.first, *next; q; q = next) {
 		const struct gw_front_client *c = gw_pool_request_at(q)->client;
 		const struct gw_pool_request *p;
 
@@ -527,7 +503,7 @@ static void hold_if_irreplaceable(struct gw_pool_request *p)
 
 	if (!p->continuation.may_hold_stream || !p->continuation.generation || p->routed.precisions)
 		return;
-	if (!pool->fleet.scaler_ns || !t->standing.is_last_of_precision ||
+	if (!pool->fleet.scaler_ns || !t->island->is_last_of_precision ||
 	    !gw_routing_has_precision(pool->routing, ~(1u << t->precision)))
 		return;
 	p->continuation.holds_stream = 1;
@@ -540,6 +516,7 @@ void gw_attempt_begin(struct gw_pool_request *p)
 	const struct gw_tunnel_link *l = gw_link_of(p->routed.target);
 	struct gw_front_client *c = p->client;
 
+	assert(!p->attempt.stream && !p->reply.status && !p->body.is_sent);
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
 	p->reply.precision = gw_pool_precision_name(gw_island_pool_of(c), p->routed.target->precision);
 	p->attempt.kind = (enum gw_engine_kind)p->routed.target->kind;
@@ -547,9 +524,9 @@ void gw_attempt_begin(struct gw_pool_request *p)
 	p->attempt.is_at_held_island = p->routed.target->is_held;
 	hold_if_irreplaceable(p);
 	gw_continuation_note_mobility(p);
-	gw_attempts_begin(&p->attempts);
-	p->routed.may_recall =
-		p->attempts.retries_max && !p->attempts.has_side_effects && !c->begun && !p->continuation.kept_tokens;
+	gw_attempts_begin(&p->routed.attempts);
+	p->routed.may_recall = p->routed.attempts.retries_max && !p->routed.attempts.has_side_effects && !c->begun &&
+			       !p->continuation.kept_tokens;
 	gw_front_under_way(c, 1);
 	if (gw_stream_open(l->tunnel, &p->attempt.stream, &hooks, p, &p->attempt.kept))
 		gw_front_gone(c);

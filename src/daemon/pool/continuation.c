@@ -35,7 +35,7 @@ int gw_continuation_begin(struct gw_pool_request *p)
 		return GW_ENOMEM;
 	if (p->continuation.holds_stream)
 		gw_generation_hold(p->continuation.generation);
-	if (p->routed.is_streamed && p->continuation.asks_for_experts && !p->attempts.has_side_effects)
+	if (p->routed.is_streamed && p->continuation.asks_for_experts && !p->routed.attempts.has_side_effects)
 		keep_experts_whole(p);
 	return 0;
 }
@@ -47,7 +47,7 @@ static enum gw_mobility mobility_of(const struct gw_pool_request *p)
 
 	if (p->routed.is_light)
 		return GW_MOVES_ANYWHERE;
-	if (!p->attempts.retries_max || p->attempts.has_side_effects)
+	if (!p->routed.attempts.retries_max || p->routed.attempts.has_side_effects)
 		return GW_CANNOT_MOVE;
 	if (!p->client->begun && (!p->routed.is_streamed || k->holds_stream))
 		return p->asked_precisions ? GW_MOVES_WITHIN_PRECISION : GW_MOVES_ANYWHERE;
@@ -115,8 +115,9 @@ size_t gw_continuation_prepare(struct gw_pool_request *p, int is_leaving)
 {
 	const uint64_t held_max_bytes = gw_island_pool_of(p->client)->settings.held_max_bytes;
 
-	p->continuation.news = (struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving,
-							   held_max_bytes, gw_attempt_meets_hold(p)};
+	p->continuation.news =
+		(struct gw_generation_news){highest_version(&p->routed.target->rules), is_leaving, held_max_bytes,
+					    gw_attempt_meets_hold(gw_island_pool_of(p->client)->routing, &p->routed)};
 	/* A few bytes can release a huge event that the generation has held back. */
 	return is_followed(p) ? p->reply.content.n + p->client->charged_bytes / 256 : 0;
 }

@@ -119,9 +119,9 @@ static void publish_counts(struct gw_island_pool *pool)
 	    (uint64_t)counts.in_flight + counts.returned + (counts.paused ? 0 : pool->intake.unread));
 	put(&pool->counters.paused, (uint64_t)counts.paused);
 	time_pause(pool, counts.paused);
-	if (!pool->islands_changed && !pool->outliers.has_changed)
+	if (!gw_pool_has_changed(pool))
 		return;
-	pool->islands_changed = pool->outliers.has_changed = 0;
+	pool->islands_changed = pool->outliers.has_changed = pool->crashes.has_changed = false;
 	gw_pool_report_ejections(pool);
 }
 
@@ -131,10 +131,10 @@ static void act(struct gw_front *f)
 	struct gw_island_pool *pool = (struct gw_island_pool *)f;
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop);
 	struct gw_routing_choice d;
-	uint64_t at_ns = gw_pool_poll_crashes(pool, now_ns);
+	uint64_t at_ns = gw_crashes_poll(&pool->crashes, pool->counters.ready_islands != 0, now_ns);
 
 	at_ns = gw_min_u64(at_ns, gw_pool_pause_review(pool, now_ns));
-	if (pool->islands_changed || pool->outliers.has_changed) {
+	if (gw_pool_has_changed(pool)) {
 		gw_pool_refresh_fleet(pool);
 		gw_pool_watch_steps(pool);
 	}
@@ -280,8 +280,8 @@ static void write_engine_load(struct gw_island_pool *pool, struct gw_wr *w)
 
 	sum.v[GW_LOAD_WAITING] = pool->counters.waiting;
 	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++)
-		if (t->rules.takes_requests && !t->is_ejected)
-			gw_engine_load_add(&sum, &gw_pool_island_of(t)->load);
+		if (t->reports_load && t->rules.takes_requests && !t->is_ejected)
+			gw_engine_load_add(&sum, &t->load);
 	gw_engine_load_write(&sum, pool->settings.policy, w);
 }
 
@@ -391,6 +391,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	if (!err)
 		err = gw_routing_new(&pool->routing, &routing);
 	pool->outliers = (struct gw_outliers){.routing = pool->routing, .hang_ns = cfg->pool_hang_timeout};
+	pool->crashes = (struct gw_crashes){.routing = pool->routing, .ports = &gw_pool_crash_ports, .owner = pool};
 	if (!err)
 		err = gw_pool_islands_begin(pool, gw_config_budgets(cfg, gw_resources_read("").memory).pool_tunnels);
 	if (!err)

@@ -191,11 +191,11 @@ static int is_quiet(struct gw_pool_call *call)
  * computes its KV cache again at every commit keeps the promise of the mode retract. */
 static int refuse_retract(struct gw_pool_call *call)
 {
-	struct gw_target *t;
+	const struct gw_target *t;
 	char text[512];
 
 	for (uint32_t i = 0; (t = gw_routing_target(gw_island_pool_of(call->client)->routing, i)); i++) {
-		if (!t->outstanding || t->is_held || !gw_pool_island_of(t)->keeps_kv_cache)
+		if (!t->outstanding || t->is_held || !t->keeps_kv_cache)
 			continue;
 		(void)snprintf(
 			text, sizeof text,

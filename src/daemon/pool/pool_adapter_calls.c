@@ -58,33 +58,33 @@ static enum gw_adapter_verdict judge(const struct progress *p, const struct gw_t
 }
 
 /* As for a version, an island serves the adapter if one of its gates does. */
-static void count_island(const struct gw_fleet_row *row, struct progress *p)
+static void count_island(const struct gw_fleet_island *island, struct progress *p)
 {
-	const int may_be_named = row->is_in_service && !p->refusing;
+	const int may_be_named = island->is_in_service && !p->refusing;
 	int serves = 0, refuses = 0;
 
-	for (const struct gw_fleet_gate *g = row->gates; g; g = g->next) {
+	for (const struct gw_target *g = island->gates; g; g = g->next) {
 		struct gw_diag why = {""};
-		const enum gw_adapter_verdict verdict = judge(p, g->target, &why);
+		const enum gw_adapter_verdict verdict = judge(p, g, &why);
 
 		if (verdict != GW_VERDICT_SERVED && may_be_named && !refuses) {
-			p->late = g->target;
+			p->late = g;
 			p->why = why;
 		}
 		serves |= verdict == GW_VERDICT_SERVED;
 		refuses |= verdict == GW_VERDICT_REFUSED || verdict == GW_VERDICT_NEVER;
 	}
-	p->in_service += row->is_in_service || serves;
+	p->in_service += island->is_in_service || serves;
 	p->serving += serves != 0;
-	p->refusing += row->is_in_service && refuses && !serves;
+	p->refusing += island->is_in_service && refuses && !serves;
 }
 
 static struct progress count_islands(const struct gw_island_pool *pool, const char *adapter, uint64_t version)
 {
 	struct progress p = {.pool = pool, .adapter = adapter, .version = version};
 
-	for (uint32_t i = 0; i < pool->fleet.row_n; i++)
-		count_island(pool->fleet.rows[i], &p);
+	for (uint32_t i = 0; i < pool->fleet.island_n; i++)
+		count_island(pool->fleet.islands[i], &p);
 	return p;
 }
 

@@ -66,7 +66,7 @@ void gw_pool_confirm_adapter(struct gw_island_pool *pool, const char *name, uint
 {
 	for (unsigned i = 0; i < pool->settings.precision_n; i++)
 		gw_adapter_list_confirm(&pool->adapters[i], name, version);
-	gw_routing_note_adapters(pool->routing);
+	gw_routing_note_change(pool->routing);
 }
 
 void gw_pool_take_adapter_news(struct gw_island_pool *pool)
@@ -79,7 +79,7 @@ void gw_pool_take_adapter_news(struct gw_island_pool *pool)
 			gw_adapter_list_follow(&pool->adapters[i], news->adapters[i].run, &news->adapters[i].listed);
 		for (uint32_t i = 0; i < news->confirmed.count; i++)
 			gw_pool_confirm_adapter(pool, news->confirmed.v[i].name, news->confirmed.v[i].version);
-		gw_routing_note_adapters(pool->routing);
+		gw_routing_note_change(pool->routing);
 	}
 	news->has_adapter_news = 0;
 	news->confirmed.count = 0;
@@ -88,7 +88,7 @@ void gw_pool_take_adapter_news(struct gw_island_pool *pool)
 
 /* --- the gates --- */
 
-void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s)
+void gw_pool_take_adapter_report(struct gw_pool_link *l, const struct gw_m_pool_state *s)
 {
 	const uint64_t digest = s->adapters.n ? gw_siphash13(0, 0, s->adapters.p, s->adapters.n) : 0;
 
@@ -99,6 +99,6 @@ void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_poo
 		return;
 	l->adapters_digest = digest;
 	gw_adapter_report_unpack(&l->target.adapters, s->adapters);
-	gw_routing_note_adapters(gw_pool_at(l)->routing);
+	gw_routing_note_change(gw_pool_at(l)->routing);
 	gw_pool_at(l)->islands_changed = 1;
 }

@@ -2,6 +2,7 @@
  * The body of a request (proto/POOL.md, "Memory"). It is held once, in client->held, and is compressed if it stays for
  * long. Each attempt makes the copy that its tunnel sends only when that tunnel has room for it.
  */
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -166,10 +167,13 @@ static void start_sending(struct gw_pool_request *p)
 
 void gw_pool_body_send(struct gw_pool_request *p)
 {
-	if (p->body.bytes < GW_POOL_LARGE_BYTES)
+	assert(!p->body.is_sent && !p->body.sending_to);
+	if (p->body.bytes < GW_POOL_LARGE_BYTES) {
 		start_sending(p);
-	else
-		gw_pool_island_of(p->routed.target)->has_unsent = gw_island_pool_of(p->client)->may_send = 1;
+		return;
+	}
+	gw_pool_link_of(p->routed.target)->has_unsent = true;
+	gw_island_pool_of(p->client)->may_send = 1;
 }
 
 static void release_copy(struct gw_pool_request *p)
@@ -178,7 +182,8 @@ static void release_copy(struct gw_pool_request *p)
 
 	if (!p->body.sending_to)
 		return;
-	p->body.sending_to->target.sending_bytes -= p->body.sending_bytes;
+	assert(p->body.sending_to->sending_bytes >= p->body.sending_bytes);
+	p->body.sending_to->sending_bytes -= p->body.sending_bytes;
 	p->body.sending_to = NULL;
 	pool->may_send = 1;
 }
@@ -202,7 +207,7 @@ void gw_pool_body_stop(struct gw_pool_request *p)
 }
 
 /* Returns 0 if some bodies must wait. */
-static int send_to_island(struct gw_island_pool *pool, struct gw_pool_island *l)
+static int send_to_island(struct gw_island_pool *pool, struct gw_pool_link *l)
 {
 	const uint64_t budget = pool->front.cfg.body_budget_bytes;
 	const uint64_t share = gw_min_u64(budget / 8 / gw_max_u64(pool->counters.islands, 1), SENDING_MAX_BYTES);
@@ -215,7 +220,7 @@ static int send_to_island(struct gw_island_pool *pool, struct gw_pool_island *l)
 			return 0;
 		if (p->body.is_sent || p->body.sending_to)
 			continue;
-		p->body.sending_to = l;
+		p->body.sending_to = &l->target;
 		p->body.sending_bytes = gw_min_u64(p->body.bytes, share / SENDING_MIN_BODIES + 1);
 		l->target.sending_bytes += p->body.sending_bytes;
 		start_sending(p);
@@ -231,7 +236,7 @@ void gw_pool_bodies_send(struct gw_island_pool *pool)
 		return;
 	pool->may_send = 0;
 	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++) {
-		struct gw_pool_island *l = gw_pool_island_of(t);
+		struct gw_pool_link *l = gw_pool_link_of(t);
 
 		l->has_unsent = l->has_unsent && !send_to_island(pool, l);
 	}

@@ -15,7 +15,7 @@
 #define STEP_MAX_S 86400.0
 #define LEFT_MAX_S 1e9 /* A later time limit is none. */
 
-enum { ANSWER_MAX = GW_FLEET_ROWS_MAX * 1024 };
+enum { ANSWER_MAX = GW_FLEET_ISLANDS_MAX * 1024 };
 
 void gw_pool_report_step(struct gw_pool_call *call)
 {
@@ -59,18 +59,18 @@ static void write_fleet(struct gw_wr *w, const struct gw_island_pool *pool, cons
 	const struct gw_fleet *f = &pool->fleet;
 
 	gw_wr_print(w, ", \"fleet\": [");
-	for (uint32_t i = 0, n = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
-		const uint64_t version = gw_fleet_work_of(f, row).version;
+	for (uint32_t i = 0, n = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
+		const uint64_t version = gw_fleet_work_of(f, island).version;
 		const char *const texts[][2] = {
-			{"island", row->name},
-			{"state", gw_fleet_state_name(row->state)},
-			{"cluster", row->cluster ? row->cluster->share.name : NULL},
-			{"node", row->node},
-			{"precision", row->has_precision ? gw_pool_precision_name(pool, row->precision) : NULL},
-			{"reason", gw_fleet_reason(row)}};
+			{"island", island->name},
+			{"state", gw_fleet_state_name(gw_fleet_state_of(island))},
+			{"cluster", island->cluster ? island->cluster->share.name : NULL},
+			{"node", island->node},
+			{"precision", island->has_precision ? gw_pool_precision_name(pool, island->precision) : NULL},
+			{"reason", gw_fleet_reason(island)}};
 
-		if (c && row->cluster != c)
+		if (c && island->cluster != c)
 			continue;
 		gw_wr_print(w, "%s", n++ ? ", " : "");
 		for (size_t k = 0; k < sizeof texts / sizeof texts[0]; k++) {
@@ -78,21 +78,21 @@ static void write_fleet(struct gw_wr *w, const struct gw_island_pool *pool, cons
 			write_text(w, texts[k][0], texts[k][1]);
 		}
 		write_number(w, "version", version != GW_WANT_ANY, version);
-		write_number(w, "seconds_left", row->deadline_ns != 0,
-			     (row->deadline_ns - gw_min_u64(row->deadline_ns, f->now_ns)) / 1000000000);
+		write_number(w, "seconds_left", island->deadline_ns != 0,
+			     (island->deadline_ns - gw_min_u64(island->deadline_ns, f->now_ns)) / 1000000000);
 		gw_wr_print(w, "}");
 	}
 	gw_wr_print(w, "]");
 }
 
-static int is_held(const struct gw_fleet_row *row)
+static int is_held(const struct gw_fleet_island *island)
 {
-	return row->hold_id && row->gates;
+	return island->hold_id && island->gates;
 }
 
-static int is_ready(const struct gw_fleet_row *row)
+static int is_ready(const struct gw_fleet_island *island)
 {
-	return row->phase == GW_FLEET_SERVING && !row->hold_id;
+	return island->phase == GW_FLEET_SERVING && !island->hold_id;
 }
 
 static void write_name(struct gw_wr *w, uint32_t *n, const char *name)
@@ -102,12 +102,12 @@ static void write_name(struct gw_wr *w, uint32_t *n, const char *name)
 }
 
 static void write_islands(struct gw_wr *w, const char *key, const struct gw_fleet *f, const struct gw_fleet_cluster *c,
-			  int (*is_listed)(const struct gw_fleet_row *row))
+			  int (*is_listed)(const struct gw_fleet_island *island))
 {
 	gw_wr_print(w, ", \"%s\": [", key);
-	for (uint32_t i = 0, n = 0; i < f->row_n; i++)
-		if ((!c || f->rows[i]->cluster == c) && is_listed(f->rows[i]))
-			write_name(w, &n, f->rows[i]->name);
+	for (uint32_t i = 0, n = 0; i < f->island_n; i++)
+		if ((!c || f->islands[i]->cluster == c) && is_listed(f->islands[i]))
+			write_name(w, &n, f->islands[i]->name);
 	gw_wr_print(w, "]");
 }
 
@@ -240,14 +240,14 @@ static int read_jobs(struct gw_bytes list, struct gw_fleet_job *jobs, size_t *n)
 	if (!list.n || list.p[0] != '[')
 		return 0;
 	for (struct gw_bytes element = {0}; gw_next_element(list, &element); ++*n)
-		if (*n == GW_FLEET_ROWS_MAX || !read_job(element, &jobs[*n]))
+		if (*n == GW_FLEET_ISLANDS_MAX || !read_job(element, &jobs[*n]))
 			return 0;
 	return 1;
 }
 
 void gw_pool_take_jobs(struct gw_pool_call *call)
 {
-	struct gw_fleet_job *jobs = malloc(GW_FLEET_ROWS_MAX * sizeof *jobs);
+	struct gw_fleet_job *jobs = malloc(GW_FLEET_ISLANDS_MAX * sizeof *jobs);
 	struct gw_fleet_cluster *c;
 	size_t n = 0;
 

@@ -121,17 +121,18 @@ static void restore(struct gw_island_pool *pool, const struct gw_config *cfg)
 
 static void log_states(struct gw_fleet *f)
 {
-	for (uint32_t i = 0; i < f->row_n; i++) {
-		struct gw_fleet_row *row = f->rows[i];
-		const char *reason = gw_fleet_reason(row);
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		struct gw_fleet_island *island = f->islands[i];
+		const enum gw_fleet_state state = gw_fleet_state_of(island);
+		const char *reason = gw_fleet_reason(island);
 
-		if (row->state == row->logged_state)
+		if (state == island->logged_state)
 			continue;
-		row->logged_state = row->state;
-		if (row->state == GW_FLEET_STUCK)
-			GW_LOG(island_stuck, "island", row->name, "node", row->node, "reason", reason, NULL);
-		else if (row->state == GW_FLEET_LEAVING)
-			GW_LOG(island_leaving, "island", row->name, "reason", reason, NULL);
+		island->logged_state = state;
+		if (state == GW_FLEET_STUCK)
+			GW_LOG(island_stuck, "island", island->name, "node", island->node, "reason", reason, NULL);
+		else if (state == GW_FLEET_LEAVING)
+			GW_LOG(island_leaving, "island", island->name, "reason", reason, NULL);
 	}
 }
 
@@ -142,19 +143,19 @@ enum { PROMPT_ROWS_MAX = 32 };
 _Static_assert((int)GW_ROW_SERVING == (int)GW_FLEET_SERVING && (int)GW_ROW_LEAVING == (int)GW_FLEET_LEAVING,
 	       "a health record carries the table's own states");
 
-static void pack_row(const struct gw_island_pool *pool, const struct gw_fleet_row *row, struct gw_wr *table)
+static void pack_row(const struct gw_island_pool *pool, const struct gw_fleet_island *island, struct gw_wr *table)
 {
-	const struct gw_fleet_work work = gw_fleet_work_of(&pool->fleet, row);
-	const char *reason = gw_fleet_reason(row);
+	const struct gw_fleet_work work = gw_fleet_work_of(&pool->fleet, island);
+	const char *reason = gw_fleet_reason(island);
 	const struct gw_island_row packed = {
-		.name = gw_text_of(row->name),
-		.precision = gw_text_of(row->has_precision ? gw_pool_precision_name(pool, row->precision) : ""),
+		.name = gw_text_of(island->name),
+		.precision = gw_text_of(island->has_precision ? gw_pool_precision_name(pool, island->precision) : ""),
 		.reason = gw_text_of(reason ? reason : ""),
-		.state = (enum gw_row_state)row->state,
+		.state = (enum gw_row_state)gw_fleet_state_of(island),
 		.is_of_other_run = work.is_of_other_run,
-		.has_served = row->has_served,
-		.is_connected = row->gates != NULL,
-		.fails = gw_fleet_engine_fails(row),
+		.has_served = island->has_served,
+		.is_connected = island->gates != NULL,
+		.fails = gw_fleet_engine_fails(island),
 		.version = work.version == GW_WANT_ANY ? -1 : (int64_t)work.version,
 		.tokens_per_s = work.tokens_per_s,
 		.requests = work.requests,
@@ -172,9 +173,9 @@ static void show_table(struct gw_island_pool *pool)
 	gw_wr_init(&table, GW_RECORD_TABLE_MAX);
 	gw_island_rows_begin(&table);
 	for (int is_serving = 0; is_serving < 2; is_serving++)
-		for (uint32_t i = 0; i < f->row_n; i++)
-			if ((f->rows[i]->state == GW_FLEET_SERVING) == is_serving)
-				pack_row(pool, f->rows[i], &table);
+		for (uint32_t i = 0; i < f->island_n; i++)
+			if ((gw_fleet_state_of(f->islands[i]) == GW_FLEET_SERVING) == is_serving)
+				pack_row(pool, f->islands[i], &table);
 	pthread_mutex_lock(&pool->lock);
 	gw_wr_free(&pool->shown.table);
 	pool->shown.table = table;
@@ -190,14 +191,14 @@ static void show_islands(struct gw_island_pool *pool)
 	pool->counters.islands = n.connected;
 	pool->counters.ready_islands = n.ready;
 	gw_wr_init(&names, GW_ISLAND_POOL_NAMES_BYTES);
-	for (uint32_t i = 0; i < f->row_n && names.n + GW_FLEET_NAME_BYTES <= names.max; i++)
-		if (!f->rows[i]->is_in_service)
-			gw_wr_bytes(&names, f->rows[i]->name, strlen(f->rows[i]->name) + 1);
+	for (uint32_t i = 0; i < f->island_n && names.n + GW_FLEET_NAME_BYTES <= names.max; i++)
+		if (!f->islands[i]->is_in_service)
+			gw_wr_bytes(&names, f->islands[i]->name, strlen(f->islands[i]->name) + 1);
 	pthread_mutex_lock(&pool->lock);
 	gw_wr_free(&pool->shown.out_of_service);
 	pool->shown.out_of_service = names;
 	pthread_mutex_unlock(&pool->lock);
-	if (f->row_n <= PROMPT_ROWS_MAX)
+	if (f->island_n <= PROMPT_ROWS_MAX)
 		show_table(pool);
 }
 
@@ -225,10 +226,10 @@ void gw_pool_refresh_fleet(struct gw_island_pool *pool)
 	struct gw_msg m = {.type = GW_MSG_island_hold};
 
 	gw_fleet_refresh(f, gw_loop_now_ns(pool->front.loop));
-	for (uint32_t i = 0; i < f->row_n; i++)
-		for (struct gw_fleet_gate *g = f->rows[i]->gates; g; g = g->next)
+	for (uint32_t i = 0; i < f->island_n; i++)
+		for (struct gw_target *g = f->islands[i]->gates; g; g = g->next)
 			if (gw_fleet_take_order(f, g, &m.u.island_hold))
-				gw_tunnel_say(gw_link_of(g->target)->tunnel, &m);
+				gw_tunnel_say(gw_link_of(g)->tunnel, &m);
 	pool->kinds = 0;
 	for (uint32_t i = 0; gw_routing_target(pool->routing, i); i++)
 		pool->kinds |= 1u << gw_routing_target(pool->routing, i)->kind;
@@ -261,7 +262,7 @@ static void tick(void *ctx)
 	gw_pool_count_tokens(pool);
 	log_states(&pool->fleet);
 	show_demand(pool);
-	if (pool->fleet.row_n > PROMPT_ROWS_MAX)
+	if (pool->fleet.island_n > PROMPT_ROWS_MAX)
 		show_table(pool);
 	save(pool);
 	pool->islands_changed = 1;

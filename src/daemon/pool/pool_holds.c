@@ -55,17 +55,18 @@ void gw_holds_list(struct gw_pool_call *call)
 	if (call->hold_id)
 		gw_wr_print(&w, "\"version\": %" PRIu64 ", ", gw_fleet_find_hold(f, call->hold_id)->version);
 	gw_wr_print(&w, "\"holds\": [");
-	for (uint32_t i = 0, n = 0; i < f->row_n; i++) {
-		const struct gw_fleet_row *row = f->rows[i];
-		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, row->hold_id);
+	for (uint32_t i = 0, n = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
+		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, island->hold_id);
 
-		if (!h || (!row->gates && f->now_ns >= row->awaited_ns) || (call->hold_id && h->id != call->hold_id))
+		if (!h || (!island->gates && f->now_ns >= island->awaited_ns) ||
+		    (call->hold_id && h->id != call->hold_id))
 			continue;
 		gw_wr_print(&w, "%s{\"island\": ", n++ ? ", " : "");
-		gw_json_write_string(&w, row->name, strlen(row->name));
+		gw_json_write_string(&w, island->name, strlen(island->name));
 		gw_wr_print(&w, ", ");
 		write_hold(&w, pool, h);
-		gw_wr_print(&w, ", \"reached\": %s}", row->phase == GW_FLEET_HELD ? "true" : "false");
+		gw_wr_print(&w, ", \"reached\": %s}", island->phase == GW_FLEET_HELD ? "true" : "false");
 	}
 	gw_wr_print(&w, "]");
 	write_unplaced(&w, pool);

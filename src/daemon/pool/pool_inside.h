@@ -5,7 +5,6 @@
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
 
-#include "base/stall.h"
 #include "config/precisions.h"
 #include "daemon/front/front.h"
 #include "daemon/pool/island_pool.h"
@@ -13,56 +12,30 @@
 #include "daemon/pool/pool_steps.h"
 #include "daemon/tunnel/tunnel_set.h"
 #include "gate/control.h"
-#include "pool/engine_load.h"
+#include "pool/crashes.h"
 #include "pool/fleet.h"
 #include "pool/outlier.h"
 #include "pool/pause_owner.h"
 
 /* A small request of the pool's own to an island's engine. */
 struct gw_pool_probe {
-	struct gw_pool_island *island;
-	void (*done)(struct gw_pool_island *island, unsigned status); /* The status is 0 if there is no answer. */
-	struct gw_tunnel_stream *stream;			      /* or NULL */
+	struct gw_pool_link *link;
+	void (*done)(struct gw_pool_link *l, unsigned status); /* The status is 0 if there is no answer. */
+	struct gw_tunnel_stream *stream;		       /* or NULL */
 	struct gw_gate_bytes kept;
 	struct gw_wr reply; /* until `done` returns */
 	char line[16];	    /* the beginning of its reply, or of the gate's refusal */
 };
 
-/* Of pool_crashes.c: an engine that may have crashed, until it answers again. */
-struct gw_pool_doubt {
-	struct gw_presence *present; /* its requests at the first sign of trouble; NULL if there is no doubt */
-	uint32_t n;
-	struct gw_trials site;	 /* at that time */
-	uint64_t interrupted_ns; /* when the first of them failed or was handed over, or 0 */
-	int has_failed;
-	uint64_t crash; /* its number, once it is certain */
-};
-
-/* One gate of an island. */
-struct gw_pool_island {
+/* The tunnel to one gate. What the pool knows of the gate and its island is in `target`, and the rest is for I/O. */
+struct gw_pool_link {
 	struct gw_tunnel_link link;
 	struct gw_target target;
-	struct gw_fleet_gate member;
-	int is_target, is_lost;
-	int is_leaving;	    /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
-	int keeps_kv_cache; /* as in pool_state */
-	struct gw_engine_load load, polled_load; /* as its gate sends it, and as SGLang answers `load_probe` */
-	struct gw_pool_probe load_probe;
-	uint64_t heard_ns; /* when its last state came */
-	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
-	struct gw_stall unused;
-	uint64_t least_lag, unused_floor, unused_turn;
+	bool is_lost;
+	bool has_unsent; /* of pool_body.c */
+	bool is_ejection_logged;
 	uint64_t adapters_digest; /* of its last report */
-	/* Of pool_body.c: */
-	int has_unsent;
-	/* Of pool_crashes.c: */
-	struct gw_pool_doubt doubt;
-	struct gw_pool_probe crash_check, trial_probe;
-	uint64_t trial_probed_ns, probed_weights;
-	/* Of pool_outliers.c: */
-	struct gw_pool_probe probe, health_check;
-	int lacks_health_check;
-	int was_ejected;
+	struct gw_pool_probe load_probe, crash_check, trial_probe, silence_probe, health_check;
 };
 
 struct gw_pool_call;
@@ -186,18 +159,18 @@ struct gw_island_pool {
 	struct gw_pool_settings settings;
 	struct gw_tunnel_set tunnels;
 	struct gw_timer timer, tick;
-	uint64_t timer_ns, poll_ns;
+	uint64_t timer_ns;
 
 	/* The islands: */
 	struct gw_routing *routing;
 	struct gw_outliers outliers;
+	struct gw_crashes crashes;
 	struct gw_fleet fleet;
 	struct gw_pool_table_saver table_saver;
 	char conversions[GW_POOL_CONVERSIONS_MAX][GW_POOL_PRECISION_NAME_BYTES]; /* such as "fp8-from-bf16", or empty */
 	char models[4096]; /* the last answer of an engine to GET /v1/models, or empty */
 	char long_names[GW_HEAD_ADAPTERS_MAX][GW_ADAPTER_LONG_NAME_BYTES]; /* that load calls have given, or empty */
 	struct gw_engine_load counted;					   /* the sums of the engines' counters */
-	uint64_t losses, lost_ns; /* the tunnels that have ended in close succession, and when the last one did */
 	struct gw_adapter_list adapters[GW_PRECISIONS_MAX];
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
@@ -232,24 +205,30 @@ static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_cli
 	return (struct gw_island_pool *)c->front;
 }
 
-static inline struct gw_island_pool *gw_pool_at(const struct gw_pool_island *l)
+static inline struct gw_island_pool *gw_pool_at(const struct gw_pool_link *l)
 {
 	return l->link.set->cfg.hooks.thread;
 }
 
-static inline struct gw_pool_island *gw_pool_island_of(struct gw_target *t)
+static inline struct gw_pool_link *gw_pool_link_of(struct gw_target *t)
 {
-	return (struct gw_pool_island *)((char *)t - offsetof(struct gw_pool_island, target));
+	return (struct gw_pool_link *)((char *)t - offsetof(struct gw_pool_link, target));
 }
 
 static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
 {
-	return (const struct gw_tunnel_link *)((const char *)t - offsetof(struct gw_pool_island, target));
+	return (const struct gw_tunnel_link *)((const char *)t - offsetof(struct gw_pool_link, target));
 }
 
-static inline uint64_t gw_pool_recent_losses(const struct gw_island_pool *pool)
+static inline uint64_t gw_pool_now_ns(const struct gw_island_pool *pool)
 {
-	return gw_loop_now_ns(pool->front.loop) - pool->lost_ns < 60 * 1000000000ull ? pool->losses : 0;
+	return gw_loop_now_ns(pool->front.loop);
+}
+
+/* Whether the table of islands must be refreshed. */
+static inline bool gw_pool_has_changed(const struct gw_island_pool *pool)
+{
+	return pool->islands_changed || pool->outliers.has_changed || pool->crashes.has_changed;
 }
 
 /* pool_islands.c */
@@ -263,8 +242,7 @@ void gw_pool_note_long_name(struct gw_island_pool *pool, const char *given, cons
 void gw_pool_take_adapter_news(struct gw_island_pool *pool);
 /* From now on, the adapter's plain name selects no earlier version. */
 void gw_pool_confirm_adapter(struct gw_island_pool *pool, const char *name, uint64_t version);
-void gw_pool_take_adapter_report(struct gw_pool_island *l, const struct gw_m_pool_state *s);
-/* To be called once a second. */
+void gw_pool_take_adapter_report(struct gw_pool_link *l, const struct gw_m_pool_state *s);
 
 /* pool_step_watch.c */
 /* The islands or the newest version have changed. */

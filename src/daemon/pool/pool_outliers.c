@@ -13,11 +13,6 @@
 
 enum { PROBE_REPLY_MAX = 1 << 20 };
 
-static uint64_t now_of(const struct gw_island_pool *pool)
-{
-	return gw_loop_now_ns(pool->front.loop);
-}
-
 /* --- replies --- */
 
 /* Returns 1 at most once for each attempt, and only if its outcome says something about the engine. */
@@ -34,7 +29,7 @@ void gw_pool_judge_failure(struct gw_pool_request *p, const char *text)
 	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
 	if (is_evidence(p))
-		gw_outliers_failed(&pool->outliers, &p->routed, text, now_of(pool));
+		gw_outliers_failed(&pool->outliers, &p->routed, text, gw_pool_now_ns(pool));
 }
 
 /* Returns the JSON of the first event that reports an error, or nothing. */
@@ -52,8 +47,9 @@ static struct gw_bytes error_event(struct gw_bytes events)
 	return (struct gw_bytes){0};
 }
 
-static enum gw_outcome judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
+static void judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
 {
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 	const struct gw_bytes error = gw_pick(body, "error"), message = gw_pick(error, "message");
 	const struct gw_bytes shown = message.n ? message : body;
 	char type[32], text[sizeof p->routed.target->record.last_error];
@@ -64,31 +60,30 @@ static enum gw_outcome judge_error(struct gw_pool_request *p, unsigned status, s
 	if (status == 409 || status == 429 || !strcmp(type, "WeightVersionEnded") || !strcmp(type, "RequestAborted") ||
 	    !strcmp(type, "EngineUnavailable")) {
 		(void)is_evidence(p);
-		return GW_OUTCOME_OTHER;
+		return;
 	}
 	gw_pool_judge_failure(p, text);
-	return status / 100 == 4 ? GW_OUTCOME_OTHER : GW_OUTCOME_ENGINE_ERROR;
+	if (status / 100 != 4)
+		gw_crashes_failed(&pool->crashes, p->routed.target, gw_pool_now_ns(pool));
 }
 
-enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p)
+void gw_pool_judge_reply(struct gw_pool_request *p)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 	const struct gw_pool_reply *r = &p->reply;
 	const struct gw_bytes content = {r->content.p, r->content.n};
 	const struct gw_bytes event = r->has_events ? error_event(content) : (struct gw_bytes){0};
 
-	if (event.n || (r->status >= 400 && r->body.done))
-		return judge_error(p, r->status, event.n ? event : content);
-	if (r->body.done && is_evidence(p)) {
-		gw_outliers_succeeded(&pool->outliers, &p->routed, now_of(pool));
-		gw_routing_succeeded(pool->routing, &p->routed, now_of(pool));
-		return GW_OUTCOME_SUCCESS;
-	}
-	if (gw_engine_output_is_work(content.p, content.n) && r->status < 400 && !p->routed.is_light) {
-		gw_outliers_progress(&pool->outliers, p->routed.target, now_of(pool));
+	if (event.n || (r->status >= 400 && r->body.done)) {
+		judge_error(p, r->status, event.n ? event : content);
+	} else if (r->body.done && is_evidence(p)) {
+		gw_outliers_succeeded(&pool->outliers, &p->routed, gw_pool_now_ns(pool));
+		gw_routing_succeeded(pool->routing, &p->routed, gw_pool_now_ns(pool));
+		gw_crashes_answered(&pool->crashes, &p->routed);
+	} else if (gw_engine_output_is_work(content.p, content.n) && r->status < 400 && !p->routed.is_light) {
+		gw_outliers_progress(&pool->outliers, p->routed.target, gw_pool_now_ns(pool));
 		gw_routing_answering(pool->routing, &p->routed);
 	}
-	return GW_OUTCOME_OTHER;
 }
 
 /* --- probes --- */
@@ -103,23 +98,29 @@ static void on_probe_data(void *owner, uint8_t *p, size_t n)
 	gw_stream_consumed(probe->stream);
 }
 
+unsigned gw_pool_probe_status(const struct gw_pool_probe *probe)
+{
+	const char *status = strchr(probe->line, ' ');
+
+	return status ? (unsigned)strtoul(status, NULL, 10) : 0;
+}
+
 static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusal)
 {
 	struct gw_pool_probe *probe = owner;
-	const char *status = how == GW_STREAM_CLOSED ? strchr(probe->line, ' ') : NULL;
+	const unsigned status = how == GW_STREAM_CLOSED ? gw_pool_probe_status(probe) : 0;
 
 	if (refusal.n)
 		(void)snprintf(probe->line, sizeof probe->line, "%.*s", (int)refusal.n, (const char *)refusal.p);
 	probe->stream = NULL;
 	gw_gate_bytes_free(&probe->kept);
-	probe->done(probe->island, status ? (unsigned)strtoul(status, NULL, 10) : 0);
+	probe->done(probe->link, status);
 	gw_wr_free(&probe->reply);
 }
 
 /* It replaces the one that is under way. */
-void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
-			const struct gw_engine_control_ask *ask,
-			void (*done)(struct gw_pool_island *island, unsigned status))
+void gw_pool_send_probe(struct gw_pool_link *l, struct gw_pool_probe *probe, const struct gw_engine_control_ask *ask,
+			void (*done)(struct gw_pool_link *l, unsigned status))
 {
 	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
 	char request[256];
@@ -132,46 +133,45 @@ void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *pro
 		gw_stream_close(probe->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
 	gw_gate_bytes_free(&probe->kept);
 	gw_wr_free(&probe->reply);
-	*probe = (struct gw_pool_probe){.island = island, .done = done};
+	*probe = (struct gw_pool_probe){.link = l, .done = done};
 	gw_wr_init(&probe->reply, PROBE_REPLY_MAX);
-	if (island->is_lost || gw_stream_open(island->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
+	if (l->is_lost || gw_stream_open(l->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
 		on_probe_ended(probe, GW_STREAM_UNSENT, (struct gw_bytes){0});
 	else
 		(void)gw_stream_write(probe->stream, &(struct iovec){request, (size_t)n}, 1);
 }
 
-static void on_probed(struct gw_pool_island *island, unsigned status)
+static void on_probed(struct gw_pool_link *l, unsigned status)
 {
-	struct gw_island_pool *pool = island->link.set->cfg.hooks.thread;
+	struct gw_island_pool *pool = gw_pool_at(l);
 
-	gw_outliers_probed(&pool->outliers, &island->target, status, now_of(pool));
+	gw_outliers_probed(&pool->outliers, &l->target, status, gw_pool_now_ns(pool));
 }
 
-static void on_health_checked(struct gw_pool_island *island, unsigned status)
+static void on_health_checked(struct gw_pool_link *l, unsigned status)
 {
-	island->lacks_health_check = status / 100 == 4;
+	l->target.lacks_health_check = status / 100 == 4;
 	if (status == 200)
-		gw_outliers_alive(&island->target, now_of(island->link.set->cfg.hooks.thread));
+		gw_outliers_alive(&l->target, gw_pool_now_ns(gw_pool_at(l)));
 }
 
 /* The scheduler of vLLM and of SGLang answers /health_generate between two steps, however long its queue is. Token
  * counters do not replace that, because vLLM counts a prompt only when it has read all of it. */
-int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
+int gw_pool_judge_silence(struct gw_pool_link *l)
 {
 	static const struct gw_engine_control_ask health_check = {"GET", "/health_generate", ""};
-	struct gw_target *t = &island->target;
+	struct gw_island_pool *pool = gw_pool_at(l);
+	struct gw_target *t = &l->target;
 	struct gw_engine_control_ask ask;
 	enum gw_outlier_action action;
 
-	t->record.is_opaque = !island->load.is_known && island->lacks_health_check;
-	action = gw_outliers_tick(&pool->outliers, t, now_of(pool));
+	action = gw_outliers_tick(&pool->outliers, t, gw_pool_now_ns(pool));
 	if (action == GW_OUTLIER_PROBE) {
 		gw_engine_control_token_ask(t->kind, &ask);
-		gw_pool_send_probe(island, &island->probe, &ask, on_probed);
+		gw_pool_send_probe(l, &l->silence_probe, &ask, on_probed);
 	}
-	if (gw_outliers_doubts(t) && !island->health_check.stream &&
-	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
-		gw_pool_send_probe(island, &island->health_check, &health_check, on_health_checked);
+	if (gw_outliers_doubts(t) && !l->health_check.stream && (!t->lacks_health_check || action == GW_OUTLIER_PROBE))
+		gw_pool_send_probe(l, &l->health_check, &health_check, on_health_checked);
 	return action == GW_OUTLIER_HANGS;
 }
 
@@ -184,22 +184,21 @@ void gw_pool_report_ejections(struct gw_island_pool *pool)
 	struct gw_target *t;
 
 	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++) {
-		struct gw_pool_island *island = gw_pool_island_of(t);
-		const struct gw_tunnel_link *l = &island->link;
+		struct gw_pool_link *l = gw_pool_link_of(t);
 
-		if (t->is_ejected && !island->was_ejected)
-			GW_LOG(island_ejected, "island", l->island, "host", l->host, "error", t->record.last_error,
-			       NULL);
-		if (!t->is_ejected && island->was_ejected)
-			GW_LOG(island_restored, "island", l->island, "host", l->host, NULL);
-		island->was_ejected = t->is_ejected;
+		if (t->is_ejected && !l->is_ejection_logged)
+			GW_LOG(island_ejected, "island", t->island->name, "host", l->link.host, "error",
+			       t->record.last_error, NULL);
+		if (!t->is_ejected && l->is_ejection_logged)
+			GW_LOG(island_restored, "island", t->island->name, "host", l->link.host, NULL);
+		l->is_ejection_logged = t->is_ejected;
 		ejected += t->is_ejected != 0;
 	}
 	/* The errors share the room, so that more of the names fit. */
 	for (uint32_t i = 0; ejected && (t = gw_routing_target(pool->routing, i)); i++)
 		if (t->is_ejected)
 			(void)snprintf(text + strlen(text), sizeof text - strlen(text), "%sisland %s: %.*s",
-				       text[0] ? "; " : "", gw_link_of(t)->island,
+				       text[0] ? "; " : "", t->island->name,
 				       (int)(sizeof t->record.last_error / ejected), t->record.last_error);
 	pthread_mutex_lock(&pool->lock);
 	memcpy(pool->troubles.ejected_text, text, sizeof text);

@@ -114,8 +114,7 @@ static int is_urgent(const struct gw_pool_request *p)
 	const struct gw_admit_rules *r = &p->routed.target->rules;
 	const int is_bound = p->routed.want.single || p->routed.want.max != GW_WANT_ANY;
 
-	return gw_pool_island_of(p->routed.target)->is_leaving ||
-	       (is_bound && (r->changing || (r->any_newest && r->newest != r->served)));
+	return p->routed.target->stop || (is_bound && (r->changing || (r->any_newest && r->newest != r->served)));
 }
 
 static void set_stalled(struct gw_pool_request *p, int is_stalled)

@@ -182,12 +182,12 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	} else if (!(p = new_request(c)) || gw_front_request_head(c, h, 1, dropped, NULL)) {
 		gw_front_gone(c);
 	} else {
-		p->attempts.retries_max = gw_island_pool_of(c)->settings.retries_max;
-		p->attempts.has_side_effects = gw_route_is(h->target, "/v1/responses");
-		p->continuation.holds_stream = holds_stream && !p->attempts.has_side_effects;
+		p->routed.attempts.retries_max = gw_island_pool_of(c)->settings.retries_max;
+		p->routed.attempts.has_side_effects = gw_route_is(h->target, "/v1/responses");
+		p->continuation.holds_stream = holds_stream && !p->routed.attempts.has_side_effects;
 		p->continuation.route = gw_generation_route_of(h->target);
 		p->continuation.may_hold_stream =
-			!p->attempts.has_side_effects && !gw_http_find(h, "policy-hold-stream");
+			!p->routed.attempts.has_side_effects && !gw_http_find(h, "policy-hold-stream");
 		p->routed.kinds = kinds;
 		p->routed.precisions = p->asked_precisions = precisions;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
@@ -248,7 +248,7 @@ static void read_members(struct gw_pool_request *p, struct gw_bytes body)
 	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
 		if (gw_bytes_are(name, "session_params") || gw_bytes_are(name, "kv_transfer_params") ||
 		    gw_bytes_are(name, "bootstrap_room"))
-			p->attempts.has_side_effects |= !gw_bytes_are(value, "null");
+			p->routed.attempts.has_side_effects |= !gw_bytes_are(value, "null");
 		else if (gw_bytes_are(name, "return_routed_experts"))
 			p->continuation.asks_for_experts = gw_pick_is_true(value);
 		else if (gw_bytes_are(name, "n"))

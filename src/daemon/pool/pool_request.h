@@ -6,8 +6,8 @@
 #define GW_DAEMON_POOL_REQUEST_H
 
 #include "daemon/pool/pool_inside.h"
-#include "pool/attempts.h"
 #include "pool/generation.h"
+#include "pool/retries.h"
 
 enum { GW_POOL_LARGE_BYTES = 32 * 1024 }; /* Fewer bytes are not worth a job for a worker. */
 #define GW_POOL_REWRITTEN_MAX_BYTES ((size_t)1 << 31)
@@ -38,9 +38,9 @@ struct gw_pool_body {
 	struct gw_pool_job *compression;
 	int has_tried_compression;
 	unsigned ticks;
-	int is_sent;			   /* This attempt's stream has the request. */
-	struct gw_pool_island *sending_to; /* while there is a copy of a large body */
-	uint64_t sending_bytes;		   /* that it counts for there */
+	int is_sent;		      /* This attempt's stream has the request. */
+	struct gw_target *sending_to; /* while there is a copy of a large body */
+	uint64_t sending_bytes;	      /* that it counts for there */
 };
 
 /* Of pool_reply.c. */
@@ -59,7 +59,6 @@ struct gw_pool_attempt {
 	size_t earlier_bytes;	    /* of the reply's content, before the last ones came */
 	struct gw_gate_bytes inbox; /* What the stream has brought during a job, */
 	enum gw_stream_end end;	    /* and how it has ended. */
-	uint64_t present_turn;	    /* of the last attempt that a doubt has listed */
 	uint64_t judged_turn;	    /* of the last attempt whose outcome pool_outliers.c has had */
 };
 
@@ -97,7 +96,6 @@ struct gw_pool_request {
 	struct gw_pool_scan scan;
 	struct gw_pool_body body;
 	struct gw_pool_attempt attempt;
-	struct gw_attempts attempts;
 	struct gw_pool_reply reply;
 	struct gw_pool_reply last_error; /* which stands if no other island takes the request */
 	struct gw_pool_pace pace;
@@ -116,32 +114,12 @@ static inline struct gw_pool_request *gw_pool_request_at(struct gw_routed *q)
 	return (struct gw_pool_request *)((char *)q - offsetof(struct gw_pool_request, routed));
 }
 
-/* Describes the end of its attempt at that island. */
-static inline struct gw_attempt_end gw_attempt_end_at(const struct gw_pool_request *p, const struct gw_pool_island *l,
-						      enum gw_attempt_cause cause)
-{
-	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
-	struct gw_routing_counts counts;
-
-	gw_routing_counts(pool->routing, &counts);
-	return (struct gw_attempt_end){.cause = cause,
-				       .is_aborted = p->client->is_aborted,
-				       .was_alive = p->reply.status || l->heard_ns > p->routed.sent_ns,
-				       .fleet = {counts.targets, gw_pool_recent_losses(pool)}};
-}
-
 /* pool_request.c */
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h);
 /* The body is whole. */
 void gw_pool_request_ask(struct gw_front_client *c);
 void gw_pool_request_decided(const struct gw_routing_choice *d);
 void gw_pool_request_end(struct gw_front_client *c);
-
-/* Whether it is a rollout whose island has been held since it began. That island may have to go back to the version. */
-static inline bool gw_attempt_meets_hold(const struct gw_pool_request *p)
-{
-	return p->routed.target->is_held && !gw_routing_hold_of(gw_island_pool_of(p->client)->routing, &p->routed);
-}
 
 /* pool_models.c */
 /* Keeps an island's reply to GET /v1/models, and gives it the published adapters in place of the island's own. */
@@ -164,7 +142,7 @@ void gw_attempt_abandon(struct gw_pool_request *p);
 int gw_attempt_recall(struct gw_island_pool *pool);
 void gw_attempt_free(struct gw_pool_request *p);
 /* Deals with all that the island has sent so far, waiting for workers if need be. Call it before its state changes. */
-void gw_attempts_catch_up(struct gw_pool_island *l);
+void gw_attempts_catch_up(const struct gw_target *t);
 
 /* pool_precisions.c */
 /* Puts p->gate_run into p->outgoing in place of another precision's run. On any thread. */
@@ -226,38 +204,20 @@ void gw_continuation_note_mobility(struct gw_pool_request *p);
 void gw_continuation_free(struct gw_pool_request *p);
 
 /* pool_crashes.c */
-/* The island's engine may have crashed. */
-void gw_pool_doubt(struct gw_pool_island *l);
-void gw_pool_check_engine(struct gw_pool_island *l);
-/* It works, or else its tunnel has ended. */
-void gw_pool_end_doubt(struct gw_pool_island *l, int is_lost);
-/* It has failed a request in a way that a crash would. */
-void gw_pool_note_failure(struct gw_pool_island *l);
-/* An engine that is ended while in doubt has crashed or hung, even if its clients have left, unless that was planned.
- */
-void gw_pool_note_leaving(struct gw_pool_island *l, int is_planned);
-/* Its gate has sent its state. */
-void gw_pool_note_weights(struct gw_pool_island *l);
-void gw_pool_note_crash(struct gw_pool_island *l);
-/* The request has not reached its engine. */
-void gw_pool_note_unseen(const struct gw_pool_request *p);
-/* The request has gone back to the routing. */
-void gw_pool_note_return(struct gw_pool_request *p, struct gw_pool_island *l, int has_failed);
-/* To be called every second, and at the time that it returns. */
-uint64_t gw_pool_poll_crashes(struct gw_island_pool *pool, uint64_t now_ns);
+extern const struct gw_crash_ports gw_pool_crash_ports;
 void gw_pool_refuse_convicted(struct gw_pool_request *p);
 
 /* pool_outliers.c: only the first outcome of an attempt counts */
-enum gw_outcome { GW_OUTCOME_OTHER, GW_OUTCOME_SUCCESS, GW_OUTCOME_ENGINE_ERROR };
 /* More of p->reply has come. */
-enum gw_outcome gw_pool_judge_reply(struct gw_pool_request *p);
-void gw_pool_send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
-			const struct gw_engine_control_ask *ask,
-			void (*done)(struct gw_pool_island *island, unsigned status));
+void gw_pool_judge_reply(struct gw_pool_request *p);
+void gw_pool_send_probe(struct gw_pool_link *l, struct gw_pool_probe *probe, const struct gw_engine_control_ask *ask,
+			void (*done)(struct gw_pool_link *l, unsigned status));
+/* Returns the status with which the engine or the gate has begun to answer, or 0. */
+unsigned gw_pool_probe_status(const struct gw_pool_probe *probe);
 /* The island has broken the reply off, although its tunnel stands. */
 void gw_pool_judge_failure(struct gw_pool_request *p, const char *text);
 /* To be called once a second. Returns 1 if the island's requests hang. */
-int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island);
+int gw_pool_judge_silence(struct gw_pool_link *l);
 /* The islands have changed. */
 void gw_pool_report_ejections(struct gw_island_pool *pool);
 

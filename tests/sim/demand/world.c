@@ -26,7 +26,7 @@ enum island_state { ABSENT, STARTING, RUNNING };
 
 struct island {
 	struct gw_target target;
-	struct gw_fleet_gate gate;
+	uint64_t number;
 	char name[GW_FLEET_NAME_BYTES];
 	enum island_state state;
 	double ready_at, speed;
@@ -155,7 +155,7 @@ static struct island *submit_island(void)
 	while (l->state != ABSENT)
 		l++;
 	w.island_n = (unsigned)gw_max_u64(w.island_n, (uint64_t)(l - w.islands) + 1);
-	*l = (struct island){.target.island = ++w.started, .ready_at = (double)w.now_s + w.job->start_s};
+	*l = (struct island){.number = ++w.started, .ready_at = (double)w.now_s + w.job->start_s};
 	l->speed = 1 + w.job->speed_spread * ((double)(w.started % 3) - 1);
 	(void)snprintf(l->name, sizeof l->name, "sim-%llu", (unsigned long long)w.started);
 	set_state(l, STARTING);
@@ -164,8 +164,7 @@ static struct island *submit_island(void)
 
 static void connect_island(struct island *l)
 {
-	l->gate.target = &l->target;
-	if (gw_routing_add(w.routing, &l->target) || gw_fleet_connect(&w.fleet, &l->gate, l->name, now_ns()))
+	if (gw_fleet_connect(&w.fleet, &l->target, l->name, now_ns()))
 		abort();
 	gw_routing_update(w.routing, &l->target, &(struct gw_admit_rules){.takes_requests = 1});
 	gw_fleet_refresh(&w.fleet, now_ns());
@@ -185,8 +184,7 @@ static void end_island(struct island *l, enum gw_attempt_cause cause)
 	while (l->waiting.n)
 		end_attempt(gw_heap_pop(&l->waiting).ptr, cause);
 	if (l->state == RUNNING) {
-		gw_fleet_disconnect(&w.fleet, &l->gate, now_ns());
-		gw_routing_remove(w.routing, &l->target);
+		gw_fleet_disconnect(&w.fleet, &l->target, now_ns());
 		gw_fleet_refresh(&w.fleet, now_ns());
 	}
 	gw_heap_free(&l->running);
@@ -199,7 +197,7 @@ static struct island *newest_island(void)
 	struct island *newest = NULL;
 
 	for (struct island *l = w.islands; l < w.islands + w.island_n; l++)
-		if (l->state != ABSENT && (!newest || l->target.island > newest->target.island))
+		if (l->state != ABSENT && (!newest || l->number > newest->number))
 			newest = l;
 	assert(newest);
 	return newest;
@@ -219,7 +217,7 @@ static void compute(struct island *l, unsigned slots)
 	advance_s = l->running.n ? l->speed / slowing_of(w.job->curve, (double)l->running.n) : 0;
 	l->decoded_s += advance_s;
 	l->tokens += TOKENS_PER_S * advance_s * (double)l->running.n;
-	if (!w.job->is_silent && (w.now_s + l->target.island) % 2 == 0)
+	if (!w.job->is_silent && (w.now_s + l->number) % 2 == 0)
 		l->report = (struct gw_engine_load){.is_known = 1,
 						    .v = {[GW_LOAD_RUNNING] = l->running.n,
 							  [GW_LOAD_WAITING] = l->waiting.n,
@@ -345,8 +343,8 @@ static const struct gw_fleet_cluster *report_jobs(void)
 
 static int must_stop(const struct island *l)
 {
-	for (uint32_t i = 0; i < w.fleet.row_n; i++)
-		if (gw_fleet_must_stop(w.fleet.rows[i]) && !strcmp(w.fleet.rows[i]->name, l->name))
+	for (uint32_t i = 0; i < w.fleet.island_n; i++)
+		if (gw_fleet_must_stop(w.fleet.islands[i]) && !strcmp(w.fleet.islands[i]->name, l->name))
 			return 1;
 	return 0;
 }

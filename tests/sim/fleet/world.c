@@ -21,9 +21,9 @@ static void print_table(void)
 {
 	printf("%llu s, version %llu, %u wanted:", (unsigned long long)w.now_s, (unsigned long long)w.newest,
 	       w.fleet.wanted);
-	for (uint32_t i = 0; i < w.fleet.row_n; i++)
-		printf(" %s/%s%s", w.fleet.rows[i]->name, gw_fleet_state_name(w.fleet.rows[i]->state),
-		       w.fleet.rows[i]->hold_id ? "/hold" : "");
+	for (uint32_t i = 0; i < w.fleet.island_n; i++)
+		printf(" %s/%s%s", w.fleet.islands[i]->name, gw_fleet_state_name(gw_fleet_state_of(w.fleet.islands[i])),
+		       w.fleet.islands[i]->hold_id ? "/hold" : "");
 	printf("\n");
 }
 
@@ -42,8 +42,7 @@ static void disconnect(struct island *is)
 		return;
 	while (is->target.sent.first)
 		gw_routing_returned(w.routing, is->target.sent.first, 0);
-	gw_fleet_disconnect(&w.fleet, &is->gate, now_ns());
-	gw_routing_remove(w.routing, &is->target);
+	gw_fleet_disconnect(&w.fleet, &is->target, now_ns());
 	is->is_connected = 0;
 }
 
@@ -136,14 +135,12 @@ static void tell_state(struct island *is, int is_loaded)
 					     .newest = w.newest};
 
 	if (!is->is_connected) {
-		is->target = (struct gw_target){.island = (uint64_t)(is - w.islands), .precision = is->precision};
-		is->gate.target = &is->target;
-		MUST(!gw_routing_add(w.routing, &is->target) &&
-		     !gw_fleet_connect(&w.fleet, &is->gate, is->name, now_ns()));
+		is->target = (struct gw_target){.precision = is->precision};
+		MUST(!gw_fleet_connect(&w.fleet, &is->target, is->name, now_ns()));
 		is->is_connected = 1;
 	}
-	is->gate.is_ending = is->job == GW_FLEET_JOB_ENDING;
-	is->gate.hold = is->hold;
+	is->target.stop = is->job == GW_FLEET_JOB_ENDING ? GW_STOP_END : GW_STOP_NONE;
+	is->target.hold = is->hold;
 	gw_routing_update(w.routing, &is->target, &rules);
 	gw_routing_tick(w.routing, &is->target, &(struct gw_engine_load){0});
 }
@@ -190,11 +187,11 @@ unsigned world_count_jobs(void)
 	return n;
 }
 
-static const struct gw_fleet_row *row_of(const struct island *is)
+static const struct gw_fleet_island *row_of(const struct island *is)
 {
-	for (uint32_t i = 0; i < w.fleet.row_n; i++)
-		if (!strcmp(w.fleet.rows[i]->name, is->name))
-			return w.fleet.rows[i];
+	for (uint32_t i = 0; i < w.fleet.island_n; i++)
+		if (!strcmp(w.fleet.islands[i]->name, is->name))
+			return w.fleet.islands[i];
 	return NULL;
 }
 
@@ -245,10 +242,10 @@ static void follow_orders(const struct gw_fleet_cluster *c)
 /* The lowest goes first. */
 static uint64_t released_scalers_order(const struct island *is)
 {
-	const struct gw_fleet_row *row = row_of(is);
-	const uint64_t is_ready = row && row->phase == GW_FLEET_SERVING;
+	const struct gw_fleet_island *island = row_of(is);
+	const uint64_t is_ready = island && island->phase == GW_FLEET_SERVING;
 
-	if (row && row->hold_id && row->gates)
+	if (island && island->hold_id && island->gates)
 		return UINT64_MAX;
 	return ((uint64_t)(is->job == GW_FLEET_JOB_RUNNING) << 33 | is_ready << 32) + (UINT32_MAX - is->number);
 }
@@ -393,7 +390,7 @@ int world_hold(uint64_t version, unsigned islands)
 	w.evaluated_run = w.run;
 	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 		if (is->is_connected)
-			(void)gw_fleet_take_order(&w.fleet, &is->gate, &is->hold);
+			(void)gw_fleet_take_order(&w.fleet, &is->target, &is->hold);
 	return err || !gw_fleet_grant_hold(&w.fleet, gw_fleet_find_hold(&w.fleet, id), islands);
 }
 
@@ -463,7 +460,7 @@ void world_run(unsigned seconds)
 		gw_fleet_tick(&w.fleet, w.client_n > w.evaluator_n, now_ns());
 		for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 			if (is->is_connected)
-				(void)gw_fleet_take_order(&w.fleet, &is->gate, &is->hold);
+				(void)gw_fleet_take_order(&w.fleet, &is->target, &is->hold);
 		run_clients();
 		if (w.scaler != NO_SCALER && w.now_s % POLL_S == 2)
 			run_scaler();
@@ -492,15 +489,15 @@ unsigned world_count(enum gw_fleet_state state)
 {
 	unsigned n = 0;
 
-	for (uint32_t i = 0; i < w.fleet.row_n; i++)
-		n += w.fleet.rows[i]->state == state;
+	for (uint32_t i = 0; i < w.fleet.island_n; i++)
+		n += gw_fleet_state_of(w.fleet.islands[i]) == state;
 	return n;
 }
 
 struct island *world_find(enum gw_fleet_state state)
 {
 	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
-		if (is->job && row_of(is) && row_of(is)->state == state)
+		if (is->job && row_of(is) && gw_fleet_state_of(row_of(is)) == state)
 			return is;
 	return NULL;
 }

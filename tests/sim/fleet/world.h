@@ -26,7 +26,6 @@ enum node_health { SOUND, ENGINE_FAILS, ENGINE_HANGS };
 
 struct island {
 	struct gw_target target;
-	struct gw_fleet_gate gate;
 	enum gw_fleet_job_state job; /* GW_FLEET_NO_JOB: this place is free. */
 	char name[GW_FLEET_NAME_BYTES];
 	unsigned number, precision;

@@ -11,6 +11,7 @@
 enum { ISLANDS = 4, HELD = 64, HANG_S = 30, WAIT_S = 60 };
 
 static struct gw_outliers outliers;
+static struct gw_fleet_island entries[ISLANDS];
 static struct gw_target islands[ISLANDS];
 static struct gw_routed held[HELD];
 static unsigned island_n, error_percent[ISLANDS], errors[ISLANDS];
@@ -25,7 +26,7 @@ static void begin(unsigned n)
 	island_n = n;
 	now_ns = 1000 * SECOND_NS;
 	for (unsigned i = 0; i < n; i++) {
-		islands[i] = (struct gw_target){.island = i};
+		islands[i] = (struct gw_target){.island = &entries[i]};
 		error_percent[i] = errors[i] = 0;
 		ck_assert(!gw_routing_add(outliers.routing, &islands[i]));
 		islands[i].capacity.window = cfg.target_requests;
@@ -83,8 +84,8 @@ static int run(int is_bad, unsigned retries, uint64_t session)
 	struct gw_routed q;
 
 	send_request(&q, session);
-	while (is_bad || has_chance(error_percent[q.target->island])) {
-		errors[q.target->island]++;
+	while (is_bad || has_chance(error_percent[q.target - islands])) {
+		errors[q.target - islands]++;
 		gw_outliers_failed(&outliers, &q, "500 out of memory", now_ns);
 		if (!retries--) {
 			gw_routing_end(outliers.routing, &q);
@@ -250,11 +251,11 @@ START_TEST(a_silent_island_loses_new_requests_early_and_its_own_late)
 
 	begin(2);
 	outliers.hang_ns = rows[_i].setting_s * SECOND_NS;
-	islands[0].record.patience_ns = rows[_i].patience_s * SECOND_NS;
+	islands[0].patience_ns = rows[_i].patience_s * SECOND_NS;
 	send_request(&held[0], 0);
 	for (; s < 9999 && gw_outliers_tick(&outliers, &islands[0], now_ns) != GW_OUTLIER_HANGS; s++) {
 		ck_assert_uint_eq(ejected(), s >= HANG_S && rows[_i].closed_s > HANG_S);
-		islands[0].doubted_n = s >= rows[_i].closed_s;
+		islands[0].doubt.n = s >= rows[_i].closed_s;
 		if (s == rows[_i].closed_s) /* Its gate closes. */
 			gw_routing_update(outliers.routing, &islands[0], &(struct gw_admit_rules){0});
 		now_ns += SECOND_NS;
@@ -265,13 +266,13 @@ END_TEST
 
 START_TEST(a_request_that_has_silenced_two_islands_gets_no_third)
 {
-	static const struct gw_presence present = {.fingerprint = 7};
+	static struct gw_presence present = {.fingerprint = 7};
 	struct gw_routing_choice d;
 
 	begin(3);
 	for (int i = 0; i < 2; i++) {
-		islands[i].doubted = &present;
-		islands[i].doubted_n = 1;
+		islands[i].doubt.present = &present;
+		islands[i].doubt.n = 1;
 		islands[i].record.is_silent = 1;
 		held[i] = (struct gw_routed){.kinds = ~0u, .fingerprint = 7};
 		gw_want_any(&held[i].want);
@@ -328,7 +329,7 @@ START_TEST(an_opaque_engine_gets_time_for_unstreamed_requests)
 		succeed(&held[i]);
 	send_request(&held[0], 0);
 	held[0].is_streamed = rows[_i].is_streamed;
-	islands[0].record.is_opaque = 1;
+	islands[0].lacks_health_check = 1;
 	ck_assert_uint_eq(seconds_until(GW_OUTLIER_PROBE, 100) + seconds_until(GW_OUTLIER_HANGS, 2000),
 			  rows[_i].timeout_s);
 }
@@ -376,7 +377,7 @@ START_TEST(a_session_waits_once_for_the_island_with_its_cache)
 
 	begin(2);
 	send_request(&q, 7);
-	ck_assert_uint_eq(q.target->island, 0);
+	ck_assert_int_eq(q.target - islands, 0);
 	succeed(&q);
 	update(1, 1, 1);
 	gw_routing_set_floor(outliers.routing, run, 1);
@@ -392,7 +393,7 @@ START_TEST(a_session_waits_once_for_the_island_with_its_cache)
 	else
 		update(0, _i != 2, _i == 0);
 	ck_assert(is_sent());
-	ck_assert_uint_eq(q.target->island, _i != 0);
+	ck_assert_int_eq(q.target - islands, _i != 0);
 	succeed(&q);
 }
 END_TEST

@@ -18,6 +18,7 @@ static struct request {
 	uint64_t crashes_after_ns; /* 0: never */
 	enum { RUNNING, ANSWERED, REFUSED } outcome;
 } requests[REQUESTS_MAX];
+static struct gw_fleet_island islands_of_targets[ISLANDS_MAX];
 static struct gw_target targets[ISLANDS_MAX];
 static uint64_t back_ns[ISLANDS_MAX], now_ns;
 static unsigned request_n, island_n;
@@ -117,7 +118,7 @@ static void begin(unsigned islands, unsigned bystanders)
 	request_n = 0;
 	culprits_stall = 0;
 	for (island_n = 0; island_n < islands; island_n++) {
-		targets[island_n].island = island_n;
+		targets[island_n].island = &islands_of_targets[island_n];
 		back_ns[island_n] = 0;
 		faults[island_n] = SOUND;
 		ck_assert_int_eq(gw_routing_add(routing, &targets[island_n]), 0);

@@ -15,6 +15,7 @@ struct session {
 };
 
 static struct gw_routing *routing;
+static struct gw_fleet_island entries[ISLANDS + 1];
 static struct gw_target islands[ISLANDS];
 static struct session sessions[SESSIONS];
 
@@ -23,7 +24,7 @@ static void setup(void)
 	ck_assert(!gw_routing_new(&routing, &(struct gw_routing_config){.target_requests = 1000, .island_wait_ns = 9}));
 	memset(sessions, 0, sizeof sessions);
 	for (unsigned i = 0; i < ISLANDS; i++) {
-		islands[i] = (struct gw_target){.island = i};
+		islands[i] = (struct gw_target){.island = &entries[i]};
 		ck_assert(!gw_routing_add(routing, &islands[i]));
 		islands[i].capacity.window = 1000; /* The engines are known to be large. */
 		gw_routing_update(routing, &islands[i], &(struct gw_admit_rules){.takes_requests = 1});
@@ -231,7 +232,7 @@ END_TEST
 START_TEST(a_long_queue_is_not_reviewed_for_every_change)
 {
 	static struct gw_routed many[ISLANDS * 1000 + 500];
-	struct gw_target newcomer = {0};
+	struct gw_target newcomer = {.island = &entries[ISLANDS]};
 	struct gw_routing_choice d;
 	uint64_t due_ns;
 

@@ -1,4 +1,4 @@
-/* The table's memory: its rows and clusters, and their names. */
+/* The table's memory: its islands and clusters, and their names. */
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,48 +7,49 @@
 #include "base/array.h"
 #include "pool/fleet_inside.h"
 
-/* Returns where the row of that name is, or would be. */
+/* Returns where the island of that name is, or would be. */
 static uint32_t position_of(const struct gw_fleet *f, const char *name)
 {
-	return GW_PARTITION_POINT(i, f->row_n, strverscmp(f->rows[i]->name, name) < 0);
+	return GW_PARTITION_POINT(i, f->island_n, strverscmp(f->islands[i]->name, name) < 0);
 }
 
-struct gw_fleet_row *gw_fleet_find_row(const struct gw_fleet *f, const char *name)
+struct gw_fleet_island *gw_fleet_find_island(const struct gw_fleet *f, const char *name)
 {
 	const uint32_t at = position_of(f, name);
 
-	return at < f->row_n && !strcmp(f->rows[at]->name, name) ? f->rows[at] : NULL;
+	return at < f->island_n && !strcmp(f->islands[at]->name, name) ? f->islands[at] : NULL;
 }
 
-struct gw_fleet_row *gw_fleet_add_row(struct gw_fleet *f, const char *name)
+struct gw_fleet_island *gw_fleet_add_island(struct gw_fleet *f, const char *name)
 {
 	const uint32_t at = position_of(f, name);
-	struct gw_fleet_row *row = gw_fleet_find_row(f, name), **grown;
+	struct gw_fleet_island *island = gw_fleet_find_island(f, name), **grown;
 
-	if (row || f->row_n == GW_FLEET_ROWS_MAX)
-		return row;
-	grown = realloc((void *)f->rows, (f->row_n + 1) * sizeof(struct gw_fleet_row *));
+	if (island || f->island_n == GW_FLEET_ISLANDS_MAX)
+		return island;
+	grown = realloc((void *)f->islands, (f->island_n + 1) * sizeof(struct gw_fleet_island *));
 	if (!grown)
 		return NULL;
-	f->rows = grown;
-	row = calloc(1, sizeof *row);
-	if (!row)
+	f->islands = grown;
+	island = calloc(1, sizeof *island);
+	if (!island)
 		return NULL;
-	(void)snprintf(row->name, sizeof row->name, "%s", name);
-	row->state = row->phase = GW_FLEET_STARTING;
-	row->progress_ns = f->now_ns;
-	memmove((void *)(grown + at + 1), (void *)(grown + at), (f->row_n++ - at) * sizeof(struct gw_fleet_row *));
-	grown[at] = row;
+	(void)snprintf(island->name, sizeof island->name, "%s", name);
+	island->phase = GW_FLEET_STARTING;
+	island->progress_ns = f->now_ns;
+	memmove((void *)(grown + at + 1), (void *)(grown + at),
+		(f->island_n++ - at) * sizeof(struct gw_fleet_island *));
+	grown[at] = island;
 	f->changes++;
-	return row;
+	return island;
 }
 
-void gw_fleet_remove_row(struct gw_fleet *f, uint32_t index)
+void gw_fleet_remove_island(struct gw_fleet *f, uint32_t index)
 {
-	assert(index < f->row_n && !f->rows[index]->gates);
-	free(f->rows[index]);
-	memmove((void *)(f->rows + index), (void *)(f->rows + index + 1),
-		(--f->row_n - index) * sizeof(struct gw_fleet_row *));
+	assert(index < f->island_n && !f->islands[index]->gates);
+	free(f->islands[index]);
+	memmove((void *)(f->islands + index), (void *)(f->islands + index + 1),
+		(--f->island_n - index) * sizeof(struct gw_fleet_island *));
 	f->changes++;
 }
 
@@ -67,12 +68,12 @@ static struct gw_fleet_cluster *reclaim_cluster(struct gw_fleet *f)
 
 	for (uint32_t i = 0; i < f->cluster_n && !c; i++)
 		c = f->clusters[i]->asked_ns ? NULL : f->clusters[i];
-	for (uint32_t i = 0; c && i < f->row_n; i++) {
-		if (f->rows[i]->cluster != c)
+	for (uint32_t i = 0; c && i < f->island_n; i++) {
+		if (f->islands[i]->cluster != c)
 			continue;
-		f->rows[i]->cluster = NULL;
-		f->rows[i]->job = GW_FLEET_NO_JOB;
-		f->rows[i]->is_adopted = 0;
+		f->islands[i]->cluster = NULL;
+		f->islands[i]->job = GW_FLEET_NO_JOB;
+		f->islands[i]->is_adopted = 0;
 	}
 	for (uint32_t i = 0; i < f->hold_n; i++)
 		if (f->holds[i].cluster == c)
