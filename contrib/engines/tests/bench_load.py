@@ -84,21 +84,23 @@ def main() -> None:
     parser.add_argument("--engine", choices=list(ENGINES), default="vllm")
     parser.add_argument("--layers", type=int, default=61)
     parser.add_argument("--experts", type=int, default=384, help="in each layer")
+    parser.add_argument("--runs", type=int, default=1, help="how often to measure the first start")
     options = parser.parse_args()
     end_on_signals()
     os.environ.setdefault("TORCHDYNAMO_DISABLE", "1")
     engine = become_platform(options.engine, "sm100", on_host=True)
     with tempfile.TemporaryDirectory(prefix="gw-bench-") as temporary:
         work = Path(temporary)
-        os.environ["GODWIT_CACHE"], log = str(work / "cache"), work / "log"
+        log = work / "log"
         forked(log, measure, options.engine, engine, write_model(work / "small", 1, 4), None)  # Later children inherit its imports.
         directory = Path(forked(log, lambda _: str(write_model(work / "v0", options.layers, options.experts))))
         stock = forked(log, measure, options.engine, engine, directory, None)["load"]
         with island(directory) as (_, current, socket):
-            for start in ("first", "again"):
+            for start, run in (*(("first", run) for run in range(options.runs)), ("again", options.runs - 1)):
+                os.environ["GODWIT_CACHE"] = str(work / f"cache-{run}")
                 seconds = forked(log, measure, options.engine, engine, current.resolve(), socket)
                 total = seconds["load"] + seconds["finish"] + seconds["attach"] - seconds["moving"]
-                print(f"RESULT engine.load.{options.engine}.{start} {total:.1f} s ratio={total / stock:.2f} stock={stock:.1f}",
+                print(f"RESULT engine.load.{options.engine}.{start} {total:.2f} s ratio={total / stock:.2f} stock={stock:.1f}",
                       *(f"{phase}={value:.1f}" for phase, value in seconds.items()), flush=True)
 
 

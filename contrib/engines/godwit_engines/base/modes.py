@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Any
 
 import torch
@@ -43,19 +43,23 @@ class Observer(TorchDispatchMode):
                 _push_mode(mode)
 
 
-@contextmanager
-def callers_state(func: Any, tensors: Sequence[torch.Tensor] = ()) -> Iterator[None]:
+def callers_state(func: Any, tensors: Sequence[torch.Tensor] = ()) -> AbstractContextManager[None]:
     """Within `__torch_dispatch__`, restores the dispatch keys that a custom operator would run with if there were no mode.
 
     torch turns many of them off there. A compiled function inside the operator is guarded by them, and would be compiled again
     without the mode, which is fatal during graph capture. `tensors` are the arguments of a call that is to be redispatched, and
     so skips the operator's own kernel for autograd, which would turn autograd's keys off."""
+    is_custom = isinstance(func, torch._ops.OpOverload) and func.namespace != "aten"
+    return _restored_keys(func, tensors) if is_custom else nullcontext()
+
+
+@contextmanager
+def _restored_keys(func: Any, tensors: Sequence[torch.Tensor]) -> Iterator[None]:
     with ExitStack() as stack:
-        if isinstance(func, torch._ops.OpOverload) and func.namespace != "aten":
-            included = _C._dispatch_tls_local_include_set()
-            with suppress(RuntimeError):  # Nothing was turned off if the call was dispatched in Python.
-                stack.enter_context(torch.overrides.enable_reentrant_dispatch())
-            stack.enter_context(_C._ForceDispatchKeyGuard(included, _C._dispatch_tls_local_exclude_set()))
-            if not all(map(torch.is_inference, tensors)) and func.has_kernel_for_dispatch_key(_C.DispatchKey.Autograd):
-                stack.enter_context(_C._AutoDispatchBelowAutograd())
+        included = _C._dispatch_tls_local_include_set()
+        with suppress(RuntimeError):  # Nothing was turned off if the call was dispatched in Python.
+            stack.enter_context(torch.overrides.enable_reentrant_dispatch())
+        stack.enter_context(_C._ForceDispatchKeyGuard(included, _C._dispatch_tls_local_exclude_set()))
+        if not all(map(torch.is_inference, tensors)) and func.has_kernel_for_dispatch_key(_C.DispatchKey.Autograd):
+            stack.enter_context(_C._AutoDispatchBelowAutograd())
         yield

@@ -82,10 +82,11 @@ def may_be_weights(tensor: torch.Tensor) -> bool:
 
 
 def _is_leaf(value: Any) -> bool:
-    return isinstance(value, _LEAVES) or (_is_settings(type(value)) and not any(
+    return isinstance(value, _LEAVES) or (_is_settings(type(value)) and not any(  # type: ignore[arg-type]
         isinstance(member, torch.Tensor) for member in getattr(value, "__dict__", {}).values()))
 
 
+@functools.cache
 def _is_settings(kind: type) -> bool:
     """An engine's configuration is large and shared by all layers. That of a quantisation or of a kernel library has scales."""
     return kind.__name__.endswith("Config") and "Quant" not in kind.__name__ and kind.__module__.startswith(_ENGINES)
@@ -119,12 +120,12 @@ def _cell(cell: types.CellType) -> Any:
         return None
 
 
-def _walk(start: Any) -> Iterator[tuple[Path, Any]]:
+def _walk(start: Any, depth: int = _DEPTH) -> Iterator[tuple[Path, Any]]:
     """Goes breadth first, so that each object is found by its shortest path. Other modules are not entered."""
     level: list[tuple[Path, Any]] = [((), start)]
     seen = {id(start)}
     yield level[0]
-    for _ in range(_DEPTH):
+    for _ in range(depth):
         if not level:
             break
         parents, level = level, []
@@ -176,8 +177,8 @@ def layers_of(model: nn.Module) -> dict[str, str]:
 def holders(module: nn.Module) -> list[Holder]:
     """The dictionaries and lists in which a module and its helper objects keep their state."""
     out: list[Holder] = []
-    for path, value in _walk(module):
-        if len(path) <= (3 if path and path[0] in _METHODS else 2) and not isinstance(value, (types.FunctionType, types.MethodType)):
+    for path, value in _walk(module, 3):
+        if (len(path) < 3 or path[0] in _METHODS) and not isinstance(value, (types.FunctionType, types.MethodType)):
             holder = value if isinstance(value, (dict, list)) else getattr(value, "__dict__", None)
             if isinstance(holder, (dict, list)):
                 out.append(holder)

@@ -14,8 +14,8 @@ import itertools
 import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
 from math import prod
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -98,6 +98,12 @@ class _Contents:
                                           p.length) for p in pieces]).encode()).hexdigest()
 
 
+class _MadeUpStep(NamedTuple):
+    values: Array
+    results: list[tuple[torch.Tensor, bytes]]
+    """Each result that the engine has, with a digest of what the loader makes of these values."""
+
+
 class FastPath:
     def __init__(self, group: Group, copies: HostCopies, original: FastPath | None = None) -> None:
         """`original` is that of the group from which this one was carried over."""
@@ -175,24 +181,31 @@ class FastPath:
         """Returns whether what was adopted also holds for other values than zeros."""
         if np.bitwise_or.reduceat(self.small.values, self._contents.small_starts).all():
             return True
-        with self._restoring(load), suppress(Unclear):
-            return self._predicts_a_step(load)
-        return False
+        try:
+            return self._predicts(self._load_a_step(load))
+        except Unclear:
+            return False
+        finally:
+            self._restore(load)
 
     def learn(self, load: Load) -> None:
-        with self._restoring(load):
-            self._record(load)
-            if not self.adopt(self) or not self._predicts_a_step(load):
-                raise Unclear("the loader's results differ from the predicted ones")
-            self.was_learnt = True
-
-    @contextmanager
-    def _restoring(self, load: Load) -> Iterator[None]:
+        """The record comes last, because without recoded matrices it is made with the right values, which saves a load."""
+        is_restored = False
         try:
-            yield
+            step = self._load_a_step(load)
+            self._record(load)
+            is_restored = not self._recodings
         finally:
-            with loaded([self._group], self._copies.tensor, load):  # A loader that keeps values must end with the right ones.
-                pass
+            if not is_restored:
+                self._restore(load)
+        if not self.adopt(self) or not self._predicts(step):
+            raise Unclear("the loader's results differ from the predicted ones")
+        self.was_learnt = True
+
+    def _restore(self, load: Load) -> None:
+        """A loader that keeps values must end with the right ones."""
+        with loaded([self._group], self._copies.tensor, load):
+            pass
 
     def _pieces(self) -> dict[str, Slice]:
         return {piece.root.found.name: piece for piece in self._copies.pieces(self._group.names)}
@@ -223,21 +236,27 @@ class FastPath:
             if made[name].numel() > 1 or digest(made[name]) != digest(self._live[name]):
                 raise Unclear(f"{name} was not seen to come from the small tensors")
 
-    def _predicts_a_step(self, load: Load) -> bool:
-        def read(span: slice) -> Array:
-            at = np.flatnonzero(values[span] != self._values[span])
-            return records_of(at, self._values[span][at], values[span][at])
-
+    def _load_a_step(self, load: Load) -> _MadeUpStep:
         values = self._values.copy()
         small = self._copies.pieces(self._group.names)[:self._contents.small_count]
-        for piece in small:  # Equal values stay equal, since a loader may compare them.
-            tensor = piece.within(torch.from_numpy(values), self._start)
-            numbers = tensor.double().numpy()
+        for (_, dtype), stack in itertools.groupby(small, Slice.stack):
+            pieces = list(stack)
+            start, end = pieces[0].offset - self._start, pieces[-1].offset + pieces[-1].nbytes - self._start
+            tensor = torch.from_numpy(values[start:end]).view(dtype)
+            numbers = tensor.double().numpy()  # Equal values stay equal, since a loader may compare them.
             tensor.copy_(torch.from_numpy((numbers + (numbers == 0)) * (0.2 + numbers.view(np.uint64) % 997 / 4000)))
         for each in self._recodings:
             each.alter(values)
+        with remade([self._group], self._given(values).pop, load) as pairs:
+            return _MadeUpStep(values, [(old, digest(new)) for old, new in pairs])
+
+    def _predicts(self, step: _MadeUpStep) -> bool:
+        def read(span: slice) -> Array:
+            at = np.flatnonzero(step.values[span] != self._values[span])
+            return records_of(at, self._values[span][at], step.values[span][at])
+
         predicted: dict[int, torch.Tensor] = {}
-        _, counts, *columns = self._replayed(values).differences({self})
+        _, counts, *columns = self._replayed(step.values).differences({self})
         parts = (np.split(column, np.cumsum(counts))[:-1] for column in columns)
         for result, at, old, new in (*self.changes([self], read)[0], *zip(self.small.results, *parts, strict=True)):
             if (key := key_of(result)) not in predicted:
@@ -245,10 +264,9 @@ class FastPath:
             if not np.array_equal(predicted[key].numpy()[at], old):
                 return False
             predicted[key].numpy()[at] = new
-        with remade([self._group], self._given(values).pop, load) as pairs:
-            return predicted.keys() <= {key_of(old) for old, _ in pairs} and all(digest(new) == digest(
-                predicted[key_of(old)].view(old.dtype).as_strided(old.shape, old.stride(), old.storage_offset())
-                if key_of(old) in predicted else old) for old, new in pairs)
+        return predicted.keys() <= {key_of(old) for old, _ in step.results} and all(wanted == digest(
+            predicted[key_of(old)].view(old.dtype).as_strided(old.shape, old.stride(), old.storage_offset())
+            if key_of(old) in predicted else old) for old, wanted in step.results)
 
 
 def find_fast_paths(groups: Iterable[Group], copies: HostCopies, load: Load) -> dict[Group, FastPath]:

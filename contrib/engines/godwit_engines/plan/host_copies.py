@@ -80,12 +80,18 @@ class Slice:
     def read_of(root: Root) -> Slice:
         return Slice(root, *_slice(root.found.shape or (1,), root.dtype, frozenset(root.views)))
 
+    def stack(self) -> tuple[object, torch.dtype]:
+        """Neighbours for which this is the same, such as the experts of one parameter, have no gap between their copies."""
+        return self.root.place[0] or self.root, self.root.dtype
+
     def of(self, tensor: torch.Tensor) -> torch.Tensor:
-        return tensor.reshape(self.root.found.shape or (1,)).narrow(self.axis, self.start, self.length)
+        whole = tensor.reshape(self.root.found.shape or (1,))
+        return whole if self.nbytes == self.root.size else whole.narrow(self.axis, self.start, self.length)
 
     def within(self, memory: torch.Tensor, start: int = 0) -> torch.Tensor:
         """`memory` holds the bytes of the host copies from `start` on."""
-        return memory[self.offset - start:self.offset - start + self.nbytes].view(self.data.dtype).view(self.data.shape)
+        flat = memory[self.offset - start:self.offset - start + self.nbytes].view(self.root.dtype)
+        return flat if len(self.root.found.shape) < 2 else flat.view(self.data.shape)
 
 
 class HostCopies:
@@ -96,7 +102,7 @@ class HostCopies:
         """`kept` has the bytes of some tensors, which are then not read from the checkpoint."""
         self._slices = {root.found.name: Slice.read_of(root) for root in roots}
         self._engine, self.size = engine, 0
-        for _, stack in itertools.groupby(self._slices.values(), lambda piece: (piece.root.place[0] or piece.root, piece.root.dtype)):
+        for _, stack in itertools.groupby(self._slices.values(), Slice.stack):
             for piece in stack:
                 piece.offset = self.size
                 self.size += piece.nbytes

@@ -129,7 +129,11 @@ def map_nested(value: Any, kind: type, change: Callable[[Any], Any]) -> Any:
 
 def tensors_among(value: Any) -> list[torch.Tensor]:
     found: list[torch.Tensor] = []
-    map_nested(value, torch.Tensor, found.append)
+    for item in value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple)) else (value,):
+        if isinstance(item, (dict, list, tuple)):
+            found += tensors_among(item) if item else ()
+        elif isinstance(item, torch.Tensor):
+            found.append(item)
     return found
 
 
