@@ -47,7 +47,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_pauses.py tests/e2e/two_jobs.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_demand.py tests/e2e/pool_islands.py tests/e2e/pool_slowing.py \
 	tests/e2e/pool_capacity.py tests/e2e/pool_compression.py tests/e2e/pool_crashes.py tests/e2e/stopping.py
-programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/step_meter tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
+programs_of_pool = tests/unit/adapter_list tests/unit/attempts tests/unit/crashes tests/unit/generation tests/unit/outlier tests/unit/pause_owner tests/unit/step_meter tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
 	tests/unit/quarantine tests/unit/sessions tests/unit/tunnel_limits tests/unit/tunnel_pair \
 	tests/unit/base64_numbers tests/unit/pool_greeting tests/unit/spare_buffers \
 	tests/fuzz/compression tests/fuzz/generation tests/sim/capacity_test tests/sim/demand_test tests/sim/fleet_test

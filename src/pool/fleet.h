@@ -58,6 +58,7 @@ struct gw_fleet_hold {
 	unsigned precision;
 	int is_reached;			  /* An island has served the version, so the hold stays with that run. */
 	int is_due;			  /* The version will have come before a further island could start. */
+	bool is_left_out;		  /* The run has gone on without that version. */
 	int is_foreign;			  /* Only its islands have told of it, so it is not placed again. */
 	unsigned failures;		  /* of new islands, which have not loaded the version */
 	int is_exhausted;		  /* No further island can be given it. */
@@ -71,6 +72,15 @@ struct gw_fleet_outage {
 	uint64_t refusals, new_refusals; /* until the last tick, and since then */
 	uint32_t waiting;
 	int has_had_island; /* in this run, since the pool last wanted none */
+};
+
+enum { GW_FLEET_VERSIONS_MAX = 64 };
+
+/* The latest versions of a run, the newest first. No other has been published between two of them. */
+struct gw_fleet_versions {
+	uint8_t run[16];
+	uint64_t numbers[GW_FLEET_VERSIONS_MAX];
+	uint32_t n;
 };
 
 struct gw_fleet_config {
@@ -89,6 +99,7 @@ struct gw_fleet {
 	int any_newest;
 	uint8_t newest_run[16];
 	uint64_t newest;
+	struct gw_fleet_versions published[GW_FLEET_PRECISIONS_MAX]; /* The owner keeps those that it knows. */
 
 	struct gw_fleet_island **islands; /* in the natural order of their names */
 	uint32_t island_n;

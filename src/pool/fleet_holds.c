@@ -89,13 +89,18 @@ void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_island *island, con
 	f->changes++;
 }
 
-void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h)
+void gw_fleet_free_holders(struct gw_fleet *f, const struct gw_fleet_hold *h)
 {
 	for (uint32_t i = 0; i < f->island_n; i++)
 		if (f->islands[i]->hold_id == h->id)
 			gw_fleet_give_order(f, f->islands[i], NULL);
-	memmove(h, h + 1, (size_t)(f->holds + --f->hold_n - h) * sizeof *h);
 	f->changes++;
+}
+
+void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h)
+{
+	gw_fleet_free_holders(f, h);
+	memmove(h, h + 1, (size_t)(f->holds + --f->hold_n - h) * sizeof *h);
 }
 
 /* The last bytes of a run differ between precisions, so an order takes them from what the island itself has said. */
@@ -249,6 +254,7 @@ void gw_fleet_carry_holds_over(struct gw_fleet *f)
 		h->id = ++f->hold_ids;
 		h->failures = 0;
 		h->is_due = 0;
+		h->is_left_out = false;
 		h->loss = NULL;
 		f->changes++;
 		for (uint32_t i = 0; i < f->island_n; i++)

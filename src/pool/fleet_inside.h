@@ -85,6 +85,7 @@ void gw_fleet_route_holds(struct gw_fleet *f);
 /* Returns the hold of those weights, which is foreign if it is new, or NULL if there are too many. */
 struct gw_fleet_hold *gw_fleet_add_hold(struct gw_fleet *f, const uint8_t run[16], uint64_t version,
 					unsigned precision);
+void gw_fleet_free_holders(struct gw_fleet *f, const struct gw_fleet_hold *h);
 void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h);
 /* Of two orders, an island follows the later one. Without a hold, this one ends the last. */
 void gw_fleet_give_order(struct gw_fleet *f, struct gw_fleet_island *island, const struct gw_fleet_hold *h);

@@ -167,9 +167,28 @@ static int has_all_failed(const struct gw_fleet *f, const struct gw_fleet_hold *
 	return any && !can_grow(f);
 }
 
+/* The trainer may have skipped the number, or the version's patch may have been lost after an island had applied it. An
+ * engine that converts its weights has no list of its own. */
+static bool is_left_out(const struct gw_fleet *f, const struct gw_fleet_hold *h)
+{
+	const struct gw_fleet_versions *v = &f->published[f->published[h->precision].n ? h->precision : 0];
+	const struct gw_target *t;
+	bool is_in_gap = false;
+
+	for (uint32_t i = 1; i < v->n && gw_is_same_job(v->run, h->run); i++)
+		is_in_gap |= v->numbers[i] < h->version && h->version < v->numbers[i - 1];
+	for (uint32_t i = 0; is_in_gap && (t = gw_routing_target(f->routing, i)); i++)
+		if (t->precision == h->precision && t->rules.served == h->version &&
+		    gw_is_same_job(t->rules.run, h->run))
+			return false;
+	return is_in_gap || h->is_left_out;
+}
+
 /* Returns why no island will serve the weights again, or NULL. */
 static const char *loss_of(const struct gw_fleet *f, const struct gw_fleet_hold *h)
 {
+	if (h->is_left_out)
+		return "the run has gone on without it";
 	if (f->any_newest && !gw_is_same_job(h->run, f->newest_run))
 		return "its islands are gone, and no other can load a version of an earlier run";
 	if (h->failures >= TRIES)
@@ -208,12 +227,23 @@ static void keep_placed(struct gw_fleet *f, struct gw_fleet_hold *h, uint32_t is
 	drop_spares(f, h);
 }
 
+/* Its islands would find that out too, but each only after it has been given the hold. */
+static void give_up_if_left_out(struct gw_fleet *f, struct gw_fleet_hold *h)
+{
+	if (h->is_left_out || !is_left_out(f, h))
+		return;
+	h->is_left_out = true;
+	gw_fleet_free_holders(f, h);
+}
+
 void gw_fleet_place_holds(struct gw_fleet *f)
 {
 	for (uint32_t i = f->hold_n; i--;) {
 		struct gw_fleet_hold *h = &f->holds[i];
-		const uint32_t islands = follow_islands(f, h);
+		uint32_t islands;
 
+		give_up_if_left_out(f, h);
+		islands = follow_islands(f, h);
 		h->is_due = is_due(f, h);
 		if (!h->is_foreign)
 			keep_placed(f, h, islands);
@@ -297,6 +327,10 @@ static int check_supply(const struct gw_fleet *f, const struct gw_fleet_hold *h,
 
 	if (!gw_is_same_job(h->run, f->newest_run))
 		return gw_diag_set(why, GW_EINVAL, "version %" PRIu64 " of an earlier run is held; release it first",
+				   h->version);
+	if (is_left_out(f, h))
+		return gw_diag_set(why, GW_EINVAL,
+				   "the run has gone on without version %" PRIu64 ", so no island can load it",
 				   h->version);
 	if (c.held >= islands || (h->granted >= islands && !h->loss))
 		return 0;

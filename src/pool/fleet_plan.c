@@ -50,6 +50,8 @@ static int by_worth(const void *left, const void *right)
 		return a->is_underused ? 1 : -1;
 	if ((worth_of(a) == SERVES || worth_of(a) == EXPIRES) && a->deadline_ns != b->deadline_ns)
 		return a->deadline_ns - 1 > b->deadline_ns - 1 ? -1 : 1; /* 0 is no deadline. */
+	if (worth_of(a) == IS_STUCK && a->is_in_service != b->is_in_service)
+		return a->is_in_service ? -1 : 1;
 	/* The newest of those has been given the most time. */
 	if (worth_of(a) == IS_STUCK)
 		return strverscmp(b->name, a->name);

@@ -9,7 +9,7 @@
 
 enum { FORMAT = 1, NO_CLUSTER = 255, ROW_BYTES_MAX = 256, NODES_MAX_BYTES = 16 * 1024 };
 enum { HAS_SERVED = 1, HAS_PRECISION = 2, IS_ADOPTED = 4, IS_OUTSIDER = 8, IS_EXPIRING = 16, IS_RELEASED = 32 };
-enum { IS_REACHED = 1, IS_FOREIGN = 2 };
+enum { IS_REACHED = 1, IS_FOREIGN = 2, IS_LEFT_OUT = 4 };
 
 /* --- writing --- */
 
@@ -61,7 +61,8 @@ static void write_hold(const struct gw_fleet *f, struct gw_wr *w, const struct g
 	gw_wr_bytes(w, h->run, sizeof h->run);
 	gw_wr_u64(w, h->version);
 	gw_wr_u8(w, (uint8_t)h->precision);
-	gw_wr_u8(w, (h->is_reached ? IS_REACHED : 0) | (h->is_foreign ? IS_FOREIGN : 0));
+	gw_wr_u8(w, (h->is_reached ? IS_REACHED : 0) | (h->is_foreign ? IS_FOREIGN : 0) |
+			    (h->is_left_out ? IS_LEFT_OUT : 0));
 	write_cluster_index(f, w, h->cluster);
 	write_time(f, w, h->until_ns);
 }
@@ -195,6 +196,7 @@ static void read_hold(const struct reader *in)
 	flags = gw_rd_u8(in->r);
 	h.is_reached = (flags & IS_REACHED) != 0;
 	h.is_foreign = (flags & IS_FOREIGN) != 0;
+	h.is_left_out = (flags & IS_LEFT_OUT) != 0;
 	h.cluster = read_cluster_index(in);
 	h.until_ns = read_time(in);
 	if (!h.id || in->f->hold_n == GW_ROUTING_HOLDS_MAX || gw_fleet_find_hold(in->f, h.id))

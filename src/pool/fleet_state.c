@@ -106,7 +106,7 @@ uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_is
 	return patience_ns;
 }
 
-/* Only another island of its precision can show that a later version is to be had. */
+/* Another island of its precision shows that a later version is to be had. */
 static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
 	const int has_newest_run = !f->any_newest || gw_is_same_job(island->run, f->newest_run);
@@ -122,6 +122,41 @@ static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_island *
 			return 1;
 	}
 	return 0;
+}
+
+/* A further precision may lack the pool's newest version, so only its own gate can tell that it lags. */
+static bool lacks_newest(const struct gw_fleet *f, const struct gw_target *t)
+{
+	const struct gw_admit_rules *r = &t->rules;
+
+	if (r->any_newest && (r->newest > r->served || !gw_is_same_job(r->newest_run, r->run)))
+		return true;
+	if (t->precision || !f->any_newest)
+		return false;
+	return f->newest > r->served || !gw_is_same_job(f->newest_run, r->run);
+}
+
+/* If no island reaches the newest version, they may all be at fault, as with full disks, or else the version may be.
+ * Only a replacement can tell. So one island at a time counts as failing, and none does while a replacement has failed
+ * too, since the fleet would otherwise be given up for a version that nobody can load. */
+static bool fails_to_follow(const struct gw_fleet *f, const struct gw_target *serving)
+{
+	const struct gw_fleet_island *island = serving->island;
+
+	if (is_overtaken(f, island))
+		return true;
+	if (!lacks_newest(f, serving))
+		return false;
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *other = f->islands[i];
+
+		if (other == island || other->phase != GW_FLEET_STUCK || other->precision != island->precision)
+			continue;
+		for (const struct gw_target *t = other->gates; t; t = t->next)
+			if (gw_target_is_up(t) && t->rules.served >= island->version)
+				return false;
+	}
+	return true;
 }
 
 /* A longer time counts at once, and a shorter one slowly. */
@@ -187,7 +222,7 @@ static void note_progress(struct gw_fleet *f, struct gw_fleet_island *island, co
 		memcpy(island->run, r->run, sizeof island->run);
 	}
 	if (island->job == GW_FLEET_JOB_QUEUED || seen->any_held || has_advanced ||
-	    (seen->serving && !is_overtaken(f, island))) {
+	    (seen->serving && !fails_to_follow(f, seen->serving))) {
 		island->progress_ns = f->now_ns;
 		island->strikes = island->cluster ? island->cluster->strikes : 0;
 	}
@@ -234,6 +269,7 @@ void gw_fleet_judge_island(struct gw_fleet *f, struct gw_fleet_island *island)
 	if (island->phase == before)
 		return;
 	f->changes++;
+	gw_routing_note_change(f->routing);
 	if (gw_fleet_serves(island))
 		gw_fleet_absolve_node(f, island);
 	if (island->phase != GW_FLEET_STUCK)

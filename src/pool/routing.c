@@ -8,6 +8,7 @@
 #include "trust/rollback_run.h"
 
 #define FULL_GATE_NS 1000000000ull /* the Retry-After of a full gate */
+#define COMEBACK_NS 10000000000ull /* A tunnel that was reset, or a daemon that restarts, is back by then. */
 
 /* A review decides again about all queued and waiting requests. If they are many, the next one must wait for a time in
  * proportion, so that reviews take a small share of the thread however often the targets change. */
@@ -130,6 +131,35 @@ static uint64_t wait_until(const struct gw_routing *r, struct gw_routed *q, enum
 	return gw_wait_until(&q->wait, &limits, reason, q->want.wait_ns, now_ns);
 }
 
+static bool may_serve_again(const struct gw_fleet_island *island)
+{
+	return island->phase != GW_FLEET_HELD && island->phase != GW_FLEET_STUCK && island->phase != GW_FLEET_LEAVING;
+}
+
+/* A request has lost its island, and none of those that are ready can take it. Scalers know nothing of precisions and
+ * kinds of engine, so none need ever come that can, and the ready ones idle while the trainer waits for the request.
+ * Returns how long it may wait at most, or UINT64_MAX if the usual limits suffice. */
+static uint64_t stranded_limit_ns(const struct gw_routing *r, const struct gw_routed *q)
+{
+	bool is_any_up = false, may_any_come = false;
+
+	if (!q->turn || gw_routing_is_evaluation(r, q) || !gw_routing_oldest(r))
+		return UINT64_MAX;
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (!gw_target_suits(t, q) || !may_serve_again(t->island))
+			continue;
+		is_any_up |= gw_target_is_up(t);
+		may_any_come = true;
+	}
+	if (r->promised.pause)
+		return is_any_up ? r->cfg.island_wait_ns : gw_min_u64(r->cfg.island_wait_ns, COMEBACK_NS);
+	if (!q->is_pinned || q->want.wait_ns != UINT64_MAX) /* Its client has asked for this wait. */
+		return UINT64_MAX;
+	return may_any_come ? UINT64_MAX : r->cfg.island_wait_ns;
+}
+
 /* Returns the time until which a request waits that no target accepts. */
 static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, const struct gw_routing_choice *d,
 			       uint64_t now_ns)
@@ -140,21 +170,23 @@ static uint64_t refusal_due_ns(const struct gw_routing *r, struct gw_routed *q, 
 	const int awaits_load = d->by && gw_target_judge_adapter(d->by, q, NULL) == GW_VERDICT_LOADING;
 	const int is_precision_gone =
 		!gw_routing_has_precision(r, q->precisions) && gw_routing_has_precision(r, ~q->precisions);
+	const uint64_t limit_ns = refusal == GW_REFUSE_DOWN ? stranded_limit_ns(r, q) : UINT64_MAX;
 	enum gw_wait_reason reason = GW_WAIT_FOR_ISLAND;
+	uint64_t until_ns;
 
 	if (refusal == GW_REFUSE_NEVER || is_for_other_engines(r, q))
 		return now_ns;
 	/* It can start again, so it does not wait for a precision that has no target. */
 	if (q->may_change_precision && is_precision_gone)
 		return now_ns;
-	/* A pause waits for a stream that has begun, and would idle all other islands meanwhile. */
 	if (is_precision_gone)
 		gw_wait_forget_restart(&q->wait, now_ns);
 	if (refusal == GW_REFUSE_NOT_YET && !awaits_load && (gw_routing_oldest(r) || !r->expected_wait_ns))
 		reason = GW_WAIT_FOR_VERSION;
 	else if (!is_precision_gone && (q->has_seen_crash || is_any_catching_up(r, q)))
 		reason = GW_WAIT_FOR_RESTART;
-	return wait_until(r, q, reason, now_ns);
+	until_ns = wait_until(r, q, reason, now_ns);
+	return limit_ns == UINT64_MAX ? until_ns : gw_min_u64(until_ns, q->wait.first_ns + limit_ns);
 }
 
 static bool is_under_doubt_at(const struct gw_target *t, uint64_t fingerprint)

@@ -63,6 +63,7 @@ struct gw_routed {
 	enum gw_mobility mobility; /* The owner keeps this up to date. */
 	unsigned precisions;	   /* a bit for each one that it accepts, or 0 for all */
 	int may_change_precision;  /* It can start again, so it does not wait for a precision that has no target. */
+	bool is_pinned;		   /* Only its earlier tokens, and not its client, tie it to a precision. */
 	enum gw_affinity affinity;
 	uint64_t key;			 /* of the session or the group */
 	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */

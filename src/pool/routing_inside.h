@@ -42,6 +42,12 @@ static inline int accepts_precision(unsigned precisions, unsigned precision)
 	return !precisions || precisions >> precision & 1;
 }
 
+/* Whether the target's engine is of a kind and a precision that the request accepts. */
+static inline bool gw_target_suits(const struct gw_target *t, const struct gw_routed *q)
+{
+	return q->kinds >> t->kind & 1 && accepts_precision(q->precisions, t->precision);
+}
+
 /* Call it before the target gains room. If it had any before, no queued request fits there. */
 static inline void note_freed_room(struct gw_routing *r, struct gw_target *t)
 {

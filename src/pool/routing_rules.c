@@ -77,8 +77,7 @@ static int is_turned_away(const struct gw_routing *r, const struct gw_target *t,
 					     ? gw_target_is_up(other) && other->is_held && other->hold_id == t->hold_id
 					     : gw_target_serves(other);
 
-		if (is_alike && !other->island->departure && q->kinds >> other->kind & 1 &&
-		    accepts_precision(q->precisions, other->precision))
+		if (is_alike && !other->island->departure && gw_target_suits(other, q))
 			return 1;
 	}
 	return 0;
@@ -208,7 +207,7 @@ static int refuses_base(const struct gw_routing *r, const struct gw_target *t, c
 	const struct gw_routing_hold *hold = gw_routing_hold_of(r, q);
 	const int names_run = q->want.run_digits != 0, is_of_old_run = gw_routing_serves_old_run(r, t);
 
-	if (!gw_target_is_up(t) || !(q->kinds >> t->kind & 1) || !accepts_precision(q->precisions, t->precision))
+	if (!gw_target_is_up(t) || !gw_target_suits(t, q))
 		return refuse_as_down(no);
 	if (is_turned_away(r, t, q))
 		return refuse_as_down(no);

@@ -184,8 +184,25 @@ class Story(Fleet):
         self.trainer.call("seed", "publish", write(self.root / "gap", self.version + 1), "--version", self.version + 1)
         self.version += 1
         self.catch_up()
-        assert "can no longer load it" in self.call("/hold", 409, version=self.version - 1)["message"]
+        assert "gone on without" in self.call("/hold", 409, version=self.version - 1)["message"]
         self.catch_up()
+
+    def a_hold_is_lost_when_its_version_is_left_out(self) -> None:
+        for options in (), ("--anchor",):
+            skipped = self.version + 1
+            self.call("/hold", version=skipped)
+            self.version += 2
+            directory = write(self.root / f"v{self.version}", self.version)
+            self.trainer.call("seed", "publish", directory, "--version", self.version, *options)
+            self.wait("it is lost", 60, lambda: "gone on without" in self.trainer.call("hold", "--list"))
+            for restarts in False, True:
+                if restarts:
+                    self.trainer.restart()
+                reply = ask(self.port, body_of(""), f"exact={skipped}")
+                assert (reply.status, reply.headers.get("x-should-retry")) == (409, "false"), reply
+                assert b"gone on without" in reply.body, reply
+            self.catch_up()
+            self.trainer.call("hold", "--release")
 
     def a_hold_ends_without_the_pool(self) -> None:
         for host in self.held, self.headless:
@@ -237,7 +254,7 @@ def test() -> None:
         in_order(s.impossible_holds_are_refused, s.an_evaluation_outlasts_pauses_and_updates,
                  s.an_evaluation_passes_paused_rollouts_that_fill_the_memory, s.a_held_island_is_no_fault,
                  s.a_hold_survives_restarts, s.an_island_goes_back_and_catches_up, s.a_hold_waits_for_the_island_of_the_last,
-                 s.a_version_that_cannot_be_loaded_is_refused,
+                 s.a_version_that_cannot_be_loaded_is_refused, s.a_hold_is_lost_when_its_version_is_left_out,
                  s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
                  s.a_coming_version_still_comes_after_a_rewind, s.a_served_version_outlasts_a_rewind_and_a_restart)
 

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import json
+import struct
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import Asked, Fleet, ask, body_of, error_of, in_order, main, write
+from harness.paths import BUILD
 
 TOKENS = 9
 
@@ -18,6 +20,9 @@ class Story(Fleet):
     def __init__(self):
         super().__init__(policies=["p"])
         self.first, self.second, self.third, self.fourth = (self.add_gated(f"c-{n}", health="200ms") for n in (1, 2, 3, 4))
+        self.faults = self.first.dir / "faults"
+        self.faults.write_bytes(bytes(32))
+        self.first.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={self.faults}"]
         self.add_pool(wait="1s", root=str(self.root), update_share="100")
         self.jobs, self.shown = {}, None
         self.start_trainer()
@@ -39,7 +44,7 @@ class Story(Fleet):
             if shown != self.shown:
                 print("   ", shown)
             self.shown = shown
-            return answer and condition(answer) and answer
+            return answer if answer and condition(answer) else None
 
         return self.wait(what, 90, holds, every=0.2)
 
@@ -189,13 +194,31 @@ class Story(Fleet):
             self.start_island(self.first)
         assert "1 of 1" in waiting.result() and of_other_engines.reply().status == 403
 
+    def fill_disk(self, is_full):
+        with self.faults.open("r+b") as file:
+            file.write(struct.pack("qq", 0, is_full))
+
+    def the_only_island_is_replaced_when_its_disk_is_full(self):
+        self.fill_disk(True)
+        self.version += 1
+        update = {"model_path": str(write(self.root / f"v{self.version}", self.version))}
+        waiting = Asked(self.port, json.dumps(update).encode(), path="/update_weights_from_disk", timeout=150)
+        answer = self.until("a replacement is asked for", lambda answer: answer["start"] and answer["fleet"][0]["state"] == "stuck")
+        assert "does not reach the newest version" in answer["fleet"][0]["reason"] and not answer["stop"], answer
+        self.jobs["c-3"] = {}
+        self.demand()
+        self.start_island(self.third)
+        self.until("the stuck island is to be stopped", lambda answer: answer["stop"] == ["c-1"])
+        assert "1 of 1" in waiting.reply().json()["message"]
+
 
 def test():
     with Story() as s:
         in_order(s.bad_reports_are_refused, s.a_restarted_engine_gets_no_work_before_it_has_caught_up,
                  s.wait_counts_the_islands_that_an_update_counts, s.an_island_that_never_serves_is_named_and_replaced,
                  s.an_island_is_stopped_only_when_that_loses_no_request, s.a_stream_waits_for_the_successor_of_the_last_island,
-                 s.a_hold_is_placed_again_on_a_new_island, s.a_probe_starts_no_island_but_wait_does)
+                 s.a_hold_is_placed_again_on_a_new_island, s.a_probe_starts_no_island_but_wait_does,
+                 s.the_only_island_is_replaced_when_its_disk_is_full)
 
 
 main(test)

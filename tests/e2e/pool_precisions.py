@@ -152,12 +152,28 @@ class Story(Fleet):
         reply = bound.reply()
         assert precision_of(reply) == "fp8" and b"policy-version-parts" in reply.body and b"bf16" not in reply.body, reply
 
+    def a_pause_does_not_wait_for_a_precision_that_has_gone(self) -> None:
+        """A scaler has asked, so other requests would wait for pool.update_timeout."""
+        ask(self.port, path="/demand", method="GET")
+        session = {"X-Session-Id": "p", "Policy-Hold-Stream": "false"}
+        assert precision_of(Asked(self.port, body_of(""), more_headers=session | {"Policy-Precision": "fp8"}).reply()) == "fp8"
+        self.scripted[self.fp8].tell("holds 1")
+        streams = [Asked(self.port, body_of("model=1 hold=3", TOKENS, True), more_headers=session | more)
+                   for more in ({}, {"Policy-Precision": "fp8"})]
+        self.wait("both have begun", 60, lambda: all(stream.has_reply() for stream in streams))
+        pause = Asked(self.port, b"{}", path="/pause?mode=wait")
+        self.wait("the pool is paused", 60, lambda: self.metric("paused") == 1)
+        self.kill_island(self.fp8)
+        assert pause.reply().status == 200
+        for reply in (stream.reply() for stream in streams):
+            assert error_of(reply) and b"no other island of its precision" in reply.body, reply
+
 
 def test() -> None:
     with Story() as s:
         in_order(s.requests_may_ask_for_a_precision_and_name_any_run, s.updates_restarts_and_rewinds_cover_all)
         in_order(s.one_precision_can_be_held, s.a_run_has_one_name, s.an_engine_that_quantises_has_its_own_precision,
-                 s.requests_start_again_when_their_precision_is_scaled_away)
+                 s.requests_start_again_when_their_precision_is_scaled_away, s.a_pause_does_not_wait_for_a_precision_that_has_gone)
 
 
 if __name__ == "__main__":

@@ -173,7 +173,8 @@ const char *gw_continuation_interrupt(struct gw_pool_request *p)
 	kind = gw_generation_needs(p->continuation.generation, &p->routed.want);
 	p->routed.kinds = kind < 0 ? p->continuation.kinds : 1u << kind;
 	p->routed.precisions = kind >= 0 || p->client->begun ? 1u << p->routed.target->precision : p->asked_precisions;
-	p->routed.may_change_precision = kind >= 0 && !p->client->begun && !p->asked_precisions;
+	p->routed.is_pinned = p->routed.precisions != p->asked_precisions;
+	p->routed.may_change_precision = p->routed.is_pinned && !p->client->begun;
 	return NULL;
 }
 

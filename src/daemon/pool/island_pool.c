@@ -35,6 +35,7 @@ static void on_newest(struct gw_post *post)
 	version = pool->news.newest;
 	floor = pool->news.floor;
 	pool->news.floor = 0;
+	memcpy(pool->fleet.published, pool->news.published, sizeof pool->news.published);
 	pthread_mutex_unlock(&pool->lock);
 	/* After a restart it is usually the run of the promises that were restored. */
 	if (!promised->any_newest || memcmp(run, promised->newest_run, sizeof run) != 0) {
@@ -68,9 +69,7 @@ void gw_island_pool_newest(struct gw_island_pool *pool, const uint8_t run[16], u
 	pool->news.any_newest = 1;
 	pool->news.newest = version;
 	memcpy(pool->news.newest_run, run, sizeof pool->news.newest_run);
-	if (!pool->news.posted)
-		gw_loop_post(pool->front.loop, &pool->news.post);
-	pool->news.posted = 1;
+	gw_pool_post_news(pool);
 	pthread_mutex_unlock(&pool->lock);
 }
 
@@ -81,9 +80,7 @@ void gw_island_pool_raise_floor(struct gw_island_pool *pool, const uint8_t run[1
 		return;
 	pthread_mutex_lock(&pool->lock);
 	pool->news.floor = gw_max_u64(pool->news.floor, version);
-	if (!pool->news.posted)
-		gw_loop_post(pool->front.loop, &pool->news.post);
-	pool->news.posted = 1;
+	gw_pool_post_news(pool);
 	pthread_mutex_unlock(&pool->lock);
 }
 

@@ -32,6 +32,8 @@ void gw_island_pool_newest(struct gw_island_pool *pool, const uint8_t run[16], u
 
 /* The same for the adapters that the heads of its precisions list. */
 void gw_island_pool_follow_adapters(struct gw_island_pool *pool, const struct gw_board *board);
+/* The same for the numbers of their latest versions, so that no hold waits for one that was left out. */
+void gw_island_pool_follow_versions(struct gw_island_pool *pool, const struct gw_board *board);
 
 /* Returns where the daemon's thread tells the pool of trainers. It accepts NULL. */
 struct gw_job_events gw_island_pool_job_events(struct gw_island_pool *pool);

@@ -8,13 +8,6 @@
 
 /* --- the heads --- */
 
-static void post_news(struct gw_island_pool *pool)
-{
-	if (!pool->news.posted)
-		gw_loop_post(pool->front.loop, &pool->news.post);
-	pool->news.posted = 1;
-}
-
 static int is_known(const struct gw_pool_adapter_news *known, const struct gw_head *h)
 {
 	int is_same = !memcmp(known->run, h->run, sizeof h->run) && known->listed.count == h->adapters.count;
@@ -40,7 +33,7 @@ void gw_island_pool_follow_adapters(struct gw_island_pool *pool, const struct gw
 		memcpy(news->run, h->run, sizeof news->run);
 		news->listed = h->adapters;
 		pool->news.has_adapter_news = 1;
-		post_news(pool);
+		gw_pool_post_news(pool);
 		pthread_mutex_unlock(&pool->lock);
 	}
 }
@@ -57,7 +50,7 @@ void gw_island_pool_confirm_adapter(struct gw_island_pool *pool, const uint8_t r
 		(void)snprintf(a->name, sizeof a->name, "%.*s", (int)name.n, name.p);
 		a->version = version;
 		pool->news.has_adapter_news = 1;
-		post_news(pool);
+		gw_pool_post_news(pool);
 	}
 	pthread_mutex_unlock(&pool->lock);
 }

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "board/board.h"
 #include "daemon/pool/pool_call.h"
 #include "gate/pick.h"
 #include "pool/json_text.h"
@@ -15,6 +16,49 @@ enum { DEFAULT_S = 3600, LONGEST_S = 7 * 86400, CONFIRM_S = 60 };
 static struct gw_fleet *fleet_of(const struct gw_pool_call *call)
 {
 	return &gw_island_pool_of(call->client)->fleet;
+}
+
+/* --- on the daemon's thread --- */
+
+/* Each manifest names the one that was published before it. Returns the first that the board lacks, or zeros. */
+static struct gw_digest list_versions(const struct gw_board *board, const struct gw_head *head,
+				      struct gw_fleet_versions *out)
+{
+	struct gw_digest id = head->manifest;
+
+	*out = (struct gw_fleet_versions){.numbers = {head->newest}, .n = 1};
+	memcpy(out->run, head->run, sizeof out->run);
+	while (out->n < GW_FLEET_VERSIONS_MAX) {
+		const struct gw_manifest *m = gw_board_manifest(board, &id, NULL);
+
+		if (!m)
+			return id;
+		if (memcmp(m->run, head->run, sizeof head->run) != 0)
+			break;
+		if (m->to < out->numbers[out->n - 1])
+			out->numbers[out->n++] = m->to;
+		id = m->previous;
+	}
+	return (struct gw_digest){};
+}
+
+void gw_island_pool_follow_versions(struct gw_island_pool *pool, const struct gw_board *board)
+{
+	for (unsigned i = 0; pool->news.any_newest && i < pool->settings.precision_n; i++) {
+		const struct gw_head *head = gw_board_head(board, pool->settings.precisions[i].policy);
+		struct gw_fleet_versions *known = &pool->news.published[i];
+		struct gw_digest *missing = &pool->news.missing_manifests[i];
+
+		if (!head)
+			continue;
+		if (known->numbers[0] == head->newest && !memcmp(known->run, head->run, sizeof head->run) &&
+		    !gw_board_manifest(board, missing, NULL))
+			continue;
+		pthread_mutex_lock(&pool->lock);
+		*missing = list_versions(board, head, known);
+		gw_pool_post_news(pool);
+		pthread_mutex_unlock(&pool->lock);
+	}
 }
 
 /* --- listing --- */

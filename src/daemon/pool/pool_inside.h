@@ -123,6 +123,9 @@ struct gw_pool_news {
 	struct gw_pool_adapter_news adapters[GW_PRECISIONS_MAX];
 	struct gw_head_adapters confirmed; /* by `godwit wait`; they have no manifests */
 	int has_adapter_news;
+	/* Of pool_holds.c. The daemon's thread alone has the second: where each list has had to stop. */
+	struct gw_fleet_versions published[GW_PRECISIONS_MAX];
+	struct gw_digest missing_manifests[GW_PRECISIONS_MAX];
 	/* Of pool_pause.c. Both threads change these. */
 	struct gw_pause_owner pause_owner;
 	struct gw_post job_post;
@@ -229,6 +232,14 @@ static inline uint64_t gw_pool_now_ns(const struct gw_island_pool *pool)
 static inline bool gw_pool_has_changed(const struct gw_island_pool *pool)
 {
 	return pool->islands_changed || pool->outliers.has_changed || pool->crashes.has_changed;
+}
+
+/* Makes the front's thread take the news. Call it under the pool's lock. */
+static inline void gw_pool_post_news(struct gw_island_pool *pool)
+{
+	if (!pool->news.posted)
+		gw_loop_post(pool->front.loop, &pool->news.post);
+	pool->news.posted = 1;
 }
 
 /* pool_islands.c */

@@ -86,8 +86,10 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 	if (i->cfg.island_pool && find_policy(i, gw_config_pool_policy(i->env->cfg), &p))
 		gw_island_pool_newest(i->cfg.island_pool, p.run, p.head->newest);
 	name_run_at_gates(i);
-	if (i->cfg.island_pool)
+	if (i->cfg.island_pool) {
 		gw_island_pool_follow_adapters(i->cfg.island_pool, gw_node_board(i->env->node));
+		gw_island_pool_follow_versions(i->cfg.island_pool, gw_node_board(i->env->node));
+	}
 	gw_rollout_follow_next_step(i);
 	gw_local_look(i->local);
 	gw_disk_driver_follow_plan(i->disk);

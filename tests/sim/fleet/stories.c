@@ -169,6 +169,63 @@ static void a_stuck_island_is_replaced_through_every_scaler(uint64_t seed)
 	}
 }
 
+/* No other island shows that the versions are to be had. With a maximum of one, the replacement has no room either. */
+static void islands_whose_disks_are_all_full_are_replaced(uint64_t seed)
+{
+	static const struct {
+		enum scaler scaler;
+		unsigned islands, max;
+	} fleets[] = {{LISTS_JOBS, 1, 8}, {LISTS_JOBS, 1, 1}, {LISTS_JOBS, 3, 8}, {STATEFUL_SET, 1, 8}};
+
+	for (size_t i = 0; i < sizeof fleets / sizeof fleets[0]; i++) {
+		begin_serving(seed, fleets[i].scaler, fleets[i].islands);
+		w.max = fleets[i].max;
+		for (const struct island *is = w.islands; is < w.islands + ISLANDS; is++)
+			if (is->job == GW_FLEET_JOB_RUNNING)
+				w.nodes[is->node] = DISK_IS_FULL;
+		for (int s = 0; s < HOUR_S / 3 && !world_count(GW_FLEET_STUCK); s++)
+			world_run(1);
+		MUST(world_count(GW_FLEET_STUCK) == 1 && is_short("does not reach the newest version"));
+		world_run(HOUR_S);
+		MUST(world_count(GW_FLEET_SERVING) == fleets[i].islands);
+		MUST(gw_fleet_count(&w.fleet, w.fleet.newest_run, w.newest - 1).serving == fleets[i].islands);
+		world_end();
+	}
+}
+
+static void an_island_that_waits_for_its_trainer_is_not_stuck(uint64_t seed)
+{
+	begin_serving(seed, LISTS_JOBS, 1);
+	w.step_s = 100 * HOUR_S;
+	w.nodes[world_find(GW_FLEET_SERVING)->node] = DISK_IS_FULL;
+	w.newest = world_find(GW_FLEET_SERVING)->version;
+	world_skip_to(w.newest);
+	world_run(2 * HOUR_S);
+	MUST(world_count(GW_FLEET_SERVING) == 1 && w.submitted == 1);
+	world_end();
+}
+
+static void a_version_that_nobody_can_load_does_not_cost_the_fleet(uint64_t seed)
+{
+	for (unsigned max = 3; max <= 8; max += 5) {
+		unsigned submitted;
+
+		begin_serving(seed, LISTS_JOBS, 3);
+		w.max = max;
+		w.unloadable_version = w.newest + 1;
+		submitted = w.submitted;
+		for (int minute = 0; minute < 4 * 60; minute++) {
+			world_run(60);
+			MUST(in_service() >= (max == 3 ? 2 : 3));
+		}
+		MUST(w.submitted - submitted <= 8);
+		w.unloadable_version = 0;
+		world_run(HOUR_S);
+		MUST(world_count(GW_FLEET_SERVING) == 3 && world_count_jobs() == 3);
+		world_end();
+	}
+}
+
 static void a_node_that_hangs_is_replaced_at_the_maximum(uint64_t seed)
 {
 	begin_serving(seed, LISTS_JOBS, 8);
@@ -512,6 +569,42 @@ static void a_version_that_never_comes_is_given_up(uint64_t seed)
 	world_end();
 }
 
+static void a_hold_whose_version_is_left_out_is_lost_at_once(uint64_t seed)
+{
+	for (enum scaler scaler = LISTS_JOBS; scaler <= NO_SCALER; scaler++) {
+		begin_serving(seed, scaler == NO_SCALER ? LISTS_JOBS : scaler, 2);
+		w.scaler = scaler;
+		MUST(!world_hold(w.newest + 2, 1));
+		world_skip_to(w.newest + 4);
+		for (int restarts = 0; restarts < 2; restarts++) {
+			w.lost_evaluations = 0;
+			evaluate_for(restarts ? 1 : 60);
+			MUST(w.lost_evaluations && !w.evaluations && w.fleet.wanted == w.fleet.demand.wanted);
+			MUST(world_hold(w.evaluated_version, 1));
+			world_restart_pool();
+		}
+		w.evaluator_n = 0;
+		world_rewind(w.evaluated_version - 1); /* The next run has that version. */
+		w.evaluated_run = w.run;
+		world_run(HOUR_S / 2);
+		evaluate_for(300);
+		MUST(w.evaluations);
+		world_end();
+	}
+}
+
+static void an_island_keeps_a_held_version_that_the_run_has_lost(uint64_t seed)
+{
+	begin_serving(seed, LISTS_JOBS, 2);
+	MUST(!world_hold(w.newest, 1));
+	world_run(2);
+	w.newest--;
+	world_skip_to(w.newest + 2);
+	evaluate_for(300);
+	MUST(w.evaluations && !w.lost_evaluations);
+	world_end();
+}
+
 static void held_weights_outlast_a_rewind_or_are_known_to_be_lost(uint64_t seed)
 {
 	begin_serving(seed, LISTS_JOBS, 2);
@@ -626,6 +719,9 @@ int main(void)
 		{"a scaler's start", a_fleet_that_a_scaler_starts_has_no_outage},
 		{"a broken node", a_broken_node_is_avoided},
 		{"a stuck island", a_stuck_island_is_replaced_through_every_scaler},
+		{"full disks", islands_whose_disks_are_all_full_are_replaced},
+		{"no new version", an_island_that_waits_for_its_trainer_is_not_stuck},
+		{"an unloadable version", a_version_that_nobody_can_load_does_not_cost_the_fleet},
 		{"a node that hangs", a_node_that_hangs_is_replaced_at_the_maximum},
 		{"a slow start", a_slow_start_is_not_given_up_for_ever},
 		{"a common fault", nodes_are_tried_again_after_a_common_fault},
@@ -645,6 +741,8 @@ int main(void)
 		{"a hold and time limits", a_hold_outlives_time_limits},
 		{"expiring islands are held", islands_that_expire_can_be_held},
 		{"a version never comes", a_version_that_never_comes_is_given_up},
+		{"a version is left out", a_hold_whose_version_is_left_out_is_lost_at_once},
+		{"a held version is lost", an_island_keeps_a_held_version_that_the_run_has_lost},
 		{"a hold and a rewind", held_weights_outlast_a_rewind_or_are_known_to_be_lost},
 		{"a coming version", a_further_island_starts_in_time_for_a_coming_version},
 		{"one precision", a_hold_has_one_precision},

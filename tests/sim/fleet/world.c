@@ -116,10 +116,12 @@ static void follow_versions(struct island *is)
 		is->run = w.run;
 		is->version = 0;
 		is->first_goal = w.newest;
-	} else if (!is_at_hold) {
-		is->version = gw_min_u64(is->version + CATCH_UP_PER_S, w.newest);
+	} else if (!is_at_hold && w.nodes[is->node] != DISK_IS_FULL) {
+		is->version = gw_min_u64(is->version + CATCH_UP_PER_S, gw_min_u64(w.newest, w.unloadable_version - 1));
 		if (is->hold.left_ns && is->hold.run[0] == is->run)
 			is->version = gw_min_u64(is->version, gw_max_u64(is->hold.version, is->target.rules.served));
+		if (is->run == w.gap.run[0] && w.gap.numbers[1] < is->version && is->version < w.gap.numbers[0])
+			is->version = w.gap.numbers[0];
 	}
 	if (is->hold.run[0] != is->run || is->version > is->hold.version || w.skips_held_versions)
 		is->hold.left_ns = 0;
@@ -165,7 +167,7 @@ static void run_island(struct island *is)
 		is->ends_s = w.now_s + FAILED_LISTED_S;
 		return;
 	}
-	is_loaded = w.now_s >= is->loaded_s && w.nodes[is->node] == SOUND;
+	is_loaded = w.now_s >= is->loaded_s && (w.nodes[is->node] == SOUND || w.nodes[is->node] == DISK_IS_FULL);
 	if (is_loaded)
 		follow_versions(is);
 	tell_state(is, is_loaded);
@@ -369,6 +371,14 @@ static void announce(void)
 	if (!gw_is_same_job(gw_routing_promises(w.routing)->newest_run, run))
 		gw_routing_set_newest_run(w.routing, run);
 	gw_fleet_note_newest(&w.fleet, run, w.newest);
+}
+
+void world_skip_to(uint64_t version)
+{
+	w.fleet.published[0] = w.gap =
+		(struct gw_fleet_versions){.run = {w.run}, .numbers = {version, w.newest}, .n = 2};
+	w.newest = version;
+	announce();
 }
 
 void world_rewind(uint64_t version)

@@ -22,7 +22,7 @@ enum scaler {
 	NO_SCALER,
 };
 
-enum node_health { SOUND, ENGINE_FAILS, ENGINE_HANGS };
+enum node_health { SOUND, ENGINE_FAILS, ENGINE_HANGS, DISK_IS_FULL };
 
 struct island {
 	struct gw_target target;
@@ -55,7 +55,8 @@ struct world {
 	enum node_health nodes[NODES];
 	uint64_t evaluated_version;
 	uint8_t evaluated_run;
-	int skips_held_versions; /* The trainer leaves their numbers out, so islands drop their holds. */
+	int skips_held_versions;     /* The trainer leaves their numbers out, so islands drop their holds. */
+	uint64_t unloadable_version; /* No engine gets to it or beyond. 0: none */
 
 	struct gw_rng rng;
 	struct gw_routing *routing;
@@ -63,6 +64,7 @@ struct world {
 	struct island islands[ISLANDS];
 	struct client clients[CLIENTS];
 	uint64_t now_s, newest;
+	struct gw_fleet_versions gap; /* the two between which the trainer has left numbers out */
 	uint8_t run;
 	unsigned replicas, submitted, replies, evaluations, lost_evaluations;
 	unsigned idle_s; /* for which no island has served rollouts */
@@ -83,6 +85,8 @@ void world_kill(struct island *is);
 void world_freeze(struct island *is);
 void world_restart_engine(struct island *is);
 void world_restart_pool(void);
+/* The trainer publishes that version, and leaves out those since the last. */
+void world_skip_to(uint64_t version);
 void world_rewind(uint64_t version);
 /* Returns 0 if the hold is granted. */
 int world_hold(uint64_t version, unsigned islands);

@@ -24,6 +24,11 @@ tests_unit_attempts_SOURCES = tests/unit/layers/pool/attempts.c tests/unit/suppo
 tests_unit_attempts_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_attempts_LDADD = libgw_pool.la libgw_base.la $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/crashes
+tests_unit_crashes_SOURCES = tests/unit/layers/pool/crashes.c tests/unit/support/unit.h
+tests_unit_crashes_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_crashes_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/outlier
 tests_unit_outlier_SOURCES = tests/unit/layers/pool/outlier.c tests/unit/support/unit.h
 tests_unit_outlier_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
