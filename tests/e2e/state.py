@@ -137,6 +137,7 @@ def open_mesh(mesh: Mesh, facts: Json) -> None:
         mesh.await_version(host, HELD if is_held and host is mesh.second else NEWEST)
     trainer.start()
     expect("the run", trainer.health(POLICY)["run"], facts["run"])
+    assert not trainer.log_has("event=pool_table_lost")
     if "crashes" in mesh.features:
         assert "SIGSEGV" in mesh.first.call("health", "--json", "--policy", POLICY, ok=(0, 4, 8))
     if "steps" in mesh.features:
