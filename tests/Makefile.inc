@@ -65,7 +65,7 @@ scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py tests/e2e/put_exit.py test
 	contrib/engines/tests/test_ignored_rules.py contrib/engines/tests/test_kv_stores.py contrib/engines/tests/test_machine.py \
 	contrib/engines/tests/test_sources.py \
 	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
-scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py \
+scripts_of_publish = tests/sim/publish_planted.sh tests/e2e/syncs.py tests/e2e/power_failure.py tests/e2e/open_files.py \
 	tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
 	tests/e2e/draft_checkpoint.py \
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \

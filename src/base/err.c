@@ -70,6 +70,9 @@ int gw_err_from_errno(int errnum)
 	case ENOSPC:
 	case EDQUOT:
 		return GW_ENOSPACE;
+	case EMFILE:
+	case ENFILE:
+		return GW_EFILES;
 	case EACCES:
 	case EPERM:
 	case EROFS:

@@ -157,7 +157,7 @@ static void disk_refused(struct gw_node *n, const struct gw_event *ev)
 	struct gw_ledger_entry *e = entry_of(n, gw_board_manifest(n->board, &ev->object, NULL));
 	char text[100];
 
-	if (ev->err != GW_ENOSPACE && ev->err != GW_EIO && ev->err != GW_EACCESS)
+	if (ev->err != GW_ENOSPACE && ev->err != GW_EIO && ev->err != GW_EACCESS && ev->err != GW_EFILES)
 		return;
 	n->disk_err = ev->err;
 	n->disk_object = ev->object;

@@ -2,9 +2,12 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include "tests/unit/support/os.h"
+#include "base/path.h"
 #include "base/publish.h"
 #include "io/os/files/fs_os.h"
 #include "io/os/store/store_impl.h"
@@ -349,6 +352,86 @@ START_TEST(many_threads_on_a_real_disk)
 }
 END_TEST
 
+enum { MANY = 3 * GW_STORE_IDLE_PATCHES };
+
+static void limit_files(rlim_t count)
+{
+	struct rlimit l;
+
+	ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &l), 0);
+	l.rlim_cur = count;
+	ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &l), 0);
+}
+
+static void audit(struct gw_object *o)
+{
+	int has_more;
+
+	ck_assert_int_eq(gw_object_audit(o, 1, &has_more, NULL), 0);
+}
+
+/* The first objects have their files closed by the end, and each of them then meets another fate. */
+START_TEST(stored_objects_hold_no_descriptors)
+{
+	struct sample *s = calloc(MANY, sizeof *s);
+	struct gw_fs *fs = gw_fs_os();
+	struct gw_object *o[MANY];
+	struct gw_object_view v;
+	struct rlimit before;
+	struct gw_store *st;
+	struct gw_file *f;
+	char dir[64];
+	uint8_t byte;
+
+	ck_assert_ptr_nonnull(temp_dir(dir));
+	ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
+	limit_files(MANY);
+	ck_assert_int_eq(gw_store_open(&st, fs, dir, 0, NULL), 0);
+	for (size_t i = 0; i < MANY; i++) {
+		make_sample(&s[i], 100 + i, 0);
+		s[i].m.kind = GW_KIND_TRANSITION;
+		ck_assert_int_eq(gw_object_open(&o[i], st, &s[i].m, s[i].signed_bytes, sizeof s->signed_bytes, NULL), 0);
+		for (uint32_t piece = 0; piece < s[i].pieces; piece++)
+			ck_assert_int_eq(put_piece(o[i], &s[i], piece), 0);
+		ck_assert_int_eq(gw_object_sync(o[i], NULL), 0);
+	}
+	audit(o[0]);
+	ck_assert(!o[0]->data && !o[5]->data && o[MANY - 1]->data);
+
+	limit_files(0);
+	ck_assert_int_eq(gw_object_read(o[0], 0, 0, &byte, 1), GW_EFILES);
+	check_whole(o[MANY - 1], &s[MANY - 1]);
+	limit_files(MANY);
+	check_whole(o[0], &s[0]);
+
+	ck_assert_int_eq(gw_store_drop(st, &s[1].m.id, NULL), 0);
+	ck_assert_int_eq(gw_object_remove_files(fs, o[2]->path), 0);
+	ck_assert_int_eq(gw_object_map(o[2], &v), GW_ESTATE);
+	ck_assert_int_eq(gw_fs_unlink_in(fs, o[3]->path, "data"), 0);
+	ck_assert_int_eq(gw_fs_open_in(fs, o[4]->path, "data", GW_OPEN_WRITE, &f), 0);
+	ck_assert_int_eq(gw_fs_resize(fs, f, OBJECT - 1), 0);
+	gw_fs_close(fs, f);
+	for (size_t i = 2; i <= 4; i++) {
+		audit(o[i]);
+		ck_assert(gw_object_was_damaged(o[i]));
+		ck_assert_uint_eq(gw_object_have_count(o[i]), i == 4 ? DATA_PIECES - 1 : 0);
+	}
+	for (size_t i = 5; i < MANY; i++)
+		check_whole(o[i], &s[i]);
+	for (size_t i = 2; i <= 4; i++)
+		for (uint32_t piece = 0; piece < s[i].pieces; piece++)
+			ck_assert_int_eq(put_piece(o[i], &s[i], piece), i == 4 && piece < WHOLE ? GW_EEXIST : 0);
+	for (size_t i = 0; i < MANY; i++) {
+		check_whole(o[i], &s[i]);
+		gw_object_close(o[i]);
+	}
+	gw_store_free(st);
+	limit_files(before.rlim_cur);
+	temp_dir_remove(dir);
+	free(s);
+}
+END_TEST
+
 TCase *store_rules_tests(void)
 {
 	TCase *t = tcase_create("rules");
@@ -360,5 +443,6 @@ TCase *store_rules_tests(void)
 	tcase_add_test(t, a_dropped_object_can_still_be_read);
 	tcase_add_test(t, files_are_as_the_page_says);
 	tcase_add_test(t, many_threads_on_a_real_disk);
+	tcase_add_test(t, stored_objects_hold_no_descriptors);
 	return t;
 }

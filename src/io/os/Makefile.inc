@@ -8,7 +8,7 @@ libgw_os_la_SOURCES += src/io/os/files/claim.c src/io/os/files/claim.h src/io/os
 libgw_os_la_SOURCES += src/io/os/store/audit.c src/io/os/store/draft.c src/io/os/store/group_sync.c \
 	src/io/os/store/have.c src/io/os/store/object.c src/io/os/store/pieces.c src/io/os/store/store.c \
 	src/io/os/store/small_file.c src/io/os/store/store.h src/io/os/store/store_impl.h src/io/os/store/view.c \
-	src/io/os/store/borrow.c src/io/os/store/borrow.h
+	src/io/os/store/damage.c src/io/os/store/descriptors.c src/io/os/store/borrow.c src/io/os/store/borrow.h
 libgw_os_la_SOURCES += src/io/os/sockets/channel.c src/io/os/sockets/channel.h src/io/os/sockets/memfd.c \
 	src/io/os/sockets/memfd.h src/io/os/sockets/parcel.h src/io/os/sockets/seqpacket.c src/io/os/sockets/seqpacket.h \
 	src/io/os/sockets/socket_file.c src/io/os/sockets/socket_file.h src/io/os/sockets/stream.c \

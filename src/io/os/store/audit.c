@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/path.h"
-#include "base/publish.h"
 #include "io/os/store/store_impl.h"
 
 #define SLICE_BYTES (256ULL << 20)
@@ -11,73 +10,11 @@
 
 /* --- files that are gone --- */
 
-static int restore_manifest(struct gw_object *o, struct gw_diag *why)
-{
-	struct gw_stamp now = {0};
-	struct gw_stat st;
-	uint8_t *bytes;
-	size_t n;
-	int err = gw_fs_stat_in(o->store->fs, o->path, "manifest", &st);
-
-	if (!err)
-		now = gw_stamp_of(&st);
-	if (!err && !memcmp(&now, &o->manifest_stamp, sizeof now))
-		return 0;
-	err = gw_store_manifest(o->store, &o->m.id, &bytes, &n);
-	if (!err) {
-		free(bytes);
-		o->manifest_stamp = now;
-	}
-	if (err != GW_ENOENT && err != GW_EDIGEST && err != GW_ELIMIT)
-		return err;
-	o->store->damage++;
-	o->was_damaged = 1;
-	err = gw_publish_folder(o->store->fs, o->store->objects, why);
-	return err ? err : gw_object_make_folder(o->store, o->path, o->signed_bytes, o->signed_n, why);
-}
-
-/* Goes on with an empty file under the right name. The audit then copies the pieces from the one that is still open. */
-static int replace_data(struct gw_object *o, struct gw_diag *why)
-{
-	struct gw_fs *fs = o->store->fs;
-	struct gw_lost_file *lost = calloc(1, sizeof *lost);
-	uint8_t *none = calloc(1, gw_bitmap_bytes(o->pieces));
-	char *path = gw_path_join(o->path, "data");
-	struct gw_file *data = NULL;
-	int err = lost && none && path ? gw_have_save(fs, o->path, &o->m.id, o->pieces, none, why) : GW_ENOMEM;
-
-	if (!err) {
-		(void)gw_fs_unlink(fs, path);
-		err = gw_fs_open(fs, path,
-				 GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL | GW_OPEN_CROWDED, &data);
-	}
-	if (!err)
-		err = gw_fs_resize(fs, data, o->total_bytes);
-	free(path);
-	free(none);
-	if (err) {
-		if (data)
-			gw_fs_close(fs, data);
-		free(lost);
-		return err;
-	}
-	pthread_mutex_lock(&o->lock);
-	*lost = (struct gw_lost_file){.next = o->lost, .file = o->data, .is_source = 1};
-	o->lost = lost;
-	o->data = data;
-	for (uint32_t i = 0; i < o->pieces; i++)
-		gw_object_lose_piece(o, i);
-	memset(o->durable, 0, gw_bitmap_bytes(o->pieces));
-	gw_object_suspect(o);
-	pthread_mutex_unlock(&o->lock);
-	return 0;
-}
-
 /* With o->disk. */
 static int restore_files(struct gw_object *o, struct gw_diag *why)
 {
 	struct gw_stat named, opened;
-	int err = restore_manifest(o, why);
+	int err = gw_object_restore_manifest(o, why);
 
 	if (!err)
 		err = gw_fs_fstat(o->store->fs, o->data, &opened);
@@ -85,7 +22,7 @@ static int restore_files(struct gw_object *o, struct gw_diag *why)
 		return err;
 	err = gw_fs_stat_in(o->store->fs, o->path, "data", &named);
 	if (err == GW_ENOENT || (!err && named.type == GW_FILE_REGULAR && named.inode != opened.inode))
-		return replace_data(o, why);
+		return gw_object_replace_data(o, why);
 	/* The sync at the end of the audit writes it. */
 	if (!err && gw_fs_stat_in(o->store->fs, o->path, "have", &named) == GW_ENOENT) {
 		pthread_mutex_lock(&o->lock);
@@ -175,13 +112,13 @@ static int end_audit(struct gw_object *o, struct gw_diag *why)
 	return err ? err : gw_object_sync(o, why);
 }
 
-int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct gw_diag *why)
+/* During a use. */
+static int audit_open_files(struct gw_object *o, int *has_more, struct gw_diag *why)
 {
 	uint64_t bytes = 0;
 	uint32_t piece;
 	int err = 0;
 
-	*has_more = 0;
 	if (gw_object_complete(o)) {
 		pthread_mutex_lock(&o->disk);
 		err = o->dropped ? 0 : restore_files(o, why);
@@ -189,12 +126,6 @@ int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct 
 	}
 	pthread_mutex_lock(&o->lock);
 	gw_object_restamp(o, 0);
-	if (!o->proven_since_ns || o->unaudited)
-		o->proven_since_ns = now_ns;
-	if (now_ns >= o->proven_since_ns + PROOF_NS) { /* A disk can change bits without changing the file's times. */
-		memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
-		o->proven_since_ns = now_ns;
-	}
 	pthread_mutex_unlock(&o->lock);
 	while (!*has_more && next_piece(o, &piece)) {
 		if (o->lost && o->lost->is_source)
@@ -205,6 +136,57 @@ int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct 
 		*has_more = bytes >= SLICE_BYTES && piece + 1 < o->pieces;
 	}
 	return err || *has_more || !bytes ? err : end_audit(o, why);
+}
+
+static int is_unchanged(const struct gw_object *o, const char *name, const struct gw_stamp *stamp)
+{
+	struct gw_stat st;
+
+	return !gw_fs_stat_in(o->store->fs, o->path, name, &st) && (!stamp || gw_stamp_matches(stamp, &st));
+}
+
+/* Looks at closed files by their names, because opening them all would close those that transfers use. */
+static int needs_opening(struct gw_object *o)
+{
+	struct gw_stamp stamp;
+	int is_doubted, is_complete, is_sound;
+
+	pthread_mutex_lock(&o->lock);
+	stamp = o->stamp;
+	is_doubted = o->unaudited != 0;
+	is_complete = o->have_count == o->pieces;
+	pthread_mutex_unlock(&o->lock);
+	if (is_doubted || !is_complete)
+		return is_doubted;
+	pthread_mutex_lock(&o->disk);
+	is_sound = o->dropped || !gw_object_restore_manifest(o, NULL);
+	pthread_mutex_unlock(&o->disk);
+	return !is_sound || !is_unchanged(o, "data", &stamp) || !is_unchanged(o, "have", NULL);
+}
+
+int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct gw_diag *why)
+{
+	int err = 0;
+
+	*has_more = 0;
+	pthread_mutex_lock(&o->lock);
+	if (!o->proven_since_ns || o->unaudited)
+		o->proven_since_ns = now_ns;
+	if (now_ns >= o->proven_since_ns + PROOF_NS) { /* A disk can change bits without changing the file's times. */
+		memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
+		o->proven_since_ns = now_ns;
+	}
+	pthread_mutex_unlock(&o->lock);
+	if (!gw_object_use_if_open(o)) {
+		if (!needs_opening(o))
+			return 0;
+		err = gw_object_use(o);
+	}
+	if (err)
+		return gw_diag_set(why, err, "cannot open the files in %s: %s", o->path, gw_err_text(err));
+	err = audit_open_files(o, has_more, why);
+	gw_object_end_use(o);
+	return err;
 }
 
 int gw_object_was_damaged(struct gw_object *o)

@@ -18,7 +18,8 @@ static void forget_unsynced(struct gw_object *o)
 	o->fresh_count = 0;
 	o->fresh_bytes = 0;
 	/* After a kill the list would have them verified from that same page cache. */
-	(void)gw_fs_resize(o->store->fs, o->fresh, 0);
+	if (o->fresh)
+		(void)gw_fs_resize(o->store->fs, o->fresh, 0);
 	pthread_mutex_unlock(&o->lock);
 }
 
@@ -86,12 +87,17 @@ int gw_object_sync(struct gw_object *o, struct gw_diag *why)
 	uint8_t *have;
 	int err;
 
+	if (!gw_object_use_if_open(o)) /* Files are closed only when they are synced. */
+		return 0;
 	pthread_mutex_lock(&o->disk);
 	have = snapshot(o, &err);
 	if (have)
 		err = sync_data(o, have, why);
-	free(have);
 	pthread_mutex_unlock(&o->disk);
+	gw_object_end_use(o);
+	if (have)
+		gw_store_close_idle(o->store);
+	free(have);
 	return err;
 }
 
@@ -159,11 +165,12 @@ static int hold_all(struct gw_store *s, struct gw_object ***held, size_t *n)
 	return *held ? 0 : GW_ENOMEM;
 }
 
-static int object_due(struct gw_object *o, uint64_t now_ns)
+static int object_due(struct gw_object *o, uint64_t now_ns, size_t *unsynced)
 {
 	int due;
 
 	pthread_mutex_lock(&o->lock);
+	*unsynced += o->fresh_count != 0;
 	due = o->fresh_count && (o->fresh_count >= GW_STORE_GROUP_PIECES || o->fresh_bytes >= GW_STORE_GROUP_BYTES ||
 				 now_ns < o->fresh_since_ns || now_ns - o->fresh_since_ns >= GW_STORE_GROUP_NS);
 	pthread_mutex_unlock(&o->lock);
@@ -173,14 +180,14 @@ static int object_due(struct gw_object *o, uint64_t now_ns)
 int gw_store_sync_due(struct gw_store *s, uint64_t now_ns)
 {
 	const struct gw_map_entry *e;
-	size_t at = 0;
+	size_t at = 0, unsynced = 0;
 	int due = 0;
 
 	pthread_mutex_lock(&s->lock);
 	while (!due && (e = gw_map_next(&s->known, &at))) {
 		struct gw_object *o = ((struct gw_known *)e->value)->open;
 
-		due = o && object_due(o, now_ns);
+		due = o && (object_due(o, now_ns, &unsynced) || unsynced >= GW_STORE_IDLE_PATCHES);
 	}
 	pthread_mutex_unlock(&s->lock);
 	return due;

@@ -11,19 +11,9 @@
 
 /* --- opening --- */
 
-void gw_object_destroy(struct gw_object *o)
+static void destroy(struct gw_object *o)
 {
-	if (o->data)
-		gw_fs_close(o->store->fs, o->data);
-	if (o->filler)
-		gw_fs_close(o->store->fs, o->filler);
-	if (o->fresh)
-		gw_fs_close(o->store->fs, o->fresh);
-	for (struct gw_lost_file *f = o->lost; f; f = o->lost) {
-		o->lost = f->next;
-		gw_fs_close(o->store->fs, f->file);
-		free(f);
-	}
+	gw_object_close_files(o);
 	free(o->signed_bytes);
 	(void)pthread_mutex_destroy(&o->disk);
 	(void)pthread_mutex_destroy(&o->lock);
@@ -60,19 +50,13 @@ static int allocate(struct gw_object **out, struct gw_store *s, const struct gw_
 	if (m->table_pieces)
 		o->table = calloc(m->table_pieces, GW_TABLE_LEAF_BYTES);
 	if (!o->path || !o->have || !o->durable || !o->proven || !o->state || !o->digests || (m->table_pieces && !o->table)) {
-		gw_object_destroy(o);
+		destroy(o);
 		return GW_ENOMEM;
 	}
 	memcpy(o->digests, m->digests, (size_t)m->digest_count * 32);
 	o->m.digests = o->digests;
 	*out = o;
 	return gw_store_layout(m, &o->table_at, &o->total_bytes);
-}
-
-static int open_in(struct gw_object *o, const char *name, struct gw_file **f)
-{
-	return gw_fs_open_in(o->store->fs, o->path, name,
-			     GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED, f);
 }
 
 /* What `have` says, where it can be believed: with a data file of the whole length beside it. A power cut in the
@@ -109,9 +93,7 @@ static int load_have(struct gw_object *o, struct gw_diag *why)
  * the page cache, and is then limited by the disk. */
 static int open_filler(struct gw_object *o)
 {
-	int err = gw_fs_open_in(o->store->fs, o->path, "data",
-				GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED | GW_OPEN_FILLED,
-				&o->filler);
+	int err = gw_object_open_file(o, "data", GW_OPEN_FILLED, &o->filler);
 
 	return err ? err : gw_fs_resize(o->store->fs, o->filler, o->total_bytes);
 }
@@ -124,7 +106,7 @@ static int open_files(struct gw_object *o, struct gw_diag *why)
 	int err = load_have(o, why);
 
 	if (!err)
-		err = open_in(o, "data", &data);
+		err = gw_object_open_file(o, "data", GW_OPEN_CREATE, &data);
 	o->data = data;
 	if (!err)
 		err = gw_fs_fstat(fs, o->data, &st);
@@ -134,7 +116,7 @@ static int open_files(struct gw_object *o, struct gw_diag *why)
 		err = is_large_patch ? open_filler(o) : gw_fs_resize(fs, o->data, o->total_bytes);
 	}
 	if (!err)
-		err = open_in(o, "fresh", &o->fresh);
+		err = gw_object_open_file(o, "fresh", GW_OPEN_CREATE, &o->fresh);
 	return err;
 }
 
@@ -186,39 +168,6 @@ static int load_pieces(struct gw_object *o)
 	}
 	free(named);
 	return err;
-}
-
-static int write_manifest(struct gw_fs *fs, const char *folder, const void *p, size_t n, struct gw_diag *why)
-{
-	char *path = gw_path_join(folder, "manifest");
-	int err = path ? gw_publish_bytes(fs, path, GW_PUBLISH_REPLACE, p, n, why) : GW_ENOMEM;
-
-	free(path);
-	return err;
-}
-
-/* The folder with the manifest in it. One that is there already was left by a failure; its entry may not be durable. */
-int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why)
-{
-	struct gw_publish dir;
-	struct gw_stat st;
-	int err = gw_fs_stat(s->fs, path, &st);
-
-	if (!err) {
-		err = write_manifest(s->fs, path, p, n, why);
-		return err ? err : gw_publish_sync_dir(s->fs, s->objects, why);
-	}
-	if (err != GW_ENOENT)
-		return err;
-	err = gw_publish_begin_dir(&dir, s->fs, path, why);
-	if (err)
-		return err;
-	err = write_manifest(s->fs, dir.temp, p, n, why);
-	if (err) {
-		gw_publish_abort(&dir);
-		return err;
-	}
-	return gw_publish_commit(&dir, why);
 }
 
 /* A fetch does not wait for the disk to begin. The first group sync makes the folder durable, and until then the next
@@ -279,7 +228,9 @@ static int open_new(struct gw_object **out, struct gw_store *s, struct gw_known 
 	memcpy(o->signed_bytes, p, n);
 	gw_object_restamp(o, 1);
 	trust_own(o, k);
+	o->used_at = ++s->openings;
 	set_size(s, k, o->total_bytes, o);
+	gw_store_close_idle(s);
 	*out = o;
 	return 0;
 err0:
@@ -287,7 +238,7 @@ err0:
 			  m->policy, (unsigned long long)m->to,
 			  gw_err_text(err));
 	if (o)
-		gw_object_destroy(o);
+		destroy(o);
 	return err;
 }
 
@@ -343,14 +294,15 @@ void gw_object_close(struct gw_object *o)
 		k->open = NULL;
 	pthread_mutex_unlock(&s->lock);
 	if (!left)
-		gw_object_destroy(o);
+		destroy(o);
 }
 
 /* --- dropping --- */
 
-/* From now on nobody writes into the folder. */
+/* From now on nobody writes into the folder. Whoever holds the object may go on reading it, so this use never ends. */
 static void mark_dropped(struct gw_object *o)
 {
+	(void)gw_object_use(o);
 	pthread_mutex_lock(&o->disk);
 	pthread_mutex_lock(&o->lock);
 	o->dropped = 1;

@@ -49,12 +49,6 @@ static void keep_leaf(struct gw_object *o, uint32_t piece, const uint8_t *p)
 
 /* --- suspicion --- */
 
-void gw_object_suspect(struct gw_object *o)
-{
-	memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
-	o->unaudited = o->pieces;
-}
-
 void gw_object_doubt(struct gw_object *o)
 {
 	pthread_mutex_lock(&o->lock);
@@ -74,15 +68,13 @@ int gw_object_is_doubted(struct gw_object *o)
 
 void gw_object_restamp(struct gw_object *o, int may_differ)
 {
-	struct gw_stamp now;
 	struct gw_stat st;
 
-	if (o->have_count < o->pieces || gw_fs_fstat(o->store->fs, o->data, &st))
+	if (o->have_count < o->pieces || !o->data || gw_fs_fstat(o->store->fs, o->data, &st))
 		return;
-	now = gw_stamp_of(&st);
-	if (!may_differ && memcmp(&now, &o->stamp, sizeof now) != 0)
+	if (!may_differ && !gw_stamp_matches(&o->stamp, &st))
 		gw_object_suspect(o);
-	o->stamp = now;
+	o->stamp = gw_stamp_of(&st);
 }
 
 /* --- what is verified --- */
@@ -125,7 +117,9 @@ static void append_fresh(struct gw_object *o, uint32_t piece)
 	uint8_t record[4];
 
 	gw_put_le32(record, piece);
-	(void)gw_fs_pwrite(o->store->fs, o->fresh, record, sizeof record, (uint64_t)o->fresh_count * sizeof record);
+	if (o->fresh)
+		(void)gw_fs_pwrite(o->store->fs, o->fresh, record, sizeof record,
+				   (uint64_t)o->fresh_count * sizeof record);
 	o->fresh_count++;
 	o->fresh_bytes += gw_manifest_piece_size(&o->m, piece);
 }
@@ -144,27 +138,6 @@ static void mark(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 	if (!o->fresh_count)
 		o->fresh_since_ns = now_ns;
 	append_fresh(o, piece);
-}
-
-/* With o->lock. */
-void gw_object_unmark(struct gw_object *o, uint32_t piece)
-{
-	if (!gw_bit(o->have, piece))
-		return;
-	gw_bit_clear(o->have, piece);
-	gw_bit_clear(o->proven, piece);
-	o->have_count--;
-}
-
-void gw_object_lose_piece(struct gw_object *o, uint32_t piece)
-{
-	if (!gw_bit(o->have, piece))
-		return;
-	if (o->have_count == o->pieces && !o->unaudited) /* Damage seldom comes alone. */
-		gw_object_suspect(o);
-	gw_object_unmark(o, piece);
-	o->was_damaged = 1;
-	o->store->damage++;
 }
 
 /* `fresh` and its counts anew from the bitmaps. Old records behind the new ones stay: they name pieces that are
@@ -265,12 +238,17 @@ int gw_object_put(struct gw_object *o, uint32_t piece, const void *p, size_t n, 
 
 	if (piece >= o->pieces || n != gw_manifest_piece_size(&o->m, piece))
 		return GW_EINVAL;
-	err = begin_put(o, piece, &want, &suspect);
+	err = gw_object_use(o);
 	if (err)
 		return err;
-	gw_digest_of(p, n, &found);
-	err = memcmp(found.b, want.b, sizeof found.b) ? GW_EDIGEST : write_piece(o, piece, p, n);
-	return end_check(o, piece, p, err, suspect, now_ns);
+	err = begin_put(o, piece, &want, &suspect);
+	if (!err) {
+		gw_digest_of(p, n, &found);
+		err = memcmp(found.b, want.b, sizeof found.b) ? GW_EDIGEST : write_piece(o, piece, p, n);
+		err = end_check(o, piece, p, err, suspect, now_ns);
+	}
+	gw_object_end_use(o);
+	return err;
 }
 
 static int check_bytes(struct gw_object *o, uint32_t piece, uint8_t *p, const struct gw_digest *want, int suspect)
@@ -299,8 +277,11 @@ int gw_object_check(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 	if (piece >= o->pieces)
 		return GW_EINVAL;
 	p = malloc((size_t)gw_manifest_piece_size(&o->m, piece));
-	if (!p)
-		return GW_ENOMEM;
+	err = p ? gw_object_use(o) : GW_ENOMEM;
+	if (err) {
+		free(p);
+		return err;
+	}
 	pthread_mutex_lock(&o->lock);
 	err = begin_check(o, piece, &want, &suspect);
 	pthread_mutex_unlock(&o->lock);
@@ -308,6 +289,7 @@ int gw_object_check(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 		err = check_bytes(o, piece, p, &want, suspect);
 		err = end_check(o, piece, p, err, suspect, now_ns);
 	}
+	gw_object_end_use(o);
 	free(p);
 	return err;
 }
@@ -361,6 +343,9 @@ int gw_object_read(struct gw_object *o, uint32_t piece, uint64_t offset, void *p
 
 	if (!inside(o, piece, offset, n))
 		return GW_EINVAL;
+	err = gw_object_use(o);
+	if (err)
+		return err;
 	pthread_mutex_lock(&o->lock);
 	gw_object_restamp(o, 0);
 	data = o->data;
@@ -371,5 +356,6 @@ int gw_object_read(struct gw_object *o, uint32_t piece, uint64_t offset, void *p
 		err = gw_object_prove(o, piece);
 	if (!err)
 		err = gw_fs_pread(o->store->fs, data, p, n, gw_object_piece_at(o, piece) + offset);
+	gw_object_end_use(o);
 	return err == GW_ETRUNC || err == GW_EIO ? lose(o, piece) : err;
 }

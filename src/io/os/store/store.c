@@ -115,6 +115,39 @@ int gw_object_remove_files(struct gw_fs *fs, const char *folder)
 	return err == GW_ENOENT ? 0 : err;
 }
 
+static int write_manifest(struct gw_fs *fs, const char *folder, const void *p, size_t n, struct gw_diag *why)
+{
+	char *path = gw_path_join(folder, "manifest");
+	int err = path ? gw_publish_bytes(fs, path, GW_PUBLISH_REPLACE, p, n, why) : GW_ENOMEM;
+
+	free(path);
+	return err;
+}
+
+/* The folder with the manifest in it. One that is there already was left by a failure; its entry may not be durable. */
+int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why)
+{
+	struct gw_publish dir;
+	struct gw_stat st;
+	int err = gw_fs_stat(s->fs, path, &st);
+
+	if (!err) {
+		err = write_manifest(s->fs, path, p, n, why);
+		return err ? err : gw_publish_sync_dir(s->fs, s->objects, why);
+	}
+	if (err != GW_ENOENT)
+		return err;
+	err = gw_publish_begin_dir(&dir, s->fs, path, why);
+	if (err)
+		return err;
+	err = write_manifest(s->fs, dir.temp, p, n, why);
+	if (err) {
+		gw_publish_abort(&dir);
+		return err;
+	}
+	return gw_publish_commit(&dir, why);
+}
+
 /* Before an object's first sync, a crash may tear its manifest. That is no damage, since nothing was promised. */
 static int is_torn(struct gw_store *s, const char *folder, const struct gw_digest *id)
 {

@@ -20,6 +20,9 @@
  * Objects are named by their manifest's id. The caller has verified the manifest. Errors of the disk (GW_ENOSPACE,
  * GW_EIO) leave the object as it was; what failed may be retried. Only a stored piece that cannot be read is forgotten.
  *
+ * An open object holds descriptors only while it is in use, has unsynced pieces, or is among the few that were used
+ * last. Any call that reads or writes may therefore have to open its files, and fail with GW_EFILES.
+ *
  * All functions block on the disk (but those marked "memory only") and are thread-safe: call them on workers. The
  * file table is the caller's, so that tests can cut, lose and fail every step.
  */
@@ -119,8 +122,9 @@ int gw_object_unmap(struct gw_object_view *v);
 
 /* --- damage --- */
 
-/* Call it every few seconds, one call at a time. It restores files that were deleted, and verifies the pieces of a
- * file that has changed or is in doubt. Damaged pieces are forgotten. *has_more: call it again at once. */
+/* Call it every few seconds, one call at a time. It restores files that were deleted, with their pieces if the object
+ * still has them open, and verifies the pieces of a file that has changed or is in doubt. Damaged pieces are forgotten.
+ * *has_more: call it again at once. */
 int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct gw_diag *why);
 /* Memory only. The next audits verify every piece; and whether they have yet to. */
 void gw_object_doubt(struct gw_object *o);

@@ -1,8 +1,8 @@
 /*
  * What the files of the store share; nobody else includes it.
  *
- * Locks, taken in this order: shape (opening, dropping and last close, which touch folders), disk (one group sync
- * or drop of an object at a time), lock (memory; the store's, then an object's). Only `lock` is never held over a
+ * Locks, taken in this order: shape (opening, dropping and last close, which touch folders), disk (one group sync,
+ * drop or reopening of an object at a time), lock (memory; the store's, then an object's). Only `lock` is never held over a
  * wait for the disk.
  */
 #ifndef GW_IO_OS_STORE_IMPL_H
@@ -10,6 +10,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <string.h>
 
 #include "base/buf.h"
 #include "base/map.h"
@@ -31,7 +32,12 @@ struct gw_store {
 	struct gw_map known; /* id -> gw_known */
 	uint64_t bytes;
 	_Atomic uint64_t damage;
+	_Atomic uint64_t openings; /* how often an object's files were opened; it is the clock of `used_at` */
 };
+
+/* So many objects keep their files open without a need. Anchors count separately, because they are seldom read, and a
+ * deleted one is the most costly to replace. A group sync is due when as many wait for one. */
+enum { GW_STORE_IDLE_PATCHES = 32, GW_STORE_IDLE_ANCHORS = 8 };
 
 enum {
 	GW_PIECE_CHECKING = 0x80,
@@ -56,9 +62,11 @@ struct gw_object {
 	uint8_t *digests; /* m.digests points here */
 	char *path;
 	size_t refs; /* under the store's lock */
-	struct gw_file *_Atomic data; /* replaced only with both locks */
+	struct gw_file *_Atomic data; /* replaced only with both locks; NULL while the files are closed */
 	struct gw_file *filler;       /* `data` again, or NULL; see open_filler */
 	struct gw_file *fresh;
+	unsigned users;   /* The files stay open while there are any. */
+	uint64_t used_at;
 	uint32_t pieces;
 	uint64_t table_at, total_bytes; /* in `data` */
 	pthread_mutex_t disk, lock;
@@ -84,6 +92,13 @@ struct gw_object {
 static inline struct gw_stamp gw_stamp_of(const struct gw_stat *st)
 {
 	return (struct gw_stamp){st->inode, st->size, st->mtime_ns, st->ctime_ns};
+}
+
+static inline int gw_stamp_matches(const struct gw_stamp *stamp, const struct gw_stat *st)
+{
+	const struct gw_stamp now = gw_stamp_of(st);
+
+	return !memcmp(&now, stamp, sizeof now);
 }
 
 static inline int gw_bit(const uint8_t *map, uint32_t i)
@@ -132,7 +147,7 @@ int gw_object_remove_files(struct gw_fs *fs, const char *folder);
 /* Makes the object's folder, if it is not there, and writes the manifest into it. */
 int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why);
 uint64_t gw_object_piece_at(const struct gw_object *o, uint32_t piece);
-/* Reads a piece, and forgets it if it does not match its digest: GW_EDIGEST. */
+/* During a use. Reads a piece, and forgets it if it does not match its digest: GW_EDIGEST. */
 int gw_object_prove(struct gw_object *o, uint32_t piece);
 /* With o->lock. The piece no longer counts as verified. */
 void gw_object_unmark(struct gw_object *o, uint32_t piece);
@@ -144,7 +159,25 @@ void gw_object_lose_piece(struct gw_object *o, uint32_t piece);
 void gw_object_suspect(struct gw_object *o);
 /* With o->lock. Notes the stamp of a complete object. Unless it may differ, a change makes the object suspect. */
 void gw_object_restamp(struct gw_object *o, int may_differ);
-/* The last reference is gone; memory and descriptors go. */
-void gw_object_destroy(struct gw_object *o);
+
+/* With o->disk. The file `data` is gone or is another one, so the object goes on with an empty one. */
+int gw_object_replace_data(struct gw_object *o, struct gw_diag *why);
+/* With o->disk. Writes the folder and the manifest again if they are gone or damaged. */
+int gw_object_restore_manifest(struct gw_object *o, struct gw_diag *why);
+
+/* --- descriptors.c --- */
+
+/* With no lock. Opens the object's files if they are closed, and keeps them open until gw_object_end_use. If `data` was
+ * deleted meanwhile, the object has lost all pieces when this returns. */
+int gw_object_use(struct gw_object *o);
+/* The same for files that are open, without counting as a recent use. Returns 0 if they are closed. */
+int gw_object_use_if_open(struct gw_object *o);
+void gw_object_end_use(struct gw_object *o);
+/* Opens `data` or `fresh`, which `flags` may create. */
+int gw_object_open_file(struct gw_object *o, const char *name, unsigned flags, struct gw_file **out);
+/* With no lock but `shape`. Closes the files of the least recently used objects that exceed the limits above. */
+void gw_store_close_idle(struct gw_store *s);
+/* The last reference is gone. */
+void gw_object_close_files(struct gw_object *o);
 
 #endif

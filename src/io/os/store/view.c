@@ -3,19 +3,17 @@
 
 #include "io/os/store/store_impl.h"
 
-int gw_object_map(struct gw_object *o, struct gw_object_view *v)
-{
-	memset(v, 0, sizeof *v);
-	return gw_object_complete(o) ? gw_object_map_incomplete(o, v) : GW_ESTATE;
-}
-
-int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *v)
+/* A mapping outlives its descriptor. Completeness is judged last, because opening the files may reveal their loss. */
+static int map(struct gw_object *o, bool needs_all, struct gw_object_view *v)
 {
 	struct gw_fs *fs = o->store->fs;
-	int err;
+	int err = gw_object_use(o);
 
 	memset(v, 0, sizeof *v);
-	err = gw_fs_map(fs, o->data, &v->mapping);
+	if (err)
+		return err;
+	err = needs_all && !gw_object_complete(o) ? GW_ESTATE : gw_fs_map(fs, o->data, &v->mapping);
+	gw_object_end_use(o);
 	if (err)
 		return err;
 	if (v->mapping.n < o->m.object_bytes || o->m.tensor_table_bytes > o->m.object_bytes) {
@@ -28,6 +26,16 @@ int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *v)
 	v->payload_bytes = (size_t)o->m.object_bytes - v->tensor_table_bytes;
 	v->object = gw_object_hold(o);
 	return 0;
+}
+
+int gw_object_map(struct gw_object *o, struct gw_object_view *v)
+{
+	return map(o, true, v);
+}
+
+int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *v)
+{
+	return map(o, false, v);
 }
 
 int gw_object_view_check(const struct gw_object_view *v)
