@@ -97,6 +97,7 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 	const int is_anchor = e->m.kind == GW_KIND_ANCHOR;
 	/* Until the run has an anchor, a host without engines is up to date with an earlier one and the patches. */
 	const int stands_in = p && is_anchor && e->whole && !p->head->anchor_count && strcmp(p->name, b->serves) != 0;
+	const int is_lost = p && p->head->lost_steps && gw_digest_equal(&e->m.id, &p->head->manifest);
 	struct gw_planner_object o = {
 		.kind = kind_of(&e->m),
 		.from = version_of(p, is_anchor ? NULL : gw_board_from_run(b, &e->m), e->m.from),
@@ -106,7 +107,7 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 		.copy = copy_of(e),
 		.build = attempt_of(e),
 		.is_retired = e->past && !stands_in,
-		.is_unavailable = b->now < e->nowhere_until_ns,
+		.is_unavailable = b->now < e->nowhere_until_ns || is_lost,
 		.is_in_demand = p && gw_board_is_fetched(b, p, e),
 		.was_wanted = e->key != 0,
 		.was_front = p && gw_digest_equal(&e->m.id, &p->front),

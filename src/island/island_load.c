@@ -152,6 +152,8 @@ static void order_reload(struct gw_island_engine *e, const struct gw_engine_stat
 		i->left_ns = e->left_ns = gw_island_now_ns(i);
 		memcpy(e->left_instance, st->instance, sizeof e->left_instance);
 	}
+	if (err == GW_EOPAQUE) /* There will be no reload, and the engine's own error says why it has stopped. */
+		i->error[0] = 0;
 	if (!err || err == GW_EOPAQUE) { /* That version needs a restart, but a later one may not. */
 		e->load = GW_VERSION_NONE;
 		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
@@ -291,7 +293,7 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_engin
 	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_policy(i, run, &p))
 		return;
 	version = farthest_from_folder(i, run, UINT64_MAX);
-	if (!st->must_load && version <= holds && version < p.head->newest)
+	if (!st->must_load && version <= holds && version < gw_head_available(p.head))
 		return;
 	gw_island_plan_load(e, run, version);
 	if (st->must_load)

@@ -204,7 +204,8 @@ void gw_progress_note(struct gw_node *n, const struct gw_event *ev)
 
 int gw_progress_fetches(const struct gw_board_policy *p)
 {
-	return p->head && p->fetched != p->head->newest && (p->steps || p->no_path);
+	return p->head && p->fetched != p->head->newest && p->fetched != gw_head_available(p->head) &&
+	       (p->steps || p->no_path);
 }
 
 /* A host holds its ground if its lag returns to where it was, clearly shrinks, or has not risen for many versions. */
@@ -229,9 +230,9 @@ struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struc
 	const struct gw_r_host_status *said = gw_status_said(n, gw_text_of(p->policy));
 	const int is_held = said && said->is_held;
 	const int is_busy = said && said->trouble == GW_TROUBLE_ENGINE_BUSY; /* That has a limit of its own. */
-	const int has_engine = said && said->ranks && !is_held && !is_busy, serves = has_engine && p->head && p->served <= p->head->newest;
+	const int has_engine = said && said->ranks && !is_held && !is_busy, serves = has_engine && p->head && p->served <= gw_head_available(p->head);
 	const int can_apply = p->fetched != GW_VERSION_NONE && (p->served == GW_VERSION_NONE || p->served < p->fetched);
-	const uint64_t lag = serves ? p->head->newest - p->served : 0;
+	const uint64_t lag = serves ? gw_head_available(p->head) - p->served : 0;
 	struct gw_waits w = n->waits[i];
 
 	if (!w.catching_up.has_work || memcmp(w.run, p->run, sizeof w.run) != 0)

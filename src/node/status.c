@@ -115,7 +115,7 @@ static uint8_t state_of(const struct gw_r_host_status *r, const struct gw_board_
 		return r->state;
 	if (!p->head)
 		return GW_HOST_IDLE;
-	if (r->served == r->head || r->is_held)
+	if (r->served == r->head || p->served == p->head->newest || r->is_held)
 		return p->stale ? GW_HOST_STALE : GW_HOST_SERVING;
 	if (r->fetched == r->head && (r->served >= 0 || r->ranks))
 		return GW_HOST_STAGING;
@@ -174,7 +174,7 @@ static void fill_policy(const struct gw_node *n, struct gw_r_host_status *r, cha
 		if (gw_text_order(gw_text_of(p.policy), r->policy))
 			continue;
 		memcpy(r->run, p.run, sizeof r->run);
-		r->head = p.head ? (int64_t)p.head->newest : -1;
+		r->head = p.head ? (int64_t)gw_head_available(p.head) : -1;
 		r->served = (int64_t)p.served;
 		r->fetched = (int64_t)p.fetched;
 		r->draining |= r->is_held && r->served != r->head; /* No release of `wait` waits for such a host. */

@@ -61,7 +61,7 @@ static bool follow_round(const struct gw_fleet *f, struct gw_target *t)
 	c->least_lag = c->least_lag ? gw_min_u64(c->least_lag, lag) : lag;
 	if (!c->lag && !is_behind && is_returning(f, t))
 		return true;
-	if (t->rules.served < c->goal)
+	if (t->rules.served < gw_min_u64(c->goal, newest)) /* The version that was the goal may have been lost. */
 		return false;
 	c->goal = newest;
 	c->lag = lag;

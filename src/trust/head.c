@@ -44,6 +44,8 @@ static const char *odd(const struct gw_head *h)
 		return "it must expire within an hour after its creation";
 	if (gw_digest_is_zero(&h->manifest))
 		return "it names no manifest";
+	if (h->lost_steps > h->newest || (h->lost_steps && h->skip_count >= GW_HEAD_LIST_MAX))
+		return "it cannot list its lost patch";
 	what = list_odd(h->anchors, h->anchor_count, h->newest, 1);
 	if (!what)
 		what = adapters_odd(&h->adapters);
@@ -109,11 +111,25 @@ void gw_head_write(const struct gw_head *h, struct gw_wr *w)
 	gw_wr_u64(w, h->created_ns);
 	gw_wr_u64(w, h->expires_ns);
 	gw_wr_u32(w, h->anchor_count);
-	gw_wr_u32(w, h->skip_count);
+	gw_wr_u32(w, h->skip_count + (h->lost_steps != 0));
 	gw_name_write(w, h->policy);
 	write_list(w, h->anchors, h->anchor_count);
 	write_list(w, h->skips, h->skip_count);
+	write_list(w, &(struct gw_head_entry){h->manifest, gw_head_available(h), h->newest}, h->lost_steps != 0);
 	gw_head_adapters_write(&h->adapters, w);
+}
+
+/* A head says that its newest patch is lost by listing it as the last cumulative patch. A new field would make hosts of
+ * release 0.5.0 refuse the head, while this entry tells them nothing but the truth. */
+static void take_lost_patch(struct gw_head *h)
+{
+	struct gw_head_entry *last = h->skip_count ? &h->skips[h->skip_count - 1] : NULL;
+
+	if (!last || !gw_digest_equal(&last->manifest, &h->manifest) || last->to != h->newest || last->from >= last->to)
+		return;
+	h->lost_steps = last->to - last->from;
+	*last = (struct gw_head_entry){};
+	h->skip_count--;
 }
 
 static int parse(struct gw_rd *r, struct gw_head *h)
@@ -130,6 +146,8 @@ static int parse(struct gw_rd *r, struct gw_head *h)
 	gw_name_read(r, h->policy, GW_POLICY_NAME_MAX, 0);
 	read_list(r, h->anchors, h->anchor_count);
 	read_list(r, h->skips, h->skip_count);
+	if (!r->err)
+		take_lost_patch(h);
 	gw_head_adapters_read(&h->adapters, r);
 	return gw_rd_end(r);
 }

@@ -103,12 +103,20 @@ struct gw_head {
 	uint64_t root_epoch, sequence;
 	uint64_t newest;           /* version */
 	struct gw_digest manifest; /* of the transition, or anchor, that ends in newest */
+	/* Not 0 while the publisher's disk lacks the patch to `newest`: by so much is the version before it lower. */
+	uint64_t lost_steps;
 	uint64_t created_ns, expires_ns;
 	uint32_t anchor_count, skip_count;
 	struct gw_head_entry anchors[GW_HEAD_LIST_MAX], skips[GW_HEAD_LIST_MAX];
 	struct gw_head_adapters adapters;
 	struct gw_digest id;       /* set by parse and sign */
 };
+
+/* The newest version that a host can be expected to serve. Hosts still fetch a lost one, in case a peer has it. */
+static inline uint64_t gw_head_available(const struct gw_head *h)
+{
+	return h->newest - h->lost_steps;
+}
 
 /* Raw bytes of a record, unsigned: appended to w. */
 void gw_manifest_write(const struct gw_manifest *m, struct gw_wr *w);

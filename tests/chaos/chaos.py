@@ -30,6 +30,7 @@ import culprits
 import failures
 import holds
 import lora_jobs
+import lost_versions
 import numpy as np
 import records
 import thin_link
@@ -39,7 +40,7 @@ from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREEMPTION, SCALER, SESSION_OPTIONS, SLOW_ENGINE
-from plan import KEPT_VERSIONS, LORA_JOBS, covering, draw, pairs_of, plans_with_all_pairs
+from plan import KEPT_VERSIONS, LORA_JOBS, LOST_VERSION, covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from old_build import old_build
@@ -187,6 +188,8 @@ def run_plan(plan, root, arguments):
     catching_up.check(clients.exchanges, fleet.evidence)
     judged = failures.check(fleet.evidence)
     recorded = records.check(seen, fleet, trainer.record, clients.exchanges)
+    if LOST_VERSION in plan.options:
+        threads.wait([threads.start(lost_versions.start_after_loss, fleet, trainer, clients, on=fleet.trainer)])
     fleet.shut_down()
     fleet.check_alive()
     log = fleet.trainer.log.read_text(errors="replace")

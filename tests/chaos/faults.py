@@ -25,7 +25,7 @@ from debian import program
 from evidence import Evidence, shared_part
 from machines import Internet, ip
 from plan import BACKGROUND, BF16_BASE, DIRECTORY_STARTS, IGNORING, KILLED_STARTS, REARRANGED, LOSE_MESSAGES, SCALER, SMALL_BUDGETS
-from plan import FAULTS, ON_GPU, POWER_FAILURE, SLOW_ENGINE, UNEQUAL_SLOTS, HostPlan
+from plan import FAULTS, LOST_VERSION, ON_GPU, POWER_FAILURE, SLOW_ENGINE, UNEQUAL_SLOTS, HostPlan
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
@@ -460,7 +460,7 @@ class PlannedFleet(Fleet):
         for to in self.precisions[1:]:
             self.tools.call("project", str(base), "--to", to, "-o", str(self.base_of(to)))
         self.limits = {"stall": f"{STALL_S}s"} | ({"tunnel_memory": "1M"} if SMALL_BUDGETS in self.options else {})
-        self._start_trainer(any(event.what == POWER_FAILURE for event in plan.schedule))
+        self._start_trainer(LOST_VERSION in self.options or any(event.what == POWER_FAILURE for event in plan.schedule))
         self.islands = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
 
     def host(self, name):

@@ -45,6 +45,7 @@ LORA_JOBS = "two lora jobs"
 EXPORTS, KEPT_VERSIONS = ARCHIVE_OPTIONS = ("exports", "kept versions")
 SLOW_ENGINE = "slow engine"
 POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes only in plans that do that anyway.
+LOST_VERSION = "start after a loss"
 # Each of these empties a host's disk, starts the host, and kills something while its engine loads.
 KILLED_STARTS = ("start loses host", "start loses daemon", "start loses engine", "start loses source")
 REARRANGED = "rearranged weights"
@@ -63,7 +64,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING, ROLLBACK,
           *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT,
-          *ARCHIVE_OPTIONS)
+          LOST_VERSION, *ARCHIVE_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -297,6 +298,8 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if (own := random.Random(f"{seed} {ROLLBACK}")).random() < 0.5 and ROLLBACK not in without:
         options.add(ROLLBACK)
         schedule += [Event(before.at_s + 0.0097, ROLLBACK, before.target) for before in own.sample(training, 2)]
+    if random.Random(f"{seed} {LOST_VERSION}").random() < 0.4 and LOST_VERSION not in without:
+        options.add(LOST_VERSION)
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
@@ -312,7 +315,7 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS, ROLLBACK,
                       CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING, DRAFT,
                       *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
-                      *ARCHIVE_OPTIONS,
+                      LOST_VERSION, *ARCHIVE_OPTIONS,
                       *itertools.chain(*CHOICES)]).difference(
     *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.

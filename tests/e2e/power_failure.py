@@ -13,7 +13,8 @@ import sys
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from harness import BUILD, POLICY, Host, check, main
+from harness import BUILD, POLICY, Fleet, Host, ask, body_of, check, main, write
+from harness.host import hosts_of
 from harness.publishing import Island, Weights, from_afar, trainer_host
 from harness.unsynced import FAILS, HANGS, SlowSyncs
 
@@ -186,7 +187,46 @@ def sync_fails(s: Story) -> None:
     s.goes_on(3, True)
 
 
+def engines_start_after_the_loss() -> None:
+    """One has served before and one is new. The pool routes to both, also if a request allows no lag."""
+    def serves(version: int) -> None:
+        fleet.wait_ready(2)
+        fleet.trainer.command("wait", "--version", version, "--timeout", 60)
+        for port in fleet.port, *fleet.gates.values():
+            reply = ask(port, body_of(""), "max-lag=0")
+            check(reply.status == 200 and set(reply.versions()) == {version}, f"version {version} is the newest, but: {reply}")
+        hosts = hosts_of(fleet.trainer.health(fleet.policy))
+        check(all((hosts[h.name]["state"], hosts[h.name]["lag"]) == ("serving", 0) for h in fleet.gates), f"{hosts}")
+
+    with Fleet(policies=["p"]) as fleet, ThreadPoolExecutor(1) as background:
+        trainer, old = fleet.trainer, fleet.add_gated("old")
+        syncs = SlowSyncs(fleet.root / "faults", trainer.state)
+        fleet.at_end.callback(syncs.set, 0)
+        trainer.before = ["env", *(f"{name}={value}" for name, value in syncs.environment(BUILD).items())]
+        fleet.add_pool()
+        fleet.start_pool()
+        fleet.advance()
+        fleet.kill_island(old)
+        syncs.set(HANGS)
+        lost = write(fleet.root / "lost", 3)
+        background.submit(trainer.command, "seed", "publish", lost, "--version", 3, ok=None)
+        fleet.wait("the patch waits for the disk", 60, syncs.was_met)
+        trainer.kill()
+        check(syncs.forget_unsynced() == 1, "the patch was not the only object without a sync")
+        syncs.set(0)
+        trainer.start()
+        trainer.await_log("version 3 was announced, but did not reach the disk")
+        for host in old, fleet.add_gated("new"):
+            fleet.start_island(host)
+        serves(1)
+        trainer.command("seed", "publish", lost, "--version", 3)
+        fleet.wait_served(3)
+        serves(3)
+
+
 def test() -> None:
+    if "engines_start_after_the_loss" in (sys.argv[1:] or ["engines_start_after_the_loss"]):
+        engines_start_after_the_loss()
     for case in (peer_has_it, trainer_repeats_it, ranks_send_it_again, nobody_has_it, unreachable_peer_has_it,
                  trainer_resumes_before_it, trainer_rewinds_past_it, job_restarts_at_its_first_checkpoint, sync_fails):
         if case.__name__ in (sys.argv[1:] or [case.__name__]):

@@ -128,7 +128,7 @@ void gw_surveys_policy_state(const struct gw_board_policy *b, struct gw_r_policy
 	memset(s, 0, sizeof *s);
 	s->policy = gw_text_of(b->policy);
 	memcpy(s->run, b->run, sizeof s->run);
-	s->newest = b->head ? b->head->newest : GW_VERSION_NONE;
+	s->newest = b->head ? gw_head_available(b->head) : GW_VERSION_NONE;
 	s->sequence = b->head ? b->head->sequence : 0;
 	s->created_ns = b->head ? b->head->created_ns : 0;
 	s->expires_ns = b->head ? b->head->expires_ns : 0;

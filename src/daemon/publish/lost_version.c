@@ -69,6 +69,7 @@ static void confirm(struct gw_publisher *p)
 	gw_unsynced_confirm(p);
 	p->is_base_whole = 0;
 	p->lost_version.text[0] = p->last_error.text[0] = 0;
+	gw_publisher_announce(p);
 	gw_publisher_changed(p);
 }
 

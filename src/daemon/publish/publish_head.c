@@ -38,6 +38,7 @@ static int sign_head(struct gw_publisher *p, struct gw_head *h, uint8_t **bytes,
 	h->sequence = p->sequence;
 	h->newest = announced.newest;
 	h->manifest = announced.manifest;
+	h->lost_steps = p->unsynced.is_lost ? announced.newest - p->rec.newest : 0;
 	h->created_ns = gw_clock_wall_ns();
 	h->expires_ns = h->created_ns + p->cfg.head_expiry_ns;
 	gw_publisher_list_anchors(p, h);

@@ -4,8 +4,8 @@
  * The record on the disk names that version, so its number is never signed again. But p->rec stays at the version
  * before it until the patch is durable. No trainer is therefore told of it, and nothing is derived from it.
  *
- * If a power failure or the disk loses the patch, the version is *lost*. It is restored if peers or the mirror have the
- * patch, or if the trainer's next publication has the same bytes. Any other publication begins a new run.
+ * If a power failure or the disk loses the patch, the version is *lost*, and heads say so. It is restored if peers or
+ * the mirror have the patch, or if the trainer's next publication has the same bytes. Any other one begins a new run.
  *
  * Everything here is called on the loop's thread, unless it says otherwise.
  */

@@ -543,6 +543,7 @@ static int confirm(struct gw_publish_task *task, int sync_err)
 
 	if (sync_err) {
 		gw_lost_version_declare(p, j->result.why.text[0] ? j->result.why.text : gw_err_text(sync_err));
+		gw_publisher_announce(p);
 		j->result.in_doubt = 1;
 		return gw_diag_wrap(&j->result.why, sync_err,
 				    "version %llu was announced, but cannot be saved; publish it again",
@@ -553,7 +554,7 @@ static int confirm(struct gw_publish_task *task, int sync_err)
 	if (task->request.assembly)
 		p->from_ranks = j->object.id;
 	extend_chain(t);
-	if (j->is_restored) /* The mirror has been waiting for the patch. */
+	if (j->is_restored) /* Heads still call the patch lost, and the mirror has been waiting for it. */
 		gw_publisher_announce(p);
 	return 0;
 }

@@ -80,11 +80,12 @@ static void name_run_at_gates(const struct gw_rollout *i)
 void gw_rollout_node_stepped(struct gw_rollout *i)
 {
 	struct gw_board_policy p;
+	uint64_t newest;
 
 	if (!i)
 		return;
 	if (i->cfg.island_pool && find_policy(i, gw_config_pool_policy(i->env->cfg), &p))
-		gw_island_pool_newest(i->cfg.island_pool, p.run, p.head->newest);
+		gw_island_pool_newest(i->cfg.island_pool, p.run, gw_head_available(p.head));
 	name_run_at_gates(i);
 	if (i->cfg.island_pool) {
 		gw_island_pool_follow_adapters(i->cfg.island_pool, gw_node_board(i->env->node));
@@ -97,15 +98,16 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 	gw_adapters_look(i->adapters);
 	if (!i->gates || !find_policy(i, i->env->cfg->serve_policy, &p))
 		return;
-	if (i->newest.known && i->newest.version == p.head->newest && i->newest.stale == p.stale && i->newest.bytes == p.path_bytes &&
+	newest = gw_head_available(p.head);
+	if (i->newest.known && i->newest.version == newest && i->newest.stale == p.stale && i->newest.bytes == p.path_bytes &&
 	    !memcmp(i->newest.run, p.run, GW_RUN_BYTES))
 		return;
 	if (i->hold.left_ns) /* A new run may end the hold. */
 		(void)gw_timer_set(i->env->loop, &i->hold_timer, 0);
 	i->newest.known = 1;
-	i->newest.version = p.head->newest;
+	i->newest.version = newest;
 	i->newest.stale = p.stale;
 	i->newest.bytes = p.path_bytes;
 	memcpy(i->newest.run, p.run, sizeof i->newest.run);
-	gw_gates_newest(i->gates, p.run, p.head->newest, p.stale, eta_of(i, p.path_bytes));
+	gw_gates_newest(i->gates, p.run, newest, p.stale, eta_of(i, p.path_bytes));
 }

@@ -440,6 +440,29 @@ START_TEST(odd_heads_are_refused_though_signed)
 }
 END_TEST
 
+/* Release 0.5.0 reads the same bytes as a head with one more cumulative patch. */
+START_TEST(a_head_lists_its_lost_patch)
+{
+	struct gw_head h = fix.head, listed = fix.head, back;
+	uint8_t *bytes;
+	size_t n;
+
+	h.lost_steps = 3;
+	ck_assert_int_eq(gw_head_sign(&h, fix.release.sk, &bytes, &n), 0);
+	ck_assert_int_eq(gw_head_open(bytes, n, fix.release.pk, &back, NULL), 0);
+	ck_assert_uint_eq(back.newest, 8);
+	ck_assert_uint_eq(gw_head_available(&back), 5);
+	ck_assert_uint_eq(back.skip_count, fix.head.skip_count);
+	free(bytes);
+	listed.skips[listed.skip_count++] = (struct gw_head_entry){h.manifest, 5, 8};
+	ck_assert_int_eq(gw_head_sign(&listed, fix.release.sk, &bytes, &n), 0);
+	ck_assert(gw_digest_equal(&listed.id, &h.id));
+	free(bytes);
+	h.lost_steps = 9;
+	ck_assert_int_eq(gw_head_sign(&h, fix.release.sk, &bytes, &n), GW_EINVAL);
+}
+END_TEST
+
 START_TEST(full_heads_fit)
 {
 	struct gw_head h = fix.head, back;
@@ -689,6 +712,7 @@ static Suite *suite(void)
 	tcase_add_test(t, one_kind_of_record_never_passes_for_another);
 	tcase_add_test(t, pieces_add_up);
 	tcase_add_test(t, odd_heads_are_refused_though_signed);
+	tcase_add_test(t, a_head_lists_its_lost_patch);
 	tcase_add_test(t, full_heads_fit);
 	tcase_add_test(t, tensor_tables_read_back_strictly);
 	tcase_add_test(t, tensor_tables_are_measured_at_the_start_of_an_object);
