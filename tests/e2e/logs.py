@@ -17,11 +17,14 @@ from harness.serving import begin, says, serving
 
 PUBLISH = ("up", "--publish", "tiny", "--advertise", "127.0.0.1")
 ROTATED_AT_BYTES = 16 << 20
+LEVELS = {"3": "error", "4": "warning", "5": "notice", "6": "info"}
 BEGAN = time.time()
 
 
 def whole(log: Path) -> str:
-    return "".join(file.read_text() for file in (log.with_suffix(".log.1"), log) if file.exists())
+    """Returns what `godwit logs` must print."""
+    text = "".join(file.read_text() for file in (log.with_suffix(".log.1"), log) if file.exists())
+    return re.sub(r"^<(\d)>", lambda level: f"{LEVELS[level[1]]:8}", text, flags=re.M)
 
 
 def it_follows_across_rotation_and_restarts() -> None:
@@ -30,7 +33,8 @@ def it_follows_across_rotation_and_restarts() -> None:
         follower = user.start(seen, "logs", "-f", "-n", 1000)
         says(seen, "event=ready")
         with log.open("a") as file:
-            file.write(f"{'x' * 1023}\n" * (ROTATED_AT_BYTES // 1024))
+            # Some of these prefixes lie across the end of a read, and others are inside lines.
+            file.write("<6>\n<4>x\n" * 65536 + f"{'<5>' * 341}\n" * (ROTATED_AT_BYTES // 1024))
         user.run("seed", "publish", SERIES / "v0")
         wait_for("the daemon rotates its log", 60, log.with_suffix(".log.1").exists)
         os.kill(Host(user, "trainer").daemon(), signal.SIGKILL)
@@ -41,7 +45,7 @@ def it_follows_across_rotation_and_restarts() -> None:
         wait_for("every line is printed once", 60, lambda: seen.read_text() == whole(log))
         assert follower.poll() is None and whole(log).count("event=ready") == 3
         assert user.run("logs") == whole(log)
-        times = [datetime.fromisoformat(text).timestamp() for text in re.findall(r"^<5>godwitd: (\S+) ready", whole(log), re.M)]
+        times = [datetime.fromisoformat(text).timestamp() for text in re.findall(r"^notice  godwitd: (\S+) ready", whole(log), re.M)]
         assert len(times) == 3 and BEGAN < times[0] < times[1] < times[2] < time.time(), times
         lines, current = whole(log).splitlines(keepends=True), log.read_text().count("\n")
         for count in 0, 1, current, current + 1, current + 200, len(lines) + 1:
@@ -64,6 +68,7 @@ def it_chooses_the_host_as_other_commands_do() -> None:
         token = user.json(*PUBLISH)["token"]
         island = user.json("up", "--join", token, "--name", "gpu0")
         assert (name_in(), name_in("--name", "gpu0"), name_in("--run", island["run"])) == ("trainer", "gpu0", "gpu0")
+        assert user.run("logs").startswith("godwit logs: this is the log of trainer; --name chooses")
         user.run("down", "--name", "trainer")
         assert name_in() == "gpu0"
         user.run("down", "--all")

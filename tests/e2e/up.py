@@ -30,6 +30,7 @@ def three_commands_on_one_machine() -> None:
         trainer = user.json(*PUBLISH)
         token = Path(trainer["token"])
         assert f"godwit up --join {token}" in said and "godwit-join-1" not in said, said
+        assert trainer["monitor"] == "127.0.0.1:7600", "the README names another address of the status page"
         assert not trainer["started"] and token.stat().st_mode & 0o77 == 0, trainer
         assert trainer["config"] == str(user.home / ".config/godwit/trainer.conf"), trainer
         island = user.json("up", "--join", token, "--region", "us-east")

@@ -115,7 +115,7 @@ static int find_log(struct args *a, char path[PATH_MAX])
 		return host_ambiguous(a, &hosts, CHOOSE_BY_NAME);
 	if (!name)
 		return find_log_of_daemon(a, run, path);
-	if (hosts.n > 1 && isatty(STDERR_FILENO))
+	if (hosts.n > 1)
 		(void)fprintf(stderr, "godwit logs: this is the log of %s; --name chooses another host\n", name);
 	return find_log_of_host(a, name, path);
 }
@@ -149,6 +149,7 @@ static int run(struct args *a)
 	if (err)
 		return err;
 	log_reader_init(&reader, path, 0);
+	reader.names_levels = true;
 	err = log_reader_seek_last(&reader, lines);
 	if (err && (err != ENOENT || !follows(a))) /* The daemon makes the file again with its next line. */
 		return gw_diag_set(&a->why, gw_err_from_errno(err), "cannot read %s: %s", path, strerror(err));

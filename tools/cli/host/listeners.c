@@ -172,10 +172,24 @@ static void ask_provider(struct outside *out, uint64_t *inner)
 	}
 }
 
-/* A host on loopback needs no well-known ports, so it leaves them to hosts that a firewall must let through. */
 static unsigned private_block(void)
 {
 	return FIRST_PRIVATE_BLOCK + BLOCK_STEP * (unsigned)(gw_clock_wall_ns() / 1000 % PRIVATE_BLOCKS);
+}
+
+/* A host on loopback leaves the mesh's well-known ports to hosts that a firewall must let through. People look for a
+ * trainer's status page at the well-known port in any case, so that port is chosen by itself. */
+static int choose_new_ports(struct host *h, const struct outside *out, unsigned given, unsigned *control)
+{
+	const unsigned block = is_loopback(out->host) ? private_block() : FIRST_BLOCK;
+	unsigned page = h->cfg.publish_policy[0] && port_is_free(FIRST_BLOCK) ? FIRST_BLOCK : block;
+	int err = ports_choose(h, block + 1, BLOCK_STEP, BLOCK_PORTS - 1, control);
+
+	if (!err)
+		err = ports_choose(h, page, BLOCK_STEP, 1, &page);
+	while (!err && ((given && page >= given && page < given + BLOCK_PORTS - 1) || page == out->port))
+		err = ports_choose(h, page + BLOCK_STEP, BLOCK_STEP, 1, &page);
+	return err ? err : HOST_SET(h, monitor_listen, "127.0.0.1:%u", page);
 }
 
 static int choose_outside(struct host *h, const char *fallback, struct outside *out, uint64_t *port)
@@ -219,23 +233,18 @@ int configure_network(struct host *h, const char *fallback)
 	const struct gw_config *c = &h->cfg;
 	struct inside in = {port_of(c->network_control), port_of(c->network_bulk), port_of(c->network_join), 0};
 	struct outside out = {"", 0};
-	unsigned block = 0;
+	unsigned control = 0;
 	uint64_t port = 0;
 	int err = arg_u64(h->a, "port", 1, 65533, &port);
 
 	if (!err)
 		err = choose_outside(h, fallback, &out, &port);
 	if (!err && host_is_new(h))
-		err = ports_choose(h, is_loopback(out.host) ? private_block() : FIRST_BLOCK, BLOCK_STEP, BLOCK_PORTS,
-				   &block);
-	if (!err && block && ((port && block >= port && block < port + 3) || block == out.port))
-		block += BLOCK_STEP;
-	if (!err && block)
-		err = HOST_SET(h, monitor_listen, "127.0.0.1:%u", block);
-	if (err || !(port || block || arg_value(h->a, "advertise") || arg_value(h->a, "via")))
+		err = choose_new_ports(h, &out, (unsigned)port, &control);
+	if (err || !(port || control || arg_value(h->a, "advertise") || arg_value(h->a, "via")))
 		return err;
-	if (port || block || in.bulk == in.control) {
-		in.control = port ? (unsigned)port : block ? block + 1 : in.control;
+	if (port || control || in.bulk == in.control) {
+		in.control = port ? (unsigned)port : control ? control : in.control;
 		in.bulk = in.control + 1;
 		in.join = c->publish_policy[0] || in.join ? in.control + 2 : 0;
 	}

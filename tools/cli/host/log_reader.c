@@ -6,10 +6,11 @@
 #include <limits.h>
 #include <poll.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { CHUNK_BYTES = 64 << 10 };
+enum { CHUNK_BYTES = 64 << 10, PREFIX_BYTES = 3 };
 
 void log_reader_init(struct log_reader *r, const char *path, off_t offset)
 {
@@ -82,24 +83,64 @@ int log_reader_seek_last(struct log_reader *r, uint64_t lines)
 	return 0;
 }
 
+static int write_all(int out, const char *p, size_t n)
+{
+	while (n) {
+		const ssize_t written = write(out, p, n);
+
+		if (written < 0 && errno != EAGAIN && errno != EINTR)
+			return errno;
+		if (written < 0) {
+			(void)poll(&(struct pollfd){.fd = out, .events = POLLOUT}, 1, -1);
+			continue;
+		}
+		p += written;
+		n -= (size_t)written;
+	}
+	return 0;
+}
+
+/* Returns the word for the level whose prefix begins the line, or NULL. */
+static const char *level_of(const char *line, size_t n)
+{
+	static const char *const words[] = {"error   ", "warning ", "notice  ", "info    ", "debug   "};
+
+	if (n < PREFIX_BYTES || line[0] != '<' || line[1] < '3' || line[1] > '7' || line[2] != '>')
+		return NULL;
+	return words[line[1] - '3'];
+}
+
+/* A prefix that the end of the text may have cut is left for the next read. */
+static int copy_lines(struct log_reader *r, int out, const char *text, size_t n)
+{
+	int err = 0;
+
+	for (size_t at = 0, length; !err && at < n && (!at || n - at >= PREFIX_BYTES); at += length) {
+		const char *line = text + at, *end = memchr(line, '\n', n - at);
+		const char *level = r->names_levels && !r->is_within_line ? level_of(line, n - at) : NULL;
+		const size_t skipped = level ? PREFIX_BYTES : 0;
+
+		length = end ? (size_t)(end + 1 - line) : n - at;
+		err = level ? write_all(out, level, strlen(level)) : 0;
+		if (!err)
+			err = write_all(out, line + skipped, length - skipped);
+		r->is_within_line = !end;
+		r->offset += (off_t)length;
+	}
+	return err;
+}
+
 static int copy_rest(struct log_reader *r, int out)
 {
 	char text[CHUNK_BYTES];
 	struct stat st;
+	int err = 0;
 
 	if (!fstat(r->fd, &st) && st.st_size < r->offset) /* Another program has truncated the file. */
 		r->offset = 0;
-	for (ssize_t n; (n = pread(r->fd, text, sizeof text, r->offset)) > 0;) {
-		const ssize_t written = write(out, text, (size_t)n);
-
-		if (written >= 0)
-			r->offset += written;
-		else if (errno == EAGAIN || errno == EINTR)
-			(void)poll(&(struct pollfd){.fd = out, .events = POLLOUT}, 1, -1);
-		else
-			return errno;
-	}
-	return 0;
+	for (ssize_t n; !err && (n = pread(r->fd, text, sizeof text, r->offset)) > 0;)
+		err = copy_lines(r, out, text, (size_t)n);
+	return err;
 }
 
 /* The path is opened first. If it names a new file, the old one is therefore complete when its rest is copied. */

@@ -14,6 +14,8 @@ struct log_reader {
 	const char *path;
 	int fd; /* It is -1 until the file has been opened. */
 	off_t offset;
+	bool names_levels; /* A word replaces journald's prefix, such as "<5>", at the start of each line. */
+	bool is_within_line;
 };
 
 /* Begins at that offset of the current file, which need not exist yet. `path` must outlive the reader. */
