@@ -97,7 +97,8 @@ class Story(Fleet):
         self.trainer.restart()
         self.await_totals("first", steps=7)
         assert list(self.runs()) == ["second", "first"] and len(self.west.json("ledger", "--steps")["steps"]) == 1
-        for name in "first", steps["run"][:8]:
+        assert (earlier_id := steps["abandoned"][0]["run"]) != steps["run"]
+        for name in "first", steps["run"][:8], earlier_id[:8]:
             assert self.west.json("ledger", "--steps", "--run-name", name) == steps
         assert [record["version"] for record in steps["abandoned"]] == [3, 4, 5, 6], steps
         assert "no run has the name" in self.west.command("ledger", "--steps", "--run-name", "third", ok=(1,)).stderr

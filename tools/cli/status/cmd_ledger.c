@@ -246,21 +246,49 @@ static void show_runs(struct sheet *s, const json_t *doc, size_t last)
 	sheet_say(s, INK_NOTE, 0, NO_RUNS);
 }
 
+/* A run gets a new ID whenever it goes back, and only its step records have the earlier ones. */
+static const json_t *find_by_earlier_id(struct args *a, const json_t *runs, const char *earlier)
+{
+	const json_t *run;
+	size_t i;
+
+	json_array_foreach(runs, i, run)
+	{
+		uint8_t id[GW_RUN_BYTES];
+		bool has_it;
+		json_t *doc;
+
+		if (doc_text(run, "adapter")[0] || gw_unhex(id, sizeof id, doc_text(run, "run")))
+			continue;
+		if (survey(a, gw_history_question(gw_text_of(""), gw_steps_query_of(id)), 0, &doc))
+			return NULL;
+		has_it = run_table_find(json_object_get(doc, "steps"), earlier) ||
+			 run_table_find(json_object_get(doc, "abandoned"), earlier);
+		json_decref(doc);
+		if (has_it)
+			return run;
+	}
+	return NULL;
+}
+
 /* Finds the query for the steps of the run that --run-name names. */
 static int find_run(struct args *a, uint64_t *query)
 {
 	const char *name = arg_value(a, "run-name");
 	uint8_t id[GW_RUN_BYTES];
-	const json_t *runs;
+	const json_t *runs, *run;
 	json_t *doc;
 	int err = survey(a, gw_history_question(gw_text_of(""), GW_RUNS_QUERY), 0, &doc);
 
 	if (err)
 		return err;
 	runs = json_object_get(doc, "runs");
+	run = run_table_find(runs, name);
+	if (!run && !name[strspn(name, "0123456789abcdef")])
+		run = find_by_earlier_id(a, runs, name);
 	if (json_is_null(runs))
 		err = gw_diag_set(&a->why, GW_ENOTREADY, NO_RUNS);
-	else if (gw_unhex(id, sizeof id, doc_text(run_table_find(runs, name), "run")))
+	else if (gw_unhex(id, sizeof id, doc_text(run, "run")))
 		err = gw_diag_set(&a->why, GW_ENOENT, "no run has the name or ID %s; godwit ledger lists the runs", name);
 	else
 		*query = gw_steps_query_of(id);
