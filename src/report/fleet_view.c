@@ -49,8 +49,8 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 		return GW_ROW_DRAINED;
 	if (h->is_held)
 		return GW_ROW_HELD;
-	if (h->served < 0 && h->trouble == GW_TROUBLE_ENGINE_BUSY)
-		return GW_ROW_CATCHING_UP;
+	if (h->trouble == GW_TROUBLE_ENGINE_BUSY)
+		return GW_ROW_LONG_STEP;
 	if (h->served < 0)
 		return h->ranks && h->state != GW_HOST_WAITING ? GW_ROW_CATCHING_UP : GW_ROW_STARTING;
 	return gw_record_lag(h, head) > UPDATING_LAG ? GW_ROW_CATCHING_UP : GW_ROW_SERVING;
@@ -61,7 +61,8 @@ static int urgency_of_state(enum gw_row_state state)
 	static const int urgencies[GW_ROW_STATES] = {
 		[GW_ROW_DOWN] = 11,    [GW_ROW_STUCK] = 10,	 [GW_ROW_UNKNOWN] = 9,	  [GW_ROW_DISCONNECTED] = 8,
 		[GW_ROW_DRAINED] = 7,  [GW_ROW_LEAVING] = 6,	 [GW_ROW_RESTARTING] = 5, [GW_ROW_QUEUED] = 4,
-		[GW_ROW_STARTING] = 3, [GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,	  [GW_ROW_SERVING] = 0};
+		[GW_ROW_STARTING] = 3, [GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,	  [GW_ROW_SERVING] = 0,
+		[GW_ROW_LONG_STEP] = 2};
 
 	return urgencies[state];
 }
@@ -200,8 +201,6 @@ static enum gw_row_state state_of_lost_island(const struct gw_view_island *it)
 {
 	if (it->row.fails || it->trouble == GW_TROUBLE_ENGINE_GONE)
 		return GW_ROW_DOWN;
-	if (it->trouble == GW_TROUBLE_ENGINE_BUSY && it->row.is_connected)
-		return GW_ROW_CATCHING_UP;
 	switch (it->hosts_state) {
 	case GW_ROW_STUCK:
 		return GW_ROW_DOWN;
@@ -224,6 +223,9 @@ static void settle_state(struct gw_view_island *it)
 		/* The pool knows nothing of a drain, and takes a long one for an engine that does not come back. */
 		it->row.state = GW_ROW_DRAINED;
 		it->row.reason.n = 0;
+	} else if (it->trouble == GW_TROUBLE_ENGINE_BUSY && it->row.is_connected && !it->row.fails &&
+		   listed <= GW_ROW_SERVING) {
+		it->row.state = GW_ROW_LONG_STEP; /* The pool sees only that the island falls behind, or has left. */
 	} else if (listed == GW_ROW_STARTING && it->hosts_state == GW_ROW_DOWN) {
 		it->row.state = GW_ROW_DOWN;
 	} else if (listed == GW_ROW_STARTING && it->row.has_served) {

@@ -25,7 +25,7 @@ from messages_ref import read_table, unpack
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
 RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
 SEEDING, SUSPECT, DOWN, CRASHED = 7, 8, 3, 31
-ENGINE_GONE, DRAINING, NO_ENGINE = 12, 16, 17
+ENGINE_GONE, DRAINING, NO_ENGINE, ENGINE_BUSY = 12, 16, 17, 50
 QUEUED, STARTING, SERVES, HELD, STUCK = 0, 1, 3, 4, 5
 HAS_SERVED, CONNECTED, FAILS = 2, 4, 8
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
@@ -236,12 +236,14 @@ def only_a_new_island_is_starting(d: Daemon) -> None:
         (STARTING, there, {"trouble": ENGINE_GONE}, "down"), (STARTING, there, {"trouble": ENGINE_SILENT}, "down"),
         (STARTING, there | FAILS, {}, "down"), (STARTING, there, silent, "unknown"), (STARTING, lost, {}, "disconnected"),
         (STARTING, there, drained, "drained"), (STUCK, there, drained, "drained"), (STUCK, there, no_engine, "stuck"),
-        (SERVES, there, {"trouble": ENGINE_GONE}, "serving"), (SERVES, there, silent, "serving")]
+        (SERVES, there, {"trouble": ENGINE_GONE}, "serving"), (SERVES, there, silent, "serving"),
+        (SERVES, there, {"trouble": ENGINE_BUSY}, "long_step"), (STARTING, there, {"trouble": ENGINE_BUSY, "served": -1}, "long_step")]
     d.has(with_pool([host(i, **case[2]) for i, case in enumerate(cases) if case[2] is not None],
                     [row(f"island-{i}", case[0], version=7 if case[0] == SERVES else -1, flags=case[1]) for i, case in enumerate(cases)]))
     shown = {i["name"]: i["state"] for i in json.loads(d.says(4, "health", "--json"))["fleet"]["islands"]}
     assert shown == {f"island-{i}": case[3] for i, case in enumerate(cases)}, shown
-    assert ("19 islands: 2 serving the newest version, 3 starting, 3 restarting, 2 drained, 1 disconnected, 6 down, 1 stuck, 1 not heard from"
+    assert ("21 islands: 2 serving the newest version, 2 waiting for an engine's long step, 3 starting, 3 restarting, 2 drained, "
+            "1 disconnected, 6 down, 1 stuck, 1 not heard from"
             in " ".join(lines_of(d.says(4, "health"))))
 
 

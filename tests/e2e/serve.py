@@ -118,6 +118,45 @@ def a_checkpoint_stays_until_its_engine_has_loaded_it() -> None:
         wait_for("the old checkpoint is removed", 120, lambda: not first.exists(), [])
 
 
+def a_planned_restart_is_no_trouble() -> None:
+    """Each start reads the pipe, and the version after the first needs a restart."""
+    def code() -> str:
+        return (hosts_of(user.json("health", code=None))["gpu0"]["trouble"] or {}).get("code", "")
+
+    with ready_to_serve() as user:
+        log, pipe = user.home / "serve.log", user.home / "pipe"
+        os.mkfifo(pipe)
+        user.start(log, "serve", "vllm", "--loads-until", pipe)
+        pipe.open("w").close()
+        serving(log, 1)
+        model = shutil.copytree(VERSIONS[0], user.home / "other")
+        (model / "config.json").write_text(json.dumps(json.loads((model / "config.json").read_text()) | {"rope_theta": 1}))
+        user.run("seed", "publish", model, "--run-name", "other")
+        with pipe.open("w"):
+            assert "the new version has another config.json" in log.read_text()
+            assert code() in ("no_engine", "reloads"), user.run("health", code=None)
+            os.kill(Host(user, "gpu0").daemon(), signal.SIGTERM)
+            says(log, "waiting until `godwit up` starts it again")
+            user.run("up", "--name", "gpu0")
+            wait_for("the new daemon learns that the engine is starting", 60, lambda: code() == "no_engine")
+        pid = get(f"{serving(log, 2)}/v1/models")["pid"]
+        os.kill(pid, signal.SIGKILL)
+        with pipe.open("w"):
+            wait_for("a death is a trouble", 60, lambda: code() == "engine_gone")
+
+
+def a_signal_counts_while_the_daemon_restarts() -> None:
+    """The first `serve` restarts the daemon to open a gate. The signal comes as soon as the new one exists."""
+    with ready_to_serve() as user:
+        serve = user.start(log := user.home / "serve.log", "serve", "--name", "gpu0", "vllm")
+        children = Path(f"/proc/{serve.pid}/task/{serve.pid}/children")
+        says(log, "restarting the daemon")
+        new = wait_for("the new daemon", 60, lambda: children.read_text().split(), every=0.001)[0]
+        serve.terminate()
+        assert serve.wait(120) == 0, log.read_text()
+        assert is_gone(int(new)) and "gpu0 has left the mesh" in log.read_text() and "starting vllm" not in log.read_text()
+
+
 def only_the_first_node_has_a_gate() -> None:
     with User() as user:
         token, logs = begin(user), [user.home / f"gpu{n}.log" for n in range(3)]
@@ -365,4 +404,5 @@ if __name__ == "__main__":
                        only_real_work_keeps_a_stalled_engine, a_cost_is_shown_and_is_no_trouble, an_engine_with_lora_can_load_adapters,
                        a_checkpoint_stays_until_its_engine_has_loaded_it, an_engine_that_ignores_weights_is_not_started_again,
                        a_worker_that_its_server_has_reaped_is_lost_but_a_helper_is_none, an_engine_needs_a_tokenizer,
-                       an_engine_that_lacks_a_hook_is_not_started_again))
+                       an_engine_that_lacks_a_hook_is_not_started_again, a_planned_restart_is_no_trouble,
+                       a_signal_counts_while_the_daemon_restarts))

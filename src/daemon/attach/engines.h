@@ -37,6 +37,8 @@ struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e);
 struct gw_supervision {
 	char failure[257];
 	uint64_t patience_ns;
+	/* Until then, the engine of that gate is being started, and is not missed. */
+	uint64_t starting_until_ns[GW_ENGINES_MAX];
 };
 struct gw_supervision *gw_engines_supervision(struct gw_engines *e);
 

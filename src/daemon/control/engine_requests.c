@@ -6,7 +6,11 @@
 
 #include "base/path.h"
 #include "base/utf8.h"
+#include "io/os/clock.h"
 #include "report/record.h"
+
+/* `godwit serve` repeats that it is starting an engine, except while it waits for the last one to end. */
+#define START_BELIEVED_NS 60000000000ull
 
 /* A patch file on its way into the engine. */
 struct file_patch {
@@ -111,6 +115,8 @@ static void status(struct gw_engine_requests *r, uint64_t who, const struct gw_m
 		(void)snprintf(s->failure, sizeof s->failure, "%.*s", (int)m->engine_failure.n, m->engine_failure.p);
 	if (m->patience_ns)
 		s->patience_ns = m->patience_ns;
+	if (m->gate && m->gate <= GW_ENGINES_MAX)
+		s->starting_until_ns[m->gate - 1] = m->is_starting ? gw_clock_mono_ns() + START_BELIEVED_NS : 0;
 	if (i == n) /* what the last one left behind */
 		send_status(r, who, 0, 0);
 	for (; i < n; i = next) {

@@ -19,6 +19,7 @@ struct gw_rollout_engine {
 	int poisoned;            /* also while it is being cured */
 	uint64_t back_by_ns;     /* it has left to load a version, and is not missed until then; 0 */
 	uint64_t left_with;      /* the hash of the error that it left with */
+	uint64_t ended_with;     /* the hash of its error when it last stopped serving */
 	struct {
 		uint8_t run[GW_RUN_BYTES];
 		uint64_t version, commits;

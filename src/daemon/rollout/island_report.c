@@ -55,6 +55,18 @@ static int is_away(const struct gw_rollout_engine *e)
 	return gw_loop_now_ns(e->rollout->env->loop) < e->back_by_ns;
 }
 
+/* Returns a bit for each gate whose engine `godwit serve` is starting, so that its absence is no fault. */
+static uint64_t starting_gates(const struct gw_rollout *i)
+{
+	const struct gw_supervision *s = gw_engines_supervision(i->engines);
+	const uint64_t now_ns = gw_clock_mono_ns();
+	uint64_t gates = 0;
+
+	for (uint32_t k = 0; k < GW_ENGINES_MAX; k++)
+		gates |= (uint64_t)(now_ns < s->starting_until_ns[k]) << k;
+	return gates;
+}
+
 /* Any error but the one that says why it loads. */
 static int is_refused(const struct gw_rollout_engine *e, const struct gw_engine_status *st)
 {
@@ -69,6 +81,8 @@ static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 	struct gw_engine_status st;
 
 	gw_engines_status(e->rollout->engines, e->index, &st);
+	if (!st.ranks && error_hash(&st) == e->ended_with && starting_gates(e->rollout))
+		st.last_error[0] = 0; /* It says why the engine needed the restart. */
 	all->present += st.ranks || is_away(e) || busy_ns;
 	all->away += is_away(e) || (busy_ns && st.state == GW_ENGINE_DETACHED);
 	all->busy += busy_ns != 0;
@@ -110,7 +124,9 @@ static enum gw_engine_notice notice_of(const struct gw_rollout *i, const struct 
 {
 	const enum gw_engine_notice kind = gw_engine_notice_kind(gw_engines_notice(i->engines, text));
 	const uint64_t stall_ns = i->env->cfg->limits_stall;
-	const int is_overdue = stall_ns && all->busy_ns >= gw_max_u64(stall_ns, GW_ENGINE_STEP_NS);
+	/* `godwit serve` sees whether the engine works, and ends one that hangs. */
+	const uint64_t patience_ns = gw_max_u64(gw_engines_supervision(i->engines)->patience_ns, GW_ENGINE_STEP_NS);
+	const int is_overdue = stall_ns && all->busy_ns >= gw_max_u64(stall_ns, patience_ns);
 	uint32_t unattached = 0;
 	struct gw_gate *g;
 
@@ -172,7 +188,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_DISK;
 	if (gates_down(i->gates, GW_DOWN_SILENT) > gw_min_u64(all->busy, all->stalled)) /* A long step generates nothing. */
 		return GW_TROUBLE_ENGINE_SILENT;
-	if (all->present + (uint32_t)__builtin_popcountll(i->retired) < i->expected && !all->s.draining)
+	if (all->present + (uint32_t)__builtin_popcountll(i->retired | starting_gates(i)) < i->expected && !all->s.draining)
 		return GW_TROUBLE_ENGINE_GONE;
 	if (all->has_failed)
 		return GW_TROUBLE_ENGINE_FAILED;
@@ -385,8 +401,14 @@ static void noted(struct gw_rollout *i)
 
 void gw_rollout_note_state(struct gw_rollout_engine *e, enum gw_engine_state state)
 {
+	struct gw_engine_status st;
+
 	if (state != GW_ENGINE_DETACHED && state != GW_ENGINE_POISONED)
 		return;
+	if (e->proven.holds || e->poisoned) {
+		gw_engines_status(e->rollout->engines, e->index, &st);
+		e->ended_with = error_hash(&st);
+	}
 	e->proven.holds = 0;
 	e->poisoned = state == GW_ENGINE_POISONED;
 }

@@ -9,6 +9,7 @@
 
 #include "io/os/sockets/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/supervise.h"
 
 enum { FIRST_GATE_PORT = 8100, ENGINE_PORTS = 10000 };
@@ -181,6 +182,7 @@ static int choose_gate(struct serve *s, const char *file)
 		s->a->why.text[0] = 0;
 		err = s->lock < 0 ? take_gate(s, i) : 0;
 		found = !err;
+		s->gate_index = i;
 		memcpy(s->gate, gates.listen[i], sizeof s->gate);
 		memcpy(s->address, gates.engine[i], sizeof s->address);
 	}
@@ -301,8 +303,12 @@ static int serve(struct serve *s)
 static int run(struct args *a)
 {
 	struct serve s = {.a = a, .lock = -1};
-	int err = engine_open(&s.engine, a);
+	int err;
 
+	/* A signal must also end the command in order while it restarts its daemon, or is a container's first process.
+	 */
+	ending_catch();
+	err = engine_open(&s.engine, a);
 	if (!err)
 		err = serve(&s);
 	engine_close(&s.engine);

@@ -342,32 +342,35 @@ static void on_signal(int signo)
 	interrupted = signo;
 }
 
-/* The daemon answers a request only after everything has started. A signal ends the wait and the daemon. */
+/* The daemon answers a request only after everything has started. A signal ends the wait and the daemon, even if that
+ * has answered meanwhile. A command that ends in order keeps its own handlers, and only its second signal does so. */
 static int await_start(struct host *h, pid_t pid, int log, off_t from)
 {
-	struct sigaction catch = {.sa_handler = on_signal}, old_int, old_term;
+	const struct sigaction catch = {.sa_handler = on_signal}, *own = ending_is_caught() ? NULL : &catch;
+	struct sigaction old_int, old_term;
 	struct gw_diag ignored = {""};
-	int status = 0, err = GW_EAGAIN;
+	bool has_ended = false;
+	int status = 0;
 
 	interrupted = 0;
-	(void)sigaction(SIGINT, &catch, &old_int);
-	(void)sigaction(SIGTERM, &catch, &old_term);
-	while (err == GW_EAGAIN) {
-		if (interrupted) {
-			(void)kill(pid, SIGKILL);
-			(void)waitpid(pid, NULL, 0);
-			err = gw_diag_set(&h->a->why, GW_EINTR, "interrupted");
-		} else if (waitpid(pid, &status, WNOHANG) == pid) {
-			err = h->joins_only && !status ? 0 : report_failure(h, log, from, status);
-		} else if (daemon_pid(h->cfg.host_run) == pid && !ask_settings(h->cfg.host_run, 0, NULL, &ignored)) {
-			err = 0;
-		} else {
-			(void)poll(NULL, 0, POLL_MS);
-		}
+	(void)sigaction(SIGINT, own, &old_int);
+	(void)sigaction(SIGTERM, own, &old_term);
+	while (!interrupted && !ending_is_urgent()) {
+		has_ended = waitpid(pid, &status, WNOHANG) == pid;
+		if (has_ended ||
+		    (daemon_pid(h->cfg.host_run) == pid && !ask_settings(h->cfg.host_run, 0, NULL, &ignored)))
+			break;
+		(void)poll(NULL, 0, POLL_MS);
 	}
 	(void)sigaction(SIGINT, &old_int, NULL);
 	(void)sigaction(SIGTERM, &old_term, NULL);
-	return err;
+	if (has_ended)
+		return h->joins_only && !status ? 0 : report_failure(h, log, from, status);
+	if (!interrupted && !ending_is_urgent())
+		return 0;
+	(void)kill(pid, SIGKILL);
+	(void)waitpid(pid, NULL, 0);
+	return gw_diag_set(&h->a->why, GW_EINTR, "interrupted");
 }
 
 static int start(struct host *h, const char *token)

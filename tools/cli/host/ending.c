@@ -9,6 +9,7 @@
 
 static _Atomic uint64_t began_ns;
 static volatile sig_atomic_t first, is_urgent;
+static bool is_caught;
 
 void ending_begin(int signo)
 {
@@ -35,6 +36,12 @@ void ending_catch(void)
 	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
 		if (signals[i] != SIGHUP || sigaction(SIGHUP, NULL, &old) || old.sa_handler != SIG_IGN)
 			(void)sigaction(signals[i], &catch, NULL);
+	is_caught = true;
+}
+
+int ending_is_caught(void)
+{
+	return is_caught;
 }
 
 int ending_signal(void)

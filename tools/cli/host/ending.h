@@ -4,6 +4,7 @@
 
 /* From now on SIGINT, SIGTERM and SIGHUP only interrupt waits. Under nohup, SIGHUP stays ignored. */
 void ending_catch(void);
+int ending_is_caught(void);
 /* Counts as the first signal, unless one has come. */
 void ending_begin(int signo);
 /* Returns the first signal, or 0. */

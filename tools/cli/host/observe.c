@@ -44,9 +44,11 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 {
 	struct daemon_view *d = &out->daemon;
 	const int is_only = !strchr(s->cfg.gate_listen, ',');
-	struct gw_msg request = {
-		.type = GW_MSG_ctl_status,
-		.u.ctl_status = {.engine_failure = gw_text_of(s->failure), .patience_ns = s->patience_ns}};
+	struct gw_msg request = {.type = GW_MSG_ctl_status,
+				 .u.ctl_status = {.engine_failure = gw_text_of(s->failure),
+						  .patience_ns = s->patience_ns,
+						  .gate = s->gate_index + 1,
+						  .is_starting = s->is_starting}};
 	struct gw_msg answer;
 	const struct gw_m_ctl_engine *e = &answer.u.ctl_engine;
 	struct gw_diag ignored = {""};

@@ -98,6 +98,7 @@ static bool take_look(struct driver *d, struct look *l)
 	struct serve *s = d->s;
 
 	*l = (struct look){.has_died = runs_engine && engine_has_ended(&s->engine, &d->status)};
+	s->is_starting = !s->failure[0] && !l->has_died && !supervisor_has_verified_engine(&d->machine);
 	reap_others(s->engine.pid);
 	if (!ending_signal())
 		observe(s);
@@ -195,6 +196,9 @@ static void end(struct driver *d, const struct look *l)
 		(void)fprintf(stderr, "godwit: stopping %s\n", s->a->pos[0]);
 	else
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], d->reason);
+	s->is_starting = end_is_planned(cause);
+	if (s->is_starting) /* The daemon must know that before it misses the engine. */
+		observe(s);
 	if (cause == END_STREAM_FAILED)
 		engine_kill(&s->engine); /* Its workers wait for the stream, and have no requests to finish. */
 	if (s->engine.pid)
@@ -276,6 +280,7 @@ static int supervise_precision(struct serve *s, bool *changes_precision)
 	}
 	progress_end();
 	start_files_unlock(&d.files);
+	s->is_starting = d.changes_precision && !ending_signal();
 	if (!ending_signal()) /* That also leaves the last failure with the daemon. */
 		serve_await_detachment(s);
 	*changes_precision = d.changes_precision && !ending_signal();
@@ -290,7 +295,6 @@ int supervise(struct serve *s)
 	bool changes_precision;
 	int err;
 
-	ending_catch();
 	(void)prctl(PR_SET_CHILD_SUBREAPER, 1);
 	do {
 		err = supervise_precision(s, &changes_precision);

@@ -22,18 +22,20 @@ struct serve {
 	struct gw_config cfg;	    /* of the running daemon */
 	char host[GW_HOME_NAME];    /* its name for `godwit up`, or "" if something else keeps the daemon */
 	char gate[64], address[64]; /* of this engine's gate, and of the engine */
+	uint32_t gate_index;
 	int lock;
 	struct observation now;
 	/* Each observation tells the daemon these, as in ctl_status. */
 	char failure[GW_RECORD_ERROR_MAX + 1];
 	uint64_t patience_ns;
+	bool is_starting;
 	struct {
 		char cause[sizeof(struct observation){}.cause], rejection[sizeof(struct base_status){}.rejection];
 		uint64_t crash_ns;
 	} shown; /* the last ones that were printed */
 };
 
-/* Runs the engine until a signal ends it or it fails too often (supervise.c). */
+/* Runs the engine until a signal ends it or it fails too often (supervise.c). It needs ending_catch(). */
 int supervise(struct serve *s);
 
 /* --- ending the engine (serve_stop.c) --- */

@@ -160,6 +160,11 @@ static inline bool end_is_planned(enum end_cause cause)
 	return cause != END_NONE && cause < END_DIED;
 }
 
+static inline bool supervisor_has_verified_engine(const struct supervisor *m)
+{
+	return m->state >= SUPERVISOR_VERIFIED && m->state <= SUPERVISOR_SERVING;
+}
+
 static inline bool end_is_final(enum end_cause cause)
 {
 	return cause >= END_INCOMPLETE;

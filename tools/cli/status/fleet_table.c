@@ -25,6 +25,7 @@ void fleet_summary(struct sheet *s, const json_t *doc)
 {
 	static const char *const others[][2] = {{"held", "held"},
 						{"catching_up", "catching up"},
+						{"long_step", "waiting for an engine's long step"},
 						{"starting", "starting"},
 						{"restarting", "restarting"},
 						{"queued", "queued"},
