@@ -17,7 +17,7 @@ programs_of_trust = tests/unit/trust tests/fuzz/fresh tests/fuzz/member tests/fu
 	tests/fuzz/token
 scripts_of_wire = tests/check_messages.sh
 programs_of_wire = tests/unit/wire tests/fuzz/message
-scripts_of_report = tests/e2e/crashes.py tests/e2e/fleet_view.py tests/e2e/health.py tests/e2e/health_screen.py
+scripts_of_report = tests/e2e/crashes.py tests/e2e/fleet_view.py tests/e2e/health.py tests/e2e/health_screen.py tests/e2e/waits.py
 programs_of_report = tests/unit/report tests/unit/steps tests/fuzz/health tests/fuzz/steps
 scripts_of_config = tests/e2e/config.py
 programs_of_config = tests/unit/config tests/fuzz/config tests/fuzz/s3

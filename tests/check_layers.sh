@@ -29,7 +29,7 @@ allowed() {
 	planner) echo "base" ;;
 	mesh | swarm | engine | gate | publish) echo "base weights patch trust wire" ;;
 	board) echo "base weights patch trust wire planner" ;;
-	pool) echo "base weights patch trust wire gate" ;;
+	pool) echo "base weights patch trust wire report gate" ;;
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
 	node) echo "base weights patch trust wire report mesh swarm board" ;;
 	io/os) echo "base weights patch trust wire" ;;

@@ -459,6 +459,9 @@ const char *godwit_publisher_step_record(struct godwit_publisher *p);
 const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p);
 /* Of the last failed call; never NULL. */
 const char *godwit_publisher_error(const struct godwit_publisher *p);
+/* After a call has returned 0 for its timeout: what the rank waits for and what would end that, as the daemon last said. It is
+ * meant for the trainer's log, and lasts until the next call. It may be empty, but is never NULL. Since 0.6.0. */
+const char *godwit_publisher_awaited(struct godwit_publisher *p);
 /* The daemon's remark on the last publication, such as what it left out or kept. It may be empty, but is never NULL. */
 const char *godwit_publisher_note(const struct godwit_publisher *p);
 

@@ -103,6 +103,11 @@ struct godwit_publisher {
 	uint8_t manifest[32]; /* that this rank has published last */
 	struct godwit_published result;
 	char note[1024];
+	/* Why it waits. The thread that steps the sender writes `heard`, and the caller copies that. Neither waits for the other. */
+	struct {
+		atomic_bool is_busy;
+		char heard[512], shown[512];
+	} awaited;
 	unsigned dense_steps; /* in a row, until the trainer has been told */
 	struct gw_put_progress progress;
 	/* projection */
@@ -170,6 +175,8 @@ float gw_put_peak(struct godwit_publisher *p, const struct gw_matrix *m, float l
 void gw_put_progress_begin(struct godwit_publisher *p, int partial);
 /* This rank has put that many more bytes, as the checkpoint stores them. */
 void gw_put_progress_add(struct godwit_publisher *p, uint64_t bytes);
+/* The daemon has said why the rank waits. The reason is empty if it does not. */
+void gw_put_progress_awaited(struct godwit_publisher *p, struct gw_text reason);
 /* The daemon has answered a ping while the trainer waits for it. */
 void gw_put_progress_heard(struct godwit_publisher *p, const struct gw_m_pub_ping *m);
 

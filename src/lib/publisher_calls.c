@@ -742,6 +742,19 @@ const char *godwit_publisher_error(const struct godwit_publisher *p)
 	return p->why.text;
 }
 
+const char *godwit_publisher_awaited(struct godwit_publisher *p)
+{
+	for (struct godwit_publisher **further = p->further; *further && !gw_sender_awaits_answer(p); further++)
+		p = *further;
+	if (!gw_sender_awaits_answer(p) || p->sender.connection.state == GW_CONNECTION_AWAY)
+		return "";
+	if (!atomic_exchange(&p->awaited.is_busy, true)) {
+		memcpy(p->awaited.shown, p->awaited.heard, sizeof p->awaited.shown);
+		p->awaited.is_busy = false;
+	}
+	return p->awaited.shown;
+}
+
 const char *godwit_publisher_note(const struct godwit_publisher *p)
 {
 	return p->note;

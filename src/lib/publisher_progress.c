@@ -61,3 +61,11 @@ void gw_put_progress_heard(struct godwit_publisher *p, const struct gw_m_pub_pin
 	(void)snprintf(label, sizeof label, "godwit: %s", gw_activity_label(m->activity));
 	show(&p->progress, label, m->done_bytes, m->total_bytes);
 }
+
+void gw_put_progress_awaited(struct godwit_publisher *p, struct gw_text reason)
+{
+	if (atomic_exchange(&p->awaited.is_busy, true))
+		return;
+	(void)snprintf(p->awaited.heard, sizeof p->awaited.heard, "%.*s", (int)reason.n, reason.n ? reason.p : "");
+	p->awaited.is_busy = false;
+}

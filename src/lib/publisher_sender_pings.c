@@ -89,6 +89,7 @@ void gw_sender_on_ping(struct godwit_publisher *p, const struct gw_m_pub_ping *m
 		p->version.is_exit_told |= m->value == GW_PING_FAREWELL;
 		p->sender.exchange.is_wait_heard |= m->value == GW_PING_WAITING;
 	}
+	gw_put_progress_awaited(p, m->awaited);
 	if (shows_daemon_progress(p))
 		gw_put_progress_heard(p, m);
 }

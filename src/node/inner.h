@@ -110,6 +110,7 @@ struct gw_node {
 	struct gw_publisher_trouble {
 		char policy[GW_POLICY_NAME_MAX + 1], text[GW_RECORD_ERROR_MAX + 1];
 		char run_name[GW_RECORD_RUN_NAME_MAX + 1];
+		uint64_t abandoned;
 		enum gw_trouble trouble;
 	} *publishers;
 	size_t publisher_count;

@@ -93,9 +93,10 @@ void gw_node_report_disk(struct gw_node *n, int err);
 /* How this host's earlier daemons ended (report/exits.h). `exits` must outlive the node. */
 struct gw_exits;
 void gw_node_report_exits(struct gw_node *n, const struct gw_exits *exits);
-/* This host publishes the policy. Sets the name of its run, and what is wrong with it or GW_TROUBLE_NONE. */
-void gw_node_report_publisher(struct gw_node *n, const char *policy, const char *run_name, enum gw_trouble trouble,
-			      const char *text);
+/* This host publishes the policy. Sets the name of its run, the version that a rollback has abandoned or 0, and what is
+ * wrong with it or GW_TROUBLE_NONE. */
+void gw_node_report_publisher(struct gw_node *n, const char *policy, const char *run_name, uint64_t abandoned,
+			      enum gw_trouble trouble, const char *text);
 /* Sets a trouble of the whole host, with its particulars; an empty text ends it. Each trouble has one reporter. */
 void gw_node_report_trouble(struct gw_node *n, enum gw_trouble trouble, const char *text);
 /* What this host has carried as a relay, which counts as traffic across its border in both directions. */

@@ -160,6 +160,7 @@ static void fill_roles(const struct gw_node *n, struct gw_r_host_status *r)
 		if (gw_text_order(gw_text_of(n->publishers[i].policy), r->policy))
 			continue;
 		r->publishes = 1;
+		r->abandoned = n->publishers[i].abandoned;
 		r->run_name = gw_text_of(n->publishers[i].run_name);
 	}
 }
@@ -213,7 +214,7 @@ static int with_lists(const struct gw_node *n, const struct gw_m_status_gather *
 		pack_flow(&flows, gw_roster_region_name(roster, i), n->traffic[i].rx_bytes);
 	if (q->last) { /* in place of the other lists */
 		gw_ledger_pack(&n->ledger, q, r->run, &ledger);
-		r->adapters.n = r->pool_table.n = 0;
+		r->adapters.n = r->pool_table.n = r->pool_waits.n = 0;
 	}
 	r->flows = (struct gw_bytes){flows.p, flows.n};
 	r->ledger = (struct gw_bytes){ledger.p, ledger.n};

@@ -91,7 +91,8 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return GW_TROUBLE_STALE;
 	if (said != GW_TROUBLE_RELOADS && falls_behind(n, i, p, words)) /* `serve` goes by that note */
 		return GW_TROUBLE_FALLING_BEHIND;
-	if (r->has_pool && n->pool->r.trouble && said != GW_TROUBLE_RELOADS) { /* `serve` goes by that note */
+	/* `serve` goes by the note about a reload while its engine is detached. Otherwise that must not hide a stuck trainer. */
+	if (r->has_pool && n->pool->r.trouble && (said != GW_TROUBLE_RELOADS || (r->ranks && n->pool->r.trouble == GW_TROUBLE_NO_ISLAND))) {
 		(void)snprintf(words, WORDS, "%.*s", (int)n->pool->r.last_error.n, n->pool->r.last_error.p);
 		return (enum gw_trouble)n->pool->r.trouble;
 	}
@@ -139,8 +140,8 @@ void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_ho
 		r->for_engines = gw_role_may(gw_roster_at(gw_mesh_roster(n->mesh), host)->record->roles, GW_RIGHT_SERVE) != 0;
 }
 
-void gw_node_report_publisher(struct gw_node *n, const char *policy, const char *run_name, enum gw_trouble trouble,
-			      const char *text)
+void gw_node_report_publisher(struct gw_node *n, const char *policy, const char *run_name, uint64_t abandoned,
+			      enum gw_trouble trouble, const char *text)
 {
 	struct gw_publisher_trouble *own = publisher_of(n, policy);
 
@@ -153,6 +154,7 @@ void gw_node_report_publisher(struct gw_node *n, const char *policy, const char 
 		(void)snprintf(own->policy, sizeof own->policy, "%s", policy);
 	}
 	(void)gw_utf8_clean(own->run_name, sizeof own->run_name, run_name);
+	own->abandoned = abandoned;
 	own->trouble = trouble;
 	(void)gw_utf8_clean(own->text, sizeof own->text, text);
 }

@@ -5,11 +5,12 @@ libgw_pool_la_SOURCES += src/pool/routing_inside.h src/pool/routing_targets.c sr
 libgw_pool_la_SOURCES += src/pool/engine_load.c src/pool/engine_load.h src/pool/outlier.c src/pool/outlier.h
 libgw_pool_la_SOURCES += src/pool/fleet.c src/pool/fleet.h src/pool/fleet_inside.h src/pool/fleet_island.h src/pool/fleet_holds.c src/pool/fleet_nodes.c \
 	src/pool/fleet_placement.c src/pool/fleet_plan.c src/pool/fleet_record.c src/pool/fleet_islands.c src/pool/fleet_scalers.c \
-	src/pool/fleet_outage.c src/pool/fleet_shares.c src/pool/fleet_state.c src/pool/fleet_text.c src/pool/fleet_work.c
+	src/pool/fleet_shares.c src/pool/fleet_state.c src/pool/fleet_text.c src/pool/fleet_work.c
 libgw_pool_la_SOURCES += src/pool/adapter_list.c src/pool/adapter_list.h
 libgw_pool_la_SOURCES += src/pool/step_meter.c src/pool/step_meter.h src/pool/rollout_counts.c \
 	src/pool/rollout_counts.h
 libgw_pool_la_SOURCES += src/pool/waiting.c src/pool/waiting.h
+libgw_pool_la_SOURCES += src/pool/fleet_census.c src/pool/waiters.c src/pool/waiters.h
 libgw_pool_la_SOURCES += src/pool/attempts.c src/pool/attempts.h src/pool/crashes.c src/pool/crashes.h \
 	src/pool/retries.c src/pool/retries.h
 libgw_pool_la_SOURCES += src/pool/routing_choice.c src/pool/routing_rules.c

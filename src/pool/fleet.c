@@ -91,8 +91,6 @@ void gw_fleet_note_newest(struct gw_fleet *f, const uint8_t run[16], uint64_t ve
 	/* After a restart of the pool it is usually the one that was saved, which needs no island. */
 	if (f->any_newest && f->newest == version && !memcmp(f->newest_run, run, sizeof f->newest_run))
 		return;
-	if (!gw_is_same_job(f->newest_run, run))
-		f->outage = (struct gw_fleet_outage){0};
 	f->any_newest = 1;
 	memcpy(f->newest_run, run, sizeof f->newest_run);
 	f->newest = version;
@@ -204,7 +202,6 @@ void gw_fleet_tick(struct gw_fleet *f, int is_active, uint64_t now_ns)
 	gw_fleet_review_scalers(f);
 	gw_demand_observe(&f->demand, f->routing, gw_fleet_count(f, NULL, 0).in_service, is_active);
 	f->changes += f->demand.wanted != wanted;
-	gw_fleet_watch_outage(f, gw_fleet_count(f, NULL, 0).ready);
 	gw_fleet_plan(f);
 }
 

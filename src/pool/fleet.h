@@ -66,14 +66,6 @@ struct gw_fleet_hold {
 	struct gw_fleet_cluster *cluster; /* where it was last placed, or NULL */
 };
 
-/* A time in which rollouts find no island ready. */
-struct gw_fleet_outage {
-	uint64_t began_ns, needed_ns; /* when the first and the last one waited or was refused; 0 without an outage */
-	uint64_t refusals, new_refusals; /* until the last tick, and since then */
-	uint32_t waiting;
-	int has_had_island; /* in this run, since the pool last wanted none */
-};
-
 enum { GW_FLEET_VERSIONS_MAX = 64 };
 
 /* The latest versions of a run, the newest first. No other has been published between two of them. */
@@ -114,7 +106,6 @@ struct gw_fleet {
 	uint64_t drain_ns;  /* how long the requests that cannot move have lately taken */
 	uint64_t short_ns;  /* since when the supply has been short without rising, or 0 */
 	uint32_t supply;
-	struct gw_fleet_outage outage;
 	uint64_t named_ns[GW_FLEET_PRECISIONS_MAX]; /* when a rollout last asked for each precision, or 0 */
 	uint64_t new_tokens;			    /* generated between the last two ticks, except by held islands */
 	int has_new_tokens;			    /* An engine has told its count. */
@@ -199,13 +190,6 @@ struct gw_fleet_work {
 	int64_t queue;	      /* those that its engines have not begun */
 };
 struct gw_fleet_work gw_fleet_work_of(const struct gw_fleet *f, const struct gw_fleet_island *island);
-
-/* --- fleet_outage.c: when no island is ready --- */
-
-/* The pool has given up finding an island for a rollout. */
-void gw_fleet_note_refusal(struct gw_fleet *f);
-/* Returns 1 with a sentence if the outage is a trouble. */
-int gw_fleet_describe_outage(const struct gw_fleet *f, char text[GW_FLEET_TEXT_BYTES]);
 
 /* --- fleet_text.c: for people --- */
 

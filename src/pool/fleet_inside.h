@@ -63,9 +63,6 @@ uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_is
 /* fleet_work.c */
 void gw_fleet_count_tokens(struct gw_fleet *f);
 
-/* fleet_outage.c */
-void gw_fleet_watch_outage(struct gw_fleet *f, uint32_t ready);
-
 /* fleet_scalers.c */
 void gw_fleet_review_scalers(struct gw_fleet *f);
 

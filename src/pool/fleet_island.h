@@ -171,6 +171,8 @@ struct gw_target {
 	unsigned kind; /* enum gw_engine_kind */
 	unsigned precision;
 	enum gw_stop_notice stop;
+	uint8_t prospect, obstacle; /* as in pool_state */
+	uint64_t prospect_ns;	    /* when the first of those last changed */
 	bool keeps_kv_cache;
 	bool lacks_health_check;
 	bool reports_load; /* Otherwise the owner asks the engine for it. */

@@ -74,7 +74,7 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 
 /* --- judging --- */
 
-static int is_paused(const struct gw_routing *r, const struct gw_routed *q)
+int gw_routing_is_paused(const struct gw_routing *r, const struct gw_routed *q)
 {
 	return !q->is_light &&
 	       (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries)) &&
@@ -92,6 +92,7 @@ static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target 
 	q->tries++;
 	q->ticks = 0;
 	q->is_answering = 0;
+	q->kept_ns = 0;
 	q->sent_ns = now_ns;
 	q->outstanding_when_sent = ++t->outstanding;
 	q->turn = t->last_used = ++r->turns;
@@ -238,6 +239,8 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	struct gw_eligible s;
 	uint64_t until_ns;
 
+	if (!q->kept_ns)
+		q->kept_ns = now_ns;
 	d->request = q;
 	d->kind = GW_DECIDE_HOLD_LOST;
 	if (hold && hold->is_lost)
@@ -247,8 +250,8 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	q->trial = suspect;
 	q->rank = suspect && suspect->state != GW_PASSED ? gw_suspect_rank(suspect) : 0;
-	if (is_paused(r, q) || now_ns < q->not_before_ns || is_doubted(r, q))
-		return keep(is_paused(r, q) ? &r->queued : &r->held, q);
+	if (gw_routing_is_paused(r, q) || now_ns < q->not_before_ns || is_doubted(r, q))
+		return keep(gw_routing_is_paused(r, q) ? &r->queued : &r->held, q);
 	d->kind = GW_DECIDE_GIVE_UP;
 	gw_routing_survey(r, q, home.serial, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
@@ -285,7 +288,8 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
-			if (!is_paused(r, q) && !gw_routing_refuses(r, t, q, &no) && !gw_routing_avoids(q, t))
+			if (!gw_routing_is_paused(r, q) && !gw_routing_refuses(r, t, q, &no) &&
+			    !gw_routing_avoids(q, t))
 				return q;
 		r->freed_n -= (uint32_t)t->has_freed_room;
 		t->has_freed_room = 0;

@@ -74,6 +74,7 @@ struct gw_routed {
 	struct gw_routed_list *list;
 	struct gw_target *target; /* while it is sent */
 	struct gw_wait wait;
+	uint64_t kept_ns; /* since when it has been at the pool without being sent, or 0 */
 	uint64_t sent_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries, outstanding_when_sent;

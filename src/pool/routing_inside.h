@@ -57,6 +57,10 @@ static inline void note_freed_room(struct gw_routing *r, struct gw_target *t)
 	}
 }
 
+/* --- routing.c --- */
+
+int gw_routing_is_paused(const struct gw_routing *r, const struct gw_routed *q);
+
 /* --- routing_rules.c --- */
 
 /* Returns 1 and the refusal if the target may not get the request, however much room it has. */

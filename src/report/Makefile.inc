@@ -10,5 +10,6 @@ libgw_report_la_SOURCES += src/report/delivery.c src/report/delivery.h src/repor
 	src/report/steps.h src/report/steps_json.c src/report/steps_pack.c
 libgw_report_la_SOURCES += src/report/runs.c src/report/runs.h src/report/runs_pack.c src/report/sealed.h \
 	src/report/step_logs.c
+libgw_report_la_SOURCES += src/report/wait_list.c src/report/waits.c src/report/waits.h
 
 EXTRA_DIST += src/report/README

@@ -17,6 +17,12 @@ static int is_island_host(const struct gw_r_host_status *h)
 	return h->for_engines || (!gw_record_answered(h) && h->island.n);
 }
 
+/* Its engine was stopped on purpose. It is shown only as long as the pool's table has its island. */
+static bool is_retired(const struct gw_r_host_status *h)
+{
+	return !h->for_engines && h->prospect;
+}
+
 /* A host may have lost only one of its engines. */
 static int is_down(const struct gw_r_host_status *h)
 {
@@ -47,6 +53,8 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 		return GW_ROW_UNKNOWN;
 	if (gw_record_is_drained(h))
 		return GW_ROW_DRAINED;
+	if (is_retired(h) && h->prospect == GW_PROSPECT_NO_ENGINE)
+		return GW_ROW_STOPPED;
 	if (h->is_held)
 		return GW_ROW_HELD;
 	if (h->trouble == GW_TROUBLE_ENGINE_BUSY)
@@ -59,10 +67,10 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 static int urgency_of_state(enum gw_row_state state)
 {
 	static const int urgencies[GW_ROW_STATES] = {
-		[GW_ROW_DOWN] = 11,    [GW_ROW_STUCK] = 10,	 [GW_ROW_UNKNOWN] = 9,	  [GW_ROW_DISCONNECTED] = 8,
-		[GW_ROW_DRAINED] = 7,  [GW_ROW_LEAVING] = 6,	 [GW_ROW_RESTARTING] = 5, [GW_ROW_QUEUED] = 4,
-		[GW_ROW_STARTING] = 3, [GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,	  [GW_ROW_SERVING] = 0,
-		[GW_ROW_LONG_STEP] = 2};
+		[GW_ROW_DOWN] = 11,	[GW_ROW_STUCK] = 10,	  [GW_ROW_UNKNOWN] = 9,	   [GW_ROW_DISCONNECTED] = 8,
+		[GW_ROW_DRAINED] = 7,	[GW_ROW_LEAVING] = 6,	  [GW_ROW_RESTARTING] = 5, [GW_ROW_QUEUED] = 4,
+		[GW_ROW_STARTING] = 3,	[GW_ROW_CATCHING_UP] = 2, [GW_ROW_HELD] = 1,	   [GW_ROW_SERVING] = 0,
+		[GW_ROW_LONG_STEP] = 2, [GW_ROW_STOPPED] = 7};
 
 	return urgencies[state];
 }
@@ -190,7 +198,7 @@ static void join_hosts(struct gw_fleet_view *view)
 	for (size_t i = 0; i < view->n; i++) {
 		if (n && belongs_to(&view->islands[n - 1], &view->islands[i]))
 			add_host(&view->islands[n - 1], &view->islands[i]);
-		else
+		else if (view->islands[i].hosts_state != GW_ROW_STOPPED)
 			view->islands[n++] = view->islands[i];
 	}
 	view->n = n;
@@ -216,12 +224,13 @@ static enum gw_row_state state_of_lost_island(const struct gw_view_island *it)
 static void settle_state(struct gw_view_island *it)
 {
 	const enum gw_row_state listed = it->row.state;
+	const bool is_idle_by_order = it->hosts_state == GW_ROW_DRAINED || it->hosts_state == GW_ROW_STOPPED;
 
 	if (!it->is_in_table) {
 		it->row.state = it->hosts_state;
-	} else if (it->hosts_state == GW_ROW_DRAINED && (listed == GW_ROW_STARTING || listed == GW_ROW_STUCK)) {
-		/* The pool knows nothing of a drain, and takes a long one for an engine that does not come back. */
-		it->row.state = GW_ROW_DRAINED;
+	} else if (is_idle_by_order && (listed == GW_ROW_STARTING || listed == GW_ROW_STUCK)) {
+		/* The table takes a long drain or stop for an engine that does not come back. */
+		it->row.state = it->hosts_state;
 		it->row.reason.n = 0;
 	} else if (it->trouble == GW_TROUBLE_ENGINE_BUSY && it->row.is_connected && !it->row.fails &&
 		   listed <= GW_ROW_SERVING) {
@@ -302,7 +311,7 @@ int gw_fleet_view_make(struct gw_fleet_view *view, const struct gw_view_policy *
 	if (view->pool)
 		add_table(view, policy);
 	for (size_t i = 0; i < n; i++)
-		if (is_island_host(&hosts[i]))
+		if (is_island_host(&hosts[i]) || is_retired(&hosts[i]))
 			view->islands[view->n++] = island_of_host(policy, &hosts[i]);
 	assert(view->n <= most);
 	join_hosts(view);

@@ -13,8 +13,8 @@ enum { ROW_MAX = 1024, LENGTH_MAX = 2, OTHER_RUN = 1, HAS_SERVED = 2, CONNECTED 
 const char *gw_row_state_name(enum gw_row_state state)
 {
 	static const char *const names[GW_ROW_STATES] = {
-		"queued",  "starting", "catching_up", "serving",    "held",	    "stuck",	"leaving",
-		"unknown", "down",     "drained",     "restarting", "disconnected", "long_step"};
+		"queued",  "starting", "catching_up", "serving",    "held",	    "stuck",	 "leaving",
+		"unknown", "down",     "drained",     "restarting", "disconnected", "long_step", "stopped"};
 
 	assert(state < GW_ROW_STATES);
 	return names[state];

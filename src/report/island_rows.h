@@ -21,6 +21,7 @@ enum gw_row_state {
 	GW_ROW_RESTARTING,
 	GW_ROW_DISCONNECTED, /* Its hosts say that it serves, but the pool has lost it. */
 	GW_ROW_LONG_STEP,    /* It waits for its engine's step to end, and then takes the new version. */
+	GW_ROW_STOPPED,	     /* Its engine was stopped on purpose, and none is being started. */
 	GW_ROW_STATES
 };
 

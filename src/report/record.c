@@ -88,6 +88,26 @@ int gw_record_is_stalled(const struct gw_r_host_status *h)
 	       h->trouble == GW_TROUBLE_NO_PATH;
 }
 
+enum gw_trouble gw_record_obstacle(const struct gw_r_host_status *h)
+{
+	const enum gw_trouble t = gw_record_trouble(h);
+
+	switch (t) {
+	case GW_TROUBLE_POISONED:
+	case GW_TROUBLE_DISK:
+	case GW_TROUBLE_CONTRADICTED:
+	case GW_TROUBLE_FAILED:
+	case GW_TROUBLE_FILE_SYSTEM:
+	case GW_TROUBLE_WRONG_CHAIN:
+	case GW_TROUBLE_ENGINE_FAILED:
+	case GW_TROUBLE_PRECISION_DROPPED:
+	case GW_TROUBLE_STALE:
+		return t;
+	default:
+		return gw_trouble_is_engine_down(t) || gw_record_is_stalled(h) ? t : GW_TROUBLE_NONE;
+	}
+}
+
 /* A version may be published while the question is on its way. */
 int64_t gw_record_lag(const struct gw_r_host_status *h, int64_t head)
 {
@@ -118,6 +138,7 @@ void gw_record_copy_pool(struct gw_r_host_status *to, const struct gw_r_host_sta
 	to->pool_rollout_bytes = from->pool_rollout_bytes;
 	to->pool_wire_bytes = from->pool_wire_bytes;
 	to->pool_table = from->pool_table;
+	to->pool_waits = from->pool_waits;
 }
 
 void gw_record_drop_policy(struct gw_r_host_status *h)
@@ -129,8 +150,8 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 	h->done_bytes = h->total_bytes = h->done_bytes_per_s = h->activity = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
 	h->last_apply_ns = h->last_pause_ns = h->last_lost_ns = h->ranks = h->for_engines = h->has_pool = 0;
-	h->loads_adapters = h->publishes = 0;
-	h->run_name.n = h->converts_to.n = h->pool_table.n = 0;
+	h->abandoned = h->loads_adapters = h->publishes = h->prospect = 0;
+	h->run_name.n = h->converts_to.n = h->pool_table.n = h->pool_waits.n = 0;
 	h->state = GW_HOST_IDLE;
 }
 
@@ -138,7 +159,7 @@ size_t gw_record_extra(const struct gw_r_host_status *r)
 {
 	return r->name.n + r->region.n + r->island.n + r->policy.n + r->engine.n + r->last_error.n + r->release.n +
 	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n + r->pool_demand_reason.n +
-	       r->run_name.n + r->converts_to.n + r->pool_table.n;
+	       r->run_name.n + r->converts_to.n + r->pool_table.n + r->pool_waits.n;
 }
 
 static void *put(uint8_t **at, const void *p, size_t n)
@@ -154,7 +175,7 @@ void gw_record_move(struct gw_r_host_status *r, void *room)
 	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy, &r->pool_demand_reason,
 				   &r->engine, &r->last_error, &r->release, &r->notice, &r->crash_cause,
 				   &r->run_name, &r->converts_to};
-	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger, &r->pool_table};
+	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger, &r->pool_table, &r->pool_waits};
 	uint8_t *at = room;
 
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)

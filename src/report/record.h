@@ -17,6 +17,7 @@ enum {
 	GW_RECORD_ADAPTERS_MAX = 2304,
 	GW_RECORD_LEDGER_MAX = 16384,
 	GW_RECORD_TABLE_MAX = 32768,
+	GW_RECORD_WAITS_MAX = 8192,
 	GW_RECORD_BATCH = 32,
 	GW_RECORD_BATCH_BYTES = 64 * 1024, /* a batch that has reached this is full too */
 };
@@ -64,6 +65,8 @@ struct gw_text gw_text_unpack(struct gw_rd *r);
 int gw_record_answered(const struct gw_r_host_status *r);
 /* The trouble that documents show for it. */
 enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h);
+/* The same, if it keeps the host from serving new versions; or else none. */
+enum gw_trouble gw_record_obstacle(const struct gw_r_host_status *h);
 int gw_record_is_stalled(const struct gw_r_host_status *h);
 int gw_record_is_engine_down(const struct gw_r_host_status *h);
 /* Whether it is drained or is stopping. */

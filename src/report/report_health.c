@@ -5,21 +5,29 @@
 #include "base/num.h"
 #include "report/fleet_view.h"
 #include "report/inside.h"
+#include "report/waits.h"
 #include "trust/manifest.h"
 
 enum { SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
 
 /* --- a host --- */
 
-static void put_trouble(struct gw_wr *w, enum gw_trouble t)
+/* The remedy for a wait depends on its cause, which only the pool knows. */
+static void put_trouble(struct gw_wr *w, const struct gw_r_host_status *h)
 {
+	const enum gw_trouble t = gw_record_trouble(h);
+	struct gw_listed_wait wait;
+
 	gw_out(w, "trouble", t ? "{" : "null");
 	if (!t)
 		return;
 	gw_out_word(w, "code", gw_trouble_code(t));
 	gw_out_flag(w, "unhealthy", gw_trouble_is_unhealthy(t));
 	gw_out_word(w, "what", gw_trouble_what(t));
-	gw_out_word(w, "remedy", gw_trouble_remedy(t));
+	if (t == GW_TROUBLE_NO_ISLAND && gw_wait_list_find_stuck(h->pool_waits, &wait))
+		gw_out_text(w, "remedy", wait.remedy);
+	else
+		gw_out_word(w, "remedy", gw_trouble_remedy(t));
 	gw_out_end(w, "}");
 }
 
@@ -92,6 +100,7 @@ static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_flag(w, "paused", h->pool_paused);
 	gw_out_count(w, "rollout_bytes", has_counted ? (int64_t)h->pool_rollout_bytes : -1);
 	gw_out_count(w, "wire_bytes", has_counted ? (int64_t)h->pool_wire_bytes : -1);
+	gw_wait_list_out(w, h->pool_waits);
 	gw_out_end(w, "}");
 }
 
@@ -140,7 +149,7 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	gw_out_text_or_null(w, "notice", h->notice);
 	put_pool(w, h);
 	put_crashes(w, h);
-	put_trouble(w, gw_record_trouble(h));
+	put_trouble(w, h);
 	gw_out_end(w, "}");
 }
 

@@ -27,4 +27,12 @@ enum gw_host_state {
 /* "unknown" for a number out of range. */
 const char *gw_host_state_name(unsigned state);
 
+/* What can be expected of a serving host. The numbers travel. */
+enum gw_prospect {
+	GW_PROSPECT_UNKNOWN,   /* It serves no policy, or its release does not say. */
+	GW_PROSPECT_ENGINE,    /* It has an engine, or `godwit serve` is going to start one. */
+	GW_PROSPECT_NO_ENGINE, /* It has none, and nothing is known to be starting one. */
+	GW_PROSPECT_DRAINED,
+};
+
 #endif

@@ -6,5 +6,5 @@ check-chaos: all-am tests/apply/libcuda.la tests/e2e/faults.la $(VENV)/ready
 
 EXTRA_DIST += $(addprefix tests/chaos/,README archive.py catching_up.py clients.py digests.py faults.py model.py plan.py rank.py shards.py thin_link.py \
 	culprits.py evidence.py failures.py holds.py late_table.py lora_jobs.py lost_versions.py records.py restarts.py rollbacks.py scaler.py \
-	trainer.py watch.py)
+	trainer.py waits.py watch.py)
 .PHONY: check-chaos

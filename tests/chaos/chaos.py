@@ -34,13 +34,14 @@ import lost_versions
 import numpy as np
 import records
 import thin_link
+import waits
 import watch
 from clients import Clients, fault_of
 from debian import program
 from faults import PATIENCE_S, PlannedFleet, until
 from machines import ip
 from plan import ALL_PAIRS, COSTLY, CULPRITS, FAULTS, HOLDS, KILLED_STARTS, PREEMPTION, SCALER, SESSION_OPTIONS, SLOW_ENGINE
-from plan import KEPT_VERSIONS, LORA_JOBS, LOST_VERSION, covering, draw, pairs_of, plans_with_all_pairs
+from plan import KEPT_VERSIONS, LAST_ENGINE, LORA_JOBS, LOST_VERSION, covering, draw, pairs_of, plans_with_all_pairs
 from scaler import Scaler
 from trainer import Trainer, new_weights, save, served_from
 from old_build import old_build
@@ -141,11 +142,12 @@ def run_plan(plan, root, arguments):
         threads.wait([*crashing, threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),
                       threads.start(play, lanes.pop(PREEMPTION, []), lambda event: scaler.preempt(event.lasts_s), began),
                       *(threads.start(play, events, fleet.apply, began) for events in lanes.values())])
+        calm_at = time.monotonic()
         trainer.end_job()
         await_newest(fleet.hosts, clients, threads)
         threads.wait([threads.start(until, "the run has an anchor", lambda: all(status["anchors"] for status in trainer.statuses()),
                                     on=fleet.trainer)])
-        threads.wait([threads.start(watch.await_content, fleet)])
+        threads.wait([threads.start(watch.await_content, fleet), threads.start(waits.await_ended, calm_at, on=fleet.trainer)])
         threads.wait([threads.start(watch.await_same_fleet, fleet, scaler)])
         if LORA_JOBS in plan.options:
             threads.wait([threads.start(lora.train, True, on=fleet.trainer)])
@@ -160,6 +162,9 @@ def run_plan(plan, root, arguments):
         time.sleep(2 * failures.NEWS_S)  # In this calm, no reason for a failure is true.
         clients.is_running = False
         threads.wait(asking)
+        if LAST_ENGINE in plan.options:
+            waits.stop_last_engine(fleet, trainer, threads)
+        threads.wait([threads.start(waits.await_none, fleet, on=fleet.trainer)])
         if SCALER in plan.options:
             watched = len(fleet.evidence.requests)
             threads.wait([threads.start(scaler.go_to_zero_and_back, trainer, clients, on=fleet.trainer)])

@@ -44,6 +44,7 @@ RESTARTED, STALE_RANK = "restarted job", "stale rank"
 LORA_JOBS = "two lora jobs"
 EXPORTS, KEPT_VERSIONS = ARCHIVE_OPTIONS = ("exports", "kept versions")
 SLOW_ENGINE = "slow engine"
+LAST_ENGINE = "last engine stops"  # while the trainer waits. A scaler would start another.
 POWER_FAILURE = "power failure"  # It kills the trainer's daemon, so it comes only in plans that do that anyway.
 LOST_VERSION = "start after a loss"
 # Each of these empties a host's disk, starts the host, and kills something while its engine loads.
@@ -64,7 +65,7 @@ CLUSTER = "rented"  # The names of the scaler's islands begin with this.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine", BACKGROUND, LORA_JOBS,
           *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, CULPRITS, RESTARTED, STALE_RANK, SLOW_ENGINE, IGNORING, ROLLBACK,
           *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, POWER_FAILURE, TAKEN_OVER, GPU_RANKS, DRAFT,
-          LOST_VERSION, *ARCHIVE_OPTIONS)
+          LAST_ENGINE, LOST_VERSION, *ARCHIVE_OPTIONS)
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
 LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon",
                  "start loses daemon")
@@ -303,7 +304,10 @@ def draw(seed: int, without: Iterable[str] = ()) -> Plan:
     if "kill trainer's daemon" in options and POWER_FAILURE not in without:
         schedule += [Event(before.at_s + 0.008, POWER_FAILURE, before.target)
                      for before in random.Random(f"{seed} {POWER_FAILURE}").sample(training, 2)]
-    return draw_starts(draw_elastic(Plan(seed, frozenset(options), hosts, schedule), training, without), training, without)
+    plan = draw_starts(draw_elastic(Plan(seed, frozenset(options), hosts, schedule), training, without), training, without)
+    if random.Random(f"{seed} {LAST_ENGINE}").random() < 0.6 and LAST_ENGINE not in without and SCALER not in plan.options:
+        return replace(plan, options=plan.options | {LAST_ENGINE})
+    return plan
 
 
 def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
@@ -315,9 +319,10 @@ def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
 ALL_PAIRS = pairs_of([*INDEPENDENT, BACKGROUND, *MODEL_OPTIONS, *SLICE_OPTIONS, *JOB_OPTIONS, *FORMATS, *POOL_OPTIONS, ROLLBACK,
                       CULPRITS, RESTARTED, STALE_RANK, TAKEN_OVER, SLOW_ENGINE, REARRANGED, ON_GPU, GPU_RANKS, IGNORING, DRAFT,
                       *ELASTIC_OPTIONS, *SCALER_OPTIONS, PREEMPTION, *KILLED_STARTS, DIRECTORY_STARTS, LORA_JOBS,
-                      LOST_VERSION, *ARCHIVE_OPTIONS,
+                      LAST_ENGINE, LOST_VERSION, *ARCHIVE_OPTIONS,
                       *itertools.chain(*CHOICES)]).difference(
-    *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors")]))
+    *map(pairs_of, [*CHOICES, (PRECISIONS, "quantised"), (PRECISIONS, "kept scales"), (ON_GPU, "large tensors"),
+                    *((LAST_ENGINE, option) for option in (SCALER, *SCALER_OPTIONS, PREEMPTION))]))
 MOST_SEEDS = 5000  # A few hundred have every pair. One that is still missing after so many cannot be drawn.
 
 

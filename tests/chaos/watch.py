@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 
+import waits
 from faults import STALL_S, until
 from plan import CLUSTER, SLOW_ENGINE
 from procs import Failed
@@ -32,6 +33,7 @@ def keep_watching(fleet, record, clients):
     seen = {}  # For each host that is behind: how far it had come, and since when.
     while clients.is_running:
         newest, asked_at, report = record.newest, time.monotonic(), fleet.health()
+        waits.check_report(report)
         hosts = report.hosts if report.is_content else {}
         behind = {host.name: (report.run, row["served"], row["staged"], row["rx_bytes"]) for host in fleet.islands
                   if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest
@@ -71,7 +73,7 @@ def await_same_fleet(fleet, scaler):
         shown = {name: [row[key] for key in COMPARED] for name, row in rows.items() if name.startswith(f"{CLUSTER}-")}
         listed = {row["island"]: [row[key] for key in COMPARED] for row in scaler.demand.get("fleet", ())}
         for row in shown.values():  # The view tells apart what /demand calls starting.
-            row[0] = "starting" if row[0] in ("down", "drained", "restarting", "disconnected") else row[0]
+            row[0] = "starting" if row[0] in ("down", "drained", "restarting", "disconnected", "stopped") else row[0]
         if shown != listed:
             yield f"{asker.name} shows {shown}, and the pool has {listed}"
         for host in (host for host in fleet.islands if host.is_present and not host.plan.is_rented):

@@ -182,7 +182,7 @@ class Story(Fleet):
         assert self.all_show([self.trainer], **drained)["healthy"]
         assert ask(self.port, body_of(""), "wait=0s").status == 503
         code, text = self.wait("the outage is shown", 60, self.pool_trouble)
-        assert code == "no_island" and text.endswith("waiting: 0, refused: 1"), (code, text)
+        assert code == "no_island" and text.startswith("a rollout has failed") and text.endswith("are drained"), (code, text)
         assert "3 islands: 0 serving the newest version, 3 drained" in self.says(self.trainer, 4)
         self.page_says("1 host needs attention", "outage")
         for host in self.islands:

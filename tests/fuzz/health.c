@@ -63,7 +63,7 @@ static void read_host(struct gw_rd *input, uint8_t number, struct gw_r_host_stat
 	};
 	h->flows = read_list(input, GW_RECORD_FLOWS_MAX);
 	h->has_pool = 1;
-	h->pool_table = h->flows;
+	h->pool_table = h->pool_waits = h->flows;
 	h->adapters = read_list(input, GW_RECORD_ADAPTERS_MAX);
 	h->ledger = read_list(input, GW_RECORD_LEDGER_MAX);
 }

@@ -8,6 +8,7 @@ import json
 import logging
 import math
 import os
+import time
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -28,6 +29,7 @@ IN_DOUBT = -86
 
 _NONE = 2**64 - 1
 _PROBE_MS = 3000
+_QUIET_S, _REPEAT_S = 5.0, 60.0
 _Path = str | os.PathLike[str] | None
 _PARTIAL, _REWIND, _BACKGROUND, _DERIVE_PRECISIONS = 1, 2, 4, 8
 
@@ -65,7 +67,7 @@ def _load() -> c.CDLL:
         "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
         "note": (c.c_char_p, []), "put_many": (c.c_int, [c.POINTER(c.POINTER(_Part)), c.c_size_t]),
         "slicing": (c.c_int, [c.c_char_p, c.c_uint, c.POINTER(_Slicing)]), "checkpoint": (c.c_char_p, []),
-        "step_record": (c.c_char_p, []), "daemon": (c.c_char_p, []),
+        "step_record": (c.c_char_p, []), "daemon": (c.c_char_p, []), "awaited": (c.c_char_p, []),
     }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
@@ -151,6 +153,7 @@ class Publisher:
         self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
         self._gpu = Gpu(self, self._lib, self._handle, self._staging)
+        self._logged_waits: dict[bytes, float] = {}
         self._contents: _Contents | None = None
         self._records_at_close: list[dict[str, Any]] = []
         self._last_ended: tuple[object, int] | None = None
@@ -186,10 +189,22 @@ class Publisher:
             raise GodwitError(code, self._call("error").decode(errors="replace"))
         return code
 
+    def _wait_in(self, name: str) -> None:
+        """Repeats a call that has a timeout, so that signals are handled. A long wait logs each of its reasons once a minute."""
+        began = time.monotonic()
+        while not self._do(name, 200):
+            self._log_note(logging.WARNING)
+            now = time.monotonic()
+            if now - began < _QUIET_S or not (reason := self._call("awaited")):
+                continue
+            self._logged_waits = {text: then for text, then in self._logged_waits.items() if now - then < _REPEAT_S}
+            if self._logged_waits.setdefault(reason, now) == now:
+                logging.getLogger("godwit").warning("godwit: rank %d has waited %.0f s to publish, because %s", self.rank, now - began,
+                                                    reason.decode(errors="replace"))
+
     def _answer(self, level: int = logging.WARNING) -> None:
         with self._gpu.in_use():
-            while not self._do("wait", 200):  # in between, signals are handled
-                self._log_note(logging.WARNING)
+            self._wait_in("wait")
         at_exit.note_answered(self)
         self._log_note(level)
 
@@ -238,8 +253,7 @@ class Publisher:
                 raise
             self._ended, self._last_ended = True, (run, version.number)
             at_exit.note_ended(self, self._free, self._lib)
-            while not self._do("end_within", 200):
-                self._log_note(logging.WARNING)
+            self._wait_in("end_within")
         if wait:
             version.published = self.wait()
 

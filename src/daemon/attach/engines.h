@@ -39,6 +39,7 @@ struct gw_supervision {
 	uint64_t patience_ns;
 	/* Until then, the engine of that gate is being started, and is not missed. */
 	uint64_t starting_until_ns[GW_ENGINES_MAX];
+	uint64_t heard_ns; /* when it last said that it supervises an engine, or 0 */
 };
 struct gw_supervision *gw_engines_supervision(struct gw_engines *e);
 

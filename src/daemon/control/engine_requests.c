@@ -117,6 +117,8 @@ static void status(struct gw_engine_requests *r, uint64_t who, const struct gw_m
 		s->patience_ns = m->patience_ns;
 	if (m->gate && m->gate <= GW_ENGINES_MAX)
 		s->starting_until_ns[m->gate - 1] = m->is_starting ? gw_clock_mono_ns() + START_BELIEVED_NS : 0;
+	if (m->is_supervising)
+		s->heard_ns = gw_clock_mono_ns();
 	if (i == n) /* what the last one left behind */
 		send_status(r, who, 0, 0);
 	for (; i < n; i = next) {

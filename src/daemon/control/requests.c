@@ -242,16 +242,17 @@ static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_
 	struct gw_r_policy_state list[POLICIES_MAX];
 	char words[POLICIES_MAX][WORDS_MAX];
 	size_t n = gw_board_policy_count(board);
-	char island[256];
+	char island[256], reason[GW_WAIT_SENTENCE_BYTES] = "";
 	struct gw_wr names;
 
 	gw_wr_init(&names, GW_ISLAND_POOL_NAMES_BYTES);
 	if (r->to.island_pool) {
-		gw_island_pool_await_island(r->to.island_pool, m->awaited);
+		gw_island_pool_note_command(r->to.island_pool, who, m, reason);
 		gw_island_pool_raise_floor(r->to.island_pool, m->floor_run, m->floor);
 		gw_island_pool_confirm_adapter(r->to.island_pool, m->floor_run, m->floor_adapter, m->adapter_floor);
 		gw_island_pool_out_of_service(r->to.island_pool, &names);
 	}
+	out.u.ctl_policy_states.wait_reason = gw_text_of(reason);
 	out.u.ctl_policy_states.out_of_service = (struct gw_bytes){names.p, names.n};
 	gw_rollout_describe_wait(r->to.rollout, island, sizeof island);
 	gw_rollout_describe_disk(r->to.rollout, &out.u.ctl_policy_states);

@@ -136,6 +136,7 @@ struct gw_gate_adapter_waiters {
 struct gw_gate {
 	struct gw_front front;
 	atomic_int keeps_kv_cache; /* written by the daemon's thread */
+	_Atomic uint8_t prospect, obstacle; /* the same */
 	char converts_to[GW_CONVERSION_BYTES]; /* the same, under the lock */
 	struct gw_gate_config cfg;
 

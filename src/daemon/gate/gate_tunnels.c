@@ -66,6 +66,8 @@ static void say_state(struct gw_tunnel_link *l)
 				      .hold_left_ns = gate_at(l)->told_hold.left_ns,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	s->reports_adapters = 1;
+	s->prospect = gate_at(l)->prospect;
+	s->obstacle = gate_at(l)->obstacle;
 	s->adapters = (struct gw_bytes){gate_at(l)->told_adapters.p, gate_at(l)->told_adapters.n};
 	s->is_planned = gate_at(l)->handover.phase == GW_RESTARTS;
 	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
@@ -78,6 +80,12 @@ static void say_state(struct gw_tunnel_link *l)
 	s->load = (struct gw_bytes){load.p, load.n};
 	gw_tunnel_say(l->tunnel, &m);
 	gw_wr_free(&load);
+}
+
+void gw_gate_report_prospect(struct gw_gate *g, uint8_t prospect, uint8_t obstacle)
+{
+	g->prospect = prospect;
+	g->obstacle = obstacle;
 }
 
 void gw_gate_tunnels_tell(struct gw_gate *g)

@@ -9,4 +9,5 @@ libgw_daemon_la_SOURCES += src/daemon/pool/pool_body.c src/daemon/pool/pool_job.
 libgw_daemon_la_SOURCES += src/daemon/pool/pool_fleet.c src/daemon/pool/pool_models.c src/daemon/pool/pool_pause.c src/daemon/pool/pool_abort.c src/daemon/pool/pool_call.h src/daemon/pool/pool_request.h
 libgw_daemon_la_SOURCES += src/daemon/pool/pool_adapter_calls.c src/daemon/pool/pool_adapters.c src/daemon/pool/pool_update.h
 libgw_daemon_la_SOURCES += src/daemon/pool/pool_step_watch.c src/daemon/pool/pool_steps.c src/daemon/pool/pool_steps.h
+libgw_daemon_la_SOURCES += src/daemon/pool/pool_waits.c src/daemon/pool/pool_waits.h
 EXTRA_DIST += src/daemon/pool/README

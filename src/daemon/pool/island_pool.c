@@ -14,6 +14,7 @@
 #include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "io/os/process/resources.h"
+#include "pool/json_text.h"
 #include "trust/rollback_run.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
@@ -141,6 +142,8 @@ static void act(struct gw_front *f)
 	} while (gw_calls_look(pool) || gw_attempt_recall(pool));
 	gw_pool_bodies_send(pool);
 	gw_pool_replies_resume(pool);
+	if (pool->islands_changed || pool->waits.has_changed)
+		gw_pool_review_stuck_waits(pool);
 	publish_counts(pool);
 	at_ns = gw_min_u64(at_ns, gw_routing_deadline(pool->routing));
 	for (const struct gw_pool_call *call = pool->calls; call; call = call->next_waiting)
@@ -205,15 +208,13 @@ static enum gw_trouble memory_trouble(struct gw_island_pool *pool, char text[GW_
 	return GW_TROUBLE_POOL_MEMORY;
 }
 
-enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
-				       char text[GW_ISLAND_POOL_TEXT_BYTES])
+enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES])
 {
-	const uint64_t since_ns = pool->counters.paused_since_ns,
-		       paused_ns = since_ns ? gw_clock_mono_ns() - since_ns : 0;
+	const uint64_t stall_ns = pool->settings.stall_ns, paused_ns = gw_pool_overdue_pause_ns(pool);
+	struct gw_listed_wait wait;
 	enum gw_trouble found;
 
-	if (stall_ns && paused_ns >= gw_max_u64(stall_ns, gw_min_u64(4 * pool->counters.last_pause_ns,
-								     pool->settings.update_timeout_ns))) {
+	if (paused_ns) {
 		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
 			       "no update call and no resume for %llu s; requests that wait: %llu",
 			       paused_ns / 1000000000ull, (unsigned long long)pool->counters.waiting);
@@ -234,9 +235,9 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 		found = GW_TROUBLE_DEMAND_UNMET;
 		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->troubles.shortage_text);
 	}
-	if (!found && pool->troubles.outage_text[0]) {
+	if (!found && gw_wait_list_find_stuck(gw_written(&pool->waits.list), &wait)) {
 		found = GW_TROUBLE_NO_ISLAND;
-		(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->troubles.outage_text);
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES, "%.*s", (int)wait.what.n, wait.what.p);
 	}
 	if (!found && pool->troubles.mismatch_text[0]) {
 		found = GW_TROUBLE_CLUSTER_MISMATCH;
@@ -356,6 +357,7 @@ static void release(struct gw_island_pool *pool)
 	gw_fleet_free(&pool->fleet);
 	gw_wr_free(&pool->shown.out_of_service);
 	gw_wr_free(&pool->shown.table);
+	gw_wr_free(&pool->waits.list);
 	gw_routing_free(pool->routing);
 	(void)pthread_mutex_destroy(&pool->lock);
 	free(pool);
@@ -377,6 +379,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->settings.precision_n = gw_config_precisions(pool->settings.precisions, cfg, pool->settings.policy);
 	memcpy(pool->settings.root, cfg->pool_root, sizeof pool->settings.root);
 	pool->settings.island_wait_ns = cfg->pool_wait;
+	pool->settings.stall_ns = cfg->limits_stall;
 	pool->settings.update_share = cfg->pool_update_share;
 	pool->settings.update_timeout_ns = cfg->pool_update_timeout;
 	pool->settings.unmet_status = (unsigned)cfg->gate_unmet_status;

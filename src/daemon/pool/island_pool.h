@@ -8,7 +8,7 @@
 #include "config/config.h"
 #include "daemon/common/job_events.h"
 #include "daemon/tunnel/tunnel_end.h"
-#include "report/record.h"
+#include "report/waits.h"
 
 enum { GW_ISLAND_POOL_TEXT_BYTES = GW_RECORD_ERROR_MAX + 1, GW_ISLAND_POOL_NAMES_BYTES = 16384 };
 
@@ -47,9 +47,8 @@ struct gw_island_pool_counts {
 	uint64_t rollout_bytes, wire_bytes;
 };
 
-/* These may be called on any thread. A pause is a trouble after `stall_ns` at the earliest, and never if that is 0. */
-enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
-				       char text[GW_ISLAND_POOL_TEXT_BYTES]);
+/* These may be called on any thread. */
+enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
 /* Whether a scaler has started that island. */
 int gw_island_pool_is_scaled(struct gw_island_pool *pool, const char *island);
@@ -63,8 +62,11 @@ void gw_island_pool_raise_floor(struct gw_island_pool *pool, const uint8_t run[1
 /* The same for the plain name of an adapter. An empty name is ignored. */
 void gw_island_pool_confirm_adapter(struct gw_island_pool *pool, const uint8_t run[16], struct gw_text name,
 				    uint64_t version);
-/* Somebody waits for an island that serves the policy, which may be another than the pool's. */
-void gw_island_pool_await_island(struct gw_island_pool *pool, struct gw_text policy);
+/* Appends the waits, as in a health record. */
+void gw_island_pool_waits(struct gw_island_pool *pool, struct gw_wr *list);
+/* Takes what the connection `who` says that it waits for. Gives the cause and the remedy, or "" if none is known. */
+void gw_island_pool_note_command(struct gw_island_pool *pool, uint64_t who, const struct gw_m_ctl_policies *m,
+				 char reason[GW_WAIT_SENTENCE_BYTES]);
 /* Returns how many islands are wanted. */
 uint32_t gw_island_pool_demand(struct gw_island_pool *pool, char reason[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s);

@@ -104,13 +104,12 @@ enum gw_pool_verdict gw_pool_judge_adapter(const struct gw_island_pool *pool, co
 	return verdict_of(&p);
 }
 
-static void fail_with_progress(struct gw_update *u, unsigned status, const char *when, const struct progress *p)
+static void fail_as_refused(struct gw_update *u, const struct progress *p)
 {
-	gw_update_fail(u->call, status,
+	gw_update_fail(u->call, 400,
 		       "version %" PRIu64
-		       " of the adapter %s is published, but %sonly %u of %u ready islands serve it%s%s%s%s",
-		       u->version, u->adapter, when, p->serving, p->in_service, p->late ? "; on " : "",
-		       p->late ? gw_link_of(p->late)->host : "", p->late ? ", " : "", p->late ? p->why.text : "");
+		       " of the adapter %s is published, but only %u of %u ready islands serve it; on %s, %s",
+		       u->version, u->adapter, p->serving, p->in_service, gw_link_of(p->late)->host, p->why.text);
 }
 
 /* The publisher announces a head before it answers, so the pool's list is never older than that answer. */
@@ -140,9 +139,9 @@ static int is_loaded(struct gw_pool_call *call)
 			       " of the adapter %s\", \"adapter_version\": %" PRIu64 "}",
 			       p.serving, p.in_service, u->version, u->adapter, u->version);
 	} else if (verdict_of(&p) == GW_POOL_NEVER_SERVES) {
-		fail_with_progress(u, 400, "", &p);
+		fail_as_refused(u, &p);
 	} else if (gw_call_now_ns(call) >= call->until_ns) {
-		fail_with_progress(u, 504, "after pool.update_timeout ", &p);
+		gw_update_time_out(u);
 	} else {
 		return 0;
 	}

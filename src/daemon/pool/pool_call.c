@@ -58,6 +58,8 @@ void gw_call_wait(struct gw_pool_call *call, int (*is_done)(struct gw_pool_call 
 {
 	struct gw_island_pool *pool = gw_island_pool_of(call->client);
 
+	if (!call->began_ns)
+		call->began_ns = gw_call_now_ns(call);
 	call->is_done = is_done;
 	call->next_waiting = pool->calls;
 	pool->calls = call;
@@ -77,6 +79,8 @@ void gw_call_stop_waiting(struct gw_pool_call *call)
 
 	while (*at && *at != call)
 		at = &(*at)->next_waiting;
-	if (*at)
-		*at = call->next_waiting;
+	if (!*at)
+		return;
+	*at = call->next_waiting;
+	gw_island_pool_of(call->client)->waits.has_changed = true;
 }

@@ -23,7 +23,7 @@ struct gw_pool_call {
 	/* While it waits: */
 	int (*is_done)(struct gw_pool_call *call); /* It answers the call before it returns 1. */
 	struct gw_pool_call *next_waiting;
-	uint64_t again_ns, until_ns;
+	uint64_t began_ns, again_ns, until_ns;
 	struct gw_errand *errands;
 	unsigned failed_errands;
 	uint64_t change;    /* of the promises, which must be saved */
@@ -105,6 +105,9 @@ void gw_pool_report_update(struct gw_pool_call *call);
 /* `adapter` is a JSON value, or empty. Returns false if it has failed the call. */
 bool gw_pool_note_reported_wait(struct gw_pool_call *call, struct gw_bytes adapter, double waited_s);
 void gw_pool_answer_steps(struct gw_pool_call *call);
+
+/* pool_waits.c */
+void gw_pool_answer_waits(struct gw_pool_call *call);
 
 /* pool_call.c */
 enum { GW_CALL_ANSWER_MAX = 128 * 1024 };

@@ -104,12 +104,14 @@ static void workers(struct gw_pool_call *call)
 static int has_island(struct gw_pool_call *call)
 {
 	const struct gw_fleet *f = &gw_island_pool_of(call->client)->fleet;
+	char sentence[GW_WAIT_SENTENCE_BYTES];
 
 	if (gw_routing_oldest(gw_island_pool_of(call->client)->routing)) {
 		gw_call_stop_waiting(call);
 		gw_call_run(call);
 	} else if (gw_call_now_ns(call) >= call->until_ns + (f->scaler_ns ? f->cfg.start_wait_ns : 0)) {
-		gw_call_fail(call, 503, "no island is ready");
+		gw_pool_explain_call(call, sentence);
+		gw_call_fail(call, 503, sentence);
 	} else {
 		return 0;
 	}

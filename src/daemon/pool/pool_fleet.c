@@ -12,7 +12,6 @@
 #define SLOT "fleet"
 #define SECOND_NS UINT64_C(1000000000)
 #define SAVE_AGAIN_NS (30 * SECOND_NS) /* for the islands' versions, and to show how long the pool has been down */
-#define PROBE_NS (15 * SECOND_NS)      /* A monitor gives up sooner, so whoever asks for longer needs an island. */
 
 /* --- the slot --- */
 
@@ -210,7 +209,6 @@ static void show_demand(struct gw_island_pool *pool)
 	pthread_mutex_lock(&pool->lock);
 	shown->wanted = f->wanted;
 	gw_fleet_explain_demand(f, shown->reason);
-	(void)gw_fleet_describe_outage(f, pool->troubles.outage_text);
 	(void)gw_fleet_describe_shortage(f, pool->troubles.shortage_text);
 	(void)gw_fleet_describe_mismatch(f, NULL, pool->troubles.mismatch_text);
 	for (uint32_t i = 0; i < f->cluster_n; i++)
@@ -239,13 +237,13 @@ void gw_pool_refresh_fleet(struct gw_island_pool *pool)
 static int is_anybody_waiting(const struct gw_island_pool *pool, uint64_t now_ns)
 {
 	for (const struct gw_pool_call *call = pool->calls; call; call = call->next_waiting)
-		if (!call->probed_ns || now_ns > call->probed_ns + PROBE_NS)
+		if (!call->probed_ns || now_ns > call->probed_ns + GW_PROBE_NS)
 			return 1;
 	for (const struct gw_front_client *c = pool->counters.ready_islands ? NULL : pool->front.clients; c;
 	     c = c->next) {
 		const struct gw_pool_request *p = gw_pool_request_of(c);
 
-		if (p && p->routed.is_probe && p->routed.wait.reasons && now_ns > p->routed.wait.first_ns + PROBE_NS)
+		if (p && p->routed.is_probe && p->routed.wait.reasons && now_ns > p->routed.wait.first_ns + GW_PROBE_NS)
 			return 1;
 	}
 	return 0;
@@ -262,6 +260,7 @@ static void tick(void *ctx)
 	gw_pool_count_tokens(pool);
 	log_states(&pool->fleet);
 	show_demand(pool);
+	gw_pool_review_waits(pool);
 	if (pool->fleet.island_n > PROMPT_ROWS_MAX)
 		show_table(pool);
 	save(pool);
@@ -341,14 +340,4 @@ void gw_island_pool_table(struct gw_island_pool *pool, struct gw_wr *table)
 	if (pool->shown.table.n && !pool->shown.table.err)
 		gw_wr_bytes(table, pool->shown.table.p, pool->shown.table.n);
 	pthread_mutex_unlock(&pool->lock);
-}
-
-void gw_island_pool_await_island(struct gw_island_pool *pool, struct gw_text policy)
-{
-	for (unsigned i = 0; i < gw_max_u64(pool->settings.precision_n, 1); i++) {
-		const char *own = pool->settings.precisions[i].policy;
-
-		if (policy.n == strlen(own) && !memcmp(policy.p, own, policy.n))
-			pool->is_needed = 1;
-	}
 }

@@ -10,6 +10,7 @@
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
 #include "daemon/pool/pool_steps.h"
+#include "daemon/pool/pool_waits.h"
 #include "daemon/tunnel/tunnel_set.h"
 #include "gate/control.h"
 #include "pool/crashes.h"
@@ -89,7 +90,7 @@ struct gw_pool_settings {
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
 	struct gw_precision precisions[GW_PRECISIONS_MAX];
 	unsigned precision_n;
-	uint64_t update_share, update_timeout_ns, island_wait_ns;
+	uint64_t update_share, update_timeout_ns, island_wait_ns, stall_ns;
 	uint64_t held_max_bytes; /* A larger reply is passed on as it comes, and can then no longer be replaced. */
 	unsigned unmet_status, retries_max;
 	int holds_streams;
@@ -140,7 +141,7 @@ struct gw_pool_troubles {
 	uint64_t unused_ns, unused_until_ns;
 	char convicted_text[GW_ISLAND_POOL_TEXT_BYTES]; /* about the last request that was convicted */
 	uint64_t convicted_until_ns;
-	char shortage_text[GW_FLEET_TEXT_BYTES], outage_text[GW_FLEET_TEXT_BYTES], mismatch_text[GW_FLEET_TEXT_BYTES];
+	char shortage_text[GW_FLEET_TEXT_BYTES], mismatch_text[GW_FLEET_TEXT_BYTES];
 };
 
 /* What the front's thread writes for metrics. */
@@ -199,6 +200,7 @@ struct gw_island_pool {
 	struct gw_pool_counters counters;
 	struct gw_pool_shown shown;
 	struct gw_pool_steps steps;
+	struct gw_pool_waits waits;
 	atomic_int is_needed;	/* Somebody has needed an island since the last tick. */
 	atomic_int is_stopping; /* The daemon's thread sets it. */
 };
@@ -277,6 +279,8 @@ int gw_pool_is_conversion_name(const struct gw_island_pool *pool, struct gw_http
 void gw_pool_pause_begin(struct gw_island_pool *pool, enum gw_pause pause, int ends_with_job);
 /* A call has come that a job makes only when it starts, so any pause is an earlier job's. */
 void gw_pool_note_job_start(struct gw_island_pool *pool, const char *reason);
+/* For how long the pause has lasted without an update call, if that is a trouble; or else 0. On any thread. */
+uint64_t gw_pool_overdue_pause_ns(const struct gw_island_pool *pool);
 /* Ends a pause whose job is over. Returns when it must be called again at the latest, or UINT64_MAX. */
 uint64_t gw_pool_pause_review(struct gw_island_pool *pool, uint64_t now_ns);
 

@@ -20,15 +20,27 @@ static void view_for(struct gw_front_client *c, const struct gw_target *t, struc
 	gw_run_names_apply(&c->front->run_names, view->run);
 }
 
+/* A trainer without a hook of ours logs only this, so it has the cause and the remedy. */
+static void write_lack_of_islands(struct gw_front_client *c)
+{
+	const struct gw_pool_request *p = gw_pool_request_of(c);
+	const char *lack = p && p->asked_precisions ? "no island of that precision is ready"
+						    : "no island that could serve the request is ready";
+	char text[GW_WAIT_SENTENCE_BYTES];
+
+	(void)snprintf(text, sizeof text, "%s", lack);
+	if (p)
+		gw_pool_explain_request(gw_island_pool_of(c), &p->routed, text, sizeof text);
+	(void)gw_answer_write(&c->front->text, GW_ANSWER_NO_ISLAND, text, c->close);
+	gw_front_log(c, lack);
+}
+
 static void write_refusal(struct gw_front_client *c, const struct gw_routing_choice *d, unsigned deny)
 {
-	const char *text = gw_pool_request_of(c) && gw_pool_request_of(c)->asked_precisions
-				   ? "no island of that precision is ready"
-				   : NULL;
 	struct gw_admit_view view;
 
 	if (!d->by) {
-		gw_front_log(c, gw_answer_write(&c->front->text, GW_ANSWER_NO_ISLAND, text, c->close));
+		write_lack_of_islands(c);
 		return;
 	}
 	view_for(c, d->by, &view);
@@ -346,9 +358,10 @@ static void refuse_lost_hold(struct gw_pool_request *p)
 void gw_pool_request_decided(const struct gw_routing_choice *d)
 {
 	struct gw_pool_request *p = gw_pool_request_at(d->request);
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
 	if (d->kind == GW_DECIDE_REFUSE && is_rollout(p))
-		gw_fleet_note_refusal(&gw_island_pool_of(p->client)->fleet);
+		gw_waiters_note_refusal(&pool->waits.waiters, &pool->fleet, gw_loop_now_ns(pool->front.loop));
 	if (d->kind == GW_DECIDE_SEND) {
 		gw_attempt_begin(p);
 	} else if (d->kind == GW_DECIDE_REFUSE && gw_continuation_restart(p)) {

@@ -21,7 +21,7 @@
 #define AGAIN_NS 200000000ull
 #define ASK_AGAIN_NS 10000000ull /* A trainer waits meanwhile, and a question costs only a post to another thread. */
 
-enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6, DELAY_BYTES = 1024 };
+enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES };
 
 /* Finds the directory that a call names, on another thread. */
 struct gw_update_lookup {
@@ -119,41 +119,29 @@ static uint64_t awaited_version(const struct gw_update *u)
 	return u->is_abandoned ? 0 : u->version;
 }
 
-static void describe_delay(char *out, const struct gw_update *u, const char *when)
+/* Islands follow the newest run, so none will come to serve a version of one that it has replaced. */
+static bool is_replaced(const struct gw_update *u, const struct gw_routing_promises *promised)
 {
-	const struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
-	char names[NAMED_MAX * 128] = "";
-	struct gw_fleet_counts n;
-	const struct gw_target *t;
-	unsigned named = 0;
-
-	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(pool->routing, i)); i++) {
-		const int is_of_run = gw_is_same_job(t->rules.run, u->run);
-		char state[48];
-
-		if (t->is_held || (t->rules.takes_requests && is_of_run && t->rules.served >= awaited_version(u)))
-			continue;
-		(void)snprintf(state, sizeof state, "serves version %" PRIu64, t->rules.served);
-		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s %s", named++ ? ", " : " (",
-			       gw_link_of(t)->host,
-			       !t->rules.takes_requests ? "is not ready"
-			       : is_of_run		? state
-							: "serves another run");
-	}
-	n = gw_fleet_count(&pool->fleet, u->run, awaited_version(u));
-	(void)snprintf(out, DELAY_BYTES,
-		       "version %" PRIu64 " is published, but %s only %u of %u ready islands have come "
-		       "to serve it%s%s; see godwit health",
-		       u->version, when, n.serving, n.in_service, names, named ? ")" : "");
+	return promised->any_newest && memcmp(promised->newest_run, u->run, GW_RUN_ORDER_BYTES) > 0;
 }
 
-/* A trainer whose own timeout is shorter than pool.update_timeout never reads which islands are late. */
+void gw_update_time_out(struct gw_update *u)
+{
+	char sentence[GW_WAIT_SENTENCE_BYTES];
+
+	gw_pool_explain_call(u->call, sentence);
+	gw_update_fail(u->call, 504, "%spool.update_timeout has passed: %s",
+		       u->is_published ? "the version is published, but " : "", sentence);
+}
+
+/* A trainer whose own timeout is shorter than pool.update_timeout never reads why it has waited. */
 void gw_update_free(struct gw_update *u)
 {
-	char text[DELAY_BYTES];
+	char sentence[GW_WAIT_SENTENCE_BYTES], text[sizeof sentence + 64];
 
 	if (u && u->awaits_islands) {
-		describe_delay(text, u, "the caller has stopped waiting, and");
+		gw_pool_explain_call(u->call, sentence);
+		(void)snprintf(text, sizeof text, "the caller has stopped waiting: %s", sentence);
 		GW_LOG(pool_update_failed, "error", text, NULL);
 	}
 	if (u && u->question)
@@ -176,7 +164,7 @@ int gw_update_await_publisher(struct gw_pool_call *call)
 		gw_update_fail(call, 504, "the file system of %s did not answer within pool.update_timeout",
 			       u->lookup->named);
 	else if (now_ns >= call->until_ns)
-		gw_update_fail(call, 504, "the version was not published within pool.update_timeout");
+		gw_update_time_out(u);
 	else
 		return 0;
 	return 1;
@@ -233,16 +221,22 @@ static int is_served(struct gw_pool_call *call)
 	follow_rollback(u, gw_routing_promises(pool->routing));
 	n = gw_fleet_count(&pool->fleet, u->run, awaited_version(u));
 	is_behind = !gw_update_has_share(pool, n.serving, n.in_service);
-	u->awaits_islands = is_behind && now_ns < call->until_ns;
-	if (u->awaits_islands)
-		return 0;
-	if (is_behind) {
-		char text[DELAY_BYTES];
-
-		describe_delay(text, u, "within pool.update_timeout");
-		gw_update_fail(call, 504, "%s", text);
+	u->awaits_islands = 0;
+	if (is_behind && is_replaced(u, gw_routing_promises(pool->routing))) {
+		gw_update_fail(call, 400,
+			       "no island will serve version %" PRIu64
+			       ", because its run has been replaced or rewound; "
+			       "another job may have started",
+			       u->version);
 		return 1;
 	}
+	if (is_behind && now_ns >= call->until_ns) {
+		gw_update_time_out(u);
+		return 1;
+	}
+	u->awaits_islands = is_behind;
+	if (is_behind)
+		return 0;
 	gw_routing_set_floor(pool->routing, u->run, awaited_version(u));
 	pool->islands_changed = 1;
 	if (u->pulled_to[0]) {

@@ -39,6 +39,8 @@ int gw_update_await_publisher(struct gw_pool_call *call);
 /* Whether the call should count the islands now. */
 int gw_update_is_due(struct gw_pool_call *call);
 int gw_update_has_share(const struct gw_island_pool *pool, uint32_t islands, uint32_t in_service);
+/* Fails the call with the reason for its wait. */
+void gw_update_time_out(struct gw_update *u);
 void gw_update_fail(struct gw_pool_call *call, unsigned status, const char *fmt, ...)
 	__attribute__((format(printf, 3, 4)));
 

@@ -80,7 +80,8 @@ static void report_troubles(void *ctx)
 			if (gw_trouble_is_unhealthy(find_trouble(p, &(struct gw_diag){""})))
 				trouble = find_trouble(p, &text);
 		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]),
-					 gw_publisher_run_name(all->v[i]), trouble, text.text);
+					 gw_publisher_run_name(all->v[i]), gw_publisher_abandoned(all->v[i]), trouble,
+					 text.text);
 	}
 }
 
@@ -135,7 +136,8 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 	if (err)
 		return err;
 	all->count++;
-	gw_node_report_publisher(env->node, policy, gw_publisher_run_name(all->v[all->count - 1]), GW_TROUBLE_NONE, "");
+	gw_node_report_publisher(env->node, policy, gw_publisher_run_name(all->v[all->count - 1]),
+				 gw_publisher_abandoned(all->v[all->count - 1]), GW_TROUBLE_NONE, "");
 	return gw_node_report(env->node, &status);
 }
 

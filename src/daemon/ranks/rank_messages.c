@@ -192,10 +192,13 @@ static int answer_ping(struct gw_rank_connection *c, const struct gw_m_pub_ping 
 {
 	struct gw_msg m = {.type = GW_MSG_pub_ping};
 	struct gw_r_host_status now = {0};
+	char awaited[GW_RANK_REASON_BYTES];
 
+	gw_connection_explain_wait(c, awaited);
 	gw_publisher_progress(c->driver->publisher, &now);
 	m.u.pub_ping =
 		(struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, .total_bytes = now.total_bytes};
+	m.u.pub_ping.awaited = gw_text_of(awaited);
 	m.u.pub_ping.has_all_ranks = c->rank.phase == GW_RANK_ENDED && gw_version_passes(c->driver->version);
 	gw_connection_send(c, &m, -1);
 	gw_connection_report(c, (struct gw_publish_event){.kind = GW_PUBLISH_PING, .ping = ping});

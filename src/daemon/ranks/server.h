@@ -200,5 +200,8 @@ int gw_intake_wants(const struct gw_rank_connection *c);
 /* --- stall_check.c --- */
 /* It sets the timer stall_check to run again. */
 void gw_trainers_check_stalls(void *server);
+enum { GW_RANK_REASON_BYTES = 512 };
+/* Gives `awaited` of pub_ping, which is empty unless the rank waits for the daemon. */
+void gw_connection_explain_wait(const struct gw_rank_connection *c, char text[GW_RANK_REASON_BYTES]);
 
 #endif

@@ -27,22 +27,50 @@ static uint64_t progress_of(const struct gw_version_driver *driver)
 	return gw_siphash13(0, 0, counts, sizeof counts);
 }
 
-static void describe(const struct gw_version_driver *driver, uint64_t stalled_ns, struct gw_diag *out)
+/* `cause` begins with a space. Returns the remedy. */
+static const char *find_cause(const struct gw_version_driver *driver, char cause[GW_LATE_RANKS_BYTES])
 {
+	static const char check_ranks[] =
+		"if this lasts, check whether those processes are frozen or stuck in a collective";
 	const struct gw_publisher *p = driver->publisher;
 	const struct gw_rank_version *v = driver->version;
 	const unsigned activity = p->meter.activity;
+
+	if (v->phase == GW_VERSION_OPEN && v->waiting < v->ranks && !v->intakes) {
+		gw_version_list_late(v, cause);
+		return check_ranks;
+	}
+	if (!gw_publisher_is_busy(p) && !gw_repair_has_base(p->repair) && waiting_rank(p)) {
+		(void)snprintf(cause, GW_LATE_RANKS_BYTES, " rank %u is waiting for rank 0", waiting_rank(p)->index);
+		return check_ranks;
+	}
+	(void)snprintf(cause, GW_LATE_RANKS_BYTES, " the daemon is %s",
+		       activity ? gw_activity_label(activity) : "reading or writing files");
+	return "no action is needed, and `godwit seed status` shows the progress";
+}
+
+static void describe(const struct gw_version_driver *driver, uint64_t stalled_ns, struct gw_diag *out)
+{
 	char cause[GW_LATE_RANKS_BYTES];
 
-	if (v->phase == GW_VERSION_OPEN && v->waiting < v->ranks && !v->intakes)
-		gw_version_list_late(v, cause);
-	else if (!gw_publisher_is_busy(p) && !gw_repair_has_base(p->repair))
-		(void)snprintf(cause, sizeof cause, " rank %u is waiting for rank 0", waiting_rank(p)->index);
-	else
-		(void)snprintf(cause, sizeof cause, " the daemon is %s",
-			       activity ? gw_activity_label(activity) : "reading or writing files");
-	(void)gw_diag_set(out, GW_ETIMEOUT, "the next version of %s has not advanced for %llu s:%s", p->policy,
-			  (unsigned long long)(stalled_ns / 1000000000), cause);
+	(void)find_cause(driver, cause);
+	(void)gw_diag_set(out, GW_ETIMEOUT, "the next version of %s has not advanced for %llu s:%s",
+			  driver->publisher->policy, (unsigned long long)(stalled_ns / 1000000000), cause);
+}
+
+void gw_connection_explain_wait(const struct gw_rank_connection *c, char text[GW_RANK_REASON_BYTES])
+{
+	const enum gw_rank_phase phase = c->rank.phase;
+	const bool is_behind_another = phase == GW_RANK_WAITING && gw_publisher_is_busy(c->driver->publisher);
+	char cause[GW_LATE_RANKS_BYTES];
+	const char *remedy;
+
+	text[0] = 0;
+	if (phase == GW_RANK_IDLE || phase == GW_RANK_PUTTING || phase == GW_RANK_FETCHING || phase == GW_RANK_REFUSED)
+		return;
+	remedy = find_cause(c->driver, cause);
+	(void)snprintf(text, GW_RANK_REASON_BYTES, "%s%s; %s",
+		       is_behind_another ? "another publication comes first, in which " : "", cause + 1, remedy);
 }
 
 void gw_trainers_check_stalls(void *ctx)

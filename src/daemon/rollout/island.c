@@ -242,6 +242,7 @@ int gw_rollout_begin(struct gw_rollout *i)
 	gw_local_begin(i->local);
 	gw_island_begin(i->island);
 	gw_rollout_restore_hold(i);
+	gw_rollout_gates_begin(i);
 	return 0;
 }
 
@@ -261,6 +262,7 @@ void gw_rollout_stop(struct gw_rollout *i)
 		return;
 	gw_island_stop(i->island);
 	gw_timer_stop(i->env->loop, &i->hold_timer);
+	gw_timer_stop(i->env->loop, &i->prospect_timer);
 	gw_streams_stop(i->streams);
 	gw_engines_stop(i->engines);
 }
@@ -276,6 +278,7 @@ void gw_rollout_free(struct gw_rollout *i)
 		return;
 	gw_timer_stop(i->env->loop, &i->timer);
 	gw_timer_stop(i->env->loop, &i->hold_timer);
+	gw_timer_stop(i->env->loop, &i->prospect_timer);
 	gw_gates_free(i->gates);
 	gw_adapters_free(i->adapters);
 	gw_engines_free(i->engines);

@@ -26,6 +26,33 @@ static void wake(void *rollout, uint64_t version)
 	gw_island_wake(i->island, 0);
 }
 
+/* The gates pass this on to their pools, which explain by it why a trainer waits. */
+static void tell_prospect(void *rollout)
+{
+	enum { ARENA_BYTES = 1 << 20, EVERY_NS = 1000000000 };
+	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
+	struct gw_rollout *i = rollout;
+	struct gw_arena arena;
+
+	gw_rollout_report(i);
+	gw_arena_init(&arena, ARENA_BYTES);
+	for (size_t n = gw_node_status(i->env->node, gw_clock_wall_ns(), &arena, own); n--;) {
+		if (gw_text_order(own[n].policy, gw_text_of(i->env->cfg->serve_policy)))
+			continue;
+		for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
+			gw_gate_report_prospect(gw_gates_at(i->gates, k), own[n].prospect, gw_record_obstacle(&own[n]));
+	}
+	gw_arena_reset(&arena);
+	(void)gw_timer_set(i->env->loop, &i->prospect_timer, gw_loop_now_ns(i->env->loop) + EVERY_NS);
+}
+
+void gw_rollout_gates_begin(struct gw_rollout *i)
+{
+	i->prospect_timer = (struct gw_timer){.fire = tell_prospect, .ctx = i};
+	if (i->gates)
+		(void)gw_timer_set(i->env->loop, &i->prospect_timer, 0);
+}
+
 int gw_rollout_gates_open(struct gw_rollout *i, struct gw_diag *why)
 {
 	struct gw_gates_hooks hooks = {i, ready, wake};

@@ -52,7 +52,7 @@ struct gw_rollout {
 	} leaves[GW_CONFIG_GATES_MAX];
 	struct gw_m_island_hold hold; /* the latest one, with the time that was left at the last look */
 	uint64_t hold_taken_ns, hold_until_ns;
-	struct gw_timer hold_timer;
+	struct gw_timer hold_timer, prospect_timer;
 	int draining;             /* the gates are out of service by order: health says so */
 	uint64_t retired;         /* a bit for each gate whose engine was stopped for good; bit 0 without gates */
 	uint32_t expected;        /* engines: with fewer, one is gone */
@@ -83,5 +83,6 @@ void gw_rollout_follow_next_step(struct gw_rollout *r);
 
 /* island_gates.c */
 int gw_rollout_gates_open(struct gw_rollout *i, struct gw_diag *why);
+void gw_rollout_gates_begin(struct gw_rollout *i);
 
 #endif

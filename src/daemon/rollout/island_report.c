@@ -232,6 +232,18 @@ static void add_supervision(struct gw_rollout *i, struct engines *all)
 		(void)snprintf(all->error, sizeof all->error, "%s", GW_ENGINE_STALLED_TEXT);
 }
 
+static enum gw_prospect prospect_of(struct gw_rollout *i, const struct engines *all)
+{
+	/* `godwit serve` asks several times a second, except while it waits for an engine to end. */
+	const uint64_t heard_ns = gw_engines_supervision(i->engines)->heard_ns, lasts_ns = GW_ENGINES_PATIENCE_NS;
+
+	if (i->draining)
+		return GW_PROSPECT_DRAINED;
+	if (heard_ns && gw_loop_now_ns(i->env->loop) < heard_ns + lasts_ns)
+		return GW_PROSPECT_ENGINE;
+	return all->present && !all->s.draining ? GW_PROSPECT_ENGINE : GW_PROSPECT_NO_ENGINE;
+}
+
 static void report_served(struct gw_rollout *i)
 {
 	struct engines all = {.s = {.staged = -1, .draining = (uint8_t)is_draining(i)}};
@@ -264,6 +276,7 @@ static void report_served(struct gw_rollout *i)
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
 	if (all.notice || !all.s.trouble) /* Askers would take a cost for the cause of the trouble. */
 		all.s.notice = gw_text_of(notice);
+	all.s.prospect = (uint8_t)prospect_of(i, &all);
 	all.s.is_held = gw_island_view(i->island).is_at_stop != 0;
 	all.s.bytes_in_place = bytes.in_place;
 	all.s.bytes_by_loader = bytes.by_loader;
@@ -303,8 +316,11 @@ static void report_pool(struct gw_rollout *i)
 	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
 	char text[GW_ISLAND_POOL_TEXT_BYTES], reason[GW_ISLAND_POOL_TEXT_BYTES];
 	struct gw_island_pool_counts n;
-	struct gw_wr table;
+	struct gw_wr table, waits;
 
+	gw_wr_init(&waits, GW_RECORD_WAITS_MAX);
+	gw_island_pool_waits(i->cfg.island_pool, &waits);
+	s.pool_waits = (struct gw_bytes){waits.p, waits.n};
 	gw_wr_init(&table, GW_RECORD_TABLE_MAX);
 	gw_island_pool_table(i->cfg.island_pool, &table);
 	s.pool_table = (struct gw_bytes){table.p, table.n};
@@ -318,10 +334,11 @@ static void report_pool(struct gw_rollout *i)
 	s.pool_paused = n.paused != 0;
 	s.pool_rollout_bytes = n.rollout_bytes;
 	s.pool_wire_bytes = n.wire_bytes;
-	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, i->env->cfg->limits_stall, text);
+	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, text);
 	s.last_error = gw_text_of(text);
 	gw_node_report_pool(i->env->node, &s);
 	gw_wr_free(&table);
+	gw_wr_free(&waits);
 	forget_lost_islands(i);
 }
 

@@ -82,6 +82,7 @@ static int is_meant(const struct gw_gate *g, struct gw_text address)
 void gw_service_retire(struct gw_rollout *r, struct gw_text gate)
 {
 	gw_engines_supervision(r->engines)->failure[0] = 0;
+	gw_engines_supervision(r->engines)->heard_ns = 0;
 	r->retired |= !gw_gates_at(r->gates, 0);
 	for (uint32_t i = 0; gw_gates_at(r->gates, i); i++)
 		r->retired |= (uint64_t)is_meant(gw_gates_at(r->gates, i), gate) << i;

@@ -60,18 +60,16 @@ static void an_engine_that_can_never_reach_the_newest_version_serves(uint64_t se
 
 /* --- outages --- */
 
-static int has_outage(void)
+static bool has_outage(void)
 {
-	char text[GW_FLEET_TEXT_BYTES];
-
-	return gw_fleet_describe_outage(&w.fleet, text);
+	return world_stuck_wait();
 }
 
 /* A client asks once a second, and does not wait. */
 static void refuse_for(unsigned seconds)
 {
 	while (seconds--) {
-		gw_fleet_note_refusal(&w.fleet);
+		gw_waiters_note_refusal(&w.waiters, &w.fleet, w.fleet.now_ns);
 		world_run(1);
 	}
 }
@@ -95,7 +93,7 @@ static void rollouts_that_have_lost_all_islands_are_a_trouble(uint64_t seed)
 		MUST(!has_outage());
 	}
 	world_kill(&w.islands[0]);
-	world_run(3);
+	world_run(2);
 	MUST(!has_outage());
 	world_run(10);
 	MUST(has_outage());
@@ -120,11 +118,13 @@ static void an_outage_needs_rollouts_and_ends_with_its_job(uint64_t seed)
 	MUST(!has_outage());
 	refuse_for(10);
 	MUST(has_outage());
-	world_rewind(0); /* The next job starts before its islands do. */
+	world_rewind(0); /* The next job starts while its island does. */
+	w.boot_s = 200;
+	(void)world_add_island(1);
+	world_run(10);
+	MUST(!has_outage());
 	refuse_for(60);
 	MUST(!has_outage());
-	refuse_for(1200);
-	MUST(has_outage());
 	world_end();
 }
 
@@ -688,6 +688,129 @@ static void something_happens(void)
 	}
 }
 
+/* --- waits --- */
+
+static bool is_stuck_for(const char *reason, const char *remedy)
+{
+	const struct gw_pool_waiter *it = world_stuck_wait();
+
+	return it && it->is.kind == GW_WAITER_UPDATE && !strcmp(it->verdict.reason, reason) &&
+	       strstr(it->verdict.remedy, remedy);
+}
+
+static void a_stopped_engine_is_a_trouble_until_one_starts(uint64_t seed)
+{
+	serve_without_scaler(seed);
+	w.may_refuse = true;
+	w.islands[0].has_no_engine = true;
+	world_run(w.step_s + 5);
+	MUST(is_stuck_for("no_engine", "godwit serve"));
+	world_run(HOUR_S); /* The table now calls the island stuck, which must not be held against the next start. */
+	MUST(is_stuck_for("no_engine", "godwit serve"));
+	w.islands[0].has_no_engine = false;
+	w.boot_s = 200;
+	world_restart_engine(&w.islands[0]);
+	world_run(1);
+	MUST(!world_stuck_wait() && !strcmp(w.waiters.v[0].verdict.reason, "starting"));
+	world_run(240);
+	MUST(!w.waiters.n);
+	world_end();
+}
+
+static void a_hold_on_the_last_engine_is_a_trouble(uint64_t seed)
+{
+	struct island *other;
+
+	serve_without_scaler(seed);
+	w.may_refuse = true;
+	(void)world_add_island(1);
+	world_run(60);
+	MUST(!world_hold(w.newest, 1));
+	world_run(2 * w.step_s);
+	MUST(world_find(GW_FLEET_HELD) && !world_stuck_wait());
+	other = world_find(GW_FLEET_SERVING);
+	other->has_no_engine = true;
+	world_run(w.step_s + 5);
+	MUST(is_stuck_for("no_engine", "godwit hold --release"));
+	gw_fleet_release_holds(&w.fleet, GW_WANT_ANY);
+	world_run(30);
+	MUST(!w.waiters.n && !w.update_began_s);
+	world_end();
+}
+
+static void a_person_causes_a_fault(void)
+{
+	struct island *is = &w.islands[gw_rng_below(&w.rng, 3)];
+
+	if (is->job != GW_FLEET_JOB_RUNNING)
+		return;
+	switch (gw_rng_below(&w.rng, 3)) {
+	case 0:
+		is->has_no_engine = true;
+		break;
+	case 1:
+		is->is_drained = true;
+		break;
+	default:
+		is->has_full_disk = true;
+	}
+}
+
+/* An operator does what the pool says, and nothing else. */
+static void follow_remedy(const struct gw_wait_verdict *v)
+{
+	const bool needs_island = !strcmp(v->reason, "no_island") || !strcmp(v->reason, "not_supplied");
+
+	if (!strcmp(v->reason, "held"))
+		gw_fleet_release_holds(&w.fleet, GW_WANT_ANY);
+	if (needs_island && w.scaler == NO_SCALER)
+		(void)world_add_island(100 + w.submitted);
+	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++) {
+		if (!is->job || !(needs_island || strstr(v->cause, is->name)))
+			continue;
+		is->is_drained &= !needs_island && !strstr(v->remedy, "godwit drain --undo");
+		is->has_full_disk &=
+			!needs_island && !strstr(v->cause, "trouble disk") && !strstr(v->cause, "such as disk");
+		if (is->has_no_engine && strstr(v->remedy, "godwit serve")) {
+			is->has_no_engine = false;
+			world_restart_engine(is);
+		}
+	}
+}
+
+static void every_wait_ends_or_is_a_trouble_whose_remedy_ends_it(uint64_t seed)
+{
+	for (enum scaler scaler = LISTS_JOBS; scaler <= NO_SCALER; scaler++) {
+		uint64_t calm_s;
+
+		world_begin(seed * 4 + scaler, scaler, 0);
+		w.client_n = 8;
+		w.may_refuse = true;
+		for (unsigned i = 0; scaler == NO_SCALER && i < 3; i++)
+			(void)world_add_island(i);
+		for (int i = 0; i < 8; i++) {
+			world_run(1 + (unsigned)gw_rng_below(&w.rng, 400));
+			(gw_rng_below(&w.rng, 2) ? something_happens : a_person_causes_a_fault)();
+		}
+		calm_s = w.now_s;
+		world_run(HOUR_S / 2);
+		/* Whatever has waited since then is a trouble. */
+		for (const struct gw_pool_waiter *it = w.waiters.v; it < w.waiters.v + w.waiters.n; it++)
+			MUST(it->is.waited_ns / 1000000000 < w.now_s - calm_s - w.step_s ||
+			     it->verdict.outlook == GW_OUTLOOK_STUCK);
+		for (int remedies = 0; world_stuck_wait(); remedies++) {
+			MUST(remedies < 6);
+			follow_remedy(&world_stuck_wait()->verdict);
+			world_run(HOUR_S / 4);
+		}
+		w.replies = 0;
+		world_run(10 * w.step_s);
+		MUST(w.replies && !world_stuck_wait());
+		MUST(!w.update_began_s || w.now_s - w.update_began_s < w.step_s);
+		world_end();
+	}
+}
+
 static void everything_happens(uint64_t seed)
 {
 	world_begin(seed, (enum scaler)(seed % 3), 0);
@@ -746,6 +869,9 @@ int main(void)
 		{"a hold and a rewind", held_weights_outlast_a_rewind_or_are_known_to_be_lost},
 		{"a coming version", a_further_island_starts_in_time_for_a_coming_version},
 		{"one precision", a_hold_has_one_precision},
+		{"a stopped engine", a_stopped_engine_is_a_trouble_until_one_starts},
+		{"the last engine is held", a_hold_on_the_last_engine_is_a_trouble},
+		{"every wait ends", every_wait_ends_or_is_a_trouble_whose_remedy_ends_it},
 		{"everything happens", everything_happens}};
 
 	return stories_main(stories, sizeof stories / sizeof stories[0], 3);

@@ -25,6 +25,8 @@ static void print_table(void)
 		printf(" %s/%s%s", w.fleet.islands[i]->name, gw_fleet_state_name(gw_fleet_state_of(w.fleet.islands[i])),
 		       w.fleet.islands[i]->hold_id ? "/hold" : "");
 	printf("\n");
+	for (const struct gw_pool_waiter *it = w.waiters.v; it < w.waiters.v + w.waiters.n; it++)
+		printf("  %s, because %s\n", it->verdict.subject, it->verdict.cause);
 }
 
 void world_fail(const char *condition, const char *file, int line)
@@ -127,9 +129,17 @@ static void follow_versions(struct island *is)
 		is->hold.left_ns = 0;
 }
 
+static enum gw_prospect prospect_of(const struct island *is)
+{
+	if (is->is_drained)
+		return GW_PROSPECT_DRAINED;
+	return is->has_no_engine || is->job == GW_FLEET_JOB_ENDING ? GW_PROSPECT_NO_ENGINE : GW_PROSPECT_ENGINE;
+}
+
 static void tell_state(struct island *is, int is_loaded)
 {
-	const struct gw_admit_rules rules = {.takes_requests = is_loaded && is->job == GW_FLEET_JOB_RUNNING,
+	const struct gw_admit_rules rules = {.takes_requests =
+						     is_loaded && is->job == GW_FLEET_JOB_RUNNING && !is->is_drained,
 					     .any_newest = 1,
 					     .run = {is->run},
 					     .newest_run = {w.run},
@@ -143,6 +153,8 @@ static void tell_state(struct island *is, int is_loaded)
 	}
 	is->target.stop = is->job == GW_FLEET_JOB_ENDING ? GW_STOP_END : GW_STOP_NONE;
 	is->target.hold = is->hold;
+	gw_target_note_prospect(&is->target, prospect_of(is), is->has_full_disk ? GW_TROUBLE_DISK : GW_TROUBLE_NONE,
+				now_ns());
 	gw_routing_update(w.routing, &is->target, &rules);
 	gw_routing_tick(w.routing, &is->target, &(struct gw_engine_load){0});
 }
@@ -167,8 +179,9 @@ static void run_island(struct island *is)
 		is->ends_s = w.now_s + FAILED_LISTED_S;
 		return;
 	}
-	is_loaded = w.now_s >= is->loaded_s && (w.nodes[is->node] == SOUND || w.nodes[is->node] == DISK_IS_FULL);
-	if (is_loaded)
+	is_loaded = w.now_s >= is->loaded_s && (w.nodes[is->node] == SOUND || w.nodes[is->node] == DISK_IS_FULL) &&
+		    !is->has_no_engine;
+	if (is_loaded && (!is->has_full_disk || w.now_s == is->loaded_s))
 		follow_versions(is);
 	tell_state(is, is_loaded);
 }
@@ -337,7 +350,13 @@ static void check_decision(const struct gw_routing_choice *d)
 		c->is_asking = 0;
 		return;
 	}
+	if (d->kind == GW_DECIDE_REFUSE && w.may_refuse) {
+		gw_waiters_note_refusal(&w.waiters, &w.fleet, now_ns());
+		c->is_asking = 0;
+		return;
+	}
 	MUST(d->kind == GW_DECIDE_SEND);
+	c->waited_s = 0;
 	if (is_evaluation)
 		MUST(is->run == w.evaluated_run && is->version == w.evaluated_version && is->hold.left_ns);
 	else
@@ -364,6 +383,51 @@ static void run_clients(void)
 		check_decision(&d);
 }
 
+const struct gw_pool_waiter *world_stuck_wait(void)
+{
+	return w.waiters.n && w.waiters.v[0].verdict.outlook == GW_OUTLOOK_STUCK ? &w.waiters.v[0] : nullptr;
+}
+
+/* Whether there are islands, and all of them serve the newest version and stay. */
+static bool is_healthy(void)
+{
+	for (const struct island *is = w.islands; is < w.islands + ISLANDS; is++)
+		if (is->job && (!is->is_connected || !is->target.rules.takes_requests || is->run != w.run ||
+				is->version != w.newest))
+			return false;
+	return world_count(GW_FLEET_SERVING) && world_count(GW_FLEET_SERVING) == w.fleet.island_n && !w.fleet.hold_n;
+}
+
+/* The trainer's update call returns by the daemon's rule. The trainer itself does not wait for it. */
+static void review_waits(void)
+{
+	const struct gw_fleet_counts n = gw_fleet_count(&w.fleet, (const uint8_t[16]){w.run}, w.update_version);
+	uint32_t unlisted = 0;
+
+	if (n.serving && 4 * n.serving >= 3 * n.in_service)
+		w.update_began_s = 0;
+	gw_waiters_begin(&w.waiters);
+	if (w.update_began_s) {
+		gw_waiters_add(&w.waiters,
+			       &(struct gw_pool_waiter){.is = {.kind = GW_WAITER_UPDATE,
+							       .count = 1,
+							       .waited_ns = (w.now_s - w.update_began_s) * SECOND_NS,
+							       .version = w.update_version,
+							       .share = 0.75}});
+		unlisted += (w.now_s - w.update_began_s) * SECOND_NS >= GW_WAIT_QUIET_NS;
+	}
+	gw_waiters_finish(&w.waiters, &w.fleet, GW_AWAITS_RESUME, now_ns());
+	for (struct client *c = w.clients; c < w.clients + CLIENTS; c++)
+		if (c->is_asking && !c->routed.target)
+			unlisted += c->waited_s++ * SECOND_NS >= GW_WAIT_QUIET_NS;
+	for (const struct gw_pool_waiter *it = w.waiters.v; it < w.waiters.v + w.waiters.n; it++) {
+		unlisted -= it->is.kind == GW_WAITER_REFUSED ? 0 : it->is.count;
+		MUST(it->is.kind != GW_WAITER_UPDATE || !it->verdict.is_met);
+	}
+	MUST(!unlisted);
+	MUST(!world_stuck_wait() || !is_healthy());
+}
+
 static void announce(void)
 {
 	const uint8_t run[16] = {w.run};
@@ -385,6 +449,7 @@ void world_rewind(uint64_t version)
 {
 	w.run++;
 	w.newest = version;
+	w.update_began_s = 0;
 	announce();
 }
 
@@ -422,6 +487,7 @@ static void close_pool(void)
 	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 		disconnect(is);
 	memset(w.clients, 0, sizeof w.clients);
+	memset(&w.waiters, 0, sizeof w.waiters);
 	gw_fleet_free(&w.fleet);
 	gw_routing_free(w.routing);
 }
@@ -464,6 +530,10 @@ void world_run(unsigned seconds)
 		if (w.client_n && w.now_s % w.step_s == 0) {
 			w.newest++;
 			announce();
+			if (!w.update_began_s) {
+				w.update_began_s = w.now_s;
+				w.update_version = w.newest;
+			}
 		}
 		for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 			run_island(is);
@@ -472,6 +542,7 @@ void world_run(unsigned seconds)
 			if (is->is_connected)
 				(void)gw_fleet_take_order(&w.fleet, &is->target, &is->hold);
 		run_clients();
+		review_waits();
 		if (w.scaler != NO_SCALER && w.now_s % POLL_S == 2)
 			run_scaler();
 		w.idle_s += !gw_fleet_count(&w.fleet, NULL, 0).in_service;
@@ -483,6 +554,7 @@ void world_run(unsigned seconds)
 void world_end(void)
 {
 	w.client_n = w.evaluator_n = 0;
+	w.update_began_s = 0;
 	for (struct client *c = w.clients; c < w.clients + CLIENTS; c++) {
 		gw_routing_end(w.routing, &c->routed);
 		c->is_asking = 0;

@@ -3,13 +3,13 @@
  *
  * The world itself checks these at every step: no request is refused, no rollout goes to an engine that has not caught
  * up, an evaluation gets the held weights, a stop that the pool has asked for strands no request, and the cluster stays
- * within its maximum.
+ * within its maximum. It also checks that the pool lists every wait, and calls none stuck while the fleet is healthy.
  */
 #ifndef GW_TESTS_SIM_FLEET_WORLD_H
 #define GW_TESTS_SIM_FLEET_WORLD_H
 
 #include "base/rng.h"
-#include "pool/fleet.h"
+#include "pool/waiters.h"
 
 #define MUST(condition) ((condition) ? (void)0 : world_fail(#condition, __FILE__, __LINE__))
 
@@ -32,6 +32,7 @@ struct island {
 	int node; /* or -1 */
 	uint64_t began_s, ends_s, loaded_s;
 	int is_connected, is_frozen;
+	bool has_no_engine, is_drained, has_full_disk; /* Each lasts until a story clears it. */
 	uint8_t run;
 	uint64_t version, first_goal;
 	struct gw_m_island_hold hold;
@@ -41,6 +42,7 @@ struct client {
 	struct gw_routed routed;
 	int is_asking;
 	uint64_t left_s;
+	uint64_t waited_s; /* at the pool, since it was last at an island */
 };
 
 struct world {
@@ -57,10 +59,13 @@ struct world {
 	uint8_t evaluated_run;
 	int skips_held_versions;     /* The trainer leaves their numbers out, so islands drop their holds. */
 	uint64_t unloadable_version; /* No engine gets to it or beyond. 0: none */
+	bool may_refuse;	     /* Requests may find no island within their limit. */
 
 	struct gw_rng rng;
 	struct gw_routing *routing;
 	struct gw_fleet fleet;
+	struct gw_waiters waiters;
+	uint64_t update_version, update_began_s; /* of the trainer's oldest update call that waits; 0 if none does */
 	struct island islands[ISLANDS];
 	struct client clients[CLIENTS];
 	uint64_t now_s, newest;
@@ -91,6 +96,8 @@ void world_rewind(uint64_t version);
 /* Returns 0 if the hold is granted. */
 int world_hold(uint64_t version, unsigned islands);
 
+/* Returns the first wait that the pool calls stuck, or NULL. */
+const struct gw_pool_waiter *world_stuck_wait(void);
 unsigned world_count_jobs(void);
 unsigned world_count(enum gw_fleet_state state);
 /* Returns the first island in that state, or NULL. */

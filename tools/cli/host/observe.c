@@ -7,6 +7,7 @@
 #include "io/os/sockets/stream.h"
 #include "tools/cli/control.h"
 #include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/supervise.h"
 #include "trust/member.h"
 #include "wire/poll_header.h"
@@ -48,7 +49,8 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 				 .u.ctl_status = {.engine_failure = gw_text_of(s->failure),
 						  .patience_ns = s->patience_ns,
 						  .gate = s->gate_index + 1,
-						  .is_starting = s->is_starting}};
+						  .is_starting = s->is_starting,
+						  .is_supervising = !ending_signal()}};
 	struct gw_msg answer;
 	const struct gw_m_ctl_engine *e = &answer.u.ctl_engine;
 	struct gw_diag ignored = {""};

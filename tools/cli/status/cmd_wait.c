@@ -17,6 +17,7 @@
 #include "io/os/process/bar.h"
 #include "report/record.h"
 #include "report/report.h"
+#include "report/waits.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/status/follow.h"
@@ -28,11 +29,15 @@
 
 /* Every host answers each round, so rounds become rarer, and keep the pace of proto/HEALTH.md. */
 enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, QUIET_MS = 200, NAME = 65 };
+#define REASON_FIRST_NS UINT64_C(5000000000)
+#define REASON_AGAIN_NS UINT64_C(60000000000)
 
 struct island {
 	char name[2 * NAME];
 	int behind, is_out_of_service;
 	int has_loaded_adapter, refuses_adapter;
+	enum gw_condition condition; /* of its worst host */
+	enum gw_trouble obstacle;
 };
 
 /* The busy host that the progress bar shows. */
@@ -61,6 +66,11 @@ struct waiting {
 	struct gw_wr out_of_service; /* as in ctl_policy_states */
 	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
 	char behind[256], left_out[128];
+	uint64_t abandoned; /* the trainer's last version, if a rollback has abandoned the awaited one; or else 0 */
+	struct gw_wait_census census;
+	char pools_reason[GW_WAIT_SENTENCE_BYTES]; /* of this host's pool, or empty */
+	char said_reason[GW_WAIT_SENTENCE_BYTES];
+	uint64_t said_ns;
 	struct gw_map errors; /* the lines about engines that have been printed */
 	struct slowest shown, slowest; /* the latter is of the round under way */
 };
@@ -82,6 +92,11 @@ static int64_t base_version(const struct waiting *w)
 	return w->adapter ? 0 : (int64_t)w->version;
 }
 
+static bool is_published(const struct waiting *w)
+{
+	return w->policy[0] && (int64_t)w->newest >= base_version(w);
+}
+
 /* No island will come to serve a version that a rollback has abandoned, and its trainer must not wait for ever. */
 static void follow_rollback(struct waiting *w, const struct gw_r_policy_state *s)
 {
@@ -101,12 +116,18 @@ static int ask_policy(struct waiting *w)
 	int err;
 
 	/* The pool starts an island for whoever goes on waiting. A version that is not published needs no island yet. */
-	if (w->policy[0] && (int64_t)w->newest >= base_version(w))
-		q.u.ctl_policies.awaited = gw_text_of(w->policy);
+	if (is_published(w))
+		q.u.ctl_policies = (struct gw_m_ctl_policies){.awaited = gw_text_of(w->policy),
+							      .waited_ns = gw_clock_mono_ns() - w->began_ns,
+							      .awaited_version = w->version,
+							      .awaited_adapter = gw_text_of(w->adapter ? w->adapter : ""),
+							      .awaited_ppm = (uint32_t)(w->fraction * 1e6)};
 	err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
 	if (!err) {
 		found = gw_precisions_choose(&w->precisions, r.u.ctl_policy_states.policies.v,
 					     r.u.ctl_policy_states.policies.n, gw_text_of(asked), &s);
+		(void)snprintf(w->pools_reason, sizeof w->pools_reason, "%.*s", (int)r.u.ctl_policy_states.wait_reason.n,
+			       r.u.ctl_policy_states.wait_reason.n ? r.u.ctl_policy_states.wait_reason.p : "");
 		w->out_of_service.n = 0;
 		gw_wr_bytes(&w->out_of_service, r.u.ctl_policy_states.out_of_service.p, r.u.ctl_policy_states.out_of_service.n);
 	}
@@ -220,17 +241,42 @@ static void judge_adapter(struct waiting *w, struct island *it, const struct gw_
 	gw_report_clean(w->refusal);
 }
 
+/* Of a host that does not serve what is awaited. */
+static enum gw_condition condition_of(const struct gw_r_host_status *h)
+{
+	enum gw_condition otherwise = h->prospect ? GW_CONDITION_STARTING : GW_CONDITION_UNREADY;
+
+	if (!gw_record_answered(h))
+		return GW_CONDITION_DISCONNECTED;
+	if (h->is_held && !gw_record_is_drained(h))
+		return GW_CONDITION_HELD;
+	if (h->ranks && h->served >= 0)
+		otherwise = GW_CONDITION_UPDATING;
+	return gw_condition_of_host(h->prospect, gw_record_obstacle(h), otherwise);
+}
+
+/* A wait that has seen the version published follows the rollback instead. */
+static void note_abandonment(struct waiting *w, const struct gw_r_host_status *h)
+{
+	if (!w->adapter && !is_published(w) && !memcmp(h->run, w->run, sizeof w->run) && h->head < (int64_t)w->version &&
+	    w->version <= h->abandoned && w->version)
+		w->abandoned = h->abandoned;
+}
+
 static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
 {
 	const struct gw_text *name = h->island.n ? &h->island : &h->name;
 	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
-	struct island fresh = {0}, *it;
+	const bool is_gone = h->state == GW_HOST_UNREACHABLE && h->trouble == GW_TROUBLE_DOWN;
+	struct island fresh = {.condition = GW_CONDITION_UPDATING}, *it;
 
 	w->is_outdated |= h->state == GW_HOST_SEEDING && h->head >= 0 && memcmp(h->run, w->run, sizeof w->run) != 0;
-	if (silent ? !h->island.n && !h->for_engines : !h->for_engines || h->draining)
+	note_abandonment(w, h);
+	if (silent ? !h->island.n && !h->for_engines : !h->for_engines && !h->prospect)
 		return 0;
-	if (h->state == GW_HOST_UNREACHABLE && h->trouble == GW_TROUBLE_DOWN) {
-		w->gone++;
+	w->gone += is_gone;
+	if (is_gone || (!silent && (!h->for_engines || h->draining))) {
+		gw_wait_census_add(&w->census, *name, false, condition_of(h), gw_record_obstacle(h));
 		return 0;
 	}
 	(void)snprintf(fresh.name, sizeof fresh.name, "%.*s/%.*s", (int)h->region.n, h->region.p, (int)name->n,
@@ -250,8 +296,13 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	if (w->adapter)
 		judge_adapter(w, it, h);
 	it->is_out_of_service = is_out_of_service(w, *name);
-	if (!serves(w, h))
-		compare_progress(w, h);
+	if (serves(w, h))
+		return 0;
+	compare_progress(w, h);
+	if (condition_of(h) > it->condition) {
+		it->condition = condition_of(h);
+		it->obstacle = gw_record_obstacle(h);
+	}
 	return 0;
 }
 
@@ -277,6 +328,8 @@ static void count(struct waiting *w, const struct gw_map *islands)
 
 		if (w->not_ready && it->behind && it->is_out_of_service)
 			continue;
+		gw_wait_census_add(&w->census, gw_text_of(strchr(it->name, '/') + 1), true, behind ? it->condition : GW_CONDITION_SERVES,
+			      it->obstacle);
 		w->serving += !behind;
 		w->refusing += it->refuses_adapter && !w->is_outdated;
 		if (behind && n < sizeof w->behind)
@@ -302,6 +355,7 @@ static int ask_hosts(struct waiting *w)
 	gw_map_init(&islands, gw_fs_nonce(w->a->fs));
 	w->hosts = w->gone = 0;
 	w->is_outdated = 0;
+	w->census = (struct gw_wait_census){};
 	w->slowest.label[0] = 0;
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
@@ -328,6 +382,48 @@ static int raise_floor(struct waiting *w)
 	return w->not_ready || w->adapter ? control_ask(&w->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &w->a->why) : 0;
 }
 
+/* The pool knows more, such as what a scaler is doing. */
+static void find_reason(const struct waiting *w, char reason[GW_WAIT_SENTENCE_BYTES])
+{
+	struct gw_waiter waiter = {.kind = GW_WAITER_COMMAND, .count = 1, .version = w->version, .share = w->fraction};
+	struct gw_wait_verdict verdict;
+
+	if ((!is_published(w) && !w->is_outdated) || (w->adapter && !w->has_seen_adapter && w->census.counted[GW_CONDITION_UPDATING].n))
+		waiter.awaited = GW_AWAITS_TRAINER;
+	gw_wait_judge(&waiter, &w->census, &verdict);
+	if (w->pools_reason[0] && waiter.awaited == GW_AWAITS_ISLANDS)
+		memcpy(reason, w->pools_reason, GW_WAIT_SENTENCE_BYTES);
+	else
+		(void)snprintf(reason, GW_WAIT_SENTENCE_BYTES, "%s; %s", verdict.cause, verdict.remedy);
+	gw_report_clean(reason);
+}
+
+/* It is said after a few seconds, when it changes, every minute, and at the timeout. */
+static void say_reason(struct waiting *w)
+{
+	const uint64_t now_ns = gw_clock_mono_ns(), silent_ns = now_ns - gw_max_u64(w->said_ns, w->began_ns);
+	char reason[GW_WAIT_SENTENCE_BYTES];
+
+	if (silent_ns < REASON_FIRST_NS && left_ms(w))
+		return;
+	find_reason(w, reason);
+	if (!strcmp(reason, w->said_reason) && silent_ns < REASON_AGAIN_NS)
+		return;
+	memcpy(w->said_reason, reason, sizeof reason);
+	w->said_ns = now_ns;
+	progress_end();
+	(void)fprintf(stderr, "godwit: waiting for %s, because %s\n", w->subject, reason);
+}
+
+/* The pool would otherwise list the wait for some seconds more. */
+static void withdraw_from_pool(struct waiting *w)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
+
+	if (gw_clock_mono_ns() - w->began_ns > GW_WAIT_QUIET_NS / 2)
+		(void)control_ask(&w->c, &q, GW_MSG_ctl_policy_states, PAUSE_MAX_MS, &r, &(struct gw_diag){""});
+}
+
 static int until_met(struct waiting *w)
 {
 	for (uint64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = gw_min_u64(pause_ms * 3 / 2, PAUSE_MAX_MS)) {
@@ -343,8 +439,15 @@ static int until_met(struct waiting *w)
 		if (w->refusing && (double)(w->islands - w->refusing) / (double)w->islands < w->fraction)
 			return gw_diag_set(&w->a->why, GW_EUNSUP, "%zu of %zu islands cannot serve %s; %s", w->refusing,
 					   w->islands, w->subject, w->refusal);
-		if (!left_ms(w) && w->policy[0] && !w->is_outdated && (int64_t)w->newest < base_version(w))
-			(void)snprintf(w->behind, sizeof w->behind, "; as far as this host knows, it has not been published");
+		if (w->abandoned)
+			return gw_diag_set(&w->a->why, GW_ENOTREADY,
+					   "a rollback to version %llu has abandoned %s; wait for version %llu instead, or for the "
+					   "trainer's next one, %llu",
+					   (unsigned long long)w->newest, w->subject, (unsigned long long)w->newest,
+					   (unsigned long long)w->abandoned + 1);
+		say_reason(w);
+		if (!is_published(w))
+			w->behind[0] = 0;
 		if (!left_ms(w) && w->adapter && w->islands && !w->has_seen_adapter)
 			(void)snprintf(w->behind, sizeof w->behind, "; no island knows an adapter of that name");
 		if (!left_ms(w))
@@ -404,6 +507,7 @@ static int run(struct args *a)
 	for (unsigned deaths = 0;;) {
 		if (!(err = control_open(&w.c, arg_value(a, "run"), &a->why))) {
 			err = until_met(&w);
+			withdraw_from_pool(&w);
 			control_close(&w.c);
 		}
 		progress_end();

@@ -30,6 +30,7 @@ void fleet_summary(struct sheet *s, const json_t *doc)
 						{"restarting", "restarting"},
 						{"queued", "queued"},
 						{"drained", "drained"},
+						{"stopped", "stopped"},
 						{"leaving", "leaving"},
 						{"disconnected", "disconnected"},
 						{"down", "down"},

@@ -68,6 +68,18 @@ static void say_hosts(struct sheet *s, const json_t *doc)
 			  doc_int(sum, "answered"), hosts);
 }
 
+static void say_waits(struct sheet *s, const json_t *waits)
+{
+	const json_t *wait;
+
+	for (size_t i = 0; (wait = json_array_get(waits, i)); i++) {
+		const char *outlook = doc_text(wait, "outlook");
+
+		sheet_say(s, !strcmp(outlook, "stuck") ? INK_BAD : !strcmp(outlook, "routine") ? INK_PLAIN : INK_NOTE, 2, "%s",
+			  doc_text(wait, "text"));
+	}
+}
+
 static void say_pools(struct sheet *s, const json_t *doc)
 {
 	char text[DOC_POOL_MAX], before[32], after[32], weights[32];
@@ -79,6 +91,7 @@ static void say_pools(struct sheet *s, const json_t *doc)
 		if (doc_pool(w.host, text))
 			sheet_say(s, doc_int(pool, "ready_islands") ? INK_PLAIN : INK_NOTE, 0, "pool on %s: %s",
 				  doc_text(w.host, "name"), text);
+		say_waits(s, json_object_get(pool, "waits"));
 		if (demand)
 			sheet_say(s, INK_PLAIN, 2, "islands wanted: %lld, because %s", doc_int(demand, "islands"),
 				  doc_text(demand, "reason"));
@@ -96,6 +109,14 @@ static void file_under(json_t *groups, const char *key, json_t *item)
 	json_array_append(json_object_get(groups, key), item);
 }
 
+/* The pool's lines have said it already. */
+static bool is_among_waits(const json_t *host)
+{
+	const json_t *first = json_array_get(json_object_get(json_object_get(host, "pool"), "waits"), 0);
+
+	return !strncmp(doc_text(first, "text"), doc_error(host), strlen(doc_error(host)));
+}
+
 /* Of hosts with the same trouble. */
 static void say_trouble(struct sheet *s, const json_t *hosts, int all)
 {
@@ -110,7 +131,7 @@ static void say_trouble(struct sheet *s, const json_t *hosts, int all)
 	sheet_gap(s);
 	sheet_say(s, ink_of(trouble), 0, "%s (%s): %s", doc_text(trouble, "code"), names, doc_text(trouble, "what"));
 	for (size_t i = 0; (all || i < NAMED) && (h = json_array_get(hosts, i)); i++) {
-		if (doc_error(h)[0])
+		if (doc_error(h)[0] && !is_among_waits(h))
 			sheet_quote(s, doc_text(h, "name"), "", doc_error(h));
 		if (doc_text(h, "notice")[0])
 			sheet_quote(s, doc_text(h, "name"), "notice: ", doc_text(h, "notice"));

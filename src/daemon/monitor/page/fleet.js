@@ -5,7 +5,7 @@ let showsAllIslands = false;
 
 function toneOfIsland({state, unhealthy, trouble, lag, reason}) {
   if (unhealthy || state === "stuck" || state === "down") return "bad";
-  if (["unknown", "leaving", "drained", "restarting", "disconnected"].includes(state)) return "warn";
+  if (["unknown", "leaving", "drained", "restarting", "disconnected", "stopped"].includes(state)) return "warn";
   if (state === "held") return "held";
   if (state === "queued" || state === "starting") return "rest";
   if (trouble || reason) return "warn";

@@ -73,6 +73,14 @@ function drawDelivery({run, summary: s}, all) {
     figure("Traffic", `${bytes(s.rx_bytes_per_s)}/s`, "all hosts, last 10 s"));
 }
 
+function drawWaits() {
+  const tones = {stuck: "bad", under_way: "busy", routine: "rest"};
+  const waits = state.hosts.flatMap(h => h.pool?.waits ?? []).slice(0, ROWS);
+  $("waiting").hidden = !waits.length;
+  show("waits", waits.map(({outlook, text}) =>
+    html("div", {class: `trouble ${tones[outlook]}`}, html("p", {}, withCode(`${text.charAt(0).toUpperCase()}${text.slice(1)}.`)))));
+}
+
 // By cause: a thousand hosts with one trouble are one entry.
 function drawTroubles() {
   const troubled = state.hosts.filter(h => h.trouble), codes = [...new Set(troubled.map(h => h.trouble.code))];
@@ -83,7 +91,7 @@ function drawTroubles() {
     return html("div", {class: `trouble ${first.tone}`},
       html("p", {}, html("b", {}, names), ` · ${first.trouble.what}`),
       ...first.notice ? [html("p", {}, first.notice)] : [],
-      soft(first.trouble.remedy.split("`").map((part, i) => i % 2 ? html("code", {}, part) : part)));
+      soft(withCode(first.trouble.remedy)));
   }));
 }
 
@@ -137,6 +145,7 @@ function draw() {
   drawJobs();
   drawVerdict(state.health);
   drawFigures(state.health);
+  drawWaits();
   drawTroubles();
   drawFleet();
   drawPlots();

@@ -22,6 +22,7 @@ function fill(element, attributes, children) {
 const html = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
 const svg = (tag, attributes, ...children) =>
   fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+const withCode = text => text.split("`").map((part, i) => i % 2 ? html("code", {}, part) : part);
 const soft = text => html("p", {class: "soft"}, text);
 
 function show(id, ...children) {

@@ -243,7 +243,7 @@ static void noise(struct gw_rng *rng, struct gw_r_host_status *h, struct gw_wr *
 	h->name = h->island = h->engine = h->last_error = h->release = h->notice = (struct gw_text){(char *)h->identity, 32};
 	h->crash_cause = h->pool_demand_reason = h->run_name = h->converts_to = h->name;
 	h->region = h->policy = gw_text_of("a");
-	h->flows = h->adapters = h->ledger = h->pool_table = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
+	h->flows = h->adapters = h->ledger = h->pool_table = h->pool_waits = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
 }
 
 static json_t *host_document(const struct gw_r_host_status *h)
@@ -280,9 +280,9 @@ START_TEST(a_pool_is_shown_only_for_its_policy)
 	struct gw_r_host_status h = {
 		.has_pool = 1, .pool_waiting = 7, .pool_in_flight = 5, .pool_islands = 3, .pool_ready_islands = 2,
 		.pool_rollout_bytes = 900, .pool_wire_bytes = 11};
-	json_t *doc = host_document(&h), *expected = json_pack("{s:i, s:i, s:i, s:i, s:b, s:i, s:i}", "waiting", 7, "in_flight", 5,
+	json_t *doc = host_document(&h), *expected = json_pack("{s:i, s:i, s:i, s:i, s:b, s:i, s:i, s:[]}", "waiting", 7, "in_flight", 5,
 							       "islands", 3, "ready_islands", 2, "paused", 0,
-							       "rollout_bytes", 900, "wire_bytes", 11);
+							       "rollout_bytes", 900, "wire_bytes", 11, "waits");
 
 	ck_assert(json_equal(json_object_get(doc, "pool"), expected));
 	json_decref(expected);

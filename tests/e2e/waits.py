@@ -1,0 +1,137 @@
+#!/usr/bin/python3
+"""A trainer never waits in silence: its log, `godwit health`, the page and `godwit wait` say why, and the remedy ends the wait."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import threading
+from types import SimpleNamespace
+
+from browser import Browser
+from harness import TOP, Asked, Fleet, Json, ask, body_of, hosts_of, in_order, main, write
+
+sys.path[:0] = [str(TOP / "contrib/python"), str(TOP / "contrib/trainers")]
+
+from godwit_trainers.waiting import explained
+
+
+class Story(Fleet):
+    def __init__(self) -> None:
+        super().__init__()
+        self.a, self.b = self.add_gated("a"), self.add_gated("b")
+        self.add_pool(root=str(self.root), update_share="100")
+        self.trainer.set("monitor", listen=self.trainer.monitor)
+        self.start_trainer()
+        self.version = 0
+        self.trainer.call("seed", "publish", write(self.root / "v0", 0))
+        self.join(*self.islands)
+        for host in self.islands:
+            self.start_scripted(host)
+        self.wait_ready(2)
+
+    def update(self) -> Asked:
+        self.version += 1
+        body = {"model_path": str(write(self.root / f"v{self.version}", self.version)), "weight_version": self.version}
+        return Asked(self.port, json.dumps(body).encode(), path="/update_weights_from_disk", timeout=120)
+
+    def waits(self) -> list[Json]:
+        return ask(self.port, path="/waits", method="GET").json()["waits"]
+
+    def await_wait(self, waiter: str, outlook: str, reason: str) -> Json:
+        return self.wait(f"the pool lists {waiter} as {outlook} for the reason {reason}", 60, lambda: next(
+            (w for w in self.waits() if (w["waiter"], w["outlook"], w["reason"]) == (waiter, outlook, reason)), None), every=0.2)
+
+    def await_calm(self) -> None:
+        self.wait("nothing waits", 60, lambda: not self.waits() and self.trainer.json("health", ok=(0, 4, 8))["healthy"], every=0.2)
+
+    # The steps, in order.
+
+    def the_last_engine_that_is_not_held_goes(self) -> None:
+        held = self.trainer.json("hold")["holds"][0]["island"]
+        self.free = next(host for host in self.islands if host.island != held)
+        self.scripted.pop(self.free).stop()
+        lines: list[str] = []
+        handler = logging.Handler()
+        handler.emit = lambda record: lines.append(record.getMessage())
+        logging.getLogger("godwit").addHandler(handler)
+        update, request = self.update(), Asked(self.port, body_of(""), timeout=120)
+        with explained(SimpleNamespace(url=f"http://127.0.0.1:{self.port}", headers={})):
+            self.wait("the trainer's log has the remedy", 60, lambda: any(
+                "an update call has waited" in line and "`godwit hold --release`" in line for line in lines))
+        print(*lines, sep="\n")
+        wait = self.await_wait("update", "stuck", "no_engine")
+        assert wait["version"] == 1 and f"{self.free.island} has no engine, and the island {held} is held" in wait["text"], wait
+        self.await_wait("requests", "stuck", "no_engine")
+        for asker in self.trainer, self.free:
+            said = " ".join(asker.call("health", ok=(4,)).split())
+            assert "for version 1, because" in said and "to do: start an engine with `godwit serve`, or end the hold" in said, said
+            assert hosts_of(asker.json("health", ok=(4,)))["trainer"]["trouble"]["code"] == "no_island"
+            done = asker.command("wait", "--version", 1, "--timeout", "1500ms", ok=(5,))
+            assert "has no engine" in done.stderr and "godwit serve" in done.stderr, done.stderr
+        print(self.trainer.call("health", ok=(4,)))
+        assert "`godwit hold --release`" in ask(self.port, body_of(""), "wait=0s").error()["message"]
+        assert self.trainer.log_has("pool_wait_stuck", "godwit serve")
+        browser = Browser(self.root)
+        self.at_end.callback(browser.close)
+        browser.open(self.trainer.monitor)
+        browser.wait("#waits", "An update call has waited")
+        assert "godwit hold --release" in browser.texts("#waits code")
+        browser.look("waiting", 1)
+        self.trainer.call("hold", "--release")
+        assert update.reply().status == 200 and request.reply().status == 200
+        self.start_scripted(self.free)
+        self.await_calm()
+
+    def a_command_that_waits_is_a_trouble_too(self) -> None:
+        for host in self.islands:
+            host.call("drain")
+        said: list[str] = []
+        command = threading.Thread(target=lambda: said.append(self.trainer.command("wait", "--version", 1).stderr))
+        command.start()
+        assert "`godwit drain --undo`" in self.await_wait("command", "stuck", "drained")["text"]
+        self.wait("the command has waited long enough to say why", 60, lambda: self.waits()[0]["seconds"] > 8, every=0.2)
+        self.trainer.call("health", ok=(4,))
+        for host in self.islands:
+            host.call("drain", "--undo")
+        command.join()
+        assert "godwit: waiting for version 1, because the islands" in said[0] and "are drained" in said[0], said
+        self.await_calm()
+
+    def requests_wait_for_a_pause(self) -> None:
+        assert ask(self.port, b"{}", path="/pause?mode=keep").status == 200
+        request = Asked(self.port, body_of(""), timeout=120)
+        assert "POST /resume" in self.await_wait("requests", "under_way", "paused")["text"]
+        assert ask(self.port, b"{}", path="/resume").status == 200 and request.reply().status == 200
+
+    def a_wait_for_an_abandoned_version_fails_at_once(self) -> None:
+        assert self.update().reply().status == 200
+        self.trainer.call("rollback", 1)
+        for asker in self.trainer, self.a:
+            asker.call("wait", "--version", 1)
+            self.wait("the host has heard of the rollback", 60,
+                      lambda asker=asker: asker.json("health", ok=(0, 4, 8))["head"]["version"] == 1)
+            done = asker.command("wait", "--version", 2, ok=(5,))
+            assert "a rollback to version 1 has abandoned version 2" in done.stderr, done.stderr
+            assert "has not been published" in asker.command("wait", "--version", 3, "--timeout", 0, ok=(5,)).stderr
+
+    def an_update_of_a_replaced_run_fails_at_once(self) -> None:
+        for host in self.islands:
+            host.call("drain")
+        update = self.update()
+        self.await_wait("update", "stuck", "drained")
+        self.trainer.call("seed", "publish", write(self.root / "next", 0), "--run-name", "next")
+        reply = update.reply()
+        assert reply.status == 400 and "its run has been replaced" in reply.json()["message"], reply
+        self.await_calm()
+
+
+def test() -> None:
+    with Story() as s:
+        in_order(s.the_last_engine_that_is_not_held_goes, s.a_command_that_waits_is_a_trouble_too, s.requests_wait_for_a_pause,
+                 s.a_wait_for_an_abandoned_version_fails_at_once, s.an_update_of_a_replaced_run_fails_at_once)
+
+
+if __name__ == "__main__":
+    main(test)
