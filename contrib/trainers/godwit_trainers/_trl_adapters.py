@@ -21,7 +21,7 @@ from ._shared_run import refuse_to_end
 from .adapter import OTHER_CONTENT, check_run, pinned, publish_directory, stored_sample
 from .model_state import base_stream, checkpoint_tensors
 from .pool import Pool
-from .ranks import Ranks, together
+from .ranks import Ranks, first_rank_may_wait, together
 from .start_files import refuse
 
 _log = logging.getLogger("godwit")
@@ -121,8 +121,9 @@ class AdapterSync:
             if not self._publish_base(None):
                 raise RuntimeError("cannot publish the adapter's base, because another job is publishing versions of this run")
         self._run, self._base_number = (self.base.run, self.base.version) if self.base else ("", newest or 0)
-        if not self._ranks.rank:
-            self._pool.update(self._base_number)
+        with first_rank_may_wait():
+            if not self._ranks.rank:
+                self._pool.update(self._base_number)
         self._is_prepared = True
 
     def _load(self, saves: Path, _original: Callable[..., None], _lora_name: str, lora_path: str) -> None:

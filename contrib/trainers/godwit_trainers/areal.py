@@ -12,6 +12,7 @@ from .pool import Pool, default_url
 from ._replacing import Replacement, find
 from ._step_axis import StepAxis, Write
 from ._step_records import PolledRecords, Records, name_step, never_failing
+from .waiting import watch
 
 _ROLE = "rollout"
 """A teacher has another model, and evaluation takes the servers of this role by itself."""
@@ -76,7 +77,8 @@ def install(pool: str | None = None) -> None:
             for spec in controller.config.scheduling_spec:
                 spec.gpu = 0  # Its workers only send requests.
             server_infos = [server] * controller.rollout_alloc.parallel.dp_size
-            _load_first_adapter(Pool(url), server_args or {}, records)
+            watch(client := Pool(url))
+            _load_first_adapter(client, server_args or {}, records)
         return original(controller, role, server_args, server_infos, *given, **named)
 
     Replacement("AReaL", find("AReaL", "areal.infra", "RolloutController"), "initialize", initialize)

@@ -23,6 +23,7 @@ from godwit_client import urlopen
 from ._precision import acceptable
 from ._rollbacks import is_rollback_of
 from .pool import read_authorization
+from .waiting import explained
 
 T = TypeVar("T")
 Tensors = Iterable[tuple[str, torch.Tensor]]
@@ -66,30 +67,37 @@ def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None 
         raise
 
 
+def _wait_at_gate(gate: str, done: Published, end: float, token_file: str | None) -> None:
+    while True:
+        wait_ms = int(1000 * min(max(end - time.monotonic(), 0), _HOLD_S))
+        headers = {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait={wait_ms}ms"}
+        with suppress(OSError):  # A gate that lists this host needs no token.
+            headers |= read_authorization(token_file) if token_file else {}
+        try:
+            with urlopen(urllib.request.Request(f"{gate}/v1/admit?hold=1", headers=headers), timeout=2 * _HOLD_S):
+                return
+        except OSError as e:
+            if isinstance(e, urllib.error.HTTPError) and is_rollback_of(e.headers.get("Policy-Run", ""), done.run):
+                return
+            if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
+                raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); pass "
+                                      "a readable token_file, or add this host's address to gate.allow there") from e
+            if time.monotonic() > end:
+                raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
+            time.sleep(0.1)  # The gate is being restarted, or its host has not heard of the run yet.
+
+
 def wait_served(gates: Iterable[str], done: Published, seconds: float, token_file: str | None = None) -> None:
     """Until each gate (http://host:port) admits requests for that version or a later one, or serves a rollback that has replaced it.
 
     If the gates have different tokens, `gates` maps each to its file."""
+    def reason() -> str:
+        return f"the gate {gate} does not serve it yet; `godwit health` shows what its island lacks"
+
     end = time.monotonic() + seconds
     for gate in gates:
-        file = gates[gate] if isinstance(gates, Mapping) else token_file
-        while True:
-            wait_ms = int(1000 * min(max(end - time.monotonic(), 0), _HOLD_S))
-            headers = {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait={wait_ms}ms"}
-            with suppress(OSError):  # A gate that lists this host needs no token.
-                headers |= read_authorization(file) if file else {}
-            try:
-                with urlopen(urllib.request.Request(f"{gate}/v1/admit?hold=1", headers=headers), timeout=2 * _HOLD_S):
-                    break
-            except OSError as e:
-                if isinstance(e, urllib.error.HTTPError) and is_rollback_of(e.headers.get("Policy-Run", ""), done.run):
-                    break
-                if isinstance(e, urllib.error.HTTPError) and e.code in (401, 403):  # Waiting would not change that.
-                    raise PermissionError(f"version {done.version} is published, but {gate} does not admit this host ({e}); pass "
-                                          "a readable token_file, or add this host's address to gate.allow there") from e
-                if time.monotonic() > end:
-                    raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
-                time.sleep(0.1)  # The gate is being restarted, or its host has not heard of the run yet.
+        with explained(reason, f"version {done.version}"):
+            _wait_at_gate(gate, done, end, gates[gate] if isinstance(gates, Mapping) else token_file)
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:

@@ -17,6 +17,8 @@ from godwit import Published
 from godwit._cluster import find as find_cluster
 from godwit_client import bypass_proxies, urlopen
 
+from .waiting import explained
+
 T = TypeVar("T")
 
 _REPORT_S = 10
@@ -175,8 +177,9 @@ class Pool:
     def _post(self, path: str, body: dict[str, Any], timeout: float | None) -> None:
         request = self._request(path, body)
         try:
-            across_restarts(lambda: urlopen(request, timeout=timeout).close(),
-                            self._timeout if self._has_answered else min(self._timeout, _UNKNOWN_POOL_S))
+            with explained(self, f"the answer to {path.partition('?')[0]}"):
+                across_restarts(lambda: urlopen(request, timeout=timeout).close(),
+                                self._timeout if self._has_answered else min(self._timeout, _UNKNOWN_POOL_S))
             self._has_answered = True
         except urllib.error.HTTPError as e:
             raise RuntimeError(f"{self.url}{path} answered {e.code}: {e.read().decode(errors='replace')}") from e

@@ -17,6 +17,7 @@ from godwit import Published, Publisher, Version
 
 from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
+from ._long_waits import first_rank_may_wait as first_rank_may_wait  # Hooks of users need it too.
 from .model_state import with_draft
 from ._rendezvous import Rendezvous
 from .shares import Replicas, put_share

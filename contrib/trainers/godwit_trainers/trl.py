@@ -30,11 +30,12 @@ from ._shared_run import RunChoice, check_name, choose_run, name_of_job, refuse_
 from ._step_records import PublisherRecords, name_step, never_failing
 from ._trl_adapters import AdapterSync, other_adapters, output_of
 from ._trl_spreading import spread_batches
+from ._trl_waiting import waiting_for_fleet
 from ._waits import Waits
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
-from .ranks import Ranks, check_model, is_first_rank, together
+from .ranks import Ranks, check_model, first_rank_may_wait, is_first_rank, together
 from ._replacing import Replacement, find
 
 if TYPE_CHECKING:
@@ -44,6 +45,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _GENERATION = "trl.generation.vllm_generation"
+_VERSION = "its weights to be served"
+
+
+def _call(function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    return function(*args, **kwargs)
 
 
 class WeightTransfer:
@@ -163,6 +169,11 @@ class WeightTransfer:
         for callback in self._last_steps:
             callback.has_unsent_step = False
 
+    def _let_wait(self, owner: Any, **awaited: str) -> None:
+        """All ranks call it. It is given the methods in which rank 0 waits for the fleet, each with what that waits for."""
+        for method, what in awaited.items():
+            Replacement("TRL", owner, method, waiting_for_fleet(self._pool, what)(_call))
+
     def attach(self, trainer: Any) -> None:
         """Call it on every rank of an AsyncGRPOTrainer. Each rank then publishes its share."""
         model = trainer.accelerator.unwrap_model(trainer.model)
@@ -174,6 +185,8 @@ class WeightTransfer:
                 self._name_adapter(trainer)
                 self._check_merging()
             self._attach_for_weights(trainer, model, self._join_ranks(model, trainer.processing_class))
+        self._let_wait(trainer, _sync_weight_merged=_VERSION, _sync_weight_lora=_VERSION, get_train_dataloader="an island",
+                       get_batch_samples="rollouts")
         if hasattr(trainer, "callback_handler"):
             self._send_last_step_of(trainer, find("TRL", trainer, "_sync_weight"))
         if trainer.accelerator.is_main_process:
@@ -238,9 +251,10 @@ class WeightTransfer:
             return ()
 
         def train(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-            result = original(*args, **kwargs)
-            if ranks.rank:  # Rank 0 has waited for the last step in destroy().
-                ranks.wait()
+            with first_rank_may_wait():  # It waits for the last step in destroy().
+                result = original(*args, **kwargs)
+                if ranks.rank:
+                    ranks.wait()
             return result
 
         Replacement("TRL", trainer, "_streaming_iter", tensors).check_before("training_step")
@@ -328,10 +342,11 @@ class WeightTransfer:
             self._name_adapter(generation)
         ranks = self._join_ranks(generation.model, generation.processing_class, shares_run=may_send_adapter)
         self._generations.add(generation)
-        if ranks.rank:
-            original(generation)
-        else:
-            self._connect_client(original, generation)
+        with waiting_for_fleet(self._pool, "an island"):
+            if ranks.rank:
+                original(generation)
+            else:
+                self._connect_client(original, generation)
         send: Callable[..., None]
         if may_send_adapter and generation.lora_sync:  # TRL has just chosen that, on all ranks.
             adapters = self._make_adapter_sync(ranks, generation.model, partial(self._step_of, generation, count()))
@@ -347,6 +362,7 @@ class WeightTransfer:
             send = self._waits.publishing()(send)
         sync = Replacement("TRL", generation, "sync_weights", send)
         sync.check_before("generate", lambda: generation.model.training)  # A script may generate before it trains.
+        self._let_wait(generation, sync_weights=_VERSION, generate="rollouts")
 
     def _connect_client(self, original: Callable[[Any], None], generation: Any) -> None:
         if self._waits:

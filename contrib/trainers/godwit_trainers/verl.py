@@ -30,9 +30,10 @@ from .common import Tensors, drain, in_background, result_of, wait_served
 from .model_state import checkpoint_tensors, has_plain_shards
 from .pool import Pool, default_url
 from ._quantised import OwnQuantiser, warn_if_changed
-from .ranks import Ranks, together
+from .ranks import Ranks, first_rank_may_wait, together
 from ._replacing import Replacement, find
 from ._verl_metrics import log_handed_records, log_records_of_pool
+from .waiting import watch
 
 RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
@@ -76,6 +77,8 @@ class GodwitCheckpointEngine(CheckpointEngine):
             for kind, name in _ENGINES.items() if (module := sys.modules.get(f"verl.workers.engine.{kind}.transformer_impl"))}
         if is_master:  # The run begins now, so that the islands load the model while verl does.
             Publisher(**self._options).close()
+        if self._pool:
+            watch(self._pool)
 
     def _note_engine(self, kind: str, export: Any, engine: Any, *args: Any, **kwargs: Any) -> Any:
         """send_weights gets only a generator that gathers.
@@ -175,16 +178,25 @@ class GodwitCheckpointEngine(CheckpointEngine):
             drain(weights)
             return {}
         self._ranks = self._ranks or Ranks(**self._options)
+        with first_rank_may_wait(self._options.get("group")) as meet:
+            update, self._update = self._update, None
+            done = await asyncio.to_thread(result_of, update) if update else None
+            meet()
+            done = await self._send(self._ranks, weights, global_steps) or done
+        return {"godwit/version": done.version, "godwit/patch_bytes": done.patch_bytes,
+                "godwit/changed": done.changed / max(1, done.elements)} if done else {}
+
+    async def _send(self, ranks: Ranks, weights: Tensors, global_steps: int | None) -> Published | None:
+        """Rank 0 returns the version if it has waited until that is served."""
         # verl does not say which step is its last, and Ray then kills the ranks, so none may go on before the daemon has its share.
-        publish = functools.partial(self._ranks.publish, self._tensors(weights), background=self._wait)
+        publish = functools.partial(ranks.publish, self._tensors(weights), background=self._wait)
         if not self._is_master:
             publish()
             if self._wait:
-                await asyncio.to_thread(self._ranks.wait)
-            return {}
-        publisher, (update, self._update) = self._ranks.publisher, (self._update, None)
+                await asyncio.to_thread(ranks.wait)
+            return None
+        publisher = ranks.publisher
         assert publisher
-        done = await asyncio.to_thread(result_of, update) if update else None
         is_free = global_steps is not None and global_steps > (publisher.newest or 0)
         # The daemon confirms that the run began with these weights, unless verl's quantiser may round them in another way.
         is_first = global_steps == 0 == publisher.newest and not self._verl_quantises
@@ -192,11 +204,9 @@ class GodwitCheckpointEngine(CheckpointEngine):
         number = global_steps if is_free or is_first or resumes or self._pool else None
         publish(number, partial=self._partial, rewind=resumes)
         if self._wait or not self._has_sent:
-            done = await asyncio.to_thread(self._serve, publisher)
-        else:
-            self._update = in_background(lambda: self._serve(publisher))
-        return {"godwit/version": done.version, "godwit/patch_bytes": done.patch_bytes,
-                "godwit/changed": done.changed / max(1, done.elements)} if done else {}
+            return await asyncio.to_thread(self._serve, publisher)
+        self._update = in_background(lambda: self._serve(publisher))
+        return None
 
     def _serve(self, publisher: Publisher) -> Published:
         done, is_first, self._has_sent = publisher.wait(), not self._has_sent, True

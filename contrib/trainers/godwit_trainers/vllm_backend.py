@@ -29,8 +29,9 @@ from godwit import Published
 from .common import Tensors, collective_device, in_background, result_of
 from .model_state import checkpoint_tensors
 from .pool import Pool, across_restarts
-from .ranks import Ranks, check_model
+from .ranks import Ranks, check_model, first_rank_may_wait
 from ._step_records import PublisherRecords, metrics_of, never_failing
+from .waiting import Source, explained
 
 _KEPT_RECORDS = 1024
 
@@ -125,6 +126,7 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         self._update: Future[Published | None] | None = None
         url = None if self.rank else getattr(self.client, "base_url", None)
         pool = Pool(url, cluster=options.get("cluster")) if isinstance(url, str) else None
+        self._reasons: Source = pool or (lambda: "the client's call has not returned; `godwit health` shows what the pool waits for")
         self._records = PublisherRecords(lambda: None if self._ranks.rank else self._ranks.publisher, pool)
         self.step_metrics: deque[dict[str, float]] = deque(maxlen=_KEPT_RECORDS)
         self.published: Published | None = None
@@ -136,8 +138,10 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         if init_info.rank != (dist.get_rank() if dist.is_initialized() else 0):
             raise ValueError(f"the rank {init_info.rank} is not that of this process in the default process group")
         engine = cls(init_info, client, source)
-        if engine.is_sender:
-            client.init_weight_transfer_engine({"backend": "godwit"})
+        with first_rank_may_wait():
+            if engine.is_sender:
+                with explained(engine._reasons, "the fleet"):
+                    client.init_weight_transfer_engine({"backend": "godwit"})
         return engine
 
     def tensors(self) -> Tensors:
@@ -146,13 +150,12 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
 
     def send_weights(self) -> None:
         began = time.monotonic()
-        self.wait()
+        self._wait_together(not self._info.wait)
         number = self._info.step() if self._info.step else None
         resumes = number is not None and (not self.published or number < self.published.version)
         version = self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes, background=self._info.wait)
         self._update = in_background(self._have_served)
-        if self._info.wait:
-            self.wait()
+        self._wait_together(self._info.wait)
         self._records.note_wait(version, time.monotonic() - began)
         self._log_steps()
 
@@ -173,7 +176,8 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     def _have_served(self) -> Published | None:
         published = self._ranks.wait()
         if self.is_sender and published:
-            across_restarts(lambda: self._update_pool(published), self._info.options.get("timeout", 600))
+            with explained(self._reasons, f"version {published.version} to be served"):
+                across_restarts(lambda: self._update_pool(published), self._info.options.get("timeout", 600))
         return published
 
     def _update_pool(self, published: Published) -> None:
@@ -187,9 +191,16 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         if update:
             self.published = result_of(update)
 
+    def _wait_together(self, may_be_pending: bool) -> None:
+        """The ranks go by the setting `wait`, which is the same on all, and not by whether each has an update pending."""
+        if may_be_pending:
+            with first_rank_may_wait():
+                self.wait()
+
     def shutdown(self) -> None:
+        """With wait=False, all ranks must call it."""
         try:
-            self.wait()
+            self._wait_together(not self._info.wait)
             self._log_last_steps()
         finally:
             self._ranks.close()

@@ -48,6 +48,7 @@ Source = Endpoint | Callable[[], str]
 
 _logged: dict[tuple[object, ...], float] = {}
 """When each line was last logged. All blocks share this, because several threads may wait for the same thing."""
+_watched = set[str]()
 
 
 def _ask_pool(pool: Endpoint, waited: str) -> list[_Line]:
@@ -92,7 +93,7 @@ def explained(source: Source, awaited: str = "the fleet") -> Iterator[None]:
     """
     began, has_ended = time.monotonic(), threading.Event()
 
-    def watch() -> None:
+    def run() -> None:
         pause = QUIET_S
         while not has_ended.wait(pause):
             lines = _ask(source, f"the trainer has waited {time.monotonic() - began:.0f} s for {awaited}")
@@ -101,11 +102,25 @@ def explained(source: Source, awaited: str = "the fleet") -> Iterator[None]:
             pause = ASK_S
 
     with suppress(RuntimeError):  # The process is exiting, or has too many threads.
-        threading.Thread(target=watch, name="godwit-waiting", daemon=True).start()
+        threading.Thread(target=run, name="godwit-waiting", daemon=True).start()
     try:
         yield
     finally:
         has_ended.set()
+
+
+def watch(pool: Endpoint) -> None:
+    """Logs what waits at the pool for as long as this process lives. It is for frameworks whose own clients call the pool from
+    processes without a hook. It ends if the URL turns out to be that of one engine, or of a pool before 0.6.0."""
+    def run() -> None:
+        time.sleep(QUIET_S)
+        while not (lines := _ask_pool(pool, "the trainer may be waiting")) or lines[0].key[1] not in (403, 404):
+            _log(lines)
+            time.sleep(ASK_S)
+
+    if pool.url not in _watched:
+        _watched.add(pool.url)
+        threading.Thread(target=run, name="godwit-waiting", daemon=True).start()
 
 
 def _main() -> None:
