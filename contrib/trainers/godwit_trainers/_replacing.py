@@ -10,10 +10,10 @@ _KNOWN_RELEASES = {
     "TRL": "1.20 and 1.21",
     "verl": "0.9.1 and 0.10",
     "SkyRL": "0.5.0",
-    "AReaL": "1.0.4",
-    "vime": "with --rollout-external-engine-addrs",
-    "slime": "at commit 624b824a, and with pull request 2321",
-    "Miles": "at commit 688cf82b, and with pull requests 2752 and 2754 or with typed settings",
+    "AReaL": "1.0.4 to 2.1",
+    "vime": "at commit 46fc6323",
+    "slime": "from commit 624b824a to commit d07f0eb1",
+    "prime-rl": "at commit a7bcde8e (release 0.13.0 needs no hook)",
 }
 
 

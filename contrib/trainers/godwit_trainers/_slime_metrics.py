@@ -1,12 +1,11 @@
-"""Gives step records to the loggers of slime, Miles and vime.
+"""Gives step records to the loggers of slime, vime and Modal's fork of Miles.
 
 Only one rank has those, which is in the last pipeline stage and so need not be the one that publishes. It asks the pool. Each group
-of their metrics has an x axis of its own, and that of ours is the version.
+of their metrics has an x axis of its own, and that of ours is the version. That rank also logs the reasons for waits.
 """
 
 from __future__ import annotations
 
-import functools
 import sys
 import time
 from argparse import Namespace
@@ -17,6 +16,7 @@ from typing import Any
 from .pool import Pool
 from .ranks import is_first_rank
 from ._step_records import PolledRecords, Record, metrics_of, never_failing
+from .waiting import watch
 
 _STEP = "godwit/step"
 
@@ -26,6 +26,7 @@ class _Metrics:
         self._args, self._log = args, log
         self._records = PolledRecords(pool.steps, pool=pool)
         self._is_last_step = False
+        watch(pool)
 
     def _write(self, records: Iterable[Record]) -> None:
         for record in records:
@@ -33,7 +34,6 @@ class _Metrics:
                 self._log(self._args, metrics_of(record) | {_STEP: record["version"]}, step_key=_STEP)
 
     def follow(self, actor: Any, updater: Any) -> None:
-        """Unlike a Replacement, this keeps the signature of update_weights, by which the hook tells the releases of Miles apart."""
         train, update = actor.train_actor, updater.update_weights
 
         def train_actor(rollout_id: int, *given: Any, **named: Any) -> Any:
@@ -42,7 +42,6 @@ class _Metrics:
             self._write(self._records.take())
             return result
 
-        @functools.wraps(update)
         def update_weights(*given: Any, **named: Any) -> Any:
             began = time.monotonic()
             result = update(*given, **named)
@@ -54,9 +53,8 @@ class _Metrics:
     @never_failing()
     def _after_update(self, updater: Any, seconds: float) -> None:
         """Ray ends the ranks without notice, so the last update waits for its record."""
-        protocol: Any = getattr(updater, "protocol", None)
-        last = protocol.next_version - 1 if hasattr(protocol, "next_version") else getattr(updater, "weight_version", 0)
-        if is_first_rank():  # No other rank waits for the pool.
+        last = getattr(updater, "weight_version", 0)
+        if is_first_rank():  # Only its wait is sure to include the pool's.
             self._records.note_wait(last, seconds)
         self._write(self._records.take_rest(lambda record: record["version"] >= last) if self._is_last_step else self._records.take())
 

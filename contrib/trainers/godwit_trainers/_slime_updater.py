@@ -1,4 +1,4 @@
-"""The weight updater that slime.install gives to slime and vime, and to a Miles without weight transfer protocols."""
+"""The weight updater that slime.install gives to slime and vime."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 from .megatron_layout import Layout
 from .pool import Pool
 from ._quantised import OwnQuantiser, suits, warn_if_changed
-from .ranks import Ranks
+from .ranks import Ranks, first_rank_may_wait
 from ._replacing import find
 
 
@@ -19,7 +19,7 @@ class Updater:
 
     def __init__(self, framework: str, pool: Pool, args: Namespace, model: Sequence[Any], weights_getter: Any, *, model_name: str,
                  quantization_config: dict[str, Any] | None = None, **_: Any) -> None:
-        package, options = f"{framework.lower()}.backends.megatron_utils", getattr(args, "godwit", {})
+        package, options = f"{framework}.backends.megatron_utils", getattr(args, "godwit", {})
         self._parameters = partial(find(framework, f"{package}.update_weight.common", "named_params_and_buffers"), args, model)
         self._gather = find(framework, f"{package}.update_weight.common", "all_gather_param")
         self._convert = partial(find(framework, f"{package}.megatron_to_hf", "convert_to_hf"), args, model_name)
@@ -27,12 +27,9 @@ class Updater:
         if suits(quantization_config, options):
             self._quantise = partial(find(framework, f"{package}.megatron_to_hf", "quantize_params"), args,
                                      quantization_config=quantization_config)
-        if framework == "Miles":
-            self._gather = partial(self._gather, args)
-            self.conn_status = find(framework, "miles.backends.training_utils.conn_status", "ConnStatusManager")()
         self._layout, self._ranks, self._pool = Layout(model), Ranks(**options), pool
         self._quantiser = OwnQuantiser(self._ranks)
-        self._saved_actor = dict if framework == "Miles" else weights_getter
+        self._saved_actor = weights_getter
         self.weight_version, self._is_first = getattr(args, "update_weight_start_version", 0), True
 
     def connect_rollout_engines(self, *_: Any, **__: Any) -> None:
@@ -55,12 +52,14 @@ class Updater:
             for converted, tensor in tensors:
                 yield converted, self._layout.distribute(tensor, is_expert)
 
-    def update_weights(self) -> None:
-        """Rank 0 returns when the pool serves the version. A job's first version rewinds the run if that has gone further."""
+    def update_weights(self, **_: Any) -> None:
+        """All ranks return when the pool serves the version. A job's first version rewinds the run if that has gone further.
+        vime says whether to end the update's pause, of which there is none here."""
         self.weight_version += 1
         self._ranks.publish(self._layout.stream(self._tensors()), self.weight_version, rewind=self._is_first, background=True)
         done, was_first, self._is_first = self._ranks.wait(), self._is_first, False
-        if done and not self._ranks.rank:
-            if was_first and self._quantise:
-                warn_if_changed(done)
-            self._pool.wait_served(done, begins_job=was_first)
+        with first_rank_may_wait():
+            if done and not self._ranks.rank:
+                if was_first and self._quantise:
+                    warn_if_changed(done)
+                self._pool.wait_served(done, begins_job=was_first)

@@ -55,6 +55,8 @@ def _install_in_worker(settings: dict[str, Any], worker: Any) -> None:
         return _InitInfo(**fields), None
 
     worker.godwit_sender = Replacement("SkyRL", _SENDERS, "_build_sender_init_info", init_info)
+    if hasattr(sys.modules[_SENDERS], "mark_replay_only"):  # With NCCL only rank 0 quantises, but here all ranks publish.
+        Replacement("SkyRL", _SENDERS, "mark_replay_only", lambda *_, **__: False)
     with suppress(ValueError):
         WeightTransferTrainerFactory.register_engine(_InitInfo.backend, _Engine)
 

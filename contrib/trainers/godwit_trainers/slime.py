@@ -1,4 +1,5 @@
-"""slime, and its variants Miles and vime. `install` makes their ranks publish from memory. Where they write versions to disk, whole or as deltas:
+"""slime and its variant vime. `install` makes their ranks publish from memory. Where they, or Modal's fork of Miles, write versions
+to disk, whole or as deltas:
 
     --custom-update-weight-post-write-path godwit_trainers.slime.post_write
 
@@ -12,7 +13,6 @@ GODWIT, the command.
 from __future__ import annotations
 
 import functools
-import inspect
 import json
 import logging
 import os
@@ -21,24 +21,23 @@ import subprocess
 import sys
 import uuid
 import zlib
-from argparse import ArgumentParser, Namespace
+from argparse import Namespace
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
-
-import torch.distributed as dist
 
 from godwit import Publisher
 from godwit.hub import resolve
 from godwit.publisher import find_daemon
 
 from .pool import Pool, default_url
+from .ranks import first_rank_may_wait, is_first_rank
 from ._replacing import Replacement, find
 from ._slime_metrics import log_step_records
 from ._step_records import find_caller
 
 _log = logging.getLogger(__name__)
 _JOB = uuid.uuid4().hex
-_MILES_UPDATER = "miles.backends.training_utils.weight_update.updater"
 
 
 @functools.cache
@@ -132,38 +131,34 @@ def _log_steps_once(args: Namespace) -> None:
     actor = find_caller(lambda caller: hasattr(caller, "weight_updater") and hasattr(caller, "train_actor"))
     if actor and not hasattr(actor, "godwit_logs_steps"):
         actor.godwit_logs_steps = True
-        log_step_records(actor, actor.weight_updater, args, lambda: _pool(args, {}))
+        log_step_records(actor, actor.weight_updater, args, lambda: pool_of(args, {}))
 
 
 def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> None:
     """Called on every rank when all have written a version. With deltas it is also called with the directory of all versions:
-    before the first one, and in Miles's endpoint mode after each."""
+    before the first one, and in Miles's endpoint mode after each. Only rank 0 may get that call."""
     _log_steps_once(args)
-    if dist.is_initialized() and dist.get_rank():
-        return
     directory = Path(version_dir)
+    with nullcontext() if _number(directory) is None else first_rank_may_wait():
+        if is_first_rank():
+            _hand_over(args, directory)
+
+
+def _hand_over(args: Namespace, directory: Path) -> None:
     if (version := _number(directory)) is None and directory != Path(args.update_weight_disk_dir):
-        raise ValueError(f"{version_dir} is not a version directory: its name must have the form weight_vN")
+        raise ValueError(f"{directory} is not a version directory: its name must have the form weight_vN")
     if version is not None and (_run.has_published or not directory.exists()):
         _run.publish(directory, version)
     elif not _run.has_published:
         _run.start(args, directory if version is None else directory.parent, version)
 
 
-def _pool(args: Namespace, options: dict[str, Any]) -> Pool:
+def pool_of(args: Namespace, options: dict[str, Any]) -> Pool:
     """Modal's fork of Miles can also send its rollouts to one URL, for which it has had two flags."""
     url = getattr(args, "rollout_external_url", None) or getattr(args, "rollout_endpoint_url", None)
     if not url and len(addresses := getattr(args, "rollout_external_engine_addrs", None) or ()) != 1:
         raise ValueError("Godwit's hook needs the pool's address, and no other, in --rollout-external-engine-addrs")
     return Pool(url or f"http://{addresses[0].removeprefix('http://')}", cluster=options.get("cluster"))
-
-
-def _update(updater: Any) -> None:
-    """In later releases of Miles, the caller counts the versions."""
-    if "weight_version" in inspect.signature(updater.update_weights).parameters:
-        updater.update_weights(weight_version=updater.protocol.next_version)
-    else:
-        updater.update_weights()
 
 
 def _send_last_rollout(framework: str, args: Namespace, actor: object) -> None:
@@ -172,7 +167,7 @@ def _send_last_rollout(framework: str, args: Namespace, actor: object) -> None:
         result = original(rollout_id, *given, **named)
         if rollout_id + 1 == args.num_rollout:
             try:
-                _update(find(framework, actor, "weight_updater"))
+                find(framework, actor, "weight_updater").update_weights()
             except Exception:  # The framework has yet to save this step.
                 _log.exception("godwit: the job's last step was not published or is not served")
         return result
@@ -182,27 +177,26 @@ def _send_last_rollout(framework: str, args: Namespace, actor: object) -> None:
 
 
 def _actor_module(framework: str) -> str:
-    return f"{framework.lower()}.backends.megatron_utils.actor"
+    return f"{framework}.backends.megatron_utils.actor"
 
 
 def install(args: Namespace) -> None:
     """For --custom-megatron-init-path. The key `godwit` in the file of --custom-config-path may have options of Ranks."""
-    framework = next((name for name in ("Miles", "vime") if _actor_module(name) in sys.modules), "slime")
-    options = getattr(args, "godwit", None) or {}  # Under typed settings, only this call's arguments have them.
-    mode = find(framework, args, "update_weight_transfer_mode" if framework == "Miles" else "update_weight_transport")
-    if mode not in ("broadcast", "broadcast_packed", "nccl"):
+    if _actor_module("miles") in sys.modules:
+        raise ValueError("Miles now selects Godwit's hook as a protocol; replace --custom-megatron-init-path with "
+                         "--update-weight-transfer-mode custom --custom-weight-transfer-protocol-path "
+                         "godwit_trainers.miles.Protocol, which needs Miles 0.2.1 or later")
+    framework = "vime" if _actor_module("vime") in sys.modules else "slime"
+    if (mode := find(framework, args, "update_weight_transport")) != "nccl":
         raise ValueError(f"Godwit's hook replaces the default way of updating weights; remove the flags that select {mode}")
     if args.colocate or args.offload_train:
         raise ValueError("Godwit's hook needs the weights and process groups to stay in place, so it cannot be combined with "
                          "--colocate, --offload-train or a critic; publish through the disk instead")
-    actor, pool = _actor_module(framework), _pool(args, options)
-    if _MILES_UPDATER in sys.modules:
-        from . import _miles_protocol
-        factory = _miles_protocol.install(_MILES_UPDATER, pool, options)
-    else:
-        from ._slime_updater import Updater
-        factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",
-                              lambda _, *given, **named: Updater(framework, pool, *given, **named))
+    from ._slime_updater import Updater  # It imports Megatron.
+
+    actor, pool = _actor_module(framework), pool_of(args, getattr(args, "godwit", None) or {})
+    factory = Replacement(framework, actor, "create_weight_updater UpdateWeightFromDistributed",
+                          lambda _, *given, **named: Updater(framework, pool, *given, **named))
 
     def assign(self: object, name: str, value: Any) -> None:  # The actor's init is already running, so it cannot be wrapped.
         if name == "weight_updater" and value is not None:
@@ -213,11 +207,3 @@ def install(args: Namespace) -> None:
         object.__setattr__(self, name, value)
 
     find(framework, actor, "MegatronTrainRayActor").__setattr__ = assign
-
-
-def _declare_options(parser: ArgumentParser) -> None:
-    """Miles's typed settings keep only what a hook declares in this way. The key of the file then counts as the flag's value."""
-    parser.add_argument("--godwit", type=json.loads, metavar="JSON", help="Options of godwit_trainers.ranks.Ranks.")
-
-
-install.add_arguments = _declare_options  # type: ignore[attr-defined]

@@ -182,6 +182,11 @@ def projected(host: Host) -> None:
         seen.wait(120)
 
 
+def without_connecting(client: Any, **_: Any) -> None:
+    """Stands in for the constructor of TRL's client."""
+    client.session = mock.MagicMock()
+
+
 def trl_rank(host: Host, rank: int, seen: Any) -> None:
     from accelerate import Accelerator
     from torch.distributed.fsdp import fully_shard
@@ -196,12 +201,11 @@ def trl_rank(host: Host, rank: int, seen: Any) -> None:
     join_group(host.fleet.root, rank, 2)
     shares.PIECE_ELEMENTS, transfer = 1 << 10, WeightTransfer("run", checkpoint=host.fleet.root / "v0", timeout=120)
     for model in quantisable(1), fully_shard(quantisable(2)):
-        with transfer.replacing_nccl(), mock.patch.object(VLLMClient, "__init__", lambda client, **_: None):
+        with transfer.replacing_nccl(), mock.patch.object(VLLMClient, "__init__", without_connecting):
             generation = VLLMGeneration(model, Accelerator(cpu=True), None, mode="server")
         with raises(RuntimeError, "has not called sync_weights"):
             generation.generate()
-        with (mock.patch.object(VLLMClient, "session", mock.MagicMock(), create=True),
-              mock.patch.object(DTensor, "full_tensor", side_effect=AssertionError("a tensor is gathered")),
+        with (mock.patch.object(DTensor, "full_tensor", side_effect=AssertionError("a tensor is gathered")),
               mock.patch.object(Version, "put", side_effect=Version.put, autospec=True) as puts):
             generation.sync_weights()
         share = sum(call.args[2].numel() for call in puts.call_args_list) / sum(p.numel() for p in model.parameters())
@@ -371,46 +375,35 @@ def verl_scales(host: Host) -> None:
 
 
 def miles_protocol(host: Host) -> None:
-    """Two pipeline stages of two ranks get the calls of Miles's WeightUpdater, in its first and its later form. Miles is a mock."""
-    from godwit_trainers import slime as hook
+    """Two pipeline stages of two ranks get the calls of Miles's WeightUpdater. Miles is a mock; test_sources.py has the real one."""
+    from godwit_trainers import slime
 
     def work(rank: int) -> None:
-        package, actor = "miles.backends.training_utils.weight_update", type("Actor", (), {})
+        base = type("Base", (), {"__init__": lambda *_: None})
+        sys.modules.update({"miles.backends.megatron_utils.actor": None,
+                            "miles.backends.training_utils.weight_update.protocol": Namespace(WeightTransferProtocol=base)})
+        from godwit_trainers.miles import Protocol
 
-        class WeightUpdater:
-            def __init__(self, args: Namespace, model: object, *, quantization_config: object) -> None:
-                self.protocol, self.config = updater.get_weight_transfer_protocol(args), quantization_config
-
-        updater = Namespace(WeightUpdater=WeightUpdater)
-        sys.modules.update({"miles.backends.megatron_utils.actor": Namespace(MegatronTrainRayActor=actor), f"{package}.updater": updater,
-                            f"{package}.protocol": Namespace(WeightTransferProtocol=type("Base", (), {"__init__": lambda *_: None}))})
-        args = Namespace(update_weight_transfer_mode="broadcast", colocate=False, offload_train=False,
-                         rollout_external_engine_addrs=["127.0.0.1:1"])
-        with raises(RuntimeError, "has no get_weight_transfer_protocol.*supports Miles"):
-            hook.install(args)
-        updater.get_weight_transfer_protocol = None
-        # Typed settings give the hook's own option to the hook alone. Modal's fork has a URL instead of the address.
-        hook.install.add_arguments(parser := ArgumentParser())
-        own = vars(parser.parse_args(["--godwit", '{"run": "run"}'])) | {"rollout_external_url": "http://127.0.0.1:2"}
-        with mock.patch.object(hook, "Pool") as pool:
-            hook.install(Namespace(**vars(args) | own))
+        with raises(ValueError, "replace --custom-megatron-init-path with.*miles.Protocol"):
+            slime.install(Namespace())
+        Protocol.add_arguments(parser := ArgumentParser())
+        args = parser.parse_args(["--godwit", '{"run": "run"}'])
+        with raises(ValueError, "needs the pool's address"):
+            Protocol.validate_args(args)
+        args.rollout_external_url = "http://127.0.0.1:2"  # Modal's fork has a URL instead of the address.
+        with mock.patch.object(slime, "Pool") as pool, mock.patch("godwit_trainers.miles.watch"):
+            protocol = Protocol(args)
         check(pool.call_args.args == ("http://127.0.0.1:2",), pool.call_args)
-        with raises(RuntimeError, "has not called"):
-            actor().weight_updater = "one that uses NCCL"
         for config, is_used in (({"quant_method": "mxfp8", "scale_fmt": "ue8m0"}, True),
                                 ({"quant_method": "modelopt", "quant_algo": "NVFP4"}, True),
                                 ({"quant_method": "modelopt", "quant_algo": "MXFP8"}, False),
                                 ({"quant_method": "fp8", "activation_scheme": "static"}, False),
-                                ({"quant_method": "compressed-tensors", "format": "nvfp4-pack-quantized"}, False)):
-            check((WeightUpdater(args, [], quantization_config=config).config is config) == is_used, f"Miles's quantiser and {config}")
-        with mock.patch("godwit_trainers._miles_protocol.Ranks", wraps=sys.modules["godwit_trainers.ranks"].Ranks) as ranks:
-            actor().weight_updater = made = WeightUpdater(args, [], quantization_config={"scale_fmt": "ue8m0"})
-        check(ranks.call_args.kwargs == {"run": "run"}, "the hook's options were dropped")
-        check(made.config is None, "Miles would choose the scales by the trainer's GPU")
-        protocol = made.protocol
-        state, placement = Namespace(pp=Namespace(rank=rank // 2), tp=Namespace(rank=0)), Namespace(gather_pp=False)
-        protocol.connect([], None, [1], [0], state, placement)
-        protocol.connect(rollout_engines=[], engine_cell_ids=[], parallel_state=state, placement=placement, selector="all")
+                                ({"quant_method": "compressed-tensors", "format": "nvfp4-pack-quantized"}, False),
+                                ({"scale_fmt": "ue8m0"}, False)):  # Miles would choose the scales by the trainer's GPU.
+            protocol.iteration_options(iterator := Namespace(quantization_config=config), exporting=False)
+            check((iterator.quantization_config is config) == is_used, f"Miles's quantiser and {config}")
+        state = Namespace(pp=Namespace(rank=rank // 2), tp=Namespace(rank=0), is_metrics_rank=False)
+        protocol.connect(rollout_engines=[], engine_cell_ids=[], parallel_state=state, placement=Namespace(gather_pp=False))
         for number, seed, extra in (1, 1, []), (2, 2, [("odd", torch.ones(1))] * (rank // 2)), (2, 2, []), (1, 3, []):
             check(protocol.begin_sync(number, None) and protocol.is_sender, "Miles would skip the update")
             for name, tensor in [*extra, *quantisable(seed).state_dict().items()]:

@@ -14,7 +14,7 @@ import torch
 from accelerate import Accelerator
 from datasets import Dataset
 from test_callback import DATA, arguments, load, saved_bits, serves
-from test_hooks import check, main, trainer_host
+from test_hooks import check, main, trainer_host, without_connecting
 from tokenizers import Tokenizer, models
 from transformers import AutoModelForCausalLM, PreTrainedTokenizerFast, Qwen3Config, Trainer, TrainerCallback, TrainerControl
 from transformers.trainer_callback import CallbackHandler
@@ -66,7 +66,7 @@ def grpo(host):
                            vllm_importance_sampling_correction=False, **more)
         step = (lambda: trainer.state.global_step) if has_step else None  # noqa: B023
         with (WeightTransfer(run, checkpoint=host.fleet.root / "base", step=step).replacing_nccl(),
-              mock.patch.object(VLLMClient, "__init__", lambda client, **_: None),
+              mock.patch.object(VLLMClient, "__init__", without_connecting),
               mock.patch.object(VLLMGeneration, "generate", generate)):
             trainer = GRPOTrainer(load(host), reward, config, PROMPTS, PROMPTS, tokenizer,
                                   callbacks=[PrefersEarlierSteps(), evaluation := FinalEvaluation()])
@@ -128,8 +128,8 @@ def verl(host):
     check(calls == ["7", "1", "/resume", "2"], f"the pool has got {calls}")
 
 
-def slime_and_miles(_host):
-    """Their train_async.py updates every few rollouts. The actor is a mock."""
+def slime_interval(_host):
+    """Its train_async.py updates every few rollouts. The actor is a mock."""
     def install(**settings):
         class Actor:
             def train_actor(self, rollout_id, data):
@@ -148,8 +148,7 @@ def slime_and_miles(_host):
 
     updates = []
     counting = Namespace(update_weights=lambda: updates.append(rollout))
-    numbered = Namespace(update_weights=lambda weight_version: updates.append(weight_version), protocol=Namespace(next_version=9))
-    for updater, interval, wanted in ((counting, 1, []), (counting, 2, []), (counting, 3, [3]), (numbered, 3, [9]),
+    for updater, interval, wanted in ((counting, 1, []), (counting, 2, []), (counting, 3, [3]),
                                       (Namespace(update_weights=fail), 3, [])):  # The job must still get to save its step.
         actor = install(num_rollout=4, update_weights_interval=interval)
         actor.weight_updater, updates[:] = updater, []
@@ -162,7 +161,7 @@ def test():
     torch.set_num_threads(1)
     config = Qwen3Config(vocab_size=64, hidden_size=32, intermediate_size=32, num_hidden_layers=1, num_attention_heads=2,
                          num_key_value_heads=1, head_dim=16)
-    for name in sys.argv[1:] or ("grpo", "async_grpo", "callback", "verl", "slime_and_miles"):
+    for name in sys.argv[1:] or ("grpo", "async_grpo", "callback", "verl", "slime_interval"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.fleet.root / "base")
             globals()[name](host)

@@ -1,6 +1,6 @@
 """Ranks of megatron-core publish tiny models on gloo, and each version must have the bits of Megatron-Bridge's own export.
 
-The arguments name cases. `slime`, `vime` and `miles` run only if they are named, and need that framework's source on PYTHONPATH.
+The arguments name cases. `slime` and `vime` run only if they are named, and need that framework's source on PYTHONPATH.
 """
 import asyncio
 import gc
@@ -361,9 +361,7 @@ def slime(host, framework="slime"):
     """The updater is made and called as the framework's actor does it, and uses the framework's real converter and quantiser."""
     from godwit_trainers import slime as hook
 
-    for name in ("torch_memory_saver", "wandb", "polars", "sglang_router", "sglang_router.launch_router",
-                 "miles.ray.rollout.inference_controller", "miles.utils.chat_template_utils",
-                 "miles.backends.megatron_utils.update_weight.update_weight_from_distributed.p2p"):
+    for name in ("torch_memory_saver", "wandb", "wandb.sdk.lib.runid", "polars", "sglang_router", "sglang_router.launch_router"):
         sys.modules[name] = mock.MagicMock(__spec__=importlib.machinery.ModuleSpec(name, None))  # The hook uses none.
     sys.modules["fake_int4_quant_cuda"] = SimpleNamespace(fake_int4_quant_cuda=int4_kernel)
     actor = importlib.import_module(f"{framework}.backends.megatron_utils.actor")
@@ -375,13 +373,7 @@ def slime(host, framework="slime"):
         bridge, chunks = megatron_cpu.build(checkpoint(host, model, 0), tp=2, pp=2, vpp=2, ep=2)
         args = Namespace(**vars(chunks[0].config))
         vars(args).update(num_experts=4, q_lora_rank=None, swiglu=True, colocate=False, offload_train=False, vocab_size=256,
-                          update_weight_transport="nccl", update_weight_transfer_mode="broadcast",
-                          rollout_external_engine_addrs=["127.0.0.1:8000"])
-        if framework == "miles":
-            groups = {"tp": mpu.get_tensor_model_parallel_group(), "etp": mpu.get_expert_tensor_parallel_group(),
-                      "ep": mpu.get_expert_model_parallel_group()}
-            importlib.import_module("miles.backends.training_utils.parallel").set_parallel_state(SimpleNamespace(
-                **{name: SimpleNamespace(group=group, rank=group.rank(), size=group.size()) for name, group in groups.items()}))
+                          update_weight_transport="nccl", rollout_external_engine_addrs=["127.0.0.1:8000"])
         with raises(ValueError, "--colocate"):
             hook.install(Namespace(**vars(args) | {"colocate": True}))
         hook.install(args)
@@ -402,11 +394,11 @@ def slime(host, framework="slime"):
             updater = make(args, wrapped, weights_getter=lambda: saved, model_name="qwen3moeconfig", quantization_config=config)
             for number, seed in enumerate(seeds, 1):
                 train(host, bridge, chunks, model, seed)
-                if framework != "miles" and number == 1:  # Its actor saves its weights, and then loads the reference.
+                if number == 1:  # Its actor saves its weights, and then loads the reference.
                     saved.update((name, tensor.detach().clone()) for name, tensor in actor.named_params_and_buffers(args, wrapped))
                     train(host, bridge, chunks, model, 0)
                 with Traffic() as traffic, mock.patch.object(hook.Pool, "wait_served") as wait_served, few_copies(chunks):
-                    updater.update_weights()
+                    updater.update_weights(**{"resume_generation": True} if framework == "vime" else {})
                 check([call.args[0].version for call in wait_served.call_args_list] == [number] * (not rank), "the wrong ranks wait")
                 check(not traffic.carries(chunks, ".experts."), "an expert left its rank")
                 if to == "int4-g32":
@@ -423,10 +415,6 @@ def slime(host, framework="slime"):
 
 def vime(host):
     slime(host, "vime")
-
-
-def miles(host):
-    slime(host, "miles")
 
 
 def test():

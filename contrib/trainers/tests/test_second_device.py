@@ -15,7 +15,7 @@ import test_shares
 import torch
 import torch.distributed as dist
 from safetensors.torch import load_file
-from test_hooks import bits, on_ranks, save
+from test_hooks import bits, on_ranks, save, without_connecting
 from torch import nn
 from torch.distributed.fsdp import CPUOffloadPolicy, fully_shard
 from torch.distributed.tensor import init_device_mesh
@@ -169,7 +169,7 @@ def by_trl(rank, options, place):
 
     from godwit_trainers.trl import WeightTransfer
 
-    with WeightTransfer(**options).replacing_nccl(), mock.patch.object(VLLMClient, "__init__", lambda client, **_: None):
+    with WeightTransfer(**options).replacing_nccl(), mock.patch.object(VLLMClient, "__init__", without_connecting):
         generation = VLLMGeneration(nn.Module(), Accelerator(cpu=True), None, mode="server")
     generation.vllm_client, generation.model = mock.MagicMock(), place(policy(1))
     generation.sync_weights()
