@@ -46,6 +46,7 @@ check-trainers: check-families $(LAB_TOOLS) tests/apply/libcuda.la venv-loggers/
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_last_step.py
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shared_run.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_long_waits.py
 	$(RUN_STEP_METRICS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
@@ -125,7 +126,20 @@ check-slime: all-am $(LAB_TOOLS) venv-loggers/ready venv-trainers/ready
 	$(RUN_STEP_METRICS) slime=$(SLIME)
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_slime.py $(SLIME) $(MEGATRON)
 
-# It needs the same, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.
+# What prime-rl imports before it needs a GPU.
+venv-prime-rl/ready: $(VENV)/ready
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --upgrade --target venv-prime-rl \
+		aiolimiter backports.zstd beartype jaxtyping loguru obstore prime-pydantic-config prime-runs prime-traces pyzstd \
+		renderers==0.4.1 tomli tomli-w tyro verifiers==0.5.2 wadler-lindig wandb-workspaces
+	touch $@
+
+# MILES and PRIME_RL name the sources of those trainers, which are not on PyPI either. One of them is enough.
+check-trainer-sources: all-am $(LAB_TOOLS) venv-loggers/ready venv-prime-rl/ready venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-loggers:venv-prime-rl:venv-trainers $(RUN_IN_VENV) \
+		$(srcdir)/contrib/trainers/tests/test_sources.py $(MILES:%=miles=%) $(PRIME_RL:%=prime_rl=%)
+.PHONY: check-trainer-sources
+
+# It needs root, and installs everything anew. LATEST_FLAGS='--wheel FILE' saves two builds of the wheel.
 # datasets can hash its tables only if pyarrow is in a directory named site-packages.
 # verl's own requirements exclude the newest transformers, so it runs before that is installed.
 RUN_LATEST = '$(abs_top_builddir)/venv-latest/bin/python'
@@ -154,7 +168,9 @@ EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py contrib/trainers/godw
 	contrib/trainers/tests/test_spreading.py contrib/trainers/tests/test_trl_islands.py
 EXTRA_DIST += $(addprefix contrib/trainers/,train_with_slime.sh train_with_verl.sh tests/ray_nodes.py tests/slime_cpu.py \
 	tests/test_latest.py tests/test_post_write.py tests/test_slime.py)
-EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,_miles_protocol.py _quantised.py _replacing.py _slime_updater.py)
+EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,_quantised.py _replacing.py _slime_updater.py)
+EXTRA_DIST += $(addprefix contrib/trainers/godwit_trainers/,_long_waits.py _prime_rl_orchestrator.py _prime_rl_trainer.py \
+	_trl_waiting.py examples.py miles.py prime_rl.py) contrib/trainers/tests/test_long_waits.py contrib/trainers/tests/test_sources.py
 EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py contrib/trainers/tests/forked_ranks.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \

@@ -41,6 +41,17 @@ def packages_are_complete_and_typed():
         assert {point.name: point.value for point in DISTRIBUTION.entry_points.select(group=group)} == points, group
 
 
+def examples_can_be_copied():
+    with tempfile.TemporaryDirectory() as directory:
+        edited = Path(directory, "train_with_trl.py")
+        output_of(sys.executable, "-m", "godwit_trainers.examples", cwd=directory)
+        for source in TOP.glob("contrib/trainers/train_with_*"):
+            assert (copy := Path(directory, source.name)).read_bytes() == source.read_bytes() and os.access(copy, os.X_OK), source
+        edited.write_text("my own task")
+        assert "left as it is" in output_of(sys.executable, "-m", "godwit_trainers.examples", directory)
+        assert edited.read_text() == "my own task"
+
+
 def programs_have_the_version_of_the_distribution():
     for name in ("godwit", "godwitd"):
         assert DISTRIBUTION.version in output_of(SCRIPTS / name, "--version").split(), name
@@ -97,8 +108,8 @@ def the_launcher_leaves_no_trace():
             child.wait()
 
 
-for check in (packages_are_complete_and_typed, programs_have_the_version_of_the_distribution, help_shows_the_manual,
-              libraries_are_bundled_with_their_licences, kernels_are_included, the_bundled_library_comes_second,
-              the_launcher_leaves_no_trace):
+for check in (packages_are_complete_and_typed, examples_can_be_copied, programs_have_the_version_of_the_distribution,
+              help_shows_the_manual, libraries_are_bundled_with_their_licences, kernels_are_included,
+              the_bundled_library_comes_second, the_launcher_leaves_no_trace):
     check()
     print("-", check.__name__.replace("_", " "))

@@ -28,6 +28,8 @@ PYTHON_FILES = {
     "godwit": "contrib/python/godwit",
     "godwit_engines": "contrib/engines/godwit_engines",
     "godwit_trainers": "contrib/trainers/godwit_trainers",
+    **{f"godwit_trainers/scripts/{name}": f"contrib/trainers/{name}"
+       for name in ("train_with_slime.sh", "train_with_trl.py", "train_with_verl.sh")},
     # A single module cannot be marked as typed (PEP 561), so it becomes a package.
     "godwit_client/__init__.py": "contrib/python/godwit_client.py",
     "godwit_client/py.typed": "contrib/python/godwit/py.typed",
