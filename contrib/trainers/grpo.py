@@ -12,6 +12,7 @@ import json
 import os
 import sys
 import threading
+import urllib.error
 import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -98,15 +99,26 @@ class Answer(BaseHTTPRequestHandler):
 # --- the trainer ---
 
 
-def rollouts(gate: str, history: list[Weights]) -> tuple[torch.Tensor, torch.Tensor, int]:
-    accept = Accept(min=max(len(history) - 2, 0), single=True, wait=30)
+def generate(gate: str, accept: Accept) -> tuple[dict[str, Any], Stamp]:
     body = json.dumps({"prompt": list(range(DIGITS)), "n": GROUP, **accept.body()}).encode()
     request = urllib.request.Request(f"{gate}/v1/completions", body, {"Content-Type": "application/json"})
     with again(lambda: urlopen(request, timeout=60)) as reply:
         doc = json.load(reply)
         stamp = Stamp.of(reply.headers, doc)
+    assert stamp and accept.takes(stamp), stamp
+    return doc, stamp
+
+
+def rollouts(gate: str, run: str | None, history: list[Weights]) -> tuple[torch.Tensor, torch.Tensor, int]:
+    try:
+        doc, stamp = generate(gate, Accept(run, min=max(len(history) - 2, 0), single=True, wait=30))
+    except urllib.error.HTTPError as error:
+        # `godwit rollback` gives the run a new ID, and no version is as new as that minimum until this trainer publishes again.
+        if error.code != 409 or error.headers["X-Should-Retry"] != "false":
+            raise
+        doc, stamp = generate(gate, Accept(single=True, wait=30))
     text, sampled = torch.tensor(doc["tokens"]), torch.tensor(doc["logprobs"])
-    assert stamp and stamp.start is not None and accept.takes(stamp), stamp
+    assert stamp.start is not None, stamp
     assert torch.equal(logprobs(history[stamp.start], text), sampled), f"the reply does not match version {stamp.start}"
     return text, sampled, stamp.start
 
@@ -125,8 +137,9 @@ def served(w: Weights) -> Weights:
 
 def train(w: Weights, publisher: godwit.Publisher, gates: list[str], steps: int) -> list[float]:
     optimizer, history, rewards = torch.optim.AdamW(w.values(), lr=0.02), [served(w)], []
+    run = None
     for step in range(1, steps + 1):
-        texts, sampled, stamps = zip(*(rollouts(gate, history) for gate in gates))
+        texts, sampled, stamps = zip(*(rollouts(gate, run, history) for gate in gates))
         loss, reward = loss_of(w, torch.cat(texts), torch.cat(sampled))
         optimizer.zero_grad()
         loss.backward()
@@ -134,6 +147,7 @@ def train(w: Weights, publisher: godwit.Publisher, gates: list[str], steps: int)
         history.append(served(w))
         rewards.append(reward)
         done = publisher.publish(history[-1], step)
+        run = done.run
         print(f"step {step:2}: rollouts by versions {stamps}, reward {reward:.2f}; a patch of {done.patch_bytes} bytes", flush=True)
     return rewards
 
