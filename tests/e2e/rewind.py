@@ -58,6 +58,8 @@ def a_publisher_resumes(host: Host) -> None:
     check(second.newest == 5 and "'job'" in WARNINGS[-1] and "version 5" in WARNINGS[-1], f"continuing is not logged: {WARNINGS}")
     with TestCase().assertLogs("godwit", logging.INFO) as logs, Publisher():
         check([(r.levelno, "'job'" in r.getMessage()) for r in logs.records] == [(logging.INFO, True)], logs.output)
+    with TestCase().assertNoLogs("godwit"):  # Hooks connect several times.
+        Publisher("job", checkpoint=base).close()
     for step in 4, 5:
         with refused("rewind=True"):
             second.publish(lost[3], step)

@@ -32,6 +32,8 @@ _PROBE_MS = 3000
 _QUIET_S, _REPEAT_S = 5.0, 60.0
 _Path = str | os.PathLike[str] | None
 _PARTIAL, _REWIND, _BACKGROUND, _DERIVE_PRECISIONS = 1, 2, 4, 8
+_continuations = set[tuple[int, bytes]]()
+"""Each names a run and a version, and is logged once, because a hook may connect several times before its job begins."""
 
 
 class Published(NamedTuple):
@@ -210,6 +212,10 @@ class Publisher:
 
     def _log_note(self, level: int) -> None:
         note, self._note = self._note, self._call("note")
+        if self._note.startswith(b"continuing the run"):
+            if (level, self._note) in _continuations:
+                return
+            _continuations.add((level, self._note))
         if self._note not in (note, b""):  # The same remark at every step is logged once.
             logging.getLogger("godwit").log(level, "godwit: %s", self._note.decode(errors="replace"))
 
