@@ -10,7 +10,9 @@ import signal
 import subprocess
 import textwrap
 
-from harness import GODWIT, TOP, Host, Request, User, apart, finish_reason, hosts_of, is_gone, main, until
+from harness import GODWIT, TOP, Host, Request, User, apart, finish_reason, free_port, hosts_of, is_gone, main, until
+from harness.mock_process import install_mock
+from harness.paths import SERIES
 from stopping import FOR_EVER, Story, begin_down, status
 
 
@@ -79,6 +81,29 @@ def a_host_that_stops_in_order_has_left():
         assert fleet.members() == {"trainer": "alive"} and fleet.members("--all")["b"] == "left"
         assert not Host(user, "a").supervisors()
         until("the supervisor of b ends", lambda: not Host(user, "b").supervisors())
+
+
+def a_stopped_island_is_shown_as_such_until_an_engine_loads():
+    def await_state(state):
+        until(f"the island is {state}", lambda: [(island["state"], island["in_pool"]) for island in json.loads(
+            user.health("--json", "--name", "trainer", code=None))["fleet"]["islands"]] == [(state, True)])
+
+    with User() as user:
+        install_mock(user, "vllm")
+        token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1", "--pool", free_port())["token"]
+        user.run("up", "--join", token, "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", SERIES / "v0")
+        serve = user.start(user.home / "first.log", "serve", "vllm")
+        await_state("serving")
+        serve.send_signal(signal.SIGINT)
+        serve.wait(120)
+        await_state("stopped")
+        assert "1 island: 0 serving the newest version, 1 stopped" in user.health("--name", "trainer", code=None)
+        os.mkfifo(pipe := user.home / "loading")
+        user.start(user.home / "second.log", "serve", "vllm", "--loads-until", pipe)
+        await_state("restarting")
+        pipe.write_bytes(b"")
+        await_state("serving")
 
 
 def a_container_is_stopped():
@@ -155,5 +180,6 @@ def the_slurm_recipe_passes_its_warning_on():
 
 
 if __name__ == "__main__":
-    main(lambda: apart(a_host_that_stops_in_order_has_left, a_container_is_stopped, the_advice_about_a_vanished_host_does_no_harm,
+    main(lambda: apart(a_host_that_stops_in_order_has_left, a_stopped_island_is_shown_as_such_until_an_engine_loads,
+                       a_container_is_stopped, the_advice_about_a_vanished_host_does_no_harm,
                        an_engine_that_generates_nothing_is_restarted, the_slurm_recipe_passes_its_warning_on))
