@@ -208,7 +208,7 @@ class Story(Fleet):
         for host in self.held, self.headless:
             self.wait("it has the newest patch", 60, lambda host=host: host.holds(self.policy, self.version))
         reply = ask(self.port, json.dumps({"version": self.held.served(), "seconds": 2}).encode(), path="/hold")
-        assert reply.status == 200 or b"has just left" in reply.body, reply  # It may end before a slow pool answers.
+        assert reply.status == 200 or b"epeat the call" in reply.body, reply  # It may end before a slow pool answers.
         self.trainer.kill()
         self.wait_served(self.version)
         self.trainer.start()
@@ -248,6 +248,14 @@ class Story(Fleet):
         self.call("/hold", method="DELETE")
         self.catch_up()
 
+    def a_version_before_a_rewind_is_refused_with_the_cause(self) -> None:
+        self.version -= 1
+        self.call("/update_weights_from_disk", model_path=str(self.root / f"v{self.version}"), weight_version=str(self.version),
+                  rewind=True)
+        self.catch_up()
+        message = self.call("/hold", 409, version=1)["message"]
+        assert "cannot load version 1, because it has passed it" in message and "the island gpu-" in message, message
+
 
 def test() -> None:
     with Story() as s:
@@ -256,7 +264,8 @@ def test() -> None:
                  s.a_hold_survives_restarts, s.an_island_goes_back_and_catches_up, s.a_hold_waits_for_the_island_of_the_last,
                  s.a_version_that_cannot_be_loaded_is_refused, s.a_hold_is_lost_when_its_version_is_left_out,
                  s.an_island_stops_exactly_at_a_coming_version, s.a_hold_ends_without_the_pool,
-                 s.a_coming_version_still_comes_after_a_rewind, s.a_served_version_outlasts_a_rewind_and_a_restart)
+                 s.a_coming_version_still_comes_after_a_rewind, s.a_served_version_outlasts_a_rewind_and_a_restart,
+                 s.a_version_before_a_rewind_is_refused_with_the_cause)
 
 
 if __name__ == "__main__":

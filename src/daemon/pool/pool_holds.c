@@ -120,21 +120,46 @@ void gw_holds_list(struct gw_pool_call *call)
 
 /* --- holding and releasing --- */
 
+/* An island drops its order if it cannot come to serve the version. Otherwise one must have left. */
+static void fail_hold(struct gw_pool_call *call, uint64_t version)
+{
+	const struct gw_fleet *f = fleet_of(call);
+	struct gw_diag why = {""};
+
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		const struct gw_fleet_island *island = f->islands[i];
+
+		if (island->failed_hold_id != call->hold_id || island->version == version)
+			continue;
+		(void)gw_diag_set(&why, GW_ENOPATH,
+				  "the island %s cannot load version %" PRIu64 ", because %s; any others stay held. "
+				  "`godwit export --list` shows the versions that can be exported instead",
+				  island->name, version,
+				  island->version > version
+					  ? "it has passed it, and lacks an anchor and patches of the current run that "
+					    "lead there, or the room for them"
+					  : "no patches lead there, or its engine's weights cannot be verified");
+	}
+	gw_call_fail(call, 409,
+		     why.text[0] ? why.text : "an island has just left; any others stay held. Repeat the call");
+}
+
 static int is_confirmed(struct gw_pool_call *call)
 {
 	struct gw_fleet *f = fleet_of(call);
 	struct gw_fleet_hold *h = gw_fleet_find_hold(f, call->hold_id);
+	const uint64_t version = h ? h->version : 0;
 	const int is_open = gw_fleet_awaits_confirmation(f, call->hold_id);
 
 	if (is_open && gw_call_now_ns(call) < call->until_ns)
 		return 0;
 	if (is_open) {
 		gw_call_fail(call, 504, "an island has not confirmed the order within a minute; see godwit health");
-	} else if (call->hold_id && (!h || !gw_fleet_grant_hold(f, h, call->hold_islands))) {
+	} else if (call->hold_id && !h) {
+		gw_call_fail(call, 409, "the hold has ended before its islands confirmed it; repeat the call");
+	} else if (call->hold_id && !gw_fleet_grant_hold(f, h, call->hold_islands)) {
 		gw_pool_refresh_fleet(gw_island_pool_of(call->client));
-		gw_call_fail(call, 409,
-			     "an island has just left, or has passed the version and can no longer load it; any others "
-			     "stay held. Repeat the call, or get a past version with `godwit export`");
+		fail_hold(call, version);
 	} else {
 		gw_holds_list(call);
 	}
