@@ -2,32 +2,23 @@
 
 from __future__ import annotations
 
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+import subprocess
 
-import watch
 from clients import NATIVE, fault_of
 from faults import until
 from harness import Failed
 from harness.unsynced import HANGS
-from trainer import Refused
 
 
 def lose_next_version(fleet, trainer) -> None:
     """Some versions are synced before they are announced, such as those of a run with adapters. Then nothing is lost."""
-    is_over = threading.Event()
     trainer.train(3)
-    directory = trainer.prepare("directories")
+    words = "seed", "publish", trainer.prepare("directories"), "--version", len(trainer.history) - 1
     fleet.syncs.set(HANGS)
-    with ThreadPoolExecutor(1) as executor:
-        failure = executor.submit(fleet.lose_power, 0, is_over.is_set)
-        try:
-            with suppress(Refused):
-                trainer.attempt("directories", directory, False, True)
-        finally:
-            is_over.set()
-        failure.result()
+    with subprocess.Popen([trainer.machine.godwit, *map(str, words)], env=trainer.machine.env) as command:
+        until("a patch waits for its sync", lambda: fleet.syncs.was_met() or command.poll() is not None)
+        command.kill()  # It would publish the version again.
+    fleet.lose_power(0, lambda: True)
 
 
 def start_after_loss(fleet, trainer, clients) -> None:
@@ -42,10 +33,14 @@ def start_after_loss(fleet, trainer, clients) -> None:
     lose_next_version(fleet, trainer)
     status = trainer.insist("seed status", lambda _: trainer.statuses())[0]
     print(f"after the power failure, the newest version is {status['version']}: {status['last_error']}")
+    if status["version"] != trainer.record.newest[1] and "mirror" not in fleet.options:
+        raise Failed(f"the power failure has not taken the version: {status}")
     for host in islands:
         host.start()
     exchange = until("the pool routes to an engine that has started after the loss", rollout)
     is_recorded = exchange.reply.stamp()[0] == trainer.record.newest[1]
     if is_recorded and (fault := fault_of(exchange, trainer.record, fleet.options, fleet.evidence)):
         raise Failed(f"after the loss, a reply looked successful, but {fault}: {exchange}")
-    watch.await_content(fleet)
+    # Further precisions get a restored version only with the next publication, and `health` says so.
+    allowed = {"precision_behind"} if "mirror" in fleet.options else set()
+    until("`health` is content after the loss", lambda: (report := fleet.health()).hosts and set(report.troubles.values()) <= allowed)
