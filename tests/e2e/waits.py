@@ -7,13 +7,17 @@ import json
 import logging
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import numpy as np
 from browser import Browser
 from harness import TOP, Asked, Fleet, Json, ask, body_of, hosts_of, in_order, main, write
+from harness.publishing import Weights
 
 sys.path[:0] = [str(TOP / "contrib/python"), str(TOP / "contrib/trainers")]
 
+from godwit import Publisher
 from godwit_trainers.waiting import explained
 
 
@@ -30,6 +34,10 @@ class Story(Fleet):
         for host in self.islands:
             self.start_scripted(host)
         self.wait_ready(2)
+        self.trainers_log: list[str] = []
+        handler = logging.Handler()
+        handler.emit = lambda record: self.trainers_log.append(record.getMessage())
+        logging.getLogger("godwit").addHandler(handler)
 
     def update(self) -> Asked:
         self.version += 1
@@ -52,10 +60,7 @@ class Story(Fleet):
         held = self.trainer.json("hold")["holds"][0]["island"]
         self.free = next(host for host in self.islands if host.island != held)
         self.scripted.pop(self.free).stop()
-        lines: list[str] = []
-        handler = logging.Handler()
-        handler.emit = lambda record: lines.append(record.getMessage())
-        logging.getLogger("godwit").addHandler(handler)
+        lines = self.trainers_log
         update, request = self.update(), Asked(self.port, body_of(""), timeout=120)
         with explained(SimpleNamespace(url=f"http://127.0.0.1:{self.port}", headers={})):
             self.wait("the trainer's log has the remedy", 60, lambda: any(
@@ -126,11 +131,25 @@ class Story(Fleet):
         assert reply.status == 400 and "its run has been replaced" in reply.json()["message"], reply
         self.await_calm()
 
+    def a_rank_says_which_other_it_waits_for(self) -> None:
+        base = Weights({"a": ("F32", (4,)), "b": ("F32", (4,))}).save(self.root / "ranks")
+        ranks = [Publisher("ranks", checkpoint=base, daemon=self.trainer.sockets, rank=rank, ranks=2, job="one") for rank in range(2)]
+        with ThreadPoolExecutor(1) as executor, ranks[1]:
+            first = executor.submit(ranks[0].publish, {"a": np.ones(4, "f4")})
+            try:
+                self.wait("rank 0 names rank 1", 60, lambda: any(
+                    "rank 0 has waited" in line and "rank 1 has not begun; if this lasts" in line for line in self.trainers_log))
+            finally:
+                ranks[1].publish({"b": np.ones(4, "f4")})
+            assert first.result().version == 1
+        ranks[0].close()
+
 
 def test() -> None:
     with Story() as s:
         in_order(s.the_last_engine_that_is_not_held_goes, s.a_command_that_waits_is_a_trouble_too, s.requests_wait_for_a_pause,
-                 s.a_wait_for_an_abandoned_version_fails_at_once, s.an_update_of_a_replaced_run_fails_at_once)
+                 s.a_wait_for_an_abandoned_version_fails_at_once, s.an_update_of_a_replaced_run_fails_at_once,
+                 s.a_rank_says_which_other_it_waits_for)
 
 
 if __name__ == "__main__":

@@ -131,8 +131,12 @@ static void check_deadline(struct gw_rank_connection *c)
 		gw_connection_free(c);
 	} else if (c->is_held) {
 		/* The rank's own pings are not read meanwhile, so it would take the daemon for frozen. */
+		char awaited[GW_RANK_REASON_BYTES];
+
 		c->deadline_ns = gw_trainers_in(c->server, HELD_PING_MS);
-		gw_connection_send(c, &(struct gw_msg){.type = GW_MSG_pub_ping}, -1);
+		gw_connection_explain_wait(c, awaited);
+		gw_connection_send(
+			c, &(struct gw_msg){.type = GW_MSG_pub_ping, .u.pub_ping.awaited = gw_text_of(awaited)}, -1);
 	}
 }
 

@@ -27,50 +27,73 @@ static uint64_t progress_of(const struct gw_version_driver *driver)
 	return gw_siphash13(0, 0, counts, sizeof counts);
 }
 
-/* `cause` begins with a space. Returns the remedy. */
-static const char *find_cause(const struct gw_version_driver *driver, char cause[GW_LATE_RANKS_BYTES])
+enum delay { BY_RANKS, BY_RANK_0, BY_DAEMON };
+
+static enum delay find_delay(const struct gw_version_driver *driver)
 {
-	static const char check_ranks[] =
-		"if this lasts, check whether those processes are frozen or stuck in a collective";
 	const struct gw_publisher *p = driver->publisher;
 	const struct gw_rank_version *v = driver->version;
+
+	if (v->phase == GW_VERSION_OPEN && v->waiting < v->ranks && !v->intakes && !v->work.kind)
+		return BY_RANKS;
+	return !gw_publisher_is_busy(p) && !gw_repair_has_base(p->repair) && waiting_rank(p) ? BY_RANK_0 : BY_DAEMON;
+}
+
+static const char *daemons_activity(const struct gw_publisher *p)
+{
 	const unsigned activity = p->meter.activity;
 
-	if (v->phase == GW_VERSION_OPEN && v->waiting < v->ranks && !v->intakes) {
-		gw_version_list_late(v, cause);
-		return check_ranks;
-	}
-	if (!gw_publisher_is_busy(p) && !gw_repair_has_base(p->repair) && waiting_rank(p)) {
-		(void)snprintf(cause, GW_LATE_RANKS_BYTES, " rank %u is waiting for rank 0", waiting_rank(p)->index);
-		return check_ranks;
-	}
-	(void)snprintf(cause, GW_LATE_RANKS_BYTES, " the daemon is %s",
-		       activity ? gw_activity_label(activity) : "reading or writing files");
-	return "no action is needed, and `godwit seed status` shows the progress";
+	return activity ? gw_activity_label(activity) : "reading or writing files";
 }
 
 static void describe(const struct gw_version_driver *driver, uint64_t stalled_ns, struct gw_diag *out)
 {
+	const struct gw_publisher *p = driver->publisher;
+	const enum delay delay = find_delay(driver);
 	char cause[GW_LATE_RANKS_BYTES];
 
-	(void)find_cause(driver, cause);
-	(void)gw_diag_set(out, GW_ETIMEOUT, "the next version of %s has not advanced for %llu s:%s",
-			  driver->publisher->policy, (unsigned long long)(stalled_ns / 1000000000), cause);
+	if (delay == BY_RANKS)
+		gw_version_list_late(driver->version, cause);
+	else if (delay == BY_RANK_0)
+		(void)snprintf(cause, sizeof cause, " rank %u is waiting for rank 0", waiting_rank(p)->index);
+	else
+		(void)snprintf(cause, sizeof cause, " the daemon is %s", daemons_activity(p));
+	(void)gw_diag_set(out, GW_ETIMEOUT, "the next version of %s has not advanced for %llu s:%s", p->policy,
+			  (unsigned long long)(stalled_ns / 1000000000), cause);
 }
 
-void gw_connection_explain_wait(const struct gw_rank_connection *c, char text[GW_RANK_REASON_BYTES])
+static bool waits_for_daemon(const struct gw_rank_connection *c)
 {
 	const enum gw_rank_phase phase = c->rank.phase;
-	const bool is_behind_another = phase == GW_RANK_WAITING && gw_publisher_is_busy(c->driver->publisher);
-	char cause[GW_LATE_RANKS_BYTES];
-	const char *remedy;
+
+	if (phase == GW_RANK_PUTTING)
+		return c->is_held;
+	return phase != GW_RANK_IDLE && phase != GW_RANK_FETCHING && phase != GW_RANK_REFUSED;
+}
+
+/* The rank that it names may only be slower, since no stall has been found yet. */
+void gw_connection_explain_wait(const struct gw_rank_connection *c, char text[GW_RANK_REASON_BYTES])
+{
+	const struct gw_rank_version *v = c->driver->version;
+	const bool is_queued = c->rank.phase == GW_RANK_WAITING && gw_publisher_is_busy(c->driver->publisher);
+	const char *other = is_queued ? "another publication comes first, in which " : "";
+	const enum delay delay = find_delay(c->driver);
+	uint32_t late = 0;
 
 	text[0] = 0;
-	if (phase == GW_RANK_IDLE || phase == GW_RANK_PUTTING || phase == GW_RANK_FETCHING || phase == GW_RANK_REFUSED)
+	if (!waits_for_daemon(c))
 		return;
-	remedy = find_cause(c->driver, cause);
-	(void)snprintf(text, GW_RANK_REASON_BYTES, "%s%s; %s",
-		       is_behind_another ? "another publication comes first, in which " : "", cause + 1, remedy);
+	if (delay == BY_DAEMON) {
+		(void)snprintf(text, GW_RANK_REASON_BYTES,
+			       "%sthe daemon is %s; no action is needed, and `godwit seed status` shows the progress",
+			       other, daemons_activity(c->driver->publisher));
+		return;
+	}
+	while (delay == BY_RANKS && late + 1 < v->ranks && v->places[late].is_waiting)
+		late++;
+	(void)snprintf(text, GW_RANK_REASON_BYTES,
+		       "%srank %u has not %s; if this lasts, check whether it is frozen or stuck in a collective",
+		       other, late, delay == BY_RANKS && v->places[late].is_taken ? "finished" : "begun");
 }
 
 void gw_trainers_check_stalls(void *ctx)
