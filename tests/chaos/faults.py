@@ -93,7 +93,7 @@ class FaultyHost(Host):
         self.fleet, self.machine, self.address = fleet, machine, address
         fleet.hosts.append(self)
         self.killed = {}  # The name of each process that the test has killed, by its id.
-        self.is_present = self.has_left = False
+        self.is_present = self.has_left = self.is_forgotten = False
         self._cuts, self._link_lock, self._disk_lock = 0, threading.Lock(), threading.RLock()
         self._limit_lock = threading.Lock()
         self.state.mkdir(parents=True)

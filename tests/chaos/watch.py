@@ -49,7 +49,7 @@ def keep_watching(fleet, record, clients):
 
 def await_content(fleet):
     """A host that has vanished needs a person, who follows the advice. One that has left in order, or was rented, does not."""
-    gone = [host for host in fleet.islands if not host.is_present and not host.plan.is_rented]
+    gone = [host for host in fleet.islands if not (host.is_present or host.plan.is_rented or host.is_forgotten)]
     # One that has left, come back and vanished at once may never have been heard of again.
     stopped = {act.host for act in fleet.evidence.acts if act.what == "stop"}
     lost = [host.name for host in gone if not host.has_left and host.name not in stopped]
@@ -63,6 +63,8 @@ def await_content(fleet):
         return report.is_content or time.sleep(0.5)
 
     until("`health` is content", is_content)
+    for host in gone:
+        host.is_forgotten = True
 
 
 def await_same_fleet(fleet, scaler):
