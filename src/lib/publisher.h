@@ -105,6 +105,7 @@ struct godwit_publisher {
 	char note[1024];
 	/* Why it waits. The thread that steps the sender writes `heard`, and the caller copies that. Neither waits for the other. */
 	struct {
+		_Atomic uint64_t wanted_until_ns; /* Pings ask for it only while the caller does. */
 		atomic_bool is_busy;
 		char heard[512], shown[512];
 	} awaited;

@@ -748,6 +748,7 @@ const char *godwit_publisher_awaited(struct godwit_publisher *p)
 		p = *further;
 	if (!gw_sender_awaits_answer(p) || p->sender.connection.state == GW_CONNECTION_AWAY)
 		return "";
+	p->awaited.wanted_until_ns = gw_clock_mono_ns() + UINT64_C(10000000000);
 	if (!atomic_exchange(&p->awaited.is_busy, true)) {
 		memcpy(p->awaited.shown, p->awaited.heard, sizeof p->awaited.shown);
 		p->awaited.is_busy = false;

@@ -1,6 +1,7 @@
 /* When the sender pings, and with what. The pings of a job's first version tell the daemon how the job runs its ranks,
  * and how this process ends. */
 #include "base/num.h"
+#include "io/os/clock.h"
 #include "lib/publisher_exit.h"
 #include "lib/publisher_sender_inside.h"
 
@@ -68,6 +69,8 @@ int gw_sender_on_silence(struct godwit_publisher *p)
 		return gw_connection_check_silence(c) ? gw_sender_lose_connection(p) : 0;
 	if (gw_sender_phase(p) == GW_PHASE_OPEN)
 		ping.is_idle = !atomic_exchange(&p->sender.caller.has_put, 0);
+	if (gw_clock_mono_ns() < p->awaited.wanted_until_ns)
+		ping.awaited = (struct gw_text){"?", 1};
 	return gw_sender_check_sent(p, gw_connection_ping(c, &ping));
 }
 

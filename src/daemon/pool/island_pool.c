@@ -210,10 +210,13 @@ static enum gw_trouble memory_trouble(struct gw_island_pool *pool, char text[GW_
 
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES])
 {
-	const uint64_t stall_ns = pool->settings.stall_ns, paused_ns = gw_pool_overdue_pause_ns(pool);
+	const uint64_t stall_ns = pool->publisher.env->cfg->limits_stall;
+	uint64_t paused_ns;
 	struct gw_listed_wait wait;
 	enum gw_trouble found;
 
+	pool->stall_ns = stall_ns;
+	paused_ns = gw_pool_overdue_pause_ns(pool);
 	if (paused_ns) {
 		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
 			       "no update call and no resume for %llu s; requests that wait: %llu",
@@ -379,7 +382,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->settings.precision_n = gw_config_precisions(pool->settings.precisions, cfg, pool->settings.policy);
 	memcpy(pool->settings.root, cfg->pool_root, sizeof pool->settings.root);
 	pool->settings.island_wait_ns = cfg->pool_wait;
-	pool->settings.stall_ns = cfg->limits_stall;
+	pool->stall_ns = cfg->limits_stall;
 	pool->settings.update_share = cfg->pool_update_share;
 	pool->settings.update_timeout_ns = cfg->pool_update_timeout;
 	pool->settings.unmet_status = (unsigned)cfg->gate_unmet_status;

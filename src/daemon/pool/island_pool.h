@@ -47,8 +47,9 @@ struct gw_island_pool_counts {
 	uint64_t rollout_bytes, wire_bytes;
 };
 
-/* These may be called on any thread. */
+/* Only the daemon's thread may call this. */
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, char text[GW_ISLAND_POOL_TEXT_BYTES]);
+/* These may be called on any thread. */
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
 /* Whether a scaler has started that island. */
 int gw_island_pool_is_scaled(struct gw_island_pool *pool, const char *island);

@@ -90,7 +90,7 @@ struct gw_pool_settings {
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
 	struct gw_precision precisions[GW_PRECISIONS_MAX];
 	unsigned precision_n;
-	uint64_t update_share, update_timeout_ns, island_wait_ns, stall_ns;
+	uint64_t update_share, update_timeout_ns, island_wait_ns;
 	uint64_t held_max_bytes; /* A larger reply is passed on as it comes, and can then no longer be replaced. */
 	unsigned unmet_status, retries_max;
 	int holds_streams;
@@ -201,8 +201,9 @@ struct gw_island_pool {
 	struct gw_pool_shown shown;
 	struct gw_pool_steps steps;
 	struct gw_pool_waits waits;
-	atomic_int is_needed;	/* Somebody has needed an island since the last tick. */
-	atomic_int is_stopping; /* The daemon's thread sets it. */
+	_Atomic uint64_t stall_ns; /* limits.stall as of the last health report, since a reload may change it */
+	atomic_int is_needed;	   /* Somebody has needed an island since the last tick. */
+	atomic_int is_stopping;	   /* The daemon's thread sets it. */
 };
 
 static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_client *c)

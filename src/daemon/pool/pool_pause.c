@@ -16,9 +16,9 @@ uint64_t gw_pool_overdue_pause_ns(const struct gw_island_pool *pool)
 	const uint64_t since_ns = pool->counters.paused_since_ns, now_ns = gw_clock_mono_ns();
 	const uint64_t usual_ns = gw_min_u64(4 * pool->counters.last_pause_ns, pool->settings.update_timeout_ns);
 
-	if (!since_ns || !pool->settings.stall_ns)
+	if (!since_ns || !pool->stall_ns)
 		return 0;
-	return now_ns >= since_ns + gw_max_u64(pool->settings.stall_ns, usual_ns) ? now_ns - since_ns : 0;
+	return now_ns >= since_ns + gw_max_u64(pool->stall_ns, usual_ns) ? now_ns - since_ns : 0;
 }
 
 /* --- on the front's thread --- */

@@ -192,9 +192,10 @@ static int answer_ping(struct gw_rank_connection *c, const struct gw_m_pub_ping 
 {
 	struct gw_msg m = {.type = GW_MSG_pub_ping};
 	struct gw_r_host_status now = {0};
-	char awaited[GW_RANK_REASON_BYTES];
+	char awaited[GW_RANK_REASON_BYTES] = "";
 
-	gw_connection_explain_wait(c, awaited);
+	if (ping->awaited.n)
+		gw_connection_explain_wait(c, awaited);
 	gw_publisher_progress(c->driver->publisher, &now);
 	m.u.pub_ping =
 		(struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, .total_bytes = now.total_bytes};
