@@ -32,7 +32,8 @@ from godwit_trainers.trl import WeightTransfer
 from godwit_trainers.verl import GodwitCheckpointEngine
 from godwit_trainers.vllm_backend import GodwitTrainerEngine, GodwitTrainerInitInfo
 
-TIMEOUT_S = 6
+TIMEOUT_S = 12
+"""It also limits the ordinary collective calls, so it must allow for a busy machine."""
 
 
 def slowly(result=None):
@@ -51,7 +52,9 @@ def on_ranks(host, work):
         dist.init_process_group("gloo", store=store, rank=rank, world_size=2, timeout=timeout)
         with mock.patch.multiple(Pool, resume=mock.DEFAULT, pause=mock.DEFAULT, _report=mock.DEFAULT):
             work(host, rank)
+        finished.wait(120)  # gloo can fail on a rank that is still in the last call when its peer exits.
 
+    finished = multiprocessing.get_context("fork").Barrier(2)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         ranks = [multiprocessing.get_context("fork").Process(target=run, args=(rank,), daemon=True) for rank in range(2)]
         for rank in ranks:
@@ -102,6 +105,7 @@ def frozen_rank(host, rank):
         with raises(TimeoutError, "no sign of life"), first_rank_may_wait():
             pass
     os.kill(pids[0], signal.SIGCONT)
+    os._exit(0)
 
 
 def vllm_backend(host, rank):
