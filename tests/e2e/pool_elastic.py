@@ -112,7 +112,7 @@ class Story(Fleet):
 
     def shows(self, **counts: int) -> None:
         """The metrics, `status`, and `health` on another host agree."""
-        expected = {"paused": False, "rollout_bytes": mock.ANY, "wire_bytes": mock.ANY, **counts}
+        expected = {"paused": False, "rollout_bytes": mock.ANY, "wire_bytes": mock.ANY, "waits": mock.ANY, **counts}
 
         def in_health() -> list[object]:
             regions = self.second.health(self.policy)["regions"]
