@@ -18,6 +18,7 @@ void gw_fleet_init(struct gw_fleet *f, const struct gw_fleet_config *cfg, struct
 	memset(f, 0, sizeof *f);
 	f->cfg = *cfg;
 	f->routing = routing;
+	gw_routing_set_holds(routing, f->holds, 0);
 	f->now_ns = f->began_ns = now_ns;
 	gw_demand_init(&f->demand, (double)cfg->minute_ns / 1e9);
 	f->demand.island_slots = cfg->target_requests;

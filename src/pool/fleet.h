@@ -49,22 +49,13 @@ struct gw_fleet_cluster {
 	uint32_t islands, replicas; /* for one that only sets a number */
 };
 
-/* The wish that some islands serve exactly these weights. */
-struct gw_fleet_hold {
-	uint32_t id, islands;
-	uint32_t granted; /* of those, the ones that a caller has been promised */
-	uint8_t run[16];
-	uint64_t version, until_ns;
-	unsigned precision;
-	int is_reached;			  /* An island has served the version, so the hold stays with that run. */
-	int is_due;			  /* The version will have come before a further island could start. */
-	bool is_left_out;		  /* The run has gone on without that version. */
-	int is_foreign;			  /* Only its islands have told of it, so it is not placed again. */
-	unsigned failures;		  /* of new islands, which have not loaded the version */
-	int is_exhausted;		  /* No further island can be given it. */
-	const char *loss;		  /* why, once it also has none left; or else NULL */
-	struct gw_fleet_cluster *cluster; /* where it was last placed, or NULL */
+/* An island that was away when its hold ended still has the order, and brings it back. */
+struct gw_fleet_release {
+	uint64_t version; /* GW_WANT_ANY: all */
+	uint64_t serial;  /* Orders up to this one are void. */
 };
+
+enum { GW_FLEET_RELEASES_MAX = 32 };
 
 enum { GW_FLEET_VERSIONS_MAX = 64 };
 
@@ -99,6 +90,8 @@ struct gw_fleet {
 	uint32_t cluster_n;
 	struct gw_fleet_hold holds[GW_ROUTING_HOLDS_MAX]; /* the oldest first */
 	uint32_t hold_n, hold_ids;
+	struct gw_fleet_release releases[GW_FLEET_RELEASES_MAX]; /* the latest first */
+	uint32_t release_n;
 
 	struct gw_demand demand;
 	uint32_t wanted;    /* including held islands */

@@ -16,6 +16,12 @@ struct gw_fleet_hold *gw_fleet_find_hold(struct gw_fleet *f, uint32_t id)
 	return NULL;
 }
 
+void gw_fleet_note_holds(struct gw_fleet *f)
+{
+	f->changes++;
+	gw_routing_set_holds(f->routing, f->holds, f->hold_n);
+}
+
 int gw_fleet_hold_needs_islands(const struct gw_fleet_hold *h)
 {
 	return h->is_reached || h->is_due;
@@ -61,9 +67,9 @@ struct gw_fleet_hold *gw_fleet_add_hold(struct gw_fleet *f, const uint8_t run[16
 	if (f->hold_n == GW_ROUTING_HOLDS_MAX)
 		return NULL;
 	f->hold_n++;
-	f->changes++;
 	*h = (struct gw_fleet_hold){.id = ++f->hold_ids, .version = version, .precision = precision, .is_foreign = 1};
 	memcpy(h->run, run, sizeof h->run);
+	gw_fleet_note_holds(f);
 	return h;
 }
 
@@ -97,10 +103,45 @@ void gw_fleet_free_holders(struct gw_fleet *f, const struct gw_fleet_hold *h)
 	f->changes++;
 }
 
+/* The table forgets an island that is away for long, and with it the order that ends its hold. */
+static void note_release(struct gw_fleet *f, uint64_t version)
+{
+	uint32_t n = 0;
+
+	for (uint32_t i = 0; version != GW_WANT_ANY && i < f->release_n; i++)
+		if (f->releases[i].version != version)
+			f->releases[n++] = f->releases[i];
+	if (n == GW_FLEET_RELEASES_MAX) /* The oldest that stays then stands for the one that is dropped. */
+		f->releases[--n - 1].version = GW_WANT_ANY;
+	memmove(f->releases + 1, f->releases, n * sizeof f->releases[0]);
+	f->releases[0] = (struct gw_fleet_release){version, f->now_ns + f->wall_offset_ns};
+	f->release_n = n + 1;
+	f->changes++;
+}
+
+static bool was_released(const struct gw_fleet *f, const struct gw_m_island_hold *order)
+{
+	for (const struct gw_fleet_release *r = f->releases; r < f->releases + f->release_n; r++)
+		if ((r->version == GW_WANT_ANY || r->version == order->version) && order->serial <= r->serial)
+			return true;
+	return false;
+}
+
 void gw_fleet_end_hold(struct gw_fleet *f, struct gw_fleet_hold *h)
 {
+	if (!h->is_foreign) /* A foreign one also ends when its islands are only away. */
+		note_release(f, h->version);
 	gw_fleet_free_holders(f, h);
 	memmove(h, h + 1, (size_t)(f->holds + --f->hold_n - h) * sizeof *h);
+	gw_fleet_note_holds(f);
+}
+
+void gw_fleet_release_holds(struct gw_fleet *f, uint64_t version)
+{
+	for (uint32_t i = f->hold_n; i--;)
+		if (version == GW_WANT_ANY || f->holds[i].version == version)
+			gw_fleet_end_hold(f, &f->holds[i]);
+	note_release(f, version);
 }
 
 /* The last bytes of a run differ between precisions, so an order takes them from what the island itself has said. */
@@ -181,6 +222,10 @@ static void take_report(struct gw_fleet *f, struct gw_fleet_island *island, cons
 	const int is_from_elsewhere = g->hold.serial > island->order_serial, is_new_island = !island->order_serial;
 
 	island->order_serial = g->hold.serial;
+	if (g->hold.left_ns && is_new_island && was_released(f, &g->hold)) {
+		gw_fleet_give_order(f, island, NULL);
+		return;
+	}
 	if (g->hold.left_ns && (is_from_elsewhere || h)) {
 		h = is_from_elsewhere ? gw_fleet_add_hold(f, g->hold.run, g->hold.version, island->precision) : h;
 		island->hold_id = h ? h->id : 0;
@@ -203,19 +248,6 @@ static void take_report(struct gw_fleet *f, struct gw_fleet_island *island, cons
 
 void gw_fleet_route_holds(struct gw_fleet *f)
 {
-	struct gw_routing_hold holds[GW_ROUTING_HOLDS_MAX];
-
-	memset(holds, 0, sizeof holds);
-	for (uint32_t i = 0; i < f->hold_n; i++) {
-		const struct gw_fleet_hold *h = &f->holds[i];
-
-		holds[i].id = h->id;
-		holds[i].version = h->version;
-		holds[i].precision = h->precision;
-		holds[i].is_lost = h->loss != NULL;
-		memcpy(holds[i].run, h->run, sizeof h->run);
-	}
-	gw_routing_set_holds(f->routing, holds, f->hold_n);
 	for (uint32_t i = 0; i < f->island_n; i++) {
 		const struct gw_fleet_hold *h = gw_fleet_find_hold(f, f->islands[i]->hold_id);
 
@@ -256,7 +288,7 @@ void gw_fleet_carry_holds_over(struct gw_fleet *f)
 		h->is_due = 0;
 		h->is_left_out = false;
 		h->loss = NULL;
-		f->changes++;
+		gw_fleet_note_holds(f);
 		for (uint32_t i = 0; i < f->island_n; i++)
 			if (f->islands[i]->hold_id == earlier_id)
 				gw_fleet_give_order(f, f->islands[i], h);

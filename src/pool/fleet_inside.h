@@ -78,6 +78,9 @@ void gw_fleet_release_cleared(struct gw_fleet *f, const struct gw_fleet_cluster 
 /* fleet_holds.c */
 /* Takes what the gates have reported, and tells the routing. */
 void gw_fleet_follow_holds(struct gw_fleet *f);
+/* Call it when a hold has been added, removed, moved to another run, lost or regained. */
+void gw_fleet_note_holds(struct gw_fleet *f);
+/* Tells the routing which gates have confirmed their hold. */
 void gw_fleet_route_holds(struct gw_fleet *f);
 /* Returns the hold of those weights, which is foreign if it is new, or NULL if there are too many. */
 struct gw_fleet_hold *gw_fleet_add_hold(struct gw_fleet *f, const uint8_t run[16], uint64_t version,

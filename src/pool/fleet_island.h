@@ -105,6 +105,23 @@ static inline enum gw_fleet_state gw_fleet_state_of(const struct gw_fleet_island
 	return island->departure ? GW_FLEET_LEAVING : island->phase;
 }
 
+/* The wish that some islands serve exactly these weights. */
+struct gw_fleet_hold {
+	uint32_t id, islands;
+	uint32_t granted; /* of those, the ones that a caller has been promised */
+	uint8_t run[16];
+	uint64_t version, until_ns;
+	unsigned precision;
+	int is_reached;			  /* An island has served the version, so the hold stays with that run. */
+	int is_due;			  /* The version will have come before a further island could start. */
+	bool is_left_out;		  /* The run has gone on without that version. */
+	int is_foreign;			  /* Only its islands have told of it, so it is not placed again. */
+	unsigned failures;		  /* of new islands, which have not loaded the version */
+	int is_exhausted;		  /* No further island can be given it. */
+	const char *loss;		  /* why, once it also has none left; or else NULL */
+	struct gw_fleet_cluster *cluster; /* where it was last placed, or NULL */
+};
+
 /* --- its gates --- */
 
 /* What a gate has announced of its engine. Whatever the engine then aborts is to be continued elsewhere. */

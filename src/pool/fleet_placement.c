@@ -217,6 +217,8 @@ static void keep_placed(struct gw_fleet *f, struct gw_fleet_hold *h, uint32_t is
 {
 	const char *loss = loss_of(f, h);
 
+	if (h->loss != (islands ? NULL : loss))
+		gw_fleet_note_holds(f);
 	h->loss = islands ? NULL : loss;
 	h->is_exhausted = loss != NULL;
 	while (gw_fleet_count_missing(f, h) && place(f, h, 0))
@@ -386,11 +388,4 @@ int gw_fleet_grant_hold(struct gw_fleet *f, struct gw_fleet_hold *h, uint64_t is
 	if (!granted)
 		gw_fleet_end_hold(f, h);
 	return 0;
-}
-
-void gw_fleet_release_holds(struct gw_fleet *f, uint64_t version)
-{
-	for (uint32_t i = f->hold_n; i--;)
-		if (version == ANY || f->holds[i].version == version)
-			gw_fleet_end_hold(f, &f->holds[i]);
 }

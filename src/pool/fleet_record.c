@@ -105,9 +105,13 @@ void gw_fleet_encode(const struct gw_fleet *f, struct gw_wr *w)
 	gw_wr_u8(w, (uint8_t)f->hold_n);
 	for (uint32_t i = 0; i < f->hold_n; i++)
 		write_hold(f, w, &f->holds[i]);
-	for (uint32_t i = 0; i < f->island_n && w->n + ROW_BYTES_MAX < w->max; i++)
+	for (uint32_t i = 0; i < f->island_n && w->n + ROW_BYTES_MAX + sizeof f->releases < w->max; i++)
 		write_island(f, w, f->islands[i]);
 	write_name(w, "");
+	for (uint32_t i = 0; i < f->release_n; i++) { /* Release 0.5.0 ignores these. */
+		gw_wr_u64(w, f->releases[i].version);
+		gw_wr_u64(w, f->releases[i].serial);
+	}
 }
 
 /* --- reading --- */
@@ -268,6 +272,11 @@ int gw_fleet_decode(struct gw_fleet *f, struct gw_rd *r)
 			return GW_ENOMEM;
 		read_island(&in, island);
 	}
+	for (; gw_rd_left(r) && !r->err && f->release_n < GW_FLEET_RELEASES_MAX; f->release_n++) {
+		f->releases[f->release_n].version = gw_rd_u64(r);
+		f->releases[f->release_n].serial = gw_rd_u64(r);
+	}
+	gw_routing_set_holds(f->routing, f->holds, f->hold_n);
 	gw_fleet_review_scalers(f);
 	return r->err ? GW_EMALFORMED : 0;
 }

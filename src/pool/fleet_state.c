@@ -3,6 +3,7 @@
 
 #include "base/num.h"
 #include "pool/fleet_inside.h"
+#include "report/record.h"
 
 #define CLEARED_NS (420 * SECOND_NS)
 #define CLEARING_PERIOD_NS (3600 * SECOND_NS)
@@ -10,7 +11,8 @@
 enum {
 	/* An island is stuck when it has taken so many times as long as its cluster's others took to start, */
 	STUCK_BOOTS = 3,
-	STUCK_MINUTES = 5, /* but at least this long, since they may have had warm caches. */
+	STUCK_MINUTES = 5,     /* but at least this long, since they may have had warm caches. */
+	FULL_DISK_MINUTES = 2, /* The host may yet make room by itself. */
 	DOUBLINGS_MAX = 4,
 	LAST_MINUTES = 2,
 };
@@ -87,25 +89,6 @@ static void follow_catching_up(const struct gw_fleet *f, struct gw_target *t)
 
 /* --- being stuck --- */
 
-/* A stuck island is not ended, but gets a replacement beside it, so a limit that is too short costs only a spare. If
- * the replacements get stuck too, starts are simply slow, and the limit doubles. */
-uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_island *island)
-{
-	const struct gw_fleet_cluster *c = island->cluster;
-	uint64_t patience_ns = gw_fleet_start_ns(f, NULL) * 3 / 2;
-
-	if (island->has_served && !island->gates)
-		return gw_fleet_absence_ns(f);
-	if (c && c->boot_ns)
-		patience_ns = STUCK_BOOTS * c->boot_ns;
-	patience_ns = gw_max_u64(patience_ns, STUCK_MINUTES * f->cfg.minute_ns);
-	patience_ns <<= gw_min_u64(island->strikes, DOUBLINGS_MAX);
-	/* Otherwise jobs with a short time limit could hang on the same node for ever, without any being stuck. */
-	if (island->life_ns && !island->has_served)
-		patience_ns = gw_min_u64(patience_ns, island->life_ns / 4 * 3);
-	return patience_ns;
-}
-
 /* Another island of its precision shows that a later version is to be had. */
 static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_island *island)
 {
@@ -124,6 +107,38 @@ static int is_overtaken(const struct gw_fleet *f, const struct gw_fleet_island *
 	return 0;
 }
 
+static bool reports(const struct gw_fleet_island *island, enum gw_trouble obstacle)
+{
+	for (const struct gw_target *t = island->gates; t; t = t->next)
+		if (t->obstacle == obstacle)
+			return true;
+	return false;
+}
+
+/* A stuck island is not ended, but gets a replacement beside it, so a limit that is too short costs only a spare. If
+ * the replacements get stuck too, starts are simply slow, and the limit doubles. */
+uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_island *island)
+{
+	const struct gw_fleet_cluster *c = island->cluster;
+	uint64_t patience_ns = gw_fleet_start_ns(f, NULL) * 3 / 2;
+
+	if (island->has_served && !island->gates)
+		return gw_fleet_absence_ns(f);
+	if (c && c->boot_ns)
+		patience_ns = STUCK_BOOTS * c->boot_ns;
+	patience_ns = gw_max_u64(patience_ns, STUCK_MINUTES * f->cfg.minute_ns);
+	if (island->is_in_service && reports(island, GW_TROUBLE_DISK))
+		return FULL_DISK_MINUTES * f->cfg.minute_ns;
+	/* A host also says this while it converts or loads a large model, or waits for another that downloads one. */
+	if (island->is_in_service && reports(island, GW_TROUBLE_NOT_APPLIED) && !is_overtaken(f, island))
+		return patience_ns << DOUBLINGS_MAX;
+	patience_ns <<= gw_min_u64(island->strikes, DOUBLINGS_MAX);
+	/* Otherwise jobs with a short time limit could hang on the same node for ever, without any being stuck. */
+	if (island->life_ns && !island->has_served)
+		patience_ns = gw_min_u64(patience_ns, island->life_ns / 4 * 3);
+	return patience_ns;
+}
+
 /* A further precision may lack the pool's newest version, so only its own gate can tell that it lags. */
 static bool lacks_newest(const struct gw_fleet *f, const struct gw_target *t)
 {
@@ -136,6 +151,21 @@ static bool lacks_newest(const struct gw_fleet *f, const struct gw_target *t)
 	return f->newest > r->served || !gw_is_same_job(f->newest_run, r->run);
 }
 
+/* Time proves nothing, since an anchor may take hours to download. A host whose work does not advance says so. */
+static bool has_own_obstacle(const struct gw_target *t)
+{
+	switch (t->obstacle) {
+	case GW_TROUBLE_NONE:
+	case GW_TROUBLE_CONTRADICTED: /* A replacement would meet these too. */
+	case GW_TROUBLE_WRONG_CHAIN:
+	case GW_TROUBLE_NO_PATH:
+	case GW_TROUBLE_PRECISION_DROPPED:
+		return false;
+	default:
+		return true;
+	}
+}
+
 /* If no island reaches the newest version, they may all be at fault, as with full disks, or else the version may be.
  * Only a replacement can tell. So one island at a time counts as failing, and none does while a replacement has failed
  * too, since the fleet would otherwise be given up for a version that nobody can load. */
@@ -145,7 +175,7 @@ static bool fails_to_follow(const struct gw_fleet *f, const struct gw_target *se
 
 	if (is_overtaken(f, island))
 		return true;
-	if (!lacks_newest(f, serving))
+	if (!lacks_newest(f, serving) || !has_own_obstacle(serving))
 		return false;
 	for (uint32_t i = 0; i < f->island_n; i++) {
 		const struct gw_fleet_island *other = f->islands[i];
@@ -264,8 +294,8 @@ void gw_fleet_judge_island(struct gw_fleet *f, struct gw_fleet_island *island)
 		gw_fleet_set_departure(f, island, GW_DEPARTURE_ENDING);
 	else if (island->departure == GW_DEPARTURE_ENDING)
 		gw_fleet_set_departure(f, island, GW_DEPARTURE_NONE);
-	island->phase = phase_of(f, island, &seen);
 	island->is_in_service = seen.serving && !seen.any_held;
+	island->phase = phase_of(f, island, &seen);
 	if (island->phase == before)
 		return;
 	f->changes++;

@@ -6,6 +6,7 @@
 
 #include "base/num.h"
 #include "trust/rollback_run.h"
+#include "wire/host_state.h"
 
 #define FULL_GATE_NS 1000000000ull /* the Retry-After of a full gate */
 #define COMEBACK_NS 10000000000ull /* A tunnel that was reset, or a daemon that restarts, is back by then. */
@@ -76,9 +77,9 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 
 int gw_routing_is_paused(const struct gw_routing *r, const struct gw_routed *q)
 {
-	return !q->is_light &&
-	       (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries)) &&
-	       !gw_routing_is_evaluation(r, q);
+	if (!r->promised.pause || q->is_light || gw_routing_is_evaluation(r, q))
+		return 0;
+	return r->promised.pause == GW_PAUSE_ALL || !q->tries;
 }
 
 /* --- deciding --- */
@@ -132,9 +133,17 @@ static uint64_t wait_until(const struct gw_routing *r, struct gw_routed *q, enum
 	return gw_wait_until(&q->wait, &limits, reason, q->want.wait_ns, now_ns);
 }
 
-static bool may_serve_again(const struct gw_fleet_island *island)
+/* Whether its engine works, or is being started. */
+static bool may_serve_again(const struct gw_target *t)
 {
-	return island->phase != GW_FLEET_HELD && island->phase != GW_FLEET_STUCK && island->phase != GW_FLEET_LEAVING;
+	const struct gw_fleet_island *island = t->island;
+
+	if (island->phase == GW_FLEET_HELD || island->phase == GW_FLEET_STUCK)
+		return false;
+	if (island->departure == GW_DEPARTURE_RELEASED || island->job >= GW_FLEET_JOB_ENDING)
+		return false;
+	/* `godwit serve` also announces the end of an engine that hangs, before it starts the next. */
+	return t->prospect == GW_PROSPECT_ENGINE || (t->prospect == GW_PROSPECT_UNKNOWN && t->stop != GW_STOP_END);
 }
 
 /* A request has lost its island, and none of those that are ready can take it. Scalers know nothing of precisions and
@@ -142,23 +151,16 @@ static bool may_serve_again(const struct gw_fleet_island *island)
  * Returns how long it may wait at most, or UINT64_MAX if the usual limits suffice. */
 static uint64_t stranded_limit_ns(const struct gw_routing *r, const struct gw_routed *q)
 {
-	bool is_any_up = false, may_any_come = false;
-
 	if (!q->turn || gw_routing_is_evaluation(r, q) || !gw_routing_oldest(r))
 		return UINT64_MAX;
-	for (uint32_t i = 0; i < r->target_n; i++) {
-		const struct gw_target *t = r->targets[i];
-
-		if (!gw_target_suits(t, q) || !may_serve_again(t->island))
-			continue;
-		is_any_up |= gw_target_is_up(t);
-		may_any_come = true;
-	}
-	if (r->promised.pause)
-		return is_any_up ? r->cfg.island_wait_ns : gw_min_u64(r->cfg.island_wait_ns, COMEBACK_NS);
+	for (uint32_t i = 0; i < r->target_n; i++)
+		if (gw_target_suits(r->targets[i], q) && may_serve_again(r->targets[i]))
+			return UINT64_MAX;
+	if (r->promised.pause == GW_PAUSE_WAIT) /* No other pause waits for the request. */
+		return gw_min_u64(r->cfg.island_wait_ns, COMEBACK_NS);
 	if (!q->is_pinned || q->want.wait_ns != UINT64_MAX) /* Its client has asked for this wait. */
 		return UINT64_MAX;
-	return may_any_come ? UINT64_MAX : r->cfg.island_wait_ns;
+	return r->cfg.island_wait_ns;
 }
 
 /* Returns the time until which a request waits that no target accepts. */
@@ -235,7 +237,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 {
 	const struct gw_home home = gw_routing_find_home(r, q, now_ns);
 	struct gw_suspect *suspect = gw_quarantine_find(&r->quarantine, q->fingerprint, now_ns);
-	const struct gw_routing_hold *hold = gw_routing_hold_of(r, q);
+	const struct gw_fleet_hold *hold = gw_routing_hold_of(r, q);
 	struct gw_eligible s;
 	uint64_t until_ns;
 
@@ -243,7 +245,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		q->kept_ns = now_ns;
 	d->request = q;
 	d->kind = GW_DECIDE_HOLD_LOST;
-	if (hold && hold->is_lost)
+	if (hold && hold->loss)
 		return 1;
 	d->kind = GW_DECIDE_CONVICTED;
 	if (suspect && suspect->state == GW_CONVICTED)

@@ -168,7 +168,8 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q);
 
 enum gw_pause {
 	GW_PAUSE_NONE,
-	GW_PAUSE_NEW, /* A request that has been sent once may still go to another target. */
+	GW_PAUSE_NEW,  /* A request that has been sent once may still go to another target. */
+	GW_PAUSE_WAIT, /* The same, and the trainer waits for those requests. */
 	GW_PAUSE_ALL,
 };
 void gw_routing_pause(struct gw_routing *r, enum gw_pause pause);
@@ -178,20 +179,14 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16]);
 
 /* Requests for exactly a held version are evaluations, unless they name another run or precision. They go only to the
- * targets of the first such hold, wait for one that is away, and pass a pause. */
-struct gw_routing_hold {
-	uint64_t version;
-	uint8_t run[16];
-	uint32_t id;
-	unsigned precision;
-	int is_lost;
-};
-void gw_routing_set_holds(struct gw_routing *r, const struct gw_routing_hold *holds, uint32_t n);
+ * targets of the first such hold, wait for one that is away, and pass a pause. The holds are read in place, so call
+ * this whenever they change. */
+void gw_routing_set_holds(struct gw_routing *r, const struct gw_fleet_hold *holds, uint32_t n);
 /* Gives the target one of those holds, or with 0 none. */
 void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint32_t id);
 void gw_routing_set_catching_up(struct gw_routing *r, struct gw_target *t, bool is_catching_up);
 /* Returns the hold that the request evaluates, or NULL. */
-const struct gw_routing_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q);
+const struct gw_fleet_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q);
 int gw_routing_is_evaluation(const struct gw_routing *r, const struct gw_routed *q);
 
 /* What those functions have set. */
@@ -200,7 +195,7 @@ struct gw_routing_promises {
 	int has_floor, any_newest;
 	uint8_t floor_run[16], newest_run[16];
 	uint64_t floor;
-	struct gw_routing_hold holds[GW_ROUTING_HOLDS_MAX];
+	const struct gw_fleet_hold *holds;
 	uint32_t hold_n;
 };
 const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r);

@@ -155,14 +155,15 @@ static int refuses_adapter(const struct gw_target *t, const struct gw_routed *q,
 
 /* --- holds --- */
 
-const struct gw_routing_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q)
+const struct gw_fleet_hold *gw_routing_hold_of(const struct gw_routing *r, const struct gw_routed *q)
 {
-	const struct gw_routing_hold *h = r->promised.holds, *end = h + r->promised.hold_n;
+	for (uint32_t i = 0; q->want.min == q->want.max && i < r->promised.hold_n; i++) {
+		const struct gw_fleet_hold *h = &r->promised.holds[i];
 
-	for (; q->want.min == q->want.max && h < end; h++)
 		if (h->version == q->want.max && accepts_precision(q->precisions, h->precision) &&
 		    gw_want_takes_run(&q->want, h->run))
 			return h;
+	}
 	return NULL;
 }
 
@@ -181,7 +182,7 @@ static int refuse_as_down(struct gw_admit_action *no)
 
 /* Elsewhere an evaluation would hold up the next commit, and then be ended by it. A held island keeps its weights when
  * another run begins. */
-static int refuses_evaluation(const struct gw_target *t, const struct gw_routed *q, const struct gw_routing_hold *hold,
+static int refuses_evaluation(const struct gw_target *t, const struct gw_routed *q, const struct gw_fleet_hold *hold,
 			      struct gw_admit_action *no)
 {
 	struct gw_admit_rules rules = t->rules;
@@ -204,7 +205,7 @@ static int refuses_light(const struct gw_routing *r, const struct gw_target *t, 
 static int refuses_base(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
 			struct gw_admit_action *no)
 {
-	const struct gw_routing_hold *hold = gw_routing_hold_of(r, q);
+	const struct gw_fleet_hold *hold = gw_routing_hold_of(r, q);
 	const int names_run = q->want.run_digits != 0, is_of_old_run = gw_routing_serves_old_run(r, t);
 
 	if (!gw_target_is_up(t) || !gw_target_suits(t, q))

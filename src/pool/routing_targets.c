@@ -29,11 +29,13 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 
 static void note_position(struct gw_routing *r, struct gw_target *t, int was_serving)
 {
-	const struct gw_routing_hold *h = r->promised.holds, *end = h + r->promised.hold_n;
+	t->is_held = false;
+	for (uint32_t i = 0; i < r->promised.hold_n; i++) {
+		const struct gw_fleet_hold *h = &r->promised.holds[i];
 
-	while (h < end && h->id != t->hold_id)
-		h++;
-	t->is_held = h < end && t->rules.served >= h->version && gw_is_same_job(t->rules.run, h->run);
+		t->is_held |=
+			h->id == t->hold_id && t->rules.served >= h->version && gw_is_same_job(t->rules.run, h->run);
+	}
 	if (!was_serving && gw_target_serves(t))
 		gw_routing_note_newcomer(r, t);
 	request_review(r);
@@ -47,19 +49,11 @@ void gw_routing_hold(struct gw_routing *r, struct gw_target *t, uint32_t id)
 	note_position(r, t, 1); /* The table decides when it has caught up. */
 }
 
-void gw_routing_set_holds(struct gw_routing *r, const struct gw_routing_hold *holds, uint32_t n)
+void gw_routing_set_holds(struct gw_routing *r, const struct gw_fleet_hold *holds, uint32_t n)
 {
-	struct gw_routing_promises *p = &r->promised;
-	int is_same = n == p->hold_n;
-
-	assert(n <= GW_ROUTING_HOLDS_MAX);
-	for (uint32_t i = 0; i < n; i++) {
-		is_same &= holds[i].id == p->holds[i].id && holds[i].is_lost == p->holds[i].is_lost;
-		p->holds[i] = holds[i];
-	}
-	p->hold_n = n;
-	if (!is_same)
-		request_review(r);
+	r->promised.holds = holds;
+	r->promised.hold_n = n;
+	request_review(r);
 }
 
 void gw_routing_set_catching_up(struct gw_routing *r, struct gw_target *t, bool is_catching_up)

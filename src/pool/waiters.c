@@ -53,7 +53,7 @@ static struct gw_pool_waiter waiter_for(const struct gw_routed *q, enum gw_await
 
 struct gw_pool_waiter gw_waiter_of_request(const struct gw_fleet *f, const struct gw_routed *q, uint64_t now_ns)
 {
-	const struct gw_routing_hold *hold = gw_routing_hold_of(f->routing, q);
+	const struct gw_fleet_hold *hold = gw_routing_hold_of(f->routing, q);
 	struct gw_pool_waiter w = waiter_for(q, GW_AWAITS_ISLANDS, now_ns);
 
 	w.precisions = q->precisions;

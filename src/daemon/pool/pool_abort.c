@@ -221,6 +221,7 @@ static void pause_in(struct gw_pool_call *call, const char *mode)
 {
 	const int retracts = !strcmp(mode, "retract");
 	const int keeps = !strcmp(mode, "keep") || !strcmp(mode, "in_place") || retracts;
+	const enum gw_pause pause = keeps ? GW_PAUSE_NEW : GW_PAUSE_WAIT;
 
 	call->aborts = !strcmp(mode, "abort");
 	if (!keeps && !call->aborts && strcmp(mode, "wait") != 0) {
@@ -230,7 +231,7 @@ static void pause_in(struct gw_pool_call *call, const char *mode)
 	if (retracts && refuse_retract(call))
 		return;
 	/* A request that loses its island must not move to an engine that would keep its KV cache. */
-	gw_pool_pause_begin(gw_island_pool_of(call->client), retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW,
+	gw_pool_pause_begin(gw_island_pool_of(call->client), retracts ? GW_PAUSE_ALL : pause,
 			    is_set(call, "ends_with_job"));
 	call->pauses = 1;
 	call->change = gw_pool_promise(gw_island_pool_of(call->client));

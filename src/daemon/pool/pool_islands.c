@@ -127,6 +127,8 @@ static void take_state(struct gw_pool_link *l, const struct gw_m_pool_state *s)
 	t->keeps_kv_cache = s->keeps_kv_cache;
 	gw_crashes_take_state(&pool->crashes, t, &r, stop, gw_pool_now_ns(pool));
 	take_hold(pool, t, s);
+	if (s->prospect != t->prospect)
+		gw_routing_note_change(pool->routing);
 	gw_target_note_prospect(t, s->prospect, s->obstacle, gw_loop_now_ns(pool->front.loop));
 	gw_pool_take_adapter_report(l, s);
 	take_load(pool, t, s->load);

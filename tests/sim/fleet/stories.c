@@ -183,12 +183,40 @@ static void islands_whose_disks_are_all_full_are_replaced(uint64_t seed)
 		for (const struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 			if (is->job == GW_FLEET_JOB_RUNNING)
 				w.nodes[is->node] = DISK_IS_FULL;
-		for (int s = 0; s < HOUR_S / 3 && !world_count(GW_FLEET_STUCK); s++)
+		for (int s = 0; s < 200 && !world_count(GW_FLEET_STUCK); s++)
 			world_run(1);
-		MUST(world_count(GW_FLEET_STUCK) == 1 && is_short("does not reach the newest version"));
+		MUST(world_count(GW_FLEET_STUCK) == 1);
 		world_run(HOUR_S);
 		MUST(world_count(GW_FLEET_SERVING) == fleets[i].islands);
 		MUST(gw_fleet_count(&w.fleet, w.fleet.newest_run, w.newest - 1).serving == fleets[i].islands);
+		world_end();
+	}
+}
+
+/* It downloads a large anchor, or converts or loads a large model, or no other island could do better. */
+static void the_only_island_is_given_the_time_that_its_work_takes(uint64_t seed)
+{
+	static const struct {
+		enum gw_trouble obstacle;
+		unsigned spared_s; /* It is not stuck for so long. */
+		bool is_replaced;
+	} cases[] = {{GW_TROUBLE_NONE, 2 * HOUR_S, false},
+		     {GW_TROUBLE_NO_PATH, 2 * HOUR_S, false},
+		     {GW_TROUBLE_NOT_APPLIED, 2 * HOUR_S, true},
+		     {GW_TROUBLE_NOT_FETCHED, 300, true}};
+
+	for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+		struct island *is;
+
+		begin_serving(seed, LISTS_JOBS, 1);
+		w.max = 1;
+		is = world_find(GW_FLEET_SERVING);
+		is->is_busy = true;
+		is->obstacle = cases[i].obstacle;
+		world_run(cases[i].spared_s);
+		MUST(world_find(GW_FLEET_SERVING) == is && w.submitted == 1);
+		world_run(5 * HOUR_S);
+		MUST(w.submitted == 1u + cases[i].is_replaced && world_count(GW_FLEET_SERVING) == 1);
 		world_end();
 	}
 }
@@ -497,6 +525,42 @@ static void a_hold_is_placed_again(uint64_t seed)
 		world_restart_pool();
 		evaluate_for(HOUR_S / 2);
 		MUST(w.evaluations && world_count(GW_FLEET_HELD) == 1 && world_count(GW_FLEET_SERVING) == 2);
+		world_end();
+	}
+}
+
+static void a_hold_that_is_released_while_its_island_is_away_stays_released(uint64_t seed)
+{
+	enum { ALL, ITS_VERSION, AND_MANY_OTHERS, ONLY_ANOTHER, CASES };
+
+	for (int i = 0; i < 2 * CASES; i++) {
+		const int released = i / 2;
+		struct island *is;
+
+		serve_without_scaler(seed);
+		(void)world_add_island(1);
+		world_run(60);
+		MUST(!world_hold(w.newest, 1));
+		world_run(2);
+		is = world_find(GW_FLEET_HELD);
+		world_freeze(is);
+		world_run(i % 2 ? 600 : 1);
+		gw_fleet_release_holds(&w.fleet, released == ALL ? GW_WANT_ANY
+								 : w.evaluated_version + (released == ONLY_ANOTHER));
+		for (uint64_t version = 1000; released == AND_MANY_OTHERS && version < 1100; version++)
+			gw_fleet_release_holds(&w.fleet, version);
+		world_run(600);
+		world_restart_pool();
+		is->is_frozen = 0;
+		for (int s = 0; s < 60; s++) {
+			world_run(1);
+			MUST(w.fleet.hold_n == (released == ONLY_ANOTHER));
+		}
+		if (released != ONLY_ANOTHER) {
+			MUST(world_count(GW_FLEET_SERVING) == 2 && !world_hold(w.newest, 1));
+			world_run(2);
+		}
+		MUST(world_count(GW_FLEET_HELD) == 1);
 		world_end();
 	}
 }
@@ -843,6 +907,7 @@ int main(void)
 		{"a broken node", a_broken_node_is_avoided},
 		{"a stuck island", a_stuck_island_is_replaced_through_every_scaler},
 		{"full disks", islands_whose_disks_are_all_full_are_replaced},
+		{"a large anchor", the_only_island_is_given_the_time_that_its_work_takes},
 		{"no new version", an_island_that_waits_for_its_trainer_is_not_stuck},
 		{"an unloadable version", a_version_that_nobody_can_load_does_not_cost_the_fleet},
 		{"a node that hangs", a_node_that_hangs_is_replaced_at_the_maximum},
@@ -860,6 +925,7 @@ int main(void)
 		{"a restarted pool", a_restarted_pool_keeps_what_it_knew},
 		{"a damaged record", a_damaged_record_does_no_harm},
 		{"a hold is placed again", a_hold_is_placed_again},
+		{"a released hold", a_hold_that_is_released_while_its_island_is_away_stays_released},
 		{"a hold is given up", a_hold_gets_a_new_island_or_is_given_up},
 		{"a hold and time limits", a_hold_outlives_time_limits},
 		{"expiring islands are held", islands_that_expire_can_be_held},

@@ -118,7 +118,7 @@ static void follow_versions(struct island *is)
 		is->run = w.run;
 		is->version = 0;
 		is->first_goal = w.newest;
-	} else if (!is_at_hold && w.nodes[is->node] != DISK_IS_FULL) {
+	} else if (!is_at_hold && w.nodes[is->node] != DISK_IS_FULL && !is->is_busy) {
 		is->version = gw_min_u64(is->version + CATCH_UP_PER_S, gw_min_u64(w.newest, w.unloadable_version - 1));
 		if (is->hold.left_ns && is->hold.run[0] == is->run)
 			is->version = gw_min_u64(is->version, gw_max_u64(is->hold.version, is->target.rules.served));
@@ -134,6 +134,15 @@ static enum gw_prospect prospect_of(const struct island *is)
 	if (is->is_drained)
 		return GW_PROSPECT_DRAINED;
 	return is->has_no_engine || is->job == GW_FLEET_JOB_ENDING ? GW_PROSPECT_NO_ENGINE : GW_PROSPECT_ENGINE;
+}
+
+static enum gw_trouble obstacle_of(const struct island *is)
+{
+	if (is->has_full_disk || w.nodes[is->node] == DISK_IS_FULL)
+		return GW_TROUBLE_DISK;
+	if (w.unloadable_version && is->version + 1 == w.unloadable_version && w.newest > is->version)
+		return GW_TROUBLE_FAILED;
+	return is->obstacle;
 }
 
 static void tell_state(struct island *is, int is_loaded)
@@ -153,8 +162,7 @@ static void tell_state(struct island *is, int is_loaded)
 	}
 	is->target.stop = is->job == GW_FLEET_JOB_ENDING ? GW_STOP_END : GW_STOP_NONE;
 	is->target.hold = is->hold;
-	gw_target_note_prospect(&is->target, prospect_of(is), is->has_full_disk ? GW_TROUBLE_DISK : GW_TROUBLE_NONE,
-				now_ns());
+	gw_target_note_prospect(&is->target, prospect_of(is), obstacle_of(is), now_ns());
 	gw_routing_update(w.routing, &is->target, &rules);
 	gw_routing_tick(w.routing, &is->target, &(struct gw_engine_load){0});
 }

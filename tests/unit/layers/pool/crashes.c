@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "tests/unit/support/unit.h"
+#include "wire/host_state.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 #define WAIT_NS (60 * SECOND_NS)
@@ -293,14 +294,20 @@ END_TEST
 
 /* --- requests that no other island can take --- */
 
-enum { PAUSED = 1, ASKED = 2, OTHER_KIND = 4, RESTARTS = 8, STUCK = 16, NONE_READY = 32, SCALER_S = 1800 };
+enum { PAUSED = 1, KEPT = 2, ASKED = 4, OTHER_KIND = 8, RESTARTS = 16, STUCK = 32, NO_ENGINE = 64, NONE_READY = 128 };
+enum { SCALER_S = 1800 };
 
 static const struct {
 	unsigned facts, wait_s;
 } losses[] = {{PAUSED, 10},
 	      {PAUSED | ASKED, 10},
 	      {PAUSED | OTHER_KIND, 10},
-	      {PAUSED | RESTARTS, 10},
+	      {PAUSED | RESTARTS, SCALER_S},
+	      {PAUSED | RESTARTS | STUCK, 10},
+	      {PAUSED | RESTARTS | NO_ENGINE, 10},
+	      {KEPT, 60},
+	      {KEPT | ASKED, SCALER_S},
+	      {KEPT | RESTARTS, SCALER_S},
 	      {PAUSED | NONE_READY, SCALER_S},
 	      {0, 60},
 	      {OTHER_KIND, 60},
@@ -317,7 +324,7 @@ START_TEST(a_stream_without_an_island_does_not_idle_the_others)
 	unsigned seconds = 0;
 
 	gw_routing_expect_islands(crashes.routing, SCALER_S * SECOND_NS);
-	gw_routing_pause(crashes.routing, facts & PAUSED ? GW_PAUSE_NEW : GW_PAUSE_NONE);
+	gw_routing_pause(crashes.routing, facts & PAUSED ? GW_PAUSE_WAIT : facts & KEPT ? GW_PAUSE_NEW : GW_PAUSE_NONE);
 	*(facts & OTHER_KIND ? &gates[1].kind : &gates[1].precision) = 1;
 	tell_state(1, !(facts & NONE_READY), GW_STOP_NONE);
 	request.kinds = request.precisions = 1;
@@ -325,6 +332,7 @@ START_TEST(a_stream_without_an_island_does_not_idle_the_others)
 	end_attempt(GW_ATTEMPT_LOST);
 	tell_state(0, false, GW_STOP_NONE);
 	islands[0].phase = facts & STUCK ? GW_FLEET_STUCK : GW_FLEET_STARTING;
+	gates[0].prospect = facts & NO_ENGINE ? GW_PROSPECT_NO_ENGINE : GW_PROSPECT_ENGINE;
 	if (!(facts & RESTARTS))
 		gw_routing_remove(crashes.routing, &gates[0]);
 	while (seconds <= SCALER_S && !gw_routing_next(crashes.routing, now_ns + seconds * SECOND_NS, &d))

@@ -312,7 +312,7 @@ START_TEST(a_held_island_gets_only_the_evaluations_of_its_run)
 {
 	const struct gw_routed any = {0};
 
-	gw_routing_set_holds(routing, &(struct gw_routing_hold){.id = 1}, 1);
+	gw_routing_set_holds(routing, &(struct gw_fleet_hold){.id = 1}, 1);
 	gw_routing_hold(routing, &islands[2], 1);
 	for (int i = 0; i < ISLANDS; i++)
 		ck_assert_int_ne(try_request(any, "max=1", 1), 2);
