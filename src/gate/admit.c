@@ -133,8 +133,9 @@ static int fits(const struct gw_admit *a, const struct gw_want *w)
 	if (w->lag != GW_WANT_ANY && a->any_newest &&
 	    (!is_same(a->newest_run, a->run) || (a->newest > a->served && a->newest - a->served > w->lag)))
 		return 0;
+	/* No generation goes on with older weights than it began with, so none begins on the way back to those. */
 	return a->change == AT_REST ||
-	       (!w->single && is_same(a->to_run, a->run) && gw_want_takes(w, a->to_run, a->to));
+	       (!w->single && is_same(a->to_run, a->run) && a->to >= a->served && gw_want_takes(w, a->to_run, a->to));
 }
 
 /* Whether a version may come that it takes: the one that is being changed to, or a later one of the newest run. */

@@ -20,12 +20,14 @@ static const uint8_t run[16] = {0x1f};
 struct truth {
 	uint64_t now_ns, timer_ns;
 	uint8_t version;      /* of the engine's weights */
+	uint8_t told;         /* the version that the gate was last told is served */
 	uint8_t up, halted;   /* attached; not able to compute */
 	uint8_t commits;      /* to that version, begun: it may be at work already; 0: none */
 	uint8_t asked_for;    /* PREPARE was told */
 	struct {
 		uint8_t state;    /* 0 free, 1 asked, 2 given to the engine, 3 ended: the client sees no more */
 		uint8_t want;
+		uint8_t began;    /* the version that admitted it */
 		uint8_t seen;     /* bits: versions of tokens that reached the client */
 	} r[SLOTS_MAX];
 };
@@ -61,6 +63,8 @@ static void check_seen(const struct truth *t, const struct gw_admit *a, uint32_t
 			continue;
 		if (v < s.start || v > s.end)
 			fail(depth, "a token lies outside of its reply's bounds");
+		if (v < t->r[slot].began)
+			fail(depth, "a token of an older version than the one that admitted its request");
 		if (!gw_want_takes(&wants[t->r[slot].want], run, v))
 			fail(depth, "a token of a version that the request does not take");
 	}
@@ -84,6 +88,8 @@ static void step(struct truth *t, struct gw_admit *a, struct gw_admit_event *ev,
 
 	ev->now_ns = t->now_ns;
 	memcpy(ev->run, run, sizeof run);
+	if (ev->kind == GW_AE_SERVES)
+		t->told = t->version;
 	out.n = 0;
 	if (gw_admit_step(a, ev, &out))
 		fail(depth, "out of memory");
@@ -98,6 +104,7 @@ static void step(struct truth *t, struct gw_admit *a, struct gw_admit_event *ev,
 			if (!gw_want_takes(&wants[t->r[act->slot].want], run, t->version))
 				fail(depth, "admitted to a version that the request does not take");
 			t->r[act->slot].state = 2;
+			t->r[act->slot].began = t->told;
 			break;
 		case GW_AA_REFUSE:
 			if (t->r[act->slot].state != 1)
