@@ -381,7 +381,7 @@ static int is_daemon_preparing(const struct gw_publish_machine *m, unsigned prec
 
 	if (m->facts[precision].repair_has_base || m->catch_up == GW_CATCH_UP_RUNNING)
 		return 1;
-	if (travelling && travelling->source == GW_TICKET_ROLLBACK)
+	if (travelling && gw_ticket_interrupts_trainers(travelling))
 		return 1;
 	for (const struct gw_ticket *ticket = m->tickets; ticket; ticket = ticket->next)
 		if (ticket->source == GW_TICKET_CHECKPOINT && !ticket->has_started)

@@ -288,6 +288,9 @@ static void take(struct gw_publish_machine *m, const struct gw_publish_event *ev
 		m->catch_up = event->err ? GW_CATCH_UP_FAILED : GW_CATCH_UP_NONE;
 		(void)snprintf(m->catch_up_error.text, sizeof m->catch_up_error.text, "%s", event->text);
 		break;
+	case GW_PUBLISH_RESTORED:
+		m->restored_ns = m->now_ns;
+		break;
 	case GW_PUBLISH_REQUEST:
 		gw_queue_add(m, event->ticket);
 		break;
@@ -353,7 +356,7 @@ static uint64_t next_tick_ms(const struct gw_publish_machine *m)
 			if (rank->phase == GW_RANK_WAITING)
 				return TICK_MS;
 	}
-	return 0;
+	return m->restored_ns ? TICK_MS : 0;
 }
 
 static void set_timer(struct gw_publish_machine *m)

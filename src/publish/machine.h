@@ -37,7 +37,8 @@ enum gw_publish_event_kind {
 	GW_PUBLISH_PROCESS_ENDED, /* that of a rank whose connection was lost before, with `job` and `index` */
 	GW_PUBLISH_WORK_DONE,	  /* with `err`, `text` and `is_store_damaged` */
 	GW_PUBLISH_SEALED,	  /* answers SEAL, with `err` and `text` */
-	GW_PUBLISH_CAUGHT_UP,	  /* answers CATCH_UP, with `err` and `text` */
+	GW_PUBLISH_CAUGHT_UP,	  /* answers CATCH_UP, with `err` and `text`, unless its source is RESTORED */
+	GW_PUBLISH_RESTORED,	  /* Peers or the mirror have given the first precision its lost version back. */
 	/* These are about a `ticket`. */
 	GW_PUBLISH_REQUEST,
 	GW_PUBLISH_WITHDRAW, /* Nobody needs it any longer. One that has not started is turned away. */

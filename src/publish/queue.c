@@ -87,8 +87,16 @@ static void remove_ticket(struct gw_publish_machine *m, struct gw_ticket *ticket
 	gw_act(m, kind, 0)->ticket = ticket;
 }
 
+/* A precision that has been added begins with the next publication. */
+static int lacks_only_newest(const struct gw_policy_facts *further)
+{
+	return further->has_origin && !further->is_current;
+}
+
 static int needs_precision(const struct gw_publish_machine *m, const struct gw_ticket *ticket, unsigned precision)
 {
+	if (ticket->source == GW_TICKET_RESTORED)
+		return lacks_only_newest(&m->facts[precision]);
 	return ticket->source != GW_TICKET_ORIGINS || !m->facts[precision].has_origin;
 }
 
@@ -167,7 +175,7 @@ static int has_live_version(const struct gw_publish_machine *m, unsigned precisi
 static int finds_policy_busy(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
 {
 	for (const struct gw_ticket *other = m->tickets; other != ticket; other = other->next) {
-		if (other->source == GW_TICKET_ROLLBACK) /* A script that is turned away would end its job. */
+		if (gw_ticket_interrupts_trainers(other)) /* A script that is turned away would end its job. */
 			continue;
 		if (is_impatient(other) || occupies(m, other, 0))
 			return 1;
@@ -209,7 +217,8 @@ static void run(struct gw_publish_machine *m, struct gw_ticket *ticket)
 /* These tickets have nothing to publish in the first precision. */
 static int only_catches_up(const struct gw_ticket *ticket)
 {
-	return ticket->source == GW_TICKET_ORIGINS || ticket->source == GW_TICKET_CATCH_UP;
+	return ticket->source == GW_TICKET_ORIGINS || ticket->source == GW_TICKET_CATCH_UP ||
+	       ticket->source == GW_TICKET_RESTORED;
 }
 
 static int is_first_adapter(const struct gw_publish_machine *m, const struct gw_ticket *ticket)
@@ -247,8 +256,38 @@ static void advance_ticket(struct gw_publish_machine *m, struct gw_ticket *ticke
 	}
 }
 
+static int is_anybody_publishing(const struct gw_publish_machine *m)
+{
+	for (unsigned precision = 0; precision < m->precisions; precision++) {
+		if (gw_publish_is_busy(m, precision))
+			return 1;
+		for (const struct gw_rank *rank = m->lanes[precision].ranks; rank; rank = rank->next)
+			if (rank->phase == GW_RANK_CHECKING || rank->phase == GW_RANK_WAITING)
+				return 1;
+	}
+	return 0;
+}
+
+/* The further precisions never had the lost version, and a trainer may wait for their rollouts before it publishes
+ * again. A trainer that has survived gets time to repeat the version first, because only it has the master weights. */
+static void follow_restored_version(struct gw_publish_machine *m)
+{
+	int is_needed = 0;
+
+	if (!m->restored_ns)
+		return;
+	for (unsigned precision = 1; precision < m->precisions; precision++)
+		is_needed |= lacks_only_newest(&m->facts[precision]);
+	if (is_needed && (!gw_publish_has_passed(m, m->restored_ns, GW_TAKEOVER_MS) || is_anybody_publishing(m)))
+		return;
+	m->restored_ns = 0;
+	if (is_needed)
+		gw_act(m, GW_DO_CATCH_UP, 0)->source = GW_TICKET_RESTORED;
+}
+
 void gw_queue_advance(struct gw_publish_machine *m)
 {
+	follow_restored_version(m);
 	for (struct gw_ticket *ticket = m->tickets, *next; ticket; ticket = next) {
 		next = ticket->next;
 		if (ticket->phase == GW_TICKET_WAITING)
@@ -300,8 +339,12 @@ int gw_queue_may_open(struct gw_publish_machine *m, const struct gw_rank *leader
 {
 	const unsigned precision = leader->precision;
 	const struct gw_policy_facts *facts = &m->facts[precision];
+	const struct gw_ticket *travelling = gw_publish_travelling(m);
 
 	assert(!leader->index && leader->phase == GW_RANK_WAITING);
+	/* Ranks that reconnect may begin a further precision first. That ticket and they would wait for each other. */
+	if (travelling && travelling->source == GW_TICKET_RESTORED)
+		return 0;
 	if (!gw_publish_is_base_free(m, precision) || gw_queue_awaits_version(m, precision) || awaits_repair(m, leader))
 		return 0;
 	/* The ranks read the chain that a new anchor of the old run would let the store evict. */

@@ -44,6 +44,12 @@ static inline int gw_version_can_fail(const struct gw_rank_version *v)
 	return gw_version_is_open(v) || v->phase == GW_VERSION_COMPLETE;
 }
 
+/* No trainer has asked for such a ticket or expects it, so trainers wait for it without failing. */
+static inline int gw_ticket_interrupts_trainers(const struct gw_ticket *ticket)
+{
+	return ticket->source == GW_TICKET_ROLLBACK || ticket->source == GW_TICKET_RESTORED;
+}
+
 /* --- actions.c --- */
 
 /* Returns the action, which is valid until the next one is added. */

@@ -230,6 +230,7 @@ enum gw_ticket_source {
 	GW_TICKET_ROLLBACK,
 	GW_TICKET_ORIGINS,  /* The further precisions get the run's first checkpoint, */
 	GW_TICKET_CATCH_UP, /* or also its newest version. */
+	GW_TICKET_RESTORED, /* They get a version that the first had lost, and that no trainer has repeated. */
 };
 
 enum gw_ticket_phase {
@@ -277,6 +278,8 @@ struct gw_publish_machine {
 	struct gw_ticket *tickets;	      /* oldest first */
 	enum gw_precisions_catch_up catch_up; /* of the further precisions, before a version opens */
 	struct gw_diag catch_up_error;
+	/* When a lost version came back, until the further precisions follow. Otherwise this is 0. */
+	uint64_t restored_ns;
 	struct gw_publish_lane lanes[]; /* one for each precision */
 };
 

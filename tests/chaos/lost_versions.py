@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+import watch
 from clients import NATIVE, fault_of
 from faults import until
 from harness import Failed
@@ -41,6 +42,4 @@ def start_after_loss(fleet, trainer, clients) -> None:
     is_recorded = exchange.reply.stamp()[0] == trainer.record.newest[1]
     if is_recorded and (fault := fault_of(exchange, trainer.record, fleet.options, fleet.evidence)):
         raise Failed(f"after the loss, a reply looked successful, but {fault}: {exchange}")
-    # Further precisions get a restored version only with the next publication, and `health` says so.
-    allowed = {"precision_behind"} if "mirror" in fleet.options else set()
-    until("`health` is content after the loss", lambda: (report := fleet.health()).hosts and set(report.troubles.values()) <= allowed)
+    watch.await_content(fleet)

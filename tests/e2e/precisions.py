@@ -13,6 +13,7 @@ from exports import delta
 from harness import BUILD, Fleet, Host, Process, ask, check, main
 from harness.host import hosts_of
 from harness.publishing import Island, flip, from_afar, refused, together, trainer_host
+from harness.unsynced import HANGS, SlowSyncs
 from harness.versions import write
 from put_projected import arrays, put_share
 
@@ -171,6 +172,34 @@ def interrupted_beginning(run: Run) -> None:
         run.lags("fp8 lacks version 0")
         with Publisher(name, checkpoint=checkpoint, **where):
             run.served(0)
+
+
+def restored_version(run: Run) -> None:
+    """A peer gives the first precision a lost version back, and the trainer waits for rollouts before it publishes again."""
+    host, peer = run.host, Island(run.host)
+    syncs = SlowSyncs(run.root / "faults", host.state)
+    host.fleet.at_end.callback(syncs.set, 0)
+    host.before = ["env", *(f"{name}={value}" for name, value in syncs.environment(BUILD).items())]
+    host.restart()
+    weights = run.step("BF16")
+    syncs.set(HANGS)
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(host.command, "seed", "publish", run.saved(), "--version", 1, ok=None)
+        try:
+            peer.equals(1, weights)
+        finally:
+            host.kill()
+    check(syncs.forget_unsynced() == 1, "the patch was not the only object without a sync")
+    syncs.set(0)
+    host.start()
+    host.await_log("event=object_repaired")
+    host.fleet.wait("the last precision has followed", 60,
+                    lambda: host.json("seed", "status", "--policy", f"{run.policy}.nvfp4")["version"] == 1)
+    run.served(1)
+    with Publisher() as p:
+        check(p.publish(weights, 1).already, "a late repeat was published")
+        run.served(p.publish(run.step()).version)
+    peer.host.stop()
 
 
 def disk_faults(run: Run) -> None:
@@ -335,7 +364,8 @@ def test() -> None:
             part(run)
             print(f"ok: {part.__name__}", flush=True)
     with trainer_host([*FORMATS], precisions=ALL) as host:
-        interrupted_beginning(Run(host))
+        restored_version(run := Run(host))
+        interrupted_beginning(run)
     with trainer_host([*FORMATS, "mxfp4", "fp8-channel", "int4"]) as host:
         without_first_checkpoint(Run(host, {}))
         misnamed_checkpoint(host)

@@ -6,6 +6,7 @@
 
 #include "base/hex.h"
 #include "base/log.h"
+#include "daemon/publish/publish_driver.h"
 #include "daemon/publish/publish_inside.h"
 
 #define POLL_NS 250000000ULL
@@ -70,6 +71,7 @@ static void confirm(struct gw_publisher *p)
 	p->is_base_whole = 0;
 	p->lost_version.text[0] = p->last_error.text[0] = 0;
 	gw_publisher_announce(p);
+	gw_publish_driver_step(p->driver, (struct gw_publish_event){.kind = GW_PUBLISH_RESTORED});
 	gw_publisher_changed(p);
 }
 

@@ -271,14 +271,24 @@ static void on_caught_up(void *first, const struct gw_publish_result *result)
 		(struct gw_publish_event){.kind = GW_PUBLISH_CAUGHT_UP, .err = result->err, .text = result->why.text});
 }
 
+/* Nobody waits for the result. The log and `health` show a failure. */
+static void on_restored_version_followed(void *, const struct gw_publish_result *) {}
+
+static void catch_up(struct gw_publisher *first, enum gw_ticket_source source)
+{
+	gw_publish_done *done = source == GW_TICKET_RESTORED ? on_restored_version_followed : on_caught_up;
+
+	if (submit(first, source, &(struct gw_publish_request){0}, done, first))
+		done(first, &(struct gw_publish_result){.err = GW_ENOMEM});
+}
+
 static void handle_ticket(struct gw_publisher *p, const struct gw_publish_action *action)
 {
 	struct gw_publication *publication = publication_of(action->ticket);
 
 	switch (action->kind) {
 	case GW_DO_CATCH_UP:
-		if (submit(p, action->source, &(struct gw_publish_request){0}, on_caught_up, p))
-			on_caught_up(p, &(struct gw_publish_result){.err = GW_ENOMEM});
+		catch_up(p, action->source);
 		break;
 	case GW_DO_RUN:
 		run(publication, p);
