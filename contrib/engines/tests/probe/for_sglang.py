@@ -61,10 +61,20 @@ def local_experts() -> None:
 
 
 def padded_batches() -> None:
-    """Tells the torch backend what to pad sequence lengths with under data parallel attention, as the AMX backend does."""
+    """Tells the torch backend what to pad sequence lengths with under data parallel attention, as the AMX backend does.
+
+    It also gives an idle rank's padding zeros, where SGLang leaves the memory as it is. That padding is routed to experts, and a
+    CPU rounds an expert's product for two tokens differently from that for one, so even a stock engine's answers would vary."""
     from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend
 
+    attend = TorchNativeAttnBackend.forward
+
+    def forward(self: Any, q: Any, k: Any, v: Any, layer: Any, forward_batch: Any, *args: Any, **kwargs: Any) -> Any:
+        out = attend(self, q, k, v, layer, forward_batch, *args, **kwargs)
+        return out.zero_() if forward_batch.forward_mode.is_idle() else out
+
     TorchNativeAttnBackend.get_cpu_graph_seq_len_fill_value = lambda self: 1
+    TorchNativeAttnBackend.forward = forward
 
 
 def no_linear_attention() -> None:
