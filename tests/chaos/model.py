@@ -17,11 +17,12 @@ import digests
 import godwit
 import numpy as np
 from godwit.demo.model import list_tensors
-from godwit_engines.base.turns import Rank
 from harness.mock_faults import CORE, FaultyEngine
 from harness.mock_process import daemon_socket, fail_at_start, server_arguments
+from harness.plugin_modules import plugin_module
 from harness.streams import whole_checkpoint
 
+Rank = plugin_module("base.turns").Rank
 TOKEN_S = 0.04
 OPAQUE = "model.norm.weight"
 SLOTS = 4 if "--few-slots" in sys.argv else 256

@@ -35,8 +35,8 @@ tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/gpu_trainer.py tests/e2e/seaweed.py
 EXTRA_DIST += $(addprefix tests/e2e/harness/,README __init__.py client.py commands.py demo.py fleet.py host.py mock_engine.py \
 	marked_engine.py processes.py training.py \
-	kubernetes.py mock_faults.py mock_process.py paths.py publishing.py scripted.py serving.py slurm.py stories.py streams.py \
-	unsynced.py versions.py)
+	kubernetes.py mock_faults.py mock_process.py paths.py plugin_modules.py publishing.py scripted.py serving.py slurm.py stories.py \
+	streams.py unsynced.py versions.py)
 dist_check_SCRIPTS += tests/e2e/upgrade.py tests/e2e/upgrade_programs.py tests/e2e/record_state.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/debian.py tests/e2e/exports.py tests/e2e/old_build.py \
 	tests/e2e/plateau.py tests/e2e/soak.py tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py

@@ -17,6 +17,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from .commands import Json
+from .plugin_modules import plugin_module
 
 OPENAI = COMPLETIONS, CHAT, RESPONSES = ("/v1/completions", "/v1/chat/completions", "/v1/responses")
 BOTH = {**dict.fromkeys(OPENAI, "generate"), "/health": "succeed", "/health_generate": "await_step", "/v1/models": "list_models"}
@@ -93,9 +94,7 @@ class Generation:
         self.is_aborted, self.wake, self.resumption = False, threading.Event(), None
         if "Policy-Resumable" in call.headers and not (body.get("echo") and call.server.kind == "vllm"):
             with suppress(ModuleNotFoundError):  # The plugins of older releases cannot resume a chat.
-                from godwit_engines.serve.resumption import Resumption
-
-                self.resumption = Resumption(body.get(RESUME))
+                self.resumption = plugin_module("serve.resumption").Resumption(body.get(RESUME))
                 self.resumption.begin(self.prompt)
                 self.resumption.count = len(self.resumption.tokens)
         self.kept = self.resumption.tokens if self.resumption else []  # Earlier engines have computed these tokens.

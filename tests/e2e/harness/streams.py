@@ -8,14 +8,15 @@ import tempfile
 import time
 from pathlib import Path
 
+from .plugin_modules import plugin_module
+
 
 def whole_checkpoint(directory: Path, daemon_socket: str) -> Path:
     """Returns a directory with whole shards, which lie in memory. While the file ~/slow-load exists, the load stops half way."""
     if not (directory / ".godwit-stream").exists():
         wait_half_way()
         return directory
-    from godwit_engines.base.stream import fetch
-
+    fetch = plugin_module("base.stream").fetch
     whole, shards = Path(tempfile.mkdtemp(prefix="whole-", dir=Path.home())), sorted(directory.glob("*.safetensors"))
     for small in set(directory.glob("[!.]*")) - set(shards):
         shutil.copyfile(small, whole / small.name)
