@@ -61,6 +61,7 @@ def stop_last_engine(fleet: PlannedFleet, trainer: Trainer, threads: Threads) ->
             host.serve.send_signal(signal.SIGINT)
     for host in present:
         host.serve.wait(PATIENCE_S)
+    trainer.end_job()  # Another way of publishing may have taken the run over from its directory.
     update = threads.start(trainer.step, "pool directory", on=fleet.trainer)
     threads.wait([threads.start(until, "the pool and `health` say that the trainer waits for an engine", is_named, on=fleet.trainer)])
     if not update.is_alive():
