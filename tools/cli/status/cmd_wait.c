@@ -68,6 +68,7 @@ struct waiting {
 	char behind[256], left_out[128];
 	uint64_t abandoned; /* the trainer's last version, if a rollback has abandoned the awaited one; or else 0 */
 	struct gw_wait_census census;
+	bool has_census;
 	char pools_reason[GW_WAIT_SENTENCE_BYTES]; /* of this host's pool, or empty */
 	char said_reason[GW_WAIT_SENTENCE_BYTES];
 	uint64_t said_ns;
@@ -255,11 +256,15 @@ static enum gw_condition condition_of(const struct gw_r_host_status *h)
 	return gw_condition_of_host(h->prospect, gw_record_obstacle(h), otherwise);
 }
 
-/* A wait that has seen the version published follows the rollback instead. */
+/* A wait that has seen the version published follows the rollback instead. A trainer that goes back too publishes the
+ * version after the rollback's again, so that one is awaited, unless the trainer may itself be waiting for it. */
 static void note_abandonment(struct waiting *w, const struct gw_r_host_status *h)
 {
-	if (!w->adapter && !is_published(w) && !memcmp(h->run, w->run, sizeof w->run) && h->head < (int64_t)w->version &&
-	    w->version <= h->abandoned && w->version)
+	const int64_t version = (int64_t)w->version;
+
+	if (w->adapter || !version || is_published(w) || memcmp(h->run, w->run, sizeof w->run) != 0 || h->head >= version)
+		return;
+	if (w->version == h->abandoned || (w->version < h->abandoned && h->head + 1 < version))
 		w->abandoned = h->abandoned;
 }
 
@@ -349,6 +354,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 static int ask_hosts(struct waiting *w)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = gw_precisions_question(&w->precisions)}, r;
+	const struct gw_wait_census last = w->census;
 	struct gw_map islands;
 	int err = control_send(&w->c, &q, &w->a->why);
 
@@ -363,8 +369,11 @@ static int ask_hosts(struct waiting *w)
 			if (gw_precisions_adopt(&w->precisions, &r.u.ctl_hosts.hosts.v[i]))
 				err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
 	}
-	if (!err)
+	if (err) /* The timeout usually cuts the last round short, and its hosts would then seem to be missing. */
+		w->census = last;
+	else
 		count(w, &islands);
+	w->has_census |= !err;
 	gw_map_free(&islands, free);
 	return err;
 }
@@ -404,7 +413,7 @@ static void say_reason(struct waiting *w)
 	const uint64_t now_ns = gw_clock_mono_ns(), silent_ns = now_ns - gw_max_u64(w->said_ns, w->began_ns);
 	char reason[GW_WAIT_SENTENCE_BYTES];
 
-	if (silent_ns < REASON_FIRST_NS && left_ms(w))
+	if ((silent_ns < REASON_FIRST_NS && left_ms(w)) || (is_published(w) && !w->has_census))
 		return;
 	find_reason(w, reason);
 	if (!strcmp(reason, w->said_reason) && silent_ns < REASON_AGAIN_NS)
