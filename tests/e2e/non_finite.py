@@ -54,7 +54,6 @@ def every_dtype_is_checked(host):
     notes = []
     handler = logging.Handler()
     handler.emit = lambda record: notes.append(record.getMessage())
-    handler.addFilter(lambda record: "has waited" not in record.msg)  # A busy machine may cause that.
     logging.getLogger("godwit").addHandler(handler)
     with godwit.Publisher("dtypes", checkpoint=weights.save(host.fleet.root / "dtypes")) as publisher:
         weights["packed.weight"][:], weights["count"][:] = 0xFF, NAN

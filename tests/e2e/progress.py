@@ -17,7 +17,8 @@ from harness.publishing import Weights, trainer_host
 ERASE = "\r\033[K"
 PACE = r" +\d+ %, [\d.]+ [kM]?B/s, (\d+ min )?\d+ s left"
 SLOW_STEP = """
-import sys, time, godwit
+import logging, sys, time, godwit
+logging.getLogger("godwit.waits").disabled = True
 with godwit.Publisher(daemon=sys.argv[1]) as publisher, publisher.version() as version:
     time.sleep(1.1)
     for name, spec in version.tensors.items():

@@ -5,10 +5,13 @@ from __future__ import annotations
 
 import json
 import logging
+import shutil
+import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 from browser import Browser
@@ -37,7 +40,7 @@ class Story(Fleet):
         self.trainers_log: list[str] = []
         handler = logging.Handler()
         handler.emit = lambda record: self.trainers_log.append(record.getMessage())
-        logging.getLogger("godwit").addHandler(handler)
+        logging.getLogger("godwit.waits").addHandler(handler)
 
     def update(self) -> Asked:
         self.version += 1
@@ -121,6 +124,18 @@ class Story(Fleet):
             assert "a rollback to version 1 has abandoned version 2" in done.stderr, done.stderr
             assert "has not been published" in asker.command("wait", "--version", 3, "--timeout", 0, ok=(5,)).stderr
 
+    def a_trainer_that_has_gone_back_too_is_waited_for(self) -> None:
+        assert self.update().reply().status == 200
+        self.trainer.call("rollback", 1)
+        self.wait("the host reports the rollback", 60, lambda: self.trainer.json("health", ok=(0, 4, 8))["head"]["version"] == 1)
+        assert "has abandoned version 3" in self.trainer.command("wait", "--version", 3, ok=(5,)).stderr
+        assert "has not been published" in self.trainer.command("wait", "--version", 2, "--timeout", "1s", ok=(5,)).stderr
+        for version in 2, 3:
+            shutil.rmtree(self.root / f"v{version}")
+        self.version = 1
+        assert self.update().reply().status == 200
+        self.trainer.call("wait", "--version", 2)
+
     def an_update_of_a_replaced_run_fails_at_once(self) -> None:
         for host in self.islands:
             host.call("drain")
@@ -144,12 +159,26 @@ class Story(Fleet):
             assert first.result().version == 1
         ranks[0].close()
 
+    def a_rank_says_that_its_daemon_is_silent(self) -> None:
+        with (Publisher("ranks", daemon=self.trainer.sockets) as publisher, ThreadPoolExecutor(1) as executor,
+              mock.patch("godwit.publisher._QUIET_S", 0.2)):
+            self.trainer.process.send(signal.SIGSTOP)
+            try:
+                done = executor.submit(publisher.publish, {name: np.zeros(4, "f4") for name in "ab"})
+                self.wait("the rank names its daemon", 60, lambda: any("not down or frozen" in line for line in self.trainers_log))
+                said = self.a.command("wait", "--version", 0, "--timeout", "500ms", ok=(5,)).stderr  # Its round is cut short.
+                assert "there is no island" not in said, said
+            finally:
+                self.trainer.process.send(signal.SIGCONT)
+            assert done.result().version == 2
+
 
 def test() -> None:
     with Story() as s:
         in_order(s.the_last_engine_that_is_not_held_goes, s.a_command_that_waits_is_a_trouble_too, s.requests_wait_for_a_pause,
-                 s.a_wait_for_an_abandoned_version_fails_at_once, s.an_update_of_a_replaced_run_fails_at_once,
-                 s.a_rank_says_which_other_it_waits_for)
+                 s.a_wait_for_an_abandoned_version_fails_at_once, s.a_trainer_that_has_gone_back_too_is_waited_for,
+                 s.an_update_of_a_replaced_run_fails_at_once, s.a_rank_says_which_other_it_waits_for,
+                 s.a_rank_says_that_its_daemon_is_silent)
 
 
 if __name__ == "__main__":

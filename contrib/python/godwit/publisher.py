@@ -30,6 +30,7 @@ IN_DOUBT = -86
 _NONE = 2**64 - 1
 _PROBE_MS = 3000
 _QUIET_S, _REPEAT_S = 5.0, 60.0
+_NO_REASON = b"the daemon has not answered yet; if this lasts, check with `godwit status` on its host that it is not down or frozen"
 _Path = str | os.PathLike[str] | None
 _PARTIAL, _REWIND, _BACKGROUND, _DERIVE_PRECISIONS = 1, 2, 4, 8
 _continuations = set[tuple[int, bytes]]()
@@ -197,12 +198,15 @@ class Publisher:
         while not self._do(name, 200):
             self._log_note(logging.WARNING)
             now = time.monotonic()
-            if now - began < _QUIET_S or not (reason := self._call("awaited")):
+            if now - began < _QUIET_S:
+                continue
+            reason = self._call("awaited") or _NO_REASON
+            if reason == _NO_REASON and now - began < 2 * _QUIET_S:  # The daemon has only just been asked.
                 continue
             self._logged_waits = {text: then for text, then in self._logged_waits.items() if now - then < _REPEAT_S}
             if self._logged_waits.setdefault(reason, now) == now:
-                logging.getLogger("godwit").warning("godwit: rank %d has waited %.0f s to publish, because %s", self.rank, now - began,
-                                                    reason.decode(errors="replace"))
+                logging.getLogger("godwit.waits").warning("godwit: rank %d has waited %.0f s to publish, because %s", self.rank,
+                                                          now - began, reason.decode(errors="replace"))
 
     def _answer(self, level: int = logging.WARNING) -> None:
         with self._gpu.in_use():

@@ -80,12 +80,12 @@ def _log(lines: list[_Line]) -> None:
             _logged.pop(key, None)
     for line in lines:
         if _logged.setdefault(line.key, now) == now:
-            logging.getLogger("godwit").log(line.level, "godwit: %s", line.text)
+            logging.getLogger("godwit.waits").log(line.level, "godwit: %s", line.text)
 
 
 @contextmanager
 def explained(source: Source, awaited: str = "the fleet") -> Iterator[None]:
-    """Logs the reason once the block has lasted five seconds, whenever the reason changes, and every minute.
+    """Gives the logger `godwit.waits` the reason once the block has lasted five seconds, whenever it changes, and every minute.
 
     `source` is the pool. If nothing waits there, as when rollouts simply take long, nothing is logged. A block that waits for
     something else passes a function instead, which returns its present reason and remedy, or "". Another thread calls it.

@@ -1,5 +1,6 @@
 """What the tests of trainers share: weights of every dtype, a trainer host, and islands whose memory is looked at."""
 import json
+import logging
 import os
 import secrets
 import struct
@@ -22,6 +23,8 @@ from .stories import check
 os.environ.setdefault("GODWIT_LIBRARY", str(BUILD / ".libs/libgodwit.so.0"))
 preload_runtime(os.environ["GODWIT_LIBRARY"])
 sys.path.insert(0, str(TOP / "contrib/python"))
+# A busy machine can make any rank wait, so those lines go to stderr instead of the handlers with which tests read the log.
+logging.getLogger("godwit.waits").propagate = False
 
 import example  # noqa: E402
 import godwit  # noqa: E402
