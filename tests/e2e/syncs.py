@@ -14,10 +14,10 @@ TABLE_SYNCS_MAX = 4
 
 
 def synced(host: Host) -> list[str]:
-    """The ledger, the step records and the runs' totals are left out, because a timer writes them."""
+    """The ledger, the step records, the runs' totals and their directory are left out, because a timer writes them."""
     paths = re.findall(rf"f(?:data)?sync\(\d+<{re.escape(str(host.state))}/?([^>]*)>", (host.dir / "trace").read_text())
     names = (re.sub(r"[0-9a-f]{64}", "ID", re.sub(r"\.([^/]+)\.tmp-[0-9a-f]+", r"\1", path)) for path in paths)
-    return [name for name in names if name not in ("ledger", "steps", "earlier-steps", "runs")]
+    return [name for name in names if name not in ("ledger", "steps", "earlier-steps", "runs", "")]
 
 
 def under(directory: str, names: list[str]) -> list[str]:
