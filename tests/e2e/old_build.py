@@ -1,5 +1,6 @@
 """Builds an earlier revision from git, for tests of upgrades and for benchmarks."""
 
+import fcntl
 import os
 import re
 import shutil
@@ -23,10 +24,13 @@ def old_build(named: str = "") -> Path:
     if not commit:
         raise Failed(f"{TOP} has no revision '{named}': fetch the whole history, or say OLD=REVISION or OLD=BUILD-FOLDER")
     place = BUILD / "older" / commit[:12]
-    if not (place / "ready").exists():
-        shutil.rmtree(place, ignore_errors=True)
-        place.mkdir(parents=True)
-        compilers = re.findall(r"(?m)^(?:CC|CXX) = (.*)", (BUILD / "Makefile").read_text())
-        if subprocess.run(["sh", "-ec", MAKE, "-", TOP, commit, *compilers], cwd=place, stdout=subprocess.DEVNULL).returncode:
-            raise Failed(f"{commit} does not build in {place}")
+    place.parent.mkdir(exist_ok=True)
+    with place.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # tools/check-release runs two checks at once.
+        if not (place / "ready").exists():
+            shutil.rmtree(place, ignore_errors=True)
+            place.mkdir()
+            compilers = re.findall(r"(?m)^(?:CC|CXX) = (.*)", (BUILD / "Makefile").read_text())
+            if subprocess.run(["sh", "-ec", MAKE, "-", TOP, commit, *compilers], cwd=place, stdout=subprocess.DEVNULL).returncode:
+                raise Failed(f"{commit} does not build in {place}")
     return place / "build"
