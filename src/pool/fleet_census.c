@@ -5,12 +5,24 @@
 #include "pool/fleet_inside.h"
 #include "pool/waiters.h"
 
-void gw_target_note_prospect(struct gw_target *t, uint8_t prospect, uint8_t obstacle, uint64_t now_ns)
+/* Patches keep coming, so work on them does not show that an island will ever be ready. */
+static bool prepares_an_engine(unsigned activity)
 {
-	if (prospect != t->prospect)
+	return activity == GW_ACTIVITY_FETCHING_ANCHOR || activity == GW_ACTIVITY_WRITING_CHECKPOINT ||
+	       activity == GW_ACTIVITY_CONVERTING_BASE;
+}
+
+void gw_target_note_outlook(struct gw_target *t, const struct gw_host_outlook *outlook, uint64_t now_ns)
+{
+	if (outlook->prospect != t->prospect)
 		t->prospect_ns = now_ns;
-	t->prospect = prospect;
-	t->obstacle = obstacle < GW_TROUBLES ? obstacle : GW_TROUBLE_OTHER;
+	t->prospect = outlook->prospect;
+	t->obstacle = outlook->obstacle < GW_TROUBLES ? outlook->obstacle : GW_TROUBLE_OTHER;
+	/* Work that is only repeated does not count, since a host goes on with it beside an engine that hangs. */
+	if (prepares_an_engine(outlook->activity) && outlook->done_bytes > t->most_done_bytes[outlook->activity]) {
+		t->most_done_bytes[outlook->activity] = outlook->done_bytes;
+		t->island->prepared_ns = now_ns;
+	}
 }
 
 static enum gw_condition adapter_condition(const struct gw_target *t, const struct gw_waiter *w)
@@ -76,7 +88,7 @@ static enum gw_condition gate_condition(const struct gw_fleet *f, const struct g
 	/* Nothing is believed to be under way for longer than the table's patience. An island that was stuck for lack
 	 * of an engine gets that time again when one is started. */
 	if (condition < GW_CONDITION_NO_ENGINE && island->phase == GW_FLEET_STUCK &&
-	    f->now_ns > t->prospect_ns + gw_fleet_patience_ns(f, island))
+	    f->now_ns > gw_max_u64(t->prospect_ns, gw_fleet_last_work_ns(f, island)) + gw_fleet_patience_ns(f, island))
 		return GW_CONDITION_STUCK;
 	return condition;
 }

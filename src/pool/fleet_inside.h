@@ -59,6 +59,8 @@ void gw_fleet_decide_departures(struct gw_fleet *f);
 void gw_fleet_set_departure(struct gw_fleet *f, struct gw_fleet_island *island, enum gw_departure departure);
 /* How long the island may go without progress. */
 uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_island *island);
+/* When it last made progress, or its download or checkpoint did. */
+uint64_t gw_fleet_last_work_ns(const struct gw_fleet *f, const struct gw_fleet_island *island);
 
 /* fleet_work.c */
 void gw_fleet_count_tokens(struct gw_fleet *f);

@@ -23,6 +23,8 @@
 #include "pool/capacity.h"
 #include "pool/quarantine.h"
 #include "pool/slowing.h"
+#include "wire/activity.h"
+#include "wire/host_state.h"
 
 enum { GW_FLEET_NAME_BYTES = 64 };
 
@@ -79,6 +81,7 @@ struct gw_fleet_island {
 	/* Its times: */
 	uint64_t listed_ns, running_ns; /* when it first appeared, and on a node; 0 if that was not observed */
 	uint64_t progress_ns;		/* when it began to start, or last served without lagging */
+	uint64_t prepared_ns;		/* when the download or the writing of its checkpoint last advanced */
 	uint64_t away_ns;		/* when its last gate went, or 0 */
 	uint64_t awaited_ns;		/* Until then, it is taken to be on its way back. */
 	unsigned strikes;		/* of its cluster when it began to start */
@@ -204,6 +207,7 @@ struct gw_target {
 	const struct gw_adapter_list *first_adapters;  /* the same of the first precision */
 
 	/* The table's: */
+	uint64_t most_done_bytes[GW_ACTIVITY_COUNT]; /* since its island's `progress_ns` */
 	struct gw_catch_up_round catch_up;
 	struct gw_fleet_tokens tokens;
 	struct gw_token_meter meter;

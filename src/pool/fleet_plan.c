@@ -174,7 +174,7 @@ static void stagger(const struct gw_fleet *f, const struct gw_fleet_cluster *c, 
 }
 
 /* At its maximum, a cluster has no room for replacements beside the islands that they replace. A stuck one then goes
- * after twice its time. */
+ * after twice its time, which counts from its last work, since a download would have to begin again. */
 static void make_room(const struct gw_fleet *f, const struct gw_fleet_cluster *c, const struct roll *roll,
 		      uint32_t lacking)
 {
@@ -182,7 +182,7 @@ static void make_room(const struct gw_fleet *f, const struct gw_fleet_cluster *c
 		struct gw_fleet_island *island = roll->islands[i];
 
 		if (island->is_surplus || worth_of(island) != IS_STUCK ||
-		    f->now_ns <= island->progress_ns + 2 * gw_fleet_patience_ns(f, island))
+		    f->now_ns <= gw_fleet_last_work_ns(f, island) + 2 * gw_fleet_patience_ns(f, island))
 			continue;
 		island->is_surplus = 1;
 		lacking--;

@@ -139,6 +139,23 @@ uint64_t gw_fleet_patience_ns(const struct gw_fleet *f, const struct gw_fleet_is
 	return patience_ns;
 }
 
+/* The limit is for a node whose network or disk crawls. */
+uint64_t gw_fleet_last_work_ns(const struct gw_fleet *f, const struct gw_fleet_island *island)
+{
+	const uint64_t limit_ns = island->progress_ns + (gw_fleet_patience_ns(f, island) << DOUBLINGS_MAX);
+
+	return gw_max_u64(island->progress_ns, gw_min_u64(island->prepared_ns, limit_ns));
+}
+
+/* A download that advances excuses an island only while no other has shown that it can be done sooner. */
+static bool is_overdue(const struct gw_fleet *f, const struct gw_fleet_island *island)
+{
+	const bool is_comparable = island->is_in_service || (island->cluster && island->cluster->boot_ns);
+	const uint64_t since_ns = is_comparable ? island->progress_ns : gw_fleet_last_work_ns(f, island);
+
+	return f->now_ns > since_ns + gw_fleet_patience_ns(f, island);
+}
+
 /* A further precision may lack the pool's newest version, so only its own gate can tell that it lags. */
 static bool lacks_newest(const struct gw_fleet *f, const struct gw_target *t)
 {
@@ -255,6 +272,8 @@ static void note_progress(struct gw_fleet *f, struct gw_fleet_island *island, co
 	    (seen->serving && !fails_to_follow(f, seen->serving))) {
 		island->progress_ns = f->now_ns;
 		island->strikes = island->cluster ? island->cluster->strikes : 0;
+		for (struct gw_target *t = island->gates; t; t = t->next)
+			memset(t->most_done_bytes, 0, sizeof t->most_done_bytes);
 	}
 }
 
@@ -273,7 +292,7 @@ static enum gw_fleet_state phase_of(const struct gw_fleet *f, const struct gw_fl
 {
 	if (island->departure >= GW_DEPARTURE_ENDING)
 		return GW_FLEET_LEAVING;
-	if (f->now_ns > island->progress_ns + gw_fleet_patience_ns(f, island))
+	if (is_overdue(f, island))
 		return GW_FLEET_STUCK;
 	if (seen->any_held)
 		return GW_FLEET_HELD;

@@ -53,8 +53,7 @@ void gw_waiter_judge(struct gw_pool_waiter *w, const struct gw_fleet *f);
 struct gw_pool_waiter gw_waiter_of_request(const struct gw_fleet *f, const struct gw_routed *q, uint64_t now_ns);
 
 /* fleet_census.c */
-/* Takes those fields of the gate's pool_state. */
-void gw_target_note_prospect(struct gw_target *t, uint8_t prospect, uint8_t obstacle, uint64_t now_ns);
+void gw_target_note_outlook(struct gw_target *t, const struct gw_host_outlook *outlook, uint64_t now_ns);
 void gw_fleet_take_census(const struct gw_fleet *f, const struct gw_pool_waiter *w, struct gw_wait_census *out);
 
 #endif

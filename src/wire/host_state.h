@@ -5,6 +5,8 @@
 #ifndef GW_WIRE_HOST_STATE_H
 #define GW_WIRE_HOST_STATE_H
 
+#include <stdint.h>
+
 #define GW_HOST_STATES(X) \
 	X(UNREACHABLE, "unreachable") /* did not answer; never sent */ \
 	X(IDLE, "idle")               /* relays, serves nothing yet */ \
@@ -33,6 +35,12 @@ enum gw_prospect {
 	GW_PROSPECT_ENGINE,    /* It has an engine, or `godwit serve` is going to start one. */
 	GW_PROSPECT_NO_ENGINE, /* It has none, and nothing is known to be starting one. */
 	GW_PROSPECT_DRAINED,
+};
+
+/* What a gate tells its pools about its host, as in pool_state. */
+struct gw_host_outlook {
+	uint8_t prospect, obstacle, activity;
+	uint64_t done_bytes;
 };
 
 #endif

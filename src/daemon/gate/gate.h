@@ -13,6 +13,7 @@
 #include "gate/admit.h"
 #include "gate/route.h"
 #include "wire/handover.h"
+#include "wire/host_state.h"
 #include "wire/msg.h"
 
 struct gw_gate;
@@ -56,7 +57,7 @@ void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps);
 /* As in eng_hello. Its pools hear of it with the next state. */
 void gw_gate_converts_to(struct gw_gate *g, const char *format);
 /* As in pool_state; any thread. Its pools hear of it with the next state. */
-void gw_gate_report_prospect(struct gw_gate *g, uint8_t prospect, uint8_t obstacle);
+void gw_gate_report_outlook(struct gw_gate *g, struct gw_host_outlook outlook);
 /* The gate serves a further precision, and this is a run of the first (front/run_names.h). */
 void gw_gate_name_run(struct gw_gate *g, const uint8_t run[16]);
 

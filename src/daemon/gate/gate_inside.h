@@ -136,8 +136,8 @@ struct gw_gate_adapter_waiters {
 struct gw_gate {
 	struct gw_front front;
 	atomic_int keeps_kv_cache; /* written by the daemon's thread */
-	_Atomic uint8_t prospect, obstacle; /* the same */
 	char converts_to[GW_CONVERSION_BYTES]; /* the same, under the lock */
+	struct gw_host_outlook outlook;	       /* the same */
 	struct gw_gate_config cfg;
 
 	pthread_mutex_t lock;          /* over the machine and what it said that is not carried out yet */

@@ -44,9 +44,11 @@ static void say_state(struct gw_tunnel_link *l)
 	struct gw_msg m = {.type = GW_MSG_pool_state};
 	struct gw_m_pool_state *s = &m.u.pool_state;
 	char converts_to[GW_CONVERSION_BYTES];
+	struct gw_host_outlook outlook;
 	struct gw_wr load;
 
 	pthread_mutex_lock(&gate_at(l)->lock);
+	outlook = gate_at(l)->outlook;
 	memcpy(converts_to, gate_at(l)->converts_to, sizeof converts_to);
 	pthread_mutex_unlock(&gate_at(l)->lock);
 	*s = (struct gw_m_pool_state){.policy = {gate_at(l)->cfg.policy, strlen(gate_at(l)->cfg.policy)},
@@ -66,8 +68,10 @@ static void say_state(struct gw_tunnel_link *l)
 				      .hold_left_ns = gate_at(l)->told_hold.left_ns,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	s->reports_adapters = 1;
-	s->prospect = gate_at(l)->prospect;
-	s->obstacle = gate_at(l)->obstacle;
+	s->prospect = outlook.prospect;
+	s->obstacle = outlook.obstacle;
+	s->activity = outlook.activity;
+	s->done_bytes = outlook.done_bytes;
 	s->adapters = (struct gw_bytes){gate_at(l)->told_adapters.p, gate_at(l)->told_adapters.n};
 	s->is_planned = gate_at(l)->handover.phase == GW_RESTARTS;
 	s->patience_ns = gw_max_u64(gate_at(l)->control.patience_ns, gate_at(l)->control.stall_ns);
@@ -82,10 +86,11 @@ static void say_state(struct gw_tunnel_link *l)
 	gw_wr_free(&load);
 }
 
-void gw_gate_report_prospect(struct gw_gate *g, uint8_t prospect, uint8_t obstacle)
+void gw_gate_report_outlook(struct gw_gate *g, struct gw_host_outlook outlook)
 {
-	g->prospect = prospect;
-	g->obstacle = obstacle;
+	pthread_mutex_lock(&g->lock);
+	g->outlook = outlook;
+	pthread_mutex_unlock(&g->lock);
 }
 
 void gw_gate_tunnels_tell(struct gw_gate *g)

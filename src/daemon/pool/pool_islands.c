@@ -114,6 +114,8 @@ static void take_state(struct gw_pool_link *l, const struct gw_m_pool_state *s)
 				   .to = s->to,
 				   .any_newest = s->any_newest,
 				   .newest = s->newest};
+	const struct gw_host_outlook outlook = {
+		.prospect = s->prospect, .obstacle = s->obstacle, .activity = s->activity, .done_bytes = s->done_bytes};
 
 	assert(t->island && !l->is_lost);
 	memcpy(r.run, s->run, sizeof r.run);
@@ -129,7 +131,7 @@ static void take_state(struct gw_pool_link *l, const struct gw_m_pool_state *s)
 	take_hold(pool, t, s);
 	if (s->prospect != t->prospect)
 		gw_routing_note_change(pool->routing);
-	gw_target_note_prospect(t, s->prospect, s->obstacle, gw_loop_now_ns(pool->front.loop));
+	gw_target_note_outlook(t, &outlook, gw_loop_now_ns(pool->front.loop));
 	gw_pool_take_adapter_report(l, s);
 	take_load(pool, t, s->load);
 	if (gw_pool_has_changed(pool)) /* No request may see its new rules before the table has judged them. */

@@ -37,10 +37,15 @@ static void tell_prospect(void *rollout)
 	gw_rollout_report(i);
 	gw_arena_init(&arena, ARENA_BYTES);
 	for (size_t n = gw_node_status(i->env->node, gw_clock_wall_ns(), &arena, own); n--;) {
+		const struct gw_host_outlook outlook = {.prospect = own[n].prospect,
+							.obstacle = gw_record_obstacle(&own[n]),
+							.activity = own[n].activity,
+							.done_bytes = own[n].done_bytes};
+
 		if (gw_text_order(own[n].policy, gw_text_of(i->env->cfg->serve_policy)))
 			continue;
 		for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
-			gw_gate_report_prospect(gw_gates_at(i->gates, k), own[n].prospect, gw_record_obstacle(&own[n]));
+			gw_gate_report_outlook(gw_gates_at(i->gates, k), outlook);
 	}
 	gw_arena_reset(&arena);
 	(void)gw_timer_set(i->env->loop, &i->prospect_timer, gw_loop_now_ns(i->env->loop) + EVERY_NS);

@@ -220,6 +220,40 @@ static void the_only_island_is_given_the_time_that_its_work_takes(uint64_t seed)
 	}
 }
 
+static void a_long_download_is_not_thrown_away(uint64_t seed)
+{
+	enum { DOWNLOAD_S = 75 * 60 };
+
+	/* Nothing shows how long a start takes, so there is no reason for a spare either. */
+	for (unsigned max = 1; max <= 2; max++) {
+		world_begin(seed, LISTS_JOBS, 0);
+		w.client_n = SLOTS;
+		w.max = max;
+		w.download_s = DOWNLOAD_S;
+		w.may_refuse = true;
+		for (unsigned s = 0; s < DOWNLOAD_S + 2 * w.boot_s + 600; s++) {
+			world_run(1);
+			MUST(!world_count(GW_FLEET_STUCK) && !world_stuck_wait());
+		}
+		MUST(w.submitted == 1 && world_count(GW_FLEET_SERVING) == 1);
+		world_end();
+	}
+	/* The last island started quickly, as with a smaller model. Only a download that crawls is given up. */
+	for (unsigned crawls = 0; crawls <= 1; crawls++) {
+		begin_serving(seed, LISTS_JOBS, 1);
+		w.max = 1;
+		w.download_s = crawls ? 100 * HOUR_S : DOWNLOAD_S;
+		w.may_refuse = true;
+		world_kill(world_find(GW_FLEET_SERVING));
+		world_run(DOWNLOAD_S + 2 * w.boot_s + 600);
+		MUST(w.submitted == 2 && world_count(GW_FLEET_SERVING) == !crawls);
+		w.download_s = 0;
+		world_run(HOUR_S);
+		MUST(w.submitted == 2 + crawls && world_count(GW_FLEET_SERVING) == 1);
+		world_end();
+	}
+}
+
 static void an_island_that_waits_for_its_trainer_is_not_stuck(uint64_t seed)
 {
 	begin_serving(seed, LISTS_JOBS, 1);
@@ -698,6 +732,7 @@ int main(void)
 		{"a broken node", a_broken_node_is_avoided},
 		{"a stuck island", a_stuck_island_is_replaced_through_every_scaler},
 		{"full disks", islands_whose_disks_are_all_full_are_replaced},
+		{"a long download", a_long_download_is_not_thrown_away},
 		{"a large anchor", the_only_island_is_given_the_time_that_its_work_takes},
 		{"no new version", an_island_that_waits_for_its_trainer_is_not_stuck},
 		{"an unloadable version", a_version_that_nobody_can_load_does_not_cost_the_fleet},

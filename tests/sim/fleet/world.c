@@ -103,7 +103,7 @@ static void schedule(struct island *is)
 		is->job = GW_FLEET_JOB_RUNNING;
 		is->node = node;
 		is->began_s = w.now_s;
-		is->loaded_s = w.now_s + w.boot_s + gw_rng_below(&w.rng, w.boot_s / 8 + 1);
+		is->loaded_s = w.now_s + w.download_s + w.boot_s + gw_rng_below(&w.rng, w.boot_s / 8 + 1);
 		is->ends_s = w.life_s ? w.now_s + w.life_s : UINT64_MAX;
 		return;
 	}
@@ -154,7 +154,15 @@ static void tell_state(struct island *is, int is_loaded)
 					     .newest_run = {w.run},
 					     .served = is->version,
 					     .newest = w.newest};
+	struct gw_host_outlook outlook = {.prospect = prospect_of(is), .obstacle = obstacle_of(is)};
 
+	if (w.now_s < is->began_s + w.download_s) {
+		outlook.activity = GW_ACTIVITY_FETCHING_ANCHOR;
+		outlook.done_bytes = w.now_s - is->began_s;
+	} else if (w.nodes[is->node] == ENGINE_HANGS) { /* The host writes each version for it. */
+		outlook.activity = GW_ACTIVITY_WRITING_CHECKPOINT;
+		outlook.done_bytes = w.now_s % 10;
+	}
 	if (!is->is_connected) {
 		is->target = (struct gw_target){.precision = is->precision};
 		MUST(!gw_fleet_connect(&w.fleet, &is->target, is->name, now_ns()));
@@ -162,7 +170,7 @@ static void tell_state(struct island *is, int is_loaded)
 	}
 	is->target.stop = is->job == GW_FLEET_JOB_ENDING ? GW_STOP_END : GW_STOP_NONE;
 	is->target.hold = is->hold;
-	gw_target_note_prospect(&is->target, prospect_of(is), obstacle_of(is), now_ns());
+	gw_target_note_outlook(&is->target, &outlook, now_ns());
 	gw_routing_update(w.routing, &is->target, &rules);
 	gw_routing_tick(w.routing, &is->target, &(struct gw_engine_load){0});
 }

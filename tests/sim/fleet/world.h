@@ -52,6 +52,7 @@ struct world {
 	enum scaler scaler;
 	const char *cluster, *prefix; /* of the islands' names */
 	unsigned minimum, max, node_n, boot_s, life_s, step_s;
+	unsigned download_s;		/* before `boot_s` begins */
 	unsigned client_n, evaluator_n; /* The evaluators come first. */
 	unsigned precision;		/* of further islands */
 	unsigned precisions;		/* that requests ask for, or 0 */
